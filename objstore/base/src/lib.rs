@@ -19,6 +19,7 @@ pub mod failpoint;
 mod flush;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+pub mod level;
 pub mod metrics;
 pub mod real;
 pub mod sim;

@@ -1,0 +1,50 @@
+//! Format levels: the set of on-disk formats that a cluster may write.
+//!
+//! A cluster has one level, stored in its metadata. The level only rises. Readers accept every format up to
+//! [`FormatLevel::NEWEST`]; writers consult a [`CurrentLevel`] before they use a format that an older release cannot read.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+/// A numbered set of on-disk formats.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct FormatLevel(pub u32);
+
+impl FormatLevel {
+    /// The formats of the first release.
+    pub const V1: FormatLevel = FormatLevel(1);
+    pub const V2: FormatLevel = FormatLevel(2);
+    /// The level of new clusters, and the highest that this build reads.
+    pub const NEWEST: FormatLevel = FormatLevel::V2;
+}
+
+impl fmt::Display for FormatLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// The level of a running cluster. Clones share one value, so an upgrade reaches every component without a restart.
+#[derive(Clone, Debug)]
+pub struct CurrentLevel(Arc<AtomicU32>);
+
+impl CurrentLevel {
+    pub fn new(level: FormatLevel) -> CurrentLevel {
+        CurrentLevel(Arc::new(AtomicU32::new(level.0)))
+    }
+
+    pub fn get(&self) -> FormatLevel {
+        FormatLevel(self.0.load(Ordering::Acquire))
+    }
+
+    /// Whether the formats of `level` may be written.
+    pub fn allows(&self, level: FormatLevel) -> bool {
+        self.get() >= level
+    }
+
+    /// Call only once `level` is durable in the metadata. A lower level has no effect.
+    pub fn raise(&self, level: FormatLevel) {
+        self.0.fetch_max(level.0, Ordering::AcqRel);
+    }
+}
