@@ -1,18 +1,45 @@
 //! Documents that must stay true.
 
 use crate::tree::{files, read, root};
+use std::path::{Path, PathBuf};
+
+/// The README, the changelog and the pages directly under docs/.
+fn manual() -> Vec<PathBuf> {
+    let pages = files("docs", ".md").into_iter().filter(|page| page.parent() == Some(Path::new("docs")));
+    pages.chain(["README.md".into(), "CHANGELOG.md".into()]).collect()
+}
+
+/// The anchor that GitHub gives a heading line.
+fn anchor(heading: &str) -> String {
+    let title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+    title.chars().filter(|c| c.is_alphanumeric() || matches!(c, '-' | '_')).collect()
+}
+
+#[test]
+fn links_lead_to_existing_pages_and_headings() {
+    for page in manual() {
+        let text = read(&page);
+        for link in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()).filter(|link| !link.contains("://")) {
+            let (file, fragment) = link.split_once('#').unwrap_or((link, ""));
+            let target = if file.is_empty() { page.clone() } else { page.with_file_name(file) };
+            assert!(root().join(&target).exists(), "{page:?} links to {link}: no such file");
+            let found = fragment.is_empty() || read(&target).lines().any(|line| line.starts_with('#') && anchor(line) == fragment);
+            assert!(found, "{page:?} links to {link}: no such heading");
+        }
+    }
+}
 
 #[test]
 fn every_file_that_a_document_names_is_there() {
-    for doc in ["README.md", "docs/ARCHITECTURE.md", "docs/SEMANTICS.md", "docs/OPERATIONS.md"] {
-        let text = read(doc);
+    for doc in manual() {
+        let text = read(&doc);
         for word in text.split(['`', '(', ')']) {
-            let path = word.trim();
+            let path = word.split('#').next().unwrap_or(word).trim();
             let looks = path.contains('/') && !path.contains([' ', '*', ':', '<', '$']) && !path.starts_with(['/', '.', '-']);
             let ours =
                 ["objstore/", "meta/", "fs/", "bench/", "fio-jobs/", "docs/", "tests/", "scripts/"].iter().any(|f| path.starts_with(f));
             if looks && ours {
-                assert!(root().join(path).exists(), "{doc} names {path}, which is not there");
+                assert!(root().join(path).exists(), "{doc:?} names {path}, which is not there");
             }
         }
     }
@@ -20,7 +47,7 @@ fn every_file_that_a_document_names_is_there() {
 
 #[test]
 fn every_promise_names_a_test_that_exists() {
-    let text = read("docs/SEMANTICS.md");
+    let text = read("docs/SEMANTICS.md") + &read("docs/FAULT-TOLERANCE.md");
     let mut tests = String::new();
     for f in files("tests", ".py") {
         tests.push_str(&read(f));
@@ -31,17 +58,18 @@ fn every_promise_names_a_test_that_exists() {
         }
     }
     let mut named = 0;
-    for line in text.lines().filter(|l| l.starts_with("- ")) {
-        let Some((_, list)) = line.split_once(" — ") else { panic!("a promise without a test: {line}") };
-        for name in list.split('`').skip(1).step_by(2) {
+    for promise in text.split("\n- ").skip(1) {
+        let list = promise.split_once("<!-- tests:").and_then(|(_, rest)| rest.split_once("-->")).map_or("", |(list, _)| list.trim());
+        assert!(!list.is_empty(), "a promise without a <!-- tests: NAME NAME --> comment: {promise}");
+        for name in list.split_whitespace() {
             named += 1;
             assert!(
                 tests.contains(&format!("fn {name}(")) || tests.contains(&format!("def {name}(")),
-                "SEMANTICS.md names a test that does not exist: {name}"
+                "a promise names a test that does not exist: {name}"
             );
         }
     }
-    assert!(named > 20, "SEMANTICS.md names only {named} tests");
+    assert!(named > 20, "the promises name only {named} tests");
 }
 
 #[test]
