@@ -29,6 +29,7 @@ fn files() -> Vec<Vec<u8>> {
     };
     let file = layout::ClusterFile {
         format: layout::FORMAT,
+        level: Some(layout::StoredLevel { announced: 2, committed: 1 }),
         cluster: format!("{:032x}", 77),
         state: layout::State::Ready,
         code: "4+2".into(),

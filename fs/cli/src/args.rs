@@ -185,6 +185,15 @@ pub enum Admin {
     /// Back up, restore and check the metadata
     #[command(subcommand, after_help = "Example:\n  holdfast admin meta backup /backup/holdfast.meta --data ./data")]
     Meta(AdminMeta),
+    /// Raise the cluster to the newest format level. This cannot be undone: older releases refuse the cluster afterwards
+    #[command(
+        after_help = "Example:\n  holdfast admin upgrade --data ./data\n\nThe cluster may be running or stopped. Every data directory and device must be present.\nIf the command is interrupted, run it again."
+    )]
+    Upgrade {
+        /// Any data directory of the cluster
+        #[arg(long, value_name = "DIR")]
+        data: PathBuf,
+    },
     /// Print all metrics in the Prometheus text format
     #[command(after_help = "Example:\n  holdfast admin metrics --data ./data | grep flush")]
     Metrics {

@@ -81,6 +81,7 @@ pub fn examine(disk: &RealDisk, named: &[PathBuf], metas: Vec<PathBuf>, code: Op
             let (known, passed) = layout::told_by_osds(disk, ClusterFile { osds: places, ..known });
             let mut layout = layout::finish(false, cluster, stored, dirs, known.osds.clone()).with(known);
             (layout.passed, layout.new_metas) = (passed, new);
+            layout.load_level(disk)?;
             layout.find_home(disk)?;
             Ok(layout)
         }

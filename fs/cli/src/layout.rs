@@ -8,6 +8,7 @@ use super::mounts::is_away;
 use anyhow::{Context, bail, ensure};
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_base::disk::{Disk, DiskError};
+use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
 use holdfast_objstore_proto::{Code, OsdId};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
@@ -17,8 +18,8 @@ pub const FILE: &str = "holdfast.json";
 pub const COPY: &str = "superblock.cluster";
 /// Held by the process that serves the folder.
 pub const LOCK: &str = "lock";
-/// 2: the metadata is not in the first folder any more.
-pub const FORMAT: u32 = 2;
+/// 2: the metadata is not in the first folder any more. From 3 on: the announced format level plus one.
+pub const FORMAT: u32 = FormatLevel::NEWEST.0 + 1;
 
 /// The content of `holdfast.json`, one per data folder.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +45,22 @@ pub struct ClusterFile {
     pub home: usize,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metadata_log: Option<LogEnd>,
+    /// Absent at level 1, until an upgrade begins.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub level: Option<StoredLevel>,
+}
+
+/// The format level in a cluster file. The two numbers differ only during an upgrade.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredLevel {
+    pub announced: u32,
+    pub committed: u32,
+}
+
+impl ClusterFile {
+    pub fn announced_level(&self) -> FormatLevel {
+        self.level.map_or(FormatLevel::V1, |level| FormatLevel(level.announced.max(level.committed)))
+    }
 }
 
 /// How far the metadata log had come on every copy, at the last start or stop. One that ends earlier went back in time.
@@ -139,6 +156,12 @@ pub struct Layout {
     pub passed: Option<u64>,
     /// Which of `dirs` are new folders for the metadata of a known cluster on block devices.
     pub new_metas: Vec<usize>,
+    /// The level that writers may use. All clones of the layout and the metadata service share this value.
+    pub level: CurrentLevel,
+    /// The level that a release must support to open the cluster.
+    pub announced_level: FormatLevel,
+    /// The level that every cluster file has announced. Startup raises the metadata to it.
+    pub committed_level: FormatLevel,
 }
 
 impl Layout {
@@ -156,6 +179,34 @@ impl Layout {
     /// The rest of what the cluster file says.
     pub fn with(self, file: ClusterFile) -> Layout {
         Layout { epoch: file.epoch, next_osd: file.next_osd, home: file.home, metadata_log: file.metadata_log, ..self }
+    }
+
+    /// The path of the cluster file in every directory in use and on every block device.
+    pub fn file_paths(&self) -> Vec<PathBuf> {
+        let dirs = self.dirs.iter().enumerate().filter(|(index, _)| !self.is_idle(*index)).map(|(_, dir)| dir.join(FILE));
+        dirs.chain(self.osds.iter().filter(|_| self.is_on_devices()).map(|(_, device)| device.join(COPY))).collect()
+    }
+
+    /// Whether `file` belongs to this cluster.
+    pub fn owns(&self, file: &ClusterFile) -> bool {
+        file.cluster == format!("{:032x}", self.cluster)
+    }
+
+    /// Adopts the highest level of any readable cluster file, regardless of epochs, so that a stale file cannot undo an upgrade.
+    pub fn load_level(&mut self, disk: &dyn Disk) -> anyhow::Result<()> {
+        for path in self.file_paths() {
+            let Some(file) = read_at(disk, &path).ok().flatten().filter(|file| self.owns(file)) else { continue };
+            let announced = file.announced_level();
+            ensure!(
+                announced <= FormatLevel::NEWEST,
+                "{} was written by a newer Holdfast (format level {announced}); upgrade, nothing was changed",
+                path.display()
+            );
+            self.announced_level = self.announced_level.max(announced);
+            self.committed_level = self.committed_level.max(file.level.map_or(FormatLevel::V1, |level| FormatLevel(level.committed)));
+        }
+        self.level.raise(self.committed_level);
+        Ok(())
     }
 
     /// Loses the state of the metadata where its folder is not there.
@@ -250,9 +301,13 @@ impl Layout {
     /// The cluster file of a folder.
     fn file(&self, index: usize, state: State) -> ClusterFile {
         let home = self.lost_home.unwrap_or(self.home);
+        let committed = self.committed_level.max(self.level.get());
+        let announced = self.announced_level.max(committed);
+        let level = (announced > FormatLevel::V1).then_some(StoredLevel { announced: announced.0, committed: committed.0 });
         ClusterFile {
             // An older program would look for the metadata in the first folder.
-            format: if home == 0 { 1 } else { FORMAT },
+            format: if home == 0 && level.is_none() { 1 } else { announced.0 + 1 },
+            level,
             cluster: format!("{:032x}", self.cluster),
             state,
             code: self.code.to_string(),
@@ -272,7 +327,9 @@ impl Layout {
 
     /// Writes a copy of the cluster file beside the superblock of an OSD on a block device: it tells when the folder with the metadata is of a former time.
     pub fn write_copy(&self, disk: &dyn Disk, osd: &Path) -> anyhow::Result<()> {
-        write_changed(disk, &osd.join(COPY), &self.file(self.home, State::Ready))
+        let file = self.file(self.home, State::Ready);
+        // The first release ignores a copy of an unknown format. It must see the epoch to refuse a stale metadata directory.
+        write_changed(disk, &osd.join(COPY), &ClusterFile { format: file.format.min(2), ..file })
     }
 
     /// Whether the OSDs lie on block devices; then all folders are there for the metadata.
@@ -353,9 +410,13 @@ impl Layout {
 
 /// The cluster file of a folder, if it has one; refuses one of a newer format.
 pub fn read(disk: &dyn Disk, dir: &Path) -> anyhow::Result<Option<ClusterFile>> {
-    let path = dir.join(FILE);
-    match disk.read_small(&path)? {
-        Some(bytes) => decode(&bytes, &path).map(Some),
+    read_at(disk, &dir.join(FILE))
+}
+
+/// Like [`read`], given the path of the file itself.
+pub fn read_at(disk: &dyn Disk, path: &Path) -> anyhow::Result<Option<ClusterFile>> {
+    match disk.read_small(path)? {
+        Some(bytes) => decode(&bytes, path).map(Some),
         None => Ok(None),
     }
 }
@@ -693,12 +754,14 @@ fn known_layout(
     let cluster = u128::from_str_radix(&known.cluster, 16).context("the cluster id in holdfast.json is damaged")?;
     ensure!(known.osds.iter().all(|o| o.dir < ordered.len()), "holdfast.json is damaged: an OSD lies in no folder");
     let mut layout = finish(false, cluster, stored, ordered, known.osds.clone()).with(known);
+    layout.load_level(disk)?;
     layout.find_home(disk)?;
     Ok(layout)
 }
 
 pub(crate) fn finish(fresh: bool, cluster: u128, code: Code, dirs: Vec<PathBuf>, places: Vec<OsdPlace>) -> Layout {
     let osds = places.iter().map(|p| (OsdId(p.id), dirs[p.dir].join(&p.path))).collect();
+    let level = if fresh { FormatLevel::NEWEST } else { FormatLevel::V1 };
     Layout {
         fresh,
         cluster,
@@ -713,6 +776,9 @@ pub(crate) fn finish(fresh: bool, cluster: u128, code: Code, dirs: Vec<PathBuf>,
         lost_home: None,
         passed: None,
         new_metas: Vec::new(),
+        level: CurrentLevel::new(level),
+        announced_level: level,
+        committed_level: level,
     }
 }
 

@@ -13,6 +13,7 @@ mod notify;
 mod roles;
 mod signals;
 mod silent;
+mod upgrade;
 
 use args::{Admin, Bench, Cli, Command};
 use clap::Parser;

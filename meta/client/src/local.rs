@@ -10,9 +10,10 @@ use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::{Shared, select};
 use holdfast_meta_core::lease::{Answer, Ask, Asker, Hold, Limits, Table};
-use holdfast_meta_core::{MemKv, SERVICE_EPOCH, SERVICE_SESSION, StateError, TouchKind, apply_with, initialise, read, touches};
+use holdfast_meta_core::{MemKv, SERVICE_EPOCH, SERVICE_SESSION, StateError, TouchKind, apply_with, initialise_at, read, touches};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::clock::{Clock, ManualClock};
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::{Command, Name, Reply, Request};
 use holdfast_objstore_proto::{InodeId, SessionEpoch, SessionId, StripeId, StripeMeta};
 use parking_lot::Mutex;
@@ -101,7 +102,7 @@ impl Local {
 
     pub fn with_clock(clock: Arc<dyn Clock>) -> Self {
         let mut kv = MemKv::default();
-        initialise(&mut kv).expect("an empty state can be initialised");
+        initialise_at(&mut kv, FormatLevel::NEWEST).expect("an empty state can be initialised");
         // Tests want every recall, so nothing is held down.
         let limits = Limits { hold_down_recalls: u32::MAX, ..Limits::default() };
         let state = State {

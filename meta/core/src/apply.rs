@@ -4,6 +4,7 @@ use crate::fail::{Done, Fail};
 use crate::session::{self, NOBODY, SERVICE_SESSION, Seen};
 use crate::tx::{Effects, Tx};
 use crate::{Kv, StateError, bucket, ids, incarnation, namespace, object, orphan, packs, publish, relocate, stripes, truncate, upload};
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::SessionId;
 use holdfast_objstore_proto::meta::{Command, MetaError, Reply, Request, TimeNs};
 
@@ -62,6 +63,7 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         | C::SwapStripe { .. }
         | C::Restage { .. }
         | C::RaiseIncarnation { .. }
+        | C::RaiseFormatLevel { .. }
             if !service =>
         {
             return Err(MetaError::NotPermitted.into());
@@ -110,5 +112,6 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         C::Relocate(r) => relocate::relocate(tx, ctx, r),
         C::Restage { inline } => packs::restage(tx, ctx, inline),
         C::RaiseIncarnation { at_least } => incarnation::raise(tx, *at_least),
+        C::RaiseFormatLevel { level } => crate::level::raise(tx, FormatLevel(*level)),
     }
 }

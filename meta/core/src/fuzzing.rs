@@ -2,10 +2,11 @@
 
 use crate::kv::MemKv;
 use crate::record::ROUND_TRIPS;
-use crate::{apply, check, dump, initialise, read};
+use crate::{apply, check, dump, initialise_at, read};
 use bytes::Bytes;
 use holdfast_objstore_base::dump::Line;
 use holdfast_objstore_base::fuzzing::Target;
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::*;
 use holdfast_objstore_proto::*;
 use std::path::Path;
@@ -44,7 +45,7 @@ impl World {
 
     fn opened() -> World {
         let mut kv = MemKv::default();
-        initialise(&mut kv).expect("an empty state");
+        initialise_at(&mut kv, FormatLevel::NEWEST).expect("an empty state");
         let (session, epoch) = (SessionId(0), SessionEpoch(0));
         let open = Request { session, epoch, seq: 0, acked: 0, command: Command::OpenSession { client: "fuzz".into() } };
         let Ok(Reply::Session { session, epoch }) = apply(&mut kv, 1, 1000, &open) else { unreachable!("a session") };

@@ -1,32 +1,26 @@
 //! The first state, and the check that a state is one this code can read.
-//!
-//! The header is fixed for ever: `"HFMS"`, then the format version as a big-endian u32.
 
 use crate::fail::broken;
+use crate::level::{format_level, header};
 use crate::limits::BLOCK_IDS;
 use crate::record::{Counters, Session, encode};
 use crate::session::{SERVICE_EPOCH, SERVICE_SESSION};
 use crate::{Kv, StateError, keys};
-use bytes::Bytes;
+use holdfast_objstore_base::level::FormatLevel;
 use std::ops::ControlFlow;
 
-/// Version of the state's format that this code writes and reads.
-pub const FORMAT_VERSION: u32 = 1;
-const MAGIC: [u8; 4] = *b"HFMS";
-
-/// Creates the empty state (format version, incarnation 1, service session) if the kv is empty; checks the version otherwise.
+/// Creates the empty state (format level 1, incarnation 1, service session) if the kv is empty; checks the level otherwise.
 /// Idempotent. An error names a newer format, or says that the state is not one of ours.
+///
+/// A lost database can be rebuilt by replaying the whole log over this state, so these rows must never change.
 pub fn initialise(kv: &mut dyn Kv) -> Result<(), StateError> {
-    if let Some(header) = kv.get(&keys::header())? {
-        let (magic, version) = header.split_at_checked(4).ok_or_else(|| broken("its header is cut short"))?;
-        if magic != MAGIC {
-            return Err(broken("its header is not that of a metadata state"));
-        }
-        let version = u32::from_be_bytes(version.try_into().map_err(|_| broken("its header has another length"))?);
-        return match version {
-            FORMAT_VERSION => Ok(()),
-            v => Err(broken(format!("its format is version {v}, this program reads version {FORMAT_VERSION}"))),
-        };
+    initialise_at(kv, FormatLevel::V1)
+}
+
+/// Like [`initialise`], but an empty state starts at `level`. Only for states without a durable log.
+pub fn initialise_at(kv: &mut dyn Kv, level: FormatLevel) -> Result<(), StateError> {
+    if kv.get(&keys::header())?.is_some() {
+        return format_level(kv).map(drop);
     }
     let mut empty = true;
     kv.scan(&[], &[0xff], &mut |_, _| {
@@ -36,9 +30,7 @@ pub fn initialise(kv: &mut dyn Kv) -> Result<(), StateError> {
     if !empty {
         return Err(broken("it holds records but no header"));
     }
-    let mut header = MAGIC.to_vec();
-    header.extend_from_slice(&FORMAT_VERSION.to_be_bytes());
-    kv.put(&keys::header(), Bytes::from(header));
+    kv.put(&keys::header(), header(level));
     // Block 0 of inodes is the state's own (0 is no inode's id); block 0 of stripes is never granted, so that no id is all zeroes.
     let counters = Counters {
         incarnation: 1,

@@ -2,6 +2,7 @@
 
 mod data;
 mod formats;
+mod level;
 mod listing;
 mod model;
 mod namespace;

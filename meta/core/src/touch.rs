@@ -100,7 +100,8 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
         | C::Pack(_)
         | C::Relocate(_)
         | C::Restage { .. }
-        | C::RaiseIncarnation { .. } => {}
+        | C::RaiseIncarnation { .. }
+        | C::RaiseFormatLevel { .. } => {}
     }
     Ok(())
 }

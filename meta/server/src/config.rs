@@ -5,6 +5,7 @@ use crate::state::StateConfig;
 use crate::superblock::ClusterId;
 use crate::twin::Copies;
 use holdfast_meta_core::lease::Limits;
+use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
 use std::time::Duration;
 
 #[derive(Debug, Clone)]
@@ -44,6 +45,8 @@ pub struct Config {
     pub copies: Option<Copies>,
     /// The cluster that snapshots are of.
     pub cluster: ClusterId,
+    /// Startup raises the metadata to at least this level. From then on the service keeps this value equal to the stored level.
+    pub level: CurrentLevel,
 }
 
 impl Config {
@@ -87,6 +90,7 @@ impl Default for Config {
             snapshots: None,
             copies: None,
             cluster: ClusterId::default(),
+            level: CurrentLevel::new(FormatLevel::NEWEST),
         }
     }
 }

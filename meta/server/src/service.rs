@@ -8,6 +8,7 @@ mod connect;
 mod core;
 mod evict;
 mod grants;
+mod level;
 mod local;
 mod open;
 mod opens;

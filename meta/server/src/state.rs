@@ -37,9 +37,10 @@ use crate::metrics::Metrics;
 use crate::service::Snapshots;
 use bytes::Bytes;
 use fold::{Folder, Job};
-use holdfast_meta_core::{StateError, incarnation, initialise, read};
+use holdfast_meta_core::{StateError, incarnation, initialise, initialise_at, read};
 use holdfast_meta_log::Blocking;
 use holdfast_objstore_base::failpoint;
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::StripeId;
 use holdfast_objstore_proto::meta::Inline;
@@ -130,9 +131,9 @@ pub(crate) struct State {
 
 impl State {
     /// A fresh state in memory; of `config` only the bounds on what is staged count.
-    pub(crate) fn in_memory(config: StateConfig, metrics: Metrics) -> Result<Arc<Self>, StateError> {
+    pub(crate) fn in_memory(level: FormatLevel, config: StateConfig, metrics: Metrics) -> Result<Arc<Self>, StateError> {
         let mut layers = Layers::default();
-        initialise(&mut layers)?;
+        initialise_at(&mut layers, level)?;
         let unbounded = StateConfig { overlay_bytes: usize::MAX, overlay_bytes_max: usize::MAX, cache_bytes: 0, ..config };
         Ok(Arc::new(Self::build(layers, None, None, Reached::default(), unbounded, metrics)))
     }

@@ -43,7 +43,7 @@ impl CurrentLevel {
         self.get() >= level
     }
 
-    /// Call only once `level` is durable in the metadata. A lower level has no effect.
+    /// Call only once `level` is durable in the metadata or committed in the cluster files. A lower level has no effect.
     pub fn raise(&self, level: FormatLevel) {
         self.0.fetch_max(level.0, Ordering::AcqRel);
     }

@@ -18,6 +18,7 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions};
 use std::io::{BufReader, IsTerminal, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -114,7 +115,7 @@ fn when(wall_ns: u64) -> String {
 }
 
 /// The cluster of a data folder that no process serves, with its folders locked.
-fn stopped(data: &Path, disk: &RealDisk) -> anyhow::Result<(Layout, Vec<lock::Lock>)> {
+pub(super) fn stopped(data: &Path, disk: &RealDisk) -> anyhow::Result<(Layout, Vec<lock::Lock>)> {
     let file = layout::read(disk, data)?
         .with_context(|| format!("{} is not a Holdfast data folder (it has no {})", data.display(), layout::FILE))?;
     let layout = match file.osds.iter().any(|o| o.device.is_some()) {
@@ -122,6 +123,16 @@ fn stopped(data: &Path, disk: &RealDisk) -> anyhow::Result<(Layout, Vec<lock::Lo
         false => {
             // A place that is not used any more may have the path of another, or be another cluster's.
             let mut dirs = file.dirs.clone();
+            if !is_same_directory(data, &dirs[file.index]) {
+                // The recorded paths may lead to the cluster that this one was copied from.
+                ensure!(
+                    dirs.len() == 1,
+                    "{} was moved or copied from {}; start the cluster once with all of its directories, or move them back; nothing was changed",
+                    data.display(),
+                    dirs[file.index].display()
+                );
+                dirs = vec![data.to_path_buf()];
+            }
             let mut seen = BTreeSet::new();
             dirs.retain(|d| seen.insert(d.clone()) && !layout::is_of_another(disk, d, &file.cluster));
             layout::examine(disk, &dirs, None, None, 0)?
@@ -132,6 +143,11 @@ fn stopped(data: &Path, disk: &RealDisk) -> anyhow::Result<(Layout, Vec<lock::Lo
         locks.push(lock::take(dir)?);
     }
     Ok((layout, locks))
+}
+
+fn is_same_directory(a: &Path, b: &Path) -> bool {
+    let identity = |path: &Path| std::fs::metadata(path).ok().map(|m| (m.dev(), m.ino()));
+    identity(a) == identity(b)
 }
 
 /// A folder that is new and empty gets the cluster file that was kept with the backup.

@@ -10,3 +10,4 @@ mod scrub;
 pub mod status;
 mod unreadable;
 pub mod up;
+mod upgrade;

@@ -30,6 +30,7 @@ fn table(s: &Value) -> String {
     s["notes"].as_array().into_iter().flatten().for_each(|n| line("note", text(n)));
     line("cluster", text(&s["cluster"]));
     line("code", format!("{} (kernel {})", text(&s["code"]), text(&s["codec_kernel"])));
+    line("format", format_line(s));
     line("s3", text(&s["address"]));
     line("mounts", s["mounts"].as_array().map_or("-".into(), |m| m.iter().map(text).collect::<Vec<_>>().join(" ")));
     line(
@@ -77,6 +78,15 @@ fn table(s: &Value) -> String {
         out.push_str(&format!("{:<14} {:<20} {:>8}\n", text(&x["id"]), text(&x["client"]), text(&x["grants"])));
     }
     out
+}
+
+fn format_line(status: &Value) -> String {
+    // The first release reports no level.
+    let level = status["format_level"].as_u64().unwrap_or(1);
+    match status["newest_format_level"].as_u64().filter(|newest| *newest > level) {
+        Some(newest) => format!("level {level} (`holdfast admin upgrade` raises it to {newest})"),
+        None => format!("level {level}"),
+    }
 }
 
 fn text(v: &Value) -> String {

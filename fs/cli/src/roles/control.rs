@@ -12,6 +12,7 @@ use crate::admin::proto::OsdRequest;
 use crate::admin::server::Control;
 use holdfast_meta_client::MetaError;
 use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_client::Objects;
 use holdfast_objstore_proto::meta::{Command, Owner, Shape};
 use holdfast_objstore_proto::shard::OsdSpace;
@@ -120,6 +121,8 @@ impl Control for Cluster {
             "cluster": format!("{:032x}", r.layout.cluster),
             "code": r.layout.code.to_string(),
             "version": env!("CARGO_PKG_VERSION"),
+            "format_level": r.layout.level.get().0,
+            "newest_format_level": FormatLevel::NEWEST.0,
             "pid": std::process::id(),
             "memory_bytes": r.shares.memory,
             "mounts": r.mount.iter().map(|m| m.point.display().to_string()).collect::<Vec<_>>(),

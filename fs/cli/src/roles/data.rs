@@ -362,6 +362,10 @@ async fn open(plan: Plan) -> anyhow::Result<Opened> {
     let unconfirmed = Arc::new(AtomicBool::new(false));
     let moved = on_state_moved(osds.clone(), unconfirmed.clone(), layout.cluster);
     let service = storage::open_metadata(&layout, disk.clone(), clock.clone(), shares, accept_stale, found, moved, &mut registry).await?;
+    if layout.level.get() > layout.committed_level {
+        // Every cluster file is older than the metadata. They must refuse older releases before any new format is written.
+        osds.remember(None)?;
+    }
     if rebuilt.is_some() {
         // From now on it counts; before, the next start would have done the same again.
         osds.found_home()?;

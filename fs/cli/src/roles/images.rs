@@ -37,7 +37,7 @@ struct Open {
 pub type Answer = Result<(Value, Vec<u8>), String>;
 
 impl Images {
-    /// One request: `backup`, `more` of it, `check`, `unreadable`, `snapshot`, or `confirm` a restore.
+    /// One request: `backup`, `more` of it, `check`, `unreadable`, `snapshot`, `upgrade`, or `confirm` a restore.
     pub async fn ask(self: &Arc<Self>, running: &Arc<Running>, action: &str, id: u64) -> Answer {
         match action {
             "backup" => self.begin(running).await,
@@ -46,6 +46,7 @@ impl Images {
             "unreadable" => unreadable(running).await,
             "confirm" => confirm(running).await,
             "snapshot" => snapshot(running).await,
+            "upgrade" => upgrade(running).await,
             other => Err(format!("{other}: this version knows no such request")),
         }
     }
@@ -143,6 +144,13 @@ async fn snapshot(running: &Arc<Running>) -> Answer {
     let made = running.data.spawn(async move { service.snapshot().await });
     let made = made.await.map_err(|e| format!("the data thread ended: {e}"))??;
     Ok((snapshots::shown(&made), Vec::new()))
+}
+
+async fn upgrade(running: &Arc<Running>) -> Answer {
+    let cluster = running.clone();
+    let upgraded = running.data.spawn(async move { cluster.upgrade().await });
+    let previous = upgraded.await.map_err(|e| format!("the data thread ended: {e}"))?.map_err(|e| format!("{e:#}"))?;
+    Ok((json!({ "previous_format_level": previous.0, "format_level": running.layout.level.get().0 }), Vec::new()))
 }
 
 async fn confirm(running: &Arc<Running>) -> Answer {

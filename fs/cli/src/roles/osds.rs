@@ -6,6 +6,7 @@
 mod change;
 mod places;
 mod record;
+mod upgrade;
 
 pub use change::{Change, leave_out_lost, settle, take_back, take_in_late};
 pub use places::watch;

@@ -329,6 +329,7 @@ pub async fn open_metadata(
         config.snapshots = Some(Snapshots { roots, void: Vec::new(), every_bytes: log.checkpoint_bytes / 2 });
         config.copies = Some(Copies { dirs: mirrors::metadata_dirs(layout, &*disk), count: layout.code.m as usize, moved });
     }
+    config.level = layout.level.clone();
     config.ballast_bytes = room::ballast_bytes(layout, &*disk)?;
     config.state.held_bytes_max = config.state.held_bytes_max.min(log.held_bytes_max());
     config.state.staged_bytes_max = config.state.staged_bytes_max.min(log.held_bytes_max() as usize / 2);

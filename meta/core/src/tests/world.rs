@@ -1,8 +1,9 @@
 //! A state with one session and one tree, and short ways to command it. The state is checked after every command.
 
 use crate::kv::MemKv;
-use crate::{SERVICE_EPOCH, SERVICE_SESSION, apply_with, check, initialise, read};
+use crate::{SERVICE_EPOCH, SERVICE_SESSION, apply_with, check, initialise_at, read};
 use bytes::Bytes;
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::*;
 use holdfast_objstore_proto::*;
 use std::collections::BTreeMap;
@@ -40,8 +41,12 @@ pub(crate) fn stripe_meta(id: StripeId, len: u32) -> StripeMeta {
 
 impl World {
     pub fn new() -> Self {
+        Self::at_level(FormatLevel::NEWEST)
+    }
+
+    pub fn at_level(level: FormatLevel) -> Self {
         let mut kv = MemKv::default();
-        initialise(&mut kv).unwrap();
+        initialise_at(&mut kv, level).unwrap();
         let none = StripeId::default();
         let mut w = World {
             kv,

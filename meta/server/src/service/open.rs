@@ -127,6 +127,7 @@ impl Service {
             service.core.snapshots.begin();
         }
         service.begin(accept_stale).await?;
+        service.raise_format_level(service.core.config.level.get()).await?;
         if superblock::is_to_raise(&*disk, &dir)? {
             service.part_from_lost().await?;
             superblock::write_raised(&*disk, &dir, id)?;
@@ -147,7 +148,7 @@ impl Service {
     /// The same with a clock and bounds of the caller's.
     pub fn in_memory_with(config: Config, clock: Arc<dyn Clock>) -> Arc<Self> {
         let metrics = Metrics::default();
-        let state = State::in_memory(config.state.clone(), metrics.clone()).expect("memory holds a fresh state");
+        let state = State::in_memory(config.level.get(), config.state.clone(), metrics.clone()).expect("memory holds a fresh state");
         let log = Solo::open(clock.clone(), state.clone()).expect("memory does not fail");
         let service = Self::assemble(state, log, None, clock, config, metrics);
         service.core.start_orphans();

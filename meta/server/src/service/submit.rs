@@ -180,6 +180,7 @@ fn is_services(command: &Command) -> bool {
             | Command::Relocate(_)
             | Command::Restage { .. }
             | Command::RaiseIncarnation { .. }
+            | Command::RaiseFormatLevel { .. }
     )
 }
 

@@ -6,6 +6,7 @@ mod conformance;
 mod doubt;
 mod dumps;
 mod images;
+mod level;
 mod life;
 mod machine;
 mod packs;

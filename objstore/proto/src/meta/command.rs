@@ -109,6 +109,8 @@ pub enum Command {
     /// What was granted before may have been granted once more by commands that are lost: the incarnation goes up by one, and to `at_least`,
     /// so that no stripe id is given twice. Sent by the service, before anybody is served. Replies `Done`.
     RaiseIncarnation { at_least: u32 },
+    /// Raises the format level to at least `level`. Sent by the service. Replies `Done`. A level-1 log contains no variant from here on.
+    RaiseFormatLevel { level: u32 },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,0 +1,24 @@
+//! Raising the format level of a running cluster.
+
+use crate::roles::data::Running;
+use crate::upgrade;
+use holdfast_objstore_base::level::FormatLevel;
+
+impl Running {
+    /// Raises the cluster to the newest level and returns the previous level. Call it on the data thread.
+    pub async fn upgrade(&self) -> anyhow::Result<FormatLevel> {
+        let _no_osd_changes = self.osds.change.lock().await;
+        let (previous, osds) = (self.layout.level.get(), self.osds.clone());
+        let committing = tokio::task::spawn_blocking(move || {
+            upgrade::commit_newest(osds.disk(), &osds.layout(), |change| {
+                osds.rewrite(|layout| {
+                    change(layout);
+                    Ok(layout.clone())
+                })
+            })
+        });
+        committing.await??;
+        self.service.raise_format_level(FormatLevel::NEWEST).await?;
+        Ok(previous)
+    }
+}

@@ -1,0 +1,35 @@
+//! The format level and the command that raises it.
+
+use super::world::World;
+use crate::{MemKv, SERVICE_EPOCH, SERVICE_SESSION, apply, format_level, initialise, keys};
+use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_proto::meta::{Command, MetaError, Reply, Request};
+
+#[test]
+fn a_log_replayed_from_its_start_begins_at_level_1() {
+    let mut kv = MemKv::default();
+    initialise(&mut kv).unwrap();
+    assert_eq!(kv.0[&keys::header()], b"HFMS\0\0\0\x01"[..]);
+}
+
+#[test]
+fn only_the_service_raises_the_level_and_nothing_lowers_it() {
+    let mut w = World::at_level(FormatLevel::V1);
+    w.fails(Command::RaiseFormatLevel { level: 2 }, MetaError::NotPermitted);
+    assert_eq!(format_level(&w.kv).unwrap(), FormatLevel::V1);
+    for level in [2, 2, 1, 0] {
+        assert_eq!(w.serve(Command::RaiseFormatLevel { level }), Reply::Done);
+        initialise(&mut w.kv).unwrap();
+        assert_eq!(format_level(&w.kv).unwrap(), FormatLevel::V2);
+    }
+}
+
+#[test]
+fn an_unknown_level_stops_the_replica_and_changes_nothing() {
+    let mut w = World::new();
+    let before = w.kv.clone();
+    let command = Command::RaiseFormatLevel { level: FormatLevel::NEWEST.0 + 1 };
+    let request = Request { session: SERVICE_SESSION, epoch: SERVICE_EPOCH, seq: 0, acked: 0, command };
+    assert!(apply(&mut w.kv, w.index + 1, w.now, &request).is_err());
+    assert_eq!(w.kv, before);
+}
