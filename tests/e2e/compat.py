@@ -1,0 +1,110 @@
+"""Clusters made by the first release (tests/fixtures/level1), and that release's binary."""
+import contextlib
+import fcntl
+import hashlib
+import json
+import os
+import shutil
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from cluster import HOLDFAST, REPO, Cluster, run
+from dataset import Dataset
+
+RELEASE = "40e203f"
+FIXTURES = REPO / "tests/fixtures/level1"
+SEPARATE = {"HOLDFAST_TEST_FOLDERS_ARE_DEVICES": "1"}
+# Arguments of Cluster. Directories are relative to the fixture.
+SHAPES: dict[str, dict[str, Any]] = {
+    "clean": {"dirs": ["data"], "osds": 6, "code": "4+2"},
+    "killed": {"dirs": ["data"], "osds": 3, "code": "2+1"},
+    "mirrored": {"dirs": ["disk0", "disk1", "disk2"], "code": "2+1", "env": SEPARATE},
+    "devices": {"dirs": ["dev0", "dev1", "dev2"], "code": "2+1"},
+    "multipart": {"dirs": ["data"], "osds": 2, "code": "1+1"},
+    "backup": {"dirs": ["data"], "osds": 1, "code": "1+0"},
+}
+
+
+class FixtureCluster(Cluster):
+    """A cluster with the shape of a fixture. `binary` selects the release that serves it."""
+
+    def __init__(self, root: Path, name: str) -> None:
+        shape = SHAPES[name]
+        super().__init__(root, **{**shape, "dirs": [root / d for d in shape["dirs"]]})
+        self.root, self.binary, self.dataset = root, HOLDFAST, Dataset()
+        self.backup = root / "metadata.backup"
+        if name == "devices":
+            self.data = str(root / "meta")
+            self.options += ["--meta", self.data]
+
+    def command(self) -> list[str]:
+        return [self.binary, *super().command()[1:]]
+
+    def admin(self, *args: object, check: bool = True) -> subprocess.CompletedProcess[str]:
+        return run(self.binary, "admin", *args, "--data", self.data, env=self.env, check=check)
+
+    def cluster_files(self) -> list[dict[str, Any]]:
+        return [json.loads(path.read_text()) for path in sorted(self.root.glob("*/holdfast.json"))]
+
+    def assert_level(self, level: int) -> None:
+        assert self.status()["format_level"] == level
+        assert {file["format"] for file in self.cluster_files()} <= ({1, 2} if level == 1 else {level + 1})
+
+    def metadata_level(self) -> int:
+        """The level in the metadata database of the stopped cluster."""
+        lines = run(HOLDFAST, "dump", os.path.join(self.data, "meta"), "--key", "01", "--json").stdout.splitlines()
+        return next(row["version"] for row in map(json.loads, lines) if row.get("key") == "01")
+
+
+@contextlib.contextmanager
+def attached(root: Path, name: str) -> Iterator[FixtureCluster]:
+    """The stopped cluster in `root`. Each devN.image gets a loop device behind the link devN."""
+    with contextlib.ExitStack() as cleanup:
+        for image in root.glob("dev?.image"):
+            device = run("losetup", "-f", "--show", image).stdout.strip()
+            cleanup.callback(run, "losetup", "-d", device)
+            image.with_suffix("").symlink_to(device)
+            cleanup.callback(image.with_suffix("").unlink)
+        cluster = FixtureCluster(root, name)
+        cleanup.callback(cluster.destroy)
+        yield cluster
+
+
+@contextlib.contextmanager
+def unpacked(work: str, name: str) -> Iterator[FixtureCluster]:
+    """A stopped copy of a fixture."""
+    root = Path(work, name)
+    root.mkdir()
+    run("tar", "-xf", FIXTURES / f"{name}.tar.xz", "-C", root)
+    with attached(root, name) as cluster:
+        cluster.dataset = Dataset(**json.loads((root / "dataset.json").read_text()))
+        yield cluster
+    shutil.rmtree(root)
+
+
+def fingerprint(root: Path) -> dict[Path, str]:
+    """The digest of every regular file below `root`."""
+    return {path: hashlib.sha1(path.read_bytes()).hexdigest() for path in root.rglob("*") if path.is_file()}
+
+
+def released_binary() -> str | None:
+    """$HOLDFAST_RELEASED, or a build of the release under target/. None if the checkout lacks that commit."""
+    if given := os.environ.get("HOLDFAST_RELEASED"):
+        return os.path.abspath(given)
+    home = REPO / "target" / f"release-{RELEASE}"
+    binary, source = home / "holdfast", home / "source"
+    home.mkdir(parents=True, exist_ok=True)
+    with open(home / "lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not binary.exists():
+            if run("git", "-C", REPO, "cat-file", "-e", RELEASE, check=False).returncode != 0:
+                return None
+            source.mkdir(exist_ok=True)
+            run("git", "-C", REPO, "archive", "-o", source / "source.tar", RELEASE)
+            run("tar", "-xf", "source.tar", cwd=source)
+            run("cargo", "build", "--locked", "--bin", "holdfast", "--target-dir", "target", cwd=source, timeout=3000)
+            (source / "target/debug/holdfast").rename(binary)
+            shutil.rmtree(source)
+    return str(binary)
