@@ -27,13 +27,6 @@ pub struct KernelInfo {
     pub max_readahead: u32,
 }
 
-impl KernelInfo {
-    /// Whether the kernel takes [`crate::Notify::inc_epoch`].
-    pub fn supports_inc_epoch(&self) -> bool {
-        (self.major, self.minor) >= (crate::wire::MAJOR, crate::wire::MINOR_INC_EPOCH)
-    }
-}
-
 /// What the filesystem wants at INIT.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct InitReply {

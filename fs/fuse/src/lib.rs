@@ -13,6 +13,7 @@ mod dev;
 mod dirbuf;
 mod encode;
 mod filesystem;
+mod fuseblk;
 mod fuser;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
@@ -31,6 +32,7 @@ mod wire;
 pub use dev::LoopError;
 pub use dirbuf::{DirBuffer, DirPlusBuffer, Dirent};
 pub use filesystem::{Answer, Context, Filesystem, Forget, InitReply, KernelInfo};
+pub use fuseblk::fsname_of;
 pub use mount::{Mounted, RunError, Unmounter, mount};
 pub use mountpoint::{FS_TYPE, MountError, Unmounted, check_mountpoint};
 pub use notify::{Notifier, Notify, NotifyError, NotifyResult};

@@ -7,7 +7,7 @@ use crate::dev::{self, Agreed, DevFd, InitError};
 use crate::filesystem::Filesystem;
 use crate::fuser;
 use crate::mountpoint::{self, MountError, Unmounted};
-use crate::notify::{self, Notifier};
+use crate::notify::Notifier;
 use crate::options::{Binding, MountOptions};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -124,18 +124,12 @@ fn mount_dev(o: &MountOptions, path: &Path, filesystem: Arc<dyn Filesystem>) -> 
     let fd = open_device(path, false)?;
     mountpoint::mount(fd.as_raw_fd(), path, o)?;
     let guard = guard(path);
-    let Agreed { kernel, flags, max_write } = dev::negotiate(&fd, &*filesystem, o).map_err(|e| match e {
+    let Agreed { flags, max_write } = dev::negotiate(&fd, &*filesystem, o).map_err(|e| match e {
         InitError::Old(k) => MountError::OldKernel { major: k.major, minor: k.minor },
         InitError::Io(error) => io(error),
     })?;
     let fd = Arc::new(fd);
-    // Weak, so that the connection ends with the loop even while notifiers are kept.
-    let weak = Arc::downgrade(&fd);
-    let write = move |m: &notify::Message| match weak.upgrade() {
-        Some(fd) => notify::with_bytes(m, |parts| fd.write(parts)),
-        None => Err(io::Error::from_raw_os_error(libc::ENODEV)),
-    };
-    let notifier = Notifier::start(kernel.supports_inc_epoch(), Box::new(write)).map_err(io)?;
+    let notifier = Notifier::on(&fd).map_err(io)?;
     let live = Live::Dev(dev::Loop { fd, filesystem: filesystem.clone(), max_write });
     Ok(Mounted { live, filesystem, notifier, guard, flags })
 }
@@ -143,11 +137,11 @@ fn mount_dev(o: &MountOptions, path: &Path, filesystem: Arc<dyn Filesystem>) -> 
 fn mount_fuser(o: &MountOptions, path: &Path, filesystem: Arc<dyn Filesystem>) -> Result<Mounted, MountError> {
     use std::os::fd::AsRawFd;
     let io = |error| MountError::Io { path: path.into(), error };
-    let fd = open_device(path, true)?;
+    let fd = Arc::new(open_device(path, true)?);
     mountpoint::mount(fd.as_raw_fd(), path, o)?;
     let guard = guard(path);
-    let (session, flags) = fuser::Session::start(fd.into_owned(), filesystem.clone(), o).map_err(io)?;
-    let notifier = Notifier::start(false, session.notify_writer()).map_err(io)?;
+    let (session, flags) = fuser::Session::start(fd.clone(), filesystem.clone(), o).map_err(io)?;
+    let notifier = Notifier::on(&fd).map_err(io)?;
     Ok(Mounted { live: Live::Fuser(session), filesystem, notifier, guard, flags })
 }
 

@@ -1,5 +1,6 @@
 //! The mount point: what is there now, mounting on it, and taking the mount away.
 
+use crate::fuseblk;
 use crate::options::MountOptions;
 use holdfast_objstore_base::real::{MountLine, mounts};
 use std::ffi::CString;
@@ -32,6 +33,8 @@ pub enum MountError {
     NotPermitted(PathBuf),
     #[error("the kernel speaks FUSE {major}.{minor}; at least 7.31 is needed")]
     OldKernel { major: u32, minor: u32 },
+    #[error("mount option 'syncfs' cannot be used: {0}; leave it out and use `holdfast admin sync` in place of sync")]
+    NoSyncfs(String),
     #[error("mounting on {} failed: {error}", .path.display())]
     Io { path: PathBuf, error: io::Error },
 }
@@ -100,7 +103,7 @@ pub(crate) fn prepare(path: &Path) -> Result<PathBuf, MountError> {
         if statfs_errno(&real) != libc::ENOTCONN {
             return Err(MountError::Busy(real));
         }
-        if there.fs_type != FS_TYPE {
+        if there.fs_type != FS_TYPE && there.fs_type != fuseblk::FS_TYPE {
             return Err(MountError::Dead(real));
         }
         umount2(&real, libc::MNT_DETACH).map_err(io)?;
@@ -112,10 +115,11 @@ pub(crate) fn prepare(path: &Path) -> Result<PathBuf, MountError> {
     Ok(real)
 }
 
-/// Whether a mount on `path` can be tried: what [`crate::mount`] would refuse before it asks the kernel is refused here. A mount of ours
+/// Whether a mount can be tried: what [`crate::mount`] would refuse before it asks the kernel is refused here. A mount of ours
 /// whose daemon died is cleared away.
-pub fn check_mountpoint(path: &Path) -> Result<(), MountError> {
-    let real = prepare(path)?;
+pub fn check_mountpoint(options: &MountOptions) -> Result<(), MountError> {
+    let real = prepare(&options.mountpoint)?;
+    fuseblk::device_for(options)?;
     crate::mount::open_device(&real, false).map(drop)
 }
 
@@ -146,9 +150,17 @@ pub(crate) fn mount(fd: RawFd, path: &Path, o: &MountOptions) -> Result<(), Moun
     if o.default_permissions {
         data.push_str(",default_permissions");
     }
+    let device = fuseblk::device_for(o)?;
+    let (source, fs_type) = match &device {
+        Some(device) => {
+            data.push_str(",blksize=4096");
+            (&device.path, fuseblk::FS_TYPE)
+        }
+        None => (&o.fsname, FS_TYPE),
+    };
     let call = || -> io::Result<()> {
-        let (source, target) = (cstring(o.fsname.as_bytes())?, cstring(path.as_os_str().as_bytes())?);
-        let (kind, data) = (cstring(FS_TYPE.as_bytes())?, cstring(data.as_bytes())?);
+        let (source, target) = (cstring(source.as_bytes())?, cstring(path.as_os_str().as_bytes())?);
+        let (kind, data) = (cstring(fs_type.as_bytes())?, cstring(data.as_bytes())?);
         // SAFETY: all five are strings ended by a zero byte that outlive the call.
         let rc = unsafe { libc::mount(source.as_ptr(), target.as_ptr(), kind.as_ptr(), flags, data.as_ptr().cast()) };
         if rc == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
@@ -190,7 +202,8 @@ pub(crate) fn abort(path: &Path) -> io::Result<()> {
 /// Writes the kernel's read-ahead for the mount, which INIT can only lower.
 pub(crate) fn set_read_ahead(path: &Path, bytes: u32) -> io::Result<()> {
     let line = mounted_at(path)?.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
-    std::fs::write(format!("/sys/class/bdi/{}/read_ahead_kb", line.device), (bytes / 1024).to_string())
+    let suffix = if line.fs_type == fuseblk::FS_TYPE { "-fuseblk" } else { "" };
+    std::fs::write(format!("/sys/class/bdi/{}{suffix}/read_ahead_kb", line.device), (bytes / 1024).to_string())
 }
 
 #[cfg(test)]

@@ -1,15 +1,18 @@
 //! Telling the kernel to drop what it caches.
 //!
-//! What it is: a bounded queue and a thread of its own that writes notifications to the device. What always holds: a notification may
+//! What it is: two bounded queues, for inodes and for names, each with a thread that writes notifications to the device.
+//! What always holds: a notification may
 //! wait inside the kernel for page or directory locks that a request in flight holds, so it is never written from the
-//! thread that answers requests, and the writer holds no lock. Notifications are written in the order they were queued.
+//! thread that answers requests, and the writer holds no lock. Each queue is written in order.
 //! "Not cached" is success. What it leaves out: storing into and reading from the page cache.
 
+use crate::dev::DevFd;
 use crate::op::NodeId;
 use crate::wire::{InvalEntryOut, InvalInodeOut, OutHeader, notify};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use std::io;
+use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 use zerocopy::IntoBytes;
 
@@ -39,14 +42,9 @@ pub trait Notify: Send + Sync + 'static {
     /// drops attributes only. Pushes dirty pages of shared mappings to the filesystem first.
     fn inval_inode(&self, node: NodeId, offset: i64, len: i64) -> BoxFuture<'static, NotifyResult>;
 
-    /// Drops a name. Takes the directory's lock.
+    /// Expires a name: the kernel looks it up again, and keeps the entry if it is unchanged. Takes the directory's lock.
+    /// A kernel without [`crate::flags::HAS_EXPIRE_ONLY`] drops the entry instead, and unmounts everything below it.
     fn inval_entry(&self, parent: NodeId, name: Bytes) -> BoxFuture<'static, NotifyResult>;
-
-    /// Makes every cached name of the mount be looked up again. Takes no directory lock.
-    fn inc_epoch(&self) -> BoxFuture<'static, NotifyResult>;
-
-    /// Whether `inc_epoch` works.
-    fn supports_inc_epoch(&self) -> bool;
 }
 
 /// One notification.
@@ -54,40 +52,55 @@ pub trait Notify: Send + Sync + 'static {
 pub(crate) enum Message {
     Inode { node: NodeId, offset: i64, len: i64 },
     Entry { parent: NodeId, name: Bytes },
-    Epoch,
 }
-
-/// How a binding writes one; called on the notifier's thread.
-pub(crate) type Writer = Box<dyn FnMut(&Message) -> io::Result<()> + Send>;
 
 type Queued = (Message, oneshot::Sender<NotifyResult>);
 
-/// The real [`Notify`]. Its thread ends when all clones are gone, or when the mount is.
+/// The real [`Notify`]. Its threads end when all clones are gone, or when the mount is.
 #[derive(Clone)]
 pub struct Notifier {
-    queue: mpsc::Sender<Queued>,
-    inc_epoch: bool,
+    inodes: mpsc::Sender<Queued>,
+    /// Separate, because the holder of a directory's lock may be waiting for the invalidation of an inode.
+    names: mpsc::Sender<Queued>,
+}
+
+fn spawn_writer(write: impl Fn(&Message) -> io::Result<()> + Send + 'static) -> io::Result<mpsc::Sender<Queued>> {
+    let (queue, mut rx) = mpsc::channel::<Queued>(QUEUE_MAX);
+    std::thread::Builder::new().name("fuse-notify".into()).spawn(move || {
+        while let Some((message, done)) = rx.blocking_recv() {
+            let result = outcome(write(&message));
+            let over = result == Err(NotifyError::Gone);
+            // A receiver that has gone away wanted the deed, not the word.
+            let _ = done.send(result);
+            if over {
+                return;
+            }
+        }
+    })?;
+    Ok(queue)
 }
 
 impl Notifier {
-    pub(crate) fn start(inc_epoch: bool, mut write: Writer) -> io::Result<Self> {
-        let (queue, mut rx) = mpsc::channel::<Queued>(QUEUE_MAX);
-        std::thread::Builder::new().name("fuse-notify".into()).spawn(move || {
-            while let Some((message, done)) = rx.blocking_recv() {
-                let result = outcome(write(&message));
-                let over = result == Err(NotifyError::Gone);
-                // A receiver that has gone away wanted the deed, not the word.
-                let _ = done.send(result);
-                if over {
-                    return;
-                }
-            }
-        })?;
-        Ok(Self { queue, inc_epoch })
+    /// Writes to `device` without keeping it open, so that the connection ends with its binding.
+    pub(crate) fn on(device: &Arc<DevFd>) -> io::Result<Self> {
+        let device = Arc::downgrade(device);
+        Self::start(move |message| {
+            let gone = || io::Error::from_raw_os_error(libc::ENODEV);
+            let device = device.upgrade().ok_or_else(gone)?;
+            // After an unmount, older kernels answer ENOENT and newer ones EINVAL. Both have other meanings on a live mount.
+            with_bytes(message, |parts| device.write(parts)).map_err(|e| if device.is_disconnected() { gone() } else { e })
+        })
+    }
+
+    fn start(write: impl Fn(&Message) -> io::Result<()> + Clone + Send + 'static) -> io::Result<Self> {
+        Ok(Self { inodes: spawn_writer(write.clone())?, names: spawn_writer(write)? })
     }
 
     fn send(&self, message: Message) -> BoxFuture<'static, NotifyResult> {
-        let queue = self.queue.clone();
+        let queue = match message {
+            Message::Inode { .. } => self.inodes.clone(),
+            Message::Entry { .. } => self.names.clone(),
+        };
         Box::pin(async move {
             let (tx, rx) = oneshot::channel();
             queue.send((message, tx)).await.map_err(|_| NotifyError::Gone)?;
@@ -104,17 +117,6 @@ impl Notify for Notifier {
     fn inval_entry(&self, parent: NodeId, name: Bytes) -> BoxFuture<'static, NotifyResult> {
         self.send(Message::Entry { parent, name })
     }
-
-    fn inc_epoch(&self) -> BoxFuture<'static, NotifyResult> {
-        if !self.inc_epoch {
-            return Box::pin(std::future::ready(Err(NotifyError::Unsupported)));
-        }
-        self.send(Message::Epoch)
-    }
-
-    fn supports_inc_epoch(&self) -> bool {
-        self.inc_epoch
-    }
 }
 
 fn outcome(result: io::Result<()>) -> NotifyResult {
@@ -128,7 +130,7 @@ fn outcome(result: io::Result<()>) -> NotifyResult {
 }
 
 /// Hands the runs of bytes of a notification to `write`.
-pub(crate) fn with_bytes(message: &Message, write: impl FnOnce(&[io::IoSlice<'_>]) -> io::Result<()>) -> io::Result<()> {
+fn with_bytes(message: &Message, write: impl FnOnce(&[io::IoSlice<'_>]) -> io::Result<()>) -> io::Result<()> {
     let head = |len: usize, code: i32| OutHeader { len: (16 + len) as u32, error: code, unique: 0 };
     match message {
         Message::Inode { node, offset, len } => {
@@ -137,11 +139,10 @@ pub(crate) fn with_bytes(message: &Message, write: impl FnOnce(&[io::IoSlice<'_>
             write(&[io::IoSlice::new(h.as_bytes()), io::IoSlice::new(body.as_bytes())])
         }
         Message::Entry { parent, name } => {
-            let body = InvalEntryOut { parent: parent.0, namelen: name.len() as u32, flags: 0 };
+            let body = InvalEntryOut { parent: parent.0, namelen: name.len() as u32, flags: notify::EXPIRE_ONLY };
             let h = head(16 + name.len() + 1, notify::INVAL_ENTRY);
             write(&[io::IoSlice::new(h.as_bytes()), io::IoSlice::new(body.as_bytes()), io::IoSlice::new(name), io::IoSlice::new(&[0])])
         }
-        Message::Epoch => write(&[io::IoSlice::new(head(0, notify::INC_EPOCH).as_bytes())]),
     }
 }
 
@@ -149,7 +150,6 @@ pub(crate) fn with_bytes(message: &Message, write: impl FnOnce(&[io::IoSlice<'_>
 mod tests {
     use super::*;
     use parking_lot::Mutex;
-    use std::sync::Arc;
 
     fn rt() -> tokio::runtime::Runtime {
         tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
@@ -159,31 +159,26 @@ mod tests {
     fn notifications_are_written_in_order_and_not_cached_is_success() {
         let seen = Arc::new(Mutex::new(Vec::new()));
         let log = seen.clone();
-        let n = Notifier::start(
-            true,
-            Box::new(move |m| {
-                log.lock().push(m.clone());
-                Err(io::Error::from_raw_os_error(libc::ENOENT))
-            }),
-        )
+        let n = Notifier::start(move |m| {
+            log.lock().push(m.clone());
+            Err(io::Error::from_raw_os_error(libc::ENOENT))
+        })
         .unwrap();
         rt().block_on(async {
             n.inval_inode(NodeId(5), -1, 0).await.unwrap();
             n.inval_entry(NodeId(1), Bytes::from_static(b"x")).await.unwrap();
-            n.inc_epoch().await.unwrap();
         });
         let seen = seen.lock();
-        assert_eq!(seen.len(), 3);
-        assert_eq!(seen[2], Message::Epoch);
+        assert_eq!(seen.len(), 2);
+        assert_eq!(seen[1], Message::Entry { parent: NodeId(1), name: Bytes::from_static(b"x") });
     }
 
     #[test]
     fn the_end_of_the_mount_ends_the_notifier_and_every_waiter() {
-        let n = Notifier::start(false, Box::new(|_| Err(io::Error::from_raw_os_error(libc::ENODEV)))).unwrap();
+        let n = Notifier::start(|_| Err(io::Error::from_raw_os_error(libc::ENODEV))).unwrap();
         rt().block_on(async {
             assert_eq!(n.inval_inode(NodeId(5), 0, 0).await, Err(NotifyError::Gone));
             assert_eq!(n.inval_inode(NodeId(5), 0, 0).await, Err(NotifyError::Gone));
-            assert_eq!(n.inc_epoch().await, Err(NotifyError::Unsupported));
         });
     }
 }

@@ -357,4 +357,6 @@ pub enum Op {
     Fallocate(Fallocate),
     Lseek(Lseek),
     CopyFileRange(CopyFileRange),
+    /// sync(2) or syncfs(2), on a mount with the `syncfs` option.
+    Syncfs,
 }

@@ -28,6 +28,8 @@ pub struct MountOptions {
     pub dev: bool,
     pub exec: bool,
     pub atime: bool,
+    /// Mount as `fuseblk`, so that sync(2) and syncfs(2) reach the filesystem.
+    pub syncfs: bool,
     /// Bytes of the largest WRITE and READ: 128 KiB to 1 MiB, whole pages.
     pub max_write: u32,
     /// Bytes the kernel reads ahead in its page cache.
@@ -54,6 +56,7 @@ impl Default for MountOptions {
             dev: false,
             exec: true,
             atime: true,
+            syncfs: false,
             max_write: MIB as u32,
             read_ahead: MIB as u32,
             max_background: 128,
@@ -97,6 +100,8 @@ fn set_flag(o: &mut MountOptions, key: &str) -> Result<(), String> {
         "noexec" => o.exec = false,
         "atime" => o.atime = true,
         "noatime" => o.atime = false,
+        "syncfs" => o.syncfs = true,
+        "nosyncfs" => o.syncfs = false,
         "allow_other" => o.allow_other = true,
         "default_permissions" => o.default_permissions = true,
         "defaults" | "_netdev" | "relatime" => {}

@@ -34,6 +34,9 @@ impl Vfs {
         if let Some(stamp) = self.recent.lock().seen(inode.ino) {
             st.lease.seen_recall(stamp);
         }
+        if !st.lease.is_held() {
+            st.kernel_size.observe(attr.size);
+        }
         match st.lease.grant(grant, using) {
             Granted::New => {
                 self.bury(st.discard());

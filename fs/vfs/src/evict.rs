@@ -2,6 +2,7 @@
 //!
 //! What always holds: nothing of the old session is used again: no grant, no id, no unpublished stripe; never a silent resume.
 
+use crate::append::KernelSize;
 use crate::session::{Events, Session};
 use crate::types::Error;
 use crate::vfs::Vfs;
@@ -35,6 +36,7 @@ impl Vfs {
             let mut st = inode.state.lock();
             self.bury(st.discard());
             st.lease.reset();
+            st.kernel_size = KernelSize::Unknown;
             (st.gate, st.write_gate) = (None, None);
             // Without a handle to write with nothing is mapped to write.
             st.void_pages = (st.write_opens > 0).then_some(generation);
@@ -51,7 +53,6 @@ impl Vfs {
     async fn drop_caches(&self, generation: u64) {
         let mut inodes: Vec<_> = self.inodes.iter().map(|i| (i.state.lock().void_pages.is_none(), i.ino, i.kind)).collect();
         inodes.sort_unstable_by_key(|i| (i.0, i.1));
-        let epochs = self.notify.inc_epoch().await;
         for (_, ino, kind) in inodes {
             let node = self.node_of(ino);
             self.notify.inval_inode(node, 0, 0).await;
@@ -61,11 +62,8 @@ impl Vfs {
                 st.void_pages.take_if(|of| *of == generation);
                 st.old_pages.take_if(|of| *of == generation);
             }
-            if kind == Kind::Dir && !epochs {
-                let names = std::mem::take(&mut inode.state.lock().names);
-                for name in names {
-                    self.notify.inval_entry(node, name).await;
-                }
+            if kind == Kind::Dir {
+                self.expire_names(&inode, None).await;
             }
         }
     }

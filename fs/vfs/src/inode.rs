@@ -4,14 +4,15 @@
 //! there are none.
 //! What it leaves out: I/O.
 
+use crate::append::KernelSize;
 use crate::errors::ErrorLog;
 use crate::extent::{ExtentTree, Place};
 use crate::inline::{Inlined, Keeper};
 use crate::lease::Lease;
+use crate::names::CachedNames;
 use crate::pages::Pages;
 use crate::pending::Unpublished;
 use crate::types::{FileAttr, NodeId};
-use bytes::Bytes;
 use holdfast_objstore_proto::meta::{Attr, CHUNK_BYTES, Kind, MappedExtent, TimeNs};
 use holdfast_objstore_proto::{InodeId, StripeId, StripeMeta};
 use parking_lot::Mutex;
@@ -85,8 +86,11 @@ pub struct State {
     pub old_pages: Option<u64>,
     /// Was emptied, and what it is to hold instead has not been written back.
     pub emptied: bool,
-    /// Names in this directory the kernel may remember, kept only for kernels without epochs.
-    pub names: BTreeSet<Bytes>,
+    /// Boot time of the first close since the last background sync that left unpublished changes, ns.
+    pub closed_at: Option<u64>,
+    pub kernel_size: KernelSize,
+    /// Names in this directory that the kernel may have cached.
+    pub names: Option<Box<CachedNames>>,
 }
 
 /// The committed map as far as it is known, chunk by chunk.

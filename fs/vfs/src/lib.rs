@@ -27,6 +27,7 @@
 //! xattr operations do not exist (the adapter answers EOPNOTSUPP), nor does copy_file_range (ENOSYS).
 
 mod acquire;
+mod append;
 mod budget;
 mod error;
 mod errors;
@@ -40,6 +41,7 @@ mod inline;
 mod inode;
 mod lease;
 pub mod metrics;
+mod names;
 mod ops;
 mod pages;
 mod pending;

@@ -16,7 +16,6 @@ use holdfast_objstore_proto::meta::Kind;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Recalls of inodes not in the table, remembered while answers that may carry grants are on their way.
@@ -33,8 +32,6 @@ const RECENT_MAX: usize = 64 << 10;
 const OPEN_ROUNDS: usize = 2;
 /// How long an invalidation may wait for pages that those at the gate hold, before the gate opens for them.
 const GATE_WAIT: Duration = Duration::from_millis(200);
-/// How long an entry's invalidation may wait for the directory's lock in the kernel, before the answer goes without it.
-const ENTRY_WAIT: Duration = Duration::from_secs(1);
 
 impl RecentRecalls {
     pub(crate) fn note(&mut self, ino: InodeId, stamp: u64) {
@@ -166,6 +163,8 @@ impl Vfs {
                 }
                 let read = st.read_meanwhile.take();
                 if read.is_none() && st.reading == 0 && st.is_clean() {
+                    let size = st.size();
+                    st.kernel_size.yield_at(size);
                     st.lease.yielded();
                     self.bury(st.discard());
                     (st.gate, st.write_gate) = (None, None);
@@ -194,39 +193,11 @@ impl Vfs {
     async fn yield_dir(&self, yielding: &Yielding<'_>, name: Option<Bytes>) {
         let dir = yielding.inode;
         let node = self.node_of(dir.ino);
-        if !self.has_epochs().await || !self.notify.inc_epoch().await {
-            let mut names: Vec<Bytes> = std::mem::take(&mut dir.state.lock().names).into_iter().collect();
-            if let Some(name) = name.filter(|n| !names.contains(n)) {
-                names.push(name);
-            }
-            let notify = self.notify.clone();
-            let all = async move { futures::future::join_all(names.into_iter().map(|n| notify.inval_entry(node, n))).await };
-            // An operation of ours in this directory may hold its lock and wait for the change that waits for us. Then the names are
-            // invalidated as soon as it lets go, which is before anyone can look them up.
-            let all = self.runtime.spawn(all);
-            let _ = tokio::time::timeout(ENTRY_WAIT, all).await;
-        }
+        self.expire_names(dir, name).await;
         self.notify.inval_inode(node, -1, 0).await;
         let mut st = dir.state.lock();
         if yielding.goes_on(&st) {
             st.lease.yielded();
-        }
-    }
-
-    /// Whether the kernel is known to lack epochs, so that names have to be remembered one by one.
-    pub(crate) fn epochs_missing(&self) -> bool {
-        self.epochs.load(Ordering::Acquire) != 1
-    }
-
-    /// Whether names can be dropped by epoch; asked of the kernel once.
-    pub(crate) async fn has_epochs(&self) -> bool {
-        match self.epochs.load(Ordering::Acquire) {
-            0 => {
-                let yes = self.notify.inc_epoch().await;
-                self.epochs.store(if yes { 1 } else { 2 }, Ordering::Release);
-                yes
-            }
-            known => known == 1,
         }
     }
 }

@@ -281,10 +281,25 @@ pub trait KernelNotify: Send + Sync + 'static {
     /// FUSE_NOTIFY_INVAL_INODE. `offset < 0`: attributes only. Otherwise also pages of `[offset, offset + len)`, `len` 0: to the end;
     /// dirty mapped pages come back as WRITEs before it completes.
     fn inval_inode(&self, node: NodeId, offset: i64, len: i64) -> BoxFuture<'static, ()>;
-    /// FUSE_NOTIFY_INVAL_ENTRY. Takes the directory's lock in the kernel.
+    /// FUSE_NOTIFY_INVAL_ENTRY with FUSE_EXPIRE_ONLY. Takes the directory's lock in the kernel.
     fn inval_entry(&self, parent: NodeId, name: Bytes) -> BoxFuture<'static, ()>;
-    /// FUSE_NOTIFY_INC_EPOCH: every name the kernel has is looked up anew. False when kernel or binding lack it.
-    fn inc_epoch(&self) -> BoxFuture<'static, bool>;
+}
+
+/// Kernel behaviour that decides what the kernel may cache. The default has every feature.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct KernelFeatures {
+    /// A name can be expired without unmounting what is below it. Otherwise no name is cached.
+    pub expires_names: bool,
+    /// Expiry also reaches names that are cached as absent. Otherwise those are not cached.
+    pub expires_absent_names: bool,
+    /// FOPEN_DIRECT_IO handles can be mapped, and their writes drop cached pages (Linux 6.6). Otherwise that flag is not used.
+    pub coherent_direct_io: bool,
+}
+
+impl Default for KernelFeatures {
+    fn default() -> Self {
+        Self { expires_names: true, expires_absent_names: true, coherent_direct_io: true }
+    }
 }
 
 /// For a vfs without a kernel above it.
@@ -296,9 +311,6 @@ impl KernelNotify for NoKernel {
     }
     fn inval_entry(&self, _: NodeId, _: Bytes) -> BoxFuture<'static, ()> {
         Box::pin(std::future::ready(()))
-    }
-    fn inc_epoch(&self) -> BoxFuture<'static, bool> {
-        Box::pin(std::future::ready(true))
     }
 }
 

@@ -14,7 +14,7 @@ use crate::inode::Inode;
 use crate::metrics::Metrics;
 use crate::recall::RecentRecalls;
 use crate::session::{Events, Session};
-use crate::types::{Config, Error, FileAttr, HandleId, KernelNotify, NodeId, ROOT, Result};
+use crate::types::{Config, Error, FileAttr, HandleId, KernelFeatures, KernelNotify, NodeId, ROOT, Result};
 use dashmap::DashMap;
 use futures::stream::{self, StreamExt};
 use holdfast_meta_client::MetaService;
@@ -26,8 +26,8 @@ use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Attr, Bucket, Kind, Name, Shape, TimeNs};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore};
 
@@ -78,8 +78,7 @@ pub struct Vfs {
     /// Stripes in flight from buffered writes.
     pub(crate) flights: Semaphore,
     pub(crate) recent: Mutex<RecentRecalls>,
-    /// 0: not asked yet, 1: the kernel has epochs, 2: it has not.
-    pub(crate) epochs: AtomicU8,
+    kernel: OnceLock<KernelFeatures>,
     pub(crate) maps: Mutex<LoadedMaps>,
     /// Bytes kept with maps.
     pub(crate) inlined: Keeper,
@@ -135,7 +134,7 @@ impl Vfs {
             pressable: Mutex::default(),
             flights: Semaphore::new(config.stripes_in_flight_max),
             recent: Mutex::default(),
-            epochs: AtomicU8::new(0),
+            kernel: OnceLock::new(),
             maps: Mutex::default(),
             inlined: Keeper::default(),
             garbage: Mutex::default(),
@@ -166,6 +165,15 @@ impl Vfs {
         Ok(vfs)
     }
 
+    /// Describes the kernel above this mount. Call it once, before the first operation.
+    pub fn set_kernel(&self, features: KernelFeatures) {
+        self.kernel.get_or_init(|| features);
+    }
+
+    pub(crate) fn kernel(&self) -> KernelFeatures {
+        self.kernel.get().copied().unwrap_or_default()
+    }
+
     pub fn metrics(&self) -> &Arc<Metrics> {
         &self.metrics
     }
@@ -189,10 +197,11 @@ impl Vfs {
             let mut st = inode.state.lock();
             if st.is_clean() && st.unpublished.dead_len() == 0 {
                 st.active = false;
+                st.closed_at = None;
                 self.active.lock().remove(&inode.ino);
                 return false;
             }
-            !st.syncing && st.unpublished_since.is_none_or(|since| now.saturating_sub(since) >= age)
+            !st.syncing && (st.take_due_close(now) || st.unpublished_since.is_none_or(|since| now.saturating_sub(since) >= age))
         });
         stream::iter(old.collect::<Vec<_>>())
             .for_each_concurrent(SYNCS_AT_ONCE, |inode| async move { self.sync_in_background(&inode).await })
@@ -328,7 +337,10 @@ impl Vfs {
 
     /// Attributes for the kernel and how long it may keep them. `committed` counts where nothing is held.
     pub(crate) fn attr_of(&self, inode: &Inode, committed: &Attr) -> (FileAttr, Duration) {
-        let st = inode.state.lock();
+        let mut st = inode.state.lock();
+        if !st.lease.is_held() {
+            st.kernel_size.observe(committed.size);
+        }
         let valid = if st.lease.may_cache() { self.config.valid } else { Duration::ZERO };
         (st.overlay(committed, self.node_of(inode.ino)), valid)
     }

@@ -182,6 +182,7 @@ fn said(status: tonic::Status) -> anyhow::Error {
 fn mount_source(point: &Path) -> anyhow::Result<Option<PathBuf>> {
     let table = mounts().context("cannot read the mount table")?;
     // The last mount on a point is the one that shows.
-    let source = table.iter().rfind(|m| m.at == point).and_then(|m| m.source.to_str()?.strip_prefix(SOURCE_PREFIX));
-    Ok(source.map(PathBuf::from))
+    let Some(mount) = table.iter().rfind(|m| m.at == point) else { return Ok(None) };
+    let source = holdfast_fs_fuse::fsname_of(mount).with_context(|| format!("cannot read {}", mount.source.display()))?;
+    Ok(source.to_str().and_then(|s| s.strip_prefix(SOURCE_PREFIX)).map(PathBuf::from))
 }

@@ -112,7 +112,7 @@ fn prepare(args: &Up, disk: &RealDisk) -> anyhow::Result<Prepared> {
         room::refuse_small(&layout, disk)?;
     }
     if let Some(m) = &mount {
-        holdfast_fs_fuse::check_mountpoint(&m.mountpoint)?;
+        holdfast_fs_fuse::check_mountpoint(m)?;
         keep_apart(&m.mountpoint, &layout, disk)?;
         if layout.fresh && args.bucket.as_bytes() != data::HOME {
             bail!(

@@ -44,19 +44,4 @@ impl KernelNotify for Kernel {
             }
         })
     }
-    fn inc_epoch(&self) -> BoxFuture<'static, bool> {
-        let sent = self.0.get().map(|n| n.inc_epoch());
-        Box::pin(async move {
-            match sent {
-                None => true,
-                Some(s) => match s.await {
-                    Err(NotifyError::Unsupported) => false,
-                    other => {
-                        done("raising the epoch", other);
-                        true
-                    }
-                },
-            }
-        })
-    }
 }

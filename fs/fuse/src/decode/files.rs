@@ -30,6 +30,7 @@ pub(super) fn decode(code: u32, ino: NodeId, c: &mut Cursor<'_>) -> Result<Optio
         }
         opcode::FSYNC => Op::Fsync(fsync(ino, c)?),
         opcode::FSYNCDIR => Op::Fsyncdir(fsync(ino, c)?),
+        opcode::SYNCFS => Op::Syncfs,
         opcode::OPENDIR => Op::Opendir(Opendir { ino, flags: c.take::<OpenIn>()?.flags as i32 }),
         opcode::READDIR => Op::Readdir(readdir(ino, c)?),
         opcode::READDIRPLUS => Op::Readdirplus(readdir(ino, c)?),
@@ -40,7 +41,8 @@ pub(super) fn decode(code: u32, ino: NodeId, c: &mut Cursor<'_>) -> Result<Optio
         }
         opcode::LSEEK => {
             let a: LseekIn = c.take()?;
-            Op::Lseek(Lseek { ino, handle: Handle(a.fh), offset: offset(a.offset)?, whence: a.whence })
+            // The kernel passes a negative offset on. It gets the same answer as an offset past the end.
+            Op::Lseek(Lseek { ino, handle: Handle(a.fh), offset: a.offset.min(i64::MAX as u64), whence: a.whence })
         }
         opcode::COPY_FILE_RANGE => {
             let a: CopyFileRangeIn = c.take()?;

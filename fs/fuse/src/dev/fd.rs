@@ -32,8 +32,16 @@ impl DevFd {
         Ok(Self(unsafe { OwnedFd::from_raw_fd(fd) }))
     }
 
-    pub fn into_owned(self) -> OwnedFd {
-        self.0
+    pub fn duplicate(&self) -> io::Result<OwnedFd> {
+        self.0.try_clone()
+    }
+
+    /// Whether the mount has ended or its connection was aborted.
+    pub fn is_disconnected(&self) -> bool {
+        let mut poll = libc::pollfd { fd: self.0.as_raw_fd(), events: 0, revents: 0 };
+        // SAFETY: one pollfd, valid for the call.
+        let ready = unsafe { libc::poll(&mut poll, 1, 0) };
+        ready == 1 && poll.revents & libc::POLLERR != 0
     }
 
     /// Reads one request; `buf` must hold a header and the largest write.

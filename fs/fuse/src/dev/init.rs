@@ -16,7 +16,6 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 /// What was agreed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Agreed {
-    pub kernel: KernelInfo,
     pub flags: u64,
     pub max_write: u32,
 }
@@ -89,7 +88,7 @@ pub(crate) fn negotiate(fd: &DevFd, fs: &dyn Filesystem, o: &MountOptions) -> Re
         max_write = out.max_write,
         "FUSE connection agreed"
     );
-    Ok(Agreed { kernel, flags, max_write: out.max_write })
+    Ok(Agreed { flags, max_write: out.max_write })
 }
 
 fn read_within(fd: &DevFd, buf: &mut [u8], deadline: Instant) -> io::Result<usize> {
@@ -126,7 +125,6 @@ mod tests {
         let poor = KernelInfo { minor: 31, flags: flags::ASYNC_READ, ..OFFER };
         let (out, flags) = reply(&poor, InitReply::default(), &o);
         assert_eq!((flags, out.minor), (flags::ASYNC_READ, 31));
-        assert!(OFFER.supports_inc_epoch() && !poor.supports_inc_epoch());
     }
 
     #[test]

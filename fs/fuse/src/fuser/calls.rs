@@ -270,7 +270,7 @@ impl lib::Filesystem for Adapter {
     }
 
     fn lseek(&self, r: &lib::Request, ino: lib::INodeNo, fh: lib::FileHandle, offset: i64, whence: i32, reply: lib::ReplyLseek) {
-        let Ok(offset) = u64::try_from(offset) else { return reply.error(lib::Errno::EINVAL) };
+        let Ok(offset) = u64::try_from(offset) else { return reply.error(lib::Errno::ENXIO) };
         let op = op::Lseek { ino: node(ino), handle: handle(fh), offset, whence: whence as u32 };
         self.drive(r, Op::Lseek(op), reply);
     }

@@ -3,24 +3,21 @@
 //! What it is: fuser's callbacks turned into [`Op`]s and our [`crate::Reply`]s into its replies. It keeps the seam honest and is the
 //! comparison. What always holds: a callback polls its operation once on fuser's worker; one that has to wait moves to a
 //! task of the runtime that awaits [`Session::run`], and frees the worker. What it leaves out, because fuser hides it: lock kinds,
-//! interrupts, kill-suid flags (so HANDLE_KILLPRIV_V2 is not asked for), the epoch notification, cached absent names,
+//! interrupts, kill-suid flags (so HANDLE_KILLPRIV_V2 is not asked for), SYNCFS, cached absent names,
 //! zero-copy payloads.
 
 mod calls;
 mod replies;
 
+use crate::dev::DevFd;
 use crate::filesystem::{Answer, Context, Filesystem, KernelInfo};
 use crate::flags;
-use crate::notify::{Message, Writer};
 use crate::op::Op;
 use crate::options::MountOptions;
 use ::fuser as lib;
 use holdfast_objstore_base::exec::InHand;
 use replies::Answered;
-use std::ffi::OsStr;
 use std::io;
-use std::os::fd::OwnedFd;
-use std::os::unix::ffi::OsStrExt;
 use std::sync::{Arc, OnceLock};
 use std::task::{self, Waker};
 use tokio::runtime::Handle;
@@ -77,12 +74,14 @@ impl Adapter {
 /// An initialised connection, ready to be served.
 pub(crate) struct Session {
     session: lib::Session<Adapter>,
+    /// Kept open for the notifier: fuser's own cannot expire names.
+    device: Arc<DevFd>,
     runtime: Arc<OnceLock<Handle>>,
 }
 
 impl Session {
     /// Agrees with the kernel over an opened and mounted (blocking) device. Also the flags agreed.
-    pub fn start(fd: OwnedFd, filesystem: Arc<dyn Filesystem>, o: &MountOptions) -> io::Result<(Self, u64)> {
+    pub fn start(device: Arc<DevFd>, filesystem: Arc<dyn Filesystem>, o: &MountOptions) -> io::Result<(Self, u64)> {
         let (runtime, agreed) = (Arc::new(OnceLock::new()), Arc::new(OnceLock::new()));
         let adapter = Adapter {
             filesystem,
@@ -93,23 +92,14 @@ impl Session {
         };
         let mut config = lib::Config::default();
         config.n_threads = Some(usize::from(o.threads.max(1)));
-        let session = lib::Session::from_fd(adapter, fd, lib::SessionACL::All, config)?;
+        let session = lib::Session::from_fd(adapter, device.duplicate()?, lib::SessionACL::All, config)?;
         let flags = agreed.get().copied().unwrap_or(0);
-        Ok((Self { session, runtime }, flags))
-    }
-
-    pub fn notify_writer(&self) -> Writer {
-        let n = self.session.notifier();
-        Box::new(move |m| match m {
-            Message::Inode { node, offset, len } => n.inval_inode(lib::INodeNo(node.0), *offset, *len),
-            Message::Entry { parent, name } => n.inval_entry(lib::INodeNo(parent.0), OsStr::from_bytes(name)),
-            Message::Epoch => Err(io::Error::from_raw_os_error(libc::EOPNOTSUPP)),
-        })
+        Ok((Self { session, device, runtime }, flags))
     }
 
     /// Serves on fuser's threads until the mount is over.
     pub async fn run(self) -> io::Result<()> {
-        let Session { session, runtime } = self;
+        let Session { session, device: _device, runtime } = self;
         // Set once: a session runs once.
         let _ = runtime.set(Handle::current());
         let (tx, rx) = oneshot::channel();

@@ -7,7 +7,7 @@
 mod dirs;
 mod translate;
 
-use crate::filesystem::{Answer, Context, Filesystem, Forget};
+use crate::filesystem::{Answer, Context, Filesystem, Forget, InitReply, KernelInfo};
 use crate::op::{self, Op};
 use crate::reply::{Parts, Reply};
 use holdfast_fs_vfs::{self as fs, Caller, CreateArgs, HandleId, MknodArgs, NodeId, OpenFlags, ReadArgs, RenameArgs, Vfs, WriteArgs};
@@ -51,10 +51,16 @@ fn later<'a>(work: impl Future<Output = Reply> + Send + 'a) -> Answer<'a> {
 }
 
 impl Filesystem for VfsAdapter {
+    fn init(&self, kernel: &KernelInfo) -> InitReply {
+        self.vfs.set_kernel(translate::features(kernel));
+        InitReply::default()
+    }
+
     fn handle(&self, c: Context, op: Op) -> Answer<'_> {
         match op {
             Op::Read(o) => self.read(o),
             Op::Write(o) => self.write(o),
+            Op::Syncfs => later(async move { empty(self.vfs.sync_all().await) }),
             Op::Fsync(_) | Op::Flush(_) | Op::Open(_) | Op::Release(_) | Op::Fallocate(_) | Op::Lseek(_) => self.on_file(op),
             Op::Opendir(_) | Op::Readdir(_) | Op::Readdirplus(_) | Op::Releasedir(_) | Op::Fsyncdir(_) => self.on_dir(op),
             other => self.on_name(c, other),
@@ -79,7 +85,7 @@ impl VfsAdapter {
             handle: handle(o.handle),
             offset: o.offset,
             data: o.data,
-            append: o.flags & libc::O_APPEND != 0,
+            append: o.flags & libc::O_APPEND != 0 && self.vfs.is_append(node(o.ino), o.offset),
             direct: o.flags & libc::O_DIRECT != 0,
             // O_SYNC holds the bit of O_DSYNC.
             sync: o.flags & libc::O_DSYNC != 0,

@@ -1,12 +1,24 @@
 //! Between the vfs's words and the kernel's.
 
+use crate::filesystem::KernelInfo;
 use crate::flags;
 use crate::op::{self, Time};
 use crate::reply::{Attr, Entry, Opened, StatfsReply};
-use holdfast_fs_vfs::{BLKSIZE, EntryReply, Error, FileAttr, HandleId, OpenReply, SetAttrArgs, SetTime, StatFs};
+use holdfast_fs_vfs::{BLKSIZE, EntryReply, Error, FileAttr, HandleId, KernelFeatures, OpenReply, SetAttrArgs, SetTime, StatFs};
 use holdfast_objstore_proto::meta::TimeNs;
 
 const SECOND: i64 = 1_000_000_000;
+
+/// Since Linux commit c9ba789dad15, INVAL_ENTRY may skip negative entries. Kernels below this protocol version predate it.
+const MINOR_SKIPS_NEGATIVE_ENTRIES: u32 = 45;
+
+pub(super) fn features(kernel: &KernelInfo) -> KernelFeatures {
+    KernelFeatures {
+        expires_names: kernel.flags & flags::HAS_EXPIRE_ONLY != 0,
+        expires_absent_names: kernel.minor < MINOR_SKIPS_NEGATIVE_ENTRIES,
+        coherent_direct_io: kernel.flags & flags::DIRECT_IO_ALLOW_MMAP != 0,
+    }
+}
 
 /// The one table of errnos.
 pub(super) fn errno(e: Error) -> i32 {

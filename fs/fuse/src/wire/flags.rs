@@ -4,7 +4,7 @@
 pub const ASYNC_READ: u64 = 1 << 0;
 /// INIT: fcntl locks come to the filesystem.
 pub const POSIX_LOCKS: u64 = 1 << 1;
-/// INIT: O_TRUNC comes with OPEN.
+/// INIT: O_TRUNC comes with OPEN. Never asked for: the kernel may still refuse the call after OPEN (ETXTBSY, security modules).
 pub const ATOMIC_O_TRUNC: u64 = 1 << 3;
 /// INIT: writes larger than a page.
 pub const BIG_WRITES: u64 = 1 << 5;
@@ -32,6 +32,8 @@ pub const EXPLICIT_INVAL_DATA: u64 = 1 << 25;
 pub const HANDLE_KILLPRIV_V2: u64 = 1 << 28;
 /// INIT: the flag word has a second half.
 pub const INIT_EXT: u64 = 1 << 30;
+/// INIT, offered only: a name can be expired without being dropped.
+pub const HAS_EXPIRE_ONLY: u64 = 1 << 35;
 /// INIT: files opened for direct I/O may be mapped.
 pub const DIRECT_IO_ALLOW_MMAP: u64 = 1 << 36;
 /// INIT: requests travel over io_uring.
@@ -39,7 +41,6 @@ pub const OVER_IO_URING: u64 = 1 << 41;
 
 /// What a shared mount asks for; the kernel's offer limits it.
 pub const WANTED: u64 = ASYNC_READ
-    | ATOMIC_O_TRUNC
     | BIG_WRITES
     | DO_READDIRPLUS
     | READDIRPLUS_AUTO

@@ -21,8 +21,6 @@ pub use requests::*;
 pub const MAJOR: u32 = 7;
 /// Newest minor version this code knows; the smaller of the kernel's and ours is used.
 pub const MINOR: u32 = 45;
-/// First minor version in which the kernel takes `NOTIFY_INC_EPOCH`.
-pub const MINOR_INC_EPOCH: u32 = 44;
 /// Bytes of `InHeader` and `WriteIn`: where the payload of a WRITE begins.
 pub const WRITE_PAYLOAD_AT: usize = 80;
 
@@ -30,7 +28,8 @@ pub const WRITE_PAYLOAD_AT: usize = 80;
 pub mod notify {
     pub const INVAL_INODE: i32 = 2;
     pub const INVAL_ENTRY: i32 = 3;
-    pub const INC_EPOCH: i32 = 8;
+    /// A flag of `INVAL_ENTRY`.
+    pub const EXPIRE_ONLY: u32 = 1 << 0;
 }
 
 const _: () = {

@@ -4,7 +4,7 @@ use crate::rig::{BINDINGS, Rig, can_mount};
 use bytes::Bytes;
 use holdfast_fs_fuse::op::Handle;
 use holdfast_fs_fuse::reply::Opened;
-use holdfast_fs_fuse::{Answer, Attr, Binding, Context, Entry, Filesystem, NodeId, Notify, NotifyError, Op, Reply, flags};
+use holdfast_fs_fuse::{Answer, Attr, Context, Entry, Filesystem, MountOptions, NodeId, Notify, NotifyError, Op, Reply, flags, mount};
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -95,25 +95,23 @@ fn the_kernel_drops_data_attributes_and_names_when_told_and_only_then() {
         wait(rig.notifier.inval_inode(NodeId(99), 0, 0)).unwrap();
         wait(rig.notifier.inval_entry(NodeId::ROOT, Bytes::from_static(b"unknown"))).unwrap();
 
-        if rig.notifier.supports_inc_epoch() {
-            let before = fs.lookups.load(Ordering::SeqCst);
-            wait(rig.notifier.inc_epoch()).unwrap();
-            uid();
-            assert_eq!(fs.lookups.load(Ordering::SeqCst), before + 1, "every name is looked up anew");
-        } else {
-            assert_eq!(wait(rig.notifier.inc_epoch()), Err(NotifyError::Unsupported));
-            assert!(binding == Binding::Fuser || !kernel_is_new(), "the own loop has it since 7.44");
-        }
         let notifier = rig.notifier.clone();
         rig.end();
         let late = wait(notifier.inval_inode(NodeId(2), 0, 0));
-        // fuser keeps the device open, on which the kernel then finds nothing cached.
-        assert!(late == Err(NotifyError::Gone) || (binding == Binding::Fuser && late.is_ok()), "the mount is over: {late:?}");
+        assert_eq!(late, Err(NotifyError::Gone));
     }
 }
 
-fn kernel_is_new() -> bool {
-    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
-    let mut n = release.split(['.', '-']).map_while(|p| p.parse::<u32>().ok());
-    (n.next().unwrap_or(0), n.next().unwrap_or(0)) >= (6, 17)
+#[tokio::test]
+async fn a_notification_after_unmount_reports_the_end_while_the_device_is_still_open() {
+    if !can_mount() {
+        return;
+    }
+    for binding in BINDINGS {
+        let dir = tempfile::tempdir().unwrap();
+        let mounted = mount(&MountOptions { binding, ..MountOptions::at(dir.path()) }, Arc::new(One::default())).unwrap();
+        mounted.unmounter().unmount().await.unwrap();
+        assert_eq!(mounted.notifier().inval_inode(NodeId(2), 0, 0).await, Err(NotifyError::Gone));
+        assert_eq!(mounted.notifier().inval_entry(NodeId::ROOT, Bytes::from_static(b"f")).await, Err(NotifyError::Gone));
+    }
 }

@@ -36,16 +36,8 @@ impl KernelNotify for Kernel {
         let n = self.0.get().cloned();
         Box::pin(async move {
             if let Some(n) = n {
-                n.inval_entry(holdfast_fs_fuse::NodeId(parent.0), name).await.unwrap();
-            }
-        })
-    }
-    fn inc_epoch(&self) -> BoxFuture<'static, bool> {
-        let n = self.0.get().cloned();
-        Box::pin(async move {
-            match n {
-                Some(n) => n.inc_epoch().await != Err(NotifyError::Unsupported),
-                None => true,
+                let sent = n.inval_entry(holdfast_fs_fuse::NodeId(parent.0), name).await;
+                assert!(matches!(sent, Ok(()) | Err(NotifyError::Gone)), "{sent:?}");
             }
         })
     }

@@ -42,7 +42,7 @@ impl Vfs {
     }
 
     /// Changes what is named in `a`. The kernel has checked permissions; suid and sgid go with a change of owner, and with a truncation when asked.
-    pub async fn setattr(&self, _caller: Caller, node: NodeId, a: SetAttrArgs) -> Result<AttrReply> {
+    pub async fn setattr(&self, caller: Caller, node: NodeId, a: SetAttrArgs) -> Result<AttrReply> {
         self.metrics().vfs_ops.inc();
         let inode = match a.handle {
             Some(h) => self.handle(h)?.inode.clone(),
@@ -59,7 +59,7 @@ impl Vfs {
         let time = |t: Option<SetTime>| t.map(|t| if let SetTime::At(ns) = t { ns } else { now });
         // The times of a truncation are its own unless others are named.
         let (atime, mtime) = (time(a.atime), time(a.mtime));
-        let change =
+        let mut change =
             AttrChange { mode: a.mode.map(|m| m & 0o7777), uid: a.uid, gid: a.gid, atime, mtime, ctime: Some(a.ctime.unwrap_or(now)) };
         let asked = change.mode.is_some()
             || change.uid.is_some()
@@ -68,7 +68,14 @@ impl Vfs {
             || mtime.is_some()
             || a.ctime.is_some();
         if !asked {
-            return self.getattr(node, a.handle).await;
+            let reply = self.getattr(node, a.handle).await?;
+            let mode = without_suid(reply.attr.mode);
+            // chown(-1, -1) arrives as a request without any field, and the kernel has not checked who sent it.
+            let chown = a.size.is_none() && inode.kind != Kind::Dir && [0, reply.attr.uid].contains(&caller.uid);
+            if !chown || mode == reply.attr.mode {
+                return Ok(reply);
+            }
+            change.mode = Some(mode);
         }
         let attr = self.change_attr(&inode, change).await?;
         Ok(self.attr_reply(&inode, &attr))
@@ -78,12 +85,16 @@ impl Vfs {
     pub(crate) async fn change_attr(&self, inode: &Arc<Inode>, mut change: AttrChange) -> Result<Attr> {
         let (mode, s) = (self.hold(inode, if inode.kind == Kind::File { Use::Write } else { Use::Read }).await?, self.session().await?);
         let _order = inode.order.lock().await;
-        if (change.uid.is_some() || change.gid.is_some()) && change.mode.is_none() && inode.kind == Kind::File {
+        if (change.uid.is_some() || change.gid.is_some()) && change.mode.is_none() && inode.kind != Kind::Dir {
             let known = match mode {
                 Mode::Through(attr) => Some(attr.mode),
                 Mode::Held => inode.state.lock().attr.as_ref().map(|a| a.mode),
             };
-            change.mode = known.filter(|m| without_suid(*m) != *m).map(without_suid);
+            let known = match known {
+                Some(mode) => mode,
+                None => self.getattr(self.node_of(inode.ino), None).await?.attr.mode,
+            };
+            change.mode = Some(without_suid(known)).filter(|mode| *mode != known);
         }
         let attr = self.submit_attr(&s, Command::SetAttr { ino: inode.ino, change }).await?;
         self.learned(&s, inode, &attr);

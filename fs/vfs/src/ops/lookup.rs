@@ -1,7 +1,7 @@
 //! lookup: one name in a directory.
 
 use super::NAME_MAX;
-use crate::inode::Inode;
+use crate::inode::{Inode, State};
 use crate::session::Session;
 use crate::types::{Caller, EntryReply, Error, LookupReply, NodeId, Result};
 use crate::vfs::Vfs;
@@ -11,9 +11,6 @@ use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::Attr;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// Names remembered per directory for kernels without epochs; names beyond it are not kept by the kernel.
-const NAMES_MAX: usize = 4096;
 
 impl Vfs {
     pub async fn lookup(&self, _caller: Caller, parent: NodeId, name: Bytes) -> Result<LookupReply> {
@@ -35,7 +32,6 @@ impl Vfs {
         }
         let dir = self.in_dir(parent)?;
         let s = self.session().await?;
-        self.has_epochs().await;
         let _granting = self.granting();
         if matches!(&name[..], b"." | b"..") {
             let ino = self.dot(&s, dir.dir.ino, &name).await?;
@@ -43,6 +39,10 @@ impl Vfs {
             return Ok(LookupReply::Found(self.entered(&s, &attr, grant, Duration::ZERO)));
         }
         let looked = s.meta.lookup(dir.dir.ino, name.clone()).await.map_err(|e| self.meta_error(&s, e))?;
+        if looked.entry.is_none() && !self.kernel().expires_absent_names {
+            self.may_cache_names(&s, dir.dir.ino, &mut dir.dir.state.lock(), Some(looked.dir_grant));
+            return Ok(LookupReply::Absent { entry_valid: Duration::ZERO });
+        }
         let entry_valid = self.name_valid(&s, &dir.dir, &name, Some(looked.dir_grant));
         Ok(match looked.entry {
             Some(e) => LookupReply::Found(self.entered(&s, &e.attr, looked.grant, entry_valid)),
@@ -73,24 +73,23 @@ impl Vfs {
     /// How long the kernel may keep a name of `dir`: as long as a recall can take it out again.
     pub(crate) fn name_valid(&self, s: &Session, dir: &Inode, name: &Bytes, grant: Option<Grant>) -> Duration {
         let mut st = dir.state.lock();
-        if !self.is_current(s) {
+        if !self.may_cache_names(s, dir.ino, &mut st, grant) {
             return Duration::ZERO;
         }
+        st.names.get_or_insert_default().admit(name, self.boot_time(), self.config.valid)
+    }
+
+    /// Records a grant on `dir`, and returns whether the kernel may cache its names.
+    fn may_cache_names(&self, s: &Session, dir: InodeId, st: &mut State, grant: Option<Grant>) -> bool {
+        if !self.is_current(s) {
+            return false;
+        }
         if let Some(grant) = grant {
-            if let Some(stamp) = self.recent.lock().seen(dir.ino) {
+            if let Some(stamp) = self.recent.lock().seen(dir) {
                 st.lease.seen_recall(stamp);
             }
             st.lease.grant(grant, Use::Read);
         }
-        if !st.lease.may_cache() {
-            return Duration::ZERO;
-        }
-        if self.epochs_missing() && !st.names.contains(name) {
-            if st.names.len() >= NAMES_MAX {
-                return Duration::ZERO;
-            }
-            st.names.insert(name.clone());
-        }
-        self.config.valid
+        st.lease.may_cache() && self.kernel().expires_names
     }
 }

@@ -2,6 +2,7 @@
 
 use super::check_name;
 use crate::acquire::Mode;
+use crate::append::KernelSize;
 use crate::inode::Inode;
 use crate::session::Session;
 use crate::types::{Caller, CreateArgs, CreateReply, EntryReply, Error, LookupReply, MknodArgs, NodeId, Result};
@@ -42,8 +43,15 @@ impl Vfs {
         }
         // Another door made it after the kernel looked.
         match self.lookup(caller, a.parent, a.name).await? {
-            LookupReply::Found(entry) => {
+            LookupReply::Found(mut entry) => {
                 let open = self.open(entry.attr.node, a.open).await;
+                if a.open.flags & libc::O_TRUNC != 0 {
+                    // The kernel takes the size from this reply, and the lookup saw the file before its truncation.
+                    (entry.attr.size, entry.attr_valid) = (0, std::time::Duration::ZERO);
+                    if let Ok(inode) = self.inode(entry.attr.node) {
+                        inode.state.lock().kernel_size = KernelSize::Unknown;
+                    }
+                }
                 self.opened_or_forgotten(entry, open)
             }
             LookupReply::Absent { .. } => Err(Error::NotFound),

@@ -1,15 +1,33 @@
 //! open, release, flush, and the same for directories.
 //!
-//! What always holds: a handle opened while the file is shared is direct for life; metadata knows of every handle, so that the inode outlives its name.
+//! What always holds: a handle opened while the file is shared is direct for life, where the kernel can map such handles;
+//! metadata knows of every handle, so that the inode outlives its name.
 
 use crate::acquire::Mode;
 use crate::handle::Handle;
-use crate::inode::Inode;
+use crate::inode::{Inode, State};
 use crate::types::{Error, HandleId, NodeId, OpenFlags, OpenReply, Result};
 use crate::vfs::Vfs;
 use holdfast_meta_client::Use;
 use holdfast_objstore_proto::meta::Kind;
 use std::sync::Arc;
+
+/// The first tick this long after a close makes the file durable. The delay spares short-lived temporary files.
+const CLOSE_DELAY_NS: u64 = 250_000_000;
+
+impl State {
+    fn note_close(&mut self, now: u64) {
+        if !self.is_clean() {
+            self.closed_at.get_or_insert(now);
+        }
+    }
+
+    /// Whether a close asks for a sync now. A file without a name would not survive a crash anyway.
+    pub(crate) fn take_due_close(&mut self, now: u64) -> bool {
+        let due = self.closed_at.take_if(|at| now.saturating_sub(*at) >= CLOSE_DELAY_NS).is_some();
+        due && self.attr.as_ref().is_some_and(|a| a.nlink > 0)
+    }
+}
 
 impl Vfs {
     pub async fn open(&self, node: NodeId, a: OpenFlags) -> Result<OpenReply> {
@@ -37,7 +55,8 @@ impl Vfs {
             let handle = self.handle(id)?;
             let mut st = inode.state.lock();
             let shared = matches!(mode, Mode::Through(_)) || !st.lease.may_cache();
-            let direct_io = shared || flags & libc::O_DIRECT != 0;
+            // Without FOPEN_DIRECT_IO, O_DIRECT takes the kernel's generic direct path, which keeps the page cache coherent.
+            let direct_io = self.kernel().coherent_direct_io && (shared || flags & libc::O_DIRECT != 0);
             if !direct_io {
                 handle.set_cached();
                 st.write_opens += handle.writable() as u32;
@@ -58,6 +77,10 @@ impl Vfs {
         let last = {
             let mut st = inode.state.lock();
             st.opens -= 1;
+            if handle.writable() {
+                // A mapping may have written since close(2).
+                st.note_close(self.clock.boot_ns());
+            }
             st.write_opens -= (handle.is_cached() && handle.writable()) as u32;
             st.opens == 0
         };
@@ -88,6 +111,7 @@ impl Vfs {
         // Each copy of a descriptor is closed on its own, and the shell closes one before anything is written.
         let replaced = {
             let mut st = handle.inode.state.lock();
+            st.note_close(self.clock.boot_ns());
             !st.is_clean() && std::mem::take(&mut st.emptied)
         };
         if replaced && let Some(me) = self.me.upgrade() {

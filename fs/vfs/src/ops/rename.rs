@@ -27,9 +27,15 @@ impl Vfs {
         let from_dir = self.in_dir(a.parent)?;
         let to_dir = self.in_dir(a.new_parent)?;
         let s = self.session().await?;
-        let rename = Command::Rename { from_dir: from_dir.dir.ino, from: a.name, to_dir: to_dir.dir.ino, to: a.new_name, mode };
+        let rename =
+            Command::Rename { from_dir: from_dir.dir.ino, from: a.name.clone(), to_dir: to_dir.dir.ino, to: a.new_name.clone(), mode };
         match self.submit(&s, rename).await? {
             Reply::Renamed { moved, replaced } => {
+                match mode {
+                    RenameMode::Exchange => self.name_moved_in(&s, &from_dir.dir, a.name),
+                    _ => self.name_removed(&from_dir.dir, &a.name),
+                }
+                self.name_moved_in(&s, &to_dir.dir, a.new_name);
                 let now = self.now();
                 if let Some(inode) = self.inodes.get(&moved).map(|i| i.clone())
                     && let Some(own) = &mut inode.state.lock().attr

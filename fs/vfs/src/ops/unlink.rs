@@ -17,10 +17,11 @@ impl Vfs {
         check_name(&name)?;
         let dir = self.in_dir(parent)?;
         let s = self.session().await?;
-        match self.submit(&s, Command::Unlink { dir: dir.dir.ino, name }).await? {
+        match self.submit(&s, Command::Unlink { dir: dir.dir.ino, name: name.clone() }).await? {
             Reply::Unlinked { ino, nlink } => self.lost_name(ino, nlink),
             other => return Err(unexpected(other)),
         }
+        self.name_removed(&dir.dir, &name);
         Ok(())
     }
 
@@ -29,10 +30,11 @@ impl Vfs {
         check_name(&name)?;
         let dir = self.in_dir(parent)?;
         let s = self.session().await?;
-        match self.submit(&s, Command::Rmdir { dir: dir.dir.ino, name }).await? {
+        match self.submit(&s, Command::Rmdir { dir: dir.dir.ino, name: name.clone() }).await? {
             Reply::Unlinked { ino, nlink } => self.lost_name(ino, nlink),
             other => return Err(unexpected(other)),
         }
+        self.name_removed(&dir.dir, &name);
         Ok(())
     }
 

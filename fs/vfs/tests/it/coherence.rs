@@ -93,7 +93,7 @@ async fn a_put_is_seen_by_name_at_once_and_the_old_file_stays_open() {
     m.kernel.notes.lock().clear();
     rig.gateway_put("f", vec![9; 50]).await;
     let ino = rig.gateway_put("new", vec![8; 60]).await;
-    assert!(m.kernel.notes.lock().contains(&Note::Epoch), "names went from the kernel");
+    assert!(m.kernel.notes.lock().contains(&Note::Entry(ROOT, name("new"))), "names went from the kernel");
     let now = m.find(ROOT, "f").await.unwrap().attr;
     assert_ne!(now.node, f.0);
     assert_eq!(m.all(now.node).await, [9; 50]);
@@ -103,14 +103,14 @@ async fn a_put_is_seen_by_name_at_once_and_the_old_file_stays_open() {
 }
 
 #[tokio::test]
-async fn without_epochs_each_remembered_name_is_taken_out() {
+async fn a_recall_expires_each_cached_name() {
     let rig = Rig::new().await;
-    let m = rig.mount_with(64 << 20, Config::default(), false).await;
+    let m = rig.mount_with(64 << 20, Config::default()).await;
     m.file("f").await;
     assert!(m.find(ROOT, "f").await.is_some() && m.find(ROOT, "absent").await.is_none());
     rig.gateway_put("other", vec![1; 5]).await;
     let notes = m.kernel.notes.lock().clone();
-    for n in ["f", "absent", "other"] {
+    for n in ["f", "absent"] {
         assert!(notes.contains(&Note::Entry(ROOT, name(n))), "{n}");
     }
 }

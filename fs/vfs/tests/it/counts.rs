@@ -151,7 +151,7 @@ async fn a_write_through_that_fails_leaves_no_garbage() {
 #[tokio::test(start_paused = true)]
 async fn a_superseded_stripe_stays_for_its_readers_for_a_while() {
     let rig = Rig::new().await;
-    let m = rig.mount_with(64 << 20, Config::default(), true).await;
+    let m = rig.mount_with(64 << 20, Config::default()).await;
     let f = m.file("f").await;
     m.put_direct(f, 0, vec![1; 4096]).await;
     m.put_direct(f, 0, vec![2; 4096]).await;
@@ -183,7 +183,7 @@ async fn old_data_is_written_and_published_by_the_clock() {
 #[tokio::test]
 async fn a_big_write_completes_on_a_tiny_budget() {
     let rig = Rig::new().await;
-    let m = rig.mount_with(256 << 10, Config::default(), true).await;
+    let m = rig.mount_with(256 << 10, Config::default()).await;
     let f = m.file("f").await;
     let piece: Vec<u8> = (0..128 << 10).map(|i| (i % 249) as u8).collect();
     for i in 0..128u64 {

@@ -191,7 +191,7 @@ async fn writes_wait_for_osds_and_then_give_up() {
     let _reached = holdfast_objstore_base::failpoint::must_reach(&["vfs.write_unavailable"]);
     let rig = Rig::new().await;
     let config = Config { unavailable_wait: Duration::from_secs(30), ..Config::default() };
-    let m = rig.mount_with(64 << 20, config, true).await;
+    let m = rig.mount_with(64 << 20, config).await;
     let f = m.file("f").await;
     rig.fake.set_up(1);
     let write = tokio::spawn({

@@ -45,7 +45,7 @@ async fn an_eviction_drops_dirty_data_and_every_affected_handle_says_so_once() {
 #[tokio::test]
 async fn pages_of_a_mapping_do_not_outlive_an_eviction_and_hold_up_nobody() {
     let rig = Rig::new().await;
-    let m = rig.mount_with(64 << 20, Config::default(), false).await;
+    let m = rig.mount_with(64 << 20, Config::default()).await;
     let f = m.file("f").await;
     m.put(f, 0, vec![1; 8192]).await;
     m.fsync(f.1, false).await.unwrap();
@@ -122,7 +122,7 @@ async fn who_opens_a_file_after_an_eviction_reads_nothing_that_the_kernel_kept_o
 async fn what_was_synced_stays_though_no_publish_could_name_all_that_had_landed() {
     let rig = Rig::new().await;
     let config = Config { publish_extents_max: 1, delete_grace: std::time::Duration::ZERO, ..Config::default() };
-    let m = rig.mount_with(64 << 20, config, true).await;
+    let m = rig.mount_with(64 << 20, config).await;
     let f = m.file("f").await;
     m.put_direct(f, 0, vec![1; 100]).await;
     m.fsync(f.1, false).await.unwrap();

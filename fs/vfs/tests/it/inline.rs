@@ -36,7 +36,7 @@ async fn a_small_write_and_fsync_cost_one_publish_and_no_stripe() {
 #[tokio::test]
 async fn what_was_read_inline_is_read_again_from_the_pack() {
     let rig = Rig::new().await.inline(ROOM);
-    let m = rig.mount_with(256 << 20, holdfast_fs_vfs::Config { inline_cache_bytes_max: 0, ..Default::default() }, true).await;
+    let m = rig.mount_with(256 << 20, holdfast_fs_vfs::Config { inline_cache_bytes_max: 0, ..Default::default() }).await;
     let f = m.file("f").await;
     for n in 0..3u8 {
         m.put(f, n as u64 * 4096, vec![n + 1; 4096]).await;

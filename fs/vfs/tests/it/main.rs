@@ -1,11 +1,13 @@
 //! One binary of integration tests: a mount over `Local` metadata and the `Fake` object cluster.
 
+mod closed;
 mod coherence;
 mod counts;
 mod errors;
 mod evict;
 mod files;
 mod inline;
+mod kernel;
 mod model;
 mod names;
 mod rig;

@@ -426,7 +426,7 @@ impl Run {
         if clean {
             soon(self.m.shutdown()).await.unwrap();
         }
-        self.m = self.rig.mount_with(BUDGET, config(), true).await;
+        self.m = self.rig.mount_with(BUDGET, config()).await;
         if !clean {
             self.rig.fake.crash();
         }
@@ -479,7 +479,7 @@ fn config() -> Config {
 async fn run(seed: u64, steps: usize, foreign: bool) {
     // Small writes travel inline in two of three runs, in one of them with hardly any room.
     let rig = Rig::new().await.inline([0, 20_000, 1 << 20][seed as usize % 3]);
-    let m = rig.mount_with(BUDGET, config(), true).await;
+    let m = rig.mount_with(BUDGET, config()).await;
     let mut run = Run { rig, m, model: Model::new(), r: Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1), seed, foreign };
     for n in 0..steps {
         run.step(n).await;

@@ -31,7 +31,6 @@ pub async fn soon<T>(what: impl Future<Output = T>) -> T {
 pub enum Note {
     Inode(NodeId, i64, i64),
     Entry(NodeId, Bytes),
-    Epoch,
 }
 
 type Hook = Box<dyn Fn(NodeId, i64) -> Option<BoxFuture<'static, ()>> + Send + Sync>;
@@ -40,7 +39,6 @@ type Hook = Box<dyn Fn(NodeId, i64) -> Option<BoxFuture<'static, ()>> + Send + S
 pub struct Kernel {
     pub notes: Mutex<Vec<Note>>,
     pub hook: Mutex<Option<Hook>>,
-    pub epochs: bool,
 }
 
 impl KernelNotify for Kernel {
@@ -52,10 +50,6 @@ impl KernelNotify for Kernel {
     fn inval_entry(&self, parent: NodeId, name: Bytes) -> BoxFuture<'static, ()> {
         self.notes.lock().push(Note::Entry(parent, name));
         Box::pin(std::future::ready(()))
-    }
-    fn inc_epoch(&self) -> BoxFuture<'static, bool> {
-        self.notes.lock().push(Note::Epoch);
-        Box::pin(std::future::ready(self.epochs))
     }
 }
 
@@ -97,21 +91,21 @@ impl Rig {
     }
 
     pub async fn mount(&self) -> Mount {
-        self.mount_with(256 << 20, at_once(), true).await
+        self.mount_with(256 << 20, at_once()).await
     }
 
-    pub async fn mount_with(&self, budget: u64, config: Config, epochs: bool) -> Mount {
-        self.mount_on(Arc::new(self.local.clone()), budget, config, epochs).await
+    pub async fn mount_with(&self, budget: u64, config: Config) -> Mount {
+        self.mount_on(Arc::new(self.local.clone()), budget, config).await
     }
 
     /// A mount whose metadata comes late where the test says so.
     pub async fn mount_slow(&self) -> (Mount, Slow) {
         let slow = Slow::new(self.local.clone());
-        (self.mount_on(Arc::new(slow.clone()), 256 << 20, at_once(), true).await, slow)
+        (self.mount_on(Arc::new(slow.clone()), 256 << 20, at_once()).await, slow)
     }
 
-    async fn mount_on(&self, service: Arc<dyn MetaService>, budget: u64, config: Config, epochs: bool) -> Mount {
-        let kernel = Arc::new(Kernel { notes: Mutex::default(), hook: Mutex::default(), epochs });
+    async fn mount_on(&self, service: Arc<dyn MetaService>, budget: u64, config: Config) -> Mount {
+        let kernel = Arc::new(Kernel { notes: Mutex::default(), hook: Mutex::default() });
         let clock: Arc<dyn Clock> = Arc::new(self.clock.clone());
         let vfs = Vfs::connect(service, self.fake.clone(), Bytes::from_static(b"home"), kernel.clone(), Budget::new(budget), clock, config);
         Mount { vfs: vfs.await.unwrap(), kernel }

@@ -71,7 +71,7 @@ async fn writers_on_two_mounts_read_what_they_wrote_while_others_look() {
         map_extents_max: 20,
         ..Config::default()
     };
-    let (a, b) = (rig.mount_with(1 << 20, config(), true).await, rig.mount_with(1 << 20, config(), true).await);
+    let (a, b) = (rig.mount_with(1 << 20, config()).await, rig.mount_with(1 << 20, config()).await);
     let fa = a.file("f").await;
     let nb = b.find(ROOT, "f").await.unwrap().attr.node;
     let hb = b.open_as(nb, libc::O_RDWR).await;
