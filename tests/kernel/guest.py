@@ -1,0 +1,100 @@
+"""Runs inside the emulated machine. Reports each check as one JSON line on the second serial port."""
+import fcntl
+import json
+import os
+import re
+import struct
+import subprocess
+import sys
+import termios
+import traceback
+from collections.abc import Callable
+from pathlib import Path
+
+from kernel_cases import CASES, Directory, opened, request
+
+FS_IOC_ADD_ENCRYPTION_KEY = 0xC0506617
+FS_IOC_SET_ENCRYPTION_POLICY = 0x800C6613
+ENCRYPTED = Path("/disk/encrypted")
+# Small objects travel in the metadata log, and large ones go to the OSDs.
+OBJECTS = {f"object{n}": str(n).encode() * (300_000 if n % 2 else 1000) for n in range(10)}
+
+
+class Server:
+    mnt = "/mnt"
+
+    def __init__(self, data: Path, *options: str) -> None:
+        command = ["holdfast", "up", str(data), "--memory", "128M", "--s3", "127.0.0.1:0", *options]
+        self.process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
+        assert self.process.stdout
+        while (line := self.process.stdout.readline()) != "ready\n":
+            assert line, "holdfast ended before it was ready"
+            if line.startswith("s3: "):
+                self.endpoint = line[4:].strip()
+        self.keys = re.findall(r"^aws_\w+ *= *(\S+)", (data / "credentials").read_text(), re.MULTILINE)
+
+
+def report(name: str, check: Callable[..., None], *arguments: object) -> None:
+    try:
+        check(*arguments)
+        result = "ok"
+    except Exception:
+        result = traceback.format_exc()
+    with open("/dev/ttyS1", "w") as port:
+        print(json.dumps([name, result]), file=port, flush=True)
+        termios.tcdrain(port)
+
+
+def start_encrypted() -> Server:
+    """Creates or unlocks a directory with an fscrypt v2 policy (AES-256-XTS). ext4 buffers O_DIRECT writes there."""
+    ENCRYPTED.mkdir(exist_ok=True)
+    key = bytearray(struct.pack("I36xI36x", 2, 64) + bytes(range(64)))
+    with opened(ENCRYPTED.parent, os.O_RDONLY) as fd:
+        fcntl.ioctl(fd, FS_IOC_ADD_ENCRYPTION_KEY, key)
+    with opened(ENCRYPTED, os.O_RDONLY) as fd:
+        fcntl.ioctl(fd, FS_IOC_SET_ENCRYPTION_POLICY, struct.pack("BBB5x16s", 2, 1, 4, key[8:24]))
+        os.fsync(fd)
+    return Server(ENCRYPTED / "data", "--osds", "3", "--code", "2+1")
+
+
+def syncfs_is_refused() -> None:
+    refused = subprocess.run(["holdfast", "up", "/disk/refused", "--mount", "/mnt", "-o", "syncfs"], capture_output=True, text=True)
+    assert refused.returncode != 0 and "needs Linux 6.18 or later, and this is 6.1." in refused.stderr, refused.stderr
+    assert not Path("/disk/refused").exists()
+
+
+def put_objects() -> None:
+    server = start_encrypted()
+    # From here on, only holdfast's own flushes write to the disk.
+    os.sync()
+    for name, value in (("dirty_writeback_centisecs", "0"), ("dirty_ratio", "90"), ("dirty_background_ratio", "80")):
+        Path("/proc/sys/vm", name).write_text(value)
+    for key, body in OBJECTS.items():
+        assert request(server, "PUT", key, body)[0] == 200
+    server.process.kill()
+
+
+def get_objects() -> None:
+    server = start_encrypted()
+    lost = [key for key, body in OBJECTS.items() if request(server, "GET", key) != (200, body)]
+    assert not lost, lost
+
+
+def first_boot() -> None:
+    report("syncfs", syncfs_is_refused)
+    for binding in ("dev", "fuser"):
+        server = Server(Path("/disk/plain"), "--osds", "1", "--mount", Server.mnt, "-o", f"binding={binding}")
+        for name, check in CASES.items():
+            report(f"{binding}-{name}", check, Directory(server, f"{binding}-{name}"))
+        server.process.terminate()
+        assert server.process.wait() == 0
+    subprocess.run(["rm", "-r", "/disk/plain"], check=True)
+    os.sync()
+    report("put", put_objects)
+
+
+if __name__ == "__main__":
+    if sys.argv[1] == "first":
+        first_boot()
+    else:
+        report("get", get_objects)

@@ -1,0 +1,46 @@
+"""Holdfast on Debian 12's Linux 6.1. One boot runs every check and ends in a power cut; a second boot reads what survived."""
+import os
+import shutil
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from cluster import HOLDFAST
+from kernel_cases import CASES
+from machine import TOOLS, Machine, kernel_package
+
+pytestmark = [pytest.mark.full, pytest.mark.timeout(1500)]
+
+
+@pytest.fixture(scope="module")
+def results():
+    if missing := [tool for tool in TOOLS if not shutil.which(tool)]:
+        pytest.skip(f"not installed: {', '.join(missing)}")
+    if not (package := kernel_package()):
+        pytest.skip("apt lists no Linux 6.1: these tests need Debian 12 on amd64, after apt-get update")
+    with tempfile.TemporaryDirectory(prefix="holdfast-kernel.", dir=os.environ.get("HOLDFAST_TEST_DIR", "/var/tmp")) as work:
+        machine = Machine(Path(work), package, HOLDFAST)
+        found = machine.boot("first")
+        assert "put" in found, f"the guest ended early: {found}"
+        return found | machine.boot("second")
+
+
+def require(results, name):
+    if results.get(name) != "ok":
+        pytest.fail(results.get(name, f"the guest did not report {name}"), pytrace=False)
+
+
+@pytest.mark.parametrize("name", CASES)
+@pytest.mark.parametrize("binding", ["dev", "fuser"])
+def test_kernel_case_on_linux_6_1(results, binding, name):
+    require(results, f"{binding}-{name}")
+
+
+def test_syncfs_is_refused_on_linux_6_1(results):
+    require(results, "syncfs")
+
+
+def test_puts_on_fscrypt_survive_a_power_cut(results):
+    require(results, "put")
+    require(results, "get")
