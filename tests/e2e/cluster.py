@@ -1,5 +1,6 @@
 """A Holdfast process under test."""
 import contextlib
+import ctypes
 import errno
 import json
 import mmap
@@ -14,13 +15,20 @@ import time
 import boto3
 from botocore.config import Config
 
+from tiers import require_root
+
 REPO = pathlib.Path(__file__).resolve().parents[2]
 HOLDFAST = os.environ.get("HOLDFAST", str(REPO / "target/release/holdfast"))
 AWS = str(pathlib.Path(os.sys.executable).parent / "aws")
+ROOT_COMMANDS = {"mount", "losetup", "fsfreeze", "mkfs.ext4", "mkfs.btrfs", "unshare"}
 
 
 def run(*args, timeout=120, check=True, **kw):
     """Runs a command to its end, with its output captured."""
+    if args[0] in ROOT_COMMANDS:
+        require_root(args[0])
+    elif "/" not in str(args[0]) and not shutil.which(args[0]):
+        require_root(f"installing {args[0]}")
     r = subprocess.run([str(a) for a in args], capture_output=True, text=True, timeout=timeout, **kw)
     if check and r.returncode != 0:
         raise AssertionError(f"{args} exited {r.returncode}\n{r.stdout[-3000:]}\n{r.stderr[-3000:]}")
@@ -55,13 +63,34 @@ def write_directly(path, offset, data):
         buffer.close()
 
 
+def drop_kernel_caches(point):
+    """Drops the cached names, attributes and pages of one FUSE mount.
+
+    /proc/sys/vm/drop_caches would also empty the caches that concurrent tests assert on, and make them reload every program from disk.
+    """
+    # A remount evicts all unused dentries. FUSE evicts an inode and its pages together with the last dentry.
+    ms_remount = 32
+    kept = os.statvfs(point).f_flag & (os.ST_RDONLY | os.ST_NOSUID | os.ST_NODEV | os.ST_NOEXEC | os.ST_SYNCHRONOUS)
+    if ctypes.CDLL(None, use_errno=True).mount(None, os.fsencode(point), None, ctypes.c_ulong(ms_remount | kept), None) != 0:
+        raise OSError(ctypes.get_errno(), "remount failed", point)
+    # Files that the test holds open are not evicted.
+    prefix = os.path.realpath(point) + "/"
+    for fd in os.listdir("/proc/self/fd"):
+        with contextlib.suppress(OSError):  # closed since the listing
+            if os.readlink(f"/proc/self/fd/{fd}").startswith(prefix):
+                os.posix_fadvise(int(fd), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
 def wait_for(what, condition, seconds=60):
     end = time.monotonic() + seconds
+    pause = 0.02
     while time.monotonic() < end:
         value = condition()
         if value:
             return value
-        time.sleep(0.02)
+        time.sleep(pause)
+        # Most conditions start a process, so fast polling takes CPU from the work being awaited.
+        pause = min(pause * 1.15, 0.25)
     raise AssertionError(f"not within {seconds} s: {what}")
 
 
@@ -103,6 +132,8 @@ class Cluster:
         return args + self.options
 
     def start(self, seconds=60):
+        if self.mnt:
+            require_root("mount")
         self.lines = []
         self.process = subprocess.Popen(self.command(), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env=self.env)
         threading.Thread(target=self._pump, args=(self.process,), daemon=True).start()
@@ -171,8 +202,8 @@ class Cluster:
 
     def drop_caches(self):
         run(HOLDFAST, "admin", "drop-caches", "--data", self.data)
-        with open("/proc/sys/vm/drop_caches", "w") as f:
-            f.write("3\n")
+        if self.mnt:
+            drop_kernel_caches(self.mnt)
 
     def sync(self):
         run(HOLDFAST, "admin", "sync", self.mnt)
@@ -198,4 +229,5 @@ class Cluster:
         return run(AWS, "--endpoint-url", self.endpoint, *args, env=self.s3_env, **kw)
 
     def path(self, *names):
+        require_root("mount")
         return os.path.join(self.mnt, *names)

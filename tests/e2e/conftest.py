@@ -15,6 +15,7 @@ import threading
 import pytest
 
 from cluster import Cluster
+from tiers import IS_ROOT
 
 WHERE = os.environ.get("HOLDFAST_TEST_DIR", "/var/tmp")
 ROOM = 8 << 30
@@ -27,6 +28,16 @@ def pytest_sessionstart(session):
     free = shutil.disk_usage(WHERE).free
     if free < ROOM:
         pytest.exit(f"{WHERE} has {free >> 20} MiB free and these tests need {ROOM >> 20}: make room, or name another folder in HOLDFAST_TEST_DIR", 2)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items):
+    for item in items:
+        if item.get_closest_marker("root") and not IS_ROOT:
+            item.add_marker(pytest.mark.skip(reason="needs root"))
+        # Under `--dist loadgroup`, tests that share a cluster run in order on one worker. The others go to any free worker.
+        if "module_work" in item.fixturenames:
+            item.add_marker(pytest.mark.xdist_group(item.path.stem))
 
 
 def descendants():
@@ -93,8 +104,8 @@ def cluster(work):
 
 @pytest.fixture(scope="module")
 def shared(module_work):
-    """One cluster for all tests of a module."""
-    c = Cluster(module_work)
+    """One cluster for all tests of a module. Without root it has no mount, and `path()` skips the test."""
+    c = Cluster(module_work, mount=IS_ROOT)
     c.start()
     yield c
     c.destroy()

@@ -8,6 +8,7 @@ import pytest
 
 from cluster import HOLDFAST, run, wait_for
 
+pytestmark = pytest.mark.root
 
 # One of each durability and depth; all of them are what `make quickstart` runs.
 JOBS = ["seq-read", "randwrite-qd1-fdatasync", "randwrite-qd32"]
@@ -48,7 +49,7 @@ def test_an_interrupted_ceiling_run_leaves_nothing(shared, work):
     made = lambda d: [n for n in os.listdir(d) if n.startswith(".holdfast-bench.")]
     beside = os.path.dirname(shared.data)
     try:
-        mounted = lambda: "holdfast-pass" in open("/proc/mounts").read()
+        mounted = lambda: any(line.startswith("holdfast-pass ") and beside in line for line in open("/proc/mounts"))
         wait_for("the run to begin", lambda: mounted() and made(shared.mnt) and made(beside), 60)
         p.send_signal(signal.SIGINT)
         assert p.wait(60) != 0

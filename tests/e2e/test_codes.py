@@ -169,6 +169,7 @@ def test_the_kernel_of_the_codes_is_told(shared):
     assert any(l.endswith(f"erasure codes use the kernel {kernel}") for l in shared.lines)
 
 
+@pytest.mark.root
 def test_filesystems_are_made_listed_and_deleted(shared, work):
     fs(shared, "create", "plain")
     fs(shared, "create", "narrow", "--code", "1+1")
@@ -189,6 +190,7 @@ def test_filesystems_are_made_listed_and_deleted(shared, work):
     assert "plain" not in buckets(shared)
 
 
+@pytest.mark.root
 def test_only_a_filesystem_is_mounted(work):
     c = Cluster(work, osds=1, mount=False).start()
     c.s3().create_bucket(Bucket="flat")

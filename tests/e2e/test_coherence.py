@@ -8,6 +8,8 @@ from botocore.exceptions import ClientError
 
 from cluster import wait_for
 
+pytestmark = pytest.mark.root
+
 
 def put(c, key, body):
     c.s3().put_object(Bucket="home", Key=key, Body=body)

@@ -9,7 +9,7 @@ import threading
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-from cluster import Cluster
+from cluster import Cluster, wait_for
 
 ROUNDS = int(os.environ.get("HOLDFAST_KILL_ROUNDS", "10"))
 BLOCK = 4096
@@ -169,6 +169,7 @@ def test_kill_9_under_load(work):
             putter = Putter(c, round_, rng.random())
             for t in [*load, putter]:
                 t.start()
+            wait_for("the first fsync", lambda load=load: load[0].synced)
             putter.join(rng.uniform(0.3, 1.5))  # a time, not a synchronisation: the kill falls anywhere
             c.kill()
             for t in [*load, putter]:

@@ -11,6 +11,7 @@ import pytest
 from cluster import HOLDFAST, Cluster, delete_folder, filesystem, run, wait_for
 from test_codes import check, check_mount, fill, fill_mount
 from test_refusals import refused
+from tiers import serial_devices
 
 MIB = 1 << 20
 
@@ -57,6 +58,7 @@ def cluster(work, devices, *options):
     return c
 
 
+@serial_devices
 def test_a_cluster_on_block_devices(work, loops):
     devices = [loops.add() for _ in range(3)]
     c = cluster(work, devices, "--code", "2+1")
@@ -211,6 +213,7 @@ def test_devices_are_asked_for_and_kept_apart(work, loops):
     delete_folder(second.data)
 
 
+@pytest.mark.full
 def test_a_metadata_folder_from_before_is_refused(work, loops):
     c = cluster(work, [loops.add() for _ in range(3)], "--code", "2+1")
     kept, backup = c.data + ".kept", os.path.join(work, "backup")
@@ -306,6 +309,7 @@ def test_the_metadata_of_a_cluster_on_devices_survives_any_one_of_its_three_fold
             c.destroy()
 
 
+@serial_devices
 def test_devices_are_replaced_and_added_while_the_cluster_runs(work, loops):
     devices = [loops.add() for _ in range(3)]
     spare, fourth = loops.add(), loops.add()
@@ -366,6 +370,7 @@ def test_devices_are_replaced_and_added_while_the_cluster_runs(work, loops):
         c.destroy()
 
 
+@pytest.mark.full
 def test_the_metadata_beside_block_devices_is_checked_and_restored(work, loops):
     c = cluster(work, [loops.add() for _ in range(2)], "--code", "1+1")
     meta = lambda *args: run(HOLDFAST, "admin", "meta", *args, "--data", c.data).stdout

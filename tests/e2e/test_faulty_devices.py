@@ -14,6 +14,9 @@ from cluster import HOLDFAST, Cluster, run, wait_for
 from test_devices import Loops
 from test_power_cut import FAULTDISK
 from test_repair import check, fill, osd, refused, states, until_healthy
+from tiers import full, serial_devices
+
+pytestmark = pytest.mark.root
 
 MIB = 1 << 20
 BAD = "osd.1"
@@ -50,6 +53,11 @@ class FaultyDisk:
     def order(self, text):
         with open(os.path.join(self.dir, "ctl"), "wb", buffering=0) as ctl:
             ctl.write(text.encode() + b"\n")
+
+    def hung_requests(self):
+        with open(os.path.join(self.dir, "ctl")) as ctl:
+            words = ctl.read().split()
+        return int(words[words.index("hung") + 1])
 
     def close(self):
         for text in ("unhang", "lat-us 0", "eio read 0", "eio write 0", "eio flush 0", "lie 0"):
@@ -127,7 +135,8 @@ def test_a_device_that_fails_every_read_is_named_and_survived(work, disks):
         c.destroy()
 
 
-@pytest.mark.parametrize("fault, code", [("eio write 1", "2+1"), ("eio flush 1", "2+1"), ("eio flush 1", "2+2"), ("hang", "2+1")])
+@pytest.mark.parametrize("fault, code", [("eio write 1", "2+1"), full("eio flush 1", "2+1"), ("eio flush 1", "2+2"), ("hang", "2+1")])
+@serial_devices
 def test_a_device_that_fails_or_hangs_is_named_and_survived(work, disks, fault, code):
     c = start(work, disks, ("--code", code))
     try:
@@ -161,7 +170,9 @@ def test_a_device_that_fails_or_hangs_is_named_and_survived(work, disks, fault, 
 FAILS = ("eio read 1", "eio write 1", "eio flush 1")
 
 
-@pytest.mark.parametrize("code, faults", [("2+1", [FAILS]), ("2+1", [("hang",)]), ("1+2", [FAILS, ("hang",)])], ids=["fails", "hangs", "two"])
+@pytest.mark.parametrize("code, faults", [("2+1", [FAILS]), full("2+1", [("hang",)]), full("1+2", [FAILS, ("hang",)])],
+                         ids=["fails", "hangs", "two"])
+@serial_devices
 def test_the_metadata_goes_on_elsewhere_when_the_device_with_its_state_is_lost(work, disks, code, faults):
     """With two parity shards that of its first copy is lost in the same moment."""
     points = [os.path.join(work, f"fs.{n}") for n in range(4)]
@@ -234,6 +245,8 @@ def test_the_metadata_goes_on_elsewhere_when_the_device_with_its_state_is_lost(w
             subprocess.run(["umount", "-l", point])
 
 
+@pytest.mark.full
+@serial_devices
 def test_no_osd_is_formatted_while_another_that_its_stripes_need_hangs(work, disks):
     c = start(work, disks[:3], ("--code", "2+1"))
     try:
@@ -258,6 +271,7 @@ def test_no_osd_is_formatted_while_another_that_its_stripes_need_hangs(work, dis
         c.destroy()
 
 
+@serial_devices
 def test_a_slow_device_is_named_and_keeps_nobody_waiting_for_ever(work, disks):
     c = start(work, disks)
     try:
@@ -322,6 +336,7 @@ def test_writes_that_a_device_acknowledges_and_spoils_are_found_and_mended(work,
         c.destroy()
 
 
+@serial_devices
 def test_a_device_that_lost_what_it_said_was_stable_is_told_and_replaced(work, disks):
     c = start(work, disks)
     try:
@@ -366,7 +381,8 @@ def on_folders(work, disks):
     return Cluster(work, dirs=[os.path.join(p, "data") for p in points], code="2+1").start()
 
 
-@pytest.mark.parametrize("make", [start, on_folders], ids=["device", "folder"])
+@pytest.mark.parametrize("make", [start, full(on_folders)], ids=["device", "folder"])
+@serial_devices
 def test_a_device_that_hangs_keeps_no_cluster_from_starting_and_is_taken_in_when_it_answers(work, disks, make):
     c = make(work, disks)
     try:
@@ -395,6 +411,8 @@ def test_a_device_that_hangs_keeps_no_cluster_from_starting_and_is_taken_in_when
             subprocess.run(["umount", "-l", os.path.join(work, f"fs.{n}")], capture_output=True)
 
 
+@pytest.mark.full
+@serial_devices
 def test_a_folder_for_metadata_that_hangs_at_a_start_is_taken_in_when_it_answers(work, disks):
     points, loops = [os.path.join(work, f"fs.{n}") for n in range(3)], Loops(work)
     for point, disk in zip(points, disks):
@@ -431,6 +449,8 @@ def test_a_folder_for_metadata_that_hangs_at_a_start_is_taken_in_when_it_answers
         loops.close()
 
 
+@pytest.mark.full
+@serial_devices
 def test_an_end_waits_for_no_device_that_hangs(work, disks):
     """Whatever was acknowledged is there, and the others were never held up; the kernel keeps the process until the device answers."""
     c = start(work, disks)
@@ -451,7 +471,7 @@ def test_an_end_waits_for_no_device_that_hangs(work, disks):
         [t.start() for t in threads]
         wait_for("load", lambda: len(acked) > 20)
         disks[1].order("hang")
-        time.sleep(0.5)
+        wait_for("a request to hang", disks[1].hung_requests)
         c.process.send_signal(signal.SIGTERM)
         wait_for("the mount to end", lambda: not os.path.ismount(c.mnt), 60)
         disks[1].order("unhang")
@@ -468,6 +488,7 @@ def test_an_end_waits_for_no_device_that_hangs(work, disks):
         c.destroy()
 
 
+@pytest.mark.full
 def test_one_frozen_filesystem_among_several_holds_up_nobody_who_writes_much(work):
     """Everything sent to it stays in the kernel, which has few workers unless it is told to have more."""
     points = [os.path.join(work, f"fs.{n}") for n in range(4)]

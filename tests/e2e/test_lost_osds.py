@@ -13,6 +13,7 @@ import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 
 from cluster import HOLDFAST, Cluster, delete_folder, run, wait_for, write_directly
+from tiers import full
 
 
 def content(n, size):
@@ -80,7 +81,7 @@ def errors(c):
     return sum(v for k, v in m.items() if k.startswith("holdfast") and ("corrupt" in k or "crc_fail" in k or "shard_errors" in k or "degraded_reads" in k))
 
 
-@pytest.mark.parametrize("lost", [(0, 1), (2, 5), (3, 4)])
+@pytest.mark.parametrize("lost", [(0, 1), full((2, 5)), full((3, 4))])
 def test_two_of_six_overwritten_with_garbage_while_reading(work, lost):
     rng = random.Random(repr(lost))
     c = Cluster(work)
@@ -131,7 +132,7 @@ def test_two_of_six_overwritten_with_garbage_while_reading(work, lost):
         c.destroy()
 
 
-@pytest.mark.parametrize("lost", [(0, 3), (4, 5)])
+@pytest.mark.parametrize("lost", [(0, 3), full((4, 5))])
 def test_two_of_six_removed_and_restarted(work, lost):
     c = Cluster(work)
     c.start()
@@ -164,6 +165,7 @@ def test_two_of_six_removed_and_restarted(work, lost):
         c.destroy()
 
 
+@pytest.mark.full
 def test_any_two_of_six_may_be_away(work):
     c = Cluster(work)
     c.start()
@@ -204,6 +206,7 @@ def test_five_of_six_lost_gives_errors_or_right_bytes(work):
         c.destroy()
 
 
+@pytest.mark.full
 def test_five_of_six_corrupt_gives_errors_or_right_bytes(work):
     c = Cluster(work)
     c.start()

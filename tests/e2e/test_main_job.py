@@ -12,8 +12,9 @@ import tarfile
 import pytest
 
 from cluster import REPO, run
+from tiers import full
 
-pytestmark = pytest.mark.usefixtures("shared")
+pytestmark = [pytest.mark.usefixtures("shared"), pytest.mark.root]
 
 
 def digest(path):
@@ -80,7 +81,7 @@ def test_git_clone_and_fsck(shared, module_work):
     run("git", "-C", clone, "fsck", "--full")
 
 
-@pytest.mark.parametrize("direct,engine", [(0, "psync"), (1, "psync"), (1, "io_uring")])
+@pytest.mark.parametrize("direct,engine", [(0, "psync"), full(1, "psync"), (1, "io_uring")])
 def test_fio_verifies_what_it_wrote(shared, module_work, direct, engine):
     d = shared.path(f"fio-{direct}-{engine}")
     os.mkdir(d)
@@ -119,6 +120,7 @@ def test_sqlite_with_full_synchronisation(shared):
 
 
 @pytest.mark.timeout(900)
+@pytest.mark.full
 def test_ten_thousand_files_by_tar_and_a_restart(shared, module_work):
     root = pathlib.Path(module_work, "many")
     for d in range(100):
@@ -179,6 +181,7 @@ def test_aws_cli_round_trips_and_each_door_sees_the_other(shared, module_work):
     shared.aws("s3", "rb", "s3://flat-bucket")
 
 
+@pytest.mark.full
 def test_boto3_multipart_of_200_mib(shared, module_work):
     from boto3.s3.transfer import TransferConfig
 

@@ -95,6 +95,7 @@ def test_the_log_survives_two_of_six_devices_and_no_stale_copy_is_believed(work)
         c.destroy()
 
 
+@pytest.mark.full
 def test_devices_may_be_lost_one_after_the_other(work):
     """Half of them are left at last, and not the one that decides between halves."""
     disks = [os.path.join(work, f"disk{n}") for n in range(4)]
@@ -238,6 +239,7 @@ def test_a_damaged_state_is_made_anew_by_the_next_start(work):
         c.destroy()
 
 
+@pytest.mark.full
 def test_a_damaged_state_that_no_snapshot_covers_is_left_for_a_backup(work):
     with contextlib.ExitStack() as mounted:
         points = [mounted.enter_context(filesystem(work, 256, f"dev{n}")) for n in range(3)]
@@ -473,6 +475,7 @@ def test_metadata_from_before_is_refused_though_most_devices_have_it(work):
         c.destroy()
 
 
+@pytest.mark.full
 def test_a_restore_writes_nothing_where_the_disk_with_the_state_is_not_mounted(work):
     c = six(work)
     first, away, backup = os.path.join(work, "disk0"), os.path.join(work, "away"), os.path.join(work, "backup")
@@ -545,6 +548,7 @@ def test_a_process_is_reached_when_the_folder_with_its_socket_goes(work):
         c.destroy()
 
 
+@pytest.mark.full
 def test_any_two_of_six_devices_may_go_the_states_own_included(work):
     c = six(work)
     c.start()

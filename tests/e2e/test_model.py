@@ -10,6 +10,7 @@ import random
 import pytest
 
 from cluster import Cluster
+from tiers import full
 
 OPS = int(os.environ.get("HOLDFAST_MODEL_OPS", "600"))
 SIZES = (0, 1, 100, 4095, 4096, 5000, 65536, 70_000, 300_000, 1 << 20)
@@ -220,7 +221,7 @@ def compare(model, root):
                 raise AssertionError(f"{path}: differs at byte {at} of {len(data)}")
 
 
-@pytest.mark.parametrize("binding", ["dev", "fuser"])
+@pytest.mark.parametrize("binding", ["dev", full("fuser")])
 def test_random_operations_with_restarts(work, binding):
     seed = int(os.environ.get("HOLDFAST_SEED", random.randrange(1 << 30)))
     rng = random.Random(seed)

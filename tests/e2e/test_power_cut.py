@@ -14,6 +14,8 @@ import pytest
 
 from cluster import REPO, Cluster, run, wait_for
 
+pytestmark = pytest.mark.root
+
 FAULTDISK = os.environ.get("FAULTDISK", str(REPO / "target/release/faultdisk"))
 CUTS = int(os.environ.get("HOLDFAST_CUTS", "20"))
 SIZE = "768M"
@@ -127,7 +129,8 @@ def record(work, env=None, rounds=14, seed=1, device=False):
     c = cluster(work, disk.point, disk.device, env)
     try:
         c.start()
-        os.sync()
+        # Only this filesystem: sync(2) would wait for the hung devices of concurrent tests.
+        run("sync", "-f", disk.point)
         disk.mark("start")
         workload(c, disk, rounds, random.Random(seed))
         c.kill()
@@ -236,6 +239,7 @@ def test_acknowledged_work_on_a_block_device_survives_power_cuts(work):
 
 
 @pytest.mark.timeout(600)
+@pytest.mark.full
 def test_the_checker_finds_losses_when_flushes_are_suppressed(work):
     log, marks = record(work, env={"HOLDFAST_UNSAFE_SKIP_FLUSH": "1"}, rounds=10)
     found = set()

@@ -79,6 +79,7 @@ def test_a_folder_named_twice_and_an_address_that_is_none(work):
     refused("up", d, "--s3", "localhost:99999", says="write ADDRESS:PORT", unchanged=work)
 
 
+@pytest.mark.root
 def test_a_bucket_that_a_new_cluster_cannot_have(work):
     os.mkdir(os.path.join(work, "mnt"))
     refused("up", os.path.join(work, "d"), "--mount", os.path.join(work, "mnt"), "--bucket", "photos", says="no bucket photos", unchanged=work)
@@ -174,6 +175,7 @@ def test_a_busy_mount_point(work):
     assert not os.path.exists(os.path.join(work, "d"))
 
 
+@pytest.mark.root
 def test_a_mount_point_over_or_in_the_data_folder(work):
     d = os.path.join(work, "d")
     os.mkdir(d)
@@ -195,6 +197,7 @@ def test_a_mount_point_that_is_a_file(work):
     refused("up", os.path.join(work, "d"), "--mount", m, says="not a")
 
 
+@pytest.mark.root
 def test_no_dev_fuse(work):
     os.mkdir(os.path.join(work, "m"))
     # A mount namespace of our own in which /dev is empty.

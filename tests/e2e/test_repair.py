@@ -9,6 +9,8 @@ import shutil
 import subprocess
 import threading
 
+import pytest
+
 from cluster import HOLDFAST, Cluster, delete_folder, filesystem, run, wait_for, write_directly
 
 SECONDS = 90
@@ -144,6 +146,7 @@ def test_an_osd_is_added_another_drained_and_removed(work):
         c.destroy()
 
 
+@pytest.mark.full
 def test_a_folder_that_another_cluster_has_by_now_is_left_alone(work):
     dirs = [os.path.join(work, f"d{n}") for n in range(3)]
     c = Cluster(work, dirs=dirs, code="1+1", env={"HOLDFAST_TEST_FOLDERS_ARE_DEVICES": "1"}).start()
@@ -177,6 +180,7 @@ def test_a_folder_that_another_cluster_has_by_now_is_left_alone(work):
         other.destroy()
 
 
+@pytest.mark.full
 def test_stripes_written_narrower_are_widened_when_osds_return(work):
     c = Cluster(work).start()
     try:
@@ -286,6 +290,7 @@ def test_a_stale_copy_of_an_osd_is_told_and_not_believed(work):
         c.destroy()
 
 
+@pytest.mark.full
 def test_a_copy_taken_while_it_ran_is_told_by_its_last_record(work):
     c = Cluster(work).start()
     try:
@@ -304,6 +309,7 @@ def test_a_copy_taken_while_it_ran_is_told_by_its_last_record(work):
         c.destroy()
 
 
+@pytest.mark.full
 def test_an_osd_that_went_back_within_one_run_is_named_and_filled_again(work):
     c = Cluster(work).start()
     try:
@@ -360,6 +366,7 @@ def test_a_replacement_that_would_lose_data_is_refused(work):
         c.destroy()
 
 
+@pytest.mark.full
 def test_an_osd_that_is_still_being_filled_does_not_count_after_a_restart(work):
     c = Cluster(work, osds=3, code="2+1").start()
     try:
@@ -439,6 +446,7 @@ def test_an_osd_that_lost_what_says_which_it_is_is_known_by_its_log(work):
         c.destroy()
 
 
+@pytest.mark.full
 def test_what_a_lost_osd_still_has_is_not_given_up_while_it_is_needed(work):
     c = Cluster(work, osds=3, code="2+1").start()
     try:
@@ -481,6 +489,7 @@ def named_and_no_more(c, new):
     json.dump(f, open(os.path.join(new, "holdfast.json"), "w"))
 
 
+@pytest.mark.full
 def test_a_change_cut_short_by_a_crash_is_asked_for_again(work):
     c = Cluster(work).start()
     try:
@@ -590,6 +599,7 @@ def test_a_new_osd_refuses_what_ended_sessions_still_send(work):
         c.destroy()
 
 
+@pytest.mark.full
 def test_the_counts_of_a_new_osd_are_shown_and_those_of_one_that_left_are_not(work):
     c = Cluster(work).start()
     try:
@@ -615,6 +625,7 @@ def test_the_counts_of_a_new_osd_are_shown_and_those_of_one_that_left_are_not(wo
         c.destroy()
 
 
+@pytest.mark.full
 def test_several_folders_one_replaced_by_another(work):
     dirs = [os.path.join(work, f"d{n}") for n in range(4)]
     c = Cluster(work, dirs=dirs, code="2+1").start()
@@ -697,6 +708,7 @@ def test_no_osd_is_made_below_the_mount_point_of_its_filesystem(work):
         subprocess.run(["umount", "-l", dirs[1]], capture_output=True)
 
 
+@pytest.mark.full
 def test_losses_that_were_made_up_for_one_by_one_do_not_add_up_to_a_failure(work):
     c = Cluster(work, osds=5, code="2+1").start()
     try:

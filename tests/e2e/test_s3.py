@@ -328,6 +328,7 @@ def test_buckets(s3):
     assert code(s3.head_bucket, Bucket="bucket-a")[1] == 404
 
 
+@pytest.mark.root
 def test_a_mounted_bucket_is_not_deleted(shared, s3):
     with pytest.raises(ClientError) as e:
         s3.delete_bucket(Bucket="home")

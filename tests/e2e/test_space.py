@@ -10,6 +10,7 @@ import shutil
 import pytest
 
 from cluster import HOLDFAST, Cluster, delete_folder, filesystem, run, wait_for
+from tiers import full
 
 MIB = 1 << 20
 
@@ -105,6 +106,7 @@ def test_a_device_overwritten_many_times_at_four_fifths_is_never_full_and_is_emp
     assert space(small)["live"] == 0
 
 
+@pytest.mark.full
 def test_small_random_overwrites_at_four_fifths_are_never_refused(roomy):
     """64 KiB through the page cache, half as much again as the file has, and 4 KiB direct."""
     at_start = space(roomy)["usable_free"]
@@ -149,6 +151,7 @@ def test_small_random_overwrites_at_four_fifths_are_never_refused(roomy):
     assert space(roomy)["live"] == 0
 
 
+@pytest.mark.full
 def test_a_full_cluster_that_loses_a_copy_of_the_log_has_room_for_another(work):
     with contextlib.ExitStack() as devices:
         points = [devices.enter_context(filesystem(work, 128, f"device{n}")) for n in range(4)]
@@ -173,7 +176,7 @@ def test_a_full_cluster_that_loses_a_copy_of_the_log_has_room_for_another(work):
             c.destroy()
 
 
-@pytest.mark.parametrize("beside", ["alone", "s3"])
+@pytest.mark.parametrize("beside", [full("alone"), "s3"])
 def test_what_is_written_faster_than_the_devices_take_it_fails_at_close_or_is_there(work, beside):
     content = lambda name: (name.encode() * MIB)[:1_000_000]
 
@@ -236,6 +239,7 @@ def test_a_full_device_warns_refuses_reads_deletes_and_heals_without_a_restart(s
     wait_for("the warning is gone", lambda: small.status()["warnings"] == [])
 
 
+@pytest.mark.full
 def test_small_files_that_find_no_room_fail_while_somebody_looks_and_take_nothing_old_with_them(small):
     content = lambda size, n: bytes([n + 1]) * size
 
@@ -310,6 +314,7 @@ def test_a_filesystem_that_others_fill_refuses_new_files_takes_deletes_and_heals
     assert small.status()["space"]["state"] == "ok"
 
 
+@pytest.mark.full
 def test_room_that_others_gave_back_takes_data_again_without_a_delete(small, device):
     other = os.path.join(device, "other")
     with open(other, "wb") as f:
@@ -331,6 +336,7 @@ def test_room_that_others_gave_back_takes_data_again_without_a_delete(small, dev
     wait_for("data is taken again", lambda: takes(taken), 60)
 
 
+@pytest.mark.full
 def test_room_that_others_take_is_not_told_of_and_used_when_they_give_it_back(work):
     with filesystem(work, 512) as point:
         junk, more = os.path.join(point, "junk"), os.path.join(point, "more")
@@ -396,6 +402,7 @@ def test_a_file_unlinked_while_open_keeps_its_data_and_its_room_comes_back_with_
     wait_for("the room is back", lambda: space(small)["live"] <= before - 16 * MIB)
 
 
+@pytest.mark.full
 def test_an_osd_added_on_a_filesystem_in_use_gets_its_part_of_it(work):
     """The room was that of the others before: there is no more than before, and a full cluster can delete."""
     with filesystem(work, 512) as point:

@@ -30,7 +30,7 @@ pub struct Disk {
     pub lie: Option<Vec<(u64, Vec<u8>)>>,
     /// Power goes off at this record number.
     pub cut_at: u64,
-    hung: Vec<Job>,
+    pub hung: Vec<Job>,
     pub counts: Counts,
     /// What reading ctl shows, as it was when that was opened.
     pub status: String,

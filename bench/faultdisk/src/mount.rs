@@ -87,8 +87,14 @@ impl Filesystem for Disk {
         if ino == CTL {
             let n = &self.counts;
             self.status = format!(
-                "writes {} reads {} flushes {} records {} dead {} hang {}\n",
-                n.writes, n.reads, n.flushes, n.records, self.dead, self.hang
+                "writes {} reads {} flushes {} records {} dead {} hang {} hung {}\n",
+                n.writes,
+                n.reads,
+                n.flushes,
+                n.records,
+                self.dead,
+                self.hang,
+                self.hung.len()
             );
         }
         r.opened(0, consts::FOPEN_DIRECT_IO | PARALLEL_DIRECT_WRITES)

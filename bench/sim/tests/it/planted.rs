@@ -30,6 +30,7 @@ fn a_purge_before_the_checkpoint_is_stable_is_found() {
 }
 
 #[test]
+#[ignore = "full: searches up to 100 seeds"]
 fn a_quorum_that_is_off_by_one_is_found() {
     // It answers for shards that nobody took, fenced ones too: what lacks them may wait for repair for ever.
     found(Bug::QuorumOffByOne, 100, &["durability", "atomicity", "fences", "space"]);
@@ -46,6 +47,7 @@ fn a_delete_that_is_not_done_is_found() {
 }
 
 #[test]
+#[ignore = "full: searches up to 200 seeds"]
 fn a_stale_mirror_that_is_believed_is_found() {
     found(Bug::StaleMirror, 200, &["log", "durability", "namespace"]);
 }
@@ -56,6 +58,7 @@ fn a_root_that_names_a_deleted_stripe_is_found() {
 }
 
 #[test]
+#[ignore = "full: searches up to 200 seeds"]
 fn a_fence_that_is_missing_is_found() {
     found(Bug::MissingFence, 200, &["fences", "space"]);
 }

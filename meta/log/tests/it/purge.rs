@@ -68,6 +68,8 @@ fn without_a_checkpoint_nothing_is_given_back_and_proposals_wait() {
         let mut n = 0;
         // Enough commands at once to pass the bound of 1 MiB: a moment comes when none is answered any more.
         let mut running = tokio::task::JoinSet::new();
+        // A paused clock advances only when no task can run, so the timeout means blocked and never slow.
+        tokio::time::pause();
         let stuck = loop {
             while running.len() < 8 {
                 let (log, c) = (log.clone(), command(n));
@@ -80,6 +82,7 @@ fn without_a_checkpoint_nothing_is_given_back_and_proposals_wait() {
                 Err(_) => break sm.commands().len(),
             }
         };
+        tokio::time::resume();
         // Eight commands of 1 KiB make records of 4 to 12 KiB.
         assert!((100..1100).contains(&stuck), "{stuck} commands went into 1 MiB");
         assert_eq!((c.metrics.segments_retired(), c.metrics.checkpoints()), (0, 0));
