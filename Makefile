@@ -5,11 +5,12 @@ CARGO ?= cargo
 VENV := $(CURDIR)/.venv
 HOLDFAST := $(CURDIR)/target/release/holdfast
 
-.PHONY: help quickstart soak test test-full fmt test-units test-e2e build deps check fix clean
+.PHONY: help quickstart soak test test-full fmt test-units test-e2e test-kernel toolchain build deps check fix clean
 
 help:
 	@echo "make quickstart   install what it needs, build, run a cluster, fio, S3 and a ceiling report (KEEP=1 keeps it running)"
-	@echo "make test         formatting, unit tests, model tests and end-to-end tests"
+	@echo "make test         lints, every feature and each kind of fault once"
+	@echo "make test-full    adds all simulation seeds, the long fault matrices and Linux 6.1 under QEMU"
 	@echo "make check        formatting and lints, looks only;  make fix edits"
 
 deps:
@@ -21,11 +22,21 @@ build:
 quickstart: deps build
 	@HOLDFAST="$(HOLDFAST)" VENV="$(VENV)" scripts/quickstart.sh
 
-MARKS := not full
-test: fmt test-units test-e2e
+# docs/TESTING.md describes the tiers.
+RUN_TESTS = CARGO="$(CARGO)" VENV="$(VENV)" scripts/run_tests.py
 
-test-full:
-	$(MAKE) -k test MARKS= IGNORED=--include-ignored
+toolchain:
+	@scripts/deps.sh "$(VENV)" toolchain
+
+test: toolchain
+	@$(RUN_TESTS)
+
+test-full: toolchain
+	@$(RUN_TESTS) --full
+
+# One suite. FULL=1 selects the full tier. BINS=target/release tests the binaries of `make build`.
+test-units test-e2e test-kernel: test-%: toolchain
+	@$(if $(BINS),HOLDFAST="$(abspath $(BINS))/holdfast" FAULTDISK="$(abspath $(BINS))/faultdisk") $(RUN_TESTS) --only $* $(if $(FULL),--full)
 
 fmt:
 	$(CARGO) fmt --all --check
@@ -33,17 +44,9 @@ fmt:
 soak: deps build
 	@HOLDFAST="$(HOLDFAST)" PYTHON="$(VENV)/bin/python" scripts/soak.sh
 
-# HOLDFAST_SIM_SEEDS=40 runs fewer than all 500 seeds of the simulation.
-test-units:
-	$(CARGO) test --workspace --locked --no-fail-fast -- $(IGNORED)
-
-# With assertions, as the unit tests; BINS=target/release tries what `make build` has made. Most of the time goes by in waiting, so several run at once.
-BINS := target/debug
-test-e2e: deps
-	$(CARGO) build --workspace --bins --tests --locked
-	HOLDFAST="$(CURDIR)/$(BINS)/holdfast" FAULTDISK="$(CURDIR)/$(BINS)/faultdisk" "$(VENV)/bin/python" -m pytest tests/e2e -m "$(MARKS)" -q -n 3 --dist loadfile
-
-check:
+check: toolchain
+	@scripts/deps.sh "$(VENV)" test
+	scripts/lint-python.sh "$(VENV)"
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace --all-targets --locked -- -D warnings
 

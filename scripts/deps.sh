@@ -1,31 +1,74 @@
 #!/bin/bash
-# deps.sh VENV: installs what building, the quickstart and the tests need and is not there yet.
+# deps.sh VENV [SET]: installs the missing packages of one set.
+#   toolchain    gcc, clippy and rustfmt
+#   quickstart   the default: what the quickstart and the scripts use
+#   test         quickstart, plus what `make test` uses
+#   full         test, plus QEMU for `make test-full`
 set -euo pipefail
-venv=$1
+venv=${1:-}
+set=${2:-quickstart}
+[[ -n $venv && $set =~ ^(toolchain|quickstart|test|full)$ ]] || { echo "usage: $0 VENV [toolchain|quickstart|test|full]" >&2; exit 2; }
+
 missing=()
-# Some of them lie where only root looks.
+# need COMMAND PACKAGE...
 need() { PATH=$PATH:/usr/sbin:/sbin command -v "$1" >/dev/null 2>&1 || missing+=("${@:2}"); }
+
+as_root() { if [ "$(id -u)" = 0 ]; then "$@"; else sudo "$@"; fi; }
+
+apt_install() {
+  [ ${#missing[@]} -gt 0 ] || return 0
+  echo "installing: ${missing[*]}"
+  command -v apt-get >/dev/null && as_root apt-get update -qq &&
+    as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null && return
+  echo "please install: ${missing[*]}" >&2
+  return 1
+}
+
+# pip_install STAMP REQUIREMENT...
+pip_install() {
+  local stamp=$venv/$1
+  shift
+  [ "$(cat "$stamp" 2>/dev/null)" != "$*" ] || return 0
+  echo "installing into $venv: $*"
+  [ -x "$venv/bin/pip" ] || python3 -m venv "$venv"
+  "$venv/bin/pip" install -q --disable-pip-version-check --no-compile "$@"
+  echo "$*" > "$stamp"
+}
+
+need gcc gcc libc6-dev
+if [ "$set" = toolchain ]; then
+  apt_install
+  { clippy-driver --version && rustfmt --version; } >/dev/null 2>&1 || rustup component add clippy rustfmt
+  exit
+fi
+
 need fio fio
 need git git
-need gcc gcc libc6-dev
 need mkfs.ext4 e2fsprogs
 need losetup mount
 need umount mount
 need fusermount3 fuse3
 python3 -c 'import venv, ensurepip' 2>/dev/null || missing+=(python3-venv)
-if [ ${#missing[@]} -gt 0 ]; then
-  echo "installing: ${missing[*]}"
-  command -v apt-get >/dev/null || { echo "please install: ${missing[*]}" >&2; exit 1; }
-  sudo=; [ "$(id -u)" = 0 ] || sudo=sudo
-  $sudo apt-get update -qq
-  DEBIAN_FRONTEND=noninteractive $sudo apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null
+if [ "$set" != quickstart ]; then
+  need mkfs.btrfs btrfs-progs
+  need rclone rclone
+  need s3cmd s3cmd
+  need strace strace
+  need xz xz-utils
 fi
-# Exact versions: a resolver left to choose among the releases of these three searches for minutes.
-want="boto3==1.43.11 botocore==1.43.11 awscli==1.45.11 pytest==8.4.2 pytest-timeout==2.4.0 pytest-xdist==3.8.0"
-if [ ! -x "$venv/bin/aws" ] || [ "$(cat "$venv/.holdfast" 2>/dev/null)" != "$want" ]; then
-  echo "installing into $venv: $want"
-  python3 -m venv "$venv"
-  # shellcheck disable=SC2086
-  "$venv/bin/pip" install -q --disable-pip-version-check $want
-  echo "$want" > "$venv/.holdfast"
+if [ "$set" = full ]; then
+  need qemu-system-x86_64 qemu-system-x86
+  need busybox busybox-static
+  need strip binutils
+  need /usr/bin/python3 python3
+  # The kernel tests download a package, which needs current lists even when nothing is missing.
+  [ ${#missing[@]} -gt 0 ] || as_root apt-get update -qq || echo "could not update apt's lists" >&2
 fi
+if ! apt_install; then
+  [[ $set != quickstart && $(id -u) != 0 ]] || exit 1
+  echo "continuing without root: tests that run these programs will be skipped" >&2
+fi
+
+# Exact versions: a resolver left to choose among the releases of the first three searches for minutes.
+pip_install .holdfast boto3==1.43.11 botocore==1.43.11 awscli==1.45.11 pytest==8.4.2 pytest-timeout==2.4.0 pytest-xdist==3.8.0
+[ "$set" = quickstart ] || pip_install .holdfast-lint ruff==0.17.8 mypy==2.5.0
