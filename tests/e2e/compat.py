@@ -62,6 +62,9 @@ class FixtureCluster(Cluster):
 def attached(root: Path, name: str) -> Iterator[FixtureCluster]:
     """The stopped cluster in `root`. Each devN.image gets a loop device behind the link devN."""
     with contextlib.ExitStack() as cleanup:
+        if name == "devices":
+            # Copies of this fixture have the same volume ids, so a search for a missing device would find another test's copy.
+            fcntl.flock(cleanup.enter_context(open(__file__)), fcntl.LOCK_EX)
         for image in root.glob("dev?.image"):
             device = run("losetup", "-f", "--show", image).stdout.strip()
             cleanup.callback(run, "losetup", "-d", device)
@@ -104,7 +107,11 @@ def released_binary() -> str | None:
             source.mkdir(exist_ok=True)
             run("git", "-C", REPO, "archive", "-o", source / "source.tar", RELEASE)
             run("tar", "-xf", "source.tar", cwd=source)
-            run("cargo", "build", "--locked", "--bin", "holdfast", "--target-dir", "target", cwd=source, timeout=3000)
-            (source / "target/debug/holdfast").rename(binary)
+            # The release lacks the ci profile, which compiles faster than its dev profile.
+            manifest = (REPO / "Cargo.toml").read_text()
+            (source / "profile.toml").write_text(manifest[manifest.index("[profile.ci]"):])
+            options = ["--locked", "--config", "profile.toml", "--profile", "ci", "--target-dir", "target"]
+            run("nice", "cargo", "build", *options, "--bin", "holdfast", cwd=source, timeout=3000)
+            (source / "target/ci/holdfast").rename(binary)
             shutil.rmtree(source)
     return str(binary)

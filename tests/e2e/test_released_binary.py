@@ -7,8 +7,8 @@ import pytest
 from cluster import HOLDFAST, run, wait_for
 from compat import RELEASE, SHAPES, attached, fingerprint, released_binary, unpacked
 
-# The first test may have to build the release.
-pytestmark = [pytest.mark.full, pytest.mark.root, pytest.mark.timeout(3600)]
+# The first test may have to build the release. As one group, the tests start early and only one worker waits for it.
+pytestmark = [pytest.mark.full, pytest.mark.root, pytest.mark.timeout(3600), pytest.mark.xdist_group("released")]
 
 
 @pytest.fixture(scope="module")

@@ -10,6 +10,7 @@ import pytest
 
 from cluster import HOLDFAST, run
 from compat import attached, unpacked
+from tiers import serial_devices
 
 pytestmark = pytest.mark.root
 RENAME = "/^rename"
@@ -86,6 +87,7 @@ def test_stale_cluster_files_do_not_lower_the_level(mirrored, stale):
     c.assert_level(2)
 
 
+@serial_devices
 def test_the_devices_keep_the_level_when_the_metadata_directory_is_restored(work):
     with unpacked(work, "devices") as c:
         c.start()
