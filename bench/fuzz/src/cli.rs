@@ -58,8 +58,8 @@ fn keys() -> Vec<Vec<u8>> {
 }
 
 fn key(bytes: &[u8]) {
-    let Ok(text) = std::str::from_utf8(bytes) else { return };
-    if let Ok(keys) = credentials::parse(text) {
+    let text = credentials::decode(bytes);
+    if let Ok(keys) = credentials::parse(&text) {
         assert!(text.contains(&keys.access_key) && text.contains(&keys.secret_key));
     }
 }

@@ -1,9 +1,11 @@
 //! The key pair of the S3 door, in the AWS shared-credentials format (profile `default`), mode 0600.
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use holdfast_objstore_base::disk::Disk;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
+#[derive(PartialEq, Eq)]
 pub struct Credentials {
     pub access_key: String,
     pub secret_key: String,
@@ -11,6 +13,9 @@ pub struct Credentials {
 
 /// The region clients sign for unless they say another.
 pub const REGION: &str = "us-east-1";
+
+const ACCESS_KEY_BYTES_MIN: usize = 3;
+const SECRET_KEY_BYTES_MIN: usize = 8;
 
 const LETTERS: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
 
@@ -43,22 +48,59 @@ pub fn spread(disk: &dyn Disk, from: &Path, folders: &[&Path]) -> anyhow::Result
     Ok(())
 }
 
-/// The cluster's keys. Where the file is missing that should have them, as on a device that took the place of another, or cannot be used, it is
-/// made anew from the first copy in `folders`; what was there stays beside it as `credentials.damaged`.
-pub fn find(disk: &dyn Disk, path: &Path, folders: &[&Path]) -> anyhow::Result<Credentials> {
-    let there = disk.read_small(path)?;
-    if load(disk, path).is_err()
-        && let Some(name) = path.file_name()
-        && let Some(copy) = folders.iter().map(|d| d.join(name)).find(|copy| load(disk, copy).is_ok())
-        && let Some(bytes) = disk.read_small(&copy)?
-    {
-        if let Some(damaged) = &there {
-            disk.write_small(&path.with_extension("damaged"), damaged, 0o600)?;
-        }
-        disk.write_small(path, &bytes, 0o600).with_context(|| format!("cannot write {}", path.display()))?;
-        tracing::warn!("{} was missing or could not be used, and is made anew from {}", path.display(), copy.display());
+/// The credentials file of one data directory.
+struct KeyFile {
+    path: PathBuf,
+    bytes: Vec<u8>,
+    modified: Option<SystemTime>,
+}
+
+impl KeyFile {
+    fn read(disk: &dyn Disk, path: &Path) -> anyhow::Result<Option<Self>> {
+        let modified = || std::fs::metadata(path).and_then(|metadata| metadata.modified()).ok();
+        Ok(disk.read_small(path)?.map(|bytes| Self { path: path.into(), bytes, modified: modified() }))
     }
-    load(disk, path)
+
+    fn keys(&self) -> anyhow::Result<Credentials> {
+        parse(&decode(&self.bytes)).with_context(|| format!("{} has no usable profile [default]", self.path.display()))
+    }
+
+    /// Whether the file cannot be an attempt to set keys: it is too short to hold one, or it is binary.
+    fn is_damaged(&self) -> bool {
+        let text = decode(&self.bytes);
+        let is_binary = text.contains(|c: char| c.is_control() && !c.is_whitespace());
+        text.trim().len() < SECRET_KEY_BYTES_MIN || is_binary && !text.replace('\0', "").to_lowercase().contains("access")
+    }
+}
+
+/// The cluster's keys, from the file at `path`. An edit is never undone, because that would keep a revoked key valid: it is an error
+/// if the file does not parse, or if a newer copy in `folders` has other keys.
+///
+/// A missing or damaged file is restored from the newest copy. The damaged file is kept as `credentials.damaged`.
+pub fn find(disk: &dyn Disk, path: &Path, folders: &[&Path]) -> anyhow::Result<Credentials> {
+    let primary = KeyFile::read(disk, path)?;
+    let others = folders.iter().filter_map(|folder| Some(folder.join(path.file_name()?))).filter(|other| other != path);
+    let copies: Vec<KeyFile> = others.filter_map(|other| KeyFile::read(disk, &other).ok()?).filter(|copy| !copy.is_damaged()).collect();
+    let intact = primary.as_ref().filter(|file| !file.is_damaged());
+    let Some(source) = intact.or_else(|| copies.iter().max_by_key(|copy| copy.modified)) else { return load(disk, path) };
+    let keys = source.keys()?;
+    for copy in copies.iter().filter(|copy| !copy.keys().is_ok_and(|other| other == keys)) {
+        let (copy_path, source_path) = (copy.path.display(), source.path.display());
+        ensure!(
+            copy.modified <= source.modified,
+            "the keys in {copy_path} differ from those in {source_path}, which is older. Put the keys you want in {source_path} and \
+             save it (or touch it); the other copies follow that file"
+        );
+        tracing::warn!("the keys in {copy_path} differ from those in {source_path} and are no longer valid");
+    }
+    if intact.is_none() {
+        if let Some(damaged) = &primary {
+            disk.write_small(&path.with_extension("damaged"), &damaged.bytes, 0o600)?;
+        }
+        disk.write_small(path, &source.bytes, 0o600).with_context(|| format!("cannot write {}", path.display()))?;
+        tracing::warn!("{} was missing or damaged and was restored from {}", path.display(), source.path.display());
+    }
+    Ok(keys)
 }
 
 /// Says so when others on this machine can read the keys.
@@ -70,33 +112,62 @@ pub fn warn_if_shared(path: &Path) {
 }
 
 pub fn load(disk: &dyn Disk, path: &Path) -> anyhow::Result<Credentials> {
-    let bytes = disk.read_small(path)?.with_context(|| {
+    let file = KeyFile::read(disk, path)?.with_context(|| {
         format!("{} is missing; restore it, or write one in the AWS shared-credentials format with a profile [default]", path.display())
     })?;
-    let text = String::from_utf8(bytes).with_context(|| format!("{} is not text", path.display()))?;
-    parse(&text).with_context(|| format!("{} has no usable profile [default]", path.display()))
+    file.keys()
 }
 
-pub fn parse(text: &str) -> anyhow::Result<Credentials> {
-    let (mut profile, mut access, mut secret) = (String::new(), None, None);
-    for line in text.lines().map(str::trim) {
-        if let Some(name) = line.strip_prefix('[').and_then(|l| l.strip_suffix(']')) {
-            profile = name.trim().to_string();
-        } else if profile == "default"
-            && !line.starts_with('#')
-            && let Some((key, value)) = line.split_once('=')
-        {
-            match key.trim() {
-                "aws_access_key_id" => access = Some(value.trim().to_string()),
-                "aws_secret_access_key" => secret = Some(value.trim().to_string()),
-                _ => {}
-            }
-        }
+/// Decodes UTF-8, or UTF-16 with a byte-order mark as Windows tools write it. Comments may be in any encoding.
+pub fn decode(bytes: &[u8]) -> String {
+    let utf16 = |unit: fn([u8; 2]) -> u16| String::from_utf16_lossy(&bytes.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>());
+    match bytes {
+        [0xFF, 0xFE, ..] => utf16(u16::from_le_bytes),
+        [0xFE, 0xFF, ..] => utf16(u16::from_be_bytes),
+        _ => String::from_utf8_lossy(bytes).into_owned(),
     }
-    let access_key = access.context("no aws_access_key_id")?;
-    let secret_key = secret.context("no aws_secret_access_key")?;
-    ensure!(access_key.len() >= 3 && secret_key.len() >= 8, "the keys are too short (at least 3 and 8 letters)");
-    Ok(Credentials { access_key, secret_key })
+}
+
+/// Reads the profile `default`. As in the aws cli, names are case-insensitive, `:` may replace `=`, and `#` or `;` starts a comment
+/// line. Errors name the line but never quote it, because it may hold a secret.
+pub fn parse(text: &str) -> anyhow::Result<Credentials> {
+    let mut fields = [("aws_access_key_id", ACCESS_KEY_BYTES_MIN, None), ("aws_secret_access_key", SECRET_KEY_BYTES_MIN, None)];
+    let mut in_default = None;
+    for (number, line) in (1..).zip(text.lines().flat_map(|line| line.split('\r'))) {
+        let line = line.trim_matches(|c: char| c.is_whitespace() || c == '\u{FEFF}');
+        if line.is_empty() || line.starts_with(['#', ';']) {
+            continue;
+        }
+        if let Some(header) = line.strip_prefix('[') {
+            let (name, _) = header.split_once(']').with_context(|| format!("line {number}: the profile name has no closing bracket"))?;
+            in_default = Some(name.trim().eq_ignore_ascii_case("default"));
+            continue;
+        }
+        if !in_default.with_context(|| format!("line {number}: put a line [default] above the settings"))? {
+            continue;
+        }
+        let (name, value) = line.split_once(['=', ':']).with_context(|| format!("line {number}: expected `name = value`"))?;
+        let (name, value) = (name.trim().to_ascii_lowercase(), value.trim());
+        let Some((field, bytes_min, slot)) = fields.iter_mut().find(|field| name.contains(field.0)) else { continue };
+        ensure!(name == *field, "line {number}: expected `{field} = value`");
+        check_key(value, *bytes_min).with_context(|| format!("line {number}: {field}"))?;
+        ensure!(slot.replace(value).is_none_or(|first| first == value), "line {number}: {field} is set a second time; keep one");
+    }
+    let [access_key, secret_key] = fields.map(|(field, _, value)| value.map(String::from).with_context(|| format!("no {field}")));
+    Ok(Credentials { access_key: access_key?, secret_key: secret_key? })
+}
+
+/// Refuses a value that clients would not read as its author meant it.
+fn check_key(value: &str, bytes_min: usize) -> anyhow::Result<()> {
+    const QUOTES: [char; 6] = ['"', '\'', '“', '”', '‘', '’'];
+    if value.split_whitespace().skip(1).any(|word| word.starts_with(['#', ';'])) {
+        bail!("move the comment to a line of its own; clients read it as part of the key");
+    }
+    ensure!(!(value.starts_with(QUOTES) && value.ends_with(QUOTES)), "remove the quotes; clients read them as part of the key");
+    let is_unprintable = |c: char| c.is_control() || matches!(c, '\u{200B}'..='\u{200F}' | '\u{FEFF}' | char::REPLACEMENT_CHARACTER);
+    ensure!(!value.contains(is_unprintable), "the key has an invisible or undecodable character");
+    ensure!(value.len() >= bytes_min, "the key is too short (at least {bytes_min} characters)");
+    Ok(())
 }
 
 #[cfg(test)]
