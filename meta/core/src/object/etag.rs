@@ -21,10 +21,19 @@ pub(crate) fn etag_of(ino: InodeId, inode: &Inode, info: Option<&ObjectInfo>) ->
     }
 }
 
-/// The record as readers get it: always with its ETag.
+/// The record as readers get it: always with its ETag, and without outdated user metadata.
+///
+/// Sync tools keep hashes and times in user metadata, under names of their choice, and trust them over the object's own. A write
+/// through a mount therefore ends all user metadata, as a PUT does. Filtering on read also covers records of earlier releases.
 pub(crate) fn with_etag(ino: InodeId, inode: &Inode, info: Option<ObjectInfo>) -> ObjectInfo {
     let etag = Some(etag_of(ino, inode, info.as_ref()));
-    ObjectInfo { etag, ..info.unwrap_or_default() }
+    let mut info = info.unwrap_or_default();
+    let rewritten = inode.number > 0 && info.etag.is_none();
+    // A PUT sets both times to the same value.
+    let touched = !inode.is_dir() && inode.mtime != inode.btime;
+    let is_outdated = |name: &str| rewritten || touched && (name.ends_with("mtime") || name == "s3cmd-attrs" || name == "mc-attrs");
+    info.headers.retain(|(name, _)| !name.strip_prefix("x-amz-meta-").is_some_and(is_outdated));
+    ObjectInfo { etag, ..info }
 }
 
 /// The attributes as S3 shows them: a directory is an object without data, however many names are in it.
@@ -33,7 +42,7 @@ pub(crate) fn attr_of(ino: InodeId, inode: &Inode) -> Attr {
     Attr { size: if attr.kind == Kind::Dir { 0 } else { attr.size }, ..attr }
 }
 
-/// Data changed through a mount: of the record only the headers still hold.
+/// Data changed through a mount: only the headers stay in the record. [`with_etag`] hides the user metadata among them.
 pub(crate) fn data_changed(tx: &mut Tx, ino: InodeId) -> Result<(), StateError> {
     if let Some(old) = info(tx, ino)?
         && (old.etag.is_some() || !old.checksums.is_empty() || !old.parts.is_empty())
