@@ -3,6 +3,7 @@
 use crate::error::meta as meta_error;
 use crate::metrics::Metrics;
 use crate::service::Operations;
+use crate::transfers::Transfers;
 use bytes::Bytes;
 use holdfast_meta_client::ids::IdPool;
 use holdfast_meta_client::{Meta, MetaError, MetaResult, MetaService, Recall, SessionEvents};
@@ -33,16 +34,6 @@ pub struct Config {
     pub part_bytes_min: u64,
 }
 
-/// Who charges the budget for a body's bytes. One request charges for one body at a time: who held one part of the budget while waiting for
-/// another could wait for ever.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Charging {
-    /// Whoever moves the bytes.
-    Here,
-    /// The caller has done so for all of its bodies together.
-    Caller,
-}
-
 /// The S3 door of one cluster. Cheap to clone.
 #[derive(Clone)]
 pub struct Door(pub(crate) Arc<Inner>);
@@ -52,6 +43,7 @@ pub(crate) struct Inner {
     session: Mutex<Arc<Session>>,
     pub objects: Arc<dyn Objects>,
     pub budget: Budget,
+    pub transfers: Transfers,
     pub config: Config,
     pub metrics: Metrics,
     /// The door is on its way out: nobody waits any more for what may not come.
@@ -107,7 +99,8 @@ impl Door {
         metrics: Metrics,
     ) -> MetaResult<Door> {
         let session = Mutex::new(connect(&*service).await?);
-        Ok(Door(Arc::new(Inner { service, session, objects, budget, config, metrics, closing: AtomicBool::new(false) })))
+        let transfers = Transfers::new(budget.clone());
+        Ok(Door(Arc::new(Inner { service, session, objects, budget, transfers, config, metrics, closing: AtomicBool::new(false) })))
     }
 
     /// The operations behind HTTP. Who calls them has been let in.

@@ -1,11 +1,12 @@
 //! What this crate itself parses of a request, for fuzzing: the parser of HTTP, XML and signatures is s3s's.
 
 use crate::conditions::{ReadConditions, write_condition};
+use crate::http::{chunked, query::Query, routes};
 use crate::info::kept_headers;
 use crate::ingest::Declared;
 use crate::ops::{copy, get, list, part_number, upload_id, upload_text};
+use crate::refusals;
 use crate::sums::{Sums, of_parts};
-use crate::{guard, refusals, serve};
 use holdfast_objstore_base::fuzzing::Target;
 use holdfast_objstore_proto::UploadId;
 use hyper::HeaderMap;
@@ -35,10 +36,12 @@ fn bodies() -> Vec<Vec<u8>> {
 
 /// However the bytes are cut into pieces, the framing that is followed is the same.
 fn body(bytes: &[u8]) {
-    let whole = guard::follow_all([bytes].into_iter(), 4096);
-    for piece in [1, 3, 7] {
-        let cut = guard::follow_all(bytes.chunks(piece), 4096);
-        assert_eq!(cut, whole, "in pieces of {piece}");
+    for length in [5, 10] {
+        let whole = chunked::decode_all(bytes, usize::MAX, length);
+        assert!(whole.iter().all(|(data, _)| data.len() as u64 == length));
+        for piece in [1, 3, 7] {
+            assert_eq!(chunked::decode_all(bytes, piece, length), whole, "in pieces of {piece}");
+        }
     }
 }
 
@@ -132,6 +135,7 @@ fn queries() -> Vec<Vec<u8>> {
     samples(&[
         "X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Expires=86400",
         "AWSAccessKeyId=x",
+        "partNumber=1&uploadId=2&x-amz-meta-a=%C3%BC&Content-Type=a%2Fb",
         "X-Amz-Expires=604801",
         "list-type=2&X-Amz-Expires=-1",
     ])
@@ -139,7 +143,11 @@ fn queries() -> Vec<Vec<u8>> {
 
 fn query(bytes: &[u8]) {
     if let Ok(text) = std::str::from_utf8(bytes) {
-        serve::fuzz_query(text);
+        let query = Query::parse(text);
+        let _ = (routes::check(&hyper::Method::PUT, "/b/k", &query), query.copy_options(&hyper::Method::PUT, &mut HeaderMap::new()));
+        if let Ok(uri) = query.operation_uri("/b/k") {
+            assert!(text.contains('#') || Query::parse(uri.query().unwrap_or("")).operation_parameters().eq(query.operation_parameters()));
+        }
     }
 }
 

@@ -3,12 +3,12 @@
 use holdfast_objstore_proto::meta::{Attr, ObjectInfo};
 use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue};
-use s3s::dto::{ETag, Owner, Timestamp};
+use s3s::dto::{ETag, Owner, Timestamp, TimestampFormat};
 use s3s::{S3Error, S3ErrorCode, S3Result};
 use std::time::{Duration, UNIX_EPOCH};
 
 /// Headers kept as they come and given back as they were.
-const KEPT: [&str; 6] = ["content-type", "cache-control", "content-disposition", "content-encoding", "content-language", "expires"];
+pub const KEPT: [&str; 6] = ["content-type", "cache-control", "content-disposition", "content-encoding", "content-language", "expires"];
 const META: &str = "x-amz-meta-";
 /// The one owner of all buckets.
 pub const OWNER: &str = "holdfast";
@@ -80,6 +80,11 @@ pub fn owner() -> Owner {
 pub fn timestamp(ns: i64) -> Timestamp {
     let t = if ns >= 0 { UNIX_EPOCH + Duration::from_nanos(ns as u64) } else { UNIX_EPOCH - Duration::from_nanos(ns.unsigned_abs()) };
     t.into()
+}
+
+pub fn http_date(time: &Timestamp) -> String {
+    let mut text = Vec::new();
+    time.format(TimestampFormat::HttpDate, &mut text).map(|()| String::from_utf8_lossy(&text).into_owned()).unwrap_or_default()
 }
 
 /// A value kept with an upload under one of the `UPLOAD_*` names.

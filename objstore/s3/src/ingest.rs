@@ -1,15 +1,17 @@
 //! One pass over a body: checksums, MD5 and stripes, bounded by the budget.
 //!
 //! What always holds: no more than [`WRITES_MAX`] stripes of a body are in memory besides the one being filled; what
-//! `ingest` returns is durable on its write quorum. A body waits for the budget only while it holds nothing of it but stripes on their
-//! way to the devices, and while others wait, a client that sends slowly gives back what it holds: its stripe is cut short and written.
+//! `ingest` returns is durable on its write quorum. When memory is short, a stripe's buffer grows as its bytes arrive, so a slow
+//! client holds little more than it has sent. A stripe whose buffer cannot grow is cut short and written.
 //! A small body is written nowhere: it travels in the commit.
 //! What it leaves out: the commit that makes it reachable.
 
-use crate::door::{Charging, Inner, Session};
+use crate::door::{Inner, Session};
 use crate::error;
+use crate::http::payload::Trailers;
 use crate::stripes::Stripes;
 use crate::sums::Sums;
+use crate::transfers::{BASE_BYTES, Transfer};
 use crate::waiting::Wanted;
 use base64::Engine;
 use bytes::Bytes;
@@ -17,7 +19,6 @@ use futures::StreamExt;
 use holdfast_objstore_base::budget::Charge;
 use holdfast_objstore_base::buf::AlignedBuf;
 use holdfast_objstore_base::detach::Detach;
-use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_client::StripeWrite;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Bucket, CHUNK_BYTES, Extent, Inline};
@@ -26,7 +27,7 @@ use holdfast_objstore_proto::stripe::INLINE_BYTES_MAX;
 use hyper::HeaderMap;
 use s3s::crypto::{Checksum, Md5};
 use s3s::dto::StreamingBlob;
-use s3s::{S3Error, S3ErrorCode, S3Result, TrailingHeaders};
+use s3s::{S3Error, S3ErrorCode, S3Result};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,19 +39,12 @@ use tokio::time::{Instant, timeout};
 const WRITES_MAX: usize = 2;
 /// S3's limit for one PUT or part.
 const BODY_BYTES_MAX: u64 = 5 << 30;
-const STRIPE: usize = CHUNK_BYTES as usize;
-/// How long a stripe may be filled while others wait for the budget.
-const FILL_TIME: Duration = Duration::from_secs(5);
-/// Room for the next stripe of a body that comes slowly, at least.
-const SLOW_BYTES: usize = 256 << 10;
+/// How long a buffer may exceed the fair share while memory is short.
+const FILL_TIME: Duration = Duration::from_secs(1);
+/// How long a buffer below the fair share waits to grow. The limit keeps uploads from waiting for each other for ever.
+const GROW_TIME: Duration = Duration::from_secs(2);
 /// Stripes of one body beyond which none is cut short: one commit names them all.
 const SHORT_STRIPES_MAX: usize = 16_384;
-
-/// What copies charge for a body of `length` bytes that they have ingested with [`Charging::Caller`].
-pub fn charge_of(length: u64) -> u64 {
-    // One being filled, one being written.
-    length.min(2 * STRIPE as u64)
-}
 
 /// A body that is on the devices.
 pub struct Ingested {
@@ -70,13 +64,13 @@ impl Ingested {
 }
 
 pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|b| format!("{b:02x}")).collect()
+    bytes.iter().flat_map(|b| [b >> 4, b & 15]).map(|digit| b"0123456789abcdef"[digit as usize] as char).collect()
 }
 
 /// What the request says of its body.
 pub struct Declared<'a> {
     pub headers: &'a HeaderMap,
-    pub trailers: Option<&'a TrailingHeaders>,
+    pub trailers: Option<&'a Trailers>,
     pub length: Option<u64>,
 }
 
@@ -104,9 +98,11 @@ impl Declared<'_> {
 
 /// The stripe being filled.
 struct Filling {
-    /// Its length is what the stripe may become.
     buf: AlignedBuf,
     fill: usize,
+    /// The size of the complete stripe.
+    limit: usize,
+    /// `None` for a buffer within the base allowance.
     charge: Option<Charge>,
     since: Instant,
 }
@@ -116,11 +112,9 @@ struct Writer<'a> {
     session: &'a Arc<Session>,
     bucket: &'a Bucket,
     ino: InodeId,
-    charging: Charging,
+    transfer: Transfer,
     size: u64,
     filling: Option<Filling>,
-    /// Room for the next stripe, at most: less than a whole one while the body comes slowly and the budget is short.
-    pace: usize,
     expected: Option<u64>,
     writing: VecDeque<JoinHandle<S3Result<()>>>,
     extents: Vec<Extent>,
@@ -133,7 +127,7 @@ impl Writer<'_> {
     async fn push(&mut self, mut data: &[u8]) -> S3Result<()> {
         while !data.is_empty() {
             if self.filling.is_none() {
-                self.filling = Some(self.begin(data.len()).await?);
+                self.filling = Some(self.begin().await?);
             }
             let Some(f) = self.filling.as_mut() else { continue };
             let n = data.len().min(f.buf.len() - f.fill);
@@ -141,30 +135,65 @@ impl Writer<'_> {
             f.fill += n;
             self.size += n as u64;
             data = &data[n..];
-            if f.fill == f.buf.len() && !(self.expected == Some(self.size) && self.is_small()) {
-                self.pace = (self.pace * 2).min(STRIPE);
+            if f.fill == f.buf.len() && !(self.expected == Some(self.size) && self.is_small()) && !self.grow().await? {
                 self.cut().await?;
             }
         }
         self.make_way().await
     }
 
-    /// Charged in one go: growing a charge step by step would be waiting for a part of the budget while holding another.
-    async fn begin(&self, at_hand: usize) -> S3Result<Filling> {
-        let left = self.expected.map_or(STRIPE as u64, |e| e.saturating_sub(self.size));
-        let to_border = STRIPE - (self.size % CHUNK_BYTES) as usize;
-        let room = (left.max(at_hand as u64).min(STRIPE as u64) as usize).min(to_border).min(self.pace).max(1);
-        let charge = match self.charging {
-            Charging::Here => {
-                // What may travel in its commit needs no OSD.
-                if self.expected.is_some_and(|n| n > INLINE_BYTES_MAX as u64) {
-                    self.door.until_writable(self.bucket.code).await?;
-                }
-                Some(self.door.budget.charge(room as u64).await)
+    async fn begin(&mut self) -> S3Result<Filling> {
+        let left = self.expected.map_or(CHUNK_BYTES, |e| e.saturating_sub(self.size));
+        let limit = left.min(CHUNK_BYTES - self.size % CHUNK_BYTES).max(1);
+        // What may travel in its commit needs no OSD.
+        if self.expected.is_some_and(|n| n > INLINE_BYTES_MAX as u64) {
+            self.door.until_writable(self.bucket.code).await?;
+        }
+        let (room, charge) = if self.extents.len() >= SHORT_STRIPES_MAX {
+            // Only whole stripes from here on. The wait cannot deadlock: this upload holds no buffer, and downloads leave half the budget.
+            (limit, Some(self.door.budget.charge(limit).await))
+        } else {
+            let room = if self.transfer.can_spare(limit) { limit } else { limit.min(self.transfer.share()) };
+            match self.try_charge(room).await? {
+                Some(charge) => (room, Some(charge)),
+                None => (limit.min(BASE_BYTES), None),
             }
-            Charging::Caller => None,
         };
-        Ok(Filling { buf: AlignedBuf::zeroed(room), fill: 0, charge, since: Instant::now() })
+        Ok(Filling { buf: AlignedBuf::zeroed(room as usize), fill: 0, limit: limit as usize, charge, since: Instant::now() })
+    }
+
+    /// Takes `bytes` if they are free, or become free when this upload's own writes end.
+    async fn try_charge(&mut self, bytes: u64) -> S3Result<Option<Charge>> {
+        loop {
+            let charge = self.door.budget.try_charge(bytes);
+            if charge.is_some() || self.writing.is_empty() {
+                return Ok(charge);
+            }
+            self.reap().await?;
+        }
+    }
+
+    /// Enlarges the full buffer. Returns false if the stripe is complete or there is no memory.
+    async fn grow(&mut self) -> S3Result<bool> {
+        let Some(mut f) = self.filling.take_if(|f| f.fill < f.limit) else { return Ok(false) };
+        let share = self.transfer.share() as usize;
+        let room = (2 * f.fill).max(share).min(f.limit);
+        let more = room as u64 - f.charge.as_ref().map_or(0, Charge::bytes).min(f.fill as u64);
+        let mut charge = self.try_charge(more).await?;
+        if charge.is_none() && f.fill < share {
+            charge = timeout(GROW_TIME, self.door.budget.charge(more)).await.ok();
+        }
+        let grown = charge.is_some();
+        if let Some(mut charge) = charge {
+            if let Some(held) = f.charge.take() {
+                charge.merge(held);
+            }
+            let mut buf = AlignedBuf::zeroed(room);
+            buf[..f.fill].copy_from_slice(&f.buf);
+            f = Filling { buf, charge: Some(charge), since: Instant::now(), ..f };
+        }
+        self.filling = Some(f);
+        Ok(grown)
     }
 
     /// Whether memory of the budget waits for the client.
@@ -172,15 +201,12 @@ impl Writer<'_> {
         self.filling.as_ref().is_some_and(|f| f.charge.is_some())
     }
 
-    /// Cuts the stripe short when it has been filled for long and the budget is used up.
+    /// Cuts the stripe short when memory is short and its buffer has exceeded the fair share for too long.
     async fn make_way(&mut self) -> S3Result<()> {
-        let slow = self.filling.as_ref().is_some_and(|f| f.charge.is_some() && f.since.elapsed() >= FILL_TIME);
-        // Nothing can be taken at once, however little, while anybody waits.
-        if !slow || self.extents.len() >= SHORT_STRIPES_MAX || self.door.budget.try_charge(SLOW_BYTES as u64).is_some() {
+        let slow = self.filling.as_ref().is_some_and(|f| f.buf.len() as u64 > self.transfer.share() && f.since.elapsed() >= FILL_TIME);
+        if !slow || self.extents.len() >= SHORT_STRIPES_MAX || self.transfer.can_spare(0) {
             return Ok(());
         }
-        let fill = self.filling.as_ref().map_or(0, |f| f.fill);
-        self.pace = (2 * fill).next_multiple_of(BLOCK).clamp(SLOW_BYTES, STRIPE);
         self.cut().await
     }
 
@@ -188,8 +214,7 @@ impl Writer<'_> {
     async fn cut(&mut self) -> S3Result<()> {
         let Some(Filling { mut buf, fill, charge, .. }) = self.filling.take() else { return Ok(()) };
         buf.set_len(fill);
-        let writes_max = if self.charging == Charging::Here { WRITES_MAX } else { 1 };
-        while self.writing.len() >= writes_max {
+        while self.writing.len() >= WRITES_MAX {
             self.reap().await?;
         }
         let id = self.session.ids.stripe().await.map_err(error::meta)?;
@@ -208,6 +233,7 @@ impl Writer<'_> {
         };
         self.door.metrics.stripes.inc();
         let (door, wanted, stripes) = (self.door.clone(), self.wanted.watch(), self.stripes.clone());
+        let is_charged = charge.is_some();
         // Whoever goes away meanwhile leaves a stripe to delete.
         let work = async move {
             let written = door.write(write, &wanted).await;
@@ -217,6 +243,11 @@ impl Writer<'_> {
         };
         if self.expected == Some(self.size) && self.writing.is_empty() {
             // The whole body in one stripe: nothing to overlap with, so no task.
+            return Detach::new(&Handle::current(), work).await;
+        }
+        if !is_charged {
+            // The base allowance covers one buffer, so the next stripe begins after this one is written.
+            let _slot = self.transfer.uncharged_write_slot().await;
             return Detach::new(&Handle::current(), work).await;
         }
         self.writing.push_back(tokio::spawn(work));
@@ -263,7 +294,6 @@ pub async fn ingest(
     body: Option<StreamingBlob>,
     declared: Declared<'_>,
     mut sums: Sums,
-    charging: Charging,
 ) -> S3Result<Ingested> {
     let expected = declared.length()?;
     if expected.is_some_and(|n| n > BODY_BYTES_MAX) {
@@ -275,10 +305,9 @@ pub async fn ingest(
         session,
         bucket,
         ino,
-        charging,
+        transfer: door.transfers.begin(),
         size: 0,
         filling: None,
-        pace: STRIPE,
         expected,
         writing: VecDeque::new(),
         extents: Vec::new(),
@@ -321,26 +350,9 @@ async fn stream(w: &mut Writer<'_>, body: Option<StreamingBlob>, md5: &mut Md5, 
     w.finish().await
 }
 
-/// A body ends early, or a chunk's signature or the body's hash is wrong: the parser says which.
+/// Passes on the error of the request's decoder, or of a copy's source.
 fn body_error(e: s3s::StdError) -> S3Error {
-    let text = e.to_string();
-    let code = if text.contains("SignatureMismatch") {
-        S3ErrorCode::SignatureDoesNotMatch
-    } else if text.contains("Sha256Mismatch") {
-        S3ErrorCode::Custom("XAmzContentSHA256Mismatch".into())
-    } else if text.contains(crate::guard::TOO_LARGE) {
-        S3ErrorCode::EntityTooLarge
-    } else if text.contains(crate::guard::IDLE) {
-        S3ErrorCode::RequestTimeout
-    } else {
-        S3ErrorCode::IncompleteBody
-    };
-    let custom = matches!(code, S3ErrorCode::Custom(_));
-    let mut e = S3Error::with_message(code, text);
-    if custom {
-        e.set_status_code(hyper::StatusCode::BAD_REQUEST);
-    }
-    e
+    e.downcast::<S3Error>().map_or_else(|e| S3Error::with_message(S3ErrorCode::IncompleteBody, e.to_string()), |e| *e)
 }
 
 type Checked = ([u8; 16], Vec<(String, String)>);
@@ -351,7 +363,7 @@ fn check(
     said_md5: Option<[u8; 16]>,
     md5: Md5,
     sums: Sums,
-    trailers: Option<&TrailingHeaders>,
+    trailers: Option<&Trailers>,
 ) -> S3Result<Checked> {
     if expected.is_some_and(|n| n != w.size) {
         return Err(S3ErrorCode::IncompleteBody.into());

@@ -15,14 +15,12 @@ mod door;
 mod error;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
-mod guard;
-mod hash;
+mod http;
 mod info;
 mod ingest;
 mod messages;
 mod metrics;
 mod ops;
-mod ranges;
 mod refusals;
 mod serve;
 mod service;
@@ -31,6 +29,8 @@ mod stripes;
 mod sums;
 #[cfg(test)]
 mod tests;
+mod transfers;
+mod version;
 mod waiting;
 
 pub use auth::Keys;

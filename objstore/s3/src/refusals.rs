@@ -10,7 +10,8 @@ use s3s::{S3Error, S3ErrorCode, S3Result};
 /// Headers of features that are not there.
 const UNSUPPORTED: [&str; 3] = ["x-amz-tagging", "x-amz-website-redirect-location", "x-amz-write-offset-bytes"];
 /// How the headers of whole families of them begin.
-const UNSUPPORTED_FAMILIES: [&str; 6] = [
+const UNSUPPORTED_FAMILIES: [&str; 7] = [
+    "x-amz-rename-source",
     "x-amz-server-side-encryption",
     "x-amz-copy-source-server-side-encryption",
     "x-amz-object-lock-",
@@ -30,13 +31,36 @@ fn looked_at(operation: &str) -> &'static [&'static str] {
     }
 }
 
+fn turns_feature_off(name: &str, value: &[u8]) -> bool {
+    match name {
+        "x-amz-tagging" => value.is_empty(),
+        "x-amz-bucket-object-lock-enabled" | "x-amz-server-side-encryption-bucket-key-enabled" => value.eq_ignore_ascii_case(b"false"),
+        _ => false,
+    }
+}
+
+/// Whether a Content-Range value has the form `bytes 0-(n-1)/n`.
+fn is_whole_object(range: &[u8]) -> bool {
+    let bounds = str::from_utf8(range).ok().and_then(|range| range.strip_prefix("bytes 0-")?.split_once('/'));
+    bounds.is_some_and(|(last, size)| matches!((last.parse::<u64>(), size.parse::<u64>()), (Ok(last), Ok(size @ 1..)) if last == size - 1))
+}
+
 fn not_implemented(why: String) -> S3Error {
     S3Error::with_message(S3ErrorCode::NotImplemented, why)
 }
 
 /// Refuses a request for `operation` that asks for more than it would get.
 pub fn check(operation: &str, method: &Method, headers: &HeaderMap) -> S3Result<()> {
-    for name in headers.keys().map(|name| name.as_str()) {
+    for (name, value) in headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes())) {
+        if turns_feature_off(name, value) {
+            continue;
+        }
+        // Ignoring one of these would replace the object with other bytes than the client meant.
+        if matches!((operation, name), ("put_object" | "copy_object" | "upload_part", "x-amz-copy-source-range"))
+            || (operation, name) == ("put_object", "content-range") && !is_whole_object(value)
+        {
+            return Err(not_implemented(format!("this request does not take {name}")));
+        }
         if UNSUPPORTED.contains(&name) || UNSUPPORTED_FAMILIES.iter().any(|family| name.starts_with(family)) {
             return Err(not_implemented(format!("{name} is not supported")));
         }

@@ -2,22 +2,20 @@
 
 use crate::auth::Keys;
 use crate::door::Door;
-use crate::ranges::IgnoreMalformed;
-use crate::{characters, guard, hash, messages, signed};
+use crate::http::Frontend;
+use crate::http::socket::Socket;
+use futures::FutureExt;
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_base::exec::InHand;
-use hyper::body::Incoming;
-use hyper::{HeaderMap, Method, Request, Response, StatusCode};
+use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::server::graceful::GracefulShutdown;
-use s3s::service::{S3Service, S3ServiceBuilder};
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
 /// A client that has not sent its headers by then is dropped.
 const HEADERS_TIMEOUT: Duration = Duration::from_secs(30);
@@ -28,8 +26,10 @@ const KEEPALIVE_AFTER: Duration = Duration::from_secs(30);
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
 /// A peer that has not acknowledged, or not taken, what was sent to it by then is gone.
 const PEER_TIMEOUT: Duration = Duration::from_secs(60);
-/// The longest life of a presigned URL, as AWS has it.
-const PRESIGN_SECONDS_MAX: u64 = 7 * 24 * 3600;
+/// Headers of one request, at most. The 2 KB of user metadata may come as many small entries.
+const HEADERS_MAX: usize = 1024;
+/// Unsent bytes that the kernel buffers for one connection. Without a limit it takes several MiB for every slow reader.
+const UNSENT_BYTES_MAX: libc::c_int = 256 << 10;
 
 /// A bound address that does not serve yet.
 pub struct Server {
@@ -39,6 +39,11 @@ pub struct Server {
 /// Takes the address. Needs a runtime: call it on the one that will serve.
 pub fn bind(socket: std::net::TcpListener) -> std::io::Result<Server> {
     socket.set_nonblocking(true)?;
+    // With a short backlog a burst of clients makes the next one wait for a retransmission. The kernel caps this at somaxconn.
+    // SAFETY: the descriptor belongs to `socket`, and `listen` takes no pointers.
+    if unsafe { libc::listen(socket.as_raw_fd(), libc::c_int::MAX) } != 0 {
+        return Err(std::io::Error::last_os_error());
+    }
     Ok(Server { listener: TcpListener::from_std(socket)? })
 }
 
@@ -53,17 +58,9 @@ impl Server {
     }
 
     async fn accept(self, door: Door, keys: Keys, mut stop: BoxFuture<'static, ()>) {
-        let service = {
-            let mut b = S3ServiceBuilder::new(door.operations());
-            b.set_auth(keys);
-            b.set_route(IgnoreMalformed::new(door.operations()));
-            b.build()
-        };
+        let frontend = Arc::new(Frontend::new(&door, keys));
         let slots = Arc::new(Semaphore::new(door.0.config.connections_max));
-        let graceful = GracefulShutdown::new();
-        let mut http = hyper::server::conn::http1::Builder::new();
-        http.timer(TokioTimer::new()).header_read_timeout(HEADERS_TIMEOUT).max_buf_size(256 << 10);
-        let chunk_bytes_max = guard::chunk_bytes_max(door.0.budget.bytes_max());
+        let closing = watch::Sender::new(());
         loop {
             let slot = tokio::select! {
                 slot = slots.clone().acquire_owned() => slot.expect("the semaphore is never closed"),
@@ -84,22 +81,20 @@ impl Server {
             if let Err(e) = stream.set_nodelay(true).and_then(|()| notice_dead_peers(&stream)) {
                 tracing::debug!("options of an S3 connection: {e}");
             }
-            let service = service.clone();
-            let answer = hyper::service::service_fn(move |request| answer(service.clone(), request, chunk_bytes_max));
-            let connection = graceful.watch(http.serve_connection(TokioIo::new(stream), answer));
-            let connections = door.0.metrics.connections.clone();
+            let mut socket = Socket::new(stream, door.0.metrics.connections.clone(), door.0.budget.bytes_max() / 8);
+            let (frontend, closing) = (frontend.clone(), closing.subscribe());
             tokio::spawn(async move {
-                connections.inc();
-                if let Err(e) = connection.await {
+                if let Err(e) = serve_connection(&mut socket, &frontend, closing).await {
                     tracing::debug!("S3 connection: {e}");
                 }
-                connections.dec();
+                socket.close().await;
                 drop(slot);
             });
         }
         drop(self.listener);
         door.0.closing.store(true, Ordering::Release);
-        if tokio::time::timeout(DRAIN_TIMEOUT, graceful.shutdown()).await.is_err() {
+        closing.send_replace(());
+        if tokio::time::timeout(DRAIN_TIMEOUT, closing.closed()).await.is_err() {
             tracing::warn!("S3 requests were still running after {} s and were cut off", DRAIN_TIMEOUT.as_secs());
         }
         door.close().await;
@@ -111,6 +106,7 @@ impl Server {
 fn notice_dead_peers(stream: &TcpStream) -> std::io::Result<()> {
     let options = [
         (libc::SOL_SOCKET, libc::SO_KEEPALIVE, 1),
+        (libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX),
         (libc::IPPROTO_TCP, libc::TCP_KEEPIDLE, KEEPALIVE_AFTER.as_secs() as libc::c_int),
         (libc::IPPROTO_TCP, libc::TCP_KEEPINTVL, KEEPALIVE_EVERY.as_secs() as libc::c_int),
         (libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT, PEER_TIMEOUT.as_millis() as libc::c_int),
@@ -126,87 +122,17 @@ fn notice_dead_peers(stream: &TcpStream) -> std::io::Result<()> {
     Ok(())
 }
 
-async fn answer(service: S3Service, request: Request<Incoming>, chunk_bytes_max: u64) -> Result<Response<s3s::Body>, s3s::HttpError> {
-    let _in_hand = InHand::new();
-    if let Some(refusal) = refuse_before_parsing(&request) {
-        return Ok(refusal);
+/// Answers requests until the client leaves. Once `closing` changes, only the request in flight is finished.
+async fn serve_connection(socket: &mut Socket, frontend: &Frontend, mut closing: watch::Receiver<()>) -> hyper::Result<()> {
+    let mut http = http1::Builder::new();
+    http.timer(TokioTimer::new()).header_read_timeout(HEADERS_TIMEOUT).max_buf_size(256 << 10).max_headers(HEADERS_MAX);
+    let service = hyper::service::service_fn(|request| frontend.answer(request).map(Ok::<_, Infallible>).boxed());
+    let mut connection = std::pin::pin!(http.serve_connection(TokioIo::new(socket), service));
+    tokio::select! {
+        result = connection.as_mut() => return result,
+        _ = closing.changed() => connection.as_mut().graceful_shutdown(),
     }
-    let chunked = request.headers().get("x-amz-content-sha256").is_some_and(|v| v.as_bytes().starts_with(b"STREAMING-"));
-    let expects = request.headers().contains_key("expect");
-    let empty = hyper::body::Body::is_end_stream(request.body());
-    let said = hash::Said::by(&request);
-    let body = |b| guard::body(b, chunked, chunk_bytes_max, said.clone());
-    let mut response = characters::carried(messages::complete(service.call(request.map(body)).await?));
-    if response.status() == StatusCode::INTERNAL_SERVER_ERROR
-        && let Some(wrong) = said.and_then(|s| s.wrong())
-    {
-        // To the parser a small body that is not what was said of it is a failure of ours, which clients would try again.
-        response = error(StatusCode::BAD_REQUEST, wrong.code, &wrong.message);
-    }
-    if response.status() == StatusCode::OK && response.headers().contains_key(hyper::header::CONTENT_RANGE) {
-        // The library says so of a GET, and not of a HEAD.
-        *response.status_mut() = StatusCode::PARTIAL_CONTENT;
-    }
-    if expects && (empty || !response.status().is_success()) {
-        // An answer in place of `100 Continue`: a refusal, after which the client may or may not send the body, or that to an empty body, for which
-        // the HTTP library sends no 100. Some clients take the next answer on this connection for a part of this one, so the connection ends.
-        response.headers_mut().insert("connection", hyper::header::HeaderValue::from_static("close"));
-    }
-    Ok(response)
-}
-
-/// What the parser would accept and this door does not: signature version 2, URLs presigned for longer than a week, headers that the
-/// signature does not cover, and forms, which it takes into memory whole before it asks who sends them.
-fn refuse_before_parsing(request: &Request<Incoming>) -> Option<Response<s3s::Body>> {
-    let query = request.uri().query().unwrap_or("");
-    if !signed::is_plain(query) {
-        return Some(error(StatusCode::BAD_REQUEST, "InvalidArgument", "The names of query parameters are written without escapes."));
-    }
-    let v2_header = request.headers().get("authorization").is_some_and(|v| v.as_bytes().starts_with(b"AWS "));
-    if v2_header || parameter(query, "AWSAccessKeyId").is_some() {
-        return Some(error(StatusCode::BAD_REQUEST, "InvalidRequest", "Signature version 2 is not supported; use AWS4-HMAC-SHA256."));
-    }
-    if parameter(query, "X-Amz-Signature").is_some_and(|s| s.len() != 64 || !s.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))) {
-        // The parser would say that a field is missing.
-        return Some(error(StatusCode::FORBIDDEN, "SignatureDoesNotMatch", "The signature does not match the request."));
-    }
-    if presigned_too_long(query) {
-        let said = "X-Amz-Expires must be a number of seconds up to 604800.";
-        return Some(error(StatusCode::BAD_REQUEST, "AuthorizationQueryParametersError", said));
-    }
-    if request.method() == Method::POST && is_form(request.headers()) {
-        return Some(error(StatusCode::NOT_IMPLEMENTED, "NotImplemented", "Uploads by forms are not supported; use a presigned PUT."));
-    }
-    signed::unsigned(request.headers(), query).map(|name| {
-        error(StatusCode::FORBIDDEN, "AccessDenied", &format!("There were headers present in the request which were not signed: {name}."))
-    })
-}
-
-fn is_form(headers: &HeaderMap) -> bool {
-    const FORM: &[u8] = b"multipart/form-data";
-    headers.get_all("content-type").iter().any(|v| v.as_bytes().get(..FORM.len()).is_some_and(|v| v.eq_ignore_ascii_case(FORM)))
-}
-
-fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
-    query.split('&').find_map(|p| p.strip_prefix(name)?.strip_prefix('='))
-}
-
-fn presigned_too_long(query: &str) -> bool {
-    parameter(query, "X-Amz-Expires").is_some_and(|v| v.parse::<u64>().map_or(true, |s| s > PRESIGN_SECONDS_MAX))
-}
-
-/// For fuzzing: what is looked at in a query before the parser sees it.
-#[cfg(feature = "fuzzing")]
-pub(crate) fn fuzz_query(query: &str) {
-    let _ = (presigned_too_long(query), parameter(query, "AWSAccessKeyId"));
-}
-
-fn error(status: StatusCode, code: &str, message: &str) -> Response<s3s::Body> {
-    let xml = format!("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<Error><Code>{code}</Code><Message>{message}</Message></Error>");
-    let mut response = Response::new(s3s::Body::from(xml));
-    *response.status_mut() = status;
-    response.headers_mut().insert("content-type", hyper::header::HeaderValue::from_static("application/xml"));
-    response
+    connection.await
 }
 
 #[cfg(test)]

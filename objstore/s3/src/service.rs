@@ -13,7 +13,8 @@ macro_rules! operations {
     ($($name:ident: $input:ident => $output:ident = $f:path;)*) => {
         #[async_trait::async_trait]
         impl S3 for Operations {
-            $(async fn $name(&self, request: S3Request<$input>) -> S3Result<S3Response<$output>> {
+            $(async fn $name(&self, mut request: S3Request<$input>) -> S3Result<S3Response<$output>> {
+                crate::http::headers::restore(&mut request);
                 let op = Op { op: stringify!($name) };
                 self.0.metrics.requests.get_or_create(&op).inc();
                 let result = match refusals::check(stringify!($name), &request.method, &request.headers) {
@@ -43,10 +44,12 @@ operations! {
     delete_object: DeleteObjectInput => DeleteObjectOutput = ops::delete::one;
     delete_objects: DeleteObjectsInput => DeleteObjectsOutput = ops::delete::many;
     get_object_tagging: GetObjectTaggingInput => GetObjectTaggingOutput = ops::tagging::get;
+    get_object_attributes: GetObjectAttributesInput => GetObjectAttributesOutput = ops::attributes::get;
     copy_object: CopyObjectInput => CopyObjectOutput = ops::copy::object;
 
     list_objects: ListObjectsInput => ListObjectsOutput = ops::list::v1;
     list_objects_v2: ListObjectsV2Input => ListObjectsV2Output = ops::list::v2;
+    list_object_versions: ListObjectVersionsInput => ListObjectVersionsOutput = ops::list::versions;
 
     create_multipart_upload: CreateMultipartUploadInput => CreateMultipartUploadOutput = ops::multipart::create;
     upload_part: UploadPartInput => UploadPartOutput = ops::multipart::part;

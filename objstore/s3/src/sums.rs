@@ -4,11 +4,12 @@
 
 use crate::algorithm::{ALGORITHMS, Algorithm, Running, by_header, by_name};
 use crate::error;
+use crate::http::payload::Trailers;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue};
-use s3s::{S3Error, S3ErrorCode, S3Result, TrailingHeaders};
+use s3s::{S3Error, S3ErrorCode, S3Result};
 
 const PREFIX: &str = "x-amz-checksum-";
 /// Headers of that prefix which carry no value of a checksum.
@@ -74,8 +75,8 @@ impl Sums {
     }
 
     /// The values, after comparing them with what headers and trailers said.
-    pub fn finish(mut self, trailers: Option<&TrailingHeaders>) -> S3Result<Vec<(String, String)>> {
-        let trailed = trailers.and_then(TrailingHeaders::take).unwrap_or_default();
+    pub fn finish(mut self, trailers: Option<&Trailers>) -> S3Result<Vec<(String, String)>> {
+        let trailed = trailers.map(Trailers::take).unwrap_or_default();
         for algorithm in std::mem::take(&mut self.trailing) {
             let value =
                 trailed.get(algorithm.header).ok_or_else(|| malformed(format!("{} was announced and did not come", algorithm.header)))?;

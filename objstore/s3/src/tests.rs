@@ -1,6 +1,6 @@
 //! Bodies in and out over metadata and an object cluster in memory.
 
-use crate::door::{Charging, Config, Door, Inner, Session, request};
+use crate::door::{Config, Door, Inner, Session, request};
 use crate::ingest::{Declared, Ingested, ingest};
 use crate::sums::Sums;
 use bytes::Bytes;
@@ -22,6 +22,7 @@ use tokio::time::{Instant, timeout};
 
 mod bodies;
 mod replies;
+mod versions;
 
 const MIB: u64 = 1 << 20;
 const SOON: Duration = Duration::from_secs(300);
@@ -63,7 +64,7 @@ impl Rig {
     async fn ingest_with(&self, ino: InodeId, body: StreamingBlob, length: Option<u64>, headers: &HeaderMap) -> S3Result<Ingested> {
         let declared = Declared { headers, trailers: None, length };
         let sums = Sums::from_headers(headers, None)?;
-        ingest(&self.door, &self.session, &self.bucket, ino, Some(body), declared, sums, Charging::Here).await
+        ingest(&self.door, &self.session, &self.bucket, ino, Some(body), declared, sums).await
     }
 
     async fn put(&self, key: &str, content: Vec<Bytes>) -> InodeId {
@@ -84,9 +85,14 @@ impl Rig {
         assert!(matches!(reply, Reply::Put { .. }));
     }
 
+    async fn download(&self, ino: InodeId, length: u64) -> S3Result<StreamingBlob> {
+        let attr = self.session.meta.getattr(ino).await.unwrap().0;
+        crate::deliver::deliver(&self.door, &self.session, &attr, 0..length).await
+    }
+
     /// The bytes of an inode, as a GET reads them.
     async fn content(&self, ino: InodeId, length: u64) -> S3Result<Vec<u8>> {
-        let body = crate::deliver::deliver(&self.door, &self.session, ino, 0..length, Charging::Here).await?;
+        let body = self.download(ino, length).await?;
         collect(body).await.map_err(|_| S3ErrorCode::IncompleteBody.into())
     }
 

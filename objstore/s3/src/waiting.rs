@@ -1,7 +1,7 @@
 //! Writes while too few OSDs are in service for any code: they wait as long as those of a mount do, and are answered 503 then.
 //!
-//! What always holds: a body that has not begun waits without memory of the budget. One that holds some gives up as soon as others wait
-//! for it, and so does one that nobody wants any more; all do when the door closes.
+//! What always holds: a body that has not begun waits without memory of the budget. One that nobody wants any more gives up;
+//! all do when the door closes.
 
 use crate::door::Inner;
 use crate::error;
@@ -56,7 +56,6 @@ impl Inner {
     }
 
     fn may_wait(&self, wanted: &Weak<()>) -> bool {
-        // Nothing can be taken at once, however little, while anybody waits.
-        !self.closing.load(Ordering::Acquire) && wanted.strong_count() > 0 && self.budget.try_charge(1).is_some()
+        !self.closing.load(Ordering::Acquire) && wanted.strong_count() > 0
     }
 }

@@ -1,10 +1,10 @@
 //! Buckets: create, delete, head, list, where they are.
 
-use crate::door::Inner;
+use crate::door::{Inner, Session};
 use crate::error;
 use crate::info::{owner, timestamp};
 use holdfast_objstore_proto::Code;
-use holdfast_objstore_proto::meta::{Command, Shape};
+use holdfast_objstore_proto::meta::{Command, MetaError, Shape};
 use hyper::HeaderMap;
 use hyper::header::HeaderValue;
 use s3s::dto::*;
@@ -44,8 +44,29 @@ pub async fn create(door: &Arc<Inner>, r: S3Request<CreateBucketInput>) -> S3Res
 
 pub async fn delete(door: &Arc<Inner>, r: S3Request<DeleteBucketInput>) -> S3Result<S3Response<DeleteBucketOutput>> {
     let session = door.session().await?;
-    door.commit(&session, Command::DeleteBucket { name: super::key(&r.input.bucket) }).await.map_err(error::meta)?;
-    Ok(S3Response::new(DeleteBucketOutput::default()))
+    loop {
+        match door.commit(&session, Command::DeleteBucket { name: super::key(&r.input.bucket) }).await {
+            Err(MetaError::BucketNotEmpty) if abort_uploads(door, &session, &r.input.bucket).await? => {}
+            result => return result.map(|_| S3Response::new(DeleteBucketOutput::default())).map_err(error::meta),
+        }
+    }
+}
+
+/// Aborts one page of unfinished uploads, unless the bucket holds anything else. Returns whether it aborted any.
+async fn abort_uploads(door: &Inner, session: &Session, name: &str) -> S3Result<bool> {
+    let bucket = door.bucket(session, name).await?;
+    // The size of a directory is its number of entries.
+    if session.meta.getattr(bucket.root).await.map_err(error::meta)?.0.size > 0 {
+        return Ok(false);
+    }
+    let uploads = session.meta.uploads(bucket.id, Default::default(), None, 100).await.map_err(error::meta)?;
+    for upload in &uploads {
+        match door.commit(session, Command::AbortUpload { bucket: bucket.id, upload: upload.id }).await {
+            Ok(_) | Err(MetaError::NoSuchUpload) => {}
+            Err(e) => return Err(error::meta(e)),
+        }
+    }
+    Ok(!uploads.is_empty())
 }
 
 pub async fn head(door: &Arc<Inner>, r: S3Request<HeadBucketInput>) -> S3Result<S3Response<HeadBucketOutput>> {

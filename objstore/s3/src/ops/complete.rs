@@ -81,7 +81,10 @@ pub async fn complete(
             check_whole(&upload, &found, sums::said(&r.headers)?.pop(), i.checksum_type.as_ref(), i.mpu_object_size)?;
             object_info(&upload, &found, etag)
         }
-        Err(e) if *e.code() == S3ErrorCode::NoSuchUpload => ObjectInfo { etag: Some(etag), ..Default::default() },
+        Err(e) if *e.code() == S3ErrorCode::NoSuchUpload => match session.meta.resolve(bucket.id, super::key(&i.key)).await {
+            Ok((_, completed)) if completed.etag.as_ref() == Some(&etag) => completed,
+            _ => ObjectInfo { etag: Some(etag), ..Default::default() },
+        },
         Err(e) => return Err(e),
     };
     let checksums = info.checksums.clone();
@@ -104,6 +107,7 @@ pub async fn complete(
         location: Some(format!("/{}/{}", i.bucket, i.key)),
         bucket: Some(i.bucket),
         key: Some(i.key),
+        checksum_type: super::get::checksum_type(&checksums),
         e_tag: Some(ETag::Strong(etag)),
         ..Default::default()
     };

@@ -4,12 +4,13 @@
 
 use crate::algorithm;
 use crate::conditions::{ReadConditions, write_condition_of};
-use crate::deliver::{self, deliver};
-use crate::door::{Charging, Inner, Session};
+use crate::deliver::deliver;
+use crate::door::{Inner, Session};
 use crate::error;
 use crate::info::{UPLOAD_ALGORITHM, etag_text, kept_headers, timestamp, upload_note};
-use crate::ingest::{self, Declared, Ingested, ingest};
+use crate::ingest::{Declared, Ingested, ingest};
 use crate::sums::{Sums, set_checksums};
+use crate::version::was_overwritten;
 use holdfast_meta_client::MetaError;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Attr, Bucket, Command, ObjectInfo, PutObject, Reply};
@@ -33,7 +34,7 @@ async fn source(
     };
     super::check_version(version_id.as_deref())?;
     let from = door.bucket(session, bucket).await?;
-    let (attr, info) = session.meta.resolve(from.id, super::key(key)).await.map_err(error::meta)?;
+    let (attr, info) = super::resolve(session, from.id, key).await?;
     match conditions.check(&etag_text(&attr, &info), attr.mtime) {
         // A copy has no 304.
         Err(e) if *e.code() == S3ErrorCode::NotModified => return Err(S3ErrorCode::PreconditionFailed.into()),
@@ -82,7 +83,10 @@ pub async fn object(door: &Arc<Inner>, r: S3Request<CopyObjectInput>) -> S3Resul
         let by_reference = !scattered && (empty || from.id == bucket.id) && checksum.is_none_or(|a| has(a.name));
         let body = match by_reference {
             true => None,
-            false => Some(rewrite(door, &session, &bucket, ino, &attr, 0..attr.size, checksum.map(|a| a.name)).await?),
+            false => match rewrite(door, &session, &bucket, ino, &attr, 0..attr.size, checksum.map(|a| a.name)).await {
+                Err(e) if was_overwritten(&e) => continue,
+                body => Some(body?),
+            },
         };
         if let (Some(body), Some(_)) = (&body, checksum) {
             info.checksums = body.checksums.clone();
@@ -107,9 +111,6 @@ pub async fn object(door: &Arc<Inner>, r: S3Request<CopyObjectInput>) -> S3Resul
                 door.commit(&session, Command::PutObject(PutObject { copy_from, ..put })).await
             }
             Some(body) => {
-                if !is_as_read(&session, &attr).await {
-                    continue;
-                }
                 let command = |stripes| Command::PutObject(PutObject { extents: body.extents, stripes, inline: body.inline, ..put });
                 body.stripes.commit(&session, command).await
             }
@@ -130,11 +131,6 @@ pub async fn object(door: &Arc<Inner>, r: S3Request<CopyObjectInput>) -> S3Resul
         return Ok(S3Response::new(CopyObjectOutput { copy_object_result: Some(result), ..Default::default() }));
     }
     Err(keeps_changing())
-}
-
-/// Whether nobody wrote to a source since it was looked at: only then the bytes that were read are of one version.
-async fn is_as_read(session: &Session, source: &Attr) -> bool {
-    session.meta.getattr(source.ino).await.is_ok_and(|(now, _)| now.change == source.change)
 }
 
 fn keeps_changing() -> S3Error {
@@ -161,11 +157,11 @@ pub async fn part(door: &Arc<Inner>, r: S3Request<UploadPartCopyInput>) -> S3Res
             None => 0..attr.size,
             Some(text) => exact_range(text, attr.size)?,
         };
-        let body = rewrite(door, &session, &bucket, InodeId(0), &attr, range, algorithm).await?;
-        if is_as_read(&session, &attr).await {
-            whole = Some(body);
-            break;
+        match rewrite(door, &session, &bucket, InodeId(0), &attr, range, algorithm).await {
+            Err(e) if was_overwritten(&e) => continue,
+            body => whole = Some(body?),
         }
+        break;
     }
     let body = whole.ok_or_else(keeps_changing)?;
     let part = super::multipart::commit_part(&session, bucket.id, id, number, body).await?;
@@ -189,13 +185,11 @@ async fn rewrite(
     if length > INLINE_BYTES_MAX as u64 {
         door.until_writable(bucket.code).await?;
     }
-    // For reading and writing together, before either begins: each waiting for its own would be copies waiting for one another.
-    let _charge = door.budget.charge(deliver::charge_of(length) + ingest::charge_of(length)).await;
-    let body = deliver(door, session, source.ino, range, Charging::Caller).await?;
+    let body = deliver(door, session, source, range).await?;
     let none = HeaderMap::new();
     let sums = Sums::from_headers(&none, algorithm)?;
     let declared = Declared { headers: &none, trailers: None, length: Some(length) };
-    ingest(door, session, bucket, ino, Some(body), declared, sums, Charging::Caller).await
+    ingest(door, session, bucket, ino, Some(body), declared, sums).await
 }
 
 /// `bytes=first-last`, both given and inside the source, as copies require.

@@ -2,7 +2,7 @@
 
 use crate::conditions::write_condition;
 use crate::door::{Inner, Session};
-use crate::{error, sums};
+use crate::error;
 use futures::stream::{self, StreamExt};
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::meta::{Command, Condition};
@@ -42,15 +42,13 @@ fn condition_of(o: &ObjectIdentifier) -> S3Result<Condition> {
 
 pub async fn many(door: &Arc<Inner>, r: S3Request<DeleteObjectsInput>) -> S3Result<S3Response<DeleteObjectsOutput>> {
     let delete = r.input.delete;
-    // The value itself was held against the body on its way in.
-    sums::said(&r.headers)?;
     if delete.objects.is_empty() || delete.objects.len() > KEYS_MAX {
         return Err(S3Error::with_message(S3ErrorCode::MalformedXML, "a multi-delete names 1 to 1000 keys"));
     }
     let session = door.session().await?;
     let bucket = door.bucket(&session, &r.input.bucket).await?;
     let quiet = delete.quiet.unwrap_or(false);
-    let done: Vec<(String, S3Result<()>)> = stream::iter(delete.objects)
+    let done: Vec<(ObjectIdentifier, S3Result<()>)> = stream::iter(delete.objects)
         .map(|o| {
             let (door, session) = (door.clone(), session.clone());
             async move {
@@ -58,22 +56,22 @@ pub async fn many(door: &Arc<Inner>, r: S3Request<DeleteObjectsInput>) -> S3Resu
                     Ok(condition) => remove(&door, &session, bucket.id, &o.key, condition).await,
                     Err(e) => Err(e),
                 };
-                (o.key, result)
+                (o, result)
             }
         })
         .buffered(COMMITS_AT_ONCE)
         .collect()
         .await;
     let (mut deleted, mut errors) = (Vec::new(), Vec::new());
-    for (key, result) in done {
+    for (ObjectIdentifier { key, version_id, .. }, result) in done {
         match result {
             Ok(()) if quiet => {}
-            Ok(()) => deleted.push(DeletedObject { key: Some(key), ..Default::default() }),
+            Ok(()) => deleted.push(DeletedObject { key: Some(key), version_id, ..Default::default() }),
             Err(e) => errors.push(Error {
                 code: Some(e.code().as_str().to_string()),
                 message: e.message().map(str::to_string),
                 key: Some(key),
-                version_id: None,
+                version_id,
             }),
         }
     }

@@ -2,16 +2,19 @@
 
 use crate::conditions::{ReadConditions, range_holds};
 use crate::deliver::deliver;
-use crate::door::{Charging, Inner};
-use crate::error;
-use crate::info::{etag_text, show_headers, timestamp};
+use crate::door::Inner;
+use crate::info::{etag_text, http_date, show_headers, timestamp};
 use crate::sums::{set_checksums, show_newer};
+use crate::version::was_overwritten;
 use holdfast_objstore_proto::meta::{Attr, ObjectInfo};
 use hyper::HeaderMap;
 use hyper::header::HeaderValue;
 use s3s::dto::*;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result};
 use std::sync::Arc;
+
+/// How often a GET starts again when the object is replaced or written before the response begins.
+const RETRIES: usize = 16;
 
 /// The part of an object a request is for.
 struct Selected {
@@ -69,15 +72,15 @@ fn shown_checksums(info: &ObjectInfo, mode: Option<&ChecksumMode>, s: &Selected)
     if mode.is_some_and(|m| m.as_str() == ChecksumMode::ENABLED) && s.content_range.is_none() { info.checksums.clone() } else { Vec::new() }
 }
 
-fn checksum_type(sums: &[(String, String)]) -> Option<ChecksumType> {
+pub(super) fn checksum_type(sums: &[(String, String)]) -> Option<ChecksumType> {
     let composite = sums.first()?.1.contains('-');
     Some(ChecksumType::from_static(if composite { ChecksumType::COMPOSITE } else { ChecksumType::FULL_OBJECT }))
 }
 
 /// The answer that GET and HEAD share: all that is said of the object and of the part selected, without a body.
 macro_rules! described {
-    ($output:ident, $attr:expr, $info:expr, $selected:expr, $mode:expr) => {{
-        let sums = shown_checksums(&$info, $mode, &$selected);
+    ($output:ident, $attr:expr, $info:expr, $selected:expr, $input:expr) => {{
+        let sums = shown_checksums(&$info, $input.checksum_mode.as_ref(), &$selected);
         let mut out = $output {
             accept_ranges: Some("bytes".into()),
             checksum_type: checksum_type(&sums),
@@ -86,12 +89,22 @@ macro_rules! described {
             e_tag: Some(ETag::Strong(etag_text(&$attr, &$info))),
             last_modified: Some(timestamp($attr.mtime)),
             parts_count: $selected.parts_count,
+            version_id: $input.version_id.clone().filter(|id| !id.is_empty()),
             ..Default::default()
         };
         set_checksums!(out, sums);
         let mut response = S3Response::new(out);
         show_headers(&$info, &mut response.headers);
         show_newer(&sums, &mut response.headers);
+        let overrides = [
+            ("content-type", $input.response_content_type.clone()),
+            ("content-disposition", $input.response_content_disposition.clone()),
+            ("content-encoding", $input.response_content_encoding.clone()),
+            ("content-language", $input.response_content_language.clone()),
+            ("cache-control", $input.response_cache_control.clone()),
+            ("expires", $input.response_expires.as_ref().map(http_date)),
+        ];
+        override_headers(overrides, &mut response.headers)?;
         response
     }};
 }
@@ -107,41 +120,39 @@ pub async fn get(door: &Arc<Inner>, r: S3Request<GetObjectInput>) -> S3Result<S3
         if_modified_since: i.if_modified_since.as_ref(),
         if_unmodified_since: i.if_unmodified_since.as_ref(),
     };
-    // An object deleted between the look and the opening is looked for once more: its name may have a new inode.
     let mut tries = 0;
     let (attr, info, selected, body) = loop {
-        let (attr, info) = session.meta.resolve(bucket.id, super::key(&i.key)).await.map_err(error::meta)?;
+        let (attr, info) = super::resolve(&session, bucket.id, &i.key).await?;
         let etag = etag_text(&attr, &info);
-        conditions.check(&etag, attr.mtime)?;
+        conditions.check(&etag, attr.mtime).map_err(|e| with_validators(e, &attr, &info))?;
         let range = i.range.filter(|_| range_holds(&r.headers, &etag, attr.mtime));
         let selected = select(&attr, &info, range, i.part_number)?;
-        match deliver(door, &session, attr.ino, selected.range.clone(), Charging::Here).await {
+        match deliver(door, &session, &attr, selected.range.clone()).await {
             Ok(body) => break (attr, info, selected, body),
-            Err(e) if *e.code() == S3ErrorCode::NoSuchKey && tries == 0 => tries += 1,
+            Err(e) if (*e.code() == S3ErrorCode::NoSuchKey || was_overwritten(&e)) && tries < RETRIES => tries += 1,
             Err(e) => return Err(e),
         }
     };
-    let mut response = described!(GetObjectOutput, attr, info, selected, i.checksum_mode.as_ref());
+    let mut response = described!(GetObjectOutput, attr, info, selected, i);
     response.output.body = Some(body);
-    override_headers(&r, &mut response.headers)?;
     Ok(response)
 }
 
+/// Adds the headers that a cache needs to a 304 response (RFC 9110, section 15.4.5).
+fn with_validators(mut error: S3Error, attr: &Attr, info: &ObjectInfo) -> S3Error {
+    if *error.code() == S3ErrorCode::NotModified {
+        let validators =
+            [("etag".into(), format!("\"{}\"", etag_text(attr, info))), ("last-modified".into(), http_date(&timestamp(attr.mtime)))];
+        let freshness = info.headers.iter().filter(|(name, _)| name == "cache-control" || name == "expires");
+        error.set_headers(
+            freshness.chain(&validators).filter_map(|(name, value)| Some((name.parse().ok()?, value.parse().ok()?))).collect(),
+        );
+    }
+    error
+}
+
 /// `response-*` query parameters replace stored headers; a signed request may ask for it.
-fn override_headers(r: &S3Request<GetObjectInput>, into: &mut HeaderMap) -> S3Result<()> {
-    let i = &r.input;
-    let expires = i.response_expires.as_ref().map(|t| {
-        let mut text = Vec::new();
-        t.format(TimestampFormat::HttpDate, &mut text).map(|()| String::from_utf8_lossy(&text).into_owned()).unwrap_or_default()
-    });
-    let wanted = [
-        ("content-type", i.response_content_type.clone()),
-        ("content-disposition", i.response_content_disposition.clone()),
-        ("content-encoding", i.response_content_encoding.clone()),
-        ("content-language", i.response_content_language.clone()),
-        ("cache-control", i.response_cache_control.clone()),
-        ("expires", expires),
-    ];
+fn override_headers(wanted: [(&'static str, Option<String>); 6], into: &mut HeaderMap) -> S3Result<()> {
     for (name, value) in wanted {
         let Some(value) = value else { continue };
         let value = HeaderValue::from_str(&value)
@@ -156,15 +167,16 @@ pub async fn head(door: &Arc<Inner>, r: S3Request<HeadObjectInput>) -> S3Result<
     super::check_version(i.version_id.as_deref())?;
     let session = door.session().await?;
     let bucket = door.bucket(&session, &i.bucket).await?;
-    let (attr, info) = session.meta.resolve(bucket.id, super::key(&i.key)).await.map_err(error::meta)?;
+    let (attr, info) = super::resolve(&session, bucket.id, &i.key).await?;
     ReadConditions {
         if_match: i.if_match.as_ref(),
         if_none_match: i.if_none_match.as_ref(),
         if_modified_since: i.if_modified_since.as_ref(),
         if_unmodified_since: i.if_unmodified_since.as_ref(),
     }
-    .check(&etag_text(&attr, &info), attr.mtime)?;
+    .check(&etag_text(&attr, &info), attr.mtime)
+    .map_err(|e| with_validators(e, &attr, &info))?;
     let range = i.range.filter(|_| range_holds(&r.headers, &etag_text(&attr, &info), attr.mtime));
     let selected = select(&attr, &info, range, i.part_number)?;
-    Ok(described!(HeadObjectOutput, attr, info, selected, i.checksum_mode.as_ref()))
+    Ok(described!(HeadObjectOutput, attr, info, selected, i))
 }

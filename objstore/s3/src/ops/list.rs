@@ -112,8 +112,8 @@ fn encoding(url: bool) -> Option<EncodingType> {
 
 pub async fn v2(door: &Arc<Inner>, r: S3Request<ListObjectsV2Input>) -> S3Result<S3Response<ListObjectsV2Output>> {
     let i = r.input;
-    let token = match &i.continuation_token {
-        None => None,
+    let token = match i.continuation_token.as_deref() {
+        None | Some("") => None,
         Some(t) => Some(token(t)?),
     };
     let after = token.or_else(|| i.start_after.as_deref().filter(|s| !s.is_empty()).map(super::key));
@@ -138,7 +138,7 @@ pub async fn v2(door: &Arc<Inner>, r: S3Request<ListObjectsV2Input>) -> S3Result
         max_keys: Some(l.max_keys),
         name: Some(i.bucket),
         prefix: Some(text(i.prefix).unwrap_or_default()),
-        delimiter: text(i.delimiter),
+        delimiter: text(i.delimiter.filter(|d| !d.is_empty())),
         start_after: text(i.start_after),
         encoding_type: encoding(l.url),
         request_charged: None,
@@ -167,9 +167,53 @@ pub async fn v1(door: &Arc<Inner>, r: S3Request<ListObjectsInput>) -> S3Result<S
         name: Some(i.bucket),
         prefix: Some(text(i.prefix).unwrap_or_default()),
         marker: Some(text(i.marker).unwrap_or_default()),
-        delimiter: text(i.delimiter),
+        delimiter: text(i.delimiter.filter(|d| !d.is_empty())),
         encoding_type: encoding(l.url),
         request_charged: None,
+    }))
+}
+
+/// Buckets are unversioned, so every object has exactly one version, whose id is `null`.
+pub async fn versions(door: &Arc<Inner>, r: S3Request<ListObjectVersionsInput>) -> S3Result<S3Response<ListObjectVersionsOutput>> {
+    let i = r.input;
+    super::check_version(i.version_id_marker.as_deref())
+        .map_err(|_| S3Error::with_message(S3ErrorCode::InvalidArgument, "version-id-marker takes only null"))?;
+    let asked = Asked {
+        bucket: &i.bucket,
+        prefix: i.prefix.as_deref(),
+        delimiter: i.delimiter.as_deref(),
+        after: i.key_marker.as_deref().filter(|m| !m.is_empty()).map(super::key),
+        max_keys: i.max_keys,
+        encoding: i.encoding_type.as_ref(),
+        owners: true,
+    };
+    let page = list(door, asked).await?;
+    let text = |t: Option<String>| t.map(|t| shown(t.as_bytes(), page.url));
+    let version = |object: Object| ObjectVersion {
+        key: object.key,
+        version_id: Some("null".into()),
+        is_latest: Some(true),
+        size: object.size,
+        e_tag: object.e_tag,
+        last_modified: object.last_modified,
+        owner: object.owner,
+        storage_class: Some(ObjectVersionStorageClass::from_static(ObjectVersionStorageClass::STANDARD)),
+        ..Default::default()
+    };
+    Ok(S3Response::new(ListObjectVersionsOutput {
+        versions: Some(page.contents.into_iter().map(version).collect()),
+        common_prefixes: Some(page.prefixes),
+        is_truncated: Some(page.next.is_some()),
+        next_version_id_marker: page.next.as_ref().map(|_| "null".into()),
+        next_key_marker: page.next.map(|next| shown(&next, page.url)),
+        max_keys: Some(page.max_keys),
+        name: Some(i.bucket),
+        prefix: Some(text(i.prefix).unwrap_or_default()),
+        key_marker: Some(text(i.key_marker).unwrap_or_default()),
+        version_id_marker: Some(i.version_id_marker.unwrap_or_default()),
+        delimiter: text(i.delimiter.filter(|d| !d.is_empty())),
+        encoding_type: encoding(page.url),
+        ..Default::default()
     }))
 }
 

@@ -1,5 +1,6 @@
 //! One file per family of operations.
 
+pub mod attributes;
 pub mod bucket;
 pub mod complete;
 pub mod copy;
@@ -10,13 +11,27 @@ pub mod multipart;
 pub mod put;
 pub mod tagging;
 
+use crate::door::Session;
 use bytes::Bytes;
-use holdfast_objstore_proto::UploadId;
+use holdfast_objstore_proto::meta::{Attr, ObjectInfo};
+use holdfast_objstore_proto::{BucketId, UploadId};
 use s3s::{S3Error, S3ErrorCode, S3Result};
 
 /// A key as metadata takes it.
 pub fn key(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
+}
+
+/// The object under `name`. A file that a mount wrote gets the content type of its extension, unless one is stored.
+pub async fn resolve(session: &Session, bucket: BucketId, name: &str) -> S3Result<(Attr, ObjectInfo)> {
+    let (attr, mut info) = session.meta.resolve(bucket, key(name)).await.map_err(crate::error::meta)?;
+    if attr.number > 0
+        && info.headers.iter().all(|(header, _)| header != "content-type")
+        && let Some(guess) = mime_guess::from_path(name).first_raw()
+    {
+        info.headers.push(("content-type".into(), guess.into()));
+    }
+    Ok((attr, info))
 }
 
 /// Upload ids go out as 16 hex digits.

@@ -1,7 +1,7 @@
 //! Multipart uploads: begin, parts, what is there, give up. Completion is in `complete.rs`.
 
 use crate::algorithm;
-use crate::door::{Charging, Inner, Session};
+use crate::door::{Inner, Session};
 use crate::error;
 use crate::info::{UPLOAD_ALGORITHM, UPLOAD_TYPE, kept_headers, timestamp, upload_note};
 use crate::ingest::{Declared, Ingested, ingest};
@@ -64,8 +64,8 @@ pub async fn part(door: &Arc<Inner>, r: S3Request<UploadPartInput>) -> S3Result<
     let upload = find(&session, bucket.id, id, &i.key).await?;
     let sums = Sums::from_headers(&r.headers, upload_note(&upload.info, UPLOAD_ALGORITHM))?;
     let length = i.content_length.and_then(|n| u64::try_from(n).ok());
-    let declared = Declared { headers: &r.headers, trailers: r.trailing_headers.as_ref(), length };
-    let body = ingest(door, &session, &bucket, InodeId(0), i.body, declared, sums, Charging::Here).await?;
+    let declared = Declared { headers: &r.headers, trailers: r.extensions.get(), length };
+    let body = ingest(door, &session, &bucket, InodeId(0), i.body, declared, sums).await?;
     let part = commit_part(&session, bucket.id, id, number, body).await?;
     let mut out = UploadPartOutput { e_tag: Some(ETag::Strong(part.etag)), ..Default::default() };
     set_checksums!(out, part.checksums);

@@ -1,7 +1,7 @@
 //! PUT of an object: one pass over the body, one commit that swaps the name.
 
 use crate::conditions::write_condition;
-use crate::door::{Charging, Inner};
+use crate::door::Inner;
 use crate::error;
 use crate::info::kept_headers;
 use crate::ingest::{Declared, ingest};
@@ -19,8 +19,8 @@ pub async fn put(door: &Arc<Inner>, r: S3Request<PutObjectInput>) -> S3Result<S3
     let bucket = door.bucket(&session, &r.input.bucket).await?;
     let ino = session.ids.inode().await.map_err(error::meta)?;
     let length = r.input.content_length.and_then(|n| u64::try_from(n).ok());
-    let declared = Declared { headers: &r.headers, trailers: r.trailing_headers.as_ref(), length };
-    let body = ingest(door, &session, &bucket, ino, r.input.body, declared, sums, Charging::Here).await?;
+    let declared = Declared { headers: &r.headers, trailers: r.extensions.get(), length };
+    let body = ingest(door, &session, &bucket, ino, r.input.body, declared, sums).await?;
     let info = ObjectInfo { etag: Some(body.etag()), headers, checksums: body.checksums.clone(), parts: Vec::new() };
     let command = |stripes| {
         Command::PutObject(PutObject {

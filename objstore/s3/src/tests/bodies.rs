@@ -172,7 +172,7 @@ async fn stripes_of_an_upload_that_came_to_nothing_are_deleted() {
 #[tokio::test]
 async fn a_body_that_stood_still_is_answered_request_timeout() {
     let rig = Rig::new(8 * MIB).await;
-    let begun = futures::stream::iter([Ok(pieces(1)[0].clone()), Err(std::io::Error::other(crate::guard::IDLE))]);
+    let begun = futures::stream::iter([Ok(pieces(1)[0].clone()), Err(s3s::s3_error!(RequestTimeout))]);
     let refused = rig.ingest(InodeId(0), StreamingBlob::wrap(begun), Some(MIB)).await.err().unwrap();
     assert_eq!((refused.code(), refused.status_code().unwrap().as_u16()), (&S3ErrorCode::RequestTimeout, 400));
 }
@@ -232,7 +232,7 @@ async fn a_put_waits_for_osds_and_holds_up_no_reader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_body_that_waits_for_osds_gives_up_when_others_want_its_memory() {
+async fn a_body_that_waits_for_osds_holds_up_no_reader_and_then_fails() {
     let rig = Arc::new(Rig::new(8 * MIB).await);
     let there = rig.put("there", pieces(5 * MIB)).await;
     let (send, body) = sent();

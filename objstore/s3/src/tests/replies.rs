@@ -1,15 +1,14 @@
 //! Bodies on their way out: the budget, slow clients, files that change while they are read.
 
 use super::*;
-use crate::deliver::deliver;
 
 #[tokio::test(start_paused = true)]
 async fn a_file_cut_short_while_it_is_sent_ends_with_an_error() {
     let _reached = holdfast_objstore_base::failpoint::must_reach(&["s3.body_failed"]);
     let rig = Rig::new(64 * MIB).await;
     let ino = rig.put("key", pieces(16 * MIB)).await;
-    let mut body = deliver(&rig.door, &rig.session, ino, 0..16 * MIB, Charging::Here).await.unwrap();
-    let first = body.next().await.unwrap().unwrap();
+    let mut body = rig.download(ino, 16 * MIB).await.unwrap();
+    let first = body.next().await.unwrap().unwrap().to_vec();
     assert!(!first.is_empty() && first[0] == 1);
 
     let attr = rig.session.meta.getattr(ino).await.unwrap().0;
@@ -30,19 +29,29 @@ async fn a_file_cut_short_while_it_is_sent_ends_with_an_error() {
 async fn small_replies_are_charged_until_they_are_gone() {
     let rig = Rig::new(4 * MIB).await;
     let ino = rig.put("key", pieces(200 << 10)).await;
-    let body = deliver(&rig.door, &rig.session, ino, 0..200 << 10, Charging::Here).await.unwrap();
+    let body = rig.download(ino, 200 << 10).await.unwrap();
     assert_eq!(rig.door.budget.bytes_used(), 200 << 10);
     assert_eq!(collect(body).await.unwrap().len(), 200 << 10);
     assert_eq!(rig.door.budget.bytes_used(), 0);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_takes_nothing_gives_its_charge_back() {
+async fn idle_downloads_delay_nobody_and_free_their_memory_when_they_end() {
     let _reached = holdfast_objstore_base::failpoint::must_reach(&["s3.client_gone"]);
     let rig = Rig::new(4 * MIB).await;
     let ino = rig.put("key", pieces(16 * MIB)).await;
-    let idle = deliver(&rig.door, &rig.session, ino, 0..16 * MIB, Charging::Here).await.unwrap();
-    let content = timeout(SOON, rig.content(ino, 16 * MIB)).await.expect("it has its turn").unwrap();
-    assert!(content == pieces(16 * MIB).concat());
-    assert!(collect(idle).await.map_or(true, |got| got.len() < 16 << 20), "the idle one ended short");
+    let mut idle = Vec::new();
+    for _ in 0..1000 {
+        idle.push(rig.download(ino, 16 * MIB).await.unwrap());
+        tokio::task::yield_now().await;
+    }
+    // The clock is paused, so it advances only if something waits.
+    let begun = Instant::now();
+    let other = rig.put("other", pieces(5 * MIB)).await;
+    assert!(rig.content(other, 5 * MIB).await.unwrap() == pieces(5 * MIB).concat());
+    assert_eq!(begun.elapsed(), Duration::ZERO);
+    assert!(collect(idle.pop().unwrap()).await.unwrap() == pieces(16 * MIB).concat());
+    drop(idle);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert_eq!(rig.door.budget.bytes_used(), 0);
 }

@@ -1,0 +1,53 @@
+//! Corrections and additions that apply to every response.
+
+use crate::{characters, messages};
+use hyper::header::{CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, HeaderValue};
+use hyper::{Request, Response, StatusCode};
+use s3s::service::S3Service;
+use s3s::{Body, S3Error, S3ErrorCode, S3Result};
+
+/// A response extension for GetObjectAttributes, the one operation whose ETag has no quotes. s3s always writes them.
+#[derive(Clone)]
+pub struct UnquotedEtag;
+
+pub async fn call(service: &S3Service, request: Request<Body>) -> S3Result<Response<Body>> {
+    Box::pin(service.call(request)).await.map_err(|e| S3Error::with_message(S3ErrorCode::InternalError, format!("{e:?}")))
+}
+
+pub fn from_error(error: S3Error) -> Response<Body> {
+    error.to_http_response().unwrap_or_else(|_| {
+        let mut response = Response::new(Body::empty());
+        *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
+        response
+    })
+}
+
+/// Appends an element to the XML of an error response. `text` must need no escaping.
+pub fn add_error_field(response: &mut Response<Body>, name: &str, text: &str) {
+    let Some(xml) = response.body().bytes() else { return };
+    let Some(open) = xml.strip_suffix(b"</Error>") else { return };
+    *response.body_mut() = [open, format!("<{name}>{text}</{name}></Error>").as_bytes()].concat().into();
+    response.headers_mut().remove(CONTENT_LENGTH);
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/xml"));
+}
+
+pub fn finish(response: Response<Body>, request_id: u64) -> Response<Body> {
+    let mut response = characters::carried(messages::complete(response));
+    let (status, id) = (response.status(), format!("{request_id:016X}"));
+    if status == StatusCode::OK && response.headers().contains_key(CONTENT_RANGE) {
+        // s3s sets this status for GET but not for HEAD.
+        *response.status_mut() = StatusCode::PARTIAL_CONTENT;
+    }
+    if let (Some(UnquotedEtag), Some(xml)) = (response.extensions().get(), response.body().bytes()) {
+        *response.body_mut() = String::from_utf8_lossy(&xml).replace("<ETag>\"", "<ETag>").replace("\"</ETag>", "</ETag>").into();
+        response.headers_mut().remove(CONTENT_LENGTH);
+    }
+    if status.is_client_error() || status.is_server_error() {
+        add_error_field(&mut response, "RequestId", &id);
+    }
+    if status == StatusCode::INTERNAL_SERVER_ERROR {
+        tracing::warn!("S3 request {id} failed with an internal error");
+    }
+    response.headers_mut().insert("x-amz-request-id", HeaderValue::from_str(&id).expect("hex digits are a valid header value"));
+    response
+}

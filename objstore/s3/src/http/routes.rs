@@ -1,0 +1,72 @@
+//! Refuses requests for operations that are not implemented.
+//!
+//! S3 selects an operation by query parameters called subresources. s3s ignores a subresource that it does not know, so it would run
+//! `PUT /bucket/key?encryption` as PutObject. A write therefore passes only if all its parameters belong to one implemented operation.
+//! A read may carry unknown parameters, such as cache busters, but no subresource of another operation.
+
+use super::query::Query;
+use hyper::Method;
+use s3s::{S3Result, s3_error};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BodyKind {
+    None,
+    Object,
+    Xml,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Target {
+    Service,
+    Bucket,
+    Object,
+}
+
+/// Every implemented write: method, target, the exact parameters in sorted order, and the body.
+const WRITES: &[(&str, Target, &[&str], BodyKind)] = &[
+    ("PUT", Target::Bucket, &[], BodyKind::Xml),
+    ("DELETE", Target::Bucket, &[], BodyKind::None),
+    ("POST", Target::Bucket, &["delete"], BodyKind::Xml),
+    ("PUT", Target::Object, &[], BodyKind::Object),
+    ("PUT", Target::Object, &["partNumber", "uploadId"], BodyKind::Object),
+    ("DELETE", Target::Object, &[], BodyKind::None),
+    ("DELETE", Target::Object, &["versionId"], BodyKind::None),
+    ("DELETE", Target::Object, &["uploadId"], BodyKind::None),
+    ("POST", Target::Object, &["uploads"], BodyKind::None),
+    ("POST", Target::Object, &["uploadId"], BodyKind::Xml),
+];
+
+/// Subresources that s3s does not know on reads. It answers 501 itself for those that it knows.
+const UNSUPPORTED_READS: &[(Target, &str)] = &[
+    (Target::Service, "max-directory-buckets"),
+    (Target::Bucket, "abac"),
+    (Target::Bucket, "metadataConfiguration"),
+    (Target::Bucket, "metadataInventoryTable"),
+    (Target::Bucket, "metadataJournalTable"),
+    (Target::Object, "annotation"),
+    (Target::Object, "encryption"),
+];
+
+fn target(path: &str) -> Target {
+    // s3s decodes the path before it splits it.
+    let path = path.strip_prefix('/').unwrap_or(path).replace("%2F", "/").replace("%2f", "/");
+    match path.split_once('/') {
+        None if path.is_empty() => Target::Service,
+        None | Some((_, "")) => Target::Bucket,
+        Some(_) => Target::Object,
+    }
+}
+
+/// Returns the kind of body that the requested operation takes, or NotImplemented.
+pub fn check(method: &Method, path: &str, query: &Query<'_>) -> S3Result<BodyKind> {
+    let target = target(path);
+    // S3 leaves names that begin with `x-` to clients. The SDKs send `x-id`.
+    let mut names: Vec<&str> = query.operation_parameters().filter(|name| !name.starts_with("x-") && !name.starts_with("X-")).collect();
+    names.sort_unstable();
+    let kind = if method == Method::GET || method == Method::HEAD {
+        names.iter().all(|name| !UNSUPPORTED_READS.contains(&(target, name))).then_some(BodyKind::None)
+    } else {
+        WRITES.iter().find(|write| (write.0, write.1, write.2) == (method.as_str(), target, &names[..])).map(|write| write.3)
+    };
+    kind.ok_or_else(|| s3_error!(NotImplemented, "{method} with the parameters [{}] is not implemented.", names.join(", ")))
+}

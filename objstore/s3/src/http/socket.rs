@@ -1,0 +1,76 @@
+//! A client connection whose read buffer shrinks as connections multiply, and which closes without losing the last response.
+
+use prometheus_client::metrics::gauge::Gauge;
+use std::io::{IoSlice, Result};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf, Take};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout};
+
+/// Below the 8 KiB that hyper starts with: hyper doubles its buffer whenever a read fills it.
+const READ_BYTES_MIN: u64 = 8000;
+/// How long input is discarded after the last response: in all, and without any input.
+const LINGER_MAX: Duration = Duration::from_secs(30);
+const LINGER_IDLE: Duration = Duration::from_secs(2);
+
+pub struct Socket {
+    stream: Take<TcpStream>,
+    connections: Gauge,
+    /// The size of one read, summed over all connections.
+    read_bytes_total: u64,
+}
+
+impl Socket {
+    pub fn new(stream: TcpStream, connections: Gauge, read_bytes_total: u64) -> Self {
+        connections.inc();
+        Self { stream: stream.take(0), connections, read_bytes_total }
+    }
+
+    /// Discards input until the client closes. Closing with unread input resets the connection, and a client that is still sending
+    /// a refused body would see a broken pipe instead of the error response.
+    pub async fn close(mut self) {
+        let (stream, deadline) = (self.stream.get_mut(), Instant::now() + LINGER_MAX);
+        if stream.shutdown().await.is_ok() {
+            let mut discarded = vec![0; 16 << 10];
+            while Instant::now() < deadline && matches!(timeout(LINGER_IDLE, stream.read(&mut discarded)).await, Ok(Ok(1..))) {}
+        }
+    }
+}
+
+impl Drop for Socket {
+    fn drop(&mut self) {
+        self.connections.dec();
+    }
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<Result<()>> {
+        let limit = self.read_bytes_total / self.connections.get().max(1) as u64;
+        self.stream.set_limit(limit.max(READ_BYTES_MIN));
+        Pin::new(&mut self.stream).poll_read(cx, buf)
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<Result<usize>> {
+        Pin::new(self.stream.get_mut()).poll_write(cx, buf)
+    }
+
+    fn poll_write_vectored(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bufs: &[IoSlice<'_>]) -> Poll<Result<usize>> {
+        Pin::new(self.stream.get_mut()).poll_write_vectored(cx, bufs)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
+        Pin::new(self.stream.get_mut()).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
+        Pin::new(self.stream.get_mut()).poll_shutdown(cx)
+    }
+}
