@@ -1,14 +1,22 @@
 //! The command line: what can be said, with an example for each command.
 
+mod data_dir;
+
 use clap::{Args, Parser, Subcommand};
+use data_dir::{DATA_VARIABLE, DataDir};
 use holdfast_objstore_base::units::parse_size;
 use holdfast_objstore_proto::Code;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 
-/// An erasure-coded object cluster that serves S3 and mounts as a POSIX filesystem.
+/// An erasure-coded object store that serves S3 and mounts as a POSIX filesystem.
 #[derive(Parser)]
-#[command(name = "holdfast", version, about, after_help = "Start here:\n  holdfast up ./data --osds 6 --mount ./mnt --s3 127.0.0.1:9000")]
+#[command(
+    name = "holdfast",
+    version,
+    max_term_width = 120,
+    after_help = "Start here:\n  mkdir -p ./mnt\n  holdfast up ./data --osds 6 --mount ./mnt --s3 127.0.0.1:9000"
+)]
 pub struct Cli {
     #[command(subcommand)]
     pub command: Command,
@@ -16,61 +24,82 @@ pub struct Cli {
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// Run a whole cluster in the foreground: metadata, OSDs, and with --s3 and --mount both doors
+    /// Create or open a cluster and run it in the foreground
     Up(Up),
     /// Show health, OSDs, space and sessions of a running cluster
     Status(Status),
-    /// Make, list and delete filesystems: buckets, each with a code of its own
+    /// Create, list and delete filesystems (mountable buckets)
     #[command(subcommand, after_help = "Example:\n  holdfast fs create scratch --code 2+1 --data ./data")]
     Fs(Fs),
-    /// Ask something of a running cluster
+    /// Manage OSDs and metadata, scrub, sync and read metrics
     #[command(subcommand, after_help = "Examples:\n  holdfast admin sync ./mnt\n  holdfast admin osd list --data ./data")]
     Admin(Admin),
-    /// Measure, and write reports
+    /// Benchmark the mount against the underlying disk
     #[command(subcommand, after_help = "Example:\n  holdfast bench ceiling --data ./data --mount ./mnt --out report/ --quick")]
     Bench(Bench),
-    /// Print every record stored in the folders of a stopped cluster
+    /// Print the stored records of a stopped cluster
     Dump(Dump),
+    /// Generate shell completions and man pages
+    #[command(subcommand, after_help = "Example:\n  holdfast generate completions bash")]
+    Generate(Generate),
+}
+
+#[derive(Subcommand)]
+pub enum Generate {
+    /// Print a completion script
+    #[command(after_help = "Example:\n  source <(holdfast generate completions bash)")]
+    Completions {
+        /// The shell that will load the script
+        shell: clap_complete::Shell,
+    },
+    /// Write a man page for each command
+    #[command(after_help = "Example:\n  holdfast generate man /usr/local/share/man/man1")]
+    Man {
+        /// Output directory, created if missing. Earlier Holdfast pages are overwritten
+        dir: PathBuf,
+    },
 }
 
 #[derive(Args)]
 #[command(
-    after_help = "Examples:\n  holdfast up ./data --osds 6 --code 4+2 --mount ./mnt --s3 127.0.0.1:9000\n  holdfast up /disk1 /disk2 /disk3 --mount /srv/files\n  holdfast up /dev/sdb /dev/sdc /dev/sdd --meta /var/lib/holdfast --mount /srv/files"
+    after_help = "Examples:\n  holdfast up ./data --osds 6 --code 4+2 --mount ./mnt --s3 127.0.0.1:9000\n  holdfast up /disk1 /disk2 /disk3 --mount /srv/files\n  holdfast up /dev/sd{b,c,d} --meta /var/lib/holdfast --mount /srv/files"
 )]
 pub struct Up {
-    /// Data folders, created when missing. One folder with --osds N holds N OSDs; of several folders each is one OSD, and the first also keeps the metadata and the credentials.
-    /// With --meta: block devices, each one OSD; once they are a cluster they need not be named
+    /// Data directories, created at the first startup. Each holds one OSD; a single directory can hold several (--osds). Metadata and
+    /// credentials are replicated across the directories. With --meta: block devices, needed only at the first startup, which formats
+    /// them
     #[arg(required_unless_present = "meta", value_name = "DIR|DEVICE")]
     pub dirs: Vec<PathBuf>,
-    /// The OSDs are block devices; this folder keeps the metadata and the credentials. Given several times, with folders on different disks, each keeps them: of three any one may be lost.
-    /// A new folder takes the place of a lost one that is not named any more
+    /// Use block devices as OSDs and keep metadata and credentials in DIR. Repeat with directories on different disks to replicate
+    /// them: three survive the loss of any one. To replace a lost directory, pass a new one instead
     #[arg(long, value_name = "DIR", conflicts_with = "osds")]
     pub meta: Vec<PathBuf>,
-    /// Format the devices of a new cluster without asking; what holds anything known is refused all the same
+    /// Format the devices of a new cluster without asking. This destroys their contents. Devices with a filesystem or other
+    /// recognised content are still refused
     #[arg(long, visible_alias = "yes", requires = "meta")]
     pub format_devices: bool,
-    /// How many OSDs one DIR holds [default on the first start: 1]
+    /// Number of OSDs in a single data directory [default for a new cluster: 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=64))]
     pub osds: Option<u16>,
-    /// Data and parity shards of a stripe [default on the first start: what the number of OSDs carries well]
+    /// Erasure code: K data and M parity shards [default for a new cluster: chosen by the number of OSDs]
     #[arg(long, value_name = "K+M")]
     pub code: Option<Code>,
-    /// Mount a bucket here: `home`, or the one that --bucket names
+    /// Mount a bucket on this existing directory
     #[arg(long, value_name = "DIR")]
     pub mount: Option<PathBuf>,
-    /// The bucket to mount; it must be a filesystem (see `holdfast fs create`)
+    /// Bucket to mount: `home`, or one made with `holdfast fs create`
     #[arg(long, value_name = "NAME", requires = "mount", default_value = "home")]
     pub bucket: String,
-    /// Mount options, as for mount(8): ro, noexec, nodev, nosuid, binding=dev|fuser, …
+    /// Mount options, as for mount(8): syncfs (makes `sync -f` durable), ro, noexec, nodev, nosuid, binding=dev|fuser, …
     #[arg(short = 'o', long = "options", value_name = "OPTIONS", requires = "mount")]
     pub options: Vec<String>,
-    /// Serve S3 on this address
-    #[arg(long, value_name = "ADDRESS:PORT", value_parser = address)]
+    /// Serve S3 over plain HTTP. A port alone (9000 or :9000) listens on 127.0.0.1; use 0.0.0.0:9000 for all interfaces
+    #[arg(long, value_name = "[ADDRESS:]PORT", value_parser = address)]
     pub s3: Option<SocketAddr>,
-    /// Byte budget for dirty data, read-ahead, caches and tables
+    /// Memory for dirty data, read-ahead, caches and tables, at least 64M. Units are binary: 1G, 1GB, 1Gi and 1GiB are equal
     #[arg(long, value_name = "SIZE", default_value = "1G", value_parser = memory)]
     pub memory: u64,
-    /// Start although too few devices are there to tell which copy of the metadata log is the newest: what was acknowledged after the copy at hand was left out is lost
+    /// Start without a metadata quorum, from the newest log available. Changes that this log missed are permanently lost
     #[arg(long)]
     pub accept_stale: bool,
 }
@@ -78,8 +107,11 @@ pub struct Up {
 /// Below this the daemon could not hold one stripe in each direction.
 const MEMORY_MIN: u64 = 64 << 20;
 
-/// An address, or the first of a host's.
+/// A port on the loopback interface, an address, or the first address of a host name.
 fn address(text: &str) -> Result<SocketAddr, String> {
+    if let Ok(port) = text.strip_prefix(':').unwrap_or(text).parse::<u16>() {
+        return Ok((Ipv4Addr::LOCALHOST, port).into());
+    }
     let found = text.to_socket_addrs().map_err(|e| format!("{e}; write ADDRESS:PORT, for example 127.0.0.1:9000"))?.next();
     found.ok_or_else(|| format!("{text} has no address"))
 }
@@ -93,11 +125,10 @@ fn memory(text: &str) -> Result<u64, String> {
 }
 
 #[derive(Args)]
-#[command(after_help = "Example:\n  holdfast status --data ./data --json")]
+#[command(after_help = "Examples:\n  holdfast status ./data\n  holdfast status --data ./data --json")]
 pub struct Status {
-    /// Any data folder of the cluster
-    #[arg(long, value_name = "DIR")]
-    pub data: PathBuf,
+    #[command(flatten)]
+    pub data: DataDir,
     /// Print JSON
     #[arg(long)]
     pub json: bool,
@@ -105,24 +136,23 @@ pub struct Status {
 
 #[derive(Subcommand)]
 pub enum Fs {
-    /// Make a filesystem: a bucket that can be mounted (`up --mount DIR --bucket NAME`) and is served over S3
+    /// Create a bucket that can be mounted as well as served over S3
     #[command(after_help = "Examples:\n  holdfast fs create scratch --code 2+1 --data ./data\n  holdfast fs create logs --data ./data")]
     Create {
-        /// Its name, as S3 allows it: 3 to 63 lower-case letters, digits, dots and hyphens
+        /// Bucket name: 3 to 63 lower-case letters, digits, dots and hyphens
         name: String,
-        /// Data and parity shards of its stripes [default: the cluster's code]
+        /// Erasure code: K data and M parity shards [default: the cluster's code]
         #[arg(long, value_name = "K+M")]
         code: Option<Code>,
-        /// Any data folder of the cluster
-        #[arg(long, value_name = "DIR")]
+        /// Any data directory of the cluster
+        #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]
         data: PathBuf,
     },
     /// List all buckets with their codes
     #[command(after_help = "Example:\n  holdfast fs list --data ./data")]
     List {
-        /// Any data folder of the cluster
-        #[arg(long, value_name = "DIR")]
-        data: PathBuf,
+        #[command(flatten)]
+        data: DataDir,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -130,54 +160,52 @@ pub enum Fs {
     /// Delete an empty bucket
     #[command(after_help = "Example:\n  holdfast fs delete scratch --data ./data")]
     Delete {
+        /// Bucket name
         name: String,
-        /// Any data folder of the cluster
-        #[arg(long, value_name = "DIR")]
+        /// Any data directory of the cluster
+        #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]
         data: PathBuf,
     },
 }
 
 #[derive(Subcommand)]
 pub enum Admin {
-    /// Drain a mount whole: returns when everything written to it is durable (syncfs never reaches a FUSE daemon)
+    /// Wait until everything written to a mount is on stable storage. Unlike `sync -f`, this works without `-o syncfs`
     #[command(after_help = "Example:\n  holdfast admin sync ./mnt")]
     Sync {
         /// The mount point
         mount: PathBuf,
     },
-    /// Drop every clean cached byte of the daemon, so that the next reads come from the devices (the kernel keeps its own: /proc/sys/vm/drop_caches)
+    /// Empty Holdfast's read caches. The kernel's page cache is not affected
     #[command(after_help = "Example:\n  holdfast admin drop-caches --data ./data")]
     DropCaches {
-        /// Any data folder of the cluster
-        #[arg(long, value_name = "DIR")]
-        data: PathBuf,
+        #[command(flatten)]
+        data: DataDir,
     },
-    /// Replace, add, drain, remove and list OSDs, while the cluster serves
+    /// Replace, add, drain, remove and list the OSDs of a running cluster
     #[command(subcommand, after_help = "Example:\n  holdfast admin osd replace 2 /mnt/newdisk --data ./data")]
     Osd(AdminOsd),
-    /// Look at everything that is stored, and have repaired what is wrong; shows how far it is until it is done
+    /// Check stored shards, repair damage and delete unreferenced shards
     #[command(
-        after_help = "Example:\n  holdfast admin scrub --deep --data ./data\n\nA light scrub reads the head of every shard, a deep one every block. Interrupting the command leaves the scrub running.\nThe exit status is 1 when something was found that cannot be repaired."
+        after_help = "Example:\n  holdfast admin scrub --deep --data ./data\n\nA light scrub checks every shard header; a deep scrub checks every block. Interrupting the command leaves the scrub running. Exits with 1 if any damage is beyond repair."
     )]
     Scrub {
         /// Read every block and verify its checksum
         #[arg(long)]
         deep: bool,
-        /// Return at once
+        /// Start the scrub and return immediately
         #[arg(long)]
         detach: bool,
-        /// Any data folder of the cluster
-        #[arg(long, value_name = "DIR")]
-        data: PathBuf,
+        #[command(flatten)]
+        data: DataDir,
     },
-    /// List the files and objects of which more is lost or corrupt than their code can replace
+    /// List files and objects with damage beyond repair
     #[command(
-        after_help = "Example:\n  holdfast admin unreadable --data ./data\n\nIt tells what is known: after a loss `holdfast admin scrub --deep` looks at everything. The exit status is 1 when there are any."
+        after_help = "Example:\n  holdfast admin unreadable --data ./data\n\nOnly damage already found is listed, so run `holdfast admin scrub --deep` first. Exits with 1 if any file is listed."
     )]
     Unreadable {
-        /// Any data folder of the cluster
-        #[arg(long, value_name = "DIR")]
-        data: PathBuf,
+        #[command(flatten)]
+        data: DataDir,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -190,66 +218,67 @@ pub enum Admin {
         after_help = "Example:\n  holdfast admin upgrade --data ./data\n\nThe cluster may be running or stopped. Every data directory and device must be present.\nIf the command is interrupted, run it again."
     )]
     Upgrade {
-        /// Any data directory of the cluster
-        #[arg(long, value_name = "DIR")]
-        data: PathBuf,
+        #[command(flatten)]
+        data: DataDir,
     },
     /// Print all metrics in the Prometheus text format
     #[command(after_help = "Example:\n  holdfast admin metrics --data ./data | grep flush")]
     Metrics {
-        /// Any data folder of the cluster
-        #[arg(long, value_name = "DIR")]
-        data: PathBuf,
+        #[command(flatten)]
+        data: DataDir,
     },
 }
 
 #[derive(Subcommand)]
 pub enum AdminOsd {
-    /// Make an OSD anew, empty, and fill it from the others: in its place, or in NEWDIR
+    /// Rebuild an OSD from the others. Without NEWDIR, this erases its current contents
     #[command(
         after_help = "Examples:\n  holdfast admin osd replace 2 --data ./data\n  holdfast admin osd replace 2 /mnt/newdisk --data ./data"
     )]
     Replace {
-        /// Its number
+        /// OSD number, as shown by `holdfast admin osd list`
         #[arg(value_name = "N")]
         osd: u16,
-        /// An empty or missing folder, a data folder of the cluster, or a block device where OSDs lie on devices; without it the same place is formatted anew
+        /// An empty or missing directory, or a data directory of this cluster. In a cluster on block devices: a device, which is
+        /// formatted [default: erase and reuse the current location]
         #[arg(value_name = "NEWDIR|DEVICE")]
         dir: Option<PathBuf>,
-        /// Format a device without asking; what holds anything known is refused all the same
+        /// Format the device without asking. This destroys its contents. A device with a filesystem or other recognised content is still
+        /// refused
         #[arg(long, visible_alias = "yes")]
         format_devices: bool,
         #[command(flatten)]
         of: Of,
     },
-    /// Add an OSD in a folder
+    /// Add an OSD in a directory or on a block device. A device is formatted, which destroys its contents
     #[command(after_help = "Example:\n  holdfast admin osd add /mnt/disk7 --data ./data")]
     Add {
-        /// An empty or missing folder, or a data folder of the cluster; or a block device where OSDs lie on devices
+        /// An empty or missing directory, or a data directory of this cluster. In a cluster on block devices: a device
         #[arg(value_name = "NEWDIR|DEVICE")]
         dir: PathBuf,
-        /// Format a device without asking; what holds anything known is refused all the same
+        /// Format the device without asking. This destroys its contents. A device with a filesystem or other recognised content is still
+        /// refused
         #[arg(long, visible_alias = "yes")]
         format_devices: bool,
         #[command(flatten)]
         of: Of,
     },
-    /// Move everything off an OSD, so that it can be removed
+    /// Move all shards off an OSD, so that it can be removed
     #[command(after_help = "Example:\n  holdfast admin osd drain 2 --data ./data")]
     Drain {
-        /// Its number
+        /// OSD number, as shown by `holdfast admin osd list`
         #[arg(value_name = "N")]
         osd: u16,
-        /// Let it take part again instead
+        /// Stop draining and return the OSD to service
         #[arg(long)]
         cancel: bool,
         #[command(flatten)]
         of: Of,
     },
-    /// Take an OSD that holds nothing any more out of the cluster
+    /// Permanently remove a drained OSD from the cluster
     #[command(after_help = "Example:\n  holdfast admin osd remove 2 --data ./data")]
     Remove {
-        /// Its number
+        /// OSD number, as shown by `holdfast admin osd list`
         #[arg(value_name = "N")]
         osd: u16,
         #[command(flatten)]
@@ -259,7 +288,7 @@ pub enum AdminOsd {
     #[command(after_help = "Example:\n  holdfast admin osd list --data ./data")]
     List {
         #[command(flatten)]
-        of: Of,
+        data: DataDir,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -269,108 +298,105 @@ pub enum AdminOsd {
 /// Which cluster is asked.
 #[derive(Args)]
 pub struct Of {
-    /// Any data folder of the cluster
-    #[arg(long, value_name = "DIR")]
+    /// Any data directory of the cluster
+    #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]
     pub data: PathBuf,
 }
 
 #[derive(Subcommand)]
 pub enum AdminMeta {
-    /// Write the metadata of a running cluster, as it is now, to a file; the data stays where it is
+    /// Back up the metadata of a running cluster. This is not a backup of file contents
     #[command(after_help = "Example:\n  holdfast admin meta backup /backup/holdfast.meta --data ./data")]
     Backup {
-        /// Where to; an older file of that name is replaced when the new one is whole
+        /// Backup file. An existing file is overwritten once the new backup is complete
         file: PathBuf,
-        /// Any data folder of the cluster
-        #[arg(long, value_name = "DIR")]
+        /// Any data directory of the cluster
+        #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]
         data: PathBuf,
     },
-    /// Make a snapshot of the metadata in the pool now, from which a start rebuilds the state when its device is lost
+    /// Store a metadata snapshot on the OSDs, from which startup can rebuild a lost database
     #[command(
-        after_help = "Example:\n  holdfast admin meta snapshot --data ./data\n\nThe cluster makes them by itself as its metadata changes."
+        after_help = "Example:\n  holdfast admin meta snapshot --data ./data\n\nHoldfast also takes snapshots automatically as the metadata changes."
     )]
     Snapshot {
-        /// Any data folder of the cluster
-        #[arg(long, value_name = "DIR")]
-        data: PathBuf,
+        #[command(flatten)]
+        data: DataDir,
     },
-    /// Put a backup in the place of metadata that is lost or damaged; the cluster must be stopped
+    /// Replace the metadata of a stopped cluster with a backup. This discards all changes since the backup
     #[command(
-        after_help = "Example:\n  holdfast admin meta restore /backup/holdfast.meta --data ./data\n\nIt says what is lost by it and asks. There is no way back but another backup; the file of the state that was there is kept as meta/state.redb.before.N."
+        after_help = "Example:\n  holdfast admin meta restore /backup/holdfast.meta --data ./data\n\nThe command reports what will be lost and asks for confirmation. Only another backup can undo a restore. The previous database is kept as meta/state.redb.before.N."
     )]
     Restore {
-        /// The backup
+        /// A file written by `holdfast admin meta backup`
         file: PathBuf,
-        /// Any data folder of the cluster
-        #[arg(long, value_name = "DIR")]
+        /// Any data directory of the cluster
+        #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]
         data: PathBuf,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
     },
-    /// Read every record of the metadata and follow every reference; exits with 1 when something is wrong
+    /// Check the metadata of a running or stopped cluster. Exits with 1 if it is inconsistent
     #[command(after_help = "Example:\n  holdfast admin meta check --data ./data")]
     Check {
-        /// Any data folder of the cluster, running or stopped
-        #[arg(long, value_name = "DIR")]
-        data: PathBuf,
+        #[command(flatten)]
+        data: DataDir,
         /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// After a restore: agree that what the metadata does not know is deleted
+    /// Allow permanent deletion of data that the metadata does not reference, after a restore or --accept-stale
     #[command(after_help = "Example:\n  holdfast admin meta confirm --data ./data")]
     Confirm {
-        /// Any data folder of the cluster
-        #[arg(long, value_name = "DIR")]
-        data: PathBuf,
+        #[command(flatten)]
+        data: DataDir,
     },
 }
 
 #[derive(Subcommand)]
 pub enum Bench {
-    /// Run each fio job on the raw device, a FUSE passthrough and the mount, interleaved, and write results.json, report.md and report.html
+    /// Compare fio results on the mount, a FUSE passthrough and a plain file on the same disk
     #[command(after_help = "Example:\n  holdfast bench ceiling --data ./data --mount ./mnt --out report/ --quick")]
     Ceiling {
-        /// Any data folder of the cluster
-        #[arg(long, value_name = "DIR")]
+        /// Any data directory of the cluster
+        #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]
         data: PathBuf,
         /// The mount point
         #[arg(long, value_name = "DIR")]
         mount: PathBuf,
-        /// Where the report goes; created when missing
+        /// Directory for results.json, report.md and report.html, created if missing. An earlier report is overwritten
         #[arg(long, value_name = "DIR")]
         out: PathBuf,
         /// Three short rounds on a small file, instead of five long ones
         #[arg(long)]
         quick: bool,
-        /// Only this job, by the name of its file in fio-jobs/; may be given several times
+        /// Run only this job, such as seq-write or randread-qd32; can be repeated
         #[arg(long = "job", value_name = "NAME")]
         jobs: Vec<String>,
     },
-    /// Draw report.md and report.html again from a results.json
+    /// Regenerate report.md and report.html from results.json
     #[command(after_help = "Example:\n  holdfast bench render report/results.json")]
     Render {
-        /// results.json
+        /// The results.json of an earlier run
         results: PathBuf,
     },
 }
 
 #[derive(Args)]
 #[command(
-    after_help = "Examples:\n  holdfast dump ./data/osd.0\n  holdfast dump ./backup    (what `holdfast admin meta backup` wrote)\n  holdfast dump ./data --json | jq 'select(.error)'\n  holdfast dump ./data --prefix 20    (all inodes; docs/formats/metadata.md draws the keys)"
+    after_help = "Examples:\n  holdfast dump ./data/osd.0\n  holdfast dump /backup/holdfast.meta\n  holdfast dump ./data --json | jq 'select(.error)'\n  holdfast dump ./data --prefix 20    # all inodes; see docs/formats/metadata.md"
 )]
 pub struct Dump {
-    /// A data folder, an OSD's folder or block device, the metadata's folder, or a backup of the metadata
+    /// A data directory, OSD directory, block device, meta directory or metadata backup
     #[arg(value_name = "DIR|FILE")]
     pub path: PathBuf,
-    /// Print one JSON object a line
+    /// Print one JSON object per line
     #[arg(long)]
     pub json: bool,
-    /// Only the row of the metadata with this key, in hexadecimal
+    /// Print only the metadata row with this hexadecimal key
     #[arg(long, value_name = "HEX", conflicts_with = "prefix")]
     pub key: Option<String>,
-    /// Only the rows of the metadata whose keys begin so, in hexadecimal
+    /// Print only the metadata rows whose keys have this hexadecimal prefix
     #[arg(long, value_name = "HEX")]
     pub prefix: Option<String>,
 }

@@ -52,6 +52,7 @@ fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Bench(Bench::Ceiling { data, mount, out, quick, jobs }) => commands::bench::ceiling(data, mount, out, quick, jobs),
         Command::Bench(Bench::Render { results }) => commands::bench::render(results),
         Command::Dump(a) => commands::dump::run(a),
+        Command::Generate(a) => commands::generate::run(a),
     }
 }
 

@@ -12,17 +12,17 @@ pub const fn block_up(n: u64) -> u64 {
     n.div_ceil(BLOCK as u64) * BLOCK as u64
 }
 
-/// Parses `64`, `64K`, `1.5GiB`, `2G` (binary multiples, as ecosystem tools do for sizes).
+/// Parses `64`, `64K`, `1.5GiB`, `2G`, `2GB`, `2Gi` (all binary multiples, as ecosystem tools do for sizes).
 pub fn parse_size(text: &str) -> Result<u64, String> {
     let t = text.trim();
     let split = t.find(|c: char| !(c.is_ascii_digit() || c == '.')).unwrap_or(t.len());
     let (number, suffix) = t.split_at(split);
     let scale = match suffix.trim().to_ascii_lowercase().as_str() {
         "" | "b" => 1,
-        "k" | "kib" => KIB,
-        "m" | "mib" => MIB,
-        "g" | "gib" => GIB,
-        "t" | "tib" => GIB * 1024,
+        "k" | "kb" | "ki" | "kib" => KIB,
+        "m" | "mb" | "mi" | "mib" => MIB,
+        "g" | "gb" | "gi" | "gib" => GIB,
+        "t" | "tb" | "ti" | "tib" => GIB * 1024,
         _ => return Err(format!("'{text}' is not a size: use a number with K, M, G or T, for example 512M")),
     };
     let value: f64 = number.parse().map_err(|_| format!("'{text}' is not a size: use a number with K, M, G or T, for example 512M"))?;
@@ -42,6 +42,11 @@ mod tests {
         assert_eq!(parse_size("4096"), Ok(4096));
         assert_eq!(parse_size("64K"), Ok(65536));
         assert_eq!(parse_size("1.5GiB"), Ok(GIB + GIB / 2));
+        for (unit, bytes) in [("K", KIB), ("m", MIB), ("G", GIB), (" T", GIB * KIB)] {
+            for ending in ["", "B", "i", "iB"] {
+                assert_eq!(parse_size(&format!("2{unit}{ending}")), Ok(2 * bytes));
+            }
+        }
         assert!(parse_size("12 parsecs").is_err());
         assert!(parse_size("").is_err());
         assert!(parse_size("-1").is_err());

@@ -5,6 +5,7 @@ use super::{proto, socket};
 use crate::{layout, lock, silent};
 use anyhow::{Context, anyhow};
 use futures::future::ready;
+use holdfast_objstore_base::disk::DiskError;
 use holdfast_objstore_base::real::{RealDisk, mounts};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
@@ -31,6 +32,9 @@ impl Client {
     pub async fn by_data(dir: &Path) -> anyhow::Result<Client> {
         let file = match layout::read(&RealDisk::new(), dir) {
             Ok(Some(file)) => file,
+            Err(e) if e.downcast_ref::<DiskError>().is_some_and(|e| matches!(e.errno(), libc::EACCES | libc::EPERM)) => {
+                return Err(e.context("run this command as root or as the user who runs Holdfast"));
+            }
             // It may be lost under the process.
             unread => match Client::that_uses(&std::path::absolute(dir)?).await {
                 Some(client) => return Ok(client),
@@ -66,6 +70,7 @@ impl Client {
         let text = point.to_str().with_context(|| format!("{} is not UTF-8", point.display()))?.to_string();
         match socket::connect(&home).await {
             Ok(stream) => Ok((Client::over(stream).await?, text)),
+            Err(e) if e.kind() == io::ErrorKind::PermissionDenied => Err(unreached(&home, e)),
             Err(e) => match Client::that_mounts(&text).await {
                 Some(client) => Ok((client, text)),
                 None => Err(unreached(&home, e)),

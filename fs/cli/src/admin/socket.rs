@@ -54,7 +54,8 @@ pub fn connect_by_name(id: &str) -> io::Result<UnixStream> {
     let stream = std::os::unix::net::UnixStream::connect_addr(&address)?;
     stream.set_nonblocking(true)?;
     let stream = UnixStream::from_std(stream)?;
-    match trusted(&stream) {
+    // Each side must trust the other, which holds only between processes of one user.
+    match stream.peer_cred()?.uid() == own_uid() {
         true => Ok(stream),
         false => Err(io::Error::new(io::ErrorKind::PermissionDenied, "another user's process has the name of the cluster")),
     }
@@ -72,9 +73,12 @@ pub fn served() -> io::Result<Vec<String>> {
 
 /// Whether the other end is this user or root.
 pub fn trusted(stream: &UnixStream) -> bool {
+    stream.peer_cred().is_ok_and(|peer| peer.uid() == 0 || peer.uid() == own_uid())
+}
+
+fn own_uid() -> libc::uid_t {
     // SAFETY: the call only reads the process's id.
-    let own = unsafe { libc::geteuid() };
-    stream.peer_cred().is_ok_and(|peer| peer.uid() == 0 || peer.uid() == own)
+    unsafe { libc::geteuid() }
 }
 
 pub fn remove(dir: &Path) {

@@ -19,7 +19,7 @@ pub async fn run(command: Admin) -> anyhow::Result<()> {
         Admin::Osd(command) => super::osd::run(command).await?,
         Admin::Scrub { deep, detach, data } => super::scrub::run(deep, detach, &data).await?,
         Admin::Unreadable { data, json } => super::unreadable::run(&data, json).await?,
-        Admin::Upgrade { data } => super::upgrade::run(data).await?,
+        Admin::Upgrade { data } => super::upgrade::run(data.to_path_buf()).await?,
         Admin::Metrics { data } => {
             let text = Client::by_data(&data).await?.metrics().await?;
             std::io::stdout().write_all(text.as_bytes())?;

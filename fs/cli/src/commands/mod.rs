@@ -4,6 +4,7 @@ pub mod admin;
 pub mod bench;
 pub mod dump;
 pub mod fs;
+pub mod generate;
 pub mod meta;
 mod osd;
 mod scrub;

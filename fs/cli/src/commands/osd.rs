@@ -2,7 +2,7 @@
 
 use super::status;
 use crate::admin::client::Client;
-use crate::args::{AdminOsd, Of};
+use crate::args::AdminOsd;
 use crate::devices;
 use anyhow::Context;
 use holdfast_objstore_base::real::RealDisk;
@@ -16,7 +16,7 @@ pub async fn run(command: AdminOsd) -> anyhow::Result<()> {
         AdminOsd::Add { dir, format_devices, of } => (of, "add", 0, Some(dir), format_devices),
         AdminOsd::Drain { osd, cancel, of } => (of, if cancel { "undrain" } else { "drain" }, osd, None, false),
         AdminOsd::Remove { osd, of } => (of, "remove", osd, None, false),
-        AdminOsd::List { of, json } => return list(of, json).await,
+        AdminOsd::List { data, json } => return list(&data, json).await,
     };
     let mut client = Client::by_data(&of.data).await?;
     let format = match dir.as_deref().filter(|d| !format && is_block_device(d)) {
@@ -46,8 +46,8 @@ fn absolute(dir: &Path) -> anyhow::Result<String> {
     Ok(whole.to_str().with_context(|| format!("{} is not UTF-8", dir.display()))?.to_string())
 }
 
-async fn list(of: Of, json: bool) -> anyhow::Result<()> {
-    let status = Client::by_data(&of.data).await?.status().await?;
+async fn list(data: &Path, json: bool) -> anyhow::Result<()> {
+    let status = Client::by_data(data).await?.status().await?;
     if json {
         println!("{}", serde_json::to_string_pretty(&status["osds"])?);
     } else {

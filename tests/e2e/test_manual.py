@@ -1,0 +1,159 @@
+"""Runs the commands of the manual and compares the output with what the pages show.
+
+Only paths and the S3 port are substituted. In an expected line, `...` stands for any text.
+"""
+import os
+import pathlib
+import re
+import shutil
+import textwrap
+
+import pytest
+
+from cluster import AWS, HOLDFAST, REPO, Cluster, run, wait_for
+
+pytestmark = pytest.mark.root
+
+CONTENT = bytes(range(256)) * 4096
+
+
+def blocks(page, heading, language):
+    """The fenced blocks of one language in a section of a page."""
+    section = (REPO / "docs" / page).read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
+    return "".join(re.findall(rf"^```{language}\n(.*?)^```", section, re.S | re.M))
+
+
+class Reader(Cluster):
+    """A cluster operated by following the manual."""
+
+    def __init__(self, work, data, mount, **env):
+        path = os.pathsep.join([os.path.dirname(HOLDFAST), os.path.dirname(AWS), os.environ["PATH"]])
+        super().__init__(work, dirs=[f"{work}/{data}"], env={"PATH": path, **env})
+        self.env = {name: value for name, value in self.env.items() if not name.startswith("AWS_")} | {"AWS_EC2_METADATA_DISABLED": "true"}
+        self.mnt = f"{work}/{mount}"
+        self.up = None
+
+    def command(self):
+        return ["env", "-C", self.work, "bash", "-c", f"exec {self.up}"]
+
+    def localize(self, text):
+        text = re.sub(r" /(mnt|srv|backup)/", rf" {self.work}/\1/", text).replace("--s3 127.0.0.1:9000", "--s3 127.0.0.1:0")
+        return text.replace("http://127.0.0.1:9000", str(self.endpoint))
+
+    def shell(self, script):
+        """Runs a script on a terminal at which the user answers yes."""
+        keyboard, terminal = os.openpty()
+        try:
+            os.write(keyboard, b"yes\n")
+            return run("bash", "-ec", script, cwd=self.work, env=self.env, stdin=terminal).stdout
+        finally:
+            os.close(keyboard)
+            os.close(terminal)
+
+    def enter(self, script):
+        """Runs commands in order. `holdfast up` keeps running."""
+        output = ""
+        for part in re.split(r"^(holdfast up .*)$", self.localize(script), flags=re.M):
+            if part.startswith("holdfast up "):
+                self.up = part
+                output += self.start().output + "\n"
+            else:
+                output += self.shell(part)
+        return output
+
+    def follow(self, page, heading):
+        script = blocks(page, heading, "sh")
+        assert script, f"{page} has no commands under {heading}"
+        output = self.enter(script)
+        self.expect(page, heading, output)
+        return output
+
+    def expect(self, page, heading, output):
+        for line in self.localize(blocks(page, heading, "text")).splitlines():
+            pattern = ".*".join(map(re.escape, line.split("...")))
+            assert re.search(rf"\b{pattern}$", output, re.M), f"{page} shows {line!r}, but the output is:\n{output}"
+
+    def wait_until_healthy(self):
+        wait_for("repair", lambda: (status := self.status())["health"] == "ok" and status["repair"]["state"] == "idle")
+
+    def lose_disk(self, number):
+        shutil.rmtree(f"{self.work}/mnt/disk{number}/holdfast")
+
+    def kept_file(self):
+        return pathlib.Path(self.path("kept"))
+
+
+@pytest.fixture
+def six_disks(work):
+    reader = Reader(work, "mnt/disk1/holdfast", "srv/files", HOLDFAST_TEST_FOLDERS_ARE_DEVICES="1")
+    for directory in ["backup", *(f"mnt/disk{n}" for n in range(1, 9))]:
+        os.makedirs(f"{work}/{directory}")
+    try:
+        reader.follow("CLUSTER.md", "Directories")
+        reader.kept_file().write_bytes(CONTENT)
+        reader.sync()
+        yield reader
+    finally:
+        reader.destroy()
+
+
+def test_the_start_here_example_of_help(work):
+    reader = Reader(work, "data", "mnt")
+    try:
+        reader.enter(textwrap.dedent(run(HOLDFAST, "--help").stdout.split("Start here:\n")[1]))
+        assert os.path.ismount(reader.mnt) and reader.endpoint
+    finally:
+        reader.destroy()
+
+
+def test_getting_started(work):
+    reader = Reader(work, "data", "mnt")
+    try:
+        reader.follow("GETTING-STARTED.md", "Start a cluster")
+        output = reader.follow("GETTING-STARTED.md", "Use the mount and S3").splitlines()
+        assert "hello" in output and "health     ok" in output
+        reader.stop()
+    finally:
+        reader.destroy()
+
+
+def test_replacing_and_retiring_disks(six_disks):
+    assert "scratch" in six_disks.follow("CLUSTER.md", "Erasure codes and buckets")
+    six_disks.stop()
+    six_disks.lose_disk(3)
+    assert six_disks.start().status()["health"] == "degraded"
+    for heading in ["A disk has failed", "Rebuilding an OSD in place", "Retiring a working disk"]:
+        six_disks.follow("DISKS.md", heading)
+        six_disks.wait_until_healthy()
+    six_disks.follow("REPAIR.md", "Scrub")
+    assert six_disks.restart().kept_file().read_bytes() == CONTENT
+
+
+def test_restoring_a_backup(six_disks):
+    for heading in ["Snapshots", "Back up", "Check"]:
+        six_disks.follow("METADATA.md", heading)
+    os.mkdir(six_disks.path("after-the-backup"))
+    six_disks.stop()
+    six_disks.follow("METADATA-RECOVERY.md", "Restoring a backup")
+    six_disks.follow("METADATA-RECOVERY.md", "Checking and confirming")
+    assert os.listdir(six_disks.mnt) == ["kept"]
+    assert six_disks.kept_file().read_bytes() == CONTENT
+
+
+@pytest.mark.full
+def test_losing_the_disk_with_the_database(six_disks):
+    six_disks.stop()
+    six_disks.lose_disk(1)
+    six_disks.expect("METADATA-RECOVERY.md", "The disk with the database is lost", six_disks.start().output)
+    assert six_disks.kept_file().read_bytes() == CONTENT
+
+
+@pytest.mark.full
+def test_starting_without_a_quorum(six_disks):
+    six_disks.stop()
+    for number in range(3, 7):
+        shutil.rmtree(f"{six_disks.work}/mnt/disk{number}/holdfast/meta")
+    assert "--accept-stale" in run(*six_disks.command(), env=six_disks.env, check=False, timeout=60).stderr
+    six_disks.follow("METADATA-RECOVERY.md", "Startup asks for --accept-stale")
+    six_disks.follow("METADATA-RECOVERY.md", "Checking and confirming")
+    assert six_disks.kept_file().read_bytes() == CONTENT
