@@ -5,7 +5,7 @@ CARGO ?= cargo
 VENV := $(CURDIR)/.venv
 HOLDFAST := $(CURDIR)/target/release/holdfast
 
-.PHONY: help quickstart soak test test-full fmt test-units test-e2e test-kernel toolchain build deps check fix clean
+.PHONY: help quickstart soak test test-full fmt test-units test-e2e test-kernel toolchain build package deps check fix clean
 
 help:
 	@echo "make quickstart   install what it needs, build, run a cluster, fio, S3 and a ceiling report (KEEP=1 keeps it running)"
@@ -18,6 +18,8 @@ deps:
 
 build:
 	$(CARGO) build --release --locked -p holdfast -p faultdisk
+
+package: build ; @packaging/build.sh "$(HOLDFAST)" target/package
 
 quickstart: deps build
 	@HOLDFAST="$(HOLDFAST)" VENV="$(VENV)" scripts/quickstart.sh

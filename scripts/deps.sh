@@ -60,6 +60,7 @@ if [ "$set" = full ]; then
   need qemu-system-x86_64 qemu-system-x86
   need busybox busybox-static
   need strip binutils
+  need dpkg-shlibdeps dpkg-dev
   need /usr/bin/python3 python3
   # The kernel tests download a package, which needs current lists even when nothing is missing.
   [ ${#missing[@]} -gt 0 ] || as_root apt-get update -qq || echo "could not update apt's lists" >&2

@@ -1,0 +1,66 @@
+# Prometheus alert rules. docs/INSTALL.md shows how to collect the metrics.
+groups:
+  - name: holdfast
+    rules:
+      - alert: HoldfastDown
+        expr: absent(holdfast_health) or (last_over_time(holdfast_health[1d]) unless holdfast_health)
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Holdfast reports no metrics"
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/INSTALL.md#running-as-a-service
+
+      - alert: HoldfastFailed
+        expr: holdfast_health == 2
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Holdfast has lost too many OSDs, or its metadata has failed"
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/MONITORING.md#health
+
+      - alert: HoldfastDegraded
+        expr: holdfast_health == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Holdfast has reduced redundancy"
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/MONITORING.md#health
+
+      - alert: HoldfastOsdDown
+        expr: holdfast_osd_up == 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "OSD {{ $labels.osd }} is out of service"
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/DISKS.md#a-disk-has-failed
+
+      - alert: HoldfastDataUnreadable
+        expr: holdfast_repair_lost_stripes > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} stripes are beyond repair"
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/REPAIR.md#files-are-unreadable
+
+      - alert: HoldfastRepairBlocked
+        expr: holdfast_repair_waiting_stripes > 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "No OSD can take the missing shards of {{ $value }} stripes"
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/REPAIR.md#automatic-repair
+
+      - alert: HoldfastNearlyFull
+        expr: holdfast_space_usable_free_bytes / holdfast_space_usable_bytes < 0.1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Holdfast has less than 10 % free space"
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/SPACE.md#the-cluster-is-full

@@ -1,0 +1,65 @@
+#!/bin/bash
+# build.sh BINARY OUT: packages a holdfast binary built on this machine as a .deb and a tarball in OUT.
+set -euo pipefail
+umask 022
+[ $# = 2 ] || { echo "usage: $0 BINARY OUT" >&2; exit 2; }
+for tool in dpkg-deb dpkg-shlibdeps strip; do
+  command -v "$tool" > /dev/null || { echo "$tool is missing: apt-get install dpkg-dev" >&2; exit 1; }
+done
+binary=$(realpath -e "$1")
+mkdir -p "$2"
+out=$(realpath "$2")
+cd "$(dirname "$0")"
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+version=$("$binary" --version | cut -d' ' -f2)
+# The generated usage lines depend on this variable.
+unset HOLDFAST_DATA
+
+# stage DIR PREFIX: fills DIR with the files that will be installed under PREFIX.
+stage() {
+  local dir=$1 prefix=$2 share=$1/share
+  mkdir -p "$dir"/{bin,lib/systemd/system} "$share"/{holdfast,doc/holdfast,bash-completion/completions,fish/vendor_completions.d}
+  install "$work/holdfast" "$dir/bin"
+  sed "s|@PREFIX@|$prefix|" holdfast.service > "$dir/lib/systemd/system/holdfast.service"
+  sed "s|@PREFIX@|$prefix|" alerts.yml > "$share/holdfast/alerts.yml"
+  cp --no-preserve=mode holdfast.env "$share/holdfast"
+  cp --no-preserve=mode -r ../README.md ../CHANGELOG.md ../docs "$share/doc/holdfast"
+  cp --no-preserve=mode ../LICENSE "$share/doc/holdfast/copyright"
+  "$binary" generate man "$share/man/man1"
+  gzip -9n "$share"/man/man1/*
+  "$binary" generate completions bash > "$share/bash-completion/completions/holdfast"
+  "$binary" generate completions fish > "$share/fish/vendor_completions.d/holdfast.fish"
+  mkdir -p "$share/zsh/site-functions"
+  "$binary" generate completions zsh > "$share/zsh/site-functions/_holdfast"
+}
+
+# Symbols stay, so that backtraces name functions.
+strip --strip-debug -o "$work/holdfast" "$binary"
+
+name=holdfast-$version-linux-$(uname -m)
+stage "$work/$name" /usr/local
+tar -C "$work" --owner=0 --group=0 --sort=name -czf "$out/$name.tar.gz" "$name"
+
+root=$work/debian/holdfast
+stage "$root/usr" /usr
+mv "$root"/usr/share/zsh/{site-functions,vendor-completions}
+install -D -t "$root/DEBIAN" postinst prerm postrm
+# dpkg-shlibdeps requires a debian/control file, even an empty one.
+depends=$(cd "$work" && touch debian/control && dpkg-shlibdeps -O "$root/usr/bin/holdfast")
+cat > "$root/DEBIAN/control" <<CONTROL
+Package: holdfast
+Version: $version
+Architecture: $(dpkg --print-architecture)
+Maintainer: ${DEBFULLNAME:-Holdfast maintainers} <${DEBEMAIL:-root@localhost}>
+Installed-Size: $(du -sk "$root/usr" | cut -f1)
+Depends: ${depends#shlibs:Depends=}
+Recommends: fio
+Section: admin
+Priority: optional
+Description: erasure-coded object store with S3 and a POSIX mount
+ Holdfast spreads data over the disks of one machine and serves the same
+ namespace through S3 and FUSE.
+CONTROL
+dpkg-deb --root-owner-group -Zgzip --build "$root" "$out" > /dev/null
+ls "$out"/holdfast[-_]"$version"[-_]*

@@ -1,0 +1,83 @@
+"""The Debian package and the tarball, unpacked outside the source tree."""
+import gzip
+import os
+import pathlib
+import re
+
+import pytest
+
+from cluster import HOLDFAST, REPO, Cluster, run
+
+
+def test_man_pages_and_completions(work):
+    run(HOLDFAST, "generate", "man", f"{work}/man1")
+    assert "erases its current contents" in pathlib.Path(work, "man1/holdfast-admin-osd-replace.1").read_text()
+    script = run(HOLDFAST, "generate", "completions", "bash").stdout
+    complete = 'COMP_WORDS=(holdfast admin osd rep); COMP_CWORD=3; _holdfast holdfast rep osd; echo "${COMPREPLY[@]}"'
+    assert run("bash", input=f"{script}\n{complete}").stdout == "replace\n"
+
+
+def test_alerts_use_existing_metrics_and_link_to_existing_sections(work):
+    cluster = Cluster(work, osds=1, mount=False, s3=False)
+    try:
+        exported = {name.partition("{")[0] for name in cluster.start().metrics()}
+    finally:
+        cluster.destroy()
+    alerts = (REPO / "packaging/alerts.yml").read_text().split("- alert:")[1:]
+    assert alerts
+    for alert in alerts:
+        used = set(re.findall(r"holdfast_\w+", alert))
+        assert used and used <= exported
+        page, anchor = re.search(r"runbook_url: .*/(docs/.*)#(.*)", alert).groups()
+        assert f"##-{anchor}" in (REPO / page).read_text().lower().replace(" ", "-").splitlines()
+
+
+@pytest.fixture(scope="module")
+def packages(module_work):
+    run(REPO / "packaging/build.sh", HOLDFAST, module_work, timeout=240)
+    return pathlib.Path(module_work)
+
+
+class Service(Cluster):
+    """Runs the unit's ExecStart with the example configuration, with all paths moved under the work directory."""
+
+    def __init__(self, work, prefix):
+        super().__init__(work, dirs=[f"{work}/var/lib/holdfast"])
+        self.prefix, self.mnt = prefix, f"{work}/srv/files"
+        os.makedirs(self.mnt)
+
+    def command(self):
+        start = re.search(r"^ExecStart=(.*)", (self.prefix / "lib/systemd/system/holdfast.service").read_text(), re.M)[1]
+        args = re.search(r'^HOLDFAST_ARGS="(.*)"', (self.prefix / "share/holdfast/holdfast.env").read_text(), re.M)[1]
+        words = start.replace("$HOLDFAST_ARGS", args).replace(":9000", ":0").split()
+        return [self.work + word if word.startswith("/") else word for word in words]
+
+
+@pytest.mark.full
+@pytest.mark.root
+@pytest.mark.parametrize("kind,prefix", [("deb", "usr"), ("tar.gz", "usr/local")])
+def test_the_packaged_service_mounts_serves_s3_and_writes_a_report(packages, work, kind, prefix):
+    [package] = packages.glob(f"*.{kind}")
+    prefix = pathlib.Path(work, prefix)
+    prefix.mkdir(parents=True)
+    if kind == "deb":
+        assert "libc6" in run("dpkg-deb", "--field", package, "Depends").stdout
+        run("dpkg-deb", "--extract", package, work)
+    else:
+        run("tar", "-C", prefix, "--strip-components=1", "--no-overwrite-dir", "-xf", package)
+    assert b"holdfast" in gzip.decompress((prefix / "share/man/man1/holdfast-up.1.gz").read_bytes())
+    runbooks = re.findall(r"file://(.*)#", (prefix / "share/holdfast/alerts.yml").read_text())
+    assert runbooks and all(os.path.isfile(work + page) for page in runbooks)
+    service = Service(work, prefix)
+    try:
+        service.start().s3().put_object(Bucket="home", Key="hello", Body=b"packaged")
+        # Restart=on-failure runs the same command over the mount that a crash left behind.
+        service.process.kill()
+        service.process.wait()
+        assert pathlib.Path(service.start().path("hello")).read_bytes() == b"packaged"
+        bench = ["bench", "ceiling", "--data", service.data, "--mount", service.mnt, "--out", "report", "--quick", "--job", "randread-qd1"]
+        run(prefix / "bin/holdfast", *bench, cwd=work)
+        assert "randread-qd1" in pathlib.Path(work, "report/report.md").read_text()
+        service.stop()
+    finally:
+        service.destroy()
