@@ -73,14 +73,21 @@ struct Split {
 impl Split {
     fn change(&mut self, tx: &mut Tx, n: u8, change: impl FnOnce(&mut Vec<Piece>)) -> Done<()> {
         let mut pieces = block(tx, self.ino, self.chunk, n)?;
-        let beside = |n: Option<u8>| n.map_or(Ok(Vec::new()), |n| block(tx, self.ino, self.chunk, n));
-        let (left, right) = (beside(n.checked_sub(1))?, beside((n as u32 + 1 < BLOCKS).then_some(n + 1))?);
-        let joined = |a: Option<&Piece>, b: Option<&Piece>| matches!((a, b), (Some(a), Some(b)) if map::joins(a, b)) as i64;
-        // Below zero for a block in the middle of one fragment, which others count.
-        let counted = |p: &[Piece]| p.len() as i64 - joined(left.last(), p.first()) - joined(p.last(), right.first());
-        let before = counted(&pieces);
+        // Only where a piece starts matters to its left neighbour, and only where it ends to its right one.
+        let (count, first, last) = (pieces.len(), pieces.first().copied(), pieces.last().copied());
         change(&mut pieces);
-        let after = self.fragments as i64 + counted(&pieces) - before;
+        let mut after = self.fragments as i64 + pieces.len() as i64 - count as i64;
+        let joined = |a: Option<&Piece>, b: Option<&Piece>| matches!((a, b), (Some(a), Some(b)) if map::joins(a, b)) as i64;
+        let start = |p: &Piece| (p.start, p.stripe, p.at);
+        if n > 0 && first.as_ref().map(start) != pieces.first().map(start) {
+            let left = block(tx, self.ino, self.chunk, n - 1)?;
+            after += joined(left.last(), first.as_ref()) - joined(left.last(), pieces.first());
+        }
+        let end = |p: &Piece| (p.end(), p.stripe, p.at + p.len);
+        if n as u32 + 1 < BLOCKS && last.as_ref().map(end) != pieces.last().map(end) {
+            let right = block(tx, self.ino, self.chunk, n + 1)?;
+            after += joined(last.as_ref(), right.first()) - joined(pieces.last(), right.first());
+        }
         self.fragments = u32::try_from(after).map_err(|_| broken("a chunk counts too few fragments"))?;
         put_block(tx, self.ino, self.chunk, n, pieces);
         Ok(())

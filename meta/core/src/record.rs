@@ -66,6 +66,11 @@ records! {
 }
 
 pub(crate) fn encode<T: Record>(value: &T) -> Bytes {
+    // Most records fit, and then cost one allocation of their exact size.
+    let mut small = [RECORD_VERSION; 512];
+    if let Ok(len) = postcard::to_slice(value, &mut small[1..]).map(|encoded| encoded.len()) {
+        return Bytes::copy_from_slice(&small[..1 + len]);
+    }
     let out = vec![RECORD_VERSION];
     Bytes::from(postcard::to_extend(value, out).expect("records have no type postcard refuses"))
 }

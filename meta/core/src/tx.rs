@@ -4,7 +4,7 @@
 //! So an operation may write as it goes and still fail at any point without a trace.
 
 use crate::record::{Stats, encode, load};
-use crate::{Kv, KvRead, StateError, keys};
+use crate::{Kv, KvRead, RowKey, StateError, keys};
 use bytes::Bytes;
 use holdfast_objstore_proto::StripeId;
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ use std::ops::ControlFlow;
 
 pub(crate) struct Tx<'a> {
     kv: &'a mut dyn Kv,
-    writes: BTreeMap<Vec<u8>, Option<Bytes>>,
+    writes: BTreeMap<RowKey, Option<Bytes>>,
     /// How the counters change.
     pub delta: Delta,
     /// What becomes of inline bytes.
@@ -54,10 +54,10 @@ impl<'a> Tx<'a> {
         Self { kv, writes: BTreeMap::new(), delta: Delta::default(), effects: Effects::default() }
     }
     pub fn put(&mut self, key: Vec<u8>, value: Bytes) {
-        self.writes.insert(key, Some(value));
+        self.writes.insert(RowKey::new(&key), Some(value));
     }
     pub fn delete(&mut self, key: Vec<u8>) {
-        self.writes.insert(key, None);
+        self.writes.insert(RowKey::new(&key), None);
     }
     /// Forgets everything written so far.
     pub fn reset(&mut self) {
@@ -101,7 +101,7 @@ impl<'a> Tx<'a> {
 
 impl KvRead for Tx<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
-        match self.writes.get(key) {
+        match self.writes.get(&RowKey::new(key)) {
             Some(v) => Ok(v.clone()),
             None => self.kv.get(key),
         }
@@ -111,7 +111,7 @@ impl KvRead for Tx<'_> {
         if from >= to {
             return Ok(());
         }
-        let mut ours = self.writes.range::<[u8], _>((std::ops::Bound::Included(from), std::ops::Bound::Excluded(to))).peekable();
+        let mut ours = self.writes.range(RowKey::new(from)..RowKey::new(to)).peekable();
         let mut stopped = false;
         self.kv.scan(from, to, &mut |k, v| {
             while let Some((key, value)) = ours.next_if(|(key, _)| key.as_slice() < k) {

@@ -6,6 +6,7 @@
 //! What it leaves out: what commands mean (`meta/core`), their order and durability (`meta/log`).
 
 mod backend;
+mod coalesce;
 mod cover;
 mod dump;
 mod fold;

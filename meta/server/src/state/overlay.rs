@@ -4,8 +4,8 @@
 //! What it leaves out: locking; the layers above it have one writer.
 
 use bytes::Bytes;
+use holdfast_meta_core::RowKey;
 use std::collections::BTreeMap;
-use std::ops::Bound;
 
 /// Bytes a row takes beside its key and value: tree node share, allocation headers, handles.
 const ROW_BYTES: usize = 112;
@@ -13,11 +13,11 @@ const ROW_BYTES: usize = 112;
 /// Rows put (`Some`) and deleted (`None`).
 #[derive(Debug, Default)]
 pub(crate) struct Overlay {
-    rows: BTreeMap<Vec<u8>, Option<Bytes>>,
+    rows: BTreeMap<RowKey, Option<Bytes>>,
     bytes: usize,
 }
 
-pub(crate) type Rows<'a> = std::collections::btree_map::Range<'a, Vec<u8>, Option<Bytes>>;
+pub(crate) type Rows<'a> = std::collections::btree_map::Range<'a, RowKey, Option<Bytes>>;
 
 fn row_bytes(key: &[u8], value: &Option<Bytes>) -> usize {
     ROW_BYTES + key.len() + value.as_ref().map_or(0, Bytes::len)
@@ -26,33 +26,27 @@ fn row_bytes(key: &[u8], value: &Option<Bytes>) -> usize {
 impl Overlay {
     pub(crate) fn set(&mut self, key: &[u8], value: Option<Bytes>) {
         let new = row_bytes(key, &value);
-        match self.rows.get_mut(key) {
-            Some(slot) => {
-                self.bytes -= row_bytes(key, slot);
-                *slot = value;
-            }
-            None => {
-                self.rows.insert(key.to_vec(), value);
-            }
+        if let Some(old) = self.rows.insert(RowKey::new(key), value) {
+            self.bytes -= row_bytes(key, &old);
         }
         self.bytes += new;
     }
 
     /// Forgets a key, which only the bottom layer may do.
     pub(crate) fn forget(&mut self, key: &[u8]) {
-        if let Some(old) = self.rows.remove(key) {
+        if let Some(old) = self.rows.remove(&RowKey::new(key)) {
             self.bytes -= row_bytes(key, &old);
         }
     }
 
     /// `None`: nothing is known here; `Some(None)`: deleted.
     pub(crate) fn get(&self, key: &[u8]) -> Option<&Option<Bytes>> {
-        self.rows.get(key)
+        self.rows.get(&RowKey::new(key))
     }
 
     /// Rows with `from <= key < to`; the caller has checked that `from < to`.
     pub(crate) fn range<'a>(&'a self, from: &[u8], to: &[u8]) -> Rows<'a> {
-        self.rows.range::<[u8], _>((Bound::Included(from), Bound::Excluded(to)))
+        self.rows.range(RowKey::new(from)..RowKey::new(to))
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&[u8], Option<&Bytes>)> {

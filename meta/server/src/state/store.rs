@@ -4,6 +4,7 @@
 //! What it leaves out: what rows mean; when to commit.
 
 use super::backend::FileBackend;
+use super::coalesce::Coalescing;
 use super::guarded::{Guarded, guard};
 use super::overlay::Overlay;
 use super::pace::{Pace, ROWS_BYTES};
@@ -98,6 +99,7 @@ impl Store {
     }
 
     fn over(backend: FileBackend, cache_bytes: usize, blocking: Blocking, pace: Arc<Pace>) -> Result<Self, StateError> {
+        let backend = Coalescing::new(backend, cache_bytes / 2);
         guard(|| {
             let db =
                 redb::Builder::new().set_cache_size(cache_bytes).create_with_backend(backend).map_err(|e| error("open the state", e))?;
