@@ -267,6 +267,10 @@ impl PackStore for Packs {
         self.0.neighbours(stripes)
     }
 
+    fn requests(&self) -> u64 {
+        holdfast_objstore_client::Upkeep::activity(&*self.0)
+    }
+
     fn room(&self) -> Room {
         let space = self.0.space(Code::new(1, 0));
         Room { total: space.total, free: space.free, own: space.free_own }
@@ -356,6 +360,13 @@ impl Running {
                 pack_idle: Duration::from_millis(20),
                 pack_delay: Duration::from_millis(200),
                 pack_cold: Duration::from_millis(300),
+                // Files are small here, so compaction starts early.
+                compaction: holdfast_meta_server::CompactionConfig {
+                    fragments_min: 3,
+                    idle_after: Duration::from_millis(30),
+                    cold_after: Duration::from_millis(60),
+                    budget_bytes_min: 0,
+                },
                 snapshots,
                 // Devices do not hang for longer here, and evictions belong to it.
                 recall_total: Duration::from_secs(15),

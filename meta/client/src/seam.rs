@@ -134,6 +134,11 @@ pub trait Meta: Send + Sync + 'static {
         false
     }
 
+    /// The rate, in bytes per second, that writes of this size to this file must keep to while compaction is behind. Cheap.
+    fn write_rate_limit(&self, _ino: InodeId, _bytes: u32) -> Option<std::num::NonZeroU64> {
+        None
+    }
+
     // ---- grants and handles ----
 
     /// Asks for EXCL on an inode or directory, waiting for foreign uses in progress to end. Idempotent; `Use::Write` upgrades.

@@ -3,6 +3,7 @@
 //! All answer `Err(StateError)` only when the state cannot be trusted; what a client may be told is in the inner result.
 
 mod admin;
+mod compaction;
 mod list;
 mod names;
 mod objects;
@@ -13,6 +14,7 @@ mod worn;
 
 pub use crate::record::Stats;
 pub use admin::{Orphans, SessionInfo, missing, orphans, retired, sessions, stats, stripe, stripe_bucket, stripes, stripes_live};
+pub use compaction::{ChunkId, CompactionPlan, code_of, fragmented_chunks, plan_compaction};
 pub use list::list;
 pub use names::{Staged, StagedBytes, extents, getattr, lookup, next_chunk, parent, readdir, readlink};
 pub use objects::{bucket, buckets, resolve, upload_parts, uploads};

@@ -91,7 +91,9 @@ fn relocate_in(tx: &mut Tx, r: &Relocate, (ino, chunk): (InodeId, u32), runs: &[
         return invalid("runs of a Relocate overlap in their file");
     }
     if !new.is_empty() {
-        chunk::write(tx, ino, &inode, chunk, &new, inode.number, net)?;
+        let mut merged = Vec::new();
+        new.into_iter().for_each(|p| map::append(&mut merged, p));
+        chunk::write(tx, ino, &inode, chunk, &merged, inode.number, net)?;
     }
     Ok(moved)
 }

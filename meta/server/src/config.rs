@@ -1,6 +1,6 @@
 //! What an operator may choose of the metadata service, with the bounds everything has.
 
-use crate::service::Snapshots;
+use crate::service::{CompactionConfig, Snapshots};
 use crate::state::StateConfig;
 use crate::superblock::ClusterId;
 use crate::twin::Copies;
@@ -35,6 +35,7 @@ pub struct Config {
     pub pack_cold: Duration,
     /// How often it is looked whether worn stripes are to be rewritten, when nobody asks.
     pub worn_look: Duration,
+    pub compaction: CompactionConfig,
     /// Bytes kept back for the state's file on a device that fills up. 0: none.
     pub ballast_bytes: u64,
     /// How long a start waits for the log to lead.
@@ -85,6 +86,7 @@ impl Default for Config {
             pack_delay: Duration::from_secs(5),
             pack_cold: Duration::from_secs(600),
             worn_look: Duration::from_secs(1),
+            compaction: CompactionConfig::default(),
             ballast_bytes: 0,
             lead_timeout: Duration::from_secs(60),
             snapshots: None,

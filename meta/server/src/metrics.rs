@@ -53,6 +53,11 @@ pub struct Metrics {
     pub worn_copied_bytes: Counter,
     /// Passes over all maps for worn stripes that came to their end.
     pub worn_passes: Counter,
+    /// Chunks rewritten by compaction, and the bytes copied for them.
+    pub compacted_chunks: Counter,
+    pub compacted_bytes: Counter,
+    /// Compaction steps that failed and will be retried.
+    pub compaction_failures: Counter,
     /// Attempts to pack that failed and will be made again.
     pub pack_failures: Counter,
     /// Packs of which something to be copied could not be read: it is left to repair.
@@ -96,6 +101,9 @@ impl Metrics {
         r.register("stripes_gathered", "cold small stripes gathered into packs", self.stripes_gathered.clone());
         r.register("worn_copied_bytes", "bytes copied out of stripes that were mostly dead", self.worn_copied_bytes.clone());
         r.register("worn_passes", "passes over all maps for such stripes", self.worn_passes.clone());
+        r.register("compacted_chunks", "chunks rewritten by compaction", self.compacted_chunks.clone());
+        r.register("compacted_bytes", "bytes copied by compaction", self.compacted_bytes.clone());
+        r.register("compaction_failures", "compaction steps that failed", self.compaction_failures.clone());
         r.register("pack_failures", "attempts to pack that failed", self.pack_failures.clone());
         r.register("packs_unreadable", "packs that lack what could not be read", self.packs_unreadable.clone());
         r.register("restaged_bytes", "inline bytes written to the log anew", self.restaged_bytes.clone());

@@ -6,6 +6,7 @@
 pub mod code;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+pub mod gather;
 pub mod ids;
 pub mod meta;
 pub mod shard;

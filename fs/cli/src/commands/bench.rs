@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// So long a run waits for what the one before has left to do.
-const SETTLES: Duration = Duration::from_secs(10);
+const SETTLES: Duration = Duration::from_secs(120);
 
 pub fn ceiling(data: PathBuf, at: PathBuf, out: PathBuf, quick: bool, only: Vec<String>) -> anyhow::Result<()> {
     let status = crate::alone(async {
@@ -43,11 +43,16 @@ fn binding(status: &serde_json::Value) -> Binding {
     if status["mount"]["binding"] == "fuser" { Binding::Fuser } else { Binding::Dev }
 }
 
-/// Waits until nothing is packed, cleaned or deleted any more, at most [`SETTLES`].
+/// Waits until nothing is packed, compacted, cleaned or deleted any more, at most [`SETTLES`].
 fn settled(data: &Path) -> bool {
     let idle = |s: &serde_json::Value| {
-        let owes = [&s["metadata"]["packs"]["staged_bytes"], &s["debt"]["cleaning_bytes"], &s["debt"]["deleting"]];
-        owes.iter().all(|owed| owed.as_u64() == Some(0))
+        let owes = [
+            &s["metadata"]["packs"]["staged_bytes"],
+            &s["debt"]["cleaning_bytes"],
+            &s["debt"]["deleting"],
+            &s["debt"]["compaction_chunks"],
+        ];
+        owes.iter().all(|owed| owed.as_u64().unwrap_or(0) == 0)
     };
     let end = Instant::now() + SETTLES;
     loop {

@@ -17,6 +17,8 @@ pub struct Debt {
     pub worn_bytes: u64,
     /// Stripes and inodes that nobody can reach any more and that are not deleted yet.
     pub deleting: u64,
+    /// Chunks that compaction has yet to examine or rewrite.
+    pub compaction_chunks: u64,
 }
 
 impl Debt {
@@ -25,6 +27,7 @@ impl Debt {
             cleaning_bytes: running.osds.list().iter().map(|o| o.space().debt).sum(),
             worn_bytes: meta.stats.dead_bytes(),
             deleting: running.service.returning(),
+            compaction_chunks: running.service.compaction_backlog(),
         }
     }
 }
@@ -35,6 +38,7 @@ pub struct Gauges {
     cleaning: Gauge,
     worn: Gauge,
     deleting: Gauge,
+    compaction: Gauge,
     packs_dead: Gauge,
     small_stripes: Gauge,
 }
@@ -46,6 +50,7 @@ impl Gauges {
         r.register("cleaning_bytes", "Bytes that cleaning has to move on all OSDs before enough room is free", self.cleaning.clone());
         r.register("worn_bytes", "Data bytes that are dead in stripes which are partly alive", self.worn.clone());
         r.register("deleting", "Stripes and inodes that nobody can reach any more and that are not deleted yet", self.deleting.clone());
+        r.register("compaction_chunks", "Chunks that compaction has yet to examine or rewrite", self.compaction.clone());
         r.register("packs_dead_bytes", "Bytes that are dead in packs of small files", self.packs_dead.clone());
         r.register("small_stripes", "Small stripes that will be gathered into packs", self.small_stripes.clone());
     }
@@ -58,6 +63,7 @@ impl Gauges {
         self.cleaning.set(shown(debt.cleaning_bytes));
         self.worn.set(shown(debt.worn_bytes));
         self.deleting.set(shown(debt.deleting));
+        self.compaction.set(shown(debt.compaction_chunks));
         self.packs_dead.set(shown(meta.stats.pack_bytes.saturating_sub(meta.stats.packed_bytes)));
         self.small_stripes.set(shown(meta.stats.small));
     }

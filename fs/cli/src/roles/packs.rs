@@ -40,6 +40,10 @@ impl PackStore for Packs {
         self.objects.neighbours(stripes)
     }
 
+    fn requests(&self) -> u64 {
+        holdfast_objstore_client::Upkeep::activity(&*self.objects)
+    }
+
     fn room(&self) -> Room {
         let space = self.objects.space(self.code);
         Room { total: space.total, free: space.free, own: space.free_own }

@@ -118,6 +118,10 @@ impl Meta for Local {
         self.core.work.packs() && self.core.state.staged_room(bytes)
     }
 
+    fn write_rate_limit(&self, ino: InodeId, bytes: u32) -> Option<std::num::NonZeroU64> {
+        self.core.work.compaction.write_rate_limit(ino, bytes)
+    }
+
     fn acquire(&self, ino: InodeId, using: Use) -> BoxFuture<'_, MetaResult<(Attr, Grant)>> {
         let using = match using {
             Use::Read => Using::Read,

@@ -144,6 +144,11 @@ impl Service {
         self.core.worn_bytes()
     }
 
+    /// Chunks that compaction has yet to examine or rewrite.
+    pub fn compaction_backlog(&self) -> u64 {
+        self.core.work.compaction.pending_chunks() as u64
+    }
+
     /// Bytes that rewriting has copied since the start.
     pub fn rewritten_bytes(&self) -> u64 {
         self.core.metrics.worn_copied_bytes.get()

@@ -9,7 +9,7 @@
 use super::core::{Core, state_error};
 use super::grants::{Blocked, Marked, Plan};
 use super::session::{Number, Session};
-use super::work::{Leaves, is_system_name};
+use super::work::{Leaves, PartialWrites, is_system_name};
 use crate::state::inline_of;
 use holdfast_meta_core::lease::{Ask, Asker};
 use holdfast_meta_core::{Touch, TouchKind, touches};
@@ -117,6 +117,10 @@ impl Core {
             }
         };
         let left = leaves(&command);
+        let partial_writes = match &command {
+            Command::Publish(publish) => Some(PartialWrites::of(publish, self.config.compaction.fragments_min)),
+            _ => None,
+        };
         let Number { seq, acked } = number;
         let watch = goes_by_path(&command).then(|| self.state.watch(session.id, seq));
         let reply = self.propose(&Request { session: session.id, epoch: session.epoch, seq, acked, command }).await;
@@ -126,6 +130,9 @@ impl Core {
         drop(marked);
         let reply = reply?;
         self.work.after(&reply, left);
+        if let Some(writes) = partial_writes {
+            self.work.compaction.published(writes);
+        }
         for ino in missed {
             self.take_back(&session, ino).await?;
         }

@@ -2,6 +2,7 @@
 
 mod chains;
 mod coherence;
+mod compaction;
 mod conformance;
 mod doubt;
 mod dumps;

@@ -4,22 +4,27 @@
 //! again, ever less often.
 //! What it leaves out: repair and scrubbing (they are the object cluster's).
 
+mod compaction;
 mod orphans;
 mod packs;
 mod relief;
+mod relocation;
 mod snapshots;
 mod stripes;
 mod worn;
 mod writer;
 
+pub use compaction::CompactionConfig;
 pub use packs::{PackStore, PackWrite, Room};
 pub use snapshots::{SnapshotStatus, SnapshotStore, Snapshots};
 pub use stripes::{NoStripes, StripeReaper};
 
+pub(crate) use compaction::PartialWrites;
 pub(crate) use orphans::Orphans;
 pub(crate) use snapshots::{Known, is_system_name};
 
 use super::core::Core;
+use holdfast_objstore_base::exec;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::Code;
 use holdfast_objstore_proto::meta::Reply;
@@ -59,6 +64,7 @@ impl Signal {
 pub(crate) struct Work {
     pub orphans: Orphans,
     pub stripes: Signal,
+    pub compaction: compaction::Compaction,
     packing: AtomicBool,
     /// While rewriting worn stripes gives nothing.
     worn_rest: worn::Rest,
@@ -79,6 +85,7 @@ impl Default for Work {
         Self {
             orphans: Orphans::default(),
             stripes: Signal::default(),
+            compaction: compaction::Compaction::default(),
             packing: AtomicBool::new(false),
             worn_rest: worn::Rest::default(),
             ranges: Signal::default(),
@@ -174,6 +181,7 @@ impl Core {
     pub(crate) fn start_packs(self: &Arc<Self>, store: Arc<dyn PackStore>) {
         self.work.packing.store(true, Ordering::Relaxed);
         let packing = Packing(self.clone());
+        self.spawn_work(exec::background(compaction::run(self.clone(), store.clone())));
         let packs = packs::run(self.clone(), store);
         self.spawn_work(async move {
             let _packing = packing;

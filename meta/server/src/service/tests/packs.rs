@@ -20,13 +20,13 @@ use std::time::Duration;
 pub struct Store {
     stripes: Mutex<BTreeMap<StripeId, Bytes>>,
     writes: AtomicUsize,
-    broken: AtomicBool,
+    pub broken: AtomicBool,
     /// Writes hang.
     hangs: AtomicBool,
     /// Stripes that are beyond reading.
     unreadable: Mutex<BTreeSet<StripeId>>,
     /// Bytes there are room for; it is only told.
-    room: AtomicUsize,
+    pub room: AtomicUsize,
     /// Where stripes lie, if that is known.
     segments: Mutex<BTreeMap<StripeId, u64>>,
 }
@@ -88,7 +88,7 @@ impl Store {
     fn get(&self, id: StripeId, range: Range<u32>) -> Option<Bytes> {
         Some(self.stripes.lock().get(&id)?.slice(range.start as usize..range.end as usize))
     }
-    fn serve(self: &Arc<Self>, service: &Service) {
+    pub fn serve(self: &Arc<Self>, service: &Service) {
         service.pack_stripes(Arc::new(To(self.clone())));
         service.reap_stripes(Arc::new(To(self.clone())));
     }
@@ -520,7 +520,7 @@ async fn cuts(seed: u64) -> usize {
 
 impl Client {
     /// Publishes bytes on a stripe of their own.
-    async fn lay(&self, store: &Store, ino: InodeId, offset: u64, data: Vec<u8>) -> StripeId {
+    pub async fn lay(&self, store: &Store, ino: InodeId, offset: u64, data: Vec<u8>) -> StripeId {
         let id = self.ids.stripe().await.expect("an id");
         let len = data.len() as u32;
         store.stripes.lock().insert(id, data.into());
@@ -544,7 +544,7 @@ impl Client {
 #[tokio::test]
 async fn worn_stripes_are_rewritten_when_room_is_short_and_not_before() {
     const MIB: usize = 1 << 20;
-    let service = Service::in_memory_with(quick(), Arc::new(clock()));
+    let service = Service::in_memory_with(without_compaction(), Arc::new(clock()));
     let store = Arc::new(Store::default());
     store.room.store(1 << 30, Ordering::SeqCst);
     store.serve(&service);
@@ -584,7 +584,7 @@ async fn worn_stripes_are_rewritten_when_room_is_short_and_not_before() {
 async fn of_worn_stripes_those_of_the_deadest_segment_are_rewritten_together() {
     const MIB: usize = 1 << 20;
     let _reached = holdfast_objstore_base::failpoint::must_reach(&["meta.worn_segments"]);
-    let service = Service::in_memory_with(quick(), Arc::new(clock()));
+    let service = Service::in_memory_with(without_compaction(), Arc::new(clock()));
     let store = Arc::new(Store::default());
     store.room.store(1 << 30, Ordering::SeqCst);
     store.serve(&service);
@@ -613,4 +613,11 @@ async fn of_worn_stripes_those_of_the_deadest_segment_are_rewritten_together() {
     assert!(store.stripes.lock().contains_key(&laid[2]), "alone it would only leave a hole");
     assert!(a.bytes(f, &store).await.expect("reads") == want);
     service.shutdown().await.expect("stops");
+}
+
+/// Leaves partly overwritten stripes to the low-space pass.
+fn without_compaction() -> Config {
+    let mut config = quick();
+    config.compaction.idle_after = Duration::from_secs(3600);
+    config
 }

@@ -29,7 +29,7 @@ const BOUNDS: PackBounds = PackBounds { bytes_max: STRIPE_BYTES_MAX as u64, memb
 /// Packs gathered from one bucket before the next bucket has its turn.
 const TURNS_MAX: usize = 64;
 /// Stripes read at a time for a pack.
-pub(super) const READS_AT_ONCE: usize = 8;
+const READS_AT_ONCE: usize = 8;
 
 /// A pack to be written.
 #[derive(Debug, Clone)]
@@ -66,6 +66,10 @@ pub trait PackStore: Send + Sync + 'static {
     }
     /// What can be written now, and in all.
     fn room(&self) -> Room;
+    /// Reads, writes and flushes that the store has served, for anyone. Compaction detects client load with it.
+    fn requests(&self) -> u64 {
+        0
+    }
     /// Which stripes lie together where room is shortest: those with the same number give it back when all of them have ended.
     fn neighbours(&self, stripes: Vec<StripeId>) -> BoxFuture<'_, Vec<Option<u64>>> {
         Box::pin(std::future::ready(vec![None; stripes.len()]))

@@ -8,13 +8,12 @@
 //! out of the room that copies need (the OSDs').
 
 use super::super::core::Core;
-use super::packs::{Fault, PackWrite, Packer, READS_AT_ONCE, Room};
-use futures::future::join_all;
+use super::packs::{Fault, Packer, Room};
+use super::relocation::Relocation;
 use holdfast_meta_core::read::{self, Cursor, Segments, Stats, Victims, WornBounds, WornRun};
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_proto::StripeId;
-use holdfast_objstore_proto::meta::{Command, Relocate, Reply, Run};
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -95,7 +94,7 @@ fn worth(s: &Stats) -> u64 {
     if dead < (STRIPE_BYTES_MAX as u64).max(s.bytes / WORTH_PARTS) { 0 } else { dead }
 }
 
-fn is_short(room: &Room) -> bool {
+pub(super) fn is_short(room: &Room) -> bool {
     room.free < (room.total / SHORT_PARTS).max(TIGHT_BYTES)
 }
 
@@ -124,7 +123,8 @@ impl Packer {
                 let live = stats.bytes.saturating_sub(dead) as u128;
                 ((live * 1000 / stats.bytes.max(1) as u128) as u32).clamp(WORN, WORN_MAX)
             }
-            _ if dead * 2 > stats.bytes => WORN,
+            // Compaction frees what the writes in its backlog have left dead.
+            _ if dead.saturating_sub(2 * self.core.work.compaction.pending_bytes()) * 2 > stats.bytes => WORN,
             _ => return None,
         };
         (!self.core.work.worn_rest.holds(dead, below)).then_some(below)
@@ -238,57 +238,23 @@ impl Packer {
     /// Copies the runs into one new stripe and commits it.
     async fn rewrite(&mut self, of: read::Worn, runs: Vec<WornRun>) -> Result<(), Fault> {
         let all: u64 = runs.iter().map(|r| r.run.len as u64).sum();
-        let mut copied = Vec::with_capacity(runs.len());
-        for some in runs.chunks(READS_AT_ONCE) {
-            let reads = some.iter().map(|r| {
-                let (stripe, at) = &r.read;
-                self.store.read(stripe, *at..*at + r.run.len)
-            });
-            for (r, data) in some.iter().zip(join_all(reads).await) {
-                match data {
-                    Ok(data) => copied.push((r.run, data)),
-                    // It was overwritten meanwhile, or repair has to see to it first.
-                    Err(why) => tracing::debug!(stripe = %r.run.from, error = %why, "not rewritten"),
-                }
-            }
+        let (core, store) = (self.core.clone(), self.store.clone());
+        let mut relocation = Relocation::read(&*store, &runs).await;
+        let (bytes, mut moved) = (relocation.bytes(), 0);
+        if bytes > 0 {
+            // Whole blocks first, so that they lie on blocks of the stripe.
+            relocation.runs.sort_by_key(|(run, _)| !run.len.is_multiple_of(BLOCK as u32));
+            let committed = relocation.commit(&core, &*store, self.writer().await?, of.bucket, of.code).await;
+            // A smaller one may find the room that this one does not.
+            let fits = if committed.is_ok() { self.worn.bytes_max * 2 } else { bytes / 2 };
+            self.worn.bytes_max = fits.clamp(COPY_BYTES_MIN, STRIPE_BYTES_MAX as u64);
+            moved = committed?;
         }
         if let Some(pass) = &mut self.worn.pass {
             pass.left = pass.left.saturating_sub(all);
+            pass.moved += moved as u64;
         }
-        if copied.is_empty() {
-            return Ok(());
-        }
-        // Whole blocks first, so that they lie on blocks of the stripe.
-        copied.sort_by_key(|(run, _)| !run.len.is_multiple_of(BLOCK as u32));
-        let (mut runs, mut data, mut at) = (Vec::with_capacity(copied.len()), Vec::with_capacity(copied.len()), 0);
-        for (run, bytes) in copied {
-            runs.push(Run { at, ..run });
-            data.extend(bytes);
-            at += run.len;
-        }
-        let core = self.core.clone();
-        let writer = self.writer().await?;
-        let id = writer.stripe(&core).await?;
-        let (session, epoch) = (writer.id, writer.epoch);
-        let write = PackWrite { id, bucket: of.bucket, code: of.code, data, session, epoch, frees: true };
-        let written = self.store.write(write).await;
-        // A smaller one may find the room that this one does not.
-        let fits = if written.is_ok() { self.worn.bytes_max * 2 } else { at as u64 / 2 };
-        self.worn.bytes_max = fits.clamp(COPY_BYTES_MIN, STRIPE_BYTES_MAX as u64);
-        let stripe = match written {
-            Ok(stripe) => stripe,
-            Err(why) => {
-                // What it was made of is where it was.
-                self.worn.pass.iter_mut().for_each(|pass| pass.left += all);
-                return Err(Fault::Later(why));
-            }
-        };
-        let relocate = Relocate { bucket: of.bucket, stripe, runs };
-        let Reply::Packed { moved } = self.writer().await?.run(&core, Command::Relocate(relocate)).await? else {
-            return Err(Fault::Later("Relocate answered something else".into()));
-        };
-        self.worn.pass.iter_mut().for_each(|pass| pass.moved += moved as u64);
-        core.metrics.worn_copied_bytes.inc_by(at as u64);
+        core.metrics.worn_copied_bytes.inc_by(bytes);
         if is_short(&self.store.room()) {
             core.work.hurry()
         } else {

@@ -1,0 +1,297 @@
+//! Compaction: rewrites fragmented or partly overwritten chunks into coded stripes, in file order.
+//!
+//! | situation | chunks | speed |
+//! |---|---|---|
+//! | no client load | those unwritten for [`CompactionConfig::idle_after`] | full |
+//! | client load | those unwritten for [`CompactionConfig::cold_after`] | a tenth of the time |
+//! | overwrites fill the space budget | all in turn | set by the [`pacer`], which also throttles writers |
+//! | little free space | none | the low-space pass (`worn`) picks the stripes that free the most |
+
+mod backlog;
+mod pacer;
+
+pub(crate) use backlog::PartialWrites;
+
+use super::super::core::Core;
+use super::packs::{Fault, PackStore};
+use super::relocation::Relocation;
+use super::writer::Writer;
+use super::{Backoff, worn};
+use backlog::{Backlog, Charge, LARGE_WRITE_BYTES};
+use holdfast_meta_core::read::{self, ChunkId};
+use holdfast_objstore_proto::InodeId;
+use holdfast_objstore_proto::meta::CHUNK_BYTES;
+use pacer::{Pace, Pacer, Pressure};
+use parking_lot::Mutex;
+use std::num::NonZeroU64;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Between checks while nothing is due, and the same during a sweep.
+const POLL: Duration = Duration::from_millis(200);
+const SWEEP_POLL: Duration = Duration::from_millis(10);
+/// Under client load, optional work pauses this many times as long as it ran.
+const PAUSE_FACTOR: u32 = 9;
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// Up to this many requests per `idle_after` do not count as load.
+const IDLE_REQUESTS_MAX: u64 = 32;
+/// Map records per step of the scan.
+const SCAN_ROWS: usize = 1024;
+/// Writers always keep this rate, in bytes per second.
+const WRITE_RATE_MIN: u64 = 256 << 10;
+
+#[derive(Debug, Clone)]
+pub struct CompactionConfig {
+    /// A chunk with this many adjacent extents is fragmented.
+    pub fragments_min: usize,
+    /// The cluster is idle after this long without load.
+    pub idle_after: Duration,
+    /// Under load, a chunk is compacted this long after its last write.
+    pub cold_after: Duration,
+    /// Device bytes that overwrites may always waste, if that much is free. Bursts below half of it cause no compaction.
+    pub budget_bytes_min: u64,
+}
+
+impl Default for CompactionConfig {
+    fn default() -> Self {
+        Self { fragments_min: 64, idle_after: Duration::from_secs(2), cold_after: Duration::from_secs(30), budget_bytes_min: 4 << 30 }
+    }
+}
+
+/// The state that the compactor shares with the sessions.
+#[derive(Default)]
+pub(crate) struct Compaction {
+    backlog: Mutex<Backlog>,
+    /// A chunk has left the backlog and is being copied.
+    copying: AtomicBool,
+    /// Publishes so far. Those with inline data are load that the store does not see.
+    publishes: AtomicU64,
+    /// User bytes per second; 0 means no limit.
+    write_rate: AtomicU64,
+}
+
+impl Compaction {
+    /// Call after the Publish has been applied.
+    pub fn published(&self, writes: PartialWrites) {
+        self.publishes.fetch_add(1, Relaxed);
+        self.backlog.lock().record(writes, Instant::now());
+    }
+
+    /// Chunks that wait to be examined, or are being copied.
+    pub fn pending_chunks(&self) -> usize {
+        let backlog = self.backlog.lock();
+        backlog.len() + usize::from(self.copying.load(Relaxed))
+    }
+
+    /// Stored bytes of the small writes whose chunks are still in the backlog.
+    pub(super) fn pending_bytes(&self) -> u64 {
+        self.backlog.lock().charge.stored
+    }
+
+    pub fn write_rate_limit(&self, ino: InodeId, bytes: u32) -> Option<NonZeroU64> {
+        NonZeroU64::new(self.write_rate.load(Relaxed)).filter(|_| bytes < LARGE_WRITE_BYTES && self.backlog.lock().contains_file(ino))
+    }
+
+    fn take(&self, age: Duration) -> Option<ChunkId> {
+        let mut backlog = self.backlog.lock();
+        backlog.pop(age, Instant::now()).inspect(|_| self.copying.store(true, Relaxed))
+    }
+
+    fn finish(&self, requeue: Option<ChunkId>) {
+        let mut backlog = self.backlog.lock();
+        if let Some(id) = requeue {
+            backlog.push(id, Charge::default(), Instant::now());
+        }
+        self.copying.store(false, Relaxed);
+    }
+}
+
+/// Detects client load from a request counter.
+struct LoadDetector {
+    window_start: Instant,
+    requests_before: u64,
+    busy_until: Instant,
+}
+
+impl LoadDetector {
+    fn is_busy(&mut self, requests: u64, window: Duration, now: Instant) -> bool {
+        let loaded = requests.saturating_sub(self.requests_before) > IDLE_REQUESTS_MAX;
+        if loaded {
+            self.busy_until = now + window;
+        }
+        if loaded || now >= self.window_start + window {
+            (self.window_start, self.requests_before) = (now, requests);
+        }
+        now < self.busy_until
+    }
+}
+
+struct Compactor {
+    core: Arc<Core>,
+    store: Arc<dyn PackStore>,
+    writer: Option<Writer>,
+    pacer: Pacer,
+    load: LoadDetector,
+    /// Our own requests to the store, which are no client load.
+    own_requests: u64,
+    /// Optional work waits until then while there is load.
+    paused_until: Instant,
+    /// Where the scan for fragmented chunks continues.
+    scan: Option<ChunkId>,
+}
+
+pub(super) async fn run(core: Arc<Core>, store: Arc<dyn PackStore>) {
+    let (config, now) = (&core.config.compaction, Instant::now());
+    let mut compactor = Compactor {
+        core: core.clone(),
+        store,
+        writer: None,
+        pacer: Pacer::new(config.budget_bytes_min),
+        load: LoadDetector { window_start: now, requests_before: 0, busy_until: now },
+        own_requests: 0,
+        paused_until: now,
+        scan: Some(ChunkId::default()),
+    };
+    let (mut backoff, mut pause) = (Backoff::new(), config.idle_after);
+    loop {
+        let step = async {
+            if pause.is_zero() {
+                tokio::task::yield_now().await
+            } else {
+                tokio::time::sleep(pause).await
+            }
+            compactor.step().await
+        };
+        match core.work.or_stop(step).await {
+            Some(Ok(next)) => {
+                pause = next;
+                if next.is_zero() {
+                    backoff = Backoff::new();
+                }
+            }
+            Some(Err(Fault::Later(error))) => {
+                core.metrics.compaction_failures.inc();
+                tracing::warn!(error, "compaction failed and will be retried");
+                compactor.suspend().await;
+                pause = backoff.next();
+            }
+            Some(Err(Fault::Over)) | None => return compactor.suspend().await,
+        }
+    }
+}
+
+impl Compactor {
+    /// Does one piece of work if any is due. Returns how long to wait before the next step.
+    async fn step(&mut self) -> Result<Duration, Fault> {
+        let core = self.core.clone();
+        let (shared, config) = (&core.work.compaction, &core.config.compaction);
+        let started = Instant::now();
+        let requests = (self.store.requests() + shared.publishes.load(Relaxed)).saturating_sub(self.own_requests);
+        let busy = self.load.is_busy(requests, config.idle_after, started);
+        let pace = self.pace()?;
+        let poll = if busy && pace.write_rate.is_some() { SWEEP_POLL } else { POLL };
+        let age = match busy {
+            _ if pace.due => Duration::ZERO,
+            true if started < self.paused_until => return Ok(poll.min(self.paused_until - started)),
+            true => config.cold_after,
+            false => config.idle_after,
+        };
+        let worked = match shared.take(age) {
+            Some(id) => {
+                let complete = self.compact(id).await;
+                shared.finish((!matches!(complete, Ok(true))).then_some(id));
+                complete?;
+                self.pacer.chunk_done(started.elapsed());
+                true
+            }
+            None => self.scan_step()?,
+        };
+        self.paused_until = Instant::now() + (started.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX);
+        Ok(if worked { Duration::ZERO } else { poll })
+    }
+
+    /// Consults the pacer and publishes its limit for writers.
+    fn pace(&mut self) -> Result<Pace, Fault> {
+        let shared = &self.core.work.compaction;
+        let (next, chunks, charge, written) = {
+            let backlog = shared.backlog.lock();
+            (backlog.peek(Duration::ZERO, Instant::now()), backlog.len(), backlog.charge, backlog.stored_total)
+        };
+        let mut pressure = Pressure { chunks, coded: 0.0, waste: 0.0, free: 0.0, written };
+        if let Some(next) = next {
+            let code = self.core.view(|kv| read::code_of(kv, next.ino))?;
+            let overhead = code.map_or(1.0, |code| code.n() as f64 / f64::from(code.k));
+            // Small writes waste space only as far as they have left dead bytes behind.
+            let dead = self.core.view(|kv| read::stats(kv))?.dead_bytes();
+            pressure.waste = dead.min(charge.user) as f64 * charge.amplification();
+            pressure.coded = (chunks as u64 * CHUNK_BYTES) as f64 * overhead;
+            pressure.free = self.store.room().free as f64 * overhead;
+        }
+        let pace = self.pacer.pace(pressure);
+        let rate = pace.write_rate.map_or(0, |stored| ((stored / charge.amplification()) as u64).max(WRITE_RATE_MIN));
+        shared.write_rate.store(rate, Relaxed);
+        Ok(pace)
+    }
+
+    /// Compacts one chunk if that is worth it. Returns false if the chunk needs another turn.
+    async fn compact(&mut self, id: ChunkId) -> Result<bool, Fault> {
+        let core = &self.core;
+        let Some(plan) = core.view(|kv| read::plan_compaction(kv, id, core.config.compaction.fragments_min))? else { return Ok(true) };
+        // Snapshot roots refer to their stripes directly, so those must not move.
+        if core.is_system(plan.bucket)? {
+            return Ok(true);
+        }
+        if worn::is_short(&self.store.room()) {
+            core.work.compaction.backlog.lock().needs_scan = true;
+            return Ok(true);
+        }
+        let relocation = Relocation::read(&*self.store, &plan.runs).await;
+        self.own_requests += relocation.reads;
+        if relocation.runs.is_empty() {
+            return Ok(true);
+        }
+        let (bytes, all_readable) = (relocation.bytes(), relocation.runs.len() == plan.runs.len());
+        let writer = match &mut self.writer {
+            Some(writer) => writer,
+            none => none.insert(Writer::open(core, "compactor").await?),
+        };
+        relocation.commit(core, &*self.store, writer, plan.bucket, plan.code).await?;
+        // One write and one flush.
+        self.own_requests += 2;
+        core.metrics.compacted_chunks.inc();
+        core.metrics.compacted_bytes.inc_by(bytes);
+        core.work.stripes.notify();
+        Ok(!(plan.truncated && all_readable))
+    }
+
+    /// Queues fragmented chunks that the backlog does not know. Returns whether there was anything to scan.
+    fn scan_step(&mut self) -> Result<bool, Fault> {
+        let backlog = &self.core.work.compaction.backlog;
+        let wanted = {
+            let backlog = backlog.lock();
+            (self.scan.is_some() || backlog.needs_scan) && !backlog.is_half_full()
+        };
+        if !wanted || worn::is_short(&self.store.room()) {
+            return Ok(false);
+        }
+        let from = *self.scan.get_or_insert_with(|| {
+            backlog.lock().needs_scan = false;
+            ChunkId::default()
+        });
+        let (found, next) = self.core.view(|kv| read::fragmented_chunks(kv, from, self.core.config.compaction.fragments_min, SCAN_ROWS))?;
+        self.scan = next;
+        let (mut backlog, now) = (backlog.lock(), Instant::now());
+        found.into_iter().for_each(|id| backlog.push(id, Charge::default(), now));
+        Ok(true)
+    }
+
+    /// Lifts the write limit and ends the session, which lets reconciliation collect a stripe that was written but not committed.
+    async fn suspend(&mut self) {
+        self.core.work.compaction.write_rate.store(0, Relaxed);
+        if let Some(writer) = self.writer.take() {
+            writer.close(&self.core).await;
+        }
+    }
+}
