@@ -27,6 +27,8 @@ pub const REACHED: &[&str] = &[
     "state checkpoints",
     "orphans freed",
     "stripes deleted",
+    "chunks compacted",
+    "writes batched",
     "packs made",
     "packs rewritten",
     "small stripes gathered",
@@ -146,6 +148,7 @@ impl Meters {
             c.add("orphans freed", m.orphans_reaped.get());
             c.add("stripes deleted", m.stripes_deleted.get());
             c.add("packs made", m.packs_written.get());
+            c.add("chunks compacted", m.compacted_chunks.get());
             c.add("packs rewritten", m.packs_rewritten.get());
             c.add("small stripes gathered", m.stripes_gathered.get());
             c.add("inline bytes restaged", m.restaged_bytes.get());
@@ -181,6 +184,7 @@ impl Meters {
         c.add("mirror sets", self.log.mirror_set_changes());
         c.add("log segments retired", self.log.segments_retired());
         c.add("evictions heard by mounts", mounts.iter().map(|v| v.metrics().vfs_evictions.get()).sum());
+        c.add("writes batched", mounts.iter().map(|v| v.metrics().vfs_writes_batched.get()).sum());
         c
     }
 }

@@ -104,9 +104,7 @@ impl ExtentTree {
 
     /// Removes what was born at or before `born`; calls `gone` for each.
     pub fn remove_born_until(&mut self, born: u64, mut gone: impl FnMut(u64, Place)) {
-        let dead: Vec<u64> = self.map.iter().filter(|(_, p)| p.born <= born).map(|(o, _)| *o).collect();
-        for offset in dead {
-            let p = self.map.remove(&offset).expect("just seen");
+        for (offset, p) in self.map.extract_if(.., |_, p| p.born <= born) {
             self.bytes -= p.len as u64;
             gone(offset, p);
         }

@@ -5,6 +5,7 @@
 //! What it leaves out: I/O.
 
 use crate::append::KernelSize;
+use crate::batch::Batcher;
 use crate::errors::ErrorLog;
 use crate::extent::{ExtentTree, Place};
 use crate::inline::{Inlined, Keeper};
@@ -29,6 +30,7 @@ pub struct Inode {
     pub order: tokio::sync::Mutex<()>,
     /// Something in `state` changed that someone may wait for.
     pub changed: Notify,
+    pub(crate) batcher: Batcher,
 }
 
 #[derive(Default)]
@@ -177,7 +179,7 @@ pub fn chunks_of(range: &Range<u64>) -> Range<u32> {
 
 impl Inode {
     pub fn new(ino: InodeId, kind: Kind) -> Self {
-        Self { ino, kind, state: Mutex::default(), order: tokio::sync::Mutex::new(()), changed: Notify::new() }
+        Self { ino, kind, state: Mutex::default(), order: tokio::sync::Mutex::new(()), changed: Notify::new(), batcher: Batcher::default() }
     }
 
     /// Waits until `check` answers.

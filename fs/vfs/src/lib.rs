@@ -28,6 +28,7 @@
 
 mod acquire;
 mod append;
+mod batch;
 mod budget;
 mod error;
 mod errors;
@@ -49,6 +50,7 @@ mod publish;
 mod readahead;
 mod recall;
 mod session;
+mod throttle;
 pub mod types;
 mod vfs;
 mod writeback;

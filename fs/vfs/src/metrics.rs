@@ -34,6 +34,10 @@ metrics! {
     vfs_copied: Bytes,
     /// Stripes written to the object cluster.
     vfs_stripes_written,
+    /// Direct writes that joined the stripe of a concurrent write.
+    vfs_writes_batched,
+    /// Writes delayed because compaction was behind.
+    vfs_writes_throttled,
     /// Bytes sent in Publish commands instead of stripes.
     vfs_inline: Bytes,
     /// Flush calls made to the object cluster.

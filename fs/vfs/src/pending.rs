@@ -59,7 +59,7 @@ pub struct Unpublished {
     pub ended: u64,
     /// Extents born after this were in no Publish yet.
     named: u64,
-    /// Pending extents by stripe.
+    /// Pending bytes by stripe.
     refs: HashMap<StripeId, u32>,
     /// Stripes superseded before any Publish named them.
     dead: Vec<Arc<StripeMeta>>,
@@ -122,27 +122,35 @@ impl Unpublished {
         Some(f)
     }
 
-    /// The devices have the flight: its live bytes become pending extents. Answers the end of the last one, if any was left.
+    /// The devices have `stripe`, which holds these flights (number, bytes) one after the other: their live bytes become pending extents. They count
+    /// as one landing, so one Publish brings them all. Returns the end of the last live byte.
     /// `inline`: the stripe's bytes, when they are to travel in the Publish instead.
-    pub fn land(&mut self, seq: u64, stripe: Arc<StripeMeta>, inline: Option<Inlined>) -> Option<u64> {
-        let Some(f) = self.remove(seq) else {
-            self.die(stripe);
-            return None;
-        };
+    pub fn land_all(
+        &mut self,
+        flights: impl IntoIterator<Item = (u64, u32)>,
+        stripe: Arc<StripeMeta>,
+        inline: Option<Inlined>,
+    ) -> Option<u64> {
         self.landed += 1;
-        let mut end = None;
-        for piece in &f.pieces {
-            for live in &f.live {
-                let (from, to) = (live.start.max(piece.offset), live.end.min(piece.range().end));
-                if from < to {
-                    self.lay(from..to, piece, &stripe, &inline);
-                    end = end.max(Some(to));
+        let (mut end, mut next_shift) = (None, 0);
+        for (seq, bytes) in flights {
+            let shift = next_shift;
+            next_shift += bytes;
+            let Some(mut f) = self.remove(seq) else { continue };
+            for piece in &mut f.pieces {
+                piece.stripe_offset += shift;
+                for live in &f.live {
+                    let (from, to) = (live.start.max(piece.offset), live.end.min(piece.range().end));
+                    if from < to {
+                        self.lay(from..to, piece, &stripe, &inline);
+                        end = end.max(Some(to));
+                    }
                 }
             }
-        }
-        for (_, earlier) in self.flights.range_mut(..seq) {
-            for live in &f.live {
-                subtract(&mut earlier.live, live);
+            for (_, earlier) in self.flights.range_mut(..seq) {
+                for live in &f.live {
+                    subtract(&mut earlier.live, live);
+                }
             }
         }
         if !self.refs.contains_key(&stripe.id) {
@@ -186,7 +194,7 @@ impl Unpublished {
                 inline: inline.clone(),
                 born: self.landed,
             };
-            *self.refs.entry(stripe.id).or_default() += 1;
+            *self.refs.entry(stripe.id).or_default() += place.len;
             let (pending, mut gone) = (&mut self.pending, Vec::new());
             pending.insert(at, place, |p| gone.push(p));
             self.recount(gone);
@@ -194,18 +202,16 @@ impl Unpublished {
         }
     }
 
-    /// Counts references anew after pieces were displaced. A cut in the middle leaves two entries of one, so the tree is asked.
+    /// Subtracts displaced pieces from the pending bytes of their stripes.
     fn recount(&mut self, gone: Vec<Place>) {
         for p in gone {
-            let id = p.stripe.id;
-            let still = if p.stripe.len == p.len { 0 } else { self.pending.iter().filter(|(_, q)| q.stripe.id == id).count() as u32 };
-            if still == 0 {
-                // Several pieces of one stripe may be gone at once.
-                if self.refs.remove(&id).is_some() && p.born > self.named {
+            let Some(bytes) = self.refs.get_mut(&p.stripe.id) else { continue };
+            *bytes -= p.len;
+            if *bytes == 0 {
+                self.refs.remove(&p.stripe.id);
+                if p.born > self.named {
                     self.die(p.stripe);
                 }
-            } else {
-                self.refs.insert(id, still);
             }
         }
     }
@@ -306,6 +312,12 @@ mod tests {
         let id = StripeId { counter: n, ..Default::default() };
         let osds = [OsdId(0)].into_iter().collect();
         Arc::new(StripeMeta { id, codec: Codec::Replica, code: Code::new(1, 0), len, digest: 0, osds, missing: 0 })
+    }
+
+    impl Unpublished {
+        fn land(&mut self, seq: u64, stripe: Arc<StripeMeta>, inline: Option<Inlined>) -> Option<u64> {
+            self.land_all([(seq, stripe.len)], stripe, inline)
+        }
     }
 
     fn owner(u: &Unpublished, at: u64) -> Option<u64> {

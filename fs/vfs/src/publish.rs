@@ -248,6 +248,10 @@ impl Vfs {
             // Read again when it is needed, from where it is by then.
             map.forget_inline();
         }
+        if map.tree.len() > 2 * self.config.map_extents_max {
+            // The cache counts extents when it loads them, not as overwrites split them.
+            map.forget();
+        }
         // What was overwritten while the Publish was on its way is not in the pending tree any more, but it is in metadata's map, under a
         // pending extent. The cache may lack it; the pending extent hides that until its own Publish lies over it.
         st.attr_published = st.attr_published.max(changes.unwrap_or(0));

@@ -14,6 +14,7 @@ use crate::inode::Inode;
 use crate::metrics::Metrics;
 use crate::recall::RecentRecalls;
 use crate::session::{Events, Session};
+use crate::throttle::Throttle;
 use crate::types::{Config, Error, FileAttr, HandleId, KernelFeatures, KernelNotify, NodeId, ROOT, Result};
 use dashmap::DashMap;
 use futures::stream::{self, StreamExt};
@@ -86,6 +87,7 @@ pub struct Vfs {
     /// What has landed is being published, because a stripe found no room.
     pub(crate) making_room: AtomicBool,
     pub(crate) allowance: Allowance,
+    pub(crate) throttle: Throttle,
     /// Losses of files that the kernel has forgotten, of which nobody has heard.
     pub(crate) unheard: Mutex<Unheard>,
     /// Bytes that have landed since what had landed was published for want of room.
@@ -140,6 +142,7 @@ impl Vfs {
             garbage: Mutex::default(),
             making_room: AtomicBool::new(false),
             allowance: Allowance::default(),
+            throttle: Throttle::default(),
             unheard: Mutex::default(),
             hidden: AtomicU64::new(0),
             stopping: AtomicBool::new(false),

@@ -43,7 +43,7 @@ pub(crate) struct Departed {
     /// The loss is to be recorded.
     buffered: bool,
     /// Data of the stripe, in order.
-    data: Vec<Bytes>,
+    data: SmallVec<[Bytes; 1]>,
     chunk: u32,
     /// It is to travel in the Publish: there is nothing to write.
     pub inline: bool,
@@ -85,6 +85,12 @@ impl State {
         let chunk = (pieces[0].offset / CHUNK_BYTES) as u32;
         let seq = self.unpublished.depart(pieces, charges, buffered);
         Departed { inode: inode.clone(), seq, landed: false, buffered, data, chunk, inline: false }
+    }
+}
+
+impl Departed {
+    pub(crate) fn bytes(&self) -> usize {
+        self.data.iter().map(Bytes::len).sum()
     }
 }
 
@@ -184,13 +190,14 @@ impl Vfs {
         }
     }
 
-    /// Flies a departed stripe to its landing; `landed` runs in the same critical section, with the end of what was left of it. The error is
-    /// the caller's to record.
-    pub(crate) async fn fly(&self, s: &Session, d: &mut Departed, landed: impl FnOnce(&mut State, Option<u64>)) -> Result<()> {
-        let inode = d.inode.clone();
-        let (stripe, inline) = match d.inline {
-            true => self.inline_stripe(s, &d.data).await.map(|(stripe, data)| (stripe, Some(data)))?,
-            false => (self.put_stripe(s, &inode, d.data.clone(), d.chunk).await?, None),
+    /// Writes one or more flights of one inode as one stripe. `landed` runs in the critical section that makes them pending extents, with the end
+    /// of their last live byte. The error is the caller's to record.
+    pub(crate) async fn fly(&self, s: &Session, flights: &mut [Departed], landed: impl FnOnce(&mut State, Option<u64>)) -> Result<()> {
+        let (inode, chunk, is_inline) = (flights[0].inode.clone(), flights[0].chunk, flights[0].inline);
+        let data: Vec<Bytes> = flights.iter().flat_map(|d| d.data.iter().cloned()).collect();
+        let (stripe, inline) = match is_inline {
+            true => self.inline_stripe(s, &data).await.map(|(stripe, data)| (stripe, Some(data)))?,
+            false => (self.put_stripe(s, &inode, data, chunk).await?, None),
         };
         let mut st = inode.state.lock();
         if !self.is_current(s) {
@@ -198,13 +205,13 @@ impl Vfs {
             self.bury(vec![stripe]);
             return Err(Error::Io);
         }
-        d.landed = true;
+        flights.iter_mut().for_each(|d| d.landed = true);
         let len = stripe.len;
-        let end = st.unpublished.land(d.seq, stripe, inline);
+        let end = st.unpublished.land_all(flights.iter().map(|d| (d.seq, d.bytes() as u32)), stripe, inline);
         landed(&mut st, end);
         let recalled = !st.lease.may_cache();
         drop(st);
-        if !d.inline {
+        if !is_inline {
             self.landed(len);
         }
         if recalled {
@@ -217,7 +224,7 @@ impl Vfs {
     /// Flies buffered data: what fails is dropped, and recorded for the handles.
     async fn fly_buffered(&self, s: &Session, d: &mut Departed) {
         let _permit = self.telling(s, d.inode.ino, self.flights.acquire()).await;
-        if let Err(e) = self.fly(s, d, |_, _| {}).await {
+        if let Err(e) = self.fly(s, std::slice::from_mut(d), |_, _| {}).await {
             // First the error, then the end of the flight: who waits for it looks for errors then.
             self.record_error(s, &d.inode, e);
             d.buffered = false;

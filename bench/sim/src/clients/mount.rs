@@ -73,7 +73,8 @@ impl Mount {
                 let at = self.rng.below(self.open.len() as u64) as usize;
                 let file = self.open[at];
                 match which {
-                    33..64 => self.write(file).await,
+                    33..61 => self.write(file).await,
+                    61..64 => self.write_concurrently(file).await,
                     64..78 => self.read(file).await,
                     78..90 => self.fsync(file).await,
                     90..94 => self.truncate(file).await,
@@ -175,11 +176,20 @@ impl Mount {
 
     async fn write(&mut self, file: Open) {
         let (at, cells) = self.range();
-        let id = self.recorder.write_id();
-        let sync = self.rng.below(8) == 0;
+        let (sync, direct) = (self.rng.below(8) == 0, self.rng.below(4) == 0);
+        self.write_cells(file, at..at + cells, sync, direct).await;
+    }
+
+    /// Small direct writes in flight together, so that they share stripes.
+    async fn write_concurrently(&mut self, file: Open) {
+        let starts: Vec<u32> = (0..6).map(|slot| slot * 8 + self.rng.below(5) as u32).collect();
+        futures::future::join_all(starts.into_iter().map(|at| self.write_cells(file, at..at + 4, false, true))).await;
+    }
+
+    async fn write_cells(&self, file: Open, range: std::ops::Range<u32>, sync: bool, direct: bool) {
+        let (at, cells, id) = (range.start, range.end - range.start, self.recorder.write_id());
         let op = Op::Write { ino: ino_of(file.node), handle: file.handle.0, at, cells, id, sync };
         let data = content::make(id, at, cells);
-        let direct = self.rng.below(4) == 0;
         let call = self.recorder.call(self.number, op);
         let args = WriteArgs {
             node: file.node,

@@ -1,7 +1,7 @@
 //! read: dirty pages over flights over pending extents over the committed map over zeroes.
 //!
 //! What always holds: a read sees every write that returned before it; the layers are looked at in one critical section; stripes are read without any
-//! lock; what the devices no longer hold makes the map be read again, once.
+//! lock; what the devices no longer hold makes the map be read again, until it leads to the same failure twice.
 
 use crate::acquire::Mode;
 use crate::error;
@@ -10,12 +10,12 @@ use crate::inode::{Inode, State, chunks_of};
 use crate::types::{Error, ReadArgs, Result};
 use crate::vfs::{LoadedChunk, Vfs};
 use bytes::Bytes;
-use futures::future::try_join_all;
 use holdfast_meta_client::Use;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_client as objects;
-use holdfast_objstore_proto::StripeMeta;
+use holdfast_objstore_proto::gather::gather;
 use holdfast_objstore_proto::meta::{Attr, MappedExtent};
+use holdfast_objstore_proto::{StripeId, StripeMeta};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -31,6 +31,17 @@ pub(crate) enum Source {
 pub(crate) enum Layers {
     Ready(Vec<Source>),
     MapNeeded,
+}
+
+/// Stripe reads in flight for one request.
+const READ_DEPTH: usize = 256;
+
+/// Whether a read that failed on `stripe` should reload the map and retry. Compaction may move the data any number of times, but each move
+/// leads to a new stripe: only a second failure on the same stripe is final.
+fn may_have_moved(failed: &mut Vec<StripeId>, stripe: StripeId) -> bool {
+    let first = !failed.contains(&stripe);
+    failed.push(stripe);
+    first
 }
 
 static ZEROES: [u8; 64 << 10] = [0; 64 << 10];
@@ -116,17 +127,23 @@ impl Vfs {
             let inode = inode.clone();
             self.runtime.spawn(async move { me.prefetch(&inode, ahead.prefetch).await });
         }
-        let mut again = true;
+        let mut failed = Vec::new();
         let data = loop {
             let Some(sources) = self.layers(inode, &range, &wanted).await? else { return Ok(None) };
             match self.fetch(sources).await {
                 Ok(data) => break data,
                 // Repair may have moved or rewritten it since the map was read.
-                Err(objects::Error::Gone { stripe } | objects::Error::Lost { stripe, .. }) if again => {
+                Err(objects::Error::Gone { stripe } | objects::Error::Lost { stripe, .. }) if may_have_moved(&mut failed, stripe) => {
                     failpoint::reached("vfs.read_again");
                     tracing::debug!(%stripe, "gone or moved: reading the map again");
-                    again = false;
-                    inode.state.lock().map.forget();
+                    let map = &mut inode.state.lock().map;
+                    if ahead.hit {
+                        // A sequential reader will meet the other stale chunks next.
+                        map.forget();
+                    } else {
+                        map.epoch += 1;
+                        chunks_of(&range).for_each(|chunk| map.forget_chunk(chunk));
+                    }
                 }
                 Err(e) => return Err(error::from_objects(e)),
             }
@@ -156,17 +173,15 @@ impl Vfs {
         if let [Source::Stripe(stripe, range)] = &sources[..] {
             return self.objects.read(stripe, range.clone()).await;
         }
-        let stripes: Vec<_> = sources
-            .iter()
-            .filter_map(|s| if let Source::Stripe(m, r) = s { Some(self.objects.read(m, r.clone())) } else { None })
-            .collect();
-        let mut read = try_join_all(stripes).await?.into_iter();
+        let stripes: Vec<_> =
+            sources.iter().filter_map(|s| if let Source::Stripe(m, r) = s { Some((m, r.clone())) } else { None }).collect();
+        let mut read = gather(&stripes, READ_DEPTH, |stripe, range| self.objects.read(stripe, range)).await.into_iter();
         let mut out = Vec::new();
         for source in &sources {
             match source {
                 Source::Memory(data) => out.push(data.clone()),
                 Source::Hole(len) => zeroes(*len, &mut out),
-                Source::Stripe(..) => out.extend(read.next().expect("one answer per stripe")),
+                Source::Stripe(..) => out.extend(read.next().expect("one answer per stripe")?),
             }
         }
         Ok(out)
@@ -244,7 +259,8 @@ impl Vfs {
     async fn read_through(&self, inode: &Arc<Inode>, attr: &Attr, range: Range<u64>) -> Result<Vec<Bytes>> {
         let s = self.session().await?;
         let mut size = attr.size;
-        for again in [true, false] {
+        let mut failed = Vec::new();
+        loop {
             let range = range.start..range.end.min(size);
             if range.is_empty() {
                 return Ok(Vec::new());
@@ -252,13 +268,12 @@ impl Vfs {
             let extents = s.meta.extents(inode.ino, chunks_of(&range)).await.map_err(|e| self.meta_error(&s, e))?;
             match self.fetch(committed(&extents, range)).await {
                 Ok(data) => return Ok(data),
-                Err(objects::Error::Gone { .. } | objects::Error::Lost { .. }) if again => {
+                Err(objects::Error::Gone { stripe } | objects::Error::Lost { stripe, .. }) if may_have_moved(&mut failed, stripe) => {
                     size = s.meta.getattr(inode.ino).await.map_err(|e| self.meta_error(&s, e))?.0.size;
                 }
                 Err(e) => return Err(error::from_objects(e)),
             }
         }
-        unreachable!("the second turn returns")
     }
 }
 

@@ -4,6 +4,7 @@
 //! offset is chosen there too, whatever the kernel guessed.
 
 use crate::acquire::Mode;
+use crate::batch::BATCHED_WRITE_BYTES_MAX;
 use crate::garbage::Unnamed;
 use crate::handle::Handle;
 use crate::inode::{Inode, State};
@@ -42,6 +43,7 @@ impl Vfs {
                 return Err(Error::BadHandle);
             }
             h.check()?;
+            self.throttle_write(inode.ino, u32::try_from(a.data.len()).unwrap_or(u32::MAX)).await;
             inode.until(|st| (st.gate.is_none() && st.write_gate.is_none()).then_some(())).await;
         }
         let len = u32::try_from(a.data.len()).map_err(|_| Error::Invalid)?;
@@ -67,14 +69,14 @@ impl Vfs {
             let recalled = !a.from_cache && inode.state.lock().lease.writes_through();
             if recalled {
                 // What mappings have dirtied is older.
-                self.sync_inode(inode).await?;
+                Box::pin(self.sync_inode(inode)).await?;
             }
             let through = recalled || matches!(self.hold(inode, Use::Write).await?, Mode::Through(_));
             if void() {
                 return Err(Error::Io);
             }
             if through {
-                if !self.write_through(inode, offset, &a.data, a.kill_suidgid).await? {
+                if !Box::pin(self.write_through(inode, offset, &a.data, a.kill_suidgid)).await? {
                     continue;
                 }
                 if handle.as_ref().is_none_or(|h| h.is_cached()) {
@@ -97,7 +99,7 @@ impl Vfs {
                 continue;
             }
             match &handle {
-                Some(h) if synced || followed => self.sync_for(h).await?,
+                Some(h) if synced || followed => Box::pin(self.sync_for(h)).await?,
                 _ => self.bound_pending(inode).await,
             }
             break;
@@ -180,7 +182,7 @@ impl Vfs {
         while from < a.data.len() {
             let data = a.data.slice(from..a.data.len().min(from + STRIPE_BYTES_MAX as usize));
             let len = data.len() as u64;
-            let (mut departed, below) = {
+            let (departed, below) = {
                 let mut guard = inode.state.lock();
                 let st = &mut *guard;
                 if !st.lease.may_buffer() {
@@ -201,8 +203,12 @@ impl Vfs {
                 (departed, below)
             };
             self.launch(&s, below);
-            let landed = |st: &mut State, end: Option<u64>| st.wrote(end.unwrap_or(0), self.now(), a.kill_suidgid);
-            self.fly(&s, &mut departed, landed).await?;
+            if !departed.inline && departed.bytes() <= BATCHED_WRITE_BYTES_MAX {
+                self.write_batched(&s, inode, departed, a.kill_suidgid).await?;
+            } else {
+                let landed = |st: &mut State, end: Option<u64>| st.wrote(end.unwrap_or(0), self.now(), a.kill_suidgid);
+                Box::pin(self.fly(&s, &mut [departed], landed)).await?;
+            }
             from += len as usize;
         }
         Ok(true)

@@ -1,5 +1,6 @@
 //! One binary of integration tests: a mount over `Local` metadata and the `Fake` object cluster.
 
+mod batching;
 mod closed;
 mod coherence;
 mod counts;
