@@ -103,6 +103,8 @@ pub struct MapCache {
     pub chunks: HashMap<u32, u64>,
     /// Raised by whatever makes a map read under way stale.
     pub epoch: u64,
+    /// Extents published into the cache since the file was last read.
+    pub unread: usize,
     /// Chunks of which a place was laid with bytes kept; all that have some are among them.
     inline: BTreeSet<u32>,
 }
@@ -110,6 +112,7 @@ pub struct MapCache {
 impl MapCache {
     pub fn forget(&mut self) {
         self.epoch += 1;
+        self.unread = 0;
         self.tree.clear();
         self.chunks.clear();
         self.inline.clear();
@@ -158,6 +161,7 @@ impl MapCache {
             if place.inline.is_some() {
                 self.inline.insert(chunk);
             }
+            self.unread += 1;
             self.tree.insert(offset, place, |_| {});
         }
     }

@@ -20,6 +20,9 @@ use std::sync::Arc;
 /// Tries when the number turns out to be another's.
 const NUMBER_TRIES: usize = 3;
 
+/// A file that takes this many writes without a read no longer has its cached map kept up to date.
+const UNREAD_EXTENTS_MAX: usize = 8192;
+
 /// What one Publish will say.
 struct Snapshot {
     extents: Vec<Extent>,
@@ -248,8 +251,8 @@ impl Vfs {
             // Read again when it is needed, from where it is by then.
             map.forget_inline();
         }
-        if map.tree.len() > 2 * self.config.map_extents_max {
-            // The cache counts extents when it loads them, not as overwrites split them.
+        // The cache counts extents when it loads them, not as overwrites split them, so their growth is bounded here.
+        if map.unread > UNREAD_EXTENTS_MAX || map.tree.len() > 2 * self.config.map_extents_max {
             map.forget();
         }
         // What was overwritten while the Publish was on its way is not in the pending tree any more, but it is in metadata's map, under a

@@ -112,6 +112,7 @@ impl Vfs {
                 return Ok(None);
             }
             st.reading += 1;
+            st.map.unread = 0;
             st.kept_meanwhile(&range);
             Reading(inode)
         };
