@@ -52,6 +52,9 @@ impl DiskError {
     pub fn is_silent(&self) -> bool {
         self.errno() == libc::ETIMEDOUT
     }
+    pub fn is_unsupported(&self) -> bool {
+        matches!(self.errno(), libc::EOPNOTSUPP | libc::ENOSYS)
+    }
     pub fn is_not_found(&self) -> bool {
         self.errno() == libc::ENOENT
     }
@@ -113,6 +116,27 @@ pub trait File: Send + Sync + 'static {
     fn flush(&self) -> BoxFuture<'_, Result<()>>;
     /// Also makes the file's length and block map stable (fsync, not fdatasync): after `set_len` and zero-fill.
     fn flush_all(&self) -> BoxFuture<'_, Result<()>>;
+    /// Makes this file's completed writes stable, including writes to holes and to allocated but unwritten blocks.
+    /// Those change the file's block map, which a flush through another file of the domain does not commit.
+    fn flush_own(&self) -> BoxFuture<'_, Result<()>> {
+        self.flush_all()
+    }
+    /// Grows the file to `len` bytes without writing. The new bytes are unspecified. Blocks.
+    fn extend(&self, len: u64) -> Result<()> {
+        self.set_len(len)
+    }
+    /// Reserves space for a range inside the file and keeps its contents. Fails with `EOPNOTSUPP` where that is impossible. Blocks.
+    fn allocate(&self, _offset: u64, _len: u64) -> Result<()> {
+        Err(DiskError::Io { call: "fallocate", path: self.path().into(), errno: libc::EOPNOTSUPP })
+    }
+    /// Frees the space of a range, which then reads as zeroes. Fails with `EOPNOTSUPP` where that is impossible. Blocks.
+    fn deallocate(&self, _offset: u64, _len: u64) -> Result<()> {
+        Err(DiskError::Io { call: "fallocate", path: self.path().into(), errno: libc::EOPNOTSUPP })
+    }
+    /// Bytes that the file occupies on its device. Blocks.
+    fn allocated(&self) -> Result<u64> {
+        self.len()
+    }
     /// Identifies the flush domain: two files of one domain share one flush.
     fn domain(&self) -> DomainId;
 }

@@ -1,7 +1,7 @@
 //! The doors over the machine: direct I/O through io_uring or in place, flush domains, the machine's clock.
 //!
 //! What always holds: a request that is alone on its thread is served by the blocking call at once; with more in hand its
-//! thread's ring serves them (see [`ring`]). Threads without a ring always use the blocking call. Buffers live in the
+//! thread's ring serves them (see [`ring`]). Without io_uring, worker threads take the place of the ring. Buffers live in the
 //! ring's slot table until the kernel is done with them, whoever drops the future. A failed flush poisons its domain.
 //! What it leaves out: retries, caching, anything about what the bytes mean.
 
@@ -12,6 +12,7 @@ mod domain;
 mod file;
 mod lanes;
 mod mounts;
+mod pool;
 pub mod probe;
 pub mod ring;
 pub mod runtime;

@@ -126,6 +126,19 @@ impl File for SeenFile {
             self.0.end("flush_all", done)
         })
     }
+    fn allocate(&self, offset: u64, len: u64) -> Result<()> {
+        self.0.trace.note(format_args!("allocate {} +{offset} {len}", self.path().display()));
+        self.0.power.step();
+        self.0.file.allocate(offset, len)
+    }
+    fn deallocate(&self, offset: u64, len: u64) -> Result<()> {
+        self.0.trace.note(format_args!("deallocate {} +{offset} {len}", self.path().display()));
+        self.0.power.step();
+        self.0.file.deallocate(offset, len)
+    }
+    fn allocated(&self) -> Result<u64> {
+        self.0.file.allocated()
+    }
     fn domain(&self) -> DomainId {
         self.0.file.domain()
     }

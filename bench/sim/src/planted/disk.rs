@@ -76,6 +76,9 @@ impl File for UnflushedFile {
     fn flush(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(std::future::ready(Ok(())))
     }
+    fn flush_own(&self) -> BoxFuture<'_, Result<()>> {
+        self.flush()
+    }
     fn flush_all(&self) -> BoxFuture<'_, Result<()>> {
         self.0.flush_all()
     }

@@ -31,6 +31,7 @@ fn table(s: &Value) -> String {
     line("cluster", text(&s["cluster"]));
     line("code", format!("{} (kernel {})", text(&s["code"]), text(&s["codec_kernel"])));
     line("format", format_line(s));
+    line("io engine", text(&s["io_engine"]));
     line("s3", text(&s["address"]));
     line("mounts", s["mounts"].as_array().map_or("-".into(), |m| m.iter().map(text).collect::<Vec<_>>().join(" ")));
     line(

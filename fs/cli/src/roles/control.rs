@@ -139,6 +139,7 @@ impl Control for Cluster {
             "repair": r.repair.progress(),
             "scrub": r.repair.scrub_status(),
             "reconcile": r.reconciler.progress(),
+            "io_engine": r.io_engine,
             "codec_kernel": holdfast_objstore_ec::kernel_name(),
         })
     }

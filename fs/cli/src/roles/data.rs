@@ -101,6 +101,8 @@ pub struct Running {
     pub unconfirmed: Arc<AtomicBool>,
     /// Once the metadata's state has failed: what is to be done.
     pub way_out: OnceLock<String>,
+    /// How the data thread makes concurrent disk calls.
+    pub io_engine: &'static str,
     /// The data thread's runtime.
     pub data: tokio::runtime::Handle,
 }
@@ -423,6 +425,7 @@ async fn open(plan: Plan) -> anyhow::Result<Opened> {
         debt,
         unconfirmed,
         way_out: OnceLock::new(),
+        io_engine: real::runtime::io_engine(),
         data: tokio::runtime::Handle::current(),
     };
     let running = Arc::new(running);

@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::ffi::CString;
 use std::fs::OpenOptions;
 use std::io::Write;
+use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -230,11 +231,15 @@ impl Disk for RealDisk {
         let group = self.group(&file, direct);
         let meta = file.metadata().map_err(|e| io("stat", path, e))?;
         let (len, device) = if meta.is_file() { (meta.len(), meta.dev()) } else { (u64::MAX, meta.rdev()) };
+        if len == 0 {
+            super::sys::disable_copy_on_write(file.as_raw_fd());
+        }
         Ok(Arc::new(RealFile(Arc::new(Handle {
             file,
             path: path.to_path_buf(),
             device,
             group,
+            own_group: FlushGroup::new(self.shared.metrics.flush_waiters.clone()),
             metrics: self.shared.metrics.clone(),
             len: AtomicU64::new(len),
             grown: AtomicU64::new(0),

@@ -1,10 +1,11 @@
 //! Which files of the machine share a flush.
 //!
 //! What always holds: files share a domain only where one fdatasync provably flushes the whole device: ext4 with barriers on, without data
-//! journalling, opened for direct I/O. Everything else is a domain per file. On xfs a copy of a folder, also of one in use, may share extents with it
+//! journalling, with confirmed direct I/O. Everything else is a domain per file. On xfs a copy of a folder, also of one in use, may share extents with it
 //! (reflinks): the next write there changes the file's map, and another file's fdatasync does not make that durable.
 
 use super::MountLine;
+use crate::units::BLOCK;
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
@@ -25,11 +26,24 @@ pub(super) fn shared_device(file: &File) -> Option<u64> {
     if unsafe { libc::fstatfs(file.as_raw_fd(), &mut fs) } != 0 {
         return None;
     }
-    if fs.f_type as i64 != EXT4_MAGIC {
+    if fs.f_type as i64 != EXT4_MAGIC || !confirms_direct_io(file) {
         return None;
     }
     let mounts = super::mounts().ok()?;
     flushes_whole_device(&mounts, meta.dev()).then_some(meta.dev())
+}
+
+/// Whether the kernel confirms that block-aligned I/O on this file bypasses the page cache.
+///
+/// ext4 accepts O_DIRECT and then buffers the I/O of files that are encrypted or have journalled data. Only the file's own flush
+/// writes those pages out. Kernels before 6.1 cannot confirm anything.
+fn confirms_direct_io(file: &File) -> bool {
+    // SAFETY: statx is plain data; zero is a valid value of it.
+    let mut stat: libc::statx = unsafe { std::mem::zeroed() };
+    // SAFETY: the descriptor is open, the path is a C string and `stat` is a valid place for the answer.
+    let result = unsafe { libc::statx(file.as_raw_fd(), c"".as_ptr(), libc::AT_EMPTY_PATH, libc::STATX_DIOALIGN, &mut stat) };
+    let fits = |alignment: u32| (1..=BLOCK as u32).contains(&alignment);
+    result == 0 && stat.stx_mask & libc::STATX_DIOALIGN != 0 && fits(stat.stx_dio_offset_align) && fits(stat.stx_dio_mem_align)
 }
 
 /// Whether every mount of `dev` is ext4 with options under which one file's fdatasync flushes all.

@@ -2,9 +2,11 @@
 //!
 //! What always holds: a call goes in place when this thread has at most one request in hand and nothing in its ring, or has no
 //! ring; else through the ring, as do long calls that no request waits for. Calls made side by side have a ring of their own. A flush runs detached: dropping the future that led it changes nothing for the others.
+//! Without io_uring, the worker threads of [`super::pool`] take the calls that would go through the ring.
 //! What it leaves out: opening ([`super::disk`]).
 
 use super::disk::skip_flush;
+use super::pool::{self, Pool};
 use super::ring::{self, Ring};
 use super::sys;
 use crate::BoxFuture;
@@ -18,6 +20,7 @@ use bytes::Bytes;
 use io_uring::{opcode, squeue, types};
 use std::future::poll_fn;
 use std::os::fd::{AsRawFd, RawFd};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -29,6 +32,8 @@ pub(super) struct Handle {
     /// `st_dev` of a file, `st_rdev` of a block device: what hangs together.
     pub device: u64,
     pub group: Arc<FlushGroup>,
+    /// Batches the callers of `flush_own`.
+    pub own_group: Arc<FlushGroup>,
     pub metrics: Metrics,
     /// Length as last seen: a write beyond it changes what only the file's own flush makes stable.
     pub len: AtomicU64,
@@ -125,21 +130,29 @@ impl Handle {
         self.metrics.errors.inc();
         let e = std::io::Error::from_raw_os_error(-result);
         tracing::error!(path = %self.path.display(), error = %e, "flush failed; its flush domain is out of service");
-        Err(format!("flush of {}: {e}", self.path.display()))
+        let why = format!("flush of {}: {e}", self.path.display());
+        self.group.poison(why.clone());
+        Err(why)
     }
 
     /// The end of this file's own fsync: a failure is final for the domain.
     fn synced(&self, result: i32) {
-        if result != -libc::ECANCELED
-            && let Err(why) = self.outcome(result)
-        {
-            self.group.poison(why);
+        if result != -libc::ECANCELED {
+            drop(self.outcome(result));
         }
     }
 
     fn error(&self, call: &'static str, result: i32) -> DiskError {
         self.metrics.errors.inc();
         DiskError::Io { call, path: self.path.clone(), errno: -result }
+    }
+
+    fn fallocate(&self, mode: i32, offset: u64, len: u64) -> Result<()> {
+        self.check()?;
+        match sys::fallocate(self.fd(), mode | libc::FALLOC_FL_KEEP_SIZE, offset, len) {
+            0 => Ok(()),
+            e => Err(DiskError::Io { call: "fallocate", path: self.path.clone(), errno: -e }),
+        }
     }
 
     pub(super) fn check(&self) -> Result<()> {
@@ -150,18 +163,31 @@ impl Handle {
 /// Bytes from which a call that no request waits for must not hold up its thread.
 const BULK_BYTES: usize = 64 << 10;
 
-/// The ring to use now, or `None` for a call in place. `bulky`: it may take long; with no request in hand it is background
+/// Where a call is made.
+enum Route {
+    InPlace,
+    Ring(Arc<Ring>),
+    Pool(Arc<Pool>),
+}
+
+/// The way to use now. `bulky`: it may take long; with no request in hand it is background
 /// work (zero-fill, a checkpoint), and the next request should find the thread free.
-fn route(h: &Handle, bulky: bool) -> Option<Arc<Ring>> {
+fn route(h: &Handle, bulky: bool) -> Route {
     let hands = exec::in_hand();
     let ring_only = h.ring_only.load(Ordering::Relaxed);
+    let must_not_block = ring_only || hands > 1 || (hands == 0 && bulky);
     let beside = (exec::is_side_by_side() && !ring_only).then(ring::beside).flatten();
-    let ring = beside.or_else(|| ring::current().filter(|r| ring_only || hands > 1 || (hands == 0 && bulky) || !r.idle()));
-    match ring {
-        Some(_) => h.metrics.ring_ops.inc(),
-        None => h.metrics.blocking_ops.inc(),
+    let route = match (beside, ring::current()) {
+        (Some(ring), _) => Route::Ring(ring),
+        (None, Some(ring)) if must_not_block || !ring.idle() => Route::Ring(ring),
+        (None, Some(_)) => Route::InPlace,
+        (None, None) => pool::current().filter(|pool| must_not_block || !pool.idle()).map_or(Route::InPlace, Route::Pool),
     };
-    ring
+    match route {
+        Route::Ring(_) => h.metrics.ring_ops.inc(),
+        Route::InPlace | Route::Pool(_) => h.metrics.blocking_ops.inc(),
+    };
+    route
 }
 
 fn lost() -> ! {
@@ -180,9 +206,15 @@ impl RealFile {
         let (mut got, mut again, mut in_place) = (0, false, false);
         while got < want {
             let at = offset + got as u64;
-            let result = match route(h, want >= BULK_BYTES).filter(|_| !in_place) {
-                None => sys::pread(h.fd(), &mut buf[got..], at),
-                Some(ring) => {
+            let result = match if in_place { Route::InPlace } else { route(h, want >= BULK_BYTES) } {
+                Route::InPlace => sys::pread(h.fd(), &mut buf[got..], at),
+                Route::Pool(pool) => {
+                    let file = h.clone();
+                    let result;
+                    (result, buf) = pool.run(h.device, move || (sys::pread(file.fd(), &mut buf[got..], at), buf)).await;
+                    result
+                }
+                Route::Ring(ring) => {
                     let rest = &mut buf[got..];
                     let len = rest.len().min(sys::CALL_BYTES_MAX) as u32;
                     let entry = opcode::Read::new(types::Fd(h.fd()), rest.as_mut_ptr(), len).offset(at).build();
@@ -233,9 +265,15 @@ impl RealFile {
         while done < want {
             let at = offset + done as u64;
             sys::vectors(&parts, done, &mut iov.0);
-            let result = match route(h, want >= BULK_BYTES).filter(|_| !in_place) {
-                None => sys::pwritev(h.fd(), &iov.0, at),
-                Some(ring) => {
+            let result = match if in_place { Route::InPlace } else { route(h, want >= BULK_BYTES) } {
+                Route::InPlace => sys::pwritev(h.fd(), &iov.0, at),
+                Route::Pool(pool) => {
+                    let file = h.clone();
+                    let result;
+                    (result, parts, iov) = pool.run(h.device, move || (sys::pwritev(file.fd(), &iov.0, at), parts, iov)).await;
+                    result
+                }
+                Route::Ring(ring) => {
                     let fd = types::Fd(h.fd());
                     // One part needs no vectors: the kernel then has nothing to copy in.
                     let entry = match iov.0.as_slice() {
@@ -262,13 +300,15 @@ impl RealFile {
             }
         }
         h.group.wrote();
+        h.own_group.wrote();
         Ok(())
     }
 
-    async fn flush_domain(&self) -> Result<()> {
+    /// Waits for an fdatasync by any member of `group`.
+    async fn flush_with(&self, group: &Arc<FlushGroup>, bulky: bool) -> Result<()> {
         let h = &self.0;
         h.check()?;
-        let mut ticket = h.group.ticket_for_written();
+        let mut ticket = group.ticket_for_written();
         loop {
             let running = match poll_fn(|cx| ticket.poll_turn(cx)).await {
                 Turn::Served(Ok(())) => return Ok(()),
@@ -280,9 +320,13 @@ impl RealFile {
                 continue;
             }
             h.metrics.flushes.inc();
-            match route(h, false) {
-                None => running.finish(h.outcome(sys::fdatasync(h.fd()))),
-                Some(ring) => {
+            match route(h, bulky) {
+                Route::InPlace => running.finish(h.outcome(sys::fdatasync(h.fd()))),
+                Route::Pool(pool) => {
+                    let file = h.clone();
+                    drop(pool.run(h.device, move || running.finish(file.outcome(sys::fdatasync(file.fd())))));
+                }
+                Route::Ring(ring) => {
                     // A ring that died just now drops the duty, and this loop takes it up again in place.
                     drop(ring.call_detached(h.fdatasync_entry(), Cargo::Flush(h.clone(), running)));
                 }
@@ -298,13 +342,23 @@ impl RealFile {
             return Ok(());
         }
         h.metrics.flushes.inc();
-        let mut result = -libc::ECANCELED;
-        if let Some(ring) = route(h, true) {
-            let entry = opcode::Fsync::new(types::Fd(h.fd())).build();
-            if let Ok(call) = ring.call(entry, Cargo::Sync(h.clone())) {
-                result = call.await.0;
+        let mut result = match route(h, true) {
+            Route::InPlace => -libc::ECANCELED,
+            Route::Ring(ring) => match ring.call(opcode::Fsync::new(types::Fd(h.fd())).build(), Cargo::Sync(h.clone())) {
+                Ok(call) => call.await.0,
+                Err(_) => -libc::ECANCELED,
+            },
+            Route::Pool(pool) => {
+                let file = h.clone();
+                let sync = move || {
+                    let result = sys::fsync(file.fd());
+                    // A failure must poison the domain even if this future was dropped.
+                    file.synced(result);
+                    result
+                };
+                pool.run(h.device, sync).await
             }
-        }
+        };
         if matches!(-result, libc::ECANCELED | libc::EINTR | libc::EAGAIN) {
             result = sys::fsync(h.fd());
         }
@@ -354,12 +408,32 @@ impl File for RealFile {
             if self.0.grown.load(Ordering::Acquire) > self.0.grown_stable.load(Ordering::Acquire) {
                 return self.sync().await;
             }
-            self.flush_domain().await
+            self.flush_with(&self.0.group, false).await
         })
     }
 
     fn flush_all(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(self.sync())
+    }
+
+    fn flush_own(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            self.flush_with(&self.0.own_group, true).await?;
+            // A flush through another file may have failed meanwhile and lost these writes from the device's cache.
+            self.0.check()
+        })
+    }
+
+    fn allocate(&self, offset: u64, len: u64) -> Result<()> {
+        self.0.fallocate(0, offset, len)
+    }
+
+    fn deallocate(&self, offset: u64, len: u64) -> Result<()> {
+        self.0.fallocate(libc::FALLOC_FL_PUNCH_HOLE, offset, len)
+    }
+
+    fn allocated(&self) -> Result<u64> {
+        Ok(self.0.file.metadata().map_err(|e| super::disk::io("stat", &self.0.path, e))?.blocks() * 512)
     }
 
     fn domain(&self) -> DomainId {

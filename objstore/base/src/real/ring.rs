@@ -79,7 +79,7 @@ pub(super) struct Call {
 
 /// Gives this thread a ring, driven by a task of the current-thread runtime it is called in; does nothing when it has one.
 ///
-/// Fails when called outside a runtime, or where the kernel has no io_uring: disk calls are then made in place.
+/// Fails when called outside a runtime, or where the kernel has no io_uring: worker threads then make the disk calls.
 pub fn install() -> io::Result<()> {
     if current().is_some() {
         return Ok(());
@@ -437,7 +437,7 @@ impl Future for Driver {
                     return Poll::Pending;
                 }
                 Err(e) => {
-                    tracing::error!(error = %e, "io_uring failed; this thread goes on with blocking calls");
+                    tracing::error!(error = %e, "io_uring failed; this thread goes on with worker threads");
                     self.ring.shut_down();
                     return Poll::Ready(());
                 }

@@ -3,7 +3,7 @@
 //! What always holds: everything the future spawns runs on that one thread; the ring is drained before `block_on` returns. A device that hangs
 //! keeps a thread for as long: [`part`] leaves it behind.
 
-use super::ring;
+use super::{pool, ring};
 use std::io;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -14,12 +14,18 @@ const PARTING: Duration = Duration::from_secs(5);
 /// Runs `future` to its end on this thread, in a runtime of its own with a ring. Without io_uring it runs too, and says so.
 pub fn block_on<F: Future>(future: F) -> io::Result<F::Output> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    Ok(runtime.block_on(async move {
+    let work = async move {
         if let Err(e) = ring::install() {
-            tracing::warn!(error = %e, "no io_uring here: disk calls block their thread");
+            tracing::info!(error = %e, "io_uring is unavailable; disk I/O uses worker threads");
         }
         future.await
-    }))
+    };
+    Ok(pool::scope(move || runtime.block_on(work)))
+}
+
+/// The I/O engine of the calling runtime thread: `io_uring` or `threads`.
+pub fn io_engine() -> &'static str {
+    if ring::current().is_some() { "io_uring" } else { "threads" }
 }
 
 /// Starts a named thread (at most 15 bytes of the name are shown by the system) that runs the future `make` returns, as [`block_on`] does.

@@ -49,6 +49,35 @@ pub(super) fn fsync(fd: RawFd) -> i32 {
     retry(|| unsafe { libc::fsync(fd) as isize })
 }
 
+/// fallocate.
+pub(super) fn fallocate(fd: RawFd, mode: i32, offset: u64, len: u64) -> i32 {
+    // SAFETY: no memory is involved.
+    retry(|| unsafe { libc::fallocate(fd, mode, offset as i64, len as i64) as isize })
+}
+
+/// Asks btrfs to overwrite this empty file in place (`chattr +C`), so that overwrites need no free space.
+/// Other filesystems refuse or ignore the flag.
+pub(super) fn disable_copy_on_write(fd: RawFd) {
+    const FS_NOCOW_FL: libc::c_int = 0x0080_0000;
+    const FS_COMPR_FL: libc::c_int = 0x4;
+    const FS_NOCOMP_FL: libc::c_int = 0x400;
+    // The request numbers declare a long, which FUSE copies whole. Filesystems use only the leading int.
+    let mut flags: [libc::c_int; 2] = [0; 2];
+    // SAFETY: `flags` is valid for the size that both requests declare.
+    unsafe {
+        if libc::ioctl(fd, libc::FS_IOC_GETFLAGS, flags.as_mut_ptr()) != 0 {
+            return;
+        }
+        // btrfs refuses the flag while the file has an inherited compression setting.
+        if flags[0] & (FS_COMPR_FL | FS_NOCOMP_FL) != 0 {
+            flags[0] &= !(FS_COMPR_FL | FS_NOCOMP_FL);
+            libc::ioctl(fd, libc::FS_IOC_SETFLAGS, flags.as_ptr());
+        }
+        flags[0] |= FS_NOCOW_FL;
+        libc::ioctl(fd, libc::FS_IOC_SETFLAGS, flags.as_ptr());
+    }
+}
+
 /// What is left of `parts` after `done` bytes, as vectors for one call.
 pub(super) fn vectors(parts: &[Bytes], mut done: usize, out: &mut Vec<libc::iovec>) {
     out.clear();

@@ -182,6 +182,7 @@ impl Volume {
             file,
             path: path.to_path_buf(),
             group: FlushGroup::new(metrics.flush_waiters.clone()),
+            own_group: FlushGroup::new(metrics.flush_waiters.clone()),
             metrics: metrics.clone(),
             len: AtomicU64::new(u64::MAX),
             grown: AtomicU64::new(0),

@@ -62,7 +62,16 @@ fn applies(names: &BTreeMap<std::path::PathBuf, Node>, change: &[(std::path::Pat
 fn torn(old: &Inode, rng: &mut Rng) -> Inode {
     let len = if old.len != old.stable_len && rng.coin() { old.len } else { old.stable_len };
     let mut cells = BTreeMap::new();
+    for (at, block) in &old.punched {
+        if rng.coin() {
+            cells.insert(*at, Cell { stable: Some(block.clone()), versions: Vec::new() });
+        }
+    }
     for (at, cell) in &old.cells {
+        if cell.stable.is_none() && cell.versions.is_empty() {
+            // Allocated and never written.
+            cells.entry(*at).or_default();
+        }
         let pick = rng_pick(cell, rng);
         if let Some(block) = pick
             && *at < len.div_ceil(BLOCK as u64)

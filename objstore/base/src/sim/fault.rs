@@ -39,6 +39,11 @@ impl SimDisk {
         self.shared.state.lock().faults.capacity = bytes;
     }
 
+    /// Overwrites and writes to allocated blocks need free space too, as on ZFS.
+    pub fn copy_on_write(&self, on: bool) {
+        self.shared.state.lock().faults.copy_on_write = on;
+    }
+
     /// Flushes say Ok and make nothing stable, like a drive that lies.
     pub fn lying_flush(&self, on: bool) {
         self.shared.state.lock().faults.lying = on;

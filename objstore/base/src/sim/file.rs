@@ -5,13 +5,14 @@
 //! whoever waits for it drives it.
 
 use super::disk::{Shared, fail};
-use super::state::{Block, Flight, State, block_of, zero};
+use super::state::{Block, Cell, Flight, State, block_of, zero};
 use crate::BoxFuture;
 use crate::buf::{AlignedBuf, is_aligned};
 use crate::disk::{DiskError, DomainId, File, Result};
 use crate::flush::{FlushGroup, Ticket, Turn};
 use crate::units::BLOCK;
 use bytes::Bytes;
+use std::collections::btree_map::Entry;
 use std::future::poll_fn;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -142,7 +143,7 @@ impl SimFile {
                 return Err(self.error("write", errno));
             }
             if let Some(capacity) = s.faults.capacity {
-                let cells = s.inodes.get(&self.id).map(|i| &i.cells);
+                let cells = s.inodes.get(&self.id).map(|i| &i.cells).filter(|_| !s.faults.copy_on_write);
                 let fresh = blocks.iter().filter(|(at, _)| !cells.is_some_and(|c| c.contains_key(at))).count() as u64;
                 if fresh > 0 && (s.allocated + fresh) * BLOCK as u64 > capacity {
                     return Err(self.error("write", libc::ENOSPC));
@@ -296,6 +297,44 @@ impl File for SimFile {
 
     fn flush_all(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(self.wait_for_flush(true))
+    }
+
+    fn allocate(&self, offset: u64, len: u64) -> Result<()> {
+        self.check()?;
+        let s = &mut *self.shared.state.lock();
+        s.step().map_err(|e| self.error("fallocate", e))?;
+        let inode = s.inodes.get_mut(&self.id).ok_or_else(|| self.error("fallocate", libc::EIO))?;
+        // Like ext4, a call that runs out of space keeps the blocks it got.
+        for at in offset / BLOCK as u64..(offset + len).div_ceil(BLOCK as u64) {
+            if let Entry::Vacant(hole) = inode.cells.entry(at) {
+                if s.faults.capacity.is_some_and(|capacity| (s.allocated + 1) * BLOCK as u64 > capacity) {
+                    return Err(self.error("fallocate", libc::ENOSPC));
+                }
+                hole.insert(Cell::default());
+                s.allocated += 1;
+            }
+        }
+        Ok(())
+    }
+
+    fn deallocate(&self, offset: u64, len: u64) -> Result<()> {
+        self.check()?;
+        let s = &mut *self.shared.state.lock();
+        s.step().map_err(|e| self.error("fallocate", e))?;
+        let inode = s.inodes.get_mut(&self.id).ok_or_else(|| self.error("fallocate", libc::EIO))?;
+        for at in offset.div_ceil(BLOCK as u64)..(offset + len) / BLOCK as u64 {
+            if let Some(cell) = inode.cells.remove(&at) {
+                inode.dirty.remove(&at);
+                inode.punched.extend(cell.stable.map(|block| (at, block)));
+                s.allocated = s.allocated.saturating_sub(1);
+            }
+        }
+        Ok(())
+    }
+
+    fn allocated(&self) -> Result<u64> {
+        let s = self.shared.state.lock();
+        s.inodes.get(&self.id).map(|i| (i.cells.len() * BLOCK) as u64).ok_or_else(|| fail("stat", &self.path, libc::EIO))
     }
 
     fn domain(&self) -> DomainId {

@@ -56,6 +56,8 @@ pub(super) struct Inode {
     pub cells: BTreeMap<u64, Cell>,
     /// Cells with versions.
     pub dirty: BTreeSet<u64>,
+    /// Former contents of deallocated blocks. A power cut may bring them back until the file's own flush.
+    pub punched: BTreeMap<u64, Block>,
     pub mode: u32,
 }
 
@@ -102,6 +104,7 @@ pub(super) struct Faults {
     pub held_writes: Option<Vec<Waker>>,
     /// Bytes.
     pub capacity: Option<u64>,
+    pub copy_on_write: bool,
 }
 
 pub(super) struct State {
@@ -228,6 +231,7 @@ impl State {
         for (id, (len, grown)) in own {
             if let Some(inode) = self.inodes.get_mut(id) {
                 (inode.stable_len, inode.stable_grown) = (*len, *grown);
+                inode.punched.clear();
             }
         }
     }

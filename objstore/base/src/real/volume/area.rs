@@ -1,6 +1,6 @@
 //! A large file of a volume: runs of units, read and written through the device's one descriptor.
 //!
-//! What always holds: what a file grows by is zeroed before the file has it, so no byte of a former owner is ever seen; one flush
+//! What always holds: what a file grows by is zeroed before the file has it, except with `File::extend`; one flush
 //! domain for all files of a device. What it leaves out: writes in flight while their file is removed or cut; nobody does that.
 
 use super::Volume;
@@ -99,7 +99,7 @@ impl Area {
     }
 
     /// Makes the file at least `to` bytes long. Blocks.
-    fn grow(&self, to: u64) -> Result<()> {
+    fn grow(&self, to: u64, zeroed: bool) -> Result<()> {
         let _one = self.shape.resizing.lock();
         let len = self.known_len("write")?;
         if to <= len {
@@ -111,7 +111,7 @@ impl Area {
         let mut grown = Layout { len: 0, runs: self.shape.layout.lock().runs.clone(), removed: false };
         taken.iter().for_each(|r| grown.add(*r));
         let mut at = len;
-        while at < to {
+        while zeroed && at < to {
             let (unit, within, bytes) = grown.find(at).expect("as many units as the length needs");
             let n = bytes.min(to - at);
             if let Err(e) = self.volume.zero(self.volume.header.unit_at(unit) + within, n) {
@@ -188,7 +188,7 @@ impl Area {
         }
         let end = offset.checked_add(want as u64).ok_or_else(|| self.error("write", libc::EFBIG))?;
         if end > self.known_len("write")? {
-            self.grow(end)?;
+            self.grow(end, true)?;
         }
         let mut done = 0;
         while done < want {
@@ -234,7 +234,7 @@ impl File for Area {
         }
         let now = self.known_len("truncate")?;
         if len > now {
-            self.grow(len)
+            self.grow(len, true)
         } else if len < now {
             self.shrink(len)
         } else {
@@ -262,6 +262,15 @@ impl File for Area {
             self.volume.raw.flush().await?;
             commit(&self.volume).await
         })
+    }
+    fn flush_own(&self) -> BoxFuture<'_, Result<()>> {
+        self.flush()
+    }
+    fn extend(&self, len: u64) -> Result<()> {
+        if !len.is_multiple_of(BLOCK as u64) {
+            return Err(self.error("truncate", libc::EINVAL));
+        }
+        self.grow(len, false)
     }
     fn domain(&self) -> DomainId {
         self.volume.raw.domain()
