@@ -4,12 +4,15 @@
 //! with where it lies and which life of which log it belongs to. Records are ordered by sequence number, which is the order
 //! of their positions. What a crash may take is a suffix of that order, and only what no [`Log::flush`] had covered. A
 //! block that holds an answered record is never written again in that life of its segment. A failed write or flush takes
-//! the log out of service for good; what it holds stays readable.
+//! the log out of service for good; what it holds stays readable. A write that only lacks space is retried instead.
 //! What it leaves out: what records mean, which of them are alive, and the lock against a second process.
 //!
 //! The bytes are drawn in docs/formats/log.md.
 
+mod allocation;
 mod checkpoint;
+mod create;
+mod no_space;
 mod config;
 mod dump;
 mod error;
@@ -29,7 +32,7 @@ mod writer;
 mod tests;
 
 pub use checkpoint::Mark;
-pub use config::{Blocking, Config, OnCorruption};
+pub use config::{Allocation, Blocking, Config, OnCorruption};
 pub use dump::{Describe, dump, identity};
 pub use error::{Error, Fault, Recovery, Result, Torn};
 pub use format::head::{Head, KIND_MAX, META_BYTES_MAX, META_BYTES_ONE_BLOCK, PAYLOAD_BYTES_MAX};

@@ -3,6 +3,7 @@
 use super::format::DATA_START;
 use super::writer::Need;
 use super::{Error, Result};
+use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
 use holdfast_objstore_base::units::{BLOCK, MIB};
 
 /// Limits and habits of one log.
@@ -25,6 +26,27 @@ pub struct Config {
     pub cache_bytes: u64,
     pub on_corruption: OnCorruption,
     pub blocking: Blocking,
+    pub allocation: Allocation,
+    /// When a write fails with ENOSPC, its caller waits for space instead of getting [`Error::Full`].
+    pub wait_for_space: bool,
+}
+
+/// How segment files get their blocks.
+#[derive(Debug, Clone)]
+pub enum Allocation {
+    /// Zero-filled before first use, which makes small flushes cheap. For a write-ahead log.
+    Zeroed,
+    /// Allocated whole and not zero-filled. For block devices, where a write changes no block map.
+    Whole,
+    /// Sparse files that grow and shrink with their records. Format level 1 uses `Zeroed` instead,
+    /// because the first release would reuse a sparse file without flushing its block map.
+    OnDemand(CurrentLevel),
+}
+
+impl Default for Allocation {
+    fn default() -> Self {
+        Self::OnDemand(CurrentLevel::new(FormatLevel::NEWEST))
+    }
 }
 
 /// What `open` does about records that were durable and are not readable.
@@ -58,12 +80,18 @@ impl Config {
             cache_bytes: 32 * MIB,
             on_corruption: OnCorruption::Report,
             blocking: Blocking::Pool,
+allocation: Allocation::default(),
+wait_for_space: false,
         }
     }
 
     /// For a write-ahead log: 16 MiB segments, corruption refused.
     pub fn wal() -> Self {
-        Self { segment_bytes: 16 * MIB, cache_bytes: MIB, on_corruption: OnCorruption::Refuse, ..Self::osd() }
+        Self { segment_bytes: 16 * MIB, cache_bytes: MIB, on_corruption: OnCorruption::Refuse, allocation: Allocation::Zeroed, wait_for_space: true, ..Self::osd() }
+    }
+
+    pub(super) fn is_sparse(&self) -> bool {
+        matches!(&self.allocation, Allocation::OnDemand(level) if level.allows(FormatLevel::V2))
     }
 
     pub(super) fn check(&self) -> Result<()> {

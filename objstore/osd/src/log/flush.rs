@@ -4,7 +4,7 @@
 //! no timer; those who flush at once share the device's flush through `base::disk`.
 
 use super::segment::Segment;
-use super::{Log, Result};
+use super::{Error, Log, Result};
 use holdfast_objstore_base::failpoint;
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ pub(super) struct Unflushed {
 
 impl Log {
     /// Returns when every append that had completed before the call is stable, with the durable number: everything up to
-    /// it is. An append still under way that took its place before one of those is waited for. A failure is final.
+    /// it is. An append still under way that took its place before one of those is waited for. A failure other than `Full` is final.
     pub async fn flush(&self) -> Result<u64> {
         let shared = &self.0;
         let (target, ready) = {
@@ -29,21 +29,25 @@ impl Log {
             (st.completed_max, st.prefix() >= st.completed_max)
         };
         if !ready {
-            shared.wait_for(|st| (st.failed.is_some() || st.prefix() >= target).then_some(())).await;
+            let complete = shared.wait_for(|st| match st.failed.is_some() || st.prefix() >= target {
+                true => Some(Ok(())),
+                false => st.is_out_of_space(&shared.config).then_some(Err(Error::Full)),
+            });
+            complete.await?;
         }
         let (prefix, files) = {
             let st = shared.state.lock();
             st.alive()?;
             let mut files: SmallVec<[Arc<Segment>; 2]> = SmallVec::new();
             for u in &st.unflushed {
-                if !files.iter().any(|f| f.file.domain() == u.segment.file.domain()) {
+                if !files.iter().any(|f| f.flush_covers(&u.segment)) {
                     files.push(u.segment.clone());
                 }
             }
             (st.prefix(), files)
         };
         for segment in files {
-            if let Err(e) = segment.file.flush().await {
+            if let Err(e) = segment.flush().await {
                 failpoint::reached("osd.log.flush_failed");
                 return Err(shared.fail(format!("a flush failed: {e}")));
             }

@@ -3,6 +3,7 @@
 //! What always holds: nothing is changed before everything was judged; the seal that ends a cut tail is stable, and what
 //! was behind it is out of service, before the log answers its first append.
 
+use super::allocation::Backing;
 use super::checkpoint::{self, Slot};
 use super::config::{Config, OnCorruption};
 use super::error::{Fault, Recovery, Torn};
@@ -95,6 +96,11 @@ impl Log {
         config.check()?;
         let blocks = config.segment_blocks();
         let mut found = find_segments(&*disk, dir, &root, blocks).await?;
+        if config.is_sparse() {
+            for segment in found.in_service.values().chain(&found.free) {
+                segment.backing.set_reserved((segment.file.allocated()? / BLOCK as u64).min(blocks.into()) as u32);
+            }
+        }
         let mut recovery = Recovery { faults: std::mem::take(&mut found.faults), ..Default::default() };
         let (checkpoints, newest) = load_checkpoints(&*disk, dir, &root, &mut recovery).await?;
         let from = match newest {
@@ -183,7 +189,9 @@ pub(super) async fn find_segments(disk: &dyn Disk, dir: &Path, root: &Root, bloc
                 if torn {
                     found.torn.push(number);
                 }
-                let segment = Arc::new(Segment { header, file });
+                // A copy or a restore can leave holes in any log's files.
+                let backing = Backing::new(blocks, file.allocated()? < len);
+                let segment = Arc::new(Segment { header, file, backing });
                 if header.state == HeaderState::Free {
                     found.free.push_back(segment);
                 } else if let Some(other) = found.in_service.insert(header.life, segment) {
@@ -456,11 +464,12 @@ fn assemble(
     // An older root may come back with a device's directory: a file that holds something is never made as a new one.
     let numbers = found.in_service.values().chain(&found.free).map(|s| s.header.number).chain(found.lost.iter().copied());
     let files = numbers.map(|number| number + 1).max().unwrap_or(0).max(root.segments);
-    let state = State {
+    let mut state = State {
         segments,
         active: None,
         spare: None,
-        free: found.free,
+        free: VecDeque::new(),
+released: VecDeque::new(),extension: None,extension_refused: false,recent_blocks: 0,host_scarce: false,stalled: 0,
         raw: found.raw,
         lost: found.lost,
         files,
@@ -482,6 +491,7 @@ fn assemble(
         checkpoints,
         checkpointed: root.checkpointed,
     };
+    found.free.into_iter().for_each(|segment| state.put_back(segment));
     let estimate = (config.cache_bytes / 1024).clamp(16, 1 << 20) as usize;
     let heads = quick_cache::sync::Cache::with(estimate, config.cache_bytes.max(1), HeadWeight, Default::default(), Default::default());
     Log(Arc::new(Shared {
@@ -508,12 +518,12 @@ async fn settle(shared: &Arc<Shared>, tail: Tail, recovery: &mut Recovery) -> Re
     // What was readable may have been in a device's cache only; the seal says that it is stable.
     let mut files: Vec<Arc<Segment>> = Vec::new();
     for (_, s) in shared.state.lock().segments.iter().filter(|(life, _)| tail.scanned.contains_key(life)) {
-        if !files.iter().any(|f| f.file.domain() == s.segment.file.domain()) {
+        if !files.iter().any(|f| f.flush_covers(&s.segment)) {
             files.push(s.segment.clone());
         }
     }
     for segment in files {
-        segment.file.flush().await?;
+        segment.flush().await?;
     }
     if let Some((at, _)) = tail.cut {
         seal_cut(shared, at).await?;
@@ -524,7 +534,7 @@ async fn settle(shared: &Arc<Shared>, tail: Tail, recovery: &mut Recovery) -> Re
         if let Some(orphan) = removed {
             let seq_floor = shared.state.lock().seq_next;
             let free = orphan.segment.enter(*life, HeaderState::Free, seq_floor).await?;
-            shared.state.lock().free.push_back(Arc::new(free));
+            shared.state.lock().put_back(Arc::new(free));
         }
     }
     match shared.prepare().await {
@@ -552,14 +562,14 @@ async fn mend_header(shared: &Arc<Shared>, number: u32) -> Result<()> {
     // The start may have put it into service meanwhile, or out of it.
     let old = {
         let st = shared.state.lock();
-        st.segments.values().map(|s| &s.segment).chain(&st.free).chain(&st.spare).find(|s| is(s)).cloned()
+        st.segments.values().map(|s| &s.segment).chain(&st.free).chain(&st.released).chain(&st.spare).find(|s| is(s)).cloned()
     };
     let Some(old) = old else { return Ok(()) };
     let Header { life, state, seq_floor, .. } = old.header;
     let mended = Arc::new(old.enter(life, state, seq_floor).await?.enter(life, state, seq_floor).await?);
     let mut st = shared.state.lock();
-    let State { segments, free, spare, active, .. } = &mut *st;
-    let held = segments.values_mut().map(|s| &mut s.segment).chain(free).chain(spare).chain(active.as_mut().map(|a| &mut a.segment));
+    let State { segments, free, released, spare, active, .. } = &mut *st;
+    let held = segments.values_mut().map(|s| &mut s.segment).chain(free).chain(released).chain(spare).chain(active.as_mut().map(|a| &mut a.segment));
     held.filter(|s| is(s)).for_each(|s| *s = mended.clone());
     Ok(())
 }
@@ -593,6 +603,10 @@ async fn seal_cut(shared: &Arc<Shared>, at: Position) -> Result<()> {
     let mut block = AlignedBuf::copy_of(&head.encode(shared.id));
     block.set_len(BLOCK);
     segment.file.write_at(at.block as u64 * BLOCK as u64, vec![block.freeze()]).await?;
-    segment.file.flush().await?;
+    segment.flush().await?;
+    if shared.config.is_sparse() {
+        segment.backing.set_reserved(at.block + 1);
+        shared.punch(segment).await;
+    }
     Ok(())
 }

@@ -1,7 +1,8 @@
 //! Giving whole segments back.
 
 use super::format::segment::State as HeaderState;
-use super::state::Log;
+use super::state::{Log, Supply};
+use super::format::DATA_START;
 use super::{Error, Result};
 use holdfast_objstore_base::failpoint;
 use std::sync::Arc;
@@ -22,25 +23,34 @@ impl Log {
         };
         shared.wait_for(|st| (st.failed.is_some() || st.prefix() >= seal).then_some(())).await;
         self.flush().await?;
-        let segment = {
+        let in_service = {
             let mut st = shared.state.lock();
             st.alive()?;
             // Out of the table before its header changes: readers see `Gone` rather than what the next life writes.
             match st.segments.remove(&life) {
-                Some(s) => s.segment,
+                Some(s) => s,
                 None => return Err(Error::Bug(format!("life {life} was retired twice"))),
             }
         };
         let this = shared.clone();
         // Carried to its end even if the caller goes away: half retired, the segment would be lost until the next start.
         holdfast_objstore_base::detach::Detach::new(&shared.runtime, async move {
-            match segment.enter(life, HeaderState::Free, seal + 1).await {
+            let segment = &in_service.segment;
+            match this.write_header(segment, life, HeaderState::Free, seal + 1).await {
                 Ok(free) => {
-                    let mut st = this.state.lock();
-                    st.free.push_back(Arc::new(free));
-                    drop(st);
+                    let free = Arc::new(free);
+                    if !this.state.lock().keeps_allocated(&this.config, &free) {
+                        free.backing.set_reserved(DATA_START);
+                        this.punch(free.clone()).await;
+                        this.state.lock().supply = Supply::default();
+                    }
+                    this.state.lock().put_back(free);
                     this.changed.notify_waiters();
                     Ok(())
+                }
+                Err(e) if e.is_no_space() => {
+                    this.state.lock().segments.insert(life, in_service);
+                    Err(Error::Full)
                 }
                 Err(e) => {
                     failpoint::reached("osd.log.retire_failed");

@@ -1,5 +1,6 @@
 //! A segment file in the hands of a running log.
 
+use super::allocation::Backing;
 use super::format::segment::{Header, State};
 use super::{Error, Result};
 use holdfast_objstore_base::disk::{Disk, File};
@@ -13,6 +14,7 @@ pub(super) const ROOT_FILE: &str = "log";
 pub(super) struct Segment {
     pub header: Header,
     pub file: Arc<dyn File>,
+    pub backing: Arc<Backing>,
 }
 
 pub(super) fn file_name(number: u32) -> String {
@@ -43,8 +45,22 @@ impl Segment {
         let header = Header { life, state, seq_floor, generation: self.header.generation + 1, ..self.header };
         let slot = header.generation % 2;
         self.file.write_at(slot * BLOCK as u64, vec![header.encode().freeze()]).await?;
-        self.file.flush().await?;
-        Ok(Segment { header, file: self.file.clone() })
+        self.flush().await?;
+        Ok(Segment { header, file: self.file.clone(), backing: self.backing.clone() })
+    }
+
+    /// Makes the completed writes to this segment stable.
+    pub async fn flush(&self) -> holdfast_objstore_base::disk::Result<()> {
+        if self.backing.is_unwritten() { self.file.flush_own().await } else { self.file.flush().await }
+    }
+
+    /// Whether flushing this segment also makes the writes to `other` stable.
+    pub fn flush_covers(&self, other: &Segment) -> bool {
+        !self.backing.is_unwritten() && !other.backing.is_unwritten() && self.file.domain() == other.file.domain()
+    }
+
+    pub fn is_fully_reserved(&self) -> bool {
+        self.backing.reserved() == self.header.blocks
     }
 }
 

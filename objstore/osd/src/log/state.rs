@@ -3,6 +3,7 @@
 //! What always holds: sequence numbers and positions are given together under one lock, so their orders agree; `in_flight`
 //! holds every number given and not yet on the device, so everything below its first is complete and `then`s have run.
 
+use super::allocation::Extension;
 use super::config::Config;
 use super::flush::Unflushed;
 use super::format::Position;
@@ -55,6 +56,17 @@ pub(super) struct State {
     pub spare: Option<Arc<Segment>>,
     /// Retired, their headers say so; the next lives begin here.
     pub free: VecDeque<Arc<Segment>>,
+    /// Out of service like `free`, but their space must be reserved before use.
+    pub released: VecDeque<Arc<Segment>>,
+    pub extension: Option<Extension>,
+    /// The extension that an append waits for found no space.
+    pub extension_refused: bool,
+    /// Blocks appended since the log was last idle.
+    pub recent_blocks: u32,
+    /// The host filesystem was nearly full when last measured.
+    pub host_scarce: bool,
+    /// Writes that failed with ENOSPC and are being retried.
+    pub stalled: u32,
     /// Numbers of files that exist but were never filled with zeroes to the end.
     pub raw: VecDeque<u32>,
     /// Segments that the start found lost. They are left alone until [`super::Log::reuse_lost`].
@@ -183,7 +195,7 @@ pub struct Space {
     pub used: u64,
     /// What ordinary appends may still take before `Full`, if the device has the room.
     pub free: u64,
-    /// Segment files there are, in service or not.
+    /// Segment files that hold space, in service or not.
     pub files: u64,
     /// What copies of cleaning may still take: the whole reserve, too.
     pub cleaning_free: u64,
@@ -229,6 +241,11 @@ impl State {
 }
 
 impl Shared {
+    /// Whether startup has finished.
+    pub fn is_open(&self) -> bool {
+        self.domain.get().is_some()
+    }
+
     /// Takes the log out of service for a fault; the first reason stays.
     pub fn fail(&self, why: String) -> Error {
         if self.state.lock().failed.is_none() {
@@ -322,7 +339,7 @@ impl Log {
                 first_seq: s.first_seq,
                 used_bytes: match &st.active {
                     Some(a) if a.segment.life() == *life => a.next_block,
-                    _ => s.end,
+                    _ => s.end.min(s.segment.backing.reserved()),
                 } as u64
                     * BLOCK as u64,
             })
@@ -334,29 +351,34 @@ impl Log {
         let bytes = self.0.config.segment_bytes;
         let used = st.segments.len() as u64;
         let normal = st.limit(&self.0.config, Need::Ordinary) as u64;
-        let rest = st.room(&self.0.config, Need::Ordinary) as u64 * BLOCK as u64;
+        // On a full host only reserved blocks count.
+        let unreserved = |s: &Segment| if st.supply.starved { s.header.blocks - s.backing.reserved() } else { 0 };
+        let missing = st.active.as_ref().map_or(0, |a| unreserved(&a.segment));
+        let rest_for = |need| st.room(&self.0.config, need).saturating_sub(missing) as u64 * BLOCK as u64;
+        let rest = rest_for(Need::Ordinary);
         // A starved log cannot go past the segments it has.
-        let there = (st.free.len() + st.raw.len()) as u64 + st.spare.is_some() as u64;
+        let raw = if st.supply.starved && self.0.config.is_sparse() { 0 } else { st.raw.len() };
+let there = (st.free.len() + raw) as u64 + st.spare.as_ref().is_some_and(|s| unreserved(s) == 0) as u64;
         let at_most = |limit: u64| {
             let more = limit.saturating_sub(used);
-            let unmade = if st.supply.starved { 0 } else { st.fits.saturating_sub(st.files) as u64 };
+            let unmade = if st.supply.starved { 0 } else { st.fits.saturating_sub(st.backed_files()) as u64 };
             more.min(there + unmade)
         };
         let per_segment = self.0.config.record_blocks_max() as u64 * BLOCK as u64;
         let segments_free = at_most(normal);
         let segments_cleaning = at_most(st.limit(&self.0.config, Need::Cleaning) as u64);
-        let urgent_rest = st.room(&self.0.config, Need::Urgent) as u64 * BLOCK as u64;
+        let urgent_rest = rest_for(Need::Urgent);
         Space {
             total: (st.segments_max as u64).saturating_mul(bytes),
             used: used * bytes,
             free: rest + segments_free.saturating_mul(per_segment),
-            files: st.files as u64 * bytes,
+            files: st.backed_files() as u64 * bytes,
             cleaning_free: urgent_rest + segments_cleaning.saturating_mul(per_segment),
             segments_cleaning: u32::try_from(segments_cleaning).unwrap_or(u32::MAX),
             segments_free: u32::try_from(segments_free).unwrap_or(u32::MAX),
             segments_normal: u32::try_from(normal).unwrap_or(u32::MAX),
             segments_background: u32::try_from(st.limit(&self.0.config, Need::Background) as u64 - normal).unwrap_or(u32::MAX),
-            tight: st.supply.starved && there < st.ahead(&self.0.config) as u64,
+            tight: st.stalled > 0 || st.supply.starved && there < st.ahead(&self.0.config) as u64,
         }
     }
 
@@ -400,9 +422,10 @@ impl Log {
 
     /// Waits until nothing of this log is being written or running in the background, and flushes. The log stays usable.
     pub async fn close(&self) -> Result<()> {
-        self.0.wait_for(|st| (st.writing == 0).then_some(())).await;
+        let unless_stalled = |st: &State, done: bool| if st.stalled > 0 { Some(Err(Error::Full)) } else { done.then_some(Ok(())) };
+self.0.wait_for(|st| unless_stalled(st, st.writing == 0)).await?;
         let flushed = self.flush().await;
-        self.0.wait_for(|st| (st.tasks == 0).then_some(())).await;
+        self.0.wait_for(|st| unless_stalled(st, st.tasks == 0)).await?;
         flushed.map(|_| ())
     }
 

@@ -1,24 +1,31 @@
 //! Where the next segment comes from: recycled where one is free, made where it may be, ahead of need.
 //!
-//! What always holds: a segment enters service after its zeroes, its length, its directory entry and its header are
+//! What always holds: a segment enters service after any zero-fill, its length, its directory entry and its header are
 //! stable. A failure for want of room is not a failure of the log; any other is.
 
 use super::config::{Blocking, Config};
 use super::format::root::Root;
-use super::format::segment::{Header, State as HeaderState};
+use super::format::segment::State as HeaderState;
+use super::format::DATA_START;
 use super::segment::{self, ROOT_FILE, Segment};
 use super::state::{Shared, State, Supply};
 use super::writer::Need;
 use super::{Error, Result};
-use holdfast_objstore_base::disk::{self, DiskError, Open};
+use holdfast_objstore_base::disk::{self, DiskError};
 use holdfast_objstore_base::failpoint;
 use std::sync::Arc;
 
 /// Refused appends between two attempts to make a segment on a full device, at most.
 const BACKOFF_MAX: u32 = 256;
 
+/// Segments with unflushed records beyond which the log flushes by itself.
+const UNFLUSHED_MAX: usize = 2;
+
 /// Segment files that ordinary records leave ready at any time, at most: one for a start, one for a copy that lets another go.
 const HELD_BACK: usize = 2;
+
+/// A sparse log with this many segments in service keeps files ready even while the host has space to spare.
+const LARGE_LOG: usize = 64;
 
 /// What is prepared in the background.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,19 +34,15 @@ pub(super) enum What {
     Next,
     /// A segment file beyond that.
     FileAhead,
-}
-
-enum Source {
-    Free(Arc<Segment>),
-    Raw(u32),
-    New(u32),
+    /// More space for the active or the spare segment.
+    Extension,
 }
 
 impl State {
     /// Whether there is a segment to prepare.
     pub fn can_prepare(&self) -> bool {
         let in_use = self.segments.len() + self.spare.is_some() as usize;
-        in_use < self.segments_max as usize && (!self.free.is_empty() || !self.raw.is_empty() || self.files < self.segments_max)
+        in_use < self.segments_max as usize && (!self.free.is_empty() || !self.raw.is_empty() || self.backed_files() < self.segments_max)
     }
 
     /// Whether an attempt is due: always, but after one that found no room only now and then, unless a retired segment is at hand.
@@ -52,7 +55,7 @@ impl State {
     pub fn limit(&self, config: &Config, need: Need) -> usize {
         let kept = config.kept(need) as usize;
         if self.supply.starved {
-            (self.files.min(self.segments_max) as usize).saturating_sub(kept.min(self.ahead(config)))
+            (self.backed_files().min(self.segments_max) as usize).saturating_sub(kept.min(self.ahead(config)))
         } else {
             self.segments_max as usize - kept
         }
@@ -60,6 +63,9 @@ impl State {
 
     /// Segment files to have ready now.
     pub fn ahead(&self, config: &Config) -> usize {
+        if config.is_sparse() && !self.is_host_short() {
+            return if self.segments.len() < LARGE_LOG { 0 } else { config.segments_ahead as usize };
+        }
         let half = self.segments.len() * 2 >= self.segments_max as usize;
         config.segments_ahead.max(if half { config.kept(Need::Ordinary) } else { 0 }) as usize
     }
@@ -67,7 +73,7 @@ impl State {
     /// Of those, the ones that must be there before an ordinary record takes the next segment: whoever fills up the device meanwhile leaves these.
     pub fn held_back(&self, config: &Config) -> usize {
         // Where all files are made nobody else can take them.
-        if self.raw.is_empty() && self.files >= self.segments_max {
+        if self.raw.is_empty() && self.backed_files() >= self.segments_max {
             return 0;
         }
         let taken = self.segments.len() + self.spare.is_some() as usize + self.lost.len();
@@ -76,11 +82,22 @@ impl State {
         self.ahead(config).min(HELD_BACK).min(reserve).min((self.segments_max as usize).saturating_sub(taken))
     }
 
+    /// Keeps a segment that is out of service for reuse. Those with the most space are used first.
+    pub fn put_back(&mut self, segment: Arc<Segment>) {
+        if segment.is_fully_reserved() {
+            self.free.push_back(segment);
+        } else if segment.backing.reserved() > DATA_START {
+            self.released.push_front(segment);
+        } else {
+            self.released.push_back(segment);
+        }
+    }
+
     /// Whether one more is to be made ready.
     fn short_of_files(&self, config: &Config) -> bool {
         let tried = self.supply.starved && self.supply.retry_after > 0;
         let room = self.segments.len() + self.spare.is_some() as usize + self.free.len() < self.segments_max as usize;
-        let source = !self.raw.is_empty() || self.files < self.segments_max;
+        let source = !self.raw.is_empty() || self.backed_files() < self.segments_max;
         // One that found no room tries again however many are ready: a new file alone shows that there is some.
         !tried && room && source && (self.supply.starved && config.segments_ahead > 0 || self.free.len() < self.ahead(config))
     }
@@ -89,20 +106,12 @@ impl State {
     pub fn to_prepare(&self, config: &Config) -> Option<What> {
         if self.preparing || self.failed.is_some() {
             None
+        } else if self.extension.is_some() {
+Some(What::Extension)
         } else if self.spare.is_none() {
             (self.can_prepare() && self.may_try()).then_some(What::Next)
         } else {
             self.short_of_files(config).then_some(What::FileAhead)
-        }
-    }
-
-    fn source(&mut self) -> Source {
-        if let Some(segment) = self.free.pop_front() {
-            return Source::Free(segment);
-        }
-        match self.raw.pop_front() {
-            Some(number) => Source::Raw(number),
-            None => Source::New(self.files),
         }
     }
 }
@@ -117,8 +126,8 @@ impl super::Log {
         failpoint::reached("osd.log.lost_reused");
         self.0.spawn(move |shared| async move {
             for number in lost {
-                match shared.fill(number, false).await {
-                    Ok(segment) => shared.state.lock().free.push_back(Arc::new(segment)),
+                match shared.recreate(number).await {
+                    Ok(segment) => shared.state.lock().put_back(segment),
                     Err(e) => tracing::warn!("segment {number} of {} stays out of use until the next start: {e}", shared.dir.display()),
                 }
                 shared.changed.notify_waiters();
@@ -130,7 +139,7 @@ impl super::Log {
     /// There may be fewer segments from now on, but for those that are there: another has a part of the device now.
     pub fn shrink(&self, segments_max: u32) {
         let mut st = self.0.state.lock();
-        let least = st.files.max(self.0.config.kept(Need::Ordinary) + 1);
+        let least = st.backed_files().max(self.0.config.kept(Need::Ordinary) + 1);
         st.segments_max = st.segments_max.min(segments_max.max(least));
     }
 
@@ -165,8 +174,9 @@ impl Shared {
     /// Prepares the next segment when the active one is a quarter full and none is at hand.
     pub fn kick_supply(self: &Arc<Self>) {
         let due = {
-            let st = self.state.lock();
-            st.spare.is_none() && !st.preparing && st.active.as_ref().is_none_or(|a| a.next_block > self.config.segment_blocks() / 4)
+            let mut st = self.state.lock();
+            let next = st.spare.is_none() && st.active.as_ref().is_none_or(|a| a.next_block > self.config.segment_blocks() / 4);
+            !st.preparing && (st.extend_early(&self.config) || next)
         };
         if due {
             self.prepare_now();
@@ -185,7 +195,10 @@ impl Shared {
         self.spawn(move |shared| async move {
             shared.prepare_all(what, next).await;
             // Bounds how far the durable number can fall behind when nobody flushes.
-            super::Log(shared).flush().await.map(|_| ())
+            if shared.state.lock().unflushed.len() > UNFLUSHED_MAX {
+                super::Log(shared).flush().await?;
+            }
+            Ok(())
         });
     }
 
@@ -194,7 +207,8 @@ impl Shared {
         loop {
             ends.outcome = Some(match what {
                 What::Next => self.prepare().await.map(|(segment, recycled)| Prepared::Next { segment, recycled }),
-                What::FileAhead => self.fill_ahead().await.map(Prepared::File),
+                What::FileAhead => self.acquire(self.config.segment_blocks()).await.map(Prepared::File),
+What::Extension => self.extend().await.map(|()| Prepared::Extension),
             });
             drop(ends);
             {
@@ -210,94 +224,45 @@ impl Shared {
         }
     }
 
-    /// Makes the file of a segment, for later.
-    async fn fill_ahead(self: &Arc<Self>) -> Result<Segment> {
-        let (raw, files) = {
+    /// Takes a segment that holds no space yet, and reserves its first `blocks`.
+    async fn acquire(self: &Arc<Self>, blocks: u32) -> Result<Arc<Segment>> {
+        let (released, raw) = {
             let mut st = self.state.lock();
-            (st.raw.pop_front(), st.files)
+            (st.released.pop_front(), st.raw.front().copied())
         };
-        match raw {
-            Some(number) => self.fill(number, false).await.inspect_err(|_| self.state.lock().raw.push_front(number)),
-            None => self.fill(files, true).await,
-        }
+        let segment = match (released, raw) {
+            (Some(segment), _) => segment,
+            (None, Some(number)) => {
+                let segment = self.recreate(number).await?;
+                self.state.lock().raw.retain(|other| *other != number);
+                segment
+            }
+            (None, None) => self.create_next().await?,
+        };
+        self.reserve(&segment, blocks).await.inspect_err(|_| self.state.lock().released.push_front(segment.clone()))?;
+        Ok(segment)
     }
 
     /// Makes or recycles one segment and puts its header, in service under a new life, on stable media.
-    /// Answers with it whether it was recycled.
+    /// Answers with it whether it already had its space.
     pub(super) async fn prepare(self: &Arc<Self>) -> Result<(Segment, bool)> {
-        let (source, life, seq_floor) = {
+        let (free, life, seq_floor, window) = {
             let mut st = self.state.lock();
             let life = st.life_next;
             st.life_next += 1;
-            (st.source(), life, st.seq_next)
+            (st.free.pop_front(), life, st.seq_next, st.window(&self.config))
         };
-        let recycled = matches!(source, Source::Free(_));
-        let blank = match source {
-            Source::Free(segment) => segment,
-            Source::Raw(number) => match self.fill(number, false).await {
-                Ok(s) => Arc::new(s),
-                Err(e) => {
-                    self.state.lock().raw.push_front(number);
-                    return Err(e);
-                }
-            },
-            Source::New(number) => Arc::new(self.fill(number, true).await?),
+        let recycled = free.is_some();
+        let blank = match free {
+            Some(segment) => segment,
+            None => self.acquire(DATA_START + window).await?,
         };
-        match blank.enter(life, HeaderState::InService, seq_floor).await {
-            Ok(segment) => {
-                let counter = if recycled { &self.counters.segments_recycled } else { &self.counters.segments_created };
-                counter.inc();
-                Ok((segment, recycled))
-            }
-            Err(e) => Err(e.into()),
-        }
-    }
-
-    /// Makes the file of a segment: zeroes, length and name stable, no header yet. Where there is no room a `new` file is removed again.
-    async fn fill(self: &Arc<Self>, number: u32, new: bool) -> Result<Segment> {
-        let bytes = self.config.segment_bytes;
-        // One that a crash left half made has its length, and no room for it.
-        let new = new || number >= self.state.lock().files;
-        let file = self
-            .blocking(move |s| {
-                let path = segment::path_of(&s.dir, number);
-                let had = match s.disk.exists(&path) {
-                    false => 0,
-                    true => {
-                        let file = s.disk.open(&path, Open::Existing)?;
-                        if new {
-                            file.set_len(0)?;
-                        }
-                        file.len()?
-                    }
-                };
-                // Asked first, so that a nearly full device is not filled up and emptied again at every attempt.
-                if s.disk.space(&s.dir)?.free < bytes.saturating_sub(had) {
-                    return Err(Error::Full);
-                }
-                let file = s.disk.open(&path, Open::Create)?;
-                file.set_len(bytes)?;
-                Ok(file)
-            })
-            .await?;
-        let filled = async {
-            disk::write_zeroes(&*file, 0, bytes).await?;
-            file.flush_all().await
-        };
-        if let Err(e) = filled.await {
-            if e.is_no_space() && new {
-                self.blocking(move |s| Ok(s.disk.remove(&segment::path_of(&s.dir, number))?)).await?;
-            }
-            return Err(e.into());
-        }
-        self.blocking(move |s| {
-            s.disk.sync_dir(&s.dir)?;
-            s.write_root(|st| st.files = st.files.max(number + 1))
-        })
-        .await?;
-        let blocks = self.config.segment_blocks();
-        let header = Header { log_id: self.id, number, life: 0, state: HeaderState::Free, blocks, generation: 0, seq_floor: 0 };
-        Ok(Segment { header, file })
+        let entered = self.write_header(&blank, life, HeaderState::InService, seq_floor).await;
+        // Not back among the free ones: those are retried without a pause.
+        let segment = entered.inspect_err(|_| self.state.lock().released.push_front(blank.clone()))?;
+        let counter = if blank.header.generation > 0 { &self.counters.segments_recycled } else { &self.counters.segments_created };
+        counter.inc();
+        Ok((segment, recycled))
     }
 
     /// Changes what the root says and writes it. Blocks.
@@ -351,11 +316,12 @@ impl Shared {
 /// What a preparation came to.
 enum Prepared {
     Next { segment: Segment, recycled: bool },
-    File(Segment),
+    File(Arc<Segment>),
+Extension,
 }
 
 /// Reports the outcome of a preparation, also of one whose runtime went away.
-struct PreparationEnds {
+pub(super) struct PreparationEnds {
     shared: Arc<Shared>,
     outcome: Option<Result<Prepared>>,
 }
@@ -368,12 +334,21 @@ impl State {
                 !recycled
             }
             Prepared::File(segment) => {
-                self.free.push_back(Arc::new(segment));
-                true
-            }
+                self.free.push_back(segment);
+true
+}
+Prepared::Extension => return,
         };
         // A segment that was there before says nothing about the device's room, but the next attempt is worth it again.
         self.supply = Supply { starved: self.supply.starved && !new, ..Supply::default() };
+    }
+}
+
+impl PreparationEnds {
+    /// Takes `State::preparing` if it is free.
+    pub fn try_begin(shared: &Arc<Shared>) -> Option<Self> {
+        let mut st = shared.state.lock();
+        (st.failed.is_none() && !std::mem::replace(&mut st.preparing, true)).then(|| Self { shared: shared.clone(), outcome: None })
     }
 }
 

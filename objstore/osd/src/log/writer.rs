@@ -2,7 +2,10 @@
 //!
 //! What always holds: a record is written once, at the place it took, head and payload in one vectored write; a failed or
 //! abandoned write leaves a gap that no later record may be durable behind, so it takes the log out of service.
+//! A write that only lacks space is retried instead (see `no_space`).
 
+use super::allocation::Extension;
+use super::no_space::{Stall, lacks_space};
 use super::flush::Unflushed;
 use super::format::head::{self, Head, KIND_MAX, KIND_SEAL, META_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use super::format::{Location, Position, payload_blocks};
@@ -13,7 +16,7 @@ use bytes::Bytes;
 use holdfast_objstore_base::buf::{AlignedBuf, is_aligned};
 use holdfast_objstore_base::checksum::block_crcs;
 use holdfast_objstore_base::detach::Detach;
-use holdfast_objstore_base::failpoint;
+use holdfast_objstore_base::{disk, failpoint};
 use holdfast_objstore_base::units::BLOCK;
 use std::sync::Arc;
 
@@ -97,7 +100,8 @@ enum Taken {
 impl Log {
     /// Sequence number and position are taken at the first poll (in order of arrival where a new segment is waited for).
     /// Returns when the device has the record; [`Log::flush`] makes it stable. Cancel-safe: once the place is taken, the
-    /// write goes on whoever waits. Errors: `Full` (nothing was written), `Failed`, `Bug`.
+    /// write goes on whoever waits. Errors: `Full`, `Failed`, `Bug`. After `Full` nothing was written, unless the write itself
+    /// met ENOSPC: then it goes on as if its caller had stopped waiting.
     pub fn append(&self, append: Append) -> impl Future<Output = Result<Appended>> + Send + 'static {
         self.append_then(append, |_| ())
     }
@@ -251,16 +255,28 @@ impl State {
         self.alive()?;
         let config = &shared.config;
         let limit = self.limit(config, need);
-        if need <= Need::Background && self.segments.len() > limit {
+        if self.is_out_of_space(config) || need <= Need::Background && self.segments.len() > limit {
             return self.refuse();
         }
         let may_roll = self.segments.len() < limit;
+        // Beyond the record, the seal and some urgent records need space too.
+        let margin = 1 + if need > Need::Background { 0 } else { URGENT_BLOCKS.min(config.segment_blocks() / 8) };
+        let shortfall = |segment: &Arc<Segment>, from: u32| {
+            let end = (from + blocks + margin).min(config.segment_blocks());
+            (end > segment.backing.reserved()).then(|| Extension { segment: segment.clone(), end, need: Some(need) })
+        };
         if blocks <= self.room(config, need) {
+            if let Some(extension) = self.active.as_ref().and_then(|a| shortfall(&a.segment, a.next_block)) {
+                return self.wait_for_extension(extension);
+            }
             return Ok(Taken::Place(self.place(shared, blocks), None));
         }
         // The last ones that are ready are for records that make room, until it is known that there will be others.
         let spares = need > Need::Background || self.free.len() >= self.held_back(config);
         if may_roll && self.spare.is_some() && spares {
+            if let Some(extension) = self.spare.as_ref().and_then(|s| shortfall(s, super::format::DATA_START)) {
+                return self.wait_for_extension(extension);
+            }
             let seal = self.roll(shared);
             return Ok(Taken::Place(self.place(shared, blocks), seal));
         }
@@ -288,8 +304,19 @@ impl State {
         room.saturating_sub(if more { 0 } else { URGENT_BLOCKS.min(config.segment_blocks() / 8) })
     }
 
+    fn wait_for_extension(&mut self, extension: Extension) -> Result<Taken> {
+        if self.extension_refused {
+            return self.refuse();
+        }
+        if !self.preparing {
+            self.extension = Some(extension);
+        }
+        Ok(Taken::Wait)
+    }
+
     fn refuse(&mut self) -> Result<Taken> {
         failpoint::reached("osd.log.full");
+        self.extension_refused = false;
         self.supply.retry_after = self.supply.retry_after.saturating_sub(1);
         Err(Error::Full)
     }
@@ -302,6 +329,7 @@ impl State {
         let segment = active.segment.clone();
         let seq = self.seq_next;
         self.seq_next += 1;
+self.recent_blocks = self.recent_blocks.saturating_add(blocks);
         self.in_flight.insert(seq, position);
         self.writing += 1;
         let in_service = self.segments.get_mut(&position.life).expect("the active segment is in service");
@@ -315,6 +343,7 @@ impl State {
 
     /// Puts the spare segment into use; answers the place of the seal that ends the one before. There must be a spare.
     fn roll(&mut self, shared: &Arc<Shared>) -> Option<Place> {
+        self.extension = None;
         let seal = self.active.is_some().then(|| {
             let seal = self.place(shared, 1);
             let active = self.active.take().expect("just seen");
@@ -331,10 +360,27 @@ impl State {
 }
 
 impl Place {
-    async fn write(mut self, head: Head, mut parts: Vec<Bytes>, then: impl FnOnce(Appended) + Send) -> Result<Appended> {
+    async fn write(self, head: Head, mut parts: Vec<Bytes>, then: impl FnOnce(Appended) + Send + 'static) -> Result<Appended> {
         parts.insert(0, head.encode(self.shared.id).freeze());
         let offset = self.position.block as u64 * BLOCK as u64;
-        let written = self.segment.file.write_at(offset, parts).await;
+        let written = self.segment.file.write_at(offset, parts.clone()).await;
+        if !lacks_space(&written) {
+            return self.finish(written, head, then);
+        }
+        let (shared, stall) = (self.shared.clone(), Stall::begin(&self.shared));
+        let retried = Box::pin(async move {
+            let written = stall.retry(|| self.segment.file.write_at(offset, parts.clone())).await;
+            drop(stall);
+            self.finish(written, head, then)
+        });
+        if shared.config.wait_for_space {
+            return retried.await;
+        }
+        shared.spawn(|_| async { retried.await.map(drop) });
+        Err(Error::Full)
+    }
+
+    fn finish(mut self, written: disk::Result<()>, head: Head, then: impl FnOnce(Appended)) -> Result<Appended> {
         self.open = false;
         if let Err(e) = written {
             failpoint::reached("osd.log.append_failed");

@@ -28,7 +28,7 @@ const PIECE: usize = 2048;
 /// Bytes copied in one step; between steps others run.
 const STEP_BYTES: u64 = 1 << 20;
 /// Segments emptied in one round at most.
-const VICTIMS_MAX: usize = 16;
+pub(super) const VICTIMS_MAX: usize = 16;
 /// Segments whose live part is above this are left alone in the background, of a thousand.
 const LIVE_MAX: u64 = 920;
 /// The same where a put would be refused otherwise.
@@ -48,6 +48,8 @@ pub(super) struct Cleaning {
     pub spent: u64,
     /// Bytes to be moved until there is enough room again, when last looked at.
     pub debt: u64,
+    /// Waste beyond the limit at which this run slows writers (see `reclaim`).
+    pub excess: u64,
     /// Segments given back since the start, by cleaning or because they were dead.
     pub given_back: u64,
     /// Rounds that won nothing since the last change …
@@ -78,8 +80,8 @@ impl Marks {
 
 /// A sealed segment that has live bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Candidate {
-    life: u32,
+pub(super) struct Candidate {
+    pub life: u32,
     live: u64,
     /// Segments begun since.
     age: u32,
@@ -123,14 +125,21 @@ impl Drop for Moving {
 }
 
 /// A run of cleaning; its end lets go whoever was slowed for it.
-struct Run<'a>(&'a Inner);
+pub(super) struct Run<'a>(&'a Inner);
+
+impl<'a> Run<'a> {
+    pub fn begin(inner: &'a Inner) -> Self {
+        inner.state.lock().cleaning.running = true;
+        Self(inner)
+    }
+}
 
 impl Drop for Run<'_> {
     fn drop(&mut self) {
         {
             let mut st = self.0.state.lock();
             st.cleaning.running = false;
-            (st.cleaning.gained, st.cleaning.spent) = (0, 0);
+            (st.cleaning.gained, st.cleaning.spent, st.cleaning.excess) = (0, 0, 0);
         }
         self.0.ease();
     }
@@ -155,8 +164,7 @@ impl Inner {
         if space.segments_free >= marks.begin.max(pressed as u32) || self.is_futile() {
             return Ok(());
         }
-        self.state.lock().cleaning.running = true;
-        let _run = Run(self);
+        let _run = Run::begin(self);
         loop {
             let space = self.log.space();
             self.look_at_debt(&space);
@@ -232,7 +240,7 @@ impl Inner {
     }
 
     /// Sealed segments with something alive in them that can be read as far as is known.
-    fn candidates(&self) -> Vec<Candidate> {
+    pub(super) fn candidates(&self) -> Vec<Candidate> {
         let segments = self.log.segments();
         let newest = segments.last().map_or(0, |s| s.life);
         let mut st = self.state.lock();
@@ -246,7 +254,7 @@ impl Inner {
 
     /// The first of these segments whose live shards fit in fresh ones, and those shards in order of place: cleaning that stopped half
     /// way for want of room could leave none for anything.
-    async fn fitting(&self, mut victims: Vec<Candidate>, space: &Space) -> (Vec<Candidate>, Vec<(Key, Entry)>) {
+    pub(super) async fn fitting(&self, mut victims: Vec<Candidate>, space: &Space) -> (Vec<Candidate>, Vec<(Key, Entry)>) {
         let mut shards: BTreeMap<u32, Vec<(Key, Entry)>> = BTreeMap::new();
         for shard in self.shards_of(&victims.iter().map(|c| c.life).collect()).await {
             shards.entry(shard.1.position.life).or_default().push(shard);
@@ -296,11 +304,12 @@ impl Inner {
     }
 
     pub(super) fn debt(&self) -> u64 {
-        self.state.lock().cleaning.debt
+        let st = self.state.lock();
+st.cleaning.debt.max(st.cleaning.excess)
     }
 
     /// Copies these shards, which are what is alive in `victims`. Stops where there is no room.
-    async fn empty(self: &Arc<Self>, victims: &[Candidate], shards: &[(Key, Entry)]) -> log::Result<()> {
+    pub(super) async fn empty(self: &Arc<Self>, victims: &[Candidate], shards: &[(Key, Entry)]) -> log::Result<()> {
         let live: u64 = victims.iter().map(|c| c.live).sum();
         let dead = (self.log.segment_room() * victims.len() as u64).saturating_sub(live);
         let mut rest = shards;

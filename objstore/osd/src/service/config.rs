@@ -1,6 +1,6 @@
 //! What an OSD is told at its format and at its start.
 
-use crate::log::Blocking;
+use crate::log::{Allocation, Blocking};
 use holdfast_objstore_base::clock::WallNs;
 use holdfast_objstore_base::units::MIB;
 use holdfast_objstore_proto::{DeviceId, OsdId};
@@ -38,6 +38,7 @@ pub struct Config {
     /// Failed reads in a row after which the device counts as lost.
     pub read_errors_max: u32,
     pub blocking: Blocking,
+pub allocation: Allocation,
     /// The device it lies on, where who opens it knows. `None`: files that share a flush share a device.
     pub device: Option<DeviceId>,
 }
@@ -50,6 +51,7 @@ impl Default for Config {
             cache_bytes: 32 * MIB,
             read_errors_max: 16,
             blocking: Blocking::Pool,
+allocation: Allocation::default(),
             device: None,
         }
     }

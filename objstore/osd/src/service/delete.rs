@@ -34,7 +34,7 @@ impl Drop for Deleting {
 impl Inner {
     /// Records that the stripes are gone; they are no longer found when this returns.
     pub(super) async fn delete(self: &Arc<Self>, mut stripes: Vec<StripeId>) -> Result<()> {
-        self.alive()?;
+        self.writable()?;
         stripes.sort_unstable();
         stripes.dedup();
         {

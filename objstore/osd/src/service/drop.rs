@@ -10,7 +10,7 @@ use std::sync::Arc;
 impl Inner {
     /// Records that the shards are gone; they are no longer found when this returns.
     pub(super) async fn drop_shards(self: &Arc<Self>, mut keys: Vec<ShardKey>) -> Result<()> {
-        self.alive()?;
+        self.writable()?;
         keys.sort_unstable();
         keys.dedup();
         {

@@ -1,12 +1,12 @@
 //! What an OSD does in the background: checkpoints of its index, giving dead segments back, cleaning others (`clean`).
 //!
-//! What always holds: nothing here runs on a timer; it is begun by appends and deletes. A checkpoint that could not be
+//! What always holds: nothing here runs on a timer; it is begun by appends, deletes and `Osd::tick`. A checkpoint that could not be
 //! written is tried again after as many bytes; only the log's own failure takes the OSD out of service.
 
 use super::osd::{Inner, Osd};
 use super::snapshot;
 use crate::log::{self, Location};
-use holdfast_objstore_base::failpoint;
+use holdfast_objstore_base::{exec, failpoint};
 use holdfast_objstore_proto::shard::Result;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -32,6 +32,10 @@ pub(super) struct Due {
     pub stored: u64,
     /// Bytes appended since the start by others than cleaning: while it stays, nothing was written and nothing has died.
     pub changes: u64,
+    /// `changes` at the last tick.
+pub changes_at_tick: u64,
+/// The last tick found the OSD idle, and `reclaim` has not acted on that yet.
+pub idle: bool,
     /// A shard was deleted or replaced.
     pub something_died: bool,
     /// The segment appended to last: once it changes, the one before may be given back.
@@ -79,7 +83,7 @@ impl Inner {
         {
             let mut st = self.state.lock();
             let due = st.keeping.checkpoint(self.config.checkpoint_bytes) || st.keeping.something_died || st.keeping.new_segment;
-            if !due {
+            if !due && !st.keeping.idle {
                 return;
             }
             if st.keeping.running {
@@ -92,7 +96,7 @@ impl Inner {
         self.log.runtime().spawn(async move {
             let mut running = Running { inner: this.clone(), ended: false };
             loop {
-                if let Err(e) = this.keep_house().await {
+                if let Err(e) = exec::background(this.keep_house()).await {
                     tracing::warn!(osd = %this.id(), error = %e, "housekeeping");
                 }
                 if this.state.lock().keeping.ended() {
@@ -106,6 +110,9 @@ impl Inner {
     /// After a refusal for want of room for `bytes`: gives back what can be, now, or waits for who is at it, and answers whether
     /// another try is worth it.
     pub(super) async fn make_room(self: &Arc<Self>, bytes: u64) -> bool {
+        if self.log.is_out_of_space() {
+            return false;
+        }
         let before = self.state.lock().cleaning.given_back;
         let _pressing = Pressing::begin(&self.pressing);
         let came = || self.state.lock().cleaning.given_back != before || self.log.space().free > bytes + self.log.segment_room();
@@ -132,7 +139,8 @@ impl Inner {
 
     pub(super) async fn keep_house(self: &Arc<Self>) -> log::Result<()> {
         let _one = self.housekeeper.acquire().await.expect("never closed");
-        self.keep_house_pressed(false).await
+        self.keep_house_pressed(false).await?;
+self.reclaim().await
     }
 
     /// The caller holds the housekeeper.
@@ -199,7 +207,7 @@ impl Inner {
 
     /// Leaves the device to others for a multiple of the time that a piece of a checkpoint took, unless somebody waits for its end.
     async fn give_way(&self, took: Duration) {
-        if self.pressing.load(Ordering::Relaxed) == 0 {
+        if self.pressing.load(Ordering::Relaxed) == 0 && self.state.lock().cleaning.excess == 0 {
             self.metrics.checkpoint_pauses.inc();
             tokio::time::sleep((took * PAUSE_TIMES).clamp(PAUSE.0, PAUSE.1)).await;
         }
@@ -290,7 +298,9 @@ impl Osd {
             if inner.state.lock().keeping.bytes > 0 {
                 inner.checkpoint().await?;
             }
-            inner.log.close().await
+            inner.log.close().await?;
+inner.log.trim().await;
+Ok(())
         };
         work.await.map_err(|e| inner.refused(e))
     }

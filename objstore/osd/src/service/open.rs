@@ -9,7 +9,7 @@ use super::replay::Replay;
 use super::superblock::{FILE, LOG_DIR, Superblock};
 use crate::log::{self, Log, OnCorruption, Recovery};
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_base::disk::{Disk, DiskError};
+use holdfast_objstore_base::disk::{Disk, DiskError, Open};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::Path;
@@ -138,8 +138,9 @@ fn log_config(disk: &dyn Disk, log_dir: &Path, segment_bytes: u64, config: &Conf
     let total = match config.capacity_bytes {
         Some(bytes) => bytes,
         None => {
-            let files = disk.list(log_dir)?.iter().filter(|n| n.ends_with(".segment")).count() as u64;
-            files * segment_bytes + disk.space(log_dir)?.free
+            let segments = disk.list(log_dir)?.into_iter().filter(|n| n.ends_with(".segment"));
+            let allocated: u64 = segments.filter_map(|n| disk.open(&log_dir.join(n), Open::Existing).ok()?.allocated().ok()).sum();
+            allocated + disk.space(log_dir)?.free
         }
     };
     let segments_max = u32::try_from(total / segment_bytes).unwrap_or(u32::MAX).max(2);
@@ -161,6 +162,8 @@ fn log_config(disk: &dyn Disk, log_dir: &Path, segment_bytes: u64, config: &Conf
         cache_bytes: config.cache_bytes,
         on_corruption: OnCorruption::Report,
         blocking: config.blocking,
+allocation: config.allocation.clone(),
+wait_for_space: false,
     })
 }
 

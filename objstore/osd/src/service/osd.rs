@@ -134,6 +134,12 @@ impl Inner {
         }
     }
 
+    /// Also refuses while a record waits for host space, because the caller could otherwise wait for that record.
+    pub fn writable(&self) -> Result<()> {
+        self.alive()?;
+        if self.log.is_out_of_space() { Err(Error::Full { osd: self.id() }) } else { Ok(()) }
+    }
+
     pub fn failure(&self) -> Option<String> {
         self.state.lock().failure.clone().or_else(|| self.log.failure())
     }
@@ -218,7 +224,7 @@ impl ShardService for Osd {
     fn space(&self) -> OsdSpace {
         let s = self.0.log.space();
         let live = self.0.state.lock().index.live_bytes;
-        let (free, free_own) = (self.0.free_after_cleaning(&s, live), self.0.free_in_background(&s, live));
+        let (free, free_own) = match self.0.log.is_out_of_space() { true => (0, 0), false => (self.0.free_after_cleaning(&s, live), self.0.free_in_background(&s, live)) };
         OsdSpace { total: s.total, live, used: s.used, free, free_own, debt: self.0.debt() }
     }
 

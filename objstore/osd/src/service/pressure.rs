@@ -5,7 +5,7 @@
 //!
 //! The law: while fewer segments are free than cleaning keeps, a put of `b` bytes costs `b · (begin - free) / begin`. Writers may spend
 //! what cleaning has gained in this run, and half a segment ahead of it. So a writer is not slowed at the mark, and at the last segment
-//! may write only what cleaning wins.
+//! may write only what cleaning wins. While `reclaim` is far behind, a put costs its full size.
 
 use super::clean::Marks;
 use super::osd::{Inner, wait_for};
@@ -17,7 +17,8 @@ impl Inner {
         loop {
             let space = self.log.space();
             let begin = Marks::of(&space).begin;
-            if space.segments_free >= begin {
+            let wasteful = self.state.lock().cleaning.excess > 0;
+if space.segments_free >= begin && !wasteful {
                 return;
             }
             {
@@ -30,7 +31,7 @@ impl Inner {
                 }
                 if !charged {
                     charged = true;
-                    st.cleaning.spent += bytes * (begin - space.segments_free) as u64 / begin as u64;
+                    st.cleaning.spent += if wasteful { bytes } else { bytes * (begin - space.segments_free) as u64 / begin as u64 };
                 }
                 if st.cleaning.spent <= st.cleaning.gained + self.log.segment_room() / 2 {
                     return;

@@ -40,7 +40,7 @@ impl Drop for Pending {
 impl Inner {
     pub(super) async fn put(self: &Arc<Self>, put: ShardPut) -> Result<()> {
         let key = put.head.key;
-        self.alive()?;
+        self.writable()?;
         let blocks = put.data.len() / BLOCK;
         if put.data.is_empty() || !put.data.len().is_multiple_of(BLOCK) || put.crcs.len() != blocks || blocks > u16::MAX as usize {
             return Err(self.corrupt(key, format!("{} bytes with {} checksums are no shard", put.data.len(), put.crcs.len())));

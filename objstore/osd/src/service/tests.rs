@@ -4,6 +4,7 @@ mod cleaning;
 mod deletes;
 mod dumps;
 mod faults;
+mod footprint;
 mod model;
 mod protocol;
 

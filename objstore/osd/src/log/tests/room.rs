@@ -197,3 +197,24 @@ async fn what_was_appended_before_a_segment_was_retired_is_stable_before_its_rec
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_write_ahead_log_waits_for_space_on_a_copy_on_write_filesystem() {
+    for before in 0..BLOCKS as usize {
+        let disk = rig();
+        let wal = Config { allocation: Allocation::Zeroed, wait_for_space: true, segments_ahead: 2, ..config() };
+        let (log, _, _) = open_with(&disk, wal).await.unwrap();
+        put_small(&log, &vec!["before"; before]).await;
+        log.close().await.unwrap();
+        disk.copy_on_write(true);
+        disk.set_capacity(Some(0));
+        let waiting = tokio::spawn(log.append(Append::new(1, "waits")));
+        tokio::time::sleep(std::time::Duration::from_secs(5)).await;
+        assert!(!waiting.is_finished() && log.space().tight && log.failure().is_none(), "{before}");
+        disk.set_capacity(None);
+        waiting.await.unwrap().unwrap();
+        put_small(&log, &["after"; 60]).await;
+        log.flush().await.unwrap();
+        assert_eq!(open(&disk.crash(1)).await.2.records.len(), before + 61);
+    }
+}

@@ -136,6 +136,7 @@ async fn work(disk: &SimDisk, osd: &Osd, model: &Reference, rng: &mut Rng, versi
                 futures::join!(cleaning, deleting, putting, reading);
             }
             _ => {
+                osd.tick();
                 let n = rng.below(60);
                 if model.certain(n) && !disk.is_cut() {
                     let got = read(osd, n).await;
