@@ -36,13 +36,13 @@ def run(*args, timeout=120, check=True, **kw):
 
 
 @contextlib.contextmanager
-def filesystem(work, mib, name="device"):
+def filesystem(work, mib, name="device", mkfs=("mkfs.ext4", "-q", "-F", "-m", "0")):
     """A filesystem of its own, on a loop device."""
     image, point = os.path.join(work, f"{name}.image"), os.path.join(work, name)
     with open(image, "wb") as f:
         f.truncate(mib << 20)
     os.mkdir(point)
-    run("mkfs.ext4", "-q", "-F", "-m", "0", image)
+    run(*mkfs, image)
     run("mount", "-o", "loop", image, point)
     try:
         yield point

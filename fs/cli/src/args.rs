@@ -99,6 +99,9 @@ pub struct Up {
     /// Memory for dirty data, read-ahead, caches and tables, at least 64M. Units are binary: 1G, 1GB, 1Gi and 1GiB are equal
     #[arg(long, value_name = "SIZE", default_value = "1G", value_parser = memory)]
     pub memory: u64,
+    /// Limit the disk space of all directory OSDs together, parity included and metadata excluded [default: the free space]
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    pub capacity: Option<u64>,
     /// Start without a metadata quorum, from the newest log available. Changes that this log missed are permanently lost
     #[arg(long)]
     pub accept_stale: bool,

@@ -162,6 +162,8 @@ pub struct Layout {
     pub announced_level: FormatLevel,
     /// The level that every cluster file has announced. Startup raises the metadata to it.
     pub committed_level: FormatLevel,
+    /// `--capacity`: the bytes that all directory OSDs may use together. Not stored.
+    pub capacity: Option<u64>,
 }
 
 impl Layout {
@@ -779,6 +781,7 @@ pub(crate) fn finish(fresh: bool, cluster: u128, code: Code, dirs: Vec<PathBuf>,
         level: CurrentLevel::new(level),
         announced_level: level,
         committed_level: level,
+        capacity: None,
     }
 }
 

@@ -29,6 +29,8 @@ pub struct StripeWrite {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct UsableSpace {
     pub total: u64,
+    /// Live shards, converted to user bytes at this code.
+    pub used: u64,
     pub free: u64,
     /// What background writes may still take: with what is kept for them.
     pub free_own: u64,

@@ -11,13 +11,13 @@
 
 mod allocation;
 mod checkpoint;
-mod create;
-mod no_space;
 mod config;
+mod create;
 mod dump;
 mod error;
 mod flush;
 pub mod format;
+mod no_space;
 mod open;
 mod reader;
 mod recover;

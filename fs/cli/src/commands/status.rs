@@ -34,10 +34,9 @@ fn table(s: &Value) -> String {
     line("io engine", text(&s["io_engine"]));
     line("s3", text(&s["address"]));
     line("mounts", s["mounts"].as_array().map_or("-".into(), |m| m.iter().map(text).collect::<Vec<_>>().join(" ")));
-    line(
-        "space",
-        format!("{} used of {}, {} free for data", size(&s["space"]["used"]), size(&s["space"]["total"]), size(&s["space"]["usable_free"])),
-    );
+    let space = |field: &str| size(&s["space"][field]);
+    line("space", format!("{} used of {}, {} free for data", space("usable_used"), space("usable_total"), space("usable_free")));
+    line("raw", format!("{} live with parity, {} allocated of {}", space("live"), space("allocated"), space("total")));
     let packs = &s["metadata"]["packs"];
     line(
         "debt",
@@ -114,7 +113,7 @@ pub fn osd_table(s: &Value) -> String {
             "{:<8} {:<10} {:>10} {:>10}  {}\n",
             text(&o["id"]),
             text(&o["state"]),
-            size(&o["used"]),
+            size(o.get("allocated").unwrap_or(&o["used"])),
             size(&o["free"]),
             text(&o["path"])
         ));

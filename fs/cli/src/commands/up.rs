@@ -108,6 +108,8 @@ fn prepare(args: &Up, disk: &RealDisk) -> anyhow::Result<Prepared> {
         "{} is from before: its OSDs belong to newer metadata. Bring that folder back, or start with --accept-stale, which loses whatever came after this one; nothing was changed",
         layout.home().display()
     );
+    layout.capacity = args.capacity;
+    room::check_capacity(&layout, disk)?;
     if layout.fresh {
         room::refuse_small(&layout, disk)?;
     }

@@ -69,7 +69,7 @@ impl Control for Cluster {
             r.osds.list().iter().filter(|o| o.failure().is_none() && !o.leaving()).filter_map(|o| Some((o.id, o.device()?))).collect();
         let codes: Vec<Code> = meta.buckets.iter().filter(|(_, used)| *used).map(|(b, _)| b.code).chain([r.layout.code]).collect();
         let usable = r.objects.space(r.layout.code);
-        let (mut total, mut used, mut live) = (0, 0, 0);
+        let (mut total, mut used, mut live, mut allocated) = (0, 0, 0, 0);
         let settled = r.repair.progress().settled();
         let osds: Vec<Value> = r
             .osds
@@ -81,6 +81,8 @@ impl Control for Cluster {
                 total += s.total;
                 used += s.used;
                 live += s.live;
+let on_disk = o.allocated_bytes();
+allocated += on_disk;
                 let harm = r.repair.harm(o.id);
                 let (state, why) = match (o.failure(), r.damage(o)) {
                     (Some(why), _) => (if o.was_open() { "failed" } else { "lost" }, Some(why)),
@@ -93,7 +95,7 @@ impl Control for Cluster {
                     },
                 };
                 json!({ "id": o.id.to_string(), "path": o.path, "state": state, "why": why, "used": s.used, "live": s.live, "free": s.free, "total": s.total, "debt": s.debt,
-                        "domain": o.device().map(|d| d.0), "corrupt_met": harm.corrupt, "missing_met": harm.missing })
+                        "allocated": on_disk, "domain": o.device().map(|d| d.0), "corrupt_met": harm.corrupt, "missing_met": harm.missing })
             })
             .collect();
         let sessions: Vec<Value> = meta
@@ -129,7 +131,8 @@ impl Control for Cluster {
             "mount": r.mount.as_ref().map(|m| json!({ "point": m.point, "binding": m.binding, "transport": m.transport })),
             "osds": osds,
             "buckets": buckets,
-            "space": { "total": total, "used": used, "live": live, "usable_total": usable.total, "usable_free": usable.free, "state": full },
+            "space": { "total": total, "used": used, "live": live, "allocated": allocated, "capacity": r.layout.capacity,
+                       "usable_total": usable.total, "usable_used": usable.used, "usable_free": usable.free, "state": full },
             "sessions": sessions,
             "metadata": { "applied": meta.applied, "inodes": meta.stats.inodes, "stripes": meta.stats.stripes, "missing": meta.missing, "orphans_queued": meta.orphans_queued,
                           "packs": super::packs::status(&meta),

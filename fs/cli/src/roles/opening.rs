@@ -111,7 +111,7 @@ async fn open_one(
     }
     let device = device_of(layout, &disk, id, path).ok_or("it does not answer")?;
     let cache_bytes = shares.memory / 16 / layout.osds.len() as u64;
-    let with = Opening { cluster: layout.cluster, disk, part, cache_bytes, device };
+    let with = Opening { cluster: layout.cluster, disk, part, cache_bytes, device, level: layout.level.clone() };
     storage::open_one(id, path, &place.life, with).await
 }
 

@@ -129,6 +129,10 @@ impl OsdState {
     pub fn failure(&self) -> Option<String> {
         self.service.failure()
     }
+    /// Bytes that its segments occupy, while it is in service.
+    pub fn allocated_bytes(&self) -> u64 {
+        self.osd.as_ref().filter(|_| self.failure().is_none()).map_or(0, |osd| osd.allocated_bytes())
+    }
     pub fn space(&self) -> OsdSpace {
         if self.osd.is_some() { self.service.space() } else { OsdSpace::default() }
     }

@@ -11,8 +11,10 @@ use holdfast_meta_log::raft;
 use holdfast_objstore_base::disk::{Disk, DiskSpace};
 use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_base::units::MIB;
+use holdfast_objstore_osd::log::identity;
 use holdfast_objstore_proto::OsdId;
 use std::collections::HashMap;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// Segments are small on small devices, so that a few dead ones soon come back. A multiple of this many blocks holds the largest
@@ -36,6 +38,8 @@ const CHECKPOINT_PARTS: u64 = 20;
 /// What a new cluster needs on a filesystem to begin with: for its metadata, and for each OSD.
 const METADATA_LEAST: u64 = 20 * MIB;
 pub const OSD_LEAST: u64 = 12 * MIB;
+/// Segments that `--capacity` must leave each OSD: its reserve, the active one, and some for data.
+const CAPACITY_SEGMENTS_MIN: u64 = 5;
 /// The part the metadata's state may come to: one in this many.
 const STATE_PARTS: u64 = 50;
 
@@ -98,6 +102,26 @@ pub fn refuse_small(layout: &Layout, disk: &RealDisk) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// The OSDs that `--capacity` applies to.
+fn directory_osds(layout: &Layout) -> impl Iterator<Item = &(OsdId, PathBuf)> {
+    layout.osds.iter().filter(|(id, _)| layout.place(*id).is_none_or(|place| place.device.is_none()))
+}
+
+/// Refuses a `--capacity` that has no effect or leaves an OSD too few segments to work with.
+pub fn check_capacity(layout: &Layout, disk: &RealDisk) -> anyhow::Result<()> {
+    let Some(capacity) = layout.capacity else { return Ok(()) };
+    let segment = |path: &Path| identity(disk, &path.join("log")).map_or(segment_bytes(0), |root| root.segment_bytes);
+    let largest = directory_osds(layout).map(|(_, path)| segment(path)).max();
+    let largest = largest.context("--capacity limits OSDs in directories, and this cluster has only block devices; nothing was changed")?;
+    let least = directory_osds(layout).count() as u64 * CAPACITY_SEGMENTS_MIN * largest;
+    anyhow::ensure!(
+        capacity >= least,
+        "--capacity is too small: this cluster needs at least {}M; nothing was changed",
+        least.div_ceil(MIB)
+    );
+    Ok(())
+}
+
 /// Bytes each OSD may use: its part of what its filesystem has, for several may share one.
 pub fn parts(layout: &Layout, disk: &RealDisk) -> anyhow::Result<HashMap<OsdId, u64>> {
     let mut by_device: HashMap<u64, (PathBuf, Vec<(OsdId, u64)>)> = HashMap::new();
@@ -125,11 +149,17 @@ pub fn parts(layout: &Layout, disk: &RealDisk) -> anyhow::Result<HashMap<OsdId, 
         let all = osds_bytes(space, taken.iter().sum(), metadata);
         parts.extend(osds.iter().map(|o| o.0).zip(divide(all, &taken)));
     }
+    if let Some(capacity) = layout.capacity {
+        let each = capacity / directory_osds(layout).count().max(1) as u64;
+        for (id, _) in directory_osds(layout) {
+            parts.entry(*id).and_modify(|part| *part = each.min(*part));
+        }
+    }
     Ok(parts)
 }
 
-/// Divides `all` bytes among OSDs that have taken these of them: evenly, but one that has more keeps that, and the others have the less. None gives
-/// a file back, so room that two count on would be had by one.
+/// Divides `all` bytes among OSDs that have taken these of them: evenly, but one that has more keeps that, and the others have the less.
+/// Room that two count on would be had by one.
 fn divide(all: u64, taken: &[u64]) -> Vec<u64> {
     let mut each = all / taken.len().max(1) as u64;
     loop {
@@ -167,7 +197,7 @@ fn keepers(layout: &Layout) -> &[PathBuf] {
 /// Bytes the files in a folder take now.
 fn files_bytes(dir: &Path) -> u64 {
     let files = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    files.filter_map(|f| f.metadata().ok()).filter(|m| m.is_file()).map(|m| m.len()).sum()
+    files.filter_map(|f| f.metadata().ok()).filter(|m| m.is_file()).map(|m| m.len().min(m.blocks() * 512)).sum()
 }
 
 #[cfg(test)]

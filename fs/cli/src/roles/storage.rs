@@ -15,6 +15,7 @@ use holdfast_meta_server::superblock::{self, Found};
 use holdfast_meta_server::{Copies, Deps, Moved, OpenError, Service, Snapshots};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::disk::Disk;
+use holdfast_objstore_base::level::CurrentLevel;
 use holdfast_objstore_base::real::{self, RealClock, RealDisk};
 use holdfast_objstore_osd::log;
 use holdfast_objstore_osd::service::superblock::{LOG_DIR, Superblock};
@@ -129,6 +130,7 @@ pub struct Opening {
     pub cache_bytes: u64,
     /// What it is lost with.
     pub device: DeviceId,
+    pub level: CurrentLevel,
 }
 
 /// Opens one OSD. An error is the sentence that says why it is lost; nothing was changed then.
@@ -155,7 +157,9 @@ pub async fn open_one(id: OsdId, path: &Path, life: &Life, with: Opening) -> Res
         Inspect::Damaged(why) => return Err(format!("{} is damaged: {why}", path.display())),
         _ => return Err(format!("{} is not this OSD", path.display())),
     }
-    let config = Config { capacity_bytes: with.part, cache_bytes: with.cache_bytes, device: Some(with.device), ..Config::default() };
+    let allocation = if disk.is_device(path) { log::Allocation::Whole } else { log::Allocation::OnDemand(with.level) };
+    let config =
+        Config { capacity_bytes: with.part, cache_bytes: with.cache_bytes, device: Some(with.device), allocation, ..Config::default() };
     let (osd, start) = Osd::open(disk.clone(), path, config).await.map_err(|e| e.to_string())?;
     tracing::debug!("{id}: {} shards, {} records replayed", start.shards, start.recovery.records);
     // Where places are not readable, records are gone for another reason.

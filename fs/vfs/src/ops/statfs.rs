@@ -16,7 +16,8 @@ impl Vfs {
         StatFs {
             bsize: BLKSIZE,
             blocks: space.total / bsize,
-            bfree: free,
+            // The OSDs' reserves are free but not available, like ext4's reserved blocks. The root directory counts as one block.
+            bfree: (space.total.saturating_sub(space.used.max(bsize)) / bsize).max(free),
             bavail: free,
             files: FILES,
             ffree: FILES,

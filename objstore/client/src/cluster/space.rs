@@ -16,7 +16,9 @@ impl Cluster {
             self.slots().list.iter().filter(|s| s.failure().is_none() && !s.leaving()).map(|s| s.service.space()).collect();
         let Some(code) = code.narrowed(spaces.len()) else { return UsableSpace::default() };
         let usable = |of: fn(&OsdSpace) -> u64| code.k as u64 * shard_bytes_max(spaces.iter().map(of).collect(), code.n());
-        UsableSpace { total: usable(|s| s.total), free: usable(|s| s.free), free_own: usable(|s| s.free_own) }
+        let (total, free) = (usable(|s| s.total), usable(|s| s.free));
+        let live = spaces.iter().map(|s| s.live).sum::<u64>() / code.n() as u64 * code.k as u64;
+        UsableSpace { total, used: live.min(total.saturating_sub(free)), free, free_own: usable(|s| s.free_own) }
     }
 }
 

@@ -80,14 +80,21 @@ impl Config {
             cache_bytes: 32 * MIB,
             on_corruption: OnCorruption::Report,
             blocking: Blocking::Pool,
-allocation: Allocation::default(),
-wait_for_space: false,
+            allocation: Allocation::default(),
+            wait_for_space: false,
         }
     }
 
     /// For a write-ahead log: 16 MiB segments, corruption refused.
     pub fn wal() -> Self {
-        Self { segment_bytes: 16 * MIB, cache_bytes: MIB, on_corruption: OnCorruption::Refuse, allocation: Allocation::Zeroed, wait_for_space: true, ..Self::osd() }
+        Self {
+            segment_bytes: 16 * MIB,
+            cache_bytes: MIB,
+            on_corruption: OnCorruption::Refuse,
+            allocation: Allocation::Zeroed,
+            wait_for_space: true,
+            ..Self::osd()
+        }
     }
 
     pub(super) fn is_sparse(&self) -> bool {

@@ -4,6 +4,7 @@
 //! durable, is a line with an error at its offset. What a crash may leave (a torn tail, one torn slot of two) is told of and is no error.
 //! What it leaves out: what the owner's records mean ([`Describe`]).
 
+use super::allocation::Backing;
 use super::format::head::{Head, KIND_MAX, KIND_SEAL};
 use super::format::root::Root;
 use super::format::segment::{Header, State};
@@ -219,7 +220,9 @@ impl Dump<'_> {
                 Ok(Some((h, _))) if found.in_service.contains_key(&h.life) => {
                     sink(line.with("life", h.life).bad("it has the same life as another segment: one of them is a copy"))?
                 }
-                Ok(Some((header, _))) => drop(found.in_service.insert(header.life, Arc::new(Segment { header, file }))),
+                Ok(Some((header, _))) => drop(
+                    found.in_service.insert(header.life, Arc::new(Segment { header, file, backing: Backing::new(header.blocks, false) })),
+                ),
             }
         }
         Ok(found)

@@ -289,7 +289,7 @@ pub(super) struct Tail {
     last_seq: u64,
     /// The least life the next segment may have, by the seal the log ends in when nothing is cut.
     sealed: Option<u32>,
-    /// By life: the first record's number, the seal's, and the block behind the seal.
+    /// By life: the first record's number, and the seal's.
     scanned: BTreeMap<u32, Scanned>,
     from_seq: u64,
 }
@@ -298,7 +298,6 @@ pub(super) struct Tail {
 struct Scanned {
     first: Option<u64>,
     seal: Option<u64>,
-    end: u32,
 }
 
 /// Hands decided items to the visitor and remembers what they say about segments.
@@ -314,7 +313,6 @@ impl Deliver<'_> {
         let position = head.location.position;
         let scanned = self.scanned.entry(position.life).or_default();
         scanned.first.get_or_insert(head.seq);
-        scanned.end = position.block + head.location.blocks();
         if head.kind == KIND_SEAL {
             scanned.seal = Some(head.seq);
         }
@@ -452,13 +450,9 @@ fn assemble(
         .in_service
         .iter()
         .map(|(life, segment)| {
-            let s = tail.scanned.get(life).copied().unwrap_or(Scanned {
-                first: None,
-                seal: Some(tail.from_seq.saturating_sub(1)),
-                end: segment.header.blocks,
-            });
+            let s = tail.scanned.get(life).copied().unwrap_or(Scanned { first: None, seal: Some(tail.from_seq.saturating_sub(1)) });
             let sealed = Some(s.seal.unwrap_or(tail.last_seq));
-            (*life, InService { segment: segment.clone(), first_seq: s.first, sealed, end: s.end.max(DATA_START) })
+            (*life, InService { segment: segment.clone(), first_seq: s.first, sealed, end: segment.header.blocks })
         })
         .collect();
     // An older root may come back with a device's directory: a file that holds something is never made as a new one.
@@ -469,7 +463,12 @@ fn assemble(
         active: None,
         spare: None,
         free: VecDeque::new(),
-released: VecDeque::new(),extension: None,extension_refused: false,recent_blocks: 0,host_scarce: false,stalled: 0,
+        released: VecDeque::new(),
+        extension: None,
+        extension_refused: false,
+        recent_blocks: 0,
+        host_scarce: false,
+        stalled: 0,
         raw: found.raw,
         lost: found.lost,
         files,
@@ -527,6 +526,12 @@ async fn settle(shared: &Arc<Shared>, tail: Tail, recovery: &mut Recovery) -> Re
     }
     if let Some((at, _)) = tail.cut {
         seal_cut(shared, at).await?;
+        // A checkpoint may still refer to records behind a damaged one, so a torn tail is left to segment cleaning.
+        if shared.config.is_sparse() && recovery.torn.is_none() {
+            let segment = shared.state.lock().segments[&at.life].segment.clone();
+            segment.backing.set_reserved(at.block + 1);
+            shared.punch(segment).await;
+        }
     }
     for life in &tail.orphans {
         failpoint::reached("osd.log.orphan_segment");
@@ -569,7 +574,13 @@ async fn mend_header(shared: &Arc<Shared>, number: u32) -> Result<()> {
     let mended = Arc::new(old.enter(life, state, seq_floor).await?.enter(life, state, seq_floor).await?);
     let mut st = shared.state.lock();
     let State { segments, free, released, spare, active, .. } = &mut *st;
-    let held = segments.values_mut().map(|s| &mut s.segment).chain(free).chain(released).chain(spare).chain(active.as_mut().map(|a| &mut a.segment));
+    let held = segments
+        .values_mut()
+        .map(|s| &mut s.segment)
+        .chain(free)
+        .chain(released)
+        .chain(spare)
+        .chain(active.as_mut().map(|a| &mut a.segment));
     held.filter(|s| is(s)).for_each(|s| *s = mended.clone());
     Ok(())
 }
@@ -585,7 +596,6 @@ async fn seal_cut(shared: &Arc<Shared>, at: Position) -> Result<()> {
         let next_life = st.life_next;
         let s = st.segments.get_mut(&at.life).expect("a cut lies in a segment in service");
         s.sealed = Some(seq);
-        s.end = at.block + 1;
         let mut meta = [0; 8];
         meta[..4].copy_from_slice(&next_life.to_le_bytes());
         let location = Location { position: at, head_blocks: 1, payload_bytes: 0 };
@@ -604,9 +614,5 @@ async fn seal_cut(shared: &Arc<Shared>, at: Position) -> Result<()> {
     block.set_len(BLOCK);
     segment.file.write_at(at.block as u64 * BLOCK as u64, vec![block.freeze()]).await?;
     segment.flush().await?;
-    if shared.config.is_sparse() {
-        segment.backing.set_reserved(at.block + 1);
-        shared.punch(segment).await;
-    }
     Ok(())
 }

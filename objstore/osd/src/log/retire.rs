@@ -1,8 +1,8 @@
 //! Giving whole segments back.
 
+use super::format::DATA_START;
 use super::format::segment::State as HeaderState;
 use super::state::{Log, Supply};
-use super::format::DATA_START;
 use super::{Error, Result};
 use holdfast_objstore_base::failpoint;
 use std::sync::Arc;

@@ -104,7 +104,7 @@ pub(super) struct InService {
     pub first_seq: Option<u64>,
     /// Sequence number of the seal; `None` while active.
     pub sealed: Option<u64>,
-    /// The block after the last record.
+    /// No record lies at or after this block. Exact only for segments that were filled since startup.
     pub end: u32,
 }
 
@@ -182,7 +182,7 @@ pub struct SegmentInfo {
     /// Sealed, and every record in it has completed: it may be retired.
     pub settled: bool,
     pub first_seq: Option<u64>,
-    /// Bytes up to the end of the last record.
+    /// Bytes up to the end of the last record, or the allocated bytes of a segment found at startup.
     pub used_bytes: u64,
 }
 
@@ -358,7 +358,7 @@ impl Log {
         let rest = rest_for(Need::Ordinary);
         // A starved log cannot go past the segments it has.
         let raw = if st.supply.starved && self.0.config.is_sparse() { 0 } else { st.raw.len() };
-let there = (st.free.len() + raw) as u64 + st.spare.as_ref().is_some_and(|s| unreserved(s) == 0) as u64;
+        let there = (st.free.len() + raw) as u64 + st.spare.as_ref().is_some_and(|s| unreserved(s) == 0) as u64;
         let at_most = |limit: u64| {
             let more = limit.saturating_sub(used);
             let unmade = if st.supply.starved { 0 } else { st.fits.saturating_sub(st.backed_files()) as u64 };
@@ -423,7 +423,7 @@ let there = (st.free.len() + raw) as u64 + st.spare.as_ref().is_some_and(|s| unr
     /// Waits until nothing of this log is being written or running in the background, and flushes. The log stays usable.
     pub async fn close(&self) -> Result<()> {
         let unless_stalled = |st: &State, done: bool| if st.stalled > 0 { Some(Err(Error::Full)) } else { done.then_some(Ok(())) };
-self.0.wait_for(|st| unless_stalled(st, st.writing == 0)).await?;
+        self.0.wait_for(|st| unless_stalled(st, st.writing == 0)).await?;
         let flushed = self.flush().await;
         self.0.wait_for(|st| unless_stalled(st, st.tasks == 0)).await?;
         flushed.map(|_| ())

@@ -4,9 +4,9 @@
 //! stable. A failure for want of room is not a failure of the log; any other is.
 
 use super::config::{Blocking, Config};
+use super::format::DATA_START;
 use super::format::root::Root;
 use super::format::segment::State as HeaderState;
-use super::format::DATA_START;
 use super::segment::{self, ROOT_FILE, Segment};
 use super::state::{Shared, State, Supply};
 use super::writer::Need;
@@ -107,7 +107,7 @@ impl State {
         if self.preparing || self.failed.is_some() {
             None
         } else if self.extension.is_some() {
-Some(What::Extension)
+            Some(What::Extension)
         } else if self.spare.is_none() {
             (self.can_prepare() && self.may_try()).then_some(What::Next)
         } else {
@@ -208,7 +208,7 @@ impl Shared {
             ends.outcome = Some(match what {
                 What::Next => self.prepare().await.map(|(segment, recycled)| Prepared::Next { segment, recycled }),
                 What::FileAhead => self.acquire(self.config.segment_blocks()).await.map(Prepared::File),
-What::Extension => self.extend().await.map(|()| Prepared::Extension),
+                What::Extension => self.extend().await.map(|()| Prepared::Extension),
             });
             drop(ends);
             {
@@ -317,7 +317,7 @@ What::Extension => self.extend().await.map(|()| Prepared::Extension),
 enum Prepared {
     Next { segment: Segment, recycled: bool },
     File(Arc<Segment>),
-Extension,
+    Extension,
 }
 
 /// Reports the outcome of a preparation, also of one whose runtime went away.
@@ -335,9 +335,9 @@ impl State {
             }
             Prepared::File(segment) => {
                 self.free.push_back(segment);
-true
-}
-Prepared::Extension => return,
+                true
+            }
+            Prepared::Extension => return,
         };
         // A segment that was there before says nothing about the device's room, but the next attempt is worth it again.
         self.supply = Supply { starved: self.supply.starved && !new, ..Supply::default() };

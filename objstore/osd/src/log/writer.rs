@@ -5,10 +5,10 @@
 //! A write that only lacks space is retried instead (see `no_space`).
 
 use super::allocation::Extension;
-use super::no_space::{Stall, lacks_space};
 use super::flush::Unflushed;
 use super::format::head::{self, Head, KIND_MAX, KIND_SEAL, META_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use super::format::{Location, Position, payload_blocks};
+use super::no_space::{Stall, lacks_space};
 use super::segment::Segment;
 use super::state::{Active, InService, Shared, State};
 use super::{Error, Log, Result};
@@ -16,8 +16,8 @@ use bytes::Bytes;
 use holdfast_objstore_base::buf::{AlignedBuf, is_aligned};
 use holdfast_objstore_base::checksum::block_crcs;
 use holdfast_objstore_base::detach::Detach;
-use holdfast_objstore_base::{disk, failpoint};
 use holdfast_objstore_base::units::BLOCK;
+use holdfast_objstore_base::{disk, failpoint};
 use std::sync::Arc;
 
 /// Blocks at the end of the last segment to be had that only urgent records may take.
@@ -329,7 +329,7 @@ impl State {
         let segment = active.segment.clone();
         let seq = self.seq_next;
         self.seq_next += 1;
-self.recent_blocks = self.recent_blocks.saturating_add(blocks);
+        self.recent_blocks = self.recent_blocks.saturating_add(blocks);
         self.in_flight.insert(seq, position);
         self.writing += 1;
         let in_service = self.segments.get_mut(&position.life).expect("the active segment is in service");

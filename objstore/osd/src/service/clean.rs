@@ -305,7 +305,7 @@ impl Inner {
 
     pub(super) fn debt(&self) -> u64 {
         let st = self.state.lock();
-st.cleaning.debt.max(st.cleaning.excess)
+        st.cleaning.debt.max(st.cleaning.excess)
     }
 
     /// Copies these shards, which are what is alive in `victims`. Stops where there is no room.

@@ -38,7 +38,7 @@ pub struct Config {
     /// Failed reads in a row after which the device counts as lost.
     pub read_errors_max: u32,
     pub blocking: Blocking,
-pub allocation: Allocation,
+    pub allocation: Allocation,
     /// The device it lies on, where who opens it knows. `None`: files that share a flush share a device.
     pub device: Option<DeviceId>,
 }
@@ -51,7 +51,7 @@ impl Default for Config {
             cache_bytes: 32 * MIB,
             read_errors_max: 16,
             blocking: Blocking::Pool,
-allocation: Allocation::default(),
+            allocation: Allocation::default(),
             device: None,
         }
     }

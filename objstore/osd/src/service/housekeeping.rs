@@ -33,9 +33,9 @@ pub(super) struct Due {
     /// Bytes appended since the start by others than cleaning: while it stays, nothing was written and nothing has died.
     pub changes: u64,
     /// `changes` at the last tick.
-pub changes_at_tick: u64,
-/// The last tick found the OSD idle, and `reclaim` has not acted on that yet.
-pub idle: bool,
+    pub changes_at_tick: u64,
+    /// The last tick found the OSD idle, and `reclaim` has not acted on that yet.
+    pub idle: bool,
     /// A shard was deleted or replaced.
     pub something_died: bool,
     /// The segment appended to last: once it changes, the one before may be given back.
@@ -140,7 +140,7 @@ impl Inner {
     pub(super) async fn keep_house(self: &Arc<Self>) -> log::Result<()> {
         let _one = self.housekeeper.acquire().await.expect("never closed");
         self.keep_house_pressed(false).await?;
-self.reclaim().await
+        self.reclaim().await
     }
 
     /// The caller holds the housekeeper.
@@ -299,8 +299,8 @@ impl Osd {
                 inner.checkpoint().await?;
             }
             inner.log.close().await?;
-inner.log.trim().await;
-Ok(())
+            inner.log.trim().await;
+            Ok(())
         };
         work.await.map_err(|e| inner.refused(e))
     }

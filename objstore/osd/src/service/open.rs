@@ -162,8 +162,8 @@ fn log_config(disk: &dyn Disk, log_dir: &Path, segment_bytes: u64, config: &Conf
         cache_bytes: config.cache_bytes,
         on_corruption: OnCorruption::Report,
         blocking: config.blocking,
-allocation: config.allocation.clone(),
-wait_for_space: false,
+        allocation: config.allocation.clone(),
+        wait_for_space: false,
     })
 }
 

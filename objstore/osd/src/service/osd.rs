@@ -224,7 +224,10 @@ impl ShardService for Osd {
     fn space(&self) -> OsdSpace {
         let s = self.0.log.space();
         let live = self.0.state.lock().index.live_bytes;
-        let (free, free_own) = match self.0.log.is_out_of_space() { true => (0, 0), false => (self.0.free_after_cleaning(&s, live), self.0.free_in_background(&s, live)) };
+        let (free, free_own) = match self.0.log.is_out_of_space() {
+            true => (0, 0),
+            false => (self.0.free_after_cleaning(&s, live), self.0.free_in_background(&s, live)),
+        };
         OsdSpace { total: s.total, live, used: s.used, free, free_own, debt: self.0.debt() }
     }
 

@@ -18,7 +18,7 @@ impl Inner {
             let space = self.log.space();
             let begin = Marks::of(&space).begin;
             let wasteful = self.state.lock().cleaning.excess > 0;
-if space.segments_free >= begin && !wasteful {
+            if space.segments_free >= begin && !wasteful {
                 return;
             }
             {

@@ -84,7 +84,7 @@ impl Inner {
     async fn reclaim_round(self: &Arc<Self>, limit: Limit, idle: bool) -> log::Result<()> {
         let _run = Run::begin(self);
         let excess = self.excess(THROTTLE);
-self.state.lock().cleaning.excess = excess;
+        self.state.lock().cleaning.excess = excess;
         let wasteful = |u: &Usage| u.waste * 100 > u.live * limit.of_live;
         // The active segment is sealed early only when cleaning all others would not be enough.
         let sealed_waste: u64 = self.usage().iter().filter(|u| !u.segment.active && wasteful(u)).map(|u| u.waste).sum();

@@ -656,6 +656,7 @@ impl Running {
             disk: set.disk.clone(),
             part,
             cache_bytes,
+            level: layout.level.clone(),
             device: device_of(&layout.dirs[place.dir], path),
         };
         let opened = storage::open_one(id, path, &place.life, with).await.map_err(anyhow::Error::msg)?;

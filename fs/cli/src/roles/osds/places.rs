@@ -32,7 +32,10 @@ pub async fn watch(running: Weak<Running>) {
         tokio::time::sleep(LOOK_EVERY).await;
         let Some(now) = running.upgrade() else { return };
         // Room that others gave back is told by nobody.
-        now.osds.list().iter().filter_map(|s| s.osd.as_ref()).for_each(|osd| osd.look_for_room());
+        for osd in now.osds.list().iter().filter_map(|s| s.osd.as_ref()) {
+            osd.look_for_room();
+            osd.tick();
+        }
         now.write_down().await;
         if let Ok(missing) = now.service.stripes_missing(None, LACKING_MAX) {
             now.lacking.look(missing.iter().map(|s| s.id));
