@@ -67,6 +67,7 @@ impl Shared {
             })
         })
         .await?;
+        self.state.lock().raw.retain(|number| segments.iter().all(|s| s.header.number != *number));
         Ok(segments)
     }
 

@@ -68,6 +68,19 @@ impl State {
 }
 
 impl Shared {
+    /// After `Full`: pauses and returns true if the log only lacks the segments that it released for a stalled write.
+    pub async fn wait_for_released_space(self: &Arc<Self>) -> bool {
+        let waits = {
+            let st = self.state.lock();
+            self.config.wait_for_space && st.supply.starved && !st.released.is_empty()
+        };
+        if waits {
+            Log(self.clone()).look_for_room();
+            tokio::time::sleep(RETRY_EVERY).await;
+        }
+        waits
+    }
+
     /// Writes the next header of a segment. Startup never waits for space.
     pub async fn write_header(self: &Arc<Self>, segment: &Segment, life: u32, state: HeaderState, seq_floor: u64) -> Result<Segment> {
         let write = || segment.enter(life, state, seq_floor);

@@ -36,7 +36,17 @@ impl Log {
         // Carried to its end even if the caller goes away: half retired, the segment would be lost until the next start.
         holdfast_objstore_base::detach::Detach::new(&shared.runtime, async move {
             let segment = &in_service.segment;
-            match this.write_header(segment, life, HeaderState::Free, seal + 1).await {
+            let mut written = this.write_header(segment, life, HeaderState::Free, seal + 1).await;
+            if let Ok(first) = &written
+                && this.config.is_sparse()
+            {
+                // Both slots: if one rots, the other must not put a punched segment back into service.
+                match first.enter(life, HeaderState::Free, seal + 1).await {
+                    Err(e) if e.is_no_space() => {}
+                    second => written = second,
+                }
+            }
+            match written {
                 Ok(free) => {
                     let free = Arc::new(free);
                     if !this.state.lock().keeps_allocated(&this.config, &free) {

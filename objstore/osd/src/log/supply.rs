@@ -86,10 +86,9 @@ impl State {
     pub fn put_back(&mut self, segment: Arc<Segment>) {
         if segment.is_fully_reserved() {
             self.free.push_back(segment);
-        } else if segment.backing.reserved() > DATA_START {
-            self.released.push_front(segment);
         } else {
-            self.released.push_back(segment);
+            let at = self.released.iter().take_while(|other| other.backing.reserved() > segment.backing.reserved()).count();
+            self.released.insert(at, segment);
         }
     }
 
@@ -228,15 +227,12 @@ impl Shared {
     async fn acquire(self: &Arc<Self>, blocks: u32) -> Result<Arc<Segment>> {
         let (released, raw) = {
             let mut st = self.state.lock();
-            (st.released.pop_front(), st.raw.front().copied())
+            // A crash can leave gaps in a batch of new files, and the root's count must not pass a gap.
+            (st.released.pop_front(), st.raw.iter().copied().find(|number| *number <= st.files))
         };
         let segment = match (released, raw) {
             (Some(segment), _) => segment,
-            (None, Some(number)) => {
-                let segment = self.recreate(number).await?;
-                self.state.lock().raw.retain(|other| *other != number);
-                segment
-            }
+            (None, Some(number)) => self.recreate(number).await?,
             (None, None) => self.create_next().await?,
         };
         self.reserve(&segment, blocks).await.inspect_err(|_| self.state.lock().released.push_front(segment.clone()))?;

@@ -80,6 +80,11 @@ pub async fn open(disk: &SimDisk) -> (Log, Recovery, Seen) {
     open_with(disk, config()).await.unwrap()
 }
 
+/// Opens with zero-filled segments: no append waits for a reservation, and nothing is punched.
+pub async fn open_zeroed(disk: &SimDisk) -> (Log, Recovery, Seen) {
+    open_with(disk, Config { allocation: Allocation::Zeroed, ..config() }).await.unwrap()
+}
+
 pub async fn put(log: &Log, meta: &str, payload_bytes: usize) -> Appended {
     log.append(Append::new(1, meta.to_string()).payload(payload(meta, payload_bytes))).await.unwrap()
 }

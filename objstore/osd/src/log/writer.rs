@@ -118,7 +118,12 @@ impl Log {
             let payload_bytes = append.payload.len() as u32;
             let blocks = head_blocks + payload_blocks(payload_bytes);
             let parts = payload_parts(&append.payload);
-            let (place, seal) = take_place(&shared, blocks, append.need).await?;
+            let (place, seal) = loop {
+                match take_place(&shared, blocks, append.need).await {
+                    Err(Error::Full) if shared.wait_for_released_space().await => {}
+                    taken => break taken?,
+                }
+            };
             if let Some(seal) = seal {
                 // The record need not wait for the seal: a flush of either waits for both.
                 let next_life = place.position.life;

@@ -124,7 +124,7 @@ async fn a_dropped_append_leaves_no_gap() {
 async fn an_append_whose_runtime_ends_is_carried_on_where_the_log_was_opened() {
     let disk = SimDisk::new(11);
     Log::format(&disk, &dir(), ID, &config()).unwrap();
-    let (log, _, _) = open(&disk).await;
+    let (log, _, _) = open_zeroed(&disk).await;
     for round in 0..20 {
         let append = log.append(Append::new(1, format!("begun {round}")).payload(payload("b", 4096)));
         let ends_in_the_middle = move || {

@@ -304,7 +304,7 @@ async fn header_of(disk: &SimDisk, number: u32, slot: u32) -> Header {
 async fn a_torn_header_leaves_the_one_before_it() {
     // Retiring: the torn "free" leaves the segment in service.
     let disk = rig();
-    let (log, _, _) = open(&disk).await;
+    let (log, _, _) = open_zeroed(&disk).await;
     put_small(&log, &["a"]).await;
     log.roll().await.unwrap();
     put_small(&log, &["b"]).await;
@@ -566,5 +566,20 @@ async fn a_checkpoint_never_speaks_of_records_that_are_not_there() {
                 log.read(&a.location, 0, 9000).await.unwrap_or_else(|e| panic!("cut {cut} seed {seed}: {e}"));
             }
         }
+    }
+}
+
+#[tokio::test]
+async fn a_punched_segment_stays_free_when_either_header_rots() {
+    let disk = rig();
+    let (log, _, _) = open(&disk).await;
+    put_small(&log, &["a"]).await;
+    log.roll().await.unwrap();
+    put_small(&log, &["b"]).await;
+    log.retire(log.segments()[0].life).await.unwrap();
+    for slot in 0..2 {
+        let disk = disk.kill();
+        disk.corrupt(&path(0), slot * 4096 + 20..slot * 4096 + 21, 1);
+        assert_eq!(open(&disk).await.2.metas(), ["b"]);
     }
 }

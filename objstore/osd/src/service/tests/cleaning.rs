@@ -103,10 +103,10 @@ async fn a_shard_that_cannot_be_read_keeps_its_segment_until_it_is_put_again() {
     for n in 0..24 {
         put(&osd, n, 2).await;
     }
-    osd.delete((0..24).filter(|n| n % 4 != 1).map(stripe).collect()).await.unwrap();
-    settle(&osd).await;
     // The second record of the first segment: a head and two blocks behind two headers and the first record.
     assert!(disk.corrupt(&segment_path(0), 6 * 4096..6 * 4096 + 8, 1));
+    osd.delete((0..24).filter(|n| n % 4 != 1).map(stripe).collect()).await.unwrap();
+    settle(&osd).await;
     while osd.0.clean_some(true).await.unwrap() {}
     assert!(osd.0.log.segments().iter().any(|s| s.number == 0), "the segment with the bad shard is there");
     assert!(osd.get(key(1), 0, 8192).await.is_err());
