@@ -38,7 +38,7 @@ def put(s3, n):
 
 @pytest.mark.parametrize("files", ["buffered", "unwritten"])
 def test_puts_survive_a_power_cut_where_a_shared_flush_is_not_enough(work, files):
-    """ext4 accepts O_DIRECT for a file with journalled data and buffers it, as it does with fscrypt. The PUTs span two segments."""
+    """ext4 accepts O_DIRECT for a file with journalled data and buffers it, as it does with fscrypt."""
     count = 20
     with contextlib.closing(RecordingDisk(work)) as disk:
         data = os.path.join(disk.point, "data")

@@ -61,7 +61,7 @@ class Stand:
     # ---- devices ----
     def segments(self, osd):
         found = pathlib.Path(self.where[osd].data, f"osd.{osd}").rglob("*.segment")
-        return sorted(str(p) for p in found if p.stat().st_size)
+        return sorted(str(p) for p in found if p.stat().st_blocks)
 
     def pick(self, faulty=False):
         """An OSD that may be hurt: never more than the code survives."""

@@ -195,7 +195,9 @@ impl Devices {
     pub fn rot(&self, number: usize, rng: &mut Rng) {
         let disk = self.disk(number);
         let log = folder(number).join(if rng.below(4) == 0 { "meta/wal" } else { "osd/log" });
-        let names: Vec<String> = disk.list(&log).unwrap_or_default().into_iter().filter(|n| n.ends_with(".segment")).collect();
+        let has_blocks = |name: &str| disk.open(&log.join(name), Open::Existing).and_then(|f| f.allocated()).is_ok_and(|bytes| bytes > 0);
+        let names: Vec<String> =
+            disk.list(&log).unwrap_or_default().into_iter().filter(|n| n.ends_with(".segment") && has_blocks(n)).collect();
         if names.is_empty() {
             return;
         }
