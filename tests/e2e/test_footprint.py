@@ -38,7 +38,7 @@ def bytes_written(devices):
 
 
 @pytest.mark.parametrize("mib", [64, pytest.param(2048, marks=pytest.mark.full)])
-@pytest.mark.parametrize("osds, code, limit", [(1, "1+0", 1.07), (6, "4+2", 1.6)])
+@pytest.mark.parametrize("osds, code, limit", [(1, "1+0", 1.07), pytest.param(6, "4+2", 1.6, marks=pytest.mark.full)])
 @pytest.mark.parametrize("kind", ["directories", "devices"])
 def test_new_data_is_written_once(work, kind, osds, code, limit, mib):
     mkfs = ("mkfs.ext4", "-q", "-F", "-E", "lazy_itable_init=0,lazy_journal_init=1")

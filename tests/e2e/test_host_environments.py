@@ -14,6 +14,7 @@ from test_faulty_devices import FaultyDisk, named
 from test_footprint import running
 from test_power_cut import FAULTDISK, SIZE, RecordingDisk
 from test_space import write
+from tiers import serial_devices
 
 MIB = 1 << 20
 
@@ -36,6 +37,7 @@ def put(s3, n):
     return True
 
 
+@pytest.mark.root
 @pytest.mark.parametrize("files", ["buffered", "unwritten"])
 def test_puts_survive_a_power_cut_where_a_shared_flush_is_not_enough(work, files):
     """ext4 accepts O_DIRECT for a file with journalled data and buffers it, as it does with fscrypt."""
@@ -43,10 +45,12 @@ def test_puts_survive_a_power_cut_where_a_shared_flush_is_not_enough(work, files
     with contextlib.closing(RecordingDisk(work)) as disk:
         data = os.path.join(disk.point, "data")
         os.mkdir(data)
-        # No periodic journal commit may hide a missing flush.
-        run("mount", "-o", "remount,commit=600", disk.point)
+        run("umount", disk.point)
         if files == "buffered":
-            run("chattr", "+j", data)
+            # The mount table does not show a default that is stored in the superblock.
+            run("tune2fs", "-o", "journal_data", disk.loop)
+        # No periodic journal commit may hide a missing flush.
+        run("mount", "-o", "commit=600", disk.loop, disk.point)
         with running(Cluster(work, dirs=[data], mount=False)) as c, ThreadPoolExecutor(4) as clients:
             s3 = c.s3()
             assert all(clients.map(lambda n: put(s3, n), range(count)))
@@ -104,6 +108,8 @@ def test_a_full_btrfs_refuses_writes_serves_reads_and_heals(work, snapshot):
         assert [n for n in range(1, refused + 1) if get(s3, n) != body(n)] == []
 
 
+@pytest.mark.root
+@serial_devices
 def test_without_io_uring_a_hung_device_is_reported_and_survived(work):
     with contextlib.ExitStack() as stack:
         disks = [stack.enter_context(contextlib.closing(FaultyDisk(work, n))) for n in range(4)]
