@@ -49,7 +49,8 @@ def test_new_data_is_written_once(work, kind, osds, code, limit, mib):
             c = Cluster(point, osds=osds, code=code)
         devices = [os.stat(point).st_dev, *(os.stat(d).st_rdev for d in loops.devices)]
         with running(c):
-            wait_for("the WAL's first segments", lambda: disk_usage(os.path.join(c.data, "meta", "wal")) >= 64 * MIB)
+            # Startup zero-fills five WAL segments in the background: two in service, a spare and two ahead.
+            wait_for("the WAL's first segments", lambda: disk_usage(os.path.join(c.data, "meta", "wal")) >= 80 * MIB)
             before = bytes_written(devices)
             write(c.path("file"), mib * MIB, 1)
             ratio = (bytes_written(devices) - before) / (mib * MIB)

@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from botocore.exceptions import ClientError
 
+import compat
 import test_devices
 from cluster import REPO, Cluster, filesystem, run, wait_for
 from test_faulty_devices import FaultyDisk, named
@@ -38,7 +39,7 @@ def put(s3, n):
 
 
 @pytest.mark.root
-@pytest.mark.parametrize("files", ["buffered", "unwritten"])
+@pytest.mark.parametrize("files", [pytest.param("buffered", marks=pytest.mark.full), "unwritten"])
 def test_puts_survive_a_power_cut_where_a_shared_flush_is_not_enough(work, files):
     """ext4 accepts O_DIRECT for a file with journalled data and buffers it, as it does with fscrypt."""
     count = 20
@@ -70,6 +71,17 @@ def test_puts_survive_a_power_cut_where_a_shared_flush_is_not_enough(work, files
     finally:
         run("umount", disk.point)
     assert flushes >= 7, "each of the six segments and the WAL needs its own fdatasync"
+
+
+@pytest.mark.full
+def test_zero_filled_segments_share_no_flush_where_direct_io_is_buffered(work):
+    """Format level 1 has no sparse segments, so only STATX_DIOALIGN keeps its OSDs from sharing a flush."""
+    mkfs = ("sh", "-c", 'mkfs.ext4 -q -F "$0" && tune2fs -o journal_data "$0"')
+    with filesystem(work, 1024, mkfs=mkfs) as point, compat.unpacked(point, "clean") as c:
+        s3 = c.start().s3()
+        before = c.metrics()["holdfast_objects_domain_flushes_total"]
+        assert all(put(s3, n) for n in range(4))
+        assert c.metrics()["holdfast_objects_domain_flushes_total"] - before >= 4 * 5
 
 
 def fill_host(path):
