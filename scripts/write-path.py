@@ -33,7 +33,7 @@ def run(*command: str | Path) -> str:
 
 
 def fio(file: Path, size: int, options: list[str]) -> Report:
-    """Runs one direct-I/O job and returns the statistics of its reads or writes."""
+    """Runs one job, with direct I/O by default, and returns the statistics of its reads or writes."""
     name = str(file).replace(":", "\\:")
     common = ["--name=job", f"--filename={name}", f"--size={size}", "--direct=1", "--ioengine=libaio", "--fallocate=none"]
     job = json.loads(run("fio", "--output-format=json", *common, *options))["jobs"][0]
@@ -150,14 +150,16 @@ def volume(work: Path, args: argparse.Namespace) -> Report:
     with cloud_volume(work, 8 * size) as device:
         # The emulated limits are constant, so a short run measures them.
         raw = {name: fio(device, size, [*options, "--runtime=5"])["iops"] for name, options in jobs.items()}
+        raw["first_write_1m_buffered"] = raw["first_write_1m"]
         run("mkfs.ext4", "-q", "-F", "-E", "nodiscard,lazy_itable_init=0,lazy_journal_init=0", device)
         run("mount", device, ext4)
         try:
             with cluster(ext4 / "data", work / "mnt", "1+0"):
-                ours = {name: fio(work / "mnt/file", size, options)["iops"] for name, options in jobs.items()}
+                ours = {"first_write_1m_buffered": fio(work / "mnt/buffered", size, [*FIRST_WRITE, "--direct=0"])["iops"]}
+                ours |= {name: fio(work / "mnt/file", size, options)["iops"] for name, options in jobs.items()}
         finally:
             run("umount", ext4)
-    return {job: {"raw_iops": round(raw[job]), "iops": round(ours[job]), "percent": round(100 * ours[job] / raw[job], 1)} for job in jobs}
+    return {job: {"raw_iops": round(raw[job]), "iops": round(ours[job]), "percent": round(100 * ours[job] / raw[job], 1)} for job in ours}
 
 
 def main() -> None:

@@ -23,6 +23,8 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 const BATCH_WRITES_MAX: usize = 256;
 /// Batches of one file at the devices. Two keep a device busy; more would only make batches smaller.
 const SLOTS: usize = 2;
+/// Scheduler turns in which requests that the kernel is still delivering can join. At depth 32, one turn gives batches of 11 and three give 22.
+const LINGER_TURNS: usize = 3;
 
 /// One file's batching state.
 pub(crate) struct Batcher {
@@ -91,8 +93,9 @@ impl Vfs {
     async fn lead(&self, s: &Session, inode: &Inode, batch: &Mutex<Batch>) -> Result<()> {
         let _slot = inode.batcher.slots.acquire().await;
         if exec::in_hand() > 1 {
-            // Requests that the kernel has already sent can still join.
-            tokio::task::yield_now().await;
+            for _ in 0..LINGER_TURNS {
+                tokio::task::yield_now().await;
+            }
         }
         let (mut writes, followers, kill_suidgid) = {
             let mut batch = batch.lock();

@@ -56,7 +56,7 @@ pub struct CompactionConfig {
 
 impl Default for CompactionConfig {
     fn default() -> Self {
-        Self { fragments_min: 64, idle_after: Duration::from_secs(2), cold_after: Duration::from_secs(30), budget_bytes_min: 4 << 30 }
+        Self { fragments_min: 64, idle_after: Duration::from_secs(2), cold_after: Duration::from_secs(30), budget_bytes_min: 3584 << 20 }
     }
 }
 

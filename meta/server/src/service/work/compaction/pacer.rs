@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 /// The budget, as a multiple of the coded size of the chunks in the backlog.
-const BUDGET_RATIO: f64 = 1.25;
+const BUDGET_RATIO: f64 = 1.125;
 /// How far the compactor works ahead of the writers, as a fraction of a sweep.
 const LEAD: f64 = 0.05;
 /// Weight of the latest chunk in the moving average of the time per chunk.
