@@ -16,6 +16,7 @@ mod pool;
 pub mod probe;
 pub mod ring;
 pub mod runtime;
+mod split;
 mod sys;
 pub(crate) mod volume;
 

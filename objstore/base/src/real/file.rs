@@ -398,8 +398,16 @@ impl File for RealFile {
         Box::pin(self.read(offset, buf))
     }
 
-    fn write_at(&self, offset: u64, parts: Vec<Bytes>) -> BoxFuture<'_, Result<()>> {
-        Box::pin(self.write(offset, parts))
+    fn write_at(&self, offset: u64, mut parts: Vec<Bytes>) -> BoxFuture<'_, Result<()>> {
+        // Only for a lone request: the block layer merges the halves again when it gets more requests at once.
+        let is_alone = exec::in_hand() == 1 && !exec::is_side_by_side();
+        let Some((half, second)) = is_alone.then(|| super::split::split_off_half(&mut parts)).flatten() else {
+            return Box::pin(self.write(offset, parts));
+        };
+        Box::pin(exec::side_by_side(async move {
+            let (first, second) = futures::future::join(self.write(offset, parts), self.write(offset + half, second)).await;
+            first.and(second)
+        }))
     }
 
     fn flush(&self) -> BoxFuture<'_, Result<()>> {
