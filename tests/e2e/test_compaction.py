@@ -23,19 +23,17 @@ def compacted(cluster):
     return idle and status["debt"]["worn_bytes"] == status["metadata"]["packs"]["small_stripes"] == 0
 
 
-def test_random_writes_share_stripes_and_are_compacted_under_an_open_download(cluster):
+def test_random_writes_share_stripes_and_are_compacted_behind_a_cached_map(cluster):
     fio(cluster, "--rw=write", "--bs=1m")
     writes = overwrite(cluster)["write"]["total_ios"]
     assert cluster.metrics()["holdfast_vfs_stripes_written_total"] < writes / 2
     with open(cluster.path("f"), "rb") as f:
         digest = hashlib.sha256(f.read()).digest()
-    body = cluster.s3().get_object(Bucket="home", Key="f")["Body"]
-    start = body.read(4096)
     # The mount caches the fragmented map again, which compaction then makes stale.
     overwrite(cluster, "--verify_only")
     wait_for("compaction", lambda: compacted(cluster))
     assert cluster.metrics()["holdfast_meta_compacted_bytes_total"] >= SIZE
-    assert hashlib.sha256(start + body.read()).digest() == digest
+    assert hashlib.sha256(cluster.s3().get_object(Bucket="home", Key="f")["Body"].read()).digest() == digest
     assert overwrite(cluster, "--verify_only")["read"]["io_bytes"] == SIZE
 
 

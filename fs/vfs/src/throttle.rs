@@ -12,6 +12,9 @@ use tokio::time::Instant;
 /// Unused time that writers may make up for. It covers the timer's resolution and short pauses of the data thread.
 const BURST: Duration = Duration::from_millis(20);
 
+/// The longest delay of one write. The rate may have risen since earlier writes were charged.
+const DELAY_MAX: Duration = Duration::from_millis(500);
+
 /// When the bytes admitted so far are paid for.
 #[derive(Default)]
 pub(crate) struct Throttle(Mutex<Option<Instant>>);
@@ -20,7 +23,7 @@ impl Throttle {
     /// Charges a write and returns when it may start.
     fn admit(&self, now: Instant, bytes: u32, bytes_per_second: NonZeroU64) -> Instant {
         let mut paid_until = self.0.lock();
-        let start = paid_until.map_or(now, |until| until.max(now.checked_sub(BURST).unwrap_or(now)));
+        let start = paid_until.map_or(now, |until| until.clamp(now.checked_sub(BURST).unwrap_or(now), now + DELAY_MAX));
         *paid_until = Some(start + Duration::from_nanos(u64::from(bytes) * 1_000_000_000 / bytes_per_second));
         start
     }
@@ -50,5 +53,6 @@ mod tests {
         assert_eq!(starts, [0, 1, 2]);
         let later = now + Duration::from_secs(60);
         assert_eq!((0..100).filter(|_| throttle.admit(later, 1000, rate) < later).count(), 20);
+        assert_eq!((0..32).map(|_| throttle.admit(later, 500_000, rate)).max(), Some(later + DELAY_MAX));
     }
 }

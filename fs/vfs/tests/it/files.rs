@@ -19,7 +19,7 @@ async fn appends_of_two_handles_never_overlap_whatever_offset_the_kernel_guessed
         let vfs = m.vfs.clone();
         tasks.push(tokio::spawn(async move { vfs.write(args).await }));
     }
-    soon(rig.fake.parked(Point::Write, 4)).await;
+    soon(rig.fake.parked(Point::Write, 2)).await;
     drop(hold);
     for t in tasks {
         assert_eq!(soon(t).await.unwrap(), Ok(1000));
@@ -44,7 +44,9 @@ async fn overlapping_direct_writes_keep_their_order_of_arrival() {
         let args = WriteArgs { direct: true, ..m.args(f, offset, vec![i; 4096]) };
         let vfs = m.vfs.clone();
         tasks.push(tokio::spawn(async move { vfs.write(args).await }));
-        soon(rig.fake.parked(Point::Write, i as usize + 1)).await;
+        // The third write waits in a batch behind the other two.
+        tokio::task::yield_now().await;
+        soon(rig.fake.parked(Point::Write, (i as usize + 1).min(3))).await;
     }
     let want = [vec![1; 1024], vec![3; 4096], vec![2; 1024], vec![9; 10_000 - 6144]].concat();
     assert_eq!(m.get(f, 0, 20_000).await, want, "what is on its way is read");

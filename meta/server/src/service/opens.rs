@@ -87,6 +87,10 @@ impl Opens {
         self.0.lock().freeing.remove(&ino);
     }
 
+    pub(crate) fn holders(&self, ino: InodeId) -> Vec<SessionId> {
+        self.0.lock().counts.range((ino, SessionId(0))..=(ino, SessionId(u64::MAX))).map(|((_, session), _)| *session).collect()
+    }
+
     pub(crate) fn open_by(&self, session: SessionId) -> usize {
         self.0.lock().by_session.get(&session).copied().unwrap_or(0)
     }

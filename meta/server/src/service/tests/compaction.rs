@@ -3,6 +3,7 @@
 use super::packs::{Store, quick};
 use super::rig::*;
 use crate::{Config, Service};
+use holdfast_meta_client::{MetaService, NoEvents};
 use holdfast_objstore_base::sim::Rng;
 use holdfast_objstore_proto::InodeId;
 use std::sync::Arc;
@@ -134,4 +135,16 @@ async fn sustained_overwrites_are_compacted_under_load_and_limit_only_their_file
     assert!(limited && scene.copied() >= 16 * MIB, "{limited}, {} bytes copied", scene.copied());
     assert!(scene.settle().await.len() < 4 * 64);
     assert_eq!(scene.client.meta.write_rate_limit(scene.file, 4096), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn compaction_waits_for_a_download_but_not_for_a_mount() {
+    let mut scene = Scene::new(quick()).await;
+    let gateway = scene.service.connect("s3", false, Arc::new(NoEvents)).await.unwrap();
+    gateway.opened(scene.file).await.unwrap();
+    scene.client.meta.opened(scene.file).await.unwrap();
+    scene.fragments(0, 100).await;
+    assert_eq!(scene.settle().await.len(), 100);
+    gateway.closed(scene.file);
+    assert_eq!(scene.settle().await, [(0, 10_000)]);
 }

@@ -200,7 +200,7 @@ impl Compactor {
         };
         let worked = match shared.take(age) {
             Some(id) => {
-                let complete = self.compact(id).await;
+                let complete = if pace.due || !self.is_downloading(id.ino) { self.compact(id).await } else { Ok(false) };
                 shared.finish((!matches!(complete, Ok(true))).then_some(id));
                 complete?;
                 self.pacer.chunk_done(started.elapsed());
@@ -212,12 +212,20 @@ impl Compactor {
         Ok(if worked { Duration::ZERO } else { poll })
     }
 
+    /// Whether an S3 download has the file open. Once a mount appends to the file, the download depends on the extent map that it
+    /// started with, so optional compaction waits for it.
+    fn is_downloading(&self, ino: InodeId) -> bool {
+        let holders = self.core.opens.holders(ino);
+        let sessions = self.core.sessions.lock();
+        holders.iter().any(|id| sessions.get(id).is_some_and(|session| !session.caching))
+    }
+
     /// Consults the pacer and publishes its limit for writers.
     fn pace(&mut self) -> Result<Pace, Fault> {
         let shared = &self.core.work.compaction;
         let (next, chunks, charge, written) = {
             let backlog = shared.backlog.lock();
-            (backlog.peek(Duration::ZERO, Instant::now()), backlog.len(), backlog.charge, backlog.stored_total)
+            (backlog.next_due(Duration::ZERO, Instant::now()), backlog.len(), backlog.charge, backlog.stored_total)
         };
         let mut pressure = Pressure { chunks, coded: 0.0, waste: 0.0, free: 0.0, written };
         if let Some(next) = next {

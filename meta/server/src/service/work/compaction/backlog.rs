@@ -110,13 +110,13 @@ impl Backlog {
     }
 
     /// The next chunk that nobody has written for `age`.
-    pub fn peek(&self, age: Duration, now: Instant) -> Option<ChunkId> {
+    pub fn next_due(&self, age: Duration, now: Instant) -> Option<ChunkId> {
         let mut round = self.chunks.range((Bound::Excluded(self.cursor), Bound::Unbounded)).chain(self.chunks.range(..=self.cursor));
         round.find(|(_, queued)| now.duration_since(queued.written_at) >= age).map(|(id, _)| *id)
     }
 
     pub fn pop(&mut self, age: Duration, now: Instant) -> Option<ChunkId> {
-        self.cursor = self.peek(age, now)?;
+        self.cursor = self.next_due(age, now)?;
         let queued = self.chunks.remove(&self.cursor)?;
         self.charge.user -= queued.charge.user;
         self.charge.stored -= queued.charge.stored;
