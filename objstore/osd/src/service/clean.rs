@@ -141,7 +141,7 @@ impl Drop for Run<'_> {
             st.cleaning.running = false;
             (st.cleaning.gained, st.cleaning.spent, st.cleaning.excess) = (0, 0, 0);
         }
-        self.0.ease();
+        self.0.eased.notify_waiters();
     }
 }
 

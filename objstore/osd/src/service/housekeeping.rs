@@ -251,7 +251,8 @@ struct Rings<'a>(&'a Inner);
 
 impl Drop for Rings<'_> {
     fn drop(&mut self) {
-        self.0.ease();
+        // Not `ease`: a pass that did nothing is no progress, and would hide a hung write from the watchdog.
+        self.0.eased.notify_waiters();
     }
 }
 

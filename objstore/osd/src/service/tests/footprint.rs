@@ -133,3 +133,11 @@ async fn a_full_host_refuses_puts_serves_reads_and_heals() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn idle_housekeeping_does_not_count_as_progress() {
+    let (_disk, osd) = roomy(Allocation::default()).await;
+    put(&osd, 1, 9).await;
+    idle(&osd).await;
+    assert_eq!(osd.steps(), 0, "each step restarts the timeout of a hung write");
+}
