@@ -544,7 +544,9 @@ def test_one_frozen_filesystem_among_several_holds_up_nobody_who_writes_much(wor
             assert all(open(c.path(f"{k}.{n}"), "rb").read() == bytes([k + 1]) * 200_000 for n in range(6))
         said = run(HOLDFAST, "admin", "osd", "add", os.path.join(work, "more"), "--data", c.data).stdout
         assert "on one device with osd.3" in said, said
-        # Those that have a filesystem to themselves have long taken what there is.
+        # A nearly full filesystem takes no further OSD.
+        space = os.statvfs(points[2])
+        run("fallocate", "-l", space.f_bavail * space.f_frsize - (8 << 20), os.path.join(points[2], "filler"))
         r = run(HOLDFAST, "admin", "osd", "add", os.path.join(points[2], "more"), "--data", c.data, check=False)
         assert r.returncode != 0 and "to another OSD" in r.stderr and "nothing was changed" in r.stderr, r.stderr
         c.stop()

@@ -75,7 +75,7 @@ def test_a_folder_named_twice_and_an_address_that_is_none(work):
     d = os.path.join(work, "d")
     os.mkdir(d)
     refused("up", d, os.path.join(d, "..", "d"), says="named twice", unchanged=work)
-    refused("up", d, "--s3", "9000", says="write ADDRESS:PORT", unchanged=work)
+    refused("up", d, "--s3", "127.0.0.1", says="write ADDRESS:PORT", unchanged=work)
     refused("up", d, "--s3", "localhost:99999", says="write ADDRESS:PORT", unchanged=work)
 
 

@@ -348,6 +348,7 @@ def test_room_that_others_take_is_not_told_of_and_used_when_they_give_it_back(wo
             run("fallocate", "-l", "100M", more)
             wait_for("less is told of", lambda: osd()["free"] < was["free"] - (80 << 20), 30)
             os.unlink(more)
+            wait_for("the freed space", lambda: osd()["free"] > was["free"] * 9 // 10, 30)
             for n, size in enumerate((was["free"] * 4 // 5, 200 << 20)):
                 with open(c.path(f"{n}"), "wb") as f:
                     f.write(os.urandom(size))

@@ -21,6 +21,8 @@ use std::time::Duration;
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// Of those, one in so many is for what costs more: whole directories of devices, and room on filesystems.
 const RARE_LOOKS: u64 = 8;
+/// Below this much free space on an OSD, the host is measured at every look, so that freed space is soon usable.
+const SHORT_BYTES: u64 = 256 << 20;
 const WHY: &str = "its folder or files of it are gone, or another is in its place; put it back and start anew, or replace the OSD";
 /// Stripes that lack a shard, looked at one by one.
 const LACKING_MAX: usize = 1000;
@@ -48,8 +50,11 @@ pub async fn watch(running: Weak<Running>) {
                 now.osds.mend(rare);
                 let gone = now.osds.out_of_place(rare);
                 // What is at a place that is another's by now is not looked at.
-                if rare && gone.is_empty() {
+                let is_short = now.osds.list().iter().any(|osd| osd.failure().is_none() && osd.space().free < SHORT_BYTES);
+                if (rare || is_short) && gone.is_empty() {
                     now.osds.grow();
+                }
+                if rare && gone.is_empty() {
                     now.look_at_stale();
                 }
                 (gone, now.osds.metas_gone())
