@@ -311,7 +311,8 @@ def test_a_filesystem_that_others_fill_refuses_new_files_takes_deletes_and_heals
             return False
 
     wait_for("new files are taken again", takes)
-    assert small.status()["space"]["state"] == "ok"
+    # The OSD and the metadata service each poll the host's free space.
+    wait_for("the OSD sees the free space", lambda: small.status()["space"]["state"] == "ok")
 
 
 @pytest.mark.full
