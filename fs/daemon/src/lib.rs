@@ -1,0 +1,1 @@
+//! Runs a node on a real host: threads, local devices, sockets and mounts.

@@ -1,0 +1,1 @@
+//! Assembles the roles of a cluster node. The daemon and the simulator both run this code.

@@ -1,0 +1,1 @@
+//! Cluster management on the metadata leader: membership, health and voters.

@@ -1,0 +1,1 @@
+//! The local storage of one host: directories, block devices and the cluster file.

@@ -1,0 +1,98 @@
+//! The interface that the TLS transport and the simulated network implement.
+
+use bytes::Bytes;
+use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_proto::cluster::{NodeId, TokenId};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The limit on the head and body of one message together.
+pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
+
+/// A protocol. Each uses its own connections, so bulk data never delays a heartbeat.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Service {
+    /// Raft votes, appends and snapshots. Nodes only.
+    Raft,
+    /// Client heartbeats and recalls.
+    Lease,
+    /// Metadata reads and commands.
+    Meta,
+    /// Shard reads and writes.
+    Shard,
+    /// The cluster map, node heartbeats and requests forwarded to the leader.
+    Cluster,
+}
+
+/// The authenticated sender of a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Peer {
+    Node(NodeId),
+    Client(TokenId),
+}
+
+/// The receiver of a request.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Target {
+    /// `HOST:PORT`.
+    pub address: String,
+    /// The node that must answer at that address. `None` accepts any node of the cluster.
+    pub node: Option<NodeId>,
+}
+
+/// A request or a reply.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Message {
+    /// A postcard value that the protocol defines.
+    pub head: Bytes,
+    /// Bulk bytes. A received body is block-aligned in memory.
+    pub body: Bytes,
+}
+
+impl Message {
+    pub fn new(head: &impl Serialize, body: Bytes) -> Result<Self, Error> {
+        let head = postcard::to_stdvec(head).map_err(|e| Error::Refused(format!("cannot encode a message: {e}")))?;
+        Ok(Self { head: head.into(), body })
+    }
+
+    /// The value in the head. A malformed reply says nothing about its request, so the error is `OutcomeUnknown`.
+    pub fn value<T: DeserializeOwned>(&self) -> Result<T, Error> {
+        postcard::from_bytes(&self.head).map_err(|e| Error::OutcomeUnknown(format!("malformed message: {e}")))
+    }
+}
+
+/// Why one attempt failed. It says nothing about earlier attempts of the same request.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// The request was not delivered.
+    #[error("{0}")]
+    Unreachable(String),
+    /// The request may have run, or may still run.
+    #[error("{0}")]
+    OutcomeUnknown(String),
+    /// The request did not run, and a retry cannot help: wrong cluster, version, role or size, or a revoked identity.
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// Calls to one service of one node, from any thread. A channel connects on demand and never resends a request.
+pub trait Channel: Send + Sync + 'static {
+    /// Cancel-safe. Concurrent calls run concurrently, in any order.
+    fn call(&self, request: Message, timeout: Duration) -> BoxFuture<'_, Result<Message, Error>>;
+}
+
+/// The server side of a service. The transport runs each request to completion, even if the caller disconnects.
+pub trait Handler: Send + Sync + 'static {
+    /// The caller receives an error unchanged.
+    fn handle(&self, peer: Peer, request: Message) -> BoxFuture<'_, Result<Message, Error>>;
+}
+
+/// One process's access to the cluster network.
+pub trait Network: Send + Sync + 'static {
+    /// Each channel has its own connection. The connection runs on the runtime of the call that opens it.
+    fn channel(&self, target: Target, service: Service) -> Arc<dyn Channel>;
+    /// Serves `service` on the calling runtime, in place of any earlier handler. Until then its callers get `Unreachable`.
+    fn serve(&self, service: Service, handler: Arc<dyn Handler>);
+}
