@@ -79,13 +79,13 @@ def peak_resident_mib(pid: int) -> int:
     return int(fields["VmHWM"].split()[0]) >> 10
 
 
-def cold_read_mib_s(data: Path, file: Path, size: int) -> int:
-    """The median of three passes of at most ten seconds."""
-    rates = []
-    for _ in range(3):
+def cold_reads_mib_s(data: Path, files: list[Path]) -> list[int]:
+    """The median rate of each file over seven passes of at most two seconds. The files take turns, because the disk's speed drifts."""
+    rates: dict[Path, list[int]] = {file: [] for file in files}
+    for file in files * 7:
         run(HOLDFAST, "admin", "drop-caches", "--data", data)
-        rates.append(fio(file, size, ["--rw=read", "--runtime=10", *SEQUENTIAL])["bw_bytes"])
-    return int(statistics.median(rates)) // MIB
+        rates[file].append(fio(file, file.stat().st_size, ["--rw=read", "--runtime=2", *SEQUENTIAL])["bw_bytes"])
+    return [int(statistics.median(rates[file])) // MIB for file in files]
 
 
 def sustained(work: Path, args: argparse.Namespace) -> Report:
@@ -99,7 +99,7 @@ def sustained(work: Path, args: argparse.Namespace) -> Report:
     (work / "raw").unlink()
     with cluster(data, file.parent, args.code) as pid, ThreadPoolExecutor() as pool:
         report["first_write_mib_s"] = fio(file, size, FIRST_WRITE)["bw_bytes"] // MIB
-        report["fresh_read_mib_s"] = cold_read_mib_s(data, file, size)
+        [report["fresh_read_mib_s"]] = cold_reads_mib_s(data, [file])
         log = [f"--write_iops_log={work}/rate", f"--log_avg_msec={args.seconds * 1000 // 50}"]
         job = pool.submit(fio, file, size, random_writes(32, args.seconds) + log + ["--norandommap"] * args.norandommap)
         peak = 0
@@ -115,7 +115,9 @@ def sustained(work: Path, args: argparse.Namespace) -> Report:
         report["peak_disk_per_coded_byte"] = round(peak / coded, 2)
         time.sleep(args.idle)
         report["idle_disk_per_coded_byte"] = round(disk_usage(data) / coded, 2)
-        report["aged_read_mib_s"] = cold_read_mib_s(data, file, size)
+        control = file.with_name("control")
+        fio(control, raw_size, FIRST_WRITE)
+        report["aged_read_mib_s"], report["new_file_read_mib_s"] = cold_reads_mib_s(data, [file, control])
         report["peak_resident_mib"] = peak_resident_mib(pid)
     return report
 
