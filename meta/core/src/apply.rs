@@ -55,6 +55,7 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
     let service = ctx.session == SERVICE_SESSION;
     match command {
         C::OpenSession { client } if ctx.session == NOBODY => return session::open(tx, ctx.now, client),
+        C::OpenLeasedSession { client, lease } if ctx.session == NOBODY => return session::open_leased(tx, ctx.now, client, lease),
         C::OpenSession { .. } => return Err(MetaError::NotPermitted.into()),
         _ if ctx.session == NOBODY => return Err(MetaError::Evicted.into()),
         C::Evict { .. }
@@ -71,7 +72,7 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         _ => {}
     }
     match command {
-        C::OpenSession { .. } => Err(MetaError::NotPermitted.into()),
+        C::OpenSession { .. } | C::OpenLeasedSession { .. } => Err(MetaError::NotPermitted.into()),
         C::CloseSession => session::end(tx, ctx.session),
         C::Evict { session } => session::end(tx, *session),
         C::GrantStripes { count } => Ok(Reply::Stripes(ids::grant_stripes(tx, ctx.session, ctx.now, *count)?)),

@@ -12,7 +12,7 @@ use crate::record::{
     UploadRecord, decode,
 };
 use holdfast_objstore_base::dump::{Line, hex};
-use holdfast_objstore_proto::meta::{ObjectInfo, Reply};
+use holdfast_objstore_proto::meta::{ObjectInfo, Reply, SessionLease};
 use holdfast_objstore_proto::{BucketId, StripeId, UploadId};
 
 /// What follows the family in a key.
@@ -95,6 +95,7 @@ families! {
     REPLY "reply" [U64("session"), U64("seq")] of::<Reply>;
     BLOCK "id-block" [Block] of::<record::Block>;
     OWNED "owned-block" [U64("session"), Block] owned;
+    LEASE "session-lease" [U64("session")] of::<SessionLease>;
     UPLOAD "upload" [U64("upload")] of::<UploadRecord>;
     UPLOAD_KEY "upload-key" [U32("bucket"), Name, U64("upload")] empty;
     PART "part" [U64("upload"), U16("part")] of::<record::Part>;

@@ -27,6 +27,7 @@ pub(crate) const SESSION: u8 = 0x50;
 pub(crate) const REPLY: u8 = 0x51;
 pub(crate) const BLOCK: u8 = 0x52;
 pub(crate) const OWNED: u8 = 0x53;
+pub(crate) const LEASE: u8 = 0x54;
 pub(crate) const UPLOAD: u8 = 0x60;
 pub(crate) const UPLOAD_KEY: u8 = 0x61;
 pub(crate) const PART: u8 = 0x62;
@@ -57,6 +58,7 @@ pub(crate) const FAMILIES: &[u8] = &[
     REPLY,
     BLOCK,
     OWNED,
+    LEASE,
     UPLOAD,
     UPLOAD_KEY,
     PART,
@@ -199,6 +201,9 @@ pub(crate) fn parse_stripe(key: &[u8]) -> Option<StripeId> {
 }
 pub(crate) fn session(id: SessionId) -> Vec<u8> {
     key(SESSION, &[&id.0.to_be_bytes()])
+}
+pub(crate) fn lease(id: SessionId) -> Vec<u8> {
+    key(LEASE, &[&id.0.to_be_bytes()])
 }
 pub(crate) fn reply(session: SessionId, seq: u64) -> Vec<u8> {
     key(REPLY, &[&session.0.to_be_bytes(), &seq.to_be_bytes()])

@@ -50,6 +50,6 @@ pub use initialise::{initialise, initialise_at};
 pub use kv::{Kv, KvRead, MemKv, StateError, tells_of_damage};
 pub use level::format_level;
 pub use row_key::RowKey;
-pub use session::{SERVICE_EPOCH, SERVICE_SESSION};
+pub use session::{SERVICE_EPOCH, SERVICE_SESSION, leased_sessions, stored_reply};
 pub use touch::{Touch, TouchKind, touches};
 pub use tx::Effects;

@@ -6,7 +6,7 @@
 use crate::fail::broken;
 use crate::{KvRead, StateError};
 use bytes::Bytes;
-use holdfast_objstore_proto::meta::{Home, Kind, Name, ObjectInfo, Reply, Shape, TimeNs};
+use holdfast_objstore_proto::meta::{Home, Kind, Name, ObjectInfo, Reply, SessionLease, Shape, TimeNs};
 use holdfast_objstore_proto::{BucketId, Code, InodeId, SessionEpoch, SessionId, StripeId, StripeMeta, UploadId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -56,6 +56,7 @@ records! {
     Packed => "packed stripe",
     Small => "small stripe",
     Session => "session",
+    SessionLease => "session lease",
     Reply => "reply",
     Block => "id block",
     Owned => "owned block",

@@ -3,12 +3,12 @@
 //! What always holds: a session that ended has no record, so whatever it sends later is refused; ids are never reused.
 //! What it leaves out: leases and liveness, which need a clock; the service turns them into `Evict`.
 
-use crate::fail::{Done, invalid};
+use crate::fail::{Done, broken, invalid};
 use crate::limits::{CLIENT_NAME_BYTES_MAX, REPLIES_MAX, REPLIES_TRIM, SESSIONS_MAX};
-use crate::record::{Session, encode, load};
+use crate::record::{Session, decode, encode, load};
 use crate::tx::Tx;
 use crate::{KvRead, StateError, ids, keys};
-use holdfast_objstore_proto::meta::{MetaError, Reply, Request, TimeNs};
+use holdfast_objstore_proto::meta::{MetaError, Reply, Request, SessionLease, TimeNs};
 use holdfast_objstore_proto::{SessionEpoch, SessionId};
 use std::ops::ControlFlow;
 
@@ -37,6 +37,36 @@ pub(crate) fn open(tx: &mut Tx, now: TimeNs, client: &str) -> Done<Reply> {
     Ok(Reply::Session { session, epoch })
 }
 
+/// Opens a remote session, or finds the one that an earlier copy of the request opened.
+pub(crate) fn open_leased(tx: &mut Tx, now: TimeNs, client: &str, lease: &SessionLease) -> Done<Reply> {
+    let earlier = leased_sessions(tx)?.into_iter().find(|(_, l)| (l.owner, l.nonce) == (lease.owner, lease.nonce));
+    if let Some((session, _)) = earlier {
+        let record: Session = load(tx, &keys::session(session))?.ok_or_else(|| broken("a lease has no session"))?;
+        return Ok(Reply::Session { session, epoch: record.epoch });
+    }
+    let reply = open(tx, now, client)?;
+    if let Reply::Session { session, .. } = reply {
+        tx.put(keys::lease(session), encode(lease));
+    }
+    Ok(reply)
+}
+
+/// The remote sessions, in order of ids.
+pub fn leased_sessions(kv: &(impl KvRead + ?Sized)) -> Result<Vec<(SessionId, SessionLease)>, StateError> {
+    let (from, mut rows) = (keys::family(keys::LEASE), Vec::new());
+    kv.scan(&from, &keys::end_of(&from), &mut |key, value| {
+        let id = keys::tail_u64(key).ok_or_else(|| broken("a lease has a malformed key"));
+        rows.push(id.and_then(|id| Ok((SessionId(id), decode::<SessionLease>(value)?))));
+        ControlFlow::Continue(())
+    })?;
+    rows.into_iter().collect()
+}
+
+/// The reply to a request that was applied and not yet acknowledged.
+pub fn stored_reply(kv: &dyn KvRead, session: SessionId, seq: u64) -> Result<Option<Reply>, StateError> {
+    load(kv, &keys::reply(session, seq))
+}
+
 /// Ends a session, in order or not. Idempotent.
 pub(crate) fn end(tx: &mut Tx, session: SessionId) -> Done<Reply> {
     if session == SERVICE_SESSION || session == NOBODY {
@@ -46,6 +76,9 @@ pub(crate) fn end(tx: &mut Tx, session: SessionId) -> Done<Reply> {
         return Ok(Reply::Done);
     }
     tx.delete(keys::session(session));
+    if tx.get(&keys::lease(session))?.is_some() {
+        tx.delete(keys::lease(session));
+    }
     let from = keys::replies(session);
     let mut replies = Vec::new();
     tx.scan(&from, &keys::end_of(&from), &mut |k, _| {

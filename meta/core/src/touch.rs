@@ -86,6 +86,7 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
             }
         }
         C::OpenSession { .. }
+        | C::OpenLeasedSession { .. }
         | C::CloseSession
         | C::Evict { .. }
         | C::GrantStripes { .. }

@@ -7,6 +7,7 @@ mod bucket;
 mod command;
 mod error;
 mod extent;
+mod lease;
 mod listing;
 
 pub use attr::*;
@@ -14,6 +15,7 @@ pub use bucket::*;
 pub use command::*;
 pub use error::*;
 pub use extent::*;
+pub use lease::*;
 pub use listing::*;
 
 use bytes::Bytes;

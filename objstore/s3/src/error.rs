@@ -38,7 +38,7 @@ pub fn meta(e: MetaError) -> S3Error {
         MetaError::Exists | MetaError::NotDir | MetaError::IsDir | MetaError::NotEmpty | MetaError::TooManyLinks => {
             return custom("KeyConflict", 409, format!("The key does not fit this bucket's tree: {e}"));
         }
-        MetaError::Evicted | MetaError::Retry(_) => S3ErrorCode::ServiceUnavailable,
+        MetaError::Evicted | MetaError::Retry(_) | MetaError::NotLeader | MetaError::OutcomeUnknown(_) => S3ErrorCode::ServiceUnavailable,
         MetaError::PublishRefused(_) | MetaError::Failed(_) | MetaError::Scattered => {
             tracing::error!("metadata refused an S3 request: {e}");
             S3ErrorCode::InternalError
@@ -66,5 +66,5 @@ pub fn unexpected(reply: holdfast_objstore_proto::meta::Reply) -> S3Error {
 
 /// Whether a failed commit certainly changed nothing, so that the stripes made for it are garbage at once.
 pub fn is_definite(e: &MetaError) -> bool {
-    !matches!(e, MetaError::Evicted | MetaError::Retry(_) | MetaError::Failed(_))
+    !matches!(e, MetaError::Evicted | MetaError::Retry(_) | MetaError::Failed(_) | MetaError::NotLeader | MetaError::OutcomeUnknown(_))
 }

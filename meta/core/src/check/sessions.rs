@@ -5,6 +5,7 @@ use crate::keys::{self, BlockId};
 use crate::record::{Block, BucketRecord, Counters, Session, load};
 use crate::session::SERVICE_SESSION;
 use holdfast_objstore_proto::SessionId;
+use holdfast_objstore_proto::meta::SessionLease;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn check(r: &mut Report) {
@@ -13,6 +14,10 @@ pub(super) fn check(r: &mut Report) {
     for (key, _) in r.raw(keys::REPLY) {
         let (session, seq) = (SessionId(number(&key, 0)), number(&key, 8));
         r.expect(sessions.get(&session).is_some_and(|s| seq > s.trimmed), || format!("reply {seq} of {session} should be forgotten"));
+    }
+    for (key, _) in r.all::<SessionLease>(keys::LEASE) {
+        let session = SessionId(number(&key, 0));
+        r.expect(sessions.contains_key(&session), || format!("{session} has ended but still has a lease"));
     }
     let owned: BTreeSet<Vec<u8>> = r.raw(keys::OWNED).into_iter().map(|(k, _)| k).collect();
     let mut held: BTreeMap<(SessionId, bool), u32> = BTreeMap::new();

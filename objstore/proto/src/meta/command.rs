@@ -111,6 +111,8 @@ pub enum Command {
     RaiseIncarnation { at_least: u32 },
     /// Raises the format level to at least `level`. Sent by the service. Replies `Done`. A level-1 log contains no variant from here on.
     RaiseFormatLevel { level: u32 },
+    /// Starts a remote session, which outlives the leader's term. Sent like `OpenSession`. A repeat replies the same `Session`.
+    OpenLeasedSession { client: String, lease: super::SessionLease },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -62,6 +62,12 @@ pub enum MetaError {
     /// A copy by reference takes one step, which bounds in how many pieces its source may lie. What is read and written anew lies in few.
     #[error("the source lies in too many pieces")]
     Scattered,
+    /// This attempt did not run, because the member does not lead. Never stored.
+    #[error("this node is not the metadata leader")]
+    NotLeader,
+    /// The command may have been applied, or may still be. Nothing that it refers to may be deleted. Never stored.
+    #[error("outcome unknown: {0}")]
+    OutcomeUnknown(String),
 }
 
 pub type MetaResult<T> = std::result::Result<T, MetaError>;

@@ -2,10 +2,11 @@
 
 use super::{Attr, Kind, Name, ObjectInfo, TimeNs};
 use crate::{InodeId, UploadId};
+use serde::{Deserialize, Serialize};
 
 /// A directory entry with its stable cookie: a reader that passes it as `after` sees what follows, whatever was
 /// added or removed meanwhile. Cookies are never reused in a directory; 0 starts, 1 and 2 are kept for `.` and `..`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirEntry {
     pub name: Name,
     pub cookie: u64,
@@ -14,14 +15,14 @@ pub struct DirEntry {
 }
 
 /// A name, its inode's attributes.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     pub ino: InodeId,
     pub attr: Attr,
 }
 
 /// An S3 listing request. Bytes are keys of the bucket, in byte order.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct ListQuery {
     pub prefix: Name,
     pub delimiter: Option<Name>,
@@ -30,13 +31,13 @@ pub struct ListQuery {
     pub keys_max: usize,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ListItem {
     Object { key: Name, attr: Attr, info: ObjectInfo },
     CommonPrefix(Name),
 }
 
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct ListPage {
     /// In byte order of full keys; a directory sorts as `name/`.
     pub items: Vec<ListItem>,
@@ -46,7 +47,7 @@ pub struct ListPage {
     pub hidden: u64,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Upload {
     pub id: UploadId,
     pub key: Name,
@@ -54,7 +55,7 @@ pub struct Upload {
     pub info: ObjectInfo,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UploadPart {
     /// 1 to 10,000.
     pub number: u16,

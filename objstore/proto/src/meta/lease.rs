@@ -1,0 +1,36 @@
+//! The replicated part of a remote session's lease. Expiry times, grants and open files live in the leader's memory.
+
+use crate::BucketId;
+use crate::cluster::{NodeId, TokenId};
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionLease {
+    pub owner: SessionOwner,
+    /// Chosen by the owner. It identifies a repeated request to open the session.
+    pub nonce: u64,
+    pub scope: CacheScope,
+    /// Stored, so that a leader with another configuration still waits for the whole lease.
+    pub length_ms: u32,
+}
+
+/// The only identity that may use a session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SessionOwner {
+    Node(NodeId),
+    Client(TokenId),
+}
+
+/// Where a session may hold grants. A new leader blocks these buckets until the session reclaims or expires.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CacheScope {
+    Nothing,
+    Bucket(BucketId),
+    AllBuckets,
+}
+
+impl CacheScope {
+    pub fn covers(self, bucket: BucketId) -> bool {
+        self == CacheScope::AllBuckets || self == CacheScope::Bucket(bucket)
+    }
+}
