@@ -65,6 +65,7 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         | C::Restage { .. }
         | C::RaiseIncarnation { .. }
         | C::RaiseFormatLevel { .. }
+        | C::UpdateMap(_)
             if !service =>
         {
             return Err(MetaError::NotPermitted.into());
@@ -114,5 +115,6 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         C::Restage { inline } => packs::restage(tx, ctx, inline),
         C::RaiseIncarnation { at_least } => incarnation::raise(tx, *at_least),
         C::RaiseFormatLevel { level } => crate::level::raise(tx, FormatLevel(*level)),
+        C::UpdateMap(update) => crate::cluster::update(tx, update),
     }
 }

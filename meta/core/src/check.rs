@@ -3,6 +3,7 @@
 //! What always holds: nothing is changed; whatever bytes the state holds, it answers. Reads everything, so it is for
 //! tests and for `admin meta check` on a copy, not for a running service.
 
+mod cluster;
 mod data;
 mod names;
 mod packs;
@@ -23,6 +24,7 @@ pub fn check(kv: &dyn KvRead) -> Vec<String> {
     let inodes = names::check(&mut report);
     data::check(&mut report, &inodes);
     sessions::check(&mut report);
+    cluster::check(&mut report);
     report.complaints
 }
 

@@ -5,6 +5,7 @@
 
 pub use crate::keys::after_prefix;
 
+use crate::cluster::UsableOsds;
 use crate::keys::{self, BlockId};
 use crate::record::BucketRecord;
 use crate::record::{
@@ -12,6 +13,7 @@ use crate::record::{
     UploadRecord, decode,
 };
 use holdfast_objstore_base::dump::{Line, hex};
+use holdfast_objstore_proto::cluster::{ClusterMap, Secrets};
 use holdfast_objstore_proto::meta::{ObjectInfo, Reply, SessionLease};
 use holdfast_objstore_proto::{BucketId, StripeId, UploadId};
 
@@ -101,6 +103,9 @@ families! {
     PART "part" [U64("upload"), U16("part")] of::<record::Part>;
     COMPLETED "completed-upload" [U64("upload")] of::<Completed>;
     COMPLETED_ORDER "completed-order" [U64("n")] of::<UploadId>;
+    CLUSTER_MAP "cluster-map" [] of::<ClusterMap>;
+    CLUSTER_SECRETS "cluster-secrets" [] of::<Secrets>;
+    USABLE_OSDS "usable-osds" [] of::<UsableOsds>;
 }
 
 /// Adds to `line` the family of a row, what its key and its value say, and what is wrong with them.

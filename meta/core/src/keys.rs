@@ -33,6 +33,9 @@ pub(crate) const UPLOAD_KEY: u8 = 0x61;
 pub(crate) const PART: u8 = 0x62;
 pub(crate) const COMPLETED: u8 = 0x63;
 pub(crate) const COMPLETED_ORDER: u8 = 0x64;
+pub(crate) const CLUSTER_MAP: u8 = 0x70;
+pub(crate) const CLUSTER_SECRETS: u8 = 0x71;
+pub(crate) const USABLE_OSDS: u8 = 0x72;
 
 /// Every family there is.
 pub(crate) const FAMILIES: &[u8] = &[
@@ -64,6 +67,9 @@ pub(crate) const FAMILIES: &[u8] = &[
     PART,
     COMPLETED,
     COMPLETED_ORDER,
+    CLUSTER_MAP,
+    CLUSTER_SECRETS,
+    USABLE_OSDS,
 ];
 
 fn key(family: u8, parts: &[&[u8]]) -> Vec<u8> {

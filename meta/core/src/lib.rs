@@ -8,6 +8,7 @@
 mod apply;
 mod bucket;
 mod chunk;
+mod cluster;
 mod dir;
 mod fail;
 mod ids;
@@ -45,6 +46,7 @@ mod tests;
 
 pub use apply::{apply, apply_with};
 pub use check::check;
+pub use cluster::{cluster_map, cluster_secrets};
 pub use incarnation::{incarnation, raise_incarnation};
 pub use initialise::{initialise, initialise_at};
 pub use kv::{Kv, KvRead, MemKv, StateError, tells_of_damage};

@@ -3,9 +3,11 @@
 //! What always holds: decoding any bytes gives a value or an error, and allocates no more than the bytes there are.
 //! Fields are never reordered; a change of any struct raises its version and keeps the old decoder.
 
+use crate::cluster::UsableOsds;
 use crate::fail::broken;
 use crate::{KvRead, StateError};
 use bytes::Bytes;
+use holdfast_objstore_proto::cluster::{ClusterMap, Secrets};
 use holdfast_objstore_proto::meta::{Home, Kind, Name, ObjectInfo, Reply, SessionLease, Shape, TimeNs};
 use holdfast_objstore_proto::{BucketId, Code, InodeId, SessionEpoch, SessionId, StripeId, StripeMeta, UploadId};
 use serde::de::DeserializeOwned;
@@ -64,6 +66,9 @@ records! {
     Part => "part",
     Completed => "completed upload",
     UploadId => "upload id",
+    ClusterMap => "cluster map",
+    Secrets => "cluster secrets",
+    UsableOsds => "usable OSDs",
 }
 
 pub(crate) fn encode<T: Record>(value: &T) -> Bytes {

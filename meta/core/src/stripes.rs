@@ -4,6 +4,7 @@
 //! retired list, where only deletion at the OSDs is left to do. A stripe with missing shards is in the repair index.
 
 use crate::apply::Ctx;
+use crate::cluster::UsableOsds;
 use crate::fail::{Done, broken, invalid, refused};
 use crate::limits::EXTENTS_MAX;
 use crate::record::{Retired, StripeRecord, encode, load};
@@ -51,10 +52,12 @@ pub(crate) fn claim(tx: &mut Tx, ctx: Ctx, bucket: BucketId, stripes: &[Arc<Stri
     }
     packs::check_inline(inline)?;
     let mut claimed = Claimed::new();
+    let usable = if stripes.is_empty() { None } else { UsableOsds::load(tx)? };
     for s in stripes {
         check_form(s)?;
         take(tx, ctx, s.id)?;
-        claimed.insert(s.id, Claim { meta: s.clone(), bucket, data: None });
+        let meta = usable.as_ref().map_or_else(|| Ok(s.clone()), |usable| usable.admit(s))?;
+        claimed.insert(s.id, Claim { meta, bucket, data: None });
     }
     for i in inline {
         take(tx, ctx, i.stripe)?;
@@ -179,6 +182,9 @@ pub(crate) fn swap(tx: &mut Tx, old: &StripeMeta, new: &Arc<StripeMeta>) -> Done
     let Some(record) = load::<StripeRecord>(tx, &key)?.filter(|r| r.home == Home::Shards && *r.meta == *old) else {
         return Ok(Reply::Swapped { swapped: false });
     };
+    if UsableOsds::load(tx)?.is_some_and(|usable| !usable.allows_move(old, new)) {
+        return Ok(Reply::Swapped { swapped: false });
+    }
     match (old.missing != 0, new.missing != 0) {
         (true, false) => tx.delete(keys::missing(old.id)),
         (false, true) => tx.put(keys::missing(old.id), Bytes::new()),

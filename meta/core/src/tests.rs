@@ -1,5 +1,6 @@
 //! Tests of the state machine as a whole: command by command, against a model, and of what it stores.
 
+mod cluster;
 mod data;
 mod formats;
 mod level;

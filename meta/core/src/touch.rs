@@ -102,6 +102,7 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
         | C::Relocate(_)
         | C::Restage { .. }
         | C::RaiseIncarnation { .. }
+        | C::UpdateMap(_)
         | C::RaiseFormatLevel { .. } => {}
     }
     Ok(())

@@ -1,6 +1,11 @@
 //! The cluster map: the nodes and OSDs of a networked cluster.
+//!
+//! The map is replicated state and holds no secret. Every node and client keeps a copy. [`Secrets`] are stored beside it.
 
-use serde::{Deserialize, Serialize};
+use crate::{Code, DeviceId, OsdId};
+use serde::{Deserialize, Serialize, Serializer};
+use std::collections::BTreeMap;
+use std::fmt;
 
 /// A cluster member, and its Raft id. The founding node is 1. Ids are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -20,4 +25,217 @@ pub struct Term {
     pub number: u64,
     /// The leader's node id. openraft can elect several leaders with one term number, in the order of their ids.
     pub leader: u64,
+}
+
+impl NodeId {
+    pub const FOUNDER: NodeId = NodeId(1);
+}
+
+impl fmt::Display for NodeId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "node.{}", self.0)
+    }
+}
+
+/// Orders copies of the map. A recovery can lose epochs, but it raises the incarnation.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct MapVersion {
+    pub incarnation: u32,
+    /// Grows with every change. A map at epoch 0 has not been committed.
+    pub epoch: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterMap {
+    pub version: MapVersion,
+    /// The code of new buckets.
+    pub code: Code,
+    /// The number of voters that the operator chose. `None` lets the leader choose.
+    pub voters_wanted: Option<u8>,
+    /// How long an OSD may be down before it is marked out.
+    pub rebuild_after_ms: u64,
+    pub nodes: BTreeMap<NodeId, NodeEntry>,
+    pub osds: BTreeMap<OsdId, OsdEntry>,
+    pub tokens: BTreeMap<TokenId, TokenEntry>,
+    /// The lowest unused ids. A lower id without an entry was removed.
+    pub next_node: u64,
+    pub next_osd: u32,
+    pub next_token: u64,
+}
+
+/// A node without roles can still run a gateway or a mount.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Roles {
+    pub meta: bool,
+    pub osd: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeEntry {
+    pub host: String,
+    pub host_id: HostId,
+    /// `HOST:PORT`.
+    pub address: String,
+    pub roles: Roles,
+    pub state: NodeState,
+    /// The node is being drained and will then be removed.
+    pub leaving: bool,
+    /// A copy of the Raft membership, which it may trail.
+    pub voter: bool,
+    /// The node's metadata predates a recovery. The node takes no part in Raft until it reports an empty replica.
+    pub stale_replica: bool,
+    /// Identifies the join request, so that a repeated request finds this entry.
+    pub join_key: [u8; 32],
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NodeState {
+    /// Admitted, but it has sent no heartbeat yet.
+    Joining,
+    Up,
+    Down,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OsdEntry {
+    pub node: NodeId,
+    /// Comparable only within one host.
+    pub device: DeviceId,
+    pub state: OsdState,
+    pub health: OsdHealth,
+}
+
+/// An OSD's membership, which the operator controls.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OsdState {
+    /// The id is assigned, but its node has not reported the OSD yet.
+    Reserved,
+    In,
+    Draining,
+    /// The last step before removal: no new stripe record may rely on the OSD.
+    Sealed,
+}
+
+/// An OSD's availability, which the leader derives from heartbeats.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OsdHealth {
+    Up,
+    /// Unavailable, but expected back with its shards.
+    Down,
+    /// Unavailable, and its shards are rebuilt elsewhere.
+    Out,
+}
+
+impl OsdEntry {
+    /// Whether the OSD gets no new shards and repair moves its shards elsewhere.
+    pub fn is_leaving(&self) -> bool {
+        self.state != OsdState::In || self.health == OsdHealth::Out
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TokenEntry {
+    pub kind: TokenKind,
+    /// The operator's label. It may be empty.
+    pub name: String,
+    /// Wall-clock nanoseconds.
+    pub created_ns: u64,
+    /// Only node tokens expire.
+    pub expires_ns: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TokenKind {
+    Node,
+    Client,
+}
+
+impl ClusterMap {
+    /// A map without members, older than every committed map.
+    pub fn empty(code: Code) -> ClusterMap {
+        ClusterMap {
+            version: MapVersion::default(),
+            code,
+            voters_wanted: None,
+            // Long enough for a host to reboot.
+            rebuild_after_ms: 600_000,
+            nodes: BTreeMap::new(),
+            osds: BTreeMap::new(),
+            tokens: BTreeMap::new(),
+            next_node: NodeId::FOUNDER.0,
+            next_osd: 0,
+            next_token: 1,
+        }
+    }
+
+    /// False for a node that joined after this copy of the map was made.
+    pub fn is_removed(&self, node: NodeId) -> bool {
+        node.0 < self.next_node && !self.nodes.contains_key(&node)
+    }
+
+    /// False for a token that was created after this copy of the map was made.
+    pub fn is_revoked(&self, token: TokenId) -> bool {
+        token.0 < self.next_token && !self.tokens.contains_key(&token)
+    }
+
+    pub fn osds_of(&self, node: NodeId) -> Vec<OsdId> {
+        self.osds.iter().filter(|(_, osd)| osd.node == node).map(|(id, _)| *id).collect()
+    }
+
+    /// The first inconsistency in the map, if it has one.
+    pub fn validate(&self) -> Result<(), String> {
+        if let Some(id) = self.nodes.keys().find(|id| id.0 >= self.next_node) {
+            return Err(format!("{id} has an unassigned id"));
+        }
+        if let Some(id) = self.tokens.keys().find(|id| id.0 >= self.next_token) {
+            return Err(format!("token {} has an unassigned id", id.0));
+        }
+        for (id, osd) in &self.osds {
+            if u32::from(id.0) >= self.next_osd {
+                return Err(format!("{id} has an unassigned id"));
+            }
+            if !self.nodes.contains_key(&osd.node) {
+                return Err(format!("{id} belongs to {}, which is not a member", osd.node));
+            }
+        }
+        self.code.to_string().parse::<Code>().map(drop)
+    }
+}
+
+/// Replicated state that only nodes may read.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Secrets {
+    /// The certificate authority with its private key.
+    pub authority: Secret,
+    pub s3_keys: Secret,
+    pub token_hashes: BTreeMap<TokenId, Secret>,
+}
+
+/// Bytes that are redacted in debug output and in text formats such as JSON.
+#[derive(Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(transparent)]
+pub struct Secret(pub Vec<u8>);
+
+const REDACTED: &str = "(secret)";
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(REDACTED)
+    }
+}
+
+impl Serialize for Secret {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if serializer.is_human_readable() { serializer.serialize_str(REDACTED) } else { self.0.serialize(serializer) }
+    }
+}
+
+/// Replaces the map if the stored one has the version `previous`, so a repeated or late update changes nothing.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MapUpdate {
+    /// The default version stands for a state without a map.
+    pub previous: MapVersion,
+    pub map: ClusterMap,
+    /// `None` keeps the stored secrets.
+    pub secrets: Option<Secrets>,
 }

@@ -1,6 +1,7 @@
 //! Commands: the only way state changes. Each is applied exactly once per (session, seq), deterministically.
 
 use super::{Attr, AttrChange, Bucket, Extent, Inline, Kind, MetaError, Name, ObjectInfo, Pack, Shape, TimeNs};
+use crate::cluster::MapUpdate;
 use crate::{BucketId, Code, InodeId, InodeRange, SessionEpoch, SessionId, StripeId, StripeMeta, StripeRange, UploadId};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -113,6 +114,8 @@ pub enum Command {
     RaiseFormatLevel { level: u32 },
     /// Starts a remote session, which outlives the leader's term. Sent like `OpenSession`. A repeat replies the same `Session`.
     OpenLeasedSession { client: String, lease: super::SessionLease },
+    /// Compare-and-swap of the cluster map. Sent by the service. Replies `Swapped`.
+    UpdateMap(Box<MapUpdate>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

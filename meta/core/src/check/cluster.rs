@@ -1,0 +1,22 @@
+//! Checks the cluster map against its secrets and its OSD bitmap.
+
+use super::Report;
+use crate::cluster::UsableOsds;
+use crate::keys;
+use holdfast_objstore_proto::cluster::{ClusterMap, Secrets};
+
+pub(super) fn check(report: &mut Report) {
+    let maps = report.all::<ClusterMap>(keys::CLUSTER_MAP);
+    let secrets = report.all::<Secrets>(keys::CLUSTER_SECRETS);
+    let usable = report.all::<UsableOsds>(keys::USABLE_OSDS);
+    match (&maps[..], &secrets[..], &usable[..]) {
+        ([], [], []) => {}
+        ([(_, map)], [_], [(_, usable)]) => {
+            if let Err(why) = map.validate() {
+                report.say(format!("cluster map: {why}"));
+            }
+            report.expect(*usable == UsableOsds::of(map), || "the bitmap of usable OSDs differs from the cluster map".into());
+        }
+        _ => report.say("the cluster map, its secrets and its OSD bitmap must have one row each"),
+    }
+}
