@@ -1,0 +1,79 @@
+//! The work that runs beside a leading metadata service: reaping, packing, compaction, repair and reconciliation.
+
+use crate::records::ServiceRecords;
+use crate::{Packs, ServiceRanges, Store};
+use holdfast_meta_server::Service;
+use holdfast_objstore_base::clock::Clock;
+use holdfast_objstore_proto::Code;
+use holdfast_objstore_proto::shard::ShardService;
+use holdfast_objstore_repair::{Config, Reconciler, Repair, ScrubStore, reconcile};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use tokio::task::JoinHandle;
+
+/// Lists the cluster's current OSDs.
+pub type OsdList = Arc<dyn Fn() -> Vec<Arc<dyn ShardService>> + Send + Sync>;
+
+pub struct BackgroundDeps {
+    pub service: Arc<Service>,
+    /// The cluster's default code.
+    pub code: Code,
+    pub clock: Arc<dyn Clock>,
+    pub scrubs: Arc<dyn ScrubStore>,
+    /// Set while restored metadata is unconfirmed. Unreferenced shards are then kept.
+    pub unconfirmed: Arc<AtomicBool>,
+    pub osds: OsdList,
+}
+
+pub struct Background {
+    pub service: Arc<Service>,
+    pub packs: Arc<Packs>,
+    pub repair: Arc<Repair>,
+    pub reconciler: Arc<Reconciler>,
+    osds: OsdList,
+    reconciling: Mutex<Option<JoinHandle<()>>>,
+}
+
+impl Background {
+    /// Starts the reaper, the packer and the compactor. They stop with the service.
+    pub fn new(store: &Store, deps: BackgroundDeps) -> Background {
+        let BackgroundDeps { service, code, clock, scrubs, unconfirmed, osds } = deps;
+        let packs = Arc::new(Packs { objects: store.objects.clone(), code });
+        service.reap_stripes(packs.clone());
+        service.pack_stripes(packs.clone());
+        store.reclaim_from(&service);
+        let records = Arc::new(ServiceRecords(service.clone(), unconfirmed));
+        let repair = Repair::new(store.objects.clone(), records, clock, scrubs, Config::default());
+        store.report_to(&repair.sink());
+        let reconciler = Reconciler::new(Arc::new(ServiceRanges(service.clone())));
+        Background { service, packs, repair, reconciler, osds, reconciling: Mutex::default() }
+    }
+
+    /// Makes every OSD in service refuse the late writes of ended sessions.
+    pub async fn fence_osds(&self) {
+        let ranges = ServiceRanges(self.service.clone());
+        for osd in (self.osds)() {
+            if osd.failure().is_none()
+                && let Err(e) = reconcile::fence(&*osd, &ranges).await
+            {
+                tracing::warn!("{}: its fences could not be raised: {e}", osd.osd());
+            }
+        }
+    }
+
+    /// Starts repair and reconciliation on the calling runtime.
+    pub fn start(&self) {
+        self.repair.start();
+        let osds = self.osds.clone();
+        *self.reconciling.lock() = Some(tokio::spawn(self.reconciler.clone().run(move || osds())));
+    }
+
+    /// Stops what [`Background::start`] started.
+    pub async fn stop(&self) {
+        if let Some(task) = self.reconciling.lock().take() {
+            task.abort();
+        }
+        self.repair.stop().await;
+    }
+}

@@ -1,0 +1,21 @@
+//! The bucket that every cluster starts with.
+
+use bytes::Bytes;
+use holdfast_meta_client::{MetaService, NoEvents};
+use holdfast_objstore_proto::Code;
+use holdfast_objstore_proto::meta::{Command, MetaResult, Owner, Shape};
+use std::sync::Arc;
+
+/// The bucket that is mounted by default.
+pub const HOME: &[u8] = b"home";
+
+/// Creates [`HOME`] unless it exists.
+pub async fn ensure_home(service: &dyn MetaService, code: Code, owner: Owner) -> MetaResult<()> {
+    let meta = service.connect("start", false, Arc::new(NoEvents)).await?;
+    let name = Bytes::from_static(HOME);
+    if !meta.buckets().await?.iter().any(|bucket| bucket.name == name) {
+        meta.submit(Command::CreateBucket { name, shape: Shape::Tree, code, owner, mode: 0o755 }).await?;
+    }
+    meta.close_session().await;
+    Ok(())
+}
