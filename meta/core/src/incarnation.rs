@@ -2,10 +2,10 @@
 //!
 //! What always holds: stripes named after the raise never have the id of one that the replaced state named.
 
-use crate::fail::{Done, broken};
+use crate::fail::{Done, broken, split};
 use crate::record::{Counters, encode, load};
 use crate::tx::Tx;
-use crate::{Kv, KvRead, StateError, keys};
+use crate::{Kv, KvRead, StateError, ids, keys, read, session};
 use holdfast_objstore_proto::meta::Reply;
 
 /// The incarnation the state is in.
@@ -23,16 +23,39 @@ fn raised(kv: &dyn KvRead, at_least: u32) -> Result<Counters, StateError> {
 
 /// Raises the incarnation: by one, and to `at_least`. Answers the new one. Not a command: only for a state that nobody serves.
 pub fn raise_incarnation(kv: &mut dyn Kv, at_least: u32) -> Result<u32, StateError> {
-    let counters = raised(kv, at_least)?;
-    kv.put(&keys::counters(), encode(&counters));
-    Ok(counters.incarnation)
+    let mut tx = Tx::new(kv);
+    split(raise(&mut tx, at_least))?.map_err(|e| broken(e.to_string()))?;
+    tx.commit()?;
+    incarnation(kv)
 }
 
 /// The same as a command, for a state that goes on with a log which may lack commands.
 pub(crate) fn raise(tx: &mut Tx, at_least: u32) -> Done<Reply> {
     let counters = raised(tx, at_least)?;
     tx.put(keys::counters(), encode(&counters));
+    if tx.get(&[keys::CLUSTER_MAP])?.is_some() {
+        fence_remote_clients(tx)?;
+    }
     Ok(Reply::Done)
+}
+
+/// Remote clients outlive the lost commands. Their sessions end, and the ids that they may still hold are never assigned again.
+fn fence_remote_clients(tx: &mut Tx) -> Done<()> {
+    const SKIPPED: u64 = 1 << 24;
+    for (id, ..) in read::sessions(tx)?? {
+        session::end(tx, id)?;
+    }
+    let mut counters = ids::counters(tx)?;
+    // Two restores of one backup start from the same counters, but get different incarnations.
+    let floor = u64::from(counters.incarnation) << 15;
+    counters.session = counters.session.saturating_add(SKIPPED).max(floor);
+    counters.upload = counters.upload.saturating_add(SKIPPED).max(floor);
+    counters.inode_block = counters.inode_block.saturating_add(SKIPPED);
+    counters.bucket = counters.bucket.saturating_add(1 << 16);
+    // The state takes a new block for its own inodes.
+    counters.own_inode = counters.own_inode_end;
+    ids::put_counters(tx, &counters);
+    Ok(())
 }
 
 #[cfg(test)]

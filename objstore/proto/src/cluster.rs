@@ -82,8 +82,6 @@ pub struct NodeEntry {
     pub leaving: bool,
     /// A copy of the Raft membership, which it may trail.
     pub voter: bool,
-    /// The node's metadata predates a recovery. The node takes no part in Raft until it reports an empty replica.
-    pub stale_replica: bool,
     /// Identifies the join request, so that a repeated request finds this entry.
     pub join_key: [u8; 32],
 }

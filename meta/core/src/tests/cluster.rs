@@ -22,7 +22,6 @@ fn update(epoch: u64) -> MapUpdate {
         state: NodeState::Up,
         leaving: false,
         voter: true,
-        stale_replica: false,
         join_key: [0; 32],
     };
     map.nodes.insert(NodeId::FOUNDER, node);
@@ -79,7 +78,7 @@ fn dumps_and_debug_output_hide_the_secrets() {
 fn a_new_record_never_relies_on_a_sealed_or_removed_osd() {
     let mut w = World::new();
     w.serve(command(update(1)));
-    let root = w.bucket("home", Shape::Tree).root;
+    let root = w.tree.root;
     let file = w.file(root, "file");
     let on = |stripe: &StripeMeta, osds: [u16; 2]| {
         Arc::new(StripeMeta { code: Code::new(1, 1), osds: osds.into_iter().map(OsdId).collect(), ..stripe.clone() })
@@ -95,4 +94,21 @@ fn a_new_record_never_relies_on_a_sealed_or_removed_osd() {
     for (osds, swapped) in [([3, 2], false), ([1, 2], true)] {
         assert_eq!(w.serve(Command::SwapStripe { old: old.clone(), new: on(&old, osds) }), Reply::Swapped { swapped });
     }
+}
+
+#[test]
+fn a_recovery_ends_all_sessions_and_reuses_no_lost_id() {
+    let mut w = World::new();
+    w.serve(command(update(1)));
+    let backup = w.kv.clone();
+    let assign = |w: &mut World| {
+        w.open();
+        let bucket = w.bucket("other", Shape::Tree);
+        [w.session.0, w.ino().0, bucket.root.0, u64::from(bucket.id.0)]
+    };
+    let lost = assign(&mut w);
+    w.kv = backup;
+    crate::raise_incarnation(&mut w.kv, 0).unwrap();
+    assert_eq!(read::sessions(&w.kv).unwrap().unwrap(), []);
+    assert!(assign(&mut w).iter().zip(lost).all(|(new, lost)| *new > lost));
 }
