@@ -1,5 +1,6 @@
 //! The shard protocol: what a client asks of one OSD. An OSD knows no files and no erasure code, and talks to no other.
 
+use crate::cluster::{HostId, Term};
 use crate::stripe::shard_bytes;
 use crate::{Code, Codec, DeviceId, InodeId, OsdId, SessionEpoch, SessionId, StripeId, StripeRange};
 use bytes::Bytes;
@@ -34,7 +35,7 @@ impl std::fmt::Display for ShardKey {
 pub const TASK_SESSION: SessionId = SessionId(1);
 
 /// Stored beside every shard, so that a log alone tells what it holds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardHead {
     pub key: ShardKey,
     pub codec: Codec,
@@ -49,7 +50,7 @@ pub struct ShardHead {
 }
 
 /// For disaster recovery only: whom the stripe's first byte belonged to when it was written.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Hint {
     pub bucket: u32,
     pub inode: InodeId,
@@ -95,7 +96,7 @@ pub struct OsdSpace {
 }
 
 /// Orders what metadata says of one range: an OSD that has seen a higher one refuses a lower.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Stamp {
     /// Raised by each restore of the metadata.
     pub incarnation: u32,
@@ -103,8 +104,32 @@ pub struct Stamp {
     pub index: u64,
 }
 
+/// Names one write to a flush. The digest distinguishes different encodings of a stripe.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FlushToken {
+    pub key: ShardKey,
+    pub digest: u64,
+}
+
+/// Identifies an OSD from one startup to the next.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OsdRun {
+    pub log_id: u128,
+    pub epoch: u64,
+}
+
+/// The state of an OSD that is reached over the network.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct RemoteState {
+    pub host: HostId,
+    /// Changes whenever the OSD serves a mount or a gateway.
+    pub activity: u64,
+    /// How often the OSD has become available.
+    pub returns: u64,
+}
+
 /// Named by what the caller can do.
-#[derive(Debug, Clone, thiserror::Error, PartialEq, Eq)]
+#[derive(Debug, Clone, thiserror::Error, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Error {
     /// The OSD does not hold this shard: re-read the map, then decode.
     #[error("{osd} has no shard {key}")]
@@ -136,6 +161,25 @@ pub trait ShardService: Send + Sync + 'static {
     fn put(&self, put: ShardPut) -> BoxFuture<'_, Result<()>>;
     /// Returns when every put and delete that was answered before this call is on stable media.
     fn flush(&self) -> BoxFuture<'_, Result<()>>;
+    /// Makes the named shards durable, and returns the keys of those that the OSD does not hold.
+    ///
+    /// A remote OSD can restart between a put and its flush, so only this call proves that its shard is durable.
+    /// A local OSD cannot restart unnoticed, and by default only flushes.
+    fn flush_shards(&self, tokens: Vec<FlushToken>) -> BoxFuture<'_, Result<Vec<ShardKey>>> {
+        let _ = tokens;
+        let flush = self.flush();
+        Box::pin(async move { flush.await.map(|()| Vec::new()) })
+    }
+    /// Durably records `term` as the newest leader term. Fails if the OSD has recorded a later one. Needs format level 2.
+    fn claim(&self, term: Term) -> BoxFuture<'_, Result<OsdRun>> {
+        let _ = term;
+        let why = self.failure().unwrap_or_else(|| "it cannot record leader terms".into());
+        Box::pin(std::future::ready(Err(Error::Down { osd: self.osd(), why })))
+    }
+    /// `None` for a local OSD.
+    fn remote(&self) -> Option<RemoteState> {
+        None
+    }
     /// Bytes `[offset, offset + len)` of a shard, verified. Reads only the blocks that hold them.
     fn get(&self, key: ShardKey, offset: u32, len: u32) -> BoxFuture<'_, Result<ShardRead>>;
     /// The head of a shard, without its bytes.
