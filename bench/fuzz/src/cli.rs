@@ -1,15 +1,7 @@
-//! The files that the binary itself keeps. A binary cannot be depended on, so some of its sources are taken in here.
-
-#[expect(dead_code, reason = "only the decoder is wanted here")]
-#[path = "../../../fs/cli/src/credentials.rs"]
-mod credentials;
-#[expect(dead_code, reason = "only the decoder is wanted here")]
-#[path = "../../../fs/cli/src/layout.rs"]
-mod layout;
-#[path = "../../../fs/cli/src/mounts.rs"]
-mod mounts;
+//! The files that the binary itself keeps.
 
 use holdfast_objstore_base::fuzzing::Target;
+use holdfast_objstore_host::{credentials, layout};
 use holdfast_objstore_repair::{Depth, ScrubState};
 use std::path::Path;
 
@@ -70,7 +62,7 @@ fn scrubs() -> Vec<Vec<u8>> {
     vec![text.as_bytes().to_vec()]
 }
 
-/// As `fs/cli/src/roles/upkeep.rs` reads it: whatever is in it, a scrub begins or goes on.
+/// As `fs/daemon/src/upkeep.rs` reads it: whatever is in it, a scrub begins or goes on.
 fn scrub(bytes: &[u8]) {
     if let Ok(state) = serde_json::from_slice::<ScrubState>(bytes) {
         let again = serde_json::to_vec(&state).expect("a state has a JSON form");

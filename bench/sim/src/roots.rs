@@ -1,4 +1,4 @@
-//! The roots of the metadata's snapshots, kept as `fs/cli` does: beside the superblock of every OSD in service.
+//! The roots of the metadata's snapshots, kept as `fs/daemon` does: beside the superblock of every OSD in service.
 
 use crate::cluster::osd_folder;
 use bytes::Bytes;

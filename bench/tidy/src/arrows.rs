@@ -17,6 +17,10 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("meta/server", &["objstore-base", "objstore-proto", "meta-core", "meta-log", "meta-client"]),
     ("fs/vfs", &["objstore-base", "objstore-proto", "objstore-client", "meta-client"]),
     ("fs/fuse", &["objstore-base", "objstore-proto", "fs-vfs"]),
+    (
+        "objstore/host",
+        &["objstore-base", "objstore-proto", "objstore-ec", "objstore-osd", "objstore-client", "objstore-repair", "meta-log"],
+    ),
     ("bench/harness", &["objstore-base", "fs-fuse"]),
     (
         "bench/sim",
@@ -46,6 +50,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "meta-server",
             "fs-fuse",
             "bench-harness",
+            "objstore-host",
         ],
     ),
     ("bench/tidy", &[]),
@@ -57,13 +62,13 @@ const ONLY: [(&str, &[&str]); 10] = [
     ("hyper", &["objstore/s3"]),
     // The simulation calls the operations behind HTTP.
     ("s3s", &["objstore/s3", "bench/sim"]),
-    ("tonic", &["fs/cli"]),
+    ("tonic", &["fs/daemon"]),
     ("clap", &["fs/cli"]),
     ("openraft", &["meta/log"]),
     ("redb", &["meta/server"]),
     ("io-uring", &["objstore/base"]),
     ("reed-solomon-simd", &["objstore/ec"]),
-    ("anyhow", &["fs/cli", "bench/harness", "bench/fuzz"]),
+    ("anyhow", &["fs/cli", "fs/daemon", "objstore/host", "bench/harness"]),
 ];
 
 /// Names under `[dependencies]` of a manifest (not the dev-dependencies).
@@ -106,7 +111,7 @@ fn pure_crates_have_no_runtime() {
 
 #[test]
 fn each_library_has_its_home() {
-    let all = ARROWS.iter().map(|a| a.0).chain(["fs/cli"]);
+    let all = ARROWS.iter().map(|a| a.0).chain(["fs/cli", "fs/daemon"]);
     for folder in all {
         for d in dependencies(folder) {
             if let Some((_, homes)) = ONLY.iter().find(|o| o.0 == d) {

@@ -1,19 +1,10 @@
 //! The one binary. It parses, runs a command, and turns an error into one sentence and a non-zero exit; only here the process ends.
 
-mod admin;
 mod args;
 mod commands;
-mod credentials;
-mod devices;
-mod layout;
-mod lock;
-mod metas;
-mod mounts;
 mod notify;
-mod roles;
+mod prompt;
 mod signals;
-mod silent;
-mod upgrade;
 
 use args::{Admin, Bench, Cli, Command};
 use clap::Parser;

@@ -1,1 +1,15 @@
-//! The local storage of one host: directories, block devices and the cluster file.
+//! The storage of one machine: its data directories and block devices, their locks, and the OSDs on them.
+
+pub mod credentials;
+pub mod device;
+pub mod devices;
+pub mod layout;
+pub mod lock;
+pub mod metas;
+pub mod mounts;
+pub mod opening;
+pub mod osd;
+pub mod room;
+pub mod silent;
+pub mod state;
+pub mod upgrade;

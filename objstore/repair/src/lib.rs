@@ -7,7 +7,7 @@
 //! The parts: [`queue`](Repair) (fewest survivors first), the worker that empties it, *walks* that hold what OSDs hold against what
 //! records name (after a start, a loss, a replacement), *scrubs*, which are walks that also read what they meet, and
 //! [`reconcile`], which fences what ended sessions may still send and drops what they left.
-//! What it leaves out: which OSDs there are and what becomes of them (the operator, through `fs/cli`), and the arithmetic.
+//! What it leaves out: which OSDs there are and what becomes of them (the operator, through `fs/daemon`), and the arithmetic.
 
 mod config;
 mod graves;

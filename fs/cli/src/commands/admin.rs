@@ -1,8 +1,8 @@
 //! `holdfast admin …`
 
-use crate::admin::client::Client;
 use crate::args::Admin;
 use anyhow::Context;
+use holdfast_fs_daemon::admin::client::Client;
 use std::io::Write;
 use std::os::fd::AsRawFd;
 use std::path::Path;

@@ -1,8 +1,8 @@
 //! `holdfast bench …`: wires the passthrough rung and what the running process says of itself into the harness.
 
-use crate::admin::client::Client;
 use anyhow::Context;
 use holdfast_bench_harness as harness;
+use holdfast_fs_daemon::admin::client::Client;
 use holdfast_fs_fuse::passthrough::Passthrough;
 use holdfast_fs_fuse::{Binding, MountOptions, mount};
 use holdfast_objstore_base::real::{self, device::is_block_device};

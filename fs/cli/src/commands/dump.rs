@@ -5,13 +5,13 @@
 //! What it leaves out: secrets. Of the credentials only the access key is told.
 
 use crate::args::Dump;
-use crate::{credentials, layout};
 use anyhow::{Context, bail, ensure};
 use holdfast_meta_server::image;
 use holdfast_meta_server::{Rows, dump_log, dump_root, dump_state, dump_superblock};
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::dump::{Line, Sink, unhex};
 use holdfast_objstore_base::real::{self, DeviceError, RealDisk};
+use holdfast_objstore_host::{credentials, layout};
 use std::fs::File;
 use std::io::{self, BufReader, Read, Write};
 use std::path::Path;
@@ -31,7 +31,7 @@ pub fn run(args: Dump) -> anyhow::Result<()> {
         );
         Folder::of(&path)?
     };
-    let in_use = folder != Folder::Image && path.ancestors().take(2).any(crate::lock::is_held);
+    let in_use = folder != Folder::Image && path.ancestors().take(2).any(holdfast_objstore_host::lock::is_held);
     ensure!(!in_use, "{} is in use by a running holdfast process; stop that one first", path.display());
     if matches!(folder, Folder::Device) {
         // Who serves a device holds it alone. Any other fault is a line of the dump.

@@ -1,7 +1,7 @@
 //! `holdfast fs …`: buckets that are filesystems, each with a code of its own.
 
-use crate::admin::client::Client;
 use crate::args::Fs;
+use holdfast_fs_daemon::admin::client::Client;
 use serde_json::Value;
 
 pub async fn run(command: Fs) -> anyhow::Result<()> {

@@ -3,22 +3,20 @@
 //! What always holds: a backup's file appears under its name only whole and durable; nothing of a cluster is changed before the whole backup
 //! was read and its operator agreed.
 
-use crate::admin::client::Client;
 use crate::args::AdminMeta;
-use crate::layout::{self, Layout, State};
-use crate::roles::{mirrors, room, snapshots, storage};
-use crate::{credentials, devices, lock};
 use anyhow::{Context, bail, ensure};
-use holdfast_meta_log::raft;
+use holdfast_fs_daemon::admin::client::Client;
+use holdfast_fs_daemon::offline::{check_stopped, log_config, stopped};
+use holdfast_fs_daemon::snapshots;
 use holdfast_meta_server::image::{self, Reader};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::real::{self, RealClock, RealDisk};
+use holdfast_objstore_host::credentials;
+use holdfast_objstore_host::layout::{self, State};
 use serde_json::Value;
-use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions};
 use std::io::{BufReader, IsTerminal, Write};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -114,42 +112,6 @@ fn when(wall_ns: u64) -> String {
     }
 }
 
-/// The cluster of a data folder that no process serves, with its folders locked.
-pub(super) fn stopped(data: &Path, disk: &RealDisk) -> anyhow::Result<(Layout, Vec<lock::Lock>)> {
-    let file = layout::read(disk, data)?
-        .with_context(|| format!("{} is not a Holdfast data folder (it has no {})", data.display(), layout::FILE))?;
-    let layout = match file.osds.iter().any(|o| o.device.is_some()) {
-        true => devices::examine(disk, &[], vec![layout::absolute(data)?], None, 0)?,
-        false => {
-            // A place that is not used any more may have the path of another, or be another cluster's.
-            let mut dirs = file.dirs.clone();
-            if !is_same_directory(data, &dirs[file.index]) {
-                // The recorded paths may lead to the cluster that this one was copied from.
-                ensure!(
-                    dirs.len() == 1,
-                    "{} was moved or copied from {}; start the cluster once with all of its directories, or move them back; nothing was changed",
-                    data.display(),
-                    dirs[file.index].display()
-                );
-                dirs = vec![data.to_path_buf()];
-            }
-            let mut seen = BTreeSet::new();
-            dirs.retain(|d| seen.insert(d.clone()) && !layout::is_of_another(disk, d, &file.cluster));
-            layout::examine(disk, &dirs, None, None, 0)?
-        }
-    };
-    let mut locks = Vec::new();
-    for dir in layout.dirs.iter().filter(|d| layout::is_in_use(disk, d) && !layout.is_foreign(disk, d) && !layout::takes_no_writes(d)) {
-        locks.push(lock::take(dir)?);
-    }
-    Ok((layout, locks))
-}
-
-fn is_same_directory(a: &Path, b: &Path) -> bool {
-    let identity = |path: &Path| std::fs::metadata(path).ok().map(|m| (m.dev(), m.ino()));
-    identity(a) == identity(b)
-}
-
 /// A folder that is new and empty gets the cluster file that was kept with the backup.
 fn bring_back(kept: &Path, data: &Path, disk: &RealDisk) -> anyhow::Result<()> {
     let empty = !disk.exists(data) || disk.list(data)?.iter().all(|n| n == "lost+found");
@@ -159,10 +121,6 @@ fn bring_back(kept: &Path, data: &Path, disk: &RealDisk) -> anyhow::Result<()> {
     disk.write_small(&data.join(layout::FILE), &bytes, 0o644)?;
     println!("{} is new: which devices belong to it is taken from {}", data.display(), kept.display());
     Ok(())
-}
-
-fn log_config(layout: &Layout, disk: &RealDisk) -> anyhow::Result<raft::Config> {
-    Ok(raft::Config { mirrors: mirrors::config(layout, disk, false), ..room::log(layout, disk, storage::random_u128(), false)? })
 }
 
 async fn check(data: &Path, as_json: bool) -> anyhow::Result<()> {
@@ -186,23 +144,6 @@ async fn check(data: &Path, as_json: bool) -> anyhow::Result<()> {
     }
     ensure!(complaints.is_empty(), "the metadata is not sound");
     Ok(())
-}
-
-fn check_stopped(data: &Path) -> anyhow::Result<Value> {
-    let disk = RealDisk::new();
-    let (layout, _locks) = stopped(data, &disk)?;
-    if let Some(lost) = layout.lost_home() {
-        bail!(
-            "{} is missing or empty, and it keeps the metadata's state: bring it back, or start holdfast, which makes the state anew in {}",
-            lost.display(),
-            layout.home().display()
-        );
-    }
-    let log = log_config(&layout, &disk)?;
-    let disk: Arc<dyn Disk> = Arc::new(disk);
-    let (applied, complaints) =
-        real::runtime::block_on(async move { image::check_folder(&disk, &layout.meta_dir(), layout.cluster.to_be_bytes(), &log).await })?;
-    Ok(serde_json::json!({ "applied": applied, "complaints": complaints }))
 }
 
 fn restore(file: &Path, data: &Path, yes: bool) -> anyhow::Result<()> {

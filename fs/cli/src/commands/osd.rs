@@ -1,12 +1,12 @@
 //! `holdfast admin osd …`: the running process does it; here it is asked, and its answer shown.
 
 use super::status;
-use crate::admin::client::Client;
 use crate::args::AdminOsd;
-use crate::devices;
 use anyhow::Context;
+use holdfast_fs_daemon::admin::client::Client;
 use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_base::real::device::is_block_device;
+use holdfast_objstore_host::devices;
 use serde_json::Value;
 use std::path::Path;
 
@@ -37,7 +37,7 @@ fn may_format(device: &Path, status: &Value) -> anyhow::Result<bool> {
         let cluster = status["cluster"].as_str().and_then(|c| u128::from_str_radix(c, 16).ok());
         devices::refuse_used(&RealDisk::new(), device, cluster)?;
     }
-    devices::said_yes(&[device])
+    crate::prompt::said_yes(&[device])
 }
 
 /// The process may run in another folder than this command.

@@ -1,8 +1,8 @@
 //! `holdfast admin scrub`: begins one and shows how far it is.
 
 use super::status::{human, scrub_line};
-use crate::admin::client::Client;
 use anyhow::bail;
+use holdfast_fs_daemon::admin::client::Client;
 use serde_json::Value;
 use std::io::{IsTerminal, Write};
 use std::path::Path;

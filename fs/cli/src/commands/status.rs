@@ -1,7 +1,7 @@
 //! `holdfast status`: as a table for people, as JSON for programs. The JSON is made by the running process.
 
-use crate::admin::client::Client;
 use crate::args::Status;
+use holdfast_fs_daemon::admin::client::Client;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::real::RealClock;
 use serde_json::Value;

@@ -1,8 +1,8 @@
 //! `holdfast admin unreadable`: which files and objects lost bytes.
 
 use super::status::human;
-use crate::admin::client::Client;
 use anyhow::ensure;
+use holdfast_fs_daemon::admin::client::Client;
 use std::path::Path;
 
 pub async fn run(data: &Path, as_json: bool) -> anyhow::Result<()> {

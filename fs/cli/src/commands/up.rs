@@ -3,20 +3,16 @@
 //! What always holds: nothing is written before everything that can be refused has been looked at.
 
 use crate::args::Up;
-use crate::layout::{self, Layout};
-use crate::roles::data::Loss;
-use crate::roles::{control, data, format, gateway, room, storage};
 use crate::signals::Signals;
-use crate::{admin, credentials, devices, lock, metas, notify, silent};
-use anyhow::{Context, bail, ensure};
-use holdfast_fs_fuse::MountOptions;
-use holdfast_meta_server::superblock;
-use holdfast_objstore_base::disk::Disk;
-use holdfast_objstore_base::real::{self, RealDisk};
+use crate::{notify, prompt};
+use anyhow::Context;
+use holdfast_fs_daemon::data::Loss;
+use holdfast_fs_daemon::startup::{self, Options, Prepared};
+use holdfast_fs_daemon::{admin, control, data, gateway, storage};
+use holdfast_objstore_base::real::RealDisk;
+use holdfast_objstore_host::{credentials, lock};
 use std::io::Write;
-use std::net::TcpListener;
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Set in the environment of a start that follows one that had to give up the metadata's state: there is no third.
@@ -25,47 +21,23 @@ const AGAIN: &str = "HOLDFAST_STARTED_AGAIN";
 /// Between two looks whether an OSD hangs.
 const LOOK_EVERY: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// Everything a start needs, checked.
-struct Prepared {
-    layout: Layout,
-    mount: Option<MountOptions>,
-    s3: Option<TcpListener>,
-}
-
 pub fn run(args: Up) -> anyhow::Result<()> {
     raise_open_files();
     let disk = RealDisk::new();
-    let mut p = prepare(&args, &disk)?;
+    let Up { format_devices, dirs, meta, osds, code, mount, bucket, options, s3, memory, capacity, accept_stale } = args;
+    let args = Options { dirs, meta, osds, code, mount, bucket, options, s3, memory, capacity, accept_stale };
+    let mut p = startup::prepare(&args, &disk)?;
     let home = p.layout.home().to_path_buf();
     if p.layout.fresh && p.layout.places.iter().any(|o| o.device.is_some()) {
-        devices::ask(&p.layout, args.format_devices)?;
+        prompt::ask(&p.layout, format_devices)?;
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     // From here on things are written: a folder must not be left half formatted.
     let signals = runtime.block_on(async { Signals::take() })?;
-    let locks = lock_all(&p.layout, &disk)?;
-    if p.layout.passed.is_some() {
-        // The log of this folder may be whole and tell of no doubt.
-        superblock::write_to_raise(&disk, &p.layout.meta_dir(), p.layout.cluster.to_be_bytes(), true)?;
-        p.layout.supersede();
-    }
-    metas::take_in(&mut p.layout, &disk, &locks)?;
     let first = p.layout.fresh;
-    if first {
-        format::format(&mut p.layout, &disk)?;
-    }
-    let ours = |dir: &&Path| matches!(layout::read(&disk, dir), Ok(Some(_))) && !p.layout.is_foreign(&disk, dir);
-    let known: Vec<&Path> = p.layout.dirs.iter().map(PathBuf::as_path).filter(ours).collect();
-    let keys = credentials::find(&disk, &p.layout.credentials(), &known)?;
-    credentials::spread(&disk, &p.layout.credentials(), &known)?;
-    credentials::warn_if_shared(&p.layout.credentials());
+    let (locks, keys) = startup::claim(&mut p.layout, &disk)?;
     if first {
         say(&format!("credentials: {} (profile default)", p.layout.credentials().display()));
-    } else {
-        p.layout.mend(&disk)?;
-        // Folders may have moved since.
-        p.layout.renew(&disk)?;
-        storage::finish_forming(&p.layout, &disk)?;
     }
     let ended = runtime.block_on(serve(p, signals, Arc::new(disk), locks.clone(), keys, args.memory, args.accept_stale, args.bucket));
     admin::socket::remove(&home);
@@ -85,95 +57,6 @@ fn once_again() -> anyhow::Error {
     let mut program = std::process::Command::new("/proc/self/exe");
     program.arg0(args.next().unwrap_or_default()).args(args).env(AGAIN, "1");
     anyhow::Error::from(program.exec()).context("cannot start again by itself; start holdfast again")
-}
-
-fn prepare(args: &Up, disk: &RealDisk) -> anyhow::Result<Prepared> {
-    let mount = args.mount.as_ref().map(|point| mount_options(args, point)).transpose()?;
-    let mut random = [0; 16];
-    real::random_bytes(&mut random);
-    let random = u128::from_le_bytes(random);
-    silent::pass_by(disk, if args.meta.is_empty() { &args.dirs } else { &args.meta });
-    let mut layout = match devices::meta_dirs(disk, &args.dirs, &args.meta)? {
-        Some(metas) => {
-            // Before its devices are found in use.
-            metas.iter().try_for_each(|dir| refuse_held(disk, dir))?;
-            devices::examine(disk, &args.dirs, metas, args.code, random)?
-        }
-        None => layout::examine(disk, &args.dirs, args.osds, args.code, random)?,
-    };
-    layout.dirs.iter().filter(|d| !layout.is_foreign(disk, d)).try_for_each(|dir| refuse_held(disk, dir))?;
-    storage::refuse(&mut layout, disk)?;
-    ensure!(
-        layout.passed.is_none() || args.accept_stale,
-        "{} is from before: its OSDs belong to newer metadata. Bring that folder back, or start with --accept-stale, which loses whatever came after this one; nothing was changed",
-        layout.home().display()
-    );
-    layout.capacity = args.capacity;
-    room::check_capacity(&layout, disk)?;
-    if layout.fresh {
-        room::refuse_small(&layout, disk)?;
-    }
-    if let Some(m) = &mount {
-        holdfast_fs_fuse::check_mountpoint(m)?;
-        keep_apart(&m.mountpoint, &layout, disk)?;
-        if layout.fresh && args.bucket.as_bytes() != data::HOME {
-            bail!(
-                "there is no bucket {} to mount in a cluster that is new; start without --bucket and make it with `holdfast fs create`",
-                args.bucket
-            );
-        }
-    }
-    let s3 = args.s3.map(|a| TcpListener::bind(a).with_context(|| format!("cannot serve S3 on {a}"))).transpose()?;
-    Ok(Prepared { layout, mount, s3 })
-}
-
-fn refuse_held(disk: &RealDisk, dir: &Path) -> anyhow::Result<()> {
-    ensure!(!disk.exists(dir) || !lock::is_held(dir), "{} is in use by a running holdfast process; stop that one first", dir.display());
-    Ok(())
-}
-
-/// A mount over a data folder, or within one, would hide what it is made of.
-fn keep_apart(point: &std::path::Path, layout: &Layout, disk: &RealDisk) -> anyhow::Result<()> {
-    let real = |p: &std::path::Path| std::fs::canonicalize(p).unwrap_or_else(|_| p.to_path_buf());
-    let point = real(point);
-    for dir in layout.dirs.iter().filter(|d| disk.silent(d).is_none()).map(|d| real(d)) {
-        if dir.starts_with(&point) || point.starts_with(&dir) {
-            bail!(
-                "the mount point {} and the data folder {} lie one in the other; choose another mount point, nothing was changed",
-                point.display(),
-                dir.display()
-            );
-        }
-    }
-    Ok(())
-}
-
-fn mount_options(args: &Up, point: &std::path::Path) -> anyhow::Result<MountOptions> {
-    let mut o = holdfast_fs_fuse::parse_options(&args.options.join(",")).map_err(anyhow::Error::msg)?;
-    o.mountpoint = std::path::absolute(point)?;
-    Ok(o)
-}
-
-fn lock_all(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<Arc<lock::Locks>> {
-    let locks = Arc::new(lock::Locks::default());
-    // A folder that is out of the cluster is let go of, as when that happened: its filesystem may be unmounted, or another cluster may have it.
-    for (_, dir) in layout.dirs.iter().enumerate().filter(|(index, dir)| !layout.is_idle(*index) && !layout.is_foreign(disk, dir)) {
-        if layout.fresh && !disk.exists(dir) {
-            disk.create_dir_all(dir)?;
-            // What is stored is its users' own business; a folder that was there keeps its mode.
-            std::fs::set_permissions(dir, std::os::unix::fs::PermissionsExt::from_mode(0o700))
-                .with_context(|| format!("cannot set the mode of {}", dir.display()))?;
-        }
-        if !layout.fresh && disk.exists(dir) && layout::takes_no_writes(dir) {
-            // A start goes on without it, if it can.
-            tracing::error!("{} is on a filesystem that takes no writes: what is in it is lost until it does", dir.display());
-            continue;
-        }
-        if layout.fresh || layout::is_in_use(disk, dir) {
-            locks.take(dir)?;
-        }
-    }
-    Ok(locks)
 }
 
 async fn serve(

@@ -1,12 +1,10 @@
 //! `holdfast admin upgrade`: raises the format level of a running or a stopped cluster.
 
-use crate::admin::client::Client;
-use crate::layout::State;
-use crate::roles::storage;
-use crate::{lock, upgrade};
 use anyhow::{Context, ensure};
+use holdfast_fs_daemon::admin::client::Client;
+use holdfast_fs_daemon::offline::upgrade_stopped;
 use holdfast_objstore_base::level::FormatLevel;
-use holdfast_objstore_base::real::RealDisk;
+use holdfast_objstore_host::lock;
 use std::path::{Path, PathBuf};
 
 pub async fn run(data: PathBuf) -> anyhow::Result<()> {
@@ -33,25 +31,4 @@ async fn upgrade_running(data: &Path) -> anyhow::Result<(FormatLevel, FormatLeve
     let (reply, _) = client.meta("upgrade", 0).await?;
     let level = |field: &str| serde_json::from_value(reply[field].clone()).map(FormatLevel).context("the reply has no format level");
     Ok((level("previous_format_level")?, level("format_level")?))
-}
-
-/// Returns the previous level.
-fn upgrade_stopped(data: &Path) -> anyhow::Result<FormatLevel> {
-    let disk = RealDisk::new();
-    let (mut layout, _locks) = super::meta::stopped(data, &disk)?;
-    ensure!(layout.passed.is_none(), "{} is stale: its OSDs belong to newer metadata; nothing was changed", data.display());
-    let mut before = layout.clone();
-    storage::refuse(&mut before, &disk)?;
-    upgrade::commit_newest(&disk, &before, |change| {
-        change(&mut layout);
-        layout.write(&disk, State::Ready)?;
-        for (id, device) in layout.osds.iter().filter(|_| layout.is_on_devices()) {
-            // The read-back decides whether a failed copy stops the upgrade.
-            if let Err(e) = layout.write_copy(&disk, device) {
-                tracing::warn!("cannot write the cluster file to {id}: {e:#}");
-            }
-        }
-        Ok(layout.clone())
-    })?;
-    Ok(before.committed_level)
 }

@@ -4,11 +4,11 @@
 //! not there or not this cluster's.
 //! What it leaves out: which copies count (`meta/log`).
 
-use super::device;
-use crate::layout::{self, Layout, LogEnd, Standing};
 use holdfast_meta_log::raft::mirror::{Config, Folder, Place, Reached};
 use holdfast_meta_log::{Devices, Mirror};
 use holdfast_objstore_base::disk::Disk;
+use holdfast_objstore_host::device;
+use holdfast_objstore_host::layout::{self, Layout, LogEnd, Standing};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -135,7 +135,7 @@ pub fn shown(mirrors: &[Mirror]) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::layout::{Life, OsdPlace};
+    use holdfast_objstore_host::layout::{Life, OsdPlace};
     use holdfast_objstore_proto::Code;
 
     #[test]

@@ -1,4 +1,4 @@
-//! OSDs on block devices: which devices make the cluster, whether they may be touched, and the question before they are formatted.
+//! OSDs on block devices: which devices make the cluster, and whether they may be touched.
 //!
 //! What always holds: nothing is written before every device has been looked at and somebody has said yes; a device that holds
 //! anything known is refused and left as it is. A device is known by the id of the volume on it, whatever it is called today.
@@ -6,14 +6,13 @@
 use crate::layout::{self, ClusterFile, FILE, Layout, Life, OsdPlace, State};
 use crate::metas;
 use anyhow::{Context, bail, ensure};
-use holdfast_objstore_base::real::device::{self, DeviceFacts};
+use holdfast_objstore_base::real::device;
 use holdfast_objstore_base::real::probe::{Contents, contents};
 use holdfast_objstore_base::real::{DEVICE_BYTES_MIN, DeviceError, RealDisk, random_bytes};
 use holdfast_objstore_osd::service::superblock::Superblock;
 use holdfast_objstore_osd::{Inspect, inspect};
 use holdfast_objstore_proto::Code;
 use std::collections::BTreeMap;
-use std::io::{BufRead, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
@@ -284,35 +283,6 @@ fn contents_of(paths: Vec<PathBuf>) -> Vec<(PathBuf, std::io::Result<Contents>)>
     let mut found: Vec<_> = std::iter::from_fn(|| told.recv_timeout(end.saturating_duration_since(Instant::now())).ok()).collect();
     found.sort_by(|a, b| a.0.cmp(&b.0));
     found
-}
-
-/// Asks before devices are formatted: on a terminal a question, else only `--format-devices` says yes.
-pub fn ask(layout: &Layout, yes: bool) -> anyhow::Result<()> {
-    if !yes {
-        said_yes(&layout.osds.iter().map(|(_, p)| p.as_path()).collect::<Vec<_>>())?;
-    }
-    Ok(())
-}
-
-/// Asks whether these devices may be formatted. Answers true, or an error.
-pub fn said_yes(paths: &[&Path]) -> anyhow::Result<bool> {
-    let facts: Vec<DeviceFacts> = paths.iter().map(|p| device::facts(p)).collect::<Result<_, _>>()?;
-    let list: Vec<String> = facts.iter().map(|f| format!("{} ({}, {} MiB)", f.path.display(), f.model, f.bytes >> 20)).collect();
-    ensure!(
-        std::io::stdin().is_terminal(),
-        "{} would be formatted, and there is no terminal to ask on: say --format-devices; nothing was changed",
-        list.join(", ")
-    );
-    let mut out = std::io::stderr();
-    for line in &list {
-        writeln!(out, "  {line}")?;
-    }
-    write!(out, "Everything on {} will be lost. Format? Type yes: ", if list.len() == 1 { "this device" } else { "these devices" })?;
-    out.flush()?;
-    let mut answer = String::new();
-    std::io::stdin().lock().read_line(&mut answer)?;
-    ensure!(answer.trim() == "yes", "not formatted; nothing was changed");
-    Ok(true)
 }
 
 /// Makes an empty volume on every device of a new cluster.

@@ -7,11 +7,11 @@
 
 use super::super::data::Running;
 use super::super::mirrors::log_end;
-use super::super::room;
 use super::{OsdSet, OsdState, change};
-use crate::layout::FILE;
 use holdfast_meta_log::raft::mirror::Place;
 use holdfast_objstore_base::disk::Disk;
+use holdfast_objstore_host::layout::FILE;
+use holdfast_objstore_host::room;
 use holdfast_objstore_osd::{Inspect, inspect, log};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};

@@ -2,7 +2,6 @@
 
 use super::data::Running;
 use super::debt::{Debt, Fullness};
-use super::device;
 use super::health::health;
 use super::images::{self, Images};
 use super::mirrors;
@@ -14,6 +13,7 @@ use holdfast_meta_client::MetaError;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_client::Objects;
+use holdfast_objstore_host::device;
 use holdfast_objstore_proto::meta::{Command, Owner, Shape};
 use holdfast_objstore_proto::shard::OsdSpace;
 use holdfast_objstore_proto::{Code, DeviceId, OsdId};

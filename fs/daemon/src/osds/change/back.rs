@@ -4,13 +4,13 @@
 //! What it leaves out: OSDs whose device refused something. They have lost it, and are replaced.
 
 use super::super::super::data::Running;
-use super::super::super::opening::Late;
 use super::super::super::reconcile::ServiceRanges;
-use super::super::super::storage::Opened;
 use super::super::OsdState;
 use super::{STOPPING, answers};
 use anyhow::{Context, ensure};
 use holdfast_objstore_base::real::device::is_block_device;
+use holdfast_objstore_host::opening::Late;
+use holdfast_objstore_host::osd::Opened;
 use holdfast_objstore_repair::{Begun, reconcile};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -115,7 +115,8 @@ impl Running {
             set.locks.take(&layout.dirs[place.dir])?;
         }
         let filling = state.rebuilding() || place.life.filling;
-        let back = OsdState { back: Some(Instant::now()), ..OsdState::open(id, state.path.clone(), opened, true, filling) };
+        let mut back = OsdState::open(id, state.path.clone(), opened, true, filling);
+        back.back = Some(Instant::now());
         back.drain(state.draining());
         back.came_at(Begun::NEVER);
         set.put(back);

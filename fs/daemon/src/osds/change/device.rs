@@ -5,11 +5,11 @@
 
 use super::super::super::data::Running;
 use super::answers;
-use crate::devices;
-use crate::layout::OsdPlace;
 use anyhow::{Context, ensure};
 use holdfast_objstore_base::real::device::{facts, is_block_device};
 use holdfast_objstore_base::real::probe::{Contents, contents};
+use holdfast_objstore_host::devices;
+use holdfast_objstore_host::layout::OsdPlace;
 use holdfast_objstore_proto::OsdId;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -4,7 +4,7 @@
 //! keeps nobody for long, and is not written to again before it has answered.
 
 use super::OsdSet;
-use crate::layout::{self, FILE, Layout, State};
+use holdfast_objstore_host::layout::{self, FILE, Layout, State};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 

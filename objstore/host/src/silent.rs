@@ -1,7 +1,7 @@
 //! Data folders whose devices do not answer: a start passes them by, for whoever looks into one waits with it.
 //!
 //! What always holds: a folder is passed by only beside others; nothing is concluded of what is in it, and nothing is written to it.
-//! What it leaves out: taking it in when its device answers (`roles::opening`).
+//! What it leaves out: taking it in when its device answers (`opening`).
 
 use crate::layout;
 use holdfast_objstore_base::real::RealDisk;

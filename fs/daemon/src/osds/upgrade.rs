@@ -1,8 +1,8 @@
 //! Raising the format level of a running cluster.
 
-use crate::roles::data::Running;
-use crate::upgrade;
+use crate::data::Running;
 use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_host::upgrade;
 
 impl Running {
     /// Raises the cluster to the newest level and returns the previous level. Call it on the data thread.

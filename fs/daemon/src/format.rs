@@ -1,11 +1,11 @@
 //! The first start: everything a cluster's folders hold, written so that a half-done format is recognised.
 
 use super::storage;
-use crate::layout::{Layout, State};
-use crate::{credentials, devices};
 use anyhow::Context;
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::real::{self, RealDisk};
+use holdfast_objstore_host::layout::{Layout, State};
+use holdfast_objstore_host::{credentials, devices};
 
 /// Formats OSDs, metadata and credentials. The cluster file says `formatting` until all of it is durable.
 pub fn format(layout: &mut Layout, disk: &RealDisk) -> anyhow::Result<()> {

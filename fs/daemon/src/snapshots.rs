@@ -7,7 +7,6 @@
 use super::mirrors;
 use super::osds::OsdState;
 use super::packs::Packs;
-use crate::layout::{self, Layout};
 use anyhow::bail;
 use bytes::Bytes;
 use holdfast_meta_log::raft::{self, Span};
@@ -16,6 +15,7 @@ use holdfast_meta_server::{SnapshotStatus, SnapshotStore, superblock};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::disk::{self, Disk, Open};
 use holdfast_objstore_base::real::RealDisk;
+use holdfast_objstore_host::layout::{self, Layout};
 use holdfast_objstore_osd::log;
 use holdfast_objstore_proto::{Code, DeviceId, OsdId, StripeMeta};
 use holdfast_objstore_repair::Repair;
@@ -214,4 +214,12 @@ pub fn reason(status: &SnapshotStatus) -> Option<String> {
 pub fn shown(status: &SnapshotStatus) -> Value {
     json!({ "number": status.number, "applied": status.applied, "images": status.pieces, "bytes": status.bytes,
             "log_bytes_behind": status.behind_bytes, "covers": status.covers, "why": status.why })
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn reformatting_an_osd_knows_the_name_of_the_snapshot_root() {
+        assert_eq!(holdfast_objstore_host::osd::ROOT_FILE, super::ROOT_FILE);
+    }
 }

@@ -1,11 +1,10 @@
 //! Opening the OSDs at a start, side by side. One whose device hangs or is slow is waited for only as long as the others cannot do without it.
 //!
 //! What always holds: an OSD is opened once; one that comes late is taken in with what it has, unless another has its place by then.
-//! What it leaves out: taking it in (`osds`).
+//! What it leaves out: taking it in (`fs/daemon`).
 
-use super::data::Shares;
-use super::osds::OsdState;
-use super::storage::{self, Opened, Opening};
+use super::osd::{self, Opened, Opening};
+use super::state::OsdState;
 use super::{device, room};
 use crate::layout::{Layout, OsdPlace, Standing};
 use crate::silent;
@@ -29,7 +28,7 @@ const LAST: Duration = Duration::from_secs(600);
 pub type Late = mpsc::UnboundedReceiver<(OsdId, PathBuf, Result<Opened, String>)>;
 
 /// Opens every OSD that is there; a lost or a late one stands in its place with the reason.
-pub async fn open(layout: &Layout, disk: Arc<RealDisk>, shares: Shares) -> anyhow::Result<(Vec<OsdState>, Late)> {
+pub async fn open(layout: &Layout, disk: Arc<RealDisk>, memory: u64) -> anyhow::Result<(Vec<OsdState>, Late)> {
     let parts = room::parts(layout, &disk)?;
     let of: BTreeMap<OsdId, Option<DeviceId>> = layout.osds.iter().map(|(id, path)| (*id, device_of(layout, &disk, *id, path))).collect();
     // One that does not answer is on another.
@@ -42,7 +41,7 @@ pub async fn open(layout: &Layout, disk: Arc<RealDisk>, shares: Shares) -> anyho
     for (id, path) in layout.osds.clone() {
         let (layout, disk, tell, part) = (whole.clone(), disk.clone(), tell.clone(), parts.get(&id).copied());
         tokio::spawn(async move {
-            let opened = open_one(&layout, disk, shares, id, &path, part).await;
+            let opened = open_one(&layout, disk, memory, id, &path, part).await;
             // Nobody may want it any more.
             drop(tell.send((id, path, opened)));
         });
@@ -95,14 +94,7 @@ fn device_of(layout: &Layout, disk: &RealDisk, id: OsdId, path: &Path) -> Option
     disk.silent(path).is_none().then(|| device::of_osd(dir, path))
 }
 
-async fn open_one(
-    layout: &Layout,
-    disk: Arc<RealDisk>,
-    shares: Shares,
-    id: OsdId,
-    path: &Path,
-    part: Option<u64>,
-) -> Result<Opened, String> {
+async fn open_one(layout: &Layout, disk: Arc<RealDisk>, memory: u64, id: OsdId, path: &Path, part: Option<u64>) -> Result<Opened, String> {
     let place = layout.place(id).cloned().ok_or("it has no place")?;
     let mut part = part;
     if let Some(root) = disk.silent(path) {
@@ -110,9 +102,9 @@ async fn open_one(
         part = room::parts(layout, &disk).map_err(|e| format!("{e:#}"))?.get(&id).copied();
     }
     let device = device_of(layout, &disk, id, path).ok_or("it does not answer")?;
-    let cache_bytes = shares.memory / 16 / layout.osds.len() as u64;
+    let cache_bytes = memory / 16 / layout.osds.len() as u64;
     let with = Opening { cluster: layout.cluster, disk, part, cache_bytes, device, level: layout.level.clone() };
-    storage::open_one(id, path, &place.life, with).await
+    osd::open_one(id, path, &place.life, with).await
 }
 
 /// Waits until the device of a folder, or a block device, answers; from then on it is there.

@@ -2,12 +2,12 @@
 
 use super::behind::BehindMount;
 use super::data::Running;
-use crate::credentials::{Credentials, REGION};
 use anyhow::Context;
 use holdfast_meta_client::MetaService;
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::real;
 use holdfast_objstore_client::Objects;
+use holdfast_objstore_host::credentials::{Credentials, REGION};
 use holdfast_objstore_proto::meta::Owner;
 use holdfast_objstore_s3::{Config, Door, Keys, Metrics, bind};
 use std::net::{SocketAddr, TcpListener};

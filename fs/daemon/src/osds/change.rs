@@ -13,20 +13,21 @@ pub use back::{take_back, take_in_late};
 pub use lost::leave_out_lost;
 
 use super::super::data::Running;
-use super::super::device::of_osd as device_of;
 use super::super::mirrors;
 use super::super::reconcile::ServiceRanges;
-use super::super::room;
-use super::super::storage::{self, Opened, Opening};
+use super::super::storage;
 use super::{OsdSet, OsdState};
-use crate::layout::{self, Layout, Life, OsdPlace, Standing};
-use crate::mounts::{is_away, mounted_at};
-use crate::{credentials, devices};
 use anyhow::{Context, bail, ensure};
 use holdfast_meta_log::Devices;
 use holdfast_meta_log::raft::mirror::Place;
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::units::MIB;
+use holdfast_objstore_host::device::of_osd as device_of;
+use holdfast_objstore_host::layout::{self, Layout, Life, OsdPlace, Standing};
+use holdfast_objstore_host::mounts::{is_away, mounted_at};
+use holdfast_objstore_host::osd::{self, Opened, Opening};
+use holdfast_objstore_host::room;
+use holdfast_objstore_host::{credentials, devices};
 use holdfast_objstore_osd::{Inspect, inspect};
 use holdfast_objstore_proto::{Code, OsdId, StripeId, StripeMeta};
 use holdfast_objstore_repair::reconcile;
@@ -158,7 +159,7 @@ impl Running {
                 (None, state.path.clone())
             }
         };
-        storage::refuse_used(layout.cluster, &path, &set.disk)?;
+        osd::refuse_used(layout.cluster, &path, &set.disk)?;
         if dir.is_some() {
             let (room, has) = (room::left_for(layout.clone(), id, &path, &set.disk)?, state.space().live);
             ensure!(
@@ -229,7 +230,7 @@ impl Running {
             return Ok(format!("{osd} is in service in {path} already; nothing was changed"));
         }
         let (home, path) = self.new_place(&layout, &dir, id)?;
-        storage::refuse_used(layout.cluster, &path, &self.osds.disk)?;
+        osd::refuse_used(layout.cluster, &path, &self.osds.disk)?;
         let room = room::left_for(layout.clone(), id, &path, &self.osds.disk)?;
         ensure!(
             room >= room::OSD_LEAST,
@@ -606,7 +607,7 @@ impl Running {
             let formed = tokio::task::spawn_blocking(move || {
                 on.give_another_try(&at);
                 let part = room::parts(&of, &on)?.get(&id).copied();
-                storage::form(of.cluster, id, &at, log_id, part.unwrap_or(0), &on)
+                osd::form(of.cluster, id, &at, log_id, part.unwrap_or(0), &on)
             });
             formed.await.context("making it was cut short")??;
             self.open_there(&layout, &place, &path).await
@@ -659,7 +660,7 @@ impl Running {
             level: layout.level.clone(),
             device: device_of(&layout.dirs[place.dir], path),
         };
-        let opened = storage::open_one(id, path, &place.life, with).await.map_err(anyhow::Error::msg)?;
+        let opened = osd::open_one(id, path, &place.life, with).await.map_err(anyhow::Error::msg)?;
         reconcile::fence(&opened.osd, &ServiceRanges(self.service.clone())).await.map_err(anyhow::Error::msg)?;
         Ok(opened)
     }

@@ -1,8 +1,8 @@
 //! Whether the device answers that an OSD is to be made on: one that hangs would take the change with it, half done.
 
-use crate::silent::{PATIENCE, try_write};
 use anyhow::{Context, bail};
 use holdfast_objstore_base::real::RealDisk;
+use holdfast_objstore_host::silent::{PATIENCE, try_write};
 use std::path::Path;
 
 /// Refuses a folder, there or not, on a device that does not make a write durable in time.

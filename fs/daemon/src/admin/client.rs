@@ -2,11 +2,11 @@
 
 use super::proto::admin_client::AdminClient;
 use super::{proto, socket};
-use crate::{layout, lock, silent};
 use anyhow::{Context, anyhow};
 use futures::future::ready;
 use holdfast_objstore_base::disk::DiskError;
 use holdfast_objstore_base::real::{RealDisk, mounts};
+use holdfast_objstore_host::{layout, lock, silent};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use serde_json::Value;

@@ -1,0 +1,153 @@
+//! The steps before anything is served: check the options and directories, lock them, and format a new cluster.
+
+use crate::{data, format, storage};
+use anyhow::{Context, bail, ensure};
+use holdfast_fs_fuse::MountOptions;
+use holdfast_meta_server::superblock;
+use holdfast_objstore_base::disk::Disk;
+use holdfast_objstore_base::real::{self, RealDisk};
+use holdfast_objstore_host::layout::{self, Layout};
+use holdfast_objstore_host::{credentials, devices, lock, metas, osd, room, silent};
+use holdfast_objstore_proto::Code;
+use std::net::{SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The flags of `holdfast up`.
+pub struct Options {
+    pub dirs: Vec<PathBuf>,
+    pub meta: Vec<PathBuf>,
+    pub osds: Option<u16>,
+    pub code: Option<Code>,
+    pub mount: Option<PathBuf>,
+    pub bucket: String,
+    pub options: Vec<String>,
+    pub s3: Option<SocketAddr>,
+    pub memory: u64,
+    pub capacity: Option<u64>,
+    pub accept_stale: bool,
+}
+
+/// Everything a start needs, checked.
+pub struct Prepared {
+    pub layout: Layout,
+    pub mount: Option<MountOptions>,
+    pub s3: Option<TcpListener>,
+}
+
+/// Checks everything that can be refused. Writes nothing.
+pub fn prepare(args: &Options, disk: &RealDisk) -> anyhow::Result<Prepared> {
+    let mount = args.mount.as_ref().map(|point| mount_options(args, point)).transpose()?;
+    let mut random = [0; 16];
+    real::random_bytes(&mut random);
+    let random = u128::from_le_bytes(random);
+    silent::pass_by(disk, if args.meta.is_empty() { &args.dirs } else { &args.meta });
+    let mut layout = match devices::meta_dirs(disk, &args.dirs, &args.meta)? {
+        Some(metas) => {
+            // Before its devices are found in use.
+            metas.iter().try_for_each(|dir| refuse_held(disk, dir))?;
+            devices::examine(disk, &args.dirs, metas, args.code, random)?
+        }
+        None => layout::examine(disk, &args.dirs, args.osds, args.code, random)?,
+    };
+    layout.dirs.iter().filter(|d| !layout.is_foreign(disk, d)).try_for_each(|dir| refuse_held(disk, dir))?;
+    storage::refuse(&mut layout, disk)?;
+    ensure!(
+        layout.passed.is_none() || args.accept_stale,
+        "{} is from before: its OSDs belong to newer metadata. Bring that folder back, or start with --accept-stale, which loses whatever came after this one; nothing was changed",
+        layout.home().display()
+    );
+    layout.capacity = args.capacity;
+    room::check_capacity(&layout, disk)?;
+    if layout.fresh {
+        room::refuse_small(&layout, disk)?;
+    }
+    if let Some(m) = &mount {
+        holdfast_fs_fuse::check_mountpoint(m)?;
+        keep_apart(&m.mountpoint, &layout, disk)?;
+        if layout.fresh && args.bucket.as_bytes() != data::HOME {
+            bail!(
+                "there is no bucket {} to mount in a cluster that is new; start without --bucket and make it with `holdfast fs create`",
+                args.bucket
+            );
+        }
+    }
+    let s3 = args.s3.map(|a| TcpListener::bind(a).with_context(|| format!("cannot serve S3 on {a}"))).transpose()?;
+    Ok(Prepared { layout, mount, s3 })
+}
+
+fn refuse_held(disk: &RealDisk, dir: &Path) -> anyhow::Result<()> {
+    ensure!(!disk.exists(dir) || !lock::is_held(dir), "{} is in use by a running holdfast process; stop that one first", dir.display());
+    Ok(())
+}
+
+/// A mount over a data folder, or within one, would hide what it is made of.
+fn keep_apart(point: &std::path::Path, layout: &Layout, disk: &RealDisk) -> anyhow::Result<()> {
+    let real = |p: &std::path::Path| std::fs::canonicalize(p).unwrap_or_else(|_| p.to_path_buf());
+    let point = real(point);
+    for dir in layout.dirs.iter().filter(|d| disk.silent(d).is_none()).map(|d| real(d)) {
+        if dir.starts_with(&point) || point.starts_with(&dir) {
+            bail!(
+                "the mount point {} and the data folder {} lie one in the other; choose another mount point, nothing was changed",
+                point.display(),
+                dir.display()
+            );
+        }
+    }
+    Ok(())
+}
+
+fn mount_options(args: &Options, point: &std::path::Path) -> anyhow::Result<MountOptions> {
+    let mut o = holdfast_fs_fuse::parse_options(&args.options.join(",")).map_err(anyhow::Error::msg)?;
+    o.mountpoint = std::path::absolute(point)?;
+    Ok(o)
+}
+
+fn lock_all(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<Arc<lock::Locks>> {
+    let locks = Arc::new(lock::Locks::default());
+    // A folder that is out of the cluster is let go of, as when that happened: its filesystem may be unmounted, or another cluster may have it.
+    for (_, dir) in layout.dirs.iter().enumerate().filter(|(index, dir)| !layout.is_idle(*index) && !layout.is_foreign(disk, dir)) {
+        if layout.fresh && !disk.exists(dir) {
+            disk.create_dir_all(dir)?;
+            // What is stored is its users' own business; a folder that was there keeps its mode.
+            std::fs::set_permissions(dir, std::os::unix::fs::PermissionsExt::from_mode(0o700))
+                .with_context(|| format!("cannot set the mode of {}", dir.display()))?;
+        }
+        if !layout.fresh && disk.exists(dir) && layout::takes_no_writes(dir) {
+            // A start goes on without it, if it can.
+            tracing::error!("{} is on a filesystem that takes no writes: what is in it is lost until it does", dir.display());
+            continue;
+        }
+        if layout.fresh || layout::is_in_use(disk, dir) {
+            locks.take(dir)?;
+        }
+    }
+    Ok(locks)
+}
+
+/// Locks the directories, then formats a new cluster or finishes interrupted changes. Returns the locks and the S3 keys.
+pub fn claim(layout: &mut Layout, disk: &RealDisk) -> anyhow::Result<(Arc<lock::Locks>, credentials::Credentials)> {
+    let locks = lock_all(layout, disk)?;
+    if layout.passed.is_some() {
+        // The log of this folder may be whole and tell of no doubt.
+        superblock::write_to_raise(disk, &layout.meta_dir(), layout.cluster.to_be_bytes(), true)?;
+        layout.supersede();
+    }
+    metas::take_in(layout, disk, &locks)?;
+    let first = layout.fresh;
+    if first {
+        format::format(layout, disk)?;
+    }
+    let ours = |dir: &&Path| matches!(layout::read(disk, dir), Ok(Some(_))) && !layout.is_foreign(disk, dir);
+    let known: Vec<&Path> = layout.dirs.iter().map(PathBuf::as_path).filter(ours).collect();
+    let keys = credentials::find(disk, &layout.credentials(), &known)?;
+    credentials::spread(disk, &layout.credentials(), &known)?;
+    credentials::warn_if_shared(&layout.credentials());
+    if !first {
+        layout.mend(disk)?;
+        // Folders may have moved since.
+        layout.renew(disk)?;
+        osd::finish_forming(layout, disk)?;
+    }
+    Ok((locks, keys))
+}

@@ -1,0 +1,188 @@
+//! Opening and formatting one OSD.
+
+use crate::layout::{Layout, Life, Standing};
+use crate::mounts::is_away;
+use crate::room;
+use anyhow::{Context, bail};
+use holdfast_objstore_base::clock::Clock;
+use holdfast_objstore_base::disk::Disk;
+use holdfast_objstore_base::level::CurrentLevel;
+use holdfast_objstore_base::real::{RealClock, RealDisk};
+use holdfast_objstore_osd::log;
+use holdfast_objstore_osd::service::superblock::{LOG_DIR, Superblock};
+use holdfast_objstore_osd::{Config, FormatOptions, Inspect, Osd, inspect, restore_superblock};
+use holdfast_objstore_proto::{DeviceId, OsdId};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The root of the metadata snapshots, which the metadata service stores in each OSD.
+pub const ROOT_FILE: &str = "superblock.snapshot";
+
+/// An OSD in service, with the faults that its start found.
+pub struct Opened {
+    pub osd: Osd,
+    pub faults: usize,
+}
+
+/// What an OSD is opened with.
+pub struct Opening {
+    pub cluster: u128,
+    pub disk: Arc<RealDisk>,
+    /// Bytes it may use.
+    pub part: Option<u64>,
+    pub cache_bytes: u64,
+    /// What it is lost with.
+    pub device: DeviceId,
+    pub level: CurrentLevel,
+}
+
+/// Opens one OSD. An error is the sentence that says why it is lost; nothing was changed then.
+pub async fn open_one(id: OsdId, path: &Path, life: &Life, with: Opening) -> Result<Opened, String> {
+    let disk = &with.disk;
+    let mut found = inspect(&**disk, path).map_err(|e| e.to_string())?;
+    let damage = match &found {
+        Inspect::Damaged(why) => Some(why.clone()),
+        Inspect::NewerFormat(version) => Some(format!("it names the format {version}")),
+        _ => None,
+    };
+    if let Some(why) = damage
+        && let Ok(log_id) = u128::from_str_radix(&life.log, 16)
+    {
+        let known = Superblock { cluster: with.cluster, log_id, device: 0, created_ns: 0, osd: id, whole: true };
+        if restore_superblock(&**disk, path, &known).map_err(|e| e.to_string())? {
+            tracing::warn!("{id}: {} was damaged ({why}), and its superblock is made anew", path.display());
+            found = Inspect::Osd(known);
+        }
+    }
+    match found {
+        Inspect::Osd(s) => went_back(&**disk, path, &s, life)?,
+        Inspect::Empty => return Err(format!("{} is missing or empty", path.display())),
+        Inspect::Damaged(why) => return Err(format!("{} is damaged: {why}", path.display())),
+        _ => return Err(format!("{} is not this OSD", path.display())),
+    }
+    let allocation = if disk.is_device(path) { log::Allocation::Whole } else { log::Allocation::OnDemand(with.level) };
+    let config =
+        Config { capacity_bytes: with.part, cache_bytes: with.cache_bytes, device: Some(with.device), allocation, ..Config::default() };
+    let (osd, start) = Osd::open(disk.clone(), path, config).await.map_err(|e| e.to_string())?;
+    tracing::debug!("{id}: {} shards, {} records replayed", start.shards, start.recovery.records);
+    // Where places are not readable, records are gone for another reason.
+    if start.recovery.faults.is_empty() && start.recovery.last_seq < life.stable {
+        return Err(stale(path, &format!("its newest record is number {}, and {} was stable", start.recovery.last_seq, life.stable)));
+    }
+    if let Some(torn) = &start.recovery.torn {
+        tracing::info!("{id}: the log's tail was torn and is cut off: {torn:?}");
+    }
+    for fault in &start.recovery.faults {
+        tracing::debug!("{id}: {fault:?}");
+    }
+    let faults = start.recovery.faults.len();
+    if faults > 0 {
+        tracing::error!(
+            "{id}: {faults} places of its log in {} are not readable; their shards are made anew from the other OSDs",
+            path.display()
+        );
+    }
+    Ok(Opened { osd, faults })
+}
+
+/// Refuses a folder that shows less than is known of it: a copy of a former time, put back. It must not be opened: that would make it
+/// look newer than it is.
+fn went_back(disk: &dyn Disk, path: &Path, superblock: &Superblock, life: &Life) -> Result<(), String> {
+    if life.log.is_empty() {
+        return Ok(());
+    }
+    if format!("{:032x}", superblock.log_id) != life.log {
+        return Err(stale(path, "it was replaced by another since"));
+    }
+    match log::identity(disk, &path.join(LOG_DIR)) {
+        Ok(root) if root.epoch < life.opened => {
+            Err(stale(path, &format!("it was opened {} times, and this cluster opened it {} times", root.epoch, life.opened)))
+        }
+        // What is wrong with it otherwise, its opening says.
+        _ => Ok(()),
+    }
+}
+
+fn stale(path: &Path, why: &str) -> String {
+    format!(
+        "stale: {} went back in time ({why}): a copy of a former time was put there; bring back the newest, or replace this OSD",
+        path.display()
+    )
+}
+
+/// Ends what a replacement or an addition began before a crash: formats the OSDs whose place the cluster file calls forming.
+pub fn finish_forming(layout: &Layout, disk: &RealDisk) -> anyhow::Result<()> {
+    for place in layout.places.iter().filter(|p| p.life.state == Standing::Forming) {
+        let path = layout.dirs[place.dir].join(&place.path);
+        if disk.silent(&path).is_some() {
+            continue;
+        }
+        if let Some(was) = place.life.mounted.as_ref().filter(|was| is_away(Some(was), &path)) {
+            tracing::error!("osd.{}: it is made when the filesystem of {} is mounted there at a start", place.id, was.display());
+            continue;
+        }
+        if place.device.is_none() && layout.is_foreign(disk, &layout.dirs[place.dir]) {
+            tracing::error!("osd.{}: {} belongs to another cluster by now: replace it", place.id, layout.dirs[place.dir].display());
+            continue;
+        }
+        let log_id = u128::from_str_radix(&place.life.log, 16).context("the id of a log in holdfast.json is damaged")?;
+        match inspect(disk, &path) {
+            Ok(Inspect::Osd(s)) if s.log_id == log_id => {}
+            Ok(Inspect::Foreign(name)) => {
+                tracing::error!("osd.{}: {} holds files that are not Holdfast's ({name})", place.id, path.display())
+            }
+            _ => {
+                tracing::info!("osd.{}: ending what was begun in {}", place.id, path.display());
+                let part = room::parts(layout, disk)?.get(&OsdId(place.id)).copied().unwrap_or(0);
+                if let Err(e) = form(layout.cluster, OsdId(place.id), &path, log_id, part, disk) {
+                    tracing::error!("osd.{}: {e:#}", place.id);
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Makes an empty OSD in `path`, in place of what an OSD of this cluster left there.
+pub fn form(cluster: u128, id: OsdId, path: &Path, log_id: u128, part: u64, disk: &RealDisk) -> anyhow::Result<()> {
+    if refuse_used(cluster, path, disk)? != Inspect::Empty {
+        wipe(path)?;
+    }
+    let mut options = FormatOptions::new(cluster, id, log_id, RealClock.wall_ns());
+    options.segment_bytes = room::segment_bytes(part);
+    Ok(Osd::format(disk, path, options)?)
+}
+
+/// What is in the place of an OSD that is to be made; refuses what is not this cluster's.
+pub fn refuse_used(cluster: u128, path: &Path, disk: &RealDisk) -> anyhow::Result<Inspect> {
+    let there = inspect(disk, path).with_context(|| format!("cannot look at {}", path.display()))?;
+    match &there {
+        Inspect::Foreign(name) => bail!("{} holds files that are not Holdfast's ({name}); nothing was changed", path.display()),
+        Inspect::NewerFormat(v) => bail!("{} was written by a newer Holdfast (format {v}); nothing was changed", path.display()),
+        Inspect::Osd(s) if s.cluster != cluster => bail!("{} belongs to another cluster; nothing was changed", path.display()),
+        Inspect::Empty | Inspect::Osd(_) | Inspect::HalfFormatted | Inspect::Damaged(_) => Ok(there),
+    }
+}
+
+/// Takes away what an OSD keeps in its folder.
+fn wipe(path: &Path) -> anyhow::Result<()> {
+    // One that was stopped may still have its segments open: their room is to come back all the same.
+    for file in std::fs::read_dir(path.join(LOG_DIR)).into_iter().flatten().flatten() {
+        let _ = std::fs::OpenOptions::new().write(true).open(file.path()).and_then(|f| f.set_len(0));
+    }
+    // The superblock first: what is left behind a crash says that it is no whole OSD.
+    for name in [superblock_file(path), path.join(ROOT_FILE), path.join(LOG_DIR)] {
+        let gone = if name.is_dir() { std::fs::remove_dir_all(&name) } else { std::fs::remove_file(&name) };
+        match gone {
+            Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
+                return Err(e).with_context(|| format!("cannot remove {}", name.display()));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+fn superblock_file(path: &Path) -> PathBuf {
+    path.join(holdfast_objstore_osd::service::superblock::FILE)
+}
