@@ -44,6 +44,9 @@ fi
 
 need fio fio
 need git git
+need ip iproute2
+need nsenter util-linux
+need setpriv util-linux
 need mkfs.ext4 e2fsprogs
 need losetup mount
 need umount mount

@@ -15,6 +15,7 @@ import threading
 import pytest
 
 from cluster import Cluster
+from multihost import Lab
 from tiers import IS_ROOT
 
 WHERE = os.environ.get("HOLDFAST_TEST_DIR", "/var/tmp")
@@ -109,3 +110,12 @@ def shared(module_work):
     c.start()
     yield c
     c.destroy()
+
+
+@pytest.fixture
+def lab(work):
+    """Hosts in network namespaces. pytest shows their logs if the test fails."""
+    with Lab(work) as lab:
+        yield lab
+        assert not [title for title, text in lab.logs().items() if "panicked at" in text]
+        lab.print_logs()
