@@ -12,9 +12,10 @@ use holdfast_objstore_base::fuzzing::Target;
 
 /// All targets, in the order of the crates.
 pub fn targets() -> Vec<Target> {
-    let crates: [&[Target]; 10] = [
+    let crates: &[&[Target]] = &[
         holdfast_objstore_base::fuzzing::TARGETS,
         holdfast_objstore_proto::fuzzing::TARGETS,
+        holdfast_objstore_rpc::fuzzing::TARGETS,
         holdfast_objstore_osd::fuzzing::TARGETS,
         holdfast_meta_log::raft::fuzzing::TARGETS,
         holdfast_meta_core::fuzzing::TARGETS,

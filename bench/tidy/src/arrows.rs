@@ -6,6 +6,7 @@ use crate::tree::read;
 const ARROWS: &[(&str, &[&str])] = &[
     ("objstore/base", &[]),
     ("objstore/proto", &["objstore-base"]),
+    ("objstore/rpc", &["objstore-base", "objstore-proto"]),
     ("objstore/ec", &["objstore-base", "objstore-proto"]),
     ("objstore/osd", &["objstore-base", "objstore-proto"]),
     ("objstore/client", &["objstore-base", "objstore-proto", "objstore-ec"]),
@@ -42,6 +43,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         &[
             "objstore-base",
             "objstore-proto",
+            "objstore-rpc",
             "objstore-osd",
             "objstore-repair",
             "objstore-s3",

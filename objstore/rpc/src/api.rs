@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::cluster::{NodeId, TokenId};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,11 +28,33 @@ pub enum Service {
 }
 
 /// The authenticated sender of a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Peer {
     Node(NodeId),
     Client(TokenId),
 }
+
+impl fmt::Display for Peer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Node(id) => write!(f, "node {}", id.0),
+            Self::Client(id) => write!(f, "client token {}", id.0),
+        }
+    }
+}
+
+/// Whether a peer may use a service.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Access {
+    Allowed,
+    /// The local cluster map may be older than the peer. The caller gets [`Error::Unreachable`] and can retry.
+    Unknown,
+    /// The caller gets [`Error::Refused`] with this reason.
+    Denied(String),
+}
+
+/// Checks each request from another process. It must not block.
+pub type Authorizer = Arc<dyn Fn(Peer, Service) -> Access + Send + Sync>;
 
 /// The receiver of a request.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -84,6 +107,8 @@ pub trait Channel: Send + Sync + 'static {
 }
 
 /// The server side of a service. The transport runs each request to completion, even if the caller disconnects.
+///
+/// A running request occupies part of its connection's window, so every wait in a handler needs a deadline.
 pub trait Handler: Send + Sync + 'static {
     /// The caller receives an error unchanged.
     fn handle(&self, peer: Peer, request: Message) -> BoxFuture<'_, Result<Message, Error>>;

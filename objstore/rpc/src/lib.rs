@@ -4,5 +4,12 @@
 //! its caller gave up. Every protocol must be safe under all four.
 
 mod api;
+mod dispatch;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
+pub mod pki;
+pub mod sim;
+pub mod tls;
+pub mod token;
 
-pub use api::{Channel, Error, Handler, MESSAGE_BYTES_MAX, Message, Network, Peer, Service, Target};
+pub use api::{Access, Authorizer, Channel, Error, Handler, MESSAGE_BYTES_MAX, Message, Network, Peer, Service, Target};

@@ -1,0 +1,125 @@
+//! The real network: multiplexed calls over TLS 1.3 with mutual authentication. `docs/formats/network.md` specifies the protocol.
+//!
+//! One port carries frames and gRPC, selected by ALPN. No frame is read from a peer without a verified certificate.
+
+mod channel;
+mod client;
+mod config;
+mod dial;
+pub(crate) mod frame;
+mod grpc;
+mod listener;
+mod metrics;
+mod server;
+mod window;
+
+pub use grpc::{GrpcStream, connect_grpc};
+pub use metrics::Metrics;
+
+use crate::dispatch::{Outcome, Route, Router};
+use crate::pki::{self, Identity};
+use crate::{Access, Authorizer, Channel, Error, Handler, Message, Network, Peer, Service, Target};
+use futures::FutureExt;
+use std::io;
+use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::io::BufReader;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{mpsc, watch};
+
+/// A server with no reply to send pings at this interval.
+const PING_INTERVAL: Duration = Duration::from_secs(1);
+/// The most ciphertext per system call. It fits the L2 cache between encryption and the kernel's copy.
+const SEND_BUFFER_BYTES: usize = 256 << 10;
+/// The most frames that share one write.
+const BATCH_FRAMES_MAX: usize = 64;
+
+type Socket = BufReader<TcpStream>;
+type Stream = tokio_rustls::TlsStream<Socket>;
+
+/// rustls reads about one record per system call. For bulk data, an extra copy replaces most of those calls.
+fn receive_buffer_bytes(service: Service) -> usize {
+    if service == Service::Shard { 128 << 10 } else { 0 }
+}
+
+/// The state that a network shares with its channels and connections.
+struct Shared {
+    cluster: u128,
+    router: Router,
+    client_config: Arc<rustls::ClientConfig>,
+    server_config: Arc<rustls::ServerConfig>,
+    advertised: OnceLock<String>,
+    stopped: watch::Sender<bool>,
+    metrics: Metrics,
+}
+
+impl Shared {
+    async fn until_shutdown(self: Arc<Self>, work: impl Future<Output = ()>) {
+        let mut stopped = self.stopped.subscribe();
+        tokio::select! {
+            _ = stopped.wait_for(|stopped| *stopped) => {}
+            () = work => {}
+        }
+    }
+}
+
+/// Runs a handler. The caller gets a reply even if the handler panics.
+async fn run_handler(route: &Route, peer: Peer, request: Message) -> Outcome {
+    let outcome = AssertUnwindSafe(route.handle(peer, request)).catch_unwind().await;
+    outcome.unwrap_or_else(|_| Err(Error::OutcomeUnknown("the request caused an internal error; see the node's log".into())))
+}
+
+pub struct TlsNetwork(Arc<Shared>);
+
+impl TlsNetwork {
+    /// Fails unless the identity's key, certificate, CA and name belong together.
+    pub fn new(identity: &Identity) -> Result<Arc<Self>, pki::Error> {
+        Ok(Arc::new(Self(Arc::new(Shared {
+            cluster: identity.cluster,
+            router: Router::new(identity.peer, Access::Unknown),
+            client_config: config::client(&identity.ca, Some(identity), config::ALPN_FRAMES)?,
+            server_config: config::server(identity)?,
+            advertised: OnceLock::new(),
+            stopped: watch::Sender::new(false),
+            metrics: Metrics::default(),
+        }))))
+    }
+
+    /// Without an authorizer, every other process is [`Access::Unknown`].
+    pub fn set_authorizer(&self, authorizer: Authorizer) {
+        self.0.router.set_authorizer(authorizer);
+    }
+
+    /// Accepts connections on the calling runtime, and yields those that use gRPC. Calls to `advertised` skip the socket.
+    pub fn listen(&self, listener: std::net::TcpListener, advertised: &str) -> io::Result<mpsc::Receiver<GrpcStream>> {
+        listener.set_nonblocking(true)?;
+        // All clients reconnect at once after a failover. A connection that misses the backlog waits for a retransmission.
+        socket2::SockRef::from(&listener).listen(4096)?;
+        let listener = TcpListener::from_std(listener)?;
+        self.0.advertised.get_or_init(|| advertised.into());
+        let (grpc, streams) = mpsc::channel(16);
+        tokio::spawn(self.0.clone().until_shutdown(listener::run(self.0.clone(), listener, grpc)));
+        Ok(streams)
+    }
+
+    /// Closes the listener and the accepted frame connections, and drops the handlers. Calls to other nodes still work.
+    pub fn shutdown(&self) {
+        self.0.stopped.send_replace(true);
+        self.0.router.clear();
+    }
+
+    pub fn metrics(&self) -> &Metrics {
+        &self.0.metrics
+    }
+}
+
+impl Network for TlsNetwork {
+    fn channel(&self, target: Target, service: Service) -> Arc<dyn Channel> {
+        Arc::new(channel::TlsChannel::new(self.0.clone(), target, service))
+    }
+
+    fn serve(&self, service: Service, handler: Arc<dyn Handler>) {
+        self.0.router.serve(service, handler);
+    }
+}

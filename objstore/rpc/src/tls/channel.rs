@@ -1,0 +1,88 @@
+//! A channel: call timeouts, reconnection, and the shortcut to the process's own handlers.
+
+use super::client::Connection;
+use super::window::Window;
+use super::{Shared, run_handler};
+use crate::dispatch::{self, Outcome};
+use crate::{Channel, Error, Message, Peer, Service, Target};
+use holdfast_objstore_base::BoxFuture;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The least time between two connection attempts of a channel. It bounds the handshakes that a retry loop can cause.
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(50);
+
+pub struct TlsChannel {
+    shared: Arc<Shared>,
+    target: Target,
+    service: Service,
+    /// A closed connection returns its credit, so one window serves all of the channel's connections.
+    window: Window,
+    connection: Mutex<Option<Arc<Connection>>>,
+}
+
+impl Channel for TlsChannel {
+    fn call(&self, request: Message, timeout: Duration) -> BoxFuture<'_, Outcome> {
+        Box::pin(async move {
+            let (metrics, address) = (&self.shared.metrics, &self.target.address);
+            metrics.calls.inc();
+            let mut sent = false;
+            let result = tokio::time::timeout(timeout, self.exchange(request, &mut sent)).await;
+            let outcome = result.unwrap_or_else(|_| {
+                metrics.call_timeouts.inc();
+                Err(if sent {
+                    Error::OutcomeUnknown(format!("{address} did not reply within {timeout:?}"))
+                } else {
+                    Error::Unreachable(format!("could not send to {address} within {timeout:?}"))
+                })
+            });
+            metrics.call_errors.inc_by(u64::from(outcome.is_err()));
+            outcome
+        })
+    }
+}
+
+impl TlsChannel {
+    pub(super) fn new(shared: Arc<Shared>, target: Target, service: Service) -> Self {
+        Self { shared, target, service, window: Window::new(service), connection: Mutex::new(None) }
+    }
+
+    /// Sets `sent` as soon as the request might run.
+    async fn exchange(&self, request: Message, sent: &mut bool) -> Outcome {
+        let bytes = dispatch::size(&request);
+        dispatch::check_request_size(bytes)?;
+        let credit = self.window.acquire(bytes).await;
+        if !self.is_local() {
+            let connection = self.connection();
+            connection.established().await?;
+            *sent = true;
+            return connection.call(request, credit).await;
+        }
+        let (route, peer) = (self.shared.router.route(self.service)?, self.shared.router.identity);
+        *sent = true;
+        let task = route.runtime.clone().spawn(async move {
+            let _credit = credit;
+            run_handler(&route, peer, dispatch::aligned(request)).await.map(dispatch::aligned)
+        });
+        task.await.unwrap_or_else(|_| Err(Error::OutcomeUnknown(format!("the {:?} service has stopped", self.service))))
+    }
+
+    fn is_local(&self) -> bool {
+        match self.target.node {
+            Some(node) => Peer::Node(node) == self.shared.router.identity,
+            None => self.shared.advertised.get() == Some(&self.target.address),
+        }
+    }
+
+    fn connection(&self) -> Arc<Connection> {
+        let mut current = self.connection.lock();
+        let start = match &*current {
+            Some(connection) if !connection.is_closed() => return connection.clone(),
+            Some(closed) => Instant::now().max(closed.start + RECONNECT_INTERVAL),
+            None => Instant::now(),
+        };
+        current.insert(Arc::new(Connection::open(self.shared.clone(), self.target.clone(), self.service, start))).clone()
+    }
+}
