@@ -191,6 +191,16 @@ class Cluster:
     def status(self):
         return json.loads(run(HOLDFAST, "status", "--data", self.data, "--json").stdout)
 
+    def responsive_status(self):
+        """The status once no disk call is overdue. A stall of the host's disk briefly makes OSDs `slow` and health `degraded`."""
+        def responsive():
+            status = self.status()
+            slow = any(osd["state"] == "slow" for osd in status["osds"])
+            stalled = any("has not answered for" in why or why.startswith("no answer from") for why in status["reasons"])
+            return None if slow or stalled else status
+
+        return wait_for("the disks to answer", responsive)
+
     def metrics(self):
         """Every metric by its full name with labels."""
         out = {}

@@ -54,6 +54,7 @@ def observe(c: FixtureCluster) -> set[str]:
     c.admin("scrub")
     c.admin("scrub", "--deep")
     wait_for("repair to be idle", lambda: c.status()["repair"]["state"] == "idle")
+    wait_for("a copy of the metadata database", lambda: c.status()["metadata"]["copies"])
     names = {*command_line(), *metrics(c.admin("metrics").stdout)}
     names.update(f"output {word}" for word in re.findall(r"^([a-z]\w*)(?::|$)", c.output, re.M))
     for command in ("status", "fs list", "admin osd list", "admin unreadable", "admin meta check"):

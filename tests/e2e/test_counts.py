@@ -28,7 +28,7 @@ def counted(request, module_work):
     c.destroy()
 
 
-BACKGROUND = [f"holdfast_meta_{what}_total" for what in ("packs_written", "checkpoints", "stripes_deleted", "orphans_reaped")]
+BACKGROUND = [f"holdfast_meta_{what}_total" for what in ("packs_written", "checkpoints", "stripes_deleted", "orphans_reaped", "compacted_chunks")]
 
 
 def idle(c):
@@ -42,7 +42,7 @@ def idle(c):
 def cost(c, what):
     """The counters that `what`, done OPS times, moved, per operation: the least of three runs, so that what the background does meanwhile
     (packing, deleting, freeing) does not count."""
-    runs = []
+    runs, disturbed = [], []
     for _ in range(20):
         idle(c)
         before = c.metrics()
@@ -52,9 +52,13 @@ def cost(c, what):
         moved = {k: (after[k] - before.get(k, 0)) / OPS for k in after}
         if all(moved[k] == 0 for k in BACKGROUND):
             runs.append(moved)
+        else:
+            disturbed.append(moved)
         if len(runs) == 3:
             break
-    runs = runs or [moved]
+    if len(runs) < 3:
+        # Background work only adds to a counter, so the least of all runs is closest to the cost.
+        runs += disturbed
     return {k: min(r.get(k, 0) for r in runs) for k in moved}
 
 

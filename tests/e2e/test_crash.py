@@ -171,17 +171,19 @@ def test_kill_9_under_load(work):
                 t.start()
             wait_for("the first fsync", lambda load=load: load[0].synced)
             putter.join(rng.uniform(0.3, 1.5))  # a time, not a synchronisation: the kill falls anywhere
-            c.kill()
+            c.process.kill()
             for t in [*load, putter]:
-                t.join(30)
+                t.join(60)
                 assert not t.is_alive()
+            # Unmount only now, or a late thread would write to the directory below the mount.
+            c.kill()
             c.start()
             for t in load:
                 t.check()
             putter.check(c)
             synced += sum(t.synced for t in load if hasattr(t, "synced"))
         assert synced > 0, "nothing was fsynced: the rounds prove nothing"
-        assert c.status()["health"] == "ok"
+        assert c.responsive_status()["health"] == "ok"
         c.stop()
     finally:
         print(f"seed {seed}")

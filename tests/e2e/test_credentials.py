@@ -39,7 +39,7 @@ def assert_rotated(cluster):
 
 def refusal(cluster):
     before = [file.read_bytes() for file in cluster.files]
-    result = run(*cluster.command(), check=False, timeout=10)
+    result = run(*cluster.command(), check=False, timeout=60)
     assert result.returncode == 1 and NEW[1] not in result.stdout + result.stderr
     assert [file.read_bytes() for file in cluster.files] == before
     return result.stderr

@@ -58,13 +58,20 @@ def cluster(work, devices, *options):
     return c
 
 
+def assert_complete(c):
+    """Startup has opened every device. Repair may still be adding shards that a write did not wait for."""
+    assert not {o["state"] for o in c.status()["osds"]} & {"lost", "failed", "rebuilding"}
+    assert "not readable" not in c.output
+    wait_for("health ok", lambda: c.status()["health"] == "ok")
+
+
 @serial_devices
 def test_a_cluster_on_block_devices(work, loops):
     devices = [loops.add() for _ in range(3)]
     c = cluster(work, devices, "--code", "2+1")
     try:
         c.start()
-        status = c.status()
+        status = c.responsive_status()
         assert [o["path"] for o in status["osds"]] == devices and status["health"] == "ok"
         assert len({o["domain"] for o in status["osds"]}) == 3, "each device is a flush domain of its own"
         assert all(200 * MIB < o["total"] < 256 * MIB for o in status["osds"]), status["osds"]
@@ -87,7 +94,8 @@ def test_a_cluster_on_block_devices(work, loops):
             loops.attach(i)
         c.dirs = []
         c.start()
-        assert [o["path"] for o in c.status()["osds"]] == loops.devices and c.status()["health"] == "ok"
+        assert [o["path"] for o in c.status()["osds"]] == loops.devices
+        assert_complete(c)
         check(c, "home")
         c.stop()
 
@@ -101,7 +109,7 @@ def test_a_cluster_on_block_devices(work, loops):
         # It is back, under whatever name.
         loops.attach(1)
         c.start()
-        assert c.status()["health"] == "ok"
+        assert_complete(c)
         check_mount(c)
         c.stop()
         # One was emptied: lost, and never formatted by itself.
@@ -359,7 +367,7 @@ def test_devices_are_replaced_and_added_while_the_cluster_runs(work, loops):
         wait_for("redundancy", healthy, 90)
         check(c, "home")
         c.restart()
-        assert c.status()["health"] == "ok"
+        assert_complete(c)
         check_mount(c)
         # One that was removed is anybody's at once.
         osd("drain", "3")
@@ -395,7 +403,7 @@ def test_the_metadata_beside_block_devices_is_checked_and_restored(work, loops):
         assert "restored" in meta("restore", backup, "--yes")
         c.start()
         check_mount(c)
-        assert c.status()["health"] == "ok" and "meta confirm" in c.status()["reasons"][0], c.status()["reasons"]
+        assert c.responsive_status()["health"] == "ok" and "meta confirm" in c.status()["reasons"][0], c.status()["reasons"]
         meta("confirm")
         c.stop()
     finally:

@@ -152,7 +152,7 @@ def test_a_device_that_fails_or_hangs_is_named_and_survived(work, disks, fault, 
         # What it had is made anew on the other three, if it fits there.
         if code == "2+1":
             until_mended(c)
-        assert {id for id, state in states(c).items() if state == "up"} == {"osd.0", "osd.2", "osd.3"}
+        wait_for("the others to be up", lambda: {id for id, state in states(c).items() if state == "up"} == {"osd.0", "osd.2", "osd.3"})
         check(c, "before", "after")
         disks[1].order("unhang")
         if fault == "hang":
@@ -300,7 +300,7 @@ def test_rot_on_a_device_is_found_and_mended(work, disks):
         # Behind what the device says of itself and its segments' heads.
         disks[1].order(f"flip {4 * MIB} {28 * MIB} 4000")
         check(c, "a")
-        assert warned(c), c.status()["warnings"]
+        wait_for("status names the device", lambda: warned(c))
         run(HOLDFAST, "admin", "scrub", "--deep", "--data", c.data)
         until_healthy(c)
         check(c, "a")

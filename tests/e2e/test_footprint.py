@@ -28,6 +28,12 @@ def osd_usage(c):
     return disk_usage(*(osd["path"] for osd in c.status()["osds"]))
 
 
+def agrees_with_df(c):
+    space, df = c.status()["space"], os.statvfs(c.mnt)
+    fields = {"usable_total": df.f_blocks, "usable_used": df.f_blocks - df.f_bfree, "usable_free": df.f_bavail}
+    return all(abs(space[field] - blocks * df.f_frsize) <= df.f_frsize for field, blocks in fields.items())
+
+
 def bytes_written(devices):
     """Counted by the kernel, so the WAL and the host filesystem's journal are included."""
     total = 0
@@ -76,11 +82,11 @@ def test_freed_space_returns_to_the_host_and_status_agrees_with_df(work):
         assert osd_usage(c) >= 96 * MIB
         for n in range(0, 24, 2):
             os.unlink(c.path(str(n)))
+        wait_for("all twelve deletions", lambda: c.status()["space"]["live"] < 49 * MIB)
         wait_for("the space to return", lambda: osd_usage(c) <= 1.1 * 48 * MIB + 8 * MIB)
         wait_for("status to agree with du", lambda: abs(c.status()["space"]["allocated"] - osd_usage(c)) < MIB)
-        space, df = c.status()["space"], os.statvfs(c.mnt)
-        for field, blocks in [("usable_total", df.f_blocks), ("usable_used", df.f_blocks - df.f_bfree), ("usable_free", df.f_bavail)]:
-            assert abs(space[field] - blocks * df.f_frsize) <= df.f_frsize, field
+        # Segment cleaning may still change the free space between the two readings.
+        wait_for("status to agree with df", lambda: agrees_with_df(c))
         table = run(HOLDFAST, "status", "--data", c.data).stdout
         assert "48.1 MiB used" in table and "48.1 MiB live" in table, table
         c.kill()

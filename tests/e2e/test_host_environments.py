@@ -110,7 +110,7 @@ def test_a_full_btrfs_refuses_writes_serves_reads_and_heals(work, snapshot):
         assert get(s3, 1) == body(1)
         if not snapshot:
             s3.delete_object(Bucket="home", Key="0")
-        assert {osd["state"] for osd in c.status()["osds"]} == {"up"}
+        assert {osd["state"] for osd in c.responsive_status()["osds"]} == {"up"}
         os.unlink(other)
         run("sync", "-f", point)
         wait_for("writes to resume", lambda: put(s3, refused))

@@ -144,7 +144,7 @@ def test_two_of_six_removed_and_restarted(work, lost):
             delete_folder(p) if os.path.isdir(p) else os.unlink(p)  # an empty folder is lost too
         c.start()
         assert "osd." in c.output and "lost" in c.output.lower(), c.output
-        s = c.status()
+        s = c.responsive_status()
         assert s["health"] == "degraded", s
         assert sorted(o["id"] for o in s["osds"] if o["state"] != "up") == sorted(f"osd.{n}" for n in lost)
         assert not os.path.exists(os.path.join(c.data, f"osd.{lost[0]}")) or not os.listdir(os.path.join(c.data, f"osd.{lost[0]}")), "it was formatted by itself"

@@ -154,7 +154,7 @@ def everything_is_there_after_a_restart(shared):
     after = manifest(shared.mnt)
     assert after == before
     assert sum(len(p.get("Contents", [])) for p in shared.s3().get_paginator("list_objects_v2").paginate(Bucket="home")) == objects
-    assert shared.status()["health"] == "ok"
+    assert shared.responsive_status()["health"] == "ok"
 
 
 def test_aws_cli_round_trips_and_each_door_sees_the_other(shared, module_work):

@@ -58,7 +58,7 @@ def test_osds_that_share_a_device_are_noted_and_health_is_ok(work):
         c = Cluster(os.path.join(work, str(devices)), dirs=[os.path.join(work, f"{devices}disk{n}") for n in range(3)], code="1+1", env=env, mount=False, s3=False)
         c.start()
         try:
-            s = c.status()
+            s = c.responsive_status()
             assert s["health"] == "ok" and len({o["domain"] for o in s["osds"]}) == devices, s
             assert ["osd.0 osd.1 osd.2 lie on one device" in n for n in s["notes"]] == [True] * (devices == 1), s["notes"]
             assert ("note " in run(HOLDFAST, "status", "--data", c.data).stdout) == (devices == 1)
@@ -89,7 +89,7 @@ def test_the_log_survives_two_of_six_devices_and_no_stale_copy_is_believed(work)
             os.rename(f"{kept}{n}", os.path.join(work, f"disk{n}"))
         c.start()
         check(c, range(0, 10))
-        assert c.metrics()["holdfast_meta_log_mirrors"] == 3
+        wait_for("three copies", lambda: c.metrics()["holdfast_meta_log_mirrors"] == 3)
         c.stop()
     finally:
         c.destroy()
@@ -228,7 +228,7 @@ def test_a_damaged_state_is_made_anew_by_the_next_start(work):
                     assert kind == "empty" and set(os.listdir(c.mnt)) == names, kind
                     c.stop()
                     continue
-                wait_for("the way out", lambda: way_out in str(c.status()["reasons"]), 10)
+                wait_for("the way out", lambda: way_out in str(c.status()["reasons"]))
                 assert c.status()["health"] == "failed"
                 c.kill()
                 c.start()
@@ -286,7 +286,7 @@ def test_a_cluster_file_that_is_lost_or_damaged_is_made_up_for_by_the_others(wor
         c.start()
         assert len({open(os.path.join(work, f"disk{n}", "credentials")).read() for n in range(6)}) == 1
         check(c, range(3))
-        assert all(o["state"] == "up" for o in c.status()["osds"]) and c.status()["metadata"]["path"] == os.path.join(work, "disk0", "meta")
+        assert all(o["state"] == "up" for o in c.responsive_status()["osds"]) and c.status()["metadata"]["path"] == os.path.join(work, "disk0", "meta")
         assert [json.load(open(file(n)))["index"] for n in range(3)] == [w["index"] for w in was]
         c.stop()
         # One digit of it rots: the id of a log, by which a copy of a former time would be told.
@@ -295,7 +295,7 @@ def test_a_cluster_file_that_is_lost_or_damaged_is_made_up_for_by_the_others(wor
         open(file(0), "w").write(text.replace(log, log[:-1] + ("0" if log[-1] != "0" else "1")))
         c.start()
         check(c, range(3))
-        assert all(o["state"] == "up" for o in c.status()["osds"])
+        assert all(o["state"] == "up" for o in c.responsive_status()["osds"])
         assert {json.load(open(file(n)))["osds"][2]["life"]["log"] for n in range(6)} == {log}
         c.stop()
     finally:
@@ -537,8 +537,10 @@ def test_a_process_is_reached_when_the_folder_with_its_socket_goes(work):
         assert json.loads(run(HOLDFAST, "status", "--data", other, "--json").stdout)["pid"] == c.process.pid
         os.rename(os.path.join(work, "told"), os.path.join(other, "holdfast.json"))
         # Whoever closes the pipe early hears no complaint.
-        p = subprocess.Popen([HOLDFAST, "status", "--data", other], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
-        p.stdout.close()
+        reader, writer = os.pipe()
+        os.close(reader)
+        p = subprocess.Popen([HOLDFAST, "status", "--data", other], stdout=writer, stderr=subprocess.PIPE, text=True)
+        os.close(writer)
         assert p.stderr.read() == "" and p.wait(30) == -signal.SIGPIPE
         os.rename(os.path.join(work, "away"), first)
         c.stop()

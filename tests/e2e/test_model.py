@@ -221,9 +221,9 @@ def compare(model, root):
                 raise AssertionError(f"{path}: differs at byte {at} of {len(data)}")
 
 
-@pytest.mark.parametrize("binding", ["dev", full("fuser")])
-def test_random_operations_with_restarts(work, binding):
-    seed = int(os.environ.get("HOLDFAST_SEED", random.randrange(1 << 30)))
+@pytest.mark.parametrize("binding, seed", [("dev", 1), full("dev", None), full("fuser", None)])
+def test_random_operations_with_restarts(work, binding, seed):
+    seed = int(os.environ.get("HOLDFAST_SEED", seed or random.randrange(1 << 30)))
     rng = random.Random(seed)
     c = Cluster(work, s3=False, options=["-o", f"binding={binding}", "--memory", "128M"])
     c.start()

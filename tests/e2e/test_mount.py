@@ -251,7 +251,7 @@ def test_admin_sync_and_memory_stay_in_bounds(m):
         for _ in range(64):
             f.write(os.urandom(1 << 20) * 2)
     m.sync()
-    s = m.status()
+    s = m.responsive_status()
     assert s["health"] == "ok" and s["sessions"]
     rss = int(next(l for l in open(f"/proc/{m.process.pid}/status") if l.startswith("VmRSS")).split()[1]) << 10
     assert rss < 1.6 * (1 << 30), f"{rss >> 20} MiB"

@@ -124,7 +124,7 @@ def test_in_use_by_a_live_process(work):
     c = Cluster(work, mount=False, s3=False)
     c.start()
     refused("up", c.data, says="in use")
-    assert c.status()["health"] == "ok"
+    assert c.responsive_status()["health"] == "ok"
     c.stop()
 
 
@@ -200,10 +200,10 @@ def test_a_mount_point_that_is_a_file(work):
 @pytest.mark.root
 def test_no_dev_fuse(work):
     os.mkdir(os.path.join(work, "m"))
-    # A mount namespace of our own in which /dev is empty.
-    script = f"mount -t tmpfs none /dev && exec {HOLDFAST} up {work}/d --mount {work}/m"
-    r = subprocess.run(["unshare", "-m", "bash", "-c", script], capture_output=True, text=True, timeout=60)
-    assert r.returncode != 0 and "/dev/fuse" in r.stderr, r.stderr
+    # A mount namespace with an empty /dev would keep the filesystems of concurrent tests alive after they unmount them.
+    hidden = ["strace", "-f", "-o", os.devnull, "-P", "/dev/fuse", "-e", "inject=%file:error=ENOENT"]
+    r = run(*hidden, HOLDFAST, "up", f"{work}/d", "--mount", f"{work}/m", check=False)
+    assert r.returncode != 0 and "/dev/fuse is missing" in r.stderr, r.stderr
     assert not os.path.exists(os.path.join(work, "d"))
 
 

@@ -41,7 +41,7 @@ def test_the_release_reopens_a_level_1_cluster_that_this_build_wrote_to(work, re
             c.dataset.verify(c)
             c.admin("meta", "check")
             c.admin("scrub", "--deep")
-            status = c.status()
+            status = c.responsive_status()
             assert status["scrub"]["deep"]["faults"] == 0 and {osd["state"] for osd in status["osds"]} == {"up"}, status
             assert "not readable" not in c.output
             c.dataset.modify(c)
@@ -58,7 +58,7 @@ def test_the_release_reads_an_osd_and_a_backup_that_this_build_made_at_level_1(w
         c.binary = released
         c.admin("meta", "restore", c.backup, "--yes")
         c.start()
-        assert {osd["state"] for osd in c.status()["osds"]} == {"up"}
+        assert {osd["state"] for osd in c.responsive_status()["osds"]} == {"up"}
         c.dataset.verify(c)
 
 

@@ -57,7 +57,7 @@ def until_healthy(c):
 
 
 def states(c):
-    return {o["id"]: o["state"] for o in c.status()["osds"]}
+    return {o["id"]: o["state"] for o in c.responsive_status()["osds"]}
 
 
 def destroy_osd(c, n):
@@ -418,8 +418,15 @@ def test_a_replacement_cut_short_by_a_crash_is_ended_by_the_next_start(work):
         c.destroy()
 
 
-def test_an_osd_that_lost_what_says_which_it_is_is_known_by_its_log(work):
-    c = Cluster(work, osds=6, code="4+2").start()
+@pytest.fixture
+def private_disk(work):
+    """A filesystem whose free space no concurrent test changes."""
+    with filesystem(work, 4096) as point:
+        yield point
+
+
+def test_an_osd_that_lost_what_says_which_it_is_is_known_by_its_log(private_disk):
+    c = Cluster(private_disk, osds=6, code="4+2").start()
     try:
         fill(c, "a")
         superblock = lambda n: os.path.join(c.data, f"osd.{n}", "superblock")

@@ -124,7 +124,7 @@ def test_a_client_that_stalls_does_not_hold_up_the_end(work):
         with socket.create_connection((u.hostname, u.port)) as held:
             held.sendall(f"PUT {u.path}?{u.query} HTTP/1.1\r\nHost: {u.netloc}\r\nContent-Length: 1000000\r\n\r\n".encode() + b"x" * 1000)
             wait_for("the request to begin", lambda: any("op=\"put_object\"" in k and v >= 2 for k, v in c.metrics().items()))
-            c.stop(seconds=20)
+            c.stop(seconds=45)  # below the 60 s after which an idle upload fails anyway
         c.start()
         assert [o["Key"] for o in c.s3().list_objects_v2(Bucket="home")["Contents"]] == ["there"]
     finally:
@@ -417,7 +417,7 @@ def test_streaming_signatures(shared, s3):
             piece = body[at:at + chunk]
             prev = signer.sign("AWS4-HMAC-SHA256-PAYLOAD", prev, sha(b""), sha(piece))
             if tamper and at == chunk:
-                piece = b"!" + piece[1:]
+                piece = bytes([piece[0] ^ 1]) + piece[1:]
             out += f"{len(piece):x};chunk-signature={prev}\r\n".encode() + piece + b"\r\n"
         return raw(shared, "PUT", "/home/streamed", headers, out)
 

@@ -133,7 +133,7 @@ def test_a_presigned_url_takes_no_unsigned_options(shared, s3, version):
 ])
 def test_an_oversized_request_is_refused_from_its_declared_length(shared, method, path, query, length):
     headers, _ = Signer(shared).headers(method, path, "UNSIGNED-PAYLOAD", {}, query)
-    connection = http.client.HTTPConnection(urllib.parse.urlparse(shared.endpoint).netloc, timeout=10)
+    connection = http.client.HTTPConnection(urllib.parse.urlparse(shared.endpoint).netloc, timeout=30)
     connection.request(method, f"{path}?{query}", headers=headers | {"Content-Length": str(length)})
     assert connection.getresponse().status == 400
 

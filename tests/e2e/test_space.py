@@ -100,10 +100,11 @@ def test_a_device_overwritten_many_times_at_four_fifths_is_never_full_and_is_emp
     with open(path, "rb") as f:
         for n in range(size // MIB):
             assert f.read(MIB) == bytes([(11 + n) % 251]) * MIB, f"MiB {n}"
-    assert small.status()["warnings"] == [] or space(small)["state"] == "nearly_full"
+    status = small.status()
+    assert status["warnings"] == [] or status["space"]["state"] == "nearly_full", status["warnings"]
     os.unlink(path)
     wait_for("the space is back", lambda: settled(small) and space(small)["usable_free"] >= at_start - 3 * stripe)
-    assert space(small)["live"] == 0
+    wait_for("the last stripe to be deleted", lambda: space(small)["live"] == 0)
 
 
 @pytest.mark.full
@@ -148,7 +149,7 @@ def test_small_random_overwrites_at_four_fifths_are_never_refused(roomy):
     assert roomy.metrics()["holdfast_meta_worn_copied_bytes_total"] > 0 and owed()["worn_bytes"] > 0
     os.unlink(path)
     wait_for("the space is back", lambda: settled(roomy) and space(roomy)["usable_free"] >= at_start - 32 * MIB)
-    assert space(roomy)["live"] == 0
+    wait_for("the last stripe to be deleted", lambda: space(roomy)["live"] == 0)
 
 
 @pytest.mark.full

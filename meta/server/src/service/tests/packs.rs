@@ -509,7 +509,9 @@ async fn cuts(seed: u64) -> usize {
             }
         }
         if rng.coin() && !disk.is_cut() {
-            service.shutdown().await.expect("stops in order");
+            // The pending power cut may fall into the shutdown.
+            let error = service.shutdown().await.err();
+            assert!(error.is_none() || disk.is_cut(), "{at}: {error:?}");
         }
         let next = if rng.coin() { disk.crash(seed * 100 + round) } else { disk.kill() };
         disk.cut_now();

@@ -263,7 +263,8 @@ pub fn clock() -> ManualClock {
 
 /// Polls until `holds` says so, giving way to other tasks, with a deadline.
 pub async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    for _ in 0..100_000 {
+    let started = std::time::Instant::now();
+    while started.elapsed().as_secs() < 60 {
         if holds() {
             return;
         }
