@@ -4,7 +4,7 @@
 
 mod channel;
 mod client;
-mod config;
+pub(crate) mod config;
 mod dial;
 pub(crate) mod frame;
 mod grpc;
@@ -34,13 +34,15 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 const SEND_BUFFER_BYTES: usize = 256 << 10;
 /// The most frames that share one write.
 const BATCH_FRAMES_MAX: usize = 64;
+/// Every read bypasses a `BufReader` of this capacity.
+const UNBUFFERED: usize = 1;
 
 type Socket = BufReader<TcpStream>;
 type Stream = tokio_rustls::TlsStream<Socket>;
 
 /// rustls reads about one record per system call. For bulk data, an extra copy replaces most of those calls.
 fn receive_buffer_bytes(service: Service) -> usize {
-    if service == Service::Shard { 128 << 10 } else { 0 }
+    if service == Service::Shard { 128 << 10 } else { UNBUFFERED }
 }
 
 /// The state that a network shares with its channels and connections.

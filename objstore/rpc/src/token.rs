@@ -49,7 +49,7 @@ pub struct Secret(pub [u8; 32]);
 impl Secret {
     pub fn generate() -> Result<Self, pki::Error> {
         let mut bytes = [0; 32];
-        let random = rustls::crypto::ring::default_provider().secure_random;
+        let random = crate::tls::config::provider().secure_random;
         random.fill(&mut bytes).map_err(|_| pki::invalid("random source", "getrandom failed"))?;
         Ok(Self(bytes))
     }

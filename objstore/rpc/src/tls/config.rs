@@ -30,7 +30,8 @@ impl TimeProvider for FixedTime {
     }
 }
 
-fn provider() -> Arc<CryptoProvider> {
+#[expect(deprecated, reason = "ring lacks post-quantum key exchange, but needs no large C build")]
+pub fn provider() -> Arc<CryptoProvider> {
     let mut provider = ring::default_provider();
     // AES-128 matches the strength of P-256 and has fewer rounds than the default, AES-256.
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);

@@ -4,7 +4,7 @@
 //! has the most. Idle connections therefore cannot keep a peer out.
 
 use super::frame::{self, Frame, GREETING_BYTES};
-use super::{GrpcStream, SEND_BUFFER_BYTES, Shared, Socket, Stream, config, receive_buffer_bytes, server};
+use super::{GrpcStream, SEND_BUFFER_BYTES, Shared, Socket, Stream, UNBUFFERED, config, receive_buffer_bytes, server};
 use crate::{Error, Message, Peer, Service};
 use socket2::{SockRef, TcpKeepalive};
 use std::collections::HashMap;
@@ -81,7 +81,7 @@ async fn accept(shared: &Arc<Shared>, tcp: TcpStream, remote: SocketAddr, grpc: 
     SockRef::from(&tcp).set_tcp_user_timeout(Some(DEAD_CALLER_TIMEOUT))?;
     SockRef::from(&tcp).set_tcp_keepalive(&TcpKeepalive::new().with_time(DEAD_CALLER_TIMEOUT).with_interval(Duration::from_secs(5)))?;
     // The socket has no buffer yet, so `move_to` loses no bytes.
-    let handshake = TlsAcceptor::from(shared.server_config.clone()).accept(Socket::with_capacity(0, tcp));
+    let handshake = TlsAcceptor::from(shared.server_config.clone()).accept(Socket::with_capacity(UNBUFFERED, tcp));
     let mut stream = timeout_at(deadline, handshake).await??;
     stream.get_mut().1.set_buffer_limit(Some(SEND_BUFFER_BYTES));
     let stream = Stream::from(stream);

@@ -28,6 +28,15 @@ fn a_token_survives_editors_and_terminals() {
 }
 
 #[test]
+fn the_token_format_is_stable() {
+    let token = Token { kind: Kind::Node, cluster: 7, ca: vec![1; 20], id: TokenId(3), secret: Secret([0; 32]) };
+    assert_eq!(
+        token.encode(),
+        "holdfast-node-AQcAAAAAAAAAAAAAAAAAAAADAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAQEBAQEBAQEBAQEBAQEBAQEBAQE5mMYp"
+    );
+}
+
+#[test]
 fn a_truncated_or_mistyped_token_is_rejected() {
     let text = token().encode();
     for at in "holdfast-client-".len()..text.len() {

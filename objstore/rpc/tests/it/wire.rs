@@ -26,7 +26,12 @@ impl RawClient {
     async fn connect(server: &Server, issuer: Option<&Authority>) -> Self {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(server.authority.certificate.clone().into()).unwrap();
-        let builder = rustls::ClientConfig::builder().with_root_certificates(roots);
+        #[expect(deprecated, reason = "the transport uses ring")]
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let builder = rustls::ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots);
         let mut config = match issuer.map(|issuer| issuer.identity(CLIENT).unwrap()) {
             Some(me) => {
                 builder.with_client_auth_cert(vec![me.certificate.into()], PrivateKeyDer::Pkcs8(me.key.der().to_vec().into())).unwrap()
