@@ -1,6 +1,6 @@
 #!/bin/bash
 # deps.sh VENV [SET]: installs the missing packages of one set.
-#   toolchain    gcc, clippy and rustfmt
+#   toolchain    gcc, protoc, clippy and rustfmt
 #   quickstart   the default: what the quickstart and the scripts use
 #   test         quickstart, plus what `make test` uses
 #   full         test, plus QEMU for `make test-full`
@@ -36,6 +36,7 @@ pip_install() {
 }
 
 need gcc gcc libc6-dev
+need protoc protobuf-compiler
 if [ "$set" = toolchain ]; then
   apt_install
   { clippy-driver --version && rustfmt --version; } >/dev/null 2>&1 || rustup component add clippy rustfmt

@@ -1,0 +1,1 @@
+//! The metadata log and leader election on etcd.

@@ -1,0 +1,1 @@
+//! Stores stripes as objects in an external S3 store.
