@@ -8,6 +8,7 @@ mod dispatch;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 pub mod pki;
+pub mod seal;
 pub mod sim;
 pub mod tls;
 pub mod token;

@@ -3,6 +3,7 @@
 use crate::support::{CLIENT, CLUSTER, NODE};
 use holdfast_objstore_proto::cluster::TokenId;
 use holdfast_objstore_rpc::pki::{Authority, Identity, PrivateKey};
+use holdfast_objstore_rpc::seal::SealingKey;
 use holdfast_objstore_rpc::tls::TlsNetwork;
 use holdfast_objstore_rpc::token::{Error, Kind, Secret, Token};
 
@@ -80,4 +81,18 @@ fn the_parts_of_an_identity_must_belong_together() {
     }
     assert!(authority.issue(NODE, &[4; 64]).is_err());
     assert!(PrivateKey::from_der(vec![0; 138]).is_err());
+}
+
+#[test]
+fn a_sealed_secret_opens_only_intact_and_with_its_key() {
+    let (key, secret) = (SealingKey::generate(), b"the CA key");
+    let sealed = key.seal(secret);
+    assert_eq!(key.open(&sealed).unwrap(), secret);
+    assert!(sealed != key.seal(secret) && !sealed.windows(secret.len()).any(|window| window == secret));
+    assert!(SealingKey::generate().open(&sealed).is_err());
+    for at in 0..sealed.len() {
+        let mut changed = sealed.clone();
+        changed[at] ^= 1;
+        assert!(key.open(&changed).is_err() && key.open(&sealed[..at]).is_err());
+    }
 }
