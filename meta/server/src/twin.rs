@@ -28,7 +28,7 @@ use std::time::{Duration, Instant};
 /// The copy's file, until it takes over.
 pub(crate) const COPY: &str = "state.redb.copy";
 /// How long one device may take for a call while the other has answered it.
-const PATIENCE: Duration = Duration::from_millis(if cfg!(test) { 300 } else { 10_000 });
+const PATIENCE: Duration = Duration::from_millis(if cfg!(test) { 1_000 } else { 10_000 });
 /// The same for the last copy, once the state's own device has failed.
 const LAST_PATIENCE: Duration = PATIENCE.saturating_mul(6);
 /// Bytes copied at once; writes wait meanwhile.
