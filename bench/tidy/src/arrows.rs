@@ -13,7 +13,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("objstore/repair", &["objstore-base", "objstore-proto", "objstore-client"]),
     ("objstore/s3", &["objstore-base", "objstore-proto", "objstore-client", "meta-client"]),
     ("meta/core", &["objstore-base", "objstore-proto", "objstore-ec"]),
-    ("meta/log", &["objstore-base", "objstore-osd"]),
+    ("meta/log", &["objstore-base", "objstore-osd", "objstore-proto", "objstore-rpc"]),
     ("meta/client", &["objstore-base", "objstore-proto", "meta-core"]),
     ("meta/server", &["objstore-base", "objstore-proto", "meta-core", "meta-log", "meta-client"]),
     ("fs/vfs", &["objstore-base", "objstore-proto", "objstore-client", "meta-client"]),

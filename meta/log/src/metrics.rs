@@ -15,6 +15,8 @@ pub struct Metrics {
     pub(crate) wal_bytes: Counter,
     pub(crate) wal_flush_waits: Counter,
     pub(crate) checkpoints: Counter,
+    pub(crate) elections: Counter,
+    pub(crate) snapshots_installed: Counter,
     pub(crate) segments_retired: Counter,
     pub(crate) mirror_set_changes: Counter,
     pub(crate) mirrors: Gauge,
@@ -35,6 +37,8 @@ impl Metrics {
         sub.register("wal_bytes", "Bytes those records take, heads and padding included", self.wal_bytes.clone());
         sub.register("wal_flush_waits", "Waits for a flush of the write-ahead log; many may share one flush", self.wal_flush_waits.clone());
         sub.register("checkpoints", "Durable checkpoints of the state", self.checkpoints.clone());
+        sub.register("elections", "Elections that this member of a networked group has started", self.elections.clone());
+        sub.register("snapshots_installed", "Snapshots received from the leader and installed", self.snapshots_installed.clone());
         sub.register("segments_retired", "Segments of the write-ahead log given back", self.segments_retired.clone());
         sub.register("mirror_set_changes", "Sets of copies of the write-ahead log proposed in this run", self.mirror_set_changes.clone());
         sub.register("mirrors", "Copies of the write-ahead log that count, where there are several devices", self.mirrors.clone());
@@ -82,6 +86,14 @@ impl Metrics {
     /// Sets of copies proposed in this run.
     pub fn mirror_set_changes(&self) -> u64 {
         self.mirror_set_changes.get()
+    }
+    /// Elections that this member has started.
+    pub fn elections(&self) -> u64 {
+        self.elections.get()
+    }
+    /// Snapshots installed here.
+    pub fn snapshots_installed(&self) -> u64 {
+        self.snapshots_installed.get()
     }
     /// Segments given back.
     pub fn segments_retired(&self) -> u64 {

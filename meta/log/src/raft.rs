@@ -3,11 +3,12 @@
 //! What always holds: openraft's tasks live in the current-thread runtime that called [`open`], so a local command
 //! crosses no thread; a command is answered once it is durable and applied; stamps never go back, also across restarts; when
 //! the write-ahead log or the state fails, every call answers [`Error::Failed`] and none hangs.
-//! What it leaves out: members beyond the first (their network and snapshots are refused).
+//! What it leaves out: elections, leases and the network, which `group` adds on top.
 
 mod dump;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+mod group;
 mod health;
 mod layout;
 mod machine;
@@ -17,12 +18,16 @@ mod record;
 mod recover;
 mod renew;
 mod runtime;
+mod startup;
 mod store;
 mod types;
 mod wal;
+mod watch;
 mod window;
 
 pub use dump::{DescribeCommand, Span, describe_tail, dump, dump_mirrors};
+pub use group::{Group, superseded_marker};
+pub use startup::members_of_tail;
 
 use crate::metrics::Metrics;
 use crate::{Devices, Error, Kept, MetaLog, Mirror, Result, StateMachine};
@@ -70,6 +75,10 @@ pub struct Config {
     pub node: u64,
     /// Where other members would reach it.
     pub address: String,
+    /// Makes the log a member of a networked group. [`open`] then returns without waiting for a leader.
+    pub group: Option<Group>,
+    /// Forces this node to be the only member, and logs this command with that change. Commits that the node lacks are lost.
+    pub recover: Option<Bytes>,
     /// Whether a missing write-ahead log is made. Only for a cluster that is new: else a lost log would pass as an empty one.
     pub create: bool,
     /// Identity of newly made logs: random, and new at every start. It also seeds what openraft draws.
@@ -141,7 +150,20 @@ impl Config {
         log.segments_reserve = 1;
         let (mirrors, metrics) = (mirror::Config::default(), Metrics::default());
         let (checkpoint_bytes, kept_bytes_max) = (64 << 20, 192 << 20);
-        Self { node: 1, address: String::new(), create, id, mirrors, checkpoint_bytes, wal_bytes_max, kept_bytes_max, log, metrics }
+        Self {
+            node: 1,
+            address: String::new(),
+            group: None,
+            recover: None,
+            create,
+            id,
+            mirrors,
+            checkpoint_bytes,
+            wal_bytes_max,
+            kept_bytes_max,
+            log,
+            metrics,
+        }
     }
 }
 
@@ -174,10 +196,11 @@ pub fn open(
 async fn open_log(
     disk: Arc<dyn Disk>,
     dirs: Vec<PathBuf>,
-    config: Config,
+    mut config: Config,
     clock: Arc<dyn Clock>,
     sm: Arc<dyn StateMachine>,
 ) -> Result<Arc<dyn MetaLog>> {
+    let home = dirs.first().cloned().unwrap_or_default();
     let folders = Folders::new(&config.mirrors, dirs);
     if folders.len() == 0 {
         return Err(Error::Failed("no folder for the metadata log".into()));
@@ -188,45 +211,19 @@ async fn open_log(
         None if index == 0 => None,
         None => return Err(Error::Failed(format!("the state holds commands up to {index} without the log's record"))),
     };
-    let mut started = start(&disk, &folders, &config, index, &Restage::of(&*sm, index)).await?;
-    let state = &mut started.state;
-    tracing::debug!(entries = state.window.len(), "metadata log read");
-    let behind = match &tail {
-        Some(tail) if config.mirrors.behind_state => Some(state.begin_behind(tail)),
-        // What the newest copy at hand lacks is in the state.
-        Some(tail) if config.mirrors.accept_stale && state.window.last() < Some(tail.applied.into()) => {
-            config.mirrors.doubt(mirror::Doubt::Stale)?;
-            Some(state.begin_behind(tail))
-        }
-        _ => None,
+    let wal = recover_wal(disk, folders, &home, &mut config, &clock, &*sm, index, tail.as_ref()).await?;
+    let health = wal.health.clone();
+    let (vote, members) = {
+        let state = wal.state.lock();
+        (state.vote.map(|vote| types::term_of(vote.leader_id)).unwrap_or_default(), startup::newest_members(&state, tail.as_ref())?)
     };
-    let applied: Option<types::Id> = tail.as_ref().map(|t| t.applied.into());
-    if state.rewind(applied) {
-        tracing::info!(?applied, "the metadata log is applied again behind an older state");
-    }
-    check_state(state, tail.as_ref())?;
-    state.now_ns = state.now_ns.max(tail.as_ref().map_or(0, |t| t.now_ns));
-
-    let health = Arc::new(Health::default());
-    let wal = Wal::new(disk, folders, started, &config, health.clone(), clock.clone());
-    let is_behind = behind.is_some();
-    if let Some(purge) = behind {
-        wal.write(record::kind::RESET, record::encode(&record::Reset {})).await.map_err(failed)?;
-        wal.write(record::kind::PURGE, record::encode(&purge)).await.map_err(failed)?;
-    }
-    let (weak, bytes_max) = (Arc::downgrade(&wal), config.wal_bytes_max);
-    sm.pace_by(Arc::new(move || weak.upgrade().map_or(0, |wal| wal.fill_permille(bytes_max))));
-    wal.hold(&*sm);
-    wal.replicated().await;
-    // What was staged is only in what lies before the records above, until it is staged anew.
-    if !is_behind {
-        wal.renew().await.map_err(failed)?;
-    }
+    let peers = config.group.clone().map(|group| group::peers::Peers::new(&config, group, clock.clone(), vote, members));
     let machine = Machine::restore(wal.clone(), sm, index, tail.as_ref()).map_err(Error::Failed)?;
     let shared = machine.shared();
-    let store = Store { wal: wal.clone(), clock };
+    let store = Store { wal: wal.clone(), clock, peers: peers.clone() };
+    let links = network::Links { peers: peers.clone(), shared: shared.clone() };
     runtime::seed(config.id as u64);
-    let raft = Raft::new(config.node, Arc::new(raft_config()?), network::NoNetwork, store, machine).await.map_err(failed)?;
+    let raft = Raft::new(config.node, Arc::new(raft_config(&config)?), links, store, machine).await.map_err(failed)?;
     let this = Arc::new(RaftLog {
         raft,
         wal,
@@ -235,14 +232,103 @@ async fn open_log(
         in_flight: Semaphore::new(PROPOSALS_MAX as usize),
         wal_bytes_max: config.wal_bytes_max,
     });
-    this.clone().lead(&config).await?;
-    tokio::spawn(watch_role(this.raft.clone(), this.health.clone(), config.node));
+    let log = match peers {
+        Some(peers) => group::start(this.clone(), peers, home, &config),
+        None => {
+            this.clone().lead(&config).await?;
+            tokio::spawn(watch_role(this.raft.clone(), this.health.clone(), config.node));
+            this.clone()
+        }
+    };
     tokio::spawn(checkpoint_when_grown(this.raft.clone(), this.wal.clone(), this.shared.clone()));
     // Starts one after the other leave segments with little in them; on a full device the next one may find none.
     if this.wal.crowded() || this.wal.tight() {
         this.give_segments_back().await;
     }
-    Ok(this)
+    Ok(log)
+}
+
+/// Reads the WAL and reconciles it with a state that ends at command `index`.
+async fn recover_wal(
+    disk: Arc<dyn Disk>,
+    folders: Folders,
+    home: &std::path::Path,
+    config: &mut Config,
+    clock: &Arc<dyn Clock>,
+    sm: &dyn StateMachine,
+    index: u64,
+    tail: Option<&record::Tail>,
+) -> Result<Arc<Wal>> {
+    let went_back = startup::guard_stale_start(config, &startup::applied_members(tail)?)?;
+    let mut started = start(&disk, &folders, config, index, &Restage::of(sm, index)).await?;
+    let state = &mut started.state;
+    tracing::debug!(entries = state.window.len(), "metadata log read");
+    // A crash came between the installation of an image and the purge that follows it.
+    let installed = tail
+        .filter(|t| sm.installed() == Some(index) && state.vote.is_some() && state.window.id_at(t.applied.index) != Some(t.applied.into()));
+    let skipped = installed.filter(|t| state.window.purged() < Some(t.applied.into())).map(|t| state.skip_to(t));
+    let behind = match tail {
+        Some(tail) if config.mirrors.behind_state => Some(state.begin_behind(tail)),
+        // What the newest copy at hand lacks is in the state.
+        Some(tail) if config.mirrors.accept_stale && state.window.last() < Some(tail.applied.into()) => {
+            config.mirrors.doubt(mirror::Doubt::Stale)?;
+            Some(state.begin_behind(tail))
+        }
+        _ => None,
+    };
+    let applied: Option<types::Id> = tail.map(|t| t.applied.into());
+    if state.rewind(applied) {
+        tracing::info!(?applied, "the metadata log is applied again behind an older state");
+    }
+    check_state(state, tail)?;
+    state.now_ns = state.now_ns.max(tail.map_or(0, |t| t.now_ns));
+
+    let members = startup::newest_members(state, tail)?;
+    // OSDs and learners may know terms and entries that a networked log has lost by going back.
+    let networked = !config.address.is_empty() || members.nodes().any(|(_, node)| !node.addr.is_empty());
+    let forced = config.recover.is_some() || networked && went_back.load(Ordering::Relaxed);
+    let shared = startup::has_other_voters(&members, config.node) && config.recover.is_none() && !config.mirrors.behind_state;
+    if shared && (forced || config.mirrors.accept_stale) {
+        return Err(Error::Refused(startup::STALE_VOTER.into()));
+    }
+    if shared && config.group.is_none() {
+        return Err(Error::Refused("this node shares the metadata with other voters: start it with --listen".into()));
+    }
+    let only = (shared && started.set.members.len() == 1).then(|| folders.place_of(home));
+    let wal = Wal::new(disk, folders, started, config, Arc::default(), clock.clone(), only);
+    if let Some(purge) = skipped {
+        wal.write(record::kind::TRUNCATE, record::encode(&record::Truncate { after: None })).await.map_err(failed)?;
+        wal.write(record::kind::PURGE, record::encode(&purge)).await.map_err(failed)?;
+    }
+    let is_behind = behind.is_some();
+    if let Some(purge) = behind {
+        wal.write(record::kind::RESET, record::encode(&record::Reset {})).await.map_err(failed)?;
+        wal.write(record::kind::PURGE, record::encode(&purge)).await.map_err(failed)?;
+    }
+    let (weak, bytes_max) = (Arc::downgrade(&wal), config.wal_bytes_max);
+    sm.pace_by(Arc::new(move || weak.upgrade().map_or(0, |wal| wal.fill_permille(bytes_max))));
+    wal.hold(sm);
+    wal.replicated().await;
+    // What was staged is only in what lies before the records above, until it is staged anew.
+    if !is_behind {
+        wal.renew().await.map_err(failed)?;
+    }
+    if forced {
+        startup::force_sole_member(&wal, config).await?;
+    }
+    Ok(wal)
+}
+
+/// Creates the empty log of a member that will join a group, in place of any log in `dirs`.
+pub fn create_empty(disk: Arc<dyn Disk>, dirs: Vec<PathBuf>, mut config: Config) -> BoxFuture<'static, Result<()>> {
+    Box::pin(async move {
+        config.mirrors.behind_state = true;
+        let folders = Folders::new(&config.mirrors, dirs);
+        for member in start(&disk, &folders, &config, 0, &Restage::default()).await?.members {
+            member.close_log().await.map_err(failed)?;
+        }
+        Ok(())
+    })
 }
 
 impl RaftLog {
@@ -307,8 +393,8 @@ fn check_state(state: &wal::State, tail: Option<&record::Tail>) -> Result<()> {
     Ok(())
 }
 
-fn raft_config() -> Result<openraft::Config> {
-    let config = openraft::Config {
+fn raft_config(own: &Config) -> Result<openraft::Config> {
+    let mut config = openraft::Config {
         cluster_name: "holdfast-meta".into(),
         // Generous, since one member has nobody to be late for: it elects itself when it is opened.
         heartbeat_interval: 500,
@@ -323,6 +409,17 @@ fn raft_config() -> Result<openraft::Config> {
         enable_leader_restore: Some(false),
         ..openraft::Config::default()
     };
+    if own.group.is_some() {
+        // `group` decides on elections, leases, handovers and purges. openraft's heartbeats only carry the commit index.
+        config.enable_elect = false;
+        config.removed_leader_step_down = openraft::StepDownPolicy::Never;
+        config.max_in_snapshot_log_to_keep = u64::MAX;
+        // openraft uses the minimum as the timeout of a vote, and the maximum as a lease whose expiry would reject proposals.
+        config.election_timeout_min = network::VOTE_TIMEOUT.as_millis() as u64;
+        config.election_timeout_max = 1 << 38;
+        // A follower that has lost entries must not stop the leader.
+        config.allow_log_reversion = Some(true);
+    }
     config.validate().map_err(failed)
 }
 
@@ -357,6 +454,24 @@ impl RaftLog {
         Ok(())
     }
 
+    /// Stops openraft and closes the WAL.
+    async fn close(&self) {
+        if let Err(e) = self.raft.shutdown().await {
+            tracing::warn!(error = %e, "raft did not stop cleanly");
+        }
+        let (last, committed) = {
+            let state = self.wal.state.lock();
+            (state.number, state.committed)
+        };
+        if let Some(id) = committed {
+            let body = record::encode(&record::Committed { id: id.into() });
+            // Only spares the next start a second look; a failure here is reported by the log itself.
+            let _ = self.wal.write(record::kind::COMMITTED, body).await;
+        }
+        self.wal.grown.notify_one();
+        self.wal.close(last).await;
+    }
+
     async fn ended(&self) {
         loop {
             let changed = self.health.changed.notified();
@@ -377,6 +492,8 @@ impl RaftLog {
             if self.wal.state.lock().bytes <= self.wal_bytes_max {
                 return Ok(());
             }
+            // A follower that restarts above the limit writes nothing that would ask for a checkpoint.
+            self.wal.grown.notify_one();
             changed.await;
         }
     }
@@ -453,20 +570,7 @@ impl MetaLog for RaftLog {
             if let Err(e) = self.raft.write_blank().await {
                 tracing::warn!(error = %e, "proposals on their way were not waited for");
             }
-            if let Err(e) = self.raft.shutdown().await {
-                tracing::warn!(error = %e, "raft did not stop cleanly");
-            }
-            let (last, committed) = {
-                let state = self.wal.state.lock();
-                (state.number, state.committed)
-            };
-            if let Some(id) = committed {
-                let body = record::encode(&record::Committed { id: id.into() });
-                // Only spares the next start a second look; a failure here is reported by the log itself.
-                let _ = self.wal.write(record::kind::COMMITTED, body).await;
-            }
-            self.wal.grown.notify_one();
-            self.wal.close(last).await;
+            self.close().await;
         })
     }
 }

@@ -1,8 +1,10 @@
 //! `MetaLog`: orders opaque commands, makes them durable in groups, hands them to a [`StateMachine`].
 
 use crate::raft::mirror::{Folder, Place, Reached};
+use crate::{Leadership, Member, MemberChange};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_proto::cluster::Term;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -19,6 +21,15 @@ pub enum Error {
     /// Another member leads: ask it.
     #[error("not the leader")]
     NotLeader { leader: Option<String> },
+    /// The term ended while the proposal was in the log. It is either committed before the next term's first entry, or never.
+    #[error("the metadata leader changed before the command was confirmed")]
+    OutcomeUnknown,
+    /// This member leads, but its read lease has lapsed. [`MetaLog::confirm`] waits for the renewal.
+    #[error("the metadata leader has not heard from a majority")]
+    Unconfirmed,
+    /// The request changed nothing, and the log keeps running.
+    #[error("{0}")]
+    Refused(String),
     /// The log or the state failed; the service cannot go on until it is restarted.
     #[error("metadata log failed: {0}")]
     Failed(String),
@@ -62,14 +73,76 @@ pub trait StateMachine: Send + Sync + 'static {
     }
     /// Begins a durable checkpoint of all that is applied now and returns its index when it is stable. In the background of whoever awaits it.
     fn checkpoint(&self) -> BoxFuture<'_, Result<u64>>;
+    /// Captures an image of everything applied so far, including the bytes that `hold` protects.
+    fn export(self: Arc<Self>) -> BoxFuture<'static, Result<Box<dyn ImageSource>>> {
+        Box::pin(async { Err(Error::Refused("this state cannot be exported".into())) })
+    }
+    /// Prepares to receive another member's image, and discards any unfinished one. The current state stays in use.
+    fn import(self: Arc<Self>) -> BoxFuture<'static, Result<Box<dyn ImageSink>>> {
+        Box::pin(async { Err(Error::Refused("this state cannot be imported".into())) })
+    }
+    /// The index of the last command in the most recently installed image. It is durable together with that image.
+    fn installed(&self) -> Option<u64> {
+        None
+    }
+}
+
+/// Reads an image of a state.
+pub trait ImageSource: Send {
+    /// The next chunk, of at most a few MiB, or `None` after the last.
+    fn next(&mut self) -> BoxFuture<'_, Result<Option<Bytes>>>;
+}
+
+/// Receives the chunks of an [`ImageSource`], in order.
+pub trait ImageSink: Send + Sync {
+    /// After an error the sink must be dropped.
+    fn write(&mut self, chunk: Bytes) -> BoxFuture<'_, Result<()>>;
+    /// The log's `tail` in the image, once the image is complete.
+    fn tail(&self) -> Option<Bytes>;
+    /// Replaces the state atomically and durably. The log applies nothing meanwhile. An error is final.
+    fn install(self: Box<Self>) -> BoxFuture<'static, Result<()>>;
 }
 
 /// One log. Callers cannot tell which implementation.
 pub trait MetaLog: Send + Sync + 'static {
     /// Returns the state machine's reply once the command is durable on a quorum and applied.
     fn propose(&self, command: Bytes) -> BoxFuture<'_, Result<Bytes>>;
-    /// Ok while this member may answer reads from its applied state (leader, lease valid); one atomic load.
+    /// Ok while this member may answer reads from its applied state (leader, lease valid).
     fn may_read(&self) -> Result<()>;
+    /// The current leadership. The defaults of this and the next methods suit a log with one permanent leader.
+    fn leadership(&self) -> Leadership {
+        Leadership { leading: Some(Term::default()), ..Leadership::default() }
+    }
+    /// Waits until the leadership differs from `seen`. Cancel-safe.
+    fn leadership_change(&self, seen: Leadership) -> BoxFuture<'_, Leadership> {
+        let now = self.leadership();
+        Box::pin(async move { if now == seen { std::future::pending().await } else { now } })
+    }
+    /// Like `propose`, but the command enters the log only in `term`. Returns at the latest when the term ends.
+    /// After [`Error::NotLeader`] the command will never commit.
+    fn propose_in(&self, _term: Term, command: Bytes) -> BoxFuture<'_, Result<Bytes>> {
+        self.propose(command)
+    }
+    /// Ok if this member leads `term` and no later leader exists yet. A read of the applied state that follows is linearizable.
+    fn may_read_in(&self, _term: Term) -> Result<()> {
+        self.may_read()
+    }
+    /// Like `may_read_in`, but waits instead of returning [`Error::Unconfirmed`]. A leader without a majority soon ends its term.
+    fn confirm(&self, term: Term) -> BoxFuture<'_, Result<()>> {
+        Box::pin(std::future::ready(self.may_read_in(term)))
+    }
+    /// The voters and learners, by id. Empty if the log has no network, or has not been added to a group yet.
+    fn members(&self) -> Vec<Member> {
+        Vec::new()
+    }
+    /// Changes the membership in `term`, and returns once the change is committed.
+    fn change_members(&self, _term: Term, _change: MemberChange) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async { Err(Error::Refused("this metadata log has no network".into())) })
+    }
+    /// Ends this member's term and asks the most advanced other voter to lead. Does nothing without a term or such a voter.
+    fn hand_over(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
     /// Index of the last applied command.
     fn applied(&self) -> u64;
     /// What each device that may hold a copy of the log is doing. Empty: the log is not kept on devices.
@@ -91,6 +164,7 @@ pub trait MetaLog: Send + Sync + 'static {
         Vec::new()
     }
     /// The device has no room for the log to grow: only commands that free room should be proposed until this is false again.
+    /// On a leader, this is also true while the voters that have free space form no quorum.
     fn tight(&self) -> bool {
         false
     }

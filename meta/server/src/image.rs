@@ -10,20 +10,22 @@ mod dump;
 mod export;
 mod format;
 mod rebuild;
+mod recover;
 mod restore;
 mod root;
 mod roots;
 mod snapshot;
+pub(crate) mod stream;
 
 pub use check::check_folder;
 pub use dump::{dump, looks_like_one};
 pub use export::Export;
-pub(crate) use export::Rows;
 pub use format::{Head, Reader};
 #[cfg(feature = "fuzzing")]
 pub(crate) use format::{fuzz, samples};
 pub use holdfast_meta_core::read::Unreadable;
 pub use rebuild::{Lost, Rebuild, Rebuilt};
+pub use recover::{Recovered, recover_group};
 pub(crate) use restore::incarnation_at;
 pub use restore::{Newest, RestoreError, Restored, newest, restore};
 pub(crate) use root::ROOT_BYTES_MAX;

@@ -20,6 +20,7 @@ mod staging;
 mod store;
 #[cfg(test)]
 mod tests;
+mod transfer;
 mod watches;
 
 pub(crate) use backend::mark_plain_thread;
@@ -37,16 +38,16 @@ use crate::image::Root;
 use crate::metrics::Metrics;
 use crate::service::Snapshots;
 use bytes::Bytes;
-use fold::{Folder, Job};
-use holdfast_meta_core::{StateError, incarnation, initialise, initialise_at, read};
+use fold::{Folder, Job, Work};
+use holdfast_meta_core::{StateError, format_level, incarnation, initialise_at};
 use holdfast_meta_log::Blocking;
 use holdfast_objstore_base::failpoint;
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::StripeId;
 use holdfast_objstore_proto::meta::Inline;
 use parking_lot::RwLock;
-use staging::{STRIPE_BYTES, Staging};
+use staging::STRIPE_BYTES;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
@@ -126,6 +127,9 @@ pub(crate) struct State {
     cover: Cover,
     /// Told of every fold that ended.
     folded: Notify,
+    /// Held while an image is captured or installed.
+    replacing: tokio::sync::Mutex<()>,
+    level: OnceLock<CurrentLevel>,
     config: StateConfig,
     metrics: Metrics,
 }
@@ -141,20 +145,13 @@ impl State {
 
     /// The state in `store`. What is not there was not checkpointed: the log hands it over again.
     pub(crate) fn open(store: Store, config: StateConfig, metrics: Metrics) -> Result<Arc<Self>, StateError> {
-        let mut layers = Layers::default();
-        let mut reached = Reached::default();
+        let layers = Layers::load(&store)?;
+        let reached = Reached { applied: layers.mark.applied, ..Reached::default() };
         let blocking = store.blocking();
-        if let Some(mark) = store.mark()? {
-            reached.applied = mark.applied;
-            layers.mark = mark;
-            layers.durable = store.snapshot()?;
-        }
-        // Looks at the rows' version; in a fresh state it makes the same rows every time, until a first checkpoint keeps them.
-        initialise(&mut layers)?;
-        layers.staging = Staging::listed(read::staged(&layers)?.map_err(|e| StateError(e.to_string()))?);
         store.pace().count_in(metrics.clone());
         let (folder, jobs) = Folder::new();
         let state = Arc::new(Self::build(layers, Some(store), Some(folder), reached, config, metrics));
+        state.staged_changed(&state.layers.read(), false, false);
         fold::start(&state, jobs, blocking)?;
         Ok(state)
     }
@@ -183,6 +180,8 @@ impl State {
             packable: Notify::new(),
             cover: Cover::default(),
             folded: Notify::new(),
+            replacing: Default::default(),
+            level: OnceLock::new(),
             config,
             metrics,
         }
@@ -260,20 +259,32 @@ impl State {
     /// Begins a checkpoint unless one is under way or nothing changed.
     fn seal(&self) {
         let Some(folder) = &self.folder else { return };
-        let job = {
-            let mut layers = self.layers.write();
-            // A batch that failed half way is in the overlay, and its mark is not.
-            let failed = self.failure.get().is_some();
-            if failed || layers.sealed.is_some() || layers.generation == self.reached.get().generation {
-                return;
-            }
+        let mut layers = self.layers.write();
+        // A batch that failed half way is in the overlay, and its mark is not.
+        if self.failure.get().is_some() || layers.sealed.is_some() {
+            return;
+        }
+        if layers.generation != self.reached.get().generation {
             let overlay = Arc::new(std::mem::take(&mut layers.active));
             layers.sealed = Some(overlay.clone());
-            Job { overlay, mark: layers.mark.clone(), generation: layers.generation }
-        };
-        if !folder.send(job) {
-            self.fail(&StateError("the checkpoint worker has ended".into()));
+            if !folder.send(Work::Fold(Job { overlay, mark: layers.mark.clone(), generation: layers.generation })) {
+                self.fail(&StateError("the checkpoint worker has ended".into()));
+            }
         }
+        Self::after_seal(&mut layers, folder);
+    }
+
+    /// Keeps `level` at or above the stored format level, as commands and images raise it.
+    pub(crate) fn follow_level(&self, level: CurrentLevel) -> Result<(), StateError> {
+        let _ = self.level.set(level);
+        self.view(|layers| self.publish_level(layers))
+    }
+
+    fn publish_level(&self, layers: &Layers) -> Result<(), StateError> {
+        if let Some(level) = self.level.get() {
+            level.raise(format_level(layers)?);
+        }
+        Ok(())
     }
 
     /// Folds one sealed overlay; for the worker.
@@ -325,13 +336,6 @@ impl State {
             // A failure is told through it too.
             changed.await;
         }
-    }
-
-    /// The newest durable commit that holds all applied now, for as long as it is wanted; what is written meanwhile goes on behind it.
-    pub(crate) async fn image(&self) -> Result<(Mark, Snapshot), StateError> {
-        self.checkpoint().await?;
-        let store = self.store.as_ref().ok_or_else(|| StateError("a state in memory has no image".into()))?;
-        store.image()?.ok_or_else(|| StateError("nothing was ever written".into()))
     }
 
     /// The newest durable commit as it is; `None` before the first. Blocks for a moment.
@@ -445,12 +449,6 @@ impl State {
         let lost = layers.staging.give_up();
         self.staged_changed(&layers, true, false);
         lost
-    }
-
-    /// Of these stripes those whose bytes were not given up.
-    pub(crate) fn without_lost(&self, ids: Vec<(u64, StripeId)>) -> Vec<StripeId> {
-        let layers = self.layers.read();
-        ids.into_iter().map(|(_, id)| id).filter(|id| !layers.staging.is_lost(*id)).collect()
     }
 
     /// Whether so many inline bytes more are within the bounds of memory and of the log.

@@ -1,10 +1,12 @@
 //! The decoders of the write-ahead log's records, for fuzzing.
 
+use super::group::wire::{Condition, Envelope, Reply, Request, Step};
 use super::layout::unpack;
 use super::mirror::set::{Epoch, Set, Super};
 use super::record::{self, *};
 use bytes::Bytes;
 use holdfast_objstore_base::fuzzing::Target;
+use holdfast_objstore_proto::cluster::Term;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -12,6 +14,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "wal_record", samples: records, body: one_record },
     Target { name: "wal_tail", samples: tails, body: tail },
     Target { name: "wal_mirrors", samples: mirrors, body: mirror },
+    Target { name: "raft_message", samples: messages, body: message },
 ];
 
 /// Bytes of a record's meta before the body.
@@ -106,5 +109,32 @@ fn tails() -> Vec<Vec<u8>> {
 fn tail(bytes: &[u8]) {
     if let Some(tail) = both_ways::<Tail>(bytes) {
         let _ = tail.members();
+    }
+}
+
+fn messages() -> Vec<Vec<u8>> {
+    let term = Term { number: 3, leader: 1 };
+    let kinds = [StoredKind::Command(Bytes::from_static(b"abc")), StoredKind::Members(members())];
+    let entries = kinds.into_iter().zip(5..).map(|(kind, index)| StoredEntry { index, term: 3, leader: 1, now_ns: 77, kind }).collect();
+    let requests = [
+        Request::Heartbeat,
+        Request::Release { successor: Some(2) },
+        Request::PreVote { last: Some(id(4)) },
+        Request::Vote { last: None },
+        Request::Append { previous: Some(id(4)), committed: Some(id(3)), entries },
+        Request::Image { transfer: 1, step: Step::Chunk { number: 2 } },
+    ];
+    let replies = [Reply::Higher(term), Reply::Promised(Condition::default())].map(|reply| encode(&reply));
+    requests.into_iter().map(|request| encode(&Envelope { term, address: "a:1".into(), request })).chain(replies).collect()
+}
+
+/// The entries of an accepted append fit into a log that ends at their predecessor.
+fn message(bytes: &[u8]) {
+    both_ways::<Reply>(bytes);
+    both_ways::<Envelope>(bytes);
+    if let Ok(Envelope { request: Request::Append { previous, entries, .. }, .. }) = Envelope::decode(bytes, 1) {
+        let mut window = super::window::Window::default();
+        previous.into_iter().for_each(|id| window.purge(id.into()));
+        assert_eq!(entries.into_iter().try_for_each(|entry| window.push(entry.into_raft()?)), Ok(()));
     }
 }

@@ -2,12 +2,12 @@
 //!
 //! What always holds: the tail handed to the state names the last applied entry and the membership in force, so a start
 //! goes on exactly after what the state durably holds. A snapshot is a durable checkpoint of the state, nothing else.
-//! What it leaves out: moving a snapshot to another member; installing one is refused.
+//! What it leaves out: moving a snapshot to another member (`group/transfer`).
 
 use super::record::{self, StoredMembers, Tail};
 use super::types::{Id, Members, Payload, RaftEntry, Types};
 use super::wal::Wal;
-use crate::{Entry, Error, StateMachine};
+use crate::{Entry, Error, ImageSink, StateMachine};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use holdfast_objstore_base::failpoint;
@@ -22,9 +22,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 /// At most this many entries are handed to the state machine at once, so that the data thread gets to other work.
 const BATCH_MAX: usize = 512;
 
-/// A durable checkpoint, as openraft's snapshot data: the bytes stay on this member's device.
-#[derive(Debug, Clone, Copy)]
-pub struct Checkpoint;
+/// openraft's snapshot data.
+pub enum Checkpoint {
+    /// This member's durable state. A transfer captures its image on demand.
+    Local,
+    /// A complete image from the leader, and the newest timestamp in it.
+    Received { sink: Box<dyn ImageSink>, now_ns: i64 },
+}
 
 /// What the machine and its checkpoints share with the rest of the log.
 pub struct Shared {
@@ -37,6 +41,8 @@ pub struct Shared {
     /// Checkpoints asked for and taken up so far.
     pub begun: AtomicU64,
     books: Mutex<Books>,
+    /// Held while a checkpoint or an installation replaces the durable state.
+    pub replacing: tokio::sync::Mutex<()>,
 }
 
 struct Books {
@@ -61,7 +67,15 @@ impl Machine {
         };
         let checkpoint = applied.map(|id| SnapshotMeta { last_log_id: Some(id), last_membership: members.clone() });
         let books = Mutex::new(Books { members: vec![members.clone()], checkpoint });
-        let shared = Shared { wal, sm, applied: AtomicU64::new(index), building: AtomicBool::new(false), begun: AtomicU64::new(0), books };
+        let shared = Shared {
+            wal,
+            sm,
+            applied: AtomicU64::new(index),
+            building: AtomicBool::new(false),
+            begun: AtomicU64::new(0),
+            books,
+            replacing: Default::default(),
+        };
         Ok(Self { shared: Arc::new(shared), applied, members, now_ns: tail.map_or(0, |t| t.now_ns) })
     }
 
@@ -70,9 +84,13 @@ impl Machine {
     }
 
     /// Applies entries in order and answers whoever waits for them.
-    fn apply_batch(&mut self, batch: &mut Vec<EntryResponder<Types>>) -> io::Result<()> {
+    async fn apply_batch(&mut self, batch: &mut Vec<EntryResponder<Types>>) -> io::Result<()> {
         let Some((last, _)) = batch.last() else { return Ok(()) };
-        self.applied = Some(last.log_id);
+        let last = last.log_id;
+        if self.shared.wal.networked {
+            self.shared.wal.until_durable(last.index).await?;
+        }
+        self.applied = Some(last);
         let mut commands = Vec::with_capacity(batch.len());
         for (entry, _) in batch.iter() {
             self.note(entry, &mut commands);
@@ -146,11 +164,11 @@ impl RaftStateMachine<Types> for Machine {
         while let Some(next) = entries.next().await {
             batch.push(next?);
             if batch.len() == BATCH_MAX {
-                self.apply_batch(&mut batch)?;
+                self.apply_batch(&mut batch).await?;
                 tokio::task::yield_now().await;
             }
         }
-        self.apply_batch(&mut batch)
+        self.apply_batch(&mut batch).await
     }
 
     async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<Builder> {
@@ -168,8 +186,21 @@ impl RaftStateMachine<Types> for Machine {
         Builder(self.shared.clone())
     }
 
-    async fn install_snapshot(&mut self, _: &SnapshotMetaOf<Types>, _: Checkpoint) -> Result<(), io::Error> {
-        Err(io::Error::new(io::ErrorKind::Unsupported, "this version cannot take a snapshot from another member"))
+    async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<Types>, data: Checkpoint) -> Result<(), io::Error> {
+        let Checkpoint::Received { sink, now_ns } = data else { return Err(self.fail("a snapshot without an image")) };
+        let shared = self.shared.clone();
+        let _exclusive = shared.replacing.lock().await;
+        sink.install().await.map_err(|e| self.fail(e))?;
+        let (index, _) = shared.sm.restore().map_err(|e| self.fail(e))?;
+        (self.applied, self.members, self.now_ns) = (meta.last_log_id, meta.last_membership.clone(), now_ns);
+        *shared.books.lock() = Books { members: vec![self.members.clone()], checkpoint: Some(meta.clone()) };
+        shared.applied.store(index, Ordering::Release);
+        shared.wal.hold(&*shared.sm);
+        shared.wal.metrics.snapshots_installed.inc();
+        tracing::info!(index, "installed a snapshot of the metadata");
+        let mut state = shared.wal.state.lock();
+        state.now_ns = state.now_ns.max(now_ns);
+        Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf<Types, Checkpoint>>, io::Error> {
@@ -180,11 +211,12 @@ impl RaftStateMachine<Types> for Machine {
 impl Shared {
     fn current(&self) -> Option<SnapshotOf<Types, Checkpoint>> {
         let meta = self.books.lock().checkpoint.clone()?;
-        Some(Snapshot { meta, snapshot: Checkpoint })
+        Some(Snapshot { meta, snapshot: Checkpoint::Local })
     }
 
     /// Makes a durable checkpoint and names it.
     async fn build(&self) -> Result<SnapshotOf<Types, Checkpoint>, String> {
+        let _exclusive = self.replacing.lock().await;
         let before = self.wal.state.lock().bytes;
         let index = self.sm.checkpoint().await.map_err(|e| e.to_string())?;
         self.wal.metrics.checkpoints.inc();
@@ -196,7 +228,7 @@ impl Shared {
         let mut books = self.books.lock();
         let old = books.checkpoint.as_ref().and_then(|m| m.last_log_id);
         match id {
-            Some(id) if old.is_none_or(|old| old < id) => {
+            Some(id) if old.is_none_or(|old| old.index < id.index) => {
                 let from = books.members.iter().rposition(|m| m.log_id().is_none_or(|m| m.index <= id.index)).unwrap_or(0);
                 books.members.drain(..from);
                 let last_membership = books.members.first().cloned().unwrap_or_default();

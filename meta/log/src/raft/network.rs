@@ -1,64 +1,115 @@
-//! The way to other members: there are none yet, and whoever asks is told so.
-//!
-//! What it leaves out: everything. Members beyond the first come with framed RPC between machines; until then a call here is a
-//! sign of a membership that this code did not make.
+//! openraft's calls to other members. A log that was opened without a group reaches nobody.
 
-use super::machine::Checkpoint;
-use super::types::{NodeId, Types, Vote};
+use super::group::peers::Peers;
+use super::group::transfer;
+use super::group::wire::{Reply, Request};
+use super::machine::{Checkpoint, Shared};
+use super::record::StoredEntry;
+use super::types::{NodeId, Payload, RaftEntry, Types, Vote, candidate_vote, term_of};
+use bytes::Bytes;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{AnyError, BasicNode, RaftNetworkFactory, RaftNetworkV2};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-/// Makes connections that refuse.
-pub struct NoNetwork;
+/// A follower with a slower disk keeps the entries and acknowledges a later attempt.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
+pub const VOTE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A connection that refuses.
-pub struct Refused {
+#[derive(Clone)]
+pub struct Links {
+    pub peers: Option<Arc<Peers>>,
+    pub shared: Arc<Shared>,
+}
+
+/// Calls to one member, at its address at the time of each call.
+pub struct Link {
+    links: Links,
     target: NodeId,
 }
 
-impl Refused {
-    fn why(&self) -> Unreachable<Types> {
-        Unreachable::new(&AnyError::error(format!("member {} cannot be reached: this version runs one member", self.target)))
+fn unreachable(why: impl ToString) -> Unreachable<Types> {
+    Unreachable::new(&AnyError::error(why.to_string()))
+}
+
+impl RaftNetworkFactory<Types> for Links {
+    type Network = Link;
+
+    async fn new_client(&mut self, target: NodeId, _node: &BasicNode) -> Link {
+        Link { links: self.clone(), target }
     }
 }
 
-impl RaftNetworkFactory<Types> for NoNetwork {
-    type Network = Refused;
+impl Link {
+    fn peers(&self) -> Result<&Arc<Peers>, Unreachable<Types>> {
+        self.links.peers.as_ref().ok_or_else(|| unreachable("the log was opened without a network"))
+    }
 
-    async fn new_client(&mut self, target: NodeId, _node: &BasicNode) -> Refused {
-        Refused { target }
+    /// A member that is out of space gets nothing while the group can commit without it. Its remaining space stays free for deletes.
+    fn check_space(&self) -> Result<(), Unreachable<Types>> {
+        let spared =
+            self.peers()?.read(|view, now| view.condition(self.target, now).is_some_and(|c| c.tight) && view.has_healthy_quorum(now));
+        if spared { Err(unreachable("the member is out of space")) } else { Ok(()) }
     }
 }
 
-impl RaftNetworkV2<Types> for Refused {
+fn stored(entry: &RaftEntry) -> StoredEntry {
+    StoredEntry::from_raft(entry, if let Payload::Normal(command) = &entry.payload { command.now_ns } else { 0 })
+}
+
+impl RaftNetworkV2<Types> for Link {
     type SnapshotData = Checkpoint;
 
     async fn append_entries(
         &mut self,
-        _: AppendEntriesRequest<Types>,
+        rpc: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        Err(RPCError::Unreachable(self.why()))
+        let peers = self.peers()?;
+        if let Some(first) = rpc.entries.first() {
+            self.check_space()?;
+            // openraft postpones a purge for as long as it streams those entries. A slow follower would fill the leader's disk.
+            if first.log_id.index < peers.retained_from.load(Ordering::Acquire) {
+                return Err(unreachable("the member lags behind the retained log").into());
+            }
+        }
+        let (previous, committed) = (rpc.prev_log_id.map(Into::into), rpc.leader_commit.map(Into::into));
+        let request = Request::Append { previous, committed, entries: rpc.entries.iter().map(stored).collect() };
+        match peers.call(self.target, term_of(rpc.vote.leader_id), request, Bytes::new(), APPEND_TIMEOUT).await.map_err(unreachable)? {
+            Reply::Yes => Ok(AppendEntriesResponse::Success),
+            Reply::No if previous.is_some() => Ok(AppendEntriesResponse::Conflict),
+            Reply::Higher(term) => Ok(AppendEntriesResponse::HigherVote(candidate_vote(term))),
+            _ => Err(unreachable("unexpected reply to an append").into()),
+        }
     }
 
-    async fn vote(&mut self, _: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        Err(RPCError::Unreachable(self.why()))
-    }
-
-    async fn pre_vote(&mut self, _: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        Err(RPCError::Unreachable(self.why()))
+    async fn vote(&mut self, rpc: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        let request = Request::Vote { last: rpc.last_log_id.map(Into::into) };
+        match self.peers()?.control(self.target, term_of(rpc.vote.leader_id), request, VOTE_TIMEOUT).await {
+            Some(Reply::Yes) => Ok(VoteResponse::new(rpc.vote, None, true)),
+            Some(Reply::Higher(term)) => Ok(VoteResponse::new(candidate_vote(term), None, false)),
+            _ => Err(unreachable("the vote was not granted").into()),
+        }
     }
 
     async fn full_snapshot(
         &mut self,
-        _: Vote,
-        _: SnapshotOf<Types, Checkpoint>,
-        _: impl Future<Output = ReplicationClosed> + openraft::OptionalSend + 'static,
+        vote: Vote,
+        snapshot: SnapshotOf<Types, Checkpoint>,
+        cancel: impl Future<Output = ReplicationClosed> + openraft::OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        Err(StreamingError::Unreachable(self.why()))
+        self.check_space()?;
+        let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
+        let send = transfer::send(self.peers()?, &self.links.shared, self.target, term_of(vote.leader_id), index);
+        tokio::select! {
+            biased;
+            closed = cancel => Err(closed.into()),
+            known = send => Ok(SnapshotResponse::new(candidate_vote(known.map_err(unreachable)?))),
+        }
     }
 }

@@ -54,8 +54,9 @@ impl Replayed {
 }
 
 /// Entries to show to the state again.
+#[derive(Default)]
 pub struct Restage<'a> {
-    sm: &'a dyn StateMachine,
+    sm: Option<&'a dyn StateMachine>,
     from: Option<u64>,
     /// The last one it has durably applied.
     to: u64,
@@ -64,7 +65,7 @@ pub struct Restage<'a> {
 impl<'a> Restage<'a> {
     pub fn of(sm: &'a dyn StateMachine, applied: u64) -> Self {
         let from = [sm.hold(), sm.keep()].into_iter().flatten().min();
-        Self { sm, from, to: applied }
+        Self { sm: Some(sm), from, to: applied }
     }
 
     fn wants(&self, e: &StoredEntry) -> Option<Entry> {
@@ -77,7 +78,7 @@ impl<'a> Restage<'a> {
     }
 
     fn show(&self, entries: &[Entry]) -> Result<(), Error> {
-        entries.iter().try_for_each(|e| self.sm.restage(e))
+        self.sm.map_or(Ok(()), |sm| entries.iter().try_for_each(|e| sm.restage(e)))
     }
 }
 
@@ -112,6 +113,9 @@ impl Collect {
                 }
             };
             let entries = state.replay_one(found.kind, body).map_err(|e| Error::Failed(format!("{e} (at {at:?})")))?;
+            if found.kind == kind::TRUNCATE {
+                shown.retain(|e: &Entry| e.index < state.window.next_index());
+            }
             shown.extend(entries.iter().filter_map(|e| restage.wants(e)));
             state.bytes += found.location.stored_bytes();
             state.wrote(found.index_max, found.location.stored_bytes());

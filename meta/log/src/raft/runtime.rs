@@ -6,7 +6,7 @@
 
 use holdfast_objstore_base::sim::Rng;
 use openraft::{AsyncRuntime, OptionalSend};
-use openraft_rt_tokio::{TokioInstant, TokioMpsc, TokioMutex, TokioOneshot, TokioRuntime, TokioWatch};
+use openraft_rt_tokio::{TokioInstant, TokioMpsc, TokioMutex, TokioOneshot, TokioRuntime};
 use std::cell::RefCell;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -52,7 +52,7 @@ impl AsyncRuntime for Runtime {
     type Timeout<R, T: Future<Output = R> + OptionalSend> = tokio::time::Timeout<T>;
     type ThreadLocalRng = Draws;
     type Mpsc = TokioMpsc;
-    type Watch = TokioWatch;
+    type Watch = super::watch::OrderedWatch;
     type Oneshot = TokioOneshot;
     type Mutex<T: OptionalSend + 'static> = TokioMutex<T>;
 

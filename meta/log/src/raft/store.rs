@@ -3,8 +3,10 @@
 //! What always holds: entries are readable when `append` returns and reported durable only after their flush; the leader's
 //! stamp is set here, where the order of the log is made, and never goes back.
 
+use super::group::peers::Peers;
+use super::mirror::fill::batch_bytes;
 use super::record::{self, ENTRY_OVERHEAD, Entries, Purge, StoredEntry, Truncate, kind};
-use super::types::{Id, Payload, RaftEntry, Types, Vote};
+use super::types::{Id, Payload, RaftEntry, Types, Vote, command_bytes, term_of};
 use super::wal::{About, Done, Wal};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_osd::log::PAYLOAD_BYTES_MAX;
@@ -23,6 +25,7 @@ const _: () = assert!(RECORD_BYTES_MAX + (64 << 10) <= PAYLOAD_BYTES_MAX);
 pub struct Store {
     pub wal: Arc<Wal>,
     pub clock: Arc<dyn Clock>,
+    pub peers: Option<Arc<Peers>>,
 }
 
 impl RaftLogReader<Types> for Store {
@@ -33,6 +36,23 @@ impl RaftLogReader<Types> for Store {
         Ok(self.wal.state.lock().window.range(range))
     }
 
+    /// The entries for one message to a follower: at least one, and otherwise a small part of a segment.
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<RaftEntry>, io::Error> {
+        let mut entries = self.wal.state.lock().window.range(start..end);
+        if entries.first().is_some_and(|first| first.log_id.index != start) {
+            // Purged since openraft chose the range.
+            return Ok(Vec::new());
+        }
+        let (mut bytes, bytes_max) = (0, batch_bytes(self.wal.mirrors.log.segment_bytes));
+        let fitting = entries.iter().take_while(|entry| {
+            bytes += ENTRY_OVERHEAD + command_bytes(entry);
+            bytes <= bytes_max
+        });
+        let count = fitting.count().max(1);
+        entries.truncate(count);
+        Ok(entries)
+    }
+
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
         Ok(self.wal.state.lock().vote)
     }
@@ -41,7 +61,7 @@ impl RaftLogReader<Types> for Store {
 impl Store {
     /// Stamps what this member proposed, puts it into the window and cuts it into records.
     fn take(&self, entries: impl IntoIterator<Item = RaftEntry>) -> io::Result<Vec<(Vec<u8>, About)>> {
-        let clock = i64::try_from(self.clock.wall_ns()).unwrap_or(i64::MAX);
+        let clock = i64::try_from(self.clock.wall_ns()).unwrap_or(i64::MAX).max(1);
         let mut s = self.wal.state.lock();
         let committed = s.committed.map(Into::into);
         let mut records = Vec::new();
@@ -63,6 +83,9 @@ impl Store {
                 Payload::Blank | Payload::Membership(_) => s.now_ns,
             };
             s.now_ns = s.now_ns.max(now_ns);
+            if let (Payload::Membership(members), Some(peers)) = (&entry.payload, &self.peers) {
+                peers.update(|view, _| view.members_appended(members));
+            }
             if bytes + size > RECORD_BYTES_MAX && !batch.entries.is_empty() {
                 records.push(seal(&mut batch));
                 bytes = 0;
@@ -98,9 +121,12 @@ impl RaftLogStorage<Types> for Store {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        self.wal.write(kind::VOTE, record::encode(&record::StoredVote::from(*vote))).await?;
+        if let Some(peers) = &self.peers {
+            peers.update(|view, _| view.vote_changed(term_of(vote.leader_id), vote.committed));
+        }
+        // Set first: a mirror that is filled during the write takes the vote from here.
         self.wal.state.lock().vote = Some(*vote);
-        Ok(())
+        self.wal.write(kind::VOTE, record::encode(&record::StoredVote::from(*vote))).await
     }
 
     /// Rides on the next record; see docs/formats/wal.md for what a start does without it.

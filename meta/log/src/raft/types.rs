@@ -1,6 +1,7 @@
 //! openraft's type parameters, chosen once; short names for what the other files use.
 
 use bytes::Bytes;
+use holdfast_objstore_proto::cluster::Term;
 use openraft::{BasicNode, EntryPayload, LogId, RaftTypeConfig, StoredMembership};
 use std::fmt;
 
@@ -56,4 +57,31 @@ impl RaftTypeConfig for Types {
 /// A log id from its parts.
 pub fn id(term: u64, leader: NodeId, index: u64) -> Id {
     LogId { leader_id: LeaderId { term, node_id: leader }, index }
+}
+
+pub fn term_of(leader: LeaderId) -> Term {
+    Term { number: leader.term, leader: leader.node_id }
+}
+
+pub fn leader_id(term: Term) -> LeaderId {
+    LeaderId { term: term.number, node_id: term.leader }
+}
+
+/// The vote of a candidate for `term`.
+pub fn candidate_vote(term: Term) -> Vote {
+    Vote::new(term.number, term.leader)
+}
+
+/// The vote of the elected leader of `term`.
+pub fn leader_vote(term: Term) -> Vote {
+    Vote { committed: true, ..candidate_vote(term) }
+}
+
+/// The part of a term that only a forced recovery raises.
+pub fn generation(term: Term) -> u64 {
+    term.number >> 32
+}
+
+pub fn command_bytes(entry: &RaftEntry) -> usize {
+    if let Payload::Normal(command) = &entry.payload { command.bytes.len() } else { 0 }
 }

@@ -6,6 +6,10 @@
 //! What it leaves out: what Raft wants to store ([`super::store`]), which copies count ([`super::mirror::rules`]), and reading it back at start ([`super::recover`]).
 
 mod close;
+mod state;
+mod voter;
+
+pub use state::State;
 
 use super::health::Health;
 use super::layout::{self, Key};
@@ -14,9 +18,7 @@ use super::mirror::member::{Member, Record};
 use super::mirror::rules::{Command, Event, Rules};
 use super::mirror::set::{self, Epoch, Place, Set, Super};
 use super::mirror::start::Started;
-use super::record::{ENTRY_OVERHEAD, Purge, StoredEntry, StoredId, StoredVote, Tail};
-use super::types::{Id, Payload, RaftEntry, Types, Vote};
-use super::window::Window;
+use super::types::Types;
 use super::{Config, TIGHT_BYTES, mirror};
 use crate::metrics::Metrics;
 use crate::seam::{Devices, Kept, Mirror, StateMachine};
@@ -27,7 +29,7 @@ use holdfast_objstore_base::units::block_up;
 use holdfast_objstore_osd::log;
 use openraft::storage::IOFlushed;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -49,34 +51,6 @@ impl Done {
             Done::Nobody => {}
         }
     }
-}
-
-#[derive(Default)]
-pub struct State {
-    pub window: Window,
-    pub vote: Option<Vote>,
-    pub committed: Option<Id>,
-    /// The newest stamp; none goes below it.
-    pub now_ns: i64,
-    /// Bytes written since the newest checkpoint began.
-    pub bytes: u64,
-    /// The number of the newest record.
-    pub number: u64,
-    /// The state needs the bytes of entries from this one on, purged or not.
-    pub hold: Option<u64>,
-    /// Purged entries from there on, up to the purge point.
-    held: VecDeque<RaftEntry>,
-    /// Bytes written since this log was opened or made anew, those it was read back from too.
-    written: u64,
-    /// Where entries lie among them: the highest index of a record, and the bytes before it.
-    starts: VecDeque<(u64, u64)>,
-    /// Entries from here on were more than the log has room for, and are not kept.
-    abandoned: Option<u64>,
-    /// While it is read back: entries that were written again, with the bytes of their records; they count once [`record::Renewed`](super::record::Renewed) follows.
-    pub again: Vec<(u64, Vec<StoredEntry>)>,
-    /// Who waits for records, from number `first_pending` on.
-    pending: VecDeque<Done>,
-    first_pending: u64,
 }
 
 /// A copy that is being filled may stand still for so many times as long as another may be behind.
@@ -137,6 +111,11 @@ pub struct Wal {
     closed_at: AtomicU64,
     /// What may be given back.
     spent: Mutex<Spent>,
+    /// The log belongs to a networked group.
+    pub networked: bool,
+    /// Notified when records become durable.
+    flushed: Notify,
+    wanted: Mutex<voter::Wanted>,
 }
 
 /// The index of a purge, and each copy's life below which segments may go.
@@ -170,6 +149,7 @@ impl Wal {
         config: &Config,
         health: Arc<Health>,
         clock: Arc<dyn Clock>,
+        only: Option<Place>,
     ) -> Arc<Self> {
         let Started { members, mut state, set, id, promised, out, notes } = started;
         state.first_pending = state.number + 1;
@@ -211,107 +191,13 @@ impl Wal {
             closed: AtomicBool::new(false),
             closed_at: AtomicU64::new(0),
             spent: Mutex::default(),
+            networked: config.group.is_some(),
+            flushed: Notify::new(),
+            wanted: Mutex::new(voter::Wanted { offered: Vec::new(), only }),
         });
         wal.want(wanted);
         wal.count_copies();
         wal
-    }
-}
-
-impl State {
-    /// Drops everything up to `upto` but for what is held for its bytes.
-    pub fn purge(&mut self, upto: Id) {
-        if let Some(hold) = self.hold {
-            self.held.extend(self.window.range(hold..=upto.index));
-        }
-        self.window.purge(upto);
-    }
-
-    /// A record takes so many bytes; `index_max`: the highest entry in it.
-    pub fn wrote(&mut self, index_max: u64, bytes: u64) {
-        if index_max > self.starts.back().map_or(0, |s| s.0) {
-            self.starts.push_back((index_max, self.written));
-        }
-        self.written += bytes;
-    }
-
-    /// Bytes written since an entry, its own record among them.
-    fn bytes_since(&self, index: u64) -> u64 {
-        let at = self.starts.partition_point(|(i, _)| *i < index);
-        self.starts.get(at).map_or(0, |(_, before)| self.written - before)
-    }
-
-    /// What is to be held for those two, where entries from `keep` on may take `bytes_max`.
-    fn held_for(&mut self, hold: Option<u64>, keep: Option<u64>, bytes_max: u64) -> Option<u64> {
-        let Some(from) = keep else {
-            self.starts.clear();
-            return hold;
-        };
-        while self.starts.front().is_some_and(|s| s.0 < from) {
-            self.starts.pop_front();
-        }
-        if self.abandoned != Some(from) && self.bytes_since(from) > bytes_max {
-            tracing::warn!(from, bytes_max, "the metadata log has no room for all that the snapshot in the pool needs");
-            self.abandoned = Some(from);
-        }
-        if self.abandoned == Some(from) { hold } else { Some(hold.map_or(from, |h| h.min(from))) }
-    }
-
-    /// Forgets where entries lie and what was written before: they are written again.
-    pub fn moved(&mut self) {
-        self.starts.clear();
-        self.bytes = 0;
-    }
-
-    /// About what the entries that are needed take on a device.
-    pub fn needed_bytes(&self) -> u64 {
-        let bytes = |e: &RaftEntry| if let Payload::Normal(c) = &e.payload { c.bytes.len() as u64 } else { 0 };
-        let entries = self.held.iter().chain(self.window.iter());
-        entries.map(|e| bytes(e) + ENTRY_OVERHEAD as u64).sum()
-    }
-
-    /// Index of the oldest entry from which on all are here.
-    fn first(&self) -> u64 {
-        self.held.front().map_or_else(|| self.window.first_index(), |e| e.log_id.index)
-    }
-
-    /// Takes back purged entries for a state that ends before the purge point: one that was rebuilt from a snapshot. Whether they are all here,
-    /// and follow what the state has.
-    pub fn rewind(&mut self, applied: Option<Id>) -> bool {
-        let Some(purged) = self.window.purged().filter(|p| applied < Some(*p)) else { return false };
-        let from = applied.map_or(0, |a| a.index + 1);
-        let other = |e: &RaftEntry| applied.is_some_and(|a| e.log_id.index == a.index && e.log_id != a);
-        let Some(at) = self.held.iter().position(|e| e.log_id.index == from) else { return false };
-        let follows = self.held.iter().skip(at).zip(from..).all(|(e, index)| e.log_id.index == index);
-        if !follows || self.held.back().map(|e| e.log_id) != Some(purged) || self.held.iter().any(other) {
-            return false;
-        }
-        let back = self.held.split_off(at);
-        self.window.take_back(applied, back.into_iter());
-        self.committed = self.committed.max(Some(purged));
-        true
-    }
-
-    fn set_hold(&mut self, from: Option<u64>) {
-        self.hold = from;
-        let freed = self.held.iter().take_while(|e| from.is_none_or(|from| e.log_id.index < from)).count();
-        self.held.drain(..freed);
-    }
-
-    /// Purged entries whose bytes the state still needs; they end at the purge point.
-    pub fn held(&self) -> impl Iterator<Item = &RaftEntry> {
-        self.held.iter()
-    }
-
-    /// Begins the log anew right behind what a state holds; answers the record that says so, which goes behind one that voids all entries.
-    pub fn begin_behind(&mut self, tail: &Tail) -> Purge {
-        let StoredId { term, leader, .. } = tail.applied;
-        self.window = Window::default();
-        self.held.clear();
-        let vote = StoredVote { term, node: leader, committed: true };
-        self.window.purge(tail.applied.into());
-        (self.vote, self.committed) = (Some(vote.into()), Some(tail.applied.into()));
-        Purge { upto: tail.applied, vote: Some(vote), committed: Some(tail.applied), now_ns: tail.now_ns }
     }
 }
 
@@ -366,6 +252,9 @@ impl Wal {
     pub fn next(&self, s: &mut State, epoch: Epoch, kind: u8, body: Vec<u8>, about: About, done: Done) -> Record {
         s.number += 1;
         s.pending.push_back(done);
+        if about.entries > 0 {
+            s.pending_entries.push_back((s.number, about.index_max + 1 - about.entries));
+        }
         let append = layout::pack(kind, Key { epoch, number: s.number }, about.index_max, body);
         let record = Record { number: s.number, bytes: stored_bytes(&append), append, index_max: about.index_max };
         s.bytes += record.bytes;
@@ -457,7 +346,12 @@ impl Wal {
     }
 
     /// From now on these devices are to be known.
-    fn want(self: &Arc<Self>, wanted: Vec<Place>) {
+    fn want(self: &Arc<Self>, offered: Vec<Place>) {
+        let wanted = {
+            let mut wanted = self.wanted.lock();
+            wanted.offered.clone_from(&offered);
+            wanted.only.map_or(offered, |place| vec![place])
+        };
         let several = wanted.len() > 1 || self.mirrors.rules.lock().set().known.len() > 1;
         if several && !self.mirrors.several.swap(true, Ordering::Relaxed) {
             tokio::spawn(Self::watch_lag(Arc::downgrade(self)));
@@ -566,9 +460,12 @@ impl Wal {
             let mut s = self.state.lock();
             let n = (upto + 1).saturating_sub(s.first_pending).min(s.pending.len() as u64);
             s.first_pending += n;
+            let durable = s.pending_entries.partition_point(|(number, _)| *number <= upto);
+            s.pending_entries.drain(..durable);
             s.pending.drain(..n as usize).collect()
         };
         over.into_iter().for_each(|done| done.call(Ok(())));
+        self.flushed.notify_waiters();
     }
 
     /// Makes a set durable on a quorum of the devices that store it.

@@ -85,7 +85,7 @@ impl Window {
         self.entries.front().is_none_or(|e| e.log_id.index == self.purged.map_or(0, |p| p.index + 1))
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &RaftEntry> {
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = &RaftEntry> {
         self.entries.iter()
     }
 

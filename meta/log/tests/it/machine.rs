@@ -1,7 +1,7 @@
 //! A state machine that remembers everything it was told, and the pieces to open logs with it.
 
 use bytes::Bytes;
-use holdfast_meta_log::{Entry, Error, Result, StateMachine, raft};
+use holdfast_meta_log::{Entry, Error, ImageSink, ImageSource, Result, StateMachine, raft};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_osd::log::Blocking;
@@ -12,19 +12,20 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-#[derive(Default, Clone)]
+#[derive(Default, Clone, serde::Serialize, serde::Deserialize)]
 pub struct Kept {
     pub index: u64,
     pub tail: Option<Bytes>,
     pub entries: Vec<(u64, i64, Bytes)>,
     /// Indexes of commands that begin with `keep`, since the last command `free`: their bytes are needed.
     pub held: BTreeSet<u64>,
+    pub installed: Option<u64>,
 }
 
 /// The state. What `stable` holds survives any end of the process.
 pub struct Machine {
     pub stable: Arc<Mutex<Kept>>,
-    live: Mutex<Kept>,
+    pub live: Mutex<Kept>,
     pub fail_apply: AtomicBool,
     pub fail_checkpoint: AtomicBool,
     /// Permits for checkpoints; closed means unlimited.
@@ -76,7 +77,52 @@ pub fn reply(index: u64, command: &[u8]) -> Bytes {
     r.into()
 }
 
+struct Source(Bytes);
+
+impl ImageSource for Source {
+    fn next(&mut self) -> BoxFuture<'_, Result<Option<Bytes>>> {
+        Box::pin(async { Ok((!self.0.is_empty()).then(|| self.0.split_to(self.0.len().min(512)))) })
+    }
+}
+
+struct Sink(Arc<Machine>, Vec<u8>);
+
+impl ImageSink for Sink {
+    fn write(&mut self, chunk: Bytes) -> BoxFuture<'_, Result<()>> {
+        self.1.extend_from_slice(&chunk);
+        Box::pin(async { Ok(()) })
+    }
+
+    fn tail(&self) -> Option<Bytes> {
+        postcard::from_bytes::<Kept>(&self.1).ok()?.tail
+    }
+
+    fn install(self: Box<Self>) -> BoxFuture<'static, Result<()>> {
+        let mut kept: Kept = postcard::from_bytes(&self.1).unwrap();
+        kept.installed = Some(kept.index);
+        *self.0.stable.lock() = kept.clone();
+        *self.0.live.lock() = kept;
+        // Leaves time for a crash before the log hears of the installation.
+        Box::pin(async {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            Ok(())
+        })
+    }
+}
+
 impl StateMachine for Machine {
+    fn export(self: Arc<Self>) -> BoxFuture<'static, Result<Box<dyn ImageSource>>> {
+        Box::pin(async move { Ok(Box::new(Source(postcard::to_stdvec(&self.live()).unwrap().into())) as _) })
+    }
+
+    fn import(self: Arc<Self>) -> BoxFuture<'static, Result<Box<dyn ImageSink>>> {
+        Box::pin(async { Ok(Box::new(Sink(self, Vec::new())) as _) })
+    }
+
+    fn installed(&self) -> Option<u64> {
+        self.live.lock().installed
+    }
+
     fn apply(&self, entries: &[Entry], tail: Bytes) -> Result<Vec<Bytes>> {
         if self.fail_apply.load(Ordering::SeqCst) {
             return Err(Error::Failed("told to fail".into()));

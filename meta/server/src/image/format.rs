@@ -190,6 +190,11 @@ impl<R: Read> Reader<R> {
         &self.head
     }
 
+    /// Reads the following blocks from another source.
+    pub(super) fn continue_with(&mut self, from: R) {
+        self.from = from;
+    }
+
     /// Rows read so far.
     pub fn rows(&self) -> u64 {
         self.rows

@@ -158,7 +158,7 @@ pub async fn restore<R: Read>(
         state.update(|kv| raise_incarnation(kv, incarnation_at(clock.wall_ns().max(head.wall_ns)).max(above.saturating_add(1))))?;
     state.checkpoint().await?;
     let wal = superblock::wal_path(dir);
-    let mut log = raft::Config { create: true, ..log };
+    let mut log = raft::Config { create: true, group: None, ..log };
     log.mirrors.behind_state = true;
     let log = raft::open(disk.clone(), vec![wal], log, clock, state.clone()).await?;
     // Small writes that no pack has go into the new log, where the state looks for them.

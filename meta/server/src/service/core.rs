@@ -65,7 +65,7 @@ fn log_error(e: LogError) -> MetaError {
             None => "the metadata group has no leader".into(),
         }),
         LogError::Failed(why) => MetaError::Failed(why),
-        LogError::StateBehind { .. } => MetaError::Failed(e.to_string()),
+        _ => MetaError::Failed(e.to_string()),
     }
 }
 

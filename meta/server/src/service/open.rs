@@ -11,7 +11,7 @@ use super::work::{Known, PackStore, SnapshotStore, StripeReaper, Work};
 use super::{Service, SnapshotStatus};
 use crate::ballast::{Ballast, Cushioned};
 use crate::config::Config;
-use crate::image::{Export, Head, Rows, incarnation_at};
+use crate::image::{Export, incarnation_at};
 use crate::metrics::Metrics;
 use crate::state::{State, Store};
 use crate::superblock::{self, ClusterId, Found};
@@ -26,10 +26,9 @@ use holdfast_objstore_base::disk::{Disk, DiskError, Open};
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_base::real::RealClock;
 use holdfast_objstore_base::units::BLOCK;
-use holdfast_objstore_proto::meta::{Command, Inline, MetaError};
-use holdfast_objstore_proto::{Code, StripeId};
+use holdfast_objstore_proto::Code;
+use holdfast_objstore_proto::meta::{Command, MetaError};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -72,9 +71,6 @@ impl OpenError {
     }
 }
 
-/// Moments tried for an image before it is given up.
-const EXPORT_ATTEMPTS: usize = 20;
-
 /// How often a start looks whether the log leads.
 const LEAD_LOOK: Duration = Duration::from_millis(2);
 
@@ -91,6 +87,7 @@ impl Service {
             Found::Ready(id) if cluster.is_none_or(|c| c == id) => id,
             other => return Err(OpenError::Refused(format!("{} {}", dir.display(), other.fault()))),
         };
+        crate::format::reset_if_superseded(&disk, &dir, &log).await.map_err(|e| OpenError::Refused(e.to_string()))?;
         let metrics = Metrics::default();
         let ballast = Ballast::open(disk.clone(), &dir, config.ballast_bytes).await?;
         let file = disk.open(&superblock::state_path(&dir), Open::Existing)?;
@@ -103,6 +100,9 @@ impl Service {
             None => (Store::open(Arc::new(Cushioned { file, ballast: ballast.clone() }), cache, blocking)?, None),
         };
         let state = State::open(store, config.state.clone(), metrics.clone())?;
+        if log.group.is_some() {
+            state.follow_level(config.level.clone())?;
+        }
         if let Some(snapshots) = &mut config.snapshots {
             state.begin_cover(snapshots)?;
         }
@@ -260,21 +260,7 @@ impl Service {
 
     /// Begins an image of all that is applied now. `cluster` names it.
     pub async fn export(&self, cluster: ClusterId) -> Result<Export, OpenError> {
-        let core = &self.core;
-        for _ in 0..EXPORT_ATTEMPTS {
-            let mut staged: BTreeMap<StripeId, Inline> = core.state.staged_all().into_iter().map(|i| (i.stripe, i)).collect();
-            let (mark, rows) = core.state.image().await?;
-            staged.extend(core.state.staged_all().into_iter().map(|i| (i.stripe, i)));
-            // What came after the one look and was packed before the other is not known: another moment is taken.
-            let listed = read::staged(&Rows(&rows))??;
-            let listed = core.state.without_lost(listed);
-            let bytes: Option<Vec<Inline>> = listed.iter().map(|id| staged.remove(id)).collect();
-            if let Some(bytes) = bytes {
-                let head = Head { cluster, applied: mark.applied, wall_ns: core.clock.wall_ns(), behind: None, tail: mark.tail };
-                return Ok(Export::new(head, rows, bytes));
-            }
-        }
-        Err(OpenError::Refused("small writes come and go too fast to catch one moment of them: try again".into()))
+        Ok(self.core.state.capture(cluster, self.core.clock.wall_ns()).await?)
     }
 
     /// Stops in order: ends sessions, stops background work, checkpoints, closes the log and the state.

@@ -15,4 +15,5 @@ mod restart;
 mod rig;
 mod snapshots;
 mod stress;
+mod transfer;
 mod work;

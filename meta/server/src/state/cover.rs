@@ -125,6 +125,12 @@ impl Cover {
         s.unknown = s.unknown.filter(|at| *at > applied);
     }
 
+    /// An installed image has replaced all rows, and the log before it.
+    pub(crate) fn replaced(&self, applied: u64) {
+        let mut s = self.0.lock();
+        (s.lost, s.taking, s.unknown) = (true, None, Some(applied));
+    }
+
     /// The snapshot begun last came to nothing.
     pub(crate) fn given_up(&self) {
         self.0.lock().taking = None;

@@ -5,7 +5,7 @@
 
 use super::overlay::Overlay;
 use super::pace::Pace;
-use super::store::Mark;
+use super::store::{Mark, Store};
 use super::{State, backend};
 use futures::FutureExt;
 use holdfast_meta_core::StateError;
@@ -22,16 +22,36 @@ pub(super) struct Job {
     pub generation: u64,
 }
 
+/// One item in the worker's queue.
+pub(super) enum Work {
+    Fold(Job),
+    /// Any other use of the file. It is skipped once the state has failed.
+    Call(Box<dyn FnOnce(&State, &Store) -> Result<(), StateError> + Send>),
+}
+
+impl Work {
+    async fn run(self, state: &State, on: On) -> Result<(), StateError> {
+        match self {
+            Work::Fold(job) => state.fold(job, on).await,
+            Work::Call(call) => {
+                state.check()?;
+                Pace::end();
+                call(state, state.store.as_ref().expect("only a state with a file has a worker"))
+            }
+        }
+    }
+}
+
 /// The way to the worker.
 pub(super) struct Folder {
-    jobs: Mutex<Option<mpsc::UnboundedSender<Job>>>,
+    jobs: Mutex<Option<mpsc::UnboundedSender<Work>>>,
     /// Its other end goes with the worker.
     worker: watch::Receiver<()>,
 }
 
 /// What the worker runs on.
 pub(super) struct Jobs {
-    jobs: mpsc::UnboundedReceiver<Job>,
+    jobs: mpsc::UnboundedReceiver<Work>,
     _worker: watch::Sender<()>,
 }
 
@@ -43,7 +63,7 @@ impl Folder {
     }
 
     /// Whether the worker will do it.
-    pub(super) fn send(&self, job: Job) -> bool {
+    pub(super) fn send(&self, job: Work) -> bool {
         self.jobs.lock().as_ref().is_some_and(|j| j.send(job).is_ok())
     }
 
@@ -76,7 +96,7 @@ fn on_thread(state: Weak<State>, mut jobs: Jobs) {
     while let Some(job) = jobs.jobs.blocking_recv() {
         let Some(state) = state.upgrade() else { return };
         // On a thread of its own a fold blocks and never waits.
-        if let Some(Err(e)) = state.fold(job, On::Thread).now_or_never() {
+        if let Some(Err(e)) = job.run(&state, On::Thread).now_or_never() {
             state.fail(&e);
         }
     }
@@ -85,7 +105,7 @@ fn on_thread(state: Weak<State>, mut jobs: Jobs) {
 async fn on_task(state: Weak<State>, mut jobs: Jobs) {
     while let Some(job) = jobs.jobs.recv().await {
         let Some(state) = state.upgrade() else { return };
-        if let Err(e) = state.fold(job, On::Task).await {
+        if let Err(e) = job.run(&state, On::Task).await {
             state.fail(&e);
         }
     }

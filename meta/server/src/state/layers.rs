@@ -7,10 +7,11 @@
 use super::gaps::{self, Gaps};
 use super::overlay::{Overlay, Rows};
 use super::staging::Staging;
-use super::store::{Mark, Snapshot, SnapshotRange};
+use super::store::{Mark, Snapshot, SnapshotRange, Store};
+use super::transfer::Capture;
 use bytes::Bytes;
 use holdfast_meta_core::read::{self, Gathered, PackBounds, StagedBytes};
-use holdfast_meta_core::{Kv, KvRead, StateError};
+use holdfast_meta_core::{Kv, KvRead, StateError, initialise};
 use holdfast_objstore_proto::StripeId;
 use holdfast_objstore_proto::meta::MetaResult;
 use parking_lot::Mutex;
@@ -34,6 +35,11 @@ pub(crate) struct Layers {
     gaps: Mutex<Gaps>,
     /// Deleted rows that scans walked over.
     pub(super) hidden: Counter,
+    /// The index of the last installed image.
+    pub(super) installed: Option<u64>,
+    /// The file still holds that image's inline bytes.
+    pub(super) has_installed_inline: bool,
+    pub(super) captures: Vec<Capture>,
 }
 
 /// Deleted rows that follow one another.
@@ -45,6 +51,22 @@ struct Hidden<'a> {
 }
 
 impl Layers {
+    /// The newest commit of `store`.
+    pub(super) fn load(store: &Store) -> Result<Self, StateError> {
+        let (mut layers, mut installed) = (Self::default(), None);
+        if let Some(mark) = store.mark()? {
+            (layers.mark, layers.durable, installed) = (mark, store.snapshot()?, store.installed()?);
+        }
+        // Looks at the rows' version; in a fresh state it makes the same rows every time, until a first checkpoint keeps them.
+        initialise(&mut layers)?;
+        layers.staging = Staging::listed(read::staged(&layers)?.map_err(|e| StateError(e.to_string()))?);
+        if let Some((index, inline)) = installed {
+            (layers.installed, layers.has_installed_inline) = (Some(index), !inline.is_empty());
+            layers.staging.installed(index, inline);
+        }
+        Ok(layers)
+    }
+
     /// Inline bytes of a stripe that is staged.
     pub(crate) fn staged(&self, id: StripeId) -> Option<StagedBytes> {
         match self.staging.get(id) {

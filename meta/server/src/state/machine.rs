@@ -8,11 +8,13 @@
 //! What it leaves out: what commands do (`meta/core`).
 
 use super::State;
+use crate::image::stream;
 use bytes::Bytes;
 use holdfast_meta_core::StateError;
-use holdfast_meta_log::{Entry, Error, Fill, Result, StateMachine};
+use holdfast_meta_log::{Entry, Error, Fill, ImageSink, ImageSource, Result, StateMachine};
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_proto::meta::{Reply, Request};
+use holdfast_objstore_proto::meta::{Command, Reply, Request};
+use std::sync::Arc;
 
 /// Version of both encodings.
 const VERSION: u8 = 1;
@@ -56,6 +58,9 @@ impl StateMachine for State {
                     decode(&e.command).map_err(|why| StateError(format!("command {} cannot be decoded: {why}", e.index)))?;
                 self.watches.look(layers, &request)?;
                 let (reply, effects) = holdfast_meta_core::apply_with(layers, e.index, e.now_ns, &request)?;
+                if matches!(request.command, Command::RaiseFormatLevel { .. }) {
+                    self.publish_level(layers)?;
+                }
                 sparse |= effects.sparse;
                 layers.staging.applied(e.index, e.command.len(), effects);
                 replies.push(encode(&reply).map_err(|why| StateError(format!("reply {} cannot be encoded: {why}", e.index)))?);
@@ -95,6 +100,18 @@ impl StateMachine for State {
         Ok(())
     }
 
+    fn export(self: Arc<Self>) -> BoxFuture<'static, Result<Box<dyn ImageSource>>> {
+        Box::pin(stream::source(self))
+    }
+
+    fn import(self: Arc<Self>) -> BoxFuture<'static, Result<Box<dyn ImageSink>>> {
+        Box::pin(stream::sink(self))
+    }
+
+    fn installed(&self) -> Option<u64> {
+        self.layers.read().installed
+    }
+
     fn pace_by(&self, fill: Fill) {
         State::pace_by(self, fill);
     }
@@ -108,7 +125,7 @@ impl StateMachine for State {
 mod tests {
     use super::*;
     use holdfast_objstore_base::sim::Rng;
-    use holdfast_objstore_proto::meta::{Command, ObjectInfo};
+    use holdfast_objstore_proto::meta::ObjectInfo;
     use holdfast_objstore_proto::{BucketId, SessionEpoch, SessionId};
 
     #[test]

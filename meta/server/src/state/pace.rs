@@ -106,6 +106,11 @@ impl Pace {
         PIECE.set(Some((Instant::now(), 0)));
     }
 
+    /// Writes on this thread are no longer paced.
+    pub fn end() {
+        PIECE.set(None);
+    }
+
     /// Notes a write; on a thread that folds it sleeps when the piece is full.
     pub fn wrote(&self, bytes: usize) {
         let Some((since, before)) = PIECE.get() else { return };

@@ -121,6 +121,21 @@ impl Staging {
         }
     }
 
+    /// Takes the bytes of an image that was installed at `index`. The sender had lost any that the image lists and lacks.
+    pub(crate) fn installed(&mut self, index: u64, inline: Vec<Inline>) {
+        let mut bytes: BTreeMap<StripeId, Bytes> = inline.into_iter().map(|i| (i.stripe, i.data)).collect();
+        let covered: Vec<(u64, StripeId)> = self.order.iter().copied().take_while(|(staged_at, _)| *staged_at <= index).collect();
+        for (staged_at, id) in covered {
+            match bytes.remove(&id) {
+                Some(data) => self.put(id, staged_at, Some(data)),
+                None => {
+                    self.remove(id);
+                    self.lost.insert(id);
+                }
+            }
+        }
+    }
+
     /// Stripes whose bytes the log has not shown.
     pub(crate) fn lacking(&self) -> usize {
         self.stripes.values().filter(|k| k.data.is_none()).count()

@@ -3,6 +3,8 @@
 //! What always holds: rows, the index of the last command in them and the log's tail become durable in one commit.
 //! What it leaves out: what rows mean; when to commit.
 
+mod incoming;
+
 use super::backend::FileBackend;
 use super::coalesce::Coalescing;
 use super::guarded::{Guarded, guard};

@@ -56,6 +56,11 @@ impl Folders {
         self.get(place).map(|f| f.dir).unwrap_or_default()
     }
 
+    /// The place of `dir`, or the first place if `dir` is not listed.
+    pub fn place_of(&self, dir: &std::path::Path) -> Place {
+        self.all.read().iter().position(|f| f.dir == dir).unwrap_or(0) as Place
+    }
+
     pub fn all(&self) -> Vec<Folder> {
         self.all.read().clone()
     }

@@ -164,7 +164,7 @@ impl Member {
                 owner.lost(&member, e.to_string());
             }
         };
-        let mut work = Work(Box::pin(work), wal.is_mirrored());
+        let mut work = Work(Box::pin(work), wal.is_mirrored() || wal.networked);
         let before = self.log.last_seq();
         if Pin::new(&mut work).poll(&mut Context::from_waker(Waker::noop())).is_ready() {
             return None;

@@ -1,0 +1,276 @@
+//! A member of a networked Raft group.
+//!
+//! openraft orders and commits entries. Its own heartbeats wait for the disk, and its leases survive neither a restart nor a suspend.
+//! This module therefore does failure detection, pre-voting and read leases itself, on a runtime that never touches the disk.
+//!
+//! | file | job |
+//! |---|---|
+//! | `view` | promises, the read lease and election timing, without I/O |
+//! | `peers` | the shared view and the channels to other members |
+//! | `wire` | messages and their validation |
+//! | `handler` | serving requests |
+//! | `heartbeat`, `election` | the leader's and the follower's timers |
+//! | `transfer` | sending and receiving images |
+//! | `membership` | changing the members |
+//! | `upkeep` | following openraft, trimming the log, watching the local disk |
+
+mod election;
+mod handler;
+mod heartbeat;
+mod membership;
+pub(super) mod peers;
+pub(super) mod transfer;
+mod upkeep;
+pub(super) mod view;
+pub(super) mod wire;
+
+use super::types::{Command, leader_id};
+use super::{COMMAND_BYTES_MAX, Config, RaftLog, mirror};
+use crate::{Devices, Error, Kept, Leadership, Member, MemberChange, MetaLog, Mirror, Result};
+use bytes::Bytes;
+use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_proto::cluster::Term;
+use holdfast_objstore_rpc::{Network, Service};
+use openraft::errors::ClientWriteError;
+use openraft::impls::ProgressResponder;
+use peers::Peers;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use tokio::runtime::Handle;
+use tokio::sync::{Mutex, Semaphore};
+
+/// Append requests that may wait for the local disk at once.
+const APPENDS_MAX: usize = 32;
+const SUPERSEDED: &str = "the cluster was recovered from another node: restart this node to replace its outdated copy of the metadata";
+
+/// What a log needs to join a networked group.
+#[derive(Clone)]
+pub struct Group {
+    pub network: Arc<dyn Network>,
+    /// Runs heartbeats, elections and the request handler. The WAL and the state machine stay on the runtime that opens the log.
+    pub heartbeats: Handle,
+    /// Whether the state machine's device is out of space. Called ten times a second on the runtime that opens the log.
+    pub state_tight: Arc<dyn Fn() -> bool + Send + Sync>,
+}
+
+impl Group {
+    /// Runs everything on the current runtime.
+    pub fn new(network: Arc<dyn Network>) -> Self {
+        Self { network, heartbeats: Handle::current(), state_tight: Arc::new(|| false) }
+    }
+}
+
+/// The file that marks the log in `dir` as older than a forced recovery. Such a member must be emptied before it can rejoin.
+pub fn superseded_marker(dir: &Path) -> PathBuf {
+    dir.with_extension("superseded")
+}
+
+/// The state that the member's tasks share.
+struct Local {
+    log: Arc<RaftLog>,
+    peers: Arc<Peers>,
+    /// The runtime of the WAL and the state machine.
+    runtime: Handle,
+    /// The WAL directory beside the state.
+    home: PathBuf,
+    appends: Semaphore,
+    incoming: Mutex<transfer::Incoming>,
+    /// Held during a membership change.
+    changing: Mutex<()>,
+}
+
+/// The owner's handle. Dropping it stops the member.
+struct GroupLog(Arc<Local>);
+
+pub(super) fn start(log: Arc<RaftLog>, peers: Arc<Peers>, home: PathBuf, config: &Config) -> Arc<dyn MetaLog> {
+    let Group { network, heartbeats, .. } = peers.group.clone();
+    let appends = Semaphore::new(APPENDS_MAX);
+    let local =
+        Arc::new(Local { log, peers, runtime: Handle::current(), home, appends, incoming: Mutex::default(), changing: Mutex::default() });
+    local.spawn(&local.runtime, local.clone().follow_raft());
+    local.spawn(&local.runtime, local.clone().watch_storage());
+    local.spawn(&heartbeats, local.clone().send_heartbeats());
+    local.spawn(&heartbeats, local.clone().run_elections(config.id as u64 ^ config.node.rotate_left(32)));
+    let watched = local.clone();
+    heartbeats.spawn(async move {
+        watched.log.ended().await;
+        watched.resign(None, "the log has stopped").await;
+        watched.publish_stop();
+    });
+    let _entered = heartbeats.enter();
+    network.serve(Service::Raft, Arc::new(handler::RaftHandler(Arc::downgrade(&local))));
+    Arc::new(GroupLog(local))
+}
+
+impl Local {
+    /// Runs `task` until it ends or the log stops.
+    fn spawn(&self, runtime: &Handle, task: impl Future<Output = ()> + Send + 'static) {
+        let log = self.log.clone();
+        runtime.spawn(async move {
+            tokio::select! {
+                biased;
+                () = log.ended() => {}
+                () = task => {}
+            }
+        });
+    }
+
+    fn publish_stop(&self) {
+        self.peers.update(|view, _| view.stopped = self.log.health.failure().map(String::from));
+    }
+
+    fn not_leader(&self) -> Error {
+        let other = self.peers.leadership.get().leader.filter(|(node, _)| node.0 != self.peers.node);
+        Error::NotLeader { leader: other.map(|(_, address)| address) }
+    }
+
+    fn term(&self) -> Result<Term> {
+        if self.log.health.failure().is_some() {
+            return Err(self.log.health.failed());
+        }
+        self.peers.read(|view, _| view.leading()).ok_or_else(|| self.not_leader())
+    }
+
+    /// The result of `work`, or `None` if the term ends first.
+    async fn during<T>(&self, term: Term, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            done = work => Some(done),
+            () = self.peers.leadership.until(|now| (now.leading != Some(term)).then_some(())) => None,
+        }
+    }
+
+    async fn propose(&self, term: Term, bytes: Bytes) -> Result<Bytes> {
+        if bytes.len() > COMMAND_BYTES_MAX {
+            return Err(Error::Refused(format!("a command of {} bytes; the largest is {COMMAND_BYTES_MAX}", bytes.len())));
+        }
+        let admission = async {
+            let permit = self.log.in_flight.acquire().await.ok()?;
+            self.log.room().await.ok().map(|()| permit)
+        };
+        let permit = self.during(term, admission).await.flatten();
+        if permit.is_none() || !self.peers.read(|view, _| view.accepts_proposals(term)) {
+            // Callers may rely on the term being over when they see this error.
+            self.during(term, std::future::pending::<()>()).await;
+            return Err(self.not_leader());
+        }
+        self.log.wal.metrics.proposals.inc();
+        let (responder, reply) = ProgressResponder::complete_only();
+        let write = async {
+            self.log.raft.write(Command { now_ns: 0, bytes }).with_leader(leader_id(term)).responder(responder).await.ok()?;
+            reply.await.ok()
+        };
+        match self.during(term, write).await.flatten() {
+            Some(Ok(done)) => Ok(done.data),
+            Some(Err(ClientWriteError::ForwardToLeader(_))) => Err(self.not_leader()),
+            Some(Err(_)) | None => Err(Error::OutcomeUnknown),
+        }
+    }
+}
+
+impl MetaLog for GroupLog {
+    fn propose(&self, command: Bytes) -> BoxFuture<'_, Result<Bytes>> {
+        Box::pin(async { self.0.propose(self.0.term()?, command).await })
+    }
+
+    fn propose_in(&self, term: Term, command: Bytes) -> BoxFuture<'_, Result<Bytes>> {
+        Box::pin(self.0.propose(term, command))
+    }
+
+    fn may_read(&self) -> Result<()> {
+        self.may_read_in(self.0.term()?)
+    }
+
+    fn may_read_in(&self, term: Term) -> Result<()> {
+        match self.0.peers.read(|view, now| (view.leading() == Some(term)).then(|| view.has_lease(now))) {
+            Some(true) => Ok(()),
+            Some(false) => Err(Error::Unconfirmed),
+            None => Err(self.0.not_leader()),
+        }
+    }
+
+    fn confirm(&self, term: Term) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            loop {
+                let updated = self.0.peers.updated.notified();
+                match self.may_read_in(term) {
+                    Err(Error::Unconfirmed) => updated.await,
+                    result => return result,
+                }
+            }
+        })
+    }
+
+    fn leadership(&self) -> Leadership {
+        self.0.peers.leadership.get()
+    }
+
+    fn leadership_change(&self, seen: Leadership) -> BoxFuture<'_, Leadership> {
+        Box::pin(self.0.peers.leadership.until(move |now| (*now != seen).then(|| now.clone())))
+    }
+
+    fn members(&self) -> Vec<Member> {
+        self.0.members()
+    }
+
+    fn change_members(&self, term: Term, change: MemberChange) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move { self.0.during(term, self.0.change_members(term, change)).await.unwrap_or(Err(Error::OutcomeUnknown)) })
+    }
+
+    fn hand_over(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            if self.0.successor().is_some() {
+                // A task of its own, because a cancelled handover would leave the term closed to proposals.
+                let _ = self.0.peers.group.heartbeats.spawn(self.0.clone().hand_over("a handover was requested")).await;
+            }
+        })
+    }
+
+    fn applied(&self) -> u64 {
+        self.0.log.applied()
+    }
+
+    fn mirrors(&self) -> Vec<Mirror> {
+        self.0.log.mirrors()
+    }
+
+    fn devices(&self, now: Devices) -> BoxFuture<'_, Vec<PathBuf>> {
+        self.0.log.devices(now)
+    }
+
+    fn reached(&self) -> Option<mirror::Reached> {
+        self.0.log.reached()
+    }
+
+    fn notes(&self) -> Vec<String> {
+        let superseded = self.0.peers.read(|view, _| view.superseded).then(|| SUPERSEDED.to_string());
+        self.0.log.notes().into_iter().chain(superseded).collect()
+    }
+
+    fn tight(&self) -> bool {
+        self.0.log.tight() || self.0.peers.read(|view, now| view.quorum_is_tight(now))
+    }
+
+    fn kept(&self) -> Kept {
+        self.0.log.kept()
+    }
+
+    fn shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            self.0.peers.update(|view, _| view.stopping = true);
+            self.0.clone().hand_over("this node is stopping").await;
+            self.0.log.health.stop();
+            self.0.publish_stop();
+            self.0.log.close().await;
+            drop(self.0.log.shared.replacing.lock().await);
+            *self.0.incoming.lock().await = transfer::Incoming::default();
+        })
+    }
+}
+
+impl Drop for GroupLog {
+    fn drop(&mut self) {
+        self.0.log.health.stop();
+        self.0.log.wal.grown.notify_one();
+    }
+}

@@ -1,0 +1,107 @@
+//! Serving the requests of other members. Heartbeats, releases and pre-votes are answered from memory.
+
+use super::Local;
+use super::wire::{Envelope, Reply, Request};
+use crate::raft::record::{self, StoredEntry, StoredId};
+use crate::raft::types::{Id, Types, candidate_vote, leader_vote, term_of};
+use bytes::Bytes;
+use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_proto::cluster::Term;
+use holdfast_objstore_rpc::{Error, Handler, Message, Peer};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
+use std::sync::{Arc, Weak};
+
+pub(super) struct RaftHandler(pub Weak<Local>);
+
+pub(super) fn stopped() -> Error {
+    Error::OutcomeUnknown("the metadata log has stopped".into())
+}
+
+impl Handler for RaftHandler {
+    fn handle(&self, peer: Peer, request: Message) -> BoxFuture<'_, Result<Message, Error>> {
+        Box::pin(async move {
+            let local = self.0.upgrade().filter(|local| local.log.health.failure().is_none()).ok_or_else(stopped)?;
+            let sender = match peer {
+                Peer::Node(node) if node.0 != local.peers.node => node.0,
+                _ => return Err(Error::Refused("only other nodes may send Raft requests".into())),
+            };
+            let envelope = Envelope::decode(&request.head, sender).map_err(Error::Refused)?;
+            let reply = local.serve(sender, envelope, request.body).await?;
+            Ok(Message { head: record::encode(&reply).into(), body: Bytes::new() })
+        })
+    }
+}
+
+impl Local {
+    async fn serve(self: Arc<Self>, sender: u64, envelope: Envelope, body: Bytes) -> Result<Reply, Error> {
+        let Envelope { term, address, request } = envelope;
+        if !self.peers.update(|view, _| view.admit(sender, address, term, matches!(request, Request::Heartbeat))) {
+            return Err(Error::Refused("one of the two nodes holds metadata from before a forced recovery".into()));
+        }
+        match request {
+            Request::Heartbeat => Ok(self.peers.update(|view, now| view.heartbeat(term, now))),
+            Request::Release { successor } => {
+                self.peers.update(|view, now| view.release(term, successor, now));
+                Ok(Reply::Yes)
+            }
+            Request::PreVote { last } => {
+                let granted = last.map(Id::from) >= self.last_id() && self.peers.read(|view, now| view.may_vote(now));
+                Ok(if granted { Reply::Yes } else { Reply::No })
+            }
+            Request::Vote { last } => self.vote(term, last).await,
+            Request::Append { previous, committed, entries } => self.append(term, previous, committed, entries).await,
+            Request::Image { transfer, step } => {
+                let local = self.clone();
+                self.runtime.spawn(async move { local.receive(term, transfer, step, body).await }).await.map_err(|_| stopped())?
+            }
+        }
+    }
+
+    pub(super) fn last_id(&self) -> Option<Id> {
+        self.log.wal.state.lock().window.last()
+    }
+
+    async fn vote(&self, term: Term, last: Option<StoredId>) -> Result<Reply, Error> {
+        if !self.peers.update(|view, now| view.begin_vote(now)) {
+            return Ok(Reply::No);
+        }
+        let response = self.log.raft.vote(vote_request(term, last.map(Id::from))).await;
+        let granted = response.as_ref().is_ok_and(|r| r.vote_granted);
+        self.peers.update(|view, now| view.end_vote(granted.then_some(term), now));
+        Ok(match term_of(response.map_err(|_| stopped())?.vote.leader_id) {
+            _ if granted => Reply::Yes,
+            known if known > term => Reply::Higher(known),
+            _ => Reply::No,
+        })
+    }
+
+    pub(super) async fn append(
+        &self,
+        term: Term,
+        previous: Option<StoredId>,
+        committed: Option<StoredId>,
+        entries: Vec<StoredEntry>,
+    ) -> Result<Reply, Error> {
+        let _permit = self.appends.try_acquire().map_err(|_| Error::Unreachable("the metadata disk is busy".into()))?;
+        if !entries.is_empty() {
+            self.log.room().await.map_err(|_| stopped())?;
+        }
+        let request = AppendEntriesRequest {
+            vote: leader_vote(term),
+            prev_log_id: previous.map(Id::from),
+            leader_commit: committed.map(Id::from),
+            entries: entries.into_iter().map(StoredEntry::into_raft).collect::<Result<_, _>>().map_err(Error::Refused)?,
+        };
+        match self.log.raft.append_entries(request).await.map_err(|_| stopped())? {
+            AppendEntriesResponse::Success => Ok(Reply::Yes),
+            AppendEntriesResponse::Conflict => Ok(Reply::No),
+            AppendEntriesResponse::HigherVote(vote) => Ok(Reply::Higher(term_of(vote.leader_id))),
+            AppendEntriesResponse::PartialSuccess(_) => Err(Error::OutcomeUnknown("only some entries were stored".into())),
+        }
+    }
+}
+
+/// A request that bypasses openraft's lease. The view has already checked this member's promises.
+pub(super) fn vote_request(term: Term, last_log_id: Option<Id>) -> VoteRequest<Types> {
+    VoteRequest { vote: candidate_vote(term), last_log_id, leadership_transfer: true }
+}
