@@ -6,13 +6,14 @@ use crate::log::format::head::{HEAD_FIXED, Head, head_blocks};
 use crate::log::format::root::{ROOT_BYTES, Root};
 use crate::log::format::segment::{Header, State};
 use crate::log::format::{Location, Position};
-use crate::service::record::{self, KIND_DELETE, KIND_DROP, KIND_FENCE, KIND_SHARD};
+use crate::service::record::{self, KIND_DELETE, KIND_DROP, KIND_FENCE, KIND_SHARD, KIND_TERM};
 use crate::service::snapshot;
 use crate::service::superblock::{SUPERBLOCK_BYTES, Superblock};
 use bytes::Bytes;
 use holdfast_objstore_base::checksum::{crc32c, crc32c_parts};
 use holdfast_objstore_base::fuzzing::Target;
 use holdfast_objstore_base::units::BLOCK;
+use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::shard::{Hint, ShardHead, ShardKey};
 use holdfast_objstore_proto::{Code, Codec, InodeId, OsdId, SessionEpoch, SessionId, StripeId, StripeRange};
 
@@ -145,6 +146,7 @@ fn records() -> Vec<Vec<u8>> {
         of(KIND_DELETE, record::encode_delete(&[stripe, StripeId { counter: 10, ..stripe }])),
         of(KIND_DROP, record::encode_drop(&[shard().key, ShardKey { shard: 2, ..shard().key }])),
         of(KIND_FENCE, record::encode_fence(StripeRange { first: stripe, count: 77 })),
+        of(KIND_TERM, record::encode_term(Term { number: 5, leader: 2 })),
     ]
 }
 
@@ -169,6 +171,11 @@ fn one_record(bytes: &[u8]) {
         KIND_FENCE => {
             if let Ok(range) = record::decode_fence(meta) {
                 assert_eq!(record::decode_fence(&record::encode_fence(range)), Ok(range));
+            }
+        }
+        KIND_TERM => {
+            if let Ok(term) = record::decode_term(meta) {
+                assert_eq!(record::decode_term(&record::encode_term(term)), Ok(term));
             }
         }
         _ => {}

@@ -27,6 +27,7 @@ pub mod record;
 mod replay;
 pub(crate) mod snapshot;
 pub mod superblock;
+mod term;
 
 #[cfg(test)]
 mod tests;

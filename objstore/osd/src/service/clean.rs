@@ -19,11 +19,10 @@ use futures::future::join_all;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_proto::StripeId;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// Shards of the index looked at under one lock.
+/// Shards of the index examined between two yields.
 const PIECE: usize = 2048;
 /// Bytes copied in one step; between steps others run.
 const STEP_BYTES: u64 = 1 << 20;
@@ -343,25 +342,24 @@ impl Inner {
         Ok(())
     }
 
-    /// The live shards of some segments, by place. A look through the whole index, piece by piece.
+    /// The live shards of some segments, by place.
     async fn shards_of(&self, lives: &BTreeSet<u32>) -> Vec<(Key, Entry)> {
-        let (mut found, mut after) = (Vec::new(), None);
-        loop {
-            let mut seen = 0;
-            {
-                let st = self.state.lock();
-                let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-                for (key, entry) in st.index.shards.range((from, Bound::Unbounded)).take(PIECE) {
-                    (seen, after) = (seen + 1, Some(*key));
-                    if lives.contains(&entry.position.life) {
-                        found.push((*key, *entry));
-                    }
+        let groups: BTreeSet<Key> = {
+            let st = self.state.lock();
+            lives.iter().filter_map(|life| st.index.groups.get(life)).flatten().copied().collect()
+        };
+        let (mut found, mut seen) = (Vec::new(), 0);
+        for group in groups {
+            for (key, entry) in self.state.lock().index.shards.range(group..).take_while(|(key, _)| key.group() == group) {
+                seen += 1;
+                if lives.contains(&entry.position.life) {
+                    found.push((*key, *entry));
                 }
             }
-            if seen < PIECE {
-                break;
+            if seen >= PIECE {
+                seen = 0;
+                tokio::task::yield_now().await;
             }
-            tokio::task::yield_now().await;
         }
         found.sort_by_key(|(_, e)| e.position);
         found

@@ -1,6 +1,6 @@
 //! Telling what an OSD's folder holds, for `holdfast dump`.
 
-use super::record::{self, KIND_COPY, KIND_DELETE, KIND_DROP, KIND_FENCE, KIND_SHARD};
+use super::record::{self, KIND_COPY, KIND_DELETE, KIND_DROP, KIND_FENCE, KIND_SHARD, KIND_TERM};
 use super::snapshot;
 use super::superblock::{FILE, LOG_DIR, Superblock};
 use crate::log::{self, Describe};
@@ -62,6 +62,10 @@ impl Describe for Shards {
             KIND_FENCE => match record::decode_fence(meta) {
                 Ok(range) => line.named("fence").show("first", range.first).with("count", range.count),
                 Err(bad) => line.named("fence").bad(bad),
+            },
+            KIND_TERM => match record::decode_term(meta) {
+                Ok(term) => line.named("leader-term").with("term", term.number).with("leader", term.leader),
+                Err(bad) => line.named("leader-term").bad(bad),
             },
             other => line.with("kind", other).bad("a record of a kind that this program does not know"),
         })

@@ -13,6 +13,7 @@ use crate::log::format::head::head_blocks;
 use crate::log::{Location, Position};
 use crate::service::record::SHARD_META_BYTES;
 use holdfast_objstore_base::units::BLOCK;
+use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::shard::ShardKey;
 use holdfast_objstore_proto::{StripeId, StripeRange};
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +25,13 @@ pub(super) struct Key(pub [u8; 17]);
 impl Key {
     pub fn stripe(&self) -> StripeId {
         StripeId::from_bytes(*self.0.first_chunk().expect("seventeen bytes"))
+    }
+
+    /// The first key of its group of 1,024 consecutive stripe ids.
+    pub fn group(mut self) -> Key {
+        self.0[14] &= !3;
+        self.0[15..].fill(0);
+        self
     }
 
     /// The keys of all shards of a stripe.
@@ -96,6 +104,10 @@ pub(super) struct Index {
     pub live_bytes: u64,
     /// Refused ranges, by first id.
     pub fences: BTreeMap<StripeId, u64>,
+    /// The newest leader term. The default means that none was recorded.
+    pub term: Term,
+    /// For each segment, the key groups that may have shards in it. Cleaning searches only these.
+    pub groups: BTreeMap<u32, BTreeSet<Key>>,
 }
 
 impl Index {
@@ -107,6 +119,7 @@ impl Index {
         let bytes = entry.location().stored_bytes();
         self.lives.entry(entry.position.life).or_default().live_bytes += bytes;
         self.live_bytes += bytes;
+        self.groups.entry(entry.position.life).or_default().insert(key.group());
         if let Some(old) = self.shards.insert(key, entry) {
             self.took_away(entry.position, old);
         }
@@ -147,10 +160,21 @@ impl Index {
 
     /// A fence was recorded at `at`.
     pub fn fence(&mut self, range: StripeRange, at: Position) {
+        self.pin(at);
+        self.add_fence(range);
+    }
+
+    /// A leader term was recorded at `at`.
+    pub fn raise_term(&mut self, term: Term, at: Position) {
+        self.pin(at);
+        self.term = self.term.max(term);
+    }
+
+    /// Keeps the record at `at` until both checkpoints cover it.
+    fn pin(&mut self, at: Position) {
         let life = self.lives.entry(at.life).or_default();
         life.fence = true;
         life.last = life.last.max(Some(at));
-        self.add_fence(range);
     }
 
     pub fn add_fence(&mut self, range: StripeRange) {
@@ -190,6 +214,7 @@ impl Index {
     /// A segment was retired: nothing waits for it any more.
     pub fn retired(&mut self, life: u32) {
         self.lives.remove(&life);
+        self.groups.remove(&life);
         for l in self.lives.values_mut() {
             l.targets.remove(&life);
         }
@@ -214,7 +239,13 @@ impl Index {
     pub fn recount(&mut self) {
         self.live_bytes = 0;
         self.lives.values_mut().for_each(|l| l.live_bytes = 0);
-        for entry in self.shards.values() {
+        self.groups.clear();
+        let mut previous = None;
+        for (key, entry) in &self.shards {
+            let (life, group) = (entry.position.life, key.group());
+            if previous.replace((life, group)) != Some((life, group)) {
+                self.groups.entry(life).or_default().insert(group);
+            }
             let bytes = entry.location().stored_bytes();
             self.live_bytes += bytes;
             self.lives.entry(entry.position.life).or_default().live_bytes += bytes;
@@ -237,6 +268,20 @@ mod tests {
     }
     fn at(life: u32, block: u32) -> Position {
         Position { life, block }
+    }
+
+    #[test]
+    fn a_segment_lists_only_the_key_groups_of_its_shards() {
+        let mut i = Index::default();
+        for n in 0..5000 {
+            i.insert(key(n), entry(n as u32 / 1000, 2 + n as u32));
+        }
+        let groups = i.groups.clone();
+        assert_eq!(groups[&2].iter().map(|k| k.stripe().counter).collect::<Vec<_>>(), [1024, 2048]);
+        i.recount();
+        assert_eq!(i.groups, groups);
+        i.retired(2);
+        assert!(!i.groups.contains_key(&2));
     }
 
     #[test]

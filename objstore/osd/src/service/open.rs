@@ -105,6 +105,7 @@ impl Osd {
         metrics.faults.inc_by(recovery.faults.len() as u64);
         let start = Start { shards: index.shards.len(), recovery };
         let state = State {
+            durable_term: index.term,
             index,
             pending: HashMap::new(),
             moving: BTreeMap::new(),

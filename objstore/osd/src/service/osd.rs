@@ -6,7 +6,8 @@ use super::metrics::Metrics;
 use super::superblock::Superblock;
 use crate::log::{self, Log};
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_proto::shard::{Error, OsdSpace, Result, ShardHead, ShardKey, ShardPut, ShardRead, ShardService, Stamp};
+use holdfast_objstore_proto::cluster::Term;
+use holdfast_objstore_proto::shard::{Error, OsdRun, OsdSpace, Result, ShardHead, ShardKey, ShardPut, ShardRead, ShardService, Stamp};
 use holdfast_objstore_proto::{DeviceId, OsdId, StripeId, StripeRange};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -51,6 +52,8 @@ pub(super) struct State {
     pub failure: Option<String>,
     /// Of the newest list of live stripes seen since the start.
     pub stamp: holdfast_objstore_proto::shard::Stamp,
+    /// Lags `index.term` until the record of that term is flushed.
+    pub durable_term: Term,
     pub keeping: super::housekeeping::Due,
 }
 
@@ -168,6 +171,10 @@ impl ShardService for Osd {
             self.0.metrics.flushes.inc();
             self.0.log.flush().await.map(|_| ()).map_err(|e| self.0.refused(e))
         })
+    }
+
+    fn claim(&self, term: Term) -> BoxFuture<'_, Result<OsdRun>> {
+        Box::pin(self.0.claim_term(term))
     }
 
     fn get(&self, key: ShardKey, offset: u32, len: u32) -> BoxFuture<'_, Result<ShardRead>> {

@@ -97,7 +97,7 @@ impl Inner {
         usage.retain(|u| u.segment.settled && wasteful(u));
         usage.sort_by_key(|u| u.live * 1000 / (u.live + u.waste));
         let candidates = self.candidates();
-        // A round reads the whole index, so it frees somewhat more than it must.
+        // A round has a fixed cost, so it frees somewhat more than it must.
         let mut wanted = wanted + self.slack(limit) / 2 + self.state.lock().index.live_bytes / 50;
         let (mut victims, mut pinned): (Vec<Candidate>, _) = (Vec::new(), false);
         for u in usage {

@@ -31,11 +31,19 @@
 //!    0    4  version, 1
 //!    4    4  shards, 1 to 3854
 //!    8   17  each shard: stripe id, big-endian (16), shard number (1)
+//!
+//! term (kind 7), 24 bytes
+//!  off size
+//!    0    4  version, 1
+//!    4    4  0
+//!    8    8  term number
+//!   16    8  node id of the leader
 //! ```
 //! Integers are little-endian but for stripe ids.
 
 use crate::log::format::{Bad, Fields};
 use bytes::Bytes;
+use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::shard::{Hint, ShardHead, ShardKey};
 use holdfast_objstore_proto::{Code, Codec, InodeId, SessionEpoch, SessionId, StripeId, StripeRange};
 
@@ -45,6 +53,8 @@ pub const KIND_FENCE: u8 = 3;
 /// A shard that cleaning moved: as [`KIND_SHARD`], but no fence takes it away, for it was there before.
 pub const KIND_COPY: u8 = 5;
 pub const KIND_DROP: u8 = 6;
+pub const KIND_TERM: u8 = 7;
+const TERM_META_BYTES: usize = 24;
 pub const SHARD_META_BYTES: usize = 72;
 pub const FENCE_META_BYTES: usize = 32;
 /// Stripes one delete record names at most.
@@ -169,6 +179,20 @@ pub fn decode_fence(meta: &[u8]) -> Result<StripeRange, Bad> {
     }
     f.u32();
     Ok(StripeRange { first: StripeId::from_bytes(f.take()), count: f.u64() })
+}
+
+pub fn encode_term(term: Term) -> Bytes {
+    [VERSION as u64, term.number, term.leader].map(u64::to_le_bytes).concat().into()
+}
+
+pub fn decode_term(meta: &[u8]) -> Result<Term, Bad> {
+    let mut f = Fields(meta.get(..TERM_META_BYTES).ok_or(Bad::Short)?);
+    let version = f.u32();
+    if version != VERSION as u32 {
+        return Err(Bad::Newer(version));
+    }
+    f.u32();
+    Ok(Term { number: f.u64(), leader: f.u64() })
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Rebuilding the index at a start.
 
 use super::index::{Entry, Index};
-use super::record::{self, KIND_COPY, KIND_DELETE, KIND_DROP, KIND_FENCE, KIND_SHARD};
+use super::record::{self, KIND_COPY, KIND_DELETE, KIND_DROP, KIND_FENCE, KIND_SHARD, KIND_TERM};
 use super::snapshot;
 use crate::log::{Recovered, Visitor};
 use bytes::Bytes;
@@ -40,6 +40,10 @@ impl Visitor for Replay {
             },
             KIND_DROP => match record::decode_drop(r.meta) {
                 Ok(keys) => keys.into_iter().for_each(|k| self.index.drop_shard(k.into(), at)),
+                Err(_) => self.unknown += 1,
+            },
+            KIND_TERM => match record::decode_term(r.meta) {
+                Ok(term) => self.index.raise_term(term, at),
                 Err(_) => self.unknown += 1,
             },
             KIND_FENCE => match record::decode_fence(r.meta) {

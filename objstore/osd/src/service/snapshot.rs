@@ -3,7 +3,7 @@
 //! ```text
 //!  off size
 //!    0    8  "HfIndex\0"
-//!    8    4  version, 1
+//!    8    4  version: 1, or 2 once a leader term is recorded
 //!   12    4  0
 //!   16    8  shards
 //!   24    8  segments with pins
@@ -11,6 +11,7 @@
 //!   40       shards, 27 bytes each: stripe id (16, big-endian), shard (1), life (4), block (4), payload blocks (2)
 //!            segments: life (4), fence lies here (1), last record: life (4) and block (4), targets (4), their lives (4 each)
 //!            fences: first stripe id (16, big-endian), how many (8)
+//!            version 2 only: term number (8), node id of the leader (8)
 //! ```
 //! The log checksums the whole.
 
@@ -18,6 +19,7 @@ use super::index::{Entry, Index, Key, Life};
 use crate::log::Position;
 use crate::log::format::{Bad, Fields};
 use holdfast_objstore_base::dump::{Line, Sink};
+use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::shard::ShardKey;
 use holdfast_objstore_proto::{StripeId, StripeRange};
 use std::collections::BTreeMap;
@@ -26,6 +28,8 @@ use std::ops::Bound;
 
 const MAGIC: [u8; 8] = *b"HfIndex\0";
 const VERSION: u32 = 1;
+const VERSION_WITH_TERM: u32 = 2;
+const TERM: usize = 16;
 const HEADER: usize = 40;
 const SHARD: usize = 27;
 const SEGMENT: usize = 17;
@@ -80,8 +84,13 @@ impl Writer {
             self.out.extend_from_slice(&first.to_bytes());
             self.out.extend_from_slice(&count.to_le_bytes());
         }
+        let version = if index.term == Term::default() { VERSION } else { VERSION_WITH_TERM };
+        if version == VERSION_WITH_TERM {
+            self.out.extend_from_slice(&index.term.number.to_le_bytes());
+            self.out.extend_from_slice(&index.term.leader.to_le_bytes());
+        }
         self.out[..8].copy_from_slice(&MAGIC);
-        self.out[8..12].copy_from_slice(&VERSION.to_le_bytes());
+        self.out[8..12].copy_from_slice(&version.to_le_bytes());
         self.out[16..24].copy_from_slice(&self.shards.to_le_bytes());
         self.out[24..32].copy_from_slice(&segments.to_le_bytes());
         self.out[32..40].copy_from_slice(&(self.fences.len() as u64).to_le_bytes());
@@ -103,7 +112,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Index, Bad> {
         return Err(Bad::Foreign);
     }
     let version = f.u32();
-    if version != VERSION {
+    if version != VERSION && version != VERSION_WITH_TERM {
         return Err(Bad::Newer(version));
     }
     f.u32();
@@ -126,6 +135,10 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Index, Bad> {
     for _ in 0..fences {
         let mut f = Fields(split(&mut rest, FENCE)?);
         index.add_fence(StripeRange { first: StripeId::from_bytes(f.take()), count: f.u64() });
+    }
+    if version == VERSION_WITH_TERM {
+        let mut f = Fields(split(&mut rest, TERM)?);
+        index.term = Term { number: f.u64(), leader: f.u64() };
     }
     if !rest.is_empty() {
         return Err(Bad::Bounds("length"));
@@ -159,6 +172,9 @@ pub(super) fn dump(line: Line, content: &[u8], sink: &mut Sink<'_>) -> io::Resul
     for (first, count) in &index.fences {
         sink(part("index-fence").show("first", first).with("count", count))?;
     }
+    if index.term != Term::default() {
+        sink(part("index-term").with("term", index.term.number).with("leader", index.term.leader))?;
+    }
     sink(line.with("shards", index.shards.len()).with("fences", index.fences.len()))
 }
 
@@ -175,7 +191,8 @@ pub(crate) fn samples() -> Vec<Vec<u8>> {
     index.fence(StripeRange { first: stripe(500), count: 9 }, Position { life: 9, block: 3 });
     let mut writer = Writer::new(&index);
     while writer.piece(&index, 100) {}
-    vec![writer.finish(&index)]
+    let with_term = Index { term: Term { number: 5, leader: 2 }, ..Index::default() };
+    vec![writer.finish(&index), Writer::new(&with_term).finish(&with_term)]
 }
 
 /// An index that decodes comes back whole from its own encoding.
@@ -185,6 +202,7 @@ pub(crate) fn fuzz(bytes: &[u8]) {
     let mut writer = Writer::new(&index);
     while writer.piece(&index, 3) {}
     let again = decode(&writer.finish(&index)).expect("what was encoded decodes");
+    assert_eq!(again.term, index.term);
     assert_eq!((&again.shards, &again.lives, &again.fences), (&index.shards, &index.lives, &index.fences));
 }
 

@@ -7,6 +7,7 @@ mod faults;
 mod footprint;
 mod model;
 mod protocol;
+mod terms;
 
 use super::*;
 use crate::log::{Blocking, Recovery};
