@@ -17,6 +17,7 @@ pub fn targets() -> Vec<Target> {
         holdfast_objstore_proto::fuzzing::TARGETS,
         holdfast_objstore_rpc::fuzzing::TARGETS,
         holdfast_objstore_osd::fuzzing::TARGETS,
+        holdfast_objstore_client::remote::fuzzing::TARGETS,
         holdfast_meta_log::raft::fuzzing::TARGETS,
         holdfast_meta_core::fuzzing::TARGETS,
         holdfast_meta_server::fuzzing::TARGETS,

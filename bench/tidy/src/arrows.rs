@@ -9,7 +9,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("objstore/rpc", &["objstore-base", "objstore-proto"]),
     ("objstore/ec", &["objstore-base", "objstore-proto"]),
     ("objstore/osd", &["objstore-base", "objstore-proto"]),
-    ("objstore/client", &["objstore-base", "objstore-proto", "objstore-ec"]),
+    ("objstore/client", &["objstore-base", "objstore-proto", "objstore-ec", "objstore-rpc"]),
     ("objstore/repair", &["objstore-base", "objstore-proto", "objstore-client"]),
     ("objstore/s3", &["objstore-base", "objstore-proto", "objstore-client", "meta-client"]),
     ("meta/core", &["objstore-base", "objstore-proto", "objstore-ec"]),
@@ -41,6 +41,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "bench/fuzz",
         &[
+            "objstore-client",
             "objstore-base",
             "objstore-proto",
             "objstore-rpc",

@@ -7,14 +7,17 @@
 
 mod cache;
 mod config;
+mod confirm;
 mod decode;
 mod delete;
 mod encoded;
 mod find;
 mod flush;
 mod headroom;
+mod hosts;
 mod late;
 mod makeup;
+mod outage;
 mod pace;
 mod plan;
 mod prefetch;
@@ -35,6 +38,7 @@ pub use config::Config;
 pub use quorum::write_quorum;
 pub use slot::HANGS;
 
+use crate::remote::Role;
 use crate::{CountingSink, Metrics, Objects, RepairSink, Result, Returning, StripeWrite, UsableSpace};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
@@ -44,9 +48,10 @@ use holdfast_objstore_proto::{Code, OsdId, StripeId, StripeMeta};
 use parking_lot::RwLock;
 use slot::{Slot, Slots};
 use std::ops::Range;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 pub struct Cluster {
     me: Weak<Cluster>,
@@ -69,6 +74,11 @@ pub struct Cluster {
     /// Bytes of writes that were let through and are not answered yet.
     writing: Arc<AtomicU64>,
     readers: readers::Readers,
+    /// `Some` if the OSDs are reached over the network.
+    role: Option<Role>,
+    overdue: confirm::Overdue,
+    /// Unavailable OSDs are no longer waited for.
+    closed: AtomicBool,
 }
 
 impl Cluster {
@@ -80,6 +90,16 @@ impl Cluster {
 
     /// As [`Cluster::new`], with reports of bad shards to `repair`.
     pub fn with_repair(osds: Vec<Arc<dyn ShardService>>, budget: Budget, config: Config, repair: Arc<dyn RepairSink>) -> Arc<Cluster> {
+        Self::with_role(osds, budget, config, repair, None)
+    }
+
+    pub(crate) fn with_role(
+        osds: Vec<Arc<dyn ShardService>>,
+        budget: Budget,
+        config: Config,
+        repair: Arc<dyn RepairSink>,
+        role: Option<Role>,
+    ) -> Arc<Cluster> {
         let slots = RwLock::new(Arc::new(Slots::new(osds, None)));
         let cache = cache::Cache::new(budget, config.cache_bytes);
         Arc::new_cyclic(|me| Cluster {
@@ -100,6 +120,9 @@ impl Cluster {
             progress: pace::Progress::default(),
             writing: Arc::default(),
             readers: readers::Readers::default(),
+            role,
+            overdue: confirm::Overdue::default(),
+            closed: AtomicBool::new(false),
         })
     }
 
@@ -126,6 +149,19 @@ impl Cluster {
         }
     }
 
+    pub(crate) fn stop_waiting(&self) {
+        self.closed.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether a wait for unavailable OSDs is over.
+    fn has_waited(&self, deadline: Instant) -> bool {
+        Instant::now() >= deadline || self.closed.load(Ordering::Relaxed)
+    }
+
+    fn is_networked(&self) -> bool {
+        self.role.is_some()
+    }
+
     fn slots(&self) -> Arc<Slots> {
         self.slots.read().clone()
     }
@@ -136,7 +172,7 @@ impl Cluster {
 
     /// All OSDs in service share one flush domain: nobody is faster than another, so nothing is hedged.
     fn one_domain(&self) -> bool {
-        self.slots.read().one_domain
+        !self.is_networked() && self.slots.read().one_domain
     }
 }
 
@@ -146,11 +182,11 @@ impl Objects for Cluster {
     }
 
     fn flush(&self, stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, Result<Vec<Arc<StripeMeta>>>> {
-        Box::pin(self.flush_stripes(stripes))
+        if self.is_networked() { Box::pin(self.flush_remote(stripes)) } else { Box::pin(self.flush_stripes(stripes)) }
     }
 
     fn read<'a>(&'a self, stripe: &'a Arc<StripeMeta>, range: Range<u32>) -> BoxFuture<'a, Result<Vec<Bytes>>> {
-        Box::pin(self.read_range(stripe, range))
+        if self.is_networked() { Box::pin(self.read_remote(stripe, range)) } else { Box::pin(self.read_range(stripe, range)) }
     }
 
     fn prefetch(&self, stripe: &Arc<StripeMeta>, range: Range<u32>) {

@@ -4,12 +4,13 @@
 //! What it leaves out: repairing. A sink that only counts is the default.
 
 use holdfast_objstore_proto::shard::ShardKey;
-use holdfast_objstore_proto::{OsdId, StripeMeta};
+use holdfast_objstore_proto::{OsdId, StripeId, StripeMeta};
+use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Why a shard could not be used.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ShardFault {
     /// Its OSD does not hold it.
     NotFound,
@@ -40,6 +41,11 @@ pub trait RepairSink: Send + Sync + 'static {
     /// Takes shards of a stripe that was written again elsewhere before any record named them: to be dropped once nobody can be reading them.
     /// One that is not taken is garbage that a walk finds.
     fn superseded(&self, shards: Vec<(OsdId, ShardKey)>);
+
+    /// An unpublished stripe may be narrower or worse placed than necessary. Only the writer may have seen the outage that caused it.
+    fn degraded(&self, stripe: StripeId) {
+        let _ = stripe;
+    }
 }
 
 /// Counts reports and forgets them.

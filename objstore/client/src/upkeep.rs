@@ -3,9 +3,9 @@
 //! What always holds: nothing here changes a stripe's record; it answers the record that is true now, and the caller commits it by
 //! compare-and-swap or gives back what was written ([`Upkeep::discard`]). A provider whose store keeps its own redundancy has no such seam.
 
-use crate::{Objects, Result};
+use crate::{Error, Objects, Result, Site};
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_proto::shard::ShardKey;
+use holdfast_objstore_proto::shard::{OsdSpace, ShardKey};
 use holdfast_objstore_proto::{Code, OsdId, StripeMeta};
 use std::sync::Arc;
 
@@ -32,6 +32,19 @@ pub struct Standing {
     pub up: bool,
     /// It gets no new shards, and what it has should be moved elsewhere.
     pub leaving: bool,
+}
+
+/// One OSD, as rebalancing sees it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Usage {
+    pub osd: OsdId,
+    pub site: Site,
+    /// It is in service and does not hang.
+    pub responsive: bool,
+    pub leaving: bool,
+    /// How often it has become available. This reveals an outage between two looks.
+    pub returns: u64,
+    pub space: OsdSpace,
 }
 
 /// Shards to make anew.
@@ -78,6 +91,17 @@ pub trait Upkeep: Objects {
 
     /// Every OSD of the cluster, in order.
     fn standing(&self) -> Vec<Standing>;
+
+    /// Every OSD, in order. Empty for a provider that cannot rebalance.
+    fn usage(&self) -> Vec<Usage> {
+        Vec::new()
+    }
+
+    /// Copies one shard to an OSD that holds no shard of the stripe. Returns the record that names the durable, verified copy.
+    fn copy_shard(&self, stripe: Arc<StripeMeta>, shard: usize, to: OsdId, task: u64) -> BoxFuture<'_, Result<Arc<StripeMeta>>> {
+        let _ = (stripe, shard, to, task);
+        Box::pin(std::future::ready(Err(Error::Unavailable { up: 0, need: 1 })))
+    }
 
     /// Grows with every call that a user makes: while it stands still, nobody needs the devices.
     fn activity(&self) -> u64;

@@ -7,7 +7,10 @@
 use futures::FutureExt;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::failpoint;
-use holdfast_objstore_proto::shard::{Error, OsdSpace, Result, ShardHead, ShardKey, ShardPut, ShardRead, ShardService, Stamp};
+use holdfast_objstore_proto::cluster::Term;
+use holdfast_objstore_proto::shard::{
+    Error, FlushToken, OsdRun, OsdSpace, Result, ShardHead, ShardKey, ShardPut, ShardRead, ShardService, Stamp,
+};
 use holdfast_objstore_proto::{DeviceId, OsdId, StripeId, StripeRange};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -202,6 +205,12 @@ impl ShardService for Watched {
     }
     fn flush(&self) -> BoxFuture<'_, Result<()>> {
         self.watch(self.inner.flush())
+    }
+    fn flush_shards(&self, tokens: Vec<FlushToken>) -> BoxFuture<'_, Result<Vec<ShardKey>>> {
+        self.watch(self.inner.flush_shards(tokens))
+    }
+    fn claim(&self, term: Term) -> BoxFuture<'_, Result<OsdRun>> {
+        self.watch_write(self.inner.claim(term))
     }
     fn get(&self, key: ShardKey, offset: u32, len: u32) -> BoxFuture<'_, Result<ShardRead>> {
         self.watch(self.inner.get(key, offset, len))

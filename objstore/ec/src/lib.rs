@@ -11,6 +11,7 @@ mod gf16;
 mod gf8;
 pub mod layout;
 pub mod placement;
+pub mod tolerance;
 
 pub use codec::{TooFew, encode, reconstruct};
 pub use digest::digest;

@@ -1,67 +1,109 @@
 //! Which OSDs get the shards of a stripe.
 //!
 //! What always holds: the answer depends on the stripe's id and the candidates alone, in whatever order they are
-//! given, and is the same on every machine (integers only). Shards lie on as many devices as there are, and as evenly as the OSDs on
+//! given, and is the same on every machine (integers only). Shards lie on as many hosts, then devices, as there are, and as evenly as the OSDs on
 //! each allow; among those, OSDs are chosen in proportion to their weight as long as that leaves distinct ones. When one comes or goes,
 //! only stripes that name it are placed differently, but for order.
 //! What it leaves out: when old stripes are looked at again. A stripe's record names its OSDs; [`place`] is asked once, when it is written.
 
+use holdfast_objstore_proto::cluster::HostId;
 use holdfast_objstore_proto::{Code, DeviceId, OsdId, StripeId};
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// The failure domains of an OSD. Device numbers are local to their host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Site {
+    pub host: HostId,
+    pub device: DeviceId,
+}
+
+/// How many shards share a site's host and its device. Less is better, and the host counts first.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Sharing {
+    pub host: usize,
+    pub device: usize,
+}
+
+impl Site {
+    pub fn sharing(self, others: &[Site]) -> Sharing {
+        Sharing { host: others.iter().filter(|s| s.host == self.host).count(), device: others.iter().filter(|s| **s == self).count() }
+    }
+}
+
+/// The sites of all shards but one.
+pub fn without(shards: impl IntoIterator<Item = Site>, shard: usize) -> SmallVec<[Site; 6]> {
+    shards.into_iter().enumerate().filter(|(i, _)| *i != shard).map(|(_, site)| site).collect()
+}
 
 /// An OSD that is up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Candidate {
     pub osd: OsdId,
     /// What it is lost with.
-    pub device: DeviceId,
+    pub site: Site,
     /// Share it should take: its free space, in any unit common to all. Those of weight 0 are chosen last.
     pub weight: u32,
 }
 
 type Ranked = SmallVec<[(u64, Candidate); 16]>;
 
-/// Chooses n distinct OSDs, the home of shard i at index i: weighted rendezvous hashing, one OSD of each device before a second one of
-/// any. Fewer than n candidates give a shorter list; the caller narrows the code first (`Code::narrowed`).
+/// Chooses n distinct OSDs, the home of shard i at index i: weighted rendezvous hashing, one OSD of each host before a second one of
+/// any, and likewise for the devices of a host.
+/// Fewer than n candidates give a shorter list; the caller narrows the code first (`Code::narrowed`).
 pub fn place(id: StripeId, code: Code, candidates: &[Candidate]) -> SmallVec<[OsdId; 6]> {
     let ranked = ranked(id, candidates);
     // The best OSD of a device is drawn in proportion to the weight of all on it, so devices take their share too.
-    let turn = |at: usize| {
-        let (_, c) = ranked[at];
-        let before = ranked[..at].iter().filter(|(_, other)| other.device == c.device).count();
-        (c.weight == 0, before, at)
-    };
-    let mut turns: SmallVec<[(bool, usize, usize); 16]> = (0..ranked.len()).map(turn).collect();
+    let turn = |(rank, (_, c)): (usize, &(u64, Candidate))| Turn { full: c.weight == 0, before: Sharing::default(), rank, site: c.site };
+    let mut turns: SmallVec<[Turn; 16]> = ranked.iter().enumerate().map(turn).collect();
+    turns.sort_unstable_by_key(|t| (t.site, t.rank));
+    for device in turns.chunk_by_mut(|a, b| a.site == b.site) {
+        device.iter_mut().enumerate().for_each(|(n, t)| t.before.device = n);
+    }
+    for host in turns.chunk_by_mut(|a, b| a.site.host == b.site.host) {
+        host.sort_unstable();
+        host.iter_mut().enumerate().for_each(|(n, t)| t.before.host = n);
+    }
     turns.sort_unstable();
     turns.truncate(code.n());
     // In order of rank again: no OSD has data shards only because it is alone on its device.
-    turns.sort_unstable_by_key(|(_, _, at)| *at);
-    turns.iter().map(|(_, _, at)| ranked[*at].1.osd).collect()
+    turns.sort_unstable_by_key(|t| t.rank);
+    turns.iter().map(|t| ranked[t.rank].1.osd).collect()
 }
 
-/// All candidates, best first, as the home of one more shard of a stripe whose others lie on the devices `others`: where fewest of them are.
-pub fn place_one(id: StripeId, others: &[DeviceId], candidates: &[Candidate]) -> SmallVec<[OsdId; 16]> {
+/// A candidate's position in the order of choice.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Turn {
+    full: bool,
+    /// Candidates of the same host and device that are chosen earlier.
+    before: Sharing,
+    rank: usize,
+    site: Site,
+}
+
+/// All candidates, best first, as the home of one more shard of a stripe whose others lie at `others`: where fewest of them are.
+pub fn place_one(id: StripeId, others: &[Site], candidates: &[Candidate]) -> SmallVec<[OsdId; 16]> {
     let mut ranked = ranked(id, candidates);
-    ranked.sort_by_key(|(_, c)| (c.weight == 0, shards_on(others, c.device)));
+    ranked.sort_by_key(|(_, c)| (c.weight == 0, c.site.sharing(others)));
     ranked.iter().map(|(_, c)| c.osd).collect()
 }
 
-/// Shards that lie on one device with others although an OSD could take them whose device has fewer, as bits: the least to move until
-/// they lie as evenly as can be. `shards`: the device of each. `free`: the device of each OSD that has none of them and room for one.
-pub fn crowded(shards: &[DeviceId], free: &[DeviceId]) -> u32 {
-    let (mut shards, mut free): (SmallVec<[DeviceId; 6]>, SmallVec<[DeviceId; 16]>) = (shards.into(), free.into());
+/// The shards to move, as bits, so that a stripe is spread as evenly as possible over hosts and then over devices.
+/// `shards` has the site of each shard. `free` has the site of each OSD that holds none of them and has space for one.
+pub fn crowded(shards: &[Site], free: &[Site]) -> u32 {
+    let (mut shards, mut free): (SmallVec<[Site; 6]>, SmallVec<[Site; 16]>) = (shards.into(), free.into());
     let mut moved = 0;
-    while let Some(to) = (0..free.len()).min_by_key(|at| shards_on(&shards, free[*at])) {
-        let there = shards_on(&shards, free[to]);
-        let Some(from) = (0..shards.len()).max_by_key(|at| shards_on(&shards, shards[*at])) else { break };
-        if shards_on(&shards, shards[from]) < there + 2 {
-            break;
-        }
+    loop {
+        let improvement = |from: usize| {
+            let others = without(shards.iter().copied(), from);
+            let now = Some(shards[from].sharing(&others)).filter(|now| now.host > 0)?;
+            let (then, to) = free.iter().enumerate().map(|(to, site)| (site.sharing(&others), to)).min()?;
+            (then < now).then_some((now, from, to))
+        };
+        let Some((_, from, to)) = (0..shards.len()).filter_map(improvement).max() else { return moved };
         moved |= 1 << from;
         shards[from] = free.swap_remove(to);
     }
-    moved
 }
 
 /// Shards that one stripe of `code` may lack, at most, where they lie as evenly as can be. `osds`: the device of each OSD, and whether it is lost.
@@ -84,10 +126,6 @@ pub fn indispensable(code: Code, osds: &[DeviceId]) -> SmallVec<[DeviceId; 4]> {
     devices.dedup();
     let without = |device: DeviceId| osds.iter().map(|d| (*d, *d == device)).collect::<SmallVec<[_; 16]>>();
     devices.into_iter().filter(|d| lost_at_most(code, &without(*d)) > code.m as usize).collect()
-}
-
-fn shards_on(shards: &[DeviceId], device: DeviceId) -> usize {
-    shards.iter().filter(|d| **d == device).count()
 }
 
 /// Lowest draw / weight first; compared crosswise, which is exact and puts weight 0 last.
@@ -124,20 +162,28 @@ fn draw(hash: u64) -> u64 {
 mod tests {
     use super::*;
 
+    fn site(device: u64) -> Site {
+        Site { host: HostId(0), device: DeviceId(device) }
+    }
+
+    fn shards_on(shards: &[Site], site: Site) -> usize {
+        site.sharing(shards).device
+    }
+
     fn id(counter: u64) -> StripeId {
         StripeId { incarnation: 1, group: 0, counter }
     }
 
     /// Each on a device of its own.
     fn candidates(weights: &[u32]) -> Vec<Candidate> {
-        let each = |(i, &weight): (usize, &u32)| Candidate { osd: OsdId(i as u16), device: DeviceId(i as u64), weight };
+        let each = |(i, &weight): (usize, &u32)| Candidate { osd: OsdId(i as u16), site: site(i as u64), weight };
         weights.iter().enumerate().map(each).collect()
     }
 
     /// So many OSDs on each device, all alike.
     fn devices(osds: &[usize]) -> Vec<Candidate> {
-        let of = osds.iter().enumerate().flat_map(|(device, osds)| std::iter::repeat_n(DeviceId(70 - device as u64), *osds));
-        of.enumerate().map(|(i, device)| Candidate { osd: OsdId(i as u16), device, weight: 9 }).collect()
+        let of = osds.iter().enumerate().flat_map(|(device, osds)| std::iter::repeat_n(site(70 - device as u64), *osds));
+        of.enumerate().map(|(i, site)| Candidate { osd: OsdId(i as u16), site, weight: 9 }).collect()
     }
 
     /// Clusters of all kinds, the same every time: OSDs on devices, some without room.
@@ -148,7 +194,7 @@ mod tests {
             let (osds, devices) = (1 + random(n, 1, 20), 1 + random(n, 2, 8));
             let one = |osd| Candidate {
                 osd: OsdId(osd as u16 * 3),
-                device: DeviceId(random(n, 100 + osd, devices)),
+                site: site(random(n, 100 + osd, devices)),
                 weight: (random(n, 200 + osd, 9) * random(n, 300 + osd, 1000)) as u32,
             };
             let (k, m) = codes[random(n, 3, codes.len() as u64) as usize];
@@ -156,8 +202,8 @@ mod tests {
         })
     }
 
-    fn device_of(all: &[Candidate], osd: OsdId) -> DeviceId {
-        all.iter().find(|c| c.osd == osd).expect("only candidates are chosen").device
+    fn device_of(all: &[Candidate], osd: OsdId) -> Site {
+        all.iter().find(|c| c.osd == osd).expect("only candidates are chosen").site
     }
 
     #[test]
@@ -225,9 +271,9 @@ mod tests {
             let homes = place(id, code, &all);
             assert_eq!(homes.len(), code.n().min(all.len()));
             assert!((1..homes.len()).all(|i| !homes[..i].contains(&homes[i])), "an OSD twice: {homes:?}");
-            let shards: Vec<DeviceId> = homes.iter().map(|o| device_of(&all, *o)).collect();
+            let shards: Vec<Site> = homes.iter().map(|o| device_of(&all, *o)).collect();
             for spare in all.iter().filter(|c| c.weight > 0 && !homes.contains(&c.osd)) {
-                let there = shards_on(&shards, spare.device);
+                let there = shards_on(&shards, spare.site);
                 assert!(shards.iter().all(|d| shards_on(&shards, *d) <= there + 1), "{code} on {all:?}: {homes:?}");
             }
         }
@@ -267,10 +313,10 @@ mod tests {
     #[test]
     fn one_more_shard_goes_where_fewest_are() {
         let all = devices(&[3, 2, 1]);
-        let on = |device: u64| DeviceId(70 - device);
+        let on = |device: u64| site(70 - device);
         for counter in 0..100 {
             let ranked = place_one(id(counter), &[on(0), on(0), on(2)], &all);
-            let order: Vec<DeviceId> = ranked.iter().map(|o| device_of(&all, *o)).collect();
+            let order: Vec<Site> = ranked.iter().map(|o| device_of(&all, *o)).collect();
             assert_eq!(order, [on(1), on(1), on(2), on(0), on(0), on(0)]);
         }
     }
@@ -282,7 +328,7 @@ mod tests {
             let mut homes: Vec<OsdId> = all.iter().take(code.n()).map(|c| c.osd).collect();
             let on = |homes: &[OsdId]| homes.iter().map(|o| device_of(&all, *o)).collect::<Vec<_>>();
             let free = |homes: &[OsdId]| all.iter().copied().filter(|c| !homes.contains(&c.osd)).collect::<Vec<_>>();
-            let devices = |of: &[Candidate]| of.iter().map(|c| c.device).collect::<Vec<_>>();
+            let devices = |of: &[Candidate]| of.iter().map(|c| c.site).collect::<Vec<_>>();
             let moved = crowded(&on(&homes), &devices(&free(&homes)));
             for shard in (0..homes.len()).filter(|i| moved >> i & 1 == 1) {
                 let mut others = on(&homes);
@@ -302,7 +348,7 @@ mod tests {
     #[test]
     fn a_device_is_indispensable_when_it_gets_more_shards_than_may_be_lost() {
         let found = |code: &str, osds: &[usize]| {
-            let all: Vec<DeviceId> = devices(osds).iter().map(|c| c.device).collect();
+            let all: Vec<DeviceId> = devices(osds).iter().map(|c| c.site.device).collect();
             indispensable(code.parse().unwrap(), &all).iter().map(|d| 70 - d.0).rev().collect::<Vec<u64>>()
         };
         assert_eq!(found("4+2", &[6]), [0]);

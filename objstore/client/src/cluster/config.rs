@@ -19,11 +19,25 @@ pub struct Config {
     /// A read of a shard that takes four times its 99th percentile, and this at least, is also decoded from other shards.
     pub read_hedge_min: Duration,
     /// How long a write waits for enough OSDs to be in service before it fails with `Unavailable`.
+    /// Reads and flushes of remote OSDs wait equally long.
     pub unavailable_wait: Duration,
     /// How long a write waits for space that is about to come back (retired stripes that are not deleted yet) before it fails with `Full`.
     pub full_wait: Duration,
     /// Puts and flushes that one OSD may owe us beyond their quorum before it counts as out of service for new stripes.
     pub owed_max: u32,
+}
+
+impl Config {
+    /// The defaults for remote OSDs. Hedges are longer, because a shard that is skipped for network jitter costs a repair.
+    pub fn networked() -> Self {
+        Self {
+            hedge_min: Duration::from_millis(100),
+            read_hedge_min: Duration::from_millis(200),
+            unavailable_wait: Duration::from_secs(60),
+            owed_max: 32,
+            ..Self::default()
+        }
+    }
 }
 
 impl Default for Config {

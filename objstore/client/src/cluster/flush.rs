@@ -26,8 +26,8 @@ type Flushed = SmallVec<[OsdId; 6]>;
 /// A stripe that a flush left below its quorum.
 pub(super) struct Below {
     missing: u32,
-    up: usize,
-    need: usize,
+    pub up: usize,
+    pub need: usize,
 }
 
 /// OSDs to flush, by their domain.
@@ -189,7 +189,7 @@ impl Cluster {
     }
 
     /// Whether a stripe can be read without the shards it lacks, and written without the OSDs that hang.
-    fn can_make_up(&self, stripe: &StripeMeta, lacks: u32) -> bool {
+    pub(super) fn can_make_up(&self, stripe: &StripeMeta, lacks: u32) -> bool {
         stripe.code.n() - lacks.count_ones() as usize >= stripe.code.k as usize && self.can_go_round(stripe.id, stripe.code, stripe.len)
     }
 
@@ -249,6 +249,6 @@ fn unstable(stripe: &StripeMeta, missing: u32, stable: &[OsdId]) -> u32 {
 /// What a stripe that lacks `missing` has and needs, if that is not enough to answer for it.
 pub(super) fn below(stripe: &StripeMeta, missing: u32, slots: &Slots) -> Option<Below> {
     let there = !missing & ((1u64 << stripe.code.n()) - 1) as u32;
-    let (up, need) = (there.count_ones() as usize, quorum::needed(stripe.code, there, |shard| slots.device_of(stripe, shard)));
+    let (up, need) = (there.count_ones() as usize, quorum::needed(stripe.code, there, |shard| slots.site_of(stripe, shard)));
     (up < need).then_some(Below { missing, up, need })
 }

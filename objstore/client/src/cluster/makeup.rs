@@ -7,12 +7,14 @@ use super::Cluster;
 use super::flush::below;
 use super::plan::Known;
 use super::slot::Slots;
-use crate::{Rebuild, Result};
+use crate::{Error, Rebuild, Result};
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_proto::shard::ShardKey;
 use holdfast_objstore_proto::{OsdId, StripeMeta};
 use smallvec::SmallVec;
 use std::sync::Arc;
+
+const ATTEMPTS_MAX: usize = 4;
 
 impl Cluster {
     /// Makes `shards` anew from the others of a stripe that lacks `missing`; answers what is missing then.
@@ -23,6 +25,8 @@ impl Cluster {
                 *stripe = made;
                 stripe.missing
             }
+            // This is the usual case after a host failure. The caller narrows the code.
+            Err(Error::Unavailable { .. }) if self.is_networked() => missing,
             Err(e) => {
                 tracing::warn!(stripe = %stripe.id, "the shards that it lacks could not be made anew: {e}");
                 missing
@@ -63,6 +67,15 @@ impl Cluster {
         let mut known = Known::default();
         known.refused.extend(failed.iter().map(|osd| (*osd, false)));
         let code = self.plan(stripe.id, stripe.code, stripe.len, &known)?.code;
-        self.reencode_with(stripe.clone(), code, 0, known).await
+        // A remote client cannot drop what an abandoned attempt left, so it learns which keys to avoid.
+        let mut attempts = if self.is_networked() { ATTEMPTS_MAX } else { 1 };
+        loop {
+            let expected = known.held.len() + stripe.osds.len();
+            attempts -= 1;
+            match self.reencode_with(stripe.clone(), code, 0, &mut known).await {
+                Err(_) if attempts > 0 && known.held.len() > expected => {}
+                result => return result,
+            }
+        }
     }
 }

@@ -1,16 +1,17 @@
 //! Where a stripe's shards go: the code that fits, and a home for each shard.
 //!
-//! What always holds: homes are distinct OSDs in service with room for their shard, on as many devices as can be. A shard is never sent where this write knows that
+//! What always holds: homes are distinct OSDs in service with room for their shard, on as many hosts and devices as can be. A shard is never sent where this write knows that
 //! its key is held under another digest, as long as any order of the homes avoids that.
 
 use super::Cluster;
+use super::hosts::Hosts;
 use super::put::Round;
 use super::slot::{Slot, Slots};
 use crate::{Error, Result};
-use holdfast_objstore_ec::placement::{Candidate, place};
+use holdfast_objstore_ec::placement::{Candidate, Site, place, without};
 use holdfast_objstore_proto::shard::OsdSpace;
 use holdfast_objstore_proto::stripe::shard_bytes;
-use holdfast_objstore_proto::{Code, DeviceId, OsdId, StripeId, shard};
+use holdfast_objstore_proto::{Code, OsdId, StripeId, shard};
 use smallvec::SmallVec;
 use std::sync::Arc;
 
@@ -44,12 +45,17 @@ impl Known {
     }
 }
 
+/// OSDs that can take a shard, with their free bytes.
+type Open = SmallVec<[(Arc<Slot>, u64); 16]>;
+
 pub(crate) struct Plan {
     pub code: Code,
     /// Home of shard i.
     pub homes: SmallVec<[Arc<Slot>; 6]>,
     /// OSDs with room that no shard goes to, roomiest last.
     pub spares: SmallVec<[Arc<Slot>; 6]>,
+    /// A spare must not bring its host above this many shards.
+    pub host_max: usize,
 }
 
 impl Cluster {
@@ -78,22 +84,7 @@ impl Cluster {
         len: u32,
         known: &Known,
     ) -> Result<Plan> {
-        let mut code = wanted;
-        let mut open: SmallVec<[(Arc<Slot>, u64); 16]> = SmallVec::new();
-        loop {
-            // A narrower code has larger shards, which fewer OSDs may have room for; so until it settles.
-            let room = shard_bytes(code, len) as u64 + RECORD_OVERHEAD;
-            let full = candidates(known_slots, &takes_part, self.config.owed_max, room, known, &mut open);
-            let with_room = wanted.narrowed(open.len() + full);
-            match wanted.narrowed(open.len()) {
-                // OSDs that are away cost parity where they must; those that are only full never do.
-                Some(fits) if with_room.is_some_and(|all| fits.m < all.m) => return Err(Error::Full),
-                Some(fits) if fits == code => break,
-                Some(fits) => code = fits,
-                None if with_room.is_some() => return Err(Error::Full),
-                None => return Err(Error::Unavailable { up: open.len(), need: wanted.n().min(2) }),
-            }
-        }
+        let (code, open) = self.fit(known_slots, takes_part, wanted, len, known)?;
         let candidates: SmallVec<[Candidate; 16]> = open.iter().map(|(s, free)| candidate(s, *free)).collect();
         let mut homes = place(id, code, &candidates);
         let mut spares: SmallVec<[(Arc<Slot>, u64); 16]> = open.into_iter().filter(|(s, _)| !homes.contains(&s.osd)).collect();
@@ -101,21 +92,45 @@ impl Cluster {
         let mut spares: SmallVec<[OsdId; 16]> = spares.into_iter().map(|(s, _)| s.osd).collect();
         let held: SmallVec<[(OsdId, u8); 8]> =
             known.held.iter().filter(|(_, _, by)| *by != Some(code)).map(|(osd, shard, _)| (*osd, *shard)).collect();
-        avoid(&mut homes, &mut spares, &held, |osd| known_slots.get(osd).map(|s| s.device));
         let slot = |osd: &OsdId| known_slots.get(*osd).expect("placement answers candidates").clone();
-        Ok(Plan { code, homes: homes.iter().map(slot).collect(), spares: spares.iter().map(slot).collect() })
+        let host_max = known_slots.host_max(code);
+        avoid(&mut homes, &mut spares, &held, host_max, |osd| slot(&osd).site);
+        Ok(Plan { code, homes: homes.iter().map(slot).collect(), spares: spares.iter().map(slot).collect(), host_max })
+    }
+
+    /// The widest code that fits, and the OSDs that can take its shards.
+    pub(super) fn fit(
+        &self,
+        slots: &Slots,
+        takes_part: impl Fn(&Slot) -> bool,
+        wanted: Code,
+        len: u32,
+        known: &Known,
+    ) -> Result<(Code, Open)> {
+        let (mut code, mut open, hosts) = (wanted, Open::new(), slots.hosts());
+        loop {
+            // A narrower code has larger shards, which fewer OSDs may have room for; so until it settles.
+            let room = shard_bytes(code, len) as u64 + RECORD_OVERHEAD;
+            let full = candidates(slots, &takes_part, self.config.owed_max, room, known, &mut open);
+            let with_room = wanted.narrowed(open.len() + full);
+            let fits = wanted.narrowed(open.len()).and_then(|fits| match &hosts {
+                Some(hosts) => hosts.narrow(fits, &Hosts::of(open.iter().map(|(s, _)| s.site.host)), full > 0),
+                None => Some(fits),
+            });
+            match fits {
+                // OSDs that are away cost parity where they must; those that are only full never do.
+                Some(fits) if with_room.is_some_and(|all| fits.m < all.m) => return Err(Error::Full),
+                Some(fits) if fits == code => return Ok((code, open)),
+                Some(fits) => code = fits,
+                None if with_room.is_some() && full > 0 => return Err(Error::Full),
+                None => return Err(Error::Unavailable { up: open.len(), need: wanted.n().min(2).max(open.len() + 1) }),
+            }
+        }
     }
 }
 
 /// Collects the OSDs that can take a shard of `room` bytes with the bytes free there; answers how many more are only full.
-fn candidates(
-    slots: &Slots,
-    takes_part: impl Fn(&Slot) -> bool,
-    owed_max: u32,
-    room: u64,
-    known: &Known,
-    open: &mut SmallVec<[(Arc<Slot>, u64); 16]>,
-) -> usize {
+fn candidates(slots: &Slots, takes_part: impl Fn(&Slot) -> bool, owed_max: u32, room: u64, known: &Known, open: &mut Open) -> usize {
     open.clear();
     let mut full = 0;
     for slot in &slots.list {
@@ -135,12 +150,12 @@ fn candidates(
 
 /// An OSD as placement sees it: by its free space in MiB.
 pub(crate) fn candidate(slot: &Slot, free: u64) -> Candidate {
-    Candidate { osd: slot.osd, device: slot.device, weight: (free >> 20).clamp(1, u32::MAX as u64) as u32 }
+    Candidate { osd: slot.osd, site: slot.site, weight: (free >> 20).clamp(1, u32::MAX as u64) as u32 }
 }
 
 /// Reorders `homes`, or takes from `spares`, so that no shard goes where its key is held already. A spare whose device has more of the other
 /// shards than the home it replaces is the last resort.
-fn avoid(homes: &mut [OsdId], spares: &mut SmallVec<[OsdId; 16]>, held: &[(OsdId, u8)], device: impl Fn(OsdId) -> Option<DeviceId>) {
+fn avoid(homes: &mut [OsdId], spares: &mut SmallVec<[OsdId; 16]>, held: &[(OsdId, u8)], host_max: usize, site: impl Fn(OsdId) -> Site) {
     if held.is_empty() {
         return;
     }
@@ -149,8 +164,10 @@ fn avoid(homes: &mut [OsdId], spares: &mut SmallVec<[OsdId; 16]>, held: &[(OsdId
         if !clash(homes[i], i) {
             continue;
         }
-        let others = |osd: OsdId| homes.iter().enumerate().filter(|(j, home)| *j != i && device(**home) == device(osd)).count();
-        let spare = (0..spares.len()).rev().filter(|at| !clash(spares[*at], i)).min_by_key(|at| others(spares[*at]));
+        let sites = without(homes.iter().map(|home| site(*home)), i);
+        let others = |osd: OsdId| site(osd).sharing(&sites);
+        let usable = |at: &usize| !clash(spares[*at], i) && others(spares[*at]).host < host_max;
+        let spare = (0..spares.len()).rev().filter(usable).min_by_key(|at| others(spares[*at]));
         let other = (0..homes.len()).find(|&j| j != i && !clash(homes[j], i) && !clash(homes[i], j));
         match (spare, other) {
             (Some(at), Some(j)) if others(spares[at]) > others(homes[i]) => homes.swap(i, j),
@@ -164,14 +181,15 @@ fn avoid(homes: &mut [OsdId], spares: &mut SmallVec<[OsdId; 16]>, held: &[(OsdId
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_objstore_proto::DeviceId;
 
     #[test]
     fn shards_avoid_homes_that_hold_their_key() {
         let osds = |n: u16| (0..n).map(OsdId).collect::<Vec<_>>();
-        let device = |osd: OsdId| Some(DeviceId(osd.0 as u64 % 9));
+        let device = |osd: OsdId| Site { host: Default::default(), device: DeviceId(osd.0 as u64 % 9) };
         let mut homes = osds(4);
         let held: Vec<_> = (0..4u8).map(|i| (OsdId(i as u16), i)).collect();
-        avoid(&mut homes, &mut SmallVec::new(), &held, device);
+        avoid(&mut homes, &mut SmallVec::new(), &held, 4, device);
         assert!(homes.iter().enumerate().all(|(i, h)| h.0 != i as u16), "{homes:?}");
         let mut sorted = homes.clone();
         sorted.sort();
@@ -179,12 +197,12 @@ mod tests {
 
         let mut homes = osds(2);
         let mut spares = SmallVec::from_slice(&[OsdId(9)]);
-        avoid(&mut homes, &mut spares, &[(OsdId(1), 1)], device);
+        avoid(&mut homes, &mut spares, &[(OsdId(1), 1)], 2, device);
         assert_eq!((homes, spares[0]), (vec![OsdId(1), OsdId(0)], OsdId(9)), "osd.9 lies on one device with osd.0");
 
         let mut homes = osds(2);
         let mut spares = SmallVec::from_slice(&[OsdId(5), OsdId(9)]);
-        avoid(&mut homes, &mut spares, &[(OsdId(1), 1)], device);
+        avoid(&mut homes, &mut spares, &[(OsdId(1), 1)], 2, device);
         assert_eq!((homes, spares[0]), (vec![OsdId(0), OsdId(5)], OsdId(1)));
     }
 }

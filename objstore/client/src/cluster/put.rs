@@ -12,6 +12,7 @@ use crate::StripeWrite;
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_objstore_base::exec;
 use holdfast_objstore_base::failpoint;
+use holdfast_objstore_ec::placement::without;
 use holdfast_objstore_proto::Code;
 use holdfast_objstore_proto::shard::{self, ShardHead, ShardKey, ShardPut};
 use smallvec::SmallVec;
@@ -29,6 +30,7 @@ pub(crate) struct Round {
     pub homes: SmallVec<[Arc<Slot>; 6]>,
     pub refused: SmallVec<[(Arc<Slot>, u8, shard::Error); 2]>,
     spares: SmallVec<[Arc<Slot>; 6]>,
+    host_max: usize,
 }
 
 impl Round {
@@ -46,16 +48,17 @@ impl Round {
         Some(spare)
     }
 
-    /// Takes the roomiest spare of those whose device has fewest of the other shards.
+    /// Takes the roomiest spare of those whose host and device have fewest of the other shards.
     fn spare_for(&mut self, at: usize) -> Option<Arc<Slot>> {
-        let others = |device| self.homes.iter().enumerate().filter(|(i, home)| *i != at && home.device == device).count();
-        let best = (0..self.spares.len()).rev().min_by_key(|i| others(self.spares[*i].device))?;
+        let others = without(self.homes.iter().map(|home| home.site), at);
+        let sharing = |spare: &usize| self.spares[*spare].site.sharing(&others);
+        let best = (0..self.spares.len()).rev().min_by_key(sharing).filter(|best| sharing(best).host < self.host_max)?;
         Some(self.spares.remove(best))
     }
 
     /// How many acknowledged shards it takes to be done: no more than there are, when it is.
     pub fn needed(&self, code: Code) -> usize {
-        quorum::needed(code, self.acked, |shard| self.homes[shard].device)
+        quorum::needed(code, self.acked, |shard| self.homes[shard].site)
     }
 
     /// A shard is nowhere because its last home is full.
@@ -89,7 +92,7 @@ async fn put_on(slot: Arc<Slot>, put: ShardPut) -> Answer {
 impl Cluster {
     /// Puts all shards of `encoded` as planned.
     pub(crate) async fn put_all(&self, write: &StripeWrite, encoded: &Encoded, plan: Plan) -> Round {
-        let mut round = Round { acked: 0, homes: plan.homes, refused: SmallVec::new(), spares: plan.spares };
+        let mut round = Round { acked: 0, homes: plan.homes, refused: SmallVec::new(), spares: plan.spares, host_max: plan.host_max };
         let one_domain = self.one_domain() || round.homes.iter().all(|s| s.domain == round.homes[0].domain);
         if one_domain && encoded.code.n() == 1 {
             // A set of futures would only cost.

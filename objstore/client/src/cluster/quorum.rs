@@ -1,8 +1,9 @@
 //! How many shards of a stripe must be there before a write or a flush may be answered.
 //!
-//! What always holds: what is answered can be read without any one device, where the code and the devices it lies on allow that at all.
+//! What always holds: what is answered can be read without any one device or host, where the code and its placement allow that at all.
 
-use holdfast_objstore_proto::{Code, DeviceId};
+use holdfast_objstore_ec::placement::Site;
+use holdfast_objstore_proto::Code;
 use smallvec::SmallVec;
 
 /// Shards that must be acknowledged before a write of `code` may be answered: one more than reading needs, so that any one
@@ -11,32 +12,44 @@ pub fn write_quorum(code: Code) -> usize {
     (code.k as usize + 1).min(code.n())
 }
 
-/// Shards it takes when those `there` are (as bits), and `device` tells where each lies: no more than there are when they are enough.
-pub(crate) fn needed(code: Code, there: u32, device: impl Fn(usize) -> DeviceId) -> usize {
+/// Shards it takes when those `there` are (as bits), and `site` tells where each lies: no more than there are when they are enough.
+pub(crate) fn needed(code: Code, there: u32, site: impl Fn(usize) -> Site) -> usize {
     let (quorum, count) = (write_quorum(code), there.count_ones() as usize);
     if count < quorum || count == code.n() {
         return quorum;
     }
-    let devices: SmallVec<[DeviceId; 6]> = (0..code.n()).map(device).collect();
+    let sites: SmallVec<[Site; 6]> = (0..code.n()).map(site).collect();
     // More of them help only if all of them would do.
     let all = ((1u64 << code.n()) - 1) as u32;
-    if stands(code, there, &devices) || !stands(code, all, &devices) { quorum } else { count + 1 }
+    let enough = |together: fn(&Site, &Site) -> bool| stands(code, there, &sites, together) || !stands(code, all, &sites, together);
+    if enough(|a, b| a == b) && enough(|a, b| a.host == b.host) { quorum } else { count + 1 }
 }
 
-/// Whether these shards can be read without any one device.
-fn stands(code: Code, shards: u32, devices: &[DeviceId]) -> bool {
+/// Whether these shards can be read without any one group of sites that fail `together`.
+fn stands(code: Code, shards: u32, sites: &[Site], together: fn(&Site, &Site) -> bool) -> bool {
     let is = |shard: &usize| shards >> shard & 1 == 1;
-    let left = |lost: DeviceId| (0..devices.len()).filter(is).filter(|i| devices[*i] != lost).count();
-    devices.iter().all(|d| left(*d) >= code.k as usize)
+    let left = |lost: &Site| (0..sites.len()).filter(is).filter(|i| !together(&sites[*i], lost)).count();
+    sites.iter().all(|site| left(site) >= code.k as usize)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_objstore_proto::DeviceId;
+    use holdfast_objstore_proto::cluster::HostId;
+
+    #[test]
+    fn the_quorum_survives_a_host_with_several_disks() {
+        let site = |shard: usize| Site { host: HostId(shard as u32 / 2), device: DeviceId(shard as u64 % 2) };
+        assert_eq!(needed(Code::new(4, 2), 0b011111, site), 6);
+        assert_eq!((needed(Code::new(1, 2), 0b011, site), needed(Code::new(1, 2), 0b101, site)), (3, 2));
+    }
 
     #[test]
     fn one_device_may_be_lost_whatever_it_has() {
-        let need = |code: &str, there: u32, devices: &[u64]| needed(code.parse().unwrap(), there, |shard| DeviceId(devices[shard]));
+        let need = |code: &str, there: u32, devices: &[u64]| {
+            needed(code.parse().unwrap(), there, |shard| Site { host: HostId(0), device: DeviceId(devices[shard]) })
+        };
         let each = [0, 1, 2, 3, 4, 5];
         assert_eq!((need("4+2", 0b11111, &each), need("4+2", 0b1111, &each)), (5, 5));
         let pairs = [0, 0, 1, 1, 2, 2];

@@ -8,16 +8,17 @@ use super::plan::{RECORD_OVERHEAD, candidate};
 use super::read::Faults;
 use super::slot::{Slot, Slots};
 use super::{Cluster, decode::Have};
+use crate::remote::Role;
 use crate::upkeep::Rebuild;
-use crate::{Error, Result};
+use crate::{Error, Result, ShardFault};
 use bytes::Bytes;
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_ec::layout::Piece;
-use holdfast_objstore_ec::placement::{self, Candidate};
-use holdfast_objstore_proto::shard::{self, Hint, OsdSpace, ShardHead, ShardKey, ShardPut, TASK_SESSION};
-use holdfast_objstore_proto::{DeviceId, SessionEpoch, StripeMeta};
+use holdfast_objstore_ec::placement::{self, Candidate, Site};
+use holdfast_objstore_proto::shard::{self, FlushToken, Hint, OsdSpace, ShardHead, ShardKey, ShardPut, TASK_SESSION};
+use holdfast_objstore_proto::{OsdId, SessionEpoch, SessionId, StripeMeta};
 use smallvec::SmallVec;
 use std::sync::Arc;
 
@@ -26,12 +27,24 @@ const HOMES_MAX: usize = 3;
 
 impl Cluster {
     pub(crate) async fn rebuild_shards(&self, r: Rebuild) -> Result<Arc<StripeMeta>> {
+        self.rebuild_on(r, None).await
+    }
+
+    /// With `only`, no other OSD may take a shard.
+    pub(super) async fn rebuild_on(&self, r: Rebuild, only: Option<OsdId>) -> Result<Arc<StripeMeta>> {
         let stripe = &r.stripe;
+        let homes_for = |record: &StripeMeta, shard: usize| {
+            // Repair prefers a crowded host to a missing shard. A move can wait, and a writer (task 0) can narrow the code.
+            let has_choice = r.task == 0 || r.readable >> shard & 1 == 1;
+            let mut homes = self.homes_for(record, shard, if has_choice { self.slots().host_max(record.code) } else { usize::MAX });
+            homes.retain(|home| only.is_none_or(|only| home.osd == only));
+            homes
+        };
         let wanted: SmallVec<[usize; 4]> = (0..stripe.code.n()).filter(|i| r.shards >> i & 1 == 1).collect();
         assert!(!wanted.is_empty(), "a rebuild names shards");
         let mut record = (**stripe).clone();
         let mut homeless = wanted.clone();
-        homeless.retain(|shard| self.homes_for(&record, *shard).is_empty());
+        homeless.retain(|shard| homes_for(&record, *shard).is_empty());
         if homeless.len() == wanted.len() {
             return Err(Error::Unavailable {
                 up: self.slots().list.iter().filter(|s| s.failure().is_none()).count(),
@@ -39,7 +52,8 @@ impl Cluster {
             });
         }
         let mut faults = Faults::new();
-        let (bytes, hint) = (self.shards_of(&r, &wanted, &mut faults).await?, self.hint_of(stripe).await);
+        let bytes = self.shards_of(&r, &wanted, &mut faults).await?;
+        let (session, epoch, hint) = self.author(stripe, r.task).await?;
         let mut made = 0;
         for (shard, data) in wanted.into_iter().zip(bytes) {
             let crcs: Arc<[u32]> = data.chunks(BLOCK).map(crc32c).collect();
@@ -49,15 +63,15 @@ impl Cluster {
                 code: stripe.code,
                 stripe_len: stripe.len,
                 digest: stripe.digest,
-                session: TASK_SESSION,
-                epoch: SessionEpoch(r.task),
+                session,
+                epoch,
                 hint,
             };
             let mut put = ShardPut { head, data, crcs, background: false };
-            for home in self.homes_for(&record, shard).into_iter().take(HOMES_MAX) {
+            for home in homes_for(&record, shard).into_iter().take(HOMES_MAX) {
                 // It had room for it before, if perhaps in another order: what is kept back there makes up for that.
                 put.background = home.osd == stripe.osds[shard];
-                match place_shard(&home, &put).await {
+                match self.place_shard(&home, &put).await {
                     Ok(()) => {
                         self.metrics.rebuilt_shards.inc();
                         self.metrics.rebuilt_bytes.inc_by(put.data.len() as u64);
@@ -106,6 +120,10 @@ impl Cluster {
             let shards: SmallVec<[usize; 4]> = absent.iter().map(|at| wanted[*at]).collect();
             let avoid = shards.iter().fold(0, |bits, s| bits | 1 << s);
             let Some(decoded) = self.decode_blocks(stripe, &shards, 0..len, &have, avoid, faults).await else {
+                let may_return = |shard: u8| self.slot(stripe.osds[shard as usize]).is_some_and(|s| !s.leaving());
+                if self.is_networked() && faults.iter().any(|(shard, why)| *why == ShardFault::Down && may_return(*shard)) {
+                    return Err(Error::Unavailable { up: stripe.code.n() - faults.len(), need: stripe.code.n() });
+                }
                 return self.shards_in_parts(stripe, wanted, faults).await.ok_or_else(|| Error::Lost {
                     stripe: stripe.id,
                     why: format!("too few shards of {} are left to make others from", stripe.code),
@@ -118,33 +136,41 @@ impl Cluster {
         Ok(bytes.into_iter().flatten().collect())
     }
 
-    /// Whom the stripe belonged to when it was written, from the first head that can be read.
-    pub(crate) async fn hint_of(&self, stripe: &StripeMeta) -> Hint {
+    /// The session, epoch and hint for new shards of a stripe. A client may not write as a task, so it keeps the stripe's session.
+    pub(crate) async fn author(&self, stripe: &StripeMeta, task: u64) -> Result<(SessionId, SessionEpoch, Hint)> {
+        match (self.any_head(stripe).await, self.role) {
+            (Some(head), Some(Role::Client)) => Ok((head.session, head.epoch, head.hint)),
+            (None, Some(_)) => Err(Error::Unavailable { up: 0, need: 1 }),
+            (head, _) => Ok((TASK_SESSION, SessionEpoch(task), head.map(|head| head.hint).unwrap_or_default())),
+        }
+    }
+
+    async fn any_head(&self, stripe: &StripeMeta) -> Option<ShardHead> {
         for (shard, osd) in stripe.osds.iter().enumerate() {
             let Some(slot) = self.slot(*osd).filter(|s| s.failure().is_none() && !s.hangs()) else { continue };
             if let Ok(head) = slot.service.head(ShardKey { stripe: stripe.id, shard: shard as u8 }).await
                 && head.digest == stripe.digest
             {
-                return head.hint;
+                return Some(head);
             }
         }
-        Hint::default()
+        None
     }
 
     /// OSDs that may become the home of a shard, best first: on the device with fewest of the others its own, then those without a shard of
     /// the stripe.
-    fn homes_for(&self, stripe: &StripeMeta, shard: usize) -> SmallVec<[Arc<Slot>; 8]> {
+    fn homes_for(&self, stripe: &StripeMeta, shard: usize, host_max: usize) -> SmallVec<[Arc<Slot>; 8]> {
         let slots = self.slots();
-        let others: SmallVec<[DeviceId; 6]> = (0..stripe.osds.len()).filter(|i| *i != shard).map(|i| slots.device_of(stripe, i)).collect();
+        let others = placement::without((0..stripe.osds.len()).map(|i| slots.site_of(stripe, i)), shard);
         let free = self.free_for(stripe, &slots);
         let candidates: SmallVec<[Candidate; 16]> = free.iter().map(|s| candidate(s, s.service.space().free)).collect();
         let ranked = placement::place_one(stripe.id, &others, &candidates);
         let mut homes: SmallVec<[Arc<Slot>; 8]> = ranked.iter().filter_map(|osd| slots.get(*osd).cloned()).collect();
         if let Some(own) = slots.get(stripe.osds[shard]).filter(|s| self.takes(s, stripe, |space| space.free_own)) {
-            let shards_on = |device| others.iter().filter(|d| **d == device).count();
-            let at = homes.iter().position(|home| shards_on(home.device) >= shards_on(own.device)).unwrap_or(homes.len());
+            let at = homes.iter().position(|home| home.site.sharing(&others) >= own.site.sharing(&others)).unwrap_or(homes.len());
             homes.insert(at, own.clone());
         }
+        homes.retain(|home| home.site.sharing(&others).host < host_max);
         homes
     }
 
@@ -165,39 +191,45 @@ impl Cluster {
         if !slots.crowded || stripe.is_bare() {
             return 0;
         }
-        let shards: SmallVec<[DeviceId; 6]> = (0..stripe.osds.len()).map(|i| slots.device_of(stripe, i)).collect();
-        let free: SmallVec<[DeviceId; 16]> = self.free_for(stripe, &slots).iter().map(|s| s.device).collect();
+        let shards: SmallVec<[Site; 6]> = (0..stripe.osds.len()).map(|i| slots.site_of(stripe, i)).collect();
+        let free: SmallVec<[Site; 16]> = self.free_for(stripe, &slots).iter().map(|s| s.site).collect();
         placement::crowded(&shards, &free)
+    }
+
+    /// Puts a shard on its home, makes it stable, and reads it back from the device.
+    pub(crate) async fn place_shard(&self, home: &Slot, put: &ShardPut) -> shard::Result<()> {
+        let key = put.head.key;
+        let mut tries = 0;
+        loop {
+            let placed = match home.service.put(put.clone()).await {
+                Ok(()) => match flush_shard(home, &put.head).await {
+                    Ok(()) => home.service.verify(key).await,
+                    Err(e) => Err(e),
+                },
+                Err(e) => Err(e),
+            };
+            match placed {
+                Ok(head) if head.digest == put.head.digest => {
+                    home.acknowledged(key.stripe, put.head.digest);
+                    return Ok(());
+                }
+                // Now that the OSD knows it, a put takes its place: what is good of it counts until then.
+                Err(shard::Error::Corrupt { .. }) if tries == 0 => tries = 1,
+                // Another writing of the stripe that no record names, or bytes that did not reach the device: it makes room.
+                Ok(_) | Err(shard::Error::Corrupt { .. }) if tries < 2 && self.role != Some(Role::Client) => {
+                    failpoint::reached("client.rebuild_made_room");
+                    tries = 2;
+                    home.service.drop_shards(vec![key]).await?;
+                }
+                Ok(_) => return Err(shard::Error::Corrupt { osd: home.osd, key, why: "another writing of it is held".into() }),
+                Err(e) => return Err(e),
+            }
+        }
     }
 }
 
-/// Puts a shard on its home, makes it stable, and reads it back from the device.
-pub(crate) async fn place_shard(home: &Slot, put: &ShardPut) -> shard::Result<()> {
-    let key = put.head.key;
-    let mut tries = 0;
-    loop {
-        let placed = match home.service.put(put.clone()).await {
-            Ok(()) => match home.service.flush().await {
-                Ok(()) => home.service.verify(key).await,
-                Err(e) => Err(e),
-            },
-            Err(e) => Err(e),
-        };
-        match placed {
-            Ok(head) if head.digest == put.head.digest => {
-                home.acknowledged(key.stripe, put.head.digest);
-                return Ok(());
-            }
-            // Now that the OSD knows it, a put takes its place: what is good of it counts until then.
-            Err(shard::Error::Corrupt { .. }) if tries == 0 => tries = 1,
-            // Another writing of the stripe that no record names, or bytes that did not reach the device: it makes room.
-            Ok(_) | Err(shard::Error::Corrupt { .. }) if tries < 2 => {
-                failpoint::reached("client.rebuild_made_room");
-                tries = 2;
-                home.service.drop_shards(vec![key]).await?;
-            }
-            Ok(_) => return Err(shard::Error::Corrupt { osd: home.osd, key, why: "another writing of it is held".into() }),
-            Err(e) => return Err(e),
-        }
-    }
+/// Makes one shard durable. `NotFound` means that its OSD lost it before the flush.
+pub(super) async fn flush_shard(home: &Slot, head: &ShardHead) -> shard::Result<()> {
+    let absent = home.service.flush_shards(vec![FlushToken { key: head.key, digest: head.digest }]).await?;
+    if absent.is_empty() { Ok(()) } else { Err(shard::Error::NotFound { osd: home.osd, key: head.key }) }
 }

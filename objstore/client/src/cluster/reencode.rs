@@ -4,26 +4,25 @@
 //! read right until one of them is discarded. All new shards are placed, stable and read back, or all are given back.
 
 use super::plan::Known;
-use super::rebuild::place_shard;
 use super::slot::Slot;
 use super::{Cluster, encoded};
 use crate::{Error, Result, StripeWrite};
 use futures::future::join_all;
-use holdfast_objstore_proto::shard::{ShardKey, TASK_SESSION};
-use holdfast_objstore_proto::{Code, OsdId, SessionEpoch, StripeMeta};
+use holdfast_objstore_proto::shard::{self, ShardKey};
+use holdfast_objstore_proto::{Code, OsdId, StripeMeta};
 use std::sync::Arc;
 
 impl Cluster {
     pub(crate) async fn reencode_stripe(&self, stripe: Arc<StripeMeta>, code: Code, task: u64) -> Result<Arc<StripeMeta>> {
-        self.reencode_with(stripe, code, task, Known::default()).await
+        self.reencode_with(stripe, code, task, &mut Known::default()).await
     }
 
-    /// The same, without OSDs that are known to refuse it.
-    pub(crate) async fn reencode_with(&self, stripe: Arc<StripeMeta>, code: Code, task: u64, mut known: Known) -> Result<Arc<StripeMeta>> {
+    /// The same, without OSDs that are known to refuse it. Keys that turn out to hold another encoding are added to `known`.
+    pub(crate) async fn reencode_with(&self, stripe: Arc<StripeMeta>, code: Code, task: u64, known: &mut Known) -> Result<Arc<StripeMeta>> {
         let data = self.read_osds(&stripe, 0..stripe.len).await?;
-        let hint = self.hint_of(&stripe).await;
+        let (session, epoch, hint) = self.author(&stripe, task).await?;
         known.held.extend(stripe.osds.iter().enumerate().map(|(shard, osd)| (*osd, shard as u8, None)));
-        let plan = self.plan(stripe.id, code, stripe.len, &known)?;
+        let plan = self.plan(stripe.id, code, stripe.len, known)?;
         let mut homes = plan.homes;
         // The plan avoids it wherever any order of the homes does; a wider code has more homes than there are old shards, each of which stands in
         // the way of one rotation at most.
@@ -37,15 +36,19 @@ impl Cluster {
             return Err(Error::Unavailable { up: homes.len(), need: code.n() });
         }
         let encoded = encoded::encode(code, &data, stripe.len, &self.metrics);
-        let (session, epoch) = (TASK_SESSION, SessionEpoch(task));
         let write = StripeWrite { id: stripe.id, code, data: Vec::new(), session, epoch, hint, background: true, frees: false };
         let placed = (0..code.n() as u8).map(|shard| {
             let (home, put) = (homes[shard as usize].clone(), self.shard_put(&write, &encoded, shard));
-            async move { place_shard(&home, &put).await }
+            async move { self.place_shard(&home, &put).await }
         });
         let placed = join_all(placed).await;
         if let Some(why) = placed.iter().find_map(|p| p.as_ref().err()) {
             tracing::warn!(stripe = %stripe.id, "it could not be written in {code}: {why}");
+            for refusal in &placed {
+                if let Err(shard::Error::Corrupt { osd, key, .. }) = refusal {
+                    known.held.push((*osd, key.shard, None));
+                }
+            }
             let keys = |(shard, home): (usize, &Arc<Slot>)| (home.osd, ShardKey { stripe: stripe.id, shard: shard as u8 });
             let written: Vec<(OsdId, ShardKey)> = homes.iter().enumerate().map(keys).collect();
             let up = placed.iter().filter(|p| p.is_ok()).count();

@@ -5,8 +5,11 @@
 //! for some seconds, where the others carry a code without it. One that came in the place of another answers
 //! only for what it acknowledged itself.
 
+use super::hosts::Hosts;
+use holdfast_objstore_ec::placement::Site;
+use holdfast_objstore_proto::cluster::HostId;
 use holdfast_objstore_proto::shard::ShardService;
-use holdfast_objstore_proto::{DeviceId, OsdId, StripeId, StripeMeta};
+use holdfast_objstore_proto::{Code, DeviceId, OsdId, StripeId, StripeMeta};
 use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -16,7 +19,7 @@ use std::time::Duration;
 pub(crate) struct Slot {
     pub osd: OsdId,
     /// What it is lost with.
-    pub device: DeviceId,
+    pub site: Site,
     pub domain: u64,
     pub service: Arc<dyn ShardService>,
     /// Calls answered without: they still run.
@@ -46,8 +49,10 @@ pub(crate) struct Slots {
     pub list: Vec<Arc<Slot>>,
     /// Those in service when the set was made share one flush domain.
     pub one_domain: bool,
-    /// Some device has several OSDs, and there are others.
+    /// Some device or host has several OSDs, and there are others.
     pub crowded: bool,
+    /// The host of all OSDs, unless there are several hosts.
+    pub sole_host: Option<HostId>,
 }
 
 impl Slots {
@@ -57,19 +62,32 @@ impl Slots {
             let slot = before?.get(service.osd())?;
             std::ptr::addr_eq(Arc::as_ptr(&slot.service), Arc::as_ptr(service)).then(|| slot.clone())
         };
-        let came = |service: Arc<dyn ShardService>| match before.is_some_and(|b| b.get(service.osd()).is_some()) {
-            true => Slot::in_place_of_another(service),
-            false => Slot::new(service),
-        };
+        let came =
+            |service: Arc<dyn ShardService>| match service.remote().is_none() && before.is_some_and(|b| b.get(service.osd()).is_some()) {
+                true => Slot::in_place_of_another(service),
+                false => Slot::new(service),
+            };
         let mut list: Vec<Arc<Slot>> = osds.into_iter().map(|s| kept(&s).unwrap_or_else(|| came(s))).collect();
         list.sort_by_key(|s| s.osd);
         assert!(list.windows(2).all(|w| w[0].osd < w[1].osd), "ids of OSDs are distinct");
         let mut domains = list.iter().filter(|s| s.service.failure().is_none()).map(|s| s.domain);
         let first = domains.next();
         let one_domain = domains.all(|d| Some(d) == first);
-        let devices: HashSet<DeviceId> = list.iter().map(|s| s.device).collect();
-        let crowded = devices.len() > 1 && devices.len() < list.len();
-        Slots { list, one_domain, crowded }
+        let devices: HashSet<Site> = list.iter().map(|s| s.site).collect();
+        let hosts: HashSet<HostId> = list.iter().map(|s| s.site.host).collect();
+        let crowded = [devices.len(), hosts.len()].iter().any(|domains| (2..list.len()).contains(domains));
+        let sole_host = (hosts.len() <= 1).then(|| hosts.into_iter().next().unwrap_or_default());
+        Slots { list, one_domain, crowded, sole_host }
+    }
+
+    /// The hosts of the OSDs that are not leaving, reachable or not. `None` on a single host.
+    pub fn hosts(&self) -> Option<Hosts> {
+        self.sole_host.is_none().then(|| Hosts::of(self.list.iter().filter(|s| !s.leaving()).map(|s| s.site.host)))
+    }
+
+    /// The most shards of a stripe that a writer may put on one host.
+    pub fn host_max(&self, code: Code) -> usize {
+        if self.hosts().is_some_and(|hosts| hosts.protect(code)) { code.m as usize } else { code.n() }
     }
 
     pub fn get(&self, osd: OsdId) -> Option<&Arc<Slot>> {
@@ -78,8 +96,9 @@ impl Slots {
     }
 
     /// The device that a shard of a stripe lies on. One whose OSD is not known lies on none that another does.
-    pub fn device_of(&self, stripe: &StripeMeta, shard: usize) -> DeviceId {
-        self.get(stripe.osds[shard]).map_or(DeviceId(u64::MAX - shard as u64), |s| s.device)
+    pub fn site_of(&self, stripe: &StripeMeta, shard: usize) -> Site {
+        let unknown = Site { host: self.sole_host.unwrap_or(HostId(u32::MAX - shard as u32)), device: DeviceId(u64::MAX - shard as u64) };
+        self.get(stripe.osds[shard]).map_or(unknown, |s| s.site)
     }
 }
 
@@ -93,8 +112,9 @@ impl Slot {
     }
 
     fn with(service: Arc<dyn ShardService>, acked: Option<Mutex<Acked>>) -> Arc<Slot> {
-        let (osd, device, domain) = (service.osd(), service.device(), service.domain());
-        Arc::new(Slot { osd, device, domain, service, owed: AtomicU32::new(0), leaving: AtomicBool::new(false), acked })
+        let site = Site { host: service.remote().unwrap_or_default().host, device: service.device() };
+        let (osd, domain) = (service.osd(), service.domain());
+        Arc::new(Slot { osd, site, domain, service, owed: AtomicU32::new(0), leaving: AtomicBool::new(false), acked })
     }
 
     /// A shard of this writing was put here.

@@ -5,6 +5,7 @@
 //! What it leaves out: record headers, and that small stripes are kept as whole copies.
 
 use super::Cluster;
+use super::slot::Slot;
 use crate::UsableSpace;
 use holdfast_objstore_proto::shard::OsdSpace;
 use holdfast_objstore_proto::{Code, StripeId};
@@ -12,8 +13,10 @@ use smallvec::SmallVec;
 
 impl Cluster {
     pub(crate) fn usable_space(&self, code: Code) -> UsableSpace {
+        // An unreachable OSD keeps its last known space, so that an outage does not look like a full cluster.
+        let counts = |s: &Slot| if self.is_networked() { s.service.space().total > 0 } else { s.failure().is_none() };
         let spaces: SmallVec<[OsdSpace; 16]> =
-            self.slots().list.iter().filter(|s| s.failure().is_none() && !s.leaving()).map(|s| s.service.space()).collect();
+            self.slots().list.iter().filter(|s| counts(s) && !s.leaving()).map(|s| s.service.space()).collect();
         let Some(code) = code.narrowed(spaces.len()) else { return UsableSpace::default() };
         let usable = |of: fn(&OsdSpace) -> u64| code.k as u64 * shard_bytes_max(spaces.iter().map(of).collect(), code.n());
         let (total, free) = (usable(|s| s.total), usable(|s| s.free));

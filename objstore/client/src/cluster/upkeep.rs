@@ -1,7 +1,10 @@
 //! What background work asks of the cluster: looking at stripes and OSDs, and dropping what no record names.
 
 use super::Cluster;
-use crate::upkeep::{Examined, Rebuild, Standing, Upkeep};
+use super::plan::Known;
+use super::rebuild::flush_shard;
+use crate::remote::Role;
+use crate::upkeep::{Examined, Rebuild, Standing, Upkeep, Usage};
 use crate::{Error, Result};
 use futures::future::join_all;
 use holdfast_objstore_base::BoxFuture;
@@ -26,6 +29,9 @@ impl Upkeep for Cluster {
     fn fitting(&self, code: Code, len: u32) -> Option<Code> {
         let wanted = if len <= COPIES_BYTES_MAX { code.copies() } else { code };
         let slots = self.slots();
+        if self.is_networked() {
+            return self.fit(&slots, |slot| !slot.hangs(), wanted, len, &Known::default()).ok().map(|(code, _)| code);
+        }
         let mut fits = wanted;
         loop {
             let room = shard_bytes(fits, len) as u64 + super::plan::RECORD_OVERHEAD;
@@ -61,9 +67,26 @@ impl Upkeep for Cluster {
         slots.list.iter().map(|s| Standing { osd: s.osd, up: s.failure().is_none(), leaving: s.leaving() }).collect()
     }
 
+    fn usage(&self) -> Vec<Usage> {
+        let usage = |s: &Arc<super::Slot>| Usage {
+            osd: s.osd,
+            site: s.site,
+            responsive: s.failure().is_none() && !s.hangs(),
+            leaving: s.leaving(),
+            returns: s.service.remote().unwrap_or_default().returns,
+            space: s.service.space(),
+        };
+        self.slots().list.iter().map(usage).collect()
+    }
+
+    fn copy_shard(&self, stripe: Arc<StripeMeta>, shard: usize, to: OsdId, task: u64) -> BoxFuture<'_, Result<Arc<StripeMeta>>> {
+        Box::pin(self.rebuild_on(Rebuild { stripe, shards: 1 << shard, readable: 1 << shard, task }, Some(to)))
+    }
+
     fn activity(&self) -> u64 {
         let m = &self.metrics;
-        m.writes.get() + m.write_rounds.get() + m.reads.get() + m.flushes.get()
+        let own = m.writes.get() + m.write_rounds.get() + m.reads.get() + m.flushes.get();
+        self.slots().list.iter().filter_map(|s| s.service.remote()).fold(own, |sum, remote| sum.wrapping_add(remote.activity))
     }
 }
 
@@ -76,7 +99,7 @@ impl Cluster {
             let answer = if whole >> shard & 1 == 1 { slot.service.verify(key).await } else { slot.service.look(key).await };
             // One that the record calls missing came late, and perhaps after the last flush: it counts once it is stable.
             let answer = match answer {
-                Ok(head) if stripe.missing >> shard & 1 == 1 => slot.service.flush().await.map(|()| head),
+                Ok(head) if stripe.missing >> shard & 1 == 1 => flush_shard(&slot, &head).await.map(|()| head),
                 answer => answer,
             };
             (shard, Some(answer))
@@ -98,6 +121,10 @@ impl Cluster {
     }
 
     pub(crate) async fn discard_shards(&self, shards: Vec<(OsdId, ShardKey)>) -> Result<()> {
+        if self.role == Some(Role::Client) {
+            self.repair.superseded(shards);
+            return Ok(());
+        }
         let mut of: Vec<(OsdId, Vec<ShardKey>)> = Vec::new();
         for (osd, key) in shards {
             match of.iter_mut().find(|(o, _)| *o == osd) {

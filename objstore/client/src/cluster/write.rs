@@ -66,7 +66,7 @@ impl Cluster {
                 Err(Error::Unavailable { .. }) if !self.config.unavailable_wait.is_zero() => {
                     let now = Instant::now();
                     let until = *wait_until.get_or_insert(now + self.config.unavailable_wait);
-                    if now >= until {
+                    if self.has_waited(until) {
                         return self.write_rounds(write, left).await;
                     }
                     tokio::time::sleep(LOOK_AGAIN.min(until - now)).await;
@@ -103,6 +103,9 @@ impl Cluster {
             // An OSD that is only full costs a user's data no parity: that is for those that are away, and the cluster's own writes give back room.
             let full = done.lacks_room() && !write.background;
             if acked >= quorum && !full {
+                if self.is_networked() && (encoded.code != wanted || round > 0 || !done.refused.is_empty() || self.has_outage()) {
+                    self.repair.degraded(write.id);
+                }
                 return Ok(self.written(write, &encoded, &done));
             }
             let there = (0..encoded.code.n() as u8).filter(|shard| done.acked >> shard & 1 == 1);

@@ -1,0 +1,143 @@
+//! Flushing remote OSDs.
+//!
+//! A shard counts only if its OSD confirms that it holds the shard and has flushed it. A stripe below its write quorum is read back
+//! from the confirmed shards and made redundant again. While too few shards are reachable for that, the flush waits.
+
+use super::Cluster;
+use super::flush::below;
+use super::slot::Slots;
+use crate::{Error, Result};
+use futures::stream::{self, FuturesUnordered, StreamExt};
+use holdfast_objstore_proto::shard::{FlushToken, ShardKey};
+use holdfast_objstore_proto::{OsdId, StripeId, StripeMeta};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const RETRY_AFTER: Duration = Duration::from_millis(100);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(1);
+/// Stripes that one flush holds in memory to restore their redundancy.
+const RESTORES_MAX: usize = 4;
+const OVERDUE_MAX: usize = 1 << 16;
+
+/// Stripes whose flush timed out. Callers retry a failed batch stripe by stripe, and those retries must not each wait again.
+#[derive(Default)]
+pub(super) struct Overdue(Mutex<BTreeSet<StripeId>>);
+
+/// The replies about one stripe's shards, as bits.
+#[derive(Clone, Copy)]
+struct Shards {
+    unconfirmed: u32,
+    absent: u32,
+}
+
+impl Cluster {
+    pub(super) async fn flush_remote(&self, mut stripes: Vec<Arc<StripeMeta>>) -> Result<Vec<Arc<StripeMeta>>> {
+        self.metrics.flushes.inc_by(!stripes.is_empty() as u64);
+        let is_retry = matches!(&stripes[..], [only] if self.overdue.0.lock().remove(&only.id));
+        let deadline = Instant::now() + if is_retry { Duration::ZERO } else { self.config.unavailable_wait };
+        let (mut pending, mut pause): (Vec<usize>, _) = ((0..stripes.len()).collect(), RETRY_AFTER);
+        loop {
+            let is_last = self.has_waited(deadline);
+            let slots = self.slots();
+            let batch: Vec<_> = pending.iter().map(|at| stripes[*at].clone()).collect();
+            let replies = self.confirm(&batch, &slots).await;
+            let settled: Vec<_> =
+                stream::iter(0..batch.len()).map(|n| self.settle(&batch[n], replies[n], &slots)).buffered(RESTORES_MAX).collect().await;
+            let mut failure = None;
+            for (at, result) in std::mem::take(&mut pending).into_iter().zip(settled) {
+                match result {
+                    Ok(durable) => stripes[at] = durable,
+                    Err(e @ Error::Unavailable { .. }) => {
+                        pending.push(at);
+                        failure = Some(e);
+                    }
+                    Err(e) => return Err(e),
+                }
+            }
+            let Some(failure) = failure else { return Ok(stripes) };
+            if is_last {
+                let mut overdue = self.overdue.0.lock();
+                if overdue.len() > OVERDUE_MAX {
+                    overdue.clear();
+                }
+                overdue.extend(pending.iter().map(|at| stripes[*at].id));
+                return Err(failure);
+            }
+            sleep(pause).await;
+            pause = (pause * 2).min(RETRY_AFTER_MAX);
+        }
+    }
+
+    /// Flushes every OSD of the stripes. Shards that the write skipped are named too, because they may have arrived since.
+    async fn confirm(&self, stripes: &[Arc<StripeMeta>], slots: &Slots) -> Vec<Shards> {
+        let mut replies: Vec<_> = stripes.iter().map(|s| Shards { unconfirmed: ((1u64 << s.code.n()) - 1) as u32, absent: 0 }).collect();
+        let mut asked: BTreeMap<OsdId, Vec<(usize, FlushToken)>> = BTreeMap::new();
+        for (at, stripe) in stripes.iter().enumerate() {
+            for (shard, osd) in (0..).zip(&stripe.osds) {
+                asked.entry(*osd).or_default().push((at, FlushToken { key: ShardKey { stripe: stripe.id, shard }, digest: stripe.digest }));
+            }
+        }
+        let mut flushes = FuturesUnordered::new();
+        for (osd, tokens) in &asked {
+            if let Some(slot) = slots.get(*osd) {
+                let flush = slot.service.flush_shards(tokens.iter().map(|(_, token)| *token).collect());
+                flushes.push(async move { (slot.osd, flush.await) });
+            }
+        }
+        self.metrics.osd_flushes.inc_by(flushes.len() as u64);
+        let begun = Instant::now();
+        let mut check_at = begun + self.hedge(&self.flush_times);
+        loop {
+            match tokio::time::timeout_at(check_at, flushes.next()).await {
+                Ok(None) => break,
+                Ok(Some((osd, reply))) => {
+                    let (Some(tokens), Ok(absent)) = (asked.remove(&osd), reply) else { continue };
+                    let absent = BTreeSet::from_iter(absent);
+                    for (at, FlushToken { key, .. }) in tokens {
+                        match absent.contains(&key) {
+                            true => replies[at].absent |= 1 << key.shard,
+                            false => replies[at].unconfirmed &= !(1 << key.shard),
+                        }
+                    }
+                }
+                Err(_) => {
+                    let hung = asked.keys().all(|osd| slots.get(*osd).is_none_or(|s| s.hangs()));
+                    let can_go_on = |s: &StripeMeta, lacks| below(s, lacks, slots).is_none() || hung && self.can_make_up(s, lacks);
+                    if stripes.iter().zip(&replies).all(|(stripe, shards)| can_go_on(stripe, shards.unconfirmed)) {
+                        self.metrics.flush_hedges.inc();
+                        break;
+                    }
+                    check_at = Instant::now() + RETRY_AFTER;
+                }
+            }
+        }
+        self.flush_times.record(begun.elapsed());
+        replies
+    }
+
+    /// The record to publish. `Unavailable` means that a later attempt may succeed.
+    async fn settle(&self, stripe: &Arc<StripeMeta>, shards: Shards, slots: &Slots) -> Result<Arc<StripeMeta>> {
+        let missing = shards.unconfirmed;
+        let Some(short) = below(stripe, missing, slots) else {
+            self.metrics.missing_shards.inc_by((missing & !stripe.missing).count_ones() as u64);
+            self.metrics.late_shards.inc_by((stripe.missing & !missing).count_ones() as u64);
+            if stripe.osds.iter().any(|osd| slots.get(*osd).is_none_or(|s| s.leaving())) {
+                self.repair.degraded(stripe.id);
+            }
+            return Ok(if missing == stripe.missing { stripe.clone() } else { Arc::new(StripeMeta { missing, ..(**stripe).clone() }) });
+        };
+        if shards.absent.count_ones() > stripe.code.m as u32 {
+            return Err(Error::Lost { stripe: stripe.id, why: "too many OSDs lost its shards before the flush".into() });
+        }
+        if self.can_make_up(stripe, missing)
+            && let Some(restored) = Box::pin(self.make_up(stripe, missing, slots)).await
+        {
+            self.repair.degraded(stripe.id);
+            return Ok(restored);
+        }
+        Err(Error::Unavailable { up: short.up, need: short.need })
+    }
+}

@@ -1,0 +1,139 @@
+//! The shard protocol over the network: [`ShardServer`] serves a node's OSDs, and [`RemoteCluster`] uses those of all nodes.
+//!
+//! Any request may be lost, repeated or delayed without losing data. docs/SHARD-PROTOCOL.md gives the reason for each operation.
+//! A node reaches its own OSDs through the same handler, so the same fences apply to them.
+
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
+mod gate;
+mod link;
+pub mod planted;
+mod reports;
+mod server;
+mod stub;
+pub mod wire;
+
+pub use server::ShardServer;
+
+use crate::{Cluster, Config, RepairSink};
+use holdfast_objstore_base::budget::Budget;
+use holdfast_objstore_proto::cluster::{HostId, Term};
+use holdfast_objstore_proto::shard::ShardService;
+use holdfast_objstore_proto::{DeviceId, OsdId};
+use holdfast_objstore_rpc::{Network, Target};
+use link::Link;
+use parking_lot::Mutex;
+use reports::Reports;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use stub::RemoteOsd;
+use tokio::runtime::Handle;
+
+/// What a user of the OSDs may do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// A mount or a gateway. It reads, writes under its session, flushes and deletes.
+    Client,
+    /// The leader's background work. It may also fence, retire, drop and write as a task.
+    Leader(Term),
+}
+
+impl Role {
+    fn term(self) -> Option<Term> {
+        match self {
+            Role::Client => None,
+            Role::Leader(term) => Some(term),
+        }
+    }
+}
+
+/// One OSD of the cluster map.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OsdLocation {
+    pub osd: OsdId,
+    pub host: HostId,
+    /// Unique only within the host.
+    pub device: DeviceId,
+    pub target: Target,
+    /// The OSD is draining or marked out.
+    pub leaving: bool,
+}
+
+/// A [`Cluster`] over remote OSDs that follows the cluster map.
+pub struct RemoteCluster {
+    network: Arc<dyn Network>,
+    role: Role,
+    runtime: Handle,
+    objects: Arc<Cluster>,
+    reports: Arc<Reports>,
+    members: Mutex<Members>,
+}
+
+#[derive(Default)]
+struct Members {
+    links: BTreeMap<Target, Arc<Link>>,
+    osds: BTreeMap<OsdId, Arc<RemoteOsd>>,
+    closed: bool,
+}
+
+impl Members {
+    fn services(&self) -> Vec<Arc<dyn ShardService>> {
+        self.osds.values().map(|osd| osd.clone() as Arc<dyn ShardService>).collect()
+    }
+}
+
+impl RemoteCluster {
+    /// Starts without OSDs. Probes run on the calling runtime.
+    pub fn new(network: Arc<dyn Network>, role: Role, budget: Budget, config: Config) -> Arc<Self> {
+        let reports = Arc::new(Reports::default());
+        let objects = Cluster::with_role(Vec::new(), budget, config, reports.clone(), Some(role));
+        Arc::new(Self { network, role, runtime: Handle::current(), objects, reports, members: Mutex::default() })
+    }
+
+    /// Replaces the set of OSDs. Unchanged OSDs keep their connections and their status.
+    pub fn set_layout(&self, layout: Vec<OsdLocation>) {
+        let mut members = self.members.lock();
+        if members.closed {
+            return;
+        }
+        let mut before = std::mem::take(&mut *members);
+        for at in &layout {
+            let start = || Link::start(self.network.clone(), at.target.clone(), self.role, self.reports.clone(), &self.runtime);
+            let link = members.links.entry(at.target.clone()).or_insert_with(|| before.links.remove(&at.target).unwrap_or_else(start));
+            let osd = before.osds.remove(&at.osd).filter(|osd| osd.is_at(at)).unwrap_or_else(|| RemoteOsd::new(at, link.clone()));
+            members.osds.insert(at.osd, osd);
+        }
+        self.objects.set_osds(members.services());
+        layout.iter().for_each(|at| self.objects.set_leaving(at.osd, at.leaving));
+        before.links.values().for_each(|link| link.close());
+    }
+
+    /// Waits until each node has replied or counts as unreachable.
+    pub async fn ready(&self) {
+        let links: Vec<_> = self.members.lock().links.values().cloned().collect();
+        for link in links {
+            link.probed().await;
+        }
+    }
+
+    pub fn objects(&self) -> Arc<Cluster> {
+        self.objects.clone()
+    }
+
+    pub fn services(&self) -> Vec<Arc<dyn ShardService>> {
+        self.members.lock().services()
+    }
+
+    /// On the leader, passes the reports of all clients to `sink`. The reference is weak.
+    pub fn attach_repair(&self, sink: &Arc<dyn RepairSink>) {
+        self.reports.attach(sink);
+    }
+
+    /// Stops the probes, and fails current and later calls.
+    pub fn close(&self) {
+        let mut members = self.members.lock();
+        members.closed = true;
+        self.objects.stop_waiting();
+        members.links.values().for_each(|link| link.close());
+    }
+}

@@ -1,0 +1,84 @@
+//! Fuzz targets for the decoding and validation of shard messages.
+
+use super::reports::Reports;
+use super::stub::verified;
+use super::wire::{Answer, CallReply, Op, ProbeReply, Report, Request, Status, Versions};
+use crate::ShardFault;
+use bytes::Bytes;
+use holdfast_objstore_base::checksum::crc32c;
+use holdfast_objstore_base::fuzzing::Target;
+use holdfast_objstore_base::units::BLOCK;
+use holdfast_objstore_proto::cluster::Term;
+use holdfast_objstore_proto::shard::{Error, FlushToken, Hint, OsdRun, ShardHead, ShardKey, Stamp};
+use holdfast_objstore_proto::{Code, Codec, OsdId, SessionEpoch, SessionId, StripeId, StripeMeta, StripeRange};
+use holdfast_objstore_rpc::Message;
+use serde::Serialize;
+use std::sync::Arc;
+
+pub const TARGETS: &[Target] =
+    &[Target { name: "shard_request", samples: requests, body: request }, Target { name: "shard_reply", samples: replies, body: reply }];
+
+const KEY: ShardKey = ShardKey { stripe: StripeId { incarnation: 1, group: 0, counter: 9 }, shard: 0 };
+const BODY: &[u8] = &[7; BLOCK];
+
+fn head() -> ShardHead {
+    let (session, epoch) = (SessionId(5), SessionEpoch(1));
+    ShardHead { key: KEY, codec: Codec::Replica, code: Code::new(1, 0), stripe_len: 100, digest: 3, session, epoch, hint: Hint::default() }
+}
+
+fn reports() -> Vec<Report> {
+    let stripe = Arc::new(StripeMeta { osds: [OsdId(1)].into_iter().collect(), ..StripeMeta::bare(KEY.stripe, 100) });
+    vec![Report::Fault { stripe, shard: 0, why: ShardFault::Corrupt }, Report::Superseded(OsdId(1), KEY), Report::Degraded(KEY.stripe)]
+}
+
+fn encode(value: &impl Serialize) -> Vec<u8> {
+    Message::new(value, Bytes::new()).expect("wire types encode").head.to_vec()
+}
+
+fn message(head: &[u8]) -> Message {
+    Message { head: Bytes::copy_from_slice(head), body: Bytes::from_static(BODY) }
+}
+
+fn requests() -> Vec<Vec<u8>> {
+    let (term, range) = (Some(Term { number: 3, leader: 1 }), StripeRange { first: KEY.stripe, count: 8 });
+    let ops = [
+        Op::Put { head: head(), crcs: [crc32c(BODY)].into(), background: false },
+        Op::Flush(vec![FlushToken { key: KEY, digest: 3 }]),
+        Op::Get { key: KEY, offset: 0, len: 100 },
+        Op::List { after: Some(KEY), limit: 10 },
+        Op::Drop(Versions { run: OsdRun { log_id: 4, epoch: 2 }, shards: vec![(KEY, 1)] }),
+        Op::Fence(vec![range]),
+        Op::Retire { range, live: vec![KEY.stripe], stamp: Stamp::default() },
+    ];
+    let calls = ops.into_iter().map(|op| Request::Call { term, osd: OsdId(1), op });
+    calls.chain([Request::Probe { term: None, reports: reports() }]).map(|request| encode(&request)).collect()
+}
+
+fn request(bytes: &[u8]) {
+    let Ok(request) = message(bytes).value::<Request>() else { return };
+    let encoded = encode(&request);
+    assert_eq!(message(&encoded).value::<Request>().map(|again| encode(&again)), Ok(encoded));
+    match request {
+        Request::Probe { reports, .. } => Reports::default().add(reports),
+        Request::Call { op, .. } => {
+            if let (Ok(()), Op::Put { crcs, .. }) = (op.validate(BODY), &op) {
+                assert_eq!(crcs[..], [crc32c(BODY)]);
+            }
+        }
+    }
+}
+
+fn replies() -> Vec<Vec<u8>> {
+    let results = [Ok(Answer::Data { head: head(), crc: crc32c(BODY) }), Ok(Answer::Keys(vec![KEY])), Err(Error::Full { osd: OsdId(1) })];
+    let calls = results.into_iter().map(|result| encode(&CallReply { status: Status::default(), result }));
+    calls.chain([encode(&ProbeReply { osds: vec![(OsdId(1), Status::default())], reports: reports() })]).collect()
+}
+
+fn reply(bytes: &[u8]) {
+    if let Ok((CallReply { result: Ok(Answer::Data { crc, .. }), .. }, _)) = verified(message(bytes)) {
+        assert_eq!(crc, crc32c(BODY));
+    }
+    if let Ok(probe) = message(bytes).value::<ProbeReply>() {
+        Reports::default().add(probe.reports);
+    }
+}

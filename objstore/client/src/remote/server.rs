@@ -1,0 +1,148 @@
+//! The handler that serves a node's OSDs.
+
+use super::gate::Gate;
+use super::reports::Reports;
+use super::wire::{Answer, CallReply, Op, ProbeReply, Report, Request, Status};
+use crate::DownOsd;
+use bytes::Bytes;
+use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::checksum::crc32c;
+use holdfast_objstore_proto::OsdId;
+use holdfast_objstore_proto::cluster::{NodeId, Term};
+use holdfast_objstore_proto::shard::{self, FlushToken, ShardKey, ShardPut, ShardService};
+use holdfast_objstore_rpc::{Error, Handler, Message, Peer};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+pub(super) const NOT_OPEN: &str = "its node has not opened it";
+/// Shorter than the caller's timeout, so that a slowed writer does not resend its request.
+const PACE_MAX: Duration = Duration::from_secs(3);
+
+pub(super) type LocalOsds = Box<dyn Fn() -> Vec<Arc<dyn ShardService>> + Send + Sync>;
+
+/// The handler of `Service::Shard`. An OSD must have only one, and must get no changes by another path.
+pub struct ShardServer {
+    osds: LocalOsds,
+    gates: Mutex<BTreeMap<OsdId, Arc<Gate>>>,
+    reports: Reports,
+    /// The newest term that has probed. Only its leader receives reports.
+    collector: Mutex<Term>,
+    activity: AtomicU64,
+}
+
+impl ShardServer {
+    /// `osds` returns the node's current OSDs. It is called for each request.
+    pub fn new(osds: impl Fn() -> Vec<Arc<dyn ShardService>> + Send + Sync + 'static) -> Arc<Self> {
+        Arc::new(Self {
+            osds: Box::new(osds),
+            gates: Mutex::default(),
+            reports: Reports::default(),
+            collector: Mutex::default(),
+            activity: AtomicU64::new(0),
+        })
+    }
+
+    async fn serve(&self, peer: Peer, message: Message) -> Result<Message, Error> {
+        let request: Request = message.value().map_err(|e| Error::Refused(e.to_string()))?;
+        let (Request::Probe { term, .. } | Request::Call { term, .. }) = request;
+        if term.is_some_and(|term| peer != Peer::Node(NodeId(term.leader))) {
+            return Err(Error::Refused("the sender is not the leader of the term that it names".into()));
+        }
+        let (id, op) = match request {
+            Request::Probe { reports, .. } => return Message::new(&self.probe(term, reports), Bytes::new()),
+            Request::Call { osd, op, .. } => (osd, op),
+        };
+        if term.is_none() && op.needs_leader() {
+            return Err(Error::Refused("only the leader may fence, retire, drop or write as a task".into()));
+        }
+        op.validate(&message.body).map_err(|why| Error::Refused(format!("invalid shard request: {why}")))?;
+        self.activity.fetch_add(term.is_none() as u64, Ordering::Relaxed);
+        let (osd, gate): (Arc<dyn ShardService>, _) = match (self.osds)().into_iter().find(|osd| osd.osd() == id) {
+            Some(osd) => (osd, self.gates.lock().entry(id).or_default().clone()),
+            None => (Arc::new(DownOsd { osd: id, why: NOT_OPEN.into() }), Arc::default()),
+        };
+        let (result, body) = match execute(&*osd, &gate, term, op, message.body).await {
+            Ok((answer, body)) => (Ok(answer), body),
+            Err(e) => (Err(e), Bytes::new()),
+        };
+        Message::new(&CallReply { status: self.status(&*osd), result }, body)
+    }
+
+    fn probe(&self, term: Option<Term>, reports: Vec<Report>) -> ProbeReply {
+        self.reports.add(reports);
+        let osds = (self.osds)().iter().map(|osd| (osd.osd(), self.status(&**osd))).collect();
+        let mut collector = self.collector.lock();
+        *collector = term.unwrap_or_default().max(*collector);
+        ProbeReply { osds, reports: if term == Some(*collector) { self.reports.take() } else { Vec::new() } }
+    }
+
+    fn status(&self, osd: &dyn ShardService) -> Status {
+        let failure = osd.failure();
+        let space = if failure.is_none() { osd.space() } else { Default::default() };
+        Status { space, failure, waits_ms: osd.waits().as_millis() as u64, activity: self.activity.load(Ordering::Relaxed) }
+    }
+}
+
+impl Handler for ShardServer {
+    fn handle(&self, peer: Peer, request: Message) -> BoxFuture<'_, Result<Message, Error>> {
+        Box::pin(self.serve(peer, request))
+    }
+}
+
+async fn execute(osd: &dyn ShardService, gate: &Gate, term: Option<Term>, op: Op, body: Bytes) -> shard::Result<(Answer, Bytes)> {
+    let admitted = match term {
+        Some(term) if op.is_change() => Some(gate.enter(osd, term).await?),
+        _ => None,
+    };
+    let run = || admitted.as_ref().expect("leader operations without a term were refused").0;
+    let answer = match op {
+        Op::Put { head, crcs, background } => {
+            // The reserved space is for the leader's work.
+            gate.put(osd, ShardPut { head, data: body, crcs, background: background && term.is_some() }).await?;
+            Answer::Done
+        }
+        Op::Flush(tokens) => Answer::Keys(flush(osd, tokens).await?),
+        Op::Get { key, offset, len } => {
+            let read = osd.get(key, offset, len).await?;
+            return Ok((Answer::Data { head: read.head, crc: crc32c(&read.data) }, read.data));
+        }
+        Op::Look(key) => Answer::Head(osd.look(key).await?),
+        Op::Verify(key) => Answer::Head(osd.verify(key).await?),
+        Op::List { after, limit } => Answer::Keys(osd.list(after, limit as usize).await?),
+        Op::Segments(stripes) => Answer::Segments(osd.segments(stripes).await?),
+        Op::Pace { bytes } => {
+            let _ = tokio::time::timeout(PACE_MAX, osd.pace(bytes.into())).await;
+            Answer::Done
+        }
+        // Deletes and drops flush at once, because the OSD could restart before a separate flush.
+        Op::Delete(stripes) => {
+            osd.delete(stripes).await?;
+            osd.flush().await.map(|()| Answer::Done)?
+        }
+        Op::Drop(versions) => {
+            gate.drop_shards(osd, run(), versions).await?;
+            osd.flush().await.map(|()| Answer::Done)?
+        }
+        Op::Versions(keys) => Answer::Versions(gate.versions(run(), keys)),
+        Op::Fence(ranges) => osd.fence(ranges).await.map(|()| Answer::Done)?,
+        Op::Retire { range, live, stamp } => Answer::Count(osd.retire(range, live, stamp).await?),
+    };
+    Ok((answer, Bytes::new()))
+}
+
+/// Checks first and flushes afterwards, so the flush covers every shard that was found. Recent headers are cached.
+async fn flush(osd: &dyn ShardService, tokens: Vec<FlushToken>) -> shard::Result<Vec<ShardKey>> {
+    let mut absent = Vec::new();
+    for token in tokens {
+        match osd.head(token.key).await {
+            Ok(head) if head.digest == token.digest => {}
+            Ok(_) | Err(shard::Error::NotFound { .. } | shard::Error::Corrupt { .. }) => absent.push(token.key),
+            Err(e) => return Err(e),
+        }
+    }
+    osd.flush().await?;
+    Ok(absent)
+}

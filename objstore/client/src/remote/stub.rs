@@ -1,0 +1,253 @@
+//! One remote OSD as a `ShardService`.
+//!
+//! Every request is safe to repeat, so a call resends it until the node replies or counts as unreachable.
+//! `Down` therefore leaves the outcome unknown: the request may have run, or may still run.
+
+use super::OsdLocation;
+use super::link::Link;
+use super::wire::{Answer, CallReply, ITEMS_MAX, Op, Request};
+use bytes::Bytes;
+use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::checksum::crc32c;
+use holdfast_objstore_proto::cluster::HostId;
+use holdfast_objstore_proto::shard::{
+    Error, FlushToken, OsdSpace, RemoteState, Result, ShardHead, ShardKey, ShardPut, ShardRead, ShardService, Stamp,
+};
+use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
+use holdfast_objstore_proto::{DeviceId, OsdId, StripeId, StripeRange};
+use holdfast_objstore_rpc::{self as rpc, Message};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The timeout of each attempt, in seconds. They are long because probes detect a dead node, and resending burdens a slow one.
+const TIMEOUTS_S: [u64; 5] = [4, 8, 16, 32, 32];
+const RETRY_AFTER: Duration = Duration::from_millis(20);
+
+pub(super) struct RemoteOsd {
+    osd: OsdId,
+    host: HostId,
+    device: DeviceId,
+    link: Arc<Link>,
+}
+
+impl RemoteOsd {
+    pub fn new(at: &OsdLocation, link: Arc<Link>) -> Arc<Self> {
+        Arc::new(Self { osd: at.osd, host: at.host, device: at.device, link })
+    }
+
+    pub fn is_at(&self, at: &OsdLocation) -> bool {
+        (self.host, self.device, &self.link.target) == (at.host, at.device, &at.target)
+    }
+
+    async fn call(&self, op: Op, body: Bytes) -> Result<(Answer, Bytes)> {
+        let request = Message::new(&Request::Call { term: self.link.role.term(), osd: self.osd, op }, body).map_err(|e| self.down(e))?;
+        let (reply, body) = tokio::select! {
+            biased;
+            why = self.link.lost() => return Err(self.down(why)),
+            reply = self.send(request) => reply.map_err(|e| self.down(e))?,
+        };
+        self.link.heard(self.osd, reply.status);
+        Ok((reply.result?, body))
+    }
+
+    async fn send(&self, request: Message) -> std::result::Result<(CallReply, Bytes), rpc::Error> {
+        let mut attempt = 0;
+        loop {
+            let reply = self.link.channel(self.osd).call(request.clone(), Duration::from_secs(TIMEOUTS_S[attempt])).await;
+            attempt += 1;
+            match reply.and_then(verified) {
+                Err(rpc::Error::Unreachable(_) | rpc::Error::OutcomeUnknown(_)) if attempt < TIMEOUTS_S.len() => {
+                    tokio::time::sleep(RETRY_AFTER).await
+                }
+                Err(error @ rpc::Error::Unreachable(_)) => {
+                    self.link.mark_down(error.to_string());
+                    return Err(error);
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn ask(&self, op: Op) -> Result<Answer> {
+        Ok(self.call(op, Bytes::new()).await?.0)
+    }
+
+    async fn change(&self, op: Op, body: Bytes) -> Result<()> {
+        let (Answer::Done, _) = self.call(op, body).await? else { return self.unexpected() };
+        Ok(())
+    }
+
+    async fn keys(&self, op: Op) -> Result<Vec<ShardKey>> {
+        let Answer::Keys(keys) = self.ask(op).await? else { return self.unexpected() };
+        Ok(keys)
+    }
+
+    async fn header(&self, op: Op) -> Result<ShardHead> {
+        let Answer::Head(head) = self.ask(op).await? else { return self.unexpected() };
+        Ok(head)
+    }
+
+    fn down(&self, why: impl ToString) -> Error {
+        Error::Down { osd: self.osd, why: why.to_string() }
+    }
+
+    fn unexpected<T>(&self) -> Result<T> {
+        Err(self.down("its reply does not match the request"))
+    }
+}
+
+pub(super) fn verified(message: Message) -> std::result::Result<(CallReply, Bytes), rpc::Error> {
+    let reply: CallReply = message.value()?;
+    match reply.result {
+        Ok(Answer::Data { crc, .. }) if crc != crc32c(&message.body) => {
+            Err(rpc::Error::OutcomeUnknown("checksum mismatch in a reply".into()))
+        }
+        _ => Ok((reply, message.body)),
+    }
+}
+
+/// Splits a list into messages. An empty list gives one, because the request also flushes or records the term.
+fn batches<T: Clone>(items: Vec<T>) -> Vec<Vec<T>> {
+    if items.len() <= ITEMS_MAX { vec![items] } else { items.chunks(ITEMS_MAX).map(<[T]>::to_vec).collect() }
+}
+
+impl ShardService for RemoteOsd {
+    fn osd(&self) -> OsdId {
+        self.osd
+    }
+
+    fn put(&self, put: ShardPut) -> BoxFuture<'_, Result<()>> {
+        Box::pin(self.change(Op::Put { head: put.head, crcs: put.crcs, background: put.background }, put.data))
+    }
+
+    /// Covers only the puts since the OSD's last startup. Writers use `flush_shards`.
+    fn flush(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move { self.flush_shards(Vec::new()).await.map(drop) })
+    }
+
+    fn flush_shards(&self, tokens: Vec<FlushToken>) -> BoxFuture<'_, Result<Vec<ShardKey>>> {
+        Box::pin(async move {
+            let mut absent = Vec::new();
+            for batch in batches(tokens) {
+                absent.extend(self.keys(Op::Flush(batch)).await?);
+            }
+            Ok(absent)
+        })
+    }
+
+    fn get(&self, key: ShardKey, offset: u32, len: u32) -> BoxFuture<'_, Result<ShardRead>> {
+        Box::pin(async move {
+            match self.call(Op::Get { key, offset, len }, Bytes::new()).await? {
+                (Answer::Data { head, .. }, data) if head.key == key && data.len() == len as usize => Ok(ShardRead { head, data }),
+                _ => self.unexpected(),
+            }
+        })
+    }
+
+    fn head(&self, key: ShardKey) -> BoxFuture<'_, Result<ShardHead>> {
+        Box::pin(async move { Ok(self.get(key, 0, 0).await?.head) })
+    }
+
+    fn look(&self, key: ShardKey) -> BoxFuture<'_, Result<ShardHead>> {
+        Box::pin(self.header(Op::Look(key)))
+    }
+
+    fn verify(&self, key: ShardKey) -> BoxFuture<'_, Result<ShardHead>> {
+        Box::pin(self.header(Op::Verify(key)))
+    }
+
+    fn delete(&self, stripes: Vec<StripeId>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            for batch in batches(stripes) {
+                self.change(Op::Delete(batch), Bytes::new()).await?;
+            }
+            Ok(())
+        })
+    }
+
+    fn drop_shards(&self, keys: Vec<ShardKey>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            for batch in batches(keys) {
+                let Answer::Versions(versions) = self.ask(Op::Versions(batch)).await? else { return self.unexpected() };
+                self.change(Op::Drop(versions), Bytes::new()).await?;
+            }
+            Ok(())
+        })
+    }
+
+    fn fence(&self, ranges: Vec<StripeRange>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            for batch in batches(ranges) {
+                self.change(Op::Fence(batch), Bytes::new()).await?;
+            }
+            Ok(())
+        })
+    }
+
+    fn retire(&self, range: StripeRange, live: Vec<StripeId>, stamp: Stamp) -> BoxFuture<'_, Result<u64>> {
+        Box::pin(async move {
+            let Answer::Count(dropped) = self.ask(Op::Retire { range, live, stamp }).await? else { return self.unexpected() };
+            Ok(dropped)
+        })
+    }
+
+    fn segments(&self, stripes: Vec<StripeId>) -> BoxFuture<'_, Result<Vec<Option<u32>>>> {
+        Box::pin(async move {
+            let (count, mut all) = (stripes.len(), Vec::new());
+            for batch in batches(stripes) {
+                let Answer::Segments(segments) = self.ask(Op::Segments(batch)).await? else { return self.unexpected() };
+                all.extend(segments);
+            }
+            if all.len() == count { Ok(all) } else { self.unexpected() }
+        })
+    }
+
+    fn list(&self, after: Option<ShardKey>, limit: usize) -> BoxFuture<'_, Result<Vec<ShardKey>>> {
+        Box::pin(async move {
+            let mut all = Vec::new();
+            while all.len() < limit {
+                let wanted = (limit - all.len()).min(ITEMS_MAX);
+                let page = self.keys(Op::List { after: all.last().copied().or(after), limit: wanted as u32 }).await?;
+                all.extend_from_slice(&page);
+                if page.len() < wanted {
+                    break;
+                }
+            }
+            Ok(all)
+        })
+    }
+
+    fn space(&self) -> OsdSpace {
+        self.link.status(self.osd, |status| status.space)
+    }
+
+    fn pace(&self, bytes: u64) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if self.space().debt > 0 {
+                // The put that follows reports any failure.
+                let _ = self.ask(Op::Pace { bytes: bytes.min(STRIPE_BYTES_MAX.into()) as u32 }).await;
+            }
+        })
+    }
+
+    fn waits(&self) -> Duration {
+        Duration::from_millis(self.link.status(self.osd, |status| status.waits_ms))
+    }
+
+    fn failure(&self) -> Option<String> {
+        self.link.failure(self.osd)
+    }
+
+    /// Each remote OSD has its own domain. Its node merges concurrent flushes of one device.
+    fn domain(&self) -> u64 {
+        self.osd.0.into()
+    }
+
+    fn device(&self) -> DeviceId {
+        self.device
+    }
+
+    fn remote(&self) -> Option<RemoteState> {
+        Some(RemoteState { host: self.host, activity: self.link.status(self.osd, |status| status.activity), returns: self.link.returns() })
+    }
+}

@@ -1,0 +1,163 @@
+//! The messages of the shard protocol. Postcard is positional, so variants may only be appended.
+
+use crate::ShardFault;
+use holdfast_objstore_base::checksum::crc32c;
+use holdfast_objstore_base::units::BLOCK;
+use holdfast_objstore_proto::cluster::Term;
+use holdfast_objstore_proto::shard::{self, FlushToken, OsdRun, OsdSpace, ShardHead, ShardKey, Stamp, TASK_SESSION};
+use holdfast_objstore_proto::stripe::{STRIPE_BYTES_MAX, shard_bytes};
+use holdfast_objstore_proto::{Code, OsdId, StripeId, StripeMeta, StripeRange};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// The longest list in a message. The live list of a retire is exempt, because it cannot be split.
+pub const ITEMS_MAX: usize = 4096;
+
+/// Only the leader's background work sets `term`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum Request {
+    /// The reply is a [`ProbeReply`].
+    Probe { term: Option<Term>, reports: Vec<Report> },
+    /// The reply is a [`CallReply`].
+    Call { term: Option<Term>, osd: OsdId, op: Op },
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum Op {
+    /// The message body is the shard.
+    Put {
+        head: ShardHead,
+        crcs: Arc<[u32]>,
+        background: bool,
+    },
+    Flush(Vec<FlushToken>),
+    Get {
+        key: ShardKey,
+        offset: u32,
+        len: u32,
+    },
+    Look(ShardKey),
+    Verify(ShardKey),
+    List {
+        after: Option<ShardKey>,
+        limit: u32,
+    },
+    Segments(Vec<StripeId>),
+    Pace {
+        bytes: u32,
+    },
+    Delete(Vec<StripeId>),
+    /// Asks for the versions that a drop of these shards must name.
+    Versions(Vec<ShardKey>),
+    Drop(Versions),
+    Fence(Vec<StripeRange>),
+    Retire {
+        range: StripeRange,
+        live: Vec<StripeId>,
+        stamp: Stamp,
+    },
+}
+
+/// A shard's version is valid until the next put or drop of that shard, and only within one run of the OSD.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Versions {
+    pub run: OsdRun,
+    pub shards: Vec<(ShardKey, u64)>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum Answer {
+    Done,
+    Keys(Vec<ShardKey>),
+    /// The message body is the data, and `crc` covers all of it.
+    Data {
+        head: ShardHead,
+        crc: u32,
+    },
+    Head(ShardHead),
+    Segments(Vec<Option<u32>>),
+    Versions(Versions),
+    Count(u64),
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct CallReply {
+    pub status: Status,
+    pub result: shard::Result<Answer>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ProbeReply {
+    pub osds: Vec<(OsdId, Status)>,
+    /// Empty unless the leader asked.
+    pub reports: Vec<Report>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Status {
+    pub space: OsdSpace,
+    pub failure: Option<String>,
+    /// The age of the oldest call that waits for the device.
+    pub waits_ms: u64,
+    /// Calls of clients that the node has received.
+    pub activity: u64,
+}
+
+/// A call of [`crate::RepairSink`] on its way to the leader.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Report {
+    Fault { stripe: Arc<StripeMeta>, shard: u8, why: ShardFault },
+    Superseded(OsdId, ShardKey),
+    Degraded(StripeId),
+}
+
+impl Report {
+    pub(super) fn is_valid(&self) -> bool {
+        match self {
+            Report::Fault { stripe, shard, .. } => is_shard(stripe.code, stripe.len, *shard) && stripe.osds.len() == stripe.code.n(),
+            Report::Superseded(..) | Report::Degraded(_) => true,
+        }
+    }
+}
+
+impl Op {
+    pub(super) fn needs_leader(&self) -> bool {
+        match self {
+            Op::Put { head, .. } => head.session == TASK_SESSION,
+            op => matches!(op, Op::Versions(_) | Op::Drop(_) | Op::Fence(_) | Op::Retire { .. }),
+        }
+    }
+
+    pub(super) fn is_change(&self) -> bool {
+        self.needs_leader() || matches!(self, Op::Put { .. } | Op::Delete(_))
+    }
+
+    pub(super) fn validate(&self, body: &[u8]) -> Result<(), &'static str> {
+        let is_range = |range: &StripeRange| range.first.counter.checked_add(range.count).is_some();
+        let items = match self {
+            Op::Put { head, crcs, .. } => return validate_put(head, crcs, body),
+            Op::Fence(ranges) if !ranges.iter().all(is_range) => return Err("a stripe range overflows"),
+            Op::Retire { range, .. } if !is_range(range) => return Err("a stripe range overflows"),
+            Op::Pace { bytes } if *bytes > STRIPE_BYTES_MAX => return Err("the size exceeds a stripe"),
+            Op::Flush(tokens) => tokens.len(),
+            Op::List { limit, .. } => *limit as usize,
+            Op::Segments(stripes) | Op::Delete(stripes) => stripes.len(),
+            Op::Versions(keys) => keys.len(),
+            Op::Drop(versions) => versions.shards.len(),
+            Op::Fence(ranges) => ranges.len(),
+            Op::Get { .. } | Op::Look(_) | Op::Verify(_) | Op::Pace { .. } | Op::Retire { .. } => 0,
+        };
+        if items > ITEMS_MAX { Err("a list is too long") } else { Ok(()) }
+    }
+}
+
+fn validate_put(head: &ShardHead, crcs: &[u32], body: &[u8]) -> Result<(), &'static str> {
+    if !is_shard(head.code, head.stripe_len, head.key.shard) || body.len() != shard_bytes(head.code, head.stripe_len) as usize {
+        return Err("the shard does not match its header");
+    }
+    if body.chunks(BLOCK).map(crc32c).eq(crcs.iter().copied()) { Ok(()) } else { Err("block checksum mismatch") }
+}
+
+fn is_shard(code: Code, stripe_len: u32, shard: u8) -> bool {
+    code.k >= 1 && code.n() <= 32 && (shard as usize) < code.n() && (1..=STRIPE_BYTES_MAX).contains(&stripe_len)
+}
