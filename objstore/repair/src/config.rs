@@ -26,6 +26,15 @@ pub struct Config {
     /// A light scrub begins this long after the one before; likewise a deep one.
     pub light_every: Duration,
     pub deep_every: Duration,
+    /// Repair itself watches for OSD changes, and rebalances.
+    pub networked: bool,
+}
+
+impl Config {
+    /// The defaults for remote OSDs. Their activity is known only from probes, so it takes longer to count as idle.
+    pub fn networked() -> Self {
+        Self { networked: true, idle_after: Duration::from_secs(1), retry: Duration::from_secs(10), ..Self::default() }
+    }
 }
 
 impl Default for Config {
@@ -42,6 +51,7 @@ impl Default for Config {
             page: 256,
             light_every: Duration::from_secs(24 * 3600),
             deep_every: Duration::from_secs(7 * 24 * 3600),
+            networked: false,
         }
     }
 }

@@ -79,7 +79,7 @@ impl Shared {
     }
 
     /// Whether there may yet be a record of a stripe that has none.
-    fn may_be_published(&self, id: StripeId) -> bool {
+    pub fn may_be_published(&self, id: StripeId) -> bool {
         let is_live = || self.records.live(&[id]).map_or(true, |live| live.iter().any(|l| *l));
         self.records.stripe(id).map_or(true, |record| record.is_none() && (self.records.may_be_old() || is_live()))
     }
@@ -98,9 +98,15 @@ impl Shared {
                     }
                 }
             }
+            if self.in_doubt.lock().contains(&key.stripe) {
+                later.push((osd, key));
+                continue;
+            }
+            // In this order, because another thread may apply the publish between the two reads.
+            let unpublished = self.may_be_published(key.stripe);
             match self.records.stripe(key.stripe) {
                 Ok(Some(now)) if now.osds.get(key.shard as usize) == Some(&osd) => {}
-                Ok(None) if self.may_be_published(key.stripe) => open.push((osd, key)),
+                Ok(None) if unpublished => open.push((osd, key)),
                 Ok(_) => dead.push((osd, key)),
                 Err(_) => later.push((osd, key)),
             }

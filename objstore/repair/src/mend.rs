@@ -50,9 +50,15 @@ impl Shared {
     pub(crate) async fn mend(&self, job: &mut Job) -> Outcome {
         let stripe = match self.records.stripe(job.id) {
             Ok(Some(stripe)) if !stripe.osds.is_empty() => stripe,
-            Ok(_) => return Outcome::Clean,
+            Ok(_) => {
+                self.in_doubt.lock().remove(&job.id);
+                return Outcome::Clean;
+            }
             Err(why) => return self.failed(job, &why),
         };
+        if self.in_doubt.lock().contains(&job.id) {
+            return self.resolve_doubt(job, &stripe).await;
+        }
         if job.suspect | stripe.missing == 0 && self.has_nowhere_to_go(&stripe) {
             return Outcome::Stuck(Stuck::Waiting);
         }
@@ -66,6 +72,20 @@ impl Shared {
             self.harms.missing(&stripe, seen.absent & !stripe.missing);
         }
         outcome
+    }
+
+    /// Swaps the record for itself. Commands apply in order, so once this swap has a result, the earlier one cannot commit any more.
+    async fn resolve_doubt(&self, job: &Job, stripe: &Arc<StripeMeta>) -> Outcome {
+        match self.records.swap(stripe.clone(), stripe.clone()).await {
+            Ok(_) => {
+                self.in_doubt.lock().remove(&job.id);
+                Outcome::Again
+            }
+            Err(why) => {
+                self.metrics.swaps_lost.inc();
+                self.failed(job, &why)
+            }
+        }
     }
 
     /// All that is wrong with the stripe is that shards are to leave their OSDs, and no other could take one: that is known without a look at
@@ -142,11 +162,15 @@ impl Shared {
         }
     }
 
-    async fn commit(&self, old: &Arc<StripeMeta>, new: &Arc<StripeMeta>) -> Outcome {
+    pub(crate) async fn commit(&self, old: &Arc<StripeMeta>, new: &Arc<StripeMeta>) -> Outcome {
         match self.records.swap(old.clone(), new.clone()).await {
             Ok(true) => {
                 self.moved.fetch_add(old.osds.iter().any(|osd| !new.osds.contains(osd)) as u64, Ordering::Relaxed);
                 self.bury(unnamed(old, Some(new)));
+                // The move freed an OSD, which may be a better place for another shard.
+                if self.config.networked && old.osds != new.osds && self.objects.crowded(new) != 0 {
+                    self.queue.push(Job::of(new, 0));
+                }
                 Outcome::Mended
             }
             // Either way what is named now is asked, not assumed: a swap that failed half way may have happened.
@@ -156,14 +180,12 @@ impl Shared {
                 if let Err(why) = answer {
                     failpoint::reached("repair.swap_failed");
                     tracing::warn!(stripe = %old.id, "a repair was not committed: {why}");
+                    self.in_doubt.lock().insert(old.id);
+                    self.bury(unnamed(old, Some(new)));
                 }
-                match self.records.stripe(old.id) {
-                    Ok(now) => {
-                        self.bury(unnamed(new, now.as_deref()));
-                        Outcome::Again
-                    }
-                    Err(_) => Outcome::Stuck(Stuck::Waiting),
-                }
+                // Only those that the record does not name by then are dropped.
+                self.bury(unnamed(new, None));
+                Outcome::Again
             }
         }
     }

@@ -18,6 +18,8 @@ pub struct Metrics {
     pub scrubbed_shards: Counter,
     pub scrubbed_bytes: Counter,
     pub scrub_faults: Counter,
+    pub rebalanced_shards: Counter,
+    pub rebalanced_bytes: Counter,
     /// The gauges are true after [`Repair::measure`](crate::Repair::measure).
     pub queued: Gauge,
     pub waiting: Gauge,
@@ -39,6 +41,8 @@ impl Metrics {
         r.register("scrubbed_shards", "Shards a scrub looked at", self.scrubbed_shards.clone());
         r.register("scrubbed_bytes", "Bytes a deep scrub verified", self.scrubbed_bytes.clone());
         r.register("scrub_faults", "Shards a scrub found missing or corrupt", self.scrub_faults.clone());
+        r.register("rebalanced_shards", "Shards moved to even out usage", self.rebalanced_shards.clone());
+        r.register("rebalanced_bytes", "Bytes of those shards", self.rebalanced_bytes.clone());
         r.register("queued_stripes", "Stripes that wait for repair", self.queued.clone());
         r.register("waiting_stripes", "Stripes for whose shards there is no OSD now", self.waiting.clone());
         r.register("lost_stripes", "Stripes of which more is gone than their code can replace", self.lost.clone());

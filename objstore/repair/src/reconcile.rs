@@ -4,7 +4,8 @@
 //! What always holds. Only ranges that no session may publish any more are looked at; each is fenced at the OSD before its live ids are
 //! asked for, so nothing can arrive behind the look. An OSD is given all fences before it serves. Ids of an earlier incarnation of the
 //! metadata (there was a restore) are never deleted: those that nothing refers to are counted for the operator.
-//! A pass goes on where it stopped when an OSD failed or the process was busy; one follows each end of a session, and one an hour.
+//! A pass goes on where it stopped when an OSD failed or the process was busy; a full one runs at startup and once an hour.
+//! The end of a session costs only a pass over the ranges that were closed since.
 //! What it leaves out: reading shards (scrub does, and calls [`range`] for what it walks over).
 
 use crate::records::{Failure, Ranges};
@@ -12,16 +13,19 @@ use holdfast_objstore_proto::shard::{Error, ShardKey, ShardService};
 use holdfast_objstore_proto::{OsdId, StripeId, StripeRange};
 use parking_lot::Mutex;
 use serde::Serialize;
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// Shards looked at in one step; between steps other work runs.
 const PAGE: usize = 512;
 /// Ids that lie no further apart are looked at together. In wider gaps metadata may know any number of stripes that the OSD has nothing of:
 /// those in packs, or on the other OSDs.
 const APART_MAX: u64 = 64;
-/// Between two passes when no session ends.
+/// Between two checks for remote OSDs that have joined or returned.
+const POLL: Duration = Duration::from_secs(1);
+/// Between two full passes.
 const EVERY: Duration = Duration::from_secs(3600);
 /// After a pass that an OSD or metadata cut short.
 const AGAIN: Duration = Duration::from_secs(30);
@@ -71,6 +75,12 @@ pub struct Progress {
     pub running: bool,
 }
 
+/// The closed ranges that one instance of an OSD has been reconciled with.
+struct Reconciled {
+    service: Weak<dyn ShardService>,
+    closed: Arc<Vec<StripeRange>>,
+}
+
 /// The background pass.
 pub struct Reconciler {
     ranges: Arc<dyn Ranges>,
@@ -92,20 +102,26 @@ impl Reconciler {
     }
 
     /// Passes over the OSDs that `osds` answers, again and again; ends when metadata does.
-    pub async fn run(self: Arc<Self>, osds: impl Fn() -> Vec<Arc<dyn ShardService>>) {
+    pub async fn run(self: Arc<Self>, osds: impl Fn() -> Vec<Arc<dyn ShardService>> + Sync) {
+        let (mut done, mut full_at) = (BTreeMap::new(), Instant::now() + EVERY);
         loop {
+            if Instant::now() >= full_at {
+                done.clear();
+                full_at = Instant::now() + EVERY;
+            }
             self.progress.lock().running = true;
-            let mut whole = true;
             let there = osds();
             self.unconfirmed.lock().retain(|id, _| there.iter().any(|osd| osd.osd() == *id));
+            let closed = self.ranges.closed().map(|(_, closed)| Arc::new(closed));
+            let (mut whole, mut current) = (true, BTreeSet::new());
             for osd in there.into_iter().filter(|o| o.failure().is_none()) {
-                if let Err(e) = self.pass(&*osd).await {
-                    whole = false;
-                    if self.ranges.is_over() {
-                        tracing::debug!("reconcile was cut short");
-                        return;
+                match self.catch_up(&osd, closed.clone(), &mut done).await {
+                    Ok(()) => current.extend([osd.osd()]),
+                    Err(_) if self.ranges.is_over() => return tracing::debug!("reconcile was cut short"),
+                    Err(e) => {
+                        whole = false;
+                        tracing::warn!(osd = %osd.osd(), "reconcile was cut short and will go on: {e}");
                     }
-                    tracing::warn!(osd = %osd.osd(), "reconcile was cut short and will go on: {e}");
                 }
             }
             {
@@ -113,12 +129,58 @@ impl Reconciler {
                 p.running = false;
                 p.passes += whole as u64;
             }
-            let pause = if whole { EVERY } else { AGAIN };
+            let behind = async {
+                tokio::time::sleep(if whole { POLL } else { 5 * POLL }).await;
+                while !osds().iter().any(|o| o.remote().is_some() && o.failure().is_none() && !current.contains(&o.osd())) {
+                    tokio::time::sleep(POLL).await;
+                }
+            };
             tokio::select! {
                 biased;
                 () = self.ranges.more_closed() => {}
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep_until(if whole { full_at } else { Instant::now() + AGAIN }) => {}
+                () = behind => {}
             }
+        }
+    }
+
+    /// Reconciles the ranges that were closed since the OSD's last pass, or everything if it has had none.
+    async fn catch_up(
+        &self,
+        osd: &Arc<dyn ShardService>,
+        closed: Result<Arc<Vec<StripeRange>>, Failure>,
+        done: &mut BTreeMap<OsdId, Reconciled>,
+    ) -> Result<(), Failure> {
+        let (closed, service) = (closed?, Arc::downgrade(osd));
+        // Only a full pass counts the unconfirmed shards again.
+        let has_unconfirmed = self.unconfirmed.lock().get(&osd.osd()).is_some_and(|(last, _)| *last > 0);
+        match done.get(&osd.osd()).filter(|before| before.service.ptr_eq(&service) && !has_unconfirmed) {
+            None => self.pass(&**osd).await.map(drop)?,
+            Some(before) => {
+                osd.fence(closed.to_vec()).await.map_err(said)?;
+                for new in difference(&closed, &before.closed) {
+                    self.pass_range(&**osd, new).await?;
+                }
+            }
+        }
+        done.insert(osd.osd(), Reconciled { service, closed });
+        Ok(())
+    }
+
+    async fn pass_range(&self, osd: &dyn ShardService, closed: StripeRange) -> Result<(), Failure> {
+        let mut after = ShardKey::before(closed.first);
+        loop {
+            let mut page = osd.list(after, PAGE).await.map_err(said)?;
+            page.retain(|key| closed.contains(key.stripe));
+            for run in runs(&page) {
+                let deleted = range(osd, &*self.ranges, run).await?;
+                self.progress.lock().deleted += deleted;
+                tokio::task::yield_now().await;
+            }
+            if page.len() < PAGE {
+                return Ok(());
+            }
+            after = page.last().copied();
         }
     }
 
@@ -194,6 +256,22 @@ fn within(closed: &[StripeRange], range: StripeRange) -> impl Iterator<Item = St
     closed[at..].iter().map_while(move |c| overlap(*c, range))
 }
 
+/// The parts of `closed` that lie outside `before`. Both lists are in order.
+fn difference(closed: &[StripeRange], before: &[StripeRange]) -> Vec<StripeRange> {
+    let mut parts = Vec::new();
+    for range in closed {
+        let part =
+            |from: u64, to: u64| (from < to).then(|| StripeRange { first: StripeId { counter: from, ..range.first }, count: to - from });
+        let mut from = range.first.counter;
+        for known in within(before, *range) {
+            parts.extend(part(from, known.first.counter));
+            from = known.first.counter + known.count;
+        }
+        parts.extend(part(from, range.first.counter.saturating_add(range.count)));
+    }
+    parts
+}
+
 fn overlap(a: StripeRange, b: StripeRange) -> Option<StripeRange> {
     if (a.first.incarnation, a.first.group) != (b.first.incarnation, b.first.group) {
         return None;
@@ -206,6 +284,13 @@ fn overlap(a: StripeRange, b: StripeRange) -> Option<StripeRange> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_difference_holds_only_newly_closed_ids() {
+        let r = |counter, count| StripeRange { first: StripeId { incarnation: 1, group: 0, counter }, count };
+        assert_eq!(difference(&[r(0, 50), r(60, 5)], &[r(0, 10), r(20, 10)]), [r(10, 10), r(30, 20), r(60, 5)]);
+        assert_eq!(difference(&[r(0, 50)], &[r(0, 50)]), []);
+    }
 
     #[test]
     fn ranges_overlap_only_within_one_incarnation() {

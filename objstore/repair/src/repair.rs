@@ -6,11 +6,13 @@
 use crate::config::Config;
 use crate::graves::Graves;
 use crate::harm::{Harm, Harms};
+use crate::membership::Membership;
 use crate::mend::{Outcome, improves};
 use crate::metrics::Metrics;
 use crate::pace::Pace;
 use crate::progress::{Progress, Rate, eta_s};
 use crate::queue::{Held, Job, Queue};
+use crate::rebalance::Rebalance;
 use crate::records::Records;
 use crate::scrub::{Depth, Scrub, ScrubStatus, ScrubStore};
 use crate::walk::{Begun, Walks};
@@ -23,6 +25,7 @@ use holdfast_objstore_proto::shard::ShardKey;
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use holdfast_objstore_proto::{Code, OsdId, StripeId, StripeMeta};
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::task::JoinHandle;
@@ -57,6 +60,10 @@ pub(crate) struct Shared {
     pub moved: AtomicU64,
     pub harms: Harms,
     pub graves: Graves,
+    /// Stripes with a swap that may still commit. None of their shards may be dropped.
+    pub in_doubt: Mutex<BTreeSet<StripeId>>,
+    pub membership: Membership,
+    pub rebalance: Mutex<Rebalance>,
     tasks: AtomicU64,
 }
 
@@ -94,6 +101,9 @@ impl Repair {
             moved: AtomicU64::default(),
             harms: Harms::default(),
             graves: Graves::default(),
+            in_doubt: Mutex::default(),
+            membership: Membership::default(),
+            rebalance: Mutex::default(),
         };
         Arc::new(Repair { shared: Arc::new(shared), running: Mutex::default() })
     }
@@ -109,6 +119,17 @@ impl Repair {
             tokio::spawn(exec::background(self.shared.clone().scrub_on())),
         ];
         self.running.lock().extend(parts);
+        if self.shared.config.networked {
+            let shared = self.shared.clone();
+            self.running.lock().push(tokio::spawn(exec::background(async move {
+                tokio::select! {
+                    biased;
+                    () = shared.stopped() => {}
+                    () = shared.watch_membership() => {}
+                    () = shared.rebalance_on() => {}
+                }
+            })));
+        }
     }
 
     /// Ends work; none is left when this returns. What waited is found again by the next start.
@@ -130,14 +151,17 @@ impl Repair {
 
     /// OSDs changed: what waited is tried again, and everything is held against them in a walk.
     pub fn look_at_all(&self) {
-        self.shared.walks.serve(&self.shared.objects.standing());
-        self.shared.queue.retry(true);
-        self.shared.walks.ask();
+        self.shared.look_at_all();
     }
 
     /// Begins a scrub now. Another that runs ends first when it is deep and this one is not, else it is replaced.
     pub fn scrub(&self, depth: Depth) {
         self.shared.scrub.ask(depth);
+    }
+
+    pub fn rebalance(&self) -> Rebalance {
+        let m = &self.shared.metrics;
+        Rebalance { moved_shards: m.rebalanced_shards.get(), moved_bytes: m.rebalanced_bytes.get(), ..*self.shared.rebalance.lock() }
     }
 
     pub fn scrub_status(&self) -> ScrubStatus {
@@ -234,6 +258,18 @@ impl Repair {
 const RETRY_AMONG_OTHERS: u64 = 10;
 
 impl Shared {
+    pub fn look_at_all(&self) {
+        self.walks.serve(&self.objects.standing());
+        self.queue.retry(true);
+        self.walks.ask();
+    }
+
+    /// Whether no scan or repair is running or queued.
+    pub fn is_idle(&self) -> bool {
+        let counts = self.queue.counts();
+        !self.walks.state().under_way && counts.queued + counts.in_hand == 0
+    }
+
     /// The number of a new task.
     pub fn task(&self) -> u64 {
         self.tasks.fetch_add(1, Ordering::Relaxed)
@@ -384,5 +420,8 @@ impl RepairSink for Shared {
     }
     fn superseded(&self, shards: Vec<(OsdId, ShardKey)>) {
         self.bury(shards);
+    }
+    fn degraded(&self, stripe: StripeId) {
+        self.membership.expect(stripe);
     }
 }

@@ -179,10 +179,8 @@ impl Shared {
     /// Whether what an OSD out of service had has been moved since a walk last saw a stripe name it, and nothing is left to do: another one
     /// may find that it is named no more.
     pub(crate) fn may_have_emptied(&self) -> bool {
-        let (walk, counts) = (self.walks.state(), self.queue.counts());
-        let idle = !walk.under_way && counts.queued + counts.in_hand == 0;
         let lost = |s: &Standing| !s.up && s.leaving && self.walks.may_name(s.osd);
-        idle && walk.moved != self.moved.load(Ordering::Relaxed) && self.objects.standing().iter().any(lost)
+        self.is_idle() && self.walks.state().moved != self.moved.load(Ordering::Relaxed) && self.objects.standing().iter().any(lost)
     }
 
     /// The next page after `after`: its stripes, and what lacks. Drops what nothing names.
@@ -209,11 +207,7 @@ impl Shared {
         }
         let jobs = stripes.iter().filter_map(|stripe| {
             let lacks = lacking.get(&stripe.id).copied().unwrap_or(0);
-            let look = lacks != 0
-                || stripe.missing != 0
-                || self.misplaced(stripe, &standing)
-                || self.objects.crowded(stripe) != 0
-                || self.narrow(stripe);
+            let look = lacks != 0 || self.can_improve(stripe, &standing);
             (look && !stripe.osds.is_empty()).then(|| Job::of(stripe, lacks))
         });
         Ok(Page { last, lacking: jobs.collect(), stripes })
@@ -279,6 +273,11 @@ impl Shared {
             tokio::task::yield_now().await;
         }
         Ok(())
+    }
+
+    /// Whether the record alone shows that the stripe needs repair.
+    pub(crate) fn can_improve(&self, stripe: &StripeMeta, standing: &[Standing]) -> bool {
+        stripe.missing != 0 || self.misplaced(stripe, standing) || self.objects.crowded(stripe) != 0 || self.narrow(stripe)
     }
 
     /// A shard lies on an OSD that is to be left, or that was removed, and there is another that could take it.

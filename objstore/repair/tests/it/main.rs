@@ -2,5 +2,6 @@
 
 mod faults;
 mod mending;
+mod networked;
 mod rig;
 mod scrubbing;

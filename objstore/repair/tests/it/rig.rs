@@ -30,6 +30,9 @@ pub struct Map {
     pub open: Mutex<BTreeSet<StripeId>>,
     /// The next swaps fail, having done nothing.
     pub refuse_swaps: Mutex<u32>,
+    /// While set, swaps fail with an unknown outcome. The first is kept in `undecided`, for the test to commit later.
+    pub in_doubt: AtomicBool,
+    pub undecided: Mutex<Option<Arc<StripeMeta>>>,
     /// They were restored, and nobody has confirmed it.
     pub old: AtomicBool,
 }
@@ -68,6 +71,10 @@ impl Records for Map {
                     *refuse -= 1;
                     return Err("the test refuses".into());
                 }
+            }
+            if self.in_doubt.load(Ordering::Relaxed) {
+                self.undecided.lock().get_or_insert(new);
+                return Err("the outcome is unknown".into());
             }
             let mut stripes = self.stripes.lock();
             let same = stripes.get(&old.id) == Some(&old);

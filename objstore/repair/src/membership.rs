@@ -1,0 +1,75 @@
+//! Follows the OSDs of a networked cluster as they return, join and leave.
+//!
+//! Each change starts a scan. A scan compares indexes with records, so only the difference is repaired, and a new leader needs
+//! nothing from its predecessor. Writers report the degraded stripes that they may publish after the scan has passed.
+
+use crate::queue::Job;
+use crate::records::Failure;
+use crate::repair::Shared;
+use holdfast_objstore_proto::StripeId;
+use parking_lot::Mutex;
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// A second scan follows each change, for writers that had an old map or whose reports were lost.
+const RESCAN_AFTER: Duration = Duration::from_secs(30);
+const EXPECTED_MAX: usize = 1 << 16;
+const EXPECTED_PER_LOOK: usize = 1024;
+
+#[derive(Default)]
+pub(crate) struct Membership {
+    /// Degraded stripes that were unpublished at the last look.
+    expected: Mutex<VecDeque<StripeId>>,
+}
+
+impl Membership {
+    pub fn expect(&self, stripe: StripeId) {
+        let mut expected = self.expected.lock();
+        if expected.len() == EXPECTED_MAX {
+            expected.pop_front();
+        }
+        expected.push_back(stripe);
+    }
+}
+
+impl Shared {
+    pub(crate) async fn watch_membership(&self) {
+        let (mut known, mut rescan_at) = (Vec::new(), None);
+        loop {
+            let members: Vec<_> = self.objects.usage().iter().map(|u| (u.osd, u.site, u.responsive, u.leaving, u.returns)).collect();
+            if members != known {
+                (known, rescan_at) = (members, Some(Instant::now() + RESCAN_AFTER));
+                self.look_at_all();
+            } else if rescan_at.take_if(|at| *at <= Instant::now()).is_some() {
+                self.walks.ask();
+            }
+            if let Err(why) = self.queue_expected() {
+                tracing::debug!("degraded stripes are looked up later: {why}");
+            }
+            sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// Queues the reported stripes that are published by now and can be improved.
+    fn queue_expected(&self) -> Result<(), Failure> {
+        let count = self.membership.expected.lock().len().min(EXPECTED_PER_LOOK);
+        if count == 0 {
+            return Ok(());
+        }
+        *self.codes.lock() = self.records.codes()?;
+        let standing = self.objects.standing();
+        let ids: BTreeSet<StripeId> = self.membership.expected.lock().drain(..count).collect();
+        for id in ids {
+            match (self.may_be_published(id), self.records.stripe(id)) {
+                (true, _) | (_, Err(_)) => self.membership.expect(id),
+                (_, Ok(Some(stripe))) if !stripe.is_bare() && self.can_improve(&stripe, &standing) => {
+                    self.queue.push(Job::of(&stripe, 0));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}

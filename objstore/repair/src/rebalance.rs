@@ -1,0 +1,149 @@
+//! Moves shards from fuller OSDs to emptier ones.
+//!
+//! The usage that OSDs report only triggers a pass. The pass counts bytes from the stripe records, so garbage and pending drops
+//! cause no moves. Rebalancing yields to repair, and waits while an OSD is unavailable.
+
+mod loads;
+
+use crate::mend::Outcome;
+use crate::queue::Job;
+use crate::records::Failure;
+use crate::repair::Shared;
+use futures::future::join_all;
+use holdfast_objstore_client::Usage;
+use holdfast_objstore_proto::shard::ShardKey;
+use holdfast_objstore_proto::{OsdId, StripeMeta};
+use loads::{Loads, Weights};
+use serde::Serialize;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// A pass starts above this spread. It aims lower, so that small changes do not start another.
+const START_PERCENT: u64 = 6;
+/// After a pass that moved nothing, the next waits this many times as long as that pass took.
+const REST_TIMES: u32 = 20;
+/// Concurrent moves while no client is active.
+const MOVES_MAX: usize = 8;
+
+/// The progress of rebalancing under the current leader, for `status`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+pub struct Rebalance {
+    /// `idle`, `moving`, or `waiting` for repair or for an unavailable OSD.
+    pub state: &'static str,
+    pub moved_shards: u64,
+    pub moved_bytes: u64,
+    /// Bytes that OSDs hold above their share. Zero when idle.
+    pub remaining_bytes: u64,
+    /// The difference between the fullest and the emptiest OSD, as a percentage of the mean usage.
+    pub spread_percent: u64,
+}
+
+impl Default for Rebalance {
+    fn default() -> Self {
+        Self { state: "idle", moved_shards: 0, moved_bytes: 0, remaining_bytes: 0, spread_percent: 0 }
+    }
+}
+
+impl Shared {
+    pub(crate) async fn rebalance_on(&self) {
+        let mut weights = Weights::default();
+        // The usage at which a pass last found nothing to move, and the earliest time for the next.
+        let mut settled: Option<(Loads, Instant)> = None;
+        loop {
+            sleep(LOOK_EVERY).await;
+            let osds = self.staying();
+            weights.update(&osds);
+            let reported = Loads::new(&osds, &weights, |u| u.space.live);
+            let rests =
+                |(before, until): &(Loads, Instant)| before.covers(&osds) && (Instant::now() < *until || before.resembles(&reported));
+            if reported.spread_percent() <= START_PERCENT || settled.as_ref().is_some_and(rests) {
+                self.show("idle", &reported);
+            } else if !reported.covers(&osds) || !self.is_idle() || self.records.may_be_old() {
+                self.show("waiting", &reported);
+            } else {
+                let begun = Instant::now();
+                settled = None;
+                match self.rebalance_pass(Loads::new(&osds, &weights, |_| 0)).await {
+                    Ok((0, 0)) => settled = Some((reported, Instant::now() + begun.elapsed() * REST_TIMES)),
+                    Ok((0, _)) => sleep(self.config.retry).await,
+                    // The reported usage includes the old copies until they are dropped.
+                    Ok(_) => sleep(self.config.grace).await,
+                    Err(why) => tracing::debug!("rebalancing was interrupted: {why}"),
+                }
+            }
+        }
+    }
+
+    fn staying(&self) -> Vec<Usage> {
+        self.objects.usage().into_iter().filter(|u| !u.leaving).collect()
+    }
+
+    fn show(&self, state: &'static str, loads: &Loads) {
+        let remaining_bytes = if state == "idle" { 0 } else { loads.excess_bytes() };
+        *self.rebalance.lock() = Rebalance { state, remaining_bytes, spread_percent: loads.spread_percent(), ..Rebalance::default() };
+    }
+
+    /// Returns how many moves succeeded and how many were tried.
+    async fn rebalance_pass(&self, mut loads: Loads) -> Result<(usize, usize), Failure> {
+        let mut page = Vec::new();
+        while self.next_page(&mut page).await? {
+            page.iter().for_each(|stripe| loads.add(stripe));
+        }
+        let (mut moved, mut tried) = (0, 0);
+        while !loads.is_even() && self.next_page(&mut page).await? {
+            let mut stripes = page.iter();
+            while stripes.len() > 0 {
+                while self.queue.counts().queued > 0 {
+                    sleep(LOOK_EVERY).await;
+                }
+                if !loads.covers(&self.staying()) {
+                    return Err("the OSDs changed".into());
+                }
+                let (begun, at_once) = (Instant::now(), if self.pace.busy() { 1 } else { MOVES_MAX });
+                let mut moves = Vec::new();
+                while moves.len() < at_once
+                    && let Some(stripe) = stripes.next()
+                {
+                    if let Some((shard, to)) = loads.take_move(stripe, |after| self.objects.crowded(after) == 0) {
+                        moves.push(self.move_shard(stripe, shard, to));
+                        self.show("moving", &loads);
+                    }
+                }
+                // A failed move stays counted in `loads`. The next pass corrects that.
+                tried += moves.len();
+                moved += join_all(moves).await.into_iter().filter(|moved| *moved).count();
+                self.pace.after(begun.elapsed(), self.config.share).await;
+            }
+        }
+        Ok((moved, tried))
+    }
+
+    /// Replaces `page` with the records that follow it. At the end it is empty, and the next call starts over.
+    async fn next_page(&self, page: &mut Vec<Arc<StripeMeta>>) -> Result<bool, Failure> {
+        let begun = Instant::now();
+        *page = self.records.stripes(page.last().map(|s| s.id), self.config.page)?;
+        self.pace.after(begun.elapsed(), self.config.share).await;
+        Ok(!page.is_empty())
+    }
+
+    async fn move_shard(&self, stripe: &Arc<StripeMeta>, shard: usize, to: OsdId) -> bool {
+        let Some(_held) = self.queue.hold(stripe.id) else { return false };
+        // With an outdated record, the copy could replace a shard that the current record names.
+        if self.in_doubt.lock().contains(&stripe.id) || self.records.stripe(stripe.id).ok().flatten().as_ref() != Some(stripe) {
+            return false;
+        }
+        let Ok(new) = self.objects.copy_shard(stripe.clone(), shard, to, self.task()).await else {
+            self.bury(vec![(to, ShardKey { stripe: stripe.id, shard: shard as u8 })]);
+            return false;
+        };
+        if self.commit(stripe, &new).await != Outcome::Mended {
+            self.queue.push(Job::of(stripe, 0));
+            return false;
+        }
+        self.metrics.rebalanced_shards.inc();
+        self.metrics.rebalanced_bytes.inc_by(stripe.shard_bytes().into());
+        true
+    }
+}
