@@ -14,8 +14,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("objstore/s3", &["objstore-base", "objstore-proto", "objstore-client", "meta-client"]),
     ("meta/core", &["objstore-base", "objstore-proto", "objstore-ec"]),
     ("meta/log", &["objstore-base", "objstore-osd", "objstore-proto", "objstore-rpc"]),
-    ("meta/client", &["objstore-base", "objstore-proto", "meta-core"]),
-    ("meta/server", &["objstore-base", "objstore-proto", "meta-core", "meta-log", "meta-client"]),
+    ("meta/client", &["objstore-base", "objstore-proto", "objstore-rpc", "meta-core"]),
+    ("meta/server", &["objstore-base", "objstore-proto", "objstore-rpc", "meta-core", "meta-log", "meta-client"]),
     ("fs/vfs", &["objstore-base", "objstore-proto", "objstore-client", "meta-client"]),
     ("fs/fuse", &["objstore-base", "objstore-proto", "fs-vfs"]),
     (

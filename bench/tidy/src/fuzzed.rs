@@ -31,6 +31,7 @@ const FUZZED: &[(&str, &[&str])] = &[
     ("meta/core/src/keys.rs", &["state_damaged"]),
     ("meta/core/src/dump.rs", &["state_row"]),
     ("meta/server/src/state/machine.rs", &["meta_request", "meta_reply", "meta_apply"]),
+    ("meta/client/src/remote/wire.rs", &["session_request", "session_reply"]),
     ("meta/server/src/superblock.rs", &["meta_superblock"]),
     ("fs/fuse/src/decode/mod.rs", &["fuse_request"]),
     ("fs/fuse/src/decode/attrs.rs", &["fuse_request"]),

@@ -4,9 +4,12 @@
 //! from every call, for ever.
 //! What it leaves out: POSIX (fs/vfs) and S3 (objstore/s3) rules about when to call what.
 
+pub mod credit;
 pub mod ids;
 pub mod local;
+pub mod remote;
 pub mod seam;
 
+pub use credit::SpaceCredit;
 pub use holdfast_objstore_proto::meta::{MetaError, MetaResult};
 pub use seam::*;

@@ -14,17 +14,21 @@
 //! **Races.** Every grant carries a stamp that grows; a recall carries the stamp it takes away. A reply whose grant's stamp is not above the
 //! newest recall the session has seen for that inode grants nothing.
 
+use crate::SpaceCredit;
 use bytes::Bytes;
+use holdfast_meta_core::lease::Using;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::meta::{
     Attr, Bucket, Command, DirEntry, Entry, ListPage, ListQuery, MappedExtent, MetaResult, Name, ObjectInfo, Reply, Upload, UploadPart,
 };
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, UploadId};
+use serde::{Deserialize, Serialize};
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// A licence to cache one inode or directory.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Grant {
     /// EXCL, with its stamp.
     Excl { stamp: u64 },
@@ -33,7 +37,7 @@ pub enum Grant {
 }
 
 /// The answer to a lookup.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Looked {
     /// `None`: no such name (which may be cached under `dir_grant`).
     pub entry: Option<Entry>,
@@ -43,7 +47,7 @@ pub struct Looked {
 }
 
 /// What a session declares when it acquires a file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Use {
     /// It will only read: a foreign read needs no recall.
     Read,
@@ -51,8 +55,17 @@ pub enum Use {
     Write,
 }
 
+impl From<Use> for Using {
+    fn from(using: Use) -> Self {
+        match using {
+            Use::Read => Using::Read,
+            Use::Write => Using::Write,
+        }
+    }
+}
+
 /// Taking back a grant.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recall {
     pub ino: InodeId,
     /// The grant with this stamp, and older ones.
@@ -67,6 +80,12 @@ pub trait SessionEvents: Send + Sync + 'static {
     fn recall(&self, recall: Recall) -> BoxFuture<'static, ()>;
     /// The session is over: drop dirty data, EIO once per handle, drop caches.
     fn evicted(&self);
+    /// The lease ran out before it was renewed. Grants may not be used until it is renewed, but dirty data stays.
+    fn lease_lapsed(&self) {}
+    /// The device bytes that the session's buffered writes will need.
+    fn buffered_bytes(&self) -> u64 {
+        0
+    }
 }
 
 /// A session. Calls may be made concurrently from any thread's runtime; commands of one session are ordered by when `submit` is called.
@@ -75,6 +94,19 @@ pub trait Meta: Send + Sync + 'static {
 
     /// Ends the session in order. Later calls answer `Evicted`.
     fn close_session(&self) -> BoxFuture<'_, ()>;
+
+    /// How much longer the session's grants are certain to hold. `None` for a session in the service's process, which has no lease.
+    fn lease_left(&self) -> Option<Duration> {
+        None
+    }
+    /// Waits while the lease is lapsed.
+    fn lease_renewed(&self) -> BoxFuture<'_, MetaResult<()>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+    /// `None` for a session without a lease. Cheap.
+    fn space_credit(&self) -> Option<SpaceCredit> {
+        None
+    }
 
     // ---- reads: answered from committed state after any recall they need ----
 
@@ -91,6 +123,10 @@ pub trait Meta: Send + Sync + 'static {
     /// The committed map of the chunks in `chunks`, in file order, clipped to nothing. What the service keeps inline comes with it. From the holder
     /// itself: never waits for a recall.
     fn extents(&self, ino: InodeId, chunks: Range<u32>) -> BoxFuture<'_, MetaResult<Vec<MappedExtent>>>;
+    /// The map together with the file's size at that moment, for readers without a grant. The default is not atomic and suits only tests.
+    fn size_and_extents(&self, ino: InodeId, chunks: Range<u32>) -> BoxFuture<'_, MetaResult<(u64, Vec<MappedExtent>)>> {
+        Box::pin(async move { Ok((self.getattr(ino).await?.0.size, self.extents(ino, chunks).await?)) })
+    }
 
     /// The first chunk from `from` on that anything is mapped in, as [`Meta::extents`] would say.
     fn next_chunk(&self, ino: InodeId, from: u32) -> BoxFuture<'_, MetaResult<Option<u32>>>;
@@ -125,6 +161,7 @@ pub trait Meta: Send + Sync + 'static {
 
     /// Runs a command exactly once: after any recall it needs, returns when it is durable and applied. `Reply::Error` becomes `Err`.
     /// For a caching session, the inode a `Create` makes and the directories it changes are granted as by a lookup: ask `acquire`.
+    /// After `OutcomeUnknown`, `Evicted` or `Failed` the command may have been applied.
     fn submit(&self, command: Command) -> BoxFuture<'_, MetaResult<Reply>>;
 
     /// Whether small writes of `bytes` in all may travel inside their command now. When not (too much waits to be packed), they are
@@ -159,6 +196,11 @@ pub trait Meta: Send + Sync + 'static {
 pub trait MetaService: Send + Sync + 'static {
     /// `client` names the session in `status`.
     fn connect(&self, client: &str, caching: bool, events: Arc<dyn SessionEvents>) -> BoxFuture<'_, MetaResult<Arc<dyn Meta>>>;
+
+    /// A caching session that uses only `bucket`. If it dies during a failover, it delays no other bucket.
+    fn connect_mount(&self, client: &str, _bucket: Name, events: Arc<dyn SessionEvents>) -> BoxFuture<'_, MetaResult<Arc<dyn Meta>>> {
+        self.connect(client, true, events)
+    }
 }
 
 /// Events for a session that caches nothing.

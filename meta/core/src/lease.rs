@@ -108,6 +108,8 @@ pub struct Limits {
 }
 
 impl Limits {
+    /// Grants at once, however much memory there is.
+    pub const GRANTS_MAX: usize = 1 << 22;
     /// Memory one hold takes, about: its row, and its share of a table at its fullest.
     pub const GRANT_BYTES: usize = 2 * size_of::<(InodeId, Row)>();
 }
@@ -201,10 +203,39 @@ impl Table {
         }
         self.stamp += 1;
         let stamp = self.stamp;
-        self.change(ino, |r| r.hold = Some(Hold { session, using, stamp }));
-        *self.held.entry(session).or_default() += 1;
-        self.held_all += 1;
+        self.add_hold(ino, Hold { session, using, stamp });
         stamp
+    }
+
+    fn add_hold(&mut self, ino: InodeId, hold: Hold) {
+        self.change(ino, |r| r.hold = Some(hold));
+        *self.held.entry(hold.session).or_default() += 1;
+        self.held_all += 1;
+    }
+
+    /// Restores a hold that an earlier leader granted. False if the inode is in use or the claim is implausible.
+    pub fn reclaim(&mut self, ino: InodeId, hold: Hold) -> bool {
+        let valid = self.row(ino).hold.is_none() && self.held_all < Limits::GRANTS_MAX && self.skip_stamps(hold.stamp);
+        if valid {
+            self.add_hold(ino, hold);
+        }
+        valid
+    }
+
+    /// Makes later stamps greater than one of an earlier leader. False if no leader can have counted that far.
+    pub fn skip_stamps(&mut self, stamp: u64) -> bool {
+        let plausible = stamp < 1 << 62;
+        if plausible {
+            self.stamp = self.stamp.max(stamp);
+        }
+        plausible
+    }
+
+    /// If `session` holds the inode, foreign reads recall it from now on.
+    pub fn upgrade(&mut self, ino: InodeId, session: SessionId) {
+        if let Some(hold) = self.rows.get_mut(&ino).and_then(|r| r.hold.as_mut()).filter(|hold| hold.session == session) {
+            hold.using = Using::Write;
+        }
     }
 
     /// The holder answered a recall. Only the hold with this stamp ends; whether it did.

@@ -17,6 +17,8 @@ pub struct Config {
     pub recall_timeout: Duration,
     /// A holder that has not answered a recall after this long is evicted though it gets on.
     pub recall_total: Duration,
+    /// The lease of new remote sessions.
+    pub session_lease: Duration,
     /// Sessions at once.
     pub sessions_max: usize,
     /// Retired stripes are deleted this long after they were retired, many at a time; sooner where space is short.
@@ -62,13 +64,10 @@ impl Config {
             staged_bytes_max: part(8).clamp(1 << 20, default.state.staged_bytes_max),
             held_bytes_max: default.state.held_bytes_max,
         };
-        let grants_max = (part(4) / Limits::GRANT_BYTES).clamp(1024, GRANTS_MAX);
+        let grants_max = (part(4) / Limits::GRANT_BYTES).clamp(1024, Limits::GRANTS_MAX);
         Self { state, leases: Limits { grants_max, ..default.leases }, ..default }
     }
 }
-
-/// Grants at once, however much memory there is.
-const GRANTS_MAX: usize = 1 << 22;
 
 impl Default for Config {
     fn default() -> Self {
@@ -77,6 +76,7 @@ impl Default for Config {
             leases: Limits::default(),
             recall_timeout: Duration::from_secs(10),
             recall_total: Duration::from_secs(330),
+            session_lease: Duration::from_secs(15),
             sessions_max: 4096,
             stripe_grace: Duration::from_secs(2),
             orphan_grace: Duration::from_secs(2),

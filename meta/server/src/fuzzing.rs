@@ -1,5 +1,7 @@
 //! The service's decoders, for fuzzing: commands and replies in the log, the superblock.
 
+mod sessions;
+
 use crate::state::{decode, encode_reply, encode_request};
 use crate::{image, superblock};
 use bytes::Bytes;
@@ -10,6 +12,8 @@ use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId};
 pub const TARGETS: &[Target] = &[
     Target { name: "meta_request", samples: requests, body: request },
     Target { name: "meta_reply", samples: replies, body: reply },
+    Target { name: "session_request", samples: sessions::requests, body: sessions::request },
+    Target { name: "session_reply", samples: sessions::replies, body: sessions::reply },
     Target { name: "meta_image", samples: image::samples, body: image::fuzz },
     Target { name: "meta_snapshot_root", samples: image::root_samples, body: image::fuzz_root },
     Target { name: "meta_superblock", samples: superblock::samples, body: superblock::fuzz },

@@ -2,7 +2,7 @@
 //!
 //! What always holds: what it answers is linearizable; a change is answered when it is durable; a session that ended changes
 //! nothing any more.
-//! What it leaves out: POSIX and S3 rules (their doors), data (the object cluster), RPC (callers are in this process).
+//! What it leaves out: POSIX and S3 rules (their doors), data (the object cluster).
 
 mod ballast;
 mod config;
@@ -24,8 +24,8 @@ pub use dump::{Rows, dump_log, dump_root, dump_state, dump_superblock};
 pub use format::{FormatError, format, format_joining};
 pub use metrics::Metrics;
 pub use service::{
-    CompactionConfig, Deps, NoStripes, OpenError, PackStore, PackWrite, Room, Service, SessionStatus, SnapshotStatus, SnapshotStore,
-    Snapshots, Status, StripeReaper,
+    CompactionConfig, Deps, NoStripes, OpenError, PackStore, PackWrite, Replica, Room, Service, SessionStatus, SnapshotStatus,
+    SnapshotStore, Snapshots, Status, StripeReaper,
 };
 pub use state::StateConfig;
 pub use twin::{Copies, Moved};

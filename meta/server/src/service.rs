@@ -2,11 +2,12 @@
 //!
 //! What always holds: a reply to a change is given when it is durable and applied; a read is answered from committed state
 //! that holds everything foreign holders had when it was asked; nobody holds a grant on what changes without them.
-//! What it leaves out: what commands mean (`meta/core`), their order (`meta/log`), connections between processes.
+//! What it leaves out: what commands mean (`meta/core`), their order (`meta/log`).
 
 mod connect;
 mod core;
 mod evict;
+mod grace;
 mod grants;
 mod level;
 mod local;
@@ -14,15 +15,19 @@ mod open;
 mod opens;
 mod reads;
 mod recall;
+mod remote;
 mod repair;
+mod replica;
 mod session;
 mod status;
 mod submit;
+mod term;
 #[cfg(test)]
 mod tests;
 mod work;
 
 pub use open::{Deps, OpenError};
+pub use replica::Replica;
 pub use status::{SessionStatus, Status};
 pub use work::{CompactionConfig, NoStripes, PackStore, PackWrite, Room, SnapshotStatus, SnapshotStore, Snapshots, StripeReaper};
 
@@ -30,6 +35,7 @@ use self::core::Core;
 use std::sync::Arc;
 
 /// A running metadata service. Dropping it without [`Service::shutdown`] is a crash: the next start recovers.
+/// In a networked cluster a [`Replica`] runs one for each term that it leads.
 pub struct Service {
     core: Arc<Core>,
 }

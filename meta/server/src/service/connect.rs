@@ -27,10 +27,15 @@ impl MetaService for Service {
 }
 
 impl Core {
-    async fn connect(self: &Arc<Self>, client: &str, caching: bool, events: Arc<dyn SessionEvents>) -> MetaResult<Arc<Session>> {
+    pub(super) fn check_session_limit(&self) -> MetaResult<()> {
         if self.sessions.lock().len() >= self.config.sessions_max {
             return Err(MetaError::Retry(format!("there are {} sessions already", self.config.sessions_max)));
         }
+        Ok(())
+    }
+
+    async fn connect(self: &Arc<Self>, client: &str, caching: bool, events: Arc<dyn SessionEvents>) -> MetaResult<Arc<Session>> {
+        self.check_session_limit()?;
         // The one request that belongs to no session.
         let request = Request {
             session: SessionId(0),

@@ -1,7 +1,9 @@
 //! What all parts of the service share, and the way to the log and the state.
 
+use super::grace::Grace;
 use super::grants::Grants;
 use super::opens::Opens;
+use super::remote::Credits;
 use super::session::Session;
 use super::work::{Known, Work};
 use crate::ballast::Ballast;
@@ -9,15 +11,18 @@ use crate::config::Config;
 use crate::metrics::Metrics;
 use crate::state::{self, Layers, State};
 use crate::twin::Twin;
+use holdfast_meta_client::remote::wire::Tenure;
 use holdfast_meta_core::{SERVICE_EPOCH, SERVICE_SESSION, StateError};
 use holdfast_meta_log::{Error as LogError, SharedLog, raft};
 use holdfast_objstore_base::clock::Clock;
+use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::SessionId;
+use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult, Reply, Request};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use tokio::runtime::Handle;
 
 pub(crate) struct Core {
@@ -34,14 +39,21 @@ pub(crate) struct Core {
     pub opens: Opens,
     pub sessions: Mutex<BTreeMap<SessionId, Arc<Session>>>,
     pub work: Work,
-    pub snapshots: Known,
+    pub snapshots: Arc<Known>,
     /// The last command that would have made metadata grow was refused for want of room.
     pub refusing: AtomicBool,
     /// What the start could not make sure of, a sentence each.
-    pub notes: Mutex<Vec<String>>,
+    pub notes: Arc<Mutex<Vec<String>>>,
+    /// The only term in which this service commits. `None` in a single process.
+    pub term: Option<Term>,
+    pub tenure: OnceLock<Tenure>,
+    pub deposed: Told<bool>,
+    pub grace: Grace,
+    pub credits: Mutex<Credits>,
 }
 
 /// What stands behind the state's file.
+#[derive(Clone)]
 pub(crate) enum Kept {
     /// Room on its device.
     Ballast(Arc<Ballast>),
@@ -50,6 +62,16 @@ pub(crate) enum Kept {
 }
 
 impl Kept {
+    /// Whether the state has no room to grow. If so, tries to regain it in the background.
+    pub(super) fn is_tight(&self, runtime: &Handle) -> bool {
+        let ballast = self.ballast();
+        let spent = ballast.spent();
+        if spent {
+            runtime.spawn(async move { ballast.refill().await });
+        }
+        spent
+    }
+
     fn ballast(&self) -> Arc<Ballast> {
         match self {
             Kept::Ballast(ballast) => ballast.clone(),
@@ -58,12 +80,11 @@ impl Kept {
     }
 }
 
-fn log_error(e: LogError) -> MetaError {
+pub(super) fn log_error(e: LogError) -> MetaError {
     match e {
-        LogError::NotLeader { leader } => MetaError::Retry(match leader {
-            Some(l) => format!("{l} leads the metadata group"),
-            None => "the metadata group has no leader".into(),
-        }),
+        LogError::NotLeader { .. } | LogError::Unconfirmed => MetaError::NotLeader,
+        LogError::OutcomeUnknown => MetaError::OutcomeUnknown(e.to_string()),
+        LogError::Refused(why) => MetaError::Retry(why),
         LogError::Failed(why) => MetaError::Failed(why),
         _ => MetaError::Failed(e.to_string()),
     }
@@ -74,18 +95,59 @@ pub(crate) fn state_error(e: StateError) -> MetaError {
 }
 
 impl Core {
+    pub(super) fn new(
+        state: Arc<State>,
+        log: SharedLog,
+        kept: Option<Kept>,
+        clock: Arc<dyn Clock>,
+        config: Config,
+        metrics: Metrics,
+    ) -> Self {
+        Core {
+            log,
+            state,
+            kept,
+            clock,
+            grants: Grants::new(config.leases, metrics.clone()),
+            config,
+            metrics,
+            runtime: Handle::current(),
+            opens: Opens::default(),
+            sessions: Mutex::default(),
+            work: Work::default(),
+            snapshots: Arc::default(),
+            refusing: AtomicBool::new(false),
+            notes: Arc::default(),
+            term: None,
+            tenure: OnceLock::new(),
+            deposed: Told::new(false),
+            grace: Grace::default(),
+            credits: Mutex::default(),
+        }
+    }
+
+    pub(super) fn check_term(&self) -> MetaResult<()> {
+        if self.deposed.get() { Err(MetaError::NotLeader) } else { Ok(()) }
+    }
+
     pub(crate) fn now_ns(&self) -> u64 {
         self.clock.boot_ns()
     }
 
     /// Ok while reads may be answered from applied state.
     pub(crate) fn may_read(&self) -> MetaResult<()> {
-        self.log.may_read().map_err(log_error)
+        self.check_term()?;
+        self.term.map_or_else(|| self.log.may_read(), |term| self.log.may_read_in(term)).map_err(log_error)
     }
 
     /// Reads one moment of the state.
     pub(crate) fn view<T>(&self, read: impl FnOnce(&Layers) -> Result<MetaResult<T>, StateError>) -> MetaResult<T> {
         self.may_read()?;
+        self.view_applied(read)
+    }
+
+    /// The same without the read lease, for decisions that only take effect through a commit in this term.
+    pub(super) fn view_applied<T>(&self, read: impl FnOnce(&Layers) -> Result<MetaResult<T>, StateError>) -> MetaResult<T> {
         self.state.view(read).map_err(state_error)?
     }
 
@@ -96,14 +158,11 @@ impl Core {
 
     /// What has no room left to grow, if anything.
     fn lacks_room(&self) -> Option<&'static str> {
-        let spent = self.kept.as_ref().map(Kept::ballast).filter(|b| b.spent());
-        if let Some(ballast) = spent.clone() {
-            self.runtime.spawn(async move { ballast.refill().await });
-        }
+        let spent = self.kept.as_ref().is_some_and(|kept| kept.is_tight(&self.runtime));
         if self.log.tight() {
             return Some("a copy of its log");
         }
-        spent.map(|_| "its state")
+        spent.then_some("its state")
     }
 
     /// Whether a command that makes metadata grow may go on; tells the log when that changes.
@@ -124,7 +183,17 @@ impl Core {
         if bytes.len() > raft::COMMAND_BYTES_MAX {
             return Err(MetaError::Invalid(format!("a command of {} bytes; the largest is {}", bytes.len(), raft::COMMAND_BYTES_MAX)));
         }
-        let answer = self.log.propose(bytes).await.map_err(log_error)?;
+        self.check_term()?;
+        let answer = match self.term {
+            // The tables in memory cannot account for a command whose outcome is unknown. The next service starts after it.
+            Some(term) => self.log.propose_in(term, bytes).await.inspect_err(|e| {
+                if !matches!(e, LogError::Refused(_) | LogError::Unconfirmed) {
+                    self.depose();
+                }
+            }),
+            None => self.log.propose(bytes).await,
+        };
+        let answer = answer.map_err(log_error)?;
         self.metrics.commands.inc();
         match state::decode_reply(&answer).map_err(|e| MetaError::Failed(format!("a reply cannot be decoded: {e}")))? {
             Reply::Error(e) => Err(e),
@@ -142,6 +211,7 @@ impl Core {
         if session.is_over() {
             return Err(MetaError::Evicted);
         }
+        self.check_term()?;
         self.state.check().map_err(state_error)
     }
 }

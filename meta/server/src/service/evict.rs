@@ -2,7 +2,7 @@
 //!
 //! What always holds: what a session held is given to others only after its end is committed, so nothing it sends later can
 //! change anything; its open orphans become free.
-//! What it leaves out: deciding that a session is dead (only a recall's deadline does, in one process).
+//! What it leaves out: deciding that a session is dead (a recall's deadline or an expired lease does).
 
 use super::core::Core;
 use super::session::Session;
@@ -12,14 +12,30 @@ use std::sync::Arc;
 
 impl Core {
     /// Ends a session against its will: it learns of it at once, others get what it held when that is committed.
-    pub(crate) async fn evict(self: &Arc<Self>, session: &Arc<Session>) {
-        if !session.end() {
-            return;
+    pub(crate) fn evict_in_background(self: &Arc<Self>, session: Arc<Session>) {
+        if self.check_term().is_ok() && session.end() {
+            let core = self.clone();
+            self.runtime.spawn(async move { core.evict(&session).await });
         }
+    }
+
+    async fn evict(&self, session: &Arc<Session>) {
         failpoint::reached("meta.evicted");
         tracing::warn!(session = %session.id, client = %session.client, "session evicted");
         self.metrics.evictions.inc();
         session.events.evicted();
+        // A remote mount may use its grants until its lease ends. The wait precedes the commit, so that a new leader would repeat it.
+        if let Some(lease) = session.lease.as_ref().filter(|_| session.caching) {
+            tokio::select! {
+                biased;
+                () = self.until_deposed() => return,
+                () = lease.expired() => {}
+            }
+        }
+        self.commit_end(session).await;
+    }
+
+    async fn commit_end(&self, session: &Arc<Session>) {
         match self.propose_own(Command::Evict { session: session.id }).await {
             Ok(_) => self.forget(session),
             Err(e) => self.end_failed(session, &e),
@@ -31,13 +47,11 @@ impl Core {
         if !session.end() {
             return;
         }
-        let number = loop {
-            match session.number() {
-                Ok(n) => break n,
-                // Its commands in flight end by themselves.
-                Err(waiting) => drop(waiting.await),
-            }
-        };
+        if session.lease.is_some() {
+            // The sequence numbers belong to the client.
+            return self.commit_end(session).await;
+        }
+        let number = session.next_number().await;
         let request =
             Request { session: session.id, epoch: session.epoch, seq: number.seq, acked: number.acked, command: Command::CloseSession };
         match self.propose(&request).await {
@@ -53,10 +67,19 @@ impl Core {
         self.work.ranges.notify();
         self.work.stripes.notify();
         self.sessions.lock().remove(&session.id);
+        if let Some(lease) = &session.lease {
+            lease.recalls.clear();
+            self.credits.lock().release(session.id);
+            self.grace.settle(session.id);
+        }
     }
 
     /// The end could not be committed: nobody may be given what the session held. The log has failed, or leads no more.
     fn end_failed(&self, session: &Arc<Session>, e: &MetaError) {
+        if self.term.is_some() {
+            // The next service ends the session.
+            return self.depose();
+        }
         failpoint::reached("meta.end_failed");
         tracing::error!(session = %session.id, error = %e, "the end of a session could not be committed");
         self.state.fail(&holdfast_meta_core::StateError(format!("the end of {} could not be committed: {e}", session.id)));

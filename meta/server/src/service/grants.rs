@@ -10,7 +10,7 @@ use holdfast_meta_core::lease::{Answer, Ask, Asker, Hold, Limits, Table};
 use holdfast_objstore_proto::meta::Name;
 use holdfast_objstore_proto::{InodeId, SessionId};
 use parking_lot::{Mutex, MutexGuard};
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use tokio::sync::oneshot;
 
 /// Waiting for a row; ends (either way) when it changed.
@@ -60,6 +60,8 @@ pub(crate) struct Rows {
     waiters: HashMap<InodeId, Vec<oneshot::Sender<()>>>,
     /// Names with a change in the log: a second change of one waits, so that what a change touches is known before it is proposed.
     names: HashSet<(InodeId, Name)>,
+    /// The service has failed or is deposed: nobody waits any more.
+    stopped: bool,
     metrics: Metrics,
 }
 
@@ -67,7 +69,7 @@ pub(crate) struct Grants(Mutex<Rows>);
 
 impl Grants {
     pub(crate) fn new(limits: Limits, metrics: Metrics) -> Self {
-        Self(Mutex::new(Rows { table: Table::new(limits), waiters: HashMap::new(), names: HashSet::new(), metrics }))
+        Self(Mutex::new(Rows { table: Table::new(limits), waiters: HashMap::new(), names: HashSet::new(), stopped: false, metrics }))
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, Rows> {
@@ -90,6 +92,9 @@ impl Rows {
 
     fn wait(&mut self, ino: InodeId) -> Waiting {
         let (wake, waiting) = oneshot::channel();
+        if self.stopped {
+            return waiting;
+        }
         let all = self.waiters.entry(ino).or_default();
         all.retain(|w| !w.is_closed());
         all.push(wake);
@@ -105,7 +110,9 @@ impl Rows {
 
     /// Wakes everybody: the service has failed and they should look.
     pub(crate) fn wake_all(&mut self) {
-        self.waiters.clear();
+        self.stopped = true;
+        // Sorted, so that a simulation repeats exactly.
+        drop(BTreeMap::from_iter(self.waiters.drain()));
     }
 
     /// Asks for one inode.
@@ -198,6 +205,31 @@ impl Rows {
         self.table.recalled(ino, stamp);
         self.count();
         self.wake(ino);
+    }
+
+    pub(crate) fn is_held(&self, ino: InodeId) -> bool {
+        self.table.row(ino).hold.is_some()
+    }
+
+    pub(crate) fn reclaim(&mut self, ino: InodeId, hold: Hold) -> bool {
+        let valid = self.table.reclaim(ino, hold);
+        self.count();
+        valid
+    }
+
+    pub(crate) fn skip_stamps(&mut self, stamp: u64) -> bool {
+        self.table.skip_stamps(stamp)
+    }
+
+    pub(crate) fn upgrade(&mut self, inos: &[InodeId], session: SessionId) {
+        inos.iter().for_each(|ino| self.table.upgrade(*ino, session));
+    }
+
+    /// A remote session gives up exactly this grant. It may already hold a newer one.
+    pub(crate) fn returned(&mut self, ino: InodeId, session: SessionId, stamp: u64) {
+        if self.table.row(ino).hold.is_some_and(|hold| hold.session == session && hold.stamp == stamp) {
+            self.recalled(ino, stamp);
+        }
     }
 
     pub(crate) fn release(&mut self, inos: &[InodeId], session: SessionId) {

@@ -8,7 +8,7 @@ use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult};
 impl Service {
     /// The level in the committed metadata.
     pub fn format_level(&self) -> MetaResult<FormatLevel> {
-        self.core.view(|kv| format_level(kv).map(Ok))
+        self.core.view_applied(|kv| format_level(kv).map(Ok))
     }
 
     /// Durably raises the metadata to at least `level`, then publishes the result through [`crate::Config::level`].

@@ -2,10 +2,8 @@
 
 use super::core::{Core, state_error};
 use super::session::Session;
-use super::work::is_system_name;
 use bytes::Bytes;
 use holdfast_meta_client::{Grant, Looked, Meta, Use};
-use holdfast_meta_core::lease::Using;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_proto::meta::{
@@ -56,6 +54,9 @@ impl Meta for Local {
         Box::pin(async move { self.core.plain(&self.session, |kv| holdfast_meta_core::read::parent(kv, dir)) })
     }
     fn extents(&self, ino: InodeId, chunks: Range<u32>) -> BoxFuture<'_, MetaResult<Vec<MappedExtent>>> {
+        Box::pin(async move { Ok(self.core.extents(&self.session, ino, chunks).await?.1) })
+    }
+    fn size_and_extents(&self, ino: InodeId, chunks: Range<u32>) -> BoxFuture<'_, MetaResult<(u64, Vec<MappedExtent>)>> {
         Box::pin(async move { self.core.extents(&self.session, ino, chunks).await })
     }
     fn next_chunk(&self, ino: InodeId, from: u32) -> BoxFuture<'_, MetaResult<Option<u32>>> {
@@ -64,18 +65,12 @@ impl Meta for Local {
 
     fn bucket(&self, name: Name) -> BoxFuture<'_, MetaResult<Bucket>> {
         Box::pin(async move {
-            if is_system_name(&name) {
-                return Err(MetaError::NoSuchBucket);
-            }
-            self.core.plain(&self.session, |kv| holdfast_meta_core::read::bucket(kv, &name))
+            self.core.admits(&self.session)?;
+            self.core.bucket(&name)
         })
     }
     fn buckets(&self) -> BoxFuture<'_, MetaResult<Vec<Bucket>>> {
-        Box::pin(async move {
-            let mut all = self.core.plain(&self.session, |kv| holdfast_meta_core::read::buckets(kv))?;
-            all.retain(|b| !is_system_name(&b.name));
-            Ok(all)
-        })
+        Box::pin(async move { self.core.buckets(&self.session) })
     }
     fn resolve(&self, bucket: BucketId, key: Name) -> BoxFuture<'_, MetaResult<(Attr, ObjectInfo)>> {
         Box::pin(async move { self.core.resolve(&self.session, bucket, &key).await })
@@ -110,7 +105,7 @@ impl Meta for Local {
     }
 
     fn submit(&self, command: Command) -> BoxFuture<'_, MetaResult<Reply>> {
-        let work = self.core.clone().submit(self.session.clone(), command);
+        let work = self.core.clone().submit(self.session.clone(), command, None);
         Box::pin(Detach::begin(&self.core.runtime, work))
     }
 
@@ -123,11 +118,7 @@ impl Meta for Local {
     }
 
     fn acquire(&self, ino: InodeId, using: Use) -> BoxFuture<'_, MetaResult<(Attr, Grant)>> {
-        let using = match using {
-            Use::Read => Using::Read,
-            Use::Write => Using::Write,
-        };
-        Box::pin(async move { self.core.acquire(&self.session, ino, using).await })
+        Box::pin(async move { self.core.acquire(&self.session, ino, using.into()).await })
     }
     fn release(&self, inos: Vec<InodeId>) {
         self.core.grants.lock().release(&inos, self.session.id);
@@ -136,20 +127,24 @@ impl Meta for Local {
         self.session.moved(&[ino]);
     }
     fn opened(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<()>> {
-        Box::pin(async move { self.core.opened(&self.session, ino) })
+        Box::pin(async move { self.core.may_read().and_then(|()| self.core.opened(&self.session, ino)) })
     }
     fn closed(&self, ino: InodeId) {
-        if self.core.opens.close(ino, self.session.id) {
-            self.core.work.orphans.look_at([ino]);
-        }
+        self.core.closed(&self.session, ino);
     }
 }
 
 impl Core {
+    pub(super) fn closed(&self, session: &Session, ino: InodeId) {
+        if self.opens.close(ino, session.id) {
+            self.work.orphans.look_at([ino]);
+        }
+    }
+
     /// A handle: counted at the same moment as the inode is seen to be there.
-    fn opened(&self, session: &Session, ino: InodeId) -> MetaResult<()> {
+    pub(super) fn opened(&self, session: &Session, ino: InodeId) -> MetaResult<()> {
         self.admits(session)?;
-        self.view(|kv| {
+        self.view_applied(|kv| {
             let found = holdfast_meta_core::read::getattr(kv, ino)?;
             Ok(found.and_then(|_| self.opens.open(ino, session.id).then_some(()).ok_or(MetaError::Stale)))
         })?;

@@ -1,13 +1,11 @@
 //! Starting and stopping the service.
 //!
-//! What always holds: before anybody is served, every session of a former run is ended through the log: what they had not
+//! What always holds: before anybody is served, every session of a former run without a lease is ended through the log: what they had not
 //! published is garbage, and nothing they may still send can change anything.
 //! What it leaves out: formatting (`format`).
 
 use super::core::{Core, Kept};
-use super::grants::Grants;
-use super::opens::Opens;
-use super::work::{Known, PackStore, SnapshotStore, StripeReaper, Work};
+use super::work::{PackStore, SnapshotStore, StripeReaper};
 use super::{Service, SnapshotStatus};
 use crate::ballast::{Ballast, Cushioned};
 use crate::config::Config;
@@ -16,7 +14,7 @@ use crate::metrics::Metrics;
 use crate::state::{State, Store};
 use crate::superblock::{self, ClusterId, Found};
 use crate::twin::Twin;
-use holdfast_meta_core::{StateError, read, tells_of_damage};
+use holdfast_meta_core::{StateError, tells_of_damage};
 use holdfast_meta_log::raft::mirror::{Doubt, OnDoubt};
 use holdfast_meta_log::solo::Solo;
 use holdfast_meta_log::{Blocking, Error as LogError, SharedLog, raft};
@@ -28,10 +26,8 @@ use holdfast_objstore_base::real::RealClock;
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_proto::Code;
 use holdfast_objstore_proto::meta::{Command, MetaError};
-use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::runtime::Handle;
 
@@ -74,13 +70,28 @@ impl OpenError {
 /// How often a start looks whether the log leads.
 const LEAD_LOOK: Duration = Duration::from_millis(2);
 
+/// What remains of a start once the log leads.
+#[derive(Default)]
+pub(super) struct Startup {
+    /// Go on without staged bytes that the log lacks.
+    accept_stale: bool,
+    /// The superblock that asks for a new incarnation, because the log may lack commands.
+    to_raise: Option<(Arc<dyn Disk>, PathBuf, ClusterId)>,
+    twin: Option<Arc<Twin>>,
+}
+
 impl Service {
     /// Recovers the state and the log in `deps.dir` and serves. Its background work runs in the runtime this is called in.
     pub fn open(deps: Deps) -> BoxFuture<'static, Result<Arc<Self>, OpenError>> {
-        Box::pin(Self::recover(deps))
+        Box::pin(async move {
+            let (service, mut startup) = Self::open_storage(deps).await?;
+            service.wait_to_lead().await?;
+            service.take_over(&mut startup).await?;
+            Ok(service)
+        })
     }
 
-    async fn recover(deps: Deps) -> Result<Arc<Self>, OpenError> {
+    pub(super) async fn open_storage(deps: Deps) -> Result<(Arc<Self>, Startup), OpenError> {
         let Deps { disk, dir, cluster, clock, mut config, log } = deps;
         config.cluster = cluster.unwrap_or_default();
         let id = match superblock::inspect(&*disk, &dir)? {
@@ -112,6 +123,11 @@ impl Service {
         let (on, at) = (disk.clone(), dir.clone());
         let doubted = move |doubt| superblock::write_to_raise(&*on, &at, id, doubt == Doubt::Stale).map_err(|e| e.to_string());
         log.mirrors.on_doubt = Some(OnDoubt(Arc::new(doubted)));
+        let kept = twin.clone().map_or(Kept::Ballast(ballast.clone()), Kept::Twin);
+        if let Some(group) = &mut log.group {
+            let (kept, runtime) = (kept.clone(), Handle::current());
+            group.state_tight = Arc::new(move || kept.is_tight(&runtime));
+        }
         let segment = log.log.segment_bytes;
         let log = match raft::open(disk.clone(), vec![wal.clone()], log.clone(), clock.clone(), state.clone()).await {
             // On a full device it may lack the segment that every start begins.
@@ -121,20 +137,30 @@ impl Service {
             }
             opened => opened?,
         };
-        let kept = twin.clone().map_or(Kept::Ballast(ballast), Kept::Twin);
         let service = Self::assemble(state, log, Some(kept), clock, config, metrics);
         if service.core.config.snapshots.is_some() {
             service.core.snapshots.begin();
         }
-        service.begin(accept_stale).await?;
-        service.raise_format_level(service.core.config.level.get()).await?;
-        if superblock::is_to_raise(&*disk, &dir)? {
-            service.part_from_lost().await?;
-            superblock::write_raised(&*disk, &dir, id)?;
+        let to_raise = superblock::is_to_raise(&*disk, &dir)?.then_some((disk, dir, id));
+        Ok((service, Startup { accept_stale, to_raise, twin }))
+    }
+
+    /// Prepares a service whose log leads: settles the sessions of its predecessors and starts freeing orphans.
+    pub(super) async fn take_over(&self, startup: &mut Startup) -> Result<(), OpenError> {
+        let core = &self.core;
+        // Everything before this command is applied when it is answered.
+        core.propose_own(Command::ForgetStripes { stripes: Vec::new() }).await?;
+        core.adopt_sessions().await?;
+        self.check_staged(startup.accept_stale)?;
+        self.raise_format_level(core.config.level.get()).await?;
+        if let Some((disk, dir, id)) = &startup.to_raise {
+            self.part_from_lost().await?;
+            superblock::write_raised(&**disk, dir, *id)?;
         }
-        service.core.start_orphans();
-        twin.map_or(Ok(()), |twin| twin.keep_copies())?;
-        Ok(service)
+        startup.to_raise = None;
+        core.begin_tenure()?;
+        core.start_orphans();
+        Ok(startup.twin.take().map_or(Ok(()), |twin| twin.keep_copies())?)
     }
 
     /// A service whose state and log live in memory and end with it: for tests of those who use metadata. Call it within a runtime.
@@ -163,28 +189,10 @@ impl Service {
         config: Config,
         metrics: Metrics,
     ) -> Arc<Self> {
-        let core = Core {
-            log,
-            state,
-            kept,
-            clock,
-            grants: Grants::new(config.leases, metrics.clone()),
-            config,
-            metrics,
-            runtime: Handle::current(),
-            opens: Opens::default(),
-            sessions: Mutex::default(),
-            work: Work::default(),
-            snapshots: Known::default(),
-            refusing: AtomicBool::new(false),
-            notes: Mutex::default(),
-        };
-        Arc::new(Self { core: Arc::new(core) })
+        Arc::new(Self { core: Arc::new(Core::new(state, log, kept, clock, config, metrics)) })
     }
 
-    /// Waits until the log leads, ends the sessions of former runs, starts the background work. `accept_stale`: goes on without staged bytes
-    /// that the log lacks.
-    async fn begin(&self, accept_stale: bool) -> Result<(), OpenError> {
+    async fn wait_to_lead(&self) -> Result<(), OpenError> {
         let core = &self.core;
         let leads = async {
             while let Err(e) = core.log.may_read() {
@@ -195,15 +203,11 @@ impl Service {
             }
             Ok(())
         };
-        match tokio::time::timeout(core.config.lead_timeout, leads).await {
-            Ok(led) => led?,
-            Err(_) => return Err(OpenError::Log(LogError::NotLeader { leader: None })),
-        }
-        // Everything before this command is applied when it is answered.
-        core.propose_own(Command::ForgetStripes { stripes: Vec::new() }).await?;
-        for (session, ..) in core.view(|kv| read::sessions(kv))? {
-            core.propose_own(Command::Evict { session }).await?;
-        }
+        Ok(tokio::time::timeout(core.config.lead_timeout, leads).await.unwrap_or(Err(LogError::NotLeader { leader: None }))?)
+    }
+
+    fn check_staged(&self, accept_stale: bool) -> Result<(), OpenError> {
+        let core = &self.core;
         let lacking = core.state.staged_lacking();
         if lacking > 0 {
             failpoint::reached("meta.staged_lacking");

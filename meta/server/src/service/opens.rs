@@ -1,7 +1,7 @@
 //! Which inodes sessions have open: an orphan lives until the last of them closes it.
 //!
 //! What always holds: an inode is not both open and being freed.
-//! What it leaves out: durability; at a restart no session is left, so nothing is open.
+//! What it leaves out: durability; remote sessions report their open inodes to each new leader.
 
 use holdfast_objstore_proto::{InodeId, SessionId};
 use parking_lot::Mutex;

@@ -5,13 +5,17 @@
 //! What it leaves out: what readers see (`meta/core`'s `read`).
 
 use super::core::Core;
+use super::grace::Subject;
 use super::grants::{Blocked, Grants};
 use super::session::Session;
+use super::work::is_system_name;
 use crate::state::Layers;
 use holdfast_meta_client::{Grant, Looked};
 use holdfast_meta_core::lease::{Ask, Asker, Using};
 use holdfast_meta_core::{StateError, read};
-use holdfast_objstore_proto::meta::{Attr, DirEntry, Kind, ListItem, ListPage, ListQuery, MappedExtent, MetaResult, Name, ObjectInfo};
+use holdfast_objstore_proto::meta::{
+    Attr, Bucket, DirEntry, Kind, ListItem, ListPage, ListQuery, MappedExtent, MetaError, MetaResult, Name, ObjectInfo,
+};
 use holdfast_objstore_proto::{BucketId, InodeId};
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -39,8 +43,10 @@ impl Core {
     async fn look<T>(
         self: &Arc<Self>,
         session: &Session,
+        subject: Subject<'_>,
         mut look: impl FnMut(&Layers, &Grants, u64) -> Result<MetaResult<Step<T>>, StateError>,
     ) -> MetaResult<T> {
+        self.pass_grace(subject).await?;
         loop {
             self.admits(session)?;
             let now = self.now_ns();
@@ -61,8 +67,22 @@ impl Core {
         self.view(read)
     }
 
+    pub(super) fn bucket(&self, name: &Name) -> MetaResult<Bucket> {
+        if is_system_name(name) {
+            return Err(MetaError::NoSuchBucket);
+        }
+        self.metrics.reads.inc();
+        self.view(|kv| read::bucket(kv, name))
+    }
+
+    pub(super) fn buckets(&self, session: &Session) -> MetaResult<Vec<Bucket>> {
+        let mut all = self.plain(session, |kv| read::buckets(kv))?;
+        all.retain(|b| !is_system_name(&b.name));
+        Ok(all)
+    }
+
     pub(crate) async fn lookup(self: &Arc<Self>, session: &Session, dir: InodeId, name: &Name) -> MetaResult<Looked> {
-        self.look(session, |kv, grants, now| {
+        self.look(session, Subject::Directory(dir), |kv, grants, now| {
             let entry = match read::lookup(kv, dir, name)? {
                 Ok(entry) => entry,
                 Err(e) => return Ok(Err(e)),
@@ -82,7 +102,7 @@ impl Core {
     }
 
     pub(crate) async fn getattr(self: &Arc<Self>, session: &Session, ino: InodeId) -> MetaResult<(Attr, Grant)> {
-        self.look(session, |kv, grants, now| {
+        self.look(session, Subject::Inode(ino), |kv, grants, now| {
             Ok(read::getattr(kv, ino)?.map(|attr| {
                 let grant = grants.lock().ask(ino, asker(session), Ask::Look, now)?;
                 Ok((attr, grant))
@@ -93,7 +113,7 @@ impl Core {
 
     pub(crate) async fn acquire(self: &Arc<Self>, session: &Session, ino: InodeId, using: Using) -> MetaResult<(Attr, Grant)> {
         let mut tries = 0;
-        self.look(session, |kv, grants, now| {
+        self.look(session, Subject::Inode(ino), |kv, grants, now| {
             tries += 1;
             // Where one change follows another for ever there is nothing to be granted.
             let asker = Asker { session: session.id, caching: session.caching && tries <= ACQUIRE_TRIES };
@@ -107,27 +127,34 @@ impl Core {
         .await
     }
 
-    pub(crate) async fn extents(self: &Arc<Self>, session: &Session, ino: InodeId, chunks: Range<u32>) -> MetaResult<Vec<MappedExtent>> {
+    /// The file's size and its map.
+    pub(crate) async fn extents(
+        self: &Arc<Self>,
+        session: &Session,
+        ino: InodeId,
+        chunks: Range<u32>,
+    ) -> MetaResult<(u64, Vec<MappedExtent>)> {
         let chunks = chunks.start..chunks.end.min(chunks.start.saturating_add(CHUNKS_MAX));
-        self.look(session, |kv, grants, now| {
+        self.look(session, Subject::Inode(ino), |kv, grants, now| {
             // First, since a long map is dear to read twice.
             if let Err(blocked) = grants.lock().look_through(ino, session.id, now) {
                 return Ok(Ok(Err(blocked)));
             }
-            Ok(read::extents(kv, ino, chunks.clone(), &|id| kv.staged(id))?.map(Ok))
+            let map = read::extents(kv, ino, chunks.clone(), &|id| kv.staged(id))?;
+            Ok(read::getattr(kv, ino)?.and_then(|attr| Ok(Ok((attr.size, map?)))))
         })
         .await
     }
 
     pub(crate) async fn next_chunk(self: &Arc<Self>, session: &Session, ino: InodeId, from: u32) -> MetaResult<Option<u32>> {
-        self.look(session, |kv, grants, now| {
+        self.look(session, Subject::Inode(ino), |kv, grants, now| {
             Ok(read::next_chunk(kv, ino, from)?.map(|next| grants.lock().look_through(ino, session.id, now).map(|_| next)))
         })
         .await
     }
 
     pub(crate) async fn resolve(self: &Arc<Self>, session: &Session, bucket: BucketId, key: &Name) -> MetaResult<(Attr, ObjectInfo)> {
-        self.look(session, |kv, grants, now| {
+        self.look(session, Subject::Bucket(bucket), |kv, grants, now| {
             Ok(read::resolve(kv, bucket, key)?.map(|(attr, info)| {
                 grants.lock().look_through(attr.ino, session.id, now)?;
                 Ok((attr, info))
@@ -143,6 +170,7 @@ impl Core {
         after: u64,
         entries_max: usize,
     ) -> MetaResult<(Vec<(DirEntry, Attr)>, Grant)> {
+        self.pass_grace(Subject::Directory(dir)).await?;
         let page = |kv: &Layers| read::readdir(kv, dir, after, entries_max.min(PAGE_MAX));
         let inos = |page: &Vec<(DirEntry, Attr)>| page.iter().map(|(e, _)| e.ino).collect();
         let ask = |grants: &Grants, now| grants.lock().ask(dir, asker(session), Ask::Look, now);
@@ -150,6 +178,7 @@ impl Core {
     }
 
     pub(crate) async fn list(self: &Arc<Self>, session: &Session, bucket: BucketId, query: &ListQuery) -> MetaResult<ListPage> {
+        self.pass_grace(Subject::Bucket(bucket)).await?;
         let query = ListQuery { keys_max: query.keys_max.min(PAGE_MAX), ..query.clone() };
         let page = |kv: &Layers| read::list(kv, bucket, &query);
         let inos = |page: &ListPage| {

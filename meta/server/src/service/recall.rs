@@ -43,13 +43,17 @@ impl Core {
             if let Some(session) = session {
                 session.recall_begins(ino, hold.stamp);
                 let answer = session.events.recall(Recall { ino, stamp: hold.stamp, name });
-                let answered = core.until_it_stands_still(&session, ino, hold.stamp, answer).await;
+                let answered = tokio::select! {
+                    biased;
+                    () = core.until_deposed() => return,
+                    answered = core.until_it_stands_still(&session, ino, hold.stamp, answer) => answered,
+                };
                 session.recall_ends(ino, hold.stamp);
                 if !answered {
                     failpoint::reached("meta.recall_unanswered");
                     tracing::warn!(session = %hold.session, client = %session.client, inode = %ino, "a holder did not answer a recall in time");
                     // What it held goes with it.
-                    core.evict(&session).await;
+                    core.evict_in_background(session);
                     return;
                 }
             }
@@ -59,7 +63,9 @@ impl Core {
 
     /// Waits for the holder's answer; false when it stood still for too long, or took too long altogether.
     async fn until_it_stands_still(&self, session: &Session, ino: InodeId, stamp: u64, mut answer: BoxFuture<'static, ()>) -> bool {
-        let (timeout, last) = (self.config.recall_timeout, Instant::now() + self.config.recall_total);
+        // A network outage shorter than the lease must not cost a mount its session.
+        let timeout = self.config.recall_timeout.max(session.lease.as_ref().map(|lease| lease.length()).unwrap_or_default());
+        let last = Instant::now() + self.config.recall_total;
         let mut deadline = Instant::now() + timeout;
         loop {
             let wait = deadline.min(last);

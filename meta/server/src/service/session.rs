@@ -4,6 +4,7 @@
 //! [`WINDOW`] numbers lie between the oldest unanswered command and the newest.
 //! What it leaves out: grants (`grants`) and open files (`opens`).
 
+use super::remote::Lease;
 use holdfast_meta_client::SessionEvents;
 use holdfast_objstore_proto::{InodeId, SessionEpoch, SessionId};
 use parking_lot::Mutex;
@@ -22,6 +23,8 @@ pub(crate) struct Session {
     pub client: String,
     pub caching: bool,
     pub events: Arc<dyn SessionEvents>,
+    /// Present for a remote session.
+    pub lease: Option<Arc<Lease>>,
     /// Evicted or closed.
     over: AtomicBool,
     numbers: Mutex<Numbers>,
@@ -51,6 +54,7 @@ impl Session {
             client: client.to_owned(),
             caching,
             events,
+            lease: None,
             over: AtomicBool::new(false),
             numbers: Mutex::default(),
             recalls: Mutex::default(),
@@ -110,6 +114,15 @@ impl Session {
         let seq = n.last;
         n.open.insert(seq);
         Ok(Number { seq, acked: oldest - 1 })
+    }
+
+    pub(crate) async fn next_number(&self) -> Number {
+        loop {
+            match self.number() {
+                Ok(number) => return number,
+                Err(waiting) => drop(waiting.await),
+            }
+        }
     }
 
     /// The answer to a number has arrived.

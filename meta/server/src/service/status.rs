@@ -162,6 +162,7 @@ impl Service {
                 folders.filter_map(|f| Some(f.dir.parent()?.to_owned())).collect()
             };
             let (twin, dirs, renewed) = (twin.clone(), of(&now.devices), of(&now.renewed));
+            let dirs = if self.core.has_several_voters() { Vec::new() } else { dirs };
             // It may wait for a device.
             let _ = tokio::task::spawn_blocking(move || twin.keep_in(dirs, &renewed)).await;
         }

@@ -7,6 +7,7 @@
 //! What it leaves out: what a command touches (`meta/core`'s `touches`).
 
 use super::core::{Core, state_error};
+use super::grace::Subject;
 use super::grants::{Blocked, Marked, Plan};
 use super::session::{Number, Session};
 use super::work::{Leaves, PartialWrites, is_system_name};
@@ -81,8 +82,9 @@ impl Drop for ClaimedRoot<'_> {
 
 impl Core {
     /// Runs a session's command. Up to its first wait it runs in the caller's turn, so commands keep the order of the calls.
-    pub(crate) async fn submit(self: Arc<Self>, session: Arc<Session>, command: Command) -> MetaResult<Reply> {
-        if is_services(&command) {
+    /// A remote session brings its own `number`.
+    pub(crate) async fn submit(self: Arc<Self>, session: Arc<Session>, command: Command, number: Option<Number>) -> MetaResult<Reply> {
+        if !is_for_clients(&command) {
             return Err(MetaError::NotPermitted);
         }
         if let Command::CreateBucket { name, .. } | Command::DeleteBucket { name } = &command
@@ -96,6 +98,7 @@ impl Core {
         if matches!(command, Command::GrantStripes { .. }) {
             session.moved_all();
         }
+        self.pass_grace(Subject::Command(&command)).await?;
         let _unmounted = self.claim_root(&command)?;
         let _arriving = self.state.arriving(inline_of(&command));
         let mut pending = Pending { core: &self, inos: Vec::new() };
@@ -110,11 +113,13 @@ impl Core {
                 Err(blocked) => self.unblock(blocked).await,
             }
         };
-        let number = loop {
-            match session.number() {
-                Ok(n) => break n,
-                Err(waiting) => drop(waiting.await),
+        let number = match number {
+            Some(number) => {
+                // A remote holder's cache is behind until the reply reaches it. Nobody else may see the change before that.
+                self.grants.lock().upgrade(&marked.marked.inos, session.id);
+                number
             }
+            None => session.next_number().await,
         };
         let left = leaves(&command);
         let partial_writes = match &command {
@@ -156,6 +161,7 @@ impl Core {
         let asker = Asker { session: session.id, caching: false };
         loop {
             self.state.check().map_err(state_error)?;
+            self.check_term().map_err(|e| MetaError::OutcomeUnknown(e.to_string()))?;
             let asked = self.grants.lock().ask(ino, asker, Ask::Change, self.now_ns());
             match asked {
                 Ok(_) => return Ok(()),
@@ -167,27 +173,35 @@ impl Core {
     /// Marks what a command touches, or says what it waits for. What it touches cannot change in between: the state stands still.
     fn mark(&self, session: &Session, command: &Command, pending: &mut Vec<InodeId>) -> MetaResult<Result<Marked, Blocked>> {
         let now = self.now_ns();
-        self.view(|kv| {
+        self.view_applied(|kv| {
             let plan = plan(touches(kv, command)?);
             Ok(Ok(self.grants.lock().admit(&plan, session.id, pending, now)))
         })
     }
 }
 
-/// Commands that only the service itself sends, or that have calls of their own.
-fn is_services(command: &Command) -> bool {
+/// The commands that a session may submit. All others belong to the service, or have calls of their own.
+fn is_for_clients(command: &Command) -> bool {
     matches!(
         command,
-        Command::OpenSession { .. }
-            | Command::CloseSession
-            | Command::Evict { .. }
-            | Command::ReapOrphan { .. }
-            | Command::ForgetStripes { .. }
-            | Command::Pack(_)
-            | Command::Relocate(_)
-            | Command::Restage { .. }
-            | Command::RaiseIncarnation { .. }
-            | Command::RaiseFormatLevel { .. }
+        Command::GrantStripes { .. }
+            | Command::GrantInodes { .. }
+            | Command::Create { .. }
+            | Command::Link { .. }
+            | Command::Unlink { .. }
+            | Command::Rmdir { .. }
+            | Command::Rename { .. }
+            | Command::SetAttr { .. }
+            | Command::Truncate { .. }
+            | Command::Publish(_)
+            | Command::CreateBucket { .. }
+            | Command::DeleteBucket { .. }
+            | Command::PutObject(_)
+            | Command::DeleteObject { .. }
+            | Command::CreateUpload { .. }
+            | Command::PutPart { .. }
+            | Command::CompleteUpload { .. }
+            | Command::AbortUpload { .. }
     )
 }
 

@@ -153,6 +153,10 @@ impl Work {
         self.worn.notify();
     }
 
+    pub(crate) fn request_stop(&self) {
+        self.stop.tell(|s| *s = true);
+    }
+
     fn stopping(&self) -> bool {
         self.stop.get()
     }
@@ -180,6 +184,7 @@ impl Core {
     /// Starts packing small stripes. From now on writers may send their bytes inline.
     pub(crate) fn start_packs(self: &Arc<Self>, store: Arc<dyn PackStore>) {
         self.work.packing.store(true, Ordering::Relaxed);
+        self.credits.lock().attach(&store);
         let packing = Packing(self.clone());
         self.spawn_work(exec::background(compaction::run(self.clone(), store.clone())));
         let packs = packs::run(self.clone(), store);
@@ -197,7 +202,7 @@ impl Core {
 
     /// Ends background work; none is left when it returns.
     pub(crate) async fn stop_work(&self) {
-        self.work.stop.tell(|s| *s = true);
+        self.work.request_stop();
         let tasks = std::mem::take(&mut *self.work.tasks.lock());
         for t in tasks {
             // A task that panicked is as gone as one that returned.

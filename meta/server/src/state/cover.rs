@@ -50,6 +50,11 @@ impl Cover {
         s.unknown = (covered != durable).then_some(durable);
     }
 
+    /// No more snapshots are made, and no log is kept for one.
+    pub(crate) fn end(&self) {
+        *self.0.lock() = Inner::default();
+    }
+
     /// These rows are about to be part of the commit that ends at `applied`.
     pub(crate) fn folding(&self, overlay: &Overlay, applied: u64) {
         let mut rows = overlay.iter().map(|(key, _)| key).peekable();

@@ -39,6 +39,23 @@ asked_of_both! {
     a_bucket_is_not_deleted_while_a_session_has_its_root_open,
 }
 
+#[tokio::test(start_paused = true)]
+async fn remote_sessions_behave_like_local_ones() {
+    macro_rules! check {
+        ($($name:ident),*) => { $(Box::pin($name(&*Box::pin(super::group::Group::new(1)).await.remote("client"))).await;)* };
+    }
+    check!(
+        a_foreign_getattr_recalls_the_writer_and_sees_what_it_had,
+        every_kind_of_foreign_read_sees_what_the_writer_had,
+        a_holders_own_calls_never_recall_from_itself,
+        a_foreign_change_recalls_the_directory_with_its_name_and_the_file,
+        crossing_recalls_do_not_wait_for_each_other,
+        a_listing_recalls_all_writers_on_its_page,
+        a_closed_session_is_refused_and_holds_nothing,
+        a_bucket_is_not_deleted_while_a_session_has_its_root_open
+    );
+}
+
 fn excl(grant: Grant) -> bool {
     matches!(grant, Grant::Excl { .. })
 }

@@ -94,6 +94,11 @@ impl Compaction {
         NonZeroU64::new(self.write_rate.load(Relaxed)).filter(|_| bytes < LARGE_WRITE_BYTES && self.backlog.lock().contains_file(ino))
     }
 
+    /// The current rate (0 means no limit), and the write size from which it does not apply.
+    pub fn write_limit(&self) -> (u64, u32) {
+        (self.write_rate.load(Relaxed), LARGE_WRITE_BYTES)
+    }
+
     fn take(&self, age: Duration) -> Option<ChunkId> {
         let mut backlog = self.backlog.lock();
         backlog.pop(age, Instant::now()).inspect(|_| self.copying.store(true, Relaxed))

@@ -87,6 +87,9 @@ type Sweep = Option<Option<InodeId>>;
 
 pub(super) async fn run(core: Arc<Core>) {
     let work = &core.work;
+    if !work.unless_stopped(core.grace.ended()).await {
+        return;
+    }
     let mut backoff = Backoff::new();
     let mut sweep: Sweep = None;
     while sweep.is_some() || work.unless_stopped(work.orphans.signal.notified()).await {

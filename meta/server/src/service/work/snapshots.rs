@@ -43,6 +43,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(250);
 const LOOK: Duration = Duration::from_secs(30);
 /// Old images are looked for so many at a time.
 const PAGE: usize = 256;
+const REPLICATED: &str = "the metadata has several voters: no snapshots are made in the pool";
 
 /// Whether sessions do not see a bucket of this name.
 pub(crate) fn is_system_name(name: &[u8]) -> bool {
@@ -94,6 +95,8 @@ pub(crate) struct Known {
     asked: AtomicBool,
     /// Rounds that ended, and why the last one failed.
     rounds: Told<(u64, Option<String>)>,
+    /// Roots that this process may have published. A later term continues from them.
+    published: Mutex<Vec<Root>>,
 }
 
 #[derive(Default)]
@@ -151,7 +154,8 @@ struct Maker {
 }
 
 pub(super) async fn run(core: Arc<Core>, packs: Arc<dyn PackStore>, store: Arc<dyn SnapshotStore>, code: Code) {
-    let Some(config) = core.config.snapshots.clone() else { return };
+    let Some(mut config) = core.config.snapshots.clone() else { return };
+    config.roots.extend(core.snapshots.published.lock().clone());
     let number = config.roots.iter().chain(&config.void).map(|r| r.number).max().unwrap_or(0);
     let mut maker = Maker {
         core: core.clone(),
@@ -168,7 +172,7 @@ pub(super) async fn run(core: Arc<Core>, packs: Arc<dyn PackStore>, store: Arc<d
     };
     let mut backoff = Backoff::new();
     let mut begun = false;
-    loop {
+    while core.snapshots.inner.lock().is_some() {
         let step = async {
             if !begun {
                 maker.begin().await?;
@@ -324,7 +328,7 @@ impl Maker {
             let (cover, kept) = (core.state.cover(), core.log.kept());
             cover.reaches_back_to(kept.first);
             let asked = core.snapshots.asked.swap(false, Ordering::AcqRel);
-            if !asked && cover.whole() && kept.bytes < self.config.every_bytes {
+            if core.snapshots.inner.lock().is_none() || (!asked && cover.whole() && kept.bytes < self.config.every_bytes) {
                 return Ok(());
             }
             if core.tight() {
@@ -439,6 +443,7 @@ impl Maker {
         let bytes = root.encode();
         // Before anything may refuse it: the next try takes its image away.
         self.tried = Some(root.clone());
+        *self.core.snapshots.published.lock() = self.root.iter().chain(&self.others).chain(&self.tried).cloned().collect();
         if bytes.len() > crate::image::ROOT_BYTES_MAX {
             let size = root.pieces.iter().map(|p| p.bytes).sum::<u64>() >> 20;
             return Err(Fault::Later(format!(
@@ -483,6 +488,13 @@ fn key(applied: u64) -> Name {
 }
 
 impl Core {
+    /// Stops snapshots until the next start. With several voters, a damaged member copies the state from the leader.
+    pub(crate) fn retire_snapshots(&self) {
+        *self.snapshots.inner.lock() = None;
+        self.state.cover().end();
+        self.snapshots.ended(Some(REPLICATED.into()));
+    }
+
     pub(super) fn system_bucket(&self) -> MetaResult<Option<BucketId>> {
         match self.view(|kv| read::bucket(kv, BUCKET)) {
             Ok(bucket) => Ok(Some(bucket.id)),
@@ -498,6 +510,9 @@ impl Core {
 
     /// Makes a snapshot of all that is applied now.
     pub(crate) async fn snapshot_now(&self) -> Result<SnapshotStatus, String> {
+        if self.has_several_voters() {
+            return Err(REPLICATED.into());
+        }
         let none = || "the metadata is kept on one device: no snapshots are made in the pool".to_string();
         self.snapshot_status().ok_or_else(none)?;
         let want = self.log.applied();
@@ -514,7 +529,7 @@ impl Core {
             if let Some(why) = why.filter(|_| rounds > before) {
                 return Err(why);
             }
-            changed.await;
+            self.work.or_stop(changed).await.ok_or("the metadata service has stopped")?;
         }
     }
 

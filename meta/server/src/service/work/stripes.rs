@@ -43,8 +43,13 @@ pub(super) async fn run(core: Arc<Core>, reaper: Arc<dyn StripeReaper>) {
             let round = match round(&core).await {
                 Ok(round) => round,
                 Err(MetaError::Failed(_)) => return,
-                // Another member leads: it deletes them.
-                Err(_) => break,
+                // The read lease has lapsed.
+                Err(_) => {
+                    if !core.work.unless_stopped(tokio::time::sleep(backoff.next())).await {
+                        return;
+                    }
+                    continue;
+                }
             };
             if round.is_empty() {
                 break;

@@ -1,0 +1,112 @@
+//! [`MetaService`] over the cluster network. `docs/formats/sessions.md` describes the protocol.
+//!
+//! A session follows the leader by itself, so a failover only delays its calls. A mount waits for a leader without limit.
+//! Calls of other sessions fail at a deadline: reads with `Retry`, commands with `OutcomeUnknown`.
+
+mod calls;
+mod commands;
+mod discovery;
+mod heartbeat;
+mod holdings;
+mod session;
+pub mod wire;
+
+use crate::{Meta, MetaError, MetaResult, MetaService, SessionEvents};
+use discovery::{Discovery, Leader};
+use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::clock::Clock;
+use holdfast_objstore_base::told::Told;
+use holdfast_objstore_proto::meta::Name;
+use holdfast_objstore_rpc::{Network, Target};
+use session::{RESEND_PAUSE, Session};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use wire::{Caching, LeaseRequest, Opened};
+
+#[derive(Debug, Clone)]
+pub struct RemoteConfig {
+    /// The source of session nonces. It must be random for each start of a process.
+    pub seed: u64,
+    /// The limit on opening a session, and on each call of a session that does not cache.
+    pub gateway_deadline: Duration,
+    /// A deliberate bug for the simulator: a resent command gets a new number.
+    #[cfg(feature = "planted")]
+    pub renumber_retries: bool,
+}
+
+impl RemoteConfig {
+    pub fn new(seed: u64) -> Self {
+        Self {
+            seed,
+            gateway_deadline: Duration::from_secs(30),
+            #[cfg(feature = "planted")]
+            renumber_retries: false,
+        }
+    }
+}
+
+/// Opens sessions with the metadata leader. A session's tasks run on the runtime that opens it.
+pub struct RemoteMeta {
+    network: Arc<dyn Network>,
+    targets: Arc<Told<Vec<Target>>>,
+    clock: Arc<dyn Clock>,
+    config: RemoteConfig,
+    nonce: AtomicU64,
+}
+
+impl RemoteMeta {
+    /// `targets` are the nodes that may lead.
+    pub fn new(network: Arc<dyn Network>, targets: Vec<Target>, clock: Arc<dyn Clock>, config: RemoteConfig) -> Arc<Self> {
+        // An odd multiplier keeps the nonces of neighbouring seeds apart.
+        let nonce = AtomicU64::new(config.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        Arc::new(Self { network, targets: Arc::new(Told::new(targets)), clock, config, nonce })
+    }
+
+    /// Replaces the nodes that may lead, also for open sessions.
+    pub fn set_targets(&self, targets: Vec<Target>) {
+        if self.targets.get() != targets {
+            self.targets.tell(|current| *current = targets);
+        }
+    }
+
+    async fn open(&self, client: String, caching: Caching, events: Arc<dyn SessionEvents>) -> MetaResult<Arc<dyn Meta>> {
+        let discovery = Discovery::new(self.network.clone(), self.targets.clone());
+        let deadline = (caching == Caching::Nothing).then_some(self.config.gateway_deadline);
+        let request = LeaseRequest::Open { client, nonce: self.nonce.fetch_add(1, Ordering::Relaxed), caching };
+        let open = async {
+            let (leader, opened) = open_at_leader(&discovery, &request).await?;
+            let session = Session::new(opened, self.clock.clone(), events, deadline);
+            #[cfg(feature = "planted")]
+            let session = Session { renumber_retries: self.config.renumber_retries, ..session };
+            let meta = calls::Remote(Arc::new(session));
+            tokio::spawn(meta.0.clone().run(discovery, leader));
+            meta.0.leader().await?;
+            Ok(Arc::new(meta) as Arc<dyn Meta>)
+        };
+        tokio::time::timeout(self.config.gateway_deadline, open).await.unwrap_or_else(|_| Err(session::timed_out()))
+    }
+}
+
+async fn open_at_leader(discovery: &Discovery, request: &LeaseRequest) -> MetaResult<(Leader, Opened)> {
+    let mut timeout = session::TIMEOUT_MIN;
+    loop {
+        let leader = discovery.find(None).await?;
+        match leader.ask::<Opened>(request, timeout).await {
+            Ok(opened) => return Ok((Leader { tenure: opened.tenure, ..leader }, opened)),
+            Err(MetaError::NotLeader) => tokio::time::sleep(RESEND_PAUSE).await,
+            Err(error) => return Err(error),
+        }
+        timeout = (timeout + session::TIMEOUT_MIN).min(4 * session::TIMEOUT_MIN);
+    }
+}
+
+impl MetaService for RemoteMeta {
+    fn connect(&self, client: &str, caching: bool, events: Arc<dyn SessionEvents>) -> BoxFuture<'_, MetaResult<Arc<dyn Meta>>> {
+        Box::pin(self.open(client.into(), if caching { Caching::AllBuckets } else { Caching::Nothing }, events))
+    }
+
+    fn connect_mount(&self, client: &str, bucket: Name, events: Arc<dyn SessionEvents>) -> BoxFuture<'_, MetaResult<Arc<dyn Meta>>> {
+        Box::pin(self.open(client.into(), Caching::Bucket(bucket), events))
+    }
+}

@@ -1,0 +1,229 @@
+//! [`Meta`] as calls of a remote session. Answers that can exceed one message are fetched in pages.
+
+use super::session::{OnDrop, Session, timed_out};
+use super::wire::{Answer, BATCH_MAX, Call, UPLOADS_MAX};
+use crate::{Grant, Looked, Meta, MetaError, MetaResult, SpaceCredit, Use};
+use bytes::Bytes;
+use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::detach::Detach;
+use holdfast_objstore_proto::meta::{
+    Attr, Bucket, CHUNK_BYTES, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Reply, Upload, UploadPart,
+};
+use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, UploadId};
+use std::num::NonZeroU64;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Closes its session when dropped.
+pub(super) struct Remote(pub Arc<Session>);
+
+impl Drop for Remote {
+    fn drop(&mut self) {
+        self.0.runtime.spawn(self.0.clone().close());
+    }
+}
+
+fn unexpected() -> MetaError {
+    MetaError::Failed("the leader's answer does not match the request".into())
+}
+
+/// A future that makes a call and extracts the expected answer.
+macro_rules! call {
+    ($session:expr, $call:expr, $answer:pat => $value:expr) => {{
+        let call = $call;
+        Box::pin(async move {
+            match $session.call(call).await? {
+                $answer => Ok($value),
+                _ => Err(unexpected()),
+            }
+        })
+    }};
+}
+
+impl Meta for Remote {
+    fn session(&self) -> (SessionId, SessionEpoch) {
+        (self.0.opened.session, self.0.opened.epoch)
+    }
+
+    fn close_session(&self) -> BoxFuture<'_, ()> {
+        Box::pin(Detach::new(&self.0.runtime, self.0.clone().close()))
+    }
+
+    fn lookup(&self, dir: InodeId, name: Name) -> BoxFuture<'_, MetaResult<Looked>> {
+        call!(self.0, Call::Lookup { dir, name }, Answer::Looked(looked) => looked)
+    }
+
+    fn getattr(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<(Attr, Grant)>> {
+        call!(self.0, Call::Getattr(ino), Answer::Attr(attr, grant) => (attr, grant))
+    }
+
+    fn readlink(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<Bytes>> {
+        call!(self.0, Call::Readlink(ino), Answer::Target(target) => target)
+    }
+
+    fn readdir(&self, dir: InodeId, after: u64, max: usize) -> BoxFuture<'_, MetaResult<(Vec<(DirEntry, Attr)>, Grant)>> {
+        call!(self.0, Call::Readdir { dir, after, max }, Answer::Entries(entries, grant) => (entries, grant))
+    }
+
+    fn parent(&self, dir: InodeId) -> BoxFuture<'_, MetaResult<InodeId>> {
+        call!(self.0, Call::Parent(dir), Answer::Parent(parent) => parent)
+    }
+
+    fn extents(&self, ino: InodeId, chunks: Range<u32>) -> BoxFuture<'_, MetaResult<Vec<MappedExtent>>> {
+        Box::pin(async move { Ok(self.size_and_extents(ino, chunks).await?.1) })
+    }
+
+    fn size_and_extents(&self, ino: InodeId, chunks: Range<u32>) -> BoxFuture<'_, MetaResult<(u64, Vec<MappedExtent>)>> {
+        Box::pin(async move {
+            let (mut offset, mut map) = (u64::from(chunks.start) * CHUNK_BYTES, Vec::new());
+            loop {
+                let page = call!(self.0, Call::Extents { ino, offset, end_chunk: chunks.end }, Answer::Extents(page) => page).await?;
+                map.extend(page.decode()?);
+                if page.end >= page.file_size.min(u64::from(chunks.end) * CHUNK_BYTES) {
+                    return Ok((page.file_size, map));
+                }
+                if page.end <= offset {
+                    return Err(unexpected());
+                }
+                offset = page.end;
+            }
+        })
+    }
+
+    fn next_chunk(&self, ino: InodeId, from: u32) -> BoxFuture<'_, MetaResult<Option<u32>>> {
+        call!(self.0, Call::NextChunk { ino, from }, Answer::NextChunk(chunk) => chunk)
+    }
+
+    fn bucket(&self, name: Name) -> BoxFuture<'_, MetaResult<Bucket>> {
+        call!(self.0, Call::Bucket(name), Answer::Bucket(bucket) => bucket)
+    }
+
+    fn buckets(&self) -> BoxFuture<'_, MetaResult<Vec<Bucket>>> {
+        call!(self.0, Call::Buckets, Answer::Buckets(buckets) => buckets)
+    }
+
+    fn resolve(&self, bucket: BucketId, key: Name) -> BoxFuture<'_, MetaResult<(Attr, ObjectInfo)>> {
+        call!(self.0, Call::Resolve { bucket, key }, Answer::Object(attr, info) => (attr, info))
+    }
+
+    fn list(&self, bucket: BucketId, query: ListQuery) -> BoxFuture<'_, MetaResult<ListPage>> {
+        call!(self.0, Call::List { bucket, query }, Answer::List(page) => page)
+    }
+
+    fn uploads(
+        &self,
+        bucket: BucketId,
+        prefix: Name,
+        after: Option<(Name, UploadId)>,
+        max: usize,
+    ) -> BoxFuture<'_, MetaResult<Vec<Upload>>> {
+        Box::pin(async move {
+            let mut all: Vec<Upload> = Vec::new();
+            loop {
+                let after = all.last().map(|last| (last.key.clone(), last.id)).or_else(|| after.clone());
+                let request = Call::Uploads { bucket, prefix: prefix.clone(), after, max: max - all.len() };
+                let page = call!(self.0, request, Answer::Uploads(page) => page).await?;
+                let last_page = page.len() < UPLOADS_MAX;
+                all.extend(page);
+                if last_page || all.len() >= max {
+                    return Ok(all);
+                }
+            }
+        })
+    }
+
+    fn upload_parts(
+        &self,
+        bucket: BucketId,
+        upload: UploadId,
+        after: u16,
+        max: usize,
+    ) -> BoxFuture<'_, MetaResult<(Upload, Vec<UploadPart>)>> {
+        Box::pin(async move {
+            let mut all: Vec<UploadPart> = Vec::new();
+            loop {
+                let request =
+                    Call::UploadParts { bucket, upload, after: all.last().map_or(after, |last| last.number), max: max - all.len() };
+                let (found, page) = call!(self.0, request, Answer::UploadParts(found, page) => (found, page)).await?;
+                let last_page = page.len() < UPLOADS_MAX;
+                all.extend(page);
+                if last_page || all.len() >= max {
+                    return Ok((found, all));
+                }
+            }
+        })
+    }
+
+    fn stripes_live(&self, stripes: Vec<StripeId>) -> BoxFuture<'_, MetaResult<Vec<bool>>> {
+        Box::pin(async move {
+            let mut all = Vec::with_capacity(stripes.len());
+            for batch in stripes.chunks(BATCH_MAX) {
+                all.extend(call!(self.0, Call::StripesLive(batch.to_vec()), Answer::StripesLive(live) => live).await?);
+            }
+            if all.len() == stripes.len() { Ok(all) } else { Err(unexpected()) }
+        })
+    }
+
+    fn submit(&self, command: Command) -> BoxFuture<'_, MetaResult<Reply>> {
+        let session = self.0.clone();
+        Box::pin(Detach::begin(&self.0.runtime, call!(session, Call::Submit(Box::new(command)), Answer::Applied { reply, .. } => reply)))
+    }
+
+    fn inline_room(&self, _bytes: usize) -> bool {
+        self.0.state.lock().limits.inline_room
+    }
+
+    fn write_rate_limit(&self, ino: InodeId, bytes: u32) -> Option<NonZeroU64> {
+        let state = self.0.state.lock();
+        NonZeroU64::new(state.limits.rate).filter(|_| bytes < state.limits.unlimited_bytes_min && state.throttled.contains(&ino))
+    }
+
+    fn space_credit(&self) -> Option<SpaceCredit> {
+        Some(self.0.state.lock().credit)
+    }
+
+    fn lease_left(&self) -> Option<Duration> {
+        Some(self.0.lease_left())
+    }
+
+    fn lease_renewed(&self) -> BoxFuture<'_, MetaResult<()>> {
+        Box::pin(async {
+            tokio::select! {
+                biased;
+                error = self.0.give_up(timed_out) => Err(error),
+                () = self.0.lease_renewed() => Ok(()),
+            }
+        })
+    }
+
+    fn acquire(&self, ino: InodeId, using: Use) -> BoxFuture<'_, MetaResult<(Attr, Grant)>> {
+        call!(self.0, Call::Acquire(ino, using), Answer::Attr(attr, grant) => (attr, grant))
+    }
+
+    fn progress(&self, ino: InodeId) {
+        self.0.notify(|holdings| holdings.progress(ino));
+    }
+
+    fn release(&self, inos: Vec<InodeId>) {
+        self.0.notify(|holdings| inos.into_iter().for_each(|ino| holdings.release(ino)));
+    }
+
+    fn opened(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<()>> {
+        Box::pin(async move {
+            let verdict = self.0.notify(|holdings| holdings.open(ino));
+            let undo = OnDrop(|| self.closed(ino));
+            tokio::select! {
+                biased;
+                error = self.0.give_up(timed_out) => return Err(error),
+                exists = verdict.until(|verdict| *verdict) => exists.then_some(()).ok_or(MetaError::Stale)?,
+            }
+            std::mem::forget(undo);
+            Ok(())
+        })
+    }
+
+    fn closed(&self, ino: InodeId) {
+        self.0.notify(|holdings| holdings.close(ino));
+    }
+}

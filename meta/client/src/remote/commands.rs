@@ -1,0 +1,74 @@
+//! Numbers a session's commands. A command keeps its number through every resend, which makes it exactly-once.
+
+use super::wire::Sequence;
+use holdfast_meta_core::limits::REPLIES_MAX;
+use holdfast_objstore_proto::InodeId;
+use holdfast_objstore_proto::meta::Command;
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Default)]
+pub(super) struct Commands {
+    last: u64,
+    /// With the inodes that each one changes.
+    unanswered: BTreeMap<u64, Option<[InodeId; 2]>>,
+}
+
+impl Commands {
+    fn acked(&self) -> u64 {
+        self.unanswered.first_key_value().map_or(self.last, |(seq, _)| seq - 1)
+    }
+
+    /// The command's number, or `None` while the leader's reply table has no room for it.
+    pub fn number(&mut self, command: &Command) -> Option<u64> {
+        // Half of the table is kept for answering recalls. Otherwise two mounts with full windows could wait for each other.
+        let answers_recall = matches!(command, Command::Publish(_) | Command::GrantStripes { .. });
+        if self.last - self.acked() >= if answers_recall { REPLIES_MAX } else { REPLIES_MAX / 2 } {
+            return None;
+        }
+        self.last += 1;
+        self.unanswered.insert(self.last, changed_inodes(command));
+        Some(self.last)
+    }
+
+    pub fn sequence(&self, seq: u64) -> Sequence {
+        Sequence { seq, acked: self.acked(), after: self.unanswered.range(..seq).next_back().map_or(0, |(seq, _)| *seq) }
+    }
+
+    /// The command was answered or abandoned.
+    pub fn finish(&mut self, seq: u64) {
+        self.unanswered.remove(&seq);
+    }
+
+    pub fn changing(&self) -> BTreeSet<InodeId> {
+        self.unanswered.values().flatten().flatten().copied().collect()
+    }
+}
+
+fn changed_inodes(command: &Command) -> Option<[InodeId; 2]> {
+    match command {
+        Command::Create { dir, .. } | Command::Unlink { dir, .. } | Command::Rmdir { dir, .. } => Some([*dir; 2]),
+        Command::Link { dir, ino, .. } => Some([*dir, *ino]),
+        Command::Rename { from_dir, to_dir, .. } => Some([*from_dir, *to_dir]),
+        Command::SetAttr { ino, .. } | Command::Truncate { ino, .. } => Some([*ino; 2]),
+        Command::Publish(publish) => Some([publish.ino; 2]),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_blocked_command_fills_the_window_but_leaves_room_for_flushes() {
+        let (mut commands, ordinary) = (Commands::default(), Command::GrantInodes { count: 1 });
+        assert_eq!(commands.number(&ordinary), Some(1));
+        while let Some(seq) = commands.number(&ordinary) {
+            commands.finish(seq);
+        }
+        let seq = commands.number(&Command::GrantStripes { count: 1 }).unwrap();
+        assert_eq!(commands.sequence(seq), Sequence { seq: REPLIES_MAX / 2 + 1, acked: 0, after: 1 });
+        commands.finish(1);
+        assert_eq!(commands.sequence(seq), Sequence { seq, acked: seq - 1, after: 0 });
+    }
+}

@@ -1,0 +1,137 @@
+//! A session's background task: it renews the lease, delivers notices, receives recalls and follows the leader.
+//!
+//! A lapsed lease does not end the session. Only the cluster ends it, so a client survives an outage of any length.
+
+use super::discovery::{Discovery, Leader};
+use super::session::{Link, RESEND_PAUSE, Session, TIMEOUT_MIN};
+use super::wire::{LeaseRequest, Notice, POLL_WAIT, Recalls, Renewal, Update};
+use crate::{MetaError, MetaResult};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The longest time between heartbeats. It bounds how late an idle session notices a new leader.
+const INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// The other nodes are probed while a heartbeat is unanswered for longer than this.
+const SUSPECT_AFTER: Duration = Duration::from_millis(300);
+
+impl Session {
+    pub async fn run(self: Arc<Self>, discovery: Discovery, leader: Leader) {
+        tokio::select! {
+            biased;
+            () = self.ended() => {}
+            never = self.report_lapses() => match never {},
+            reason = self.follow_leaders(&discovery, leader) => tracing::debug!(session = %self.opened.session, %reason, "session ended"),
+        }
+        self.end();
+    }
+
+    fn lease(&self) -> Duration {
+        Duration::from_millis(self.opened.lease_ms.into())
+    }
+
+    async fn report_lapses(&self) -> Infallible {
+        loop {
+            self.lease_renewed().await;
+            // Timers stand still while the machine is suspended, but the lease does not.
+            while !self.lease_left().is_zero() {
+                tokio::time::sleep(self.lease_left().min(INTERVAL_MAX)).await;
+            }
+            tracing::warn!(session = %self.opened.session, "the lease has lapsed; waiting for a metadata leader");
+            self.events.lease_lapsed();
+        }
+    }
+
+    async fn follow_leaders(self: &Arc<Self>, discovery: &Discovery, mut leader: Leader) -> MetaError {
+        while leader.tenure.incarnation == self.opened.tenure.incarnation {
+            self.set_link(Link::Reclaiming);
+            {
+                let state = &mut *self.state.lock();
+                state.tenure = leader.tenure;
+                state.holdings.reclaim(&state.commands.changing());
+            }
+            let next = tokio::select! {
+                biased;
+                next = self.send_updates(discovery, &leader) => next,
+                never = self.receive_recalls(&leader) => match never {},
+            };
+            match next {
+                Ok(next) => leader = next,
+                Err(error) => return error,
+            }
+            tracing::info!(session = %self.opened.session, node = leader.tenure.term.leader, "following a new metadata leader");
+        }
+        MetaError::Evicted
+    }
+
+    /// Returns the leader's successor.
+    async fn send_updates(&self, discovery: &Discovery, leader: &Leader) -> MetaResult<Leader> {
+        let mut number = 0;
+        loop {
+            number += 1;
+            let buffered = self.events.buffered_bytes();
+            let update = {
+                let mut state = self.state.lock();
+                Update { number, notices: state.holdings.take_notices(), reserved_bytes: state.credit.own_bytes.max(buffered) }
+            };
+            let successor = async {
+                tokio::time::sleep(SUSPECT_AFTER).await;
+                discovery.find(Some(leader.tenure)).await
+            };
+            tokio::select! {
+                biased;
+                sent = self.send_update(leader, update) => sent?,
+                next = successor => return next,
+            }
+            let _ = tokio::time::timeout((self.lease() / 6).min(INTERVAL_MAX), self.beat.notified()).await;
+        }
+    }
+
+    async fn send_update(&self, leader: &Leader, update: Update) -> MetaResult<()> {
+        let request = LeaseRequest::Update(self.key(leader), update.clone());
+        let (sent_ns, renewal) = loop {
+            let sent_ns = self.clock.boot_ns();
+            match leader.ask::<Renewal>(&request, TIMEOUT_MIN.min(self.lease() / 2)).await {
+                Err(MetaError::NotLeader) => tokio::time::sleep(2 * RESEND_PAUSE).await,
+                renewal => break (sent_ns, renewal?),
+            }
+        };
+        self.notify(|holdings| holdings.confirm(&update.notices, &renewal.stale));
+        {
+            let mut state = self.state.lock();
+            (state.credit, state.limits) = (renewal.credit, renewal.limits);
+        }
+        // The leader counts from its receipt, which is later.
+        self.lease_end_ns.tell(|end| *end = sent_ns + self.lease().as_nanos() as u64);
+        if update.notices.iter().any(|notice| matches!(notice, Notice::Reclaimed { .. })) {
+            self.set_link(Link::Ready(leader.clone()));
+        }
+        Ok(())
+    }
+
+    async fn receive_recalls(self: &Arc<Self>, leader: &Leader) -> Infallible {
+        if self.deadline.is_some() {
+            // A gateway holds no grants.
+            return std::future::pending().await;
+        }
+        let mut after = 0;
+        loop {
+            let Ok(recalls) = leader.ask::<Recalls>(&LeaseRequest::Poll { key: self.key(leader), after }, 2 * POLL_WAIT).await else {
+                self.beat.notify_one();
+                tokio::time::sleep(2 * RESEND_PAUSE).await;
+                continue;
+            };
+            for (number, recall) in recalls {
+                after = number;
+                let (ino, stamp) = (recall.ino, recall.stamp);
+                if self.notify(|holdings| holdings.begin_recall(ino, stamp)) {
+                    let (session, yielded) = (self.clone(), self.events.recall(recall));
+                    self.runtime.spawn(async move {
+                        yielded.await;
+                        session.notify(|holdings| holdings.end_recall(ino, stamp));
+                    });
+                }
+            }
+        }
+    }
+}

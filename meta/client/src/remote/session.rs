@@ -1,0 +1,283 @@
+//! The state of a remote session, and the loop that resends a call until the current leader answers it.
+
+use super::commands::Commands;
+use super::discovery::Leader;
+use super::holdings::Holdings;
+use super::wire::{Answer, Call, LeaseRequest, MetaReply, MetaRequest, Opened, SessionKey, Tenure, WriteLimits};
+use crate::{MetaError, MetaResult, SessionEvents, SpaceCredit, Use};
+use bytes::Bytes;
+use holdfast_objstore_base::clock::Clock;
+use holdfast_objstore_base::told::Told;
+use holdfast_objstore_proto::InodeId;
+use holdfast_objstore_proto::meta::{Command, Reply};
+use holdfast_objstore_rpc::{MESSAGE_BYTES_MAX, Message};
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+/// The timeout of one attempt. It doubles for slow calls. Failover does not depend on it: a new leader interrupts every attempt.
+pub(super) const TIMEOUT_MIN: Duration = Duration::from_secs(2);
+const TIMEOUT_MAX: Duration = Duration::from_secs(32);
+pub(super) const RESEND_PAUSE: Duration = Duration::from_millis(50);
+/// A session that cannot be closed within this time is left to expire.
+const CLOSE_WAIT: Duration = Duration::from_secs(5);
+const THROTTLED_FILES_MAX: usize = 4096;
+
+pub(super) enum Link {
+    Reclaiming,
+    Ready(Leader),
+    Ended,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    pub tenure: Tenure,
+    pub holdings: Holdings,
+    pub commands: Commands,
+    pub limits: WriteLimits,
+    pub credit: SpaceCredit,
+    pub throttled: BTreeSet<InodeId>,
+}
+
+pub(super) struct Session {
+    pub opened: Opened,
+    pub clock: Arc<dyn Clock>,
+    pub events: Arc<dyn SessionEvents>,
+    pub runtime: Handle,
+    /// The limit on each call. A mount has none.
+    pub deadline: Option<Duration>,
+    pub state: Mutex<State>,
+    pub link: Told<Link>,
+    /// In boot time.
+    pub lease_end_ns: Told<u64>,
+    /// Asks for the next heartbeat now.
+    pub beat: Notify,
+    pub command_finished: Notify,
+    pub closing: AtomicBool,
+    pub renumber_retries: bool,
+}
+
+/// Runs a function when dropped, also when the enclosing future is cancelled.
+pub(super) struct OnDrop<F: FnMut()>(pub F);
+
+impl<F: FnMut()> Drop for OnDrop<F> {
+    fn drop(&mut self) {
+        (self.0)();
+    }
+}
+
+const NO_ANSWER: &str = "no metadata leader answered in time";
+
+pub(super) fn timed_out() -> MetaError {
+    MetaError::Retry(NO_ANSWER.into())
+}
+
+impl Session {
+    pub fn new(opened: Opened, clock: Arc<dyn Clock>, events: Arc<dyn SessionEvents>, deadline: Option<Duration>) -> Self {
+        Self {
+            opened,
+            clock,
+            events,
+            runtime: Handle::current(),
+            deadline,
+            state: Mutex::default(),
+            link: Told::new(Link::Reclaiming),
+            lease_end_ns: Told::new(0),
+            beat: Notify::new(),
+            command_finished: Notify::new(),
+            closing: AtomicBool::new(false),
+            renumber_retries: false,
+        }
+    }
+
+    pub fn key(&self, leader: &Leader) -> SessionKey {
+        SessionKey { tenure: leader.tenure, session: self.opened.session }
+    }
+
+    pub fn lease_left(&self) -> Duration {
+        Duration::from_nanos(self.lease_end_ns.get().saturating_sub(self.clock.boot_ns()))
+    }
+
+    pub async fn lease_renewed(&self) {
+        self.lease_end_ns.until(|end| (*end > self.clock.boot_ns()).then_some(())).await;
+    }
+
+    pub fn set_link(&self, next: Link) {
+        self.link.tell(|link| {
+            if !matches!(link, Link::Ended) {
+                *link = next;
+            }
+        });
+    }
+
+    pub async fn ended(&self) {
+        self.link.until(|link| matches!(link, Link::Ended).then_some(())).await;
+    }
+
+    /// Waits for a leader that knows this session's grants and open inodes.
+    pub async fn leader(&self) -> MetaResult<Leader> {
+        let ready = |link: &Link| match link {
+            Link::Reclaiming => None,
+            Link::Ready(leader) => Some(Ok(leader.clone())),
+            Link::Ended => Some(Err(MetaError::Evicted)),
+        };
+        self.link.until(ready).await
+    }
+
+    /// Completes when a call has to give up: with `Evicted` at the session's end, or with `late()` at the deadline.
+    pub async fn give_up(&self, late: fn() -> MetaError) -> MetaError {
+        match self.deadline {
+            Some(deadline) => tokio::time::timeout(deadline, self.ended()).await.map_or_else(|_| late(), |()| MetaError::Evicted),
+            None => {
+                self.ended().await;
+                MetaError::Evicted
+            }
+        }
+    }
+
+    /// Changes the holdings and sends the resulting notices.
+    pub fn notify<T>(&self, change: impl FnOnce(&mut Holdings) -> T) -> T {
+        let holdings = &mut self.state.lock().holdings;
+        let result = change(holdings);
+        if holdings.has_notices() {
+            self.beat.notify_one();
+        }
+        result
+    }
+
+    pub async fn call(&self, call: Call) -> MetaResult<Answer> {
+        let late: fn() -> MetaError = match call {
+            Call::Submit(_) => || MetaError::OutcomeUnknown(NO_ANSWER.into()),
+            _ => timed_out,
+        };
+        tokio::select! {
+            biased;
+            error = self.give_up(late) => Err(error),
+            answer = self.resend_until_answered(Arc::new(call)) => answer,
+        }
+    }
+
+    async fn number(&self, command: &Command) -> (u64, impl Send + use<'_>) {
+        let seq = loop {
+            let finished = self.command_finished.notified();
+            if let Some(seq) = self.state.lock().commands.number(command) {
+                break seq;
+            }
+            finished.await;
+        };
+        let finish = move || {
+            self.state.lock().commands.finish(seq);
+            self.command_finished.notify_waiters();
+        };
+        (seq, OnDrop(finish))
+    }
+
+    async fn resend_until_answered(&self, call: Arc<Call>) -> MetaResult<Answer> {
+        let (mut numbered, mut timeout) = (None, TIMEOUT_MIN);
+        loop {
+            if let Call::Submit(command) = &*call
+                && (numbered.is_none() || self.renumber_retries)
+            {
+                numbered = Some(self.number(command).await);
+            }
+            let seq = numbered.as_ref().map(|(seq, _)| *seq);
+            let (leader, started) = (self.leader().await?, Instant::now());
+            let replaced = self.link.until(|link| (!matches!(link, Link::Ready(now) if now.tenure == leader.tenure)).then_some(()));
+            let result = tokio::select! {
+                biased;
+                () = replaced => continue,
+                result = self.attempt(&leader, &call, seq, timeout) => result,
+            };
+            match result {
+                Err(MetaError::NotLeader) => self.beat.notify_one(),
+                Err(MetaError::Evicted) => {
+                    self.end();
+                    return Err(MetaError::Evicted);
+                }
+                answer => return answer,
+            }
+            if started.elapsed() >= timeout / 2 {
+                timeout = (2 * timeout).min(TIMEOUT_MAX);
+            } else {
+                tokio::time::sleep(RESEND_PAUSE).await;
+            }
+        }
+    }
+
+    async fn attempt(&self, leader: &Leader, call: &Arc<Call>, seq: Option<u64>, timeout: Duration) -> MetaResult<Answer> {
+        let (ticket, sequence) = {
+            let mut state = self.state.lock();
+            (state.holdings.begin_call(), seq.map(|seq| state.commands.sequence(seq)))
+        };
+        let _in_flight = OnDrop(|| self.state.lock().holdings.end_call(ticket));
+        let request = MetaRequest { key: self.key(leader), wait_ms: (timeout / 2).as_millis() as u32, sequence, call: call.clone() };
+        let message = Message::new(&request, Bytes::new()).map_err(|e| MetaError::Invalid(e.to_string()))?;
+        if message.head.len() > MESSAGE_BYTES_MAX {
+            return Err(MetaError::Invalid(format!("a request of {} bytes is too large", message.head.len())));
+        }
+        let reply = leader.meta.call(message, timeout).await.and_then(|reply| reply.value::<MetaReply>());
+        let mut state = self.state.lock();
+        if state.tenure != leader.tenure {
+            return Err(MetaError::NotLeader);
+        }
+        let (mut answer, limits) = reply.map_err(|_| MetaError::NotLeader)??;
+        state.limits = limits;
+        state.accept(call, &mut answer);
+        Ok(answer)
+    }
+
+    /// Ends the session on this side, and reports an eviction unless it is being closed.
+    pub fn end(&self) {
+        self.lease_end_ns.tell(|end| *end = 0);
+        if !self.closing.swap(true, Ordering::AcqRel) {
+            self.events.evicted();
+        }
+        self.set_link(Link::Ended);
+    }
+
+    pub async fn close(self: Arc<Self>) {
+        self.closing.store(true, Ordering::Release);
+        let close = async {
+            while let Ok(leader) = self.leader().await
+                && leader.ask::<()>(&LeaseRequest::Close(self.key(&leader)), TIMEOUT_MIN).await == Err(MetaError::NotLeader)
+            {
+                tokio::time::sleep(RESEND_PAUSE).await;
+            }
+        };
+        let _ = tokio::time::timeout(CLOSE_WAIT, close).await;
+        self.end();
+    }
+}
+
+impl State {
+    /// Records the grants and the throttling in an answer.
+    fn accept(&mut self, call: &Call, answer: &mut Answer) {
+        match (call, answer) {
+            (Call::Lookup { dir, .. }, Answer::Looked(looked)) => {
+                self.holdings.accept(*dir, &mut looked.dir_grant, Use::Read);
+                if let Some(entry) = &looked.entry {
+                    self.holdings.accept(entry.ino, &mut looked.grant, Use::Read);
+                }
+            }
+            (Call::Acquire(ino, using), Answer::Attr(_, grant)) => self.holdings.accept(*ino, grant, *using),
+            (Call::Getattr(ino), Answer::Attr(_, grant)) | (Call::Readdir { dir: ino, .. }, Answer::Entries(_, grant)) => {
+                self.holdings.accept(*ino, grant, Use::Read);
+            }
+            (_, Answer::Applied { reply: Reply::Attr(attr), throttled: true }) => {
+                if self.throttled.len() >= THROTTLED_FILES_MAX {
+                    self.throttled.pop_first();
+                }
+                self.throttled.insert(attr.ino);
+            }
+            (_, Answer::Applied { reply: Reply::Attr(attr), throttled: false }) => {
+                self.throttled.remove(&attr.ino);
+            }
+            _ => {}
+        }
+    }
+}

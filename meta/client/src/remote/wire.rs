@@ -1,0 +1,263 @@
+//! The messages of the `Lease` and `Meta` services. Postcard is positional: only append variants.
+//!
+//! Every reply is a `MetaResult`. `NotLeader` means "send it again, here or to the next leader", and says nothing about the outcome.
+
+use crate::{Grant, Looked, MetaError, MetaResult, Recall, SpaceCredit, Use};
+use bytes::Bytes;
+use holdfast_objstore_proto::cluster::Term;
+use holdfast_objstore_proto::meta::{
+    Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Reply, Upload, UploadPart,
+};
+use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, StripeMeta, UploadId};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Notices in one update, recalls in one poll, entries in one directory page, and stripes in one question.
+pub const BATCH_MAX: usize = 4096;
+/// Uploads or parts in one reply. Each may carry 16 KiB of headers.
+pub const UPLOADS_MAX: usize = 256;
+/// A page of extents or keys ends at about this size.
+pub const PAGE_BYTES: usize = 8 << 20;
+/// How long the leader holds a poll when there is no recall.
+pub const POLL_WAIT: Duration = Duration::from_secs(1);
+
+/// Identifies one leader's in-memory session tables. A later leader has a greater tenure.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Tenure {
+    /// Rises when committed commands may have been lost. No session survives that.
+    pub incarnation: u32,
+    pub term: Term,
+    /// The log index at which the leader began to serve. A lone voter can keep its term across a restart.
+    pub index: u64,
+}
+
+/// Only the leader of this tenure acts on the request, so a delayed copy cannot affect a later leader.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionKey {
+    pub tenure: Tenure,
+    pub session: SessionId,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum LeaseRequest {
+    /// The leader replies with its [`Tenure`].
+    Probe,
+    /// Replies [`Opened`].
+    Open { client: String, nonce: u64, caching: Caching },
+    /// The heartbeat. Replies [`Renewal`].
+    Update(SessionKey, Update),
+    /// Replies [`Recalls`]: those with numbers above `after`.
+    Poll { key: SessionKey, after: u64 },
+    /// Replies `()`.
+    Close(SessionKey),
+}
+
+pub type Recalls = Vec<(u64, Recall)>;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Caching {
+    Nothing,
+    Bucket(Name),
+    AllBuckets,
+}
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Opened {
+    pub tenure: Tenure,
+    pub session: SessionId,
+    pub epoch: SessionEpoch,
+    pub lease_ms: u32,
+}
+
+/// Updates are numbered from 1 in each tenure and sent one at a time. The leader applies the notices of each number once.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Update {
+    pub number: u64,
+    pub notices: Vec<Notice>,
+    /// Device bytes that the session may need now: its credit, or its buffered data if that is more.
+    pub reserved_bytes: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Notice {
+    /// A grant from an earlier tenure.
+    Reclaim { ino: InodeId, stamp: u64, using: Use },
+    /// All grants and open inodes have been reported. New stamps must be above `stamp_max`.
+    Reclaimed { stamp_max: u64 },
+    /// The session's first handle on the inode.
+    Open(InodeId),
+    /// Its last handle is gone.
+    Close(InodeId),
+    /// Releases a grant, or answers its recall.
+    Return { ino: InodeId, stamp: u64 },
+    /// Extends the deadline of a recall.
+    Progress(InodeId),
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Renewal {
+    /// The inodes of this update that could not be opened.
+    pub stale: Vec<InodeId>,
+    pub credit: SpaceCredit,
+    pub limits: WriteLimits,
+}
+
+/// The leader's back-pressure. It travels on every successful reply.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub struct WriteLimits {
+    pub inline_room: bool,
+    /// Bytes per second for small writes to files that wait for compaction. 0 means no limit.
+    pub rate: u64,
+    /// Writes of at least this size are never limited.
+    pub unlimited_bytes_min: u32,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct MetaRequest {
+    pub key: SessionKey,
+    /// A call that is still blocked after this time is answered with `NotLeader`. A command keeps running.
+    pub wait_ms: u32,
+    /// Present exactly for [`Call::Submit`].
+    pub sequence: Option<Sequence>,
+    pub call: Arc<Call>,
+}
+
+pub type MetaReply = MetaResult<(Answer, WriteLimits)>;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sequence {
+    /// The same for every copy of a command.
+    pub seq: u64,
+    /// The client will not ask about commands up to this number again.
+    pub acked: u64,
+    /// The preceding unanswered command, which must start first. 0 if there is none.
+    pub after: u64,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum Call {
+    Submit(Box<Command>),
+    Lookup { dir: InodeId, name: Name },
+    Getattr(InodeId),
+    Acquire(InodeId, Use),
+    Readlink(InodeId),
+    Readdir { dir: InodeId, after: u64, max: usize },
+    Parent(InodeId),
+    Extents { ino: InodeId, offset: u64, end_chunk: u32 },
+    NextChunk { ino: InodeId, from: u32 },
+    Bucket(Name),
+    Buckets,
+    Resolve { bucket: BucketId, key: Name },
+    List { bucket: BucketId, query: ListQuery },
+    Uploads { bucket: BucketId, prefix: Name, after: Option<(Name, UploadId)>, max: usize },
+    UploadParts { bucket: BucketId, upload: UploadId, after: u16, max: usize },
+    StripesLive(Vec<StripeId>),
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum Answer {
+    /// `throttled`: the reply is about a file to which [`WriteLimits::rate`] applies.
+    Applied {
+        reply: Reply,
+        throttled: bool,
+    },
+    Looked(Looked),
+    Attr(Attr, Grant),
+    Target(Bytes),
+    Entries(Vec<(DirEntry, Attr)>, Grant),
+    Parent(InodeId),
+    Extents(ExtentPage),
+    NextChunk(Option<u32>),
+    Bucket(Bucket),
+    Buckets(Vec<Bucket>),
+    Object(Attr, ObjectInfo),
+    List(ListPage),
+    Uploads(Vec<Upload>),
+    UploadParts(Upload, Vec<UploadPart>),
+    StripesLive(Vec<bool>),
+}
+
+/// Part of an extent map. Each stripe record and its inline bytes are sent once.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ExtentPage {
+    pub file_size: u64,
+    /// The file offset at which the next page starts.
+    pub end: u64,
+    stripes: Vec<(Arc<StripeMeta>, Option<Bytes>)>,
+    extents: Vec<PagedExtent>,
+}
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+struct PagedExtent {
+    offset: u64,
+    len: u32,
+    /// An index into the page's stripes.
+    stripe: usize,
+    stripe_offset: u32,
+}
+
+impl ExtentPage {
+    /// The part of `map` within `range`, as far as it fits in a page. `map` must not reach beyond the range.
+    pub fn new(file_size: u64, map: Vec<MappedExtent>, range: std::ops::Range<u64>) -> Self {
+        let mut page = Self { file_size, end: range.end, stripes: Vec::new(), extents: Vec::new() };
+        let (mut indexes, mut bytes) = (BTreeMap::new(), 0);
+        for e in map.into_iter().filter(|e| e.offset + u64::from(e.len) > range.start) {
+            if bytes >= PAGE_BYTES {
+                page.end = e.offset;
+                break;
+            }
+            bytes += size_of::<PagedExtent>();
+            let stripe = *indexes.entry(e.stripe.id).or_insert_with(|| {
+                bytes += size_of::<StripeMeta>() + 3 * e.stripe.osds.len() + e.inline.as_ref().map_or(0, Bytes::len);
+                page.stripes.push((e.stripe, e.inline));
+                page.stripes.len() - 1
+            });
+            let skip = range.start.saturating_sub(e.offset) as u32;
+            page.extents.push(PagedExtent {
+                offset: e.offset + u64::from(skip),
+                len: e.len - skip,
+                stripe,
+                stripe_offset: e.stripe_offset + skip,
+            });
+        }
+        page
+    }
+
+    /// Fails if an extent lies outside its stripe.
+    pub fn decode(&self) -> MetaResult<Vec<MappedExtent>> {
+        let expand = |e: &PagedExtent| {
+            let (stripe, inline) = self.stripes.get(e.stripe)?.clone();
+            let end = e.stripe_offset.checked_add(e.len)?;
+            e.offset.checked_add(e.len.into())?;
+            let fits = e.len > 0 && end <= stripe.len && inline.as_ref().is_none_or(|data| end as usize <= data.len());
+            fits.then_some(MappedExtent { offset: e.offset, len: e.len, stripe, stripe_offset: e.stripe_offset, inline })
+        };
+        self.extents.iter().map(expand).collect::<Option<_>>().ok_or_else(|| MetaError::Failed("the leader sent an invalid extent".into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_map_is_split_into_pages_without_gaps() {
+        let (len, data) = (16 << 10, Bytes::from(vec![7; 16 << 10]));
+        let extent = |n: u64| MappedExtent {
+            offset: n * 10,
+            len: 10,
+            stripe: Arc::new(StripeMeta::bare(StripeId { counter: n / 2, ..StripeId::default() }, len)),
+            stripe_offset: 3,
+            inline: Some(data.clone()),
+        };
+        let map: Vec<_> = (0..2000).map(extent).collect();
+        let first = ExtentPage::new(20_000, map.clone(), 0..20_000);
+        let second = ExtentPage::new(20_000, map.clone(), first.end..20_000);
+        assert!(first.end < 20_000 && second.end == 20_000);
+        assert!([first.decode().unwrap(), second.decode().unwrap()].concat() == map);
+        let clipped = &ExtentPage::new(20_000, map, 14..20_000).decode().unwrap()[0];
+        assert_eq!((clipped.offset, clipped.len, clipped.stripe_offset), (14, 6, 7));
+    }
+}

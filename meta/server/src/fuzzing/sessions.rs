@@ -1,0 +1,63 @@
+//! Fuzz targets for the messages of remote sessions.
+
+use bytes::Bytes;
+use holdfast_meta_client::remote::wire::{
+    Answer, Caching, Call, ExtentPage, LeaseRequest, MetaReply, MetaRequest, Notice, Opened, Recalls, Renewal, Sequence, SessionKey,
+    Update, WriteLimits,
+};
+use holdfast_meta_client::{MetaResult, Recall, Use};
+use holdfast_objstore_proto::meta::{Command, MappedExtent};
+use holdfast_objstore_proto::{InodeId, StripeId, StripeMeta};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::sync::Arc;
+
+const INO: InodeId = InodeId(9);
+
+fn encode(value: &impl Serialize) -> Vec<u8> {
+    postcard::to_stdvec(value).expect("messages encode")
+}
+
+fn round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    let encoded = encode(&postcard::from_bytes::<T>(bytes).ok()?);
+    let again: T = postcard::from_bytes(&encoded).expect("an encoded message decodes");
+    assert_eq!(encode(&again), encoded);
+    Some(again)
+}
+
+pub fn requests() -> Vec<Vec<u8>> {
+    let key = SessionKey::default();
+    let notices = vec![Notice::Reclaim { ino: INO, stamp: 4, using: Use::Write }, Notice::Open(INO), Notice::Reclaimed { stamp_max: 4 }];
+    let call = Arc::new(Call::Submit(Box::new(Command::Unlink { dir: INO, name: "file".into() })));
+    vec![
+        encode(&LeaseRequest::Open { client: "mount".into(), nonce: 7, caching: Caching::Bucket("home".into()) }),
+        encode(&LeaseRequest::Update(key, Update { number: 1, notices, reserved_bytes: 1 << 20 })),
+        encode(&MetaRequest { key, wait_ms: 1000, sequence: Some(Sequence { seq: 3, acked: 1, after: 2 }), call }),
+    ]
+}
+
+pub fn request(bytes: &[u8]) {
+    round_trip::<LeaseRequest>(bytes);
+    round_trip::<MetaRequest>(bytes);
+}
+
+pub fn replies() -> Vec<Vec<u8>> {
+    let stripe = Arc::new(StripeMeta::bare(StripeId::default(), 4));
+    let extent = MappedExtent { offset: 5, len: 3, stripe, stripe_offset: 1, inline: Some(Bytes::from_static(b"data")) };
+    vec![
+        encode(&MetaReply::Ok((Answer::Extents(ExtentPage::new(8, vec![extent], 0..8)), WriteLimits::default()))),
+        encode(&MetaResult::Ok(Renewal { stale: vec![INO], ..Renewal::default() })),
+        encode(&MetaResult::<Recalls>::Ok(vec![(1, Recall { ino: INO, stamp: 4, name: Some("file".into()) })])),
+    ]
+}
+
+pub fn reply(bytes: &[u8]) {
+    round_trip::<MetaResult<Opened>>(bytes);
+    round_trip::<MetaResult<Renewal>>(bytes);
+    round_trip::<MetaResult<Recalls>>(bytes);
+    if let Some(Ok((Answer::Extents(page), _))) = round_trip::<MetaReply>(bytes) {
+        for extent in page.decode().unwrap_or_default() {
+            assert!(extent.inline.is_none_or(|data| (extent.stripe_offset + extent.len) as usize <= data.len()));
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! The grace period after a failover: what must wait until the sessions of earlier terms have reclaimed or expired.
+//!
+//! | unreclaimed session | blocks |
+//! |---|---|
+//! | mount | its bucket, except calls on one inode whose holder is already known |
+//! | any | freeing orphans, which it may have open |
+//!
+//! The set of unreclaimed sessions only shrinks, so a call that has passed once need not check again.
+
+use super::core::Core;
+use holdfast_meta_core::{read, touches};
+use holdfast_objstore_base::told::Told;
+use holdfast_objstore_proto::meta::{CacheScope, Command, MetaResult};
+use holdfast_objstore_proto::{BucketId, InodeId, SessionId};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+#[derive(Default)]
+pub(crate) struct Grace {
+    unreclaimed: Told<BTreeMap<SessionId, CacheScope>>,
+    active: AtomicBool,
+}
+
+impl Grace {
+    fn change(&self, change: impl FnOnce(&mut BTreeMap<SessionId, CacheScope>)) {
+        self.unreclaimed.tell(|sessions| {
+            change(sessions);
+            self.active.store(!sessions.is_empty(), Ordering::Release);
+        });
+    }
+
+    /// Only before the service starts to serve.
+    pub fn wait_for(&self, session: SessionId, scope: CacheScope) {
+        self.change(|sessions| _ = sessions.insert(session, scope));
+    }
+
+    pub fn settle(&self, session: SessionId) {
+        self.change(|sessions| _ = sessions.remove(&session));
+    }
+
+    /// Only for a deposed service, whose calls fail anyway.
+    pub fn cancel(&self) {
+        self.change(BTreeMap::clear);
+    }
+
+    pub async fn ended(&self) {
+        self.unreclaimed.until(|sessions| sessions.is_empty().then_some(())).await;
+    }
+}
+
+/// What a call reads or changes.
+#[derive(Clone, Copy)]
+pub(super) enum Subject<'a> {
+    Inode(InodeId),
+    /// A directory and its children.
+    Directory(InodeId),
+    Bucket(BucketId),
+    Command(&'a Command),
+}
+
+impl Core {
+    pub(super) async fn pass_grace(&self, subject: Subject<'_>) -> MetaResult<()> {
+        if !self.grace.active.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        let buckets = self.buckets_at_risk(subject)?;
+        let blocks = |scope: &CacheScope| buckets.iter().any(|bucket| scope.covers(*bucket));
+        Box::pin(self.grace.unreclaimed.until(|sessions| (!sessions.values().any(blocks)).then_some(()))).await;
+        Ok(())
+    }
+
+    fn buckets_at_risk(&self, subject: Subject<'_>) -> MetaResult<Vec<BucketId>> {
+        let inodes = match subject {
+            Subject::Bucket(bucket) => return Ok(vec![bucket]),
+            Subject::Command(Command::Publish(publish)) => return self.buckets_at_risk(Subject::Inode(publish.ino)),
+            Subject::Command(Command::Truncate { ino, .. } | Command::SetAttr { ino, .. }) => {
+                return self.buckets_at_risk(Subject::Inode(*ino));
+            }
+            Subject::Command(command) => self.view_applied(|kv| touches(kv, command).map(Ok))?.iter().map(|touch| touch.ino).collect(),
+            // Grants are exclusive, so no unreclaimed session holds this inode.
+            Subject::Inode(ino) if self.grants.lock().is_held(ino) => Vec::new(),
+            Subject::Inode(ino) | Subject::Directory(ino) => vec![ino],
+        };
+        self.view_applied(|kv| {
+            let mut buckets = Vec::new();
+            for ino in inodes {
+                buckets.extend(read::getattr(kv, ino)?.map(|attr| attr.bucket));
+            }
+            Ok(Ok(buckets))
+        })
+    }
+}

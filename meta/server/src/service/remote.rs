@@ -1,0 +1,95 @@
+//! The server side of the `Lease` and `Meta` protocols. `docs/formats/sessions.md` describes them.
+
+mod calls;
+mod commands;
+mod credits;
+mod leases;
+mod recalls;
+
+pub(super) use credits::Credits;
+pub(super) use leases::Lease;
+
+use super::core::Core;
+use super::replica::Role;
+use bytes::Bytes;
+use holdfast_meta_client::remote::wire::{LeaseRequest, MetaRequest, POLL_WAIT};
+use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::told::Told;
+use holdfast_objstore_proto::meta::{MetaError, MetaResult};
+use holdfast_objstore_rpc::{Error, Handler, Message, Network, Peer, Service};
+use serde::Serialize;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The longest time that a client can make the leader hold a call.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+
+pub(super) fn serve(network: &dyn Network, role: &Arc<Told<Role>>) {
+    for service in [Service::Lease, Service::Meta] {
+        network.serve(service, Arc::new(Server { role: role.clone(), service }));
+    }
+}
+
+struct Server {
+    role: Arc<Told<Role>>,
+    service: Service,
+}
+
+impl Handler for Server {
+    fn handle(&self, peer: Peer, request: Message) -> BoxFuture<'_, Result<Message, Error>> {
+        Box::pin(async move {
+            let Some(leader) = self.role.get().service() else { return encode(&Err::<(), _>(MetaError::NotLeader)) };
+            let malformed = |error: Error| Error::Refused(error.to_string());
+            let answer = match self.service {
+                Service::Lease => answer_lease(&leader.core, peer, request.value().map_err(malformed)?).await,
+                _ => answer_meta(&leader.core, peer, request.value().map_err(malformed)?).await,
+            };
+            answer.or_else(|error| {
+                // The next leader can answer what this one could not.
+                let resend = matches!(error, MetaError::Failed(_) | MetaError::OutcomeUnknown(_));
+                encode(&Err::<(), _>(if resend { MetaError::NotLeader } else { error }))
+            })
+        })
+    }
+}
+
+fn encode<T: Serialize>(reply: &MetaResult<T>) -> Result<Message, Error> {
+    Message::new(reply, Bytes::new())
+}
+
+fn success(value: impl Serialize) -> MetaResult<Message> {
+    encode(&Ok(value)).map_err(|e| MetaError::Failed(e.to_string()))
+}
+
+async fn answer_lease(core: &Arc<Core>, peer: Peer, request: LeaseRequest) -> MetaResult<Message> {
+    // A lease that a replaced leader renewed would outlast its successor's grace period.
+    core.confirm().await?;
+    match request {
+        LeaseRequest::Probe => success(core.tenure()?),
+        LeaseRequest::Open { client, nonce, caching } => success(core.open_leased(peer, client, nonce, caching).await?),
+        LeaseRequest::Update(key, update) => {
+            let (session, lease) = core.leased(peer, key)?;
+            success(core.renew(&session, &lease, &update)?)
+        }
+        LeaseRequest::Poll { key, after } => {
+            let (_, lease) = core.leased(peer, key)?;
+            success(tokio::time::timeout(POLL_WAIT, lease.recalls.after(after)).await.unwrap_or_default())
+        }
+        LeaseRequest::Close(key) => {
+            let (session, _) = core.leased(peer, key)?;
+            core.close(&session).await;
+            core.check_term().and_then(success)
+        }
+    }
+}
+
+async fn answer_meta(core: &Arc<Core>, peer: Peer, request: MetaRequest) -> MetaResult<Message> {
+    let (session, lease) = core.leased(peer, request.key)?;
+    if !lease.has_reclaimed() {
+        return Err(MetaError::NotLeader);
+    }
+    let wait = Duration::from_millis(request.wait_ms.into()).min(WAIT_MAX);
+    let answer = core.answer(&session, &lease, Arc::unwrap_or_clone(request.call), request.sequence);
+    let answer = tokio::time::timeout(wait, answer).await.map_err(|_| MetaError::NotLeader)??;
+    success((answer, core.write_limits()))
+}

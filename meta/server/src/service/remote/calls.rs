@@ -1,0 +1,80 @@
+//! Answers the calls of the `Meta` protocol, each within the size of one message.
+
+use super::Lease;
+use crate::service::core::Core;
+use crate::service::session::Session;
+use holdfast_meta_client::remote::wire::{Answer, BATCH_MAX, Call, ExtentPage, PAGE_BYTES, Sequence, UPLOADS_MAX, WriteLimits};
+use holdfast_meta_core::read;
+use holdfast_objstore_proto::meta::{CHUNK_BYTES, ListItem, ListPage, MetaError, MetaResult, Reply};
+use holdfast_objstore_proto::stripe::INLINE_BYTES_MAX;
+use std::sync::Arc;
+
+/// Chunks that one page of extents covers.
+const PAGE_CHUNKS: u32 = 128;
+
+impl Core {
+    pub(super) fn write_limits(&self) -> WriteLimits {
+        let (rate, unlimited_bytes_min) = self.work.compaction.write_limit();
+        WriteLimits { inline_room: self.work.packs() && self.state.staged_room(INLINE_BYTES_MAX), rate, unlimited_bytes_min }
+    }
+
+    pub(super) async fn answer(
+        self: &Arc<Self>,
+        s: &Arc<Session>,
+        lease: &Lease,
+        call: Call,
+        sequence: Option<Sequence>,
+    ) -> MetaResult<Answer> {
+        match call {
+            Call::Submit(command) => {
+                let sequence = sequence.ok_or_else(|| MetaError::Invalid("a command needs a sequence number".into()))?;
+                let reply = lease.commands.run_once(self, s, sequence, *command).await?;
+                let throttled = matches!(&reply, Reply::Attr(attr) if self.work.compaction.write_rate_limit(attr.ino, 1).is_some());
+                Ok(Answer::Applied { reply, throttled })
+            }
+            Call::Lookup { dir, name } => self.lookup(s, dir, &name).await.map(Answer::Looked),
+            Call::Getattr(ino) => self.getattr(s, ino).await.map(|(attr, grant)| Answer::Attr(attr, grant)),
+            Call::Acquire(ino, using) => self.acquire(s, ino, using.into()).await.map(|(attr, grant)| Answer::Attr(attr, grant)),
+            Call::Readlink(ino) => self.plain(s, |kv| read::readlink(kv, ino)).map(Answer::Target),
+            Call::Readdir { dir, after, max } => {
+                self.readdir(s, dir, after, max.min(BATCH_MAX)).await.map(|(entries, grant)| Answer::Entries(entries, grant))
+            }
+            Call::Parent(dir) => self.plain(s, |kv| read::parent(kv, dir)).map(Answer::Parent),
+            Call::Extents { ino, offset, end_chunk } => {
+                let first = u32::try_from(offset / CHUNK_BYTES).map_err(|_| MetaError::FileTooLarge)?;
+                let end = end_chunk.clamp(first, first.saturating_add(PAGE_CHUNKS));
+                let (size, map) = self.extents(s, ino, first..end).await?;
+                Ok(Answer::Extents(ExtentPage::new(size, map, offset..u64::from(end) * CHUNK_BYTES)))
+            }
+            Call::NextChunk { ino, from } => self.next_chunk(s, ino, from).await.map(Answer::NextChunk),
+            Call::Bucket(name) => self.bucket(&name).map(Answer::Bucket),
+            Call::Buckets => self.buckets(s).map(Answer::Buckets),
+            Call::Resolve { bucket, key } => self.resolve(s, bucket, &key).await.map(|(attr, info)| Answer::Object(attr, info)),
+            Call::List { bucket, query } => self.list(s, bucket, &query).await.map(fit_page).map(Answer::List),
+            Call::Uploads { bucket, prefix, after, max } => {
+                self.plain(s, |kv| read::uploads(kv, bucket, &prefix, after.as_ref(), max.min(UPLOADS_MAX))).map(Answer::Uploads)
+            }
+            Call::UploadParts { bucket, upload, after, max } => {
+                let (upload, parts) = self.plain(s, |kv| read::upload_parts(kv, bucket, upload, after, max.min(UPLOADS_MAX)))?;
+                Ok(Answer::UploadParts(upload, parts))
+            }
+            Call::StripesLive(ids) if ids.len() > BATCH_MAX => Err(MetaError::Invalid(format!("more than {BATCH_MAX} stripes"))),
+            Call::StripesLive(ids) => self.plain(s, |kv| read::stripes_live(kv, &ids)).map(Answer::StripesLive),
+        }
+    }
+}
+
+/// Ends a listing early if its objects carry very large headers or part lists.
+fn fit_page(mut page: ListPage) -> ListPage {
+    let mut bytes = 0;
+    let last = page.items.iter().position(|item| {
+        bytes += postcard::experimental::serialized_size(item).unwrap_or(0);
+        bytes >= PAGE_BYTES
+    });
+    if let Some(last) = last {
+        let (ListItem::Object { key, .. } | ListItem::CommonPrefix(key)) = &page.items[last];
+        page.next = Some(key.clone());
+        page.items.truncate(last + 1);
+    }
+    page
+}

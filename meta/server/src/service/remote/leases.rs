@@ -1,0 +1,235 @@
+//! The life of a remote session on the leader: opening, adoption after a failover, renewal and expiry.
+//!
+//! A client's silence is counted in timer ticks during which this leader could have heard it. A leader that was stalled or cut off
+//! from its majority therefore evicts nobody for that time. Ticks are never early, so the count never runs ahead of real time.
+
+use super::commands::Commands;
+use super::recalls::RecallQueue;
+use crate::service::Service;
+use crate::service::core::Core;
+use crate::service::session::Session;
+use holdfast_meta_client::remote::wire::{BATCH_MAX, Caching, Notice, Opened, Renewal, SessionKey, Tenure, Update};
+use holdfast_meta_core::lease::Hold;
+use holdfast_meta_core::{incarnation, leased_sessions, read};
+use holdfast_objstore_base::told::Told;
+use holdfast_objstore_proto::meta::{CacheScope, Command, MetaError, MetaResult, Reply, Request, SessionLease, SessionOwner};
+use holdfast_objstore_proto::{InodeId, SessionEpoch, SessionId};
+use holdfast_objstore_rpc::Peer;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+const TICK: Duration = Duration::from_millis(200);
+/// A tick that takes longer means that this process was stalled.
+const STALL: Duration = Duration::from_secs(1);
+
+pub(crate) struct Lease {
+    record: SessionLease,
+    silence: Told<Duration>,
+    updates: Mutex<Updates>,
+    pub recalls: Arc<RecallQueue>,
+    pub(super) commands: Commands,
+}
+
+#[derive(Default)]
+struct Updates {
+    /// The last update that was applied, and the inodes that it could not open.
+    number: u64,
+    stale: Vec<InodeId>,
+    reclaimed: bool,
+}
+
+impl Lease {
+    pub fn length(&self) -> Duration {
+        Duration::from_millis(self.record.length_ms.into())
+    }
+
+    /// The margin covers the partial first tick, clock drift, and the client's invalidation of its kernel caches.
+    fn is_expired(&self, silence: Duration) -> bool {
+        silence >= self.length() + self.length() / 16 + 2 * TICK
+    }
+
+    pub async fn expired(&self) {
+        self.silence.until(|silence| self.is_expired(*silence).then_some(())).await;
+    }
+
+    pub(super) fn has_reclaimed(&self) -> bool {
+        self.updates.lock().reclaimed
+    }
+
+    fn peer(&self) -> Peer {
+        match self.record.owner {
+            SessionOwner::Node(node) => Peer::Node(node),
+            SessionOwner::Client(token) => Peer::Client(token),
+        }
+    }
+}
+
+impl Service {
+    /// Ends the remote sessions whose owner is `expelled`. Their calls fail at once. A mount's grants are freed when its lease ends.
+    pub async fn evict_owners(&self, expelled: impl Fn(Peer) -> bool) {
+        for (session, _) in self.core.all_leased().into_iter().filter(|(_, lease)| expelled(lease.peer())) {
+            self.core.evict_in_background(session);
+        }
+    }
+}
+
+impl Core {
+    pub(super) fn tenure(&self) -> MetaResult<Tenure> {
+        self.tenure.get().copied().ok_or(MetaError::NotLeader)
+    }
+
+    fn all_leased(&self) -> Vec<(Arc<Session>, Arc<Lease>)> {
+        self.sessions.lock().values().filter_map(|session| Some((session.clone(), session.lease.clone()?))).collect()
+    }
+
+    /// The live session that `key` names, if it belongs to `peer`.
+    pub(super) fn leased(&self, peer: Peer, key: SessionKey) -> MetaResult<(Arc<Session>, Arc<Lease>)> {
+        if key.tenure != self.tenure()? {
+            return Err(MetaError::NotLeader);
+        }
+        let session = self.sessions.lock().get(&key.session).cloned().ok_or(MetaError::Evicted)?;
+        let lease = session.lease.clone().filter(|lease| lease.peer() == peer).ok_or(MetaError::NotPermitted)?;
+        self.admits(&session)?;
+        Ok((session, lease))
+    }
+
+    /// Adds the session unless it is known. Returns its lease length in milliseconds.
+    fn register(&self, id: SessionId, epoch: SessionEpoch, client: &str, record: SessionLease) -> u32 {
+        let mut sessions = self.sessions.lock();
+        let session = sessions.entry(id).or_insert_with(|| {
+            let recalls = Arc::new(RecallQueue::default());
+            let mut session = Session::new(id, epoch, client, record.scope != CacheScope::Nothing, recalls.clone());
+            let lease = Lease { record, silence: Told::default(), updates: Mutex::default(), recalls, commands: Commands::default() };
+            session.lease = Some(Arc::new(lease));
+            Arc::new(session)
+        });
+        session.lease.as_ref().map_or(0, |lease| lease.record.length_ms)
+    }
+
+    /// Evicts the in-process sessions of earlier leaders, and starts the grace period for the remote ones.
+    /// Without a network all sessions are evicted.
+    pub(in crate::service) async fn adopt_sessions(&self) -> MetaResult<()> {
+        let leases = BTreeMap::from_iter(self.view_applied(|kv| leased_sessions(kv).map(Ok))?);
+        let mut evictions = Vec::new();
+        for (session, epoch, client, _) in self.view_applied(|kv| read::sessions(kv))? {
+            match leases.get(&session).filter(|_| self.term.is_some()) {
+                Some(record) => {
+                    self.register(session, epoch, &client, *record);
+                    self.grace.wait_for(session, record.scope);
+                }
+                None => evictions.push(self.propose_own(Command::Evict { session })),
+            }
+        }
+        futures::future::join_all(evictions).await.into_iter().try_for_each(|result| result.map(drop))
+    }
+
+    /// Call once this service has committed a command, so that no earlier service has the same index.
+    pub(in crate::service) fn begin_tenure(&self) -> MetaResult<()> {
+        let (incarnation, index) = self.view_applied(|kv| Ok(Ok((incarnation(kv)?, self.log.applied()))))?;
+        self.tenure.get_or_init(|| Tenure { incarnation, term: self.term.unwrap_or_default(), index });
+        Ok(())
+    }
+
+    pub(super) async fn open_leased(&self, peer: Peer, client: String, nonce: u64, caching: Caching) -> MetaResult<Opened> {
+        self.check_session_limit()?;
+        let scope = match caching {
+            Caching::Nothing => CacheScope::Nothing,
+            Caching::Bucket(name) => CacheScope::Bucket(self.bucket(&name)?.id),
+            Caching::AllBuckets => CacheScope::AllBuckets,
+        };
+        let owner = match peer {
+            Peer::Node(node) => SessionOwner::Node(node),
+            Peer::Client(token) => SessionOwner::Client(token),
+        };
+        let lease = SessionLease { owner, nonce, scope, length_ms: self.config.session_lease.as_millis().try_into().unwrap_or(u32::MAX) };
+        let command = Command::OpenLeasedSession { client: client.clone(), lease };
+        match self.propose(&Request { session: SessionId(0), epoch: SessionEpoch(0), seq: 0, acked: 0, command }).await? {
+            Reply::Session { session, epoch } => {
+                self.measure_free_space();
+                Ok(Opened { tenure: self.tenure()?, session, epoch, lease_ms: self.register(session, epoch, &client, lease) })
+            }
+            other => Err(MetaError::Failed(format!("unexpected reply to OpenLeasedSession: {other:?}"))),
+        }
+    }
+
+    pub(super) fn renew(self: &Arc<Self>, session: &Arc<Session>, lease: &Lease, update: &Update) -> MetaResult<Renewal> {
+        let mut updates = lease.updates.lock();
+        if !(updates.number..=updates.number + 1).contains(&update.number) || update.notices.len() > BATCH_MAX {
+            return Err(MetaError::Invalid("the update is out of order or too large".into()));
+        }
+        if update.number > updates.number {
+            updates.number = update.number;
+            updates.stale.clear();
+            for notice in &update.notices {
+                if !self.apply_notice(session, lease, &mut updates, *notice)? {
+                    tracing::warn!(session = %session.id, ?notice, "invalid reclaim");
+                    self.evict_in_background(session.clone());
+                    return Err(MetaError::Evicted);
+                }
+            }
+        }
+        lease.silence.tell(|silence| *silence = Duration::ZERO);
+        let mut credits = self.credits.lock();
+        let credit = if session.caching { credits.renew(session.id, update.reserved_bytes) } else { credits.for_gateway() };
+        Ok(Renewal { stale: updates.stale.clone(), credit, limits: self.write_limits() })
+    }
+
+    /// False if the session claims something that it cannot have.
+    fn apply_notice(&self, session: &Session, lease: &Lease, updates: &mut Updates, notice: Notice) -> MetaResult<bool> {
+        match notice {
+            Notice::Reclaim { ino, stamp, using } => {
+                let hold = Hold { session: session.id, using: using.into(), stamp };
+                return Ok(session.caching && !updates.reclaimed && self.grants.lock().reclaim(ino, hold));
+            }
+            Notice::Reclaimed { stamp_max } => {
+                if !self.grants.lock().skip_stamps(stamp_max) {
+                    return Ok(false);
+                }
+                updates.reclaimed = true;
+                self.grace.settle(session.id);
+            }
+            Notice::Open(ino) => match self.opened(session, ino) {
+                Err(MetaError::Stale) => updates.stale.push(ino),
+                result => result?,
+            },
+            Notice::Close(ino) => self.closed(session, ino),
+            Notice::Return { ino, stamp } => {
+                self.grants.lock().returned(ino, session.id, stamp);
+                lease.recalls.answered(ino, stamp);
+            }
+            Notice::Progress(ino) => session.moved(&[ino]),
+        }
+        Ok(true)
+    }
+
+    fn measure_free_space(&self) {
+        let store = self.credits.lock().store();
+        if let Some(room) = store.map(|store| store.room()) {
+            self.credits.lock().set_room(room);
+        }
+    }
+
+    /// Runs for the whole term.
+    pub(in crate::service) async fn expire_leases(self: &Arc<Self>) {
+        loop {
+            let started = Instant::now();
+            tokio::time::sleep(TICK).await;
+            let listening = started.elapsed() < STALL && self.may_read().is_ok();
+            self.measure_free_space();
+            for (session, lease) in self.all_leased() {
+                if !listening {
+                    session.moved_all();
+                    continue;
+                }
+                lease.silence.tell(|silence| *silence += TICK);
+                if lease.is_expired(lease.silence.get()) && !session.is_over() {
+                    tracing::warn!(session = %session.id, client = %session.client, "lease expired");
+                    self.evict_in_background(session);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! The recalls that a remote session has not answered. The session fetches them by long poll, and a lost reply is fetched again.
+
+use holdfast_meta_client::remote::wire::{BATCH_MAX, Recalls};
+use holdfast_meta_client::{Recall, SessionEvents};
+use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::told::Told;
+use holdfast_objstore_proto::InodeId;
+use std::collections::BTreeMap;
+use tokio::sync::oneshot;
+
+#[derive(Default)]
+pub(crate) struct RecallQueue(Told<Queue>);
+
+#[derive(Default)]
+struct Queue {
+    last: u64,
+    /// Dropping the sender completes the recall.
+    by_number: BTreeMap<u64, (Recall, oneshot::Sender<()>)>,
+    by_grant: BTreeMap<(InodeId, u64), u64>,
+}
+
+impl RecallQueue {
+    /// Waits for recalls with numbers above `after`.
+    pub async fn after(&self, after: u64) -> Recalls {
+        let newer = |queue: &Queue| {
+            let recalls = queue.by_number.range(after.saturating_add(1)..).take(BATCH_MAX);
+            Some(recalls.map(|(number, (recall, _))| (*number, recall.clone())).collect::<Recalls>()).filter(|all| !all.is_empty())
+        };
+        self.0.until(newer).await
+    }
+
+    pub fn answered(&self, ino: InodeId, stamp: u64) {
+        self.0.tell(|queue| queue.by_grant.remove(&(ino, stamp)).and_then(|number| queue.by_number.remove(&number)));
+    }
+
+    /// Only once the session's end is committed.
+    pub fn clear(&self) {
+        self.0.tell(std::mem::take);
+    }
+}
+
+impl SessionEvents for RecallQueue {
+    fn recall(&self, recall: Recall) -> BoxFuture<'static, ()> {
+        let (pending, answered) = oneshot::channel();
+        self.0.tell(|queue| {
+            queue.last += 1;
+            queue.by_grant.insert((recall.ino, recall.stamp), queue.last);
+            queue.by_number.insert(queue.last, (recall, pending));
+        });
+        Box::pin(async { _ = answered.await })
+    }
+
+    /// The session learns of its eviction from its next request.
+    fn evicted(&self) {}
+}

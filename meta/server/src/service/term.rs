@@ -1,0 +1,76 @@
+//! A service as the leader of one term. It commits only in that term. Once deposed it fails every call, and the replica stays healthy.
+
+use super::Service;
+use super::core::{Core, log_error};
+use holdfast_meta_core::{KvRead, StateError};
+use holdfast_objstore_proto::cluster::Term;
+use holdfast_objstore_proto::meta::{Command, MetaResult, Reply};
+use std::sync::Arc;
+
+impl Service {
+    /// A service on the same storage, with empty session tables.
+    pub(super) fn for_term(&self, term: Term) -> Arc<Service> {
+        let c = &self.core;
+        let fresh = Core::new(c.state.clone(), c.log.clone(), c.kept.clone(), c.clock.clone(), c.config.clone(), c.metrics.clone());
+        Arc::new(Service { core: Arc::new(Core { term: Some(term), snapshots: c.snapshots.clone(), notes: c.notes.clone(), ..fresh }) })
+    }
+
+    /// The default term in a single process.
+    pub fn term(&self) -> Term {
+        self.core.term.unwrap_or_default()
+    }
+
+    pub fn is_deposed(&self) -> bool {
+        self.core.deposed.get()
+    }
+
+    pub async fn deposed(&self) {
+        self.core.until_deposed().await;
+    }
+
+    /// A linearizable read. `NotLeader` is temporary unless the service is deposed; [`Service::confirm`] waits it out.
+    pub fn read<T>(&self, read: impl FnOnce(&dyn KvRead) -> Result<T, StateError>) -> MetaResult<T> {
+        self.core.view(|kv| read(kv).map(Ok))
+    }
+
+    /// Waits until a majority has confirmed this leader's read lease.
+    pub async fn confirm(&self) -> MetaResult<()> {
+        self.core.confirm().await
+    }
+
+    /// Commits an idempotent command of the service itself. It recalls nothing.
+    pub async fn propose(&self, command: Command) -> MetaResult<Reply> {
+        self.core.propose_own(command).await
+    }
+}
+
+impl Core {
+    pub(super) async fn confirm(&self) -> MetaResult<()> {
+        if let Some(term) = self.term {
+            self.log.confirm(term).await.map_err(log_error)?;
+        }
+        self.check_term()
+    }
+
+    pub(super) async fn until_deposed(&self) {
+        self.deposed.until(|deposed| deposed.then_some(())).await;
+    }
+
+    /// Stops the background work and wakes every waiting call. Idempotent.
+    pub(super) fn depose(&self) {
+        if self.deposed.tell(|deposed| std::mem::replace(deposed, true)) {
+            return;
+        }
+        self.work.request_stop();
+        self.grace.cancel();
+        self.grants.lock().wake_all();
+        self.metrics.grants_held.set(0);
+        // The next leader evicts the sessions that have no lease.
+        let sessions: Vec<_> = self.sessions.lock().values().cloned().collect();
+        sessions.iter().filter(|session| session.lease.is_none()).for_each(|session| session.events.evicted());
+    }
+
+    pub(super) fn has_several_voters(&self) -> bool {
+        self.log.members().iter().filter(|member| member.voter).count() > 1
+    }
+}
