@@ -1,9 +1,9 @@
 //! Telling the kernel to drop what it caches.
 //!
-//! What it is: two bounded queues, for inodes and for names, each with a thread that writes notifications to the device.
+//! What it is: two bounded queues, for inodes and for names, each with threads that write notifications to the device.
 //! What always holds: a notification may
 //! wait inside the kernel for page or directory locks that a request in flight holds, so it is never written from the
-//! thread that answers requests, and the writer holds no lock. Each queue is written in order.
+//! thread that answers requests, and the writer holds no lock. Names are written in order.
 //! "Not cached" is success. What it leaves out: storing into and reading from the page cache.
 
 use crate::dev::DevFd;
@@ -11,13 +11,18 @@ use crate::op::NodeId;
 use crate::wire::{InvalEntryOut, InvalInodeOut, OutHeader, notify};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
+use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::{mpsc, oneshot};
 use zerocopy::IntoBytes;
 
 /// Notifications that may be queued; who comes later waits.
 const QUEUE_MAX: usize = 1024;
+/// An invalidation can wait for a page whose read waits for another mount, which may in turn wait for an invalidation here.
+/// Inodes therefore get more threads on demand.
+const INODE_WRITERS_MAX: usize = 128;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NotifyError {
@@ -64,20 +69,47 @@ pub struct Notifier {
     names: mpsc::Sender<Queued>,
 }
 
-fn spawn_writer(write: impl Fn(&Message) -> io::Result<()> + Send + 'static) -> io::Result<mpsc::Sender<Queued>> {
-    let (queue, mut rx) = mpsc::channel::<Queued>(QUEUE_MAX);
-    std::thread::Builder::new().name("fuse-notify".into()).spawn(move || {
-        while let Some((message, done)) = rx.blocking_recv() {
-            let result = outcome(write(&message));
-            let over = result == Err(NotifyError::Gone);
+/// The threads of one queue.
+struct Writers<W> {
+    write: W,
+    queue: Mutex<mpsc::Receiver<Queued>>,
+    idle: AtomicUsize,
+    /// Threads that may still be started.
+    spare: AtomicUsize,
+}
+
+impl<W: Fn(&Message) -> io::Result<()> + Send + Sync + 'static> Writers<W> {
+    fn start(write: W, threads_max: usize) -> io::Result<mpsc::Sender<Queued>> {
+        let (sender, queue) = mpsc::channel(QUEUE_MAX);
+        Arc::new(Self { write, queue: Mutex::new(queue), idle: AtomicUsize::new(0), spare: AtomicUsize::new(threads_max) }).grow()?;
+        Ok(sender)
+    }
+
+    fn grow(self: &Arc<Self>) -> io::Result<()> {
+        if self.spare.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |spare| spare.checked_sub(1)).is_ok() {
+            let writers = self.clone();
+            std::thread::Builder::new().name("fuse-notify".into()).spawn(move || writers.run())?;
+        }
+        Ok(())
+    }
+
+    fn run(self: Arc<Self>) {
+        loop {
+            self.idle.fetch_add(1, Ordering::SeqCst);
+            let Some((message, done)) = self.queue.lock().blocking_recv() else { return };
+            if self.idle.fetch_sub(1, Ordering::SeqCst) == 1
+                && let Err(error) = self.grow()
+            {
+                tracing::warn!(%error, "cannot start another thread for kernel notifications");
+            }
+            let result = outcome((self.write)(&message));
             // A receiver that has gone away wanted the deed, not the word.
             let _ = done.send(result);
-            if over {
+            if result == Err(NotifyError::Gone) {
                 return;
             }
         }
-    })?;
-    Ok(queue)
+    }
 }
 
 impl Notifier {
@@ -92,8 +124,8 @@ impl Notifier {
         })
     }
 
-    fn start(write: impl Fn(&Message) -> io::Result<()> + Clone + Send + 'static) -> io::Result<Self> {
-        Ok(Self { inodes: spawn_writer(write.clone())?, names: spawn_writer(write)? })
+    fn start(write: impl Fn(&Message) -> io::Result<()> + Clone + Send + Sync + 'static) -> io::Result<Self> {
+        Ok(Self { inodes: Writers::start(write.clone(), INODE_WRITERS_MAX)?, names: Writers::start(write, 1)? })
     }
 
     fn send(&self, message: Message) -> BoxFuture<'static, NotifyResult> {
@@ -149,7 +181,6 @@ fn with_bytes(message: &Message, write: impl FnOnce(&[io::IoSlice<'_>]) -> io::R
 #[cfg(test)]
 mod tests {
     use super::*;
-    use parking_lot::Mutex;
 
     fn rt() -> tokio::runtime::Runtime {
         tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
@@ -171,6 +202,18 @@ mod tests {
         let seen = seen.lock();
         assert_eq!(seen.len(), 2);
         assert_eq!(seen[1], Message::Entry { parent: NodeId(1), name: Bytes::from_static(b"x") });
+    }
+
+    #[test]
+    fn a_blocked_invalidation_does_not_delay_other_inodes() {
+        let all_inside = Arc::new(std::sync::Barrier::new(3));
+        let n = Notifier::start(move |_| {
+            all_inside.wait();
+            Ok(())
+        })
+        .unwrap();
+        let invalidate = |node| n.inval_inode(NodeId(node), 0, 0);
+        rt().block_on(async { tokio::try_join!(invalidate(2), invalidate(3), invalidate(4)) }).unwrap();
     }
 
     #[test]

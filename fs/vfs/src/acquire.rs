@@ -37,10 +37,13 @@ impl Vfs {
         if !st.lease.is_held() {
             st.kernel_size.observe(attr.size);
         }
-        match st.lease.grant(grant, using) {
+        let granted = st.lease.grant(grant, using);
+        st.lease.observed(grant, attr.change);
+        match granted {
             Granted::New => {
                 self.bury(st.discard());
-                self.absorb(inode, &mut st, attr);
+                let newer = st.own_change.take().filter(|own| own.change > attr.change);
+                self.absorb(inode, &mut st, newer.as_deref().unwrap_or(attr));
                 true
             }
             Granted::Already => {
@@ -63,11 +66,23 @@ impl Vfs {
         let mut st = inode.state.lock();
         if self.is_current(s) && st.lease.is_held() {
             self.absorb(inode, &mut st, attr);
+        } else if st.own_change.as_ref().is_none_or(|own| own.change < attr.change) {
+            st.own_change = Some(Box::new(attr.clone()));
         }
     }
 
     /// Under the grant if it can be had.
     pub(crate) async fn hold(&self, inode: &Inode, using: Use) -> Result<Mode> {
+        if !self.leased {
+            return self.acquire(inode, using).await;
+        }
+        self.await_lease().await?;
+        let mode = self.acquire(inode, using).await?;
+        inode.until(|st| (!st.publishing_through || !st.lease.is_held()).then_some(())).await;
+        Ok(mode)
+    }
+
+    async fn acquire(&self, inode: &Inode, using: Use) -> Result<Mode> {
         if inode.state.lock().lease.standing(using) != Standing::No {
             return Ok(Mode::Held);
         }

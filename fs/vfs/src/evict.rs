@@ -6,12 +6,15 @@ use crate::append::KernelSize;
 use crate::session::{Events, Session};
 use crate::types::Error;
 use crate::vfs::Vfs;
+use holdfast_meta_client::MetaError;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_proto::meta::Kind;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const RECONNECT: Duration = Duration::from_millis(100);
+const RECONNECT_REFUSED: Duration = Duration::from_secs(5);
 /// How long the next session waits for what the kernel has kept to go.
 const CACHES_GO: Duration = Duration::from_secs(1);
 
@@ -36,6 +39,7 @@ impl Vfs {
             let mut st = inode.state.lock();
             self.bury(st.discard());
             st.lease.reset();
+            st.own_change = None;
             st.kernel_size = KernelSize::Unknown;
             (st.gate, st.write_gate) = (None, None);
             // Without a handle to write with nothing is mapped to write.
@@ -75,14 +79,23 @@ impl Vfs {
         let _ = tokio::time::timeout(CACHES_GO, dropped).await;
         let session = loop {
             let events = Arc::new(Events::default());
-            match self.service.connect(&self.config.client, true, events.clone()).await {
+            match self.service.connect_mount(&self.config.client, self.bucket.name.clone(), events.clone()).await {
                 Ok(meta) => {
+                    self.refused.store(false, Ordering::Release);
                     events.attach(self.me.clone(), generation);
                     break Arc::new(Session::new(meta, generation));
                 }
                 Err(e) => {
                     tracing::warn!(error = %e, "cannot reconnect yet");
-                    tokio::time::sleep(RECONNECT).await;
+                    let refused = matches!(e, MetaError::NotPermitted | MetaError::NoSuchBucket);
+                    self.refused.store(refused, Ordering::Release);
+                    if refused {
+                        self.session_changed.notify_waiters();
+                    }
+                    if self.is_stopping() {
+                        return;
+                    }
+                    tokio::time::sleep(if refused { RECONNECT_REFUSED } else { RECONNECT }).await;
                 }
             }
         };
@@ -93,9 +106,13 @@ impl Vfs {
         let mut handles: Vec<_> = self.handles.iter().map(|h| (*h.key(), h.clone())).collect();
         handles.sort_unstable_by_key(|h| h.0);
         let mut counted = Vec::new();
-        for (id, handle) in handles {
-            match session.meta.opened(handle.inode.ino).await {
+        let reopens: Vec<_> = handles.iter().map(|(_, handle)| session.meta.opened(handle.inode.ino)).collect();
+        let reopened = futures::future::join_all(reopens).await;
+        for ((id, handle), result) in handles.into_iter().zip(reopened) {
+            match result {
                 Ok(()) => counted.push((id, handle)),
+                // The next session tries again.
+                Err(MetaError::Evicted) => {}
                 Err(_) => {
                     failpoint::reached("vfs.handle_lost");
                     handle.lose()

@@ -7,6 +7,7 @@
 use crate::inode::Inode;
 use crate::session::Session;
 use crate::vfs::Vfs;
+use holdfast_meta_client::credit::{user_bytes, wait_for_unreserved_space};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
@@ -86,8 +87,20 @@ impl Vfs {
             let space = self.objects.space(self.bucket.code);
             // Small files are kept in whole copies, which take more of the room.
             let (k, m) = (self.bucket.code.k as u64, self.bucket.code.m as u64);
-            (space.total, space.free, self.dirty_bytes() * (k * (m + 1)).div_ceil(k + m))
+            let buffered = self.dirty_bytes() * (k * (m + 1)).div_ceil(k + m);
+            // Free space beyond a remote mount's credit counts as taken.
+            let withheld = self.session.lock().meta.space_credit().map_or(0, |credit| {
+                let beyond_credit = space.free.saturating_sub(kept(space.total) + user_bytes(credit.own_bytes, self.bucket.code));
+                beyond_credit.max(user_bytes(credit.others_bytes, self.bucket.code))
+            });
+            (space.total, space.free, buffered.saturating_add(withheld))
         })
+    }
+
+    /// Leaves the last free space to writes that other mounts have already acknowledged.
+    pub(crate) async fn yield_to_other_mounts(&self, len: u64) {
+        let (meta, code) = (self.session.lock().meta.clone(), self.bucket.code);
+        wait_for_unreserved_space(&*meta, code, len, || self.objects.space(code).free).await;
     }
 
     /// What is buffered was told to have succeeded: where room is short it goes to the devices before anything that might take its room.

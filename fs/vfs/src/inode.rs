@@ -14,6 +14,7 @@ use crate::names::CachedNames;
 use crate::pages::Pages;
 use crate::pending::Unpublished;
 use crate::types::{FileAttr, NodeId};
+use crate::uncache::Invalidations;
 use holdfast_objstore_proto::meta::{Attr, CHUNK_BYTES, Kind, MappedExtent, TimeNs};
 use holdfast_objstore_proto::{InodeId, StripeId, StripeMeta};
 use parking_lot::Mutex;
@@ -93,6 +94,13 @@ pub struct State {
     pub kernel_size: KernelSize,
     /// Names in this directory that the kernel may have cached.
     pub names: Option<Box<CachedNames>>,
+    pub invalidations: Invalidations,
+    /// The kernel has asked for the attributes, so it has the inode. An invalidation that precedes the inode's creation is lost.
+    pub in_kernel: bool,
+    /// The result of our newest change without a grant. The reply with an older grant may arrive after it.
+    pub own_change: Option<Box<Attr>>,
+    /// A write-through Publish is in flight. Attributes that come with a grant meanwhile may lack it.
+    pub publishing_through: bool,
 }
 
 /// The committed map as far as it is known, chunk by chunk.

@@ -10,6 +10,8 @@ use holdfast_meta_client::{Grant, Use};
 struct Held {
     stamp: u64,
     write: bool,
+    /// The change counter in a reply that carried this grant. Attributes below it predate the grant.
+    change: Option<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -71,6 +73,23 @@ impl Lease {
         self.held.is_some() && self.recalling.is_none()
     }
 
+    /// The grant under which the kernel may cache now.
+    pub fn current(&self) -> Grant {
+        self.held.filter(|_| self.may_cache()).map_or(Grant::Through, |held| Grant::Excl { stamp: held.stamp })
+    }
+
+    /// A reply with `grant` showed this change counter.
+    pub fn observed(&mut self, grant: Grant, change: u64) {
+        if let Some(held) = self.held.as_mut().filter(|held| grant == Grant::Excl { stamp: held.stamp }) {
+            held.change = held.change.max(Some(change));
+        }
+    }
+
+    /// Whether attributes with this change counter are known to be no older than the grant.
+    pub fn covers(&self, change: u64) -> bool {
+        self.held.and_then(|held| held.change).is_some_and(|granted| change >= granted)
+    }
+
     /// Whether the recall of this stamp is still under way.
     pub fn is_recalling(&self, stamp: u64) -> bool {
         self.recalling.is_some_and(|r| r >= stamp)
@@ -93,7 +112,7 @@ impl Lease {
                 Granted::Already
             }
             (Grant::Excl { stamp }, None) => {
-                self.held = Some(Held { stamp, write });
+                self.held = Some(Held { stamp, write, change: None });
                 Granted::New
             }
             // The reply is older than the grant, or the service has not heard of our release: what is held is decided by recalls alone.

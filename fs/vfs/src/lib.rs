@@ -40,6 +40,7 @@ mod garbage;
 mod handle;
 mod inline;
 mod inode;
+mod lapse;
 mod lease;
 pub mod metrics;
 mod names;
@@ -52,6 +53,7 @@ mod recall;
 mod session;
 mod throttle;
 pub mod types;
+mod uncache;
 mod vfs;
 mod writeback;
 

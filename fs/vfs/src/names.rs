@@ -9,6 +9,7 @@
 //!   waits until the last reply has had time to arrive, and is sent a second time later.
 
 use crate::inode::Inode;
+use crate::ops::DirOp;
 use crate::types::{KernelNotify, NodeId};
 use crate::vfs::Vfs;
 use bytes::Bytes;
@@ -20,6 +21,9 @@ const LONG_LIVED_MAX: usize = 128;
 const SHORT_LIVED_MAX: usize = 4096;
 /// The timeout of a short-lived name, and the longest time that a recall waits for the directory's lock.
 const SHORT_LIFE: Duration = Duration::from_secs(1);
+/// The longest timeout of a name on a remote mount. There an operation can hold a directory's lock for seconds, as in a failover.
+/// A recall that cannot get the lock then waits until the names have timed out.
+const LEASED_LIFE: Duration = Duration::from_secs(5);
 /// The time allowed for a calling thread to wake up and store a reply.
 const DELIVERY: Duration = Duration::from_millis(50);
 /// No name is cached for this long after a recall, so that only the first of a series of changes waits for expiry.
@@ -84,6 +88,10 @@ impl Vfs {
         Duration::from_nanos(self.clock.boot_ns())
     }
 
+    pub(crate) fn name_timeout(&self) -> Duration {
+        if self.leased { self.kernel_timeout().min(LEASED_LIFE) } else { self.config.valid }
+    }
+
     /// Expires every cached name of `dir`. The name that is about to change goes first.
     pub(crate) async fn expire_names(&self, dir: &Inode, changing: Option<Bytes>) {
         let (node, now) = (self.node_of(dir.ino), self.boot_time());
@@ -109,7 +117,13 @@ impl Vfs {
             }
         });
         // An operation on this mount may hold the directory's lock and wait for the change that waits for this recall.
-        let _ = tokio::time::timeout(SHORT_LIFE, join(expired, expire_all(&*self.notify, node, &short_lived))).await;
+        let patience = if self.leased { (LEASED_LIFE + DELIVERY).saturating_sub(since_reply) } else { SHORT_LIFE };
+        let all_expired = async {
+            let _ = join(expired, expire_all(&*self.notify, node, &short_lived)).await;
+            // A rename may have moved a cached entry to another name meanwhile.
+            dir.invalidated().await;
+        };
+        let _ = tokio::time::timeout(patience, all_expired).await;
     }
 
     /// The kernel has unlinked `name` or renamed it away.
@@ -120,10 +134,15 @@ impl Vfs {
     }
 
     /// A rename moves the kernel's entry to `name`, with the timeout of its old name. That entry must be tracked or expired.
-    pub(crate) fn name_moved_in(&self, s: &crate::session::Session, dir: &Inode, name: Bytes) {
-        if self.kernel().expires_names && self.name_valid(s, dir, &name, None) < self.config.valid {
+    pub(crate) fn name_moved_in(&self, s: &crate::session::Session, op: &DirOp<'_>, name: Bytes) {
+        if self.kernel().expires_names && self.name_valid(s, &op.dir, &name, op.grant) < self.config.valid {
             // Not awaited: the rename holds the directory's lock.
-            self.runtime.spawn(self.notify.inval_entry(self.node_of(dir.ino), name));
+            let (dir, expiry) = (op.dir.clone(), self.notify.inval_entry(self.node_of(op.dir.ino), name));
+            let ticket = dir.state.lock().invalidations.begin();
+            self.runtime.spawn(async move {
+                expiry.await;
+                dir.end_invalidation(ticket);
+            });
         }
     }
 }

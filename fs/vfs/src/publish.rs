@@ -183,7 +183,9 @@ impl Vfs {
                 // Nobody can reach the inode any more: its bytes may go with it.
                 Err(MetaError::Stale) => {
                     self.unpublishable(inode, None);
-                    self.bury(stripes);
+                    if snap.fresh {
+                        self.bury(stripes);
+                    }
                     return Ok(());
                 }
                 Err(e) => {
@@ -210,7 +212,13 @@ impl Vfs {
             return (stripes, false);
         }
         self.metrics().vfs_flushes.inc();
-        match self.objects.flush(stripes.clone()).await {
+        let flushed = loop {
+            match self.objects.flush(stripes.clone()).await {
+                Err(e) if self.outlasted_outage(&e).await => {}
+                flushed => break flushed,
+            }
+        };
+        match flushed {
             Ok(stable) => (stable, false),
             Err(e) => {
                 failpoint::reached("vfs.flush_failed");

@@ -75,27 +75,44 @@ impl SessionEvents for Events {
             vfs.evicted(generation);
         }
     }
+
+    fn lease_lapsed(&self) {
+        if let Some((vfs, _)) = self.vfs() {
+            vfs.lease_lapsed();
+        }
+    }
+
+    fn buffered_bytes(&self) -> u64 {
+        // Small files are stored as whole copies.
+        self.vfs().map_or(0, |(vfs, _)| vfs.dirty_bytes() * (u64::from(vfs.bucket.code.m) + 1))
+    }
 }
 
 impl Vfs {
-    /// The session in force; waits for it while the mount reconnects.
+    /// The session in force; waits for it while its lease is lapsed or the mount reconnects.
     pub(crate) async fn session(&self) -> Result<Arc<Session>> {
         let s = self.session.lock().clone();
-        if !s.is_over() {
+        if !s.is_over() && s.meta.lease_left() != Some(Duration::ZERO) {
             return Ok(s);
         }
-        let wait = async {
-            loop {
-                let mut changed = std::pin::pin!(self.session_changed.notified());
-                changed.as_mut().enable();
-                let s = self.session.lock().clone();
-                if !s.is_over() {
-                    return s;
+        Box::pin(self.next_usable_session()).await
+    }
+
+    async fn next_usable_session(&self) -> Result<Arc<Session>> {
+        loop {
+            let changed = self.session_changed.notified();
+            let s = self.session.lock().clone();
+            if !s.is_over() {
+                match s.meta.lease_renewed().await {
+                    Ok(()) => return Ok(s),
+                    Err(_) => self.evicted(s.generation),
                 }
-                changed.await;
             }
-        };
-        tokio::time::timeout(WAIT, wait).await.map_err(|_| Error::Io)
+            if self.refused.load(Ordering::Acquire) {
+                return Err(Error::Io);
+            }
+            tokio::time::timeout(WAIT, changed).await.map_err(|_| Error::Io)?;
+        }
     }
 
     /// Whether `s` is still the one in force. Ask under the inode's lock: evictions take it too.

@@ -69,6 +69,9 @@ pub struct Vfs {
     pub(crate) runtime: tokio::runtime::Handle,
     pub(crate) session: Mutex<Arc<Session>>,
     pub(crate) session_changed: Notify,
+    pub(crate) leased: bool,
+    /// The cluster refuses a new session, so operations fail without waiting for one.
+    pub(crate) refused: AtomicBool,
     pub(crate) inodes: DashMap<InodeId, Arc<Inode>>,
     pub(crate) handles: DashMap<u64, Arc<Handle>>,
     next_handle: AtomicU64,
@@ -111,7 +114,7 @@ impl Vfs {
         config: Config,
     ) -> Result<Arc<Vfs>> {
         let events = Arc::new(Events::default());
-        let meta = service.connect(&config.client, true, events.clone()).await.map_err(crate::error::from_meta)?;
+        let meta = service.connect_mount(&config.client, bucket.clone(), events.clone()).await.map_err(crate::error::from_meta)?;
         let session = Arc::new(Session::new(meta, 0));
         let bucket = session.meta.bucket(bucket).await.map_err(crate::error::from_meta)?;
         if bucket.shape != Shape::Tree {
@@ -127,6 +130,8 @@ impl Vfs {
             clock,
             budget: DirtyBudget::new(budget),
             runtime: tokio::runtime::Handle::current(),
+            leased: session.meta.lease_left().is_some(),
+            refused: AtomicBool::new(false),
             session: Mutex::new(session),
             session_changed: Notify::new(),
             inodes: DashMap::new(),
@@ -194,6 +199,10 @@ impl Vfs {
     pub async fn tick(&self) {
         let now = self.clock.boot_ns();
         self.allowance.renew();
+        if self.leased && self.dirty_bytes() > 0 && self.is_tight(0) {
+            // The space credit has shrunk.
+            self.press();
+        }
         self.forget_pressable();
         let age = self.config.dirty_age.as_nanos() as u64;
         let old = self.active_inodes().into_iter().filter(|inode| {
@@ -340,11 +349,15 @@ impl Vfs {
 
     /// Attributes for the kernel and how long it may keep them. `committed` counts where nothing is held.
     pub(crate) fn attr_of(&self, inode: &Inode, committed: &Attr) -> (FileAttr, Duration) {
+        let timeout = self.kernel_timeout();
         let mut st = inode.state.lock();
         if !st.lease.is_held() {
             st.kernel_size.observe(committed.size);
         }
-        let valid = if st.lease.may_cache() { self.config.valid } else { Duration::ZERO };
+        // Over a network, replies overtake each other and recalls overtake the kernel.
+        let current =
+            !self.leased || (st.in_kernel && st.invalidations.is_empty() && (st.attr.is_some() || st.lease.covers(committed.change)));
+        let valid = if st.lease.may_cache() && current { timeout } else { Duration::ZERO };
         (st.overlay(committed, self.node_of(inode.ino)), valid)
     }
 }

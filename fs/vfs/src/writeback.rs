@@ -179,6 +179,7 @@ impl Vfs {
                     s.meta.progress(inode.ino);
                     tokio::time::sleep(RETRY).await
                 }
+                Err(e) if self.outlasted_outage(&e).await => {}
                 Err(objects::Error::Full) if self.room_may_come(s, inode, &mut full).await => {}
                 Err(e) => {
                     if matches!(e, objects::Error::Full) {

@@ -5,6 +5,7 @@ use crate::metrics::Metrics;
 use crate::service::Operations;
 use crate::transfers::Transfers;
 use bytes::Bytes;
+use holdfast_meta_client::credit::wait_for_unreserved_space;
 use holdfast_meta_client::ids::IdPool;
 use holdfast_meta_client::{Meta, MetaError, MetaResult, MetaService, Recall, SessionEvents};
 use holdfast_objstore_base::BoxFuture;
@@ -119,6 +120,11 @@ impl Inner {
     /// The session, a new one after an eviction.
     pub async fn session(&self) -> S3Result<Arc<Session>> {
         let now = self.session.lock().clone();
+        // After a pause or a partition, learn of an eviction before the request depends on the session.
+        match now.meta.lease_renewed().await {
+            Ok(()) | Err(MetaError::Evicted) => {}
+            Err(e) => return Err(meta_error(e)),
+        }
         if !now.over.load(Ordering::Acquire) {
             return Ok(now);
         }
@@ -132,6 +138,12 @@ impl Inner {
         drop(held);
         tokio::spawn(async move { fresh.meta.close_session().await });
         Ok(kept)
+    }
+
+    /// Leaves the last free space to writes that remote mounts have already acknowledged.
+    pub async fn yield_to_mounts(&self, code: Code, bytes: u64) {
+        let session = self.session.lock().clone();
+        wait_for_unreserved_space(&*session.meta, code, bytes, || self.objects.space(code).free).await;
     }
 
     pub async fn bucket(&self, session: &Session, name: &str) -> S3Result<Bucket> {

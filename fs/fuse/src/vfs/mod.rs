@@ -8,6 +8,7 @@ mod dirs;
 mod translate;
 
 use crate::filesystem::{Answer, Context, Filesystem, Forget, InitReply, KernelInfo};
+use crate::flags;
 use crate::op::{self, Op};
 use crate::reply::{Parts, Reply};
 use holdfast_fs_vfs::{self as fs, Caller, CreateArgs, HandleId, MknodArgs, NodeId, OpenFlags, ReadArgs, RenameArgs, Vfs, WriteArgs};
@@ -53,7 +54,12 @@ fn later<'a>(work: impl Future<Output = Reply> + Send + 'a) -> Answer<'a> {
 impl Filesystem for VfsAdapter {
     fn init(&self, kernel: &KernelInfo) -> InitReply {
         self.vfs.set_kernel(translate::features(kernel));
-        InitReply::default()
+        let mut reply = InitReply::default();
+        if self.vfs.is_leased() {
+            // Cached pages then expire with the attributes, even while this process is stopped.
+            reply.flags = (reply.flags & !flags::EXPLICIT_INVAL_DATA) | flags::AUTO_INVAL_DATA;
+        }
+        reply
     }
 
     fn handle(&self, c: Context, op: Op) -> Answer<'_> {

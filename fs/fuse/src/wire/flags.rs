@@ -12,6 +12,8 @@ pub const BIG_WRITES: u64 = 1 << 5;
 pub const DONT_MASK: u64 = 1 << 6;
 /// INIT: flock locks come to the filesystem.
 pub const FLOCK_LOCKS: u64 = 1 << 10;
+/// INIT: a cached read first refreshes expired attributes, and a new size or mtime drops the cached pages.
+pub const AUTO_INVAL_DATA: u64 = 1 << 12;
 /// INIT: READDIRPLUS is served.
 pub const DO_READDIRPLUS: u64 = 1 << 13;
 /// INIT: the kernel chooses between READDIR and READDIRPLUS.

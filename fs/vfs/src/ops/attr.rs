@@ -18,6 +18,13 @@ impl Vfs {
             Some(h) => self.handle(h)?.inode.clone(),
             None => self.inode(node)?,
         };
+        if self.leased {
+            inode.state.lock().in_kernel = true;
+            if inode.kind == Kind::File {
+                inode.invalidated().await;
+            }
+            self.await_lease().await?;
+        }
         if inode.kind == Kind::File
             && let Some(reply) = self.own_attr(&inode)
         {

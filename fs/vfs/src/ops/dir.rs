@@ -29,7 +29,8 @@ impl Vfs {
     async fn entered_by_list(&self, s: &Session, attr: Attr, entry_valid: Duration) -> EntryReply {
         let inode = self.looked_up(attr.ino, attr.kind);
         let held = inode.state.lock().lease.is_held();
-        let (attr, grant) = match !held && !entry_valid.is_zero() {
+        // A remote mount would pay a round trip for every entry.
+        let (attr, grant) = match !self.leased && !held && !entry_valid.is_zero() {
             // What it cannot have now, it may ask for later.
             true => s.meta.getattr(attr.ino).await.unwrap_or((attr, Grant::Through)),
             false => (attr, Grant::Through),
@@ -66,6 +67,7 @@ impl Vfs {
         loop {
             let _granting = self.granting();
             let (entries, grant) = s.meta.readdir(dir.dir.ino, after, batch).await.map_err(|e| self.meta_error(&s, e))?;
+            self.dir_granted(&s, &dir.dir, grant);
             if entries.is_empty() {
                 return Ok(());
             }
@@ -73,7 +75,7 @@ impl Vfs {
                 after = e.cookie;
                 let mut item = DirItem { node: self.node_of(e.ino), name: e.name.clone(), kind: e.kind, next: e.cookie, entry: None };
                 if plus {
-                    let entry_valid = self.name_valid(&s, &dir.dir, &e.name, Some(grant));
+                    let entry_valid = self.name_valid(&s, &dir.dir, &e.name, grant);
                     // Counted before it is offered, so that it cannot go meanwhile.
                     item.entry = Some(self.entered_by_list(&s, attr, entry_valid).await);
                 }
@@ -83,6 +85,10 @@ impl Vfs {
                     }
                     return Ok(());
                 }
+            }
+            // Another call could block, and the timeouts in this reply would then outlast the lease.
+            if plus && self.leased {
+                return Ok(());
             }
         }
     }

@@ -14,6 +14,7 @@ impl Vfs {
             let gone = {
                 let mut st = inode.state.lock();
                 st.lookups = st.lookups.saturating_sub(n);
+                st.in_kernel = false;
                 st.lookups == 0
             };
             if gone {

@@ -20,7 +20,7 @@ impl Vfs {
         let attr = self.submit_attr(&s, Command::Link { dir: dir.dir.ino, name: new_name.clone(), ino: inode.ino }).await?;
         self.learned(&s, &inode, &attr);
         let inode = self.looked_up(attr.ino, attr.kind);
-        let (attr, entry_valid) = self.named(&s, &dir.dir, &new_name, &inode, attr, Use::Read).await;
+        let (attr, entry_valid) = self.named(&s, &dir, &new_name, &inode, attr, Use::Read).await;
         Ok(self.entry_of(&inode, &attr, entry_valid))
     }
 }

@@ -1,7 +1,7 @@
 //! lookup: one name in a directory.
 
 use super::NAME_MAX;
-use crate::inode::{Inode, State};
+use crate::inode::Inode;
 use crate::session::Session;
 use crate::types::{Caller, EntryReply, Error, LookupReply, NodeId, Result};
 use crate::vfs::Vfs;
@@ -39,11 +39,11 @@ impl Vfs {
             return Ok(LookupReply::Found(self.entered(&s, &attr, grant, Duration::ZERO)));
         }
         let looked = s.meta.lookup(dir.dir.ino, name.clone()).await.map_err(|e| self.meta_error(&s, e))?;
+        self.dir_granted(&s, &dir.dir, looked.dir_grant);
         if looked.entry.is_none() && !self.kernel().expires_absent_names {
-            self.may_cache_names(&s, dir.dir.ino, &mut dir.dir.state.lock(), Some(looked.dir_grant));
             return Ok(LookupReply::Absent { entry_valid: Duration::ZERO });
         }
-        let entry_valid = self.name_valid(&s, &dir.dir, &name, Some(looked.dir_grant));
+        let entry_valid = self.name_valid(&s, &dir.dir, &name, looked.dir_grant);
         Ok(match looked.entry {
             Some(e) => LookupReply::Found(self.entered(&s, &e.attr, looked.grant, entry_valid)),
             None => LookupReply::Absent { entry_valid },
@@ -71,25 +71,24 @@ impl Vfs {
     }
 
     /// How long the kernel may keep a name of `dir`: as long as a recall can take it out again.
-    pub(crate) fn name_valid(&self, s: &Session, dir: &Inode, name: &Bytes, grant: Option<Grant>) -> Duration {
+    /// The name was read or made under `grant`. A later grant does not cover it.
+    pub(crate) fn name_valid(&self, s: &Session, dir: &Inode, name: &Bytes, grant: Grant) -> Duration {
+        let timeout = self.name_timeout();
         let mut st = dir.state.lock();
-        if !self.may_cache_names(s, dir.ino, &mut st, grant) {
+        if !self.is_current(s) || !self.kernel().expires_names || grant == Grant::Through || grant != st.lease.current() {
             return Duration::ZERO;
         }
-        st.names.get_or_insert_default().admit(name, self.boot_time(), self.config.valid)
+        st.names.get_or_insert_default().admit(name, self.boot_time(), timeout)
     }
 
-    /// Records a grant on `dir`, and returns whether the kernel may cache its names.
-    fn may_cache_names(&self, s: &Session, dir: InodeId, st: &mut State, grant: Option<Grant>) -> bool {
-        if !self.is_current(s) {
-            return false;
-        }
-        if let Some(grant) = grant {
-            if let Some(stamp) = self.recent.lock().seen(dir) {
+    /// Records a grant on `dir` that came without its attributes.
+    pub(crate) fn dir_granted(&self, s: &Session, dir: &Inode, grant: Grant) {
+        let mut st = dir.state.lock();
+        if self.is_current(s) {
+            if let Some(stamp) = self.recent.lock().seen(dir.ino) {
                 st.lease.seen_recall(stamp);
             }
             st.lease.grant(grant, Use::Read);
         }
-        st.lease.may_cache() && self.kernel().expires_names
     }
 }

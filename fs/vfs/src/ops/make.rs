@@ -1,6 +1,6 @@
 //! create, mknod (with mkdir) and symlink: new inodes under new names, durable when answered.
 
-use super::check_name;
+use super::{DirOp, check_name};
 use crate::acquire::Mode;
 use crate::append::KernelSize;
 use crate::inode::Inode;
@@ -11,6 +11,7 @@ use bytes::Bytes;
 use holdfast_meta_client::Use;
 use holdfast_objstore_proto::meta::{Attr, Command, Kind, Owner};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Bytes of a symlink's target, at most.
 const TARGET_MAX: usize = 4095;
@@ -29,12 +30,21 @@ impl Vfs {
     /// Makes a regular file and opens it; opens the one that is there unless O_EXCL says otherwise.
     pub async fn create(&self, caller: Caller, a: CreateArgs) -> Result<CreateReply> {
         self.metrics().vfs_ops.inc();
+        loop {
+            if let Some(reply) = self.create_or_open(caller, &a).await? {
+                return Ok(reply);
+            }
+        }
+    }
+
+    /// `None` if another client made the name and removed it again.
+    async fn create_or_open(&self, caller: Caller, a: &CreateArgs) -> Result<Option<CreateReply>> {
         let new = New { kind: Kind::File, mode: a.mode, rdev: 0, target: Bytes::new(), using: Use::Write };
         let made = match self.make(caller, a.parent, &a.name, new).await {
             Ok((inode, entry)) => {
                 // It is empty: emptying it would be a second commit, and move its times after the reply has told them.
                 let open = self.open_inode(&inode, a.open.flags & !libc::O_TRUNC, false).await;
-                return self.opened_or_forgotten(entry, open);
+                return self.opened_or_forgotten(entry, open).map(Some);
             }
             Err(e) => e,
         };
@@ -42,24 +52,28 @@ impl Vfs {
             return Err(made);
         }
         // Another door made it after the kernel looked.
-        match self.lookup(caller, a.parent, a.name).await? {
+        match self.lookup(caller, a.parent, a.name.clone()).await? {
             LookupReply::Found(mut entry) => {
                 let open = self.open(entry.attr.node, a.open).await;
                 if a.open.flags & libc::O_TRUNC != 0 {
                     // The kernel takes the size from this reply, and the lookup saw the file before its truncation.
-                    (entry.attr.size, entry.attr_valid) = (0, std::time::Duration::ZERO);
+                    (entry.attr.size, entry.attr_valid) = (0, Duration::ZERO);
                     if let Ok(inode) = self.inode(entry.attr.node) {
                         inode.state.lock().kernel_size = KernelSize::Unknown;
                     }
                 }
-                self.opened_or_forgotten(entry, open)
+                self.opened_or_forgotten(entry, open).map(Some)
             }
-            LookupReply::Absent { .. } => Err(Error::NotFound),
+            LookupReply::Absent { .. } => Ok(None),
         }
     }
 
     fn opened_or_forgotten(&self, entry: EntryReply, open: Result<crate::types::OpenReply>) -> Result<CreateReply> {
         match open {
+            // The timeouts were chosen before the open, which may have taken longer than a recall waits.
+            Ok(open) if self.leased => {
+                Ok(CreateReply { entry: EntryReply { attr_valid: Duration::ZERO, entry_valid: Duration::ZERO, ..entry }, open })
+            }
             Ok(open) => Ok(CreateReply { entry, open }),
             Err(e) => {
                 self.forget(&[(entry.attr.node, 1)]);
@@ -113,7 +127,7 @@ impl Vfs {
         };
         let attr = self.submit_attr(&s, create).await?;
         let inode = self.looked_up(attr.ino, attr.kind);
-        let (attr, entry_valid) = self.named(&s, &dir.dir, name, &inode, attr, new.using).await;
+        let (attr, entry_valid) = self.named(&s, &dir, name, &inode, attr, new.using).await;
         Ok((inode.clone(), self.entry_of(&inode, &attr, entry_valid)))
     }
 
@@ -121,16 +135,16 @@ impl Vfs {
     pub(crate) async fn named(
         &self,
         s: &Session,
-        dir: &Inode,
+        dir: &DirOp<'_>,
         name: &Bytes,
         inode: &Arc<Inode>,
         attr: Attr,
         using: Use,
-    ) -> (Attr, std::time::Duration) {
+    ) -> (Attr, Duration) {
         let attr = match self.hold(inode, using).await {
             Ok(Mode::Through(newer)) => newer,
             _ => attr,
         };
-        (attr, self.name_valid(s, dir, name, None))
+        (attr, self.name_valid(s, &dir.dir, name, dir.grant))
     }
 }

@@ -19,6 +19,7 @@ mod write;
 use crate::inode::Inode;
 use crate::types::{Error, NodeId, Result};
 use crate::vfs::Vfs;
+use holdfast_meta_client::Grant;
 use holdfast_objstore_proto::meta::Kind;
 use std::sync::Arc;
 
@@ -38,6 +39,8 @@ pub(crate) fn check_name(name: &[u8]) -> Result<()> {
 pub(crate) struct DirOp<'a> {
     vfs: &'a Vfs,
     pub dir: Arc<Inode>,
+    /// The grant when the operation began. A name that it makes may be cached only if this grant lasts.
+    pub grant: Grant,
 }
 
 impl Vfs {
@@ -49,8 +52,12 @@ impl Vfs {
         if dir.kind != Kind::Dir {
             return Err(Error::NotDir);
         }
-        dir.state.lock().dir_ops += 1;
-        Ok(DirOp { vfs: self, dir })
+        let grant = {
+            let mut st = dir.state.lock();
+            st.dir_ops += 1;
+            st.lease.current()
+        };
+        Ok(DirOp { vfs: self, dir, grant })
     }
 }
 

@@ -56,12 +56,15 @@ impl Vfs {
             let mut st = inode.state.lock();
             let shared = matches!(mode, Mode::Through(_)) || !st.lease.may_cache();
             // Without FOPEN_DIRECT_IO, O_DIRECT takes the kernel's generic direct path, which keeps the page cache coherent.
-            let direct_io = self.kernel().coherent_direct_io && (shared || flags & libc::O_DIRECT != 0);
-            if !direct_io {
+            let uncached = self.kernel().coherent_direct_io && (shared || flags & libc::O_DIRECT != 0);
+            // The page cache shows a write before we have it, and splits an append at page borders. Other mounts would notice both.
+            let direct_io = uncached || (self.kernel().coherent_direct_io && self.leased && writes);
+            // A direct handle can still be mapped.
+            if !uncached || self.leased {
                 handle.set_cached();
                 st.write_opens += handle.writable() as u32;
             }
-            Ok(OpenReply { handle: id, direct_io, keep_cache: !shared && st.old_pages.is_none(), parallel_direct_writes: direct_io })
+            Ok(OpenReply { handle: id, direct_io, keep_cache: !shared && st.old_pages.is_none(), parallel_direct_writes: uncached })
         };
         let opened = opened.await;
         if opened.is_err() {
@@ -104,6 +107,7 @@ impl Vfs {
         if !handle.writable() {
             return Ok(());
         }
+        self.await_lease().await?;
         if !handle.inode.state.lock().is_clean() && self.is_tight(0) {
             self.write_back_buffered().await;
             return self.sync_for(&handle).await;

@@ -3,10 +3,12 @@
 //! What always holds: a read sees every write that returned before it; the layers are looked at in one critical section; stripes are read without any
 //! lock; what the devices no longer hold makes the map be read again, until it leads to the same failure twice.
 
+use super::write::FILE_BYTES_MAX;
 use crate::acquire::Mode;
 use crate::error;
 use crate::handle::Handle;
 use crate::inode::{Inode, State, chunks_of};
+use crate::readahead::Advice;
 use crate::types::{Error, ReadArgs, Result};
 use crate::vfs::{LoadedChunk, Vfs};
 use bytes::Bytes;
@@ -14,7 +16,7 @@ use holdfast_meta_client::Use;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_client as objects;
 use holdfast_objstore_proto::gather::gather;
-use holdfast_objstore_proto::meta::{Attr, MappedExtent};
+use holdfast_objstore_proto::meta::MappedExtent;
 use holdfast_objstore_proto::{StripeId, StripeMeta};
 use std::ops::Range;
 use std::sync::Arc;
@@ -80,12 +82,9 @@ impl Vfs {
             // A page that a writable mapping may dirty is read only under a grant that foreign readers recall.
             let using = if inode.state.lock().write_opens > 0 { Use::Write } else { Use::Read };
             let data = match self.hold(inode, using).await? {
-                Mode::Through(attr) => {
-                    let data = self.read_through(inode, &attr, range.clone()).await?;
-                    if handle.is_cached() {
-                        self.uncache(inode, range.start as i64, a.len as i64);
-                    }
-                    data
+                Mode::Through(_) => {
+                    let _uncache = handle.is_cached().then(|| self.uncache_after(inode, range.clone()));
+                    self.read_through(&handle, range.clone()).await?
                 }
                 Mode::Held => match self.read_held(&handle, range.clone()).await? {
                     Some(data) => data,
@@ -97,10 +96,10 @@ impl Vfs {
         }
     }
 
-    /// A handle that was opened under a grant keeps its pages in the kernel for life. Without the grant nobody would tell us when they go stale, so
-    /// they go at once: the invalidation waits in the kernel for the reply that brings them.
-    pub(crate) fn uncache(&self, inode: &Inode, offset: i64, len: i64) {
-        self.runtime.spawn(self.notify.inval_inode(self.node_of(inode.ino), offset, len));
+    fn advise(&self, handle: &Handle, range: &Range<u64>) -> Advice {
+        // A remote mount also has to cover the round trips for the map and the shards.
+        let window_max = self.config.readahead_bytes_max * if self.leased { 2 } else { 1 };
+        handle.readahead.lock().read(range.start, range.end - range.start, window_max)
     }
 
     /// `None`: the grant went away, begin again.
@@ -116,7 +115,7 @@ impl Vfs {
             st.kept_meanwhile(&range);
             Reading(inode)
         };
-        let ahead = handle.readahead.lock().read(range.start, range.end - range.start, self.config.readahead_bytes_max);
+        let ahead = self.advise(handle, &range);
         let wanted = range.start..range.end.max(ahead.prefetch.end);
         if ahead.hit {
             self.metrics().vfs_readahead_hits.inc();
@@ -146,6 +145,7 @@ impl Vfs {
                         chunks_of(&range).for_each(|chunk| map.forget_chunk(chunk));
                     }
                 }
+                Err(e) if self.outlasted_outage(&e).await => {}
                 Err(e) => return Err(error::from_objects(e)),
             }
         };
@@ -192,6 +192,10 @@ impl Vfs {
     async fn prefetch(&self, inode: &Arc<Inode>, range: Range<u64>) {
         // A read of the map that fails, or a grant that goes, only costs the read-ahead.
         let Ok(Some(sources)) = self.layers(inode, &range, &range).await else { return };
+        self.prefetch_sources(sources);
+    }
+
+    fn prefetch_sources(&self, sources: Vec<Source>) {
         for source in sources {
             if let Source::Stripe(stripe, range) = source {
                 self.metrics().vfs_prefetched.inc_by((range.end - range.start) as u64);
@@ -257,21 +261,24 @@ impl Vfs {
     }
 
     /// Without a grant: from committed state, nothing kept.
-    async fn read_through(&self, inode: &Arc<Inode>, attr: &Attr, range: Range<u64>) -> Result<Vec<Bytes>> {
+    async fn read_through(&self, handle: &Handle, range: Range<u64>) -> Result<Vec<Bytes>> {
         let s = self.session().await?;
-        let mut size = attr.size;
+        let range = range.start.min(FILE_BYTES_MAX)..range.end.min(FILE_BYTES_MAX);
+        // Stripes are immutable, so reading them ahead needs no grant.
+        let ahead = self.advise(handle, &range).prefetch;
+        let chunks = chunks_of(&(range.start..ahead.end.clamp(range.end, FILE_BYTES_MAX)));
         let mut failed = Vec::new();
         loop {
+            let (size, extents) = s.meta.size_and_extents(handle.inode.ino, chunks.clone()).await.map_err(|e| self.meta_error(&s, e))?;
             let range = range.start..range.end.min(size);
             if range.is_empty() {
                 return Ok(Vec::new());
             }
-            let extents = s.meta.extents(inode.ino, chunks_of(&range)).await.map_err(|e| self.meta_error(&s, e))?;
+            self.prefetch_sources(committed(&extents, ahead.clone()));
             match self.fetch(committed(&extents, range)).await {
                 Ok(data) => return Ok(data),
-                Err(objects::Error::Gone { stripe } | objects::Error::Lost { stripe, .. }) if may_have_moved(&mut failed, stripe) => {
-                    size = s.meta.getattr(inode.ino).await.map_err(|e| self.meta_error(&s, e))?.0.size;
-                }
+                Err(objects::Error::Gone { stripe } | objects::Error::Lost { stripe, .. }) if may_have_moved(&mut failed, stripe) => {}
+                Err(e) if self.outlasted_outage(&e).await => {}
                 Err(e) => return Err(error::from_objects(e)),
             }
         }

@@ -32,10 +32,10 @@ impl Vfs {
         match self.submit(&s, rename).await? {
             Reply::Renamed { moved, replaced } => {
                 match mode {
-                    RenameMode::Exchange => self.name_moved_in(&s, &from_dir.dir, a.name),
+                    RenameMode::Exchange => self.name_moved_in(&s, &from_dir, a.name),
                     _ => self.name_removed(&from_dir.dir, &a.name),
                 }
-                self.name_moved_in(&s, &to_dir.dir, a.new_name);
+                self.name_moved_in(&s, &to_dir, a.new_name);
                 let now = self.now();
                 if let Some(inode) = self.inodes.get(&moved).map(|i| i.clone())
                     && let Some(own) = &mut inode.state.lock().attr

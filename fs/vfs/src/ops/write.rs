@@ -42,6 +42,7 @@ impl Vfs {
             if !h.writable() {
                 return Err(Error::BadHandle);
             }
+            self.await_lease().await?;
             h.check()?;
             self.throttle_write(inode.ino, u32::try_from(a.data.len()).unwrap_or(u32::MAX)).await;
             inode.until(|st| (st.gate.is_none() && st.write_gate.is_none()).then_some(())).await;
@@ -72,15 +73,17 @@ impl Vfs {
                 Box::pin(self.sync_inode(inode)).await?;
             }
             let through = recalled || matches!(self.hold(inode, Use::Write).await?, Mode::Through(_));
+            self.await_write_lease(handle.as_deref()).await?;
             if void() {
                 return Err(Error::Io);
             }
             if through {
+                self.yield_to_other_mounts(len.into()).await;
                 if !Box::pin(self.write_through(inode, offset, &a.data, a.kill_suidgid)).await? {
                     continue;
                 }
                 if handle.as_ref().is_none_or(|h| h.is_cached()) {
-                    self.uncache(inode, 0, 0);
+                    drop(self.uncache_after(inode, 0..u64::MAX));
                 }
                 break;
             }
@@ -88,6 +91,7 @@ impl Vfs {
             let tight = !a.from_cache && self.is_tight(len as u64);
             if tight {
                 self.write_back_buffered().await;
+                self.yield_to_other_mounts(len.into()).await;
             }
             let taken = match !a.from_cache && (a.direct || tight) {
                 true => self.write_direct(inode, offset, &a, synced || followed).await?,
@@ -102,6 +106,7 @@ impl Vfs {
                 Some(h) if synced || followed => Box::pin(self.sync_for(h)).await?,
                 _ => self.bound_pending(inode).await,
             }
+            self.await_write_lease(handle.as_deref()).await?;
             break;
         }
         if a.kill_suidgid && std::mem::take(&mut inode.state.lock().suid_shown) {
@@ -303,17 +308,18 @@ impl Vfs {
             };
             self.metrics().vfs_publishes.inc();
             written.named();
+            let _publishing = PublishingThrough::begin(inode);
             let answer = self.submit_raw(&s, Command::Publish(publish)).await;
             if answer.as_ref().is_err_and(refused) {
                 written.stripes = stripes.clone();
             }
             match answer {
                 Ok(Reply::Attr(attr)) => {
+                    self.learned(&s, inode, &attr);
                     let mut st = inode.state.lock();
                     st.map.forget();
                     st.kept_meanwhile(&(at..end));
                     if st.lease.is_held() && self.is_current(&s) {
-                        st.absorb(&attr);
                         // A grant that came since may have been written under; that is no reason to hide this.
                         if let Some(own) = st.attr.as_mut().filter(|own| own.change <= attr.change) {
                             own.size = own.size.max(end);
@@ -328,6 +334,23 @@ impl Vfs {
         }
         tracing::warn!(inode = %inode.ino, "a write found no turn among those of others");
         Err(Error::Io)
+    }
+}
+
+/// Sets [`State::publishing_through`] while it lives.
+struct PublishingThrough<'a>(&'a Inode);
+
+impl<'a> PublishingThrough<'a> {
+    fn begin(inode: &'a Inode) -> Self {
+        inode.state.lock().publishing_through = true;
+        Self(inode)
+    }
+}
+
+impl Drop for PublishingThrough<'_> {
+    fn drop(&mut self) {
+        self.0.state.lock().publishing_through = false;
+        self.0.changed.notify_waiters();
     }
 }
 

@@ -11,6 +11,7 @@ mod inline;
 mod kernel;
 mod model;
 mod names;
+mod remote;
 mod rig;
 mod slow;
 mod stress;
