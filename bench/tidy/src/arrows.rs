@@ -9,13 +9,13 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("objstore/rpc", &["objstore-base", "objstore-proto"]),
     ("objstore/ec", &["objstore-base", "objstore-proto"]),
     ("objstore/osd", &["objstore-base", "objstore-proto"]),
-    ("objstore/client", &["objstore-base", "objstore-proto", "objstore-ec"]),
+    ("objstore/client", &["objstore-base", "objstore-proto", "objstore-ec", "objstore-rpc"]),
     ("objstore/repair", &["objstore-base", "objstore-proto", "objstore-client"]),
     ("objstore/s3", &["objstore-base", "objstore-proto", "objstore-client", "meta-client"]),
     ("meta/core", &["objstore-base", "objstore-proto", "objstore-ec"]),
-    ("meta/log", &["objstore-base", "objstore-osd"]),
-    ("meta/client", &["objstore-base", "objstore-proto", "meta-core"]),
-    ("meta/server", &["objstore-base", "objstore-proto", "meta-core", "meta-log", "meta-client"]),
+    ("meta/log", &["objstore-base", "objstore-osd", "objstore-proto", "objstore-rpc"]),
+    ("meta/client", &["objstore-base", "objstore-proto", "objstore-rpc", "meta-core"]),
+    ("meta/server", &["objstore-base", "objstore-proto", "objstore-rpc", "meta-core", "meta-log", "meta-client"]),
     ("fs/vfs", &["objstore-base", "objstore-proto", "objstore-client", "meta-client"]),
     ("fs/fuse", &["objstore-base", "objstore-proto", "fs-vfs"]),
     (
@@ -41,6 +41,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "bench/fuzz",
         &[
+            "objstore-client",
             "objstore-base",
             "objstore-proto",
             "objstore-rpc",

@@ -50,6 +50,11 @@ impl Cover {
         s.unknown = (covered != durable).then_some(durable);
     }
 
+    /// No more snapshots are made, and no log is kept for one.
+    pub(crate) fn end(&self) {
+        *self.0.lock() = Inner::default();
+    }
+
     /// These rows are about to be part of the commit that ends at `applied`.
     pub(crate) fn folding(&self, overlay: &Overlay, applied: u64) {
         let mut rows = overlay.iter().map(|(key, _)| key).peekable();
@@ -123,6 +128,12 @@ impl Cover {
         s.changed.retain(|_, at| *at > applied);
         s.bytes = s.changed.keys().map(|k| k.len() + KEY_BYTES).sum();
         s.unknown = s.unknown.filter(|at| *at > applied);
+    }
+
+    /// An installed image has replaced all rows, and the log before it.
+    pub(crate) fn replaced(&self, applied: u64) {
+        let mut s = self.0.lock();
+        (s.lost, s.taking, s.unknown) = (true, None, Some(applied));
     }
 
     /// The snapshot begun last came to nothing.
