@@ -17,6 +17,7 @@ deps:
 	@scripts/deps.sh "$(VENV)"
 
 build:
+	@scripts/deps.sh "$(VENV)" build
 	$(CARGO) build --release --locked -p holdfast -p faultdisk
 
 package: build ; @packaging/build.sh "$(HOLDFAST)" target/package
@@ -52,7 +53,7 @@ check: toolchain
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace --all-targets --locked -- -D warnings
 
-fix:
+fix: toolchain
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty
 	$(CARGO) fmt
 

@@ -1,13 +1,14 @@
 #!/bin/bash
 # deps.sh VENV [SET]: installs the missing packages of one set.
-#   toolchain    gcc, protoc, clippy and rustfmt
+#   build        gcc and protoc
+#   toolchain    build, plus clippy and rustfmt
 #   quickstart   the default: what the quickstart and the scripts use
 #   test         quickstart, plus what `make test` uses
 #   full         test, plus QEMU for `make test-full`
 set -euo pipefail
 venv=${1:-}
 set=${2:-quickstart}
-[[ -n $venv && $set =~ ^(toolchain|quickstart|test|full)$ ]] || { echo "usage: $0 VENV [toolchain|quickstart|test|full]" >&2; exit 2; }
+[[ -n $venv && $set =~ ^(build|toolchain|quickstart|test|full)$ ]] || { echo "usage: $0 VENV [build|toolchain|quickstart|test|full]" >&2; exit 2; }
 
 missing=()
 # need COMMAND PACKAGE...
@@ -35,8 +36,20 @@ pip_install() {
   echo "$*" > "$stamp"
 }
 
+# Unpacks etcd and etcdctl into the virtual environment. Installing etcd-server would also start a system service.
+unpack_etcd() (
+  [ -x "$venv/bin/etcd" ] && [ -x "$venv/bin/etcdctl" ] && exit
+  echo "unpacking into $venv: etcd-server etcd-client"
+  bin=$(realpath "$venv/bin") && scratch=$(mktemp -d) && trap 'rm -rf "$scratch"' EXIT && cd "$scratch" || exit
+  download() { apt-get download -qq etcd-server etcd-client; }
+  download 2>/dev/null || { as_root apt-get update -qq && download; } || exit
+  for package in ./*.deb; do dpkg-deb -x "$package" . || exit; done
+  install usr/bin/etcd usr/bin/etcdctl "$bin"
+)
+
 need gcc gcc libc6-dev
-need protoc protobuf-compiler
+need "${PROTOC:-protoc}" protobuf-compiler
+[ "$set" != build ] || { apt_install; exit; }
 if [ "$set" = toolchain ]; then
   apt_install
   { clippy-driver --version && rustfmt --version; } >/dev/null 2>&1 || rustup component add clippy rustfmt
@@ -55,6 +68,7 @@ need fusermount3 fuse3
 python3 -c 'import venv, ensurepip' 2>/dev/null || missing+=(python3-venv)
 if [ "$set" != quickstart ]; then
   need mkfs.btrfs btrfs-progs
+  need openssl openssl
   need rclone rclone
   need s3cmd s3cmd
   need strace strace
@@ -76,4 +90,6 @@ fi
 
 # Exact versions: a resolver left to choose among the releases of the first three searches for minutes.
 pip_install .holdfast boto3==1.43.11 botocore==1.43.11 awscli==1.45.11 pytest==8.4.2 pytest-timeout==2.4.0 pytest-xdist==3.8.0
+# Without root, the tests that need etcd are skipped if it cannot be downloaded.
+[ "$set" = quickstart ] || unpack_etcd || [ "$(id -u)" != 0 ]
 [ "$set" = quickstart ] || pip_install .holdfast-lint ruff==0.17.8 mypy==2.5.0

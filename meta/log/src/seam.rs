@@ -1,7 +1,7 @@
 //! `MetaLog`: orders opaque commands, makes them durable in groups, hands them to a [`StateMachine`].
 
 use crate::raft::mirror::{Folder, Place, Reached};
-use crate::{Leadership, Member, MemberChange};
+use crate::{ExternalLog, Leadership, Member, MemberChange};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::cluster::Term;
@@ -171,6 +171,10 @@ pub trait MetaLog: Send + Sync + 'static {
     /// What the log keeps for a snapshot that lies elsewhere.
     fn kept(&self) -> Kept {
         Kept::default()
+    }
+    /// Present if another service stores the log and elects the leader.
+    fn external(&self) -> Option<&dyn ExternalLog> {
+        None
     }
     /// Stops in order: nothing is in flight afterwards.
     fn shutdown(&self) -> BoxFuture<'_, ()>;

@@ -1,5 +1,6 @@
 //! What an operator may choose of the metadata service, with the bounds everything has.
 
+use crate::External;
 use crate::service::{CompactionConfig, Snapshots};
 use crate::state::StateConfig;
 use crate::superblock::ClusterId;
@@ -46,6 +47,8 @@ pub struct Config {
     pub snapshots: Option<Snapshots>,
     /// The state has copies on other devices, which take over when its own fails. `None`: one device keeps everything.
     pub copies: Option<Copies>,
+    /// Replaces the embedded Raft log.
+    pub external: Option<External>,
     /// The cluster that snapshots are of.
     pub cluster: ClusterId,
     /// Startup raises the metadata to at least this level. From then on the service keeps this value equal to the stored level.
@@ -91,6 +94,7 @@ impl Default for Config {
             lead_timeout: Duration::from_secs(60),
             snapshots: None,
             copies: None,
+            external: None,
             cluster: ClusterId::default(),
             level: CurrentLevel::new(FormatLevel::NEWEST),
         }

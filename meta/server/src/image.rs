@@ -5,6 +5,7 @@
 //! What it leaves out: where it is kept (a backup's file is its caller's).
 //! The bytes are drawn in `docs/formats/image.md`.
 
+mod cache;
 mod check;
 mod dump;
 mod export;
@@ -17,7 +18,8 @@ mod roots;
 mod snapshot;
 pub(crate) mod stream;
 
-pub use check::check_folder;
+pub use cache::restore_cache;
+pub use check::{check_database, check_folder};
 pub use dump::{dump, looks_like_one};
 pub use export::Export;
 pub use format::{Head, Reader};

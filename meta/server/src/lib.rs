@@ -7,6 +7,7 @@
 mod ballast;
 mod config;
 mod dump;
+mod external;
 mod format;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
@@ -21,6 +22,7 @@ mod twin;
 
 pub use config::Config;
 pub use dump::{Rows, dump_log, dump_root, dump_state, dump_superblock};
+pub use external::External;
 pub use format::{FormatError, format, format_joining};
 pub use metrics::Metrics;
 pub use service::{

@@ -13,6 +13,7 @@ mod level;
 mod local;
 mod open;
 mod opens;
+mod outage;
 mod reads;
 mod recall;
 mod remote;

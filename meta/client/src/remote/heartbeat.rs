@@ -1,6 +1,6 @@
 //! A session's background task: it renews the lease, delivers notices, receives recalls and follows the leader.
 //!
-//! A lapsed lease does not end the session. Only the cluster ends it, so a client survives an outage of any length.
+//! A lapsed lease does not end the session. Unless the cluster sets a deadline, a client survives an outage of any length.
 
 use super::discovery::{Discovery, Leader};
 use super::session::{Link, RESEND_PAUSE, Session, TIMEOUT_MIN};
@@ -20,7 +20,7 @@ impl Session {
         tokio::select! {
             biased;
             () = self.ended() => {}
-            never = self.report_lapses() => match never {},
+            () = self.report_lapses() => {}
             reason = self.follow_leaders(&discovery, leader) => tracing::debug!(session = %self.opened.session, %reason, "session ended"),
         }
         self.end();
@@ -30,7 +30,8 @@ impl Session {
         Duration::from_millis(self.opened.lease_ms.into())
     }
 
-    async fn report_lapses(&self) -> Infallible {
+    /// Returns when a lapse outlasts the cluster's outage deadline.
+    async fn report_lapses(&self) {
         loop {
             self.lease_renewed().await;
             // Timers stand still while the machine is suspended, but the lease does not.
@@ -39,6 +40,11 @@ impl Session {
             }
             tracing::warn!(session = %self.opened.session, "the lease has lapsed; waiting for a metadata leader");
             self.events.lease_lapsed();
+            if let Some(seconds) = self.opened.outage_deadline_s
+                && tokio::time::timeout(Duration::from_secs(seconds.into()), self.lease_renewed()).await.is_err()
+            {
+                return;
+            }
         }
     }
 

@@ -69,6 +69,8 @@ pub struct Opened {
     pub session: SessionId,
     pub epoch: SessionEpoch,
     pub lease_ms: u32,
+    /// The client ends its session when its lease has been lapsed for this long. `None`: it waits without limit.
+    pub outage_deadline_s: Option<u32>,
 }
 
 /// Updates are numbered from 1 in each tenure and sent one at a time. The leader applies the notices of each number once.

@@ -48,7 +48,17 @@ pub async fn check_folder(disk: &Arc<dyn Disk>, dir: &Path, cluster: ClusterId, 
     if !disk.exists(&path) {
         return (0, complaints);
     }
-    let (opened, blocking) = (disk.open(&path, Open::Existing), log.log.blocking);
+    let (applied, more) = check_database(&**disk, dir, cluster, log.log.blocking).await;
+    complaints.extend(more);
+    if let Some((index, _)) = found.log.filter(|(index, _)| *index < applied) {
+        complaints.push(format!("the metadata log ends at command {index}, and the state holds command {applied}"));
+    }
+    (applied, complaints)
+}
+
+/// Like [`check_folder`], without the log.
+pub async fn check_database(disk: &dyn Disk, dir: &Path, cluster: ClusterId, blocking: holdfast_meta_log::Blocking) -> (u64, Vec<String>) {
+    let opened = disk.open(&superblock::state_path(dir), Open::Existing);
     let read = move || -> Result<(u64, Vec<String>), StateError> {
         let file = opened.map_err(|e| StateError(e.to_string()))?;
         if file.len().map_err(|e| StateError(e.to_string()))? == 0 {
@@ -65,17 +75,5 @@ pub async fn check_folder(disk: &Arc<dyn Disk>, dir: &Path, cluster: ClusterId, 
         holdfast_meta_log::Blocking::Here => read(),
         holdfast_meta_log::Blocking::Pool => tokio::task::spawn_blocking(read).await.unwrap_or_else(|e| Err(StateError(e.to_string()))),
     };
-    match checked {
-        Ok((applied, more)) => {
-            complaints.extend(more);
-            if let Some((index, _)) = found.log.filter(|(index, _)| *index < applied) {
-                complaints.push(format!("the metadata log ends at command {index}, and the state holds command {applied}"));
-            }
-            (applied, complaints)
-        }
-        Err(e) => {
-            complaints.push(e.to_string());
-            (0, complaints)
-        }
-    }
+    checked.unwrap_or_else(|e| (0, vec![e.to_string()]))
 }

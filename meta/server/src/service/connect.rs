@@ -3,6 +3,7 @@
 use super::Service;
 use super::core::Core;
 use super::local::Local;
+use super::outage::overdue;
 use super::session::Session;
 use holdfast_meta_client::{Meta, MetaService, SessionEvents};
 use holdfast_objstore_base::BoxFuture;
@@ -14,7 +15,7 @@ use std::sync::Arc;
 impl MetaService for Service {
     fn connect(&self, client: &str, caching: bool, events: Arc<dyn SessionEvents>) -> BoxFuture<'_, MetaResult<Arc<dyn Meta>>> {
         let client = client.to_owned();
-        Box::pin(async move {
+        let connect = async move {
             let core = self.core.clone();
             // Seen through: one who loses interest must not leave a session behind, and dropping what this makes ends it.
             let open = async move {
@@ -22,7 +23,8 @@ impl MetaService for Service {
                 Ok(Arc::new(Local { core, session }) as Arc<dyn Meta>)
             };
             Detach::begin(&self.core.runtime, open).await
-        })
+        };
+        self.core.unless_overdue(connect, || Err(overdue()))
     }
 }
 

@@ -35,7 +35,7 @@ impl Meta for Local {
 
     fn close_session(&self) -> BoxFuture<'_, ()> {
         let (core, session) = (self.core.clone(), self.session.clone());
-        Box::pin(Detach::begin(&self.core.runtime, async move { core.close(&session).await }))
+        self.core.unless_overdue(Detach::begin(&self.core.runtime, async move { core.close(&session).await }), || ())
     }
 
     fn lookup(&self, dir: InodeId, name: Name) -> BoxFuture<'_, MetaResult<Looked>> {
@@ -106,11 +106,14 @@ impl Meta for Local {
 
     fn submit(&self, command: Command) -> BoxFuture<'_, MetaResult<Reply>> {
         let work = self.core.clone().submit(self.session.clone(), command, None);
-        Box::pin(Detach::begin(&self.core.runtime, work))
+        self.core.unless_overdue(Detach::begin(&self.core.runtime, work), || {
+            self.core.evict_in_background(self.session.clone());
+            Err(MetaError::Evicted)
+        })
     }
 
     fn inline_room(&self, bytes: usize) -> bool {
-        self.core.work.packs() && self.core.state.staged_room(bytes)
+        self.core.inline_room(bytes)
     }
 
     fn write_rate_limit(&self, ino: InodeId, bytes: u32) -> Option<std::num::NonZeroU64> {

@@ -5,6 +5,7 @@
 //! What it leaves out: formatting (`format`).
 
 use super::core::{Core, Kept};
+use super::outage::overdue;
 use super::work::{PackStore, SnapshotStore, StripeReaper};
 use super::{Service, SnapshotStatus};
 use crate::ballast::{Ballast, Cushioned};
@@ -86,7 +87,7 @@ impl Service {
         Box::pin(async move {
             let (service, mut startup) = Self::open_storage(deps).await?;
             service.wait_to_lead().await?;
-            service.take_over(&mut startup).await?;
+            service.core.unless_overdue(service.take_over(&mut startup), || Err(overdue().into())).await?;
             Ok(service)
         })
     }
@@ -94,6 +95,9 @@ impl Service {
     pub(super) async fn open_storage(deps: Deps) -> Result<(Arc<Self>, Startup), OpenError> {
         let Deps { disk, dir, cluster, clock, mut config, log } = deps;
         config.cluster = cluster.unwrap_or_default();
+        if config.external.is_some() {
+            crate::external::prepare_cache(&*disk, &dir, config.cluster)?;
+        }
         let id = match superblock::inspect(&*disk, &dir)? {
             Found::Ready(id) if cluster.is_none_or(|c| c == id) => id,
             other => return Err(OpenError::Refused(format!("{} {}", dir.display(), other.fault()))),
@@ -129,13 +133,16 @@ impl Service {
             group.state_tight = Arc::new(move || kept.is_tight(&runtime));
         }
         let segment = log.log.segment_bytes;
-        let log = match raft::open(disk.clone(), vec![wal.clone()], log.clone(), clock.clone(), state.clone()).await {
-            // On a full device it may lack the segment that every start begins.
-            Err(e) if ballast.make_way(segment + BLOCK as u64).is_ok_and(|given| given > 0) => {
-                tracing::warn!("{e}; trying again with what is kept back for the metadata's state; make room in {}", dir.display());
-                raft::open(disk.clone(), vec![wal], log, clock.clone(), state.clone()).await?
-            }
-            opened => opened?,
+        let log = match &config.external {
+            Some(external) => external.open_log(state.clone()).await?,
+            None => match raft::open(disk.clone(), vec![wal.clone()], log.clone(), clock.clone(), state.clone()).await {
+                // On a full device it may lack the segment that every start begins.
+                Err(e) if ballast.make_way(segment + BLOCK as u64).is_ok_and(|given| given > 0) => {
+                    tracing::warn!("{e}; trying again with what is kept back for the metadata's state; make room in {}", dir.display());
+                    raft::open(disk.clone(), vec![wal], log, clock.clone(), state.clone()).await?
+                }
+                opened => opened?,
+            },
         };
         let service = Self::assemble(state, log, Some(kept), clock, config, metrics);
         if service.core.config.snapshots.is_some() {
@@ -249,7 +256,11 @@ impl Service {
 
     /// Makes a snapshot in the pool of all that is applied now; an error is the sentence that says why not.
     pub async fn snapshot(&self) -> Result<SnapshotStatus, String> {
-        self.core.snapshot_now().await
+        if self.core.log.external().is_none() {
+            return self.core.snapshot_now().await;
+        }
+        let made = self.core.runtime.spawn(self.core.clone().trim_log());
+        self.core.unless_overdue(made, || Ok(Err(overdue().to_string()))).await.map_err(|e| e.to_string())?
     }
 
     /// Starts deleting retired stripes through `reaper`. Once in a run.
@@ -270,10 +281,13 @@ impl Service {
     /// Stops in order: ends sessions, stops background work, checkpoints, closes the log and the state.
     pub async fn shutdown(&self) -> Result<(), OpenError> {
         let sessions: Vec<_> = self.core.sessions.lock().values().cloned().collect();
-        for s in sessions {
-            self.core.close(&s).await;
-        }
-        self.core.stop_work().await;
+        let drain = async {
+            for s in sessions {
+                self.core.close(&s).await;
+            }
+            self.core.stop_work().await;
+        };
+        self.core.unless_overdue(drain, || self.core.work.request_stop()).await;
         self.core.state.hurry();
         let checkpoint = self.core.state.checkpoint().await;
         self.core.log.shutdown().await;

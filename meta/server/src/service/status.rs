@@ -4,7 +4,7 @@ use super::core::Kept;
 use super::work::is_system_name;
 use super::{Service, SnapshotStatus};
 use holdfast_meta_log::raft::mirror::{Place, Reached};
-use holdfast_meta_log::{Devices, Error as LogError, Mirror};
+use holdfast_meta_log::{Devices, Error as LogError, ExternalStatus, Mirror};
 use holdfast_objstore_proto::meta::{Bucket, MetaResult};
 use holdfast_objstore_proto::shard::Stamp;
 use holdfast_objstore_proto::{SessionEpoch, SessionId, StripeId, StripeRange};
@@ -58,6 +58,7 @@ pub struct Status {
     pub mirrors: Vec<Mirror>,
     /// Of snapshots in the pool; `None` where none are made.
     pub snapshot: Option<SnapshotStatus>,
+    pub external: Option<ExternalStatus>,
     /// What the start could not make sure of.
     pub notes: Vec<String>,
 }
@@ -124,7 +125,19 @@ impl Service {
             checkpoints: core.metrics.checkpoints.get(),
             mirrors: core.log.mirrors(),
             snapshot: core.snapshot_status(),
-            notes: core.log.notes().into_iter().chain(core.notes.lock().clone()).collect(),
+            external: core.log.external().map(|log| log.status()),
+            notes: core.log.notes().into_iter().chain(core.notes.lock().clone()).chain(core.work.trimming.failure.lock().clone()).collect(),
+        }
+    }
+
+    /// Waits until the log has stopped for good, and returns the reason.
+    pub async fn log_stopped(&self) -> String {
+        let mut leadership = self.core.log.leadership();
+        loop {
+            match leadership.stopped {
+                Some(why) => return why,
+                None => leadership = self.core.log.leadership_change(leadership).await,
+            }
         }
     }
 

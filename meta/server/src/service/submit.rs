@@ -92,6 +92,9 @@ impl Core {
         {
             return Err(MetaError::Invalid("a bucket's name does not begin with a dot".into()));
         }
+        if self.config.external.is_some() && !inline_of(&command).is_empty() {
+            return Err(MetaError::Invalid("this metadata log takes no inline data".into()));
+        }
         if grows(&command) && !self.may_grow() {
             return Err(MetaError::NoSpace);
         }

@@ -11,6 +11,7 @@ mod relief;
 mod relocation;
 mod snapshots;
 mod stripes;
+mod trimming;
 mod worn;
 mod writer;
 
@@ -65,6 +66,7 @@ pub(crate) struct Work {
     pub orphans: Orphans,
     pub stripes: Signal,
     pub compaction: compaction::Compaction,
+    pub trimming: trimming::Trimming,
     packing: AtomicBool,
     /// While rewriting worn stripes gives nothing.
     worn_rest: worn::Rest,
@@ -86,6 +88,7 @@ impl Default for Work {
             orphans: Orphans::default(),
             stripes: Signal::default(),
             compaction: compaction::Compaction::default(),
+            trimming: trimming::Trimming::default(),
             packing: AtomicBool::new(false),
             worn_rest: worn::Rest::default(),
             ranges: Signal::default(),
@@ -195,8 +198,16 @@ impl Core {
         self.spawn_work(relief::run(self.clone()));
     }
 
+    /// Whether a writer may send this many bytes inline.
+    pub(crate) fn inline_room(&self, bytes: usize) -> bool {
+        self.work.packs() && self.config.external.is_none() && self.state.staged_room(bytes)
+    }
+
     /// Starts making snapshots in the pool, if the configuration speaks of them.
     pub(crate) fn start_snapshots(self: &Arc<Self>, packs: Arc<dyn PackStore>, store: Arc<dyn SnapshotStore>, code: Code) {
+        if self.log.external().is_some() {
+            return self.start_trimming(packs, code);
+        }
         self.spawn_work(snapshots::run(self.clone(), packs, store, code));
     }
 

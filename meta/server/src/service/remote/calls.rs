@@ -15,7 +15,7 @@ const PAGE_CHUNKS: u32 = 128;
 impl Core {
     pub(super) fn write_limits(&self) -> WriteLimits {
         let (rate, unlimited_bytes_min) = self.work.compaction.write_limit();
-        WriteLimits { inline_room: self.work.packs() && self.state.staged_room(INLINE_BYTES_MAX), rate, unlimited_bytes_min }
+        WriteLimits { inline_room: self.inline_room(INLINE_BYTES_MAX), rate, unlimited_bytes_min }
     }
 
     pub(super) async fn answer(

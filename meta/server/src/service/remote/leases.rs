@@ -149,7 +149,14 @@ impl Core {
         match self.propose(&Request { session: SessionId(0), epoch: SessionEpoch(0), seq: 0, acked: 0, command }).await? {
             Reply::Session { session, epoch } => {
                 self.measure_free_space();
-                Ok(Opened { tenure: self.tenure()?, session, epoch, lease_ms: self.register(session, epoch, &client, lease) })
+                let outage_deadline_s = self.log.external().map(|log| log.outage_deadline().as_secs().try_into().unwrap_or(u32::MAX));
+                Ok(Opened {
+                    tenure: self.tenure()?,
+                    session,
+                    epoch,
+                    outage_deadline_s,
+                    lease_ms: self.register(session, epoch, &client, lease),
+                })
             }
             other => Err(MetaError::Failed(format!("unexpected reply to OpenLeasedSession: {other:?}"))),
         }

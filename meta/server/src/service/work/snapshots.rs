@@ -483,7 +483,7 @@ impl Maker {
 }
 
 /// Under which an image lies.
-fn key(applied: u64) -> Name {
+pub(super) fn key(applied: u64) -> Name {
     format!("{applied:020}").into()
 }
 
