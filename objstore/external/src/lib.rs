@@ -1,1 +1,23 @@
-//! Stores stripes as objects in an external S3 store.
+//! File data on any S3 store, as immutable, checksummed objects below one prefix.
+//!
+//! Requests, TLS and checksums run on the store's own threads. The metadata decides what may be deleted: see `Collector` in `fs/node`.
+
+mod body;
+mod bucket;
+mod connect;
+mod format;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
+mod identity;
+mod location;
+mod metrics;
+mod retry;
+mod store;
+mod uploads;
+
+pub use connect::{Config, Keys};
+pub use identity::Refusal;
+pub use location::{Location, parse_endpoint};
+pub use metrics::Metrics;
+pub use retry::Outage;
+pub use store::S3Store;

@@ -1,0 +1,168 @@
+//! Garbage collection in an external store.
+//!
+//! The store cannot fence a former leader. An object is therefore deleted only when committed metadata shows all its stripes as
+//! [`StripeUse::Unused`]. That verdict is final and keys are never reused, so a delete is harmless however late it arrives.
+//!
+//! Retired stripes lead straight to their objects. Listings only find uploads that were never published. An idle cluster lists nothing.
+
+use crate::Packs;
+use futures::{StreamExt, TryStreamExt, stream};
+use holdfast_meta_server::{Service, StripeReaper, StripeUse};
+use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_client::Error;
+use holdfast_objstore_client::external::{External, Locator, ObjectId};
+use holdfast_objstore_proto::{StripeId, StripeMeta, StripeRange};
+use holdfast_objstore_repair::reconcile::{Progress, difference};
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+const OBJECTS_AT_ONCE: usize = 16;
+/// A shared object is rewritten when more than half of it, and at least this much, is dead.
+const DEAD_BYTES_MIN: u32 = 64 << 10;
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+pub struct Collector {
+    store: Arc<dyn External>,
+    service: Arc<Service>,
+    packs: Arc<Packs>,
+    unconfirmed: Arc<AtomicBool>,
+    full_sweep_due: AtomicBool,
+    progress: Mutex<Progress>,
+}
+
+impl Collector {
+    /// `None` for a cluster of OSDs.
+    pub(crate) fn new(service: Arc<Service>, packs: Arc<Packs>, unconfirmed: Arc<AtomicBool>) -> Option<Arc<Collector>> {
+        let store = packs.objects.external()?.clone();
+        Some(Arc::new(Collector { store, service, packs, unconfirmed, full_sweep_due: AtomicBool::new(true), progress: Mutex::default() }))
+    }
+
+    /// Requests a listing of the whole prefix.
+    pub fn sweep_all(&self) {
+        self.full_sweep_due.store(true, Ordering::Release);
+    }
+
+    /// The counts are of objects.
+    pub fn progress(&self) -> Progress {
+        self.progress.lock().clone()
+    }
+
+    /// Sweeps everything once, and then the ids of each session that ends.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let mut swept = Vec::new();
+        loop {
+            let was_unconfirmed = self.unconfirmed.load(Ordering::Acquire);
+            let mut is_full = false;
+            self.progress.lock().running = true;
+            swept = loop {
+                is_full |= self.full_sweep_due.swap(false, Ordering::AcqRel);
+                match self.sweep((!is_full).then_some(&swept[..])).await {
+                    Ok(closed) => break closed,
+                    Err(e) => tracing::debug!("garbage collection is retried: {e}"),
+                }
+                sleep(POLL_INTERVAL).await;
+            };
+            self.progress.lock().running = false;
+            self.progress.lock().passes += 1;
+            self.wait_for_work(was_unconfirmed).await;
+        }
+    }
+
+    async fn wait_for_work(&self, was_unconfirmed: bool) {
+        loop {
+            if let Ok(bytes) = self.service.stripe_bytes() {
+                self.store.used().store(bytes, Ordering::Relaxed);
+            }
+            let session_ended = timeout(POLL_INTERVAL, self.service.ranges_closed()).await.is_ok();
+            if was_unconfirmed && !self.unconfirmed.load(Ordering::Acquire) {
+                self.sweep_all();
+            }
+            if session_ended || self.full_sweep_due.load(Ordering::Acquire) {
+                return;
+            }
+        }
+    }
+
+    /// Sweeps the ranges that were closed since `swept`, or everything. Returns the ranges that are swept now.
+    async fn sweep(&self, swept: Option<&[StripeRange]>) -> Result<Vec<StripeRange>> {
+        let (_, closed) = self.service.closed_ranges()?;
+        if let Some(swept) = swept {
+            for StripeRange { first, count } in difference(&closed, swept) {
+                self.sweep_range(first, StripeId { counter: first.counter + count, ..first }).await?;
+            }
+        } else {
+            self.progress.lock().unconfirmed = 0;
+            self.sweep_range(StripeId::default(), self.service.next_stripe()?).await?;
+        }
+        Ok(closed)
+    }
+
+    async fn sweep_range(&self, from: StripeId, end: StripeId) -> Result<()> {
+        let mut next = None;
+        loop {
+            let page = self.store.list(from, next).await?;
+            let ids: Vec<StripeId> = page.objects.iter().map(|object| object.first).take_while(|id| *id < end).collect();
+            next = page.next.filter(|_| ids.len() == page.objects.len());
+            // An object whose first stripe is in use costs no request. It is examined when that stripe is retired.
+            let uses = self.service.stripe_uses(&ids)?;
+            let suspects = page.objects.into_iter().zip(uses).filter(|(_, used)| *used == StripeUse::Unused).map(|(object, _)| object).collect();
+            self.collect(suspects).await?;
+            if next.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn collect(&self, objects: BTreeSet<ObjectId>) -> Result<()> {
+        let examinations: Vec<_> = objects.into_iter().map(|object| self.examine(object)).collect();
+        let survivors = stream::iter(examinations).buffer_unordered(OBJECTS_AT_ONCE).try_concat().await?;
+        Ok(self.service.repack(&*self.packs, survivors).await?)
+    }
+
+    /// Deletes the object if it is dead. If it is mostly dead, returns the stripes to move out of it.
+    async fn examine(&self, object: ObjectId) -> Result<Vec<Arc<StripeMeta>>> {
+        if self.unconfirmed.load(Ordering::Acquire) && object.first.incarnation != self.service.next_stripe()?.incarnation {
+            self.progress.lock().unconfirmed += 1;
+            return Ok(Vec::new());
+        }
+        let (mut ids, mut bytes) = (vec![object.first], 0);
+        if object.shared {
+            match self.store.contents(object).await {
+                Ok(contents) => (ids, bytes) = (contents.stripes, contents.bytes),
+                Err(Error::Gone { .. }) => return Ok(Vec::new()),
+                Err(Error::Lost { why, .. }) => {
+                    tracing::warn!("{why}; the object is kept");
+                    return Ok(Vec::new());
+                }
+                Err(e) => return Err(e.into()),
+            }
+        }
+        let mut live = Vec::new();
+        for used in self.service.stripe_uses(&ids)? {
+            match used {
+                StripeUse::Publishable => return Ok(Vec::new()),
+                StripeUse::Stored(stripe) => live.push(stripe),
+                StripeUse::Unused => {}
+            }
+        }
+        if live.is_empty() {
+            self.store.delete(object).await?;
+            self.progress.lock().deleted += 1;
+        }
+        let dead = bytes.saturating_sub(live.iter().map(|stripe| stripe.len).sum());
+        Ok(if dead > bytes / 2 && dead >= DEAD_BYTES_MIN { live } else { Vec::new() })
+    }
+}
+
+impl StripeReaper for Collector {
+    fn delete(&self, stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, std::result::Result<(), String>> {
+        let objects = stripes.iter().filter(|stripe| stripe.is_external()).map(|stripe| Locator::of(stripe).object).collect();
+        Box::pin(async move { self.collect(objects).await.map_err(|e| e.to_string()) })
+    }
+}

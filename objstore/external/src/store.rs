@@ -1,0 +1,205 @@
+//! The store as the rest of the process sees it. Calls from any thread run their requests on the store's runtime.
+
+use crate::bucket::Bucket;
+use crate::format::{Decoder, HEADER_BYTES, decode_header};
+use crate::identity::{self, MARKER_BYTES_MAX};
+use crate::retry::{Health, UNAVAILABLE};
+use crate::uploads::Uploads;
+use crate::{Config, Metrics, Outage, Refusal, connect};
+use bytes::Bytes;
+use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::budget::Budget;
+use holdfast_objstore_client::external::{Contents, External, Listing, Locator, ObjectId};
+use holdfast_objstore_client::{Error, Result, StripeWrite};
+use holdfast_objstore_proto::{StripeId, StripeMeta};
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+
+const THREADS_MAX: usize = 8;
+/// Each read in progress holds a connection.
+const READS_MAX: usize = 128;
+/// `status` waits this long for its probe.
+const PROBE_WAIT: Duration = Duration::from_secs(1);
+
+pub struct S3Store {
+    config: Config,
+    requests: Arc<Requests>,
+    uploads: Arc<Uploads>,
+    used: AtomicU64,
+    threads: Threads,
+}
+
+struct Requests {
+    bucket: Arc<Bucket>,
+    reads: Health,
+    lists: Health,
+    deletes: Health,
+    read_slots: Semaphore,
+    probe_slot: Semaphore,
+}
+
+/// A runtime that may be dropped inside another one.
+struct Threads {
+    handle: Handle,
+    runtime: Option<Runtime>,
+}
+
+impl Drop for Threads {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+impl S3Store {
+    /// Connects, and returns the cluster that owns the prefix, or `None` for an empty prefix. Writes nothing. Blocks.
+    pub fn open(mut config: Config) -> std::result::Result<(S3Store, Option<u128>), Refusal> {
+        let count = std::thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).clamp(1, THREADS_MAX));
+        let runtime = Builder::new_multi_thread().worker_threads(count).thread_name("store").enable_all().build();
+        let runtime = runtime.map_err(|e| Refusal::Other(format!("cannot start its threads: {e}")))?;
+        let threads = Threads { handle: runtime.handle().clone(), runtime: Some(runtime) };
+        let examine = |config: &mut Config| {
+            let client = threads.handle.block_on(connect::client(config));
+            let bucket = Bucket { client, location: config.location.clone(), metrics: Metrics::default() };
+            threads.handle.block_on(identity::owner(&bucket)).map(|owner| (Arc::new(bucket), owner))
+        };
+        let (bucket, owner) = match examine(&mut config) {
+            Err(Refusal::Region(region)) => {
+                config.region = Some(region);
+                examine(&mut config)?
+            }
+            result => result?,
+        };
+        let health = |kind| Health::new(kind, config.timeout, bucket.metrics.failures.clone());
+        let uploads = Arc::new(Uploads::new(bucket.clone(), health("uploads"), Budget::new(config.upload_bytes), threads.handle.clone()));
+        let [reads, lists, deletes] = ["reads", "listings", "deletes"].map(health);
+        let requests = Requests { bucket, reads, lists, deletes, read_slots: Semaphore::new(READS_MAX), probe_slot: Semaphore::new(1) };
+        Ok((S3Store { config, requests: Arc::new(requests), uploads, used: AtomicU64::new(0), threads }, owner))
+    }
+
+    /// Marks an empty prefix as `cluster`'s, and returns the owner afterwards. Blocks.
+    pub fn claim(&self, cluster: u128) -> std::result::Result<Option<u128>, Refusal> {
+        self.threads.handle.block_on(identity::claim(&self.requests.bucket, cluster))
+    }
+
+    /// The settings in effect.
+    pub fn config(&self) -> &Config {
+        &self.config
+    }
+
+    pub fn metrics(&self) -> &Metrics {
+        &self.requests.bucket.metrics
+    }
+
+    pub fn buffered_bytes(&self) -> u64 {
+        self.uploads.budget.bytes_used()
+    }
+
+    /// The oldest current outage. An idle store sends no requests, so this reads the marker first.
+    pub async fn probe(&self) -> Option<Outage> {
+        let requests = self.requests.clone();
+        let probe = self.threads.handle.spawn(async move {
+            let Ok(_slot) = requests.probe_slot.try_acquire() else { return };
+            let key = requests.bucket.location.marker();
+            requests.reads.attempt(0, |progress| requests.bucket.get_start(&key, MARKER_BYTES_MAX, progress)).await;
+        });
+        let _ = tokio::time::timeout(PROBE_WAIT, probe).await;
+        let Requests { reads, lists, deletes, .. } = &*self.requests;
+        [&self.uploads.health, reads, lists, deletes].into_iter().filter_map(Health::outage).min_by_key(|outage| outage.since)
+    }
+
+    /// Dropping the result cancels the work.
+    fn run<T: Send + 'static>(&self, work: impl Future<Output = Result<T>> + Send + 'static) -> BoxFuture<'static, Result<T>> {
+        let mut task = JoinSet::new();
+        task.spawn_on(work, &self.threads.handle);
+        Box::pin(async move { task.join_next().await.and_then(|joined| joined.ok()).unwrap_or(Err(UNAVAILABLE)) })
+    }
+}
+
+impl Requests {
+    async fn read(self: Arc<Self>, stripe: Arc<StripeMeta>, range: Range<u32>) -> Result<Vec<Bytes>> {
+        let _slot = self.read_slots.acquire().await;
+        let (bucket, key) = (&self.bucket, &self.bucket.location.key(Locator::of(&stripe).object));
+        let request = |progress| {
+            let mut decoder = Decoder::new(&stripe, range.clone());
+            async move {
+                let exists = bucket.get(key, decoder.object_range(), progress, |chunk| decoder.push(chunk)).await?;
+                Ok(exists.then_some(decoder))
+            }
+        };
+        // The second request tells damage in transit from a damaged object.
+        for _ in 0..2 {
+            if let Some(data) = self.reads.call(&request).await?.ok_or(Error::Gone { stripe: stripe.id })?.finish() {
+                return Ok(vec![data]);
+            }
+        }
+        Err(damaged(stripe.id, key))
+    }
+
+    async fn contents(self: Arc<Self>, object: ObjectId) -> Result<Contents> {
+        let key = self.bucket.location.key(object);
+        let header = self.reads.call(|progress| self.bucket.get_start(&key, HEADER_BYTES, progress)).await?;
+        decode_header(object, &header.ok_or(Error::Gone { stripe: object.first })?).ok_or_else(|| damaged(object.first, &key))
+    }
+
+    async fn list(self: Arc<Self>, from: StripeId, token: Option<String>) -> Result<Listing> {
+        let (location, prefix) = (&self.bucket.location, self.bucket.location.data());
+        let (keys, next) = self.lists.call(|_| self.bucket.list(&prefix, Some(location.before(from)), token.clone())).await?;
+        Ok(Listing { objects: keys.iter().filter_map(|key| location.parse_key(key)).filter(|object| object.first >= from).collect(), next })
+    }
+
+    async fn delete(self: Arc<Self>, object: ObjectId) -> Result<()> {
+        let key = self.bucket.location.key(object);
+        self.deletes.call(|_| self.bucket.delete(&key)).await
+    }
+}
+
+fn damaged(stripe: StripeId, key: &str) -> Error {
+    Error::Lost { stripe, why: format!("checksum mismatch in the object {key}") }
+}
+
+impl External for S3Store {
+    fn write(&self, write: StripeWrite) -> BoxFuture<'_, Result<Arc<StripeMeta>>> {
+        Box::pin(self.uploads.write(write))
+    }
+
+    fn flush<'a>(&'a self, stripes: &'a [Arc<StripeMeta>]) -> BoxFuture<'a, Result<()>> {
+        Box::pin(self.uploads.flush(stripes))
+    }
+
+    fn read<'a>(&'a self, stripe: &'a Arc<StripeMeta>, range: Range<u32>) -> BoxFuture<'a, Result<Vec<Bytes>>> {
+        match self.uploads.read(stripe, range.clone()) {
+            Some(data) => Box::pin(std::future::ready(Ok(data))),
+            None => self.run(self.requests.clone().read(stripe.clone(), range)),
+        }
+    }
+
+    fn contents(&self, object: ObjectId) -> BoxFuture<'_, Result<Contents>> {
+        self.run(self.requests.clone().contents(object))
+    }
+
+    fn list(&self, from: StripeId, next: Option<String>) -> BoxFuture<'_, Result<Listing>> {
+        self.run(self.requests.clone().list(from, next))
+    }
+
+    fn delete(&self, object: ObjectId) -> BoxFuture<'_, Result<()>> {
+        self.run(self.requests.clone().delete(object))
+    }
+
+    fn used(&self) -> &AtomicU64 {
+        &self.used
+    }
+}
+
+impl fmt::Debug for S3Store {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.config.location)
+    }
+}
