@@ -23,6 +23,7 @@ pub fn targets() -> Vec<Target> {
         holdfast_meta_server::fuzzing::TARGETS,
         holdfast_fs_fuse::fuzzing::TARGETS,
         holdfast_objstore_s3::fuzzing::TARGETS,
+        holdfast_objstore_external::fuzzing::TARGETS,
         harness::TARGETS,
         cli::TARGETS,
     ];

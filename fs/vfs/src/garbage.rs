@@ -5,12 +5,14 @@
 
 use crate::vfs::Vfs;
 use holdfast_objstore_proto::StripeMeta;
+use holdfast_objstore_proto::meta::Command;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::time::Instant;
 
 /// Stripes waiting at most.
 const STRIPES_MAX: usize = 64 << 10;
+const DISCARDS_PER_COMMAND: usize = 1024;
 
 #[derive(Default)]
 pub(crate) struct Garbage {
@@ -46,6 +48,10 @@ impl Vfs {
             return;
         }
         self.metrics().vfs_stripes_superseded.inc_by(stripes.len() as u64);
+        self.delete_later(stripes);
+    }
+
+    fn delete_later(&self, stripes: Vec<Arc<StripeMeta>>) {
         let due = Instant::now() + self.config.delete_grace;
         {
             let mut garbage = self.garbage.lock();
@@ -65,6 +71,20 @@ impl Vfs {
         });
     }
 
+    /// Hands external stripes to the leader's collector. Their uploads must end first, or an object could arrive after its delete.
+    async fn discard(&self, stripes: Vec<Arc<StripeMeta>>) {
+        for batch in stripes.chunks(DISCARDS_PER_COMMAND) {
+            let discarded = async {
+                let stripes = self.objects.flush(batch.to_vec()).await.ok()?;
+                let s = self.session.lock().clone();
+                self.submit_raw(&s, Command::DiscardStripes { stripes }).await.ok()
+            };
+            if discarded.await.is_none() && !self.is_stopping() {
+                self.delete_later(batch.to_vec());
+            }
+        }
+    }
+
     /// Deletes what is due, or all. A failure leaves garbage that reconciliation finds.
     pub(crate) async fn delete_buried(&self, all: bool) {
         let mut batch = Vec::new();
@@ -78,6 +98,9 @@ impl Vfs {
         }
         if batch.is_empty() {
             return;
+        }
+        if batch[0].is_external() {
+            return self.discard(batch).await;
         }
         if let Err(e) = self.objects.delete(batch).await {
             tracing::warn!(error = %e, "superseded stripes are not deleted");

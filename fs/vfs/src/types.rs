@@ -341,6 +341,8 @@ pub struct Config {
     pub map_extents_max: usize,
     /// Bytes kept with those maps because no OSD has them yet.
     pub inline_cache_bytes_max: usize,
+    /// The store charges per request, so write-back hands it few, large batches.
+    pub batch_writeback: bool,
 }
 
 impl Default for Config {
@@ -358,6 +360,7 @@ impl Default for Config {
             readahead_bytes_max: 8 << 20,
             map_extents_max: 256 << 10,
             inline_cache_bytes_max: 4 << 20,
+            batch_writeback: false,
         }
     }
 }

@@ -215,7 +215,9 @@ impl Vfs {
             }
             !st.syncing && (st.take_due_close(now) || st.unpublished_since.is_none_or(|since| now.saturating_sub(since) >= age))
         });
-        stream::iter(old.collect::<Vec<_>>())
+        let old: Vec<_> = old.collect();
+        self.write_together(&old).await;
+        stream::iter(old)
             .for_each_concurrent(SYNCS_AT_ONCE, |inode| async move { self.sync_in_background(&inode).await })
             .await;
     }
@@ -229,7 +231,9 @@ impl Vfs {
     /// Errors: the first write error met, or one from before of which nobody has heard, once; what failed is recorded for its handles as well. `Io` when for a minute no stripe was written and nothing
     /// was published: the rest stays unwritten, and the log says how much that is.
     pub async fn sync_all(&self) -> Result<()> {
-        let all = stream::iter(self.active_inodes())
+        let inodes = self.active_inodes();
+        self.write_together(&inodes).await;
+        let all = stream::iter(inodes)
             .map(|inode| async move { self.sync_inode(&inode).await })
             .buffer_unordered(SYNCS_AT_ONCE)
             .collect::<Vec<Result<()>>>();

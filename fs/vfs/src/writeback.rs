@@ -268,6 +268,22 @@ impl Vfs {
         }
     }
 
+    /// Writes the dirty data of all `inodes` before any of it is flushed, so that small files can share an object.
+    pub(crate) async fn write_together(&self, inodes: &[Arc<Inode>]) {
+        if !self.config.batch_writeback || inodes.len() < 2 {
+            return;
+        }
+        let (s, mut departed) = (self.session.lock().clone(), Vec::new());
+        for inode in inodes {
+            let mut st = inode.state.lock();
+            if self.is_current(&s) {
+                let runs = st.pages.take_all();
+                departed.extend(st.depart_runs(inode, runs));
+            }
+        }
+        self.fly_all(&s, departed).await;
+    }
+
     /// Starts writing everything dirty, because the budget is tight. Costs what has become dirty since the last time.
     pub(crate) fn press(&self) {
         let s = self.session.lock().clone();

@@ -109,6 +109,7 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
 
         C::ReapOrphan { ino, chunks_max } => orphan::reap(tx, ctx, *ino, *chunks_max),
         C::ForgetStripes { stripes } => stripes::forget(tx, stripes),
+        C::DiscardStripes { stripes } => stripes::discard(tx, ctx, stripes),
         C::SwapStripe { old, new } => stripes::swap(tx, old, new),
         C::Pack(p) => packs::pack(tx, ctx, p),
         C::Relocate(r) => relocate::relocate(tx, ctx, r),

@@ -72,7 +72,7 @@ impl UsableOsds {
     pub fn admit(&self, stripe: &Arc<StripeMeta>) -> Done<Arc<StripeMeta>> {
         let unusable = stripe.osds.iter().enumerate().filter(|(_, osd)| !self.contains(**osd));
         let missing = unusable.fold(stripe.missing, |bits, (shard, _)| bits | 1 << shard);
-        if missing == stripe.missing {
+        if missing == stripe.missing || stripe.is_external() {
             return Ok(stripe.clone());
         }
         if missing.count_ones() > u32::from(stripe.code.m) {

@@ -10,6 +10,7 @@ mod objects;
 mod packs;
 mod ranges;
 mod unreadable;
+mod uses;
 mod worn;
 
 pub use crate::record::Stats;
@@ -21,4 +22,5 @@ pub use objects::{bucket, buckets, resolve, upload_parts, uploads};
 pub use packs::{Gathered, PackBounds, Place, gather_small, gather_sparse, gather_staged, gather_staged_from, small_buckets, staged};
 pub use ranges::{closed_ranges, held_in, incarnation};
 pub use unreadable::{Unreadable, unreadable};
+pub use uses::{StripeUse, next_stripe, stripe_uses};
 pub use worn::{Cursor, Life, Segments, Victims, Worn, WornBounds, WornRun, gather_worn, lives};

@@ -159,6 +159,23 @@ pub(crate) fn retire(tx: &mut Tx, ctx: Ctx, meta: Arc<StripeMeta>) {
     tx.put(keys::retired(meta.id), encode(&Retired { meta, index: ctx.index }));
 }
 
+/// Skips stripes that are published, retired or another session's. Late uploads of an ended session are accepted.
+pub(crate) fn discard(tx: &mut Tx, ctx: Ctx, stripes: &[Arc<StripeMeta>]) -> Done<Reply> {
+    if stripes.len() > EXTENTS_MAX || !stripes.iter().all(|stripe| stripe.is_external()) {
+        return invalid(format!("only external stripes can be discarded, at most {EXTENTS_MAX} in one command"));
+    }
+    let next = crate::read::next_stripe(tx)?;
+    for stripe in stripes {
+        check_form(stripe)?;
+        ids::take_stripe(tx, ctx.session, stripe.id)?;
+        let is_known = tx.get(&keys::stripe(stripe.id))?.is_some() || tx.get(&keys::retired(stripe.id))?.is_some();
+        if stripe.id < next && !is_known && !ids::stripe_is_open(tx, stripe.id)? {
+            retire(tx, ctx, stripe.clone());
+        }
+    }
+    Ok(Reply::Done)
+}
+
 pub(crate) fn forget(tx: &mut Tx, stripes: &[StripeId]) -> Done<Reply> {
     if stripes.len() > EXTENTS_MAX {
         return invalid(format!("more than {EXTENTS_MAX} stripes in one command"));

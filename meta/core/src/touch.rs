@@ -97,6 +97,7 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
         | C::AbortUpload { .. }
         | C::ReapOrphan { .. }
         | C::ForgetStripes { .. }
+        | C::DiscardStripes { .. }
         | C::SwapStripe { .. }
         | C::Pack(_)
         | C::Relocate(_)

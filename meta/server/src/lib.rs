@@ -22,6 +22,7 @@ mod twin;
 pub use config::Config;
 pub use dump::{Rows, dump_log, dump_root, dump_state, dump_superblock};
 pub use format::{FormatError, format, format_joining};
+pub use holdfast_meta_core::read::StripeUse;
 pub use metrics::Metrics;
 pub use service::{
     CompactionConfig, Deps, NoStripes, OpenError, PackStore, PackWrite, Replica, Room, Service, SessionStatus, SnapshotStatus,

@@ -11,6 +11,7 @@ mod confirm;
 mod decode;
 mod delete;
 mod encoded;
+mod external;
 mod find;
 mod flush;
 mod headroom;
@@ -159,7 +160,7 @@ impl Cluster {
     }
 
     fn is_networked(&self) -> bool {
-        self.role.is_some()
+        self.role.is_some() && self.external().is_none()
     }
 
     fn slots(&self) -> Arc<Slots> {
@@ -178,10 +179,16 @@ impl Cluster {
 
 impl Objects for Cluster {
     fn write(&self, write: StripeWrite) -> BoxFuture<'_, Result<Arc<StripeMeta>>> {
+        if let Some(store) = self.external() {
+            return Box::pin(self.write_external(&**store, write));
+        }
         Box::pin(self.write_stripe(write))
     }
 
     fn flush(&self, stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, Result<Vec<Arc<StripeMeta>>>> {
+        if let Some(store) = self.external() {
+            return Box::pin(self.flush_external(&**store, stripes));
+        }
         if self.is_networked() { Box::pin(self.flush_remote(stripes)) } else { Box::pin(self.flush_stripes(stripes)) }
     }
 
@@ -190,10 +197,14 @@ impl Objects for Cluster {
     }
 
     fn prefetch(&self, stripe: &Arc<StripeMeta>, range: Range<u32>) {
-        self.begin_fetches(stripe, range);
+        self.begin_fetches(stripe, if stripe.is_external() { external::prefetch_range(stripe, range) } else { range });
     }
 
     fn delete(&self, stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, Result<()>> {
+        if self.external().is_some() {
+            // Only the leader's collector deletes there. Writers submit `DiscardStripes` instead.
+            return Box::pin(std::future::ready(Ok(())));
+        }
         Box::pin(self.delete_stripes(stripes))
     }
 
@@ -202,6 +213,9 @@ impl Objects for Cluster {
     }
 
     fn space(&self, code: Code) -> UsableSpace {
+        if let Some(store) = self.external() {
+            return external::space(&**store);
+        }
         self.usable_space(code)
     }
 
@@ -210,6 +224,9 @@ impl Objects for Cluster {
     }
 
     fn osds(&self) -> Vec<(OsdId, Option<String>)> {
+        if self.external().is_some() {
+            return vec![(OsdId::EXTERNAL, None)];
+        }
         self.slots().list.iter().map(|s| (s.osd, s.service.failure())).collect()
     }
 }

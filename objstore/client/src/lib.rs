@@ -6,6 +6,7 @@
 mod cluster;
 pub mod conformance;
 mod down;
+pub mod external;
 pub mod fake;
 mod metrics;
 pub mod objects;

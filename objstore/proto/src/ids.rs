@@ -31,6 +31,11 @@ id!(/// Raised when a session is evicted; what a session sends under an older ep
 id!(/// A multipart upload.
     UploadId, u64, "upload.");
 
+impl OsdId {
+    /// Stands for an external store in a stripe's record. No OSD gets this id.
+    pub const EXTERNAL: OsdId = OsdId(u16::MAX);
+}
+
 /// A stripe: (metadata incarnation, group, counter), 128 bits. Restoring metadata raises the incarnation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Default)]
 pub struct StripeId {

@@ -40,6 +40,10 @@ impl StripeMeta {
     pub fn is_bare(&self) -> bool {
         self.osds.is_empty()
     }
+    /// Whether an external store holds it. `digest` then says where.
+    pub fn is_external(&self) -> bool {
+        self.osds[..] == [OsdId::EXTERNAL]
+    }
     /// Bytes of each shard: a whole number of blocks.
     pub fn shard_bytes(&self) -> u32 {
         shard_bytes(self.code, self.len)

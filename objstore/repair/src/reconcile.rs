@@ -257,7 +257,7 @@ fn within(closed: &[StripeRange], range: StripeRange) -> impl Iterator<Item = St
 }
 
 /// The parts of `closed` that lie outside `before`. Both lists are in order.
-fn difference(closed: &[StripeRange], before: &[StripeRange]) -> Vec<StripeRange> {
+pub fn difference(closed: &[StripeRange], before: &[StripeRange]) -> Vec<StripeRange> {
     let mut parts = Vec::new();
     for range in closed {
         let part =

@@ -193,7 +193,8 @@ impl Shared {
         let last = (stripes.len() == self.config.page).then(|| stripes.last().map(|s| s.id)).flatten();
         let standing = self.objects.standing();
         let mut lacking: BTreeMap<StripeId, u32> = BTreeMap::new();
-        for osd in standing.iter().filter(|s| s.up) {
+        // Listing an external store costs money, and it has a collector of its own.
+        for osd in standing.iter().filter(|s| s.up && s.osd != OsdId::EXTERNAL) {
             let mut named: BTreeSet<ShardKey> = BTreeSet::new();
             for stripe in &stripes {
                 let shard = stripe.osds.iter().position(|o| *o == osd.osd);

@@ -60,11 +60,26 @@ impl Drop for Stripes {
             return;
         }
         failpoint::reached("s3.upload_given_up");
-        let objects = self.door.objects.clone();
+        let door = self.door.clone();
         runtime.spawn(async move {
-            if let Err(e) = objects.delete(stripes).await {
+            if stripes[0].is_external() {
+                discard(&door, &stripes).await;
+            } else if let Err(e) = door.objects.delete(stripes).await {
                 tracing::warn!("stripes of a failed upload stay until reconciliation: {e}");
             }
         });
+    }
+}
+
+/// Hands external stripes to the leader's collector, once their uploads have ended. After a failure, they go when the session ends.
+async fn discard(door: &Inner, stripes: &[Arc<StripeMeta>]) {
+    while door.objects.flush(stripes.to_vec()).await.is_err() {
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    }
+    let Ok(session) = door.session().await else { return };
+    for batch in stripes.chunks(1024) {
+        if let Err(e) = door.commit(&session, Command::DiscardStripes { stripes: batch.to_vec() }).await {
+            tracing::warn!("stripes of a failed upload stay until the session ends: {e}");
+        }
     }
 }

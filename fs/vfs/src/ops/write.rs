@@ -228,7 +228,9 @@ impl Vfs {
             if !over(&st) {
                 return;
             }
-            let runs = st.pages.take_all();
+            // A stream's last chunk stays whole. The flights alone bring the inode below its limit.
+            let is_stream = self.config.batch_writeback && st.pages.bytes() <= CHUNK_BYTES.min(max);
+            let runs = if is_stream { Vec::new() } else { st.pages.take_all() };
             st.depart_runs(inode, runs)
         };
         self.metrics().vfs_inode_waits.inc();

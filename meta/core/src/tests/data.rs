@@ -366,3 +366,30 @@ fn ranges_are_closed_while_no_session_may_publish_in_them_and_few_however_many_s
         w.run(Command::CloseSession);
     }
 }
+
+#[test]
+fn an_external_stripe_is_unused_only_when_it_can_never_be_published() {
+    use read::StripeUse::{Publishable, Stored, Unused};
+    let external = |stripe: &StripeMeta| Arc::new(StripeMeta { osds: [OsdId::EXTERNAL][..].into(), ..StripeMeta::bare(stripe.id, stripe.len) });
+    let uses = |w: &World, ids: &[StripeId]| read::stripe_uses(&w.kv, ids).unwrap().unwrap();
+    let mut w = World::new();
+    let f = w.file(w.tree.root, "f");
+    let first = w.publish(f, &[(0, 10)]);
+    w.attr_of(Command::Publish(first.clone()));
+    let late = w.publish(f, &[(10, 10)]);
+    let (published, discarded, held) = (first.stripes[0].clone(), external(&late.stripes[0]), external(&w.stripe(10)));
+    // A former leader sees the ids of its successor as not granted.
+    let ungranted = external(&StripeMeta::bare(read::next_stripe(&w.kv).unwrap(), 10));
+    let ids = [published.id, discarded.id, held.id, ungranted.id, StripeId { incarnation: held.id.incarnation + 1, ..held.id }];
+    assert_eq!(uses(&w, &ids), [Stored(published.clone()), Publishable, Publishable, Publishable, Publishable]);
+
+    w.run(Command::DiscardStripes { stripes: vec![external(&published), discarded.clone(), discarded.clone(), ungranted] });
+    w.fails_like(Command::Publish(late), MetaError::PublishRefused(String::new()));
+    w.serve(Command::DiscardStripes { stripes: vec![held] });
+    assert_eq!(w.retired(), [discarded.id]);
+    assert_eq!(uses(&w, &ids), [Stored(published), Unused, Publishable, Publishable, Publishable]);
+
+    w.truncate(f, 0);
+    w.run(Command::CloseSession);
+    assert_eq!(uses(&w, &ids), [Unused, Unused, Unused, Publishable, Publishable]);
+}

@@ -186,6 +186,7 @@ fn is_for_clients(command: &Command) -> bool {
         command,
         Command::GrantStripes { .. }
             | Command::GrantInodes { .. }
+            | Command::DiscardStripes { .. }
             | Command::Create { .. }
             | Command::Link { .. }
             | Command::Unlink { .. }
@@ -228,7 +229,7 @@ fn leaves(command: &Command) -> Leaves {
         | Command::DeleteBucket { .. }
         | Command::CompleteUpload { .. }
         | Command::AbortUpload { .. } => Leaves::Orphans,
-        Command::Publish(_) | Command::PutObject(_) | Command::PutPart { .. } | Command::SwapStripe { .. } => Leaves::Stripes,
+        Command::Publish(_) | Command::PutObject(_) | Command::PutPart { .. } | Command::SwapStripe { .. } | Command::DiscardStripes { .. } => Leaves::Stripes,
         _ => Leaves::Nothing,
     }
 }

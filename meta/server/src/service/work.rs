@@ -5,6 +5,7 @@
 //! What it leaves out: repair and scrubbing (they are the object cluster's).
 
 mod compaction;
+mod external;
 mod orphans;
 mod packs;
 mod relief;

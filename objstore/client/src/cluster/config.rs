@@ -1,5 +1,8 @@
 //! Limits and times of the cluster client.
 
+use crate::external::External;
+use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// See the fields; the defaults suit one machine.
@@ -25,9 +28,16 @@ pub struct Config {
     pub full_wait: Duration,
     /// Puts and flushes that one OSD may owe us beyond their quorum before it counts as out of service for new stripes.
     pub owed_max: u32,
+    /// The store that takes the place of OSDs.
+    pub external: Option<Arc<dyn External>>,
 }
 
 impl Config {
+    /// Uses `store` instead of OSDs, with larger and more numerous fetches.
+    pub fn with_external(self, store: Arc<dyn External>) -> Self {
+        Self { external: Some(store), prefetches_max: 64, fetch_bytes_max: STRIPE_BYTES_MAX, ..self }
+    }
+
     /// The defaults for remote OSDs. Hedges are longer, because a shard that is skipped for network jitter costs a repair.
     pub fn networked() -> Self {
         Self {
@@ -52,6 +62,7 @@ impl Default for Config {
             unavailable_wait: Duration::ZERO,
             full_wait: Duration::from_secs(30),
             owed_max: 8,
+            external: None,
         }
     }
 }

@@ -16,6 +16,9 @@ const SHARDS_MAX: usize = 64;
 impl Cluster {
     /// A stripe's record, as the OSDs tell of it; `None`: too few of its shards are left.
     pub async fn find(&self, id: StripeId) -> Option<StripeMeta> {
+        if let Some(store) = self.external() {
+            return super::external::find(&**store, id).await;
+        }
         // A stripe may have been written again in another code: two writings differ in their digests.
         let mut writings: BTreeMap<(u8, u8, u64), Shards> = BTreeMap::new();
         for slot in self.slots().list.iter().filter(|s| s.failure().is_none()) {

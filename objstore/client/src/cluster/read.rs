@@ -39,6 +39,9 @@ impl Cluster {
         if stripe.is_bare() {
             return Err(Error::Lost { stripe: stripe.id, why: "its bytes were with the metadata, which has lost them".into() });
         }
+        if let Some(store) = self.external() {
+            return Box::pin(self.read_external(&**store, stripe, range)).await;
+        }
         let mut faults = Faults::new();
         // The usual small read is one call and needs no room for what could go wrong.
         if let Some(piece) = self.only_piece(stripe, &range) {

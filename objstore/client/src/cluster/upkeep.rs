@@ -15,10 +15,17 @@ use std::sync::Arc;
 
 impl Upkeep for Cluster {
     fn examine<'a>(&'a self, stripe: &'a Arc<StripeMeta>, whole: u32) -> BoxFuture<'a, Examined> {
+        if let Some(store) = self.external() {
+            return Box::pin(super::external::examine(&**store, stripe, whole));
+        }
         Box::pin(self.examine_shards(stripe, whole))
     }
 
     fn rebuild(&self, rebuild: Rebuild) -> BoxFuture<'_, Result<Arc<StripeMeta>>> {
+        if rebuild.stripe.is_external() {
+            let why = "its object in the store is missing or damaged".into();
+            return Box::pin(std::future::ready(Err(Error::Lost { stripe: rebuild.stripe.id, why })));
+        }
         Box::pin(self.rebuild_shards(rebuild))
     }
 
@@ -63,6 +70,9 @@ impl Upkeep for Cluster {
     }
 
     fn standing(&self) -> Vec<Standing> {
+        if self.external().is_some() {
+            return vec![Standing { osd: OsdId::EXTERNAL, up: true, leaving: false }];
+        }
         let slots = self.slots();
         slots.list.iter().map(|s| Standing { osd: s.osd, up: s.failure().is_none(), leaving: s.leaving() }).collect()
     }

@@ -116,6 +116,8 @@ pub enum Command {
     OpenLeasedSession { client: String, lease: super::SessionLease },
     /// Compare-and-swap of the cluster map. Sent by the service. Replies `Swapped`.
     UpdateMap(Box<MapUpdate>),
+    /// Spends the ids of uploaded external stripes that will not be published, and retires them. Replies `Done`.
+    DiscardStripes { stripes: Vec<Arc<StripeMeta>> },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
