@@ -36,7 +36,9 @@ pip_install() {
 }
 
 need gcc gcc libc6-dev
-need protoc protobuf-compiler
+need protoc protobuf-compiler libprotobuf-dev
+# Debian ships the standard .proto files apart from the compiler.
+[[ $(command -v protoc) != /usr/bin/protoc || -e /usr/include/google/protobuf/descriptor.proto ]] || missing+=(libprotobuf-dev)
 if [ "$set" = toolchain ]; then
   apt_install
   { clippy-driver --version && rustfmt --version; } >/dev/null 2>&1 || rustup component add clippy rustfmt
