@@ -38,13 +38,17 @@ pub struct Background {
 impl Background {
     /// Starts the reaper, the packer and the compactor. They stop with the service.
     pub fn new(store: &Store, deps: BackgroundDeps) -> Background {
+        Background::with_config(store, deps, Config::default())
+    }
+
+    pub(crate) fn with_config(store: &Store, deps: BackgroundDeps, config: Config) -> Background {
         let BackgroundDeps { service, code, clock, scrubs, unconfirmed, osds } = deps;
         let packs = Arc::new(Packs { objects: store.objects.clone(), code });
         service.reap_stripes(packs.clone());
         service.pack_stripes(packs.clone());
         store.reclaim_from(&service);
         let records = Arc::new(ServiceRecords(service.clone(), unconfirmed));
-        let repair = Repair::new(store.objects.clone(), records, clock, scrubs, Config::default());
+        let repair = Repair::new(store.objects.clone(), records, clock, scrubs, config);
         store.report_to(&repair.sink());
         let reconciler = Reconciler::new(Arc::new(ServiceRanges(service.clone())));
         Background { service, packs, repair, reconciler, osds, reconciling: Mutex::default() }

@@ -1,14 +1,30 @@
 //! Assembles the roles of a process, without real I/O. The daemon and the simulator both run this code.
+//!
+//! A single process uses [`Store`] and [`Background`]. A networked cluster consists of [`Node`]s, and a remote mount is a [`Client`].
 
 mod background;
+mod client;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
 mod home;
+mod link;
+mod machine;
+mod node;
 mod packs;
 mod reconcile;
 mod records;
 mod store;
+mod wire;
 
 pub use background::{Background, BackgroundDeps, OsdList};
+pub use client::{Client, ClientDeps, meta_targets, osd_locations};
+pub use holdfast_meta_manager::{
+    Admission, Change, ClusterStatus, Config, Error, Join, Member, NodeStatus, OsdStatus, Result, Tolerance, Tolerances, find_node,
+    founding_map,
+};
 pub use home::{HOME, ensure_home};
+pub use machine::{LocalOsd, Machine};
+pub use node::{Leader, Node, NodeDeps, To};
 pub use packs::Packs;
 pub use reconcile::ServiceRanges;
 pub use store::Store;

@@ -1,6 +1,6 @@
-//! The object client of one process, with its links to the background work.
+//! An object client, with its links to the background work.
 //!
-//! The client outlives each term of leadership, so the links can be replaced. They are weak, because the work holds the client.
+//! The client exists before the work, so the links are set later. They are weak, because the work holds the client.
 
 use holdfast_meta_server::Service;
 use holdfast_objstore_base::budget::Budget;
@@ -20,6 +20,13 @@ impl Store {
     pub fn new(osds: Vec<Arc<dyn ShardService>>, budget: Budget, config: Config) -> Store {
         let links = Arc::new(Links::default());
         let objects = Cluster::with_repair(osds, budget, config, links.clone());
+        objects.set_returning(links.clone());
+        Store { objects, links }
+    }
+
+    /// For a client that delivers its own reports of bad shards.
+    pub(crate) fn around(objects: Arc<Cluster>) -> Store {
+        let links = Arc::new(Links::default());
         objects.set_returning(links.clone());
         Store { objects, links }
     }

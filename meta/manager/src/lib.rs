@@ -1,1 +1,23 @@
-//! Cluster management on the metadata leader: membership, health and voters.
+//! The leader's management of a networked cluster: members, tokens, voters, failure detection and status.
+//!
+//! A [`Manager`] lasts for one term. Every decision is a change of the cluster map, so the next leader continues any unfinished work.
+//! Every [`Request`] may be repeated. `fs/node` carries the requests over the network, and `objstore/repair` moves the shards.
+
+mod census;
+mod liveness;
+mod manager;
+mod members;
+mod protocol;
+mod removal;
+mod status;
+mod store;
+#[cfg(test)]
+mod tests;
+mod tokens;
+mod voters;
+
+pub use manager::{Config, Deps, Manager};
+pub use members::{find_node, founding_map};
+pub use protocol::{Admission, Answer, Change, Error, Heartbeat, Join, Member, OsdReport, Request, Result};
+pub use status::{ClusterStatus, NodeStatus, OsdStatus, Tolerance, Tolerances};
+pub use store::{MapObserver, MapStore};

@@ -1,0 +1,129 @@
+//! A process's access to a networked cluster: the metadata and object clients, kept in step with the map.
+
+use crate::link::{LEADER_WAIT, Link};
+use holdfast_meta_client::MetaService;
+use holdfast_meta_client::remote::{RemoteConfig, RemoteMeta};
+use holdfast_meta_manager::{Error, Result};
+use holdfast_objstore_base::budget::Budget;
+use holdfast_objstore_base::clock::Clock;
+use holdfast_objstore_client::remote::{OsdLocation, RemoteCluster, Role};
+use holdfast_objstore_client::{Cluster, Config};
+use holdfast_objstore_proto::Code;
+use holdfast_objstore_proto::cluster::{ClusterMap, OsdState};
+use holdfast_objstore_rpc::{self as rpc, Network, Target};
+use std::sync::Arc;
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+
+#[derive(Clone)]
+pub struct ClientDeps {
+    /// Addresses of any nodes of the cluster.
+    pub seeds: Vec<String>,
+    pub network: Arc<dyn Network>,
+    pub clock: Arc<dyn Clock>,
+    pub budget: Budget,
+    pub objects: Config,
+    /// Random for each start of the process.
+    pub seed: u64,
+}
+
+pub struct Client {
+    pub(crate) link: Arc<Link>,
+    pub(crate) osds: Arc<RemoteCluster>,
+    meta: Arc<RemoteMeta>,
+    following: JoinHandle<()>,
+}
+
+impl Client {
+    /// Returns once a node has sent the map. The client's tasks run on the calling runtime.
+    pub async fn connect(deps: ClientDeps) -> Result<Arc<Client>> {
+        let seeds = deps.seeds.clone();
+        let client = Client::start(deps, ClusterMap::empty(Code::new(1, 0)), &Handle::current());
+        let link = &client.link;
+        let errors = || link.seed_errors.get().iter().map(|(seed, e)| format!("{seed}: {e}")).collect::<Vec<_>>().join("; ");
+        let all_refuse = link
+            .seed_errors
+            .until(|errors| seeds.iter().all(|seed| matches!(errors.get(seed), Some(rpc::Error::Refused(_)))).then_some(()));
+        tokio::select! {
+            biased;
+            () = link.map.until(|map| (!map.nodes.is_empty()).then_some(())) => {}
+            reason = client.expelled() => return Err(Error::Refused(reason)),
+            () = all_refuse => return Err(Error::Refused(errors())),
+            () = tokio::time::sleep(LEADER_WAIT) => return Err(Error::Unavailable(format!("no node of the cluster answers ({})", errors()))),
+        }
+        client.osds.ready().await;
+        Ok(client)
+    }
+
+    /// Follows the map on `control`. OSD probes run on the calling runtime.
+    pub(crate) fn start(deps: ClientDeps, map: ClusterMap, control: &Handle) -> Arc<Client> {
+        let ClientDeps { seeds, network, clock, budget, objects, seed } = deps;
+        let map = Arc::new(map);
+        let osds = RemoteCluster::new(network.clone(), Role::Client, budget, objects);
+        let meta = RemoteMeta::new(network.clone(), Vec::new(), clock, RemoteConfig::new(seed));
+        let observer = {
+            let (osds, meta) = (osds.clone(), meta.clone());
+            move |map: Arc<ClusterMap>| {
+                osds.set_layout(osd_locations(&map));
+                meta.set_targets(meta_targets(&map));
+            }
+        };
+        let link = Arc::new(Link::new(network, seeds, map, Arc::new(observer)));
+        let follower = link.clone();
+        Arc::new(Client { link, osds, meta, following: control.spawn(async move { follower.follow().await }) })
+    }
+
+    pub fn meta(&self) -> Arc<dyn MetaService> {
+        self.meta.clone()
+    }
+
+    pub fn objects(&self) -> Arc<Cluster> {
+        self.osds.objects()
+    }
+
+    /// The newest map that this process has seen.
+    pub fn map(&self) -> Arc<ClusterMap> {
+        self.link.map.get()
+    }
+
+    /// Whether a leader has answered in the last few seconds.
+    pub fn has_leader(&self) -> bool {
+        self.link.leader.get().address.is_some()
+    }
+
+    /// Waits until this node is removed or this client's token is revoked, and returns the reason.
+    pub async fn expelled(&self) -> String {
+        self.link.expelled.until(|reason| *reason).await.into()
+    }
+
+    /// Stops following the cluster. Dropping the client does the same.
+    pub fn stop(&self) {
+        self.following.abort();
+        self.osds.close();
+    }
+}
+
+impl Drop for Client {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+/// The nodes that can lead the metadata.
+pub fn meta_targets(map: &ClusterMap) -> Vec<Target> {
+    map.nodes
+        .iter()
+        .filter(|(_, node)| node.roles.meta)
+        .map(|(id, node)| Target { address: node.address.clone(), node: Some(*id) })
+        .collect()
+}
+
+/// Where each OSD is served.
+pub fn osd_locations(map: &ClusterMap) -> Vec<OsdLocation> {
+    let located = map.osds.iter().filter(|(_, osd)| osd.state != OsdState::Reserved).filter_map(|(id, osd)| {
+        let node = map.nodes.get(&osd.node)?;
+        let target = Target { address: node.address.clone(), node: Some(osd.node) };
+        Some(OsdLocation { osd: *id, host: node.host_id, device: osd.device, target, leaving: osd.is_leaving() })
+    });
+    located.collect()
+}

@@ -1,0 +1,44 @@
+//! The messages of `Service::Cluster`, for fuzzing.
+
+use crate::wire::{Call, Reply, Request, Response};
+use crate::{ClusterStatus, Join, Member, find_node, founding_map, osd_locations};
+use bytes::Bytes;
+use holdfast_meta_manager::{self as manager, Heartbeat, OsdReport};
+use holdfast_objstore_base::fuzzing::Target;
+use holdfast_objstore_proto::cluster::{Roles, TokenId};
+use holdfast_objstore_proto::{Code, DeviceId, OsdId};
+use holdfast_objstore_rpc::Message;
+use serde::Serialize;
+
+pub const TARGETS: &[Target] = &[Target { name: "cluster_message", samples, body }];
+
+fn encode(value: &impl Serialize) -> Message {
+    Message::new(value, Bytes::new()).expect("every message encodes")
+}
+
+fn samples() -> Vec<Vec<u8>> {
+    let member = Member { host: "a".into(), address: "a:7400".into(), roles: Roles { meta: true, osd: true } };
+    let map = founding_map(&member, Code::new(1, 0), &[(OsdId(0), DeviceId(1), false)], 1).expect("a valid founder");
+    let join = Join { token: TokenId(1), hash: [1; 32], key: [2; 32], member, osds: 2 };
+    let heartbeat = Heartbeat { osds: vec![OsdReport::default()], ..Heartbeat::default() };
+    let messages = [
+        encode(&Request { known: map.version, call: Call::Manager(manager::Request::Join(join)) }),
+        encode(&Request { known: map.version, call: Call::Heartbeat(heartbeat) }),
+        encode(&Response { leads: None, map: Some(map.into()), reply: Ok(Reply::Done) }),
+    ];
+    messages.map(|message| message.head.to_vec()).into()
+}
+
+fn body(bytes: &[u8]) {
+    let message = Message { head: Bytes::copy_from_slice(bytes), body: Bytes::new() };
+    if let Ok(request) = message.value::<Request>() {
+        let encoded = encode(&request);
+        assert_eq!(encode(&encoded.value::<Request>().expect("an encoded request decodes")), encoded);
+    }
+    if let Ok(Response { map: Some(map), .. }) = message.value()
+        && map.validate().is_ok()
+    {
+        assert_eq!(ClusterStatus::without_leader(&map, &Default::default()).osds.len(), osd_locations(&map).len());
+        assert!(find_node(&map, "a").ok().is_none_or(|id| map.nodes.contains_key(&id)));
+    }
+}

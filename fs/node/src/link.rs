@@ -1,0 +1,185 @@
+//! A process's view of the cluster: the newest map that it has seen, and the leader.
+//!
+//! The link watches the leader with a long poll, and probes every metadata node while it knows no leader. Each response carries a newer
+//! map if there is one, so maps also spread without a leader.
+
+use crate::wire::{Call, NODE_REMOVED, Reply, Request, Response, TOKEN_REVOKED, WATCH_WAIT};
+use bytes::Bytes;
+use futures::stream::{FuturesUnordered, StreamExt};
+use holdfast_meta_manager::{Error, MapObserver, Result};
+use holdfast_objstore_base::told::Told;
+use holdfast_objstore_proto::cluster::{ClusterMap, Term};
+use holdfast_objstore_rpc::{self as rpc, Channel, Message, Network, Service, Target};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
+const SEARCH_EVERY: Duration = Duration::from_millis(200);
+/// The other nodes are still probed this often, in case the known leader belongs to a group from before a recovery.
+const RECHECK_EVERY: Duration = Duration::from_secs(10);
+/// How long a request waits for a leader.
+pub(crate) const LEADER_WAIT: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Default)]
+pub(crate) struct Leading {
+    /// The highest term that any node has claimed.
+    pub term: Term,
+    /// That leader's address, while it answers.
+    pub address: Option<String>,
+}
+
+pub(crate) struct Link {
+    network: Arc<dyn Network>,
+    seeds: Vec<String>,
+    observer: MapObserver,
+    channels: Mutex<BTreeMap<Target, Arc<dyn Channel>>>,
+    /// Keeps the observer's calls in order.
+    adopting: Mutex<()>,
+    pub map: Told<Arc<ClusterMap>>,
+    pub leader: Told<Leading>,
+    /// The last error from each seed.
+    pub seed_errors: Told<BTreeMap<String, rpc::Error>>,
+    pub expelled: Told<Option<&'static str>>,
+}
+
+impl Link {
+    pub fn new(network: Arc<dyn Network>, seeds: Vec<String>, map: Arc<ClusterMap>, observer: MapObserver) -> Link {
+        observer(map.clone());
+        Link {
+            network,
+            seeds,
+            observer,
+            channels: Mutex::default(),
+            adopting: Mutex::default(),
+            map: Told::new(map),
+            leader: Told::default(),
+            seed_errors: Told::default(),
+            expelled: Told::default(),
+        }
+    }
+
+    /// Takes `map` if it is newer. The observer sees it before anyone else does.
+    pub fn adopt(&self, map: Arc<ClusterMap>) {
+        let _adopting = self.adopting.lock();
+        if map.version > self.map.get().version && map.validate().is_ok() {
+            (self.observer)(map.clone());
+            let in_use = |address: &String| self.seeds.contains(address) || map.nodes.values().any(|node| node.address == *address);
+            self.channels.lock().retain(|target, _| in_use(&target.address) && !target.node.is_some_and(|id| map.is_removed(id)));
+            self.map.tell(|current| *current = map);
+        }
+    }
+
+    /// Follows the map and the leader until dropped.
+    pub async fn follow(&self) {
+        let (mut probes, mut probing) = (FuturesUnordered::new(), BTreeSet::new());
+        let (mut search_at, mut recheck_at) = (Instant::now(), Instant::now());
+        let mut leader_heard = Instant::now();
+        loop {
+            let (leader, now) = (self.leader.get().address, Instant::now());
+            let mut due: Vec<String> = leader.iter().cloned().collect();
+            if now >= search_at {
+                search_at = now + SEARCH_EVERY;
+                // A late watch starts the search, long before it times out.
+                if leader.is_none() || now >= recheck_at || now > leader_heard + WATCH_WAIT + SEARCH_EVERY {
+                    recheck_at = now + RECHECK_EVERY;
+                    due.extend(self.map.get().nodes.values().filter(|node| node.roles.meta).map(|node| node.address.clone()));
+                    due.extend_from_slice(&self.seeds);
+                }
+            }
+            for address in due.into_iter().filter(|address| probing.insert(address.clone())) {
+                let call = if leader.as_ref() == Some(&address) { Call::Watch } else { Call::Probe };
+                probes.push(self.probe(address, call));
+            }
+            tokio::select! {
+                biased;
+                Some(address) = probes.next() => {
+                    probing.remove(&address);
+                    if self.leader.get().address == Some(address) {
+                        leader_heard = Instant::now();
+                    }
+                }
+                () = sleep_until(search_at) => {}
+            }
+        }
+    }
+
+    async fn probe(&self, address: String, call: Call) -> String {
+        if let Err(e) = self.call(Target { address: address.clone(), node: None }, call, PROBE_TIMEOUT).await {
+            self.note_leadership(&address, None);
+            if self.seeds.contains(&address) {
+                self.seed_errors.tell(|errors| errors.insert(address.clone(), e));
+            }
+        }
+        address
+    }
+
+    fn note_leadership(&self, address: &str, leads: Option<Term>) {
+        self.leader.tell(|known| match leads {
+            Some(term) if term > known.term || (term == known.term && known.address.is_none()) => {
+                *known = Leading { term, address: Some(address.into()) };
+            }
+            None if known.address.as_deref() == Some(address) => known.address = None,
+            _ => {}
+        });
+    }
+
+    /// Makes one attempt.
+    pub async fn call(&self, target: Target, call: Call, timeout: Duration) -> Result<Result<Reply>, rpc::Error> {
+        let open = || self.network.channel(target.clone(), Service::Cluster);
+        let channel = self.channels.lock().entry(target.clone()).or_insert_with(open).clone();
+        let request = Message::new(&Request { known: self.map.get().version, call }, Bytes::new())?;
+        let response = channel.call(request, timeout).await;
+        if let Err(rpc::Error::Refused(why)) = &response
+            && let Some(reason) = [NODE_REMOVED, TOKEN_REVOKED].into_iter().find(|reason| why.contains(reason))
+        {
+            self.expelled.tell(|expelled| *expelled = Some(reason));
+        }
+        let Response { leads, map, reply } = response?.value()?;
+        if let Some(map) = map {
+            self.adopt(map);
+        }
+        self.note_leadership(&target.address, leads);
+        Ok(reply)
+    }
+
+    /// Calls the leader, and follows it through elections. `timeout` limits each attempt.
+    pub async fn call_leader(&self, call: Call, timeout: Duration) -> Result<Reply> {
+        let deadline = Instant::now() + LEADER_WAIT;
+        loop {
+            if let Some(reason) = self.expelled.get() {
+                return Err(Error::Refused(reason.into()));
+            }
+            let known = self.leader.until(|leader| Some((leader.term, leader.address.clone()?)));
+            let Ok((term, address)) = timeout_at(deadline, known).await else {
+                return Err(Error::Unavailable("the cluster has no leader; holdfast status shows which voters are reachable".into()));
+            };
+            let attempt = tokio::select! {
+                biased;
+                attempt = self.call(Target { address, node: None }, call.clone(), timeout) => attempt,
+                () = self.leader.until(|leader| (leader.term > term).then_some(())) => Err(rpc::Error::OutcomeUnknown("the leader changed".into())),
+            };
+            let error = match attempt {
+                Ok(Err(Error::NotLeader)) => Error::NotLeader,
+                Ok(reply) => return reply,
+                Err(e @ rpc::Error::Refused(_)) => return Err(from_rpc(e)),
+                Err(e @ rpc::Error::OutcomeUnknown(_)) if matches!(call, Call::Admin { .. }) => return Err(from_rpc(e)),
+                Err(e) => from_rpc(e),
+            };
+            if Instant::now() >= deadline {
+                return Err(error);
+            }
+            sleep(SEARCH_EVERY).await;
+        }
+    }
+}
+
+pub(crate) fn from_rpc(e: rpc::Error) -> Error {
+    match e {
+        rpc::Error::Refused(why) => Error::Refused(why),
+        rpc::Error::Unreachable(why) => Error::Unavailable(why),
+        rpc::Error::OutcomeUnknown(why) => Error::Unavailable(format!("{why}; the request may still take effect")),
+    }
+}

@@ -1,0 +1,47 @@
+//! What a node needs from the machine that it runs on. The daemon and the simulator implement it.
+
+use crate::Background;
+use bytes::Bytes;
+use holdfast_meta_manager::OsdReport;
+use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_proto::cluster::ClusterMap;
+use holdfast_objstore_proto::shard::{OsdSpace, ShardService};
+use holdfast_objstore_repair::ScrubStore;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+pub trait Machine: Send + Sync + 'static {
+    /// Every local OSD, including those out of service. Called for each heartbeat, so it must not block.
+    fn osds(&self) -> Vec<LocalOsd>;
+    /// Stores the map durably for the next startup. Calls never overlap.
+    fn store_map(&self, map: Arc<ClusterMap>) -> BoxFuture<'_, Result<(), String>>;
+    /// Runs a request that a node sent with [`Node::forward`](crate::Node::forward). Called on the control runtime.
+    fn admin(&self, request: Bytes) -> BoxFuture<'_, Result<Bytes, String>>;
+    /// The number of disk failures that this node's metadata survives while it is the only voter.
+    fn metadata_disk_tolerance(&self) -> u32;
+    fn scrubs(&self) -> Arc<dyn ScrubStore>;
+    /// Set while recovered metadata awaits the operator's confirmation.
+    fn unconfirmed(&self) -> Arc<AtomicBool>;
+    /// Called on the data runtime at the start of each term that this node leads.
+    fn on_lead(&self, _background: &Background) {}
+}
+
+#[derive(Clone)]
+pub struct LocalOsd {
+    pub service: Arc<dyn ShardService>,
+    pub path: String,
+    /// The OSD has failed for good, so its shards are rebuilt at once.
+    pub lost: bool,
+    pub allocated_bytes: u64,
+    /// A fault of an OSD that still serves.
+    pub damage: Option<String>,
+}
+
+impl LocalOsd {
+    pub(crate) fn report(self) -> OsdReport {
+        let LocalOsd { service, path, lost, allocated_bytes, damage } = self;
+        let failure = service.failure();
+        let space = if failure.is_none() { service.space() } else { OsdSpace::default() };
+        OsdReport { id: service.osd(), device: service.device(), path, space, allocated_bytes, failure, lost, damage }
+    }
+}

@@ -1,0 +1,226 @@
+//! A member of a networked cluster, with any combination of roles.
+//!
+//! A node serves its OSDs and its metadata replica, reports to the leader and stores each new map. It is also a [`Client`], for its own
+//! mount and gateway. Heartbeats and the map use the control runtime, so a slow disk never makes the node look dead.
+
+mod admin;
+mod leader;
+mod serve;
+
+pub use admin::To;
+pub use leader::Leader;
+
+use crate::wire::{Call, NODE_REMOVED};
+use crate::{Client, ClientDeps, LocalOsd, Machine};
+use holdfast_meta_manager::{Config, Error, Heartbeat, Request, Result};
+use holdfast_meta_server::Replica;
+use holdfast_objstore_base::budget::Budget;
+use holdfast_objstore_base::clock::Clock;
+use holdfast_objstore_base::told::Told;
+use holdfast_objstore_client::remote::ShardServer;
+use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, NodeId, NodeState, Secrets};
+use holdfast_objstore_proto::shard::ShardService;
+use holdfast_objstore_rpc::{Network, Service};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
+const STORE_RETRY: Duration = Duration::from_secs(5);
+
+pub struct NodeDeps {
+    pub id: NodeId,
+    /// The advertised address.
+    pub address: String,
+    /// The stored map, the founding map, or the map that a join returned.
+    pub map: ClusterMap,
+    /// Addresses to try besides those in the map.
+    pub seeds: Vec<String>,
+    /// The founder's secrets. They are imported only if the metadata has no map.
+    pub secrets: Option<Secrets>,
+    pub replica: Option<Arc<Replica>>,
+    pub machine: Arc<dyn Machine>,
+    pub network: Arc<dyn Network>,
+    pub clock: Arc<dyn Clock>,
+    pub budget: Budget,
+    pub objects: holdfast_objstore_client::Config,
+    /// A runtime that never waits for a disk.
+    pub control: Handle,
+    pub config: Config,
+    /// Random for each start of the process.
+    pub seed: u64,
+}
+
+pub struct Node {
+    id: NodeId,
+    address: String,
+    founding: Option<Secrets>,
+    replica: Option<Arc<Replica>>,
+    machine: Arc<dyn Machine>,
+    config: Config,
+    client_deps: ClientDeps,
+    client: Arc<Client>,
+    data: Handle,
+    /// The local OSDs as of the last heartbeat.
+    served: Arc<Mutex<Vec<Arc<dyn ShardService>>>>,
+    heartbeats: AtomicU64,
+    stored: Told<MapVersion>,
+    leader: Mutex<Option<Arc<Leader>>>,
+    stopping: Told<bool>,
+    tasks: Mutex<Vec<JoinHandle<()>>>,
+}
+
+impl Node {
+    /// Starts serving without waiting for other nodes. Shards and background work use the calling runtime.
+    pub fn start(deps: NodeDeps) -> Arc<Node> {
+        let NodeDeps { id, address, map, mut seeds, secrets, replica, machine, network, clock, budget, objects, control, config, seed } =
+            deps;
+        let served = Arc::new(Mutex::new(machine.osds().into_iter().map(|osd| osd.service).collect::<Vec<_>>()));
+        let osds = served.clone();
+        network.serve(Service::Shard, ShardServer::new(move || osds.lock().clone()));
+        if let Some(replica) = &replica {
+            replica.serve(&*network);
+            // The map may still have this node's former address.
+            seeds.push(address.clone());
+        }
+        let client_deps = ClientDeps { seeds, network: network.clone(), clock, budget, objects, seed };
+        let node = Arc::new(Node {
+            id,
+            address,
+            founding: secrets,
+            replica,
+            machine,
+            config,
+            client: Client::start(client_deps.clone(), map, &control),
+            client_deps,
+            data: Handle::current(),
+            served,
+            heartbeats: AtomicU64::new(0),
+            stored: Told::default(),
+            leader: Mutex::default(),
+            stopping: Told::default(),
+            tasks: Mutex::default(),
+        });
+        let leading = tokio::spawn(node.clone().lead());
+        let _control = control.enter();
+        network.serve(Service::Cluster, Arc::new(serve::Server(Arc::downgrade(&node))));
+        *node.tasks.lock() = vec![leading, control.spawn(node.clone().participate())];
+        node
+    }
+
+    pub fn id(&self) -> NodeId {
+        self.id
+    }
+
+    pub fn client(&self) -> &Arc<Client> {
+        &self.client
+    }
+
+    /// The background work and the manager, while this node leads.
+    pub fn leader(&self) -> Option<Arc<Leader>> {
+        self.leader.lock().clone().filter(|leader| !leader.background.service.is_deposed())
+    }
+
+    /// Waits, without a limit, until a stored map has this node up with its OSDs. Fails if the cluster refuses the node.
+    pub async fn ready(&self) -> Result<()> {
+        let reported = async {
+            loop {
+                match self.report().await {
+                    Err(e @ (Error::NotLeader | Error::Unavailable(_))) => tracing::warn!("waiting for the cluster: {e}"),
+                    done => return done,
+                }
+                sleep(self.config.heartbeat_every).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            reason = self.client.expelled() => return Err(Error::Refused(reason)),
+            done = reported => done?,
+        }
+        let version = self.client.map().version;
+        self.stored.until(|stored| (*stored >= version).then_some(())).await;
+        self.client.osds.ready().await;
+        Ok(())
+    }
+
+    /// Whether a leader answers and counts this node as up.
+    pub fn is_ready(&self) -> bool {
+        self.client.has_leader() && self.client.map().nodes.get(&self.id).is_some_and(|node| node.state == NodeState::Up)
+    }
+
+    /// Reports the local OSDs now, and returns once the map reflects them.
+    pub async fn report(&self) -> Result<()> {
+        self.ask(Request::Report(self.heartbeat())).await.map(drop)
+    }
+
+    /// Stops the background work and closes the replica. The caller closes its sessions before, and the OSDs afterwards.
+    pub async fn stop(&self) -> Result<()> {
+        self.stopping.tell(|stopping| *stopping = true);
+        let tasks = std::mem::take(&mut *self.tasks.lock());
+        futures::future::join_all(tasks).await;
+        self.client.stop();
+        match &self.replica {
+            Some(replica) => replica.shutdown().await.map_err(|e| Error::Unavailable(format!("closing the metadata: {e}"))),
+            None => Ok(()),
+        }
+    }
+
+    async fn stopped(&self) {
+        self.stopping.until(|stopping| stopping.then_some(())).await;
+    }
+
+    fn heartbeat(&self) -> Heartbeat {
+        // The lock gives a later list of OSDs a higher sequence number.
+        let mut served = self.served.lock();
+        let (osds, sequence) = (self.machine.osds(), self.heartbeats.fetch_add(1, Ordering::Relaxed));
+        *served = osds.iter().map(|osd| osd.service.clone()).collect();
+        drop(served);
+        Heartbeat {
+            process: self.client_deps.seed,
+            sequence,
+            address: self.address.clone(),
+            osds: osds.into_iter().map(LocalOsd::report).collect(),
+            replica_failure: self.replica.as_ref().map_or_else(|| Some("the node runs without it".into()), |replica| replica.failure()),
+        }
+    }
+
+    async fn participate(self: Arc<Self>) {
+        tokio::select! {
+            biased;
+            () = self.stopped() => {}
+            () = self.send_heartbeats() => {}
+            () = self.store_maps() => {}
+        }
+    }
+
+    async fn send_heartbeats(&self) {
+        loop {
+            let sent = self.client.link.call_leader(Call::Heartbeat(self.heartbeat()), HEARTBEAT_TIMEOUT);
+            // The next heartbeat replaces a failed one.
+            let _ = futures::join!(timeout(HEARTBEAT_TIMEOUT, sent), sleep(self.config.heartbeat_every));
+        }
+    }
+
+    async fn store_maps(&self) {
+        let link = &self.client.link;
+        loop {
+            let stored = self.stored.get();
+            let map = link.map.until(|map| (map.version > stored).then(|| map.clone())).await;
+            let result = self.machine.store_map(map.clone()).await;
+            if map.is_removed(self.id) {
+                link.expelled.tell(|expelled| *expelled = Some(NODE_REMOVED));
+            }
+            match result {
+                Ok(()) => self.stored.tell(|stored| *stored = map.version),
+                Err(why) => {
+                    tracing::warn!("cannot store the cluster map: {why}");
+                    sleep(STORE_RETRY).await;
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! Administration from any node. Requests go to the leader, or to a named node.
+
+use super::Node;
+use crate::link::from_rpc;
+use crate::wire::{Call, Reply};
+use bytes::Bytes;
+use holdfast_meta_manager::{Admission, Answer, Change, ClusterStatus, Error, Join, OsdReport, Request, Result};
+use holdfast_objstore_proto::OsdId;
+use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, Secret, Secrets, TokenId, TokenKind};
+use holdfast_objstore_rpc::Target;
+use std::sync::Arc;
+use std::time::Duration;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// For requests that may read all metadata. The transport detects a dead peer much sooner.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(3600);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+const REPORTS_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum To {
+    Leader,
+    Node(NodeId),
+}
+
+fn unexpected<T>() -> Result<T> {
+    Err(Error::Unavailable("a node sent a reply of the wrong type".into()))
+}
+
+impl Node {
+    /// Runs `Machine::admin` on a node. The request is not resent once it may have run.
+    pub async fn forward(&self, to: To, request: Bytes) -> Result<Bytes> {
+        let call = Call::Admin { leader_only: to == To::Leader, request };
+        let reply = match to {
+            To::Leader => self.client.link.call_leader(call, SCAN_TIMEOUT).await?,
+            To::Node(id) => self.call_node(id, call, SCAN_TIMEOUT).await?,
+        };
+        if let Reply::Admin(reply) = reply { Ok(reply) } else { unexpected() }
+    }
+
+    /// The leader's status, or what this node can find out without a leader.
+    pub async fn status(&self) -> ClusterStatus {
+        if let Ok(Ok(Answer::Status(status))) = tokio::time::timeout(STATUS_TIMEOUT, self.ask(Request::Status)).await {
+            return *status;
+        }
+        let asked: Vec<_> = self.client.map().nodes.keys().map(|id| self.reports_of(*id)).collect();
+        let reports = futures::future::join_all(asked).await.into_iter().flatten().collect();
+        ClusterStatus::without_leader(&self.client.map(), &reports)
+    }
+
+    /// The leader's map.
+    pub async fn current_map(&self) -> Result<Arc<ClusterMap>> {
+        self.report().await.map(|()| self.client.map())
+    }
+
+    pub async fn secrets(&self) -> Result<Secrets> {
+        if let Answer::Secrets(secrets) = self.ask(Request::Secrets).await? { Ok(secrets) } else { unexpected() }
+    }
+
+    /// Admits another node. The caller then issues its certificate.
+    pub async fn join(&self, join: Join) -> Result<Admission> {
+        if let Answer::Admitted(admission) = self.ask(Request::Join(join)).await? { Ok(admission) } else { unexpected() }
+    }
+
+    pub async fn check_client_token(&self, token: TokenId, hash: [u8; 32]) -> Result<()> {
+        self.ask(Request::CheckClientToken { token, hash: Secret(hash.into()) }).await.map(drop)
+    }
+
+    /// Registers the hash of a new token's secret. Only node tokens use `lifetime`.
+    pub async fn create_token(&self, kind: TokenKind, name: String, lifetime: Duration, hash: [u8; 32]) -> Result<TokenId> {
+        let request = Request::CreateToken { kind, name, lifetime, hash: Secret(hash.into()) };
+        if let Answer::Token(id) = self.ask(request).await? { Ok(id) } else { unexpected() }
+    }
+
+    /// An id for a new local OSD. The OSD enters service once [`Machine::osds`](crate::Machine::osds) lists it.
+    pub async fn reserve_osd(&self) -> Result<OsdId> {
+        // An earlier reservation is handed out again unless the leader knows that it is in use.
+        self.report().await?;
+        if let Answer::Osd(id) = self.ask(Request::ReserveOsd).await? { Ok(id) } else { unexpected() }
+    }
+
+    /// Returns a sentence for the operator.
+    pub async fn change(&self, change: Change) -> Result<String> {
+        if let Answer::Changed(sentence) = self.ask(Request::Change(change)).await? { Ok(sentence) } else { unexpected() }
+    }
+
+    pub(super) async fn ask(&self, request: Request) -> Result<Answer> {
+        let timeout = if matches!(request, Request::Change(_)) { SCAN_TIMEOUT } else { REQUEST_TIMEOUT };
+        if let Reply::Manager(answer) = self.client.link.call_leader(Call::Manager(request), timeout).await? {
+            Ok(answer)
+        } else {
+            unexpected()
+        }
+    }
+
+    async fn reports_of(&self, id: NodeId) -> Option<(NodeId, Vec<OsdReport>)> {
+        if let Ok(Reply::Reports(reports)) = self.call_node(id, Call::Reports, REPORTS_TIMEOUT).await { Some((id, reports)) } else { None }
+    }
+
+    async fn call_node(&self, id: NodeId, call: Call, timeout: Duration) -> Result<Reply> {
+        let address = match self.client.map().nodes.get(&id) {
+            _ if id == self.id => self.address.clone(),
+            Some(node) => node.address.clone(),
+            None => return Err(Error::Refused(format!("there is no {id}"))),
+        };
+        self.client.link.call(Target { address, node: Some(id) }, call, timeout).await.map_err(from_rpc)?
+    }
+}

@@ -1,0 +1,112 @@
+//! Starts the manager and the background work for each term that this node leads.
+//!
+//! Each term has its own object client. Its requests carry the term, so OSDs refuse the work of a deposed leader.
+
+use super::Node;
+use super::serve::expulsion;
+use crate::client::osd_locations;
+use crate::{Background, BackgroundDeps, Store};
+use holdfast_meta_manager::{self as manager, Error, Manager, MapStore, Result};
+use holdfast_meta_server::{Replica, Service};
+use holdfast_objstore_base::exec;
+use holdfast_objstore_client::remote::{RemoteCluster, Role};
+use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion};
+use std::sync::Arc;
+use std::time::Duration;
+
+pub struct Leader {
+    pub background: Background,
+    pub manager: Manager,
+}
+
+impl Node {
+    pub(super) async fn lead(self: Arc<Self>) {
+        let Some(replica) = &self.replica else { return };
+        loop {
+            let service = tokio::select! {
+                biased;
+                () = self.stopped() => None,
+                service = replica.next_leader() => service,
+            };
+            let Some(service) = service else { return };
+            let deps = &self.client_deps;
+            let osds = RemoteCluster::new(deps.network.clone(), Role::Leader(service.term()), deps.budget.clone(), deps.objects.clone());
+            tokio::select! {
+                biased;
+                () = self.stopped() => {}
+                () = service.deposed() => {}
+                () = exec::background(self.run_term(replica, &service, &osds)) => {}
+            }
+            let leader = self.leader.lock().take();
+            if let Some(leader) = leader {
+                leader.background.stop().await;
+            }
+            osds.close();
+        }
+    }
+
+    /// Runs until dropped.
+    async fn run_term(&self, replica: &Replica, service: &Arc<Service>, osds: &Arc<RemoteCluster>) {
+        let leader = loop {
+            match self.assemble(replica, service, osds).await {
+                Ok(leader) => break Arc::new(leader),
+                Err(Error::NotLeader) => tokio::time::sleep(Duration::from_millis(50)).await,
+                Err(e) => {
+                    tracing::error!("cannot manage the cluster: {e}");
+                    tokio::time::sleep(Duration::from_secs(5)).await;
+                }
+            }
+        };
+        *self.leader.lock() = Some(leader.clone());
+        tracing::info!("this node leads the cluster in term {}", service.term().number);
+        // The manager answers at once. Only repair waits to learn which hosts are alive.
+        let repair = async {
+            osds.ready().await;
+            self.machine.on_lead(&leader.background);
+            leader.background.start();
+        };
+        futures::join!(leader.manager.run(), repair, self.evict_expelled(service));
+    }
+
+    async fn assemble(&self, replica: &Replica, service: &Arc<Service>, osds: &Arc<RemoteCluster>) -> Result<Leader> {
+        let (link, located) = (self.client.link.clone(), osds.clone());
+        let observer = Arc::new(move |map: Arc<ClusterMap>| {
+            located.set_layout(osd_locations(&map));
+            link.adopt(map);
+        });
+        let maps = MapStore::open(service.clone(), replica.log().clone(), &self.client.map(), self.founding.as_ref(), observer).await?;
+        let (clock, unconfirmed, listed, machine) =
+            (self.client_deps.clock.clone(), self.machine.unconfirmed(), osds.clone(), self.machine.clone());
+        let deps = BackgroundDeps {
+            service: service.clone(),
+            code: maps.map().code,
+            clock: clock.clone(),
+            scrubs: self.machine.scrubs(),
+            unconfirmed: unconfirmed.clone(),
+            osds: Arc::new(move || listed.services()),
+        };
+        let background = Background::with_config(&Store::around(osds.objects()), deps, holdfast_objstore_repair::Config::networked());
+        osds.attach_repair(&background.repair.sink());
+        // Status must not report an idle repair before its first walk.
+        background.repair.look_at_all();
+        let deps = manager::Deps {
+            objects: osds.objects(),
+            repair: background.repair.clone(),
+            clock,
+            unconfirmed,
+            sole_tolerance: Box::new(move || machine.metadata_disk_tolerance()),
+            config: self.config.clone(),
+        };
+        Ok(Leader { background, manager: Manager::new(maps, deps) })
+    }
+
+    /// Ends the sessions of removed nodes and revoked tokens.
+    async fn evict_expelled(&self, service: &Service) {
+        let mut seen = MapVersion::default();
+        loop {
+            let map = self.client.link.map.until(|map| (map.version > seen).then(|| map.clone())).await;
+            seen = map.version;
+            service.evict_owners(|peer| expulsion(&map, peer).is_some()).await;
+        }
+    }
+}

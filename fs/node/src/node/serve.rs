@@ -1,0 +1,74 @@
+//! The server side of `Service::Cluster`, and the check of every peer against the map.
+
+use super::Node;
+use crate::LocalOsd;
+use crate::wire::{Call, NODE_REMOVED, Reply, Request, Response, TOKEN_REVOKED, WATCH_WAIT};
+use bytes::Bytes;
+use holdfast_meta_manager::{Error, Result};
+use holdfast_objstore_base::{BoxFuture, exec};
+use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion};
+use holdfast_objstore_rpc::{self as rpc, Access, Authorizer, Handler, Message, Peer};
+use std::sync::{Arc, Weak};
+
+/// Why the map excludes the peer. A peer that is newer than the map is admitted, because its certificate proves that a leader did so.
+pub(super) fn expulsion(map: &ClusterMap, peer: Peer) -> Option<&'static str> {
+    match peer {
+        Peer::Node(id) => map.is_removed(id).then_some(NODE_REMOVED),
+        Peer::Client(token) => map.is_revoked(token).then_some(TOKEN_REVOKED),
+    }
+}
+
+pub(super) struct Server(pub Weak<Node>);
+
+impl Handler for Server {
+    fn handle(&self, peer: Peer, request: Message) -> BoxFuture<'_, Result<Message, rpc::Error>> {
+        Box::pin(async move {
+            let node = self.0.upgrade().filter(|node| !node.stopping.get());
+            let node = node.ok_or_else(|| rpc::Error::Unreachable("the node is shutting down".into()))?;
+            let Request { known, call } = request.value().map_err(|e| rpc::Error::Refused(e.to_string()))?;
+            let reply = node.reply(peer, known, call).await;
+            let leads = node.leader().map(|leader| leader.background.service.term());
+            let map = Some(node.client.map()).filter(|map| map.version > known);
+            Message::new(&Response { leads, map, reply }, Bytes::new())
+        })
+    }
+}
+
+impl Node {
+    /// The transport must apply this to every request.
+    pub fn authorizer(&self) -> Authorizer {
+        let link = Arc::downgrade(&self.client.link);
+        Arc::new(move |peer, _| match link.upgrade() {
+            Some(link) => expulsion(&link.map.get(), peer).map_or(Access::Allowed, |why| Access::Denied(why.into())),
+            None => Access::Unknown,
+        })
+    }
+
+    async fn reply(&self, peer: Peer, known: MapVersion, call: Call) -> Result<Reply> {
+        let leader = self.leader().ok_or(Error::NotLeader);
+        match (call, peer) {
+            (Call::Probe, _) => Ok(Reply::Done),
+            (Call::Watch, _) => {
+                let service = leader?.background.service.clone();
+                tokio::select! {
+                    biased;
+                    () = self.client.link.map.until(|map| (map.version > known).then_some(())) => {}
+                    () = service.deposed() => {}
+                    () = tokio::time::sleep(WATCH_WAIT) => {}
+                }
+                Ok(Reply::Done)
+            }
+            (_, Peer::Client(_)) => Err(Error::Refused("a client token cannot administer the cluster".into())),
+            (Call::Reports, _) => Ok(Reply::Reports(self.machine.osds().into_iter().map(LocalOsd::report).collect())),
+            (Call::Heartbeat(heartbeat), Peer::Node(from)) => leader?.manager.heartbeat(from, heartbeat).map(|()| Reply::Done),
+            (Call::Manager(request), Peer::Node(from)) => {
+                let leader = leader?;
+                // The manager reads the metadata database, which can block.
+                let answer = self.data.spawn(exec::background(async move { leader.manager.handle(from, request).await }));
+                answer.await.map_err(|e| Error::Unavailable(format!("the request was interrupted: {e}")))?.map(Reply::Manager)
+            }
+            (Call::Admin { leader_only: true, .. }, _) if leader.is_err() => Err(Error::NotLeader),
+            (Call::Admin { request, .. }, _) => self.machine.admin(request).await.map(Reply::Admin).map_err(Error::Refused),
+        }
+    }
+}

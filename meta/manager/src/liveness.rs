@@ -1,0 +1,99 @@
+//! Failure detection: turns heartbeats, and their absence, into node states and OSD health.
+//!
+//! Silence is counted in the manager's ticks, so a stall of the leader itself marks nobody down. A new leader starts every count at zero.
+
+use crate::members::is_replaced;
+use crate::protocol::{Heartbeat, OsdReport};
+use holdfast_objstore_proto::OsdId;
+use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, NodeState, OsdHealth, OsdState};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+pub(crate) struct Liveness {
+    down_after: Duration,
+    nodes: BTreeMap<NodeId, Contact>,
+    /// How long each unavailable OSD has been so.
+    outages: BTreeMap<OsdId, Duration>,
+}
+
+#[derive(Default)]
+struct Contact {
+    last: Option<Heartbeat>,
+    count: u64,
+    silence: Duration,
+}
+
+impl Liveness {
+    pub fn new(down_after: Duration) -> Liveness {
+        Liveness { down_after, nodes: BTreeMap::new(), outages: BTreeMap::new() }
+    }
+
+    pub fn record(&mut self, node: NodeId, heartbeat: Heartbeat) {
+        let contact = self.nodes.entry(node).or_default();
+        if contact.last.as_ref().is_none_or(|last| last.process != heartbeat.process || last.sequence < heartbeat.sequence) {
+            *contact = Contact { last: Some(heartbeat), count: contact.count + 1, silence: Duration::ZERO };
+        }
+    }
+
+    pub fn advance(&mut self, map: &ClusterMap, elapsed: Duration) {
+        self.nodes.retain(|id, _| !map.is_removed(*id));
+        for id in map.nodes.keys() {
+            self.nodes.entry(*id).or_default().silence += elapsed;
+        }
+        let unavailable = map.osds.iter().filter(|(_, osd)| osd.health != OsdHealth::Up && osd.state != OsdState::Reserved);
+        self.outages = unavailable.map(|(id, _)| (*id, self.outages.get(id).copied().unwrap_or_default() + elapsed)).collect();
+    }
+
+    /// The number of heartbeats from the node in this term.
+    pub fn heartbeats(&self, node: NodeId) -> u64 {
+        self.nodes.get(&node).map_or(0, |contact| contact.count)
+    }
+
+    pub fn silence(&self, node: NodeId) -> Duration {
+        self.nodes.get(&node).map_or(Duration::ZERO, |contact| contact.silence)
+    }
+
+    pub fn is_silent(&self, node: NodeId) -> bool {
+        self.silence(node) >= self.down_after
+    }
+
+    /// The node's last heartbeat, unless it has fallen silent.
+    pub fn current(&self, node: NodeId) -> Option<&Heartbeat> {
+        self.nodes.get(&node)?.last.as_ref().filter(|_| !self.is_silent(node))
+    }
+
+    /// The last report of an OSD, however old.
+    pub fn report(&self, node: NodeId, osd: OsdId) -> Option<&OsdReport> {
+        self.nodes.get(&node)?.last.as_ref()?.osds.iter().find(|report| report.id == osd)
+    }
+
+    pub fn apply(&self, map: &mut ClusterMap) {
+        for (id, node) in &mut map.nodes {
+            if let Some(heartbeat) = self.current(*id) {
+                node.state = NodeState::Up;
+                node.address.clone_from(&heartbeat.address);
+            } else if self.is_silent(*id) && node.state == NodeState::Up {
+                node.state = NodeState::Down;
+            }
+        }
+        let replaced: BTreeSet<NodeId> = map.nodes.keys().copied().filter(|id| is_replaced(map, *id)).collect();
+        let rebuild_after = Duration::from_millis(map.rebuild_after_ms);
+        for (id, osd) in &mut map.osds {
+            let heard = self.current(osd.node).is_some();
+            let report = self.report(osd.node, *id).filter(|_| heard);
+            if osd.state == OsdState::Reserved && report.is_some() {
+                osd.state = OsdState::In;
+            }
+            if osd.state == OsdState::Reserved || !(heard || self.is_silent(osd.node)) {
+                continue;
+            }
+            let overdue = self.outages.get(id).is_some_and(|outage| *outage >= rebuild_after);
+            match report {
+                Some(report) if report.failure.is_none() => (osd.health, osd.device) = (OsdHealth::Up, report.device),
+                _ if overdue || replaced.contains(&osd.node) || report.is_some_and(|report| report.lost) => osd.health = OsdHealth::Out,
+                _ if osd.health == OsdHealth::Up => osd.health = OsdHealth::Down,
+                _ => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! The manager of one term: its periodic work and its answers to requests.
+
+use crate::census::Census;
+use crate::liveness::Liveness;
+use crate::protocol::{Admission, Answer, Change, Error, Heartbeat, Join, Request, Result};
+use crate::{MapStore, members, tokens, voters};
+use holdfast_objstore_base::clock::Clock;
+use holdfast_objstore_client::Upkeep;
+use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, NodeState, OsdHealth, TokenKind};
+use holdfast_objstore_repair::Repair;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+pub(crate) const TICK: Duration = Duration::from_millis(250);
+
+#[derive(Debug, Clone)]
+pub struct Config {
+    pub heartbeat_every: Duration,
+    /// A node is down after this long without a heartbeat. Clients avoid its OSDs sooner, by their own probes.
+    pub down_after: Duration,
+}
+
+impl Default for Config {
+    fn default() -> Config {
+        Config { heartbeat_every: Duration::from_millis(500), down_after: Duration::from_secs(5) }
+    }
+}
+
+pub struct Deps {
+    pub objects: Arc<dyn Upkeep>,
+    pub repair: Arc<Repair>,
+    pub clock: Arc<dyn Clock>,
+    /// Set while recovered metadata awaits the operator's confirmation.
+    pub unconfirmed: Arc<AtomicBool>,
+    /// The number of disk failures that this node's metadata survives while it is the only voter.
+    pub sole_tolerance: Box<dyn Fn() -> u32 + Send + Sync>,
+    pub config: Config,
+}
+
+pub struct Manager {
+    pub(crate) store: MapStore,
+    pub(crate) deps: Deps,
+    pub(crate) liveness: Mutex<Liveness>,
+    pub(crate) census: Mutex<Option<Arc<Census>>>,
+    /// Held from the safety check of a removal to its commit, so that two removals never rely on each other's OSDs.
+    pub(crate) removing: tokio::sync::Mutex<()>,
+}
+
+impl Manager {
+    pub fn new(store: MapStore, deps: Deps) -> Manager {
+        let liveness = Mutex::new(Liveness::new(deps.config.down_after));
+        Manager { store, deps, liveness, census: Mutex::default(), removing: tokio::sync::Mutex::default() }
+    }
+
+    /// Does the periodic work. Drop the future when the term ends.
+    pub async fn run(&self) {
+        let detect = || {
+            self.liveness.lock().advance(&self.store.map(), TICK);
+            self.sync()
+        };
+        futures::join!(
+            repeat("failure detection", detect),
+            repeat("the choice of voters", || self.adjust_voters()),
+            repeat("the redundancy check", || self.refresh_census()),
+            repeat("node removal", || self.continue_removals()),
+        );
+    }
+
+    /// Records a heartbeat. It touches only memory.
+    pub fn heartbeat(&self, from: NodeId, heartbeat: Heartbeat) -> Result<()> {
+        members::check_address(&heartbeat.address)?;
+        self.liveness.lock().record(from, heartbeat);
+        Ok(())
+    }
+
+    /// Answers a node's request, at the latest when the term ends. Not cancel-safe.
+    pub async fn handle(&self, from: NodeId, request: Request) -> Result<Answer> {
+        tokio::select! {
+            biased;
+            answer = self.answer(from, request) => answer,
+            () = self.store.service.deposed() => Err(Error::NotLeader),
+        }
+    }
+
+    async fn answer(&self, from: NodeId, request: Request) -> Result<Answer> {
+        let store = &self.store;
+        match request {
+            Request::Report(heartbeat) => {
+                self.heartbeat(from, heartbeat)?;
+                self.sync().await.map(|()| Answer::Done)
+            }
+            Request::Status => store.confirm().await.map(|()| Answer::Status(Box::new(self.status()))),
+            Request::Secrets => store.update(|_, secrets| Ok(Answer::Secrets(secrets.clone()))).await,
+            Request::Join(join) => self.join(&join).await.map(Answer::Admitted),
+            Request::CheckClientToken { token, hash } => {
+                store.update(|map, secrets| tokens::verify(map, secrets, token, &hash.0, TokenKind::Client).map(|_| Answer::Done)).await
+            }
+            Request::CreateToken { kind, name, lifetime, hash } => {
+                let token = tokens::entry(kind, name, lifetime, self.deps.clock.wall_ns());
+                store.update(|map, secrets| tokens::create(map, secrets, token, hash)).await.map(Answer::Token)
+            }
+            Request::ReserveOsd => store.update(|map, _| members::reserve_osd(map, from)).await.map(Answer::Osd),
+            Request::Change(change) => self.change(change).await.map(Answer::Changed),
+        }
+    }
+
+    async fn change(&self, change: Change) -> Result<String> {
+        match change {
+            Change::RevokeToken(id) => self.store.update(|map, secrets| tokens::revoke(map, secrets, id)).await,
+            Change::SetCode(code) => {
+                let set = self.store.update(|map, _| {
+                    code.carried_by(map.osds.values().filter(|osd| !osd.is_leaving()).count()).map_err(Error::Refused)?;
+                    map.code = code;
+                    Ok(format!("new buckets use the code {code}; existing buckets keep theirs"))
+                });
+                set.await
+            }
+            Change::SetRebuildAfter(delay) => {
+                let set = self.store.update(|map, _| {
+                    map.rebuild_after_ms = u64::try_from(delay.as_millis()).unwrap_or(u64::MAX);
+                    Ok(format!("an OSD's shards are rebuilt elsewhere once it has been down for {} s", delay.as_secs_f64()))
+                });
+                set.await
+            }
+            Change::SetS3Keys(keys) => {
+                let set = self.store.update(|_, secrets| {
+                    secrets.s3_keys = keys;
+                    Ok("the S3 keys are replaced on every gateway".to_string())
+                });
+                set.await
+            }
+            Change::SetVoters(count) => self.set_voters(count).await,
+            Change::DrainOsd(id, true) => self.drain_osd(id).await,
+            Change::DrainOsd(id, false) => self.cancel_drain(id).await,
+            Change::RemoveOsd(id) => self.remove_osd(id).await,
+            Change::ReleaseOsd(id) => self.release_osd(id).await,
+            Change::RemoveNode(id) => self.remove_node(id).await,
+        }
+    }
+
+    async fn join(&self, join: &Join) -> Result<Admission> {
+        let now_ns = self.deps.clock.wall_ns();
+        self.store.update(|map, secrets| tokens::verify_join(map, secrets, join, now_ns)).await?;
+        // A wiped host can return before its old node is marked down.
+        for (id, node) in &self.store.map().nodes {
+            if node.address == join.member.address && node.state == NodeState::Up {
+                self.is_alive(*id).await?;
+            }
+        }
+        let admit = self.store.update(|map, secrets| {
+            tokens::verify_join(map, secrets, join, now_ns)?;
+            members::admit(map, join)
+        });
+        let node = admit.await?;
+        let map = ClusterMap::clone(&self.store.map());
+        Ok(Admission { node, osds: map.osds_of(node), map })
+    }
+
+    /// Waits until the node proves to be running or is marked down.
+    pub(crate) async fn is_alive(&self, node: NodeId) -> Result<bool> {
+        // One heartbeat may have been in flight when the node died.
+        let proof = self.liveness.lock().heartbeats(node) + 2;
+        loop {
+            let alive = self.liveness.lock().heartbeats(node) >= proof;
+            let silent = self.liveness.lock().is_silent(node);
+            if alive || silent || !self.store.map().nodes.contains_key(&node) {
+                return self.sync().await.map(|()| alive);
+            }
+            tokio::time::sleep(TICK).await;
+        }
+    }
+
+    /// Brings the map in line with the heartbeats and the Raft membership.
+    async fn sync(&self) -> Result<()> {
+        let sync = self.store.update(|map, _| {
+            self.liveness.lock().apply(map);
+            let voters = voters::voters_of(&self.store.log.members());
+            map.nodes.iter_mut().for_each(|(id, node)| node.voter = voters.contains(id));
+            log_transitions(&self.store.map(), map);
+            Ok(())
+        });
+        sync.await
+    }
+}
+
+async fn repeat<F: Future<Output = Result<()>>>(what: &str, step: impl Fn() -> F) {
+    loop {
+        if let Err(e) = step().await {
+            tracing::debug!("{what} is postponed: {e}");
+        }
+        tokio::time::sleep(TICK).await;
+    }
+}
+
+fn log_transitions(old: &ClusterMap, new: &ClusterMap) {
+    for (id, node) in new.nodes.iter().filter(|(id, node)| old.nodes.get(id).is_some_and(|old| old.state != node.state)) {
+        match node.state {
+            NodeState::Down => tracing::warn!("{} is down", members::label(*id, node)),
+            NodeState::Up | NodeState::Joining => tracing::info!("{} is up", members::label(*id, node)),
+        }
+    }
+    for (id, osd) in &new.osds {
+        if osd.health == OsdHealth::Out && old.osds.get(id).is_some_and(|old| old.health != OsdHealth::Out) {
+            tracing::warn!("{id} is out: its shards are rebuilt on other OSDs");
+        }
+    }
+}

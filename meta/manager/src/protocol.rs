@@ -1,0 +1,156 @@
+//! What nodes ask of the manager. These types cross the network in postcard encoding, so variants are only appended.
+
+use crate::ClusterStatus;
+use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, Roles, Secret, Secrets, TokenId, TokenKind};
+use holdfast_objstore_proto::meta::MetaError;
+use holdfast_objstore_proto::shard::OsdSpace;
+use holdfast_objstore_proto::{Code, DeviceId, OsdId};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+pub enum Error {
+    /// Repeat the request at the next leader.
+    #[error("the cluster's leader changed; try again")]
+    NotLeader,
+    /// The request may succeed later.
+    #[error("{0}")]
+    Unavailable(String),
+    #[error("{0}")]
+    Refused(String),
+}
+
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+pub(crate) fn refused<T>(why: impl Into<String>) -> Result<T> {
+    Err(Error::Refused(why.into()))
+}
+
+impl From<MetaError> for Error {
+    fn from(e: MetaError) -> Error {
+        match e {
+            MetaError::NotLeader | MetaError::OutcomeUnknown(_) => Error::NotLeader,
+            MetaError::Invalid(why) => Error::Refused(why),
+            other => Error::Unavailable(other.to_string()),
+        }
+    }
+}
+
+impl From<holdfast_meta_log::Error> for Error {
+    fn from(e: holdfast_meta_log::Error) -> Error {
+        use holdfast_meta_log::Error::{NotLeader, OutcomeUnknown, Unconfirmed};
+        match e {
+            NotLeader { .. } | OutcomeUnknown | Unconfirmed => Error::NotLeader,
+            other => Error::Unavailable(other.to_string()),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum Request {
+    /// Answers `Done` once the map reflects this heartbeat.
+    Report(Heartbeat),
+    Status,
+    Secrets,
+    /// Answers `Admitted`.
+    Join(Join),
+    /// Answers `Done` if the token is a valid client token.
+    CheckClientToken {
+        token: TokenId,
+        hash: Secret,
+    },
+    /// Answers `Token`. Only node tokens use `lifetime`.
+    CreateToken {
+        kind: TokenKind,
+        name: String,
+        lifetime: Duration,
+        hash: Secret,
+    },
+    /// Answers `Osd` with an id for a new OSD of the sender.
+    ReserveOsd,
+    /// Answers `Changed`.
+    Change(Change),
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum Answer {
+    Done,
+    Status(Box<ClusterStatus>),
+    Secrets(Secrets),
+    Admitted(Admission),
+    Token(TokenId),
+    Osd(OsdId),
+    /// A sentence for the operator.
+    Changed(String),
+}
+
+/// An operator's command.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Change {
+    RevokeToken(TokenId),
+    SetCode(Code),
+    SetRebuildAfter(Duration),
+    SetS3Keys(Secret),
+    /// Waits until the cluster has this many voters.
+    SetVoters(u8),
+    /// Starts a drain, or cancels it with `false`.
+    DrainOsd(OsdId, bool),
+    /// Removes an OSD that no stripe refers to.
+    RemoveOsd(OsdId),
+    /// Checks that an OSD can be erased without losing data.
+    ReleaseOsd(OsdId),
+    /// Starts a removal, which is complete when the node has left the map. A live node is drained first.
+    RemoveNode(NodeId),
+}
+
+/// How a node describes itself.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Member {
+    pub host: String,
+    pub address: String,
+    pub roles: Roles,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Join {
+    pub token: TokenId,
+    /// The hash of the token's secret.
+    pub hash: [u8; 32],
+    /// The hash of the joiner's public key. The joiner stores its key first, so a request after a crash gets the same answer.
+    pub key: [u8; 32],
+    pub member: Member,
+    pub osds: u16,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Admission {
+    pub node: NodeId,
+    pub osds: Vec<OsdId>,
+    pub map: ClusterMap,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Heartbeat {
+    /// Identifies the process. `sequence` orders the heartbeats of one process.
+    pub process: u64,
+    pub sequence: u64,
+    pub address: String,
+    pub osds: Vec<OsdReport>,
+    /// Why the node has no working metadata replica.
+    pub replica_failure: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct OsdReport {
+    pub id: OsdId,
+    pub device: DeviceId,
+    pub path: String,
+    pub space: OsdSpace,
+    pub allocated_bytes: u64,
+    /// Why the OSD is out of service.
+    pub failure: Option<String>,
+    /// The failure is permanent.
+    pub lost: bool,
+    /// A fault of an OSD that still serves.
+    pub damage: Option<String>,
+}

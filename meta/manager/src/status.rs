@@ -1,0 +1,307 @@
+//! The cluster's status: nodes, OSDs, health and fault tolerance.
+
+use crate::census::{Availability, Census};
+use crate::manager::Manager;
+use crate::members::{is_replaced, label};
+use crate::protocol::OsdReport;
+use holdfast_objstore_client::{Site, tolerance};
+use holdfast_objstore_proto::cluster::{ClusterMap, HostId, NodeId, NodeState, OsdEntry, OsdHealth, OsdState};
+use holdfast_objstore_proto::{Code, DeviceId, OsdId};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::sync::atomic::Ordering;
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ClusterStatus {
+    /// `ok`, `degraded` or `failed`.
+    pub health: String,
+    pub reasons: Vec<String>,
+    pub epoch: u64,
+    pub code: String,
+    pub leader: Option<NodeId>,
+    pub nodes: Vec<NodeStatus>,
+    pub osds: Vec<OsdStatus>,
+    pub tolerance: Tolerances,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct NodeStatus {
+    pub id: NodeId,
+    pub host: String,
+    pub address: String,
+    pub roles: Vec<String>,
+    pub voter: bool,
+    pub leader: bool,
+    /// `joining`, `up`, `draining` or `down`.
+    pub state: String,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct OsdStatus {
+    pub id: String,
+    pub node: NodeId,
+    pub host: String,
+    pub path: String,
+    /// `up`, `damaged`, `draining`, `drained`, `down`, `out`, `failed`, `lost` or `unknown`.
+    pub state: String,
+    pub why: Option<String>,
+    pub used: u64,
+    pub live: u64,
+    pub free: u64,
+    pub total: u64,
+    pub debt: u64,
+    pub allocated: u64,
+    pub domain: u64,
+    pub corrupt_met: u64,
+    pub missing_met: u64,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tolerances {
+    pub data: Tolerance,
+    pub metadata: Tolerance,
+}
+
+/// How many more hosts, or else disks, may fail in the worst case.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tolerance {
+    pub hosts: u32,
+    pub disks: u32,
+}
+
+impl Tolerance {
+    /// The tolerance of a stripe or a Raft group that needs `needed` of the parts at `sites`.
+    pub(crate) fn of(sites: &[(HostId, DeviceId)], needed: usize) -> Tolerance {
+        fn survived<D: Ord>(mut domains: Vec<D>, needed: usize) -> u32 {
+            domains.sort_unstable();
+            let mut sizes: Vec<usize> = domains.chunk_by(|a, b| a == b).map(<[D]>::len).collect();
+            sizes.sort_unstable();
+            let (mut left, mut failures) = (domains.len(), 0);
+            while let Some(largest) = sizes.pop().filter(|largest| left - largest >= needed) {
+                left -= largest;
+                failures += 1;
+            }
+            failures
+        }
+        Tolerance { hosts: survived(sites.iter().map(|site| site.0).collect(), needed), disks: survived(sites.to_vec(), needed) }
+    }
+
+    pub(crate) fn weakest(self, other: Tolerance) -> Tolerance {
+        Tolerance { hosts: self.hosts.min(other.hosts), disks: self.disks.min(other.disks) }
+    }
+}
+
+impl Availability {
+    fn writable(&self) -> Vec<Site> {
+        self.serving.iter().filter(|(id, _)| !self.leaving.contains(id)).map(|(_, &(host, device))| Site { host, device }).collect()
+    }
+
+    /// The tolerance of new stripes in the weakest of `codes`.
+    pub(crate) fn tolerance(&self, codes: &BTreeSet<Code>) -> Tolerance {
+        let sites = self.writable();
+        let of_code = |code: &Code| {
+            let survived = tolerance(*code, &sites);
+            Tolerance { hosts: survived.hosts as u32, disks: survived.disks as u32 }
+        };
+        codes.iter().map(of_code).reduce(Tolerance::weakest).unwrap_or_default()
+    }
+}
+
+pub(crate) fn list<T: Display>(items: impl IntoIterator<Item = T>) -> String {
+    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+impl ClusterStatus {
+    /// The status from one node's last map. `reports` holds the OSD reports of the nodes that answered it.
+    pub fn without_leader(map: &ClusterMap, reports: &BTreeMap<NodeId, Vec<OsdReport>>) -> ClusterStatus {
+        let mut map = map.clone();
+        for (id, node) in map.nodes.iter_mut().filter(|(_, node)| node.state != NodeState::Joining) {
+            node.state = if reports.contains_key(id) { NodeState::Up } else { NodeState::Down };
+        }
+        let mut status = ClusterStatus::of_nodes(&map, None);
+        for (id, osd) in map.osds.iter().filter(|(_, osd)| osd.state != OsdState::Reserved) {
+            let report = reports.get(&osd.node).and_then(|reports| reports.iter().find(|report| report.id == *id));
+            status.osds.push(OsdStatus::new(&map, *id, osd, report));
+        }
+        let voters = status.nodes.iter().filter(|node| node.voter);
+        let (all, up) = (voters.clone().count(), voters.filter(|node| node.state != "down").count());
+        let advice = match up > all / 2 {
+            true => "an election may be in progress",
+            false => "start the others, or run holdfast cluster recover if they are lost for good",
+        };
+        status.fail(format!("no leader answers: {up} of {all} voters are reachable, and {} are needed; {advice}", all / 2 + 1));
+        status
+    }
+
+    fn of_nodes(map: &ClusterMap, leader: Option<NodeId>) -> ClusterStatus {
+        let mut status = ClusterStatus {
+            health: "ok".into(),
+            reasons: Vec::new(),
+            epoch: map.version.epoch,
+            code: map.code.to_string(),
+            leader,
+            nodes: Vec::new(),
+            osds: Vec::new(),
+            tolerance: Tolerances::default(),
+        };
+        for (&id, node) in &map.nodes {
+            let state = match node.state {
+                NodeState::Joining => "joining",
+                NodeState::Up if node.leaving => "draining",
+                NodeState::Up => "up",
+                NodeState::Down => "down",
+            };
+            // A replaced node or a stopped gateway costs no redundancy by itself.
+            if node.state == NodeState::Down && (node.voter || (node.roles.osd && !is_replaced(map, id))) {
+                status.degrade(format!("{} is down", label(id, node)));
+            }
+            let roles = [("meta", node.roles.meta), ("osd", node.roles.osd), ("gateway", !node.roles.meta && !node.roles.osd)];
+            status.nodes.push(NodeStatus {
+                id,
+                host: node.host.clone(),
+                address: node.address.clone(),
+                roles: roles.iter().filter(|role| role.1).map(|role| role.0.into()).collect(),
+                voter: node.voter,
+                leader: leader == Some(id),
+                state: state.into(),
+            });
+        }
+        status
+    }
+
+    fn degrade(&mut self, reason: String) {
+        if self.health == "ok" {
+            self.health = "degraded".into();
+        }
+        self.reasons.push(reason);
+    }
+
+    fn fail(&mut self, reason: String) {
+        self.health = "failed".into();
+        self.reasons.insert(0, reason);
+    }
+}
+
+impl OsdStatus {
+    fn new(map: &ClusterMap, id: OsdId, osd: &OsdEntry, report: Option<&OsdReport>) -> OsdStatus {
+        let node = map.nodes.get(&osd.node);
+        let node_down = node.is_none_or(|node| node.state == NodeState::Down);
+        let (state, why) = match report {
+            _ if node_down && osd.health == OsdHealth::Out => ("out", Some("its node is down, and its shards are rebuilt elsewhere")),
+            _ if node_down => ("down", Some("its node is down")),
+            None => ("unknown", Some("its node has not reported it")),
+            Some(OsdReport { failure: Some(why), lost, .. }) => (if *lost { "failed" } else { "lost" }, Some(why.as_str())),
+            Some(_) if osd.state != OsdState::In => ("draining", Some("its shards are being moved to the others")),
+            Some(OsdReport { damage: Some(what), .. }) => ("damaged", Some(what.as_str())),
+            Some(_) => ("up", None),
+        };
+        let serving = report.filter(|report| !node_down && report.failure.is_none());
+        let (space, allocated) = serving.map(|report| (report.space, report.allocated_bytes)).unwrap_or_default();
+        OsdStatus {
+            id: id.to_string(),
+            node: osd.node,
+            host: node.map(|node| node.host.clone()).unwrap_or_default(),
+            path: report.map(|report| report.path.clone()).unwrap_or_default(),
+            state: state.into(),
+            why: why.map(String::from),
+            used: space.used,
+            live: space.live,
+            free: space.free,
+            total: space.total,
+            debt: space.debt,
+            allocated,
+            domain: osd.device.0,
+            corrupt_met: 0,
+            missing_met: 0,
+        }
+    }
+}
+
+impl Manager {
+    pub fn status(&self) -> ClusterStatus {
+        let map = self.store.map();
+        let osds = self.availability(&map);
+        let census = self.census_for(&osds);
+        let mut status = ClusterStatus::of_nodes(&map, Some(NodeId(self.store.service.term().leader)));
+        self.describe_osds(&mut status, &map, &osds, census.as_deref());
+        self.describe_data(&mut status, &map, &osds, census.as_deref());
+        self.describe_metadata(&mut status, &map);
+        status
+    }
+
+    /// The default code, and the code of every bucket that is not empty.
+    pub(crate) fn codes_in_use(&self, map: &ClusterMap) -> BTreeSet<Code> {
+        self.store.service.status().buckets.iter().filter(|(_, used)| *used).map(|(bucket, _)| bucket.code).chain([map.code]).collect()
+    }
+
+    fn describe_osds(&self, status: &mut ClusterStatus, map: &ClusterMap, osds: &Availability, census: Option<&Census>) {
+        for (id, osd) in map.osds.iter().filter(|(_, osd)| osd.state != OsdState::Reserved) {
+            let mut shown = OsdStatus::new(map, *id, osd, self.liveness.lock().report(osd.node, *id));
+            let harm = self.deps.repair.harm(*id);
+            (shown.corrupt_met, shown.missing_met) = (harm.corrupt, harm.missing);
+            match shown.state.as_str() {
+                "draining" if census.is_some_and(|census| !census.referenced.contains(id)) => {
+                    (shown.state, shown.why) = ("drained".into(), Some("no stripe needs it: it may be removed".into()));
+                }
+                "up" if !osds.serving.contains_key(id) => {
+                    (shown.state, shown.why) = ("down".into(), Some("it does not answer the leader".into()));
+                    status.degrade(format!("{id} on {} does not answer the leader", shown.host));
+                }
+                "failed" | "lost" | "unknown" => {
+                    status.degrade(format!("{id} on {}: {}", shown.host, shown.why.as_deref().unwrap_or_default()))
+                }
+                _ => {}
+            }
+            status.osds.push(shown);
+        }
+    }
+
+    fn describe_data(&self, status: &mut ClusterStatus, map: &ClusterMap, osds: &Availability, census: Option<&Census>) {
+        let (codes, writable, repair) = (self.codes_in_use(map), osds.writable().len(), self.deps.repair.progress());
+        for code in codes.iter().filter(|code| code.n() > writable) {
+            status.degrade(format!("the code {code} needs {} OSDs, and {writable} accept writes", code.n()));
+        }
+        if census.is_none() || repair.state == "walking" {
+            status.degrade("the redundancy of the stored data is being checked".into());
+        }
+        if repair.queued > 0 {
+            status.degrade(format!("{} stripes are being repaired", repair.queued));
+        }
+        if repair.waiting > 0 {
+            status.degrade(format!("{} stripes wait for an OSD that can take their shards", repair.waiting));
+        }
+        let unreadable = census.map_or(0, |census| census.unreadable).max(repair.lost as u64);
+        if unreadable > 0 {
+            status.fail(format!("{unreadable} stripes have too few available shards to be read"));
+        }
+        // Until the census is complete, nothing is promised.
+        if let Some(census) = census {
+            if census.degraded > 0 {
+                status.degrade(format!("{} stripes lack a shard", census.degraded));
+            }
+            let new = osds.tolerance(&codes);
+            status.tolerance.data = census.tolerance.map_or(new, |stored| stored.weakest(new));
+        }
+    }
+
+    fn describe_metadata(&self, status: &mut ClusterStatus, map: &ClusterMap) {
+        let mut working = Vec::new();
+        for (id, node) in map.nodes.iter().filter(|(_, node)| node.roles.meta && node.state == NodeState::Up) {
+            match self.liveness.lock().current(*id).and_then(|heartbeat| heartbeat.replica_failure.as_ref()) {
+                Some(why) => status.degrade(format!("the metadata of {} has stopped: {why}", label(*id, node))),
+                // Voters on one host may share a disk.
+                None if node.voter => working.push((node.host_id, DeviceId(0))),
+                None => {}
+            }
+        }
+        status.tolerance.metadata = match map.nodes.values().filter(|node| node.voter).count() {
+            0 | 1 => Tolerance { hosts: 0, disks: (self.deps.sole_tolerance)() },
+            voters => Tolerance::of(&working, voters / 2 + 1),
+        };
+        if self.deps.unconfirmed.load(Ordering::Acquire) {
+            let note = "the metadata was recovered: unreferenced data is kept and no voter is added until `holdfast admin meta confirm`";
+            status.reasons.push(note.into());
+        }
+    }
+}

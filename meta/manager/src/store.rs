@@ -1,0 +1,107 @@
+//! The leader's copy of the cluster map, and the only code that commits a new one.
+
+use crate::protocol::{Error, Result, refused};
+use holdfast_meta_core::{cluster_map, cluster_secrets, incarnation};
+use holdfast_meta_log::SharedLog;
+use holdfast_meta_server::Service;
+use holdfast_objstore_proto::cluster::{ClusterMap, MapUpdate, MapVersion, Secrets};
+use holdfast_objstore_proto::meta::{Command, Reply};
+use parking_lot::Mutex;
+use std::sync::Arc;
+
+/// A recovery skips this many node, OSD and token ids, because lost commands may have assigned some.
+const IDS_SKIPPED: u32 = 256;
+
+/// Receives each committed map, in order.
+pub type MapObserver = Arc<dyn Fn(Arc<ClusterMap>) + Send + Sync>;
+
+pub struct MapStore {
+    pub(crate) service: Arc<Service>,
+    pub(crate) log: SharedLog,
+    map: Mutex<Arc<ClusterMap>>,
+    /// Locked for the whole of an update.
+    secrets: tokio::sync::Mutex<Secrets>,
+    observer: MapObserver,
+}
+
+impl MapStore {
+    /// Loads the map. `known` is the newest map that this node has seen. If the metadata has no map, `known` and `founding` are imported.
+    pub async fn open(
+        service: Arc<Service>,
+        log: SharedLog,
+        known: &ClusterMap,
+        founding: Option<&Secrets>,
+        observer: MapObserver,
+    ) -> Result<MapStore> {
+        log.confirm(service.term()).await?;
+        let (stored, secrets, incarnation) = service.read(|kv| Ok((cluster_map(kv)?, cluster_secrets(kv)?, incarnation(kv)?)))?;
+        if known.version.incarnation > incarnation {
+            return refused("this node's metadata predates a recovery of the cluster");
+        }
+        let Some(secrets) = secrets.or_else(|| founding.cloned()) else {
+            return refused("the metadata has no cluster map; restore this backup on the node that founded the cluster");
+        };
+        let map = match stored {
+            Some(map) if map.version.incarnation == incarnation => map,
+            stored => {
+                let previous = stored.as_ref().map(|map| map.version).unwrap_or_default();
+                let map = first_of_incarnation(stored, known, incarnation);
+                commit(&service, MapUpdate { previous, map: map.clone(), secrets: Some(secrets.clone()) }).await?;
+                map
+            }
+        };
+        let map = Arc::new(map);
+        observer(map.clone());
+        Ok(MapStore { service, log, map: Mutex::new(map), secrets: secrets.into(), observer })
+    }
+
+    pub fn map(&self) -> Arc<ClusterMap> {
+        self.map.lock().clone()
+    }
+
+    /// Waits until this node is known to lead, so that the next read of the metadata succeeds.
+    pub(crate) async fn confirm(&self) -> Result<()> {
+        Ok(self.log.confirm(self.service.term()).await?)
+    }
+
+    /// Runs `edit` on the current map and commits any change. If `edit` fails, nothing changes. Cancel it only when the term ends.
+    pub(crate) async fn update<T>(&self, edit: impl FnOnce(&mut ClusterMap, &mut Secrets) -> Result<T>) -> Result<T> {
+        let mut stored_secrets = self.secrets.lock().await;
+        self.confirm().await?;
+        let old = self.map();
+        let (mut map, mut secrets) = (ClusterMap::clone(&old), stored_secrets.clone());
+        let result = edit(&mut map, &mut secrets)?;
+        let new_secrets = (secrets != *stored_secrets).then(|| secrets.clone());
+        if map != *old || new_secrets.is_some() {
+            map.version.epoch += 1;
+            commit(&self.service, MapUpdate { previous: old.version, map: map.clone(), secrets: new_secrets }).await?;
+            let map = Arc::new(map);
+            (self.observer)(map.clone());
+            *self.map.lock() = map;
+            *stored_secrets = secrets;
+        }
+        Ok(result)
+    }
+}
+
+async fn commit(service: &Service, update: MapUpdate) -> Result<()> {
+    match service.propose(Command::UpdateMap(Box::new(update))).await? {
+        Reply::Swapped { swapped: true } => Ok(()),
+        other => Err(Error::Unavailable(format!("the cluster map was not updated: {other:?}"))),
+    }
+}
+
+/// The map of a new or recovered cluster. Restored metadata may be older than the node's own copy, which then keeps later joins,
+/// removals and revocations in force.
+pub(crate) fn first_of_incarnation(stored: Option<ClusterMap>, known: &ClusterMap, incarnation: u32) -> ClusterMap {
+    let mut map = stored.filter(|stored| stored.version >= known.version).unwrap_or_else(|| known.clone());
+    if map.version.epoch > 0 {
+        map.next_node += u64::from(IDS_SKIPPED);
+        map.next_osd += IDS_SKIPPED;
+        map.next_token += u64::from(IDS_SKIPPED);
+        // The recovered node is the only voter, and too few nodes may be left for an earlier choice of five.
+        map.voters_wanted = map.voters_wanted.map(|count| count.min(3));
+    }
+    map.version = MapVersion { incarnation, epoch: map.version.epoch + 1 };
+    map
+}

@@ -1,0 +1,169 @@
+//! The manager's decisions, without a runtime. `bench/sim` tests whole clusters.
+
+use crate::census::{Availability, Census};
+use crate::liveness::Liveness;
+use crate::{ClusterStatus, Heartbeat, Join, Member, OsdReport, Tolerance, find_node, founding_map, members, store, tokens, voters};
+use holdfast_objstore_proto::cluster::*;
+use holdfast_objstore_proto::{Code, DeviceId, OsdId, StripeId, StripeMeta};
+use std::time::Duration;
+
+fn join(host: &str, key: u8) -> Join {
+    let member = Member { host: host.into(), address: format!("{host}:7400"), roles: Roles { meta: true, osd: true } };
+    Join { token: TokenId(1), hash: [7; 32], key: [key; 32], member, osds: 1 }
+}
+
+struct Rig {
+    map: ClusterMap,
+    liveness: Liveness,
+    sequence: u64,
+}
+
+impl Rig {
+    /// Node 1 on host `a`, then one node on each of `hosts`. Node `n` has OSD `n - 1`.
+    fn new(hosts: &[&str]) -> Rig {
+        let mut map = founding_map(&join("a", 0).member, Code::new(1, 0), &[(OsdId(0), DeviceId(0), false)], 1).unwrap();
+        for (host, key) in hosts.iter().zip(1..) {
+            members::admit(&mut map, &join(host, key)).unwrap();
+        }
+        let mut rig = Rig { map, liveness: Liveness::new(Duration::from_secs(5)), sequence: 0 };
+        rig.pass(0, &[]);
+        rig
+    }
+
+    fn pass(&mut self, seconds: u64, silent: &[u64]) {
+        self.liveness.advance(&self.map, Duration::from_secs(seconds));
+        self.sequence += 1;
+        for (id, node) in self.map.nodes.iter().filter(|(id, _)| !silent.contains(&id.0)) {
+            let osds = self.map.osds_of(*id).into_iter().map(|id| OsdReport { id, ..OsdReport::default() }).collect();
+            self.liveness.record(*id, Heartbeat { sequence: self.sequence, address: node.address.clone(), osds, ..Heartbeat::default() });
+        }
+        self.liveness.apply(&mut self.map);
+    }
+
+    fn choose(&self, current: &[u64], sole_tolerance: u32) -> Vec<u64> {
+        let current = current.iter().copied().map(NodeId).collect();
+        voters::choose(&self.map, &self.liveness, &current, NodeId(1), sole_tolerance).iter().map(|id| id.0).collect()
+    }
+}
+
+#[test]
+fn a_repeated_join_gets_the_same_ids_and_an_abandoned_one_is_replaced() {
+    let mut map = Rig::new(&[]).map;
+    assert_eq!(members::admit(&mut map, &join("b", 1)), Ok(NodeId(2)));
+    let once = map.clone();
+    assert_eq!((members::admit(&mut map, &join("b", 1)), &map), (Ok(NodeId(2)), &once));
+    assert_eq!(members::admit(&mut map, &Join { osds: 2, ..join("b", 1) }), Ok(NodeId(3)));
+    assert_eq!(members::admit(&mut map, &join("b", 2)), Ok(NodeId(4)));
+    assert_eq!((map.nodes.len(), map.osds.keys().map(|id| id.0).collect()), (2, vec![0, 4]));
+    assert!(map.is_removed(NodeId(2)) && !map.is_removed(NodeId(5)));
+    for bad in [join("", 3), join("x\ny", 3), join("a", 3), Join { osds: u16::MAX, ..join("c", 3) }] {
+        assert!(members::admit(&mut map, &bad).is_err(), "{bad:?}");
+    }
+}
+
+#[test]
+fn a_wiped_host_takes_over_the_vote_and_its_name_finds_the_old_node() {
+    let mut rig = Rig::new(&["b", "c"]);
+    rig.pass(5, &[3]);
+    assert_eq!(members::admit(&mut rig.map, &join("c", 9)), Ok(NodeId(4)));
+    rig.pass(1, &[3]);
+    assert_eq!(rig.map.nodes[&NodeId(4)].host_id, rig.map.nodes[&NodeId(3)].host_id);
+    assert_eq!(rig.map.osds[&OsdId(2)].health, OsdHealth::Out);
+    assert_eq!(rig.choose(&[1, 2, 3], 0), [1, 2, 4]);
+    for (name, id) in [("c", 3), ("C", 3), ("c:7400", 3), ("4", 4), ("node.4", 4), (" b ", 2)] {
+        assert_eq!(find_node(&rig.map, name), Ok(NodeId(id)));
+    }
+    assert!(find_node(&rig.map, "d").is_err());
+}
+
+#[test]
+fn a_silent_osd_goes_down_then_out_and_returns() {
+    let mut rig = Rig::new(&["b"]);
+    for (seconds, health) in [(4, OsdHealth::Up), (1, OsdHealth::Down), (599, OsdHealth::Down), (1, OsdHealth::Out)] {
+        rig.pass(seconds, &[2]);
+        assert_eq!(rig.map.osds[&OsdId(1)].health, health);
+    }
+    let before = rig.map.clone();
+    rig.liveness.record(NodeId(2), Heartbeat { sequence: 1, ..Heartbeat::default() });
+    rig.pass(0, &[2]);
+    assert_eq!(rig.map, before, "a repeated heartbeat proves nothing");
+    rig.liveness = Liveness::new(Duration::from_secs(5));
+    rig.pass(1, &[1, 2]);
+    assert_eq!(rig.map, before, "a new leader keeps the last verdicts");
+    rig.pass(1, &[]);
+    assert_eq!(rig.map.osds[&OsdId(1)].health, OsdHealth::Up);
+}
+
+#[test]
+fn three_voters_need_three_hosts_and_must_not_lower_the_tolerance() {
+    assert_eq!(Rig::new(&["b"]).choose(&[1], 0), [1]);
+    assert_eq!(Rig::new(&["b", "B"]).choose(&[1], 0), [1]);
+    let mut rig = Rig::new(&["b", "B", "c", "d"]);
+    assert_eq!(rig.choose(&[1], 1), [1, 2, 4]);
+    assert_eq!(rig.choose(&[1], 2), [1]);
+    for (wanted, chosen) in [(3, vec![1, 2, 4]), (5, vec![1, 2, 3, 4, 5]), (1, vec![1])] {
+        rig.map.voters_wanted = Some(wanted);
+        assert_eq!((rig.choose(&[1], 2), rig.choose(&[1, 2, 4], 2)), (chosen.clone(), chosen));
+    }
+}
+
+#[test]
+fn a_vote_moves_after_a_long_absence_and_never_to_a_group_without_a_majority() {
+    let mut rig = Rig::new(&["b", "c", "d"]);
+    rig.pass(10, &[3]);
+    assert_eq!(rig.choose(&[1, 2, 3], 0), [1, 2, 3]);
+    rig.pass(600, &[3]);
+    assert_eq!(rig.choose(&[1, 2, 3], 0), [1, 2, 4]);
+    rig.pass(10, &[3, 4]);
+    rig.map.nodes.get_mut(&NodeId(2)).unwrap().leaving = true;
+    assert_eq!(rig.choose(&[1, 2, 3], 0), [1, 2, 3]);
+    rig.pass(1, &[]);
+    assert_eq!(rig.choose(&[1, 2, 3], 0), [1, 3, 4]);
+}
+
+#[test]
+fn tokens_expire_keep_their_kind_and_can_be_revoked() {
+    let (mut map, mut secrets) = (Rig::new(&[]).map, Secrets::default());
+    for (kind, hash, id) in [(TokenKind::Node, 7, 1), (TokenKind::Node, 7, 1), (TokenKind::Client, 8, 2)] {
+        let token = tokens::entry(kind, String::new(), Duration::from_nanos(100), 0);
+        assert_eq!(tokens::create(&mut map, &mut secrets, token, Secret(vec![hash; 32])), Ok(TokenId(id)));
+    }
+    members::admit(&mut map, &join("b", 1)).unwrap();
+    let verdict = |join: Join, now| tokens::verify_join(&map, &secrets, &join, now).map_err(|e| e.to_string());
+    assert_eq!((verdict(join("c", 2), 99), verdict(join("b", 1), 100)), (Ok(()), Ok(())));
+    assert!(verdict(join("c", 2), 100).unwrap_err().contains("expired"));
+    assert!(verdict(Join { hash: [8; 32], ..join("b", 1) }, 0).unwrap_err().contains("unknown"));
+    assert!(verdict(Join { token: TokenId(2), hash: [8; 32], ..join("c", 2) }, 0).unwrap_err().contains("cannot join"));
+    assert_eq!(tokens::verify(&map, &secrets, TokenId(2), &[8; 32], TokenKind::Client).unwrap().expires_ns, None);
+    assert_eq!([2, 2, 3].map(|id| tokens::revoke(&mut map, &mut secrets, TokenId(id)).is_ok()), [true, true, false]);
+    assert!(map.is_revoked(TokenId(2)) && tokens::verify(&map, &secrets, TokenId(2), &[8; 32], TokenKind::Client).is_err());
+}
+
+#[test]
+fn a_restored_backup_keeps_later_members_and_reuses_no_id() {
+    let at = |epoch, hosts: &[&str]| ClusterMap { version: MapVersion { incarnation: 1, epoch }, ..Rig::new(hosts).map };
+    let map = store::first_of_incarnation(Some(at(3, &[])), &at(9, &["b"]), 2);
+    assert!(map.nodes.len() == 2 && map.is_removed(NodeId(3)) && map.next_osd > 2 && map.version > at(1000, &[]).version);
+    assert_eq!(store::first_of_incarnation(None, &Rig::new(&[]).map, 1).next_node, 2);
+}
+
+#[test]
+fn the_weakest_stripe_sets_the_tolerance() {
+    let serving = (0..6).map(|id| (OsdId(id), (HostId(u32::from(id) / 2), DeviceId(u64::from(id) % 2)))).collect();
+    let mut census = Census::new(Availability { serving, ..Availability::default() });
+    for (last, suspects, hosts, disks, counts) in [(5, 0, 1, 2, (0, 0)), (9, 0, 0, 1, (1, 0)), (5, 0b111, 0, 0, (2, 1))] {
+        let osds = [0, 1, 2, 3, 4, last].into_iter().map(OsdId).collect();
+        census.count(&StripeMeta { code: Code::new(4, 2), osds, ..StripeMeta::bare(StripeId::default(), 1) }, suspects);
+        assert_eq!((census.tolerance, (census.degraded, census.unreadable)), (Some(Tolerance { hosts, disks }), counts));
+    }
+}
+
+#[test]
+fn status_without_a_leader_shows_which_nodes_answer() {
+    let mut map = Rig::new(&["b", "c"]).map;
+    map.nodes.values_mut().for_each(|node| node.voter = true);
+    let status = ClusterStatus::without_leader(&map, &[(NodeId(1), vec![OsdReport::default()])].into());
+    assert!(status.health == "failed" && status.reasons[0].contains("1 of 3 voters"), "{status:?}");
+    assert_eq!(status.nodes.iter().map(|node| &node.state).collect::<Vec<_>>(), ["up", "down", "down"]);
+    assert_eq!(status.osds.iter().map(|osd| &osd.state).collect::<Vec<_>>(), ["up", "down", "down"]);
+}

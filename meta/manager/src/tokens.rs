@@ -1,0 +1,69 @@
+//! Node tokens and client tokens. The cluster stores only the hash of a token's secret.
+
+use crate::protocol::{Result, refused};
+use holdfast_objstore_proto::cluster::{ClusterMap, NodeState, Secret, Secrets, TokenEntry, TokenId, TokenKind};
+use std::time::Duration;
+use subtle::ConstantTimeEq;
+
+/// These limits keep a map update far below the size limit of a command.
+const TOKENS_MAX: usize = 4096;
+const NAME_BYTES_MAX: usize = 128;
+/// An expired token stays this long, so that its user is told that it expired.
+const EXPIRED_KEPT_NS: u64 = 24 * 3600 * 1_000_000_000;
+
+pub(crate) fn entry(kind: TokenKind, name: String, lifetime: Duration, now_ns: u64) -> TokenEntry {
+    let end_ns = now_ns.saturating_add(u64::try_from(lifetime.as_nanos()).unwrap_or(u64::MAX));
+    TokenEntry { kind, name, created_ns: now_ns, expires_ns: (kind == TokenKind::Node).then_some(end_ns) }
+}
+
+pub(crate) fn create(map: &mut ClusterMap, secrets: &mut Secrets, token: TokenEntry, hash: Secret) -> Result<TokenId> {
+    if token.name.len() > NAME_BYTES_MAX || token.name.contains(char::is_control) {
+        return refused(format!("a token's name has at most {NAME_BYTES_MAX} bytes and no control characters"));
+    }
+    if hash.0.len() != 32 {
+        return refused("a token's hash has 32 bytes");
+    }
+    if let Some((id, _)) = secrets.token_hashes.iter().find(|(_, known)| **known == hash) {
+        return Ok(*id);
+    }
+    map.tokens.retain(|_, old| old.expires_ns.is_none_or(|end| end.saturating_add(EXPIRED_KEPT_NS) > token.created_ns));
+    secrets.token_hashes.retain(|id, _| map.tokens.contains_key(id));
+    if map.tokens.len() >= TOKENS_MAX {
+        return refused(format!("the cluster has {TOKENS_MAX} tokens already; revoke one first"));
+    }
+    let id = TokenId(map.next_token);
+    map.next_token += 1;
+    map.tokens.insert(id, token);
+    secrets.token_hashes.insert(id, hash);
+    Ok(id)
+}
+
+pub(crate) fn revoke(map: &mut ClusterMap, secrets: &mut Secrets, id: TokenId) -> Result<String> {
+    if !(1..map.next_token).contains(&id.0) {
+        return refused(format!("there is no token {}", id.0));
+    }
+    map.tokens.remove(&id);
+    secrets.token_hashes.remove(&id);
+    Ok(format!("token {} is revoked", id.0))
+}
+
+/// Checks a token's secret and kind.
+pub(crate) fn verify<'a>(map: &'a ClusterMap, secrets: &Secrets, id: TokenId, hash: &[u8], kind: TokenKind) -> Result<&'a TokenEntry> {
+    let genuine = secrets.token_hashes.get(&id).is_some_and(|known| known.0.ct_eq(hash).into());
+    match map.tokens.get(&id).filter(|_| genuine) {
+        None => refused("the token is unknown to this cluster or was revoked"),
+        Some(token) if token.kind == kind => Ok(token),
+        Some(_) if kind == TokenKind::Node => refused("a client token cannot join a node; create a node token with holdfast cluster token"),
+        Some(_) => refused("a node token cannot mount; create a client token with holdfast cluster token --client"),
+    }
+}
+
+/// An expired token still completes a join that began in time.
+pub(crate) fn verify_join(map: &ClusterMap, secrets: &Secrets, join: &crate::Join, now_ns: u64) -> Result<()> {
+    let token = verify(map, secrets, join.token, &join.hash, TokenKind::Node)?;
+    let begun = map.nodes.values().any(|node| node.join_key == join.key && node.state == NodeState::Joining);
+    if !begun && token.expires_ns.is_some_and(|end| end <= now_ns) {
+        return refused("the token has expired; create another with holdfast cluster token");
+    }
+    Ok(())
+}

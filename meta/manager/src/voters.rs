@@ -1,0 +1,131 @@
+//! Chooses the Raft voters, and moves the membership towards that choice one step at a time.
+
+use crate::liveness::Liveness;
+use crate::manager::{Manager, TICK};
+use crate::members::is_replaced;
+use crate::protocol::{Error, Result, refused};
+use holdfast_meta_log::{Member, MemberChange};
+use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, NodeState};
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+const AUTOMATIC_VOTERS: usize = 3;
+/// How long `cluster voters` waits. The change continues afterwards.
+const CHANGE_WAIT: Duration = Duration::from_secs(120);
+
+/// A node's claim to a vote, best first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    Leader,
+    Voter,
+    /// A voter that is expected back.
+    Absent,
+    Candidate,
+    /// A voter that keeps its vote only for lack of a candidate.
+    Failed,
+}
+
+/// The voters that the cluster should have. `sole_tolerance` is the number of disks that the leader's metadata survives on its own.
+pub(crate) fn choose(
+    map: &ClusterMap,
+    liveness: &Liveness,
+    voters: &BTreeSet<NodeId>,
+    leader: NodeId,
+    sole_tolerance: u32,
+) -> BTreeSet<NodeId> {
+    let works = |id: NodeId| liveness.current(id).is_some_and(|heartbeat| heartbeat.replica_failure.is_none());
+    let overdue = |id: NodeId| liveness.is_silent(id) && liveness.silence(id) >= Duration::from_millis(map.rebuild_after_ms);
+    let mut ranked = Vec::new();
+    for (&id, node) in map.nodes.iter().filter(|(_, node)| node.roles.meta && !node.leaving && node.state != NodeState::Joining) {
+        let rank = match (voters.contains(&id), works(id)) {
+            (true, _) if id == leader => Rank::Leader,
+            (true, true) => Rank::Voter,
+            (true, false) if liveness.current(id).is_some() || overdue(id) || is_replaced(map, id) => Rank::Failed,
+            (true, false) => Rank::Absent,
+            (false, true) => Rank::Candidate,
+            (false, false) => continue,
+        };
+        ranked.push((rank, id, node.host_id));
+    }
+    ranked.sort();
+    // Three voters survive the loss of one disk.
+    let automatic = if voters.len() == 1 && sole_tolerance > 1 { 1 } else { AUTOMATIC_VOTERS };
+    let wanted = map.voters_wanted.map_or(automatic, usize::from);
+    let mut hosts = BTreeSet::new();
+    let (mut chosen, others): (Vec<_>, Vec<_>) =
+        ranked.into_iter().partition(|(rank, _, host)| *rank != Rank::Failed && hosts.insert(*host));
+    // Only the operator's choice puts a new voter on a host that has one.
+    chosen.extend(others.into_iter().filter(|(rank, ..)| *rank != Rank::Candidate || map.voters_wanted.is_some()));
+    // Two voters stop when either fails, so a sole voter waits for two more.
+    chosen.truncate(if voters.len() == 1 && chosen.len() < AUTOMATIC_VOTERS { 1 } else { wanted });
+    let working = chosen.iter().filter(|(rank, ..)| !matches!(rank, Rank::Absent | Rank::Failed)).count();
+    if working > chosen.len() / 2 { chosen.into_iter().map(|(_, id, _)| id).collect() } else { voters.clone() }
+}
+
+/// The next change on the way from `members` to the voters `chosen`.
+pub(crate) fn next_step(map: &ClusterMap, members: &[Member], chosen: &BTreeSet<NodeId>) -> Option<MemberChange> {
+    let member = |id: &NodeId| members.iter().find(|member| member.node == *id);
+    for (id, node) in &map.nodes {
+        if member(id).map_or(chosen.contains(id), |member| member.address != node.address) {
+            return Some(MemberChange::Set { node: *id, address: node.address.clone() });
+        }
+    }
+    if let Some(unused) = members.iter().find(|member| !member.voter && !chosen.contains(&member.node)) {
+        return Some(MemberChange::Remove(unused.node));
+    }
+    let ready = chosen.iter().all(|id| member(id).is_some_and(|member| member.voter || member.caught_up));
+    (ready && voters_of(members) != *chosen).then(|| MemberChange::Voters(chosen.clone()))
+}
+
+pub(crate) fn voters_of(members: &[Member]) -> BTreeSet<NodeId> {
+    members.iter().filter(|member| member.voter).map(|member| member.node).collect()
+}
+
+impl Manager {
+    pub(crate) async fn adjust_voters(&self) -> Result<()> {
+        let (map, members, term) = (self.store.map(), self.store.log.members(), self.store.service.term());
+        let (voters, sole_tolerance) = (voters_of(&members), (self.deps.sole_tolerance)());
+        let chosen = choose(&map, &self.liveness.lock(), &voters, NodeId(term.leader), sole_tolerance);
+        match next_step(&map, &members, &chosen) {
+            // Only this node knows that the metadata is unconfirmed. Another leader would delete the unreferenced shards.
+            Some(MemberChange::Voters(_)) if self.deps.unconfirmed.load(Ordering::Acquire) => {}
+            Some(change) => {
+                self.store.log.change_members(term, change.clone()).await?;
+                if let MemberChange::Voters(voters) = change {
+                    tracing::info!("the metadata voters are now {}", crate::status::list(&voters));
+                }
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn set_voters(&self, count: u8) -> Result<String> {
+        if ![1, 3, 5].contains(&count) {
+            return refused("a cluster has 1, 3 or 5 voters");
+        }
+        if count > 1 && self.deps.unconfirmed.load(Ordering::Acquire) {
+            return refused("the recovered metadata is unconfirmed: run holdfast admin meta confirm first");
+        }
+        let set = self.store.update(|map, _| {
+            let able =
+                map.nodes.values().filter(|node| node.roles.meta && !node.leaving && (node.voter || node.state == NodeState::Up)).count();
+            if able < count.into() {
+                return refused(format!("{count} voters need {count} running nodes with the meta role, and the cluster has {able}"));
+            }
+            map.voters_wanted = Some(count);
+            Ok(())
+        });
+        set.await?;
+        let reached = async {
+            while self.store.map().nodes.values().filter(|node| node.voter).count() != usize::from(count) {
+                tokio::time::sleep(TICK).await;
+            }
+        };
+        match tokio::time::timeout(CHANGE_WAIT, reached).await {
+            Ok(()) => Ok(format!("the metadata has {count} {}", if count == 1 { "voter" } else { "voters" })),
+            Err(_) => Err(Error::Unavailable("the change of voters is still in progress; holdfast status shows the current voters".into())),
+        }
+    }
+}
