@@ -7,9 +7,9 @@ mod hung;
 mod mount;
 mod window;
 
-pub use audit::{audit, remove_all};
+pub use audit::{audit, look, remove_all};
 pub use filler::Filler;
-pub use gateway::Gateway;
+pub use gateway::{Backend, Gateway};
 pub use hung::Hung;
 pub use mount::Mount;
 

@@ -11,37 +11,31 @@ use crate::plan::{META_DEVICE, Plan};
 use crate::planted::{self, Bug};
 use crate::roots::Roots;
 use crate::trace::Trace;
-use crate::upkeep::{self, Reports, ServiceRanges};
+use crate::upkeep::{self, Forgetful};
 use bytes::Bytes;
+use holdfast_fs_node::{Background, BackgroundDeps, HOME, Packs, Store, ensure_home};
 use holdfast_fs_vfs::{NoKernel, Vfs};
 use holdfast_meta_client::{Meta, MetaService, NoEvents};
 use holdfast_meta_log::Blocking;
 use holdfast_meta_log::raft::{self, mirror};
 use holdfast_meta_server::image::{self, Lost};
-use holdfast_meta_server::{
-    Config as MetaConfig, Deps, PackStore, PackWrite, Room, Service, Snapshots, StateConfig, StripeReaper, superblock,
-};
-use holdfast_objstore_base::BoxFuture;
+use holdfast_meta_server::{Config as MetaConfig, Deps, Service, Snapshots, StateConfig, superblock};
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::disk::Disk;
-use holdfast_objstore_client::{Cluster, Config as ObjectsConfig, DownOsd, Objects, Returning, StripeWrite, Watched};
+use holdfast_objstore_client::{Cluster, Config as ObjectsConfig, DownOsd, Objects, Watched};
 use holdfast_objstore_osd::service::superblock::{FILE as SUPERBLOCK, LOG_DIR};
 use holdfast_objstore_osd::{Config as OsdConfig, FormatOptions, Inspect, Osd, inspect};
-use holdfast_objstore_proto::meta::{Command, Owner, Shape};
+use holdfast_objstore_proto::OsdId;
+use holdfast_objstore_proto::meta::Owner;
 use holdfast_objstore_proto::shard::ShardService;
-use holdfast_objstore_proto::{Code, OsdId, StripeId, StripeMeta};
-use holdfast_objstore_repair::{Begun, Reconciler, Repair, reconcile};
+use holdfast_objstore_repair::{Begun, Reconciler, Repair};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
-
-/// The bucket all clients use.
-pub const HOME: &[u8] = b"home";
 
 const CLUSTER: u128 = 0x51;
 
@@ -212,71 +206,6 @@ pub fn put_mark(devices: &Devices, device: usize) -> Result<(), String> {
     devices.write_small(&mark(device), &CLUSTER.to_be_bytes(), 0o644).map_err(|e| e.to_string())
 }
 
-/// What is about to be deleted, for writes that find the devices full.
-struct Retired(Weak<Service>);
-
-impl Returning for Retired {
-    fn pending(&self) -> u64 {
-        self.0.upgrade().map_or(0, |s| s.returning())
-    }
-    fn worn(&self) -> u64 {
-        self.0.upgrade().map_or(0, |s| s.worn_bytes())
-    }
-    fn rewritten(&self) -> u64 {
-        self.0.upgrade().map_or(0, |s| s.rewritten_bytes())
-    }
-    fn hurry(&self) {
-        if let Some(s) = self.0.upgrade() {
-            s.hurry_returning();
-        }
-    }
-}
-
-struct Reaper(Arc<dyn Objects>);
-
-impl StripeReaper for Reaper {
-    fn delete(&self, stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async move { self.0.delete(stripes).await.map_err(|e| e.to_string()) })
-    }
-}
-
-/// The packer's way to the object cluster.
-struct Packs(Arc<Cluster>);
-
-impl PackStore for Packs {
-    fn write(&self, w: PackWrite) -> BoxFuture<'_, Result<Arc<StripeMeta>, String>> {
-        Box::pin(async move {
-            let PackWrite { id, code, data, session, epoch, frees, .. } = w;
-            let code = code.ok_or("the bucket is gone, though nothing here deletes it")?;
-            let write = StripeWrite { id, code, data, session, epoch, hint: Default::default(), background: true, frees };
-            let stripe = self.0.write(write).await.map_err(|e| e.to_string())?;
-            let mut stable = self.0.flush(vec![stripe]).await.map_err(|e| e.to_string())?;
-            stable.pop().ok_or_else(|| "a flush answered no stripe".to_string())
-        })
-    }
-
-    fn read<'a>(&'a self, stripe: &'a Arc<StripeMeta>, range: Range<u32>) -> BoxFuture<'a, Result<Vec<Bytes>, String>> {
-        Box::pin(async move { self.0.read(stripe, range).await.map_err(|e| e.to_string()) })
-    }
-
-    fn find(&self, id: StripeId) -> BoxFuture<'_, Option<StripeMeta>> {
-        Box::pin(self.0.find(id))
-    }
-
-    fn neighbours(&self, stripes: Vec<StripeId>) -> BoxFuture<'_, Vec<Option<u64>>> {
-        self.0.neighbours(stripes)
-    }
-
-    fn requests(&self) -> u64 {
-        holdfast_objstore_client::Upkeep::activity(&*self.0)
-    }
-
-    fn room(&self) -> Room {
-        let space = self.0.space(Code::new(1, 0));
-        Room { total: space.total, free: space.free, own: space.free_own }
-    }
-}
-
 /// Rebuilds the state of the metadata on a device, from what the OSDs have of it.
 async fn rebuild(
     disk: &Arc<dyn Disk>,
@@ -325,8 +254,8 @@ impl Running {
         let budget = Budget::new(plan.budget_bytes);
         let config =
             ObjectsConfig { cache_bytes: plan.budget_bytes / 2, hedge_min: ObjectsConfig::default().hedge_max, ..ObjectsConfig::default() };
-        let reports = Arc::new(Reports::default());
-        let cluster = Cluster::with_repair(services.clone(), budget.clone(), config, reports.clone());
+        let store = Store::new(services, budget.clone(), config);
+        let cluster = store.objects.clone();
         for (id, _) in places.iter().filter(|p| p.1.standing == Standing::Draining) {
             cluster.set_leaving(OsdId(*id), true);
         }
@@ -338,7 +267,7 @@ impl Running {
             staged_bytes_max: 64 << 10,
             held_bytes_max: 1 << 20,
         };
-        let packs = Arc::new(Packs(cluster.clone()));
+        let packs = Packs { objects: cluster.clone(), code: plan.code };
         let found = image::read_roots(&*disk, places.keys().map(|id| osd_folder(*id as usize)), CLUSTER.to_be_bytes());
         let home = places::home(devices);
         let several = plan.snapshots() && present(devices).count() > 1;
@@ -380,20 +309,22 @@ impl Running {
             places::set_home(devices, home)?;
         }
         let roots = Roots::new(disk.clone(), plan.code, reached.clone(), found);
-        service.reap_stripes(Arc::new(Reaper(objects.clone())));
-        service.pack_stripes(packs.clone());
-        service.make_snapshots(packs, planted::roots(roots.clone(), bug), plan.code);
-        cluster.set_returning(Arc::new(Retired(Arc::downgrade(&service))));
-        let ranges = Arc::new(ServiceRanges(service.clone()));
-        for osd in services.iter().filter(|o| o.failure().is_none()) {
-            // One that cannot is out of service by now.
-            let _ = reconcile::fence(&**osd, &*ranges).await;
-        }
-        let reconciler = Reconciler::new(ranges);
-        let repair = upkeep::start(&cluster, &service, &reports, clock, watched.clone());
-        roots.attach(&repair);
         let services = reached.clone();
-        tokio::spawn(reconciler.clone().run(move || reached.lock().clone()));
+        let deps = BackgroundDeps {
+            service: service.clone(),
+            code: plan.code,
+            clock: Arc::new(clock.clone()),
+            scrubs: Arc::new(Forgetful),
+            unconfirmed: Arc::default(),
+            osds: Arc::new(move || reached.lock().clone()),
+        };
+        let background = Background::new(&store, deps);
+        service.make_snapshots(background.packs.clone(), planted::roots(roots.clone(), bug), plan.code);
+        background.fence_osds().await;
+        background.start();
+        let Background { repair, reconciler, .. } = background;
+        tokio::spawn(upkeep::watch(cluster.clone(), repair.clone(), watched.clone()));
+        roots.attach(&repair);
         let meters = Arc::new(meters.serving(&service, &repair, &reconciler, Found { stale, rebuilt: lost as u64 }));
         let this = Running {
             osds: Mutex::new(osds),
@@ -419,19 +350,8 @@ impl Running {
             start,
             made: AtomicU64::default(),
         };
-        this.ensure_home(plan).await.map_err(|e| format!("the bucket cannot be made: {e}"))?;
+        ensure_home(&*this.service, plan.code, Owner { uid: 0, gid: 0 }).await.map_err(|e| format!("the bucket cannot be made: {e}"))?;
         Ok(this)
-    }
-
-    async fn ensure_home(&self, plan: &Plan) -> Result<(), holdfast_meta_client::MetaError> {
-        let meta = self.connect("start", false).await?;
-        let name = Bytes::from_static(HOME);
-        if !meta.buckets().await?.iter().any(|b| b.name == name) {
-            let owner = Owner { uid: 0, gid: 0 };
-            meta.submit(Command::CreateBucket { name, shape: Shape::Tree, code: plan.code, owner, mode: 0o755 }).await?;
-        }
-        meta.close_session().await;
-        Ok(())
     }
 
     pub async fn connect(&self, client: &str, caching: bool) -> Result<Arc<dyn Meta>, holdfast_meta_client::MetaError> {

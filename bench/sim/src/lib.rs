@@ -15,6 +15,7 @@ mod content;
 pub mod coverage;
 mod devices;
 pub mod history;
+pub mod multinode;
 mod network;
 mod operator;
 mod places;

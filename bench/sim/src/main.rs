@@ -1,7 +1,7 @@
 //! Runs seeds from the command line: one with its trace, or many for as long as asked.
 
 use holdfast_bench_sim::coverage::Coverage;
-use holdfast_bench_sim::{Bug, Failure, Plan, Report, run};
+use holdfast_bench_sim::{Bug, Failure, Plan, Report, multinode, run};
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -10,8 +10,9 @@ use std::time::{Duration, Instant};
 const HELP: &str = "\
 Simulates the whole cluster by seed and checks every promise.
 
-usage: holdfast-bench-sim [--seed N] [--trace] | [--from N] [--seeds COUNT] [--for SECONDS] [--bug NAME]
+usage: holdfast-bench-sim [--multinode] [--seed N] [--trace] | [--from N] [--seeds COUNT] [--for SECONDS] [--bug NAME]
 
+  --multinode     several hosts on a faulty network, instead of one process
   --seed N        one seed; prints what it did
   --trace         with --seed: prints every line of the trace too
   --from N        the first of many seeds (default 0)
@@ -30,11 +31,25 @@ struct Options {
     seeds: Option<u64>,
     time: Option<Duration>,
     bug: Option<Bug>,
+    multinode: bool,
+    multinode_bug: Option<multinode::Bug>,
+}
+
+impl Options {
+    fn run(&self, seed: u64, keep: bool) -> Result<Report, Failure> {
+        if self.multinode { multinode::run(seed, self.multinode_bug, keep) } else { run(&Plan::draw(seed), self.bug, keep) }
+    }
+}
+
+fn find_bug<B: Copy>(all: &[(&str, B)], name: &str) -> Result<B, String> {
+    let known = || all.iter().map(|b| b.0).collect::<Vec<_>>().join(", ");
+    all.iter().find(|b| b.0 == name).map(|b| b.1).ok_or_else(|| format!("--bug is one of {}", known()))
 }
 
 fn parse() -> Result<Options, String> {
     let mut o = Options::default();
     let mut args = std::env::args().skip(1);
+    let mut bug = None;
     while let Some(arg) = args.next() {
         let mut number = || -> Result<u64, String> {
             let text = args.next().ok_or(format!("{arg} needs a number"))?;
@@ -46,19 +61,21 @@ fn parse() -> Result<Options, String> {
             "--seeds" => o.seeds = Some(number()?),
             "--for" => o.time = Some(Duration::from_secs(number()?)),
             "--trace" => o.trace = true,
-            "--bug" => {
-                let name = args.next().unwrap_or_default();
-                let known = || Bug::ALL.iter().map(|b| b.0).collect::<Vec<_>>().join(", ");
-                o.bug = Some(Bug::ALL.iter().find(|b| b.0 == name).ok_or_else(|| format!("--bug is one of {}", known()))?.1);
-            }
+            "--multinode" => o.multinode = true,
+            "--bug" => bug = Some(args.next().unwrap_or_default()),
             _ => return Err(format!("{arg} is not known\n\n{HELP}")),
         }
+    }
+    match bug {
+        Some(name) if o.multinode => o.multinode_bug = Some(find_bug(&multinode::Bug::ALL, &name)?),
+        Some(name) => o.bug = Some(find_bug(&Bug::ALL, &name)?),
+        None => {}
     }
     Ok(o)
 }
 
-fn one(seed: u64, trace: bool, bug: Option<Bug>) -> ExitCode {
-    let result = run(&Plan::draw(seed), bug, true);
+fn one(seed: u64, o: &Options) -> ExitCode {
+    let (result, trace) = (o.run(seed, true), o.trace);
     let show = |lines: &[String]| lines.iter().for_each(|l| println!("{l}"));
     match result {
         Ok(report) => {
@@ -100,7 +117,7 @@ fn many(o: &Options) -> ExitCode {
                     if seed >= end {
                         return;
                     }
-                    match run(&Plan::draw(seed), o.bug, false) {
+                    match o.run(seed, false) {
                         Ok(r) => coverage.lock().expect("nobody panics with it").join(&r.coverage),
                         Err(f) => report(f),
                     }
@@ -120,7 +137,7 @@ fn main() -> ExitCode {
     }
     match parse() {
         Ok(o) => match o.seed {
-            Some(seed) => one(seed, o.trace, o.bug),
+            Some(seed) => one(seed, &o),
             None => many(&o),
         },
         Err(why) => {

@@ -50,6 +50,8 @@ pub struct Report {
 #[derive(Debug, Clone)]
 pub struct Failure {
     pub seed: u64,
+    /// The seed belongs to the multi-node simulation.
+    pub multinode: bool,
     pub promise: &'static str,
     pub why: String,
     /// The trace, if it was kept.
@@ -58,9 +60,10 @@ pub struct Failure {
 
 impl std::fmt::Display for Failure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let mode = if self.multinode { " --multinode" } else { "" };
         write!(
             f,
-            "seed {} breaks {}: {}\nreplay: cargo run -p holdfast-bench-sim -- --seed {} --trace",
+            "seed {} breaks {}: {}\nreplay: cargo run -p holdfast-bench-sim --{mode} --seed {} --trace",
             self.seed, self.promise, self.why, self.seed
         )
     }
@@ -118,7 +121,7 @@ pub fn run(plan: &Plan, bug: Option<Bug>, keep: bool) -> Result<Report, Failure>
         coverage: Arc::default(),
         fresh: RefCell::default(),
     };
-    house.all().map_err(|(promise, why)| Failure { seed: plan.seed, promise, why, trace: trace.lines() })
+    house.all().map_err(|(promise, why)| Failure { seed: plan.seed, multinode: false, promise, why, trace: trace.lines() })
 }
 
 impl House<'_> {
@@ -251,7 +254,9 @@ impl House<'_> {
                 calls.spawn(mount.run(plan.calls));
             }
             if self.plan.gateway {
-                let gateway = Gateway::new(self.plan.mounts, &running, self.recorder.clone(), self.coverage.clone(), seed << 3 | 7).await?;
+                let (meta, objects) = (running.service.clone(), running.objects.clone());
+                let backend = crate::clients::Backend { meta, objects, code: self.plan.code, budget_bytes: self.plan.budget_bytes };
+                let gateway = Gateway::new(self.plan.mounts, backend, self.recorder.clone(), self.coverage.clone(), seed << 3 | 7).await?;
                 door = Some(gateway.door());
                 calls.spawn(gateway.run(plan.calls));
             }

@@ -23,7 +23,7 @@ pub async fn audit(running: &Running) -> Result<Audit, Broken> {
     Ok(found)
 }
 
-async fn look(vfs: &Vfs) -> Result<Audit, Broken> {
+pub async fn look(vfs: &Vfs) -> Result<Audit, Broken> {
     let folder = super::folder(vfs).await.map_err(lost)?;
     let mut audit = Audit::default();
     let (root, inner) = (names(vfs, ROOT).await?, names(vfs, folder).await?);

@@ -3,7 +3,6 @@
 
 use super::window::{Coming, Through, Window};
 use super::{any_path, think};
-use crate::cluster::{HOME, Running};
 use crate::content::{self, CELL};
 use crate::coverage::Coverage;
 use crate::history::{Answer, Op};
@@ -11,8 +10,12 @@ use crate::plan::PATHS;
 use crate::recorder::Recorder;
 use bytes::Bytes;
 use futures::StreamExt;
+use holdfast_fs_node::HOME;
+use holdfast_meta_client::MetaService;
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::sim::Rng;
+use holdfast_objstore_client::Objects;
+use holdfast_objstore_proto::Code;
 use holdfast_objstore_proto::meta::Owner;
 use holdfast_objstore_s3::{Config, Door, request};
 use parking_lot::Mutex;
@@ -21,6 +24,14 @@ use s3s::{S3, S3Error, S3Result};
 
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The cluster behind a gateway.
+pub struct Backend {
+    pub meta: Arc<dyn MetaService>,
+    pub objects: Arc<dyn Objects>,
+    pub code: Code,
+    pub budget_bytes: u64,
+}
 
 pub struct Gateway {
     number: usize,
@@ -59,22 +70,22 @@ fn key(path: usize) -> String {
 impl Gateway {
     pub async fn new(
         number: usize,
-        running: &Running,
+        backend: Backend,
         recorder: Arc<Recorder>,
         coverage: Arc<Mutex<Coverage>>,
         seed: u64,
     ) -> Result<Self, String> {
-        let window = Window::new(number, recorder.clone(), running.service.clone());
+        let window = Window::new(number, recorder.clone(), backend.meta);
         let config = Config {
             region: "here".into(),
-            code: running.plan.code,
+            code: backend.code,
             owner: Owner { uid: 0, gid: 0 },
             connections_max: 1,
             unavailable_wait: Duration::from_secs(30),
             part_bytes_min: 0,
         };
         let service = Arc::new(Through(window.clone()));
-        let door = Door::open(service, running.objects.clone(), Budget::new(running.plan.budget_bytes), config, Default::default()).await;
+        let door = Door::open(service, backend.objects, Budget::new(backend.budget_bytes), config, Default::default()).await;
         Ok(Self { number, door: door.map_err(|e| e.to_string())?, window, recorder, coverage, rng: Rng::new(seed) })
     }
 

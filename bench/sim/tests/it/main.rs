@@ -1,5 +1,7 @@
 //! The simulator's runs in CI, and the tests of the simulator itself.
 
+mod membership;
+mod multinode;
 mod planted;
 mod replay;
 mod seeds;

@@ -1,0 +1,200 @@
+//! One simulated machine: its disks, and the node process that runs on them.
+
+use super::{Broken, Bug, World, stuck};
+use crate::upkeep::Forgetful;
+use bytes::Bytes;
+use holdfast_fs_node::{Admission, LocalOsd, Machine, Member, Node, NodeDeps};
+use holdfast_meta_log::{Blocking, raft};
+use holdfast_meta_server::{self as meta, Replica, superblock};
+use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::budget::Budget;
+use holdfast_objstore_base::sim::SimDisk;
+use holdfast_objstore_client::remote::{ShardServer, planted};
+use holdfast_objstore_osd::{self as osd, FormatOptions, Osd};
+use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, Secrets};
+use holdfast_objstore_proto::shard::ShardService;
+use holdfast_objstore_proto::{DeviceId, OsdId};
+use holdfast_objstore_repair::ScrubStore;
+use holdfast_objstore_rpc::{Network, Peer, Service};
+use parking_lot::Mutex;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+const CLUSTER: u128 = 0x52;
+const META_DIR: &str = "/meta";
+const OSD_DIR: &str = "/osd";
+pub const BUDGET_BYTES: u64 = 32 << 20;
+
+pub fn objects_config() -> holdfast_objstore_client::Config {
+    holdfast_objstore_client::Config { cache_bytes: 1 << 20, ..holdfast_objstore_client::Config::networked() }
+}
+
+/// Everything but `process` survives a power cut.
+#[derive(Clone)]
+pub struct Host {
+    pub id: NodeId,
+    pub member: Member,
+    pub osd_disks: Vec<(OsdId, SimDisk)>,
+    meta_disk: SimDisk,
+    map: Arc<ClusterMap>,
+    pub process: Option<(Arc<Node>, Arc<Hardware>)>,
+}
+
+pub struct Hardware {
+    id: NodeId,
+    pub osds: Mutex<Vec<Arc<Osd>>>,
+    map: Mutex<Arc<ClusterMap>>,
+    pub unconfirmed: Arc<AtomicBool>,
+}
+
+impl Host {
+    pub async fn format(world: &World, member: Member, admission: Admission) -> Result<Host, Broken> {
+        let meta_disk = SimDisk::new(world.draw());
+        let mut host = Host { id: admission.node, member, osd_disks: Vec::new(), meta_disk, map: Arc::new(admission.map), process: None };
+        for id in admission.osds {
+            host.add_osd(world, id).await?;
+        }
+        let (disk, dir, clock, log) = (Arc::new(host.meta_disk.clone()), Path::new(META_DIR), world.clock(), host.log_config(world));
+        if host.id == NodeId::FOUNDER {
+            meta::format(disk, dir, CLUSTER.to_be_bytes(), clock, log).await.map_err(stuck)?;
+        } else if host.member.roles.meta {
+            meta::format_joining(disk, dir, CLUSTER.to_be_bytes(), clock, log).await.map_err(stuck)?;
+        }
+        Ok(host)
+    }
+
+    pub async fn add_osd(&mut self, world: &World, id: OsdId) -> Result<(), Broken> {
+        let disk = SimDisk::new(world.draw());
+        let options = FormatOptions { segment_bytes: 512 << 10, ..FormatOptions::new(CLUSTER, id, world.draw().into(), 1) };
+        Osd::format(&disk, Path::new(OSD_DIR), options).map_err(stuck)?;
+        if let Some((_, hardware)) = &self.process {
+            let osd = open_osd(id, &disk).await?;
+            hardware.osds.lock().push(osd);
+        }
+        self.osd_disks.push((id, disk));
+        Ok(())
+    }
+
+    fn log_config(&self, world: &World) -> raft::Config {
+        let mut config = raft::Config::new(u128::from(world.draw()) << 64 | u128::from(world.draw()), false);
+        (config.node, config.address) = (self.id.0, self.member.address.clone());
+        // A short log makes returning voters install snapshots.
+        (config.checkpoint_bytes, config.kept_bytes_max, config.wal_bytes_max) = (256 << 10, 512 << 10, 2 << 20);
+        (config.log.segment_bytes, config.log.segments_max, config.log.blocking) = (256 << 10, 64, Blocking::Here);
+        config
+    }
+
+    pub async fn boot(&mut self, world: &World) -> Result<(), Broken> {
+        let mut osds = Vec::new();
+        for (id, disk) in &self.osd_disks {
+            osds.push(open_osd(*id, disk).await?);
+        }
+        let network = world.network.endpoint(&self.member.address, Peer::Node(self.id));
+        let replica = if self.member.roles.meta { Some(self.open_replica(world, network.clone()).await?) } else { None };
+        let unconfirmed = replica.is_some() && superblock::is_restored(&self.meta_disk, Path::new(META_DIR)).map_err(stuck)?;
+        let hardware =
+            Arc::new(Hardware { id: self.id, osds: osds.into(), map: self.map.clone().into(), unconfirmed: Arc::new(unconfirmed.into()) });
+        let node = Node::start(NodeDeps {
+            id: self.id,
+            address: self.member.address.clone(),
+            map: ClusterMap::clone(&self.map),
+            seeds: Vec::new(),
+            secrets: (self.id == NodeId::FOUNDER).then(Secrets::default),
+            replica,
+            machine: hardware.clone(),
+            network: network.clone(),
+            clock: world.clock(),
+            budget: Budget::new(BUDGET_BYTES),
+            objects: objects_config(),
+            control: tokio::runtime::Handle::current(),
+            config: holdfast_fs_node::Config::default(),
+            seed: world.draw(),
+        });
+        network.set_authorizer(node.authorizer());
+        let planted = match world.bug {
+            Some(Bug::BlindFlush) => Some(planted::Bug::BlindFlush),
+            Some(Bug::UnfencedDrop) => Some(planted::Bug::UnfencedDrop),
+            Some(Bug::RenumberedRetry) | None => None,
+        };
+        if let Some(bug) = planted {
+            let services: Vec<Arc<dyn ShardService>> = hardware.osds().into_iter().map(|osd| osd.service).collect();
+            let services = move || services.clone();
+            network.serve(Service::Shard, planted::plant(ShardServer::new(services.clone()), services, bug));
+        }
+        self.process = Some((node, hardware));
+        Ok(())
+    }
+
+    async fn open_replica(&self, world: &World, network: Arc<dyn Network>) -> Result<Arc<Replica>, Broken> {
+        let log = raft::Config { group: Some(raft::Group::new(network)), ..self.log_config(world) };
+        let mut config = meta::Config::within(8 << 20);
+        (config.state.staged_bytes_max, config.state.held_bytes_max) = (64 << 10, log.held_bytes_max());
+        let (disk, cluster) = (Arc::new(self.meta_disk.clone()), Some(CLUSTER.to_be_bytes()));
+        Replica::open(meta::Deps { disk, dir: META_DIR.into(), cluster, clock: world.clock(), config, log }).await.map_err(stuck)
+    }
+
+    /// The offline step of `cluster recover`.
+    pub async fn recover(&self, world: &World) -> Result<(), Broken> {
+        let (disk, log) = (Arc::new(self.meta_disk.clone()), self.log_config(world));
+        meta::image::recover_group(disk, Path::new(META_DIR), CLUSTER.to_be_bytes(), world.clock(), log).await.map(drop).map_err(stuck)
+    }
+
+    /// The old process loses its disks and its network at once. Its tasks are then stopped only to save time.
+    pub fn cut_power(&mut self, world: &World) {
+        let Some((node, hardware)) = self.process.take() else { return };
+        self.map = hardware.map.lock().clone();
+        for disk in self.osd_disks.iter_mut().map(|(_, disk)| disk).chain([&mut self.meta_disk]) {
+            let survivor = disk.crash(world.draw());
+            std::mem::replace(disk, survivor).cut_now();
+        }
+        world.network.crash(&self.member.address);
+        tokio::spawn(async move {
+            let _ = node.stop().await;
+            let osds = hardware.osds.lock().clone();
+            for osd in osds {
+                osd.stop("the power is off").await;
+            }
+        });
+    }
+}
+
+async fn open_osd(id: OsdId, disk: &SimDisk) -> Result<Arc<Osd>, Broken> {
+    let config = osd::Config {
+        capacity_bytes: Some(256 << 20),
+        cache_bytes: 64 << 10,
+        blocking: Blocking::Here,
+        device: Some(DeviceId(id.0.into())),
+        ..osd::Config::default()
+    };
+    Ok(Arc::new(Osd::open(Arc::new(disk.clone()), Path::new(OSD_DIR), config).await.map_err(stuck)?.0))
+}
+
+impl Machine for Hardware {
+    fn osds(&self) -> Vec<LocalOsd> {
+        let local = |osd: &Arc<Osd>| LocalOsd { service: osd.clone(), path: OSD_DIR.into(), lost: false, allocated_bytes: 0, damage: None };
+        self.osds.lock().iter().map(local).collect()
+    }
+
+    fn store_map(&self, map: Arc<ClusterMap>) -> BoxFuture<'_, Result<(), String>> {
+        *self.map.lock() = map;
+        Box::pin(async { Ok(()) })
+    }
+
+    /// Replies with the node's id, so that a test sees where a request ran.
+    fn admin(&self, _request: Bytes) -> BoxFuture<'_, Result<Bytes, String>> {
+        Box::pin(async { Ok(self.id.to_string().into()) })
+    }
+
+    fn metadata_disk_tolerance(&self) -> u32 {
+        0
+    }
+
+    fn scrubs(&self) -> Arc<dyn ScrubStore> {
+        Arc::new(Forgetful)
+    }
+
+    fn unconfirmed(&self) -> Arc<AtomicBool> {
+        self.unconfirmed.clone()
+    }
+}

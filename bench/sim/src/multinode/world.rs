@@ -1,0 +1,313 @@
+//! The hosts and the network of one run, with an operator's actions. Hosts are numbered from 0.
+
+use super::host::{BUDGET_BYTES, Host, objects_config};
+use super::{Broken, Bug, ledger, logs, stuck};
+use crate::Failure;
+use crate::clock::SimClock;
+use crate::cluster::name;
+use crate::trace::Trace;
+use holdfast_fs_node::{Admission, Change, Client, ClientDeps, ClusterStatus, Join, Leader, Member, Node, founding_map, meta_targets};
+use holdfast_fs_vfs::{NoKernel, Vfs};
+use holdfast_meta_client::remote::{RemoteConfig, RemoteMeta};
+use holdfast_meta_client::{MetaService, NoEvents};
+use holdfast_objstore_base::budget::Budget;
+use holdfast_objstore_base::clock::Clock;
+use holdfast_objstore_base::sim::Rng;
+use holdfast_objstore_proto::cluster::{NodeId, Roles, TokenId, TokenKind};
+use holdfast_objstore_proto::meta::{Command, Owner, Shape};
+use holdfast_objstore_proto::shard::{ShardKey, ShardService};
+use holdfast_objstore_proto::{Code, DeviceId, OsdId, StripeMeta};
+use holdfast_objstore_rpc::Peer;
+use holdfast_objstore_rpc::sim::{Faults, SimNetwork};
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// The bucket of the random workload.
+pub const SHARED: &str = "home";
+const NODE_TOKEN: (TokenId, [u8; 32]) = (TokenId(1), [1; 32]);
+const WAIT_MAX: Duration = Duration::from_secs(240);
+const RUN_MAX: Duration = Duration::from_secs(1200);
+
+pub struct World {
+    pub network: SimNetwork,
+    pub(super) clock: SimClock,
+    pub(super) trace: Arc<Trace>,
+    pub(super) bug: Option<Bug>,
+    rng: RefCell<Rng>,
+    faults: Cell<Faults>,
+    hosts: RefCell<BTreeMap<usize, Host>>,
+    clients: RefCell<BTreeSet<String>>,
+}
+
+pub struct Mounted {
+    pub vfs: Arc<Vfs>,
+    pub client: Arc<Client>,
+}
+
+/// Runs `scenario` in an empty world, in virtual time.
+pub fn simulate<T>(seed: u64, bug: Option<Bug>, keep: bool, scenario: impl AsyncFnOnce(&World) -> Result<T, Broken>) -> Result<T, Failure> {
+    let clock = SimClock::default();
+    let trace = Arc::new(Trace::new(clock.clone(), keep));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime of one thread");
+    let _logs = logs::capture(trace.clone());
+    let result = runtime.block_on(async {
+        clock.begin();
+        let world = World {
+            network: SimNetwork::new(seed),
+            clock,
+            trace: trace.clone(),
+            bug,
+            rng: Rng::new(!seed).into(),
+            faults: Cell::default(),
+            hosts: RefCell::default(),
+            clients: RefCell::default(),
+        };
+        let result = timeout(RUN_MAX, Box::pin(scenario(&world))).await.unwrap_or_else(|_| Err(stuck("the run does not end")));
+        // Endpoints and their handlers refer to each other.
+        (0..world.host_count()).map(World::address).chain(world.clients.take()).for_each(|address| world.network.crash(&address));
+        result
+    });
+    result.map_err(|(promise, why)| Failure { seed, multinode: true, promise, why, trace: trace.lines() })
+}
+
+impl World {
+    /// The token of every client.
+    pub const CLIENT_TOKEN: TokenId = TokenId(2);
+    pub const ALL_ROLES: Roles = Roles { meta: true, osd: true };
+
+    pub fn address(host: usize) -> String {
+        format!("h{host}:7400")
+    }
+
+    fn member(host: usize, roles: Roles) -> Member {
+        Member { host: format!("h{host}"), address: World::address(host), roles }
+    }
+
+    pub(super) fn draw(&self) -> u64 {
+        self.rng.borrow_mut().next_u64()
+    }
+
+    pub(super) fn clock(&self) -> Arc<dyn Clock> {
+        Arc::new(self.clock.clone())
+    }
+
+    pub(super) fn set_faults(&self, faults: Faults) {
+        self.faults.set(faults);
+        self.network.set_faults(faults);
+    }
+
+    pub fn host_count(&self) -> usize {
+        self.hosts.borrow().len()
+    }
+
+    fn host(&self, host: usize) -> Host {
+        self.hosts.borrow()[&host].clone()
+    }
+
+    pub fn node(&self, host: usize) -> Arc<Node> {
+        self.host(host).process.expect("the host is running").0
+    }
+
+    /// Founds a cluster on host 0, joins the others and creates the buckets `home` and `ledger`.
+    pub async fn build(&self, hosts: usize, osds_per_host: u16, code: Code) -> Result<(), Broken> {
+        let (member, osds): (_, Vec<OsdId>) = (World::member(0, World::ALL_ROLES), (0..osds_per_host).map(OsdId).collect());
+        let devices: Vec<_> = osds.iter().map(|id| (*id, DeviceId(id.0.into()), false)).collect();
+        let map = founding_map(&member, Code::new(1, 0), &devices, osds_per_host).map_err(stuck)?;
+        self.install(0, member, Admission { node: NodeId::FOUNDER, osds, map }).await?;
+        for (kind, hash) in [(TokenKind::Node, NODE_TOKEN.1), (TokenKind::Client, [2; 32])] {
+            self.node(0).create_token(kind, String::new(), RUN_MAX, hash).await.map_err(stuck)?;
+        }
+        for host in 1..hosts {
+            self.join(host, World::ALL_ROLES, osds_per_host).await?;
+        }
+        self.change(Change::SetCode(code)).await?;
+        let meta = self.node(0).client().meta().connect("admin", false, Arc::new(NoEvents)).await.map_err(stuck)?;
+        for bucket in [SHARED, ledger::BUCKET] {
+            let owner = Owner { uid: 0, gid: 0 };
+            meta.submit(Command::CreateBucket { name: name(bucket), shape: Shape::Tree, code, owner, mode: 0o755 }).await.map_err(stuck)?;
+        }
+        meta.close_session().await;
+        self.await_redundancy().await
+    }
+
+    /// Joins a host with empty disks.
+    pub async fn join(&self, host: usize, roles: Roles, osds: u16) -> Result<(), Broken> {
+        let mut join = Join { token: NODE_TOKEN.0, hash: NODE_TOKEN.1, key: [0; 32], member: World::member(host, roles), osds };
+        self.rng.borrow_mut().fill(&mut join.key);
+        let admission = self.node(self.leader().await?).join(join.clone()).await.map_err(stuck)?;
+        self.install(host, join.member, admission).await
+    }
+
+    async fn install(&self, host: usize, member: Member, admission: Admission) -> Result<(), Broken> {
+        let formatted = Host::format(self, member, admission).await?;
+        self.hosts.borrow_mut().insert(host, formatted);
+        self.power_on(host).await?;
+        self.node(host).ready().await.map_err(stuck)
+    }
+
+    pub async fn add_osd(&self, host: usize) -> Result<OsdId, Broken> {
+        let (id, mut machine) = (self.node(host).reserve_osd().await.map_err(stuck)?, self.host(host));
+        machine.add_osd(self, id).await?;
+        self.hosts.borrow_mut().insert(host, machine);
+        self.node(host).report().await.map(|()| id).map_err(stuck)
+    }
+
+    pub async fn power_on(&self, host: usize) -> Result<(), Broken> {
+        let mut machine = self.host(host);
+        self.trace.note(format_args!("h{host} starts as {}", machine.id));
+        Box::pin(machine.boot(self)).await?;
+        self.hosts.borrow_mut().insert(host, machine);
+        Ok(())
+    }
+
+    pub fn power_off(&self, host: usize) {
+        self.trace.note(format_args!("h{host} loses power"));
+        self.hosts.borrow_mut().entry(host).and_modify(|machine| machine.cut_power(self));
+    }
+
+    /// Wipes a host and joins it again under its name and address. Its old node is removed before or afterwards.
+    pub async fn replace(&self, host: usize, remove_first: bool) -> Result<(), Broken> {
+        let old = self.host(host);
+        self.power_off(host);
+        if remove_first {
+            self.remove(old.id).await?;
+        }
+        self.join(host, old.member.roles, old.osd_disks.len() as u16).await?;
+        self.remove(old.id).await
+    }
+
+    pub async fn remove(&self, id: NodeId) -> Result<(), Broken> {
+        self.change(Change::RemoveNode(id)).await?;
+        self.await_status("the removal", |status| status.nodes.iter().all(|node| node.id != id)).await
+    }
+
+    /// Makes a stopped host the only voter, and starts it.
+    pub async fn recover(&self, host: usize) -> Result<(), Broken> {
+        self.host(host).recover(self).await?;
+        self.power_on(host).await
+    }
+
+    /// Confirms recovered metadata until the host's next restart.
+    pub fn confirm(&self, host: usize) {
+        self.host(host).process.expect("the host is running").1.unconfirmed.store(false, Ordering::Release);
+    }
+
+    /// Makes a change that must succeed. Random message faults pause meanwhile, because they can make a safety check refuse it.
+    pub async fn change(&self, change: Change) -> Result<(), Broken> {
+        if self.faults.get() != Faults::default() {
+            self.network.set_faults(Faults::default());
+            sleep(Duration::from_secs(5)).await;
+        }
+        let done = self.node(self.leader().await?).change(change).await.map_err(stuck)?;
+        self.trace.note(format_args!("{done}"));
+        self.network.set_faults(self.faults.get());
+        Ok(())
+    }
+
+    fn client_deps(&self, address: &str) -> ClientDeps {
+        self.clients.borrow_mut().insert(address.into());
+        ClientDeps {
+            seeds: (0..self.host_count()).map(World::address).collect(),
+            network: self.network.endpoint(address, Peer::Client(World::CLIENT_TOKEN)),
+            clock: self.clock(),
+            budget: Budget::new(BUDGET_BYTES),
+            objects: objects_config(),
+            seed: self.draw(),
+        }
+    }
+
+    pub async fn client(&self, address: &str) -> Result<Arc<Client>, Broken> {
+        Client::connect(self.client_deps(address)).await.map_err(stuck)
+    }
+
+    pub async fn mount(&self, address: &str, bucket: &str) -> Result<Mounted, Broken> {
+        let deps = self.client_deps(address);
+        let client = Client::connect(deps.clone()).await.map_err(stuck)?;
+        let meta: Arc<dyn MetaService> = if self.bug == Some(Bug::RenumberedRetry) {
+            let config = RemoteConfig { renumber_retries: true, ..RemoteConfig::new(deps.seed) };
+            RemoteMeta::new(deps.network, meta_targets(&client.map()), self.clock(), config)
+        } else {
+            client.meta()
+        };
+        let config = holdfast_fs_vfs::Config::default();
+        let vfs = Vfs::connect(meta, client.objects(), name(bucket), Arc::new(NoKernel), deps.budget, deps.clock, config).await;
+        Ok(Mounted { vfs: vfs.map_err(|e| stuck(format!("{address} cannot mount: {e}")))?, client })
+    }
+
+    fn leading(&self) -> Option<(usize, Arc<Leader>)> {
+        let hosts = self.hosts.borrow();
+        let leaders = hosts.iter().filter_map(|(number, host)| Some((*number, host.process.as_ref()?.0.leader()?)));
+        leaders.max_by_key(|(_, leader)| leader.background.service.term())
+    }
+
+    /// Waits for a leader, and returns its host.
+    pub async fn leader(&self) -> Result<usize, Broken> {
+        self.wait_for("a leader", || Some(self.leading()?.0)).await
+    }
+
+    pub async fn wait_for<T>(&self, what: &str, condition: impl Fn() -> Option<T>) -> Result<T, Broken> {
+        let deadline = Instant::now() + WAIT_MAX;
+        while Instant::now() < deadline {
+            match condition() {
+                Some(found) => return Ok(found),
+                None => sleep(Duration::from_millis(200)).await,
+            }
+        }
+        let status =
+            self.leading().map(|(_, leader)| leader.manager.status()).map(|status| (status.reasons, status.tolerance, status.nodes));
+        Err(stuck(format!("timed out waiting for {what}; status: {status:?}")))
+    }
+
+    pub async fn await_status(&self, what: &str, holds: impl Fn(&ClusterStatus) -> bool) -> Result<(), Broken> {
+        self.wait_for(what, || holds(&self.leading()?.1.manager.status()).then_some(())).await
+    }
+
+    pub async fn await_drained(&self, osd: OsdId) -> Result<(), Broken> {
+        self.await_status("a drain", |status| status.osds.iter().any(|shown| shown.id == osd.to_string() && shown.state == "drained")).await
+    }
+
+    /// Waits until status promises that any host may fail, and then checks the promise against the OSDs.
+    pub async fn await_redundancy(&self) -> Result<(), Broken> {
+        let full = |status: &ClusterStatus| status.health == "ok" && status.tolerance.data.hosts > 0 && status.tolerance.metadata.hosts > 0;
+        self.await_status("full redundancy", full).await.map_err(|(_, why)| ("redundancy", why))?;
+        self.trace.note(format_args!("status reports full redundancy"));
+        self.check_shards().await
+    }
+
+    /// The records of all stripes that have shards.
+    pub(super) async fn stripes(&self) -> Result<Vec<Arc<StripeMeta>>, Broken> {
+        let all = self.wait_for("the stripe records", || self.leading()?.1.background.service.stripes(None, usize::MAX).ok()).await?;
+        Ok(all.into_iter().filter(|stripe| !stripe.is_bare()).collect())
+    }
+
+    /// Every shard that a record relies on must be on its OSD.
+    pub(super) async fn check_shards(&self) -> Result<(), Broken> {
+        let stripes = self.stripes().await?;
+        let osds: Vec<_> =
+            self.hosts.borrow().values().flat_map(|host| &host.process).flat_map(|process| process.1.osds.lock().clone()).collect();
+        let mut held = BTreeSet::new();
+        for osd in osds {
+            held.extend(osd.list(None, usize::MAX).await.map_err(stuck)?.into_iter().map(|key| (osd.osd(), key)));
+        }
+        for stripe in stripes {
+            for (shard, osd) in (0..).zip(&stripe.osds) {
+                if stripe.missing >> shard & 1 == 0 && !held.contains(&(*osd, ShardKey { stripe: stripe.id, shard })) {
+                    return Err(("redundancy", format!("{osd} lacks shard {shard} of {stripe:?}")));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn osd_digest(&self) -> u64 {
+        let mut digest = xxhash_rust::xxh3::Xxh3::new();
+        for (_, disk) in self.hosts.borrow().values().flat_map(|host| &host.osd_disks) {
+            disk.visit(&mut |_, _, block| digest.update(block));
+        }
+        digest.digest()
+    }
+}

@@ -1,0 +1,167 @@
+//! An operator's changes to a simulated cluster of several nodes.
+
+use bytes::Bytes;
+use holdfast_bench_sim::multinode::{Broken, Ledger, Mounted, World, simulate};
+use holdfast_fs_node::{Change, Error, To, Tolerance};
+use holdfast_objstore_proto::cluster::{NodeId, Roles};
+use holdfast_objstore_proto::{Code, OsdId};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// Runs `steps` on three hosts that hold some files. Afterwards every acknowledged file must be intact.
+fn scenario(osds_per_host: u16, code: Code, steps: impl AsyncFnOnce(&World, &Ledger, &Mounted) -> Result<(), Broken>) {
+    let result = simulate(1, None, true, async |world| {
+        world.build(3, osds_per_host, code).await?;
+        let (ledger, mount) = (Ledger::default(), world.mount("writer", "ledger").await?);
+        ledger.fill(&mount.vfs, 8).await?;
+        steps(world, &ledger, &mount).await?;
+        ledger.verify(world).await
+    });
+    result.unwrap_or_else(|failure| panic!("{}\n{}: {}", failure.trace.join("\n"), failure.promise, failure.why));
+}
+
+async fn assert_refused(world: &World, change: Change, reason: &str) {
+    let result = world.node(0).change(change).await;
+    assert!(matches!(&result, Err(Error::Refused(why)) if why.contains(reason)), "{result:?}");
+}
+
+#[test]
+fn writes_resume_within_three_seconds_of_a_vanished_leader() {
+    scenario(2, Code::new(4, 2), async |world, ledger, mount| {
+        let tolerance = world.node(2).status().await.tolerance;
+        assert_eq!((tolerance.data, tolerance.metadata), (Tolerance { hosts: 1, disks: 2 }, Tolerance { hosts: 1, disks: 1 }));
+        let leader = world.leader().await?;
+        world.network.isolate(&World::address(leader));
+        world.power_off(leader);
+        let died = Instant::now();
+        ledger.fill(&mount.vfs, 1).await?;
+        assert!(died.elapsed() < Duration::from_secs(3), "{:?}", died.elapsed());
+        world.await_status("the loss", |status| status.health == "degraded" && status.tolerance == Default::default()).await
+    });
+}
+
+#[test]
+fn each_host_can_be_wiped_in_turn() {
+    scenario(2, Code::new(4, 2), async |world, ledger, mount| {
+        for host in 0..3 {
+            world.replace(host, host == 1).await?;
+            world.await_redundancy().await?;
+            ledger.fill(&mount.vfs, 1).await?;
+        }
+        assert_eq!(mount.client.map().nodes.keys().map(|id| id.0).collect::<Vec<_>>(), [4, 5, 6]);
+        Ok(())
+    });
+}
+
+#[test]
+fn the_leader_is_drained_and_removed_once_another_host_has_joined() {
+    scenario(1, Code::new(2, 1), async |world, ledger, mount| {
+        assert_refused(world, Change::RemoveNode(NodeId(1)), "needs 3").await;
+        world.join(3, World::ALL_ROLES, 1).await?;
+        world.remove(NodeId(1)).await?;
+        assert!(world.node(0).client().expelled().await.contains("removed"));
+        world.power_off(0);
+        world.await_redundancy().await?;
+        ledger.fill(&mount.vfs, 1).await
+    });
+}
+
+#[test]
+fn a_dead_node_with_the_only_copy_of_some_data_is_not_removed() {
+    scenario(1, Code::new(1, 1), async |world, ledger, mount| {
+        for host in [3, 4] {
+            world.join(host, Roles { meta: false, osd: true }, 1).await?;
+        }
+        for osd in (0..3).map(OsdId) {
+            world.change(Change::DrainOsd(osd, true)).await?;
+            world.await_drained(osd).await?;
+        }
+        world.power_off(3);
+        assert_refused(world, Change::ReleaseOsd(OsdId(4)), "would lose data").await;
+        world.power_off(4);
+        assert_refused(world, Change::RemoveNode(NodeId(4)), "would lose data").await;
+        world.await_status("the failure", |status| status.health == "failed").await?;
+        world.power_on(3).await?;
+        world.power_on(4).await?;
+        world.await_redundancy().await?;
+        ledger.fill(&mount.vfs, 1).await
+    });
+}
+
+#[test]
+fn osds_are_added_removed_and_rebuilt_after_the_set_delay() {
+    scenario(1, Code::new(1, 1), async |world, _, _| {
+        assert_eq!((world.add_osd(1).await?, world.add_osd(1).await?), (OsdId(3), OsdId(4)));
+        assert_refused(world, Change::RemoveOsd(OsdId(0)), "stripes have a shard").await;
+        assert_refused(world, Change::RemoveOsd(OsdId(9)), "there is no").await;
+        assert_refused(world, Change::SetCode(Code::new(4, 2)), "needs 6").await;
+        world.change(Change::DrainOsd(OsdId(1), true)).await?;
+        world.await_drained(OsdId(1)).await?;
+        world.change(Change::RemoveOsd(OsdId(1))).await?;
+        world.change(Change::SetRebuildAfter(Duration::from_secs(2))).await?;
+        world.power_off(2);
+        world.await_status("the rebuild", |status| status.osds[1].state == "out" && status.tolerance.data.hosts == 1).await
+    });
+}
+
+#[test]
+fn a_gateway_node_administers_the_voters() {
+    scenario(1, Code::new(1, 1), async |world, _, _| {
+        world.join(3, Roles::default(), 0).await?;
+        let gateway = world.node(3);
+        assert_eq!(gateway.forward(To::Leader, Bytes::new()).await.unwrap(), "node.1");
+        assert_eq!(gateway.forward(To::Node(NodeId(3)), Bytes::new()).await.unwrap(), "node.3");
+        assert_refused(world, Change::SetVoters(5), "has 3").await;
+        assert_refused(world, Change::SetVoters(2), "1, 3 or 5").await;
+        for host in [4, 5] {
+            world.join(host, Roles { meta: true, osd: false }, 0).await?;
+        }
+        for (voters, hosts) in [(5, 2), (1, 0), (3, 1)] {
+            gateway.change(Change::SetVoters(voters)).await.unwrap();
+            assert_eq!(gateway.status().await.tolerance.metadata.hosts, hosts);
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_survivor_recovers_the_cluster_and_the_old_voters_rejoin() {
+    scenario(1, Code::new(1, 2), async |world, ledger, _| {
+        sleep(Duration::from_secs(1)).await;
+        world.power_off(0);
+        world.power_off(1);
+        let status = world.node(2).status().await;
+        assert!(status.leader.is_none() && status.reasons[0].contains("1 of 3 voters"), "{status:?}");
+        world.power_off(2);
+        world.recover(2).await?;
+        ledger.verify(world).await?;
+        // The first start finds out that its log is outdated, and the second replaces it.
+        for _ in 0..2 {
+            for host in [0, 1] {
+                world.power_off(host);
+                world.power_on(host).await?;
+            }
+            sleep(Duration::from_secs(4)).await;
+        }
+        assert_refused(world, Change::SetVoters(3), "unconfirmed").await;
+        assert_eq!(world.node(0).status().await.nodes.iter().map(|node| node.voter).collect::<Vec<_>>(), [false, false, true]);
+        world.confirm(2);
+        world.await_redundancy().await?;
+        world.power_off(2);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_revoked_token_stops_its_clients() {
+    let result = simulate(1, None, false, async |world| {
+        world.build(3, 1, Code::new(1, 1)).await?;
+        let mount = world.mount("writer", "ledger").await?;
+        world.change(Change::RevokeToken(World::CLIENT_TOKEN)).await?;
+        assert!(mount.client.expelled().await.contains("revoked"));
+        assert!(Ledger::default().fill(&mount.vfs, 1).await.is_err());
+        assert!(world.client("late").await.is_err_and(|(_, why)| why.contains("revoked")));
+        Ok(())
+    });
+    result.unwrap();
+}
