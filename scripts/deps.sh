@@ -3,7 +3,7 @@
 #   toolchain    gcc, protoc, clippy and rustfmt
 #   quickstart   the default: what the quickstart and the scripts use
 #   test         quickstart, plus what `make test` uses
-#   full         test, plus QEMU for `make test-full`
+#   full         test, plus QEMU and MinIO for `make test-full`
 set -euo pipefail
 venv=${1:-}
 set=${2:-quickstart}
@@ -79,3 +79,12 @@ fi
 # Exact versions: a resolver left to choose among the releases of the first three searches for minutes.
 pip_install .holdfast boto3==1.43.11 botocore==1.43.11 awscli==1.45.11 pytest==8.4.2 pytest-timeout==2.4.0 pytest-xdist==3.8.0
 [ "$set" = quickstart ] || pip_install .holdfast-lint ruff==0.17.8 mypy==2.5.0
+# moto's `server` extra would add the libraries of every other AWS service.
+[ "$set" = quickstart ] || pip_install .holdfast-s3 moto==5.2.7 flask==3.1.3 flask-cors==6.0.5 werkzeug==3.1.9
+if [ "$set" = full ] && ! PATH=$venv/minio/bin:$PATH command -v minio >/dev/null; then
+  if conda=$(type -P micromamba mamba conda | head -1 || true) && [ -n "$conda" ]; then
+    "$conda" create -y -q -p "$(realpath "$venv")/minio" --override-channels -c conda-forge minio-server=2025.01.20.14.49.07
+  else
+    echo "MinIO comes from conda-forge and needs micromamba: its tests will be skipped" >&2
+  fi
+fi

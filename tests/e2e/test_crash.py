@@ -157,14 +157,17 @@ class Renamer(threading.Thread):
 
 
 def test_kill_9_under_load(work):
+    kill_rounds(Cluster(work), ROUNDS)
+
+
+def kill_rounds(c, rounds):
     seed = int(os.environ.get("HOLDFAST_SEED", random.randrange(1 << 30)))
     print(f"seed {seed}")
     rng = random.Random(seed)
-    c = Cluster(work)
     c.start()
     synced = 0
     try:
-        for round_ in range(ROUNDS):
+        for round_ in range(rounds):
             load = [Writer(c, f"w{round_}.{i}", rng.random()) for i in range(3)] + [Overwriter(c, f"o{round_}"), Renamer(c, f"n{round_}")]
             putter = Putter(c, round_, rng.random())
             for t in [*load, putter]:

@@ -1,7 +1,7 @@
 //! The work that runs beside a leading metadata service: reaping, packing, compaction, repair and reconciliation.
 
 use crate::records::ServiceRecords;
-use crate::{Packs, ServiceRanges, Store};
+use crate::{Collector, Packs, ServiceRanges, Store};
 use holdfast_meta_server::Service;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_proto::Code;
@@ -10,6 +10,7 @@ use holdfast_objstore_repair::{Config, Reconciler, Repair, ScrubStore, reconcile
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 use tokio::task::JoinHandle;
 
 /// Lists the cluster's current OSDs.
@@ -31,6 +32,8 @@ pub struct Background {
     pub packs: Arc<Packs>,
     pub repair: Arc<Repair>,
     pub reconciler: Arc<Reconciler>,
+    /// Takes the place of the reconciler for an external store.
+    pub collector: Option<Arc<Collector>>,
     osds: OsdList,
     reconciling: Mutex<Option<JoinHandle<()>>>,
 }
@@ -41,17 +44,24 @@ impl Background {
         Background::with_config(store, deps, Config::default())
     }
 
-    pub(crate) fn with_config(store: &Store, deps: BackgroundDeps, config: Config) -> Background {
+    pub(crate) fn with_config(store: &Store, deps: BackgroundDeps, mut config: Config) -> Background {
         let BackgroundDeps { service, code, clock, scrubs, unconfirmed, osds } = deps;
         let packs = Arc::new(Packs { objects: store.objects.clone(), code });
-        service.reap_stripes(packs.clone());
+        let collector = Collector::new(service.clone(), packs.clone(), unconfirmed.clone());
+        if let Some(collector) = &collector {
+            service.reap_stripes(collector.clone());
+            // The store checks its own disks and charges for reads, so scrubs run only on request.
+            (config.light_every, config.deep_every) = (Duration::MAX, Duration::MAX);
+        } else {
+            service.reap_stripes(packs.clone());
+        }
         service.pack_stripes(packs.clone());
         store.reclaim_from(&service);
         let records = Arc::new(ServiceRecords(service.clone(), unconfirmed));
         let repair = Repair::new(store.objects.clone(), records, clock, scrubs, config);
         store.report_to(&repair.sink());
         let reconciler = Reconciler::new(Arc::new(ServiceRanges(service.clone())));
-        Background { service, packs, repair, reconciler, osds, reconciling: Mutex::default() }
+        Background { service, packs, repair, reconciler, collector, osds, reconciling: Mutex::default() }
     }
 
     /// Makes every OSD in service refuse the late writes of ended sessions.
@@ -70,7 +80,10 @@ impl Background {
     pub fn start(&self) {
         self.repair.start();
         let osds = self.osds.clone();
-        *self.reconciling.lock() = Some(tokio::spawn(self.reconciler.clone().run(move || osds())));
+        *self.reconciling.lock() = Some(match &self.collector {
+            Some(collector) => tokio::spawn(collector.clone().run()),
+            None => tokio::spawn(self.reconciler.clone().run(move || osds())),
+        });
     }
 
     /// Stops what [`Background::start`] started.

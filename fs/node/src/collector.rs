@@ -111,7 +111,8 @@ impl Collector {
             next = page.next.filter(|_| ids.len() == page.objects.len());
             // An object whose first stripe is in use costs no request. It is examined when that stripe is retired.
             let uses = self.service.stripe_uses(&ids)?;
-            let suspects = page.objects.into_iter().zip(uses).filter(|(_, used)| *used == StripeUse::Unused).map(|(object, _)| object).collect();
+            let suspects =
+                page.objects.into_iter().zip(uses).filter(|(_, used)| *used == StripeUse::Unused).map(|(object, _)| object).collect();
             self.collect(suspects).await?;
             if next.is_none() {
                 return Ok(());

@@ -4,6 +4,7 @@
 
 mod background;
 mod client;
+mod collector;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod home;
@@ -18,6 +19,7 @@ mod wire;
 
 pub use background::{Background, BackgroundDeps, OsdList};
 pub use client::{Client, ClientDeps, meta_targets, osd_locations};
+pub use collector::Collector;
 pub use holdfast_meta_manager::{
     Admission, Change, ClusterStatus, Config, Error, Join, Member, NodeStatus, OsdStatus, Result, Tolerance, Tolerances, find_node,
     founding_map,

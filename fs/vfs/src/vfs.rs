@@ -217,9 +217,7 @@ impl Vfs {
         });
         let old: Vec<_> = old.collect();
         self.write_together(&old).await;
-        stream::iter(old)
-            .for_each_concurrent(SYNCS_AT_ONCE, |inode| async move { self.sync_in_background(&inode).await })
-            .await;
+        stream::iter(old).for_each_concurrent(SYNCS_AT_ONCE, |inode| async move { self.sync_in_background(&inode).await }).await;
     }
 
     pub(crate) fn active_inodes(&self) -> Vec<Arc<Inode>> {

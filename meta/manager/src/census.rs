@@ -111,7 +111,7 @@ impl Manager {
         let mut page = self.store.service.stripes(*after, PAGE)?;
         let Some(last) = page.last() else { return Ok(None) };
         *after = Some(last.id);
-        page.retain(|stripe| !stripe.is_bare());
+        page.retain(|stripe| !stripe.is_bare() && !stripe.is_external());
         Ok(Some(page))
     }
 }

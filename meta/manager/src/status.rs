@@ -259,7 +259,8 @@ impl Manager {
 
     fn describe_data(&self, status: &mut ClusterStatus, map: &ClusterMap, osds: &Availability, census: Option<&Census>) {
         let (codes, writable, repair) = (self.codes_in_use(map), osds.writable().len(), self.deps.repair.progress());
-        for code in codes.iter().filter(|code| code.n() > writable) {
+        let is_external = self.deps.objects.standing().iter().any(|standing| standing.osd == OsdId::EXTERNAL);
+        for code in codes.iter().filter(|code| code.n() > writable && !is_external) {
             status.degrade(format!("the code {code} needs {} OSDs, and {writable} accept writes", code.n()));
         }
         if census.is_none() || repair.state == "walking" {

@@ -79,7 +79,8 @@ impl Bucket {
     pub async fn get(&self, key: &str, range: Range<u32>, progress: Progress, mut sink: impl FnMut(&[u8])) -> Result<bool, Failure> {
         self.metrics.gets.inc();
         let request = self.client.get_object().bucket(&self.location.bucket).key(key);
-        let mut body = match Box::pin(request.range(format!("bytes={}-{}", range.start, range.end - 1)).send()).await.map_err(Failure::from) {
+        let mut body = match Box::pin(request.range(format!("bytes={}-{}", range.start, range.end - 1)).send()).await.map_err(Failure::from)
+        {
             Ok(response) => response.body,
             Err(failure) if failure.is("NoSuchKey") => return Ok(false),
             Err(failure) if failure.status == Some(416) => return Ok(true),

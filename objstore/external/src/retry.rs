@@ -127,7 +127,12 @@ impl Health {
     }
 
     /// Waits for `work` until [`Health::is_overdue`].
-    pub async fn wait<T>(&self, started: Instant, failing_since: &Mutex<Option<Instant>>, work: impl Future<Output = T>) -> Result<T, Error> {
+    pub async fn wait<T>(
+        &self,
+        started: Instant,
+        failing_since: &Mutex<Option<Instant>>,
+        work: impl Future<Output = T>,
+    ) -> Result<T, Error> {
         let mut work = std::pin::pin!(work);
         let mut check_at = started + WAIT_MIN;
         loop {

@@ -172,7 +172,8 @@ impl Uploads {
 
     fn begin(self: &Arc<Self>, state: &mut State, id: ObjectId) -> Arc<Object> {
         let stage = Told::new(Stage::Open);
-        let object = Arc::new(Object { id, stage, filling: Mutex::default(), first_flush: OnceLock::new(), failing_since: Mutex::default() });
+        let object =
+            Arc::new(Object { id, stage, filling: Mutex::default(), first_flush: OnceLock::new(), failing_since: Mutex::default() });
         state.pending.insert(id, object.clone());
         if id.shared {
             state.open.insert(in_block(id.first, 0), object.clone());

@@ -370,7 +370,8 @@ fn ranges_are_closed_while_no_session_may_publish_in_them_and_few_however_many_s
 #[test]
 fn an_external_stripe_is_unused_only_when_it_can_never_be_published() {
     use read::StripeUse::{Publishable, Stored, Unused};
-    let external = |stripe: &StripeMeta| Arc::new(StripeMeta { osds: [OsdId::EXTERNAL][..].into(), ..StripeMeta::bare(stripe.id, stripe.len) });
+    let external =
+        |stripe: &StripeMeta| Arc::new(StripeMeta { osds: [OsdId::EXTERNAL][..].into(), ..StripeMeta::bare(stripe.id, stripe.len) });
     let uses = |w: &World, ids: &[StripeId]| read::stripe_uses(&w.kv, ids).unwrap().unwrap();
     let mut w = World::new();
     let f = w.file(w.tree.root, "f");

@@ -229,7 +229,11 @@ fn leaves(command: &Command) -> Leaves {
         | Command::DeleteBucket { .. }
         | Command::CompleteUpload { .. }
         | Command::AbortUpload { .. } => Leaves::Orphans,
-        Command::Publish(_) | Command::PutObject(_) | Command::PutPart { .. } | Command::SwapStripe { .. } | Command::DiscardStripes { .. } => Leaves::Stripes,
+        Command::Publish(_)
+        | Command::PutObject(_)
+        | Command::PutPart { .. }
+        | Command::SwapStripe { .. }
+        | Command::DiscardStripes { .. } => Leaves::Stripes,
         _ => Leaves::Nothing,
     }
 }

@@ -54,7 +54,13 @@ impl Service {
         result
     }
 
-    async fn write_pack(&self, store: &dyn PackStore, writer: &mut Writer, bucket: BucketId, stripes: &[Arc<StripeMeta>]) -> MetaResult<()> {
+    async fn write_pack(
+        &self,
+        store: &dyn PackStore,
+        writer: &mut Writer,
+        bucket: BucketId,
+        stripes: &[Arc<StripeMeta>],
+    ) -> MetaResult<()> {
         let (mut members, mut data, mut at) = (Vec::new(), Vec::new(), 0);
         for batch in stripes.chunks(READS_AT_ONCE) {
             let reads: Vec<_> = batch.iter().map(|stripe| store.read(stripe, 0..stripe.len)).collect();

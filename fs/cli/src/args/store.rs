@@ -1,0 +1,34 @@
+//! The flags of an external S3 store.
+
+use super::settings::duration;
+use clap::Args;
+use holdfast_fs_daemon::store::{Location, Options, parse_endpoint};
+use std::path::PathBuf;
+use std::time::Duration;
+
+#[derive(Args)]
+#[command(next_help_heading = "Data on an S3 store")]
+pub struct StoreFlags {
+    /// Keep file data below this prefix instead of on OSDs. The bucket must exist. `holdfast mount` learns it from the cluster
+    #[arg(long, value_name = "s3://BUCKET/PREFIX")]
+    store: Option<Location>,
+    /// The store's server, such as http://127.0.0.1:9100 [default: AWS_ENDPOINT_URL or Amazon S3; for `mount`, a node's endpoint]
+    #[arg(long, value_name = "URL", value_parser = parse_endpoint)]
+    store_endpoint: Option<String>,
+    /// An AWS credentials file with the store's keys in the profile [default]. Without it, the standard AWS settings apply
+    #[arg(long, value_name = "FILE")]
+    store_credentials: Option<PathBuf>,
+    /// How long operations wait during an outage of the store before they fail, from 3s to 24h [default: 60s]
+    #[arg(long, value_name = "DURATION", value_parser = timeout)]
+    store_timeout: Option<Duration>,
+}
+
+impl StoreFlags {
+    pub fn options(self) -> Options {
+        Options { location: self.store, endpoint: self.store_endpoint, credentials: self.store_credentials, timeout: self.store_timeout }
+    }
+}
+
+fn timeout(text: &str) -> Result<Duration, String> {
+    Some(duration(text)?).filter(|timeout| (3..=86_400).contains(&timeout.as_secs())).ok_or_else(|| "choose from 3s to 24h".into())
+}
