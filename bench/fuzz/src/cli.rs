@@ -1,7 +1,14 @@
 //! The files that the binary itself keeps.
 
+// A binary cannot be a dependency.
+#[path = "../../../fs/cli/src/args/settings.rs"]
+mod settings;
+
+use holdfast_fs_daemon::member::{ClusterCommand, files, forward};
 use holdfast_objstore_base::fuzzing::Target;
 use holdfast_objstore_host::{credentials, layout};
+use holdfast_objstore_proto::Code;
+use holdfast_objstore_proto::cluster::ClusterMap;
 use holdfast_objstore_repair::{Depth, ScrubState};
 use std::path::Path;
 
@@ -9,6 +16,9 @@ pub const TARGETS: &[Target] = &[
     Target { name: "cluster_file", samples: files, body: file },
     Target { name: "credentials", samples: keys, body: key },
     Target { name: "scrub_state", samples: scrubs, body: scrub },
+    Target { name: "config_file", samples: configs, body: config },
+    Target { name: "member_file", samples: member_files, body: member_file },
+    Target { name: "admin_request", samples: admin_requests, body: admin_request },
 ];
 
 fn files() -> Vec<Vec<u8>> {
@@ -31,6 +41,7 @@ fn files() -> Vec<Vec<u8>> {
         epoch: 3,
         next_osd: 2,
         home: 1,
+        member: None,
         metadata_log: Some(layout::LogEnd { start: 9, record: 4711, closed: true, log: format!("{:032x}", 5) }),
     };
     vec![layout::encode(&file).expect("a file has a JSON form"), serde_json::to_vec(&file).expect("a file has a JSON form")]
@@ -68,5 +79,49 @@ fn scrub(bytes: &[u8]) {
         let again = serde_json::to_vec(&state).expect("a state has a JSON form");
         assert_eq!(serde_json::from_slice::<ScrubState>(&again).expect("what was encoded decodes"), state);
         assert!(state.running.is_none_or(|r| matches!(r.depth, Depth::Light | Depth::Deep)));
+    }
+}
+
+fn configs() -> Vec<Vec<u8>> {
+    vec![b"dirs = ['a', 'b']\nosds = 2\ninit = true\nlease = '1m 30s'\nsource = 'a:1,[::1]/shared'\n".to_vec()]
+}
+
+fn config(bytes: &[u8]) {
+    for value in settings::parse_config(&credentials::decode(bytes)).into_iter().flatten().flat_map(|(_, values)| values) {
+        assert_ne!(settings::duration(&value), Ok(std::time::Duration::ZERO));
+        if let Ok(source) = settings::source(&value) {
+            assert!(!source.nodes.is_empty() && !source.bucket.is_empty());
+            source.nodes.iter().for_each(|node| assert_eq!(settings::node_address(node).as_ref(), Ok(node)));
+        }
+    }
+}
+
+fn member_files() -> Vec<Vec<u8>> {
+    let map = ClusterMap::empty(Code::new(4, 2));
+    vec![files::encode(&map).expect("a map encodes"), serde_json::to_vec(&map).expect("a map encodes")]
+}
+
+/// The bytes as they are, and behind a valid checksum.
+fn member_file(bytes: &[u8]) {
+    let sealed = serde_json::from_slice::<serde_json::Value>(bytes).map(|value| files::encode(&value).expect("JSON encodes"));
+    for bytes in [bytes, &sealed.unwrap_or_default()] {
+        drop(files::decode::<files::NodeFile>(bytes));
+        if let Ok(map) = files::decode::<ClusterMap>(bytes) {
+            assert_eq!(files::decode(&files::encode(&map).expect("a map encodes")).ok(), Some(map));
+        }
+    }
+}
+
+fn admin_requests() -> Vec<Vec<u8>> {
+    [r#"{"Meta":{"action":"more","id":7}}"#, r#"{"set_voters":3}"#, "{\"rows\":1}\nbytes"].map(Vec::from).into()
+}
+
+fn admin_request(bytes: &[u8]) {
+    drop(serde_json::from_slice::<ClusterCommand>(bytes));
+    if let Ok((_, data)) = forward::decode_reply(bytes) {
+        assert!(bytes.ends_with(&data));
+    }
+    if let Ok(request) = forward::Request::decode(bytes) {
+        assert_eq!(forward::Request::decode(&serde_json::to_vec(&request).expect("a request encodes")), Ok(request));
     }
 }

@@ -53,6 +53,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "meta-server",
             "fs-fuse",
             "bench-harness",
+            "fs-daemon",
             "objstore-host",
         ],
     ),
@@ -62,7 +63,7 @@ const ARROWS: &[(&str, &[&str])] = &[
 /// What only some crates may name: runtimes, bindings, HTTP, the control protocol.
 const ONLY: [(&str, &[&str]); 10] = [
     ("fuser", &["fs/fuse"]),
-    ("hyper", &["objstore/s3"]),
+    ("hyper", &["objstore/s3", "fs/daemon"]),
     // The simulation calls the operations behind HTTP.
     ("s3s", &["objstore/s3", "bench/sim"]),
     ("tonic", &["fs/daemon"]),

@@ -1,6 +1,12 @@
 //! The command line: what can be said, with an example for each command.
 
+mod cluster;
+mod config;
 mod data_dir;
+mod settings;
+
+pub use cluster::{Cluster, Mount, Network, Token};
+pub use config::command_line;
 
 use clap::{Args, Parser, Subcommand};
 use data_dir::{DATA_VARIABLE, DataDir};
@@ -25,7 +31,12 @@ pub struct Cli {
 #[derive(Subcommand)]
 pub enum Command {
     /// Create or open a cluster and run it in the foreground
-    Up(Up),
+    Up(Box<Up>),
+    /// Mount a bucket of a networked cluster and serve it in the foreground
+    Mount(Mount),
+    /// Manage the tokens, nodes and settings of a networked cluster
+    #[command(subcommand, after_help = "Example:\n  holdfast cluster token --data ./data > node.token")]
+    Cluster(Cluster),
     /// Show health, OSDs, space and sessions of a running cluster
     Status(Status),
     /// Create, list and delete filesystems (mountable buckets)
@@ -62,7 +73,7 @@ pub enum Generate {
 
 #[derive(Args)]
 #[command(
-    after_help = "Examples:\n  holdfast up ./data --osds 6 --code 4+2 --mount ./mnt --s3 127.0.0.1:9000\n  holdfast up /disk1 /disk2 /disk3 --mount /srv/files\n  holdfast up /dev/sd{b,c,d} --meta /var/lib/holdfast --mount /srv/files"
+    after_help = "Examples:\n  holdfast up ./data --osds 6 --code 4+2 --mount ./mnt --s3 127.0.0.1:9000\n  holdfast up /disk1 /disk2 /disk3 --mount /srv/files\n  holdfast up /dev/sd{b,c,d} --meta /var/lib/holdfast --mount /srv/files\n  holdfast up ./data --listen 10.0.0.1:7400 --init\n  holdfast up ./data --listen 10.0.0.2:7400 --join 10.0.0.1 --token-file token"
 )]
 pub struct Up {
     /// Data directories, created at the first startup. Each holds one OSD; a single directory can hold several (--osds). Metadata and
@@ -79,7 +90,7 @@ pub struct Up {
     #[arg(long, visible_alias = "yes", requires = "meta")]
     pub format_devices: bool,
     /// Number of OSDs in a single data directory [default for a new cluster: 1]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=64))]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     pub osds: Option<u16>,
     /// Erasure code: K data and M parity shards [default for a new cluster: chosen by the number of OSDs]
     #[arg(long, value_name = "K+M")]
@@ -105,6 +116,14 @@ pub struct Up {
     /// Start without a metadata quorum, from the newest log available. Changes that this log missed are permanently lost
     #[arg(long)]
     pub accept_stale: bool,
+    /// Serve /metrics, /healthz and /readyz over plain HTTP, without authentication. A port alone listens on 127.0.0.1
+    #[arg(long, value_name = "[ADDRESS:]PORT", value_parser = address)]
+    pub metrics: Option<SocketAddr>,
+    /// Read flags from a TOML file, with `dirs` for the directories. The command line takes precedence
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<PathBuf>,
+    #[command(flatten)]
+    pub network: Network,
 }
 
 /// Below this the daemon could not hold one stripe in each direction.

@@ -2,11 +2,12 @@
 
 mod args;
 mod commands;
+mod foreground;
 mod notify;
 mod prompt;
 mod signals;
 
-use args::{Admin, Bench, Cli, Command};
+use args::{Admin, Bench, Cli, Cluster, Command};
 use clap::Parser;
 use std::process::ExitCode;
 use tracing_subscriber::filter::{LevelFilter, Targets};
@@ -17,7 +18,14 @@ use tracing_subscriber::util::SubscriberInitExt;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let cli = match args::command_line() {
+        Ok(arguments) => Cli::parse_from(arguments),
+        Err(e) => {
+            eprintln!("holdfast: {e:#}");
+            // The exit status of a usage error.
+            return ExitCode::from(2);
+        }
+    };
     start_log();
     match run(cli) {
         Ok(()) => ExitCode::SUCCESS,
@@ -29,14 +37,19 @@ fn main() -> ExitCode {
 }
 
 fn run(cli: Cli) -> anyhow::Result<()> {
-    let leaves_work_behind = matches!(cli.command, Command::Up(_) | Command::Bench(_) | Command::Admin(Admin::Meta(_)));
+    let leaves_work_behind = matches!(
+        cli.command,
+        Command::Up(_) | Command::Mount(_) | Command::Cluster(Cluster::Recover { .. }) | Command::Bench(_) | Command::Admin(Admin::Meta(_))
+    );
     if !leaves_work_behind {
         // Whoever reads the first line only wants no more, and no complaint. What serves, mounts or restores must not end so.
         // SAFETY: no other thread is there yet, and the default action needs no handler.
         unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
     }
     match cli.command {
-        Command::Up(a) => commands::up::run(a),
+        Command::Up(a) => commands::up::run(*a),
+        Command::Mount(a) => alone(commands::mount::run(a)),
+        Command::Cluster(a) => alone(commands::cluster::run(a)),
         Command::Status(a) => alone(commands::status::run(a)),
         Command::Fs(a) => alone(commands::fs::run(a)),
         Command::Admin(a) => alone(commands::admin::run(a)),
@@ -55,7 +68,7 @@ fn alone<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<
 /// Logs go to stderr. HOLDFAST_LOG takes targets and levels as `debug` or `holdfast_fs_vfs=trace,warn`.
 fn start_log() {
     let fallback =
-        || Targets::new().with_default(LevelFilter::INFO).with_target("s3s", LevelFilter::OFF).with_target("openraft", LevelFilter::WARN);
+        || Targets::new().with_default(LevelFilter::INFO).with_target("s3s", LevelFilter::OFF).with_target("openraft", LevelFilter::OFF);
     let targets = match std::env::var("HOLDFAST_LOG") {
         Ok(text) => text.parse().unwrap_or_else(|e| {
             eprintln!("holdfast: HOLDFAST_LOG is not usable ({e}); logging at info");

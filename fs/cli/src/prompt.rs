@@ -34,3 +34,17 @@ pub fn said_yes(paths: &[&Path]) -> anyhow::Result<bool> {
     ensure!(answer.trim() == "yes", "not formatted; nothing was changed");
     Ok(true)
 }
+
+/// Asks before `action`, unless `--yes` was given.
+pub fn confirm(action: &str, yes: bool) -> anyhow::Result<()> {
+    if yes {
+        return Ok(());
+    }
+    ensure!(std::io::stdin().is_terminal(), "nothing was changed; say --yes to {action}");
+    print!("{action}? Type yes: ");
+    std::io::stdout().flush()?;
+    let mut line = String::new();
+    std::io::stdin().read_line(&mut line)?;
+    ensure!(line.trim() == "yes", "nothing was changed");
+    Ok(())
+}

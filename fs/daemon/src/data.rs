@@ -1,55 +1,44 @@
 //! The data thread: one runtime with one ring that holds /dev/fuse, the vfs, the metadata service with its log, and the OSDs.
 //!
-//! Order of a start: OSDs, object cluster, metadata, the bucket `home`, vfs, mount. An end runs it backwards.
+//! Order of a start: OSDs, object cluster, metadata, the bucket `home`. An end runs it backwards.
+//! On a member of a networked cluster, the metadata has threads of its own (`member`).
 
-use super::debt;
-use super::health::{self, Lacking};
-use super::kernel::Kernel;
+use super::assembly::Assembly;
+use super::health::Lacking;
+use super::images::Images;
+use super::member::{self, Member};
+use super::mount::Mount;
 use super::osds::{self, OsdSet, OsdState};
-use super::packs::Packs;
-use super::reconcile::ServiceRanges;
-use super::reports::Reports;
 use super::snapshots::{self, Roots};
-use super::{mirrors, storage, upkeep};
-use crate::admin::client::SOURCE_PREFIX;
-use anyhow::{Context, anyhow, bail};
-use bytes::Bytes;
-use holdfast_fs_fuse::{Binding, MountOptions, Mounted, Unmounted, VfsAdapter};
-use holdfast_fs_vfs::{Error as VfsError, Vfs};
+use super::{debt, upkeep};
+use anyhow::{Context, anyhow};
+use holdfast_fs_node::Background;
 use holdfast_meta_client::{MetaError, MetaService, NoEvents};
-use holdfast_meta_log::raft::mirror::{Place, undecided};
-use holdfast_meta_server::{Moved, Service, StripeReaper, superblock};
-use holdfast_objstore_base::BoxFuture;
+use holdfast_meta_log::raft::mirror::{Place, Reached};
+use holdfast_meta_server::{Service, Status, superblock};
 use holdfast_objstore_base::budget::Budget;
-use holdfast_objstore_base::clock::Clock;
-use holdfast_objstore_base::real::{self, RealClock, RealDisk};
-use holdfast_objstore_client::{Cluster, Config as ObjectsConfig, Objects, Returning};
+use holdfast_objstore_base::real::{self, RealDisk};
+use holdfast_objstore_client::Cluster;
 use holdfast_objstore_host::layout::Layout;
 use holdfast_objstore_host::lock::Locks;
 use holdfast_objstore_host::opening;
-use holdfast_objstore_proto::meta::{Command, Owner, Shape};
-use holdfast_objstore_proto::{OsdId, StripeMeta};
-use holdfast_objstore_repair::{Reconciler, Repair, reconcile};
+use holdfast_objstore_proto::meta::Command;
+use holdfast_objstore_proto::{Code, OsdId};
+use holdfast_objstore_repair::{Reconciler, Repair};
 use parking_lot::Mutex;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
-use std::path::{Path, PathBuf};
+use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
-use std::time::Duration;
 use tokio::sync::{oneshot, watch};
-
-/// The bucket that exists after the first start and is what is mounted unless another is named.
-pub const HOME: &[u8] = b"home";
-/// How long a mount in use may keep the end waiting before it is detached and cut off.
-const DETACHED_MAX: Duration = Duration::from_secs(5);
 
 pub struct Plan {
     pub layout: Layout,
-    pub mount: Option<MountOptions>,
-    /// The bucket to mount.
-    pub bucket: String,
+    /// `None` for a single process.
+    pub member: Option<member::Plan>,
     pub disk: Arc<RealDisk>,
     /// Those of the data folders.
     pub locks: Arc<Locks>,
@@ -57,6 +46,7 @@ pub struct Plan {
     pub memory: u64,
     /// Start although the newest metadata may be missing.
     pub accept_stale: bool,
+    pub main: tokio::runtime::Handle,
 }
 
 /// How the byte budget is divided. What is left over is for tables, request buffers and the logs' own caches.
@@ -72,9 +62,26 @@ pub struct Shares {
 }
 
 impl Shares {
-    fn of(memory: u64) -> Self {
+    pub fn cache_bytes(&self) -> u64 {
+        self.files / 2
+    }
+
+    pub fn of(memory: u64) -> Self {
         Self { memory, files: memory / 2, bodies: memory / 8, metadata: memory / 8 }
     }
+}
+
+pub enum Mode {
+    Single(Background),
+    Member(Member),
+}
+
+/// The services that run only in a single process or on the leader.
+pub struct Leading {
+    pub objects: Arc<Cluster>,
+    pub service: Arc<Service>,
+    pub repair: Arc<Repair>,
+    pub reconciler: Arc<Reconciler>,
 }
 
 /// What other threads may use while the data thread runs.
@@ -82,10 +89,13 @@ pub struct Running {
     pub layout: Layout,
     pub shares: Shares,
     pub osds: Arc<OsdSet>,
-    pub repair: Arc<Repair>,
+    pub mode: Mode,
     pub objects: Arc<Cluster>,
-    pub service: Arc<Service>,
-    pub reconciler: Arc<Reconciler>,
+    /// The memory for dirty and cached file data.
+    pub budget: Budget,
+    /// The metadata stored here, if any. On a member it accepts no commands and may lag.
+    pub metadata: Option<Arc<Service>>,
+    pub images: Arc<Images>,
     pub roots: Arc<Roots>,
     /// What this start rebuilt of the metadata, in a sentence.
     pub rebuilt: Option<String>,
@@ -94,8 +104,8 @@ pub struct Running {
     pub lacking: Lacking,
     /// Folders for the metadata of a cluster on block devices that are not there, by place.
     pub metas_gone: Mutex<Vec<Place>>,
-    pub vfs: Option<Arc<Vfs>>,
-    pub mount: Option<Mount>,
+    pub mount: OnceLock<Mount>,
+    pub s3: OnceLock<SocketAddr>,
     pub registry: Mutex<Registry>,
     pub debt: debt::Gauges,
     /// The metadata was restored from a backup and no operator has agreed yet that what it does not know is deleted.
@@ -106,6 +116,8 @@ pub struct Running {
     pub io_engine: &'static str,
     /// The data thread's runtime.
     pub data: tokio::runtime::Handle,
+    /// The runtime that answers admin requests.
+    pub main: tokio::runtime::Handle,
 }
 
 /// An OSD that does not hold what it should.
@@ -117,19 +129,54 @@ pub struct Loss {
     pub why: String,
 }
 
-/// What is known of the mount.
-#[derive(Debug, Clone)]
-pub struct Mount {
-    pub point: PathBuf,
-    pub bucket: String,
-    pub binding: &'static str,
-    pub transport: &'static str,
-}
-
 impl Running {
+    pub fn single(&self) -> Option<&Background> {
+        if let Mode::Single(background) = &self.mode { Some(background) } else { None }
+    }
+
+    pub fn member(&self) -> Option<&Member> {
+        if let Mode::Member(member) = &self.mode { Some(member) } else { None }
+    }
+
+    pub fn leading(&self) -> Result<Leading, String> {
+        let of = |b: &Background| Leading {
+            objects: b.packs.objects.clone(),
+            service: b.service.clone(),
+            repair: b.repair.clone(),
+            reconciler: b.reconciler.clone(),
+        };
+        match &self.mode {
+            Mode::Single(background) => Ok(of(background)),
+            Mode::Member(member) => {
+                member.node.leader().map(|leader| of(&leader.background)).ok_or_else(|| "the leader changed; try again".into())
+            }
+        }
+    }
+
+    /// The metadata as the frontends reach it.
+    pub fn meta(&self) -> Arc<dyn MetaService> {
+        match &self.mode {
+            Mode::Single(background) => background.service.clone(),
+            Mode::Member(member) => member.node.client().meta(),
+        }
+    }
+
+    /// The code of new buckets.
+    pub fn code(&self) -> Code {
+        self.member().map_or(self.layout.code, |member| member.map().code)
+    }
+
+    pub fn metadata_status(&self) -> Status {
+        self.metadata.as_ref().map(|service| service.status()).unwrap_or_default()
+    }
+
+    pub fn log_reached(&self) -> Option<Reached> {
+        self.metadata.as_ref()?.log_reached()
+    }
+
     /// Runs one command for an administrator, in a session of its own, on the data thread.
     pub async fn run(&self, command: Command) -> Result<(), MetaError> {
-        let service = self.service.clone();
+        let service = self.meta();
         let ran = self.data.spawn(async move {
             let meta = service.connect("admin", false, Arc::new(NoEvents)).await?;
             let reply = meta.submit(command).await;
@@ -137,11 +184,6 @@ impl Running {
             reply.map(drop)
         });
         ran.await.unwrap_or_else(|e| Err(MetaError::Failed(format!("the data thread ended: {e}"))))
-    }
-
-    /// `ok`, `degraded` or `failed`, and a sentence for each reason.
-    pub fn health(&self) -> (&'static str, Vec<String>) {
-        health::health(self, &self.service.status())
     }
 
     /// What lies in folders and is not used, a sentence each. The state may have moved into one since the start.
@@ -162,7 +204,7 @@ impl Running {
     /// Each OSD that does not hold what it should: out of service, or found damaged.
     pub fn losses(&self) -> Vec<Loss> {
         let loss = |o: &Arc<OsdState>| match (o.failure(), self.damage(o)) {
-            (Some(why), _) if !self.repair.may_name(o.id) => {
+            (Some(why), _) if self.single().is_some_and(|single| !single.repair.may_name(o.id)) => {
                 Some(Loss { osd: o.id, needed: false, why: format!("{} is lost, and nothing that is stored needs it: {why}", o.id) })
             }
             (Some(why), _) => Some(Loss { osd: o.id, needed: true, why: format!("{} is lost: {why}", o.id) }),
@@ -180,7 +222,7 @@ impl Running {
     pub fn harmed(&self) -> Vec<String> {
         let serving = self.osds.list().into_iter().filter(|o| o.failure().is_none() && !o.rebuilding());
         let said = serving.flat_map(|o| {
-            let (harm, name) = (self.repair.harm(o.id), format!("{} in {}", o.id, o.path.display()));
+            let (harm, name) = (self.single().map(|single| single.repair.harm(o.id)).unwrap_or_default(), format!("{} in {}", o.id, o.path.display()));
             let corrupt = (harm.corrupt > 0).then(|| {
                 format!("{name} had {} shards that were corrupt or could not be read since the start; replace the device if it goes on", harm.corrupt)
             });
@@ -200,24 +242,25 @@ impl Running {
 
     /// Whether all that an OSD should hold was looked for since it came into service: repair knows what it lacks.
     pub fn looked_through(&self, osd: &OsdState) -> bool {
-        self.repair.looked_since(osd.came())
+        self.single().is_some_and(|single| single.repair.looked_since(osd.came()))
     }
 
     /// What an OSD in service lacks of what it should hold, as far as it is known and not repaired yet.
     pub fn damage(&self, osd: &OsdState) -> Option<String> {
-        if self.looked_through(osd) && self.repair.suspects(osd.id) == 0 {
+        let Some(Background { repair, .. }) = self.single() else { return osd.damage() };
+        if self.looked_through(osd) && repair.suspects(osd.id) == 0 {
             if osd.repaired() {
-                self.repair.forgive(osd.id);
+                repair.forgive(osd.id);
             }
             // What is beyond repair may still be in there.
-            if osd.lost_segments() > 0 && self.repair.progress().lost == 0 {
+            if osd.lost_segments() > 0 && repair.progress().lost == 0 {
                 osd.reuse_lost();
             }
         }
         if osd.rebuilding() {
             return Some("it is new and is being filled from the others".into());
         }
-        osd.damage().or_else(|| match self.repair.suspects(osd.id) {
+        osd.damage().or_else(|| match repair.suspects(osd.id) {
             0 => None,
             // The metadata names what it has long given back: that is not the OSD's fault.
             _ if self.unconfirmed.load(Ordering::Acquire) => None,
@@ -226,30 +269,22 @@ impl Running {
     }
 }
 
-/// How the data thread's service came to an end by itself.
-pub enum End {
-    /// Somebody unmounted it.
-    Unmounted,
-    Failed(String),
-}
-
 /// The data thread, from outside.
 pub struct Data {
     pub running: Arc<Running>,
     stop: watch::Sender<bool>,
-    ended: oneshot::Receiver<End>,
     /// What serving came to.
     over: oneshot::Receiver<anyhow::Result<()>>,
     thread: JoinHandle<std::io::Result<()>>,
 }
 
 impl Data {
-    /// Completes when the mount is over, or the data thread. Once.
-    pub async fn ended(&mut self) -> End {
-        (&mut self.ended).await.unwrap_or_else(|_| End::Failed("the data thread ended".into()))
+    /// Completes if the data thread dies.
+    pub async fn died(&self) {
+        self.stop.closed().await;
     }
 
-    /// Drains, unmounts, closes.
+    /// Closes the metadata and the OSDs.
     pub async fn stop(self) -> anyhow::Result<()> {
         self.stop.send_replace(true);
         let over = self.over.await;
@@ -260,78 +295,51 @@ impl Data {
     }
 }
 
-/// Starts the data thread; returns when the mount answers.
+/// Starts the data thread; returns when the local storage is open.
 pub async fn start(plan: Plan) -> anyhow::Result<Data> {
     let (stop, stopped) = watch::channel(false);
     let (tell, told) = oneshot::channel();
-    let (end, ended) = oneshot::channel();
     let (say, over) = oneshot::channel();
-    let thread = real::runtime::spawn_thread("data", move || async { drop(say.send(run(plan, tell, end, stopped).await)) })?;
+    let thread = real::runtime::spawn_thread("data", move || async { drop(say.send(run(plan, tell, stopped).await)) })?;
     match told.await {
-        Ok(started) => Ok(Data { running: started?, stop, ended, over, thread }),
+        Ok(started) => Ok(Data { running: started?, stop, over, thread }),
         Err(_) => Err(anyhow!("the data thread ended before it was ready")),
     }
 }
 
-async fn run(
-    plan: Plan,
-    tell: oneshot::Sender<anyhow::Result<Arc<Running>>>,
-    end: oneshot::Sender<End>,
-    stopped: watch::Receiver<bool>,
-) -> anyhow::Result<()> {
-    let (running, mounted) = match open(plan).await {
+async fn run(plan: Plan, tell: oneshot::Sender<anyhow::Result<Arc<Running>>>, mut stopped: watch::Receiver<bool>) -> anyhow::Result<()> {
+    let running = match open(plan).await {
         Ok(opened) => opened,
         Err(e) => {
             drop(tell.send(Err(e)));
             return Ok(());
         }
     };
-    // Before anybody asks: nothing counts as looked for that was not.
-    running.repair.start();
     if tell.send(Ok(running.clone())).is_err() {
         return Ok(());
     }
-    let watching = tokio::spawn(upkeep::watch(running.clone()));
-    let reconciled = running.clone();
-    let reconciling = running.reconciler.clone().run(move || reconciled.osds.list().iter().map(|o| o.service()).collect());
-    let reconciling = tokio::spawn(reconciling);
-    // Each step is taken whatever became of the one before: nothing that can still be saved is left behind.
-    let mut trouble = Vec::new();
-    let mut note = |what: &str, result: anyhow::Result<()>| {
-        if let Err(e) = result {
-            trouble.push(format!("{what}: {e:#}"));
-        }
-    };
-    note("unmounting", serve(&running, mounted, end, stopped).await);
-    if let Some(vfs) = &running.vfs {
-        note("draining the mount", vfs.shutdown().await.map_err(anyhow::Error::from));
+    tokio::select! {
+        // A closed channel means that the process is on its way out too.
+        _ = stopped.wait_for(|s| *s) => {}
+        _ = futures::future::join(upkeep::watch(running.clone()), osds::follow_cluster(&running)) => {}
     }
-    watching.abort();
-    reconciling.abort();
-    running.repair.stop().await;
-    note("closing the metadata", running.service.shutdown().await.map_err(anyhow::Error::from));
+    // Each step is taken whatever became of the one before: nothing that can still be saved is left behind.
+    let closed = match &running.mode {
+        Mode::Single(background) => {
+            background.stop().await;
+            background.service.shutdown().await.map_err(anyhow::Error::from)
+        }
+        Mode::Member(member) => member.stop().await,
+    };
     // It may have been met only now.
     upkeep::look_at_state(&running);
-    trouble.extend(running.osds.close(running.service.log_reached()).await);
-    anyhow::ensure!(trouble.is_empty(), "{}", trouble.join("; "));
-    Ok(())
+    let trouble = running.osds.close(running.log_reached()).await.into_iter().map(|why| Err(anyhow!(why)));
+    crate::all_of([closed.context("closing the metadata")].into_iter().chain(trouble))
 }
 
-/// Writes down that the metadata's state has moved to another folder, because its own has failed.
-fn on_state_moved(osds: Arc<OsdSet>, unconfirmed: Arc<AtomicBool>, cluster: u128) -> Moved {
-    let tell = move |dir: &Path| {
-        let data = dir.parent().ok_or("it lies in no data folder")?;
-        osds.move_home(data).map_err(|e| format!("{e:#}"))
-    };
-    Moved { cluster: cluster.to_be_bytes(), unconfirmed, tell: Arc::new(tell) }
-}
-
-type Opened = (Arc<Running>, Option<Mounted>);
-
-async fn open(plan: Plan) -> anyhow::Result<Opened> {
-    let Plan { mut layout, mount, bucket, disk, locks, memory, accept_stale } = plan;
+async fn open(plan: Plan) -> anyhow::Result<Arc<Running>> {
+    let Plan { layout, member, disk, locks, memory, accept_stale, main } = plan;
     let shares = Shares::of(memory);
-    let clock: Arc<dyn Clock> = Arc::new(RealClock);
     let mut registry = Registry::default();
     disk.metrics().register(registry.sub_registry_with_prefix("holdfast"));
     let kernel = holdfast_objstore_ec::kernel_name();
@@ -339,232 +347,62 @@ async fn open(plan: Plan) -> anyhow::Result<Opened> {
     registry.sub_registry_with_prefix("holdfast_ec").register("kernel", "The GF(2^8) kernel in use", Info::new(vec![("kernel", kernel)]));
     let budget = Budget::new(shares.files);
     let (states, late) = opening::open(&layout, disk.clone(), memory).await?;
-    let services = states.iter().map(OsdState::service).collect();
     let osds = Arc::new(OsdSet::new(layout.clone(), states, disk.clone(), locks, shares));
     osds.remember(None)?;
-    let config = ObjectsConfig { cache_bytes: shares.files / 2, ..ObjectsConfig::default() };
-    let reports = Arc::new(Reports::default());
-    let objects = Cluster::with_repair(services, budget.clone(), config, reports.clone());
-    osds.list().iter().filter(|o| o.draining()).for_each(|o| objects.set_leaving(o.id, true));
-    objects.metrics().register(registry.sub_registry_with_prefix("holdfast"));
-
-    let packs = Arc::new(Packs { objects: objects.clone(), code: layout.code });
-    let found = snapshots::read(&layout, &*disk);
-    let rebuilt = match layout.lost_home() {
-        Some(_) => {
-            // Before anything is made that the start could not go on with: it would be made again and again.
-            if let Some(why) = undecided(&*disk, &mirrors::config(&layout, &*disk, false)).filter(|_| !accept_stale) {
-                bail!("{why}");
-            }
-            let said = snapshots::rebuild(&layout, &disk, &packs, &found).await?;
-            tracing::error!("{said}");
-            Some(said)
-        }
-        None => None,
-    };
     let unconfirmed = Arc::new(AtomicBool::new(false));
-    let moved = on_state_moved(osds.clone(), unconfirmed.clone(), layout.cluster);
-    let service = storage::open_metadata(&layout, disk.clone(), clock.clone(), shares, accept_stale, found, moved, &mut registry).await?;
-    if layout.level.get() > layout.committed_level {
-        // Every cluster file is older than the metadata. They must refuse older releases before any new format is written.
-        osds.remember(None)?;
+    let roots = Roots::new(disk.clone(), layout.code, osds.list(), unconfirmed.clone());
+    let mut parts = Assembly { layout, disk, shares, budget, osds, roots, unconfirmed, accept_stale, registry, rebuilt: None };
+    let (objects, metadata, mode) = match member {
+        None => {
+            let background = parts.single_process().await?;
+            (background.packs.objects.clone(), Some(background.service.clone()), Mode::Single(background))
+        }
+        Some(plan) => {
+            let member = Member::start(plan, &mut parts).await?;
+            (member.node.client().objects(), member.replica.as_ref().map(|replica| replica.local()), Mode::Member(member))
+        }
+    };
+    let Assembly { layout, disk, budget, osds, roots, unconfirmed, mut registry, rebuilt, .. } = parts;
+    objects.metrics().register(registry.sub_registry_with_prefix("holdfast"));
+    if let Some(service) = &metadata {
+        service.metrics().register(registry.sub_registry_with_prefix("holdfast_meta"));
     }
-    if rebuilt.is_some() {
-        // From now on it counts; before, the next start would have done the same again.
-        osds.found_home()?;
-        layout = osds.layout();
-    }
-    unconfirmed.store(superblock::is_restored(&*disk, &layout.meta_dir())?, Ordering::Release);
     let stale = snapshots::stale(&layout, &*disk);
     stale.iter().for_each(|dir| tracing::warn!("{}", snapshots::says_stale(&layout, dir)));
-    let roots = Roots::new(disk.clone(), layout.code, osds.list(), unconfirmed.clone());
-    service.reap_stripes(Arc::new(Reaper(objects.clone())));
-    service.pack_stripes(packs.clone());
-    service.make_snapshots(packs, roots.clone(), layout.code);
-    objects.set_returning(Arc::new(Retired(service.clone())));
-    let ranges = Arc::new(ServiceRanges(service.clone()));
-    for osd in osds.list().iter().filter(|o| o.failure().is_none()) {
-        // What former sessions still send is refused from the first moment. One that cannot is out of service by now.
-        if let Err(e) = reconcile::fence(&*osd.service(), &*ranges).await {
-            tracing::warn!("{}: its fences could not be raised: {e}", osd.id);
-        }
-    }
-    ensure_home(&*service, &layout).await?;
-    let repair = upkeep::repair(objects.clone(), service.clone(), osds.clone(), clock.clone(), unconfirmed.clone());
-    repair.metrics().register(registry.sub_registry_with_prefix("holdfast"));
-    reports.attach(repair.sink());
     let debt = debt::Gauges::default();
     debt.register(registry.sub_registry_with_prefix("holdfast"));
-    roots.attach(repair.clone());
-
-    let shared: Arc<dyn MetaService> = service.clone();
-    let (vfs, mounted, shown) = match mount {
-        None => (None, None, None),
-        Some(options) => {
-            let (vfs, mounted, shown) = open_mount(options, bucket, &layout, shared, objects.clone(), budget, clock).await?;
-            vfs.metrics().register(registry.sub_registry_with_prefix("holdfast"));
-            (Some(vfs), Some(mounted), Some(shown))
-        }
-    };
     let metas_gone = osds.metas_gone();
-    let running = Running {
+    let running = Arc::new(Running {
         layout,
         shares,
         osds,
-        repair,
+        mode,
         objects,
-        reconciler: Reconciler::new(ranges),
-        service,
+        budget,
+        metadata,
+        images: Arc::default(),
         roots,
         rebuilt,
         stale: Mutex::new(stale),
         lacking: Lacking::default(),
         metas_gone: Mutex::new(metas_gone),
-        vfs,
-        mount: shown,
+        mount: OnceLock::new(),
+        s3: OnceLock::new(),
         registry: Mutex::new(registry),
         debt,
         unconfirmed,
         way_out: OnceLock::new(),
         io_engine: real::runtime::io_engine(),
         data: tokio::runtime::Handle::current(),
-    };
-    let running = Arc::new(running);
+        main,
+    });
+    match &running.mode {
+        // Before anybody asks: nothing counts as looked for that was not.
+        Mode::Single(background) => background.start(),
+        Mode::Member(member) => member.attach(&running),
+    }
     tokio::spawn(osds::watch(Arc::downgrade(&running)));
     tokio::spawn(osds::leave_out_lost(Arc::downgrade(&running)));
     tokio::spawn(osds::take_in_late(Arc::downgrade(&running), late));
-    Ok((running, mounted))
-}
-
-async fn open_mount(
-    mut options: MountOptions,
-    bucket: String,
-    layout: &Layout,
-    service: Arc<dyn MetaService>,
-    objects: Arc<dyn Objects>,
-    budget: Budget,
-    clock: Arc<dyn Clock>,
-) -> anyhow::Result<(Arc<Vfs>, Mounted, Mount)> {
-    let kernel = Kernel::default();
-    let config = holdfast_fs_vfs::Config::default();
-    let name = Bytes::copy_from_slice(bucket.as_bytes());
-    let vfs = Vfs::connect(service, objects, name, Arc::new(kernel.clone()), budget, clock, config).await.map_err(|e| match e {
-        VfsError::NotFound => {
-            anyhow!(
-                "there is no bucket {bucket} to mount; start without --bucket and make it: holdfast fs create {bucket} --data {}",
-                layout.home().display()
-            )
-        }
-        VfsError::NotSupported => anyhow!("the bucket {bucket} cannot be mounted: it was made over S3 and is flat, its keys are no paths"),
-        other => anyhow!("cannot open the bucket {bucket}: {other}"),
-    })?;
-    options.fsname = format!("{SOURCE_PREFIX}{}", layout.home().display());
-    let mounted = holdfast_fs_fuse::mount(&options, Arc::new(VfsAdapter::new(vfs.clone())))?;
-    kernel.attach(mounted.notifier());
-    let binding = match options.binding {
-        Binding::Dev => "dev",
-        Binding::Fuser => "fuser",
-    };
-    let shown = Mount { point: options.mountpoint, bucket, binding, transport: mounted.transport() };
-    Ok((vfs, mounted, shown))
-}
-
-/// The tree bucket `home`, made on the first start.
-async fn ensure_home(service: &dyn MetaService, layout: &Layout) -> anyhow::Result<()> {
-    let meta = service.connect("start", false, Arc::new(NoEvents)).await?;
-    let name = Bytes::from_static(HOME);
-    let there = meta.buckets().await?.iter().any(|b| b.name == name);
-    if !there {
-        // SAFETY: these calls only read the process's ids.
-        let owner = unsafe { Owner { uid: libc::geteuid(), gid: libc::getegid() } };
-        meta.submit(Command::CreateBucket { name, shape: Shape::Tree, code: layout.code, owner, mode: 0o755 }).await?;
-    }
-    meta.close_session().await;
-    Ok(())
-}
-
-/// Serves the mount until told to stop, then takes it away while it is still served.
-async fn serve(
-    running: &Running,
-    mounted: Option<Mounted>,
-    end: oneshot::Sender<End>,
-    mut stopped: watch::Receiver<bool>,
-) -> anyhow::Result<()> {
-    let Some(mounted) = mounted else {
-        // A closed channel means that the process is on its way out too.
-        let _ = stopped.wait_for(|s| *s).await;
-        drop(end);
-        return Ok(());
-    };
-    let unmounter = mounted.unmounter();
-    let mut serving = tokio::spawn(mounted.run());
-    let over = tokio::select! {
-        _ = stopped.wait_for(|s| *s) => None,
-        over = &mut serving => Some(over),
-    };
-    if let Some(over) = over {
-        drop(end.send(match over {
-            Ok(Ok(())) => End::Unmounted,
-            Ok(Err(e)) => End::Failed(format!("the mount failed: {e}")),
-            Err(e) => End::Failed(format!("the mount's loop panicked: {e}")),
-        }));
-        let _ = stopped.wait_for(|s| *s).await;
-        return Ok(());
-    }
-    let mut drained = Ok(());
-    if let Some(vfs) = &running.vfs {
-        // What can be written is written before users lose the mount.
-        drained = vfs.sync_all().await;
-        if let Err(e) = &drained {
-            tracing::warn!("draining the mount: {e}");
-        }
-    }
-    match unmounter.unmount().await? {
-        Unmounted::Detached => {
-            tracing::warn!("the mount is in use: it is detached, and its users have {} s to close their files", DETACHED_MAX.as_secs());
-            if tokio::time::timeout(DETACHED_MAX, &mut serving).await.is_err() {
-                if let Some(vfs) = &running.vfs {
-                    let rest = vfs.sync_all().await;
-                    if let Err(e) = &rest {
-                        tracing::warn!("draining the detached mount: {e}");
-                    }
-                    drained = drained.and(rest);
-                }
-                serving.abort();
-            }
-        }
-        Unmounted::Clean | Unmounted::Absent => match serving.await {
-            Ok(Ok(())) => {}
-            Ok(Err(e)) => tracing::warn!("the mount's loop: {e}"),
-            Err(e) => tracing::warn!("the mount's loop: {e}"),
-        },
-    }
-    drained.context("written data is lost")
-}
-
-/// Deletes retired stripes for the metadata service.
-struct Reaper(Arc<Cluster>);
-
-impl StripeReaper for Reaper {
-    fn delete(&self, stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async move { self.0.delete(stripes).await.map_err(|e| e.to_string()) })
-    }
-}
-
-/// What is about to be deleted, for writes that find the devices full.
-struct Retired(Arc<Service>);
-
-impl Returning for Retired {
-    fn pending(&self) -> u64 {
-        self.0.returning()
-    }
-    fn worn(&self) -> u64 {
-        self.0.worn_bytes()
-    }
-    fn rewritten(&self) -> u64 {
-        self.0.rewritten_bytes()
-    }
-    fn hurry(&self) {
-        self.0.hurry_returning();
-    }
+    Ok(running)
 }

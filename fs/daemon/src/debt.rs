@@ -23,11 +23,12 @@ pub struct Debt {
 
 impl Debt {
     pub fn of(running: &Running, meta: &Status) -> Self {
+        let service = running.leading().ok().map(|leading| leading.service);
         Self {
             cleaning_bytes: running.osds.list().iter().map(|o| o.space().debt).sum(),
             worn_bytes: meta.stats.dead_bytes(),
-            deleting: running.service.returning(),
-            compaction_chunks: running.service.compaction_backlog(),
+            deleting: service.as_ref().map_or(0, |service| service.returning()),
+            compaction_chunks: service.as_ref().map_or(0, |service| service.compaction_backlog()),
         }
     }
 }
@@ -57,7 +58,7 @@ impl Gauges {
 
     /// Brings them up to date: to be called whenever metrics are read.
     pub fn measure(&self, running: &Running) {
-        let meta = running.service.status();
+        let meta = running.metadata_status();
         let debt = Debt::of(running, &meta);
         let shown = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
         self.cleaning.set(shown(debt.cleaning_bytes));

@@ -4,17 +4,23 @@ use super::storage;
 use anyhow::Context;
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::real::{self, RealDisk};
+use holdfast_objstore_host::credentials::Credentials;
 use holdfast_objstore_host::layout::{Layout, State};
 use holdfast_objstore_host::{credentials, devices};
 
 /// Formats OSDs, metadata and credentials. The cluster file says `formatting` until all of it is durable.
-pub fn format(layout: &mut Layout, disk: &RealDisk) -> anyhow::Result<()> {
+/// `finish` adds the files of a member.
+pub fn format(
+    layout: &mut Layout,
+    disk: &RealDisk,
+    keys: &Credentials,
+    finish: impl FnOnce(&Layout) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     layout.write(disk, State::Formatting)?;
     devices::format(layout, disk)?;
     storage::format(layout, disk)?;
-    let mut random = [0; 60];
-    real::random_bytes(&mut random);
-    credentials::store(disk, &layout.credentials(), &credentials::generate(random))?;
+    credentials::store(disk, &layout.credentials(), keys)?;
+    finish(layout)?;
     for dir in &layout.dirs {
         disk.sync_dir(dir)?;
         if let Some(parent) = dir.parent() {
@@ -25,4 +31,10 @@ pub fn format(layout: &mut Layout, disk: &RealDisk) -> anyhow::Result<()> {
     // From now on a folder without its cluster file is a lost one.
     layout.fresh = false;
     Ok(())
+}
+
+pub fn new_keys() -> Credentials {
+    let mut random = [0; 60];
+    real::random_bytes(&mut random);
+    credentials::generate(random)
 }

@@ -3,12 +3,10 @@
 use super::behind::BehindMount;
 use super::data::Running;
 use anyhow::Context;
-use holdfast_meta_client::MetaService;
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::real;
 use holdfast_objstore_client::Objects;
 use holdfast_objstore_host::credentials::{Credentials, REGION};
-use holdfast_objstore_proto::meta::Owner;
 use holdfast_objstore_s3::{Config, Door, Keys, Metrics, bind};
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -30,23 +28,21 @@ pub struct Gateway {
 }
 
 /// Starts serving; returns when requests are answered.
-pub async fn start(socket: TcpListener, keys: Credentials, running: &Arc<Running>) -> anyhow::Result<Gateway> {
-    let metrics = Metrics::default();
-    metrics.register(&mut running.registry.lock());
+pub async fn start(socket: TcpListener, keys: Credentials, metrics: Metrics, running: &Arc<Running>) -> anyhow::Result<Gateway> {
     let config = Config {
         region: REGION.into(),
         code: running.layout.code,
-        // SAFETY: these calls only read the process's ids.
-        owner: unsafe { Owner { uid: libc::geteuid(), gid: libc::getegid() } },
+        owner: crate::owner(),
         connections_max: CONNECTIONS_MAX,
         // As long as writes of the mount do.
         unavailable_wait: holdfast_fs_vfs::Config::default().unavailable_wait,
         part_bytes_min: PART_BYTES_MIN,
     };
     let budget = Budget::new(running.shares.bodies);
-    let service = running.service.clone() as Arc<dyn MetaService>;
-    let objects: Arc<dyn Objects> = match &running.vfs {
-        Some(vfs) => Arc::new(BehindMount { objects: running.objects.clone(), vfs: vfs.clone(), data: running.data.clone() }),
+    let service = running.meta();
+    let cluster = running.member().map(|member| member.node.client().clone());
+    let objects: Arc<dyn Objects> = match running.mount.get() {
+        Some(mount) => Arc::new(BehindMount { objects: running.objects.clone(), vfs: mount.vfs.clone(), data: running.data.clone() }),
         None => running.objects.clone(),
     };
     let (stop, stopped) = oneshot::channel();
@@ -57,6 +53,9 @@ pub async fn start(socket: TcpListener, keys: Credentials, running: &Arc<Running
             let server = bind(socket)?;
             let address = server.address()?;
             let door = Door::open(service, objects, budget, config, metrics).await?;
+            if let Some(cluster) = cluster {
+                door.follow_default_code(move || cluster.map().code);
+            }
             anyhow::Ok((server, address, door))
         };
         match opened.await {

@@ -7,6 +7,7 @@ use holdfast_meta_server::Status;
 use holdfast_objstore_ec::placement::lost_at_most;
 use holdfast_objstore_proto::meta::Bucket;
 use holdfast_objstore_proto::{Code, DeviceId, OsdId, StripeId};
+use holdfast_objstore_repair::Repair;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -36,7 +37,11 @@ impl Lacking {
 
 /// `ok`, `degraded` or `failed`, and a sentence for each reason.
 pub fn health(r: &Running, meta: &Status) -> (&'static str, Vec<String>) {
-    let (mut health, mut reasons) = redundancy(r, r.lacking.count(), &meta.buckets);
+    let (mut health, mut reasons) = match r.single() {
+        Some(single) => redundancy(r, &single.repair, r.lacking.count(), &meta.buckets),
+        // The leader judges the data. A member judges only its own metadata.
+        None => ("ok", Vec::new()),
+    };
     let copies = mirrors::reasons(&meta.mirrors);
     if !copies.is_empty() && health == "ok" {
         health = "degraded";
@@ -81,7 +86,7 @@ pub fn health(r: &Running, meta: &Status) -> (&'static str, Vec<String>) {
 }
 
 /// Whether what is stored can still lose devices as its code promises.
-fn redundancy(running: &Running, missing_stripes: usize, buckets: &[(Bucket, bool)]) -> (&'static str, Vec<String>) {
+fn redundancy(running: &Running, repair: &Repair, missing_stripes: usize, buckets: &[(Bucket, bool)]) -> (&'static str, Vec<String>) {
     let losses = running.losses();
     // One that no stripe names any more takes nothing from any.
     let lost: Vec<OsdId> = losses.iter().filter(|l| l.needed).map(|l| l.osd).collect();
@@ -103,7 +108,7 @@ fn redundancy(running: &Running, missing_stripes: usize, buckets: &[(Bucket, boo
     };
     let fails = |code: Code| without(code, &|osd| lost.contains(osd));
     let mut reasons: Vec<String> = losses.into_iter().map(|l| l.why).collect();
-    let repair = running.repair.progress();
+    let repair = repair.progress();
     let weak: Vec<&Bucket> = buckets.iter().filter(|(b, used)| *used && fails(b.code)).map(|(b, _)| b).collect();
     for b in &weak {
         reasons.push(format!(

@@ -17,6 +17,9 @@ use std::time::Duration;
 /// A backup is let go of when nobody asked for more of it for this long.
 const IDLE: Duration = Duration::from_secs(60);
 
+/// A larger block of a backup is sent in pieces, so that each fits a message between nodes.
+const PIECE_BYTES_MAX: usize = 4 << 20;
+
 /// Names in one answer of `unreadable`.
 const UNREADABLE_MAX: usize = 10_000;
 
@@ -28,8 +31,8 @@ pub struct Images {
 
 struct Open {
     id: u64,
-    /// `None` while a piece is being read.
-    export: Option<Export>,
+    /// `None` while a piece is being read. The bytes are the unsent rest of a block.
+    export: Option<(Export, Vec<u8>)>,
     /// Raised by each piece.
     pieces: u64,
 }
@@ -58,22 +61,23 @@ impl Images {
         let export = export(running).await?;
         let (head, start) = (export.head().clone(), export.start());
         let id = head.wall_ns;
-        *self.open.lock() = Some(Open { id, export: Some(export), pieces: 0 });
+        *self.open.lock() = Some(Open { id, export: Some((export, Vec::new())), pieces: 0 });
         tokio::spawn(let_go(self.clone(), id));
         Ok((json!({ "id": id, "applied": head.applied, "wall_ns": head.wall_ns }), start))
     }
 
     async fn more(&self, id: u64) -> Answer {
         let taken = self.open.lock().as_mut().filter(|o| o.id == id).and_then(|o| o.export.take());
-        let Some(mut export) = taken else { return Err("this backup was let go of; begin again".into()) };
-        let read = tokio::task::spawn_blocking(move || (export.next_block(), export)).await;
+        let Some((mut export, rest)) = taken else { return Err("this backup was let go of; begin again".into()) };
+        let read = tokio::task::spawn_blocking(move || (if rest.is_empty() { export.next_block() } else { Ok(Some(rest)) }, export)).await;
         let (next, export) = read.map_err(|e| e.to_string())?;
         let rows = export.rows();
         let mut open = self.open.lock();
         match next {
-            Ok(Some(bytes)) => {
+            Ok(Some(mut bytes)) => {
+                let rest = bytes.split_off(bytes.len().min(PIECE_BYTES_MAX));
                 if let Some(o) = open.as_mut().filter(|o| o.id == id) {
-                    (o.export, o.pieces) = (Some(export), o.pieces + 1);
+                    (o.export, o.pieces) = (Some((export, rest)), o.pieces + 1);
                 }
                 Ok((json!({ "rows": rows }), bytes))
             }
@@ -108,7 +112,7 @@ async fn let_go(images: Arc<Images>, id: u64) {
 
 /// On the data thread, where the service lives.
 async fn export(running: &Arc<Running>) -> Result<Export, String> {
-    let (service, cluster) = (running.service.clone(), running.layout.cluster.to_be_bytes());
+    let (service, cluster) = (running.leading()?.service, running.layout.cluster.to_be_bytes());
     let export = running.data.spawn(async move { service.export(cluster).await });
     export.await.map_err(|e| format!("the data thread ended: {e}"))?.map_err(|e| e.to_string())
 }
@@ -117,7 +121,7 @@ async fn check(running: &Arc<Running>) -> Answer {
     let export = export(running).await?;
     let applied = export.head().applied;
     let complaints = tokio::task::spawn_blocking(move || export.check()).await.map_err(|e| e.to_string())?;
-    let log = running.service.status();
+    let log = running.metadata_status();
     let mut said = complaints;
     said.extend(log.failed);
     Ok((json!({ "applied": applied, "complaints": said, "inodes": log.stats.inodes, "stripes": log.stats.stripes }), Vec::new()))
@@ -125,7 +129,7 @@ async fn check(running: &Arc<Running>) -> Answer {
 
 /// What cannot be read whole, as far as repair and the OSDs know.
 async fn unreadable(running: &Arc<Running>) -> Answer {
-    let (export, repair) = (export(running).await?, running.repair.clone());
+    let (export, repair) = (export(running).await?, running.leading()?.repair);
     let looked = tokio::task::spawn_blocking(move || export.unreadable(&|stripe| !repair.is_readable(stripe), UNREADABLE_MAX)).await;
     let (found, all) = looked.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
     let shown = |u: Unreadable| {
@@ -140,7 +144,7 @@ async fn unreadable(running: &Arc<Running>) -> Answer {
 
 /// On the data thread, as `export`.
 async fn snapshot(running: &Arc<Running>) -> Answer {
-    let service = running.service.clone();
+    let service = running.leading()?.service;
     let made = running.data.spawn(async move { service.snapshot().await });
     let made = made.await.map_err(|e| format!("the data thread ended: {e}"))??;
     Ok((snapshots::shown(&made), Vec::new()))

@@ -1,22 +1,45 @@
 //! The only code that wires components together: which thread runs what, and in which order things start and end.
 
 pub mod admin;
-mod behind;
-pub mod control;
-pub mod data;
-pub mod debt;
-pub mod format;
-pub mod gateway;
-mod health;
-pub mod images;
-mod kernel;
-pub mod mirrors;
+pub mod member;
+pub mod mount;
 pub mod offline;
-pub mod osds;
-pub mod packs;
-pub mod reconcile;
-pub mod reports;
+pub mod process;
+pub mod remote;
 pub mod snapshots;
 pub mod startup;
 pub mod storage;
+
+mod assembly;
+mod behind;
+mod control;
+mod data;
+mod debt;
+mod format;
+mod gateway;
+mod health;
+mod images;
+mod join;
+mod kernel;
+mod metrics;
+mod mirrors;
+mod monitor;
+mod osds;
+mod status;
 mod upkeep;
+mod worker;
+
+use holdfast_objstore_proto::meta::Owner;
+
+/// The owner of the buckets and objects that this process creates.
+fn owner() -> Owner {
+    // SAFETY: these calls only read the process's ids.
+    unsafe { Owner { uid: libc::geteuid(), gid: libc::getegid() } }
+}
+
+/// Joins the errors of shutdown steps, all of which have run.
+fn all_of(steps: impl IntoIterator<Item = anyhow::Result<()>>) -> anyhow::Result<()> {
+    let errors: Vec<String> = steps.into_iter().filter_map(Result::err).map(|e| format!("{e:#}")).collect();
+    anyhow::ensure!(errors.is_empty(), "{}", errors.join("; "));
+    Ok(())
+}

@@ -9,6 +9,7 @@ use holdfast_meta_log::{Devices, Mirror};
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_host::device;
 use holdfast_objstore_host::layout::{self, Layout, LogEnd, Standing};
+use holdfast_objstore_proto::cluster::NodeId;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -67,7 +68,7 @@ pub fn several(layout: &Layout, disk: &dyn Disk) -> bool {
         dir => device::of_missing(dir, was(p as usize)),
     });
     let devices: BTreeSet<_> = present.iter().map(|p| device::of_folder(&layout.dirs[*p as usize])).chain(missing).collect();
-    layout.code.m > 0 && devices.len() > 1
+    !layout.is_replicated() && layout.code.m > 0 && devices.len() > 1
 }
 
 /// Folders for metadata in the data folders that stay, one on each device.
@@ -97,7 +98,8 @@ fn present(layout: &Layout, disk: &dyn Disk, lost: &[Place]) -> Vec<Place> {
 fn kept(layout: &Layout) -> Vec<Place> {
     let stays = |index: &usize| {
         let osd = layout.places.iter().any(|p| p.dir == *index && p.life.state != Standing::Draining);
-        osd || layout.is_on_devices() || layout.dirs[*index] == layout.home()
+        // A node that joined never mirrors its log.
+        layout.node() == NodeId::FOUNDER && (osd || layout.is_on_devices()) || layout.dirs[*index] == layout.home()
     };
     (0..layout.dirs.len()).filter(stays).map(|i| i as Place).collect()
 }

@@ -52,7 +52,14 @@ fn is_same_directory(a: &Path, b: &Path) -> bool {
 }
 
 pub fn log_config(layout: &Layout, disk: &RealDisk) -> anyhow::Result<raft::Config> {
-    Ok(raft::Config { mirrors: mirrors::config(layout, disk, false), ..room::log(layout, disk, storage::random_u128(), false)? })
+    ensure!(layout.has_metadata(), "this node has no metadata; run the command on a node with the meta role");
+    let own = crate::member::files::load_map(layout, disk).and_then(|mut map| map.nodes.remove(&layout.node()));
+    Ok(raft::Config {
+        node: layout.node().0,
+        address: own.map(|node| node.address).unwrap_or_default(),
+        mirrors: mirrors::config(layout, disk, false),
+        ..room::log(layout, disk, storage::random_u128(), false)?
+    })
 }
 
 pub fn check_stopped(data: &Path) -> anyhow::Result<Value> {

@@ -8,7 +8,7 @@ mod places;
 mod record;
 mod upgrade;
 
-pub use change::{Change, leave_out_lost, settle, take_back, take_in_late};
+pub use change::{Change, follow_cluster, leave_out_lost, settle, take_back, take_in_late};
 pub use holdfast_objstore_host::state::OsdState;
 pub use places::watch;
 
@@ -22,6 +22,7 @@ use holdfast_objstore_host::lock::Locks;
 use holdfast_objstore_host::mounts::mounted_at;
 use holdfast_objstore_host::state::PATIENCE;
 use holdfast_objstore_proto::OsdId;
+use holdfast_objstore_proto::shard::ShardService;
 use parking_lot::Mutex;
 use record::Told;
 use std::collections::BTreeSet;
@@ -79,6 +80,10 @@ impl OsdSet {
         self.inner.lock().states.clone()
     }
 
+    pub fn services(&self) -> Vec<Arc<dyn ShardService>> {
+        self.inner.lock().states.iter().map(|state| state.service()).collect()
+    }
+
     pub fn get(&self, id: OsdId) -> Option<Arc<OsdState>> {
         self.inner.lock().states.iter().find(|s| s.id == id).cloned()
     }
@@ -89,10 +94,11 @@ impl OsdSet {
     }
 
     /// Gives up OSDs that hang, later where the others cannot go on without them. To be called now and then, on a thread that no disk call holds up.
-    pub fn look(&self) {
+    /// `elsewhere`: other nodes have OSDs that can stand in.
+    pub fn look(&self, elsewhere: bool) {
         let (all, m) = (self.list(), self.inner.lock().layout.code.m as usize);
         let out = |s: &&Arc<OsdState>| s.failure().is_some() || s.watched.as_ref().is_some_and(|w| w.is_overdue());
-        let others = all.iter().filter(out).count() <= m;
+        let others = elsewhere || all.iter().filter(out).count() <= m;
         all.iter().filter_map(|s| s.watched.as_ref()).for_each(|w| w.look(others));
     }
 
@@ -137,7 +143,7 @@ impl OsdSet {
     }
 
     /// Changes the layout and writes it to every data folder; a change that fails changes nothing. Blocks.
-    fn rewrite<T>(&self, change: impl FnOnce(&mut Layout) -> anyhow::Result<T>) -> anyhow::Result<T> {
+    pub(crate) fn rewrite<T>(&self, change: impl FnOnce(&mut Layout) -> anyhow::Result<T>) -> anyhow::Result<T> {
         let _one = self.recording.lock();
         let mut layout = self.layout();
         let told = change(&mut layout)?;

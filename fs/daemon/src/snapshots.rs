@@ -6,9 +6,9 @@
 
 use super::mirrors;
 use super::osds::OsdState;
-use super::packs::Packs;
 use anyhow::bail;
 use bytes::Bytes;
+use holdfast_fs_node::Packs;
 use holdfast_meta_log::raft::{self, Span};
 use holdfast_meta_server::image::{self, Lost, ROOT_FILE, Rebuilt, Root};
 use holdfast_meta_server::{SnapshotStatus, SnapshotStore, superblock};
@@ -23,8 +23,8 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// An OSD that takes longer to store a root is passed by.
@@ -40,7 +40,7 @@ pub struct Roots {
     writing: Arc<Mutex<BTreeSet<OsdId>>>,
     unconfirmed: Arc<AtomicBool>,
     /// Knows which shards lack although their OSD is in service.
-    repair: OnceLock<Arc<Repair>>,
+    repair: Mutex<Option<Arc<Repair>>>,
 }
 
 impl Roots {
@@ -52,15 +52,13 @@ impl Roots {
             newest: Mutex::default(),
             writing: Arc::default(),
             unconfirmed,
-            repair: OnceLock::new(),
+            repair: Mutex::default(),
         })
     }
 
     /// From now on what repair knows of stripes counts.
     pub fn attach(&self, repair: Arc<Repair>) {
-        if self.repair.set(repair).is_err() {
-            tracing::error!("a second repair was attached to one cluster");
-        }
+        *self.repair.lock() = Some(repair);
     }
 
     /// The OSDs are others now: those that are new get the newest root.
@@ -125,7 +123,7 @@ impl SnapshotStore for Roots {
     }
 
     fn is_readable(&self, stripe: &StripeMeta) -> bool {
-        self.repair.get().is_none_or(|r| r.is_readable(stripe))
+        self.repair.lock().as_ref().is_none_or(|r| r.is_readable(stripe))
     }
 }
 

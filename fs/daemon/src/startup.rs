@@ -1,6 +1,7 @@
 //! The steps before anything is served: check the options and directories, lock them, and format a new cluster.
 
-use crate::{data, format, storage};
+use crate::member::{self, Candidate, NetworkOptions};
+use crate::{format, monitor, mount, storage};
 use anyhow::{Context, bail, ensure};
 use holdfast_fs_fuse::MountOptions;
 use holdfast_meta_server::superblock;
@@ -26,6 +27,9 @@ pub struct Options {
     pub memory: u64,
     pub capacity: Option<u64>,
     pub accept_stale: bool,
+    pub metrics: Option<SocketAddr>,
+    /// `None` without `--listen`.
+    pub network: Option<NetworkOptions>,
 }
 
 /// Everything a start needs, checked.
@@ -33,24 +37,37 @@ pub struct Prepared {
     pub layout: Layout,
     pub mount: Option<MountOptions>,
     pub s3: Option<TcpListener>,
+    pub metrics: Option<TcpListener>,
+    candidate: Option<Candidate>,
+}
+
+/// Directories that are locked and ready to be opened.
+pub struct Claimed {
+    pub(crate) locks: Arc<lock::Locks>,
+    pub(crate) keys: credentials::Credentials,
+    pub(crate) member: Option<member::Plan>,
 }
 
 /// Checks everything that can be refused. Writes nothing.
 pub fn prepare(args: &Options, disk: &RealDisk) -> anyhow::Result<Prepared> {
-    let mount = args.mount.as_ref().map(|point| mount_options(args, point)).transpose()?;
+    let mount = args.mount.as_ref().map(|point| mount::options(&args.options, point)).transpose()?;
     let mut random = [0; 16];
     real::random_bytes(&mut random);
     let random = u128::from_le_bytes(random);
     silent::pass_by(disk, if args.meta.is_empty() { &args.dirs } else { &args.meta });
+    let joins = args.network.as_ref().is_some_and(|network| !network.join.is_empty());
+    // The cluster supplies the code of a node that joins.
+    let code = args.code.filter(|_| !joins);
     let mut layout = match devices::meta_dirs(disk, &args.dirs, &args.meta)? {
         Some(metas) => {
             // Before its devices are found in use.
             metas.iter().try_for_each(|dir| refuse_held(disk, dir))?;
-            devices::examine(disk, &args.dirs, metas, args.code, random)?
+            devices::examine(disk, &args.dirs, metas, code, random)?
         }
-        None => layout::examine(disk, &args.dirs, args.osds, args.code, random)?,
+        None => layout::examine(disk, &args.dirs, args.osds, code, random)?,
     };
     layout.dirs.iter().filter(|d| !layout.is_foreign(disk, d)).try_for_each(|dir| refuse_held(disk, dir))?;
+    let candidate = Candidate::examine(args, &mut layout, disk)?;
     storage::refuse(&mut layout, disk)?;
     ensure!(
         layout.passed.is_none() || args.accept_stale,
@@ -65,7 +82,7 @@ pub fn prepare(args: &Options, disk: &RealDisk) -> anyhow::Result<Prepared> {
     if let Some(m) = &mount {
         holdfast_fs_fuse::check_mountpoint(m)?;
         keep_apart(&m.mountpoint, &layout, disk)?;
-        if layout.fresh && args.bucket.as_bytes() != data::HOME {
+        if layout.fresh && !joins && args.bucket.as_bytes() != holdfast_fs_node::HOME {
             bail!(
                 "there is no bucket {} to mount in a cluster that is new; start without --bucket and make it with `holdfast fs create`",
                 args.bucket
@@ -73,7 +90,15 @@ pub fn prepare(args: &Options, disk: &RealDisk) -> anyhow::Result<Prepared> {
         }
     }
     let s3 = args.s3.map(|a| TcpListener::bind(a).with_context(|| format!("cannot serve S3 on {a}"))).transpose()?;
-    Ok(Prepared { layout, mount, s3 })
+    Ok(Prepared { layout, mount, s3, metrics: monitor::bind(args.metrics)?, candidate })
+}
+
+/// Asks the cluster to admit a new node, if this is one. Writes nothing, so it may be interrupted or refused.
+pub async fn join(prepared: &mut Prepared) -> anyhow::Result<()> {
+    match &mut prepared.candidate {
+        Some(candidate) => candidate.join(&mut prepared.layout).await,
+        None => Ok(()),
+    }
 }
 
 fn refuse_held(disk: &RealDisk, dir: &Path) -> anyhow::Result<()> {
@@ -95,12 +120,6 @@ fn keep_apart(point: &std::path::Path, layout: &Layout, disk: &RealDisk) -> anyh
         }
     }
     Ok(())
-}
-
-fn mount_options(args: &Options, point: &std::path::Path) -> anyhow::Result<MountOptions> {
-    let mut o = holdfast_fs_fuse::parse_options(&args.options.join(",")).map_err(anyhow::Error::msg)?;
-    o.mountpoint = std::path::absolute(point)?;
-    Ok(o)
 }
 
 fn lock_all(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<Arc<lock::Locks>> {
@@ -125,8 +144,9 @@ fn lock_all(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<Arc<lock::Locks>
     Ok(locks)
 }
 
-/// Locks the directories, then formats a new cluster or finishes interrupted changes. Returns the locks and the S3 keys.
-pub fn claim(layout: &mut Layout, disk: &RealDisk) -> anyhow::Result<(Arc<lock::Locks>, credentials::Credentials)> {
+/// Locks the directories, then formats a new cluster or finishes interrupted changes.
+pub fn claim(prepared: &mut Prepared, disk: &RealDisk) -> anyhow::Result<Claimed> {
+    let (layout, candidate) = (&mut prepared.layout, prepared.candidate.take());
     let locks = lock_all(layout, disk)?;
     if layout.passed.is_some() {
         // The log of this folder may be whole and tell of no doubt.
@@ -136,7 +156,17 @@ pub fn claim(layout: &mut Layout, disk: &RealDisk) -> anyhow::Result<(Arc<lock::
     metas::take_in(layout, disk, &locks)?;
     let first = layout.fresh;
     if first {
-        format::format(layout, disk)?;
+        // Another process may have formatted them since they were examined.
+        layout.dirs.iter().try_for_each(|dir| {
+            ensure!(
+                !disk.exists(&dir.join(layout::FILE)),
+                "{} has just been formatted by another process; nothing was changed",
+                dir.display()
+            );
+            Ok(())
+        })?;
+        let keys = candidate.as_ref().and_then(Candidate::keys).unwrap_or_else(format::new_keys);
+        format::format(layout, disk, &keys, |layout| candidate.as_ref().map_or(Ok(()), |node| node.write_files(layout, disk, &keys)))?;
     }
     let ours = |dir: &&Path| matches!(layout::read(disk, dir), Ok(Some(_))) && !layout.is_foreign(disk, dir);
     let known: Vec<&Path> = layout.dirs.iter().map(PathBuf::as_path).filter(ours).collect();
@@ -149,5 +179,6 @@ pub fn claim(layout: &mut Layout, disk: &RealDisk) -> anyhow::Result<(Arc<lock::
         layout.renew(disk)?;
         osd::finish_forming(layout, disk)?;
     }
-    Ok((locks, keys))
+    let member = candidate.map(|node| node.into_plan(layout, disk, &keys)).transpose()?;
+    Ok(Claimed { locks, keys, member })
 }

@@ -9,7 +9,7 @@ use anyhow::{bail, ensure};
 use holdfast_meta_log::raft;
 use holdfast_meta_server::image::Root;
 use holdfast_meta_server::superblock::{self, Found};
-use holdfast_meta_server::{Copies, Deps, Moved, OpenError, Service, Snapshots};
+use holdfast_meta_server::{Copies, Deps, Moved, OpenError, Snapshots};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::real::{self, RealClock, RealDisk};
@@ -24,6 +24,29 @@ pub fn refuse(layout: &mut Layout, disk: &dyn Disk) -> anyhow::Result<()> {
     if layout.fresh {
         return Ok(());
     }
+    if !layout.has_metadata() {
+        if layout.lost_home().is_some() {
+            layout.found_home();
+        }
+    } else if layout.is_replicated() {
+        refuse_replica(layout, disk)?;
+    } else {
+        refuse_metadata(layout, disk)?;
+    }
+    refuse_osds(layout, disk)
+}
+
+/// A replica that has forgotten its votes or its log must not return under the same node id.
+pub(crate) const REJOIN: &str = "run `holdfast cluster remove` for this node on another one, then join again with empty directories";
+
+fn refuse_replica(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<()> {
+    let dir = layout.lost_home().unwrap_or(layout.home()).join("meta");
+    let is_lost = layout.lost_home().is_some() || superblock::inspect(disk, &dir)? == Found::Nothing;
+    ensure!(!is_lost, "{} is missing or empty; bring it back, or {REJOIN}; nothing was changed", dir.display());
+    Ok(())
+}
+
+fn refuse_metadata(layout: &mut Layout, disk: &dyn Disk) -> anyhow::Result<()> {
     if let Some(lost) = layout.lost_home().filter(|_| !mirrors::several(layout, disk)) {
         bail!(
             "{} is missing or empty: it keeps the cluster's metadata; bring it back and start again, nothing was changed",
@@ -61,6 +84,10 @@ pub fn refuse(layout: &mut Layout, disk: &dyn Disk) -> anyhow::Result<()> {
         Found::Foreign(name) => bail!("{} has no meta.super beside {name}; {way}; nothing was changed", meta.display()),
         Found::Damaged(why) => bail!("{} is damaged ({why}); {way}; nothing was changed", meta.display()),
     }
+    Ok(())
+}
+
+fn refuse_osds(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<()> {
     let mut newer = Vec::new();
     for (id, path) in &layout.osds {
         // What is being made there is made again.
@@ -102,15 +129,27 @@ pub fn format(layout: &Layout, disk: &RealDisk) -> anyhow::Result<()> {
         options.segment_bytes = room::segment_bytes(parts.get(id).copied().unwrap_or(0));
         Osd::format(disk, path, options)?;
     }
-    let log = raft::Config { mirrors: mirrors::config(layout, disk, false), ..room::log(layout, disk, random_u128(), true)? };
-    let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-    let cluster = layout.cluster.to_be_bytes();
-    real::runtime::block_on(holdfast_meta_server::format(disk, &layout.meta_dir(), cluster, Arc::new(RealClock), log))??;
+    if !layout.has_metadata() {
+        return Ok(());
+    }
+    let log = raft::Config {
+        node: layout.node().0,
+        mirrors: mirrors::config(layout, disk, false),
+        ..room::log(layout, disk, random_u128(), true)?
+    };
+    let (disk, dir, cluster, clock) = (Arc::new(disk.clone()), layout.meta_dir(), layout.cluster.to_be_bytes(), Arc::new(RealClock));
+    match layout.is_replicated() {
+        true => real::runtime::block_on(holdfast_meta_server::format_joining(disk, &dir, cluster, clock, log))??,
+        false => real::runtime::block_on(holdfast_meta_server::format(disk, &dir, cluster, clock, log))??,
+    }
     Ok(())
 }
 
 /// The metadata's state is damaged: where a snapshot in the pool and the log make up for it, the next start makes it anew. Answers what is to be done.
 pub fn give_up_state(layout: &Layout, disk: &RealDisk, covered: bool) -> String {
+    if layout.is_replicated() {
+        return format!("; {REJOIN}");
+    }
     let dir = layout.meta_dir();
     let backup = format!("restore a backup: holdfast admin meta restore FILE --data {}", layout.home().display());
     if !mirrors::several(layout, disk) {
@@ -138,16 +177,16 @@ impl std::fmt::Display for Again {
 impl std::error::Error for Again {}
 
 /// Recovers the metadata service: the state in the first data folder, the log on as many devices as there are for it.
-pub async fn open_metadata(
+pub async fn open_metadata<T>(
     layout: &Layout,
     disk: Arc<RealDisk>,
-    clock: Arc<dyn Clock>,
     shares: Shares,
     accept_stale: bool,
-    roots: Vec<Root>,
     moved: Moved,
     registry: &mut Registry,
-) -> anyhow::Result<Arc<Service>> {
+    open: impl AsyncFnOnce(Deps) -> Result<T, OpenError>,
+) -> anyhow::Result<T> {
+    let roots = snapshots::read(layout, &*disk);
     let dir = layout.meta_dir();
     let log = room::log(layout, &*disk, random_u128(), false)?.within(shares.memory / 4);
     let log = raft::Config { mirrors: mirrors::config(layout, &*disk, accept_stale), ..log };
@@ -163,14 +202,15 @@ pub async fn open_metadata(
     config.state.held_bytes_max = config.state.held_bytes_max.min(log.held_bytes_max());
     config.state.staged_bytes_max = config.state.staged_bytes_max.min(log.held_bytes_max() as usize / 2);
     let given_up = disk.clone();
-    let deps = Deps { disk, dir: dir.clone(), cluster: Some(layout.cluster.to_be_bytes()), clock, config, log };
-    let opened = Service::open(deps).await;
+    let deps = Deps { disk, dir: dir.clone(), cluster: Some(layout.cluster.to_be_bytes()), clock: Arc::new(RealClock), config, log };
+    let opened = open(deps).await;
     let covered = match &opened {
         Err(e) if e.is_state_damaged() => snapshots::reach(layout, &given_up, newest).await,
         _ => true,
     };
-    let service = opened.map_err(|e| {
+    opened.map_err(|e| {
         let way = match &e {
+            OpenError::Log(_) | OpenError::State(_) if layout.is_replicated() => format!("; {REJOIN}"),
             // One that was just made anew would be no better the next time.
             e if e.is_state_damaged() && layout.lost_home().is_none() => give_up_state(layout, &given_up, covered),
             OpenError::Log(_) | OpenError::State(_) => {
@@ -186,7 +226,5 @@ pub async fn open_metadata(
             true => Again(why).into(),
             false => anyhow::Error::msg(why),
         }
-    })?;
-    service.metrics().register(registry.sub_registry_with_prefix("holdfast_meta"));
-    Ok(service)
+    })
 }

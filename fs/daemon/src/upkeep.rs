@@ -1,19 +1,15 @@
-//! Wires repair: metadata behind its seam, the file that keeps how far a scrub is, and the watch over OSDs that fail.
+//! Wires repair: the file that keeps how far a scrub is, and the watch over OSDs that fail.
 
 use super::data::Running;
 use super::osds::{OsdSet, OsdState, take_back};
 use super::storage;
-use holdfast_meta_server::Service;
-use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::disk::Disk;
-use holdfast_objstore_client::{Cluster, HANGS};
-use holdfast_objstore_proto::{Code, OsdId, StripeId, StripeMeta};
-use holdfast_objstore_repair::{Config, Records, Repair, ScrubState, ScrubStore};
+use holdfast_objstore_client::HANGS;
+use holdfast_objstore_proto::OsdId;
+use holdfast_objstore_repair::{ScrubState, ScrubStore};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -25,50 +21,8 @@ const LOST_AFTER: Duration = Duration::from_secs(600);
 /// Between two looks whether an OSD has failed.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
 
-/// Repair of a cluster, not yet begun.
-/// `unconfirmed`: while it is set, the metadata was restored and what it does not know is reported, not deleted.
-pub fn repair(
-    objects: Arc<Cluster>,
-    service: Arc<Service>,
-    osds: Arc<OsdSet>,
-    clock: Arc<dyn Clock>,
-    unconfirmed: Arc<AtomicBool>,
-) -> Arc<Repair> {
-    let store = Arc::new(ScrubFile { osds, next: Arc::default() });
-    Repair::new(objects, Arc::new(ServiceRecords(service, unconfirmed)), clock, store, Config::default())
-}
-
-struct ServiceRecords(Arc<Service>, Arc<AtomicBool>);
-
-impl Records for ServiceRecords {
-    fn stripe(&self, id: StripeId) -> Result<Option<Arc<StripeMeta>>, String> {
-        self.0.stripe(id).map_err(|e| e.to_string())
-    }
-    fn bucket(&self, id: StripeId) -> Result<Option<u32>, String> {
-        self.0.stripe_bucket(id).map(|bucket| bucket.map(|b| b.0)).map_err(|e| e.to_string())
-    }
-    fn stripes(&self, after: Option<StripeId>, max: usize) -> Result<Vec<Arc<StripeMeta>>, String> {
-        self.0.stripes(after, max).map_err(|e| e.to_string())
-    }
-    fn missing(&self, after: Option<StripeId>, max: usize) -> Result<Vec<Arc<StripeMeta>>, String> {
-        self.0.stripes_missing(after, max).map_err(|e| e.to_string())
-    }
-    fn live(&self, ids: &[StripeId]) -> Result<Vec<bool>, String> {
-        self.0.stripes_live(ids).map_err(|e| e.to_string())
-    }
-    fn may_be_old(&self) -> bool {
-        self.1.load(Ordering::Acquire)
-    }
-    fn codes(&self) -> Result<Vec<(u32, Code)>, String> {
-        let buckets = self.0.all_buckets().map_err(|e| e.to_string())?;
-        Ok(buckets.into_iter().map(|b| (b.id.0, b.code)).collect())
-    }
-    fn count(&self) -> u64 {
-        self.0.stripe_count()
-    }
-    fn swap(&self, old: Arc<StripeMeta>, new: Arc<StripeMeta>) -> BoxFuture<'_, Result<bool, String>> {
-        Box::pin(async move { self.0.swap_stripe(old, new).await.map_err(|e| e.to_string()) })
-    }
+pub fn scrub_file(osds: Arc<OsdSet>) -> Arc<dyn ScrubStore> {
+    Arc::new(ScrubFile { osds, next: Arc::default() })
 }
 
 /// Written by a thread of its own: the device may hang, and whoever repairs serves all others as well.
@@ -161,7 +115,9 @@ pub async fn watch(running: Arc<Running>) {
             if state.hangs() {
                 tokio::spawn(take_back(Arc::downgrade(&running), state));
             }
-            running.objects.set_leaving(osd, true);
+            if running.single().is_some() {
+                running.objects.set_leaving(osd, true);
+            }
             running.look_at_osds();
             left.insert(osd, weak);
         }
@@ -170,9 +126,9 @@ pub async fn watch(running: Arc<Running>) {
 
 /// Once the metadata's state is known to be damaged, has the next start make it anew.
 pub fn look_at_state(running: &Running) {
-    if let Some(why) = running.service.state_damage() {
+    if let Some(why) = running.metadata.as_ref().and_then(|service| service.state_damage()) {
         running.way_out.get_or_init(|| {
-            let covered = running.service.status().snapshot.is_none_or(|s| s.covers);
+            let covered = running.metadata_status().snapshot.is_none_or(|s| s.covers);
             let way = storage::give_up_state(&running.osds.layout(), running.osds.disk(), covered);
             tracing::error!("the metadata has failed: {why}{way}");
             way

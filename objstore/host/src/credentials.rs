@@ -5,7 +5,7 @@ use holdfast_objstore_base::disk::Disk;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-#[derive(PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Credentials {
     pub access_key: String,
     pub secret_key: String,

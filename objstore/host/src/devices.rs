@@ -71,7 +71,7 @@ pub fn examine(disk: &RealDisk, named: &[PathBuf], metas: Vec<PathBuf>, code: Op
                 known.dirs.iter().map(|d| d.display().to_string()).collect::<Vec<_>>().join(" ")
             );
             let stored: Code = known.code.parse().map_err(anyhow::Error::msg)?;
-            if let Some(c) = code {
+            if let Some(c) = code.filter(|_| known.member.is_none()) {
                 ensure!(c == stored, "this cluster was made with --code {stored}, --code {c} does not match");
             }
             let cluster = u128::from_str_radix(&known.cluster, 16).with_context(|| format!("the cluster id in {FILE} is damaged"))?;
@@ -89,7 +89,7 @@ pub fn examine(disk: &RealDisk, named: &[PathBuf], metas: Vec<PathBuf>, code: Op
 
 fn new_layout(disk: &RealDisk, named: Vec<PathBuf>, metas: Vec<PathBuf>, code: Option<Code>, random: u128) -> anyhow::Result<Layout> {
     ensure!(!named.is_empty(), "{} has no cluster yet: name the devices to make one of", metas[0].display());
-    ensure!(named.len() <= 64, "{} OSDs are too many for one process: at most 64", named.len());
+    layout::check_osd_count(named.len())?;
     let code = code.unwrap_or_else(|| Code::default_for(named.len()));
     code.carried_by(named.len()).map_err(anyhow::Error::msg)?;
     for path in &named {

@@ -7,11 +7,11 @@
 mod examine;
 mod file;
 
-pub use examine::{absolute, examine, is_in_use, is_only_named, refuse_foreign, takes_no_writes, with_lost_files};
+pub use examine::{absolute, check_osd_count, examine, is_in_use, is_only_named, refuse_foreign, takes_no_writes, with_lost_files};
 pub(crate) use file::newest;
 pub use file::{
-    ClusterFile, Life, LogEnd, OsdPlace, Standing, State, StoredLevel, decode, encode, has_lost_file, is_of_another, read, read_at,
-    told_by_osds,
+    ClusterFile, Life, LogEnd, Membership, OsdPlace, Standing, State, StoredLevel, decode, encode, has_lost_file, is_of_another, read,
+    read_at, told_by_osds,
 };
 
 use super::mounts::is_away;
@@ -19,6 +19,7 @@ use anyhow::{Context, ensure};
 use file::{is_of_device, write_changed};
 use holdfast_objstore_base::disk::{Disk, DiskError};
 use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
+use holdfast_objstore_proto::cluster::NodeId;
 use holdfast_objstore_proto::{Code, OsdId};
 use std::path::{Path, PathBuf};
 
@@ -59,9 +60,44 @@ pub struct Layout {
     pub committed_level: FormatLevel,
     /// `--capacity`: the bytes that all directory OSDs may use together. Not stored.
     pub capacity: Option<u64>,
+    pub member: Option<Membership>,
 }
 
 impl Layout {
+    /// See [`ClusterFile::node`].
+    pub fn node(&self) -> NodeId {
+        self.member.map_or(NodeId::FOUNDER, |member| member.node)
+    }
+
+    /// False for a node without the meta role.
+    pub fn has_metadata(&self) -> bool {
+        self.member.is_none_or(|member| member.roles.meta)
+    }
+
+    /// See [`Membership::replicated`].
+    pub fn is_replicated(&self) -> bool {
+        self.member.is_some_and(|member| member.replicated)
+    }
+
+    /// Gives the OSDs of a new node their cluster-wide ids. OSDs beyond `ids` are dropped.
+    pub fn assign_osd_ids(&mut self, ids: &[OsdId]) {
+        self.change(|places| {
+            places.truncate(ids.len());
+            for (place, id) in places.iter_mut().zip(ids) {
+                place.id = id.0;
+                if place.device.is_none() {
+                    place.path = id.to_string();
+                }
+            }
+        });
+    }
+
+    /// The directories in use that currently hold this node's cluster file.
+    pub fn present_dirs(&self, disk: &dyn Disk) -> Vec<&Path> {
+        let used = self.dirs.iter().enumerate().filter(|(index, _)| !self.is_idle(*index)).map(|(_, dir)| dir.as_path());
+        used.filter(|dir| read(disk, dir).is_ok_and(|file| file.is_some_and(|file| self.owns(&file)))).collect()
+    }
+
     /// The folder that keeps the state of the metadata.
     pub fn home(&self) -> &Path {
         &self.dirs[self.home]
@@ -75,7 +111,7 @@ impl Layout {
 
     /// The rest of what the cluster file says.
     pub fn with(self, file: ClusterFile) -> Layout {
-        Layout { epoch: file.epoch, next_osd: file.next_osd, home: file.home, metadata_log: file.metadata_log, ..self }
+        Layout { epoch: file.epoch, next_osd: file.next_osd, home: file.home, metadata_log: file.metadata_log, member: file.member, ..self }
     }
 
     /// The path of the cluster file in every directory in use and on every block device.
@@ -84,9 +120,9 @@ impl Layout {
         dirs.chain(self.osds.iter().filter(|_| self.is_on_devices()).map(|(_, device)| device.join(COPY))).collect()
     }
 
-    /// Whether `file` belongs to this cluster.
+    /// Whether `file` belongs to this cluster and node.
     pub fn owns(&self, file: &ClusterFile) -> bool {
-        file.cluster == format!("{:032x}", self.cluster)
+        file.cluster == format!("{:032x}", self.cluster) && file.node() == self.node()
     }
 
     /// Adopts the highest level of any readable cluster file, regardless of epochs, so that a stale file cannot undo an upgrade.
@@ -99,6 +135,8 @@ impl Layout {
                 "{} was written by a newer Holdfast (format level {announced}); upgrade, nothing was changed",
                 path.display()
             );
+            // Membership is as irreversible as the level.
+            self.member = self.member.into_iter().chain(file.member).max_by_key(|member| member.replicated);
             self.announced_level = self.announced_level.max(announced);
             self.committed_level = self.committed_level.max(file.level.map_or(FormatLevel::V1, |level| FormatLevel(level.committed)));
         }
@@ -163,7 +201,16 @@ impl Layout {
 
     /// The number that an added OSD gets.
     pub fn next_osd(&self) -> u16 {
-        self.places.iter().map(|p| p.id + 1).max().unwrap_or(0).max(self.next_osd)
+        self.places.iter().map(|p| p.id.saturating_add(1)).max().unwrap_or(0).max(self.next_osd)
+    }
+
+    /// Refuses another OSD if the format level or the id space does not allow one.
+    pub fn check_growth(&self) -> anyhow::Result<()> {
+        ensure!(
+            self.places.len() < 64 || self.level.allows(FormatLevel::V2),
+            "there are 64 OSDs already, the most at format level 1; run `holdfast admin upgrade` first"
+        );
+        check_osd_count(usize::from(self.next_osd()) + 1)
     }
 
     /// Changes the places of OSDs: what is written next has a higher epoch.
@@ -215,6 +262,7 @@ impl Layout {
             next_osd: self.next_osd,
             home,
             metadata_log: self.metadata_log.clone(),
+            member: self.member,
         }
     }
 
@@ -241,7 +289,7 @@ impl Layout {
 
     /// Whether another cluster has a folder by now that was one of this one's: nothing in it may be looked at, locked or written.
     pub fn is_foreign(&self, disk: &dyn Disk, dir: &Path) -> bool {
-        !self.fresh && is_of_another(disk, dir, &format!("{:032x}", self.cluster))
+        !self.fresh && read(disk, dir).is_ok_and(|file| file.is_some_and(|file| !self.owns(&file)))
     }
 
     /// Writes `holdfast.json` to every folder: first as `Formatting`, when all is formatted as `Ready`.
@@ -326,6 +374,7 @@ pub fn finish(fresh: bool, cluster: u128, code: Code, dirs: Vec<PathBuf>, places
         announced_level: level,
         committed_level: level,
         capacity: None,
+        member: None,
     }
 }
 

@@ -32,7 +32,7 @@ pub async fn open(layout: &Layout, disk: Arc<RealDisk>, memory: u64) -> anyhow::
     let parts = room::parts(layout, &disk)?;
     let of: BTreeMap<OsdId, Option<DeviceId>> = layout.osds.iter().map(|(id, path)| (*id, device_of(layout, &disk, *id, path))).collect();
     // One that does not answer is on another.
-    let on_several = of.values().collect::<BTreeSet<_>>().len() > 1;
+    let on_several = of.values().collect::<BTreeSet<_>>().len() > 1 || layout.member.is_some();
     if on_several {
         disk.never_in_place();
     }

@@ -15,8 +15,8 @@ use holdfast_objstore_proto::Code;
 use holdfast_objstore_proto::meta::{Bucket, Command, Owner, Reply};
 use parking_lot::Mutex;
 use s3s::{S3, S3Request, S3Result};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 #[derive(Debug, Clone)]
@@ -46,6 +46,7 @@ pub(crate) struct Inner {
     pub budget: Budget,
     pub transfers: Transfers,
     pub config: Config,
+    pub default_code: OnceLock<Box<dyn Fn() -> Code + Send + Sync>>,
     pub metrics: Metrics,
     /// The door is on its way out: nobody waits any more for what may not come.
     pub closing: AtomicBool,
@@ -101,7 +102,22 @@ impl Door {
     ) -> MetaResult<Door> {
         let session = Mutex::new(connect(&*service).await?);
         let transfers = Transfers::new(budget.clone());
-        Ok(Door(Arc::new(Inner { service, session, objects, budget, transfers, config, metrics, closing: AtomicBool::new(false) })))
+        Ok(Door(Arc::new(Inner {
+            service,
+            session,
+            objects,
+            budget,
+            transfers,
+            config,
+            default_code: OnceLock::new(),
+            metrics,
+            closing: AtomicBool::new(false),
+        })))
+    }
+
+    /// Takes the code of new buckets from `current` instead of [`Config::code`]. Only the first call has an effect.
+    pub fn follow_default_code(&self, current: impl Fn() -> Code + Send + Sync + 'static) {
+        self.0.default_code.get_or_init(|| Box::new(current));
     }
 
     /// The operations behind HTTP. Who calls them has been let in.

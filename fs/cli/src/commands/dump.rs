@@ -6,6 +6,7 @@
 
 use crate::args::Dump;
 use anyhow::{Context, bail, ensure};
+use holdfast_fs_daemon::member::files;
 use holdfast_meta_server::image;
 use holdfast_meta_server::{Rows, dump_log, dump_root, dump_state, dump_superblock};
 use holdfast_objstore_base::disk::Disk;
@@ -189,12 +190,13 @@ fn data(disk: &RealDisk, path: &Path, sink: &mut Sink<'_>) -> io::Result<()> {
         Ok(Some(file)) => {
             osds.extend(file.osds.iter().filter(|o| o.dir == file.index && o.device.is_none()).map(|o| o.path.clone()));
             devices.extend(file.osds.iter().filter(|o| o.device.is_some() && file.index == 0).map(|o| o.path.clone()));
-            first |= file.index == file.home;
+            first |= file.index == file.home && file.member.is_none_or(|member| member.roles.meta);
             line.with("value", file)
         }
         Ok(None) => line.bad("it is missing"),
         Err(e) => line.bad(format!("{e:#}")),
     })?;
+    member(disk, path, sink)?;
     if first {
         let keys = path.join("credentials");
         let line = Line::new("credentials", &keys).at(0);
@@ -222,4 +224,24 @@ fn data(disk: &RealDisk, path: &Path, sink: &mut Sink<'_>) -> io::Result<()> {
     osds.dedup();
     osds.iter().try_for_each(|name| osd(disk, &path.join(name), sink))?;
     devices.iter().try_for_each(|at| device(disk, Path::new(at), sink))
+}
+
+/// The files of a member of a networked cluster, without their keys.
+fn member(disk: &RealDisk, path: &Path, sink: &mut Sink<'_>) -> io::Result<()> {
+    let (identity, map) = (path.join(files::IDENTITY), path.join(files::MAP));
+    if disk.exists(&identity) {
+        let line = Line::new("node-identity", &identity).at(0);
+        sink(match files::read::<files::NodeFile>(disk, &identity) {
+            Ok(file) => line.with("host", file.host).with("peer", file.identity.peer).with("removed", file.removed),
+            Err(e) => line.bad(e),
+        })?;
+    }
+    if disk.exists(&map) {
+        let line = Line::new("cached-map", &map).at(0);
+        sink(match files::read::<serde_json::Value>(disk, &map) {
+            Ok(map) => line.with("value", map),
+            Err(e) => line.bad(e),
+        })?;
+    }
+    Ok(())
 }

@@ -4,7 +4,7 @@
 //! was read and its operator agreed.
 
 use crate::args::AdminMeta;
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use holdfast_fs_daemon::admin::client::Client;
 use holdfast_fs_daemon::offline::{check_stopped, log_config, stopped};
 use holdfast_fs_daemon::snapshots;
@@ -102,7 +102,7 @@ fn progress(line: Option<String>) {
 }
 
 /// Days and seconds, since no calendar is needed to compare two of them.
-fn when(wall_ns: u64) -> String {
+pub(super) fn when(wall_ns: u64) -> String {
     let ago = RealClock.wall_ns().saturating_sub(wall_ns) / 1_000_000_000;
     match ago {
         0..120 => format!("{ago} s ago"),
@@ -189,16 +189,10 @@ fn restore(file: &Path, data: &Path, yes: bool) -> anyhow::Result<()> {
         "files deleted or overwritten since are named again, and may be unreadable, as may others whose data was moved since (small ones packed anew, \
          and files rewritten on a cluster that was nearly full): holdfast admin unreadable lists them; confirm only when nothing of theirs is missed"
     );
-    if !yes {
-        ensure!(std::io::stdin().is_terminal(), "nothing was changed; say --yes to restore");
-        print!("restore? Type yes: ");
-        std::io::stdout().flush()?;
-        let mut line = String::new();
-        std::io::stdin().read_line(&mut line)?;
-        if line.trim() != "yes" {
-            bail!("nothing was changed");
-        }
+    if layout.member.is_some() {
+        println!("this node becomes the only voter: stop all other nodes first");
     }
+    crate::prompt::confirm("restore", yes)?;
     let image = open()?;
     if layout.lost_home().is_some() {
         // First: what the old folder has by the time it is back must not count.

@@ -2,10 +2,12 @@
 
 pub mod admin;
 pub mod bench;
+pub mod cluster;
 pub mod dump;
 pub mod fs;
 pub mod generate;
 pub mod meta;
+pub mod mount;
 mod osd;
 mod scrub;
 pub mod status;

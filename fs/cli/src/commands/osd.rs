@@ -31,7 +31,7 @@ pub async fn run(command: AdminOsd) -> anyhow::Result<()> {
 /// Asks whether a device may be formatted, after a look at it: nobody is asked about one that will be refused. The running process looks again.
 fn may_format(device: &Path, status: &Value) -> anyhow::Result<bool> {
     let real = |p: &Path| std::fs::canonicalize(p).unwrap_or_else(|_| p.to_path_buf());
-    let paths = status["osds"].as_array().into_iter().flatten().filter_map(|o| o["path"].as_str());
+    let paths = status["osds"].as_array().into_iter().flatten().filter(|o| o["node"] == status["node"]).filter_map(|o| o["path"].as_str());
     // One that the process has open can only be looked at by it.
     if !paths.map(Path::new).any(|p| real(p) == real(device)) {
         let cluster = status["cluster"].as_str().and_then(|c| u128::from_str_radix(c, 16).ok());

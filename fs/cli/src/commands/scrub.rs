@@ -12,7 +12,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 pub async fn run(deep: bool, detach: bool, data: &Path) -> anyhow::Result<()> {
     let mut client = Client::by_data(data).await?;
-    let before = client.status().await?["scrub"].clone();
+    let started = client.status().await?;
+    let before = &started["scrub"];
     client.scrub(deep).await?;
     if detach {
         return Ok(());
@@ -20,7 +21,13 @@ pub async fn run(deep: bool, detach: bool, data: &Path) -> anyhow::Result<()> {
     let kind = if deep { "deep" } else { "light" };
     let mut shown = String::new();
     loop {
-        let now = client.status().await?["scrub"].clone();
+        let status = client.status().await?;
+        if !status["term"].is_null() && status["term"] != started["term"] {
+            // A scrub belongs to the leader that runs it.
+            eprintln!("the leader changed; starting the scrub again");
+            return Box::pin(run(deep, detach, data)).await;
+        }
+        let now = status["scrub"].clone();
         let ended = &now[kind]["ended_ns"];
         if now["asked"] == Value::Bool(false) && now["running"].is_null() && ended.is_u64() && *ended != before[kind]["ended_ns"] {
             let n = |k: &str| now[kind][k].as_u64().unwrap_or(0);
@@ -42,7 +49,7 @@ pub async fn run(deep: bool, detach: bool, data: &Path) -> anyhow::Result<()> {
 async fn repaired(client: &mut Client) -> anyhow::Result<()> {
     loop {
         let repair = client.status().await?["repair"].clone();
-        if repair["state"] == "repairing" {
+        if repair["state"] == "repairing" || repair["state"] == "unknown" {
             tokio::time::sleep(LOOK_EVERY).await;
             continue;
         }

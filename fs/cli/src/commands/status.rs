@@ -20,6 +20,11 @@ pub async fn run(args: Status) -> anyhow::Result<()> {
 fn table(s: &Value) -> String {
     let mut out = String::new();
     let mut line = |k: &str, v: String| out.push_str(&format!("{k:<10} {v}\n"));
+    if s["connected"].is_boolean() {
+        // A remote mount knows only its own connection.
+        ["cluster", "bucket", "connected"].into_iter().for_each(|field| line(field, text(&s[field])));
+        return out;
+    }
     line("health", text(&s["health"]));
     if let Some(why) = s["reasons"].as_array().filter(|r| !r.is_empty()) {
         why.iter().for_each(|w| line("", text(w)));
@@ -72,6 +77,15 @@ fn table(s: &Value) -> String {
     }
     line("repair", repair_line(&s["repair"]));
     line("scrub", scrub_line(&s["scrub"]));
+    for kind in ["data", "metadata"].into_iter().filter(|_| s["tolerance"].is_object()) {
+        let survives = &s["tolerance"][kind];
+        line(kind, format!("survives {} host or {} disk failures", survives["hosts"], survives["disks"]));
+    }
+    if let Some(state) = s["rebalance"]["state"].as_str() {
+        let bytes = |field: &str| size(&s["rebalance"][field]);
+        line("rebalance", format!("{state}, {} moved, {} to go", bytes("moved_bytes"), bytes("remaining_bytes")));
+    }
+    out.push_str(&node_table(s));
     out.push('\n');
     out.push_str(&osd_table(s));
     out.push('\n');
@@ -79,6 +93,19 @@ fn table(s: &Value) -> String {
     out.push_str(&format!("\n{:<14} {:<20} {:>8}\n", "SESSION", "CLIENT", "GRANTS"));
     for x in s["sessions"].as_array().into_iter().flatten() {
         out.push_str(&format!("{:<14} {:<20} {:>8}\n", text(&x["id"]), text(&x["client"]), text(&x["grants"])));
+    }
+    out
+}
+
+/// Empty for a single process.
+fn node_table(status: &Value) -> String {
+    let Some(nodes) = status["nodes"].as_array().filter(|nodes| !nodes.is_empty()) else { return String::new() };
+    let mut out = format!("\n{:<5} {:<16} {:<22} {:<9} {:<7} ROLES\n", "NODE", "HOST", "ADDRESS", "STATE", "VOTE");
+    for node in nodes {
+        let [id, host, address, state] = ["id", "host", "address", "state"].map(|field| text(&node[field]));
+        let vote = ["leader", "voter"].into_iter().find(|field| node[*field] == true).unwrap_or("-");
+        let roles: Vec<String> = node["roles"].as_array().into_iter().flatten().map(text).collect();
+        out.push_str(&format!("{id:<5} {host:<16} {address:<22} {state:<9} {vote:<7} {}\n", roles.join(",")));
     }
     out
 }
@@ -92,7 +119,7 @@ fn format_line(status: &Value) -> String {
     }
 }
 
-fn text(v: &Value) -> String {
+pub fn text(v: &Value) -> String {
     match v {
         Value::String(t) => t.clone(),
         Value::Null => "-".to_string(),
@@ -115,7 +142,7 @@ pub fn osd_table(s: &Value) -> String {
             text(&o["state"]),
             size(o.get("allocated").unwrap_or(&o["used"])),
             size(&o["free"]),
-            text(&o["path"])
+            o["host"].as_str().map_or(String::new(), |host| format!("{host}:")) + &text(&o["path"])
         ));
         if let Some(why) = o["why"].as_str() {
             out.push_str(&format!("         {why}\n"));
@@ -125,7 +152,7 @@ pub fn osd_table(s: &Value) -> String {
 }
 
 /// How far repair is: what waits, how fast it goes, and until when.
-fn repair_line(r: &Value) -> String {
+pub fn repair_line(r: &Value) -> String {
     let n = |k: &str| r[k].as_u64().unwrap_or(0);
     let state = r["state"].as_str().unwrap_or("-");
     let mut line = state.to_string();

@@ -1,22 +1,22 @@
 //! Finds the process that serves a data folder and asks it.
 
 use super::proto::admin_client::AdminClient;
+use super::server::ClusterService;
+use super::unary::{self, Document};
 use super::{proto, socket};
+use crate::member::ClusterCommand;
 use anyhow::{Context, anyhow};
-use futures::future::ready;
 use holdfast_objstore_base::disk::DiskError;
 use holdfast_objstore_base::real::{RealDisk, mounts};
 use holdfast_objstore_host::{layout, lock, silent};
-use hyper_util::rt::TokioIo;
-use parking_lot::Mutex;
 use serde_json::Value;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::net::UnixStream;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
-pub struct Client(AdminClient<Channel>);
+pub struct Client(AdminClient<Channel>, Channel);
 
 /// `holdfast:` and the first data folder: what a mount shows as its source, so that a mount point leads to its process.
 pub const SOURCE_PREFIX: &str = "holdfast:";
@@ -28,8 +28,12 @@ const REPLY_BYTES_MAX: usize = 80 << 20;
 const ANOTHER_MAX: Duration = Duration::from_secs(3);
 
 impl Client {
-    /// By any data folder of the cluster.
+    /// By any data folder of the cluster, or by the mount point of a `holdfast mount`.
     pub async fn by_data(dir: &Path) -> anyhow::Result<Client> {
+        let point: PathBuf = std::path::absolute(dir)?.components().collect();
+        if let Ok(stream) = socket::connect_by_name(&socket::mount_name(&point)) {
+            return Client::over(stream).await;
+        }
         let file = match layout::read(&RealDisk::new(), dir) {
             Ok(Some(file)) => file,
             Err(e) if e.downcast_ref::<DiskError>().is_some_and(|e| matches!(e.errno(), libc::EACCES | libc::EPERM)) => {
@@ -47,7 +51,7 @@ impl Client {
             return Client::over(stream).await;
         }
         // That folder may be lost under the process.
-        if let Ok(stream) = socket::connect_by_name(&file.cluster) {
+        if let Ok(stream) = socket::connect_by_name(&socket::node_name(&file.cluster, file.node())) {
             return Client::over(stream).await;
         }
         // Where another folder knows more, the metadata has moved since.
@@ -68,6 +72,13 @@ impl Client {
         let point = std::fs::canonicalize(mount).with_context(|| format!("{} is not there", mount.display()))?;
         let home = mount_source(&point)?.with_context(|| format!("{} is not a Holdfast mount", mount.display()))?;
         let text = point.to_str().with_context(|| format!("{} is not UTF-8", point.display()))?.to_string();
+        // The source of a remote mount is an address.
+        if home.is_relative() {
+            let stream = socket::connect_by_name(&socket::mount_name(&point));
+            let stream = stream
+                .with_context(|| format!("cannot reach the process that serves {text}; run this as its user, in its network namespace"))?;
+            return Ok((Client::over(stream).await?, text));
+        }
         match socket::connect(&home).await {
             Ok(stream) => Ok((Client::over(stream).await?, text)),
             Err(e) if e.kind() == io::ErrorKind::PermissionDenied => Err(unreached(&home, e)),
@@ -90,7 +101,8 @@ impl Client {
             rest.is_some_and(|name| name == "meta" || name.strip_prefix("osd.").is_some_and(|id| id.parse::<u16>().is_ok()))
         };
         Client::whose(|status| {
-            inside(&status["metadata"]["path"]) || status["osds"].as_array().is_some_and(|all| all.iter().any(|o| inside(&o["path"])))
+            inside(&status["metadata"]["path"])
+                || status["osds"].as_array().is_some_and(|all| all.iter().any(|o| o["node"] == status["node"] && inside(&o["path"])))
         })
         .await
     }
@@ -111,17 +123,16 @@ impl Client {
     }
 
     async fn over(stream: UnixStream) -> anyhow::Result<Client> {
-        // One connection is all there is: a process that ended is not asked again.
-        let stream = Mutex::new(Some(stream));
-        let connect = tower::service_fn(move |_| {
-            let stream = stream.lock().take().map(TokioIo::new);
-            ready(stream.ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected)))
-        });
-        // The address is never dialled: the connector above is.
-        let channel = Endpoint::from_static("http://admin.holdfast").connect_with_connector(connect).await?;
-        Ok(Client(AdminClient::new(channel).max_decoding_message_size(REPLY_BYTES_MAX)))
+        let channel = unary::channel(stream).await?;
+        Ok(Client(AdminClient::new(channel.clone()).max_decoding_message_size(REPLY_BYTES_MAX), channel))
     }
 
+    pub async fn cluster(&mut self, command: ClusterCommand) -> anyhow::Result<Value> {
+        match unary::call::<ClusterService>(self.1.clone(), Document { json: serde_json::to_string(&command)? }).await {
+            Err(e) if e.code() == tonic::Code::Unimplemented => Err(anyhow!("an older release is running; restart it with this release")),
+            reply => Ok(serde_json::from_str(&reply.map_err(said)?.json)?),
+        }
+    }
     pub async fn status(&mut self) -> anyhow::Result<Value> {
         let reply = self.0.status(proto::StatusRequest {}).await.map_err(said)?.into_inner();
         Ok(serde_json::from_str(&reply.json)?)

@@ -10,3 +10,4 @@ pub mod proto;
 pub mod client;
 pub mod server;
 pub mod socket;
+pub(crate) mod unary;

@@ -3,6 +3,8 @@
 use super::proto::admin_server::{Admin, AdminServer};
 use super::proto::*;
 use super::socket;
+use super::unary::{Document, Method, Unary};
+use crate::member::ClusterCommand;
 use futures::future::ready;
 use futures::stream::{self, StreamExt};
 use holdfast_objstore_base::BoxFuture;
@@ -13,19 +15,55 @@ use tonic::{Request, Response, Status};
 
 /// What a running cluster offers the control channel.
 pub trait Control: Send + Sync + 'static {
-    fn status(&self) -> serde_json::Value;
+    fn status(&self) -> BoxFuture<'_, serde_json::Value>;
+    /// Why the process needs a restart, if it does.
+    fn failure(&self) -> Option<String>;
+    fn has_leader(&self) -> bool;
     /// Drains the mount at `mount` (empty: all).
     fn sync(&self, mount: String) -> BoxFuture<'static, Result<(), String>>;
     fn drop_caches(&self) -> BoxFuture<'static, Result<(), String>>;
     /// Makes a tree bucket; `code` empty: the cluster's own.
-    fn create_bucket(&self, name: String, code: String) -> BoxFuture<'static, Result<(), String>>;
-    fn delete_bucket(&self, name: String) -> BoxFuture<'static, Result<(), String>>;
+    fn create_bucket(&self, _name: String, _code: String) -> BoxFuture<'static, Result<(), String>> {
+        needs_node()
+    }
+    fn delete_bucket(&self, _name: String) -> BoxFuture<'static, Result<(), String>> {
+        needs_node()
+    }
     /// Changes the set of OSDs; answers a sentence.
-    fn osd(&self, request: OsdRequest) -> BoxFuture<'static, Result<String, String>>;
-    fn scrub(&self, deep: bool);
+    fn osd(&self, _request: OsdRequest) -> BoxFuture<'static, Result<String, String>> {
+        needs_node()
+    }
+    fn scrub(&self, _deep: bool) -> BoxFuture<'static, Result<(), String>> {
+        needs_node()
+    }
     /// Backups and checks of the metadata: a JSON document and bytes.
-    fn meta(&self, action: String, id: u64) -> BoxFuture<'static, Result<(serde_json::Value, Vec<u8>), String>>;
-    fn metrics(&self) -> String;
+    fn meta(&self, _action: String, _id: u64) -> BoxFuture<'static, Result<(serde_json::Value, Vec<u8>), String>> {
+        needs_node()
+    }
+    fn cluster(&self, _command: ClusterCommand) -> BoxFuture<'static, Result<serde_json::Value, String>> {
+        needs_node()
+    }
+    fn metrics(&self) -> BoxFuture<'_, String>;
+}
+
+fn needs_node<T: Send + 'static>() -> BoxFuture<'static, Result<T, String>> {
+    Box::pin(ready(Err("a mount cannot administer the cluster; run this command on a node".into())))
+}
+
+pub(super) struct ClusterService(Arc<dyn Control>);
+
+impl Method for ClusterService {
+    const SERVICE: &'static str = "holdfast.cluster.v1.Cluster";
+    const PATH: &'static str = "/holdfast.cluster.v1.Cluster/Run";
+    type Request = Document;
+    type Reply = Document;
+
+    fn handle(&self, request: Document) -> BoxFuture<'_, Result<Document, Status>> {
+        Box::pin(async move {
+            let command = serde_json::from_str(&request.json).map_err(|e| Status::invalid_argument(format!("unknown command: {e}")))?;
+            Ok(Document { json: self.0.cluster(command).await.map_err(Status::failed_precondition)?.to_string() })
+        })
+    }
 }
 
 struct Service(Arc<dyn Control>);
@@ -33,7 +71,7 @@ struct Service(Arc<dyn Control>);
 #[tonic::async_trait]
 impl Admin for Service {
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusReply>, Status> {
-        Ok(Response::new(StatusReply { json: self.0.status().to_string() }))
+        Ok(Response::new(StatusReply { json: self.0.status().await.to_string() }))
     }
     async fn sync(&self, request: Request<SyncRequest>) -> Result<Response<SyncReply>, Status> {
         self.0.sync(request.into_inner().mount).await.map_err(Status::failed_precondition)?;
@@ -57,7 +95,7 @@ impl Admin for Service {
         Ok(Response::new(OsdReply { said }))
     }
     async fn scrub(&self, request: Request<ScrubRequest>) -> Result<Response<ScrubReply>, Status> {
-        self.0.scrub(request.into_inner().deep);
+        self.0.scrub(request.into_inner().deep).await.map_err(Status::failed_precondition)?;
         Ok(Response::new(ScrubReply {}))
     }
     async fn meta(&self, request: Request<MetaRequest>) -> Result<Response<MetaReply>, Status> {
@@ -66,24 +104,20 @@ impl Admin for Service {
         Ok(Response::new(MetaReply { json: said.to_string(), data }))
     }
     async fn metrics(&self, _: Request<MetricsRequest>) -> Result<Response<MetricsReply>, Status> {
-        Ok(Response::new(MetricsReply { text: self.0.metrics() }))
+        Ok(Response::new(MetricsReply { text: self.0.metrics().await }))
     }
 }
 
-/// Serves until `stop` completes. `by_name`: the abstract socket, when there is one.
-pub async fn serve(
-    listener: UnixListener,
-    by_name: Option<UnixListener>,
-    control: Arc<dyn Control>,
-    stop: impl Future<Output = ()>,
-) -> anyhow::Result<()> {
+/// Serves until it is dropped. `by_name`: the abstract socket, when there is one.
+pub async fn serve(listener: Option<UnixListener>, by_name: Option<UnixListener>, control: Arc<dyn Control>) -> anyhow::Result<()> {
     let by_name = stream::iter(by_name).flat_map(UnixListenerStream::new);
     let heard = by_name.filter(|stream| ready(stream.as_ref().map_or(true, socket::trusted)));
-    let incoming = stream::select(UnixListenerStream::new(listener), heard);
+    let incoming = stream::select(stream::iter(listener).flat_map(UnixListenerStream::new), heard);
     tonic::transport::Server::builder()
         .concurrency_limit_per_connection(16)
+        .add_service(Unary(Arc::new(ClusterService(control.clone()))))
         .add_service(AdminServer::new(Service(control)))
-        .serve_with_incoming_shutdown(incoming, stop)
+        .serve_with_incoming(incoming)
         .await?;
     Ok(())
 }

@@ -4,6 +4,8 @@
 //!
 //! What always holds: through the abstract socket, which has no mode, only the same user and root are heard, and believed.
 
+use holdfast_objstore_base::checksum::crc32c;
+use holdfast_objstore_proto::cluster::NodeId;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
@@ -40,9 +42,18 @@ pub async fn connect(dir: &Path) -> io::Result<UnixStream> {
 /// Abstract sockets of Holdfast are called this and the cluster's id as hex.
 const PREFIX: &str = "holdfast/";
 
-/// Listens under the cluster's id.
-pub fn bind_by_name(cluster: u128) -> io::Result<UnixListener> {
-    let address = std::os::unix::net::SocketAddr::from_abstract_name(format!("{PREFIX}{cluster:032x}"))?;
+/// The name of a node. `cluster` is hex. Several nodes of one cluster may share a machine.
+pub fn node_name(cluster: &str, node: NodeId) -> String {
+    if node == NodeId::FOUNDER { cluster.into() } else { format!("{cluster}.{}", node.0) }
+}
+
+/// The name of a `holdfast mount` process, by its canonical mount point.
+pub fn mount_name(point: &Path) -> String {
+    format!("mount.{:08x}", crc32c(point.as_os_str().as_encoded_bytes()))
+}
+
+pub fn bind_by_name(name: &str) -> io::Result<UnixListener> {
+    let address = std::os::unix::net::SocketAddr::from_abstract_name(format!("{PREFIX}{name}"))?;
     let listener = std::os::unix::net::UnixListener::bind_addr(&address)?;
     listener.set_nonblocking(true)?;
     UnixListener::from_std(listener)

@@ -8,45 +8,42 @@ mod answers;
 mod back;
 mod device;
 mod lost;
+mod member;
+mod retire;
 
 pub use back::{take_back, take_in_late};
 pub use lost::leave_out_lost;
+pub use member::follow_cluster;
 
 use super::super::data::Running;
 use super::super::mirrors;
-use super::super::reconcile::ServiceRanges;
 use super::super::storage;
 use super::{OsdSet, OsdState};
 use anyhow::{Context, bail, ensure};
+use holdfast_fs_node::ServiceRanges;
 use holdfast_meta_log::Devices;
 use holdfast_meta_log::raft::mirror::Place;
 use holdfast_objstore_base::disk::Disk;
+use holdfast_objstore_base::real::device::is_block_device;
 use holdfast_objstore_base::units::MIB;
+use holdfast_objstore_host::credentials;
 use holdfast_objstore_host::device::of_osd as device_of;
 use holdfast_objstore_host::layout::{self, Layout, Life, OsdPlace, Standing};
 use holdfast_objstore_host::mounts::{is_away, mounted_at};
 use holdfast_objstore_host::osd::{self, Opened, Opening};
 use holdfast_objstore_host::room;
-use holdfast_objstore_host::{credentials, devices};
 use holdfast_objstore_osd::{Inspect, inspect};
-use holdfast_objstore_proto::{Code, OsdId, StripeId, StripeMeta};
+use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_repair::reconcile;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
-use tokio::time::Instant;
 
 /// One part in so many more than what it holds is what an OSD needs at least.
 const ROOM_MORE_PARTS: u64 = 16;
-/// Stripes looked at in one step.
-const PAGE: usize = 1024;
 /// How long an OSD that is taken out may take to end what it has in hand, and a disk to be looked at.
 const STOPPING: Duration = Duration::from_secs(5);
-/// Writes are published within this time, and what came to nothing is deleted …
-const PUBLISHED_WITHIN: Duration = Duration::from_secs(20);
-/// … and so often it is looked whether they are.
-const LOOK_AT_LAST: Duration = Duration::from_millis(500);
 /// A stripe written before a change may be published after it: everything is looked at once more, this much later.
 const LOOK_AGAIN: Duration = Duration::from_secs(15);
 
@@ -61,17 +58,6 @@ pub enum Change {
     Drain(OsdId, bool),
     /// Takes out an OSD that no stripe names.
     Remove(OsdId),
-}
-
-/// What stripes say of an OSD.
-#[derive(Default)]
-struct Named {
-    /// Stripes with a shard on it.
-    stripes: u64,
-    /// Of those, the ones that could not be read without it.
-    needed: u64,
-    /// Of those, the ones whose code has no parity: no repair makes up for it.
-    bare: u64,
 }
 
 /// The folder a new OSD goes to, as it is really called. On another thread than the data thread: one that lies in the mount is only found by
@@ -99,8 +85,21 @@ pub fn settle(dir: &Path, mount: Option<&Path>) -> anyhow::Result<PathBuf> {
 }
 
 impl Running {
+    /// Makes a change from any thread.
+    pub async fn request_change(self: &Arc<Self>, change: Change) -> Result<String, String> {
+        // On the data thread: OSDs are opened where they are served.
+        let changing = self.clone();
+        let changed = self.data.spawn(async move { changing.change_osds(change).await }).await;
+        changed.map_err(|e| format!("the data thread ended: {e}"))?.map_err(|e| format!("{e:#}"))
+    }
+
     /// Makes a change; answers a sentence for whoever asked. On the data thread, with folders that were settled.
     pub async fn change_osds(self: &Arc<Self>, change: Change) -> anyhow::Result<String> {
+        if let Some(member) = self.member()
+            && let Some(said) = self.change_through_cluster(member, &change).await?
+        {
+            return Ok(said);
+        }
         let set = &self.osds;
         // What is only being written down is over soon.
         let Ok(_one) = tokio::time::timeout(STOPPING, set.change.lock()).await else {
@@ -108,20 +107,27 @@ impl Running {
         };
         let said = match change {
             Change::Replace(id, dir, format) if set.layout().is_on_devices() => self.replace_device(id, dir, format).await?,
-            Change::Add(dir, format) if set.layout().is_on_devices() => self.add_device(dir, format).await?,
+            Change::Add(dir, format) if set.layout().is_on_devices() || set.list().is_empty() && is_block_device(&dir) => {
+                self.add_device(dir, format).await?
+            }
             Change::Replace(id, dir, _) => self.replace(id, dir).await?,
             Change::Add(dir, _) => self.add(dir).await?,
             Change::Drain(id, on) => self.drain(id, on).await?,
             Change::Remove(id) => self.remove(id).await?,
         };
         self.look_at_osds();
+        if let Some(member) = self.member()
+            && let Err(e) = member.node.report().await
+        {
+            tracing::warn!("the leader learns of the change with a later heartbeat: {e}");
+        }
         Ok(said)
     }
 
     /// Holds everything against the OSDs there are now. On the data thread.
     pub fn look_at_osds(&self) {
-        self.repair.look_at_all();
-        let repair = self.repair.clone();
+        let Some(repair) = self.single().map(|single| single.repair.clone()) else { return };
+        repair.look_at_all();
         tokio::spawn(async move {
             tokio::time::sleep(LOOK_AGAIN).await;
             repair.look_at_all();
@@ -210,7 +216,7 @@ impl Running {
     async fn add(self: &Arc<Self>, dir: PathBuf) -> anyhow::Result<String> {
         let layout = self.osds.layout();
         let id = OsdId(layout.next_osd());
-        ensure!(layout.places.len() < 64, "there are 64 OSDs already, the most for one process");
+        layout.check_growth()?;
         answers::refuse_hung(&dir).await?;
         let all = self.osds.list();
         let there: Vec<_> = all.iter().filter(|s| s.path.parent() == Some(&dir)).collect();
@@ -239,7 +245,9 @@ impl Running {
             room / MIB,
             room::OSD_LEAST / MIB
         );
-        let place = OsdPlace { id: id.0, device: None, ..layout.places.first().context("a cluster has OSDs")?.clone() };
+        // The checks used a provisional id, so that a refusal reserves none.
+        let id = self.new_osd_id().await?;
+        let (place, path) = (OsdPlace { id: id.0, ..OsdPlace::default() }, path.with_file_name(id.to_string()));
         let (made, note) = self.make(place, home, path).await?;
         Ok(format!("{id} is in service in {}{}{}{note}", made.display(), self.shares_device(id), self.left_beside(&made)))
     }
@@ -275,148 +283,20 @@ impl Running {
         }
     }
 
-    async fn drain(&self, id: OsdId, on: bool) -> anyhow::Result<String> {
-        let state = self.known(id)?;
-        if on && !state.draining() {
-            let left = self.osds.list().iter().filter(|s| s.id != id && s.failure().is_none() && !s.draining()).count();
-            let code = self.widest();
-            ensure!(
-                left >= code.n(),
-                "{left} OSDs would be left to write to, and the code {code} needs {}; add one first (holdfast admin osd add), nothing was changed",
-                code.n()
-            );
-            let has = state.space().live;
-            let room: u64 =
-                self.osds.list().iter().filter(|s| s.id != id && s.failure().is_none() && !s.draining()).map(|s| s.space().free).sum();
-            ensure!(
-                has == 0 || room > has + has / ROOM_MORE_PARTS,
-                "{id} holds {} MiB, and the others have room for {} MiB; delete something or add an OSD first (holdfast admin osd add), nothing was changed",
-                has / MIB,
-                room / MIB
-            );
-        }
-        let was = state.draining();
-        if !on && !was {
-            return Ok(format!("{id} is not being drained; nothing was changed"));
-        }
-        let standing = if on { Standing::Draining } else { Standing::In };
-        self.osds.write(|places| places.iter_mut().filter(|p| p.id == id.0).for_each(|p| p.life.state = standing))?;
-        state.drain(on);
-        self.objects.set_leaving(id, on);
-        self.log_follows(&self.osds.layout(), Vec::new()).await;
-        Ok(match on {
-            true => format!("{id} gets nothing new and is being emptied: holdfast status shows how far it is"),
-            false => format!("{id} takes part again"),
-        })
-    }
-
-    async fn remove(&self, id: OsdId) -> anyhow::Result<String> {
-        let state = self.known(id)?;
-        let left = self.osds.list().len() - 1;
-        let code = self.widest();
-        ensure!(left >= code.n(), "{left} OSDs would be left, and the code {code} needs {}; nothing was changed", code.n());
-        // Nothing new is written to it from here on, so that what is looked at stays true.
-        self.objects.set_leaving(id, true);
-        if let Err(why) = self.let_go(&state).await {
-            self.objects.set_leaving(id, state.leaving());
-            return Err(why);
-        }
-        self.osds.inner.lock().states.retain(|s| s.id != id);
-        self.share();
-        stop(&state, "it was removed").await;
-        let on_device = self.osds.disk.is_device(&state.path);
-        self.osds.disk.detach_device(&state.path);
-        let layout = self.osds.layout();
-        let note = match state.path.parent() == Some(layout.home()) {
-            true => format!("; the rest of {} keeps the state of the metadata, and is needed", layout.home().display()),
-            false => String::new(),
-        };
-        self.osds.release_idle();
-        let folder = state.path.parent().filter(|dir| layout.dirs.iter().position(|d| d == dir).is_some_and(|index| layout.is_idle(index)));
-        let gone = folder.unwrap_or(&state.path);
-        let free = match on_device {
-            true => format!("nothing that is needed; to use it again, {}", devices::ERASE),
-            false => "nothing that is needed and may be deleted".into(),
-        };
-        Ok(format!("{id} is out of the cluster; {} holds {free}{note}", gone.display()))
-    }
-
-    /// Takes an OSD that nothing new is written to out of the cluster file, if nothing it has is or may still become part of a file.
-    async fn let_go(&self, state: &OsdState) -> anyhow::Result<()> {
-        let id = state.id;
-        let (unpublished, named) = self.last_shards(state).await?;
-        ensure!(
-            named.stripes == 0 || !state.draining(),
-            "{id} is still being emptied ({} stripes to go): wait until holdfast status calls it drained; nothing was changed",
-            named.stripes
-        );
-        ensure!(
-            named.stripes == 0,
-            "{} stripes have a shard on {id}; move them first (holdfast admin osd drain {}), nothing was changed",
-            named.stripes,
-            id.0
-        );
-        ensure!(unpublished == 0, "{unpublished} shards on {id} are of writes that are not published yet; try again, nothing was changed");
-        // While it is still one of the cluster's: whoever takes its device away when this is answered takes no copy of the log with it.
-        let mut without = self.osds.layout();
-        without.change(|places| places.retain(|p| p.id != id.0));
-        let relied_upon = self.log_follows(&without, Vec::new()).await;
-        if !relied_upon.is_empty() {
-            self.log_follows(&self.osds.layout(), Vec::new()).await;
-            bail!(
-                "{id} is needed: the metadata log relies on {}, and no other device could take that over; nothing was changed",
-                names(&relied_upon)
-            );
-        }
-        self.osds.write(|places| places.retain(|p| p.id != id.0))
-    }
-
-    /// What an OSD that nothing new is written to has left, once what was begun before is published and moved, or given up: shards of stripes that may
-    /// still be published, and what stripes say of it.
-    async fn last_shards(&self, state: &OsdState) -> anyhow::Result<(usize, Named)> {
-        let (end, mut waited, mut looking) = (Instant::now() + PUBLISHED_WITHIN, false, false);
-        loop {
-            // In this order: what is published between the two is named.
-            let unpublished = self.unpublished(state).await?;
-            let named = self.named(state.id, &[]).await?;
-            // One that is full and was never emptied is refused at once.
-            let over = unpublished == 0 && (named.stripes == 0 || !waited) || named.stripes > 0 && !state.draining();
-            if over || Instant::now() >= end {
-                return Ok((unpublished, named));
-            }
-            // What was published last is to be moved. Once: it is a walk over everything.
-            if unpublished == 0 && !std::mem::replace(&mut looking, true) {
-                self.repair.look_at_all();
-            }
-            waited = true;
-            tokio::time::sleep(LOOK_AT_LAST).await;
-        }
-    }
-
-    /// Shards that an OSD in service has of stripes that a session may still publish.
-    async fn unpublished(&self, state: &OsdState) -> anyhow::Result<usize> {
-        let (mut found, mut after) = (0, None);
-        while state.failure().is_none() {
-            let page = state.service().list(after, PAGE).await?;
-            let ids: Vec<StripeId> = page.iter().map(|k| k.stripe).collect();
-            for (id, live) in ids.iter().zip(self.service.stripes_live(&ids)?) {
-                found += (live && self.service.stripe(*id)?.is_none()) as usize;
-            }
-            after = page.last().copied();
-            if page.len() < PAGE {
-                break;
-            }
-        }
-        Ok(found)
-    }
-
     /// Has the copies of the metadata log lie where the layout says; answers folders that it relies on all the same.
     async fn log_follows(&self, layout: &Layout, renewed: Vec<Place>) -> Vec<PathBuf> {
         let lost = self.lost_places().leave;
         match tokio::time::timeout(STOPPING, self.look_at_devices(layout, renewed, lost)).await {
-            Ok(Ok(devices)) => self.service.log_follows(devices).await,
+            Ok(Ok(devices)) => self.tell_log(devices).await,
             // One hangs.
             _ => layout.dirs.clone(),
+        }
+    }
+
+    async fn tell_log(&self, devices: Devices) -> Vec<PathBuf> {
+        match &self.metadata {
+            Some(service) => service.log_follows(devices).await,
+            None => Vec::new(),
         }
     }
 
@@ -436,80 +316,11 @@ impl Running {
         }
     }
 
-    /// The code that needs most OSDs, of all that buckets have.
-    fn widest(&self) -> Code {
-        let codes = self.service.status().buckets.into_iter().map(|(b, _)| b.code);
-        codes.max_by_key(|c| c.n()).unwrap_or(self.layout.code)
-    }
-
-    /// Refuses to make an OSD anew while stripes need what it has.
-    async fn refuse_needed(&self, state: &OsdState) -> anyhow::Result<()> {
-        let id = state.id;
-        let unknown = self.osds.list().iter().any(|s| s.failure().is_none() && !self.looked_through(s));
-        let silent = self.silent(id).await;
-        let named = self.named(id, &silent).await?;
-        ensure!(
-            named.bare == 0 || state.failure().is_some(),
-            "{id} is needed: {} of its stripes are in buckets without parity; move them first (holdfast admin osd drain {}), nothing was changed",
-            named.bare,
-            id.0
-        );
-        let lost = self.repair.progress().lost;
-        let way = match lost {
-            0 => "wait for repair (holdfast status)".to_string(),
-            _ => format!(
-                "{lost} are beyond repair (holdfast admin unreadable names their files): copy what can be read of those and delete them"
-            ),
-        };
-        ensure!(
-            named.needed == 0,
-            "{id} is needed: {} of its {} stripes have too few shards elsewhere{}, and replacing it would lose them; {way}{}, nothing was changed",
-            named.needed,
-            named.stripes,
-            match silent.is_empty() {
-                false => format!(" ({} do not answer)", silent.iter().map(|id| id.to_string()).collect::<Vec<_>>().join(" ")),
-                true if unknown => " as far as OSDs were looked through yet".into(),
-                true => String::new(),
-            },
-            match state.failure() {
-                None => String::new(),
-                Some(_) => format!(" or bring it back by a new start (take {} away if that is gone for good)", state.path.display()),
-            }
-        );
-        Ok(())
-    }
-
     /// Whether there may be something in the place of an OSD out of service. A disk that does not answer may have it.
     async fn may_hold(&self, state: &OsdState) -> bool {
         let (disk, path) = (self.osds.disk.clone(), state.path.clone());
         let look = tokio::task::spawn_blocking(move || inspect(&*disk, &path));
         !matches!(tokio::time::timeout(STOPPING, look).await, Ok(Ok(Ok(Inspect::Empty | Inspect::HalfFormatted))))
-    }
-
-    /// OSDs in service whose devices do not answer now: they may never again.
-    async fn silent(&self, but: OsdId) -> Vec<OsdId> {
-        let others = self.osds.list().into_iter().filter(|s| s.id != but && s.failure().is_none());
-        let asked = others.map(|s| async move { (!answers::answers(&self.osds.disk, &s.path).await).then_some(s.id) });
-        futures::future::join_all(asked).await.into_iter().flatten().collect()
-    }
-
-    /// What stripes' records say of an OSD. Another counts once it was looked through, and then but for what it lacks, and not if it is `silent`.
-    async fn named(&self, id: OsdId, silent: &[OsdId]) -> anyhow::Result<Named> {
-        let counts = |s: &&Arc<OsdState>| s.failure().is_none() && self.looked_through(s) && !silent.contains(&s.id);
-        let up: Vec<OsdId> = self.osds.list().iter().filter(counts).map(|s| s.id).collect();
-        let mut named = Named::default();
-        let mut after = None;
-        loop {
-            let page = self.service.stripes(after, PAGE)?;
-            let Some(last) = page.last() else { return Ok(named) };
-            after = Some(last.id);
-            for stripe in page.iter().filter(|s| s.osds.contains(&id)) {
-                named.stripes += 1;
-                named.bare += (stripe.code.m == 0) as u64;
-                named.needed += (others(stripe, self.repair.suspects_of(stripe.id), id, &up) < stripe.code.k as usize) as u64;
-            }
-            tokio::task::yield_now().await;
-        }
     }
 
     /// Where a new OSD goes in `dir`: the folder to take in, when it is no data folder yet, and the OSD's own.
@@ -626,13 +437,15 @@ impl Running {
         // Before it is in: until then a start does not listen to what the folder says of the log, which may be from a time without the others.
         let note = if place.device.is_none() { self.log_takes_in(id).await } else { String::new() };
         set.write(|places| places.iter_mut().filter(|p| p.id == id.0).for_each(|p| p.life.state = Standing::In))?;
-        set.remember(self.service.log_reached())?;
+        set.remember(self.log_reached())?;
         if let Err(e) = credentials::spread(&*disk, &layout.credentials(), &[folder]) {
             tracing::warn!("{} has no copy of the credentials: {e:#}", folder.display());
         }
         self.share();
         // A walk that begins from here on sees it.
-        self.osds.get(id).context("it was put there")?.came_at(self.repair.now());
+        if let Some(single) = self.single() {
+            self.osds.get(id).context("it was put there")?.came_at(single.repair.now());
+        }
         Ok((path, note))
     }
 
@@ -661,8 +474,16 @@ impl Running {
             device: device_of(&layout.dirs[place.dir], path),
         };
         let opened = osd::open_one(id, path, &place.life, with).await.map_err(anyhow::Error::msg)?;
-        reconcile::fence(&opened.osd, &ServiceRanges(self.service.clone())).await.map_err(anyhow::Error::msg)?;
+        self.fence(&opened).await?;
         Ok(opened)
+    }
+
+    /// On a member, the leader's reconciler does this.
+    async fn fence(&self, opened: &Opened) -> anyhow::Result<()> {
+        if let Some(single) = self.single() {
+            reconcile::fence(&opened.osd, &ServiceRanges(single.service.clone())).await.map_err(anyhow::Error::msg)?;
+        }
+        Ok(())
     }
 
     /// An OSD leaves service: its log fails first, so that it neither answers nor writes when its place is another's. `in_place`: that must be
@@ -691,8 +512,11 @@ impl Running {
         if devices.any(|d| Some(d) != first) {
             self.osds.disk.never_in_place();
         }
-        self.objects.set_osds(all.iter().map(|s| s.service()).collect());
         self.roots.changed(all.clone());
+        if self.member().is_some() {
+            return;
+        }
+        self.objects.set_osds(self.osds.services());
         for state in all {
             self.objects.set_leaving(state.id, state.leaving());
         }
@@ -749,13 +573,6 @@ fn refuse_unmounted(place: &OsdPlace, path: &Path) -> anyhow::Result<()> {
         was.display()
     );
     Ok(())
-}
-
-/// Shards of a stripe that can be read without this OSD, as far as records, OSDs and repair (`suspect`, as bits) tell.
-fn others(stripe: &StripeMeta, suspect: u32, id: OsdId, up: &[OsdId]) -> usize {
-    let gone = stripe.missing | suspect;
-    let there = |(shard, osd): &(usize, &OsdId)| **osd != id && gone >> shard & 1 == 0 && up.contains(osd);
-    stripe.osds.iter().enumerate().filter(there).count()
 }
 
 fn names(paths: &[PathBuf]) -> String {

@@ -39,7 +39,7 @@ pub async fn watch(running: Weak<Running>) {
             osd.tick();
         }
         now.write_down().await;
-        if let Ok(missing) = now.service.stripes_missing(None, LACKING_MAX) {
+        if let Some(Ok(missing)) = now.single().map(|single| single.service.stripes_missing(None, LACKING_MAX)) {
             now.lacking.look(missing.iter().map(|s| s.id));
         }
         // On a thread of its own: a device that hangs must keep nothing but this.
@@ -83,7 +83,7 @@ impl Running {
             drop(self.damage(o));
             !o.rebuilding() && layout.place(o.id).is_some_and(|p| p.life.filling)
         };
-        let reached = self.service.log_reached();
+        let reached = self.log_reached();
         let now = reached.map(log_end);
         let began = now.is_some_and(|now| layout.metadata_log.as_ref().is_none_or(|end| (end.start, &end.log) != (now.start, &now.log)));
         if !self.osds.list().iter().any(filled) && !began && !self.osds.is_unsaved() {
@@ -129,7 +129,7 @@ impl OsdSet {
     /// Folders for the metadata of a cluster on block devices that are not there. Blocks.
     pub fn metas_gone(&self) -> Vec<Place> {
         let layout = self.layout();
-        let dirs = layout.dirs.iter().enumerate().filter(|_| layout.is_on_devices() && layout.dirs.len() > 1);
+        let dirs = layout.dirs.iter().enumerate().filter(|_| !layout.is_replicated() && layout.is_on_devices() && layout.dirs.len() > 1);
         dirs.filter(|(_, dir)| !self.disk.exists(&dir.join(FILE))).map(|(index, _)| index as Place).collect()
     }
 

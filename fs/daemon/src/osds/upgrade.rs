@@ -18,7 +18,7 @@ impl Running {
             })
         });
         committing.await??;
-        self.service.raise_format_level(FormatLevel::NEWEST).await?;
+        self.leading().map_err(anyhow::Error::msg)?.service.raise_format_level(FormatLevel::NEWEST).await?;
         Ok(previous)
     }
 }

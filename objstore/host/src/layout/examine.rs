@@ -74,9 +74,15 @@ pub fn refuse_foreign(disk: &dyn Disk, dir: &Path) -> anyhow::Result<()> {
     }
 }
 
+/// OSD ids have 16 bits and are never reused.
+pub fn check_osd_count(count: usize) -> anyhow::Result<()> {
+    ensure!(count <= usize::from(u16::MAX), "a cluster can create at most {} OSDs", u16::MAX);
+    Ok(())
+}
+
 fn new_layout(dirs: Vec<PathBuf>, osds: Option<u16>, code: Option<Code>, random: u128) -> anyhow::Result<Layout> {
     let count = if dirs.len() > 1 { dirs.len() } else { osds.unwrap_or(1) as usize };
-    ensure!(count <= 64, "{count} OSDs are too many for one process: at most 64");
+    check_osd_count(count)?;
     let code = code.unwrap_or_else(|| Code::default_for(count));
     code.carried_by(count).map_err(anyhow::Error::msg)?;
     let place = |i| OsdPlace {
@@ -153,7 +159,8 @@ fn order(disk: &dyn Disk, named: &[PathBuf], files: &[Option<ClusterFile>], know
     // Folders that came later need not be named: they are where the file says.
     for (index, place) in ordered.iter_mut().enumerate().filter(|(_, place)| place.is_none()) {
         let there = read_if_it_can(disk, &known.dirs[index])?;
-        *place = there.filter(|f| f.cluster == known.cluster && f.index == index).map(|_| known.dirs[index].clone());
+        *place =
+            there.filter(|f| f.cluster == known.cluster && f.node() == known.node() && f.index == index).map(|_| known.dirs[index].clone());
     }
     let mut absent: Vec<PathBuf> = named.iter().zip(files).filter(|(_, f)| f.is_none()).map(|(d, _)| d.clone()).collect();
     for (index, place) in ordered.iter_mut().enumerate().filter(|(_, place)| place.is_none()) {
@@ -197,6 +204,12 @@ fn known_layout(
                 &f.cluster[..8.min(f.cluster.len())],
                 dirs[0].display()
             );
+            ensure!(
+                f.node() == known.node(),
+                "{} belongs to {}, another node of this cluster; nothing was changed",
+                dir.display(),
+                f.node()
+            );
         }
     }
     ensure!(
@@ -219,7 +232,7 @@ fn known_layout(
         ensure!(n as usize == known.osds.len(), "this cluster has {} OSDs, --osds {n} does not match", known.osds.len());
     }
     let stored: Code = known.code.parse().map_err(anyhow::Error::msg)?;
-    if let Some(c) = code {
+    if let Some(c) = code.filter(|_| known.member.is_none()) {
         ensure!(c == stored, "this cluster was made with --code {stored}, --code {c} does not match");
     }
     let cluster = u128::from_str_radix(&known.cluster, 16).context("the cluster id in holdfast.json is damaged")?;

@@ -5,6 +5,7 @@ use anyhow::{Context, ensure};
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_base::disk::{Disk, DiskError};
 use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_proto::cluster::{NodeId, Roles};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
@@ -35,6 +36,17 @@ pub struct ClusterFile {
     /// Absent at level 1, until an upgrade begins.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub level: Option<StoredLevel>,
+    /// Present once the directories belong to a node of a networked cluster. `osds` then lists only this node's OSDs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub member: Option<Membership>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Membership {
+    pub node: NodeId,
+    pub roles: Roles,
+    /// Another node has been a voter. This node's metadata can then no longer be rebuilt from local copies.
+    pub replicated: bool,
 }
 
 /// The format level in a cluster file. The two numbers differ only during an upgrade.
@@ -45,6 +57,11 @@ pub struct StoredLevel {
 }
 
 impl ClusterFile {
+    /// The node that owns the directory. A single process counts as the founder that it may become.
+    pub fn node(&self) -> NodeId {
+        self.member.map_or(NodeId::FOUNDER, |member| member.node)
+    }
+
     pub fn announced_level(&self) -> FormatLevel {
         self.level.map_or(FormatLevel::V1, |level| FormatLevel(level.announced.max(level.committed)))
     }
@@ -79,7 +96,7 @@ pub enum State {
     Ready,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct OsdPlace {
     pub id: u16,
     /// Index into `dirs`.
@@ -215,7 +232,7 @@ pub fn decode(bytes: &[u8], path: &Path) -> anyhow::Result<ClusterFile> {
     let file: ClusterFile =
         serde_json::from_slice(bytes).with_context(|| format!("{} is damaged; restore it from another data folder", path.display()))?;
     ensure!(
-        file.index < file.dirs.len() && file.home < file.dirs.len() && !file.osds.is_empty(),
+        file.index < file.dirs.len() && file.home < file.dirs.len() && (!file.osds.is_empty() || file.member.is_some()),
         "{} is damaged; restore it from another data folder",
         path.display()
     );

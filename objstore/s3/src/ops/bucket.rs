@@ -34,7 +34,7 @@ fn with_code<T>(output: T, code: Code) -> S3Response<T> {
 
 /// Makes a flat bucket, with the code asked for or else the cluster's.
 pub async fn create(door: &Arc<Inner>, r: S3Request<CreateBucketInput>) -> S3Result<S3Response<CreateBucketOutput>> {
-    let code = asked_code(door, &r.headers)?.unwrap_or(door.config.code);
+    let code = asked_code(door, &r.headers)?.or_else(|| door.default_code.get().map(|current| current())).unwrap_or(door.config.code);
     let session = door.session().await?;
     let name = super::key(&r.input.bucket);
     let command = Command::CreateBucket { name, shape: Shape::Flat, code, owner: door.config.owner, mode: 0o755 };

@@ -4,14 +4,13 @@
 //! What it leaves out: OSDs whose device refused something. They have lost it, and are replaced.
 
 use super::super::super::data::Running;
-use super::super::super::reconcile::ServiceRanges;
 use super::super::OsdState;
 use super::{STOPPING, answers};
 use anyhow::{Context, ensure};
 use holdfast_objstore_base::real::device::is_block_device;
 use holdfast_objstore_host::opening::Late;
 use holdfast_objstore_host::osd::Opened;
-use holdfast_objstore_repair::{Begun, reconcile};
+use holdfast_objstore_repair::Begun;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -90,7 +89,7 @@ pub async fn take_in_late(running: Weak<Running>, mut late: Late) {
 
 impl Running {
     async fn bring_late(self: &Arc<Self>, state: &OsdState, opened: Opened) -> anyhow::Result<()> {
-        reconcile::fence(&opened.osd, &ServiceRanges(self.service.clone())).await.map_err(anyhow::Error::msg)?;
+        self.fence(&opened).await?;
         self.bring_back(state, opened).await
     }
 
@@ -120,11 +119,13 @@ impl Running {
         back.drain(state.draining());
         back.came_at(Begun::NEVER);
         set.put(back);
-        set.remember(self.service.log_reached())?;
+        set.remember(self.log_reached())?;
         self.share();
-        set.get(id).context("it was put there")?.came_at(self.repair.now());
+        // On a member, the leader notices the return.
+        let Some(single) = self.single() else { return Ok(()) };
+        set.get(id).context("it was put there")?.came_at(single.repair.now());
         self.look_at_osds();
-        let (reconciler, service) = (self.reconciler.clone(), set.get(id).context("it was put there")?.service());
+        let (reconciler, service) = (single.reconciler.clone(), set.get(id).context("it was put there")?.service());
         tokio::spawn(async move {
             if let Err(e) = reconciler.pass(&*service).await {
                 tracing::warn!("{id} is reconciled later: {e}");

@@ -62,12 +62,10 @@ impl Running {
     }
 
     pub(super) async fn add_device(self: &Arc<Self>, path: PathBuf, format: bool) -> anyhow::Result<String> {
-        let layout = self.osds.layout();
-        let id = OsdId(layout.next_osd());
-        ensure!(layout.places.len() < 64, "there are 64 OSDs already, the most for one process");
+        self.osds.layout().check_growth()?;
         self.check_device(&path, format).await?;
-        let first = layout.places.first().context("a cluster has OSDs")?.clone();
-        let (made, _) = self.make(on(OsdPlace { id: id.0, ..first }, &path)?, None, path).await?;
+        let id = self.new_osd_id().await?;
+        let (made, _) = self.make(on(OsdPlace { id: id.0, ..OsdPlace::default() }, &path)?, None, path).await?;
         Ok(format!("{id} is in service on {}", made.display()))
     }
 

@@ -55,7 +55,7 @@ pub async fn leave_out_lost(running: Weak<Running>) {
             Err(_) => under_way = Some((about, looking)),
             Ok(Err(_)) => return,
             Ok(Ok(devices)) => {
-                running.service.log_follows(devices).await;
+                running.tell_log(devices).await;
                 told = about.0;
                 missed.retain(|m| !came.contains(m));
             }
@@ -74,7 +74,7 @@ impl Running {
         // A device with several folders has one say, and keeps it while one of them serves.
         let serving: Vec<_> = serving.iter().filter_map(|o| o.device()).collect();
         let is_lost = |id| lost.iter().any(|o| o.id.0 == id && o.device().is_none_or(|device| !serving.contains(&device)));
-        let (layout, log) = (self.osds.layout(), self.service.status().mirrors);
+        let (layout, log) = (self.osds.layout(), self.metadata_status().mirrors);
         let mut counted = log.len();
         for (place, dir) in layout.dirs.iter().enumerate().filter(|(_, dir)| **dir != layout.home()) {
             let mut there = layout.places.iter().filter(|p| p.dir == place).peekable();

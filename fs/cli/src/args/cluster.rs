@@ -1,0 +1,179 @@
+//! The commands and flags of a networked cluster.
+
+use super::data_dir::DataDir;
+use super::settings::{Source, duration, host_name, node_address, source};
+use super::{Of, address, memory};
+use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+use holdfast_objstore_proto::Code;
+use holdfast_objstore_proto::cluster::Roles;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+#[derive(Args)]
+#[command(next_help_heading = "Networked cluster")]
+pub struct Network {
+    /// Run as a node of a networked cluster, and accept nodes and mounts here. A port alone listens on 127.0.0.1
+    #[arg(long, value_name = "[ADDRESS:]PORT", value_parser = listen_address)]
+    pub listen: Option<SocketAddr>,
+    /// Found a new cluster in empty directories. A member ignores this flag
+    #[arg(long, requires = "listen", conflicts_with = "join")]
+    pub init: bool,
+    /// Join the cluster of these nodes, separated by commas. The default port is 7400
+    #[arg(long, value_name = "HOST[:PORT]", requires = "listen", value_delimiter = ',', value_parser = node_address)]
+    pub join: Vec<String>,
+    /// The output of `holdfast cluster token`. A member does not read it
+    #[arg(long, value_name = "FILE", requires = "listen")]
+    pub token_file: Option<PathBuf>,
+    /// The address at which others reach this node [default: the --listen address]
+    #[arg(long, value_name = "HOST:PORT", requires = "listen", value_parser = advertised_address)]
+    pub advertise: Option<String>,
+    /// The failure domain. Nodes with one name are assumed to fail together [default for a new node: the hostname]
+    #[arg(long, value_name = "NAME", requires = "listen", value_parser = host_name)]
+    pub host: Option<String>,
+    /// What this node stores, separated by commas. `gateway` alone stores nothing [default for a new node: meta,osd]
+    #[arg(long, value_name = "ROLES", requires = "listen", value_delimiter = ',', value_parser = role)]
+    roles: Vec<Role>,
+    /// How long an unreachable mount keeps its cached and unwritten data, from 1s to 1h. Use one value on all nodes [default: 15s]
+    #[arg(long, value_name = "DURATION", requires = "listen", value_parser = lease)]
+    pub lease: Option<Duration>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Role {
+    Meta,
+    Osd,
+    #[value(alias = "s3")]
+    Gateway,
+}
+
+impl Network {
+    pub fn roles(&self) -> Option<Roles> {
+        (!self.roles.is_empty()).then(|| Roles { meta: self.roles.contains(&Role::Meta), osd: self.roles.contains(&Role::Osd) })
+    }
+}
+
+fn role(text: &str) -> Result<Role, &'static str> {
+    Role::from_str(text.trim(), true).map_err(|_| "the roles are meta, osd and gateway")
+}
+
+fn listen_address(text: &str) -> Result<SocketAddr, String> {
+    address(text).or_else(|_| address(&node_address(text)?))
+}
+
+/// The port has no default, because a default could differ from the port of `--listen`.
+fn advertised_address(text: &str) -> Result<String, String> {
+    let address = node_address(text)?;
+    if address == text.trim() { Ok(address) } else { Err(format!("add the port, for example {address}")) }
+}
+
+fn lease(text: &str) -> Result<Duration, String> {
+    Some(duration(text)?).filter(|lease| (1..=3600).contains(&lease.as_secs())).ok_or_else(|| "a lease lasts from 1s to 1h".into())
+}
+
+fn voter_count(text: &str) -> Result<u8, &'static str> {
+    text.parse().ok().filter(|count| matches!(count, 1 | 3 | 5)).ok_or("a cluster has 1, 3 or 5 voters")
+}
+
+#[derive(Args)]
+#[command(after_help = "Example:\n  holdfast mount a:7400,b:7400,c:7400/shared ./mnt --token-file client.token")]
+pub struct Mount {
+    /// Node addresses separated by commas, a slash, and the bucket. One reachable node is enough. The default port is 7400
+    #[arg(value_name = "NODES/BUCKET", value_parser = source)]
+    pub source: Source,
+    /// An existing directory
+    #[arg(value_name = "DIR")]
+    pub mount: PathBuf,
+    /// The output of `holdfast cluster token --client`
+    #[arg(long, value_name = "FILE")]
+    pub token_file: PathBuf,
+    /// Mount options, as for `holdfast up`
+    #[arg(short = 'o', long = "options", value_name = "OPTIONS")]
+    pub options: Vec<String>,
+    /// Memory for dirty data, read-ahead and caches, at least 64M
+    #[arg(long, value_name = "SIZE", default_value = "1G", value_parser = memory)]
+    pub memory: u64,
+    /// Serve /metrics, /healthz and /readyz over plain HTTP, without authentication. A port alone listens on 127.0.0.1
+    #[arg(long, value_name = "[ADDRESS:]PORT", value_parser = address)]
+    pub metrics: Option<SocketAddr>,
+    /// Read flags from a TOML file, with `source` and `mount` for the arguments. The command line takes precedence
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<PathBuf>,
+}
+
+#[derive(Subcommand)]
+pub enum Cluster {
+    /// Create, list or revoke the tokens that admit nodes and mounts
+    Token(Token),
+    /// Change cluster-wide settings
+    #[command(after_help = "Example:\n  holdfast cluster set --code 4+2 --data ./data", group = ArgGroup::new("setting").required(true).multiple(true))]
+    Set {
+        /// The erasure code of new buckets. Existing buckets keep theirs
+        #[arg(long, value_name = "K+M", group = "setting")]
+        code: Option<Code>,
+        /// How long a host may be down before its shards are rebuilt elsewhere, such as 10m
+        #[arg(long, value_name = "DURATION", group = "setting", value_parser = duration)]
+        rebuild_after: Option<Duration>,
+        #[command(flatten)]
+        data: DataDir,
+    },
+    /// Set the number of nodes that vote on metadata changes
+    #[command(after_help = "Example:\n  holdfast cluster voters 5 --data ./data")]
+    Voters {
+        /// 1, 3 or 5
+        #[arg(value_name = "N", value_parser = voter_count)]
+        count: u8,
+        /// Do not ask for confirmation if the metadata would survive fewer failures
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        of: Of,
+    },
+    /// Move the data off a node, or rebuild the data of a dead one, and remove the node permanently
+    #[command(after_help = "Example:\n  holdfast cluster remove c --data ./data\n\nInterrupting the command leaves the removal running.")]
+    Remove {
+        /// A host name, address or node number from `holdfast status`
+        node: String,
+        /// Start the removal and return immediately
+        #[arg(long)]
+        detach: bool,
+        #[command(flatten)]
+        of: Of,
+    },
+    /// Make a stopped node the only voter, after most voters are gone for good. Changes that this node missed are permanently lost
+    #[command(after_help = "Example:\n  holdfast cluster recover --data ./data")]
+    Recover {
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        data: DataDir,
+    },
+}
+
+#[derive(Args)]
+#[command(
+    after_help = "Examples:\n  holdfast cluster token --data ./data > node.token\n  holdfast cluster token --client --name laptop --data ./data > client.token\n  holdfast cluster token --list --data ./data\n  holdfast cluster token --revoke 2 --data ./data"
+)]
+pub struct Token {
+    /// Create a token for `holdfast mount`. It is valid until revoked, and cannot join or administer
+    #[arg(long)]
+    pub client: bool,
+    /// How long a node token admits new nodes
+    #[arg(long, value_name = "DURATION", default_value = "1h", conflicts_with = "client", value_parser = duration)]
+    pub expires: Duration,
+    /// A label for --list
+    #[arg(long, value_name = "TEXT")]
+    pub name: Option<String>,
+    /// List the tokens, without their secrets
+    #[arg(long, conflicts_with_all = ["client", "expires", "name", "revoke"])]
+    pub list: bool,
+    /// Print the list as JSON
+    #[arg(long, requires = "list")]
+    pub json: bool,
+    /// Revoke a token. Mounts that use it lose access and their unwritten data
+    #[arg(long, value_name = "ID", conflicts_with_all = ["client", "expires", "name"])]
+    pub revoke: Option<u64>,
+    #[command(flatten)]
+    pub data: DataDir,
+}

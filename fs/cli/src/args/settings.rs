@@ -1,0 +1,119 @@
+//! Parsers for the values of flags and for the text of a configuration file.
+
+use std::net::{IpAddr, Ipv6Addr};
+use std::time::Duration;
+use toml::{Table, Value};
+
+const DEFAULT_PORT: u16 = 7400;
+const NAME_BYTES_MAX: usize = 253;
+const DURATION_MAX: Duration = Duration::from_secs(3650 * 86_400);
+
+/// Accepts `90` (seconds), `1.5h`, `10 min` and `1h30m`.
+pub fn duration(text: &str) -> Result<Duration, String> {
+    let invalid = || "write a duration such as 30s, 10m, 2h or 7d, above zero and up to ten years".to_string();
+    let text = text.trim().to_ascii_lowercase();
+    let (mut rest, mut seconds) = (text.as_str(), 0.0);
+    while !rest.is_empty() {
+        let (number, tail) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len()));
+        let (unit, tail) = tail.split_at(tail.find(|c: char| c.is_ascii_digit()).unwrap_or(tail.len()));
+        let scale = match unit.trim() {
+            "" if number == text => 1.0,
+            "ms" => 0.001,
+            "s" | "sec" | "secs" | "second" | "seconds" => 1.0,
+            "m" | "min" | "mins" | "minute" | "minutes" => 60.0,
+            "h" | "hr" | "hour" | "hours" => 3600.0,
+            "d" | "day" | "days" => 86_400.0,
+            _ => return Err(invalid()),
+        };
+        seconds += number.parse::<f64>().map_err(|_| invalid())? * scale;
+        rest = tail;
+    }
+    Duration::try_from_secs_f64(seconds).ok().filter(|d| d.as_millis() > 0 && *d <= DURATION_MAX).ok_or_else(invalid)
+}
+
+pub fn host_name(text: &str) -> Result<String, String> {
+    let name = text.trim();
+    let valid = (1..=NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+    valid.then(|| name.to_string()).ok_or_else(|| "a host name consists of letters, digits, dots, hyphens and underscores".into())
+}
+
+/// Returns `HOST:PORT`. Names are resolved at each connection, not here.
+pub fn node_address(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    let invalid = || format!("'{text}' is not a node's address; write HOST:PORT, for example 10.0.0.1:{DEFAULT_PORT}");
+    let (host, port) = match text.rsplit_once(':').filter(|_| text.parse::<Ipv6Addr>().is_err() && !text.ends_with(']')) {
+        Some((host, port)) => (host, port.parse::<u16>().ok().filter(|port| *port != 0).ok_or_else(invalid)?),
+        None => (text, DEFAULT_PORT),
+    };
+    let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    match bare.parse::<IpAddr>() {
+        Ok(ip) if ip.is_unspecified() => Err(invalid()),
+        Ok(IpAddr::V6(_)) => Ok(format!("[{bare}]:{port}")),
+        // The resolver would read a lone port number as an IPv4 address.
+        _ if host.trim().bytes().all(|byte| byte.is_ascii_digit()) => Err(invalid()),
+        _ => Ok(format!("{}:{port}", host_name(host).map_err(|_| invalid())?)),
+    }
+}
+
+/// The first argument of `holdfast mount`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Source {
+    pub nodes: Vec<String>,
+    pub bucket: String,
+}
+
+pub fn source(text: &str) -> Result<Source, String> {
+    let parts =
+        text.trim().trim_end_matches('/').split_once('/').filter(|(nodes, bucket)| !nodes.starts_with('.') && !bucket.contains('/'));
+    let (nodes, bucket) = parts.ok_or("write node addresses, a slash and one bucket, for example a:7400,b:7400/shared")?;
+    // NFS users write `host:/bucket`.
+    let nodes = nodes.trim_end_matches([':', ',']).split(',').map(node_address).collect::<Result<_, _>>()?;
+    Ok(Source { nodes, bucket: bucket.into() })
+}
+
+/// The keys of a configuration file, each with its values as they would be typed on the command line.
+pub fn parse_config(text: &str) -> Result<Vec<(String, Vec<String>)>, String> {
+    let text = text.trim_start_matches('\u{FEFF}').replace("\r\n", "\n").replace('\r', "\n");
+    // The parser's own report quotes the line, which is a secret if the file is a token or a credentials file.
+    let table: Table = text.parse().map_err(|e: toml::de::Error| {
+        let line = 1 + text.bytes().take(e.span().map_or(0, |span| span.start)).filter(|byte| *byte == b'\n').count();
+        format!("line {line}: {}; a setting looks like: code = \"4+2\"", e.message())
+    })?;
+    let setting = |(key, value): (String, Value)| {
+        let values = if let Value::Array(values) = value { values } else { vec![value] };
+        let values = values.into_iter().map(|value| match value {
+            Value::String(text) => Ok(text),
+            Value::Integer(number) => Ok(number.to_string()),
+            Value::Boolean(flag) => Ok(flag.to_string()),
+            Value::Table(_) => Err(format!("[{key}]: the file has no sections; put every setting at the top level")),
+            _ => Err(format!("{key}: put the value in quotes")),
+        });
+        let values = values.collect::<Result<Vec<_>, String>>()?;
+        Ok((key, values))
+    };
+    table.into_iter().map(setting).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_in_common_spellings() {
+        for (text, ms) in [("90", 90_000), ("1.5H", 5_400_000), ("10 min", 600_000), ("1h 30m", 5_400_000), ("500ms", 500)] {
+            assert_eq!(duration(text), Ok(Duration::from_millis(ms)), "{text}");
+        }
+        for text in ["", "0", "-1s", "1h30", "1,5h", "soon", "99999d", "1 2"] {
+            assert!(duration(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn addresses_get_the_default_port() {
+        let nodes = ["a:7400", "10.0.0.2:1", "[::1]:7400", "[::1]:2"].map(String::from).into();
+        assert_eq!(source("a, 10.0.0.2:1,::1,[::1]:2:/shared/"), Ok(Source { nodes, bucket: "shared".into() }));
+        for text in ["a", "/b", "./data", "a/b/c", "http://a/b", "7400/b", "0.0.0.0/b", "a:0/b", "a:99999/b"] {
+            assert!(source(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! `holdfast cluster …`: tokens, settings, voters, node removal and recovery.
+
+use super::status::text;
+use crate::args::{Cluster, Token};
+use crate::prompt;
+use anyhow::Context;
+use holdfast_fs_daemon::admin::client::Client;
+use holdfast_fs_daemon::member::{ClusterCommand, Recovery};
+use holdfast_objstore_base::clock::Clock;
+use holdfast_objstore_base::real::RealClock;
+use serde_json::Value;
+use std::fs::{File, Permissions};
+use std::os::fd::AsFd;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+const ELECTION_WAIT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// A removal reports its progress once in this many polls.
+const POLLS_PER_REPORT: u64 = 20;
+
+pub async fn run(command: Cluster) -> anyhow::Result<()> {
+    match command {
+        Cluster::Token(args) => token(args).await,
+        Cluster::Set { code, rebuild_after, data } => {
+            let mut client = Client::by_data(&data).await?;
+            for command in code.map(ClusterCommand::SetCode).into_iter().chain(rebuild_after.map(ClusterCommand::SetRebuildAfter)) {
+                println!("{}", text(&client.cluster(command).await?));
+            }
+            Ok(())
+        }
+        Cluster::Voters { count, yes, of } => voters(&of.data, count, yes).await,
+        Cluster::Remove { node, detach, of } => remove(&of.data, node, detach).await,
+        // Recovery blocks and runs its own runtime.
+        Cluster::Recover { yes, data } => tokio::task::spawn_blocking(move || recover(&data, yes)).await?,
+    }
+}
+
+async fn token(args: Token) -> anyhow::Result<()> {
+    let mut client = Client::by_data(&args.data).await?;
+    if let Some(id) = args.revoke {
+        println!("{}", text(&client.cluster(ClusterCommand::RevokeToken(id)).await?));
+    } else if args.list {
+        let tokens = client.cluster(ClusterCommand::ListTokens).await?;
+        if args.json { println!("{tokens:#}") } else { print_tokens(&tokens) }
+    } else {
+        let command = ClusterCommand::CreateToken { client: args.client, name: args.name.unwrap_or_default(), lifetime: args.expires };
+        let token = client.cluster(command).await?;
+        if let Err(e) = make_output_private() {
+            tracing::warn!("other users may be able to read the token: {e}");
+        }
+        println!("{}", text(&token));
+    }
+    Ok(())
+}
+
+/// The shell creates the file of `> node.token` readable by everyone.
+fn make_output_private() -> std::io::Result<()> {
+    let output = File::from(std::io::stdout().as_fd().try_clone_to_owned()?);
+    let metadata = output.metadata()?;
+    if metadata.is_file() && metadata.len() == 0 { output.set_permissions(Permissions::from_mode(0o600)) } else { Ok(()) }
+}
+
+fn print_tokens(tokens: &Value) {
+    println!("{:<6} {:<8} {:<14} NAME", "ID", "KIND", "EXPIRES");
+    for token in tokens.as_array().into_iter().flatten() {
+        let expires = match token["expires_ns"].as_u64().map(|at| at.saturating_sub(RealClock.wall_ns())) {
+            None => "never".to_string(),
+            Some(0) => "expired".to_string(),
+            Some(ns) => format!("in {} min", ns.div_ceil(60_000_000_000)),
+        };
+        println!(
+            "{:<6} {:<8} {expires:<14} {}",
+            text(&token["id"]),
+            text(&token["kind"]),
+            text(&token["name"]).replace(char::is_control, " ")
+        );
+    }
+}
+
+async fn voters(data: &Path, count: u8, yes: bool) -> anyhow::Result<()> {
+    let mut client = Client::by_data(data).await?;
+    let status = status_from_leader(&mut client).await?;
+    let current = nodes(&status).filter(|node| node["voter"] == true).count();
+    let (before, after) = (status["tolerance"]["metadata"]["disks"].as_u64().unwrap_or(0), u64::from(count / 2));
+    if current != usize::from(count) && after < before {
+        println!("the number of disk failures that the metadata survives would fall from {before} to {after}");
+        prompt::confirm("change the voters", yes)?;
+    }
+    println!("{}", text(&client.cluster(ClusterCommand::SetVoters(count)).await?));
+    Ok(())
+}
+
+/// Only a leader knows the fault tolerance, so this waits out an election.
+async fn status_from_leader(client: &mut Client) -> anyhow::Result<Value> {
+    let started = Instant::now();
+    loop {
+        let status = client.status().await?;
+        if status["node"].is_null() || !status["leader"].is_null() {
+            return Ok(status);
+        }
+        anyhow::ensure!(started.elapsed() < ELECTION_WAIT, "{}", text(&status["reasons"][0]));
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn nodes(status: &Value) -> impl Iterator<Item = &Value> {
+    status["nodes"].as_array().into_iter().flatten()
+}
+
+async fn remove(data: &Path, node: String, detach: bool) -> anyhow::Result<()> {
+    let mut client = Client::by_data(data).await?;
+    let started = client.cluster(ClusterCommand::RemoveNode(node.clone())).await?;
+    println!("{}", text(&started["message"]));
+    if detach {
+        return Ok(());
+    }
+    for poll in 1u64.. {
+        let status = match client.status().await {
+            // A node exits once it has been removed.
+            Err(_) if started["local"] == true && holdfast_fs_daemon::member::was_removed(data) => break,
+            status => status.context("the removal continues; follow it with `holdfast status` on another node")?,
+        };
+        if nodes(&status).all(|node| node["id"] != started["node"]) {
+            break;
+        }
+        if poll.is_multiple_of(POLLS_PER_REPORT) {
+            eprintln!("waiting for {node}; repair: {}", super::status::repair_line(&status["repair"]));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    println!("{node} has left the cluster; empty its data directories before it joins again");
+    Ok(())
+}
+
+fn recover(data: &Path, yes: bool) -> anyhow::Result<()> {
+    let recovery = Recovery::prepare(data)?;
+    println!("this node becomes the only voter; the other voters were: {}", recovery.other_voters());
+    if let Some((index, wall_ns)) = recovery.newest_command()? {
+        println!("this node has the metadata up to command {index}, {}", super::meta::when(wall_ns));
+    }
+    println!("any later change is permanently lost, even if it was acknowledged");
+    println!("files with too many shards on the lost hosts stay unreadable");
+    println!("stop all other nodes first, and never start the lost voters again with their old directories");
+    prompt::confirm("recover", yes)?;
+    println!("recovered up to command {}", recovery.run()?);
+    println!("next: start this node, then the other survivors; check the data; run `holdfast admin meta confirm`; remove the lost nodes");
+    Ok(())
+}

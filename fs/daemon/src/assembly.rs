@@ -1,0 +1,96 @@
+//! Opening the metadata on top of the local OSDs, for a single process and for a member.
+
+use crate::data::Shares;
+use crate::osds::OsdSet;
+use crate::snapshots::{self, Roots};
+use crate::{mirrors, storage, upkeep};
+use anyhow::bail;
+use holdfast_fs_node::{Background, BackgroundDeps, Packs, Store, ensure_home};
+use holdfast_meta_log::raft::mirror::undecided;
+use holdfast_meta_server::{Deps, Moved, OpenError, Service, superblock};
+use holdfast_objstore_base::budget::Budget;
+use holdfast_objstore_base::real::{RealClock, RealDisk};
+use holdfast_objstore_client::{Cluster, Config};
+use holdfast_objstore_host::layout::Layout;
+use prometheus_client::registry::Registry;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// A process during startup, once its OSDs are open. Most fields become those of [`crate::data::Running`].
+pub struct Assembly {
+    pub layout: Layout,
+    pub disk: Arc<RealDisk>,
+    pub shares: Shares,
+    pub budget: Budget,
+    pub osds: Arc<OsdSet>,
+    pub roots: Arc<Roots>,
+    pub unconfirmed: Arc<AtomicBool>,
+    pub accept_stale: bool,
+    pub registry: Registry,
+    pub rebuilt: Option<String>,
+}
+
+impl Assembly {
+    /// Connects the metadata and the OSDs by function calls.
+    pub async fn single_process(&mut self) -> anyhow::Result<Background> {
+        let (code, osds) = (self.layout.code, self.osds.clone());
+        let store =
+            Store::new(osds.services(), self.budget.clone(), Config { cache_bytes: self.shares.cache_bytes(), ..Config::default() });
+        osds.list().iter().filter(|o| o.draining()).for_each(|o| store.objects.set_leaving(o.id, true));
+        if self.layout.lost_home().is_some() {
+            self.rebuild_metadata(store.objects.clone()).await?;
+        }
+        let service = self.open_metadata(Service::open).await?;
+        let (scrubs, unconfirmed) = (upkeep::scrub_file(osds.clone()), self.unconfirmed.clone());
+        let deps =
+            BackgroundDeps { service, code, clock: Arc::new(RealClock), scrubs, unconfirmed, osds: Arc::new(move || osds.services()) };
+        let background = Background::new(&store, deps);
+        background.service.make_snapshots(background.packs.clone(), self.roots.clone(), code);
+        background.fence_osds().await;
+        ensure_home(&*background.service, code, crate::owner()).await?;
+        self.roots.attach(background.repair.clone());
+        Ok(background)
+    }
+
+    /// Rebuilds a lost database from its snapshot in `objects`.
+    pub async fn rebuild_metadata(&mut self, objects: Arc<Cluster>) -> anyhow::Result<()> {
+        let (layout, disk) = (&self.layout, &self.disk);
+        // Before anything is made that the start could not go on with: it would be made again and again.
+        if let Some(why) = undecided(&**disk, &mirrors::config(layout, &**disk, false)).filter(|_| !self.accept_stale) {
+            bail!("{why}");
+        }
+        let said = snapshots::rebuild(layout, disk, &Packs { objects, code: layout.code }, &snapshots::read(layout, &**disk)).await?;
+        tracing::error!("{said}");
+        self.rebuilt = Some(said);
+        Ok(())
+    }
+
+    /// Opens the local metadata with `open`, and records in the cluster files where it is.
+    pub async fn open_metadata<T>(&mut self, open: impl AsyncFnOnce(Deps) -> Result<T, OpenError>) -> anyhow::Result<T> {
+        let moved = on_state_moved(self.osds.clone(), self.unconfirmed.clone(), self.layout.cluster);
+        let opened =
+            storage::open_metadata(&self.layout, self.disk.clone(), self.shares, self.accept_stale, moved, &mut self.registry, open)
+                .await?;
+        if self.layout.level.get() > self.layout.committed_level {
+            // Every cluster file is older than the metadata. They must refuse older releases before any new format is written.
+            self.osds.remember(None)?;
+        }
+        if self.rebuilt.is_some() {
+            // From now on it counts; before, the next start would have done the same again.
+            self.osds.found_home()?;
+            self.layout = self.osds.layout();
+        }
+        self.unconfirmed.store(superblock::is_restored(&*self.disk, &self.layout.meta_dir())?, Ordering::Release);
+        Ok(opened)
+    }
+}
+
+/// Writes down that the metadata's state has moved to another folder, because its own has failed.
+fn on_state_moved(osds: Arc<OsdSet>, unconfirmed: Arc<AtomicBool>, cluster: u128) -> Moved {
+    let tell = move |dir: &Path| {
+        let data = dir.parent().ok_or("it lies in no data folder")?;
+        osds.move_home(data).map_err(|e| format!("{e:#}"))
+    };
+    Moved { cluster: cluster.to_be_bytes(), unconfirmed, tell: Arc::new(tell) }
+}

@@ -1,0 +1,69 @@
+//! The `holdfast cluster` commands of a running node.
+
+use super::Member;
+use holdfast_fs_node::{Change, find_node};
+use holdfast_objstore_proto::Code;
+use holdfast_objstore_proto::cluster::{TokenId, TokenKind};
+use holdfast_objstore_rpc::token::{Kind, Secret, Token};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::time::Duration;
+
+/// The reply is a sentence for the operator, unless stated otherwise.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ClusterCommand {
+    /// Replies with the token's text.
+    CreateToken {
+        client: bool,
+        name: String,
+        lifetime: Duration,
+    },
+    /// Replies with an array.
+    ListTokens,
+    RevokeToken(u64),
+    SetCode(Code),
+    SetRebuildAfter(Duration),
+    SetVoters(u8),
+    /// Starts a removal. Replies with `message`, the `node` id, and whether that is the `local` node.
+    RemoveNode(String),
+}
+
+impl ClusterCommand {
+    pub(crate) async fn run(self, member: &Member) -> anyhow::Result<Value> {
+        let change = match self {
+            Self::CreateToken { client, name, lifetime } => return create_token(member, client, name, lifetime).await,
+            Self::ListTokens => return list_tokens(member).await,
+            Self::RemoveNode(name) => return remove_node(member, &name).await,
+            Self::RevokeToken(id) => Change::RevokeToken(TokenId(id)),
+            Self::SetCode(code) => Change::SetCode(code),
+            Self::SetRebuildAfter(delay) => Change::SetRebuildAfter(delay),
+            Self::SetVoters(count) => Change::SetVoters(count),
+        };
+        Ok(member.node.change(change).await?.into())
+    }
+}
+
+async fn create_token(member: &Member, client: bool, name: String, lifetime: Duration) -> anyhow::Result<Value> {
+    let (kind, stored_kind) = if client { (Kind::Client, TokenKind::Client) } else { (Kind::Node, TokenKind::Node) };
+    let secret = Secret::generate()?;
+    let id = member.node.create_token(stored_kind, name, lifetime, secret.hash()).await?;
+    let identity = &member.machine.file.lock().identity;
+    Ok(Token { kind, cluster: identity.cluster, ca: identity.ca.clone(), id, secret }.encode().into())
+}
+
+async fn list_tokens(member: &Member) -> anyhow::Result<Value> {
+    let map = member.node.current_map().await?;
+    let tokens = map.tokens.iter().map(|(id, token)| {
+        let kind = if token.kind == TokenKind::Client { "client" } else { "node" };
+        json!({ "id": id, "kind": kind, "name": token.name, "created_ns": token.created_ns, "expires_ns": token.expires_ns })
+    });
+    Ok(tokens.collect())
+}
+
+async fn remove_node(member: &Member, name: &str) -> anyhow::Result<Value> {
+    let map = member.node.current_map().await?;
+    let node = find_node(&map, name)?;
+    let message = member.node.change(Change::RemoveNode(node)).await?;
+    Ok(json!({ "message": message, "node": node, "local": node == member.machine.osds.layout().node() }))
+}

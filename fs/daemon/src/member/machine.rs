@@ -1,0 +1,128 @@
+//! The local storage as `fs/node` sees it.
+
+use super::files::{self, NodeFile};
+use super::forward;
+use crate::assembly::Assembly;
+use crate::data::Running;
+use crate::osds::{OsdSet, OsdState};
+use crate::snapshots::Roots;
+use crate::{mirrors, upkeep};
+use bytes::Bytes;
+use holdfast_fs_node::{Background, LocalOsd, Machine};
+use holdfast_meta_server::Replica;
+use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_proto::cluster::ClusterMap;
+use holdfast_objstore_repair::ScrubStore;
+use parking_lot::Mutex;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock, Weak};
+
+pub struct LocalMachine {
+    pub osds: Arc<OsdSet>,
+    pub file: Mutex<NodeFile>,
+    pub running: OnceLock<Weak<Running>>,
+    /// The replica, if it was opened with copies on several local disks.
+    mirrored: Option<Arc<Replica>>,
+    roots: Arc<Roots>,
+    scrubs: Arc<dyn ScrubStore>,
+    unconfirmed: Arc<AtomicBool>,
+    /// Held while the identity or the map is written.
+    writing: Arc<Mutex<()>>,
+}
+
+impl LocalMachine {
+    pub fn new(parts: &Assembly, file: NodeFile, replica: Option<Arc<Replica>>) -> Self {
+        Self {
+            osds: parts.osds.clone(),
+            file: Mutex::new(file),
+            running: OnceLock::new(),
+            mirrored: replica.filter(|_| mirrors::several(&parts.layout, &*parts.disk)),
+            roots: parts.roots.clone(),
+            scrubs: upkeep::scrub_file(parts.osds.clone()),
+            unconfirmed: parts.unconfirmed.clone(),
+            writing: Arc::default(),
+        }
+    }
+
+    pub async fn update_identity(self: &Arc<Self>, change: impl FnOnce(&mut NodeFile)) -> anyhow::Result<()> {
+        change(&mut self.file.lock());
+        let this = self.clone();
+        self.write(move |osds| {
+            let file = this.file.lock().clone();
+            files::store(&osds.layout(), osds.disk(), files::IDENTITY, &file)
+        })
+        .await
+    }
+
+    async fn write(&self, job: impl FnOnce(&OsdSet) -> anyhow::Result<()> + Send + 'static) -> anyhow::Result<()> {
+        let (osds, writing) = (self.osds.clone(), self.writing.clone());
+        let written = tokio::task::spawn_blocking(move || {
+            let _one = writing.lock();
+            job(&osds)
+        });
+        written.await?
+    }
+}
+
+fn store_map(osds: &OsdSet, map: &ClusterMap) -> anyhow::Result<()> {
+    let layout = osds.layout();
+    files::store(&layout, osds.disk(), files::MAP, map)?;
+    if !layout.is_replicated() && map.nodes.iter().any(|(id, node)| node.voter && *id != layout.node()) {
+        osds.rewrite(|layout| {
+            layout.member.iter_mut().for_each(|own| own.replicated = true);
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+impl Machine for LocalMachine {
+    fn osds(&self) -> Vec<LocalOsd> {
+        let local = |osd: Arc<OsdState>| LocalOsd {
+            service: osd.service(),
+            path: osd.path.display().to_string(),
+            lost: osd.was_open() && osd.failure().is_some(),
+            allocated_bytes: osd.allocated_bytes(),
+            damage: osd.damage().or_else(|| osd.rebuilding().then(|| "it is new and is being filled from the others".into())),
+        };
+        self.osds.list().into_iter().map(local).collect()
+    }
+
+    fn store_map(&self, map: Arc<ClusterMap>) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move { self.write(move |osds| store_map(osds, &map)).await.map_err(|e| format!("{e:#}")) })
+    }
+
+    fn admin(&self, request: Bytes) -> BoxFuture<'_, Result<Bytes, String>> {
+        Box::pin(async move {
+            let running = self.running.get().and_then(Weak::upgrade).ok_or("the node is starting or stopping; try again")?;
+            // The caller is the control thread, and a request may read the database.
+            let main = running.main.clone();
+            main.spawn(async move { forward::answer(&running, &request).await }).await.map_err(|_| "the node is stopping; try again")?
+        })
+    }
+
+    fn metadata_disk_tolerance(&self) -> u32 {
+        let layout = self.osds.layout();
+        let Some(replica) = self.mirrored.as_ref().filter(|_| !layout.is_replicated()) else { return 0 };
+        // A restart needs one copy of the log and a majority of the devices.
+        let devices = replica.log().mirrors();
+        let working = devices.iter().filter(|device| device.role != "lost").count();
+        working.saturating_sub(devices.len() / 2 + 1).min(layout.code.m.into()) as u32
+    }
+
+    fn scrubs(&self) -> Arc<dyn ScrubStore> {
+        self.scrubs.clone()
+    }
+
+    fn unconfirmed(&self) -> Arc<AtomicBool> {
+        self.unconfirmed.clone()
+    }
+
+    fn on_lead(&self, background: &Background) {
+        let layout = self.osds.layout();
+        if !layout.is_replicated() {
+            self.roots.attach(background.repair.clone());
+            background.service.make_snapshots(background.packs.clone(), self.roots.clone(), layout.code);
+        }
+    }
+}

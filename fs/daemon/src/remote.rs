@@ -1,0 +1,154 @@
+//! A `holdfast mount` process: one bucket of a networked cluster, without local storage.
+
+use crate::admin::server::{self, Control};
+use crate::admin::socket;
+use crate::data::Shares;
+use crate::monitor::{self, Monitor};
+use crate::mount::{self, Mount};
+use crate::worker::Worker;
+use crate::{join, metrics, status, storage};
+use anyhow::{Context, bail};
+use holdfast_fs_node::{Client, ClientDeps};
+use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::budget::Budget;
+use holdfast_objstore_base::real::RealClock;
+use holdfast_objstore_client::{Config, Objects};
+use holdfast_objstore_rpc::tls::TlsNetwork;
+use holdfast_objstore_rpc::token::Kind;
+use prometheus_client::registry::Registry;
+use serde_json::{Value, json};
+use std::future::ready;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+pub struct Options {
+    /// At least one address.
+    pub nodes: Vec<String>,
+    pub bucket: String,
+    pub point: PathBuf,
+    pub token_file: PathBuf,
+    pub options: Vec<String>,
+    pub memory: u64,
+    pub metrics: Option<SocketAddr>,
+}
+
+/// An authenticated client that has not mounted yet.
+pub struct Connection {
+    plan: mount::Plan,
+    client: Arc<Client>,
+    cluster: u128,
+    memory: u64,
+    registry: Registry,
+    monitor: Arc<Monitor>,
+    data: Worker,
+}
+
+impl Connection {
+    pub async fn open(options: Options) -> anyhow::Result<Connection> {
+        let Options { nodes, bucket, point, token_file, options, memory, metrics } = options;
+        let token = join::read_token(&token_file, Kind::Client)?;
+        let options = mount::options(&options, &point)?;
+        holdfast_fs_fuse::check_mountpoint(&options)?;
+        let monitor = Monitor::start(monitor::bind(metrics)?)?;
+        let (identity, _) = join::enroll(&nodes, &token, None).await.context("cannot mount")?;
+        let (network, shares, mut registry) = (TlsNetwork::new(&identity)?, Shares::of(memory), Registry::with_prefix("holdfast"));
+        network.metrics().register(&mut registry);
+        // Commas separate mount options, so the mount table shows only the first address.
+        let (budget, source) = (Budget::new(shares.files), format!("{}/{bucket}", nodes[0]));
+        let objects = Config { cache_bytes: shares.cache_bytes(), ..Config::networked() };
+        let deps = ClientDeps {
+            seeds: nodes,
+            network,
+            clock: Arc::new(RealClock),
+            budget: budget.clone(),
+            objects,
+            seed: storage::random_u128() as u64,
+        };
+        let data = Worker::start("data").await?;
+        let client = data.handle.spawn(Client::connect(deps)).await?.context("cannot mount")?;
+        client.objects().metrics().register(&mut registry);
+        let create_hint = format!("create it on a node: holdfast fs create {bucket}");
+        let plan = mount::Plan { options, bucket, source, create_hint, meta: client.meta(), objects: client.objects(), budget };
+        Ok(Connection { plan, client, cluster: token.cluster, memory, registry, monitor, data })
+    }
+
+    pub async fn mount(self) -> anyhow::Result<RemoteMount> {
+        let Connection { plan, client, cluster, memory, mut registry, monitor, data } = self;
+        let server = mount::Server::start(plan, &data.handle).await?;
+        let mount = server.mount.clone();
+        mount.vfs.metrics().register(&mut registry);
+        let listener = std::fs::canonicalize(&mount.point).and_then(|point| socket::bind_by_name(&socket::mount_name(&point)));
+        let listener = listener.inspect_err(|e| tracing::warn!("`holdfast admin sync` cannot reach this mount: {e}")).ok();
+        let control = Arc::new(MountControl { mount, client: client.clone(), cluster, memory, registry });
+        monitor.attach(control.clone());
+        monitor.set_serving(true);
+        tokio::spawn(server::serve(None, listener, control));
+        Ok(RemoteMount { server, client, monitor, _data: data })
+    }
+}
+
+pub struct RemoteMount {
+    server: mount::Server,
+    client: Arc<Client>,
+    monitor: Arc<Monitor>,
+    _data: Worker,
+}
+
+impl RemoteMount {
+    pub fn startup_report(&self) -> Vec<String> {
+        self.monitor.startup_line().into_iter().chain([self.server.mount.startup_line()]).collect()
+    }
+
+    /// Completes after an unmount from outside, or with an error when the token is revoked.
+    pub async fn ended(&mut self) -> anyhow::Result<()> {
+        tokio::select! {
+            outcome = self.server.ended() => outcome,
+            why = self.client.expelled() => bail!("{why}"),
+        }
+    }
+
+    pub async fn stop(self) -> anyhow::Result<()> {
+        self.monitor.set_serving(false);
+        let stopped = self.server.stop(Some(self.client.clone())).await;
+        self.client.stop();
+        stopped
+    }
+}
+
+struct MountControl {
+    mount: Mount,
+    client: Arc<Client>,
+    cluster: u128,
+    memory: u64,
+    registry: Registry,
+}
+
+impl Control for MountControl {
+    fn status(&self) -> BoxFuture<'_, Value> {
+        let mut document = status::process(self.cluster, self.memory, Some(&self.mount));
+        status::merge(&mut document, json!({ "bucket": self.mount.bucket, "connected": self.has_leader() }));
+        Box::pin(ready(document))
+    }
+
+    fn failure(&self) -> Option<String> {
+        None
+    }
+
+    fn has_leader(&self) -> bool {
+        self.client.has_leader()
+    }
+
+    fn sync(&self, point: String) -> BoxFuture<'static, Result<(), String>> {
+        Box::pin(self.mount.clone().sync(point))
+    }
+
+    fn drop_caches(&self) -> BoxFuture<'static, Result<(), String>> {
+        self.client.objects().drop_caches();
+        Box::pin(ready(Ok(())))
+    }
+
+    fn metrics(&self) -> BoxFuture<'_, String> {
+        Box::pin(ready(metrics::encode([&self.registry])))
+    }
+}
