@@ -21,9 +21,11 @@ stage() {
   local dir=$1 prefix=$2 share=$1/share
   mkdir -p "$dir"/{bin,lib/systemd/system} "$share"/{holdfast,doc/holdfast,bash-completion/completions,fish/vendor_completions.d}
   install "$work/holdfast" "$dir/bin"
-  sed "s|@PREFIX@|$prefix|" holdfast.service > "$dir/lib/systemd/system/holdfast.service"
+  for unit in *.service; do
+    sed "s|@PREFIX@|$prefix|" "$unit" > "$dir/lib/systemd/system/$unit"
+  done
   sed "s|@PREFIX@|$prefix|" alerts.yml > "$share/holdfast/alerts.yml"
-  cp --no-preserve=mode holdfast.env "$share/holdfast"
+  cp --no-preserve=mode holdfast.env node.toml mount.toml "$share/holdfast"
   cp --no-preserve=mode -r ../README.md ../CHANGELOG.md ../docs "$share/doc/holdfast"
   cp --no-preserve=mode ../LICENSE "$share/doc/holdfast/copyright"
   "$binary" generate man "$share/man/man1"
@@ -58,8 +60,8 @@ Recommends: fio
 Section: admin
 Priority: optional
 Description: erasure-coded object store with S3 and a POSIX mount
- Holdfast spreads data over the disks of one machine and serves the same
- namespace through S3 and FUSE.
+ Holdfast spreads data over the disks of one or more machines and serves the
+ same namespace through S3 and FUSE.
 CONTROL
 dpkg-deb --root-owner-group -Zgzip --build "$root" "$out" > /dev/null
 ls "$out"/holdfast[-_]"$version"[-_]*

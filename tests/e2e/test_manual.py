@@ -1,6 +1,6 @@
 """Runs the commands of the manual and compares the output with what the pages show.
 
-Only paths and the S3 port are substituted. In an expected line, `...` stands for any text.
+Only paths and addresses are substituted. In an expected line, `...` stands for any text.
 """
 import os
 import pathlib
@@ -11,6 +11,7 @@ import textwrap
 import pytest
 
 from cluster import AWS, HOLDFAST, REPO, Cluster, run, wait_for
+from loopback import SUBNET, Site, status_when, voters
 
 pytestmark = pytest.mark.root
 
@@ -115,6 +116,33 @@ def test_getting_started(work):
         reader.stop()
     finally:
         reader.destroy()
+
+
+def test_several_hosts(work):
+    def shell(host, script):
+        os.makedirs(f"{work}/{host}", exist_ok=True)
+        return Reader(f"{work}/{host}", "data", "mnt").shell(script)
+
+    with Site(work) as site:
+        running = {}
+        for line in blocks("CLUSTER.md", "Several hosts", "console").replace("10.0.0.", SUBNET).splitlines():
+            host, command = line.split("$ ")
+            if command.startswith(("holdfast up", "holdfast mount")):
+                running[host] = site.process(host, *command.split()[1:], mount=host == "x")
+                for token in site.work.glob("a/*.token"):
+                    assert token.stat().st_mode & 0o077 == 0
+                    shutil.copy(token, site.work / host)
+                running[host].start()
+            else:
+                output = shell(host, command)
+        assert all(f"{SUBNET}{n}:7400" in output for n in (1, 2, 3))
+        pathlib.Path(running["x"].path("kept")).write_bytes(CONTENT)
+        for host in "abc":
+            assert running[host].s3().get_object(Bucket="shared", Key="kept")["Body"].read() == CONTENT
+        status = status_when(running["c"], lambda status: all(kind["hosts"] == 1 for kind in status["tolerance"].values()))
+        assert voters(status) == ["a", "b", "c"]
+        assert {bucket["name"]: bucket["code"] for bucket in status["buckets"]} == {"home": "1+1", "shared": "4+2"}
+        assert "laptop" in shell("b", blocks("NODES.md", "Tokens", "sh"))
 
 
 def test_replacing_and_retiring_disks(six_disks):
