@@ -5,10 +5,11 @@ CARGO ?= cargo
 VENV := $(CURDIR)/.venv
 HOLDFAST := $(CURDIR)/target/release/holdfast
 
-.PHONY: help quickstart soak test test-full fmt test-units test-e2e test-kernel toolchain build package deps check fix clean
+.PHONY: help quickstart cluster-demo soak test test-full fmt test-units test-e2e test-kernel toolchain build package deps check fix clean
 
 help:
 	@echo "make quickstart   install what it needs, build, run a cluster, fio, S3 and a ceiling report (KEEP=1 keeps it running)"
+	@echo "make cluster-demo three nodes and two mounts; kills the leader under fio and verifies the data (KEEP=1 keeps it running)"
 	@echo "make test         lints, every feature and each kind of fault once"
 	@echo "make test-full    adds all simulation seeds, the long fault matrices and Linux 6.1 under QEMU"
 	@echo "make check        formatting and lints, looks only;  make fix edits"
@@ -23,6 +24,9 @@ package: build ; @packaging/build.sh "$(HOLDFAST)" target/package
 
 quickstart: deps build
 	@HOLDFAST="$(HOLDFAST)" VENV="$(VENV)" scripts/quickstart.sh
+
+cluster-demo: deps build
+	@HOLDFAST="$(HOLDFAST)" "$(VENV)/bin/python" scripts/cluster-demo.py $(if $(filter 1,$(KEEP)),--keep)
 
 # docs/TESTING.md describes the tiers.
 RUN_TESTS = CARGO="$(CARGO)" VENV="$(VENV)" scripts/run_tests.py

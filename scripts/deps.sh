@@ -46,6 +46,7 @@ need fio fio
 need git git
 need ip iproute2
 need nsenter util-linux
+need openssl openssl
 need setpriv util-linux
 need mkfs.ext4 e2fsprogs
 need losetup mount
