@@ -30,6 +30,7 @@ fn files() -> Vec<Vec<u8>> {
         life: layout::Life { opened: 7, ..Default::default() },
     };
     let file = layout::ClusterFile {
+        backends: layout::Backends { etcd: None, store: Some("s3://bucket/prefix".into()) },
         format: layout::FORMAT,
         level: Some(layout::StoredLevel { announced: 2, committed: 1 }),
         cluster: format!("{:032x}", 77),

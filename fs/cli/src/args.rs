@@ -4,6 +4,7 @@ mod cluster;
 mod config;
 mod data_dir;
 mod settings;
+mod store;
 
 pub use cluster::{Cluster, Mount, Network, Token};
 pub use config::command_line;
@@ -124,6 +125,8 @@ pub struct Up {
     pub config: Option<PathBuf>,
     #[command(flatten)]
     pub network: Network,
+    #[command(flatten)]
+    pub store: store::StoreFlags,
 }
 
 /// Below this the daemon could not hold one stripe in each direction.

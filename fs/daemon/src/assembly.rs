@@ -3,7 +3,7 @@
 use crate::data::Shares;
 use crate::osds::OsdSet;
 use crate::snapshots::{self, Roots};
-use crate::{mirrors, storage, upkeep};
+use crate::{mirrors, storage, store, upkeep};
 use anyhow::bail;
 use holdfast_fs_node::{Background, BackgroundDeps, Packs, Store, ensure_home};
 use holdfast_meta_log::raft::mirror::undecided;
@@ -11,6 +11,7 @@ use holdfast_meta_server::{Deps, Moved, OpenError, Service, superblock};
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::real::{RealClock, RealDisk};
 use holdfast_objstore_client::{Cluster, Config};
+use holdfast_objstore_external::S3Store;
 use holdfast_objstore_host::layout::Layout;
 use prometheus_client::registry::Registry;
 use std::path::Path;
@@ -24,6 +25,7 @@ pub struct Assembly {
     pub shares: Shares,
     pub budget: Budget,
     pub osds: Arc<OsdSet>,
+    pub store: Option<Arc<S3Store>>,
     pub roots: Arc<Roots>,
     pub unconfirmed: Arc<AtomicBool>,
     pub accept_stale: bool,
@@ -32,16 +34,19 @@ pub struct Assembly {
 }
 
 impl Assembly {
+    pub fn objects_config(&self, base: Config) -> Config {
+        store::objects_config(base, self.store.as_ref(), self.shares)
+    }
+
     /// Connects the metadata and the OSDs by function calls.
     pub async fn single_process(&mut self) -> anyhow::Result<Background> {
         let (code, osds) = (self.layout.code, self.osds.clone());
-        let store =
-            Store::new(osds.services(), self.budget.clone(), Config { cache_bytes: self.shares.cache_bytes(), ..Config::default() });
+        let store = Store::new(osds.services(), self.budget.clone(), self.objects_config(Config::default()));
         osds.list().iter().filter(|o| o.draining()).for_each(|o| store.objects.set_leaving(o.id, true));
         if self.layout.lost_home().is_some() {
             self.rebuild_metadata(store.objects.clone()).await?;
         }
-        let service = self.open_metadata(Service::open).await?;
+        let service = self.open_service().await?;
         let (scrubs, unconfirmed) = (upkeep::scrub_file(osds.clone()), self.unconfirmed.clone());
         let deps =
             BackgroundDeps { service, code, clock: Arc::new(RealClock), scrubs, unconfirmed, osds: Arc::new(move || osds.services()) };
@@ -51,6 +56,18 @@ impl Assembly {
         ensure_home(&*background.service, code, crate::owner()).await?;
         self.roots.attach(background.repair.clone());
         Ok(background)
+    }
+
+    /// Opens the embedded metadata of a single process, and compares it with an external store.
+    async fn open_service(&mut self) -> anyhow::Result<Arc<Service>> {
+        if self.store.is_some() && self.accept_stale {
+            superblock::write_to_raise(&*self.disk, &self.layout.meta_dir(), self.layout.cluster.to_be_bytes(), true)?;
+        }
+        let service = self.open_metadata(Service::open).await?;
+        if let Some(store) = &self.store {
+            store::refuse_stale_metadata(store, &service).await?;
+        }
+        Ok(service)
     }
 
     /// Rebuilds a lost database from its snapshot in `objects`.

@@ -75,7 +75,11 @@ impl Control for Cluster {
                 None => (r.layout.code, r.objects.osds().len()),
             };
             let code: Code = if code.is_empty() { default } else { code.parse()? };
-            code.carried_by(osds)?;
+            match &r.store {
+                Some(_) if code != default => return Err(format!("the S3 store provides the redundancy, so the only code is {default}")),
+                Some(_) => {}
+                None => code.carried_by(osds)?,
+            }
             let owner = crate::owner();
             let told = name.clone();
             r.run(Command::CreateBucket { name: name.into(), shape: Shape::Tree, code, owner, mode: 0o755 }).await.map_err(|e| match e {
@@ -103,6 +107,9 @@ impl Control for Cluster {
     fn osd(&self, request: OsdRequest) -> BoxFuture<'static, Result<String, String>> {
         let r = self.running.clone();
         Box::pin(async move {
+            if r.store.is_some() {
+                return Err("this cluster keeps its data on an S3 store and has no OSDs".into());
+            }
             let id = u16::try_from(request.osd).map(OsdId).map_err(|_| format!("there is no osd.{}", request.osd))?;
             let (named, mount) = (PathBuf::from(&request.dir), r.mount.get().map(|m| m.point.clone()));
             let dir = match request.dir.is_empty() {

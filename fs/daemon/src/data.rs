@@ -12,13 +12,14 @@ use super::osds::{self, OsdSet, OsdState};
 use super::snapshots::{self, Roots};
 use super::{debt, upkeep};
 use anyhow::{Context, anyhow};
-use holdfast_fs_node::Background;
+use holdfast_fs_node::{Background, Collector};
 use holdfast_meta_client::{MetaError, MetaService, NoEvents};
 use holdfast_meta_log::raft::mirror::{Place, Reached};
 use holdfast_meta_server::{Service, Status, superblock};
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::real::{self, RealDisk};
 use holdfast_objstore_client::Cluster;
+use holdfast_objstore_external::S3Store;
 use holdfast_objstore_host::layout::Layout;
 use holdfast_objstore_host::lock::Locks;
 use holdfast_objstore_host::opening;
@@ -39,6 +40,7 @@ pub struct Plan {
     pub layout: Layout,
     /// `None` for a single process.
     pub member: Option<member::Plan>,
+    pub store: Option<Arc<S3Store>>,
     pub disk: Arc<RealDisk>,
     /// Those of the data folders.
     pub locks: Arc<Locks>,
@@ -82,6 +84,7 @@ pub struct Leading {
     pub service: Arc<Service>,
     pub repair: Arc<Repair>,
     pub reconciler: Arc<Reconciler>,
+    pub collector: Option<Arc<Collector>>,
 }
 
 /// What other threads may use while the data thread runs.
@@ -89,6 +92,7 @@ pub struct Running {
     pub layout: Layout,
     pub shares: Shares,
     pub osds: Arc<OsdSet>,
+    pub store: Option<Arc<S3Store>>,
     pub mode: Mode,
     pub objects: Arc<Cluster>,
     /// The memory for dirty and cached file data.
@@ -144,6 +148,7 @@ impl Running {
             service: b.service.clone(),
             repair: b.repair.clone(),
             reconciler: b.reconciler.clone(),
+            collector: b.collector.clone(),
         };
         match &self.mode {
             Mode::Single(background) => Ok(of(background)),
@@ -338,7 +343,7 @@ async fn run(plan: Plan, tell: oneshot::Sender<anyhow::Result<Arc<Running>>>, mu
 }
 
 async fn open(plan: Plan) -> anyhow::Result<Arc<Running>> {
-    let Plan { layout, member, disk, locks, memory, accept_stale, main } = plan;
+    let Plan { layout, member, store, disk, locks, memory, accept_stale, main } = plan;
     let shares = Shares::of(memory);
     let mut registry = Registry::default();
     disk.metrics().register(registry.sub_registry_with_prefix("holdfast"));
@@ -351,7 +356,7 @@ async fn open(plan: Plan) -> anyhow::Result<Arc<Running>> {
     osds.remember(None)?;
     let unconfirmed = Arc::new(AtomicBool::new(false));
     let roots = Roots::new(disk.clone(), layout.code, osds.list(), unconfirmed.clone());
-    let mut parts = Assembly { layout, disk, shares, budget, osds, roots, unconfirmed, accept_stale, registry, rebuilt: None };
+    let mut parts = Assembly { layout, disk, shares, budget, osds, store, roots, unconfirmed, accept_stale, registry, rebuilt: None };
     let (objects, metadata, mode) = match member {
         None => {
             let background = parts.single_process().await?;
@@ -362,8 +367,9 @@ async fn open(plan: Plan) -> anyhow::Result<Arc<Running>> {
             (member.node.client().objects(), member.replica.as_ref().map(|replica| replica.local()), Mode::Member(member))
         }
     };
-    let Assembly { layout, disk, budget, osds, roots, unconfirmed, mut registry, rebuilt, .. } = parts;
+    let Assembly { layout, disk, budget, osds, store, roots, unconfirmed, mut registry, rebuilt, .. } = parts;
     objects.metrics().register(registry.sub_registry_with_prefix("holdfast"));
+    store.iter().for_each(|store| store.metrics().register(registry.sub_registry_with_prefix("holdfast")));
     if let Some(service) = &metadata {
         service.metrics().register(registry.sub_registry_with_prefix("holdfast_meta"));
     }
@@ -376,6 +382,7 @@ async fn open(plan: Plan) -> anyhow::Result<Arc<Running>> {
         layout,
         shares,
         osds,
+        store,
         mode,
         objects,
         budget,

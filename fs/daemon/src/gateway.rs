@@ -35,7 +35,7 @@ pub async fn start(socket: TcpListener, keys: Credentials, metrics: Metrics, run
         owner: crate::owner(),
         connections_max: CONNECTIONS_MAX,
         // As long as writes of the mount do.
-        unavailable_wait: holdfast_fs_vfs::Config::default().unavailable_wait,
+        unavailable_wait: crate::store::vfs_config(running.store.as_ref(), running.shares).unavailable_wait,
         part_bytes_min: PART_BYTES_MIN,
     };
     let budget = Budget::new(running.shares.bodies);

@@ -3,6 +3,7 @@
 pub mod server;
 
 use crate::admin::unary;
+use crate::store;
 use anyhow::{Context, bail, ensure};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -51,6 +52,10 @@ pub struct NewNode {
     pub meta: bool,
     #[prost(uint32, tag = "4")]
     pub osds: u32,
+    #[prost(string, optional, tag = "5")]
+    pub etcd: Option<String>,
+    #[prost(string, optional, tag = "6")]
+    pub store: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -58,6 +63,7 @@ struct Enrollment {
     certificate: Vec<u8>,
     /// `None` for a mount.
     node: Option<Admitted>,
+    store: Option<store::Address>,
 }
 
 /// What a node receives besides its certificate.
@@ -91,7 +97,11 @@ pub fn read_token(path: &Path, kind: Kind) -> anyhow::Result<Token> {
 }
 
 /// Asks all `seeds` at once and takes the first decision.
-pub async fn enroll(seeds: &[String], token: &Token, node: Option<NewNode>) -> anyhow::Result<(Identity, Option<Admitted>)> {
+pub async fn enroll(
+    seeds: &[String],
+    token: &Token,
+    node: Option<NewNode>,
+) -> anyhow::Result<(Identity, Option<Admitted>, Option<store::Address>)> {
     let key = PrivateKey::generate()?;
     let request = EnrollRequest {
         token: token.id.0,
@@ -104,9 +114,9 @@ pub async fn enroll(seeds: &[String], token: &Token, node: Option<NewNode>) -> a
     let mut errors = Vec::new();
     while let Some(outcome) = attempts.next().await {
         match outcome {
-            Ok(Enrollment { certificate, node }) => {
+            Ok(Enrollment { certificate, node, store }) => {
                 let peer = node.as_ref().map_or(Peer::Client(token.id), |node| Peer::Node(node.admission.node));
-                return Ok((Identity { cluster: token.cluster, peer, ca: token.ca.clone(), certificate, key }, node));
+                return Ok((Identity { cluster: token.cluster, peer, ca: token.ca.clone(), certificate, key }, node, store));
             }
             Err(Failure::Refused(why)) => bail!("{why}"),
             Err(Failure::Unreachable(why) | Failure::Undecided(why)) => errors.push(why),

@@ -9,8 +9,10 @@ pub mod remote;
 pub mod snapshots;
 pub mod startup;
 pub mod storage;
+pub mod store;
 
 mod assembly;
+mod backends;
 mod behind;
 mod control;
 mod data;

@@ -100,13 +100,14 @@ impl Member {
             network: network.clone(),
             clock: Arc::new(RealClock),
             budget: parts.budget.clone(),
-            objects: Config { cache_bytes: parts.shares.cache_bytes(), ..Config::networked() },
+            objects: parts.objects_config(Config::networked()),
             control: control.handle.clone(),
             config: holdfast_fs_node::Config::default(),
             seed: random_u128() as u64,
         });
         network.set_authorizer(node.authorizer());
-        control.handle.spawn(crate::join::server::serve(joins, node.clone(), parts.layout.level.clone(), sealing.clone()));
+        let (backends, store) = (parts.layout.backends.clone(), parts.store.as_deref().map(crate::store::Address::of));
+        control.handle.spawn(crate::join::server::serve(joins, node.clone(), parts.layout.level.clone(), sealing.clone(), backends, store));
         Ok(Member { node, replica, host, address, sealing, machine, network, _threads: [control, meta] })
     }
 
@@ -189,12 +190,7 @@ fn founding_secrets(file: &NodeFile) -> anyhow::Result<Option<Secrets>> {
 async fn rebuild_metadata(parts: &mut Assembly, network: &Arc<TlsNetwork>, map: &ClusterMap, own_address: &str) -> anyhow::Result<()> {
     let osds = parts.osds.clone();
     network.serve(Service::Shard, ShardServer::new(move || osds.services()));
-    let cluster = RemoteCluster::new(
-        network.clone(),
-        Role::Client,
-        parts.budget.clone(),
-        Config { cache_bytes: parts.shares.cache_bytes(), ..Config::networked() },
-    );
+    let cluster = RemoteCluster::new(network.clone(), Role::Client, parts.budget.clone(), parts.objects_config(Config::networked()));
     let mut map = map.clone();
     map.nodes.entry(parts.layout.node()).and_modify(|own| own.address = own_address.into());
     cluster.set_layout(holdfast_fs_node::osd_locations(&map));

@@ -36,6 +36,7 @@ pub struct Plan {
     pub meta: Arc<dyn MetaService>,
     pub objects: Arc<dyn Objects>,
     pub budget: Budget,
+    pub config: Config,
 }
 
 /// What other threads may use of a mount.
@@ -83,10 +84,10 @@ impl Server {
     }
 
     async fn open(plan: Plan) -> anyhow::Result<Server> {
-        let Plan { mut options, bucket, source, create_hint, meta, objects, budget } = plan;
+        let Plan { mut options, bucket, source, create_hint, meta, objects, budget, config } = plan;
         let kernel = Kernel::default();
         let name = Bytes::copy_from_slice(bucket.as_bytes());
-        let vfs = Vfs::connect(meta, objects, name, Arc::new(kernel.clone()), budget, Arc::new(RealClock), Config::default()).await;
+        let vfs = Vfs::connect(meta, objects, name, Arc::new(kernel.clone()), budget, Arc::new(RealClock), config).await;
         let vfs = vfs.map_err(|e| match e {
             VfsError::NotFound => anyhow!("there is no bucket {bucket} to mount; {create_hint}"),
             VfsError::NotSupported => {

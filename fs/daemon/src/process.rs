@@ -7,7 +7,7 @@ use crate::health::health;
 use crate::member::Member;
 use crate::monitor::Monitor;
 use crate::startup::{Claimed, Options, Prepared};
-use crate::{control, mount};
+use crate::{control, mount, store};
 use anyhow::{Context, bail};
 use holdfast_fs_fuse::MountOptions;
 use holdfast_fs_node::{Error, ensure_home};
@@ -47,8 +47,17 @@ impl Process {
         let (Options { bucket, memory, accept_stale, .. }, Claimed { locks, keys, member }) = (options, claimed);
         let (monitor, home) = (Monitor::start(prepared.metrics)?, prepared.layout.home().to_path_buf());
         let main = tokio::runtime::Handle::current();
-        let data =
-            data::start(data::Plan { layout: prepared.layout, member, disk: Arc::new(disk), locks, memory, accept_stale, main }).await?;
+        let data = data::start(data::Plan {
+            layout: prepared.layout,
+            member,
+            store: prepared.store.map(|plan| plan.store),
+            disk: Arc::new(disk),
+            locks,
+            memory,
+            accept_stale,
+            main,
+        })
+        .await?;
         let s3 = S3 { socket: prepared.s3, keys, metrics: Metrics::default(), gateway: None };
         let to_mount = prepared.mount.map(|options| (options, bucket));
         let mut tasks = JoinSet::new();
@@ -99,8 +108,16 @@ impl Process {
         if let Some((options, bucket)) = self.to_mount.take() {
             let source = r.layout.home().display().to_string();
             let create_hint = format!("start without --bucket and make it: holdfast fs create {bucket} --data {source}");
-            let plan =
-                mount::Plan { options, bucket, source, create_hint, meta: r.meta(), objects: r.objects.clone(), budget: r.budget.clone() };
+            let plan = mount::Plan {
+                options,
+                bucket,
+                source,
+                create_hint,
+                meta: r.meta(),
+                objects: r.objects.clone(),
+                budget: r.budget.clone(),
+                config: store::vfs_config(r.store.as_ref(), r.shares),
+            };
             let server = self.mount.insert(mount::Server::start(plan, &r.data).await?);
             r.mount.get_or_init(|| server.mount.clone()).vfs.metrics().register(r.registry.lock().sub_registry_with_prefix("holdfast"));
         }

@@ -6,13 +6,14 @@ use crate::data::Shares;
 use crate::monitor::{self, Monitor};
 use crate::mount::{self, Mount};
 use crate::worker::Worker;
-use crate::{join, metrics, status, storage};
+use crate::{join, metrics, status, storage, store};
 use anyhow::{Context, bail};
 use holdfast_fs_node::{Client, ClientDeps};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::real::RealClock;
 use holdfast_objstore_client::{Config, Objects};
+use holdfast_objstore_external::S3Store;
 use holdfast_objstore_rpc::tls::TlsNetwork;
 use holdfast_objstore_rpc::token::Kind;
 use prometheus_client::registry::Registry;
@@ -31,6 +32,7 @@ pub struct Options {
     pub options: Vec<String>,
     pub memory: u64,
     pub metrics: Option<SocketAddr>,
+    pub store: store::Options,
 }
 
 /// An authenticated client that has not mounted yet.
@@ -40,23 +42,26 @@ pub struct Connection {
     cluster: u128,
     memory: u64,
     registry: Registry,
+    store: Option<Arc<S3Store>>,
     monitor: Arc<Monitor>,
     data: Worker,
 }
 
 impl Connection {
     pub async fn open(options: Options) -> anyhow::Result<Connection> {
-        let Options { nodes, bucket, point, token_file, options, memory, metrics } = options;
+        let Options { nodes, bucket, point, token_file, options, memory, metrics, store } = options;
         let token = join::read_token(&token_file, Kind::Client)?;
         let options = mount::options(&options, &point)?;
         holdfast_fs_fuse::check_mountpoint(&options)?;
         let monitor = Monitor::start(monitor::bind(metrics)?)?;
-        let (identity, _) = join::enroll(&nodes, &token, None).await.context("cannot mount")?;
+        let (identity, _, address) = join::enroll(&nodes, &token, None).await.context("cannot mount")?;
+        let store = tokio::task::spawn_blocking(move || store::open_for_mount(store, address, token.cluster, memory)).await??;
         let (network, shares, mut registry) = (TlsNetwork::new(&identity)?, Shares::of(memory), Registry::with_prefix("holdfast"));
         network.metrics().register(&mut registry);
+        store.iter().for_each(|store| store.metrics().register(&mut registry));
         // Commas separate mount options, so the mount table shows only the first address.
         let (budget, source) = (Budget::new(shares.files), format!("{}/{bucket}", nodes[0]));
-        let objects = Config { cache_bytes: shares.cache_bytes(), ..Config::networked() };
+        let objects = store::objects_config(Config::networked(), store.as_ref(), shares);
         let deps = ClientDeps {
             seeds: nodes,
             network,
@@ -69,18 +74,19 @@ impl Connection {
         let client = data.handle.spawn(Client::connect(deps)).await?.context("cannot mount")?;
         client.objects().metrics().register(&mut registry);
         let create_hint = format!("create it on a node: holdfast fs create {bucket}");
-        let plan = mount::Plan { options, bucket, source, create_hint, meta: client.meta(), objects: client.objects(), budget };
-        Ok(Connection { plan, client, cluster: token.cluster, memory, registry, monitor, data })
+        let config = store::vfs_config(store.as_ref(), shares);
+        let plan = mount::Plan { options, bucket, source, create_hint, meta: client.meta(), objects: client.objects(), budget, config };
+        Ok(Connection { plan, client, cluster: token.cluster, memory, registry, store, monitor, data })
     }
 
     pub async fn mount(self) -> anyhow::Result<RemoteMount> {
-        let Connection { plan, client, cluster, memory, mut registry, monitor, data } = self;
+        let Connection { plan, client, cluster, memory, mut registry, store, monitor, data } = self;
         let server = mount::Server::start(plan, &data.handle).await?;
         let mount = server.mount.clone();
         mount.vfs.metrics().register(&mut registry);
         let listener = std::fs::canonicalize(&mount.point).and_then(|point| socket::bind_by_name(&socket::mount_name(&point)));
         let listener = listener.inspect_err(|e| tracing::warn!("`holdfast admin sync` cannot reach this mount: {e}")).ok();
-        let control = Arc::new(MountControl { mount, client: client.clone(), cluster, memory, registry });
+        let control = Arc::new(MountControl { mount, client: client.clone(), cluster, memory, registry, store });
         monitor.attach(control.clone());
         monitor.set_serving(true);
         tokio::spawn(server::serve(None, listener, control));
@@ -122,13 +128,17 @@ struct MountControl {
     cluster: u128,
     memory: u64,
     registry: Registry,
+    store: Option<Arc<S3Store>>,
 }
 
 impl Control for MountControl {
     fn status(&self) -> BoxFuture<'_, Value> {
         let mut document = status::process(self.cluster, self.memory, Some(&self.mount));
         status::merge(&mut document, json!({ "bucket": self.mount.bucket, "connected": self.has_leader() }));
-        Box::pin(ready(document))
+        Box::pin(async move {
+            store::add_status(&mut document, self.store.as_ref()).await;
+            document
+        })
     }
 
     fn failure(&self) -> Option<String> {

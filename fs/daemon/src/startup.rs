@@ -1,13 +1,13 @@
 //! The steps before anything is served: check the options and directories, lock them, and format a new cluster.
 
 use crate::member::{self, Candidate, NetworkOptions};
-use crate::{format, monitor, mount, storage};
+use crate::{backends, format, monitor, mount, storage, store};
 use anyhow::{Context, bail, ensure};
 use holdfast_fs_fuse::MountOptions;
 use holdfast_meta_server::superblock;
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::real::{self, RealDisk};
-use holdfast_objstore_host::layout::{self, Layout};
+use holdfast_objstore_host::layout::{self, Backends, Layout};
 use holdfast_objstore_host::{credentials, devices, lock, metas, osd, room, silent};
 use holdfast_objstore_proto::Code;
 use std::net::{SocketAddr, TcpListener};
@@ -30,6 +30,7 @@ pub struct Options {
     pub metrics: Option<SocketAddr>,
     /// `None` without `--listen`.
     pub network: Option<NetworkOptions>,
+    pub store: store::Options,
 }
 
 /// Everything a start needs, checked.
@@ -38,6 +39,7 @@ pub struct Prepared {
     pub mount: Option<MountOptions>,
     pub s3: Option<TcpListener>,
     pub metrics: Option<TcpListener>,
+    pub store: Option<store::Plan>,
     candidate: Option<Candidate>,
 }
 
@@ -50,6 +52,7 @@ pub struct Claimed {
 
 /// Checks everything that can be refused. Writes nothing.
 pub fn prepare(args: &Options, disk: &RealDisk) -> anyhow::Result<Prepared> {
+    store::check_flags(args)?;
     let mount = args.mount.as_ref().map(|point| mount::options(&args.options, point)).transpose()?;
     let mut random = [0; 16];
     real::random_bytes(&mut random);
@@ -67,7 +70,13 @@ pub fn prepare(args: &Options, disk: &RealDisk) -> anyhow::Result<Prepared> {
         None => layout::examine(disk, &args.dirs, args.osds, code, random)?,
     };
     layout.dirs.iter().filter(|d| !layout.is_foreign(disk, d)).try_for_each(|dir| refuse_held(disk, dir))?;
+    backends::settle(&mut layout, Backends { etcd: None, store: args.store.location.as_ref().map(ToString::to_string) })?;
+    let store = store::Plan::open(&args.store, None, args.memory)?;
+    if layout.fresh && store.is_some() {
+        layout.assign_osd_ids(&[]);
+    }
     let candidate = Candidate::examine(args, &mut layout, disk)?;
+    store.iter().try_for_each(|store| store.check(&layout, joins))?;
     storage::refuse(&mut layout, disk)?;
     ensure!(
         layout.passed.is_none() || args.accept_stale,
@@ -90,7 +99,7 @@ pub fn prepare(args: &Options, disk: &RealDisk) -> anyhow::Result<Prepared> {
         }
     }
     let s3 = args.s3.map(|a| TcpListener::bind(a).with_context(|| format!("cannot serve S3 on {a}"))).transpose()?;
-    Ok(Prepared { layout, mount, s3, metrics: monitor::bind(args.metrics)?, candidate })
+    Ok(Prepared { layout, mount, s3, store, metrics: monitor::bind(args.metrics)?, candidate })
 }
 
 /// Asks the cluster to admit a new node, if this is one. Writes nothing, so it may be interrupted or refused.
@@ -165,6 +174,7 @@ pub fn claim(prepared: &mut Prepared, disk: &RealDisk) -> anyhow::Result<Claimed
             );
             Ok(())
         })?;
+        prepared.store.iter_mut().try_for_each(|store| store.claim(layout.cluster))?;
         let keys = candidate.as_ref().and_then(Candidate::keys).unwrap_or_else(format::new_keys);
         format::format(layout, disk, &keys, |layout| candidate.as_ref().map_or(Ok(()), |node| node.write_files(layout, disk, &keys)))?;
     }

@@ -6,7 +6,7 @@ use crate::health::health;
 use crate::member::forward::Request;
 use crate::mount::Mount;
 use crate::osds::OsdState;
-use crate::{mirrors, snapshots};
+use crate::{mirrors, snapshots, store};
 use holdfast_fs_node::To;
 use holdfast_meta_server::Status;
 use holdfast_objstore_base::level::FormatLevel;
@@ -32,6 +32,7 @@ pub async fn document(r: &Running) -> Value {
         }
         None => cluster_wide(r).await,
     };
+    store::add_status(&mut document, r.store.as_ref()).await;
     let mount = r.mount.get();
     merge(&mut document, process(r.layout.cluster, r.shares.memory, mount));
     let address = r.s3.get().map(|address| format!("http://{address}"));
@@ -100,6 +101,8 @@ pub async fn cluster_wide(r: &Running) -> Value {
     let full = Fullness::of(usable.free, usable.total, leading.as_ref().is_some_and(|leading| leading.service.tight()));
     let debt = Debt::of(r, &meta);
     let debt = Debt { cleaning_bytes: debt.cleaning_bytes.max(sum("debt")), ..debt };
+    let reconciled =
+        leading.as_ref().map(|l| l.collector.as_ref().map_or_else(|| l.reconciler.progress(), |collector| collector.progress()));
     let fields = json!({
         "warnings": full.warning(usable.free).as_slice(),
         "debt": debt,
@@ -109,7 +112,7 @@ pub async fn cluster_wide(r: &Running) -> Value {
                    "usable_total": usable.total, "usable_used": usable.used, "usable_free": usable.free, "state": full },
         "repair": repair.map_or(Progress { state: "unknown", ..Progress::default() }, |repair| repair.progress()),
         "scrub": repair.map(|repair| repair.scrub_status()).unwrap_or_default(),
-        "reconcile": leading.as_ref().map(|leading| leading.reconciler.progress()).unwrap_or_default(),
+        "reconcile": reconciled.unwrap_or_default(),
     });
     merge(&mut document, fields);
     merge(&mut document, namespace(&meta));

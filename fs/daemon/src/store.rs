@@ -123,7 +123,12 @@ impl Plan {
 }
 
 /// Opens the store that a node has named to `holdfast mount`. Blocks.
-pub(crate) fn open_for_mount(mut options: Options, address: Option<Address>, cluster: u128, memory: u64) -> anyhow::Result<Option<Arc<S3Store>>> {
+pub(crate) fn open_for_mount(
+    mut options: Options,
+    address: Option<Address>,
+    cluster: u128,
+    memory: u64,
+) -> anyhow::Result<Option<Arc<S3Store>>> {
     let Some(Address { location, endpoint, region }) = address else {
         ensure!(options == Options::default(), "this cluster keeps its data on OSDs; remove the --store flags");
         return Ok(None);
@@ -165,13 +170,19 @@ fn name(config: &Config) -> String {
 
 fn refusal(config: &Config, why: Refusal) -> anyhow::Error {
     let hint = match why {
-        Refusal::Credentials(_) if config.keys.is_none() => "; if the AWS settings hold Holdfast's own key or none, pass --store-credentials FILE",
+        Refusal::Credentials(_) if config.keys.is_none() => {
+            "; if the AWS settings hold Holdfast's own key or none, pass --store-credentials FILE"
+        }
         _ => "",
     };
     anyhow!("cannot use {}: {}{hint}; nothing was changed", name(config), why.to_string().trim_end_matches('.'))
 }
 
-pub(crate) fn objects_config(base: holdfast_objstore_client::Config, store: Option<&Arc<S3Store>>, shares: Shares) -> holdfast_objstore_client::Config {
+pub(crate) fn objects_config(
+    base: holdfast_objstore_client::Config,
+    store: Option<&Arc<S3Store>>,
+    shares: Shares,
+) -> holdfast_objstore_client::Config {
     let config = holdfast_objstore_client::Config { cache_bytes: shares.cache_bytes(), ..base };
     match store {
         Some(store) => config.with_external(store.clone()),
@@ -207,7 +218,9 @@ pub(crate) async fn add_status(document: &mut Value, store: Option<&Arc<S3Store>
     });
     let (Some(outage), Some(Value::Array(reasons))) = (outage, document.get_mut("reasons")) else { return };
     let (lasted, timeout) = (outage.since.elapsed().as_secs(), config.timeout.as_secs());
-    reasons.push(format!("{} has been unavailable for {lasted} s, and operations wait up to {timeout} s: {}", name(config), outage.why).into());
+    reasons.push(
+        format!("{} has been unavailable for {lasted} s, and operations wait up to {timeout} s: {}", name(config), outage.why).into(),
+    );
     let health = Value::from(if lasted < timeout { "degraded" } else { "failed" });
     if status::severity(&health) > status::severity(&document["health"]) {
         document["health"] = health;

@@ -157,6 +157,19 @@ pub fn parse(text: &str) -> anyhow::Result<Credentials> {
     Ok(Credentials { access_key: access_key?, secret_key: secret_key? })
 }
 
+/// Another setting of the profile `default`, in a text that [`parse`] accepts.
+pub fn setting(text: &str, wanted: &str) -> Option<String> {
+    let mut in_default = false;
+    text.split(['\n', '\r']).find_map(|line| {
+        let line = line.trim_matches(|c: char| c.is_whitespace() || c == '\u{FEFF}');
+        if let Some((profile, _)) = line.strip_prefix('[').and_then(|header| header.split_once(']')) {
+            in_default = profile.trim().eq_ignore_ascii_case("default");
+        }
+        let (_, value) = line.split_once(['=', ':']).filter(|(name, _)| in_default && name.trim().eq_ignore_ascii_case(wanted))?;
+        value.split_whitespace().next().map(|value| value.trim_matches(['"', '\'']).into())
+    })
+}
+
 /// Refuses a value that clients would not read as its author meant it.
 fn check_key(value: &str, bytes_min: usize) -> anyhow::Result<()> {
     const QUOTES: [char; 6] = ['"', '\'', '“', '”', '‘', '’'];

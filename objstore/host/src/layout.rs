@@ -10,8 +10,8 @@ mod file;
 pub use examine::{absolute, check_osd_count, examine, is_in_use, is_only_named, refuse_foreign, takes_no_writes, with_lost_files};
 pub(crate) use file::newest;
 pub use file::{
-    ClusterFile, Life, LogEnd, Membership, OsdPlace, Standing, State, StoredLevel, decode, encode, has_lost_file, is_of_another, read,
-    read_at, told_by_osds,
+    Backends, ClusterFile, Life, LogEnd, Membership, OsdPlace, Standing, State, StoredLevel, decode, encode, has_lost_file, is_of_another,
+    read, read_at, told_by_osds,
 };
 
 use super::mounts::is_away;
@@ -61,6 +61,7 @@ pub struct Layout {
     /// `--capacity`: the bytes that all directory OSDs may use together. Not stored.
     pub capacity: Option<u64>,
     pub member: Option<Membership>,
+    pub backends: Backends,
 }
 
 impl Layout {
@@ -111,7 +112,15 @@ impl Layout {
 
     /// The rest of what the cluster file says.
     pub fn with(self, file: ClusterFile) -> Layout {
-        Layout { epoch: file.epoch, next_osd: file.next_osd, home: file.home, metadata_log: file.metadata_log, member: file.member, ..self }
+        Layout {
+            epoch: file.epoch,
+            next_osd: file.next_osd,
+            home: file.home,
+            metadata_log: file.metadata_log,
+            member: file.member,
+            backends: file.backends,
+            ..self
+        }
     }
 
     /// The path of the cluster file in every directory in use and on every block device.
@@ -263,6 +272,7 @@ impl Layout {
             home,
             metadata_log: self.metadata_log.clone(),
             member: self.member,
+            backends: self.backends.clone(),
         }
     }
 
@@ -375,6 +385,7 @@ pub fn finish(fresh: bool, cluster: u128, code: Code, dirs: Vec<PathBuf>, places
         committed_level: level,
         capacity: None,
         member: None,
+        backends: Backends::default(),
     }
 }
 

@@ -99,6 +99,8 @@ pub struct Mount {
     /// Read flags from a TOML file, with `source` and `mount` for the arguments. The command line takes precedence
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
+    #[command(flatten)]
+    pub store: super::store::StoreFlags,
 }
 
 #[derive(Subcommand)]

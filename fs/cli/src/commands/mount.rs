@@ -6,8 +6,17 @@ use crate::signals::Signals;
 use holdfast_fs_daemon::remote::{Connection, Options};
 
 pub async fn run(args: Mount) -> anyhow::Result<()> {
-    let Mount { source, mount, token_file, options, memory, metrics, .. } = args;
-    let options = Options { nodes: source.nodes, bucket: source.bucket, point: mount.clone(), token_file, options, memory, metrics };
+    let Mount { source, mount, token_file, options, memory, metrics, store, .. } = args;
+    let options = Options {
+        nodes: source.nodes,
+        bucket: source.bucket,
+        point: mount.clone(),
+        token_file,
+        options,
+        memory,
+        metrics,
+        store: store.options(),
+    };
     let connection = Connection::open(options).await?;
     // Until here a signal may end the process, because nothing is mounted.
     let mut signals = Signals::take()?;

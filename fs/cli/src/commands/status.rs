@@ -23,6 +23,7 @@ fn table(s: &Value) -> String {
     if s["connected"].is_boolean() {
         // A remote mount knows only its own connection.
         ["cluster", "bucket", "connected"].into_iter().for_each(|field| line(field, text(&s[field])));
+        store_line(&s["store"]).into_iter().for_each(|store| line("store", store));
         return out;
     }
     line("health", text(&s["health"]));
@@ -41,7 +42,10 @@ fn table(s: &Value) -> String {
     line("mounts", s["mounts"].as_array().map_or("-".into(), |m| m.iter().map(text).collect::<Vec<_>>().join(" ")));
     let space = |field: &str| size(&s["space"][field]);
     line("space", format!("{} used of {}, {} free for data", space("usable_used"), space("usable_total"), space("usable_free")));
-    line("raw", format!("{} live with parity, {} allocated of {}", space("live"), space("allocated"), space("total")));
+    match store_line(&s["store"]) {
+        Some(store) => line("store", store),
+        None => line("raw", format!("{} live with parity, {} allocated of {}", space("live"), space("allocated"), space("total"))),
+    }
     let packs = &s["metadata"]["packs"];
     line(
         "debt",
@@ -77,7 +81,7 @@ fn table(s: &Value) -> String {
     }
     line("repair", repair_line(&s["repair"]));
     line("scrub", scrub_line(&s["scrub"]));
-    for kind in ["data", "metadata"].into_iter().filter(|_| s["tolerance"].is_object()) {
+    for kind in ["data", "metadata"].into_iter().filter(|kind| s["tolerance"].is_object() && (*kind != "data" || s["store"].is_null())) {
         let survives = &s["tolerance"][kind];
         line(kind, format!("survives {} host or {} disk failures", survives["hosts"], survives["disks"]));
     }
@@ -86,8 +90,10 @@ fn table(s: &Value) -> String {
         line("rebalance", format!("{state}, {} moved, {} to go", bytes("moved_bytes"), bytes("remaining_bytes")));
     }
     out.push_str(&node_table(s));
-    out.push('\n');
-    out.push_str(&osd_table(s));
+    if s["store"].is_null() {
+        out.push('\n');
+        out.push_str(&osd_table(s));
+    }
     out.push('\n');
     out.push_str(&super::fs::table(&s["buckets"]));
     out.push_str(&format!("\n{:<14} {:<20} {:>8}\n", "SESSION", "CLIENT", "GRANTS"));
@@ -95,6 +101,11 @@ fn table(s: &Value) -> String {
         out.push_str(&format!("{:<14} {:<20} {:>8}\n", text(&x["id"]), text(&x["client"]), text(&x["grants"])));
     }
     out
+}
+
+fn store_line(store: &Value) -> Option<String> {
+    let why = store["why"].as_str().map_or(String::new(), |why| format!(" ({why})"));
+    Some(format!("{} is {}{why}, {} to upload", store["url"].as_str()?, text(&store["state"]), size(&store["buffered_bytes"])))
 }
 
 /// Empty for a single process.

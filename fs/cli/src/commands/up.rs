@@ -52,11 +52,11 @@ fn once_again() -> anyhow::Error {
 }
 
 fn options(args: Up) -> Options {
-    let Up { dirs, meta, osds, code, mount, bucket, options, s3, memory, capacity, accept_stale, metrics, network, .. } = args;
+    let Up { dirs, meta, osds, code, mount, bucket, options, s3, memory, capacity, accept_stale, metrics, network, store, .. } = args;
     let roles = network.roles();
     let Network { listen, init, join, token_file, advertise, host, lease, .. } = network;
     let network = listen.map(|listen| NetworkOptions { listen, init, join, token_file, advertise, host, roles, lease });
-    Options { dirs, meta, osds, code, mount, bucket, options, s3, memory, capacity, accept_stale, metrics, network }
+    Options { dirs, meta, osds, code, mount, bucket, options, s3, memory, capacity, accept_stale, metrics, network, store: store.options() }
 }
 
 async fn serve(mut process: Process, mut signals: Signals) -> anyhow::Result<()> {

@@ -3,10 +3,12 @@
 use super::{Admitted, EnrollRequest, Enrollment, NewNode};
 use crate::admin::unary::{Document, Method, Unary};
 use crate::member::files::unseal;
+use crate::store;
 use futures::StreamExt;
 use holdfast_fs_node::{Error, Join, Member, Node};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::level::CurrentLevel;
+use holdfast_objstore_host::layout::Backends;
 use holdfast_objstore_proto::cluster::{Roles, TokenId};
 use holdfast_objstore_rpc::Peer;
 use holdfast_objstore_rpc::pki::{self, Authority};
@@ -27,10 +29,19 @@ use tonic::transport::server::{Connected, Server};
 /// Callers are unauthenticated, so each connection gets one small request at a time.
 const WINDOW_BYTES: u32 = 64 << 10;
 
-pub async fn serve(streams: mpsc::Receiver<GrpcStream>, node: Arc<Node>, level: CurrentLevel, sealing: SealingKey) {
+pub async fn serve(
+    streams: mpsc::Receiver<GrpcStream>,
+    node: Arc<Node>,
+    level: CurrentLevel,
+    sealing: SealingKey,
+    backends: Backends,
+    store: Option<store::Address>,
+) {
     let incoming = ReceiverStream::new(streams).map(|stream| io::Result::Ok(Connection(stream)));
     let mut server = Server::builder().max_concurrent_streams(1).initial_connection_window_size(WINDOW_BYTES);
-    if let Err(e) = server.add_service(Unary(Arc::new(JoinService { node, level, sealing }))).serve_with_incoming(incoming).await {
+    if let Err(e) =
+        server.add_service(Unary(Arc::new(JoinService { node, level, sealing, backends, store }))).serve_with_incoming(incoming).await
+    {
         tracing::error!("the join service stopped: {e}");
     }
 }
@@ -39,6 +50,8 @@ pub(super) struct JoinService {
     node: Arc<Node>,
     level: CurrentLevel,
     sealing: SealingKey,
+    backends: Backends,
+    store: Option<store::Address>,
 }
 
 impl Method for JoinService {
@@ -67,7 +80,10 @@ impl JoinService {
         let hash = Secret(request.secret.try_into().map_err(|_| anyhow::anyhow!("the token is malformed"))?).hash();
         pki::check_public_key(&request.public_key)?;
         let admission = match request.node {
-            Some(NewNode { host, address, meta, osds }) => {
+            Some(NewNode { host, address, meta, osds, etcd, store }) => {
+                // The token is not checked yet, so the reply must not name the backends.
+                let same = self.backends == Backends { etcd, store };
+                anyhow::ensure!(same, "the cluster has other backends; give every node the same --store and the same --etcd prefix");
                 let (member, key) =
                     (Member { host, address, roles: Roles { meta, osd: osds > 0 } }, Sha256::digest(&request.public_key).into());
                 Some(self.node.join(Join { token, hash, key, member, osds: u16::try_from(osds).unwrap_or(u16::MAX) }).await?)
@@ -79,7 +95,7 @@ impl JoinService {
         let certificate = unseal::<Authority>(&self.sealing, &secrets.authority)?.issue(peer, &request.public_key)?;
         let keys = unseal(&self.sealing, &secrets.s3_keys)?;
         let node = admission.map(|admission| Admitted { admission, keys, sealing: self.sealing.clone() });
-        Ok(serde_json::to_string(&Enrollment { certificate, node })?)
+        Ok(serde_json::to_string(&Enrollment { certificate, node, store: self.store.clone() })?)
     }
 }
 

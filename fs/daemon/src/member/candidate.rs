@@ -58,12 +58,13 @@ impl Candidate {
             );
             return Ok(None);
         };
-        let roles = layout.member.map(|own| own.roles).or(options.roles).unwrap_or(Roles { meta: true, osd: true });
+        let roles =
+            layout.member.map(|own| own.roles).or(options.roles).unwrap_or(Roles { meta: true, osd: layout.backends.store.is_none() });
         let (host, token) = match stored {
             Some(file) => (check_member(&options, file.host, roles)?, None),
             None => (options.host.clone().map_or_else(hostname, Ok)?, check_newcomer(&options, layout, roles)?),
         };
-        if layout.member.is_none() && !roles.osd {
+        if layout.member.is_none() && !roles.osd && layout.backends.store.is_none() {
             let has_osds =
                 !layout.fresh || args.osds.is_some() || args.capacity.is_some() || layout.places.len() > 1 || layout.is_on_devices();
             ensure!(!has_osds, "a node without the osd role has one new directory and takes no --osds or --capacity; nothing was changed");
@@ -85,9 +86,15 @@ impl Candidate {
     /// Exchanges the token for an identity and gives `layout` the ids that the cluster assigned.
     pub async fn join(&mut self, layout: &mut Layout) -> anyhow::Result<()> {
         let Some(token) = self.token.take() else { return Ok(()) };
-        let node =
-            NewNode { host: self.host.clone(), address: self.address.clone(), meta: self.roles.meta, osds: layout.places.len() as u32 };
-        let (identity, admitted) = join::enroll(&self.options.join, &token, Some(node)).await.context("cannot join the cluster")?;
+        let node = NewNode {
+            host: self.host.clone(),
+            address: self.address.clone(),
+            meta: self.roles.meta,
+            osds: layout.places.len() as u32,
+            etcd: layout.backends.etcd.clone(),
+            store: layout.backends.store.clone(),
+        };
+        let (identity, admitted, _) = join::enroll(&self.options.join, &token, Some(node)).await.context("cannot join the cluster")?;
         let Admitted { admission, keys, sealing } =
             admitted.filter(|node| node.admission.osds.len() == layout.places.len()).context("the cluster's reply is incomplete")?;
         (layout.cluster, layout.code) = (token.cluster, admission.map.code);

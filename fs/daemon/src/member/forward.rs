@@ -56,7 +56,9 @@ impl Request {
             Request::Status => status::cluster_wide(r).await,
             Request::Meta { action, id } => return r.images.ask(r, &action, id).await,
             Request::Scrub { deep } => {
-                r.leading()?.repair.scrub(if deep { Depth::Deep } else { Depth::Light });
+                let leading = r.leading()?;
+                leading.collector.iter().for_each(|collector| collector.sweep_all());
+                leading.repair.scrub(if deep { Depth::Deep } else { Depth::Light });
                 Value::Null
             }
             Request::Replace { osd, format } => r.request_change(Change::Replace(osd, None, format)).await?.into(),

@@ -39,6 +39,23 @@ pub struct ClusterFile {
     /// Present once the directories belong to a node of a networked cluster. `osds` then lists only this node's OSDs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<Membership>,
+    #[serde(default, skip_serializing_if = "Backends::is_embedded")]
+    pub backends: Backends,
+}
+
+/// The external services that a cluster was created on. Their endpoints are not recorded, because those may change.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Backends {
+    /// The key prefix of the metadata.
+    pub etcd: Option<String>,
+    /// `s3://BUCKET/PREFIX`.
+    pub store: Option<String>,
+}
+
+impl Backends {
+    pub fn is_embedded(&self) -> bool {
+        *self == Backends::default()
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -232,7 +249,9 @@ pub fn decode(bytes: &[u8], path: &Path) -> anyhow::Result<ClusterFile> {
     let file: ClusterFile =
         serde_json::from_slice(bytes).with_context(|| format!("{} is damaged; restore it from another data folder", path.display()))?;
     ensure!(
-        file.index < file.dirs.len() && file.home < file.dirs.len() && (!file.osds.is_empty() || file.member.is_some()),
+        file.index < file.dirs.len()
+            && file.home < file.dirs.len()
+            && (!file.osds.is_empty() || file.member.is_some() || file.backends.store.is_some()),
         "{} is damaged; restore it from another data folder",
         path.display()
     );
