@@ -19,6 +19,7 @@ pub fn targets() -> Vec<Target> {
         holdfast_objstore_osd::fuzzing::TARGETS,
         holdfast_objstore_client::remote::fuzzing::TARGETS,
         holdfast_meta_log::raft::fuzzing::TARGETS,
+        holdfast_meta_etcd::fuzzing::TARGETS,
         holdfast_meta_core::fuzzing::TARGETS,
         holdfast_meta_server::fuzzing::TARGETS,
         holdfast_fs_fuse::fuzzing::TARGETS,

@@ -42,6 +42,8 @@ const FUZZED: &[(&str, &[&str])] = &[
     ("fs/fuse/src/decode/names.rs", &["fuse_request"]),
     ("fs/fuse/src/dev/init.rs", &["fuse_init"]),
     ("fs/fuse/src/dirbuf.rs", &["fuse_dirents"]),
+    ("meta/etcd/src/address.rs", &["etcd_address"]),
+    ("meta/etcd/src/format.rs", &["etcd_value"]),
     ("fs/fuse/src/options.rs", &["mount_options"]),
     ("objstore/proto/src/code.rs", &["codes"]),
     ("objstore/s3/src/http/chunked.rs", &["s3_chunk_framing"]),

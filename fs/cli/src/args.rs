@@ -3,6 +3,7 @@
 mod cluster;
 mod config;
 mod data_dir;
+mod etcd;
 mod settings;
 mod store;
 
@@ -125,6 +126,8 @@ pub struct Up {
     pub config: Option<PathBuf>,
     #[command(flatten)]
     pub network: Network,
+    #[command(flatten)]
+    pub etcd: etcd::EtcdFlags,
     #[command(flatten)]
     pub store: store::StoreFlags,
 }

@@ -7,7 +7,7 @@ use crate::{mirrors, storage, store, upkeep};
 use anyhow::bail;
 use holdfast_fs_node::{Background, BackgroundDeps, Packs, Store, ensure_home};
 use holdfast_meta_log::raft::mirror::undecided;
-use holdfast_meta_server::{Deps, Moved, OpenError, Service, superblock};
+use holdfast_meta_server::{Deps, External, Moved, OpenError, Service, superblock};
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::real::{RealClock, RealDisk};
 use holdfast_objstore_client::{Cluster, Config};
@@ -26,6 +26,7 @@ pub struct Assembly {
     pub budget: Budget,
     pub osds: Arc<OsdSet>,
     pub store: Option<Arc<S3Store>>,
+    pub external_log: Option<External>,
     pub roots: Arc<Roots>,
     pub unconfirmed: Arc<AtomicBool>,
     pub accept_stale: bool,
@@ -46,6 +47,7 @@ impl Assembly {
         if self.layout.lost_home().is_some() {
             self.rebuild_metadata(store.objects.clone()).await?;
         }
+        self.read_snapshots_from(store.objects.clone());
         let service = self.open_service().await?;
         let (scrubs, unconfirmed) = (upkeep::scrub_file(osds.clone()), self.unconfirmed.clone());
         let deps =
@@ -58,7 +60,7 @@ impl Assembly {
         Ok(background)
     }
 
-    /// Opens the embedded metadata of a single process, and compares it with an external store.
+    /// Opens the metadata of a single process, and compares it with an external store.
     async fn open_service(&mut self) -> anyhow::Result<Arc<Service>> {
         if self.store.is_some() && self.accept_stale {
             superblock::write_to_raise(&*self.disk, &self.layout.meta_dir(), self.layout.cluster.to_be_bytes(), true)?;
@@ -68,6 +70,13 @@ impl Assembly {
             store::refuse_stale_metadata(store, &service).await?;
         }
         Ok(service)
+    }
+
+    /// Lets an external log rebuild the local database.
+    pub fn read_snapshots_from(&self, objects: Arc<Cluster>) {
+        if let Some(log) = &self.external_log {
+            log.pool.tell(|pool| *pool = Some(Arc::new(Packs { objects, code: self.layout.code })));
+        }
     }
 
     /// Rebuilds a lost database from its snapshot in `objects`.
@@ -85,6 +94,11 @@ impl Assembly {
 
     /// Opens the local metadata with `open`, and records in the cluster files where it is.
     pub async fn open_metadata<T>(&mut self, open: impl AsyncFnOnce(Deps) -> Result<T, OpenError>) -> anyhow::Result<T> {
+        let external = self.external_log.clone();
+        let open = async |mut deps: Deps| {
+            deps.config.external = external;
+            open(deps).await
+        };
         let moved = on_state_moved(self.osds.clone(), self.unconfirmed.clone(), self.layout.cluster);
         let opened =
             storage::open_metadata(&self.layout, self.disk.clone(), self.shares, self.accept_stale, moved, &mut self.registry, open)

@@ -15,7 +15,7 @@ use anyhow::{Context, anyhow};
 use holdfast_fs_node::{Background, Collector};
 use holdfast_meta_client::{MetaError, MetaService, NoEvents};
 use holdfast_meta_log::raft::mirror::{Place, Reached};
-use holdfast_meta_server::{Service, Status, superblock};
+use holdfast_meta_server::{External, Service, Status, superblock};
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::real::{self, RealDisk};
 use holdfast_objstore_client::Cluster;
@@ -41,6 +41,7 @@ pub struct Plan {
     /// `None` for a single process.
     pub member: Option<member::Plan>,
     pub store: Option<Arc<S3Store>>,
+    pub external_log: Option<External>,
     pub disk: Arc<RealDisk>,
     /// Those of the data folders.
     pub locks: Arc<Locks>,
@@ -343,7 +344,7 @@ async fn run(plan: Plan, tell: oneshot::Sender<anyhow::Result<Arc<Running>>>, mu
 }
 
 async fn open(plan: Plan) -> anyhow::Result<Arc<Running>> {
-    let Plan { layout, member, store, disk, locks, memory, accept_stale, main } = plan;
+    let Plan { layout, member, external_log, store, disk, locks, memory, accept_stale, main } = plan;
     let shares = Shares::of(memory);
     let mut registry = Registry::default();
     disk.metrics().register(registry.sub_registry_with_prefix("holdfast"));
@@ -356,7 +357,8 @@ async fn open(plan: Plan) -> anyhow::Result<Arc<Running>> {
     osds.remember(None)?;
     let unconfirmed = Arc::new(AtomicBool::new(false));
     let roots = Roots::new(disk.clone(), layout.code, osds.list(), unconfirmed.clone());
-    let mut parts = Assembly { layout, disk, shares, budget, osds, store, roots, unconfirmed, accept_stale, registry, rebuilt: None };
+    let mut parts =
+        Assembly { layout, disk, shares, external_log, budget, osds, store, roots, unconfirmed, accept_stale, registry, rebuilt: None };
     let (objects, metadata, mode) = match member {
         None => {
             let background = parts.single_process().await?;

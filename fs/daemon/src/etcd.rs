@@ -4,6 +4,7 @@ mod options;
 
 pub use options::Options;
 
+use crate::data::Running;
 use crate::member::files::{self, NodeFile};
 use crate::member::{self, NetworkOptions};
 use crate::{startup, store};
@@ -45,13 +46,21 @@ pub(crate) struct StoredNode {
 
 impl Plan {
     /// Compares the prefix with the directories, and gives empty directories the id of an existing cluster. Writes nothing. Blocks.
-    pub fn examine(etcd: Arc<Etcd>, args: &startup::Options, layout: &mut Layout, store: Option<&store::Plan>, disk: &dyn Disk) -> anyhow::Result<Plan> {
+    pub fn examine(
+        etcd: Arc<Etcd>,
+        args: &startup::Options,
+        layout: &mut Layout,
+        store: Option<&store::Plan>,
+        disk: &dyn Disk,
+    ) -> anyhow::Result<Plan> {
         let identity = Identity { cluster: layout.cluster, store: layout.backends.store.clone(), seed: None };
         let mut plan = Plan { etcd, options: args.etcd.clone(), identity, unclaimed: false, recovered: None };
         let name = plan.name();
         let joins = layout.fresh && args.network.as_ref().is_some_and(|network| !network.join.is_empty());
         match plan.etcd.contents().map_err(|e| plan.refusal(e))? {
-            Contents::Foreign(key) => bail!("{name} holds keys that are not Holdfast's ({key}); choose an empty prefix; nothing was changed"),
+            Contents::Foreign(key) => {
+                bail!("{name} holds keys that are not Holdfast's ({key}); choose an empty prefix; nothing was changed")
+            }
             Contents::Empty | Contents::Unused(_) if joins => bail!("{name} holds no cluster to join; check --etcd; nothing was changed"),
             Contents::Cluster(found) if joins => plan.identity = found,
             Contents::Empty if layout.fresh => plan.unclaimed = true,
@@ -61,7 +70,10 @@ impl Plan {
                     "{name} is empty, but should hold this cluster's metadata; check --etcd. If etcd has lost it, --accept-stale continues \
                      from the local metadata, which may lack the latest changes; nothing was changed"
                 );
-                ensure!(superblock::has_state(disk, &layout.meta_dir()), "there is no local metadata to continue from; restore a backup first");
+                ensure!(
+                    superblock::has_state(disk, &layout.meta_dir()),
+                    "there is no local metadata to continue from; restore a backup first"
+                );
                 (plan.identity.seed, plan.unclaimed) = (Some(layout.node()), true);
             }
             Contents::Unused(found) if layout.fresh && found.seed.is_none() => {
@@ -130,7 +142,11 @@ impl Plan {
 
     /// Stores the secrets that a recovery needs, and returns the log for the metadata service. Blocks.
     pub fn finish(self, layout: &Layout, keys: &Credentials, member: Option<&member::Plan>) -> anyhow::Result<External> {
-        let node = member.zip(layout.member).map(|(plan, membership)| StoredNode { address: plan.address.clone(), membership, file: plan.file.clone() });
+        let node = member.zip(layout.member).map(|(plan, membership)| StoredNode {
+            address: plan.address.clone(),
+            membership,
+            file: plan.file.clone(),
+        });
         // A cluster on local OSDs cannot be recovered from etcd, so its secrets stay local.
         if self.identity.store.is_some() && layout.has_metadata() {
             let secrets = files::encode(&Secrets { keys: keys.clone(), node })?;
@@ -161,7 +177,9 @@ impl Plan {
 
 /// Picks the node to return as: the only one, or the newest with this address, or else with this host name.
 fn choose(mut stored: Vec<Secrets>, network: Option<&NetworkOptions>) -> anyhow::Result<Secrets> {
-    let Some(network) = network.filter(|_| stored.len() > 1) else { return stored.pop().context("the cluster's keys were deleted in etcd") };
+    let Some(network) = network.filter(|_| stored.len() > 1) else {
+        return stored.pop().context("the cluster's keys were deleted in etcd");
+    };
     let address = network.advertise.clone().unwrap_or_else(|| network.listen.to_string());
     let newest = |matches: &dyn Fn(&StoredNode) -> bool| stored.iter().rposition(|secrets| secrets.node.as_ref().is_some_and(matches));
     let same_host = |node: &StoredNode| network.host.as_ref().is_some_and(|host| host.eq_ignore_ascii_case(&node.file.host));
@@ -170,6 +188,13 @@ fn choose(mut stored: Vec<Secrets>, network: Option<&NetworkOptions>) -> anyhow:
     }
     let hosts: Vec<&str> = stored.iter().filter_map(|secrets| Some(secrets.node.as_ref()?.file.host.as_str())).collect();
     bail!("name the lost node that this one replaces with --host: {}; nothing was changed", hosts.join(", "))
+}
+
+/// Completes with the reason when a log on etcd has stopped for good. The process must then exit, because its cache is stale.
+pub(crate) async fn log_stopped(r: &Running) -> String {
+    let Some(metadata) = r.metadata.as_ref().filter(|_| r.layout.backends.etcd.is_some()) else { return std::future::pending().await };
+    let why = metadata.log_stopped().await;
+    metadata.status().failed.unwrap_or(why)
 }
 
 /// Adds this process's view of etcd to a status document.

@@ -78,6 +78,10 @@ pub fn health(r: &Running, meta: &Status) -> (&'static str, Vec<String>) {
             health = "degraded";
         }
     }
+    if let Some(log) = meta.external.as_ref().filter(|log| log.outage.is_some()) {
+        health = if log.overdue || health == "failed" { "failed" } else { "degraded" };
+        reasons.extend(log.outage.clone());
+    }
     if let Some(why) = &meta.failed {
         health = "failed";
         reasons.push(format!("metadata: {why}{}", r.way_out.get().map_or("", String::as_str)));

@@ -1,6 +1,7 @@
 //! The only code that wires components together: which thread runs what, and in which order things start and end.
 
 pub mod admin;
+pub mod etcd;
 pub mod member;
 pub mod mount;
 pub mod offline;

@@ -43,11 +43,11 @@ use std::time::Duration;
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct Plan {
-    file: NodeFile,
+    pub file: NodeFile,
     /// The last known map. A founder has none before its first commit.
     map: Option<ClusterMap>,
     listener: TcpListener,
-    address: String,
+    pub address: String,
     roles: Roles,
     options: NetworkOptions,
 }
@@ -105,6 +105,7 @@ impl Member {
             config: holdfast_fs_node::Config::default(),
             seed: random_u128() as u64,
         });
+        parts.read_snapshots_from(node.client().objects());
         network.set_authorizer(node.authorizer());
         let (backends, store) = (parts.layout.backends.clone(), parts.store.as_deref().map(crate::store::Address::of));
         control.handle.spawn(crate::join::server::serve(joins, node.clone(), parts.layout.level.clone(), sealing.clone(), backends, store));

@@ -68,7 +68,7 @@ pub fn several(layout: &Layout, disk: &dyn Disk) -> bool {
         dir => device::of_missing(dir, was(p as usize)),
     });
     let devices: BTreeSet<_> = present.iter().map(|p| device::of_folder(&layout.dirs[*p as usize])).chain(missing).collect();
-    !layout.is_replicated() && layout.code.m > 0 && devices.len() > 1
+    !layout.is_replicated() && layout.backends.etcd.is_none() && layout.code.m > 0 && devices.len() > 1
 }
 
 /// Folders for metadata in the data folders that stay, one on each device.

@@ -74,8 +74,11 @@ pub fn check_stopped(data: &Path) -> anyhow::Result<Value> {
     }
     let log = log_config(&layout, &disk)?;
     let disk: Arc<dyn Disk> = Arc::new(disk);
-    let (applied, complaints) =
-        real::runtime::block_on(async move { image::check_folder(&disk, &layout.meta_dir(), layout.cluster.to_be_bytes(), &log).await })?;
+    let (dir, cluster) = (layout.meta_dir(), layout.cluster.to_be_bytes());
+    let (applied, complaints) = match layout.backends.etcd {
+        Some(_) => real::runtime::block_on(image::check_database(&*disk, &dir, cluster, log.log.blocking))?,
+        None => real::runtime::block_on(image::check_folder(&disk, &dir, cluster, &log))?,
+    };
     Ok(serde_json::json!({ "applied": applied, "complaints": complaints }))
 }
 

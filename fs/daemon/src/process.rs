@@ -7,7 +7,7 @@ use crate::health::health;
 use crate::member::Member;
 use crate::monitor::Monitor;
 use crate::startup::{Claimed, Options, Prepared};
-use crate::{control, mount, store};
+use crate::{control, etcd, mount, store};
 use anyhow::{Context, bail};
 use holdfast_fs_fuse::MountOptions;
 use holdfast_fs_node::{Error, ensure_home};
@@ -44,11 +44,12 @@ pub struct Process {
 impl Process {
     /// Opens the local storage.
     pub async fn open(options: Options, prepared: Prepared, claimed: Claimed, disk: RealDisk) -> anyhow::Result<Process> {
-        let (Options { bucket, memory, accept_stale, .. }, Claimed { locks, keys, member }) = (options, claimed);
+        let (Options { bucket, memory, accept_stale, .. }, Claimed { locks, keys, member, external_log }) = (options, claimed);
         let (monitor, home) = (Monitor::start(prepared.metrics)?, prepared.layout.home().to_path_buf());
         let main = tokio::runtime::Handle::current();
         let data = data::start(data::Plan {
             layout: prepared.layout,
+            external_log,
             member,
             store: prepared.store.map(|plan| plan.store),
             disk: Arc::new(disk),
@@ -97,6 +98,7 @@ impl Process {
         self.serve_admin()?;
         self.s3.keys = tokio::select! {
             why = member.removed() => bail!("{why}"),
+            why = etcd::log_stopped(&running) => bail!("{why}"),
             keys = meet_leader(&running, member, &self.s3.keys) => keys?,
         };
         Ok(())
@@ -160,6 +162,7 @@ impl Process {
             }
         };
         tokio::select! {
+            why = etcd::log_stopped(r) => bail!("{why}"),
             outcome = unmounted => outcome,
             () = removed => Ok(()),
             () = self.data.died() => bail!("the data thread ended"),
@@ -192,9 +195,11 @@ async fn watch_osds(r: Arc<Running>) -> anyhow::Result<()> {
 
 /// The steps of a member's startup that need a leader. Returns the cluster's S3 keys.
 async fn meet_leader(r: &Running, member: &Member, local_keys: &Credentials) -> anyhow::Result<Credentials> {
+    let no_leader =
+        if r.layout.backends.etcd.is_some() { etcd::NO_LEADER } else { "no leader answers; a majority of the voters must be running" };
     let attempt = async || {
         let ready = timeout(WAITING_NOTICE_INTERVAL, member.node.ready()).await;
-        ready.map_err(|_| Error::Unavailable("no leader answers; a majority of the voters must be running".into()))??;
+        ready.map_err(|_| Error::Unavailable(no_leader.into()))??;
         if !r.layout.is_replicated() {
             ensure_home(&*r.meta(), r.layout.code, crate::owner()).await.map_err(|e| Error::Unavailable(e.to_string()))?;
         }

@@ -1,10 +1,10 @@
 //! The steps before anything is served: check the options and directories, lock them, and format a new cluster.
 
 use crate::member::{self, Candidate, NetworkOptions};
-use crate::{backends, format, monitor, mount, storage, store};
+use crate::{backends, etcd, format, monitor, mount, storage, store};
 use anyhow::{Context, bail, ensure};
 use holdfast_fs_fuse::MountOptions;
-use holdfast_meta_server::superblock;
+use holdfast_meta_server::{External, superblock};
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::real::{self, RealDisk};
 use holdfast_objstore_host::layout::{self, Backends, Layout};
@@ -31,6 +31,7 @@ pub struct Options {
     /// `None` without `--listen`.
     pub network: Option<NetworkOptions>,
     pub store: store::Options,
+    pub etcd: etcd::Options,
 }
 
 /// Everything a start needs, checked.
@@ -40,6 +41,7 @@ pub struct Prepared {
     pub s3: Option<TcpListener>,
     pub metrics: Option<TcpListener>,
     pub store: Option<store::Plan>,
+    etcd: Option<etcd::Plan>,
     candidate: Option<Candidate>,
 }
 
@@ -48,6 +50,7 @@ pub struct Claimed {
     pub(crate) locks: Arc<lock::Locks>,
     pub(crate) keys: credentials::Credentials,
     pub(crate) member: Option<member::Plan>,
+    pub(crate) external_log: Option<External>,
 }
 
 /// Checks everything that can be refused. Writes nothing.
@@ -70,12 +73,16 @@ pub fn prepare(args: &Options, disk: &RealDisk) -> anyhow::Result<Prepared> {
         None => layout::examine(disk, &args.dirs, args.osds, code, random)?,
     };
     layout.dirs.iter().filter(|d| !layout.is_foreign(disk, d)).try_for_each(|dir| refuse_held(disk, dir))?;
-    backends::settle(&mut layout, Backends { etcd: None, store: args.store.location.as_ref().map(ToString::to_string) })?;
+    let etcd = args.etcd.client()?;
+    let prefix = etcd.as_ref().map(|etcd| etcd.address.prefix.clone());
+    backends::settle(&mut layout, Backends { etcd: prefix, store: args.store.location.as_ref().map(ToString::to_string) })?;
     let store = store::Plan::open(&args.store, None, args.memory)?;
     if layout.fresh && store.is_some() {
         layout.assign_osd_ids(&[]);
     }
-    let candidate = Candidate::examine(args, &mut layout, disk)?;
+    let etcd = etcd.map(|etcd| etcd::Plan::examine(etcd, args, &mut layout, store.as_ref(), disk)).transpose()?;
+    let recovered = etcd.as_ref().and_then(|plan| plan.recovered.as_ref());
+    let candidate = Candidate::examine(args, &mut layout, recovered.and_then(|secrets| secrets.node.clone()), disk)?;
     store.iter().try_for_each(|store| store.check(&layout, joins))?;
     storage::refuse(&mut layout, disk)?;
     ensure!(
@@ -91,7 +98,7 @@ pub fn prepare(args: &Options, disk: &RealDisk) -> anyhow::Result<Prepared> {
     if let Some(m) = &mount {
         holdfast_fs_fuse::check_mountpoint(m)?;
         keep_apart(&m.mountpoint, &layout, disk)?;
-        if layout.fresh && !joins && args.bucket.as_bytes() != holdfast_fs_node::HOME {
+        if layout.fresh && !joins && recovered.is_none() && args.bucket.as_bytes() != holdfast_fs_node::HOME {
             bail!(
                 "there is no bucket {} to mount in a cluster that is new; start without --bucket and make it with `holdfast fs create`",
                 args.bucket
@@ -99,7 +106,7 @@ pub fn prepare(args: &Options, disk: &RealDisk) -> anyhow::Result<Prepared> {
         }
     }
     let s3 = args.s3.map(|a| TcpListener::bind(a).with_context(|| format!("cannot serve S3 on {a}"))).transpose()?;
-    Ok(Prepared { layout, mount, s3, store, metrics: monitor::bind(args.metrics)?, candidate })
+    Ok(Prepared { layout, mount, s3, store, etcd, metrics: monitor::bind(args.metrics)?, candidate })
 }
 
 /// Asks the cluster to admit a new node, if this is one. Writes nothing, so it may be interrupted or refused.
@@ -163,6 +170,8 @@ pub fn claim(prepared: &mut Prepared, disk: &RealDisk) -> anyhow::Result<Claimed
         layout.supersede();
     }
     metas::take_in(layout, disk, &locks)?;
+    let etcd = prepared.etcd.take();
+    etcd.iter().try_for_each(|plan| plan.claim(layout, disk))?;
     let first = layout.fresh;
     if first {
         // Another process may have formatted them since they were examined.
@@ -175,7 +184,8 @@ pub fn claim(prepared: &mut Prepared, disk: &RealDisk) -> anyhow::Result<Claimed
             Ok(())
         })?;
         prepared.store.iter_mut().try_for_each(|store| store.claim(layout.cluster))?;
-        let keys = candidate.as_ref().and_then(Candidate::keys).unwrap_or_else(format::new_keys);
+        let recovered = etcd.as_ref().and_then(|plan| plan.recovered.as_ref()).map(|secrets| secrets.keys.clone());
+        let keys = candidate.as_ref().and_then(Candidate::keys).or(recovered).unwrap_or_else(format::new_keys);
         format::format(layout, disk, &keys, |layout| candidate.as_ref().map_or(Ok(()), |node| node.write_files(layout, disk, &keys)))?;
     }
     let ours = |dir: &&Path| matches!(layout::read(disk, dir), Ok(Some(_))) && !layout.is_foreign(disk, dir);
@@ -190,5 +200,6 @@ pub fn claim(prepared: &mut Prepared, disk: &RealDisk) -> anyhow::Result<Claimed
         osd::finish_forming(layout, disk)?;
     }
     let member = candidate.map(|node| node.into_plan(layout, disk, &keys)).transpose()?;
-    Ok(Claimed { locks, keys, member })
+    let external_log = etcd.map(|plan| plan.finish(layout, &keys, member.as_ref())).transpose()?;
+    Ok(Claimed { locks, keys, member, external_log })
 }

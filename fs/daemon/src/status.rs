@@ -6,7 +6,7 @@ use crate::health::health;
 use crate::member::forward::Request;
 use crate::mount::Mount;
 use crate::osds::OsdState;
-use crate::{mirrors, snapshots, store};
+use crate::{etcd, mirrors, snapshots, store};
 use holdfast_fs_node::To;
 use holdfast_meta_server::Status;
 use holdfast_objstore_base::level::FormatLevel;
@@ -33,6 +33,7 @@ pub async fn document(r: &Running) -> Value {
         None => cluster_wide(r).await,
     };
     store::add_status(&mut document, r.store.as_ref()).await;
+    etcd::add_status(&mut document, &r.layout, &meta);
     let mount = r.mount.get();
     merge(&mut document, process(r.layout.cluster, r.shares.memory, mount));
     let address = r.s3.get().map(|address| format!("http://{address}"));

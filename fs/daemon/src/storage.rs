@@ -24,7 +24,8 @@ pub fn refuse(layout: &mut Layout, disk: &dyn Disk) -> anyhow::Result<()> {
     if layout.fresh {
         return Ok(());
     }
-    if !layout.has_metadata() {
+    // On etcd, the local metadata is a cache.
+    if !layout.has_metadata() || layout.backends.etcd.is_some() {
         if layout.lost_home().is_some() {
             layout.found_home();
         }
@@ -132,6 +133,9 @@ pub fn format(layout: &Layout, disk: &RealDisk) -> anyhow::Result<()> {
     if !layout.has_metadata() {
         return Ok(());
     }
+    if layout.backends.etcd.is_some() {
+        return Ok(disk.create_dir_all(&layout.meta_dir())?);
+    }
     let log = raft::Config {
         node: layout.node().0,
         mirrors: mirrors::config(layout, disk, false),
@@ -147,6 +151,12 @@ pub fn format(layout: &Layout, disk: &RealDisk) -> anyhow::Result<()> {
 
 /// The metadata's state is damaged: where a snapshot in the pool and the log make up for it, the next start makes it anew. Answers what is to be done.
 pub fn give_up_state(layout: &Layout, disk: &RealDisk, covered: bool) -> String {
+    if layout.backends.etcd.is_some() {
+        return match superblock::set_state_aside(disk, &layout.meta_dir()) {
+            Ok(()) => "; start holdfast again: the local metadata is rebuilt from etcd".into(),
+            Err(e) => format!("; delete {} and start holdfast again ({e})", layout.meta_dir().display()),
+        };
+    }
     if layout.is_replicated() {
         return format!("; {REJOIN}");
     }
@@ -210,6 +220,8 @@ pub async fn open_metadata<T>(
     };
     opened.map_err(|e| {
         let way = match &e {
+            e if layout.backends.etcd.is_some() && e.is_state_damaged() => give_up_state(layout, &given_up, true),
+            _ if layout.backends.etcd.is_some() => String::new(),
             OpenError::Log(_) | OpenError::State(_) if layout.is_replicated() => format!("; {REJOIN}"),
             // One that was just made anew would be no better the next time.
             e if e.is_state_damaged() && layout.lost_home().is_none() => give_up_state(layout, &given_up, covered),

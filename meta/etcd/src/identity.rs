@@ -35,10 +35,7 @@ pub enum Contents {
     Foreign(String),
     /// A first startup ended before any election, so nothing is stored.
     Unused(Identity),
-    Cluster {
-        identity: Identity,
-        last_leader: NodeId,
-    },
+    Cluster(Identity),
 }
 
 impl Etcd {
@@ -46,7 +43,7 @@ impl Etcd {
         self.try_endpoints(async || {
             let view = View::read(self).await?;
             Ok(match (view.identity, view.holder) {
-                (Some(identity), Some(holder)) => Contents::Cluster { identity, last_leader: NodeId(holder.term.leader) },
+                (Some(identity), Some(_)) => Contents::Cluster(identity),
                 (Some(identity), None) => Contents::Unused(identity),
                 (None, _) => match self.get("", GetOptions::new().with_prefix().with_keys_only().with_limit(1)).await?.first() {
                     Some(stored) => Contents::Foreign(stored.key().escape_ascii().to_string()),

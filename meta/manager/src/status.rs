@@ -287,16 +287,17 @@ impl Manager {
     }
 
     fn describe_metadata(&self, status: &mut ClusterStatus, map: &ClusterMap) {
-        let mut working = Vec::new();
+        let (mut working, external) = (Vec::new(), self.store.log.external().is_some());
         for (id, node) in map.nodes.iter().filter(|(_, node)| node.roles.meta && node.state == NodeState::Up) {
             match self.liveness.lock().current(*id).and_then(|heartbeat| heartbeat.replica_failure.as_ref()) {
                 Some(why) => status.degrade(format!("the metadata of {} has stopped: {why}", label(*id, node))),
                 // Voters on one host may share a disk.
-                None if node.voter => working.push((node.host_id, DeviceId(0))),
+                None if node.voter || external => working.push((node.host_id, DeviceId(0))),
                 None => {}
             }
         }
         status.tolerance.metadata = match map.nodes.values().filter(|node| node.voter).count() {
+            _ if external => Tolerance::of(&working, 1),
             0 | 1 => Tolerance { hosts: 0, disks: (self.deps.sole_tolerance)() },
             voters => Tolerance::of(&working, voters / 2 + 1),
         };

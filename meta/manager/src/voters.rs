@@ -85,6 +85,14 @@ pub(crate) fn voters_of(members: &[Member]) -> BTreeSet<NodeId> {
 impl Manager {
     pub(crate) async fn adjust_voters(&self) -> Result<()> {
         let (map, members, term) = (self.store.map(), self.store.log.members(), self.store.service.term());
+        if self.store.log.external().is_some() {
+            // The leader is the only member of an external log. It leaves by letting another node win.
+            let has_successor = map.nodes.values().any(|node| node.roles.meta && !node.leaving && node.state == NodeState::Up);
+            if has_successor && map.nodes.get(&NodeId(term.leader)).is_none_or(|own| own.leaving) {
+                self.store.log.hand_over().await;
+            }
+            return Ok(());
+        }
         let (voters, sole_tolerance) = (voters_of(&members), (self.deps.sole_tolerance)());
         let chosen = choose(&map, &self.liveness.lock(), &voters, NodeId(term.leader), sole_tolerance);
         match next_step(&map, &members, &chosen) {
@@ -102,6 +110,9 @@ impl Manager {
     }
 
     pub(crate) async fn set_voters(&self, count: u8) -> Result<String> {
+        if self.store.log.external().is_some() {
+            return refused("etcd replicates this cluster's metadata, and any node with the meta role can lead");
+        }
         if ![1, 3, 5].contains(&count) {
             return refused("a cluster has 1, 3 or 5 voters");
         }

@@ -161,6 +161,14 @@ fn restore(file: &Path, data: &Path, yes: bool) -> anyhow::Result<()> {
     let (mut layout, _locks) = stopped(data, &disk)?;
     let cluster = layout.cluster.to_be_bytes();
     ensure!(head.cluster == cluster, "{} is a backup of another cluster; nothing was changed", file.display());
+    if let Some(prefix) = &layout.backends.etcd {
+        println!("the backup: {} records, up to command {}, {}", all.rows(), head.applied, when(head.wall_ns));
+        crate::prompt::confirm("restore", yes)?;
+        image::restore_cache(&disk, &layout.meta_dir(), open()?)?;
+        println!("restored the local metadata; etcd is unchanged, and a start applies all later changes from it");
+        println!("to give those up, stop all nodes, delete the keys below {prefix}/ and start this node with --accept-stale");
+        return Ok(());
+    }
     let (log, dir) = (log_config(&layout, &disk)?, layout.meta_dir());
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     let (look, at, config) = (shared.clone(), dir.clone(), log.clone());

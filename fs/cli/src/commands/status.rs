@@ -73,6 +73,10 @@ fn table(s: &Value) -> String {
     if let Some(chunks) = s["debt"]["compaction_chunks"].as_u64().filter(|chunks| *chunks > 0) {
         line("", format!("{chunks} chunks in the compaction backlog"));
     }
+    if let Some(address) = s["etcd"]["address"].as_str() {
+        let state = if s["etcd"]["outage"].is_null() { "up" } else { "unavailable" };
+        line("etcd", format!("{address} is {state}, {} log records of {}", s["etcd"]["log_records"], size(&s["etcd"]["log_bytes"])));
+    }
     let copies: Vec<&Value> = s["metadata"]["log"].as_array().into_iter().flatten().collect();
     if copies.len() > 1 {
         let lag = copies.iter().filter_map(|c| c["lag_records"].as_u64()).max().unwrap_or(0);

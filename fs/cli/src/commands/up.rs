@@ -52,11 +52,27 @@ fn once_again() -> anyhow::Error {
 }
 
 fn options(args: Up) -> Options {
-    let Up { dirs, meta, osds, code, mount, bucket, options, s3, memory, capacity, accept_stale, metrics, network, store, .. } = args;
+    let Up { dirs, meta, osds, code, mount, bucket, options, s3, memory, capacity, accept_stale, metrics, network, store, etcd, .. } = args;
     let roles = network.roles();
     let Network { listen, init, join, token_file, advertise, host, lease, .. } = network;
     let network = listen.map(|listen| NetworkOptions { listen, init, join, token_file, advertise, host, roles, lease });
-    Options { dirs, meta, osds, code, mount, bucket, options, s3, memory, capacity, accept_stale, metrics, network, store: store.options() }
+    Options {
+        dirs,
+        meta,
+        osds,
+        code,
+        mount,
+        bucket,
+        options,
+        s3,
+        memory,
+        capacity,
+        accept_stale,
+        metrics,
+        network,
+        store: store.options(),
+        etcd: etcd.options(),
+    }
 }
 
 async fn serve(mut process: Process, mut signals: Signals) -> anyhow::Result<()> {

@@ -31,7 +31,10 @@ impl Options {
             return Ok(None);
         }
         let address: Address = self.addresses.join(",").parse().map_err(|why| anyhow!("invalid --etcd: {why}"))?;
-        ensure!(address.tls || (self.authority.is_none() && self.certificate.is_none()), "--etcd-ca and --etcd-cert need https:// endpoints");
+        ensure!(
+            address.tls || (self.authority.is_none() && self.certificate.is_none()),
+            "--etcd-ca and --etcd-cert need https:// endpoints"
+        );
         let authority = self.authority.as_ref().map(|path| read_pem("--etcd-ca", path, "CERTIFICATE")).transpose()?;
         let mut access = Access { authority, ..Access::default() };
         if let Some((certificate, key)) = &self.certificate {

@@ -5,6 +5,7 @@
 
 use super::Plan;
 use super::files::{self, NodeFile};
+use crate::etcd::StoredNode;
 use crate::join::{self, Admitted, NewNode};
 use crate::startup::Options;
 use anyhow::{Context, bail, ensure};
@@ -43,13 +44,20 @@ pub struct Candidate {
     roles: Roles,
     /// Set until a new node has been admitted.
     token: Option<Token>,
-    admitted: Option<(NodeFile, ClusterMap)>,
+    admitted: Option<(NodeFile, Option<ClusterMap>)>,
 }
 
 impl Candidate {
-    /// Returns `None` for a single process. Writes nothing.
-    pub fn examine(args: &Options, layout: &mut Layout, disk: &RealDisk) -> anyhow::Result<Option<Candidate>> {
+    /// Returns `None` for a single process. Writes nothing. Empty directories return as the node `recovered`.
+    pub fn examine(
+        args: &Options,
+        layout: &mut Layout,
+        recovered: Option<StoredNode>,
+        disk: &RealDisk,
+    ) -> anyhow::Result<Option<Candidate>> {
         let stored = layout.member.map(|_| files::load_identity(layout, disk)).transpose()?;
+        let stored = stored.or(recovered.as_ref().map(|node| node.file.clone()));
+        layout.member = layout.member.or(recovered.as_ref().map(|node| node.membership));
         let Some(options) = args.network.clone() else {
             ensure!(
                 stored.is_none(),
@@ -77,10 +85,10 @@ impl Candidate {
         );
         let listener = TcpListener::bind(listen).with_context(|| format!("cannot listen on {listen}"))?;
         let address = options.advertise.clone().unwrap_or(listener.local_addr()?.to_string());
-        if layout.fresh {
+        if layout.fresh && recovered.is_none() {
             layout.member = Some(Membership { node: NodeId::FOUNDER, roles, replicated: false });
         }
-        Ok(Some(Candidate { options, listener, address, host, roles, token, admitted: None }))
+        Ok(Some(Candidate { options, listener, address, host, roles, token, admitted: recovered.map(|node| (node.file, None)) }))
     }
 
     /// Exchanges the token for an identity and gives `layout` the ids that the cluster assigned.
@@ -101,7 +109,7 @@ impl Candidate {
         layout.member = Some(Membership { node: admission.node, roles: self.roles, replicated: true });
         layout.assign_osd_ids(&admission.osds);
         self.admitted =
-            Some((NodeFile { host: self.host.clone(), identity, authority: None, sealing, keys, removed: false }, admission.map));
+            Some((NodeFile { host: self.host.clone(), identity, authority: None, sealing, keys, removed: false }, Some(admission.map)));
         Ok(())
     }
 
@@ -113,7 +121,7 @@ impl Candidate {
     /// Stores the identity of a new member. For a founder, this creates the certificate authority.
     pub fn write_files(&self, layout: &Layout, disk: &RealDisk, keys: &Credentials) -> anyhow::Result<()> {
         if let Some((file, map)) = &self.admitted {
-            files::store(layout, disk, files::MAP, map)?;
+            map.iter().try_for_each(|map| files::store(layout, disk, files::MAP, map))?;
             return files::store(layout, disk, files::IDENTITY, file);
         }
         let authority = Authority::generate(layout.cluster)?;
@@ -139,7 +147,7 @@ impl Candidate {
         }
         let (file, map) = (files::load_identity(layout, disk)?, files::load_map(layout, disk));
         ensure!(
-            map.is_some() || !layout.is_replicated() || !self.options.join.is_empty(),
+            map.is_some() || !layout.is_replicated() || !self.options.join.is_empty() || layout.backends.etcd.is_some(),
             "{} is missing or damaged; start once with --join and the address of another node",
             layout.home().join(files::MAP).display()
         );

@@ -120,7 +120,9 @@ impl Machine for LocalMachine {
 
     fn on_lead(&self, background: &Background) {
         let layout = self.osds.layout();
-        if !layout.is_replicated() {
+        if layout.backends.etcd.is_some() {
+            background.service.make_snapshots(background.packs.clone(), self.roots.clone(), background.packs.code);
+        } else if !layout.is_replicated() {
             self.roots.attach(background.repair.clone());
             background.service.make_snapshots(background.packs.clone(), self.roots.clone(), layout.code);
         }

@@ -4,7 +4,7 @@
 
 use super::core::Core;
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_proto::meta::MetaError;
+use holdfast_objstore_proto::meta::{MetaError, MetaResult};
 use std::time::Duration;
 
 /// Paces the clients that try again at once.
@@ -15,6 +15,16 @@ pub(super) fn overdue() -> MetaError {
 }
 
 impl Core {
+    /// Bounds a read's wait for a recall or a change, which may need a commit.
+    pub(super) async fn wait_for_holder<T: Send>(&self, wait: impl Future<Output = T> + Send) -> MetaResult<T> {
+        self.unless_overdue(async { Ok(wait.await) }, || Err(overdue())).await
+    }
+
+    /// How long an in-process holder may stall during a recall, because its flush waits for the log.
+    pub(super) fn outage_allowance(&self) -> Duration {
+        self.log.external().map_or(Duration::ZERO, |log| log.outage_deadline())
+    }
+
     /// Returns `late()` instead of the result of `work` once an outage has passed its deadline.
     pub(super) fn unless_overdue<'a, T: Send + 'a>(
         &'a self,

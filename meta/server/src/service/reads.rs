@@ -55,7 +55,7 @@ impl Core {
                     self.metrics.reads.inc();
                     return Ok(found);
                 }
-                Err(blocked) => self.unblock(blocked).await,
+                Err(blocked) => self.wait_for_holder(self.unblock(blocked)).await?,
             }
         }
     }
@@ -231,7 +231,7 @@ impl Core {
                 }
                 Err(blocked) => {
                     let waiting: Vec<_> = blocked.into_iter().map(|b| self.begin(b)).collect();
-                    futures::future::join_all(waiting).await;
+                    self.wait_for_holder(futures::future::join_all(waiting)).await?;
                 }
             }
         }

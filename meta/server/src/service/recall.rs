@@ -64,8 +64,8 @@ impl Core {
     /// Waits for the holder's answer; false when it stood still for too long, or took too long altogether.
     async fn until_it_stands_still(&self, session: &Session, ino: InodeId, stamp: u64, mut answer: BoxFuture<'static, ()>) -> bool {
         // A network outage shorter than the lease must not cost a mount its session.
-        let timeout = self.config.recall_timeout.max(session.lease.as_ref().map(|lease| lease.length()).unwrap_or_default());
-        let last = Instant::now() + self.config.recall_total;
+        let timeout = self.config.recall_timeout.max(session.lease.as_ref().map_or(self.outage_allowance(), |lease| lease.length()));
+        let last = Instant::now() + self.config.recall_total.max(self.outage_allowance());
         let mut deadline = Instant::now() + timeout;
         loop {
             let wait = deadline.min(last);
