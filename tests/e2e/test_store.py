@@ -117,6 +117,7 @@ def test_both_frontends_read_ranges_and_an_idle_cluster_sends_nothing(site):
     wait_for("no requests", is_quiet)
 
 
+@pytest.mark.full
 def test_sqlite_and_kill_rounds(site):
     c = site.process().start()
     main_job.test_sqlite_with_full_synchronisation(c)
@@ -124,6 +125,7 @@ def test_sqlite_and_kill_rounds(site):
     kill_rounds(c, 2)
 
 
+@pytest.mark.full
 def test_small_files_share_objects_and_deleting_them_empties_the_bucket(site):
     c = site.process().start()
     # While the first uploads are held, the other files gather, however slow the machine is.
@@ -154,6 +156,7 @@ def test_small_files_share_objects_and_deleting_them_empties_the_bucket(site):
     run(HOLDFAST, "admin", "meta", "check", "--data", c.data)
 
 
+@pytest.mark.full
 def test_uploads_of_a_crashed_process_are_collected_and_foreign_keys_stay(site):
     c = site.process().start()
     kept = save(c, "kept")
@@ -198,6 +201,7 @@ def test_throttling_and_an_outage_only_delay_operations(site):
     assert (site.work / "out").read_bytes() == load(c.start(), "second") == first
 
 
+@pytest.mark.full
 def test_a_silent_store_fails_operations_at_the_deadline_and_heals(site):
     c = site.process().start()
     kept = save(c, "kept")
@@ -230,6 +234,7 @@ def test_a_damaged_object_is_an_error_until_it_is_restored(site):
     assert load(c, "file") == data
 
 
+@pytest.mark.full
 def test_startup_refusals_name_the_cause_and_change_nothing(site):
     server, new = site.server, site.work / "new"
     with reserve_port() as closed:
@@ -257,6 +262,7 @@ def test_startup_refusals_name_the_cause_and_change_nothing(site):
     assert not new.exists() and not server.keys("p") and not server.keys(site.prefix)
 
 
+@pytest.mark.full
 def test_the_credentials_file_wins_over_the_standard_settings(site):
     config = site.work / "config"
     config.write_text("[profile other]\nregion = eu-west-1\naws_access_key_id = FROMPROFILE\naws_secret_access_key = secretsecret\n")
@@ -279,6 +285,7 @@ def test_the_credentials_file_wins_over_the_standard_settings(site):
     assert signer() == (site.server.key, "garage", "to/ken=")
 
 
+@pytest.mark.full
 def test_a_stale_copy_of_the_directory_deletes_nothing_until_confirmed(site):
     c = site.process().start()
     old = save(c, "old")
@@ -316,6 +323,7 @@ def leader_of(nodes):
     return wait_for("a leader of three voters", lambda: next(filter(leads, nodes), None), 120)
 
 
+@pytest.mark.full
 def test_a_leader_paused_during_garbage_collection_deletes_nothing_live(site):
     def node(name, *flags):
         return site.process("--listen", "127.0.0.1:0", "--host", name, *flags, name=name, mount=False).start(120)
