@@ -77,6 +77,8 @@ struct Local {
     incoming: Mutex<transfer::Incoming>,
     /// Held during a membership change.
     changing: Mutex<()>,
+    /// A shutdown has completed. A failed replica shuts its log down before its owner does.
+    closed: Mutex<bool>,
 }
 
 /// The owner's handle. Dropping it stops the member.
@@ -85,8 +87,16 @@ struct GroupLog(Arc<Local>);
 pub(super) fn start(log: Arc<RaftLog>, peers: Arc<Peers>, home: PathBuf, config: &Config) -> Arc<dyn MetaLog> {
     let Group { network, heartbeats, .. } = peers.group.clone();
     let appends = Semaphore::new(APPENDS_MAX);
-    let local =
-        Arc::new(Local { log, peers, runtime: Handle::current(), home, appends, incoming: Mutex::default(), changing: Mutex::default() });
+    let local = Arc::new(Local {
+        log,
+        peers,
+        runtime: Handle::current(),
+        home,
+        appends,
+        incoming: Mutex::default(),
+        changing: Mutex::default(),
+        closed: Mutex::default(),
+    });
     local.spawn(&local.runtime, local.clone().follow_raft());
     local.spawn(&local.runtime, local.clone().watch_storage());
     local.spawn(&heartbeats, local.clone().send_heartbeats());
@@ -257,6 +267,10 @@ impl MetaLog for GroupLog {
 
     fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
+            let mut closed = self.0.closed.lock().await;
+            if *closed {
+                return;
+            }
             self.0.peers.update(|view, _| view.stopping = true);
             self.0.clone().hand_over("this node is stopping").await;
             self.0.log.health.stop();
@@ -264,6 +278,7 @@ impl MetaLog for GroupLog {
             self.0.log.close().await;
             drop(self.0.log.shared.replacing.lock().await);
             *self.0.incoming.lock().await = transfer::Incoming::default();
+            *closed = true;
         })
     }
 }

@@ -125,7 +125,7 @@ async fn a_clean_stop_and_a_removal_hand_over_without_a_timeout() {
     g.set_voters(1..4).await;
     let (second, term) = g.leader_after(term).await;
     g.change(MemberChange::Remove(node(0))).await.unwrap();
-    g.log(second).shutdown().await;
+    tokio::join!(g.log(second).shutdown(), g.log(second).shutdown());
     assert!(g.log(second).leadership().stopped.is_some());
     let (third, term) = g.leader_after(term).await;
     assert!(began.elapsed() < SECOND / 2);

@@ -130,7 +130,7 @@ impl Local {
         });
         let mut releases = Vec::new();
         if let Some(term) = ended {
-            tracing::info!(term = term.number, successor, "this node no longer leads the metadata: {why}");
+            tracing::info!(term = term.number, successor, "resigning as the metadata leader: {why}");
             releases.extend(self.others().into_iter().map(|to| self.peers.control(to, term, Request::Release { successor }, CALL_TIMEOUT)));
         }
         async {

@@ -64,16 +64,13 @@ impl Local {
 
     fn update_view(&self, now: &Observed) {
         self.peers.close_channels_outside(now.newest.membership());
-        let began = self.peers.update(|view, _| {
+        self.peers.update(|view, _| {
             view.members_reported(now.newest.membership());
             view.eligible = now.newest.voter_ids().chain(now.committed.voter_ids()).any(|id| id == self.peers.node);
-            let lead = view.lead.as_mut().filter(|lead| !lead.ready && Some(lead.term) == now.applied_term)?;
-            lead.ready = true;
-            Some(lead.term)
+            if let Some(lead) = &mut view.lead {
+                lead.ready |= Some(lead.term) == now.applied_term;
+            }
         });
-        if let Some(term) = began {
-            tracing::info!(term = term.number, "this node leads the metadata");
-        }
     }
 
     /// Purges entries that the newest checkpoint covers, except a bounded tail for lagging followers.
