@@ -96,6 +96,7 @@ def test_removing_the_leader_gives_programs_no_error(lab):
         load.progress(2)
 
 
+@pytest.mark.full
 def test_recover_restarts_from_one_survivor_and_takes_old_members_back(lab):
     a, b, c = lab.cluster(osds=1, code="1+2")
     # With `b` down, every commit and every write needs `c`.
