@@ -52,13 +52,22 @@ impl Vfs {
     }
 
     async fn settle_replacement(&self, a: &RenameArgs) -> Result<()> {
-        if self.active.lock().is_empty() {
+        if self.active.lock().is_empty() && self.metrics().vfs_evictions.get() == 0 {
             return Ok(());
         }
-        let unpublished = |inode: &Arc<Inode>| !inode.state.lock().is_clean();
+        let unpublished = |inode: &Arc<Inode>| {
+            let st = inode.state.lock();
+            !st.is_clean() || st.errors.is_unseen()
+        };
         let Some(moved) = self.inode_at(a.parent, &a.name).await?.filter(unpublished) else { return Ok(()) };
         match self.inode_at(a.new_parent, &a.new_name).await? {
-            Some(replaced) if replaced.ino != moved.ino => self.sync_inode(&moved).await,
+            Some(replaced) if replaced.ino != moved.ino => {
+                self.sync_inode(&moved).await?;
+                // An eviction may have dropped the data after the file was closed. The old file must then stay.
+                let errors = &mut moved.state.lock().errors;
+                let mut seen = errors.at_open();
+                errors.check(&mut seen)
+            }
             _ => Ok(()),
         }
     }

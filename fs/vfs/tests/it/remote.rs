@@ -3,7 +3,7 @@
 use crate::rig::*;
 use bytes::Bytes;
 use futures::future::{join, join_all};
-use holdfast_fs_vfs::{Config, Error, HandleId, NodeId, ROOT, Vfs, WriteArgs};
+use holdfast_fs_vfs::{Config, Error, HandleId, NodeId, ROOT, RenameArgs, Vfs, WriteArgs};
 use holdfast_meta_client::remote::{RemoteConfig, RemoteMeta};
 use holdfast_meta_client::{MetaService, NoEvents};
 use holdfast_meta_log::raft;
@@ -155,6 +155,23 @@ async fn an_expired_mount_changes_nothing_reports_its_loss_once_and_goes_on() {
     assert_eq!(a.get(f, 0, 99).await, b"new");
     a.put(f, 3, "er").await;
     assert_eq!(b.get(on_b, 0, 99).await, b"newer");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_file_that_lost_its_data_in_an_eviction_replaces_nothing() {
+    let c = Cluster::new(1).await;
+    let a = c.mount("a").await;
+    let (old, new) = (a.file("config").await, a.file("config.new").await);
+    a.put(old, 0, "old").await;
+    a.fsync(old.1, false).await.unwrap();
+    a.put(new, 0, "new").await;
+    c.net.isolate("a");
+    a.release(new.1);
+    sleep(2 * LEASE).await;
+    c.net.heal();
+    let rename = RenameArgs { parent: ROOT, name: name("config.new"), new_parent: ROOT, new_name: name("config"), flags: 0 };
+    assert_eq!(a.rename(rename).await, Err(Error::Io));
+    assert_eq!(a.get(open(&a, "config").await, 0, 9).await, b"old");
 }
 
 #[tokio::test(start_paused = true)]
