@@ -164,7 +164,6 @@ async fn lead_terms(local: &Service, role: &Told<Role>, mut startup: Startup) ->
         let service = local.for_term(term);
         match service.take_over(&mut startup).await {
             Ok(()) => {
-                tracing::info!(term = term.number, "this node leads the metadata group");
                 change_role(role, Role::Leading(service.clone()));
                 tokio::select! {
                     biased;
@@ -173,7 +172,6 @@ async fn lead_terms(local: &Service, role: &Told<Role>, mut startup: Startup) ->
                     () = service.core.expire_leases() => {}
                 }
                 change_role(role, Role::Following);
-                tracing::info!(term = term.number, "this node no longer leads the metadata group");
             }
             Err(OpenError::Meta(MetaError::NotLeader | MetaError::OutcomeUnknown(_) | MetaError::Retry(_))) => service.core.depose(),
             Err(error) => return Err(error),
