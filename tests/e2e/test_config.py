@@ -20,6 +20,8 @@ def test_the_command_line_overrides_the_file(work, encoding):
 
 @pytest.mark.parametrize("text,message", [
     ("osds = 2\ncode = 4+2", "line 2"),
+    ("", "the file is empty"),
+    ("osds =\u00a02", "non-breaking"),
     ("lisen = 7400", "unknown setting 'lisen'"),
     ("[node]\nosds = 2", "no sections"),
     ("memory = '1M'", "at least 64M"),
@@ -39,6 +41,7 @@ def test_a_mistake_in_the_file_is_a_usage_error(work, text, message):
 
 
 @pytest.mark.root
+@pytest.mark.full
 def test_the_packaged_examples_start_a_node_and_a_mount(work):
     for name in ["node.toml", "mount.toml"]:
         text = (REPO / "packaging" / name).read_text().replace("10.0.0.", SUBNET).replace("#init", "init")

@@ -12,7 +12,6 @@ import interface
 from cluster import HOLDFAST, Cluster, delete_folder, run, wait_for
 from compat import SEPARATE, unpacked
 from loopback import Site, address, cli, start_together, status_when, voters
-from tiers import full
 
 BODY = bytes(range(256)) * 1200
 
@@ -69,6 +68,7 @@ def test_refused_joins_leave_nothing_behind(site):
     assert len(status_when(a)["nodes"]) == 1
 
 
+@pytest.mark.full
 def test_a_single_process_grows_and_then_needs_its_flags(site):
     single = site.process("a", "up", "data", "--osds", 2, "--s3", 0).start()
     put(single)
@@ -111,6 +111,7 @@ def test_a_single_process_grows_and_then_needs_its_flags(site):
     assert "was removed" in gateway.refusal()
 
 
+@pytest.mark.full
 def test_admin_commands_and_disk_changes_on_a_node_that_does_not_lead(site):
     a = site.node("a", "--init", "--osds", 2).start()
     b = site.joiner("b", site.token(a), "--roles", "osd").start()
@@ -144,6 +145,7 @@ def test_admin_commands_and_disk_changes_on_a_node_that_does_not_lead(site):
     cli(b, "admin", "unreadable")
 
 
+@pytest.mark.full
 def test_nodes_stop_without_a_quorum_and_restart_in_any_order(site):
     a, b, c = site.three_voters()
     put(b)
@@ -169,6 +171,7 @@ def test_nodes_stop_without_a_quorum_and_restart_in_any_order(site):
 
 
 @pytest.mark.root
+@pytest.mark.full
 def test_a_remote_mount_skips_a_dead_address_and_ends_with_its_token(site):
     a = site.node("a", "--init").start()
     token = site.token(a, "--client")
@@ -201,7 +204,8 @@ def test_a_mount_with_unwritten_data_stops_without_a_cluster(site):
 
 
 @pytest.mark.root
-@pytest.mark.parametrize("name", ["mirrored", full("killed"), full("devices")])
+@pytest.mark.parametrize("name", ["mirrored", "killed", "devices"])
+@pytest.mark.full
 def test_a_released_cluster_grows_to_three_hosts(work, name):
     with unpacked(work, name) as a, Site(work) as site:
         site.adopt(a).start().stop()
@@ -259,6 +263,7 @@ def test_a_survivor_continues_after_the_majority_is_lost(site, way):
     assert "confirmed" in cli(c, "admin", "meta", "confirm").stdout
 
 
+@pytest.mark.full
 def test_a_join_that_failed_after_its_admission_is_repeated(site):
     a = site.node("a", "--init").start()
     b = site.joiner("b", site.token(a))
@@ -269,3 +274,23 @@ def test_a_join_that_failed_after_its_admission_is_repeated(site):
     shutil.rmtree(b.data)
     status = status_when(b.start(), is_whole)
     assert [node["host"] for node in status["nodes"]] == [osd["host"] for osd in status["osds"]] == ["a", "b"]
+
+
+@pytest.mark.full
+def test_a_node_moves_loses_its_map_and_takes_over_from_a_backup(site):
+    a = site.node("a", "--init", "--osds", 2).start()
+    b = site.joiner("b", site.token(a)).start()
+    put(b)
+    b.stop()
+    Path(b.data, "cluster.map").write_text("damaged")
+    moved = site.process("b", "up", "data", "--listen", address("m"), "--advertise", address("m"), "--s3", 0)
+    assert "start once with --join" in moved.refusal()
+    moved.args += ["--join", address("a")]
+    status = status_when(moved.start(), lambda status: is_whole(status) and status["tolerance"]["data"]["hosts"] == 1)
+    assert [(node["host"], node["address"]) for node in status["nodes"]] == [("a", address("a")), ("b", address("m"))]
+    cli(a, "admin", "meta", "backup", site.work / "backup")
+    moved.stop()
+    a.kill()
+    assert "no copy of the metadata" in cli(moved, "cluster", "recover", "--yes", check=False).stderr
+    cli(moved, "admin", "meta", "restore", site.work / "backup", "--yes")
+    assert get(moved.start()) == BODY

@@ -40,8 +40,9 @@ pub async fn stop(
 /// Whoever interrupts twice does not want to wait: threads that still drain are left behind.
 fn end_at_once(mount: Option<&std::path::Path>) -> ! {
     eprintln!("holdfast: interrupted again before everything was drained; what was not acknowledged as durable may be lost");
-    if let Some(point) = mount {
-        holdfast_fs_daemon::mount::detach(point);
+    if let Some(point) = mount.and_then(|m| std::ffi::CString::new(m.as_os_str().as_encoded_bytes()).ok()) {
+        // SAFETY: a plain call on a string that lives for the call. Nobody serves the mount any more: it goes out of the tree.
+        unsafe { libc::umount2(point.as_ptr(), libc::MNT_DETACH) };
     }
     std::process::exit(1)
 }

@@ -156,12 +156,11 @@ impl Server {
         drained.context("written data is lost")
     }
 
-    /// Cuts the mount off. It is an error unless nothing was left to write.
+    /// Stops serving; dropping the server then aborts the mount. It is an error unless nothing was left to write.
     async fn abandon(&mut self) -> anyhow::Result<()> {
         if let Some(task) = self.task.take() {
             task.abort();
-            let point = self.mount.point.clone();
-            let _ = timeout(DETACHED_MAX, tokio::task::spawn_blocking(move || detach(&point))).await;
+            let _ = task.await;
         } else if matches!(timeout(Duration::from_secs(1), self.mount.vfs.sync_all()).await, Ok(Ok(()))) {
             return Ok(());
         }
@@ -185,12 +184,4 @@ pub fn options(given: &[String], point: &Path) -> anyhow::Result<MountOptions> {
     let mut options = holdfast_fs_fuse::parse_options(&given.join(",")).map_err(anyhow::Error::msg)?;
     options.mountpoint = std::path::absolute(point)?;
     Ok(options)
-}
-
-/// Removes a mount that will not be served any more, and fails the calls that wait on it.
-pub fn detach(point: &Path) {
-    if let Ok(point) = std::ffi::CString::new(point.as_os_str().as_encoded_bytes()) {
-        // SAFETY: a plain call on a string that lives for the call.
-        unsafe { libc::umount2(point.as_ptr(), libc::MNT_DETACH | libc::MNT_FORCE) };
-    }
 }

@@ -106,7 +106,9 @@ pub enum Cluster {
     /// Create, list or revoke the tokens that admit nodes and mounts
     Token(Token),
     /// Change cluster-wide settings
-    #[command(after_help = "Example:\n  holdfast cluster set --code 4+2 --data ./data", group = ArgGroup::new("setting").required(true).multiple(true))]
+    #[command(after_help = "Example:\n  holdfast cluster set --code 4+2 --data ./data")]
+    #[command(override_usage = "holdfast cluster set [--code <K+M>] [--rebuild-after <DURATION>] <DIR>")]
+    #[command(group = ArgGroup::new("setting").required(true).multiple(true))]
     Set {
         /// The erasure code of new buckets. Existing buckets keep theirs
         #[arg(long, value_name = "K+M", group = "setting")]

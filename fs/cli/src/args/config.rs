@@ -59,6 +59,7 @@ fn read_settings(path: &Path, known: &[&Arg]) -> anyhow::Result<BTreeMap<String,
     let mut bytes = Vec::new();
     let size = std::fs::File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
     ensure!((size as u64) < FILE_BYTES_MAX, "the file is too large for a configuration");
+    ensure!(size > 0, "the file is empty");
     let keys: Vec<String> = known.iter().map(|arg| key_of(arg)).collect();
     let mut settings = BTreeMap::new();
     for (written, values) in parse_config(&decode(&bytes)).map_err(anyhow::Error::msg)? {

@@ -77,6 +77,9 @@ pub fn parse_config(text: &str) -> Result<Vec<(String, Vec<String>)>, String> {
     // The parser's own report quotes the line, which is a secret if the file is a token or a credentials file.
     let table: Table = text.parse().map_err(|e: toml::de::Error| {
         let line = 1 + text.bytes().take(e.span().map_or(0, |span| span.start)).filter(|byte| *byte == b'\n').count();
+        if text.lines().nth(line - 1).is_some_and(|line| line.contains(['\u{A0}', '“', '”'])) {
+            return format!("line {line}: replace non-breaking spaces and curly quotes with plain ones");
+        }
         format!("line {line}: {}; a setting looks like: code = \"4+2\"", e.message())
     })?;
     let setting = |(key, value): (String, Value)| {

@@ -111,26 +111,35 @@ fn nodes(status: &Value) -> impl Iterator<Item = &Value> {
 
 async fn remove(data: &Path, node: String, detach: bool) -> anyhow::Result<()> {
     let mut client = Client::by_data(data).await?;
-    let started = client.cluster(ClusterCommand::RemoveNode(node.clone())).await?;
-    println!("{}", text(&started["message"]));
-    if detach {
-        return Ok(());
+    let target = client.cluster(ClusterCommand::FindNode(node.clone())).await?;
+    let id = target["node"].as_u64().context("the reply names no node")?;
+    let removal = async {
+        println!("{}", text(&client.cluster(ClusterCommand::RemoveNode(id)).await?));
+        if detach { Ok(()) } else { wait_for_removal(&mut client, id).await }
+    };
+    // A node that removes itself exits, possibly before it has replied.
+    if let Err(e) = removal.await
+        && !(target["local"] == true && holdfast_fs_daemon::member::was_removed(data))
+    {
+        return Err(e);
     }
+    if !detach {
+        println!("{node} has left the cluster; empty its data directories before it joins again");
+    }
+    Ok(())
+}
+
+async fn wait_for_removal(client: &mut Client, id: u64) -> anyhow::Result<()> {
     for poll in 1u64.. {
-        let status = match client.status().await {
-            // A node exits once it has been removed.
-            Err(_) if started["local"] == true && holdfast_fs_daemon::member::was_removed(data) => break,
-            status => status.context("the removal continues; follow it with `holdfast status` on another node")?,
-        };
-        if nodes(&status).all(|node| node["id"] != started["node"]) {
+        let status = client.status().await.context("the removal continues; follow it with `holdfast status` on another node")?;
+        if nodes(&status).all(|node| node["id"] != id) {
             break;
         }
         if poll.is_multiple_of(POLLS_PER_REPORT) {
-            eprintln!("waiting for {node}; repair: {}", super::status::repair_line(&status["repair"]));
+            eprintln!("waiting for node.{id}; repair: {}", super::status::repair_line(&status["repair"]));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    println!("{node} has left the cluster; empty its data directories before it joins again");
     Ok(())
 }
 

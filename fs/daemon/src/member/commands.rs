@@ -3,7 +3,7 @@
 use super::Member;
 use holdfast_fs_node::{Change, find_node};
 use holdfast_objstore_proto::Code;
-use holdfast_objstore_proto::cluster::{TokenId, TokenKind};
+use holdfast_objstore_proto::cluster::{NodeId, TokenId, TokenKind};
 use holdfast_objstore_rpc::token::{Kind, Secret, Token};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -25,8 +25,10 @@ pub enum ClusterCommand {
     SetCode(Code),
     SetRebuildAfter(Duration),
     SetVoters(u8),
-    /// Starts a removal. Replies with `message`, the `node` id, and whether that is the `local` node.
-    RemoveNode(String),
+    /// Replies with the `node` id, and whether that is the `local` node.
+    FindNode(String),
+    /// Starts a removal.
+    RemoveNode(u64),
 }
 
 impl ClusterCommand {
@@ -34,7 +36,8 @@ impl ClusterCommand {
         let change = match self {
             Self::CreateToken { client, name, lifetime } => return create_token(member, client, name, lifetime).await,
             Self::ListTokens => return list_tokens(member).await,
-            Self::RemoveNode(name) => return remove_node(member, &name).await,
+            Self::FindNode(name) => return find(member, &name).await,
+            Self::RemoveNode(id) => Change::RemoveNode(NodeId(id)),
             Self::RevokeToken(id) => Change::RevokeToken(TokenId(id)),
             Self::SetCode(code) => Change::SetCode(code),
             Self::SetRebuildAfter(delay) => Change::SetRebuildAfter(delay),
@@ -61,9 +64,8 @@ async fn list_tokens(member: &Member) -> anyhow::Result<Value> {
     Ok(tokens.collect())
 }
 
-async fn remove_node(member: &Member, name: &str) -> anyhow::Result<Value> {
+async fn find(member: &Member, name: &str) -> anyhow::Result<Value> {
     let map = member.node.current_map().await?;
     let node = find_node(&map, name)?;
-    let message = member.node.change(Change::RemoveNode(node)).await?;
-    Ok(json!({ "message": message, "node": node, "local": node == member.machine.osds.layout().node() }))
+    Ok(json!({ "node": node, "local": node == member.machine.osds.layout().node() }))
 }
