@@ -321,7 +321,7 @@ async fn run(plan: Plan, tell: oneshot::Sender<anyhow::Result<Arc<Running>>>, mu
     tokio::select! {
         // A closed channel means that the process is on its way out too.
         _ = stopped.wait_for(|s| *s) => {}
-        _ = futures::future::join(upkeep::watch(running.clone()), osds::follow_cluster(&running)) => {}
+        _ = futures::future::join(upkeep::watch(running.clone()), osds::track_cluster(&running)) => {}
     }
     // Each step is taken whatever became of the one before: nothing that can still be saved is left behind.
     let closed = match &running.mode {

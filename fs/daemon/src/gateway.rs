@@ -54,7 +54,7 @@ pub async fn start(socket: TcpListener, keys: Credentials, metrics: Metrics, run
             let address = server.address()?;
             let door = Door::open(service, objects, budget, config, metrics).await?;
             if let Some(cluster) = cluster {
-                door.follow_default_code(move || cluster.map().code);
+                door.track_default_code(move || cluster.map().code);
             }
             anyhow::Ok((server, address, door))
         };

@@ -8,7 +8,7 @@ mod places;
 mod record;
 mod upgrade;
 
-pub use change::{Change, follow_cluster, leave_out_lost, settle, take_back, take_in_late};
+pub use change::{Change, leave_out_lost, settle, take_back, take_in_late, track_cluster};
 pub use holdfast_objstore_host::state::OsdState;
 pub use places::watch;
 

@@ -139,7 +139,7 @@ impl Process {
             let Some(member) = r.member() else { return pending().await };
             tokio::select! {
                 why = member.removed() => tracing::warn!("{why}"),
-                () = self.s3.follow_keys(r, member) => {}
+                () = self.s3.track_keys(r, member) => {}
             }
         };
         tokio::select! {
@@ -219,7 +219,7 @@ impl S3 {
     }
 
     /// Restarts the gateway on its open socket whenever the cluster's keys change. Never returns.
-    async fn follow_keys(&mut self, r: &Arc<Running>, member: &Member) {
+    async fn track_keys(&mut self, r: &Arc<Running>, member: &Member) {
         let mut checked = MapVersion::default();
         loop {
             sleep(POLL_INTERVAL).await;

@@ -116,7 +116,7 @@ impl Door {
     }
 
     /// Takes the code of new buckets from `current` instead of [`Config::code`]. Only the first call has an effect.
-    pub fn follow_default_code(&self, current: impl Fn() -> Code + Send + Sync + 'static) {
+    pub fn track_default_code(&self, current: impl Fn() -> Code + Send + Sync + 'static) {
         self.0.default_code.get_or_init(|| Box::new(current));
     }
 

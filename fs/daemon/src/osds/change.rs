@@ -13,7 +13,7 @@ mod retire;
 
 pub use back::{take_back, take_in_late};
 pub use lost::leave_out_lost;
-pub use member::follow_cluster;
+pub use member::track_cluster;
 
 use super::super::data::Running;
 use super::super::mirrors;

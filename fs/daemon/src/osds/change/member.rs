@@ -16,7 +16,7 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Applies the leader's decisions to the local OSDs for as long as it is polled. Returns at once in a single process.
-pub async fn follow_cluster(running: &Running) {
+pub async fn track_cluster(running: &Running) {
     let Some(member) = running.member() else { return };
     let mut scans = Vec::new();
     loop {
