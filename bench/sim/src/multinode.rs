@@ -32,6 +32,8 @@ pub type Broken = (&'static str, String);
 
 /// Calls per client during each fault.
 const CALLS: u64 = 20;
+/// The longest that one host's fault may delay a write. A leader that loses its majority but not its clients takes longest.
+const STALL_MAX: Duration = Duration::from_secs(6);
 
 /// A deliberate way to lose data over a network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -124,7 +126,9 @@ async fn exercise(world: &World, plan: &Plan, ledger: &Ledger, coverage: &Arc<Mu
             calls.spawn(Mount::new(number, mount.vfs.clone(), recorder.clone(), rng.next_u64()).await.map_err(stuck)?.run(CALLS));
         }
         let backend = clients::Backend { meta: s3.meta(), objects: s3.objects(), code: plan.code, budget_bytes: host::BUDGET_BYTES };
-        let gateway = Gateway::new(mounts.len(), backend, recorder.clone(), coverage.clone(), rng.next_u64()).await.map_err(stuck)?;
+        let mut gateway = Gateway::new(mounts.len(), backend, recorder.clone(), coverage.clone(), rng.next_u64()).await.map_err(stuck)?;
+        // Heartbeats make idle virtual time expensive.
+        gateway.pause_ms_max = 400;
         let door = gateway.door();
         calls.spawn(gateway.run(CALLS));
         world.set_faults(if plan.lossy { Faults { late_max: Duration::from_secs(10), ..Faults::lossy() } } else { Faults::default() });
@@ -156,6 +160,9 @@ async fn exercise(world: &World, plan: &Plan, ledger: &Ledger, coverage: &Arc<Mu
         let failed = events.iter().find(|event| event.client < mounts.len() && event.answer() == Some(&io_error));
         if failed.is_some() || !clean || !evicted.is_empty() || ledger.failed() > 0 {
             return Err(("availability", format!("evicted mounts {evicted:?}, {} failed files, failed call {failed:?}", ledger.failed())));
+        }
+        if ledger.slowest() > STALL_MAX {
+            return Err(("availability", format!("writing one file took {:?}", ledger.slowest())));
         }
     }
     Ok(Life { begin: Audit::default(), events, end: if clean { End::Stopped } else { End::Killed }, evicted, calm, log: (0, 0) })

@@ -40,6 +40,8 @@ pub struct Gateway {
     recorder: Arc<Recorder>,
     coverage: Arc<Mutex<Coverage>>,
     rng: Rng,
+    /// The longest pause between two pieces of a slow body.
+    pub pause_ms_max: u64,
 }
 
 /// How a request to bring an object ended for its client.
@@ -86,7 +88,7 @@ impl Gateway {
         };
         let service = Arc::new(Through(window.clone()));
         let door = Door::open(service, backend.objects, Budget::new(backend.budget_bytes), config, Default::default()).await;
-        Ok(Self { number, door: door.map_err(|e| e.to_string())?, window, recorder, coverage, rng: Rng::new(seed) })
+        Ok(Self { number, door: door.map_err(|e| e.to_string())?, window, recorder, coverage, rng: Rng::new(seed), pause_ms_max: 8000 })
     }
 
     /// The door, which whoever ends the life closes.
@@ -146,7 +148,7 @@ impl Gateway {
     fn body(&mut self, id: u32, at: u32, cells: u32, breaks: bool) -> StreamingBlob {
         let data = content::make(id, at, cells);
         let piece = data.len() / (1 + self.rng.below(8) as usize) + 1;
-        let pause = if self.rng.below(6) == 0 { self.rng.below(8000) } else { 0 };
+        let pause = if self.rng.below(6) == 0 { self.rng.below(self.pause_ms_max) } else { 0 };
         let pieces = futures::stream::unfold(data, move |mut left: Bytes| async move {
             if left.is_empty() {
                 return None;

@@ -16,6 +16,7 @@ const FILES_PER_FAULT: usize = 10;
 #[derive(Default)]
 pub struct Ledger {
     begun: Cell<u32>,
+    slowest: Cell<Duration>,
     acknowledged: RefCell<Vec<u32>>,
 }
 
@@ -31,6 +32,11 @@ impl Ledger {
 
     pub fn failed(&self) -> usize {
         self.begun.get() as usize - self.acknowledged()
+    }
+
+    /// The longest time that one file took, without its deliberate pause.
+    pub fn slowest(&self) -> Duration {
+        self.slowest.get()
     }
 
     /// Writes `count` files, all of which must succeed.
@@ -51,7 +57,7 @@ impl Ledger {
 
     async fn write(&self, vfs: &Vfs, pause: Duration) -> Result<(), Error> {
         self.begun.set(self.begun.get() + 1);
-        let file = self.begun.get();
+        let (file, started) = (self.begun.get(), tokio::time::Instant::now());
         let open = OpenFlags { flags: libc::O_RDWR | libc::O_CREAT | libc::O_EXCL, kill_suidgid: false };
         let created = vfs.create(CALLER, CreateArgs { parent: ROOT, name: name(&file.to_string()), mode: 0o644, open }).await?;
         let (node, handle, data) = (created.entry.attr.node, created.open.handle, contents(file));
@@ -73,6 +79,7 @@ impl Ledger {
             vfs.fsync(handle, false).await
         };
         let synced = synced.await;
+        self.slowest.set(self.slowest().max(started.elapsed().saturating_sub(pause)));
         vfs.release(handle);
         vfs.forget(&[(node, 1)]);
         synced.map(|_| self.acknowledged.borrow_mut().push(file))
