@@ -415,8 +415,11 @@ async fn operate(changes: Vec<(u64, Change)>, running: Arc<Running>, coverage: A
 /// nothing refers to; a walk drops what no record names where it is. What comes behind the look of one is for the next one to find.
 async fn quiet(running: &Running) -> Option<String> {
     if settled(running, true).await.is_some() {
-        if let Ok(meta) = running.connect("reconcile", false).await {
-            meta.close_session().await;
+        // The hourly pass. The end of a session covers only the ranges that it closes.
+        let osds = running.services.lock().clone();
+        for osd in osds.iter().filter(|osd| osd.failure().is_none()) {
+            // What a failed pass leaves is reported below.
+            let _ = running.reconciler.pass(&**osd).await;
         }
         if let Some(left) = settled(running, true).await {
             return Some(left);
