@@ -22,6 +22,7 @@ pub fn targets() -> Vec<Target> {
         holdfast_meta_core::fuzzing::TARGETS,
         holdfast_meta_server::fuzzing::TARGETS,
         holdfast_fs_fuse::fuzzing::TARGETS,
+        holdfast_fs_node::fuzzing::TARGETS,
         holdfast_objstore_s3::fuzzing::TARGETS,
         harness::TARGETS,
         cli::TARGETS,

@@ -16,6 +16,20 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("meta/log", &["objstore-base", "objstore-osd", "objstore-proto", "objstore-rpc"]),
     ("meta/client", &["objstore-base", "objstore-proto", "objstore-rpc", "meta-core"]),
     ("meta/server", &["objstore-base", "objstore-proto", "objstore-rpc", "meta-core", "meta-log", "meta-client"]),
+    ("meta/manager", &["objstore-base", "objstore-proto", "objstore-client", "objstore-repair", "meta-core", "meta-log", "meta-server"]),
+    (
+        "fs/node",
+        &[
+            "objstore-base",
+            "objstore-proto",
+            "objstore-rpc",
+            "objstore-client",
+            "objstore-repair",
+            "meta-client",
+            "meta-server",
+            "meta-manager",
+        ],
+    ),
     ("fs/vfs", &["objstore-base", "objstore-proto", "objstore-client", "meta-client"]),
     ("fs/fuse", &["objstore-base", "objstore-proto", "fs-vfs"]),
     (
@@ -36,6 +50,8 @@ const ARROWS: &[(&str, &[&str])] = &[
             "meta-client",
             "meta-server",
             "fs-vfs",
+            "fs-node",
+            "objstore-rpc",
         ],
     ),
     (
@@ -52,6 +68,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "meta-log",
             "meta-server",
             "fs-fuse",
+            "fs-node",
             "bench-harness",
             "fs-daemon",
             "objstore-host",

@@ -38,6 +38,7 @@ const FUZZED: &[(&str, &[&str])] = &[
     ("fs/fuse/src/decode/files.rs", &["fuse_request"]),
     ("fs/fuse/src/decode/names.rs", &["fuse_request"]),
     ("fs/fuse/src/dev/init.rs", &["fuse_init"]),
+    ("fs/node/src/link.rs", &["cluster_message"]),
     ("fs/fuse/src/dirbuf.rs", &["fuse_dirents"]),
     ("fs/fuse/src/options.rs", &["mount_options"]),
     ("objstore/proto/src/code.rs", &["codes"]),

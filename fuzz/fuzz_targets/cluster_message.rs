@@ -1,0 +1,4 @@
+//! See the target `cluster_message` of `bench/fuzz`.
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| holdfast_bench_fuzz::run("cluster_message", bytes));
