@@ -12,6 +12,7 @@ import fcntl
 import http.client
 import io
 import json
+import mmap
 import multiprocessing
 import os
 import random
@@ -122,12 +123,12 @@ def write_file(cluster: Cluster, size: int) -> float:
     return time.monotonic() - start
 
 
-def read_file(cluster: Cluster, size: int) -> float:
+def read_file(cluster: Cluster, size: int, flags: int = 0) -> float:
     cluster.drop_caches()
-    buffer, start = bytearray(MIB), time.monotonic()
-    with open(cluster.path("file"), "rb", buffering=0) as file:
+    buffer, start = mmap.mmap(-1, MIB), time.monotonic()
+    with open(os.open(cluster.path("file"), os.O_RDONLY | flags), "rb", buffering=0) as file:
         received = sum(iter(lambda: file.readinto(buffer) or 0, 0))
-    if received != size or buffer != PART[:MIB]:
+    if received != size or buffer[:] != PART[:MIB]:
         raise SystemExit("the mount returned wrong data")
     return time.monotonic() - start
 
@@ -152,16 +153,17 @@ def compare(size: int, rounds: list[tuple[float, float]]) -> Report:
 
 
 def sequential(server: Minio, work: Path, latency_ms: int, args: argparse.Namespace) -> Report:
-    size, writes, reads = args.mib * MIB, [], []
+    size, writes, reads, uncached = args.mib * MIB, [], [], []
     with delayed(server, latency_ms) as endpoint, mounted(server, work, endpoint, args.memory) as cluster:
         for _ in range(args.rounds):
             writes.append((direct(server, endpoint, "PUT", size), write_file(cluster, size)))
             reads.append((direct(server, endpoint, "GET", size), read_file(cluster, size)))
+            uncached.append((reads[-1][0], read_file(cluster, size, os.O_DIRECT)))
             os.unlink(cluster.path("file"))
             direct(server, server.endpoint, "DELETE", size)
             wait_for("the objects to be deleted", lambda: not server.keys(f"{work.name}/data"))
-        return {"write": compare(size, writes), "read": compare(size, reads), "peak_rss_mib": peak_mib(cluster),
-                "requests": cluster.status()["store"]["requests"]}
+        return {"write": compare(size, writes), "read": compare(size, reads), "read_o_direct": compare(size, uncached),
+                "peak_rss_mib": peak_mib(cluster), "requests": cluster.status()["store"]["requests"]}
 
 
 def small_files(server: Minio, work: Path, args: argparse.Namespace) -> Report:
@@ -185,7 +187,7 @@ def small_files(server: Minio, work: Path, args: argparse.Namespace) -> Report:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("dir", nargs="?", default="/var/tmp", help="where MinIO and the metadata are stored (default: %(default)s)")
-    parser.add_argument("--mib", type=int, default=768, help="size of each transfer, a multiple of 8 (default: %(default)s)")
+    parser.add_argument("--mib", type=int, default=512, help="size of each transfer, a multiple of 8 (default: %(default)s)")
     parser.add_argument("--rounds", type=int, default=3, help="transfers of each kind; the medians are compared (default: %(default)s)")
     parser.add_argument("--memory", default="512M", help="passed to holdfast (default: %(default)s)")
     parser.add_argument("--files", type=int, default=10_000, help="small files to unpack (default: %(default)s)")

@@ -34,6 +34,8 @@ use tokio::sync::{Notify, Semaphore};
 
 /// How often the clockwork looks for old data.
 const TICK: Duration = Duration::from_millis(500);
+/// With `batch_writeback`, the pause after several files. It keeps batches large when files are created slowly.
+const BATCH_INTERVAL: Duration = Duration::from_secs(2);
 /// How long `sync_all` waits while nothing at all gets done.
 const STALLED: Duration = Duration::from_secs(60);
 /// Inodes written back at once by the clockwork and by `sync_all`.
@@ -165,7 +167,11 @@ impl Vfs {
             loop {
                 ticks.tick().await;
                 match weak.upgrade() {
-                    Some(vfs) if !vfs.stopping.load(Ordering::Acquire) => vfs.tick().await,
+                    Some(vfs) if !vfs.stopping.load(Ordering::Acquire) => {
+                        if vfs.write_back_due().await > 1 && vfs.config.batch_writeback {
+                            ticks.reset_after(BATCH_INTERVAL);
+                        }
+                    }
                     _ => return,
                 }
             }
@@ -197,6 +203,11 @@ impl Vfs {
 
     /// One look at the clock: writes back and publishes what is old. Done in the background twice a second; tests with a clock of their own call it.
     pub async fn tick(&self) {
+        self.write_back_due().await;
+    }
+
+    /// Returns the number of inodes that were due.
+    async fn write_back_due(&self) -> usize {
         let now = self.clock.boot_ns();
         self.allowance.renew();
         if self.leased && self.dirty_bytes() > 0 && self.is_tight(0) {
@@ -217,7 +228,9 @@ impl Vfs {
         });
         let old: Vec<_> = old.collect();
         self.write_together(&old).await;
+        let count = old.len();
         stream::iter(old).for_each_concurrent(SYNCS_AT_ONCE, |inode| async move { self.sync_in_background(&inode).await }).await;
+        count
     }
 
     pub(crate) fn active_inodes(&self) -> Vec<Arc<Inode>> {
