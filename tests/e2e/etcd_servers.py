@@ -72,8 +72,8 @@ class Etcd:
         return self
 
     def ctl(self, *args, check=True):
-        return run(program("etcdctl"), "--endpoints", self.endpoints, "--dial-timeout=20s", "--command-timeout=20s", *self.client_flags, *args,
-                   check=check, env=ENVIRONMENT)
+        return run(program("etcdctl"), "--endpoints", self.endpoints, "--dial-timeout=20s", "--command-timeout=20s", *self.client_flags,
+                   *args, check=check, env=ENVIRONMENT)
 
     def query(self, *args):
         return json.loads(self.ctl(*args, "-w", "json").stdout)
@@ -87,7 +87,8 @@ class Etcd:
 
     def leader(self):
         def find():
-            urls = [s["Endpoint"] for s in self.query("endpoint", "status") if s["Status"].get("leader") == s["Status"]["header"]["member_id"]]
+            statuses = self.query("endpoint", "status")
+            urls = [s["Endpoint"] for s in statuses if s["Status"].get("leader") == s["Status"]["header"]["member_id"]]
             return next((member for member in self.members if member.url in urls), None)
 
         return wait_for("a leader of etcd", find)

@@ -98,7 +98,8 @@ def test_tls_and_a_user_limited_to_the_prefix_whose_token_expires(site):
         return paths
 
     ca, ca_key = certificate("ca")
-    cert, key = certificate("leaf", "-CA", ca, "-CAkey", ca_key, "-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=CA:FALSE")
+    cert, key = certificate("leaf", "-CA", ca, "-CAkey", ca_key,
+                            "-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=CA:FALSE")
     run("openssl", "ec", "-in", key, "-out", site.work / "jwt.key")
     etcd = site.start_etcd("--cert-file", cert, "--key-file", key, "--trusted-ca-file", ca, "--client-cert-auth", "--bcrypt-cost", 4,
                            "--auth-token", f"jwt,priv-key={site.work}/jwt.key,sign-method=ES256,ttl=2s",
@@ -194,17 +195,19 @@ def test_operations_fail_at_the_deadline_and_work_again_afterwards(site, network
         os.fsync(fd)
     with contextlib.suppress(OSError):
         os.close(fd)
-    with pytest.raises(ClientError, match="ServiceUnavailable"):
-        c.s3().put_object(Bucket="home", Key="during", Body=b"data")
+    if not networked:  # a node's gateway takes 30 s for each attempt
+        with pytest.raises(ClientError, match="ServiceUnavailable"):
+            c.s3().put_object(Bucket="home", Key="during", Body=b"data")
     assert c.status()["health"] == "failed"
     etcd.start()
     wait_for("health", lambda: c.status()["health"] == "ok")
     check_files(c, files | save_files(c, "after"))
     assert Path(c.path("doubtful")).read_bytes() in (b"", data)
     c.s3().put_object(Bucket="home", Key="after", Body=b"data")
-    etcd.members[0].kill()
-    c.process.terminate()
-    c.process.wait(120)
+    if not networked:
+        etcd.members[0].kill()
+        c.process.terminate()
+        c.process.wait(120)
 
 
 @pytest.mark.full

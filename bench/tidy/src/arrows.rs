@@ -18,6 +18,20 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("meta/etcd", &["objstore-base", "objstore-proto", "meta-log"]),
     ("meta/client", &["objstore-base", "objstore-proto", "objstore-rpc", "meta-core"]),
     ("meta/server", &["objstore-base", "objstore-proto", "objstore-rpc", "meta-core", "meta-log", "meta-client"]),
+    ("meta/manager", &["objstore-base", "objstore-proto", "objstore-client", "objstore-repair", "meta-core", "meta-log", "meta-server"]),
+    (
+        "fs/node",
+        &[
+            "objstore-base",
+            "objstore-proto",
+            "objstore-rpc",
+            "objstore-client",
+            "objstore-repair",
+            "meta-client",
+            "meta-server",
+            "meta-manager",
+        ],
+    ),
     ("fs/vfs", &["objstore-base", "objstore-proto", "objstore-client", "meta-client"]),
     ("fs/fuse", &["objstore-base", "objstore-proto", "fs-vfs"]),
     (
@@ -38,6 +52,8 @@ const ARROWS: &[(&str, &[&str])] = &[
             "meta-client",
             "meta-server",
             "fs-vfs",
+            "fs-node",
+            "objstore-rpc",
         ],
     ),
     (
@@ -55,6 +71,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "meta-server",
             "meta-etcd",
             "fs-fuse",
+            "fs-node",
             "bench-harness",
             "fs-daemon",
             "objstore-host",
