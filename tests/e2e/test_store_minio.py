@@ -2,13 +2,14 @@
 import io
 import os
 import random
+import shutil
 import tarfile
 from pathlib import Path
 
 import pytest
 
 import test_main_job as main_job
-from cluster import run, wait_for
+from cluster import REPO, run, wait_for
 from s3_servers import Minio
 from test_crash import kill_rounds
 from test_store import load, refusal, save, start_copy
@@ -29,7 +30,17 @@ def shared(minio, module_work):
     c.destroy()
 
 
-source = main_job.source
+@pytest.fixture
+def source(work):
+    """Smaller than the main job's tree, because each file read costs a GET."""
+    tree = shutil.copytree(REPO / "fs", Path(work, "source"))
+    (tree / "empty").touch()
+    (tree / "run.sh").write_text("#!/bin/sh\n")
+    (tree / "link").symlink_to("run.sh")
+    os.link(tree / "run.sh", tree / "hard")
+    return tree
+
+
 test_a_source_tree_is_the_same_byte_for_byte = main_job.test_a_source_tree_is_the_same_byte_for_byte
 test_git_clone_and_fsck = main_job.test_git_clone_and_fsck
 test_sqlite_with_full_synchronisation = main_job.test_sqlite_with_full_synchronisation
