@@ -64,7 +64,9 @@ def test_ten_thousand_small_files_take_under_500_puts(shared, work):
     before = shared.metrics()["holdfast_store_puts_total"]
     run("tar", "--no-same-owner", "--no-same-permissions", "-xf", f"{work}/many.tar", "-C", shared.mnt, timeout=500)
     shared.sync()
-    assert shared.metrics()["holdfast_store_puts_total"] - before < 500
+    puts = shared.metrics()["holdfast_store_puts_total"] - before
+    print(f"{puts:.0f} PUTs")
+    assert puts < 500
     shared.restart()
     assert all(load(shared, name) == files[name] for name in list(files)[::37])
 
