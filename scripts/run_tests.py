@@ -123,6 +123,7 @@ class Run:
                         self.warnings.add(diagnostic["rendered"])
                     else:
                         errors.append(diagnostic["rendered"])
+                        self.say(diagnostic["rendered"])
         if p.returncode != 0:
             raise StageFailed("".join(dict.fromkeys(errors)) + path.read_text()[-2000:])
 
@@ -163,6 +164,8 @@ class Run:
         if problem:
             result.outcome, result.detail = "failed", text + problem
             self.say(f"FAILED {result.name}")
+            with (LOGS / "rust-failures.log").open("a") as log:
+                log.write(f"---- {result.name}\n{result.detail}\n")
         elif skip := re.search(r"(?:^|\.\.\. )skipped: ([^:\n]+)", text, re.MULTILINE | re.IGNORECASE):
             # Rust's test harness cannot skip at run time. Such a test prints its reason and returns.
             result.outcome, result.detail = "skipped", skip[1]
