@@ -44,7 +44,11 @@ impl PackStore for Packs {
     }
 
     fn room(&self) -> Room {
-        let space = self.objects.space(self.code);
+        self.room_for(self.code)
+    }
+
+    fn room_for(&self, code: Code) -> Room {
+        let space = self.objects.space(code);
         Room { total: space.total, free: space.free, own: space.free_own }
     }
 }

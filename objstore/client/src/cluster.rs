@@ -71,6 +71,7 @@ pub struct Cluster {
     /// Writes that wait for room are let through one after the other.
     turn: tokio::sync::Mutex<()>,
     progress: pace::Progress,
+    refusals: pace::Refusals,
     /// Bytes of writes that were let through and are not answered yet.
     writing: Arc<AtomicU64>,
     readers: readers::Readers,
@@ -118,6 +119,7 @@ impl Cluster {
             missed: delete::Missed::default(),
             turn: tokio::sync::Mutex::default(),
             progress: pace::Progress::default(),
+            refusals: pace::Refusals::default(),
             writing: Arc::default(),
             readers: readers::Readers::default(),
             role,

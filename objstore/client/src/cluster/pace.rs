@@ -4,6 +4,7 @@
 //! the latest; deletes and repair do not come here.
 
 use super::Cluster;
+use crate::remote::Role;
 use crate::{Returning, StripeWrite};
 use futures::future::join_all;
 use holdfast_objstore_proto::stripe::shard_bytes;
@@ -17,6 +18,29 @@ const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
 /// So many stripes that wait for deletion are worth a round of their own while OSDs clean.
 const HURRY_AT: u64 = 16;
+
+/// A remote client cannot see which stripes await deletion. It retries for this long, which covers the reaper's grace period.
+const REAPER_WAIT: Duration = Duration::from_secs(6);
+/// A refusal after this long without one starts a new wait, because files may have been deleted in between.
+const REFUSAL_GAP: Duration = Duration::from_secs(1);
+
+/// The first and the latest of consecutive `Full` refusals. They share one wait, so queued writes do not each add a delay.
+#[derive(Default)]
+pub(crate) struct Refusals(Mutex<Option<(Instant, Instant)>>);
+
+impl Refusals {
+    pub fn clear(&self) {
+        *self.0.lock() = None;
+    }
+
+    /// Records a refusal of a write that was first refused at `since`. Returns whether to retry it.
+    fn record(&self, since: Instant, now: Instant) -> bool {
+        let mut run = self.0.lock();
+        let first = run.filter(|(_, latest)| now < *latest + REFUSAL_GAP).map_or(now, |(first, _)| first);
+        *run = Some((first, now));
+        now < first.min(since) + REAPER_WAIT
+    }
+}
 
 /// What a write that met full devices remembers.
 pub(crate) struct FullWait {
@@ -83,8 +107,15 @@ impl Cluster {
     /// After a refusal for want of room: whether it is worth another attempt, once something was deleted. What only rewriting gives back
     /// is not waited for by the cluster's own writes: they may be that rewriting.
     pub(crate) async fn room_may_come(&self, write: &StripeWrite, wait: &mut FullWait) -> bool {
-        let Some(returning) = self.returning.get() else { return false };
         let now = Instant::now();
+        let Some(returning) = self.returning.get() else {
+            let retry = self.role == Some(Role::Client) && self.refusals.record(*wait.since.get_or_insert(now), now);
+            if retry {
+                self.metrics.full_waits.inc();
+                tokio::time::sleep(LOOK_AGAIN).await;
+            }
+            return retry;
+        };
         let until = self.patience(&**returning, *wait.since.get_or_insert(now), now);
         let deletes = std::mem::replace(&mut wait.deletes, self.metrics.deletes.get());
         if now < until && wait.deletes != deletes {
@@ -103,5 +134,23 @@ impl Cluster {
             () = tokio::time::sleep(LOOK_AGAIN.min(until - now)) => {}
         }
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn consecutive_refusals_share_one_wait_for_the_reaper() {
+        let (refusals, start) = (Refusals::default(), Instant::now());
+        let at = |tick: u32| start + LOOK_AGAIN * tick;
+        let retries = |from: u32| (from..from + 100).filter(|tick| refusals.record(at(from), at(*tick))).count();
+        assert_eq!((retries(0), retries(100)), (60, 0));
+        assert_eq!(retries(300), 60, "a pause starts a new wait");
+        refusals.clear();
+        assert_eq!(retries(400), 60, "so does a successful write");
+        refusals.clear();
+        assert!(!refusals.record(at(400), at(500)), "other writes do not extend the wait of an old one");
     }
 }

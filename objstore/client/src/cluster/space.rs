@@ -5,8 +5,10 @@
 //! What it leaves out: record headers, and that small stripes are kept as whole copies.
 
 use super::Cluster;
+use super::hosts::Hosts;
 use super::slot::Slot;
 use crate::UsableSpace;
+use holdfast_objstore_proto::cluster::HostId;
 use holdfast_objstore_proto::shard::OsdSpace;
 use holdfast_objstore_proto::{Code, StripeId};
 use smallvec::SmallVec;
@@ -15,12 +17,17 @@ impl Cluster {
     pub(crate) fn usable_space(&self, code: Code) -> UsableSpace {
         // An unreachable OSD keeps its last known space, so that an outage does not look like a full cluster.
         let counts = |s: &Slot| if self.is_networked() { s.service.space().total > 0 } else { s.failure().is_none() };
-        let spaces: SmallVec<[OsdSpace; 16]> =
-            self.slots().list.iter().filter(|s| counts(s) && !s.leaving()).map(|s| s.service.space()).collect();
+        let mut spaces: SmallVec<[(HostId, OsdSpace); 16]> =
+            self.slots().list.iter().filter(|s| counts(s) && !s.leaving()).map(|s| (s.site.host, s.service.space())).collect();
+        spaces.sort_unstable_by_key(|(host, _)| *host);
         let Some(code) = code.narrowed(spaces.len()) else { return UsableSpace::default() };
-        let usable = |of: fn(&OsdSpace) -> u64| code.k as u64 * shard_bytes_max(spaces.iter().map(of).collect(), code.n());
+        let protected = Hosts::of(spaces.iter().map(|(host, _)| *host)).protect(code);
+        let usable = |of: fn(&OsdSpace) -> u64| {
+            let by_osds = shard_bytes_max(spaces.iter().map(|(_, s)| of(s)).collect(), code.n());
+            code.k as u64 * if protected { cap_by_hosts(by_osds, &spaces, of, code) } else { by_osds }
+        };
         let (total, free) = (usable(|s| s.total), usable(|s| s.free));
-        let live = spaces.iter().map(|s| s.live).sum::<u64>() / code.n() as u64 * code.k as u64;
+        let live = spaces.iter().map(|(_, s)| s.live).sum::<u64>() / code.n() as u64 * code.k as u64;
         UsableSpace { total, used: live.min(total.saturating_sub(free)), free, free_own: usable(|s| s.free_own) }
     }
 }
@@ -53,9 +60,41 @@ fn shard_bytes_max(mut rooms: SmallVec<[u64; 16]>, n: usize) -> u64 {
     rooms.get(n - 1).copied().unwrap_or(0)
 }
 
+/// The largest t up to `limit` that also fits with at most m shards of each stripe on one host. `osds` is sorted by host.
+fn cap_by_hosts<S>(limit: u64, osds: &[(HostId, S)], room: fn(&S) -> u64, code: Code) -> u64 {
+    let fits = |t: u64| {
+        let hosts = osds.chunk_by(|a, b| a.0 == b.0).map(|host| host.iter().map(|(_, s)| room(s).min(t) as u128).sum::<u128>());
+        hosts.map(|bytes| bytes.min(code.m as u128 * t as u128)).sum::<u128>() >= code.n() as u128 * t as u128
+    };
+    if fits(limit) {
+        return limit;
+    }
+    let (mut fitting, mut too_large) = (0, limit);
+    while too_large - fitting > 1 {
+        let middle = fitting + (too_large - fitting) / 2;
+        if fits(middle) {
+            fitting = middle;
+        } else {
+            too_large = middle;
+        }
+    }
+    fitting
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_small_host_limits_the_usable_space() {
+        let cap = |rooms: &[u64], code: Code| {
+            let osds: Vec<(HostId, u64)> = rooms.iter().enumerate().map(|(at, room)| (HostId(at as u32 / 2), *room)).collect();
+            cap_by_hosts(shard_bytes_max(rooms.into(), code.n()), &osds, |room| *room, code)
+        };
+        assert_eq!(cap(&[1000, 1000, 100, 100], Code::new(1, 1)), 200);
+        assert_eq!(cap(&[900, 900, 0, 0], Code::new(1, 1)), 0);
+        assert_eq!(cap(&[100; 6], Code::new(4, 2)), 100);
+    }
 
     #[test]
     fn distinct_osds_bound_what_a_large_one_is_worth() {

@@ -120,6 +120,7 @@ impl Cluster {
     fn written(&self, write: &StripeWrite, encoded: &encoded::Encoded, done: &Round) -> Arc<StripeMeta> {
         let n = encoded.code.n();
         let missing = !done.acked & (((1u64 << n) - 1) as u32);
+        self.refusals.clear();
         self.metrics.writes.inc();
         self.metrics.write_bytes.inc_by(encoded.len as u64);
         self.metrics.missing_shards.inc_by(missing.count_ones() as u64);

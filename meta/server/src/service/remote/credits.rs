@@ -5,8 +5,8 @@
 
 use crate::service::{PackStore, Room};
 use holdfast_meta_client::SpaceCredit;
-use holdfast_objstore_proto::SessionId;
-use std::collections::BTreeMap;
+use holdfast_objstore_proto::{Code, SessionId};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
 const CREDIT_BYTES_MAX: u64 = 16 << 30;
@@ -15,6 +15,8 @@ const FLOOR_BYTES: (u64, u64) = (8 << 20, 1 << 30);
 
 #[derive(Default)]
 pub(crate) struct Credits {
+    /// The codes of all buckets.
+    pub codes: BTreeSet<Code>,
     store: Option<Weak<dyn PackStore>>,
     /// `None` while the leader does not know the free space. Mounts then keep the credit that they have.
     pool_bytes: Option<u64>,
@@ -31,9 +33,10 @@ impl Credits {
         self.store.as_ref()?.upgrade()
     }
 
-    pub fn set_room(&mut self, room: Room) {
-        let floor = (room.total / 32).clamp(FLOOR_BYTES.0, FLOOR_BYTES.1);
-        self.pool_bytes = (room.total > 0).then_some(room.free.saturating_sub(floor) / 2);
+    /// Takes the space of each code. The smallest counts, because a writer compares all credits with the space of its own code.
+    pub fn set_rooms(&mut self, rooms: &[Room]) {
+        let pool = |room: &Room| room.free.saturating_sub((room.total / 32).clamp(FLOOR_BYTES.0, FLOOR_BYTES.1)) / 2;
+        self.pool_bytes = rooms.iter().filter(|room| room.total > 0).map(pool).min();
     }
 
     pub fn renew(&mut self, mount: SessionId, in_use: u64) -> SpaceCredit {
@@ -61,15 +64,23 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_code_with_the_least_space_sets_the_credits() {
+        let mut credits = Credits::default();
+        let room = |free: u64| Room { total: 256 << 20, free, own: 0 };
+        credits.set_rooms(&[room(200 << 20), room(48 << 20), Room::default()]);
+        assert_eq!(credits.renew(SessionId(0), 0).own_bytes, 10 << 20);
+    }
+
+    #[test]
     fn credits_even_out_without_ever_exceeding_the_free_space() {
         let (mut credits, mut own) = (Credits::default(), [0; 5]);
-        credits.set_room(Room { total: 256 << 20, free: 128 << 20, own: 0 });
+        credits.set_rooms(&[Room { total: 256 << 20, free: 128 << 20, own: 0 }]);
         for turn in 0..20 {
             own[turn % 5] = credits.renew(SessionId(turn as u64 % 5), own[turn % 5]).own_bytes;
             assert!(own.iter().sum::<u64>() <= 60 << 20);
         }
         assert_eq!(own, [10 << 20; 5]);
-        credits.set_room(Room { total: 256 << 20, free: 8 << 20, own: 0 });
+        credits.set_rooms(&[Room { total: 256 << 20, free: 8 << 20, own: 0 }]);
         assert_eq!(credits.renew(SessionId(0), own[0]).own_bytes, 0);
         assert_eq!(credits.for_gateway().others_bytes, 50 << 20, "the mount may not have received its new credit");
         credits.renew(SessionId(0), 0);

@@ -8,6 +8,7 @@ use super::recalls::RecallQueue;
 use crate::service::Service;
 use crate::service::core::Core;
 use crate::service::session::Session;
+use crate::service::work::is_system_name;
 use holdfast_meta_client::remote::wire::{BATCH_MAX, Caching, Notice, Opened, Renewal, SessionKey, Tenure, Update};
 use holdfast_meta_core::lease::Hold;
 use holdfast_meta_core::{incarnation, leased_sessions, read};
@@ -22,6 +23,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const TICK: Duration = Duration::from_millis(200);
+const CODES_EVERY_TICKS: u32 = 10;
 /// A tick that takes longer means that this process was stalled.
 const STALL: Duration = Duration::from_secs(1);
 
@@ -206,15 +208,25 @@ impl Core {
     }
 
     fn measure_free_space(&self) {
-        let store = self.credits.lock().store();
-        if let Some(room) = store.map(|store| store.room()) {
-            self.credits.lock().set_room(room);
+        let Some(store) = self.credits.lock().store() else { return };
+        let codes = self.credits.lock().codes.clone();
+        let rooms: Vec<_> =
+            if codes.is_empty() { vec![store.room()] } else { codes.into_iter().map(|code| store.room_for(code)).collect() };
+        self.credits.lock().set_rooms(&rooms);
+    }
+
+    fn refresh_bucket_codes(&self) {
+        if let Ok(buckets) = self.view_applied(|kv| read::buckets(kv)) {
+            self.credits.lock().codes = buckets.iter().filter(|bucket| !is_system_name(&bucket.name)).map(|bucket| bucket.code).collect();
         }
     }
 
     /// Runs for the whole term.
     pub(in crate::service) async fn expire_leases(self: &Arc<Self>) {
-        loop {
+        for tick in (0..CODES_EVERY_TICKS).cycle() {
+            if tick == 0 {
+                self.refresh_bucket_codes();
+            }
             let started = Instant::now();
             tokio::time::sleep(TICK).await;
             let listening = started.elapsed() < STALL && self.may_read().is_ok();

@@ -66,6 +66,10 @@ pub trait PackStore: Send + Sync + 'static {
     }
     /// What can be written now, and in all.
     fn room(&self) -> Room;
+    /// The same for stripes in the given code.
+    fn room_for(&self, _: Code) -> Room {
+        self.room()
+    }
     /// Reads, writes and flushes that the store has served, for anyone. Compaction detects client load with it.
     fn requests(&self) -> u64 {
         0
