@@ -23,8 +23,8 @@ use tokio::time::{Instant, sleep, timeout};
 const DETACHED_MAX: Duration = Duration::from_secs(5);
 /// A shutdown gives up on a networked cluster after this long without a leader.
 const LEADERLESS_MAX: Duration = Duration::from_secs(10);
-/// The limit on draining to a networked cluster. It is below the stop timeout of the systemd units.
-const DRAIN_MAX: Duration = Duration::from_secs(80);
+/// A drain to a networked cluster is abandoned after this long without progress.
+const STALLED_MAX: Duration = Duration::from_secs(80);
 
 pub struct Plan {
     pub options: MountOptions,
@@ -119,10 +119,12 @@ impl Server {
         let runtime = self.mount.runtime.clone();
         let stopping = runtime.spawn(async move {
             let Some(cluster) = cluster else { return self.drain().await };
+            let vfs = self.mount.vfs.clone();
             tokio::select! {
                 _ = cluster.expelled() => self.abandon().await,
                 drained = self.drain() => drained,
-                _ = timeout(DRAIN_MAX, leaderless(&cluster)) => self.abandon().await,
+                () = leaderless(&cluster) => self.abandon().await,
+                () = stalled(STALLED_MAX, Duration::from_secs(1), || vfs.dirty_bytes()) => self.abandon().await,
             }
         });
         stopping.await.context("the data thread ended")?
@@ -137,20 +139,18 @@ impl Server {
         let Some(task) = self.task.as_ref().map(JoinHandle::abort_handle) else { return Ok(()) };
         // What can be written is written before users lose the mount.
         let mut drained = self.mount.vfs.sync_all().await.inspect_err(|e| tracing::warn!("draining the mount: {e}"));
-        match self.unmounter.unmount().await? {
-            Unmounted::Detached => {
-                tracing::warn!("the mount is in use: it is detached, and its users have {} s to close their files", DETACHED_MAX.as_secs());
-                if timeout(DETACHED_MAX, self.ended()).await.is_err() {
-                    let rest = self.mount.vfs.sync_all().await.inspect_err(|e| tracing::warn!("draining the detached mount: {e}"));
-                    drained = drained.and(rest);
-                    task.abort();
-                    self.task = None;
-                }
-            }
-            Unmounted::Clean | Unmounted::Absent => {
-                if let Err(e) = self.ended().await {
-                    tracing::warn!("the mount's loop: {e:#}");
-                }
+        if matches!(self.unmounter.unmount().await?, Unmounted::Detached) {
+            tracing::warn!("the mount is in use: it is detached, and its users have {} s to close their files", DETACHED_MAX.as_secs());
+        }
+        // Even after a clean unmount, a bind mount or another mount namespace can keep the connection open.
+        match timeout(DETACHED_MAX, self.ended()).await {
+            Ok(Ok(())) => {}
+            Ok(Err(e)) => tracing::warn!("the mount's loop: {e:#}"),
+            Err(_) => {
+                let rest = self.mount.vfs.sync_all().await.inspect_err(|e| tracing::warn!("draining the detached mount: {e}"));
+                drained = drained.and(rest);
+                task.abort();
+                self.task = None;
             }
         }
         drained.context("written data is lost")
@@ -165,6 +165,17 @@ impl Server {
             return Ok(());
         }
         bail!("the mount could not be drained because the cluster is unavailable; writes that were not synced may be lost")
+    }
+}
+
+/// Completes when `remaining` has not fallen for `limit`.
+async fn stalled(limit: Duration, poll: Duration, mut remaining: impl FnMut() -> u64) {
+    let (mut before, mut idle) = (remaining(), Duration::ZERO);
+    while idle < limit {
+        sleep(poll).await;
+        let now = remaining();
+        idle = if now < before { Duration::ZERO } else { idle + poll };
+        before = now;
     }
 }
 
@@ -184,4 +195,16 @@ pub fn options(given: &[String], point: &Path) -> anyhow::Result<MountOptions> {
     let mut options = holdfast_fs_fuse::parse_options(&given.join(",")).map_err(anyhow::Error::msg)?;
     options.mountpoint = std::path::absolute(point)?;
     Ok(options)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_drain_is_abandoned_only_when_it_stops_progressing() {
+        let mut samples = [9u64, 9, 8, 8, 7, 7, 7, 0].into_iter();
+        stalled(Duration::from_millis(2), Duration::from_millis(1), || samples.next().unwrap_or(0)).await;
+        assert_eq!(samples.next(), Some(0));
+    }
 }
