@@ -71,6 +71,12 @@ pub fn several(layout: &Layout, disk: &dyn Disk) -> bool {
     !layout.is_replicated() && layout.code.m > 0 && devices.len() > 1
 }
 
+/// The disk failures that mirrored metadata survives. A restart needs one copy of the log and a majority of the devices.
+pub fn disk_tolerance(devices: &[Mirror], parity: u8) -> u32 {
+    let working = devices.iter().filter(|device| device.role != "lost").count();
+    working.saturating_sub(devices.len() / 2 + 1).min(parity.into()) as u32
+}
+
 /// Folders for metadata in the data folders that stay, one on each device.
 pub fn metadata_dirs(layout: &Layout, disk: &dyn Disk) -> Vec<PathBuf> {
     let (present, kept) = (present(layout, disk, &[]), kept(layout));

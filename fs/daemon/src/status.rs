@@ -10,7 +10,7 @@ use crate::{mirrors, snapshots};
 use holdfast_fs_node::To;
 use holdfast_meta_server::Status;
 use holdfast_objstore_base::level::FormatLevel;
-use holdfast_objstore_client::Objects;
+use holdfast_objstore_client::{Objects, Site, tolerance};
 use holdfast_objstore_host::device;
 use holdfast_objstore_proto::meta::Shape;
 use holdfast_objstore_proto::shard::OsdSpace;
@@ -86,7 +86,7 @@ pub async fn cluster_wide(r: &Running) -> Value {
     // Before the repair progress is read, so that "ok" is never paired with an earlier, unfinished repair.
     let own_health = health(r, &meta);
     let mut document = match &r.mode {
-        Mode::Single(single) => local_osds(r, &single.repair, &meta),
+        Mode::Single(single) => local_osds(r, &single.repair, &meta, own_health.0 == "ok"),
         Mode::Member(member) => {
             let status = member.node.status().await;
             let (mut document, term) = (json!(status), leading.as_ref().map(|leading| leading.service.term()));
@@ -128,14 +128,19 @@ fn add_local_health(document: &mut Value, r: &Running, meta: &Status, (health, r
 }
 
 /// The OSDs of a single process.
-fn local_osds(r: &Running, repair: &Repair, meta: &Status) -> Value {
+fn local_osds(r: &Running, repair: &Repair, meta: &Status, healthy: bool) -> Value {
     let all = r.osds.list();
     let taking: Vec<(OsdId, DeviceId)> =
         all.iter().filter(|o| o.failure().is_none() && !o.leaving()).filter_map(|o| Some((o.id, o.device()?))).collect();
     let codes: Vec<Code> = meta.buckets.iter().filter(|(_, used)| *used).map(|(b, _)| b.code).chain([r.layout.code]).collect();
     let settled = repair.progress().settled();
     let osds: Value = all.iter().map(|osd| local_osd(r, repair, osd, settled)).collect();
-    json!({ "health": "ok", "reasons": [], "nodes": [], "osds": osds, "notes": device::notes(&taking, &codes) })
+    let sites: Vec<Site> = taking.iter().map(|&(_, device)| Site { host: Default::default(), device }).collect();
+    // The layout says nothing about stripes that lack shards.
+    let data = codes.iter().map(|code| tolerance(*code, &sites).disks).min().filter(|_| healthy).unwrap_or(0);
+    let metadata = if meta.snapshot.is_some() { mirrors::disk_tolerance(&meta.mirrors, r.layout.code.m) } else { 0 };
+    json!({ "health": "ok", "reasons": [], "nodes": [], "osds": osds, "notes": device::notes(&taking, &codes),
+            "tolerance": { "data": { "hosts": 0, "disks": data }, "metadata": { "hosts": 0, "disks": metadata } } })
 }
 
 fn local_osd(r: &Running, repair: &Repair, o: &OsdState, settled: bool) -> Value {

@@ -84,7 +84,7 @@ async fn voters(data: &Path, count: u8, yes: bool) -> anyhow::Result<()> {
     let status = status_from_leader(&mut client).await?;
     let current = nodes(&status).filter(|node| node["voter"] == true).count();
     let (before, after) = (status["tolerance"]["metadata"]["disks"].as_u64().unwrap_or(0), u64::from(count / 2));
-    if current != usize::from(count) && after < before {
+    if current > 0 && current != usize::from(count) && after < before {
         println!("the number of disk failures that the metadata survives would fall from {before} to {after}");
         prompt::confirm("change the voters", yes)?;
     }

@@ -77,7 +77,7 @@ fn table(s: &Value) -> String {
     }
     line("repair", repair_line(&s["repair"]));
     line("scrub", scrub_line(&s["scrub"]));
-    for kind in ["data", "metadata"].into_iter().filter(|_| s["tolerance"].is_object()) {
+    for kind in ["data", "metadata"].into_iter().filter(|_| s["tolerance"].is_object() && s["nodes"][0].is_object()) {
         let survives = &s["tolerance"][kind];
         line(kind, format!("survives {} host or {} disk failures", survives["hosts"], survives["disks"]));
     }
