@@ -4,7 +4,7 @@ use crate::Background;
 use bytes::Bytes;
 use holdfast_meta_manager::OsdReport;
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_proto::cluster::ClusterMap;
+use holdfast_objstore_proto::cluster::{ClusterMap, Secret};
 use holdfast_objstore_proto::shard::{OsdSpace, ShardService};
 use holdfast_objstore_repair::ScrubStore;
 use std::sync::Arc;
@@ -19,6 +19,11 @@ pub trait Machine: Send + Sync + 'static {
     fn admin(&self, request: Bytes) -> BoxFuture<'_, Result<Bytes, String>>;
     /// The number of disk failures that this node's metadata survives while it is the only voter.
     fn metadata_disk_tolerance(&self) -> u32;
+
+    /// The sealed S3 keys that this node last saw.
+    fn s3_keys(&self) -> Option<Secret> {
+        None
+    }
     fn scrubs(&self) -> Arc<dyn ScrubStore>;
     /// Set while recovered metadata awaits the operator's confirmation.
     fn unconfirmed(&self) -> Arc<AtomicBool>;

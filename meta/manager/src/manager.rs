@@ -6,12 +6,15 @@ use crate::protocol::{Admission, Answer, Change, Error, Heartbeat, Join, Request
 use crate::{MapStore, members, tokens, voters};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_client::Upkeep;
+use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, NodeState, OsdHealth, TokenKind};
 use holdfast_objstore_repair::Repair;
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
+use tokio::time::Instant;
 
 pub(crate) const TICK: Duration = Duration::from_millis(250);
 
@@ -46,12 +49,14 @@ pub struct Manager {
     pub(crate) census: Mutex<Option<Arc<Census>>>,
     /// Held from the safety check of a removal to its commit, so that two removals never rely on each other's OSDs.
     pub(crate) removing: tokio::sync::Mutex<()>,
+    /// When each OSD was last cleared for erasure.
+    pub(crate) released: Mutex<BTreeMap<OsdId, Instant>>,
 }
 
 impl Manager {
     pub fn new(store: MapStore, deps: Deps) -> Manager {
         let liveness = Mutex::new(Liveness::new(deps.config.down_after));
-        Manager { store, deps, liveness, census: Mutex::default(), removing: tokio::sync::Mutex::default() }
+        Manager { store, deps, liveness, census: Mutex::default(), removing: tokio::sync::Mutex::default(), released: Mutex::default() }
     }
 
     /// Does the periodic work. Drop the future when the term ends.

@@ -74,6 +74,7 @@ impl Manager {
         let _removing = self.removing.lock().await;
         entry(&self.store.map(), id)?;
         self.check_readable_without(&[id]).await?;
+        self.released.lock().insert(id, tokio::time::Instant::now());
         Ok(format!("every stripe can be read without {id}"))
     }
 

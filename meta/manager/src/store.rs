@@ -4,7 +4,7 @@ use crate::protocol::{Error, Result, refused};
 use holdfast_meta_core::{cluster_map, cluster_secrets, incarnation};
 use holdfast_meta_log::SharedLog;
 use holdfast_meta_server::Service;
-use holdfast_objstore_proto::cluster::{ClusterMap, MapUpdate, MapVersion, Secrets};
+use holdfast_objstore_proto::cluster::{ClusterMap, MapUpdate, MapVersion, Secret, Secrets};
 use holdfast_objstore_proto::meta::{Command, Reply};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -26,11 +26,13 @@ pub struct MapStore {
 
 impl MapStore {
     /// Loads the map. `known` is the newest map that this node has seen. If the metadata has no map, `known` and `founding` are imported.
+    /// `known_keys` are the S3 keys that this node last saw.
     pub async fn open(
         service: Arc<Service>,
         log: SharedLog,
         known: &ClusterMap,
         founding: Option<&Secrets>,
+        known_keys: Option<Secret>,
         observer: MapObserver,
     ) -> Result<MapStore> {
         log.confirm(service.term()).await?;
@@ -38,13 +40,14 @@ impl MapStore {
         if known.version.incarnation > incarnation {
             return refused("this node's metadata predates a recovery of the cluster");
         }
-        let Some(secrets) = secrets.or_else(|| founding.cloned()) else {
+        let Some(mut secrets) = secrets.or_else(|| founding.cloned()) else {
             return refused("the metadata has no cluster map; restore this backup on the node that founded the cluster");
         };
         let map = match stored {
             Some(map) if map.version.incarnation == incarnation => map,
             stored => {
                 let previous = stored.as_ref().map(|map| map.version).unwrap_or_default();
+                secrets.s3_keys = newest_keys((previous, secrets.s3_keys), (known.version, known_keys));
                 let map = first_of_incarnation(stored, known, incarnation);
                 commit(&service, MapUpdate { previous, map: map.clone(), secrets: Some(secrets.clone()) }).await?;
                 map
@@ -89,6 +92,11 @@ async fn commit(service: &Service, update: MapUpdate) -> Result<()> {
         Reply::Swapped { swapped: true } => Ok(()),
         other => Err(Error::Unavailable(format!("the cluster map was not updated: {other:?}"))),
     }
+}
+
+/// Restoring an older backup must not bring back S3 keys that were replaced since.
+pub(crate) fn newest_keys(stored: (MapVersion, Secret), known: (MapVersion, Option<Secret>)) -> Secret {
+    known.1.filter(|_| known.0 > stored.0).unwrap_or(stored.1)
 }
 
 /// The map of a new or recovered cluster. Restored metadata may be older than the node's own copy, which then keeps later joins,

@@ -148,6 +148,14 @@ fn a_restored_backup_keeps_later_members_and_reuses_no_id() {
 }
 
 #[test]
+fn a_restored_backup_keeps_later_s3_keys() {
+    let at = |epoch| MapVersion { incarnation: 1, epoch };
+    for (known_epoch, want) in [(9, 2u8), (5, 1), (3, 1)] {
+        assert_eq!(store::newest_keys((at(5), Secret(vec![1])), (at(known_epoch), Some(Secret(vec![2])))), Secret(vec![want]));
+    }
+}
+
+#[test]
 fn the_weakest_stripe_sets_the_tolerance() {
     let serving = (0..6).map(|id| (OsdId(id), (HostId(u32::from(id) / 2), DeviceId(u64::from(id) % 2)))).collect();
     let mut census = Census::new(Availability { serving, ..Availability::default() });

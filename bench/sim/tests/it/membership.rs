@@ -84,6 +84,8 @@ fn a_dead_node_with_the_only_copy_of_some_data_is_not_removed() {
         world.power_on(3).await?;
         world.power_on(4).await?;
         world.await_redundancy().await?;
+        world.change(Change::ReleaseOsd(OsdId(3))).await?;
+        assert_refused(world, Change::ReleaseOsd(OsdId(4)), "during the replacement of osd.3").await;
         ledger.fill(&mount.vfs, 1).await
     });
 }

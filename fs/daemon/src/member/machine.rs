@@ -11,7 +11,7 @@ use bytes::Bytes;
 use holdfast_fs_node::{Background, LocalOsd, Machine};
 use holdfast_meta_server::Replica;
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_proto::cluster::ClusterMap;
+use holdfast_objstore_proto::cluster::{ClusterMap, Secret};
 use holdfast_objstore_repair::ScrubStore;
 use parking_lot::Mutex;
 use std::sync::atomic::AtomicBool;
@@ -104,10 +104,12 @@ impl Machine for LocalMachine {
     fn metadata_disk_tolerance(&self) -> u32 {
         let layout = self.osds.layout();
         let Some(replica) = self.mirrored.as_ref().filter(|_| !layout.is_replicated()) else { return 0 };
-        // A restart needs one copy of the log and a majority of the devices.
-        let devices = replica.log().mirrors();
-        let working = devices.iter().filter(|device| device.role != "lost").count();
-        working.saturating_sub(devices.len() / 2 + 1).min(layout.code.m.into()) as u32
+        mirrors::disk_tolerance(&replica.log().mirrors(), layout.code.m)
+    }
+
+    fn s3_keys(&self) -> Option<Secret> {
+        let file = self.file.lock();
+        files::seal(&file.sealing, &file.keys).inspect_err(|e| tracing::warn!("cannot seal the S3 keys: {e:#}")).ok()
     }
 
     fn scrubs(&self) -> Arc<dyn ScrubStore> {

@@ -74,7 +74,8 @@ impl Node {
             located.set_layout(osd_locations(&map));
             link.adopt(map);
         });
-        let maps = MapStore::open(service.clone(), replica.log().clone(), &self.client.map(), self.founding.as_ref(), observer).await?;
+        let (known, keys) = (self.client.map(), self.machine.s3_keys());
+        let maps = MapStore::open(service.clone(), replica.log().clone(), &known, self.founding.as_ref(), keys, observer).await?;
         let (clock, unconfirmed, listed, machine) =
             (self.client_deps.clock.clone(), self.machine.unconfirmed(), osds.clone(), self.machine.clone());
         let deps = BackgroundDeps {

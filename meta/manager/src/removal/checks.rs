@@ -14,6 +14,8 @@ use tokio::time::Instant;
 const KEYS_PAGE: usize = 1024;
 /// A live session may never publish a shard, so a removal waits for it only this long.
 const PUBLISH_WAIT: Duration = Duration::from_secs(30);
+/// A node erases a released OSD within this time. Until then the OSD may list shards that are about to vanish.
+const ERASE_WITHIN: Duration = Duration::from_secs(60);
 
 fn refers_to(stripe: &StripeMeta, osds: &[OsdId]) -> bool {
     stripe.osds.iter().any(|osd| osds.contains(osd))
@@ -61,11 +63,14 @@ impl Manager {
 
     /// Refuses if any stripe has fewer than K shards that other OSDs confirm holding now.
     pub(super) async fn check_readable_without(&self, osds: &[OsdId]) -> Result<()> {
+        let erasing: Vec<OsdId> =
+            self.released.lock().iter().filter(|(id, at)| at.elapsed() < ERASE_WITHIN && !osds.contains(id)).map(|(id, _)| *id).collect();
+        let without = [osds, erasing.as_slice()].concat();
         let (mut after, mut endangered) = (None, 0u64);
         while let Some(mut page) = self.next_stripes(&mut after).await? {
             page.retain(|stripe| refers_to(stripe, osds));
             while !page.is_empty() {
-                let short = self.short_of_shards(std::mem::take(&mut page), osds).await;
+                let short = self.short_of_shards(std::mem::take(&mut page), &without).await;
                 self.store.confirm().await?;
                 for stripe in short {
                     // The stripe may have been deleted or moved during the check.
@@ -78,6 +83,13 @@ impl Manager {
         }
         match endangered {
             0 => Ok(()),
+            _ if !erasing.is_empty() => refused(format!(
+                "this would lose data: {endangered} stripes need {} during the replacement of {}. Wait {} s and for repair, \
+                 then try again. Nothing was changed",
+                list(osds),
+                list(&erasing),
+                ERASE_WITHIN.as_secs()
+            )),
             _ => refused(format!(
                 "this would lose data: {endangered} stripes cannot be read without {}. Start the nodes that are down and wait for repair, \
                  or delete the files that holdfast admin unreadable lists. Nothing was changed",
