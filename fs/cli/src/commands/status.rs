@@ -85,7 +85,8 @@ fn table(s: &Value) -> String {
     }
     line("repair", repair_line(&s["repair"]));
     line("scrub", scrub_line(&s["scrub"]));
-    for kind in ["data", "metadata"].into_iter().filter(|kind| s["tolerance"].is_object() && (*kind != "data" || s["store"].is_null())) {
+    let has_hosts = s["tolerance"].is_object() && s["nodes"][0].is_object();
+    for kind in ["data", "metadata"].into_iter().filter(|kind| has_hosts && (*kind != "data" || s["store"].is_null())) {
         let survives = &s["tolerance"][kind];
         line(kind, format!("survives {} host or {} disk failures", survives["hosts"], survives["disks"]));
     }
