@@ -79,7 +79,7 @@ def test_a_follower_installs_a_snapshot_restarts_and_leads(lab):
     objects |= put_objects(leader, "last", [700])
     leader.kill()
     other.start()
-    wait_for("the follower leads", lambda: "this node leads the metadata" in lagging.output, PATIENCE)
+    wait_for("the follower leads", lambda: "this node leads the cluster" in lagging.output, PATIENCE)
     assert_objects(lagging, dict(list(objects.items())[::-7]))
     lagging.cli("admin", "meta", "check")
 
