@@ -39,7 +39,7 @@ pub struct UsableSpace {
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
     /// Too few OSDs are in service for any code that keeps the promise: wait, then EIO.
-    #[error("too few OSDs in service: {up} up, the code needs {need}")]
+    #[error("{}", unavailable(*up, *need))]
     Unavailable { up: usize, need: usize },
     /// No room before the reserve.
     #[error("no space on the OSDs")]
@@ -53,6 +53,13 @@ pub enum Error {
     /// The session's stripe range is retired.
     #[error("{stripe} belongs to a retired range")]
     Fenced { stripe: StripeId },
+}
+
+fn unavailable(up: usize, need: usize) -> String {
+    match up {
+        0 => "no OSD or S3 store is available; see `holdfast status`".into(),
+        _ => format!("too few OSDs in service: {up} up, the code needs {need}"),
+    }
 }
 
 pub type Result<T> = std::result::Result<T, Error>;
