@@ -48,6 +48,8 @@ pub struct State {
     pub attr: Option<Attr>,
     /// Size that metadata has.
     pub committed_size: u64,
+    /// Written data was dropped, so the cached size may cover bytes that no extent holds.
+    pub dropped_data: bool,
     /// Counts own changes of size and times; those up to `attr_published` are published.
     pub attr_changes: u64,
     pub attr_published: u64,

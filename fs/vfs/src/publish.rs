@@ -151,6 +151,12 @@ impl Vfs {
             inode.state.lock().map.forget();
             self.record_error(s, inode, Error::Io);
         }
+        let size = {
+            // Dropped data must not leave a file of the full length that ends in zeros.
+            let st = inode.state.lock();
+            let end = extents.last().map_or(0, |e| e.offset + e.len as u64);
+            if st.dropped_data { st.committed_size.max(end) } else { snap.size }
+        };
         let mut number = snap.number;
         for attempt in 0.. {
             let publish = Publish {
@@ -159,7 +165,7 @@ impl Vfs {
                 extents: extents.clone(),
                 stripes: stripes.clone(),
                 inline: snap.inline.clone(),
-                size: snap.size,
+                size,
                 mtime: snap.mtime,
                 ctime: snap.ctime,
                 clear_suid: snap.clear_suid,
@@ -169,6 +175,9 @@ impl Vfs {
                 Ok(Reply::Attr(attr)) => {
                     self.metrics().vfs_extents_published.inc_by(extents.len() as u64);
                     self.published(s, inode, &attr, &stripes, snap.attr_changes, snap.clear_suid);
+                    if size < snap.size {
+                        self.uncache(inode, size as i64, 0);
+                    }
                     return if lost { Err(Error::Io) } else { Ok(()) };
                 }
                 Ok(other) => {

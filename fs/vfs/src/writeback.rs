@@ -235,6 +235,7 @@ impl Vfs {
     /// Records that written data is lost; what one eviction takes counts once.
     pub(crate) fn record_error(&self, s: &Session, inode: &Inode, e: Error) {
         let mut st = inode.state.lock();
+        st.dropped_data = true;
         if s.is_over() && st.lost_with.replace(s.generation) == Some(s.generation) {
             return;
         }

@@ -21,7 +21,7 @@ async fn a_write_error_is_reported_exactly_once_per_handle() {
     assert_eq!(m.flush(b.1).await, Err(Error::NoSpace), "each handle hears of it");
     assert_eq!(m.flush(b.1).await, Ok(()));
     assert_eq!(m.flush(other.1).await, Ok(()));
-    assert_eq!(m.get(a, 0, 200).await, [0; 100], "what could not be written is dropped");
+    assert_eq!(m.get(a, 0, 200).await, [0; 0], "what could not be written is dropped");
     m.put(a, 0, vec![2; 100]).await;
     assert_eq!(m.fsync(a.1, false).await, Ok(()), "and the file works on");
     assert_eq!(m.get(a, 0, 200).await, [2; 100]);
@@ -184,6 +184,24 @@ async fn a_failed_flush_loses_what_it_was_for_and_says_so() {
     rig.fake.fail_next(Point::Flush, down());
     assert_eq!(m.fsync(f.1, false).await, Err(Error::Io));
     assert_eq!(m.get(f, 0, 100).await, [vec![1; 50], vec![4; 50]].concat());
+}
+
+#[tokio::test]
+async fn a_file_ends_at_its_last_stored_byte_after_a_failed_flush() {
+    let rig = Rig::new().await;
+    let m = rig.mount().await;
+    let f = m.file("f").await;
+    m.put(f, 0, vec![1; 100]).await;
+    m.fsync(f.1, false).await.unwrap();
+    m.put(f, 100, vec![2; 100]).await;
+    for _ in 0..2 {
+        rig.fake.fail_next(Point::Flush, Fault::Unavailable { up: 0, need: 6 });
+    }
+    assert_eq!(m.fsync(f.1, false).await, Err(Error::Io));
+    assert_eq!(m.get(f, 0, 300).await, [1; 100]);
+    m.put(f, 100, vec![3; 50]).await;
+    m.fsync(f.1, false).await.unwrap();
+    assert_eq!(m.get(f, 0, 300).await, [vec![1; 100], vec![3; 50]].concat());
 }
 
 #[tokio::test]
