@@ -1,13 +1,15 @@
 """Remote mounts and S3 gateways through leader failures and expired leases: 3 hosts with 2 OSDs each, and a 4+2 code."""
 import errno
 import os
+import re
+import signal
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
-from cluster import wait_for
+from cluster import HOLDFAST, run, wait_for
 from tiers import full
 
 # Holds its files in a separate process, because the test must have none open on a stopped mount.
@@ -118,3 +120,34 @@ def test_mounts_wait_out_a_cluster_outage_longer_than_their_lease(lab):
         lab.start_all()
         load.progress()
     assert not any("evicted" in mount.output for mount in mounts)
+
+
+LATE_WRITER = """
+import os, sys, time
+fd = os.open(sys.argv[1], os.O_WRONLY | os.O_CREAT | os.O_SYNC)
+os.write(fd, b"kept")
+print("synced", flush=True)
+while not os.path.exists(sys.argv[2]):
+    time.sleep(0.1)
+os.write(fd, b"never written")
+"""
+
+
+@pytest.mark.full
+def test_a_program_that_waits_for_a_stopped_cluster_can_be_killed(lab):
+    [node] = lab.cluster(hosts="a", osds=1, code="1+0", options=["--lease", "8s"])
+    mount, reader, writer = lab.mount("x"), lab.host("reader"), lab.host("writer")
+    writer.spawn(sys.executable, "-c", LATE_WRITER, mount.path("file"), os.path.join(lab.work, "go"))
+    wait_for("the file is open", lambda: "synced" in writer.output)
+    node.kill()
+    wait_for("the lease lapses", lambda: "the lease has lapsed" in mount.output)
+    reader.spawn("ls", mount.path("absent"))
+    Path(lab.work, "go").touch()
+    for host in (reader, writer):
+        wchan = Path(f"/proc/{host.process.pid}/wchan")
+        wait_for("the program blocks", lambda wchan=wchan: re.search("request_wait_answer|fuse", wchan.read_text()))
+        host.process.terminate()
+        assert host.process.wait(60) == -signal.SIGTERM
+    assert "network namespace" in run(HOLDFAST, "status", mount.mnt, check=False).stderr
+    node.start()
+    assert Path(mount.path("file")).read_bytes() == b"kept"

@@ -10,6 +10,15 @@ use holdfast_objstore_proto::meta::Kind;
 use std::time::Duration;
 
 impl Vfs {
+    pub fn is_lease_lapsed(&self) -> bool {
+        self.session.lock().meta.lease_left() == Some(Duration::ZERO)
+    }
+
+    /// Waits until the lease is renewed or a new session is open. Cancel-safe.
+    pub async fn wait_for_lease(&self) -> crate::Result<()> {
+        self.session().await.map(drop)
+    }
+
     /// Whether the metadata service is in another process.
     pub fn is_leased(&self) -> bool {
         self.leased

@@ -34,6 +34,10 @@ impl Client {
         if let Ok(stream) = socket::connect_by_name(&socket::mount_name(&point)) {
             return Client::over(stream).await;
         }
+        // Reading inside a remote mount would block while its cluster is down.
+        if mount_source(&point).is_ok_and(|source| source.is_some_and(|address| address.is_relative())) {
+            return Ok(Client::by_mount(&point).await?.0);
+        }
         let file = match layout::read(&RealDisk::new(), dir) {
             Ok(Some(file)) => file,
             Err(e) if e.downcast_ref::<DiskError>().is_some_and(|e| matches!(e.errno(), libc::EACCES | libc::EPERM)) => {

@@ -5,6 +5,7 @@
 //! locks (never asked for, so the kernel keeps them).
 
 mod dirs;
+mod killable;
 mod translate;
 
 use crate::filesystem::{Answer, Context, Filesystem, Forget, InitReply, KernelInfo};
@@ -63,6 +64,17 @@ impl Filesystem for VfsAdapter {
     }
 
     fn handle(&self, c: Context, op: Op) -> Answer<'_> {
+        if self.vfs.is_leased() { self.dispatch_killable(c, op) } else { self.dispatch(c, op) }
+    }
+
+    fn forget(&self, items: &[Forget]) {
+        let nodes: Vec<(NodeId, u64)> = items.iter().map(|f| (node(f.node), f.lookups)).collect();
+        self.vfs.forget(&nodes);
+    }
+}
+
+impl VfsAdapter {
+    fn dispatch(&self, c: Context, op: Op) -> Answer<'_> {
         match op {
             Op::Read(o) => self.read(o),
             Op::Write(o) => self.write(o),
@@ -73,13 +85,6 @@ impl Filesystem for VfsAdapter {
         }
     }
 
-    fn forget(&self, items: &[Forget]) {
-        let nodes: Vec<(NodeId, u64)> = items.iter().map(|f| (node(f.node), f.lookups)).collect();
-        self.vfs.forget(&nodes);
-    }
-}
-
-impl VfsAdapter {
     fn read(&self, o: op::Read) -> Answer<'_> {
         let args = ReadArgs { node: node(o.ino), handle: handle(o.handle), offset: o.offset, len: o.size };
         later(async move { reply(self.vfs.read(args).await, |parts| Reply::Data(Parts::from_vec(parts))) })
