@@ -176,7 +176,7 @@ impl Vfs {
                     self.metrics().vfs_extents_published.inc_by(extents.len() as u64);
                     self.published(s, inode, &attr, &stripes, snap.attr_changes, snap.clear_suid);
                     if size < snap.size {
-                        self.uncache(inode, size as i64, 0);
+                        self.runtime.spawn(self.notify.inval_inode(self.node_of(inode.ino), size as i64, 0));
                     }
                     return if lost { Err(Error::Io) } else { Ok(()) };
                 }
