@@ -37,6 +37,8 @@ fn checkpoints_bound_the_log_and_a_restart_needs_no_more() {
         let log = raft::open(Arc::new(disk.clone()), vec!["wal".into()], c.clone(), clock(1), sm.clone()).await.expect("opens");
         for command in &all {
             log.propose(command.clone()).await.expect("proposes");
+            // Checkpoint requests are paced by a timer on this runtime. This bounds the commands between two of them.
+            tokio::time::sleep(Duration::from_millis(1)).await;
         }
         log.shutdown().await;
     });
