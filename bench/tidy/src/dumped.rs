@@ -4,7 +4,7 @@ use crate::tree::{files, read};
 use std::collections::BTreeSet;
 
 /// A page that draws what lies inside of others' records only, or what is never stored locally.
-const INSIDE: &[&str] = &["stripe", "etcd", "store", "network"];
+const INSIDE: &[&str] = &["stripe", "etcd", "store", "network", "sessions"];
 
 fn words_in(text: &str, quote: char) -> impl Iterator<Item = &str> {
     text.split(quote).skip(1).step_by(2)

@@ -121,7 +121,7 @@ impl Log {
     }
 
     async fn run_term(self: &Arc<Self>, applier: &mut Applier) -> crate::client::Result<()> {
-        let term = applier.follow_until_elected().await?;
+        let term = applier.replay_until_elected().await?;
         let log = self.clone();
         self.etcd.runtime.spawn(async move { log.during(term, log.keep_lease(term)).await });
         self.during(term, applier.append_proposals(term)).await.transpose()?;

@@ -275,7 +275,7 @@ impl State {
     }
 
     /// Keeps `level` at or above the stored format level, as commands and images raise it.
-    pub(crate) fn follow_level(&self, level: CurrentLevel) -> Result<(), StateError> {
+    pub(crate) fn track_level(&self, level: CurrentLevel) -> Result<(), StateError> {
         let _ = self.level.set(level);
         self.view(|layers| self.publish_level(layers))
     }

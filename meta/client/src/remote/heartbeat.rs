@@ -21,7 +21,7 @@ impl Session {
             biased;
             () = self.ended() => {}
             () = self.report_lapses() => {}
-            reason = self.follow_leaders(&discovery, leader) => tracing::debug!(session = %self.opened.session, %reason, "session ended"),
+            reason = self.track_leaders(&discovery, leader) => tracing::debug!(session = %self.opened.session, %reason, "session ended"),
         }
         self.end();
     }
@@ -48,7 +48,7 @@ impl Session {
         }
     }
 
-    async fn follow_leaders(self: &Arc<Self>, discovery: &Discovery, mut leader: Leader) -> MetaError {
+    async fn track_leaders(self: &Arc<Self>, discovery: &Discovery, mut leader: Leader) -> MetaError {
         while leader.tenure.incarnation == self.opened.tenure.incarnation {
             self.set_link(Link::Reclaiming);
             {

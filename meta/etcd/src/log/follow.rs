@@ -62,7 +62,7 @@ impl Applier {
         Ok(replies)
     }
 
-    pub async fn follow_until_elected(&mut self) -> Result<Term> {
+    pub async fn replay_until_elected(&mut self) -> Result<Term> {
         let (log, changed, mut watcher) = (self.log.clone(), Arc::new(Notify::new()), JoinSet::new());
         watcher.spawn_on(watch(log.etcd.clone(), changed.clone()), &log.etcd.runtime);
         let mut first_failure = None;

@@ -97,7 +97,7 @@ pub(super) fn start(log: Arc<RaftLog>, peers: Arc<Peers>, home: PathBuf, config:
         changing: Mutex::default(),
         closed: Mutex::default(),
     });
-    local.spawn(&local.runtime, local.clone().follow_raft());
+    local.spawn(&local.runtime, local.clone().track_raft());
     local.spawn(&local.runtime, local.clone().watch_storage());
     local.spawn(&heartbeats, local.clone().send_heartbeats());
     local.spawn(&heartbeats, local.clone().run_elections(config.id as u64 ^ config.node.rotate_left(32)));

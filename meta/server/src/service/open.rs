@@ -116,7 +116,7 @@ impl Service {
         };
         let state = State::open(store, config.state.clone(), metrics.clone())?;
         if log.group.is_some() {
-            state.follow_level(config.level.clone())?;
+            state.track_level(config.level.clone())?;
         }
         if let Some(snapshots) = &mut config.snapshots {
             state.begin_cover(snapshots)?;

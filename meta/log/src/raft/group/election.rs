@@ -60,7 +60,7 @@ impl Local {
             return;
         }
         self.log.wal.metrics.elections.inc();
-        // Both calls fail only after openraft has stopped, which `follow_raft` reports.
+        // Both calls fail only after openraft has stopped, which `track_raft` reports.
         let _ = self.log.raft.trigger().elect(false).await;
         let term = self.log.raft.with_raft_state(|state| term_of(state.vote_ref().leader_id)).await.ok();
         self.peers.update(|view, now| view.end_vote(term, now));

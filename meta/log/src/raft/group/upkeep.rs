@@ -25,7 +25,7 @@ impl Local {
         self.log.raft.metrics().borrow_watched().last_applied.map(|id| id.index)
     }
 
-    pub(super) async fn follow_raft(self: Arc<Self>) {
+    pub(super) async fn track_raft(self: Arc<Self>) {
         let mut metrics = self.log.raft.metrics();
         let (mut seen, mut was_shared) = (None, false);
         loop {

@@ -90,7 +90,7 @@ async fn a_power_cut_during_an_installation_leaves_the_old_state_or_the_new() {
 async fn a_damaged_image_changes_nothing_and_a_later_one_installs() {
     let (old, new) = two_images().await;
     let (state, level) = (replica(&SimDisk::new(2)), CurrentLevel::new(FormatLevel::V1));
-    state.follow_level(level.clone()).unwrap();
+    state.track_level(level.clone()).unwrap();
     install(&state, &old.chunks).await.unwrap();
     assert_eq!(level.get(), FormatLevel::NEWEST);
     for missing in 0..new.chunks.len() {
