@@ -175,8 +175,13 @@ def refusal(c):
 
 def trim(c):
     """The log is kept back to the previous snapshot, so two snapshots remove all earlier records."""
+    def snapshot():
+        result = run(HOLDFAST, "admin", "meta", "snapshot", "--data", c.data, check=False)
+        assert result.returncode == 0 or "leader" in result.stderr or "service has stopped" in result.stderr, result
+        return result.returncode == 0
+
     for _ in range(2):
-        cli(c, "admin", "meta", "snapshot")
+        wait_for("a snapshot under a stable leader", snapshot, 120)
 
 
 def save_files(c, stem):

@@ -100,7 +100,8 @@ def test_a_fourth_host_gets_its_share_and_a_removed_host_is_drained(lab):
     with lab.load(mounts=[mount], pause=1):
         a.cli("cluster", "remove", "b")
         b.wipe()
-    assert wait_balanced(a, [a, c, d])["tolerance"]["data"]["hosts"] == 1
+    wait_balanced(a, [a, c, d])
+    wait_for("the data survives the loss of a host", lambda: a.status()["tolerance"]["data"]["hosts"] == 1, PATIENCE)
     lab.wait_voters(3)
     c.kill()
     check_files(mount, range(60))
