@@ -19,8 +19,12 @@ unset HOLDFAST_DATA
 # stage DIR PREFIX: fills DIR with the files that will be installed under PREFIX.
 stage() {
   local dir=$1 prefix=$2 share=$1/share
-  mkdir -p "$dir"/{bin,lib/systemd/system} "$share"/{holdfast,doc/holdfast,bash-completion/completions,fish/vendor_completions.d}
+  mkdir -p "$dir"/{bin,sbin,lib/systemd/system} "$share"/{holdfast,doc/holdfast,bash-completion/completions,fish/vendor_completions.d}
   install "$work/holdfast" "$dir/bin"
+  # mount(8) chooses its helper by the type in /etc/fstab or, for a remount, in the mount table.
+  for type in holdfast fuse.holdfast fuseblk.holdfast; do
+    ln -s ../bin/holdfast "$dir/sbin/mount.$type"
+  done
   for unit in *.service; do
     sed "s|@PREFIX@|$prefix|" "$unit" > "$dir/lib/systemd/system/$unit"
   done
@@ -56,7 +60,7 @@ Architecture: $(dpkg --print-architecture)
 Maintainer: ${DEBFULLNAME:-Holdfast maintainers} <${DEBEMAIL:-root@localhost}>
 Installed-Size: $(du -sk "$root/usr" | cut -f1)
 Depends: ${depends#shlibs:Depends=}
-Recommends: fio
+Recommends: fio, fuse3
 Section: admin
 Priority: optional
 Description: erasure-coded object store with S3 and a POSIX mount

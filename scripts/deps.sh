@@ -4,7 +4,7 @@
 #   toolchain    build, plus clippy and rustfmt
 #   quickstart   the default: what the quickstart and the scripts use
 #   test         quickstart, plus what `make test` uses
-#   full         test, plus QEMU and MinIO for `make test-full`
+#   full         test, plus QEMU, MinIO and more S3 clients for `make test-full`
 set -euo pipefail
 venv=${1:-}
 set=${2:-quickstart}
@@ -34,6 +34,16 @@ pip_install() {
   [ -x "$venv/bin/pip" ] || python3 -m venv "$venv"
   "$venv/bin/pip" install -q --disable-pip-version-check --no-compile "$@"
   echo "$*" > "$stamp"
+}
+
+# npm_install PACKAGE@VERSION...
+npm_install() {
+  local prefix=$venv/javascript
+  [ "$(cat "$prefix/.holdfast" 2>/dev/null)" != "$*" ] || return 0
+  echo "installing into $prefix: $*"
+  mkdir -p "$prefix"
+  npm install --prefix "$prefix" --loglevel error --no-audit --no-fund --ignore-scripts "$@"
+  echo "$*" > "$prefix/.holdfast"
 }
 
 # Unpacks etcd and etcdctl into the virtual environment. Installing etcd-server would also start a system service.
@@ -70,6 +80,9 @@ need umount mount
 need fusermount3 fuse3
 python3 -c 'import venv, ensurepip' 2>/dev/null || missing+=(python3-venv)
 if [ "$set" != quickstart ]; then
+  need getfacl acl
+  need getfattr attr
+  need rsync rsync
   need mkfs.btrfs btrfs-progs
   need openssl openssl
   need rclone rclone
@@ -81,6 +94,8 @@ if [ "$set" = full ]; then
   need qemu-system-x86_64 qemu-system-x86
   need busybox busybox-static
   need strip binutils
+  need npm npm
+  need restic restic
   need dpkg-shlibdeps dpkg-dev
   need /usr/bin/python3 python3
   # The kernel tests download a package, which needs current lists even when nothing is missing.
@@ -98,6 +113,10 @@ pip_install .holdfast boto3==1.43.11 botocore==1.43.11 awscli==1.45.11 pytest==8
 [ "$set" = quickstart ] || pip_install .holdfast-lint ruff==0.17.8 mypy==2.5.0
 # moto's `server` extra would add the libraries of every other AWS service.
 [ "$set" = quickstart ] || pip_install .holdfast-s3 moto==5.2.7 flask==3.1.3 flask-cors==6.0.5 werkzeug==3.1.9
+if [ "$set" = full ]; then
+  pip_install .holdfast-arrow pyarrow==26.0.1
+  ! command -v npm >/dev/null || npm_install @aws-sdk/client-s3@3.1194.0 @aws-sdk/lib-storage@3.1193.0
+fi
 if [ "$set" = full ] && ! PATH=$venv/minio/bin:$PATH command -v minio >/dev/null; then
   if conda=$(type -P micromamba mamba conda | head -1 || true) && [ -n "$conda" ]; then
     "$conda" create -y -q -p "$(realpath "$venv")/minio" --override-channels -c conda-forge minio-server=2025.01.20.14.49.07

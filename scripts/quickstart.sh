@@ -4,16 +4,16 @@ set -euo pipefail
 here=$(cd "$(dirname "$0")/.." && pwd)
 holdfast=${HOLDFAST:-$here/target/release/holdfast}
 aws=${VENV:-$here/.venv}/bin/aws
-if [ "$(id -u)" != 0 ]; then
-  echo "mounting needs root here: going on with sudo"
-  exec sudo env HOLDFAST="$holdfast" VENV="${VENV:-$here/.venv}" KEEP="${KEEP:-}" TMPDIR="${TMPDIR:-}" "$0"
+if [ ! -r /dev/fuse ] || [ ! -w /dev/fuse ]; then
+  echo "$(id -un) cannot open /dev/fuse. It must exist with its usual mode, 666; a container needs --device /dev/fuse" >&2
+  exit 1
 fi
 work=$(mktemp -d "${TMPDIR:-/var/tmp}/holdfast-quickstart.XXXXXX")
 pid=
 finish() {
   status=$?
   if [ -n "$pid" ] && kill -0 "$pid" 2>/dev/null; then kill -TERM "$pid"; wait "$pid" || true; fi
-  umount "$work/mnt" 2>/dev/null || true
+  fusermount3 -uz "$work/mnt" 2>/dev/null || true
   rm -rf "$work"
   exit $status
 }
@@ -40,7 +40,7 @@ fio "$work/seq-write.fio" --directory="$work/mnt" | grep -E 'WRITE:|READ:|err='
 
 say "aws s3 cp big.bin s3://home/big.bin, and the same bytes through the mount"
 unset AWS_ACCESS_KEY_ID AWS_SECRET_ACCESS_KEY AWS_SESSION_TOKEN AWS_PROFILE AWS_DEFAULT_PROFILE
-export AWS_SHARED_CREDENTIALS_FILE=$work/data/credentials AWS_DEFAULT_REGION=us-east-1
+export AWS_SHARED_CREDENTIALS_FILE=$work/data/credentials AWS_DEFAULT_REGION=us-east-1 AWS_EC2_METADATA_DISABLED=true
 head -c 64M /dev/urandom > "$work/big.bin"
 "$aws" --endpoint-url "$endpoint" s3 cp --no-progress "$work/big.bin" s3://home/big.bin
 cmp "$work/big.bin" "$work/mnt/big.bin"

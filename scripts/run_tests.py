@@ -175,7 +175,7 @@ class Run:
     def pytest(self, suite: str, *options: str) -> None:
         report = LOGS / f"{suite}.xml"
         command = [f"{VENV}/bin/python", "-m", "pytest", f"tests/{suite}", "-q", f"--junitxml={report}", "--continue-on-collection-errors"]
-        env = {name.upper(): os.environ.get(name.upper(), self.programs[name]) for name in ("holdfast", "faultdisk")}
+        env = {name.upper(): os.environ.get(name.upper(), self.programs[name]) for name in ("holdfast", "faultdisk", "sdk_client")}
         try:
             execute(suite, [*command, *options, *([] if self.full else ["-m", "not full"])], env)
         finally:

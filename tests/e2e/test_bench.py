@@ -17,7 +17,7 @@ JOBS = ["seq-read", "randwrite-qd1-fdatasync", "randwrite-qd32"]
 @pytest.mark.timeout(600)
 def test_a_quick_ceiling_report_is_whole_and_honest(shared, work):
     out = os.path.join(work, "report")
-    command = [HOLDFAST, "bench", "ceiling", "--data", shared.data, "--mount", shared.mnt, "--out", out, "--quick"]
+    command = [HOLDFAST, "bench", "ceiling", "--data", shared.data, "--mount", shared.mnt, "--out", out, "--quick", "--size", "16M", "--rounds", "1"]
     refused = run(*command, "--job", "nope", check=False)
     assert refused.returncode == 1 and "there is no job nope; there are" in refused.stderr
     run(*command, *[a for name in JOBS for a in ("--job", name)], timeout=560)

@@ -177,9 +177,9 @@ def test_filesystems_are_made_listed_and_deleted(shared, work):
     assert {b["name"]: b["code"] for b in listed} | {"plain": "4+2", "narrow": "1+1", "home": "4+2"} == {b["name"]: b["code"] for b in listed}
     assert "narrow" in fs(shared, "list").stdout and "narrow" in run(HOLDFAST, "status", "--data", shared.data).stdout
     at = ["--data", shared.data]
-    refused("fs", "create", "narrow", *at, says="already there")
+    refused("fs", "create", "narrow", *at, says="already exists")
     refused("fs", "create", "wide", "--code", "8+3", *at, says="needs 11 OSDs and there are 6")
-    refused("fs", "create", "No_Name", *at, says="not a bucket's name")
+    refused("fs", "create", "No_Name", *at, says="not a valid bucket name")
     refused("fs", "create", "odd", "--code", "4", *at, says="not a code")
     refused("fs", "delete", "home", *at, says="is mounted on")
     refused("fs", "delete", "nothing", *at, says="no bucket nothing")
@@ -191,12 +191,10 @@ def test_filesystems_are_made_listed_and_deleted(shared, work):
 
 
 @pytest.mark.root
-def test_only_a_filesystem_is_mounted(work):
+def test_only_an_existing_bucket_is_mounted(work):
     c = Cluster(work, osds=1, mount=False).start()
-    c.s3().create_bucket(Bucket="flat")
     c.stop()
     os.mkdir(os.path.join(work, "m"))
     mount = ["--mount", os.path.join(work, "m")]
-    refused("up", c.data, *mount, "--bucket", "flat", says="it was made over S3")
     refused("up", c.data, *mount, "--bucket", "nothing", says="no bucket nothing")
     refused("up", c.data, "--bucket", "home", says="--mount")

@@ -87,8 +87,8 @@ def test_making_a_file_is_one_commit_whatever_it_is_opened_with(counted):
     made = iter(range(10**9))
 
     def step(_):
-        with open(c.path(f"made{next(made)}"), "wb"):
-            pass
+        with open(c.path(f"made{next(made)}"), "wb", buffering=0) as f:
+            os.fsync(f.fileno())
 
     d = cost(c, step)
     assert d["holdfast_meta_commands_total"] == 1 and d["holdfast_disk_flushes_total"] == 1

@@ -174,7 +174,7 @@ def test_devices_are_asked_for_and_kept_apart(work, loops):
     meta = os.path.join(work, "meta")
     refused("up", a, says="--meta DIR")
     refused("up", a, a, "--meta", meta, says="twice")
-    refused("up", "--meta", meta, says="name the devices")
+    refused("up", "--meta", meta, says="pass the devices")
     refused("up", work, "--meta", meta, says="not a block device")
     refused("up", a, "--meta", meta, "--code", "2+1", says="needs 3 OSDs")
     said = refused("up", a, "--meta", meta, says="--format-devices")
@@ -212,7 +212,7 @@ def test_devices_are_asked_for_and_kept_apart(work, loops):
     c = Cluster(os.path.join(work, "f"), osds=1, mount=False, s3=False)
     c.start()
     c.stop()
-    refused("up", "--meta", c.data, says="lie in folders")
+    refused("up", "--meta", c.data, says="are in directories")
     second = cluster(os.path.join(work, "s"), [b])
     os.mkdir(os.path.join(work, "s"))
     second.start()
@@ -233,7 +233,7 @@ def test_a_metadata_folder_from_before_is_refused(work, loops):
 
     def stale():
         r = run(*c.command(), check=False, env=c.env)
-        assert r.returncode != 0 and "from before" in r.stderr and "--accept-stale" in r.stderr, r.stderr
+        assert r.returncode != 0 and " stale: " in r.stderr and "--accept-stale" in r.stderr, r.stderr
 
     try:
         c.start()
@@ -342,7 +342,7 @@ def test_devices_are_replaced_and_added_while_the_cluster_runs(work, loops):
         says("--format-devices", "replace", "1", spare)
         says("in use", "replace", "1", devices[2], "--format-devices")
         says("not a block device", "add", os.path.join(work, "folder"), "--format-devices")
-        says("name the device", "replace", "1")
+        says("pass the device", "replace", "1")
         osd("replace", "1", spare, "--format-devices")
         wait_for("redundancy", healthy, 90)
         assert [o["path"] for o in c.status()["osds"]] == [devices[0], spare, devices[2]]

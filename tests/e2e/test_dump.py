@@ -108,6 +108,6 @@ def test_a_dump_of_a_damaged_cluster_names_the_places_and_fails(work):
             assert any("offset" in l for l in errors)
             assert "do not decode" in r.stderr
         r = run(HOLDFAST, "dump", str(work), check=False)
-        assert r.returncode != 0 and "no folder of Holdfast's" in r.stderr
+        assert r.returncode != 0 and "not a Holdfast directory" in r.stderr
     finally:
         c.destroy()

@@ -37,6 +37,7 @@ def test_the_local_database_is_rebuilt_from_a_trimmed_and_compacted_etcd(site):
     files |= save_files(c, "in-log")
     target = "larger than a request " * 180
     os.symlink(target, c.path("link"))
+    c.sync()
     c.kill()
     etcd.compact()
     shutil.rmtree(f"{c.data}/meta")
@@ -132,6 +133,7 @@ def test_a_commit_whose_reply_is_lost_happens_once(site):
     proxy = site.enter_context(LossyProxy(etcd.members[0], b"unanswered"))
     c = site.process(url=proxy.url).start()
     os.mkdir(c.path("unanswered"))
+    c.sync()
     assert proxy.sightings >= 2 and sum(b"unanswered" in value for value in etcd.values().values()) == 1
     assert os.listdir(c.restart().mnt) == ["unanswered"]
 
@@ -166,7 +168,7 @@ def test_losing_one_of_three_etcd_members_loses_nothing(site):
 @pytest.mark.full
 def test_operations_wait_out_an_outage_that_status_shows(site):
     etcd = site.start_etcd()
-    c = site.process().start()
+    c = site.process("-o", "dirsync").start()
     files = save_files(c, "before")
     etcd.members[0].kill()
     waiting = subprocess.Popen(["mkdir", c.path("during")])
@@ -189,6 +191,7 @@ def test_operations_fail_at_the_deadline_and_work_again_afterwards(site, network
     c = (site.node("a", "--lease", "3s", "--etcd-timeout", "3s") if networked else site.process("--etcd-timeout", "3s")).start()
     files, data = save_files(c, "before"), os.urandom(100_000)
     fd = os.open(c.path("doubtful"), os.O_CREAT | os.O_WRONLY)
+    os.fsync(fd)
     os.write(fd, data)
     etcd.members[0].kill()
     with pytest.raises(OSError, match="Input/output"):
@@ -211,11 +214,35 @@ def test_operations_fail_at_the_deadline_and_work_again_afterwards(site, network
 
 
 @pytest.mark.full
+def test_dropped_writes_and_a_shutdown_during_an_outage_are_reported(site):
+    etcd = site.start_etcd()
+    c = site.process("--etcd-timeout", "10s").start()
+    files = save_files(c, "before")
+    with contextlib.suppress(OSError), open(c.path("unsynced"), "wb", buffering=0) as file:
+        file.write(b"synced")
+        os.fsync(file.fileno())
+        assert c.status()["dropped_writes"] == []
+        etcd.members[0].kill()
+        file.write(b"dropped")
+        os.fsync(file.fileno())
+    wait_for("the warning", lambda: f"{c.mnt} dropped writes" in cli(c, "status"))
+    c.process.send_signal(signal.SIGINT)
+    wait_for("the explanation", lambda: "shutdown is waiting for etcd" in c.output)
+    if c.process.wait(120) != 0:
+        wait_for("the cause", lambda: "shutdown was incomplete: the metadata log in etcd has been unavailable" in c.output)
+    c.kill()
+    etcd.start()
+    check_files(c.start(), files)
+    assert Path(c.path("unsynced")).read_bytes().startswith(b"synced")
+
+
+@pytest.mark.full
 def test_growth_stops_before_the_quota_and_a_space_alarm_heals(site):
     etcd = site.start_etcd("--quota-backend-bytes", 2 << 20)
     c = site.process("--etcd-quota", "1M").start()
     files = save_files(c, "before")
     os.mkdir(c.path("removable"))
+    c.sync()
 
     def fill():
         return etcd.ctl("put", "/neighbour", "x" * 100_000, check=False).stderr
@@ -270,7 +297,7 @@ def test_a_rolled_back_etcd_is_refused_and_a_backup_seeds_an_empty_one(site):
 @pytest.mark.timeout(900)
 def test_the_keys_stay_bounded_over_200_000_operations(site):
     etcd = site.start_etcd()
-    c = site.process().start()
+    c = site.process("-o", "dirsync").start()
     # Concurrent operations share transactions, which keeps the test cheap.
     paths, rounds = [c.path(str(n)) for n in range(100)], 2000
 

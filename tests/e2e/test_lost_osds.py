@@ -124,7 +124,7 @@ def test_two_of_six_overwritten_with_garbage_while_reading(work, lost):
         assert open(c.path("after2"), "rb").read() == b"y" * 300_000
         # The next start finds what was overwritten, says so, reads round it, and has it repaired.
         c.restart()
-        assert all(re.search(rf"osd\.{n}: \d+ places of its log .* not readable", c.output) for n in lost), c.output
+        assert all(re.search(rf"osd\.{n}: \d+ regions of its log .* not readable", c.output) for n in lost), c.output
         check(c)
         wait_for("health ok", lambda: c.status()["health"] == "ok", 90)
         check(c)

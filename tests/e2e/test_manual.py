@@ -2,6 +2,7 @@
 
 Only paths and addresses are substituted. In an expected line, `...` stands for any text.
 """
+import contextlib
 import os
 import pathlib
 import re
@@ -11,7 +12,10 @@ import textwrap
 import pytest
 
 from cluster import AWS, HOLDFAST, REPO, Cluster, run, wait_for
-from loopback import SUBNET, Site, status_when, voters
+from compat import unpacked
+from loopback import SUBNET, Site, address, cli, status_when, voters
+from test_devices import Loops
+from tiers import serial_devices
 
 pytestmark = pytest.mark.root
 
@@ -22,6 +26,18 @@ def blocks(page, heading, language):
     """The fenced blocks of one language in a section of a page."""
     section = (REPO / "docs" / page).read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
     return "".join(re.findall(rf"^```{language}\n(.*?)^```", section, re.S | re.M))
+
+
+@contextlib.contextmanager
+def confirming_terminal():
+    """A terminal at which the user answers yes."""
+    keyboard, terminal = os.openpty()
+    try:
+        os.write(keyboard, b"yes\n")
+        yield terminal
+    finally:
+        os.close(keyboard)
+        os.close(terminal)
 
 
 class Reader(Cluster):
@@ -38,26 +54,23 @@ class Reader(Cluster):
         return ["env", "-C", self.work, "bash", "-c", f"exec {self.up}"]
 
     def localize(self, text):
-        text = re.sub(r" /(mnt|srv|backup)/", rf" {self.work}/\1/", text).replace("--s3 127.0.0.1:9000", "--s3 127.0.0.1:0")
+        text = re.sub(r" /(mnt/|srv/|backup/|dev/sd)", rf" {self.work}/\1", text).replace("--s3 127.0.0.1:9000", "--s3 127.0.0.1:0")
+        assert "/dev/sd" not in text.replace(f"{self.work}/dev/", ""), "an example would format a real disk"
         return text.replace("http://127.0.0.1:9000", str(self.endpoint))
 
     def shell(self, script):
-        """Runs a script on a terminal at which the user answers yes."""
-        keyboard, terminal = os.openpty()
-        try:
-            os.write(keyboard, b"yes\n")
+        with confirming_terminal() as terminal:
             return run("bash", "-ec", script, cwd=self.work, env=self.env, stdin=terminal).stdout
-        finally:
-            os.close(keyboard)
-            os.close(terminal)
 
     def enter(self, script):
         """Runs commands in order. `holdfast up` keeps running."""
         output = ""
         for part in re.split(r"^(holdfast up .*)$", self.localize(script), flags=re.M):
             if part.startswith("holdfast up "):
+                with confirming_terminal() as terminal:
+                    self.up = f"{part} < {os.ttyname(terminal)}"
+                    output += self.start().output + "\n"
                 self.up = part
-                output += self.start().output + "\n"
             else:
                 output += self.shell(part)
         return output
@@ -157,6 +170,42 @@ def test_replacing_and_retiring_disks(six_disks):
     assert six_disks.restart().kept_file().read_bytes() == CONTENT
 
 
+@serial_devices
+def test_forming_a_cluster_on_block_devices_and_replacing_one(work):
+    reader = Reader(work, "mnt/meta1/holdfast", "srv/files", HOLDFAST_TEST_FOLDERS_ARE_DEVICES="1")
+    for directory in ["dev", "srv/files", "mnt/meta1", "mnt/meta2", "mnt/meta3"]:
+        os.makedirs(f"{work}/{directory}")
+    with contextlib.closing(Loops(work)) as loops:
+        for letter in "bcdefgh":
+            os.symlink(loops.add(128), f"{work}/dev/sd{letter}")
+        try:
+            assert "Type yes" in reader.follow("CLUSTER.md", "Block devices")
+            reader.kept_file().write_bytes(CONTENT)
+            reader.sync()
+            reader.wait_until_healthy()
+            reader.follow("DISKS.md", "Block devices")
+            reader.wait_until_healthy()
+            reader.stop()
+            reader.enter("holdfast up --meta /mnt/meta2/holdfast --mount /srv/files")
+            assert os.path.realpath(reader.status()["osds"][2]["path"]) == loops.devices[-1]
+            assert reader.kept_file().read_bytes() == CONTENT
+        finally:
+            reader.destroy()
+
+
+def test_upgrading(work):
+    with unpacked(work, "backup") as cluster:
+        reader = Reader(cluster.work, "data", "mnt")
+        (cluster.root / "backup").mkdir()
+        cluster.start()
+        reader.follow("UPGRADING.md", "Install the new release")
+        assert (cluster.root / "backup/holdfast.meta").stat().st_size > 0
+        cluster.restart().assert_level(1)
+        reader.follow("UPGRADING.md", "Raise the format level")
+        cluster.assert_level(2)
+        cluster.dataset.verify(cluster)
+
+
 def test_restoring_a_backup(six_disks):
     for heading in ["Snapshots", "Back up", "Check"]:
         six_disks.follow("METADATA.md", heading)
@@ -185,3 +234,26 @@ def test_starting_without_a_quorum(six_disks):
     six_disks.follow("METADATA-RECOVERY.md", "Startup asks for --accept-stale")
     six_disks.follow("METADATA-RECOVERY.md", "Checking and confirming")
     assert six_disks.kept_file().read_bytes() == CONTENT
+
+
+@pytest.mark.full
+def test_replacing_a_voter_and_recovering_from_a_lost_majority(work):
+    with Site(work) as site:
+        a, b, c = site.three_voters()
+        shutil.copy(site.token(a), site.work / "c/node.token")
+        old_id = c.status()["node"]
+        c.kill()
+        status_when(a, lambda status: any(node["id"] == old_id and node["state"] == "down" for node in status["nodes"]))
+        script = blocks("METADATA-RECOVERY.md", "A voter's metadata is lost or damaged", "sh")
+        up, remove = script.replace("A:7400", address("a")).replace("C:7400", address("c")).replace("OLD_ID", str(old_id)).splitlines()
+        c = site.process("c", *up.split()[1:]).start(120)
+        # `cli` repeats a command that an election interrupts.
+        command, directory = remove.split(" --data ")
+        c.data = os.path.join(c.work, directory)
+        cli(c, *command.split()[1:])
+        status_when(a, lambda status: voters(status) == ["a", "b", "c"] and len(status["nodes"]) == 3)
+
+        for node in (a, b, c):
+            node.kill()
+        Reader(a.work, "data", "mnt").follow("METADATA-RECOVERY.md", "A majority of the voters is lost")
+        status_when(a.start(120), lambda status: voters(status) == ["a"])

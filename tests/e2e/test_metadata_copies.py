@@ -60,7 +60,7 @@ def test_osds_that_share_a_device_are_noted_and_health_is_ok(work):
         try:
             s = c.responsive_status()
             assert s["health"] == "ok" and len({o["domain"] for o in s["osds"]}) == devices, s
-            assert ["osd.0 osd.1 osd.2 lie on one device" in n for n in s["notes"]] == [True] * (devices == 1), s["notes"]
+            assert ["osd.0 osd.1 osd.2 share one device" in n for n in s["notes"]] == [True] * (devices == 1), s["notes"]
             assert s["tolerance"]["data"] == {"hosts": 0, "disks": int(devices == 3)}, s
             assert ("note " in run(HOLDFAST, "status", "--data", c.data).stdout) == (devices == 1)
         finally:
@@ -409,7 +409,7 @@ def test_a_backup_is_restored_into_a_cluster_whose_metadata_is_gone(work):
             whole = os.pread(f.fileno(), 1, int(at) + 100)
             os.pwrite(f.fileno(), bytes([whole[0] ^ 1]), int(at) + 100)
             r = meta("check", "--data", c.data, check=False)
-            assert r.returncode == 1 and "no copy of the metadata log is whole" in r.stdout + r.stderr, (r.stdout, r.stderr)
+            assert r.returncode == 1 and "no copy of the metadata log is intact" in r.stdout + r.stderr, (r.stdout, r.stderr)
             os.pwrite(f.fileno(), whole, int(at) + 100)
         segments = lambda: max(os.path.getsize(p) for p in glob.glob(os.path.join(c.data, "meta", "wal", "*.segment")))
         size = segments()
@@ -465,7 +465,7 @@ def test_metadata_from_before_is_refused_though_most_devices_have_it(work):
             os.rename(folder, kept("newest", n))
             os.rename(kept("before", n), folder)
         r = run(*c.command(), check=False, env=c.env)
-        assert r.returncode != 0 and "from before" in r.stderr and "--accept-stale" in r.stderr, r.stderr
+        assert r.returncode != 0 and " stale: " in r.stderr and "--accept-stale" in r.stderr, r.stderr
         for n, folder in enumerate(folders):
             delete_folder(folder)
             os.rename(kept("newest", n), folder)
@@ -491,7 +491,7 @@ def test_a_restore_writes_nothing_where_the_disk_with_the_state_is_not_mounted(w
         r = meta("check", check=False)
         assert r.returncode == 1 and "missing or empty" in r.stderr, r.stderr
         r = meta("restore", backup, "--yes")
-        assert "disk1 is to keep it from now on" in r.stdout, r.stdout
+        assert "disk1 instead" in r.stdout, r.stdout
         assert os.listdir(first) == []
         # It is back, with a state of a former time that nobody takes for the cluster's.
         os.rmdir(first)

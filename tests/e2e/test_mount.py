@@ -242,7 +242,7 @@ def test_unknown_flags_are_refused(m):
     assert ctypes.get_errno() in (errno.EOPNOTSUPP, errno.EINVAL)
     os.close(fd)
     with pytest.raises(OSError) as e:
-        os.setxattr(p, "user.x", b"1")
+        os.setxattr(p, "unknown.x", b"1")
     assert e.value.errno == errno.EOPNOTSUPP
 
 

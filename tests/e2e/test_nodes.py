@@ -249,7 +249,7 @@ def test_a_survivor_continues_after_the_majority_is_lost(site, way):
     status_when(c, is_whole)
     cli(c, "admin", "meta", "backup", site.work / "backup")
     command = ["cluster", "recover"] if way == "recover" else ["admin", "meta", "restore", site.work / "backup"]
-    assert "stop that one first" in cli(c, *command, check=False).stderr
+    assert "stop it first" in cli(c, *command, check=False).stderr
     a.kill()
     # This change needs c's vote, so c has everything before it.
     cli(c, "fs", "create", "last")

@@ -75,6 +75,12 @@ def test_the_packaged_service_mounts_serves_s3_and_writes_a_report(packages, wor
         service.process.kill()
         service.process.wait()
         assert pathlib.Path(service.start().path("hello")).read_bytes() == b"packaged"
+        for fs_type in ("holdfast", "fuse.holdfast", "fuseblk.holdfast"):
+            point = pathlib.Path(work, fs_type)
+            point.mkdir()
+            run(prefix / f"sbin/mount.{fs_type}", service.data, point, "-o", "ro")
+            assert (point / "hello").read_bytes() == b"packaged"
+            run("umount", point)
         bench = ["bench", "ceiling", "--data", service.data, "--mount", service.mnt, "--out", "report", "--quick", "--job", "randread-qd1"]
         run(prefix / "bin/holdfast", *bench, cwd=work)
         assert "randread-qd1" in pathlib.Path(work, "report/report.md").read_text()

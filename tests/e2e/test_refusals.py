@@ -74,7 +74,7 @@ def test_a_filesystem_with_too_little_room_for_a_new_cluster(work):
 def test_a_folder_named_twice_and_an_address_that_is_none(work):
     d = os.path.join(work, "d")
     os.mkdir(d)
-    refused("up", d, os.path.join(d, "..", "d"), says="named twice", unchanged=work)
+    refused("up", d, os.path.join(d, "..", "d"), says="given twice", unchanged=work)
     refused("up", d, "--s3", "127.0.0.1", says="write ADDRESS:PORT", unchanged=work)
     refused("up", d, "--s3", "localhost:99999", says="write ADDRESS:PORT", unchanged=work)
 
@@ -179,9 +179,9 @@ def test_a_busy_mount_point(work):
 def test_a_mount_point_over_or_in_the_data_folder(work):
     d = os.path.join(work, "d")
     os.mkdir(d)
-    refused("up", d, "--mount", d, says="lie one in the other")
+    refused("up", d, "--mount", d, says="overlap")
     os.mkdir(os.path.join(work, "m"))
-    refused("up", os.path.join(work, "m", "data"), "--mount", os.path.join(work, "m"), says="lie one in the other")
+    refused("up", os.path.join(work, "m", "data"), "--mount", os.path.join(work, "m"), says="overlap")
     assert os.listdir(d) == [] and os.listdir(os.path.join(work, "m")) == []
 
 
@@ -222,7 +222,7 @@ def test_an_unknown_subcommand(work):
 
 def test_status_of_what_does_not_run(stopped, work):
     refused("status", "--data", stopped.data, says="no holdfast process")
-    refused("status", "--data", work, says="not a holdfast data folder")
+    refused("status", "--data", work, says="not a holdfast data directory")
     refused("admin", "sync", work, says="not a holdfast mount")
 
 

@@ -127,7 +127,7 @@ def test_an_osd_is_added_another_drained_and_removed(work):
         new = os.path.join(work, "seventh")
         assert "osd.6 is in service" in osd(c, "add", new)
         refused(c, "remove", "1", says="drain")
-        assert "is being emptied" in osd(c, "drain", "1")
+        assert "is draining" in osd(c, "drain", "1")
         wait_for("drained", lambda: states(c)["osd.1"] == "drained", SECONDS)
         assert "may be deleted" in osd(c, "remove", "1")
         assert "osd.1" not in states(c)
@@ -272,7 +272,7 @@ def test_a_stale_copy_of_an_osd_is_told_and_not_believed(work):
         c.start()
         s = c.status()
         told = next(o for o in s["osds"] if o["id"] == "osd.3")
-        assert told["state"] == "lost" and "went back in time" in told["why"], told
+        assert told["state"] == "lost" and "an older copy" in told["why"], told
         assert s["health"] == "degraded"
         check(c, "a", "b")
         osd(c, "replace", "3")
@@ -325,7 +325,7 @@ def test_an_osd_that_went_back_within_one_run_is_named_and_filled_again(work):
         check(c, "a", "b")
         # Neither its log nor the cluster file can tell; what it lacks does, also when it has been made anew.
         s = until_healthy(c)
-        assert [w.split()[0] for w in s["warnings"]] == ["osd.3"] and "former time" in s["warnings"][0], s["warnings"]
+        assert [w.split()[0] for w in s["warnings"]] == ["osd.3"] and "stale copy" in s["warnings"][0], s["warnings"]
         assert next(o for o in s["osds"] if o["id"] == "osd.3")["missing_met"] > 0
         # A new one lacks everything, and that is nobody's fault, whether it is filled before the next start or after.
         osd(c, "replace", "3")
@@ -527,7 +527,7 @@ def test_a_change_cut_short_by_a_crash_is_asked_for_again(work):
         os.truncate(os.path.join(new[4], "lock"), 0)
         named_and_no_more(c, new[4])
         os.mkdir(os.path.join(new[4], "osd.0"))
-        refused(c, "add", new[4], says="taken out of this cluster")
+        refused(c, "add", new[4], says="removed from this cluster")
         until_healthy(c)
         c.restart()
         assert set(states(c).values()) == {"up"} and len(states(c)) == 8
@@ -652,7 +652,7 @@ def test_several_folders_one_replaced_by_another(work):
             f.write(os.urandom(60 << 20))
         c.sync()
         with filesystem(work, 24, "small") as small:
-            refused(c, "replace", "1", os.path.join(small, "data"), says="has room for")
+            refused(c, "replace", "1", os.path.join(small, "data"), says="has space for")
         assert set(states(c).values()) == {"up"}
         # Asked by the folder that came later, too.
         assert json.loads(run(HOLDFAST, "status", "--data", new, "--json").stdout)["health"] == "ok"
@@ -698,7 +698,7 @@ def test_no_osd_is_made_below_the_mount_point_of_its_filesystem(work):
     c = Cluster(work, dirs=dirs, code="2+1").start()
     try:
         fill(c, "a")
-        refused(c, "add", os.path.join(dirs[0], "osd.0"), says="is the folder of osd.0")
+        refused(c, "add", os.path.join(dirs[0], "osd.0"), says="is the directory of osd.0")
         c.stop()
         run("umount", dirs[1])
         c.start()
@@ -725,7 +725,7 @@ def test_losses_that_were_made_up_for_one_by_one_do_not_add_up_to_a_failure(work
             destroy_osd(c, n)
             wait_for(f"osd.{n} is out", lambda: states(c)[f"osd.{n}"] == "failed")
             assert c.status()["health"] == "degraded", c.status()["reasons"]
-            wait_for("all of it is elsewhere", lambda: any(f"osd.{n} is lost, and nothing that is stored needs it" in r for r in c.status()["reasons"]), SECONDS)
+            wait_for("all of it is elsewhere", lambda: any(f"osd.{n} is lost, and no stored data needs it" in r for r in c.status()["reasons"]), SECONDS)
         s = c.status()
         assert s["health"] == "degraded" and len(s["reasons"]) == 2, s["reasons"]
         check(c, "a")

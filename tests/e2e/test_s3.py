@@ -350,7 +350,7 @@ def test_unsigned_and_wrongly_signed_requests(shared, s3):
     nobody = boto3.client("s3", endpoint_url=shared.endpoint, aws_access_key_id="NOBODY", aws_secret_access_key="wrong" * 8, region_name="us-east-1")
     assert code(nobody.list_buckets) == ("InvalidAccessKeyId", 403)
     status, text = raw(shared, "GET", "/home/secret", {"Authorization": "AWS key:sig"})
-    assert status == 400 and "version 2" in text
+    assert status == 403 and "version 2" in text
     assert s3.get_object(Bucket="home", Key="secret")["Body"].read() == b"s"
 
 

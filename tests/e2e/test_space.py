@@ -162,7 +162,7 @@ def test_a_full_cluster_that_loses_a_copy_of_the_log_has_room_for_another(work):
             assert len(copies()) == 2 and copies()[1].startswith(points[1])
             fill(c.path("filler"))
             r = run(HOLDFAST, "admin", "osd", "drain", "3", "--data", c.data, check=False)
-            assert r.returncode == 1 and "the others have room for" in r.stderr, r.stderr
+            assert r.returncode == 1 and "the others have space for" in r.stderr, r.stderr
             # Full is no reason for less parity.
             assert (c.status()["health"], c.status()["metadata"]["missing"]) == ("ok", 0), c.status()["reasons"]
             c.kill()

@@ -7,6 +7,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "fio_report", samples: reports, body: report },
     Target { name: "fio_job", samples: fuzzing::jobs, body: fuzzing::job },
     Target { name: "bench_results", samples: fuzzing::results, body: fuzzing::result },
+    Target { name: "bench_input", samples: fuzzing::inputs, body: fuzzing::input },
 ];
 
 fn reports() -> Vec<Vec<u8>> {

@@ -1,186 +1,218 @@
-//! `holdfast bench ceiling`: all jobs on all rungs, then the report.
+//! `holdfast bench ceiling`: fio jobs on the raw disks, a FUSE passthrough, the mount and any peers.
 //!
-//! What always holds: whatever fails is in the report and in the exit; folders and mounts made here are gone at the end.
-//! What it leaves out: speed of S3 and of metadata.
+//! Directories are measured in turns with the mount. Block devices are measured first, because the cluster then formats them.
 
+mod devices;
+mod rows;
+
+use crate::cell::Cell;
+use crate::daemon::Daemon;
+use crate::drive;
 use crate::fio::Fio;
-use crate::job::{self, Job};
-use crate::ladder::{Ladder, Place, Rung};
-use crate::options::{CeilingOptions, Product};
+use crate::job::{Job, Kind};
+use crate::ladder::Ladder;
+use crate::machine::{free_bytes, mount_of};
+use crate::options::{ClusterOptions, Common, FioOptions, Named, check_unique};
 use crate::place::{self, Scratch};
-use crate::results::{Durability, Environment, Results};
-use crate::{date, draw, drive, machine};
-use anyhow::{Context, bail, ensure};
-use std::cell::Cell;
+use crate::results::Benchmark;
+use crate::session::Session;
+use crate::target::Target;
+use crate::volume::{Limits, Volume};
+use anyhow::ensure;
+use devices::Borrowed;
+use holdfast_objstore_base::real::device::{facts, is_block_device};
+use rows::{is_raw, raw_name};
+use std::collections::HashSet;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// Measures and reports: progress to standard error, the table to standard output, `results.json`, `report.md` and
-/// `report.html` into `out`. An error when nothing could be measured, or, after the report is written, when a rung failed.
-pub fn ceiling(opts: CeilingOptions) -> anyhow::Result<()> {
-    let fio = Fio::find(Path::new("fio"))?.until(opts.stop.clone());
-    let jobs = chosen(job::embedded(), &opts.only)?;
-    place::check_mounted(&opts.mount)?;
-    let beside = place::beside(&opts.data, opts.raw_dir.as_deref())?;
-    let wanted = place::file_bytes_wanted(opts.quick);
-    let file_bytes = place::file_bytes(wanted, machine::free_bytes(&beside)?, machine::free_bytes(&opts.mount)?)?;
-    std::fs::create_dir_all(&opts.out).with_context(|| format!("cannot make {}", opts.out.display()))?;
-
-    let (rounds, seconds) = if opts.quick { (3, 1) } else { (5, 5) };
-    let environment = Environment {
-        kernel: machine::kernel(),
-        cpu: machine::cpu(),
-        cores: machine::cores(),
-        memory_bytes: machine::memory_bytes(),
-        drive: drives(&opts.product, &beside)?,
-        filesystem: machine::mount_of(&beside)?.fs_type,
-        transport: opts.product.transport.clone(),
-        binding: opts.product.binding.clone(),
-        code: opts.product.code.clone(),
-        budget_bytes: opts.product.memory_bytes,
-        file_bytes,
-        rounds,
-        round_seconds: seconds,
-        quick: opts.quick,
-        date: date::now(),
-        version: opts.product.version.clone(),
-        other_device: !opts.product.devices.is_empty(),
-        fio: fio.version.clone(),
-        placement: "unpinned".into(),
-        notes: notes(&opts, file_bytes, wanted),
-    };
-    // Declared before the guard: the passthrough is unmounted first, then its folders go.
-    let scratch = Scratch::make(&beside, &opts.mount)?;
-    let _mounted = match &opts.pass_mount {
-        Some(pass) => Some(pass.mount(&scratch.raw, &scratch.pass).context("cannot mount the passthrough")?),
-        None => None,
-    };
-    let setup = Setup {
-        jobs,
-        raw: scratch.raw.clone(),
-        pass: opts.pass_mount.is_some().then(|| scratch.pass.clone()),
-        mount: scratch.mount.clone(),
-        work: scratch.work.clone(),
-        daemon_pid: opts.product.daemon_pid,
-        // A quick run shows that all works.
-        settle: opts.settle.as_deref().filter(|_| !opts.quick),
-    };
-    let (results, failures) = measure(&fio, &setup, environment, &mut |line| eprintln!("{line}"))?;
-    draw::write(&results, &opts.out)?;
-    print!("{}", draw::terminal(&results));
-    eprintln!("report: {}", opts.out.join("report.html").display());
-    ensure!(failures == 0, "{failures} of the runs failed: see the notes in {}", opts.out.join("report.md").display());
-    Ok(())
+/// The cluster to measure. Lists of directories and devices are not empty, except `raw`.
+pub enum Subject {
+    /// `raw` replaces the directories beside the cluster's own.
+    Running {
+        data: PathBuf,
+        mount: PathBuf,
+        raw: Vec<PathBuf>,
+    },
+    Directories {
+        dirs: Vec<PathBuf>,
+        cluster: ClusterOptions,
+    },
+    /// The caller has checked that the devices may be overwritten.
+    Devices {
+        devices: Vec<PathBuf>,
+        meta: Vec<PathBuf>,
+        cluster: ClusterOptions,
+    },
+    Volume {
+        dir: PathBuf,
+        limits: Limits,
+        cluster: ClusterOptions,
+    },
 }
 
-/// The jobs of these names, or all.
-fn chosen(jobs: Vec<Job>, only: &[String]) -> anyhow::Result<Vec<Job>> {
-    if let Some(unknown) = only.iter().find(|name| !jobs.iter().any(|j| j.name == **name)) {
-        let names: Vec<&str> = jobs.iter().map(|j| j.name.as_str()).collect();
-        bail!("there is no job {unknown}; there are {}", names.join(", "));
-    }
-    Ok(jobs.into_iter().filter(|j| only.is_empty() || only.contains(&j.name)).collect())
-}
-
-/// The device of the data, or those of the OSDs where they lie on their own.
-fn drives(product: &Product, beside: &Path) -> anyhow::Result<String> {
-    if product.devices.is_empty() {
-        return drive::describe(beside);
-    }
-    Ok(product.devices.iter().map(|d| drive::describe(d)).collect::<anyhow::Result<Vec<_>>>()?.join("; "))
-}
-
-fn notes(opts: &CeilingOptions, file_bytes: u64, wanted: u64) -> Vec<String> {
-    let mut notes = Vec::new();
-    if opts.quick {
-        notes.push("Quick: short rounds on a small file, to see that all works; not figures to publish.".to_string());
-    }
-    if file_bytes < wanted {
-        notes.push(format!("The file is {} MiB instead of {}: there is no room for more.", file_bytes >> 20, wanted >> 20));
-    }
-    if opts.product.memory_bytes.is_some_and(|budget| file_bytes <= budget) {
-        notes.push(
-            "The file fits the mount's memory budget: its reads may be answered from memory, raw ones come from the device, so they get no \
-             percentage."
-                .to_string(),
-        );
-    }
-    if !opts.product.devices.is_empty() {
-        notes.push(
-            "The OSDs lie on several devices, or on block devices of their own; the raw rung is a file on one filesystem, so there are no \
-             percentages."
-                .to_string(),
-        );
-    }
-    if opts.product.daemon_pid.is_none() {
-        notes.push("The serving process is not known: CPU per operation is left out.".to_string());
-    }
-    notes.extend(opts.product.notes.iter().cloned());
-    notes.push("Random writes are bursts: they end before the log has cleaned up after them.".to_string());
-    notes
-}
-
-/// Folders that are ready, and jobs to run in them.
-pub struct Setup<'a> {
+pub struct CeilingOptions {
+    pub subject: Subject,
     pub jobs: Vec<Job>,
-    pub raw: PathBuf,
-    pub pass: Option<PathBuf>,
-    pub mount: PathBuf,
-    pub work: PathBuf,
-    pub daemon_pid: Option<u32>,
-    /// See [`CeilingOptions::settle`].
-    pub settle: Option<&'a dyn Fn() -> bool>,
+    pub fio: FioOptions,
+    pub peers: Vec<Named<PathBuf>>,
+    /// Local directories in which peers store their data.
+    pub peer_data: Vec<Named<PathBuf>>,
 }
 
-/// Runs all jobs with the rounds, seconds and size that `environment` names. Also returns how many rungs failed; why is
-/// in the notes.
-pub fn measure(fio: &Fio, setup: &Setup<'_>, mut environment: Environment, say: &mut dyn FnMut(&str)) -> anyhow::Result<(Results, usize)> {
-    let below = machine::mount_of(&setup.raw)?.fs_type;
-    let mut places = vec![Place { rung: Rung::Raw, dir: setup.raw.clone(), fstype: below.clone() }];
-    if let Some(dir) = &setup.pass {
-        places.push(Place { rung: Rung::Pass, dir: dir.clone(), fstype: below.clone() });
-    }
-    // One in memory promises nothing, whatever lies on it.
-    let in_memory = Durability::Fdatasync.on(&below) == Durability::None;
-    let fstype = if in_memory { below.clone() } else { machine::mount_of(&setup.mount)?.fs_type };
-    places.push(Place { rung: Rung::Mount, dir: setup.mount.clone(), fstype });
-    let ladder = Ladder {
-        fio,
-        places: &places,
-        work: &setup.work,
-        file_bytes: environment.file_bytes,
-        rounds: environment.rounds,
-        seconds: environment.round_seconds,
-        cores: environment.cores,
-        daemon_pid: setup.daemon_pid,
-        settle: setup.settle,
-        unsettled: Cell::new(false),
+pub fn ceiling(common: Common, options: CeilingOptions) -> anyhow::Result<()> {
+    let fio = Fio::find(Path::new("fio"))?;
+    let mut session = Session::start(common)?;
+    let work = Scratch::make(&std::env::temp_dir())?;
+    let peers = peers(&mut session, &options)?;
+    let ladder = Ladder { fio: &fio, jobs: &options.jobs, options: options.fio, work: &work.path, disks: Vec::new() };
+    let run = Run { session: &mut session, ladder, peers };
+    let cells = match &options.subject {
+        Subject::Running { data, mount, raw } => run.running(data, mount, raw)?,
+        Subject::Directories { dirs, cluster } => run.directories(dirs, *cluster)?,
+        Subject::Devices { devices, meta, cluster } => run.devices(devices, meta, *cluster)?,
+        Subject::Volume { dir, limits, cluster } => run.volume(dir, *limits, *cluster)?,
     };
-    let (mut rows, mut failures) = (Vec::new(), 0);
-    for (i, job) in setup.jobs.iter().enumerate() {
-        say(&format!("[{}/{}] {}: {}", i + 1, setup.jobs.len(), job.name, job.claim));
-        let (mut row, failed) = ladder.climb(job, &mut |line| say(&format!("  {line}")));
-        if row.durability == Durability::None && environment.budget_bytes.is_some_and(|budget| environment.file_bytes <= budget) {
-            // Memory held against a device is no ceiling.
-            (row.percent, row.percent_of_pass) = (None, None);
+    let rows = cells.into_iter().map(|cell| rows::finish(cell, &mut session)).collect();
+    session.finish(Benchmark::Ceiling, rows)
+}
+
+fn peers(session: &mut Session, options: &CeilingOptions) -> anyhow::Result<Vec<Target>> {
+    let names = || options.peers.iter().map(|peer| if is_raw(&peer.name) { "raw" } else { peer.name.as_str() });
+    check_unique(["raw", "pass", "mount"].into_iter().chain(names()))?;
+    for data in &options.peer_data {
+        ensure!(names().any(|name| name == data.name), "--peer-data names {}, which is not a --peer", data.name);
+        ensure!(data.value.is_dir(), "{} is not a directory", data.value.display());
+    }
+    let mut targets = Vec::new();
+    for Named { name, value } in &options.peers {
+        let mut target = Target::directory(name, value, &session.common)?;
+        target.backing.extend(options.peer_data.iter().filter(|data| data.name == *name).map(|data| data.value.clone()));
+        if target.daemon.is_none() {
+            let kind = mount_of(&target.path)?.fs_type;
+            session.note(&format!("{name} ({kind}) may have caches of its own, and its durability is not checked."));
         }
-        if environment.other_device || in_memory {
-            (row.percent, row.percent_of_pass) = (None, None);
+        targets.push(target);
+    }
+    Ok(targets)
+}
+
+/// Keeps the first directory on each filesystem.
+fn distinct(dirs: &[PathBuf]) -> Vec<PathBuf> {
+    let mut seen = HashSet::new();
+    dirs.iter().filter(|dir| seen.insert(dir.metadata().ok().map(|meta| meta.dev()))).cloned().collect()
+}
+
+struct Run<'a> {
+    session: &'a mut Session,
+    ladder: Ladder<'a>,
+    peers: Vec<Target>,
+}
+
+impl Run<'_> {
+    fn running(self, data: &Path, mount: &Path, raw: &[PathBuf]) -> anyhow::Result<Vec<Cell>> {
+        place::check_mounted(mount)?;
+        let common = &self.session.common;
+        let daemon = Daemon::connect(&common.binary, mount, Some(data), &common.stop)?;
+        let status = daemon.cluster_status().clone();
+        let target = Target::directory("mount", mount, common)?.served_by(daemon);
+        if self.ladder.jobs.iter().any(|job| job.kind == Kind::FirstWrite) {
+            self.session.note("first-write wrote a new file to a cluster that was already running.");
         }
-        ensure!(!fio.stopped(), "interrupted: what was made for the run is removed, no report was written");
-        rows.push(row);
-        failures += failed.len();
-        environment.notes.extend(failed);
+        if !raw.is_empty() {
+            return self.interleave(target, raw);
+        }
+        // The path of each OSD in service, or `None` for one on another node.
+        let in_service = status["osds"].as_array().into_iter().flatten().filter(|osd| !osd["domain"].is_null());
+        let osds: Vec<Option<&Path>> =
+            in_service.map(|osd| osd["path"].as_str().filter(|_| osd["node"] == status["node"]).map(Path::new)).collect();
+        let beside = |osd: &Path| place::beside(&place::beside(osd).ok()?).ok().filter(|_| osd.is_dir());
+        if let Some(dirs) = osds.iter().map(|osd| osd.and_then(beside)).collect::<Option<Vec<_>>>().filter(|dirs| !dirs.is_empty()) {
+            return self.interleave(target, &dirs);
+        }
+        self.session.environment.other_device = true;
+        self.session.note("raw is not on the disks of the OSDs, so there are no percentages. Use --raw, or a temporary cluster.");
+        for device in osds.into_iter().flatten().filter(|osd| is_block_device(osd)) {
+            self.session.environment.drives.push(drive::inspect(device)?);
+        }
+        self.interleave(target, &[place::beside(data)?])
     }
-    if ladder.unsettled.get() {
-        environment.notes.push("Holdfast was still cleaning up after some of its runs when the next began.".to_string());
+
+    fn directories(self, dirs: &[PathBuf], cluster: ClusterOptions) -> anyhow::Result<Vec<Cell>> {
+        let mount = Target::cluster("mount", dirs, &[], cluster, &self.session.common)?;
+        self.interleave(mount, dirs)
     }
-    let busy = rows.iter().filter(|row| 2 * row.flagged_rounds.len() > environment.rounds as usize).count();
-    if busy > 0 {
-        let said = format!(
-            "Others used the CPU in most rounds of {busy} of {} jobs: what is compared there may be their doing. Run it on a quiet machine.",
-            rows.len()
-        );
-        environment.notes.push(said);
+
+    fn interleave(mut self, mount: Target, dirs: &[PathBuf]) -> anyhow::Result<Vec<Cell>> {
+        let dirs = distinct(dirs);
+        self.session.describe(&mount);
+        // raw, pass and the mount each hold two sets of files on the same disks. The mount also holds overwritten data.
+        let mut limit = free_bytes(&mount.path)? / 6;
+        let mut targets = Vec::new();
+        for (index, dir) in dirs.iter().enumerate() {
+            targets.push(Target::directory(&raw_name(index, dirs.len()), dir, &self.session.common)?);
+            self.session.environment.drives.push(drive::probe(&targets[index].path)?);
+            limit = limit.min(free_bytes(dir)? / 12);
+        }
+        self.session.environment.filesystem = mount_of(&dirs[0])?.fs_type;
+        targets.extend([Target::passthrough(&dirs[0], self.session)?, mount]);
+        if !self.session.environment.other_device {
+            self.ladder.disks = dirs;
+        }
+        let cells = self.plan(limit, targets.len())?;
+        self.with_peers(cells, targets)
     }
-    Ok((Results { environment, rows }, failures))
+
+    fn devices(mut self, devices: &[PathBuf], meta: &[PathBuf], cluster: ClusterOptions) -> anyhow::Result<Vec<Cell>> {
+        let smallest = devices.iter().try_fold(u64::MAX, |least, device| facts(device).map(|facts| least.min(facts.bytes)))?;
+        let limit = smallest.min(cluster.file_bytes_max(smallest * devices.len() as u64));
+        let mut cells = self.plan(limit, devices.len() + 1)?;
+        // An unusable directory must be found before the devices are overwritten.
+        meta.iter().try_for_each(|dir| Scratch::make(dir).map(drop))?;
+        let mut borrowed = Borrowed::claim(devices)?;
+        self.raw_devices(&mut cells, devices)?;
+        borrowed.release()?;
+        self.session.note("Small synced writes go first to the metadata log, on the disks of --meta.");
+        self.ladder.disks.extend_from_slice(meta);
+        let mount = Target::cluster("mount", meta, devices, cluster, &self.session.common)?;
+        self.session.describe(&mount);
+        self.with_peers(cells, vec![mount])
+    }
+
+    fn volume(mut self, dir: &Path, limits: Limits, cluster: ClusterOptions) -> anyhow::Result<Vec<Cell>> {
+        let wanted = self.ladder.options.file_bytes.saturating_mul(8 * cluster.shards()) / u64::from(cluster.k);
+        let volume = Volume::create(dir, limits, wanted, &self.session.common)?;
+        self.session.setting("volume", limits);
+        self.session.environment.filesystem = "ext4".into();
+        let mut cells = self.plan(cluster.file_bytes_max(volume.bytes), 2)?;
+        self.raw_devices(&mut cells, std::slice::from_ref(&volume.device))?;
+        let mount = Target::cluster("mount", &[volume.mount()?], &[], cluster, &self.session.common)?;
+        self.session.describe(&mount);
+        self.with_peers(cells, vec![mount])
+    }
+
+    fn plan(&mut self, file_bytes_max: u64, targets: usize) -> anyhow::Result<Vec<Cell>> {
+        let wanted = self.ladder.options.file_bytes;
+        let bytes = place::file_bytes(wanted, file_bytes_max)?;
+        if wanted > file_bytes_max {
+            self.session.note(&format!("The file has {} MiB instead of {}, because space is short.", bytes >> 20, wanted >> 20));
+        }
+        self.ladder.options.file_bytes = bytes;
+        self.ladder.plan(self.session, targets + self.peers.len())
+    }
+
+    fn raw_devices(&mut self, cells: &mut [Cell], devices: &[PathBuf]) -> anyhow::Result<()> {
+        self.session.note("raw was measured on the block devices before formatting, not in turns with the mount.");
+        self.session.environment.drives = devices.iter().map(|device| drive::probe(device)).collect::<anyhow::Result<_>>()?;
+        self.ladder.disks = devices.to_vec();
+        let targets: Vec<Target> = devices.iter().enumerate().map(|(i, device)| Target::at(&raw_name(i, devices.len()), device)).collect();
+        self.ladder.climb(self.session, cells, &targets)
+    }
+
+    fn with_peers(self, mut cells: Vec<Cell>, mut targets: Vec<Target>) -> anyhow::Result<Vec<Cell>> {
+        targets.extend(self.peers);
+        self.ladder.climb(self.session, &mut cells, &targets)?;
+        self.session.progress.label("cleaning up".into());
+        Ok(cells)
+    }
 }

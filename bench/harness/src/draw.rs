@@ -3,13 +3,15 @@
 //! What always holds: the same results give the same bytes; no report loads anything from elsewhere.
 //! What it leaves out: measuring.
 
+mod charts;
 mod html;
 mod markdown;
+mod tables;
 mod terminal;
 
 pub use terminal::terminal;
 
-use crate::results::{Environment, Results, Stats};
+use crate::results::{Benchmark, Column, Environment, Results, Stats};
 use anyhow::Context;
 use std::path::Path;
 
@@ -22,7 +24,12 @@ pub struct Rendered {
 
 /// Draws both reports from the text of a `results.json`.
 pub fn render(results_json: &str) -> anyhow::Result<Rendered> {
-    let results: Results = serde_json::from_str(results_json).context("not a results.json of this program")?;
+    let mut results: Results = serde_json::from_str(results_json).context("not a results.json of this program")?;
+    // Version 0.1.0 wrote no columns.
+    for row in results.rows.iter_mut().filter(|row| row.columns.is_empty()) {
+        let targets = [("raw", row.raw, None), ("pass", row.pass, None), ("mount", row.mount, row.percent)];
+        row.columns = targets.map(|(name, stats, percent)| Column { name: name.into(), stats, percent, ..Column::default() }).into();
+    }
     Ok(Rendered { markdown: markdown::markdown(&results), html: html::html(&results) })
 }
 
@@ -48,33 +55,58 @@ pub fn write(results: &Results, out: &Path) -> anyhow::Result<()> {
 
 /// What the environment says, label and text, in the order it is shown.
 fn facts(e: &Environment) -> Vec<(&'static str, String)> {
-    let or_unknown = |s: &String| if s.is_empty() { "unknown".to_string() } else { s.clone() };
-    let budget = e.budget_bytes.map_or("unknown".to_string(), size);
-    vec![
-        ("Code", or_unknown(&e.code)),
-        ("Transport, binding", format!("{}, {}", or_unknown(&e.transport), or_unknown(&e.binding))),
-        ("File", format!("{}, written before it is measured", size(e.file_bytes))),
-        ("Rounds", format!("{} of {} s, rungs in turns; median (least – most)", e.rounds, e.round_seconds)),
-        ("Drive", format!("{}; {}", or_unknown(&e.drive), or_unknown(&e.filesystem))),
-        ("Machine", format!("{}, {} cores, {}", or_unknown(&e.cpu), e.cores, size(e.memory_bytes))),
-        ("Memory budget", budget),
-        ("Kernel", or_unknown(&e.kernel)),
-        ("Placement", or_unknown(&e.placement)),
-        ("Version", format!("{}, {}", or_unknown(&e.version), or_unknown(&e.fio))),
-        ("Date", or_unknown(&e.date)),
-    ]
+    let list = |parts: &[&str]| parts.iter().copied().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(", ");
+    let options: Vec<String> = e.settings.iter().map(|(flag, value)| format!("{flag}: {value}")).collect();
+    let mut facts = vec![
+        ("Code", e.code.clone()),
+        ("Transport, binding", list(&[&e.transport, &e.binding])),
+        ("File", if e.file_bytes > 0 { size(e.file_bytes) } else { String::new() }),
+        ("Rounds", e.rounds.to_string()),
+        ("Options", if options.is_empty() { format!("runtime: {}s", e.round_seconds) } else { options.join("; ") }),
+        ("Drive", if e.drives.is_empty() { e.drive.clone() } else { String::new() }),
+    ];
+    facts.extend(
+        e.drives.iter().map(|drive| ("Drive", format!("{}; flush latency {}", drive.description, optional(drive.flush_us, " µs")))),
+    );
+    facts.extend([
+        ("Filesystem", e.filesystem.clone()),
+        ("Machine", format!("{}, {} cores, {}", e.cpu, e.cores, size(e.memory_bytes))),
+        ("Memory budget", e.budget_bytes.map(size).unwrap_or_default()),
+        ("Kernel", e.kernel.clone()),
+        ("Placement", e.placement.clone()),
+        ("Version", list(&[&e.version, &e.fio])),
+        ("Date", e.date.clone()),
+    ]);
+    facts.retain(|(_, text)| !text.is_empty());
+    facts
 }
 
-/// What the rungs are and what is meant by the columns.
-const LEGEND: [&str; 4] = [
-    "raw: a written file on the device, without Holdfast. pass: the same file through a FUSE filesystem that only passes \
-     requests on, the most any design can reach on this path. mount: Holdfast.",
-    "device-written: a write counts when the devices have the bytes. fdatasync: when it is flushed to stable media. none: \
-     reads, or writes that may still be in memory.",
-    "No percentage is given where depth, engine or durability differ between two rungs, nor for reads of a file that fits the mount's memory.",
-    "CPU: time of fio and the serving process per operation on the mount. Waiting: part of the time some task, fio's own \
-     included, waited for a CPU. Flagged: rounds in which others used the CPU; they count.",
-];
+fn title(results: &Results) -> &'static str {
+    match results.benchmark {
+        Benchmark::Ceiling => "Holdfast beside its ceilings",
+        Benchmark::S3 => "S3 benchmark",
+        Benchmark::Meta => "Metadata benchmark",
+        Benchmark::Compare => "Comparison of two builds",
+    }
+}
+
+fn legend(results: &Results) -> [&'static str; 4] {
+    let targets = match results.benchmark {
+        Benchmark::Ceiling => "raw is the disk without Holdfast. pass is a FUSE passthrough to that disk. mount is Holdfast.",
+        Benchmark::S3 => "Each target is an endpoint. GETs repeat over a fixed set of objects, so a server may answer from its cache.",
+        Benchmark::Meta => "dir is the given directory. pass is a FUSE passthrough to it. mount is a temporary Holdfast cluster in it.",
+        Benchmark::Compare => {
+            "base and head are the two binaries. A work counter shows its lowest round, because background work only adds."
+        }
+    };
+    [
+        targets,
+        "Figures are medians of the rounds, with the lowest and highest round. A percentage is speed relative to the first target.",
+        "Device B/B is the bytes that the benchmark's disks read and wrote per user byte. Settled B/B includes later background work.",
+        "With device-written durability, a write counts when the devices have it. With fdatasync, it counts when they have flushed it. \
+         Waiting is the share of time in which some task waited for a CPU. In flagged rounds, other processes used the CPU.",
+    ]
+}
 
 fn size(bytes: u64) -> String {
     match bytes {

@@ -1,19 +1,60 @@
-//! The block device below a path, in one line.
-//!
-//! What always holds: it is only described, never opened.
+//! The block device below a path: its description, byte counters and flush latency.
 
 use crate::machine::{self, read};
+use crate::results::{Drive, median_of};
 use anyhow::Context;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
-use std::path::Path;
+use holdfast_objstore_base::buf::AlignedBuf;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+/// The sysfs directory of a block device, or of the device that holds a file.
+fn sysfs(path: &Path) -> io::Result<PathBuf> {
+    let meta = path.metadata()?;
+    let device = if meta.file_type().is_block_device() { meta.rdev() } else { meta.dev() };
+    std::fs::canonicalize(format!("/sys/dev/block/{}:{}", libc::major(device), libc::minor(device)))
+}
+
+/// Bytes that all processes have read from and written to the devices below `paths`.
+pub fn transferred_bytes(paths: &[PathBuf]) -> Option<u64> {
+    let devices = paths.iter().map(|path| sysfs(path).ok()).collect::<Option<std::collections::BTreeSet<_>>>()?;
+    let bytes = |device: &PathBuf| {
+        let stat = read(device.join("stat"));
+        let sectors = |field| stat.split_whitespace().nth(field)?.parse::<u64>().ok();
+        Some((sectors(2)? + sectors(6)?) * 512)
+    };
+    devices.iter().map(bytes).sum::<Option<u64>>().filter(|_| !devices.is_empty())
+}
+
+/// Describes a drive without writing to it.
+pub fn inspect(path: &Path) -> anyhow::Result<Drive> {
+    let queue = sysfs(path).map(|sys| sys.join(if sys.join("partition").exists() { "../queue" } else { "queue" }));
+    let write_cache = queue.map_or("unknown".into(), |queue| read(queue.join("write_cache")));
+    Ok(Drive { description: describe(path)?, write_cache, flush_us: None })
+}
+
+/// Also times flushes. `path` is a scratch directory, or a block device whose first block is overwritten.
+pub fn probe(path: &Path) -> anyhow::Result<Drive> {
+    let flushes = || -> io::Result<Vec<f64>> {
+        let name = if path.is_dir() { path.join("flush-probe") } else { path.into() };
+        let file = File::options().write(true).create(path.is_dir()).truncate(false).custom_flags(libc::O_DIRECT).open(name)?;
+        let block = AlignedBuf::zeroed(4096);
+        let flush = |_| {
+            file.write_all_at(&block, 0)?;
+            let start = Instant::now();
+            file.sync_data().map(|()| start.elapsed().as_secs_f64() * 1e6)
+        };
+        (0..31).map(flush).collect()
+    };
+    Ok(Drive { flush_us: flushes().ok().and_then(|times| median_of(&times)), ..inspect(path)? })
+}
 
 /// For example `vda, 252 GiB, ssd, scheduler mq-deadline, write-back cache`.
-pub fn describe(path: &Path) -> anyhow::Result<String> {
-    let meta = std::fs::metadata(path).with_context(|| format!("cannot look at {}", path.display()))?;
-    // A path may be the device itself.
-    let device = if meta.file_type().is_block_device() { meta.rdev() } else { meta.dev() };
-    let link = format!("/sys/dev/block/{}:{}", libc::major(device), libc::minor(device));
-    let Ok(mut sys) = Path::new(&link).canonicalize() else {
+fn describe(path: &Path) -> anyhow::Result<String> {
+    path.metadata().with_context(|| format!("cannot look at {}", path.display()))?;
+    let Ok(mut sys) = sysfs(path) else {
         // Not one device (overlay, btrfs, zfs): name what is mounted.
         let mount = machine::mount_of(path)?;
         return Ok(format!("{} ({})", mount.source.display(), mount.fs_type));

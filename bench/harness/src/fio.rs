@@ -1,43 +1,36 @@
 //! Runs fio as a child and reads what it reports.
 //!
-//! What always holds: a run ends by its deadline, killed with all its workers if need be; fio's error is ours.
-//! What it leaves out: which job and where; what the numbers mean beside others.
+//! Workers always run as threads. Forked workers would start their own sessions and survive the end of fio.
 
-use crate::job::{Job, PREPARE};
-use crate::results::{Conditions, Durability};
+use crate::cell::Sample;
+use crate::job::Job;
+use crate::jobfile::Section;
+use crate::process::Stop;
+use crate::results::{Latency, Timeline, tenth};
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
-use std::fs::File;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::process::Command;
+use std::time::Duration;
 
-/// Beyond the measured time: start, laying out nothing, draining the queue, on a machine that does other things too.
-const GRACE: Duration = Duration::from_secs(60);
-/// A file is written slower than this only if something is wrong.
-const PREPARE_BYTES_PER_SECOND: u64 = 4 << 20;
+/// A timeline ends after this many intervals: over five hours at the interval of a user's job.
+const INTERVALS_MAX: f64 = 100_000.0;
 
 /// An installed fio.
 pub struct Fio {
     program: PathBuf,
     pub version: String,
-    /// Once set, what runs is ended and nothing more is begun.
-    stop: Arc<AtomicBool>,
 }
 
-/// One measured run.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Run {
-    /// In the job's unit.
-    pub rate: f64,
-    pub ops: u64,
-    /// User and system time of fio's jobs, µs, without fio's own start.
-    pub cpu_us: f64,
-    /// As fio ran it; durability as its options give it, the filesystem not yet considered.
-    pub conditions: Conditions,
+/// One invocation of fio.
+pub struct Call<'a> {
+    pub sections: Vec<Section>,
+    /// The working directory, which holds the job's files.
+    pub dir: &'a Path,
+    /// A directory for the job file and the logs.
+    pub work: &'a Path,
+    pub timeout: Duration,
+    pub stop: &'a Stop,
 }
 
 impl Fio {
@@ -52,104 +45,97 @@ impl Fio {
         };
         let version = String::from_utf8_lossy(&output.stdout).trim().to_string();
         ensure!(output.status.success() && version.starts_with("fio"), "{} is not fio", program.display());
-        Ok(Fio { program: program.to_path_buf(), version, stop: Arc::default() })
+        Ok(Fio { program: program.to_path_buf(), version })
     }
 
-    /// Lets `stop` end what runs, and what would follow.
-    pub fn until(self, stop: Arc<AtomicBool>) -> Fio {
-        Fio { stop, ..self }
-    }
-
-    pub fn stopped(&self) -> bool {
-        self.stop.load(Ordering::Relaxed)
-    }
-
-    /// Writes the job's file (or files) of `bytes` in all into `dir` and flushes them.
-    pub fn prepare(&self, job: &Job, text: &str, bytes: u64, dir: &Path, scratch: &Path) -> anyhow::Result<()> {
-        let limit = GRACE + Duration::from_secs(bytes / PREPARE_BYTES_PER_SECOND);
-        self.section(text, PREPARE, dir, scratch, limit).with_context(|| format!("writing the file of {}", job.name))?;
-        Ok(())
-    }
-
-    /// Runs the measured section.
-    pub fn run(&self, job: &Job, text: &str, seconds: u32, dir: &Path, scratch: &Path) -> anyhow::Result<Run> {
-        let limit = GRACE + Duration::from_secs(seconds as u64);
-        let output = self.section(text, &job.name, dir, scratch, limit).with_context(|| format!("running {}", job.name))?;
-        parse(&output, job).with_context(|| format!("reading fio's report on {}", job.name))
-    }
-
-    fn section(&self, text: &str, section: &str, dir: &Path, scratch: &Path, limit: Duration) -> anyhow::Result<String> {
-        let (job, output, errors) = (scratch.join("job.fio"), scratch.join("output.json"), scratch.join("errors.txt"));
-        std::fs::write(&job, text)?;
-        let mut command = Command::new(&self.program);
-        command.arg(&job).arg("--output-format=json").arg("--eta=never");
-        command.arg(format!("--section={section}")).arg(format!("--directory={}", fio_path(dir)));
-        command.stdin(Stdio::null()).stdout(File::create(&output)?).stderr(File::create(&errors)?);
-        // A group of its own, so that its workers can be ended with it.
-        command.process_group(0).current_dir(scratch);
-        // SAFETY: prctl is async-signal-safe and touches nothing of ours.
-        unsafe {
-            command.pre_exec(|| {
-                // It must not go on writing when this process is ended.
-                libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGTERM);
-                Ok(())
-            })
-        };
-        let mut child = command.spawn().with_context(|| format!("cannot run {}", self.program.display()))?;
-        let deadline = Instant::now() + limit;
-        let status = loop {
-            if let Some(status) = child.try_wait()? {
-                break status;
-            }
-            if self.stopped() || Instant::now() > deadline {
-                // SAFETY: a plain system call; the group is the child's, which is not yet waited for.
-                unsafe { libc::kill(-(child.id() as i32), libc::SIGKILL) };
-                child.wait()?;
-                ensure!(!self.stopped(), "interrupted");
-                bail!("fio did not end within {} s", limit.as_secs());
-            }
-            std::thread::sleep(Duration::from_millis(10));
-        };
-        let text = std::fs::read_to_string(&output)?;
-        if !status.success() || !text.contains('{') {
-            // fio repeats itself; the first line says what happened.
-            let said = std::fs::read_to_string(&errors)? + &text;
-            let first = said.lines().map(str::trim).find(|l| l.starts_with("fio:")).or(said.lines().next());
-            bail!("fio failed ({status}): {}", first.unwrap_or("it did not say why"));
+    /// Returns fio's report.
+    pub fn run(&self, call: &Call<'_>, flags: &[&str]) -> anyhow::Result<String> {
+        let file = call.work.join("job.fio");
+        std::fs::write(&file, call.sections.iter().map(Section::to_string).collect::<String>())?;
+        for directory in call.sections.iter().filter_map(|section| section.get("directory")).flat_map(|list| list.split(':')) {
+            std::fs::create_dir_all(call.dir.join(directory))?;
         }
-        Ok(text)
+        let mut command = Command::new(&self.program);
+        command.args(["--output-format=json", "--eta=never", "--thread=1", "--group_reporting=1", "--disk_util=0"]);
+        call.stop.run(command.args(flags).arg(file).current_dir(call.dir), call.timeout)
+    }
+
+    pub fn measure(&self, call: &Call<'_>, job: &Job, interval_ms: u64) -> anyhow::Result<Sample> {
+        let logs = call.work.join("logs");
+        let _ = std::fs::remove_dir_all(&logs);
+        std::fs::create_dir(&logs)?;
+        let (kind, scale) = if job.unit == "IOPS" { ("iops", 1.0) } else { ("bw", 1024.0) };
+        let (log, average) = (format!("--write_{kind}_log={}/rate", logs.display()), format!("--log_avg_msec={interval_ms}"));
+        let report = self.run(call, &[&log, &average, "--lat_percentiles=1", "--percentile_list=50:99:99.9"])?;
+        let mut sample = parse(&report, job).context("reading fio's report")?;
+        let mut rates = Vec::new();
+        for entry in std::fs::read_dir(&logs)? {
+            add_log(&mut rates, &std::fs::read_to_string(entry?.path())?, interval_ms as f64);
+        }
+        if !rates.is_empty() {
+            sample.timeline =
+                Some(Timeline { interval_ms: interval_ms as f64, rates: rates.iter().map(|rate| tenth(rate / scale)).collect() });
+        }
+        Ok(sample)
     }
 }
 
-/// fio takes a list of folders separated by colons.
-fn fio_path(dir: &Path) -> String {
-    dir.to_string_lossy().replace(':', "\\:")
+/// Adds one worker's log to `rates`. A line `ms, rate, direction` is the mean since the previous line of its direction.
+pub fn add_log(rates: &mut Vec<f64>, log: &str, interval_ms: f64) {
+    let mut filled = [0; 3];
+    for line in log.lines() {
+        let fields: Vec<u64> = line.split(',').map_while(|field| field.trim().parse().ok()).collect();
+        let [ms, rate, direction @ 0..3, ..] = fields[..] else { continue };
+        let start = filled[direction as usize];
+        let end = ((ms as f64 / interval_ms).round().min(INTERVALS_MAX) as usize).max(start);
+        rates.resize(rates.len().max(end), 0.0);
+        rates[start..end].iter_mut().for_each(|sum| *sum += rate as f64);
+        filled[direction as usize] = end;
+    }
 }
 
-/// Reads the report of one measured section; warnings before it are skipped.
-pub fn parse(output: &str, job: &Job) -> anyhow::Result<Run> {
+/// Reads the report of one measured group; warnings around it are skipped.
+pub fn parse(output: &str, job: &Job) -> anyhow::Result<Sample> {
     let start = output.find("\n{").map(|i| i + 1).filter(|_| !output.starts_with('{')).unwrap_or(0);
-    let report: Value = serde_json::from_str(&output[start..]).context("not JSON")?;
-    let jobs = report["jobs"].as_array().context("no jobs")?;
-    let measured = jobs.iter().find(|j| j["jobname"] == job.name.as_str()).context("the measured section is not in it")?;
+    let report: Value =
+        serde_json::Deserializer::from_str(&output[start..]).into_iter().next().context("no output")?.context("not JSON")?;
+    // Sections with stats=0 can leave empty entries.
+    let measured =
+        report["jobs"].as_array().and_then(|jobs| jobs.iter().max_by_key(|job| job["job_runtime"].as_u64())).context("no jobs")?;
     let error = measured["error"].as_i64().context("no error field")?;
     ensure!(error == 0, "the job failed: {}", std::io::Error::from_raw_os_error(error as i32));
 
-    let side = &measured[if job.reads { "read" } else { "write" }];
-    let number = |of: &Value, key: &str| of[key].as_f64().with_context(|| format!("no {key}"));
-    let ops = number(side, "total_ios")? as u64;
+    let total = |key: &str| ["read", "write", "trim"].iter().filter_map(|side| measured[side][key].as_f64()).sum::<f64>();
+    let number = |key: &str| measured[key].as_f64().with_context(|| format!("no {key}"));
+    let ops = total("total_ios") as u64;
     ensure!(ops > 0, "no operation ended");
-    let rate = if job.unit == "IOPS" { number(side, "iops")? } else { number(side, "bw_bytes")? / (1 << 20) as f64 };
+    let value = if job.unit == "IOPS" { total("iops") } else { total("bw_bytes") / (1 << 20) as f64 };
     // Shares are of the sum of all jobs' times, which is what job_runtime is (ms).
-    let share = (number(measured, "usr_cpu")? + number(measured, "sys_cpu")?) / 100.0;
-    let cpu_us = share * number(measured, "job_runtime")? * 1000.0;
-
-    let option = |key: &str| measured["job options"][key].as_str().or(report["global options"][key].as_str());
-    let count = |key: &str| option(key).map_or(Ok(1u32), |v| v.parse().with_context(|| format!("{key} is {v}")));
-    let conditions = Conditions {
-        depth: count("numjobs")?.checked_mul(count("iodepth")?).context("numjobs and iodepth are too large")?,
-        engine: option("ioengine").unwrap_or("psync").to_string(),
-        durability: Durability::of_options(option),
+    let cpu_us = (number("usr_cpu")? + number("sys_cpu")?) / 100.0 * number("job_runtime")? * 1000.0;
+    let latency = |side: &str| {
+        let us = |key: &str| measured[side]["lat_ns"]["percentile"][key].as_f64().filter(|ns| *ns > 0.0).map(|ns| ns / 1e3);
+        Some((side.to_string(), Latency { p50: us("50.000000")?, p99: us("99.000000")?, p999: us("99.900000")? }))
     };
-    Ok(Run { rate, ops, cpu_us, conditions })
+    Ok(Sample {
+        value,
+        ops,
+        bytes: total("io_bytes") as u64,
+        written_bytes: measured["write"]["io_bytes"].as_u64().unwrap_or(0),
+        client_cpu_us: Some(cpu_us),
+        latency_us: ["read", "write", "trim", "sync"].into_iter().filter_map(latency).collect(),
+        // Stands for a run that ends before its first log line.
+        timeline: Some(Timeline { interval_ms: tenth(ops as f64 / total("iops").max(1e-3) * 1e3), rates: vec![tenth(value)] }),
+        ..Sample::default()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn logs_add_up_over_workers_and_directions_and_cover_stalls() {
+        let mut rates = Vec::new();
+        super::add_log(&mut rates, "99, 70, 0, 0\n101, 30, 1, 0\n400, 2, 0, 0\n410, 999, 0, 0\n", 100.0);
+        super::add_log(&mut rates, "100, 5, 1, 0\n200, 6, 1, 0\n", 100.0);
+        assert_eq!(rates, [105.0, 8.0, 2.0, 2.0]);
+    }
 }

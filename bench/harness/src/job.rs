@@ -1,189 +1,173 @@
-//! A fio job file: one claim, what it measures, and the same file at another size.
+//! fio jobs: the built-in ones of `fio-jobs/`, and those of a user's file.
 //!
-//! What always holds: a job has a `[prepare]` section that writes its file and one measured section named as the file;
-//! the durability its comment claims is the one its options give, else it is refused.
-//! What it leaves out: fio options that do not matter for comparing; fio itself judges them.
+//! `stonewall` divides a file into groups of concurrent sections. Each group is one job and one row of the report.
+//! A group with `stats=0` prepares the jobs after it and is not measured.
 
-use crate::results::Durability;
-use anyhow::{Context, bail, ensure};
-use std::collections::HashMap;
+use crate::jobfile::{self, ReadFile, Section};
+use crate::options::select;
+use crate::results::{Durability, Row};
+use anyhow::{bail, ensure};
+use holdfast_objstore_base::units::{KIB, parse_size};
+use std::path::Path;
 
-/// One job file.
-#[derive(Debug, Clone)]
-pub struct Job {
-    /// The file's name without `.fio`, and the name of its measured section.
-    pub name: String,
-    /// The sentence after `; Claim:`.
-    pub claim: String,
-    pub durability: Durability,
-    /// Whether the measured section reads.
-    pub reads: bool,
-    /// `MiB/s` for blocks of 64 KiB and more, else `IOPS`.
-    pub unit: &'static str,
-    /// Jobs that run at once, each on a file of its own size.
-    pub jobs: u32,
-    /// Requests in flight over all jobs.
-    pub depth: u32,
-    pub engine: String,
-    text: String,
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// Runs for `--runtime` in each round.
+    Timed,
+    /// Writes the next part of a new file in each round.
+    FirstWrite,
+    /// Runs once, for `--sustain`.
+    Sustained,
+    /// Runs as written. Jobs with the same number come from one file and share a directory.
+    User(usize),
 }
 
-/// The section that writes the file and is never measured.
-pub const PREPARE: &str = "prepare";
+#[derive(Debug, Clone)]
+pub struct Job {
+    pub name: String,
+    /// The sentence after `; Claim:`, or the description.
+    pub claim: String,
+    pub kind: Kind,
+    pub durability: Durability,
+    pub reads: bool,
+    pub writes: bool,
+    /// `MiB/s` for sequential jobs and for blocks of 64 KiB and more, else `IOPS`.
+    pub unit: &'static str,
+    /// Requests in flight over all workers.
+    pub depth: u32,
+    pub engine: String,
+    pub setup: Vec<Section>,
+    pub measured: Vec<Section>,
+}
 
 macro_rules! embed {
-    ($($name:literal),* $(,)?) => {
-        &[$(($name, include_str!(concat!("../../../fio-jobs/", $name, ".fio")))),*]
+    ($($name:literal: $kind:ident),* $(,)?) => {
+        &[$(($name, Kind::$kind, include_str!(concat!("../../../fio-jobs/", $name, ".fio")))),*]
     };
 }
 
-/// The job files of the repository, in the order they run: sequential first, so that a report reads top down.
-static EMBEDDED: &[(&str, &str)] = embed![
-    "seq-write",
-    "seq-write-fdatasync",
-    "seq-read",
-    "randwrite-qd1",
-    "randwrite-qd1-fdatasync",
-    "randwrite-qd32",
-    "randwrite-qd32-fdatasync",
-    "randread-qd1",
-    "randread-qd32",
+/// In running order. The jobs share their file, so reads precede the writes that fragment it.
+static EMBEDDED: &[(&str, Kind, &str)] = embed![
+    "first-write": FirstWrite,
+    "seq-read": Timed,
+    "buffered-read-4k": Timed,
+    "buffered-read-128k": Timed,
+    "buffered-read-2m": Timed,
+    "randread-qd1": Timed,
+    "randread-qd32": Timed,
+    "randread-128k": Timed,
+    "randread-2m": Timed,
+    "seq-write": Timed,
+    "seq-write-fdatasync": Timed,
+    "randwrite-qd1": Timed,
+    "randwrite-qd1-fdatasync": Timed,
+    "randwrite-qd32": Timed,
+    "randwrite-qd32-fdatasync": Timed,
+    "mixed-70-30": Timed,
+    "sustained-randwrite": Sustained,
+    "aged-read": Timed,
 ];
 
 /// The jobs built into this program.
 pub fn embedded() -> Vec<Job> {
-    EMBEDDED.iter().map(|(name, text)| Job::parse(name, text).expect("tests parse every embedded job")).collect()
+    let parse = |(name, kind, text): &(&str, Kind, &str)| Job::parse(Path::new(name), text, *kind, &|_| bail!("no includes"));
+    EMBEDDED.iter().flat_map(|file| parse(file).expect("tests parse every embedded job")).collect()
+}
+
+/// Resolves the `--job` arguments, which are names of built-in jobs or paths. An empty list selects all built-in jobs.
+pub fn select_jobs(wanted: &[String], read: ReadFile<'_>) -> anyhow::Result<Vec<Job>> {
+    let is_file = |job: &String| EMBEDDED.iter().all(|(name, ..)| name != job) && (job.contains(['/', '.']) || Path::new(job).is_file());
+    let (files, names): (Vec<String>, Vec<String>) = wanted.iter().cloned().partition(is_file);
+    let mut jobs = if names.is_empty() && !files.is_empty() { Vec::new() } else { select(embedded(), &names, |job| &job.name)? };
+    for (number, path) in files.iter().map(Path::new).enumerate() {
+        for mut job in Job::parse(path, &read(path)?, Kind::User(number), read)? {
+            if jobs.iter().any(|other| other.name == job.name) {
+                job.name = format!("{} #{}", job.name, jobs.len() + 1);
+            }
+            jobs.push(job);
+        }
+    }
+    Ok(jobs)
+}
+
+fn comment<'a>(text: &'a str, key: &str) -> Option<&'a str> {
+    text.lines().find_map(|line| Some(line.strip_prefix(';')?.trim().strip_prefix(key)?.trim()))
+}
+
+/// A numeric option that defaults to one. Arithmetic, which only fio evaluates, also counts as one.
+pub fn count(section: &Section, key: &str) -> u32 {
+    match section.get(key) {
+        Some("$ncpus") => crate::machine::cores(),
+        value => value.and_then(|value| value.parse().ok()).unwrap_or(1).max(1),
+    }
 }
 
 impl Job {
-    pub fn parse(name: &str, text: &str) -> anyhow::Result<Job> {
-        let comment = |key: &str| {
-            let lines = text.lines().filter_map(|l| l.strip_prefix(';'));
-            lines.filter_map(|l| l.trim().strip_prefix(key)).map(|v| v.trim().to_string()).next()
-        };
-        let claim = comment("Claim:").with_context(|| format!("{name}.fio has no '; Claim:' line"))?;
-        let said = comment("durability=").with_context(|| format!("{name}.fio has no '; durability=' line"))?;
-        let durability: Durability = said.parse().map_err(|e| anyhow::anyhow!("{name}.fio: {e}"))?;
-
-        let sections = sections(text);
-        ensure!(sections.iter().any(|(s, _)| s == PREPARE), "{name}.fio has no [{PREPARE}] section");
-        let mut options = HashMap::new();
-        for (section, set) in &sections {
-            if section == "global" || section == name {
-                options.extend(set.iter().map(|(k, v)| (k.as_str(), v.as_str())));
+    pub(crate) fn parse(path: &Path, text: &str, kind: Kind, read: ReadFile<'_>) -> anyhow::Result<Vec<Job>> {
+        let (mut jobs, mut setup) = (Vec::new(), Vec::new());
+        for group in jobfile::parse(path, text, read)?.chunk_by(|_, next| !next.is_on("stonewall")) {
+            let mut sections = group.to_vec();
+            for section in &mut sections {
+                // Earlier groups have ended, and fio refuses to wait for a job that it does not know.
+                if !group.iter().any(|other| other.get("name").or(Some(&other.name)) == section.get("wait_for")) {
+                    section.remove(&["wait_for"]);
+                }
+            }
+            if sections.iter().all(|section| section.get("stats") == Some("0")) {
+                setup.extend(sections);
+            } else {
+                jobs.push(Job::new(kind, comment(text, "Claim:"), std::mem::take(&mut setup), sections));
             }
         }
-        let Some((_, measured)) = sections.iter().find(|(s, _)| s == name) else {
-            bail!("{name}.fio has no [{name}] section, the one that is measured");
+        ensure!(!jobs.is_empty(), "{} has no job section to measure", path.display());
+        Ok(jobs)
+    }
+
+    fn new(kind: Kind, claim: Option<&str>, setup: Vec<Section>, measured: Vec<Section>) -> Job {
+        let pattern = |section: &Section, words: &[&str]| words.iter().any(|word| section.get("rw").unwrap_or("read").contains(word));
+        let writers = || measured.iter().filter(|section| pattern(section, &["write", "rw", "trim"]));
+        let engine = |section: &Section| section.get("ioengine").unwrap_or("psync").to_string();
+        let depth = |section: &Section| {
+            let queues = engine(section).contains("io");
+            count(section, "numjobs").saturating_mul(if queues { count(section, "iodepth") } else { 1 })
         };
-        for key in ["size", "runtime", "rw", "bs"] {
-            ensure!(options.contains_key(key), "{name}.fio does not set {key}");
-        }
-        ensure!(options.contains_key("time_based"), "{name}.fio is not time_based");
-        ensure!(measured.iter().any(|(k, _)| k == "stonewall"), "{name}.fio: [{name}] does not wait for [{PREPARE}]");
-
-        let number = |key: &str| options.get(key).map_or(Ok(1u32), |v| v.parse());
-        let jobs = number("numjobs").with_context(|| format!("{name}.fio: numjobs"))?;
-        let each = number("iodepth").with_context(|| format!("{name}.fio: iodepth"))?;
-        let depth = jobs.checked_mul(each).filter(|d| *d > 0).with_context(|| format!("{name}.fio: numjobs or iodepth cannot be"))?;
-        let reads = options["rw"].contains("read");
-        let real = Durability::of_options(|key| options.get(key).copied());
-        ensure!(real == durability, "{name}.fio claims durability={durability}, but its options give {real}");
-        let engine = options.get("ioengine").unwrap_or(&"psync").to_string();
-        let unit = if bytes(options["bs"])? >= 64 << 10 { "MiB/s" } else { "IOPS" };
-        Ok(Job { name: name.into(), claim, durability, reads, unit, jobs, depth, engine, text: text.into() })
-    }
-
-    /// The job file with its files together `total` bytes large and a measured time of `seconds`.
-    pub fn sized(&self, total: u64, seconds: u32) -> String {
-        // Whole MiB, as the largest block is.
-        let each = (total / self.jobs as u64) >> 20 << 20;
-        let lines = self.text.lines().map(|line| match line.split_once('=').map(|(k, _)| k.trim()) {
-            Some("size") => format!("size={each}"),
-            Some("runtime") => format!("runtime={seconds}"),
-            _ => line.to_string(),
-        });
-        lines.map(|l| l + "\n").collect()
-    }
-}
-
-type Section = (String, Vec<(String, String)>);
-
-fn sections(text: &str) -> Vec<Section> {
-    let mut sections: Vec<Section> = Vec::new();
-    for line in text.lines().map(str::trim).filter(|l| !l.is_empty() && !l.starts_with([';', '#'])) {
-        if let Some(name) = line.strip_prefix('[').and_then(|l| l.strip_suffix(']')) {
-            sections.push((name.to_string(), Vec::new()));
-        } else if let Some((_, options)) = sections.last_mut() {
-            let (key, value) = line.split_once('=').unwrap_or((line, "1"));
-            options.push((key.trim().to_string(), value.trim().to_string()));
+        let first = &measured[0];
+        let block = first.get("bs").and_then(|sizes| sizes.split(',').find_map(|size| parse_size(size).ok())).unwrap_or(4 * KIB);
+        Job {
+            name: measured.iter().map(|section| section.name.as_str()).collect::<Vec<_>>().join("+"),
+            claim: claim.or(first.get("description")).unwrap_or_default().into(),
+            kind,
+            durability: writers().map(|section| Durability::of_options(|key| section.get(key))).min().unwrap_or_default(),
+            reads: measured.iter().any(|section| pattern(section, &["read", "rw"])),
+            writes: writers().next().is_some(),
+            unit: if block < 64 * KIB && pattern(first, &["rand"]) { "IOPS" } else { "MiB/s" },
+            depth: measured.iter().map(depth).fold(0, u32::saturating_add),
+            engine: engine(first),
+            setup,
+            measured,
         }
     }
-    sections
-}
 
-/// fio's sizes: a number with k, m or g, all binary.
-fn bytes(text: &str) -> anyhow::Result<u64> {
-    let split = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(split);
-    let shift = match unit.to_ascii_lowercase().as_str() {
-        "" => 0,
-        "k" | "kib" => 10,
-        "m" | "mib" => 20,
-        "g" | "gib" => 30,
-        _ => bail!("'{text}' is not a size"),
-    };
-    let number: u64 = number.parse().with_context(|| format!("'{text}' is not a size"))?;
-    number.checked_mul(1 << shift).with_context(|| format!("'{text}' is too large"))
+    pub(crate) fn row(&self) -> Row {
+        let (job, title, unit, engine) = (self.name.clone(), self.claim.clone(), self.unit.into(), self.engine.clone());
+        Row { job, title, unit, engine, depth: self.depth, durability: self.durability, ..Row::default() }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::path::Path;
 
     #[test]
-    fn every_embedded_job_is_sound_and_every_job_file_is_embedded() {
-        let jobs = embedded();
-        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fio-jobs");
-        let files = std::fs::read_dir(&dir).unwrap().map(|e| e.unwrap().path()).filter(|p| p.extension().is_some_and(|e| e == "fio"));
-        let mut on_disk: Vec<String> = files.map(|p| p.file_stem().unwrap().to_str().unwrap().to_string()).collect();
-        let mut names: Vec<String> = jobs.iter().map(|j| j.name.clone()).collect();
-        names.sort();
-        on_disk.sort();
-        assert_eq!(names, on_disk);
-        for job in jobs {
-            assert!(job.text.contains("direct=1") && job.text.contains("stats=0"), "{}", job.name);
-            assert_eq!(job.depth, if job.name.contains("qd32") { 32 } else { 1 }, "{}", job.name);
-            assert_eq!(job.unit == "MiB/s", job.name.starts_with("seq"), "{}", job.name);
-            assert_eq!(job.reads, job.name.contains("read"));
-            assert_eq!(job.durability == Durability::Fdatasync, job.name.contains("fdatasync"));
-        }
-    }
-
-    #[test]
-    fn a_sized_job_has_the_bytes_asked_for_in_all() {
-        let jobs = embedded();
-        let one = jobs.iter().find(|j| j.name == "seq-write").unwrap().sized(256 << 20, 1);
-        assert!(one.contains("\nsize=268435456\n") && one.contains("\nruntime=1\n") && !one.contains("=1g"));
-        let many = jobs.iter().find(|j| j.name == "randwrite-qd32-fdatasync").unwrap().sized(256 << 20, 5);
-        assert!(many.contains("\nsize=8388608\n") && many.contains("\nruntime=5\n"));
-    }
-
-    #[test]
-    fn a_job_that_claims_more_than_it_does_is_refused() {
-        let honest = EMBEDDED.iter().find(|(n, _)| *n == "randwrite-qd1").unwrap().1;
-        for (from, to, why) in [
-            ("durability=device-written", "durability=fdatasync", "its options give device-written"),
-            ("direct=1", "direct=0", "its options give none"),
-            ("; durability=device-written", ";", "no '; durability=' line"),
-            ("durability=device-written", "durability=eventually", "eventually"),
-            ("[prepare]", "[layout]", "no [prepare] section"),
-            ("stonewall", "", "does not wait"),
-            ("time_based=1", "", "not time_based"),
-        ] {
-            let error = Job::parse("randwrite-qd1", &honest.replace(from, to)).unwrap_err().to_string();
-            assert!(error.contains(why), "{error}");
+    fn every_job_file_is_embedded_and_has_the_durability_that_it_claims() {
+        let files = std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fio-jobs")).unwrap();
+        assert_eq!(files.count(), embedded().len());
+        for (job, (name, kind, text)) in embedded().iter().zip(EMBEDDED) {
+            assert_eq!(job.name, *name);
+            assert_eq!(comment(text, "durability=").unwrap().parse(), Ok(job.durability), "{name}");
+            assert_eq!(job.setup.is_empty(), *kind == Kind::FirstWrite, "{name}");
+            assert_eq!((job.reads, job.writes), (!name.contains("write"), !name.contains("read")), "{name}");
+            assert!(!job.claim.is_empty() && (job.depth == 32 || !name.contains("qd32")), "{name}");
         }
     }
 }

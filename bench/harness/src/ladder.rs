@@ -1,214 +1,221 @@
-//! One job on all rungs, in turns.
+//! Runs fio jobs on several targets in turns.
 //!
-//! What always holds: every round visits every rung once, and the one that begins changes from round to round, so that
-//! a drift of the machine falls on all alike. A rung that fails once in a job has no figure in it.
-//! What it leaves out: choosing jobs, and drawing.
+//! Every target gets the same sections. Reads are cold: caches are dropped before each turn, and a built-in job reads no block twice.
 
-use crate::fio::{Fio, Run};
-use crate::job::Job;
-use crate::pressure::{Pressure, Snapshot};
-use crate::results::{Conditions, Row, Stats, median_of, percent};
-use std::cell::Cell;
-use std::fmt;
+use crate::cell::{Cell, Sample, rotation};
+use crate::drive::transferred_bytes;
+use crate::fio::{Call, Fio};
+use crate::job::{Job, Kind, count};
+use crate::jobfile::Section;
+use crate::options::FioOptions;
+use crate::process::{PATIENCE, Stop};
+use crate::session::Session;
+use crate::target::Target;
+use anyhow::{Context, ensure};
+use holdfast_objstore_base::real::device::is_block_device;
+use holdfast_objstore_base::units::MIB;
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-/// What a job runs on.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Rung {
-    /// A file on the device's filesystem.
-    Raw,
-    /// The same file, through a FUSE passthrough.
-    Pass,
-    /// The product.
-    Mount,
+/// A slower file layout counts as a hang.
+const BYTES_PER_SECOND_MIN: u64 = MIB;
+/// For the progress bar: fio's startup, and a typical write rate.
+const STARTUP_SECONDS: f64 = 0.4;
+const TYPICAL_BYTES_PER_SECOND: f64 = 4e8;
+
+/// A state of a target's files that a built-in job needs.
+#[derive(PartialEq, Eq, Hash)]
+enum Prepared {
+    Written { files: u32 },
+    Aged,
 }
 
-impl fmt::Display for Rung {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Rung::Raw => "raw",
-            Rung::Pass => "pass",
-            Rung::Mount => "mount",
-        })
+impl Prepared {
+    fn by(section: &Section) -> Prepared {
+        if section.is_on("time_based") { Prepared::Aged } else { Prepared::Written { files: count(section, "numjobs") } }
     }
 }
 
-/// A rung and its folder.
-pub struct Place {
-    pub rung: Rung,
-    pub dir: PathBuf,
-    /// Filesystem whose promises count: for the passthrough that below it.
-    pub fstype: String,
-}
-
-/// What is the same for all jobs.
 pub struct Ladder<'a> {
     pub fio: &'a Fio,
-    pub places: &'a [Place],
+    pub jobs: &'a [Job],
+    pub options: FioOptions,
+    /// A scratch directory.
     pub work: &'a Path,
-    pub file_bytes: u64,
-    pub rounds: u32,
-    pub seconds: u32,
-    pub cores: u32,
-    pub daemon_pid: Option<u32>,
-    /// See [`crate::CeilingOptions::settle`].
-    pub settle: Option<&'a dyn Fn() -> bool>,
-    /// It was waited for in vain at least once.
-    pub unsettled: Cell<bool>,
-}
-
-struct Sample {
-    rung: Rung,
-    round: u32,
-    run: Run,
-    pressure: Pressure,
-}
-
-/// Which rung comes when: (round from 1, index into `rungs`).
-pub fn turns(rounds: u32, rungs: usize) -> impl Iterator<Item = (u32, usize)> {
-    (0..rounds).flat_map(move |round| (0..rungs).map(move |i| (round + 1, (round as usize + i) % rungs)))
+    /// Paths on the disks whose traffic is counted.
+    pub disks: Vec<PathBuf>,
 }
 
 impl Ladder<'_> {
-    /// Runs `job`; the row, and a sentence for each rung that failed. `say` is told each figure as it comes.
-    pub fn climb(&self, job: &Job, say: &mut dyn FnMut(&str)) -> (Row, Vec<String>) {
-        let text = job.sized(self.file_bytes, self.seconds);
-        let mut failed: Vec<(Rung, String)> = Vec::new();
-        for place in self.places.iter().filter(|p| p.rung != Rung::Pass) {
-            if let Err(e) = self.fio.prepare(job, &text, self.file_bytes, &place.dir, self.work) {
-                failed.push((place.rung, format!("{}: {} failed: {e:#}", job.name, place.rung)));
-                // The passthrough serves the same file.
-                if place.rung == Rung::Raw {
-                    failed.push((Rung::Pass, format!("{}: pass has no file to run on", job.name)));
+    /// Checks the jobs, records the options, and returns an empty cell for each job.
+    pub fn plan(&self, session: &mut Session, targets: usize) -> anyhow::Result<Vec<Cell>> {
+        let FioOptions { file_bytes, runtime, sustain, settle } = self.options;
+        session.environment.fio = self.fio.version.clone();
+        session.environment.file_bytes = file_bytes;
+        session.environment.round_seconds = runtime.as_secs_f64().ceil() as u32;
+        for (flag, duration) in [("runtime", runtime), ("sustain", sustain), ("settle", settle)] {
+            session.setting(flag, format!("{duration:?}"));
+        }
+        let mut cells = Vec::new();
+        for job in self.jobs {
+            let rounds = rounds(job, session);
+            let seconds = match job.kind {
+                Kind::Timed => runtime.as_secs_f64(),
+                Kind::Sustained => sustain.as_secs_f64(),
+                Kind::FirstWrite => {
+                    ensure!(file_bytes / MIB >= rounds.into(), "{} needs a --size of at least 1M per round", job.name);
+                    file_bytes as f64 / f64::from(rounds) / TYPICAL_BYTES_PER_SECOND
+                }
+                Kind::User(_) => {
+                    self.check(job, session)?;
+                    count(&job.measured[0], "runtime").into()
+                }
+            } + STARTUP_SECONDS;
+            session.progress.plan(seconds * f64::from(rounds) * targets as f64);
+            cells.push(Cell::new(job.row(), seconds));
+        }
+        Ok(cells)
+    }
+
+    fn check(&self, job: &Job, session: &mut Session) -> anyhow::Result<()> {
+        if job.reads && job.measured.iter().any(|section| section.is_on("time_based") || count(section, "loops") > 1) {
+            session.note(&format!("{} starts cold, but caches may serve the blocks that it reads again.", job.name));
+        }
+        let sections = [&job.setup[..], &job.measured[..]].concat();
+        let call = Call { sections, dir: self.work, work: self.work, timeout: PATIENCE, stop: &session.common.stop };
+        self.fio.run(&call, &["--parse-only"]).map(drop).with_context(|| format!("the job {} is invalid", job.name))
+    }
+
+    /// Adds the samples of `targets` to the cells of [`Ladder::plan`].
+    pub fn climb(&self, session: &mut Session, cells: &mut [Cell], targets: &[Target]) -> anyhow::Result<()> {
+        let mut prepared: Vec<HashSet<Prepared>> = targets.iter().map(|_| HashSet::new()).collect();
+        for (job, cell) in self.jobs.iter().zip(cells) {
+            for (target, prepared) in targets.iter().zip(&mut prepared) {
+                session.step(cell, &target.name, |session| self.prepare(session, job, target, prepared).map(|()| None))?;
+            }
+            for round in 0..rounds(job, session) {
+                for target in rotation(round, targets.len()).map(|i| &targets[i]) {
+                    session.turn(cell, &target.name, |session| self.measure(session, job, target, round))?;
+                }
+            }
+            for (target, prepared) in targets.iter().zip(&mut prepared) {
+                if matches!(job.kind, Kind::FirstWrite | Kind::Sustained) && cell.samples(&target.name).is_some() {
+                    prepared.insert(Prepared::by(&job.measured[0]));
                 }
             }
         }
+        Ok(())
+    }
 
-        let mut samples = Vec::new();
-        for (round, i) in turns(self.rounds, self.places.len()) {
-            let place = &self.places[i];
-            if self.fio.stopped() || failed.iter().any(|(rung, _)| *rung == place.rung) {
-                continue;
-            }
-            let before = Snapshot::take(self.daemon_pid);
-            let result = self.fio.run(job, &text, self.seconds, &place.dir, self.work);
-            let pressure = before.until(&Snapshot::take(self.daemon_pid), self.cores);
-            if place.rung == Rung::Mount && self.settle.is_some_and(|settle| !settle()) {
-                // What it does now would be taken for a slower device.
-                self.unsettled.set(true);
-            }
-            match result {
-                Ok(mut run) => {
-                    run.conditions.durability = run.conditions.durability.on(&place.fstype);
-                    let flag = if pressure.flagged { ", others used the CPU" } else { "" };
-                    say(&format!("round {round}/{} {}: {:.0} {}{flag}", self.rounds, place.rung, run.rate, job.unit));
-                    samples.push(Sample { rung: place.rung, round, run, pressure });
+    fn prepare(&self, session: &mut Session, job: &Job, target: &Target, prepared: &mut HashSet<Prepared>) -> anyhow::Result<()> {
+        let (mut sections, mut states) = (job.setup.clone(), Vec::new());
+        if !matches!(job.kind, Kind::User(_)) {
+            sections.retain(|section| !prepared.contains(&Prepared::by(section)));
+            states.extend(sections.iter().map(Prepared::by));
+            sections.iter_mut().for_each(|section| self.resize(section, self.options.sustain));
+        } else if job.reads && sections.is_empty() {
+            // A layout during the measured run would fill the caches.
+            sections = job.measured.iter().map(|section| layout(section, target)).collect();
+        }
+        if !sections.is_empty() {
+            self.call(job, target, sections, &session.common.stop, |call| self.fio.run(call, &[])).context("preparing the files")?;
+            prepared.extend(states);
+            target.settle(self.options.settle, session)?;
+        }
+        Ok(())
+    }
+
+    fn measure(&self, session: &mut Session, job: &Job, target: &Target, round: u32) -> anyhow::Result<Sample> {
+        let runtime = if job.kind == Kind::Sustained { self.options.sustain } else { self.options.runtime };
+        let mut interval_ms = (runtime.as_millis() as u64 / 50).max(100);
+        let mut sections = job.measured.clone();
+        for section in &mut sections {
+            match job.kind {
+                Kind::User(_) => interval_ms = (u64::from(count(section, "runtime")) * 20).max(200),
+                Kind::FirstWrite => {
+                    let offset = |round: u32| self.options.file_bytes / MIB * u64::from(round) / u64::from(session.common.rounds) * MIB;
+                    section.set("offset", offset(round));
+                    section.set("size", offset(round + 1) - offset(round));
                 }
-                Err(e) => {
-                    say(&format!("round {round}/{} {}: failed: {e:#}", self.rounds, place.rung));
-                    failed.push((place.rung, format!("{}: {} failed in round {round}: {e:#}", job.name, place.rung)));
+                Kind::Timed | Kind::Sustained => {
+                    self.resize(section, runtime);
+                    section.set("time_based", u8::from(!job.reads));
                 }
             }
         }
-        for place in self.places {
-            remove_files(&place.dir);
+        if job.reads {
+            target.drop_caches()?;
         }
-        samples.retain(|s| failed.iter().all(|(rung, _)| *rung != s.rung));
-        (row(job, &samples), failed.into_iter().map(|(_, why)| why).collect())
-    }
-}
-
-fn row(job: &Job, samples: &[Sample]) -> Row {
-    let on = |rung| samples.iter().filter(move |s| s.rung == rung);
-    let stats = |rung| Stats::of(&on(rung).map(|s| s.run.rate).collect::<Vec<_>>());
-    let conditions = |rung| on(rung).map(|s| &s.run.conditions).next();
-    let (raw, pass, mount) = (stats(Rung::Raw), stats(Rung::Pass), stats(Rung::Mount));
-    let side = |stats: &Option<Stats>, rung| stats.zip(conditions(rung));
-    let compare = |a: Option<(Stats, &Conditions)>, b: Option<(Stats, &Conditions)>| {
-        percent(a.as_ref().map(|(s, c)| (s, *c)), b.as_ref().map(|(s, c)| (s, *c)))
-    };
-    let ours = side(&mount, Rung::Mount);
-
-    let per_op = on(Rung::Mount).map(|s| Some((s.run.cpu_us + s.pressure.daemon_us?) / s.run.ops as f64));
-    let as_asked = Conditions { depth: job.depth, engine: job.engine.clone(), durability: job.durability };
-    let shown = ours.map(|(_, c)| c).or(conditions(Rung::Raw)).unwrap_or(&as_asked);
-    let mut flagged: Vec<u32> = samples.iter().filter(|s| s.pressure.flagged).map(|s| s.round).collect();
-    flagged.dedup();
-    let waiting: Vec<f64> = samples.iter().filter_map(|s| s.pressure.waiting_percent).collect();
-    let load: Vec<f64> = samples.iter().map(|s| s.pressure.load).collect();
-    Row {
-        job: job.name.clone(),
-        unit: job.unit.into(),
-        depth: shown.depth,
-        engine: shown.engine.clone(),
-        durability: shown.durability,
-        percent: compare(ours, side(&raw, Rung::Raw)),
-        percent_of_pass: compare(ours, side(&pass, Rung::Pass)),
-        raw,
-        pass,
-        mount,
-        cpu_us_per_op: per_op.collect::<Option<Vec<f64>>>().and_then(|v| median_of(&v)),
-        load: median_of(&load).unwrap_or(0.0),
-        cpu_pressure: median_of(&waiting),
-        flagged_rounds: flagged,
-    }
-}
-
-/// Removes fio's files, so that the next job begins with freshly written ones.
-fn remove_files(dir: &Path) {
-    for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
-        let _ = std::fs::remove_file(entry.path());
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::results::Durability;
-
-    #[test]
-    fn every_round_visits_every_rung_and_each_begins_in_turn() {
-        let order: Vec<_> = turns(3, 3).collect();
-        assert_eq!(order, [(1, 0), (1, 1), (1, 2), (2, 1), (2, 2), (2, 0), (3, 2), (3, 0), (3, 1)]);
-        assert_eq!(turns(2, 2).collect::<Vec<_>>(), [(1, 0), (1, 1), (2, 1), (2, 0)]);
-    }
-
-    fn sample(rung: Rung, round: u32, rate: f64, durability: Durability) -> Sample {
-        let conditions = Conditions { depth: 1, engine: "psync".into(), durability };
-        let run = Run { rate, ops: 1000, cpu_us: 20_000.0, conditions };
-        let flagged = round == 2 && rung != Rung::Raw;
-        let pressure = Pressure { load: 1.0, waiting_percent: Some(5.0), daemon_us: Some(10_000.0), flagged };
-        Sample { rung, round, run, pressure }
-    }
-
-    fn job() -> Job {
-        crate::job::embedded().into_iter().find(|j| j.name == "randwrite-qd1").unwrap()
-    }
-
-    #[test]
-    fn a_row_compares_medians_and_names_flagged_rounds() {
-        let mut samples = Vec::new();
-        for (round, slow) in [(1, 1.0), (2, 0.5), (3, 1.0)] {
-            for (rung, rate) in [(Rung::Raw, 1000.0), (Rung::Pass, 800.0), (Rung::Mount, 600.0)] {
-                samples.push(sample(rung, round, rate * slow, Durability::DeviceWritten));
-            }
+        let before = transferred_bytes(&self.disks);
+        let transferred = || transferred_bytes(&self.disks)?.checked_sub(before?);
+        let run = |call: &Call<'_>| Sample::observe(target.servers.as_deref(), || self.fio.measure(call, job, interval_ms));
+        let mut sample = self.call(job, target, sections, &session.common.stop, run)?;
+        sample.device_bytes = transferred();
+        if job.writes && target.settle(self.options.settle, session)? {
+            sample.settled_bytes = transferred();
         }
-        let row = row(&job(), &samples);
-        assert_eq!((row.percent, row.percent_of_pass), (Some(60.0), Some(75.0)));
-        assert_eq!(row.mount, Some(Stats { median: 600.0, min: 300.0, max: 600.0 }));
-        assert_eq!((row.cpu_us_per_op, row.cpu_pressure), (Some(30.0), Some(5.0)));
-        assert_eq!(row.flagged_rounds, [2]);
+        Ok(sample)
     }
 
-    #[test]
-    fn a_rung_that_promises_less_or_is_missing_gets_no_percentage() {
-        let raw = sample(Rung::Raw, 1, 1000.0, Durability::None);
-        let ours = sample(Rung::Mount, 1, 900.0, Durability::DeviceWritten);
-        let row = row(&job(), &[raw, ours]);
-        assert_eq!((row.percent, row.percent_of_pass, row.pass), (None, None, None));
-        assert_eq!(row.durability, Durability::DeviceWritten);
-        assert!(row.raw.is_some() && row.mount.is_some());
-        let alone = super::row(&job(), &[]);
-        assert_eq!((alone.mount, alone.percent, alone.cpu_us_per_op), (None, None, None));
+    /// Gives a built-in section the size and duration of this run.
+    fn resize(&self, section: &mut Section, runtime: Duration) {
+        section.set("size", (self.options.file_bytes / MIB / u64::from(count(section, "numjobs"))).max(1) * MIB);
+        if section.is_on("runtime") {
+            section.set("runtime", format!("{}ms", runtime.as_millis()));
+        }
     }
+
+    fn call<T>(
+        &self,
+        job: &Job,
+        target: &Target,
+        mut sections: Vec<Section>,
+        stop: &Stop,
+        run: impl FnOnce(&Call<'_>) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let FioOptions { file_bytes, runtime, sustain, .. } = self.options;
+        let (mut dir, timeout) = match job.kind {
+            Kind::User(file) => (target.path.join(format!("job{file}")), Duration::MAX),
+            _ => (target.path.clone(), PATIENCE + runtime + sustain + Duration::from_secs(file_bytes / BYTES_PER_SECOND_MIN)),
+        };
+        if is_block_device(&target.path) {
+            dir = self.work.into();
+            sections.iter_mut().for_each(|section| redirect(section, &target.path));
+        } else if !dir.exists() {
+            std::fs::create_dir(&dir)?;
+        }
+        run(&Call { sections, dir: &dir, work: self.work, timeout, stop })
+    }
+}
+
+fn rounds(job: &Job, session: &Session) -> u32 {
+    if job.kind == Kind::Sustained { 1 } else { session.common.rounds }
+}
+
+/// A section that only writes the data that a user's `section` reads.
+fn layout(section: &Section, target: &Target) -> Section {
+    let mut layout = section.clone();
+    layout.remove(&["unlink", "startdelay"]);
+    // fio lays out only files. A job that verifies depends on the existing contents.
+    if !is_block_device(&target.path) || section.is_on("verify") {
+        layout.set("create_only", 1);
+        return layout;
+    }
+    layout.keep(&["filename", "size", "filesize", "offset", "offset_increment", "numjobs"]);
+    [("rw", "write"), ("end_fsync", "1"), ("bs", "4k")].iter().for_each(|(key, value)| layout.set(key, value));
+    layout
+}
+
+/// Replaces the files of a section by a block device. Workers that had their own files get their own ranges.
+fn redirect(section: &mut Section, device: &Path) {
+    if let Some(size) = section.get("size").or(section.get("filesize")).map(String::from) {
+        section.set("size", &size);
+        if section.get("filename").is_none() {
+            section.set("offset_increment", size);
+        }
+    }
+    section.remove(&["directory", "filename_format", "opendir", "nrfiles", "openfiles", "filesize", "unlink", "unlink_each_loop"]);
+    section.set("filename", device.to_string_lossy().replace(':', "\\:"));
+    section.set("allow_file_create", 0);
 }

@@ -1,10 +1,13 @@
-//! How fast: the same fio job on the raw device, through a FUSE passthrough and through the mount, side by side.
+//! The `holdfast bench` commands: [`ceiling`], [`s3`], [`meta`] and [`compare`].
 //!
-//! What always holds: a ratio is published only between runs of the same job, file size, depth, engine and durability,
-//! made in turns on one device; everything a report shows is in `results.json`, and the report is drawn from it alone.
-//! What it leaves out: mounting the passthrough (the caller brings it, see [`PassMount`]) and knowing the product's insides.
+//! Each command runs the same work on several targets in turns, and writes `results.json`. Reports are drawn from that file alone.
+//! The harness controls Holdfast only through its command line, so it also works with binaries of other versions.
 
 mod ceiling;
+mod cell;
+mod compare;
+mod counters;
+mod daemon;
 mod date;
 mod draw;
 mod drive;
@@ -12,24 +15,40 @@ mod fio;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod job;
+mod jobfile;
 mod ladder;
 mod machine;
+mod meta;
 mod options;
 mod place;
 mod pressure;
+mod process;
+mod progress;
+mod recorder;
 mod results;
+mod s3;
+mod session;
+mod target;
+mod tree;
+mod volume;
 
-pub use ceiling::ceiling;
+pub use ceiling::{CeilingOptions, Subject, ceiling};
+pub use compare::{CompareOptions, compare};
 pub use draw::{Rendered, render, render_beside};
-pub use options::{CeilingOptions, PassMount, Product};
+pub use job::{Job, select_jobs};
+pub use meta::{MetaOptions, meta};
+pub use options::{ClusterOptions, Common, FioOptions, Named};
+pub use process::Stop;
 pub use results::{Durability, Environment, Results, Row, Stats};
+pub use s3::{Address, Endpoint, Keys, S3Options, s3};
+pub use volume::{Limits, Pacer};
 
 #[doc(hidden)]
 pub mod for_tests {
-    //! Doors for the integration tests: the run without a mounted filesystem, with a stand-in for fio.
-    pub use crate::ceiling::{Setup, measure};
-    pub use crate::fio::{Fio, Run, parse};
-    pub use crate::job::{Job, embedded};
-    pub use crate::ladder::Rung;
-    pub use crate::place::Scratch;
+    //! Internals for the integration tests.
+    pub use crate::fio::{Fio, parse};
+    pub use crate::job::embedded;
+    pub use crate::ladder::Ladder;
+    pub use crate::session::Session;
+    pub use crate::target::Target;
 }

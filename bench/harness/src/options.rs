@@ -1,63 +1,72 @@
-//! What a ceiling run is asked to do.
-//!
-//! What always holds: whatever the harness cannot find out by looking at the machine, the caller says here.
+//! Options that several benchmarks share.
 
-use std::any::Any;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use crate::process::Stop;
+use anyhow::{bail, ensure};
+use std::path::PathBuf;
+use std::time::Duration;
 
-/// One `holdfast bench ceiling`.
-pub struct CeilingOptions {
-    /// Any data folder of the cluster. The raw rung's file lies in a hidden folder beside it, on the same device.
-    pub data: PathBuf,
-    /// The mount point.
-    pub mount: PathBuf,
-    /// Where results.json, report.md and report.html go; created when missing.
-    pub out: PathBuf,
-    /// Three rounds of one second on a small file, instead of five of five seconds on a large one.
+#[derive(Clone, Default)]
+pub struct Common {
+    /// The `holdfast` binary that serves temporary clusters and passthroughs.
+    pub binary: PathBuf,
+    /// The directory for the report, created if missing.
+    pub out: Option<PathBuf>,
     pub quick: bool,
-    /// Only the jobs of these names; empty: all.
-    pub only: Vec<String>,
-    /// Where to keep the raw rung's file instead of beside `data`; must be on the same device as `data`.
-    pub raw_dir: Option<PathBuf>,
-    /// Mounts the passthrough rung; without it that rung is left out.
-    pub pass_mount: Option<Box<dyn PassMount>>,
-    pub product: Product,
-    /// Waits, not for long, until the product has ended what the run before has left it to do; whether it has.
-    pub settle: Option<Box<dyn Fn() -> bool>>,
-    /// Set from outside (an interrupt) to end the run: everything made for it is removed.
-    pub stop: Arc<AtomicBool>,
+    pub rounds: u32,
+    pub stop: Stop,
 }
 
-/// What the product says about itself; printed, except for the process id, as it is.
-#[derive(Debug, Clone, Default)]
-pub struct Product {
-    pub version: String,
-    /// For example `4+2`.
-    pub code: String,
-    /// How requests leave the kernel, for example `/dev/fuse`. The passthrough must use the same.
-    pub transport: String,
-    /// Which code reads them, for example `own` or `fuser`.
-    pub binding: String,
-    /// The process that serves the mount: its CPU time is added to fio's.
-    pub daemon_pid: Option<u32>,
-    /// The product's byte budget: a file that fits may be read from memory, and the report says so.
-    pub memory_bytes: Option<u64>,
-    /// Where the OSDs lie, one place for each device, when that is not the one filesystem of the data folder.
-    pub devices: Vec<PathBuf>,
-    /// Whatever else a reader has to know, in sentences.
-    pub notes: Vec<String>,
+/// Sizes and durations of the built-in fio jobs.
+#[derive(Clone, Copy)]
+pub struct FioOptions {
+    pub file_bytes: u64,
+    pub runtime: Duration,
+    /// The length of the sustained overwrite, and of the ageing.
+    pub sustain: Duration,
+    /// The longest wait for background work after a write job. Zero skips the wait.
+    pub settle: Duration,
 }
 
-/// Mounts a filesystem that passes every request on to a folder.
-pub trait PassMount {
-    /// Mounts `backing` at the empty folder `at`. Returns when it answers; unmounts when the guard is dropped.
-    fn mount(&self, backing: &Path, at: &Path) -> anyhow::Result<Box<dyn Any>>;
+/// A temporary cluster with the code `k+m`.
+#[derive(Clone, Copy)]
+pub struct ClusterOptions {
+    pub k: u8,
+    pub m: u8,
+    pub memory_bytes: u64,
 }
 
-impl<F: Fn(&Path, &Path) -> anyhow::Result<Box<dyn Any>>> PassMount for F {
-    fn mount(&self, backing: &Path, at: &Path) -> anyhow::Result<Box<dyn Any>> {
-        self(backing, at)
+impl ClusterOptions {
+    pub(crate) fn shards(&self) -> u64 {
+        u64::from(self.k) + u64::from(self.m)
     }
+
+    /// The largest file for `free` bytes of disk. There are two sets of files, and overwritten data is freed late.
+    pub(crate) fn file_bytes_max(&self, free: u64) -> u64 {
+        free / (4 * self.shards()) * u64::from(self.k)
+    }
+}
+
+/// A value that belongs to a column of the report.
+#[derive(Debug, Clone)]
+pub struct Named<T> {
+    pub name: String,
+    pub value: T,
+}
+
+pub fn check_unique<'a>(names: impl IntoIterator<Item = &'a str>) -> anyhow::Result<()> {
+    let mut seen = std::collections::HashSet::new();
+    for name in names {
+        ensure!(seen.insert(name), "the column name {name} is already in use; choose another");
+    }
+    Ok(())
+}
+
+/// Keeps the jobs that `wanted` names, in their own order. An empty list selects all.
+pub fn select<T>(mut jobs: Vec<T>, wanted: &[String], name: impl Fn(&T) -> &str) -> anyhow::Result<Vec<T>> {
+    let known: Vec<&str> = jobs.iter().map(&name).collect();
+    if let Some(unknown) = wanted.iter().find(|job| !known.contains(&job.as_str())) {
+        bail!("there is no job {unknown}; there are {}", known.join(", "));
+    }
+    jobs.retain(|job| wanted.is_empty() || wanted.iter().any(|wanted| wanted == name(job)));
+    Ok(jobs)
 }

@@ -1,72 +1,54 @@
-//! Where the rungs keep their files: a hidden folder beside the data, and one inside the mount.
+//! Scratch directories, and the file size that fits in them.
 //!
-//! What always holds: both are gone afterwards, also after an error; nothing else is ever removed. What a killed run
-//! left behind is cleared by the next one. Nothing is removed through a mounted filesystem but by its own mount.
-//! What it leaves out: mounting.
+//! A scratch directory is removed when dropped, or by the next run if its process was killed. Removal never crosses a mount point.
 
 use crate::machine;
 use anyhow::{Context, bail, ensure};
+use holdfast_objstore_base::real::mounts;
+use holdfast_objstore_base::units::MIB;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 const PREFIX: &str = ".holdfast-bench.";
-const MIB: u64 = 1 << 20;
 /// A smaller file measures caches and luck.
 const FILE_BYTES_MIN: u64 = 64 * MIB;
 
-/// Bytes of the file: large enough to outgrow the host's cache a little, or small enough to be quick.
-pub fn file_bytes_wanted(quick: bool) -> u64 {
-    if quick { 256 * MIB } else { 4096 * MIB }
-}
-
-/// Folders of one run, removed when dropped.
+/// A private directory named `.holdfast-bench.PID.N`.
 pub struct Scratch {
-    /// The raw rung's file, and what the passthrough serves.
-    pub raw: PathBuf,
-    /// Empty; the passthrough is mounted here.
-    pub pass: PathBuf,
-    /// Job files and fio's reports.
-    pub work: PathBuf,
-    /// The mount rung's file.
-    pub mount: PathBuf,
+    pub path: PathBuf,
 }
 
 impl Scratch {
-    /// Makes the folders: three in a hidden one in `beside`, one in `mount`.
-    pub fn make(beside: &Path, mount: &Path) -> anyhow::Result<Scratch> {
-        sweep(beside);
-        sweep(mount);
-        let name = format!("{PREFIX}{}", std::process::id());
-        let (root, mount) = (beside.join(&name), mount.join(&name));
-        let scratch = Scratch { raw: root.join("raw"), pass: root.join("pass"), work: root.join("work"), mount };
-        for dir in [&root, &scratch.raw, &scratch.pass, &scratch.work, &scratch.mount] {
-            std::fs::create_dir(dir).with_context(|| format!("cannot make the folder {}", dir.display()))?;
-        }
-        Ok(scratch)
+    pub fn make(parent: &Path) -> anyhow::Result<Scratch> {
+        let parent = parent.canonicalize().with_context(|| format!("cannot find {}", parent.display()))?;
+        sweep(&parent);
+        let mut names = (0..u32::MAX).map(|n| parent.join(format!("{PREFIX}{}.{n}", std::process::id())));
+        let path = names.find(|path| !path.exists()).context("no unused directory name")?;
+        std::fs::DirBuilder::new().mode(0o700).create(&path).with_context(|| format!("cannot write to {}", parent.display()))?;
+        Ok(Scratch { path })
+    }
+
+    /// Creates a subdirectory.
+    pub fn dir(&self, name: &str) -> anyhow::Result<PathBuf> {
+        let path = self.path.join(name);
+        std::fs::create_dir(&path).with_context(|| format!("cannot create {}", path.display()))?;
+        Ok(path)
     }
 }
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.mount);
-        if let Some(root) = self.raw.parent() {
-            clear(root);
-        }
+        clear(&self.path);
     }
 }
 
-/// Removes the folder `Scratch` made beside the data. `pass` is only removed when empty: never through a mount.
 fn clear(root: &Path) {
-    for dir in ["raw", "work"] {
-        let _ = std::fs::remove_dir_all(root.join(dir));
+    let below = || mounts().map(|table| table.into_iter().map(|mount| mount.at).filter(|at| at.starts_with(root)).collect::<Vec<_>>());
+    below().unwrap_or_default().iter().rev().for_each(|point| unmount_dead(point));
+    if below().is_ok_and(|left| left.is_empty()) {
+        let _ = std::fs::remove_dir_all(root);
     }
-    let pass = root.join("pass");
-    if std::fs::remove_dir(&pass).is_err_and(|e| e.kind() != std::io::ErrorKind::NotFound) {
-        unmount_dead(&pass);
-        let _ = std::fs::remove_dir(&pass);
-    }
-    let _ = std::fs::remove_dir(root);
 }
 
 /// A killed run leaves its passthrough mounted with nobody to answer: detach it, as root or as the user who mounted it.
@@ -84,34 +66,25 @@ fn unmount_dead(pass: &Path) {
 fn sweep(dir: &Path) {
     for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
-        let pid = name.strip_prefix(PREFIX).and_then(|pid| pid.parse::<u32>().ok());
-        let dead = pid.is_some_and(|pid| pid == std::process::id() || !Path::new(&format!("/proc/{pid}")).exists());
+        let pid = name.strip_prefix(PREFIX).and_then(|rest| rest.split('.').next()?.parse::<u32>().ok());
+        let dead = pid.is_some_and(|pid| !Path::new(&format!("/proc/{pid}")).exists());
+        // SAFETY: geteuid has no preconditions.
+        let user = unsafe { libc::geteuid() };
         // Never through a link: in a folder others write to it could lead anywhere.
-        if dead && entry.file_type().is_ok_and(|t| t.is_dir()) {
+        if dead && entry.metadata().is_ok_and(|meta| meta.is_dir() && meta.uid() == user) {
             clear(&entry.path());
-            // What is in a mount has no folders below it but files of fio.
-            for file in std::fs::read_dir(entry.path()).into_iter().flatten().flatten() {
-                let ours = file.file_name().to_string_lossy().starts_with("holdfast-fio");
-                if ours {
-                    let _ = std::fs::remove_file(file.path());
-                }
-            }
-            let _ = std::fs::remove_dir(entry.path());
         }
     }
 }
 
-/// The folder for the raw rung: `raw_dir`, or the one that holds `data`. It must be on the device of `data`.
-pub fn beside(data: &Path, raw_dir: Option<&Path>) -> anyhow::Result<PathBuf> {
+/// The folder for the raw rung: the one that holds `data`. It must be on the device of `data`.
+pub fn beside(data: &Path) -> anyhow::Result<PathBuf> {
     let data = data.canonicalize().with_context(|| format!("cannot find the data folder {}", data.display()))?;
-    let dir = match raw_dir {
-        Some(dir) => dir.canonicalize().with_context(|| format!("cannot find {}", dir.display()))?,
-        None => data.parent().context("the data folder has no folder above it")?.to_path_buf(),
-    };
+    let dir = data.parent().context("the data folder has no folder above it")?.to_path_buf();
     let device = |path: &Path| Ok::<_, std::io::Error>(path.metadata()?.dev());
     ensure!(
         device(&data)? == device(&dir)?,
-        "{} is not on the device of {}: the raw rung must run on the same one, so keep the data in a subfolder of its filesystem",
+        "{} is not on the device of {}: name a directory on that device with --raw",
         dir.display(),
         data.display()
     );
@@ -128,22 +101,14 @@ pub fn check_mounted(mount: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The size all rungs use: the wanted one, halved until it fits twice beside the data and four times in the mount
-/// (a log keeps what was overwritten until a whole segment is dead).
-pub fn file_bytes(wanted: u64, free_beside: u64, free_mount: u64) -> anyhow::Result<u64> {
+/// Halves `wanted` until it is at most `limit`. The result is a multiple of the largest block size.
+pub fn file_bytes(wanted: u64, limit: u64) -> anyhow::Result<u64> {
     let mut bytes = wanted;
-    while bytes * 2 > free_beside || bytes * 4 > free_mount {
+    while bytes > limit {
         bytes /= 2;
-        ensure!(
-            bytes >= FILE_BYTES_MIN,
-            "too little room to measure: {} MiB free beside the data, {} MiB in the mount; at least {} and {} are needed",
-            free_beside / MIB,
-            free_mount / MIB,
-            2 * FILE_BYTES_MIN / MIB,
-            4 * FILE_BYTES_MIN / MIB
-        );
+        ensure!(bytes >= FILE_BYTES_MIN, "the free space allows a file of only {} MiB; free some space or lower --size", limit / MIB);
     }
-    Ok(bytes)
+    Ok(bytes - bytes % (2 * MIB))
 }
 
 #[cfg(test)]
@@ -164,9 +129,8 @@ mod tests {
         std::fs::create_dir(beside.path().join(format!("{PREFIX}1"))).unwrap();
         std::fs::create_dir(mount.path().join("user")).unwrap();
 
-        let scratch = Scratch::make(beside.path(), mount.path()).unwrap();
-        std::fs::write(scratch.raw.join("holdfast-fio.dat"), "x").unwrap();
-        std::fs::write(scratch.mount.join("holdfast-fio.dat"), "x").unwrap();
+        let scratch = [&beside, &mount, &mount].map(|parent| Scratch::make(parent.path()).unwrap());
+        scratch.iter().for_each(|s| std::fs::write(s.dir("raw").unwrap().join("file"), "x").unwrap());
         drop(scratch);
         let names = |dir: &Path| -> Vec<String> {
             std::fs::read_dir(dir).unwrap().map(|e| e.unwrap().file_name().to_string_lossy().into_owned()).collect()
@@ -178,11 +142,10 @@ mod tests {
     #[test]
     fn the_file_shrinks_to_what_fits_and_no_further() {
         let gib = 1024 * MIB;
-        assert_eq!(file_bytes(4 * gib, 100 * gib, 100 * gib).unwrap(), 4 * gib);
-        assert_eq!(file_bytes(4 * gib, 3 * gib, 100 * gib).unwrap(), gib);
-        assert_eq!(file_bytes(4 * gib, 100 * gib, 3 * gib).unwrap(), gib / 2);
-        let error = file_bytes(gib, 100 * MIB, gib).unwrap_err().to_string();
-        assert!(error.contains("100 MiB free beside the data"), "{error}");
+        assert_eq!(file_bytes(4 * gib, 100 * gib).unwrap(), 4 * gib);
+        assert_eq!(file_bytes(4 * gib, 3 * gib).unwrap(), 2 * gib);
+        assert_eq!(file_bytes(9 * MIB, gib).unwrap(), 8 * MIB);
+        assert!(file_bytes(gib, 50 * MIB).unwrap_err().to_string().contains("only 50 MiB"));
     }
 
     #[test]
@@ -198,8 +161,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
         std::fs::create_dir(&data).unwrap();
-        assert_eq!(beside(&data, None).unwrap(), dir.path().canonicalize().unwrap());
-        let error = beside(&data, Some(Path::new("/proc"))).unwrap_err().to_string();
+        assert_eq!(beside(&data).unwrap(), dir.path().canonicalize().unwrap());
+        let error = beside(Path::new("/proc")).unwrap_err().to_string();
         assert!(error.contains("not on the device"), "{error}");
     }
 }

@@ -19,7 +19,7 @@ pub struct Snapshot {
     busy_us: Option<f64>,
     /// Time some task waited for a CPU, µs.
     waited_us: Option<f64>,
-    /// This process and its ended children: fio, and the passthrough.
+    /// This process and its ended children, such as fio.
     ours_us: f64,
     daemon_us: Option<f64>,
     load: f64,
@@ -34,18 +34,20 @@ pub struct Pressure {
     pub waiting_percent: Option<f64>,
     /// CPU time of the daemon, µs.
     pub daemon_us: Option<f64>,
+    /// CPU time of this process and its ended children, µs.
+    pub ours_us: f64,
     pub flagged: bool,
 }
 
 impl Snapshot {
-    pub fn take(daemon: Option<u32>) -> Snapshot {
+    pub fn take(daemons: &[u32]) -> Snapshot {
         let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
         Snapshot {
             at: Instant::now(),
             busy_us: busy_us(&text("/proc/stat")),
             waited_us: waited_us(&text("/proc/pressure/cpu")),
             ours_us: usage_us(libc::RUSAGE_SELF) + usage_us(libc::RUSAGE_CHILDREN),
-            daemon_us: daemon.and_then(|pid| process_us(&text(&format!("/proc/{pid}/stat")))),
+            daemon_us: daemons.iter().map(|pid| process_us(&text(&format!("/proc/{pid}/stat")))).sum(),
             load: text("/proc/loadavg").split(' ').next().and_then(|l| l.parse().ok()).unwrap_or(0.0),
         }
     }
@@ -64,7 +66,7 @@ impl Snapshot {
             Some(part) => part > OTHERS_MAX,
             None => waiting.is_some_and(|part| part > WAITING_MAX),
         };
-        Pressure { load: self.load, waiting_percent: waiting.map(|p| p * 100.0), daemon_us, flagged }
+        Pressure { load: self.load, waiting_percent: waiting.map(|p| p * 100.0), daemon_us, ours_us: end.ours_us - self.ours_us, flagged }
     }
 }
 

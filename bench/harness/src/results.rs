@@ -4,14 +4,28 @@
 //! What it leaves out: how it looks (`draw`).
 
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
 /// The whole file.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Results {
+    #[serde(default)]
+    pub benchmark: Benchmark,
     pub environment: Environment,
     pub rows: Vec<Row>,
+}
+
+/// The command that wrote the results.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Benchmark {
+    #[default]
+    Ceiling,
+    S3,
+    Meta,
+    Compare,
 }
 
 /// Where and how it was measured.
@@ -33,7 +47,7 @@ pub struct Environment {
     /// Bytes of the file (or of all files) of each job, the same on every rung.
     pub file_bytes: u64,
     pub rounds: u32,
-    /// Measured time of one run.
+    /// Measured time of one run, rounded up. `settings` has the exact value.
     pub round_seconds: u32,
     pub quick: bool,
     /// UTC, ISO 8601.
@@ -47,10 +61,24 @@ pub struct Environment {
     pub other_device: bool,
     /// What a reader must know to read the rows right, and what failed.
     pub notes: Vec<String>,
+    #[serde(default)]
+    pub drives: Vec<Drive>,
+    /// The options that shaped the run, by flag name.
+    #[serde(default)]
+    pub settings: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Drive {
+    pub description: String,
+    /// `write back`, `write through` or `unknown`.
+    pub write_cache: String,
+    /// Median time of an fdatasync after a 4 KiB direct overwrite.
+    pub flush_us: Option<f64>,
 }
 
 /// One job on all rungs.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Row {
     pub job: String,
     pub unit: String,
@@ -76,6 +104,64 @@ pub struct Row {
     pub cpu_pressure: Option<f64>,
     /// Rounds, from 1, in which others took CPU time away. They count; this says how far to trust them.
     pub flagged_rounds: Vec<u32>,
+    #[serde(default)]
+    pub title: String,
+    /// Every target. The first is the reference for percentages.
+    #[serde(default)]
+    pub columns: Vec<Column>,
+    /// With several devices, the divisor of their sum in `raw`.
+    pub overhead: Option<f64>,
+    /// The verdict of `bench compare`.
+    pub regressed: Option<bool>,
+}
+
+/// The unit of elapsed times.
+pub const MILLISECONDS: &str = "ms";
+/// The unit of work counters.
+pub const PER_OPERATION: &str = "per op";
+
+impl Row {
+    pub fn lower_is_better(&self) -> bool {
+        [MILLISECONDS, PER_OPERATION].contains(&self.unit.as_str())
+    }
+
+    pub fn column(&self, name: &str) -> Option<&Column> {
+        self.columns.iter().find(|column| column.name == name)
+    }
+
+    /// The speed of `of` as a percentage of the speed of `reference`.
+    pub fn speed(&self, of: Option<Stats>, reference: Option<Stats>) -> Option<f64> {
+        let (above, below) = if self.lower_is_better() { (reference?, of?) } else { (of?, reference?) };
+        (below.median > 0.0).then(|| tenth(above.median / below.median * 100.0))
+    }
+}
+
+/// One job on one target. Single figures are medians of the rounds. docs/BENCH-REPORTS.md defines the fields.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Column {
+    pub name: String,
+    pub stats: Option<Stats>,
+    pub percent: Option<f64>,
+    pub latency_us: BTreeMap<String, Latency>,
+    pub timelines: Vec<Timeline>,
+    pub device_bytes_per_byte: Option<f64>,
+    pub settled_bytes_per_byte: Option<f64>,
+    pub client_cpu_us_per_op: Option<f64>,
+    pub server_cpu_us_per_op: Option<f64>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub struct Latency {
+    pub p50: f64,
+    pub p99: f64,
+    pub p999: f64,
+}
+
+/// The throughput in consecutive intervals of one round.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Timeline {
+    pub interval_ms: f64,
+    pub rates: Vec<f64>,
 }
 
 /// Of the rounds, in the row's unit.
@@ -106,29 +192,16 @@ pub fn median_of(values: &[f64]) -> Option<f64> {
     Stats::of(values).map(|s| s.median)
 }
 
-fn tenth(x: f64) -> f64 {
+pub fn tenth(x: f64) -> f64 {
     (x * 10.0).round() / 10.0
 }
 
-/// What has to be equal for two runs to be compared.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Conditions {
-    pub depth: u32,
-    pub engine: String,
-    pub durability: Durability,
-}
-
-/// `of` in percent of `base`; `None` where their conditions differ, or one is missing.
-pub fn percent(of: Option<(&Stats, &Conditions)>, base: Option<(&Stats, &Conditions)>) -> Option<f64> {
-    let ((of, here), (base, there)) = (of?, base?);
-    (here == there && base.median > 0.0).then(|| tenth(of.median / base.median * 100.0))
-}
-
 /// What is certain about a write when it counts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Durability {
     /// Nothing (buffered writes), or nothing to ask (reads).
+    #[default]
     None,
     /// The devices have it; their caches are not flushed.
     DeviceWritten,
@@ -143,7 +216,7 @@ impl Durability {
         // A sync after every second write leaves the first in doubt.
         let each = |key| option(key) == Some("1");
         match () {
-            _ if !option("rw").unwrap_or("read").contains("write") => Durability::None,
+            _ if !option("rw").is_some_and(|rw| rw.contains('w')) => Durability::None,
             _ if each("fdatasync") || each("fsync") || on("sync") && option("sync") != Some("none") => Durability::Fdatasync,
             _ if on("direct") => Durability::DeviceWritten,
             _ => Durability::None,
@@ -185,17 +258,9 @@ mod tests {
     }
 
     #[test]
-    fn a_percentage_needs_equal_depth_engine_and_durability() {
-        let stats = |median| Stats { median, min: median, max: median };
-        let same = Conditions { depth: 1, engine: "psync".into(), durability: Durability::DeviceWritten };
-        let (ours, raw) = (stats(75.0), stats(100.0));
-        let of = |c: Conditions| percent(Some((&ours, &c)), Some((&raw, &same)));
-        assert_eq!(of(same.clone()), Some(75.0));
-        assert_eq!(of(Conditions { depth: 32, ..same.clone() }), None);
-        assert_eq!(of(Conditions { engine: "libaio".into(), ..same.clone() }), None);
-        assert_eq!(of(Conditions { durability: Durability::None, ..same.clone() }), None);
-        assert_eq!(percent(None, Some((&raw, &same))), None);
-        assert_eq!(percent(Some((&ours, &same)), Some((&stats(0.0), &same))), None);
+    fn speed_is_inverted_for_times() {
+        let speed = |unit: &str, of, base| Row { unit: unit.into(), ..Row::default() }.speed(Stats::of(&[of]), Stats::of(&[base]));
+        assert_eq!([speed("IOPS", 1.0, 4.0), speed("ms", 1.0, 4.0), speed("IOPS", 1.0, 0.0)], [Some(25.0), Some(400.0), None]);
     }
 
     #[test]

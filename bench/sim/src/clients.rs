@@ -43,7 +43,8 @@ async fn folder(vfs: &Vfs) -> Result<NodeId, String> {
         LookupReply::Found(e) => Ok(e.attr.node),
         LookupReply::Absent { .. } => {
             let args = MknodArgs { parent: ROOT, name, kind: Kind::Dir, mode: 0o755, rdev: 0 };
-            vfs.mknod(WHO, args).await.map(|e| e.attr.node).map_err(|e| format!("making the folder: {e}"))
+            let made = vfs.mknod(WHO, args).await.map(|e| e.attr.node);
+            vfs.fsyncdir(ROOT).await.and(made).map_err(|e| format!("making the folder: {e}"))
         }
     }
 }

@@ -1,14 +1,20 @@
 //! The command line: what can be said, with an example for each command.
 
+pub mod bench;
 mod cluster;
 mod config;
 mod data_dir;
 mod etcd;
+mod key;
+mod mount;
+mod s3;
 mod settings;
 mod store;
 
-pub use cluster::{Cluster, Mount, Network, Token};
-pub use config::command_line;
+pub use cluster::{Cluster, Network, Token};
+pub use config::with_config;
+pub use key::Key;
+pub use mount::Mount;
 
 use clap::{Args, Parser, Subcommand};
 use data_dir::{DATA_VARIABLE, DataDir};
@@ -34,22 +40,25 @@ pub struct Cli {
 pub enum Command {
     /// Create or open a cluster and run it in the foreground
     Up(Box<Up>),
-    /// Mount a bucket of a networked cluster and serve it in the foreground
-    Mount(Mount),
+    /// Mount a bucket of a local or networked cluster
+    Mount(Box<Mount>),
     /// Manage the tokens, nodes and settings of a networked cluster
     #[command(subcommand, after_help = "Example:\n  holdfast cluster token --data ./data > node.token")]
     Cluster(Cluster),
     /// Show health, OSDs, space and sessions of a running cluster
     Status(Status),
-    /// Create, list and delete filesystems (mountable buckets)
+    /// Create, list and delete filesystems (buckets that mount read-write)
     #[command(subcommand, after_help = "Example:\n  holdfast fs create scratch --code 2+1 --data ./data")]
     Fs(Fs),
+    /// Create, list and delete S3 access keys
+    #[command(subcommand, after_help = "Example:\n  holdfast key create reports --read-only --bucket home --data ./data")]
+    Key(Key),
     /// Manage OSDs and metadata, scrub, sync and read metrics
     #[command(subcommand, after_help = "Examples:\n  holdfast admin sync ./mnt\n  holdfast admin osd list --data ./data")]
     Admin(Admin),
-    /// Benchmark the mount against the underlying disk
-    #[command(subcommand, after_help = "Example:\n  holdfast bench ceiling --data ./data --mount ./mnt --out report/ --quick")]
-    Bench(Bench),
+    /// Benchmark mounts, disks and S3 endpoints, or compare two builds
+    #[command(subcommand, after_help = "Example:\n  holdfast bench ceiling /var/tmp --out report/ --quick")]
+    Bench(bench::Bench),
     /// Print the stored records of a stopped cluster
     Dump(Dump),
     /// Generate shell completions and man pages
@@ -100,13 +109,13 @@ pub struct Up {
     /// Mount a bucket on this existing directory
     #[arg(long, value_name = "DIR")]
     pub mount: Option<PathBuf>,
-    /// Bucket to mount: `home`, or one made with `holdfast fs create`
+    /// Bucket to mount. One that was created over S3 mounts read-only
     #[arg(long, value_name = "NAME", requires = "mount", default_value = "home")]
     pub bucket: String,
     /// Mount options, as for mount(8): syncfs (makes `sync -f` durable), ro, noexec, nodev, nosuid, binding=dev|fuser, …
     #[arg(short = 'o', long = "options", value_name = "OPTIONS", requires = "mount")]
     pub options: Vec<String>,
-    /// Serve S3 over plain HTTP. A port alone (9000 or :9000) listens on 127.0.0.1; use 0.0.0.0:9000 for all interfaces
+    /// Serve S3 over HTTP, or over HTTPS with --tls-cert. A port alone (9000 or :9000) listens on 127.0.0.1; use 0.0.0.0:9000 for all interfaces
     #[arg(long, value_name = "[ADDRESS:]PORT", value_parser = address)]
     pub s3: Option<SocketAddr>,
     /// Memory for dirty data, read-ahead, caches and tables, at least 64M. Units are binary: 1G, 1GB, 1Gi and 1GiB are equal
@@ -124,6 +133,8 @@ pub struct Up {
     /// Read flags from a TOML file, with `dirs` for the directories. The command line takes precedence
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
+    #[command(flatten)]
+    pub gateway: s3::GatewayFlags,
     #[command(flatten)]
     pub network: Network,
     #[command(flatten)]
@@ -147,7 +158,7 @@ fn address(text: &str) -> Result<SocketAddr, String> {
 fn memory(text: &str) -> Result<u64, String> {
     let bytes = parse_size(text)?;
     if bytes < MEMORY_MIN {
-        return Err(format!("{text} is too little: at least 64M"));
+        return Err(format!("{text} is too small: give at least 64M"));
     }
     Ok(bytes)
 }
@@ -378,35 +389,6 @@ pub enum AdminMeta {
     Confirm {
         #[command(flatten)]
         data: DataDir,
-    },
-}
-
-#[derive(Subcommand)]
-pub enum Bench {
-    /// Compare fio results on the mount, a FUSE passthrough and a plain file on the same disk
-    #[command(after_help = "Example:\n  holdfast bench ceiling --data ./data --mount ./mnt --out report/ --quick")]
-    Ceiling {
-        /// Any data directory of the cluster
-        #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]
-        data: PathBuf,
-        /// The mount point
-        #[arg(long, value_name = "DIR")]
-        mount: PathBuf,
-        /// Directory for results.json, report.md and report.html, created if missing. An earlier report is overwritten
-        #[arg(long, value_name = "DIR")]
-        out: PathBuf,
-        /// Three short rounds on a small file, instead of five long ones
-        #[arg(long)]
-        quick: bool,
-        /// Run only this job, such as seq-write or randread-qd32; can be repeated
-        #[arg(long = "job", value_name = "NAME")]
-        jobs: Vec<String>,
-    },
-    /// Regenerate report.md and report.html from results.json
-    #[command(after_help = "Example:\n  holdfast bench render report/results.json")]
-    Render {
-        /// The results.json of an earlier run
-        results: PathBuf,
     },
 }
 

@@ -3,7 +3,7 @@
 use crate::notify;
 use crate::signals::Signals;
 use std::io::Write;
-use std::path::Path;
+use std::path::PathBuf;
 
 /// Reports readiness and waits for a signal or for `ended`.
 pub async fn serve(signals: &mut Signals, ended: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
@@ -19,17 +19,17 @@ pub async fn serve(signals: &mut Signals, ended: impl Future<Output = anyhow::Re
 pub async fn stop(
     signals: &mut Signals,
     outcome: anyhow::Result<()>,
-    mount: Option<&Path>,
+    mounts: &[PathBuf],
     drain: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<()> {
     notify::send("STOPPING=1");
     match &outcome {
-        Ok(()) => tracing::info!("stopping: draining what is in flight"),
+        Ok(()) => tracing::info!("stopping: draining pending writes"),
         Err(why) => tracing::error!("stopping: {why:#}"),
     }
     let drained = tokio::select! {
         drained = drain => drained,
-        () = signals.interrupt() => end_at_once(mount),
+        () = signals.interrupt() => end_at_once(mounts),
     };
     match (outcome, drained) {
         (Err(why), Err(e)) => anyhow::bail!("{why:#}; {e:#}"),
@@ -38,11 +38,10 @@ pub async fn stop(
 }
 
 /// Whoever interrupts twice does not want to wait: threads that still drain are left behind.
-fn end_at_once(mount: Option<&std::path::Path>) -> ! {
-    eprintln!("holdfast: interrupted again before everything was drained; what was not acknowledged as durable may be lost");
-    if let Some(point) = mount.and_then(|m| std::ffi::CString::new(m.as_os_str().as_encoded_bytes()).ok()) {
-        // SAFETY: a plain call on a string that lives for the call. Nobody serves the mount any more: it goes out of the tree.
-        unsafe { libc::umount2(point.as_ptr(), libc::MNT_DETACH) };
+fn end_at_once(mounts: &[PathBuf]) -> ! {
+    eprintln!("holdfast: interrupted again before everything was drained; writes that were not synced may be lost");
+    for point in mounts {
+        let _ = holdfast_fs_fuse::detach(point);
     }
     std::process::exit(1)
 }

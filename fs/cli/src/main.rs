@@ -1,13 +1,16 @@
 //! The one binary. It parses, runs a command, and turns an error into one sentence and a non-zero exit; only here the process ends.
 
 mod args;
+mod background;
 mod commands;
 mod foreground;
+mod helper;
+mod log;
 mod notify;
 mod prompt;
 mod signals;
 
-use args::{Admin, Bench, Cli, Cluster, Command};
+use args::{Admin, Cli, Cluster, Command};
 use clap::Parser;
 use std::process::ExitCode;
 use tracing_subscriber::filter::{LevelFilter, Targets};
@@ -18,7 +21,11 @@ use tracing_subscriber::util::SubscriberInitExt;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let cli = match args::command_line() {
+    start_log();
+    if helper::is_invoked() {
+        return helper::main();
+    }
+    let cli = match args::with_config(std::env::args_os().collect()) {
         Ok(arguments) => Cli::parse_from(arguments),
         Err(e) => {
             eprintln!("holdfast: {e:#}");
@@ -26,7 +33,6 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    start_log();
     match run(cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(e) => {
@@ -48,13 +54,13 @@ fn run(cli: Cli) -> anyhow::Result<()> {
     }
     match cli.command {
         Command::Up(a) => commands::up::run(*a),
-        Command::Mount(a) => alone(commands::mount::run(a)),
+        Command::Mount(a) => commands::mount::run(*a),
         Command::Cluster(a) => alone(commands::cluster::run(a)),
         Command::Status(a) => alone(commands::status::run(a)),
         Command::Fs(a) => alone(commands::fs::run(a)),
+        Command::Key(a) => alone(commands::key::run(a)),
         Command::Admin(a) => alone(commands::admin::run(a)),
-        Command::Bench(Bench::Ceiling { data, mount, out, quick, jobs }) => commands::bench::ceiling(data, mount, out, quick, jobs),
-        Command::Bench(Bench::Render { results }) => commands::bench::render(results),
+        Command::Bench(a) => commands::bench::run(a),
         Command::Dump(a) => commands::dump::run(a),
         Command::Generate(a) => commands::generate::run(a),
     }
@@ -65,15 +71,10 @@ fn alone<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(command)
 }
 
-/// Logs go to stderr. HOLDFAST_LOG takes targets and levels as `debug` or `holdfast_fs_vfs=trace,warn`.
+/// Logs go to stderr by default. HOLDFAST_LOG takes targets and levels as `debug` or `holdfast_fs_vfs=trace,warn`.
 fn start_log() {
-    let fallback = || {
-        Targets::new()
-            .with_default(LevelFilter::INFO)
-            .with_target("s3s", LevelFilter::OFF)
-            .with_target("aws_", LevelFilter::OFF)
-            .with_target("openraft", LevelFilter::OFF)
-    };
+    let fallback =
+        || Targets::new().with_default(LevelFilter::INFO).with_target("aws_", LevelFilter::OFF).with_target("openraft", LevelFilter::OFF);
     let targets = match std::env::var("HOLDFAST_LOG") {
         Ok(text) => text.parse().unwrap_or_else(|e| {
             eprintln!("holdfast: HOLDFAST_LOG is not usable ({e}); logging at info");
@@ -84,10 +85,11 @@ fn start_log() {
     tracing_subscriber::registry()
         .with(
             tracing_subscriber::fmt::layer()
-                .with_writer(std::io::stderr)
+                .with_writer(|| log::Writer)
                 .with_ansi(false)
                 .with_target(std::env::var_os("HOLDFAST_LOG").is_some()),
         )
-        .with(targets)
+        // s3s logs presigned URLs, and the correct signature of a request that it refuses.
+        .with(targets.with_target("s3s", LevelFilter::OFF))
         .init();
 }

@@ -20,7 +20,7 @@ pub fn said_yes(paths: &[&Path]) -> anyhow::Result<bool> {
     let list: Vec<String> = facts.iter().map(|f| format!("{} ({}, {} MiB)", f.path.display(), f.model, f.bytes >> 20)).collect();
     ensure!(
         std::io::stdin().is_terminal(),
-        "{} would be formatted, and there is no terminal to ask on: say --format-devices; nothing was changed",
+        "{} would be formatted, and there is no terminal to confirm on: pass --format-devices; nothing was changed",
         list.join(", ")
     );
     let mut out = std::io::stderr();
@@ -40,7 +40,7 @@ pub fn confirm(action: &str, yes: bool) -> anyhow::Result<()> {
     if yes {
         return Ok(());
     }
-    ensure!(std::io::stdin().is_terminal(), "nothing was changed; say --yes to {action}");
+    ensure!(std::io::stdin().is_terminal(), "nothing was changed; pass --yes to {action}");
     print!("{action}? Type yes: ");
     std::io::stdout().flush()?;
     let mut line = String::new();

@@ -120,7 +120,7 @@ impl Assembly {
 /// Writes down that the metadata's state has moved to another folder, because its own has failed.
 fn on_state_moved(osds: Arc<OsdSet>, unconfirmed: Arc<AtomicBool>, cluster: u128) -> Moved {
     let tell = move |dir: &Path| {
-        let data = dir.parent().ok_or("it lies in no data folder")?;
+        let data = dir.parent().ok_or("it is not in a data directory")?;
         osds.move_home(data).map_err(|e| format!("{e:#}"))
     };
     Moved { cluster: cluster.to_be_bytes(), unconfirmed, tell: Arc::new(tell) }

@@ -17,5 +17,5 @@ pub fn compare(recorded: &Backends, given: &Backends) -> anyhow::Result<()> {
     let Some((flag, label, recorded, given)) = kinds.into_iter().find(|(_, _, recorded, given)| recorded != given) else { return Ok(()) };
     let [recorded, given] =
         [recorded, given].map(|value| value.as_ref().map_or(format!("without {flag}"), |value| format!("with {label} {value}")));
-    bail!("this cluster was created {recorded} and cannot run {given}; a backend cannot be changed, nothing was changed")
+    bail!("this cluster was created {recorded} and cannot run {given}; a backend cannot be changed; nothing was changed")
 }

@@ -3,7 +3,7 @@
 //! What always holds: what the mount has buffered was told to have succeeded; where room is short it goes to the devices before anything of S3
 //! takes its room. What it leaves out: everything else; the cluster does that.
 
-use holdfast_fs_vfs::Vfs;
+use holdfast_fs_vfs::MountGroup;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_client::{Cluster, Objects, Result, StripeWrite, UsableSpace};
 use holdfast_objstore_proto::{Code, OsdId, StripeId, StripeMeta};
@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 pub struct BehindMount {
     pub objects: Arc<Cluster>,
-    pub vfs: Arc<Vfs>,
+    pub mounts: Arc<MountGroup>,
     /// Of the thread that serves the mount.
     pub data: tokio::runtime::Handle,
 }
@@ -20,11 +20,8 @@ pub struct BehindMount {
 impl Objects for BehindMount {
     fn write(&self, write: StripeWrite) -> BoxFuture<'_, Result<Arc<StripeMeta>>> {
         let len: usize = write.data.iter().map(|d| d.len()).sum();
-        if !self.vfs.is_tight(len as u64) {
-            return self.objects.write(write);
-        }
+        let Some(vfs) = self.mounts.members().into_iter().find(|vfs| vfs.is_tight(len as u64)) else { return self.objects.write(write) };
         Box::pin(async move {
-            let vfs = self.vfs.clone();
             // If that thread has ended, nothing is buffered any more.
             let _ = self.data.spawn(async move { vfs.write_back_buffered().await }).await;
             self.objects.write(write).await

@@ -8,6 +8,8 @@ use super::osds::{Change, settle};
 use super::{metrics, status};
 use crate::admin::proto::OsdRequest;
 use crate::admin::server::Control;
+use crate::keys::{KeyCommand, Keyring};
+use crate::mount::added::MountCommand;
 use futures::TryFutureExt;
 use holdfast_fs_node::To;
 use holdfast_meta_client::MetaError;
@@ -19,13 +21,15 @@ use serde_json::Value;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+#[derive(Clone)]
 pub struct Cluster {
     running: Arc<Running>,
+    keyring: Arc<Keyring>,
 }
 
 impl Cluster {
-    pub fn new(running: Arc<Running>) -> Self {
-        Self { running }
+    pub fn new(running: Arc<Running>, keyring: Arc<Keyring>) -> Self {
+        Self { running, keyring }
     }
 
     /// Runs a request where the background work runs: here, or on the leader.
@@ -57,8 +61,11 @@ impl Control for Cluster {
     }
 
     fn sync(&self, point: String) -> BoxFuture<'static, Result<(), String>> {
-        let mount = self.running.mount.get().cloned();
-        Box::pin(async move { mount.ok_or("this process has no mount")?.sync(point).await })
+        Box::pin(crate::mount::sync(self.running.mounts(), point))
+    }
+
+    fn mount(&self, command: MountCommand) -> BoxFuture<'static, Result<Value, String>> {
+        Box::pin(command.run(self.running.clone(), Arc::new(self.clone())).map_err(|e| format!("{e:#}")))
     }
 
     fn drop_caches(&self) -> BoxFuture<'static, Result<(), String>> {
@@ -83,8 +90,8 @@ impl Control for Cluster {
             let owner = crate::owner();
             let told = name.clone();
             r.run(Command::CreateBucket { name: name.into(), shape: Shape::Tree, code, owner, mode: 0o755 }).await.map_err(|e| match e {
-                MetaError::BucketExists => format!("the bucket {told} is already there"),
-                other => format!("the bucket {told} could not be made: {other}"),
+                MetaError::BucketExists => format!("the bucket {told} already exists"),
+                other => format!("the bucket {told} could not be created: {other}"),
             })
         })
     }
@@ -94,11 +101,11 @@ impl Control for Cluster {
         Box::pin(async move {
             r.run(Command::DeleteBucket { name: name.clone().into() }).await.map_err(|e| match e {
                 MetaError::NoSuchBucket => format!("there is no bucket {name}"),
-                MetaError::BucketInUse => match r.mount.get().filter(|m| m.bucket == name) {
+                MetaError::BucketInUse => match r.mounts().into_iter().find(|m| m.bucket == name) {
                     Some(m) => format!("the bucket {name} is mounted on {}", m.point.display()),
                     None => format!("the bucket {name} is in use"),
                 },
-                MetaError::BucketNotEmpty => format!("the bucket {name} is not empty: delete what is in it first, open uploads too"),
+                MetaError::BucketNotEmpty => format!("the bucket {name} is not empty: delete its objects and unfinished uploads first"),
                 other => format!("the bucket {name} could not be deleted: {other}"),
             })
         })
@@ -111,11 +118,11 @@ impl Control for Cluster {
                 return Err("this cluster keeps its data on an S3 store and has no OSDs".into());
             }
             let id = u16::try_from(request.osd).map(OsdId).map_err(|_| format!("there is no osd.{}", request.osd))?;
-            let (named, mount) = (PathBuf::from(&request.dir), r.mount.get().map(|m| m.point.clone()));
+            let (named, mounts) = (PathBuf::from(&request.dir), Vec::from_iter(r.mounts().into_iter().map(|m| m.point)));
             let dir = match request.dir.is_empty() {
                 true => None,
                 false => {
-                    let settled = tokio::task::spawn_blocking(move || settle(&named, mount.as_deref())).await;
+                    let settled = tokio::task::spawn_blocking(move || settle(&named, &mounts)).await;
                     Some(settled.map_err(|e| e.to_string())?.map_err(|e| format!("{e:#}"))?)
                 }
             };
@@ -125,7 +132,7 @@ impl Control for Cluster {
                 ("drain", None) => Change::Drain(id, true),
                 ("undrain", None) => Change::Drain(id, false),
                 ("remove", None) => Change::Remove(id),
-                (other, _) => return Err(format!("{other} is nothing that can be done with an OSD")),
+                (other, _) => return Err(format!("unknown OSD operation: {other}")),
             };
             r.request_change(change).await
         })
@@ -149,13 +156,17 @@ impl Control for Cluster {
         })
     }
 
+    fn key(&self, command: KeyCommand) -> BoxFuture<'_, Result<Value, String>> {
+        Box::pin(self.keyring.run(command).map_err(|e| format!("{e:#}")))
+    }
+
     fn metrics(&self) -> BoxFuture<'_, String> {
         Box::pin(metrics::text(&self.running))
     }
 }
 
 /// A name that S3 clients can say too.
-fn check_name(name: &str) -> Result<(), String> {
+pub(crate) fn check_name(name: &str) -> Result<(), String> {
     let edge = |b: Option<u8>| b.is_some_and(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
     let inner = name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'.' || b == b'-');
     let bytes = name.as_bytes();
@@ -163,7 +174,8 @@ fn check_name(name: &str) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "'{name}' is not a bucket's name: 3 to 63 lower-case letters, digits, dots and hyphens, with a letter or digit at both ends"
+        "'{name}' is not a valid bucket name: use 3 to 63 lower-case letters, digits, dots and hyphens, with a letter or digit at \
+         both ends"
     ))
 }
 

@@ -8,15 +8,18 @@ use super::health::Lacking;
 use super::images::Images;
 use super::member::{self, Member};
 use super::mount::Mount;
+use super::mount::added::AddedMounts;
 use super::osds::{self, OsdSet, OsdState};
 use super::snapshots::{self, Roots};
 use super::{debt, upkeep};
 use anyhow::{Context, anyhow};
 use holdfast_fs_node::{Background, Collector};
+use holdfast_fs_vfs::MountGroup;
 use holdfast_meta_client::{MetaError, MetaService, NoEvents};
 use holdfast_meta_log::raft::mirror::{Place, Reached};
 use holdfast_meta_server::{External, Service, Status, superblock};
 use holdfast_objstore_base::budget::Budget;
+use holdfast_objstore_base::offload;
 use holdfast_objstore_base::real::{self, RealDisk};
 use holdfast_objstore_client::Cluster;
 use holdfast_objstore_external::S3Store;
@@ -29,7 +32,6 @@ use holdfast_objstore_repair::{Reconciler, Repair};
 use parking_lot::Mutex;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -109,8 +111,12 @@ pub struct Running {
     pub lacking: Lacking,
     /// Folders for the metadata of a cluster on block devices that are not there, by place.
     pub metas_gone: Mutex<Vec<Place>>,
+    /// The mount of `--mount`.
     pub mount: OnceLock<Mount>,
-    pub s3: OnceLock<SocketAddr>,
+    /// The gateway's URL.
+    pub s3: OnceLock<String>,
+    pub(crate) added_mounts: AddedMounts,
+    pub mount_group: Arc<MountGroup>,
     pub registry: Mutex<Registry>,
     pub debt: debt::Gauges,
     /// The metadata was restored from a backup and no operator has agreed yet that what it does not know is deleted.
@@ -141,6 +147,10 @@ impl Running {
 
     pub fn member(&self) -> Option<&Member> {
         if let Mode::Member(member) = &self.mode { Some(member) } else { None }
+    }
+
+    pub fn mounts(&self) -> Vec<Mount> {
+        self.mount.get().cloned().into_iter().chain(self.added_mounts.list()).collect()
     }
 
     pub fn leading(&self) -> Result<Leading, String> {
@@ -211,13 +221,13 @@ impl Running {
     pub fn losses(&self) -> Vec<Loss> {
         let loss = |o: &Arc<OsdState>| match (o.failure(), self.damage(o)) {
             (Some(why), _) if self.single().is_some_and(|single| !single.repair.may_name(o.id)) => {
-                Some(Loss { osd: o.id, needed: false, why: format!("{} is lost, and nothing that is stored needs it: {why}", o.id) })
+                Some(Loss { osd: o.id, needed: false, why: format!("{} is lost, and no stored data needs it: {why}", o.id) })
             }
             (Some(why), _) => Some(Loss { osd: o.id, needed: true, why: format!("{} is lost: {why}", o.id) }),
             (None, Some(what)) => Some(Loss {
                 osd: o.id,
                 needed: true,
-                why: format!("{} is {}: {what}", o.id, if o.rebuilding() { "not whole yet" } else { "damaged" }),
+                why: format!("{} is {}: {what}", o.id, if o.rebuilding() { "rebuilding" } else { "damaged" }),
             }),
             (None, None) => None,
         };
@@ -230,16 +240,16 @@ impl Running {
         let said = serving.flat_map(|o| {
             let (harm, name) = (self.single().map(|single| single.repair.harm(o.id)).unwrap_or_default(), format!("{} in {}", o.id, o.path.display()));
             let corrupt = (harm.corrupt > 0).then(|| {
-                format!("{name} had {} shards that were corrupt or could not be read since the start; replace the device if it goes on", harm.corrupt)
+                format!("{name} had {} corrupt or unreadable shards since startup; replace the device if this continues", harm.corrupt)
             });
             let missing = (harm.missing > 0).then(|| {
                 format!(
-                    "{name} did not have {} shards that it had stored: a copy of a former time was put there, or the device loses what it was told to keep",
+                    "{name} was missing {} shards that it had stored: it is a stale copy, or its device loses flushed writes",
                     harm.missing
                 )
             });
             let mended = (o.mended() > 0).then(|| {
-                format!("{name} had lost what says which OSD it is, and has it again ({} times); find out who writes there, or replace the device", o.mended())
+                format!("{name} lost its identity records, which were restored ({} times); check whether another program writes there, or replace the device", o.mended())
             });
             [corrupt, missing, mended].into_iter().flatten()
         });
@@ -264,7 +274,7 @@ impl Running {
             }
         }
         if osd.rebuilding() {
-            return Some("it is new and is being filled from the others".into());
+            return Some("it is new and is being rebuilt from the other OSDs".into());
         }
         osd.damage().or_else(|| match repair.suspects(osd.id) {
             0 => None,
@@ -306,7 +316,10 @@ pub async fn start(plan: Plan) -> anyhow::Result<Data> {
     let (stop, stopped) = watch::channel(false);
     let (tell, told) = oneshot::channel();
     let (say, over) = oneshot::channel();
-    let thread = real::runtime::spawn_thread("data", move || async { drop(say.send(run(plan, tell, stopped).await)) })?;
+    let thread = real::runtime::spawn_thread("data", move || async {
+        offload::enable(offload::other_cores());
+        drop(say.send(run(plan, tell, stopped).await))
+    })?;
     match told.await {
         Ok(started) => Ok(Data { running: started?, stop, over, thread }),
         Err(_) => Err(anyhow!("the data thread ended before it was ready")),
@@ -379,6 +392,8 @@ async fn open(plan: Plan) -> anyhow::Result<Arc<Running>> {
     stale.iter().for_each(|dir| tracing::warn!("{}", snapshots::says_stale(&layout, dir)));
     let debt = debt::Gauges::default();
     debt.register(registry.sub_registry_with_prefix("holdfast"));
+    let mount_group = MountGroup::new(budget.clone());
+    mount_group.metrics.register(registry.sub_registry_with_prefix("holdfast"));
     let metas_gone = osds.metas_gone();
     let running = Arc::new(Running {
         layout,
@@ -396,6 +411,8 @@ async fn open(plan: Plan) -> anyhow::Result<Arc<Running>> {
         lacking: Lacking::default(),
         metas_gone: Mutex::new(metas_gone),
         mount: OnceLock::new(),
+        added_mounts: AddedMounts::default(),
+        mount_group,
         s3: OnceLock::new(),
         registry: Mutex::new(registry),
         debt,

@@ -15,6 +15,7 @@ use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::real::RealClock;
 use holdfast_objstore_host::credentials::Credentials;
 use holdfast_objstore_host::layout::{Backends, Layout, Membership};
+use holdfast_objstore_rpc::seal::SealingKey;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -35,6 +36,7 @@ pub(crate) struct Plan {
 pub(crate) struct Secrets {
     pub keys: Credentials,
     pub node: Option<StoredNode>,
+    pub sealing: Option<SealingKey>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -140,8 +142,23 @@ impl Plan {
         self.etcd.claim(&self.identity).map_err(|e| self.refusal(e))
     }
 
+    /// The stored sealing key or a new one, if the cluster can be recovered from etcd. Blocks.
+    pub fn sealing_key(&self) -> anyhow::Result<Option<SealingKey>> {
+        if self.identity.store.is_none() {
+            return Ok(None);
+        }
+        let stored = self.etcd.secrets().map_err(|e| self.refusal(e))?;
+        Ok(Some(stored.iter().find_map(|bytes| files::decode::<Secrets>(bytes).ok()?.sealing).unwrap_or_else(SealingKey::generate)))
+    }
+
     /// Stores the secrets that a recovery needs, and returns the log for the metadata service. Blocks.
-    pub fn finish(self, layout: &Layout, keys: &Credentials, member: Option<&member::Plan>) -> anyhow::Result<External> {
+    pub fn finish(
+        self,
+        layout: &Layout,
+        keys: &Credentials,
+        sealing: Option<SealingKey>,
+        member: Option<&member::Plan>,
+    ) -> anyhow::Result<External> {
         let node = member.zip(layout.member).map(|(plan, membership)| StoredNode {
             address: plan.address.clone(),
             membership,
@@ -149,7 +166,7 @@ impl Plan {
         });
         // A cluster on local OSDs cannot be recovered from etcd, so its secrets stay local.
         if self.identity.store.is_some() && layout.has_metadata() {
-            let secrets = files::encode(&Secrets { keys: keys.clone(), node })?;
+            let secrets = files::encode(&Secrets { keys: keys.clone(), node, sealing })?;
             self.etcd.store_secrets(&self.identity, layout.node(), &secrets).with_context(|| format!("cannot write to {}", self.name()))?;
         }
         let config = Config {
@@ -195,6 +212,27 @@ pub(crate) async fn log_stopped(r: &Running) -> String {
     let Some(metadata) = r.metadata.as_ref().filter(|_| r.layout.backends.etcd.is_some()) else { return std::future::pending().await };
     let why = metadata.log_stopped().await;
     metadata.status().failed.unwrap_or(why)
+}
+
+/// Runs `shutdown`. During an etcd outage, tells the user what it waits for, and adds the outage to its error.
+pub(crate) async fn explain_shutdown(r: &Running, shutdown: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    if r.layout.backends.etcd.is_none() {
+        return shutdown.await;
+    }
+    let mut shutdown = std::pin::pin!(shutdown);
+    let mut warned = false;
+    loop {
+        let outage = r.metadata_status().external.and_then(|log| log.outage);
+        if let Some(outage) = outage.as_ref().filter(|_| !warned) {
+            tracing::warn!("{outage}");
+            tracing::warn!("shutdown is waiting for etcd; restore it, or press Ctrl-C to exit now and lose writes that were not synced");
+            warned = true;
+        }
+        if let Ok(result) = tokio::time::timeout(std::time::Duration::from_millis(250), &mut shutdown).await {
+            let Some(outage) = outage else { return result };
+            return result.map_err(|error| anyhow!("shutdown was incomplete: {outage}\n{error:#}"));
+        }
+    }
 }
 
 /// Adds this process's view of etcd to a status document.

@@ -50,7 +50,7 @@ impl Images {
             "confirm" => confirm(running).await,
             "snapshot" => snapshot(running).await,
             "upgrade" => upgrade(running).await,
-            other => Err(format!("{other}: this version knows no such request")),
+            other => Err(format!("{other}: this version does not support the request")),
         }
     }
 
@@ -68,7 +68,7 @@ impl Images {
 
     async fn more(&self, id: u64) -> Answer {
         let taken = self.open.lock().as_mut().filter(|o| o.id == id).and_then(|o| o.export.take());
-        let Some((mut export, rest)) = taken else { return Err("this backup was let go of; begin again".into()) };
+        let Some((mut export, rest)) = taken else { return Err("this backup was abandoned; begin again".into()) };
         let read = tokio::task::spawn_blocking(move || (if rest.is_empty() { export.next_block() } else { Ok(Some(rest)) }, export)).await;
         let (next, export) = read.map_err(|e| e.to_string())?;
         let rows = export.rows();

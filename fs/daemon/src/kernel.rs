@@ -5,6 +5,7 @@ use holdfast_fs_fuse::{Notifier, Notify, NotifyError};
 use holdfast_fs_vfs::{KernelNotify, NodeId};
 use holdfast_objstore_base::BoxFuture;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 /// Before [`Kernel::attach`] there is no kernel that caches anything, so everything succeeds.
 #[derive(Default, Clone)]
@@ -43,5 +44,9 @@ impl KernelNotify for Kernel {
                 done("invalidating a name", s.await);
             }
         })
+    }
+
+    fn reply_stored(&self, thread: u32, age: Duration) -> BoxFuture<'static, ()> {
+        Box::pin(holdfast_fs_fuse::reply_stored(thread, age))
     }
 }

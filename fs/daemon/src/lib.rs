@@ -2,6 +2,8 @@
 
 pub mod admin;
 pub mod etcd;
+pub mod gateway;
+pub mod keys;
 pub mod member;
 pub mod mount;
 pub mod offline;
@@ -19,7 +21,6 @@ mod control;
 mod data;
 mod debt;
 mod format;
-mod gateway;
 mod health;
 mod images;
 mod join;
@@ -28,6 +29,7 @@ mod metrics;
 mod mirrors;
 mod monitor;
 mod osds;
+mod pem;
 mod status;
 mod upkeep;
 mod worker;

@@ -1,16 +1,20 @@
 //! A FUSE mount of one bucket, for `holdfast up --mount` and `holdfast mount`.
 
+pub mod added;
+
 use crate::admin::client::SOURCE_PREFIX;
+use crate::data::Running;
 use crate::kernel::Kernel;
 use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
-use holdfast_fs_fuse::{Binding, MountOptions, Unmounted, Unmounter, VfsAdapter};
+use holdfast_fs_fuse::{Binding, Filesystem, FlatAdapter, MountOptions, Unmounted, Unmounter, VfsAdapter};
 use holdfast_fs_node::Client;
-use holdfast_fs_vfs::{Config, Error as VfsError, Vfs};
+use holdfast_fs_vfs::{Config, Error as VfsError, FlatView, Vfs};
 use holdfast_meta_client::MetaService;
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::real::RealClock;
 use holdfast_objstore_client::Objects;
+use holdfast_objstore_proto::meta::Shape;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -31,12 +35,34 @@ pub struct Plan {
     pub bucket: String,
     /// The data directory or the remote bucket, for the mount table.
     pub source: String,
+    /// Replaces the source, because mount(8) recognises a mount by the text in /etc/fstab.
+    pub label: Option<String>,
     /// What to tell the user if the bucket does not exist.
     pub create_hint: String,
     pub meta: Arc<dyn MetaService>,
     pub objects: Arc<dyn Objects>,
     pub budget: Budget,
     pub config: Config,
+}
+
+impl Plan {
+    /// A mount served by `holdfast up`.
+    pub(crate) fn local(r: &Running, options: MountOptions, bucket: String) -> Plan {
+        let source = r.layout.home().display().to_string();
+        let create_hint = format!("start without --bucket and create it: holdfast fs create {bucket} --data {source}");
+        let config = Config { group: Some(r.mount_group.clone()), ..crate::store::vfs_config(r.store.as_ref(), r.shares) };
+        let (meta, objects, budget) = (r.meta(), r.objects.clone(), r.budget.clone());
+        Plan { options, bucket, source, label: None, create_hint, meta, objects, budget, config }
+    }
+}
+
+/// Makes everything written so far durable: on the mount at the canonical path `point`, or on all if it is empty.
+pub(crate) async fn sync(mut mounts: Vec<Mount>, point: String) -> Result<(), String> {
+    mounts.retain(|mount| point.is_empty() || std::fs::canonicalize(&mount.point).is_ok_and(|p| p == Path::new(&point)));
+    if mounts.is_empty() {
+        return Err(if point.is_empty() { "this process has no mount".into() } else { format!("{point} is not a mount of this process") });
+    }
+    futures::future::join_all(mounts.into_iter().map(Mount::sync)).await.into_iter().collect()
 }
 
 /// What other threads may use of a mount.
@@ -51,21 +77,27 @@ pub struct Mount {
 }
 
 impl Mount {
-    pub fn startup_line(&self) -> String {
-        format!("mount: {} ({})", self.point.display(), self.transport)
+    pub fn startup_report(&self) -> Vec<String> {
+        let mut lines = vec![format!("mount: {} ({})", self.point.display(), self.transport)];
+        if self.vfs.bucket().shape == Shape::Flat {
+            lines.push(format!("read-only: {} is a flat bucket; an object `a` is hidden if other keys start with `a/`", self.bucket));
+        }
+        lines
     }
 
     pub fn status(&self) -> Value {
         json!({ "point": self.point, "binding": self.binding, "transport": self.transport })
     }
 
-    /// Makes everything written so far durable. `point` is empty or must name this mount.
-    pub async fn sync(self, point: String) -> Result<(), String> {
-        if !point.is_empty() && !std::fs::canonicalize(&self.point).is_ok_and(|p| p == Path::new(&point)) {
-            return Err(format!("{point} is not a mount of this process"));
-        }
+    /// How often this mount has discarded data after `write` had accepted it. `None` if it never has.
+    pub fn dropped_writes(&self) -> Option<Value> {
+        let errors = self.vfs.metrics().vfs_write_errors.get();
+        (errors > 0).then(|| json!({ "mount": self.point.display().to_string(), "errors": errors }))
+    }
+
+    async fn sync(self) -> Result<(), String> {
         let drained = self.runtime.spawn(async move { self.vfs.sync_all().await }).await;
-        drained.map_err(|e| format!("the data thread ended: {e}"))?.map_err(|e| format!("something could not be written: {e}"))
+        drained.map_err(|e| format!("the data thread ended: {e}"))?.map_err(|e| format!("some data could not be written: {e}"))
     }
 }
 
@@ -84,19 +116,27 @@ impl Server {
     }
 
     async fn open(plan: Plan) -> anyhow::Result<Server> {
-        let Plan { mut options, bucket, source, create_hint, meta, objects, budget, config } = plan;
+        let Plan { mut options, bucket, source, label, create_hint, meta, objects, budget, config } = plan;
         let kernel = Kernel::default();
         let name = Bytes::copy_from_slice(bucket.as_bytes());
+        let config = Config { dirsync: options.dirsync, ..config };
         let vfs = Vfs::connect(meta, objects, name, Arc::new(kernel.clone()), budget, Arc::new(RealClock), config).await;
         let vfs = vfs.map_err(|e| match e {
             VfsError::NotFound => anyhow!("there is no bucket {bucket} to mount; {create_hint}"),
-            VfsError::NotSupported => {
-                anyhow!("the bucket {bucket} cannot be mounted: it was made over S3 and is flat, its keys are no paths")
-            }
             other => anyhow!("cannot open the bucket {bucket}: {other}"),
         })?;
-        options.fsname = format!("{SOURCE_PREFIX}{source}");
-        let mounted = holdfast_fs_fuse::mount(&options, Arc::new(VfsAdapter::new(vfs.clone())))?;
+        options.fsname = label.unwrap_or_else(|| format!("{SOURCE_PREFIX}{source}"));
+        let files = VfsAdapter::new(vfs.clone());
+        let filesystem: Arc<dyn Filesystem> = match vfs.bucket().shape {
+            Shape::Tree => Arc::new(files),
+            Shape::Flat => {
+                options.read_only = true;
+                Arc::new(FlatAdapter { view: FlatView::new(vfs.clone()).await?, files })
+            }
+        };
+        // This thread may already serve other mounts.
+        let wanted = options.clone();
+        let mounted = tokio::task::spawn_blocking(move || holdfast_fs_fuse::mount(&wanted, filesystem)).await??;
         kernel.attach(mounted.notifier());
         let binding = match options.binding {
             Binding::Dev => "dev",
@@ -154,7 +194,7 @@ impl Server {
                 self.task = None;
             }
         }
-        drained.context("written data is lost")
+        drained.context("writes that were not synced are lost")
     }
 
     /// Stops serving; dropping the server then aborts the mount. It is an error unless nothing was left to write.

@@ -18,7 +18,7 @@ use std::sync::Arc;
 /// The cluster of a data folder that no process serves, with its folders locked.
 pub fn stopped(data: &Path, disk: &RealDisk) -> anyhow::Result<(Layout, Vec<lock::Lock>)> {
     let file = layout::read(disk, data)?
-        .with_context(|| format!("{} is not a Holdfast data folder (it has no {})", data.display(), layout::FILE))?;
+        .with_context(|| format!("{} is not a Holdfast data directory (it has no {})", data.display(), layout::FILE))?;
     let layout = match file.osds.iter().any(|o| o.device.is_some()) {
         true => devices::examine(disk, &[], vec![layout::absolute(data)?], None, 0)?,
         false => {
@@ -67,7 +67,7 @@ pub fn check_stopped(data: &Path) -> anyhow::Result<Value> {
     let (layout, _locks) = stopped(data, &disk)?;
     if let Some(lost) = layout.lost_home() {
         bail!(
-            "{} is missing or empty, and it keeps the metadata's state: bring it back, or start holdfast, which makes the state anew in {}",
+            "{} held the metadata database but is missing or empty: bring it back, or start holdfast to rebuild the database in {}",
             lost.display(),
             layout.home().display()
         );
@@ -95,7 +95,7 @@ pub fn upgrade_stopped(data: &Path) -> anyhow::Result<FormatLevel> {
         for (id, device) in layout.osds.iter().filter(|_| layout.is_on_devices()) {
             // The read-back decides whether a failed copy stops the upgrade.
             if let Err(e) = layout.write_copy(&disk, device) {
-                tracing::warn!("cannot write the cluster file to {id}: {e:#}");
+                tracing::warn!("cannot write the cluster map to {id}: {e:#}");
             }
         }
         Ok(layout.clone())

@@ -135,7 +135,8 @@ impl OsdSet {
 
     /// The state of the metadata is in this data folder from now on, because its own has failed. Blocks.
     pub fn move_home(&self, dir: &Path) -> anyhow::Result<()> {
-        let index = self.layout().dirs.iter().position(|d| d == dir).with_context(|| format!("{} is no data folder", dir.display()))?;
+        let index =
+            self.layout().dirs.iter().position(|d| d == dir).with_context(|| format!("{} is not a data directory", dir.display()))?;
         self.rewrite(|layout| {
             layout.move_home(index);
             Ok(())
@@ -172,13 +173,13 @@ impl OsdSet {
                 Ok(Ok(())) => {}
                 Ok(Err(e)) => trouble.push(format!("closing {}: {e}", state.id)),
                 Err(_) => {
-                    tracing::error!("{} does not answer: the kernel lets no process end before its device does", state.id);
+                    tracing::error!("{} does not answer: the process cannot exit until the device responds", state.id);
                     trouble.push(format!("closing {}: it does not answer", state.id));
                 }
             }
         }
         if let Err(e) = self.remember(metadata) {
-            trouble.push(format!("writing the cluster file: {e:#}"));
+            trouble.push(format!("writing the cluster map: {e:#}"));
         }
         trouble
     }

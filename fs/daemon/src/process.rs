@@ -4,10 +4,11 @@ use crate::admin::{server, socket};
 use crate::data::{self, Data, Running};
 use crate::gateway::{self, Gateway};
 use crate::health::health;
+use crate::keys::Keyring;
 use crate::member::Member;
 use crate::monitor::Monitor;
 use crate::startup::{Claimed, Options, Prepared};
-use crate::{control, etcd, mount, store};
+use crate::{control, etcd, mount};
 use anyhow::{Context, bail};
 use holdfast_fs_fuse::MountOptions;
 use holdfast_fs_node::{Error, ensure_home};
@@ -16,7 +17,6 @@ use holdfast_objstore_host::credentials::Credentials;
 use holdfast_objstore_proto::cluster::MapVersion;
 use holdfast_objstore_s3::Metrics;
 use std::future::pending;
-use std::net::TcpListener;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,7 +44,7 @@ pub struct Process {
 impl Process {
     /// Opens the local storage.
     pub async fn open(options: Options, prepared: Prepared, claimed: Claimed, disk: RealDisk) -> anyhow::Result<Process> {
-        let (Options { bucket, memory, accept_stale, .. }, Claimed { locks, keys, member, external_log }) = (options, claimed);
+        let (Options { bucket, memory, accept_stale, .. }, Claimed { locks, keys, sealing, member, external_log }) = (options, claimed);
         let (monitor, home) = (Monitor::start(prepared.metrics)?, prepared.layout.home().to_path_buf());
         let main = tokio::runtime::Handle::current();
         let data = data::start(data::Plan {
@@ -59,7 +59,8 @@ impl Process {
             main,
         })
         .await?;
-        let s3 = S3 { socket: prepared.s3, keys, metrics: Metrics::default(), gateway: None };
+        let keyring = Arc::new(Keyring::new(data.running.clone(), sealing));
+        let s3 = S3 { plan: prepared.s3, keys, keyring, metrics: Metrics::default(), gateway: None };
         let to_mount = prepared.mount.map(|options| (options, bucket));
         let mut tasks = JoinSet::new();
         tasks.spawn(watch_osds(data.running.clone()));
@@ -81,10 +82,10 @@ impl Process {
 
     fn serve_admin(&mut self) -> anyhow::Result<()> {
         let (r, home) = (&self.data.running, self.home.display());
-        let listener = socket::bind(&self.home).with_context(|| format!("cannot make the admin socket in {home}"))?;
+        let listener = socket::bind(&self.home).with_context(|| format!("cannot create the admin socket in {home}"))?;
         let by_name = socket::bind_by_name(&socket::node_name(&format!("{:032x}", r.layout.cluster), r.layout.node()));
-        let by_name = by_name.inspect_err(|e| tracing::warn!("the cluster is not reached by its id if {home} is lost: {e}")).ok();
-        let control = Arc::new(control::Cluster::new(r.clone()));
+        let by_name = by_name.inspect_err(|e| tracing::warn!("admin commands will not reach this process if {home} is lost: {e}")).ok();
+        let control = Arc::new(control::Cluster::new(r.clone(), self.s3.keyring.clone()));
         self.monitor.attach(control.clone());
         self.tasks.spawn(server::serve(Some(listener), by_name, control));
         Ok(())
@@ -108,22 +109,10 @@ impl Process {
     pub async fn start_frontends(&mut self) -> anyhow::Result<Vec<String>> {
         let r = self.data.running.clone();
         if let Some((options, bucket)) = self.to_mount.take() {
-            let source = r.layout.home().display().to_string();
-            let create_hint = format!("start without --bucket and make it: holdfast fs create {bucket} --data {source}");
-            let plan = mount::Plan {
-                options,
-                bucket,
-                source,
-                create_hint,
-                meta: r.meta(),
-                objects: r.objects.clone(),
-                budget: r.budget.clone(),
-                config: store::vfs_config(r.store.as_ref(), r.shares),
-            };
-            let server = self.mount.insert(mount::Server::start(plan, &r.data).await?);
-            r.mount.get_or_init(|| server.mount.clone()).vfs.metrics().register(r.registry.lock().sub_registry_with_prefix("holdfast"));
+            let server = self.mount.insert(mount::Server::start(mount::Plan::local(&r, options, bucket), &r.data).await?);
+            r.mount.get_or_init(|| server.mount.clone());
         }
-        if self.s3.socket.is_some() {
+        if self.s3.plan.is_some() {
             self.s3.metrics.register(&mut r.registry.lock());
             self.s3.start(&r).await?;
         }
@@ -133,14 +122,14 @@ impl Process {
         self.monitor.set_serving(true);
         Ok(r.s3
             .get()
-            .map(|address| format!("s3: http://{address}"))
+            .map(|url| format!("s3: {url}"))
             .into_iter()
-            .chain(r.mount.get().map(mount::Mount::startup_line))
+            .chain(r.mount.get().into_iter().flat_map(mount::Mount::startup_report))
             .collect())
     }
 
-    pub fn mount_point(&self) -> Option<PathBuf> {
-        self.mount.as_ref().map(|server| server.mount.point.clone())
+    pub fn mount_points(&self) -> Vec<PathBuf> {
+        self.data.running.mounts().into_iter().filter(|mount| mount.vfs.is_mounted()).map(|mount| mount.point).collect()
     }
 
     /// Completes when the process has nothing left to serve, or has failed.
@@ -149,8 +138,9 @@ impl Process {
         let unmounted = async {
             if let Some(mount) = &mut self.mount {
                 mount.ended().await?;
-                let Some(rest) = r.s3.get().map(|_| "S3").or(r.member().map(|_| "the cluster")) else { return Ok(()) };
-                tracing::warn!("the mount was taken away from outside; {rest} is served until a signal");
+                let has_other_users = r.member().is_some() || !r.added_mounts.list().is_empty();
+                let Some(rest) = r.s3.get().map(|_| "S3").or(has_other_users.then_some("the cluster")) else { return Ok(()) };
+                tracing::warn!("the filesystem was unmounted externally; {rest} is served until this process is stopped");
             }
             pending().await
         };
@@ -170,12 +160,18 @@ impl Process {
     }
 
     /// Drains the frontends, then closes the storage. Every step runs even if an earlier one failed.
-    pub async fn stop(mut self) -> anyhow::Result<()> {
+    pub async fn stop(self) -> anyhow::Result<()> {
+        let running = self.data.running.clone();
+        etcd::explain_shutdown(&running, self.drain_and_close()).await
+    }
+
+    async fn drain_and_close(mut self) -> anyhow::Result<()> {
         self.monitor.set_serving(false);
         // This also keeps the directories locked until the socket is gone.
         let running = self.data.running.clone();
-        self.s3.socket = None;
+        self.s3.plan = None;
         let mut steps = vec![self.s3.stop(&running).await];
+        steps.push(running.added_mounts.stop().await);
         if let Some(mount) = self.mount {
             steps.push(mount.stop(running.member().map(|member| member.node.client().clone())).await);
         }
@@ -217,7 +213,8 @@ async fn meet_leader(r: &Running, member: &Member, local_keys: &Credentials) -> 
 
 /// The S3 keys and the gateway that uses them.
 struct S3 {
-    socket: Option<TcpListener>,
+    plan: Option<gateway::Plan>,
+    keyring: Arc<Keyring>,
     keys: Credentials,
     metrics: Metrics,
     gateway: Option<Gateway>,
@@ -225,9 +222,9 @@ struct S3 {
 
 impl S3 {
     async fn start(&mut self, r: &Arc<Running>) -> anyhow::Result<()> {
-        if let Some(socket) = self.socket.as_ref().filter(|_| self.gateway.is_none()) {
-            let gateway = self.gateway.insert(gateway::start(socket.try_clone()?, self.keys.clone(), self.metrics.clone(), r).await?);
-            r.s3.get_or_init(|| gateway.address);
+        if let Some(plan) = self.plan.as_ref().filter(|_| self.gateway.is_none()) {
+            self.gateway = Some(gateway::start(plan, self.keys.clone(), self.keyring.clone(), self.metrics.clone(), r).await?);
+            r.s3.get_or_init(|| plan.url.clone());
         }
         Ok(())
     }

@@ -1,7 +1,6 @@
 //! A `holdfast mount` process: one bucket of a networked cluster, without local storage.
 
 use crate::admin::server::{self, Control};
-use crate::admin::socket;
 use crate::data::Shares;
 use crate::monitor::{self, Monitor};
 use crate::mount::{self, Mount};
@@ -33,6 +32,8 @@ pub struct Options {
     pub memory: u64,
     pub metrics: Option<SocketAddr>,
     pub store: store::Options,
+    /// Replaces the source in the mount table.
+    pub label: Option<String>,
 }
 
 /// An authenticated client that has not mounted yet.
@@ -49,7 +50,7 @@ pub struct Connection {
 
 impl Connection {
     pub async fn open(options: Options) -> anyhow::Result<Connection> {
-        let Options { nodes, bucket, point, token_file, options, memory, metrics, store } = options;
+        let Options { nodes, bucket, point, token_file, options, memory, metrics, store, label } = options;
         let token = join::read_token(&token_file, Kind::Client)?;
         let options = mount::options(&options, &point)?;
         holdfast_fs_fuse::check_mountpoint(&options)?;
@@ -75,7 +76,8 @@ impl Connection {
         client.objects().metrics().register(&mut registry);
         let create_hint = format!("create it on a node: holdfast fs create {bucket}");
         let config = store::vfs_config(store.as_ref(), shares);
-        let plan = mount::Plan { options, bucket, source, create_hint, meta: client.meta(), objects: client.objects(), budget, config };
+        let plan =
+            mount::Plan { options, bucket, source, label, create_hint, meta: client.meta(), objects: client.objects(), budget, config };
         Ok(Connection { plan, client, cluster: token.cluster, memory, registry, store, monitor, data })
     }
 
@@ -84,12 +86,11 @@ impl Connection {
         let server = mount::Server::start(plan, &data.handle).await?;
         let mount = server.mount.clone();
         mount.vfs.metrics().register(&mut registry);
-        let listener = std::fs::canonicalize(&mount.point).and_then(|point| socket::bind_by_name(&socket::mount_name(&point)));
-        let listener = listener.inspect_err(|e| tracing::warn!("`holdfast admin sync` cannot reach this mount: {e}")).ok();
+        let point = std::fs::canonicalize(&mount.point).unwrap_or_else(|_| mount.point.clone());
         let control = Arc::new(MountControl { mount, client: client.clone(), cluster, memory, registry, store });
         monitor.attach(control.clone());
         monitor.set_serving(true);
-        tokio::spawn(server::serve(None, listener, control));
+        tokio::spawn(server::serve_mount(&point, control));
         Ok(RemoteMount { server, client, monitor, _data: data })
     }
 }
@@ -103,7 +104,7 @@ pub struct RemoteMount {
 
 impl RemoteMount {
     pub fn startup_report(&self) -> Vec<String> {
-        self.monitor.startup_line().into_iter().chain([self.server.mount.startup_line()]).collect()
+        self.monitor.startup_line().into_iter().chain(self.server.mount.startup_report()).collect()
     }
 
     /// Completes after an unmount from outside, or with an error when the token is revoked.
@@ -133,7 +134,7 @@ struct MountControl {
 
 impl Control for MountControl {
     fn status(&self) -> BoxFuture<'_, Value> {
-        let mut document = status::process(self.cluster, self.memory, Some(&self.mount));
+        let mut document = status::process(self.cluster, self.memory, std::slice::from_ref(&self.mount));
         status::merge(&mut document, json!({ "bucket": self.mount.bucket, "connected": self.has_leader() }));
         Box::pin(async move {
             store::add_status(&mut document, self.store.as_ref()).await;
@@ -150,7 +151,7 @@ impl Control for MountControl {
     }
 
     fn sync(&self, point: String) -> BoxFuture<'static, Result<(), String>> {
-        Box::pin(self.mount.clone().sync(point))
+        Box::pin(mount::sync(vec![self.mount.clone()], point))
     }
 
     fn drop_caches(&self) -> BoxFuture<'static, Result<(), String>> {

@@ -1,7 +1,8 @@
 //! The steps before anything is served: check the options and directories, lock them, and format a new cluster.
 
+use crate::keys::sealing;
 use crate::member::{self, Candidate, NetworkOptions};
-use crate::{backends, etcd, format, monitor, mount, storage, store};
+use crate::{backends, etcd, format, gateway, monitor, mount, storage, store};
 use anyhow::{Context, bail, ensure};
 use holdfast_fs_fuse::MountOptions;
 use holdfast_meta_server::{External, superblock};
@@ -10,6 +11,7 @@ use holdfast_objstore_base::real::{self, RealDisk};
 use holdfast_objstore_host::layout::{self, Backends, Layout};
 use holdfast_objstore_host::{credentials, devices, lock, metas, osd, room, silent};
 use holdfast_objstore_proto::Code;
+use holdfast_objstore_rpc::seal::SealingKey;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,6 +26,7 @@ pub struct Options {
     pub bucket: String,
     pub options: Vec<String>,
     pub s3: Option<SocketAddr>,
+    pub gateway: gateway::Options,
     pub memory: u64,
     pub capacity: Option<u64>,
     pub accept_stale: bool,
@@ -38,7 +41,7 @@ pub struct Options {
 pub struct Prepared {
     pub layout: Layout,
     pub mount: Option<MountOptions>,
-    pub s3: Option<TcpListener>,
+    pub(crate) s3: Option<gateway::Plan>,
     pub metrics: Option<TcpListener>,
     pub store: Option<store::Plan>,
     etcd: Option<etcd::Plan>,
@@ -49,11 +52,12 @@ pub struct Prepared {
 pub struct Claimed {
     pub(crate) locks: Arc<lock::Locks>,
     pub(crate) keys: credentials::Credentials,
+    pub(crate) sealing: Option<SealingKey>,
     pub(crate) member: Option<member::Plan>,
     pub(crate) external_log: Option<External>,
 }
 
-/// Checks everything that can be refused. Writes nothing.
+/// Checks everything that can be refused. Writes nothing, except that it creates the access log.
 pub fn prepare(args: &Options, disk: &RealDisk) -> anyhow::Result<Prepared> {
     store::check_flags(args)?;
     let mount = args.mount.as_ref().map(|point| mount::options(&args.options, point)).transpose()?;
@@ -87,7 +91,8 @@ pub fn prepare(args: &Options, disk: &RealDisk) -> anyhow::Result<Prepared> {
     storage::refuse(&mut layout, disk)?;
     ensure!(
         layout.passed.is_none() || args.accept_stale,
-        "{} is from before: its OSDs belong to newer metadata. Bring that folder back, or start with --accept-stale, which loses whatever came after this one; nothing was changed",
+        "{} is stale: its OSDs belong to newer metadata. Bring back the newer directory, or start with --accept-stale, which \
+         loses all later changes; nothing was changed",
         layout.home().display()
     );
     layout.capacity = args.capacity;
@@ -100,13 +105,14 @@ pub fn prepare(args: &Options, disk: &RealDisk) -> anyhow::Result<Prepared> {
         keep_apart(&m.mountpoint, &layout, disk)?;
         if layout.fresh && !joins && recovered.is_none() && args.bucket.as_bytes() != holdfast_fs_node::HOME {
             bail!(
-                "there is no bucket {} to mount in a cluster that is new; start without --bucket and make it with `holdfast fs create`",
+                "there is no bucket {} to mount in a new cluster; start without --bucket and create it with `holdfast fs create`",
                 args.bucket
             );
         }
     }
-    let s3 = args.s3.map(|a| TcpListener::bind(a).with_context(|| format!("cannot serve S3 on {a}"))).transpose()?;
-    Ok(Prepared { layout, mount, s3, store, etcd, metrics: monitor::bind(args.metrics)?, candidate })
+    let metrics = monitor::bind(args.metrics)?;
+    let s3 = args.s3.map(|address| gateway::Plan::new(address, &args.gateway, args.mount.as_deref())).transpose()?;
+    Ok(Prepared { layout, mount, s3, store, etcd, metrics, candidate })
 }
 
 /// Asks the cluster to admit a new node, if this is one. Writes nothing, so it may be interrupted or refused.
@@ -118,18 +124,18 @@ pub async fn join(prepared: &mut Prepared) -> anyhow::Result<()> {
 }
 
 fn refuse_held(disk: &RealDisk, dir: &Path) -> anyhow::Result<()> {
-    ensure!(!disk.exists(dir) || !lock::is_held(dir), "{} is in use by a running holdfast process; stop that one first", dir.display());
+    ensure!(!disk.exists(dir) || !lock::is_held(dir), "{} is in use by a running holdfast process; stop it first", dir.display());
     Ok(())
 }
 
 /// A mount over a data folder, or within one, would hide what it is made of.
-fn keep_apart(point: &std::path::Path, layout: &Layout, disk: &RealDisk) -> anyhow::Result<()> {
+pub(crate) fn keep_apart(point: &std::path::Path, layout: &Layout, disk: &RealDisk) -> anyhow::Result<()> {
     let real = |p: &std::path::Path| std::fs::canonicalize(p).unwrap_or_else(|_| p.to_path_buf());
     let point = real(point);
     for dir in layout.dirs.iter().filter(|d| disk.silent(d).is_none()).map(|d| real(d)) {
         if dir.starts_with(&point) || point.starts_with(&dir) {
             bail!(
-                "the mount point {} and the data folder {} lie one in the other; choose another mount point, nothing was changed",
+                "the mount point {} and the data directory {} overlap; choose another mount point; nothing was changed",
                 point.display(),
                 dir.display()
             );
@@ -150,7 +156,7 @@ fn lock_all(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<Arc<lock::Locks>
         }
         if !layout.fresh && disk.exists(dir) && layout::takes_no_writes(dir) {
             // A start goes on without it, if it can.
-            tracing::error!("{} is on a filesystem that takes no writes: what is in it is lost until it does", dir.display());
+            tracing::error!("{} is on a read-only or failed filesystem; its OSDs are unavailable until it is writable", dir.display());
             continue;
         }
         if layout.fresh || layout::is_in_use(disk, dir) {
@@ -184,9 +190,13 @@ pub fn claim(prepared: &mut Prepared, disk: &RealDisk) -> anyhow::Result<Claimed
             Ok(())
         })?;
         prepared.store.iter_mut().try_for_each(|store| store.claim(layout.cluster))?;
-        let recovered = etcd.as_ref().and_then(|plan| plan.recovered.as_ref()).map(|secrets| secrets.keys.clone());
-        let keys = candidate.as_ref().and_then(Candidate::keys).or(recovered).unwrap_or_else(format::new_keys);
-        format::format(layout, disk, &keys, |layout| candidate.as_ref().map_or(Ok(()), |node| node.write_files(layout, disk, &keys)))?;
+        let recovered = etcd.as_ref().and_then(|plan| plan.recovered.as_ref());
+        let keys =
+            candidate.as_ref().and_then(Candidate::keys).or(recovered.map(|secrets| secrets.keys.clone())).unwrap_or_else(format::new_keys);
+        format::format(layout, disk, &keys, |layout| {
+            recovered.and_then(|secrets| secrets.sealing.as_ref()).map_or(Ok(()), |key| sealing::store(layout, disk, key))?;
+            candidate.as_ref().map_or(Ok(()), |node| node.write_files(layout, disk, &keys))
+        })?;
     }
     let ours = |dir: &&Path| matches!(layout::read(disk, dir), Ok(Some(_))) && !layout.is_foreign(disk, dir);
     let known: Vec<&Path> = layout.dirs.iter().map(PathBuf::as_path).filter(ours).collect();
@@ -199,7 +209,9 @@ pub fn claim(prepared: &mut Prepared, disk: &RealDisk) -> anyhow::Result<Claimed
         layout.renew(disk)?;
         osd::finish_forming(layout, disk)?;
     }
+    let sealing = if layout.member.is_none() { sealing::recover(layout, disk, etcd.as_ref())? } else { None };
     let member = candidate.map(|node| node.into_plan(layout, disk, &keys)).transpose()?;
-    let external_log = etcd.map(|plan| plan.finish(layout, &keys, member.as_ref())).transpose()?;
-    Ok(Claimed { locks, keys, member, external_log })
+    let external_log = etcd.map(|plan| plan.finish(layout, &keys, sealing.clone(), member.as_ref())).transpose()?;
+    let sealing = member.as_ref().map(|plan| plan.file.sealing.clone()).or(sealing);
+    Ok(Claimed { locks, keys, sealing, member, external_log })
 }

@@ -34,31 +34,32 @@ pub async fn document(r: &Running) -> Value {
     };
     store::add_status(&mut document, r.store.as_ref()).await;
     etcd::add_status(&mut document, &r.layout, &meta);
-    let mount = r.mount.get();
-    merge(&mut document, process(r.layout.cluster, r.shares.memory, mount));
-    let address = r.s3.get().map(|address| format!("http://{address}"));
+    let mounts: Vec<_> = r.mounts().into_iter().filter(|mount| mount.vfs.is_mounted()).collect();
+    merge(&mut document, process(r.layout.cluster, r.shares.memory, &mounts));
+    let address = r.s3.get();
     merge(&mut document, json!({ "address": address, "node": r.layout.member.map(|own| own.node), "io_engine": r.io_engine }));
     merge(&mut document["space"], json!({ "capacity": r.layout.capacity }));
     let copies: Value = meta.state_copies.iter().map(|(dir, whole)| json!({ "path": dir, "whole": whole })).collect();
     let local = json!({ "log": mirrors::shown(&meta.mirrors), "path": r.osds.layout().meta_dir(), "copies": copies, "rebuilt": r.rebuilt });
     merge(&mut document["metadata"], local);
     for bucket in document["buckets"].as_array_mut().into_iter().flatten() {
-        let point = mount.filter(|mount| bucket["name"] == mount.bucket).map(|mount| mount.point.display().to_string());
+        let point = mounts.iter().find(|mount| bucket["name"] == mount.bucket).map(|mount| mount.point.display().to_string());
         merge(bucket, json!({ "mount": point }));
     }
     document
 }
 
 /// The fields that every process has, including `holdfast mount`.
-pub fn process(cluster: u128, memory: u64, mount: Option<&Mount>) -> Value {
+pub fn process(cluster: u128, memory: u64, mounts: &[Mount]) -> Value {
     json!({
         "cluster": format!("{cluster:032x}"),
         "version": env!("CARGO_PKG_VERSION"),
         "newest_format_level": FormatLevel::NEWEST.0,
         "pid": std::process::id(),
         "memory_bytes": memory,
-        "mounts": mount.iter().map(|mount| mount.point.display().to_string()).collect::<Vec<_>>(),
-        "mount": mount.map(Mount::status),
+        "mounts": mounts.iter().map(|mount| mount.point.display().to_string()).collect::<Vec<_>>(),
+        "mount": mounts.first().map(Mount::status),
+        "dropped_writes": mounts.iter().filter_map(Mount::dropped_writes).collect::<Value>(),
         "codec_kernel": holdfast_objstore_ec::kernel_name(),
     })
 }
@@ -156,7 +157,7 @@ fn local_osd(r: &Running, repair: &Repair, o: &OsdState, settled: bool) -> Value
         (None, None) if o.draining() && settled => ("drained", Some("no stripe needs it: it may be removed".to_string())),
         (None, None) if o.draining() => ("draining", Some("its shards are being moved to the others".to_string())),
         (None, None) => match o.slow() {
-            Some(took) => ("slow", Some(format!("a call has taken {} s and is not answered", took.as_secs()))),
+            Some(took) => ("slow", Some(format!("a request has been outstanding for {} s", took.as_secs()))),
             None => ("up", None),
         },
     };

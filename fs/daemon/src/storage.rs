@@ -50,7 +50,7 @@ fn refuse_replica(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<()> {
 fn refuse_metadata(layout: &mut Layout, disk: &dyn Disk) -> anyhow::Result<()> {
     if let Some(lost) = layout.lost_home().filter(|_| !mirrors::several(layout, disk)) {
         bail!(
-            "{} is missing or empty: it keeps the cluster's metadata; bring it back and start again, nothing was changed",
+            "{} is missing or empty: it keeps the cluster's metadata; bring it back and start again; nothing was changed",
             lost.display()
         );
     }
@@ -60,7 +60,7 @@ fn refuse_metadata(layout: &mut Layout, disk: &dyn Disk) -> anyhow::Result<()> {
     }
     let meta = layout.meta_dir();
     let way = match mirrors::several(layout, disk) {
-        true => "take it away and start again: its state is made anew from what the OSDs and the copies of the log have".to_string(),
+        true => "move it away and start again: the database is then rebuilt from the OSDs and the copies of the log".to_string(),
         false => format!("restore a backup: holdfast admin meta restore FILE --data {}", layout.home().display()),
     };
     match superblock::inspect(disk, &meta)? {
@@ -69,18 +69,20 @@ fn refuse_metadata(layout: &mut Layout, disk: &dyn Disk) -> anyhow::Result<()> {
         Found::Ready(cluster) if cluster == layout.cluster.to_be_bytes() => {}
         Found::Ready(_) => bail!("{} belongs to another cluster; nothing was changed", meta.display()),
         Found::Nothing => bail!(
-            "{} is missing or empty: it keeps the cluster's metadata; nothing was changed. Bring it back, or a backup of it: holdfast admin meta restore FILE --data {}",
+            "{} is missing or empty: it keeps the cluster's metadata; nothing was changed. Bring it back, or restore a backup: \
+             holdfast admin meta restore FILE --data {}",
             meta.display(),
             layout.home().display()
         ),
         Found::HalfFormatted(_) => bail!(
-            "{} was left half made by a restore that was cut short: run it again (holdfast admin meta restore FILE --data {}); nothing was changed",
+            "{} was left incomplete by an interrupted restore: run it again (holdfast admin meta restore FILE --data {}); nothing \
+             was changed",
             meta.display(),
             layout.home().display()
         ),
         Found::HalfRebuilt(_) => bail!("{} was left half rebuilt; nothing was changed", meta.display()),
         Found::Newer { version } => {
-            bail!("{} was written by a newer Holdfast (format {version}); upgrade, nothing was changed", meta.display())
+            bail!("{} was written by a newer Holdfast (format {version}); upgrade; nothing was changed", meta.display())
         }
         Found::Foreign(name) => bail!("{} has no meta.super beside {name}; {way}; nothing was changed", meta.display()),
         Found::Damaged(why) => bail!("{} is damaged ({why}); {way}; nothing was changed", meta.display()),
@@ -100,7 +102,7 @@ fn refuse_osds(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<()> {
         match found {
             Inspect::Osd(s) => {
                 ensure!(s.cluster == layout.cluster, "{} belongs to another cluster; nothing was changed", path.display());
-                ensure!(s.osd == *id, "{} is {} and stands in the place of {id}; put it back, nothing was changed", path.display(), s.osd);
+                ensure!(s.osd == *id, "{} is {} but is in the place of {id}; put it back; nothing was changed", path.display(), s.osd);
             }
             Inspect::Foreign(name) => bail!("{} holds files that are not Holdfast's ({name}); nothing was changed", path.display()),
             Inspect::NewerFormat(v) => newer.push((path, v)),
@@ -110,7 +112,7 @@ fn refuse_osds(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<()> {
     }
     // A newer program writes all of them; a few are rot.
     if let Some((path, version)) = newer.first().filter(|_| newer.len() > layout.code.m as usize) {
-        bail!("{} was written by a newer Holdfast (format {version}); upgrade, nothing was changed", path.display());
+        bail!("{} was written by a newer Holdfast (format {version}); upgrade; nothing was changed", path.display());
     }
     Ok(())
 }
@@ -143,7 +145,7 @@ pub fn format(layout: &Layout, disk: &RealDisk) -> anyhow::Result<()> {
     };
     let (disk, dir, cluster, clock) = (Arc::new(disk.clone()), layout.meta_dir(), layout.cluster.to_be_bytes(), Arc::new(RealClock));
     match layout.is_replicated() {
-        true => real::runtime::block_on(holdfast_meta_server::format_joining(disk, &dir, cluster, clock, log))??,
+        true => real::runtime::block_on(holdfast_meta_server::format_joining(disk, &dir, cluster, log))??,
         false => real::runtime::block_on(holdfast_meta_server::format(disk, &dir, cluster, clock, log))??,
     }
     Ok(())
@@ -166,11 +168,11 @@ pub fn give_up_state(layout: &Layout, disk: &RealDisk, covered: bool) -> String 
         return format!("; {backup}");
     }
     if !covered {
-        return format!("; the metadata's snapshot in the pool is too old to make the state anew, and it was left as it is: {backup}");
+        return format!("; the metadata snapshot on the OSDs is too old to rebuild the database, which was left unchanged: {backup}");
     }
     match superblock::set_state_aside(disk, &dir) {
-        Ok(()) => "; start holdfast again: the state is made anew from what the OSDs and the copies of the log have".into(),
-        Err(e) => format!("; take {} away and start holdfast again: the state is made anew elsewhere ({e})", dir.display()),
+        Ok(()) => "; start holdfast again: the database is then rebuilt from the OSDs and the copies of the log".into(),
+        Err(e) => format!("; move {} away and start holdfast again: the database is then rebuilt elsewhere ({e})", dir.display()),
     }
 }
 
@@ -227,9 +229,9 @@ pub async fn open_metadata<T>(
             e if e.is_state_damaged() && layout.lost_home().is_none() => give_up_state(layout, &given_up, covered),
             OpenError::Log(_) | OpenError::State(_) => {
                 let kept = superblock::given_up(&*given_up, &dir).map_or(String::new(), |path| {
-                    format!("; {} is what was given up last: under the name state.redb it may still be read in part", path.display())
+                    format!("; {} is the last discarded database: renamed to state.redb, it may still be partly readable", path.display())
                 });
-                format!("; if nothing else helps, a backup does: holdfast admin meta restore FILE --data {}{kept}", layout.home().display())
+                format!("; as a last resort, restore a backup: holdfast admin meta restore FILE --data {}{kept}", layout.home().display())
             }
             _ => String::new(),
         };

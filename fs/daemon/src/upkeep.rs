@@ -49,7 +49,7 @@ impl ScrubStore for ScrubFile {
     fn load(&self) -> Option<ScrubState> {
         let path = Self::path(&self.osds);
         let bytes = self.osds.disk().read_small(&path).ok().flatten()?;
-        serde_json::from_slice(&bytes).inspect_err(|e| tracing::warn!("{}: {e}; scrubs begin anew", path.display())).ok()
+        serde_json::from_slice(&bytes).inspect_err(|e| tracing::warn!("{}: {e}; scrubs start from the beginning", path.display())).ok()
     }
     fn keep(&self, state: &ScrubState) {
         let mut next = self.next.lock();
@@ -68,13 +68,13 @@ impl ScrubStore for ScrubFile {
                 };
                 let Some(state) = state else { return };
                 if let Err(e) = osds.disk().write_small(&Self::path(&osds), &state, 0o644) {
-                    tracing::warn!("how far the scrub is was not kept: {e}");
+                    tracing::warn!("cannot save the scrub progress: {e}");
                 }
             }
         });
         if let Err(e) = begun {
             next.writing = false;
-            tracing::warn!("how far the scrub is was not kept: {e}");
+            tracing::warn!("cannot save the scrub progress: {e}");
         }
     }
 }
@@ -109,7 +109,7 @@ pub async fn watch(running: Arc<Running>) {
                 continue;
             }
             let why = state.failure().unwrap_or_default();
-            tracing::error!("{osd} is lost ({why}): its shards are made anew where an OSD can take them");
+            tracing::error!("{osd} is lost ({why}): its shards are rebuilt on other OSDs where possible");
             state.give_up();
             let weak = Arc::downgrade(&state);
             if state.hangs() {

@@ -4,7 +4,9 @@
 
 use crate::op::Time;
 use crate::reply::{Attr, Entry, Opened, Parts, Reply};
-use crate::wire::{AttrOut, AttrWire, EntryOut, LkOut, LseekOut, OpenOut, OutHeader, StatfsOut, WriteOut, XattrSizeOut};
+use crate::wire::{
+    AttrOut, AttrWire, EntryOut, LkOut, LseekOut, OpenOut, OutHeader, StatfsOut, StatxOut, StatxTime, WriteOut, XattrSizeOut,
+};
 use bytes::Bytes;
 use zerocopy::IntoBytes;
 
@@ -60,6 +62,30 @@ pub(crate) fn entry_out(e: &Entry) -> EntryOut {
     }
 }
 
+fn statx_out(a: &Attr, btime: Time, valid: std::time::Duration) -> StatxOut {
+    let time = |t: Time| StatxTime { secs: t.secs, nanos: t.nanos, reserved: 0 };
+    StatxOut {
+        attr_valid: valid.as_secs(),
+        attr_valid_nsec: valid.subsec_nanos(),
+        mask: libc::STATX_BASIC_STATS | libc::STATX_BTIME,
+        blksize: a.blksize,
+        nlink: a.nlink,
+        uid: a.uid,
+        gid: a.gid,
+        mode: a.mode as u16,
+        ino: a.ino,
+        size: a.size,
+        blocks: a.blocks,
+        atime: time(a.atime),
+        btime: time(btime),
+        ctime: time(a.ctime),
+        mtime: time(a.mtime),
+        rdev_major: libc::major(a.rdev.into()),
+        rdev_minor: libc::minor(a.rdev.into()),
+        ..StatxOut::default()
+    }
+}
+
 fn open_out(o: &Opened) -> OpenOut {
     OpenOut { fh: o.handle.0, open_flags: o.flags, backing_id: 0 }
 }
@@ -102,6 +128,7 @@ impl Frame {
                 let (attr_valid, attr_valid_nsec) = whole_secs(valid);
                 f.add(&AttrOut { attr_valid, attr_valid_nsec, dummy: 0, attr: attr_wire(&a) });
             }
+            Reply::Statx { attr, btime, valid } => f.parts.push(Bytes::copy_from_slice(statx_out(&attr, btime, valid).as_bytes())),
             Reply::Opened(o) => f.add(&open_out(&o)),
             Reply::Created(e, o) => {
                 f.add(&entry_out(&e));

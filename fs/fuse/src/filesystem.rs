@@ -74,6 +74,14 @@ pub trait Filesystem: Send + Sync + 'static {
     /// The caller of this operation, still unanswered, has got a signal. It goes on waiting until it is answered; EINTR is fine.
     fn interrupted(&self, _unique: u64) {}
 
+    /// While changes cannot proceed: a future for the end of the outage, or an errno. Changes wait unstarted, so a kill cancels them.
+    fn outage(&self) -> Option<BoxFuture<'_, Result<(), i32>>> {
+        None
+    }
+
+    /// A change of `node`, or of `name` in it, ended after the kernel was given EINTR for its killed caller.
+    fn changed_unreported(&self, _node: NodeId, _name: Option<bytes::Bytes>) {}
+
     /// The mount is over. Nothing follows.
     fn destroy(&self) {}
 }

@@ -9,12 +9,15 @@
 //! io_uring. Only this crate knows a FUSE binding.
 
 mod decode;
+mod delivery;
 mod dev;
 mod dirbuf;
 mod encode;
 mod filesystem;
+mod footprint;
 mod fuseblk;
 mod fuser;
+mod fusermount;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod mount;
@@ -29,15 +32,16 @@ pub mod reply;
 mod vfs;
 mod wire;
 
+pub use delivery::reply_stored;
 pub use dev::LoopError;
 pub use dirbuf::{DirBuffer, DirPlusBuffer, Dirent};
 pub use filesystem::{Answer, Context, Filesystem, Forget, InitReply, KernelInfo};
 pub use fuseblk::fsname_of;
 pub use mount::{Mounted, RunError, Unmounter, mount};
-pub use mountpoint::{FS_TYPE, MountError, Unmounted, check_mountpoint};
+pub use mountpoint::{FS_TYPE, MountError, Unmounted, check_mountpoint, detach, is_holdfast, remount};
 pub use notify::{Notifier, Notify, NotifyError, NotifyResult};
 pub use op::{Handle, NodeId, Op};
 pub use options::{Binding, MAX_WRITE_RANGE, MountOptions, parse_options};
 pub use reply::{Attr, Entry, Opened, Reply};
-pub use vfs::VfsAdapter;
+pub use vfs::{FlatAdapter, VfsAdapter};
 pub use wire::flags;

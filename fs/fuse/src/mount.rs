@@ -27,12 +27,24 @@ pub enum RunError {
 /// Takes the mount away when it goes, unless that has happened already.
 struct Guard {
     path: PathBuf,
+    device: Option<String>,
     gone: AtomicBool,
+}
+
+fn device_at(path: &Path) -> Option<String> {
+    Some(mountpoint::mounted_at(path).ok()??.device)
+}
+
+impl Guard {
+    /// After `umount --lazy`, another filesystem may be at the path while this one is still served.
+    fn is_gone(&self) -> bool {
+        self.gone.load(Ordering::Acquire) || device_at(&self.path) != self.device
+    }
 }
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        if self.gone.load(Ordering::Acquire) {
+        if self.is_gone() {
             return;
         }
         match mountpoint::abort(&self.path) {
@@ -61,7 +73,7 @@ impl Unmounter {
 
     /// The same, blocking. Never call it on the thread that serves the mount.
     pub fn unmount_blocking(&self) -> io::Result<Unmounted> {
-        if self.0.gone.load(Ordering::Acquire) {
+        if self.0.is_gone() {
             return Ok(Unmounted::Absent);
         }
         let how = mountpoint::unmount(&self.0.path)?;
@@ -99,7 +111,9 @@ pub fn mount(options: &MountOptions, filesystem: Arc<dyn Filesystem>) -> Result<
         Binding::Dev => mount_dev(options, &path, filesystem),
         Binding::Fuser => mount_fuser(options, &path, filesystem),
     }?;
-    if let Err(error) = mountpoint::set_read_ahead(&path, options.read_ahead) {
+    if let Err(error) = mountpoint::set_read_ahead(&path, options.read_ahead)
+        && nix::unistd::geteuid().is_root()
+    {
         tracing::warn!(%error, "the kernel's read-ahead could not be set and stays at its default");
     }
     tracing::info!(mountpoint = %path.display(), transport = mounted.transport(), "mounted");
@@ -115,14 +129,12 @@ pub(crate) fn open_device(path: &Path, blocking: bool) -> Result<DevFd, MountErr
 }
 
 fn guard(path: &Path) -> Unmounter {
-    Unmounter(Arc::new(Guard { path: path.into(), gone: AtomicBool::new(false) }))
+    Unmounter(Arc::new(Guard { path: path.into(), device: device_at(path), gone: AtomicBool::new(false) }))
 }
 
 fn mount_dev(o: &MountOptions, path: &Path, filesystem: Arc<dyn Filesystem>) -> Result<Mounted, MountError> {
-    use std::os::fd::AsRawFd;
     let io = |error| MountError::Io { path: path.into(), error };
-    let fd = open_device(path, false)?;
-    mountpoint::mount(fd.as_raw_fd(), path, o)?;
+    let fd = mountpoint::mount(path, o)?;
     let guard = guard(path);
     let Agreed { flags, max_write } = dev::negotiate(&fd, &*filesystem, o).map_err(|e| match e {
         InitError::Old(k) => MountError::OldKernel { major: k.major, minor: k.minor },
@@ -135,10 +147,8 @@ fn mount_dev(o: &MountOptions, path: &Path, filesystem: Arc<dyn Filesystem>) -> 
 }
 
 fn mount_fuser(o: &MountOptions, path: &Path, filesystem: Arc<dyn Filesystem>) -> Result<Mounted, MountError> {
-    use std::os::fd::AsRawFd;
     let io = |error| MountError::Io { path: path.into(), error };
-    let fd = Arc::new(open_device(path, true)?);
-    mountpoint::mount(fd.as_raw_fd(), path, o)?;
+    let fd = Arc::new(mountpoint::mount(path, o)?);
     let guard = guard(path);
     let (session, flags) = fuser::Session::start(fd.clone(), filesystem.clone(), o).map_err(io)?;
     let notifier = Notifier::on(&fd).map_err(io)?;

@@ -1,11 +1,13 @@
 //! The mount point: what is there now, mounting on it, and taking the mount away.
 
-use crate::fuseblk;
-use crate::options::MountOptions;
+use crate::dev::DevFd;
+use crate::options::{Binding, MountOptions};
+use crate::{fuseblk, fusermount};
 use holdfast_objstore_base::real::{MountLine, mounts};
+use nix::unistd::geteuid;
 use std::ffi::CString;
 use std::io;
-use std::os::fd::RawFd;
+use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
@@ -29,7 +31,7 @@ pub enum MountError {
     Dead(PathBuf),
     #[error("/dev/fuse is missing: load the kernel module 'fuse', or give the container the device")]
     NoDevice,
-    #[error("not permitted to mount on {}: mounting needs root (CAP_SYS_ADMIN)", .0.display())]
+    #[error("not permitted to mount on {}: mounting needs access to it and to /dev/fuse, and root also needs CAP_SYS_ADMIN", .0.display())]
     NotPermitted(PathBuf),
     #[error("the kernel speaks FUSE {major}.{minor}; at least 7.31 is needed")]
     OldKernel { major: u32, minor: u32 },
@@ -48,6 +50,10 @@ pub enum Unmounted {
     Detached,
     /// There was nothing to unmount.
     Absent,
+}
+
+pub fn is_holdfast(mount: &MountLine) -> bool {
+    mount.fs_type == FS_TYPE || mount.fs_type == fuseblk::FS_TYPE
 }
 
 /// The mount on top at exactly this (canonical) path.
@@ -103,7 +109,7 @@ pub(crate) fn prepare(path: &Path) -> Result<PathBuf, MountError> {
         if statfs_errno(&real) != libc::ENOTCONN {
             return Err(MountError::Busy(real));
         }
-        if there.fs_type != FS_TYPE && there.fs_type != fuseblk::FS_TYPE {
+        if !is_holdfast(&there) {
             return Err(MountError::Dead(real));
         }
         umount2(&real, libc::MNT_DETACH).map_err(io)?;
@@ -127,8 +133,38 @@ fn cstring(bytes: &[u8]) -> io::Result<CString> {
     CString::new(bytes).map_err(|_| io::Error::from_raw_os_error(libc::EINVAL))
 }
 
-/// mount(2) with an opened `/dev/fuse`. The kernel queues INIT on it and returns.
-pub(crate) fn mount(fd: RawFd, path: &Path, o: &MountOptions) -> Result<(), MountError> {
+/// Mounts, through fusermount3 if this process may not. The kernel queues INIT on the returned device.
+pub(crate) fn mount(path: &Path, o: &MountOptions) -> Result<DevFd, MountError> {
+    let device = crate::mount::open_device(path, o.binding == Binding::Fuser)?;
+    match mount_directly(device.as_raw_fd(), path, o) {
+        Err(MountError::NotPermitted(_)) if !geteuid().is_root() => {
+            fusermount::mount(path, o).map_err(|error| MountError::Io { path: path.into(), error })
+        }
+        result => result.map(|()| device),
+    }
+}
+
+/// Changes the flags that the kernel enforces on an existing mount, such as `ro`.
+pub fn remount(o: &MountOptions) -> io::Result<()> {
+    let path = canonical(&o.mountpoint)?;
+    let now = mounted_at(&path)?.filter(is_holdfast).ok_or_else(|| io::Error::other("it is not a Holdfast mount"))?;
+    if (o.syncfs && now.fs_type != fuseblk::FS_TYPE) || (o.dirsync && !now.super_options.split(',').any(|option| option == "dirsync")) {
+        return Err(io::Error::other("a remount cannot add syncfs or dirsync; unmount, then mount again"));
+    }
+    // Without any atime flag, a remount keeps the old one.
+    let flags = libc::MS_REMOUNT | kernel_flags(o) | if o.atime { libc::MS_RELATIME } else { 0 };
+    let target = cstring(path.as_os_str().as_bytes())?;
+    // SAFETY: the target is a C string that outlives the call, and a remount accepts null for the rest.
+    let rc = unsafe { libc::mount(std::ptr::null(), target.as_ptr(), std::ptr::null(), flags, std::ptr::null()) };
+    if rc == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Takes a mount out of the tree without waiting for its users.
+pub fn detach(point: &Path) -> io::Result<()> {
+    umount2(point, libc::MNT_DETACH)
+}
+
+fn kernel_flags(o: &MountOptions) -> libc::c_ulong {
     let mut flags = 0;
     for (on, bit) in [
         (o.read_only, libc::MS_RDONLY),
@@ -136,17 +172,20 @@ pub(crate) fn mount(fd: RawFd, path: &Path, o: &MountOptions) -> Result<(), Moun
         (!o.dev, libc::MS_NODEV),
         (!o.exec, libc::MS_NOEXEC),
         (!o.atime, libc::MS_NOATIME),
+        (o.dirsync, libc::MS_DIRSYNC),
     ] {
         if on {
             flags |= bit;
         }
     }
+    flags
+}
+
+fn mount_directly(fd: RawFd, path: &Path, o: &MountOptions) -> Result<(), MountError> {
+    let flags = kernel_flags(o);
     // SAFETY: these calls only read ids of this process.
     let (uid, gid) = unsafe { (libc::getuid(), libc::getgid()) };
-    let mut data = format!("fd={fd},rootmode={:o},user_id={uid},group_id={gid}", libc::S_IFDIR);
-    if o.allow_other {
-        data.push_str(",allow_other");
-    }
+    let mut data = format!("fd={fd},rootmode={:o},user_id={uid},group_id={gid},allow_other", libc::S_IFDIR);
     if o.default_permissions {
         data.push_str(",default_permissions");
     }
@@ -177,7 +216,11 @@ pub(crate) fn umount2(path: &Path, flags: i32) -> io::Result<()> {
     let target = cstring(path.as_os_str().as_bytes())?;
     // SAFETY: a string ended by a zero byte that outlives the call.
     let rc = unsafe { libc::umount2(target.as_ptr(), flags | libc::UMOUNT_NOFOLLOW) };
-    if rc == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    match (rc != 0).then(io::Error::last_os_error) {
+        None => Ok(()),
+        Some(e) if e.raw_os_error() == Some(libc::EPERM) && !geteuid().is_root() => fusermount::unmount(path, flags),
+        Some(e) => Err(e),
+    }
 }
 
 /// Unmounts in order; detaches when the mount is in use. The kernel first writes what it holds dirty, which the mount's own loop

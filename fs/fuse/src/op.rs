@@ -150,6 +150,15 @@ pub struct Create {
     pub kill_suidgid: bool,
 }
 
+/// Creates and opens a file without a name.
+#[derive(Debug, Clone)]
+pub struct Tmpfile {
+    pub parent: NodeId,
+    pub flags: i32,
+    pub mode: u32,
+    pub umask: u32,
+}
+
 /// `flags`: the open flags of the file now (O_APPEND and O_DIRECT may have been changed by fcntl).
 #[derive(Debug, Clone)]
 pub struct Read {
@@ -357,6 +366,9 @@ pub enum Op {
     Fallocate(Fallocate),
     Lseek(Lseek),
     CopyFileRange(CopyFileRange),
+    Tmpfile(Tmpfile),
+    /// A GETATTR that also asks for the birth time.
+    Statx(Getattr),
     /// sync(2) or syncfs(2), on a mount with the `syncfs` option.
     Syncfs,
 }

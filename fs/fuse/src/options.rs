@@ -20,8 +20,12 @@ pub struct MountOptions {
     pub fsname: String,
     pub binding: Binding,
     pub read_only: bool,
-    /// Users other than the mounting one may enter.
+    /// Users other than the mounting one may enter. Only fusermount3 needs to be told: a privileged mount always lets them.
     pub allow_other: bool,
+    /// The kernel keeps file locks, so they apply only within this mount.
+    pub local_lock: bool,
+    /// Each change of a directory is durable when it returns.
+    pub dirsync: bool,
     /// The kernel checks permissions by mode, owner and group.
     pub default_permissions: bool,
     pub suid: bool,
@@ -50,7 +54,9 @@ impl Default for MountOptions {
             fsname: "holdfast".into(),
             binding: Binding::Dev,
             read_only: false,
-            allow_other: true,
+            allow_other: false,
+            local_lock: false,
+            dirsync: false,
             default_permissions: true,
             suid: false,
             dev: false,
@@ -104,7 +110,9 @@ fn set_flag(o: &mut MountOptions, key: &str) -> Result<(), String> {
         "nosyncfs" => o.syncfs = false,
         "allow_other" => o.allow_other = true,
         "default_permissions" => o.default_permissions = true,
-        "defaults" | "_netdev" | "relatime" => {}
+        "dirsync" => o.dirsync = true,
+        "local_lock" => o.local_lock = true,
+        "defaults" | "_netdev" | "relatime" | "strictatime" | "nodiratime" | "async" | "acl" | "user_xattr" => {}
         // What mount(8) itself acts on.
         "auto" | "noauto" | "user" | "nouser" | "users" | "owner" | "group" | "nofail" => {}
         x if x.starts_with("x-") => {}
@@ -138,6 +146,7 @@ fn set_value(o: &mut MountOptions, key: &str, value: &str) -> Result<(), String>
                 return Err(format!("mount option 'threads' is from 1 to 64, not '{value}'"));
             }
         }
+        "user" | "comment" => {}
         x if x.starts_with("x-") => {}
         _ => return Err(format!("unknown mount option '{key}'")),
     }

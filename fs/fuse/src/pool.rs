@@ -31,7 +31,7 @@ impl Pool {
             return None;
         }
         let free = self.free.lock().pop();
-        let mut buf = free.unwrap_or_else(|| AlignedBuf::zeroed(self.bytes));
+        let mut buf = free.unwrap_or_else(|| AlignedBuf::for_overwrite(self.bytes));
         buf.set_len(self.bytes);
         Some(Lent { buf: Some(buf), pool: self.clone() })
     }

@@ -76,9 +76,15 @@ pub enum Reply {
     Absent(Duration),
     /// GETATTR, SETATTR, with how long they may be cached.
     Attr(Attr, Duration),
+    /// STATX.
+    Statx {
+        attr: Attr,
+        btime: Time,
+        valid: Duration,
+    },
     /// OPEN, OPENDIR.
     Opened(Opened),
-    /// CREATE.
+    /// CREATE, TMPFILE.
     Created(Entry, Opened),
     /// READ (shorter than asked: the file ends), READLINK, GETXATTR and LISTXATTR with a size.
     Data(Parts),

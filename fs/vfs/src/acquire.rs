@@ -10,6 +10,8 @@ use crate::types::Result;
 use crate::vfs::Vfs;
 use holdfast_meta_client::{Grant, Use};
 use holdfast_objstore_proto::meta::{Attr, Kind};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 /// How an operation on an inode goes about it.
 pub(crate) enum Mode {
@@ -19,76 +21,124 @@ pub(crate) enum Mode {
     Through(Attr),
 }
 
+/// The pause before an upgrade is requested again, unless the read delegation ends sooner.
+const UPGRADE_RETRY: Duration = Duration::from_millis(10);
+
+/// An unanswered request for the write delegation.
+struct Acquiring<'a>(&'a Inode);
+
+impl Drop for Acquiring<'_> {
+    fn drop(&mut self) {
+        self.0.state.lock().lease.end_acquire();
+    }
+}
+
+impl State {
+    /// Whether a reply with `grant` still describes the inode: the grant lasts, and no change by this mount overlapped the request.
+    pub(crate) fn is_fresh(&self, s: &Session, granting: &Granting<'_>, grant: Grant) -> bool {
+        !s.is_over()
+            && grant != Grant::Through
+            && grant == self.lease.current()
+            && self.changing == 0
+            && self.changed_at <= granting.began_at
+    }
+}
+
 impl Vfs {
     /// Around every call whose answer may carry a grant, so that recalls overtaking the answer are remembered.
     pub(crate) fn granting(&self) -> Granting<'_> {
-        Granting::begin(&self.recent)
+        Granting::begin(&self.recent, self.changes.load(Ordering::SeqCst))
+    }
+
+    /// The next value for [`State::changed_at`].
+    pub(crate) fn next_change(&self) -> u64 {
+        self.changes.fetch_add(1, Ordering::SeqCst) + 1
     }
 
     /// Takes note of a grant in an answer; true when it is held now.
-    pub(crate) fn granted(&self, s: &Session, inode: &Inode, attr: &Attr, grant: Grant, using: Use) -> bool {
+    pub(crate) fn granted(&self, s: &Session, granting: &Granting<'_>, inode: &Inode, attr: &Attr, grant: Grant, using: Use) -> bool {
         let mut st = inode.state.lock();
+        if !self.is_current(s) {
+            return false;
+        }
+        if inode.kind != Kind::File {
+            self.accept_grant(s, inode, &mut st, grant, using);
+            if st.attr.is_none() && st.is_fresh(s, granting, grant) {
+                st.attr = Some(attr.clone());
+            }
+        } else if st.lease.is_held() {
+            // Only this mount changes a file that it holds, so the cached attributes are at least as new.
+            self.accept_grant(s, inode, &mut st, grant, using);
+        } else {
+            st.kernel_size.observe(attr.size);
+            // A file that is open for writing is held exclusively or not at all. Otherwise two mounts could each wait for the other's
+            // recall with a page locked.
+            if (using == Use::Read && st.writers > 0) || st.changed_at > granting.began_at {
+                st.lease.decline(grant);
+            } else if self.accept_grant(s, inode, &mut st, grant, using) {
+                let newer = st.own_change.take().filter(|own| own.change > attr.change);
+                st.absorb(newer.as_deref().unwrap_or(attr));
+            }
+        }
+        st.lease.is_held()
+    }
+
+    /// Records a grant without attributes. True if the inode was not held before.
+    pub(crate) fn accept_grant(&self, s: &Session, inode: &Inode, st: &mut State, grant: Grant, using: Use) -> bool {
         if !self.is_current(s) {
             return false;
         }
         if let Some(stamp) = self.recent.lock().seen(inode.ino) {
             st.lease.seen_recall(stamp);
         }
-        if !st.lease.is_held() {
-            st.kernel_size.observe(attr.size);
+        let is_new = st.lease.grant(grant, using) == Granted::New;
+        if is_new {
+            self.bury(st.discard());
         }
-        let granted = st.lease.grant(grant, using);
-        st.lease.observed(grant, attr.change);
-        match granted {
-            Granted::New => {
-                self.bury(st.discard());
-                let newer = st.own_change.take().filter(|own| own.change > attr.change);
-                self.absorb(inode, &mut st, newer.as_deref().unwrap_or(attr));
-                true
-            }
-            Granted::Already => {
-                self.absorb(inode, &mut st, attr);
-                true
-            }
-            Granted::No => false,
-        }
-    }
-
-    /// Only files keep attributes here: those of everything else are asked for each time the kernel asks.
-    fn absorb(&self, inode: &Inode, st: &mut State, attr: &Attr) {
-        if inode.kind == Kind::File {
-            st.absorb(attr);
-        }
+        is_new
     }
 
     /// Attributes that an answer carried outside a grant's own reply.
     pub(crate) fn learned(&self, s: &Session, inode: &Inode, attr: &Attr) {
+        if inode.kind != Kind::File {
+            return;
+        }
         let mut st = inode.state.lock();
         if self.is_current(s) && st.lease.is_held() {
-            self.absorb(inode, &mut st, attr);
+            st.absorb(attr);
         } else if st.own_change.as_ref().is_none_or(|own| own.change < attr.change) {
             st.own_change = Some(Box::new(attr.clone()));
         }
     }
 
-    /// Under the grant if it can be had.
+    /// Under the grant if it can be had. A read delegation that cannot be upgraded is being recalled, and that is waited for.
     pub(crate) async fn hold(&self, inode: &Inode, using: Use) -> Result<Mode> {
-        if !self.leased {
-            return self.acquire(inode, using).await;
+        loop {
+            let mode = self.hold_any(inode, using).await?;
+            if matches!(mode, Mode::Through(_)) || inode.state.lock().lease.standing(using) != Standing::No {
+                return Ok(mode);
+            }
+            let _ = Box::pin(tokio::time::timeout(UPGRADE_RETRY, inode.until(|st| (!st.lease.is_held()).then_some(())))).await;
         }
+    }
+
+    /// Asks for `using` once, and settles for a read delegation.
+    pub(crate) async fn hold_any(&self, inode: &Inode, using: Use) -> Result<Mode> {
         self.await_lease().await?;
-        let mode = self.acquire(inode, using).await?;
-        inode.until(|st| (!st.publishing_through || !st.lease.is_held()).then_some(())).await;
+        let is_settled = |st: &State| st.lease.standing(using) != Standing::No || (st.lease.is_held() && st.lease.is_recalled());
+        let mode = if is_settled(&inode.state.lock()) { Mode::Held } else { self.request(&*self.session().await?, inode, using).await? };
+        inode.until(|st| (!self.leased || !st.publishing_through || !st.lease.is_held()).then_some(())).await;
         Ok(mode)
     }
 
-    async fn acquire(&self, inode: &Inode, using: Use) -> Result<Mode> {
-        if inode.state.lock().lease.standing(using) != Standing::No {
-            return Ok(Mode::Held);
-        }
-        let s = self.session().await?;
-        let _granting = self.granting();
-        let (attr, grant) = s.meta.acquire(inode.ino, using).await.map_err(|e| self.meta_error(&s, e))?;
-        if self.granted(&s, inode, &attr, grant, using) { Ok(Mode::Held) } else { Ok(Mode::Through(attr)) }
+    pub(crate) async fn request(&self, s: &Session, inode: &Inode, using: Use) -> Result<Mode> {
+        let _acquiring = (using == Use::Write).then(|| {
+            inode.state.lock().lease.begin_acquire();
+            Acquiring(inode)
+        });
+        self.settle(s, inode).await?;
+        let granting = self.granting();
+        let (attr, grant) = s.meta.acquire(inode.ino, using).await.map_err(|e| self.meta_error(s, e))?;
+        Ok(if self.granted(s, &granting, inode, &attr, grant, using) { Mode::Held } else { Mode::Through(attr) })
     }
 }

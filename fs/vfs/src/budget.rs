@@ -9,6 +9,7 @@ use std::time::Duration;
 /// Half of the whole, so that whoever reads or encodes always finds room beside dirty data.
 const SHARE: u64 = 2;
 
+#[derive(Clone)]
 pub struct DirtyBudget {
     whole: Budget,
     dirty: Budget,

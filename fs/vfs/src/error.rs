@@ -16,6 +16,7 @@ pub fn from_meta(e: MetaError) -> Error {
         MetaError::NameTooLong => Error::NameTooLong,
         MetaError::NotPermitted => Error::NotPermitted,
         MetaError::TooManyLinks => Error::TooManyLinks,
+        MetaError::NeedsUpgrade => Error::NotSupported,
         MetaError::NoSpace => Error::NoSpace,
         MetaError::FileTooLarge => Error::FileTooLarge,
         other => {

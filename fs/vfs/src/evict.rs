@@ -25,6 +25,7 @@ impl Vfs {
         if old.generation != generation || !old.end() {
             return;
         }
+        self.lose_locks(&old);
         self.metrics().vfs_evictions.inc();
         failpoint::reached("vfs.evicted");
         tracing::warn!(session = %old.id, "session evicted: unpublished data is lost");
@@ -40,6 +41,8 @@ impl Vfs {
             self.bury(st.discard());
             st.lease.reset();
             st.own_change = None;
+            st.pinned = None;
+            st.listing_is_stale = true;
             st.kernel_size = KernelSize::Unknown;
             (st.gate, st.write_gate) = (None, None);
             // Without a handle to write with nothing is mapped to write.
@@ -87,7 +90,7 @@ impl Vfs {
                 }
                 Err(e) => {
                     tracing::warn!(error = %e, "cannot reconnect yet");
-                    let refused = matches!(e, MetaError::NotPermitted | MetaError::NoSuchBucket);
+                    let refused = matches!(e, MetaError::NotPermitted | MetaError::NoSuchBucket | MetaError::Failed(_));
                     self.refused.store(refused, Ordering::Release);
                     if refused {
                         self.session_changed.notify_waiters();
@@ -105,31 +108,19 @@ impl Vfs {
         // Inodes without a name lived only by the old session's handles.
         let mut handles: Vec<_> = self.handles.iter().map(|h| (*h.key(), h.clone())).collect();
         handles.sort_unstable_by_key(|h| h.0);
-        let mut counted = Vec::new();
-        let reopens: Vec<_> = handles.iter().map(|(_, handle)| session.meta.opened(handle.inode.ino)).collect();
+        let reopens: Vec<_> = handles.iter().map(|(_, handle)| self.report_open(&session, &handle.inode)).collect();
         let reopened = futures::future::join_all(reopens).await;
-        for ((id, handle), result) in handles.into_iter().zip(reopened) {
+        for ((_, handle), result) in handles.into_iter().zip(reopened) {
             match result {
-                Ok(()) => counted.push((id, handle)),
-                // The next session tries again.
-                Err(MetaError::Evicted) => {}
+                // After an eviction, the next session tries again.
+                Ok(()) | Err(MetaError::Evicted) => {}
                 Err(_) => {
                     failpoint::reached("vfs.handle_lost");
                     handle.lose()
                 }
             }
         }
-        {
-            let mut current = self.session.lock();
-            for (id, handle) in counted {
-                // Closed since it was counted: its end went to the old session.
-                match self.handles.contains_key(&id) {
-                    true => handle.count_in(generation),
-                    false => session.meta.closed(handle.inode.ino),
-                }
-            }
-            *current = session;
-        }
+        *self.session.lock() = session;
         self.session_changed.notify_waiters();
     }
 }

@@ -13,6 +13,8 @@ use std::time::Duration;
 /// Most files that lose their last name are gone for good a little later: what they hold is not worth writing before it is clear.
 const LOOK: Duration = Duration::from_secs(1);
 const LOOKS_MAX: u32 = 4;
+/// Files that wait like this at once. Further ones are published.
+pub(crate) const LINGERING_MAX: usize = 1024;
 
 fn is_known(st: &State) -> bool {
     st.lookups > 0 || st.opens > 0
@@ -21,11 +23,11 @@ fn is_known(st: &State) -> bool {
 impl Vfs {
     /// Publishes what the inode holds, or drops it when it is gone.
     pub(crate) async fn part_with(&self, inode: &Arc<Inode>) {
-        let is_nameless = |st: &State| st.attr.as_ref().is_some_and(|a| a.nlink == 0);
+        let slot = self.lingering.try_acquire();
         for _ in 0..LOOKS_MAX {
             let waits = {
                 let st = inode.state.lock();
-                is_nameless(&st) && !is_known(&st) && !st.is_clean()
+                slot.is_ok() && st.is_nameless() && !st.private && !is_known(&st) && !st.is_clean()
             };
             if !waits || self.is_stopping() {
                 break;
@@ -47,10 +49,16 @@ impl Vfs {
     fn drop_gone(&self, inode: &Inode) {
         let mut st = inode.state.lock();
         if !is_known(&st) {
-            st.pages.truncate(0);
-            st.unpublished.truncate(0);
-            st.attr_published = st.attr_changes;
-            st.clear_suid = false;
+            st.drop_dirty_data();
         }
+    }
+}
+
+impl State {
+    pub(crate) fn drop_dirty_data(&mut self) {
+        self.pages.truncate(0);
+        self.unpublished.truncate(0);
+        self.attr_published = self.attr_changes;
+        self.clear_suid = false;
     }
 }

@@ -93,7 +93,9 @@ impl Vfs {
                 let beyond_credit = space.free.saturating_sub(kept(space.total) + user_bytes(credit.own_bytes, self.bucket.code));
                 beyond_credit.max(user_bytes(credit.others_bytes, self.bucket.code))
             });
-            (space.total, space.free, buffered.saturating_add(withheld))
+            // Each other mount of the process may buffer its own share of the rest before it looks again.
+            let (taken, mounts) = (buffered.saturating_add(withheld), self.group.members().len().max(1) as u64);
+            (space.total, space.free, taken + space.free.saturating_sub(taken.saturating_add(kept(space.total))) / mounts * (mounts - 1))
         })
     }
 
@@ -104,7 +106,7 @@ impl Vfs {
     }
 
     /// What is buffered was told to have succeeded: where room is short it goes to the devices before anything that might take its room.
-    pub async fn write_back_buffered(&self) {
+    pub(crate) async fn write_back_own(&self) {
         if self.dirty_bytes() == 0 {
             return;
         }
@@ -170,7 +172,14 @@ impl Vfs {
             return true;
         }
         let active: Vec<Arc<Inode>> = self.active.lock().values().cloned().collect();
-        let landed: Vec<Arc<Inode>> = active.into_iter().filter(|i| !i.state.lock().unpublished.pending.is_empty()).collect();
+        let landed: Vec<Arc<Inode>> = active
+            .into_iter()
+            .filter(|i| {
+                // The batch that creates a file may be the one that waits for space.
+                let st = i.state.lock();
+                !st.unpublished.pending.is_empty() && st.creation == 0
+            })
+            .collect();
         if landed.is_empty() {
             self.making_room.store(false, Ordering::Release);
             return false;

@@ -1,4 +1,4 @@
-//! Open files and directories.
+//! Open files.
 //!
 //! What always holds: an inode with a handle outlives its last name; a write error reaches each handle once.
 
@@ -7,17 +7,17 @@ use crate::readahead::Readahead;
 use crate::types::{Error, Result};
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 pub struct Handle {
     pub inode: Arc<Inode>,
     pub flags: i32,
     seen: Mutex<u64>,
     pub readahead: Mutex<Readahead>,
-    /// Generation of the session in which metadata counts it.
-    counted: AtomicU64,
     /// The inode did not survive an eviction.
     lost: AtomicBool,
+    /// It held a lock when the session was evicted.
+    lost_lock: AtomicBool,
     /// The kernel keeps pages of it.
     cached: AtomicBool,
     habit: Mutex<Habit>,
@@ -36,15 +36,15 @@ struct Habit {
 const HABIT: u32 = 2;
 
 impl Handle {
-    pub fn new(inode: Arc<Inode>, flags: i32, generation: u64) -> Self {
+    pub fn new(inode: Arc<Inode>, flags: i32) -> Self {
         let seen = inode.state.lock().errors.at_open();
         Self {
             inode,
             flags,
             seen: Mutex::new(seen),
             readahead: Mutex::default(),
-            counted: AtomicU64::new(generation),
             lost: AtomicBool::new(false),
+            lost_lock: AtomicBool::new(false),
             cached: AtomicBool::new(false),
             habit: Mutex::default(),
         }
@@ -82,11 +82,10 @@ impl Handle {
 
     /// The write error this handle has not reported yet.
     pub fn check(&self) -> Result<()> {
-        if self.lost.load(Ordering::Acquire) {
-            return Err(Error::Stale);
-        }
+        self.check_lock()?;
         let mut seen = self.seen.lock();
-        self.inode.state.lock().errors.check(&mut seen)
+        self.inode.state.lock().errors.check(&mut seen)?;
+        if self.lost.load(Ordering::Acquire) { Err(Error::Stale) } else { Ok(()) }
     }
 
     pub fn set_cached(&self) {
@@ -97,13 +96,12 @@ impl Handle {
         self.cached.load(Ordering::Acquire)
     }
 
-    /// Set and read under the lock of the session in force.
-    pub fn count_in(&self, generation: u64) {
-        self.counted.store(generation, Ordering::Release);
+    pub fn lose_lock(&self) {
+        self.lost_lock.store(true, Ordering::Release);
     }
 
-    pub fn is_counted_in(&self, generation: u64) -> bool {
-        self.counted.load(Ordering::Acquire) == generation
+    pub fn check_lock(&self) -> Result<()> {
+        if self.lost_lock.load(Ordering::Acquire) { Err(Error::Io) } else { Ok(()) }
     }
 
     pub fn lose(&self) {
@@ -119,7 +117,7 @@ mod tests {
 
     #[test]
     fn a_handle_that_syncs_after_each_write_is_known_by_its_third() {
-        let h = Handle::new(Arc::new(Inode::new(InodeId(1), Kind::File)), libc::O_RDWR, 0);
+        let h = Handle::new(Arc::new(Inode::new(InodeId(1), Kind::File)), libc::O_RDWR);
         let mut seen = Vec::new();
         for sync in [true, true, true, false, true, true, true] {
             seen.push(h.writes());

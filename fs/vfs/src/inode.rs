@@ -6,6 +6,7 @@
 
 use crate::append::KernelSize;
 use crate::batch::Batcher;
+use crate::dircache::DirCache;
 use crate::errors::ErrorLog;
 use crate::extent::{ExtentTree, Place};
 use crate::inline::{Inlined, Keeper};
@@ -13,14 +14,17 @@ use crate::lease::Lease;
 use crate::names::CachedNames;
 use crate::pages::Pages;
 use crate::pending::Unpublished;
+use crate::resident::Charge;
+use crate::session::Session;
 use crate::types::{FileAttr, NodeId};
 use crate::uncache::Invalidations;
+use bytes::Bytes;
 use holdfast_objstore_proto::meta::{Attr, CHUNK_BYTES, Kind, MappedExtent, TimeNs};
 use holdfast_objstore_proto::{InodeId, StripeId, StripeMeta};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use tokio::sync::Notify;
 
 pub struct Inode {
@@ -60,6 +64,7 @@ pub struct State {
     pub pages: Pages,
     pub unpublished: Unpublished,
     pub map: MapCache,
+    pub xattrs: crate::xattr_cache::XattrCache,
     /// Size of a truncation that metadata has not confirmed.
     pub truncating: Option<u64>,
     /// Boot time of the oldest change since the last writeback of everything, ns.
@@ -103,6 +108,33 @@ pub struct State {
     pub own_change: Option<Box<Attr>>,
     /// A write-through Publish is in flight. Attributes that come with a grant meanwhile may lack it.
     pub publishing_through: bool,
+    /// Handles that can write.
+    pub writers: u32,
+    /// The session that knows the file to be open.
+    pub pinned: Option<Weak<Session>>,
+    /// The number of the last uncommitted queue entry that concerns the inode, or 0.
+    pub queued: u64,
+    /// The same for the entry that creates it.
+    pub creation: u64,
+    /// `attr_changes` when the dirty data was last given a place in the queue.
+    pub queued_writes: u64,
+    /// A size that was set explicitly. The next Publish carries at least this size.
+    pub resized_to: u64,
+    /// This mount created the inode, and no other client has looked at it.
+    pub private: bool,
+    /// Synchronous commands under way.
+    pub changing: u32,
+    /// When this mount last changed the inode, in the order of `Vfs::next_change`.
+    pub changed_at: u64,
+    pub entries: Option<Box<DirCache>>,
+    /// The kernel may have cached the directory's listing.
+    pub listed: bool,
+    /// The kernel may have added entries to that listing without a delegation.
+    pub listing_is_stale: bool,
+    /// A symlink's target, which never changes.
+    pub target: Option<(Bytes, Charge)>,
+    /// Used since the last sweep.
+    pub used: bool,
 }
 
 /// The committed map as far as it is known, chunk by chunk.
@@ -216,11 +248,29 @@ impl Inode {
 impl State {
     /// Nothing of this inode would be lost with this process.
     pub fn is_clean(&self) -> bool {
-        self.pages.is_empty()
-            && self.unpublished.in_flight() == 0
-            && self.unpublished.pending.is_empty()
-            && self.attr_changes == self.attr_published
-            && !self.clear_suid
+        self.queued == 0 && !self.has_dirty_data()
+    }
+
+    pub fn has_dirty_data(&self) -> bool {
+        !self.pages.is_empty()
+            || self.unpublished.in_flight() > 0
+            || !self.unpublished.pending.is_empty()
+            || self.attr_changes != self.attr_published
+            || self.clear_suid
+    }
+
+    pub fn is_nameless(&self) -> bool {
+        self.attr.as_ref().is_some_and(|attr| attr.nlink == 0)
+    }
+
+    /// Takes what a Publish determines. The other attributes may have queued changes.
+    pub fn absorb_published(&mut self, attr: &Attr) {
+        let Some(own) = &mut self.attr else { return };
+        (own.number, own.mapped, own.flags, own.change) = (attr.number, attr.mapped, attr.flags, own.change.max(attr.change));
+        (self.committed_size, self.resized_to) = (attr.size, 0);
+        if self.attr_changes == self.attr_published {
+            own.size = attr.size;
+        }
     }
 
     pub fn size(&self) -> u64 {
@@ -284,7 +334,10 @@ impl State {
         self.attr_published = self.attr_changes;
         self.clear_suid = false;
         self.map.forget();
+        self.xattrs.invalidate();
         self.attr = None;
+        self.entries = None;
+        (self.queued, self.creation, self.resized_to, self.private) = (0, 0, 0, false);
         self.truncating = None;
         self.unpublished_since = None;
         garbage

@@ -6,21 +6,28 @@
 
 use holdfast_meta_client::{Grant, Use};
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[cfg(test)]
+mod model;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Held {
     stamp: u64,
     write: bool,
-    /// The change counter in a reply that carried this grant. Attributes below it predate the grant.
-    change: Option<u64>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone, PartialEq, Eq, Hash)]
 pub struct Lease {
     held: Option<Held>,
     /// The recall under way.
     recalling: Option<u64>,
     /// The newest stamp taken away.
     recalled: u64,
+    /// A grant that the service has recorded and this side does not use.
+    declined: Option<u64>,
+    /// A glimpse is being answered.
+    glimpsed: bool,
+    /// Unanswered requests for the write delegation.
+    acquiring: u32,
 }
 
 /// What an operation may do.
@@ -47,7 +54,7 @@ pub enum Granted {
 impl Lease {
     pub fn standing(&self, using: Use) -> Standing {
         match (self.held, self.recalling) {
-            (Some(_), Some(_)) => Standing::Recalling,
+            (Some(h), Some(_)) if h.write || using == Use::Read => Standing::Recalling,
             (Some(h), None) if h.write || using == Use::Read => Standing::Held,
             _ => Standing::No,
         }
@@ -63,9 +70,58 @@ impl Lease {
         self.held.is_some_and(|h| h.write)
     }
 
-    /// A hold for reading is being taken back: what is written now is published before the reply, without asking for anything.
-    pub fn writes_through(&self) -> bool {
-        self.recalling.is_some() && self.held.is_some_and(|h| !h.write)
+    /// Whether changes may be queued.
+    pub fn may_queue(&self) -> bool {
+        self.may_buffer() && self.may_cache() && !self.glimpsed
+    }
+
+    pub fn is_recalled(&self) -> bool {
+        self.recalling.is_some()
+    }
+
+    pub fn is_glimpsed(&self) -> bool {
+        self.glimpsed
+    }
+
+    pub fn is_acquiring(&self) -> bool {
+        self.acquiring > 0
+    }
+
+    pub fn begin_acquire(&mut self) {
+        self.acquiring += 1;
+    }
+
+    pub fn end_acquire(&mut self) {
+        self.acquiring -= 1;
+    }
+
+    /// False if the glimpse must be answered like a recall. An upgrade keeps its stamp, so a late reply could otherwise undo a downgrade.
+    pub fn begin_glimpse(&mut self, stamp: u64) -> bool {
+        let begins = self.may_queue() && self.current() == (Grant::Excl { stamp }) && !self.is_acquiring();
+        self.glimpsed |= begins;
+        begins
+    }
+
+    /// Whether the glimpsed delegation is still held.
+    pub fn end_glimpse(&mut self, stamp: u64) -> bool {
+        self.glimpsed = false;
+        self.current() == Grant::Excl { stamp }
+    }
+
+    pub fn downgrade(&mut self) {
+        self.held.iter_mut().for_each(|held| held.write = false);
+    }
+
+    pub fn decline(&mut self, grant: Grant) {
+        if let Grant::Excl { stamp } = grant {
+            self.declined = self.declined.max(Some(stamp));
+        }
+    }
+
+    /// Starts a recall that the service did not ask for, and returns its stamp.
+    pub fn begin_return(&mut self) -> Option<u64> {
+        let stamp = self.held.filter(|_| self.may_cache())?.stamp;
+        self.recall(stamp).then_some(stamp)
     }
 
     /// Whether the kernel may keep what it is told.
@@ -76,18 +132,6 @@ impl Lease {
     /// The grant under which the kernel may cache now.
     pub fn current(&self) -> Grant {
         self.held.filter(|_| self.may_cache()).map_or(Grant::Through, |held| Grant::Excl { stamp: held.stamp })
-    }
-
-    /// A reply with `grant` showed this change counter.
-    pub fn observed(&mut self, grant: Grant, change: u64) {
-        if let Some(held) = self.held.as_mut().filter(|held| grant == Grant::Excl { stamp: held.stamp }) {
-            held.change = held.change.max(Some(change));
-        }
-    }
-
-    /// Whether attributes with this change counter are known to be no older than the grant.
-    pub fn covers(&self, change: u64) -> bool {
-        self.held.and_then(|held| held.change).is_some_and(|granted| change >= granted)
     }
 
     /// Whether the recall of this stamp is still under way.
@@ -112,7 +156,7 @@ impl Lease {
                 Granted::Already
             }
             (Grant::Excl { stamp }, None) => {
-                self.held = Some(Held { stamp, write, change: None });
+                self.held = Some(Held { stamp, write });
                 Granted::New
             }
             // The reply is older than the grant, or the service has not heard of our release: what is held is decided by recalls alone.
@@ -145,9 +189,9 @@ impl Lease {
 
     /// Gives the grant back of our own accord; answers its stamp if there was one.
     pub fn release(&mut self) -> Option<u64> {
-        let h = self.held.take()?;
-        self.recalled = self.recalled.max(h.stamp);
-        Some(h.stamp)
+        let stamp = self.held.take().map(|held| held.stamp).max(self.declined.take())?;
+        self.recalled = self.recalled.max(stamp);
+        Some(stamp)
     }
 
     /// A recall seen before the inode was in the table.
@@ -157,7 +201,7 @@ impl Lease {
 
     /// A new session: stamps begin anew.
     pub fn reset(&mut self) {
-        *self = Self::default();
+        *self = Self { acquiring: self.acquiring, ..Self::default() };
     }
 }
 
@@ -177,7 +221,7 @@ mod tests {
         assert_eq!(l.grant(excl(6), Use::Read), Granted::New);
         assert_eq!(l.standing(Use::Read), Standing::Held);
         assert_eq!(l.standing(Use::Write), Standing::No);
-        assert!(!l.may_buffer() && !l.writes_through());
+        assert!(!l.may_buffer());
         assert_eq!(l.grant(excl(6), Use::Write), Granted::Already);
         assert_eq!(l.standing(Use::Write), Standing::Held);
         assert!(!l.recall(4), "an older recall takes nothing");
@@ -194,10 +238,10 @@ mod tests {
         l.grant(excl(3), Use::Read);
         assert!(l.recall(3));
         assert_eq!(l.grant(Grant::Through, Use::Write), Granted::Already);
-        assert!(!l.may_buffer() && l.writes_through());
+        assert!(!l.may_buffer());
         // The answer to an upgrade that the service made before it recalled.
         l.grant(excl(3), Use::Write);
-        assert!(l.may_buffer() && !l.writes_through());
+        assert!(l.may_buffer());
     }
 
     #[test]

@@ -18,45 +18,58 @@
 //! write(WriteArgs) -> Result<u32>                                             flush(HandleId) -> Result<()>
 //! fsync(HandleId, datasync: bool) -> Result<()>                               release(HandleId)                   (not async)
 //! lseek(HandleId, offset: u64, Seek) -> Result<u64>                           fallocate(HandleId, mode: i32, offset: u64, len: u64) -> Result<()>
-//! opendir(NodeId) -> Result<OpenReply>                                        releasedir(HandleId)                (not async)
-//! readdir(HandleId, after: u64, fill: &mut (dyn FnMut(&DirItem) -> bool + Send)) -> Result<()>
+//! readdir(NodeId, after: u64, fill: &mut (dyn FnMut(&DirItem) -> bool + Send)) -> Result<()>
 //! readdirplus(the same)        `fill` answers false when the item did not fit: it is then not counted as looked up, and the call ends
-//! fsyncdir(HandleId) -> Result<()>                                            statfs() -> StatFs                  (not async)
+//! fsyncdir(NodeId) -> Result<()>                                              statfs() -> StatFs                  (not async)
 //! sync_all() -> Result<()>     shutdown() -> Result<()>
 //! ```
-//! xattr operations do not exist (the adapter answers EOPNOTSUPP), nor does copy_file_range (ENOSYS).
+//! Also: getxattr, listxattr, setxattr, removexattr, copy_file_range, tmpfile and lookup_by_id.
 
 mod acquire;
 mod append;
 mod batch;
 mod budget;
+mod commit;
+mod delegated;
+mod dircache;
 mod error;
 mod errors;
 mod evict;
 mod extent;
+mod flat;
 mod forgotten;
 mod full;
 mod garbage;
+mod glimpse;
+mod group;
 mod handle;
 mod inline;
 mod inode;
 mod lapse;
 mod lease;
+pub mod locks;
 pub mod metrics;
 mod names;
 mod ops;
 mod pages;
 mod pending;
+mod pin;
 mod publish;
+mod queue;
 mod readahead;
 mod recall;
+mod resident;
 mod session;
 mod throttle;
 pub mod types;
 mod uncache;
+mod unreported;
 mod vfs;
 mod writeback;
+mod xattr_cache;
 
+pub use flat::FlatView;
+pub use group::MountGroup;
 pub use metrics::Metrics;
 pub use types::*;
 pub use vfs::Vfs;

@@ -66,4 +66,8 @@ metrics! {
     vfs_stripes_superseded,
     /// Evictions of the session.
     vfs_evictions,
+    /// Changes and closed files queued under write delegations.
+    vfs_queued,
+    /// Batches of queued changes submitted.
+    vfs_batches,
 }

@@ -67,6 +67,13 @@ impl Pages {
         self.bytes
     }
 
+    /// An emptied map keeps its last node, which is larger than the inode.
+    pub fn shrink(&mut self) {
+        if self.runs.is_empty() {
+            self.runs.clear();
+        }
+    }
+
     pub fn plan(&self, offset: u64, len: usize) -> Plan {
         let mut plan = Plan { steps: SmallVec::new(), charge_bytes: 0 };
         let (mut at, end) = (offset, offset + len as u64);
@@ -123,7 +130,7 @@ impl Pages {
                     let r = self.runs.get_mut(&run).expect("planned under this lock");
                     let (have, len) = (r.buf.capacity() as u64, r.buf.len());
                     if capacity > have {
-                        let mut buf = AlignedBuf::zeroed(capacity as usize);
+                        let mut buf = AlignedBuf::for_overwrite(capacity as usize);
                         buf.padded_mut()[..len].copy_from_slice(&r.buf);
                         copied += len as u64;
                         r.buf = buf;
@@ -139,7 +146,7 @@ impl Pages {
                     from += n;
                 }
                 Step::New { at, n, capacity } => {
-                    let mut buf = AlignedBuf::zeroed(capacity as usize);
+                    let mut buf = AlignedBuf::for_overwrite(capacity as usize);
                     buf.set_len(n);
                     buf.copy_from_slice(&data[from..from + n]);
                     let charge = charge.as_mut().and_then(|c| c.split(capacity));

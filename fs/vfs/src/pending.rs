@@ -244,6 +244,15 @@ impl Unpublished {
         garbage
     }
 
+    /// Frees the memory of empty collections.
+    pub fn shrink(&mut self) {
+        if self.flights.is_empty() && self.pending.is_empty() {
+            self.flights.clear();
+            self.pending.clear();
+            self.refs.shrink_to_fit();
+        }
+    }
+
     /// A Publish names all extents born until `born` from now on.
     pub fn begin_publish(&mut self, born: u64) {
         self.publishing = born;

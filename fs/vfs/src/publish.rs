@@ -13,7 +13,7 @@ use holdfast_meta_client::MetaError;
 use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_proto::meta::{Attr, Command, Extent, Inline, Publish, Reply, TimeNs};
-use holdfast_objstore_proto::{StripeId, StripeMeta};
+use holdfast_objstore_proto::{InodeId, StripeId, StripeMeta};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
@@ -24,9 +24,11 @@ const NUMBER_TRIES: usize = 3;
 const UNREAD_EXTENTS_MAX: usize = 8192;
 
 /// What one Publish will say.
-struct Snapshot {
+pub(crate) struct Snapshot {
     extents: Vec<Extent>,
-    stripes: Vec<Arc<StripeMeta>>,
+    pub stripes: Vec<Arc<StripeMeta>>,
+    /// Those of `stripes` that are durable, once they have been flushed.
+    pub stable: Option<Vec<Arc<StripeMeta>>>,
     inline: Vec<Inline>,
     number: u64,
     size: u64,
@@ -39,6 +41,13 @@ struct Snapshot {
     fresh: bool,
 }
 
+impl Snapshot {
+    pub fn to_publish(&self, ino: InodeId, stripes: Vec<Arc<StripeMeta>>) -> Publish {
+        let Self { number, size, mtime, ctime, clear_suid, .. } = *self;
+        Publish { ino, number, extents: self.extents.clone(), stripes, inline: self.inline.clone(), size, mtime, ctime, clear_suid }
+    }
+}
+
 impl Vfs {
     /// Publishes what was pending when called, and what joined it meanwhile. Carried to its end when the caller goes away: what metadata has
     /// applied must not be said again.
@@ -49,6 +58,7 @@ impl Vfs {
     }
 
     async fn publish_pending_now(&self, s: &Session, inode: &Inode) -> Result<()> {
+        self.settle(s, inode).await?;
         let (mut landed, changes) = {
             let st = inode.state.lock();
             (st.unpublished.landed, st.attr_changes)
@@ -66,6 +76,22 @@ impl Vfs {
             inode.changed.notify_waiters();
         }
         ended
+    }
+
+    /// What a batch publishes of the file. The caller holds its `order` until the outcome is recorded.
+    pub(crate) fn snapshot_now(&self, s: &Session, inode: &Inode) -> Option<Snapshot> {
+        let (mut landed, changes) = {
+            let st = inode.state.lock();
+            (st.unpublished.landed, st.attr_changes)
+        };
+        self.snapshot(s, inode, &mut landed, changes).ok()?
+    }
+
+    pub(crate) fn published_in_batch(&self, s: &Session, inode: &Inode, snap: Snapshot, attr: Attr) {
+        self.metrics().vfs_publishes.inc();
+        self.metrics().vfs_extents_published.inc_by(snap.extents.len() as u64);
+        let attr = Attr { number: snap.number, size: snap.size, ..attr };
+        self.published(s, inode, &attr, &snap.stable.unwrap_or_default(), snap.attr_changes, snap.clear_suid);
     }
 
     /// `None` when everything up to `landed` and `changes` has been said. Where not all that has landed fits, `landed` grows to that: what an extent
@@ -96,7 +122,7 @@ impl Vfs {
             return Ok(None);
         }
         // While attributes wait for data that is not written yet, there is nothing to say without extents.
-        if !data_left && unwritten {
+        if !data_left && unwritten && st.resized_to <= st.committed_size {
             return Ok(None);
         }
         let unpublished = &st.unpublished;
@@ -125,7 +151,7 @@ impl Vfs {
         let complete = !unwritten && extents.len() == st.unpublished.pending.len();
         let end = extents.last().map_or(0, |e| e.offset + e.len as u64);
         Ok(Some(Snapshot {
-            size: if complete { attr.size.max(st.committed_size) } else { st.committed_size.max(end) },
+            size: if complete { attr.size.max(st.committed_size) } else { st.committed_size.max(end).max(st.resized_to) },
             number: attr.number + 1,
             attr_changes: complete.then_some(st.attr_changes),
             mtime: attr.mtime,
@@ -133,14 +159,19 @@ impl Vfs {
             clear_suid: st.clear_suid,
             extents,
             stripes,
+            stable: None,
             inline,
             fresh,
         }))
     }
 
-    async fn publish_one(&self, s: &Session, inode: &Inode, snap: Snapshot) -> Result<()> {
+    pub(crate) async fn publish_one(&self, s: &Session, inode: &Inode, snap: Snapshot) -> Result<()> {
         let all = snap.stripes;
-        let (stripes, lost) = self.telling(s, inode.ino, self.stabilise(all.clone())).await;
+        let stripes = match snap.stable {
+            Some(stable) => stable,
+            None => self.telling(s, inode.ino, self.stabilise(all.clone())).await.0,
+        };
+        let lost = stripes.len() < all.len();
         let mut extents = snap.extents;
         if lost {
             let stable: HashSet<StripeId> = stripes.iter().map(|m| m.id).chain(snap.inline.iter().map(|i| i.stripe)).collect();
@@ -278,7 +309,7 @@ impl Vfs {
         if cleared {
             st.clear_suid = false;
         }
-        st.absorb(attr);
+        st.absorb_published(attr);
         inode.changed.notify_waiters();
     }
 
@@ -288,6 +319,7 @@ impl Vfs {
         st.unpublished.end_publish(|_, _| {});
         st.map.forget();
         st.attr_published = st.attr_changes;
+        st.resized_to = 0;
         st.clear_suid = false;
         if let (Some(number), Some(a)) = (consumed, &mut st.attr) {
             a.number = a.number.max(number);

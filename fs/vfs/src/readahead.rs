@@ -5,6 +5,7 @@
 use std::ops::Range;
 
 const WINDOW_MIN: u64 = 512 << 10;
+const REFILL_BYTES: u64 = 4 << 20;
 /// Reads of a stream may be this far out of order: the kernel sends several at once.
 const SLACK: u64 = 2 << 20;
 
@@ -42,11 +43,11 @@ impl Readahead {
             return Advice { hit, prefetch: end..end };
         }
         self.ahead = self.ahead.max(self.next);
-        // Half a window left is the sign to go on, so that requests stay large.
-        if self.ahead - self.next > self.window / 2 {
+        // Refills are large enough for efficient requests, and early enough to keep a long window full.
+        if self.ahead - self.next > self.window - REFILL_BYTES.min(self.window / 2) {
             return Advice { hit, prefetch: end..end };
         }
-        self.window = (self.window * 2).clamp(WINDOW_MIN.min(window_max), window_max);
+        self.window = (self.window * 4).clamp(WINDOW_MIN.min(window_max), window_max);
         let from = self.ahead;
         self.ahead = self.next + self.window;
         Advice { hit, prefetch: from..self.ahead.max(from) }

@@ -51,18 +51,22 @@ impl RecentRecalls {
 }
 
 /// An answer that may carry grants is on its way.
-pub(crate) struct Granting<'a>(&'a Mutex<RecentRecalls>);
+pub(crate) struct Granting<'a> {
+    recent: &'a Mutex<RecentRecalls>,
+    /// The mount's count of its own changes when the request began.
+    pub began_at: u64,
+}
 
 impl<'a> Granting<'a> {
-    pub(crate) fn begin(recent: &'a Mutex<RecentRecalls>) -> Self {
+    pub(crate) fn begin(recent: &'a Mutex<RecentRecalls>, began_at: u64) -> Self {
         recent.lock().granting += 1;
-        Self(recent)
+        Self { recent, began_at }
     }
 }
 
 impl Drop for Granting<'_> {
     fn drop(&mut self) {
-        let mut r = self.0.lock();
+        let mut r = self.recent.lock();
         r.granting -= 1;
         if r.granting == 0 {
             r.seen.clear();
@@ -76,6 +80,8 @@ struct Yielding<'a> {
     session: &'a Arc<Session>,
     inode: &'a Arc<Inode>,
     stamp: u64,
+    /// The service did not ask, so it has to be told.
+    voluntary: bool,
 }
 
 impl Yielding<'_> {
@@ -128,7 +134,7 @@ impl Vfs {
         }
         self.metrics().vfs_recalls.inc();
         Box::pin(async move {
-            let yielding = Yielding { session: &session, inode: &inode, stamp: recall.stamp };
+            let yielding = Yielding { session: &session, inode: &inode, stamp: recall.stamp, voluntary: false };
             match inode.kind {
                 Kind::Dir => self.yield_dir(&yielding, recall.name).await,
                 _ => self.yield_file(&yielding).await,
@@ -136,10 +142,34 @@ impl Vfs {
         })
     }
 
+    /// Completes `Lease::begin_return`.
+    pub(crate) async fn return_delegation(&self, session: &Arc<Session>, inode: &Arc<Inode>, stamp: u64) {
+        let yielding = Yielding { session, inode, stamp, voluntary: true };
+        match inode.kind {
+            Kind::Dir => self.yield_dir(&yielding, None).await,
+            _ => self.yield_file(&yielding).await,
+        }
+    }
+
+    fn finish_yield(&self, yielding: &Yielding<'_>, st: &mut State) {
+        st.lease.yielded();
+        self.bury(st.discard());
+        if yielding.voluntary {
+            // Under the inode's lock, so that it cannot release a newer grant.
+            yielding.session.meta.release(vec![yielding.inode.ino]);
+            self.recent.lock().note(yielding.inode.ino, yielding.stamp);
+        }
+    }
+
     async fn yield_file(&self, yielding: &Yielding<'_>) {
         let inode = yielding.inode;
         let node = self.node_of(inode.ino);
-        inode.state.lock().read_meanwhile = None;
+        {
+            let mut st = inode.state.lock();
+            (st.read_meanwhile, st.private) = (None, false);
+        }
+        // It fails only if the file or the session is gone.
+        let _ = self.telling(yielding.session, inode.ino, self.pin(yielding.session, inode)).await;
         self.beside_reads(yielding, self.notify.inval_inode(node, 0, 0)).await;
         for round in 0.. {
             // From here on nothing new becomes dirty but what mappings have dirtied, so that there is little to write however slow the devices are. Not
@@ -165,8 +195,7 @@ impl Vfs {
                 if read.is_none() && st.reading == 0 && st.is_clean() {
                     let size = st.size();
                     st.kernel_size.yield_at(size);
-                    st.lease.yielded();
-                    self.bury(st.discard());
+                    self.finish_yield(yielding, &mut st);
                     (st.gate, st.write_gate) = (None, None);
                     inode.changed.notify_waiters();
                     break;
@@ -181,7 +210,9 @@ impl Vfs {
                 self.beside_reads(yielding, inval).await;
             }
         }
-        self.notify.inval_inode(node, -1, 0).await;
+        if !yielding.voluntary {
+            self.notify.inval_inode(node, -1, 0).await;
+        }
     }
 
     /// Awaits what reads under way may hold up, in the kernel or here, as long as the OSDs let them wait: see [`Vfs::telling`].
@@ -193,11 +224,18 @@ impl Vfs {
     async fn yield_dir(&self, yielding: &Yielding<'_>, name: Option<Bytes>) {
         let dir = yielding.inode;
         let node = self.node_of(dir.ino);
-        self.expire_names(dir, name).await;
-        self.notify.inval_inode(node, -1, 0).await;
+        let queued = {
+            let mut st = dir.state.lock();
+            st.listing_is_stale |= std::mem::take(&mut st.listed);
+            st.queued
+        };
+        self.notify.inval_inode(node, 0, 0).await;
+        let work = futures::future::join(self.expire_names(dir, name), yielding.session.queue.commit_through(queued));
+        // The commit fails only if the session ends.
+        let _ = self.telling(yielding.session, dir.ino, work).await;
         let mut st = dir.state.lock();
         if yielding.goes_on(&st) {
-            st.lease.yielded();
+            self.finish_yield(yielding, &mut st);
         }
     }
 }
@@ -211,7 +249,7 @@ mod tests {
         let recent = Mutex::new(RecentRecalls::default());
         recent.lock().note(InodeId(1), 9);
         assert_eq!(recent.lock().seen(InodeId(1)), None);
-        let g = Granting::begin(&recent);
+        let g = Granting::begin(&recent, 0);
         recent.lock().note(InodeId(1), 9);
         recent.lock().note(InodeId(1), 7);
         assert_eq!(recent.lock().seen(InodeId(1)), Some(9));

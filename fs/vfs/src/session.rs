@@ -4,13 +4,14 @@
 //! What it leaves out: what an eviction does to inodes and handles (evict).
 
 use crate::error;
+use crate::queue::Queue;
 use crate::types::{Error, Result};
 use crate::vfs::Vfs;
 use holdfast_meta_client::ids::IdPool;
-use holdfast_meta_client::{Meta, MetaError, Recall, SessionEvents};
+use holdfast_meta_client::{Glimpsed, Meta, MetaError, Recall, SessionEvents};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::meta::{Attr, Command, Reply};
-use holdfast_objstore_proto::{SessionEpoch, SessionId};
+use holdfast_objstore_proto::{InodeId, SessionEpoch, SessionId};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -22,6 +23,7 @@ const RETRY: Duration = Duration::from_millis(20);
 pub struct Session {
     pub meta: Arc<dyn Meta>,
     pub ids: IdPool,
+    pub queue: Queue,
     pub id: SessionId,
     pub epoch: SessionEpoch,
     /// Counts this mount's sessions.
@@ -32,7 +34,7 @@ pub struct Session {
 impl Session {
     pub fn new(meta: Arc<dyn Meta>, generation: u64) -> Self {
         let (id, epoch) = meta.session();
-        Self { ids: IdPool::new(meta.clone()), meta, id, epoch, generation, over: AtomicBool::new(false) }
+        Self { ids: IdPool::new(meta.clone()), queue: Queue::default(), meta, id, epoch, generation, over: AtomicBool::new(false) }
     }
 
     pub fn is_over(&self) -> bool {
@@ -41,7 +43,9 @@ impl Session {
 
     /// True for the first who ends it.
     pub fn end(&self) -> bool {
-        !self.over.swap(true, Ordering::AcqRel)
+        let is_first = !self.over.swap(true, Ordering::AcqRel);
+        self.queue.close();
+        is_first
     }
 }
 
@@ -67,6 +71,13 @@ impl SessionEvents for Events {
         match self.vfs() {
             Some((vfs, generation)) => vfs.recall(generation, recall),
             None => Box::pin(std::future::ready(())),
+        }
+    }
+
+    fn glimpse(&self, ino: InodeId, stamp: u64) -> BoxFuture<'static, Glimpsed> {
+        match self.vfs() {
+            Some((vfs, generation)) => Box::pin(vfs.glimpse(generation, ino, stamp)),
+            None => Box::pin(std::future::ready(Glimpsed::Returned)),
         }
     }
 

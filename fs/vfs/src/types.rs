@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_proto::meta::{Kind, TimeNs};
+use holdfast_objstore_proto::meta::{Kind, TimeNs, XattrCondition};
 use std::time::Duration;
 
 /// A node as the kernel knows it. 1 is the root of the mounted bucket; every other is its inode's number. Never reused, so the
@@ -34,6 +34,9 @@ pub enum Error {
     /// [ENOENT]
     #[error("no such entry")]
     NotFound,
+    /// [ENODATA]
+    #[error("no such extended attribute")]
+    NoAttribute,
     /// [ESTALE]
     #[error("the inode is gone")]
     Stale,
@@ -245,6 +248,25 @@ pub struct WriteArgs {
     pub from_cache: bool,
 }
 
+#[derive(Debug, Clone)]
+pub struct SetXattrArgs {
+    pub name: Bytes,
+    pub value: Bytes,
+    pub condition: XattrCondition,
+    /// With an access ACL: the caller is outside the file's group.
+    pub clear_sgid: bool,
+}
+
+/// copy_file_range.
+#[derive(Debug, Clone, Copy)]
+pub struct CopyArgs {
+    pub from: HandleId,
+    pub from_offset: u64,
+    pub to: HandleId,
+    pub to_offset: u64,
+    pub len: u64,
+}
+
 /// A directory entry. `next` is the cookie a reader passes to go on after it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DirItem {
@@ -283,6 +305,10 @@ pub trait KernelNotify: Send + Sync + 'static {
     fn inval_inode(&self, node: NodeId, offset: i64, len: i64) -> BoxFuture<'static, ()>;
     /// FUSE_NOTIFY_INVAL_ENTRY with FUSE_EXPIRE_ONLY. Takes the directory's lock in the kernel.
     fn inval_entry(&self, parent: NodeId, name: Bytes) -> BoxFuture<'static, ()>;
+    /// Completes when `thread` has processed a reply that it was sent `age` ago. Thread 0 is unknown.
+    fn reply_stored(&self, _thread: u32, _age: Duration) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::ready(()))
+    }
 }
 
 /// Kernel behaviour that decides what the kernel may cache. The default has every feature.
@@ -319,6 +345,8 @@ impl KernelNotify for NoKernel {
 pub struct Config {
     /// Names the session in `status`.
     pub client: String,
+    /// The other mounts of the process, if there can be any.
+    pub group: Option<std::sync::Arc<crate::MountGroup>>,
     /// How long the kernel may keep names and attributes under a grant.
     pub valid: Duration,
     /// Dirty data older than this is written; what is written and unpublished for this long is published.
@@ -343,12 +371,15 @@ pub struct Config {
     pub inline_cache_bytes_max: usize,
     /// The store charges per request, so write-back hands it few, large batches.
     pub batch_writeback: bool,
+    /// Every change of names and attributes is committed before it returns.
+    pub dirsync: bool,
 }
 
 impl Default for Config {
     fn default() -> Self {
         Self {
             client: "mount".into(),
+            group: None,
             valid: Duration::from_secs(3600),
             dirty_age: Duration::from_secs(5),
             inode_dirty_bytes_max: 64 << 20,
@@ -361,6 +392,7 @@ impl Default for Config {
             map_extents_max: 256 << 10,
             inline_cache_bytes_max: 4 << 20,
             batch_writeback: false,
+            dirsync: false,
         }
     }
 }

@@ -8,11 +8,15 @@ use crate::budget::DirtyBudget;
 use crate::errors::Unheard;
 use crate::full::Allowance;
 use crate::garbage::Garbage;
+use crate::group::MountGroup;
 use crate::handle::Handle;
 use crate::inline::Keeper;
 use crate::inode::Inode;
+use crate::locks::MountLocks;
 use crate::metrics::Metrics;
+use crate::pin::Pins;
 use crate::recall::RecentRecalls;
+use crate::resident::Resident;
 use crate::session::{Events, Session};
 use crate::throttle::Throttle;
 use crate::types::{Config, Error, FileAttr, HandleId, KernelFeatures, KernelNotify, NodeId, ROOT, Result};
@@ -24,7 +28,7 @@ use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_client::Objects;
 use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_proto::meta::{Attr, Bucket, Kind, Name, Shape, TimeNs};
+use holdfast_objstore_proto::meta::{Attr, Bucket, Kind, Name, TimeNs};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -52,7 +56,7 @@ pub(crate) struct LoadedMaps {
 }
 
 pub(crate) struct LoadedChunk {
-    pub inode: Weak<Inode>,
+    pub ino: InodeId,
     pub chunk: u32,
     pub extents: usize,
     pub loading: u64,
@@ -67,6 +71,8 @@ pub struct Vfs {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) config: Config,
     pub(crate) budget: DirtyBudget,
+    pub(crate) group: Arc<MountGroup>,
+    pub(crate) locks: MountLocks,
     pub(crate) bucket: Bucket,
     pub(crate) runtime: tokio::runtime::Handle,
     pub(crate) session: Mutex<Arc<Session>>,
@@ -88,6 +94,7 @@ pub struct Vfs {
     pub(crate) maps: Mutex<LoadedMaps>,
     /// Bytes kept with maps.
     pub(crate) inlined: Keeper,
+    pub(crate) xattr_capacity: Arc<Semaphore>,
     pub(crate) garbage: Mutex<Garbage>,
     /// What has landed is being published, because a stripe found no room.
     pub(crate) making_room: AtomicBool,
@@ -97,15 +104,20 @@ pub struct Vfs {
     pub(crate) unheard: Mutex<Unheard>,
     /// Bytes that have landed since what had landed was published for want of room.
     pub(crate) hidden: AtomicU64,
+    pub(crate) resident: Resident,
+    pub(crate) pins: Mutex<Pins>,
+    /// Counts this mount's own changes.
+    pub(crate) changes: AtomicU64,
+    pub(crate) lingering: Semaphore,
     stopping: AtomicBool,
     metrics: Arc<Metrics>,
 }
 
 impl Vfs {
-    /// Opens a caching session and mounts a tree bucket. `budget` is the process's: dirty data takes at most half of it. Call it on the runtime
+    /// Opens a caching session and mounts a bucket. `budget` is the process's: dirty data takes at most half of it. Call it on the runtime
     /// that is to do background work.
     ///
-    /// Errors: `NotFound` without such a bucket, `NotSupported` when it is flat, `Io` when the service does not answer.
+    /// Errors: `NotFound` without such a bucket, `Io` when the service does not answer.
     pub async fn connect(
         service: Arc<dyn MetaService>,
         objects: Arc<dyn Objects>,
@@ -119,18 +131,19 @@ impl Vfs {
         let meta = service.connect_mount(&config.client, bucket.clone(), events.clone()).await.map_err(crate::error::from_meta)?;
         let session = Arc::new(Session::new(meta, 0));
         let bucket = session.meta.bucket(bucket).await.map_err(crate::error::from_meta)?;
-        if bucket.shape != Shape::Tree {
-            return Err(Error::NotSupported);
-        }
+        let group = config.group.clone().unwrap_or_else(|| MountGroup::new(budget.clone()));
         // For as long as the session lasts: the bucket cannot be deleted under the mount.
         session.meta.opened(bucket.root).await.map_err(crate::error::from_meta)?;
         let vfs = Arc::new_cyclic(|me| Vfs {
             me: me.clone(),
+            xattr_capacity: crate::xattr_cache::capacity(budget.bytes_max()),
             service,
             objects,
             notify,
             clock,
-            budget: DirtyBudget::new(budget),
+            budget: group.budget.clone(),
+            group: group.clone(),
+            locks: MountLocks::default(),
             runtime: tokio::runtime::Handle::current(),
             leased: session.meta.lease_left().is_some(),
             refused: AtomicBool::new(false),
@@ -152,11 +165,16 @@ impl Vfs {
             throttle: Throttle::default(),
             unheard: Mutex::default(),
             hidden: AtomicU64::new(0),
+            resident: Resident::default(),
+            pins: Mutex::default(),
+            changes: AtomicU64::new(0),
+            lingering: Semaphore::new(crate::forgotten::LINGERING_MAX),
             stopping: AtomicBool::new(false),
-            metrics: Arc::default(),
+            metrics: group.metrics.clone(),
             bucket,
             config,
         });
+        group.join(&vfs);
         // The kernel never forgets the root.
         vfs.looked_up(vfs.bucket.root, Kind::Dir);
         events.attach(Arc::downgrade(&vfs), 0);
@@ -196,13 +214,16 @@ impl Vfs {
         &self.bucket
     }
 
-    /// Bytes of dirty data and of buffered writes in flight.
+    /// Bytes of dirty data and of buffered writes in flight, on all mounts of the process.
     pub fn dirty_bytes(&self) -> u64 {
         self.budget.bytes_used()
     }
 
     /// One look at the clock: writes back and publishes what is old. Done in the background twice a second; tests with a clock of their own call it.
     pub async fn tick(&self) {
+        let s = self.session.lock().clone();
+        // The queue has its own timer, which such a test cannot await.
+        let _ = s.queue.drain().await;
         self.write_back_due().await;
     }
 
@@ -215,13 +236,14 @@ impl Vfs {
             self.press();
         }
         self.forget_pressable();
+        let meta = self.session.lock().meta.clone();
+        if let Some(me) = self.me.upgrade().filter(|_| meta.delegations().crowded) {
+            drop(me.spawn_sweep());
+        }
         let age = self.config.dirty_age.as_nanos() as u64;
         let old = self.active_inodes().into_iter().filter(|inode| {
             let mut st = inode.state.lock();
-            if st.is_clean() && st.unpublished.dead_len() == 0 {
-                st.active = false;
-                st.closed_at = None;
-                self.active.lock().remove(&inode.ino);
+            if self.deactivate(inode, &mut st) || st.queued > 0 && st.queued_writes == st.attr_changes {
                 return false;
             }
             !st.syncing && (st.take_due_close(now) || st.unpublished_since.is_none_or(|since| now.saturating_sub(since) >= age))
@@ -242,14 +264,20 @@ impl Vfs {
     /// Errors: the first write error met, or one from before of which nobody has heard, once; what failed is recorded for its handles as well. `Io` when for a minute no stripe was written and nothing
     /// was published: the rest stays unwritten, and the log says how much that is.
     pub async fn sync_all(&self) -> Result<()> {
-        let inodes = self.active_inodes();
-        self.write_together(&inodes).await;
-        let all = stream::iter(inodes)
-            .map(|inode| async move { self.sync_inode(&inode).await })
-            .buffer_unordered(SYNCS_AT_ONCE)
-            .collect::<Vec<Result<()>>>();
+        let s = self.session.lock().clone();
+        let all = async {
+            // A loss is recorded on the inodes, and reported below.
+            let _ = s.queue.drain().await;
+            let inodes = self.active_inodes();
+            self.write_together(&inodes).await;
+            stream::iter(inodes)
+                .map(|inode| async move { self.sync_inode(&inode).await })
+                .buffer_unordered(SYNCS_AT_ONCE)
+                .collect::<Vec<Result<()>>>()
+                .await
+        };
         let mut all = std::pin::pin!(all);
-        let done = || self.metrics.vfs_stripes_written.get() + self.metrics.vfs_extents_published.get();
+        let done = || self.metrics.vfs_stripes_written.get() + self.metrics.vfs_extents_published.get() + self.metrics.vfs_batches.get();
         loop {
             let before = done();
             match tokio::time::timeout(STALLED, &mut all).await {
@@ -304,24 +332,17 @@ impl Vfs {
 
     /// A node the kernel knows.
     pub(crate) fn inode(&self, node: NodeId) -> Result<Arc<Inode>> {
-        self.inodes.get(&self.ino_of(node)).map(|i| i.clone()).ok_or(Error::Stale)
+        self.load_inode(self.ino_of(node), None).ok_or(Error::Stale)
     }
 
     /// Counts a lookup, making the inode when it is new.
     pub(crate) fn looked_up(&self, ino: InodeId, kind: Kind) -> Arc<Inode> {
-        let inode = self.inodes.entry(ino).or_insert_with(|| {
-            let inode = Inode::new(ino, kind);
-            if let Some(errors) = self.unheard.lock().take(ino) {
-                inode.state.lock().errors = errors;
-            }
-            Arc::new(inode)
-        });
-        inode.state.lock().lookups += 1;
-        inode.clone()
+        self.load_inode(ino, Some(kind)).expect("a lookup creates the inode")
     }
 
     pub(crate) fn handle(&self, id: HandleId) -> Result<Arc<Handle>> {
-        self.handles.get(&id.0).map(|h| h.clone()).ok_or(Error::BadHandle)
+        let handle = self.handles.get(&id.0).map(|h| h.clone()).ok_or(Error::BadHandle)?;
+        handle.check_lock().map(|()| handle)
     }
 
     pub(crate) fn add_handle(&self, handle: Handle) -> HandleId {
@@ -333,27 +354,22 @@ impl Vfs {
     /// Removes an inode that neither the kernel nor a handle knows, gives its grant back, or writes back first what it still holds.
     pub(crate) fn reap(&self, inode: &Arc<Inode>) {
         let mut dirty = false;
-        let mut released = None;
+        let s = self.session.lock().clone();
         self.inodes.remove_if(&inode.ino, |_, i| {
             let mut st = i.state.lock();
-            if !Arc::ptr_eq(i, inode) || st.lookups > 0 || st.opens > 0 || st.reading > 0 || st.dir_ops > 0 {
+            if !Arc::ptr_eq(i, inode) || st.lookups > 0 || !st.is_idle() {
                 return false;
+            }
+            if st.private && st.is_nameless() {
+                st.drop_dirty_data();
             }
             if !st.is_clean() {
                 dirty = true;
                 return false;
             }
-            if st.errors.is_unseen() {
-                self.unheard.lock().keep(inode.ino, std::mem::take(&mut st.errors));
-            }
-            self.bury(st.unpublished.take_dead());
-            released = st.lease.release();
+            self.unload_inode(&s, i, &mut st);
             true
         });
-        if let Some(stamp) = released {
-            self.recent.lock().note(inode.ino, stamp);
-            self.session.lock().meta.release(vec![inode.ino]);
-        }
         if dirty && let Some(me) = self.me.upgrade() {
             let inode = inode.clone();
             self.runtime.spawn(async move { me.part_with(&inode).await });
@@ -364,14 +380,14 @@ impl Vfs {
 
     /// Attributes for the kernel and how long it may keep them. `committed` counts where nothing is held.
     pub(crate) fn attr_of(&self, inode: &Inode, committed: &Attr) -> (FileAttr, Duration) {
-        let timeout = self.kernel_timeout();
+        let (timeout, contended) = (self.kernel_timeout(), inode.kind == Kind::Dir || self.is_shared());
         let mut st = inode.state.lock();
         if !st.lease.is_held() {
             st.kernel_size.observe(committed.size);
         }
-        // Over a network, replies overtake each other and recalls overtake the kernel.
-        let current =
-            !self.leased || (st.in_kernel && st.invalidations.is_empty() && (st.attr.is_some() || st.lease.covers(committed.change)));
+        st.xattrs.reported = st.attr.as_ref().unwrap_or(committed).flags;
+        // A recall can overtake the reply that creates the kernel's inode. S3 alone never changes a file in place.
+        let current = st.attr.is_some() && (!contended || (st.in_kernel && st.invalidations.is_empty()));
         let valid = if st.lease.may_cache() && current { timeout } else { Duration::ZERO };
         (st.overlay(committed, self.node_of(inode.ino)), valid)
     }

@@ -21,6 +21,7 @@ use holdfast_objstore_proto::meta::CHUNK_BYTES;
 use holdfast_objstore_proto::shard::Hint;
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use holdfast_objstore_proto::{InodeId, StripeMeta};
+use prometheus_client::metrics::counter::Counter;
 use smallvec::SmallVec;
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,6 +48,8 @@ pub(crate) struct Departed {
     chunk: u32,
     /// It is to travel in the Publish: there is nothing to write.
     pub inline: bool,
+    /// Counts the loss, once the flight has started.
+    losses: Option<Counter>,
 }
 
 impl State {
@@ -84,7 +87,7 @@ impl State {
         let data = pieces.iter().map(|p| p.data.clone()).collect();
         let chunk = (pieces[0].offset / CHUNK_BYTES) as u32;
         let seq = self.unpublished.depart(pieces, charges, buffered);
-        Departed { inode: inode.clone(), seq, landed: false, buffered, data, chunk, inline: false }
+        Departed { inode: inode.clone(), seq, landed: false, buffered, data, chunk, inline: false, losses: None }
     }
 }
 
@@ -105,6 +108,7 @@ impl Drop for Departed {
             failpoint::reached("vfs.writeback_dropped");
             tracing::warn!(inode = %self.inode.ino, "written data is lost with the operation that wrote it back");
             st.errors.record(Error::Io);
+            self.losses.iter().for_each(|losses| _ = losses.inc());
         }
         drop(st);
         self.inode.changed.notify_waiters();
@@ -224,6 +228,7 @@ impl Vfs {
 
     /// Flies buffered data: what fails is dropped, and recorded for the handles.
     async fn fly_buffered(&self, s: &Session, d: &mut Departed) {
+        d.losses = Some(self.metrics().vfs_write_errors.clone());
         let _permit = self.telling(s, d.inode.ino, self.flights.acquire()).await;
         if let Err(e) = self.fly(s, std::slice::from_mut(d), |_, _| {}).await {
             // First the error, then the end of the flight: who waits for it looks for errors then.
@@ -255,7 +260,7 @@ impl Vfs {
     }
 
     /// Flies here and now, several at once.
-    async fn fly_all(&self, s: &Arc<Session>, departed: Vec<Departed>) {
+    pub(crate) async fn fly_all(&self, s: &Arc<Session>, departed: Vec<Departed>) {
         let Some(me) = self.me.upgrade() else { return };
         let keep = |d| Kept { vfs: me.clone(), session: s.clone(), departed: Some(d) };
         let mut kept: Vec<Kept> = departed.into_iter().map(keep).collect();
@@ -286,7 +291,7 @@ impl Vfs {
     }
 
     /// Starts writing everything dirty, because the budget is tight. Costs what has become dirty since the last time.
-    pub(crate) fn press(&self) {
+    pub(crate) fn press_own(&self) {
         let s = self.session.lock().clone();
         let dirty = std::mem::take(&mut *self.pressable.lock());
         for inode in dirty {
@@ -328,6 +333,18 @@ impl Vfs {
         }
     }
 
+    /// The reverse, if no data is left to publish or delete. Returns whether that is so.
+    pub(crate) fn deactivate(&self, inode: &Inode, st: &mut State) -> bool {
+        let is_done = !st.has_dirty_data() && st.unpublished.dead_len() == 0;
+        if is_done && std::mem::take(&mut st.active) {
+            st.closed_at = None;
+            st.pages.shrink();
+            st.unpublished.shrink();
+            self.active.lock().remove(&inode.ino);
+        }
+        is_done
+    }
+
     /// Makes all of an inode durable and reachable: what was written before the call is published when it returns.
     ///
     /// Errors are recorded for the inode's handles as well, so a caller with a handle reports the handle's.
@@ -338,10 +355,21 @@ impl Vfs {
 
     /// The same with one session: when it is over, what is there is the next one's and stays.
     pub(crate) async fn sync_inode_in(&self, s: &Arc<Session>, inode: &Arc<Inode>) -> Result<()> {
-        let (departed, mark, errors) = {
+        let (queued, errors) = {
             let mut st = inode.state.lock();
-            if st.is_clean() {
-                return Ok(());
+            if st.queued > 0 {
+                self.queue_data(s, inode, &mut st);
+            }
+            (st.queued, st.errors.seq)
+        };
+        if queued > 0 {
+            Box::pin(self.telling(s, inode.ino, s.queue.commit_through(queued))).await?;
+        }
+        let outcome = |st: &State| if st.errors.seq > errors { Err(st.errors.last()) } else { Ok(()) };
+        let (departed, mark) = {
+            let mut st = inode.state.lock();
+            if !st.has_dirty_data() {
+                return outcome(&st);
             }
             if !self.is_current(s) {
                 return Err(Error::Io);
@@ -351,13 +379,12 @@ impl Vfs {
             let inline = self.may_inline(s, &st, runs.iter().map(|r| r.data.len()).sum());
             let mut departed = st.depart_runs(inode, runs);
             departed.iter_mut().for_each(|d| d.inline = inline);
-            (departed, st.unpublished.mark(), st.errors.seq)
+            (departed, st.unpublished.mark())
         };
         self.fly_all(s, departed).await;
         inode.until(|st| st.unpublished.landed_before(mark).then_some(())).await;
         self.publish(s, inode).await?;
-        let st = inode.state.lock();
-        if st.errors.seq > errors { Err(st.errors.last()) } else { Ok(()) }
+        outcome(&inode.state.lock())
     }
 
     /// Publishes what has landed, so that what is pending stays bounded; the handles hear of failures.

@@ -5,11 +5,14 @@
 //! What it leaves out: POSIX (fs/vfs) and S3 (objstore/s3) rules about when to call what.
 
 pub mod credit;
+mod delegation;
 pub mod ids;
 pub mod local;
+pub mod locks;
 pub mod remote;
 pub mod seam;
 
 pub use credit::SpaceCredit;
+pub use delegation::{CREATOR_STAMP, Delegations, DirPage, DirQuery, Glimpsed};
 pub use holdfast_objstore_proto::meta::{MetaError, MetaResult};
 pub use seam::*;

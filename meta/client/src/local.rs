@@ -2,7 +2,7 @@
 //!
 //! What always holds: the seam's rules about grants, recalls and handles, decided by the same table as the real service; a
 //! command whose holders need not be asked is applied before `submit` returns its future, so commands keep the order of the calls.
-//! What it leaves out: durability, leases, deadlines of recalls (a holder that never answers is waited for until [`Local::evict`]).
+//! What it leaves out: durability, leases, glimpses (it recalls instead), deadlines of recalls (a holder that never answers is waited for until [`Local::evict`]).
 
 use crate::{Grant, Meta, MetaError, MetaResult, MetaService, Recall, SessionEvents};
 use bytes::Bytes;
@@ -10,7 +10,9 @@ use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::{Shared, select};
 use holdfast_meta_core::lease::{Answer, Ask, Asker, Hold, Limits, Table};
-use holdfast_meta_core::{MemKv, SERVICE_EPOCH, SERVICE_SESSION, StateError, TouchKind, apply_with, initialise_at, read, touches};
+use holdfast_meta_core::{
+    KvRead, MemKv, SERVICE_EPOCH, SERVICE_SESSION, StateError, TouchKind, Traversal, apply_with, initialise_at, read, touches, traced,
+};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::clock::{Clock, ManualClock};
 use holdfast_objstore_base::level::FormatLevel;
@@ -52,8 +54,8 @@ struct State {
     sessions: BTreeMap<SessionId, Session>,
     /// Handles open in all sessions.
     open: BTreeMap<InodeId, u64>,
-    /// Recalls under way, by inode.
-    recalls: BTreeMap<InodeId, Recalling>,
+    /// Recalls under way, by inode and holder.
+    recalls: BTreeMap<(InodeId, SessionId), Recalling>,
 }
 
 struct Session {
@@ -69,7 +71,6 @@ struct Session {
 struct Blocked(Shared<BoxFuture<'static, ()>>);
 
 struct Recalling {
-    holder: SessionId,
     stamp: u64,
     done: Blocked,
     /// Dropped when the holder's session ends: the recall is over.
@@ -163,9 +164,9 @@ impl Local {
         }
     }
 
-    /// Who holds EXCL on an inode.
+    /// The first holder of an inode.
     pub fn holder(&self, ino: InodeId) -> Option<SessionId> {
-        self.inner.state.lock().table.row(ino).hold.map(|h| h.session)
+        self.inner.state.lock().table.row(ino).holds.first().map(|h| h.session)
     }
 
     /// Runs any read on the committed state.
@@ -185,8 +186,8 @@ impl State {
         self.index += 1;
         self.now = (self.now + 1).max(clock.wall_ns() as i64);
         let (reply, effects) = apply_with(&mut self.kv, self.index, self.now, request).map_err(failed)?;
-        effects.freed.iter().for_each(|id| drop(self.staged.remove(id)));
         self.staged.extend(effects.staged);
+        effects.freed.iter().for_each(|id| drop(self.staged.remove(id)));
         match reply {
             Reply::Error(e) => Err(e),
             reply => Ok(reply),
@@ -216,7 +217,7 @@ impl State {
     fn end(&mut self, clock: &dyn Clock, id: SessionId) -> Option<Arc<dyn SessionEvents>> {
         let session = self.sessions.remove(&id)?;
         self.table.end_session(id);
-        self.recalls.retain(|_, r| r.holder != id);
+        self.recalls.retain(|(_, holder), _| *holder != id);
         for (ino, n) in session.open {
             self.close(ino, n);
         }
@@ -238,15 +239,25 @@ impl State {
 impl Inner {
     /// Asks the table for one inode.
     fn ask(self: &Arc<Self>, state: &mut State, ino: InodeId, asker: Asker, ask: Ask, name: Option<Name>) -> Result<Grant, Blocked> {
-        match state.table.ask(ino, asker, ask, self.clock.boot_ns()) {
-            Answer::Excl { stamp } => Ok(Grant::Excl { stamp }),
-            Answer::Through => Ok(Grant::Through),
-            Answer::Recall(hold) => Err(self.recall(state, ino, hold, name)),
-            Answer::Wait => Err(state.recalls[&ino].done.clone()),
-        }
+        let holds = match state.table.ask(ino, asker, ask, self.clock.boot_ns()) {
+            Answer::Granted { stamp } => return Ok(Grant::Excl { stamp }),
+            Answer::Through => return Ok(Grant::Through),
+            Answer::Recall(holds) => holds,
+            Answer::Glimpse(hold) => vec![hold],
+            Answer::Wait => Vec::new(),
+        };
+        holds.into_iter().for_each(|hold| self.recall(state, ino, hold, name.clone()));
+        let others = state.recalls.iter().filter(|((of, holder), _)| *of == ino && *holder != asker.session);
+        let recalls: Vec<_> = others.map(|(_, recall)| recall.done.0.clone()).collect();
+        Err(Blocked(futures::future::join_all(recalls).map(drop).boxed().shared()))
     }
 
-    fn recall(self: &Arc<Self>, state: &mut State, ino: InodeId, hold: Hold, name: Option<Name>) -> Blocked {
+    /// Recalls the first foreign writer of the directories that a read consulted.
+    fn traverse(self: &Arc<Self>, state: &mut State, session: SessionId, path: &Traversal) -> Result<(), Blocked> {
+        path.dirs.iter().try_for_each(|dir| self.ask(state, *dir, Asker { session, caching: false }, Ask::Look, None).map(drop))
+    }
+
+    fn recall(self: &Arc<Self>, state: &mut State, ino: InodeId, hold: Hold, name: Option<Name>) {
         let events = state.sessions[&hold.session].events.clone();
         let (gone, is_gone) = oneshot::channel();
         let inner = self.clone();
@@ -255,15 +266,14 @@ impl Inner {
             let answer = events.recall(Recall { ino, stamp: hold.stamp, name });
             select(answer, is_gone).await;
             let mut state = inner.state.lock();
-            state.table.recalled(ino, hold.stamp);
+            state.table.answered(ino, hold.session, hold.stamp, None);
             // A holder that ended was forgotten already, and another may be under recall by now.
-            if state.recalls.get(&ino).is_some_and(|r| r.stamp == hold.stamp) {
-                state.recalls.remove(&ino);
+            if state.recalls.get(&(ino, hold.session)).is_some_and(|r| r.stamp == hold.stamp) {
+                state.recalls.remove(&(ino, hold.session));
             }
         };
         let done = Blocked(run.boxed().shared());
-        state.recalls.insert(ino, Recalling { holder: hold.session, stamp: hold.stamp, done: done.clone(), _gone: gone });
-        done
+        state.recalls.insert((ino, hold.session), Recalling { stamp: hold.stamp, done, _gone: gone });
     }
 
     /// The first holder that has to be asked before `command` is applied, in ascending inode order. Until it answered, what the
@@ -279,7 +289,8 @@ impl Inner {
         let asker = Asker { session, caching: false };
         let mut first = None;
         let mut changes = BTreeSet::new();
-        for touch in touches(&state.kv, command).map_err(failed)? {
+        let (touched, path) = traced(&state.kv, |kv| touches(kv, command)).map_err(failed)?;
+        for touch in touched {
             let (ask, name) = match touch.kind {
                 TouchKind::Read => (Ask::Look, None),
                 TouchKind::ChangeFile => (Ask::Change, None),
@@ -292,6 +303,7 @@ impl Inner {
                 first = self.ask(state, touch.ino, asker, ask, name).err();
             }
         }
+        let first = first.or_else(|| self.traverse(state, session, &path).err());
         if first.is_some() {
             pending.extend(changes);
             state.table.change_waits(pending);
@@ -317,11 +329,15 @@ impl Inner {
         if let Some(blocked) = self.in_the_way(&mut state, session, command, pending)? {
             return Ok(Err(blocked));
         }
+        state.table.admit_batch(session, command.steps())?;
         let known = state.sessions.get_mut(&session).ok_or(MetaError::Evicted)?;
         known.seq += 1;
         let seq = known.seq;
         let reply = state.run(&*self.clock, &Request { session, epoch, seq, acked: seq - 1, command: command.clone() });
-        state.reap(&*self.clock)?;
+        // The creator of an unnamed file is about to open it.
+        if !matches!(command, Command::CreateUnnamed { .. }) {
+            state.reap(&*self.clock)?;
+        }
         reply.map(Ok)
     }
 
@@ -349,12 +365,16 @@ impl Inner {
         self: &Arc<Self>,
         session: SessionId,
         dir: Option<InodeId>,
-        page: impl Fn(&MemKv) -> Result<MetaResult<P>, StateError>,
+        page: impl Fn(&dyn KvRead) -> Result<MetaResult<P>, StateError>,
         inos: impl Fn(&P) -> Vec<InodeId>,
     ) -> MetaResult<(P, Grant)> {
         let mut asked = BTreeSet::new();
         self.look(session, |inner, state, asker| {
-            let found = page(&state.kv).map_err(failed)??;
+            let (found, path) = traced(&state.kv, &page).map_err(failed)?;
+            if let Err(blocked) = inner.traverse(state, session, &path) {
+                return Ok(Err(blocked));
+            }
+            let found = found?;
             for ino in inos(&found) {
                 if state.table.hides(ino, session)
                     && asked.insert(ino)

@@ -8,6 +8,7 @@ mod commands;
 mod discovery;
 mod heartbeat;
 mod holdings;
+mod locks;
 mod session;
 pub mod wire;
 

@@ -1,25 +1,26 @@
 //! `Meta`: one session's view of the metadata service, by function call or by RPC.
 //!
-//! **Grants.** A session opened with `caching: true` (a mount) is granted EXCL on the inodes and directories it looks up, reads the
-//! attributes of, creates or opens, when nobody else has them. Under EXCL on a file it may cache data and attributes and buffer writes; under
-//! EXCL on a directory it may cache its names (also absent ones) and its attributes. Without it: nothing, kernel time-outs 0.
+//! **Grants.** A session opened with `caching: true` (a mount) gets a shared read delegation on the inodes that it looks up, and may then
+//! cache their data, attributes and names. [`Meta::acquire`] gives an exclusive write delegation, under which it may buffer writes and
+//! queue changes for a `Batch`. Without a delegation it caches nothing. `docs/DELEGATIONS.md` describes the protocol.
 //! A session with `caching: false` (a gateway) is never granted anything.
 //!
 //! **Recalls.** When another session uses something in a way its holder must know of, the service calls [`SessionEvents::recall`] on
 //! the holder and waits; the holder flushes, publishes, invalidates, and answers by completing the future: the grant is then gone.
-//! A file held by a session that declared it may write (see [`Meta::acquire`]) is recalled by any foreign use; one held for reading only, and a
-//! directory, by a foreign change. A holder's own calls never recall from itself. A holder that neither answers nor gets on
+//! A change recalls all other holders. A read of data recalls the writer. A read of names or attributes only calls [`SessionEvents::glimpse`].
+//! A holder's own calls never recall from itself. A holder that neither answers nor gets on
 //! with its flush until the deadline is evicted; what it submits for the inode meanwhile, and [`Meta::progress`], move the deadline, within bounds.
 //!
 //! **Races.** Every grant carries a stamp that grows; a recall carries the stamp it takes away. A reply whose grant's stamp is not above the
 //! newest recall the session has seen for that inode grants nothing.
 
-use crate::SpaceCredit;
+use crate::{Delegations, DirPage, DirQuery, Glimpsed, SpaceCredit};
 use bytes::Bytes;
 use holdfast_meta_core::lease::Using;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::meta::{
     Attr, Bucket, Command, DirEntry, Entry, ListPage, ListQuery, MappedExtent, MetaResult, Name, ObjectInfo, Reply, Upload, UploadPart,
+    Xattrs,
 };
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, UploadId};
 use serde::{Deserialize, Serialize};
@@ -30,7 +31,7 @@ use std::time::Duration;
 /// A licence to cache one inode or directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Grant {
-    /// EXCL, with its stamp.
+    /// A delegation with its stamp. It is exclusive only in the reply to a request for [`Use::Write`].
     Excl { stamp: u64 },
     /// Nothing: read and write through, kernel time-outs 0.
     Through,
@@ -78,6 +79,14 @@ pub struct Recall {
 pub trait SessionEvents: Send + Sync + 'static {
     /// Complete the future when nothing of the grant is left: writes published, caches and kernel caches invalidated.
     fn recall(&self, recall: Recall) -> BoxFuture<'static, ()>;
+    /// Another session wants the names or attributes of an inode that this one holds for writing.
+    fn glimpse(&self, ino: InodeId, stamp: u64) -> BoxFuture<'static, Glimpsed> {
+        let recall = self.recall(Recall { ino, stamp, name: None });
+        Box::pin(async {
+            recall.await;
+            Glimpsed::Returned
+        })
+    }
     /// The session is over: drop dirty data, EIO once per handle, drop caches.
     fn evicted(&self);
     /// The lease ran out before it was renewed. Grants may not be used until it is renewed, but dirty data stays.
@@ -113,11 +122,25 @@ pub trait Meta: Send + Sync + 'static {
     /// One name in a directory.
     fn lookup(&self, dir: InodeId, name: Name) -> BoxFuture<'_, MetaResult<Looked>>;
     fn getattr(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<(Attr, Grant)>>;
+    /// The committed extended attributes, including the hidden ones. Recalls and grants nothing.
+    fn xattrs(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<Xattrs>>;
     fn readlink(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<Bytes>>;
     /// Entries with cookies above `after`, in cookie order; empty at the end. The attributes come from committed state: a
     /// holder overlays its own newer ones. Grants nothing on the entries; the grant is on the directory.
     #[expect(clippy::type_complexity, reason = "an entry and its attributes travel together")]
     fn readdir(&self, dir: InodeId, after: u64, entries_max: usize) -> BoxFuture<'_, MetaResult<(Vec<(DirEntry, Attr)>, Grant)>>;
+    /// Like `getattr`, but a writer is only glimpsed. Without a grant, the size and times may be uncommitted.
+    fn stat(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<(Attr, Grant)>> {
+        self.getattr(ino)
+    }
+    /// Like `readdir`, but the writers of the entries are not recalled. The default does recall them.
+    fn dir_page(&self, query: DirQuery) -> BoxFuture<'_, MetaResult<DirPage>> {
+        Box::pin(async move {
+            let (entries, grant) = self.readdir(query.dir, query.after, query.entries_max).await?;
+            let entries: Vec<_> = entries.into_iter().map(|(entry, _)| entry).collect();
+            Ok(DirPage { is_last: entries.is_empty(), entries, parent: self.parent(query.dir).await?, grant, children: Vec::new() })
+        })
+    }
     /// The parent of a directory (itself for a root).
     fn parent(&self, dir: InodeId) -> BoxFuture<'_, MetaResult<InodeId>>;
     /// The committed map of the chunks in `chunks`, in file order, clipped to nothing. What the service keeps inline comes with it. From the holder
@@ -178,8 +201,12 @@ pub trait Meta: Send + Sync + 'static {
 
     // ---- grants and handles ----
 
-    /// Asks for EXCL on an inode or directory, waiting for foreign uses in progress to end. Idempotent; `Use::Write` upgrades.
+    /// Asks for a delegation on an inode or directory, waiting for foreign uses in progress to end. Idempotent; `Use::Write` upgrades.
     fn acquire(&self, ino: InodeId, using: Use) -> BoxFuture<'_, MetaResult<(Attr, Grant)>>;
+    /// Cheap.
+    fn delegations(&self) -> Delegations {
+        Delegations::default()
+    }
     /// Says that the flush a recall of this inode asked for gets on: some of it is stored. Moves the deadline of the recall. Cheap.
     fn progress(&self, ino: InodeId) {
         let _ = ino;
@@ -190,6 +217,11 @@ pub trait Meta: Send + Sync + 'static {
     /// The session has a handle open on the inode: it outlives its last name until `closed` or the session's end. Counted. `Stale` if it is gone.
     fn opened(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<()>>;
     fn closed(&self, ino: InodeId);
+
+    /// `None` for a test double without file locks.
+    fn locks(&self) -> Option<&dyn crate::locks::Locks> {
+        None
+    }
 }
 
 /// The service, as those who open sessions see it.

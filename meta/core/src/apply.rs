@@ -14,6 +14,8 @@ pub(crate) struct Ctx {
     pub index: u64,
     pub now: TimeNs,
     pub session: SessionId,
+    /// Set for an upload that names a umask.
+    pub umask: Option<u32>,
 }
 
 /// Applies one request at log `index`, which grows from call to call; `now` is the leader's stamp and never goes back.
@@ -24,7 +26,11 @@ pub fn apply(kv: &mut dyn Kv, index: u64, now: TimeNs, request: &Request) -> Res
 
 /// The same, and what it means for the inline bytes that a service keeps beside the state.
 pub fn apply_with(kv: &mut dyn Kv, index: u64, now: TimeNs, request: &Request) -> Result<(Reply, Effects), StateError> {
-    let ctx = Ctx { index, now, session: request.session };
+    let umask = match request.command {
+        Command::PutObjectWithUmask(_, umask) | Command::CompleteUploadWithUmask { umask, .. } => Some(umask),
+        _ => None,
+    };
+    let ctx = Ctx { index, now, session: request.session, umask };
     if request.session != NOBODY {
         match session::admit(kv, request) {
             Ok(Seen::New) => {}
@@ -33,21 +39,30 @@ pub fn apply_with(kv: &mut dyn Kv, index: u64, now: TimeNs, request: &Request) -
             Err(Fail::State(e)) => return Err(e),
         }
     }
-    let mut tx = Tx::new(kv);
-    let reply = match run(&mut tx, ctx, &request.command) {
-        Ok(reply) => reply,
-        Err(Fail::State(e)) => return Err(e),
-        Err(Fail::Meta(e)) => {
-            tx.reset();
-            publish::consume_number(&mut tx, &request.command, &e)?;
-            Reply::Error(e)
-        }
+    let (reply, mut tx) = match &request.command {
+        Command::Batch(steps) if request.session != NOBODY => crate::batch::apply(kv, ctx, steps)?,
+        command => attempt(kv, ctx, command)?,
     };
     if request.session != NOBODY {
         session::remember(&mut tx, request, &reply)?;
     }
     let effects = tx.commit()?;
     Ok((reply, effects))
+}
+
+/// Runs one command. The caller commits the transaction, also after a failure.
+pub(crate) fn attempt<'a>(kv: &'a mut dyn Kv, ctx: Ctx, command: &Command) -> Result<(Reply, Tx<'a>), StateError> {
+    let mut tx = Tx::new(kv);
+    let reply = match run(&mut tx, ctx, command) {
+        Ok(reply) => reply,
+        Err(Fail::State(e)) => return Err(e),
+        Err(Fail::Meta(e)) => {
+            tx.reset();
+            publish::consume_number(&mut tx, command, &e)?;
+            Reply::Error(e)
+        }
+    };
+    Ok((reply, tx))
 }
 
 fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
@@ -66,6 +81,8 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         | C::RaiseIncarnation { .. }
         | C::RaiseFormatLevel { .. }
         | C::UpdateMap(_)
+        | C::CreateAccessKey(_)
+        | C::DeleteAccessKey { .. }
             if !service =>
         {
             return Err(MetaError::NotPermitted.into());
@@ -73,7 +90,7 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         _ => {}
     }
     match command {
-        C::OpenSession { .. } | C::OpenLeasedSession { .. } => Err(MetaError::NotPermitted.into()),
+        C::OpenSession { .. } | C::OpenLeasedSession { .. } | C::Batch(_) => Err(MetaError::NotPermitted.into()),
         C::CloseSession => session::end(tx, ctx.session),
         C::Evict { session } => session::end(tx, *session),
         C::GrantStripes { count } => Ok(Reply::Stripes(ids::grant_stripes(tx, ctx.session, ctx.now, *count)?)),
@@ -90,18 +107,23 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         C::SetAttr { ino, change } => namespace::set_attr(tx, ctx, *ino, change),
         C::Truncate { ino, number, size, mtime } => truncate::truncate(tx, ctx, *ino, *number, *size, *mtime),
         C::Publish(p) => publish::publish(tx, ctx, p),
+        C::SetXattr(change) => crate::xattr::set(tx, ctx, change),
+        C::ChangeRange(change) => crate::range::change(tx, ctx, change),
+        C::CreateUnnamed { dir, ino, mode, owner } => namespace::create_unnamed(tx, ctx, *dir, *ino, *mode, *owner),
 
         C::CreateBucket { name, shape, code, owner, mode } => bucket::create(tx, ctx, name, *shape, *code, *owner, *mode),
         C::DeleteBucket { name } => bucket::delete(tx, ctx, name),
 
-        C::PutObject(p) => object::put(tx, ctx, p),
+        C::PutObject(p) | C::PutObjectWithUmask(p, _) => object::put(tx, ctx, p),
         C::DeleteObject { bucket, key, condition } => object::delete(tx, ctx, *bucket, key, condition),
+        C::SetObjectHeader { bucket, key, name, value } => object::set_header(tx, *bucket, key, name, value.as_deref()),
         C::CreateUpload { bucket, key, info } => upload::create(tx, ctx, *bucket, key, info),
         C::PutPart { bucket, upload, number, size, etag, checksums, extents, stripes, inline } => {
             let part = upload::NewPart { number: *number, size: *size, etag, checksums, extents, stripes, inline };
             upload::put_part(tx, ctx, *bucket, *upload, part)
         }
-        C::CompleteUpload { bucket, upload, ino, parts, info, owner, part_bytes_min, condition } => {
+        C::CompleteUpload { bucket, upload, ino, parts, info, owner, part_bytes_min, condition }
+        | C::CompleteUploadWithUmask { bucket, upload, ino, parts, info, owner, part_bytes_min, condition, .. } => {
             let join = upload::Join { ino: *ino, parts, info, owner: *owner, part_bytes_min: *part_bytes_min, condition };
             upload::complete(tx, ctx, *bucket, *upload, join)
         }
@@ -115,6 +137,8 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         C::Relocate(r) => relocate::relocate(tx, ctx, r),
         C::Restage { inline } => packs::restage(tx, ctx, inline),
         C::RaiseIncarnation { at_least } => incarnation::raise(tx, *at_least),
+        C::CreateAccessKey(stored) => crate::access_keys::create(tx, stored),
+        C::DeleteAccessKey { id } => crate::access_keys::delete(tx, id),
         C::RaiseFormatLevel { level } => crate::level::raise(tx, FormatLevel(*level)),
         C::UpdateMap(update) => crate::cluster::update(tx, update),
     }

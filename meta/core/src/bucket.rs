@@ -66,6 +66,7 @@ pub(crate) fn create(tx: &mut Tx, ctx: Ctx, name: &Name, shape: Shape, code: Cod
         btime: ctx.now,
         change: 1,
         number: 0,
+        flags: Default::default(),
         body: Body::dir(root, true, shape == Shape::Flat),
     };
     dir::put_new(tx, root, &inode);

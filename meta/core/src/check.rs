@@ -8,6 +8,7 @@ mod data;
 mod names;
 mod packs;
 mod sessions;
+mod xattrs;
 
 use crate::record::{Record, decode};
 use crate::{KvRead, initialise, keys};
@@ -23,6 +24,7 @@ pub fn check(kv: &dyn KvRead) -> Vec<String> {
     report.header();
     let inodes = names::check(&mut report);
     data::check(&mut report, &inodes);
+    xattrs::check(&mut report, &inodes);
     sessions::check(&mut report);
     cluster::check(&mut report);
     report.complaints

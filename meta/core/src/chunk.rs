@@ -141,8 +141,8 @@ pub(crate) fn write(tx: &mut Tx, ino: InodeId, inode: &Inode, chunk: u32, new: &
     Ok(())
 }
 
-/// Removes `[from, CHUNK)` of a chunk.
-pub(crate) fn cut_from(tx: &mut Tx, ino: InodeId, inode: &Inode, chunk: u32, from: u32, net: &mut Net) -> Done<()> {
+/// Removes `range` of a chunk.
+pub(crate) fn cut(tx: &mut Tx, ino: InodeId, inode: &Inode, chunk: u32, range: Range<u32>, net: &mut Net) -> Done<()> {
     let Some(found) = head(tx, ino, chunk)? else { return Ok(()) };
     if inode.dead(chunk, born(&found)) {
         return free_one(tx, ino, chunk, net);
@@ -150,13 +150,13 @@ pub(crate) fn cut_from(tx: &mut Tx, ino: InodeId, inode: &Inode, chunk: u32, fro
     match found {
         Chunk::Whole { born, pieces } => {
             let mut pieces = sound(pieces, 0, CHUNK)?;
-            map::cut(&mut pieces, from, CHUNK, net);
+            map::cut(&mut pieces, range.start, range.end, net);
             put_whole(tx, ino, chunk, born, pieces);
         }
         Chunk::Split { born, fragments } => {
             let mut split = Split { ino, chunk, born, fragments };
-            for n in from / BLOCK..BLOCKS {
-                split.change(tx, n as u8, |pieces| map::cut(pieces, from, CHUNK, net))?;
+            for n in range.start / BLOCK..range.end.div_ceil(BLOCK) {
+                split.change(tx, n as u8, |pieces| map::cut(pieces, range.start, range.end, net))?;
             }
             split.end(tx)?;
         }

@@ -13,8 +13,9 @@ use crate::record::{
     UploadRecord, decode,
 };
 use holdfast_objstore_base::dump::{Line, hex};
+use holdfast_objstore_proto::access::StoredKey;
 use holdfast_objstore_proto::cluster::{ClusterMap, Secrets};
-use holdfast_objstore_proto::meta::{ObjectInfo, Reply, SessionLease};
+use holdfast_objstore_proto::meta::{ObjectInfo, Reply, SessionLease, Xattrs};
 use holdfast_objstore_proto::{BucketId, StripeId, UploadId};
 
 /// What follows the family in a key.
@@ -62,6 +63,14 @@ fn header(line: Line, bytes: &[u8]) -> Line {
     }
 }
 
+fn xattrs(line: Line, bytes: &[u8]) -> Line {
+    match decode::<Xattrs>(bytes) {
+        // As pairs, because a name need not be text.
+        Ok(xattrs) => line.with("value", Vec::from_iter(xattrs.0)),
+        Err(e) => line.bad(e.0),
+    }
+}
+
 fn chunk(line: Line, bytes: &[u8]) -> Line {
     // A head and a block differ by the key: the block's has its number.
     if line.field("block").is_some() { of::<Pieces>(line, bytes) } else { of::<Chunk>(line, bytes) }
@@ -84,6 +93,7 @@ families! {
     INFO "object-record" [U64("inode")] of::<ObjectInfo>;
     CHUNK "chunk" [U64("inode"), U32("chunk"), Maybe, U8("block")] chunk;
     ORPHAN "orphan" [U64("inode")] of::<Orphan>;
+    XATTRS "xattrs" [U64("inode")] xattrs;
     DENTRY "name" [U64("dir"), Name] of::<Dentry>;
     COOKIE "cookie" [U64("dir"), U64("cookie")] of::<CookieRecord>;
     STRIPE "stripe" [Stripe] of::<StripeRecord>;
@@ -106,6 +116,7 @@ families! {
     CLUSTER_MAP "cluster-map" [] of::<ClusterMap>;
     CLUSTER_SECRETS "cluster-secrets" [] of::<Secrets>;
     USABLE_OSDS "usable-osds" [] of::<UsableOsds>;
+    ACCESS_KEY "access-key" [Name] of::<StoredKey>;
 }
 
 /// Adds to `line` the family of a row, what its key and its value say, and what is wrong with them.

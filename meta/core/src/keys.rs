@@ -14,6 +14,7 @@ pub(crate) const INODE: u8 = 0x20;
 pub(crate) const INFO: u8 = 0x21;
 pub(crate) const CHUNK: u8 = 0x22;
 pub(crate) const ORPHAN: u8 = 0x23;
+pub(crate) const XATTRS: u8 = 0x24;
 pub(crate) const DENTRY: u8 = 0x30;
 pub(crate) const COOKIE: u8 = 0x31;
 pub(crate) const STRIPE: u8 = 0x40;
@@ -36,6 +37,7 @@ pub(crate) const COMPLETED_ORDER: u8 = 0x64;
 pub(crate) const CLUSTER_MAP: u8 = 0x70;
 pub(crate) const CLUSTER_SECRETS: u8 = 0x71;
 pub(crate) const USABLE_OSDS: u8 = 0x72;
+pub(crate) const ACCESS_KEY: u8 = 0x78;
 
 /// Every family there is.
 pub(crate) const FAMILIES: &[u8] = &[
@@ -48,6 +50,7 @@ pub(crate) const FAMILIES: &[u8] = &[
     INFO,
     CHUNK,
     ORPHAN,
+    XATTRS,
     DENTRY,
     COOKIE,
     STRIPE,
@@ -70,6 +73,7 @@ pub(crate) const FAMILIES: &[u8] = &[
     CLUSTER_MAP,
     CLUSTER_SECRETS,
     USABLE_OSDS,
+    ACCESS_KEY,
 ];
 
 fn key(family: u8, parts: &[&[u8]]) -> Vec<u8> {
@@ -135,6 +139,9 @@ pub(crate) fn parse_chunk(key: &[u8]) -> Option<(InodeId, u32, Option<u8>)> {
         _ => return None,
     };
     Some((InodeId(ino), chunk, block))
+}
+pub(crate) fn xattrs(ino: InodeId) -> Vec<u8> {
+    key(XATTRS, &[&ino.0.to_be_bytes()])
 }
 pub(crate) fn orphan(ino: InodeId) -> Vec<u8> {
     key(ORPHAN, &[&ino.0.to_be_bytes()])

@@ -1,98 +1,19 @@
-//! Who may cache what: the decision about every grant, use and recall, and the table it is made on.
+//! The table of delegations. [`Row`] decides each request; the table adds stamps, limits and the hold-down.
 //!
-//! A session holds EXCL on an inode or directory, for reading or for writing, or nothing. [`decide`] is a pure function of one
-//! row of the table, the asker and what it asks; [`Table`] keeps the rows and carries the decisions out. The
-//! caller brings the time, runs the recalls it is told to run, and wakes those it told to wait whenever a row changes.
-//!
-//! What always holds: at most one session holds an inode; nobody is granted an inode while a change of it is
-//! under way; stamps grow over the whole table, and one stamp names one unbroken hold; a session never waits for a recall
-//! from itself.
-//! What it leaves out: what a holder must do when recalled (fs/vfs), waiting and time-outs (meta/server).
+//! An inode has one writer or any number of readers. Nobody is granted an inode while a change of it is under way.
+//! The stamps of an inode grow, and one stamp names one unbroken hold. A session never waits for a callback to itself.
+//! The caller supplies the time, runs the callbacks and wakes the requests that wait.
 
+mod row;
+
+pub use row::{Answer, Ask, Asker, Hold, Row, Using};
+
+use holdfast_objstore_proto::meta::{MetaError, MetaResult, Step};
 use holdfast_objstore_proto::{InodeId, SessionId};
 use std::collections::HashMap;
 
-/// What a holder declared.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Using {
-    /// It caches data, attributes or names, all of them committed: a foreign read needs nothing from it.
-    Read,
-    /// It may hold newer data or attributes than what is committed: any foreign use must take them from it first.
-    Write,
-}
-
-/// One session's EXCL on one inode.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Hold {
-    pub session: SessionId,
-    pub using: Using,
-    pub stamp: u64,
-}
-
-/// One inode's row. A row that is all default says nothing and is not kept.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Row {
-    pub hold: Option<Hold>,
-    /// The hold is being taken back.
-    pub recalling: bool,
-    /// Changes that wait for recalls (of this inode or another) before they are proposed: they may wait long.
-    pub pending: u32,
-    /// Changes proposed and not yet applied: they end by themselves, soon.
-    pub proposed: u32,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Asker {
-    pub session: SessionId,
-    /// Whether it may be granted anything.
-    pub caching: bool,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ask {
-    /// Reads committed state; is granted the inode for reading when it is free.
-    Look,
-    /// Changes the inode: data, attributes, links, or a directory's names.
-    Change,
-    /// Wants EXCL.
-    Acquire(Using),
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Decision {
-    /// Goes on and holds the inode, with a new stamp or the one it has.
-    Grant,
-    /// Goes on without a grant.
-    Through,
-    /// Recalls the holder, then asks again.
-    Recall,
-    /// Waits until the row changes, then asks again.
-    Wait,
-}
-
-/// `may_grant`: the table has room and the inode is not held down.
-pub fn decide(row: &Row, asker: Asker, ask: Ask, may_grant: bool) -> Decision {
-    let take_back = if row.recalling { Decision::Wait } else { Decision::Recall };
-    match (row.hold, ask) {
-        // The holder itself. Under recall it gets nothing new and waits for nothing: its own flush may be asking.
-        (Some(h), Ask::Change) if h.session == asker.session => Decision::Through,
-        (Some(h), _) if h.session == asker.session && row.recalling => Decision::Through,
-        (Some(h), Ask::Look | Ask::Acquire(_)) if h.session == asker.session => Decision::Grant,
-        // Somebody else holds it.
-        (Some(_), Ask::Change | Ask::Acquire(Using::Write)) => take_back,
-        (Some(Hold { using: Using::Write, .. }), Ask::Look | Ask::Acquire(Using::Read)) => take_back,
-        // Between a recall and its answer the holder may take in what nobody else can see, whatever it declared.
-        (Some(Hold { using: Using::Read, .. }), Ask::Look | Ask::Acquire(Using::Read)) if row.recalling => Decision::Wait,
-        // A reader beside a reader: both see what is committed, and the first keeps its caches.
-        (Some(Hold { using: Using::Read, .. }), Ask::Look | Ask::Acquire(Using::Read)) => Decision::Through,
-        // Nobody holds it.
-        (None, Ask::Change) => Decision::Through,
-        (None, Ask::Look | Ask::Acquire(_)) if !asker.caching || !may_grant || row.pending > 0 => Decision::Through,
-        (None, Ask::Look) if row.proposed > 0 => Decision::Through,
-        (None, Ask::Acquire(_)) if row.proposed > 0 => Decision::Wait,
-        (None, Ask::Look | Ask::Acquire(_)) => Decision::Grant,
-    }
-}
+/// The stamp of the delegation on an inode that a batch creates. It is fixed, because the mount uses it before the batch is sent.
+pub const CREATOR_STAMP: u64 = 1;
 
 /// Bounds of a table.
 #[derive(Debug, Clone, Copy)]
@@ -131,19 +52,6 @@ struct Past {
 /// Inodes with a recent recall that are remembered at most; older ones go first.
 const PAST_MAX: usize = 4096;
 
-/// A decision carried out.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Answer {
-    /// The asker holds the inode under this stamp.
-    Excl {
-        stamp: u64,
-    },
-    Through,
-    /// The caller now runs this recall and reports its end with [`Table::recalled`].
-    Recall(Hold),
-    Wait,
-}
-
 /// All rows.
 pub struct Table {
     rows: HashMap<InodeId, Row>,
@@ -156,11 +64,11 @@ pub struct Table {
 
 impl Table {
     pub fn new(limits: Limits) -> Self {
-        Self { rows: HashMap::new(), past: HashMap::new(), held: HashMap::new(), held_all: 0, stamp: 0, limits }
+        Self { rows: HashMap::new(), past: HashMap::new(), held: HashMap::new(), held_all: 0, stamp: CREATOR_STAMP, limits }
     }
 
     pub fn row(&self, ino: InodeId) -> Row {
-        self.rows.get(&ino).copied().unwrap_or_default()
+        self.rows.get(&ino).cloned().unwrap_or_default()
     }
 
     /// Holds of all sessions.
@@ -174,52 +82,51 @@ impl Table {
 
     /// Whether another session holds the inode in a way that a read must know of.
     pub fn hides(&self, ino: InodeId, from: SessionId) -> bool {
-        self.rows.get(&ino).is_some_and(|r| r.hold.is_some_and(|h| h.session != from && (h.using == Using::Write || r.recalling)))
+        self.rows.get(&ino).is_some_and(|row| row.hides(from))
+    }
+
+    /// Whether mounts should return delegations that they do not use.
+    pub fn is_crowded(&self) -> bool {
+        self.held_all > self.limits.grants_max / 4 * 3
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.held_all >= self.limits.grants_max
     }
 
     /// Decides and carries out. `now_ns` is boot time.
     pub fn ask(&mut self, ino: InodeId, asker: Asker, ask: Ask, now_ns: u64) -> Answer {
-        let row = self.row(ino);
-        let may_grant = self.held_all < self.limits.grants_max && !self.held_down(ino, now_ns);
-        match decide(&row, asker, ask, may_grant) {
-            Decision::Grant => Answer::Excl { stamp: self.grant(ino, asker.session, ask) },
-            Decision::Through => Answer::Through,
-            Decision::Wait => Answer::Wait,
-            Decision::Recall => {
-                let hold = row.hold.expect("only a hold is recalled");
-                self.change(ino, |r| r.recalling = true);
-                self.note_recall(ino, now_ns);
-                Answer::Recall(hold)
+        let new_stamp = (!self.is_full() && !self.held_down(ino, now_ns)).then_some(self.stamp + 1);
+        let answer = self.change_hold(ino, asker.session, |row| row.ask(asker, ask, new_stamp));
+        match answer {
+            Answer::Granted { stamp } => self.stamp = self.stamp.max(stamp),
+            Answer::Recall(_) => self.note_recall(ino, now_ns),
+            _ => {}
+        }
+        answer
+    }
+
+    /// Checks that `session` is the writer of what a batch changes, and makes it the writer of the new inodes.
+    pub fn admit_batch(&mut self, session: SessionId, steps: &[Step]) -> MetaResult<()> {
+        for step in steps {
+            let subject = step.change.subject();
+            if self.rows.get(&subject).and_then(Row::writer) != Some(session) {
+                return Err(MetaError::Invalid(format!("a batch changes {subject} without a write delegation")));
+            }
+            if let Some(ino) = step.change.created() {
+                // After a failover the session has already reclaimed it.
+                self.reclaim(ino, Hold::new(session, Using::Write, CREATOR_STAMP));
             }
         }
+        Ok(())
     }
 
-    fn grant(&mut self, ino: InodeId, session: SessionId, ask: Ask) -> u64 {
-        let using = if let Ask::Acquire(u) = ask { u } else { Using::Read };
-        if let Some(h) = self.rows.get_mut(&ino).and_then(|r| r.hold.as_mut()) {
-            // An upgrade keeps its stamp: a release that crosses the reply then ends both.
-            h.using = h.using.max(using);
-            return h.stamp;
-        }
-        self.stamp += 1;
-        let stamp = self.stamp;
-        self.add_hold(ino, Hold { session, using, stamp });
-        stamp
-    }
-
-    fn add_hold(&mut self, ino: InodeId, hold: Hold) {
-        self.change(ino, |r| r.hold = Some(hold));
-        *self.held.entry(hold.session).or_default() += 1;
-        self.held_all += 1;
-    }
-
-    /// Restores a hold that an earlier leader granted. False if the inode is in use or the claim is implausible.
+    /// Restores a hold that an earlier leader granted. False if it conflicts or is implausible.
     pub fn reclaim(&mut self, ino: InodeId, hold: Hold) -> bool {
-        let valid = self.row(ino).hold.is_none() && self.held_all < Limits::GRANTS_MAX && self.skip_stamps(hold.stamp);
-        if valid {
-            self.add_hold(ino, hold);
-        }
-        valid
+        // Queued creates can exceed the limit on grants.
+        self.held_all < 2 * Limits::GRANTS_MAX
+            && self.skip_stamps(hold.stamp)
+            && self.change_hold(ino, hold.session, |row| row.insert(hold))
     }
 
     /// Makes later stamps greater than one of an earlier leader. False if no leader can have counted that far.
@@ -231,55 +138,51 @@ impl Table {
         plausible
     }
 
-    /// If `session` holds the inode, foreign reads recall it from now on.
-    pub fn upgrade(&mut self, ino: InodeId, session: SessionId) {
-        if let Some(hold) = self.rows.get_mut(&ino).and_then(|r| r.hold.as_mut()).filter(|hold| hold.session == session) {
-            hold.using = Using::Write;
+    /// Sets [`Hold::lagging`]. A writer needs no mark, unless it may be about to become a reader.
+    pub fn mark_lagging(&mut self, ino: InodeId, session: SessionId) {
+        for hold in self.rows.get_mut(&ino).into_iter().flat_map(|row| &mut row.holds) {
+            hold.lagging |= hold.session == session && (hold.using == Using::Read || hold.called);
         }
     }
 
-    /// The holder answered a recall. Only the hold with this stamp ends; whether it did.
-    pub fn recalled(&mut self, ino: InodeId, stamp: u64) -> bool {
-        let ends = self.row(ino).hold.is_some_and(|h| h.stamp == stamp);
-        if ends {
-            self.drop_hold(ino);
-        }
-        ends
+    /// See [`Row::answered`].
+    pub fn answered(&mut self, ino: InodeId, session: SessionId, stamp: u64, keeps: Option<Using>) {
+        self.change_hold(ino, session, |row| row.answered(session, stamp, keeps));
     }
 
-    /// The holder gives it back; whether it had it.
-    pub fn release(&mut self, ino: InodeId, session: SessionId) -> bool {
-        let ends = self.row(ino).hold.is_some_and(|h| h.session == session);
-        if ends {
-            self.drop_hold(ino);
-        }
-        ends
+    /// The holder gives it back.
+    pub fn release(&mut self, ino: InodeId, session: SessionId) {
+        self.change_hold(ino, session, |row| row.holds.retain(|hold| hold.session != session));
     }
 
     /// The session is over. Returns what it held, in order.
     pub fn end_session(&mut self, session: SessionId) -> Vec<InodeId> {
-        let mut inos: Vec<InodeId> =
-            self.rows.iter().filter(|(_, r)| r.hold.is_some_and(|h| h.session == session)).map(|(i, _)| *i).collect();
+        let mut inos: Vec<InodeId> = self.rows.iter().filter(|(_, row)| row.hold(session).is_some()).map(|(ino, _)| *ino).collect();
         inos.sort_unstable();
-        for ino in &inos {
-            self.drop_hold(*ino);
-        }
+        inos.iter().for_each(|ino| self.release(*ino, session));
         inos
     }
 
-    fn drop_hold(&mut self, ino: InodeId) {
-        let Some(hold) = self.row(ino).hold else { return };
-        self.change(ino, |r| {
-            r.hold = None;
-            r.recalling = false;
-        });
-        self.held_all -= 1;
-        if let Some(n) = self.held.get_mut(&hold.session) {
-            *n -= 1;
-            if *n == 0 {
-                self.held.remove(&hold.session);
-            }
+    /// Changes a row in a way that may add or remove the hold of `session`.
+    fn change_hold<T>(&mut self, ino: InodeId, session: SessionId, change: impl FnOnce(&mut Row) -> T) -> T {
+        let (before, result, after) = self.change(ino, |row| (row.holds.len(), change(row), row.holds.len()));
+        if before != after {
+            self.held_all = self.held_all + after - before;
+            match self.held_by(session) + after - before {
+                0 => self.held.remove(&session),
+                held => self.held.insert(session, held),
+            };
         }
+        result
+    }
+
+    /// No new write delegation is granted on these directories until `end_traversal`.
+    pub fn begin_traversal(&mut self, dirs: &[InodeId]) {
+        dirs.iter().for_each(|dir| self.change(*dir, |row| row.traversals += 1));
+    }
+
+    pub fn end_traversal(&mut self, dirs: &[InodeId]) {
+        dirs.iter().for_each(|dir| self.change(*dir, |row| row.traversals -= 1));
     }
 
     /// A change of these inodes begins: until it is applied or given up, nobody new is granted them.
@@ -314,12 +217,13 @@ impl Table {
     }
 
     /// Changes a row and forgets it when it says nothing.
-    fn change(&mut self, ino: InodeId, change: impl FnOnce(&mut Row)) {
+    fn change<T>(&mut self, ino: InodeId, change: impl FnOnce(&mut Row) -> T) -> T {
         let row = self.rows.entry(ino).or_default();
-        change(row);
+        let result = change(row);
         if *row == Row::default() {
             self.rows.remove(&ino);
         }
+        result
     }
 
     fn held_down(&self, ino: InodeId, now_ns: u64) -> bool {

@@ -5,7 +5,9 @@
 //! its reply (and, for a Publish or Truncate, its number).
 //! What it leaves out: durability, ordering, sessions' connections. `meta/log` and `meta/server` add them.
 
+mod access_keys;
 mod apply;
+mod batch;
 mod bucket;
 mod chunk;
 mod cluster;
@@ -22,14 +24,17 @@ mod object;
 mod orphan;
 mod packs;
 mod publish;
+mod range;
 mod record;
 mod relocate;
 mod row_key;
 mod session;
 mod stripes;
+mod trace;
 mod truncate;
 mod tx;
 mod upload;
+mod xattr;
 
 pub mod check;
 pub mod dump;
@@ -44,6 +49,7 @@ pub mod touch;
 #[cfg(test)]
 mod tests;
 
+pub use access_keys::{access_key, access_keys};
 pub use apply::{apply, apply_with};
 pub use check::check;
 pub use cluster::{cluster_map, cluster_secrets};
@@ -54,4 +60,5 @@ pub use level::format_level;
 pub use row_key::RowKey;
 pub use session::{SERVICE_EPOCH, SERVICE_SESSION, leased_sessions, stored_reply};
 pub use touch::{Touch, TouchKind, touches};
+pub use trace::{Traversal, traced};
 pub use tx::Effects;

@@ -53,6 +53,10 @@ pub(crate) const CUT_CHUNKS_NOW: u32 = 16;
 /// Pending cuts of one file. Publishes free two chunks for each one they make, newest cut first, so the stack cannot grow past
 /// the logarithm of the file's chunks; this is its belt.
 pub(crate) const CUTS_MAX: usize = 48;
+/// Chunks that one ChangeRange copies or frees.
+pub(crate) const RANGE_CHUNKS_MAX: u32 = 256;
+/// A ChangeRange copies no further chunk once it has this many extents.
+pub(crate) const RANGE_EXTENTS_MAX: usize = 4096;
 /// Chunks one ReapOrphan may free.
 pub const REAP_CHUNKS_MAX: u32 = 4096;
 /// Names one page of a listing looks at, beyond what it returns.

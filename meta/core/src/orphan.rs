@@ -112,8 +112,10 @@ fn reap_inode(tx: &mut Tx, ctx: Ctx, ino: InodeId, mut left: Allowance) -> Done<
     if let Body::File { tail: Some(hidden), .. } = inode.body {
         tx.delete(keys::orphan(hidden));
     }
-    if tx.get(&keys::info(ino))?.is_some() {
-        tx.delete(keys::info(ino));
+    for key in [keys::info(ino), keys::xattrs(ino)] {
+        if tx.get(&key)?.is_some() {
+            tx.delete(key);
+        }
     }
     tx.delete(keys::inode(ino));
     tx.delete(keys::orphan(ino));

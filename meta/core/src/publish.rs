@@ -62,6 +62,7 @@ pub(crate) fn publish(tx: &mut Tx, ctx: Ctx, p: &Publish) -> Done<Reply> {
             inode.mode &= !SGID;
         }
     }
+    crate::xattr::drop_capability(tx, p.ino, &mut inode)?;
     tx.put(keys::inode(p.ino), encode(&inode));
     object::data_changed(tx, p.ino)?;
     Ok(Reply::Attr(inode.attr(p.ino)))

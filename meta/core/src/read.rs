@@ -14,6 +14,7 @@ mod uses;
 mod worn;
 
 pub use crate::record::Stats;
+pub use crate::xattr::xattrs;
 pub use admin::{Orphans, SessionInfo, missing, orphans, retired, sessions, stats, stripe, stripe_bucket, stripes, stripes_live};
 pub use compaction::{ChunkId, CompactionPlan, code_of, fragmented_chunks, plan_compaction};
 pub use list::list;

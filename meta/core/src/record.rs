@@ -7,8 +7,9 @@ use crate::cluster::UsableOsds;
 use crate::fail::broken;
 use crate::{KvRead, StateError};
 use bytes::Bytes;
+use holdfast_objstore_proto::access::StoredKey;
 use holdfast_objstore_proto::cluster::{ClusterMap, Secrets};
-use holdfast_objstore_proto::meta::{Home, Kind, Name, ObjectInfo, Reply, SessionLease, Shape, TimeNs};
+use holdfast_objstore_proto::meta::{Home, Kind, Name, ObjectInfo, Reply, SessionLease, Shape, TimeNs, Xattrs};
 use holdfast_objstore_proto::{BucketId, Code, InodeId, SessionEpoch, SessionId, StripeId, StripeMeta, UploadId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -69,6 +70,8 @@ records! {
     ClusterMap => "cluster map",
     Secrets => "cluster secrets",
     UsableOsds => "usable OSDs",
+    Xattrs => "extended attributes",
+    StoredKey => "access key",
 }
 
 pub(crate) fn encode<T: Record>(value: &T) -> Bytes {

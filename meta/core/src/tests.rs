@@ -1,5 +1,6 @@
 //! Tests of the state machine as a whole: command by command, against a model, and of what it stores.
 
+mod access_keys;
 mod cluster;
 mod data;
 mod formats;
@@ -9,6 +10,7 @@ mod model;
 mod namespace;
 mod objects;
 mod packs;
+mod posix;
 pub(crate) mod rng;
 mod scale;
 mod sessions;

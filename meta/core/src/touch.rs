@@ -6,7 +6,7 @@
 use crate::fail::{Done, Fail};
 use crate::record::{BucketRecord, UploadRecord, load};
 use crate::{KvRead, StateError, bucket, dir, keys, object};
-use holdfast_objstore_proto::meta::{Command, Kind, Name};
+use holdfast_objstore_proto::meta::{Command, Kind, Name, RangeContent};
 use holdfast_objstore_proto::{BucketId, InodeId};
 
 /// One inode a command touches.
@@ -66,12 +66,20 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
         }
         C::SetAttr { ino, .. } | C::Truncate { ino, .. } => out.push(change(*ino)),
         C::Publish(p) => out.push(change(p.ino)),
+        C::SetXattr(set) => out.extend((!set.is_hidden()).then(|| change(set.ino))),
+        C::ChangeRange(range) => {
+            out.push(change(range.ino));
+            if let RangeContent::Copy { source, .. } = range.content {
+                out.push(Touch { ino: source, kind: TouchKind::Read });
+            }
+        }
+        C::CreateUnnamed { dir, .. } => out.push(Touch { ino: *dir, kind: TouchKind::Read }),
         C::DeleteBucket { name } => out.push(change(bucket::by_name(kv, name)?.1.root)),
-        C::PutObject(p) => {
+        C::PutObject(p) | C::PutObjectWithUmask(p, _) => {
             out.extend(p.copy_from.map(|(ino, _)| Touch { ino, kind: TouchKind::Read }));
             placed(kv, p.bucket, &p.key, out)?;
         }
-        C::CompleteUpload { bucket, upload, .. } => {
+        C::CompleteUpload { bucket, upload, .. } | C::CompleteUploadWithUmask { bucket, upload, .. } => {
             if let Some(u) = load::<UploadRecord>(kv, &keys::upload(*upload))? {
                 placed(kv, *bucket, &u.key, out)?;
             }
@@ -85,6 +93,10 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
                 }
             }
         }
+        // No inode changes, but a caller that traces this function must see the path.
+        C::SetObjectHeader { bucket, key, .. } => drop(object::find(kv, &bucket::by_id(kv, *bucket)?, key)?),
+        // Its session is the only holder of everything that it changes.
+        C::Batch(_) => {}
         C::OpenSession { .. }
         | C::OpenLeasedSession { .. }
         | C::CloseSession
@@ -101,6 +113,8 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
         | C::SwapStripe { .. }
         | C::Pack(_)
         | C::Relocate(_)
+        | C::CreateAccessKey(_)
+        | C::DeleteAccessKey { .. }
         | C::Restage { .. }
         | C::RaiseIncarnation { .. }
         | C::UpdateMap(_)

@@ -27,7 +27,7 @@ pub(crate) fn truncate(tx: &mut Tx, ctx: Ctx, ino: InodeId, number: u64, size: u
     if size < inode.size {
         let (mut from, rest) = ((size / CHUNK as u64) as u32, (size % CHUNK as u64) as u32);
         if rest > 0 {
-            chunk::cut_from(tx, ino, &inode, from, rest, &mut net)?;
+            chunk::cut(tx, ino, &inode, from, rest..CHUNK, &mut net)?;
             from += 1;
         }
         let old_end = inode.size.div_ceil(CHUNK as u64) as u32;
@@ -54,6 +54,7 @@ pub(crate) fn truncate(tx: &mut Tx, ctx: Ctx, ino: InodeId, number: u64, size: u
     inode.size = size;
     inode.mtime = mtime;
     inode.changed(ctx.now);
+    crate::xattr::drop_capability(tx, ino, &mut inode)?;
     tx.put(keys::inode(ino), encode(&inode));
     object::data_changed(tx, ino)?;
     Ok(Reply::Attr(inode.attr(ino)))

@@ -5,6 +5,7 @@
 //! the write-ahead log or the state fails, every call answers [`Error::Failed`] and none hangs.
 //! What it leaves out: elections, leases and the network, which `group` adds on top.
 
+mod config;
 mod dump;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
@@ -25,13 +26,14 @@ mod wal;
 mod watch;
 mod window;
 
+pub use config::Config;
 pub use dump::{DescribeCommand, Span, describe_tail, dump, dump_mirrors};
 pub use group::{Group, superseded_marker};
 pub use startup::members_of_tail;
 
-use crate::metrics::Metrics;
 use crate::{Devices, Error, Kept, MetaLog, Mirror, Result, StateMachine};
 use bytes::Bytes;
+use config::raft_config;
 use health::Health;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::clock::Clock;
@@ -42,7 +44,7 @@ use mirror::folders::Folders;
 use mirror::start::start;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
-use openraft::{BasicNode, Raft, ServerState, SnapshotPolicy};
+use openraft::{BasicNode, Raft, ServerState};
 use recover::Restage;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -67,105 +69,6 @@ const ASK_AGAIN: Duration = Duration::from_millis(10);
 
 /// Bytes of the largest command.
 pub const COMMAND_BYTES_MAX: usize = store::RECORD_BYTES_MAX;
-
-/// How a log is opened.
-#[derive(Clone)]
-pub struct Config {
-    /// This member's number; part of every entry it leads.
-    pub node: u64,
-    /// Where other members would reach it.
-    pub address: String,
-    /// Makes the log a member of a networked group. [`open`] then returns without waiting for a leader.
-    pub group: Option<Group>,
-    /// Forces this node to be the only member, and logs this command with that change. Commits that the node lacks are lost.
-    pub recover: Option<Bytes>,
-    /// Whether a missing write-ahead log is made. Only for a cluster that is new: else a lost log would pass as an empty one.
-    pub create: bool,
-    /// Identity of newly made logs: random, and new at every start. It also seeds what openraft draws.
-    pub id: u128,
-    /// How many copies of the log are kept, and where.
-    pub mirrors: mirror::Config,
-    /// A checkpoint of the state is begun when this many bytes were written since the last one.
-    pub checkpoint_bytes: u64,
-    /// Proposals wait while more than this was written since the last checkpoint began.
-    pub wal_bytes_max: u64,
-    /// Bytes kept at most for a snapshot of the state that lies elsewhere ([`StateMachine::keep`]).
-    pub kept_bytes_max: u64,
-    /// The record log beneath.
-    pub log: log::Config,
-    /// Counters, to be registered by the caller.
-    pub metrics: Metrics,
-}
-
-impl Config {
-    /// The same for a device of `total` bytes: on a small one the log takes a small part.
-    pub fn sized(mut self, total: u64) -> Self {
-        let mib = |n: u64| n << 20;
-        // What commands that free room may take on a device that others have filled, until a checkpoint gives some back.
-        self.log.segments_ahead = 2;
-        self.log.segment_bytes = match total {
-            t if t < mib(1024) => mib(5),
-            t if t < mib(8192) => mib(8),
-            _ => mib(16),
-        };
-        self.checkpoint_bytes = (total / 128).clamp(mib(4), mib(64));
-        self.wal_bytes_max = self.checkpoint_bytes
-            * match total {
-                t if t < mib(1024) => 2,
-                t if t < mib(8192) => 3,
-                _ => 4,
-            };
-        // From one checkpoint to the next, and as much again while a snapshot is made of the first.
-        self.kept_bytes_max = (3 * self.checkpoint_bytes).min(self.wal_bytes_max);
-        let bytes = self.wal_bytes_max + self.checkpoint_bytes + self.held_bytes_max();
-        self.log.segments_max = (bytes / self.log.segment_bytes) as u32 + 3 + self.log.segments_ahead;
-        self
-    }
-
-    /// The same where entries, which stay in memory until their segments are given back, may take about `bytes` there.
-    pub fn within(mut self, bytes: u64) -> Self {
-        let checkpoint_bytes = self.checkpoint_bytes.min((bytes / 4).max(4 << 20));
-        self.wal_bytes_max = self.wal_bytes_max / self.checkpoint_bytes * checkpoint_bytes;
-        self.kept_bytes_max = (3 * checkpoint_bytes).min(self.wal_bytes_max);
-        self.checkpoint_bytes = checkpoint_bytes;
-        self
-    }
-
-    /// Bytes of entries that may be kept beyond a checkpoint, in a log that was [`Config::sized`].
-    pub fn held_bytes_max(&self) -> u64 {
-        self.wal_bytes_max / 2
-    }
-
-    /// Bytes its files may take.
-    pub fn bytes_max(&self) -> u64 {
-        self.log.segments_max as u64 * self.log.segment_bytes
-    }
-
-    /// The defaults, for a new cluster (`create`) or a known one.
-    pub fn new(id: u128, create: bool) -> Self {
-        let mut log = log::Config::wal();
-        let wal_bytes_max = 256 << 20;
-        // Twice the bound: sealed tails, records not yet purged and the purge record itself need room too.
-        log.segments_max = (2 * wal_bytes_max / log.segment_bytes) as u32 + 4;
-        log.segments_reserve = 1;
-        let (mirrors, metrics) = (mirror::Config::default(), Metrics::default());
-        let (checkpoint_bytes, kept_bytes_max) = (64 << 20, 192 << 20);
-        Self {
-            node: 1,
-            address: String::new(),
-            group: None,
-            recover: None,
-            create,
-            id,
-            mirrors,
-            checkpoint_bytes,
-            wal_bytes_max,
-            kept_bytes_max,
-            log,
-            metrics,
-        }
-    }
-}
 
 struct RaftLog {
     raft: Raft<Types, Machine>,
@@ -203,13 +106,13 @@ async fn open_log(
     let home = dirs.first().cloned().unwrap_or_default();
     let folders = Folders::new(&config.mirrors, dirs);
     if folders.len() == 0 {
-        return Err(Error::Failed("no folder for the metadata log".into()));
+        return Err(Error::Failed("no directory for the metadata log".into()));
     }
     let (index, tail) = sm.restore()?;
     let tail = match tail {
         Some(bytes) => Some(record::decode::<record::Tail>(&bytes, "the log's record in the state").map_err(Error::Failed)?),
         None if index == 0 => None,
-        None => return Err(Error::Failed(format!("the state holds commands up to {index} without the log's record"))),
+        None => return Err(Error::Failed(format!("the database holds commands up to {index} without the log's record"))),
     };
     let wal = recover_wal(disk, folders, &home, &mut config, &clock, &*sm, index, tail.as_ref()).await?;
     let health = wal.health.clone();
@@ -278,7 +181,7 @@ async fn recover_wal(
     };
     let applied: Option<types::Id> = tail.map(|t| t.applied.into());
     if state.rewind(applied) {
-        tracing::info!(?applied, "the metadata log is applied again behind an older state");
+        tracing::info!(?applied, "replaying the metadata log onto an older database");
     }
     check_state(state, tail)?;
     state.now_ns = state.now_ns.max(tail.map_or(0, |t| t.now_ns));
@@ -387,40 +290,10 @@ fn check_state(state: &wal::State, tail: Option<&record::Tail>) -> Result<()> {
     let Some(applied) = applied else { return Ok(()) };
     if state.window.id_at(applied.index) != Some(applied) {
         return Err(Error::Failed(format!(
-            "the metadata log ends before the state or differs from it: applied {applied:?}, last entry {last:?}"
+            "the metadata log ends before the database or differs from it: applied {applied:?}, last entry {last:?}"
         )));
     }
     Ok(())
-}
-
-fn raft_config(own: &Config) -> Result<openraft::Config> {
-    let mut config = openraft::Config {
-        cluster_name: "holdfast-meta".into(),
-        // Generous, since one member has nobody to be late for: it elects itself when it is opened.
-        heartbeat_interval: 500,
-        election_timeout_min: 1500,
-        election_timeout_max: 3000,
-        // Checkpoints are asked for by bytes, and purge all they cover.
-        snapshot_policy: SnapshotPolicy::Never,
-        max_in_snapshot_log_to_keep: 0,
-        purge_batch_size: 1,
-        api_channel_size: Some(u64::from(PROPOSALS_MAX)),
-        // A restart begins a term of its own: what the log holds is committed by that term's first entry.
-        enable_leader_restore: Some(false),
-        ..openraft::Config::default()
-    };
-    if own.group.is_some() {
-        // `group` decides on elections, leases, handovers and purges. openraft's heartbeats only carry the commit index.
-        config.enable_elect = false;
-        config.removed_leader_step_down = openraft::StepDownPolicy::Never;
-        config.max_in_snapshot_log_to_keep = u64::MAX;
-        // openraft uses the minimum as the timeout of a vote, and the maximum as a lease whose expiry would reject proposals.
-        config.election_timeout_min = network::VOTE_TIMEOUT.as_millis() as u64;
-        config.election_timeout_max = 1 << 38;
-        // A follower that has lost entries must not stop the leader.
-        config.allow_log_reversion = Some(true);
-    }
-    config.validate().map_err(failed)
 }
 
 impl RaftLog {

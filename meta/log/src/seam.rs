@@ -34,7 +34,7 @@ pub enum Error {
     #[error("metadata log failed: {0}")]
     Failed(String),
     /// The state ends before the log begins: it is an old one, or has lost what it had.
-    #[error("the state ends at command {applied}, and the metadata log begins behind command {purged}")]
+    #[error("the database ends at command {applied}, and the metadata log begins after command {purged}")]
     StateBehind { applied: u64, purged: u64 },
 }
 
@@ -75,11 +75,11 @@ pub trait StateMachine: Send + Sync + 'static {
     fn checkpoint(&self) -> BoxFuture<'_, Result<u64>>;
     /// Captures an image of everything applied so far, including the bytes that `hold` protects.
     fn export(self: Arc<Self>) -> BoxFuture<'static, Result<Box<dyn ImageSource>>> {
-        Box::pin(async { Err(Error::Refused("this state cannot be exported".into())) })
+        Box::pin(async { Err(Error::Refused("this database cannot be exported".into())) })
     }
     /// Prepares to receive another member's image, and discards any unfinished one. The current state stays in use.
     fn import(self: Arc<Self>) -> BoxFuture<'static, Result<Box<dyn ImageSink>>> {
-        Box::pin(async { Err(Error::Refused("this state cannot be imported".into())) })
+        Box::pin(async { Err(Error::Refused("this database cannot be imported".into())) })
     }
     /// The index of the last command in the most recently installed image. It is durable together with that image.
     fn installed(&self) -> Option<u64> {

@@ -32,7 +32,7 @@ impl Manager {
                 self.check_capacity_without(map, &[id])?;
                 set_state(map, &[id], OsdState::Draining);
             }
-            Ok(format!("{id} gets nothing new and is being emptied: holdfast status shows how far it is"))
+            Ok(format!("{id} is draining and receives no new data: holdfast status shows the progress"))
         });
         drain.await
     }
@@ -48,10 +48,10 @@ impl Manager {
             if map.nodes.get_mut(&node).is_some_and(|node| std::mem::take(&mut node.leaving)) {
                 let osds = map.osds_of(node);
                 set_state(map, &osds, OsdState::In);
-                return Ok(format!("the removal of {node} is cancelled, and all of its OSDs take part again"));
+                return Ok(format!("the removal of {node} is cancelled, and all of its OSDs are back in service"));
             }
             set_state(map, &[id], OsdState::In);
-            Ok(format!("{id} takes part again"))
+            Ok(format!("{id} is back in service"))
         });
         cancel.await
     }

@@ -121,7 +121,7 @@ impl Ballast {
         }
         if left + 1 == self.whole() {
             failpoint::reached("meta.ballast_given");
-            tracing::warn!(dir = %self.dir.display(), "the device is full: what is kept back there for the metadata's state is used");
+            tracing::warn!(dir = %self.dir.display(), "the device is full: the metadata database is using its reserved space");
         }
         self.held.store(left, Ordering::Relaxed);
         true
@@ -173,7 +173,7 @@ impl Ballast {
     pub async fn refill(&self) {
         if self.spent() && !self.filling.swap(true, Ordering::AcqRel) {
             if let Err(e) = self.fill().await {
-                tracing::warn!(error = %e, "the ballast could not be made whole");
+                tracing::warn!(error = %e, "the ballast could not be fully allocated");
             }
             self.filling.store(false, Ordering::Release);
         }

@@ -49,13 +49,7 @@ pub async fn format(
 }
 
 /// Formats `dir` for a node that joins an existing group. Its state and log stay empty until the leader adds it as a learner.
-pub async fn format_joining(
-    disk: Arc<dyn Disk>,
-    dir: &Path,
-    cluster: ClusterId,
-    _clock: Arc<dyn Clock>,
-    log: raft::Config,
-) -> Result<(), FormatError> {
+pub async fn format_joining(disk: Arc<dyn Disk>, dir: &Path, cluster: ClusterId, log: raft::Config) -> Result<(), FormatError> {
     create_empty(&disk, dir, begin(&*disk, dir, cluster)?, log).await?;
     Ok(superblock::write_ready(&*disk, dir, cluster)?)
 }
@@ -67,7 +61,7 @@ pub(crate) async fn reset_if_superseded(disk: &Arc<dyn Disk>, dir: &Path, log: &
     if !disk.exists(&marker) {
         return Ok(());
     }
-    tracing::warn!(dir = %dir.display(), "the cluster was recovered from another node; this node's metadata is copied anew");
+    tracing::warn!(dir = %dir.display(), "the cluster was recovered from another node; this node's metadata is copied again");
     if superblock::has_state(&**disk, dir) {
         superblock::set_state_aside(&**disk, dir)?;
     }

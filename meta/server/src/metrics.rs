@@ -17,6 +17,8 @@ pub struct Metrics {
     pub grants_held: Gauge,
     /// Grants taken back from a holder for another session's sake.
     pub recalls: Counter,
+    /// Writers asked for their changes without a recall.
+    pub glimpses: Counter,
     /// Sessions ended against their will.
     pub evictions: Counter,
     /// Folds of the overlay into the durable state.
@@ -82,6 +84,7 @@ impl Metrics {
         r.register("grants", "grants made", self.grants.clone());
         r.register("grants_held", "grants held now", self.grants_held.clone());
         r.register("recalls", "grants recalled", self.recalls.clone());
+        r.register("glimpses", "writers asked for their changes without a recall", self.glimpses.clone());
         r.register("evictions", "sessions evicted", self.evictions.clone());
         r.register("checkpoints", "folds of the overlay into the durable state", self.checkpoints.clone());
         r.register("checkpoint_bytes", "bytes of overlays folded", self.checkpoint_bytes.clone());

@@ -7,10 +7,12 @@
 mod connect;
 mod core;
 mod evict;
+mod glimpse;
 mod grace;
 mod grants;
 mod level;
 mod local;
+mod locks;
 mod open;
 mod opens;
 mod outage;

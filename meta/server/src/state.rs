@@ -459,8 +459,8 @@ impl State {
     }
 
     /// Counts inline stripes of a command on its way, until what it answers is dropped.
-    pub(crate) fn arriving(&self, inline: &[Inline]) -> Arriving<'_> {
-        let bytes = inline.iter().map(|i| i.data.len() + STRIPE_BYTES).sum();
+    pub(crate) fn arriving<'a>(&self, inline: impl Iterator<Item = &'a Inline>) -> Arriving<'_> {
+        let bytes = inline.map(|i| i.data.len() + STRIPE_BYTES).sum();
         self.arriving_bytes.fetch_add(bytes, Ordering::Relaxed);
         Arriving { state: self, bytes }
     }

@@ -183,7 +183,7 @@ impl Twin {
         for void in copies.dirs.iter().map(|d| d.join(COPY)).filter(|p| disk.exists(p)) {
             if let Err(e) = disk.remove(&void) {
                 // Nobody reads it.
-                tracing::warn!("a copy of the metadata's state that counts for nothing stays: {e}");
+                tracing::warn!("cannot delete an obsolete copy of the metadata database: {e}");
             }
         }
         let path = file.path().to_owned();
@@ -242,7 +242,7 @@ impl Twin {
         now.copies.remove(at);
         if let Some(why) = why {
             failpoint::reached("meta.state_copy_lost");
-            tracing::warn!("{} keeps no copy of the metadata's state any more: {why}", side.dir.display());
+            tracing::warn!("{} keeps no copy of the metadata database any more: {why}", side.dir.display());
             now.failed.insert(side.dir.clone(), Instant::now());
         }
         drop(now);
@@ -350,14 +350,18 @@ impl Twin {
             now.copies.retain(|c| !Arc::ptr_eq(&c.side, &copy.side));
             if let Err(e) = moved {
                 tracing::error!(
-                    "the metadata's state in {} has failed ({why}), and the copy in {} cannot be used: {e}",
+                    "the metadata database in {} has failed ({why}), and the copy in {} cannot be used: {e}",
                     first.dir.display(),
                     dir.display()
                 );
                 continue;
             }
             failpoint::reached("meta.state_moved");
-            tracing::error!("the metadata's state in {} has failed ({why}): it goes on in {}", first.dir.display(), dir.display());
+            tracing::error!(
+                "the metadata database in {} has failed ({why}): continuing with the copy in {}",
+                first.dir.display(),
+                dir.display()
+            );
             now.failed.insert(first.dir.clone(), Instant::now());
             now.first = copy.side.clone();
             return true;
@@ -453,7 +457,7 @@ impl Twin {
             Ok::<_, DiskError>(())
         })();
         if let Err(e) = made {
-            tracing::warn!("{} cannot keep a copy of the metadata's state: {e}", dir.display());
+            tracing::warn!("{} cannot keep a copy of the metadata database: {e}", dir.display());
             self.now.lock().failed.insert(dir, Instant::now());
         }
     }

@@ -34,6 +34,24 @@ impl AlignedBuf {
         Self { ptr, len, capacity }
     }
 
+    /// `len` bytes of unspecified value, which saves clearing a large buffer. They may be leftovers of other requests: the caller
+    /// must overwrite every byte that it passes on.
+    pub fn for_overwrite(len: usize) -> Self {
+        let capacity = len.div_ceil(BLOCK).max(1) * BLOCK;
+        let layout = Self::layout(capacity);
+        // SAFETY: the layout has a non-zero size.
+        let raw = unsafe { alloc(layout) };
+        let Some(ptr) = std::ptr::NonNull::new(raw) else { handle_alloc_error(layout) };
+        if cfg!(debug_assertions) {
+            // SAFETY: `raw` is valid for `capacity` bytes. The pattern exposes callers that rely on zeros.
+            unsafe { std::ptr::write_bytes(raw, 0xa5, capacity) };
+        } else {
+            // SAFETY: the block is empty. The compiler must assume that it wrote the allocation, which then counts as initialised.
+            unsafe { std::arch::asm!("/* {0} */", in(reg) raw, options(nostack, preserves_flags)) };
+        }
+        Self { ptr, len, capacity }
+    }
+
     /// A copy of `data`; the padding up to the capacity is zero.
     pub fn copy_of(data: &[u8]) -> Self {
         let capacity = data.len().div_ceil(BLOCK).max(1) * BLOCK;

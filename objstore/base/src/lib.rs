@@ -21,6 +21,7 @@ mod flush;
 pub mod fuzzing;
 pub mod level;
 pub mod metrics;
+pub mod offload;
 pub mod real;
 pub mod sim;
 pub mod told;

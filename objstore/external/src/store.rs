@@ -61,7 +61,7 @@ impl Drop for Threads {
 impl S3Store {
     /// Connects, and returns the cluster that owns the prefix, or `None` for an empty prefix. Writes nothing. Blocks.
     pub fn open(mut config: Config) -> std::result::Result<(S3Store, Option<u128>), Refusal> {
-        let count = std::thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).clamp(1, THREADS_MAX));
+        let count = std::thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).clamp(2, THREADS_MAX));
         let runtime = Builder::new_multi_thread().worker_threads(count).thread_name("store").enable_all().build();
         let runtime = runtime.map_err(|e| Refusal::Other(format!("cannot start its threads: {e}")))?;
         let threads = Threads { handle: runtime.handle().clone(), runtime: Some(runtime) };

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 /// A device that says nothing for so long is taken for lost.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// What makes a device that had something look unused.
-pub const ERASE: &str = "erase it first (blkdiscard, or zeroes over its first and last MiB)";
+pub const ERASE: &str = "erase it first (blkdiscard, or write zeroes over its first and last MiB)";
 
 /// Whether the arguments of `up` speak of devices: the folders for the metadata, if so.
 pub fn meta_dirs(disk: &RealDisk, named: &[PathBuf], metas: &[PathBuf]) -> anyhow::Result<Option<Vec<PathBuf>>> {
@@ -29,10 +29,10 @@ pub fn meta_dirs(disk: &RealDisk, named: &[PathBuf], metas: &[PathBuf]) -> anyho
     let first = named.iter().filter(answers).find(|p| device::is_block_device(p));
     match (first, metas) {
         (None, []) => Ok(None),
-        (Some(d), []) => bail!("{} is a block device: say with --meta DIR where the metadata and the credentials go", d.display()),
+        (Some(d), []) => bail!("{} is a block device: pass --meta DIR for the metadata and the credentials", d.display()),
         (_, metas) => {
             if let Some(folder) = named.iter().find(|p| p.exists() && !device::is_block_device(p)) {
-                bail!("{} is not a block device; --meta goes with devices, and folders go without it", folder.display());
+                bail!("{} is not a block device; use --meta only with block devices", folder.display());
             }
             metas.iter().map(|m| layout::absolute(m)).collect::<anyhow::Result<_>>().map(Some)
         }
@@ -45,11 +45,11 @@ pub fn examine(disk: &RealDisk, named: &[PathBuf], metas: Vec<PathBuf>, code: Op
     let real = |p: &PathBuf| if disk.silent(p).is_some() { p.clone() } else { std::fs::canonicalize(p).unwrap_or_else(|_| p.clone()) };
     for all in [&named, &metas] {
         for (i, d) in all.iter().enumerate() {
-            ensure!(!all[..i].iter().any(|e| real(e) == real(d)), "{} is named twice", d.display());
+            ensure!(!all[..i].iter().any(|e| real(e) == real(d)), "{} is given twice", d.display());
         }
     }
     for meta in &metas {
-        ensure!(disk.silent(meta).is_some() || !meta.exists() || meta.is_dir(), "{} is not a folder", meta.display());
+        ensure!(disk.silent(meta).is_some() || !meta.exists() || meta.is_dir(), "{} is not a directory", meta.display());
     }
     let (metas, files) = metas::all(disk, metas)?;
     match layout::newest(&files) {
@@ -60,19 +60,19 @@ pub fn examine(disk: &RealDisk, named: &[PathBuf], metas: Vec<PathBuf>, code: Op
         Some(known) => {
             if let Some((meta, _)) = metas.iter().zip(&files).find(|(_, f)| f.as_ref().is_some_and(|f| f.state != State::Ready)) {
                 bail!(
-                    "{} was left half formatted by a first start that did not finish; it holds no data: remove it, erase the devices that it was for \
-                     (blkdiscard, or zeroes over their first and last MiB) and start again",
+                    "{} was left half formatted by an interrupted first startup; it holds no data: remove it, erase its devices \
+                     (blkdiscard, or write zeroes over their first and last MiB) and start again",
                     meta.display()
                 );
             }
             ensure!(
                 known.osds.iter().all(|o| o.device.is_some()),
-                "the OSDs of this cluster lie in folders; start it without --meta: holdfast up {}",
+                "the OSDs of this cluster are in directories; start it without --meta: holdfast up {}",
                 known.dirs.iter().map(|d| d.display().to_string()).collect::<Vec<_>>().join(" ")
             );
             let stored: Code = known.code.parse().map_err(anyhow::Error::msg)?;
             if let Some(c) = code.filter(|_| known.member.is_none()) {
-                ensure!(c == stored, "this cluster was made with --code {stored}, --code {c} does not match");
+                ensure!(c == stored, "this cluster was created with --code {stored}, --code {c} does not match");
             }
             let cluster = u128::from_str_radix(&known.cluster, 16).with_context(|| format!("the cluster id in {FILE} is damaged"))?;
             let (dirs, new) = metas::settle(disk, &metas, &files, &known)?;
@@ -88,7 +88,7 @@ pub fn examine(disk: &RealDisk, named: &[PathBuf], metas: Vec<PathBuf>, code: Op
 }
 
 fn new_layout(disk: &RealDisk, named: Vec<PathBuf>, metas: Vec<PathBuf>, code: Option<Code>, random: u128) -> anyhow::Result<Layout> {
-    ensure!(!named.is_empty(), "{} has no cluster yet: name the devices to make one of", metas[0].display());
+    ensure!(!named.is_empty(), "{} has no cluster yet: pass the devices to create one on", metas[0].display());
     layout::check_osd_count(named.len())?;
     let code = code.unwrap_or_else(|| Code::default_for(named.len()));
     code.carried_by(named.len()).map_err(anyhow::Error::msg)?;
@@ -114,8 +114,8 @@ pub fn new_id() -> String {
 /// Refuses a device that must not be formatted. `ours`: the cluster that asks, where there is one. Changes nothing.
 pub fn refuse_used(disk: &RealDisk, path: &Path, ours: Option<u128>) -> anyhow::Result<()> {
     let shown = path.display();
-    ensure!(device::is_block_device(path), "{shown} is not a block device, or not there; nothing was changed");
-    let facts = device::facts(path).with_context(|| format!("cannot look at {shown}"))?;
+    ensure!(device::is_block_device(path), "{shown} is not a block device or does not exist; nothing was changed");
+    let facts = device::facts(path).with_context(|| format!("cannot access {shown}"))?;
     if let Some(at) = &facts.mounted {
         bail!("{shown} is mounted on {}; nothing was changed", at.display());
     }
@@ -132,7 +132,7 @@ pub fn refuse_used(disk: &RealDisk, path: &Path, ours: Option<u128>) -> anyhow::
         Err(e) if e.raw_os_error() == Some(libc::EBUSY) => bail!("{}; nothing was changed", DeviceError::InUse(path.into())),
         other => other.with_context(|| format!("cannot open {shown}"))?,
     }
-    let erase = format!("to use it all the same, {ERASE}");
+    let erase = format!("to use it anyway, {ERASE}");
     match contents(path).with_context(|| format!("cannot read {shown}"))? {
         Contents::Nothing => {}
         Contents::Foreign(what) => bail!("{shown} holds {what}; nothing was changed; {erase}"),
@@ -146,7 +146,7 @@ pub fn refuse_used(disk: &RealDisk, path: &Path, ours: Option<u128>) -> anyhow::
             match found {
                 Inspect::Empty | Inspect::HalfFormatted => {}
                 Inspect::Osd(s) if ours == Some(s.cluster) => {
-                    bail!("{shown} holds {} of this cluster, of now or a former time; nothing was changed; {erase}", s.osd)
+                    bail!("{shown} holds {} of this cluster, current or stale; nothing was changed; {erase}", s.osd)
                 }
                 Inspect::Osd(s) => {
                     bail!("{shown} holds {} of another cluster ({:08x}); nothing was changed; {erase}", s.osd, s.cluster >> 96)
@@ -166,7 +166,7 @@ fn find(disk: &RealDisk, named: &[PathBuf], mut places: Vec<OsdPlace>, cluster: 
     let (mut at, mut silent) = (BTreeMap::<u128, PathBuf>::new(), Vec::new());
     for path in named {
         if !device::is_block_device(path) {
-            tracing::warn!("{} is not there, or no block device any more", path.display());
+            tracing::warn!("{} is missing or is no longer a block device", path.display());
             continue;
         }
         let Some(found) = contents_of(vec![path.clone()]).pop() else {
@@ -235,7 +235,7 @@ fn find(disk: &RealDisk, named: &[PathBuf], mut places: Vec<OsdPlace>, cluster: 
             },
         };
         if found.is_none() && silent.iter().any(|s| s == Path::new(&place.path)) {
-            tracing::error!("osd.{}: {} does not answer: it is taken in when it does", place.id, place.path);
+            tracing::error!("osd.{}: {} does not answer: it rejoins when it does", place.id, place.path);
             disk.attach_silent(Path::new(&place.path));
         } else if let Err(why) = opened {
             tracing::error!("osd.{} is lost: {why}", place.id);
@@ -275,7 +275,7 @@ fn contents_of(paths: Vec<PathBuf>) -> Vec<(PathBuf, std::io::Result<Contents>)>
             drop(tell.send((path, found)));
         });
         if let Err(e) = looking {
-            tracing::warn!("cannot look at a device: {e}");
+            tracing::warn!("cannot access a device: {e}");
         }
     }
     drop(tell);

@@ -141,7 +141,7 @@ impl Layout {
             let announced = file.announced_level();
             ensure!(
                 announced <= FormatLevel::NEWEST,
-                "{} was written by a newer Holdfast (format level {announced}); upgrade, nothing was changed",
+                "{} was written by a newer Holdfast (format level {announced}); upgrade; nothing was changed",
                 path.display()
             );
             // Membership is as irreversible as the level.
@@ -173,7 +173,7 @@ impl Layout {
         let next = order().filter(|i| !self.is_idle(*i)).find(there).or_else(|| order().find(there));
         let next = next.with_context(|| {
             format!(
-                "{} is missing or empty: it keeps the cluster's metadata; bring it back and start again, nothing was changed",
+                "{} is missing or empty: it keeps the cluster's metadata; bring it back and start again; nothing was changed",
                 self.home().display()
             )
         })?;
@@ -310,7 +310,7 @@ impl Layout {
     /// Writes the file of folders that have lost theirs and nothing else.
     pub fn mend(&self, disk: &dyn Disk) -> anyhow::Result<()> {
         for (index, dir) in self.dirs.iter().enumerate().filter(|(index, dir)| !self.is_idle(*index) && has_lost_file(disk, dir)) {
-            tracing::warn!("{} had no {FILE} that could be read: it is made anew", dir.display());
+            tracing::warn!("{} had no readable {FILE}: it is rewritten", dir.display());
             self.write_one(disk, index, State::Ready)?;
         }
         Ok(())

@@ -23,7 +23,7 @@ pub fn take(dir: &Path) -> anyhow::Result<Lock> {
         .with_context(|| format!("cannot open {}", path.display()))?;
     // SAFETY: a plain call on a descriptor that lives for the call.
     if unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) } != 0 {
-        bail!("{} is in use by a running holdfast process; stop that one first", dir.display());
+        bail!("{} is in use by a running holdfast process; stop it first", dir.display());
     }
     Ok(Lock { _file: file })
 }

@@ -38,7 +38,7 @@ pub fn settle(
         ensure!(file.node() == known.node(), "{shown} belongs to {}, another node of this cluster; nothing was changed", file.node());
         ensure!(
             file.index < dirs.len() && (file.epoch == known.epoch || known.dirs[file.index] == file.dirs[file.index]),
-            "another folder has taken the place of {shown}; leave it out, nothing was changed"
+            "another directory has replaced {shown}; leave it out; nothing was changed"
         );
         ensure!(!there[file.index], "{shown} is a copy of {}; nothing was changed", dirs[file.index].display());
         (dirs[file.index], there[file.index]) = (dir.clone(), true);
@@ -71,7 +71,7 @@ pub fn take_in(layout: &mut Layout, disk: &dyn Disk, locks: &Locks) -> anyhow::R
         }
         locks.take(dir)?;
         layout.give_back(disk, index)?;
-        tracing::info!("{} keeps the metadata too from now on", dir.display());
+        tracing::info!("{} now also holds the metadata", dir.display());
     }
     Ok(())
 }

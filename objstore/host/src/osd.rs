@@ -42,7 +42,7 @@ pub async fn open_one(id: OsdId, path: &Path, life: &Life, with: Opening) -> Res
     let mut found = inspect(&**disk, path).map_err(|e| e.to_string())?;
     let damage = match &found {
         Inspect::Damaged(why) => Some(why.clone()),
-        Inspect::NewerFormat(version) => Some(format!("it names the format {version}")),
+        Inspect::NewerFormat(version) => Some(format!("it has format {version}")),
         _ => None,
     };
     if let Some(why) = damage
@@ -50,7 +50,7 @@ pub async fn open_one(id: OsdId, path: &Path, life: &Life, with: Opening) -> Res
     {
         let known = Superblock { cluster: with.cluster, log_id, device: 0, created_ns: 0, osd: id, whole: true };
         if restore_superblock(&**disk, path, &known).map_err(|e| e.to_string())? {
-            tracing::warn!("{id}: {} was damaged ({why}), and its superblock is made anew", path.display());
+            tracing::warn!("{id}: {} was damaged ({why}), and its superblock is rewritten", path.display());
             found = Inspect::Osd(known);
         }
     }
@@ -67,10 +67,10 @@ pub async fn open_one(id: OsdId, path: &Path, life: &Life, with: Opening) -> Res
     tracing::debug!("{id}: {} shards, {} records replayed", start.shards, start.recovery.records);
     // Where places are not readable, records are gone for another reason.
     if start.recovery.faults.is_empty() && start.recovery.last_seq < life.stable {
-        return Err(stale(path, &format!("its newest record is number {}, and {} was stable", start.recovery.last_seq, life.stable)));
+        return Err(stale(path, &format!("its newest record is number {}, and {} was durable", start.recovery.last_seq, life.stable)));
     }
     if let Some(torn) = &start.recovery.torn {
-        tracing::info!("{id}: the log's tail was torn and is cut off: {torn:?}");
+        tracing::info!("{id}: the log's tail was torn and is truncated: {torn:?}");
     }
     for fault in &start.recovery.faults {
         tracing::debug!("{id}: {fault:?}");
@@ -78,7 +78,7 @@ pub async fn open_one(id: OsdId, path: &Path, life: &Life, with: Opening) -> Res
     let faults = start.recovery.faults.len();
     if faults > 0 {
         tracing::error!(
-            "{id}: {faults} places of its log in {} are not readable; their shards are made anew from the other OSDs",
+            "{id}: {faults} regions of its log in {} are not readable; their shards are rebuilt from the other OSDs",
             path.display()
         );
     }
@@ -92,7 +92,7 @@ fn went_back(disk: &dyn Disk, path: &Path, superblock: &Superblock, life: &Life)
         return Ok(());
     }
     if format!("{:032x}", superblock.log_id) != life.log {
-        return Err(stale(path, "it was replaced by another since"));
+        return Err(stale(path, "it has since been replaced"));
     }
     match log::identity(disk, &path.join(LOG_DIR)) {
         Ok(root) if root.epoch < life.opened => {
@@ -104,10 +104,7 @@ fn went_back(disk: &dyn Disk, path: &Path, superblock: &Superblock, life: &Life)
 }
 
 fn stale(path: &Path, why: &str) -> String {
-    format!(
-        "stale: {} went back in time ({why}): a copy of a former time was put there; bring back the newest, or replace this OSD",
-        path.display()
-    )
+    format!("stale: {} is an older copy of this OSD ({why}); bring back the newest copy, or replace this OSD", path.display())
 }
 
 /// Ends what a replacement or an addition began before a crash: formats the OSDs whose place the cluster file calls forming.
@@ -118,11 +115,11 @@ pub fn finish_forming(layout: &Layout, disk: &RealDisk) -> anyhow::Result<()> {
             continue;
         }
         if let Some(was) = place.life.mounted.as_ref().filter(|was| is_away(Some(was), &path)) {
-            tracing::error!("osd.{}: it is made when the filesystem of {} is mounted there at a start", place.id, was.display());
+            tracing::error!("osd.{}: it is created at the next startup with the filesystem of {} mounted", place.id, was.display());
             continue;
         }
         if place.device.is_none() && layout.is_foreign(disk, &layout.dirs[place.dir]) {
-            tracing::error!("osd.{}: {} belongs to another cluster by now: replace it", place.id, layout.dirs[place.dir].display());
+            tracing::error!("osd.{}: {} now belongs to another cluster: replace it", place.id, layout.dirs[place.dir].display());
             continue;
         }
         let log_id = u128::from_str_radix(&place.life.log, 16).context("the id of a log in holdfast.json is damaged")?;
@@ -132,7 +129,7 @@ pub fn finish_forming(layout: &Layout, disk: &RealDisk) -> anyhow::Result<()> {
                 tracing::error!("osd.{}: {} holds files that are not Holdfast's ({name})", place.id, path.display())
             }
             _ => {
-                tracing::info!("osd.{}: ending what was begun in {}", place.id, path.display());
+                tracing::info!("osd.{}: completing the interrupted change in {}", place.id, path.display());
                 let part = room::parts(layout, disk)?.get(&OsdId(place.id)).copied().unwrap_or(0);
                 if let Err(e) = form(layout.cluster, OsdId(place.id), &path, log_id, part, disk) {
                     tracing::error!("osd.{}: {e:#}", place.id);
@@ -155,7 +152,7 @@ pub fn form(cluster: u128, id: OsdId, path: &Path, log_id: u128, part: u64, disk
 
 /// What is in the place of an OSD that is to be made; refuses what is not this cluster's.
 pub fn refuse_used(cluster: u128, path: &Path, disk: &RealDisk) -> anyhow::Result<Inspect> {
-    let there = inspect(disk, path).with_context(|| format!("cannot look at {}", path.display()))?;
+    let there = inspect(disk, path).with_context(|| format!("cannot access {}", path.display()))?;
     match &there {
         Inspect::Foreign(name) => bail!("{} holds files that are not Holdfast's ({name}); nothing was changed", path.display()),
         Inspect::NewerFormat(v) => bail!("{} was written by a newer Holdfast (format {v}); nothing was changed", path.display()),

@@ -52,7 +52,7 @@ pub fn segment_bytes(part: u64) -> u64 {
 }
 
 fn filesystem(path: &Path) -> anyhow::Result<(u64, PathBuf)> {
-    mounts::filesystem(path).with_context(|| format!("{} lies nowhere", path.display()))
+    mounts::filesystem(path).with_context(|| format!("{} has no existing parent directory", path.display()))
 }
 
 fn space(disk: &dyn Disk, path: &Path) -> anyhow::Result<DiskSpace> {
@@ -93,7 +93,7 @@ pub fn refuse_small(layout: &Layout, disk: &RealDisk) -> anyhow::Result<()> {
         let (free, need) = (disk.space(&at)?.free, METADATA_LEAST + osds * OSD_LEAST);
         anyhow::ensure!(
             free >= need,
-            "the filesystem of {} has {} MiB free, and what the new cluster keeps there needs at least {} MiB (OSDs: {osds}); nothing was changed",
+            "the filesystem of {} has {} MiB free, and the new cluster needs at least {} MiB (OSDs: {osds}); nothing was changed",
             at.display(),
             free / MIB,
             need / MIB

@@ -56,7 +56,7 @@ pub fn pass_by(disk: &RealDisk, named: &[PathBuf]) {
             return;
         }
         for dir in next.iter().filter(|dir| !answered.iter().any(|(a, _)| a == *dir)) {
-            tracing::error!("{} does not answer: what is in it is taken in when it does", dir.display());
+            tracing::error!("{} does not answer: its OSDs rejoin when it does", dir.display());
             disk.attach_silent(dir);
         }
         let more: BTreeSet<PathBuf> = answered.into_iter().flat_map(|(_, named)| named).filter(|dir| !looked.contains(dir)).collect();
@@ -80,7 +80,7 @@ pub fn ask<T: Send + 'static>(
             drop(tell.send((at, found)));
         });
         if let Err(e) = looking {
-            tracing::warn!("{}: cannot look whether it answers: {e}", dir.display());
+            tracing::warn!("{}: cannot check whether it answers: {e}", dir.display());
         }
     }
     drop(tell);

@@ -1,9 +1,10 @@
 //! The text forms of this crate, for fuzzing.
 
+use crate::meta::Acl;
 use crate::{Code, Codec, StripeId};
 use holdfast_objstore_base::fuzzing::Target;
 
-pub const TARGETS: &[Target] = &[Target { name: "codes", samples, body }];
+pub const TARGETS: &[Target] = &[Target { name: "posix_acl", samples: acls, body: acl }, Target { name: "codes", samples, body }];
 
 fn samples() -> Vec<Vec<u8>> {
     ["4+2", "1+0", "16+4"].map(|t| t.as_bytes().to_vec()).to_vec()
@@ -23,5 +24,16 @@ fn body(bytes: &[u8]) {
     }
     if let Some(id) = bytes.first_chunk::<16>() {
         assert_eq!(StripeId::from_bytes(*id).to_bytes(), *id);
+    }
+}
+
+fn acls() -> Vec<Vec<u8>> {
+    vec![b"\x02\0\0\0\x01\0\x07\0....\x02\0\x06\0\x07\0\0\0\x04\0\0\0....\x10\0\x07\0....\x20\0\0\0....".to_vec()]
+}
+
+fn acl(bytes: &[u8]) {
+    if let Some(acl) = Acl::parse(bytes) {
+        assert_eq!(acl.encode_with_mode(acl.mode()), bytes);
+        assert_eq!(Acl::parse(&acl.encode_with_mode(0o4751)).map(|changed| changed.mode()), Some(0o751));
     }
 }

@@ -3,6 +3,7 @@
 //! What always holds: ids, counts and sizes are different types; every encoded form starts with a version.
 //! What it leaves out: behaviour. Whoever serves a protocol implements its trait; whoever calls it sees only this crate.
 
+pub mod access;
 pub mod cluster;
 pub mod code;
 #[cfg(feature = "fuzzing")]

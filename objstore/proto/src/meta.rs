@@ -2,21 +2,31 @@
 //!
 //! One file per family: `attr` (inodes), `command` (what changes state), `reply`, `error`.
 
+mod acl;
 mod attr;
+mod batch;
 mod bucket;
 mod command;
 mod error;
 mod extent;
+mod flags;
 mod lease;
 mod listing;
+mod range;
+mod xattr;
 
+pub use acl::*;
 pub use attr::*;
+pub use batch::*;
 pub use bucket::*;
 pub use command::*;
 pub use error::*;
 pub use extent::*;
+pub use flags::*;
 pub use lease::*;
 pub use listing::*;
+pub use range::*;
+pub use xattr::*;
 
 use bytes::Bytes;
 

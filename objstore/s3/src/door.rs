@@ -1,6 +1,8 @@
 //! What all operations share: the session with the metadata service, the object cluster, budgets.
 
+use crate::access::Caller;
 use crate::error::meta as meta_error;
+use crate::etag::Hashers;
 use crate::metrics::Metrics;
 use crate::service::Operations;
 use crate::transfers::Transfers;
@@ -45,6 +47,7 @@ pub(crate) struct Inner {
     pub objects: Arc<dyn Objects>,
     pub budget: Budget,
     pub transfers: Transfers,
+    pub hashers: OnceLock<Hashers>,
     pub config: Config,
     pub default_code: OnceLock<Box<dyn Fn() -> Code + Send + Sync>>,
     pub metrics: Metrics,
@@ -70,14 +73,16 @@ impl SessionEvents for Events {
     }
 }
 
-/// A request without headers, for [`Door::operations`].
+/// A request with full access and without headers, for [`Door::operations`].
 pub fn request<T>(input: T) -> S3Request<T> {
+    let mut extensions = hyper::http::Extensions::new();
+    extensions.insert(Caller::root(String::new(), String::new()));
     S3Request {
         input,
         method: hyper::Method::PUT,
         uri: Default::default(),
         headers: Default::default(),
-        extensions: Default::default(),
+        extensions,
         credentials: None,
         region: None,
         service: None,
@@ -108,6 +113,7 @@ impl Door {
             objects,
             budget,
             transfers,
+            hashers: OnceLock::new(),
             config,
             default_code: OnceLock::new(),
             metrics,
@@ -120,7 +126,14 @@ impl Door {
         self.0.default_code.get_or_init(|| Box::new(current));
     }
 
-    /// The operations behind HTTP. Who calls them has been let in.
+    /// Moves the MD5 of large uploads off the connections' threads. The simulation, which has one thread, does not call this.
+    pub fn start_hashing_threads(&self, cores: usize) -> std::io::Result<()> {
+        let hashers = Hashers::start(cores)?;
+        self.0.hashers.get_or_init(|| hashers);
+        Ok(())
+    }
+
+    /// The operations behind HTTP. They trust the `Caller` in a request's extensions.
     pub fn operations(&self) -> impl S3 + use<> {
         Operations(self.0.clone())
     }

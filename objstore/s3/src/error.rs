@@ -33,6 +33,7 @@ pub fn meta(e: MetaError) -> S3Error {
         MetaError::Invalid(_) => S3ErrorCode::InvalidArgument,
         MetaError::FileTooLarge => S3ErrorCode::EntityTooLarge,
         MetaError::NotPermitted => S3ErrorCode::AccessDenied,
+        MetaError::NeedsUpgrade => S3ErrorCode::NotImplemented,
         MetaError::NoSpace => return no_space(),
         MetaError::KeyConflict(why) => return custom("KeyConflict", 409, format!("The key does not fit this bucket's tree: {why}")),
         MetaError::Exists | MetaError::NotDir | MetaError::IsDir | MetaError::NotEmpty | MetaError::TooManyLinks => {

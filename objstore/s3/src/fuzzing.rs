@@ -101,11 +101,13 @@ fn headers() -> Vec<Vec<u8>> {
         "content-md5:1B2M2Y8AsgTpgAmY7PhCfg==\nx-amz-decoded-content-length:66560\nx-amz-meta-a:1\ncontent-encoding:aws-chunked,gzip",
         "x-amz-checksum-crc32c:AAAAAA==\nx-amz-sdk-checksum-algorithm:SHA256\nx-amz-trailer:x-amz-checksum-crc32",
         "x-amz-server-side-encryption:AES256",
+        "authorization:AWS a:b\nx-amz-date:Thu, 01 Jan 1970 00:00:00 +0000",
     ])
 }
 
 fn header(bytes: &[u8]) {
     let map = parsed(bytes);
+    signature_v2(map.clone(), &Query::parse(""));
     let _ = refusals::check("put_object", &hyper::Method::PUT, &map);
     if let Ok(kept) = kept_headers(&map) {
         assert!(kept.iter().map(|(n, v)| n.len() + v.len()).sum::<usize>() <= 2 * bytes.len());
@@ -115,6 +117,12 @@ fn header(bytes: &[u8]) {
         sums.update(b"body");
         let _ = sums.finish(None);
     }
+}
+
+fn signature_v2(headers: HeaderMap, query: &Query<'_>) {
+    let mut head = hyper::Request::new(()).into_parts().0;
+    head.headers = headers;
+    assert!(!crate::http::signature_v2::Claim::parse(&head, query, 0).is_ok_and(|claim| claim.is_signed_with("secret")));
 }
 
 fn conditions() -> Vec<Vec<u8>> {
@@ -134,7 +142,7 @@ fn condition(bytes: &[u8]) {
 fn queries() -> Vec<Vec<u8>> {
     samples(&[
         "X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Expires=86400",
-        "AWSAccessKeyId=x",
+        "AWSAccessKeyId=x&Expires=9&Signature=a&acl",
         "partNumber=1&uploadId=2&x-amz-meta-a=%C3%BC&Content-Type=a%2Fb",
         "X-Amz-Expires=604801",
         "list-type=2&X-Amz-Expires=-1",
@@ -144,6 +152,7 @@ fn queries() -> Vec<Vec<u8>> {
 fn query(bytes: &[u8]) {
     if let Ok(text) = std::str::from_utf8(bytes) {
         let query = Query::parse(text);
+        signature_v2(HeaderMap::new(), &query);
         let _ = (routes::check(&hyper::Method::PUT, "/b/k", &query), query.copy_options(&hyper::Method::PUT, &mut HeaderMap::new()));
         if let Ok(uri) = query.operation_uri("/b/k") {
             assert!(text.contains('#') || Query::parse(uri.query().unwrap_or("")).operation_parameters().eq(query.operation_parameters()));

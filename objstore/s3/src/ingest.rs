@@ -8,6 +8,7 @@
 
 use crate::door::{Inner, Session};
 use crate::error;
+use crate::etag::BodyHash;
 use crate::http::payload::Trailers;
 use crate::stripes::Stripes;
 use crate::sums::Sums;
@@ -19,13 +20,13 @@ use futures::StreamExt;
 use holdfast_objstore_base::budget::Charge;
 use holdfast_objstore_base::buf::AlignedBuf;
 use holdfast_objstore_base::detach::Detach;
+use holdfast_objstore_base::exec;
 use holdfast_objstore_client::StripeWrite;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Bucket, CHUNK_BYTES, Extent, Inline};
 use holdfast_objstore_proto::shard::Hint;
 use holdfast_objstore_proto::stripe::INLINE_BYTES_MAX;
 use hyper::HeaderMap;
-use s3s::crypto::{Checksum, Md5};
 use s3s::dto::StreamingBlob;
 use s3s::{S3Error, S3ErrorCode, S3Result};
 use std::collections::VecDeque;
@@ -37,6 +38,8 @@ use tokio::time::{Instant, timeout};
 
 /// Stripes of one body being written at once: enough to keep the devices busy while the next one fills.
 const WRITES_MAX: usize = 2;
+/// A larger write never blocks its thread, which has the next stripe to receive and other connections to serve.
+const BLOCKING_BYTES_MAX: usize = 256 << 10;
 /// S3's limit for one PUT or part.
 const BODY_BYTES_MAX: u64 = 5 << 30;
 /// How long a buffer may exceed the fair share while memory is short.
@@ -107,6 +110,18 @@ struct Filling {
     since: Instant,
 }
 
+/// A stripe's data, which stays charged while it is hashed.
+struct Charged {
+    data: Bytes,
+    _charge: Option<Arc<Charge>>,
+}
+
+impl AsRef<[u8]> for Charged {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
+}
+
 struct Writer<'a> {
     door: &'a Arc<Inner>,
     session: &'a Arc<Session>,
@@ -121,6 +136,7 @@ struct Writer<'a> {
     stripes: Arc<Stripes>,
     inline: Vec<Inline>,
     wanted: Wanted,
+    md5: BodyHash,
 }
 
 impl Writer<'_> {
@@ -159,14 +175,14 @@ impl Writer<'_> {
                 None => (limit.min(BASE_BYTES), None),
             }
         };
-        Ok(Filling { buf: AlignedBuf::zeroed(room as usize), fill: 0, limit: limit as usize, charge, since: Instant::now() })
+        Ok(Filling { buf: AlignedBuf::for_overwrite(room as usize), fill: 0, limit: limit as usize, charge, since: Instant::now() })
     }
 
-    /// Takes `bytes` if they are free, or become free when this upload's own writes end.
+    /// Takes `bytes` if they are free, or become free when this upload's own writes and hashing end.
     async fn try_charge(&mut self, bytes: u64) -> S3Result<Option<Charge>> {
         loop {
             let charge = self.door.budget.try_charge(bytes);
-            if charge.is_some() || self.writing.is_empty() {
+            if charge.is_some() || self.writing.is_empty() && !self.md5.settle().await {
                 return Ok(charge);
             }
             self.reap().await?;
@@ -188,7 +204,7 @@ impl Writer<'_> {
             if let Some(held) = f.charge.take() {
                 charge.merge(held);
             }
-            let mut buf = AlignedBuf::zeroed(room);
+            let mut buf = AlignedBuf::for_overwrite(room);
             buf[..f.fill].copy_from_slice(&f.buf);
             f = Filling { buf, charge: Some(charge), since: Instant::now(), ..f };
         }
@@ -214,6 +230,8 @@ impl Writer<'_> {
     async fn cut(&mut self) -> S3Result<()> {
         let Some(Filling { mut buf, fill, charge, .. }) = self.filling.take() else { return Ok(()) };
         buf.set_len(fill);
+        let (data, charge) = (buf.freeze(), charge.map(Arc::new));
+        self.md5.update(Bytes::from_owner(Charged { data: data.clone(), _charge: charge.clone() }), self.door.hashers.get()).await;
         while self.writing.len() >= WRITES_MAX {
             self.reap().await?;
         }
@@ -224,7 +242,7 @@ impl Writer<'_> {
         let write = StripeWrite {
             id,
             code: self.bucket.code,
-            data: vec![buf.freeze()],
+            data: vec![data],
             session,
             epoch,
             hint: Hint { bucket: self.bucket.id.0, inode: self.ino, chunk: (offset / CHUNK_BYTES) as u32 },
@@ -236,7 +254,8 @@ impl Writer<'_> {
         let is_charged = charge.is_some();
         // Whoever goes away meanwhile leaves a stripe to delete.
         let work = async move {
-            let written = door.write(write, &wanted).await;
+            let write = door.write(write, &wanted);
+            let written = if fill > BLOCKING_BYTES_MAX { exec::background(write).await } else { write.await };
             drop(charge);
             stripes.landed(written?);
             Ok(())
@@ -274,7 +293,9 @@ impl Writer<'_> {
             let stripe = self.session.ids.stripe().await.map_err(error::meta)?;
             self.extents.push(Extent { offset: 0, len: f.fill as u32, stripe, stripe_offset: 0 });
             // A copy, since the buffer may be far larger.
-            self.inline.push(Inline { stripe, data: Bytes::copy_from_slice(&f.buf[..f.fill]) });
+            let data = Bytes::copy_from_slice(&f.buf[..f.fill]);
+            self.md5.update(data.clone(), None).await;
+            self.inline.push(Inline { stripe, data });
             return Ok(());
         }
         self.cut().await?;
@@ -314,16 +335,35 @@ pub async fn ingest(
         stripes: Arc::new(Stripes::new(door.clone())),
         inline: Vec::new(),
         wanted: Wanted::default(),
+        md5: BodyHash::default(),
     };
-    let mut md5 = Md5::new();
-    stream(&mut w, body, &mut md5, &mut sums).await?;
-    let (md5, checksums) = check(&w, expected, said_md5, md5, sums, declared.trailers)?;
-    w.stripes.flush().await?;
+    // No hash is computed twice. The MD5 gets its value below.
+    sums.supply("MD5", &[]);
+    if let Some(sha256) = declared.trailers.and_then(Trailers::enforced_sha256) {
+        sums.supply("SHA256", sha256);
+    }
+    stream(&mut w, body, &mut sums).await?;
+    if expected.is_some_and(|n| n != w.size) {
+        return Err(S3ErrorCode::IncompleteBody.into());
+    }
+    // The flush overlaps with the hashing of the last stripe.
+    let flush = w.stripes.flush();
+    if w.size > BLOCKING_BYTES_MAX as u64 {
+        exec::background(flush).await?
+    } else {
+        flush.await?
+    }
+    let md5 = w.md5.finish().await;
+    if said_md5.is_some_and(|said| said != md5) {
+        return Err(S3ErrorCode::BadDigest.into());
+    }
+    sums.supply("MD5", &md5);
+    let checksums = sums.finish(declared.trailers)?;
     door.metrics.bytes_in.inc_by(w.size);
     Ok(Ingested { size: w.size, md5, checksums, extents: w.extents, stripes: w.stripes, inline: w.inline })
 }
 
-async fn stream(w: &mut Writer<'_>, body: Option<StreamingBlob>, md5: &mut Md5, sums: &mut Sums) -> S3Result<()> {
+async fn stream(w: &mut Writer<'_>, body: Option<StreamingBlob>, sums: &mut Sums) -> S3Result<()> {
     if let Some(mut body) = body {
         loop {
             let next = if w.holds() {
@@ -342,7 +382,6 @@ async fn stream(w: &mut Writer<'_>, body: Option<StreamingBlob>, md5: &mut Md5, 
             if w.size + data.len() as u64 > w.expected.unwrap_or(BODY_BYTES_MAX) {
                 return Err(S3ErrorCode::EntityTooLarge.into());
             }
-            md5.update(&data);
             sums.update(&data);
             w.push(&data).await?;
         }
@@ -353,24 +392,4 @@ async fn stream(w: &mut Writer<'_>, body: Option<StreamingBlob>, md5: &mut Md5, 
 /// Passes on the error of the request's decoder, or of a copy's source.
 fn body_error(e: s3s::StdError) -> S3Error {
     e.downcast::<S3Error>().map_or_else(|e| S3Error::with_message(S3ErrorCode::IncompleteBody, e.to_string()), |e| *e)
-}
-
-type Checked = ([u8; 16], Vec<(String, String)>);
-
-fn check(
-    w: &Writer<'_>,
-    expected: Option<u64>,
-    said_md5: Option<[u8; 16]>,
-    md5: Md5,
-    sums: Sums,
-    trailers: Option<&Trailers>,
-) -> S3Result<Checked> {
-    if expected.is_some_and(|n| n != w.size) {
-        return Err(S3ErrorCode::IncompleteBody.into());
-    }
-    let md5: [u8; 16] = md5.finalize();
-    if said_md5.is_some_and(|said| said != md5) {
-        return Err(S3ErrorCode::BadDigest.into());
-    }
-    Ok((md5, sums.finish(trailers)?))
 }

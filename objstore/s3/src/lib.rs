@@ -6,6 +6,8 @@
 //! What it leaves out: names, trees and extent maps (metadata's), shards (the object cluster's).
 //! The request parser and SigV4 are s3s's; every operation behind them is ours.
 
+mod access;
+mod access_log;
 mod algorithm;
 mod auth;
 mod characters;
@@ -13,6 +15,7 @@ mod conditions;
 mod deliver;
 mod door;
 mod error;
+mod etag;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod http;
@@ -33,7 +36,9 @@ mod transfers;
 mod version;
 mod waiting;
 
-pub use auth::Keys;
+pub use access::Caller;
+pub use access_log::AccessLog;
+pub use auth::{KeyStore, Keys};
 pub use door::{Config, Door, request};
 pub use metrics::Metrics;
-pub use serve::{Server, bind};
+pub use serve::{Server, ServerOptions, bind};

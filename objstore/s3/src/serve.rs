@@ -1,5 +1,8 @@
 //! HTTP/1.1 on a listening socket: connections bounded, slow headers timed out, requests drained at the end.
+//!
+//! One thread accepts. It gives each connection to the thread with the fewest, where the connection and its disk calls stay.
 
+use crate::access_log::{AccessLog, Logged};
 use crate::auth::Keys;
 use crate::door::Door;
 use crate::http::Frontend;
@@ -15,7 +18,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
+use tokio_rustls::{TlsAcceptor, rustls};
 
 /// A client that has not sent its headers by then is dropped.
 const HEADERS_TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,6 +35,22 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(60);
 const HEADERS_MAX: usize = 1024;
 /// Unsent bytes that the kernel buffers for one connection. Without a limit it takes several MiB for every slow reader.
 const UNSENT_BYTES_MAX: libc::c_int = 256 << 10;
+
+pub struct ServerOptions {
+    pub keys: Keys,
+    pub tls: Option<Arc<rustls::ServerConfig>>,
+    pub access_log: Option<AccessLog>,
+    /// Single-threaded runtimes that serve connections beside the calling one. They must outlive [`Server::serve`].
+    pub workers: Vec<Handle>,
+}
+
+/// The state that all connections share.
+struct Shared {
+    door: Door,
+    frontend: Frontend,
+    tls: Option<TlsAcceptor>,
+    access_log: Option<AccessLog>,
+}
 
 /// A bound address that does not serve yet.
 pub struct Server {
@@ -53,12 +74,16 @@ impl Server {
     }
 
     /// Serves until `stop` completes, then lets requests in flight end and closes the session.
-    pub fn serve(self, door: Door, keys: Keys, stop: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
-        Box::pin(self.accept(door, keys, stop))
+    pub fn serve(self, door: Door, options: ServerOptions, stop: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        Box::pin(self.accept(door, options, stop))
     }
 
-    async fn accept(self, door: Door, keys: Keys, mut stop: BoxFuture<'static, ()>) {
-        let frontend = Arc::new(Frontend::new(&door, keys));
+    async fn accept(self, door: Door, options: ServerOptions, mut stop: BoxFuture<'static, ()>) {
+        let ServerOptions { keys, tls, access_log, workers } = options;
+        let frontend = Frontend::new(&door, keys);
+        let shared = Arc::new(Shared { door: door.clone(), frontend, tls: tls.map(TlsAcceptor::from), access_log });
+        // Each connection holds a reference to its worker, so the reference count is the worker's load.
+        let workers: Vec<Arc<Handle>> = [Handle::current()].into_iter().chain(workers).map(Arc::new).collect();
         let slots = Arc::new(Semaphore::new(door.0.config.connections_max));
         let closing = watch::Sender::new(());
         loop {
@@ -81,14 +106,13 @@ impl Server {
             if let Err(e) = stream.set_nodelay(true).and_then(|()| notice_dead_peers(&stream)) {
                 tracing::debug!("options of an S3 connection: {e}");
             }
-            let mut socket = Socket::new(stream, door.0.metrics.connections.clone(), door.0.budget.bytes_max() / 8);
-            let (frontend, closing) = (frontend.clone(), closing.subscribe());
-            tokio::spawn(async move {
-                if let Err(e) = serve_connection(&mut socket, &frontend, closing).await {
+            let worker = workers.iter().min_by_key(|worker| Arc::strong_count(worker)).expect("this thread is a worker");
+            let (stream, shared, closing, held) = (stream.into_std(), shared.clone(), closing.subscribe(), (slot, worker.clone()));
+            worker.spawn(async move {
+                if let Err(e) = async { shared.serve_connection(TcpStream::from_std(stream?)?, closing).await }.await {
                     tracing::debug!("S3 connection: {e}");
                 }
-                socket.close().await;
-                drop(slot);
+                drop(held);
             });
         }
         drop(self.listener);
@@ -96,6 +120,9 @@ impl Server {
         closing.send_replace(());
         if tokio::time::timeout(DRAIN_TIMEOUT, closing.closed()).await.is_err() {
             tracing::warn!("S3 requests were still running after {} s and were cut off", DRAIN_TIMEOUT.as_secs());
+        }
+        if let Some(log) = &shared.access_log {
+            log.flushed().await;
         }
         door.close().await;
     }
@@ -122,17 +149,35 @@ fn notice_dead_peers(stream: &TcpStream) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Answers requests until the client leaves. Once `closing` changes, only the request in flight is finished.
-async fn serve_connection(socket: &mut Socket, frontend: &Frontend, mut closing: watch::Receiver<()>) -> hyper::Result<()> {
-    let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(HEADERS_TIMEOUT).max_buf_size(256 << 10).max_headers(HEADERS_MAX);
-    let service = hyper::service::service_fn(|request| frontend.answer(request).map(Ok::<_, Infallible>).boxed());
-    let mut connection = std::pin::pin!(http.serve_connection(TokioIo::new(socket), service));
-    tokio::select! {
-        result = connection.as_mut() => return result,
-        _ = closing.changed() => connection.as_mut().graceful_shutdown(),
+impl Shared {
+    async fn serve_connection(&self, stream: TcpStream, mut closing: watch::Receiver<()>) -> std::io::Result<()> {
+        let (peer, door) = (stream.peer_addr()?, &self.door.0);
+        let accept = Box::pin(Socket::accept(stream, self.tls.as_ref(), door.metrics.connections.clone(), door.budget.bytes_max() / 8));
+        let mut socket = tokio::select! {
+            biased;
+            socket = tokio::time::timeout(HEADERS_TIMEOUT, accept) => socket??,
+            _ = closing.changed() => return Ok(()),
+        };
+        let result = self.serve_requests(&mut socket, peer, closing).await;
+        socket.close().await;
+        result.map_err(std::io::Error::other)
     }
-    connection.await
+
+    /// Answers requests until the client leaves. Once `closing` changes, only the request in flight is finished.
+    async fn serve_requests(&self, socket: &mut Socket, peer: SocketAddr, mut closing: watch::Receiver<()>) -> hyper::Result<()> {
+        let mut http = http1::Builder::new();
+        http.timer(TokioTimer::new()).header_read_timeout(HEADERS_TIMEOUT).max_buf_size(256 << 10).max_headers(HEADERS_MAX);
+        let service = hyper::service::service_fn(|mut request| {
+            let entry = self.access_log.as_ref().map(|log| log.begin(&mut request, peer));
+            self.frontend.answer(request).map(move |response| Ok::<_, Infallible>(Logged::wrap(response, entry))).boxed()
+        });
+        let mut connection = std::pin::pin!(http.serve_connection(TokioIo::new(socket), service));
+        tokio::select! {
+            result = connection.as_mut() => return result,
+            _ = closing.changed() => connection.as_mut().graceful_shutdown(),
+        }
+        connection.await
+    }
 }
 
 #[cfg(test)]

@@ -25,6 +25,16 @@ pub struct Sums {
     trailing: Vec<&'static Algorithm>,
 }
 
+/// A checksum that is computed elsewhere.
+struct Supplied(Vec<u8>);
+
+impl Running for Supplied {
+    fn update(&mut self, _: &[u8]) {}
+    fn end(self: Box<Self>) -> Vec<u8> {
+        self.0
+    }
+}
+
 /// The values of checksums that a request has among its headers.
 pub fn said(headers: &HeaderMap) -> S3Result<Vec<(&'static Algorithm, String)>> {
     let values = headers.iter().filter(|(name, _)| name.as_str().starts_with(PREFIX) && !ABOUT.contains(&name.as_str()));
@@ -67,6 +77,13 @@ impl Sums {
     fn want(&mut self, algorithm: &'static Algorithm) {
         if !self.running.iter().any(|(a, _)| a.name == algorithm.name) {
             self.running.push((algorithm, (algorithm.begin)()));
+        }
+    }
+
+    /// Takes `value` as the body's checksum instead of computing it, if this algorithm is wanted.
+    pub fn supply(&mut self, name: &str, value: &[u8]) {
+        if let Some((_, running)) = self.running.iter_mut().find(|(algorithm, _)| algorithm.name == name) {
+            *running = Box::new(Supplied(value.into()));
         }
     }
 

@@ -16,6 +16,8 @@ use std::sync::Arc;
 /// Limits on a saved extent map. They bound the work before the first byte of a response.
 const SAVED_CHUNKS_MAX: usize = 1024;
 const SAVED_BYTES_MAX: u64 = 4 << 20;
+/// The map of the current chunk is kept without a charge, so it must be small.
+const RECENT_EXTENTS_MAX: usize = 8;
 
 #[derive(Debug, thiserror::Error)]
 #[error("the object changed while it was read; try again")]
@@ -39,6 +41,8 @@ pub struct Version {
     ino: InodeId,
     number: u64,
     saved_map: Option<(Vec<MappedExtent>, Option<DownloadCharge>)>,
+    /// The chunks last read and their map. The steps of a download share it.
+    recent_map: tokio::sync::Mutex<(Range<u32>, Vec<MappedExtent>)>,
 }
 
 impl Drop for Version {
@@ -54,7 +58,7 @@ fn chunks(range: &Range<u64>) -> Range<u32> {
 impl Version {
     pub async fn open(meta: Arc<dyn Meta>, objects: Arc<dyn Objects>, attr: &Attr) -> S3Result<Self> {
         meta.opened(attr.ino).await.map_err(error::meta)?;
-        Ok(Self { meta, objects, ino: attr.ino, number: attr.number, saved_map: None })
+        Ok(Self { meta, objects, ino: attr.ino, number: attr.number, saved_map: None, recent_map: Default::default() })
     }
 
     async fn is_current(&self) -> S3Result<bool> {
@@ -87,20 +91,39 @@ impl Version {
         Ok(())
     }
 
+    /// This version's extents in `range`, or `None` if the file has changed.
+    async fn map(&self, range: &Range<u64>) -> S3Result<Option<Vec<MappedExtent>>> {
+        let overlaps = |extent: &MappedExtent| extent.offset < range.end && range.start < extent.offset + u64::from(extent.len);
+        let mut recent = self.recent_map.lock().await;
+        if recent.0 == chunks(range) {
+            return Ok(Some(recent.1.iter().filter(|extent| overlaps(extent)).cloned().collect()));
+        }
+        let mut map = self.meta.extents(self.ino, chunks(range)).await.map_err(error::meta)?;
+        // The number only grows. If it is unchanged after the map was read, the map belongs to this version.
+        if !self.is_current().await? {
+            return Ok(None);
+        }
+        if map.len() <= RECENT_EXTENTS_MAX && map.iter().all(|extent| extent.inline.is_none()) {
+            *recent = (chunks(range), map.clone());
+        }
+        map.retain(overlaps);
+        Ok(Some(map))
+    }
+
     /// The bytes of `range`, in pieces. Holes read as zeroes.
     pub async fn read(&self, range: Range<u64>) -> S3Result<Vec<Bytes>> {
         let mut failed_map = None;
         loop {
-            let mut map = self.meta.extents(self.ino, chunks(&range)).await.map_err(error::meta)?;
-            map.retain(|extent| extent.offset < range.end && range.start < extent.offset + u64::from(extent.len));
-            // The number only grows. If it is unchanged after the map was read, the map belongs to this version.
-            if !self.is_current().await? {
+            let Some(map) = self.map(&range).await? else {
                 let (saved, _) = self.saved_map.as_ref().ok_or_else(changed)?;
                 return read_mapped(&*self.objects, saved, range).await.map_err(|_| changed());
-            }
+            };
             match read_mapped(&*self.objects, &map, range.clone()).await {
                 // The data may have moved, any number of times. It is lost only if the same map fails twice.
-                Err(ObjectsError::Gone { .. } | ObjectsError::Lost { .. }) if failed_map.as_ref() != Some(&map) => failed_map = Some(map),
+                Err(ObjectsError::Gone { .. } | ObjectsError::Lost { .. }) if failed_map.as_ref() != Some(&map) => {
+                    failed_map = Some(map);
+                    *self.recent_map.lock().await = Default::default();
+                }
                 result => return result.map_err(error::objects),
             }
         }

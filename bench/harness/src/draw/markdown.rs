@@ -1,50 +1,32 @@
 //! `report.md`.
 
-use super::{LEGEND, facts, optional, rounds, with_range};
+use super::tables::{Table, conditions, detailed, details, headlines, summary};
+use super::{facts, legend, title};
 use crate::results::Results;
-use std::fmt::Write;
 
 pub fn markdown(results: &Results) -> String {
-    let mut out = String::from("# Holdfast beside its ceilings\n\n");
-    for (label, text) in facts(&results.environment) {
-        let _ = writeln!(out, "- **{label}**: {}", escape(&text));
+    let mut blocks = vec![format!("# {}", title(results)), "## Summary".into()];
+    blocks.extend(headlines(results).iter().map(|line| escape(line)));
+    blocks.push(table(&summary(results)));
+    blocks.extend(results.environment.notes.iter().map(|note| format!("- {}", escape(note))));
+    let setup: Vec<String> = facts(&results.environment).iter().map(|(label, text)| format!("- **{label}**: {}", escape(text))).collect();
+    blocks.extend(["## Setup".into(), setup.join("\n")]);
+    blocks.extend(legend(results).map(String::from));
+    for row in detailed(results) {
+        blocks.extend([format!("## {}", escape(&row.job)), escape(&conditions(row)), table(&details(row))]);
     }
-    out += "\n| job | durability | depth, engine | unit | raw | pass | mount | % of raw | % of pass | CPU µs/op | load | waiting | flagged |\n";
-    out += "|---|---|---|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|\n";
-    for r in &results.rows {
-        let _ = writeln!(
-            out,
-            "| {} | {} | {}, {} | {} | {} | {} | {} | {} | {} | {} | {:.1} | {} | {} |",
-            escape(&r.job),
-            r.durability,
-            r.depth,
-            escape(&r.engine),
-            escape(&r.unit),
-            with_range(&r.raw),
-            with_range(&r.pass),
-            with_range(&r.mount),
-            optional(r.percent, " %"),
-            optional(r.percent_of_pass, " %"),
-            optional(r.cpu_us_per_op, ""),
-            r.load,
-            optional(r.cpu_pressure, " %"),
-            rounds(&r.flagged_rounds),
-        );
-    }
-    out += "\n";
-    for line in LEGEND {
-        let _ = writeln!(out, "{line}\n");
-    }
-    if !results.environment.notes.is_empty() {
-        out += "## Notes\n\n";
-        for note in &results.environment.notes {
-            let _ = writeln!(out, "- {}", escape(note));
-        }
-    }
-    out
+    blocks.join("\n\n") + "\n"
+}
+
+fn table(table: &Table) -> String {
+    let line = |cells: &Vec<String>| format!("| {} |", cells.iter().map(|cell| escape(cell)).collect::<Vec<_>>().join(" | "));
+    let mut lines: Vec<String> = table.lines.iter().map(line).collect();
+    lines.insert(1, format!("|{}{}", "---|".repeat(table.labels), "--:|".repeat(table.lines[0].len() - table.labels)));
+    lines.join("\n")
 }
 
 /// What would break a table or start markup.
 fn escape(text: &str) -> String {
-    text.replace('\\', "\\\\").replace('|', "\\|").replace('<', "&lt;").replace('\n', " ")
+    let text = text.replace('<', "&lt;").replace('\n', " ");
+    text.chars().flat_map(|c| "\\|[*`".contains(c).then_some('\\').into_iter().chain([c])).collect()
 }

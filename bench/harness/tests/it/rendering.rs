@@ -27,31 +27,14 @@ fn a_report_loads_nothing_from_elsewhere_and_escapes_what_it_shows() {
 }
 
 #[test]
-fn results_survive_reading_and_writing() {
-    let results: Results = serde_json::from_str(RESULTS).unwrap();
-    let again: serde_json::Value = serde_json::to_value(&results).unwrap();
-    assert_eq!(again, serde_json::from_str::<serde_json::Value>(RESULTS).unwrap());
-    let row = again["rows"][0].as_object().unwrap();
-    let mut keys: Vec<&str> = row.keys().map(String::as_str).collect();
-    keys.sort();
-    let mut want = vec![
-        "job",
-        "unit",
-        "depth",
-        "engine",
-        "durability",
-        "raw",
-        "pass",
-        "mount",
-        "percent",
-        "percent_of_pass",
-        "cpu_us_per_op",
-        "load",
-        "cpu_pressure",
-        "flagged_rounds",
-    ];
-    want.sort();
-    assert_eq!(keys, want);
+fn every_field_of_the_first_release_survives_reading_and_writing() {
+    let old: serde_json::Value = serde_json::from_str(RESULTS).unwrap();
+    let new = serde_json::to_value(serde_json::from_str::<Results>(RESULTS).unwrap()).unwrap();
+    for object in ["/environment", "/rows/0", "/rows/1", "/rows/2"] {
+        for (key, value) in old.pointer(object).unwrap().as_object().unwrap() {
+            assert_eq!(new.pointer(object).unwrap().get(key), Some(value), "{object}/{key}");
+        }
+    }
 }
 
 #[test]

@@ -1,124 +1,83 @@
 //! Whole runs over plain folders with a stand-in for fio, which notes how it was called and answers with figures that
 //! depend on the folder.
 
-use holdfast_bench_harness::for_tests::{Fio, Job, Scratch, Setup, embedded, measure};
-use holdfast_bench_harness::{Durability, Environment, Results};
-use std::cell::Cell;
+use holdfast_bench_harness::for_tests::{Fio, Ladder, Session, Target, embedded};
+use holdfast_bench_harness::{Common, FioOptions, Row};
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::time::Duration;
 
-/// `$calls` gets one line per call. A file `fail.SECTION.FOLDER` beside it makes that call fail as fio fails.
+/// Appends a line to `calls` for each call, and fails in the directory `full`.
 const STAND_IN: &str = r#"#!/bin/sh
 [ "$1" = --version ] && { echo fio-3.33; exit 0; }
-here=$(dirname "$0")
-for arg in "$@"; do case "$arg" in
-    --section=*) section=${arg#--section=} ;;
-    --directory=*) dir=${arg#--directory=} ;;
-    *.fio) job=$arg ;;
-esac; done
-place=$(basename "$dir")
-size=$(sed -n 's/^size=//p' "$job"); runtime=$(sed -n 's/^runtime=//p' "$job")
-echo "$section $place $size $runtime" >> "$here/calls"
-if [ -e "$here/fail.$section.$place" ]; then
-    echo "fio: pid=1, err=28/file:filesetup.c:229, func=write, error=No space left on device" >&2
-    exit 1
-fi
-if [ "$section" = prepare ]; then echo written > "$dir/holdfast-fio.dat"; echo '{ "jobs": [] }'; exit 0; fi
-[ -e "$dir/holdfast-fio.dat" ] || [ "$place" = pass ] || { echo "fio: no file" >&2; exit 1; }
-case "$place" in raw) rate=1000 ;; pass) rate=800 ;; *) rate=600 ;; esac
-side=write; case "$section" in *read*) side=read ;; esac
-echo "fio: this platform is only a stand-in"
-cat <<END
-{ "global options": { "direct": "1" },
-  "jobs": [ { "jobname": "$section", "error": 0, "usr_cpu": 1.0, "sys_cpu": 2.0, "job_runtime": 1000,
-    "job options": { "rw": "rand$side", "ioengine": "psync" },
-    "$side": { "iops": $rate.0, "bw_bytes": 1048576, "total_ios": $rate } } ] }
-END
+set -f
+place=$(basename "$(pwd -P)")
+echo $place $(grep -E '^(\[|size|offset|runtime|time_based)' ../job.fio) >> ../calls
+case $place in
+    full) echo "fio: No space left on device" >&2; exit 1 ;;
+    a) rate=1000 ;;
+    *) rate=600 ;;
+esac
+echo '{ "jobs": [ { "error": 0, "usr_cpu": 1, "sys_cpu": 2, "job_runtime": 1000, "write": { "iops": '$rate', "total_ios": '$rate',
+  "lat_ns": { "percentile": { "50.000000": 1000, "99.000000": 2000, "99.900000": 3500 } } } } ] }'
 "#;
 
-struct Rig {
-    dir: tempfile::TempDir,
-    scratch: Scratch,
-    /// Times that the product was waited for.
-    settled: Cell<u32>,
-}
-
-impl Rig {
-    fn new() -> Rig {
-        // Under the target folder: a durable filesystem, which the system's temporary folder may not be.
-        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let path = dir.path().join("fio");
-        std::fs::write(&path, STAND_IN).unwrap();
-        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
-        std::fs::create_dir(dir.path().join("mnt")).unwrap();
-        let scratch = Scratch::make(dir.path(), &dir.path().join("mnt")).unwrap();
-        Rig { dir, scratch, settled: Cell::new(0) }
-    }
-    fn path(&self, name: &str) -> PathBuf {
-        self.dir.path().join(name)
-    }
-    fn measure(&self, names: &[&str]) -> (Results, usize) {
-        let jobs: Vec<Job> = embedded().into_iter().filter(|j| names.contains(&j.name.as_str())).collect();
-        let settle = || {
-            self.settled.set(self.settled.get() + 1);
-            self.settled.get() != 2
-        };
-        let setup = Setup {
-            jobs,
-            raw: self.scratch.raw.clone(),
-            pass: Some(self.scratch.pass.clone()),
-            mount: self.scratch.mount.clone(),
-            work: self.scratch.work.clone(),
-            daemon_pid: Some(std::process::id()),
-            settle: Some(&settle),
-        };
-        let environment = Environment { file_bytes: 64 << 20, rounds: 3, round_seconds: 1, cores: 2, ..Default::default() };
-        let fio = Fio::find(&self.path("fio")).unwrap();
-        measure(&fio, &setup, environment, &mut |_| ()).unwrap()
-    }
-    fn calls(&self) -> Vec<String> {
-        std::fs::read_to_string(self.path("calls")).unwrap().lines().map(String::from).collect()
-    }
-    fn mount_name(&self) -> String {
-        self.scratch.mount.file_name().unwrap().to_string_lossy().into_owned()
-    }
+/// Runs two rounds. Returns the rows, the calls of fio and the failures.
+fn measure(jobs: &[&str], targets: &[&str]) -> (Vec<Row>, Vec<String>, Vec<String>) {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let (work, program) = (dir.path(), dir.path().join("fio"));
+    std::fs::write(&program, STAND_IN).unwrap();
+    std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
+    let jobs: Vec<_> = embedded().into_iter().filter(|job| jobs.contains(&job.name.as_str())).collect();
+    let targets: Vec<_> = targets.iter().map(|name| Target::at(name, &work.join(name))).collect();
+    let [runtime, sustain, settle] = [1, 9, 0].map(Duration::from_secs);
+    let options = FioOptions { file_bytes: 64 << 20, runtime, sustain, settle };
+    let ladder = Ladder { fio: &Fio::find(&program).unwrap(), jobs: &jobs, options, work, disks: Vec::new() };
+    let mut session = Session::start(Common { rounds: 2, ..Common::default() }).unwrap();
+    let mut cells = ladder.plan(&mut session, targets.len()).unwrap();
+    ladder.climb(&mut session, &mut cells, &targets).unwrap();
+    let calls = std::fs::read_to_string(work.join("calls")).unwrap().lines().map(String::from).collect();
+    (cells.into_iter().map(|cell| cell.finish()).collect(), calls, session.failures)
 }
 
 #[test]
 fn a_run_prepares_once_and_interleaves_rungs_round_by_round() {
-    let rig = Rig::new();
-    let (results, failures) = rig.measure(&["randwrite-qd1"]);
-    assert_eq!(failures, 0, "{:?}", results.environment.notes);
-    let mount = rig.mount_name();
-    let of = |section: &str, place: &str| format!("{section} {place} 67108864 1");
-    let mut want = vec![of("prepare", "raw"), of("prepare", &mount)];
-    for order in [["raw", "pass", &mount], ["pass", &mount, "raw"], [&mount, "raw", "pass"]] {
-        want.extend(order.map(|place| of("randwrite-qd1", place)));
-    }
-    assert_eq!(rig.calls(), want);
-    assert_eq!(rig.settled.get(), 3, "after each run on the mount");
-    assert!(results.environment.notes.iter().any(|n| n.contains("still cleaning up")));
-    let row = &results.rows[0];
-    assert_eq!((row.percent, row.percent_of_pass), (Some(60.0), Some(75.0)));
-    assert_eq!((row.depth, row.engine.as_str(), row.durability), (1, "psync", Durability::DeviceWritten));
-    // 3 % of one second over 600 operations is 50 µs, and this process's own time on top.
-    assert!(row.cpu_us_per_op.unwrap() >= 50.0);
-    let left = |dir: &Path| std::fs::read_dir(dir).unwrap().count();
-    assert_eq!((left(&rig.scratch.raw), left(&rig.scratch.mount)), (0, 0), "files are removed after the job");
+    let (rows, calls, failures) = measure(&["randwrite-qd32-fdatasync"], &["a", "b"]);
+    assert!(failures.is_empty(), "{failures:?}");
+    assert_eq!(calls[..2], ["a [prepare] size=2097152", "b [prepare] size=2097152"]);
+    assert_eq!(
+        calls[2..],
+        ["a", "b", "b", "a"].map(|at| format!("{at} [randwrite-qd32-fdatasync] size=2097152 runtime=1000ms time_based=1"))
+    );
+    let b = &rows[0].columns[1];
+    assert_eq!((b.percent, b.client_cpu_us_per_op, b.latency_us["write"].p999), (Some(60.0), Some(50.0), 3.5));
+}
+
+#[test]
+fn measured_writes_replace_the_preparation_and_reads_make_one_pass() {
+    let read = "a [aged-read] size=67108864 runtime=1000ms time_based=0";
+    let expected = [
+        "a [first-write] offset=0 size=33554432",
+        "a [first-write] offset=33554432 size=33554432",
+        "a [sustained-randwrite] size=67108864 runtime=9000ms time_based=1",
+        read,
+        read,
+    ];
+    assert_eq!(measure(&["first-write", "sustained-randwrite", "aged-read"], &["a"]).1, expected);
+    assert_eq!(
+        measure(&["aged-read"], &["a"]).1,
+        ["a [prepare] size=67108864 [age] time_based=1 size=67108864 runtime=9000ms", read, read]
+    );
 }
 
 #[test]
 fn a_rung_that_fails_is_a_hole_and_a_note_not_a_figure() {
-    let rig = Rig::new();
-    std::fs::write(rig.path(&format!("fail.randread-qd1.{}", rig.mount_name())), "").unwrap();
-    std::fs::write(rig.path("fail.prepare.raw"), "").unwrap();
-    let (results, failures) = rig.measure(&["randread-qd1"]);
-    let row = &results.rows[0];
-    assert_eq!((row.raw, row.pass, row.mount, row.percent), (None, None, None, None));
-    assert_eq!(failures, 3);
-    let notes = results.environment.notes.join("\n");
-    assert!(notes.contains("randread-qd1: raw failed") && notes.contains("No space left on device"), "{notes}");
-    assert!(notes.contains("randread-qd1: mount failed in round 1"), "{notes}");
+    let (rows, _, failures) = measure(&["first-write", "randread-qd1"], &["full", "b"]);
+    for (row, failure) in rows.iter().zip(&failures) {
+        assert!(row.columns[0].stats.is_none() && row.columns[1].stats.is_some() && row.columns[1].percent.is_none());
+        assert!(failure.starts_with(&format!("{}: full failed", row.job)) && failure.contains("No space left"), "{failure}");
+    }
+    assert_eq!(failures.len(), 2);
 }
 
 #[test]

@@ -1,8 +1,11 @@
 //! Names are linearizable over all doors and over every end of the process: there is one order of all changes of names in which
-//! each took effect between its call and its answer, that explains every answer and every audit. What was answered is durable, so
-//! an end takes nothing back; what was not answered happened before the end or never.
+//! each took effect between its call and its answer, that explains every answer and every audit. What was not answered happened
+//! before the end or never.
+//!
+//! A crash or an eviction may take back a suffix of a mount's changes. It never takes back a change that another client has seen or
+//! that an fsync covers, nor any earlier change of that mount.
 
-use crate::history::{Answer, Audit, Event, Life, Op, Ticket};
+use crate::history::{Answer, Audit, End, Event, Life, Op, Ticket};
 use crate::plan::PATHS;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,6 +23,55 @@ type Names = [Option<Ino>; PATHS.len()];
 struct State {
     names: Names,
     done: BTreeSet<usize>,
+    /// By mount, oldest first.
+    queued: BTreeMap<usize, Vec<Undo>>,
+}
+
+/// A change that may still be lost: each path with its old and new inode.
+type Undo = Vec<(usize, Option<Ino>, Option<Ino>)>;
+
+impl State {
+    /// Records that `event` has taken effect and led to `names`.
+    fn advance(&mut self, event: &Event, names: Names, may_lose: bool) {
+        let paths = match event.op {
+            _ if matches!(event.answer(), Some(Answer::Refused(_))) => Vec::new(),
+            Op::Rename { from, to } if event.is_done() || names != self.names => vec![from, to],
+            Op::Link { .. } if event.answer() == Some(&Answer::NotFound) => Vec::new(),
+            Op::Rename { from: path, .. }
+            | Op::Link { to: path, .. }
+            | Op::Put { path, .. }
+            | Op::Delete { path }
+            | Op::Create { path }
+            | Op::Unlink { path }
+            | Op::Lookup { path } => vec![path],
+            _ => Vec::new(),
+        };
+        self.queued.retain(|mount, changes| {
+            let is_durable = |undo: &Undo| {
+                undo.iter().any(|(path, _, new)| match event.op {
+                    Op::Fsync { ino, .. } => *mount == event.client && *new == Some(Ino::Known(ino.0)),
+                    _ => *mount != event.client && paths.contains(path),
+                })
+            };
+            changes.drain(..changes.iter().rposition(is_durable).map_or(0, |last| last + 1));
+            !changes.is_empty()
+        });
+        if may_lose && names != self.names && !matches!(event.op, Op::Put { .. } | Op::Delete { .. } | Op::Lookup { .. }) {
+            self.queued.entry(event.client).or_default().push(paths.iter().map(|path| (*path, self.names[*path], names[*path])).collect());
+        }
+        self.names = names;
+    }
+
+    /// The states in which `mount` has lost a suffix of its changes.
+    fn losses(&self, mount: usize) -> Vec<State> {
+        let mut state = self.clone();
+        let changes = state.queued.remove(&mount).unwrap_or_default();
+        let undo = |change: Undo| {
+            change.into_iter().for_each(|(path, old, _)| state.names[path] = old);
+            state.clone()
+        };
+        changes.into_iter().rev().map(undo).collect()
+    }
 }
 
 /// Possibilities at one time at most: beyond it a history is too entangled to be judged, which is an error of the plan.
@@ -50,7 +102,7 @@ fn check_life(life: &Life, after: &Audit) -> Result<(), String> {
         .collect();
     // Calls and answers in order.
     let mut moments: BTreeMap<Ticket, (usize, bool)> = BTreeMap::new();
-    for (n, e) in life.events.iter().enumerate().filter(|(_, e)| is_of_names(&e.op)) {
+    for (n, e) in life.events.iter().enumerate().filter(|(_, e)| is_of_names(&e.op) || matches!(e.op, Op::Fsync { .. }) && e.is_done()) {
         moments.insert(e.called, (n, false));
         if let Some((t, answer)) = &e.answered
             && !matches!(answer, Answer::Unsure(_))
@@ -58,7 +110,7 @@ fn check_life(life: &Life, after: &Audit) -> Result<(), String> {
             moments.insert(*t, (n, true));
         }
     }
-    let mut states = BTreeSet::from([State { names: names_of(&life.begin), done: BTreeSet::new() }]);
+    let mut states = BTreeSet::from([State { names: names_of(&life.begin), done: BTreeSet::new(), queued: BTreeMap::new() }]);
     let mut under_way: BTreeSet<usize> = BTreeSet::new();
     for (n, answered) in moments.into_values() {
         if !answered {
@@ -67,7 +119,7 @@ fn check_life(life: &Life, after: &Audit) -> Result<(), String> {
         }
         let event = &life.events[n];
         let was = states.clone();
-        states = spread(states, &under_way, &life.events, &heard)?;
+        states = spread(states, &under_way, life, false, &heard)?;
         states.retain(|s| s.done.contains(&n));
         states = states
             .into_iter()
@@ -89,7 +141,7 @@ fn check_life(life: &Life, after: &Audit) -> Result<(), String> {
             ));
         }
     }
-    let ends = spread(states, &under_way, &life.events, &heard)?;
+    let ends = spread(states, &under_way, life, true, &heard)?;
     let found = names_of(after);
     if !ends.iter().any(|s| agrees(&s.names, &found, &heard)) {
         return Err(format!("after {:?} the names are {:?}; they may be {:?}", life.end, after.names, shown(&ends)));
@@ -142,18 +194,27 @@ fn same(a: Ino, b: Ino, heard: &BTreeSet<u64>) -> bool {
 }
 
 /// Every possibility that calls under way may lead to, each taking effect at most once.
-fn spread(from: BTreeSet<State>, under_way: &BTreeSet<usize>, events: &[Event], heard: &BTreeSet<u64>) -> Result<BTreeSet<State>, String> {
+fn spread(
+    from: BTreeSet<State>,
+    under_way: &BTreeSet<usize>,
+    life: &Life,
+    at_end: bool,
+    heard: &BTreeSet<u64>,
+) -> Result<BTreeSet<State>, String> {
     let mut all = from.clone();
     let mut fresh: Vec<State> = from.into_iter().collect();
     while let Some(state) = fresh.pop() {
+        let losers = state.queued.keys().filter(|mount| at_end || life.evicted.contains(mount));
+        let mut successors: Vec<State> = losers.flat_map(|mount| state.losses(*mount)).collect();
         for n in under_way.iter().filter(|n| !state.done.contains(n)) {
-            let Some(names) = effect(&state.names, *n, &events[*n], heard) else { continue };
-            let mut next = State { names, done: state.done.clone() };
+            let event = &life.events[*n];
+            let Some(names) = effect(&state.names, *n, event, heard) else { continue };
+            let mut next = state.clone();
+            next.advance(event, names, life.end != End::Stopped || life.evicted.contains(&event.client));
             next.done.insert(*n);
-            if all.insert(next.clone()) {
-                fresh.push(next);
-            }
+            successors.push(next);
         }
+        fresh.extend(successors.into_iter().filter(|next| all.insert(next.clone())));
         if all.len() > STATES_MAX {
             return Err(format!("more than {STATES_MAX} possibilities: too many calls at once"));
         }
@@ -172,6 +233,7 @@ fn effect(names: &Names, number: usize, event: &Event, heard: &BTreeSet<u64>) ->
         return Some(names);
     }
     match &event.op {
+        Op::Fsync { .. } => Some(names),
         Op::Create { path } => match (names[*path], answer) {
             (Some(_), Some(Answer::Exists)) => Some(names),
             (None, Some(Answer::Inode(Some(i)))) => {
@@ -231,5 +293,35 @@ fn effect(names: &Names, number: usize, event: &Event, heard: &BTreeSet<u64>) ->
             _ => None,
         },
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_objstore_proto::InodeId;
+
+    /// Mount 0 creates paths 0 to 2, `last` follows, and only `survivors` outlast a power cut.
+    fn allows(last: Option<(usize, Op, Answer)>, survivors: &[usize]) -> bool {
+        let creates = (0..3).map(|path| (0, Op::Create { path }, Answer::Inode(Some(InodeId(path as u64)))));
+        let events = creates.chain(last).zip(0..).map(|((client, op, answer), n)| Event {
+            client,
+            called: 2 * n,
+            answered: Some((2 * n + 1, answer)),
+            op,
+        });
+        let life =
+            Life { begin: Audit::default(), events: events.collect(), end: End::PowerCut, evicted: Vec::new(), calm: true, log: (0, 0) };
+        check(&[life], &Audit { names: survivors.iter().map(|path| (*path, InodeId(*path as u64))).collect(), ..Audit::default() }).is_ok()
+    }
+
+    #[test]
+    fn a_crash_may_lose_only_an_unseen_and_unsynced_suffix() {
+        assert!(allows(None, &[]) && allows(None, &[0, 1]) && !allows(None, &[0, 2]));
+        for last in
+            [(0, Op::Fsync { ino: InodeId(1), handle: 1 }, Answer::Done), (1, Op::Lookup { path: 1 }, Answer::Inode(Some(InodeId(1))))]
+        {
+            assert!(allows(Some(last.clone()), &[0, 1]) && !allows(Some(last), &[0]));
+        }
     }
 }

@@ -54,14 +54,12 @@ pub async fn look(vfs: &Vfs) -> Result<Audit, Broken> {
 }
 
 async fn names(vfs: &Vfs, dir: NodeId) -> Result<Vec<String>, Broken> {
-    let handle = vfs.opendir(dir).await.map_err(|e| lost(format!("opening a folder: {e}")))?.handle;
     let mut names = Vec::new();
     let mut fill = |item: &DirItem| {
         names.push(String::from_utf8_lossy(&item.name).into_owned());
         true
     };
-    let read = vfs.readdir(handle, 0, &mut fill).await;
-    vfs.releasedir(handle);
+    let read = vfs.readdir(dir, 0, &mut fill).await;
     read.map_err(|e| lost(format!("reading a folder: {e}")))?;
     Ok(names)
 }

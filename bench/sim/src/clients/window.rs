@@ -123,6 +123,7 @@ impl Meta for Session {
         fn close_session() -> BoxFuture<'_, ()>;
         fn lookup(dir: InodeId, name: Name) -> BoxFuture<'_, MetaResult<Looked>>;
         fn getattr(ino: InodeId) -> BoxFuture<'_, MetaResult<(Attr, Grant)>>;
+        fn xattrs(ino: InodeId) -> BoxFuture<'_, MetaResult<holdfast_objstore_proto::meta::Xattrs>>;
         fn readlink(ino: InodeId) -> BoxFuture<'_, MetaResult<Bytes>>;
         fn readdir(dir: InodeId, after: u64, max: usize) -> BoxFuture<'_, MetaResult<(Vec<(DirEntry, Attr)>, Grant)>>;
         fn parent(dir: InodeId) -> BoxFuture<'_, MetaResult<InodeId>>;

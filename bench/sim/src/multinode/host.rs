@@ -59,7 +59,7 @@ impl Host {
         if host.id == NodeId::FOUNDER {
             meta::format(disk, dir, CLUSTER.to_be_bytes(), clock, log).await.map_err(stuck)?;
         } else if host.member.roles.meta {
-            meta::format_joining(disk, dir, CLUSTER.to_be_bytes(), clock, log).await.map_err(stuck)?;
+            meta::format_joining(disk, dir, CLUSTER.to_be_bytes(), log).await.map_err(stuck)?;
         }
         Ok(host)
     }

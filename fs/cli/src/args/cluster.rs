@@ -1,8 +1,8 @@
 //! The commands and flags of a networked cluster.
 
 use super::data_dir::DataDir;
-use super::settings::{Source, duration, host_name, node_address, source};
-use super::{Of, address, memory};
+use super::settings::{duration, host_name, node_address};
+use super::{Of, address};
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use holdfast_objstore_proto::Code;
 use holdfast_objstore_proto::cluster::Roles;
@@ -73,34 +73,6 @@ fn lease(text: &str) -> Result<Duration, String> {
 
 fn voter_count(text: &str) -> Result<u8, &'static str> {
     text.parse().ok().filter(|count| matches!(count, 1 | 3 | 5)).ok_or("a cluster has 1, 3 or 5 voters")
-}
-
-#[derive(Args)]
-#[command(after_help = "Example:\n  holdfast mount a:7400,b:7400,c:7400/shared ./mnt --token-file client.token")]
-pub struct Mount {
-    /// Node addresses separated by commas, a slash, and the bucket. One reachable node is enough. The default port is 7400
-    #[arg(value_name = "NODES/BUCKET", value_parser = source)]
-    pub source: Source,
-    /// An existing directory
-    #[arg(value_name = "DIR")]
-    pub mount: PathBuf,
-    /// The output of `holdfast cluster token --client`
-    #[arg(long, value_name = "FILE")]
-    pub token_file: PathBuf,
-    /// Mount options, as for `holdfast up`
-    #[arg(short = 'o', long = "options", value_name = "OPTIONS")]
-    pub options: Vec<String>,
-    /// Memory for dirty data, read-ahead and caches, at least 64M
-    #[arg(long, value_name = "SIZE", default_value = "1G", value_parser = memory)]
-    pub memory: u64,
-    /// Serve /metrics, /healthz and /readyz over plain HTTP, without authentication. A port alone listens on 127.0.0.1
-    #[arg(long, value_name = "[ADDRESS:]PORT", value_parser = address)]
-    pub metrics: Option<SocketAddr>,
-    /// Read flags from a TOML file, with `source` and `mount` for the arguments. The command line takes precedence
-    #[arg(long, value_name = "FILE")]
-    pub config: Option<PathBuf>,
-    #[command(flatten)]
-    pub store: super::store::StoreFlags,
 }
 
 #[derive(Subcommand)]

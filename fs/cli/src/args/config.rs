@@ -15,9 +15,8 @@ use std::path::{Path, PathBuf};
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// The process's arguments, extended by the settings of its configuration file.
-pub fn command_line() -> anyhow::Result<Vec<OsString>> {
-    let mut arguments: Vec<OsString> = std::env::args_os().collect();
+/// A command line, extended by the settings of its configuration file.
+pub fn with_config(mut arguments: Vec<OsString>) -> anyhow::Result<Vec<OsString>> {
     // Required arguments may be in the file. The final parse reports every other mistake.
     let mut cli = Cli::command().ignore_errors(true);
     if let Ok(matches) = cli.try_get_matches_from_mut(&arguments)
@@ -87,7 +86,7 @@ fn argument(arg: &Arg, value: &str, base: &Path) -> anyhow::Result<Option<OsStri
     let checked = Command::new("config").arg(alone).try_get_matches_from(["config", "--", value]);
     checked.map_err(|e| anyhow!(e.source().map_or_else(|| "the value is empty or invalid".into(), ToString::to_string)))?;
     let mut argument = OsString::from(arg.get_long().map_or(String::new(), |long| format!("--{long}=")));
-    if arg.get_value_parser().type_id() == TypeId::of::<PathBuf>() {
+    if arg.get_value_parser().type_id() == TypeId::of::<PathBuf>() || (arg.get_id() == "source" && value.starts_with('.')) {
         ensure!(!value.starts_with(['~', '$']), "no shell expands this path; write it in full");
         ensure!(value == value.trim(), "remove the spaces around the path");
         argument.push(base.join(value));

@@ -1,73 +1,165 @@
-//! `holdfast bench …`: wires the passthrough rung and what the running process says of itself into the harness.
+//! `holdfast bench …`: applies the defaults, checks devices and clusters, and calls the harness.
 
-use anyhow::Context;
-use holdfast_bench_harness as harness;
+mod endpoints;
+mod serve;
+
+use crate::args::bench::{Bench, Ceiling, Compare, Fio, Meta, Run, S3, Temporary};
+use anyhow::{Context, ensure};
+use holdfast_bench_harness::{self as harness, Stop, Subject};
 use holdfast_fs_daemon::admin::client::Client;
-use holdfast_fs_fuse::passthrough::Passthrough;
-use holdfast_fs_fuse::{Binding, MountOptions, mount};
-use holdfast_objstore_base::real::{self, device::is_block_device};
-use std::any::Any;
+use holdfast_objstore_base::real::RealDisk;
+use holdfast_objstore_base::units::{GIB, MIB};
+use holdfast_objstore_host::{credentials, devices};
+use holdfast_objstore_proto::Code;
+use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// So long a run waits for what the one before has left to do.
-const SETTLES: Duration = Duration::from_secs(120);
+/// The default timed cells of `bench compare`.
+const COMPARED: [&str; 6] = ["first-write", "seq-read", "randread-qd1", "seq-write", "randwrite-qd1-fdatasync", "randwrite-qd32"];
 
-pub fn ceiling(data: PathBuf, at: PathBuf, out: PathBuf, quick: bool, only: Vec<String>) -> anyhow::Result<()> {
-    let status = crate::alone(async {
-        let (mounted, status) = (Client::by_mount(&at).await?.0.status().await?, Client::by_data(&data).await?.status().await?);
-        let same = mounted["cluster"] == status["cluster"];
-        anyhow::ensure!(same, "{} is the mount of another cluster than {}", at.display(), data.display());
-        Ok(status)
-    })?;
-    let (binding, served) = (binding(&status), data.clone());
-    // fio runs in a folder of its own.
-    harness::ceiling(harness::CeilingOptions {
-        data: std::path::absolute(data)?,
-        mount: std::path::absolute(at)?,
-        out: std::path::absolute(out)?,
-        quick,
-        only,
-        raw_dir: None,
-        pass_mount: Some(Box::new(move |backing: &Path, at: &Path| mount_pass(binding, backing, at))),
-        settle: Some(Box::new(move || settled(&served))),
-        product: product(&status),
-        stop: stop_on_signals()?,
-    })
-}
-
-fn binding(status: &serde_json::Value) -> Binding {
-    if status["mount"]["binding"] == "fuser" { Binding::Fuser } else { Binding::Dev }
-}
-
-/// Waits until nothing is packed, compacted, cleaned or deleted any more, at most [`SETTLES`].
-fn settled(data: &Path) -> bool {
-    let idle = |s: &serde_json::Value| {
-        let owes = [
-            &s["metadata"]["packs"]["staged_bytes"],
-            &s["debt"]["cleaning_bytes"],
-            &s["debt"]["deleting"],
-            &s["debt"]["compaction_chunks"],
-        ];
-        owes.iter().all(|owed| owed.as_u64().unwrap_or(0) == 0)
-    };
-    let end = Instant::now() + SETTLES;
-    loop {
-        // One that does not answer is found out by the next run.
-        match crate::alone(async { Client::by_data(data).await?.status().await }) {
-            Ok(status) if idle(&status) => return true,
-            _ if Instant::now() > end => return false,
-            _ => std::thread::sleep(Duration::from_millis(200)),
-        }
+pub fn run(command: Bench) -> anyhow::Result<()> {
+    match command {
+        Bench::Ceiling(args) => ceiling(*args),
+        Bench::S3(args) => s3(*args),
+        Bench::Meta(args) => meta(*args),
+        Bench::Compare(args) => compare(*args),
+        Bench::Render { results } => harness::render_beside(&results),
+        Bench::Serve(args) => crate::alone(serve::run(args)),
     }
 }
 
+impl Run {
+    fn choose<T>(&self, given: Option<T>, default: T, quick: T) -> T {
+        given.unwrap_or(if self.quick { quick } else { default })
+    }
+
+    fn runtime(&self, given: Option<Duration>) -> Duration {
+        self.choose(given, Duration::from_secs(5), Duration::from_millis(500))
+    }
+
+    fn fio(&self, fio: &Fio) -> harness::FioOptions {
+        harness::FioOptions {
+            file_bytes: self.choose(fio.size, 4 * GIB, 256 * MIB),
+            runtime: self.runtime(fio.runtime),
+            sustain: self.choose(fio.sustain, Duration::from_secs(60), Duration::from_secs(3)),
+            settle: self.choose(fio.settle, Duration::from_secs(120), Duration::ZERO),
+        }
+    }
+
+    /// Takes over the signals, so any prompt must come first.
+    fn start(self) -> anyhow::Result<harness::Common> {
+        let rounds = self.choose(self.rounds, 5, 3);
+        Ok(harness::Common { binary: std::env::current_exe()?, out: self.out, quick: self.quick, rounds, stop: stop_on_signals()? })
+    }
+}
+
+impl Temporary {
+    fn options(&self, places: usize) -> harness::ClusterOptions {
+        let Code { k, m } = self.code.unwrap_or_else(|| Code::default_for(places));
+        harness::ClusterOptions { k, m, memory_bytes: self.memory }
+    }
+}
+
+fn ceiling(args: Ceiling) -> anyhow::Result<()> {
+    let jobs = harness::select_jobs(&args.fio.jobs, &read_text)?;
+    let subject = match args.data.clone().zip(args.mount.clone()) {
+        Some((data, mount)) => {
+            crate::alone(check_same_cluster(&data, &mount))?;
+            Subject::Running { data, mount, raw: args.raw }
+        }
+        None => temporary(&args)?,
+    };
+    let options = harness::CeilingOptions { subject, jobs, fio: args.run.fio(&args.fio), peers: args.peers, peer_data: args.peer_data };
+    harness::ceiling(args.run.start()?, options)
+}
+
+async fn check_same_cluster(data: &Path, mount: &Path) -> anyhow::Result<()> {
+    let (mounted, status) = (Client::by_mount(mount).await?.0.status().await?, Client::by_data(data).await?.status().await?);
+    ensure!(mounted["cluster"] == status["cluster"], "{} is the mount of another cluster than {}", mount.display(), data.display());
+    Ok(())
+}
+
+/// Block devices get the checks and the confirmation of `holdfast up`.
+fn temporary(args: &Ceiling) -> anyhow::Result<Subject> {
+    let mut places = Vec::new();
+    for given in &args.places {
+        let place = given.canonicalize().with_context(|| format!("cannot find {}", given.display()))?;
+        ensure!(!places.contains(&place), "{} is given twice", given.display());
+        places.push(place);
+    }
+    let (disk, cluster) = (RealDisk::new(), args.cluster.options(places.len()));
+    if let Some(limits) = args.volume {
+        ensure!(places.len() == 1 && places[0].is_dir(), "--volume takes one directory, for its mount points");
+        return Ok(Subject::Volume { dir: places.remove(0), limits, cluster });
+    }
+    let Some(meta) = devices::meta_dirs(&disk, &places, &args.meta)? else {
+        return Ok(Subject::Directories { dirs: places, cluster });
+    };
+    Code::new(cluster.k, cluster.m).carried_by(places.len()).map_err(anyhow::Error::msg)?;
+    let check = || places.iter().try_for_each(|device| devices::refuse_used(&disk, device, None));
+    check()?;
+    if !args.format_devices {
+        crate::prompt::said_yes(&places.iter().map(PathBuf::as_path).collect::<Vec<_>>())?;
+        // The devices may have changed while the prompt waited.
+        check()?;
+    }
+    Ok(Subject::Devices { devices: places, meta, cluster })
+}
+
+fn s3(args: S3) -> anyhow::Result<()> {
+    let options = harness::S3Options {
+        endpoints: endpoints::resolve(&args)?,
+        jobs: args.jobs,
+        runtime: args.run.runtime(args.runtime),
+        clients: args.clients,
+        objects: args.run.choose(args.objects, 2500, 100).into(),
+        unsigned_payload: args.unsigned_payload,
+        keep: args.keep,
+    };
+    harness::s3(args.run.start()?, options)
+}
+
+fn meta(args: Meta) -> anyhow::Result<()> {
+    let options = harness::MetaOptions {
+        dir: args.dir,
+        cluster: args.cluster.code.map(|_| args.cluster.options(1)),
+        peers: args.peers,
+        jobs: args.jobs,
+        files: args.run.choose(args.files, 10_000, 500).into(),
+        entries: args.run.choose(args.entries, 8820, 441).into(),
+        settle: args.run.choose(args.settle, Duration::from_secs(10), Duration::ZERO),
+    };
+    harness::meta(args.run.start()?, options)
+}
+
+fn compare(args: Compare) -> anyhow::Result<()> {
+    let names = if args.fio.jobs.is_empty() { COMPARED.map(String::from).into() } else { args.fio.jobs.clone() };
+    // A bare name means a file in the working directory if there is one, and otherwise a program on the PATH.
+    let [base, head] = [args.base, args.head].map(|binary| if binary.is_file() { Path::new(".").join(binary) } else { binary });
+    let options = harness::CompareOptions {
+        base,
+        head,
+        dir: args.dir,
+        cluster: args.cluster.options(1),
+        jobs: if args.counters_only { Vec::new() } else { harness::select_jobs(&names, &read_text)? },
+        fio: args.run.fio(&args.fio),
+        read_keys: endpoints::read_keys,
+    };
+    harness::compare(args.run.start()?, options)
+}
+
+fn read_text(path: &Path) -> anyhow::Result<String> {
+    let mut bytes = Vec::new();
+    let read = std::fs::File::open(path).and_then(|file| file.take(MIB + 1).read_to_end(&mut bytes));
+    ensure!(read.with_context(|| format!("cannot read {}", path.display()))? as u64 <= MIB, "{} is larger than 1 MiB", path.display());
+    Ok(credentials::decode(&bytes))
+}
+
 /// A flag that an interrupt, a termination or a closed terminal sets, so that the run takes away what it made.
-fn stop_on_signals() -> anyhow::Result<Arc<AtomicBool>> {
-    let stop = Arc::new(AtomicBool::new(false));
+fn stop_on_signals() -> anyhow::Result<Stop> {
+    let stop = Stop::default();
     let (set, (tell, told)) = (stop.clone(), std::sync::mpsc::channel());
     std::thread::Builder::new().name("signals".into()).spawn(move || {
         let waited = crate::alone(async {
@@ -78,79 +170,9 @@ fn stop_on_signals() -> anyhow::Result<Arc<AtomicBool>> {
             Ok(())
         });
         if waited.is_ok() {
-            set.store(true, Ordering::Relaxed);
+            set.request();
         }
     })?;
-    told.recv().context("signals cannot be waited for")?;
+    told.recv().context("cannot install the signal handlers")?;
     Ok(stop)
-}
-
-fn product(s: &serde_json::Value) -> harness::Product {
-    let text = |v: &serde_json::Value| v.as_str().unwrap_or_default().to_string();
-    let list = |v: &serde_json::Value| v.as_array().cloned().unwrap_or_default();
-    let mut places: Vec<(Option<u64>, PathBuf)> =
-        list(&s["osds"]).iter().map(|o| (o["domain"].as_u64(), PathBuf::from(text(&o["path"])))).collect();
-    places.retain(|(device, _)| device.is_some());
-    places.sort();
-    places.dedup_by_key(|(device, _)| *device);
-    if let [(_, only)] = &places[..]
-        && !is_block_device(only)
-    {
-        places.clear();
-    }
-    let mounted = list(&s["buckets"]).into_iter().find(|b| b["mount"].is_string());
-    let mut notes = Vec::new();
-    if s["health"] != "ok" {
-        notes.push(format!("The cluster was {}: what is written then may have another code.", text(&s["health"])));
-    }
-    harness::Product {
-        version: text(&s["version"]),
-        code: text(&mounted.map_or_else(|| s["code"].clone(), |b| b["code"].clone())),
-        transport: text(&s["mount"]["transport"]),
-        binding: text(&s["mount"]["binding"]),
-        daemon_pid: s["pid"].as_u64().and_then(|p| u32::try_from(p).ok()),
-        memory_bytes: s["memory_bytes"].as_u64(),
-        devices: places.into_iter().map(|(_, path)| path).collect(),
-        notes,
-    }
-}
-
-pub fn render(results: PathBuf) -> anyhow::Result<()> {
-    harness::render_beside(&results).with_context(|| format!("cannot draw {}", results.display()))?;
-    Ok(())
-}
-
-/// The passthrough rung: the same loop as the product's own mount, on a thread of its own, until the guard is dropped.
-fn mount_pass(binding: Binding, backing: &Path, at: &Path) -> anyhow::Result<Box<dyn Any>> {
-    let options = MountOptions { fsname: "holdfast-pass".into(), binding, ..MountOptions::at(at) };
-    let (tell, told) = std::sync::mpsc::channel();
-    let backing = backing.to_path_buf();
-    let thread = real::runtime::spawn_thread("pass", move || async move {
-        let mounted = Passthrough::new(backing).map_err(anyhow::Error::from).and_then(|p| Ok(mount(&options, Arc::new(p))?));
-        match mounted {
-            Ok(m) => {
-                let unmounter = m.unmounter();
-                if tell.send(Ok(unmounter)).is_ok()
-                    && let Err(e) = m.run().await
-                {
-                    tracing::warn!("the passthrough ended: {e}");
-                }
-            }
-            Err(e) => drop(tell.send(Err(e))),
-        }
-    })?;
-    let unmounter = told.recv().context("the passthrough thread ended early")??;
-    struct Guard(holdfast_fs_fuse::Unmounter, Option<std::thread::JoinHandle<std::io::Result<()>>>);
-    impl Drop for Guard {
-        fn drop(&mut self) {
-            if let Err(e) = self.0.unmount_blocking() {
-                tracing::warn!("the passthrough could not be unmounted: {e}");
-                return;
-            }
-            if let Some(t) = self.1.take() {
-                drop(t.join());
-            }
-        }
-    }
-    Ok(Box::new(Guard(unmounter, Some(thread))))
 }

@@ -56,7 +56,7 @@ async fn token(args: Token) -> anyhow::Result<()> {
 }
 
 /// The shell creates the file of `> node.token` readable by everyone.
-fn make_output_private() -> std::io::Result<()> {
+pub(super) fn make_output_private() -> std::io::Result<()> {
     let output = File::from(std::io::stdout().as_fd().try_clone_to_owned()?);
     let metadata = output.metadata()?;
     if metadata.is_file() && metadata.len() == 0 { output.set_permissions(Permissions::from_mode(0o600)) } else { Ok(()) }

@@ -27,17 +27,17 @@ pub fn run(args: Dump) -> anyhow::Result<()> {
     } else {
         ensure!(
             path.is_dir(),
-            "{} is neither a folder nor a backup of metadata; name a data folder, an OSD's folder or device, the metadata's folder, or a backup",
+            "{} is neither a directory nor a metadata backup; pass a data, OSD or metadata directory, an OSD device, or a backup",
             args.path.display()
         );
         Folder::of(&path)?
     };
     let in_use = folder != Folder::Image && path.ancestors().take(2).any(holdfast_objstore_host::lock::is_held);
-    ensure!(!in_use, "{} is in use by a running holdfast process; stop that one first", path.display());
+    ensure!(!in_use, "{} is in use by a running holdfast process; stop it first", path.display());
     if matches!(folder, Folder::Device) {
         // Who serves a device holds it alone. Any other fault is a line of the dump.
         if let Err(e @ DeviceError::InUse(_)) = disk.attach_device(&path) {
-            bail!("{e}; stop a holdfast process that serves it first");
+            bail!("{e}; if a holdfast process is using it, stop that process first");
         }
         disk.detach_device(&path);
     }
@@ -61,7 +61,7 @@ pub fn run(args: Dump) -> anyhow::Result<()> {
         Err(e) if e.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
         other => other.context("cannot print")?,
     }
-    ensure!(told > 0, "{} holds no row of such a key", path.display());
+    ensure!(told > 0, "{} holds no row with that key", path.display());
     ensure!(bad == 0, "{bad} of {told} records of {} do not decode; they are the lines with an error", path.display());
     Ok(())
 }
@@ -98,7 +98,7 @@ impl Folder {
         } else if has("superblock") || has("log") {
             Folder::Osd
         } else {
-            bail!("{} is no folder of Holdfast's; name a data folder, an OSD's folder or the metadata's", path.display())
+            bail!("{} is not a Holdfast directory; pass a data, OSD or metadata directory", path.display())
         })
     }
 
@@ -112,7 +112,7 @@ impl Folder {
             (Folder::Device, Rows::All) => device(disk, path, sink),
             (Folder::Image, Rows::All) => image::dump(path, BufReader::with_capacity(1 << 20, File::open(path)?), sink),
             (Folder::Osd | Folder::Device | Folder::Image, _) => {
-                Err(io::Error::other("--key and --prefix name rows of the metadata: name a data folder or the metadata's"))
+                Err(io::Error::other("--key and --prefix select metadata rows: pass a data or metadata directory"))
             }
         }
     }
@@ -233,6 +233,14 @@ fn member(disk: &RealDisk, path: &Path, sink: &mut Sink<'_>) -> io::Result<()> {
         let line = Line::new("node-identity", &identity).at(0);
         sink(match files::read::<files::NodeFile>(disk, &identity) {
             Ok(file) => line.with("host", file.host).with("peer", file.identity.peer).with("removed", file.removed),
+            Err(e) => line.bad(e),
+        })?;
+    }
+    let sealing = path.join(files::SEALING);
+    if disk.exists(&sealing) {
+        let line = Line::new("sealing-key", &sealing).at(0);
+        sink(match files::read::<serde_json::Value>(disk, &sealing) {
+            Ok(_) => line,
             Err(e) => line.bad(e),
         })?;
     }

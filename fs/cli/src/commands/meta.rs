@@ -39,11 +39,11 @@ fn cluster_file(backup: &Path) -> PathBuf {
 async fn backup(file: &Path, data: &Path) -> anyhow::Result<()> {
     // A link is followed, and what is no file is not replaced by one.
     let file = &std::fs::canonicalize(file).unwrap_or_else(|_| file.to_path_buf());
-    ensure!(!file.exists() || file.is_file(), "{} is not a regular file; name one for the backup", file.display());
+    ensure!(!file.exists() || file.is_file(), "{} is not a regular file; pass a file name for the backup", file.display());
     let mut client = Client::by_data(data).await?;
     let partial = PathBuf::from(format!("{}.partial-{}", file.display(), std::process::id()));
     let mut out =
-        OpenOptions::new().write(true).create_new(true).open(&partial).with_context(|| format!("cannot make {}", partial.display()))?;
+        OpenOptions::new().write(true).create_new(true).open(&partial).with_context(|| format!("cannot create {}", partial.display()))?;
     let copied = copy(&mut client, &mut out).await;
     let (about, rows, bytes) = match copied {
         Ok(done) => done,
@@ -53,7 +53,7 @@ async fn backup(file: &Path, data: &Path) -> anyhow::Result<()> {
         }
     };
     out.sync_all()?;
-    std::fs::rename(&partial, file).with_context(|| format!("cannot name the backup {}", file.display()))?;
+    std::fs::rename(&partial, file).with_context(|| format!("cannot rename the backup to {}", file.display()))?;
     let folder = file.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
     File::open(folder)?.sync_all()?;
     println!(
@@ -67,7 +67,7 @@ async fn backup(file: &Path, data: &Path) -> anyhow::Result<()> {
         && let Some(bytes) = disk.read_small(&data.join(layout::FILE))?
     {
         disk.write_small(&cluster_file(file), &bytes, 0o644)?;
-        println!("{}: which devices belong to it; keep it beside the backup", cluster_file(file).display());
+        println!("{}: the cluster map, which lists the devices; keep it with the backup", cluster_file(file).display());
     }
     Ok(())
 }
@@ -75,7 +75,7 @@ async fn backup(file: &Path, data: &Path) -> anyhow::Result<()> {
 /// Copies a backup; answers what it is of, its records and its bytes.
 async fn copy(client: &mut Client, out: &mut File) -> anyhow::Result<(Value, u64, u64)> {
     let (about, start) = client.meta("backup", 0).await?;
-    let id = about["id"].as_u64().context("the process answered nonsense")?;
+    let id = about["id"].as_u64().context("the reply is malformed")?;
     out.write_all(&start)?;
     let (mut bytes, mut shown) = (start.len() as u64, 0);
     loop {
@@ -119,7 +119,7 @@ fn bring_back(kept: &Path, data: &Path, disk: &RealDisk) -> anyhow::Result<()> {
     layout::decode(&bytes, kept)?;
     disk.create_dir_all(data)?;
     disk.write_small(&data.join(layout::FILE), &bytes, 0o644)?;
-    println!("{} is new: which devices belong to it is taken from {}", data.display(), kept.display());
+    println!("{} is new: its device list is taken from {}", data.display(), kept.display());
     Ok(())
 }
 
@@ -142,7 +142,7 @@ async fn check(data: &Path, as_json: bool) -> anyhow::Result<()> {
             if complaints.is_empty() { "sound".into() } else { format!("{} complaints", complaints.len()) }
         );
     }
-    ensure!(complaints.is_empty(), "the metadata is not sound");
+    ensure!(complaints.is_empty(), "the metadata check found errors");
     Ok(())
 }
 
@@ -165,8 +165,8 @@ fn restore(file: &Path, data: &Path, yes: bool) -> anyhow::Result<()> {
         println!("the backup: {} records, up to command {}, {}", all.rows(), head.applied, when(head.wall_ns));
         crate::prompt::confirm("restore", yes)?;
         image::restore_cache(&disk, &layout.meta_dir(), open()?)?;
-        println!("restored the local metadata; etcd is unchanged, and a start applies all later changes from it");
-        println!("to give those up, stop all nodes, delete the keys below {prefix}/ and start this node with --accept-stale");
+        println!("restored the local metadata; etcd is unchanged, and the next startup applies all later changes from it");
+        println!("to discard those changes, stop all nodes, delete the keys below {prefix}/ and start this node with --accept-stale");
         return Ok(());
     }
     let (log, dir) = (log_config(&layout, &disk)?, layout.meta_dir());
@@ -175,16 +175,12 @@ fn restore(file: &Path, data: &Path, yes: bool) -> anyhow::Result<()> {
     let found = real::runtime::block_on(async move { image::newest(&look, &at, cluster, &config).await })?;
     println!("the backup: {} records, up to command {}, {}", all.rows(), head.applied, when(head.wall_ns));
     match found.log {
-        Some((index, now)) => println!("what is there: up to command {index}, {}", when(u64::try_from(now).unwrap_or(0))),
-        None => println!("what is there: no part of the metadata log can be read"),
+        Some((index, now)) => println!("current metadata: up to command {index}, {}", when(u64::try_from(now).unwrap_or(0))),
+        None => println!("current metadata: no part of the metadata log can be read"),
     }
     match layout.lost_home() {
         Some(lost) => {
-            println!(
-                "{} is missing or empty, and it kept the metadata: {} is to keep it from now on",
-                lost.display(),
-                layout.home().display()
-            )
+            println!("{} held the metadata but is missing or empty; restoring to {} instead", lost.display(), layout.home().display())
         }
         None => found.faults.iter().for_each(|f| println!("  {f}")),
     }
@@ -194,8 +190,8 @@ fn restore(file: &Path, data: &Path, yes: bool) -> anyhow::Result<()> {
         None => println!("lost by the restore: everything after the backup"),
     }
     println!(
-        "files deleted or overwritten since are named again, and may be unreadable, as may others whose data was moved since (small ones packed anew, \
-         and files rewritten on a cluster that was nearly full): holdfast admin unreadable lists them; confirm only when nothing of theirs is missed"
+        "files deleted or overwritten since the backup reappear and may be unreadable, as may files whose data was moved, packed \
+         or compacted; check `holdfast admin unreadable` before you confirm"
     );
     if layout.member.is_some() {
         println!("this node becomes the only voter: stop all other nodes first");
@@ -225,10 +221,10 @@ fn restore(file: &Path, data: &Path, yes: bool) -> anyhow::Result<()> {
         let mut random = [0; 60];
         real::random_bytes(&mut random);
         credentials::store(&disk, &layout.credentials(), &credentials::generate(random))?;
-        println!("the credentials were gone: new ones are in {}", layout.credentials().display());
+        println!("the credentials were missing: new ones are in {}", layout.credentials().display());
     }
     println!("restored {} records up to command {}, incarnation {}", done.rows, done.applied, done.incarnation);
-    println!("until `holdfast admin meta confirm --data {}` nothing is deleted that the metadata does not know", data.display());
+    println!("unreferenced data is kept until you run `holdfast admin meta confirm --data {}`", data.display());
     Ok(())
 }
 
@@ -244,7 +240,7 @@ async fn confirm(data: &Path) -> anyhow::Result<()> {
         "{}",
         match said["was_open"].as_bool() {
             Some(false) => "there was nothing to confirm",
-            _ => "confirmed: what the metadata does not know is deleted from now on",
+            _ => "confirmed: data that the metadata does not reference will be permanently deleted",
         }
     );
     Ok(())

@@ -6,6 +6,7 @@ pub mod cluster;
 pub mod dump;
 pub mod fs;
 pub mod generate;
+pub mod key;
 pub mod meta;
 pub mod mount;
 mod osd;

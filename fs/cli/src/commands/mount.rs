@@ -1,27 +1,65 @@
-//! `holdfast mount`: a bucket of a networked cluster, served until a signal or an unmount.
+//! `holdfast mount`. This process serves a remote mount, and `holdfast up` serves a mount of its data directory.
 
 use crate::args::Mount;
+use crate::background::{self, Parent};
 use crate::foreground::{self, say};
 use crate::signals::Signals;
+use anyhow::{Context, ensure};
+use clap::error::ErrorKind;
+use holdfast_fs_daemon::admin::client::Client;
+use holdfast_fs_daemon::mount::added::{Added, MountCommand, NewMount, mount_namespace};
 use holdfast_fs_daemon::remote::{Connection, Options};
+use std::path::{Path, absolute};
 
-pub async fn run(args: Mount) -> anyhow::Result<()> {
-    let Mount { source, mount, token_file, options, memory, metrics, store, .. } = args;
-    let options = Options {
-        nodes: source.nodes,
-        bucket: source.bucket,
-        point: mount.clone(),
-        token_file,
-        options,
-        memory,
-        metrics,
-        store: store.options(),
+pub fn run(args: Mount) -> anyhow::Result<()> {
+    let remote = args.remote().unwrap_or_else(|why| clap::Error::raw(ErrorKind::InvalidValue, why + "\n").exit());
+    let Mount { source, mount, bucket, options, background, memory, metrics, log_file, store, label, .. } = args;
+    let (point, mut store) = (absolute(mount)?, store.options());
+    let Some((source, token_file)) = remote else {
+        ensure!(store == Default::default(), "the --store flags are for remote mounts; this one uses the settings of `holdfast up`");
+        let new = NewMount { point, bucket, options, label, namespace: mount_namespace() };
+        return crate::alone(add_to_process(Path::new(&source), new, background));
     };
+    // A background process leaves its working directory.
+    store.credentials = store.credentials.map(absolute).transpose()?;
+    let options = Options { nodes: source.nodes, bucket: source.bucket, point, token_file, options, memory, metrics, store, label };
+    crate::log::redirect(log_file.as_deref(), background)?;
+    let parent = background.then(background::fork).transpose()?;
+    crate::alone(serve_remote(options, parent))
+}
+
+async fn serve_remote(options: Options, parent: Option<Parent>) -> anyhow::Result<()> {
+    let (point, in_background) = (options.point.clone(), parent.is_some());
     let connection = Connection::open(options).await?;
     // Until here a signal may end the process, because nothing is mounted.
     let mut signals = Signals::take()?;
     let mut mounted = connection.mount().await?;
     mounted.startup_report().iter().for_each(|line| say(line));
-    let outcome = foreground::serve(&mut signals, mounted.ended()).await;
-    foreground::stop(&mut signals, outcome, Some(&mount), mounted.stop()).await
+    let serving = async {
+        parent.map_or(Ok(()), Parent::release)?;
+        mounted.ended().await
+    };
+    let outcome = foreground::serve(&mut signals, serving).await;
+    let stopped = foreground::stop(&mut signals, outcome, std::slice::from_ref(&point), mounted.stop()).await;
+    if in_background && let Err(e) = &stopped {
+        tracing::error!("{}: {e:#}", point.display());
+    }
+    stopped
+}
+
+async fn add_to_process(data: &Path, new: NewMount, background: bool) -> anyhow::Result<()> {
+    let (mut client, point) = (Client::by_data(data).await?, new.point.clone());
+    let mut signals = Signals::take()?;
+    let added: Added = serde_json::from_value(client.mount(MountCommand::Add(new)).await?).context("unexpected reply")?;
+    added.report.iter().for_each(|line| say(line));
+    if background {
+        say("ready");
+        return Ok(());
+    }
+    let mut has_ended = false;
+    foreground::serve(&mut signals, async { client.mount(MountCommand::Wait(added.id)).await.map(|_| has_ended = true) }).await?;
+    if has_ended {
+        return Ok(());
+    }
+    foreground::stop(&mut signals, Ok(()), &[point], async { client.mount(MountCommand::Remove(added.id)).await.map(drop) }).await
 }

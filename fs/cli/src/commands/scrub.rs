@@ -56,13 +56,14 @@ async fn repaired(client: &mut Client) -> anyhow::Result<()> {
         let n = |k: &str| repair[k].as_u64().unwrap_or(0);
         if n("lost") > 0 {
             bail!(
-                "{} stripes cannot be repaired: more of each is gone than its code can replace, and reads of what is gone fail; the files: holdfast admin unreadable",
+                "{} stripes cannot be repaired: they have lost more shards than their code tolerates; list the affected files \
+                 with: holdfast admin unreadable",
                 n("lost")
             );
         }
         match n("waiting") {
-            0 => println!("all of it is repaired"),
-            waiting => println!("{waiting} stripes wait for an OSD that can take what they lack; see: holdfast status"),
+            0 => println!("all faults are repaired"),
+            waiting => println!("{waiting} stripes wait for an OSD that can store their missing shards; see: holdfast status"),
         }
         return Ok(());
     }

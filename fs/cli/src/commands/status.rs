@@ -24,6 +24,7 @@ fn table(s: &Value) -> String {
         // A remote mount knows only its own connection.
         ["cluster", "bucket", "connected"].into_iter().for_each(|field| line(field, text(&s[field])));
         store_line(&s["store"]).into_iter().for_each(|store| line("store", store));
+        dropped_writes(s).for_each(|warning| line("warning", warning));
         return out;
     }
     line("health", text(&s["health"]));
@@ -33,6 +34,7 @@ fn table(s: &Value) -> String {
     if let Some(warnings) = s["warnings"].as_array() {
         warnings.iter().for_each(|w| line("warning", text(w)));
     }
+    dropped_writes(s).for_each(|warning| line("warning", warning));
     s["notes"].as_array().into_iter().flatten().for_each(|n| line("note", text(n)));
     line("cluster", text(&s["cluster"]));
     line("code", format!("{} (kernel {})", text(&s["code"]), text(&s["codec_kernel"])));
@@ -48,9 +50,9 @@ fn table(s: &Value) -> String {
     }
     let packs = &s["metadata"]["packs"];
     line(
-        "debt",
+        "backlog",
         format!(
-            "{} of small writes to pack, {} dead in packs, {} small stripes to gather",
+            "{} of small writes to pack, {} dead in packs, {} small stripes to merge",
             size(&packs["staged_bytes"]),
             size(&packs["dead_bytes"]),
             text(&packs["small_stripes"])
@@ -63,7 +65,7 @@ fn table(s: &Value) -> String {
         line(
             "",
             format!(
-                "{} dead in stripes partly alive, {} to be moved by cleaning, {} stripes and files to be deleted",
+                "{} dead in partly overwritten stripes, {} for segment cleaning to move, {} stripes and files to delete",
                 size(&s["debt"]["worn_bytes"]),
                 size(&s["debt"]["cleaning_bytes"]),
                 text(&s["debt"]["deleting"])
@@ -101,11 +103,18 @@ fn table(s: &Value) -> String {
     }
     out.push('\n');
     out.push_str(&super::fs::table(&s["buckets"]));
-    out.push_str(&format!("\n{:<14} {:<20} {:>8}\n", "SESSION", "CLIENT", "GRANTS"));
+    out.push_str(&format!("\n{:<14} {:<20} {:>11}\n", "SESSION", "CLIENT", "DELEGATIONS"));
     for x in s["sessions"].as_array().into_iter().flatten() {
-        out.push_str(&format!("{:<14} {:<20} {:>8}\n", text(&x["id"]), text(&x["client"]), text(&x["grants"])));
+        out.push_str(&format!("{:<14} {:<20} {:>11}\n", text(&x["id"]), text(&x["client"]), text(&x["grants"])));
     }
     out
+}
+
+fn dropped_writes(status: &Value) -> impl Iterator<Item = String> {
+    status["dropped_writes"].as_array().into_iter().flatten().map(|entry| {
+        let (mount, errors) = (text(&entry["mount"]), &entry["errors"]);
+        format!("{mount} dropped writes that were not synced (write errors: {errors}); the log lists the inodes")
+    })
 }
 
 fn store_line(store: &Value) -> Option<String> {
@@ -173,7 +182,7 @@ pub fn repair_line(r: &Value) -> String {
     let state = r["state"].as_str().unwrap_or("-");
     let mut line = state.to_string();
     if state == "walking" {
-        line += &format!(", {} of about {} stripes looked at", n("walked"), n("walk_total"));
+        line += &format!(", {} of about {} stripes checked", n("walked"), n("walk_total"));
     }
     if n("queued") > 0 {
         line += &format!(", {} stripes ({}) to go, {}/s", n("queued"), human(n("queued_bytes")), human(n("rate_bytes_s")));
@@ -182,7 +191,7 @@ pub fn repair_line(r: &Value) -> String {
         line += &format!(", about {eta} s");
     }
     if n("narrow") > 0 {
-        line += &format!(", {} stripes are in a narrower code until there is room", n("narrow"));
+        line += &format!(", {} stripes are in a narrower code until there is free space", n("narrow"));
     }
     if n("waiting") > 0 {
         line += &format!(", {} wait for an OSD", n("waiting"));
@@ -191,7 +200,7 @@ pub fn repair_line(r: &Value) -> String {
         line += &format!(", {} cannot be repaired (see: holdfast admin unreadable)", n("lost"));
     }
     if n("repaired_stripes") > 0 {
-        line += &format!("; since the start {} stripes ({})", n("repaired_stripes"), human(n("repaired_bytes")));
+        line += &format!("; repaired since startup: {} stripes ({})", n("repaired_stripes"), human(n("repaired_bytes")));
     }
     line
 }
@@ -240,6 +249,14 @@ pub fn human(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn local_and_remote_mounts_warn_of_dropped_writes() {
+        for connected in [None, Some(true)] {
+            let shown = table(&serde_json::json!({"connected": connected, "dropped_writes": [{"mount": "/m", "errors": 2}]}));
+            assert!(shown.contains("warning    /m dropped writes that were not synced (write errors: 2)"), "{shown}");
+        }
+    }
 
     #[test]
     fn a_table_names_each_osd_and_its_trouble() {

@@ -23,7 +23,8 @@ pub async fn run(data: &Path, as_json: bool) -> anyhow::Result<()> {
     }
     ensure!(
         total == 0,
-        "{total} files and objects lie in stripes of which more is lost or corrupt than their code can replace; where only blocks are corrupt some can still be read: copy those"
+        "{total} files and objects have more lost or corrupt shards than their code tolerates; some may still be readable, so \
+         copy what you can"
     );
     Ok(())
 }

@@ -48,7 +48,7 @@ fn once_again() -> anyhow::Error {
     let mut args = std::env::args_os();
     let mut program = std::process::Command::new("/proc/self/exe");
     program.arg0(args.next().unwrap_or_default()).args(args).env(AGAIN, "1");
-    anyhow::Error::from(program.exec()).context("cannot start again by itself; start holdfast again")
+    anyhow::Error::from(program.exec()).context("the automatic restart failed; start holdfast again")
 }
 
 fn options(args: Up) -> Options {
@@ -65,6 +65,7 @@ fn options(args: Up) -> Options {
         bucket,
         options,
         s3,
+        gateway: args.gateway.options(),
         memory,
         capacity,
         accept_stale,
@@ -87,8 +88,8 @@ async fn serve(mut process: Process, mut signals: Signals) -> anyhow::Result<()>
         foreground::serve(&mut signals, process.ended()).await
     }
     .await;
-    let mount = process.mount_point();
-    foreground::stop(&mut signals, outcome, mount.as_deref(), process.stop()).await
+    let mounts = process.mount_points();
+    foreground::stop(&mut signals, outcome, &mounts, process.stop()).await
 }
 
 /// Each segment of a log is an open file: the soft limit goes up to the hard one.
@@ -102,6 +103,6 @@ fn raise_open_files() {
         }
     };
     if !raised {
-        tracing::warn!("the limit of open files stays where it is: {}", std::io::Error::last_os_error());
+        tracing::warn!("cannot raise the open file limit: {}", std::io::Error::last_os_error());
     }
 }

@@ -1,10 +1,12 @@
 //! Finds the process that serves a data folder and asks it.
 
 use super::proto::admin_client::AdminClient;
-use super::server::ClusterService;
+use super::server::{ClusterService, KeyService, MountService};
 use super::unary::{self, Document};
 use super::{proto, socket};
+use crate::keys::KeyCommand;
 use crate::member::ClusterCommand;
+use crate::mount::added::MountCommand;
 use anyhow::{Context, anyhow};
 use holdfast_objstore_base::disk::DiskError;
 use holdfast_objstore_base::real::{RealDisk, mounts};
@@ -46,7 +48,9 @@ impl Client {
             // It may be lost under the process.
             unread => match Client::that_uses(&std::path::absolute(dir)?).await {
                 Some(client) => return Ok(client),
-                None => unread?.with_context(|| format!("{} is not a Holdfast data folder (it has no {})", dir.display(), layout::FILE))?,
+                None => {
+                    unread?.with_context(|| format!("{} is not a Holdfast data directory (it has no {})", dir.display(), layout::FILE))?
+                }
             },
         };
         // No other folder is looked at before it has to be: its device may hang.
@@ -73,7 +77,7 @@ impl Client {
 
     /// By a mount point.
     pub async fn by_mount(mount: &Path) -> anyhow::Result<(Client, String)> {
-        let point = std::fs::canonicalize(mount).with_context(|| format!("{} is not there", mount.display()))?;
+        let point = std::fs::canonicalize(mount).with_context(|| format!("{} does not exist", mount.display()))?;
         let home = mount_source(&point)?.with_context(|| format!("{} is not a Holdfast mount", mount.display()))?;
         let text = point.to_str().with_context(|| format!("{} is not UTF-8", point.display()))?.to_string();
         // The source of a remote mount is an address.
@@ -86,6 +90,8 @@ impl Client {
         match socket::connect(&home).await {
             Ok(stream) => Ok((Client::over(stream).await?, text)),
             Err(e) if e.kind() == io::ErrorKind::PermissionDenied => Err(unreached(&home, e)),
+            // The source in /etc/fstab can be any data directory.
+            Err(_) if let Ok(stream) = socket::connect_by_name(&socket::mount_name(&point)) => Ok((Client::over(stream).await?, text)),
             Err(e) => match Client::that_mounts(&text).await {
                 Some(client) => Ok((client, text)),
                 None => Err(unreached(&home, e)),
@@ -132,7 +138,16 @@ impl Client {
     }
 
     pub async fn cluster(&mut self, command: ClusterCommand) -> anyhow::Result<Value> {
-        match unary::call::<ClusterService>(self.1.clone(), Document { json: serde_json::to_string(&command)? }).await {
+        self.run::<ClusterService>(command).await
+    }
+    pub async fn key(&mut self, command: KeyCommand) -> anyhow::Result<Value> {
+        self.run::<KeyService>(command).await
+    }
+    pub async fn mount(&mut self, command: MountCommand) -> anyhow::Result<Value> {
+        self.run::<MountService>(command).await
+    }
+    async fn run<M: unary::Method<Request = Document, Reply = Document>>(&self, command: impl serde::Serialize) -> anyhow::Result<Value> {
+        match unary::call::<M>(self.1.clone(), Document { json: serde_json::to_string(&command)? }).await {
             Err(e) if e.code() == tonic::Code::Unimplemented => Err(anyhow!("an older release is running; restart it with this release")),
             reply => Ok(serde_json::from_str(&reply.map_err(said)?.json)?),
         }
@@ -193,7 +208,7 @@ fn unreached(home: &Path, why: io::Error) -> anyhow::Error {
 fn said(status: tonic::Status) -> anyhow::Error {
     // What the process itself says has no cause on this side.
     if std::error::Error::source(&status).is_some() {
-        return anyhow!("the holdfast process ended before it answered; start it again: a change that was begun is ended by that");
+        return anyhow!("the holdfast process exited before it answered; start it again to complete any interrupted change");
     }
     anyhow!("{}", status.message())
 }
@@ -202,7 +217,7 @@ fn said(status: tonic::Status) -> anyhow::Error {
 fn mount_source(point: &Path) -> anyhow::Result<Option<PathBuf>> {
     let table = mounts().context("cannot read the mount table")?;
     // The last mount on a point is the one that shows.
-    let Some(mount) = table.iter().rfind(|m| m.at == point) else { return Ok(None) };
+    let Some(mount) = table.iter().rfind(|m| m.at == point).filter(|m| holdfast_fs_fuse::is_holdfast(m)) else { return Ok(None) };
     let source = holdfast_fs_fuse::fsname_of(mount).with_context(|| format!("cannot read {}", mount.source.display()))?;
-    Ok(source.to_str().and_then(|s| s.strip_prefix(SOURCE_PREFIX)).map(PathBuf::from))
+    Ok(source.to_str().map(|s| s.strip_prefix(SOURCE_PREFIX).unwrap_or(s).into()))
 }

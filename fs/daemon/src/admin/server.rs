@@ -4,11 +4,15 @@ use super::proto::admin_server::{Admin, AdminServer};
 use super::proto::*;
 use super::socket;
 use super::unary::{Document, Method, Unary};
+use crate::keys::KeyCommand;
 use crate::member::ClusterCommand;
+use crate::mount::added::MountCommand;
 use futures::future::ready;
 use futures::stream::{self, StreamExt};
 use holdfast_objstore_base::BoxFuture;
+use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::net::UnixListener;
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::{Request, Response, Status};
@@ -21,6 +25,9 @@ pub trait Control: Send + Sync + 'static {
     fn has_leader(&self) -> bool;
     /// Drains the mount at `mount` (empty: all).
     fn sync(&self, mount: String) -> BoxFuture<'static, Result<(), String>>;
+    fn mount(&self, _command: MountCommand) -> BoxFuture<'static, Result<serde_json::Value, String>> {
+        needs_node()
+    }
     fn drop_caches(&self) -> BoxFuture<'static, Result<(), String>>;
     /// Makes a tree bucket; `code` empty: the cluster's own.
     fn create_bucket(&self, _name: String, _code: String) -> BoxFuture<'static, Result<(), String>> {
@@ -43,11 +50,30 @@ pub trait Control: Send + Sync + 'static {
     fn cluster(&self, _command: ClusterCommand) -> BoxFuture<'static, Result<serde_json::Value, String>> {
         needs_node()
     }
+    fn key(&self, _command: KeyCommand) -> BoxFuture<'_, Result<serde_json::Value, String>> {
+        needs_node()
+    }
     fn metrics(&self) -> BoxFuture<'_, String>;
 }
 
 fn needs_node<T: Send + 'static>() -> BoxFuture<'static, Result<T, String>> {
     Box::pin(ready(Err("a mount cannot administer the cluster; run this command on a node".into())))
+}
+
+pub(super) struct MountService(Arc<dyn Control>);
+
+impl Method for MountService {
+    const SERVICE: &'static str = "holdfast.cluster.v1.Mounts";
+    const PATH: &'static str = "/holdfast.cluster.v1.Mounts/Run";
+    type Request = Document;
+    type Reply = Document;
+
+    fn handle(&self, request: Document) -> BoxFuture<'_, Result<Document, Status>> {
+        Box::pin(async move {
+            let command = serde_json::from_str(&request.json).map_err(|e| Status::invalid_argument(format!("unknown command: {e}")))?;
+            Ok(Document { json: self.0.mount(command).await.map_err(Status::failed_precondition)?.to_string() })
+        })
+    }
 }
 
 pub(super) struct ClusterService(Arc<dyn Control>);
@@ -62,6 +88,22 @@ impl Method for ClusterService {
         Box::pin(async move {
             let command = serde_json::from_str(&request.json).map_err(|e| Status::invalid_argument(format!("unknown command: {e}")))?;
             Ok(Document { json: self.0.cluster(command).await.map_err(Status::failed_precondition)?.to_string() })
+        })
+    }
+}
+
+pub(super) struct KeyService(Arc<dyn Control>);
+
+impl Method for KeyService {
+    const SERVICE: &'static str = "holdfast.cluster.v1.Keys";
+    const PATH: &'static str = "/holdfast.cluster.v1.Keys/Run";
+    type Request = Document;
+    type Reply = Document;
+
+    fn handle(&self, request: Document) -> BoxFuture<'_, Result<Document, Status>> {
+        Box::pin(async move {
+            let command = serde_json::from_str(&request.json).map_err(|e| Status::invalid_argument(format!("unknown command: {e}")))?;
+            Ok(Document { json: self.0.key(command).await.map_err(Status::failed_precondition)?.to_string() })
         })
     }
 }
@@ -108,6 +150,20 @@ impl Admin for Service {
     }
 }
 
+/// Serves the socket named after a canonical mount point. An earlier mount there may keep the name while it drains.
+pub fn serve_mount(point: &Path, control: Arc<dyn Control>) -> impl Future<Output = anyhow::Result<()>> + use<> {
+    let name = socket::mount_name(point);
+    let mut listener =
+        socket::bind_by_name(&name).inspect_err(|e| tracing::warn!("`holdfast admin sync` cannot reach this mount yet: {e}"));
+    async move {
+        while listener.is_err() {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            listener = socket::bind_by_name(&name);
+        }
+        serve(None, listener.ok(), control).await
+    }
+}
+
 /// Serves until it is dropped. `by_name`: the abstract socket, when there is one.
 pub async fn serve(listener: Option<UnixListener>, by_name: Option<UnixListener>, control: Arc<dyn Control>) -> anyhow::Result<()> {
     let by_name = stream::iter(by_name).flat_map(UnixListenerStream::new);
@@ -115,7 +171,9 @@ pub async fn serve(listener: Option<UnixListener>, by_name: Option<UnixListener>
     let incoming = stream::select(stream::iter(listener).flat_map(UnixListenerStream::new), heard);
     tonic::transport::Server::builder()
         .concurrency_limit_per_connection(16)
+        .add_service(Unary(Arc::new(MountService(control.clone()))))
         .add_service(Unary(Arc::new(ClusterService(control.clone()))))
+        .add_service(Unary(Arc::new(KeyService(control.clone()))))
         .add_service(AdminServer::new(Service(control)))
         .serve_with_incoming(incoming)
         .await?;

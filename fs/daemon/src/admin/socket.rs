@@ -68,7 +68,7 @@ pub fn connect_by_name(id: &str) -> io::Result<UnixStream> {
     // Each side must trust the other, which holds only between processes of one user.
     match stream.peer_cred()?.uid() == own_uid() {
         true => Ok(stream),
-        false => Err(io::Error::new(io::ErrorKind::PermissionDenied, "another user's process has the name of the cluster")),
+        false => Err(io::Error::new(io::ErrorKind::PermissionDenied, "another user's process holds the cluster's admin socket name")),
     }
 }
 

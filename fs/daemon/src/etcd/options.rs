@@ -1,15 +1,11 @@
 //! The `--etcd*` flags and the files that they name.
 
-use anyhow::{Context, anyhow, ensure};
+use crate::pem::{read_pem, read_text};
+use anyhow::{anyhow, ensure};
 use holdfast_meta_etcd::{Access, Address, Etcd};
-use holdfast_objstore_host::credentials;
-use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// Enough for a bundle of all public authorities.
-const FILE_BYTES_MAX: u64 = 4 << 20;
 
 #[derive(Clone)]
 pub struct Options {
@@ -48,17 +44,4 @@ impl Options {
         }
         Ok(Some(Etcd::new(address, access)?))
     }
-}
-
-fn read_text(flag: &str, path: &Path) -> anyhow::Result<String> {
-    let mut bytes = Vec::new();
-    let read = std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
-    read.with_context(|| format!("cannot read {flag} {}", path.display()))?;
-    Ok(credentials::decode(&bytes).trim_start_matches('\u{FEFF}').into())
-}
-
-fn read_pem(flag: &str, path: &Path, label: &str) -> anyhow::Result<Vec<u8>> {
-    let text = read_text(flag, path)?;
-    ensure!(text.contains(&format!("{label}-----")), "{flag} {} holds no {} in PEM format", path.display(), label.to_lowercase());
-    Ok(text.into())
 }

@@ -130,7 +130,7 @@ impl Candidate {
             host: self.host.clone(),
             identity,
             authority: Some(authority),
-            sealing: SealingKey::generate(),
+            sealing: crate::keys::sealing::load(layout, disk).unwrap_or_else(SealingKey::generate),
             keys: keys.clone(),
             removed: false,
         };

@@ -17,6 +17,8 @@ use std::path::{Path, PathBuf};
 
 pub const IDENTITY: &str = "node.identity";
 pub const MAP: &str = "cluster.map";
+/// Only in a cluster that began as a single process.
+pub const SEALING: &str = "sealing.key";
 const HEADER: &str = "holdfast 1 ";
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -60,7 +62,7 @@ pub fn read<T: DeserializeOwned>(disk: &dyn Disk, path: &Path) -> anyhow::Result
 }
 
 /// The intact copies, beginning with the one beside the metadata.
-fn copies<T: DeserializeOwned>(layout: &Layout, disk: &dyn Disk, name: &str) -> Vec<T> {
+pub(crate) fn copies<T: DeserializeOwned>(layout: &Layout, disk: &dyn Disk, name: &str) -> Vec<T> {
     [layout.home()].into_iter().chain(layout.present_dirs(disk)).filter_map(|dir| read(disk, &dir.join(name)).ok()).collect()
 }
 

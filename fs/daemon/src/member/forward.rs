@@ -3,6 +3,7 @@
 use super::Member;
 use crate::data::Running;
 use crate::images::Answer;
+use crate::keys::table::KeyRequest;
 use crate::osds::Change;
 use crate::status;
 use bytes::Bytes;
@@ -36,6 +37,7 @@ pub enum Request {
         osd: OsdId,
         earlier: Option<Scan>,
     },
+    Key(KeyRequest),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -55,6 +57,7 @@ impl Request {
         let value = match self {
             Request::Status => status::cluster_wide(r).await,
             Request::Meta { action, id } => return r.images.ask(r, &action, id).await,
+            Request::Key(request) => return request.run(r).await,
             Request::Scrub { deep } => {
                 let leading = r.leading()?;
                 leading.collector.iter().for_each(|collector| collector.sweep_all());

@@ -62,21 +62,21 @@ pub enum Change {
 
 /// The folder a new OSD goes to, as it is really called. On another thread than the data thread: one that lies in the mount is only found by
 /// asking the mount, which the data thread serves.
-pub fn settle(dir: &Path, mount: Option<&Path>) -> anyhow::Result<PathBuf> {
+pub fn settle(dir: &Path, mounts: &[PathBuf]) -> anyhow::Result<PathBuf> {
     ensure!(dir.is_absolute(), "{} is not an absolute path", dir.display());
     let real = |p: &Path| {
         let there = p.ancestors().find(|a| a.exists()).unwrap_or(Path::new("/"));
         let rest = p.strip_prefix(there).unwrap_or(Path::new(""));
         std::fs::canonicalize(there)
             .map(|r| r.join(rest).components().collect::<PathBuf>())
-            .with_context(|| format!("cannot look at {}", p.display()))
+            .with_context(|| format!("cannot access {}", p.display()))
     };
     let dir = real(dir)?;
-    if let Some(point) = mount {
+    for point in mounts {
         let point = real(point)?;
         ensure!(
             !dir.starts_with(&point) && !point.starts_with(&dir),
-            "{} and the mount point {} lie one in the other; nothing was changed",
+            "{} and the mount point {} overlap; nothing was changed",
             dir.display(),
             point.display()
         );
@@ -103,7 +103,7 @@ impl Running {
         let set = &self.osds;
         // What is only being written down is over soon.
         let Ok(_one) = tokio::time::timeout(STOPPING, set.change.lock()).await else {
-            bail!("another change of the OSDs is under way; try again when it is done")
+            bail!("another OSD change is in progress; try again when it is done")
         };
         let said = match change {
             Change::Replace(id, dir, format) if set.layout().is_on_devices() => self.replace_device(id, dir, format).await?,
@@ -146,7 +146,7 @@ impl Running {
         let (set, state) = (&self.osds, self.known(id)?);
         answers::refuse_hung(dir.as_deref().unwrap_or(&state.path)).await?;
         let layout = set.layout();
-        let place = layout.place(id).with_context(|| format!("{id} has no place"))?.clone();
+        let place = layout.place(id).with_context(|| format!("{id} is not in the cluster map"))?.clone();
         let (home, path) = match &dir {
             // The same asked again, of a change that a start has ended.
             Some(dir) if state.failure().is_none() && dir.join(format!("osd.{}", id.0)) == state.path => {
@@ -159,7 +159,7 @@ impl Running {
                 let folder = &layout.dirs[place.dir];
                 ensure!(
                     !layout.is_foreign(&*set.disk, folder),
-                    "{} belongs to another cluster by now: name the folder to use; nothing was changed",
+                    "{} now belongs to another cluster: pass the directory to use; nothing was changed",
                     folder.display()
                 );
                 (None, state.path.clone())
@@ -170,7 +170,7 @@ impl Running {
             let (room, has) = (room::left_for(layout.clone(), id, &path, &set.disk)?, state.space().live);
             ensure!(
                 room > has + has / ROOM_MORE_PARTS,
-                "{} has room for {} MiB, and {id} holds {} MiB; nothing was changed",
+                "{} has space for {} MiB, and {id} holds {} MiB; nothing was changed",
                 path.parent().unwrap_or(&path).display(),
                 room >> 20,
                 has >> 20
@@ -189,11 +189,12 @@ impl Running {
         }
         let old = match made == state.path {
             true => String::new(),
-            false => format!("; {} holds nothing that is needed and may be deleted", state.path.display()),
+            false => format!("; {} is no longer needed and may be deleted", state.path.display()),
         };
         let (shared, beside) = (self.shares_device(id), self.left_beside(&made));
         Ok(format!(
-            "{id} is new in {} and is being filled from the others: holdfast status shows how far it is{small}{drained}{shared}{beside}{old}{note}",
+            "{id} is new in {} and is being rebuilt from the other OSDs: holdfast status shows the \
+             progress{small}{drained}{shared}{beside}{old}{note}",
             made.display()
         ))
     }
@@ -205,7 +206,7 @@ impl Running {
         let usual = others.iter().map(|s| s.space().live).sum::<u64>() / others.len().max(1) as u64;
         match room < usual {
             true => format!(
-                "; it has room for {} MiB, and the others hold {} MiB each: what does not fit goes elsewhere, or waits",
+                "; it has space for {} MiB, and the others hold {} MiB each: shards that do not fit go to other OSDs or wait for space",
                 room >> 20,
                 usual >> 20
             ),
@@ -229,7 +230,8 @@ impl Running {
             );
             ensure!(
                 !there.draining(),
-                "{osd} in {path} is being drained: to keep it, end that (holdfast admin osd drain {} --cancel); nothing was changed",
+                "{osd} in {path} is being drained: to keep it, cancel the drain (holdfast admin osd drain {} --cancel); nothing \
+                 was changed",
                 osd.0
             );
             // Whoever was cut off and asks again wants one, not two.
@@ -240,7 +242,7 @@ impl Running {
         let room = room::left_for(layout.clone(), id, &path, &self.osds.disk)?;
         ensure!(
             room >= room::OSD_LEAST,
-            "what is on the filesystem of {} leaves {} MiB to another OSD, which needs {} MiB at least; nothing was changed",
+            "the filesystem of {} has only {} MiB for another OSD, which needs at least {} MiB; nothing was changed",
             dir.display(),
             room / MIB,
             room::OSD_LEAST / MIB
@@ -265,7 +267,7 @@ impl Running {
         match left.is_empty() {
             true => String::new(),
             false => {
-                format!("; what is in {} is no OSD of the cluster any more: it takes room there and may be deleted", left.join(" and "))
+                format!("; {} is no longer an OSD of the cluster and may be deleted to free its space", left.join(" and "))
             }
         }
     }
@@ -279,7 +281,7 @@ impl Running {
         let names: Vec<String> = same.iter().map(|s| s.id.to_string()).collect();
         match names.is_empty() || others.is_empty() {
             true => String::new(),
-            false => format!("; it lies on one device with {}: what one loses there, all lose", names.join(" ")),
+            false => format!("; it shares one device with {}: they would fail together", names.join(" ")),
         }
     }
 
@@ -312,7 +314,7 @@ impl Running {
         let relied_upon = self.log_follows(&layout, renewed.into_iter().collect()).await;
         match relied_upon.is_empty() {
             true => String::new(),
-            false => format!("; the metadata log still relies on {}: leave it as it is until the next start", names(&relied_upon)),
+            false => format!("; the metadata log still relies on {}: keep it until the next startup", names(&relied_upon)),
         }
     }
 
@@ -326,20 +328,20 @@ impl Running {
     /// Where a new OSD goes in `dir`: the folder to take in, when it is no data folder yet, and the OSD's own.
     fn new_place(&self, layout: &Layout, dir: &Path, id: OsdId) -> anyhow::Result<(Option<PathBuf>, PathBuf)> {
         let disk = &*self.osds.disk;
-        ensure!(!dir.exists() || dir.is_dir(), "{} is not a folder; nothing was changed", dir.display());
+        ensure!(!dir.exists() || dir.is_dir(), "{} is not a directory; nothing was changed", dir.display());
         let path = dir.join(format!("osd.{}", id.0));
         self.osds.refuse_late(&path)?;
         match layout::read(disk, dir)? {
             Some(file) => {
                 ensure!(
                     file.cluster == format!("{:032x}", layout.cluster),
-                    "{} belongs to another cluster; nothing was changed (if that one has given it up, empty it first)",
+                    "{} belongs to another cluster; nothing was changed (if that cluster no longer uses it, empty it first)",
                     dir.display()
                 );
                 if !layout.dirs.iter().any(|d| d == dir) {
                     ensure!(
                         layout::is_only_named(disk, dir)?,
-                        "{} was taken out of this cluster; empty it first, nothing was changed",
+                        "{} was removed from this cluster; empty it first; nothing was changed",
                         dir.display()
                     );
                     return Ok((Some(dir.to_path_buf()), path));
@@ -350,7 +352,7 @@ impl Running {
             }
             None => {
                 if let Some((osd, _)) = layout.osds.iter().find(|(_, path)| path == dir) {
-                    bail!("{} is the folder of {osd}, which is in this cluster already; nothing was changed", dir.display());
+                    bail!("{} is the directory of {osd}, which is in this cluster already; nothing was changed", dir.display());
                 }
                 layout::refuse_foreign(disk, dir)?;
                 // The place of one that was removed, with a new disk in it.
@@ -360,7 +362,7 @@ impl Running {
                 for known in &layout.dirs {
                     ensure!(
                         !dir.starts_with(known) && !known.starts_with(dir),
-                        "{} and the data folder {} lie one in the other; nothing was changed",
+                        "{} and the data directory {} overlap; nothing was changed",
                         dir.display(),
                         known.display()
                     );
@@ -376,7 +378,7 @@ impl Running {
         let (set, id) = (&self.osds, OsdId(place.id));
         let disk = set.disk.clone();
         let log_id = storage::random_u128();
-        let folder = path.parent().context("an OSD's folder lies in another")?;
+        let folder = path.parent().context("the OSD directory has no parent")?;
         let back = set.layout().dirs.iter().position(|d| d == folder).filter(|_| layout::read(&*disk, folder).is_ok_and(|f| f.is_none()));
         // One that was lost and is new and empty is a data folder again.
         if let Some(dir) = home.as_deref().or(back.map(|_| folder)) {
@@ -420,16 +422,16 @@ impl Running {
                 let part = room::parts(&of, &on)?.get(&id).copied();
                 osd::form(of.cluster, id, &at, log_id, part.unwrap_or(0), &on)
             });
-            formed.await.context("making it was cut short")??;
+            formed.await.context("its creation was interrupted")??;
             self.open_there(&layout, &place, &path).await
         };
         let state = match made.await {
             Ok(opened) => OsdState::new(id, path.clone(), opened),
             Err(e) => {
                 let why = format!("{e:#}");
-                set.put(OsdState::lost(id, path.clone(), format!("it could not be made: {why}")));
+                set.put(OsdState::lost(id, path.clone(), format!("it could not be created: {why}")));
                 self.share();
-                bail!("{id} could not be made in {}: {why}; the next start tries again, or replace it once more", path.display());
+                bail!("{id} could not be created in {}: {why}; restart to retry, or replace it again", path.display());
             }
         };
         self.make_room_beside(&state, &layout).await;
@@ -438,13 +440,15 @@ impl Running {
         let note = if place.device.is_none() { self.log_takes_in(id).await } else { String::new() };
         set.write(|places| places.iter_mut().filter(|p| p.id == id.0).for_each(|p| p.life.state = Standing::In))?;
         set.remember(self.log_reached())?;
-        if let Err(e) = credentials::spread(&*disk, &layout.credentials(), &[folder]) {
-            tracing::warn!("{} has no copy of the credentials: {e:#}", folder.display());
+        for secrets in [layout.credentials(), layout.home().join(crate::member::files::SEALING)] {
+            if let Err(e) = credentials::spread(&*disk, &secrets, &[folder]) {
+                tracing::warn!("{} has no copy of the credentials: {e:#}", folder.display());
+            }
         }
         self.share();
         // A walk that begins from here on sees it.
         if let Some(single) = self.single() {
-            self.osds.get(id).context("it was put there")?.came_at(single.repair.now());
+            self.osds.get(id).context("the OSD is no longer in the cluster")?.came_at(single.repair.now());
         }
         Ok((path, note))
     }
@@ -492,7 +496,7 @@ impl Running {
         let (why, leaving) = ("it is being replaced", state.leaving());
         if !stop(state, why).await && in_place {
             self.share();
-            bail!("{} does not end what it has in hand and is out of service: name another place for it, or start anew", state.id);
+            bail!("{} has hung requests and is out of service: pass another location for it, or restart Holdfast", state.id);
         }
         let place = OsdState::lost(state.id, state.path.clone(), why.into());
         // Until another is made nothing has changed for repair.
@@ -529,7 +533,7 @@ impl OsdSet {
         let is_late = self.late.lock().contains(path);
         ensure!(
             !is_late,
-            "the OSD in {} is taken in when its device answers: wait, or name another place; nothing was changed",
+            "the OSD in {} rejoins when its device answers: wait, or pass another location; nothing was changed",
             path.display()
         );
         Ok(())
@@ -560,7 +564,7 @@ impl OsdSet {
 
 /// What is to be said of one that was being emptied when another takes its place.
 fn drained(state: &OsdState) -> &'static str {
-    if state.draining() { "; it was being drained, and takes part again" } else { "" }
+    if state.draining() { "; it was being drained, and is back in service" } else { "" }
 }
 
 /// Refuses to make an OSD anew in its place while the filesystem it lay on is not mounted there: it would be made on the one below.
@@ -568,7 +572,7 @@ fn refuse_unmounted(place: &OsdPlace, path: &Path) -> anyhow::Result<()> {
     let Some(was) = &place.life.mounted else { return Ok(()) };
     ensure!(
         !is_away(Some(was), path),
-        "the filesystem that osd.{} lay on is not mounted on {}; mount it or the one that takes its place, or name the folder to use; nothing was changed",
+        "the filesystem of osd.{} is not mounted on {}; mount it or its replacement, or pass the directory to use; nothing was changed",
         place.id,
         was.display()
     );

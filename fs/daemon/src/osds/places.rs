@@ -23,7 +23,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 const RARE_LOOKS: u64 = 8;
 /// Below this much free space on an OSD, the host is measured at every look, so that freed space is soon usable.
 const SHORT_BYTES: u64 = 256 << 20;
-const WHY: &str = "its folder or files of it are gone, or another is in its place; put it back and start anew, or replace the OSD";
+const WHY: &str = "its directory or files are gone or were replaced; put them back and restart, or replace the OSD";
 /// Stripes that lack a shard, looked at one by one.
 const LACKING_MAX: usize = 1000;
 
@@ -92,7 +92,7 @@ impl Running {
         let Ok(_one) = self.osds.change.try_lock() else { return };
         let running = self.clone();
         if let Ok(Err(e)) = tokio::task::spawn_blocking(move || running.osds.remember(reached)).await {
-            tracing::warn!("the cluster file was not written: {e:#}");
+            tracing::warn!("the cluster map was not written: {e:#}");
         }
     }
 }
@@ -113,15 +113,15 @@ impl OsdSet {
         for state in self.list() {
             let Some(osd) = state.osd.as_ref().filter(|_| state.failure().is_none()) else { continue };
             let on_device = if devices { self.disk.mend_device(&state.path) } else { Ok(false) };
-            let on_device = on_device.map(|was| was.then_some("what its device says of itself"));
+            let on_device = on_device.map(|was| was.then_some("the device header"));
             let mended = on_device.map_err(log::Error::from).and_then(|was| Ok(was.or(osd.mend(&*self.disk, &state.path)?)));
             match mended {
                 Ok(None) => {}
                 Ok(Some(what)) => {
-                    tracing::warn!("{}: {what} was damaged or gone in {}, and is made anew", state.id, state.path.display());
+                    tracing::warn!("{}: {what} was damaged or missing in {} and was rewritten", state.id, state.path.display());
                     state.mended.fetch_add(1, Ordering::Relaxed);
                 }
-                Err(e) => tracing::warn!("{}: {} cannot be looked at: {e}", state.id, state.path.display()),
+                Err(e) => tracing::warn!("{}: {} cannot be checked: {e}", state.id, state.path.display()),
             }
         }
     }

@@ -9,10 +9,10 @@ use crate::wire::{AccessIn, GetattrIn, GetxattrIn, LkIn, SetattrIn, SetxattrIn, 
 
 pub(super) fn decode(code: u32, ino: NodeId, c: &mut Cursor<'_>) -> Result<Option<Op>, &'static str> {
     Ok(Some(match code {
-        opcode::GETATTR => {
+        opcode::GETATTR | opcode::STATX => {
             let a: GetattrIn = c.take()?;
             let handle = (a.getattr_flags & flags::GETATTR_FH != 0).then_some(Handle(a.fh));
-            Op::Getattr(Getattr { ino, handle })
+            if code == opcode::STATX { Op::Statx(Getattr { ino, handle }) } else { Op::Getattr(Getattr { ino, handle }) }
         }
         opcode::SETATTR => Op::Setattr(setattr(ino, c.take()?)?),
         opcode::STATFS => Op::Statfs(Statfs { ino }),

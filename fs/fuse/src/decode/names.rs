@@ -1,7 +1,7 @@
 //! Operations on names: lookup, make, remove, rename, link.
 
 use super::cursor::Cursor;
-use crate::op::{Create, Link, Lookup, Mkdir, Mknod, NodeId, Op, Readlink, Rename, Rmdir, Symlink, Unlink};
+use crate::op::{Create, Link, Lookup, Mkdir, Mknod, NodeId, Op, Readlink, Rename, Rmdir, Symlink, Tmpfile, Unlink};
 use crate::wire::{CreateIn, LinkIn, MkdirIn, MknodIn, Rename2In, RenameIn, flags, opcode};
 
 pub(super) fn decode(code: u32, node: NodeId, c: &mut Cursor<'_>) -> Result<Option<Op>, &'static str> {
@@ -17,6 +17,10 @@ pub(super) fn decode(code: u32, node: NodeId, c: &mut Cursor<'_>) -> Result<Opti
                 umask: a.umask,
                 kill_suidgid: a.open_flags & flags::OPEN_KILL_SUIDGID != 0,
             })
+        }
+        opcode::TMPFILE => {
+            let a: CreateIn = c.take()?;
+            Op::Tmpfile(Tmpfile { parent: node, flags: a.flags as i32, mode: a.mode, umask: a.umask })
         }
         opcode::MKNOD => {
             let a: MknodIn = c.take()?;

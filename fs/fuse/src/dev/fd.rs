@@ -38,10 +38,18 @@ impl DevFd {
 
     /// Whether the mount has ended or its connection was aborted.
     pub fn is_disconnected(&self) -> bool {
-        let mut poll = libc::pollfd { fd: self.0.as_raw_fd(), events: 0, revents: 0 };
+        self.has_event(libc::POLLERR)
+    }
+
+    pub fn is_readable(&self) -> bool {
+        self.has_event(libc::POLLIN)
+    }
+
+    fn has_event(&self, event: i16) -> bool {
+        let mut poll = libc::pollfd { fd: self.0.as_raw_fd(), events: event, revents: 0 };
         // SAFETY: one pollfd, valid for the call.
         let ready = unsafe { libc::poll(&mut poll, 1, 0) };
-        ready == 1 && poll.revents & libc::POLLERR != 0
+        ready == 1 && poll.revents & event != 0
     }
 
     /// Reads one request; `buf` must hold a header and the largest write.
@@ -81,7 +89,6 @@ impl DevFd {
     }
 }
 
-#[cfg(test)]
 impl From<OwnedFd> for DevFd {
     fn from(fd: OwnedFd) -> Self {
         Self(fd)

@@ -49,7 +49,8 @@ pub(crate) fn fuzz(bytes: &[u8]) {
 }
 
 fn reply(kernel: &KernelInfo, want: InitReply, o: &MountOptions) -> (InitOut, u64) {
-    let flags = want.flags & kernel.flags;
+    let kept_by_kernel = if o.local_lock { flags::POSIX_LOCKS | flags::FLOCK_LOCKS } else { 0 };
+    let flags = want.flags & kernel.flags & !kept_by_kernel;
     let pages = (o.max_write / 4096) as u16;
     let out = InitOut {
         major: MAJOR,

@@ -7,12 +7,15 @@
 //! read twice, and each is answered once. What it leaves out: deadlines (the filesystem's), and FUSE over io_uring.
 
 mod fd;
+mod inflight;
 pub(crate) mod init;
 mod pending;
 mod recv;
 mod serve;
+mod spin;
 #[cfg(test)]
 mod tests;
+mod watchdog;
 
 pub(crate) use fd::DevFd;
 pub(crate) use init::{Agreed, InitError, negotiate};

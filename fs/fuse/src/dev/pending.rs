@@ -45,14 +45,14 @@ struct Slot<'a> {
 struct Work<'a> {
     unique: u64,
     future: BoxFuture<'a, Reply>,
-    hand: InHand,
+    hand: Option<InHand>,
 }
 
 /// An answer, with the request's number and its place in hand, to be dropped once it is sent.
 pub struct Done {
     pub unique: u64,
     pub reply: Reply,
-    pub hand: InHand,
+    pub hand: Option<InHand>,
 }
 
 pub struct Pending<'a> {
@@ -75,7 +75,7 @@ impl<'a> Pending<'a> {
     }
 
     /// Polls `future` once; keeps it if it has to wait.
-    pub fn start(&mut self, unique: u64, mut future: BoxFuture<'a, Reply>, hand: InHand) -> Option<Done> {
+    pub fn start(&mut self, unique: u64, mut future: BoxFuture<'a, Reply>, hand: Option<InHand>) -> Option<Done> {
         let index = match self.free.pop() {
             Some(i) => i,
             None => self.grow(),
@@ -139,11 +139,11 @@ mod tests {
         let mut p = Pending::new();
         let noop = noop_waker();
         let cx = Context::from_waker(&noop);
-        assert!(p.start(1, Box::pin(std::future::ready(Reply::Empty)), InHand::new()).is_some());
+        assert!(p.start(1, Box::pin(std::future::ready(Reply::Empty)), None).is_some());
         assert_eq!(p.len(), 0);
 
         let (tx, rx) = oneshot::channel();
-        assert!(p.start(2, answer(rx), InHand::new()).is_none());
+        assert!(p.start(2, answer(rx), None).is_none());
         assert!(p.contains(2) && p.len() == 1);
         p.ready(&cx, |_| panic!("nothing was woken"));
         std::thread::spawn(move || tx.send(5)).join().unwrap().unwrap();
@@ -159,12 +159,12 @@ mod tests {
         let noop = noop_waker();
         let cx = Context::from_waker(&noop);
         let (tx, rx) = oneshot::channel();
-        assert!(p.start(1, answer(rx), InHand::new()).is_none());
+        assert!(p.start(1, answer(rx), None).is_none());
         let stale = p.slots[0].waker.clone();
         tx.send(1).unwrap();
         p.ready(&cx, |_| {});
         let (_tx2, rx2) = oneshot::channel();
-        assert!(p.start(2, answer(rx2), InHand::new()).is_none());
+        assert!(p.start(2, answer(rx2), None).is_none());
         stale.wake();
         p.ready(&cx, |_| panic!("the new future is not done"));
         assert!(p.contains(2));

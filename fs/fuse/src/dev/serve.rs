@@ -1,8 +1,11 @@
 //! The loop itself.
 
 use super::fd::{DevFd, Wrote};
+use super::inflight::InFlight;
 use super::pending::{Done, Pending};
-use super::recv::{Got, Receiver};
+use super::recv::Got;
+use super::spin::Spin;
+use super::watchdog;
 use crate::decode::{Body, DecodeError, Request};
 use crate::encode::Frame;
 use crate::filesystem::{Answer, Context, Filesystem, Forget};
@@ -15,7 +18,7 @@ use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{self, Poll};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
@@ -74,10 +77,12 @@ impl Loop {
         // SAFETY: `Watched` holds the device open for as long as it is watched, and always names the same descriptor.
         let watched = unsafe { AsyncFd::register_with_interest(Watched(fd.clone()), WATCH) }
             .map_err(|e| LoopError::Watch(io::Error::other(e.to_string())))?;
+        let requests = InFlight::new(fd.clone(), max_write);
+        watchdog::spawn(&requests).map_err(LoopError::Watch)?;
         let mut s = Serving {
             fd: &fd,
             filesystem: &*filesystem,
-            receiver: Receiver::new(max_write),
+            requests: &requests,
             pending: Pending::new(),
             batch: Vec::with_capacity(BATCH_MAX),
         };
@@ -93,7 +98,7 @@ impl Loop {
 struct Serving<'a> {
     fd: &'a DevFd,
     filesystem: &'a dyn Filesystem,
-    receiver: Receiver,
+    requests: &'a InFlight,
     pending: Pending<'a>,
     batch: Vec<Taken>,
 }
@@ -101,15 +106,24 @@ struct Serving<'a> {
 impl Serving<'_> {
     /// Answers what is done, reads and handles what is there, until the mount is over.
     async fn serve(&mut self, watched: &AsyncFd<Watched>) -> Result<(), LoopError> {
-        let mut rounds = 0;
+        let (mut rounds, mut spin) = (0, Spin::default());
         loop {
             let mut guard = {
                 let mut ready = pin!(watched.ready(WATCH));
                 poll_fn(|cx| {
-                    let fd = self.fd;
-                    self.pending.ready(cx, |done| answer(fd, done));
-                    let poll = ready.as_mut().poll(cx);
+                    let (requests, filesystem) = (self.requests, self.filesystem);
+                    self.pending.ready(cx, |done| answer(requests, filesystem, done));
+                    let poll = match ready.as_mut().poll(cx) {
+                        Poll::Pending if requests.has_backlog(cx.waker()) => Poll::Ready(Ok(None)),
+                        poll => poll.map_ok(Some),
+                    };
                     rounds = if poll.is_pending() { 0 } else { rounds + 1 };
+                    if poll.is_ready() {
+                        spin.request_arrived(Instant::now());
+                    } else if self.pending.len() == 0 && spin.should_poll(Instant::now()) {
+                        // tokio runs its other tasks, checks for I/O without sleeping, and wakes this task.
+                        let _ = pin!(tokio::task::yield_now()).poll(cx);
+                    }
                     poll
                 })
                 .await
@@ -118,7 +132,6 @@ impl Serving<'_> {
             if self.fill(&mut guard).map_err(LoopError::Read)? == Mount::Over {
                 return Ok(());
             }
-            drop(guard);
             self.handle_batch();
             if rounds >= ROUNDS_MAX {
                 rounds = 0;
@@ -128,9 +141,9 @@ impl Serving<'_> {
     }
 
     /// Reads requests into the batch until there are no more or it is full.
-    fn fill(&mut self, guard: &mut tokio::io::unix::AsyncFdReadyGuard<'_, Watched>) -> io::Result<Mount> {
+    fn fill(&mut self, guard: &mut Option<tokio::io::unix::AsyncFdReadyGuard<'_, Watched>>) -> io::Result<Mount> {
         while self.batch.len() < BATCH_MAX {
-            match self.receiver.next(self.fd) {
+            match self.requests.next() {
                 Got::Request(request) => {
                     if self.take(request) == Mount::Over {
                         return Ok(Mount::Over);
@@ -138,7 +151,7 @@ impl Serving<'_> {
                 }
                 Got::Again => {}
                 Got::Empty => {
-                    guard.clear_ready();
+                    guard.iter_mut().for_each(|guard| guard.clear_ready());
                     break;
                 }
                 Got::Ended => return Ok(Mount::Over),
@@ -181,7 +194,7 @@ impl Serving<'_> {
             let (context, op, hand) = match taken {
                 Taken::Op(context, op, hand) => (context, op, hand),
                 Taken::Forget(items) => {
-                    self.filesystem.forget(&items);
+                    self.requests.forget(self.filesystem, &items);
                     continue;
                 }
                 Taken::Interrupt(unique) => {
@@ -193,12 +206,14 @@ impl Serving<'_> {
                 }
             };
             let unique = context.unique;
-            let done = match self.filesystem.handle(context, op) {
+            // A wait for a lock can last for hours. Other requests must still count as alone meanwhile.
+            let hand = (!matches!(op, Op::Setlk(_))).then_some(hand);
+            let done = match self.requests.start(self.filesystem, context, op) {
                 Answer::Ready(reply) => Some(Done { unique, reply, hand }),
                 Answer::Later(future) => self.pending.start(unique, future, hand),
             };
             if let Some(done) = done {
-                answer(self.fd, done);
+                answer(self.requests, self.filesystem, done);
             }
         }
     }
@@ -211,9 +226,11 @@ impl Serving<'_> {
     }
 }
 
-fn answer(fd: &DevFd, done: Done) {
+fn answer(requests: &InFlight, filesystem: &dyn Filesystem, done: Done) {
     let Done { unique, reply, hand } = done;
-    send(fd, &Frame::new(unique, reply), unique);
+    if let Some(reply) = requests.finish(filesystem, unique, reply) {
+        send(&requests.fd, &Frame::new(unique, reply), unique);
+    }
     drop(hand);
 }
 

@@ -1,9 +1,12 @@
 //! The loop against a kernel made of a socket pair: what no real kernel would send, and more writes than there are buffers.
 
 use super::fd::DevFd;
+use super::inflight::InFlight;
+use super::recv::Got;
 use super::serve::Loop;
+use crate::decode::{Body, Request};
 use crate::filesystem::{Answer, Context, Filesystem, Forget};
-use crate::op::Op;
+use crate::op::{NodeId, Op};
 use crate::reply::Reply;
 use crate::wire::{ForgetIn, InHeader, WriteIn, opcode};
 use bytes::Bytes;
@@ -136,4 +139,31 @@ fn an_end_of_the_device_ends_the_loop_with_an_error() {
     let served = Loop { fd: Arc::new(ours), filesystem: keeper(), max_write: 128 << 10 };
     let ended = rt.block_on(async { tokio::time::timeout(Duration::from_secs(30), served.run()).await });
     assert!(ended.expect("the loop ends").is_err());
+}
+
+#[tokio::test]
+async fn an_abandoned_write_ends_before_later_ones_start_and_an_unstarted_one_is_dropped() {
+    let ((ours, kernel), fs) = (pair(), keeper());
+    let requests = InFlight::new(Arc::new(ours), 128 << 10);
+    let write = |unique: u8| {
+        let w = WriteIn { fh: 0, offset: 0, size: 1, write_flags: 0, lock_owner: 0, flags: 0, padding: 0 };
+        send(&kernel, opcode::WRITE, unique.into(), &[w.as_bytes(), &[unique]]);
+        requests.read_backlog();
+        let Got::Request(Ok(Request { context, body: Body::Op(op, _) })) = requests.next() else { panic!("no request") };
+        let Answer::Later(work) = requests.start(&*fs, context, op) else { panic!("no future") };
+        work
+    };
+    let started = write(1);
+    requests.abandon(1);
+    let (unstarted, mut later) = (write(2), write(3));
+    requests.abandon(2);
+    assert_eq!([answer(&kernel), answer(&kernel)], [(1, -libc::EINTR), (2, -libc::EINTR)]);
+    assert!(requests.finish(&*fs, 2, unstarted.await).is_none());
+    fs.gate.add_permits(1);
+    requests.forget(&*fs, &[Forget { node: NodeId(9), lookups: 4 }]);
+    assert!(futures::poll!(&mut later).is_pending());
+    assert!(fs.forgotten.lock().is_empty());
+    assert!(requests.finish(&*fs, 1, started.await).is_none());
+    assert!(matches!(requests.finish(&*fs, 3, later.await), Some(Reply::Written(1))));
+    assert_eq!((fs.kept.lock().concat(), fs.forgotten.lock().clone()), (vec![1, 3], vec![4]));
 }

@@ -89,7 +89,8 @@ impl lib::Filesystem for Adapter {
             atime: atime.map(set_time),
             mtime: mtime.map(set_time),
             ctime: ctime.map(stamp),
-            kill_suidgid: false,
+            // fuser hides the flag, which the kernel sets for callers without CAP_FSETID.
+            kill_suidgid: r.uid() != 0,
         };
         self.drive(r, Op::Setattr(op), reply);
     }

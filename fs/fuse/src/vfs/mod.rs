@@ -1,30 +1,40 @@
 //! The mount proper: our operations as calls of `fs/vfs`.
 //!
 //! What it is: decode → vfs → reply, nothing else. What always holds: the errno of every vfs error is chosen here, in one table.
-//! What it leaves out: extended attributes and copy_file_range (ENOSYS: the kernel stops asking, and says EOPNOTSUPP or copies itself),
-//! locks (never asked for, so the kernel keeps them).
 
+mod create;
+mod credentials;
 mod dirs;
-mod killable;
+mod flat;
+mod locks;
+mod ranges;
 mod translate;
+mod xattrs;
+
+pub use flat::FlatAdapter;
 
 use crate::filesystem::{Answer, Context, Filesystem, Forget, InitReply, KernelInfo};
 use crate::flags;
 use crate::op::{self, Op};
 use crate::reply::{Parts, Reply};
-use holdfast_fs_vfs::{self as fs, Caller, CreateArgs, HandleId, MknodArgs, NodeId, OpenFlags, ReadArgs, RenameArgs, Vfs, WriteArgs};
-use holdfast_objstore_proto::meta::Kind;
+use holdfast_fs_vfs::{self as fs, Caller, HandleId, NodeId, OpenFlags, ReadArgs, RenameArgs, Vfs, WriteArgs};
+use holdfast_objstore_base::BoxFuture;
+use parking_lot::Mutex;
+use std::collections::HashMap;
 use std::sync::Arc;
+use tokio::sync::oneshot;
 use translate::{attr, entry, errno, opened, setattr_args};
 
 /// A vfs, as a binding sees it.
 pub struct VfsAdapter {
     vfs: Arc<Vfs>,
+    /// Lock requests by number. Dropping the sender interrupts one.
+    interrupts: Mutex<HashMap<u64, oneshot::Sender<()>>>,
 }
 
 impl VfsAdapter {
     pub fn new(vfs: Arc<Vfs>) -> Self {
-        Self { vfs }
+        Self { vfs, interrupts: Mutex::default() }
     }
 }
 
@@ -56,15 +66,36 @@ impl Filesystem for VfsAdapter {
     fn init(&self, kernel: &KernelInfo) -> InitReply {
         self.vfs.set_kernel(translate::features(kernel));
         let mut reply = InitReply::default();
+        reply.flags |= flags::POSIX_ACL | flags::DONT_MASK | flags::EXPORT_SUPPORT;
         if self.vfs.is_leased() {
             // Cached pages then expire with the attributes, even while this process is stopped.
             reply.flags = (reply.flags & !flags::EXPLICIT_INVAL_DATA) | flags::AUTO_INVAL_DATA;
+        }
+        if self.vfs.supports_locks() {
+            reply.flags |= flags::POSIX_LOCKS | flags::FLOCK_LOCKS;
         }
         reply
     }
 
     fn handle(&self, c: Context, op: Op) -> Answer<'_> {
-        if self.vfs.is_leased() { self.dispatch_killable(c, op) } else { self.dispatch(c, op) }
+        self.dispatch(c, op)
+    }
+
+    fn interrupted(&self, unique: u64) {
+        self.interrupts.lock().remove(&unique);
+    }
+
+    fn destroy(&self) {
+        self.vfs.set_unmounted();
+    }
+
+    fn outage(&self) -> Option<BoxFuture<'_, Result<(), i32>>> {
+        let is_lapsed = self.vfs.is_leased() && self.vfs.is_lease_lapsed();
+        if is_lapsed { Some(Box::pin(async { self.vfs.wait_for_lease().await.map_err(errno) })) } else { None }
+    }
+
+    fn changed_unreported(&self, changed: op::NodeId, name: Option<bytes::Bytes>) {
+        self.vfs.changed_unreported(node(changed), name);
     }
 
     fn forget(&self, items: &[Forget]) {
@@ -76,10 +107,12 @@ impl Filesystem for VfsAdapter {
 impl VfsAdapter {
     fn dispatch(&self, c: Context, op: Op) -> Answer<'_> {
         match op {
+            Op::Getlk(o) => self.test_lock(o),
+            Op::Setlk(o) => self.set_lock(c.unique, &o),
             Op::Read(o) => self.read(o),
             Op::Write(o) => self.write(o),
             Op::Syncfs => later(async move { empty(self.vfs.sync_all().await) }),
-            Op::Fsync(_) | Op::Flush(_) | Op::Open(_) | Op::Release(_) | Op::Fallocate(_) | Op::Lseek(_) => self.on_file(op),
+            Op::Fsync(_) | Op::Flush(_) | Op::Open(_) | Op::Release(_) | Op::Lseek(_) => self.on_file(op),
             Op::Opendir(_) | Op::Readdir(_) | Op::Readdirplus(_) | Op::Releasedir(_) | Op::Fsyncdir(_) => self.on_dir(op),
             other => self.on_name(c, other),
         }
@@ -110,7 +143,11 @@ impl VfsAdapter {
         let vfs = &*self.vfs;
         match op {
             Op::Fsync(o) => later(async move { empty(vfs.fsync(handle(o.handle), o.datasync).await) }),
-            Op::Flush(o) => later(async move { empty(vfs.flush(handle(o.handle)).await) }),
+            Op::Flush(o) => later(async move {
+                let flushed = vfs.flush(handle(o.handle)).await;
+                vfs.close_locks(node(o.ino), o.lock_owner.0).await;
+                empty(flushed)
+            }),
             Op::Open(o) => later(async move {
                 let flags = OpenFlags { flags: o.flags, kill_suidgid: o.kill_suidgid };
                 reply(vfs.open(node(o.ino), flags).await, |r| Reply::Opened(opened(&r)))
@@ -119,7 +156,6 @@ impl VfsAdapter {
                 vfs.release(handle(o.handle));
                 Answer::Ready(Reply::Empty)
             }
-            Op::Fallocate(o) => later(async move { empty(vfs.fallocate(handle(o.handle), o.mode as i32, o.offset, o.len).await) }),
             Op::Lseek(o) => {
                 let seek = match o.whence as i32 {
                     libc::SEEK_DATA => fs::Seek::Data,
@@ -136,6 +172,9 @@ impl VfsAdapter {
         let vfs = &*self.vfs;
         let caller = Caller { uid: c.uid, gid: c.gid, pid: c.pid };
         match op {
+            Op::Lookup(o) if o.name == "." => {
+                later(async move { reply(vfs.lookup_by_id(node(o.parent)).await, |e| Reply::Entry(entry(&e))) })
+            }
             Op::Lookup(o) => later(async move {
                 reply(vfs.lookup(caller, node(o.parent), o.name).await, |r| match r {
                     fs::LookupReply::Found(e) => Reply::Entry(entry(&e)),
@@ -150,18 +189,17 @@ impl VfsAdapter {
             Op::Setattr(o) => later(async move {
                 reply(vfs.setattr(caller, node(o.ino), setattr_args(&o)).await, |r| Reply::Attr(attr(&r.attr), r.attr_valid))
             }),
-            Op::Create(o) => later(async move {
-                let open = OpenFlags { flags: o.flags, kill_suidgid: o.kill_suidgid };
-                let args = CreateArgs { parent: node(o.parent), name: o.name, mode: o.mode & 0o7777, open };
-                reply(vfs.create(caller, args).await, |r| Reply::Created(entry(&r.entry), opened(&r.open)))
-            }),
-            Op::Mknod(o) => {
-                let Some(kind) = Kind::from_mode(o.mode) else { return Answer::Ready(Reply::Err(libc::EINVAL)) };
-                self.make(caller, MknodArgs { parent: node(o.parent), name: o.name, kind, mode: o.mode & 0o7777, rdev: o.rdev })
-            }
-            Op::Mkdir(o) => {
-                self.make(caller, MknodArgs { parent: node(o.parent), name: o.name, kind: Kind::Dir, mode: o.mode & 0o7777, rdev: 0 })
-            }
+            Op::Statx(o) => later(async move { reply(vfs.getattr(node(o.ino), o.handle.map(handle)).await, translate::statx) }),
+            Op::Getxattr(o) => later(self.getxattr(o)),
+            Op::Listxattr(o) => later(self.listxattr(caller, o)),
+            Op::Setxattr(o) => later(async move { empty(self.setxattr(caller, o).await) }),
+            Op::Removexattr(o) => later(async move { empty(vfs.removexattr(node(o.ino), o.name).await) }),
+            Op::Fallocate(o) => later(async move { empty(self.fallocate(caller, o).await) }),
+            Op::CopyFileRange(o) => later(async move { reply(self.copy_file_range(caller, o).await, Reply::Written) }),
+            Op::Create(o) => later(async move { reply(self.create(caller, o).await, translate::created) }),
+            Op::Tmpfile(o) => later(async move { reply(self.tmpfile(caller, o).await, translate::created) }),
+            Op::Mknod(o) => later(async move { reply(self.mknod(caller, o).await, |e| Reply::Entry(entry(&e))) }),
+            Op::Mkdir(o) => later(async move { reply(self.mkdir(caller, o).await, |e| Reply::Entry(entry(&e))) }),
             Op::Symlink(o) => {
                 later(async move { reply(vfs.symlink(caller, node(o.parent), o.name, o.target).await, |e| Reply::Entry(entry(&e))) })
             }
@@ -184,9 +222,5 @@ impl VfsAdapter {
             Op::Statfs(_) => Answer::Ready(Reply::Statfs(translate::statfs(&vfs.statfs()))),
             _ => Answer::Ready(Reply::Err(libc::ENOSYS)),
         }
-    }
-
-    fn make(&self, caller: Caller, args: MknodArgs) -> Answer<'_> {
-        later(async move { reply(self.vfs.mknod(caller, args).await, |e| Reply::Entry(entry(&e))) })
     }
 }

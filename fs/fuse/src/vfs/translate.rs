@@ -3,8 +3,10 @@
 use crate::filesystem::KernelInfo;
 use crate::flags;
 use crate::op::{self, Time};
-use crate::reply::{Attr, Entry, Opened, StatfsReply};
-use holdfast_fs_vfs::{BLKSIZE, EntryReply, Error, FileAttr, HandleId, KernelFeatures, OpenReply, SetAttrArgs, SetTime, StatFs};
+use crate::reply::{Attr, Entry, Opened, Reply, StatfsReply};
+use holdfast_fs_vfs::{
+    AttrReply, BLKSIZE, CreateReply, EntryReply, Error, FileAttr, HandleId, KernelFeatures, OpenReply, SetAttrArgs, SetTime, StatFs,
+};
 use holdfast_objstore_proto::meta::TimeNs;
 
 const SECOND: i64 = 1_000_000_000;
@@ -24,6 +26,7 @@ pub(super) fn features(kernel: &KernelInfo) -> KernelFeatures {
 pub(super) fn errno(e: Error) -> i32 {
     match e {
         Error::NotFound => libc::ENOENT,
+        Error::NoAttribute => libc::ENODATA,
         Error::Stale => libc::ESTALE,
         Error::Exists => libc::EEXIST,
         Error::NotDir => libc::ENOTDIR,
@@ -88,6 +91,14 @@ pub(super) fn attr(a: &FileAttr) -> Attr {
         rdev: a.rdev,
         blksize: BLKSIZE,
     }
+}
+
+pub(super) fn statx(r: AttrReply) -> Reply {
+    Reply::Statx { attr: attr(&r.attr), btime: time(r.attr.btime), valid: r.attr_valid }
+}
+
+pub(super) fn created(r: CreateReply) -> Reply {
+    Reply::Created(entry(&r.entry), opened(&r.open))
 }
 
 pub(super) fn entry(e: &EntryReply) -> Entry {

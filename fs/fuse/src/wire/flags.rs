@@ -6,6 +6,8 @@ pub const ASYNC_READ: u64 = 1 << 0;
 pub const POSIX_LOCKS: u64 = 1 << 1;
 /// INIT: O_TRUNC comes with OPEN. Never asked for: the kernel may still refuse the call after OPEN (ETXTBSY, security modules).
 pub const ATOMIC_O_TRUNC: u64 = 1 << 3;
+/// INIT: LOOKUP of `.` and `..` finds nodes that the kernel has forgotten, for file handles.
+pub const EXPORT_SUPPORT: u64 = 1 << 4;
 /// INIT: writes larger than a page.
 pub const BIG_WRITES: u64 = 1 << 5;
 /// INIT: the filesystem applies the umask.
@@ -24,6 +26,8 @@ pub const ASYNC_DIO: u64 = 1 << 15;
 pub const WRITEBACK_CACHE: u64 = 1 << 16;
 /// INIT: lookups and directory reads of one directory may be in flight together.
 pub const PARALLEL_DIROPS: u64 = 1 << 18;
+/// INIT: the kernel caches and enforces ACLs. The filesystem stores them, inherits them and keeps the mode in step.
+pub const POSIX_ACL: u64 = 1 << 20;
 /// INIT: `max_pages` of the reply counts.
 pub const MAX_PAGES: u64 = 1 << 22;
 /// INIT: targets of symbolic links are cached.

@@ -45,6 +45,7 @@ const _: () = {
     assert!(size_of::<AttrWire>() == 88);
     assert!(size_of::<EntryOut>() == 128);
     assert!(size_of::<AttrOut>() == 104);
+    assert!(size_of::<StatxOut>() == 288);
     assert!(size_of::<OpenOut>() == 16);
     assert!(size_of::<StatfsOut>() == 80);
     assert!(size_of::<InitOut>() == 64);

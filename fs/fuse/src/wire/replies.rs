@@ -20,6 +20,12 @@ reply! { /// LOOKUP, MKNOD, MKDIR, SYMLINK, LINK. A `nodeid` of 0 says "no such 
 EntryOut { nodeid: u64, generation: u64, entry_valid: u64, attr_valid: u64, entry_valid_nsec: u32, attr_valid_nsec: u32, attr: AttrWire } }
 reply! { /// GETATTR, SETATTR.
 AttrOut { attr_valid: u64, attr_valid_nsec: u32, dummy: u32, attr: AttrWire } }
+reply! { /// A time in [`StatxOut`].
+StatxTime { secs: i64, nanos: u32, reserved: u32 } }
+reply! { /// STATX. `mask` names the valid fields, as in statx(2).
+StatxOut { attr_valid: u64, attr_valid_nsec: u32, flags: u32, spare: [u64; 2], mask: u32, blksize: u32, attributes: u64, nlink: u32,
+    uid: u32, gid: u32, mode: u16, padding: u16, ino: u64, size: u64, blocks: u64, attributes_mask: u64, atime: StatxTime, btime: StatxTime,
+    ctime: StatxTime, mtime: StatxTime, rdev_major: u32, rdev_minor: u32, dev_major: u32, dev_minor: u32, unused: [u64; 14] } }
 reply! { /// OPEN, OPENDIR; follows an [`EntryOut`] for CREATE.
 OpenOut { fh: u64, open_flags: u32, backing_id: u32 } }
 reply! { /// WRITE, COPY_FILE_RANGE.

@@ -23,7 +23,7 @@ request! { /// BATCH_FORGET: `count` of [`ForgetOne`] follow.
 BatchForgetIn { count: u32, dummy: u32 } }
 request! { /// One forgotten node.
 ForgetOne { nodeid: u64, nlookup: u64 } }
-request! { /// GETATTR.
+request! { /// GETATTR, and the start of STATX.
 GetattrIn { getattr_flags: u32, dummy: u32, fh: u64 } }
 request! { /// SETATTR; `valid` is made of `FATTR_*`.
 SetattrIn { valid: u32, padding: u32, fh: u64, size: u64, lock_owner: u64, atime: u64, mtime: u64, ctime: u64,

@@ -18,29 +18,25 @@ impl Vfs {
             Some(h) => self.handle(h)?.inode.clone(),
             None => self.inode(node)?,
         };
-        if self.leased {
-            inode.state.lock().in_kernel = true;
-            if inode.kind == Kind::File {
-                inode.invalidated().await;
-            }
-            self.await_lease().await?;
+        inode.state.lock().in_kernel = true;
+        match inode.kind {
+            Kind::Dir => inode.yield_to_expiry().await,
+            Kind::File if self.leased => inode.invalidated().await,
+            _ => {}
         }
-        if inode.kind == Kind::File
-            && let Some(reply) = self.own_attr(&inode)
-        {
-            return Ok(reply);
-        }
-        let s = self.session().await?;
-        let _granting = self.granting();
-        let (attr, grant) = s.meta.getattr(inode.ino).await.map_err(|e| self.meta_error(&s, e))?;
-        self.granted(&s, &inode, &attr, grant, Use::Read);
-        Ok(self.attr_reply(&inode, &attr))
+        Ok(self.attr_reply(&inode, &self.current_attr(&inode).await?))
     }
 
-    /// What is held, without asking.
-    fn own_attr(&self, inode: &Inode) -> Option<AttrReply> {
-        let own = inode.state.lock().attr.clone()?;
-        Some(self.attr_reply(inode, &own))
+    /// The cached attributes under a delegation, and the committed ones otherwise.
+    pub(crate) async fn current_attr(&self, inode: &Inode) -> Result<Attr> {
+        let s = self.session().await?;
+        if let Some(own) = inode.state.lock().attr.clone() {
+            return Ok(own);
+        }
+        let granting = self.granting();
+        let (attr, grant) = s.meta.stat(inode.ino).await.map_err(|e| self.meta_error(&s, e))?;
+        self.granted(&s, &granting, inode, &attr, grant, Use::Read);
+        Ok(attr)
     }
 
     pub(crate) fn attr_reply(&self, inode: &Inode, committed: &Attr) -> AttrReply {
@@ -55,6 +51,7 @@ impl Vfs {
             Some(h) => self.handle(h)?.inode.clone(),
             None => self.inode(node)?,
         };
+        inode.state.lock().in_kernel = true;
         if let Some(size) = a.size {
             match inode.kind {
                 Kind::File => self.truncate(&inode, size, a.kill_suidgid).await?,
@@ -90,7 +87,11 @@ impl Vfs {
 
     /// One SetAttr in the inode's order.
     pub(crate) async fn change_attr(&self, inode: &Arc<Inode>, mut change: AttrChange) -> Result<Attr> {
+        if let Some(attr) = self.queue_attr_change(&self.session().await?, inode, change).await? {
+            return Ok(attr);
+        }
         let (mode, s) = (self.hold(inode, if inode.kind == Kind::File { Use::Write } else { Use::Read }).await?, self.session().await?);
+        let _changing = self.begin_change(&s, &[inode]).await?;
         let _order = inode.order.lock().await;
         if (change.uid.is_some() || change.gid.is_some()) && change.mode.is_none() && inode.kind != Kind::Dir {
             let known = match mode {
@@ -99,7 +100,7 @@ impl Vfs {
             };
             let known = match known {
                 Some(mode) => mode,
-                None => self.getattr(self.node_of(inode.ino), None).await?.attr.mode,
+                None => self.current_attr(inode).await?.mode,
             };
             change.mode = Some(without_suid(known)).filter(|mode| *mode != known);
         }

@@ -1,95 +1,84 @@
 //! readdir and readdirplus, by stable cookies: `.` is 1, `..` is 2, names follow in metadata's order.
 //!
 //! What always holds: nothing is remembered between calls, so a reader may come back to any cookie at any time, whatever was added or removed.
+//!
+//! Directories have no handles, so the kernel opens them without a request and caches every listing that it reads to the end.
+//! A listing that no delegation covers is invalidated before the reply that ends it.
 
+use crate::dircache::FIRST_COOKIE;
+use crate::inode::Inode;
+use crate::names::UNKNOWN_THREAD;
 use crate::session::Session;
-use crate::types::{DirItem, EntryReply, Error, HandleId, Result};
+use crate::types::{DirItem, EntryReply, Error, NodeId, ROOT, Result};
 use crate::vfs::Vfs;
 use bytes::Bytes;
-use holdfast_meta_client::{Grant, Use};
-use holdfast_objstore_proto::meta::{Attr, Kind};
-use std::time::Duration;
-
-/// Entries asked of metadata at once: about what one reply of the kernel's smallest size holds.
-const BATCH: usize = 128;
-const BATCH_PLUS: usize = 32;
+use holdfast_meta_client::Grant;
+use holdfast_objstore_proto::meta::{DirEntry, Kind};
 
 impl Vfs {
     /// Offers entries with cookies above `after` to `fill` until it answers false, or they end.
-    pub async fn readdir(&self, id: HandleId, after: u64, fill: &mut (dyn FnMut(&DirItem) -> bool + Send)) -> Result<()> {
-        self.list(id, after, false, fill).await
+    pub async fn readdir(&self, node: NodeId, after: u64, fill: &mut (dyn FnMut(&DirItem) -> bool + Send)) -> Result<()> {
+        self.list(node, after, false, fill).await
     }
 
-    /// The same with what a lookup of each would answer. Entries that `fill` takes count as looked up, but `.` and `..` do not.
-    pub async fn readdirplus(&self, id: HandleId, after: u64, fill: &mut (dyn FnMut(&DirItem) -> bool + Send)) -> Result<()> {
-        self.list(id, after, true, fill).await
+    /// The same for one page, with what a lookup would answer for each delegated entry. Those count as looked up if `fill` takes them.
+    pub async fn readdirplus(&self, node: NodeId, after: u64, fill: &mut (dyn FnMut(&DirItem) -> bool + Send)) -> Result<()> {
+        self.bound_cache().await;
+        self.list(node, after, true, fill).await
     }
 
-    /// An entry's attributes are worth a grant: whoever lists them looks at them next.
-    async fn entered_by_list(&self, s: &Session, attr: Attr, entry_valid: Duration) -> EntryReply {
-        let inode = self.looked_up(attr.ino, attr.kind);
-        let held = inode.state.lock().lease.is_held();
-        // A remote mount would pay a round trip for every entry.
-        let (attr, grant) = match !self.leased && !held && !entry_valid.is_zero() {
-            // What it cannot have now, it may ask for later.
-            true => s.meta.getattr(attr.ino).await.unwrap_or((attr, Grant::Through)),
-            false => (attr, Grant::Through),
-        };
-        self.granted(s, &inode, &attr, grant, Use::Read);
-        self.entry_of(&inode, &attr, entry_valid)
-    }
-
-    async fn list(&self, id: HandleId, mut after: u64, plus: bool, fill: &mut (dyn FnMut(&DirItem) -> bool + Send)) -> Result<()> {
+    async fn list(&self, node: NodeId, start: u64, plus: bool, fill: &mut (dyn FnMut(&DirItem) -> bool + Send)) -> Result<()> {
         self.metrics().vfs_ops.inc();
-        let handle = self.handle(id)?;
-        let dir = self.in_dir_inode(handle.inode.clone())?;
-        let s = self.session().await?;
-        let batch = if plus { BATCH_PLUS } else { BATCH };
-        for (cookie, name) in [(1, "."), (2, "..")] {
-            if after < cookie {
-                let ino = self
-                    .dot(&s, dir.dir.ino, name.as_bytes())
-                    .await
-                    .or_else(|e| if e == Error::Stale { Ok(dir.dir.ino) } else { Err(e) })?;
-                let item = DirItem {
-                    node: self.node_of(ino),
-                    name: Bytes::from_static(name.as_bytes()),
-                    kind: Kind::Dir,
-                    next: cookie,
-                    entry: None,
-                };
-                if !fill(&item) {
+        let (op, s, mut after) = (self.in_dir(node)?, self.session().await?, start);
+        loop {
+            // libc takes ENOENT for the end of a removed directory.
+            let page = self
+                .page(&s, &op.dir, after.max(FIRST_COOKIE), plus)
+                .await
+                .map_err(|e| if e == Error::Stale { Error::NotFound } else { e })?;
+            let is_end = page.entries.is_empty() && after == start && after >= FIRST_COOKIE;
+            let invalidate = {
+                let mut st = op.dir.state.lock();
+                st.listed = true;
+                st.listing_is_stale |= page.grant == Grant::Through || page.grant != st.lease.current();
+                is_end && std::mem::take(&mut st.listing_is_stale)
+            };
+            if invalidate {
+                self.notify.inval_inode(node, 0, 0).await;
+            }
+            let parent = if node == ROOT { ROOT } else { self.node_of(page.parent) };
+            for (next, name, node) in [(1, ".", node), (FIRST_COOKIE, "..", parent)] {
+                if after < next && !fill(&DirItem { node, name: Bytes::from(name), kind: Kind::Dir, next, entry: None }) {
                     return Ok(());
                 }
-                after = cookie;
             }
-        }
-        loop {
-            let _granting = self.granting();
-            let (entries, grant) = s.meta.readdir(dir.dir.ino, after, batch).await.map_err(|e| self.meta_error(&s, e))?;
-            self.dir_granted(&s, &dir.dir, grant);
-            if entries.is_empty() {
-                return Ok(());
-            }
-            for (e, attr) in entries {
+            for e in page.entries {
                 after = e.cookie;
-                let mut item = DirItem { node: self.node_of(e.ino), name: e.name.clone(), kind: e.kind, next: e.cookie, entry: None };
-                if plus {
-                    let entry_valid = self.name_valid(&s, &dir.dir, &e.name, grant);
-                    // Counted before it is offered, so that it cannot go meanwhile.
-                    item.entry = Some(self.entered_by_list(&s, attr, entry_valid).await);
-                }
+                let entry = if plus { self.listed_entry(&s, &op.dir, &e, page.grant) } else { None };
+                let item = DirItem { node: self.node_of(e.ino), name: e.name, kind: e.kind, next: e.cookie, entry };
                 if !fill(&item) {
-                    if plus {
-                        self.forget(&[(item.node, 1)]);
+                    if let Some(inode) = item.entry.and_then(|_| self.inode(item.node).ok()) {
+                        inode.state.lock().lookups -= 1;
                     }
                     return Ok(());
                 }
             }
-            // Another call could block, and the timeouts in this reply would then outlast the lease.
-            if plus && self.leased {
+            // Another request could block, and the timeouts in this reply would then outlast the lease.
+            if page.is_last || plus {
                 return Ok(());
             }
+        }
+    }
+
+    fn listed_entry(&self, s: &Session, dir: &Inode, entry: &DirEntry, grant: Grant) -> Option<EntryReply> {
+        let found = self.find_cached(entry.ino)?;
+        Some(found.into_reply(self.name_valid(s, dir, &entry.name, grant, UNKNOWN_THREAD)))
+    }
+
+    /// The kernel checks its cached listing only at offset 0, so a reader that seeks would miss this mount's own change.
+    pub(crate) async fn listing_changed(&self, dir: &Inode) {
+        if std::mem::take(&mut dir.state.lock().listed) {
+            self.notify.inval_inode(self.node_of(dir.ino), 0, 0).await;
         }
     }
 }

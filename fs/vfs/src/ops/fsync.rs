@@ -1,11 +1,11 @@
 //! fsync, fdatasync, fsyncdir.
 
-use crate::types::{Error, HandleId, Result};
+use crate::types::{HandleId, NodeId, Result};
 use crate::vfs::Vfs;
 
 impl Vfs {
-    /// Returns when all that was written before the call is on stable media and reachable. The file's name is: creations are durable when they
-    /// return. `datasync` saves nothing here: data and what reaches it are one Publish.
+    /// Returns when all that was written before the call is on stable media and reachable. So are the file's name and path.
+    /// `datasync` saves nothing here: data and what reaches it are one Publish.
     pub async fn fsync(&self, id: HandleId, _datasync: bool) -> Result<()> {
         self.metrics().vfs_ops.inc();
         let handle = self.handle(id)?;
@@ -13,16 +13,12 @@ impl Vfs {
         self.sync_for(&handle).await
     }
 
-    /// Changes of names are durable when they return: nothing is left to do.
-    pub async fn fsyncdir(&self, id: HandleId) -> Result<()> {
+    /// Commits all queued changes. Reports once if changes in this directory were lost.
+    pub async fn fsyncdir(&self, node: NodeId) -> Result<()> {
         self.metrics().vfs_ops.inc();
-        self.handle(id).map(|_| ())
-    }
-
-    /// Space cannot be reserved, and holes are not punched yet.
-    pub async fn fallocate(&self, id: HandleId, _mode: i32, _offset: u64, _len: u64) -> Result<()> {
-        self.metrics().vfs_ops.inc();
-        self.handle(id)?;
-        Err(Error::NotSupported)
+        let dir = self.inode(node)?;
+        let drained = self.session().await?.queue.drain().await;
+        let errors = &mut dir.state.lock().errors;
+        errors.check(&mut errors.at_open()).and(drained)
     }
 }

@@ -1,6 +1,7 @@
 //! link: another name for a file.
 
 use super::check_name;
+use crate::names::UNKNOWN_THREAD;
 use crate::types::{EntryReply, Error, NodeId, Result};
 use crate::vfs::Vfs;
 use bytes::Bytes;
@@ -17,10 +18,20 @@ impl Vfs {
         }
         let dir = self.in_dir(new_parent)?;
         let s = self.session().await?;
-        let attr = self.submit_attr(&s, Command::Link { dir: dir.dir.ino, name: new_name.clone(), ino: inode.ino }).await?;
-        self.learned(&s, &inode, &attr);
+        let attr = match self.queue_link(&s, &dir.dir, &new_name, &inode).await? {
+            Some(attr) => attr,
+            None => {
+                let _changing = self.begin_change(&s, &[&dir.dir, &inode]).await?;
+                dir.dir.forget_name(&new_name);
+                let attr = self.submit_attr(&s, Command::Link { dir: dir.dir.ino, name: new_name.clone(), ino: inode.ino }).await?;
+                self.links_changed(inode.ino, Some(attr.nlink));
+                self.learned(&s, &inode, &attr);
+                attr
+            }
+        };
         let inode = self.looked_up(attr.ino, attr.kind);
-        let (attr, entry_valid) = self.named(&s, &dir, &new_name, &inode, attr, Use::Read).await;
+        let attr = self.named(&dir.dir, &inode, attr, Use::Read).await;
+        let entry_valid = self.name_valid(&s, &dir.dir, &new_name, dir.grant, UNKNOWN_THREAD);
         Ok(self.entry_of(&inode, &attr, entry_valid))
     }
 }

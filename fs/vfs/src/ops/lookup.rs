@@ -1,53 +1,116 @@
 //! lookup: one name in a directory.
 
 use super::NAME_MAX;
+use crate::dircache::Slot;
 use crate::inode::Inode;
+use crate::recall::Granting;
 use crate::session::Session;
 use crate::types::{Caller, EntryReply, Error, LookupReply, NodeId, Result};
 use crate::vfs::Vfs;
 use bytes::Bytes;
-use holdfast_meta_client::{Grant, Use};
+use holdfast_meta_client::{Grant, MetaError, Use};
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::Attr;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// An inode that stays in the table while this value lives.
+pub(crate) struct Found<'a> {
+    vfs: &'a Vfs,
+    pub inode: Arc<Inode>,
+    attr: Attr,
+}
+
+impl Found<'_> {
+    /// Counts a lookup for the kernel.
+    pub fn into_reply(self, entry_valid: Duration) -> EntryReply {
+        self.inode.state.lock().lookups += 1;
+        self.vfs.entry_of(&self.inode, &self.attr, entry_valid)
+    }
+}
+
+impl Drop for Found<'_> {
+    fn drop(&mut self) {
+        let forgotten = {
+            let mut st = self.inode.state.lock();
+            st.lookups = st.lookups.saturating_sub(1);
+            st.lookups == 0
+        };
+        if forgotten {
+            self.vfs.reap(&self.inode);
+        }
+    }
+}
+
 impl Vfs {
-    pub async fn lookup(&self, _caller: Caller, parent: NodeId, name: Bytes) -> Result<LookupReply> {
+    pub async fn lookup(&self, caller: Caller, parent: NodeId, name: Bytes) -> Result<LookupReply> {
         self.metrics().vfs_ops.inc();
-        self.look_up(parent, name).await
-    }
-
-    /// The inode that a name has now. The kernel is told nothing of it.
-    pub(crate) async fn inode_at(&self, parent: NodeId, name: &Bytes) -> Result<Option<Arc<Inode>>> {
-        let LookupReply::Found(entry) = self.look_up(parent, name.clone()).await? else { return Ok(None) };
-        let inode = self.inode(entry.attr.node);
-        self.forget(&[(entry.attr.node, 1)]);
-        inode.map(Some)
-    }
-
-    async fn look_up(&self, parent: NodeId, name: Bytes) -> Result<LookupReply> {
         if name.len() > NAME_MAX {
             return Err(Error::NameTooLong);
         }
-        let dir = self.in_dir(parent)?;
+        let op = self.in_dir(parent)?;
+        self.bound_cache().await;
         let s = self.session().await?;
-        let _granting = self.granting();
         if matches!(&name[..], b"." | b"..") {
-            let ino = self.dot(&s, dir.dir.ino, &name).await?;
-            let (attr, grant) = s.meta.getattr(ino).await.map_err(|e| self.meta_error(&s, e))?;
-            return Ok(LookupReply::Found(self.entered(&s, &attr, grant, Duration::ZERO)));
+            self.settle(&s, &op.dir).await?;
+            let ino = self.dot(&s, op.dir.ino, &name).await?;
+            let found = self.find_by_number(&s, ino).await.map_err(|e| self.meta_error(&s, e))?;
+            return Ok(LookupReply::Found(found.into_reply(Duration::ZERO)));
         }
-        let looked = s.meta.lookup(dir.dir.ino, name.clone()).await.map_err(|e| self.meta_error(&s, e))?;
-        self.dir_granted(&s, &dir.dir, looked.dir_grant);
-        if looked.entry.is_none() && !self.kernel().expires_absent_names {
-            return Ok(LookupReply::Absent { entry_valid: Duration::ZERO });
-        }
-        let entry_valid = self.name_valid(&s, &dir.dir, &name, looked.dir_grant);
-        Ok(match looked.entry {
-            Some(e) => LookupReply::Found(self.entered(&s, &e.attr, looked.grant, entry_valid)),
-            None => LookupReply::Absent { entry_valid },
+        Ok(match self.find(&s, &op.dir, &name).await? {
+            (Some(found), grant) => LookupReply::Found(found.into_reply(self.name_valid(&s, &op.dir, &name, grant, caller.pid))),
+            (None, _) if !self.kernel().expires_absent_names => LookupReply::Absent { entry_valid: Duration::ZERO },
+            (None, grant) => LookupReply::Absent { entry_valid: self.name_valid(&s, &op.dir, &name, grant, caller.pid) },
         })
+    }
+
+    /// The inode that a name has now, and the grant under which that answer stays true.
+    pub(crate) async fn find(&self, s: &Session, dir: &Inode, name: &Bytes) -> Result<(Option<Found<'_>>, Grant)> {
+        self.bound_entries(s, dir).await?;
+        let granting = self.granting();
+        let (slot, grant) = {
+            let st = dir.state.lock();
+            (st.slot(name), st.lease.current())
+        };
+        match slot {
+            Slot::Absent => return Ok((None, grant)),
+            Slot::Present(ino) => match self.find_by_number(s, ino).await {
+                Ok(found) => return Ok((Some(found), if dir.state.lock().is_fresh(s, &granting, grant) { grant } else { Grant::Through })),
+                // The name has changed since, and that change is committed.
+                Err(MetaError::Stale) => {}
+                Err(e) => return Err(self.meta_error(s, e)),
+            },
+            Slot::Unknown => {}
+        }
+        let looked = s.meta.lookup(dir.ino, name.clone()).await.map_err(|e| self.meta_error(s, e))?;
+        let found = looked.entry.map(|entry| self.found(s, &granting, entry.attr, looked.grant));
+        let mut st = dir.state.lock();
+        self.accept_grant(s, dir, &mut st, looked.dir_grant, Use::Read);
+        if !st.is_fresh(s, &granting, looked.dir_grant) {
+            return Ok((found, Grant::Through));
+        }
+        self.entries_of(&mut st).learn(name, found.as_ref().map_or(Slot::Absent, |found| Slot::Present(found.inode.ino)));
+        Ok((found, looked.dir_grant))
+    }
+
+    pub(crate) fn find_cached(&self, ino: InodeId) -> Option<Found<'_>> {
+        let attr = self.cached_inode(ino)?.state.lock().attr.clone()?;
+        Some(Found { vfs: self, inode: self.looked_up(ino, attr.kind), attr })
+    }
+
+    async fn find_by_number(&self, s: &Session, ino: InodeId) -> std::result::Result<Found<'_>, MetaError> {
+        if let Some(found) = self.find_cached(ino) {
+            return Ok(found);
+        }
+        let granting = self.granting();
+        let (attr, grant) = s.meta.stat(ino).await?;
+        Ok(self.found(s, &granting, attr, grant))
+    }
+
+    fn found(&self, s: &Session, granting: &Granting<'_>, attr: Attr, grant: Grant) -> Found<'_> {
+        let inode = self.looked_up(attr.ino, attr.kind);
+        self.granted(s, granting, &inode, &attr, grant, Use::Read);
+        Found { vfs: self, inode, attr }
     }
 
     /// The inode of `.` or `..`; a mount ends at its root.
@@ -59,36 +122,12 @@ impl Vfs {
     }
 
     /// Counts a lookup and answers as lookup does.
-    pub(crate) fn entered(&self, s: &Session, attr: &Attr, grant: Grant, entry_valid: Duration) -> EntryReply {
-        let inode = self.looked_up(attr.ino, attr.kind);
-        self.granted(s, &inode, attr, grant, Use::Read);
-        self.entry_of(&inode, attr, entry_valid)
+    pub(crate) fn entered(&self, s: &Session, granting: &Granting<'_>, attr: &Attr, grant: Grant, entry_valid: Duration) -> EntryReply {
+        self.found(s, granting, attr.clone(), grant).into_reply(entry_valid)
     }
 
     pub(crate) fn entry_of(&self, inode: &Arc<Inode>, committed: &Attr, entry_valid: Duration) -> EntryReply {
         let (attr, attr_valid) = self.attr_of(inode, committed);
         EntryReply { attr, attr_valid, entry_valid }
-    }
-
-    /// How long the kernel may keep a name of `dir`: as long as a recall can take it out again.
-    /// The name was read or made under `grant`. A later grant does not cover it.
-    pub(crate) fn name_valid(&self, s: &Session, dir: &Inode, name: &Bytes, grant: Grant) -> Duration {
-        let timeout = self.name_timeout();
-        let mut st = dir.state.lock();
-        if !self.is_current(s) || !self.kernel().expires_names || grant == Grant::Through || grant != st.lease.current() {
-            return Duration::ZERO;
-        }
-        st.names.get_or_insert_default().admit(name, self.boot_time(), timeout)
-    }
-
-    /// Records a grant on `dir` that came without its attributes.
-    pub(crate) fn dir_granted(&self, s: &Session, dir: &Inode, grant: Grant) {
-        let mut st = dir.state.lock();
-        if self.is_current(s) {
-            if let Some(stamp) = self.recent.lock().seen(dir.ino) {
-                st.lease.seen_recall(stamp);
-            }
-            st.lease.grant(grant, Use::Read);
-        }
     }
 }

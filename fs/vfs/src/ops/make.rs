@@ -1,15 +1,14 @@
-//! create, mknod (with mkdir) and symlink: new inodes under new names, durable when answered.
+//! create, mknod (with mkdir) and symlink: new inodes under new names.
 
-use super::{DirOp, check_name};
+use super::check_name;
 use crate::acquire::Mode;
 use crate::append::KernelSize;
 use crate::inode::Inode;
-use crate::session::Session;
 use crate::types::{Caller, CreateArgs, CreateReply, EntryReply, Error, LookupReply, MknodArgs, NodeId, Result};
 use crate::vfs::Vfs;
 use bytes::Bytes;
 use holdfast_meta_client::Use;
-use holdfast_objstore_proto::meta::{Attr, Command, Kind, Owner};
+use holdfast_objstore_proto::meta::{Attr, Change, Kind, Owner};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -70,8 +69,8 @@ impl Vfs {
 
     fn opened_or_forgotten(&self, entry: EntryReply, open: Result<crate::types::OpenReply>) -> Result<CreateReply> {
         match open {
-            // The timeouts were chosen before the open, which may have taken longer than a recall waits.
-            Ok(open) if self.leased => {
+            // The timeouts were chosen before the open, which may have taken longer than a recall waits. A queued create does not wait.
+            Ok(open) if self.is_shared() && self.inode(entry.attr.node)?.state.lock().creation == 0 => {
                 Ok(CreateReply { entry: EntryReply { attr_valid: Duration::ZERO, entry_valid: Duration::ZERO, ..entry }, open })
             }
             Ok(open) => Ok(CreateReply { entry, open }),
@@ -106,45 +105,54 @@ impl Vfs {
 
     pub async fn readlink(&self, node: NodeId) -> Result<Bytes> {
         self.metrics().vfs_ops.inc();
+        let inode = self.inode(node)?;
+        if let Some((target, _)) = &inode.state.lock().target {
+            return Ok(target.clone());
+        }
         let s = self.session().await?;
-        s.meta.readlink(self.ino_of(node)).await.map_err(|e| self.meta_error(&s, e))
+        let target = s.meta.readlink(inode.ino).await.map_err(|e| self.meta_error(&s, e))?;
+        inode.state.lock().target = Some((target.clone(), self.resident.charge(target.len())));
+        Ok(target)
     }
 
     async fn make(&self, caller: Caller, parent: NodeId, name: &Bytes, new: New) -> Result<(Arc<Inode>, EntryReply)> {
         check_name(name)?;
         let dir = self.in_dir(parent)?;
+        self.bound_cache().await;
         let s = self.session().await?;
         let ino = s.ids.inode().await.map_err(|e| self.meta_error(&s, e))?;
-        let create = Command::Create {
+        let create = Change::Create {
             dir: dir.dir.ino,
-            name: name.clone(),
+            // A copy, because the queue would keep the whole request buffer alive.
+            name: Bytes::copy_from_slice(name),
             ino,
             kind: new.kind,
             mode: new.mode & 0o7777,
             owner: Owner { uid: caller.uid, gid: caller.gid },
             rdev: new.rdev,
-            target: new.target,
+            target: Bytes::copy_from_slice(&new.target),
         };
-        let attr = self.submit_attr(&s, create).await?;
-        let inode = self.looked_up(attr.ino, attr.kind);
-        let (attr, entry_valid) = self.named(&s, &dir, name, &inode, attr, new.using).await;
+        let (inode, attr) = match self.queue_create(&s, &dir.dir, &create).await? {
+            Some(made) => made,
+            None => {
+                let _changing = self.begin_change(&s, &[&dir.dir]).await?;
+                dir.dir.forget_name(name);
+                let attr = self.submit_attr(&s, create.into()).await?;
+                (self.looked_up(attr.ino, attr.kind), attr)
+            }
+        };
+        let attr = self.named(&dir.dir, &inode, attr, new.using).await;
+        let entry_valid = self.name_valid(&s, &dir.dir, name, dir.grant, caller.pid);
+        self.inherit_xattrs(&dir.dir, dir.grant, &inode, &attr);
         Ok((inode.clone(), self.entry_of(&inode, &attr, entry_valid)))
     }
 
     /// Grants for a name this session has just made. Without them the reply just may not be kept.
-    pub(crate) async fn named(
-        &self,
-        s: &Session,
-        dir: &DirOp<'_>,
-        name: &Bytes,
-        inode: &Arc<Inode>,
-        attr: Attr,
-        using: Use,
-    ) -> (Attr, Duration) {
-        let attr = match self.hold(inode, using).await {
+    pub(crate) async fn named(&self, dir: &Inode, inode: &Inode, attr: Attr, using: Use) -> Attr {
+        self.listing_changed(dir).await;
+        match self.hold_any(inode, using).await {
             Ok(Mode::Through(newer)) => newer,
             _ => attr,
-        };
-        (attr, self.name_valid(s, &dir.dir, name, dir.grant))
+        }
     }
 }

@@ -2,19 +2,23 @@
 
 mod attr;
 mod dir;
+mod file_handle;
 mod forget;
 mod fsync;
 mod link;
 mod lookup;
 mod make;
 mod open;
+mod range;
 mod read;
 mod rename;
 mod seek;
 mod statfs;
+mod tmpfile;
 mod truncate;
 mod unlink;
 mod write;
+mod xattr;
 
 use crate::inode::Inode;
 use crate::types::{Error, NodeId, Result};
@@ -22,6 +26,8 @@ use crate::vfs::Vfs;
 use holdfast_meta_client::Grant;
 use holdfast_objstore_proto::meta::Kind;
 use std::sync::Arc;
+
+pub(crate) use lookup::Found;
 
 /// Bytes of a name in a tree, at most.
 pub(crate) const NAME_MAX: usize = 255;
@@ -45,10 +51,7 @@ pub(crate) struct DirOp<'a> {
 
 impl Vfs {
     pub(crate) fn in_dir(&self, node: NodeId) -> Result<DirOp<'_>> {
-        self.in_dir_inode(self.inode(node)?)
-    }
-
-    pub(crate) fn in_dir_inode(&self, dir: Arc<Inode>) -> Result<DirOp<'_>> {
+        let dir = self.inode(node)?;
         if dir.kind != Kind::Dir {
             return Err(Error::NotDir);
         }

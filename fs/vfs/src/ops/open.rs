@@ -1,7 +1,7 @@
-//! open, release, flush, and the same for directories.
+//! open, release and flush.
 //!
 //! What always holds: a handle opened while the file is shared is direct for life, where the kernel can map such handles;
-//! metadata knows of every handle, so that the inode outlives its name.
+//! an open inode outlives its name (pin).
 
 use crate::acquire::Mode;
 use crate::handle::Handle;
@@ -16,8 +16,8 @@ use std::sync::Arc;
 const CLOSE_DELAY_NS: u64 = 250_000_000;
 
 impl State {
-    fn note_close(&mut self, now: u64) {
-        if !self.is_clean() {
+    pub(crate) fn note_close(&mut self, now: u64) {
+        if self.has_dirty_data() {
             self.closed_at.get_or_insert(now);
         }
     }
@@ -43,24 +43,32 @@ impl Vfs {
     pub(crate) async fn open_inode(&self, inode: &Arc<Inode>, flags: i32, kill_suidgid: bool) -> Result<OpenReply> {
         let s = self.session().await?;
         // First the handle, so that the inode cannot go while it is being opened.
-        s.meta.opened(inode.ino).await.map_err(|e| self.meta_error(&s, e))?;
-        inode.state.lock().opens += 1;
-        let id = self.add_handle(Handle::new(inode.clone(), flags, s.generation));
+        let writes = flags & libc::O_ACCMODE != libc::O_RDONLY;
+        {
+            let mut st = inode.state.lock();
+            st.opens += 1;
+            st.writers += u32::from(writes);
+        }
+        let id = self.add_handle(Handle::new(inode.clone(), flags));
         let opened = async {
-            let writes = flags & libc::O_ACCMODE != libc::O_RDONLY;
+            if !self.defer_pin(inode) {
+                self.pin(&s, inode).await?;
+            }
             if flags & libc::O_TRUNC != 0 {
                 self.truncate(inode, 0, kill_suidgid).await?;
             }
             let mode = self.hold(inode, if writes { Use::Write } else { Use::Read }).await?;
             let handle = self.handle(id)?;
+            // Without a lease, the kernel does not revalidate before a read. It could then show a page that a peer has overwritten.
+            let has_peer = self.has_local_peer();
             let mut st = inode.state.lock();
             let shared = matches!(mode, Mode::Through(_)) || !st.lease.may_cache();
             // Without FOPEN_DIRECT_IO, O_DIRECT takes the kernel's generic direct path, which keeps the page cache coherent.
             let uncached = self.kernel().coherent_direct_io && (shared || flags & libc::O_DIRECT != 0);
             // The page cache shows a write before we have it, and splits an append at page borders. Other mounts would notice both.
-            let direct_io = uncached || (self.kernel().coherent_direct_io && self.leased && writes);
+            let direct_io = uncached || (self.kernel().coherent_direct_io && (has_peer || self.leased && writes));
             // A direct handle can still be mapped.
-            if !uncached || self.leased {
+            if !uncached || self.leased || has_peer {
                 handle.set_cached();
                 st.write_opens += handle.writable() as u32;
             }
@@ -77,23 +85,21 @@ impl Vfs {
     pub fn release(&self, id: HandleId) {
         let Some((_, handle)) = self.handles.remove(&id.0) else { return };
         let inode = &handle.inode;
+        self.release_locks(inode.ino, id);
+        if handle.writable() {
+            // A mapping may have written since close(2).
+            self.closed(inode);
+        }
         let last = {
             let mut st = inode.state.lock();
             st.opens -= 1;
-            if handle.writable() {
-                // A mapping may have written since close(2).
-                st.note_close(self.clock.boot_ns());
+            st.writers -= u32::from(handle.writable());
+            if st.opens == 0 {
+                self.unpin(inode, &mut st);
             }
             st.write_opens -= (handle.is_cached() && handle.writable()) as u32;
             st.opens == 0
         };
-        {
-            // A session that came meanwhile does not count it, or has it closed by whoever brought that session in.
-            let s = self.session.lock();
-            if handle.is_counted_in(s.generation) {
-                s.meta.closed(inode.ino);
-            }
-        }
         if last && inode.state.lock().lookups == 0 {
             self.reap(inode);
         }
@@ -112,11 +118,14 @@ impl Vfs {
             self.write_back_buffered().await;
             return self.sync_for(&handle).await;
         }
+        let s = self.session.lock().clone();
+        // If the session ends, the handle reports its own loss below.
+        let _ = s.queue.wait_for_room().await;
+        self.closed(&handle.inode);
         // Each copy of a descriptor is closed on its own, and the shell closes one before anything is written.
         let replaced = {
             let mut st = handle.inode.state.lock();
-            st.note_close(self.clock.boot_ns());
-            !st.is_clean() && std::mem::take(&mut st.emptied)
+            st.has_dirty_data() && std::mem::take(&mut st.emptied)
         };
         if replaced && let Some(me) = self.me.upgrade() {
             // What stood there before is gone already: the new bytes follow at once, not when their time comes. Errors are for whoever asks next.
@@ -128,20 +137,14 @@ impl Vfs {
         handle.check()
     }
 
-    pub async fn opendir(&self, node: NodeId) -> Result<OpenReply> {
-        self.metrics().vfs_ops.inc();
-        let inode = self.inode(node)?;
-        if inode.kind != Kind::Dir {
-            return Err(Error::NotDir);
+    /// Schedules the write-back of a closed file: in order with the queued changes, or else on its own.
+    fn closed(&self, inode: &Arc<Inode>) {
+        let s = self.session.lock().clone();
+        let is_queueing = self.is_queueing(&s);
+        let mut st = inode.state.lock();
+        let is_queued = st.queued > 0 && st.queued_writes == st.attr_changes;
+        if !(is_queued || is_queueing && !st.is_nameless() && self.queue_data(&s, inode, &mut st)) {
+            st.note_close(self.clock.boot_ns());
         }
-        let s = self.session().await?;
-        s.meta.opened(inode.ino).await.map_err(|e| self.meta_error(&s, e))?;
-        inode.state.lock().opens += 1;
-        let handle = self.add_handle(Handle::new(inode, 0, s.generation));
-        Ok(OpenReply { handle, direct_io: false, keep_cache: false, parallel_direct_writes: false })
-    }
-
-    pub fn releasedir(&self, id: HandleId) {
-        self.release(id);
     }
 }

@@ -80,8 +80,11 @@ impl Vfs {
         let range = a.offset..a.offset.saturating_add(a.len as u64);
         loop {
             // A page that a writable mapping may dirty is read only under a grant that foreign readers recall.
-            let using = if inode.state.lock().write_opens > 0 { Use::Write } else { Use::Read };
-            let data = match self.hold(inode, using).await? {
+            let using = {
+                let st = inode.state.lock();
+                if st.writers > 0 && !st.lease.is_held() { Use::Write } else { Use::Read }
+            };
+            let data = match self.hold_any(inode, using).await? {
                 Mode::Through(_) => {
                     let _uncache = handle.is_cached().then(|| self.uncache_after(inode, range.clone()));
                     self.read_through(&handle, range.clone()).await?
@@ -234,7 +237,7 @@ impl Vfs {
             // An empty chunk takes room too.
             let each = extents.len().div_ceil(chunks.len().max(1)) + 1;
             for chunk in chunks {
-                maps.queue.push_back(LoadedChunk { inode: Arc::downgrade(inode), chunk, extents: each, loading });
+                maps.queue.push_back(LoadedChunk { ino: inode.ino, chunk, extents: each, loading });
                 maps.extents += each;
             }
         }
@@ -250,7 +253,7 @@ impl Vfs {
                 maps.extents -= old.extents;
                 old
             };
-            if let Some(inode) = old.inode.upgrade() {
+            if let Some(inode) = self.cached_inode(old.ino) {
                 let mut st = inode.state.lock();
                 // It may have been loaded again since.
                 if st.map.chunks.get(&old.chunk) == Some(&old.loading) {
@@ -353,7 +356,8 @@ impl State {
             cover.lay(|r| self.unpublished.pending.overlaps(r).map(placed));
         }
         // A truncation under way: metadata's map may still have what is beyond it.
-        let end = self.truncating.unwrap_or(u64::MAX);
+        // A file whose creation is queued has no map yet.
+        let end = if self.creation > 0 { 0 } else { self.truncating.unwrap_or(u64::MAX) };
         for left in &cover.left {
             let left = left.start..left.end.min(end);
             if !left.is_empty() && chunks_of(&left).any(|c| !self.map.chunks.contains_key(&c)) {

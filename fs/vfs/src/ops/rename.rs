@@ -2,8 +2,9 @@
 //!
 //! What always holds: what takes the place of a file is there before its name is: a crash leaves the old bytes or the new, although nobody synced.
 
-use super::check_name;
+use super::{Found, check_name};
 use crate::inode::Inode;
+use crate::session::Session;
 use crate::session::unexpected;
 use crate::types::{Error, RenameArgs, Result};
 use crate::vfs::Vfs;
@@ -21,50 +22,65 @@ impl Vfs {
             libc::RENAME_EXCHANGE => RenameMode::Exchange,
             _ => return Err(Error::Invalid),
         };
-        if mode == RenameMode::Replace {
-            self.settle_replacement(&a).await?;
-        }
-        let from_dir = self.in_dir(a.parent)?;
-        let to_dir = self.in_dir(a.new_parent)?;
+        let (from, to) = (self.in_dir(a.parent)?, self.in_dir(a.new_parent)?);
         let s = self.session().await?;
-        let rename =
-            Command::Rename { from_dir: from_dir.dir.ino, from: a.name.clone(), to_dir: to_dir.dir.ino, to: a.new_name.clone(), mode };
-        match self.submit(&s, rename).await? {
-            Reply::Renamed { moved, replaced } => {
-                match mode {
-                    RenameMode::Exchange => self.name_moved_in(&s, &from_dir, a.name),
-                    _ => self.name_removed(&from_dir.dir, &a.name),
-                }
-                self.name_moved_in(&s, &to_dir, a.new_name);
-                let now = self.now();
-                if let Some(inode) = self.inodes.get(&moved).map(|i| i.clone())
-                    && let Some(own) = &mut inode.state.lock().attr
-                {
-                    own.ctime = own.ctime.max(now);
-                }
-                if let Some((ino, nlink)) = replaced {
-                    self.lost_name(ino, nlink);
-                }
-                Ok(())
-            }
-            other => Err(unexpected(other)),
+        if mode == RenameMode::Replace {
+            self.settle_replacement(&s, &from.dir, &to.dir, &a).await?;
         }
+        if a.parent != a.new_parent || !self.queue_rename(&s, &from.dir, &a.name, &a.new_name, mode).await? {
+            self.commit_rename(&s, &from.dir, &to.dir, &a, mode).await?;
+        }
+        self.listing_changed(&from.dir).await;
+        self.listing_changed(&to.dir).await;
+        match mode {
+            RenameMode::Exchange => self.name_moved_in((&to.dir, &a.new_name), &from.dir, from.grant, &a.name),
+            _ => from.dir.name_removed(&a.name),
+        }
+        self.name_moved_in((&from.dir, &a.name), &to.dir, to.grant, &a.new_name);
+        Ok(())
     }
 
-    async fn settle_replacement(&self, a: &RenameArgs) -> Result<()> {
-        if self.active.lock().is_empty() && self.metrics().vfs_evictions.get() == 0 {
+    async fn commit_rename(&self, s: &Arc<Session>, from: &Inode, to: &Inode, a: &RenameArgs, mode: RenameMode) -> Result<()> {
+        let (_changing, _removing) = (self.begin_change(s, &[from, to]).await?, self.begin_removal(s).await);
+        from.forget_name(&a.name);
+        to.forget_name(&a.new_name);
+        let rename = Command::Rename { from_dir: from.ino, from: a.name.clone(), to_dir: to.ino, to: a.new_name.clone(), mode };
+        let (moved, replaced) = match self.submit(s, rename).await? {
+            Reply::Renamed { moved, replaced } => (moved, replaced),
+            other => return Err(unexpected(other)),
+        };
+        if let Some((ino, nlink)) = replaced {
+            self.links_changed(ino, Some(nlink));
+        }
+        let mut moved = Vec::from_iter(self.cached_inode(moved));
+        if mode == RenameMode::Exchange
+            && let Ok((Some(other), _)) = self.find(s, from, &a.name).await
+        {
+            moved.push(other.inode.clone());
+        }
+        for inode in moved {
+            self.links_changed(inode.ino, None);
+            // A directory's listing includes its parent.
+            inode.state.lock().entries.iter_mut().for_each(|cache| cache.drop_listing());
+            self.listing_changed(&inode).await;
+        }
+        Ok(())
+    }
+
+    async fn settle_replacement(&self, s: &Session, from: &Inode, to: &Inode, a: &RenameArgs) -> Result<()> {
+        if self.active.lock().is_empty() && self.metrics().vfs_write_errors.get() == 0 {
             return Ok(());
         }
-        let unpublished = |inode: &Arc<Inode>| {
-            let st = inode.state.lock();
-            !st.is_clean() || st.errors.is_unseen()
+        let unpublished = |found: &Found<'_>| {
+            let st = found.inode.state.lock();
+            st.has_dirty_data() || st.errors.is_unseen()
         };
-        let Some(moved) = self.inode_at(a.parent, &a.name).await?.filter(unpublished) else { return Ok(()) };
-        match self.inode_at(a.new_parent, &a.new_name).await? {
-            Some(replaced) if replaced.ino != moved.ino => {
-                self.sync_inode(&moved).await?;
+        let Some(moved) = self.find(s, from, &a.name).await?.0.filter(unpublished) else { return Ok(()) };
+        match self.find(s, to, &a.new_name).await?.0 {
+            Some(replaced) if replaced.inode.ino != moved.inode.ino => {
+                self.sync_inode(&moved.inode).await?;
                 // An eviction may have dropped the data after the file was closed. The old file must then stay.
-                let errors = &mut moved.state.lock().errors;
+                let errors = &mut moved.inode.state.lock().errors;
                 let mut seen = errors.at_open();
                 errors.check(&mut seen)
             }

@@ -55,6 +55,9 @@ impl Vfs {
     async fn next_data(&self, inode: &Inode, at: u64) -> Result<Option<u64>> {
         // First, since what is published meanwhile is found in the map.
         let unpublished = inode.state.lock().first_unpublished(at);
+        if inode.state.lock().creation > 0 {
+            return Ok(unpublished);
+        }
         let s = self.session().await?;
         let mapped = s.meta.next_chunk(inode.ino, (at / CHUNK_BYTES) as u32).await.map_err(|e| self.meta_error(&s, e))?;
         Ok(mapped.map(|c| chunk_range(c).start).into_iter().chain(unpublished).min())

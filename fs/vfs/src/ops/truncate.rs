@@ -52,8 +52,12 @@ impl Vfs {
 
     /// Answers the mode. `None`: a grant came while the size was to be set without one, begin again under it.
     async fn truncate_once(&self, inode: &Arc<Inode>, size: u64, now: TimeNs) -> Result<Option<u32>> {
+        if let Some(mode) = self.queue_resize(&self.session().await?, inode, size).await? {
+            return Ok(Some(mode));
+        }
         let mode = self.hold(inode, Use::Write).await?;
         let s = self.session().await?;
+        let _changing = self.begin_change(&s, &[inode]).await?;
         let _order = inode.order.lock().await;
         let mut truncating = Truncating { inode, size, committed: false };
         let mut number = None;
@@ -68,7 +72,7 @@ impl Vfs {
                     st.map.truncate(size);
                 }
                 (a.size, a.mtime, a.ctime) = (size, now, now);
-                st.truncating = Some(size);
+                (st.truncating, st.resized_to) = (Some(size), 0);
                 number = Some(a.number + 1);
             }
         }
@@ -76,9 +80,9 @@ impl Vfs {
             let next = match number.take() {
                 Some(n) => n,
                 None => {
-                    let _granting = self.granting();
+                    let granting = self.granting();
                     let (attr, grant) = s.meta.getattr(inode.ino).await.map_err(|e| self.meta_error(&s, e))?;
-                    if self.granted(&s, inode, &attr, grant, Use::Read) && matches!(mode, Mode::Through(_)) {
+                    if self.granted(&s, &granting, inode, &attr, grant, Use::Read) && matches!(mode, Mode::Through(_)) {
                         return Ok(None);
                     }
                     attr.number + 1

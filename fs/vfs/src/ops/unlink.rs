@@ -9,45 +9,41 @@ use crate::types::{NodeId, Result};
 use crate::vfs::Vfs;
 use bytes::Bytes;
 use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_proto::meta::{Command, Reply};
+use holdfast_objstore_proto::meta::{Change, Reply};
 
 impl Vfs {
     pub async fn unlink(&self, parent: NodeId, name: Bytes) -> Result<()> {
-        self.metrics().vfs_ops.inc();
-        check_name(&name)?;
-        let dir = self.in_dir(parent)?;
-        let s = self.session().await?;
-        match self.submit(&s, Command::Unlink { dir: dir.dir.ino, name: name.clone() }).await? {
-            Reply::Unlinked { ino, nlink } => self.lost_name(ino, nlink),
-            other => return Err(unexpected(other)),
-        }
-        self.name_removed(&dir.dir, &name);
-        Ok(())
+        self.remove(parent, &name, Change::Unlink { dir: self.ino_of(parent), name: Bytes::copy_from_slice(&name) }).await
     }
 
     pub async fn rmdir(&self, parent: NodeId, name: Bytes) -> Result<()> {
+        self.remove(parent, &name, Change::Rmdir { dir: self.ino_of(parent), name: Bytes::copy_from_slice(&name) }).await
+    }
+
+    async fn remove(&self, parent: NodeId, name: &Bytes, change: Change) -> Result<()> {
         self.metrics().vfs_ops.inc();
-        check_name(&name)?;
-        let dir = self.in_dir(parent)?;
-        let s = self.session().await?;
-        match self.submit(&s, Command::Rmdir { dir: dir.dir.ino, name: name.clone() }).await? {
-            Reply::Unlinked { ino, nlink } => self.lost_name(ino, nlink),
-            other => return Err(unexpected(other)),
+        check_name(name)?;
+        let (op, s) = (self.in_dir(parent)?, self.session().await?);
+        if !self.queue_removal(&s, &op.dir, name, &change).await? {
+            let (_changing, _removing) = (self.begin_change(&s, &[&op.dir]).await?, self.begin_removal(&s).await);
+            op.dir.forget_name(name);
+            match self.submit(&s, change.into()).await? {
+                Reply::Unlinked { ino, nlink } => self.links_changed(ino, Some(nlink)),
+                other => return Err(unexpected(other)),
+            }
         }
-        self.name_removed(&dir.dir, &name);
+        op.dir.name_removed(name);
+        self.listing_changed(&op.dir).await;
         Ok(())
     }
 
-    /// An inode lost a name.
-    pub(crate) fn lost_name(&self, ino: InodeId, nlink: u32) {
-        let Some(inode) = self.inodes.get(&ino).map(|i| i.clone()) else { return };
-        {
-            let mut st = inode.state.lock();
-            let now = self.now();
-            if let Some(a) = &mut st.attr {
-                a.nlink = nlink;
-                a.ctime = a.ctime.max(now);
-            }
+    /// A synchronous command has added, removed or moved a name of the inode.
+    pub(crate) fn links_changed(&self, ino: InodeId, nlink: Option<u32>) {
+        let Some(inode) = self.cached_inode(ino) else { return };
+        let mut st = inode.state.lock();
+        st.changed_at = self.next_change();
+        if let Some(attr) = &mut st.attr {
+            (attr.nlink, attr.ctime) = (nlink.unwrap_or(attr.nlink), attr.ctime.max(self.now()));
         }
     }
 }

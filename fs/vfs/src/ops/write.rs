@@ -67,12 +67,7 @@ impl Vfs {
             if void() {
                 return Err(Error::Io);
             }
-            let recalled = !a.from_cache && inode.state.lock().lease.writes_through();
-            if recalled {
-                // What mappings have dirtied is older.
-                Box::pin(self.sync_inode(inode)).await?;
-            }
-            let through = recalled || matches!(self.hold(inode, Use::Write).await?, Mode::Through(_));
+            let through = matches!(self.hold(inode, Use::Write).await?, Mode::Through(_));
             self.await_write_lease(handle.as_deref()).await?;
             if void() {
                 return Err(Error::Io);
@@ -118,7 +113,12 @@ impl Vfs {
 
     /// Durable and published, with the handle's own errors.
     pub(crate) async fn sync_for(&self, handle: &Handle) -> Result<()> {
-        let synced = self.sync_inode(&handle.inode).await;
+        let synced = async {
+            let s = self.session().await?;
+            self.sync_inode_in(&s, &handle.inode).await?;
+            s.queue.commit_directory_renames().await
+        };
+        let synced = synced.await;
         handle.check()?;
         synced
     }
@@ -134,7 +134,7 @@ impl Vfs {
             let need = {
                 let mut guard = inode.state.lock();
                 let st = &mut *guard;
-                if !(st.lease.may_buffer() || a.from_cache && st.lease.is_held()) {
+                if !st.lease.may_buffer() {
                     return Ok(false);
                 }
                 let at = offset.unwrap_or_else(|| st.append_offset());
@@ -286,9 +286,9 @@ impl Vfs {
         }
         let _order = inode.order.lock().await;
         for _ in 0..THROUGH_TRIES {
-            let _granting = self.granting();
+            let granting = self.granting();
             let (attr, grant) = s.meta.getattr(inode.ino).await.map_err(|e| self.meta_error(&s, e))?;
-            if self.granted(&s, inode, &attr, grant, Use::Read) && !inode.state.lock().lease.writes_through() {
+            if self.granted(&s, &granting, inode, &attr, grant, Use::Read) {
                 return Ok(false);
             }
             let at = offset.unwrap_or(attr.size);

@@ -3,13 +3,11 @@
 use crate::rig::*;
 use bytes::Bytes;
 use holdfast_fs_vfs::{Config, LookupReply, OpenFlags, ROOT, ReadArgs, WriteArgs};
-use holdfast_meta_client::{Grant, MetaService, NoEvents, Use};
 use holdfast_objstore_client::Objects;
 use holdfast_objstore_client::StripeWrite;
 use holdfast_objstore_client::fake::Point;
 use holdfast_objstore_proto::meta::{AttrChange, Command, Condition, Extent, MetaError, Owner, PutObject, Reply};
 use holdfast_objstore_proto::{Code, InodeId};
-use std::sync::Arc;
 
 impl Rig {
     /// The whole of a file as a gateway would read it.
@@ -177,13 +175,14 @@ async fn appends_of_two_mounts_never_overlap() {
 }
 
 #[tokio::test]
-async fn while_two_look_at_one_directory_nobody_may_keep_names() {
+async fn two_mounts_may_keep_the_names_of_one_directory() {
     let rig = Rig::new().await;
     let (a, b) = (rig.mount().await, rig.mount().await);
     a.file("f").await;
     assert!(!a.find(ROOT, "f").await.unwrap().entry_valid.is_zero());
     let e = b.find(ROOT, "f").await.unwrap();
-    assert!(e.entry_valid.is_zero(), "the other holds the directory");
+    rig.clock.advance(2_000_000_000);
+    assert!(!e.entry_valid.is_zero() && !a.find(ROOT, "f").await.unwrap().entry_valid.is_zero());
     b.file("g").await;
     assert!(a.find(ROOT, "g").await.is_some());
 }
@@ -325,7 +324,7 @@ async fn a_handle_opened_under_a_grant_is_cached_and_one_with_o_direct_is_direct
 #[tokio::test]
 async fn pages_that_a_cached_handle_reads_without_a_grant_do_not_stay_in_the_kernel() {
     let rig = Rig::new().await;
-    let m = rig.mount().await;
+    let (m, slow) = rig.mount_slow().await;
     let f = m.file("f").await;
     m.put(f, 0, vec![1; 100]).await;
     m.release(f.1);
@@ -333,9 +332,7 @@ async fn pages_that_a_cached_handle_reads_without_a_grant_do_not_stay_in_the_ker
     let ino = InodeId(f.0.0);
     let change = AttrChange { mode: Some(0o600), ..Default::default() };
     soon(rig.admin.submit(Command::SetAttr { ino, change })).await.unwrap();
-    // Another mount now holds it for reading: this one can only read beside it.
-    let other = rig.local.connect("other", true, Arc::new(NoEvents)).await.unwrap();
-    assert!(matches!(soon(other.acquire(ino, Use::Read)).await.unwrap().1, Grant::Excl { .. }));
+    slow.deny(true);
     m.kernel.notes.lock().clear();
     assert_eq!(m.get(f, 10, 50).await, [1; 50]);
     assert!(m.getattr(f.0, None).await.unwrap().attr_valid.is_zero());
@@ -375,6 +372,7 @@ async fn a_released_inode_is_granted_anew() {
     m.put(f, 0, vec![1; 10]).await;
     m.release(f.1);
     assert!(rig.local.holder(ino).is_some());
+    rig.clock.advance(1_000_000_000);
     m.forget(&[(f.0, 1)]);
     soon(async {
         while rig.local.holder(ino).is_some() {
@@ -436,49 +434,15 @@ async fn a_truncation_that_a_grant_overtakes_cuts_what_was_written_under_it() {
 }
 
 #[tokio::test]
-async fn a_write_under_the_recall_of_a_hold_for_reading_is_published_before_its_reply() {
+async fn a_file_that_is_open_for_writing_takes_no_read_delegation() {
     let rig = Rig::new().await;
     let m = rig.mount().await;
-    let cached = m.file("f").await;
-    let f = (cached.0, m.open_as(cached.0, libc::O_RDWR | libc::O_DIRECT).await);
+    let f = m.file("f").await;
     m.put(f, 0, vec![1; 100]).await;
-    m.release(cached.1);
-    let ino = InodeId(f.0.0);
-    assert_eq!(rig.gateway_read(ino).await, [1; 100]);
-    assert_eq!(m.get(f, 0, 1000).await, [1; 100], "held for reading now");
-    // The kernel takes its time over the invalidation.
-    let go = tokio::sync::watch::Sender::new(false);
-    let (receiver, node) = (go.subscribe(), f.0);
-    *m.kernel.hook.lock() = Some(Box::new(move |n, offset| {
-        let mut receiver = receiver.clone();
-        (n == node && offset == 0).then(|| {
-            Box::pin(async move {
-                receiver.wait_for(|go| *go).await.unwrap();
-            }) as _
-        })
-    }));
-    let change = tokio::spawn({
-        let (local, admin) = (rig.local.clone(), rig.admin.clone());
-        async move {
-            let _keep = local;
-            admin.submit(Command::SetAttr { ino, change: AttrChange { mode: Some(0o600), ..Default::default() } }).await
-        }
-    });
-    soon(async {
-        while m.metrics().vfs_recalls.get() < 2 {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await;
-    let published = m.metrics().vfs_extents_published.get() + m.metrics().vfs_publishes.get();
-    m.put(f, 100, vec![2; 100]).await;
-    m.put_direct(f, 200, vec![3; 100]).await;
-    assert_eq!(m.metrics().vfs_extents_published.get() + m.metrics().vfs_publishes.get(), published + 2);
-    assert_eq!(m.dirty_bytes(), 0, "nothing that others would look past");
-    assert_eq!(m.get(f, 0, 1000).await, [vec![1; 100], vec![2; 100], vec![3; 100]].concat());
-    go.send(true).unwrap();
-    soon(change).await.unwrap().unwrap();
-    assert_eq!(rig.gateway_read(ino).await.len(), 300);
+    assert_eq!(rig.gateway_read(InodeId(f.0.0)).await, [1; 100]);
+    assert!(m.getattr(f.0, None).await.unwrap().attr_valid.is_zero());
+    m.release(f.1);
+    assert!(!m.getattr(f.0, None).await.unwrap().attr_valid.is_zero());
 }
 
 #[tokio::test]

@@ -168,6 +168,7 @@ async fn an_unlinked_file_does_not_survive_its_sessions_end() {
     m.put(f, 0, vec![1; 100]).await;
     m.fsync(f.1, false).await.unwrap();
     m.unlink(ROOT, name("f")).await.unwrap();
+    m.fsyncdir(ROOT).await.unwrap();
     let session = session_of(&rig, &m).await;
     rig.local.evict(session);
     soon(async { while m.find(ROOT, "f").await.is_some() {} }).await;

@@ -259,7 +259,7 @@ async fn o_trunc_empties_and_wrong_uses_of_handles_are_refused() {
     assert_eq!(m.write(m.args((f.0, r), 0, vec![1])).await, Err(Error::BadHandle));
     assert_eq!(m.write(m.args((f.0, w), 1 << 62, vec![1])).await, Err(Error::FileTooLarge));
     assert_eq!(m.write(m.args((f.0, w), 0, Bytes::new())).await, Ok(0));
-    assert_eq!(m.fallocate(w, 0, 0, 10).await, Err(Error::NotSupported));
+    assert_eq!(m.fallocate(w, libc::FALLOC_FL_COLLAPSE_RANGE, 0, 10).await, Err(Error::NotSupported));
     assert_eq!(m.size(f.0).await, 0);
 }
 

@@ -27,6 +27,7 @@ async fn a_name_sent_just_before_a_recall_is_expired_twice() {
     m.find(ROOT, "sub").await.unwrap();
     other.file("new").await;
     assert_eq!(expiries(&m, "sub"), 1);
+    assert!(m.kernel.notes.lock().windows(2).any(|pair| pair == [Note::Awaited(WHO.pid), Note::Entry(ROOT, name("sub"))]));
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert_eq!(expiries(&m, "sub"), 2);
 }
@@ -36,8 +37,10 @@ async fn a_name_renamed_into_a_directory_without_a_grant_is_expired() {
     let rig = Rig::new().await;
     let (m, other) = (rig.mount().await, rig.mount().await);
     let from = m.mkdir(ROOT, "from").await;
-    m.mkdir(from, "moved").await;
     other.file("new").await;
+    rig.clock.advance(2_000_000_000);
+    m.mkdir(from, "moved").await;
+    assert!(!m.find(from, "moved").await.unwrap().entry_valid.is_zero());
     m.rename(RenameArgs { parent: from, name: name("moved"), new_parent: ROOT, new_name: name("moved"), flags: 0 }).await.unwrap();
     assert_eq!(expiries(&m, "moved"), 1);
 }

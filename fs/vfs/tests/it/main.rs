@@ -4,6 +4,7 @@ mod batching;
 mod closed;
 mod coherence;
 mod counts;
+mod delegation;
 mod errors;
 mod evict;
 mod files;

@@ -124,7 +124,6 @@ async fn a_directory_reader_sees_each_lasting_name_once_while_others_come_and_go
     for n in &lasting {
         m.mknod(WHO, MknodArgs { parent: d, name: name(n), kind: Kind::File, mode: 0o600, rdev: 0 }).await.unwrap();
     }
-    let h = m.opendir(d).await.unwrap().handle;
     let (mut seen, mut after, mut turn) = (Vec::new(), 0, 0);
     loop {
         let mut got = 0;
@@ -138,7 +137,7 @@ async fn a_directory_reader_sees_each_lasting_name_once_while_others_come_and_go
             batch.push(String::from_utf8(item.name.to_vec()).unwrap());
             true
         };
-        m.readdir(h, after, &mut fill).await.unwrap();
+        m.readdir(d, after, &mut fill).await.unwrap();
         if batch.is_empty() {
             break;
         }
@@ -170,7 +169,6 @@ async fn readdirplus_counts_lookups_only_of_what_it_handed_out() {
         m.put(f, 0, vec![0; i + 1]).await;
         m.release(f.1);
     }
-    let h = m.opendir(ROOT).await.unwrap().handle;
     let mut got = Vec::new();
     let mut fill = |item: &DirItem| {
         if got.len() == 4 {
@@ -179,7 +177,7 @@ async fn readdirplus_counts_lookups_only_of_what_it_handed_out() {
         got.push(item.clone());
         true
     };
-    m.readdirplus(h, 0, &mut fill).await.unwrap();
+    m.readdirplus(ROOT, 0, &mut fill).await.unwrap();
     assert!(got[0].entry.is_none() && got[1].entry.is_none());
     assert_eq!(got[2].entry.as_ref().unwrap().attr.size, 1, "own unpublished sizes are shown");
     assert_eq!(got[3].entry.as_ref().unwrap().attr.size, 2);

@@ -1,5 +1,7 @@
 //! Remote mounts of a real metadata replica on the simulated network. Time is simulated.
 
+mod locks;
+
 use crate::rig::*;
 use bytes::Bytes;
 use futures::future::{join, join_all};
@@ -55,8 +57,8 @@ impl PackStore for SpaceOnly {
     }
 }
 
-struct Cluster {
-    net: SimNetwork,
+pub struct Cluster {
+    pub net: SimNetwork,
     disk: Arc<SimDisk>,
     clock: Arc<TokioClock>,
     fake: Arc<Fake>,
@@ -71,7 +73,7 @@ fn log_config() -> raft::Config {
 }
 
 impl Cluster {
-    async fn new(seed: u64) -> Self {
+    pub async fn new(seed: u64) -> Self {
         let (disk, clock) = (Arc::new(SimDisk::new(seed)), Arc::new(TokioClock(Instant::now())));
         holdfast_meta_server::format(disk.clone(), "meta".as_ref(), [1; 16], clock.clone(), log_config()).await.unwrap();
         let mut cluster = Self { net: SimNetwork::new(seed), disk, clock, fake: Fake::new(), node: None };
@@ -83,7 +85,7 @@ impl Cluster {
         cluster
     }
 
-    async fn start(&mut self) {
+    pub async fn start(&mut self) {
         let endpoint = self.net.endpoint("node", Peer::Node(Member(1)));
         let log = raft::Config { group: Some(raft::Group::new(endpoint.clone())), ..log_config() };
         let deps =
@@ -94,27 +96,31 @@ impl Cluster {
         self.node = Some((replica, endpoint));
     }
 
-    fn cut_power(&mut self) {
+    pub fn cut_power(&mut self) {
         self.net.crash("node");
         self.node = None;
         let after = Arc::new(self.disk.crash(1));
         std::mem::replace(&mut self.disk, after).cut_now();
     }
 
-    fn remote(&self, address: &str) -> Arc<RemoteMeta> {
+    pub fn remote(&self, address: &str) -> Arc<RemoteMeta> {
         let (targets, seed) = (vec![Target { address: "node".into(), node: None }], address.bytes().map(u64::from).sum());
         RemoteMeta::new(self.net.endpoint(address, Peer::Client(TokenId(1))), targets, self.clock.clone(), RemoteConfig::new(seed))
     }
 
-    async fn mount(&self, address: &str) -> Mount {
+    pub async fn mount(&self, address: &str) -> Mount {
+        self.mount_with(address, 256 << 20, Config::default()).await
+    }
+
+    pub async fn mount_with(&self, address: &str, budget: u64, config: Config) -> Mount {
         let kernel = Arc::new(Kernel { notes: Default::default(), hook: Default::default() });
-        let (budget, clock) = (Budget::new(256 << 20), self.clock.clone());
-        let vfs = Vfs::connect(self.remote(address), self.fake.clone(), name("home"), kernel.clone(), budget, clock, Config::default());
+        let (budget, clock) = (Budget::new(budget), self.clock.clone());
+        let vfs = Vfs::connect(self.remote(address), self.fake.clone(), name("home"), kernel.clone(), budget, clock, config);
         Mount { vfs: vfs.await.unwrap(), kernel }
     }
 }
 
-async fn open(mount: &Mount, name: &str) -> (NodeId, HandleId) {
+pub async fn open(mount: &Mount, name: &str) -> (NodeId, HandleId) {
     let node = mount.find(ROOT, name).await.unwrap().attr.node;
     (node, mount.open_as(node, libc::O_RDWR).await)
 }
@@ -220,6 +226,7 @@ async fn a_late_lookup_reply_is_not_cached_under_a_newer_grant() {
     let c = Cluster::new(1).await;
     let (a, b) = (c.mount("a").await, c.mount("b").await);
     b.mkdir(ROOT, "old").await;
+    b.fsyncdir(ROOT).await.unwrap();
     c.net.intercept(|e| if (e.service, e.direction) == (Service::Meta, Direction::Reply) { Verdict::Hold } else { Verdict::Deliver });
     let overtake = async {
         sleep(SECOND / 10).await;

@@ -31,6 +31,7 @@ pub async fn soon<T>(what: impl Future<Output = T>) -> T {
 pub enum Note {
     Inode(NodeId, i64, i64),
     Entry(NodeId, Bytes),
+    Awaited(u32),
 }
 
 type Hook = Box<dyn Fn(NodeId, i64) -> Option<BoxFuture<'static, ()>> + Send + Sync>;
@@ -49,6 +50,10 @@ impl KernelNotify for Kernel {
     }
     fn inval_entry(&self, parent: NodeId, name: Bytes) -> BoxFuture<'static, ()> {
         self.notes.lock().push(Note::Entry(parent, name));
+        Box::pin(std::future::ready(()))
+    }
+    fn reply_stored(&self, thread: u32, _: Duration) -> BoxFuture<'static, ()> {
+        self.notes.lock().push(Note::Awaited(thread));
         Box::pin(std::future::ready(()))
     }
 }
@@ -186,8 +191,11 @@ impl Mount {
         (made.entry.attr.node, made.open.handle)
     }
 
+    /// An open file whose creation is committed.
     pub async fn file(&self, n: &str) -> (NodeId, HandleId) {
-        self.make(ROOT, n, libc::O_RDWR).await
+        let file = self.make(ROOT, n, libc::O_RDWR).await;
+        self.fsyncdir(ROOT).await.unwrap();
+        file
     }
 
     pub async fn mkdir(&self, parent: NodeId, n: &str) -> NodeId {
@@ -248,14 +256,12 @@ impl Mount {
     }
 
     pub async fn names(&self, node: NodeId) -> Vec<String> {
-        let dir = self.opendir(node).await.unwrap().handle;
         let mut all = Vec::new();
         let mut fill = |item: &DirItem| {
             all.push(String::from_utf8(item.name.to_vec()).unwrap());
             true
         };
-        self.readdir(dir, 0, &mut fill).await.unwrap();
-        self.releasedir(dir);
+        self.readdir(node, 0, &mut fill).await.unwrap();
         all
     }
 

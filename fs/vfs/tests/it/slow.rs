@@ -151,6 +151,9 @@ impl Meta for SlowMeta {
             self.inner.getattr(ino).await.map(|answer| self.denied(ino, answer))
         })
     }
+    fn xattrs(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<holdfast_objstore_proto::meta::Xattrs>> {
+        self.inner.xattrs(ino)
+    }
     fn readlink(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<Bytes>> {
         self.inner.readlink(ino)
     }

@@ -1,13 +1,13 @@
 //! One session of a [`super::Local`]: the seam, call by call.
 
 use super::{Inner, Pending, failed};
-use crate::{Grant, Looked, Meta, MetaError, MetaResult, Use};
+use crate::{Delegations, Grant, Looked, Meta, MetaError, MetaResult, Use};
 use bytes::Bytes;
-use holdfast_meta_core::lease::{Ask, Asker, Using};
-use holdfast_meta_core::{MemKv, StateError, read};
+use holdfast_meta_core::lease::{Ask, Asker};
+use holdfast_meta_core::{KvRead, MemKv, StateError, read, traced};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::meta::{
-    Attr, Bucket, Command, DirEntry, Kind, ListItem, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Reply, Upload, UploadPart,
+    Attr, Bucket, Command, DirEntry, Kind, ListItem, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Reply, Upload, UploadPart, Xattrs,
 };
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, UploadId};
 use std::ops::Range;
@@ -75,12 +75,16 @@ impl Meta for LocalSession {
         }))
     }
 
+    fn xattrs(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<Xattrs>> {
+        Box::pin(async move { self.plain(|kv| read::xattrs(kv, ino)) })
+    }
+
     fn readlink(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<Bytes>> {
         Box::pin(async move { self.plain(|kv| read::readlink(kv, ino)) })
     }
 
     fn readdir(&self, dir: InodeId, after: u64, entries_max: usize) -> BoxFuture<'_, MetaResult<(Vec<(DirEntry, Attr)>, Grant)>> {
-        let page = move |kv: &MemKv| read::readdir(kv, dir, after, entries_max);
+        let page = move |kv: &dyn KvRead| read::readdir(kv, dir, after, entries_max);
         let inos = |page: &Vec<(DirEntry, Attr)>| page.iter().map(|(e, _)| e.ino).collect();
         Box::pin(self.inner.page(self.id, Some(dir), page, inos))
     }
@@ -118,13 +122,17 @@ impl Meta for LocalSession {
 
     fn resolve(&self, bucket: BucketId, key: Name) -> BoxFuture<'_, MetaResult<(Attr, ObjectInfo)>> {
         Box::pin(self.inner.look(self.id, move |inner, state, asker| {
-            let (attr, info) = read::resolve(&state.kv, bucket, &key).map_err(failed)??;
+            let (found, path) = traced(&state.kv, |kv| read::resolve(kv, bucket, &key)).map_err(failed)?;
+            if let Err(blocked) = inner.traverse(state, asker.session, &path) {
+                return Ok(Err(blocked));
+            }
+            let (attr, info) = found?;
             Ok(inner.ask(state, attr.ino, Asker { caching: false, ..asker }, Ask::Look, None).map(|_| (attr, info)))
         }))
     }
 
     fn list(&self, bucket: BucketId, query: ListQuery) -> BoxFuture<'_, MetaResult<ListPage>> {
-        let page = move |kv: &MemKv| read::list(kv, bucket, &query);
+        let page = move |kv: &dyn KvRead| read::list(kv, bucket, &query);
         let inos = |page: &ListPage| {
             let object = |item: &ListItem| match item {
                 ListItem::Object { attr, .. } => Some(attr.ino),
@@ -185,20 +193,20 @@ impl Meta for LocalSession {
     fn acquire(&self, ino: InodeId, using: Use) -> BoxFuture<'_, MetaResult<(Attr, Grant)>> {
         Box::pin(self.inner.look(self.id, move |inner, state, asker| {
             let attr = read::getattr(&state.kv, ino).map_err(failed)??;
-            // Nothing of a directory is buffered: only its changes concern others.
-            let using = match using {
-                Use::Write if attr.kind != Kind::Dir => Using::Write,
-                _ => Using::Read,
-            };
-            Ok(inner.ask(state, ino, asker, Ask::Acquire(using), None).map(|grant| (attr, grant)))
+            let ask = if (using, attr.kind) == (Use::Write, Kind::Dir) { Ask::Delegate } else { Ask::Acquire(using.into()) };
+            Ok(inner.ask(state, ino, asker, ask, None).map(|grant| (attr, grant)))
         }))
+    }
+
+    fn delegations(&self) -> Delegations {
+        Delegations { may_queue: true, crowded: false }
     }
 
     fn release(&self, inos: Vec<InodeId>) {
         let mut state = self.inner.state.lock();
         for ino in inos {
             // One under recall ends with the recall's answer.
-            if !state.recalls.contains_key(&ino) {
+            if !state.recalls.contains_key(&(ino, self.id)) {
                 state.table.release(ino, self.id);
             }
         }

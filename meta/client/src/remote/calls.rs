@@ -2,12 +2,12 @@
 
 use super::session::{OnDrop, Session, timed_out};
 use super::wire::{Answer, BATCH_MAX, Call, UPLOADS_MAX};
-use crate::{Grant, Looked, Meta, MetaError, MetaResult, SpaceCredit, Use};
+use crate::{Delegations, DirPage, DirQuery, Grant, Looked, Meta, MetaError, MetaResult, SpaceCredit, Use};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_proto::meta::{
-    Attr, Bucket, CHUNK_BYTES, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Reply, Upload, UploadPart,
+    Attr, Bucket, CHUNK_BYTES, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Reply, Upload, UploadPart, Xattrs,
 };
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, UploadId};
 use std::num::NonZeroU64;
@@ -58,12 +58,28 @@ impl Meta for Remote {
         call!(self.0, Call::Getattr(ino), Answer::Attr(attr, grant) => (attr, grant))
     }
 
+    fn xattrs(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<Xattrs>> {
+        call!(self.0, Call::Xattrs(ino), Answer::Xattrs(xattrs) => xattrs)
+    }
+
     fn readlink(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<Bytes>> {
         call!(self.0, Call::Readlink(ino), Answer::Target(target) => target)
     }
 
     fn readdir(&self, dir: InodeId, after: u64, max: usize) -> BoxFuture<'_, MetaResult<(Vec<(DirEntry, Attr)>, Grant)>> {
         call!(self.0, Call::Readdir { dir, after, max }, Answer::Entries(entries, grant) => (entries, grant))
+    }
+
+    fn stat(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<(Attr, Grant)>> {
+        call!(self.0, Call::Stat(ino), Answer::Attr(attr, grant) => (attr, grant))
+    }
+
+    fn dir_page(&self, query: DirQuery) -> BoxFuture<'_, MetaResult<DirPage>> {
+        call!(self.0, Call::DirPage(query), Answer::DirPage(page) => page)
+    }
+
+    fn delegations(&self) -> Delegations {
+        self.0.state.lock().limits.delegations
     }
 
     fn parent(&self, dir: InodeId) -> BoxFuture<'_, MetaResult<InodeId>> {
@@ -177,6 +193,10 @@ impl Meta for Remote {
     fn write_rate_limit(&self, ino: InodeId, bytes: u32) -> Option<NonZeroU64> {
         let state = self.0.state.lock();
         NonZeroU64::new(state.limits.rate).filter(|_| bytes < state.limits.unlimited_bytes_min && state.throttled.contains(&ino))
+    }
+
+    fn locks(&self) -> Option<&dyn crate::locks::Locks> {
+        Some(&*self.0)
     }
 
     fn space_credit(&self) -> Option<SpaceCredit> {

@@ -21,7 +21,7 @@ impl Commands {
     /// The command's number, or `None` while the leader's reply table has no room for it.
     pub fn number(&mut self, command: &Command) -> Option<u64> {
         // Half of the table is kept for answering recalls. Otherwise two mounts with full windows could wait for each other.
-        let answers_recall = matches!(command, Command::Publish(_) | Command::GrantStripes { .. });
+        let answers_recall = matches!(command, Command::Publish(_) | Command::Batch(_) | Command::GrantStripes { .. });
         if self.last - self.acked() >= if answers_recall { REPLIES_MAX } else { REPLIES_MAX / 2 } {
             return None;
         }
@@ -50,6 +50,8 @@ fn changed_inodes(command: &Command) -> Option<[InodeId; 2]> {
         Command::Link { dir, ino, .. } => Some([*dir, *ino]),
         Command::Rename { from_dir, to_dir, .. } => Some([*from_dir, *to_dir]),
         Command::SetAttr { ino, .. } | Command::Truncate { ino, .. } => Some([*ino; 2]),
+        Command::SetXattr(change) => Some([change.ino; 2]),
+        Command::ChangeRange(change) => Some([change.ino; 2]),
         Command::Publish(publish) => Some([publish.ino; 2]),
         _ => None,
     }

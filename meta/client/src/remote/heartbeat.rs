@@ -4,8 +4,9 @@
 
 use super::discovery::{Discovery, Leader};
 use super::session::{Link, RESEND_PAUSE, Session, TIMEOUT_MIN};
-use super::wire::{LeaseRequest, Notice, POLL_WAIT, Recalls, Renewal, Update};
-use crate::{MetaError, MetaResult};
+use super::wire::{Callback, LeaseRequest, Notice, POLL_WAIT, Recalls, Renewal, Tenure, Update};
+use crate::{Glimpsed, MetaError, MetaResult, Recall};
+use holdfast_objstore_proto::InodeId;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,9 +77,10 @@ impl Session {
         loop {
             number += 1;
             let buffered = self.events.buffered_bytes();
+            let locks = self.lock_update(number);
             let update = {
                 let mut state = self.state.lock();
-                Update { number, notices: state.holdings.take_notices(), reserved_bytes: state.credit.own_bytes.max(buffered) }
+                Update { number, notices: state.holdings.take_notices(), reserved_bytes: state.credit.own_bytes.max(buffered), locks }
             };
             let successor = async {
                 tokio::time::sleep(SUSPECT_AFTER).await;
@@ -109,6 +111,7 @@ impl Session {
         }
         // The leader counts from its receipt, which is later.
         self.lease_end_ns.tell(|end| *end = sent_ns + self.lease().as_nanos() as u64);
+        self.confirm_locks(&renewal.locks);
         if update.notices.iter().any(|notice| matches!(notice, Notice::Reclaimed { .. })) {
             self.set_link(Link::Ready(leader.clone()));
         }
@@ -127,17 +130,39 @@ impl Session {
                 tokio::time::sleep(2 * RESEND_PAUSE).await;
                 continue;
             };
-            for (number, recall) in recalls {
+            for (number, callback) in recalls {
                 after = number;
-                let (ino, stamp) = (recall.ino, recall.stamp);
-                if self.notify(|holdings| holdings.begin_recall(ino, stamp)) {
-                    let (session, yielded) = (self.clone(), self.events.recall(recall));
-                    self.runtime.spawn(async move {
-                        yielded.await;
-                        session.notify(|holdings| holdings.end_recall(ino, stamp));
-                    });
+                match callback {
+                    Callback::Recall(recall) => self.answer_recall(recall),
+                    Callback::Glimpse { ino, stamp } => self.answer_glimpse(leader.tenure, ino, stamp),
                 }
             }
         }
+    }
+
+    fn answer_recall(self: &Arc<Self>, recall: Recall) {
+        let (ino, stamp) = (recall.ino, recall.stamp);
+        if self.notify(|holdings| holdings.begin_recall(ino, stamp)) {
+            let (session, yielded) = (self.clone(), self.events.recall(recall));
+            self.runtime.spawn(async move {
+                yielded.await;
+                session.notify(|holdings| holdings.end_recall(ino, stamp));
+            });
+        }
+    }
+
+    fn answer_glimpse(self: &Arc<Self>, tenure: Tenure, ino: InodeId, stamp: u64) {
+        let (session, answer) = (self.clone(), self.events.glimpse(ino, stamp));
+        self.runtime.spawn(async move {
+            let answer = answer.await;
+            let mut state = session.state.lock();
+            if answer == Glimpsed::Returned {
+                state.holdings.end_recall(ino, stamp);
+            } else if state.tenure == tenure {
+                // A later leader would take it for the answer to a later glimpse.
+                state.holdings.end_glimpse(ino, stamp, answer);
+            }
+            session.beat.notify_one();
+        });
     }
 }

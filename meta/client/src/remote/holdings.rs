@@ -5,7 +5,7 @@
 //! that began before the confirmation has ended.
 
 use super::wire::{BATCH_MAX, Notice};
-use crate::{Grant, Use};
+use crate::{Glimpsed, Grant, Use};
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::InodeId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -77,10 +77,19 @@ impl Holdings {
 
     pub fn end_recall(&mut self, ino: InodeId, stamp: u64) {
         self.recalling.remove(&(ino, stamp));
+        self.revoke(ino, stamp);
         if self.grants.get(&ino).is_some_and(|held| held.0 <= stamp) {
             self.grants.remove(&ino);
         }
         self.notices.push_back(Notice::Return { ino, stamp });
+    }
+
+    /// The session has answered a glimpse of the current leader and keeps a delegation.
+    pub fn end_glimpse(&mut self, ino: InodeId, stamp: u64, answer: Glimpsed) {
+        if let Some(held) = self.grants.get_mut(&ino).filter(|held| held.0 == stamp && answer == Glimpsed::Shared) {
+            held.1 = Use::Read;
+        }
+        self.notices.push_back(Notice::Glimpsed { ino, stamp, answer });
     }
 
     pub fn release(&mut self, ino: InodeId) {
@@ -140,14 +149,16 @@ impl Holdings {
 
     /// Replaces the queued notices with a full report for a new leader. Replies of earlier leaders must be ignored from now on.
     ///
-    /// The cache of an inode that is `changing` or being recalled may differ from the committed state, so it is reclaimed for writing.
+    /// The cache of an inode that is `changing` may lag behind the committed state.
     pub fn reclaim(&mut self, changing: &BTreeSet<InodeId>) {
         self.revoked = self.recalling.iter().copied().collect();
         self.confirmed.clear();
         self.notices.clear();
         for (&ino, &(stamp, using)) in &self.grants {
-            let using = if changing.contains(&ino) || self.revoked.contains_key(&ino) { Use::Write } else { using };
             self.notices.push_back(Notice::Reclaim { ino, stamp, using });
+            if changing.contains(&ino) {
+                self.notices.push_back(Notice::Lagging(ino));
+            }
         }
         self.notices.extend(self.opens.keys().copied().map(Notice::Open));
         self.notices.push_back(Notice::Reclaimed { stamp_max: self.stamp_max });
@@ -186,7 +197,7 @@ mod tests {
         let mut holdings = Holdings::default();
         assert!(accepts(&mut holdings, 5) && holdings.begin_recall(INO, 5));
         holdings.reclaim(&BTreeSet::new());
-        assert_eq!(holdings.take_notices()[0], Notice::Reclaim { ino: INO, stamp: 5, using: Use::Write });
+        assert_eq!(holdings.take_notices()[0], Notice::Reclaim { ino: INO, stamp: 5, using: Use::Read });
         assert!(!holdings.begin_recall(INO, 5) && !accepts(&mut holdings, 5));
         holdings.end_recall(INO, 5);
         assert_eq!(holdings.take_notices(), [Notice::Return { ino: INO, stamp: 5 }]);

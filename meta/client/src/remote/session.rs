@@ -3,8 +3,9 @@
 use super::commands::Commands;
 use super::discovery::Leader;
 use super::holdings::Holdings;
+use super::locks::SessionLocks;
 use super::wire::{Answer, Call, LeaseRequest, MetaReply, MetaRequest, Opened, SessionKey, Tenure, WriteLimits};
-use crate::{MetaError, MetaResult, SessionEvents, SpaceCredit, Use};
+use crate::{CREATOR_STAMP, Grant, MetaError, MetaResult, SessionEvents, SpaceCredit, Use};
 use bytes::Bytes;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::told::Told;
@@ -53,6 +54,7 @@ pub(super) struct Session {
     pub deadline: Option<Duration>,
     pub state: Mutex<State>,
     pub link: Told<Link>,
+    pub locks: SessionLocks,
     /// In boot time.
     pub lease_end_ns: Told<u64>,
     /// Asks for the next heartbeat now.
@@ -87,6 +89,7 @@ impl Session {
             deadline,
             state: Mutex::default(),
             link: Told::new(Link::Reclaiming),
+            locks: SessionLocks::default(),
             lease_end_ns: Told::new(0),
             beat: Notify::new(),
             command_finished: Notify::new(),
@@ -170,6 +173,10 @@ impl Session {
             }
             finished.await;
         };
+        // Any leader may apply the batch from now on, so the next one must learn of its new inodes.
+        for ino in command.steps().iter().filter_map(|step| step.change.created()) {
+            self.state.lock().holdings.accept(ino, &mut Grant::Excl { stamp: CREATOR_STAMP }, Use::Write);
+        }
         let finish = move || {
             self.state.lock().commands.finish(seq);
             self.command_finished.notify_waiters();
@@ -264,8 +271,13 @@ impl State {
                     self.holdings.accept(entry.ino, &mut looked.grant, Use::Read);
                 }
             }
+            (Call::DirPage(query), Answer::DirPage(page)) => {
+                self.holdings.accept(query.dir, &mut page.grant, Use::Read);
+                page.children.iter_mut().for_each(|(attr, grant)| self.holdings.accept(attr.ino, grant, Use::Read));
+            }
             (Call::Acquire(ino, using), Answer::Attr(_, grant)) => self.holdings.accept(*ino, grant, *using),
-            (Call::Getattr(ino), Answer::Attr(_, grant)) | (Call::Readdir { dir: ino, .. }, Answer::Entries(_, grant)) => {
+            (Call::Getattr(ino) | Call::Stat(ino), Answer::Attr(_, grant))
+            | (Call::Readdir { dir: ino, .. }, Answer::Entries(_, grant)) => {
                 self.holdings.accept(*ino, grant, Use::Read);
             }
             (_, Answer::Applied { reply: Reply::Attr(attr), throttled: true }) => {

@@ -2,11 +2,12 @@
 //!
 //! Every reply is a `MetaResult`. `NotLeader` means "send it again, here or to the next leader", and says nothing about the outcome.
 
-use crate::{Grant, Looked, MetaError, MetaResult, Recall, SpaceCredit, Use};
+use crate::locks::{Conflict, Lock, LockChange, LockOutcome, LockTest};
+use crate::{Delegations, DirPage, DirQuery, Glimpsed, Grant, Looked, MetaError, MetaResult, Recall, SpaceCredit, Use};
 use bytes::Bytes;
 use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::meta::{
-    Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Reply, Upload, UploadPart,
+    Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Reply, Upload, UploadPart, Xattrs,
 };
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, StripeMeta, UploadId};
 use serde::{Deserialize, Serialize};
@@ -54,7 +55,13 @@ pub enum LeaseRequest {
     Close(SessionKey),
 }
 
-pub type Recalls = Vec<(u64, Recall)>;
+pub type Recalls = Vec<(u64, Callback)>;
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum Callback {
+    Recall(Recall),
+    Glimpse { ino: InodeId, stamp: u64 },
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Caching {
@@ -80,6 +87,14 @@ pub struct Update {
     pub notices: Vec<Notice>,
     /// Device bytes that the session may need now: its credit, or its buffered data if that is more.
     pub reserved_bytes: u64,
+    pub locks: LockUpdate,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct LockUpdate {
+    /// All locks from earlier tenures. Only in the first update.
+    pub reclaimed: Vec<Lock>,
+    pub changes: Vec<LockChange>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,6 +111,10 @@ pub enum Notice {
     Return { ino: InodeId, stamp: u64 },
     /// Extends the deadline of a recall.
     Progress(InodeId),
+    /// Follows the `Reclaim` of an inode with an unanswered command. Others may read that inode only after a recall.
+    Lagging(InodeId),
+    /// Answers a glimpse of this tenure, if the session keeps a delegation.
+    Glimpsed { ino: InodeId, stamp: u64, answer: Glimpsed },
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -104,6 +123,8 @@ pub struct Renewal {
     pub stale: Vec<InodeId>,
     pub credit: SpaceCredit,
     pub limits: WriteLimits,
+    /// One outcome for each lock change of the update.
+    pub locks: Vec<LockOutcome>,
 }
 
 /// The leader's back-pressure. It travels on every successful reply.
@@ -114,6 +135,7 @@ pub struct WriteLimits {
     pub rate: u64,
     /// Writes of at least this size are never limited.
     pub unlimited_bytes_min: u32,
+    pub delegations: Delegations,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -156,6 +178,10 @@ pub enum Call {
     Uploads { bucket: BucketId, prefix: Name, after: Option<(Name, UploadId)>, max: usize },
     UploadParts { bucket: BucketId, upload: UploadId, after: u16, max: usize },
     StripesLive(Vec<StripeId>),
+    Xattrs(InodeId),
+    TestLock(LockTest),
+    Stat(InodeId),
+    DirPage(DirQuery),
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -179,6 +205,9 @@ pub enum Answer {
     Uploads(Vec<Upload>),
     UploadParts(Upload, Vec<UploadPart>),
     StripesLive(Vec<bool>),
+    Xattrs(Xattrs),
+    LockConflict(Option<Conflict>),
+    DirPage(DirPage),
 }
 
 /// Part of an extent map. Each stripe record and its inline bytes are sent once.

@@ -1,11 +1,15 @@
-//! Checks the cluster map against its secrets and its OSD bitmap.
+//! Checks the access keys, and the cluster map against its secrets and its OSD bitmap.
 
 use super::Report;
 use crate::cluster::UsableOsds;
 use crate::keys;
+use holdfast_objstore_proto::access::StoredKey;
 use holdfast_objstore_proto::cluster::{ClusterMap, Secrets};
 
 pub(super) fn check(report: &mut Report) {
+    for (id, stored) in report.all::<StoredKey>(keys::ACCESS_KEY) {
+        report.expect(id == stored.key.id.as_bytes(), || format!("the access key {} is stored under another id", stored.key.id));
+    }
     let maps = report.all::<ClusterMap>(keys::CLUSTER_MAP);
     let secrets = report.all::<Secrets>(keys::CLUSTER_SECRETS);
     let usable = report.all::<UsableOsds>(keys::USABLE_OSDS);

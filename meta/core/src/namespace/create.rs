@@ -5,9 +5,9 @@ use crate::fail::{Done, invalid};
 use crate::limits::TARGET_BYTES_MAX;
 use crate::record::{Body, Inode};
 use crate::tx::Tx;
-use crate::{dir, ids};
+use crate::{dir, ids, orphan, xattr};
 use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_proto::meta::{Kind, MetaError, Name, Owner, Reply};
+use holdfast_objstore_proto::meta::{InodeFlags, Kind, MetaError, Name, Owner, Reply};
 
 const SGID: u32 = 0o2000;
 
@@ -36,6 +36,25 @@ pub(crate) fn create(tx: &mut Tx, ctx: Ctx, parent: InodeId, name: &Name, new: N
     if dir::find(tx, parent, name)?.is_some() {
         return Err(MetaError::Exists.into());
     }
+    let inode = new_inode(tx, ctx, parent, &dir, &new)?;
+    dir::put_new(tx, new.ino, &inode);
+    dir::add(tx, parent, &mut dir, name, new.ino, new.kind, ctx.now)?;
+    dir::put(tx, parent, &dir);
+    Ok(Reply::Attr(inode.attr(new.ino)))
+}
+
+pub(crate) fn create_unnamed(tx: &mut Tx, ctx: Ctx, parent: InodeId, ino: InodeId, mode: u32, owner: Owner) -> Done<Reply> {
+    let dir = dir::open_to_change(tx, parent)?;
+    let mut inode = new_inode(tx, ctx, parent, &dir, &New { ino, kind: Kind::File, mode, owner, rdev: 0, target: &Name::new() })?;
+    inode.nlink = 0;
+    inode.flags = inode.flags.with(InodeFlags::UNNAMED);
+    dir::put_new(tx, ino, &inode);
+    orphan::add_inode(tx, ino);
+    Ok(Reply::Attr(inode.attr(ino)))
+}
+
+/// Spends the id. The caller stores the inode.
+fn new_inode(tx: &mut Tx, ctx: Ctx, parent: InodeId, dir: &Inode, new: &New) -> Done<Inode> {
     let body = match new.kind {
         Kind::File => Body::file(),
         Kind::Dir => Body::dir(parent, true, false),
@@ -52,8 +71,8 @@ pub(crate) fn create(tx: &mut Tx, ctx: Ctx, parent: InodeId, name: &Name, new: N
     }
     let rdev = if matches!(new.kind, Kind::CharDev | Kind::BlockDev) { new.rdev } else { 0 };
     ids::take_inode(tx, ctx.session, new.ino)?;
-    let (mode, gid) = inherit(&dir, new.kind, new.mode, new.owner.gid);
-    let inode = Inode {
+    let (mode, gid) = inherit(dir, new.kind, new.mode, new.owner.gid);
+    let mut inode = Inode {
         bucket: dir.bucket,
         mode,
         uid: new.owner.uid,
@@ -68,10 +87,9 @@ pub(crate) fn create(tx: &mut Tx, ctx: Ctx, parent: InodeId, name: &Name, new: N
         btime: ctx.now,
         change: 1,
         number: 0,
+        flags: Default::default(),
         body,
     };
-    dir::put_new(tx, new.ino, &inode);
-    dir::add(tx, parent, &mut dir, name, new.ino, new.kind, ctx.now)?;
-    dir::put(tx, parent, &dir);
-    Ok(Reply::Attr(inode.attr(new.ino)))
+    xattr::inherit(tx, parent, dir, new.ino, &mut inode)?;
+    Ok(inode)
 }

@@ -1,12 +1,12 @@
 //! Link, Unlink and Rmdir.
 
 use crate::apply::Ctx;
-use crate::dir;
 use crate::fail::{Done, invalid};
 use crate::limits::LINKS_MAX;
 use crate::tx::Tx;
+use crate::{dir, keys};
 use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_proto::meta::{Kind, MetaError, Name, Reply};
+use holdfast_objstore_proto::meta::{InodeFlags, Kind, MetaError, Name, Reply};
 
 pub(crate) fn link(tx: &mut Tx, ctx: Ctx, parent: InodeId, name: &Name, ino: InodeId) -> Done<Reply> {
     let mut dir = dir::open_to_change(tx, parent)?;
@@ -18,7 +18,10 @@ pub(crate) fn link(tx: &mut Tx, ctx: Ctx, parent: InodeId, name: &Name, ino: Ino
     if inode.bucket != dir.bucket {
         return invalid("a link stays in its bucket");
     }
-    if inode.nlink == 0 {
+    if inode.flags.intersects(InodeFlags::UNNAMED) {
+        inode.flags = inode.flags.without(InodeFlags::UNNAMED);
+        tx.delete(keys::orphan(ino));
+    } else if inode.nlink == 0 {
         return Err(MetaError::NotFound.into());
     }
     if inode.nlink >= LINKS_MAX {

@@ -8,12 +8,18 @@ use crate::namespace::inherit;
 use crate::record::{Body, BucketRecord, Inode, encode};
 use crate::stripes::{self, Claimed, Net};
 use crate::tx::Tx;
-use crate::{bucket, chunk, dir, ids, keys, map, publish};
+use crate::{bucket, chunk, dir, ids, keys, map, publish, xattr};
+use holdfast_objstore_proto::access::DEFAULT_UMASK;
 use holdfast_objstore_proto::meta::{CHUNK_BYTES, Condition, Extent, Kind, MetaError, Name, ObjectInfo, Owner, PutObject, Reply};
 use holdfast_objstore_proto::{BucketId, InodeId};
 
-const FILE_MODE: u32 = 0o644;
-const DIR_MODE: u32 = 0o755;
+const FILE_MODE: u32 = 0o666;
+const DIR_MODE: u32 = 0o777;
+const SET_ID_BITS: u32 = 0o6000;
+
+fn masked(ctx: Ctx, mode: u32) -> u32 {
+    mode & !ctx.umask.unwrap_or(DEFAULT_UMASK)
+}
 
 /// What goes under the key. Its stripes' bytes are already in `net`, but for those of `extents`.
 pub(crate) struct NewObject<'a> {
@@ -104,9 +110,10 @@ pub(crate) fn place(tx: &mut Tx, ctx: Ctx, bucket: BucketId, spot: Spot, conditi
     ids::take_inode(tx, ctx.session, new.ino)?;
     let (parent_ino, mut parent) = make_parents(tx, ctx, &spot, new.owner)?;
     let (mode, uid, gid) = match &old {
+        Some((_, inode)) if ctx.umask.is_some() => (inode.mode & !SET_ID_BITS, inode.uid, inode.gid),
         Some((_, inode)) => (inode.mode, inode.uid, inode.gid),
         None => {
-            let (mode, gid) = inherit(&parent, Kind::File, FILE_MODE, new.owner.gid);
+            let (mode, gid) = inherit(&parent, Kind::File, masked(ctx, FILE_MODE), new.owner.gid);
             (mode, new.owner.uid, gid)
         }
     };
@@ -126,8 +133,13 @@ pub(crate) fn place(tx: &mut Tx, ctx: Ctx, bucket: BucketId, spot: Spot, conditi
         btime: now,
         change: 1,
         number: 0,
+        flags: Default::default(),
         body: Body::file(),
     };
+    match &old {
+        Some((d, old)) => xattr::keep_acl(tx, d.ino, old, new.ino, &mut inode)?,
+        None => xattr::inherit_for_object(tx, parent_ino, &parent, new.ino, &mut inode)?,
+    }
     let mut net = new.net;
     let before = net.total();
     for (n, pieces) in map::by_chunk(new.extents) {
@@ -168,8 +180,8 @@ fn make_parents(tx: &mut Tx, ctx: Ctx, spot: &Spot, owner: Owner) -> Done<(Inode
 
 /// The caller stores the parent.
 fn make_dir(tx: &mut Tx, ctx: Ctx, parent: InodeId, dir: &mut Inode, name: &Name, ino: InodeId, owner: Owner) -> Done<Inode> {
-    let (mode, gid) = inherit(dir, Kind::Dir, DIR_MODE, owner.gid);
-    let inode = Inode {
+    let (mode, gid) = inherit(dir, Kind::Dir, masked(ctx, DIR_MODE), owner.gid);
+    let mut inode = Inode {
         bucket: dir.bucket,
         mode,
         uid: owner.uid,
@@ -184,8 +196,10 @@ fn make_dir(tx: &mut Tx, ctx: Ctx, parent: InodeId, dir: &mut Inode, name: &Name
         btime: ctx.now,
         change: 1,
         number: 0,
+        flags: Default::default(),
         body: Body::dir(parent, false, false),
     };
+    xattr::inherit_for_object(tx, parent, dir, ino, &mut inode)?;
     dir::put_new(tx, ino, &inode);
     dir::add(tx, parent, dir, name, ino, Kind::Dir, ctx.now)?;
     Ok(inode)

@@ -1,10 +1,11 @@
 //! An inode's record.
 
-use holdfast_objstore_proto::meta::{Attr, Kind, Name, TimeNs};
+use holdfast_objstore_proto::meta::{Attr, InodeFlags, Kind, Name, TimeNs};
 use holdfast_objstore_proto::{BucketId, InodeId};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub(crate) struct Inode {
     pub bucket: BucketId,
     pub mode: u32,
@@ -22,7 +23,11 @@ pub(crate) struct Inode {
     pub change: u64,
     pub number: u64,
     pub body: Body,
+    #[serde(skip)]
+    pub flags: InodeFlags,
 }
+
+holdfast_objstore_proto::serde_with_flags_in_mode!(Inode);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Body {
@@ -118,6 +123,7 @@ impl Inode {
             btime: self.btime,
             change: self.change,
             number: self.number,
+            flags: self.flags,
         }
     }
     /// Stamps a change of attributes.

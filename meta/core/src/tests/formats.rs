@@ -41,6 +41,7 @@ fn records_are_the_bytes_the_format_page_draws() {
         btime: 0,
         change: 4,
         number: 1,
+        flags: Default::default(),
         body: Body::file(),
     };
     assert_eq!(hex(&encode(&inode)), "01 01 a4 03 01 02 00 01 03 03 01 02 04 00 04 01 00 00 00 00");

@@ -89,7 +89,7 @@ impl RaftNetworkV2<Types> for Link {
 
     async fn vote(&mut self, rpc: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let request = Request::Vote { last: rpc.last_log_id.map(Into::into) };
-        match self.peers()?.control(self.target, term_of(rpc.vote.leader_id), request, VOTE_TIMEOUT).await {
+        match Box::pin(self.peers()?.control(self.target, term_of(rpc.vote.leader_id), request, VOTE_TIMEOUT)).await {
             Some(Reply::Yes) => Ok(VoteResponse::new(rpc.vote, None, true)),
             Some(Reply::Higher(term)) => Ok(VoteResponse::new(candidate_vote(term), None, false)),
             _ => Err(unreachable("the vote was not granted").into()),

@@ -126,7 +126,8 @@ impl RaftLogStorage<Types> for Store {
         }
         // Set first: a mirror that is filled during the write takes the vote from here.
         self.wal.state.lock().vote = Some(*vote);
-        self.wal.write(kind::VOTE, record::encode(&record::StoredVote::from(*vote))).await
+        // These calls are boxed. openraft copies the largest of these futures several times for every command.
+        Box::pin(self.wal.write(kind::VOTE, record::encode(&record::StoredVote::from(*vote)))).await
     }
 
     /// Rides on the next record; see docs/formats/wal.md for what a start does without it.
@@ -155,13 +156,13 @@ impl RaftLogStorage<Types> for Store {
             self.wal.begin(kind::ENTRIES, body, about, Done::Nobody)?;
         }
         self.wal.begin(kind::ENTRIES, body, about, Done::Raft(callback))?;
-        self.wal.until_placed().await
+        Box::pin(self.wal.until_placed()).await
     }
 
     async fn truncate_after(&mut self, after: Option<Id>) -> Result<(), io::Error> {
         self.wal.state.lock().window.truncate(after);
         let body = record::encode(&Truncate { after: after.map(Into::into) });
-        self.wal.start(kind::TRUNCATE, body, About::default(), Done::Nobody).await
+        Box::pin(self.wal.start(kind::TRUNCATE, body, About::default(), Done::Nobody)).await
     }
 
     async fn purge(&mut self, upto: Id) -> Result<(), io::Error> {
@@ -173,7 +174,7 @@ impl RaftLogStorage<Types> for Store {
         let wal = self.wal.clone();
         let below = wal.newest_lives();
         let (tx, rx) = tokio::sync::oneshot::channel();
-        wal.start(kind::PURGE, record::encode(&record), About::default(), Done::Wake(tx)).await?;
+        Box::pin(wal.start(kind::PURGE, record::encode(&record), About::default(), Done::Wake(tx))).await?;
         tokio::spawn(async move {
             if let Ok(Ok(())) = rx.await {
                 wal.purged(upto.index, below);

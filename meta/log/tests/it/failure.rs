@@ -138,7 +138,7 @@ fn a_log_that_does_not_fit_the_state_is_refused() {
         let log = open(&other, &Machine::start(&Default::default()), true).await.expect("opens");
         log.shutdown().await;
         let why = failed(open(&other, &Machine::start(&stable), false).await);
-        assert!(why.contains("ends before the state"), "{why}");
+        assert!(why.contains("ends before the database"), "{why}");
         stable.lock().tail = Some(Bytes::from_static(&[9, 9]));
         assert!(failed(open(&other, &Machine::start(&stable), false).await).contains("version 9"));
         stable.lock().tail = None;

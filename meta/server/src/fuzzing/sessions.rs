@@ -1,9 +1,10 @@
 //! Fuzz targets for the messages of remote sessions.
 
 use bytes::Bytes;
+use holdfast_meta_client::locks::{Lock, LockChange, LockClass, LockMode, LockOwner};
 use holdfast_meta_client::remote::wire::{
-    Answer, Caching, Call, ExtentPage, LeaseRequest, MetaReply, MetaRequest, Notice, Opened, Recalls, Renewal, Sequence, SessionKey,
-    Update, WriteLimits,
+    Answer, Caching, Call, Callback, ExtentPage, LeaseRequest, LockUpdate, MetaReply, MetaRequest, Notice, Opened, Recalls, Renewal,
+    Sequence, SessionKey, Update, WriteLimits,
 };
 use holdfast_meta_client::{MetaResult, Recall, Use};
 use holdfast_objstore_proto::meta::{Command, MappedExtent};
@@ -28,10 +29,12 @@ fn round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Option<T> {
 pub fn requests() -> Vec<Vec<u8>> {
     let key = SessionKey::default();
     let notices = vec![Notice::Reclaim { ino: INO, stamp: 4, using: Use::Write }, Notice::Open(INO), Notice::Reclaimed { stamp_max: 4 }];
+    let lock = Lock::whole_file(LockOwner { ino: INO, class: LockClass::Record, id: 3 }, LockMode::Shared);
+    let locks = LockUpdate { reclaimed: vec![lock], changes: vec![LockChange::Lower(lock)] };
     let call = Arc::new(Call::Submit(Box::new(Command::Unlink { dir: INO, name: "file".into() })));
     vec![
         encode(&LeaseRequest::Open { client: "mount".into(), nonce: 7, caching: Caching::Bucket("home".into()) }),
-        encode(&LeaseRequest::Update(key, Update { number: 1, notices, reserved_bytes: 1 << 20 })),
+        encode(&LeaseRequest::Update(key, Update { number: 1, notices, reserved_bytes: 1 << 20, locks })),
         encode(&MetaRequest { key, wait_ms: 1000, sequence: Some(Sequence { seq: 3, acked: 1, after: 2 }), call }),
     ]
 }
@@ -47,7 +50,7 @@ pub fn replies() -> Vec<Vec<u8>> {
     vec![
         encode(&MetaReply::Ok((Answer::Extents(ExtentPage::new(8, vec![extent], 0..8)), WriteLimits::default()))),
         encode(&MetaResult::Ok(Renewal { stale: vec![INO], ..Renewal::default() })),
-        encode(&MetaResult::<Recalls>::Ok(vec![(1, Recall { ino: INO, stamp: 4, name: Some("file".into()) })])),
+        encode(&MetaResult::<Recalls>::Ok(vec![(1, Callback::Recall(Recall { ino: INO, stamp: 4, name: Some("file".into()) }))])),
     ]
 }
 

@@ -79,7 +79,7 @@ impl ImageSink for Sink {
             }
             let head = reader.head();
             if head.behind.is_some() || reader.rows() == 0 {
-                return Err(invalid("it does not hold a whole state"));
+                return Err(invalid("it does not hold a complete database"));
             }
             self.mark = Some(Mark { applied: head.applied, tail: head.tail.clone() });
             Ok(())

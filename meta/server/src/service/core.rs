@@ -2,6 +2,7 @@
 
 use super::grace::Grace;
 use super::grants::Grants;
+use super::locks::FileLocks;
 use super::opens::Opens;
 use super::remote::Credits;
 use super::session::Session;
@@ -37,6 +38,7 @@ pub(crate) struct Core {
     pub runtime: Handle,
     pub grants: Grants,
     pub opens: Opens,
+    pub locks: FileLocks,
     pub sessions: Mutex<BTreeMap<SessionId, Arc<Session>>>,
     pub work: Work,
     pub snapshots: Arc<Known>,
@@ -113,6 +115,7 @@ impl Core {
             metrics,
             runtime: Handle::current(),
             opens: Opens::default(),
+            locks: FileLocks::default(),
             sessions: Mutex::default(),
             work: Work::default(),
             snapshots: Arc::default(),
@@ -162,7 +165,7 @@ impl Core {
         if self.log.tight() {
             return Some("a copy of its log");
         }
-        spent.then_some("its state")
+        spent.then_some("its database")
     }
 
     /// Whether a command that makes metadata grow may go on; tells the log when that changes.
@@ -170,8 +173,8 @@ impl Core {
         let lacks = self.lacks_room();
         if self.refusing.swap(lacks.is_some(), Ordering::Relaxed) != lacks.is_some() {
             match lacks {
-                Some(what) => tracing::warn!("new names and data are refused: the device of the metadata has no room for {what} to grow"),
-                None => tracing::info!("the metadata has room again"),
+                Some(what) => tracing::warn!("new names and data are refused: the device of the metadata has no space for {what} to grow"),
+                None => tracing::info!("the metadata has free space again"),
             }
         }
         lacks.is_none()

@@ -63,6 +63,7 @@ impl Core {
     fn forget(&self, session: &Arc<Session>) {
         self.grants.lock().end_session(session.id);
         self.work.orphans.look_at(self.opens.end_session(session.id));
+        self.locks.end_session(session.id);
         // Its ranges are retired.
         self.work.ranges.notify();
         self.work.stripes.notify();

@@ -2,13 +2,13 @@
 //!
 //! | unreclaimed session | blocks |
 //! |---|---|
-//! | mount | its bucket, except calls on one inode whose holder is already known |
+//! | mount | its bucket, except batches, reads of an inode with a known holder, and changes of one with a known writer |
 //! | any | freeing orphans, which it may have open |
 //!
 //! The set of unreclaimed sessions only shrinks, so a call that has passed once need not check again.
 
 use super::core::Core;
-use holdfast_meta_core::{read, touches};
+use holdfast_meta_core::{read, touches, traced};
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::meta::{CacheScope, Command, MetaResult};
 use holdfast_objstore_proto::{BucketId, InodeId, SessionId};
@@ -52,6 +52,8 @@ impl Grace {
 #[derive(Clone, Copy)]
 pub(super) enum Subject<'a> {
     Inode(InodeId),
+    /// An inode whose other holders must be recalled.
+    Exclusive(InodeId),
     /// A directory and its children.
     Directory(InodeId),
     Bucket(BucketId),
@@ -72,14 +74,18 @@ impl Core {
     fn buckets_at_risk(&self, subject: Subject<'_>) -> MetaResult<Vec<BucketId>> {
         let inodes = match subject {
             Subject::Bucket(bucket) => return Ok(vec![bucket]),
-            Subject::Command(Command::Publish(publish)) => return self.buckets_at_risk(Subject::Inode(publish.ino)),
+            Subject::Command(Command::Publish(publish)) => return self.buckets_at_risk(Subject::Exclusive(publish.ino)),
             Subject::Command(Command::Truncate { ino, .. } | Command::SetAttr { ino, .. }) => {
-                return self.buckets_at_risk(Subject::Inode(*ino));
+                return self.buckets_at_risk(Subject::Exclusive(*ino));
             }
-            Subject::Command(command) => self.view_applied(|kv| touches(kv, command).map(Ok))?.iter().map(|touch| touch.ino).collect(),
-            // Grants are exclusive, so no unreclaimed session holds this inode.
-            Subject::Inode(ino) if self.grants.lock().is_held(ino) => Vec::new(),
-            Subject::Inode(ino) | Subject::Directory(ino) => vec![ino],
+            Subject::Command(command) => {
+                let (touched, path) = self.view_applied(|kv| traced(kv, |kv| touches(kv, command)).map(Ok))?;
+                touched.iter().map(|touch| touch.ino).chain(path.dirs).collect()
+            }
+            // A known holder excludes an unreclaimed writer, and a known writer excludes all unreclaimed holders.
+            Subject::Inode(ino) if !self.grants.lock().table().row(ino).holds.is_empty() => Vec::new(),
+            Subject::Exclusive(ino) if self.grants.lock().table().row(ino).writer().is_some() => Vec::new(),
+            Subject::Inode(ino) | Subject::Exclusive(ino) | Subject::Directory(ino) => vec![ino],
         };
         self.view_applied(|kv| {
             let mut buckets = Vec::new();

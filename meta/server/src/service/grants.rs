@@ -6,8 +6,9 @@
 
 use crate::metrics::Metrics;
 use holdfast_meta_client::Grant;
-use holdfast_meta_core::lease::{Answer, Ask, Asker, Hold, Limits, Table};
-use holdfast_objstore_proto::meta::Name;
+use holdfast_meta_core::Traversal;
+use holdfast_meta_core::lease::{Answer, Ask, Asker, Hold, Limits, Table, Using};
+use holdfast_objstore_proto::meta::{MetaResult, Name, Step};
 use holdfast_objstore_proto::{InodeId, SessionId};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -18,11 +19,16 @@ pub(crate) type Waiting = oneshot::Receiver<()>;
 
 /// Why a use cannot go on yet.
 pub(crate) enum Blocked {
-    /// Start this recall, then wait.
+    /// Start these recalls, then wait.
     Recall {
         ino: InodeId,
-        hold: Hold,
+        holds: Vec<Hold>,
         name: Option<Name>,
+        waiting: Waiting,
+    },
+    Glimpse {
+        ino: InodeId,
+        hold: Hold,
         waiting: Waiting,
     },
     Wait(Waiting),
@@ -37,6 +43,8 @@ pub(crate) struct Plan {
     pub names: BTreeSet<(InodeId, Name)>,
     /// Inodes whose committed data or attributes the change depends on.
     pub reads: BTreeSet<InodeId>,
+    /// The path of a command that names a key.
+    pub path: Traversal,
 }
 
 impl Plan {
@@ -123,7 +131,7 @@ impl Rows {
     fn ask_for(&mut self, ino: InodeId, asker: Asker, ask: Ask, name: Option<Name>, now_ns: u64) -> Result<Grant, Blocked> {
         let before = self.table.held();
         match self.table.ask(ino, asker, ask, now_ns) {
-            Answer::Excl { stamp } => {
+            Answer::Granted { stamp } => {
                 if self.table.held() > before {
                     self.metrics.grants.inc();
                     self.count();
@@ -131,7 +139,8 @@ impl Rows {
                 Ok(Grant::Excl { stamp })
             }
             Answer::Through => Ok(Grant::Through),
-            Answer::Recall(hold) => Err(Blocked::Recall { ino, hold, name, waiting: self.wait(ino) }),
+            Answer::Glimpse(hold) => Err(Blocked::Glimpse { ino, hold, waiting: self.wait(ino) }),
+            Answer::Recall(holds) => Err(Blocked::Recall { ino, holds, name, waiting: self.wait(ino) }),
             Answer::Wait => Err(Blocked::Wait(self.wait(ino))),
         }
     }
@@ -175,8 +184,13 @@ impl Rows {
                 return Some(b);
             }
         }
+        for dir in &plan.path.dirs {
+            if let Err(b) = self.ask(*dir, asker, Ask::Glimpse, now_ns) {
+                return Some(b);
+            }
+        }
         // Last, since it is short: the other change is in the log.
-        let busy = plan.names.iter().find(|n| self.names.contains(*n)).map(|(dir, _)| *dir)?;
+        let busy = plan.names.iter().chain(&plan.path.names).find(|n| self.names.contains(*n)).map(|(dir, _)| *dir)?;
         Some(Blocked::Wait(self.wait(busy)))
     }
 
@@ -200,15 +214,29 @@ impl Rows {
         }
     }
 
-    /// The holder answered.
-    pub(crate) fn recalled(&mut self, ino: InodeId, stamp: u64) {
-        self.table.recalled(ino, stamp);
+    /// The holder has answered a callback, or has returned this delegation by itself.
+    pub(crate) fn answered(&mut self, ino: InodeId, session: SessionId, stamp: u64, keeps: Option<Using>) {
+        self.table.answered(ino, session, stamp, keeps);
         self.count();
         self.wake(ino);
     }
 
-    pub(crate) fn is_held(&self, ino: InodeId) -> bool {
-        self.table.row(ino).hold.is_some()
+    pub(crate) fn table(&self) -> &Table {
+        &self.table
+    }
+
+    pub(crate) fn admit_batch(&mut self, session: SessionId, steps: &[Step]) -> MetaResult<()> {
+        let before = self.table.held();
+        let admitted = self.table.admit_batch(session, steps);
+        self.metrics.grants.inc_by((self.table.held() - before) as u64);
+        self.count();
+        admitted
+    }
+
+    /// Replaces the directories that a command keeps from being delegated.
+    pub(crate) fn set_traversal(&mut self, current: &mut Vec<InodeId>, dirs: Vec<InodeId>) {
+        self.table.begin_traversal(&dirs);
+        self.table.end_traversal(&std::mem::replace(current, dirs));
     }
 
     pub(crate) fn reclaim(&mut self, ino: InodeId, hold: Hold) -> bool {
@@ -221,22 +249,14 @@ impl Rows {
         self.table.skip_stamps(stamp)
     }
 
-    pub(crate) fn upgrade(&mut self, inos: &[InodeId], session: SessionId) {
-        inos.iter().for_each(|ino| self.table.upgrade(*ino, session));
-    }
-
-    /// A remote session gives up exactly this grant. It may already hold a newer one.
-    pub(crate) fn returned(&mut self, ino: InodeId, session: SessionId, stamp: u64) {
-        if self.table.row(ino).hold.is_some_and(|hold| hold.session == session && hold.stamp == stamp) {
-            self.recalled(ino, stamp);
-        }
+    pub(crate) fn mark_lagging(&mut self, inos: &[InodeId], session: SessionId) {
+        inos.iter().for_each(|ino| self.table.mark_lagging(*ino, session));
     }
 
     pub(crate) fn release(&mut self, inos: &[InodeId], session: SessionId) {
         for ino in inos {
-            if self.table.release(*ino, session) {
-                self.wake(*ino);
-            }
+            self.table.release(*ino, session);
+            self.wake(*ino);
         }
         self.count();
     }

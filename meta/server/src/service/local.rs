@@ -3,11 +3,12 @@
 use super::core::{Core, state_error};
 use super::session::Session;
 use bytes::Bytes;
-use holdfast_meta_client::{Grant, Looked, Meta, Use};
+use holdfast_meta_client::{Delegations, DirPage, DirQuery, Grant, Looked, Meta, Use};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_proto::meta::{
     Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MappedExtent, MetaError, MetaResult, Name, ObjectInfo, Reply, Upload, UploadPart,
+    Xattrs,
 };
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, UploadId};
 use std::ops::Range;
@@ -44,11 +45,24 @@ impl Meta for Local {
     fn getattr(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<(Attr, Grant)>> {
         Box::pin(async move { self.core.getattr(&self.session, ino).await })
     }
+    fn xattrs(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<Xattrs>> {
+        Box::pin(async move { self.core.plain(&self.session, |kv| holdfast_meta_core::read::xattrs(kv, ino)) })
+    }
+
     fn readlink(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<Bytes>> {
         Box::pin(async move { self.core.plain(&self.session, |kv| holdfast_meta_core::read::readlink(kv, ino)) })
     }
     fn readdir(&self, dir: InodeId, after: u64, entries_max: usize) -> BoxFuture<'_, MetaResult<(Vec<(DirEntry, Attr)>, Grant)>> {
         Box::pin(async move { self.core.readdir(&self.session, dir, after, entries_max).await })
+    }
+    fn stat(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<(Attr, Grant)>> {
+        Box::pin(self.core.stat(&self.session, ino))
+    }
+    fn dir_page(&self, query: DirQuery) -> BoxFuture<'_, MetaResult<DirPage>> {
+        Box::pin(self.core.dir_page(&self.session, query))
+    }
+    fn delegations(&self) -> Delegations {
+        self.core.delegations()
     }
     fn parent(&self, dir: InodeId) -> BoxFuture<'_, MetaResult<InodeId>> {
         Box::pin(async move { self.core.plain(&self.session, |kv| holdfast_meta_core::read::parent(kv, dir)) })
@@ -110,6 +124,10 @@ impl Meta for Local {
             self.core.evict_in_background(self.session.clone());
             Err(MetaError::Evicted)
         })
+    }
+
+    fn locks(&self) -> Option<&dyn holdfast_meta_client::locks::Locks> {
+        Some(self)
     }
 
     fn inline_room(&self, bytes: usize) -> bool {

@@ -138,7 +138,7 @@ impl Service {
             None => match raft::open(disk.clone(), vec![wal.clone()], log.clone(), clock.clone(), state.clone()).await {
                 // On a full device it may lack the segment that every start begins.
                 Err(e) if ballast.make_way(segment + BLOCK as u64).is_ok_and(|given| given > 0) => {
-                    tracing::warn!("{e}; trying again with what is kept back for the metadata's state; make room in {}", dir.display());
+                    tracing::warn!("{e}; retrying with the space reserved for the metadata database; free some space in {}", dir.display());
                     raft::open(disk.clone(), vec![wal], log, clock.clone(), state.clone()).await?
                 }
                 opened => opened?,
@@ -222,12 +222,13 @@ impl Service {
                 format!("the metadata log lacks the bytes of {lacking} small writes that no pack has: it was cut short or is another");
             if !accept_stale {
                 return Err(OpenError::Refused(format!(
-                    "{why}; bring back the device with the newest copy of the log, or start with --accept-stale, which gives those bytes up"
+                    "{why}; bring back the device with the newest copy of the log, or start with --accept-stale, which discards \
+                     those bytes"
                 )));
             }
             core.state.give_up_lacking();
             let note =
-                format!("{why}. Reading them fails with EIO; a start needs --accept-stale until their files are overwritten or deleted");
+                format!("{why}. Reading them fails with EIO; startup needs --accept-stale until their files are overwritten or deleted");
             tracing::error!("{note}");
             core.notes.lock().push(note);
         }

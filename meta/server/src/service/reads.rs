@@ -10,21 +10,19 @@ use super::grants::{Blocked, Grants};
 use super::session::Session;
 use super::work::is_system_name;
 use crate::state::Layers;
-use holdfast_meta_client::{Grant, Looked};
+use holdfast_meta_client::remote::wire::BATCH_MAX;
+use holdfast_meta_client::{DirPage, DirQuery, Grant, Looked};
 use holdfast_meta_core::lease::{Ask, Asker, Using};
-use holdfast_meta_core::{StateError, read};
+use holdfast_meta_core::{StateError, read, traced};
 use holdfast_objstore_proto::meta::{
-    Attr, Bucket, DirEntry, Kind, ListItem, ListPage, ListQuery, MappedExtent, MetaError, MetaResult, Name, ObjectInfo,
+    Attr, Bucket, DirEntry, Entry, Kind, ListItem, ListPage, ListQuery, MappedExtent, MetaError, MetaResult, Name, ObjectInfo,
 };
 use holdfast_objstore_proto::{BucketId, InodeId};
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
 /// Entries and keys of one page, at most.
 const PAGE_MAX: usize = 10_000;
-/// Recalls one listing waits for at a time.
-const RECALLS_AT_ONCE: usize = 16;
 /// Chunks one question may name.
 const CHUNKS_MAX: u32 = 4096;
 
@@ -82,21 +80,42 @@ impl Core {
     }
 
     pub(crate) async fn lookup(self: &Arc<Self>, session: &Session, dir: InodeId, name: &Name) -> MetaResult<Looked> {
-        self.look(session, Subject::Directory(dir), |kv, grants, now| {
-            let entry = match read::lookup(kv, dir, name)? {
-                Ok(entry) => entry,
-                Err(e) => return Ok(Err(e)),
-            };
-            let mut rows = grants.lock();
-            let step = (|| {
-                let grant = match &entry {
-                    Some(e) => rows.ask(e.ino, asker(session), Ask::Look, now)?,
-                    None => Grant::Through,
+        self.read_past_writers(session, Subject::Directory(dir), |kv, attempt| {
+            attempt.glimpse(dir);
+            Ok(read::lookup(kv, dir, name)?.map(|entry| {
+                let Some(Entry { ino, attr }) = entry else {
+                    return Looked { entry: None, dir_grant: attempt.grant(dir), grant: Grant::Through };
                 };
-                let dir_grant = rows.ask(dir, asker(session), Ask::Look, now)?;
-                Ok(Looked { entry, dir_grant, grant })
-            })();
-            Ok(Ok(step))
+                attempt.glimpse(ino);
+                let (attr, grant) = attempt.attr(attr);
+                Looked { entry: Some(Entry { ino, attr }), dir_grant: attempt.grant(dir), grant }
+            }))
+        })
+        .await
+    }
+
+    pub(crate) async fn stat(self: &Arc<Self>, session: &Session, ino: InodeId) -> MetaResult<(Attr, Grant)> {
+        self.read_past_writers(session, Subject::Inode(ino), |kv, attempt| {
+            Ok(read::getattr(kv, ino)?.map(|attr| {
+                attempt.glimpse(ino);
+                attempt.attr(attr)
+            }))
+        })
+        .await
+    }
+
+    pub(crate) async fn dir_page(self: &Arc<Self>, session: &Session, query: DirQuery) -> MetaResult<DirPage> {
+        let (dir, max) = (query.dir, query.entries_max.clamp(1, BATCH_MAX));
+        self.read_past_writers(session, Subject::Directory(dir), |kv, attempt| {
+            attempt.glimpse(dir);
+            let found = read::readdir(kv, dir, query.after, max)?;
+            Ok(read::parent(kv, dir)?.and_then(|parent| {
+                let (entries, attrs): (Vec<_>, Vec<_>) = found?.into_iter().unzip();
+                let grant = attempt.grant(dir);
+                let wanted = attrs.into_iter().filter(|_| query.with_children && grant != Grant::Through);
+                let children = wanted.map(|attr| attempt.attr(attr)).filter(|(_, grant)| *grant != Grant::Through).collect();
+                Ok(DirPage { is_last: entries.len() < max, entries, parent, grant, children })
+            }))
         })
         .await
     }
@@ -113,14 +132,15 @@ impl Core {
 
     pub(crate) async fn acquire(self: &Arc<Self>, session: &Session, ino: InodeId, using: Using) -> MetaResult<(Attr, Grant)> {
         let mut tries = 0;
-        self.look(session, Subject::Inode(ino), |kv, grants, now| {
-            tries += 1;
+        let subject = if using == Using::Write { Subject::Exclusive(ino) } else { Subject::Inode(ino) };
+        self.look(session, subject, |kv, grants, now| {
+            // The answers of many readers to one recall count as one try.
+            tries += u32::from(!grants.lock().table().row(ino).has_callbacks());
             // Where one change follows another for ever there is nothing to be granted.
             let asker = Asker { session: session.id, caching: session.caching && tries <= ACQUIRE_TRIES };
             Ok(read::getattr(kv, ino)?.map(|attr| {
-                // Nothing of a directory is buffered: only its changes concern others.
-                let using = if attr.kind == Kind::Dir { Using::Read } else { using };
-                let grant = grants.lock().ask(ino, asker, Ask::Acquire(using), now)?;
+                let ask = if (using, attr.kind) == (Using::Write, Kind::Dir) { Ask::Delegate } else { Ask::Acquire(using) };
+                let grant = grants.lock().ask(ino, asker, ask, now)?;
                 Ok((attr, grant))
             }))
         })
@@ -154,11 +174,10 @@ impl Core {
     }
 
     pub(crate) async fn resolve(self: &Arc<Self>, session: &Session, bucket: BucketId, key: &Name) -> MetaResult<(Attr, ObjectInfo)> {
-        self.look(session, Subject::Bucket(bucket), |kv, grants, now| {
-            Ok(read::resolve(kv, bucket, key)?.map(|(attr, info)| {
-                grants.lock().look_through(attr.ino, session.id, now)?;
-                Ok((attr, info))
-            }))
+        self.read_past_writers(session, Subject::Bucket(bucket), |kv, attempt| {
+            let (found, path) = traced(kv, |kv| read::resolve(kv, bucket, key))?;
+            path.dirs.into_iter().for_each(|dir| attempt.traverse(dir));
+            Ok(found.inspect(|(attr, _)| attempt.object(attr)))
         })
         .await
     }
@@ -170,70 +189,28 @@ impl Core {
         after: u64,
         entries_max: usize,
     ) -> MetaResult<(Vec<(DirEntry, Attr)>, Grant)> {
-        self.pass_grace(Subject::Directory(dir)).await?;
-        let page = |kv: &Layers| read::readdir(kv, dir, after, entries_max.min(PAGE_MAX));
-        let inos = |page: &Vec<(DirEntry, Attr)>| page.iter().map(|(e, _)| e.ino).collect();
-        let ask = |grants: &Grants, now| grants.lock().ask(dir, asker(session), Ask::Look, now);
-        self.page(session, page, inos, ask).await
+        self.read_past_writers(session, Subject::Directory(dir), |kv, attempt| {
+            attempt.glimpse(dir);
+            Ok(read::readdir(kv, dir, after, entries_max.min(PAGE_MAX))?.map(|page| {
+                page.iter().for_each(|(_, attr)| attempt.object(attr));
+                (page, attempt.grant(dir))
+            }))
+        })
+        .await
     }
 
     pub(crate) async fn list(self: &Arc<Self>, session: &Session, bucket: BucketId, query: &ListQuery) -> MetaResult<ListPage> {
-        self.pass_grace(Subject::Bucket(bucket)).await?;
         let query = ListQuery { keys_max: query.keys_max.min(PAGE_MAX), ..query.clone() };
-        let page = |kv: &Layers| read::list(kv, bucket, &query);
-        let inos = |page: &ListPage| {
-            let object = |item: &ListItem| match item {
-                ListItem::Object { attr, .. } => Some(attr.ino),
-                ListItem::CommonPrefix(_) => None,
-            };
-            page.items.iter().filter_map(object).collect()
-        };
-        let ask = |_: &Grants, _| Ok(());
-        Ok(self.page(session, page, inos, ask).await?.0)
-    }
-
-    /// A page of entries, after what foreign writers of any of them had at the time of the call is in it. An inode is asked
-    /// for once in a call: what its writer does after it published is later than the call.
-    async fn page<P, G>(
-        self: &Arc<Self>,
-        session: &Session,
-        page: impl Fn(&Layers) -> Result<MetaResult<P>, StateError>,
-        inos: impl Fn(&P) -> Vec<InodeId>,
-        ask: impl Fn(&Grants, u64) -> Result<G, Blocked>,
-    ) -> MetaResult<(P, G)> {
-        let mut asked = BTreeSet::new();
-        loop {
-            self.admits(session)?;
-            let now = self.now_ns();
-            let step = self.view(|kv| {
-                Ok(page(kv)?.map(|p| {
-                    let mut blocked = Vec::new();
-                    let mut rows = self.grants.lock();
-                    for ino in inos(&p) {
-                        if blocked.len() == RECALLS_AT_ONCE {
-                            break;
-                        }
-                        if rows.hides(ino, session.id) && asked.insert(ino) {
-                            blocked.extend(rows.look_through(ino, session.id, now).err());
-                        }
-                    }
-                    drop(rows);
-                    if !blocked.is_empty() {
-                        return Err(blocked);
-                    }
-                    ask(&self.grants, now).map(|g| (p, g)).map_err(|b| vec![b])
-                }))
-            })?;
-            match step {
-                Ok(found) => {
-                    self.metrics.reads.inc();
-                    return Ok(found);
-                }
-                Err(blocked) => {
-                    let waiting: Vec<_> = blocked.into_iter().map(|b| self.begin(b)).collect();
-                    self.wait_for_holder(futures::future::join_all(waiting)).await?;
+        self.read_past_writers(session, Subject::Bucket(bucket), |kv, attempt| {
+            let (page, path) = traced(kv, |kv| read::list(kv, bucket, &query))?;
+            path.dirs.into_iter().for_each(|dir| attempt.traverse(dir));
+            for item in page.iter().flat_map(|page| &page.items) {
+                if let ListItem::Object { attr, .. } = item {
+                    attempt.object(attr);
                 }
             }
-        }
+            Ok(page)
+        })
+        .await
     }
 }

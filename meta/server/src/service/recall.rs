@@ -8,13 +8,15 @@
 use super::core::Core;
 use super::grants::Blocked;
 use super::session::Session;
-use holdfast_meta_client::Recall;
+use futures::FutureExt;
+use holdfast_meta_client::remote::wire::Callback;
+use holdfast_meta_client::{Glimpsed, Recall};
 use holdfast_meta_core::lease::Hold;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_proto::meta::Name;
 use std::sync::Arc;
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 impl Core {
@@ -24,59 +26,81 @@ impl Core {
         let _ = self.begin(blocked).await;
     }
 
-    /// Begins what `blocked` says, for one who waits for several.
-    pub(crate) fn begin(self: &Arc<Self>, blocked: Blocked) -> super::grants::Waiting {
-        match blocked {
-            Blocked::Wait(w) => w,
-            Blocked::Recall { ino, hold, name, waiting } => {
-                self.begin_recall(ino, hold, name);
-                waiting
+    /// Starts the callbacks in `blocked`. The future ends when it is worth asking again, with the answer if it was a glimpse.
+    pub(crate) fn begin(self: &Arc<Self>, blocked: Blocked) -> impl Future<Output = Option<Glimpsed>> + use<> {
+        let (waiting, glimpse) = match blocked {
+            Blocked::Wait(waiting) => (waiting, None),
+            Blocked::Recall { ino, holds, name, waiting } => {
+                for hold in holds {
+                    self.metrics.recalls.inc();
+                    self.call_back(ino, hold, Callback::Recall(Recall { ino, stamp: hold.stamp, name: name.clone() }));
+                }
+                (waiting, None)
             }
+            Blocked::Glimpse { ino, hold, waiting } => {
+                self.metrics.glimpses.inc();
+                (waiting, Some(self.call_back(ino, hold, Callback::Glimpse { ino, stamp: hold.stamp })))
+            }
+        };
+        async move {
+            waiting.await.ok()?;
+            glimpse?.await.ok()?
         }
     }
 
-    fn begin_recall(self: &Arc<Self>, ino: InodeId, hold: Hold, name: Option<Name>) {
-        self.metrics.recalls.inc();
+    fn call_back(self: &Arc<Self>, ino: InodeId, hold: Hold, callback: Callback) -> JoinHandle<Option<Glimpsed>> {
         let core = self.clone();
         self.runtime.spawn(async move {
             let session = core.sessions.lock().get(&hold.session).cloned();
-            if let Some(session) = session {
-                session.recall_begins(ino, hold.stamp);
-                let answer = session.events.recall(Recall { ino, stamp: hold.stamp, name });
-                let answered = tokio::select! {
-                    biased;
-                    () = core.until_deposed() => return,
-                    answered = core.until_it_stands_still(&session, ino, hold.stamp, answer) => answered,
-                };
-                session.recall_ends(ino, hold.stamp);
-                if !answered {
-                    failpoint::reached("meta.recall_unanswered");
-                    tracing::warn!(session = %hold.session, client = %session.client, inode = %ino, "a holder did not answer a recall in time");
-                    // What it held goes with it.
-                    core.evict_in_background(session);
-                    return;
-                }
-            }
-            core.grants.lock().recalled(ino, hold.stamp);
-        });
+            let answer = match session {
+                Some(session) => core.ask_holder(session, ino, hold.stamp, callback).await?,
+                None => Glimpsed::Returned,
+            };
+            core.grants.lock().answered(ino, hold.session, hold.stamp, answer.keeps());
+            Some(answer)
+        })
     }
 
-    /// Waits for the holder's answer; false when it stood still for too long, or took too long altogether.
-    async fn until_it_stands_still(&self, session: &Session, ino: InodeId, stamp: u64, mut answer: BoxFuture<'static, ()>) -> bool {
+    /// Evicts a holder that does not answer. Its delegations end with its session.
+    async fn ask_holder(self: &Arc<Self>, session: Arc<Session>, ino: InodeId, stamp: u64, callback: Callback) -> Option<Glimpsed> {
+        session.recall_begins(ino, stamp);
+        let answer = match callback {
+            Callback::Recall(recall) => session.events.recall(recall).map(|()| Glimpsed::Returned).boxed(),
+            Callback::Glimpse { .. } => session.events.glimpse(ino, stamp),
+        };
+        let answer = tokio::select! {
+            biased;
+            () = self.until_deposed() => return None,
+            answer = self.until_it_stands_still(&session, ino, stamp, answer) => answer,
+        };
+        session.recall_ends(ino, stamp);
+        if answer.is_none() {
+            failpoint::reached("meta.recall_unanswered");
+            tracing::warn!(session = %session.id, client = %session.client, inode = %ino, "a holder did not answer a recall in time");
+            self.evict_in_background(session);
+        }
+        answer
+    }
+
+    /// Waits for the holder's answer; `None` when it stood still for too long, or took too long altogether.
+    async fn until_it_stands_still(
+        &self,
+        session: &Session,
+        ino: InodeId,
+        stamp: u64,
+        mut answer: BoxFuture<'static, Glimpsed>,
+    ) -> Option<Glimpsed> {
         // A network outage shorter than the lease must not cost a mount its session.
         let timeout = self.config.recall_timeout.max(session.lease.as_ref().map_or(self.outage_allowance(), |lease| lease.length()));
         let last = Instant::now() + self.config.recall_total.max(self.outage_allowance());
         let mut deadline = Instant::now() + timeout;
         loop {
             let wait = deadline.min(last);
-            if tokio::time::timeout_at(wait, &mut answer).await.is_ok() {
-                return true;
+            if let Ok(answer) = tokio::time::timeout_at(wait, &mut answer).await {
+                return Some(answer);
             }
             let moved = session.last_move(ino, stamp).map(|at| at + timeout);
-            match moved.filter(|until| wait < last && *until > wait) {
-                Some(until) => deadline = until,
-                None => return false,
-            }
+            deadline = moved.filter(|until| wait < last && *until > wait)?;
         }
     }
 }

@@ -12,10 +12,12 @@ use super::grants::{Blocked, Marked, Plan};
 use super::session::{Number, Session};
 use super::work::{Leaves, PartialWrites, is_system_name};
 use crate::state::inline_of;
+use holdfast_meta_client::Delegations;
 use holdfast_meta_core::lease::{Ask, Asker};
-use holdfast_meta_core::{Touch, TouchKind, touches};
+use holdfast_meta_core::{Touch, TouchKind, format_level, touches, traced};
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult, Reply, Request};
+use holdfast_objstore_proto::meta::{ChangeRange, Command, MetaError, MetaResult, RangeContent, Reply, Request, SetXattr};
 use std::sync::Arc;
 
 /// Folds touches into a plan: what is changed need not be asked for reading too.
@@ -44,12 +46,16 @@ fn missed(touched: Vec<Touch>, marked: &Marked) -> Vec<InodeId> {
 struct Pending<'a> {
     core: &'a Core,
     inos: Vec<InodeId>,
+    /// The directories on its path stay marked until the command is answered.
+    path: Vec<InodeId>,
 }
 
 impl Drop for Pending<'_> {
     fn drop(&mut self) {
-        if !self.inos.is_empty() {
-            self.core.grants.lock().give_up(&mut self.inos);
+        if !self.inos.is_empty() || !self.path.is_empty() {
+            let mut rows = self.core.grants.lock();
+            rows.give_up(&mut self.inos);
+            rows.set_traversal(&mut self.path, Vec::new());
         }
     }
 }
@@ -92,23 +98,26 @@ impl Core {
         {
             return Err(MetaError::Invalid("a bucket's name does not begin with a dot".into()));
         }
-        if self.config.external.is_some() && !inline_of(&command).is_empty() {
+        if self.config.external.is_some() && inline_of(&command).next().is_some() {
             return Err(MetaError::Invalid("this metadata log takes no inline data".into()));
+        }
+        if needs_level_2(&command) && self.view_applied(|kv| format_level(kv).map(Ok))? < FormatLevel::V2 {
+            return Err(MetaError::NeedsUpgrade);
         }
         if grows(&command) && !self.may_grow() {
             return Err(MetaError::NoSpace);
         }
-        if matches!(command, Command::GrantStripes { .. }) {
+        if matches!(command, Command::GrantStripes { .. } | Command::Batch(_)) {
             session.moved_all();
         }
         self.pass_grace(Subject::Command(&command)).await?;
         let _unmounted = self.claim_root(&command)?;
         let _arriving = self.state.arriving(inline_of(&command));
-        let mut pending = Pending { core: &self, inos: Vec::new() };
+        let mut pending = Pending { core: &self, inos: Vec::new(), path: Vec::new() };
         let marked = loop {
             self.admits(&session)?;
             self.state.room().await.map_err(state_error)?;
-            match self.mark(&session, &command, &mut pending.inos)? {
+            match self.mark(&session, &command, &mut pending)? {
                 Ok(marked) => {
                     session.moved(&marked.inos);
                     break Proposed { core: &self, marked };
@@ -119,16 +128,16 @@ impl Core {
         let number = match number {
             Some(number) => {
                 // A remote holder's cache is behind until the reply reaches it. Nobody else may see the change before that.
-                self.grants.lock().upgrade(&marked.marked.inos, session.id);
+                if !matches!(command, Command::Publish(_)) {
+                    self.grants.lock().mark_lagging(&marked.marked.inos, session.id);
+                }
                 number
             }
             None => session.next_number().await,
         };
         let left = leaves(&command);
-        let partial_writes = match &command {
-            Command::Publish(publish) => Some(PartialWrites::of(publish, self.config.compaction.fragments_min)),
-            _ => None,
-        };
+        let partial_writes: Vec<_> =
+            command.publishes().map(|publish| PartialWrites::of(publish, self.config.compaction.fragments_min)).collect();
         let Number { seq, acked } = number;
         let watch = goes_by_path(&command).then(|| self.state.watch(session.id, seq));
         let reply = self.propose(&Request { session: session.id, epoch: session.epoch, seq, acked, command }).await;
@@ -138,7 +147,7 @@ impl Core {
         drop(marked);
         let reply = reply?;
         self.work.after(&reply, left);
-        if let Some(writes) = partial_writes {
+        for writes in partial_writes {
             self.work.compaction.published(writes);
         }
         for ino in missed {
@@ -174,12 +183,21 @@ impl Core {
     }
 
     /// Marks what a command touches, or says what it waits for. What it touches cannot change in between: the state stands still.
-    fn mark(&self, session: &Session, command: &Command, pending: &mut Vec<InodeId>) -> MetaResult<Result<Marked, Blocked>> {
+    fn mark(&self, session: &Session, command: &Command, pending: &mut Pending<'_>) -> MetaResult<Result<Marked, Blocked>> {
         let now = self.now_ns();
         self.view_applied(|kv| {
-            let plan = plan(touches(kv, command)?);
-            Ok(Ok(self.grants.lock().admit(&plan, session.id, pending, now)))
+            let (touched, path) =
+                if goes_by_path(command) { traced(kv, |kv| touches(kv, command))? } else { (touches(kv, command)?, Default::default()) };
+            let (plan, mut rows) = (Plan { path, ..plan(touched) }, self.grants.lock());
+            rows.set_traversal(&mut pending.path, plan.path.dirs.iter().copied().collect());
+            Ok(rows.admit_batch(session.id, command.steps()).map(|()| rows.admit(&plan, session.id, &mut pending.inos, now)))
         })
+    }
+
+    pub(super) fn delegations(&self) -> Delegations {
+        let accepts = self.config.level.allows(FormatLevel::V2) && !self.tight() && self.state.check().is_ok();
+        let rows = self.grants.lock();
+        Delegations { may_queue: accepts && !rows.table().is_full(), crowded: rows.table().is_crowded() }
     }
 }
 
@@ -191,21 +209,42 @@ fn is_for_clients(command: &Command) -> bool {
             | Command::GrantInodes { .. }
             | Command::DiscardStripes { .. }
             | Command::Create { .. }
+            | Command::Batch(_)
             | Command::Link { .. }
             | Command::Unlink { .. }
             | Command::Rmdir { .. }
             | Command::Rename { .. }
             | Command::SetAttr { .. }
+            | Command::SetXattr(_)
+            | Command::ChangeRange(_)
+            | Command::CreateUnnamed { .. }
+            | Command::SetObjectHeader { .. }
             | Command::Truncate { .. }
             | Command::Publish(_)
             | Command::CreateBucket { .. }
             | Command::DeleteBucket { .. }
             | Command::PutObject(_)
+            | Command::PutObjectWithUmask(..)
             | Command::DeleteObject { .. }
             | Command::CreateUpload { .. }
             | Command::PutPart { .. }
             | Command::CompleteUpload { .. }
+            | Command::CompleteUploadWithUmask { .. }
             | Command::AbortUpload { .. }
+    )
+}
+
+/// Commands that must not reach a level-1 log, because the first release could not replay it.
+fn needs_level_2(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Batch(_)
+            | Command::SetXattr(_)
+            | Command::ChangeRange(_)
+            | Command::CreateUnnamed { .. }
+            | Command::SetObjectHeader { .. }
+            | Command::PutObjectWithUmask(..)
+            | Command::CompleteUploadWithUmask { .. }
     )
 }
 
@@ -215,12 +254,18 @@ fn grows(command: &Command) -> bool {
     matches!(
         command,
         Command::Create { .. }
+            | Command::CreateUnnamed { .. }
+            | Command::SetXattr(SetXattr { value: Some(_), .. })
+            | Command::SetObjectHeader { value: Some(_), .. }
+            | Command::ChangeRange(ChangeRange { content: RangeContent::Copy { .. }, .. })
             | Command::Link { .. }
             | Command::CreateBucket { .. }
             | Command::PutObject(_)
+            | Command::PutObjectWithUmask(..)
             | Command::CreateUpload { .. }
             | Command::PutPart { .. }
             | Command::CompleteUpload { .. }
+            | Command::CompleteUploadWithUmask { .. }
     )
 }
 
@@ -231,10 +276,14 @@ fn leaves(command: &Command) -> Leaves {
         | Command::DeleteObject { .. }
         | Command::DeleteBucket { .. }
         | Command::CompleteUpload { .. }
+        | Command::CompleteUploadWithUmask { .. }
         | Command::AbortUpload { .. } => Leaves::Orphans,
         Command::Publish(_)
+        | Command::ChangeRange(_)
         | Command::PutObject(_)
+        | Command::PutObjectWithUmask(..)
         | Command::PutPart { .. }
+        | Command::Batch(_)
         | Command::SwapStripe { .. }
         | Command::DiscardStripes { .. } => Leaves::Stripes,
         _ => Leaves::Nothing,
@@ -243,5 +292,13 @@ fn leaves(command: &Command) -> Leaves {
 
 /// Whether what a command touches is found by a path: another change of a directory above may alter that up to the last moment.
 fn goes_by_path(command: &Command) -> bool {
-    matches!(command, Command::PutObject(_) | Command::DeleteObject { .. } | Command::CompleteUpload { .. })
+    matches!(
+        command,
+        Command::SetObjectHeader { .. }
+            | Command::PutObject(_)
+            | Command::PutObjectWithUmask(..)
+            | Command::DeleteObject { .. }
+            | Command::CompleteUpload { .. }
+            | Command::CompleteUploadWithUmask { .. }
+    )
 }

@@ -10,6 +10,7 @@ mod group;
 mod images;
 mod level;
 mod life;
+mod locks;
 mod machine;
 mod packs;
 mod remote;

@@ -29,7 +29,7 @@ use super::core::Core;
 use holdfast_objstore_base::exec;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::Code;
-use holdfast_objstore_proto::meta::Reply;
+use holdfast_objstore_proto::meta::{Outcome, Reply};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -108,6 +108,9 @@ impl Work {
         match reply {
             Reply::Unlinked { ino, nlink: 0 } | Reply::Renamed { replaced: Some((ino, 0)), .. } => self.orphans.look_at([*ino]),
             Reply::Put { replaced: Some(ino), .. } | Reply::Removed { ino: Some(ino) } => self.orphans.look_at([*ino]),
+            Reply::Batch(outcomes) => self
+                .orphans
+                .look_at(outcomes.iter().filter_map(|outcome| if let Outcome::Orphaned(ino) = outcome { Some(*ino) } else { None })),
             _ => {}
         }
         if leaves >= Leaves::Orphans {

@@ -51,7 +51,7 @@ impl<T> Drop for Guarded<T> {
         // SAFETY: this is the only place that takes the value, and it runs once.
         let inner = unsafe { ManuallyDrop::take(&mut self.0) };
         if catch_unwind(AssertUnwindSafe(|| drop(inner))).is_err() {
-            tracing::error!("the state's file could not be closed in order");
+            tracing::error!("the database file could not be closed cleanly");
         }
     }
 }

@@ -53,13 +53,13 @@ pub(crate) struct Staged {
 }
 
 /// The inline stripes of a command.
-pub(crate) fn inline_of(command: &Command) -> &[Inline] {
-    match command {
-        Command::Publish(p) => &p.inline,
-        Command::PutObject(p) => &p.inline,
+pub(crate) fn inline_of(command: &Command) -> impl Iterator<Item = &Inline> {
+    let own: &[Inline] = match command {
+        Command::PutObject(p) | Command::PutObjectWithUmask(p, _) => &p.inline,
         Command::PutPart { inline, .. } | Command::Restage { inline } => inline,
         _ => &[],
-    }
+    };
+    own.iter().chain(command.publishes().flat_map(|publish| &publish.inline))
 }
 
 impl Staged {
@@ -113,7 +113,7 @@ impl Staging {
     }
 
     /// The bytes of an entry that is wanted; before it counts as shown.
-    pub(crate) fn show(&mut self, index: u64, inline: &[Inline]) {
+    pub(crate) fn show<'a>(&mut self, index: u64, inline: impl IntoIterator<Item = &'a Inline>) {
         for i in inline {
             if self.stripes.get(&i.stripe).is_some_and(|k| k.index == index) {
                 self.put(i.stripe, index, Some(i.data.clone()));

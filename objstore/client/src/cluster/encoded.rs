@@ -90,7 +90,7 @@ fn code_shards(
     metrics: &Metrics,
 ) -> SmallVec<[(Bytes, Arc<[u32]>); 6]> {
     let (k, m) = (code.k as usize, code.m as usize);
-    let mut parity = AlignedBuf::zeroed(m * bytes);
+    let mut parity = AlignedBuf::for_overwrite(m * bytes);
     let mut tables: SmallVec<[Vec<u32>; 16]> = (0..code.n()).map(|_| Vec::with_capacity(bytes / BLOCK)).collect();
     // The wide codec has a cost per call that outweighs the cache.
     let step = if codec == Codec::Gf8Cauchy { COLUMN } else { bytes };

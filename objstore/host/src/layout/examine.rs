@@ -12,18 +12,22 @@ pub fn examine(disk: &dyn Disk, dirs: &[PathBuf], osds: Option<u16>, code: Optio
     let dirs: Vec<PathBuf> = dirs.iter().map(|d| absolute(d)).collect::<anyhow::Result<_>>()?;
     let real = |p: &PathBuf| if disk.exists(p) { std::fs::canonicalize(p).unwrap_or_else(|_| p.clone()) } else { p.clone() };
     for (i, d) in dirs.iter().enumerate() {
-        ensure!(!dirs[..i].iter().any(|e| real(e) == real(d)), "{} is named twice", d.display());
-        ensure!(!disk.exists(d) || d.is_dir(), "{} is not a folder", d.display());
+        ensure!(!dirs[..i].iter().any(|e| real(e) == real(d)), "{} is given twice", d.display());
+        ensure!(!disk.exists(d) || d.is_dir(), "{} is not a directory", d.display());
     }
     if let Some(n) = osds {
-        ensure!(dirs.len() == 1 || n as usize == dirs.len(), "--osds {n} does not go with {} folders: each folder is one OSD", dirs.len());
+        ensure!(
+            dirs.len() == 1 || n as usize == dirs.len(),
+            "--osds {n} cannot be used with {} directories: each directory is one OSD",
+            dirs.len()
+        );
     }
     let files = with_lost_files(disk, &dirs)?;
     for (dir, file) in dirs.iter().zip(&files) {
         match file {
             Some(f) => ensure!(
                 f.state == State::Ready,
-                "{} was left half formatted by a first start that did not finish; it holds no data: remove it and start again",
+                "{} was left half formatted by an interrupted first startup; it holds no data: remove it and start again",
                 dir.display()
             ),
             // What is there of one that cannot be read says nothing.
@@ -57,18 +61,19 @@ pub fn refuse_foreign(disk: &dyn Disk, dir: &Path) -> anyhow::Result<()> {
         return Ok(());
     }
     if let Some(of) = dir.parent().filter(|parent| matches!(read(disk, parent), Ok(Some(_)))) {
-        bail!("{} lies in the data folder {}: name that one; nothing was changed", dir.display(), of.display());
+        bail!("{} is inside the data directory {}: pass that directory; nothing was changed", dir.display(), of.display());
     }
     let names: Vec<String> = disk.list(dir)?.into_iter().filter(|n| !is_left_over(dir, n)).collect();
     if names.iter().any(|n| n == LOCK || n == "meta" || n.starts_with("osd.")) {
         bail!(
-            "{} looks like a data folder whose {FILE} is gone; restore that file (another data folder of the cluster has its like), nothing was changed",
+            "{} looks like a data directory whose {FILE} is gone; restore that file (another data directory of the cluster has a \
+             copy); nothing was changed",
             dir.display()
         );
     }
     match names.first() {
         Some(name) => {
-            bail!("{} holds files that are not Holdfast's ({name}); name an empty or a missing folder, nothing was changed", dir.display())
+            bail!("{} holds files that are not Holdfast's ({name}); pass an empty or new directory; nothing was changed", dir.display())
         }
         None => Ok(()),
     }
@@ -111,7 +116,7 @@ pub fn with_lost_files(disk: &dyn Disk, dirs: &[PathBuf]) -> anyhow::Result<Vec<
         .map(|(dir, file)| match file {
             Ok(Some(file)) => Ok(Some(file)),
             Err(e) if newest.is_some() && is_of_device(&e) => {
-                tracing::error!("{} cannot be read, and is taken for missing: {e:#}", dir.display());
+                tracing::error!("{} cannot be read and is treated as missing: {e:#}", dir.display());
                 Ok(None)
             }
             file => mend(dir).map_or(file, |f| Ok(Some(f))),
@@ -142,16 +147,16 @@ fn order(disk: &dyn Disk, named: &[PathBuf], files: &[Option<ClusterFile>], know
         let (was, is) = (&f.dirs[f.index], known.dirs.get(f.index));
         ensure!(
             f.epoch == known.epoch && is.is_some() || is == Some(was),
-            "{} was taken out of this cluster while OSDs were replaced or removed; leave it out, nothing was changed",
+            "{} was removed from this cluster while OSDs were replaced or removed; leave it out; nothing was changed",
             dir.display()
         );
-        ensure!(ordered[f.index].is_none(), "{} is a copy of another data folder of this cluster", dir.display());
+        ensure!(ordered[f.index].is_none(), "{} is a copy of another data directory of this cluster", dir.display());
         ordered[f.index] = Some(dir.clone());
     }
     let moved = ordered.iter().zip(&known.dirs).any(|(now, was)| now.as_ref().is_some_and(|now| now != was));
     ensure!(
         !moved || named.len() >= known.dirs.len(),
-        "this cluster has {} data folders, some of them were moved, and {} were named: name all of {}",
+        "this cluster has {} data directories, some of them were moved, and {} were given: pass all of {}",
         known.dirs.len(),
         named.len(),
         known.dirs.iter().map(|d| d.display().to_string()).collect::<Vec<_>>().join(" ")
@@ -173,13 +178,14 @@ fn order(disk: &dyn Disk, named: &[PathBuf], files: &[Option<ClusterFile>], know
     for dir in absent {
         ensure!(
             !disk.exists(&dir) || disk.list(&dir)?.is_empty(),
-            "this cluster has {} data folders and {} is none of them: {}",
+            "this cluster has {} data directories and {} is not one of them: {}",
             known.dirs.len(),
             dir.display(),
             known.dirs.iter().map(|d| d.display().to_string()).collect::<Vec<_>>().join(" ")
         );
         tracing::warn!(
-            "{} is not one of this cluster's data folders and is not used: leave it out, or once this runs: holdfast admin osd add {}",
+            "{} is not one of this cluster's data directories and is not used: leave it out, or add it after startup: holdfast \
+             admin osd add {}",
             dir.display(),
             dir.display()
         );
@@ -214,13 +220,13 @@ fn known_layout(
     }
     ensure!(
         known.osds.iter().all(|o| o.device.is_none()),
-        "the OSDs of this cluster lie on block devices; start it with: holdfast up --meta {}",
+        "the OSDs of this cluster are on block devices; start it with: holdfast up --meta {}",
         known.dirs[0].display()
     );
     let is_out = |f: &ClusterFile| f.index != known.home && !known.osds.iter().any(|o| o.dir == f.index);
     if let Some((dir, _)) = dirs.iter().zip(files).find(|(_, f)| f.is_some()).filter(|_| files.iter().flatten().all(is_out)) {
         bail!(
-            "{} was taken out of a cluster: name a folder of that one, or empty this one to use it for another; nothing was changed",
+            "{} was removed from a cluster: pass a current directory of that cluster, or empty this one to reuse it; nothing was changed",
             dir.display()
         );
     }
@@ -233,10 +239,10 @@ fn known_layout(
     }
     let stored: Code = known.code.parse().map_err(anyhow::Error::msg)?;
     if let Some(c) = code.filter(|_| known.member.is_none()) {
-        ensure!(c == stored, "this cluster was made with --code {stored}, --code {c} does not match");
+        ensure!(c == stored, "this cluster was created with --code {stored}, --code {c} does not match");
     }
     let cluster = u128::from_str_radix(&known.cluster, 16).context("the cluster id in holdfast.json is damaged")?;
-    ensure!(known.osds.iter().all(|o| o.dir < ordered.len()), "holdfast.json is damaged: an OSD lies in no folder");
+    ensure!(known.osds.iter().all(|o| o.dir < ordered.len()), "holdfast.json is damaged: an OSD has no directory");
     let mut layout = finish(false, cluster, stored, ordered, known.osds.clone()).with(known);
     layout.load_level(disk)?;
     layout.find_home(disk)?;

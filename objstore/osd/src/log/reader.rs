@@ -11,6 +11,7 @@ use super::{Error, Location, Result};
 use bytes::Bytes;
 use holdfast_objstore_base::buf::AlignedBuf;
 use holdfast_objstore_base::checksum::crc32c;
+use holdfast_objstore_base::offload;
 use holdfast_objstore_base::units::BLOCK;
 use std::sync::Arc;
 
@@ -59,7 +60,7 @@ impl Log {
                 (self.head_from(&head, at)?, data)
             }
         };
-        self.verify_blocks(&head, first, &blocks)?;
+        self.verify_blocks(&head, first, blocks.clone()).await?;
         let from = (offset - first * BLOCK as u32) as usize;
         Ok((head, blocks.slice(from..from + len as usize)))
     }
@@ -77,7 +78,7 @@ impl Log {
         let count = at.head_blocks + at.payload_bytes.div_ceil(BLOCK as u32);
         let all = self.read_blocks(&segment, at.position.block, count).await?;
         let head = self.head_from(&all, at)?;
-        self.verify_blocks(&head, 0, &all[at.head_blocks as usize * BLOCK..])?;
+        self.verify_blocks(&head, 0, all.slice(at.head_blocks as usize * BLOCK..)).await?;
         Ok(head)
     }
 
@@ -94,7 +95,7 @@ impl Log {
         if block as u64 + count as u64 > segment.header.blocks as u64 {
             return Err(Error::Bug(format!("blocks {block}..{} of a segment of {}", block as u64 + count as u64, segment.header.blocks)));
         }
-        let buf = AlignedBuf::zeroed(count as usize * BLOCK);
+        let buf = AlignedBuf::for_overwrite(count as usize * BLOCK);
         match segment.file.read_at(block as u64 * BLOCK as u64, buf).await {
             Ok(buf) => Ok(buf.freeze()),
             Err(e) => {
@@ -116,16 +117,16 @@ impl Log {
         }
     }
 
-    fn verify_blocks(&self, head: &Head, first: u32, blocks: &[u8]) -> Result<()> {
-        for (i, block) in blocks.chunks(BLOCK).enumerate() {
-            let n = first as usize + i;
-            // A short last block is checksummed without its padding.
-            let len = (head.location.payload_bytes as usize - n * BLOCK).min(BLOCK);
-            if crc32c(&block[..len]) != head.crcs[n] {
-                return Err(self.corrupt(head.location.position, Some(n as u32), "the checksum differs".into()));
-            }
-        }
-        Ok(())
+    async fn verify_blocks(&self, head: &Arc<Head>, first: u32, blocks: Bytes) -> Result<()> {
+        let (position, head) = (head.location.position, head.clone());
+        let mismatch = offload::run(blocks.len(), move || {
+            (first as usize..).zip(blocks.chunks(BLOCK)).find_map(|(n, block)| {
+                // A short last block is checksummed without its padding.
+                let len = (head.location.payload_bytes as usize - n * BLOCK).min(BLOCK);
+                (crc32c(&block[..len]) != head.crcs[n]).then_some(n as u32)
+            })
+        });
+        mismatch.await.map_or(Ok(()), |n| Err(self.corrupt(position, Some(n), "the checksum differs".into())))
     }
 
     /// What is not what it should be is corrupt, unless its segment went away during the read.

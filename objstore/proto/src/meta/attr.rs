@@ -1,6 +1,6 @@
 //! Inodes as readers see them.
 
-use super::TimeNs;
+use super::{InodeFlags, TimeNs};
 use crate::{BucketId, InodeId};
 use serde::{Deserialize, Serialize};
 
@@ -45,6 +45,7 @@ impl Kind {
 
 /// An inode's attributes. A committed copy; a holder of EXCL may have newer ones in memory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct Attr {
     pub ino: InodeId,
     pub bucket: BucketId,
@@ -67,7 +68,11 @@ pub struct Attr {
     pub change: u64,
     /// Number of the last Publish or truncate applied to this inode; the next must carry one more.
     pub number: u64,
+    #[serde(skip)]
+    pub flags: InodeFlags,
 }
+
+crate::serde_with_flags_in_mode!(Attr);
 
 /// Which attributes a SetAttr changes; `None` leaves one alone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -118,6 +118,34 @@ pub enum Command {
     UpdateMap(Box<MapUpdate>),
     /// Spends the ids of uploaded external stripes that will not be published, and retires them. Replies `Done`.
     DiscardStripes { stripes: Vec<Arc<StripeMeta>> },
+    /// Sets or removes one extended attribute. An access ACL also sets the mode. Replies `Attr`.
+    SetXattr(super::SetXattr),
+    /// Replies `RangeChanged`.
+    ChangeRange(super::ChangeRange),
+    /// O_TMPFILE: a file that starts as an orphan and can be linked once. It inherits from `dir`. Replies `Attr`.
+    CreateUnnamed { dir: InodeId, ino: InodeId, mode: u32, owner: Owner },
+    /// Sets or removes one header in an object's record. The inode does not change. Replies `Done`.
+    SetObjectHeader { bucket: BucketId, key: Name, name: String, value: Option<String> },
+    /// Stores an S3 access key. Sent by the service. Idempotent. Replies `Done`.
+    CreateAccessKey(Box<crate::access::StoredKey>),
+    /// Sent by the service. Idempotent. Replies `Done`.
+    DeleteAccessKey { id: String },
+    /// `PutObject` with a umask for new files and directories. A replaced file loses its setuid and setgid bits.
+    PutObjectWithUmask(PutObject, u32),
+    /// The same for `CompleteUpload`.
+    CompleteUploadWithUmask {
+        bucket: BucketId,
+        upload: UploadId,
+        ino: InodeId,
+        parts: Vec<(u16, String)>,
+        info: ObjectInfo,
+        owner: Owner,
+        part_bytes_min: u64,
+        condition: Condition,
+        umask: u32,
+    },
+    /// Applies the steps in order. The session holds every inode that they create for writing. Replies `Batch`.
+    Batch(Vec<super::Step>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -244,4 +272,11 @@ pub enum Reply {
     Packed {
         moved: u32,
     },
+    /// The first `len` bytes of the range were changed.
+    RangeChanged {
+        attr: Attr,
+        len: u64,
+    },
+    /// One outcome per step, up to the first change of names that failed.
+    Batch(Vec<super::Outcome>),
 }

@@ -68,6 +68,9 @@ pub enum MetaError {
     /// The command may have been applied, or may still be. Nothing that it refers to may be deleted. Never stored.
     #[error("outcome unknown: {0}")]
     OutcomeUnknown(String),
+    /// The command needs a higher format level. Never stored.
+    #[error("this feature needs a newer data format: run `holdfast admin upgrade`")]
+    NeedsUpgrade,
 }
 
 pub type MetaResult<T> = std::result::Result<T, MetaError>;

@@ -1,17 +1,23 @@
 //! Verifies the signature of a request before anything reads its body.
 
 use super::query::Query;
-use super::response;
+use super::{chunked, response, signature_v2};
+use crate::access::Caller;
 use crate::auth::Keys;
 use crate::door::Door;
+use crate::ingest::hex;
 use crate::{error, signed};
 use hyper::header::AUTHORIZATION;
 use hyper::http::{Extensions, request::Parts};
 use hyper::{HeaderMap, Method, Request, Response, Uri};
+use s3s::auth::{S3Auth, SecretKey};
 use s3s::region::Region;
 use s3s::route::S3Route;
-use s3s::service::{S3Service, S3ServiceBuilder};
-use s3s::{Body, S3, S3Request, S3Response, S3Result, s3_error};
+use s3s::service::S3ServiceBuilder;
+use s3s::validation::NameValidation;
+use s3s::{Body, S3, S3Error, S3Request, S3Response, S3Result, s3_error};
+use std::sync::{Arc, OnceLock};
+use subtle::ConstantTimeEq;
 
 /// The longest life of a URL presigned with Signature Version 4, as on AWS.
 const PRESIGN_SECONDS_MAX: u64 = 7 * 24 * 3600;
@@ -37,41 +43,111 @@ impl S3Route for Verified {
     }
 }
 
+/// Gives s3s the secret of one request, and remembers whose it is.
+struct Lookup {
+    keys: Keys,
+    found: Arc<OnceLock<Caller>>,
+}
+
+#[async_trait::async_trait]
+impl S3Auth for Lookup {
+    async fn get_secret_key(&self, access_key: &str) -> S3Result<SecretKey> {
+        let caller = self.keys.find(access_key).await?;
+        Ok(self.found.get_or_init(|| caller).secret_key().into())
+    }
+}
+
+/// A request extension: the bucket that the Host header names. The signed path then holds only the key.
+#[derive(Clone)]
+pub struct HostBucket(pub String);
+
+/// Lets s3s verify a path whose first segment is not a bucket. The second pass validates the real bucket name.
+struct AnyName;
+
+impl NameValidation for AnyName {
+    fn validate_bucket_name(&self, _: &str) -> bool {
+        true
+    }
+}
+
+/// The signature fields of a form upload.
+#[expect(dead_code, reason = "form uploads are refused")]
+pub enum PolicySignature<'a> {
+    V2 { access_key: &'a str, signature: &'a str },
+    V4 { credential: &'a str, signature: &'a str },
+}
+
 pub struct Authenticator {
-    verifier: S3Service,
     keys: Keys,
     region: String,
 }
 
+fn refuse(error: S3Error) -> Box<Response<Body>> {
+    Box::new(response::from_error(error))
+}
+
 impl Authenticator {
     pub fn new(door: &Door, keys: Keys) -> Self {
-        let mut builder = S3ServiceBuilder::new(Verified);
-        builder.set_auth(keys.clone());
-        builder.set_route(Verified);
-        Self { verifier: builder.build(), keys, region: door.0.config.region.clone() }
+        Self { keys, region: door.0.config.region.clone() }
     }
 
-    pub fn secret_key(&self) -> &str {
-        &self.keys.secret_key
+    /// The proven sender of a request, or the response that refuses it. Only a GET or HEAD may be anonymous.
+    pub async fn authenticate(&self, head: &Parts, query: &Query<'_>) -> Result<Caller, Box<Response<Body>>> {
+        check_form(head, query).map_err(refuse)?;
+        if signature_v2::is_used(&head.headers, query) {
+            self.verify_v2(head, query).await.map_err(refuse)
+        } else if head.headers.contains_key(AUTHORIZATION) || query.get("X-Amz-Signature").is_some() {
+            self.verify_v4(head).await
+        } else if head.method == Method::GET || head.method == Method::HEAD {
+            Ok(Caller::ANONYMOUS)
+        } else {
+            Err(refuse(s3_error!(AccessDenied, "Signature is required")))
+        }
     }
 
-    /// Returns `Ok(None)` only for an authentic request.
-    pub async fn refusal(&self, head: &Parts, query: &Query<'_>) -> S3Result<Option<Response<Body>>> {
-        check_form(head, query)?;
+    async fn verify_v2(&self, head: &Parts, query: &Query<'_>) -> S3Result<Caller> {
+        let claim = signature_v2::Claim::parse(head, query, time::OffsetDateTime::now_utc().unix_timestamp())?;
+        let caller = self.keys.find(claim.access_key).await?;
+        if claim.is_signed_with(caller.secret_key()) { Ok(caller) } else { Err(s3_error!(SignatureDoesNotMatch)) }
+    }
+
+    async fn verify_v4(&self, head: &Parts) -> Result<Caller, Box<Response<Body>>> {
         let region = authorization_field(&head.headers, "Credential=").and_then(|credential| credential.rsplit('/').nth(2));
         if region.is_some_and(|region| !region.is_empty() && region.parse::<Region>().is_err()) {
             // s3cmd signs for the region "US" by default. It signs again for the region that this error names.
-            let mut refusal = response::from_error(s3_error!(AuthorizationHeaderMalformed, "Sign for the region {}.", self.region));
+            let mut refusal = refuse(s3_error!(AuthorizationHeaderMalformed, "Sign for the region {}.", self.region));
             response::add_error_field(&mut refusal, "Region", &self.region);
-            return Ok(Some(refusal));
+            return Err(refusal);
         }
-        let mut probe = Request::from_parts(head.clone(), Body::empty());
-        if query.is_presigned_v2() {
-            // Version 2 signs the options in the query as if they were headers.
-            query.copy_options(&head.method, probe.headers_mut())?;
+        let found = Arc::new(OnceLock::new());
+        let mut verifier = S3ServiceBuilder::new(Verified);
+        verifier.set_auth(Lookup { keys: self.keys.clone(), found: found.clone() });
+        verifier.set_route(Verified);
+        if head.extensions.get::<HostBucket>().is_some() {
+            verifier.set_validation(AnyName);
         }
-        let verdict = response::call(&self.verifier, probe).await?;
-        Ok(verdict.extensions().get::<Verified>().is_none().then_some(verdict))
+        let verdict = response::call(&verifier.build(), Request::from_parts(head.clone(), Body::empty())).await.map_err(refuse)?;
+        verdict.extensions().get::<Verified>().and(found.get()).cloned().ok_or_else(|| Box::new(verdict))
+    }
+
+    /// The signer of a form upload's base64 policy. The policy's conditions and expiry are not checked here.
+    #[expect(dead_code, reason = "form uploads are refused")]
+    pub async fn verify_policy(&self, signature: PolicySignature<'_>, policy: &str) -> S3Result<Caller> {
+        let (matches, caller) = match signature {
+            PolicySignature::V2 { access_key, signature } => {
+                let caller = self.keys.find(access_key).await?;
+                (signature_v2::signs(caller.secret_key(), policy.as_bytes(), signature), caller)
+            }
+            PolicySignature::V4 { credential, signature } => {
+                let parts =
+                    credential.split_once('/').filter(|(_, scope)| scope.ends_with("/s3/aws4_request") && scope.split('/').count() == 4);
+                let (access_key, scope) = parts.ok_or_else(|| s3_error!(InvalidArgument, "x-amz-credential is malformed."))?;
+                let caller = self.keys.find(access_key).await?;
+                let expected = hex(&chunked::hmac(&chunked::signing_key(caller.secret_key(), scope), policy));
+                (expected.as_bytes().ct_eq(signature.as_bytes()).into(), caller)
+            }
+        };
+        if matches { Ok(caller) } else { Err(s3_error!(SignatureDoesNotMatch)) }
     }
 }
 
@@ -90,12 +166,12 @@ fn check_form(head: &Parts, query: &Query<'_>) -> S3Result<()> {
         return Err(s3_error!(InvalidArgument, "The names of query parameters are written without escapes."));
     }
     let authorization = headers.get(AUTHORIZATION);
-    if authorization.is_some_and(|value| value.as_bytes().starts_with(b"AWS ")) {
-        return Err(s3_error!(InvalidRequest, "Signature version 2 is supported only in presigned URLs; use AWS4-HMAC-SHA256."));
-    }
-    // s3s leaves a repeated parameter out of a version 2 signature, but still routes by it.
-    if query.is_presigned_v2() && (authorization.is_some() || query.get("X-Amz-Signature").is_some() || query.has_repeated_name()) {
-        return Err(s3_error!(InvalidArgument, "A presigned URL takes one signature and each parameter once."));
+    let is_v2 = signature_v2::is_used(headers, query);
+    let signatures =
+        headers.get_all(AUTHORIZATION).iter().count() + ["Signature", "X-Amz-Signature"].iter().filter_map(|name| query.get(name)).count();
+    // Version 2 signs one value of each parameter.
+    if is_v2 && (signatures > 1 || query.has_repeated_name()) {
+        return Err(s3_error!(InvalidArgument, "A request takes one signature and each parameter once."));
     }
     if query.get("X-Amz-Signature").is_some_and(|s| s.len() != 64 || !s.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))) {
         // s3s would report a missing field.
@@ -112,7 +188,7 @@ fn check_form(head: &Parts, query: &Query<'_>) -> S3Result<()> {
         return Err(s3_error!(AccessDenied, "There were headers present in the request which were not signed: {name}."));
     }
     // Without this header the signature would say nothing about the body.
-    if authorization.is_some() && headers.get_all("x-amz-content-sha256").iter().count() != 1 {
+    if !is_v2 && authorization.is_some() && headers.get_all("x-amz-content-sha256").iter().count() != 1 {
         return Err(s3_error!(InvalidRequest, "missing header: x-amz-content-sha256"));
     }
     Ok(())

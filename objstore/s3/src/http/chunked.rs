@@ -15,9 +15,13 @@ use subtle::ConstantTimeEq;
 const TEXT_BYTES_MAX: usize = 4096;
 const EMPTY_SHA256: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
-fn hmac(key: &[u8], text: &str) -> Vec<u8> {
+pub(super) fn hmac(key: &[u8], text: &str) -> Vec<u8> {
     let mac = Hmac::<Sha256>::new_from_slice(key).expect("HMAC takes a key of any length");
     mac.chain_update(text).finalize().into_bytes().to_vec()
+}
+
+pub(super) fn signing_key(secret_key: &str, scope: &str) -> Vec<u8> {
+    scope.split('/').fold(format!("AWS4{secret_key}").into_bytes(), |key, part| hmac(&key, part))
 }
 
 /// Each signature covers one chunk and the previous signature, starting from the signature of the request.
@@ -30,7 +34,7 @@ pub struct SignatureChain {
 
 impl SignatureChain {
     pub fn new(secret_key: &str, date: &str, scope: &str, seed: &str) -> Self {
-        let key = scope.split('/').fold(format!("AWS4{secret_key}").into_bytes(), |key, part| hmac(&key, part));
+        let key = signing_key(secret_key, scope);
         Self { key, date_and_scope: format!("{date}\n{scope}"), previous: seed.into(), hash: Sha256::new() }
     }
 

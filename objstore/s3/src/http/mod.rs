@@ -11,6 +11,7 @@ pub mod payload;
 pub mod query;
 pub mod response;
 pub mod routes;
+pub mod signature_v2;
 pub mod socket;
 
 use crate::auth::Keys;
@@ -66,13 +67,16 @@ impl Frontend {
         let (mut head, body) = request.into_parts();
         let uri = head.uri.clone();
         let query = Query::parse(uri.query().unwrap_or(""));
-        if let Some(refusal) = Box::pin(self.authenticator.refusal(&head, &query)).await? {
-            return Ok(refusal);
-        }
+        let caller = match Box::pin(self.authenticator.authenticate(&head, &query)).await {
+            Ok(caller) => caller,
+            Err(refusal) => return Ok(*refusal),
+        };
+        head.extensions.insert(caller.clone());
+        crate::access_log::note(&head.extensions, None);
         let kind = routes::check(&head.method, uri.path(), &query)?;
         query.copy_options(&head.method, &mut head.headers)?;
         head.uri = query.operation_uri(uri.path())?;
-        let secret = self.authenticator.secret_key();
+        let secret = caller.secret_key();
         let (body, _charge) = match kind {
             BodyKind::None => (Body::empty(), None),
             BodyKind::Object => (payload::into_body(payload::verified(&mut head, body, secret)?), None),

@@ -11,6 +11,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
+use holdfast_objstore_base::dump::unhex;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::HeaderMap;
 use hyper::body::{Body, Frame};
@@ -26,13 +27,21 @@ use std::time::Duration;
 /// The longest pause between two pieces of a body.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A request extension that holds the trailing headers once the body has ended.
+/// A request extension with the facts that hold once the body has ended.
 #[derive(Clone, Default)]
-pub struct Trailers(Arc<Mutex<HeaderMap>>);
+pub struct Trailers {
+    headers: Arc<Mutex<HeaderMap>>,
+    sha256: Option<Vec<u8>>,
+}
 
 impl Trailers {
     pub fn take(&self) -> HeaderMap {
-        std::mem::take(&mut self.0.lock())
+        std::mem::take(&mut self.headers.lock())
+    }
+
+    /// The body ends in an error unless it has this hash.
+    pub fn enforced_sha256(&self) -> Option<&[u8]> {
+        self.sha256.as_deref()
     }
 }
 
@@ -57,7 +66,10 @@ impl Encoding {
                 };
                 Some(SignatureChain::new(secret_key, date, scope, seed))
             }
-            Some(expected) => return Ok(Self::Hashed { hash: Sha256::new(), expected: expected.into() }),
+            Some(expected) => {
+                head.extensions.insert(Trailers { sha256: unhex(expected), ..Trailers::default() });
+                return Ok(Self::Hashed { hash: Sha256::new(), expected: expected.into() });
+            }
         };
         let length: u64 = text("x-amz-decoded-content-length")
             .and_then(|length| length.parse().ok())
@@ -88,7 +100,7 @@ impl Encoding {
                     return Err(error::custom("XAmzContentSHA256Mismatch", 400, message.into()));
                 }
             }
-            Self::Chunked { decoder, trailers } => *trailers.0.lock() = decoder.finish()?,
+            Self::Chunked { decoder, trailers } => *trailers.headers.lock() = decoder.finish()?,
         }
         Ok(())
     }

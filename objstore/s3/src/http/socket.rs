@@ -5,9 +5,10 @@ use std::io::{IoSlice, Result};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf, Take};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, ReadBuf, Take};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
+use tokio_rustls::TlsAcceptor;
 
 /// Below the 8 KiB that hyper starts with: hyper doubles its buffer whenever a read fills it.
 const READ_BYTES_MIN: u64 = 8000;
@@ -15,17 +16,49 @@ const READ_BYTES_MIN: u64 = 8000;
 const LINGER_MAX: Duration = Duration::from_secs(30);
 const LINGER_IDLE: Duration = Duration::from_secs(2);
 
+/// rustls reads 4 KiB at a time and writes at most 64 KiB. Buffers up to this size save most of those system calls.
+const TLS_BUFFER_BYTES_MAX: u64 = 256 << 10;
+const TLS_RECORD_BYTES: usize = 16 << 10;
+const TLS_HANDSHAKE_BYTE: u8 = 22;
+const USE_HTTPS: &[u8] = b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Type: application/xml\r\n\r\n\
+    <Error><Code>InvalidRequest</Code><Message>This endpoint needs https://.</Message></Error>";
+
+trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Transport for T {}
+
 pub struct Socket {
-    stream: Take<TcpStream>,
+    stream: Take<Box<dyn Transport>>,
     connections: Gauge,
     /// The size of one read, summed over all connections.
     read_bytes_total: u64,
 }
 
 impl Socket {
-    pub fn new(stream: TcpStream, connections: Gauge, read_bytes_total: u64) -> Self {
+    fn new(stream: Box<dyn Transport>, connections: Gauge, read_bytes_total: u64) -> Self {
         connections.inc();
         Self { stream: stream.take(0), connections, read_bytes_total }
+    }
+
+    /// Runs the TLS handshake, if there is one. The caller limits its time.
+    pub async fn accept(mut stream: TcpStream, tls: Option<&TlsAcceptor>, connections: Gauge, read_bytes_total: u64) -> Result<Self> {
+        let Some(tls) = tls else { return Ok(Self::new(Box::new(stream), connections, read_bytes_total)) };
+        let mut first = [TLS_HANDSHAKE_BYTE];
+        stream.peek(&mut first).await?;
+        if first != [TLS_HANDSHAKE_BYTE] {
+            stream.write_all(USE_HTTPS).await?;
+            Self::new(Box::new(stream), connections, read_bytes_total).close().await;
+            return Err(std::io::Error::other("plain HTTP on the HTTPS port"));
+        }
+        // The buffers are sized after the handshake, so a connection without one holds none.
+        let stream: Box<dyn Transport> = Box::new(stream);
+        let mut stream = tls.accept(stream).await?;
+        let bytes = (read_bytes_total / 8 / (connections.get() as u64 + 1)).min(TLS_BUFFER_BYTES_MAX) as usize;
+        let (transport, session) = stream.get_mut();
+        let unbuffered = std::mem::replace(transport, Box::new(tokio::io::empty()));
+        *transport = Box::new(BufReader::with_capacity(bytes, unbuffered));
+        session.set_buffer_limit(Some(bytes.max(TLS_RECORD_BYTES)));
+        Ok(Self::new(Box::new(stream), connections, read_bytes_total))
     }
 
     /// Discards input until the client closes. Closing with unread input resets the connection, and a client that is still sending

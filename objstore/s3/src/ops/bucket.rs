@@ -1,5 +1,6 @@
 //! Buckets: create, delete, head, list, where they are.
 
+use crate::access::Caller;
 use crate::door::{Inner, Session};
 use crate::error;
 use crate::info::{owner, timestamp};
@@ -37,7 +38,7 @@ pub async fn create(door: &Arc<Inner>, r: S3Request<CreateBucketInput>) -> S3Res
     let code = asked_code(door, &r.headers)?.or_else(|| door.default_code.get().map(|current| current())).unwrap_or(door.config.code);
     let session = door.session().await?;
     let name = super::key(&r.input.bucket);
-    let command = Command::CreateBucket { name, shape: Shape::Flat, code, owner: door.config.owner, mode: 0o755 };
+    let command = Command::CreateBucket { name, shape: Shape::Flat, code, owner: Caller::of(&r.extensions).owner(door), mode: 0o755 };
     door.commit(&session, command).await.map_err(error::meta)?;
     Ok(with_code(CreateBucketOutput { location: Some(format!("/{}", r.input.bucket)) }, code))
 }
@@ -85,7 +86,7 @@ pub async fn list(door: &Arc<Inner>, r: S3Request<ListBucketsInput>) -> S3Result
     let mut buckets: Vec<Bucket> = all
         .into_iter()
         .map(|b| (String::from_utf8_lossy(&b.name).into_owned(), b.created))
-        .filter(|(name, _)| name.starts_with(prefix) && name.as_str() > after)
+        .filter(|(name, _)| name.starts_with(prefix) && name.as_str() > after && Caller::of(&r.extensions).sees(name))
         .map(|(name, created)| Bucket { name: Some(name), creation_date: Some(timestamp(created)), bucket_region: None })
         .collect();
     let max = i.max_buckets.map_or(usize::MAX, |n| n.max(1) as usize);

@@ -1,5 +1,6 @@
 //! Completing a multipart upload: parts joined in order, one commit.
 
+use crate::access::Caller;
 use crate::algorithm::Algorithm;
 use crate::conditions::write_condition;
 use crate::door::{Inner, Session};
@@ -89,17 +90,18 @@ pub async fn complete(
     };
     let checksums = info.checksums.clone();
     let ino = session.ids.inode().await.map_err(error::meta)?;
+    let caller = Caller::of(&r.extensions);
     let command = Command::CompleteUpload {
         bucket: bucket.id,
         upload: id,
         ino,
         parts,
         info,
-        owner: door.config.owner,
+        owner: caller.owner(door),
         part_bytes_min: door.config.part_bytes_min,
         condition,
     };
-    let etag = match door.commit(&session, command).await.map_err(error::meta)? {
+    let etag = match door.commit(&session, caller.with_umask(command)).await.map_err(error::meta)? {
         Reply::Put { etag, .. } => etag,
         other => return Err(error::unexpected(other)),
     };

@@ -2,6 +2,7 @@
 //!
 //! What always holds: what lies in a bucket has the bucket's code: a copy from a bucket with another one is read and written anew.
 
+use crate::access::Caller;
 use crate::algorithm;
 use crate::conditions::{ReadConditions, write_condition_of};
 use crate::deliver::deliver;
@@ -92,6 +93,7 @@ pub async fn object(door: &Arc<Inner>, r: S3Request<CopyObjectInput>) -> S3Resul
             info.checksums = body.checksums.clone();
         }
         let checksums = info.checksums.clone();
+        let caller = Caller::of(&r.extensions);
         let put = PutObject {
             bucket: bucket.id,
             key: super::key(&i.key),
@@ -101,17 +103,19 @@ pub async fn object(door: &Arc<Inner>, r: S3Request<CopyObjectInput>) -> S3Resul
             stripes: Vec::new(),
             inline: Vec::new(),
             info,
-            owner: door.config.owner,
+            owner: caller.owner(door),
             condition: condition.clone(),
             copy_from: None,
         };
         let copied = match body {
             None => {
                 let copy_from = (!empty).then_some((attr.ino, attr.change));
-                door.commit(&session, Command::PutObject(PutObject { copy_from, ..put })).await
+                door.commit(&session, caller.with_umask(Command::PutObject(PutObject { copy_from, ..put }))).await
             }
             Some(body) => {
-                let command = |stripes| Command::PutObject(PutObject { extents: body.extents, stripes, inline: body.inline, ..put });
+                let command = |stripes| {
+                    caller.with_umask(Command::PutObject(PutObject { extents: body.extents, stripes, inline: body.inline, ..put }))
+                };
                 body.stripes.commit(&session, command).await
             }
         };

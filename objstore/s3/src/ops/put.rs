@@ -1,5 +1,6 @@
 //! PUT of an object: one pass over the body, one commit that swaps the name.
 
+use crate::access::Caller;
 use crate::conditions::write_condition;
 use crate::door::Inner;
 use crate::error;
@@ -22,8 +23,9 @@ pub async fn put(door: &Arc<Inner>, r: S3Request<PutObjectInput>) -> S3Result<S3
     let declared = Declared { headers: &r.headers, trailers: r.extensions.get(), length };
     let body = ingest(door, &session, &bucket, ino, r.input.body, declared, sums).await?;
     let info = ObjectInfo { etag: Some(body.etag()), headers, checksums: body.checksums.clone(), parts: Vec::new() };
+    let caller = Caller::of(&r.extensions);
     let command = |stripes| {
-        Command::PutObject(PutObject {
+        caller.with_umask(Command::PutObject(PutObject {
             bucket: bucket.id,
             key: super::key(&r.input.key),
             ino,
@@ -32,10 +34,10 @@ pub async fn put(door: &Arc<Inner>, r: S3Request<PutObjectInput>) -> S3Result<S3
             stripes,
             inline: body.inline,
             info,
-            owner: door.config.owner,
+            owner: caller.owner(door),
             condition,
             copy_from: None,
-        })
+        }))
     };
     let etag = match body.stripes.commit(&session, command).await.map_err(error::meta)? {
         Reply::Put { etag, .. } => etag,

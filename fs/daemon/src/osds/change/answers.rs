@@ -24,7 +24,7 @@ pub async fn answers(disk: &RealDisk, path: &Path) -> bool {
 /// Runs a look at the device of `path`, which may block. What hangs goes on by itself.
 pub async fn in_time<T: Send + 'static>(path: &Path, look: impl FnOnce() -> T + Send + 'static) -> anyhow::Result<T> {
     match tokio::time::timeout(PATIENCE, tokio::task::spawn_blocking(look)).await {
-        Ok(found) => found.with_context(|| format!("looking at {} was cut short", path.display())),
+        Ok(found) => found.with_context(|| format!("the check of {} was interrupted", path.display())),
         Err(_) => bail!("the device of {} has not answered for {} s; nothing was changed", path.display(), PATIENCE.as_secs()),
     }
 }

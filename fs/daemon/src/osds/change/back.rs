@@ -27,7 +27,7 @@ const TAKING_MAX: Duration = Duration::from_secs(30);
 /// Waits until an OSD's device has answered everything, and takes the OSD back if no other has its place by then.
 pub async fn take_back(running: Weak<Running>, state: Arc<OsdState>) {
     let Some(osd) = &state.osd else { return };
-    osd.stop("it hung, and was given up").await;
+    osd.stop("it hung and was marked out").await;
     if let Some(back) = state.back {
         tokio::time::sleep_until(back + REST).await;
     }
@@ -38,8 +38,8 @@ pub async fn take_back(running: Weak<Running>, state: Arc<OsdState>) {
     }
     let silent = |_| Err(anyhow::anyhow!("it has stopped answering again"));
     match tokio::time::timeout(OPENING_MAX, running.reopen(&state)).await.unwrap_or_else(silent) {
-        Ok(()) => tracing::warn!("{} answers again and is back with what it has", state.id),
-        Err(e) => tracing::error!("{} answers again and cannot be taken back: {e:#}; replace it, or start anew", state.id),
+        Ok(()) => tracing::warn!("{} answers again and has rejoined with its data", state.id),
+        Err(e) => tracing::error!("{} answers again but cannot rejoin: {e:#}; replace it, or restart Holdfast", state.id),
     }
 }
 
@@ -55,12 +55,12 @@ pub async fn take_in_late(running: Weak<Running>, mut late: Late) {
                 let silent = |_| Err(anyhow::anyhow!("its device has stopped answering again"));
                 match tokio::time::timeout(TAKING_MAX, running.bring_late(state, opened)).await.unwrap_or_else(silent) {
                     Ok(()) => {
-                        tracing::warn!("{id} has come late and is in service with what it has{}", running.log_takes_in(id).await);
+                        tracing::warn!("{id} opened late and is in service with its data{}", running.log_takes_in(id).await);
                         None
                     }
                     Err(e) => {
-                        let _ = tokio::time::timeout(STOPPING, osd.stop("it could not be taken in")).await;
-                        Some(format!("it came late and could not be taken in: {e:#}"))
+                        let _ = tokio::time::timeout(STOPPING, osd.stop("it could not rejoin")).await;
+                        Some(format!("it opened late and could not rejoin: {e:#}"))
                     }
                 }
             }
@@ -68,7 +68,7 @@ pub async fn take_in_late(running: Weak<Running>, mut late: Late) {
             // Another has its place by now.
             (None, opened) => {
                 if let Ok(opened) = opened {
-                    let _ = tokio::time::timeout(STOPPING, opened.osd.stop("it came too late")).await;
+                    let _ = tokio::time::timeout(STOPPING, opened.osd.stop("it was replaced or removed before it opened")).await;
                 }
                 if set.layout().osds.iter().all(|(_, known)| *known != path) {
                     set.disk.detach_device(&path);
@@ -100,7 +100,7 @@ impl Running {
             false => answers::refuse_hung(&state.path).await?,
         }
         let layout = set.layout();
-        let place = layout.place(id).context("it has no place")?;
+        let place = layout.place(id).context("it is not in the cluster map")?;
         let opened = self.open_there(&layout, place, &state.path).await?;
         self.bring_back(state, opened).await
     }
@@ -109,7 +109,7 @@ impl Running {
     async fn bring_back(self: &Arc<Self>, state: &OsdState, opened: Opened) -> anyhow::Result<()> {
         let (set, id) = (&self.osds, state.id);
         let layout = set.layout();
-        let place = layout.place(id).context("it has no place")?;
+        let place = layout.place(id).context("it is not in the cluster map")?;
         if place.device.is_none() {
             set.locks.take(&layout.dirs[place.dir])?;
         }
@@ -123,9 +123,9 @@ impl Running {
         self.share();
         // On a member, the leader notices the return.
         let Some(single) = self.single() else { return Ok(()) };
-        set.get(id).context("it was put there")?.came_at(single.repair.now());
+        set.get(id).context("the OSD is no longer in the cluster")?.came_at(single.repair.now());
         self.look_at_osds();
-        let (reconciler, service) = (single.reconciler.clone(), set.get(id).context("it was put there")?.service());
+        let (reconciler, service) = (single.reconciler.clone(), set.get(id).context("the OSD is no longer in the cluster")?.service());
         tokio::spawn(async move {
             if let Err(e) = reconciler.pass(&*service).await {
                 tracing::warn!("{id} is reconciled later: {e}");

@@ -17,16 +17,16 @@ use std::sync::Arc;
 impl Running {
     pub(super) async fn replace_device(self: &Arc<Self>, id: OsdId, device: Option<PathBuf>, format: bool) -> anyhow::Result<String> {
         let (set, state) = (&self.osds, self.known(id)?);
-        let place = set.layout().place(id).with_context(|| format!("{id} has no place"))?.clone();
+        let place = set.layout().place(id).with_context(|| format!("{id} is not in the cluster map"))?.clone();
         ensure!(
             device.is_some() || state.failure().is_some() && is_block_device(&state.path),
-            "name the device to replace {id} with; nothing was changed"
+            "pass the device to replace {id} with; nothing was changed"
         );
         let path = device.unwrap_or_else(|| state.path.clone());
         let in_place = path == state.path;
         ensure!(
             !in_place || state.failure().is_some(),
-            "{} serves as {id}: name another device to replace it with; nothing was changed",
+            "{} serves as {id}: pass another device to replace it with; nothing was changed",
             path.display()
         );
         set.refuse_late(&path)?;
@@ -58,7 +58,10 @@ impl Running {
             set.disk.detach_device(&state.path);
         }
         let (made, _) = self.make(on(place, &path)?, None, path).await?;
-        Ok(format!("{id} is new on {} and is being filled from the others: holdfast status shows how far it is{drained}", made.display()))
+        Ok(format!(
+            "{id} is new on {} and is being rebuilt from the other OSDs: holdfast status shows the progress{drained}",
+            made.display()
+        ))
     }
 
     pub(super) async fn add_device(self: &Arc<Self>, path: PathBuf, format: bool) -> anyhow::Result<String> {
@@ -73,7 +76,7 @@ impl Running {
     async fn check_device(&self, path: &Path, format: bool) -> anyhow::Result<()> {
         let (disk, device, ours) = (self.osds.disk.clone(), path.to_path_buf(), Some(self.layout.cluster));
         answers::in_time(path, move || devices::refuse_used(&disk, &device, ours)).await??;
-        ensure!(format, "{} would be formatted: say --format-devices; nothing was changed", path.display());
+        ensure!(format, "{} would be formatted: pass --format-devices; nothing was changed", path.display());
         Ok(())
     }
 
@@ -81,7 +84,7 @@ impl Running {
     pub(super) async fn format_device(&self, place: &OsdPlace, path: &Path) -> anyhow::Result<()> {
         let Some(id) = place.device.as_deref().and_then(|d| u128::from_str_radix(d, 16).ok()) else { return Ok(()) };
         let (disk, path) = (self.osds.disk.clone(), path.to_path_buf());
-        tokio::task::spawn_blocking(move || disk.format_device(&path, id)).await.context("formatting was cut short")??;
+        tokio::task::spawn_blocking(move || disk.format_device(&path, id)).await.context("formatting was interrupted")??;
         Ok(())
     }
 }

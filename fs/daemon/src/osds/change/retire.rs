@@ -39,7 +39,8 @@ impl Running {
             let code = self.widest();
             ensure!(
                 left >= code.n(),
-                "{left} OSDs would be left to write to, and the code {code} needs {}; add one first (holdfast admin osd add), nothing was changed",
+                "{left} OSDs would be left to write to, and the code {code} needs {}; add one first (holdfast admin osd add); \
+                 nothing was changed",
                 code.n()
             );
             let has = state.space().live;
@@ -47,7 +48,8 @@ impl Running {
                 self.osds.list().iter().filter(|s| s.id != id && s.failure().is_none() && !s.draining()).map(|s| s.space().free).sum();
             ensure!(
                 has == 0 || room > has + has / ROOM_MORE_PARTS,
-                "{id} holds {} MiB, and the others have room for {} MiB; delete something or add an OSD first (holdfast admin osd add), nothing was changed",
+                "{id} holds {} MiB, and the others have space for {} MiB; delete data or add an OSD first (holdfast admin osd \
+                 add); nothing was changed",
                 has / MIB,
                 room / MIB
             );
@@ -62,8 +64,8 @@ impl Running {
         self.objects.set_leaving(id, on);
         self.log_follows(&self.osds.layout(), Vec::new()).await;
         Ok(match on {
-            true => format!("{id} gets nothing new and is being emptied: holdfast status shows how far it is"),
-            false => format!("{id} takes part again"),
+            true => format!("{id} is draining and receives no new data: holdfast status shows the progress"),
+            false => format!("{id} is back in service"),
         })
     }
 
@@ -91,15 +93,15 @@ impl Running {
         self.osds.disk.detach_device(&state.path);
         let layout = self.osds.layout();
         let note = match state.path.parent() == Some(layout.home()) {
-            true => format!("; the rest of {} keeps the state of the metadata, and is needed", layout.home().display()),
+            true => format!("; the rest of {} holds the metadata database and is still needed", layout.home().display()),
             false => String::new(),
         };
         self.osds.release_idle();
         let folder = state.path.parent().filter(|dir| layout.dirs.iter().position(|d| d == dir).is_some_and(|index| layout.is_idle(index)));
         let gone = folder.unwrap_or(&state.path);
         let free = match on_device {
-            true => format!("nothing that is needed; to use it again, {}", devices::ERASE),
-            false => "nothing that is needed and may be deleted".into(),
+            true => format!("no needed data; to use it again, {}", devices::ERASE),
+            false => "no needed data and may be deleted".into(),
         };
         format!("{id} is out of the cluster; {} holds {free}{note}", gone.display())
     }
@@ -110,16 +112,19 @@ impl Running {
         let (unpublished, named) = self.last_shards(state).await?;
         ensure!(
             named.stripes == 0 || !state.draining(),
-            "{id} is still being emptied ({} stripes to go): wait until holdfast status calls it drained; nothing was changed",
+            "{id} is still draining ({} stripes to go): wait until holdfast status shows it as drained; nothing was changed",
             named.stripes
         );
         ensure!(
             named.stripes == 0,
-            "{} stripes have a shard on {id}; move them first (holdfast admin osd drain {}), nothing was changed",
+            "{} stripes have a shard on {id}; move them first (holdfast admin osd drain {}); nothing was changed",
             named.stripes,
             id.0
         );
-        ensure!(unpublished == 0, "{unpublished} shards on {id} are of writes that are not published yet; try again, nothing was changed");
+        ensure!(
+            unpublished == 0,
+            "{unpublished} shards on {id} belong to writes that are not published yet; try again; nothing was changed"
+        );
         self.drop_place(id).await
     }
 
@@ -196,7 +201,8 @@ impl Running {
         let named = self.named(id, &silent).await?;
         ensure!(
             named.bare == 0 || state.failure().is_some(),
-            "{id} is needed: {} of its stripes are in buckets without parity; move them first (holdfast admin osd drain {}), nothing was changed",
+            "{id} is needed: {} of its stripes are in buckets without parity; move them first (holdfast admin osd drain {}); \
+             nothing was changed",
             named.bare,
             id.0
         );
@@ -204,22 +210,23 @@ impl Running {
         let way = match lost {
             0 => "wait for repair (holdfast status)".to_string(),
             _ => format!(
-                "{lost} are beyond repair (holdfast admin unreadable names their files): copy what can be read of those and delete them"
+                "{lost} are beyond repair (holdfast admin unreadable lists their files): copy what is readable, then delete those files"
             ),
         };
         ensure!(
             named.needed == 0,
-            "{id} is needed: {} of its {} stripes have too few shards elsewhere{}, and replacing it would lose them; {way}{}, nothing was changed",
+            "{id} is needed: {} of its {} stripes have too few shards elsewhere{}, and replacing it would lose them; {way}{}; \
+             nothing was changed",
             named.needed,
             named.stripes,
             match silent.is_empty() {
                 false => format!(" ({} do not answer)", silent.iter().map(|id| id.to_string()).collect::<Vec<_>>().join(" ")),
-                true if unknown => " as far as OSDs were looked through yet".into(),
+                true if unknown => " among the OSDs checked so far".into(),
                 true => String::new(),
             },
             match state.failure() {
                 None => String::new(),
-                Some(_) => format!(" or bring it back by a new start (take {} away if that is gone for good)", state.path.display()),
+                Some(_) => format!(" or restart to bring it back (remove {} if it is permanently lost)", state.path.display()),
             }
         );
         Ok(())

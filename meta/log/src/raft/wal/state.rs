@@ -92,7 +92,7 @@ impl State {
             self.starts.pop_front();
         }
         if self.abandoned != Some(from) && self.bytes_since(from) > bytes_max {
-            tracing::warn!(from, bytes_max, "the metadata log has no room for all that the snapshot in the pool needs");
+            tracing::warn!(from, bytes_max, "the metadata log has no space to keep all entries since the last snapshot");
             self.abandoned = Some(from);
         }
         if self.abandoned == Some(from) && self.starts.len() > STARTS_MAX {

@@ -15,7 +15,7 @@ const PAGE_CHUNKS: u32 = 128;
 impl Core {
     pub(super) fn write_limits(&self) -> WriteLimits {
         let (rate, unlimited_bytes_min) = self.work.compaction.write_limit();
-        WriteLimits { inline_room: self.inline_room(INLINE_BYTES_MAX), rate, unlimited_bytes_min }
+        WriteLimits { inline_room: self.inline_room(INLINE_BYTES_MAX), rate, unlimited_bytes_min, delegations: self.delegations() }
     }
 
     pub(super) async fn answer(
@@ -35,10 +35,13 @@ impl Core {
             Call::Lookup { dir, name } => self.lookup(s, dir, &name).await.map(Answer::Looked),
             Call::Getattr(ino) => self.getattr(s, ino).await.map(|(attr, grant)| Answer::Attr(attr, grant)),
             Call::Acquire(ino, using) => self.acquire(s, ino, using.into()).await.map(|(attr, grant)| Answer::Attr(attr, grant)),
+            Call::Xattrs(ino) => self.plain(s, |kv| read::xattrs(kv, ino)).map(Answer::Xattrs),
             Call::Readlink(ino) => self.plain(s, |kv| read::readlink(kv, ino)).map(Answer::Target),
             Call::Readdir { dir, after, max } => {
                 self.readdir(s, dir, after, max.min(BATCH_MAX)).await.map(|(entries, grant)| Answer::Entries(entries, grant))
             }
+            Call::Stat(ino) => self.stat(s, ino).await.map(|(attr, grant)| Answer::Attr(attr, grant)),
+            Call::DirPage(query) => self.dir_page(s, query).await.map(Answer::DirPage),
             Call::Parent(dir) => self.plain(s, |kv| read::parent(kv, dir)).map(Answer::Parent),
             Call::Extents { ino, offset, end_chunk } => {
                 let first = u32::try_from(offset / CHUNK_BYTES).map_err(|_| MetaError::FileTooLarge)?;
@@ -48,6 +51,7 @@ impl Core {
             }
             Call::NextChunk { ino, from } => self.next_chunk(s, ino, from).await.map(Answer::NextChunk),
             Call::Bucket(name) => self.bucket(&name).map(Answer::Bucket),
+            Call::TestLock(test) => self.test_lock(s, test).await.map(Answer::LockConflict),
             Call::Buckets => self.buckets(s).map(Answer::Buckets),
             Call::Resolve { bucket, key } => self.resolve(s, bucket, &key).await.map(|(attr, info)| Answer::Object(attr, info)),
             Call::List { bucket, query } => self.list(s, bucket, &query).await.map(fit_page).map(Answer::List),

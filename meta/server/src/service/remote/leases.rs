@@ -9,6 +9,8 @@ use crate::service::Service;
 use crate::service::core::Core;
 use crate::service::session::Session;
 use crate::service::work::is_system_name;
+use holdfast_meta_client::Glimpsed;
+use holdfast_meta_client::locks::LockOutcome;
 use holdfast_meta_client::remote::wire::{BATCH_MAX, Caching, Notice, Opened, Renewal, SessionKey, Tenure, Update};
 use holdfast_meta_core::lease::Hold;
 use holdfast_meta_core::{incarnation, leased_sessions, read};
@@ -41,6 +43,7 @@ struct Updates {
     number: u64,
     stale: Vec<InodeId>,
     reclaimed: bool,
+    locks: Vec<LockOutcome>,
 }
 
 impl Lease {
@@ -172,6 +175,12 @@ impl Core {
         if update.number > updates.number {
             updates.number = update.number;
             updates.stale.clear();
+            // Before the notices, which can end the grace period.
+            updates.locks = self.update_locks(session, update.number, &update.locks).ok_or_else(|| {
+                tracing::warn!(session = %session.id, "invalid lock update");
+                self.evict_in_background(session.clone());
+                MetaError::Evicted
+            })?;
             for notice in &update.notices {
                 if !self.apply_notice(session, lease, &mut updates, *notice)? {
                     tracing::warn!(session = %session.id, ?notice, "invalid reclaim");
@@ -183,14 +192,14 @@ impl Core {
         lease.silence.tell(|silence| *silence = Duration::ZERO);
         let mut credits = self.credits.lock();
         let credit = if session.caching { credits.renew(session.id, update.reserved_bytes) } else { credits.for_gateway() };
-        Ok(Renewal { stale: updates.stale.clone(), credit, limits: self.write_limits() })
+        Ok(Renewal { stale: updates.stale.clone(), credit, limits: self.write_limits(), locks: updates.locks.clone() })
     }
 
     /// False if the session claims something that it cannot have.
     fn apply_notice(&self, session: &Session, lease: &Lease, updates: &mut Updates, notice: Notice) -> MetaResult<bool> {
         match notice {
             Notice::Reclaim { ino, stamp, using } => {
-                let hold = Hold { session: session.id, using: using.into(), stamp };
+                let hold = Hold::new(session.id, using.into(), stamp);
                 return Ok(session.caching && !updates.reclaimed && self.grants.lock().reclaim(ino, hold));
             }
             Notice::Reclaimed { stamp_max } => {
@@ -206,9 +215,11 @@ impl Core {
             },
             Notice::Close(ino) => self.closed(session, ino),
             Notice::Return { ino, stamp } => {
-                self.grants.lock().returned(ino, session.id, stamp);
-                lease.recalls.answered(ino, stamp);
+                self.grants.lock().answered(ino, session.id, stamp, None);
+                lease.recalls.answered(ino, stamp, Glimpsed::Returned);
             }
+            Notice::Lagging(ino) => self.grants.lock().mark_lagging(&[ino], session.id),
+            Notice::Glimpsed { ino, stamp, answer } => lease.recalls.answered(ino, stamp, answer),
             Notice::Progress(ino) => session.moved(&[ino]),
         }
         Ok(true)

@@ -1,7 +1,7 @@
 //! The recalls that a remote session has not answered. The session fetches them by long poll, and a lost reply is fetched again.
 
-use holdfast_meta_client::remote::wire::{BATCH_MAX, Recalls};
-use holdfast_meta_client::{Recall, SessionEvents};
+use holdfast_meta_client::remote::wire::{BATCH_MAX, Callback, Recalls};
+use holdfast_meta_client::{Glimpsed, Recall, SessionEvents};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::InodeId;
@@ -15,7 +15,7 @@ pub(crate) struct RecallQueue(Told<Queue>);
 struct Queue {
     last: u64,
     /// Dropping the sender completes the recall.
-    by_number: BTreeMap<u64, (Recall, oneshot::Sender<()>)>,
+    by_number: BTreeMap<u64, (Callback, oneshot::Sender<Glimpsed>)>,
     by_grant: BTreeMap<(InodeId, u64), u64>,
 }
 
@@ -29,8 +29,23 @@ impl RecallQueue {
         self.0.until(newer).await
     }
 
-    pub fn answered(&self, ino: InodeId, stamp: u64) {
-        self.0.tell(|queue| queue.by_grant.remove(&(ino, stamp)).and_then(|number| queue.by_number.remove(&number)));
+    pub fn answered(&self, ino: InodeId, stamp: u64, answer: Glimpsed) {
+        if let Some((_, waiter)) =
+            self.0.tell(|queue| queue.by_grant.remove(&(ino, stamp)).and_then(|number| queue.by_number.remove(&number)))
+        {
+            let _ = waiter.send(answer);
+        }
+    }
+
+    /// A delegation has at most one unanswered callback.
+    fn push(&self, grant: (InodeId, u64), callback: Callback) -> oneshot::Receiver<Glimpsed> {
+        let (pending, answered) = oneshot::channel();
+        self.0.tell(|queue| {
+            queue.last += 1;
+            queue.by_grant.insert(grant, queue.last);
+            queue.by_number.insert(queue.last, (callback, pending));
+        });
+        answered
     }
 
     /// Only once the session's end is committed.
@@ -41,13 +56,13 @@ impl RecallQueue {
 
 impl SessionEvents for RecallQueue {
     fn recall(&self, recall: Recall) -> BoxFuture<'static, ()> {
-        let (pending, answered) = oneshot::channel();
-        self.0.tell(|queue| {
-            queue.last += 1;
-            queue.by_grant.insert((recall.ino, recall.stamp), queue.last);
-            queue.by_number.insert(queue.last, (recall, pending));
-        });
+        let answered = self.push((recall.ino, recall.stamp), Callback::Recall(recall));
         Box::pin(async { _ = answered.await })
+    }
+
+    fn glimpse(&self, ino: InodeId, stamp: u64) -> BoxFuture<'static, Glimpsed> {
+        let answered = self.push((ino, stamp), Callback::Glimpse { ino, stamp });
+        Box::pin(async { answered.await.unwrap_or(Glimpsed::Returned) })
     }
 
     /// The session learns of its eviction from its next request.

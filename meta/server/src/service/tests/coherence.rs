@@ -3,7 +3,7 @@
 use super::rig::*;
 use crate::Service;
 use holdfast_meta_client::{Grant, Use};
-use holdfast_objstore_proto::meta::{AttrChange, Command, Kind, MetaError, RenameMode, Reply, Request};
+use holdfast_objstore_proto::meta::{AttrChange, Change, Command, Kind, MetaError, Outcome, RenameMode, Reply, Request, Step};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ fn excl(grant: Grant) -> bool {
 }
 
 #[tokio::test]
-async fn what_a_path_leads_to_only_when_the_command_is_applied_is_recalled_too() {
+async fn a_put_waits_for_a_change_on_its_path_and_recalls_what_the_new_path_leads_to() {
     let (service, gate) = gated(config(), std::sync::Arc::new(clock()));
     let (a, s3) = (Client::mount(&service, "a").await, Client::gateway(&service).await);
     let root = home(&a).await;
@@ -23,13 +23,13 @@ async fn what_a_path_leads_to_only_when_the_command_is_applied_is_recalled_too()
     gate.close();
     let rmdir = a.meta.submit(Command::Rmdir { dir: top, name: n("sub") });
     let put = s3.meta.submit(put);
-    gate.stands(2).await;
+    gate.stands(1).await;
     gate.pass();
     rmdir.await.expect("removes");
     // The PUT was thought to change `sub`; now it will make another, in `top`.
     let looked = a.meta.lookup(top, n("sub")).await.expect("looks");
     assert!(looked.entry.is_none() && excl(looked.dir_grant));
-    gate.pass();
+    gate.open();
     put.await.expect("puts");
     assert_eq!(a.recalled(), vec![top]);
     assert!(a.meta.lookup(top, n("sub")).await.expect("looks").entry.is_some());
@@ -206,4 +206,19 @@ async fn an_inode_in_dispute_is_held_down_and_then_granted_again() {
     assert_eq!((through, a.recalled().len() + b.recalled().len()), (3, 3));
     time.advance(1_000_000_001);
     assert!(excl(a.meta.acquire(f, Use::Write).await.expect("acquires").1));
+}
+
+#[tokio::test]
+async fn a_batch_needs_the_write_delegation_and_stops_at_a_failed_name() {
+    let service = Service::in_memory();
+    let a = Client::mount(&service, "a").await;
+    let root = home(&a).await;
+    let (first, _) = (a.file(root, "first").await, a.file(root, "last").await);
+    let batch =
+        Command::Batch(["first", "absent", "last"].map(|name| Step { at: 5, change: Change::Unlink { dir: root, name: n(name) } }).into());
+    assert!(matches!(a.meta.submit(batch.clone()).await, Err(MetaError::Invalid(_))));
+    a.meta.acquire(root, Use::Write).await.expect("acquires");
+    assert_eq!(a.meta.submit(batch).await, Ok(Reply::Batch(vec![Outcome::Orphaned(first), Outcome::Failed(MetaError::NotFound)])));
+    let (attr, _) = a.meta.getattr(root).await.expect("reads");
+    assert_eq!((attr.size, attr.mtime), (1, 5));
 }

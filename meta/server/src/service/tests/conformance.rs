@@ -70,8 +70,8 @@ async fn a_foreign_getattr_recalls_the_writer_and_sees_what_it_had(service: &dyn
     assert_eq!(attr.size, 12_345);
     assert!(excl(grant), "the file is free after the recall");
     assert_eq!(a.recalled(), vec![f]);
-    // Now b holds it for reading: a's look is let through, and nobody is asked.
-    assert_eq!(a.meta.getattr(f).await.expect("reads").1, Grant::Through);
+    // Now b holds it for reading: a shares it, and nobody is asked.
+    assert!(excl(a.meta.getattr(f).await.expect("reads").1));
     assert!(b.recalled().is_empty());
 }
 

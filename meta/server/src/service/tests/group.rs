@@ -60,7 +60,7 @@ impl Group {
             let mut log = raft::Config { node, address: address.into(), ..log_config() };
             match node {
                 1 => format(disk.clone(), dir, CLUSTER, clock.clone(), log.clone()).await.unwrap(),
-                _ => format_joining(disk.clone(), dir, CLUSTER, clock.clone(), log.clone()).await.unwrap(),
+                _ => format_joining(disk.clone(), dir, CLUSTER, log.clone()).await.unwrap(),
             }
             let endpoint = group.net.endpoint(address, Peer::Node(NodeId(node)));
             log.group = Some(raft::Group::new(endpoint.clone()));

@@ -367,7 +367,7 @@ async fn a_state_that_the_log_cannot_go_on_from_is_refused() {
     lose(&disk, Path::new("meta0"));
     rebuild(&disk, Path::new("meta1"), &pool).await.expect("rebuilds");
     match open(&disk, Path::new("meta1"), &pool, 6).await {
-        Err(e) => assert!(e.is_state_damaged() && e.to_string().contains("begins behind"), "{e}"),
+        Err(e) => assert!(e.is_state_damaged() && e.to_string().contains("begins after"), "{e}"),
         Ok(_) => panic!("a state without what was answered is served"),
     }
 }

@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// Inodes in the queue; past it all orphans are looked at.
 const QUEUE_MAX: usize = 16_384;
 /// Orphans freed at the same time.
-const AT_ONCE: usize = 16;
+const AT_ONCE: usize = 64;
 /// Orphans looked at in one view of the state.
 const PAGE: usize = 256;
 /// Orphans of a look at all that wait out their grace together.

@@ -245,7 +245,7 @@ impl Packer {
         let config = &self.core.config;
         if config.state.is_much(&self.core.state.staged_now()) || self.drained_at + config.pack_delay <= Instant::now() {
             match self.drain().await {
-                Err(Fault::Later(why)) => tracing::debug!("what is staged waits: {why}"),
+                Err(Fault::Later(why)) => tracing::debug!("packing of small writes is postponed: {why}"),
                 drained => drained?,
             }
         }

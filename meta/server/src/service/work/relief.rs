@@ -30,7 +30,7 @@ pub(super) async fn run(core: Arc<Core>) {
             Ok(()) => backoff = Backoff::new(),
             Err(MetaError::Failed(_)) => return,
             Err(why) => {
-                tracing::warn!(error = %why, "small writes could not be written to the metadata log anew; trying again later");
+                tracing::warn!(error = %why, "small writes could not be rewritten to the metadata log; trying again later");
                 if !core.work.unless_stopped(tokio::time::sleep(backoff.next())).await {
                     return;
                 }

@@ -43,7 +43,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(250);
 const LOOK: Duration = Duration::from_secs(30);
 /// Old images are looked for so many at a time.
 const PAGE: usize = 256;
-const REPLICATED: &str = "the metadata has several voters: no snapshots are made in the pool";
+const REPLICATED: &str = "the metadata has several voters: no snapshots are written to the OSDs";
 
 /// Whether sessions do not see a bucket of this name.
 pub(crate) fn is_system_name(name: &[u8]) -> bool {
@@ -204,7 +204,7 @@ pub(super) async fn run(core: Arc<Core>, packs: Arc<dyn PackStore>, store: Arc<d
             Some(Err(Fault::Later(why))) => {
                 core.state.cover().given_up();
                 core.metrics.snapshot_failures.inc();
-                tracing::warn!(error = %why, "no snapshot of the metadata could be made in the pool; trying again later");
+                tracing::warn!(error = %why, "no snapshot of the metadata could be stored; trying again later");
                 core.snapshots.ended(Some(why));
                 // Half an image would take room from the next try.
                 if let Some(writer) = maker.writer.take() {
@@ -254,7 +254,7 @@ impl Maker {
             && !self.is_whole(&root)?
         {
             failpoint::reached("meta.snapshot_broken");
-            tracing::warn!(number = root.number, "the metadata's snapshot in the pool can no longer be read: it is written anew");
+            tracing::warn!(number = root.number, "the stored metadata snapshot can no longer be read: writing a new one");
             self.others.extend(self.root.take());
             self.core.state.cover().reaches_back_to(u64::MAX);
         }
@@ -332,7 +332,7 @@ impl Maker {
                 return Ok(());
             }
             if core.tight() {
-                return Err(Fault::Later("the device of the metadata has no room".into()));
+                return Err(Fault::Later("the device of the metadata has no free space".into()));
             }
             let before = core.state.durable();
             cover.take(before);
@@ -375,7 +375,7 @@ impl Maker {
             self.publish(Root { cluster: self.core.config.cluster, number: 0, incarnation, unconfirmed, pieces }).await?;
             cover.taken(applied);
             core.metrics.snapshots.inc();
-            tracing::debug!(applied, all, bytes = written, "a snapshot of the metadata is in the pool");
+            tracing::debug!(applied, all, bytes = written, "stored a metadata snapshot");
             self.clean().await?;
         }
     }
@@ -513,7 +513,7 @@ impl Core {
         if self.has_several_voters() {
             return Err(REPLICATED.into());
         }
-        let none = || "the metadata is kept on one device: no snapshots are made in the pool".to_string();
+        let none = || "the metadata is kept on one device: no snapshots are written to the OSDs".to_string();
         self.snapshot_status().ok_or_else(none)?;
         let want = self.log.applied();
         let (before, _) = self.snapshots.rounds.get();

@@ -1,0 +1,113 @@
+//! The sentences and tables of a report, as plain text.
+
+use super::{median, number, optional, rounds, with_range};
+use crate::results::{Benchmark, Column, Latency, Results, Row, median_of};
+
+pub struct Table {
+    /// The header, then the rows.
+    pub lines: Vec<Vec<String>>,
+    /// The number of leading columns that hold words. The others hold figures.
+    pub labels: usize,
+}
+
+impl Table {
+    /// Leaves out the columns from `optional` on that have no figure.
+    fn new(head: &[&str], rows: impl Iterator<Item = Vec<String>>, labels: usize, optional: usize) -> Table {
+        let mut lines = vec![head.iter().map(|title| title.to_string()).collect::<Vec<_>>()];
+        lines.extend(rows);
+        for column in (optional..head.len()).rev() {
+            if lines[1..].iter().all(|line| matches!(line[column].as_str(), "" | "–")) {
+                lines.iter_mut().for_each(|line| drop(line.remove(column)));
+            }
+        }
+        Table { lines, labels }
+    }
+}
+
+/// The targets of the summary, without the single devices of a ceiling.
+fn targets(results: &Results) -> Vec<&str> {
+    let names = results.rows.iter().take(1).flat_map(|row| &row.columns).map(|column| column.name.as_str());
+    names.filter(|name| results.benchmark != Benchmark::Ceiling || !name.starts_with("raw.")).collect()
+}
+
+/// The worst, median and best job of each target.
+pub fn headlines(results: &Results) -> Vec<String> {
+    if results.benchmark == Benchmark::Compare {
+        let passed = results.rows.iter().filter(|row| row.regressed == Some(false)).count();
+        return vec![format!("{passed} of {} cells passed.", results.rows.len())];
+    }
+    let targets = targets(results);
+    let sentence = |name: &&str| {
+        let mut jobs: Vec<(f64, &str)> =
+            results.rows.iter().filter_map(|row| Some((row.column(name)?.percent?, row.job.as_str()))).collect();
+        jobs.sort_by(|a, b| a.0.total_cmp(&b.0));
+        let median = number(median_of(&jobs.iter().map(|job| job.0).collect::<Vec<_>>())?);
+        let range = match jobs[..] {
+            [(low, worst), .., (high, best)] => {
+                format!(" in the median job. Worst: {worst}, {} %. Best: {best}, {} %", number(low), number(high))
+            }
+            _ => String::new(),
+        };
+        Some(format!("{name} reaches {median} % of the speed of {}{range}.", targets[0]))
+    };
+    targets.iter().filter(|name| **name != "pass").filter_map(sentence).collect()
+}
+
+/// The median of a column, with its percentage.
+pub fn figure(column: &Column) -> String {
+    median(&column.stats) + &column.percent.map(|percent| format!(" ({} %)", number(percent))).unwrap_or_default()
+}
+
+pub fn summary(results: &Results) -> Table {
+    let targets = targets(results);
+    let line = |row: &Row| {
+        let mut line = vec![row.job.clone(), row.unit.clone()];
+        line.extend(targets.iter().map(|name| row.column(name).map_or("–".into(), figure)));
+        line.push(optional(row.percent_of_pass, " %"));
+        line.push(row.regressed.map_or("–", |regressed| if regressed { "FAIL" } else { "ok" }).into());
+        line
+    };
+    let head = [&["job", "unit"], &targets[..], &["mount / pass", "verdict"]].concat();
+    Table::new(&head, results.rows.iter().map(line), 2, 2 + targets.len())
+}
+
+pub fn details(row: &Row) -> Table {
+    let line = |column: &Column| {
+        let latency = |pick: fn(&Latency) -> f64| column.latency_us.values().map(|l| number(pick(l))).collect::<Vec<_>>().join(" / ");
+        let calls = column.latency_us.keys().cloned().collect::<Vec<_>>().join(" / ");
+        let mut line =
+            vec![column.name.clone(), with_range(&column.stats), calls, latency(|l| l.p50), latency(|l| l.p99), latency(|l| l.p999)];
+        let costs = [column.device_bytes_per_byte, column.settled_bytes_per_byte, column.client_cpu_us_per_op, column.server_cpu_us_per_op];
+        line.extend(costs.map(|cost| optional(cost, "")));
+        line
+    };
+    let head = [
+        "target",
+        &row.unit,
+        "latency of",
+        "p50 µs",
+        "p99 µs",
+        "p99.9 µs",
+        "device B/B",
+        "settled B/B",
+        "client CPU µs/op",
+        "server CPU µs/op",
+    ];
+    Table::new(&head, row.columns.iter().map(line), 1, 2)
+}
+
+pub fn conditions(row: &Row) -> String {
+    let parts = [
+        Some(row.title.clone()).filter(|title| !title.is_empty()),
+        (!row.engine.is_empty()).then(|| format!("{}, depth {}, durability {}", row.engine, row.depth, row.durability)),
+        row.cpu_us_per_op.map(|us| format!("{} CPU µs/op on the mount", number(us))),
+        Some(format!("load {:.1}, waiting {}", row.load, optional(row.cpu_pressure, " %"))),
+        (!row.flagged_rounds.is_empty()).then(|| format!("flagged rounds: {}", rounds(&row.flagged_rounds))),
+    ];
+    parts.into_iter().flatten().collect::<Vec<_>>().join(" · ")
+}
+
+/// The rows that have more to show than their line in the summary.
+pub fn detailed(results: &Results) -> impl Iterator<Item = &Row> {
+    results.rows.iter().filter(|row| row.unit != crate::results::PER_OPERATION)
+}

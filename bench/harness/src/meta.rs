@@ -1,0 +1,204 @@
+//! `holdfast bench meta`: metadata operations from one client, in several directories in turns.
+//!
+//! A round runs the steps in order and leaves the directories empty. A step that was not selected runs only if another needs it.
+
+use crate::cell::{Cell, Sample, rotation};
+use crate::options::{ClusterOptions, Common, Named, check_unique, select};
+use crate::process::Stop;
+use crate::recorder::Recorder;
+use crate::results::{Benchmark, Durability, MILLISECONDS, Row};
+use crate::session::Session;
+use crate::target::Target;
+use crate::tree::{Tree, git, tool};
+use crate::{drive, machine};
+use anyhow::{Context, ensure};
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+pub struct MetaOptions {
+    pub dir: PathBuf,
+    /// Adds a temporary cluster in `dir`.
+    pub cluster: Option<ClusterOptions>,
+    pub peers: Vec<Named<PathBuf>>,
+    pub jobs: Vec<String>,
+    /// Empty files to create. A fifth as many are written and synced.
+    pub files: u64,
+    /// Files and directories in the archive.
+    pub entries: u64,
+    pub settle: Duration,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Step {
+    Create,
+    Stat,
+    CreateFsync,
+    RemoveFiles,
+    Untar,
+    Find,
+    GitStatus,
+    RemoveTree,
+}
+
+/// The files are removed before the tree is unpacked, because the passthrough holds a descriptor for every inode.
+const STEPS: [(&str, Step); 8] = [
+    ("create", Step::Create),
+    ("stat", Step::Stat),
+    ("create-fsync", Step::CreateFsync),
+    ("remove-files", Step::RemoveFiles),
+    ("untar", Step::Untar),
+    ("find", Step::Find),
+    ("git-status", Step::GitStatus),
+    ("remove-tree", Step::RemoveTree),
+];
+
+impl Step {
+    fn needs(self, other: Step) -> bool {
+        match self {
+            _ if self == other => true,
+            Step::Create | Step::Stat | Step::RemoveFiles => matches!(other, Step::Create | Step::RemoveFiles),
+            Step::CreateFsync => other == Step::RemoveFiles,
+            Step::Untar | Step::Find | Step::GitStatus | Step::RemoveTree => matches!(other, Step::Untar | Step::RemoveTree),
+        }
+    }
+}
+
+pub fn meta(common: Common, options: MetaOptions) -> anyhow::Result<()> {
+    let selected = select(STEPS.to_vec(), &options.jobs, |(name, _)| name)?;
+    let runs = |step: Step| selected.iter().any(|(_, selected)| selected.needs(step));
+    let mut session = Session::start(common)?;
+    session.setting("files", options.files);
+    session.setting("entries", options.entries);
+    session.setting("settle", format!("{:?}", options.settle));
+    session.note("Only create-fsync waits for durability. The other times end when the last call returns.");
+    let targets = targets(&mut session, &options)?;
+    let stop = session.common.stop.clone();
+    let tree = runs(Step::Untar).then(|| Tree::generate(options.entries, &stop)).transpose()?;
+    tree.iter().filter(|_| runs(Step::GitStatus)).try_for_each(|tree| tree.commit(&stop))?;
+    targets[0].settle(options.settle, &mut session)?;
+    let empty = if runs(Step::Create) { options.files } else { 0 };
+    let synced = if runs(Step::CreateFsync) { options.files.div_ceil(5) } else { 0 };
+    let load = Load { empty, synced, entries: options.entries, tree, stop };
+    let mut cells: Vec<(Step, Cell)> =
+        STEPS.iter().filter(|(_, step)| runs(*step)).map(|&(name, step)| (step, load.cell(name, step))).collect();
+    session.progress.plan((cells.len() * targets.len()) as f64 * f64::from(session.common.rounds));
+    for round in 0..session.common.rounds {
+        for (step, cell) in &mut cells {
+            for target in rotation(round, targets.len()).map(|i| &targets[i]) {
+                session.turn(cell, &target.name, |session| {
+                    let sample = load.run(*step, target)?;
+                    if !matches!(step, Step::Stat | Step::Find) {
+                        target.settle(options.settle, session)?;
+                    }
+                    Ok(sample)
+                })?;
+            }
+        }
+    }
+    cells.retain(|(step, _)| selected.iter().any(|(_, selected)| selected == step));
+    session.finish(Benchmark::Meta, cells.into_iter().map(|(_, cell)| cell.finish()).collect())
+}
+
+fn targets(session: &mut Session, options: &MetaOptions) -> anyhow::Result<Vec<Target>> {
+    let own = ["dir", "pass"].into_iter().chain(options.cluster.map(|_| "mount"));
+    check_unique(own.chain(options.peers.iter().map(|peer| peer.name.as_str())))?;
+    let mut targets = vec![Target::directory("dir", &options.dir, &session.common)?];
+    session.environment.filesystem = machine::mount_of(&targets[0].path)?.fs_type;
+    session.environment.drives.push(drive::probe(&targets[0].path)?);
+    session.describe(&targets[0]);
+    match Target::passthrough(&options.dir, session) {
+        Ok(pass) => targets.push(pass),
+        Err(error) => session.note(&format!("There is no pass column: {error:#}")),
+    }
+    if let Some(cluster) = options.cluster {
+        let mount = Target::cluster("mount", std::slice::from_ref(&options.dir), &[], cluster, &session.common)?;
+        session.describe(&mount);
+        targets.push(mount);
+    }
+    for peer in &options.peers {
+        targets.push(Target::directory(&peer.name, &peer.value, &session.common)?);
+    }
+    Ok(targets)
+}
+
+pub fn create_synced(path: &Path) -> io::Result<()> {
+    let mut file = File::create_new(path)?;
+    file.write_all(&[0x5a; 4096])?;
+    file.sync_all()
+}
+
+struct Load {
+    empty: u64,
+    synced: u64,
+    entries: u64,
+    tree: Option<Tree>,
+    stop: Stop,
+}
+
+impl Load {
+    fn cell(&self, name: &str, step: Step) -> Cell {
+        let Load { empty, synced, entries, .. } = self;
+        let title = match step {
+            Step::Create => format!("create and close {empty} files"),
+            Step::Stat => format!("stat those {empty} files"),
+            Step::CreateFsync => format!("create, write 4 KiB and fsync, {synced} times"),
+            Step::RemoveFiles => format!("remove those {} files", empty + synced),
+            Step::Untar => format!("untar {entries} entries"),
+            Step::Find => "warm find -ls".into(),
+            Step::GitStatus => "warm git status".into(),
+            Step::RemoveTree => "remove the tree".into(),
+        };
+        let durability = if step == Step::CreateFsync { Durability::Fdatasync } else { Durability::None };
+        Cell::new(Row { job: name.into(), title, unit: MILLISECONDS.into(), depth: 1, durability, ..Row::default() }, 1.0)
+    }
+
+    fn run(&self, step: Step, target: &Target) -> anyhow::Result<Sample> {
+        let (dir, all) = (&target.path, self.empty + self.synced);
+        let tree = || self.tree.as_ref().context("no tree was generated");
+        match step {
+            Step::Create => self.each_file(target, 0..self.empty, |path| File::create_new(path).map(drop)),
+            Step::Stat => self.each_file(target, 0..self.empty, |path| path.symlink_metadata().map(drop)),
+            Step::CreateFsync => self.each_file(target, self.empty..all, create_synced),
+            Step::RemoveFiles => self.each_file(target, 0..all, |path| fs::remove_file(path)),
+            Step::Untar => self.command(target, tool("tar", dir).arg("-xf").arg(&tree()?.archive), 0),
+            Step::Find => self.warm(target, tool("find", dir).args(["tree", "-ls"]), self.entries),
+            Step::GitStatus => {
+                self.stop.run(tool("cp", dir).arg("-r").arg(&tree()?.repository).arg("tree/"), Duration::MAX)?;
+                self.warm(target, git(&dir.join("tree")).args(["status", "--porcelain"]), 0)
+            }
+            Step::RemoveTree => self.command(target, tool("rm", dir).args(["-r", "tree"]), 0),
+        }
+    }
+
+    fn each_file(&self, target: &Target, numbers: std::ops::Range<u64>, call: fn(&Path) -> io::Result<()>) -> anyhow::Result<Sample> {
+        let dir = target.path.join("files");
+        fs::create_dir_all(&dir)?;
+        Sample::observe(target.servers.as_deref(), || {
+            let mut recorder = Recorder::new(Instant::now());
+            for path in numbers.map(|number| dir.join(format!("file{number}"))) {
+                self.stop.check()?;
+                recorder.time(|| call(&path).with_context(|| path.display().to_string()))?;
+            }
+            Ok(Sample { value: recorder.seconds() * 1e3, ..recorder.sample("file", 1) })
+        })
+    }
+
+    fn warm(&self, target: &Target, command: &mut Command, lines: u64) -> anyhow::Result<Sample> {
+        self.command(target, command, lines)?;
+        self.command(target, command, lines)
+    }
+
+    /// Times a command that must print `lines` lines.
+    fn command(&self, target: &Target, command: &mut Command, lines: u64) -> anyhow::Result<Sample> {
+        Sample::observe(target.servers.as_deref(), || {
+            let start = Instant::now();
+            let output = self.stop.run(command, Duration::MAX)?;
+            let (value, printed) = (start.elapsed().as_secs_f64() * 1e3, output.lines().count() as u64);
+            ensure!(printed == lines, "{} printed {printed} lines instead of {lines}: {output:.80}", command.get_program().display());
+            Ok(Sample { value, ops: self.entries, ..Sample::default() })
+        })
+    }
+}

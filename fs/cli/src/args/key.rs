@@ -1,0 +1,80 @@
+//! The arguments of `holdfast key`.
+
+use super::data_dir::{DATA_VARIABLE, DataDir};
+use clap::{Args, Subcommand};
+use holdfast_objstore_proto::access::Permissions;
+use std::path::PathBuf;
+
+#[derive(Subcommand)]
+pub enum Key {
+    /// Create a key and print it as an AWS credentials file. The secret is shown only once
+    #[command(
+        after_help = "Examples:\n  holdfast key create reports --read-only --data ./data\n  holdfast key create alice --bucket home --uid 1000 --gid 1000 --umask 027 --data ./data > alice.credentials"
+    )]
+    Create {
+        /// A label for `key list` and `key delete`
+        name: Option<String>,
+        #[command(flatten)]
+        permissions: PermissionFlags,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+        /// Any data directory of the cluster
+        #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]
+        data: PathBuf,
+    },
+    /// List the created keys, without their secrets. The root key is in the credentials file
+    #[command(after_help = "Example:\n  holdfast key list --data ./data")]
+    List {
+        #[command(flatten)]
+        data: DataDir,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Delete a key. Afterwards no gateway accepts the key or its presigned URLs
+    #[command(after_help = "Example:\n  holdfast key delete alice --data ./data")]
+    Delete {
+        /// The access key id, or the key's name
+        key: String,
+        /// Any data directory of the cluster
+        #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]
+        data: PathBuf,
+    },
+}
+
+#[derive(Args)]
+pub struct PermissionFlags {
+    /// Allow only reads and listings
+    #[arg(long, alias = "readonly")]
+    read_only: bool,
+    /// Allow only this bucket, which need not exist yet. Repeat the flag or use commas for several [default: all buckets]
+    #[arg(long, alias = "buckets", value_name = "NAME", value_delimiter = ',')]
+    bucket: Option<Vec<String>>,
+    /// The numeric owner of uploaded files [default: the gateway's user]
+    #[arg(long, value_name = "ID", value_parser = numeric_id)]
+    uid: Option<u32>,
+    /// The numeric group of uploaded files [default: the gateway's group]
+    #[arg(long, value_name = "ID", value_parser = numeric_id)]
+    gid: Option<u32>,
+    /// The umask for uploaded files and their new directories [default: 022]
+    #[arg(long, value_name = "OCTAL", value_parser = umask)]
+    umask: Option<u32>,
+}
+
+impl From<PermissionFlags> for Permissions {
+    fn from(PermissionFlags { read_only, bucket, uid, gid, umask }: PermissionFlags) -> Self {
+        let name = |text: &String| text.trim().trim_start_matches("s3://").trim_end_matches('/').to_string();
+        Permissions { read_only, buckets: bucket.map(|names| names.iter().map(name).collect()), uid, gid, umask }
+    }
+}
+
+fn numeric_id(text: &str) -> Result<u32, String> {
+    // The kernel reserves the highest id.
+    text.trim().parse().ok().filter(|id| *id != u32::MAX).ok_or_else(|| "write a number, as `id -u NAME` or `id -g NAME` prints it".into())
+}
+
+fn umask(text: &str) -> Result<u32, String> {
+    let mask = u32::from_str_radix(text.trim().trim_start_matches("0o"), 8).ok();
+    mask.filter(|mask| *mask <= 0o777).ok_or_else(|| "write an octal number from 000 to 777, such as 027".into())
+}

@@ -1,0 +1,67 @@
+//! The arguments of `holdfast mount`.
+
+use super::settings::{Source, source};
+use super::{address, memory};
+use clap::Args;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+#[derive(Args)]
+#[command(
+    after_help = "Examples:\n  holdfast mount ./data ./scratch --bucket scratch --background\n  holdfast mount a:7400,b:7400,c:7400/shared ./mnt --token-file client.token"
+)]
+pub struct Mount {
+    /// A data directory of a running `holdfast up`. With --token-file: node addresses separated by commas, a slash, and the bucket.
+    /// One reachable node is enough, and the default port is 7400
+    #[arg(value_name = "DATA_DIR|NODES/BUCKET")]
+    pub source: String,
+    /// An existing directory
+    #[arg(value_name = "DIR")]
+    pub mount: PathBuf,
+    /// The bucket to mount from a data directory. A bucket that was created over S3 mounts read-only
+    #[arg(long, value_name = "NAME", default_value = "home", conflicts_with = "token_file")]
+    pub bucket: String,
+    /// Mount options, as for `holdfast up`
+    #[arg(short = 'o', long = "options", value_name = "OPTIONS")]
+    pub options: Vec<String>,
+    /// Return once the filesystem is mounted. `umount DIR` or `fusermount3 -u DIR` ends it
+    #[arg(long)]
+    pub background: bool,
+    /// Read flags from a TOML file, with `source` and `mount` for the arguments. The command line takes precedence
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<PathBuf>,
+    /// The output of `holdfast cluster token --client`
+    #[arg(long, value_name = "FILE", help_heading = "Remote mount")]
+    pub token_file: Option<PathBuf>,
+    /// Memory for dirty data, read-ahead and caches, at least 64M
+    #[arg(long, value_name = "SIZE", default_value = "1G", value_parser = memory)]
+    #[arg(requires = "token_file", conflicts_with = "bucket", help_heading = "Remote mount")]
+    pub memory: u64,
+    /// Serve /metrics, /healthz and /readyz over plain HTTP, without authentication. A port alone listens on 127.0.0.1
+    #[arg(long, value_name = "[ADDRESS:]PORT", value_parser = address)]
+    #[arg(requires = "token_file", conflicts_with = "bucket", help_heading = "Remote mount")]
+    pub metrics: Option<SocketAddr>,
+    /// Append the log to this file [default: standard error; with --background, syslog]
+    #[arg(long, value_name = "FILE")]
+    #[arg(requires = "token_file", conflicts_with = "bucket", help_heading = "Remote mount")]
+    pub log_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub store: super::store::StoreFlags,
+    /// Set by the mount helper: the source that mount(8) expects in the mount table.
+    #[arg(skip)]
+    pub label: Option<String>,
+}
+
+impl Mount {
+    /// The nodes and the token file of a remote mount. The token decides, because `a/b` can also be a directory.
+    pub fn remote(&self) -> Result<Option<(Source, PathBuf)>, String> {
+        match (&self.token_file, source(&self.source)) {
+            (Some(token), Ok(source)) => Ok(Some((source, token.clone()))),
+            (Some(_), Err(why)) => Err(format!("{}: {why}; a data directory needs no --token-file", self.source)),
+            (None, Ok(_)) if !Path::new(&self.source).exists() => {
+                Err(format!("{} is not a directory, and a remote mount needs --token-file", self.source))
+            }
+            (None, _) => Ok(None),
+        }
+    }
+}

@@ -1,0 +1,28 @@
+//! The flags of the S3 gateway.
+
+use clap::Args;
+use holdfast_fs_daemon::gateway::Options;
+use std::path::PathBuf;
+
+#[derive(Args)]
+#[command(next_help_heading = "S3 gateway")]
+pub struct GatewayFlags {
+    /// Serve HTTPS with this PEM certificate chain. Changes to the file take effect without a restart
+    #[arg(long, value_name = "FILE", requires_all = ["s3", "tls_key"])]
+    tls_cert: Option<PathBuf>,
+    /// The certificate's private key, in PEM format without a passphrase
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    tls_key: Option<PathBuf>,
+    /// Append a line of JSON to this file for every S3 request
+    #[arg(long, value_name = "FILE", requires = "s3")]
+    access_log: Option<PathBuf>,
+    /// Threads that serve S3 connections [default: one per core, and at most one per 64M of --memory]
+    #[arg(long, value_name = "N", requires = "s3", value_parser = clap::value_parser!(u16).range(1..=1024))]
+    s3_threads: Option<u16>,
+}
+
+impl GatewayFlags {
+    pub fn options(self) -> Options {
+        Options { tls: self.tls_cert.zip(self.tls_key), access_log: self.access_log, threads: self.s3_threads }
+    }
+}

@@ -1,0 +1,150 @@
+//! Mounts that `holdfast mount DATA_DIR` adds to a running `holdfast up`. Each is one more session on the data thread.
+
+use super::{Mount, Plan, Server};
+use crate::admin::server::{self, Control};
+use crate::data::Running;
+use crate::startup;
+use anyhow::{Context, ensure};
+use holdfast_fs_fuse::MountOptions;
+use holdfast_objstore_base::told::Told;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use tokio::sync::Notify;
+
+const MOUNTS_MAX: usize = 64;
+
+#[derive(Serialize, Deserialize)]
+pub enum MountCommand {
+    /// Replies [`Added`].
+    Add(NewMount),
+    /// Replies once the mount has ended and is drained.
+    Wait(u64),
+    /// Unmounts, then replies like `Wait`.
+    Remove(u64),
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct NewMount {
+    /// Absolute.
+    pub point: PathBuf,
+    pub bucket: String,
+    pub options: Vec<String>,
+    /// Replaces the source in the mount table.
+    pub label: Option<String>,
+    /// The caller's [`mount_namespace`].
+    pub namespace: Option<PathBuf>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Added {
+    pub id: u64,
+    /// Lines for the user.
+    pub report: Vec<String>,
+}
+
+pub fn mount_namespace() -> Option<PathBuf> {
+    std::fs::read_link("/proc/self/ns/mnt").ok()
+}
+
+#[derive(Default)]
+pub(crate) struct AddedMounts {
+    entries: Mutex<BTreeMap<u64, Arc<Entry>>>,
+    /// Held while a mount is added.
+    admission: tokio::sync::Mutex<Admission>,
+}
+
+#[derive(Default)]
+struct Admission {
+    last_id: u64,
+    closed: bool,
+}
+
+struct Entry {
+    mount: Mount,
+    stop: Notify,
+    outcome: Told<Option<Result<(), String>>>,
+}
+
+impl Entry {
+    async fn ended(&self) -> anyhow::Result<()> {
+        self.outcome.until(Clone::clone).await.map_err(anyhow::Error::msg)
+    }
+}
+
+impl AddedMounts {
+    pub fn list(&self) -> Vec<Mount> {
+        self.entries.lock().values().map(|entry| entry.mount.clone()).collect()
+    }
+
+    /// Drains and unmounts all, and refuses new ones.
+    pub async fn stop(&self) -> anyhow::Result<()> {
+        self.admission.lock().await.closed = true;
+        let entries: Vec<_> = self.entries.lock().values().cloned().collect();
+        entries.iter().for_each(|entry| entry.stop.notify_one());
+        crate::all_of(futures::future::join_all(entries.iter().map(|entry| entry.ended())).await)
+    }
+}
+
+impl MountCommand {
+    pub(crate) async fn run(self, r: Arc<Running>, control: Arc<dyn Control>) -> anyhow::Result<Value> {
+        let id = match self {
+            // In a task, so that a caller who hangs up leaves no half-made mount.
+            Self::Add(new) => return Ok(serde_json::to_value(tokio::spawn(add(r, new, control)).await??)?),
+            Self::Wait(id) | Self::Remove(id) => id,
+        };
+        let Some(entry) = r.added_mounts.entries.lock().get(&id).cloned() else { return Ok(Value::Null) };
+        if matches!(self, Self::Remove(_)) {
+            entry.stop.notify_one();
+        }
+        entry.ended().await.map(|()| Value::Null)
+    }
+}
+
+async fn add(r: Arc<Running>, new: NewMount, control: Arc<dyn Control>) -> anyhow::Result<Added> {
+    ensure!(new.namespace == mount_namespace(), "`holdfast up` runs in another mount namespace; run this command there");
+    let (options, running) = (super::options(&new.options, &new.point)?, r.clone());
+    let options = tokio::task::spawn_blocking(move || check_point(&running, options)).await??;
+    let mut admission = r.added_mounts.admission.lock().await;
+    ensure!(!admission.closed, "`holdfast up` is stopping");
+    ensure!(r.mounts().len() < MOUNTS_MAX, "one process serves at most {MOUNTS_MAX} mounts");
+    let create_hint = format!("create it: holdfast fs create {} --data {}", new.bucket, r.layout.home().display());
+    let plan = Plan { label: new.label, create_hint, ..Plan::local(&r, options, new.bucket) };
+    let server = Server::start(plan, &r.data).await?;
+    admission.last_id += 1;
+    let added = Added { id: admission.last_id, report: server.mount.startup_report() };
+    let entry = Arc::new(Entry { mount: server.mount.clone(), stop: Notify::new(), outcome: Told::new(None) });
+    r.added_mounts.entries.lock().insert(added.id, entry.clone());
+    let admin = server::serve_mount(&entry.mount.point, control);
+    tokio::spawn(serve(r.clone(), added.id, entry, server, admin));
+    Ok(added)
+}
+
+/// Returns the options with a canonical mount point. Blocks.
+fn check_point(r: &Running, mut options: MountOptions) -> anyhow::Result<MountOptions> {
+    holdfast_fs_fuse::check_mountpoint(&options)?;
+    let point = options.mountpoint.canonicalize().context("cannot resolve the mount point")?;
+    startup::keep_apart(&point, &r.osds.layout(), r.osds.disk())?;
+    // The data thread would wait for itself when it aborts a mount below another.
+    for other in r.mounts().iter().filter_map(|mount| mount.point.canonicalize().ok()).filter(|other| *other != point) {
+        let is_nested = point.starts_with(&other) || other.starts_with(&point);
+        ensure!(!is_nested, "{} and the mount {} contain each other; choose another mount point", point.display(), other.display());
+    }
+    options.mountpoint = point;
+    Ok(options)
+}
+
+async fn serve(r: Arc<Running>, id: u64, entry: Arc<Entry>, mut server: Server, admin: impl Future<Output = anyhow::Result<()>>) {
+    let served = tokio::select! {
+        outcome = server.ended() => outcome,
+        outcome = admin => outcome,
+        () = entry.stop.notified() => Ok(()),
+    };
+    let stopped = server.stop(r.member().map(|member| member.node.client().clone())).await;
+    let outcome = crate::all_of([served, stopped]).map_err(|e| format!("{}: {e:#}", entry.mount.point.display()));
+    r.added_mounts.entries.lock().remove(&id);
+    entry.outcome.tell(|ended| *ended = Some(outcome.inspect_err(|why| tracing::error!("{why}"))));
+}

@@ -1,0 +1,243 @@
+//! The requests that were read and have not finished. The loop and the watchdog share them.
+//!
+//! The kernel keeps even a killed thread waiting for its reply. The watchdog therefore *abandons* such a request: it replies EINTR early.
+//! An abandoned request that has not started is dropped, and one that has started runs to its end. The kernel no longer holds its inode
+//! locks then, so later requests for the same nodes wait here, and no node is forgotten meanwhile.
+
+use super::fd::DevFd;
+use super::recv::{Got, Receiver};
+use crate::decode::{Body, Request};
+use crate::encode::Frame;
+use crate::filesystem::{Answer, Context, Filesystem, Forget};
+use crate::footprint::{Effect, Footprint};
+use crate::op::{Handle, NodeId, Op, Release, Releasedir};
+use crate::reply::Reply;
+use futures::FutureExt;
+use futures::task::AtomicWaker;
+use parking_lot::Mutex;
+use smallvec::SmallVec;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Waker;
+use tokio::sync::Notify;
+
+/// Limits on the requests that the watchdog reads for a blocked loop.
+const BACKLOG_MAX: usize = 4096;
+const BACKLOG_BYTES_MAX: usize = 32 << 20;
+
+pub(super) struct InFlight {
+    pub fd: Arc<DevFd>,
+    state: Mutex<State>,
+    has_abandoned: AtomicBool,
+    has_backlog: AtomicBool,
+    backlog_waker: AtomicWaker,
+    /// A request was interrupted or abandoned, or an abandoned one finished.
+    changed: Notify,
+}
+
+struct State {
+    receiver: Receiver,
+    backlog: VecDeque<Got>,
+    backlog_bytes: usize,
+    /// How often the loop has asked for a request.
+    turns: u64,
+    open: BTreeMap<u64, Open>,
+    abandoned: BTreeMap<u64, Footprint>,
+    deferred_forgets: Vec<Forget>,
+}
+
+struct Open {
+    thread: u32,
+    footprint: Footprint,
+    interrupted: bool,
+    /// The watchdog has seen it before.
+    slow: bool,
+}
+
+impl InFlight {
+    pub fn new(fd: Arc<DevFd>, max_write: u32) -> Arc<Self> {
+        let state = State {
+            receiver: Receiver::new(max_write),
+            backlog: VecDeque::new(),
+            backlog_bytes: 0,
+            turns: 0,
+            open: BTreeMap::new(),
+            abandoned: BTreeMap::new(),
+            deferred_forgets: Vec::new(),
+        };
+        let (has_abandoned, has_backlog, backlog_waker, changed) = Default::default();
+        Arc::new(Self { fd, state: Mutex::new(state), has_abandoned, has_backlog, backlog_waker, changed })
+    }
+
+    fn read(&self, state: &mut State) -> Got {
+        let got = state.receiver.next(&self.fd);
+        match &got {
+            Got::Request(Ok(Request { context, body: Body::Op(op, _) })) => {
+                state
+                    .open
+                    .insert(context.unique, Open { thread: context.pid, footprint: Footprint::of(op), interrupted: false, slow: false });
+            }
+            Got::Request(Ok(Request { body: Body::Interrupt(unique), .. })) => {
+                state.open.entry(*unique).and_modify(|open| open.interrupted = true);
+                self.changed.notify_waiters();
+            }
+            _ => {}
+        }
+        got
+    }
+
+    // ---- the loop ----
+
+    pub fn next(&self) -> Got {
+        let mut state = self.state.lock();
+        state.turns += 1;
+        state.backlog.pop_front().unwrap_or_else(|| {
+            state.backlog_bytes = 0;
+            self.has_backlog.store(false, Ordering::Release);
+            self.read(&mut state)
+        })
+    }
+
+    /// Whether there are requests that the device no longer signals.
+    pub fn has_backlog(&self, waker: &Waker) -> bool {
+        self.backlog_waker.register(waker);
+        self.has_backlog.load(Ordering::Acquire)
+    }
+
+    /// Passes a request to the filesystem as soon as it may start.
+    pub fn start<'a>(&'a self, fs: &'a dyn Filesystem, context: Context, op: Op) -> Answer<'a> {
+        let outage = fs.outage();
+        if outage.is_none() && !self.has_abandoned.load(Ordering::Acquire) {
+            return fs.handle(context, op);
+        }
+        Answer::Later(Box::pin(async move {
+            let (unique, footprint) = (context.unique, Footprint::of(&op));
+            let is_cancelled = |state: &State| match footprint.effect {
+                Effect::Close | Effect::Writeback => false,
+                Effect::Lock => state.open.get(&unique).is_none_or(|open| open.interrupted),
+                _ => !state.open.contains_key(&unique),
+            };
+            let admitted = async {
+                if let Some(outage) = outage.filter(|_| footprint.is_change()) {
+                    outage.await?;
+                }
+                self.until(|state| !state.abandoned.values().any(|earlier| earlier.blocks(&footprint))).await;
+                Ok(())
+            };
+            let admitted = tokio::select! {
+                biased;
+                () = self.until(is_cancelled) => Err(libc::EINTR),
+                admitted = admitted => admitted,
+            };
+            match admitted.map(|()| fs.handle(context, op)) {
+                Err(errno) => Reply::Err(errno),
+                Ok(Answer::Ready(reply)) => reply,
+                Ok(Answer::Later(work)) => work.await,
+            }
+        }))
+    }
+
+    async fn until(&self, holds: impl Fn(&State) -> bool) {
+        loop {
+            let changed = self.changed.notified();
+            if holds(&self.state.lock()) {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    pub fn forget(&self, fs: &dyn Filesystem, items: &[Forget]) {
+        if self.has_abandoned.load(Ordering::Acquire) { self.state.lock().deferred_forgets.extend(items) } else { fs.forget(items) }
+    }
+
+    /// Returns the reply if the kernel still waits for it.
+    pub fn finish(&self, fs: &dyn Filesystem, unique: u64, reply: Reply) -> Option<Reply> {
+        let mut state = self.state.lock();
+        if state.open.remove(&unique).is_some() {
+            return Some(reply);
+        }
+        let footprint = state.abandoned.remove(&unique)?;
+        self.has_abandoned.store(!state.abandoned.is_empty(), Ordering::Release);
+        let forgets = if state.abandoned.is_empty() { std::mem::take(&mut state.deferred_forgets) } else { Vec::new() };
+        drop(state);
+        discard(fs, unique, &footprint, &reply);
+        fs.forget(&forgets);
+        self.changed.notify_waiters();
+        None
+    }
+
+    // ---- the watchdog ----
+
+    pub fn turns(&self) -> u64 {
+        self.state.lock().turns
+    }
+
+    /// Reads in place of a loop that is blocked in a disk call. An exiting program waits for its FLUSH even while that is unread.
+    pub fn read_backlog(&self) {
+        let mut state = self.state.lock();
+        while state.backlog.len() < BACKLOG_MAX && state.backlog_bytes < BACKLOG_BYTES_MAX {
+            let got @ Got::Request(_) = self.read(&mut state) else { break };
+            if let Got::Request(Ok(Request { body: Body::Op(_, Some(payload)), .. })) = &got {
+                state.backlog_bytes += payload.len();
+            }
+            state.backlog.push_back(got);
+            self.has_backlog.store(true, Ordering::Release);
+            self.backlog_waker.wake();
+        }
+    }
+
+    /// The number, thread and effect of each request that was already open at the previous call.
+    pub fn slow_requests(&self) -> Vec<(u64, u32, Effect)> {
+        let mut state = self.state.lock();
+        let slow = state.open.iter_mut().filter_map(|(unique, open)| {
+            let effect = open.footprint.effect;
+            // Waiting for a lock is normal, and a fatal signal interrupts it first.
+            let is_candidate = effect != Effect::Writeback && (effect != Effect::Lock || open.interrupted);
+            (std::mem::replace(&mut open.slow, true) && is_candidate).then_some((*unique, open.thread, effect))
+        });
+        slow.collect()
+    }
+
+    pub fn abandon(&self, unique: u64) {
+        let mut state = self.state.lock();
+        let Some(open) = state.open.remove(&unique) else { return };
+        state.abandoned.insert(unique, open.footprint);
+        self.has_abandoned.store(true, Ordering::Release);
+        drop(state);
+        self.fd.send(&Frame::error(unique, libc::EINTR));
+        self.changed.notify_waiters();
+    }
+}
+
+/// Gives back the handle and the lookups in a reply that the kernel will not see.
+fn discard(fs: &dyn Filesystem, unique: u64, footprint: &Footprint, reply: &Reply) {
+    if footprint.is_change() {
+        footprint.targets().for_each(|(node, name)| fs.changed_unreported(*node, name.clone()));
+    }
+    let release = |ino, handle: Handle| {
+        let op = match footprint.effect {
+            Effect::Opendir => Op::Releasedir(Releasedir { ino, handle }),
+            _ => Op::Release(Release { ino, handle, flags: 0, flock_owner: None }),
+        };
+        if let Answer::Later(work) = fs.handle(Context { uid: 0, gid: 0, pid: 0, unique }, op) {
+            work.now_or_never();
+        }
+    };
+    let mut nodes: SmallVec<[NodeId; 1]> = SmallVec::new();
+    match reply {
+        Reply::Opened(opened) => footprint.targets().for_each(|(node, _)| release(*node, opened.handle)),
+        Reply::Created(entry, opened) => {
+            release(entry.node, opened.handle);
+            nodes.push(entry.node);
+        }
+        Reply::Entry(entry) => nodes.push(entry.node),
+        Reply::DirPlus(bytes) => {
+            let entries = crate::dirbuf::parse(bytes.clone(), true).into_iter().filter_map(|entry| entry.plus);
+            nodes.extend(entries.map(|entry| NodeId(entry.nodeid)).filter(|node| node.0 != 0));
+        }
+        _ => {}
+    }
+    nodes.into_iter().for_each(|node| fs.forget(&[Forget { node, lookups: 1 }]));
+}

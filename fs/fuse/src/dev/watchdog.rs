@@ -1,0 +1,46 @@
+//! A thread that lets killed programs exit while their requests wait for frozen devices or an absent leader.
+//!
+//! FUSE_INTERRUPT comes once per request, for the first signal, and does not name it. The watchdog therefore asks /proc.
+//! A signal that the program handles has no effect here, so an outage never gives it an error.
+
+use super::inflight::InFlight;
+use crate::footprint::Effect;
+use std::io;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+const INTERVAL: Duration = Duration::from_millis(250);
+
+/// The thread ends after `requests` is dropped.
+pub(super) fn spawn(requests: &Arc<InFlight>) -> io::Result<()> {
+    let requests = Arc::downgrade(requests);
+    std::thread::Builder::new().name("fuse-watchdog".into()).spawn(move || watch(&requests)).map(drop)
+}
+
+fn watch(requests: &Weak<InFlight>) {
+    // The loop's turn at which a request was last seen unread.
+    let mut unread_at = None;
+    loop {
+        std::thread::sleep(INTERVAL);
+        let Some(requests) = requests.upgrade() else { return };
+        let turns = requests.turns();
+        if requests.fd.is_readable() && unread_at.replace(turns) == Some(turns) {
+            requests.read_backlog();
+        }
+        for (unique, thread, effect) in requests.slow_requests() {
+            // Unlike `stat`, this file does not block while the thread executes a program from this mount.
+            let Ok(status) = std::fs::read(format!("/proc/{thread}/task/{thread}/status")) else { continue };
+            let status = String::from_utf8_lossy(&status);
+            // An exiting thread has given up its memory before it closes its files.
+            if is_killed(&status) || (effect == Effect::Close && !status.contains("\nVmSize:")) {
+                requests.abandon(unique);
+            }
+        }
+    }
+}
+
+/// The kernel turns every fatal signal that dumps no core into a pending SIGKILL.
+fn is_killed(status: &str) -> bool {
+    let masks = status.lines().filter_map(|line| line.strip_prefix("SigPnd:").or_else(|| line.strip_prefix("ShdPnd:")));
+    masks.filter_map(|mask| u128::from_str_radix(mask.trim(), 16).ok()).any(|mask| mask & (1 << (libc::SIGKILL - 1)) != 0)
+}

@@ -1,0 +1,75 @@
+//! A flat bucket as a read-only filesystem. Names come from the [`FlatView`], and open files are those of the vfs.
+
+use super::translate::{attr, entry};
+use super::{VfsAdapter, handle, later, node, reply};
+use crate::dirbuf::{DirBuffer, Dirent};
+use crate::filesystem::{Answer, Context, Filesystem, Forget, InitReply, KernelInfo};
+use crate::flags;
+use crate::footprint::Footprint;
+use crate::op::{Handle, Op};
+use crate::reply::{Opened, Reply};
+use holdfast_fs_vfs::{DirItem, FlatView};
+
+const SUPPORTED: u64 = flags::ASYNC_READ
+    | flags::ASYNC_DIO
+    | flags::PARALLEL_DIROPS
+    | flags::MAX_PAGES
+    | flags::AUTO_INVAL_DATA
+    | flags::EXPLICIT_INVAL_DATA
+    | flags::POSIX_LOCKS
+    | flags::FLOCK_LOCKS
+    | flags::INIT_EXT
+    | flags::DIRECT_IO_ALLOW_MMAP;
+
+pub struct FlatAdapter {
+    pub view: FlatView,
+    pub files: VfsAdapter,
+}
+
+impl Filesystem for FlatAdapter {
+    fn init(&self, kernel: &KernelInfo) -> InitReply {
+        let mut reply = self.files.init(kernel);
+        reply.flags &= SUPPORTED;
+        reply
+    }
+
+    fn handle(&self, context: Context, op: Op) -> Answer<'_> {
+        let view = &self.view;
+        match op {
+            Op::Lookup(o) => later(async move { reply(view.lookup(node(o.parent), o.name).await, |e| Reply::Entry(entry(&e))) }),
+            Op::Getattr(o) if FlatView::is_directory(node(o.ino)) => {
+                let found = view.directory_attr(node(o.ino));
+                Answer::Ready(Reply::Attr(attr(&found.attr), found.attr_valid))
+            }
+            Op::Opendir(_) => Answer::Ready(Reply::Opened(Opened { handle: Handle(view.opendir().0), flags: 0 })),
+            Op::Readdir(o) => later(async move {
+                let mut out = DirBuffer::new(o.size);
+                let fill = |e: &DirItem| out.push(&Dirent { ino: e.node.0, cookie: e.next, mode: e.kind.mode_bits(), name: &e.name });
+                let listed = view.readdir(node(o.ino), handle(o.handle), o.cookie, fill).await;
+                reply(listed, |()| out.finish())
+            }),
+            Op::Releasedir(o) => {
+                view.releasedir(handle(o.handle));
+                Answer::Ready(Reply::Empty)
+            }
+            // A remount can clear the kernel's read-only flag.
+            Op::Open(o) if o.flags & libc::O_ACCMODE != libc::O_RDONLY => Answer::Ready(Reply::Err(libc::EROFS)),
+            Op::Open(_) | Op::Getattr(_) | Op::Read(_) | Op::Flush(_) | Op::Release(_) | Op::Statfs(_) | Op::Getlk(_) | Op::Setlk(_) => {
+                self.files.handle(context, op)
+            }
+            _ => Answer::Ready(Reply::Err(if Footprint::of(&op).is_change() { libc::EROFS } else { libc::ENOSYS })),
+        }
+    }
+
+    fn forget(&self, items: &[Forget]) {
+        items.iter().for_each(|item| self.view.forget(node(item.node), item.lookups));
+    }
+
+    fn destroy(&self) {
+        self.files.destroy();
+    }
+
+    fn interrupted(&self, unique: u64) {
+        self.files.interrupted(unique);
+    }
+}

@@ -1,0 +1,44 @@
+//! Extended attribute requests. The kernel has checked the caller's permissions.
+
+use super::credentials::Credentials;
+use super::{VfsAdapter, node, reply};
+use crate::op;
+use crate::reply::Reply;
+use bytes::Bytes;
+use holdfast_fs_vfs::{Caller, Error, Result, SetXattrArgs};
+use holdfast_objstore_proto::meta::{XATTR_ACCESS_ACL, XattrCondition};
+
+/// A buffer size of 0 asks for the length.
+fn sized(value: Bytes, buffer: u32) -> Reply {
+    match value.len() as u32 {
+        len if buffer == 0 => Reply::XattrSize(len),
+        len if len > buffer => Reply::Err(libc::ERANGE),
+        _ => Reply::data(value),
+    }
+}
+
+impl VfsAdapter {
+    pub(super) async fn getxattr(&self, o: op::Getxattr) -> Reply {
+        reply(self.vfs.getxattr(node(o.ino), &o.name).await, |value| sized(value, o.size))
+    }
+
+    pub(super) async fn listxattr(&self, caller: Caller, o: op::Listxattr) -> Reply {
+        reply(self.vfs.listxattr(caller, node(o.ino)).await, |names| {
+            sized(names.iter().flat_map(|name| name.iter().copied().chain([0])).collect(), o.size)
+        })
+    }
+
+    pub(super) async fn setxattr(&self, caller: Caller, o: op::Setxattr) -> Result<()> {
+        let condition = match o.flags {
+            0 => XattrCondition::Always,
+            libc::XATTR_CREATE => XattrCondition::IfAbsent,
+            libc::XATTR_REPLACE => XattrCondition::IfPresent,
+            _ => return Err(Error::Invalid),
+        };
+        let clear_sgid = o.name == XATTR_ACCESS_ACL && {
+            let attr = self.vfs.getattr(node(o.ino), None).await?.attr;
+            attr.mode & libc::S_ISGID != 0 && !Credentials::of(caller).may_keep_sgid(attr.gid)
+        };
+        self.vfs.setxattr(node(o.ino), SetXattrArgs { name: o.name, value: o.value, condition, clear_sgid }).await
+    }
+}

@@ -1,0 +1,318 @@
+//! Applies changes locally under write delegations, with the checks and effects that `meta/core` will repeat at the commit.
+//!
+//! Each `queue_*` function returns false or `None` if it cannot queue the change. The caller then submits a command under [`Changing`].
+//! A directory is locked before its children.
+
+use crate::append::KernelSize;
+use crate::dircache::Slot;
+use crate::inode::{Inode, State, without_suid};
+use crate::ops::Found;
+use crate::session::Session;
+use crate::types::{Error, Result};
+use crate::vfs::Vfs;
+use bytes::Bytes;
+use holdfast_meta_client::{CREATOR_STAMP, Grant, Use};
+use holdfast_objstore_proto::meta::{Attr, AttrChange, Change, InodeFlags, Kind, RenameMode, Step, TimeNs};
+use smallvec::SmallVec;
+use std::sync::Arc;
+
+/// The metadata service decides about link counts above this.
+const LINKS_MAX: u32 = 1 << 30;
+/// Deleting a file of this size starts a commit, so that its space is freed without delay.
+const LARGE_FILE_BYTES: u64 = 4 << 20;
+
+impl State {
+    /// Whether the cached attributes are authoritative and no synchronous command can alter them.
+    fn is_delegated(&self) -> bool {
+        // A write or a chown removes file capabilities, which only the service tracks.
+        let plain = self.attr.as_ref().is_some_and(|attr| !attr.flags.intersects(InodeFlags::CAPABILITY));
+        plain && self.lease.may_buffer() && self.changing == 0 && !self.publishing_through
+    }
+
+    fn may_queue(&self, s: &Session) -> bool {
+        !s.is_over() && self.lease.may_queue() && self.is_delegated()
+    }
+
+    fn may_link(&self, s: &Session) -> bool {
+        self.may_queue(s) && self.attr.as_ref().is_some_and(|attr| (1..LINKS_MAX).contains(&attr.nlink))
+    }
+
+    /// A directory has gained or lost `count` entries of this kind.
+    fn count_entries(&mut self, kind: Kind, count: i32, now: TimeNs) {
+        self.count_links(if kind == Kind::Dir { count } else { 0 }, now);
+        if let Some(attr) = &mut self.attr {
+            (attr.size, attr.mtime) = (attr.size.saturating_add_signed(count.into()), now);
+        }
+    }
+
+    fn count_links(&mut self, count: i32, now: TimeNs) {
+        if let Some(attr) = &mut self.attr {
+            (attr.nlink, attr.ctime) = (attr.nlink.saturating_add_signed(count), attr.ctime.max(now));
+        }
+    }
+
+    /// Takes one name from the inode, for an operation that expects a directory or a non-directory.
+    fn drop_link(&mut self, kind: Kind, expects_dir: bool, now: TimeNs) -> Result<()> {
+        match (kind == Kind::Dir, expects_dir) {
+            (true, false) => return Err(Error::IsDir),
+            (false, true) => return Err(Error::NotDir),
+            (true, true) if self.size() > 0 => return Err(Error::NotEmpty),
+            (true, true) => self.count_links(i32::MIN, now),
+            (false, false) => self.count_links(-1, now),
+        }
+        Ok(())
+    }
+}
+
+/// A synchronous command is changing these inodes. Nothing about them is queued or cached meanwhile.
+pub(crate) struct Changing<'a> {
+    vfs: &'a Vfs,
+    inodes: SmallVec<[&'a Inode; 2]>,
+}
+
+impl Drop for Changing<'_> {
+    fn drop(&mut self) {
+        for inode in &self.inodes {
+            let mut st = inode.state.lock();
+            st.changing -= 1;
+            st.changed_at = self.vfs.next_change();
+        }
+    }
+}
+
+impl Vfs {
+    /// Orders a synchronous command after all queued changes. Call it before taking [`Inode::order`], which the queue needs.
+    pub(crate) async fn begin_change<'a>(&'a self, s: &Session, inodes: &[&'a Inode]) -> Result<Changing<'a>> {
+        inodes.iter().for_each(|inode| inode.state.lock().changing += 1);
+        let changing = Changing { vfs: self, inodes: inodes.into() };
+        s.queue.drain().await?;
+        // A file's attributes are updated from the reply. The others are fetched again.
+        inodes.iter().filter(|inode| inode.kind != Kind::File).for_each(|inode| inode.state.lock().attr = None);
+        Ok(changing)
+    }
+
+    /// While space is short, changes are synchronous so that their callers get ENOSPC. Not to be called under an inode's lock.
+    pub(crate) fn is_queueing(&self, s: &Session) -> bool {
+        !self.config.dirsync && s.meta.delegations().may_queue && !self.is_tight(0)
+    }
+
+    /// Tries once to get the write delegation. It never waits for a recall, which may need the directory lock that the caller holds.
+    async fn delegate(&self, s: &Session, inode: &Inode) -> Result<bool> {
+        if !self.is_queueing(s) {
+            return Ok(false);
+        }
+        s.queue.wait_for_room().await?;
+        if inode.until(|st| (!st.lease.is_glimpsed()).then(|| !st.may_queue(s) && !st.lease.is_recalled())).await {
+            self.request(s, inode, Use::Write).await?;
+        }
+        self.await_lease().await?;
+        Ok(inode.state.lock().may_queue(s))
+    }
+
+    /// Prepares an inode for the loss of a name.
+    async fn delegate_victim(&self, s: &Arc<Session>, victim: &Found<'_>) -> Result<bool> {
+        match self.delegate(s, &victim.inode).await {
+            Ok(true) => Ok(self.pin(s, &victim.inode).await.is_ok()),
+            Err(Error::Stale) => Ok(false),
+            other => other,
+        }
+    }
+
+    /// Prepares a directory for a new name.
+    async fn delegate_vacancy(&self, s: &Session, dir: &Inode, name: &Bytes) -> Result<bool> {
+        if !self.delegate(s, dir).await? {
+            return Ok(false);
+        }
+        self.load_small_directory(s, dir).await?;
+        if self.find(s, dir, name).await?.0.is_some() { Err(Error::Exists) } else { Ok(true) }
+    }
+
+    /// `create` is a [`Change::Create`]. The new inode counts as looked up.
+    pub(crate) async fn queue_create(&self, s: &Arc<Session>, dir: &Arc<Inode>, create: &Change) -> Result<Option<(Arc<Inode>, Attr)>> {
+        let &Change::Create { ref name, ino, kind, mode, owner, rdev, ref target, .. } = create else { return Ok(None) };
+        if target.contains(&0) || !self.delegate_vacancy(s, dir, name).await? {
+            return Ok(None);
+        }
+        let (inode, now) = (self.looked_up(ino, kind), self.now());
+        let (mut parent, mut st) = (dir.state.lock(), inode.state.lock());
+        let Some(inherited) = parent.attr.as_ref().filter(|_| parent.may_link(s) && parent.slot(name) == Slot::Absent) else {
+            drop((parent, st));
+            self.forget(&[(self.node_of(ino), 1)]);
+            return Ok(None);
+        };
+        let sgid = inherited.mode & libc::S_ISGID;
+        let attr = Attr {
+            ino,
+            bucket: inherited.bucket,
+            kind,
+            mode: if kind == Kind::Dir { mode | sgid } else { mode },
+            uid: owner.uid,
+            gid: if sgid == 0 { owner.gid } else { inherited.gid },
+            rdev: if matches!(kind, Kind::CharDev | Kind::BlockDev) { rdev } else { 0 },
+            nlink: if kind == Kind::Dir { 2 } else { 1 },
+            size: target.len() as u64,
+            mapped: 0,
+            atime: now,
+            mtime: now,
+            ctime: now,
+            btime: now,
+            change: 1,
+            number: 0,
+            flags: inherited.flags.inherited(kind),
+        };
+        st.lease.grant(Grant::Excl { stamp: CREATOR_STAMP }, Use::Write);
+        (st.attr, st.kernel_size, st.private) = (Some(attr.clone()), KernelSize::Known(attr.size), true);
+        match kind {
+            Kind::Dir => self.entries_of(&mut st).start_empty(dir.ino),
+            Kind::Symlink => st.target = Some((target.clone(), self.resident.charge(target.len()))),
+            _ => {}
+        }
+        parent.count_entries(kind, 1, now);
+        self.entries_of(&mut parent).change(name, Slot::Present(ino));
+        self.enqueue(s, Some(Step { at: now, change: create.clone() }), &mut [(dir, &mut parent), (&inode, &mut st)]);
+        st.creation = st.queued;
+        Ok(Some((inode.clone(), attr)))
+    }
+
+    pub(crate) async fn queue_link(&self, s: &Arc<Session>, dir: &Arc<Inode>, name: &Bytes, inode: &Arc<Inode>) -> Result<Option<Attr>> {
+        if !self.delegate_vacancy(s, dir, name).await? || !self.delegate(s, inode).await? {
+            return Ok(None);
+        }
+        let (mut parent, mut st, now) = (dir.state.lock(), inode.state.lock(), self.now());
+        if !parent.may_link(s) || !st.may_link(s) || parent.slot(name) != Slot::Absent {
+            return Ok(None);
+        }
+        st.count_links(1, now);
+        parent.count_entries(inode.kind, 1, now);
+        self.entries_of(&mut parent).change(name, Slot::Present(inode.ino));
+        let change = Change::Link { dir: dir.ino, name: Bytes::copy_from_slice(name), ino: inode.ino };
+        self.enqueue(s, Some(Step { at: now, change }), &mut [(dir, &mut parent), (inode, &mut st)]);
+        Ok(st.attr.clone())
+    }
+
+    /// `change` is the Unlink or Rmdir of `name`.
+    pub(crate) async fn queue_removal(&self, s: &Arc<Session>, dir: &Arc<Inode>, name: &Bytes, change: &Change) -> Result<bool> {
+        if !self.delegate(s, dir).await? {
+            return Ok(false);
+        }
+        let victim = self.find(s, dir, name).await?.0.ok_or(Error::NotFound)?;
+        if !self.delegate_victim(s, &victim).await? {
+            return Ok(false);
+        }
+        let (inode, mut parent, now) = (&victim.inode, dir.state.lock(), self.now());
+        if !parent.may_queue(s) || parent.slot(name) != Slot::Present(inode.ino) {
+            return Ok(false);
+        }
+        let mut st = inode.state.lock();
+        if !st.may_queue(s) || st.needs_pin() {
+            return Ok(false);
+        }
+        st.drop_link(inode.kind, matches!(change, Change::Rmdir { .. }), now)?;
+        parent.count_entries(inode.kind, -1, now);
+        self.entries_of(&mut parent).change(name, Slot::Absent);
+        self.enqueue(s, Some(Step { at: now, change: change.clone() }), &mut [(dir, &mut parent), (inode, &mut st)]);
+        if st.committed_size >= LARGE_FILE_BYTES {
+            s.queue.hurry(st.queued);
+        }
+        Ok(true)
+    }
+
+    pub(crate) async fn queue_rename(
+        &self,
+        s: &Arc<Session>,
+        dir: &Arc<Inode>,
+        from: &Bytes,
+        to: &Bytes,
+        mode: RenameMode,
+    ) -> Result<bool> {
+        if mode == RenameMode::Exchange || !self.delegate(s, dir).await? {
+            return Ok(false);
+        }
+        let moved = self.find(s, dir, from).await?.0.ok_or(Error::NotFound)?;
+        let victim = self.find(s, dir, to).await?.0;
+        if let Some(victim) = &victim
+            && (mode == RenameMode::NoReplace || victim.inode.ino == moved.inode.ino || !self.delegate_victim(s, victim).await?)
+        {
+            return Ok(false);
+        }
+        if self.delegate(s, &moved.inode).await != Ok(true) {
+            return Ok(false);
+        }
+        let (moved, victim, mut parent, now) = (&moved.inode, victim.as_ref().map(|victim| &victim.inode), dir.state.lock(), self.now());
+        let expected = (Slot::Present(moved.ino), victim.map_or(Slot::Absent, |victim| Slot::Present(victim.ino)));
+        if !parent.may_queue(s) || (parent.slot(from), parent.slot(to)) != expected {
+            return Ok(false);
+        }
+        let mut st = moved.state.lock();
+        // With hard links, a rename in another directory can lock the same two inodes in the opposite order.
+        let mut replaced =
+            victim.and_then(|victim| Some((victim, victim.state.try_lock().filter(|st| st.may_queue(s) && !st.needs_pin())?)));
+        if !st.may_queue(s) || replaced.is_some() != victim.is_some() {
+            return Ok(false);
+        }
+        if let Some((victim, st)) = &mut replaced {
+            st.drop_link(victim.kind, moved.kind == Kind::Dir, now)?;
+        }
+        st.count_links(0, now);
+        parent.count_entries(moved.kind, -i32::from(victim.is_some()), now);
+        self.entries_of(&mut parent).change(from, Slot::Absent);
+        self.entries_of(&mut parent).change(to, Slot::Present(moved.ino));
+        let change = Change::Rename { dir: dir.ino, from: Bytes::copy_from_slice(from), to: Bytes::copy_from_slice(to) };
+        let mut locked = vec![(dir, &mut *parent), (moved, &mut *st)];
+        locked.extend(replaced.as_mut().map(|(victim, st)| (*victim, &mut **st)));
+        self.enqueue(s, Some(Step { at: now, change }), &mut locked);
+        Ok(true)
+    }
+
+    pub(crate) async fn queue_attr_change(&self, s: &Arc<Session>, inode: &Arc<Inode>, mut change: AttrChange) -> Result<Option<Attr>> {
+        if !self.delegate(s, inode).await? {
+            return Ok(None);
+        }
+        let (mut st, now) = (inode.state.lock(), self.now());
+        let Some(old) = st.attr.clone().filter(|_| st.may_queue(s)) else { return Ok(None) };
+        if change.uid.or(change.gid).is_some() && inode.kind != Kind::Dir {
+            change.mode = change.mode.or(Some(without_suid(old.mode)));
+        }
+        st.clear_suid &= change.mode.is_none();
+        st.attr = Some(Attr {
+            mode: change.mode.unwrap_or(old.mode),
+            uid: change.uid.unwrap_or(old.uid),
+            gid: change.gid.unwrap_or(old.gid),
+            atime: change.atime.unwrap_or(old.atime),
+            mtime: change.mtime.unwrap_or(old.mtime),
+            ctime: *change.ctime.get_or_insert(now),
+            ..old
+        });
+        self.enqueue(s, Some(Step { at: now, change: Change::SetAttr { ino: inode.ino, change } }), &mut [(inode, &mut st)]);
+        Ok(st.attr.clone())
+    }
+
+    /// Sets a size that cuts no committed data, so that a Publish can carry it. Returns the file's mode.
+    pub(crate) async fn queue_resize(&self, s: &Arc<Session>, inode: &Arc<Inode>, size: u64) -> Result<Option<u32>> {
+        if !self.delegate(s, inode).await? {
+            return Ok(None);
+        }
+        let (_order, mut st) = (inode.order.lock().await, inode.state.lock());
+        if !st.may_queue(s) || size < st.committed_size || st.dropped_data {
+            return Ok(None);
+        }
+        st.pages.truncate(size);
+        st.unpublished.truncate(size);
+        st.attr.iter_mut().for_each(|attr| attr.size = size);
+        st.wrote(size, self.now(), false);
+        st.resized_to = size;
+        self.touch(inode, &mut st);
+        self.queue_data(s, inode, &mut st);
+        Ok(st.attr.as_ref().map(|attr| attr.mode))
+    }
+
+    /// Gives the file's dirty data its place in the queue. Unlike a change, this is allowed during a recall.
+    pub(crate) fn queue_data(&self, s: &Arc<Session>, inode: &Arc<Inode>, st: &mut State) -> bool {
+        let possible = self.is_current(s) && st.is_delegated() && st.has_dirty_data();
+        if possible {
+            self.enqueue(s, None, &mut [(inode, &mut *st)]);
+            st.queued_writes = st.attr_changes;
+        }
+        possible
+    }
+}

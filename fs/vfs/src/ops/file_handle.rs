@@ -1,0 +1,22 @@
+//! open_by_handle_at. A file handle holds the inode number, which is the same on every mount and after every restart.
+
+use crate::types::{EntryReply, Error, NodeId, Result};
+use crate::vfs::Vfs;
+use std::time::Duration;
+
+impl Vfs {
+    /// Looks up a node that the kernel has forgotten. `Stale` if it has no name in the mounted bucket.
+    pub async fn lookup_by_id(&self, node: NodeId) -> Result<EntryReply> {
+        self.metrics().vfs_ops.inc();
+        let s = self.session().await?;
+        s.queue.drain().await?;
+        let granting = self.granting();
+        let (attr, grant) = s.meta.stat(self.ino_of(node)).await.map_err(|e| self.meta_error(&s, e))?;
+        let entry = self.entered(&s, &granting, &attr, grant, Duration::ZERO);
+        if attr.bucket != self.bucket.id || entry.attr.nlink == 0 || entry.attr.node != node {
+            self.forget(&[(entry.attr.node, 1)]);
+            return Err(Error::Stale);
+        }
+        Ok(entry)
+    }
+}

@@ -1,0 +1,207 @@
+//! Keeps the inode table and the cached names within a share of the memory budget.
+//!
+//! The kernel decides how many inodes it remembers, and that can be millions. Beyond the limit, a clock sweep returns the delegations
+//! of unused inodes and drops them. What remains of each is its type and lookup count, in four bytes, until the kernel uses or forgets it.
+
+use crate::append::KernelSize;
+use crate::inode::{Inode, State};
+use crate::vfs::Vfs;
+use dashmap::Entry;
+use futures::stream::{self, StreamExt};
+use holdfast_objstore_proto::InodeId;
+use holdfast_objstore_proto::meta::Kind;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// An inode with its table entries and one node of its extent map.
+const INODE_BYTES: usize = size_of::<Inode>() + 1024;
+const CACHE_BYTES_MIN: usize = 2 << 20;
+/// Inodes that one sweep examines. It exceeds what one operation can add.
+const SWEEP: usize = 1024;
+/// Each may occupy a notifier thread.
+const RETURNS_AT_ONCE: usize = 8;
+/// Dormant inodes are stored in groups of consecutive numbers.
+const GROUP: u64 = 16;
+/// The bits above these hold the file type of `st_mode`.
+const LOOKUPS_MASK: u32 = (1 << 28) - 1;
+
+#[derive(Default)]
+pub(crate) struct Resident {
+    bytes: Arc<AtomicUsize>,
+    /// Locked last.
+    index: Mutex<Index>,
+}
+
+#[derive(Default)]
+struct Index {
+    inodes: BTreeSet<InodeId>,
+    /// Where the next sweep starts.
+    hand: u64,
+    dormant: BTreeMap<u64, Box<[u32; GROUP as usize]>>,
+}
+
+/// Bytes that count towards the limit until this is dropped.
+pub struct Charge {
+    total: Arc<AtomicUsize>,
+    bytes: usize,
+}
+
+impl Charge {
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub fn grow(&mut self, bytes: usize) {
+        self.bytes += bytes;
+        self.total.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub fn shrink(&mut self, bytes: usize) {
+        self.bytes -= bytes;
+        self.total.fetch_sub(bytes, Ordering::Relaxed);
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.shrink(self.bytes);
+    }
+}
+
+impl Resident {
+    pub fn charge(&self, bytes: usize) -> Charge {
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+        Charge { total: self.bytes.clone(), bytes }
+    }
+}
+
+impl Index {
+    fn take_dormant(&mut self, ino: InodeId) -> Option<(Kind, u64)> {
+        let group = self.dormant.get_mut(&(ino.0 / GROUP))?;
+        let word = std::mem::take(&mut group[(ino.0 % GROUP) as usize]);
+        if group.iter().all(|word| *word == 0) {
+            self.dormant.remove(&(ino.0 / GROUP));
+        }
+        Kind::from_mode(word >> 16).filter(|_| word != 0).map(|kind| (kind, u64::from(word & LOOKUPS_MASK)))
+    }
+}
+
+impl State {
+    /// No handle or operation uses the inode, and the queue does not refer to it.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.opens == 0 && self.reading == 0 && self.dir_ops == 0 && self.changing == 0 && self.queued == 0 && !self.lease.is_acquiring()
+    }
+}
+
+impl Vfs {
+    /// The estimated memory of the inode table and the cached names.
+    pub fn cache_bytes(&self) -> usize {
+        self.resident.bytes.load(Ordering::Relaxed)
+    }
+
+    /// The limit for all mounts of the process together.
+    pub(crate) fn cache_bytes_max(&self) -> usize {
+        (self.budget.bytes_max() as usize).max(CACHE_BYTES_MIN)
+    }
+
+    pub(crate) fn cached_inode(&self, ino: InodeId) -> Option<Arc<Inode>> {
+        self.inodes.get(&ino).map(|inode| inode.clone())
+    }
+
+    /// Finds or revives an inode. With `looked_up`, it also counts a lookup and creates an unknown inode.
+    pub(crate) fn load_inode(&self, ino: InodeId, looked_up: Option<Kind>) -> Option<Arc<Inode>> {
+        let inode = match self.inodes.entry(ino) {
+            Entry::Occupied(entry) => entry.into_ref(),
+            Entry::Vacant(entry) => {
+                let (kind, lookups) = self.resident.index.lock().take_dormant(ino).or(looked_up.map(|kind| (kind, 0)))?;
+                let mut inode = Inode::new(ino, kind);
+                let st = inode.state.get_mut();
+                (st.lookups, st.errors) = (lookups, self.unheard.lock().take(ino).unwrap_or_default());
+                if lookups > 0 {
+                    (st.kernel_size, st.listing_is_stale) = (KernelSize::Unknown, true);
+                }
+                self.resident.index.lock().inodes.insert(ino);
+                self.resident.bytes.fetch_add(INODE_BYTES, Ordering::Relaxed);
+                entry.insert(Arc::new(inode))
+            }
+        };
+        let mut st = inode.state.lock();
+        st.lookups += u64::from(looked_up.is_some());
+        st.used = true;
+        Some(inode.clone())
+    }
+
+    /// The caller is removing a clean inode from the table, and holds the table's lock.
+    pub(crate) fn unload_inode(&self, s: &crate::session::Session, inode: &Inode, st: &mut State) {
+        if st.errors.is_unseen() {
+            self.unheard.lock().keep(inode.ino, std::mem::take(&mut st.errors));
+        }
+        self.bury(st.discard());
+        self.deactivate(inode, st);
+        if let Some(stamp) = st.lease.release() {
+            s.meta.release(vec![inode.ino]);
+            self.recent.lock().note(inode.ino, stamp);
+        }
+        self.resident.bytes.fetch_sub(INODE_BYTES, Ordering::Relaxed);
+        let mut index = self.resident.index.lock();
+        index.inodes.remove(&inode.ino);
+        if st.lookups > 0 {
+            index.dormant.entry(inode.ino.0 / GROUP).or_default()[(inode.ino.0 % GROUP) as usize] =
+                (inode.kind.mode_bits() << 16) | st.lookups as u32;
+        }
+    }
+
+    /// Operations that add inodes call this first, so they cannot outrun the sweep.
+    pub(crate) async fn bound_cache(&self) {
+        let mounts = self.group.members();
+        if mounts.iter().map(|mount| mount.cache_bytes()).sum::<usize>() > self.cache_bytes_max()
+            && let Some(largest) = mounts.into_iter().max_by_key(|mount| mount.cache_bytes())
+        {
+            // A task, because a delegation must not be left half returned when the operation is cancelled.
+            let _ = largest.spawn_sweep().await;
+        }
+    }
+
+    pub(crate) fn spawn_sweep(self: Arc<Self>) -> tokio::task::JoinHandle<()> {
+        let inos: Vec<InodeId> = {
+            let mut index = self.resident.index.lock();
+            let inos: Vec<_> = index.inodes.range(InodeId(index.hand)..).take(SWEEP).copied().collect();
+            index.hand = inos.get(SWEEP - 1).map_or(0, |last| last.0 + 1);
+            inos
+        };
+        let unused =
+            inos.into_iter().filter_map(|ino| self.cached_inode(ino)).filter(|inode| !std::mem::take(&mut inode.state.lock().used));
+        let (dirs, others): (Vec<_>, Vec<_>) = unused.partition(|inode| inode.kind == Kind::Dir);
+        let retire_all = |inodes: Vec<Arc<Inode>>| {
+            let vfs = self.clone();
+            self.runtime.spawn(stream::iter(inodes).for_each_concurrent(RETURNS_AT_ONCE, move |inode| vfs.clone().retire(inode)))
+        };
+        // Expiring names needs directory locks, which the waiting operation may hold.
+        drop(retire_all(dirs));
+        retire_all(others)
+    }
+
+    async fn retire(self: Arc<Self>, inode: Arc<Inode>) {
+        let s = self.session.lock().clone();
+        let is_unused = |st: &State| !st.used && st.is_idle() && st.is_clean();
+        let stamp = {
+            let mut st = inode.state.lock();
+            if self.is_current(&s) && is_unused(&st) && st.lookups > 0 { st.lease.begin_return() } else { None }
+        };
+        if let Some(stamp) = stamp {
+            self.return_delegation(&s, &inode, stamp).await;
+        }
+        self.inodes.remove_if(&inode.ino, |_, entry| {
+            let mut st = entry.state.lock();
+            let kernel_caches = st.lookups > 0 && (st.lease.is_held() || st.old_pages.is_some() || !st.invalidations.is_empty());
+            let unshared = Arc::ptr_eq(entry, &inode) && Arc::strong_count(entry) == 2;
+            let remove = unshared && is_unused(&st) && !kernel_caches && st.lookups <= LOOKUPS_MASK.into();
+            if remove {
+                self.unload_inode(&s, entry, &mut st);
+            }
+            remove
+        });
+    }
+}

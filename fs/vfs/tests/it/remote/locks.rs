@@ -1,0 +1,76 @@
+//! File locks of remote mounts.
+
+use super::{Cluster, LEASE, SECOND, open};
+use crate::rig::*;
+use futures::future::join;
+use holdfast_fs_vfs::locks::LockMode::{Exclusive, Shared, Unlocked};
+use holdfast_fs_vfs::locks::LockReply::{Deadlock, Done, Interrupted, WouldBlock};
+use holdfast_fs_vfs::locks::{LockArgs, LockClass, LockMode, LockReply};
+use holdfast_fs_vfs::{Error, HandleId, NodeId, Result};
+use std::future::pending;
+use std::pin::pin;
+use tokio::time::{sleep, timeout};
+
+fn byte(file: (NodeId, HandleId), owner: u64, at: u64, mode: LockMode) -> LockArgs {
+    LockArgs { handle: file.1, class: LockClass::Record, owner, start: at, end: at, mode, pid: 7, wait: true }
+}
+
+async fn lock(mount: &Mount, args: LockArgs) -> Result<LockReply> {
+    timeout(20 * LEASE, mount.set_lock(args, pending())).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn locks_survive_an_outage_and_their_waiters_stay_interruptible() {
+    let mut c = Cluster::new(1).await;
+    let (a, b) = (c.mount("a").await, c.mount("b").await);
+    let (f, g) = (a.file("f").await, open(&b, "f").await);
+    assert_eq!(lock(&a, byte(f, 1, 0, Exclusive)).await, Ok(Done));
+    let outage = async {
+        sleep(SECOND).await;
+        c.cut_power();
+        sleep(2 * LEASE).await;
+    };
+    assert_eq!(b.set_lock(byte(g, 1, 0, Shared), outage).await, Ok(Interrupted));
+    assert_eq!(b.set_lock(byte(g, 1, 0, Shared), sleep(SECOND)).await, Ok(Interrupted));
+    assert!(timeout(SECOND, a.close_locks(f.0, 2)).await.is_ok(), "a close without locks needs no leader");
+    c.start().await;
+    assert_eq!(lock(&b, LockArgs { wait: false, ..byte(g, 1, 0, Shared) }).await, Ok(WouldBlock));
+    assert_eq!(join(lock(&b, byte(g, 1, 0, Shared)), a.close_locks(f.0, 1)).await.0, Ok(Done));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handle_that_lost_its_lock_fails_until_it_is_reopened() {
+    let c = Cluster::new(1).await;
+    let (a, b) = (c.mount("a").await, c.mount("b").await);
+    let (holder, waiter, g) = (a.file("f").await, open(&a, "f").await, open(&b, "f").await);
+    assert_eq!(lock(&a, byte(holder, 1, 0, Exclusive)).await, Ok(Done));
+    let mut waiting = pin!(lock(&a, byte(waiter, 2, 0, Exclusive)));
+    assert!(timeout(SECOND, &mut waiting).await.is_err());
+    c.net.isolate("a");
+    assert_eq!(lock(&b, byte(g, 1, 0, Exclusive)).await, Ok(Done));
+    c.net.heal();
+    for _ in 0..2 {
+        assert_eq!(a.write(a.args(holder, 0, "late")).await, Err(Error::Io));
+        assert_eq!(a.try_get(holder, 0, 1).await, Err(Error::Io));
+        assert_eq!(lock(&a, byte(holder, 1, 5, Shared)).await, Err(Error::Io));
+    }
+    b.release(g.1);
+    assert_eq!(waiting.await, Ok(Done));
+    a.put(open(&a, "f").await, 0, "new").await;
+    assert_eq!(a.get(waiter, 0, 9).await, b"new");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cycle_of_waits_is_a_deadlock_and_a_chain_is_not() {
+    let c = Cluster::new(1).await;
+    let a = c.mount("a").await;
+    let f = a.file("f").await;
+    for owner in 1..=3 {
+        assert_eq!(lock(&a, byte(f, owner, owner, Exclusive)).await, Ok(Done));
+    }
+    let (mut first, mut second) = (pin!(lock(&a, byte(f, 1, 2, Shared))), pin!(lock(&a, byte(f, 2, 3, Shared))));
+    assert!(timeout(SECOND, &mut second).await.is_err() && timeout(SECOND, &mut first).await.is_err());
+    assert_eq!(lock(&a, byte(f, 3, 1, Shared)).await, Ok(Deadlock));
+    assert_eq!((lock(&a, byte(f, 3, 3, Unlocked)).await, second.await), (Ok(Done), Ok(Done)));
+    assert_eq!((lock(&a, byte(f, 2, 2, Shared)).await, first.await), (Ok(Done), Ok(Done)));
+}

@@ -1,0 +1,36 @@
+//! Applies a batch. Each step is a transaction of its own, and the log entry makes all of them durable together.
+
+use crate::apply::{Ctx, attempt};
+use crate::tx::{Effects, Tx};
+use crate::{Kv, StateError};
+use holdfast_objstore_proto::meta::{BATCH_STEPS_MAX, Change, MetaError, Outcome, Reply, Step};
+
+/// The returned transaction is empty, except for the effects of the steps.
+pub(crate) fn apply<'a>(kv: &'a mut dyn Kv, ctx: Ctx, steps: &[Step]) -> Result<(Reply, Tx<'a>), StateError> {
+    if steps.len() > BATCH_STEPS_MAX {
+        return Ok((Reply::Error(MetaError::Invalid(format!("a batch has at most {BATCH_STEPS_MAX} steps"))), Tx::new(kv)));
+    }
+    let (mut outcomes, mut all) = (Vec::with_capacity(steps.len()), Effects::default());
+    for step in steps {
+        // A Publish carries its own timestamps, and the age of its stripes follows the leader's clock.
+        let is_publish = matches!(step.change, Change::Publish(_));
+        let (reply, tx) = attempt(kv, if is_publish { ctx } else { Ctx { now: step.at, ..ctx } }, &step.change.clone().into())?;
+        let effects = tx.commit()?;
+        all.staged.extend(effects.staged);
+        all.freed.extend(effects.freed);
+        all.sparse |= effects.sparse;
+        let stop = matches!(reply, Reply::Error(_)) && step.change.changes_names();
+        outcomes.push(match reply {
+            Reply::Attr(attr) if is_publish => Outcome::Published { mapped: attr.mapped, change: attr.change },
+            Reply::Unlinked { ino, nlink: 0 } | Reply::Renamed { replaced: Some((ino, 0)), .. } => Outcome::Orphaned(ino),
+            Reply::Error(error) => Outcome::Failed(error),
+            _ => Outcome::Done,
+        });
+        if stop {
+            break;
+        }
+    }
+    let mut tx = Tx::new(kv);
+    tx.effects = all;
+    Ok((Reply::Batch(outcomes), tx))
+}

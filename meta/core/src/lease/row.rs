@@ -1,0 +1,161 @@
+//! The delegations of one inode, and the decision about each request for it.
+
+use holdfast_objstore_proto::SessionId;
+use smallvec::SmallVec;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Using {
+    /// The holder caches committed data, attributes and names. Any number of sessions can do so at once.
+    Read,
+    /// The only holder. It may have changes that are not committed.
+    Write,
+}
+
+/// One session's delegation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Hold {
+    pub session: SessionId,
+    pub using: Using,
+    pub stamp: u64,
+    /// The holder's cache may lack its own last command, whose reply can be delayed. Others may not see that command before a recall.
+    pub lagging: bool,
+    /// A recall or a glimpse is unanswered.
+    pub called: bool,
+}
+
+impl Hold {
+    pub fn new(session: SessionId, using: Using, stamp: u64) -> Self {
+        Self { session, using, stamp, lagging: false, called: false }
+    }
+}
+
+/// A default row is not stored.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Hash)]
+pub struct Row {
+    pub holds: SmallVec<[Hold; 1]>,
+    /// Changes that wait for recalls, of this inode or another. They may wait long.
+    pub pending: u32,
+    /// Changes that are in the log and not yet applied.
+    pub proposed: u32,
+    /// Unfinished commands whose key leads through this directory.
+    pub traversals: u32,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Asker {
+    pub session: SessionId,
+    /// Whether it may be granted anything new.
+    pub caching: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Ask {
+    /// Reads committed state after a writer's recall. Gets a read delegation if possible.
+    Look,
+    /// Like `Look`, but a writer only has to commit its queued changes and report the size and times.
+    Glimpse,
+    /// Changes data, attributes, links or names with a command.
+    Change,
+    /// Wants a delegation, and waits for changes in the log.
+    Acquire(Using),
+    /// Wants a directory's write delegation, unless the directory is contended.
+    Delegate,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Answer {
+    /// The asker holds the inode under this stamp.
+    Granted {
+        stamp: u64,
+    },
+    Through,
+    /// The caller recalls these holds, then asks again.
+    Recall(Vec<Hold>),
+    /// The caller glimpses this hold.
+    Glimpse(Hold),
+    /// The caller asks again when the row has changed.
+    Wait,
+}
+
+impl Row {
+    pub fn hold(&self, session: SessionId) -> Option<&Hold> {
+        self.holds.iter().find(|hold| hold.session == session)
+    }
+
+    pub fn writer(&self) -> Option<SessionId> {
+        self.holds.iter().find(|hold| hold.using == Using::Write).map(|hold| hold.session)
+    }
+
+    pub fn has_callbacks(&self) -> bool {
+        self.holds.iter().any(|hold| hold.called)
+    }
+
+    /// Whether `from` must ask a holder before it reads the committed state.
+    pub fn hides(&self, from: SessionId) -> bool {
+        self.hold(from).is_none() && self.holds.iter().any(|hold| hold.using == Using::Write || hold.lagging)
+    }
+
+    /// Decides a request and records the result. `new_stamp` is `None` while no new delegation may be granted.
+    pub fn ask(&mut self, asker: Asker, ask: Ask, new_stamp: Option<u64>) -> Answer {
+        let (own, new_stamp) = (self.hold(asker.session).copied(), new_stamp.filter(|_| asker.caching));
+        // The holder's answer to a callback may depend on this request, so it must not wait.
+        if ask != Ask::Change && own.is_some_and(|own| own.called) {
+            return Answer::Through;
+        }
+        let is_alone = own.is_some() && self.holds.len() == 1;
+        let contended = self.pending + self.proposed + self.traversals > 0 || (new_stamp.is_none() && !is_alone);
+        let refused = ask == Ask::Delegate && contended && self.writer() != Some(asker.session);
+        let exclusive = !refused && matches!(ask, Ask::Change | Ask::Acquire(Using::Write) | Ask::Delegate);
+        if self.hides(asker.session) || (exclusive && !is_alone && !self.holds.is_empty()) {
+            return self.call_others(asker.session, ask);
+        }
+        if refused || ask == Ask::Change {
+            return Answer::Through;
+        }
+        if let Some(own) = own {
+            // An upgrade keeps its stamp, so a release that crosses the reply ends both.
+            if exclusive {
+                self.holds[0] = Hold::new(own.session, Using::Write, own.stamp);
+            }
+            return Answer::Granted { stamp: own.stamp };
+        }
+        let Some(stamp) = new_stamp.filter(|_| self.pending == 0 && !self.has_callbacks()) else { return Answer::Through };
+        if self.proposed > 0 {
+            return if matches!(ask, Ask::Acquire(_)) { Answer::Wait } else { Answer::Through };
+        }
+        self.holds.push(Hold::new(asker.session, if exclusive { Using::Write } else { Using::Read }, stamp));
+        Answer::Granted { stamp }
+    }
+
+    fn call_others(&mut self, asker: SessionId, ask: Ask) -> Answer {
+        let mut called = Vec::new();
+        for hold in self.holds.iter_mut().filter(|hold| hold.session != asker && !hold.called) {
+            hold.called = true;
+            called.push(*hold);
+        }
+        match called[..] {
+            [] => Answer::Wait,
+            // A series of glimpses must not starve a pending change.
+            [hold] if ask == Ask::Glimpse && self.pending == 0 && hold.using == Using::Write && !hold.lagging => Answer::Glimpse(hold),
+            _ => Answer::Recall(called),
+        }
+    }
+
+    /// The holder keeps this much of the delegation with `stamp`. A newer delegation is not affected.
+    pub fn answered(&mut self, session: SessionId, stamp: u64, keeps: Option<Using>) {
+        let Some(at) = self.holds.iter().position(|hold| (hold.session, hold.stamp) == (session, stamp)) else { return };
+        match keeps {
+            Some(using) => self.holds[at] = Hold { using: using.min(self.holds[at].using), called: false, ..self.holds[at] },
+            None => _ = self.holds.remove(at),
+        }
+    }
+
+    /// Adds a hold that needs no decision. False if it conflicts with another.
+    pub fn insert(&mut self, hold: Hold) -> bool {
+        let fits = self.holds.iter().all(|other| other.session != hold.session && other.using.max(hold.using) == Using::Read);
+        if fits {
+            self.holds.push(hold);
+        }
+        fits
+    }
+}

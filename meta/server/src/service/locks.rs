@@ -1,0 +1,117 @@
+//! The leader's table of file locks. A waiter is told when to try again, so an interrupted wait leaves nothing to cancel.
+
+use super::core::Core;
+use super::grace::Subject;
+use super::local::Local;
+use super::session::Session;
+use futures::FutureExt;
+use holdfast_meta_client::locks::{Conflict, Lock, LockChange, LockOutcome, LockTable, LockTest, Locks, RANGES_MAX};
+use holdfast_meta_client::remote::wire::{BATCH_MAX, LockUpdate};
+use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_proto::SessionId;
+use holdfast_objstore_proto::meta::{MetaError, MetaResult};
+use parking_lot::{Mutex, MutexGuard};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
+
+/// Below the shortest wait limit of a remote call.
+const WAIT: Duration = Duration::from_millis(900);
+/// A mount that keeps to its limit can briefly have twice as many ranges, between the two steps of a downgrade.
+const SESSION_RANGES_MAX: usize = 3 * RANGES_MAX;
+
+#[derive(Default)]
+pub(crate) struct FileLocks {
+    table: Mutex<LockTable>,
+    /// By inode number, so that an unlock wakes few waiters of other files.
+    lowered: [Notify; 31],
+}
+
+impl FileLocks {
+    fn lowered(&self, lock: &Lock) -> &Notify {
+        &self.lowered[lock.owner.ino.0 as usize % self.lowered.len()]
+    }
+
+    /// Only once the session's end is committed.
+    pub fn end_session(&self, session: SessionId) {
+        self.table.lock().end_session(session);
+        self.lowered.iter().for_each(Notify::notify_waiters);
+    }
+
+    /// The session is checked under the table's mutex, so nothing is added after `end_session`.
+    fn table_for(&self, session: &Session, lock: &Lock) -> MetaResult<MutexGuard<'_, LockTable>> {
+        let table = self.table.lock();
+        if session.is_over() {
+            return Err(MetaError::Evicted);
+        }
+        if !lock.is_valid() || table.count(session.id) > SESSION_RANGES_MAX {
+            return Err(MetaError::Invalid("an invalid lock range, or too many locks".into()));
+        }
+        Ok(table)
+    }
+
+    fn raise(&self, session: &Session, lock: Lock) -> MetaResult<LockOutcome> {
+        let mut table = self.table_for(session, &lock)?;
+        if table.conflicts(session.id, lock).next().is_some() {
+            return Ok(LockOutcome::Conflict);
+        }
+        table.raise(session.id, lock);
+        Ok(LockOutcome::Applied)
+    }
+}
+
+impl Core {
+    fn change_lock(&self, session: &Session, change: LockChange) -> MetaResult<LockOutcome> {
+        match change {
+            LockChange::Raise(bucket, lock) => match self.pass_grace(Subject::Bucket(bucket)).now_or_never() {
+                // Deposing a leader also ends its grace period.
+                Some(Ok(())) if self.check_term().is_ok() => self.locks.raise(session, lock),
+                _ => Ok(LockOutcome::Grace),
+            },
+            LockChange::Lower(lock) => {
+                self.locks.table_for(session, &lock)?.apply(session.id, change);
+                self.locks.lowered(&lock).notify_waiters();
+                Ok(LockOutcome::Applied)
+            }
+        }
+    }
+
+    /// Applies the locks of a heartbeat. `None` if the session broke the protocol.
+    pub(super) fn update_locks(&self, session: &Session, number: u64, update: &LockUpdate) -> Option<Vec<LockOutcome>> {
+        let reclaim = |lock: &Lock| number == 1 && self.locks.raise(session, *lock) == Ok(LockOutcome::Applied);
+        if update.changes.len() > BATCH_MAX || !update.reclaimed.iter().all(reclaim) {
+            return None;
+        }
+        update.changes.iter().map(|change| self.change_lock(session, *change).ok()).collect()
+    }
+
+    pub(super) async fn test_lock(&self, session: &Session, test: LockTest) -> MetaResult<Option<Conflict>> {
+        let deadline = Instant::now() + WAIT;
+        self.pass_grace(Subject::Bucket(test.bucket)).await?;
+        loop {
+            // A single process has the only table, so its locks work while its log is unavailable.
+            if self.term.is_some() {
+                self.may_read()?;
+            }
+            let lowered = self.locks.lowered(&test.lock).notified();
+            let conflict = self.locks.table_for(session, &test.lock)?.conflicts(session.id, test.lock).next();
+            if conflict.is_none() || !test.wait || timeout_at(deadline, lowered).await.is_err() {
+                return Ok(conflict);
+            }
+        }
+    }
+}
+
+impl Locks for Local {
+    fn change(&self, change: LockChange) -> BoxFuture<'_, MetaResult<LockOutcome>> {
+        Box::pin(std::future::ready(self.core.check_term().and_then(|()| self.core.change_lock(&self.session, change))))
+    }
+
+    fn test(&self, test: LockTest) -> BoxFuture<'_, MetaResult<Option<Conflict>>> {
+        Box::pin(self.core.test_lock(&self.session, test))
+    }
+
+    fn table(&self) -> &Mutex<LockTable> {
+        &self.core.locks.table
+    }
+}

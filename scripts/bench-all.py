@@ -1,0 +1,187 @@
+#!/usr/bin/env python3
+"""Measures the published results on temporary clusters under DIR, and writes PART.json for each part.
+
+Run it as root with .venv/bin/python, after `make deps build` and `scripts/bench-deps.sh .venv`. HOLDFAST selects another binary.
+A part that fails does not stop the others. scripts/bench-docs.py turns the results into the tables of the manual.
+
+mount   1+0, 4+2 and JuiceFS, in turns with a raw file and a FUSE passthrough
+volume  1+0 on an emulated volume of 254 MiB/s and 1,014 IOPS
+hosts   a remote mount of three hosts in network namespaces, 4+2
+s3      Holdfast and MinIO, both 4+2
+meta    metadata on the filesystem of DIR, a passthrough, 4+2, --baseline, JuiceFS and a remote mount
+"""
+
+import argparse
+import contextlib
+import json
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+import traceback
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests/e2e"))
+
+from bench_peers import CodedMinio, holdfast, juicefs, program, remote_mount
+from cluster import HOLDFAST, REPO, run, wait_for
+from multihost import PATIENCE, Lab
+from s3_servers import BUCKET
+
+PRESETS = ["full", "short", "tiny"]
+# The flags of `holdfast bench` for each part, with a value for each preset.
+FIO = {"rounds": "5 3 1", "size": "4G 384M 4M", "runtime": "5s 600ms 100ms", "sustain": "60s 6s 300ms", "settle": "120s 6s 100ms"}
+FLAGS = {
+    "mount": FIO,
+    "volume": FIO | {"size": "1G 768M 4M", "runtime": "5s 1s 100ms", "settle": "120s 0 0"},
+    "hosts": FIO,
+    "s3": {"rounds": "5 3 1", "runtime": "5s 1s 100ms", "objects": "2500 500 8"},
+    "meta": {"rounds": "3 3 1", "files": "10000 1500 10", "entries": "8820 1323 24", "settle": "10s 500ms 100ms"},
+}
+JOBS = {
+    "volume": "first-write,randwrite-qd1,randwrite-qd32",
+    "hosts": "first-write,seq-read,randread-qd1,randwrite-qd1-fdatasync,randwrite-qd32",
+}
+# The jobs of the mount part that have a target.
+SHORT_MOUNT_JOBS = (
+    "first-write,seq-read,buffered-read-4k,randread-qd1,randread-qd32,randread-128k,randread-2m,seq-write,randwrite-qd1,"
+    "randwrite-qd1-fdatasync,randwrite-qd32,randwrite-qd32-fdatasync,sustained-randwrite,aged-read"
+)
+
+
+@dataclass
+class Part:
+    name: str
+    args: argparse.Namespace
+    work: Path
+    servers: contextlib.ExitStack
+    notes: list[str] = field(default_factory=list)
+
+    def flags(self) -> list[str]:
+        preset = PRESETS.index(self.args.preset)
+        flags = [f"--{flag}={getattr(self.args, flag) or values.split()[preset]}" for flag, values in FLAGS[self.name].items()]
+        jobs = SHORT_MOUNT_JOBS if (self.name, self.args.preset) == ("mount", "short") else JOBS.get(self.name, "")
+        return flags + [f"--job={job}" for job in (self.args.jobs or jobs).split(",") if job]
+
+    def bench(self, *arguments: str | Path, prefix: Sequence[str] = ()) -> None:
+        """Runs `holdfast bench`. Its results are kept even if one target failed."""
+        report = self.work / "report/results.json"
+        with subprocess.Popen([*prefix, HOLDFAST, "bench", *arguments, *self.flags(), "--out", report.parent]) as child:
+            try:
+                child.wait()
+            finally:
+                child.terminate()
+                child.wait()
+        if report.exists():
+            results = json.loads(report.read_text().replace(str(self.work), "DIR"))
+            results["environment"]["notes"] += self.notes
+            rows = ",\n".join(json.dumps(row, separators=(",", ":")) for row in results.pop("rows"))
+            # One line per row keeps the committed files short.
+            (self.args.out / f"{self.name}.json").write_text(f'{json.dumps(results, indent=1)[:-2]},\n "rows": [\n{rows}\n]}}\n')
+        if child.returncode:
+            raise RuntimeError(f"holdfast bench exited with {child.returncode}")
+
+    def holdfast_peer(self, name: str, binary: str = HOLDFAST) -> list[str]:
+        if name in self.args.without:
+            return []
+        self.servers.enter_context(holdfast(self.work / name, "--mount", "mnt", binary=binary))
+        return [f"--peer={name}={self.work / name}/mnt"]
+
+    def juicefs_peer(self) -> list[str]:
+        if "JuiceFS" in self.args.without:
+            return []
+        self.notes.append(self.servers.enter_context(juicefs(self.work / "jfs")))
+        return [f"--peer=JuiceFS={self.work}/jfs/client/mnt"]
+
+    def mount(self) -> None:
+        peers = self.holdfast_peer("4+2")
+        if peer := self.juicefs_peer():
+            peers += [*peer, f"--peer-data=JuiceFS={self.work}/jfs/objects"]
+        self.bench("ceiling", self.work, "--code=1+0", *peers)
+
+    def volume(self) -> None:
+        self.bench("ceiling", self.work, "--code=1+0", "--volume=iops=1014,bps=254M")
+
+    def hosts(self) -> None:
+        lab = self.servers.enter_context(Lab(self.work))
+        lab.cluster()
+        client, leader = lab.mount("x"), lab.leader()
+        wait_for("a healthy cluster", lambda: leader.status()["health"] == "ok", PATIENCE)
+        self.notes.append("Three nodes with two OSDs each and the mount run in network namespaces. They share the cores and the disk.")
+        self.bench("ceiling", "--data", leader.data, "--mount", client.mnt, "--raw", self.work, prefix=client.namespace.prefix)
+
+    def s3(self) -> None:
+        version, home = run(program("minio"), "--version").stdout.split()[2], self.work / "holdfast"
+        minio = self.servers.enter_context(CodedMinio(self.work))
+        pid = self.servers.enter_context(holdfast(home, "--s3", "127.0.0.1:0"))
+        url = next(line.removeprefix("s3: ") for line in (home / "log").read_text().splitlines() if line.startswith("s3: "))
+        self.notes.append(f"MinIO {version} and Holdfast use 4+2 on six directories of one disk. The client shares their cores.")
+        self.notes.append("GETs repeat over a set that fits in memory, so a server that caches objects does not read the disk.")
+        self.bench(
+            "s3",
+            "--keep",
+            f"MinIO={minio.endpoint}/{BUCKET}",
+            f"--credentials=MinIO={minio.credentials}",
+            f"--pid=MinIO={minio.process.pid}",
+            f"Holdfast={url}/home",
+            f"--credentials=Holdfast={home}/data/credentials",
+            f"--pid=Holdfast={pid}",
+        )
+
+    def meta(self) -> None:
+        peers = self.juicefs_peer()
+        if self.args.baseline:
+            peers += self.holdfast_peer("baseline", self.args.baseline)
+            self.notes.append(f"baseline is {self.args.baseline_name or run(self.args.baseline, '--version').stdout.strip()}.")
+        if "remote" not in self.args.without:
+            self.notes.append(self.servers.enter_context(remote_mount(self.work / "remote", self.args.link_ms / 1e3)))
+            peers.append(f"--peer=remote={self.work}/remote/client/mnt")
+        self.bench("meta", self.work, "--code=4+2", *peers)
+
+
+def arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("directory", metavar="DIR", type=Path)
+    parser.add_argument("parts", metavar="PART", nargs="*", default=list(FLAGS), help="default: all")
+    parser.add_argument("--preset", choices=PRESETS, default="full", help="sizes and durations; tiny only checks the setup (default: full)")
+    parser.add_argument("--out", type=Path, default=REPO / "bench/results", help="default: bench/results")
+    for flag in sorted({flag for flags in FLAGS.values() for flag in flags}):
+        parser.add_argument(f"--{flag}", help="replaces the preset's value for `holdfast bench`")
+    parser.add_argument("--jobs", help="the jobs to run, separated by commas")
+    parser.add_argument("--without", choices=["4+2", "JuiceFS", "remote"], action="append", default=[], help="leave out a column")
+    parser.add_argument("--baseline", metavar="BINARY", type=os.path.abspath, help="meta: an earlier holdfast binary")
+    parser.add_argument("--baseline-name", metavar="TEXT", help="its description in the results (default: its --version)")
+    parser.add_argument("--link-ms", type=float, default=1, help="meta: the round trip of the remote mount (default: 1)")
+    args = parser.parse_intermixed_args()
+    if not args.directory.is_dir() or not set(args.parts) <= set(FLAGS):
+        parser.error(f"DIR must be a directory, and each PART one of {', '.join(FLAGS)}")
+    if args.baseline and not os.access(args.baseline, os.X_OK):
+        parser.error(f"cannot run {args.baseline}")
+    if os.geteuid() != 0:
+        parser.error("mounts, loop devices and network namespaces need root")
+    return args
+
+
+def main() -> None:
+    args, failed = arguments(), []
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    args.out.mkdir(parents=True, exist_ok=True)
+    for name in args.parts:
+        start = time.monotonic()
+        try:
+            with tempfile.TemporaryDirectory(prefix="bench.", dir=args.directory.resolve()) as work, contextlib.ExitStack() as servers:
+                getattr(Part(name, args, Path(work), servers), name)()
+        except (Exception, SystemExit):
+            traceback.print_exc()
+            failed.append(name)
+        print(f"== {name}: {time.monotonic() - start:.0f} s", flush=True)
+    if failed:
+        sys.exit(f"failed: {', '.join(failed)}")
+
+
+if __name__ == "__main__":
+    main()

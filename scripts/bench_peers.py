@@ -1,0 +1,152 @@
+"""The servers that bench-all.py measures. Each listens on loopback and ends with its `with` block."""
+
+import contextlib
+import os
+import queue
+import shutil
+import socket
+import statistics
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests/e2e"))
+
+from cluster import HOLDFAST, run, wait_for
+from s3_servers import Minio, reserve_port
+
+
+def program(name: str) -> str:
+    directories = [f"{sys.prefix}/{prefix}bin" for prefix in ("", "redis/", "minio/")]
+    return shutil.which(name, path=os.pathsep.join([*directories, os.environ["PATH"]])) or sys.exit(
+        f"{name} is missing: run `scripts/bench-deps.sh .venv`"
+    )
+
+
+@contextlib.contextmanager
+def server(home: Path, *command: str | Path, ready: str = "ready\n") -> Iterator[int]:
+    """Runs a command in the new directory `home`, with the mount point `home/mnt`. Yields its process id once it prints `ready`."""
+    (home / "mnt").mkdir(parents=True)
+    log = home / "log"
+    with log.open("w") as output:
+        guarded = ["setpriv", "--pdeathsig", "TERM", *command]
+        child = subprocess.Popen(guarded, cwd=home, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True)
+    try:
+        wait_for(f"{command[0]} to start", lambda: ready in log.read_text() or child.poll() is not None, 120)
+        if child.poll() is not None:
+            raise RuntimeError(f"{command[0]} exited:\n{log.read_text()[-2000:]}")
+        yield child.pid
+    finally:
+        child.terminate()
+        try:
+            child.wait(20)
+        except subprocess.TimeoutExpired:
+            child.kill()
+            child.wait()
+        run("umount", "--lazy", "--no-canonicalize", home / "mnt", check=False)
+
+
+def holdfast(home: Path, *flags: str, binary: str = HOLDFAST) -> contextlib.AbstractContextManager[int]:
+    """A new 4+2 cluster in `home/data`."""
+    return server(home, os.path.abspath(binary), "up", home / "data", "--osds", "6", "--code", "4+2", *flags)
+
+
+@contextlib.contextmanager
+def juicefs(home: Path) -> Iterator[str]:
+    """Mounts JuiceFS on `home/client/mnt`, with its objects in `home/objects`. Yields a description."""
+    command, address = [program("juicefs"), "--no-agent"], f"unix://{home}/redis/socket"
+    redis = [program("redis-server"), *"--port 0 --unixsocket socket --appendonly yes --appendfsync always --save".split(), ""]
+    with server(home / "redis", *redis, ready="eady to accept connections"):
+        run(*command, "format", "--storage", "file", "--bucket", f"{home}/objects/", "--trash-days", "0", address, "bench")
+        flags = "--no-usage-report --no-syslog --cache-size 0 --backup-meta 0 --metrics 127.0.0.1:0".split()
+        with server(home / "client", *command, "mount", *flags, address, home / "client/mnt", ready="is ready at"):
+            version = run(*command, "version").stdout.split()[2].partition("+")[0]
+            yield f"JuiceFS {version} uses Redis with a synced log, and one copy in local files that it does not flush, with no disk cache."
+
+
+class CodedMinio(Minio):
+    """MinIO with 4+2 on six directories."""
+
+    def command(self) -> tuple[list[str], dict[str, str]]:
+        command, env = super().command()
+        # Without MINIO_CI_CD, MinIO refuses directories on the root filesystem.
+        return [*command[:-1], f"{self.dir}/disk{{1...6}}"], env | {"MINIO_STORAGE_CLASS_STANDARD": "EC:2", "MINIO_CI_CD": "1"}
+
+
+def forward(source: socket.socket, sink: socket.socket, delay: float) -> None:
+    """Copies one direction of a connection in the background. Data in flight does not hold up later data."""
+    in_flight: queue.Queue[tuple[float, bytes]] = queue.Queue(256)
+
+    def receive() -> None:
+        with contextlib.suppress(OSError):
+            while data := source.recv(1 << 16):
+                in_flight.put((time.monotonic() + delay, data))
+        in_flight.put((0, b""))
+
+    def send() -> None:
+        with contextlib.suppress(OSError):
+            for due, data in iter(in_flight.get, (0, b"")):
+                if (wait := due - time.monotonic()) > 0:
+                    time.sleep(wait)
+                sink.sendall(data)
+            sink.shutdown(socket.SHUT_WR)
+
+    sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    for task in (receive, send):
+        threading.Thread(target=task, daemon=True).start()
+
+
+@contextlib.contextmanager
+def relay(port: int, delay: float) -> Iterator[int]:
+    """Yields a port that leads to `port`, with `delay` seconds in each direction. It needs no netem in the kernel."""
+
+    def accept() -> None:
+        with contextlib.suppress(OSError):
+            while True:
+                near = listener.accept()[0]
+                try:
+                    far = socket.create_connection(("127.0.0.1", port))
+                except ConnectionError:
+                    near.close()
+                else:
+                    forward(near, far, delay)
+                    forward(far, near, delay)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        threading.Thread(target=accept, daemon=True).start()
+        try:
+            yield listener.getsockname()[1]
+        finally:
+            listener.shutdown(socket.SHUT_RDWR)
+
+
+def round_trip(delay: float) -> float:
+    """The median round trip through a relay, in seconds."""
+    times = []
+    with socket.create_server(("127.0.0.1", 0)) as listener, relay(listener.getsockname()[1], delay) as port:
+        with socket.create_connection(("127.0.0.1", port)) as near, listener.accept()[0] as far:
+            for _ in range(101):
+                start = time.monotonic()
+                near.sendall(b"x")
+                far.sendall(far.recv(1))
+                near.recv(1)
+                times.append(time.monotonic() - start)
+    return statistics.median(times)
+
+
+@contextlib.contextmanager
+def remote_mount(home: Path, link_seconds: float) -> Iterator[str]:
+    """Mounts a one-node cluster on `home/client/mnt`, over a link with the given round trip. Yields a description."""
+    overhead = round_trip(link_seconds / 2) - link_seconds
+    delay = max(link_seconds - overhead, 0) / 2
+    description = f"remote reaches a one-node cluster through a TCP relay with a measured round trip of {round_trip(delay) * 1e3:.2f} ms."
+    with reserve_port() as holder, relay(port := holder.getsockname()[1], delay) as delayed:
+        with holdfast(home / "node", "--init", "--listen", f"127.0.0.1:{port}", "--advertise", f"127.0.0.1:{delayed}"):
+            token = home / "token"
+            token.touch(0o600)
+            token.write_text(run(HOLDFAST, "cluster", "token", "--client", "--data", home / "node/data").stdout)
+            with server(home / "client", os.path.abspath(HOLDFAST), "mount", f"127.0.0.1:{delayed}/home", "mnt", "--token-file", token):
+                yield description

@@ -1,0 +1,65 @@
+"""Access keys and certificates for the tests of the S3 gateway."""
+import contextlib
+import json
+from pathlib import Path
+
+import boto3
+from botocore import UNSIGNED
+from botocore.config import Config
+from botocore.exceptions import ClientError
+
+from cluster import HOLDFAST, Cluster, run
+
+EC_KEY = ("ec", "-pkeyopt", "ec_paramgen_curve:P-256")
+
+
+@contextlib.contextmanager
+def gateway(work, *options, **settings):
+    cluster = Cluster(work, **{"osds": 1, "mount": False, "options": map(str, options), **settings})
+    try:
+        yield cluster.start()
+    finally:
+        cluster.destroy()
+
+
+def key_command(cluster, *args, **options):
+    return run(HOLDFAST, "key", *args, "--data", cluster.data, **options)
+
+
+def create_key(cluster, *flags):
+    key = json.loads(key_command(cluster, "create", "--json", *flags).stdout)
+    return key["access_key"], key["secret_key"]
+
+
+def client(cluster, key, verify=None, **config):
+    """A client that does not retry. Without a key it is anonymous."""
+    if key is None:
+        key, config = ("unused", "unused"), config | {"signature_version": UNSIGNED}
+    return boto3.client("s3", "us-east-1", endpoint_url=cluster.endpoint, aws_access_key_id=key[0], aws_secret_access_key=key[1],
+                        verify=verify, config=Config(retries={"total_max_attempts": 1}, **config))
+
+
+def outcome(call, **arguments):
+    """The error code of a call, or "ok"."""
+    try:
+        call(**arguments)
+    except ClientError as e:
+        return e.response["Error"]["Code"]
+    return "ok"
+
+
+class Authority:
+    def __init__(self, directory):
+        self.directory = Path(directory)
+        self.certificate, self.key = self._create("authority", EC_KEY, "-addext", "keyUsage=critical,keyCertSign")
+
+    def issue(self, name, key_type=EC_KEY):
+        """The paths of a certificate for 127.0.0.1 and of its key."""
+        return self._create(name, key_type, "-CA", self.certificate, "-CAkey", self.key,
+                            "-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=critical,CA:FALSE")
+
+    def _create(self, name, key_type, *options):
+        certificate, key = self.directory / f"{name}.crt", self.directory / f"{name}.key"
+        run("openssl", "req", "-x509", "-nodes", "-newkey", *key_type, "-subj", f"/CN={name}", *options,
+            "-out", certificate, "-keyout", key)
+        return certificate, key

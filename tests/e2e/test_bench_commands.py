@@ -1,0 +1,257 @@
+"""The benchmark commands on tiny sizes. No test requires a minimum speed."""
+
+import contextlib
+import json
+import os
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from cluster import HOLDFAST, REPO, Cluster, filesystem, run, wait_for
+from test_devices import Loops
+from tiers import full, serial_devices
+
+pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+
+TINY = "--size 4M --rounds 1 --runtime 300ms --sustain 500ms --settle 0".split()
+
+
+@pytest.fixture
+def place(work):
+    """A directory with one file of the user's. The test must leave it that way."""
+    path = Path(work, "my disk:1")
+    path.mkdir()
+    (path / "mine").write_text("kept")
+    yield path
+    assert os.listdir(path) == ["mine"] and (path / "mine").read_text() == "kept"
+    assert work not in Path("/proc/mounts").read_text()
+
+
+def bench(work, *arguments, status=0, **options):
+    """Returns the environment and the rows by job, with their columns by name."""
+    result = run(HOLDFAST, "bench", *arguments, "--out", f"{work}/report", check=False, timeout=500, **options)
+    assert result.returncode == status, result.stdout + result.stderr
+    results = json.loads(Path(work, "report/results.json").read_text())
+    return results["environment"], {row["job"]: row | {"columns": {c["name"]: c for c in row["columns"]}} for row in results["rows"]}
+
+
+def refusal(*arguments):
+    result = run(HOLDFAST, "bench", *arguments, check=False, stdin=subprocess.DEVNULL)
+    assert result.returncode in (1, 2), result.stderr
+    return result.stderr
+
+
+def test_a_temporary_cluster_with_a_peer_and_a_job_file(work, place):
+    job = Path(work, "my.fio")
+    job.write_text("[global]\r\nsize=${SIZE} ; small\r\ndirectory=sub\r\n[<b>]\r\nrw=randwrite\r\nfdatasync=1\r\nnumjobs=2\r\n", "utf-16")
+    arguments = ["--code", "2+1", "--peer", f"other={place}", "--job", "first-write", "--job", job]
+    environment, rows = bench(work, "ceiling", place, *TINY, *arguments, env=os.environ | {"SIZE": "32k"})
+    assert (environment["code"], environment["file_bytes"], environment["settings"]["runtime"]) == ("2+1", 4 << 20, "300ms")
+    assert environment["drives"][0]["flush_us"] > 0
+    assert [(name, row["depth"], row["durability"]) for name, row in rows.items()] == [
+        ("first-write", 4, "device-written"),
+        ("<b>", 2, "fdatasync"),
+    ]
+    for row in rows.values():
+        assert list(row["columns"]) == ["raw", "pass", "mount", "other"]
+        for column in row["columns"].values():
+            latency = column["latency_us"]["write"]
+            assert 0 < latency["p50"] <= latency["p99"] <= latency["p999"] and column["timelines"][0]["rates"]
+    assert list(rows["<b>"]["columns"]["mount"]["latency_us"]) == ["sync", "write"]
+    page = Path(work, "report/report.html").read_text()
+    assert "<b>" not in page and page.index("Summary") < page.index("flush latency") < page.index("over time") < page.index("p99.9")
+
+
+@pytest.mark.full
+def test_every_built_in_job_gets_a_percentage(work, place):
+    _, rows = bench(work, "ceiling", place, "--quick", *TINY)
+    assert {name for name, row in rows.items() if row["percent"] is not None} == {path.stem for path in REPO.glob("fio-jobs/*.fio")}
+
+
+def test_bad_input_is_refused_before_any_measurement(work, place):
+    job = Path(work, "job.fio")
+    for line, reason in [(f"filename={place}/mine", "outside the benchmark directory"), ("blocksze=4k", "blocksze")]:
+        job.write_text(f"[job]\nrw=write\nsize=4k\n{line}\n")
+        assert reason in refusal("ceiling", place, *TINY, "--job", job)
+    assert "already in use" in refusal("ceiling", place, "--peer", f"raw={place}")
+    assert "NAME=DIR" in refusal("meta", place, "--peer", place)
+    assert "cannot find" in refusal("ceiling", place / "missing")
+    assert "cannot run" in refusal("compare", place / "mine", HOLDFAST, "--dir", place)
+
+
+@serial_devices
+def test_block_devices_are_checked_measured_raw_and_left_blank(work, place):
+    with contextlib.closing(Loops(work)) as loops:
+        first, second, used = (loops.add() for _ in range(3))
+        run("mkfs.ext4", "-q", used)
+        flags = ["--meta", place, "--code", "1+1", *TINY, "--job", "first-write"]
+        assert "nothing was changed" in refusal("ceiling", first, used, *flags, "--format-devices")
+        assert "--format-devices" in refusal("ceiling", first, second, *flags)
+        assert os.stat(loops.images[0]).st_blocks == 0
+        row = bench(work, "ceiling", first, second, *flags, "--format-devices")[1]["first-write"]
+        total = sum(row["columns"][name]["stats"]["median"] for name in ("raw.1", "raw.2"))
+        assert row["overhead"] == 2 and row["raw"]["median"] == pytest.approx(total / 2, abs=0.11) and row["percent"] is not None
+        for device in (first, second):
+            with open(device, "rb") as file:
+                assert file.read(1 << 20) == bytes(1 << 20)
+
+
+@pytest.mark.full
+def test_a_running_cluster_on_two_disks_gets_a_percentage(work):
+    with filesystem(work, 1024, "a") as a, filesystem(work, 1024, "b") as b:
+        cluster = Cluster(work, dirs=[f"{a}/data", f"{b}/data"])
+        try:
+            _, rows = bench(work, "ceiling", "--data", cluster.start().data, "--mount", cluster.mnt, *TINY, "--job", "buffered-read-4k")
+        finally:
+            cluster.destroy()
+    row = rows["buffered-read-4k"]
+    assert row["overhead"] == 1 and row["percent"] is not None
+    assert all(row["columns"][name]["device_bytes_per_byte"] >= 1 for name in ("raw.1", "raw.2", "pass", "mount"))
+
+
+@serial_devices
+def test_a_volume_limits_the_rate_and_every_read_reaches_it(work, place):
+    flags = "--quick --volume iops=1014,bps=100M --size 8M --rounds 2 --job first-write --job seq-read".split()
+    environment, rows = bench(work, "ceiling", place, *flags)
+    assert environment["settings"]["volume"] == "iops=1014,bps=100M"
+    for column in rows["seq-read"]["columns"].values():
+        # Idle credit can halve the time of a single request.
+        assert column["stats"]["max"] < 210 and column["device_bytes_per_byte"] >= 1
+    assert rows["seq-read"]["percent"] is not None
+
+
+def children(pid):
+    """The names of a process's children, by id."""
+    found = {}
+    for path in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):
+            name, _, rest = (path / "stat").read_text().partition("(")[2].rpartition(")")
+            if int(rest.split()[1]) == pid:
+                found[int(path.name)] = name
+    return found
+
+
+def is_running(pid):
+    with contextlib.suppress(OSError):
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
+    return False
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, full(signal.SIGKILL)])
+def test_a_terminal_shows_one_bar_and_a_signal_leaves_no_process(work, place, number):
+    job = Path(work, "slow.fio")
+    job.write_text("[slow]\nrw=write\nsize=1m\nnumjobs=2\nthread=0\nrate_iops=5\ntime_based\nruntime=500\ncreate_on_open=1\n")
+    screen, terminal = os.openpty()
+    process = subprocess.Popen(
+        [HOLDFAST, "bench", "ceiling", place, *TINY, "--job", job], stderr=terminal, env=os.environ | {"TMPDIR": work}
+    )
+    os.close(terminal)
+    try:
+        shown = b""
+        while shown.count(b"slow: raw") < 2 or not list(place.glob("*/job0/slow.1.0")):
+            shown += os.read(screen, 4096)
+        assert b"ETA" in shown and b"\n" not in shown
+        started = children(process.pid)
+        assert [children(pid) for pid, name in started.items() if name == "fio"] == [{}]
+        process.send_signal(number)
+        assert process.wait(200) != 0
+        wait_for("the children to end", lambda: not any(map(is_running, started)))
+    finally:
+        process.kill()
+        os.close(screen)
+    if number == signal.SIGKILL:
+        bench(work, "meta", place, "--quick", "--job", "create", "--files", 1)
+
+
+def test_meta_measures_every_step_on_every_target(work, place):
+    flags = "--code 1+0 --files 10 --entries 24 --rounds 2 --settle 0".split()
+    _, rows = bench(work, "meta", place, *flags, "--peer", f"other={place}", env=os.environ | {"GIT_DIR": str(place)})
+    assert list(rows) == "create stat create-fsync remove-files untar find git-status remove-tree".split()
+    for row in rows.values():
+        assert [name for name, column in row["columns"].items() if column["stats"]] == ["dir", "pass", "mount", "other"]
+    assert list(bench(work, "meta", place, *flags[2:], "--job", "find", "--job", "stat")[1]) == ["stat", "find"]
+
+
+def test_s3_measures_two_endpoints_and_deletes_only_its_objects(work, cluster):
+    s3, keys = cluster.s3(), f"{cluster.data}/credentials"
+    s3.create_bucket(Bucket="plain")
+    s3.put_object(Bucket="plain", Key="mine", Body=b"kept")
+    assert "404 NoSuchBucket" in refusal("s3", f"{cluster.endpoint}/missing", "--credentials", keys)
+    flags = [
+        "--credentials",
+        f"a={keys}",
+        "--pid",
+        f"a={cluster.process.pid}",
+        *"--rounds 1 --runtime 50ms --objects 5 --clients 2".split(),
+    ]
+    _, rows = bench(work, "s3", f"a={cluster.endpoint}/home", f"b={cluster.endpoint}/plain", *flags, env=cluster.s3_env)
+    assert list(rows) == "put-4k put-64k put-4m get-4k get-4m list delete".split()
+    for row in rows.values():
+        assert all(column["latency_us"]["request"]["p50"] > 0 for column in row["columns"].values())
+        assert [name for name, column in row["columns"].items() if column["server_cpu_us_per_op"] is not None] == ["a"]
+    assert [item["Key"] for item in s3.list_objects_v2(Bucket="plain")["Contents"]] == ["mine"]
+    assert s3.list_objects_v2(Bucket="home")["KeyCount"] == 0
+
+
+def test_compare_passes_an_unchanged_build(work, place):
+    environment, rows = bench(work, "compare", HOLDFAST, HOLDFAST, "--dir", place, "--counters-only")
+    assert environment["rounds"] == 5 and {row["regressed"] for row in rows.values()} == {False}
+    assert rows["4 KiB write, fdatasync: flushes"]["columns"]["head"]["stats"]["median"] >= 1
+
+
+def test_compare_catches_a_planted_extra_flush(work, place):
+    # The wrapper adds two replicas, so each commit waits for at least one more real flush.
+    planted = Path(work, "planted")
+    replicate = '[ "$1" = up ] && set -- "${@/#--code=*/--code=1+2}" "$2.b" "$2.c"'
+    planted.write_text(f'#!/bin/bash\n{replicate}\nHOLDFAST_TEST_FOLDERS_ARE_DEVICES=1 exec {shlex.quote(HOLDFAST)} "$@"\n')
+    planted.chmod(0o755)
+    _, rows = bench(work, "compare", HOLDFAST, planted, "--dir", place, "--counters-only", "--rounds", 2, status=1)
+    assert rows["4 KiB write, fdatasync: flushes"]["regressed"]
+    assert "FAIL" in Path(work, "report/report.md").read_text()
+
+
+def test_the_published_tables_match_the_committed_results():
+    run(sys.executable, REPO / "scripts/bench-docs.py", "--check")
+
+
+def copy_docs(work):
+    for name in ("README.md", "docs/BENCH.md", "bench/results/targets.toml"):
+        Path(work, name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(REPO / name, Path(work, name))
+    return [sys.executable, REPO / "scripts/bench-docs.py", "--root", work]
+
+
+def test_the_headlines_show_targets_misses_and_losses(work):
+    def row(job, **times):
+        empty = {"percent": None, "latency_us": {}, "server_cpu_us_per_op": None, "device_bytes_per_byte": None}
+        columns = [empty | {"name": name.strip("_"), "stats": dict.fromkeys(["median", "min", "max"], ms)} for name, ms in times.items()]
+        return {"job": job, "title": job, "unit": "ms", "columns": columns}
+
+    generate = copy_docs(work)
+    environment = json.loads((REPO / "bench/harness/tests/it/golden/results.json").read_text())["environment"]
+    rows = [row("untar", dir=1, pass_=10, mount=12, JuiceFS=50), row("find", dir=1, pass_=2, mount=4, JuiceFS=2)]
+    Path(work, "bench/results/meta.json").write_text(
+        json.dumps({"environment": environment | {"settings": {}, "drives": []}, "rows": rows})
+    )
+    assert "out of date" in run(*generate, "--check", check=False).stderr
+    run(*generate)
+    run(*generate, "--check")
+    readme = Path(work, "README.md").read_text()
+    assert "| untar | 1.2× the time of pass | ≤ 1.5× | yes |" in readme and "| find | 4× the time of ext4 | ≤ 1.2× | **no** |" in readme
+    assert "meets 1 of 2" in readme and "slower than JuiceFS in find (0.5×)." in readme
+
+
+@pytest.mark.full
+def test_the_measuring_script_feeds_the_generator(work):
+    generate = copy_docs(work)
+    flags = ["--preset", "tiny", "--settle", "0", "--without", "JuiceFS", "--out", f"{work}/bench/results"]
+    for parts in (["mount", "hosts", "--jobs", "first-write"], ["meta"]):
+        run(sys.executable, REPO / "scripts/bench-all.py", work, *parts, *flags, timeout=250)
+    run(*generate)
+    page = Path(work, "docs/BENCH.md").read_text()
+    assert "| raw | pass | 1+0 | 4+2 |" in page and "### Three hosts" in page and "| pass | 4+2 | remote |" in page

@@ -1,0 +1,119 @@
+"""The gateway's certificates, access log and threads."""
+import base64
+import hashlib
+import json
+import os
+import socket
+import ssl
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from cluster import HOLDFAST, run, wait_for
+from s3_access import Authority, client, create_key, gateway, outcome
+from signer import Signer, raw, sha
+
+
+@pytest.fixture
+def authority(work):
+    return Authority(work)
+
+
+def address(cluster):
+    return "127.0.0.1", int(cluster.endpoint.rpartition(":")[2])
+
+
+def connect(cluster, authority):
+    context = ssl.create_default_context(cafile=authority.certificate)
+    return context.wrap_socket(socket.create_connection(address(cluster), 60), server_hostname="127.0.0.1")
+
+
+def served_name(cluster, authority):
+    with connect(cluster, authority) as connection:
+        return connection.getpeercert()["subject"][0][0][1]
+
+
+def test_a_certificate_is_replaced_without_a_restart_once_its_key_matches(work, authority):
+    (certificate, key), (new_certificate, new_key) = authority.issue("first"), authority.issue("second", ["rsa:2048"])
+    with gateway(work, "--tls-cert", certificate, "--tls-key", key, "--s3-threads", 1) as c:
+        assert c.endpoint.startswith("https://") and c.status()["address"] == c.endpoint
+        status, text = raw(c, "GET", "/")
+        assert status == 400 and "https://" in text
+        # The first connection never begins its handshake.
+        with socket.create_connection(address(c)), connect(c, authority) as established:
+            new_certificate.rename(certificate)
+            wait_for("the warning", lambda: "does not match" in c.output)
+            assert served_name(c, authority) == "first"
+            key.unlink()
+            key.symlink_to(new_key)
+            wait_for("the new certificate", lambda: served_name(c, authority) == "second")
+            established.sendall(b"GET / HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n")
+            assert established.recv(12) == b"HTTP/1.1 403"
+            c.stop()
+
+
+def test_one_indented_utf16_file_with_the_key_and_a_reversed_chain(work, authority):
+    text = "".join(path.read_text().strip() for path in [authority.certificate, *authority.issue("leaf")])
+    bundle = Path(work, "bundle.pem")
+    bundle.write_bytes(("Bag Attributes\n" + text).replace("\n", " \r\n  ").encode("utf-16"))
+    with gateway(work, "--tls-cert", bundle, "--tls-key", bundle) as c:
+        assert served_name(c, authority) == "leaf"
+
+
+def test_unusable_files_stop_the_startup_before_it_writes(work, authority):
+    certificate, key = authority.issue("leaf")
+    run("openssl", "pkey", "-in", key, "-aes128", "-passout", "pass:secret", "-out", f"{work}/locked")
+    Path(work, "cut").write_text(key.read_text()[:150])
+    with_key = ["--tls-cert", certificate, "--tls-key"]
+    for flags, message in [([*with_key, "absent"], "cannot read"), ([*with_key, "locked"], "passphrase"), ([*with_key, "cut"], "damaged"),
+                           ([*with_key, authority.key], "does not match"), ([*with_key, certificate], "no private key"),
+                           (with_key[:2], "--tls-key"), (["--access-log", "absent/log"], "cannot open --access-log")]:
+        refused = run(HOLDFAST, "up", "data", "--s3", "127.0.0.1:0", *flags, cwd=work, check=False)
+        assert refused.returncode and message in refused.stderr and key.read_text().splitlines()[1] not in refused.stderr
+        assert not Path(work, "data").exists()
+
+
+def test_the_access_log_has_every_request_and_no_signature(work):
+    log = Path(work, "logs/access.log")
+    log.parent.mkdir()
+    with gateway(work, "--access-log", log) as c:
+        key, target = create_key(c, "--read-only"), {"Bucket": "home", "Key": 'a"\nb'}
+        request_id = c.s3().put_object(**target, Body=b"x" * 300_000)["ResponseMetadata"]["RequestId"]
+        wait_for("the first line", lambda: log.read_text().endswith("\n"))
+        expected = {"request_id": request_id, "access_key": c.keys[0], "operation": "put_object", "path": "/home/a%22%0Ab", "status": 200,
+                    "request_bytes": 300_000, "remote": "127.0.0.1", "error": None}
+        assert json.loads(log.read_text()).items() >= expected.items() and log.stat().st_mode & 0o077 == 0
+
+        log.parent.rename(f"{work}/rotated")
+        c.s3().list_buckets()
+        wait_for("the warning", lambda: "cannot write the access log" in c.output)
+        log.parent.mkdir()
+        url = client(c, key, signature_version="s3v4").generate_presigned_url("get_object", target)
+        raw(c, "GET", url.removeprefix(c.endpoint))
+        outcome(client(c, key).delete_object, **target)
+        outcome(client(c, (key[0], "wrong")).put_object, **target)
+        c.stop()
+    entries = [json.loads(line) for line in log.read_text().splitlines() if line]
+    assert sorted((e["method"], e["access_key"], e["status"], e["error"]) for e in entries) == [
+        ("DELETE", key[0], 403, "AccessDenied"), ("GET", key[0], 200, None), ("PUT", None, 403, "SignatureDoesNotMatch")]
+    assert [e["response_bytes"] for e in entries if e["method"] == "GET"] == [300_000]
+    assert url[-64:] not in log.read_text() and key[1] not in log.read_text()
+
+
+def test_concurrent_uploads_on_several_threads_keep_their_hashes(work):
+    def round_trip(size):
+        data, target = os.urandom(size), {"Bucket": "home", "Key": str(size)}
+        assert s3.put_object(**target, Body=data)["ETag"] == f'"{hashlib.md5(data).hexdigest()}"'
+        assert s3.get_object(**target)["Body"].read() == data
+
+    with gateway(work, "--s3-threads", 2, osds=3) as c, ThreadPoolExecutor(6) as pool:
+        s3 = c.s3()
+        list(pool.map(round_trip, [0, 300_001, (4 << 20) - 1, 4 << 20, (4 << 20) + 1, 9_000_003]))
+        # These checksums reuse the ETag's hash and the signature's hash. A wrong one must still be refused.
+        data, other = os.urandom(300_000), b"other"
+        for algorithm in ["md5", "sha256"]:
+            for signed, summed, status in [(data, data, 200), (data, other, 400), (other, other, 400)]:
+                checksum = {f"x-amz-checksum-{algorithm}": base64.b64encode(hashlib.new(algorithm, summed).digest()).decode()}
+                assert raw(c, "PUT", "/home/sum", Signer(c).headers("PUT", "/home/sum", sha(signed), checksum)[0], data)[0] == status
+        c.stop()
