@@ -5,6 +5,7 @@ import errno
 import os
 import random
 import struct
+import tarfile
 from pathlib import Path
 
 import pytest
@@ -176,6 +177,33 @@ def test_fallocate_and_copies_agree_with_the_host_filesystem(here, mounted, work
     assert mounted.s3().get_object(Bucket="home", Key=f"{here.name}/f")["Body"].read() == Path(work, "f").read_bytes()
 
 
+def test_seeks_report_whole_blocks_so_that_sparse_archives_are_portable(here):
+    def seek(offset, whence):
+        try:
+            return os.lseek(fd, offset, whence)
+        except OSError as error:
+            return -error.errno
+
+    size = 8 * MIB + 5000
+    writes = [(100, 5), (4000, 200), (9000, 1), (4 * MIB - 1, 2), (4 * MIB + 12_287, 1), (8 * MIB + 7, 1)]
+    data = [(0, 12_288), (4 * MIB - 4096, 4 * MIB + 4096), (4 * MIB + 8192, 4 * MIB + 12_288), (8 * MIB, 8 * MIB + 4096)]
+    offsets = [max(0, edge + step) for edges in data for edge in edges for step in (-1, 0, 1, 300)]
+    with opened(here / "f") as fd:
+        os.ftruncate(fd, size)
+        for offset, length in writes:
+            os.pwrite(fd, b"x" * length, offset)
+        for _ in ("buffered", "committed"):
+            for at in offsets:
+                assert seek(at, os.SEEK_DATA) == next((max(at, start) for start, end in data if at < end), -errno.ENXIO), at
+                assert seek(at, os.SEEK_HOLE) == next((end for start, end in data if start <= at < end), at), at
+            os.fsync(fd)
+        os.pwrite(fd, b"x", size - 2)
+        assert seek(8 * MIB, os.SEEK_HOLE) == size
+    run("tar", "--sparse", "-cf", "archive", "f", cwd=here)
+    with tarfile.open(here / "archive") as archive:
+        assert archive.getmember("f").issparse() and archive.extractfile("f").read() == (here / "f").read_bytes()
+
+
 def test_allocation_checks_the_free_space(here):
     with opened(here / "f") as fd:
         with fails(errno.ENOSPC):
@@ -192,7 +220,7 @@ def test_a_copy_writes_no_data_and_outlives_its_source(here, mounted):
     with opened(here / "a") as source, opened(here / "b") as copy:
         assert os.copy_file_range(source, copy, 1 << 40) == len(data)
         fallocate(source, PUNCH_HOLE, 0, len(data) - 512)
-        assert (os.fstat(source).st_blocks, os.lseek(source, 0, os.SEEK_DATA)) == (1, len(data) - 512)
+        assert (os.fstat(source).st_blocks, os.lseek(source, 0, os.SEEK_DATA)) == (1, len(data) - 4096)
     assert mounted.metrics()["holdfast_vfs_written_bytes_total"] == before
     (here / "a").unlink()
     mounted.drop_caches()

@@ -1,19 +1,26 @@
 //! lseek with SEEK_DATA and SEEK_HOLE, from the layers a read looks through.
+//!
+//! Extents have any byte offset, but only whole blocks are reported as holes. GNU tar copies the reported ranges into its sparse map,
+//! and other readers extract the wrong bytes if a range is not a multiple of 512 bytes.
 
 use super::read::Source;
 use crate::acquire::Mode;
 use crate::inode::{Inode, State, chunk_range};
-use crate::types::{Error, HandleId, Result, Seek};
+use crate::types::{BLKSIZE, Error, HandleId, Result, Seek};
 use crate::vfs::Vfs;
 use holdfast_meta_client::Use;
 use holdfast_objstore_proto::meta::CHUNK_BYTES;
+
+const BLOCK_BYTES: u64 = BLKSIZE as u64;
 
 impl Vfs {
     /// The first offset at or after `offset` that is data, or a hole (the end of the file is one). `NoSuchOffset` past the end.
     pub async fn lseek(&self, id: HandleId, offset: u64, seek: Seek) -> Result<u64> {
         self.metrics().vfs_ops.inc();
         let inode = self.handle(id)?.inode.clone();
-        let mut at = offset;
+        let mut at = offset - offset % BLOCK_BYTES;
+        // The first block boundary after the data seen so far.
+        let mut hole_start = at;
         loop {
             let size = match self.hold(&inode, Use::Read).await? {
                 // Shared: all of it counts as data, which is always allowed.
@@ -26,7 +33,7 @@ impl Vfs {
                 return Err(Error::NoSuchOffset);
             }
             if at >= size {
-                return Ok(size);
+                return Ok(hole_start.clamp(offset, size));
             }
             let range = at..chunk_range((at / CHUNK_BYTES) as u32).end.min(size);
             // The maps of the next chunks will be wanted too.
@@ -38,8 +45,11 @@ impl Vfs {
                     Source::Memory(d) => (false, d.len() as u64),
                     Source::Stripe(_, r) => (false, (r.end - r.start) as u64),
                 };
-                if hole == (seek == Seek::Hole) {
-                    return Ok(at);
+                match (seek, hole) {
+                    (Seek::Data, false) => return Ok(offset.max(at - at % BLOCK_BYTES)),
+                    (Seek::Hole, true) if at + len >= hole_start + BLOCK_BYTES => return Ok(offset.max(hole_start)),
+                    (Seek::Hole, false) => hole_start = (at + len).next_multiple_of(BLOCK_BYTES),
+                    (_, true) => {}
                 }
                 at += len;
             }

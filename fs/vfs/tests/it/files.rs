@@ -223,7 +223,7 @@ async fn holes_and_data_are_found_through_all_layers() {
     assert_eq!(hole(mib + 5).await, Ok(mib + 4096));
     assert_eq!(data(mib + 4096).await, Ok(2 * chunk));
     assert_eq!(data(2 * chunk + 4096).await, Ok(5 * chunk));
-    assert_eq!(hole(5 * chunk).await, Ok(5 * chunk + 10));
+    assert_eq!(hole(5 * chunk).await, Ok(5 * chunk + 4096));
     assert_eq!(data(6 * chunk).await, Err(Error::NoSuchOffset));
     assert_eq!(hole(8 * chunk).await, Ok(8 * chunk));
     assert_eq!(hole(9 * chunk).await, Err(Error::NoSuchOffset));
