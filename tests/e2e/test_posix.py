@@ -267,9 +267,15 @@ def test_a_linked_tmpfile_and_its_birth_time_survive_a_crash(cluster):
 def test_rsync_round_trips_a_tree_through_a_metadata_backup(cluster, work):
     script = """mkdir -p source/d; cd source; echo a >f; ln f d/hard; ln -s f soft; mkfifo pipe; mknod null c 1 3; truncate -s 1M sparse
         chown 5:6 f; chmod 6750 f; setfacl -m u:7:rw f pipe; setfacl -dm g:8:rx d; touch d/inherited
-        setfattr -n user.colour -v 0x00ff f d; setfattr -h -n trusted.t -v 1 soft"""
+        setfattr -n user.colour -v 0x00ff f d; setfattr -h -n trusted.t -v 1 soft
+        find . -exec touch -h -d 2001-02-03T04:05:06.789 {} +"""
+
+    def differences(copy):
+        return run("rsync", "-aXAHcni", "--modify-window=-1", "--delete", "source/", copy, cwd=work).stdout
+
     run("sh", "-ec", script, cwd=work)
     run("rsync", "-aXAH", "source/", cluster.path("tree"), cwd=work)
+    assert differences(cluster.path("tree")) == ""
     cluster.sync()
     backup = Path(work, "backup")
     run(HOLDFAST, "admin", "meta", "backup", backup, "--data", cluster.data)
@@ -278,7 +284,7 @@ def test_rsync_round_trips_a_tree_through_a_metadata_backup(cluster, work):
     assert "user.colour" in run(HOLDFAST, "dump", Path(cluster.data, "meta"), "--prefix", "24", "--json").stdout
     cluster.start()
     run("rsync", "-aXAH", cluster.path("tree/"), "back", cwd=work)
-    assert run("rsync", "-aXAHcni", "--delete", "source/", "back", cwd=work).stdout == ""
+    assert differences("back") == ""
 
 
 def test_level_1_refuses_new_formats_until_the_upgrade(work):
