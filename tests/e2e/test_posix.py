@@ -245,6 +245,18 @@ def test_file_handles_survive_a_restart(here, mounted):
             os.close(directory)
 
 
+def test_times_after_renames_and_unlinks_survive_a_restart(here, mounted):
+    def listing():
+        return sorted(run("find", here, "-printf", "%P %n %C@ %T@\n").stdout.splitlines())
+
+    script = """mkdir a b a/dir; touch a/file a/new b/old; mkfifo a/pipe; ln b/old b/kept; ln -s x a/soft
+        mv a/dir a/file a/pipe b; mv a/new b/old; mv a/soft a/renamed"""
+    run("sh", "-ec", script, cwd=here)
+    cached = listing()
+    mounted.restart()
+    assert listing() == cached
+
+
 def test_a_linked_tmpfile_and_its_birth_time_survive_a_crash(cluster):
     run("setfacl", "-dm", "u:1234:r", cluster.mnt)
     file = Path(cluster.path("f"))

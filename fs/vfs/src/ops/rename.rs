@@ -51,6 +51,7 @@ impl Vfs {
         };
         if let Some((ino, nlink)) = replaced {
             self.links_changed(ino, Some(nlink));
+            self.fetch_ctime(s, ino).await;
         }
         let mut moved = Vec::from_iter(self.cached_inode(moved));
         if mode == RenameMode::Exchange
@@ -63,6 +64,7 @@ impl Vfs {
             // A directory's listing includes its parent.
             inode.state.lock().entries.iter_mut().for_each(|cache| cache.drop_listing());
             self.listing_changed(&inode).await;
+            self.fetch_ctime(s, inode.ino).await;
         }
         Ok(())
     }

@@ -4,10 +4,11 @@
 //! What it leaves out: what becomes of data that was not written when the last name went (forgotten).
 
 use super::check_name;
-use crate::session::unexpected;
+use crate::session::{Session, unexpected};
 use crate::types::{NodeId, Result};
 use crate::vfs::Vfs;
 use bytes::Bytes;
+use holdfast_meta_client::Use;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Change, Reply};
 
@@ -28,7 +29,10 @@ impl Vfs {
             let (_changing, _removing) = (self.begin_change(&s, &[&op.dir]).await?, self.begin_removal(&s).await);
             op.dir.forget_name(name);
             match self.submit(&s, change.into()).await? {
-                Reply::Unlinked { ino, nlink } => self.links_changed(ino, Some(nlink)),
+                Reply::Unlinked { ino, nlink } => {
+                    self.links_changed(ino, Some(nlink));
+                    self.fetch_ctime(&s, ino).await;
+                }
                 other => return Err(unexpected(other)),
             }
         }
@@ -44,6 +48,26 @@ impl Vfs {
         st.changed_at = self.next_change();
         if let Some(attr) = &mut st.attr {
             (attr.nlink, attr.ctime) = (nlink.unwrap_or(attr.nlink), attr.ctime.max(self.now()));
+        }
+    }
+
+    /// Replaces the ctime that [`Self::links_changed`] estimated, because the replies to Unlink and Rename lack the committed one.
+    /// An inode with uncommitted changes keeps the estimate.
+    pub(crate) async fn fetch_ctime(&self, s: &Session, ino: InodeId) {
+        let granting = self.granting();
+        let Some(inode) = self.cached_inode(ino).filter(|inode| {
+            let st = inode.state.lock();
+            st.attr.is_some() && !st.is_nameless() && st.is_clean()
+        }) else {
+            return;
+        };
+        // The change is committed, so a failure here must not fail the call.
+        let Ok((attr, grant)) = s.meta.stat(ino).await else { return };
+        self.granted(s, &granting, &inode, &attr, grant, Use::Read);
+        let mut st = inode.state.lock();
+        let is_unchanged = st.is_clean() && st.is_fresh(s, &granting, grant);
+        if let Some(own) = st.attr.as_mut().filter(|own| is_unchanged && own.change <= attr.change) {
+            own.ctime = attr.ctime;
         }
     }
 }
