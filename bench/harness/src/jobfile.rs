@@ -168,6 +168,7 @@ fn check_option(key: &str, value: &str) -> anyhow::Result<()> {
         "name" => check_name(value),
         "filename" | "filename_format" | "directory" | "opendir" => value.split(':').try_for_each(check_path),
         "mem" => value.split(':').skip(1).try_for_each(check_path),
+        "ioengine" if value.starts_with(['"', '\'']) => bail!("remove the quotes; fio reads them as part of the value"),
         "ioengine" if !ENGINES.split(' ').any(|engine| engine == value) => {
             bail!("this engine is unknown, or could write outside the benchmark directory; use one of: {ENGINES}")
         }

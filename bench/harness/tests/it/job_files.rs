@@ -53,6 +53,7 @@ fn mistakes_are_named() {
         ("[.]", "dot"),
         ("[GLOBAL]", "lower case"),
         ("[a]\nsize: 1m", "option=value"),
+        ("[a]\nioengine=\"libaio\"", "remove the quotes"),
         ("[a]\nsize=${HOLDFAST_UNSET}", "set the environment variable HOLDFAST_UNSET"),
         ("[a]\ninclude cycle.inc", "includes itself"),
         (&format!("[a]\ndescription={}", "x".repeat(9000)), "longer than"),
