@@ -14,6 +14,7 @@ import pytest
 from cluster import AWS, HOLDFAST, REPO, Cluster, run, wait_for
 from compat import unpacked
 from loopback import SUBNET, Site, address, cli, status_when, voters
+from s3_access import create_key, key_command
 from test_devices import Loops
 from tiers import serial_devices
 
@@ -207,11 +208,16 @@ def test_upgrading(work):
 
 
 def test_restoring_a_backup(six_disks):
+    deleted, _ = create_key(six_disks, "contractor")
     for heading in ["Snapshots", "Back up", "Check"]:
         six_disks.follow("METADATA.md", heading)
     os.mkdir(six_disks.path("after-the-backup"))
+    key_command(six_disks, "delete", deleted)
     six_disks.stop()
-    six_disks.follow("METADATA-RECOVERY.md", "Restoring a backup")
+    output = six_disks.follow("METADATA-RECOVERY.md", "Restoring a backup")
+    assert f"  {deleted} contractor\n" in output
+    six_disks.expect("METADATA-RECOVERY.md", "Deleted S3 keys return", output)
+    assert f"deleted the key {deleted}" in six_disks.enter(blocks("METADATA-RECOVERY.md", "Deleted S3 keys return", "sh"))
     six_disks.follow("METADATA-RECOVERY.md", "Checking and confirming")
     assert os.listdir(six_disks.mnt) == ["kept"]
     assert six_disks.kept_file().read_bytes() == CONTENT

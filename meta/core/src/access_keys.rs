@@ -29,6 +29,12 @@ pub fn access_keys(kv: &dyn KvRead) -> Result<Vec<AccessKey>, StateError> {
     found.into_iter().collect()
 }
 
+/// The key that a row of a backup holds. `None` for every other row.
+pub fn access_key_in_row(row: &[u8], value: &[u8]) -> Option<AccessKey> {
+    row.strip_prefix(&[keys::ACCESS_KEY])?;
+    decode::<StoredKey>(value).ok().map(|stored| stored.key)
+}
+
 pub(crate) fn create(tx: &mut Tx, stored: &StoredKey) -> Done<Reply> {
     if format_level(tx)? < FormatLevel::V2 {
         return invalid("access keys need format level 2: run holdfast admin upgrade");

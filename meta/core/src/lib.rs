@@ -49,7 +49,7 @@ pub mod touch;
 #[cfg(test)]
 mod tests;
 
-pub use access_keys::{access_key, access_keys};
+pub use access_keys::{access_key, access_key_in_row, access_keys};
 pub use apply::{apply, apply_with};
 pub use check::check;
 pub use cluster::{cluster_map, cluster_secrets};

@@ -25,6 +25,7 @@ pub use export::Export;
 pub use format::{Head, Reader};
 #[cfg(feature = "fuzzing")]
 pub(crate) use format::{fuzz, samples};
+pub use holdfast_meta_core::access_key_in_row;
 pub use holdfast_meta_core::read::Unreadable;
 pub use rebuild::{Lost, Rebuild, Rebuilt};
 pub use recover::{Recovered, recover_group};

@@ -14,6 +14,7 @@ use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::real::{self, RealClock, RealDisk};
 use holdfast_objstore_host::credentials;
 use holdfast_objstore_host::layout::{self, State};
+use holdfast_objstore_proto::access::AccessKey;
 use serde_json::Value;
 use std::fs::{File, OpenOptions};
 use std::io::{BufReader, IsTerminal, Write};
@@ -154,7 +155,8 @@ fn restore(file: &Path, data: &Path, yes: bool) -> anyhow::Result<()> {
     let unusable = || format!("{} cannot be used", file.display());
     // All of it is read before anything is asked or changed.
     let mut all = open().with_context(unusable)?;
-    while all.block(|_, _| ()).with_context(unusable)? {}
+    let mut keys = Vec::new();
+    while all.block(|row, value| keys.extend(value.and_then(|value| image::access_key_in_row(row, &value)))).with_context(unusable)? {}
     let head = all.head().clone();
     let disk = RealDisk::new();
     bring_back(&cluster_file(file), data, &disk)?;
@@ -167,6 +169,7 @@ fn restore(file: &Path, data: &Path, yes: bool) -> anyhow::Result<()> {
         image::restore_cache(&disk, &layout.meta_dir(), open()?)?;
         println!("restored the local metadata; etcd is unchanged, and the next startup applies all later changes from it");
         println!("to discard those changes, stop all nodes, delete the keys below {prefix}/ and start this node with --accept-stale");
+        warn_of_revived_keys("discarding them", &keys, data);
         return Ok(());
     }
     let (log, dir) = (log_config(&layout, &disk)?, layout.meta_dir());
@@ -193,6 +196,7 @@ fn restore(file: &Path, data: &Path, yes: bool) -> anyhow::Result<()> {
         "files deleted or overwritten since the backup reappear and may be unreadable, as may files whose data was moved, packed \
          or compacted; check `holdfast admin unreadable` before you confirm"
     );
+    warn_of_revived_keys("the restore", &keys, data);
     if layout.member.is_some() {
         println!("this node becomes the only voter: stop all other nodes first");
     }
@@ -226,6 +230,15 @@ fn restore(file: &Path, data: &Path, yes: bool) -> anyhow::Result<()> {
     println!("restored {} records up to command {}, incarnation {}", done.rows, done.applied, done.incarnation);
     println!("unreferenced data is kept until you run `holdfast admin meta confirm --data {}`", data.display());
     Ok(())
+}
+
+/// The current metadata may be unreadable, so every key of the backup is listed, whether or not it was deleted since.
+fn warn_of_revived_keys(action: &str, keys: &[AccessKey], data: &Path) {
+    if !keys.is_empty() {
+        println!("{action} makes these S3 keys valid, even those that were deleted after the backup:");
+        keys.iter().for_each(|key| println!("  {}", format!("{} {}", key.id, key.name).trim_end()));
+        println!("after startup, delete the unwanted ones with `holdfast key delete KEY --data {}`", data.display());
+    }
 }
 
 async fn snapshot(data: &Path) -> anyhow::Result<()> {
