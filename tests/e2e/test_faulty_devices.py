@@ -260,7 +260,7 @@ def test_no_osd_is_formatted_while_another_that_its_stripes_need_hangs(work, dis
         check(c, "before")
         # What a device says of itself is gone, under the running process: it is there again before a start needs it.
         subprocess.run(["dd", "if=/dev/zero", f"of={disks[2].device}", "bs=1M", "count=1", "oflag=direct", "conv=notrunc"], check=True, capture_output=True)
-        wait_for("it is told", lambda: any("osd.2" in w and "identity records" in w for w in c.status()["warnings"]), 60)
+        wait_for("it is told", lambda: any("osd.2" in w and "which OSD it is" in w for w in c.status()["warnings"]), 60)
         c.stop()
         c.start()
         assert set(states(c).values()) == {"up"}
@@ -351,7 +351,7 @@ def test_a_device_that_lost_what_it_said_was_stable_is_told_and_replaced(work, d
         c.dirs = [d.device for d in disks]
         c.start()
         check(c, "before", "lost")
-        assert named(c, "lost") and any("an older copy" in r for r in c.status()["reasons"]), c.status()["reasons"]
+        assert named(c, "lost") and any("back in time" in r for r in c.status()["reasons"]), c.status()["reasons"]
         refused(c, "replace", "1", "--format-devices", says="holds osd.1 of")
         # Whoever says so erases it.
         with open(disks[1].device, "r+b", buffering=0) as d:
@@ -399,7 +399,7 @@ def test_a_device_that_hangs_keeps_no_cluster_from_starting_and_is_taken_in_when
         c.start()
         check(c, "before")
         assert named(c, "lost") and c.status()["health"] == "degraded"
-        assert any("has not answered since startup" in why for why in c.status()["reasons"]), c.status()["reasons"]
+        assert any("has not answered since the start" in why for why in c.status()["reasons"]), c.status()["reasons"]
         disks[1].order("unhang")
         wait_for("it is taken in", lambda: states(c)[BAD] == "up" and c.status()["health"] == "ok", 60)
         check(c, "before")

@@ -60,7 +60,7 @@ def test_osds_that_share_a_device_are_noted_and_health_is_ok(work):
         try:
             s = c.responsive_status()
             assert s["health"] == "ok" and len({o["domain"] for o in s["osds"]}) == devices, s
-            assert ["osd.0 osd.1 osd.2 share one device" in n for n in s["notes"]] == [True] * (devices == 1), s["notes"]
+            assert ["osd.0 osd.1 osd.2 lie on one device" in n for n in s["notes"]] == [True] * (devices == 1), s["notes"]
             assert s["tolerance"]["data"] == {"hosts": 0, "disks": int(devices == 3)}, s
             assert ("note " in run(HOLDFAST, "status", "--data", c.data).stdout) == (devices == 1)
         finally:

@@ -272,7 +272,7 @@ def test_a_stale_copy_of_an_osd_is_told_and_not_believed(work):
         c.start()
         s = c.status()
         told = next(o for o in s["osds"] if o["id"] == "osd.3")
-        assert told["state"] == "lost" and "an older copy" in told["why"], told
+        assert told["state"] == "lost" and "went back in time" in told["why"], told
         assert s["health"] == "degraded"
         check(c, "a", "b")
         osd(c, "replace", "3")
@@ -325,7 +325,7 @@ def test_an_osd_that_went_back_within_one_run_is_named_and_filled_again(work):
         check(c, "a", "b")
         # Neither its log nor the cluster file can tell; what it lacks does, also when it has been made anew.
         s = until_healthy(c)
-        assert [w.split()[0] for w in s["warnings"]] == ["osd.3"] and "stale copy" in s["warnings"][0], s["warnings"]
+        assert [w.split()[0] for w in s["warnings"]] == ["osd.3"] and "former time" in s["warnings"][0], s["warnings"]
         assert next(o for o in s["osds"] if o["id"] == "osd.3")["missing_met"] > 0
         # A new one lacks everything, and that is nobody's fault, whether it is filled before the next start or after.
         osd(c, "replace", "3")
@@ -725,7 +725,7 @@ def test_losses_that_were_made_up_for_one_by_one_do_not_add_up_to_a_failure(work
             destroy_osd(c, n)
             wait_for(f"osd.{n} is out", lambda: states(c)[f"osd.{n}"] == "failed")
             assert c.status()["health"] == "degraded", c.status()["reasons"]
-            wait_for("all of it is elsewhere", lambda: any(f"osd.{n} is lost, and no stored data needs it" in r for r in c.status()["reasons"]), SECONDS)
+            wait_for("all of it is elsewhere", lambda: any(f"osd.{n} is lost, and nothing that is stored needs it" in r for r in c.status()["reasons"]), SECONDS)
         s = c.status()
         assert s["health"] == "degraded" and len(s["reasons"]) == 2, s["reasons"]
         check(c, "a")

@@ -2,6 +2,7 @@
 
 use crate::notify;
 use crate::signals::Signals;
+use crate::wording::for_terminal;
 use std::io::Write;
 use std::path::PathBuf;
 
@@ -50,5 +51,5 @@ fn end_at_once(mounts: &[PathBuf]) -> ! {
 pub fn say(line: &str) {
     let mut out = std::io::stdout().lock();
     // Nobody may be reading.
-    let _ = writeln!(out, "{line}").and_then(|()| out.flush());
+    let _ = writeln!(out, "{}", for_terminal(line)).and_then(|()| out.flush());
 }

@@ -55,7 +55,7 @@ pub fn main() -> ExitCode {
         let _ = usage.print();
         return ExitCode::from(if usage.use_stderr() { USAGE_ERROR } else { 0 });
     }
-    eprintln!("mount.holdfast: {error:#}");
+    eprintln!("mount.holdfast: {}", crate::wording::for_terminal(&format!("{error:#}")));
     ExitCode::from(MOUNT_FAILURE)
 }
 

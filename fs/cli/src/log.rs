@@ -1,5 +1,6 @@
 //! The destination of the log: standard error, a file or syslog.
 
+use crate::wording::for_terminal;
 use anyhow::Context;
 use std::fs::File;
 use std::io::{self, Write};
@@ -31,7 +32,9 @@ pub fn redirect(file: Option<&Path>, background: bool) -> anyhow::Result<()> {
 pub struct Writer;
 
 impl Write for Writer {
-    fn write(&mut self, record: &[u8]) -> io::Result<usize> {
+    fn write(&mut self, given: &[u8]) -> io::Result<usize> {
+        let reworded = for_terminal(&String::from_utf8_lossy(given));
+        let record = reworded.as_bytes();
         match DESTINATION.get() {
             None => io::stderr().write_all(record)?,
             Some(Destination::File(file)) => (&*file).write_all(record)?,
@@ -41,7 +44,7 @@ impl Write for Writer {
                 unsafe { libc::syslog(libc::LOG_NOTICE, c"%.*s".as_ptr(), len, record.as_ptr()) };
             }
         }
-        Ok(record.len())
+        Ok(given.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {

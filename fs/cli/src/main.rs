@@ -9,6 +9,7 @@ mod log;
 mod notify;
 mod prompt;
 mod signals;
+mod wording;
 
 use args::{Admin, Cli, Cluster, Command};
 use clap::Parser;
@@ -36,7 +37,7 @@ fn main() -> ExitCode {
     match run(cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(e) => {
-            eprintln!("holdfast: {e:#}");
+            eprintln!("holdfast: {}", wording::for_terminal(&format!("{e:#}")));
             ExitCode::FAILURE
         }
     }

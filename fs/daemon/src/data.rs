@@ -221,13 +221,13 @@ impl Running {
     pub fn losses(&self) -> Vec<Loss> {
         let loss = |o: &Arc<OsdState>| match (o.failure(), self.damage(o)) {
             (Some(why), _) if self.single().is_some_and(|single| !single.repair.may_name(o.id)) => {
-                Some(Loss { osd: o.id, needed: false, why: format!("{} is lost, and no stored data needs it: {why}", o.id) })
+                Some(Loss { osd: o.id, needed: false, why: format!("{} is lost, and nothing that is stored needs it: {why}", o.id) })
             }
             (Some(why), _) => Some(Loss { osd: o.id, needed: true, why: format!("{} is lost: {why}", o.id) }),
             (None, Some(what)) => Some(Loss {
                 osd: o.id,
                 needed: true,
-                why: format!("{} is {}: {what}", o.id, if o.rebuilding() { "rebuilding" } else { "damaged" }),
+                why: format!("{} is {}: {what}", o.id, if o.rebuilding() { "not whole yet" } else { "damaged" }),
             }),
             (None, None) => None,
         };
@@ -240,16 +240,16 @@ impl Running {
         let said = serving.flat_map(|o| {
             let (harm, name) = (self.single().map(|single| single.repair.harm(o.id)).unwrap_or_default(), format!("{} in {}", o.id, o.path.display()));
             let corrupt = (harm.corrupt > 0).then(|| {
-                format!("{name} had {} corrupt or unreadable shards since startup; replace the device if this continues", harm.corrupt)
+                format!("{name} had {} shards that were corrupt or could not be read since the start; replace the device if it goes on", harm.corrupt)
             });
             let missing = (harm.missing > 0).then(|| {
                 format!(
-                    "{name} was missing {} shards that it had stored: it is a stale copy, or its device loses flushed writes",
+                    "{name} did not have {} shards that it had stored: a copy of a former time was put there, or the device loses what it was told to keep",
                     harm.missing
                 )
             });
             let mended = (o.mended() > 0).then(|| {
-                format!("{name} lost its identity records, which were restored ({} times); check whether another program writes there, or replace the device", o.mended())
+                format!("{name} had lost what says which OSD it is, and has it again ({} times); find out who writes there, or replace the device", o.mended())
             });
             [corrupt, missing, mended].into_iter().flatten()
         });
@@ -274,7 +274,7 @@ impl Running {
             }
         }
         if osd.rebuilding() {
-            return Some("it is new and is being rebuilt from the other OSDs".into());
+            return Some("it is new and is being filled from the others".into());
         }
         osd.damage().or_else(|| match repair.suspects(osd.id) {
             0 => None,

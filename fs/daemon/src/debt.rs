@@ -99,11 +99,11 @@ impl Fullness {
         let mib = free >> 20;
         match self {
             Self::Ok => None,
-            Self::NearlyFull => {
-                Some(format!("nearly full: {mib} MiB are free for data; delete data or add OSDs (new data needs free space on K+M OSDs)"))
-            }
-            Self::Full => Some(format!("full: {mib} MiB are free for data, writes are refused; deletes and reads still work")),
-            Self::MetadataFull => Some("the filesystem of the metadata is full: new files are refused until it has free space".into()),
+            Self::NearlyFull => Some(format!(
+                "nearly full: {mib} MiB are free for data; delete something, or add OSDs (what is stored stays where it is: new data needs as many with room as its code is wide)"
+            )),
+            Self::Full => Some(format!("full: {mib} MiB are free for data, writes are refused; deletes and reads go on")),
+            Self::MetadataFull => Some("the filesystem of the metadata is full: new files are refused until it has room".into()),
         }
     }
 }

@@ -49,8 +49,8 @@ pub fn health(r: &Running, meta: &Status) -> (&'static str, Vec<String>) {
     reasons.extend(copies);
     let layout = r.osds.layout();
     for dir in r.metas_gone.lock().iter().filter_map(|place| layout.dirs.get(*place as usize)) {
-        let way = "bring it back, or restart with another --meta directory in its place";
-        reasons.push(format!("the metadata directory {} is missing: {way}", dir.display()));
+        let way = "bring it back, or start anew with --meta and another folder in its place";
+        reasons.push(format!("{} is not there, and is to keep the metadata: {way}", dir.display()));
         if health == "ok" {
             health = "degraded";
         }
@@ -63,15 +63,15 @@ pub fn health(r: &Running, meta: &Status) -> (&'static str, Vec<String>) {
     }
     if r.unconfirmed.load(std::sync::atomic::Ordering::Acquire) {
         reasons.push(
-            "the metadata may be stale (restored from a backup or an older log): unreferenced data is kept until `holdfast admin \
-             meta confirm`"
+            "the metadata is from before (a backup, or a log that may not be the newest): nothing is deleted that it does not know until \
+             `holdfast admin meta confirm`"
                 .into(),
         );
     }
     if meta.stands >= STANDS {
         let s = meta.stands.as_secs();
         reasons.push(format!(
-            "{}, which holds the metadata database, has not answered for {s} s: changes will block until it does",
+            "{}, which keeps the metadata's state, has not answered for {s} s: sooner or later every change waits for it",
             layout.home().display()
         ));
         if health == "ok" {
@@ -116,7 +116,7 @@ fn redundancy(running: &Running, repair: &Repair, missing_stripes: usize, bucket
     let weak: Vec<&Bucket> = buckets.iter().filter(|(b, used)| *used && fails(b.code)).map(|(b, _)| b).collect();
     for b in &weak {
         reasons.push(format!(
-            "the bucket {} has the code {} and cannot tolerate the loss of {} OSDs",
+            "the bucket {} has the code {} and cannot make up for {} OSDs",
             String::from_utf8_lossy(&b.name),
             b.code,
             lost.len()
@@ -128,7 +128,7 @@ fn redundancy(running: &Running, repair: &Repair, missing_stripes: usize, bucket
     if let Some(longest) = hang.iter().map(|h| h.1).max().filter(|_| without(running.layout.code, &out)) {
         let names: Vec<String> = hang.iter().map(|h| h.0.to_string()).collect();
         reasons.push(format!(
-            "no answer from {} for {} s, and the code {} cannot do without them: requests that need them are blocked",
+            "no answer from {} for {} s, and the code {} cannot do without: what needs them waits",
             names.join(" "),
             longest.as_secs(),
             running.layout.code
@@ -142,12 +142,12 @@ fn redundancy(running: &Running, repair: &Repair, missing_stripes: usize, bucket
     }
     if repair.waiting > 0 {
         reasons.push(format!(
-            "{} stripes lack shards that no OSD can take now: every OSD already holds a shard of the stripe, is full, or is out of service",
+            "{} stripes lack shards that no OSD can take now: each has one of the stripe, no room, or does not serve",
             repair.waiting
         ));
     }
     if repair.lost > 0 {
-        reasons.push(format!("{} stripes have lost more shards than their code tolerates", repair.lost));
+        reasons.push(format!("{} stripes have lost more than their code can replace", repair.lost));
     }
     let health = match fails(running.layout.code) || !weak.is_empty() || repair.lost > 0 {
         true => "failed",

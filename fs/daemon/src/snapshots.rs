@@ -105,7 +105,7 @@ impl Roots {
         for (have, of, what) in [(have.len(), states.len(), "OSDs"), (on, all, "devices")] {
             let need = image::roots_needed(self.code.m, of);
             if have < need {
-                return Err(format!("only {have} {what} stored the snapshot root; {need} are required"));
+                return Err(format!("{have} {what} have the root, and {need} must"));
             }
         }
         Ok(())
@@ -147,9 +147,9 @@ pub async fn rebuild(layout: &Layout, disk: &Arc<RealDisk>, packs: &Packs, roots
     let lost = match layout::read(&**disk, was) {
         _ if disk.silent(was).is_some() => format!("{} does not answer, and it kept the cluster's metadata", was.display()),
         _ if disk.exists(was) && layout::takes_no_writes(was) => {
-            format!("{} is not writable, and it kept the cluster's metadata", was.display())
+            format!("{} takes no writes, and it kept the cluster's metadata", was.display())
         }
-        Ok(Some(_)) => format!("{} has lost the metadata database", was.join("meta").display()),
+        Ok(Some(_)) => format!("{} has lost the state of the cluster's metadata", was.join("meta").display()),
         _ => format!("{} is missing or empty, and it kept the cluster's metadata", was.display()),
     };
     let shared: Arc<dyn Disk> = disk.clone();
@@ -160,7 +160,7 @@ pub async fn rebuild(layout: &Layout, disk: &Arc<RealDisk>, packs: &Packs, roots
     let (dir, cluster, blocking) = (layout.meta_dir(), layout.cluster.to_be_bytes(), log::Config::wal().blocking);
     match (Lost { disk: shared, dir: dir.clone(), cluster, last, blocking }).rebuild(packs, roots).await {
         Ok(Rebuilt { rows, applied }) => Ok(format!(
-            "{lost}: the database is rebuilt in {} ({rows} records up to command {applied}, plus the later log entries)",
+            "{lost}: its state is rebuilt in {} ({rows} records up to command {applied}, and what the log holds behind it)",
             dir.display()
         )),
         Err(why) => {
@@ -194,7 +194,7 @@ pub fn stale(layout: &Layout, disk: &dyn Disk) -> Vec<PathBuf> {
 /// What is to be said of one.
 pub fn says_stale(layout: &Layout, dir: &Path) -> String {
     format!(
-        "{} holds stale metadata that is not used (its state.redb may be deleted): the metadata is in {} now",
+        "{} holds the metadata of a former time, which is stale and not used (its state.redb may be deleted): the metadata is in {} now",
         dir.display(),
         layout.meta_dir().display()
     )
@@ -204,7 +204,7 @@ pub fn says_stale(layout: &Layout, dir: &Path) -> String {
 pub fn reason(status: &SnapshotStatus) -> Option<String> {
     (!status.covers).then(|| {
         let why = status.why.as_ref().map_or(String::new(), |why| format!(" ({why})"));
-        format!("the metadata snapshot on the OSDs is too old for a rebuild{why}: losing the device with the database would now require a backup")
+        format!("the metadata's snapshot in the pool is too old to go on from{why}: were the device with its state lost now, a backup would be needed")
     })
 }
 

@@ -157,7 +157,7 @@ fn local_osd(r: &Running, repair: &Repair, o: &OsdState, settled: bool) -> Value
         (None, None) if o.draining() && settled => ("drained", Some("no stripe needs it: it may be removed".to_string())),
         (None, None) if o.draining() => ("draining", Some("its shards are being moved to the others".to_string())),
         (None, None) => match o.slow() {
-            Some(took) => ("slow", Some(format!("a request has been outstanding for {} s", took.as_secs()))),
+            Some(took) => ("slow", Some(format!("a call has taken {} s and is not answered", took.as_secs()))),
             None => ("up", None),
         },
     };

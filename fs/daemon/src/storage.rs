@@ -168,11 +168,11 @@ pub fn give_up_state(layout: &Layout, disk: &RealDisk, covered: bool) -> String 
         return format!("; {backup}");
     }
     if !covered {
-        return format!("; the metadata snapshot on the OSDs is too old to rebuild the database, which was left unchanged: {backup}");
+        return format!("; the metadata's snapshot in the pool is too old to make the state anew, and it was left as it is: {backup}");
     }
     match superblock::set_state_aside(disk, &dir) {
-        Ok(()) => "; start holdfast again: the database is then rebuilt from the OSDs and the copies of the log".into(),
-        Err(e) => format!("; move {} away and start holdfast again: the database is then rebuilt elsewhere ({e})", dir.display()),
+        Ok(()) => "; start holdfast again: the state is made anew from what the OSDs and the copies of the log have".into(),
+        Err(e) => format!("; take {} away and start holdfast again: the state is made anew elsewhere ({e})", dir.display()),
     }
 }
 

@@ -62,7 +62,7 @@ impl Found {
         match self {
             Found::Nothing => "holds no metadata".into(),
             Found::Ready(_) => "holds the metadata of another cluster".into(),
-            Found::HalfFormatted(_) => "was only half formatted: remove it and start again".into(),
+            Found::HalfFormatted(_) => "was only half formatted: remove it and start afresh".into(),
             Found::HalfRebuilt(_) => "was only half rebuilt from its snapshot".into(),
             Found::Newer { version } => format!("was written by a newer program (version {version})"),
             Found::Foreign(name) => format!("holds foreign files ('{name}')"),

@@ -66,7 +66,7 @@ pub fn notes(osds: &[(OsdId, DeviceId)], codes: &[Code]) -> Vec<String> {
     let sentence = |(device, codes): (DeviceId, BTreeSet<String>)| {
         let there: Vec<String> = osds.iter().filter(|(_, d)| *d == device).map(|(osd, _)| osd.to_string()).collect();
         let codes: Vec<String> = codes.into_iter().collect();
-        format!("{} share one device: data stored in {} would be lost with it", there.join(" "), codes.join(" and "))
+        format!("{} lie on one device: what is stored in {} would be lost with it", there.join(" "), codes.join(" and "))
     };
     let mut notes: Vec<String> = weak.into_iter().map(sentence).collect();
     notes.sort();

@@ -75,12 +75,12 @@ pub async fn open(layout: &Layout, disk: Arc<RealDisk>, memory: u64) -> anyhow::
         let state = match opened.remove(id) {
             Some(Ok(o)) => OsdState::open(*id, path.clone(), o, several, life.filling),
             Some(Err(why)) => OsdState::lost(*id, path.clone(), why),
-            None if of[id].is_none() => {
-                OsdState::late(*id, path.clone(), format!("{} has not answered since startup: it rejoins when it does", path.display()))
-            }
-            None => {
-                OsdState::late(*id, path.clone(), format!("{} is slow and still being opened: it rejoins once it is open", path.display()))
-            }
+            None if of[id].is_none() => OsdState::late(
+                *id,
+                path.clone(),
+                format!("{} has not answered since the start: it is taken back when it does", path.display()),
+            ),
+            None => OsdState::late(*id, path.clone(), format!("{} is slow and still being opened: it is taken in then", path.display())),
         };
         state.drain(life.state == Standing::Draining);
         state
@@ -95,7 +95,7 @@ fn device_of(layout: &Layout, disk: &RealDisk, id: OsdId, path: &Path) -> Option
 }
 
 async fn open_one(layout: &Layout, disk: Arc<RealDisk>, memory: u64, id: OsdId, path: &Path, part: Option<u64>) -> Result<Opened, String> {
-    let place = layout.place(id).cloned().ok_or("it is not in the cluster map")?;
+    let place = layout.place(id).cloned().ok_or("it has no place")?;
     let mut part = part;
     if let Some(root) = disk.silent(path) {
         answered(&disk, root, &place).await?;
@@ -123,7 +123,7 @@ async fn answered(disk: &Arc<RealDisk>, root: PathBuf, place: &OsdPlace) -> Resu
                 Ok(Contents::Volume(found)) if u128::from_str_radix(&id, 16) == Ok(found) => {
                     disk.attach_device(&root).map(drop).map_err(|e| e.to_string())
                 }
-                Ok(_) => Err(format!("{} now holds something else", root.display())),
+                Ok(_) => Err(format!("{} holds something else by now", root.display())),
                 Err(e) => Err(format!("{}: {e}", root.display())),
             },
         };

@@ -67,7 +67,7 @@ pub async fn open_one(id: OsdId, path: &Path, life: &Life, with: Opening) -> Res
     tracing::debug!("{id}: {} shards, {} records replayed", start.shards, start.recovery.records);
     // Where places are not readable, records are gone for another reason.
     if start.recovery.faults.is_empty() && start.recovery.last_seq < life.stable {
-        return Err(stale(path, &format!("its newest record is number {}, and {} was durable", start.recovery.last_seq, life.stable)));
+        return Err(stale(path, &format!("its newest record is number {}, and {} was stable", start.recovery.last_seq, life.stable)));
     }
     if let Some(torn) = &start.recovery.torn {
         tracing::info!("{id}: the log's tail was torn and is truncated: {torn:?}");
@@ -92,7 +92,7 @@ fn went_back(disk: &dyn Disk, path: &Path, superblock: &Superblock, life: &Life)
         return Ok(());
     }
     if format!("{:032x}", superblock.log_id) != life.log {
-        return Err(stale(path, "it has since been replaced"));
+        return Err(stale(path, "it was replaced by another since"));
     }
     match log::identity(disk, &path.join(LOG_DIR)) {
         Ok(root) if root.epoch < life.opened => {
@@ -104,7 +104,10 @@ fn went_back(disk: &dyn Disk, path: &Path, superblock: &Superblock, life: &Life)
 }
 
 fn stale(path: &Path, why: &str) -> String {
-    format!("stale: {} is an older copy of this OSD ({why}); bring back the newest copy, or replace this OSD", path.display())
+    format!(
+        "stale: {} went back in time ({why}): a copy of a former time was put there; bring back the newest, or replace this OSD",
+        path.display()
+    )
 }
 
 /// Ends what a replacement or an addition began before a crash: formats the OSDs whose place the cluster file calls forming.
@@ -152,7 +155,7 @@ pub fn form(cluster: u128, id: OsdId, path: &Path, log_id: u128, part: u64, disk
 
 /// What is in the place of an OSD that is to be made; refuses what is not this cluster's.
 pub fn refuse_used(cluster: u128, path: &Path, disk: &RealDisk) -> anyhow::Result<Inspect> {
-    let there = inspect(disk, path).with_context(|| format!("cannot access {}", path.display()))?;
+    let there = inspect(disk, path).with_context(|| format!("cannot look at {}", path.display()))?;
     match &there {
         Inspect::Foreign(name) => bail!("{} holds files that are not Holdfast's ({name}); nothing was changed", path.display()),
         Inspect::NewerFormat(v) => bail!("{} was written by a newer Holdfast (format {v}); nothing was changed", path.display()),

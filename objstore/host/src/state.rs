@@ -118,7 +118,7 @@ impl OsdState {
     pub fn damage(&self) -> Option<String> {
         match self.faults.load(Ordering::Relaxed) {
             0 => None,
-            n => Some(format!("{n} regions of its log were not readable at startup: the missing shards are read from the other OSDs")),
+            n => Some(format!("{n} places of its log were not readable at the start: shards are gone, and are read from the other OSDs")),
         }
     }
     /// It does not hold yet what it should.

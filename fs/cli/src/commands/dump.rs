@@ -5,6 +5,7 @@
 //! What it leaves out: secrets. Of the credentials only the access key is told.
 
 use crate::args::Dump;
+use crate::wording::for_terminal;
 use anyhow::{Context, bail, ensure};
 use holdfast_fs_daemon::member::files;
 use holdfast_meta_server::image;
@@ -53,7 +54,11 @@ pub fn run(args: Dump) -> anyhow::Result<()> {
     let mut print = |line: Line| {
         told += 1;
         bad += line.is_bad() as u64;
-        if args.json { writeln!(out, "{}", line.to_json()) } else { writeln!(out, "{line}") }
+        match (args.json, line.is_bad()) {
+            (true, _) => writeln!(out, "{}", line.to_json()),
+            (false, true) => writeln!(out, "{}", for_terminal(&line.to_string())),
+            (false, false) => writeln!(out, "{line}"),
+        }
     };
     let ended = folder.dump(&disk, &path, &rows, &mut print).and_then(|()| out.flush());
     match ended {

@@ -4,6 +4,7 @@
 //! was read and its operator agreed.
 
 use crate::args::AdminMeta;
+use crate::wording::for_terminal;
 use anyhow::{Context, ensure};
 use holdfast_fs_daemon::admin::client::Client;
 use holdfast_fs_daemon::offline::{check_stopped, log_config, stopped};
@@ -136,7 +137,7 @@ async fn check(data: &Path, as_json: bool) -> anyhow::Result<()> {
     if as_json {
         println!("{}", serde_json::to_string_pretty(&report)?);
     } else {
-        complaints.iter().for_each(|c| println!("{c}"));
+        complaints.iter().for_each(|c| println!("{}", for_terminal(c)));
         println!(
             "checked up to command {}: {}",
             report["applied"],
@@ -185,7 +186,7 @@ fn restore(file: &Path, data: &Path, yes: bool) -> anyhow::Result<()> {
         Some(lost) => {
             println!("{} held the metadata but is missing or empty; restoring to {} instead", lost.display(), layout.home().display())
         }
-        None => found.faults.iter().for_each(|f| println!("  {f}")),
+        None => found.faults.iter().for_each(|f| println!("  {}", for_terminal(f))),
     }
     let lost = found.log.map_or(0, |(index, _)| index.saturating_sub(head.applied));
     match found.log {

@@ -2,6 +2,7 @@
 
 use super::status;
 use crate::args::AdminOsd;
+use crate::wording::for_terminal;
 use anyhow::Context;
 use holdfast_fs_daemon::admin::client::Client;
 use holdfast_objstore_base::real::RealDisk;
@@ -51,7 +52,7 @@ async fn list(data: &Path, json: bool) -> anyhow::Result<()> {
     if json {
         println!("{}", serde_json::to_string_pretty(&status["osds"])?);
     } else {
-        print!("{}", status::osd_table(&status));
+        print!("{}", for_terminal(&status::osd_table(&status)));
     }
     Ok(())
 }

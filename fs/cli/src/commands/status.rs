@@ -1,6 +1,7 @@
 //! `holdfast status`: as a table for people, as JSON for programs. The JSON is made by the running process.
 
 use crate::args::Status;
+use crate::wording::for_terminal;
 use holdfast_fs_daemon::admin::client::Client;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::real::RealClock;
@@ -11,7 +12,7 @@ pub async fn run(args: Status) -> anyhow::Result<()> {
     if args.json {
         println!("{}", serde_json::to_string_pretty(&status)?);
     } else {
-        print!("{}", table(&status));
+        print!("{}", for_terminal(&table(&status)));
     }
     Ok(())
 }

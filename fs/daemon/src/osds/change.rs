@@ -422,14 +422,14 @@ impl Running {
                 let part = room::parts(&of, &on)?.get(&id).copied();
                 osd::form(of.cluster, id, &at, log_id, part.unwrap_or(0), &on)
             });
-            formed.await.context("its creation was interrupted")??;
+            formed.await.context("making it was cut short")??;
             self.open_there(&layout, &place, &path).await
         };
         let state = match made.await {
             Ok(opened) => OsdState::new(id, path.clone(), opened),
             Err(e) => {
                 let why = format!("{e:#}");
-                set.put(OsdState::lost(id, path.clone(), format!("it could not be created: {why}")));
+                set.put(OsdState::lost(id, path.clone(), format!("it could not be made: {why}")));
                 self.share();
                 bail!("{id} could not be created in {}: {why}; restart to retry, or replace it again", path.display());
             }

@@ -23,7 +23,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 const RARE_LOOKS: u64 = 8;
 /// Below this much free space on an OSD, the host is measured at every look, so that freed space is soon usable.
 const SHORT_BYTES: u64 = 256 << 20;
-const WHY: &str = "its directory or files are gone or were replaced; put them back and restart, or replace the OSD";
+const WHY: &str = "its folder or files of it are gone, or another is in its place; put it back and start anew, or replace the OSD";
 /// Stripes that lack a shard, looked at one by one.
 const LACKING_MAX: usize = 1000;
 

@@ -261,7 +261,7 @@ impl RaftSnapshotBuilder<Types> for Builder {
                     wal.grown.notify_one();
                 }
             }
-            Err(why) => wal.fail(format!("checkpoint of the database: {why}")),
+            Err(why) => wal.fail(format!("checkpoint of the state: {why}")),
         }
         built.map_err(io::Error::other)
     }

@@ -106,7 +106,7 @@ fn a_copy_that_hangs_in_a_write_is_not_promised_to_have_it() {
         c.mirrors.reached = Some(reached);
         c.mirrors.accept_stale = true;
         let log = raft::open(Arc::new(only.clone()), only.dirs(), c, clock(2), Machine::start(&stable)).await.expect("opens");
-        assert!(log.notes().iter().all(|note| !note.contains("are stale")), "{:?}", log.notes());
+        assert!(log.notes().iter().all(|note| !note.contains("from before")), "{:?}", log.notes());
         log.shutdown().await;
     });
 }

@@ -728,10 +728,10 @@ fn a_copy_with_a_rotten_record_gives_way_to_one_that_is_whole() {
                 }
                 let log = opened.expect("opens with the next copy");
                 assert_eq!(sm.commands(), all);
-                assert!(log.notes().iter().any(|n| n.contains("is damaged") && n.contains("d0/wal")), "{:?}", log.notes());
+                assert!(log.notes().iter().any(|n| n.contains("not whole") && n.contains("d0/wal")), "{:?}", log.notes());
                 assert_eq!(c.metrics.mirrors_rotten(), bad as u64);
                 // One of three that are left may lack what the two others alone had.
-                assert_eq!(log.notes().iter().any(|n| n.contains("last acknowledged changes")), bad == 2);
+                assert_eq!(log.notes().iter().any(|n| n.contains("last moment")), bad == 2);
                 log.propose(Bytes::from_static(b"more")).await.expect("goes on");
                 // The rotten one is filled anew.
                 while log.mirrors().iter().filter(|m| m.role == "copy").count() < copies {

@@ -36,7 +36,7 @@ async fn log_damage(disk: &Arc<dyn Disk>, dirs: &[PathBuf]) -> Option<String> {
         // One without a fault is enough.
         damaged.push(bad?);
     }
-    (!damaged.is_empty()).then(|| format!("no copy of the metadata log is intact: {}", damaged.join("; ")))
+    (!damaged.is_empty()).then(|| format!("no copy of the metadata log is whole: {}", damaged.join("; ")))
 }
 
 /// The index up to which the durable state reaches, and one sentence for each thing that is not as it should be.
@@ -51,7 +51,7 @@ pub async fn check_folder(disk: &Arc<dyn Disk>, dir: &Path, cluster: ClusterId, 
     let (applied, more) = check_database(&**disk, dir, cluster, log.log.blocking).await;
     complaints.extend(more);
     if let Some((index, _)) = found.log.filter(|(index, _)| *index < applied) {
-        complaints.push(format!("the metadata log ends at command {index}, and the database holds command {applied}"));
+        complaints.push(format!("the metadata log ends at command {index}, and the state holds command {applied}"));
     }
     (applied, complaints)
 }

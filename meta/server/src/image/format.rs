@@ -163,16 +163,16 @@ impl<R: Read> Reader<R> {
         }
         from.read_exact(&mut b[12..])?;
         if word(&b, 60) != crc32c(&b[..60]) || version < WHOLE {
-            return Err(bad("its header is damaged"));
+            return Err(bad("its head is damaged"));
         }
         let len = word(&b, 36) as usize;
         if len > TAIL_BYTES_MAX {
-            return Err(bad("its header is damaged"));
+            return Err(bad("its head is damaged"));
         }
         let mut tail = vec![0; len + 4];
         from.read_exact(&mut tail)?;
         if word(&tail, len) != crc32c(&tail[..len]) {
-            return Err(bad("its header is damaged"));
+            return Err(bad("its head is damaged"));
         }
         tail.truncate(len);
         let head = Head {

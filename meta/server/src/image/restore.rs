@@ -89,7 +89,7 @@ pub async fn newest(disk: &Arc<dyn Disk>, dir: &Path, cluster: ClusterId, log: &
     match superblock::inspect(&**disk, dir) {
         Ok(Found::Ready(c)) if c == cluster => {}
         Ok(Found::HalfFormatted(_) | Found::HalfRebuilt(_)) => {
-            found.faults.push(format!("{} was left incomplete by an interrupted restore: run it again", dir.display()))
+            found.faults.push(format!("{} was left half made by a restore that was cut short: run it again", dir.display()))
         }
         Ok(other) => found.faults.push(format!("{} {}", dir.display(), other.fault())),
         Err(e) => found.faults.push(e.to_string()),

@@ -67,7 +67,7 @@ impl Part {
 }
 
 fn too_large(key: &[u8]) -> StateError {
-    StateError(format!("a row of the database does not fit into a stripe (its key begins with {:02x?})", &key[..key.len().min(8)]))
+    StateError(format!("a row of the state does not fit into a stripe (its key begins with {:02x?})", &key[..key.len().min(8)]))
 }
 
 impl Parts {

@@ -228,7 +228,7 @@ impl Service {
             }
             core.state.give_up_lacking();
             let note =
-                format!("{why}. Reading them fails with EIO; startup needs --accept-stale until their files are overwritten or deleted");
+                format!("{why}. Reading them fails with EIO; a start needs --accept-stale until their files are overwritten or deleted");
             tracing::error!("{note}");
             core.notes.lock().push(note);
         }

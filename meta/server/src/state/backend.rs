@@ -75,8 +75,8 @@ impl FileBackend {
             // The one who asked waits below, so this cannot fail.
             let _ = tell.send(work(&*file));
         });
-        jobs.lock().send(job).map_err(|_| io::Error::other("the database's reader thread has ended"))?;
-        told.recv().map_err(|_| io::Error::other("the database's reader thread has ended"))?
+        jobs.lock().send(job).map_err(|_| io::Error::other("the state's reader thread has ended"))?;
+        told.recv().map_err(|_| io::Error::other("the state's reader thread has ended"))?
     }
 }
 

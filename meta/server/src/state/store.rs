@@ -104,7 +104,7 @@ impl Store {
         let backend = Coalescing::new(backend, cache_bytes / 2);
         guard(|| {
             let db =
-                redb::Builder::new().set_cache_size(cache_bytes).create_with_backend(backend).map_err(|e| error("open the database", e))?;
+                redb::Builder::new().set_cache_size(cache_bytes).create_with_backend(backend).map_err(|e| error("open the state", e))?;
             Ok(Self { db: Guarded::new(db), blocking, pace })
         })
     }
@@ -123,7 +123,7 @@ impl Store {
     pub(super) fn open_frozen(backend: super::dump::Frozen) -> Result<Self, StateError> {
         guard(|| {
             let db = redb::Builder::new().set_cache_size(FROZEN_CACHE_BYTES).create_with_backend(backend);
-            Ok(Self { db: Guarded::new(db.map_err(|e| error("open the database", e))?), blocking: Blocking::Here, pace: Arc::default() })
+            Ok(Self { db: Guarded::new(db.map_err(|e| error("open the state", e))?), blocking: Blocking::Here, pace: Arc::default() })
         })
     }
 
@@ -132,7 +132,7 @@ impl Store {
         guard(|| match self.db.check_integrity() {
             Ok(true) => Ok(()),
             Ok(false) => Err(StateError("the newest commit's pages do not verify; an older one would be used".into())),
-            Err(e) => Err(error("check the database's pages", e)),
+            Err(e) => Err(error("check the state's pages", e)),
         })
     }
 
@@ -144,29 +144,29 @@ impl Store {
     /// The newest commit, rows and mark; `None` before the first.
     pub(crate) fn image(&self) -> Result<Option<(Mark, Snapshot)>, StateError> {
         guard(|| {
-            let read = self.db.begin_read().map_err(|e| error("read the database", e))?;
+            let read = self.db.begin_read().map_err(|e| error("read the state", e))?;
             let Some(mark) = mark_in(&read)? else { return Ok(None) };
             match read.open_table(ROWS) {
                 Ok(rows) => Ok(Some((mark, Snapshot { rows: Guarded::new(rows) }))),
                 Err(redb::TableError::TableDoesNotExist(_)) => Ok(None),
-                Err(e) => Err(error("read the database", e)),
+                Err(e) => Err(error("read the state", e)),
             }
         })
     }
 
     fn read_mark(&self) -> Result<Option<Mark>, StateError> {
-        let read = self.db.begin_read().map_err(|e| error("read the database", e))?;
+        let read = self.db.begin_read().map_err(|e| error("read the state", e))?;
         mark_in(&read)
     }
 
     /// The newest committed rows; `None` before the first commit.
     pub(crate) fn snapshot(&self) -> Result<Option<Snapshot>, StateError> {
         guard(|| {
-            let read = self.db.begin_read().map_err(|e| error("read the database", e))?;
+            let read = self.db.begin_read().map_err(|e| error("read the state", e))?;
             match read.open_table(ROWS) {
                 Ok(rows) => Ok(Some(Snapshot { rows: Guarded::new(rows) })),
                 Err(redb::TableError::TableDoesNotExist(_)) => Ok(None),
-                Err(e) => Err(error("read the database", e)),
+                Err(e) => Err(error("read the state", e)),
             }
         })
     }
@@ -202,15 +202,15 @@ fn mark_in(read: &ReadTransaction) -> Result<Option<Mark>, StateError> {
     let about = match read.open_table(ABOUT) {
         Ok(t) => t,
         Err(redb::TableError::TableDoesNotExist(_)) => return Ok(None),
-        Err(e) => return Err(error("read the database's mark", e)),
+        Err(e) => return Err(error("read the state's mark", e)),
     };
     let get = |name: &str| -> Result<Vec<u8>, StateError> {
-        let row = about.get(name).map_err(|e| error("read the database's mark", e))?;
+        let row = about.get(name).map_err(|e| error("read the state's mark", e))?;
         Ok(row.ok_or_else(|| StateError::damaged(format!("its mark has no '{name}'")))?.value().to_vec())
     };
     let version = u32::from_be_bytes(get("version")?.try_into().map_err(|_| StateError::damaged("its version has a wrong length"))?);
     if version != VERSION {
-        return Err(StateError(format!("the database has format version {version}, this program reads {VERSION}: use the newer program")));
+        return Err(StateError(format!("the state has format version {version}, this program reads {VERSION}: use the newer program")));
     }
     let applied = u64::from_be_bytes(get("applied")?.try_into().map_err(|_| StateError::damaged("its index has a wrong length"))?);
     Ok(Some(Mark { applied, tail: get("tail")?.into() }))
@@ -251,7 +251,7 @@ fn write_mark(write: &WriteTransaction, mark: &Mark) -> Result<(), StateError> {
 impl Snapshot {
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
         guard(|| {
-            let row = self.rows.get(key).map_err(|e| error("read the database", e))?;
+            let row = self.rows.get(key).map_err(|e| error("read the state", e))?;
             match row {
                 Some(v) => unseal(key, v.value()).map(|value| Some(Bytes::copy_from_slice(value))),
                 None => self.is_absent(key).map(|()| None),
@@ -262,7 +262,7 @@ impl Snapshot {
     /// A row that was not found may be there under a key that has rotted. A search that such a key leads astray ends beside it, or, if it lies
     /// above the rows, where these are out of order: so the rows on both sides tell.
     fn is_absent(&self, key: &[u8]) -> Result<(), StateError> {
-        let read = |e| error("read the database", e);
+        let read = |e| error("read the state", e);
         let above = self.rows.range::<&[u8]>(key..).map_err(read)?.next().transpose().map_err(read)?;
         let below = self.rows.range::<&[u8]>(..key).map_err(read)?.next_back().transpose().map_err(read)?;
         for (row, in_order) in [(above, std::cmp::Ordering::Greater), (below, std::cmp::Ordering::Less)] {
@@ -278,12 +278,12 @@ impl Snapshot {
     /// Rows as they are stored, with their seals.
     pub(super) fn raw_range(&self, range: &(Bound<Vec<u8>>, Bound<Vec<u8>>)) -> Result<RawRange, StateError> {
         let range = (range.0.as_ref().map(Vec::as_slice), range.1.as_ref().map(Vec::as_slice));
-        Ok(Guarded::new(guard(|| self.rows.range::<&[u8]>(range).map_err(|e| error("read the database", e)))?))
+        Ok(Guarded::new(guard(|| self.rows.range::<&[u8]>(range).map_err(|e| error("read the state", e)))?))
     }
 
     /// Rows with `from <= key < to`.
     pub(crate) fn range(&self, from: &[u8], to: &[u8]) -> Result<SnapshotRange, StateError> {
-        let range = guard(|| self.rows.range::<&[u8]>(from..to).map_err(|e| error("read the database", e)))?;
+        let range = guard(|| self.rows.range::<&[u8]>(from..to).map_err(|e| error("read the state", e)))?;
         let mut this = SnapshotRange { range: Guarded::new(range), row: None };
         this.advance()?;
         Ok(this)
@@ -294,7 +294,7 @@ impl SnapshotRange {
     pub(crate) fn advance(&mut self) -> Result<(), StateError> {
         let range = &mut self.range;
         self.row = guard(|| {
-            let row = range.next().transpose().map_err(|e| error("read the database", e))?;
+            let row = range.next().transpose().map_err(|e| error("read the state", e))?;
             if let Some((k, v)) = &row {
                 unseal(k.value(), v.value())?;
             }

@@ -235,25 +235,24 @@ fn is_whole(bytes: &[u8]) -> bool {
 pub fn decode(bytes: &[u8], path: &Path) -> anyhow::Result<ClusterFile> {
     ensure!(
         is_whole(bytes),
-        "{} is damaged: checksum mismatch; also pass another data directory of the cluster, or, if there is none, repair the file \
-         and delete its crc32c line",
+        "{} is damaged: its checksum does not fit; name another data folder of the cluster as well, or where there is none mend the file and delete its line crc32c",
         path.display()
     );
     let version: Version = serde_json::from_slice(bytes)
-        .with_context(|| format!("{} is not readable as a cluster map; restore it or use another directory", path.display()))?;
+        .with_context(|| format!("{} is not readable as a cluster file; restore it or use another folder", path.display()))?;
     ensure!(
         version.format <= FORMAT,
-        "{} was written by a newer Holdfast (format {}, this one reads up to {FORMAT}); upgrade; nothing was changed",
+        "{} was written by a newer Holdfast (format {}, this one reads up to {FORMAT}); upgrade, nothing was changed",
         path.display(),
         version.format
     );
     let file: ClusterFile =
-        serde_json::from_slice(bytes).with_context(|| format!("{} is damaged; restore it from another data directory", path.display()))?;
+        serde_json::from_slice(bytes).with_context(|| format!("{} is damaged; restore it from another data folder", path.display()))?;
     ensure!(
         file.index < file.dirs.len()
             && file.home < file.dirs.len()
             && (!file.osds.is_empty() || file.member.is_some() || file.backends.store.is_some()),
-        "{} is damaged; restore it from another data directory",
+        "{} is damaged; restore it from another data folder",
         path.display()
     );
     Ok(file)

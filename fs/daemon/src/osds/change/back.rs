@@ -27,7 +27,7 @@ const TAKING_MAX: Duration = Duration::from_secs(30);
 /// Waits until an OSD's device has answered everything, and takes the OSD back if no other has its place by then.
 pub async fn take_back(running: Weak<Running>, state: Arc<OsdState>) {
     let Some(osd) = &state.osd else { return };
-    osd.stop("it hung and was marked out").await;
+    osd.stop("it hung, and was given up").await;
     if let Some(back) = state.back {
         tokio::time::sleep_until(back + REST).await;
     }
@@ -59,8 +59,8 @@ pub async fn take_in_late(running: Weak<Running>, mut late: Late) {
                         None
                     }
                     Err(e) => {
-                        let _ = tokio::time::timeout(STOPPING, osd.stop("it could not rejoin")).await;
-                        Some(format!("it opened late and could not rejoin: {e:#}"))
+                        let _ = tokio::time::timeout(STOPPING, osd.stop("it could not be taken in")).await;
+                        Some(format!("it came late and could not be taken in: {e:#}"))
                     }
                 }
             }
@@ -100,7 +100,7 @@ impl Running {
             false => answers::refuse_hung(&state.path).await?,
         }
         let layout = set.layout();
-        let place = layout.place(id).context("it is not in the cluster map")?;
+        let place = layout.place(id).context("it has no place")?;
         let opened = self.open_there(&layout, place, &state.path).await?;
         self.bring_back(state, opened).await
     }
@@ -109,7 +109,7 @@ impl Running {
     async fn bring_back(self: &Arc<Self>, state: &OsdState, opened: Opened) -> anyhow::Result<()> {
         let (set, id) = (&self.osds, state.id);
         let layout = set.layout();
-        let place = layout.place(id).context("it is not in the cluster map")?;
+        let place = layout.place(id).context("it has no place")?;
         if place.device.is_none() {
             set.locks.take(&layout.dirs[place.dir])?;
         }
@@ -123,9 +123,9 @@ impl Running {
         self.share();
         // On a member, the leader notices the return.
         let Some(single) = self.single() else { return Ok(()) };
-        set.get(id).context("the OSD is no longer in the cluster")?.came_at(single.repair.now());
+        set.get(id).context("it was put there")?.came_at(single.repair.now());
         self.look_at_osds();
-        let (reconciler, service) = (single.reconciler.clone(), set.get(id).context("the OSD is no longer in the cluster")?.service());
+        let (reconciler, service) = (single.reconciler.clone(), set.get(id).context("it was put there")?.service());
         tokio::spawn(async move {
             if let Err(e) = reconciler.pass(&*service).await {
                 tracing::warn!("{id} is reconciled later: {e}");

@@ -118,7 +118,7 @@ impl Wal {
             member.reopen();
             return Ok(member);
         }
-        let folder = self.mirrors.folders.get(place).ok_or("it has no directory")?;
+        let folder = self.mirrors.folders.get(place).ok_or("it has no folder")?;
         // Another than any of a log that was made with this seed, which begin behind it.
         let nth = self.mirrors.made.fetch_add(1, Ordering::Relaxed) + 1;
         let id = self.mirrors.seed.wrapping_add(u128::from(nth) << 16 | u128::from(place));
@@ -148,7 +148,7 @@ async fn make(disk: &Arc<dyn Disk>, folder: &Folder, id: u128, config: &log::Con
         let _making = making;
         // Else it would be made on the device that the folder's was mounted on.
         if !at.is_there(&*d) {
-            return Err("its directory is missing".to_string());
+            return Err("its folder is not there".to_string());
         }
         format_anew(&*d, &at.dir, id, &c)
     };

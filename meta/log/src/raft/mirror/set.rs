@@ -242,7 +242,7 @@ pub fn wanted(known: &[Place], devices: &[Place], kept: Option<&[Place]>) -> Vec
 
 /// Stores it durably. Blocks.
 pub fn write(disk: &dyn Disk, folder: &Folder, what: &Super) -> Result<(), String> {
-    let there = || if folder.is_there(disk) { Ok(()) } else { Err("its directory is missing".to_string()) };
+    let there = || if folder.is_there(disk) { Ok(()) } else { Err("its folder is not there".to_string()) };
     there()?;
     disk.create_dir_all(&folder.dir).map_err(|e| e.to_string())?;
     disk::replace(disk, &folder.dir.join(FILE), &what.encode(), 0o600).map_err(|e| e.to_string())?;

@@ -80,9 +80,7 @@ pub async fn start(disk: &Arc<dyn Disk>, folders: &Folders, config: &Config, sta
     if newest.stale {
         failpoint::reached("wal.stale_start");
         config.mirrors.doubt(Doubt::Stale)?;
-        notes.push(
-            "the metadata log was started without a majority of its devices: changes newer than the available copies are lost".into(),
-        );
+        notes.push("the metadata log was started without a majority of its devices: what was acknowledged after the copies at hand were left out is lost".into());
     }
     let mut promised = newest.promised + if newest.stale { STARTS_SKIPPED } else { 1 };
     let (mut known, mut before) = (newest.set.known.clone(), newest.set.before.clone());
@@ -106,7 +104,7 @@ pub async fn start(disk: &Arc<dyn Disk>, folders: &Folders, config: &Config, sta
     if let Some(r) = reached.filter(|r| (last.epoch.start, last.number) < (r.start, r.number)) {
         failpoint::reached("wal.went_back");
         let said = format!(
-            "the available copies of the metadata log are stale: they end at record {}, but the log had reached {}",
+            "the copies of the metadata log at hand are from before: they end at record {}, and it had come to {}",
             last.number, r.number
         );
         if !config.mirrors.accept_stale {
@@ -114,19 +112,19 @@ pub async fn start(disk: &Arc<dyn Disk>, folders: &Folders, config: &Config, sta
         }
         config.mirrors.doubt(Doubt::Stale)?;
         promised += STARTS_SKIPPED;
-        notes.push(format!("{said}: changes acknowledged after them are lost"));
+        notes.push(format!("{said}: what was acknowledged after them is lost"));
     }
     // Nothing came after a log was closed, if no start has begun since.
     let is_all = reached.is_some_and(|r| r.closed && r.start == newest.set.epoch.start);
     if of > 2 && of - whole >= newest.set.need() && !is_all {
         failpoint::reached("wal.one_of_many");
         config.mirrors.doubt(Doubt::LastMoment)?;
-        let lacks = "the last acknowledged changes may be missing";
-        notes.push(format!("only {whole} of {of} copies of the metadata log could be read: {lacks}"));
+        let lacks = "what was acknowledged in the very last moment may be missing from it";
+        notes.push(format!("of {of} copies of the metadata log {whole} could be read: {lacks}"));
     }
     let state = replayed.taken(restage)?;
     config.metrics.mirrors_rotten.inc_by(rotten.len() as u64);
-    notes.extend(rotten.iter().map(|why| format!("a copy of the metadata log is damaged, and another was used: {why}")));
+    notes.extend(rotten.iter().map(|why| format!("a copy of the metadata log is not whole, and another was taken: {why}")));
     let mut members = Vec::new();
     for copy in copies {
         let place = copy.place;
@@ -277,7 +275,7 @@ async fn open_copies(
         let folder = folders.get(place).filter(|f| f.is_there(&**disk));
         let is_there = folder.is_some();
         let opened = match folder.map(|f| f.dir) {
-            None => Err("its directory is missing".to_string()),
+            None => Err("its folder is not there".to_string()),
             Some(dir) if !Log::exists(&**disk, &dir) => Err(format!("the metadata log in {} is missing", dir.display())),
             Some(dir) => {
                 let mut found = Collect::default();

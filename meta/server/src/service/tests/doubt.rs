@@ -159,7 +159,7 @@ async fn a_log_from_before_is_refused_though_every_device_has_it() {
     }
     for (older, reached) in [(older, running), (same, reached)] {
         let refused = open_behind(&older, reached, false).await.err().expect("it is from before").to_string();
-        assert!(refused.contains("are stale") && refused.contains("--accept-stale"), "{refused}");
+        assert!(refused.contains("from before") && refused.contains("--accept-stale"), "{refused}");
         let service = open_behind(&older.kill(), reached, true).await.expect("opens when told to");
         let b = Client::mount(&service, "b").await;
         assert_eq!(b.bytes(f, &Store::default()).await.expect("reads")[..4], *b"kept");

@@ -332,7 +332,7 @@ impl Maker {
                 return Ok(());
             }
             if core.tight() {
-                return Err(Fault::Later("the device of the metadata has no free space".into()));
+                return Err(Fault::Later("the device of the metadata has no room".into()));
             }
             let before = core.state.durable();
             cover.take(before);
