@@ -95,13 +95,13 @@ class Etcd:
 
 
 class LossyProxy(socketserver.ThreadingTCPServer):
-    """Forwards to one member. The first connection whose requests contain `marker` gets no more replies."""
+    """Forwards to one member. The first connection whose requests contain `marker` gets no more replies. `cut` stops all requests."""
 
     daemon_threads = True
 
-    def __init__(self, member, marker):
+    def __init__(self, member, marker=None):
         super().__init__(("127.0.0.1", 0), None)
-        self.member, self.marker, self.sightings = member, marker, 0
+        self.member, self.marker, self.sightings, self.cut = member, marker, 0, False
         self.url = f"http://127.0.0.1:{self.server_address[1]}"
         threading.Thread(target=self.serve_forever, args=(0.1,), daemon=True).start()
 
@@ -115,8 +115,8 @@ class LossyProxy(socketserver.ThreadingTCPServer):
 
         with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.member.port)) as server:
             threading.Thread(target=forward_replies, args=(server,), daemon=True).start()
-            while data := client.recv(1 << 16):
-                if self.marker in data:
+            while (data := client.recv(1 << 16)) and not self.cut:
+                if self.marker and self.marker in data:
                     self.sightings += 1
                     if self.sightings == 1:
                         muted.set()

@@ -67,6 +67,25 @@ def test_an_empty_directory_recovers_files_and_keys_from_both_backends(site):
     wait_for("only the snapshot in the bucket", lambda: len(site.store.keys("fs/data")) == 1, 120)
 
 
+def test_a_replaced_leader_acknowledges_no_change_on_its_own_mount(site):
+    etcd = site.start_etcd()
+    site.start_store()
+    proxy = site.enter_context(LossyProxy(etcd.members[0]))
+    old = site.process(url=proxy.url + PREFIX).start()
+    os.mkdir(old.path("delegated"))
+    files = save_files(old, "delegated/kept")
+    proxy.cut = True
+    new = site.process(name="b").start()
+    begun = old.metrics()["holdfast_vfs_ops_total"]
+    late = subprocess.Popen(["mkdir", old.path("delegated/late")])
+    wait_for("the call to arrive", lambda: old.metrics()["holdfast_vfs_ops_total"] > begun)
+    wait_for("the outage in status", lambda: old.status()["etcd"]["outage"])
+    proxy.cut = False
+    assert late.wait(120) != 0 and old.process.wait(120) == 1
+    assert len(os.listdir(new.path("delegated"))) == len(files)
+    check_files(new, files)
+
+
 @pytest.mark.full
 def test_refusals_name_the_cause_and_change_nothing(site):
     etcd = site.start_etcd()

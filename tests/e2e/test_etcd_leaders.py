@@ -101,6 +101,7 @@ def test_a_leader_paused_in_garbage_collection_commits_and_deletes_nothing(site,
         # The node returns as a follower, and its mount as a client of the new leader.
         wait_for("the old leader to follow", lambda: old.status()["leader"] == 2)
         check_files(old, files)
+        old.sync()
     else:
         assert old.process.wait(120) == 1 and late.returncode != 0
         assert not any(b"from-the-old-leader" in value for value in etcd.values().values())

@@ -106,7 +106,8 @@ impl Vfs {
             self.request(s, inode, Use::Write).await?;
         }
         self.await_lease().await?;
-        Ok(inode.state.lock().may_queue(s))
+        // The waits above can outlast the leader's term.
+        Ok(self.is_queueing(s) && inode.state.lock().may_queue(s))
     }
 
     /// Prepares an inode for the loss of a name.

@@ -58,8 +58,8 @@ pub struct DirPage {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delegations {
-    /// Mounts may queue more changes. False at format level 1, and while the metadata or the table of delegations is full.
-    /// Changes that are already queued are accepted in any case.
+    /// Mounts may queue more changes. False at format level 1, while the metadata or the table of delegations is full,
+    /// and while the leader may have been replaced. Changes that are already queued are accepted in any case.
     pub may_queue: bool,
     /// Mounts should return delegations that they do not use.
     pub crowded: bool,

@@ -196,6 +196,11 @@ impl MetaLog for Log {
         self.check_read(&role, role.leadership.leading.unwrap_or_default()).map_err(|error| self.explain(error))
     }
 
+    fn is_sole_leader(&self) -> bool {
+        let role = self.role.get();
+        role.leadership.leading.is_some() && self.config.clock.boot_ns() < role.confirmed_until_ns
+    }
+
     fn may_read_in(&self, term: Term) -> Result<()> {
         self.check_read(&self.role.get(), term)
     }

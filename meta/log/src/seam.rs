@@ -109,6 +109,10 @@ pub trait MetaLog: Send + Sync + 'static {
     fn propose(&self, command: Bytes) -> BoxFuture<'_, Result<Bytes>>;
     /// Ok while this member may answer reads from its applied state (leader, lease valid).
     fn may_read(&self) -> Result<()>;
+    /// Whether no later leader can exist yet. A single process on an external log may read without knowing this.
+    fn is_sole_leader(&self) -> bool {
+        self.may_read().is_ok()
+    }
     /// The current leadership. The defaults of this and the next methods suit a log with one permanent leader.
     fn leadership(&self) -> Leadership {
         Leadership { leading: Some(Term::default()), ..Leadership::default() }

@@ -195,7 +195,9 @@ impl Core {
     }
 
     pub(super) fn delegations(&self) -> Delegations {
-        let accepts = self.config.level.allows(FormatLevel::V2) && !self.tight() && self.state.check().is_ok();
+        // A leader that may have been replaced cannot promise to commit what its own mounts acknowledge.
+        let leads = self.check_term().is_ok() && self.log.is_sole_leader() && self.state.check().is_ok();
+        let accepts = leads && self.config.level.allows(FormatLevel::V2) && !self.tight();
         let rows = self.grants.lock();
         Delegations { may_queue: accepts && !rows.table().is_full(), crowded: rows.table().is_crowded() }
     }
