@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+import churn
 import linearizable
 from cluster import HOLDFAST, Cluster, run
 
@@ -76,6 +77,17 @@ def test_cached_listings_and_names_follow_changes_from_elsewhere(shared, mounts)
         os.utime(b, (1, 1))
         assert [item["Size"] for item in s3.list_objects_v2(Bucket="home", Prefix="listed/")["Contents"]] == [1] * (n + 1)
         assert (a / str(n)).exists() and (b / str(n)).exists()
+
+
+@pytest.mark.parametrize("clients", [[0, 0, 0], [0, 0, 1]], ids=["queued", "contended"])
+def test_a_mount_commits_what_it_showed_after_random_operations(shared, mounts, clients):
+    name = f"churn{sum(clients)}"
+    (mounts[0] / name).mkdir()
+    with ThreadPoolExecutor(len(clients)) as pool:
+        succeeded = sum(pool.map(lambda seed, mount: churn.churn(mounts[mount] / name, seed, 300), range(len(clients)), clients))
+    own, committed = churn.describe(mounts[0] / name), churn.describe(mounts[2] / name)
+    assert succeeded > 100 and own == committed
+    assert shared.status()["dropped_writes"] == []
 
 
 def test_the_linearizability_check_rejects_a_stale_read():
