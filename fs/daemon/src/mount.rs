@@ -91,7 +91,7 @@ impl Mount {
 
     /// How often this mount has discarded data after `write` had accepted it. `None` if it never has.
     pub fn dropped_writes(&self) -> Option<Value> {
-        let errors = self.vfs.metrics().vfs_write_errors.get();
+        let errors = self.vfs.dropped_writes();
         (errors > 0).then(|| json!({ "mount": self.point.display().to_string(), "errors": errors }))
     }
 

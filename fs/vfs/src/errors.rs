@@ -3,9 +3,11 @@
 //! What always holds: a loss is told to every handle that could have caused it, once; to the next that opens the file when there was none; and to
 //! whoever drains the mount, unless a handle has heard of it before. The kernel's forgetting a file takes nothing away from that.
 
+use crate::inode::Inode;
 use crate::types::{Error, Result};
 use crate::vfs::Vfs;
 use holdfast_objstore_proto::InodeId;
+use prometheus_client::metrics::counter::Counter;
 use std::collections::BTreeMap;
 
 /// Forgotten files whose losses are kept; beyond that the log has them.
@@ -63,6 +65,24 @@ impl ErrorLog {
     }
 }
 
+/// Counts losses for one mount, and in the metric that all mounts of the process share.
+#[derive(Clone)]
+pub(crate) struct Losses {
+    own: Counter,
+    metric: Counter,
+}
+
+impl Losses {
+    pub fn new(metric: Counter) -> Self {
+        Self { own: Counter::default(), metric }
+    }
+
+    pub fn count(&self) {
+        self.own.inc();
+        self.metric.inc();
+    }
+}
+
 /// Losses of files that nobody has open and the kernel has forgotten.
 #[derive(Default)]
 pub(crate) struct Unheard {
@@ -86,6 +106,19 @@ impl Unheard {
 }
 
 impl Vfs {
+    /// How often this mount has lost changes that it had accepted. An eviction counts once per file or directory.
+    pub fn dropped_writes(&self) -> u64 {
+        self.losses.own.get()
+    }
+
+    /// Refuses a page that a mapping dirtied in the evicted session `generation`. The kernel reports the error to the file's descriptors.
+    pub(crate) fn refuse_mapped_page(&self, inode: &Inode, generation: u64) -> Error {
+        if inode.state.lock().lost_with.replace(generation) != Some(generation) {
+            self.losses.count();
+        }
+        Error::Io
+    }
+
     /// A loss of which no handle and no drain of the mount has heard; counts as told.
     pub(crate) fn unheard_before(&self) -> Result<()> {
         let mut told = Ok(());

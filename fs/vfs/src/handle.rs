@@ -20,6 +20,8 @@ pub struct Handle {
     lost_lock: AtomicBool,
     /// The kernel keeps pages of it.
     cached: AtomicBool,
+    /// read(2) and write(2) go through those pages.
+    paged: AtomicBool,
     habit: Mutex<Habit>,
 }
 
@@ -46,6 +48,7 @@ impl Handle {
             lost: AtomicBool::new(false),
             lost_lock: AtomicBool::new(false),
             cached: AtomicBool::new(false),
+            paged: AtomicBool::new(false),
             habit: Mutex::default(),
         }
     }
@@ -94,6 +97,14 @@ impl Handle {
 
     pub fn is_cached(&self) -> bool {
         self.cached.load(Ordering::Acquire)
+    }
+
+    pub fn set_paged(&self) {
+        self.paged.store(true, Ordering::Release);
+    }
+
+    pub fn is_paged(&self) -> bool {
+        self.paged.load(Ordering::Acquire)
     }
 
     pub fn lose_lock(&self) {

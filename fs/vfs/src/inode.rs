@@ -45,6 +45,8 @@ pub struct State {
     pub opens: u32,
     /// Of those, the writable ones whose pages the kernel keeps: a mapping may dirty them without a word to us.
     pub write_opens: u32,
+    /// Handles whose reads and writes go through the kernel's page cache.
+    pub paged_opens: u32,
     /// Operations of ours under way in this directory.
     pub dir_ops: u32,
     pub lease: Lease,

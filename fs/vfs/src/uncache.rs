@@ -2,10 +2,12 @@
 //!
 //! The request that brings a page holds its lock, so the invalidation can only follow the reply. On a remote mount each read(2) of such
 //! a file first asks for its attributes. That answer waits for all earlier invalidations, so the read cannot see an older page.
+//! A local mount does not ask, so a writer on another mount of the process waits for the invalidations instead.
 
 use crate::inode::Inode;
 use crate::types::{KernelNotify, NodeId};
 use crate::vfs::Vfs;
+use holdfast_objstore_proto::InodeId;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
@@ -54,6 +56,18 @@ pub(crate) struct Uncache<'a> {
 }
 
 impl Vfs {
+    /// Waits until no descriptor on another local mount can read a page from before the caller's write. The caller must hold no page lock.
+    pub(crate) async fn wait_for_peer_pages(&self, ino: InodeId) {
+        if !self.has_local_peer() {
+            return;
+        }
+        for peer in self.group.members().into_iter().filter(|peer| !std::ptr::eq(&**peer, self)) {
+            if let Some(inode) = peer.cached_inode(ino).filter(|inode| inode.state.lock().paged_opens > 0) {
+                inode.invalidated().await;
+            }
+        }
+    }
+
     /// Hold the result during a request that goes through the page cache without a grant.
     pub(crate) fn uncache_after<'a>(&'a self, inode: &'a Arc<Inode>, range: Range<u64>) -> Uncache<'a> {
         Uncache { vfs: self, inode, ticket: inode.state.lock().invalidations.begin(), range }

@@ -5,7 +5,7 @@
 //! What it leaves out: the operations (ops).
 
 use crate::budget::DirtyBudget;
-use crate::errors::Unheard;
+use crate::errors::{Losses, Unheard};
 use crate::full::Allowance;
 use crate::garbage::Garbage;
 use crate::group::MountGroup;
@@ -102,6 +102,7 @@ pub struct Vfs {
     pub(crate) throttle: Throttle,
     /// Losses of files that the kernel has forgotten, of which nobody has heard.
     pub(crate) unheard: Mutex<Unheard>,
+    pub(crate) losses: Losses,
     /// Bytes that have landed since what had landed was published for want of room.
     pub(crate) hidden: AtomicU64,
     pub(crate) resident: Resident,
@@ -164,6 +165,7 @@ impl Vfs {
             allowance: Allowance::default(),
             throttle: Throttle::default(),
             unheard: Mutex::default(),
+            losses: Losses::new(group.metrics.vfs_write_errors.clone()),
             hidden: AtomicU64::new(0),
             resident: Resident::default(),
             pins: Mutex::default(),

@@ -6,6 +6,7 @@
 
 use crate::budget::DirtyCharge;
 use crate::error;
+use crate::errors::Losses;
 use crate::inode::{Inode, State};
 use crate::pages::Frozen;
 use crate::pending::{Piece, whole};
@@ -21,7 +22,6 @@ use holdfast_objstore_proto::meta::CHUNK_BYTES;
 use holdfast_objstore_proto::shard::Hint;
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use holdfast_objstore_proto::{InodeId, StripeMeta};
-use prometheus_client::metrics::counter::Counter;
 use smallvec::SmallVec;
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,7 +49,7 @@ pub(crate) struct Departed {
     /// It is to travel in the Publish: there is nothing to write.
     pub inline: bool,
     /// Counts the loss, once the flight has started.
-    losses: Option<Counter>,
+    losses: Option<Losses>,
 }
 
 impl State {
@@ -108,7 +108,8 @@ impl Drop for Departed {
             failpoint::reached("vfs.writeback_dropped");
             tracing::warn!(inode = %self.inode.ino, "written data is lost with the operation that wrote it back");
             st.errors.record(Error::Io);
-            self.losses.iter().for_each(|losses| _ = losses.inc());
+            st.dropped_data = true;
+            self.losses.iter().for_each(Losses::count);
         }
         drop(st);
         self.inode.changed.notify_waiters();
@@ -228,7 +229,7 @@ impl Vfs {
 
     /// Flies buffered data: what fails is dropped, and recorded for the handles.
     async fn fly_buffered(&self, s: &Session, d: &mut Departed) {
-        d.losses = Some(self.metrics().vfs_write_errors.clone());
+        d.losses = Some(self.losses.clone());
         let _permit = self.telling(s, d.inode.ino, self.flights.acquire()).await;
         if let Err(e) = self.fly(s, std::slice::from_mut(d), |_, _| {}).await {
             // First the error, then the end of the flight: who waits for it looks for errors then.
@@ -246,7 +247,7 @@ impl Vfs {
         }
         failpoint::reached("vfs.write_lost");
         tracing::warn!(inode = %inode.ino, error = %e, "written data is lost");
-        self.metrics().vfs_write_errors.inc();
+        self.losses.count();
         st.errors.record(e);
     }
 

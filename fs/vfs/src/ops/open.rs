@@ -72,6 +72,10 @@ impl Vfs {
                 handle.set_cached();
                 st.write_opens += handle.writable() as u32;
             }
+            if !direct_io {
+                handle.set_paged();
+                st.paged_opens += 1;
+            }
             Ok(OpenReply { handle: id, direct_io, keep_cache: !shared && st.old_pages.is_none(), parallel_direct_writes: uncached })
         };
         let opened = opened.await;
@@ -93,6 +97,7 @@ impl Vfs {
         let last = {
             let mut st = inode.state.lock();
             st.opens -= 1;
+            st.paged_opens -= u32::from(handle.is_paged());
             st.writers -= u32::from(handle.writable());
             if st.opens == 0 {
                 self.unpin(inode, &mut st);

@@ -68,7 +68,7 @@ impl Vfs {
     }
 
     async fn settle_replacement(&self, s: &Session, from: &Inode, to: &Inode, a: &RenameArgs) -> Result<()> {
-        if self.active.lock().is_empty() && self.metrics().vfs_write_errors.get() == 0 {
+        if self.active.lock().is_empty() && self.dropped_writes() == 0 {
             return Ok(());
         }
         let unpublished = |found: &Found<'_>| {

@@ -61,17 +61,17 @@ impl Vfs {
         let synced = a.sync || handle.as_ref().is_some_and(|h| h.syncs());
         // What mappings dirtied before an eviction is lost like the rest: it must not come back with the next session.
         let sent_in = a.from_cache.then(|| self.session.lock().generation);
-        let void =
-            || sent_in.is_some_and(|of| self.session.lock().generation != of) || a.from_cache && inode.state.lock().void_pages.is_some();
+        let check_session = || {
+            let Some(sent_in) = sent_in else { return Ok(()) };
+            let is_replaced = self.session.lock().generation != sent_in;
+            let evicted = if is_replaced { Some(sent_in) } else { inode.state.lock().void_pages };
+            evicted.map_or(Ok(()), |generation| Err(self.refuse_mapped_page(inode, generation)))
+        };
         loop {
-            if void() {
-                return Err(Error::Io);
-            }
+            check_session()?;
             let through = matches!(self.hold(inode, Use::Write).await?, Mode::Through(_));
             self.await_write_lease(handle.as_deref()).await?;
-            if void() {
-                return Err(Error::Io);
-            }
+            check_session()?;
             if through {
                 self.yield_to_other_mounts(len.into()).await;
                 if !Box::pin(self.write_through(inode, offset, &a.data, a.kill_suidgid)).await? {
@@ -103,6 +103,9 @@ impl Vfs {
             }
             self.await_write_lease(handle.as_deref()).await?;
             break;
+        }
+        if handle.as_ref().is_some_and(|h| !h.is_paged()) {
+            self.wait_for_peer_pages(inode.ino).await;
         }
         if a.kill_suidgid && std::mem::take(&mut inode.state.lock().suid_shown) {
             self.notify.inval_inode(self.node_of(inode.ino), -1, 0).await;

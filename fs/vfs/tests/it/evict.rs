@@ -87,6 +87,7 @@ async fn pages_of_a_mapping_do_not_outlive_an_eviction_and_hold_up_nobody() {
     })
     .await;
     *m.kernel.hook.lock() = None;
+    assert_eq!(m.dropped_writes(), 1);
     // What is mapped anew is written.
     assert_eq!(soon(m.write(page())).await, Ok(4096));
     assert_eq!(m.get(f, 4096, 4096).await, [7; 4096]);

@@ -12,6 +12,7 @@ mod inline;
 mod kernel;
 mod model;
 mod names;
+mod peers;
 mod remote;
 mod rig;
 mod slow;

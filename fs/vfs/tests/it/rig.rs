@@ -109,7 +109,7 @@ impl Rig {
         (self.mount_on(Arc::new(slow.clone()), 256 << 20, at_once()).await, slow)
     }
 
-    async fn mount_on(&self, service: Arc<dyn MetaService>, budget: u64, config: Config) -> Mount {
+    pub async fn mount_on(&self, service: Arc<dyn MetaService>, budget: u64, config: Config) -> Mount {
         let kernel = Arc::new(Kernel { notes: Mutex::default(), hook: Mutex::default() });
         let clock: Arc<dyn Clock> = Arc::new(self.clock.clone());
         let vfs = Vfs::connect(service, self.fake.clone(), Bytes::from_static(b"home"), kernel.clone(), Budget::new(budget), clock, config);
