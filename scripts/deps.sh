@@ -4,7 +4,7 @@
 #   toolchain    build, plus clippy and rustfmt
 #   quickstart   the default: what the quickstart and the scripts use
 #   test         quickstart, plus what `make test` uses
-#   full         test, plus QEMU, MinIO and more S3 clients for `make test-full`
+#   full         test, plus QEMU, MinIO, Chromium and more S3 clients for `make test-full`
 set -euo pipefail
 venv=${1:-}
 set=${2:-quickstart}
@@ -94,6 +94,7 @@ if [ "$set" = full ]; then
   need qemu-system-x86_64 qemu-system-x86
   need busybox busybox-static
   need strip binutils
+  need chromium chromium
   need npm npm
   need restic restic
   need dpkg-shlibdeps dpkg-dev

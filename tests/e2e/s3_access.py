@@ -1,6 +1,7 @@
-"""Access keys and certificates for the tests of the S3 gateway."""
+"""Access keys, certificates and forms for the tests of the S3 gateway."""
 import contextlib
 import json
+from http.client import HTTPConnection
 from pathlib import Path
 
 import boto3
@@ -46,6 +47,27 @@ def outcome(call, **arguments):
     except ClientError as e:
         return e.response["Error"]["Code"]
     return "ok"
+
+
+def http(cluster, method, path, headers=None, body=None):
+    """The response to an unsigned request, with its body in `text`."""
+    with contextlib.closing(HTTPConnection(cluster.endpoint.removeprefix("http://"), timeout=30)) as connection:
+        connection.request(method, path, body, headers or {})
+        response = connection.getresponse()
+        response.text = response.read().decode(errors="replace")
+        return response
+
+
+def form_body(fields, data, filename="file"):
+    """The headers and the body of a form upload."""
+    start = "--boundary\r\nContent-Disposition: form-data; name="
+    head = "".join(f'{start}"{name}"\r\n\r\n{value}\r\n' for name, value in fields.items())
+    head += f'{start}"file"; filename="{filename}"\r\n\r\n'
+    return {"Content-Type": "multipart/form-data; boundary=boundary"}, head.encode() + data + b"\r\n--boundary--\r\n"
+
+
+def post_form(cluster, bucket, fields, data=b"data", filename="file"):
+    return http(cluster, "POST", f"/{bucket}", *form_body(fields, data, filename))
 
 
 class Authority:

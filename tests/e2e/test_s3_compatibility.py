@@ -171,3 +171,23 @@ def test_every_response_has_its_own_request_id(shared, s3):
     replies = [s3.list_buckets(), s3.list_buckets(), failure(s3.get_object, Bucket="home", Key="absent")]
     assert len({reply["ResponseMetadata"]["HTTPHeaders"]["x-amz-request-id"] for reply in replies}) == 3
     assert "<RequestId>" in raw(shared, "GET", "/")[1]
+
+
+def test_directories_without_objects_can_be_found_and_removed(shared, s3):
+    def conflict():
+        return failure(s3.put_object, Bucket="home", Key="left")["Error"]["Message"]
+
+    for name in ["left/a/b", "left/c"]:
+        os.makedirs(shared.path(name))
+    os.symlink("target", shared.path("left/c/link"))
+    s3.put_object(Bucket="home", Key="left/a/")
+    s3.delete_object(Bucket="home", Key="left/")
+    assert "holds 'left/a/'" in conflict()
+    s3.delete_object(Bucket="home", Key="left/a/")
+    s3.delete_object(Bucket="home", Key="left/")
+    assert "holds 'left/c/link'" in conflict() and os.path.isdir(shared.path("left/a/b"))
+    os.unlink(shared.path("left/c/link"))
+    assert "delete the key 'left/'" in conflict()
+    s3.delete_object(Bucket="home", Key="left/")
+    s3.put_object(Bucket="home", Key="left", Body=b"file")
+    assert pathlib.Path(shared.path("left")).read_bytes() == b"file"

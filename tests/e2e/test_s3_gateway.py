@@ -1,17 +1,19 @@
-"""The gateway's certificates, access log and threads."""
+"""The gateway's certificates, access log, threads, domains and upload expiry."""
 import base64
 import hashlib
 import json
 import os
 import socket
 import ssl
+import urllib.parse
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from cluster import HOLDFAST, run, wait_for
-from s3_access import Authority, client, create_key, gateway, outcome
+from s3_access import Authority, client, create_key, form_body, gateway, http, outcome
 from signer import Signer, raw, sha
 
 
@@ -117,3 +119,44 @@ def test_concurrent_uploads_on_several_threads_keep_their_hashes(work):
                 checksum = {f"x-amz-checksum-{algorithm}": base64.b64encode(hashlib.new(algorithm, summed).digest()).decode()}
                 assert raw(c, "PUT", "/home/sum", Signer(c).headers("PUT", "/home/sum", sha(signed), checksum)[0], data)[0] == status
         c.stop()
+
+
+def test_buckets_as_host_names(work, monkeypatch):
+    resolve = socket.getaddrinfo
+    monkeypatch.setattr(socket, "getaddrinfo", lambda _host, *args, **options: resolve("127.0.0.1", *args, **options))
+    with gateway(work, "--s3-domain", "test,S3.Test") as c:
+        named = SimpleNamespace(endpoint=c.endpoint.replace("127.0.0.1", "s3.test"))
+        by_path = client(named, c.keys, proxies={}, s3={"addressing_style": "path"})
+        for version, bucket in [("s3v4", "four"), ("s3", "two")]:
+            s3 = client(named, c.keys, proxies={}, s3={"addressing_style": "virtual"}, signature_version=version)
+            target = {"Bucket": bucket, "Key": "A_b/ü +"}
+            s3.create_bucket(Bucket=bucket)
+            s3.put_object(**target, Body=b"data")
+            assert by_path.get_object(**target)["Body"].read() == b"data"
+            url = urllib.parse.urlsplit(s3.generate_presigned_url("get_object", target))
+            assert url.hostname == f"{bucket}.s3.test"
+            assert raw(c, "GET", f"{url.path}?{url.query}", {"Host": url.netloc}) == (200, "data")
+            assert raw(c, "GET", f"{url.path}?{url.query}", {"Host": url.netloc.replace(bucket, "home")})[0] == 403
+            headers, body = form_body(s3.generate_presigned_post(bucket, "form")["fields"], b"data")
+            assert http(c, "POST", "/", headers | {"Host": url.netloc}, body).getheader("Location") == f"http://{url.netloc}/form"
+            assert [entry["Key"] for entry in s3.list_objects(Bucket=bucket)["Contents"]] == [target["Key"], "form"]
+        assert "InvalidBucketName" in raw(c, "GET", "/", {"Host": "home/k.s3.test"})[1]
+    assert "without a scheme or port" in run(HOLDFAST, "up", work, "--s3", "0", "--s3-domain", "s3.test:9000", check=False).stderr
+
+
+def test_only_idle_uploads_expire(work):
+    with gateway(work, "--s3-upload-expiry", "3s") as c:
+        s3 = c.s3()
+        s3.create_bucket(Bucket="flat")
+        active = {"Bucket": "home", "Key": "active"}
+        active["UploadId"] = s3.create_multipart_upload(**active)["UploadId"]
+
+        def idle_uploads_left():
+            s3.upload_part(**active, PartNumber=1, Body=b"data")
+            return sum(len(s3.list_multipart_uploads(Bucket=bucket, Prefix="idle").get("Uploads", [])) for bucket in ["home", "flat"])
+
+        for bucket in ["home", "flat"]:
+            s3.create_multipart_upload(Bucket=bucket, Key="idle")
+        assert idle_uploads_left() == 2
+        wait_for("the expiry", lambda: idle_uploads_left() == 0)
+        assert len(s3.list_parts(**active)["Parts"]) == 1

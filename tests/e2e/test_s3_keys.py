@@ -16,7 +16,7 @@ from botocore.exceptions import ReadTimeoutError
 import etcd_servers
 from cluster import HOLDFAST, run, wait_for
 from compat import unpacked
-from s3_access import client, create_key, gateway, key_command, outcome
+from s3_access import client, create_key, gateway, key_command, outcome, post_form
 from signer import raw
 from test_s3_operations import IMPLEMENTED, contents, example
 
@@ -38,6 +38,10 @@ def allowed_operations(cluster, key, upload, **config):
         code = outcome(getattr(s3, botocore.xform_name(name)), **arguments)
         if code not in DENIED and (name in IMPLEMENTED or code != "NotImplemented"):
             allowed.add(name)
+    # A form upload is not part of the model.
+    fields = s3.generate_presigned_post("guarded", "kept")["fields"] if key else {"key": "kept"}
+    if post_form(cluster, "guarded", fields).status != 403:
+        allowed.add("PostObject")
     return allowed
 
 
@@ -57,8 +61,8 @@ def test_every_operation_with_every_kind_of_key(shared):
     assert allowed_operations(shared, create_key(shared, "--read-only"), upload) == READS
     assert allowed_operations(shared, create_key(shared, "--bucket", "guard,guarded2"), upload) == {"ListBuckets"}
     assert (contents(root), shared.metrics()["holdfast_s3_commits_total"]) == before
-    assert allowed_operations(shared, own, upload) == IMPLEMENTED
-    assert allowed_operations(shared, own, upload, signature_version="s3") >= IMPLEMENTED
+    assert allowed_operations(shared, own, upload) == IMPLEMENTED | {"PostObject"}
+    assert allowed_operations(shared, own, upload, signature_version="s3") >= IMPLEMENTED | {"PostObject"}
 
 
 def test_a_bucket_key_reaches_no_other_bucket_through_its_own(shared):

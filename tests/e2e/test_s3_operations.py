@@ -17,6 +17,8 @@ IMPLEMENTED = {
     "DeleteObject", "DeleteObjects", "GetBucketLocation", "GetBucketVersioning", "GetObject", "GetObjectAttributes", "GetObjectTagging",
     "HeadBucket", "HeadObject", "ListBuckets", "ListMultipartUploads", "ListObjectVersions", "ListObjects", "ListObjectsV2", "ListParts",
     "PutObject", "UploadPart", "UploadPartCopy",
+    "DeleteBucketCors", "DeleteBucketTagging", "DeleteObjectTagging", "GetBucketAcl", "GetBucketCors", "GetBucketTagging", "GetObjectAcl",
+    "PutBucketAcl", "PutBucketCors", "PutBucketTagging", "PutObjectAcl", "PutObjectTagging",
 }
 
 

@@ -153,9 +153,9 @@ def test_a_deletion_of_many_is_held_against_its_checksum(shared, s3):
     assert code(s3.get_object, Bucket="home", Key="kept")[0] == "NoSuchKey"
 
 
-def test_forms_are_refused_before_they_are_read(shared):
+def test_an_unsigned_form_is_refused_before_its_file_is_read(shared):
     u = urllib.parse.urlparse(shared.endpoint)
     form = f'--b\r\nContent-Disposition: form-data; name="key"\r\n\r\nk\r\n--b\r\nContent-Disposition: form-data; name="file"; filename="f"\r\n\r\n'
     with socket.create_connection((u.hostname, u.port), timeout=30) as c:
         c.sendall(f"POST /home HTTP/1.1\r\nHost: {u.netloc}\r\nContent-Type: multipart/form-data; boundary=b\r\nContent-Length: 1000000\r\n\r\n{form}".encode())
-        assert c.recv(1000).startswith(b"HTTP/1.1 501 ")
+        assert c.recv(1000).startswith(b"HTTP/1.1 403 ")

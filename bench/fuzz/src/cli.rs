@@ -90,6 +90,7 @@ fn configs() -> Vec<Vec<u8>> {
 fn config(bytes: &[u8]) {
     for value in settings::parse_config(&credentials::decode(bytes)).into_iter().flatten().flat_map(|(_, values)| values) {
         assert_ne!(settings::duration(&value), Ok(std::time::Duration::ZERO));
+        assert!(!settings::domain(&value).is_ok_and(|domain| domain.is_empty() || domain.contains([':', '/'])));
         if let Ok(source) = settings::source(&value) {
             assert!(!source.nodes.is_empty() && !source.bucket.is_empty());
             source.nodes.iter().for_each(|node| assert_eq!(settings::node_address(node).as_ref(), Ok(node)));

@@ -16,6 +16,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Open connections, at most.
@@ -33,6 +34,8 @@ pub struct Options {
     pub tls: Option<(PathBuf, PathBuf)>,
     pub access_log: Option<PathBuf>,
     pub threads: Option<u16>,
+    pub domains: Vec<String>,
+    pub upload_expiry: Option<Duration>,
 }
 
 /// The socket and the files of a gateway. They outlive its restarts.
@@ -96,6 +99,7 @@ pub(crate) async fn start(
         // As long as writes of the mount do.
         unavailable_wait: crate::store::vfs_config(running.store.as_ref(), running.shares).unavailable_wait,
         part_bytes_min: PART_BYTES_MIN,
+        level: running.layout.level.clone(),
     };
     let budget = Budget::new(running.shares.bodies);
     let service = running.meta();
@@ -106,6 +110,8 @@ pub(crate) async fn start(
         keys: Keys::new(root.access_key, root.secret_key, keyring),
         tls: plan.tls.clone(),
         access_log: plan.access_log.clone(),
+        domains: plan.options.domains.clone(),
+        upload_expiry: plan.options.upload_expiry,
         workers: workers.iter().map(|worker| worker.handle.clone()).collect(),
     };
     let objects: Arc<dyn Objects> =

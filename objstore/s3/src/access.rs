@@ -2,12 +2,14 @@
 //!
 //! An operation cannot enter the table in `service.rs` without a rule. A request without a [`Caller`] is anonymous.
 
+use crate::acl::Acl;
 use crate::door::Inner;
+use crate::settings::Setting;
 use holdfast_objstore_proto::access::{AccessKey, DEFAULT_UMASK, Permissions};
-use holdfast_objstore_proto::meta::{Command, Owner};
+use holdfast_objstore_proto::meta::{Command, ObjectInfo, Owner};
 use hyper::http::Extensions;
 use s3s::dto::CopySource;
-use s3s::{S3Result, s3_error};
+use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 use std::sync::Arc;
 
 /// The sender of a request. It holds a secret, so it has no `Debug`.
@@ -58,6 +60,15 @@ impl Caller {
     /// Whether the caller's key covers the bucket.
     pub(crate) fn sees(&self, bucket: &str) -> bool {
         self.permissions().is_some_and(|p| p.buckets.as_ref().is_none_or(|names| names.contains(bucket)))
+    }
+
+    fn is_reader(&self, stored_acl: Option<&str>) -> bool {
+        Acl::from_stored(stored_acl) >= if self.is_anonymous() { Acl::PublicRead } else { Acl::AuthenticatedRead }
+    }
+
+    /// Checks the record that a read will return. A private object may have replaced the one that [`authorize`] saw.
+    pub(crate) fn check_object(&self, bucket: &str, info: &ObjectInfo) -> S3Result<()> {
+        if self.sees(bucket) || self.is_reader(Setting::Acl.of_object(info)) { Ok(()) } else { Err(denied()) }
     }
 
     fn may_write(&self, bucket: &str) -> bool {
@@ -134,17 +145,33 @@ pub(crate) use need;
 pub async fn authorize(door: &Inner, caller: &Caller, need: Need<'_>) -> S3Result<()> {
     let allowed = match need {
         Need::AnyKey => !caller.is_anonymous(),
-        Need::PublicRead { bucket, key } if caller.is_anonymous() => is_public(door, bucket, key).await?,
-        Need::Read { bucket } | Need::PublicRead { bucket, .. } => caller.sees(bucket),
+        Need::PublicRead { bucket, key } => caller.sees(bucket) || Box::pin(acl_allows(door, caller, bucket, key)).await?,
+        Need::Read { bucket } => caller.sees(bucket),
         Need::Write { bucket } => caller.may_write(bucket),
         Need::Copy { bucket, source: CopySource::Bucket { bucket: source, .. } } => caller.may_write(bucket) && caller.sees(source),
         // An access point names no bucket, so it needs a key for all buckets.
         Need::Copy { .. } => caller.permissions().is_some_and(|p| !p.read_only && p.buckets.is_none()),
     };
-    if allowed { Ok(()) } else { Err(s3_error!(AccessDenied, "Access Denied")) }
+    if allowed { Ok(()) } else { Err(denied()) }
 }
 
-/// Every bucket and object is private.
-async fn is_public(_: &Inner, _: &str, _: Option<&str>) -> S3Result<bool> {
-    Ok(false)
+fn denied() -> S3Error {
+    s3_error!(AccessDenied, "Access Denied")
+}
+
+/// An object's ACL opens the object. A bucket's ACL opens its listing, and with it the fact that a key is missing.
+async fn acl_allows(door: &Inner, caller: &Caller, bucket: &str, key: Option<&str>) -> S3Result<bool> {
+    let acl = async {
+        if let Some(key) = key {
+            match crate::ops::record(door, bucket, key).await {
+                Err(e) if *e.code() == S3ErrorCode::NoSuchKey => {}
+                info => return Ok(Setting::Acl.of_object(&info?).map(str::to_string)),
+            }
+        }
+        Setting::Acl.of_bucket(door, bucket).await
+    };
+    match acl.await {
+        Err(e) if *e.code() == S3ErrorCode::NoSuchBucket => Ok(false),
+        acl => Ok(caller.is_reader(acl?.as_deref())),
+    }
 }

@@ -12,6 +12,7 @@ use holdfast_meta_client::ids::IdPool;
 use holdfast_meta_client::{Meta, MetaError, MetaResult, MetaService, Recall, SessionEvents};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::budget::Budget;
+use holdfast_objstore_base::level::CurrentLevel;
 use holdfast_objstore_client::Objects;
 use holdfast_objstore_proto::Code;
 use holdfast_objstore_proto::meta::{Bucket, Command, Owner, Reply};
@@ -35,6 +36,8 @@ pub struct Config {
     pub unavailable_wait: Duration,
     /// Every part of an upload but the last has at least this many bytes.
     pub part_bytes_min: u64,
+    /// ACLs, tags and CORS rules need format level 2.
+    pub level: CurrentLevel,
 }
 
 /// The S3 door of one cluster. Cheap to clone.

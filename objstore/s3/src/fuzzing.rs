@@ -1,12 +1,16 @@
 //! What this crate itself parses of a request, for fuzzing: the parser of HTTP, XML and signatures is s3s's.
 
 use crate::conditions::{ReadConditions, write_condition};
-use crate::http::{chunked, query::Query, routes};
+use crate::cors;
+use crate::http::form::{self, multipart, policy};
+use crate::http::{address, chunked, query::Query, routes};
 use crate::info::kept_headers;
 use crate::ingest::Declared;
 use crate::ops::{copy, get, list, part_number, upload_id, upload_text};
 use crate::refusals;
 use crate::sums::{Sums, of_parts};
+use crate::tags::Tags;
+use futures::FutureExt;
 use holdfast_objstore_base::fuzzing::Target;
 use holdfast_objstore_proto::UploadId;
 use hyper::HeaderMap;
@@ -21,6 +25,9 @@ pub const TARGETS: &[Target] = &[
     Target { name: "s3_conditions", samples: conditions, body: condition },
     Target { name: "s3_query", samples: queries, body: query },
     Target { name: "s3_part_checksums", samples: part_sums, body: part_sum },
+    Target { name: "s3_form", samples: forms, body: form },
+    Target { name: "s3_policy", samples: policies, body: policy },
+    Target { name: "s3_settings", samples: settings, body: setting },
 ];
 
 fn samples(texts: &[&str]) -> Vec<Vec<u8>> {
@@ -171,5 +178,72 @@ fn part_sum(bytes: &[u8]) {
     let parts: Vec<(String, u64)> = lines.take(50).enumerate().map(|(n, v)| (v.to_string(), (n as u64) << (n % 60))).collect();
     for full in [false, true] {
         let _ = of_parts(name, full, &parts);
+    }
+}
+
+fn forms() -> Vec<Vec<u8>> {
+    let part =
+        |name: &str, value: &str| format!("--b\r\nContent-Disposition: form-data; name=\"{name}\"; filename=\"a;b\"\r\n\r\n{value}\r\n");
+    let tagging = part("tagging", "<Tagging><TagSet><Tag><Key>k</Key><Value>v</Value></Tag></TagSet></Tagging>");
+    samples(&[&(part("Key", "${filename}") + &part("file", "data\r\n--") + "--b--\r\n"), &(tagging + &part("file", "") + "--b--")])
+}
+
+/// A form reads the same however its bytes are cut into pieces.
+fn form(bytes: &[u8]) {
+    let read = |piece: usize| {
+        let body = futures::stream::iter(bytes.chunks(piece).map(|data| Ok(bytes::Bytes::copy_from_slice(data))));
+        let whole = async {
+            let mut reader = multipart::Reader::new("multipart/form-data; boundary=b", body).ok()?;
+            let (fields, mut file) = (reader.fields().await.ok()?, Vec::new());
+            while let Some(data) = reader.file_data().await.ok()? {
+                file.extend(data);
+            }
+            Some((fields, file))
+        };
+        whole.now_or_never().expect("the body is in memory")
+    };
+    let whole = read(usize::MAX);
+    for piece in [1, 7] {
+        assert_eq!(read(piece), whole, "in pieces of {piece}");
+    }
+    if let Some(Ok(headers)) = whole.map(|((fields, _), _)| form::object_headers(&fields)) {
+        assert!(!headers.contains_key("x-amz-copy-source"));
+    }
+}
+
+fn policies() -> Vec<Vec<u8>> {
+    samples(&[
+        r#"{"expiration":"2030-01-01T00:00:00Z","conditions":[{"bucket":"b"},["starts-with","$key","k"],["content-length-range",1,9]]}"#,
+    ])
+}
+
+/// A policy that does not name the bucket allows no upload.
+fn policy(bytes: &[u8]) {
+    let Ok(parsed) = policy::parse(&base64::Engine::encode(&base64::engine::general_purpose::STANDARD, bytes)) else { return };
+    let fields = [("bucket".into(), "b".into()), ("key".into(), "k".into())].into();
+    assert!(policy::check(&parsed, &fields, time::OffsetDateTime::UNIX_EPOCH).is_err() || format!("{parsed:?}").contains("\"bucket\""));
+}
+
+fn settings() -> Vec<Vec<u8>> {
+    let rule = "<AllowedMethod>GET</AllowedMethod><AllowedOrigin>http://*.a</AllowedOrigin><AllowedHeader>x-*</AllowedHeader>";
+    samples(&[
+        "a=1&b&%C3%BC=+%22",
+        r#"{"a":"1"}"#,
+        "bucket.s3.test:9000",
+        &format!("<CORSConfiguration><CORSRule>{rule}</CORSRule></CORSConfiguration>"),
+    ])
+}
+
+/// Tags and CORS rules that were accepted can be read back.
+fn setting(bytes: &[u8]) {
+    if let Ok(tags) = Tags::parse_header(bytes) {
+        assert_eq!(Tags::parse_header(tags.header().as_bytes()).ok().as_ref(), Some(&tags));
+        assert_eq!(Tags::from_stored(tags.stored().as_deref()).ok(), Some(tags));
+    }
+    let Ok(text) = std::str::from_utf8(bytes) else { return };
+    let _ = (Tags::from_stored(Some(text)), address::parse_host(text, &["s3.test".into()]));
+    if let Ok(configuration) = cors::parse(text) {
+        let _ = cors::matching(&configuration.cors_rules, "http://ü.a", "GET", &["x-a", ""]);
+        assert!(cors::stored(&configuration).iter().all(|xml| cors::parse(xml).is_ok()));
     }
 }

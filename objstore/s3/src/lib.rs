@@ -8,14 +8,18 @@
 
 mod access;
 mod access_log;
+mod acl;
 mod algorithm;
 mod auth;
 mod characters;
 mod conditions;
+mod cors;
 mod deliver;
+mod directories;
 mod door;
 mod error;
 mod etag;
+mod expiry;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod http;
@@ -27,9 +31,11 @@ mod ops;
 mod refusals;
 mod serve;
 mod service;
+mod settings;
 mod signed;
 mod stripes;
 mod sums;
+mod tags;
 #[cfg(test)]
 mod tests;
 mod transfers;

@@ -3,12 +3,13 @@
 //! What always holds: every operation passes here first, with all of its headers.
 //! What it leaves out: what only some operations know how to refuse; checksums (`sums`).
 
+use crate::acl::Acl;
 use crate::info::OWNER;
 use hyper::{HeaderMap, Method};
 use s3s::{S3Error, S3ErrorCode, S3Result};
 
 /// Headers of features that are not there.
-const UNSUPPORTED: [&str; 3] = ["x-amz-tagging", "x-amz-website-redirect-location", "x-amz-write-offset-bytes"];
+const UNSUPPORTED: [&str; 2] = ["x-amz-website-redirect-location", "x-amz-write-offset-bytes"];
 /// How the headers of whole families of them begin.
 const UNSUPPORTED_FAMILIES: [&str; 7] = [
     "x-amz-rename-source",
@@ -57,6 +58,7 @@ pub fn check(operation: &str, method: &Method, headers: &HeaderMap) -> S3Result<
         }
         // Ignoring one of these would replace the object with other bytes than the client meant.
         if matches!((operation, name), ("put_object" | "copy_object" | "upload_part", "x-amz-copy-source-range"))
+            || name == "x-amz-tagging" && !matches!(operation, "put_object" | "copy_object" | "create_multipart_upload")
             || (operation, name) == ("put_object", "content-range") && !is_whole_object(value)
         {
             return Err(not_implemented(format!("this request does not take {name}")));
@@ -76,9 +78,7 @@ pub fn check(operation: &str, method: &Method, headers: &HeaderMap) -> S3Result<
     if text("x-amz-storage-class").is_some_and(|c| c != "STANDARD") {
         return Err(S3ErrorCode::InvalidStorageClass.into());
     }
-    if text("x-amz-acl").is_some_and(|a| !matches!(a, "private" | "bucket-owner-full-control" | "bucket-owner-read")) {
-        return Err(not_implemented("only private objects are supported".into()));
-    }
+    Acl::requested(headers)?;
     for name in ["x-amz-expected-bucket-owner", "x-amz-source-expected-bucket-owner"] {
         if text(name).is_some_and(|owner| owner != OWNER) {
             return Err(S3Error::with_message(S3ErrorCode::AccessDenied, format!("{name}: the owner of every bucket is {OWNER}")));

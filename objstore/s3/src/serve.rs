@@ -40,6 +40,10 @@ pub struct ServerOptions {
     pub keys: Keys,
     pub tls: Option<Arc<rustls::ServerConfig>>,
     pub access_log: Option<AccessLog>,
+    /// Lower-case domains whose subdomains name buckets.
+    pub domains: Vec<String>,
+    /// Multipart uploads that receive no part for this long are aborted.
+    pub upload_expiry: Option<Duration>,
     /// Single-threaded runtimes that serve connections beside the calling one. They must outlive [`Server::serve`].
     pub workers: Vec<Handle>,
 }
@@ -79,8 +83,9 @@ impl Server {
     }
 
     async fn accept(self, door: Door, options: ServerOptions, mut stop: BoxFuture<'static, ()>) {
-        let ServerOptions { keys, tls, access_log, workers } = options;
-        let frontend = Frontend::new(&door, keys);
+        let ServerOptions { keys, tls, access_log, domains, upload_expiry, workers } = options;
+        let frontend = Frontend::new(&door, keys, domains, if tls.is_some() { "https" } else { "http" });
+        let expiry = upload_expiry.map(|idle_max| tokio::spawn(crate::expiry::run(door.0.clone(), idle_max)));
         let shared = Arc::new(Shared { door: door.clone(), frontend, tls: tls.map(TlsAcceptor::from), access_log });
         // Each connection holds a reference to its worker, so the reference count is the worker's load.
         let workers: Vec<Arc<Handle>> = [Handle::current()].into_iter().chain(workers).map(Arc::new).collect();
@@ -116,6 +121,9 @@ impl Server {
             });
         }
         drop(self.listener);
+        if let Some(expiry) = expiry {
+            expiry.abort();
+        }
         door.0.closing.store(true, Ordering::Release);
         closing.send_replace(());
         if tokio::time::timeout(DRAIN_TIMEOUT, closing.closed()).await.is_err() {

@@ -47,9 +47,22 @@ operations! {
     head_object: HeadObjectInput => HeadObjectOutput = ops::get::head, read_object;
     delete_object: DeleteObjectInput => DeleteObjectOutput = ops::delete::one, write;
     delete_objects: DeleteObjectsInput => DeleteObjectsOutput = ops::delete::many, write;
-    get_object_tagging: GetObjectTaggingInput => GetObjectTaggingOutput = ops::tagging::get, read;
     get_object_attributes: GetObjectAttributesInput => GetObjectAttributesOutput = ops::attributes::get, read;
     copy_object: CopyObjectInput => CopyObjectOutput = ops::copy::object, copy;
+
+    get_object_tagging: GetObjectTaggingInput => GetObjectTaggingOutput = ops::tagging::get, read;
+    put_object_tagging: PutObjectTaggingInput => PutObjectTaggingOutput = ops::tagging::put, write;
+    delete_object_tagging: DeleteObjectTaggingInput => DeleteObjectTaggingOutput = ops::tagging::delete, write;
+    get_bucket_tagging: GetBucketTaggingInput => GetBucketTaggingOutput = ops::tagging::get_bucket, read;
+    put_bucket_tagging: PutBucketTaggingInput => PutBucketTaggingOutput = ops::tagging::put_bucket, write;
+    delete_bucket_tagging: DeleteBucketTaggingInput => DeleteBucketTaggingOutput = ops::tagging::delete_bucket, write;
+    get_object_acl: GetObjectAclInput => GetObjectAclOutput = ops::acl::get, read;
+    put_object_acl: PutObjectAclInput => PutObjectAclOutput = ops::acl::put, write;
+    get_bucket_acl: GetBucketAclInput => GetBucketAclOutput = ops::acl::get_bucket, read;
+    put_bucket_acl: PutBucketAclInput => PutBucketAclOutput = ops::acl::put_bucket, write;
+    get_bucket_cors: GetBucketCorsInput => GetBucketCorsOutput = ops::cors::get, read;
+    put_bucket_cors: PutBucketCorsInput => PutBucketCorsOutput = ops::cors::put, write;
+    delete_bucket_cors: DeleteBucketCorsInput => DeleteBucketCorsOutput = ops::cors::delete, write;
 
     list_objects: ListObjectsInput => ListObjectsOutput = ops::list::v1, list_bucket;
     list_objects_v2: ListObjectsV2Input => ListObjectsV2Output = ops::list::v2, list_bucket;

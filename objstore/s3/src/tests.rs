@@ -8,6 +8,7 @@ use futures::StreamExt;
 use holdfast_meta_client::local::Local;
 use holdfast_meta_client::{Meta, MetaService, NoEvents};
 use holdfast_objstore_base::budget::Budget;
+use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
 use holdfast_objstore_client::Fake;
 use holdfast_objstore_client::fake::Point;
 use holdfast_objstore_proto::meta::{Bucket, Command, Extent, ObjectInfo, Owner, Publish, PutObject, Reply, Shape};
@@ -47,6 +48,7 @@ impl Rig {
             connections_max: 10,
             unavailable_wait: WAIT,
             part_bytes_min: 5 << 20,
+            level: CurrentLevel::new(FormatLevel::NEWEST),
         };
         let door = Door::open(Arc::new(local.clone()), fake.clone(), Budget::new(budget), config, Default::default()).await.unwrap().0;
         let session = door.session().await.unwrap();

@@ -13,6 +13,7 @@ use futures::StreamExt;
 use holdfast_fs_node::HOME;
 use holdfast_meta_client::MetaService;
 use holdfast_objstore_base::budget::Budget;
+use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
 use holdfast_objstore_base::sim::Rng;
 use holdfast_objstore_client::Objects;
 use holdfast_objstore_proto::Code;
@@ -85,6 +86,7 @@ impl Gateway {
             connections_max: 1,
             unavailable_wait: Duration::from_secs(30),
             part_bytes_min: 0,
+            level: CurrentLevel::new(FormatLevel::NEWEST),
         };
         let service = Arc::new(Through(window.clone()));
         let door = Door::open(service, backend.objects, Budget::new(backend.budget_bytes), config, Default::default()).await;

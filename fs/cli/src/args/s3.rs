@@ -1,8 +1,10 @@
 //! The flags of the S3 gateway.
 
+use super::settings::{domain, duration};
 use clap::Args;
 use holdfast_fs_daemon::gateway::Options;
 use std::path::PathBuf;
+use std::time::Duration;
 
 #[derive(Args)]
 #[command(next_help_heading = "S3 gateway")]
@@ -19,10 +21,22 @@ pub struct GatewayFlags {
     /// Threads that serve S3 connections [default: one per core, and at most one per 64M of --memory]
     #[arg(long, value_name = "N", requires = "s3", value_parser = clap::value_parser!(u16).range(1..=1024))]
     s3_threads: Option<u16>,
+    /// Also serve each bucket at the host name BUCKET.DOMAIN. Repeat the flag or use commas
+    #[arg(long, value_name = "DOMAIN", requires = "s3", value_delimiter = ',', value_parser = domain)]
+    s3_domain: Vec<String>,
+    /// Abort multipart uploads that have received no part for this long, such as 7d [default: never]
+    #[arg(long, value_name = "DURATION", requires = "s3", value_parser = duration)]
+    s3_upload_expiry: Option<Duration>,
 }
 
 impl GatewayFlags {
     pub fn options(self) -> Options {
-        Options { tls: self.tls_cert.zip(self.tls_key), access_log: self.access_log, threads: self.s3_threads }
+        Options {
+            tls: self.tls_cert.zip(self.tls_key),
+            access_log: self.access_log,
+            threads: self.s3_threads,
+            domains: self.s3_domain,
+            upload_expiry: self.s3_upload_expiry,
+        }
     }
 }

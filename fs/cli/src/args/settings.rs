@@ -37,6 +37,12 @@ pub fn host_name(text: &str) -> Result<String, String> {
     valid.then(|| name.to_string()).ok_or_else(|| "a host name consists of letters, digits, dots, hyphens and underscores".into())
 }
 
+/// A DNS name, in lower case. Accepts `*.example.com` for `example.com`.
+pub fn domain(text: &str) -> Result<String, String> {
+    let name = host_name(text.trim().trim_start_matches("*.").trim_matches('.')).ok().filter(|name| name.parse::<IpAddr>().is_err());
+    name.map(|name| name.to_ascii_lowercase()).ok_or_else(|| "write a DNS name without a scheme or port, such as s3.example.com".into())
+}
+
 /// Returns `HOST:PORT`. Names are resolved at each connection, not here.
 pub fn node_address(text: &str) -> Result<String, String> {
     let text = text.trim();

@@ -13,7 +13,7 @@ pub(crate) fn set_header(tx: &mut Tx, bucket: BucketId, key: &Name, name: &str, 
     let bucket = bucket::by_id(tx, bucket)?;
     let found = find(tx, &bucket, key)?.ok_or(MetaError::NotFound)?;
     let mut record = match info(tx, found.dentry.ino)? {
-        None if found.is_dir && crate::dir::inode(tx, found.dentry.ino)?.size > 0 => return Err(MetaError::NotFound.into()),
+        None if found.is_dir => return Err(MetaError::NotFound.into()),
         record => record.unwrap_or_default(),
     };
     record.headers.retain(|(stored, _)| stored != name);

@@ -71,7 +71,6 @@ impl NameValidation for AnyName {
 }
 
 /// The signature fields of a form upload.
-#[expect(dead_code, reason = "form uploads are refused")]
 pub enum PolicySignature<'a> {
     V2 { access_key: &'a str, signature: &'a str },
     V4 { credential: &'a str, signature: &'a str },
@@ -131,7 +130,6 @@ impl Authenticator {
     }
 
     /// The signer of a form upload's base64 policy. The policy's conditions and expiry are not checked here.
-    #[expect(dead_code, reason = "form uploads are refused")]
     pub async fn verify_policy(&self, signature: PolicySignature<'_>, policy: &str) -> S3Result<Caller> {
         let (matches, caller) = match signature {
             PolicySignature::V2 { access_key, signature } => {
@@ -182,7 +180,7 @@ fn check_form(head: &Parts, query: &Query<'_>) -> S3Result<()> {
         return Err(error::custom("AuthorizationQueryParametersError", 400, message));
     }
     if head.method == Method::POST && is_form_upload(headers) {
-        return Err(s3_error!(NotImplemented, "Uploads by forms are not supported; use a presigned PUT."));
+        return Err(s3_error!(NotImplemented, "A form is posted to the URL of its bucket, without a key or a query."));
     }
     if let Some(name) = signed::unsigned(headers, raw_query) {
         return Err(s3_error!(AccessDenied, "There were headers present in the request which were not signed: {name}."));
@@ -194,7 +192,7 @@ fn check_form(head: &Parts, query: &Query<'_>) -> S3Result<()> {
     Ok(())
 }
 
-fn is_form_upload(headers: &HeaderMap) -> bool {
+pub fn is_form_upload(headers: &HeaderMap) -> bool {
     const FORM: &[u8] = b"multipart/form-data";
     headers.get_all("content-type").iter().any(|v| v.as_bytes().get(..FORM.len()).is_some_and(|v| v.eq_ignore_ascii_case(FORM)))
 }

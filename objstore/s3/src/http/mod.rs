@@ -1,11 +1,15 @@
 //! The path of one HTTP request: authenticate, identify the operation, normalize the headers, decode the body, dispatch.
 //!
 //! s3s sees each request twice. The first pass verifies the signature over the original header and never sees the body. The second
-//! pass parses the normalized request and calls the operation. Only [`Frontend::dispatch`] reaches the second pass.
+//! pass parses the normalized request and calls the operation. Only [`Frontend::dispatch`] and a form with a
+//! verified policy reach the second pass.
 
+pub mod address;
 mod authenticate;
 pub mod chunked;
+mod cross_origin;
 mod document;
+pub mod form;
 pub mod headers;
 pub mod payload;
 pub mod query;
@@ -20,8 +24,9 @@ use authenticate::Authenticator;
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::exec::InHand;
 use hyper::body::{Body as _, Incoming};
-use hyper::header::{CONNECTION, EXPECT, HeaderValue};
-use hyper::{Request, Response};
+use hyper::header::{CONNECTION, EXPECT, HeaderValue, ORIGIN, VARY};
+use hyper::http::request::Parts;
+use hyper::{Method, Request, Response};
 use query::Query;
 use routes::BodyKind;
 use s3s::service::{S3Service, S3ServiceBuilder};
@@ -30,6 +35,9 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 pub struct Frontend {
+    door: Door,
+    domains: Vec<String>,
+    scheme: &'static str,
     authenticator: Authenticator,
     operations: S3Service,
     /// Memory for XML request bodies. It is separate from the memory for object data, so that neither waits for the other.
@@ -38,8 +46,11 @@ pub struct Frontend {
 }
 
 impl Frontend {
-    pub fn new(door: &Door, keys: Keys) -> Self {
+    pub fn new(door: &Door, keys: Keys, domains: Vec<String>, scheme: &'static str) -> Self {
         Self {
+            door: door.clone(),
+            domains,
+            scheme,
             authenticator: Authenticator::new(door, keys),
             operations: S3ServiceBuilder::new(door.operations()).build(),
             documents: Budget::new(door.0.budget.bytes_max() / 2),
@@ -53,7 +64,9 @@ impl Frontend {
         let id = self.next_request_id.fetch_add(1, Ordering::Relaxed);
         let expects_continue = request.headers().contains_key(EXPECT);
         let has_body = !request.body().is_end_stream();
-        let mut response = response::finish(self.dispatch(request).await.unwrap_or_else(response::from_error), id);
+        let vary = cross_origin::vary(request.method());
+        let mut response = response::finish(self.route(request).await.unwrap_or_else(response::from_error), id);
+        response.headers_mut().extend(vary.map(|value| (VARY, value)));
         // After a refusal the body may be unread. For an empty body hyper sends no `100 Continue`, and some clients then take the next
         // response on the connection for a part of this one.
         let close = if has_body { !response.status().is_success() } else { expects_continue };
@@ -63,19 +76,38 @@ impl Frontend {
         response
     }
 
-    async fn dispatch(&self, request: Request<Incoming>) -> S3Result<Response<Body>> {
+    async fn route(&self, request: Request<Incoming>) -> S3Result<Response<Body>> {
         let (mut head, body) = request.into_parts();
+        address::note_host_bucket(&mut head, &self.domains)?;
+        if head.method == Method::OPTIONS {
+            return Box::pin(cross_origin::preflight(&self.door.0, &head)).await;
+        }
+        let cors =
+            if head.headers.contains_key(ORIGIN) { Box::pin(cross_origin::response_headers(&self.door.0, &head)).await? } else { None };
+        // A script can read an error only if the error has the CORS headers too.
+        let mut response = self.dispatch(head, body).await.unwrap_or_else(response::from_error);
+        if let Some(cors) = cors {
+            response.headers_mut().extend(cors);
+        }
+        Ok(response)
+    }
+
+    async fn dispatch(&self, mut head: Parts, body: Incoming) -> S3Result<Response<Body>> {
         let uri = head.uri.clone();
         let query = Query::parse(uri.query().unwrap_or(""));
+        if let Some(bucket) = form::bucket(&head, &query) {
+            return Box::pin(form::upload(self, head, body, bucket)).await;
+        }
         let caller = match Box::pin(self.authenticator.authenticate(&head, &query)).await {
             Ok(caller) => caller,
             Err(refusal) => return Ok(*refusal),
         };
         head.extensions.insert(caller.clone());
         crate::access_log::note(&head.extensions, None);
-        let kind = routes::check(&head.method, uri.path(), &query)?;
+        let path = address::path(&head);
+        let kind = routes::check(&head.method, &path, &query)?;
+        head.uri = query.operation_uri(&path)?;
         query.copy_options(&head.method, &mut head.headers)?;
-        head.uri = query.operation_uri(uri.path())?;
         let secret = caller.secret_key();
         let (body, _charge) = match kind {
             BodyKind::None => (Body::empty(), None),
@@ -84,7 +116,7 @@ impl Frontend {
                 let is_empty = body.is_end_stream();
                 let payload = payload::verified(&mut head, body, secret)?;
                 let charge = if is_empty { None } else { document::reserve(&head.headers, &self.documents).await? };
-                (document::read(&head.headers, payload, query.get("delete").is_some()).await?.into(), charge)
+                (document::read(&head.headers, payload, query.get("uploadId").is_none()).await?.into(), charge)
             }
         };
         headers::normalize(&mut head);

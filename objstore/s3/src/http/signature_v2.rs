@@ -2,7 +2,6 @@
 //!
 //! s3s never sees such a request, because it compares these signatures in variable time and does not check their date.
 
-use super::authenticate::HostBucket;
 use super::query::Query;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -94,7 +93,7 @@ fn header_fields(headers: &HeaderMap, now: i64) -> S3Result<Fields<'_>> {
 }
 
 fn resources(head: &Parts, query: &Query<'_>) -> Vec<String> {
-    let path = head.extensions.get().map_or(String::new(), |HostBucket(bucket)| format!("/{bucket}")) + head.uri.path();
+    let path = super::address::path(head);
     let mut parameters = String::new();
     for (name, value) in SIGNED_PARAMETERS.split(' ').filter_map(|name| Some((name, query.get(name)?))) {
         let separator = if parameters.is_empty() { "?" } else { "&" };

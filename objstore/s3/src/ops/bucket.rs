@@ -1,11 +1,13 @@
 //! Buckets: create, delete, head, list, where they are.
 
 use crate::access::Caller;
+use crate::acl::Acl;
 use crate::door::{Inner, Session};
 use crate::error;
 use crate::info::{owner, timestamp};
+use crate::settings::Setting;
 use holdfast_objstore_proto::Code;
-use holdfast_objstore_proto::meta::{Command, MetaError, Shape};
+use holdfast_objstore_proto::meta::{Command, MetaError, Reply, Shape};
 use hyper::HeaderMap;
 use hyper::header::HeaderValue;
 use s3s::dto::*;
@@ -36,10 +38,17 @@ fn with_code<T>(output: T, code: Code) -> S3Response<T> {
 /// Makes a flat bucket, with the code asked for or else the cluster's.
 pub async fn create(door: &Arc<Inner>, r: S3Request<CreateBucketInput>) -> S3Result<S3Response<CreateBucketOutput>> {
     let code = asked_code(door, &r.headers)?.or_else(|| door.default_code.get().map(|current| current())).unwrap_or(door.config.code);
+    let acl = Acl::requested(&r.headers)?.and_then(Acl::stored);
+    Setting::check_level(door, acl.as_deref())?;
     let session = door.session().await?;
     let name = super::key(&r.input.bucket);
     let command = Command::CreateBucket { name, shape: Shape::Flat, code, owner: Caller::of(&r.extensions).owner(door), mode: 0o755 };
-    door.commit(&session, command).await.map_err(error::meta)?;
+    match door.commit(&session, command).await.map_err(error::meta)? {
+        // A failure between the two commits leaves a private bucket.
+        Reply::Bucket(bucket) if acl.is_some() => Setting::Acl.set_on_root(door, &bucket, acl).await?,
+        Reply::Bucket(_) => {}
+        other => return Err(error::unexpected(other)),
+    }
     Ok(with_code(CreateBucketOutput { location: Some(format!("/{}", r.input.bucket)) }, code))
 }
 

@@ -7,6 +7,7 @@ use crate::door::{Inner, Session};
 use crate::error;
 use crate::info::{UPLOAD_ALGORITHM, UPLOAD_TYPE, upload_note};
 use crate::ingest::hex;
+use crate::settings::is_object_setting;
 use crate::sums::{self, of_parts, set_checksums};
 use holdfast_objstore_proto::meta::{Command, ObjectInfo, Reply, Upload, UploadPart};
 use holdfast_objstore_proto::{BucketId, UploadId};
@@ -190,7 +191,7 @@ fn object_info(upload: &Upload, found: &[&UploadPart], etag: String) -> ObjectIn
     let full = upload_note(&upload.info, UPLOAD_TYPE) == Some(ChecksumType::FULL_OBJECT);
     let algorithm = upload_note(&upload.info, UPLOAD_ALGORITHM);
     let checksums = algorithm.and_then(|name| Some((name.to_string(), joined(found, name, full)?))).into_iter().collect();
-    let headers = upload.info.headers.iter().filter(|h| !h.0.starts_with("holdfast-")).cloned().collect();
+    let headers = upload.info.headers.iter().filter(|h| !h.0.starts_with("holdfast-") || is_object_setting(&h.0)).cloned().collect();
     ObjectInfo { etag: Some(etag), headers, checksums, parts: found.iter().map(|p| p.size).collect() }
 }
 

@@ -7,11 +7,13 @@ use crate::algorithm;
 use crate::conditions::{ReadConditions, write_condition_of};
 use crate::deliver::deliver;
 use crate::door::{Inner, Session};
-use crate::error;
 use crate::info::{UPLOAD_ALGORITHM, etag_text, kept_headers, timestamp, upload_note};
 use crate::ingest::{Declared, Ingested, ingest};
+use crate::settings::{self, Setting};
 use crate::sums::{Sums, set_checksums};
+use crate::tags::Tags;
 use crate::version::was_overwritten;
+use crate::{directories, error};
 use holdfast_meta_client::MetaError;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Attr, Bucket, Command, ObjectInfo, PutObject, Reply};
@@ -51,6 +53,11 @@ pub async fn object(door: &Arc<Inner>, r: S3Request<CopyObjectInput>) -> S3Resul
         Some("REPLACE") => true,
         Some(_) => return Err(S3Error::with_message(S3ErrorCode::InvalidArgument, "the metadata directive is COPY or REPLACE")),
     };
+    let new_tags = match i.tagging_directive.as_ref().map(TaggingDirective::as_str) {
+        None | Some("COPY") => None,
+        Some("REPLACE") => Some(Tags::requested(&r.headers)?),
+        Some(_) => return Err(S3Error::with_message(S3ErrorCode::InvalidArgument, "the tagging directive is COPY or REPLACE")),
+    };
     let condition = write_condition_of(&r.headers)?;
     let checksum = match &i.checksum_algorithm {
         None => None,
@@ -73,9 +80,13 @@ pub async fn object(door: &Arc<Inner>, r: S3Request<CopyObjectInput>) -> S3Resul
         if onto_itself && !replace {
             return Err(S3Error::with_message(S3ErrorCode::InvalidRequest, "copying an object onto itself changes nothing: say REPLACE"));
         }
+        let source_tags = Tags::from_stored(Setting::Tags.of_object(&info))?;
         if replace {
             info.headers = kept_headers(&r.headers)?;
         }
+        // A copy never takes the ACL of its source.
+        info.headers.retain(|(name, _)| !settings::is_object_setting(name));
+        info.headers.extend(settings::for_new_object(door, &r.headers, new_tags.as_ref().unwrap_or(&source_tags))?);
         let ino = session.ids.inode().await.map_err(error::meta)?;
         let has = |name| info.checksums.iter().any(|(n, value)| n == name && !value.contains('-'));
         // Of nothing there is nothing to refer to; a directory may be copied so, too. Stripes are kept in the code of the bucket that they were written
@@ -127,7 +138,7 @@ pub async fn object(door: &Arc<Inner>, r: S3Request<CopyObjectInput>) -> S3Resul
                 scattered = true;
                 continue;
             }
-            Err(e) => return Err(error::meta(e)),
+            Err(e) => return Err(directories::explain(&session, &bucket, &i.key, e).await),
         };
         let mut result =
             CopyObjectResult { e_tag: Some(ETag::Strong(etag)), last_modified: Some(timestamp(attr.mtime)), ..Default::default() };

@@ -2,10 +2,9 @@
 
 use crate::conditions::write_condition;
 use crate::door::{Inner, Session};
-use crate::error;
+use crate::{directories, error};
 use futures::stream::{self, StreamExt};
-use holdfast_objstore_proto::BucketId;
-use holdfast_objstore_proto::meta::{Command, Condition};
+use holdfast_objstore_proto::meta::{Bucket, Command, Condition, Reply};
 use s3s::dto::*;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result};
 use std::sync::Arc;
@@ -21,14 +20,17 @@ pub async fn one(door: &Arc<Inner>, r: S3Request<DeleteObjectInput>) -> S3Result
     let condition = write_condition(i.if_match.as_ref(), None)?;
     let session = door.session().await?;
     let bucket = door.bucket(&session, &i.bucket).await?;
-    remove(door, &session, bucket.id, &i.key, condition).await?;
+    remove(door, &session, &bucket, &i.key, condition).await?;
     Ok(S3Response::new(DeleteObjectOutput::default()))
 }
 
 /// Removing what is not there succeeds, unless a condition names what should have been.
-async fn remove(door: &Arc<Inner>, session: &Session, bucket: BucketId, key: &str, condition: Condition) -> S3Result<()> {
-    door.commit(session, Command::DeleteObject { bucket, key: super::key(key), condition }).await.map_err(error::meta)?;
-    Ok(())
+async fn remove(door: &Arc<Inner>, session: &Session, bucket: &Bucket, key: &str, condition: Condition) -> S3Result<()> {
+    let command = Command::DeleteObject { bucket: bucket.id, key: super::key(key), condition };
+    match door.commit(session, command).await.map_err(error::meta)? {
+        Reply::Removed { ino: None } if key.ends_with('/') => Box::pin(directories::remove_if_empty(door, session, bucket, key)).await,
+        _ => Ok(()),
+    }
 }
 
 /// What has to hold for one of many, as for a single one.
@@ -50,10 +52,10 @@ pub async fn many(door: &Arc<Inner>, r: S3Request<DeleteObjectsInput>) -> S3Resu
     let quiet = delete.quiet.unwrap_or(false);
     let done: Vec<(ObjectIdentifier, S3Result<()>)> = stream::iter(delete.objects)
         .map(|o| {
-            let (door, session) = (door.clone(), session.clone());
+            let (door, session, bucket) = (door.clone(), session.clone(), &bucket);
             async move {
                 let result = match condition_of(&o) {
-                    Ok(condition) => remove(&door, &session, bucket.id, &o.key, condition).await,
+                    Ok(condition) => remove(&door, &session, bucket, &o.key, condition).await,
                     Err(e) => Err(e),
                 };
                 (o, result)

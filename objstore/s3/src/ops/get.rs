@@ -1,10 +1,13 @@
 //! GET and HEAD of an object.
 
+use crate::access::Caller;
 use crate::conditions::{ReadConditions, range_holds};
 use crate::deliver::deliver;
 use crate::door::Inner;
 use crate::info::{etag_text, http_date, show_headers, timestamp};
+use crate::settings::Setting;
 use crate::sums::{set_checksums, show_newer};
+use crate::tags::Tags;
 use crate::version::was_overwritten;
 use holdfast_objstore_proto::meta::{Attr, ObjectInfo};
 use hyper::HeaderMap;
@@ -79,7 +82,7 @@ pub(super) fn checksum_type(sums: &[(String, String)]) -> Option<ChecksumType> {
 
 /// The answer that GET and HEAD share: all that is said of the object and of the part selected, without a body.
 macro_rules! described {
-    ($output:ident, $attr:expr, $info:expr, $selected:expr, $input:expr) => {{
+    ($output:ident, $attr:expr, $info:expr, $selected:expr, $input:expr, $caller:expr) => {{
         let sums = shown_checksums(&$info, $input.checksum_mode.as_ref(), &$selected);
         let mut out = $output {
             accept_ranges: Some("bytes".into()),
@@ -96,6 +99,9 @@ macro_rules! described {
         let mut response = S3Response::new(out);
         show_headers(&$info, &mut response.headers);
         show_newer(&sums, &mut response.headers);
+        if let Some(tags) = Setting::Tags.of_object(&$info).filter(|_| $caller.sees(&$input.bucket)) {
+            response.headers.insert("x-amz-tagging-count", Tags::from_stored(Some(tags))?.count().into());
+        }
         let overrides = [
             ("content-type", $input.response_content_type.clone()),
             ("content-disposition", $input.response_content_disposition.clone()),
@@ -104,13 +110,13 @@ macro_rules! described {
             ("cache-control", $input.response_cache_control.clone()),
             ("expires", $input.response_expires.as_ref().map(http_date)),
         ];
-        override_headers(overrides, &mut response.headers)?;
+        override_headers($caller.sees(&$input.bucket), overrides, &mut response.headers)?;
         response
     }};
 }
 
 pub async fn get(door: &Arc<Inner>, r: S3Request<GetObjectInput>) -> S3Result<S3Response<GetObjectOutput>> {
-    let i = &r.input;
+    let (i, caller) = (&r.input, Caller::of(&r.extensions));
     super::check_version(i.version_id.as_deref())?;
     let session = door.session().await?;
     let bucket = door.bucket(&session, &i.bucket).await?;
@@ -123,6 +129,7 @@ pub async fn get(door: &Arc<Inner>, r: S3Request<GetObjectInput>) -> S3Result<S3
     let mut tries = 0;
     let (attr, info, selected, body) = loop {
         let (attr, info) = super::resolve(&session, bucket.id, &i.key).await?;
+        caller.check_object(&i.bucket, &info)?;
         let etag = etag_text(&attr, &info);
         conditions.check(&etag, attr.mtime).map_err(|e| with_validators(e, &attr, &info))?;
         let range = i.range.filter(|_| range_holds(&r.headers, &etag, attr.mtime));
@@ -133,7 +140,7 @@ pub async fn get(door: &Arc<Inner>, r: S3Request<GetObjectInput>) -> S3Result<S3
             Err(e) => return Err(e),
         }
     };
-    let mut response = described!(GetObjectOutput, attr, info, selected, i);
+    let mut response = described!(GetObjectOutput, attr, info, selected, i, caller);
     response.output.body = Some(body);
     Ok(response)
 }
@@ -151,10 +158,13 @@ fn with_validators(mut error: S3Error, attr: &Attr, info: &ObjectInfo) -> S3Erro
     error
 }
 
-/// `response-*` query parameters replace stored headers; a signed request may ask for it.
-fn override_headers(wanted: [(&'static str, Option<String>); 6], into: &mut HeaderMap) -> S3Result<()> {
+/// `response-*` query parameters replace stored headers. A public reader may not use them, or a link could serve any object as HTML.
+fn override_headers(has_key: bool, wanted: [(&'static str, Option<String>); 6], into: &mut HeaderMap) -> S3Result<()> {
     for (name, value) in wanted {
         let Some(value) = value else { continue };
+        if !has_key {
+            return Err(S3Error::with_message(S3ErrorCode::InvalidRequest, format!("response-{name} needs a key for the bucket")));
+        }
         let value = HeaderValue::from_str(&value)
             .map_err(|_| S3Error::with_message(S3ErrorCode::InvalidArgument, format!("response-{name} is not a header value")))?;
         into.insert(name, value);
@@ -163,11 +173,12 @@ fn override_headers(wanted: [(&'static str, Option<String>); 6], into: &mut Head
 }
 
 pub async fn head(door: &Arc<Inner>, r: S3Request<HeadObjectInput>) -> S3Result<S3Response<HeadObjectOutput>> {
-    let i = &r.input;
+    let (i, caller) = (&r.input, Caller::of(&r.extensions));
     super::check_version(i.version_id.as_deref())?;
     let session = door.session().await?;
     let bucket = door.bucket(&session, &i.bucket).await?;
     let (attr, info) = super::resolve(&session, bucket.id, &i.key).await?;
+    caller.check_object(&i.bucket, &info)?;
     ReadConditions {
         if_match: i.if_match.as_ref(),
         if_none_match: i.if_none_match.as_ref(),
@@ -178,5 +189,5 @@ pub async fn head(door: &Arc<Inner>, r: S3Request<HeadObjectInput>) -> S3Result<
     .map_err(|e| with_validators(e, &attr, &info))?;
     let range = i.range.filter(|_| range_holds(&r.headers, &etag_text(&attr, &info), attr.mtime));
     let selected = select(&attr, &info, range, i.part_number)?;
-    Ok(described!(HeadObjectOutput, attr, info, selected, i))
+    Ok(described!(HeadObjectOutput, attr, info, selected, i, caller))
 }

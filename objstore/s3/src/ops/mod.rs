@@ -1,9 +1,11 @@
 //! One file per family of operations.
 
+pub mod acl;
 pub mod attributes;
 pub mod bucket;
 pub mod complete;
 pub mod copy;
+pub mod cors;
 pub mod delete;
 pub mod get;
 pub mod list;
@@ -11,7 +13,7 @@ pub mod multipart;
 pub mod put;
 pub mod tagging;
 
-use crate::door::Session;
+use crate::door::{Inner, Session};
 use bytes::Bytes;
 use holdfast_objstore_proto::meta::{Attr, ObjectInfo};
 use holdfast_objstore_proto::{BucketId, UploadId};
@@ -32,6 +34,13 @@ pub async fn resolve(session: &Session, bucket: BucketId, name: &str) -> S3Resul
         info.headers.push(("content-type".into(), guess.into()));
     }
     Ok((attr, info))
+}
+
+/// The stored record of an object.
+pub async fn record(door: &Inner, bucket: &str, name: &str) -> S3Result<ObjectInfo> {
+    let session = door.session().await?;
+    let bucket = door.bucket(&session, bucket).await?;
+    Ok(session.meta.resolve(bucket.id, key(name)).await.map_err(crate::error::meta)?.1)
 }
 
 /// Upload ids go out as 16 hex digits.

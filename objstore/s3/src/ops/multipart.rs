@@ -2,10 +2,11 @@
 
 use crate::algorithm;
 use crate::door::{Inner, Session};
-use crate::error;
 use crate::info::{UPLOAD_ALGORITHM, UPLOAD_TYPE, kept_headers, timestamp, upload_note};
 use crate::ingest::{Declared, Ingested, ingest};
 use crate::sums::{Sums, set_checksums, show_newer};
+use crate::tags::Tags;
+use crate::{directories, error, settings};
 use holdfast_objstore_proto::meta::{Command, ObjectInfo, Reply, TimeNs, Upload};
 use holdfast_objstore_proto::{BucketId, InodeId, UploadId};
 use s3s::dto::*;
@@ -17,6 +18,7 @@ const PAGE_MAX: i32 = 1000;
 pub async fn create(door: &Arc<Inner>, r: S3Request<CreateMultipartUploadInput>) -> S3Result<S3Response<CreateMultipartUploadOutput>> {
     let i = r.input;
     let mut headers = kept_headers(&r.headers)?;
+    headers.extend(settings::for_new_object(door, &r.headers, &Tags::requested(&r.headers)?)?);
     if let Some(asked) = &i.checksum_algorithm {
         let name = algorithm::by_name(asked.as_str()).filter(|a| a.of_uploads).map(|a| a.name).ok_or_else(|| {
             S3Error::with_message(
@@ -42,9 +44,10 @@ pub async fn create(door: &Arc<Inner>, r: S3Request<CreateMultipartUploadInput>)
     let shown_algorithm = upload_note(&info, UPLOAD_ALGORITHM).map(|a| ChecksumAlgorithm::from(a.to_string()));
     let shown_type = upload_note(&info, UPLOAD_TYPE).map(|t| ChecksumType::from(t.to_string()));
     let command = Command::CreateUpload { bucket: bucket.id, key: super::key(&i.key), info };
-    let id = match door.commit(&session, command).await.map_err(error::meta)? {
-        Reply::Upload(id) => id,
-        other => return Err(error::unexpected(other)),
+    let id = match door.commit(&session, command).await {
+        Ok(Reply::Upload(id)) => id,
+        Ok(other) => return Err(error::unexpected(other)),
+        Err(e) => return Err(directories::explain(&session, &bucket, &i.key, e).await),
     };
     Ok(S3Response::new(CreateMultipartUploadOutput {
         bucket: Some(i.bucket),

@@ -3,10 +3,11 @@
 use crate::access::Caller;
 use crate::conditions::write_condition;
 use crate::door::Inner;
-use crate::error;
 use crate::info::kept_headers;
 use crate::ingest::{Declared, ingest};
 use crate::sums::{Sums, set_checksums, show_newer};
+use crate::tags::Tags;
+use crate::{directories, error, settings};
 use holdfast_objstore_proto::meta::{Command, ObjectInfo, PutObject, Reply};
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result};
@@ -14,7 +15,8 @@ use std::sync::Arc;
 
 pub async fn put(door: &Arc<Inner>, r: S3Request<PutObjectInput>) -> S3Result<S3Response<PutObjectOutput>> {
     let condition = write_condition(r.input.if_match.as_ref(), r.input.if_none_match.as_ref())?;
-    let headers = kept_headers(&r.headers)?;
+    let mut headers = kept_headers(&r.headers)?;
+    headers.extend(settings::for_new_object(door, &r.headers, &Tags::requested(&r.headers)?)?);
     let sums = Sums::from_headers(&r.headers, None)?;
     let session = door.session().await?;
     let bucket = door.bucket(&session, &r.input.bucket).await?;
@@ -39,9 +41,10 @@ pub async fn put(door: &Arc<Inner>, r: S3Request<PutObjectInput>) -> S3Result<S3
             copy_from: None,
         }))
     };
-    let etag = match body.stripes.commit(&session, command).await.map_err(error::meta)? {
-        Reply::Put { etag, .. } => etag,
-        other => return Err(error::unexpected(other)),
+    let etag = match body.stripes.commit(&session, command).await {
+        Ok(Reply::Put { etag, .. }) => etag,
+        Ok(other) => return Err(error::unexpected(other)),
+        Err(e) => return Err(directories::explain(&session, &bucket, &r.input.key, e).await),
     };
     let mut out = PutObjectOutput { e_tag: Some(ETag::Strong(etag)), ..Default::default() };
     set_checksums!(out, body.checksums);

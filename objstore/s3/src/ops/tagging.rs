@@ -1,15 +1,45 @@
-//! Tags: there are none. Clients ask for those of an object before they copy it in parts.
+//! Tags of objects and buckets.
 
 use crate::door::Inner;
 use crate::error;
+use crate::settings::Setting;
+use crate::tags::{BUCKET_TAGS_MAX, OBJECT_TAGS_MAX, Tags};
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result};
-use std::sync::Arc;
 
-pub async fn get(door: &Arc<Inner>, r: S3Request<GetObjectTaggingInput>) -> S3Result<S3Response<GetObjectTaggingOutput>> {
+pub async fn get(door: &Inner, r: S3Request<GetObjectTaggingInput>) -> S3Result<S3Response<GetObjectTaggingOutput>> {
     super::check_version(r.input.version_id.as_deref())?;
-    let session = door.session().await?;
-    let bucket = door.bucket(&session, &r.input.bucket).await?;
-    session.meta.resolve(bucket.id, super::key(&r.input.key)).await.map_err(error::meta)?;
-    Ok(S3Response::new(GetObjectTaggingOutput::default()))
+    let info = super::record(door, &r.input.bucket, &r.input.key).await?;
+    let tag_set = Tags::from_stored(Setting::Tags.of_object(&info))?.into_set();
+    Ok(S3Response::new(GetObjectTaggingOutput { tag_set, version_id: None }))
+}
+
+pub async fn put(door: &Inner, r: S3Request<PutObjectTaggingInput>) -> S3Result<S3Response<PutObjectTaggingOutput>> {
+    super::check_version(r.input.version_id.as_deref())?;
+    let tags = Tags::from_set(r.input.tagging.tag_set, OBJECT_TAGS_MAX)?;
+    Setting::Tags.set_on_object(door, &r.input.bucket, &r.input.key, tags.stored()).await?;
+    Ok(S3Response::new(Default::default()))
+}
+
+pub async fn delete(door: &Inner, r: S3Request<DeleteObjectTaggingInput>) -> S3Result<S3Response<DeleteObjectTaggingOutput>> {
+    super::check_version(r.input.version_id.as_deref())?;
+    Setting::Tags.set_on_object(door, &r.input.bucket, &r.input.key, None).await?;
+    Ok(S3Response::new(Default::default()))
+}
+
+pub async fn get_bucket(door: &Inner, r: S3Request<GetBucketTaggingInput>) -> S3Result<S3Response<GetBucketTaggingOutput>> {
+    let stored = Setting::Tags.of_bucket(door, &r.input.bucket).await?;
+    let stored = stored.ok_or_else(|| error::custom("NoSuchTagSet", 404, "The bucket has no tags.".into()))?;
+    Ok(S3Response::new(GetBucketTaggingOutput { tag_set: Tags::from_stored(Some(&stored))?.into_set() }))
+}
+
+pub async fn put_bucket(door: &Inner, r: S3Request<PutBucketTaggingInput>) -> S3Result<S3Response<PutBucketTaggingOutput>> {
+    let tags = Tags::from_set(r.input.tagging.tag_set, BUCKET_TAGS_MAX)?;
+    Setting::Tags.set_on_bucket(door, &r.input.bucket, tags.stored()).await?;
+    Ok(S3Response::new(Default::default()))
+}
+
+pub async fn delete_bucket(door: &Inner, r: S3Request<DeleteBucketTaggingInput>) -> S3Result<S3Response<DeleteBucketTaggingOutput>> {
+    Setting::Tags.set_on_bucket(door, &r.input.bucket, None).await?;
+    Ok(S3Response::new(Default::default()))
 }

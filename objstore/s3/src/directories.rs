@@ -1,0 +1,102 @@
+//! Directories that a mount left in a tree bucket. They hold no object, so listings do not show them, but they block a PUT of their name.
+
+use crate::door::{Inner, Session};
+use crate::{error, ops};
+use holdfast_objstore_proto::InodeId;
+use holdfast_objstore_proto::meta::{Bucket, Command, Kind, MetaError, MetaResult, Name, Shape};
+use s3s::{S3Error, S3Result};
+
+/// Bounds the work of one request.
+const DIRECTORIES_MAX: usize = 1000;
+const ENTRIES_PER_READ: usize = 64;
+
+struct Directory {
+    parent: InodeId,
+    name: Name,
+    ino: InodeId,
+    /// Ends in a slash.
+    key: String,
+}
+
+enum Contents {
+    /// Nothing but these directories, parents first.
+    Empty(Vec<Directory>),
+    /// The path of one entry that keeps the directory.
+    Entry(String),
+    /// More than [`DIRECTORIES_MAX`] directories, among them this one.
+    TooMany(String),
+}
+
+/// `None` if `path` is not a directory.
+async fn inspect(session: &Session, bucket: &Bucket, path: &str) -> MetaResult<Option<Contents>> {
+    let (mut parent, mut ino, mut name) = (bucket.root, bucket.root, Name::new());
+    for segment in path.split('/') {
+        if matches!(segment, "" | "." | "..") {
+            return Ok(None);
+        }
+        name = ops::key(segment);
+        match session.meta.lookup(ino, name.clone()).await {
+            Ok(looked) => match looked.entry.filter(|entry| entry.attr.kind == Kind::Dir) {
+                Some(entry) => (parent, ino) = (ino, entry.attr.ino),
+                None => return Ok(None),
+            },
+            Err(MetaError::NameTooLong | MetaError::Invalid(_)) => return Ok(None),
+            Err(e) => return Err(e),
+        }
+    }
+    let (mut found, mut visited) = (vec![Directory { parent, name, ino, key: format!("{path}/") }], 0);
+    while let Some((parent, prefix)) = found.get(visited).map(|directory| (directory.ino, directory.key.clone())) {
+        visited += 1;
+        match session.meta.resolve(bucket.id, ops::key(&prefix)).await {
+            Ok(_) => return Ok(Some(Contents::Entry(prefix))),
+            Err(MetaError::NotFound) => {}
+            Err(e) => return Err(e),
+        }
+        let mut after = 0;
+        loop {
+            let (entries, _) = session.meta.readdir(parent, after, ENTRIES_PER_READ).await?;
+            let Some((last, _)) = entries.last() else { break };
+            after = last.cookie;
+            for (entry, attr) in entries {
+                let path = format!("{prefix}{}", String::from_utf8_lossy(&entry.name));
+                if attr.kind != Kind::Dir {
+                    return Ok(Some(Contents::Entry(path)));
+                } else if found.len() == DIRECTORIES_MAX {
+                    return Ok(Some(Contents::TooMany(path)));
+                }
+                found.push(Directory { parent, name: entry.name, ino: attr.ino, key: path + "/" });
+            }
+        }
+    }
+    Ok(Some(Contents::Empty(found)))
+}
+
+/// Removes the directory that a key such as `name/` refers to, if it holds nothing but empty directories.
+pub async fn remove_if_empty(door: &Inner, session: &Session, bucket: &Bucket, key: &str) -> S3Result<()> {
+    let Some(path) = key.strip_suffix('/').filter(|_| bucket.shape == Shape::Tree) else { return Ok(()) };
+    let removal = async {
+        if let Some(Contents::Empty(directories)) = inspect(session, bucket, path).await? {
+            for Directory { parent, name, .. } in directories.into_iter().rev() {
+                door.commit(session, Command::Rmdir { dir: parent, name }).await?;
+            }
+        }
+        Ok(())
+    };
+    match removal.await {
+        // Another client changed the tree meanwhile.
+        Err(MetaError::NotEmpty | MetaError::NotFound | MetaError::NotDir | MetaError::Stale) => Ok(()),
+        result => result.map_err(error::meta),
+    }
+}
+
+/// The S3 error for a failed write of `key`. If a directory is in the way, the error says what keeps it there.
+pub async fn explain(session: &Session, bucket: &Bucket, key: &str, failure: MetaError) -> S3Error {
+    let MetaError::KeyConflict(why) = &failure else { return error::meta(failure) };
+    let why = match Box::pin(inspect(session, bucket, key)).await {
+        Ok(Some(Contents::Empty(_))) => format!("{why} without objects; delete the key '{key}/' to remove it"),
+        Ok(Some(Contents::Entry(path))) => format!("{why} that holds '{path}'"),
+        Ok(Some(Contents::TooMany(path))) => format!("{why} with over {DIRECTORIES_MAX} subdirectories; delete '{path}/' first"),
+        Ok(None) | Err(_) => why.clone(),
+    };
+    error::meta(MetaError::KeyConflict(why))
+}

@@ -1,0 +1,67 @@
+//! Aborts multipart uploads that have been idle for too long. Several gateways may do so at once.
+
+use crate::door::{Inner, Session};
+use crate::error;
+use holdfast_objstore_proto::BucketId;
+use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult, TimeNs, Upload};
+use s3s::S3Result;
+use std::sync::Arc;
+use std::time::Duration;
+use time::OffsetDateTime;
+
+const PERIOD_MIN: Duration = Duration::from_millis(250);
+const PERIOD_MAX: Duration = Duration::from_secs(3600);
+const UPLOADS_PER_READ: usize = 100;
+const PARTS_PER_READ: usize = 1000;
+
+/// Never returns.
+pub async fn run(door: Arc<Inner>, idle_max: Duration) {
+    loop {
+        let cutoff = OffsetDateTime::now_utc().unix_timestamp_nanos() - idle_max.as_nanos() as i128;
+        if let Err(e) = sweep(&door, cutoff.try_into().unwrap_or(TimeNs::MIN)).await {
+            tracing::warn!("cannot abort expired multipart uploads; will try again: {e}");
+        }
+        tokio::time::sleep((idle_max / 4).clamp(PERIOD_MIN, PERIOD_MAX)).await;
+    }
+}
+
+async fn sweep(door: &Inner, cutoff: TimeNs) -> S3Result<()> {
+    let session = door.session().await?;
+    for bucket in session.meta.buckets().await.map_err(error::meta)? {
+        match sweep_bucket(door, &session, bucket.id, cutoff).await {
+            Ok(0) | Err(MetaError::NoSuchBucket) => {}
+            Ok(count) => tracing::info!("aborted {count} expired multipart uploads in bucket {}", String::from_utf8_lossy(&bucket.name)),
+            Err(e) => return Err(error::meta(e)),
+        }
+    }
+    Ok(())
+}
+
+/// Returns the number of uploads that it aborted.
+async fn sweep_bucket(door: &Inner, session: &Session, bucket: BucketId, cutoff: TimeNs) -> MetaResult<usize> {
+    let (mut after, mut aborted) = (None, 0);
+    loop {
+        let uploads = session.meta.uploads(bucket, Default::default(), after, UPLOADS_PER_READ).await?;
+        let Some(last) = uploads.last() else { return Ok(aborted) };
+        after = Some((last.key.clone(), last.id));
+        for upload in uploads.iter().filter(|upload| upload.created < cutoff) {
+            match abort_if_idle(door, session, bucket, upload, cutoff).await {
+                Err(MetaError::NoSuchUpload) => {}
+                result => aborted += usize::from(result?),
+            }
+        }
+    }
+}
+
+async fn abort_if_idle(door: &Inner, session: &Session, bucket: BucketId, upload: &Upload, cutoff: TimeNs) -> MetaResult<bool> {
+    let mut after = 0;
+    loop {
+        let (_, parts) = session.meta.upload_parts(bucket, upload.id, after, PARTS_PER_READ).await?;
+        if parts.iter().any(|part| part.modified >= cutoff) {
+            return Ok(false);
+        }
+        let Some(last) = parts.last() else { break };
+        after = last.number;
+    }
+    door.commit(session, Command::AbortUpload { bucket, upload: upload.id }).await.map(|_| true)
+}

@@ -1,0 +1,98 @@
+//! Where ACLs, tags and CORS rules are stored: in an object's record, or in hidden attributes of a bucket's root directory.
+//!
+//! Nothing is cached, so a change applies at once on every gateway.
+
+use crate::acl::Acl;
+use crate::door::Inner;
+use crate::error;
+use crate::tags::Tags;
+use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_proto::meta::{Bucket, Command, MetaError, ObjectInfo, SetXattr, XATTR_HIDDEN_PREFIX};
+use hyper::HeaderMap;
+use s3s::S3Result;
+
+#[derive(Clone, Copy)]
+pub enum Setting {
+    Acl,
+    Tags,
+    Cors,
+}
+
+impl Setting {
+    /// Responses leave out every header that begins with `holdfast-`.
+    pub fn header(self) -> &'static str {
+        match self {
+            Self::Acl => "holdfast-acl",
+            Self::Tags => "holdfast-tags",
+            Self::Cors => "holdfast-cors",
+        }
+    }
+
+    fn attribute(self) -> Vec<u8> {
+        [XATTR_HIDDEN_PREFIX, b"s3.", self.header().trim_start_matches("holdfast-").as_bytes()].concat()
+    }
+
+    pub fn of_object(self, info: &ObjectInfo) -> Option<&str> {
+        info.headers.iter().find(|(name, _)| name == self.header()).map(|(_, value)| value.as_str())
+    }
+
+    pub async fn of_bucket(self, door: &Inner, name: &str) -> S3Result<Option<String>> {
+        let session = door.session().await?;
+        let bucket = door.bucket(&session, name).await?;
+        let attributes = session.meta.xattrs(bucket.root).await.map_err(bucket_error)?;
+        Ok(attributes.get(&self.attribute()).map(|value| String::from_utf8_lossy(value).into_owned()))
+    }
+
+    /// Whether the change needs a commit. At format level 1 no setting exists, so there is none to remove.
+    pub fn check_level(door: &Inner, value: Option<&str>) -> S3Result<bool> {
+        match door.config.level.allows(FormatLevel::V2) {
+            false if value.is_some() => Err(error::meta(MetaError::NeedsUpgrade)),
+            allowed => Ok(allowed),
+        }
+    }
+
+    /// `None` removes the setting.
+    pub async fn set_on_bucket(self, door: &Inner, name: &str, value: Option<String>) -> S3Result<()> {
+        let bucket = door.bucket(&*door.session().await?, name).await?;
+        self.set_on_root(door, &bucket, value).await
+    }
+
+    pub async fn set_on_root(self, door: &Inner, bucket: &Bucket, value: Option<String>) -> S3Result<()> {
+        if Self::check_level(door, value.as_deref())? {
+            let command = Command::SetXattr(SetXattr::new(bucket.root, self.attribute(), value.map(Into::into)));
+            door.commit(&*door.session().await?, command).await.map_err(bucket_error)?;
+        }
+        Ok(())
+    }
+
+    /// `None` removes the setting. The object's data, ETag and times stay.
+    pub async fn set_on_object(self, door: &Inner, bucket: &str, key: &str, value: Option<String>) -> S3Result<()> {
+        let session = door.session().await?;
+        let (bucket, key) = (door.bucket(&session, bucket).await?.id, crate::ops::key(key));
+        let result = if Self::check_level(door, value.as_deref())? {
+            door.commit(&session, Command::SetObjectHeader { bucket, key, name: self.header().into(), value }).await.map(drop)
+        } else {
+            session.meta.resolve(bucket, key).await.map(drop)
+        };
+        result.map_err(error::meta)
+    }
+}
+
+/// The root directory is missing only if its bucket was deleted.
+fn bucket_error(error: MetaError) -> s3s::S3Error {
+    error::meta(if matches!(error, MetaError::NotFound | MetaError::Stale) { MetaError::NoSuchBucket } else { error })
+}
+
+pub fn is_object_setting(header: &str) -> bool {
+    [Setting::Acl, Setting::Tags].iter().any(|setting| setting.header() == header)
+}
+
+/// The entries of a new object's record for the ACL that `request` names and for `tags`.
+pub fn for_new_object(door: &Inner, request: &HeaderMap, tags: &Tags) -> S3Result<Vec<(String, String)>> {
+    let mut entries = Vec::new();
+    for (setting, value) in [(Setting::Acl, Acl::requested(request)?.and_then(Acl::stored)), (Setting::Tags, tags.stored())] {
+        Setting::check_level(door, value.as_deref())?;
+        entries.extend(value.map(|value| (setting.header().to_string(), value)));
+    }
+    Ok(entries)
+}
