@@ -191,3 +191,18 @@ def test_directories_without_objects_can_be_found_and_removed(shared, s3):
     s3.delete_object(Bucket="home", Key="left/")
     s3.put_object(Bucket="home", Key="left", Body=b"file")
     assert pathlib.Path(shared.path("left")).read_bytes() == b"file"
+
+
+def test_parts_keep_their_checksums_until_the_mount_writes(shared, s3):
+    target, parts = {"Bucket": "home", "Key": "summed"}, []
+    upload = target | {"UploadId": s3.create_multipart_upload(**target, ChecksumAlgorithm="SHA256")["UploadId"]}
+    for number, body in [(2, bytes(5 << 20)), (7, b"end")]:
+        reply = s3.upload_part(**upload, PartNumber=number, Body=body, ChecksumAlgorithm="SHA256")
+        parts.append({"PartNumber": number, "ETag": reply["ETag"], "ChecksumSHA256": reply["ChecksumSHA256"]})
+    s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": parts})
+    listed = s3.get_object_attributes(**target, ObjectAttributes=["ObjectParts"])["ObjectParts"]["Parts"]
+    assert [part["ChecksumSHA256"] for part in listed] == [part["ChecksumSHA256"] for part in parts]
+    last = s3.get_object(**target, PartNumber=2, ChecksumMode="ENABLED")
+    assert (last["Body"].read(), last["ChecksumSHA256"], last["ChecksumType"]) == (b"end", parts[1]["ChecksumSHA256"], "COMPOSITE")
+    pathlib.Path(shared.path("summed")).write_bytes(b"new")
+    assert "ChecksumSHA256" not in s3.head_object(**target, PartNumber=1, ChecksumMode="ENABLED")

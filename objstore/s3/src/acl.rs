@@ -27,7 +27,8 @@ impl Acl {
             b"private" | b"bucket-owner-full-control" | b"bucket-owner-read" => Ok(Self::Private),
             b"authenticated-read" => Ok(Self::AuthenticatedRead),
             b"public-read" => Ok(Self::PublicRead),
-            _ => Err(unsupported()),
+            b"public-read-write" | b"aws-exec-read" | b"log-delivery-write" => Err(unsupported()),
+            _ => Err(s3_error!(InvalidArgument, "x-amz-acl is not a canned ACL, such as private or public-read.")),
         };
         headers.get("x-amz-acl").map(|value| named(value.as_bytes())).transpose()
     }

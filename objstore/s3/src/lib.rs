@@ -28,6 +28,7 @@ mod ingest;
 mod messages;
 mod metrics;
 mod ops;
+mod part_sums;
 mod refusals;
 mod serve;
 mod service;

@@ -1,9 +1,10 @@
-//! GetObjectAttributes. The checksums of single parts are not stored, so a part shows only its number and size.
+//! GetObjectAttributes.
 
 use crate::door::Inner;
 use crate::http::response::UnquotedEtag;
 use crate::info::{etag, timestamp};
 use crate::sums::set_checksums;
+use holdfast_objstore_proto::meta::ObjectInfo;
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 use std::sync::Arc;
@@ -24,7 +25,7 @@ pub async fn get(door: &Arc<Inner>, r: S3Request<GetObjectAttributesInput>) -> S
             "ObjectSize" => output.object_size = Some(attr.size as i64),
             "StorageClass" => output.storage_class = Some(StorageClass::from_static(StorageClass::STANDARD)),
             "Checksum" => output.checksum = checksum(&info.checksums),
-            "ObjectParts" => output.object_parts = (!info.parts.is_empty()).then(|| parts(&info.parts, &input)),
+            "ObjectParts" => output.object_parts = (!info.parts.is_empty()).then(|| parts(&info, &input)),
             _ => return Err(s3_error!(InvalidArgument, "{name} is not an object attribute")),
         }
     }
@@ -39,10 +40,15 @@ fn checksum(stored: &[(String, String)]) -> Option<Checksum> {
     Some(checksum)
 }
 
-fn parts(sizes: &[u64], input: &GetObjectAttributesInput) -> GetObjectAttributesParts {
+fn parts(info: &ObjectInfo, input: &GetObjectAttributesInput) -> GetObjectAttributesParts {
+    let sizes = &info.parts;
     let (after, max) = (input.part_number_marker.unwrap_or(0).max(0), input.max_parts.unwrap_or(PARTS_MAX).clamp(0, PARTS_MAX));
-    let all =
-        (1..).zip(sizes).map(|(number, size)| ObjectPart { part_number: Some(number), size: Some(*size as i64), ..Default::default() });
+    let all = (1..).zip(sizes).map(|(number, size)| {
+        let mut part = ObjectPart { part_number: Some(number), size: Some(*size as i64), ..Default::default() };
+        let sums = crate::part_sums::of_part(info, number);
+        set_checksums!(part, sums);
+        part
+    });
     let page: Vec<ObjectPart> = all.skip(after as usize).take(max as usize).collect();
     GetObjectAttributesParts {
         total_parts_count: Some(sizes.len() as i32),

@@ -9,6 +9,7 @@ use crate::info::{UPLOAD_ALGORITHM, UPLOAD_TYPE, upload_note};
 use crate::ingest::hex;
 use crate::settings::is_object_setting;
 use crate::sums::{self, of_parts, set_checksums};
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::{Command, ObjectInfo, Reply, Upload, UploadPart};
 use holdfast_objstore_proto::{BucketId, UploadId};
 use s3s::crypto::{Checksum, Md5};
@@ -81,7 +82,11 @@ pub async fn complete(
             }
             let found = found(&stored, &parts, &listed)?;
             check_whole(&upload, &found, sums::said(&r.headers)?.pop(), i.checksum_type.as_ref(), i.mpu_object_size)?;
-            object_info(&upload, &found, etag)
+            let mut info = object_info(&upload, &found, etag);
+            if door.config.level.allows(FormatLevel::V2) {
+                crate::part_sums::keep(&mut info, &found);
+            }
+            info
         }
         Err(e) if *e.code() == S3ErrorCode::NoSuchUpload => match session.meta.resolve(bucket.id, super::key(&i.key)).await {
             Ok((_, completed)) if completed.etag.as_ref() == Some(&etag) => completed,

@@ -70,9 +70,13 @@ pub(crate) fn fuzz_range(size: u64, range: Range) -> S3Result<(u64, u64)> {
     Ok((r.start, r.end))
 }
 
-/// Checksums are shown when asked for and only with the whole object, which they describe.
-fn shown_checksums(info: &ObjectInfo, mode: Option<&ChecksumMode>, s: &Selected) -> Vec<(String, String)> {
-    if mode.is_some_and(|m| m.as_str() == ChecksumMode::ENABLED) && s.content_range.is_none() { info.checksums.clone() } else { Vec::new() }
+/// The checksum of a part is always shown. That of the whole object is shown when asked for, and never with a range.
+fn shown_checksums(info: &ObjectInfo, mode: Option<&ChecksumMode>, part: Option<i32>, s: &Selected) -> Vec<(String, String)> {
+    match part {
+        Some(number) if s.parts_count.is_some() => crate::part_sums::of_part(info, number),
+        _ if mode.is_some_and(|m| m.as_str() == ChecksumMode::ENABLED) && s.content_range.is_none() => info.checksums.clone(),
+        _ => Vec::new(),
+    }
 }
 
 pub(super) fn checksum_type(sums: &[(String, String)]) -> Option<ChecksumType> {
@@ -83,10 +87,10 @@ pub(super) fn checksum_type(sums: &[(String, String)]) -> Option<ChecksumType> {
 /// The answer that GET and HEAD share: all that is said of the object and of the part selected, without a body.
 macro_rules! described {
     ($output:ident, $attr:expr, $info:expr, $selected:expr, $input:expr, $caller:expr) => {{
-        let sums = shown_checksums(&$info, $input.checksum_mode.as_ref(), &$selected);
+        let sums = shown_checksums(&$info, $input.checksum_mode.as_ref(), $input.part_number, &$selected);
         let mut out = $output {
             accept_ranges: Some("bytes".into()),
-            checksum_type: checksum_type(&sums),
+            checksum_type: checksum_type(&$info.checksums).filter(|_| !sums.is_empty()),
             content_length: Some(($selected.range.end - $selected.range.start) as i64),
             content_range: $selected.content_range.clone(),
             e_tag: Some(ETag::Strong(etag_text(&$attr, &$info))),
