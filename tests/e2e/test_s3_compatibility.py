@@ -126,7 +126,7 @@ def test_object_attributes(s3):
     assert first["Checksum"] == {"ChecksumCRC32": done["ChecksumCRC32"], "ChecksumType": "FULL_OBJECT"}
     assert first["ObjectParts"]["IsTruncated"] and first["ObjectParts"]["TotalPartsCount"] == 2
     rest = s3.get_object_attributes(**target, ObjectAttributes=["ObjectParts"], PartNumberMarker=1)
-    assert rest["ObjectParts"]["Parts"] == [{"PartNumber": 2, "Size": 3}] and "ETag" not in rest
+    assert rest["ObjectParts"]["Parts"] == [{"PartNumber": 2, "Size": 3, "ChecksumCRC32": "APwzsQ=="}] and "ETag" not in rest
 
 
 def test_empty_listing_parameters(s3):
