@@ -126,7 +126,7 @@ def test_object_attributes(s3):
     assert first["Checksum"] == {"ChecksumCRC32": done["ChecksumCRC32"], "ChecksumType": "FULL_OBJECT"}
     assert first["ObjectParts"]["IsTruncated"] and first["ObjectParts"]["TotalPartsCount"] == 2
     rest = s3.get_object_attributes(**target, ObjectAttributes=["ObjectParts"], PartNumberMarker=1)
-    assert rest["ObjectParts"]["Parts"] == [{"PartNumber": 2, "Size": 3}] and "ETag" not in rest
+    assert rest["ObjectParts"]["Parts"] == [{"PartNumber": 2, "Size": 3, "ChecksumCRC32": "APwzsQ=="}] and "ETag" not in rest
 
 
 def test_empty_listing_parameters(s3):
@@ -171,3 +171,38 @@ def test_every_response_has_its_own_request_id(shared, s3):
     replies = [s3.list_buckets(), s3.list_buckets(), failure(s3.get_object, Bucket="home", Key="absent")]
     assert len({reply["ResponseMetadata"]["HTTPHeaders"]["x-amz-request-id"] for reply in replies}) == 3
     assert "<RequestId>" in raw(shared, "GET", "/")[1]
+
+
+def test_directories_without_objects_can_be_found_and_removed(shared, s3):
+    def conflict():
+        return failure(s3.put_object, Bucket="home", Key="left")["Error"]["Message"]
+
+    for name in ["left/a/b", "left/c"]:
+        os.makedirs(shared.path(name))
+    os.symlink("target", shared.path("left/c/link"))
+    s3.put_object(Bucket="home", Key="left/a/")
+    s3.delete_object(Bucket="home", Key="left/")
+    assert "holds 'left/a/'" in conflict()
+    s3.delete_object(Bucket="home", Key="left/a/")
+    s3.delete_object(Bucket="home", Key="left/")
+    assert "holds 'left/c/link'" in conflict() and os.path.isdir(shared.path("left/a/b"))
+    os.unlink(shared.path("left/c/link"))
+    assert "delete the key 'left/'" in conflict()
+    s3.delete_object(Bucket="home", Key="left/")
+    s3.put_object(Bucket="home", Key="left", Body=b"file")
+    assert pathlib.Path(shared.path("left")).read_bytes() == b"file"
+
+
+def test_parts_keep_their_checksums_until_the_mount_writes(shared, s3):
+    target, parts = {"Bucket": "home", "Key": "summed"}, []
+    upload = target | {"UploadId": s3.create_multipart_upload(**target, ChecksumAlgorithm="SHA256")["UploadId"]}
+    for number, body in [(2, bytes(5 << 20)), (7, b"end")]:
+        reply = s3.upload_part(**upload, PartNumber=number, Body=body, ChecksumAlgorithm="SHA256")
+        parts.append({"PartNumber": number, "ETag": reply["ETag"], "ChecksumSHA256": reply["ChecksumSHA256"]})
+    s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": parts})
+    listed = s3.get_object_attributes(**target, ObjectAttributes=["ObjectParts"])["ObjectParts"]["Parts"]
+    assert [part["ChecksumSHA256"] for part in listed] == [part["ChecksumSHA256"] for part in parts]
+    last = s3.get_object(**target, PartNumber=2, ChecksumMode="ENABLED")
+    assert (last["Body"].read(), last["ChecksumSHA256"], last["ChecksumType"]) == (b"end", parts[1]["ChecksumSHA256"], "COMPOSITE")
+    pathlib.Path(shared.path("summed")).write_bytes(b"new")
+    assert "ChecksumSHA256" not in s3.head_object(**target, PartNumber=1, ChecksumMode="ENABLED")

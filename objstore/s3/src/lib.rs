@@ -8,14 +8,18 @@
 
 mod access;
 mod access_log;
+mod acl;
 mod algorithm;
 mod auth;
 mod characters;
 mod conditions;
+mod cors;
 mod deliver;
+mod directories;
 mod door;
 mod error;
 mod etag;
+mod expiry;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod http;
@@ -24,12 +28,15 @@ mod ingest;
 mod messages;
 mod metrics;
 mod ops;
+mod part_sums;
 mod refusals;
 mod serve;
 mod service;
+mod settings;
 mod signed;
 mod stripes;
 mod sums;
+mod tags;
 #[cfg(test)]
 mod tests;
 mod transfers;

@@ -7,7 +7,9 @@ use crate::door::{Inner, Session};
 use crate::error;
 use crate::info::{UPLOAD_ALGORITHM, UPLOAD_TYPE, upload_note};
 use crate::ingest::hex;
+use crate::settings::is_object_setting;
 use crate::sums::{self, of_parts, set_checksums};
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::{Command, ObjectInfo, Reply, Upload, UploadPart};
 use holdfast_objstore_proto::{BucketId, UploadId};
 use s3s::crypto::{Checksum, Md5};
@@ -80,7 +82,11 @@ pub async fn complete(
             }
             let found = found(&stored, &parts, &listed)?;
             check_whole(&upload, &found, sums::said(&r.headers)?.pop(), i.checksum_type.as_ref(), i.mpu_object_size)?;
-            object_info(&upload, &found, etag)
+            let mut info = object_info(&upload, &found, etag);
+            if door.config.level.allows(FormatLevel::V2) {
+                crate::part_sums::keep(&mut info, &found);
+            }
+            info
         }
         Err(e) if *e.code() == S3ErrorCode::NoSuchUpload => match session.meta.resolve(bucket.id, super::key(&i.key)).await {
             Ok((_, completed)) if completed.etag.as_ref() == Some(&etag) => completed,
@@ -190,7 +196,7 @@ fn object_info(upload: &Upload, found: &[&UploadPart], etag: String) -> ObjectIn
     let full = upload_note(&upload.info, UPLOAD_TYPE) == Some(ChecksumType::FULL_OBJECT);
     let algorithm = upload_note(&upload.info, UPLOAD_ALGORITHM);
     let checksums = algorithm.and_then(|name| Some((name.to_string(), joined(found, name, full)?))).into_iter().collect();
-    let headers = upload.info.headers.iter().filter(|h| !h.0.starts_with("holdfast-")).cloned().collect();
+    let headers = upload.info.headers.iter().filter(|h| !h.0.starts_with("holdfast-") || is_object_setting(&h.0)).cloned().collect();
     ObjectInfo { etag: Some(etag), headers, checksums, parts: found.iter().map(|p| p.size).collect() }
 }
 
