@@ -3,6 +3,7 @@ import contextlib
 import io
 import os
 import re
+import subprocess
 import tarfile
 import threading
 import time
@@ -47,6 +48,22 @@ def mounts(shared):
         point.mkdir()
         run(HOLDFAST, "mount", shared.data, point, "--background")
     return [Path(shared.mnt), *others]
+
+
+def test_a_create_that_races_with_another_mount_opens_no_forbidden_file(mounts):
+    directory = mounts[0] / "race"
+    directory.mkdir()
+    directory.chmod(0o777)
+    secret, name = directory / "secret", directory / "name"
+    secret.write_text("secret")
+    secret.chmod(0o600)
+    opens = "for n in $(seq 300); do if command exec 3<>name; then cat <&3; echo opened; exec 3<&-; fi; rm -f name; done"
+    with subprocess.Popen(["sh", "-c", opens], cwd=mounts[1] / "race", user=65534, stdout=subprocess.PIPE, text=True) as other:
+        while other.poll() is None:
+            with contextlib.suppress(FileExistsError, FileNotFoundError):
+                name.hardlink_to(secret)
+                name.unlink()
+        assert set(other.stdout.read().split()) == {"opened"}
 
 
 def test_a_second_pass_makes_no_metadata_request_on_either_mount(shared, mounts):

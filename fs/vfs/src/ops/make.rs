@@ -4,7 +4,7 @@ use super::check_name;
 use crate::acquire::Mode;
 use crate::append::KernelSize;
 use crate::inode::Inode;
-use crate::types::{Caller, CreateArgs, CreateReply, EntryReply, Error, LookupReply, MknodArgs, NodeId, Result};
+use crate::types::{Caller, CreateArgs, CreateReply, EntryReply, Error, FileAttr, LookupReply, MknodArgs, NodeId, Result};
 use crate::vfs::Vfs;
 use bytes::Bytes;
 use holdfast_meta_client::Use;
@@ -23,6 +23,17 @@ struct New {
     target: Bytes,
     /// What it will be used for at once.
     using: Use,
+}
+
+/// The kernel skips its checks on a file that it believes it has just created. It repeats an open only once, so the cases that
+/// are certain do not use up that retry.
+fn needs_kernel_checks(caller: Caller, existing: &FileAttr) -> bool {
+    match existing.kind {
+        Kind::File => caller.uid != 0 && (caller.uid != existing.uid || existing.mode & 0o600 != 0o600),
+        // Opening it fails for every caller.
+        Kind::Dir => false,
+        _ => true,
+    }
 }
 
 impl Vfs {
@@ -52,6 +63,10 @@ impl Vfs {
         }
         // Another door made it after the kernel looked.
         match self.lookup(caller, a.parent, a.name.clone()).await? {
+            // On ESTALE the kernel looks the name up again, follows a symlink and checks the permissions.
+            LookupReply::Found(entry) if needs_kernel_checks(caller, &entry.attr) => {
+                self.opened_or_forgotten(entry, Err(Error::Stale)).map(Some)
+            }
             LookupReply::Found(mut entry) => {
                 let open = self.open(entry.attr.node, a.open).await;
                 if a.open.flags & libc::O_TRUNC != 0 {

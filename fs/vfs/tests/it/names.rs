@@ -48,6 +48,29 @@ async fn names_that_cannot_be_are_refused() {
 }
 
 #[tokio::test]
+async fn a_create_that_finds_a_file_leaves_its_permissions_to_the_kernel() {
+    let rig = Rig::new().await;
+    let m = rig.mount().await;
+    for (n, mode) in [("private", 0o600), ("read-only", 0o444)] {
+        m.mknod(WHO, MknodArgs { parent: ROOT, name: name(n), kind: Kind::File, mode, rdev: 0 }).await.unwrap();
+    }
+    m.symlink(WHO, ROOT, name("link"), name("private")).await.unwrap();
+    let open = OpenFlags { flags: libc::O_RDWR | libc::O_CREAT | libc::O_TRUNC, kill_suidgid: false };
+    for (uid, n, expected) in [
+        (WHO.uid + 1, "private", Err(Error::Stale)),
+        (WHO.uid, "read-only", Err(Error::Stale)),
+        (0, "link", Err(Error::Stale)),
+        (WHO.uid, "private", Ok(())),
+        (0, "read-only", Ok(())),
+    ] {
+        let mut caller = WHO;
+        caller.uid = uid;
+        let reply = m.create(caller, CreateArgs { parent: ROOT, name: name(n), mode: 0o644, open }).await;
+        assert_eq!(reply.map(drop), expected, "{n} as {uid}");
+    }
+}
+
+#[tokio::test]
 async fn rename_flags_are_obeyed_and_unknown_ones_refused() {
     let rig = Rig::new().await;
     let m = rig.mount().await;
