@@ -7,7 +7,7 @@ import urllib.parse
 import pytest
 from botocore.exceptions import ClientError
 
-from cluster import run
+from cluster import HOLDFAST, run, wait_for
 from signer import Signer, raw, sha
 
 
@@ -191,6 +191,28 @@ def test_directories_without_objects_can_be_found_and_removed(shared, s3):
     s3.delete_object(Bucket="home", Key="left/")
     s3.put_object(Bucket="home", Key="left", Body=b"file")
     assert pathlib.Path(shared.path("left")).read_bytes() == b"file"
+
+
+@pytest.mark.root
+def test_a_tree_that_lists_nothing_names_what_blocks_its_deletion(shared, s3):
+    point = pathlib.Path(shared.work, "hollow")
+    point.mkdir()
+    run(HOLDFAST, "fs", "create", "hollow", "--data", shared.data)
+    run(HOLDFAST, "mount", shared.data, point, "--bucket", "hollow", "--background")
+    (point / "a/b").mkdir(parents=True)
+    run("umount", point)
+    wait_for("the bucket to be unmounted", lambda: failure(s3.delete_bucket, Bucket="hollow")["Error"]["Code"] == "BucketNotEmpty")
+    assert "delete the key 'a/'" in failure(s3.delete_bucket, Bucket="hollow")["Error"]["Message"]
+    s3.delete_object(Bucket="hollow", Key="a/")
+    s3.delete_bucket(Bucket="hollow")
+
+
+def test_a_completed_upload_returns_its_url(shared, s3):
+    target = {"Bucket": "home", "Key": "located/a b#ü"}
+    upload = target | {"UploadId": s3.create_multipart_upload(**target)["UploadId"]}
+    parts = [{"PartNumber": 1, "ETag": s3.upload_part(**upload, PartNumber=1, Body=b"data")["ETag"]}]
+    reply = s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": parts})
+    assert reply["Location"] == f"{shared.endpoint}/home/located/a%20b%23%C3%BC"
 
 
 def test_parts_keep_their_checksums_until_the_mount_writes(shared, s3):

@@ -100,3 +100,19 @@ pub async fn explain(session: &Session, bucket: &Bucket, key: &str, failure: Met
     };
     error::meta(MetaError::KeyConflict(why))
 }
+
+/// The S3 error for deleting a bucket that is not empty. For a tree it names an entry, because listings may show none.
+pub async fn explain_not_empty(session: &Session, bucket: &Bucket) -> S3Error {
+    let mut error = error::meta(MetaError::BucketNotEmpty);
+    if bucket.shape == Shape::Tree
+        && let Ok((entries, _)) = session.meta.readdir(bucket.root, 0, 1).await
+        && let Some((entry, attr)) = entries.first()
+    {
+        let name = String::from_utf8_lossy(&entry.name);
+        error.set_message(match attr.kind {
+            Kind::Dir => format!("bucket is not empty: it holds a directory; if it has no objects, delete the key '{name}/'"),
+            _ => format!("bucket is not empty: it holds '{name}'"),
+        });
+    }
+    error
+}

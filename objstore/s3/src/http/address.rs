@@ -32,6 +32,17 @@ pub fn path(head: &Parts) -> Cow<'_, str> {
     head.extensions.get().map_or(head.uri.path().into(), |HostBucket(bucket)| format!("/{bucket}{}", head.uri.path()).into())
 }
 
+/// The request's URL without its query, as the client addressed it.
+#[derive(Clone)]
+pub struct Url(pub String);
+
+impl Url {
+    pub fn of(head: &Parts, scheme: &str) -> Url {
+        let host = head.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
+        Url(format!("{scheme}://{host}{}", head.uri.path()))
+    }
+}
+
 /// The bucket and key, as s3s will read them.
 pub fn target(head: &Parts) -> Option<S3Path> {
     parse_path_style(&urlencoding::decode(&path(head)).ok()?).ok()

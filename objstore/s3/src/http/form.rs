@@ -13,7 +13,7 @@ use crate::tags::{OBJECT_TAGS_MAX, Tags};
 use bytes::Bytes;
 use futures::Stream;
 use hyper::body::Incoming;
-use hyper::header::{CONTENT_TYPE, HOST, HeaderName, HeaderValue};
+use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, Request, Response};
 use multipart::{Fields, Reader};
@@ -34,6 +34,7 @@ pub fn bucket(head: &Parts, query: &Query<'_>) -> Option<String> {
 }
 
 pub async fn upload(frontend: &Frontend, mut head: Parts, body: Incoming, bucket: String) -> S3Result<Response<Body>> {
+    let address::Url(url) = address::Url::of(&head, frontend.scheme);
     // The policy covers no HTTP header, so none of them reaches the operation.
     let sent = std::mem::take(&mut head.headers);
     let text = |name| sent.get(name).and_then(|value| value.to_str().ok()).unwrap_or("");
@@ -53,7 +54,7 @@ pub async fn upload(frontend: &Frontend, mut head: Parts, body: Incoming, bucket
     }
     let sizes = policy::check(&policy, &fields, time::OffsetDateTime::now_utc())?;
 
-    let location = format!("{}://{}{}/{encoded_key}", frontend.scheme, text(HOST), head.uri.path().trim_end_matches('/'));
+    let location = format!("{}/{encoded_key}", url.trim_end_matches('/'));
     head.method = Method::PUT;
     head.uri = format!("/{bucket}/{encoded_key}").try_into().map_err(|_| s3_error!(InvalidURI))?;
     head.headers = object_headers(&fields)?;

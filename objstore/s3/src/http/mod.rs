@@ -104,6 +104,10 @@ impl Frontend {
         };
         head.extensions.insert(caller.clone());
         crate::access_log::note(&head.extensions, None);
+        if head.method == Method::POST {
+            let url = address::Url::of(&head, self.scheme);
+            head.extensions.insert(url);
+        }
         let path = address::path(&head);
         let kind = routes::check(&head.method, &path, &query)?;
         head.uri = query.operation_uri(&path)?;

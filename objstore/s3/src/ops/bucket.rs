@@ -57,6 +57,10 @@ pub async fn delete(door: &Arc<Inner>, r: S3Request<DeleteBucketInput>) -> S3Res
     loop {
         match door.commit(&session, Command::DeleteBucket { name: super::key(&r.input.bucket) }).await {
             Err(MetaError::BucketNotEmpty) if abort_uploads(door, &session, &r.input.bucket).await? => {}
+            Err(MetaError::BucketNotEmpty) => {
+                let bucket = door.bucket(&session, &r.input.bucket).await?;
+                return Err(crate::directories::explain_not_empty(&session, &bucket).await);
+            }
             result => return result.map(|_| S3Response::new(DeleteBucketOutput::default())).map_err(error::meta),
         }
     }

@@ -5,6 +5,7 @@ use crate::algorithm::Algorithm;
 use crate::conditions::write_condition;
 use crate::door::{Inner, Session};
 use crate::error;
+use crate::http::address::Url;
 use crate::info::{UPLOAD_ALGORITHM, UPLOAD_TYPE, upload_note};
 use crate::ingest::hex;
 use crate::settings::is_object_setting;
@@ -112,7 +113,7 @@ pub async fn complete(
         other => return Err(error::unexpected(other)),
     };
     let mut out = CompleteMultipartUploadOutput {
-        location: Some(format!("/{}/{}", i.bucket, i.key)),
+        location: r.extensions.get().map(|Url(url)| url.clone()),
         bucket: Some(i.bucket),
         key: Some(i.key),
         checksum_type: super::get::checksum_type(&checksums),
