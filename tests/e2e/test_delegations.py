@@ -14,6 +14,7 @@ import pytest
 
 import churn
 import linearizable
+import shared_mappings
 from cluster import HOLDFAST, Cluster, run
 
 pytestmark = pytest.mark.root
@@ -66,6 +67,14 @@ def test_a_create_that_races_with_another_mount_opens_no_forbidden_file(mounts):
         assert set(other.stdout.read().split()) == {"opened"}
 
 
+def test_mappings_on_two_mounts_keep_each_others_stores(mounts):
+    shared_mappings.count_in_one_page(mounts[:2])
+
+
+def test_sqlite_in_wal_mode_keeps_the_rows_of_two_mounts(mounts):
+    shared_mappings.insert_with_sqlite_wal(mounts[:2])
+
+
 def test_a_second_pass_makes_no_metadata_request_on_either_mount(shared, mounts):
     def one_pass():
         before = shared.metrics()["holdfast_meta_reads_total"]
@@ -116,6 +125,13 @@ def test_the_linearizability_check_rejects_a_stale_read():
 @pytest.mark.parametrize("mode", linearizable.MODES)
 def test_three_local_mounts_are_linearizable(mounts, mode):
     linearizable.check(mounts, mode, 60)
+
+
+def test_mappings_on_remote_mounts_keep_each_others_stores(lab):
+    lab.cluster()
+    mounts = [lab.mount(name).mnt for name in "xy"]
+    shared_mappings.count_in_one_page(mounts)
+    shared_mappings.insert_with_sqlite_wal(mounts)
 
 
 def test_three_remote_mounts_are_linearizable_through_a_failover(lab):

@@ -24,6 +24,10 @@ pub(crate) enum Mode {
 /// The pause before an upgrade is requested again, unless the read delegation ends sooner.
 const UPGRADE_RETRY: Duration = Duration::from_millis(10);
 
+/// The pause after a page fault lost the delegation to another mount, which can use it meanwhile.
+const MAP_RETRY: Duration = Duration::from_millis(2);
+const MAP_TRIES: usize = 1000;
+
 /// An unanswered request for the write delegation.
 struct Acquiring<'a>(&'a Inode);
 
@@ -122,23 +126,35 @@ impl Vfs {
         }
     }
 
+    /// The write delegation for a page that a mapping may dirty. Without it, two mounts could each write back their own copy of the page.
+    /// Gives up only if the service keeps granting nothing, as it does when its table is full.
+    pub(crate) async fn hold_for_mapping(&self, inode: &Inode) -> Result<Mode> {
+        for _ in 0..MAP_TRIES {
+            if let Mode::Held = self.hold_any(inode, Use::Map).await? {
+                return Ok(Mode::Held);
+            }
+            tokio::time::sleep(MAP_RETRY).await;
+        }
+        self.hold_any(inode, Use::Map).await
+    }
+
     /// Asks for `using` once, and settles for a read delegation.
     pub(crate) async fn hold_any(&self, inode: &Inode, using: Use) -> Result<Mode> {
         self.await_lease().await?;
-        let is_settled = |st: &State| st.lease.standing(using) != Standing::No || (st.lease.is_held() && st.lease.is_recalled());
+        let is_settled = |st: &State| st.lease.standing(using.held()) != Standing::No || (st.lease.is_held() && st.lease.is_recalled());
         let mode = if is_settled(&inode.state.lock()) { Mode::Held } else { self.request(&*self.session().await?, inode, using).await? };
         inode.until(|st| (!self.leased || !st.publishing_through || !st.lease.is_held()).then_some(())).await;
         Ok(mode)
     }
 
     pub(crate) async fn request(&self, s: &Session, inode: &Inode, using: Use) -> Result<Mode> {
-        let _acquiring = (using == Use::Write).then(|| {
+        let _acquiring = (using.held() == Use::Write).then(|| {
             inode.state.lock().lease.begin_acquire();
             Acquiring(inode)
         });
         self.settle(s, inode).await?;
         let granting = self.granting();
         let (attr, grant) = s.meta.acquire(inode.ino, using).await.map_err(|e| self.meta_error(s, e))?;
-        Ok(if self.granted(s, &granting, inode, &attr, grant, using) { Mode::Held } else { Mode::Through(attr) })
+        Ok(if self.granted(s, &granting, inode, &attr, grant, using.held()) { Mode::Held } else { Mode::Through(attr) })
     }
 }

@@ -54,13 +54,22 @@ pub enum Use {
     Read,
     /// It may buffer writes: any foreign use recalls.
     Write,
+    /// A request for `Write` that also ends the inode's hold-down. A writable mapping cannot work without the delegation.
+    Map,
+}
+
+impl Use {
+    /// The delegation that this request gets.
+    pub fn held(self) -> Use {
+        self.min(Use::Write)
+    }
 }
 
 impl From<Use> for Using {
     fn from(using: Use) -> Self {
         match using {
             Use::Read => Using::Read,
-            Use::Write => Using::Write,
+            Use::Write | Use::Map => Using::Write,
         }
     }
 }

@@ -226,6 +226,11 @@ impl Table {
         result
     }
 
+    /// Forgets the inode's recent recalls, so that it can be granted again.
+    pub fn end_hold_down(&mut self, ino: InodeId) {
+        self.past.remove(&ino);
+    }
+
     fn held_down(&self, ino: InodeId, now_ns: u64) -> bool {
         self.past.get(&ino).is_some_and(|p| now_ns < p.down_until_ns)
     }

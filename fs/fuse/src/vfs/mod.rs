@@ -120,7 +120,9 @@ impl VfsAdapter {
 
     fn read(&self, o: op::Read) -> Answer<'_> {
         let args = ReadArgs { node: node(o.ino), handle: handle(o.handle), offset: o.offset, len: o.size };
-        later(async move { reply(self.vfs.read(args).await, |parts| Reply::Data(Parts::from_vec(parts))) })
+        // The kernel names a lock owner only in reads that bypass the page cache.
+        let fills_cache = o.lock_owner.is_none();
+        later(async move { reply(self.vfs.read_for(args, fills_cache).await, |parts| Reply::Data(Parts::from_vec(parts))) })
     }
 
     fn write(&self, o: op::Write) -> Answer<'_> {

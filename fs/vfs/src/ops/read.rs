@@ -70,8 +70,14 @@ impl Drop for Reading<'_> {
 impl Vfs {
     /// Up to `len` bytes from `offset`, fewer only at the end of the file, in pieces.
     pub async fn read(&self, a: ReadArgs) -> Result<Vec<Bytes>> {
+        self.read_for(a, false).await
+    }
+
+    /// Like [`Vfs::read`], for a request that fills the kernel's page cache if `fills_cache`.
+    pub async fn read_for(&self, a: ReadArgs, fills_cache: bool) -> Result<Vec<Bytes>> {
         self.metrics().vfs_ops.inc();
         let handle = self.handle(a.handle)?;
+        let may_be_mapped = fills_cache && handle.writable() && self.is_shared();
         if !handle.readable() {
             return Err(Error::BadHandle);
         }
@@ -84,7 +90,8 @@ impl Vfs {
                 let st = inode.state.lock();
                 if st.writers > 0 && !st.lease.is_held() { Use::Write } else { Use::Read }
             };
-            let data = match self.hold_any(inode, using).await? {
+            let mode = if may_be_mapped { Box::pin(self.hold_for_mapping(inode)).await? } else { self.hold_any(inode, using).await? };
+            let data = match mode {
                 Mode::Through(_) => {
                     let _uncache = handle.is_cached().then(|| self.uncache_after(inode, range.clone()));
                     self.read_through(&handle, range.clone()).await?

@@ -193,6 +193,9 @@ impl Meta for LocalSession {
     fn acquire(&self, ino: InodeId, using: Use) -> BoxFuture<'_, MetaResult<(Attr, Grant)>> {
         Box::pin(self.inner.look(self.id, move |inner, state, asker| {
             let attr = read::getattr(&state.kv, ino).map_err(failed)??;
+            if using == Use::Map {
+                state.table.end_hold_down(ino);
+            }
             let ask = if (using, attr.kind) == (Use::Write, Kind::Dir) { Ask::Delegate } else { Ask::Acquire(using.into()) };
             Ok(inner.ask(state, ino, asker, ask, None).map(|grant| (attr, grant)))
         }))

@@ -145,6 +145,10 @@ impl Rows {
         }
     }
 
+    pub(crate) fn end_hold_down(&mut self, ino: InodeId) {
+        self.table.end_hold_down(ino);
+    }
+
     /// A use that reads committed state and is granted nothing.
     pub(crate) fn look_through(&mut self, ino: InodeId, session: SessionId, now_ns: u64) -> Result<(), Blocked> {
         self.ask(ino, Asker { session, caching: false }, Ask::Look, now_ns).map(drop)

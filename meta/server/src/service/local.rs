@@ -139,7 +139,7 @@ impl Meta for Local {
     }
 
     fn acquire(&self, ino: InodeId, using: Use) -> BoxFuture<'_, MetaResult<(Attr, Grant)>> {
-        Box::pin(async move { self.core.acquire(&self.session, ino, using.into()).await })
+        Box::pin(async move { self.core.acquire(&self.session, ino, using).await })
     }
     fn release(&self, inos: Vec<InodeId>) {
         self.core.grants.lock().release(&inos, self.session.id);

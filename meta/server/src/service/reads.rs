@@ -11,7 +11,7 @@ use super::session::Session;
 use super::work::is_system_name;
 use crate::state::Layers;
 use holdfast_meta_client::remote::wire::BATCH_MAX;
-use holdfast_meta_client::{DirPage, DirQuery, Grant, Looked};
+use holdfast_meta_client::{DirPage, DirQuery, Grant, Looked, Use};
 use holdfast_meta_core::lease::{Ask, Asker, Using};
 use holdfast_meta_core::{StateError, read, traced};
 use holdfast_objstore_proto::meta::{
@@ -130,10 +130,13 @@ impl Core {
         .await
     }
 
-    pub(crate) async fn acquire(self: &Arc<Self>, session: &Session, ino: InodeId, using: Using) -> MetaResult<(Attr, Grant)> {
-        let mut tries = 0;
+    pub(crate) async fn acquire(self: &Arc<Self>, session: &Session, ino: InodeId, wanted: Use) -> MetaResult<(Attr, Grant)> {
+        let (using, mut tries) = (Using::from(wanted), 0);
         let subject = if using == Using::Write { Subject::Exclusive(ino) } else { Subject::Inode(ino) };
         self.look(session, subject, |kv, grants, now| {
+            if wanted == Use::Map {
+                grants.lock().end_hold_down(ino);
+            }
             // The answers of many readers to one recall count as one try.
             tries += u32::from(!grants.lock().table().row(ino).has_callbacks());
             // Where one change follows another for ever there is nothing to be granted.

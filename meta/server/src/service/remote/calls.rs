@@ -34,7 +34,7 @@ impl Core {
             }
             Call::Lookup { dir, name } => self.lookup(s, dir, &name).await.map(Answer::Looked),
             Call::Getattr(ino) => self.getattr(s, ino).await.map(|(attr, grant)| Answer::Attr(attr, grant)),
-            Call::Acquire(ino, using) => self.acquire(s, ino, using.into()).await.map(|(attr, grant)| Answer::Attr(attr, grant)),
+            Call::Acquire(ino, using) => self.acquire(s, ino, using).await.map(|(attr, grant)| Answer::Attr(attr, grant)),
             Call::Xattrs(ino) => self.plain(s, |kv| read::xattrs(kv, ino)).map(Answer::Xattrs),
             Call::Readlink(ino) => self.plain(s, |kv| read::readlink(kv, ino)).map(Answer::Target),
             Call::Readdir { dir, after, max } => {
