@@ -313,6 +313,8 @@ def test_a_copy_taken_while_it_ran_is_told_by_its_last_record(work):
 def test_an_osd_that_went_back_within_one_run_is_named_and_filled_again(work):
     c = Cluster(work).start()
     try:
+        # The cluster file records every log once after startup. A copy from before that record would be rejected as stale.
+        wait_for("the logs to be recorded", lambda: "metadata_log" in json.load(open(os.path.join(c.data, "holdfast.json"))))
         fill(c, "a")
         c.sync()
         copy = os.path.join(work, "copy")
