@@ -169,7 +169,8 @@ def test_fstab_mount_and_remount(sandbox):
     sandbox.kill()
     sandbox.start()
     assert sh("umount -l b; mount -T fstab $PWD/a; cat a/f").stdout == "two\n"
-    for command in ["mount -t holdfast data b -o nonsense", "mount -t holdfast data b -o bucket=absent", "mount -o remount,syncfs a"]:
+    assert sh("mount -t holdfast data b -o nonsense", check=False).returncode == 1
+    for command in ["mount -t holdfast data b -o bucket=absent", "mount -o remount,syncfs a"]:
         assert sh(command, check=False).returncode == 32
     assert sh("mount -st holdfast data b -o nonsense; cat b/f").stdout == "two\n"
     assert "mount namespace" in run(HOLDFAST, "mount", sandbox.data, f"{work}/b", check=False).stderr

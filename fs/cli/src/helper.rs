@@ -80,7 +80,8 @@ impl Helper {
                 _ => options.push(option.clone()),
             }
         }
-        let checked = mount::options(&options, &self.dir)?;
+        let checked =
+            mount::options(&options, &self.dir).map_err(|e| clap::Error::raw(clap::error::ErrorKind::InvalidValue, format!("{e:#}\n")))?;
         if is_remount {
             return if self.fake { Ok(()) } else { remount(&checked).with_context(|| format!("cannot remount {}", self.dir.display())) };
         }
