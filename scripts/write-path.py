@@ -136,6 +136,8 @@ def cloud_volume(work: Path, size: int) -> Iterator[Path]:
             if child.poll() is not None:
                 raise SystemExit("faultdisk exited before it was ready")
             time.sleep(0.05)
+        # In a virtual machine, touching memory for the first time can be slower than the volume.
+        run("dd", "if=/dev/zero", f"of={memory}/backing", "bs=1M", f"count={size // MIB}", "conv=notrunc", "status=none")
         device = run("losetup", "--find", "--show", "--direct-io=on", served / "disk").strip()
         try:
             yield Path(device)
@@ -149,7 +151,7 @@ def volume(work: Path, args: argparse.Namespace) -> Report:
     jobs = {"first_write_1m": FIRST_WRITE, "random_4k_depth_1": random_writes(1, args.seconds)}
     jobs["random_4k_depth_32"] = random_writes(32, args.seconds)
     ext4.mkdir()
-    with cloud_volume(work, 8 * size) as device:
+    with cloud_volume(work, 4 * size) as device:
         # The emulated limits are constant, so a short run measures them.
         raw = {name: fio(device, size, [*options, "--runtime=5"])["iops"] for name, options in jobs.items()}
         raw["first_write_1m_buffered"] = raw["first_write_1m"]
