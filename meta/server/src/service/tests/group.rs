@@ -58,6 +58,8 @@ impl Group {
         for (node, address) in (1..).zip(NODES) {
             let (disk, dir, clock) = (Arc::new(SimDisk::new(seed)), Path::new("meta"), group.clock.clone());
             let mut log = raft::Config { node, address: address.into(), ..log_config() };
+            // The paused clock does not wait for other threads.
+            log.log.blocking = holdfast_meta_log::Blocking::Here;
             match node {
                 1 => format(disk.clone(), dir, CLUSTER, clock.clone(), log.clone()).await.unwrap(),
                 _ => format_joining(disk.clone(), dir, CLUSTER, log.clone()).await.unwrap(),
