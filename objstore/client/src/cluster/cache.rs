@@ -4,6 +4,7 @@
 //! is charged to the budget and counts against the cache's own limit. An entry is one fetch's buffers, whole: evicting it frees them.
 //! Entries do not overlap. Only prefetching fills it: a plain read costs no copy and evicts nothing.
 //! Eviction takes what was read through once before what nobody has read yet, each in order of age.
+//! Only a few entries stay after they are read through, so a stream reuses its memory. Repeated reads are the page cache's job.
 
 use crate::cluster::prefetch::Fetch;
 use bytes::Bytes;
@@ -19,6 +20,9 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// What entries begin and end on (or at the end of their stripe), so that odd read-ahead windows do not leave crumbs.
 pub(crate) const UNIT: u32 = 64 << 10;
+
+/// Entries that stay after they are read through, for readers that step back or follow closely.
+const READ_THROUGH_KEPT: usize = 4;
 
 /// Room taken for one entry: of the budget and of the cache's limit.
 pub(crate) struct Room {
@@ -119,6 +123,13 @@ impl State {
         }
     }
 
+    /// Removes all but the newest of the entries that are read through.
+    fn trim_read_through(&mut self) {
+        while let Some((_, &(stripe, start))) = self.order.range(..(Reverse(false), 0)).nth_back(READ_THROUGH_KEPT) {
+            self.remove(stripe, start);
+        }
+    }
+
     fn entries(&self) -> usize {
         self.order.len() + self.coming
     }
@@ -195,6 +206,7 @@ impl Cache {
     pub fn begin(&self, stripe: StripeId, range: Range<u32>, run_max: u32, coming_max: usize) -> (Vec<Begun>, u64) {
         let (mut begun, mut refused) = (Vec::new(), 0);
         let mut state = self.state.lock();
+        state.trim_read_through();
         let absent = absent(state.stripes.get(&stripe).map_or(&[], |e| &e[..]), range);
         for run in absent.into_iter().flat_map(|gap| runs(gap, run_max)) {
             let room = if state.coming < coming_max { self.room(&mut state, run.len() as u64) } else { None };
@@ -359,6 +371,19 @@ mod tests {
         arrive(&cache, cache.begin(ID, 4 * UNIT..5 * UNIT, UNIT, 8).0);
         assert!(!here(&cache, 0..1) && here(&cache, 2 * UNIT..2 * UNIT + 1), "then the oldest");
         assert_eq!(cache.bytes(), 3 * UNIT as u64);
+    }
+
+    #[test]
+    fn a_stream_holds_only_its_window_and_the_last_entries_it_read() {
+        let cache = Cache::new(Budget::new(1 << 30), 1 << 30);
+        let unit = |n: u32| n * UNIT..(n + 1) * UNIT;
+        arrive(&cache, cache.begin(ID, unit(100), UNIT, 8).0);
+        for n in 0..20 {
+            arrive(&cache, cache.begin(ID, unit(n), UNIT, 8).0);
+            assert!(here(&cache, unit(n)));
+        }
+        assert_eq!(cache.bytes(), (READ_THROUGH_KEPT as u64 + 2) * UNIT as u64);
+        assert!(here(&cache, unit(100)) && here(&cache, unit(15)) && !here(&cache, unit(14)));
     }
 
     #[test]
