@@ -9,6 +9,7 @@ use anyhow::{Context, ensure};
 use holdfast_objstore_base::units::{GIB, KIB, MIB, parse_size};
 use std::fmt;
 use std::fs::File;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::str::FromStr;
@@ -88,15 +89,22 @@ pub struct Volume {
 }
 
 impl Volume {
-    /// Creates a volume of `bytes`, or less if memory is short. Its mount points are in `dir`.
-    pub fn create(dir: &Path, limits: Limits, bytes: u64, common: &Common) -> anyhow::Result<Volume> {
+    /// Creates a volume of `wanted` bytes, or less if memory is short. Its mount points are in `dir`.
+    pub fn create(dir: &Path, limits: Limits, wanted: u64, common: &Common) -> anyhow::Result<Volume> {
         // SAFETY: geteuid has no preconditions.
         ensure!(unsafe { libc::geteuid() } == 0, "--volume needs root, because it creates a loop device");
         let (filesystem, served, memory) = (Scratch::make(dir)?, Scratch::make(dir)?, Scratch::make(Path::new(MEMORY))?);
         let available = crate::machine::free_bytes(&memory.path)?.min(crate::machine::memory_bytes() / 2);
         ensure!(available >= GIB, "--volume needs 1 GiB free in {MEMORY}");
-        let bytes = bytes.max(4 * GIB).min(available) / MIB * MIB;
-        File::create(memory.path.join("disk"))?.set_len(bytes)?;
+        let bytes = wanted.max(4 * GIB).min(available) / MIB * MIB;
+        let mut disk = File::create(memory.path.join("disk"))?;
+        // In a virtual machine, touching memory for the first time can be slower than the volume.
+        let zeros = vec![0; MIB as usize];
+        for _ in 0..wanted.min(bytes) / MIB {
+            common.stop.check()?;
+            disk.write_all(&zeros)?;
+        }
+        disk.set_len(bytes)?;
         let point = served.dir("volume")?;
         let mut serve = Command::new(&common.binary);
         serve.args(["bench", "serve", &format!("--volume={limits}")]).args([&memory.path, &point]);
