@@ -24,6 +24,7 @@ pub mod metrics;
 pub mod offload;
 pub mod real;
 pub mod sim;
+pub mod spin;
 pub mod told;
 pub mod units;
 

@@ -12,7 +12,6 @@ pub(crate) mod init;
 mod pending;
 mod recv;
 mod serve;
-mod spin;
 #[cfg(test)]
 mod tests;
 mod watchdog;

@@ -4,7 +4,6 @@ use super::fd::{DevFd, Wrote};
 use super::inflight::InFlight;
 use super::pending::{Done, Pending};
 use super::recv::Got;
-use super::spin::Spin;
 use super::watchdog;
 use crate::decode::{Body, DecodeError, Request};
 use crate::encode::Frame;
@@ -12,6 +11,7 @@ use crate::filesystem::{Answer, Context, Filesystem, Forget};
 use crate::op::Op;
 use crate::reply::Reply;
 use holdfast_objstore_base::exec::InHand;
+use holdfast_objstore_base::spin::Spin;
 use smallvec::SmallVec;
 use std::future::poll_fn;
 use std::io;
@@ -26,6 +26,8 @@ use tokio::io::unix::AsyncFd;
 const BATCH_MAX: usize = 64;
 /// Batches handled one after the other, without waiting, before the runtime gets a turn for its other tasks.
 const ROUNDS_MAX: usize = 4;
+/// A program that calls in a loop sends its next request within this time.
+const POLL_WINDOW: Duration = Duration::from_micros(60);
 /// The end of the mount is an error on the device, not something to read.
 const WATCH: Interest = Interest::READABLE.add(Interest::ERROR);
 /// How long answers still under way are waited for when the mount is over.
@@ -106,7 +108,7 @@ struct Serving<'a> {
 impl Serving<'_> {
     /// Answers what is done, reads and handles what is there, until the mount is over.
     async fn serve(&mut self, watched: &AsyncFd<Watched>) -> Result<(), LoopError> {
-        let (mut rounds, mut spin) = (0, Spin::default());
+        let (mut rounds, mut spin) = (0, Spin::new(POLL_WINDOW));
         loop {
             let mut guard = {
                 let mut ready = pin!(watched.ready(WATCH));
@@ -119,7 +121,7 @@ impl Serving<'_> {
                     };
                     rounds = if poll.is_pending() { 0 } else { rounds + 1 };
                     if poll.is_ready() {
-                        spin.request_arrived(Instant::now());
+                        spin.event_arrived(Instant::now());
                     } else if self.pending.len() == 0 && spin.should_poll(Instant::now()) {
                         // tokio runs its other tasks, checks for I/O without sleeping, and wakes this task.
                         let _ = pin!(tokio::task::yield_now()).poll(cx);

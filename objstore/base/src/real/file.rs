@@ -2,6 +2,7 @@
 //!
 //! What always holds: a call goes in place when this thread has at most one request in hand and nothing in its ring, or has no
 //! ring; else through the ring, as do long calls that no request waits for. Calls made side by side have a ring of their own. A flush runs detached: dropping the future that led it changes nothing for the others.
+//! A lone small read or write uses that ring too while the device is fast, so that the thread can poll instead of sleeping.
 //! Without io_uring, the worker threads of [`super::pool`] take the calls that would go through the ring.
 //! What it leaves out: opening ([`super::disk`]).
 
@@ -163,6 +164,9 @@ impl Handle {
 /// Bytes from which a call that no request waits for must not hold up its thread.
 const BULK_BYTES: usize = 64 << 10;
 
+/// A larger transfer takes so long that waking the thread hardly counts.
+const POLLED_BYTES_MAX: usize = 256 << 10;
+
 /// Where a call is made.
 enum Route {
     InPlace,
@@ -188,6 +192,12 @@ fn route(h: &Handle, bulky: bool) -> Route {
         Route::InPlace | Route::Pool(_) => h.metrics.blocking_ops.inc(),
     };
     route
+}
+
+/// Runs a transfer of `bytes`. The thread polls for its completion if it is small and alone.
+fn polled<'a, T>(h: &Handle, bytes: usize, transfer: impl Future<Output = T> + Send + 'a) -> BoxFuture<'a, T> {
+    let is_alone = exec::in_hand() == 1 && !exec::is_side_by_side() && !h.ring_only.load(Ordering::Relaxed);
+    if is_alone && bytes <= POLLED_BYTES_MAX && ring::polls_next_call() { Box::pin(exec::side_by_side(transfer)) } else { Box::pin(transfer) }
 }
 
 fn lost() -> ! {
@@ -395,14 +405,14 @@ impl File for RealFile {
     }
 
     fn read_at(&self, offset: u64, buf: AlignedBuf) -> BoxFuture<'_, Result<AlignedBuf>> {
-        Box::pin(self.read(offset, buf))
+        polled(&self.0, buf.len(), self.read(offset, buf))
     }
 
     fn write_at(&self, offset: u64, mut parts: Vec<Bytes>) -> BoxFuture<'_, Result<()>> {
         // Only for a lone request: the block layer merges the halves again when it gets more requests at once.
         let is_alone = exec::in_hand() == 1 && !exec::is_side_by_side();
         let Some((half, second)) = is_alone.then(|| super::split::split_off_half(&mut parts)).flatten() else {
-            return Box::pin(self.write(offset, parts));
+            return polled(&self.0, parts.iter().map(Bytes::len).sum(), self.write(offset, parts));
         };
         Box::pin(exec::side_by_side(async move {
             let (first, second) = futures::future::join(self.write(offset, parts), self.write(offset + half, second)).await;

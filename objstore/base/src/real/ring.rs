@@ -11,7 +11,8 @@
 use super::file::Cargo;
 use super::lanes::{Lane, Lanes, depth_of};
 use crate::exec;
-use io_uring::{IoUring, cqueue, squeue, types};
+use crate::spin::Spin;
+use io_uring::{EnterFlags, IoUring, cqueue, squeue, types};
 use parking_lot::{Mutex, MutexGuard};
 use std::cell::RefCell;
 use std::io;
@@ -20,7 +21,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
@@ -31,6 +32,8 @@ const SUBMIT_MAX: u32 = 256;
 const KERNEL_MAX: u32 = 4096;
 /// How long a dead ring waits for the kernel at a time.
 const LAST_LOOK: Duration = Duration::from_millis(10);
+/// A fast device completes a small call within this time.
+const POLL_WINDOW: Duration = Duration::from_micros(200);
 
 thread_local! {
     static RING: RefCell<Option<Arc<Ring>>> = const { RefCell::new(None) };
@@ -53,6 +56,7 @@ struct Inner {
     backlog: Lanes<squeue::Entry>,
     in_kernel: usize,
     driver: Option<Waker>,
+    spin: Spin,
 }
 
 enum Slot {
@@ -117,6 +121,11 @@ pub(super) fn beside() -> Option<Arc<Ring>> {
     BESIDE.with(|r| r.borrow().clone()).filter(|r| !r.dead.load(Ordering::Acquire))
 }
 
+/// Whether a lone call should go through the second ring, because polling for its completion is likely to pay.
+pub(super) fn polls_next_call() -> bool {
+    outstanding() == 0 && beside().is_some_and(|ring| !ring.inner.lock().spin.skips_next())
+}
+
 fn settle() -> bool {
     let Some(ring) = beside().filter(|r| !r.idle()) else { return false };
     // Twice where a flush that ended has another to follow.
@@ -147,7 +156,7 @@ fn split(user_data: u64) -> (u32, Lane) {
 
 impl Ring {
     fn new(uring: IoUring) -> Arc<Self> {
-        let inner = Inner { uring, slots: Vec::new(), free: Vec::new(), backlog: Lanes::new(depth_of), in_kernel: 0, driver: None };
+        let inner = Inner { uring, slots: Vec::new(), free: Vec::new(), backlog: Lanes::new(depth_of), in_kernel: 0, driver: None, spin: Spin::new(POLL_WINDOW) };
         Arc::new(Self { inner: Mutex::new(inner), outstanding: AtomicUsize::new(0), dead: AtomicBool::new(false) })
     }
 
@@ -214,12 +223,7 @@ impl Ring {
     /// Submits what waits and blocks until all of it is complete.
     fn wait_here(&self) {
         let mut after = After::default();
-        let ended = {
-            let mut inner = self.inner.lock();
-            inner.fill();
-            let all = inner.in_kernel;
-            inner.submit(all).map(|_| inner.reap(&self.outstanding, &mut after))
-        };
+        let ended = self.inner.lock().submit_and_wait(&self.outstanding, &mut after);
         after.run(Some(self));
         if let Err(e) = ended {
             tracing::error!(error = %e, "io_uring failed; this thread makes its calls one after the other");
@@ -287,6 +291,21 @@ impl Inner {
                 Err(e) => return Err(e),
             }
         }
+    }
+
+    /// Submits the backlog and waits for its completions, at first by polling.
+    fn submit_and_wait(&mut self, outstanding: &AtomicUsize, after: &mut After) -> io::Result<()> {
+        self.fill();
+        self.submit(0)?;
+        while self.in_kernel > 0 && self.spin.should_poll(Instant::now()) {
+            // SAFETY: the call submits nothing and has no argument. It only posts deferred completions; `submit` reports errors.
+            let _ = unsafe { self.uring.submitter().enter::<()>(0, 0, EnterFlags::GETEVENTS.bits(), None) };
+            self.reap(outstanding, after);
+        }
+        self.submit(self.in_kernel)?;
+        self.reap(outstanding, after);
+        self.spin.event_arrived(Instant::now());
+        Ok(())
     }
 
     /// Hands the submission queue to the kernel, and waits for a completion, but no longer than this.
