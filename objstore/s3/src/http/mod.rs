@@ -61,6 +61,8 @@ impl Frontend {
 
     pub async fn answer(&self, request: Request<Incoming>) -> Response<Body> {
         let _in_hand = InHand::new();
+        // Lets this thread's other connections take their requests. Otherwise each request would count as alone and block on the disk.
+        tokio::task::yield_now().await;
         let id = self.next_request_id.fetch_add(1, Ordering::Relaxed);
         let expects_continue = request.headers().contains_key(EXPECT);
         let has_body = !request.body().is_end_stream();
