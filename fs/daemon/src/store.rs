@@ -194,10 +194,11 @@ pub(crate) fn vfs_config(store: Option<&Arc<S3Store>>, shares: Shares) -> holdfa
     let mut config = holdfast_fs_vfs::Config::default();
     if store.is_some() {
         config.batch_writeback = true;
-        config.readahead_bytes_max = WINDOW_BYTES_MAX.min(shares.cache_bytes() / 2);
+        config.readahead_bytes_max = WINDOW_BYTES_MAX;
         // The store has already waited when it reports an outage.
         config.unavailable_wait = Duration::ZERO;
     }
+    config.readahead_bytes_max = config.readahead_bytes_max.min(shares.cache_bytes() / 2);
     config
 }
 

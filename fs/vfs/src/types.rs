@@ -388,7 +388,7 @@ impl Default for Config {
             publish_extents_max: 8192,
             unavailable_wait: Duration::from_secs(30),
             delete_grace: Duration::from_secs(2),
-            readahead_bytes_max: 8 << 20,
+            readahead_bytes_max: 16 << 20,
             map_extents_max: 256 << 10,
             inline_cache_bytes_max: 4 << 20,
             batch_writeback: false,

@@ -107,9 +107,7 @@ impl Vfs {
     }
 
     fn advise(&self, handle: &Handle, range: &Range<u64>) -> Advice {
-        // A remote mount also has to cover the round trips for the map and the shards.
-        let window_max = self.config.readahead_bytes_max * if self.leased && !self.config.batch_writeback { 2 } else { 1 };
-        handle.readahead.lock().read(range.start, range.end - range.start, window_max)
+        handle.readahead.lock().read(range.start, range.end - range.start, self.config.readahead_bytes_max)
     }
 
     /// `None`: the grant went away, begin again.

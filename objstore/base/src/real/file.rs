@@ -197,7 +197,11 @@ fn route(h: &Handle, bulky: bool) -> Route {
 /// Runs a transfer of `bytes`. The thread polls for its completion if it is small and alone.
 fn polled<'a, T>(h: &Handle, bytes: usize, transfer: impl Future<Output = T> + Send + 'a) -> BoxFuture<'a, T> {
     let is_alone = exec::in_hand() == 1 && !exec::is_side_by_side() && !h.ring_only.load(Ordering::Relaxed);
-    if is_alone && bytes <= POLLED_BYTES_MAX && ring::polls_next_call() { Box::pin(exec::side_by_side(transfer)) } else { Box::pin(transfer) }
+    if is_alone && bytes <= POLLED_BYTES_MAX && ring::polls_next_call() {
+        Box::pin(exec::side_by_side(transfer))
+    } else {
+        Box::pin(transfer)
+    }
 }
 
 fn lost() -> ! {

@@ -156,7 +156,15 @@ fn split(user_data: u64) -> (u32, Lane) {
 
 impl Ring {
     fn new(uring: IoUring) -> Arc<Self> {
-        let inner = Inner { uring, slots: Vec::new(), free: Vec::new(), backlog: Lanes::new(depth_of), in_kernel: 0, driver: None, spin: Spin::new(POLL_WINDOW) };
+        let inner = Inner {
+            uring,
+            slots: Vec::new(),
+            free: Vec::new(),
+            backlog: Lanes::new(depth_of),
+            in_kernel: 0,
+            driver: None,
+            spin: Spin::new(POLL_WINDOW),
+        };
         Arc::new(Self { inner: Mutex::new(inner), outstanding: AtomicUsize::new(0), dead: AtomicBool::new(false) })
     }
 

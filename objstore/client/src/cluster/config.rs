@@ -54,7 +54,7 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             cache_bytes: 64 << 20,
-            prefetches_max: 16,
+            prefetches_max: 32,
             fetch_bytes_max: 1 << 20,
             hedge_min: Duration::from_millis(1),
             hedge_max: Duration::from_secs(1),

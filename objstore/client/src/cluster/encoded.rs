@@ -53,12 +53,13 @@ fn split(data: &[Bytes], len: usize, k: usize, bytes: usize, metrics: &Metrics) 
     let whole = match data {
         [one] if (one.as_ptr() as usize).is_multiple_of(BLOCK) => one.clone(),
         pieces => {
-            let mut all = AlignedBuf::zeroed(k * bytes);
+            let mut all = AlignedBuf::for_overwrite(k * bytes);
             let mut at = 0;
             for piece in pieces {
                 all[at..at + piece.len()].copy_from_slice(piece);
                 at += piece.len();
             }
+            all[at..].fill(0);
             metrics.copied_bytes.inc_by(len as u64);
             all.freeze()
         }
