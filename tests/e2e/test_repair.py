@@ -252,6 +252,21 @@ def test_bit_rot_is_found_by_a_deep_scrub_and_repaired(work):
         c.destroy()
 
 
+def test_a_scrub_fails_if_missing_osds_leave_a_file_unreadable(work):
+    c = Cluster(work).start()
+    try:
+        fill(c, "a")
+        for lost, code in (((4, 5), 0), ((3,), 1)):
+            c.stop()
+            for n in lost:
+                delete_folder(os.path.join(c.data, f"osd.{n}"))
+            c.start()
+            said = run(HOLDFAST, "admin", "scrub", "--deep", "--data", c.data, check=False)
+            assert (said.returncode, "admin unreadable" in said.stderr) == (code, bool(code)), (said.stdout, said.stderr)
+    finally:
+        c.destroy()
+
+
 def put_back(c, n, copy):
     """A copy of a former time in the place of an OSD."""
     delete_folder(os.path.join(c.data, f"osd.{n}"))

@@ -1,7 +1,7 @@
 //! `holdfast admin scrub`: begins one and shows how far it is.
 
 use super::status::{human, scrub_line};
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use holdfast_fs_daemon::admin::client::Client;
 use serde_json::Value;
 use std::io::{IsTerminal, Write};
@@ -32,7 +32,10 @@ pub async fn run(deep: bool, detach: bool, data: &Path) -> anyhow::Result<()> {
         if now["asked"] == Value::Bool(false) && now["running"].is_null() && ended.is_u64() && *ended != before[kind]["ended_ns"] {
             let n = |k: &str| now[kind][k].as_u64().unwrap_or(0);
             println!("{kind} scrub: {} stripes, {} read, {} faults", n("stripes"), human(n("bytes")), n("faults"));
-            return if n("faults") == 0 { Ok(()) } else { repaired(&mut client).await };
+            if n("faults") > 0 {
+                repaired(&mut client).await?;
+            }
+            return ensure_readable(&mut client).await;
         }
         let line = scrub_line(&now);
         if line != shown && std::io::stderr().is_terminal() {
@@ -43,6 +46,13 @@ pub async fn run(deep: bool, detach: bool, data: &Path) -> anyhow::Result<()> {
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
+}
+
+/// Shards on an OSD that is out of service are not counted as faults, but too many of them also make data unreadable.
+async fn ensure_readable(client: &mut Client) -> anyhow::Result<()> {
+    let total = client.meta("unreadable", 0).await?.0["total"].as_u64().unwrap_or(0);
+    ensure!(total == 0, "files or objects with too few available shards: {total}; list them with: holdfast admin unreadable");
+    Ok(())
 }
 
 /// Waits until repair has done what it can, and says what is left.
