@@ -383,6 +383,25 @@ def meta(*args, check=True, **kw):
     return run(HOLDFAST, "admin", "meta", *args, check=check, **kw)
 
 
+def test_a_confirmed_restore_stays_confirmed_when_the_database_is_rebuilt(work):
+    c, backup = six(work).start(), os.path.join(work, "holdfast.meta")
+    try:
+        write(c, range(3))
+        meta("backup", backup, "--data", c.data)
+        c.stop()
+        meta("restore", backup, "--data", c.data, "--yes")
+        c.start()
+        meta("snapshot", "--data", c.data)
+        meta("confirm", "--data", c.data)
+        c.stop()
+        os.unlink(os.path.join(c.data, "meta", "state.redb"))
+        status = c.start().status()
+        assert status["metadata"]["rebuilt"] and not any("meta confirm" in why for why in status["reasons"]), status["reasons"]
+        check(c, range(3))
+    finally:
+        c.destroy()
+
+
 def test_a_backup_is_restored_into_a_cluster_whose_metadata_is_gone(work):
     c = Cluster(work, dirs=[os.path.join(work, f"disk{n}") for n in range(6)], code="4+2")
     c.start()

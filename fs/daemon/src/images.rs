@@ -22,6 +22,8 @@ const PIECE_BYTES_MAX: usize = 4 << 20;
 
 /// Names in one answer of `unreadable`.
 const UNREADABLE_MAX: usize = 10_000;
+/// After this time, `confirm` replies and its snapshot continues in the background.
+const CONFIRM_SNAPSHOT_WAIT: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// The backup being made.
 #[derive(Default)]
@@ -163,5 +165,9 @@ async fn confirm(running: &Arc<Running>) -> Answer {
     let confirmed = tokio::task::spawn_blocking(move || superblock::confirm(&RealDisk::new(), &dir, cluster)).await;
     confirmed.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
     let was_open = running.unconfirmed.swap(false, std::sync::atomic::Ordering::AcqRel);
+    // A database that is rebuilt from a snapshot takes over the snapshot's mark. If this fails, the operator must confirm again then.
+    if was_open && let Ok(Err(error)) = tokio::time::timeout(CONFIRM_SNAPSHOT_WAIT, snapshot(running)).await {
+        tracing::warn!(%error, "the confirmation is not in a metadata snapshot yet");
+    }
     Ok((json!({ "was_open": was_open }), Vec::new()))
 }
