@@ -3,6 +3,7 @@
 //! At depth one a blocking disk call beats a ring round trip by 5–30 %; with more in hand the ring wins. The binding
 //! (or the HTTP server) holds an [`InHand`] per request it has accepted and not yet answered; `real` disks look at
 //! [`in_hand`] to choose. A count per thread, because a disk future completes on the thread that submitted it.
+//! A lone small transfer on a fast device is the exception: polling a ring for it beats sleeping.
 //! A lone request that has several calls to make makes them [`side_by_side`]: they take as long as the slowest, and one system call.
 
 use std::cell::Cell;

@@ -195,13 +195,9 @@ fn route(h: &Handle, bulky: bool) -> Route {
 }
 
 /// Runs a transfer of `bytes`. The thread polls for its completion if it is small and alone.
-fn polled<'a, T>(h: &Handle, bytes: usize, transfer: impl Future<Output = T> + Send + 'a) -> BoxFuture<'a, T> {
+async fn polled<F: Future>(h: &Handle, bytes: usize, transfer: impl FnOnce() -> F) -> F::Output {
     let is_alone = exec::in_hand() == 1 && !exec::is_side_by_side() && !h.ring_only.load(Ordering::Relaxed);
-    if is_alone && bytes <= POLLED_BYTES_MAX && ring::polls_next_call() {
-        Box::pin(exec::side_by_side(transfer))
-    } else {
-        Box::pin(transfer)
-    }
+    if is_alone && bytes <= POLLED_BYTES_MAX && ring::polls_next_call() { exec::side_by_side(transfer()).await } else { transfer().await }
 }
 
 fn lost() -> ! {
@@ -409,14 +405,14 @@ impl File for RealFile {
     }
 
     fn read_at(&self, offset: u64, buf: AlignedBuf) -> BoxFuture<'_, Result<AlignedBuf>> {
-        polled(&self.0, buf.len(), self.read(offset, buf))
+        Box::pin(polled(&self.0, buf.len(), move || self.read(offset, buf)))
     }
 
     fn write_at(&self, offset: u64, mut parts: Vec<Bytes>) -> BoxFuture<'_, Result<()>> {
         // Only for a lone request: the block layer merges the halves again when it gets more requests at once.
         let is_alone = exec::in_hand() == 1 && !exec::is_side_by_side();
         let Some((half, second)) = is_alone.then(|| super::split::split_off_half(&mut parts)).flatten() else {
-            return polled(&self.0, parts.iter().map(Bytes::len).sum(), self.write(offset, parts));
+            return Box::pin(polled(&self.0, parts.iter().map(Bytes::len).sum(), move || self.write(offset, parts)));
         };
         Box::pin(exec::side_by_side(async move {
             let (first, second) = futures::future::join(self.write(offset, parts), self.write(offset + half, second)).await;
