@@ -55,7 +55,7 @@ install -D -t "$root/DEBIAN" postinst prerm postrm
 depends=$(cd "$work" && touch debian/control && dpkg-shlibdeps -O "$root/usr/bin/holdfast")
 cat > "$root/DEBIAN/control" <<CONTROL
 Package: holdfast
-Version: $version
+Version: ${version/-/\~}
 Architecture: $(dpkg --print-architecture)
 Maintainer: ${DEBFULLNAME:-Holdfast maintainers} <${DEBEMAIL:-root@localhost}>
 Installed-Size: $(du -sk "$root/usr" | cut -f1)
@@ -68,4 +68,4 @@ Description: erasure-coded object store with S3 and a POSIX mount
  same namespace through S3 and FUSE.
 CONTROL
 dpkg-deb --root-owner-group -Zgzip --build "$root" "$out" > /dev/null
-ls "$out"/holdfast[-_]"$version"[-_]*
+ls "$out/$name.tar.gz" "$out/holdfast_${version/-/\~}"_*.deb
