@@ -384,7 +384,8 @@ pub enum AdminMeta {
         #[arg(long)]
         json: bool,
     },
-    /// Allow permanent deletion of data that the metadata does not reference, after a restore or --accept-stale
+    /// Allow permanent deletion of data that the metadata does not reference, after a restore, `cluster recover` or
+    /// --accept-stale
     #[command(after_help = "Example:\n  holdfast admin meta confirm --data ./data")]
     Confirm {
         #[command(flatten)]

@@ -61,7 +61,9 @@ const SENTENCES: &[(&str, &str)] = &[
     ("{} stripes have lost more than their code can replace", "{} stripes have lost more shards than their code tolerates"),
     ("a call has taken {} s and is not answered", "a request has been outstanding for {} s"),
     ("{} {} have the root, and {} must", "{} {} stored the snapshot root, but {} are required"),
-    ("{} takes no writes, and it kept the cluster's metadata", "{} is not writable, and it kept the cluster's metadata"),
+    ("{} takes no writes, and it kept the cluster's metadata", "{} held the metadata database and is not writable"),
+    ("{} does not answer, and it kept the cluster's metadata", "{} held the metadata database and does not answer"),
+    ("{} is missing or empty, and it kept the cluster's metadata", "{} held the metadata database and is missing or empty"),
     ("{} has lost the state of the cluster's metadata", "{} has lost the metadata database"),
     (
         "{}: its state is rebuilt in {} ({} records up to command {}, and what the log holds behind it)",

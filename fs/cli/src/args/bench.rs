@@ -19,7 +19,7 @@ pub enum Bench {
     S3(Box<S3>),
     /// Measure create, stat, untar, find, git status and remove in any directory
     Meta(Box<Meta>),
-    /// Alternate two holdfast binaries, and fail if a cell of HEAD is below 0.85 of BASE
+    /// Compare two holdfast binaries, and fail if any result of HEAD is below 85 % of BASE
     Compare(Box<Compare>),
     /// Regenerate report.md and report.html from results.json
     #[command(after_help = "Example:\n  holdfast bench render report/results.json")]

@@ -124,7 +124,7 @@ async fn remove(data: &Path, node: String, detach: bool) -> anyhow::Result<()> {
         return Err(e);
     }
     if !detach {
-        println!("{node} has left the cluster; empty its data directories before it joins again");
+        println!("node {node} has left the cluster; empty its data directories before it joins again");
     }
     Ok(())
 }

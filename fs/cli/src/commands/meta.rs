@@ -45,7 +45,7 @@ async fn backup(file: &Path, data: &Path) -> anyhow::Result<()> {
     let mut client = Client::by_data(data).await?;
     let partial = PathBuf::from(format!("{}.partial-{}", file.display(), std::process::id()));
     let mut out =
-        OpenOptions::new().write(true).create_new(true).open(&partial).with_context(|| format!("cannot create {}", partial.display()))?;
+        OpenOptions::new().write(true).create_new(true).open(&partial).with_context(|| format!("cannot create {}", file.display()))?;
     let copied = copy(&mut client, &mut out).await;
     let (about, rows, bytes) = match copied {
         Ok(done) => done,

@@ -91,7 +91,7 @@ fn table(s: &Value) -> String {
     let has_hosts = s["tolerance"].is_object() && s["nodes"][0].is_object();
     for kind in ["data", "metadata"].into_iter().filter(|kind| has_hosts && (*kind != "data" || s["store"].is_null())) {
         let survives = &s["tolerance"][kind];
-        line(kind, format!("survives {} host or {} disk failures", survives["hosts"], survives["disks"]));
+        line(kind, format!("failures tolerated: {} of the hosts, or {} of the disks", survives["hosts"], survives["disks"]));
     }
     if let Some(state) = s["rebalance"]["state"].as_str() {
         let bytes = |field: &str| size(&s["rebalance"][field]);

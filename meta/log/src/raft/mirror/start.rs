@@ -180,7 +180,7 @@ fn choose(disk: &Arc<dyn Disk>, folders: &Folders, config: &Config, state_index:
 fn too_few(set: &Set, log: u128, seen: &[Seen]) -> String {
     let stores = set.stores();
     let there = stores.iter().filter(|p| matches!(seen.get(**p as usize), Some(Seen::Here(s)) if s.log == log)).count();
-    format!("{there} of {} devices tell which copies of the metadata log are the newest, and a majority must: {GO_ON}", stores.len())
+    format!("{there} of {} devices are available, and the metadata log needs a majority: {GO_ON}", stores.len())
 }
 
 /// Why a start with these copies would be refused for want of a majority, if so. Changes nothing.
