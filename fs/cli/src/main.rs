@@ -1,5 +1,6 @@
 //! The one binary. It parses, runs a command, and turns an error into one sentence and a non-zero exit; only here the process ends.
 
+mod allocator;
 mod args;
 mod background;
 mod commands;
@@ -18,10 +19,8 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 fn main() -> ExitCode {
+    allocator::keep_huge_pages_whole();
     start_log();
     if helper::is_invoked() {
         return helper::main();
