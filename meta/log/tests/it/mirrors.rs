@@ -169,7 +169,7 @@ fn a_folder_that_left_and_was_started_alone_does_not_outvote_those_that_stayed()
         let mut few = Fleet(all.0.iter().map(SimDisk::kill).collect());
         (few.0[2], few.0[3]) = (SimDisk::new(7), SimDisk::new(8));
         let why = failed(open(&few, &Machine::start(&stable), c.clone()).await);
-        assert!(why.contains("a majority must"), "{why}");
+        assert!(why.contains("needs a majority"), "{why}");
         let sm = Machine::start(&stable);
         let log = open(&all, &sm, c).await.expect("opens with the one that left beside the others");
         expect(&sm, 0..30);
