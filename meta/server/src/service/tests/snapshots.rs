@@ -41,6 +41,16 @@ pub struct Pool {
 }
 
 impl Pool {
+    /// The pool as a crash leaves it. The crashed service keeps running on its old disk, and must not change its successor's pool.
+    fn after_crash(&self) -> Arc<Pool> {
+        Arc::new(Pool {
+            stripes: Mutex::new(self.stripes.lock().clone()),
+            roots: Mutex::new(self.roots.lock().clone()),
+            published: self.published.load(Ordering::SeqCst).into(),
+            ..Pool::default()
+        })
+    }
+
     /// The roots that can be read, newest first.
     pub fn roots(&self) -> Vec<Root> {
         let mut roots: Vec<Root> = self.roots.lock().iter().flatten().map(|b| Root::decode(b).expect("a root")).collect();
@@ -220,7 +230,7 @@ async fn a_lost_state_is_rebuilt_with_everything_answered_whenever_power_was_cut
     let (mut snapshots, mut rebuilt) = (0, 0);
     for seed in seeds(0..3) {
         let mut rng = Rng::new(seed);
-        let pool = Arc::new(Pool::default());
+        let mut pool = Arc::new(Pool::default());
         let mut disk = SimDisk::new(seed);
         make(&disk).await;
         let (mut dir, mut dirs) = (PathBuf::from("meta0"), 1);
@@ -241,7 +251,7 @@ async fn a_lost_state_is_rebuilt_with_everything_answered_whenever_power_was_cut
                         let opened = open(&disk, &dir, &pool, 1000 + round as u128).await.is_ok();
                         assert!(opened || disk.is_cut(), "{about}: a start fails without a cause");
                     }
-                    disk = disk.crash(rng.next_u64());
+                    (disk, pool) = (disk.crash(rng.next_u64()), pool.after_crash());
                 }
                 if !matches!(inspect(&disk, &dir), Ok(Found::Ready(_))) {
                     rebuild(&disk, &dir, &pool).await.unwrap_or_else(|e| panic!("{about}: {e}"));
@@ -293,7 +303,7 @@ async fn a_lost_state_is_rebuilt_with_everything_answered_whenever_power_was_cut
             }
             if disk.is_cut() || rng.coin() {
                 drop(a);
-                disk = disk.crash(rng.next_u64());
+                (disk, pool) = (disk.crash(rng.next_u64()), pool.after_crash());
             } else {
                 service.shutdown().await.expect("stops");
                 disk = disk.kill();
