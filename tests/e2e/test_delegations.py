@@ -75,17 +75,22 @@ def test_sqlite_in_wal_mode_keeps_the_rows_of_two_mounts(mounts):
     shared_mappings.insert_with_sqlite_wal(mounts[:2])
 
 
-def test_a_second_pass_makes_no_metadata_request_on_either_mount(shared, mounts):
+def test_a_second_pass_makes_no_metadata_request_on_either_mount(work):
     def one_pass():
-        before = shared.metrics()["holdfast_meta_reads_total"]
+        before = c.metrics()["holdfast_meta_reads_total"]
         seen = [run("find", mount / "tree", "-printf", "%P %i %s %m %n %T@ %C@\n", "-type", "f", "-exec", "cat", "{}", "+").stdout
-                for mount in mounts[:2]]
+                for mount in (Path(c.mnt), second)]
         assert seen[0] == seen[1]
-        return shared.metrics()["holdfast_meta_reads_total"] - before
+        return c.metrics()["holdfast_meta_reads_total"] - before
 
-    run("tar", "-C", mounts[0], "-xf", archive(Path(shared.work, "small.tar"), 200))
-    assert one_pass() > 200
-    assert one_pass() == 0
+    # The counter covers the whole cluster, so other tests must not have used it.
+    with running(work) as c:
+        second = Path(work, "second")
+        second.mkdir()
+        run(HOLDFAST, "mount", c.data, second, "--background")
+        run("tar", "-C", c.mnt, "-xf", archive(Path(work, "small.tar"), 200))
+        assert one_pass() > 200
+        assert one_pass() == 0
 
 
 def test_cached_listings_and_names_follow_changes_from_elsewhere(shared, mounts):
