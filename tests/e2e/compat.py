@@ -14,6 +14,7 @@ from cluster import HOLDFAST, REPO, Cluster, run
 from dataset import Dataset
 
 RELEASE = "40e203f"
+NEWEST_LEVEL = 3
 FIXTURES = REPO / "tests/fixtures/level1"
 SEPARATE = {"HOLDFAST_TEST_FOLDERS_ARE_DEVICES": "1"}
 # Arguments of Cluster. Directories are relative to the fixture.

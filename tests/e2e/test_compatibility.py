@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 import interface
-from compat import FIXTURES, SHAPES, attached, unpacked
+from compat import NEWEST_LEVEL, FIXTURES, SHAPES, attached, unpacked
 
 pytestmark = pytest.mark.root
 
@@ -19,12 +19,12 @@ def test_a_released_cluster_works_before_and_after_the_upgrade(work, name):
         c.restart()
         c.assert_level(1)
         c.dataset.verify(c)
-        assert "from 1 to 2" in c.admin("upgrade").stdout
-        c.assert_level(2)
+        assert f"from 1 to {NEWEST_LEVEL}" in c.admin("upgrade").stdout
+        c.assert_level(NEWEST_LEVEL)
         c.dataset.modify(c)
         c.kill()
         c.start()
-        c.assert_level(2)
+        c.assert_level(NEWEST_LEVEL)
         c.dataset.verify(c)
         c.admin("meta", "check")
         c.admin("scrub", "--deep")
@@ -39,15 +39,15 @@ def test_a_released_cluster_is_upgraded_before_its_first_startup(work, name):
         c.dataset.verify(c)
         c.dataset.modify(c)
         c.stop()
-        assert c.metadata_level() == 2
+        assert c.metadata_level() == NEWEST_LEVEL
         c.start()
         c.dataset.verify(c)
 
 
-@pytest.mark.parametrize("level", [1, 2])
+@pytest.mark.parametrize("level", [1, NEWEST_LEVEL])
 def test_restoring_a_released_backup_keeps_the_level_of_the_cluster(work, level):
     with unpacked(work, "backup") as c:
-        if level == 2:
+        if level > 1:
             c.admin("upgrade")
         shutil.rmtree(Path(c.data, "meta"))
         c.admin("meta", "restore", c.backup, "--yes")

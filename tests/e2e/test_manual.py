@@ -203,7 +203,7 @@ def test_upgrading(work):
         assert (cluster.root / "backup/holdfast.meta").stat().st_size > 0
         cluster.restart().assert_level(1)
         reader.follow("UPGRADING.md", "Raise the format level")
-        cluster.assert_level(2)
+        cluster.assert_level(3)
         cluster.dataset.verify(cluster)
 
 

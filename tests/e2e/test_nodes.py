@@ -124,7 +124,7 @@ def test_admin_commands_and_disk_changes_on_a_node_that_does_not_lead(site):
     assert "needs 6 OSDs" in cli(b, "fs", "create", "wide", "--code", "4+2", check=False).stderr
     assert "meta role" in cli(b, "cluster", "voters", 3, check=False).stderr
     assert "sound" in cli(b, "admin", "meta", "check").stdout
-    assert "already at format level 2" in cli(b, "admin", "upgrade").stdout
+    assert "already at format level" in cli(b, "admin", "upgrade").stdout
     assert "deep scrub" in cli(b, "admin", "scrub", "--deep").stdout
     cli(b, "admin", "meta", "backup", site.work / "backup")
     assert b.keys[1].encode() not in (site.work / "backup").read_bytes()

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from cluster import HOLDFAST, run
-from compat import attached, unpacked
+from compat import NEWEST_LEVEL, attached, unpacked
 from tiers import serial_devices
 
 pytestmark = pytest.mark.root
@@ -27,26 +27,26 @@ def assert_recovers(c):
     """After an interrupted upgrade, the cluster starts at its committed level and a second upgrade finishes."""
     files = c.cluster_files()
     committed = max(file.get("level", {}).get("committed", 1) for file in files)
-    assert committed == 1 or all(file["format"] == 3 for file in files)
+    assert committed == 1 or all(file["format"] == NEWEST_LEVEL + 1 for file in files)
     c.start()
     assert c.status()["format_level"] == committed
     c.admin("upgrade")
-    c.assert_level(2)
+    c.assert_level(NEWEST_LEVEL)
     c.dataset.verify(c)
     c.stop()
-    assert c.metadata_level() == 2
+    assert c.metadata_level() == NEWEST_LEVEL
     return committed
 
 
 def test_a_new_cluster_is_at_the_newest_level_and_an_upgrade_changes_nothing(work):
     with attached(Path(work), "backup") as c:
         c.start()
-        c.assert_level(2)
-        assert "already at format level 2" in c.admin("upgrade").stdout
+        c.assert_level(NEWEST_LEVEL)
+        assert f"already at format level {NEWEST_LEVEL}" in c.admin("upgrade").stdout
         c.stop()
         before = c.cluster_files()
-        assert "already at format level 2" in c.admin("upgrade").stdout
-        assert (c.cluster_files(), c.metadata_level()) == (before, 2)
+        assert f"already at format level {NEWEST_LEVEL}" in c.admin("upgrade").stdout
+        assert (c.cluster_files(), c.metadata_level()) == (before, NEWEST_LEVEL)
 
 
 def test_an_upgrade_is_refused_until_an_absent_directory_is_replaced(mirrored):
@@ -59,7 +59,7 @@ def test_an_upgrade_is_refused_until_an_absent_directory_is_replaced(mirrored):
     c.assert_level(1)
     c.admin("osd", "replace", 2, c.root / "disk3")
     c.admin("upgrade")
-    c.assert_level(2)
+    c.assert_level(NEWEST_LEVEL)
 
 
 def test_an_unwritable_cluster_file_keeps_the_level_down(mirrored):
@@ -84,7 +84,7 @@ def test_stale_cluster_files_do_not_lower_the_level(mirrored, stale):
         path.write_bytes(text)
     c.dirs, c.osds = c.dirs[:1], None
     c.start()
-    c.assert_level(2)
+    c.assert_level(NEWEST_LEVEL)
 
 
 @serial_devices
@@ -97,7 +97,7 @@ def test_the_devices_keep_the_level_when_the_metadata_directory_is_restored(work
         shutil.rmtree(c.data)
         c.admin("meta", "restore", c.backup, "--yes")
         c.start()
-        c.assert_level(2)
+        c.assert_level(NEWEST_LEVEL)
         c.dataset.modify(c)
         c.dataset.verify(c)
 
@@ -120,7 +120,7 @@ def upgrade_is_killed(c, call, count):
     return result.returncode != 0
 
 
-@pytest.mark.parametrize("renames, level", [(2, 1), (5, 2)])
+@pytest.mark.parametrize("renames, level", [(2, 1), (5, NEWEST_LEVEL)])
 def test_an_upgrade_survives_a_crash_in_either_phase(mirrored, renames, level):
     mirrored.stop()
     assert upgrade_is_killed(mirrored, RENAME, renames)
@@ -137,7 +137,7 @@ def test_an_upgrade_survives_a_crash_before_every_flush(work, name, call):
             if not upgrade_is_killed(c, call, count):
                 break
             levels.add(assert_recovers(c))
-    assert levels == {1, 2}
+    assert levels == {1, NEWEST_LEVEL}
 
 
 @pytest.mark.full

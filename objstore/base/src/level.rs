@@ -14,9 +14,12 @@ pub struct FormatLevel(pub u32);
 impl FormatLevel {
     /// The formats of the first release.
     pub const V1: FormatLevel = FormatLevel(1);
+    /// The formats of release `1b00535`.
     pub const V2: FormatLevel = FormatLevel(2);
+    /// Also guarantees that no process of release `1b00535` is connected, so it allows new network messages too.
+    pub const V3: FormatLevel = FormatLevel(3);
     /// The level of new clusters, and the highest that this build reads.
-    pub const NEWEST: FormatLevel = FormatLevel::V2;
+    pub const NEWEST: FormatLevel = FormatLevel::V3;
 }
 
 impl fmt::Display for FormatLevel {
