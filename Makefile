@@ -29,7 +29,7 @@ quickstart: deps build
 cluster-demo: deps build
 	@HOLDFAST="$(HOLDFAST)" "$(VENV)/bin/python" scripts/cluster-demo.py $(if $(filter 1,$(KEEP)),--keep)
 
-# docs/TESTING.md describes the tiers.
+# docs/dev/TESTING.md describes the tiers.
 RUN_TESTS = CARGO="$(CARGO)" VENV="$(VENV)" scripts/run_tests.py
 
 toolchain:

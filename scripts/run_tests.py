@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Builds and runs one test tier, overlapping the stages. A failure stops only the stages that depend on it. See docs/TESTING.md."""
+"""Builds and runs one test tier, overlapping the stages. A failure stops only the stages that depend on it. See docs/dev/TESTING.md."""
 import argparse
 import contextlib
 import json

@@ -1,4 +1,4 @@
-"""An independent client of docs/formats/network.md, for input that `holdfast` itself never sends."""
+"""An independent client of docs/dev/formats/network.md, for input that `holdfast` itself never sends."""
 import base64
 import dataclasses
 import json

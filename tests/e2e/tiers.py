@@ -1,4 +1,4 @@
-"""Selects the tests that a tier, or a user other than root, runs. See docs/TESTING.md."""
+"""Selects the tests that a tier, or a user other than root, runs. See docs/dev/TESTING.md."""
 import os
 
 import pytest

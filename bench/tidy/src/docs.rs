@@ -1,11 +1,11 @@
 //! Documents that must stay true.
 
 use crate::tree::{files, read, root};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-/// The README, the changelog and the pages directly under docs/.
+/// The README, the changelog and the pages under docs/, except formats and design records.
 fn manual() -> Vec<PathBuf> {
-    let pages = files("docs", ".md").into_iter().filter(|page| page.parent() == Some(Path::new("docs")));
+    let pages = files("docs", ".md").into_iter().filter(|page| !page.starts_with("docs/dev/formats") && !page.starts_with("docs/dev/rfcs"));
     pages.chain(["README.md".into(), "CHANGELOG.md".into()]).collect()
 }
 
@@ -74,8 +74,8 @@ fn every_promise_names_a_test_that_exists() {
 
 #[test]
 fn formats_are_drawn() {
-    let drawn = files("docs/formats", ".md");
+    let drawn = files("docs/dev/formats", ".md");
     for name in ["log", "osd", "wal", "stripe", "metadata", "state", "cluster", "volume"] {
-        assert!(drawn.iter().any(|d| d.file_stem().is_some_and(|s| s == name)), "docs/formats/{name}.md is missing");
+        assert!(drawn.iter().any(|d| d.file_stem().is_some_and(|s| s == name)), "docs/dev/formats/{name}.md is missing");
     }
 }

@@ -1,4 +1,4 @@
-//! Every stored record is drawn in docs/formats and told of by `holdfast dump`: each page ends in the kinds of its lines.
+//! Every stored record is drawn in docs/dev/formats and told of by `holdfast dump`: each page ends in the kinds of its lines.
 
 use crate::tree::{files, read};
 use std::collections::BTreeSet;
@@ -38,18 +38,18 @@ fn told() -> BTreeSet<String> {
 fn every_format_that_is_drawn_is_told_of_by_a_dump() {
     let told = told();
     let mut drawn = BTreeSet::new();
-    for page in files("docs/formats", ".md") {
+    for page in files("docs/dev/formats", ".md") {
         let name = page.file_stem().map(|s| s.to_string_lossy().into_owned()).unwrap_or_default();
         let text = read(&page);
         let Some(list) = text.lines().find_map(|l| l.strip_prefix("In a dump: ")) else {
-            assert!(INSIDE.contains(&name.as_str()), "docs/formats/{name}.md does not say by which lines a dump tells of it");
+            assert!(INSIDE.contains(&name.as_str()), "docs/dev/formats/{name}.md does not say by which lines a dump tells of it");
             continue;
         };
         for kind in words_in(list, '`') {
-            assert!(told.contains(kind), "docs/formats/{name}.md names the line {kind}, which no dump prints");
+            assert!(told.contains(kind), "docs/dev/formats/{name}.md names the line {kind}, which no dump prints");
             drawn.insert(kind.to_string());
         }
     }
     let more: Vec<_> = told.difference(&drawn).collect();
-    assert!(more.is_empty(), "a dump prints lines that no page of docs/formats names: {more:?}");
+    assert!(more.is_empty(), "a dump prints lines that no page of docs/dev/formats names: {more:?}");
 }

@@ -1,4 +1,4 @@
-//! [`MetaService`] over the cluster network. `docs/formats/sessions.md` describes the protocol.
+//! [`MetaService`] over the cluster network. `docs/dev/formats/sessions.md` describes the protocol.
 //!
 //! A session follows the leader by itself, so a failover only delays its calls. With Raft, a mount waits for a leader without limit.
 //! Calls of other sessions fail at a deadline: reads with `Retry`, commands with `OutcomeUnknown`.

@@ -1,6 +1,6 @@
 //! Keys of the state: one byte of family, then big-endian ids, so that byte order is number order.
 //!
-//! Every family is drawn in `docs/formats/metadata.md`.
+//! Every family is drawn in `docs/dev/formats/metadata.md`.
 
 use crate::limits::BLOCK_IDS;
 use holdfast_objstore_proto::{BucketId, InodeId, SessionId, StripeId, UploadId};

@@ -1,4 +1,4 @@
-//! Stored values: a version byte, then the postcard encoding of one of these structs. Drawn in `docs/formats/metadata.md`.
+//! Stored values: a version byte, then the postcard encoding of one of these structs. Drawn in `docs/dev/formats/metadata.md`.
 //!
 //! What always holds: decoding any bytes gives a value or an error, and allocates no more than the bytes there are.
 //! Fields are never reordered; a change of any struct raises its version and keeps the old decoder.

@@ -1,4 +1,4 @@
-//! What a folder of the metadata service says of itself: `meta.super`, drawn in `docs/formats/state.md`.
+//! What a folder of the metadata service says of itself: `meta.super`, drawn in `docs/dev/formats/state.md`.
 //!
 //! ```text
 //!  0  8  magic "HFSTMETA"

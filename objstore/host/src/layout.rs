@@ -2,7 +2,7 @@
 //!
 //! What always holds: nothing is written before every folder has been looked at; a folder that is not ours, not whole or not
 //! this cluster's is refused with one sentence and left as it is. A lost OSD is never formatted by itself.
-//! The file `holdfast.json` in each data folder is drawn in docs/formats/cluster.md.
+//! The file `holdfast.json` in each data folder is drawn in docs/dev/formats/cluster.md.
 
 mod examine;
 mod file;

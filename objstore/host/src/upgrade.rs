@@ -3,7 +3,7 @@
 //! 1. Announce: every `holdfast.json` gets a format number that older releases refuse. The level is unchanged.
 //! 2. Commit: after every copy has been read back, the files record the new level.
 //!
-//! The metadata follows the committed level, immediately or at the next startup. See docs/formats/levels.md.
+//! The metadata follows the committed level, immediately or at the next startup. See docs/dev/formats/levels.md.
 
 use crate::layout::{FILE, Layout};
 use crate::silent;

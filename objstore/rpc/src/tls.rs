@@ -1,4 +1,4 @@
-//! The real network: multiplexed calls over TLS 1.3 with mutual authentication. `docs/formats/network.md` specifies the protocol.
+//! The real network: multiplexed calls over TLS 1.3 with mutual authentication. `docs/dev/formats/network.md` specifies the protocol.
 //!
 //! One port carries frames and gRPC, selected by ALPN. No frame is read from a peer without a verified certificate.
 

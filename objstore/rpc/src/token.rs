@@ -1,4 +1,4 @@
-//! The text that a user copies to a new node or mount. `docs/formats/network.md` gives its layout.
+//! The text that a user copies to a new node or mount. `docs/dev/formats/network.md` gives its layout.
 //!
 //! The holder can edit every field. A server therefore takes the kind and expiry from its own record of the token's id.
 

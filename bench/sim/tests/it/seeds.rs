@@ -17,7 +17,7 @@ fn every_promise_holds_on_500_seeds() {
         Some(seed) => (seed, 1),
         None => (0, number("HOLDFAST_SIM_SEEDS").or(number("HOLDFAST_SEEDS")).unwrap_or(500)),
     };
-    // Which error paths so many runs take; see docs/FAILPOINTS.md.
+    // Which error paths so many runs take; see docs/dev/FAILPOINTS.md.
     let _reached = (count >= 500)
         .then(|| must_reach(&["repair.failed", "wal.set_refused", "wal.fill_failed", "wal.renewed", "vfs.writeback_dropped"]));
     let (next, failures, coverage) = (AtomicU64::new(from), Mutex::new(Vec::new()), Mutex::new(Coverage::default()));

@@ -1,4 +1,4 @@
-//! A member's identity and its last known map. Every data directory has a copy; see `docs/formats/cluster.md`.
+//! A member's identity and its last known map. Every data directory has a copy; see `docs/dev/formats/cluster.md`.
 
 use anyhow::{Context, anyhow, ensure};
 use holdfast_objstore_base::checksum::crc32c;

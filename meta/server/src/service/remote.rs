@@ -1,4 +1,4 @@
-//! The server side of the `Lease` and `Meta` protocols. `docs/formats/sessions.md` describes them.
+//! The server side of the `Lease` and `Meta` protocols. `docs/dev/formats/sessions.md` describes them.
 
 mod calls;
 mod commands;

@@ -1,4 +1,4 @@
-//! The durable layer: one redb file, drawn in `docs/formats/state.md`.
+//! The durable layer: one redb file, drawn in `docs/dev/formats/state.md`.
 //!
 //! What always holds: rows, the index of the last command in them and the log's tail become durable in one commit.
 //! What it leaves out: what rows mean; when to commit.

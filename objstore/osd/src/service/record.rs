@@ -1,4 +1,4 @@
-//! The records an OSD writes to its log: their `meta` bytes. Drawn in docs/formats/osd.md.
+//! The records an OSD writes to its log: their `meta` bytes. Drawn in docs/dev/formats/osd.md.
 //!
 //! ```text
 //! shard (kind 1), or the copy of one that cleaning made (kind 5), 72 bytes; the payload is the shard

@@ -1,4 +1,4 @@
-//! The index as a checkpoint of the log holds it. Drawn in docs/formats/osd.md.
+//! The index as a checkpoint of the log holds it. Drawn in docs/dev/formats/osd.md.
 //!
 //! ```text
 //!  off size
