@@ -48,9 +48,9 @@ impl Gauges {
     /// Makes them visible as `debt_*`.
     pub fn register(&self, registry: &mut Registry) {
         let r = registry.sub_registry_with_prefix("debt");
-        r.register("cleaning_bytes", "Bytes that cleaning has to move on all OSDs before enough room is free", self.cleaning.clone());
-        r.register("worn_bytes", "Data bytes that are dead in stripes which are partly alive", self.worn.clone());
-        r.register("deleting", "Stripes and inodes that nobody can reach any more and that are not deleted yet", self.deleting.clone());
+        r.register("cleaning_bytes", "Bytes that cleaning must move on all OSDs to free enough space", self.cleaning.clone());
+        r.register("worn_bytes", "Dead bytes in partly overwritten stripes", self.worn.clone());
+        r.register("deleting", "Unreachable stripes and inodes that await deletion", self.deleting.clone());
         r.register("compaction_chunks", "Chunks that compaction has yet to examine or rewrite", self.compaction.clone());
         r.register("packs_dead_bytes", "Bytes that are dead in packs of small files", self.packs_dead.clone());
         r.register("small_stripes", "Small stripes that will be gathered into packs", self.small_stripes.clone());

@@ -60,7 +60,7 @@ metrics! {
     vfs_inode_waits,
     /// Write errors recorded for handles.
     vfs_write_errors,
-    /// Rounds of publishing because a stripe found no room.
+    /// Rounds of publishing because a stripe found no free space.
     vfs_room_publishes,
     /// Stripes superseded before they were published, and deleted.
     vfs_stripes_superseded,

@@ -33,18 +33,18 @@ impl Metrics {
         sub.register("applied", "Commands applied here", self.applied.clone());
         sub.register("apply_batches", "Calls of the state machine to apply commands", self.apply_batches.clone());
         sub.register("wal_records", "Records written to the write-ahead log", self.wal_records.clone());
-        sub.register("wal_entries", "Raft entries in those records", self.wal_entries.clone());
-        sub.register("wal_bytes", "Bytes those records take, heads and padding included", self.wal_bytes.clone());
+        sub.register("wal_entries", "Raft entries written to the write-ahead log", self.wal_entries.clone());
+        sub.register("wal_bytes", "Bytes of write-ahead log records, with headers and padding", self.wal_bytes.clone());
         sub.register("wal_flush_waits", "Waits for a flush of the write-ahead log; many may share one flush", self.wal_flush_waits.clone());
-        sub.register("checkpoints", "Durable checkpoints of the state", self.checkpoints.clone());
+        sub.register("checkpoints", "Durable checkpoints of the metadata database", self.checkpoints.clone());
         sub.register("elections", "Elections that this member of a networked group has started", self.elections.clone());
         sub.register("snapshots_installed", "Snapshots received from the leader and installed", self.snapshots_installed.clone());
-        sub.register("segments_retired", "Segments of the write-ahead log given back", self.segments_retired.clone());
-        sub.register("mirror_set_changes", "Sets of copies of the write-ahead log proposed in this run", self.mirror_set_changes.clone());
-        sub.register("mirrors", "Copies of the write-ahead log that count, where there are several devices", self.mirrors.clone());
-        sub.register("mirrors_rotten", "Copies of the write-ahead log that the start found not whole", self.mirrors_rotten.clone());
-        sub.register("mirror_lag_records", "Records that the copy furthest behind lacks", self.mirror_lag_records.clone());
-        sub.register("mirror_lag_bytes", "Bytes on their way to the copy furthest behind", self.mirror_lag_bytes.clone());
+        sub.register("segments_retired", "Write-ahead log segments freed", self.segments_retired.clone());
+        sub.register("mirror_set_changes", "Proposed changes of the set of log replicas", self.mirror_set_changes.clone());
+        sub.register("mirrors", "Current log replicas, on a host with several devices", self.mirrors.clone());
+        sub.register("mirrors_rotten", "Log replicas found damaged at startup", self.mirrors_rotten.clone());
+        sub.register("mirror_lag_records", "Records that the slowest log replica lacks", self.mirror_lag_records.clone());
+        sub.register("mirror_lag_bytes", "Bytes in flight to the slowest log replica", self.mirror_lag_bytes.clone());
     }
 
     /// Commands proposed here.

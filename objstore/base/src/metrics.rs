@@ -23,14 +23,14 @@ impl Metrics {
     /// Makes the counters visible as `disk_*_total`.
     pub fn register(&self, registry: &mut Registry) {
         let sub = registry.sub_registry_with_prefix("disk");
-        sub.register("writes", "Write calls asked for", self.writes.clone());
-        sub.register("write_bytes", "Bytes of the write calls asked for", self.write_bytes.clone());
-        sub.register("reads", "Read calls asked for", self.reads.clone());
-        sub.register("read_bytes", "Bytes of the read calls asked for", self.read_bytes.clone());
+        sub.register("writes", "Write calls", self.writes.clone());
+        sub.register("write_bytes", "Bytes of write calls", self.write_bytes.clone());
+        sub.register("reads", "Read calls", self.reads.clone());
+        sub.register("read_bytes", "Bytes of read calls", self.read_bytes.clone());
         sub.register("flushes", "Flushes sent to a device (fdatasync and fsync)", self.flushes.clone());
         sub.register("flush_waiters", "Callers whose flush was served, by their own or a shared flush", self.flush_waiters.clone());
         sub.register("ring_ops", "System calls made through io_uring", self.ring_ops.clone());
-        sub.register("blocking_ops", "System calls made in place", self.blocking_ops.clone());
+        sub.register("blocking_ops", "Blocking system calls", self.blocking_ops.clone());
         sub.register("errors", "Reads, writes and flushes that failed", self.errors.clone());
     }
 

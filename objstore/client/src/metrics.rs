@@ -32,7 +32,7 @@ macro_rules! metrics {
 metrics! {
     /// Stripes written to their quorum
     writes,
-    /// Data bytes of those stripes
+    /// Data bytes of written stripes
     write_bytes,
     /// Shards sent to OSDs
     puts,
@@ -40,9 +40,9 @@ metrics! {
     parity_bytes,
     /// Data bytes copied to make them contiguous, aligned or padded
     copied_bytes,
-    /// Shards sent to a spare OSD because their first home refused them
+    /// Shards sent to a spare OSD because the first one refused them
     replaced_puts,
-    /// Writes begun anew, narrower or elsewhere, because a round stayed below its quorum
+    /// Writes retried in a narrower code or on other OSDs after missing their quorum
     write_rounds,
     /// Writes answered before all shards were there
     write_hedges,
@@ -50,23 +50,23 @@ metrics! {
     missing_shards,
     /// Missing shards that arrived before the flush of their stripe after all
     late_shards,
-    /// Flushes asked for
+    /// Flushes requested
     flushes,
-    /// Flush domains flushed for them
+    /// Flush domains flushed
     domain_flushes,
-    /// Flush calls to OSDs for them
+    /// Flush calls to OSDs
     osd_flushes,
     /// Flushes answered before every domain was done
     flush_hedges,
     /// Reads answered from OSDs or the cache
     reads,
-    /// Data bytes of those reads
+    /// Data bytes read
     read_bytes,
     /// Shard reads sent to OSDs
     gets,
-    /// Bytes of those shard reads
+    /// Bytes of shard reads
     get_bytes,
-    /// Reads that had to go round a shard
+    /// Reads that had to avoid a shard
     degraded_reads,
     /// Bytes reconstructed from other shards
     decoded_bytes,
@@ -86,11 +86,11 @@ metrics! {
     cache_miss_bytes,
     /// Fetches into the cache begun
     prefetches,
-    /// Fetches into the cache not begun for want of room
+    /// Fetches into the cache skipped for lack of memory
     prefetches_refused,
-    /// Shards made anew from others
+    /// Shards rebuilt from others
     rebuilt_shards,
-    /// Bytes of shards made anew or written in another code
+    /// Bytes of shards rebuilt or written in another code
     rebuilt_bytes,
     /// Stripes written again in another code
     reencoded_stripes,
@@ -100,7 +100,7 @@ metrics! {
     paced_writes,
     /// Waits of writes for space that was about to come back
     full_waits,
-    /// Waits of writes for rewriting to give back what is dead in stripes partly alive
+    /// Waits of writes for the rewriting of partly overwritten stripes
     worn_waits,
     /// OSDs skipped by a delete because they are out of service; reconciling deletes there later
     deletes_skipped,

@@ -30,21 +30,21 @@ impl Metrics {
     /// Makes them visible as `repair_*`.
     pub fn register(&self, registry: &mut Registry) {
         let r = registry.sub_registry_with_prefix("repair");
-        r.register("stripes", "Stripes put right", self.stripes.clone());
-        r.register("bytes", "Data bytes of the stripes put right", self.bytes.clone());
+        r.register("stripes", "Stripes repaired", self.stripes.clone());
+        r.register("bytes", "Data bytes of repaired stripes", self.bytes.clone());
         r.register("reencoded_stripes", "Stripes written again in a wider code", self.reencoded.clone());
-        r.register("failures", "Attempts that did not put a stripe right", self.failures.clone());
+        r.register("failures", "Failed attempts to repair a stripe", self.failures.clone());
         r.register("pauses", "Pauses that left clients their share of the devices", self.pauses.clone());
         r.register("swaps_lost", "Repairs whose stripe changed meanwhile", self.swaps_lost.clone());
-        r.register("dropped_shards", "Shards dropped because no record names them where they were", self.dropped_shards.clone());
-        r.register("garbage_shards", "Shards met whose stripe nothing refers to", self.garbage_shards.clone());
+        r.register("dropped_shards", "Shards deleted because the metadata places them elsewhere", self.dropped_shards.clone());
+        r.register("garbage_shards", "Shards found whose stripe is unreferenced", self.garbage_shards.clone());
         r.register("scrubbed_shards", "Shards a scrub looked at", self.scrubbed_shards.clone());
         r.register("scrubbed_bytes", "Bytes a deep scrub verified", self.scrubbed_bytes.clone());
         r.register("scrub_faults", "Shards a scrub found missing or corrupt", self.scrub_faults.clone());
         r.register("rebalanced_shards", "Shards moved to even out usage", self.rebalanced_shards.clone());
-        r.register("rebalanced_bytes", "Bytes of those shards", self.rebalanced_bytes.clone());
+        r.register("rebalanced_bytes", "Bytes moved to even out usage", self.rebalanced_bytes.clone());
         r.register("queued_stripes", "Stripes that wait for repair", self.queued.clone());
-        r.register("waiting_stripes", "Stripes for whose shards there is no OSD now", self.waiting.clone());
-        r.register("lost_stripes", "Stripes of which more is gone than their code can replace", self.lost.clone());
+        r.register("waiting_stripes", "Stripes whose missing shards no OSD can take", self.waiting.clone());
+        r.register("lost_stripes", "Stripes beyond repair", self.lost.clone());
     }
 }

@@ -38,6 +38,6 @@ impl Metrics {
         r.register("commits", "Metadata commits made for requests", self.commits.clone());
         r.register("stripes_written", "Stripes written for requests", self.stripes.clone());
         r.register("connections", "Open connections", self.connections.clone());
-        r.register("hidden_names", "Names that listings passed over", self.hidden_names.clone());
+        r.register("hidden_names", "Names that listings skipped because they cannot be keys", self.hidden_names.clone());
     }
 }

@@ -56,16 +56,16 @@ impl Metrics {
         r.register("checkpoint_pauses", "Pauses of index checkpoints", self.checkpoint_pauses.clone());
         r.register("segments_cleaned", "Segments emptied by cleaning", self.segments_cleaned.clone());
         r.register("cleaned_bytes", "Bytes copied by cleaning", self.cleaned_bytes.clone());
-        r.register("debt_bytes", "Bytes that cleaning has to move before enough room is free", self.debt.clone());
+        r.register("debt_bytes", "Bytes that cleaning must move to free enough space", self.debt.clone());
         r.register("paced", "Waits of writers for cleaning", self.paced.clone());
-        r.register("records_recovered", "Records read at the start", self.records_recovered.clone());
-        r.register("torn_tails", "Starts that cut off a torn tail", self.torn_tails.clone());
-        r.register("faults", "Faults found in the log at the start", self.faults.clone());
+        r.register("records_recovered", "Records read at startup", self.records_recovered.clone());
+        r.register("torn_tails", "Startups that cut off a torn log tail", self.torn_tails.clone());
+        r.register("faults", "Faults found in the log at startup", self.faults.clone());
         r.register("records", "Records appended", self.log.appends.clone());
         r.register("log_flushes", "Flushes of the log that had something to flush", self.log.flushes.clone());
-        r.register("segments_recycled", "Segments put into service again", self.log.segments_recycled.clone());
-        r.register("segments_created", "Segment files made", self.log.segments_created.clone());
-        r.register("crc_failures", "Blocks and heads that were not what was written", self.log.crc_failures.clone());
-        r.register("io_errors", "Reads the device failed", self.log.read_errors.clone());
+        r.register("segments_recycled", "Segments reused", self.log.segments_recycled.clone());
+        r.register("segments_created", "Segment files created", self.log.segments_created.clone());
+        r.register("crc_failures", "Blocks and headers with a wrong checksum", self.log.crc_failures.clone());
+        r.register("io_errors", "Failed device reads", self.log.read_errors.clone());
     }
 }
