@@ -9,6 +9,7 @@ import signal
 import subprocess
 import sys
 from pathlib import Path
+from xml.etree import ElementTree
 
 import pytest
 
@@ -64,6 +65,7 @@ def test_a_temporary_cluster_with_a_peer_and_a_job_file(work, place):
             assert 0 < latency["p50"] <= latency["p99"] <= latency["p999"] and column["timelines"][0]["rates"]
     assert list(rows["<b>"]["columns"]["mount"]["latency_us"]) == ["sync", "write"]
     page = Path(work, "report/report.html").read_text()
+    assert "<dd>holdfast bench ceiling " in page and "fio: <code>[&lt;b&gt;] " in page
     assert "<b>" not in page and page.index("Summary") < page.index("flush latency") < page.index("over time") < page.index("p99.9")
 
 
@@ -220,7 +222,7 @@ def test_the_published_tables_match_the_committed_results():
 
 
 def copy_docs(work):
-    for name in ("README.md", "docs/BENCH.md", "bench/results/targets.toml"):
+    for name in ("README.md", "docs/PERFORMANCE.md", "docs/dev/TARGETS.md", "bench/results/targets.toml"):
         Path(work, name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(REPO / name, Path(work, name))
     return [sys.executable, REPO / "scripts/bench-docs.py", "--root", work]
@@ -242,8 +244,12 @@ def test_the_headlines_show_targets_misses_and_losses(work):
     run(*generate)
     run(*generate, "--check")
     readme = Path(work, "README.md").read_text()
-    assert "| untar | 1.2× the time of pass | ≤ 1.5× | yes |" in readme and "| find | 4× the time of ext4 | ≤ 1.2× | **no** |" in readme
-    assert "meets 1 of 2" in readme and "slower than JuiceFS in find (0.5×)." in readme
+    targets = Path(work, "docs/dev/TARGETS.md").read_text()
+    assert "| untar | 1.2× the time of pass | ≤ 1.5× | yes |" in targets and "| find | 4× the time of ext4 | ≤ 1.2× | **no** |" in targets
+    assert "meets 1 of 2" in targets and "| JuiceFS | 0.5× | 2.3× | 4.2× |" in readme
+    assert all("slower than JuiceFS (0.5×) in find." in page for page in (readme, Path(work, "docs/PERFORMANCE.md").read_text()))
+    labels = [label.text for label in ElementTree.parse(Path(work, "docs/charts/metadata.svg")).findall(".//{*}text")]
+    assert {"ext4", "Holdfast 4+2", "JuiceFS", "untar (ms)", "0", "12", "50"} <= set(labels)
 
 
 @pytest.mark.full
@@ -253,5 +259,6 @@ def test_the_measuring_script_feeds_the_generator(work):
     for parts in (["mount", "hosts", "--jobs", "first-write"], ["meta"]):
         run(sys.executable, REPO / "scripts/bench-all.py", work, *parts, *flags, timeout=250)
     run(*generate)
-    page = Path(work, "docs/BENCH.md").read_text()
-    assert "| raw | pass | 1+0 | 4+2 |" in page and "### Three hosts" in page and "| pass | 4+2 | remote |" in page
+    page = Path(work, "docs/PERFORMANCE.md").read_text()
+    assert "| raw | pass | Holdfast 1+0 | Holdfast 4+2 |" in page and "## Three hosts" in page
+    assert "| pass | Holdfast 4+2 | Holdfast remote |" in page

@@ -55,7 +55,7 @@ class Reader(Cluster):
         return ["env", "-C", self.work, "bash", "-c", f"exec {self.up}"]
 
     def localize(self, text):
-        text = re.sub(r" /(mnt/|srv/|backup/|dev/sd)", rf" {self.work}/\1", text).replace("--s3 127.0.0.1:9000", "--s3 127.0.0.1:0")
+        text = re.sub(r" /(mnt/|srv/|backup\b|dev/sd)", rf" {self.work}/\1", text).replace("--s3 127.0.0.1:9000", "--s3 127.0.0.1:0")
         assert "/dev/sd" not in text.replace(f"{self.work}/dev/", ""), "an example would format a real disk"
         return text.replace("http://127.0.0.1:9000", str(self.endpoint))
 
@@ -104,7 +104,7 @@ def six_disks(work):
     for directory in ["backup", *(f"mnt/disk{n}" for n in range(1, 9))]:
         os.makedirs(f"{work}/{directory}")
     try:
-        reader.follow("CLUSTER.md", "Directories")
+        reader.follow("ONE-HOST.md", "Directories")
         reader.kept_file().write_bytes(CONTENT)
         reader.sync()
         yield reader
@@ -139,7 +139,7 @@ def test_several_hosts(work):
 
     with Site(work) as site:
         running = {}
-        for line in blocks("CLUSTER.md", "Several hosts", "console").replace("10.0.0.", SUBNET).splitlines():
+        for line in blocks("CLUSTER.md", "Form the cluster", "console").replace("10.0.0.", SUBNET).splitlines():
             host, command = line.split("$ ")
             if command.startswith(("holdfast up", "holdfast mount")):
                 running[host] = site.process(host, *command.split()[1:], mount=host == "x")
@@ -160,7 +160,7 @@ def test_several_hosts(work):
 
 
 def test_replacing_and_retiring_disks(six_disks):
-    assert "scratch" in six_disks.follow("CLUSTER.md", "Erasure codes and buckets")
+    assert "scratch" in six_disks.follow("ONE-HOST.md", "Erasure codes and buckets")
     six_disks.stop()
     six_disks.lose_disk(3)
     assert six_disks.start().status()["health"] == "degraded"
@@ -180,7 +180,7 @@ def test_forming_a_cluster_on_block_devices_and_replacing_one(work):
         for letter in "bcdefgh":
             os.symlink(loops.add(128), f"{work}/dev/sd{letter}")
         try:
-            assert "Type yes" in reader.follow("CLUSTER.md", "Block devices")
+            assert "Type yes" in reader.follow("ONE-HOST.md", "Block devices")
             reader.kept_file().write_bytes(CONTENT)
             reader.sync()
             reader.wait_until_healthy()
@@ -209,8 +209,11 @@ def test_upgrading(work):
 
 def test_restoring_a_backup(six_disks):
     deleted, _ = create_key(six_disks, "contractor")
-    for heading in ["Snapshots", "Back up", "Check"]:
-        six_disks.follow("METADATA.md", heading)
+    for heading in ["Back up the metadata", "Back up the keys", "Check the metadata"]:
+        six_disks.follow("BACKUP.md", heading)
+    for name in ("credentials", "sealing.key"):
+        copy = pathlib.Path(six_disks.work, "backup", name)
+        assert copy.read_bytes() == pathlib.Path(six_disks.data, name).read_bytes() and copy.stat().st_mode & 0o077 == 0
     os.mkdir(six_disks.path("after-the-backup"))
     key_command(six_disks, "delete", deleted)
     six_disks.stop()

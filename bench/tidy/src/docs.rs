@@ -47,7 +47,7 @@ fn every_file_that_a_document_names_is_there() {
 
 #[test]
 fn every_promise_names_a_test_that_exists() {
-    let text = read("docs/SEMANTICS.md") + &read("docs/FAULT-TOLERANCE.md");
+    let text = read("docs/dev/SEMANTICS.md") + &read("docs/dev/FAULT-TOLERANCE.md");
     let mut tests = String::new();
     for f in files("tests", ".py") {
         tests.push_str(&read(f));
