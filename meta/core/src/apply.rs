@@ -18,7 +18,7 @@ pub(crate) struct Ctx {
     pub umask: Option<u32>,
 }
 
-/// Applies one request at log `index`, which grows from call to call; `now` is the leader's stamp and never goes back.
+/// Applies one request at log `index`, which grows from call to call; `now` is the leader's stamp, which goes back when its clock is corrected.
 /// Answers a request that was applied before from the session's table. An error is fatal: the state cannot be trusted.
 pub fn apply(kv: &mut dyn Kv, index: u64, now: TimeNs, request: &Request) -> Result<Reply, StateError> {
     apply_with(kv, index, now, request).map(|(reply, _)| reply)

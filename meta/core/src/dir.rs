@@ -68,9 +68,9 @@ fn put_entry(tx: &mut Tx, dir: InodeId, name: &Name, d: Dentry) {
     tx.put(keys::cookie(dir, d.cookie), encode(&CookieRecord { ino: d.ino, kind: d.kind, name: name.clone() }));
 }
 
-fn stamp(dir: &mut Inode, now: TimeNs) {
+fn stamp(tx: &Tx, dir: &mut Inode, now: TimeNs) {
     dir.mtime = now;
-    dir.changed(now);
+    dir.changed(tx, now);
 }
 
 fn links(dir: &mut Inode, kind: Kind, change: i32) -> Done<()> {
@@ -91,7 +91,7 @@ pub(crate) fn add(tx: &mut Tx, ino: InodeId, dir: &mut Inode, name: &Name, child
     *next_cookie += 1;
     links(dir, kind, 1)?;
     dir.size += 1;
-    stamp(dir, now);
+    stamp(tx, dir, now);
     put_entry(tx, ino, name, Dentry { ino: child, cookie, kind });
     Ok(())
 }
@@ -102,7 +102,7 @@ pub(crate) fn remove(tx: &mut Tx, ino: InodeId, dir: &mut Inode, name: &[u8], d:
     tx.delete(keys::cookie(ino, d.cookie));
     links(dir, d.kind, -1)?;
     dir.size = dir.size.checked_sub(1).ok_or_else(|| broken("entries of a directory fell below zero"))?;
-    stamp(dir, now);
+    stamp(tx, dir, now);
     Ok(())
 }
 
@@ -120,7 +120,7 @@ pub(crate) fn replace(
     tx.delete(dentry_key(ino, name, old.kind));
     links(dir, old.kind, -1)?;
     links(dir, kind, 1)?;
-    stamp(dir, now);
+    stamp(tx, dir, now);
     put_entry(tx, ino, name, Dentry { ino: child, cookie: old.cookie, kind });
     Ok(())
 }
@@ -128,7 +128,7 @@ pub(crate) fn replace(
 /// Gives an entry another name in its directory. It keeps its cookie, so that a reader that renames as it goes meets each entry once.
 pub(crate) fn rename_in_place(tx: &mut Tx, ino: InodeId, dir: &mut Inode, from: &[u8], to: &Name, d: Dentry, now: TimeNs) {
     tx.delete(dentry_key(ino, from, d.kind));
-    stamp(dir, now);
+    stamp(tx, dir, now);
     put_entry(tx, ino, to, d);
 }
 
@@ -136,7 +136,7 @@ pub(crate) fn rename_in_place(tx: &mut Tx, ino: InodeId, dir: &mut Inode, from: 
 pub(crate) fn drop_link(tx: &mut Tx, ino: InodeId, mut inode: Inode, now: TimeNs) -> Done<u32> {
     inode.nlink =
         if inode.is_dir() { 0 } else { inode.nlink.checked_sub(1).ok_or_else(|| broken(format!("links of {ino} fell below zero")))? };
-    inode.changed(now);
+    inode.changed(tx, now);
     if inode.nlink == 0 {
         orphan::add_inode(tx, ino);
     }

@@ -87,7 +87,7 @@ fn make_room(tx: &mut Tx, session: SessionId, now: TimeNs, sample: BlockId, exce
     for (key, value) in oldest {
         // Before blocks were dated they were recorded without a value.
         let granted = if value.is_empty() { TimeNs::MIN } else { decode::<Owned>(&value)?.granted };
-        if now.saturating_sub(granted) < BLOCK_AGE_NS {
+        if now.saturating_sub(granted) < BLOCK_AGE_NS && !crate::clock::is_from_wrong_clock(tx, granted, now) {
             return Err(MetaError::Retry("the session has too many unused ids that may be in use".into()).into());
         }
         forget(tx, key)?;

@@ -10,6 +10,7 @@ mod apply;
 mod batch;
 mod bucket;
 mod chunk;
+mod clock;
 mod cluster;
 mod dir;
 mod fail;

@@ -55,7 +55,7 @@ pub(crate) fn publish(tx: &mut Tx, ctx: Ctx, p: &Publish) -> Done<Reply> {
     inode.number = p.number;
     inode.size = size;
     inode.mtime = p.mtime;
-    inode.changed(p.ctime);
+    inode.changed(tx, p.ctime);
     if p.clear_suid {
         inode.mode &= !SUID;
         if inode.mode & GROUP_EXEC != 0 {

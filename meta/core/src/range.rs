@@ -43,7 +43,7 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, change: &ChangeRange) -> Done<Reply>
         }
         inode.number += 1;
         inode.mtime = change.mtime;
-        inode.changed(change.mtime);
+        inode.changed(tx, change.mtime);
         xattr::drop_capability(tx, ino, &mut inode)?;
         dir::put(tx, ino, &inode);
         object::data_changed(tx, ino)?;

@@ -53,7 +53,7 @@ pub(crate) fn truncate(tx: &mut Tx, ctx: Ctx, ino: InodeId, number: u64, size: u
     inode.number = number;
     inode.size = size;
     inode.mtime = mtime;
-    inode.changed(ctx.now);
+    inode.changed(tx, ctx.now);
     crate::xattr::drop_capability(tx, ino, &mut inode)?;
     tx.put(keys::inode(ino), encode(&inode));
     object::data_changed(tx, ino)?;

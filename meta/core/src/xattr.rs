@@ -36,7 +36,7 @@ pub(crate) fn set(tx: &mut Tx, ctx: Ctx, change: &SetXattr) -> Done<Reply> {
         if let Body::Dir { explicit, .. } = &mut inode.body {
             *explicit = true;
         }
-        inode.changed(ctx.now);
+        inode.changed(tx, ctx.now);
         dir::put(tx, change.ino, &inode);
     }
     Ok(Reply::Attr(inode.attr(change.ino)))

@@ -8,12 +8,22 @@ use holdfast_objstore_proto::cluster::Term;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// A committed command. The proposer's clock stamped `now_ns` (wall nanoseconds); it never goes back along the log.
+/// A committed command. The proposer's clock stamped `now_ns` (wall nanoseconds), as [`next_stamp`] describes.
 #[derive(Debug, Clone)]
 pub struct Entry {
     pub index: u64,
     pub now_ns: i64,
     pub command: Bytes,
+}
+
+/// The most that a stamp stays ahead of the proposer's clock.
+const STAMP_LEAD_MAX_NS: i64 = 2_000_000_000;
+
+/// The stamp that follows `previous`. It hides small steps back, as after a change of leader. After a larger step it follows the clock,
+/// because the earlier time was probably wrong and would freeze all timestamps until the clock caught up.
+pub fn next_stamp(previous: i64, clock_ns: u64) -> i64 {
+    let clock = i64::try_from(clock_ns).unwrap_or(i64::MAX).max(1);
+    if previous.saturating_sub(clock) > STAMP_LEAD_MAX_NS { clock } else { clock.max(previous) }
 }
 
 #[derive(Debug, Clone, thiserror::Error)]

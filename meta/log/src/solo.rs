@@ -36,7 +36,7 @@ impl Solo {
         if let Some(e) = &s.over {
             return Err(e.clone());
         }
-        let now_ns = s.now_ns.max(i64::try_from(self.clock.wall_ns()).unwrap_or(i64::MAX));
+        let now_ns = crate::next_stamp(s.now_ns, self.clock.wall_ns());
         let entry = Entry { index: s.applied + 1, now_ns, command };
         let tail = Bytes::copy_from_slice(&now_ns.to_le_bytes());
         let replies = self.sm.apply(&[entry], tail).inspect_err(|e| s.over = Some(e.clone()))?;

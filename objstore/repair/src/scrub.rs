@@ -152,7 +152,8 @@ impl Scrub {
         let mut s = self.state.lock();
         let since = s.0.since_ns;
         let due = |last: &Option<Ended>, every: Duration| {
-            now.saturating_sub(last.as_ref().map_or(since, |e| e.started_ns)) as u128 >= every.as_nanos()
+            // A start in the future comes from a wrong clock, and must not postpone the next scrub until then.
+            now.abs_diff(last.as_ref().map_or(since, |e| e.started_ns)) as u128 >= every.as_nanos()
         };
         let running = s.0.running.as_ref().map(|r| r.depth);
         let wanted = s.1.take().or_else(|| match (running, due(&s.0.deep, deep_every), due(&s.0.light, light_every)) {

@@ -31,7 +31,7 @@ pub(crate) fn link(tx: &mut Tx, ctx: Ctx, parent: InodeId, name: &Name, ino: Ino
         return Err(MetaError::Exists.into());
     }
     inode.nlink += 1;
-    inode.changed(ctx.now);
+    inode.changed(tx, ctx.now);
     dir::put(tx, ino, &inode);
     dir::add(tx, parent, &mut dir, name, ino, inode.kind(), ctx.now)?;
     dir::put(tx, parent, &dir);

@@ -114,7 +114,7 @@ fn settle_moved(tx: &mut Tx, ino: InodeId, to: InodeId, now: TimeNs) -> Done<()>
         *parent = to;
         *explicit = true;
     }
-    inode.changed(now);
+    inode.changed(tx, now);
     dir::put(tx, ino, &inode);
     Ok(())
 }

@@ -18,7 +18,7 @@ pub(crate) fn set_attr(tx: &mut Tx, ctx: Ctx, ino: InodeId, change: &AttrChange)
     inode.gid = change.gid.unwrap_or(inode.gid);
     inode.atime = change.atime.unwrap_or(inode.atime);
     inode.mtime = change.mtime.unwrap_or(inode.mtime);
-    inode.changed(ctx.now);
+    inode.changed(tx, ctx.now);
     inode.ctime = change.ctime.unwrap_or(inode.ctime);
     // A directory that someone cares for does not vanish with its last key.
     if (change.mode, change.uid, change.gid) != (None, None, None)

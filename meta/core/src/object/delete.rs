@@ -28,7 +28,7 @@ pub(crate) fn delete(tx: &mut Tx, ctx: Ctx, bucket: BucketId, key: &Name, condit
     check_condition(condition, Some(etag_of(ino, &inode, info.as_ref())))?;
     if found.is_dir {
         tx.delete(keys::info(ino));
-        inode.changed(ctx.now);
+        inode.changed(tx, ctx.now);
         dir::put(tx, ino, &inode);
     }
     for (parent, name, child) in vanishing(tx, found)? {

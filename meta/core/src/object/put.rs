@@ -219,7 +219,7 @@ fn put_dir(tx: &mut Tx, ctx: Ctx, p: &PutObject, bucket: &BucketRecord, spot: Sp
     let (ino, inode) = match spot.found {
         Some(d) => {
             let mut inode = dir::open(tx, d.ino)?;
-            inode.changed(ctx.now);
+            inode.changed(tx, ctx.now);
             dir::put(tx, d.ino, &inode);
             (d.ino, inode)
         }

@@ -11,6 +11,8 @@ use holdfast_objstore_proto::{BucketId, Code, StripeId, StripeMeta};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+const DAY_NS: TimeNs = 86_400 * 1_000_000_000;
+
 /// Records one gathering looks at beyond those it takes.
 const VISITS_MAX: usize = 16_384;
 
@@ -232,7 +234,8 @@ pub fn gather_small(
     visit_to(kv, &behind(after, list, |id| keys::small(bucket, id)), &end, |k, v| {
         let (_, id) = keys::parse_small(k).ok_or_else(other_form)?;
         g.last = id;
-        if decode::<Small>(v)?.since <= until {
+        // A stripe that was stamped by a clock far ahead would otherwise never get old.
+        if !(1..=DAY_NS).contains(&decode::<Small>(v)?.since.saturating_sub(until)) {
             let record = g.record(id)?;
             if members(kv, id)?.is_empty() {
                 let meta = record.meta.clone();

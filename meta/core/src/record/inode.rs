@@ -127,8 +127,8 @@ impl Inode {
         }
     }
     /// Stamps a change of attributes.
-    pub fn changed(&mut self, now: TimeNs) {
-        self.ctime = self.ctime.max(now);
+    pub fn changed(&mut self, kv: &impl crate::KvRead, now: TimeNs) {
+        self.ctime = if crate::clock::is_from_wrong_clock(kv, self.ctime, now) { now } else { self.ctime.max(now) };
         self.change += 1;
     }
 }

@@ -33,3 +33,18 @@ fn an_unknown_level_stops_the_replica_and_changes_nothing() {
     assert!(apply(&mut w.kv, w.index + 1, w.now, &request).is_err());
     assert_eq!(w.kv, before);
 }
+
+#[test]
+fn a_change_time_follows_a_corrected_clock_from_level_3() {
+    const YEAR_NS: i64 = 365 * 86_400 * 1_000_000_000;
+    for (level, follows) in [(FormatLevel::V2, false), (FormatLevel::V3, true)] {
+        let mut w = World::at_level(level);
+        let root = w.tree.root;
+        w.now += YEAR_NS;
+        w.file(root, "ahead");
+        w.now -= YEAR_NS;
+        w.file(root, "corrected");
+        let attr = w.attr(root);
+        assert_eq!((attr.mtime <= w.now, attr.ctime <= w.now), (true, follows));
+    }
+}

@@ -19,7 +19,7 @@ impl Applier {
         let (log, mut record_bytes) = (self.log.clone(), RECORD_BYTES_MAX);
         loop {
             let (commands, waiters): (Vec<_>, Vec<_>) = log.next_batch().await.into_iter().map(|p| (p.command, p.reply)).unzip();
-            let now_ns = self.cursor.position.now_ns.max(i64::try_from(log.config.clock.wall_ns()).unwrap_or(i64::MAX));
+            let now_ns = holdfast_meta_log::next_stamp(self.cursor.position.now_ns, log.config.clock.wall_ns());
             let (batch, mut start) = (Bytes::from(encode(&Batch { now_ns, commands })), 0);
             let entries = loop {
                 let (head, end) = (self.cursor.position, batch.len().min(start + record_bytes));

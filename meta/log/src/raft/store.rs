@@ -1,7 +1,7 @@
 //! What openraft asks of a log store, over the write-ahead log and the window in memory.
 //!
 //! What always holds: entries are readable when `append` returns and reported durable only after their flush; the leader's
-//! stamp is set here, where the order of the log is made, and never goes back.
+//! stamp is set here, where the order of the log is made.
 
 use super::group::peers::Peers;
 use super::mirror::fill::batch_bytes;
@@ -61,7 +61,7 @@ impl RaftLogReader<Types> for Store {
 impl Store {
     /// Stamps what this member proposed, puts it into the window and cuts it into records.
     fn take(&self, entries: impl IntoIterator<Item = RaftEntry>) -> io::Result<Vec<(Vec<u8>, About)>> {
-        let clock = i64::try_from(self.clock.wall_ns()).unwrap_or(i64::MAX).max(1);
+        let clock = self.clock.wall_ns();
         let mut s = self.wal.state.lock();
         let committed = s.committed.map(Into::into);
         let mut records = Vec::new();
@@ -72,7 +72,7 @@ impl Store {
             let now_ns = match &mut entry.payload {
                 // Unstamped: it was proposed here. Stamped: another leader did it.
                 Payload::Normal(c) if c.now_ns == 0 => {
-                    c.now_ns = clock.max(s.now_ns);
+                    c.now_ns = crate::next_stamp(s.now_ns, clock);
                     size += c.bytes.len();
                     c.now_ns
                 }
@@ -82,7 +82,7 @@ impl Store {
                 }
                 Payload::Blank | Payload::Membership(_) => s.now_ns,
             };
-            s.now_ns = s.now_ns.max(now_ns);
+            s.now_ns = now_ns;
             if let (Payload::Membership(members), Some(peers)) = (&entry.payload, &self.peers) {
                 peers.update(|view, _| view.members_appended(members));
             }

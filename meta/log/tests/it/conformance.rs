@@ -29,7 +29,7 @@ async fn suite(log: Arc<dyn MetaLog>, sm: Arc<Machine>, clock: TestClock) {
     for (n, got) in (5..105).zip(many) {
         assert_eq!(&got.expect("proposes")[8..], &command(n)[..]);
     }
-    // Time never goes back along the log, whatever the clock does.
+    // A small step back of the clock is hidden.
     clock.0.store(5, Ordering::SeqCst);
     log.propose(command(105)).await.expect("proposes");
     let live = sm.live();
@@ -37,6 +37,12 @@ async fn suite(log: Arc<dyn MetaLog>, sm: Arc<Machine>, clock: TestClock) {
     assert!(live.entries.windows(2).all(|w| w[0].0 < w[1].0 && w[0].1 <= w[1].1));
     assert!(live.entries.iter().all(|e| e.1 >= 1000));
     assert_eq!(log.applied(), live.index);
+    // A clock that was far ahead does not hold later stamps there.
+    for (n, clock_ns) in [(106, 1 << 55), (107, 2000)] {
+        clock.0.store(clock_ns, Ordering::SeqCst);
+        log.propose(command(n)).await.expect("proposes");
+        assert_eq!(sm.live().entries.last().map(|e| e.1), Some(clock_ns as i64));
+    }
     // A proposal whose caller went away may or may not happen, and harms nobody.
     for n in 200..220 {
         let mut dropped = Box::pin(log.propose(command(n)));
