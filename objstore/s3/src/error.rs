@@ -51,11 +51,22 @@ pub fn meta(e: MetaError) -> S3Error {
 pub fn objects(e: ObjectsError) -> S3Error {
     match &e {
         ObjectsError::Full => no_space(),
-        ObjectsError::Unavailable { .. } => S3Error::with_message(S3ErrorCode::ServiceUnavailable, e.to_string()),
-        ObjectsError::Lost { .. } | ObjectsError::Gone { .. } | ObjectsError::Fenced { .. } => {
+        // Stripe ids are fenced when the gateway's session is evicted. The next request gets a new session.
+        ObjectsError::Unavailable { .. } | ObjectsError::Fenced { .. } => {
+            S3Error::with_message(S3ErrorCode::ServiceUnavailable, e.to_string())
+        }
+        ObjectsError::Lost { .. } | ObjectsError::Gone { .. } => {
             tracing::error!("the object cluster failed an S3 request: {e}");
             S3Error::with_message(S3ErrorCode::InternalError, e.to_string())
         }
+    }
+}
+
+/// A failed flush of an upload. Its shards go with an evicted session or a crashed host, and the client still has the data.
+pub fn flush(e: ObjectsError) -> S3Error {
+    match e {
+        ObjectsError::Lost { .. } | ObjectsError::Gone { .. } => S3Error::with_message(S3ErrorCode::ServiceUnavailable, e.to_string()),
+        e => objects(e),
     }
 }
 

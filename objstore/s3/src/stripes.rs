@@ -34,7 +34,7 @@ impl Stripes {
     pub async fn flush(&self) -> S3Result<()> {
         let written = self.written.lock().clone();
         if !written.is_empty() {
-            let stable = self.door.objects.flush(written).await.map_err(error::objects)?;
+            let stable = self.door.objects.flush(written).await.map_err(error::flush)?;
             *self.written.lock() = stable;
         }
         Ok(())

@@ -252,3 +252,15 @@ async fn a_body_that_waits_for_osds_holds_up_no_reader_and_then_fails() {
     assert!(one.is_ok() && other.is_ok());
     assert_eq!(*begun.await.unwrap().err().unwrap().code(), S3ErrorCode::ServiceUnavailable);
 }
+
+#[tokio::test]
+async fn an_upload_whose_session_was_evicted_gets_503() {
+    use holdfast_objstore_client::Error;
+    use holdfast_objstore_client::fake::Point;
+    let (rig, stripe) = (Rig::new(8 * MIB).await, Default::default());
+    for (point, error) in [(Point::Write, Error::Fenced { stripe }), (Point::Flush, Error::Lost { stripe, why: "collected".into() })] {
+        rig.fake.fail_next(point, error);
+        let refused = rig.ingest(InodeId(0), whole(pieces(MIB)), Some(MIB)).await.err().expect("the upload fails");
+        assert_eq!(*refused.code(), S3ErrorCode::ServiceUnavailable);
+    }
+}
