@@ -59,8 +59,11 @@ impl Client {
     pub(crate) fn start(deps: ClientDeps, map: ClusterMap, control: &Handle) -> Arc<Client> {
         let ClientDeps { seeds, network, clock, budget, objects, seed } = deps;
         let map = Arc::new(map);
+        // A request waits as long for the leader as for the OSDs.
+        let mut config = RemoteConfig::new(seed);
+        config.gateway_deadline = objects.unavailable_wait;
         let osds = RemoteCluster::new(network.clone(), Role::Client, budget, objects);
-        let meta = RemoteMeta::new(network.clone(), Vec::new(), clock, RemoteConfig::new(seed));
+        let meta = RemoteMeta::new(network.clone(), Vec::new(), clock, config);
         let observer = {
             let (osds, meta) = (osds.clone(), meta.clone());
             move |map: Arc<ClusterMap>| {
@@ -89,6 +92,11 @@ impl Client {
     /// Whether a leader has answered in the last few seconds.
     pub fn has_leader(&self) -> bool {
         self.link.leader.get().address.is_some()
+    }
+
+    /// Whether this process's sessions reach a leader, directly or through another node.
+    pub fn reaches_leader(&self) -> bool {
+        self.has_leader() || self.meta.is_relayed()
     }
 
     /// Waits until this node is removed or this client's token is revoked, and returns the reason.

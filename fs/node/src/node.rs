@@ -84,6 +84,7 @@ impl Node {
         network.serve(Service::Shard, ShardServer::new(move || osds.lock().clone()));
         if let Some(replica) = &replica {
             replica.serve(&*network);
+            replica.relay(network.clone());
             // The map may still have this node's former address.
             seeds.push(address.clone());
         }

@@ -1,6 +1,6 @@
 //! [`MetaService`] over the cluster network. `docs/dev/formats/sessions.md` describes the protocol.
 //!
-//! A session follows the leader by itself, so a failover only delays its calls. With Raft, a mount waits for a leader without limit.
+//! A session follows the leader by itself, so a failover only delays its calls. A mount waits for a leader without limit.
 //! Calls of other sessions fail at a deadline: reads with `Retry`, commands with `OutcomeUnknown`.
 
 mod calls;
@@ -9,27 +9,32 @@ mod discovery;
 mod heartbeat;
 mod holdings;
 mod locks;
+mod route;
 mod session;
 pub mod wire;
 
 use crate::{Meta, MetaError, MetaResult, MetaService, SessionEvents};
-use discovery::{Discovery, Leader};
+use discovery::{Discovery, RelayedAt};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::meta::Name;
 use holdfast_objstore_rpc::{Network, Target};
+use route::Leader;
 use session::{RESEND_PAUSE, Session};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use wire::{Caching, LeaseRequest, Opened};
 
+/// A new mount fails after this long without a leader. One that was evicted tries again.
+const MOUNT_OPEN_MAX: Duration = Duration::from_secs(30);
+
 #[derive(Debug, Clone)]
 pub struct RemoteConfig {
     /// The source of session nonces. It must be random for each start of a process.
     pub seed: u64,
-    /// The limit on opening a session, and on each call of a session that does not cache.
+    /// The limit on opening a session that does not cache, and on each of its calls.
     pub gateway_deadline: Duration,
     /// A deliberate bug for the simulator: a resent command gets a new number.
     #[cfg(feature = "planted")]
@@ -54,6 +59,7 @@ pub struct RemoteMeta {
     clock: Arc<dyn Clock>,
     config: RemoteConfig,
     nonce: AtomicU64,
+    relayed_at: RelayedAt,
 }
 
 impl RemoteMeta {
@@ -61,7 +67,7 @@ impl RemoteMeta {
     pub fn new(network: Arc<dyn Network>, targets: Vec<Target>, clock: Arc<dyn Clock>, config: RemoteConfig) -> Arc<Self> {
         // An odd multiplier keeps the nonces of neighbouring seeds apart.
         let nonce = AtomicU64::new(config.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        Arc::new(Self { network, targets: Arc::new(Told::new(targets)), clock, config, nonce })
+        Arc::new(Self { network, targets: Arc::new(Told::new(targets)), clock, config, nonce, relayed_at: RelayedAt::default() })
     }
 
     /// Replaces the nodes that may lead, also for open sessions.
@@ -71,8 +77,13 @@ impl RemoteMeta {
         }
     }
 
+    /// Whether the leader has answered through another node in the last few seconds.
+    pub fn is_relayed(&self) -> bool {
+        self.relayed_at.lock().is_some_and(|at| at.elapsed() < 2 * session::TIMEOUT_MIN)
+    }
+
     async fn open(&self, client: String, caching: Caching, events: Arc<dyn SessionEvents>) -> MetaResult<Arc<dyn Meta>> {
-        let discovery = Discovery::new(self.network.clone(), self.targets.clone());
+        let discovery = Discovery::new(self.network.clone(), self.targets.clone(), self.relayed_at.clone());
         let deadline = (caching == Caching::Nothing).then_some(self.config.gateway_deadline);
         let request = LeaseRequest::Open { client, nonce: self.nonce.fetch_add(1, Ordering::Relaxed), caching };
         let open = async {
@@ -85,7 +96,7 @@ impl RemoteMeta {
             meta.0.leader().await?;
             Ok(Arc::new(meta) as Arc<dyn Meta>)
         };
-        tokio::time::timeout(self.config.gateway_deadline, open).await.unwrap_or_else(|_| Err(session::timed_out()))
+        tokio::time::timeout(deadline.unwrap_or(MOUNT_OPEN_MAX), open).await.unwrap_or_else(|_| Err(session::timed_out()))
     }
 }
 

@@ -117,6 +117,10 @@ pub trait Meta: Send + Sync + 'static {
     fn lease_left(&self) -> Option<Duration> {
         None
     }
+    /// Whether the session ends when an outage of the metadata log lasts too long. Only `--etcd-timeout` asks for that.
+    fn ends_in_outage(&self) -> bool {
+        false
+    }
     /// Waits while the lease is lapsed.
     fn lease_renewed(&self) -> BoxFuture<'_, MetaResult<()>> {
         Box::pin(std::future::ready(Ok(())))

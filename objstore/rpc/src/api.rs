@@ -25,6 +25,8 @@ pub enum Service {
     Shard,
     /// The cluster map, node heartbeats and requests forwarded to the leader.
     Cluster,
+    /// `Lease` and `Meta` requests of a client that cannot reach the leader itself.
+    Relay,
 }
 
 /// The authenticated sender of a request.

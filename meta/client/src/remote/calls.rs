@@ -207,6 +207,10 @@ impl Meta for Remote {
         Some(self.0.lease_left())
     }
 
+    fn ends_in_outage(&self) -> bool {
+        self.0.opened.outage_deadline_s.is_some()
+    }
+
     fn lease_renewed(&self) -> BoxFuture<'_, MetaResult<()>> {
         Box::pin(async {
             tokio::select! {

@@ -1,100 +1,139 @@
-//! Finds the leader. Every target is probed independently, so a silent node delays nothing.
+//! Finds the leader and a route to it. Every target is probed independently, so a silent node delays nothing.
+//!
+//! A search that lasts also probes through the other metadata nodes, because only the link to the leader may be down.
 
+use super::route::{Hop, Leader, Route};
 use super::session::TIMEOUT_MIN;
-use super::wire::{LeaseRequest, Tenure};
+use super::wire::{LeaseRequest, SessionService, Tenure};
 use crate::{MetaError, MetaResult};
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_objstore_base::told::Told;
-use holdfast_objstore_rpc::{Channel, Error, Message, Network, Service, Target};
+use holdfast_objstore_rpc::{Error, Message, Network, Target};
 use parking_lot::Mutex;
-use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 /// The pause between probes of one node. It grows during a long outage.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// A relayed answer counts this much later. It exceeds the longest pause, so a leader within reach is found directly.
+const RELAY_HANDICAP: Duration = Duration::from_millis(600);
+/// A route that has answered a probe this recently is not replaced by a relay.
+const ROUTE_TRUSTED: Duration = Duration::from_secs(2);
+/// The interval at which a relayed session tries the direct route.
+const DIRECT_RETRY: Duration = Duration::from_secs(2);
 
-#[derive(Clone)]
-pub(super) struct Leader {
-    pub tenure: Tenure,
-    pub lease: Arc<dyn Channel>,
-    pub meta: Arc<dyn Channel>,
-}
-
-impl Leader {
-    /// One attempt. Transport failures become `NotLeader`, because only discovery can judge them.
-    pub async fn ask<T: DeserializeOwned>(&self, request: &LeaseRequest, timeout: Duration) -> MetaResult<T> {
-        send(&*self.lease, request, timeout).await.and_then(|reply| reply.value()).unwrap_or(Err(MetaError::NotLeader))
-    }
-}
-
-async fn send(channel: &dyn Channel, request: &LeaseRequest, timeout: Duration) -> Result<Message, Error> {
-    channel.call(Message::new(request, Bytes::new())?, timeout).await
-}
+/// When a session of this process last renewed its lease through a relay.
+pub(super) type RelayedAt = Arc<Mutex<Option<Instant>>>;
 
 pub(super) struct Discovery {
     network: Arc<dyn Network>,
     targets: Arc<Told<Vec<Target>>>,
-    channels: Mutex<BTreeMap<Target, Arc<dyn Channel>>>,
+    routes: Mutex<BTreeMap<Hop, Route>>,
+    pub relayed_at: RelayedAt,
 }
 
 impl Discovery {
-    pub fn new(network: Arc<dyn Network>, targets: Arc<Told<Vec<Target>>>) -> Self {
-        Self { network, targets, channels: Mutex::default() }
+    pub fn new(network: Arc<dyn Network>, targets: Arc<Told<Vec<Target>>>, relayed_at: RelayedAt) -> Self {
+        Self { network, targets, routes: Mutex::default(), relayed_at }
     }
 
-    /// Waits for a leader later than `after`. Fails with `NotPermitted` if the cluster refuses this identity.
-    pub async fn find(&self, after: Option<Tenure>) -> MetaResult<Leader> {
+    /// Waits for a leader later than `current`, and meanwhile moves `current` to a route that works.
+    /// Fails with `NotPermitted` if the cluster refuses this identity.
+    pub async fn find(&self, current: Option<&Leader>) -> MetaResult<Leader> {
         loop {
             let changed = self.targets.changed();
             tokio::select! {
                 biased;
-                found = self.search(after) => return found,
+                found = self.search(current) => return found,
                 () = changed => {}
             }
         }
     }
 
-    fn current_channels(&self) -> Vec<(Target, Arc<dyn Channel>)> {
-        let (targets, mut channels) = (self.targets.get(), self.channels.lock());
-        channels.retain(|target, _| targets.contains(target));
-        for target in targets {
-            channels.entry(target.clone()).or_insert_with(|| self.network.channel(target, Service::Lease));
+    /// Moves `leader` back to the direct route whenever that works again.
+    pub async fn prefer_direct(&self, leader: &Leader) -> Infallible {
+        loop {
+            leader.route.until(|route| route.hop.relays.then_some(())).await;
+            sleep(DIRECT_RETRY).await;
+            let routes = self.current_routes();
+            let direct = routes.iter().filter(|route| !route.hop.relays);
+            let mut probes: FuturesUnordered<_> = direct.map(|route| probe_after(route, Duration::ZERO)).collect();
+            while let Some((route, result)) = probes.next().await {
+                if result == Ok(Ok(leader.tenure)) {
+                    self.switch(leader, route);
+                    break;
+                }
+            }
         }
-        channels.clone().into_iter().collect()
     }
 
-    async fn search(&self, after: Option<Tenure>) -> MetaResult<Leader> {
-        let (channels, started) = (self.current_channels(), Instant::now());
-        let probe = |n: usize, pause: Duration| {
-            let channel = channels[n].1.clone();
-            async move {
-                tokio::time::sleep(pause).await;
-                (n, send(&*channel, &LeaseRequest::Probe, TIMEOUT_MIN).await.and_then(|reply| reply.value::<MetaResult<Tenure>>()))
+    fn current_routes(&self) -> Vec<Route> {
+        let (targets, mut routes) = (self.targets.get(), self.routes.lock());
+        routes.retain(|hop, _| targets.contains(&hop.target));
+        for target in &targets {
+            for relays in [false, targets.len() > 1] {
+                routes.entry(Hop { target: target.clone(), relays }).or_insert_with_key(|hop| Route::new(&*self.network, hop.clone()));
             }
-        };
-        let mut probes: FuturesUnordered<_> = (0..channels.len()).map(|n| probe(n, Duration::ZERO)).collect();
-        let mut failures = vec![None; channels.len()];
-        while let Some((n, result)) = probes.next().await {
-            if let Ok(Ok(tenure)) = result
-                && Some(tenure) > after
-            {
-                let (target, lease) = channels[n].clone();
-                return Ok(Leader { tenure, lease, meta: self.network.channel(target, Service::Meta) });
+        }
+        routes.values().cloned().collect()
+    }
+
+    fn switch(&self, leader: &Leader, route: &Route) {
+        if leader.route.get().hop != route.hop {
+            match route.hop.relays {
+                true => tracing::warn!("the metadata leader does not answer directly; relaying through {}", route.hop.target.address),
+                false => tracing::info!("the metadata leader answers directly again"),
             }
-            failures[n] = result.err();
-            if let Some(reason) = refusal(&failures) {
+            leader.route.tell(|current| *current = Arc::new(route.renewed(&*self.network)));
+        }
+    }
+
+    async fn search(&self, current: Option<&Leader>) -> MetaResult<Leader> {
+        let (routes, started) = (self.current_routes(), Instant::now());
+        let first_pause = |route: &Route| if route.hop.relays { PAUSE_MIN } else { Duration::ZERO };
+        let mut probes: FuturesUnordered<_> = routes.iter().map(|route| probe_after(route, first_pause(route))).collect();
+        let mut failures: BTreeMap<_, _> = routes.iter().filter(|route| !route.hop.relays).map(|route| (&route.hop, None)).collect();
+        let mut trusted_until = started;
+        while let Some((route, result)) = probes.next().await {
+            match (&result, current) {
+                (Ok(Ok(tenure)), _) if current.is_none_or(|current| *tenure > current.tenure) => {
+                    return Ok(Leader::new(*tenure, route.renewed(&*self.network)));
+                }
+                (Ok(Ok(tenure)), Some(current))
+                    if *tenure == current.tenure
+                        && (!route.hop.relays || route.hop == current.route.get().hop || Instant::now() >= trusted_until) =>
+                {
+                    self.switch(current, route);
+                    trusted_until = Instant::now() + ROUTE_TRUSTED;
+                }
+                _ => {}
+            }
+            // A node of release 1b00535 refuses to relay, which says nothing about this client.
+            failures.entry(&route.hop).and_modify(|failure| *failure = result.err());
+            if let Some(reason) = refusal(&failures.values().cloned().collect::<Vec<_>>()) {
                 tracing::warn!("the cluster refuses this client: {reason}");
                 return Err(MetaError::NotPermitted);
             }
-            probes.push(probe(n, (started.elapsed() / 20).clamp(PAUSE_MIN, PAUSE_MAX)));
+            probes
+                .push(probe_after(route, if route.hop.relays { PAUSE_MAX } else { (started.elapsed() / 20).clamp(PAUSE_MIN, PAUSE_MAX) }));
         }
         std::future::pending().await
     }
+}
+
+async fn probe_after(route: &Route, pause: Duration) -> (&Route, Result<MetaResult<Tenure>, Error>) {
+    sleep(pause).await;
+    let probe = async { route.call(SessionService::Lease, Message::new(&LeaseRequest::Probe, Bytes::new())?, TIMEOUT_MIN).await?.value() };
+    let result = probe.await;
+    if route.hop.relays {
+        sleep(RELAY_HANDICAP).await;
+    }
+    (route, result)
 }
 
 /// One refusal may come from another cluster at an old address. It counts once half of the nodes refuse and no node accepts.

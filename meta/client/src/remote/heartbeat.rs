@@ -2,7 +2,8 @@
 //!
 //! A lapsed lease does not end the session. Unless the cluster sets a deadline, a client survives an outage of any length.
 
-use super::discovery::{Discovery, Leader};
+use super::discovery::Discovery;
+use super::route::Leader;
 use super::session::{Link, RESEND_PAUSE, Session, TIMEOUT_MIN};
 use super::wire::{Callback, LeaseRequest, Notice, POLL_WAIT, Recalls, Renewal, Tenure, Update};
 use crate::{Glimpsed, MetaError, MetaResult, Recall};
@@ -61,6 +62,7 @@ impl Session {
                 biased;
                 next = self.send_updates(discovery, &leader) => next,
                 never = self.receive_recalls(&leader) => match never {},
+                never = discovery.prefer_direct(&leader) => match never {},
             };
             match next {
                 Ok(next) => leader = next,
@@ -84,12 +86,15 @@ impl Session {
             };
             let successor = async {
                 tokio::time::sleep(SUSPECT_AFTER).await;
-                discovery.find(Some(leader.tenure)).await
+                discovery.find(Some(leader)).await
             };
             tokio::select! {
                 biased;
                 sent = self.send_update(leader, update) => sent?,
                 next = successor => return next,
+            }
+            if leader.is_relayed() {
+                *discovery.relayed_at.lock() = Some(tokio::time::Instant::now());
             }
             let _ = tokio::time::timeout((self.lease() / 6).min(INTERVAL_MAX), self.beat.notified()).await;
         }

@@ -1,10 +1,10 @@
 //! The state of a remote session, and the loop that resends a call until the current leader answers it.
 
 use super::commands::Commands;
-use super::discovery::Leader;
 use super::holdings::Holdings;
 use super::locks::SessionLocks;
-use super::wire::{Answer, Call, LeaseRequest, MetaReply, MetaRequest, Opened, SessionKey, Tenure, WriteLimits};
+use super::route::Leader;
+use super::wire::{Answer, Call, LeaseRequest, MetaReply, MetaRequest, Opened, SessionKey, SessionService, Tenure, WriteLimits};
 use crate::{CREATOR_STAMP, Grant, MetaError, MetaResult, SessionEvents, SpaceCredit, Use};
 use bytes::Bytes;
 use holdfast_objstore_base::clock::Clock;
@@ -227,7 +227,7 @@ impl Session {
         if message.head.len() > MESSAGE_BYTES_MAX {
             return Err(MetaError::Invalid(format!("a request of {} bytes is too large", message.head.len())));
         }
-        let reply = leader.meta.call(message, timeout).await.and_then(|reply| reply.value::<MetaReply>());
+        let reply = leader.call(SessionService::Meta, message, timeout).await.and_then(|reply| reply.value::<MetaReply>());
         let mut state = self.state.lock();
         if state.tenure != leader.tenure {
             return Err(MetaError::NotLeader);

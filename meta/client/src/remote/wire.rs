@@ -10,6 +10,7 @@ use holdfast_objstore_proto::meta::{
     Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Reply, Upload, UploadPart, Xattrs,
 };
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, StripeMeta, UploadId};
+use holdfast_objstore_rpc::Peer;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,6 +40,22 @@ pub struct Tenure {
 pub struct SessionKey {
     pub tenure: Tenure,
     pub session: SessionId,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SessionService {
+    Lease,
+    Meta,
+}
+
+/// The head of a `Relay` request. The body is a request of `service`, and the reply is the leader's reply to it.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Relayed {
+    pub service: SessionService,
+    /// How long the client waits for the reply.
+    pub timeout_ms: u32,
+    /// The client, as the relaying node has authenticated it. `None` from the client itself. A request is relayed only once.
+    pub origin: Option<Peer>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

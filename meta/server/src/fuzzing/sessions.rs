@@ -3,12 +3,14 @@
 use bytes::Bytes;
 use holdfast_meta_client::locks::{Lock, LockChange, LockClass, LockMode, LockOwner};
 use holdfast_meta_client::remote::wire::{
-    Answer, Caching, Call, Callback, ExtentPage, LeaseRequest, LockUpdate, MetaReply, MetaRequest, Notice, Opened, Recalls, Renewal,
-    Sequence, SessionKey, Update, WriteLimits,
+    Answer, Caching, Call, Callback, ExtentPage, LeaseRequest, LockUpdate, MetaReply, MetaRequest, Notice, Opened, Recalls, Relayed,
+    Renewal, Sequence, SessionKey, SessionService, Update, WriteLimits,
 };
 use holdfast_meta_client::{MetaResult, Recall, Use};
+use holdfast_objstore_proto::cluster::TokenId;
 use holdfast_objstore_proto::meta::{Command, MappedExtent};
 use holdfast_objstore_proto::{InodeId, StripeId, StripeMeta};
+use holdfast_objstore_rpc::Peer;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
@@ -36,12 +38,14 @@ pub fn requests() -> Vec<Vec<u8>> {
         encode(&LeaseRequest::Open { client: "mount".into(), nonce: 7, caching: Caching::Bucket("home".into()) }),
         encode(&LeaseRequest::Update(key, Update { number: 1, notices, reserved_bytes: 1 << 20, locks })),
         encode(&MetaRequest { key, wait_ms: 1000, sequence: Some(Sequence { seq: 3, acked: 1, after: 2 }), call }),
+        encode(&Relayed { service: SessionService::Meta, timeout_ms: 2000, origin: Some(Peer::Client(TokenId(1))) }),
     ]
 }
 
 pub fn request(bytes: &[u8]) {
     round_trip::<LeaseRequest>(bytes);
     round_trip::<MetaRequest>(bytes);
+    round_trip::<Relayed>(bytes);
 }
 
 pub fn replies() -> Vec<Vec<u8>> {

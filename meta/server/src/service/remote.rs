@@ -5,9 +5,11 @@ mod commands;
 mod credits;
 mod leases;
 mod recalls;
+mod relay;
 
 pub(super) use credits::Credits;
 pub(super) use leases::Lease;
+pub(super) use relay::Relay;
 
 use super::core::Core;
 use super::replica::Role;

@@ -73,6 +73,13 @@ impl Replica {
         remote::serve(network, &self.role);
     }
 
+    /// Serves the clients that reach this member but not the leader.
+    pub fn relay(&self, network: Arc<dyn Network>) {
+        let (_runtime, log) = (self.local.core.runtime.enter(), Arc::downgrade(self.log()));
+        let find_leader = Box::new(move || log.upgrade()?.leadership().leader);
+        network.serve(holdfast_objstore_rpc::Service::Relay, Arc::new(remote::Relay::new(self.role.clone(), find_leader, network.clone())));
+    }
+
     pub fn log(&self) -> &SharedLog {
         &self.local.core.log
     }

@@ -21,7 +21,7 @@ const VERSION: u16 = 1;
 pub const GREETING_BYTES: usize = 8;
 pub const HEADER_BYTES: usize = 20;
 /// A service's position here is its number on the wire.
-const SERVICES: [Service; 5] = [Service::Raft, Service::Lease, Service::Meta, Service::Shard, Service::Cluster];
+const SERVICES: [Service; 6] = [Service::Raft, Service::Lease, Service::Meta, Service::Shard, Service::Cluster, Service::Relay];
 /// From this size, a body is aligned by allocating one more block, which avoids zeroing it first.
 const BULK_BYTES_MIN: usize = 128 << 10;
 

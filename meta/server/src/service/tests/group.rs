@@ -69,6 +69,7 @@ impl Group {
             let replica =
                 Replica::open(Deps { disk, dir: dir.into(), cluster: Some(CLUSTER), clock, config: config(), log }).await.unwrap();
             replica.serve(&*endpoint);
+            replica.relay(endpoint);
             group.replicas.push(replica);
             group.change(MemberChange::Set { node: NodeId(node), address: address.into() }).await;
         }

@@ -5,7 +5,7 @@ use super::rig::*;
 use crate::testing::seeds;
 use bytes::Bytes;
 use futures::future::{join, join_all};
-use holdfast_meta_client::remote::wire::{Call, MetaReply, MetaRequest, SessionKey, UPLOADS_MAX};
+use holdfast_meta_client::remote::wire::{Call, LeaseRequest, MetaReply, MetaRequest, Relayed, SessionKey, SessionService, UPLOADS_MAX};
 use holdfast_meta_client::{Grant, MetaService, NoEvents, Use};
 use holdfast_objstore_proto::meta::{Command, MetaError, Reply, Shape};
 use holdfast_objstore_proto::{Code, InodeId};
@@ -229,4 +229,59 @@ async fn long_answers_arrive_whole() {
         s3.send(file, offset, b"data").await.unwrap();
     }
     assert_eq!(s3.meta.extents(file, 0..1000).await.unwrap().iter().map(|e| e.offset).collect::<Vec<_>>(), [0, 1 << 31]);
+}
+
+async fn leader_address(g: &Group) -> &'static str {
+    NODES[g.leader().await.term().leader as usize - 1]
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mount_that_reaches_only_followers_keeps_its_session_and_answers_recalls() {
+    for seed in seeds(0..4) {
+        let g = Group::new(seed).await;
+        let (remote, b) = (g.remote("a"), g.mount("b").await);
+        let a = Client::mount_at(&*remote, "a").await;
+        let file = a.file(home(&a).await, "f").await;
+        g.net.set_faults(if seed % 2 == 0 { Faults::lossy() } else { Faults::default() });
+        for round in 0..2 {
+            // The second round follows a failover.
+            g.net.partition("a", leader_address(&g).await);
+            let commands = join_all((1..=20).map(|n| a.meta.submit(truncate(file, round * 20 + n))));
+            assert!(commands.await.iter().all(Result::is_ok), "seed {seed}");
+            stamp(&a, file).await;
+            sleep(2 * LEASE).await;
+            let recalls = a.recalled().len();
+            stamp(&b, file).await;
+            assert!(a.recalled().len() > recalls, "seed {seed}");
+            g.net.rejoin("a");
+            g.fail_over().await;
+            g.net.heal();
+        }
+        assert_eq!(a.meta.getattr(file).await.unwrap().0.number, 40);
+        g.net.set_faults(Faults::default());
+        sleep(LEASE).await;
+        assert!(!remote.is_relayed(), "seed {seed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_session_opens_through_a_relay_and_returns_to_the_direct_route() {
+    let g = Group::new(1).await;
+    let remote = g.remote("a");
+    g.net.partition("a", leader_address(&g).await);
+    let a = Client::mount_at(&*remote, "a").await;
+    let file = a.file(home(&a).await, "f").await;
+    assert!(remote.is_relayed());
+    g.net.heal();
+    until("the route is direct", || (!remote.is_relayed()).then_some(())).await;
+    assert!(a.meta.getattr(file).await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_cannot_name_the_origin_of_a_relayed_request() {
+    let g = Group::new(1).await;
+    let head = Relayed { service: SessionService::Lease, timeout_ms: 1000, origin: Some(peer("b")) };
+    let request = Message::new(&head, Message::new(&LeaseRequest::Probe, Bytes::new()).unwrap().head).unwrap();
+    let channel = g.net.endpoint("a", peer("a")).channel(target(leader_address(&g).await), Service::Relay);
+    assert!(matches!(channel.call(request, SECOND).await, Err(Error::Refused(_))));
 }
