@@ -233,6 +233,27 @@ def test_operations_fail_at_the_deadline_and_work_again_afterwards(site, network
 
 
 @pytest.mark.full
+@pytest.mark.parametrize("networked", [False, True])
+def test_the_outage_timeout_fails_calls_and_keeps_their_data(site, networked):
+    etcd, flags = site.start_etcd(), ("--outage-timeout", "4s")
+    c = (site.node("a", "--lease", "3s", *flags) if networked else site.process(*flags)).start()
+    data = os.urandom(100_000)
+    with open(c.path("file"), "wb", buffering=0) as file:
+        os.fsync(file.fileno())
+        file.write(data)
+        etcd.members[0].kill()
+        for _ in range(3):
+            with pytest.raises(OSError, match="Input/output"):
+                os.fsync(file.fileno())
+        with pytest.raises(ClientError, match="ServiceUnavailable"):
+            c.s3().put_object(Bucket="home", Key="during", Body=b"data")
+        etcd.start()
+        wait_for("health", lambda: c.status()["health"] == "ok")
+    c.sync()
+    assert c.status()["dropped_writes"] == [] and Path(c.path("file")).read_bytes() == data
+
+
+@pytest.mark.full
 def test_dropped_writes_and_a_shutdown_during_an_outage_are_reported(site):
     etcd = site.start_etcd()
     c = site.process("--etcd-timeout", "10s").start()

@@ -3,6 +3,7 @@ import contextlib
 import errno
 import itertools
 import os
+import re
 import secrets
 import shutil
 import signal
@@ -217,6 +218,38 @@ def test_a_silent_store_fails_operations_at_the_deadline_and_heals(site):
     wait_for("health", lambda: c.status()["health"] == "ok")
     assert load(c, "kept") == kept
     save(c, "later")
+
+
+def test_the_outage_timeout_fails_an_fsync_and_keeps_its_data(site):
+    c = site.process("--outage-timeout", "3s").start()
+    c.proxy.rule = lambda operation: operation == "PUT" and (500, "InternalError")
+    data = os.urandom(MIB)
+    with open(c.path("file"), "wb", buffering=0) as file:
+        file.write(data)
+        for _ in range(2):
+            with pytest.raises(OSError, match="Input/output"):
+                os.fsync(file.fileno())
+        c.proxy.rule = None
+        wait_for("the upload", site.objects)
+        os.fsync(file.fileno())
+    assert c.status()["dropped_writes"] == []
+    c.kill()
+    assert load(c.start(), "file") == data
+
+
+@pytest.mark.full
+def test_a_mount_waits_out_a_long_outage_of_the_store(site):
+    c = site.process().start()
+    kept = save(c, "kept")
+    c.drop_caches()
+    (site.work / "in").write_bytes(kept)
+    c.proxy.rule = lambda _: (500, "InternalError")
+    copies = [start_copy(c.path("kept"), site.work / "out"), start_copy(site.work / "in", c.path("new"))]
+    wait_for("an outage of 70 s", lambda: re.search(r"unavailable for ([7-9]\d|\d{3}) s", str(c.status()["reasons"])), 120)
+    c.proxy.rule = None
+    assert [copy.wait(120) for copy in copies] == [0, 0]
+    c.kill()
+    assert (site.work / "out").read_bytes() == load(c.start(), "new") == kept
 
 
 def test_a_damaged_object_is_an_error_until_it_is_restored(site):

@@ -298,7 +298,7 @@ impl Running {
                 },
                 snapshots,
                 // Devices do not hang for longer here, and evictions belong to it.
-                recall_total: Duration::from_secs(15),
+                recall_total: Some(Duration::from_secs(15)),
                 ..MetaConfig::default()
             },
             log,

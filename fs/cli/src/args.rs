@@ -130,6 +130,10 @@ pub struct Up {
     /// Serve /metrics, /healthz and /readyz over plain HTTP, without authentication. A port alone listens on 127.0.0.1
     #[arg(long, value_name = "[ADDRESS:]PORT", value_parser = address)]
     pub metrics: Option<SocketAddr>,
+    /// Fail a call with EIO or 503 after it has waited this long for OSDs, a leader, etcd or the store, from 3s to 24h. Mounts keep
+    /// their written data [default: no limit on a mount, 30s for S3]
+    #[arg(long, value_name = "DURATION", value_parser = settings::outage_timeout)]
+    pub outage_timeout: Option<std::time::Duration>,
     /// Read flags from a TOML file, with `dirs` for the directories. The command line takes precedence
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,

@@ -23,6 +23,7 @@ pub struct Assembly {
     pub layout: Layout,
     pub disk: Arc<RealDisk>,
     pub shares: Shares,
+    pub limits: crate::outage::Limits,
     pub budget: Budget,
     pub osds: Arc<OsdSet>,
     pub store: Option<Arc<S3Store>>,
@@ -36,7 +37,7 @@ pub struct Assembly {
 
 impl Assembly {
     pub fn objects_config(&self, base: Config) -> Config {
-        store::objects_config(base, self.store.as_ref(), self.shares)
+        store::objects_config(base, self.store.as_ref(), self.shares, self.limits)
     }
 
     /// Connects the metadata and the OSDs by function calls.

@@ -1,37 +1,56 @@
 //! The object cluster as S3 writes to it beside a mount.
 //!
 //! What always holds: what the mount has buffered was told to have succeeded; where room is short it goes to the devices before anything of S3
-//! takes its room. What it leaves out: everything else; the cluster does that.
+//! takes its room. A request stops waiting for hung OSDs at the outage timeout, while the mount keeps waiting.
 
 use holdfast_fs_vfs::MountGroup;
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_client::{Cluster, Objects, Result, StripeWrite, UsableSpace};
+use holdfast_objstore_client::{Cluster, Error, Objects, Result, StripeWrite, UsableSpace};
 use holdfast_objstore_proto::{Code, OsdId, StripeId, StripeMeta};
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 pub struct BehindMount {
     pub objects: Arc<Cluster>,
     pub mounts: Arc<MountGroup>,
     /// Of the thread that serves the mount.
     pub data: tokio::runtime::Handle,
+    pub limit: Duration,
+}
+
+impl BehindMount {
+    fn unless_hung<'a, T: Send + 'a>(&'a self, mut call: BoxFuture<'a, Result<T>>) -> BoxFuture<'a, Result<T>> {
+        Box::pin(async move {
+            loop {
+                match tokio::time::timeout(self.limit, &mut call).await {
+                    Ok(result) => return result,
+                    Err(_) if self.objects.has_hung_osd() => return Err(Error::Unavailable { up: 0, need: 1 }),
+                    Err(_) => {}
+                }
+            }
+        })
+    }
 }
 
 impl Objects for BehindMount {
     fn write(&self, write: StripeWrite) -> BoxFuture<'_, Result<Arc<StripeMeta>>> {
         let len: usize = write.data.iter().map(|d| d.len()).sum();
-        let Some(vfs) = self.mounts.members().into_iter().find(|vfs| vfs.is_tight(len as u64)) else { return self.objects.write(write) };
+        let Some(vfs) = self.mounts.members().into_iter().find(|vfs| vfs.is_tight(len as u64)) else {
+            return self.unless_hung(self.objects.write(write));
+        };
         Box::pin(async move {
             // If that thread has ended, nothing is buffered any more.
-            let _ = self.data.spawn(async move { vfs.write_back_buffered().await }).await;
-            self.objects.write(write).await
+            let written_back = self.data.spawn(async move { vfs.write_back_buffered().await });
+            let _ = tokio::time::timeout(self.limit, written_back).await.map_err(|_| Error::Unavailable { up: 0, need: 1 })?;
+            self.unless_hung(self.objects.write(write)).await
         })
     }
     fn flush(&self, stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, Result<Vec<Arc<StripeMeta>>>> {
-        self.objects.flush(stripes)
+        self.unless_hung(self.objects.flush(stripes))
     }
     fn read<'a>(&'a self, stripe: &'a Arc<StripeMeta>, range: Range<u32>) -> BoxFuture<'a, Result<Vec<bytes::Bytes>>> {
-        self.objects.read(stripe, range)
+        self.unless_hung(self.objects.read(stripe, range))
     }
     fn prefetch(&self, stripe: &Arc<StripeMeta>, range: Range<u32>) {
         self.objects.prefetch(stripe, range)

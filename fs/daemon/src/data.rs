@@ -51,6 +51,7 @@ pub struct Plan {
     pub memory: u64,
     /// Start although the newest metadata may be missing.
     pub accept_stale: bool,
+    pub limits: crate::outage::Limits,
     pub main: tokio::runtime::Handle,
 }
 
@@ -94,6 +95,7 @@ pub struct Leading {
 pub struct Running {
     pub layout: Layout,
     pub shares: Shares,
+    pub limits: crate::outage::Limits,
     pub osds: Arc<OsdSet>,
     pub store: Option<Arc<S3Store>>,
     pub mode: Mode,
@@ -357,7 +359,7 @@ async fn run(plan: Plan, tell: oneshot::Sender<anyhow::Result<Arc<Running>>>, mu
 }
 
 async fn open(plan: Plan) -> anyhow::Result<Arc<Running>> {
-    let Plan { layout, member, external_log, store, disk, locks, memory, accept_stale, main } = plan;
+    let Plan { layout, member, external_log, store, disk, locks, memory, accept_stale, limits, main } = plan;
     let shares = Shares::of(memory);
     let mut registry = Registry::default();
     disk.metrics().register(registry.sub_registry_with_prefix("holdfast"));
@@ -370,8 +372,21 @@ async fn open(plan: Plan) -> anyhow::Result<Arc<Running>> {
     osds.remember(None)?;
     let unconfirmed = Arc::new(AtomicBool::new(false));
     let roots = Roots::new(disk.clone(), layout.code, osds.list(), unconfirmed.clone());
-    let mut parts =
-        Assembly { layout, disk, shares, external_log, budget, osds, store, roots, unconfirmed, accept_stale, registry, rebuilt: None };
+    let mut parts = Assembly {
+        layout,
+        disk,
+        shares,
+        limits,
+        external_log,
+        budget,
+        osds,
+        store,
+        roots,
+        unconfirmed,
+        accept_stale,
+        registry,
+        rebuilt: None,
+    };
     let (objects, metadata, mode) = match member {
         None => {
             let background = parts.single_process().await?;
@@ -398,6 +413,7 @@ async fn open(plan: Plan) -> anyhow::Result<Arc<Running>> {
     let running = Arc::new(Running {
         layout,
         shares,
+        limits,
         osds,
         store,
         mode,

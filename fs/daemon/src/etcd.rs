@@ -24,6 +24,7 @@ use std::sync::Arc;
 pub(crate) struct Plan {
     etcd: Arc<Etcd>,
     options: Options,
+    outage_deadline: std::time::Duration,
     identity: Identity,
     /// The prefix does not hold `identity` yet.
     unclaimed: bool,
@@ -56,7 +57,8 @@ impl Plan {
         disk: &dyn Disk,
     ) -> anyhow::Result<Plan> {
         let identity = Identity { cluster: layout.cluster, store: layout.backends.store.clone(), seed: None };
-        let mut plan = Plan { etcd, options: args.etcd.clone(), identity, unclaimed: false, recovered: None };
+        let outage_deadline = args.etcd.timeout.unwrap_or(args.limits.for_requests());
+        let mut plan = Plan { etcd, options: args.etcd.clone(), outage_deadline, identity, unclaimed: false, recovered: None };
         let name = plan.name();
         let joins = layout.fresh && args.network.as_ref().is_some_and(|network| !network.join.is_empty());
         match plan.etcd.contents().map_err(|e| plan.refusal(e))? {
@@ -174,10 +176,11 @@ impl Plan {
             node: layout.node(),
             address: member.map(|plan| plan.address.clone()),
             quota_bytes: self.options.quota_bytes,
-            outage_deadline: self.options.timeout,
+            outage_deadline: self.outage_deadline,
             clock: Arc::new(RealClock),
         };
         Ok(External {
+            evicts_mounts: self.options.timeout.is_some(),
             open: Arc::new(move |machine, loader| Box::pin(holdfast_meta_etcd::open(self.etcd.clone(), config.clone(), machine, loader))),
             pool: Arc::default(),
         })

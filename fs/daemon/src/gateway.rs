@@ -96,8 +96,7 @@ pub(crate) async fn start(
         code: running.layout.code,
         owner: crate::owner(),
         connections_max: CONNECTIONS_MAX,
-        // As long as writes of the mount do.
-        unavailable_wait: crate::store::vfs_config(running.store.as_ref(), running.shares).unavailable_wait,
+        unavailable_wait: crate::store::vfs_config(running.store.as_ref(), running.shares, running.limits).unavailable_wait,
         part_bytes_min: PART_BYTES_MIN,
         level: running.layout.level.clone(),
     };
@@ -114,8 +113,12 @@ pub(crate) async fn start(
         upload_expiry: plan.options.upload_expiry,
         workers: workers.iter().map(|worker| worker.handle.clone()).collect(),
     };
-    let objects: Arc<dyn Objects> =
-        Arc::new(BehindMount { objects: running.objects.clone(), mounts: running.mount_group.clone(), data: running.data.clone() });
+    let objects: Arc<dyn Objects> = Arc::new(BehindMount {
+        objects: running.objects.clone(),
+        mounts: running.mount_group.clone(),
+        data: running.data.clone(),
+        limit: running.limits.for_requests(),
+    });
     let (stop, stopped) = oneshot::channel();
     let (tell, told) = oneshot::channel();
     let (end, over) = oneshot::channel();

@@ -137,7 +137,7 @@ impl KeyStore for Keyring {
         Box::pin(async move {
             let found = match self.running.member() {
                 _ if id.len() != ID_BYTES => Ok(None),
-                Some(_) => timeout(table::LEADER_WAIT, self.lease(id)).await.context("no leader answers").flatten(),
+                Some(_) => timeout(self.running.limits.for_requests(), self.lease(id)).await.context("no leader answers").flatten(),
                 None => self.fetch(id).await,
             };
             found.map_err(|e| format!("{e:#}"))

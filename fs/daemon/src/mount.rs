@@ -25,10 +25,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// How long a mount in use may keep the end waiting before it is detached and cut off.
 const DETACHED_MAX: Duration = Duration::from_secs(5);
-/// A shutdown gives up on a networked cluster after this long without a leader.
+/// A mount with nothing to write stops after this long without a leader. Its session expires by itself.
 const LEADERLESS_MAX: Duration = Duration::from_secs(10);
-/// A drain to a networked cluster is abandoned after this long without progress.
-const STALLED_MAX: Duration = Duration::from_secs(80);
 
 pub struct Plan {
     pub options: MountOptions,
@@ -50,7 +48,7 @@ impl Plan {
     pub(crate) fn local(r: &Running, options: MountOptions, bucket: String) -> Plan {
         let source = r.layout.home().display().to_string();
         let create_hint = format!("start without --bucket and create it: holdfast fs create {bucket} --data {source}");
-        let config = Config { group: Some(r.mount_group.clone()), ..crate::store::vfs_config(r.store.as_ref(), r.shares) };
+        let config = Config { group: Some(r.mount_group.clone()), ..crate::store::vfs_config(r.store.as_ref(), r.shares, r.limits) };
         let (meta, objects, budget) = (r.meta(), r.objects.clone(), r.budget.clone());
         Plan { options, bucket, source, label: None, create_hint, meta, objects, budget, config }
     }
@@ -96,7 +94,7 @@ impl Mount {
     }
 
     async fn sync(self) -> Result<(), String> {
-        let drained = self.runtime.spawn(async move { self.vfs.sync_all().await }).await;
+        let drained = self.runtime.spawn(async move { self.vfs.syncfs().await }).await;
         drained.map_err(|e| format!("the data thread ended: {e}"))?.map_err(|e| format!("some data could not be written: {e}"))
     }
 }
@@ -117,6 +115,7 @@ impl Server {
 
     async fn open(plan: Plan) -> anyhow::Result<Server> {
         let Plan { mut options, bucket, source, label, create_hint, meta, objects, budget, config } = plan;
+        check_timeout(&options, config.outage_timeout)?;
         let kernel = Kernel::default();
         let name = Bytes::copy_from_slice(bucket.as_bytes());
         let config = Config { dirsync: options.dirsync, ..config };
@@ -164,8 +163,8 @@ impl Server {
             tokio::select! {
                 _ = cluster.expelled() => self.abandon().await,
                 drained = self.drain() => drained,
-                () = leaderless(&cluster) => self.abandon().await,
-                () = stalled(STALLED_MAX, Duration::from_secs(1), || vfs.dirty_bytes()) => self.abandon().await,
+                () = leaderless(&cluster, &vfs) => self.abandon().await,
+                () = stalled(vfs.stop_timeout() + 2 * DETACHED_MAX, Duration::from_secs(1), || u64::MAX - vfs.metrics().write_progress()) => self.abandon().await,
             }
         });
         stopping.await.context("the data thread ended")?
@@ -220,15 +219,22 @@ async fn stalled(limit: Duration, poll: Duration, mut remaining: impl FnMut() ->
     }
 }
 
-/// Completes when no leader has answered for [`LEADERLESS_MAX`].
-async fn leaderless(cluster: &Client) {
+/// Completes when no leader has answered for [`LEADERLESS_MAX`], or for the stop timeout while changes would be lost.
+async fn leaderless(cluster: &Client, vfs: &Vfs) {
     let mut seen = Instant::now();
-    while seen.elapsed() < LEADERLESS_MAX {
+    while seen.elapsed() < if vfs.has_unsynced() { vfs.stop_timeout() } else { LEADERLESS_MAX } {
         sleep(Duration::from_millis(200)).await;
-        if cluster.has_leader() {
+        if cluster.reaches_leader() {
             seen = Instant::now();
         }
     }
+}
+
+pub(crate) fn check_timeout(options: &MountOptions, timeout: Option<Duration>) -> anyhow::Result<()> {
+    if timeout.is_some() && matches!(options.binding, Binding::Fuser) {
+        bail!("--outage-timeout needs binding=dev, because the fuser binding cannot end a waiting request");
+    }
+    Ok(())
 }
 
 /// The mount options that `-o` gives.

@@ -93,7 +93,7 @@ impl OsdSet {
         self.inner.lock().layout.clone()
     }
 
-    /// Gives up OSDs that hang, later where the others cannot go on without them. To be called now and then, on a thread that no disk call holds up.
+    /// Gives up OSDs that hang, if the others can go on without them. To be called now and then, on a thread that no disk call holds up.
     /// `elsewhere`: other nodes have OSDs that can stand in.
     pub fn look(&self, elsewhere: bool) {
         let (all, m) = (self.list(), self.inner.lock().layout.code.m as usize);

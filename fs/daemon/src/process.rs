@@ -44,7 +44,8 @@ pub struct Process {
 impl Process {
     /// Opens the local storage.
     pub async fn open(options: Options, prepared: Prepared, claimed: Claimed, disk: RealDisk) -> anyhow::Result<Process> {
-        let (Options { bucket, memory, accept_stale, .. }, Claimed { locks, keys, sealing, member, external_log }) = (options, claimed);
+        let (Options { bucket, memory, accept_stale, limits, .. }, Claimed { locks, keys, sealing, member, external_log }) =
+            (options, claimed);
         let (monitor, home) = (Monitor::start(prepared.metrics)?, prepared.layout.home().to_path_buf());
         let main = tokio::runtime::Handle::current();
         let data = data::start(data::Plan {
@@ -56,6 +57,7 @@ impl Process {
             locks,
             memory,
             accept_stale,
+            limits,
             main,
         })
         .await?;
@@ -175,6 +177,14 @@ impl Process {
         if let Some(mount) = self.mount {
             steps.push(mount.stop(running.member().map(|member| member.node.client().clone())).await);
         }
+        // Nothing is left to write, so no hung OSD is worth waiting for.
+        let osds = running.osds.clone();
+        self.tasks.spawn(async move {
+            loop {
+                sleep(POLL_INTERVAL).await;
+                osds.look(true);
+            }
+        });
         steps.push(self.data.stop().await);
         socket::remove(&self.home);
         crate::all_of(steps)

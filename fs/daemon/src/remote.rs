@@ -32,6 +32,7 @@ pub struct Options {
     pub memory: u64,
     pub metrics: Option<SocketAddr>,
     pub store: store::Options,
+    pub limits: crate::outage::Limits,
     /// Replaces the source in the mount table.
     pub label: Option<String>,
 }
@@ -50,19 +51,19 @@ pub struct Connection {
 
 impl Connection {
     pub async fn open(options: Options) -> anyhow::Result<Connection> {
-        let Options { nodes, bucket, point, token_file, options, memory, metrics, store, label } = options;
+        let Options { nodes, bucket, point, token_file, options, memory, metrics, store, limits, label } = options;
         let token = join::read_token(&token_file, Kind::Client)?;
         let options = mount::options(&options, &point)?;
         holdfast_fs_fuse::check_mountpoint(&options)?;
         let monitor = Monitor::start(monitor::bind(metrics)?)?;
         let (identity, _, address) = join::enroll(&nodes, &token, None).await.context("cannot mount")?;
-        let store = tokio::task::spawn_blocking(move || store::open_for_mount(store, address, token.cluster, memory)).await??;
+        let store = tokio::task::spawn_blocking(move || store::open_for_mount(store, address, token.cluster, memory, limits)).await??;
         let (network, shares, mut registry) = (TlsNetwork::new(&identity)?, Shares::of(memory), Registry::with_prefix("holdfast"));
         network.metrics().register(&mut registry);
         store.iter().for_each(|store| store.metrics().register(&mut registry));
         // Commas separate mount options, so the mount table shows only the first address.
         let (budget, source) = (Budget::new(shares.files), format!("{}/{bucket}", nodes[0]));
-        let objects = store::objects_config(Config::networked(), store.as_ref(), shares);
+        let objects = store::objects_config(Config::networked(), store.as_ref(), shares, limits);
         let deps = ClientDeps {
             seeds: nodes,
             network,
@@ -75,7 +76,7 @@ impl Connection {
         let client = data.handle.spawn(Client::connect(deps)).await?.context("cannot mount")?;
         client.objects().metrics().register(&mut registry);
         let create_hint = format!("create it on a node: holdfast fs create {bucket}");
-        let config = store::vfs_config(store.as_ref(), shares);
+        let config = store::vfs_config(store.as_ref(), shares, limits);
         let plan =
             mount::Plan { options, bucket, source, label, create_hint, meta: client.meta(), objects: client.objects(), budget, config };
         Ok(Connection { plan, client, cluster: token.cluster, memory, registry, store, monitor, data })
@@ -147,7 +148,7 @@ impl Control for MountControl {
     }
 
     fn has_leader(&self) -> bool {
-        self.client.has_leader()
+        self.client.reaches_leader()
     }
 
     fn sync(&self, point: String) -> BoxFuture<'static, Result<(), String>> {

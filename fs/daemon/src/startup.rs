@@ -35,6 +35,7 @@ pub struct Options {
     pub network: Option<NetworkOptions>,
     pub store: store::Options,
     pub etcd: etcd::Options,
+    pub limits: crate::outage::Limits,
 }
 
 /// Everything a start needs, checked.
@@ -61,6 +62,7 @@ pub struct Claimed {
 pub fn prepare(args: &Options, disk: &RealDisk) -> anyhow::Result<Prepared> {
     store::check_flags(args)?;
     let mount = args.mount.as_ref().map(|point| mount::options(&args.options, point)).transpose()?;
+    mount.iter().try_for_each(|options| mount::check_timeout(options, args.limits.timeout))?;
     let mut random = [0; 16];
     real::random_bytes(&mut random);
     let random = u128::from_le_bytes(random);
@@ -80,7 +82,7 @@ pub fn prepare(args: &Options, disk: &RealDisk) -> anyhow::Result<Prepared> {
     let etcd = args.etcd.client()?;
     let prefix = etcd.as_ref().map(|etcd| etcd.address.prefix.clone());
     backends::settle(&mut layout, Backends { etcd: prefix, store: args.store.location.as_ref().map(ToString::to_string) })?;
-    let store = store::Plan::open(&args.store, None, args.memory)?;
+    let store = store::Plan::open(&args.store, None, args.memory, args.limits)?;
     if layout.fresh && store.is_some() {
         layout.assign_osd_ids(&[]);
     }

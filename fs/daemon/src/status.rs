@@ -119,6 +119,9 @@ pub async fn cluster_wide(r: &Running) -> Value {
     merge(&mut document, fields);
     merge(&mut document, namespace(&meta));
     add_local_health(&mut document, r, &meta, own_health);
+    if let Some(member) = r.member() {
+        crate::clocks::add_status(&mut document, member).await;
+    }
     document
 }
 

@@ -3,6 +3,7 @@
 pub use holdfast_objstore_external::{Location, parse_endpoint};
 
 use crate::data::Shares;
+use crate::outage::Limits;
 use crate::{startup, status};
 use anyhow::{Context, anyhow, bail, ensure};
 use holdfast_meta_server::Service;
@@ -18,7 +19,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Enough for 64 parallel transfers of full objects.
 const WINDOW_BYTES_MAX: u64 = 256 << 20;
 const CREDENTIALS_BYTES_MAX: u64 = 1 << 20;
@@ -76,9 +76,9 @@ pub(crate) fn check_flags(args: &startup::Options) -> anyhow::Result<()> {
 
 impl Plan {
     /// `None` without `--store`. Writes nothing. Blocks.
-    pub(crate) fn open(options: &Options, region: Option<String>, memory: u64) -> anyhow::Result<Option<Plan>> {
+    pub(crate) fn open(options: &Options, region: Option<String>, memory: u64, limits: Limits) -> anyhow::Result<Option<Plan>> {
         let Some(location) = options.location.clone() else { return Ok(None) };
-        let (endpoint, timeout) = (options.endpoint.clone(), options.timeout.unwrap_or(DEFAULT_TIMEOUT));
+        let (endpoint, timeout) = (options.endpoint.clone(), options.timeout.unwrap_or(limits.for_requests()));
         // This memory lies outside the `Shares`. A process with OSDs spends it on them.
         let mut config = Config { location, endpoint, region, keys: None, timeout, upload_bytes: WINDOW_BYTES_MAX.min(memory / 8) };
         if let Some(path) = &options.credentials {
@@ -128,6 +128,7 @@ pub(crate) fn open_for_mount(
     address: Option<Address>,
     cluster: u128,
     memory: u64,
+    limits: Limits,
 ) -> anyhow::Result<Option<Arc<S3Store>>> {
     let Some(Address { location, endpoint, region }) = address else {
         ensure!(options == Options::default(), "this cluster keeps its data on OSDs; remove the --store flags");
@@ -136,7 +137,7 @@ pub(crate) fn open_for_mount(
     let location: Location = location.parse().map_err(anyhow::Error::msg)?;
     ensure!(*options.location.get_or_insert(location.clone()) == location, "this cluster was created with --store {location}");
     options.endpoint = options.endpoint.or(endpoint);
-    Plan::open(&options, region, memory)?.map(|plan| plan.require(cluster).map(|()| plan.store)).transpose()
+    Plan::open(&options, region, memory, limits)?.map(|plan| plan.require(cluster).map(|()| plan.store)).transpose()
 }
 
 /// Refuses metadata that is older than the store. It would take the newer objects for garbage.
@@ -182,16 +183,24 @@ pub(crate) fn objects_config(
     base: holdfast_objstore_client::Config,
     store: Option<&Arc<S3Store>>,
     shares: Shares,
+    limits: Limits,
 ) -> holdfast_objstore_client::Config {
-    let config = holdfast_objstore_client::Config { cache_bytes: shares.cache_bytes(), ..base };
+    // Only remote OSDs are waited for at this level.
+    let unavailable_wait = if base.unavailable_wait.is_zero() { Duration::ZERO } else { limits.for_requests() };
+    let config = holdfast_objstore_client::Config { cache_bytes: shares.cache_bytes(), unavailable_wait, ..base };
     match store {
         Some(store) => config.with_external(store.clone()),
         None => config,
     }
 }
 
-pub(crate) fn vfs_config(store: Option<&Arc<S3Store>>, shares: Shares) -> holdfast_fs_vfs::Config {
-    let mut config = holdfast_fs_vfs::Config::default();
+pub(crate) fn vfs_config(store: Option<&Arc<S3Store>>, shares: Shares, limits: Limits) -> holdfast_fs_vfs::Config {
+    let mut config = holdfast_fs_vfs::Config {
+        unavailable_wait: limits.for_requests(),
+        outage_timeout: limits.timeout,
+        keeps_data_in_outage: !limits.store_drops_data,
+        ..Default::default()
+    };
     if store.is_some() {
         config.batch_writeback = true;
         config.readahead_bytes_max = WINDOW_BYTES_MAX;
@@ -220,7 +229,7 @@ pub(crate) async fn add_status(document: &mut Value, store: Option<&Arc<S3Store>
     let (Some(outage), Some(Value::Array(reasons))) = (outage, document.get_mut("reasons")) else { return };
     let (lasted, timeout) = (outage.since.elapsed().as_secs(), config.timeout.as_secs());
     reasons.push(
-        format!("{} has been unavailable for {lasted} s, and operations wait up to {timeout} s: {}", name(config), outage.why).into(),
+        format!("{} has been unavailable for {lasted} s, and S3 requests wait up to {timeout} s: {}", name(config), outage.why).into(),
     );
     let health = Value::from(if lasted < timeout { "degraded" } else { "failed" });
     if status::severity(&health) > status::severity(&document["health"]) {

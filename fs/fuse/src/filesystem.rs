@@ -48,6 +48,13 @@ pub enum Answer<'a> {
     Later(BoxFuture<'a, Reply>),
 }
 
+/// A request gets EIO once it has waited for `limit` while `progress` stood still. Its work continues.
+pub struct RequestTimeout {
+    pub limit: std::time::Duration,
+    /// Must not block.
+    pub progress: Box<dyn Fn() -> u64 + Send>,
+}
+
 /// A node that the kernel forgets `lookups` lookups of.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Forget {
@@ -81,6 +88,14 @@ pub trait Filesystem: Send + Sync + 'static {
 
     /// A change of `node`, or of `name` in it, ended after the kernel was given EINTR for its killed caller.
     fn changed_unreported(&self, _node: NodeId, _name: Option<bytes::Bytes>) {}
+
+    /// A request for `node` failed with EIO or ENOSPC after the kernel was given another reply.
+    fn failure_unreported(&self, _node: NodeId) {}
+
+    /// The limit on each request's wait. Only the `/dev/fuse` loop applies it.
+    fn request_timeout(&self) -> Option<RequestTimeout> {
+        None
+    }
 
     /// The mount is over. Nothing follows.
     fn destroy(&self) {}

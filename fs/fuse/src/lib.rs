@@ -35,7 +35,7 @@ mod wire;
 pub use delivery::reply_stored;
 pub use dev::LoopError;
 pub use dirbuf::{DirBuffer, DirPlusBuffer, Dirent};
-pub use filesystem::{Answer, Context, Filesystem, Forget, InitReply, KernelInfo};
+pub use filesystem::{Answer, Context, Filesystem, Forget, InitReply, KernelInfo, RequestTimeout};
 pub use fuseblk::fsname_of;
 pub use mount::{Mounted, RunError, Unmounter, mount};
 pub use mountpoint::{FS_TYPE, MountError, Unmounted, check_mountpoint, detach, is_holdfast, remount};

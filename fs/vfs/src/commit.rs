@@ -42,7 +42,7 @@ impl Vfs {
             order.push(file.order.lock().await);
         }
         let mut snapshots: Snapshots = dirty.values().filter_map(|file| Some((file.ino, self.snapshot_now(s, file)?))).collect();
-        let mut publishes = self.flush_files(&dirty, &mut snapshots).await;
+        let mut publishes = self.flush_files(s, &dirty, &mut snapshots).await;
         let mut steps = Vec::with_capacity(entries.len());
         for entry in entries {
             steps.extend(match entry.step {
@@ -88,9 +88,9 @@ impl Vfs {
     }
 
     /// Returns the Publish of every file whose data is complete and durable.
-    async fn flush_files(&self, files: &Inodes, snapshots: &mut Snapshots) -> BTreeMap<InodeId, Step> {
+    async fn flush_files(&self, s: &Session, files: &Inodes, snapshots: &mut Snapshots) -> BTreeMap<InodeId, Step> {
         let (flushed, _) =
-            self.stabilise(snapshots.values().flat_map(|snapshot| snapshot.stripes.iter().cloned()).collect::<Vec<_>>()).await;
+            self.stabilise(s, snapshots.values().flat_map(|snapshot| snapshot.stripes.iter().cloned()).collect::<Vec<_>>()).await;
         let flushed: HashMap<StripeId, Arc<StripeMeta>> = flushed.into_iter().map(|stripe| (stripe.id, stripe)).collect();
         let mut steps = BTreeMap::new();
         for (ino, snapshot) in snapshots {

@@ -21,7 +21,7 @@
 //! readdir(NodeId, after: u64, fill: &mut (dyn FnMut(&DirItem) -> bool + Send)) -> Result<()>
 //! readdirplus(the same)        `fill` answers false when the item did not fit: it is then not counted as looked up, and the call ends
 //! fsyncdir(NodeId) -> Result<()>                                              statfs() -> StatFs                  (not async)
-//! sync_all() -> Result<()>     shutdown() -> Result<()>
+//! syncfs() -> Result<()>       sync_all() -> Result<()>       shutdown() -> Result<()>
 //! ```
 //! Also: getxattr, listxattr, setxattr, removexattr, copy_file_range, tmpfile and lookup_by_id.
 
@@ -51,6 +51,7 @@ pub mod locks;
 pub mod metrics;
 mod names;
 mod ops;
+mod outage;
 mod pages;
 mod pending;
 mod pin;

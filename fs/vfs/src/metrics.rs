@@ -71,3 +71,10 @@ metrics! {
     /// Batches of queued changes submitted.
     vfs_batches,
 }
+
+impl Metrics {
+    /// Grows while dirty data and queued changes are being stored.
+    pub fn write_progress(&self) -> u64 {
+        self.vfs_stripes_written.get() + self.vfs_extents_published.get() + self.vfs_batches.get()
+    }
+}

@@ -169,7 +169,7 @@ impl Vfs {
         let all = snap.stripes;
         let stripes = match snap.stable {
             Some(stable) => stable,
-            None => self.telling(s, inode.ino, self.stabilise(all.clone())).await.0,
+            None => self.telling(s, inode.ino, self.stabilise(s, all.clone())).await.0,
         };
         let lost = stripes.len() < all.len();
         let mut extents = snap.extents;
@@ -247,27 +247,19 @@ impl Vfs {
     }
 
     /// Flushes; after a failure one by one, to keep what can be kept. True: some are lost.
-    pub(crate) async fn stabilise(&self, stripes: Vec<Arc<StripeMeta>>) -> (Vec<Arc<StripeMeta>>, bool) {
+    pub(crate) async fn stabilise(&self, s: &Session, stripes: Vec<Arc<StripeMeta>>) -> (Vec<Arc<StripeMeta>>, bool) {
         if stripes.is_empty() {
             return (stripes, false);
         }
         self.metrics().vfs_flushes.inc();
-        let flushed = loop {
-            match self.objects.flush(stripes.clone()).await {
-                Err(e) if self.outlasted_outage(&e).await => {}
-                flushed => break flushed,
-            }
-        };
-        match flushed {
+        match self.flush_stripes(s, &stripes).await {
             Ok(stable) => (stable, false),
             Err(e) => {
                 failpoint::reached("vfs.flush_failed");
                 tracing::warn!(error = %e, "flush failed");
                 let mut stable = Vec::new();
                 for stripe in &stripes {
-                    if let Ok(s) = self.objects.flush(vec![stripe.clone()]).await {
-                        stable.extend(s);
-                    }
+                    stable.extend(self.flush_stripes(s, std::slice::from_ref(stripe)).await.unwrap_or_default());
                 }
                 let lost = stable.len() < stripes.len();
                 (stable, lost)

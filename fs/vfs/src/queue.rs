@@ -124,6 +124,11 @@ impl Queue {
         self.commit_through(last).await
     }
 
+    pub fn is_drained(&self) -> bool {
+        let (last, progress) = (self.waiting.lock().last, self.progress.get());
+        progress.closed || progress.committed >= last
+    }
+
     /// The path of any file may depend on these.
     pub async fn commit_directory_renames(&self) -> Result<()> {
         let last = self.waiting.lock().last_directory_rename;
@@ -133,6 +138,11 @@ impl Queue {
     pub async fn wait_for_room(&self) -> Result<()> {
         let last = self.waiting.lock().last;
         self.commit_through(last.saturating_sub(ENTRIES_MAX)).await
+    }
+
+    /// Completes when the session has ended.
+    pub async fn closed(&self) {
+        self.progress.until(|now| now.closed.then_some(())).await;
     }
 
     /// The session has ended, and its uncommitted entries are lost.

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-/// How long an operation waits for a new session, and a command the service wants tried again.
+/// How long a refused command is repeated. Also the wait for a new session in a stop, and after an outage deadline.
 const WAIT: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_millis(20);
 
@@ -122,8 +122,16 @@ impl Vfs {
             if self.refused.load(Ordering::Acquire) {
                 return Err(Error::Io);
             }
-            tokio::time::timeout(WAIT, changed).await.map_err(|_| Error::Io)?;
+            if tokio::time::timeout(WAIT, changed).await.is_err() && (self.is_stopping() || s.meta.ends_in_outage()) {
+                return Err(Error::Io);
+            }
         }
+    }
+
+    /// Counts the sessions that have ended. Compare two values to learn whether an eviction came between them.
+    pub fn sessions_ended(&self) -> u64 {
+        let s = self.session.lock();
+        s.generation + u64::from(s.is_over())
     }
 
     /// Whether `s` is still the one in force. Ask under the inode's lock: evictions take it too.

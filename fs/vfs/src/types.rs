@@ -359,8 +359,12 @@ pub struct Config {
     pub pending_extents_max: usize,
     /// Extents that one Publish names at most, unless one stripe alone brings more.
     pub publish_extents_max: usize,
-    /// How long a write waits for OSDs before EIO.
+    /// How long a write waits for the replacement of failed local devices before EIO.
     pub unavailable_wait: Duration,
+    /// How long a program waits in an outage before EIO. `None`: without limit. Dirty data stays in either case.
+    pub outage_timeout: Option<Duration>,
+    /// False if dirty data is dropped when the object cluster reports an outage, as `--store-timeout` asks.
+    pub keeps_data_in_outage: bool,
     /// How long readers may go on with a stripe that was superseded before it was published.
     pub delete_grace: Duration,
     /// Read-ahead of one handle, at most.
@@ -387,6 +391,8 @@ impl Default for Config {
             pending_extents_max: 4096,
             publish_extents_max: 8192,
             unavailable_wait: Duration::from_secs(30),
+            outage_timeout: None,
+            keeps_data_in_outage: true,
             delete_grace: Duration::from_secs(2),
             readahead_bytes_max: 16 << 20,
             map_extents_max: 256 << 10,

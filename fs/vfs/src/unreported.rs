@@ -1,4 +1,4 @@
-//! Changes that finished after their caller was killed. The kernel was told that they failed, so its caches do not show them.
+//! Changes that finished after their caller was killed or timed out. The kernel was told that they failed, so its caches do not show them.
 
 use crate::append::KernelSize;
 use crate::types::NodeId;
@@ -6,6 +6,15 @@ use crate::vfs::Vfs;
 use bytes::Bytes;
 
 impl Vfs {
+    /// An error of `node` reached no program. If it reported lost data, the handles must hear of that loss again.
+    pub fn failure_unreported(&self, node: NodeId) {
+        let Ok(inode) = self.inode(node) else { return };
+        let errors = &mut inode.state.lock().errors;
+        if errors.seq > 0 {
+            errors.record(errors.last());
+        }
+    }
+
     /// Invalidates the kernel's view of `node`, and of `name` in it.
     pub fn changed_unreported(&self, node: NodeId, name: Option<Bytes>) {
         let Ok(inode) = self.inode(node) else { return };

@@ -40,8 +40,10 @@ use tokio::sync::{Notify, Semaphore};
 const TICK: Duration = Duration::from_millis(500);
 /// With `batch_writeback`, the pause after several files. It keeps batches large when files are created slowly.
 const BATCH_INTERVAL: Duration = Duration::from_secs(2);
-/// How long `sync_all` waits while nothing at all gets done.
+/// How long a stopping mount waits while nothing at all gets done, unless there is an outage timeout.
 const STALLED: Duration = Duration::from_secs(60);
+/// The interval at which a sync checks its progress.
+const STALL_CHECK: Duration = Duration::from_secs(1);
 /// Inodes written back at once by the clockwork and by `sync_all`.
 const SYNCS_AT_ONCE: usize = 16;
 
@@ -111,6 +113,8 @@ pub struct Vfs {
     pub(crate) changes: AtomicU64,
     pub(crate) lingering: Semaphore,
     stopping: AtomicBool,
+    /// The progress at which `sync_all` gave up. Later steps of the stop do not wait for the same outage again.
+    gave_up_at: Mutex<Option<u64>>,
     metrics: Arc<Metrics>,
 }
 
@@ -172,6 +176,7 @@ impl Vfs {
             changes: AtomicU64::new(0),
             lingering: Semaphore::new(crate::forgotten::LINGERING_MAX),
             stopping: AtomicBool::new(false),
+            gave_up_at: Mutex::default(),
             metrics: group.metrics.clone(),
             bucket,
             config,
@@ -263,9 +268,32 @@ impl Vfs {
 
     /// Makes everything durable and visible: every inode's data is written, flushed and published.
     ///
-    /// Errors: the first write error met, or one from before of which nobody has heard, once; what failed is recorded for its handles as well. `Io` when for a minute no stripe was written and nothing
-    /// was published: the rest stays unwritten, and the log says how much that is.
+    /// Errors: the first write error met, or one from before of which nobody has heard, once; what failed is recorded for its handles as well.
+    pub async fn syncfs(&self) -> Result<()> {
+        self.sync_unless_stalled(self.config.outage_timeout, false).await
+    }
+
+    /// The same for a mount that is stopping. `Io` after [`Vfs::stop_timeout`] without progress: the log says how much stays unwritten.
     pub async fn sync_all(&self) -> Result<()> {
+        self.sync_unless_stalled(Some(self.stop_timeout()), true).await
+    }
+
+    /// How long a stop waits without progress.
+    pub fn stop_timeout(&self) -> Duration {
+        self.config.outage_timeout.unwrap_or(STALLED)
+    }
+
+    /// Whether data or changes still have to be committed.
+    pub fn has_unsynced(&self) -> bool {
+        let s = self.session.lock().clone();
+        !s.queue.is_drained() || self.active_inodes().iter().any(|inode| !inode.state.lock().is_clean())
+    }
+
+    fn has_given_up(&self) -> bool {
+        *self.gave_up_at.lock() == Some(self.metrics.write_progress())
+    }
+
+    async fn sync_unless_stalled(&self, limit: Option<Duration>, is_stop: bool) -> Result<()> {
         let s = self.session.lock().clone();
         let all = async {
             // A loss is recorded on the inodes, and reported below.
@@ -279,16 +307,21 @@ impl Vfs {
                 .await
         };
         let mut all = std::pin::pin!(all);
-        let done = || self.metrics.vfs_stripes_written.get() + self.metrics.vfs_extents_published.get() + self.metrics.vfs_batches.get();
+        let (mut before, mut idle) = (self.metrics.write_progress(), Duration::ZERO);
         loop {
-            let before = done();
-            match tokio::time::timeout(STALLED, &mut all).await {
+            let synced = tokio::time::timeout(STALL_CHECK, &mut all).await;
+            let now = self.metrics.write_progress();
+            idle = if std::mem::replace(&mut before, now) == now { idle + STALL_CHECK } else { Duration::ZERO };
+            match synced {
                 Ok(results) => {
                     let before = self.unheard_before();
                     return results.into_iter().collect::<Result<()>>().and(before);
                 }
-                Err(_) if done() != before => (),
+                Err(_) if limit.is_none_or(|limit| idle < limit) && !self.has_given_up() => (),
                 Err(_) => {
+                    if is_stop {
+                        *self.gave_up_at.lock() = Some(now);
+                    }
                     failpoint::reached("vfs.sync_stalled");
                     let unwritten = self.active_inodes().iter().filter(|i| !i.state.lock().is_clean()).count();
                     tracing::error!(inodes = unwritten, bytes = self.dirty_bytes(), "writing back has stalled: not everything is durable");
@@ -304,7 +337,7 @@ impl Vfs {
         let synced = self.sync_all().await;
         self.active_inodes().iter().for_each(|inode| self.bury_dead(inode));
         // Nobody reads any more.
-        let _ = tokio::time::timeout(STALLED, self.delete_buried(true)).await;
+        let _ = tokio::time::timeout(if self.has_given_up() { STALL_CHECK } else { self.stop_timeout() }, self.delete_buried(true)).await;
         let session = self.session.lock().clone();
         if session.end() {
             session.meta.close_session().await;

@@ -8,6 +8,7 @@ use crate::budget::DirtyCharge;
 use crate::error;
 use crate::errors::Losses;
 use crate::inode::{Inode, State};
+use crate::outage::RETRY;
 use crate::pages::Frozen;
 use crate::pending::{Piece, whole};
 use crate::session::Session;
@@ -15,6 +16,7 @@ use crate::types::{Error, Result};
 use crate::vfs::Vfs;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
+use holdfast_meta_client::MetaError;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_client as objects;
 use holdfast_objstore_client::StripeWrite;
@@ -30,8 +32,6 @@ use std::time::Duration;
 const OWN_STRIPE_BYTES: usize = 1 << 20;
 /// Runs in one stripe: bounds the extents one landing brings.
 const PACK_RUNS_MAX: usize = 1024;
-/// Between tries while too few OSDs are in service.
-const RETRY: Duration = Duration::from_millis(100);
 /// How often a recall is told that the wait goes on.
 const TELL_EVERY: Duration = Duration::from_secs(2);
 
@@ -157,13 +157,20 @@ impl Vfs {
         }
     }
 
-    /// Writes one stripe; waits, up to the configured time, while too few OSDs are in service.
+    /// Writes one stripe; waits while too few OSDs are in service.
     pub(crate) async fn put_stripe(&self, s: &Session, inode: &Inode, data: Vec<Bytes>, chunk: u32) -> Result<Arc<StripeMeta>> {
-        let deadline = self.clock.boot_ns().saturating_add(self.config.unavailable_wait.as_nanos() as u64);
+        let next_deadline = || self.clock.boot_ns().saturating_add(self.config.unavailable_wait.as_nanos() as u64);
+        let mut deadline = next_deadline();
         let hint = Hint { bucket: self.bucket.id.0, inode: inode.ino, chunk };
         let mut full = self.room_wait();
         loop {
-            let id = s.ids.stripe().await.map_err(|e| self.meta_error(s, e))?;
+            let id = match s.ids.stripe().await {
+                Err(MetaError::Retry(_)) if !s.is_over() => {
+                    tokio::time::sleep(RETRY).await;
+                    continue;
+                }
+                id => id.map_err(|e| self.meta_error(s, e))?,
+            };
             let write = StripeWrite {
                 id,
                 code: self.bucket.code,
@@ -179,7 +186,12 @@ impl Vfs {
                     self.metrics().vfs_stripes_written.inc();
                     return Ok(meta);
                 }
-                Err(objects::Error::Unavailable { .. }) if !s.is_over() && self.clock.boot_ns() < deadline => {
+                Err(objects::Error::Unavailable { .. })
+                    if !s.is_over() && (self.write_outlasts_outage() || self.clock.boot_ns() < deadline) =>
+                {
+                    if self.write_outlasts_outage() {
+                        deadline = next_deadline();
+                    }
                     failpoint::reached("vfs.write_unavailable");
                     s.meta.progress(inode.ino);
                     tokio::time::sleep(RETRY).await
@@ -382,9 +394,13 @@ impl Vfs {
             departed.iter_mut().for_each(|d| d.inline = inline);
             (departed, st.unpublished.mark())
         };
-        self.fly_all(s, departed).await;
-        inode.until(|st| st.unpublished.landed_before(mark).then_some(())).await;
-        self.publish(s, inode).await?;
+        let written = async {
+            self.fly_all(s, departed).await;
+            inode.until(|st| st.unpublished.landed_before(mark).then_some(())).await;
+            self.publish(s, inode).await
+        };
+        // The commit waits for the metadata log, which can have an outage of its own.
+        self.telling(s, inode.ino, written).await?;
         outcome(&inode.state.lock())
     }
 

@@ -16,8 +16,8 @@ pub struct Config {
     pub leases: Limits,
     /// A holder that neither answered a recall nor got on with its flush for this long is evicted.
     pub recall_timeout: Duration,
-    /// A holder that has not answered a recall after this long is evicted though it gets on.
-    pub recall_total: Duration,
+    /// A holder that has not answered a recall after this long is evicted though it gets on. With `None`, a holder may wait out any outage.
+    pub recall_total: Option<Duration>,
     /// The lease of new remote sessions.
     pub session_lease: Duration,
     /// Sessions at once.
@@ -78,7 +78,7 @@ impl Default for Config {
             state: StateConfig::default(),
             leases: Limits::default(),
             recall_timeout: Duration::from_secs(10),
-            recall_total: Duration::from_secs(330),
+            recall_total: None,
             session_lease: Duration::from_secs(15),
             sessions_max: 4096,
             stripe_grace: Duration::from_secs(2),

@@ -17,6 +17,8 @@ pub struct External {
     pub open: Arc<dyn Fn(Arc<dyn StateMachine>, SnapshotLoader) -> BoxFuture<'static, Result<SharedLog>> + Send + Sync>,
     /// Reads snapshots. A node of a networked cluster sets it after its replica is open.
     pub pool: Arc<Told<Option<Arc<dyn PackStore>>>>,
+    /// The log's outage deadline also ends the sessions of mounts, which drops their unsynced data.
+    pub evicts_mounts: bool,
 }
 
 impl std::fmt::Debug for External {

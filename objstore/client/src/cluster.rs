@@ -78,7 +78,6 @@ pub struct Cluster {
     readers: readers::Readers,
     /// `Some` if the OSDs are reached over the network.
     role: Option<Role>,
-    overdue: confirm::Overdue,
     /// Unavailable OSDs are no longer waited for.
     closed: AtomicBool,
 }
@@ -124,7 +123,6 @@ impl Cluster {
             writing: Arc::default(),
             readers: readers::Readers::default(),
             role,
-            overdue: confirm::Overdue::default(),
             closed: AtomicBool::new(false),
         })
     }
@@ -158,7 +156,16 @@ impl Cluster {
 
     /// Whether a wait for unavailable OSDs is over.
     fn has_waited(&self, deadline: Instant) -> bool {
-        Instant::now() >= deadline || self.closed.load(Ordering::Relaxed)
+        Instant::now() >= deadline || self.is_closed()
+    }
+
+    fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::Relaxed)
+    }
+
+    /// Whether an OSD in service has left a call unanswered for seconds.
+    pub fn has_hung_osd(&self) -> bool {
+        self.slots().list.iter().any(|slot| slot.hangs())
     }
 
     fn is_networked(&self) -> bool {
@@ -191,7 +198,24 @@ impl Objects for Cluster {
         if let Some(store) = self.external() {
             return Box::pin(self.flush_external(&**store, stripes));
         }
-        if self.is_networked() { Box::pin(self.flush_remote(stripes)) } else { Box::pin(self.flush_stripes(stripes)) }
+        let limit = Some(self.config.unavailable_wait);
+        if self.is_networked() { Box::pin(self.flush_remote(stripes, limit)) } else { Box::pin(self.flush_stripes(stripes)) }
+    }
+
+    fn flush_without_limit(&self, stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, Result<Vec<Arc<StripeMeta>>>> {
+        match self.external() {
+            Some(store) => Box::pin(self.flush_external_without_limit(&**store, stripes)),
+            None if self.is_networked() => Box::pin(self.flush_remote(stripes, None)),
+            None => self.flush(stripes),
+        }
+    }
+
+    fn expects_return(&self) -> bool {
+        match self.external() {
+            Some(_) => true,
+            None if self.is_networked() => self.has_outage(),
+            None => self.slots().list.iter().any(|slot| slot.service.may_return()),
+        }
     }
 
     fn read<'a>(&'a self, stripe: &'a Arc<StripeMeta>, range: Range<u32>) -> BoxFuture<'a, Result<Vec<Bytes>>> {

@@ -76,6 +76,16 @@ pub trait Objects: Send + Sync + 'static {
     /// left missing; an error when one is below its quorum.
     fn flush(&self, stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, Result<Vec<Arc<StripeMeta>>>>;
 
+    /// Like [`Objects::flush`], but waits out an outage of any length. For data that a program has already been told is written.
+    fn flush_without_limit(&self, stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, Result<Vec<Arc<StripeMeta>>>> {
+        self.flush(stripes)
+    }
+
+    /// Whether `Unavailable` may end by itself: the data is in a store, or an OSD is away and the cluster expects it back.
+    fn expects_return(&self) -> bool {
+        false
+    }
+
     /// Data bytes `range` of a stripe, verified, in one or more pieces. Reads only the shards and blocks that hold them;
     /// decodes round missing or corrupt ones, and reports those to the repair queue.
     fn read<'a>(&'a self, stripe: &'a Arc<StripeMeta>, range: Range<u32>) -> BoxFuture<'a, Result<Vec<Bytes>>>;

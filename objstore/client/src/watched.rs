@@ -14,6 +14,7 @@ use holdfast_objstore_proto::shard::{
 use holdfast_objstore_proto::{DeviceId, OsdId, StripeId, StripeRange};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -21,13 +22,13 @@ use tokio::time::Instant;
 
 /// So long writers wait for cleaning that makes no step; then they go round the OSD as round one that does not answer.
 const STANDS: Duration = Duration::from_secs(5);
-/// Where nothing could go on without the OSDs that hang, they are given up after so many times the patience: all of them may answer again at once.
-const ALONE: u32 = 10;
 
 pub struct Watched {
     inner: Arc<dyn ShardService>,
     patience: Duration,
     given_up: OnceLock<String>,
+    /// It was given up for an unanswered call.
+    hung: AtomicBool,
     /// Told when it is given up, and when writers are to go round it.
     told: Notify,
     calls: Mutex<Calls>,
@@ -96,6 +97,7 @@ impl Watched {
             inner,
             patience,
             given_up: OnceLock::new(),
+            hung: AtomicBool::new(false),
             told: Notify::new(),
             calls: Mutex::default(),
             pacing: Mutex::default(),
@@ -128,14 +130,15 @@ impl Watched {
     }
 
     /// Gives the OSD up when a call has taken too long, and has writers go round it when its cleaning stands still. To be called now and then.
-    /// `others`: there are enough of them to go on without this one.
+    /// `others`: there are enough of them to go on without this one. Otherwise it stays, because giving it up would lose its unflushed shards.
     pub fn look(&self, others: bool) {
         if self.standing() >= STANDS && !std::mem::replace(&mut self.pacing.lock().stands, true) {
             failpoint::reached("client.cleaning_stands");
             self.told.notify_waiters();
         }
         let slowest = self.slowest();
-        if slowest >= self.patience * if others { 1 } else { ALONE } {
+        if others && slowest >= self.patience {
+            self.hung.store(true, Ordering::Relaxed);
             self.give_up(format!("a call was not answered for {} s; it is taken back when it answers", slowest.as_secs()));
         }
     }
@@ -276,6 +279,9 @@ impl ShardService for Watched {
         calls.step(self.inner.steps());
         // The first of each began first.
         [&calls.begun, &calls.writing].iter().filter_map(|of| of.values().next()).map(Instant::elapsed).max().unwrap_or_default()
+    }
+    fn may_return(&self) -> bool {
+        self.hung.load(Ordering::Relaxed)
     }
     fn failure(&self) -> Option<String> {
         self.given_up.get().cloned().or_else(|| self.inner.failure())

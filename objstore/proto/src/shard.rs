@@ -252,6 +252,10 @@ pub trait ShardService: Send + Sync + 'static {
     fn waits(&self) -> Duration {
         Duration::ZERO
     }
+    /// The OSD left service only because its device did not answer. It is taken back when the device does.
+    fn may_return(&self) -> bool {
+        false
+    }
     /// Why the OSD is out of service, if it is.
     fn failure(&self) -> Option<String>;
     /// OSDs with the same number share one device flush (see `base::disk`).

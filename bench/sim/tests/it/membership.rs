@@ -5,6 +5,8 @@ use holdfast_bench_sim::multinode::{Broken, Ledger, Mounted, World, simulate};
 use holdfast_fs_node::{Change, Error, To, Tolerance};
 use holdfast_objstore_proto::cluster::{NodeId, Roles};
 use holdfast_objstore_proto::{Code, OsdId};
+use holdfast_objstore_rpc::Service;
+use holdfast_objstore_rpc::sim::{Envelope, Verdict};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -166,4 +168,35 @@ fn a_revoked_token_stops_its_clients() {
         Ok(())
     });
     result.unwrap();
+}
+
+#[test]
+fn a_mount_that_reaches_every_host_but_the_leader_keeps_writing() {
+    scenario(2, Code::new(4, 2), async |world, ledger, mount| {
+        world.network.partition("writer", &World::address(world.leader().await?));
+        for _ in 0..3 {
+            ledger.fill(&mount.vfs, 2).await?;
+            sleep(Duration::from_secs(10)).await;
+        }
+        assert!(!mount.vfs.is_lease_lapsed());
+        assert_eq!((mount.vfs.metrics().vfs_evictions.get(), ledger.failed()), (0, 0));
+        world.network.heal();
+        Ok(())
+    });
+}
+
+#[test]
+fn a_mount_waits_out_minutes_without_the_osd_hosts() {
+    scenario(2, Code::new(4, 2), async |world, ledger, mount| {
+        let is_blocked = |message: &Envelope<'_>| message.service == Service::Shard && message.from == "writer";
+        world.network.intercept(move |message| if is_blocked(message) { Verdict::Drop } else { Verdict::Deliver });
+        let outage = async {
+            sleep(Duration::from_secs(100)).await;
+            world.network.clear_intercept();
+        };
+        futures::join!(ledger.fill(&mount.vfs, 8), outage).0?;
+        assert_eq!((mount.vfs.dropped_writes(), ledger.failed()), (0, 0));
+        assert!(ledger.slowest() > Duration::from_secs(90));
+        Ok(())
+    });
 }

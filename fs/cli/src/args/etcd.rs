@@ -31,9 +31,9 @@ pub struct EtcdFlags {
     /// The space quota of etcd. New files are refused when 90 % of it is in use. 0 turns the check off
     #[arg(long, value_name = "SIZE", requires = "etcd", default_value = "2G", value_parser = parse_size)]
     etcd_quota: u64,
-    /// How long operations wait during an outage of etcd before they fail, from 1s to 24h
-    #[arg(long, value_name = "DURATION", requires = "etcd", default_value = "60s", value_parser = timeout)]
-    etcd_timeout: Duration,
+    /// Like --outage-timeout for etcd alone, but all mounts also drop their unsynced data at this limit. From 1s to 24h
+    #[arg(long, value_name = "DURATION", requires = "etcd", value_parser = timeout)]
+    etcd_timeout: Option<Duration>,
 }
 
 impl EtcdFlags {

@@ -1,6 +1,6 @@
 //! The arguments of `holdfast mount`.
 
-use super::settings::{Source, source};
+use super::settings::{Source, outage_timeout, source};
 use super::{address, memory};
 use clap::Args;
 use std::net::SocketAddr;
@@ -45,6 +45,11 @@ pub struct Mount {
     #[arg(long, value_name = "FILE")]
     #[arg(requires = "token_file", conflicts_with = "bucket", help_heading = "Remote mount")]
     pub log_file: Option<PathBuf>,
+    /// Fail a call with EIO after it has waited this long for OSDs, a leader, etcd or the store, from 3s to 24h. The mount keeps its
+    /// written data [default: no limit]
+    #[arg(long, value_name = "DURATION", value_parser = outage_timeout)]
+    #[arg(requires = "token_file", conflicts_with = "bucket", help_heading = "Remote mount")]
+    pub outage_timeout: Option<std::time::Duration>,
     #[command(flatten)]
     pub store: super::store::StoreFlags,
     /// Set by the mount helper: the source that mount(8) expects in the mount table.

@@ -1,6 +1,6 @@
 //! The flags of an external S3 store.
 
-use super::settings::duration;
+use super::settings::outage_timeout;
 use clap::Args;
 use holdfast_fs_daemon::store::{Location, Options, parse_endpoint};
 use std::path::PathBuf;
@@ -18,8 +18,8 @@ pub struct StoreFlags {
     /// An AWS credentials file with the store's keys in the profile [default]. Without it, the standard AWS settings apply
     #[arg(long, value_name = "FILE")]
     store_credentials: Option<PathBuf>,
-    /// How long operations wait during an outage of the store before they fail, from 3s to 24h [default: 60s]
-    #[arg(long, value_name = "DURATION", value_parser = timeout)]
+    /// Like --outage-timeout for the store alone, but mounts also drop their unsynced data at this limit. From 3s to 24h
+    #[arg(long, value_name = "DURATION", value_parser = outage_timeout)]
     store_timeout: Option<Duration>,
 }
 
@@ -27,8 +27,4 @@ impl StoreFlags {
     pub fn options(self) -> Options {
         Options { location: self.store, endpoint: self.store_endpoint, credentials: self.store_credentials, timeout: self.store_timeout }
     }
-}
-
-fn timeout(text: &str) -> Result<Duration, String> {
-    Some(duration(text)?).filter(|timeout| (3..=86_400).contains(&timeout.as_secs())).ok_or_else(|| "choose from 3s to 24h".into())
 }

@@ -13,7 +13,7 @@ use std::path::{Path, absolute};
 
 pub fn run(args: Mount) -> anyhow::Result<()> {
     let remote = args.remote().unwrap_or_else(|why| clap::Error::raw(ErrorKind::InvalidValue, why + "\n").exit());
-    let Mount { source, mount, bucket, options, background, memory, metrics, log_file, store, label, .. } = args;
+    let Mount { source, mount, bucket, options, background, memory, metrics, log_file, outage_timeout, store, label, .. } = args;
     let (point, mut store) = (absolute(mount)?, store.options());
     let Some((source, token_file)) = remote else {
         ensure!(store == Default::default(), "the --store flags are for remote mounts; this one uses the settings of `holdfast up`");
@@ -22,7 +22,8 @@ pub fn run(args: Mount) -> anyhow::Result<()> {
     };
     // A background process leaves its working directory.
     store.credentials = store.credentials.map(absolute).transpose()?;
-    let options = Options { nodes: source.nodes, bucket: source.bucket, point, token_file, options, memory, metrics, store, label };
+    let limits = holdfast_fs_daemon::outage::Limits::new(outage_timeout, &store);
+    let options = Options { nodes: source.nodes, bucket: source.bucket, point, token_file, options, memory, metrics, store, limits, label };
     crate::log::redirect(log_file.as_deref(), background)?;
     let parent = background.then(background::fork).transpose()?;
     crate::alone(serve_remote(options, parent))

@@ -53,7 +53,7 @@ fn once_again() -> anyhow::Error {
 
 fn options(args: Up) -> Options {
     let Up { dirs, meta, osds, code, mount, bucket, options, s3, memory, capacity, accept_stale, metrics, network, store, etcd, .. } = args;
-    let roles = network.roles();
+    let (roles, store) = (network.roles(), store.options());
     let Network { listen, init, join, token_file, advertise, host, lease, .. } = network;
     let network = listen.map(|listen| NetworkOptions { listen, init, join, token_file, advertise, host, roles, lease });
     Options {
@@ -71,7 +71,8 @@ fn options(args: Up) -> Options {
         accept_stale,
         metrics,
         network,
-        store: store.options(),
+        limits: holdfast_fs_daemon::outage::Limits::new(args.outage_timeout, &store),
+        store,
         etcd: etcd.options(),
     }
 }

@@ -17,7 +17,7 @@ pub struct Options {
     /// The certificate and its key.
     pub certificate: Option<(PathBuf, PathBuf)>,
     pub quota_bytes: u64,
-    pub timeout: Duration,
+    pub timeout: Option<Duration>,
 }
 
 impl Options {

@@ -16,7 +16,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-pub(super) const LEADER_WAIT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Every request is idempotent.
@@ -52,7 +51,7 @@ impl KeyRequest {
     /// Runs the request on the leader, and repeats it through elections.
     pub(super) async fn send(self, r: &Arc<Running>) -> anyhow::Result<(Value, Vec<u8>)> {
         let has_elections = r.member().is_some() || r.layout.backends.etcd.is_some();
-        let deadline = Instant::now() + LEADER_WAIT;
+        let deadline = Instant::now() + r.limits.for_requests();
         loop {
             let answer = match r.member() {
                 Some(member) => member.forward(To::Leader, &Request::Key(self.clone())).await,

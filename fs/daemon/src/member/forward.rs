@@ -38,6 +38,8 @@ pub enum Request {
         earlier: Option<Scan>,
     },
     Key(KeyRequest),
+    /// The reply is the receiver's wall clock in milliseconds. Release 1b00535 answers that it does not know the request.
+    Clock,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -57,6 +59,7 @@ impl Request {
         let value = match self {
             Request::Status => status::cluster_wide(r).await,
             Request::Meta { action, id } => return r.images.ask(r, &action, id).await,
+            Request::Clock => crate::clocks::now_ms().into(),
             Request::Key(request) => return request.run(r).await,
             Request::Scrub { deep } => {
                 let leading = r.leading()?;

@@ -1,6 +1,7 @@
 //! The requests that were read and have not finished. The loop and the watchdog share them.
 //!
 //! The kernel keeps even a killed thread waiting for its reply. The watchdog therefore *abandons* such a request: it replies EINTR early.
+//! A request that passes the filesystem's timeout is abandoned with EIO.
 //! An abandoned request that has not started is dropped, and one that has started runs to its end. The kernel no longer holds its inode
 //! locks then, so later requests for the same nodes wait here, and no node is forgotten meanwhile.
 
@@ -51,8 +52,8 @@ struct Open {
     thread: u32,
     footprint: Footprint,
     interrupted: bool,
-    /// The watchdog has seen it before.
-    slow: bool,
+    /// How often the watchdog has seen it.
+    looks: u32,
 }
 
 impl InFlight {
@@ -74,9 +75,7 @@ impl InFlight {
         let got = state.receiver.next(&self.fd);
         match &got {
             Got::Request(Ok(Request { context, body: Body::Op(op, _) })) => {
-                state
-                    .open
-                    .insert(context.unique, Open { thread: context.pid, footprint: Footprint::of(op), interrupted: false, slow: false });
+                state.open.insert(context.unique, Open { thread: context.pid, footprint: Footprint::of(op), interrupted: false, looks: 0 });
             }
             Got::Request(Ok(Request { body: Body::Interrupt(unique), .. })) => {
                 state.open.entry(*unique).and_modify(|open| open.interrupted = true);
@@ -188,25 +187,27 @@ impl InFlight {
         }
     }
 
-    /// The number, thread and effect of each request that was already open at the previous call.
-    pub fn slow_requests(&self) -> Vec<(u64, u32, Effect)> {
+    /// The number, thread and effect of each request that was already open at the previous call, and how many calls have seen it.
+    pub fn slow_requests(&self) -> Vec<(u64, u32, Effect, u32)> {
         let mut state = self.state.lock();
         let slow = state.open.iter_mut().filter_map(|(unique, open)| {
             let effect = open.footprint.effect;
             // Waiting for a lock is normal, and a fatal signal interrupts it first.
             let is_candidate = effect != Effect::Writeback && (effect != Effect::Lock || open.interrupted);
-            (std::mem::replace(&mut open.slow, true) && is_candidate).then_some((*unique, open.thread, effect))
+            let looks = open.looks;
+            open.looks = looks.saturating_add(1);
+            (looks > 0 && is_candidate).then_some((*unique, open.thread, effect, looks))
         });
         slow.collect()
     }
 
-    pub fn abandon(&self, unique: u64) {
+    pub fn abandon(&self, unique: u64, errno: i32) {
         let mut state = self.state.lock();
         let Some(open) = state.open.remove(&unique) else { return };
         state.abandoned.insert(unique, open.footprint);
         self.has_abandoned.store(true, Ordering::Release);
         drop(state);
-        self.fd.send(&Frame::error(unique, libc::EINTR));
+        self.fd.send(&Frame::error(unique, errno));
         self.changed.notify_waiters();
     }
 }
@@ -233,6 +234,7 @@ fn discard(fs: &dyn Filesystem, unique: u64, footprint: &Footprint, reply: &Repl
             nodes.push(entry.node);
         }
         Reply::Entry(entry) => nodes.push(entry.node),
+        Reply::Err(libc::EIO | libc::ENOSPC) => footprint.targets().for_each(|(node, _)| fs.failure_unreported(*node)),
         Reply::DirPlus(bytes) => {
             let entries = crate::dirbuf::parse(bytes.clone(), true).into_iter().filter_map(|entry| entry.plus);
             nodes.extend(entries.map(|entry| NodeId(entry.nodeid)).filter(|node| node.0 != 0));

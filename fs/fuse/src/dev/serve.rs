@@ -80,7 +80,7 @@ impl Loop {
         let watched = unsafe { AsyncFd::register_with_interest(Watched(fd.clone()), WATCH) }
             .map_err(|e| LoopError::Watch(io::Error::other(e.to_string())))?;
         let requests = InFlight::new(fd.clone(), max_write);
-        watchdog::spawn(&requests).map_err(LoopError::Watch)?;
+        watchdog::spawn(&requests, filesystem.request_timeout()).map_err(LoopError::Watch)?;
         let mut s = Serving {
             fd: &fd,
             filesystem: &*filesystem,

@@ -154,9 +154,9 @@ async fn an_abandoned_write_ends_before_later_ones_start_and_an_unstarted_one_is
         work
     };
     let started = write(1);
-    requests.abandon(1);
+    requests.abandon(1, libc::EINTR);
     let (unstarted, mut later) = (write(2), write(3));
-    requests.abandon(2);
+    requests.abandon(2, libc::EINTR);
     assert_eq!([answer(&kernel), answer(&kernel)], [(1, -libc::EINTR), (2, -libc::EINTR)]);
     assert!(requests.finish(&*fs, 2, unstarted.await).is_none());
     fs.gate.add_permits(1);

@@ -2,8 +2,10 @@
 //!
 //! FUSE_INTERRUPT comes once per request, for the first signal, and does not name it. The watchdog therefore asks /proc.
 //! A signal that the program handles has no effect here, so an outage never gives it an error.
+//! The thread also applies the filesystem's [`RequestTimeout`].
 
 use super::inflight::InFlight;
+use crate::filesystem::RequestTimeout;
 use crate::footprint::Effect;
 use std::io;
 use std::sync::{Arc, Weak};
@@ -12,14 +14,15 @@ use std::time::Duration;
 const INTERVAL: Duration = Duration::from_millis(250);
 
 /// The thread ends after `requests` is dropped.
-pub(super) fn spawn(requests: &Arc<InFlight>) -> io::Result<()> {
+pub(super) fn spawn(requests: &Arc<InFlight>, timeout: Option<RequestTimeout>) -> io::Result<()> {
     let requests = Arc::downgrade(requests);
-    std::thread::Builder::new().name("fuse-watchdog".into()).spawn(move || watch(&requests)).map(drop)
+    std::thread::Builder::new().name("fuse-watchdog".into()).spawn(move || watch(&requests, timeout.as_ref())).map(drop)
 }
 
-fn watch(requests: &Weak<InFlight>) {
+fn watch(requests: &Weak<InFlight>, timeout: Option<&RequestTimeout>) {
     // The loop's turn at which a request was last seen unread.
     let mut unread_at = None;
+    let (mut progress, mut idle) = (0, Duration::ZERO);
     loop {
         std::thread::sleep(INTERVAL);
         let Some(requests) = requests.upgrade() else { return };
@@ -27,13 +30,22 @@ fn watch(requests: &Weak<InFlight>) {
         if requests.fd.is_readable() && unread_at.replace(turns) == Some(turns) {
             requests.read_backlog();
         }
-        for (unique, thread, effect) in requests.slow_requests() {
+        if let Some(timeout) = timeout {
+            let before = std::mem::replace(&mut progress, (timeout.progress)());
+            idle = if before == progress { idle + INTERVAL } else { Duration::ZERO };
+        }
+        for (unique, thread, effect, looks) in requests.slow_requests() {
+            if effect != Effect::Lock && timeout.is_some_and(|timeout| idle.min(INTERVAL * looks) >= timeout.limit) {
+                tracing::warn!("a request has waited for the outage timeout and fails; written data is kept");
+                requests.abandon(unique, libc::EIO);
+                continue;
+            }
             // Unlike `stat`, this file does not block while the thread executes a program from this mount.
             let Ok(status) = std::fs::read(format!("/proc/{thread}/task/{thread}/status")) else { continue };
             let status = String::from_utf8_lossy(&status);
             // An exiting thread has given up its memory before it closes its files.
             if is_killed(&status) || (effect == Effect::Close && !status.contains("\nVmSize:")) {
-                requests.abandon(unique);
+                requests.abandon(unique, libc::EINTR);
             }
         }
     }

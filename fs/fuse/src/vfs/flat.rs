@@ -1,9 +1,9 @@
 //! A flat bucket as a read-only filesystem. Names come from the [`FlatView`], and open files are those of the vfs.
 
 use super::translate::{attr, entry};
-use super::{VfsAdapter, handle, later, node, reply};
+use super::{VfsAdapter, handle, later, node, repeat, reply};
 use crate::dirbuf::{DirBuffer, Dirent};
-use crate::filesystem::{Answer, Context, Filesystem, Forget, InitReply, KernelInfo};
+use crate::filesystem::{Answer, Context, Filesystem, Forget, InitReply, KernelInfo, RequestTimeout};
 use crate::flags;
 use crate::footprint::Footprint;
 use crate::op::{Handle, Op};
@@ -34,6 +34,28 @@ impl Filesystem for FlatAdapter {
     }
 
     fn handle(&self, context: Context, op: Op) -> Answer<'_> {
+        repeat::across_sessions(&self.files.vfs, op, move |op| self.dispatch(context, op))
+    }
+
+    fn request_timeout(&self) -> Option<RequestTimeout> {
+        self.files.request_timeout()
+    }
+
+    fn forget(&self, items: &[Forget]) {
+        items.iter().for_each(|item| self.view.forget(node(item.node), item.lookups));
+    }
+
+    fn destroy(&self) {
+        self.files.destroy();
+    }
+
+    fn interrupted(&self, unique: u64) {
+        self.files.interrupted(unique);
+    }
+}
+
+impl FlatAdapter {
+    fn dispatch(&self, context: Context, op: Op) -> Answer<'_> {
         let view = &self.view;
         match op {
             Op::Lookup(o) => later(async move { reply(view.lookup(node(o.parent), o.name).await, |e| Reply::Entry(entry(&e))) }),
@@ -55,21 +77,9 @@ impl Filesystem for FlatAdapter {
             // A remount can clear the kernel's read-only flag.
             Op::Open(o) if o.flags & libc::O_ACCMODE != libc::O_RDONLY => Answer::Ready(Reply::Err(libc::EROFS)),
             Op::Open(_) | Op::Getattr(_) | Op::Read(_) | Op::Flush(_) | Op::Release(_) | Op::Statfs(_) | Op::Getlk(_) | Op::Setlk(_) => {
-                self.files.handle(context, op)
+                self.files.dispatch(context, op)
             }
             _ => Answer::Ready(Reply::Err(if Footprint::of(&op).is_change() { libc::EROFS } else { libc::ENOSYS })),
         }
-    }
-
-    fn forget(&self, items: &[Forget]) {
-        items.iter().for_each(|item| self.view.forget(node(item.node), item.lookups));
-    }
-
-    fn destroy(&self) {
-        self.files.destroy();
-    }
-
-    fn interrupted(&self, unique: u64) {
-        self.files.interrupted(unique);
     }
 }

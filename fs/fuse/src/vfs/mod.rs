@@ -8,12 +8,13 @@ mod dirs;
 mod flat;
 mod locks;
 mod ranges;
+mod repeat;
 mod translate;
 mod xattrs;
 
 pub use flat::FlatAdapter;
 
-use crate::filesystem::{Answer, Context, Filesystem, Forget, InitReply, KernelInfo};
+use crate::filesystem::{Answer, Context, Filesystem, Forget, InitReply, KernelInfo, RequestTimeout};
 use crate::flags;
 use crate::op::{self, Op};
 use crate::reply::{Parts, Reply};
@@ -78,7 +79,7 @@ impl Filesystem for VfsAdapter {
     }
 
     fn handle(&self, c: Context, op: Op) -> Answer<'_> {
-        self.dispatch(c, op)
+        repeat::across_sessions(&self.vfs, op, move |op| self.dispatch(c, op))
     }
 
     fn interrupted(&self, unique: u64) {
@@ -98,6 +99,15 @@ impl Filesystem for VfsAdapter {
         self.vfs.changed_unreported(node(changed), name);
     }
 
+    fn failure_unreported(&self, failed: op::NodeId) {
+        self.vfs.failure_unreported(node(failed));
+    }
+
+    fn request_timeout(&self) -> Option<RequestTimeout> {
+        let metrics = self.vfs.metrics().clone();
+        Some(RequestTimeout { limit: self.vfs.outage_timeout()?, progress: Box::new(move || metrics.write_progress()) })
+    }
+
     fn forget(&self, items: &[Forget]) {
         let nodes: Vec<(NodeId, u64)> = items.iter().map(|f| (node(f.node), f.lookups)).collect();
         self.vfs.forget(&nodes);
@@ -111,7 +121,7 @@ impl VfsAdapter {
             Op::Setlk(o) => self.set_lock(c.unique, &o),
             Op::Read(o) => self.read(o),
             Op::Write(o) => self.write(o),
-            Op::Syncfs => later(async move { empty(self.vfs.sync_all().await) }),
+            Op::Syncfs => later(async move { empty(self.vfs.syncfs().await) }),
             Op::Fsync(_) | Op::Flush(_) | Op::Open(_) | Op::Release(_) | Op::Lseek(_) => self.on_file(op),
             Op::Opendir(_) | Op::Readdir(_) | Op::Readdirplus(_) | Op::Releasedir(_) | Op::Fsyncdir(_) => self.on_dir(op),
             other => self.on_name(c, other),

@@ -8,6 +8,7 @@ use crate::acquire::Mode;
 use crate::error;
 use crate::handle::Handle;
 use crate::inode::{Inode, State, chunks_of};
+use crate::outage::ReadWait;
 use crate::readahead::Advice;
 use crate::types::{Error, ReadArgs, Result};
 use crate::vfs::{LoadedChunk, Vfs};
@@ -135,7 +136,7 @@ impl Vfs {
             let inode = inode.clone();
             self.runtime.spawn(async move { me.prefetch(&inode, ahead.prefetch).await });
         }
-        let mut failed = Vec::new();
+        let (mut failed, mut wait) = (Vec::new(), ReadWait::default());
         let data = loop {
             let Some(sources) = self.layers(inode, &range, &wanted).await? else { return Ok(None) };
             match self.fetch(sources).await {
@@ -153,7 +154,7 @@ impl Vfs {
                         chunks_of(&range).for_each(|chunk| map.forget_chunk(chunk));
                     }
                 }
-                Err(e) if self.outlasted_outage(&e).await => {}
+                Err(e) if self.may_read_again(&e, &mut wait).await => {}
                 Err(e) => return Err(error::from_objects(e)),
             }
         };
@@ -275,7 +276,7 @@ impl Vfs {
         // Stripes are immutable, so reading them ahead needs no grant.
         let ahead = self.advise(handle, &range).prefetch;
         let chunks = chunks_of(&(range.start..ahead.end.clamp(range.end, FILE_BYTES_MAX)));
-        let mut failed = Vec::new();
+        let (mut failed, mut wait) = (Vec::new(), ReadWait::default());
         loop {
             let (size, extents) = s.meta.size_and_extents(handle.inode.ino, chunks.clone()).await.map_err(|e| self.meta_error(&s, e))?;
             let range = range.start..range.end.min(size);
@@ -286,7 +287,7 @@ impl Vfs {
             match self.fetch(committed(&extents, range)).await {
                 Ok(data) => return Ok(data),
                 Err(objects::Error::Gone { stripe } | objects::Error::Lost { stripe, .. }) if may_have_moved(&mut failed, stripe) => {}
-                Err(e) if self.outlasted_outage(&e).await => {}
+                Err(e) if self.may_read_again(&e, &mut wait).await => {}
                 Err(e) => return Err(error::from_objects(e)),
             }
         }

@@ -283,7 +283,7 @@ impl Vfs {
             let chunk = (offset.unwrap_or(0) / CHUNK_BYTES) as u32;
             written.stripes.push(self.put_stripe(&s, inode, vec![part], chunk).await?);
         }
-        let (stripes, lost) = self.stabilise(written.stripes.clone()).await;
+        let (stripes, lost) = self.stabilise(&s, written.stripes.clone()).await;
         if lost {
             return Err(Error::Io);
         }

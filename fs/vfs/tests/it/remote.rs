@@ -259,3 +259,37 @@ async fn mounts_together_acknowledge_no_more_than_fits() {
     let (a, b) = join(fill(0), fill(1)).await;
     assert_eq!(a + b, 24);
 }
+
+#[tokio::test(start_paused = true)]
+async fn dirty_data_outlasts_a_long_osd_outage_while_another_mount_asks_for_it() {
+    let c = Cluster::new(1).await;
+    let (a, b) = (c.mount("a").await, c.mount("b").await);
+    let (f, data) = (a.file("f").await, vec![7; 1 << 20]);
+    a.fsync(f.1, false).await.unwrap();
+    c.fake.set_up(1);
+    a.put(f, 0, data.clone()).await;
+    let outage = async {
+        sleep(400 * SECOND).await;
+        c.fake.set_up(6);
+    };
+    let (read, ()) = join(async { b.get(open(&b, "f").await, 0, 1 << 20).await }, outage).await;
+    assert!(read == data);
+    assert_eq!((a.fsync(f.1, false).await, a.metrics().vfs_evictions.get()), (Ok(()), 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_evicted_mount_waits_for_its_next_session_without_limit() {
+    let mut c = Cluster::new(1).await;
+    let a = c.mount("a").await;
+    c.net.isolate("a");
+    sleep(2 * LEASE).await;
+    c.net.heal();
+    while a.sessions_ended() == 0 {
+        sleep(Duration::from_millis(1)).await;
+    }
+    c.cut_power();
+    let mut stat = std::pin::pin!(a.getattr(ROOT, None));
+    assert!(timeout(100 * SECOND, &mut stat).await.is_err());
+    c.start().await;
+    assert!(stat.await.is_ok());
+}

@@ -129,7 +129,7 @@ impl Core {
             }
             drop(result);
             let (inos, waits): (Vec<_>, Vec<_>) = attempt.blocked.into_iter().map(|(ino, blocked)| (ino, self.begin(blocked))).unzip();
-            let answered = self.wait_for_holder(futures::future::join_all(waits)).await?;
+            let answered = self.wait_for_holder(session, futures::future::join_all(waits)).await?;
             progress.rounds += usize::from(progress.files.len() > files_before && inos.iter().all(|ino| progress.files.contains_key(ino)));
             for (ino, answer) in inos.into_iter().zip(answered) {
                 progress.answers.extend(answer.map(|answer| (ino, answer)));

@@ -39,6 +39,10 @@ impl Meta for Local {
         self.core.unless_overdue(Detach::begin(&self.core.runtime, async move { core.close(&session).await }), || ())
     }
 
+    fn ends_in_outage(&self) -> bool {
+        self.core.log.external().is_some() && self.core.has_deadline(&self.session)
+    }
+
     fn lookup(&self, dir: InodeId, name: Name) -> BoxFuture<'_, MetaResult<Looked>> {
         Box::pin(async move { self.core.lookup(&self.session, dir, &name).await })
     }
@@ -120,7 +124,11 @@ impl Meta for Local {
 
     fn submit(&self, command: Command) -> BoxFuture<'_, MetaResult<Reply>> {
         let work = self.core.clone().submit(self.session.clone(), command, None);
-        self.core.unless_overdue(Detach::begin(&self.core.runtime, work), || {
+        let work = Detach::begin(&self.core.runtime, work);
+        if !self.core.has_deadline(&self.session) {
+            return Box::pin(work);
+        }
+        self.core.unless_overdue(work, || {
             self.core.evict_in_background(self.session.clone());
             Err(MetaError::Evicted)
         })

@@ -1,8 +1,10 @@
 //! The deadline for in-process sessions while an external log is unavailable.
 //!
 //! An abandoned command may still commit. Its session is therefore evicted, which makes the client drop its caches and delete nothing.
+//! A mount would lose its unsynced data that way, so it has no deadline unless the operator asks for one.
 
 use super::core::Core;
+use super::session::Session;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::meta::{MetaError, MetaResult};
 use std::time::Duration;
@@ -15,14 +17,21 @@ pub(super) fn overdue() -> MetaError {
 }
 
 impl Core {
-    /// Bounds a read's wait for a recall or a change, which may need a commit.
-    pub(super) async fn wait_for_holder<T: Send>(&self, wait: impl Future<Output = T> + Send) -> MetaResult<T> {
-        self.unless_overdue(async { Ok(wait.await) }, || Err(overdue())).await
+    /// The length of an outage that ends the session of a mount.
+    pub(super) fn mount_deadline(&self) -> Option<Duration> {
+        self.config.external.as_ref().filter(|external| external.evicts_mounts).and(self.log.external()).map(|log| log.outage_deadline())
     }
 
-    /// How long an in-process holder may stall during a recall, because its flush waits for the log.
-    pub(super) fn outage_allowance(&self) -> Duration {
-        self.log.external().map_or(Duration::ZERO, |log| log.outage_deadline())
+    pub(super) fn has_deadline(&self, session: &Session) -> bool {
+        !session.caching || self.mount_deadline().is_some()
+    }
+
+    /// Bounds a read's wait for a recall or a change, which may need a commit.
+    pub(super) async fn wait_for_holder<T: Send>(&self, session: &Session, wait: impl Future<Output = T> + Send) -> MetaResult<T> {
+        if !self.has_deadline(session) {
+            return Ok(wait.await);
+        }
+        self.unless_overdue(async { Ok(wait.await) }, || Err(overdue())).await
     }
 
     /// Returns `late()` instead of the result of `work` once an outage has passed its deadline.

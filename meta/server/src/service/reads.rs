@@ -53,7 +53,7 @@ impl Core {
                     self.metrics.reads.inc();
                     return Ok(found);
                 }
-                Err(blocked) => self.wait_for_holder(self.unblock(blocked)).await?,
+                Err(blocked) => self.wait_for_holder(session, self.unblock(blocked)).await?,
             }
         }
     }

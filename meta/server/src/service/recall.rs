@@ -1,7 +1,7 @@
 //! Taking a grant back from its holder, and waiting for it.
 //!
 //! What always holds: a recall that was begun ends: answered, or by the eviction of its holder at the deadline. The deadline moves
-//! while the holder does something about the inode, up to a bound: a long flush is no reason to lose what it flushes. A recall runs on its
+//! while the holder does something about the inode: a long flush is no reason to lose what it flushes. A recall runs on its
 //! own, so one who asked for it may lose interest.
 //! What it leaves out: who is recalled when (`meta/core`'s `lease`).
 
@@ -16,6 +16,7 @@ use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_proto::InodeId;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
@@ -91,16 +92,16 @@ impl Core {
         mut answer: BoxFuture<'static, Glimpsed>,
     ) -> Option<Glimpsed> {
         // A network outage shorter than the lease must not cost a mount its session.
-        let timeout = self.config.recall_timeout.max(session.lease.as_ref().map_or(self.outage_allowance(), |lease| lease.length()));
-        let last = Instant::now() + self.config.recall_total.max(self.outage_allowance());
+        let timeout = self.config.recall_timeout.max(session.lease.as_ref().map_or(Duration::ZERO, |lease| lease.length()));
+        let last = self.config.recall_total.map(|total| Instant::now() + total);
         let mut deadline = Instant::now() + timeout;
         loop {
-            let wait = deadline.min(last);
+            let wait = last.map_or(deadline, |last| deadline.min(last));
             if let Ok(answer) = tokio::time::timeout_at(wait, &mut answer).await {
                 return Some(answer);
             }
             let moved = session.last_move(ino, stamp).map(|at| at + timeout);
-            deadline = moved.filter(|until| wait < last && *until > wait)?;
+            deadline = moved.filter(|until| last.is_none_or(|last| wait < last) && *until > wait)?;
         }
     }
 }

@@ -43,7 +43,7 @@ impl Config {
         Self {
             hedge_min: Duration::from_millis(100),
             read_hedge_min: Duration::from_millis(200),
-            unavailable_wait: Duration::from_secs(60),
+            unavailable_wait: Duration::from_secs(30),
             owed_max: 32,
             ..Self::default()
         }

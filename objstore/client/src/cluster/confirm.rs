@@ -9,8 +9,7 @@ use super::slot::Slots;
 use crate::{Error, Result};
 use futures::stream::{self, FuturesUnordered, StreamExt};
 use holdfast_objstore_proto::shard::{FlushToken, ShardKey};
-use holdfast_objstore_proto::{OsdId, StripeId, StripeMeta};
-use parking_lot::Mutex;
+use holdfast_objstore_proto::{OsdId, StripeMeta};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,11 +19,6 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(1);
 /// Stripes that one flush holds in memory to restore their redundancy.
 const RESTORES_MAX: usize = 4;
-const OVERDUE_MAX: usize = 1 << 16;
-
-/// Stripes whose flush timed out. Callers retry a failed batch stripe by stripe, and those retries must not each wait again.
-#[derive(Default)]
-pub(super) struct Overdue(Mutex<BTreeSet<StripeId>>);
 
 /// The replies about one stripe's shards, as bits.
 #[derive(Clone, Copy)]
@@ -34,13 +28,13 @@ struct Shards {
 }
 
 impl Cluster {
-    pub(super) async fn flush_remote(&self, mut stripes: Vec<Arc<StripeMeta>>) -> Result<Vec<Arc<StripeMeta>>> {
+    /// Without a `limit`, it waits until the OSDs return or the client is closed.
+    pub(super) async fn flush_remote(&self, mut stripes: Vec<Arc<StripeMeta>>, limit: Option<Duration>) -> Result<Vec<Arc<StripeMeta>>> {
         self.metrics.flushes.inc_by(!stripes.is_empty() as u64);
-        let is_retry = matches!(&stripes[..], [only] if self.overdue.0.lock().remove(&only.id));
-        let deadline = Instant::now() + if is_retry { Duration::ZERO } else { self.config.unavailable_wait };
+        let deadline = limit.map(|limit| Instant::now() + limit);
         let (mut pending, mut pause): (Vec<usize>, _) = ((0..stripes.len()).collect(), RETRY_AFTER);
         loop {
-            let is_last = self.has_waited(deadline);
+            let is_last = deadline.map_or_else(|| self.is_closed(), |deadline| self.has_waited(deadline));
             let slots = self.slots();
             let batch: Vec<_> = pending.iter().map(|at| stripes[*at].clone()).collect();
             let replies = self.confirm(&batch, &slots).await;
@@ -59,11 +53,6 @@ impl Cluster {
             }
             let Some(failure) = failure else { return Ok(stripes) };
             if is_last {
-                let mut overdue = self.overdue.0.lock();
-                if overdue.len() > OVERDUE_MAX {
-                    overdue.clear();
-                }
-                overdue.extend(pending.iter().map(|at| stripes[*at].id));
                 return Err(failure);
             }
             sleep(pause).await;
@@ -85,6 +74,9 @@ impl Cluster {
             if let Some(slot) = slots.get(*osd) {
                 let flush = slot.service.flush_shards(tokens.iter().map(|(_, token)| *token).collect());
                 flushes.push(async move { (slot.osd, flush.await) });
+            } else {
+                // An OSD that was removed from the cluster does not return.
+                tokens.iter().for_each(|(at, token)| replies[*at].absent |= 1 << token.key.shard);
             }
         }
         self.metrics.osd_flushes.inc_by(flushes.len() as u64);

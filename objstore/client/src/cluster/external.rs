@@ -8,9 +8,11 @@ use holdfast_objstore_proto::{StripeId, StripeMeta};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 /// S3 reports no capacity, so this much is always shown as free.
 const FREE_BYTES: u64 = 1 << 50;
+const ASK_AGAIN: Duration = Duration::from_millis(100);
 
 impl Cluster {
     pub fn external(&self) -> Option<&Arc<dyn External>> {
@@ -28,6 +30,21 @@ impl Cluster {
         self.metrics.flushes.inc();
         store.flush(&stripes).await?;
         Ok(stripes)
+    }
+
+    /// The store keeps sending an upload after a caller's timeout, so the caller only has to ask again.
+    pub(super) async fn flush_external_without_limit(
+        &self,
+        store: &dyn External,
+        stripes: Vec<Arc<StripeMeta>>,
+    ) -> Result<Vec<Arc<StripeMeta>>> {
+        self.metrics.flushes.inc();
+        loop {
+            match store.flush(&stripes).await {
+                Err(Error::Unavailable { .. }) if !self.is_closed() => tokio::time::sleep(ASK_AGAIN).await,
+                flushed => return flushed.map(|()| stripes),
+            }
+        }
     }
 
     pub(super) async fn read_external(&self, store: &dyn External, stripe: &Arc<StripeMeta>, range: Range<u32>) -> Result<Vec<Bytes>> {

@@ -51,11 +51,10 @@ async fn osds_without_which_nothing_goes_on_are_waited_for() {
     let meta = cluster.flush(vec![meta]).await.unwrap().remove(0);
     assert!(meta.missing.count_ones() <= 2, "a flush is content with enough of them");
     assert_eq!(watched.iter().find_map(|w| w.failure()), None);
-    all(FOR_EVER);
+    all(PATIENCE * 100);
     let meta = cluster.write(stripe(2, Code::new(4, 2), 300_000)).await.unwrap();
-    let begun = tokio::time::Instant::now();
-    assert!(cluster.flush(vec![meta]).await.is_err());
-    assert!((PATIENCE * 9..PATIENCE * 12).contains(&begun.elapsed()), "{:?}", begun.elapsed());
+    assert!(cluster.flush(vec![meta]).await.is_ok());
+    assert_eq!(watched.iter().find_map(|w| w.failure()), None);
 }
 
 #[tokio::test(start_paused = true)]

@@ -154,7 +154,7 @@ impl Core {
         match self.propose(&Request { session: SessionId(0), epoch: SessionEpoch(0), seq: 0, acked: 0, command }).await? {
             Reply::Session { session, epoch } => {
                 self.measure_free_space();
-                let outage_deadline_s = self.log.external().map(|log| log.outage_deadline().as_secs().try_into().unwrap_or(u32::MAX));
+                let outage_deadline_s = self.mount_deadline().map(|deadline| deadline.as_secs().try_into().unwrap_or(u32::MAX));
                 Ok(Opened {
                     tenure: self.tenure()?,
                     session,

@@ -1,0 +1,68 @@
+//! Waiting for OSDs and stores that are unavailable.
+//!
+//! Data that `write` has accepted stays until it is stored, its session ends, or its devices fail. Time alone does not drop it.
+//! [`Config::outage_timeout`](crate::Config) limits only how long a program waits, and the FUSE loop applies it.
+
+use crate::session::Session;
+use crate::vfs::Vfs;
+use holdfast_objstore_client as objects;
+use holdfast_objstore_proto::StripeMeta;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The pause between two attempts.
+pub(crate) const RETRY: Duration = Duration::from_millis(100);
+
+/// What a read remembers between its attempts.
+#[derive(Default)]
+pub(crate) struct ReadWait {
+    /// No OSD was expected back after the last attempt.
+    hopeless: bool,
+}
+
+impl Vfs {
+    pub fn outage_timeout(&self) -> Option<Duration> {
+        self.config.outage_timeout
+    }
+
+    /// Whether a write waits without limit. It does not if local devices have failed, because those do not return.
+    pub(crate) fn write_outlasts_outage(&self) -> bool {
+        self.config.keeps_data_in_outage && (self.leased || self.objects.expects_return())
+    }
+
+    /// Flushes `stripes`. It waits for unavailable OSDs for as long as the session can still publish the stripes.
+    pub(crate) async fn flush_stripes(&self, s: &Session, stripes: &[Arc<StripeMeta>]) -> objects::Result<Vec<Arc<StripeMeta>>> {
+        let flush = async {
+            loop {
+                let flush = match self.config.keeps_data_in_outage {
+                    true => self.objects.flush_without_limit(stripes.to_vec()),
+                    false => self.objects.flush(stripes.to_vec()),
+                };
+                match flush.await {
+                    Err(e) if self.outlasted_outage(&e).await => {}
+                    flushed => return flushed,
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            flushed = flush => flushed,
+            () = s.queue.closed() => Err(objects::Error::Fenced { stripe: stripes[0].id }),
+        }
+    }
+
+    /// Whether to repeat a failed read. Without a timeout, a read waits for as long as the cluster expects the missing OSDs back.
+    pub(crate) async fn may_read_again(&self, error: &objects::Error, wait: &mut ReadWait) -> bool {
+        if self.outlasted_outage(error).await {
+            return true;
+        }
+        let has_limit = self.config.outage_timeout.is_some() || !self.config.keeps_data_in_outage;
+        if has_limit || !matches!(error, objects::Error::Unavailable { .. }) {
+            return false;
+        }
+        // An OSD that has just returned is no longer expected either, so one more attempt follows.
+        let was_hopeless = std::mem::replace(&mut wait.hopeless, !self.objects.expects_return());
+        tokio::time::sleep(RETRY).await;
+        !(was_hopeless && wait.hopeless)
+    }
+}

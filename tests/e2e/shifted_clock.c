@@ -1,0 +1,17 @@
+// Preloaded into a process, this adds the seconds in the file $SHIFTED_CLOCK to its wall clock.
+#include <fcntl.h>
+#include <stdlib.h>
+#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+
+int clock_gettime(clockid_t clock, struct timespec *now) {
+    int result = syscall(SYS_clock_gettime, clock, now);
+    int fd = clock == CLOCK_REALTIME ? open(getenv("SHIFTED_CLOCK"), O_RDONLY | O_CLOEXEC) : -1;
+    if (fd >= 0) {
+        char text[32] = {0};
+        if (read(fd, text, sizeof text - 1) > 0) now->tv_sec += atol(text);
+        close(fd);
+    }
+    return result;
+}
