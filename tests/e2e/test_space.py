@@ -427,3 +427,28 @@ def test_an_osd_added_on_a_filesystem_in_use_gets_its_part_of_it(work):
             wait_for("space comes back", lambda: space(c)["live"] < 4 * MIB, 60)
         finally:
             c.destroy()
+
+
+@pytest.mark.parametrize("stored", [0, 20])
+def test_the_osd_starts_after_every_restart_on_a_full_filesystem(small, device, stored):
+    def fill_the_host():
+        with open(os.path.join(device, "other"), "ab", buffering=0) as f, pytest.raises(OSError, match="No space"):
+            while True:
+                f.write(b"x" * (MIB if os.statvfs(device).f_bavail > 512 else 512))
+
+    for n in range(stored):
+        write(small.path(f"f{n}"), 100_000, n)
+    for restart in range(8):
+        fill_the_host()
+        small.stop()
+        fill_the_host()
+        assert [osd["state"] for osd in small.start().responsive_status()["osds"]] == ["up"], f"restart {restart}\n{small.output}"
+    for n in range(stored):
+        with open(small.path(f"f{n}"), "rb") as f:
+            assert f.read() == bytes([n]) * 100_000
+    os.unlink(os.path.join(device, "other"))
+    wait_for("free space, without a restart", lambda: space(small)["usable_free"] > 8 * MIB)
+    write(small.path("healed"), 4 * MIB, 1)
+    small.restart()
+    with open(small.path("healed"), "rb") as f:
+        assert f.read() == b"".join(bytes([1 + n]) * MIB for n in range(4))

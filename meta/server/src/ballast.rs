@@ -194,6 +194,19 @@ pub(crate) struct Cushioned {
     pub ballast: Arc<Ballast>,
 }
 
+impl Cushioned {
+    /// Allocates the file's holes around `offset` from the ballast that was just given up. The program that filled the device would
+    /// otherwise take the rest, and each small checkpoint would cost another step. A quarter stays free for the block map and small files.
+    fn keep_freed_space(&self, offset: u64) {
+        let start = offset.saturating_sub(STEP / 4);
+        let end = self.file.len().unwrap_or(0).min(start + STEP / 4 * 3);
+        if start < end {
+            // Without it, later writes take from the ballast.
+            let _ = self.file.allocate(start, end - start);
+        }
+    }
+}
+
 impl File for Cushioned {
     fn path(&self) -> &Path {
         self.file.path()
@@ -209,9 +222,14 @@ impl File for Cushioned {
     }
     fn write_at(&self, offset: u64, parts: Vec<Bytes>) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
+            let mut has_taken = false;
             loop {
                 match self.file.write_at(offset, parts.clone()).await {
-                    Err(e) if e.is_no_space() && self.ballast.give() => {}
+                    Err(e) if e.is_no_space() && self.ballast.give() => has_taken = true,
+                    Ok(()) if has_taken => {
+                        self.keep_freed_space(offset);
+                        return Ok(());
+                    }
                     done => return done,
                 }
             }

@@ -553,8 +553,12 @@ async fn settle(shared: &Arc<Shared>, tail: Tail, recovery: &mut Recovery) -> Re
         Err(e) if segment::no_room(&e) => shared.state.lock().supply.starved = true,
         Err(e) => return Err(e),
     }
-    let file = shared.state.lock().segments.last_key_value().map(|(_, s)| s.segment.file.clone());
-    // Not a single segment: there is nothing to serve and no room to begin.
+    let file = {
+        // An empty log may have retired all its segments while it had no room for a new one.
+        let st = shared.state.lock();
+        st.segments.values().rev().map(|s| &s.segment).chain(&st.free).chain(&st.released).next().map(|segment| segment.file.clone())
+    };
+    // Not a single segment file: there is nothing to serve and no room to begin.
     let file = file.ok_or(Error::Full)?;
     shared.domain.get_or_init(|| file.domain());
     recovery.last_seq = shared.state.lock().seq_next - 1;
