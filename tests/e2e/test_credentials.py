@@ -1,10 +1,11 @@
 """An edit of the credentials file takes effect or stops the startup. The old key is never restored silently."""
+import os
 import pathlib
 import types
 
 import pytest
 
-from cluster import Cluster, run
+from cluster import HOLDFAST, Cluster, run
 from signer import Signer, raw
 
 NEW = ("NEWKEY", "new/secret+key=")
@@ -76,3 +77,23 @@ def test_an_edited_copy_is_reported_and_kept(stopped):
     assert all(str(file) in error for file in stopped.files)
     stopped.files[0].write_text(TEXT)
     assert_rotated(stopped)
+
+
+def test_no_file_with_contents_or_secrets_is_readable_by_other_users(work):
+    c = Cluster(work, osds=1, mount=False, options=["--access-log", f"{work}/access.log"])
+    os.mkdir(c.data)
+    umask = os.umask(0o022)
+    try:
+        c.start().s3().put_object(Bucket="home", Key="private-name", Body=b"private-contents")
+        pathlib.Path(work, "replaced").touch()
+        for backup in ("backup", "replaced"):
+            run(HOLDFAST, "admin", "meta", "backup", f"{work}/{backup}", "--data", c.data)
+        c.stop()
+        run(HOLDFAST, "admin", "meta", "restore", f"{work}/backup", "--yes", "--data", c.data)
+    finally:
+        os.umask(umask)
+        c.destroy()
+    assert b"private-name" in pathlib.Path(work, "backup").read_bytes()
+    public = {path.name for path in pathlib.Path(work).rglob("*") if path.is_file() and path.stat().st_mode & 0o077}
+    # These hold only ids and counters.
+    assert public <= {"holdfast.json", "holdfast.json.room", "lock", "scrub.json", "superblock", "log", "log.room"}

@@ -19,6 +19,7 @@ use holdfast_objstore_proto::access::AccessKey;
 use serde_json::Value;
 use std::fs::{File, OpenOptions};
 use std::io::{BufReader, IsTerminal, Write};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -44,8 +45,9 @@ async fn backup(file: &Path, data: &Path) -> anyhow::Result<()> {
     ensure!(!file.exists() || file.is_file(), "{} is not a regular file; pass a file name for the backup", file.display());
     let mut client = Client::by_data(data).await?;
     let partial = PathBuf::from(format!("{}.partial-{}", file.display(), std::process::id()));
-    let mut out =
-        OpenOptions::new().write(true).create_new(true).open(&partial).with_context(|| format!("cannot create {}", file.display()))?;
+    // A backup holds every name, the contents of small files and the sealed access keys.
+    let out = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial);
+    let mut out = out.with_context(|| format!("cannot create {}", file.display()))?;
     let copied = copy(&mut client, &mut out).await;
     let (about, rows, bytes) = match copied {
         Ok(done) => done,
@@ -119,7 +121,10 @@ fn bring_back(kept: &Path, data: &Path, disk: &RealDisk) -> anyhow::Result<()> {
     let empty = !disk.exists(data) || disk.list(data)?.iter().all(|n| n == "lost+found");
     let Some(bytes) = disk.read_small(kept)?.filter(|_| empty) else { return Ok(()) };
     layout::decode(&bytes, kept)?;
-    disk.create_dir_all(data)?;
+    if !disk.exists(data) {
+        disk.create_dir_all(data)?;
+        std::fs::set_permissions(data, std::fs::Permissions::from_mode(0o700))?;
+    }
     disk.write_small(&data.join(layout::FILE), &bytes, 0o644)?;
     println!("{} is new: its device list is taken from {}", data.display(), kept.display());
     Ok(())
