@@ -98,6 +98,19 @@ def test_xattrs_follow_their_flags_limits_and_namespaces(here):
     assert as_user(here, "getfattr -m - f").stdout.split()[3:] == ["security.d", "user.a"]
 
 
+def test_only_cap_sys_admin_lists_trusted_xattrs(here):
+    (here / "f").touch()
+    for name in ("trusted.a", "user.b"):
+        os.setxattr(here / "f", name, b"1")
+    for caller, listed in [
+        ("setpriv", ["trusted.a", "user.b"]),
+        ("setpriv --bounding-set -sys_admin", ["user.b"]),
+        ("unshare --map-root-user", ["user.b"]),
+        ("setpriv --reuid 1234 --inh-caps +sys_admin --ambient-caps +sys_admin", ["trusted.a", "user.b"]),
+    ]:
+        assert run(*caller.split(), "/usr/bin/python3", "-Sc", "import os; print(*os.listxattr('f'))", cwd=here).stdout.split() == listed, caller
+
+
 def test_acls_are_enforced_inherited_and_follow_chmod(here, mounted):
     run("sh", "-c", "umask 077; echo a >plain; setfacl -dm u:1234:rwx,g::-,o::- .; mkdir d; echo b >d/f", cwd=here)
     assert [mode_of(here / name) for name in ("plain", "d", "d/f")] == [0o600, 0o770, 0o660]

@@ -1,10 +1,16 @@
-//! A caller's right to keep set-ID bits. FUSE requests carry neither capabilities nor supplementary groups, so /proc supplies them.
+//! A caller's rights to keep set-ID bits and to list `trusted` attributes.
+//!
+//! FUSE requests carry neither capabilities nor supplementary groups, so /proc supplies them.
 
 use holdfast_fs_vfs::Caller;
 
 const CAP_FSETID: u64 = 1 << 4;
+const CAP_SYS_ADMIN: u64 = 1 << 21;
 
 pub(super) struct Credentials {
+    caller: Caller,
+    /// `None` if /proc does not show the credentials of the request. Overlayfs, for one, borrows those of the user who mounted it.
+    capabilities: Option<u64>,
     privileged: bool,
     groups: Vec<u32>,
 }
@@ -16,11 +22,22 @@ impl Credentials {
         let status = String::from_utf8_lossy(&status);
         let field = |name: &str| status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().trim();
         let capabilities = u64::from_str_radix(field("CapEff:"), 16).unwrap_or(CAP_FSETID);
+        let filesystem_uid = field("Uid:").split_whitespace().nth(3).and_then(|uid| uid.parse().ok());
         Self {
+            caller,
+            capabilities: (filesystem_uid == Some(caller.uid)).then_some(capabilities),
             // Any user has capabilities in a user namespace of their own.
             privileged: caller.uid == 0 && capabilities & CAP_FSETID != 0,
             groups: field("Groups:").split(' ').filter_map(|gid| gid.parse().ok()).chain([caller.gid]).collect(),
         }
+    }
+
+    /// Whether the caller has CAP_SYS_ADMIN in the user namespace of this process.
+    pub fn is_admin(&self) -> bool {
+        let is_root = self.caller.uid == 0;
+        let namespace = |process: &str| std::fs::read_link(format!("/proc/{process}/ns/user"));
+        let is_here = || namespace(&self.caller.pid.to_string()).map_or(is_root, |its| namespace("self").is_ok_and(|ours| ours == its));
+        self.capabilities.map_or(is_root, |capabilities| capabilities & CAP_SYS_ADMIN != 0 && is_here())
     }
 
     pub fn may_keep_sgid(&self, gid: u32) -> bool {

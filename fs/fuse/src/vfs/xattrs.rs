@@ -23,7 +23,7 @@ impl VfsAdapter {
     }
 
     pub(super) async fn listxattr(&self, caller: Caller, o: op::Listxattr) -> Reply {
-        reply(self.vfs.listxattr(caller, node(o.ino)).await, |names| {
+        reply(self.vfs.listxattr(node(o.ino), || Credentials::of(caller).is_admin()).await, |names| {
             sized(names.iter().flat_map(|name| name.iter().copied().chain([0])).collect(), o.size)
         })
     }

@@ -1,7 +1,7 @@
 //! Extended attributes and POSIX ACLs. Changes are committed before they return.
 
 use crate::inode::Inode;
-use crate::types::{Caller, Error, NodeId, Result, SetXattrArgs};
+use crate::types::{Error, NodeId, Result, SetXattrArgs};
 use crate::vfs::Vfs;
 use bytes::Bytes;
 use holdfast_objstore_proto::meta::{
@@ -37,8 +37,8 @@ impl Vfs {
         if name == XATTR_ACCESS_ACL { Ok(Acl::parse(&value).ok_or(Error::Io)?.encode_with_mode(attr.mode)) } else { Ok(value) }
     }
 
-    /// Only root sees the `trusted` namespace.
-    pub async fn listxattr(&self, caller: Caller, node: NodeId) -> Result<Vec<Bytes>> {
+    /// `is_admin` decides whether the caller sees the `trusted` namespace. It is called only for a file that has such names.
+    pub async fn listxattr(&self, node: NodeId, is_admin: impl FnOnce() -> bool) -> Result<Vec<Bytes>> {
         self.metrics().vfs_ops.inc();
         let inode = self.inode(node)?;
         let flags = self.attr_with_flags(&inode).await?.flags;
@@ -47,7 +47,8 @@ impl Vfs {
         }
         let xattrs = self.xattrs(&inode).await?;
         let present = xattrs.0.keys().filter(|name| flags.intersects(xattr_flag(name)));
-        Ok(present.filter(|name| caller.uid == 0 || !name.starts_with(TRUSTED)).cloned().collect())
+        let shows_all = !present.clone().any(|name| name.starts_with(TRUSTED)) || is_admin();
+        Ok(present.filter(|name| shows_all || !name.starts_with(TRUSTED)).cloned().collect())
     }
 
     pub async fn setxattr(&self, node: NodeId, args: SetXattrArgs) -> Result<()> {
