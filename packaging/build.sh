@@ -25,7 +25,10 @@ stage() {
   for type in holdfast fuse.holdfast fuseblk.holdfast; do
     ln -s ../bin/holdfast "$dir/sbin/mount.$type"
   done
-  for unit in *.service; do
+  for type in fuse.holdfast fuseblk.holdfast; do
+    ln -s ../bin/holdfast "$dir/sbin/umount.$type"
+  done
+  for unit in *.service *.target; do
     sed "s|@PREFIX@|$prefix|" "$unit" > "$dir/lib/systemd/system/$unit"
   done
   sed "s|@PREFIX@|$prefix|" alerts.yml > "$share/holdfast/alerts.yml"

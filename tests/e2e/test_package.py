@@ -80,7 +80,8 @@ def test_the_packaged_service_mounts_serves_s3_and_writes_a_report(packages, wor
             point.mkdir()
             run(prefix / f"sbin/mount.{fs_type}", service.data, point, "-o", "ro")
             assert (point / "hello").read_bytes() == b"packaged"
-            run("umount", point)
+            run(prefix / "sbin/umount.fuse.holdfast", point)
+            assert not point.is_mount()
         bench = ["bench", "ceiling", "--data", service.data, "--mount", service.mnt, "--out", "report", "--quick", "--job", "randread-qd1"]
         run(prefix / "bin/holdfast", *bench, cwd=work)
         assert "randread-qd1" in pathlib.Path(work, "report/report.md").read_text()

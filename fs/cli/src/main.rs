@@ -10,6 +10,7 @@ mod log;
 mod notify;
 mod prompt;
 mod signals;
+mod umount;
 mod wording;
 
 use args::{Admin, Cli, Cluster, Command};
@@ -24,6 +25,9 @@ fn main() -> ExitCode {
     start_log();
     if helper::is_invoked() {
         return helper::main();
+    }
+    if umount::is_invoked() {
+        return umount::main();
     }
     let cli = match args::with_config(std::env::args_os().collect()) {
         Ok(arguments) => Cli::parse_from(arguments),

@@ -7,7 +7,7 @@ use crate::data::Running;
 use crate::kernel::Kernel;
 use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
-use holdfast_fs_fuse::{Binding, Filesystem, FlatAdapter, MountOptions, Unmounted, Unmounter, VfsAdapter};
+use holdfast_fs_fuse::{Binding, Filesystem, FlatAdapter, LoopError, MountOptions, RunError, Unmounted, Unmounter, VfsAdapter};
 use holdfast_fs_node::Client;
 use holdfast_fs_vfs::{Config, Error as VfsError, FlatView, Vfs};
 use holdfast_meta_client::MetaService;
@@ -56,7 +56,7 @@ impl Plan {
 
 /// Makes everything written so far durable: on the mount at the canonical path `point`, or on all if it is empty.
 pub(crate) async fn sync(mut mounts: Vec<Mount>, point: String) -> Result<(), String> {
-    mounts.retain(|mount| point.is_empty() || std::fs::canonicalize(&mount.point).is_ok_and(|p| p == Path::new(&point)));
+    mounts.retain(|mount| point.is_empty() || mount.canonical_point == Path::new(&point));
     if mounts.is_empty() {
         return Err(if point.is_empty() { "this process has no mount".into() } else { format!("{point} is not a mount of this process") });
     }
@@ -67,6 +67,8 @@ pub(crate) async fn sync(mut mounts: Vec<Mount>, point: String) -> Result<(), St
 #[derive(Clone)]
 pub struct Mount {
     pub point: PathBuf,
+    /// Resolved once, because a walk through an automount point waits while the automounter mounts or unmounts it.
+    pub canonical_point: PathBuf,
     pub bucket: String,
     pub vfs: Arc<Vfs>,
     binding: &'static str,
@@ -104,7 +106,9 @@ pub struct Server {
     pub mount: Mount,
     unmounter: Unmounter,
     /// `None` once the task has ended.
-    task: Option<JoinHandle<anyhow::Result<()>>>,
+    task: Option<JoinHandle<Result<(), RunError>>>,
+    /// The sync at unmount has failed. The process goes on, and reports this when the mount is stopped.
+    lost_writes: Option<LoopError>,
 }
 
 impl Server {
@@ -141,9 +145,10 @@ impl Server {
             Binding::Dev => "dev",
             Binding::Fuser => "fuser",
         };
-        let mount = Mount { point: options.mountpoint, bucket, vfs, binding, transport: mounted.transport(), runtime: Handle::current() };
+        let (canonical_point, transport) = (mounted.path().into(), mounted.transport());
+        let mount = Mount { point: options.mountpoint, canonical_point, bucket, vfs, binding, transport, runtime: Handle::current() };
         let unmounter = mounted.unmounter();
-        Ok(Server { mount, unmounter, task: Some(tokio::spawn(async move { mounted.run().await.context("the mount failed") })) })
+        Ok(Server { mount, unmounter, task: Some(tokio::spawn(mounted.run())), lost_writes: None })
     }
 
     /// Completes once, when the mount is gone. An unmount from outside gives `Ok`. Cancel-safe.
@@ -151,7 +156,14 @@ impl Server {
         let Some(task) = &mut self.task else { return std::future::pending().await };
         let outcome = task.await;
         self.task = None;
-        outcome.context("the mount's loop panicked")?
+        match outcome.context("the mount's loop panicked")? {
+            Err(RunError::Loop(lost @ LoopError::Sync(_))) => {
+                tracing::error!("unmounting {}: {lost}", self.mount.point.display());
+                self.lost_writes = Some(lost);
+                Ok(())
+            }
+            outcome => outcome.context("the mount failed"),
+        }
     }
 
     /// Drains and unmounts. With `cluster`, it gives up when that cluster stays unavailable.
@@ -172,7 +184,8 @@ impl Server {
 
     async fn drain(&mut self) -> anyhow::Result<()> {
         let unmounted = self.unmount().await.context("unmounting");
-        crate::all_of([unmounted, self.mount.vfs.shutdown().await.context("draining the mount")])
+        let drained = self.mount.vfs.shutdown().await.context("draining the mount");
+        crate::all_of([unmounted, self.lost_writes.take().map_or(Ok(()), |lost| Err(lost.into())), drained])
     }
 
     async fn unmount(&mut self) -> anyhow::Result<()> {
@@ -202,7 +215,7 @@ impl Server {
             task.abort();
             let _ = task.await;
         } else if matches!(timeout(Duration::from_secs(1), self.mount.vfs.sync_all()).await, Ok(Ok(()))) {
-            return Ok(());
+            return self.lost_writes.take().map_or(Ok(()), |lost| Err(lost.into()));
         }
         bail!("the mount could not be drained because the cluster is unavailable; writes that were not synced may be lost")
     }

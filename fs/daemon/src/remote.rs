@@ -87,7 +87,7 @@ impl Connection {
         let server = mount::Server::start(plan, &data.handle).await?;
         let mount = server.mount.clone();
         mount.vfs.metrics().register(&mut registry);
-        let point = std::fs::canonicalize(&mount.point).unwrap_or_else(|_| mount.point.clone());
+        let point = mount.canonical_point.clone();
         let control = Arc::new(MountControl { mount, client: client.clone(), cluster, memory, registry, store });
         monitor.attach(control.clone());
         monitor.set_serving(true);

@@ -8,6 +8,7 @@
 //! What it leaves out: POSIX semantics (`fs/vfs`), locks (the kernel keeps them local unless a filesystem asks), FUSE over
 //! io_uring. Only this crate knows a FUSE binding.
 
+mod automount;
 mod decode;
 mod delivery;
 mod dev;
@@ -29,9 +30,11 @@ mod options;
 pub mod passthrough;
 mod pool;
 pub mod reply;
+mod utab;
 mod vfs;
 mod wire;
 
+pub use automount::AutomountPoint;
 pub use delivery::reply_stored;
 pub use dev::LoopError;
 pub use dirbuf::{DirBuffer, DirPlusBuffer, Dirent};

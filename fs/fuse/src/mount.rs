@@ -9,6 +9,7 @@ use crate::fuser;
 use crate::mountpoint::{self, MountError, Unmounted};
 use crate::notify::Notifier;
 use crate::options::{Binding, MountOptions};
+use crate::utab;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -40,16 +41,23 @@ impl Guard {
     fn is_gone(&self) -> bool {
         self.gone.load(Ordering::Acquire) || device_at(&self.path) != self.device
     }
+
+    fn abort(&self) {
+        match mountpoint::abort(&self.path) {
+            Ok(()) => tracing::warn!(mountpoint = %self.path.display(), "mount aborted: nobody serves it any more"),
+            Err(error) => tracing::error!(mountpoint = %self.path.display(), %error, "a mount that nobody serves could not be taken away"),
+        }
+    }
 }
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        if self.is_gone() {
-            return;
+        if !self.is_gone() {
+            self.abort();
         }
-        match mountpoint::abort(&self.path) {
-            Ok(()) => tracing::warn!(mountpoint = %self.path.display(), "mount aborted: nobody serves it any more"),
-            Err(error) => tracing::error!(mountpoint = %self.path.display(), %error, "a mount that nobody serves could not be taken away"),
+        if mountpoint::mounted_at(&self.path).is_ok_and(|next| !next.is_some_and(|next| mountpoint::is_holdfast(&next))) {
+            // A line that stays does no harm.
+            let _ = utab::remove(&self.path);
         }
     }
 }
@@ -106,7 +114,7 @@ impl std::fmt::Debug for Mounted {
 
 /// Mounts `filesystem` and agrees with the kernel. Clears away what a killed daemon of ours left at the mount point.
 pub fn mount(options: &MountOptions, filesystem: Arc<dyn Filesystem>) -> Result<Mounted, MountError> {
-    let path = mountpoint::prepare(&options.mountpoint)?;
+    let path = mountpoint::prepare_for(options)?;
     let mounted = match options.binding {
         Binding::Dev => mount_dev(options, &path, filesystem),
         Binding::Fuser => mount_fuser(options, &path, filesystem),
@@ -115,6 +123,9 @@ pub fn mount(options: &MountOptions, filesystem: Arc<dyn Filesystem>) -> Result<
         && nix::unistd::geteuid().is_root()
     {
         tracing::warn!(%error, "the kernel's read-ahead could not be set and stays at its default");
+    }
+    if let Err(error) = utab::add(&path) {
+        tracing::warn!(%error, "cannot update /run/mount/utab, so umount may return before the last writes are durable");
     }
     tracing::info!(mountpoint = %path.display(), transport = mounted.transport(), "mounted");
     Ok(mounted)
@@ -165,7 +176,7 @@ impl Mounted {
                 Live::Dev(served) => served.run().await.map_err(RunError::from),
                 Live::Fuser(session) => session.run().await.map_err(RunError::Fuser),
             };
-            if result.is_ok() {
+            if matches!(result, Ok(()) | Err(RunError::Loop(dev::LoopError::Sync(_)))) {
                 guard.0.gone.store(true, Ordering::Release);
             }
             filesystem.destroy();
@@ -176,6 +187,11 @@ impl Mounted {
     /// Tells the kernel to drop what it caches. Clones stay usable while the mount is served.
     pub fn notifier(&self) -> Notifier {
         self.notifier.clone()
+    }
+
+    /// The canonical mount point.
+    pub fn path(&self) -> &Path {
+        &self.guard.0.path
     }
 
     pub fn unmounter(&self) -> Unmounter {

@@ -96,6 +96,17 @@ fn statfs_errno(path: &Path) -> i32 {
     }
 }
 
+/// A bind mount, a container's volume or an automount point is a mount point like any directory. Covering Holdfast would repeat a
+/// mount by mistake, and covering the system's own filesystems would break it.
+fn may_cover(mount: &MountLine) -> bool {
+    !is_holdfast(mount) && mount.at != Path::new("/") && !matches!(mount.fs_type.as_str(), "proc" | "sysfs" | "devtmpfs")
+}
+
+/// [`prepare`], without a path walk if another process has opened the point.
+pub(crate) fn prepare_for(options: &MountOptions) -> Result<PathBuf, MountError> {
+    if options.automount_link.is_some() { Ok(options.mountpoint.clone()) } else { prepare(&options.mountpoint) }
+}
+
 /// Checks that `path` can be mounted on, and clears away a mount of ours whose daemon died. The canonical path.
 pub(crate) fn prepare(path: &Path) -> Result<PathBuf, MountError> {
     let io = |error: io::Error| match error.kind() {
@@ -106,7 +117,11 @@ pub(crate) fn prepare(path: &Path) -> Result<PathBuf, MountError> {
     };
     let real = canonical(path).map_err(io)?;
     while let Some(there) = mounted_at(&real).map_err(io)? {
-        if statfs_errno(&real) != libc::ENOTCONN {
+        // Only FUSE mounts die, and statfs(2) would trigger an automount.
+        if !there.fs_type.starts_with("fuse") || statfs_errno(&real) != libc::ENOTCONN {
+            if may_cover(&there) {
+                break;
+            }
             return Err(MountError::Busy(real));
         }
         if !is_holdfast(&there) {
@@ -124,7 +139,7 @@ pub(crate) fn prepare(path: &Path) -> Result<PathBuf, MountError> {
 /// Whether a mount can be tried: what [`crate::mount`] would refuse before it asks the kernel is refused here. A mount of ours
 /// whose daemon died is cleared away.
 pub fn check_mountpoint(options: &MountOptions) -> Result<(), MountError> {
-    let real = prepare(&options.mountpoint)?;
+    let real = prepare_for(options)?;
     fuseblk::device_for(options)?;
     crate::mount::open_device(&real, false).map(drop)
 }
@@ -198,7 +213,8 @@ fn mount_directly(fd: RawFd, path: &Path, o: &MountOptions) -> Result<(), MountE
         None => (&o.fsname, FS_TYPE),
     };
     let call = || -> io::Result<()> {
-        let (source, target) = (cstring(source.as_bytes())?, cstring(path.as_os_str().as_bytes())?);
+        let target = o.automount_link.as_deref().unwrap_or(path);
+        let (source, target) = (cstring(source.as_bytes())?, cstring(target.as_os_str().as_bytes())?);
         let (kind, data) = (cstring(fs_type.as_bytes())?, cstring(data.as_bytes())?);
         // SAFETY: all five are strings ended by a zero byte that outlive the call.
         let rc = unsafe { libc::mount(source.as_ptr(), target.as_ptr(), kind.as_ptr(), flags, data.as_ptr().cast()) };

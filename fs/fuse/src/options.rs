@@ -16,6 +16,8 @@ pub enum Binding {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MountOptions {
     pub mountpoint: PathBuf,
+    /// The [`crate::AutomountPoint::link`] to mount on. `mountpoint` is then canonical, and must not be walked.
+    pub automount_link: Option<PathBuf>,
     /// What `df` and `/proc/mounts` show as the device.
     pub fsname: String,
     pub binding: Binding,
@@ -51,6 +53,7 @@ impl Default for MountOptions {
     fn default() -> Self {
         Self {
             mountpoint: PathBuf::new(),
+            automount_link: None,
             fsname: "holdfast".into(),
             binding: Binding::Dev,
             read_only: false,

@@ -37,6 +37,9 @@ pub struct NewMount {
     pub label: Option<String>,
     /// The caller's [`mount_namespace`].
     pub namespace: Option<PathBuf>,
+    /// Set for an automount point, whose `point` is canonical.
+    #[serde(default)]
+    pub automount_link: Option<PathBuf>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -106,7 +109,8 @@ impl MountCommand {
 
 async fn add(r: Arc<Running>, new: NewMount, control: Arc<dyn Control>) -> anyhow::Result<Added> {
     ensure!(new.namespace == mount_namespace(), "`holdfast up` runs in another mount namespace; run this command there");
-    let (options, running) = (super::options(&new.options, &new.point)?, r.clone());
+    let options = MountOptions { automount_link: new.automount_link, ..super::options(&new.options, &new.point)? };
+    let running = r.clone();
     let options = tokio::task::spawn_blocking(move || check_point(&running, options)).await??;
     let mut admission = r.added_mounts.admission.lock().await;
     ensure!(!admission.closed, "`holdfast up` is stopping");
@@ -126,10 +130,13 @@ async fn add(r: Arc<Running>, new: NewMount, control: Arc<dyn Control>) -> anyho
 /// Returns the options with a canonical mount point. Blocks.
 fn check_point(r: &Running, mut options: MountOptions) -> anyhow::Result<MountOptions> {
     holdfast_fs_fuse::check_mountpoint(&options)?;
-    let point = options.mountpoint.canonicalize().context("cannot resolve the mount point")?;
+    let point = match options.automount_link {
+        Some(_) => options.mountpoint.clone(),
+        None => options.mountpoint.canonicalize().context("cannot resolve the mount point")?,
+    };
     startup::keep_apart(&point, &r.osds.layout(), r.osds.disk())?;
     // The data thread would wait for itself when it aborts a mount below another.
-    for other in r.mounts().iter().filter_map(|mount| mount.point.canonicalize().ok()).filter(|other| *other != point) {
+    for other in r.mounts().into_iter().map(|mount| mount.canonical_point).filter(|other| *other != point) {
         let is_nested = point.starts_with(&other) || other.starts_with(&point);
         ensure!(!is_nested, "{} and the mount {} contain each other; choose another mount point", point.display(), other.display());
     }

@@ -39,6 +39,8 @@ pub enum LoopError {
     Watch(io::Error),
     #[error("reading from /dev/fuse failed: {0}")]
     Read(io::Error),
+    #[error("writes that were not synced are lost: {0}")]
+    Sync(io::Error),
 }
 
 /// An initialised connection, ready to be served.
@@ -66,10 +68,22 @@ enum Taken {
 }
 
 /// Whether the mount goes on.
-#[derive(PartialEq, Eq)]
 enum Mount {
     Live,
+    /// The kernel has sent DESTROY, and umount(2) waits for the reply.
+    Unmounting(Context),
+    /// The caller of that umount(2) has got a signal.
+    Interrupted,
     Over,
+}
+
+/// Answers DESTROY when it is dropped. The kernel waits for that reply uninterruptibly.
+struct DestroyReply<'a>(&'a DevFd, u64);
+
+impl Drop for DestroyReply<'_> {
+    fn drop(&mut self) {
+        send(self.0, &Frame::new(self.1, Reply::Empty), self.1);
+    }
 }
 
 impl Loop {
@@ -87,8 +101,12 @@ impl Loop {
             requests: &requests,
             pending: Pending::new(),
             batch: Vec::with_capacity(BATCH_MAX),
+            destroy: None,
         };
-        let result = s.serve(&watched).await;
+        let result = match s.serve(&watched).await {
+            Ok(Mount::Unmounting(context)) => s.unmount(context, &watched).await,
+            ended => ended.map(drop),
+        };
         let drained = tokio::time::timeout(DRAIN_MAX, poll_fn(|cx| s.drain(cx))).await;
         if drained.is_err() {
             tracing::warn!(requests = s.pending.len(), "the mount is over; requests that never ended are dropped");
@@ -103,11 +121,35 @@ struct Serving<'a> {
     requests: &'a InFlight,
     pending: Pending<'a>,
     batch: Vec<Taken>,
+    /// The number of the DESTROY request.
+    destroy: Option<u64>,
 }
 
 impl Serving<'_> {
-    /// Answers what is done, reads and handles what is there, until the mount is over.
-    async fn serve(&mut self, watched: &AsyncFd<Watched>) -> Result<(), LoopError> {
+    /// Makes everything durable before umount(2) returns. The kernel sends no SYNCFS for an unmount, and DESTROY only to `fuseblk`.
+    /// A signal releases the caller early, and the sync continues.
+    async fn unmount(&mut self, context: Context, watched: &AsyncFd<Watched>) -> Result<(), LoopError> {
+        let (reply, filesystem) = (DestroyReply(self.fd, context.unique), self.filesystem);
+        self.handle_batch();
+        let mut sync = match filesystem.handle(context, Op::Syncfs) {
+            Answer::Ready(synced) => Box::pin(std::future::ready(synced)),
+            Answer::Later(sync) => sync,
+        };
+        let synced = tokio::select! {
+            synced = &mut sync => synced,
+            _ = self.serve(watched) => {
+                drop(reply);
+                sync.await
+            }
+        };
+        match synced {
+            Reply::Err(errno) if errno != libc::ENOSYS => Err(LoopError::Sync(io::Error::from_raw_os_error(errno))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Answers what is done, reads and handles what is there, while the mount is live.
+    async fn serve(&mut self, watched: &AsyncFd<Watched>) -> Result<Mount, LoopError> {
         let (mut rounds, mut spin) = (0, Spin::new(POLL_WINDOW));
         loop {
             let mut guard = {
@@ -131,8 +173,9 @@ impl Serving<'_> {
                 .await
                 .map_err(LoopError::Watch)?
             };
-            if self.fill(&mut guard).map_err(LoopError::Read)? == Mount::Over {
-                return Ok(());
+            match self.fill(&mut guard).map_err(LoopError::Read)? {
+                Mount::Live => {}
+                ended => return Ok(ended),
             }
             self.handle_batch();
             if rounds >= ROUNDS_MAX {
@@ -146,11 +189,10 @@ impl Serving<'_> {
     fn fill(&mut self, guard: &mut Option<tokio::io::unix::AsyncFdReadyGuard<'_, Watched>>) -> io::Result<Mount> {
         while self.batch.len() < BATCH_MAX {
             match self.requests.next() {
-                Got::Request(request) => {
-                    if self.take(request) == Mount::Over {
-                        return Ok(Mount::Over);
-                    }
-                }
+                Got::Request(request) => match self.take(request) {
+                    Mount::Live => {}
+                    ended => return Ok(ended),
+                },
                 Got::Again => {}
                 Got::Empty => {
                     guard.iter_mut().for_each(|guard| guard.clear_ready());
@@ -178,10 +220,11 @@ impl Serving<'_> {
         match body {
             Body::Op(op, _) => self.batch.push(Taken::Op(context, op, InHand::new())),
             Body::Forget(items) => self.batch.push(Taken::Forget(items)),
+            Body::Interrupt(unique) if self.destroy == Some(unique) => return Mount::Interrupted,
             Body::Interrupt(unique) => self.batch.push(Taken::Interrupt(unique)),
             Body::Destroy => {
-                send(self.fd, &Frame::new(context.unique, Reply::Empty), context.unique);
-                return Mount::Over;
+                self.destroy = Some(context.unique);
+                return Mount::Unmounting(context);
             }
             Body::Unknown(opcode) => {
                 tracing::debug!(opcode, "FUSE operation that is not served");
