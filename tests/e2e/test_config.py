@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster import HOLDFAST, REPO, run
+from cluster import HOLDFAST, REPO, Cluster, run
 from loopback import SUBNET, Site, cli
 
 
@@ -73,3 +73,26 @@ def test_more_than_64_osds(work):
             single.s3().put_object(Bucket="home", Key=key, Body=body)
         assert any(osd["live"] for osd in single.restart().status()["osds"][64:])
         assert all(single.s3().get_object(Bucket="home", Key=key)["Body"].read() == body for key in "abcd")
+
+
+@pytest.mark.parametrize("where", ["file", "argument"])
+@pytest.mark.parametrize("dirs", ["disk{1..6}/hf", "disk{1...6}/hf", "disk{a,b}", "disk*/hf", "disk[1-6]", "d1,d2", "d1, d2", "./d1 ./d2"])
+def test_a_new_cluster_refuses_a_pattern_or_a_list_as_its_directory(work, where, dirs):
+    Path(work, "up.toml").write_text(f'dirs = ["{dirs}"]')
+    result = run(HOLDFAST, "up", *(["--config", "up.toml"] if where == "file" else [dirs]), cwd=work, check=False, timeout=30)
+    assert result.returncode == 1 and "write each directory in full" in result.stderr
+    assert os.listdir(work) == ["up.toml"]
+
+
+def test_formation_prints_the_layout_and_a_cluster_keeps_any_directory_name(work):
+    c = Cluster(work, osds=3, code="2+1", mount=False, s3=False)
+    try:
+        assert f"layout: 3 OSDs with code 2+1 in {c.data}" in c.start().lines
+        refused = run(HOLDFAST, "admin", "osd", "add", f"{work}/new{{1..2}}", "--data", c.data, check=False)
+        assert "write each directory in full" in refused.stderr
+        c.stop()
+        os.rename(c.data, f"{work}/disk{{1..6}}")
+        c = Cluster(work, dirs=[f"{work}/disk{{1..6}}"], osds=3, mount=False, s3=False)
+        assert c.start().responsive_status()["health"] == "ok" and "layout:" not in c.output
+    finally:
+        c.destroy()

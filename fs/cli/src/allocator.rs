@@ -8,6 +8,10 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// The crate does not export this option. A test checks its number.
 const MINIMAL_PURGE_SIZE: c_int = 44;
 const HUGE_PAGE_KIB: c_long = 2048;
+/// With huge pages, one live allocation keeps 2 MiB resident. Small files then cost about 100 MiB more, which only a larger budget absorbs.
+const HUGE_PAGES_MEMORY_MIN: u64 = 512 << 20;
+/// Lets mimalloc choose, which gives 64 KiB.
+const DEFAULT_PURGE_SIZE: c_long = 0;
 
 unsafe extern "C" {
     fn mi_option_set_default(option: c_int, value: c_long);
@@ -20,6 +24,17 @@ unsafe extern "C" {
 pub fn keep_huge_pages_whole() {
     // SAFETY: the call takes no pointers, and no other thread reads the options yet.
     unsafe { mi_option_set_default(MINIMAL_PURGE_SIZE, HUGE_PAGE_KIB) };
+}
+
+/// Gives up huge pages if the budget `memory` is small. Call it before starting threads.
+pub fn fit_to_budget(memory: u64) {
+    if memory < HUGE_PAGES_MEMORY_MIN {
+        // SAFETY: neither call takes pointers, and no other thread reads the options yet.
+        unsafe {
+            libc::prctl(libc::PR_SET_THP_DISABLE, 1 as c_long, 0 as c_long, 0 as c_long, 0 as c_long);
+            mi_option_set_default(MINIMAL_PURGE_SIZE, DEFAULT_PURGE_SIZE);
+        }
+    }
 }
 
 #[cfg(test)]

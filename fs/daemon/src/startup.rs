@@ -79,6 +79,8 @@ pub fn prepare(args: &Options, disk: &RealDisk) -> anyhow::Result<Prepared> {
         None => layout::examine(disk, &args.dirs, args.osds, code, random)?,
     };
     layout.dirs.iter().filter(|d| !layout.is_foreign(disk, d)).try_for_each(|dir| refuse_held(disk, dir))?;
+    let is_new = |index: &usize| layout.fresh || layout.new_metas.contains(index);
+    (0..layout.dirs.len()).filter(is_new).try_for_each(|index| holdfast_objstore_host::pattern::refuse(&layout.dirs[index]))?;
     let etcd = args.etcd.client()?;
     let prefix = etcd.as_ref().map(|etcd| etcd.address.prefix.clone());
     backends::settle(&mut layout, Backends { etcd: prefix, store: args.store.location.as_ref().map(ToString::to_string) })?;
@@ -104,7 +106,7 @@ pub fn prepare(args: &Options, disk: &RealDisk) -> anyhow::Result<Prepared> {
     }
     if let Some(m) = &mount {
         holdfast_fs_fuse::check_mountpoint(m)?;
-        keep_apart(&m.mountpoint, &layout, disk)?;
+        keep_apart(&m.mountpoint.canonicalize().context("cannot resolve the mount point")?, &layout, disk)?;
         if layout.fresh && !joins && recovered.is_none() && args.bucket.as_bytes() != holdfast_fs_node::HOME {
             bail!(
                 "there is no bucket {} to mount in a new cluster; start without --bucket and create it with `holdfast fs create`",
@@ -130,12 +132,11 @@ fn refuse_held(disk: &RealDisk, dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A mount over a data folder, or within one, would hide what it is made of.
+/// A mount over a data folder, or within one, would hide what it is made of. `point` is canonical.
 pub(crate) fn keep_apart(point: &std::path::Path, layout: &Layout, disk: &RealDisk) -> anyhow::Result<()> {
     let real = |p: &std::path::Path| std::fs::canonicalize(p).unwrap_or_else(|_| p.to_path_buf());
-    let point = real(point);
     for dir in layout.dirs.iter().filter(|d| disk.silent(d).is_none()).map(|d| real(d)) {
-        if dir.starts_with(&point) || point.starts_with(&dir) {
+        if dir.starts_with(point) || point.starts_with(&dir) {
             bail!(
                 "the mount point {} and the data directory {} overlap; choose another mount point; nothing was changed",
                 point.display(),

@@ -9,6 +9,7 @@ pub mod metas;
 pub mod mounts;
 pub mod opening;
 pub mod osd;
+pub mod pattern;
 pub mod room;
 pub mod silent;
 pub mod state;

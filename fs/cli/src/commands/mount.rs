@@ -17,9 +17,12 @@ pub fn run(args: Mount) -> anyhow::Result<()> {
     let (point, mut store) = (absolute(mount)?, store.options());
     let Some((source, token_file)) = remote else {
         ensure!(store == Default::default(), "the --store flags are for remote mounts; this one uses the settings of `holdfast up`");
-        let new = NewMount { point, bucket, options, label, namespace: mount_namespace() };
+        let automount = holdfast_fs_fuse::AutomountPoint::open(&point)?;
+        let (point, automount_link) = automount.as_ref().map_or((point, None), |open| (open.path.clone(), Some(open.link.clone())));
+        let new = NewMount { point, bucket, options, label, namespace: mount_namespace(), automount_link };
         return crate::alone(add_to_process(Path::new(&source), new, background));
     };
+    crate::allocator::fit_to_budget(memory);
     // A background process leaves its working directory.
     store.credentials = store.credentials.map(absolute).transpose()?;
     let limits = holdfast_fs_daemon::outage::Limits::new(outage_timeout, &store);

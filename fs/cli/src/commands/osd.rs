@@ -7,7 +7,7 @@ use anyhow::Context;
 use holdfast_fs_daemon::admin::client::Client;
 use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_base::real::device::is_block_device;
-use holdfast_objstore_host::devices;
+use holdfast_objstore_host::{devices, layout, pattern};
 use serde_json::Value;
 use std::path::Path;
 
@@ -19,6 +19,8 @@ pub async fn run(command: AdminOsd) -> anyhow::Result<()> {
         AdminOsd::Remove { osd, of } => (of, "remove", osd, None, false),
         AdminOsd::List { data, json } => return list(&data, json).await,
     };
+    let is_new = |dir: &&Path| !dir.join(layout::FILE).exists() && !is_block_device(dir);
+    dir.as_deref().filter(is_new).map_or(Ok(()), pattern::refuse)?;
     let mut client = Client::by_data(&of.data).await?;
     let format = match dir.as_deref().filter(|d| !format && is_block_device(d)) {
         Some(device) => may_format(device, &client.status().await?)?,

@@ -11,6 +11,7 @@ use holdfast_fs_daemon::process::Process;
 use holdfast_fs_daemon::startup::{self, Options};
 use holdfast_fs_daemon::storage;
 use holdfast_objstore_base::real::RealDisk;
+use holdfast_objstore_host::layout::Layout;
 use std::os::unix::process::CommandExt;
 
 /// Set in the environment of a start that follows one that had to give up the metadata's state: there is no third.
@@ -18,6 +19,7 @@ const AGAIN: &str = "HOLDFAST_STARTED_AGAIN";
 
 pub fn run(args: Up) -> anyhow::Result<()> {
     raise_open_files();
+    crate::allocator::fit_to_budget(args.memory);
     let (disk, format_devices) = (RealDisk::new(), args.format_devices);
     let options = options(args);
     let mut prepared = startup::prepare(&options, &disk)?;
@@ -31,6 +33,7 @@ pub fn run(args: Up) -> anyhow::Result<()> {
     let signals = runtime.block_on(async { Signals::take() })?;
     let claimed = startup::claim(&mut prepared, &disk)?;
     if first {
+        say(&layout_line(&prepared.layout));
         say(&format!("credentials: {} (profile default)", prepared.layout.credentials().display()));
     }
     let ended = runtime.block_on(async { serve(Process::open(options, prepared, claimed, disk).await?, signals).await });
@@ -40,6 +43,18 @@ pub fn run(args: Up) -> anyhow::Result<()> {
             Err(once_again())
         }
         ended => ended,
+    }
+}
+
+/// What the first startup has created. The code of a networked cluster does not follow from one node's OSDs.
+fn layout_line(layout: &Layout) -> String {
+    let directories = layout.dirs.iter().map(|dir| dir.display().to_string()).collect::<Vec<_>>().join(", ");
+    let osds = if layout.osds.len() == 1 { "1 OSD".into() } else { format!("{} OSDs", layout.osds.len()) };
+    let code = if layout.member.is_none() { format!(" with code {}", layout.code) } else { String::new() };
+    match &layout.backends.store {
+        Some(store) => format!("layout: data in {store}, local files in {directories}"),
+        None if layout.is_on_devices() => format!("layout: {osds}{code} on block devices, metadata in {directories}"),
+        None => format!("layout: {osds}{code} in {directories}"),
     }
 }
 
