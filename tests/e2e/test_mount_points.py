@@ -39,7 +39,7 @@ def test_a_data_directory_mounts_on_demand_at_an_automount_point(work):
     c.command = lambda: command
     point.mkdir()
     requests, kernel_end = os.pipe()
-    options = f"fd={kernel_end},pgrp={os.getpgrp()},minproto=5,maxproto=5,direct"
+    options = f"fd={kernel_end},minproto=5,maxproto=5,direct"
     assert ctypes.CDLL(None).mount(b"test", bytes(point), b"autofs", 0, options.encode()) == 0
     control = os.open(point, os.O_RDONLY)
     try:

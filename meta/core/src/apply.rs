@@ -104,6 +104,9 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         C::Unlink { dir, name } => namespace::unlink(tx, ctx, *dir, name),
         C::Rmdir { dir, name } => namespace::rmdir(tx, ctx, *dir, name),
         C::Rename { from_dir, from, to_dir, to, mode } => namespace::rename(tx, ctx, (*from_dir, from), (*to_dir, to), *mode),
+        C::RenameWithWhiteout { from_dir, from, to_dir, to, mode, ino, owner } => {
+            namespace::rename_with_whiteout(tx, ctx, (*from_dir, from), (*to_dir, to), *mode, *ino, *owner)
+        }
         C::SetAttr { ino, change } => namespace::set_attr(tx, ctx, *ino, change),
         C::Truncate { ino, number, size, mtime } => truncate::truncate(tx, ctx, *ino, *number, *size, *mtime),
         C::Publish(p) => publish::publish(tx, ctx, p),

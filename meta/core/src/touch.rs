@@ -59,7 +59,7 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
             out.push(name_in(*dir, name));
             out.extend(dir::find(kv, *dir, name)?.map(|d| change(d.ino)));
         }
-        C::Rename { from_dir, from, to_dir, to, .. } => {
+        C::Rename { from_dir, from, to_dir, to, .. } | C::RenameWithWhiteout { from_dir, from, to_dir, to, .. } => {
             out.extend([name_in(*from_dir, from), name_in(*to_dir, to)]);
             out.extend(dir::find(kv, *from_dir, from)?.map(|d| change(d.ino)));
             out.extend(dir::find(kv, *to_dir, to)?.map(|d| change(d.ino)));

@@ -227,9 +227,9 @@ impl VfsAdapter {
                     name: o.name,
                     new_parent: node(o.new_parent),
                     new_name: o.new_name,
-                    flags: o.flags,
+                    flags: o.flags & !libc::RENAME_WHITEOUT,
                 };
-                empty(vfs.rename(args).await)
+                empty(if args.flags == o.flags { vfs.rename(args).await } else { vfs.rename_with_whiteout(caller, args).await })
             }),
             Op::Statfs(_) => Answer::Ready(Reply::Statfs(translate::statfs(&vfs.statfs()))),
             _ => Answer::Ready(Reply::Err(libc::ENOSYS)),

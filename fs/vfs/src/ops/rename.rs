@@ -1,4 +1,4 @@
-//! rename, with NOREPLACE and EXCHANGE; every other flag is refused.
+//! rename, with NOREPLACE, EXCHANGE and WHITEOUT; every other flag is refused.
 //!
 //! What always holds: what takes the place of a file is there before its name is: a crash leaves the old bytes or the new, although nobody synced.
 
@@ -6,13 +6,31 @@ use super::{Found, check_name};
 use crate::inode::Inode;
 use crate::session::Session;
 use crate::session::unexpected;
-use crate::types::{Error, RenameArgs, Result};
+use crate::types::{Caller, Error, RenameArgs, Result};
 use crate::vfs::Vfs;
-use holdfast_objstore_proto::meta::{Command, RenameMode, Reply};
+use holdfast_objstore_proto::meta::{Command, Owner, RenameMode, Reply};
 use std::sync::Arc;
 
 impl Vfs {
     pub async fn rename(&self, a: RenameArgs) -> Result<()> {
+        self.rename_leaving(None, a).await
+    }
+
+    /// RENAME_WHITEOUT, which `a.flags` leaves out. Below format level 3 it is `Invalid`, as on a filesystem without whiteouts.
+    pub async fn rename_with_whiteout(&self, caller: Caller, a: RenameArgs) -> Result<()> {
+        match self.rename_leaving(Some(Owner { uid: caller.uid, gid: caller.gid }), a).await {
+            Err(Error::NotSupported) => {
+                tracing::warn!(
+                    "RENAME_WHITEOUT, which an overlayfs upper layer needs, requires format level 3: run `holdfast admin upgrade`"
+                );
+                Err(Error::Invalid)
+            }
+            result => result,
+        }
+    }
+
+    /// `whiteout` is the owner of the whiteout to leave, if any.
+    async fn rename_leaving(&self, whiteout: Option<Owner>, a: RenameArgs) -> Result<()> {
         self.metrics().vfs_ops.inc();
         check_name(&a.name)?;
         check_name(&a.new_name)?;
@@ -27,8 +45,8 @@ impl Vfs {
         if mode == RenameMode::Replace {
             self.settle_replacement(&s, &from.dir, &to.dir, &a).await?;
         }
-        if a.parent != a.new_parent || !self.queue_rename(&s, &from.dir, &a.name, &a.new_name, mode).await? {
-            self.commit_rename(&s, &from.dir, &to.dir, &a, mode).await?;
+        if whiteout.is_some() || a.parent != a.new_parent || !self.queue_rename(&s, &from.dir, &a.name, &a.new_name, mode).await? {
+            self.commit_rename(&s, &from.dir, &to.dir, &a, mode, whiteout).await?;
         }
         self.listing_changed(&from.dir).await;
         self.listing_changed(&to.dir).await;
@@ -40,11 +58,26 @@ impl Vfs {
         Ok(())
     }
 
-    async fn commit_rename(&self, s: &Arc<Session>, from: &Inode, to: &Inode, a: &RenameArgs, mode: RenameMode) -> Result<()> {
+    async fn commit_rename(
+        &self,
+        s: &Arc<Session>,
+        from: &Inode,
+        to: &Inode,
+        a: &RenameArgs,
+        mode: RenameMode,
+        whiteout: Option<Owner>,
+    ) -> Result<()> {
+        let (from_dir, to_dir) = (from.ino, to.ino);
+        let rename = match whiteout {
+            None => Command::Rename { from_dir, from: a.name.clone(), to_dir, to: a.new_name.clone(), mode },
+            Some(owner) => {
+                let ino = s.ids.inode().await.map_err(|e| self.meta_error(s, e))?;
+                Command::RenameWithWhiteout { from_dir, from: a.name.clone(), to_dir, to: a.new_name.clone(), mode, ino, owner }
+            }
+        };
         let (_changing, _removing) = (self.begin_change(s, &[from, to]).await?, self.begin_removal(s).await);
         from.forget_name(&a.name);
         to.forget_name(&a.new_name);
-        let rename = Command::Rename { from_dir: from.ino, from: a.name.clone(), to_dir: to.ino, to: a.new_name.clone(), mode };
         let (moved, replaced) = match self.submit(s, rename).await? {
             Reply::Renamed { moved, replaced } => (moved, replaced),
             other => return Err(unexpected(other)),

@@ -48,7 +48,7 @@ fn changed_inodes(command: &Command) -> Option<[InodeId; 2]> {
     match command {
         Command::Create { dir, .. } | Command::Unlink { dir, .. } | Command::Rmdir { dir, .. } => Some([*dir; 2]),
         Command::Link { dir, ino, .. } => Some([*dir, *ino]),
-        Command::Rename { from_dir, to_dir, .. } => Some([*from_dir, *to_dir]),
+        Command::Rename { from_dir, to_dir, .. } | Command::RenameWithWhiteout { from_dir, to_dir, .. } => Some([*from_dir, *to_dir]),
         Command::SetAttr { ino, .. } | Command::Truncate { ino, .. } => Some([*ino; 2]),
         Command::SetXattr(change) => Some([change.ino; 2]),
         Command::ChangeRange(change) => Some([change.ino; 2]),

@@ -1,12 +1,13 @@
-//! Rename: replace, no-replace, exchange.
+//! Rename: replace, no-replace, exchange, whiteout.
 
+use super::{New, create};
 use crate::apply::Ctx;
 use crate::fail::{Done, invalid};
 use crate::record::{Body, Dentry, Inode};
 use crate::tx::Tx;
 use crate::{KvRead, dir};
 use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_proto::meta::{Kind, MetaError, Name, RenameMode, Reply, TimeNs};
+use holdfast_objstore_proto::meta::{Kind, MetaError, Name, Owner, RenameMode, Reply, TimeNs};
 
 type Place<'a> = (InodeId, &'a Name);
 
@@ -36,6 +37,26 @@ pub(crate) fn rename(tx: &mut Tx, ctx: Ctx, from: Place, to: Place, mode: Rename
         (RenameMode::Replace, Some(target)) if target.ino == moved.ino => Ok(Reply::Renamed { moved: moved.ino, replaced: None }),
         (_, target) => replace(tx, ctx, from, to, moved, target),
     }
+}
+
+pub(crate) fn rename_with_whiteout(
+    tx: &mut Tx,
+    ctx: Ctx,
+    from: Place,
+    to: Place,
+    mode: RenameMode,
+    ino: InodeId,
+    owner: Owner,
+) -> Done<Reply> {
+    if mode == RenameMode::Exchange {
+        return invalid("an exchange leaves no name for a whiteout");
+    }
+    let renamed = rename(tx, ctx, from, to, mode)?;
+    // The name stays if both were links of one inode.
+    if dir::find(tx, from.0, from.1)?.is_none() {
+        create(tx, ctx, from.0, from.1, New { ino, kind: Kind::CharDev, mode: 0, owner, rdev: 0, target: &Name::new() })?;
+    }
+    Ok(renamed)
 }
 
 /// Whether `dir` is `above` or below it. As long as the path is deep.

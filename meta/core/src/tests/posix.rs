@@ -6,7 +6,8 @@ use crate::record::{decode, encode};
 use crate::{keys, read, touches};
 use bytes::Bytes;
 use holdfast_objstore_proto::meta::{
-    CHUNK_BYTES, ChangeRange, Command, InodeFlags, Kind, MetaError, RangeContent, Reply, SetXattr, XATTR_ACCESS_ACL, XATTR_DEFAULT_ACL,
+    CHUNK_BYTES, ChangeRange, Command, InodeFlags, Kind, MetaError, RangeContent, RenameMode, Reply, SetXattr, XATTR_ACCESS_ACL,
+    XATTR_DEFAULT_ACL,
 };
 use holdfast_objstore_proto::{InodeId, StripeId};
 
@@ -43,6 +44,34 @@ fn hidden_attributes_change_nothing_else_and_have_their_own_limit() {
     w.run(Command::Unlink { dir: w.tree.root, name: name("f") });
     w.reap_all(1);
     assert!(!w.kv.0.contains_key(&keys::xattrs(file)));
+}
+
+#[test]
+fn a_whiteout_rename_happens_whole_or_not_at_all() {
+    let mut w = World::new();
+    let root = w.tree.root;
+    let (dir, file, taken) = (w.dir(root, "d"), w.file(root, "f"), w.file(root, "taken"));
+    let rename = |from: &str, to_dir, to: &str, mode, ino| Command::RenameWithWhiteout {
+        from_dir: root,
+        from: name(from),
+        to_dir,
+        to: name(to),
+        mode,
+        ino,
+        owner: OWNER,
+    };
+    let ino = w.ino();
+    w.fails(rename("f", root, "taken", RenameMode::NoReplace, ino), MetaError::Exists);
+    w.fails_like(rename("f", root, "taken", RenameMode::Exchange, ino), MetaError::Invalid(String::new()));
+    let spent_id = w.run(rename("f", dir, "g", RenameMode::Replace, taken));
+    assert!(matches!(spent_id, Reply::Error(_)) && w.names(dir).is_empty(), "{spent_id:?}");
+
+    assert_eq!(w.run(rename("f", dir, "g", RenameMode::NoReplace, ino)), Reply::Renamed { moved: file, replaced: None });
+    let whiteout = w.look(root, "f").unwrap();
+    assert_eq!((whiteout.ino, whiteout.kind, whiteout.mode, whiteout.rdev), (ino, Kind::CharDev, 0, 0));
+    let ino = w.ino();
+    w.run(rename("d", root, "e", RenameMode::Replace, ino));
+    assert_eq!([w.look(root, "d").unwrap().ino, w.look(root, "e").unwrap().ino], [ino, dir]);
 }
 
 #[test]

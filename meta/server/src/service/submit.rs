@@ -104,6 +104,9 @@ impl Core {
         if needs_level_2(&command) && self.view_applied(|kv| format_level(kv).map(Ok))? < FormatLevel::V2 {
             return Err(MetaError::NeedsUpgrade);
         }
+        if command.needs_level_3() && self.view_applied(|kv| format_level(kv).map(Ok))? < FormatLevel::V3 {
+            return Err(MetaError::NeedsUpgrade);
+        }
         if grows(&command) && !self.may_grow() {
             return Err(MetaError::NoSpace);
         }
@@ -216,6 +219,7 @@ fn is_for_clients(command: &Command) -> bool {
             | Command::Unlink { .. }
             | Command::Rmdir { .. }
             | Command::Rename { .. }
+            | Command::RenameWithWhiteout { .. }
             | Command::SetAttr { .. }
             | Command::SetXattr(_)
             | Command::ChangeRange(_)

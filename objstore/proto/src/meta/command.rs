@@ -146,6 +146,16 @@ pub enum Command {
     },
     /// Applies the steps in order. The session holds every inode that they create for writing. Replies `Batch`.
     Batch(Vec<super::Step>),
+    /// `Rename` that leaves a whiteout at `from`: the character device 0:0, with the id `ino` from the session's grant. Needs format
+    /// level 3. Replies `Renamed`.
+    RenameWithWhiteout { from_dir: InodeId, from: Name, to_dir: InodeId, to: Name, mode: RenameMode, ino: InodeId, owner: Owner },
+}
+
+impl Command {
+    /// Whether release `1b00535` cannot decode it, in the log or on the network.
+    pub fn needs_level_3(&self) -> bool {
+        matches!(self, Self::RenameWithWhiteout { .. })
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
