@@ -52,7 +52,7 @@ def pem(label, der):
 class Connection:
     """A TLS connection that verifies the node against the token's CA. `identity` has a DER `certificate` and `key`."""
 
-    def __init__(self, address, token, identity=None, alpn="holdfast", tls=ssl.TLSVersion.TLSv1_3):
+    def __init__(self, address, token, identity=None, alpn="holdfast/2", tls=ssl.TLSVersion.TLSv1_3):
         context = ssl.create_default_context(cadata=token.ca)
         context.maximum_version = tls
         context.set_alpn_protocols([alpn])
@@ -72,7 +72,9 @@ class Connection:
         self.socket.close()
 
     def greet(self, service, version=1):
-        return self.exchange(struct.pack("<4sHH", b"HFRP", version, service))
+        """Greets as a release that speaks protocol versions 1 to 2 and supports every format level."""
+        release = b"\x01\x02\x7f\x04test"
+        return self.exchange(struct.pack("<4sHHIIIQ", b"HFRP", version, service, REQUEST, len(release), 0, 0) + release)
 
     def call(self, head, claimed_body_bytes=0):
         return self.exchange(struct.pack("<IIIQ", REQUEST, len(head), claimed_body_bytes, 1) + head)

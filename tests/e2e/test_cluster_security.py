@@ -77,7 +77,7 @@ def test_bad_connections_are_refused_and_a_node_can_still_join(site, a):
         Connection(address("a"), token, identity, tls=ssl.TLSVersion.TLSv1_2)
     for service in [LEASE, META, SHARD, CLUSTER]:
         with Connection(address("a"), token, identity) as connection:
-            assert connection.greet(service) == (REPLY, b"")
+            assert connection.greet(service)[0] == REPLY
             assert is_refusal(connection.call(b"\xff" * 40), "malformed"), service
             assert is_refusal(connection.call(b"", claimed_body_bytes=2**32 - 1), "exceeds the limit")
 
@@ -116,7 +116,7 @@ def test_revocation_and_removal_reach_open_connections_and_survive_a_restart(sit
     for service in [LEASE, META, SHARD, CLUSTER]:
         assert is_refusal(greet("a", token, revoked, service), "revoked")
         assert is_refusal(greet("a", token, removed, service), "removed")
-        assert greet("a", token, kept, service) == (REPLY, b"")
+        assert greet("a", token, kept, service)[0] == REPLY
 
 
 def test_secrets_stay_out_of_the_metadata_and_all_output(site, a):

@@ -143,6 +143,11 @@ impl Control for Cluster {
     }
 
     fn meta(&self, action: String, id: u64) -> BoxFuture<'static, Answer> {
+        // An older leader would report its own newest level as reached.
+        if action == "upgrade" {
+            let r = self.running.clone();
+            return Box::pin(async move { Request::Meta { action, id }.run(&r).await });
+        }
         self.on_leader(Request::Meta { action, id })
     }
 

@@ -12,6 +12,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use holdfast_meta_etcd::{Config, Contents, Error, Etcd, Identity};
 use holdfast_meta_server::{External, Status, superblock};
 use holdfast_objstore_base::disk::Disk;
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::real::RealClock;
 use holdfast_objstore_host::credentials::Credentials;
 use holdfast_objstore_host::layout::{Backends, Layout, Membership};
@@ -90,6 +91,8 @@ impl Plan {
             Contents::Cluster(found) | Contents::Unused(found) if layout.fresh => {
                 plan.identity = found;
                 plan.recovered = Some(plan.recover(args.network.as_ref(), layout, store)?);
+                // No cluster on etcd has a lower level. The recovered metadata raises it to the cluster's own.
+                layout.start_at_level(FormatLevel::V2);
             }
             Contents::Cluster(found) | Contents::Unused(found) => {
                 ensure!(found.cluster == layout.cluster, "{name} belongs to another cluster ({:032x}); nothing was changed", found.cluster);

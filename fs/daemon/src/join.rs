@@ -72,6 +72,8 @@ pub struct Admitted {
     pub admission: Admission,
     pub keys: Credentials,
     pub sealing: SealingKey,
+    /// Absent from release `1b00535`, whose networked clusters are all at level 2.
+    pub format_level: Option<u32>,
 }
 
 enum Failure {

@@ -87,6 +87,11 @@ pub fn upgrade_stopped(data: &Path) -> anyhow::Result<FormatLevel> {
     let disk = RealDisk::new();
     let (mut layout, _locks) = stopped(data, &disk)?;
     ensure!(layout.passed.is_none(), "{} is stale: its OSDs belong to newer metadata; nothing was changed", data.display());
+    ensure!(
+        layout.member.is_none() || layout.committed_level == FormatLevel::NEWEST,
+        "{} belongs to a networked cluster, which is upgraded while all of its nodes run; nothing was changed",
+        data.display()
+    );
     let mut before = layout.clone();
     storage::refuse(&mut before, &disk)?;
     upgrade::commit_newest(&disk, &before, |change| {

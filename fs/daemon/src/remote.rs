@@ -137,6 +137,7 @@ impl Control for MountControl {
     fn status(&self) -> BoxFuture<'_, Value> {
         let mut document = status::process(self.cluster, self.memory, std::slice::from_ref(&self.mount));
         status::merge(&mut document, json!({ "bucket": self.mount.bucket, "connected": self.has_leader() }));
+        document["format_level"] = self.client.level().get().0.into();
         Box::pin(async move {
             store::add_status(&mut document, self.store.as_ref()).await;
             document

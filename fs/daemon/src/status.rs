@@ -7,20 +7,24 @@ use crate::member::forward::Request;
 use crate::mount::Mount;
 use crate::osds::OsdState;
 use crate::{etcd, mirrors, snapshots, store};
-use holdfast_fs_node::To;
+use holdfast_fs_node::{Node, To};
 use holdfast_meta_server::Status;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_client::{Objects, Site, tolerance};
 use holdfast_objstore_host::device;
+use holdfast_objstore_proto::cluster::NodeId;
 use holdfast_objstore_proto::meta::Shape;
 use holdfast_objstore_proto::shard::OsdSpace;
 use holdfast_objstore_proto::{Code, DeviceId, OsdId};
 use holdfast_objstore_repair::{Progress, Repair};
+use holdfast_objstore_rpc::Release;
 use serde_json::{Value, json};
 use std::time::Duration;
 
 /// Without an answer from the leader in this time, a node reports what it knows itself.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// A node that takes longer to accept a connection is shown without its release.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 const HEALTH_ORDER: [&str; 3] = ["ok", "degraded", "failed"];
 
 pub async fn document(r: &Running) -> Value {
@@ -32,6 +36,9 @@ pub async fn document(r: &Running) -> Value {
         }
         None => cluster_wide(r).await,
     };
+    if let Some(member) = r.member() {
+        add_node_releases(&mut document, &member.node).await;
+    }
     store::add_status(&mut document, r.store.as_ref()).await;
     etcd::add_status(&mut document, &r.layout, &meta);
     let mounts: Vec<_> = r.mounts().into_iter().filter(|mount| mount.vfs.is_mounted()).collect();
@@ -54,6 +61,7 @@ pub fn process(cluster: u128, memory: u64, mounts: &[Mount]) -> Value {
     json!({
         "cluster": format!("{cluster:032x}"),
         "version": env!("CARGO_PKG_VERSION"),
+        "release": Release::current().name,
         "newest_format_level": FormatLevel::NEWEST.0,
         "pid": std::process::id(),
         "memory_bytes": memory,
@@ -62,6 +70,22 @@ pub fn process(cluster: u128, memory: u64, mounts: &[Mount]) -> Value {
         "dropped_writes": mounts.iter().filter_map(Mount::dropped_writes).collect::<Value>(),
         "codec_kernel": holdfast_objstore_ec::kernel_name(),
     })
+}
+
+/// The asked node finds them out itself, because the leader may be of a release that does not.
+async fn add_node_releases(document: &mut Value, own: &Node) {
+    let Some(nodes) = document["nodes"].as_array_mut() else { return };
+    let id = |node: &Value| node["id"].as_u64().map(NodeId);
+    let running: Vec<NodeId> = nodes.iter().filter(|node| node["state"] != "down").filter_map(id).collect();
+    let releases = own.releases(running, RELEASE_TIMEOUT).await;
+    for node in nodes {
+        let release = id(node).and_then(|id| releases.get(&id));
+        merge(node, release_fields(release));
+    }
+}
+
+fn release_fields(release: Option<&Release>) -> Value {
+    json!({ "release": release.map(|release| &release.name), "protocol": release.map(|release| release.newest_protocol) })
 }
 
 pub fn merge(object: &mut Value, more: Value) {
@@ -172,7 +196,11 @@ fn local_osd(r: &Running, repair: &Repair, o: &OsdState, settled: bool) -> Value
 
 fn namespace(meta: &Status) -> Value {
     let sessions = meta.sessions.iter().map(|s| {
-        json!({ "id": s.id.to_string(), "client": s.client, "epoch": s.epoch.0, "caching": s.caching, "grants": s.grants, "open": s.open })
+        let mut session =
+            json!({ "id": s.id.to_string(), "client": s.client, "epoch": s.epoch.0, "caching": s.caching, "grants": s.grants, "open": s.open });
+        merge(&mut session, release_fields(s.caller.as_ref().map(|caller| &caller.release)));
+        merge(&mut session, json!({ "address": s.caller.as_ref().and_then(|caller| caller.address.as_ref()) }));
+        session
     });
     let buckets = meta.buckets.iter().map(|(b, used)| {
         let shape = if b.shape == Shape::Tree { "tree" } else { "flat" };

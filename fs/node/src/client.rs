@@ -6,6 +6,7 @@ use holdfast_meta_client::remote::{RemoteConfig, RemoteMeta};
 use holdfast_meta_manager::{Error, Result};
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::clock::Clock;
+use holdfast_objstore_base::level::CurrentLevel;
 use holdfast_objstore_client::remote::{OsdLocation, RemoteCluster, Role};
 use holdfast_objstore_client::{Cluster, Config};
 use holdfast_objstore_proto::Code;
@@ -87,6 +88,11 @@ impl Client {
     /// The newest map that this process has seen.
     pub fn map(&self) -> Arc<ClusterMap> {
         self.link.map.get()
+    }
+
+    /// The cluster's format level. It follows an upgrade within a second while a leader answers.
+    pub fn level(&self) -> &CurrentLevel {
+        self.link.network.level()
     }
 
     /// Whether a leader has answered in the last few seconds.

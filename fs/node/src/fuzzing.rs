@@ -24,6 +24,7 @@ fn samples() -> Vec<Vec<u8>> {
     let messages = [
         encode(&Request { known: map.version, call: Call::Manager(manager::Request::Join(join)) }),
         encode(&Request { known: map.version, call: Call::Heartbeat(heartbeat) }),
+        encode(&Request { known: map.version, call: Call::LevelStep { step: crate::LevelStep::Announce, level: 3 } }),
         encode(&Response { leads: None, map: Some(map.into()), reply: Ok(Reply::Done) }),
     ];
     messages.map(|message| message.head.to_vec()).into()
@@ -31,6 +32,9 @@ fn samples() -> Vec<Vec<u8>> {
 
 fn body(bytes: &[u8]) {
     let message = Message { head: Bytes::copy_from_slice(bytes), body: Bytes::new() };
+    if let Some(level) = crate::wire::decode_level(bytes) {
+        assert!(bytes.starts_with(&crate::wire::encode_level(level)));
+    }
     if let Ok(request) = message.value::<Request>() {
         let encoded = encode(&request);
         assert_eq!(encode(&encoded.value::<Request>().expect("an encoded request decodes")), encoded);

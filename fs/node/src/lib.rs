@@ -26,7 +26,7 @@ pub use holdfast_meta_manager::{
 };
 pub use home::{HOME, ensure_home};
 pub use machine::{LocalOsd, Machine};
-pub use node::{Leader, Node, NodeDeps, To};
+pub use node::{Leader, LevelStep, Node, NodeDeps, To};
 pub use packs::Packs;
 pub use reconcile::ServiceRanges;
 pub use store::Store;

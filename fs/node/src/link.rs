@@ -3,13 +3,13 @@
 //! The link watches the leader with a long poll, and probes every metadata node while it knows no leader. Each response carries a newer
 //! map if there is one, so maps also spread without a leader.
 
-use crate::wire::{Call, NODE_REMOVED, Reply, Request, Response, TOKEN_REVOKED, WATCH_WAIT};
+use crate::wire::{Call, NODE_REMOVED, Reply, Request, Response, TOKEN_REVOKED, WATCH_WAIT, decode_level};
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_meta_manager::{Error, MapObserver, Result};
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::cluster::{ClusterMap, Term};
-use holdfast_objstore_rpc::{self as rpc, Channel, Message, Network, Service, Target};
+use holdfast_objstore_rpc::{self as rpc, Channel, Message, Network, Protocol, Release, Service, Target};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,7 +32,7 @@ pub(crate) struct Leading {
 }
 
 pub(crate) struct Link {
-    network: Arc<dyn Network>,
+    pub network: Arc<dyn Network>,
     seeds: Vec<String>,
     observer: MapObserver,
     channels: Mutex<BTreeMap<Target, Arc<dyn Channel>>>,
@@ -126,10 +126,23 @@ impl Link {
         });
     }
 
-    /// Makes one attempt.
+    fn channel(&self, target: &Target) -> Arc<dyn Channel> {
+        self.channels.lock().entry(target.clone()).or_insert_with(|| self.network.channel(target.clone(), Service::Cluster)).clone()
+    }
+
+    pub async fn release_of(&self, target: Target, timeout: Duration) -> Result<Release, rpc::Error> {
+        self.channel(&target).release(timeout).await
+    }
+
+    /// Makes one attempt. A call is not sent to a release that lacks it.
     pub async fn call(&self, target: Target, call: Call, timeout: Duration) -> Result<Result<Reply>, rpc::Error> {
-        let open = || self.network.channel(target.clone(), Service::Cluster);
-        let channel = self.channels.lock().entry(target.clone()).or_insert_with(open).clone();
+        let channel = self.channel(&target);
+        if call.protocol() > Protocol::V1 {
+            let release = channel.release(timeout).await?;
+            if release.protocol() < call.protocol() {
+                return Err(rpc::Error::Refused(format!("{} runs release {}, which lacks this request", target.address, release.name)));
+            }
+        }
         let request = Message::new(&Request { known: self.map.get().version, call }, Bytes::new())?;
         let response = channel.call(request, timeout).await;
         if let Err(rpc::Error::Refused(why)) = &response
@@ -137,7 +150,11 @@ impl Link {
         {
             self.expelled.tell(|expelled| *expelled = Some(reason));
         }
-        let Response { leads, map, reply } = response?.value()?;
+        let response = response?;
+        let Response { leads, map, reply } = response.value()?;
+        if let Some(level) = decode_level(&response.body) {
+            self.network.level().raise(level);
+        }
         if let Some(map) = map {
             self.adopt(map);
         }

@@ -1,9 +1,10 @@
 //! What a node needs from the machine that it runs on. The daemon and the simulator implement it.
 
-use crate::Background;
+use crate::{Background, LevelStep};
 use bytes::Bytes;
 use holdfast_meta_manager::OsdReport;
 use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::cluster::{ClusterMap, Secret};
 use holdfast_objstore_proto::shard::{OsdSpace, ShardService};
 use holdfast_objstore_repair::ScrubStore;
@@ -15,6 +16,8 @@ pub trait Machine: Send + Sync + 'static {
     fn osds(&self) -> Vec<LocalOsd>;
     /// Stores the map durably for the next startup. Calls never overlap.
     fn store_map(&self, map: Arc<ClusterMap>) -> BoxFuture<'_, Result<(), String>>;
+    /// Takes a step of an upgrade, durably. Called on the control runtime.
+    fn store_level(&self, step: LevelStep, level: FormatLevel) -> BoxFuture<'_, Result<(), String>>;
     /// Runs a request that a node sent with [`Node::forward`](crate::Node::forward). Called on the control runtime.
     fn admin(&self, request: Bytes) -> BoxFuture<'_, Result<Bytes, String>>;
     /// The number of disk failures that this node's metadata survives while it is the only voter.

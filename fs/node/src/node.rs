@@ -6,9 +6,11 @@
 mod admin;
 mod leader;
 mod serve;
+mod upgrade;
 
 pub use admin::To;
 pub use leader::Leader;
+pub use upgrade::LevelStep;
 
 use crate::wire::{Call, NODE_REMOVED};
 use crate::{Client, ClientDeps, LocalOsd, Machine};
@@ -195,6 +197,7 @@ impl Node {
             () = self.stopped() => {}
             () = self.send_heartbeats() => {}
             () = self.store_maps() => {}
+            () = self.store_levels() => {}
         }
     }
 

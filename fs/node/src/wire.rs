@@ -1,8 +1,13 @@
 //! The messages of `Service::Cluster`, in postcard encoding. Variants are only appended.
+//!
+//! From format level 3 on, the body of a response is the level as a little-endian u32.
 
+use crate::LevelStep;
 use bytes::Bytes;
 use holdfast_meta_manager::{self as manager, Heartbeat, OsdReport};
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, Term};
+use holdfast_objstore_rpc::Protocol;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +41,33 @@ pub(crate) enum Call {
         leader_only: bool,
         request: Bytes,
     },
+    /// Asks the leader to raise the format level.
+    Upgrade {
+        level: u32,
+    },
+    /// The leader's request during an upgrade.
+    LevelStep {
+        step: LevelStep,
+        level: u32,
+    },
+}
+
+impl Call {
+    /// The first protocol version that has the call.
+    pub fn protocol(&self) -> Protocol {
+        match self {
+            Call::Upgrade { .. } | Call::LevelStep { .. } | Call::Manager(manager::Request::CheckStop(_)) => Protocol::V2,
+            _ => Protocol::V1,
+        }
+    }
+}
+
+pub(crate) fn encode_level(level: FormatLevel) -> Bytes {
+    if level >= FormatLevel::V3 { Bytes::copy_from_slice(&level.0.to_le_bytes()) } else { Bytes::new() }
+}
+
+pub(crate) fn decode_level(body: &[u8]) -> Option<FormatLevel> {
+    Some(FormatLevel(u32::from_le_bytes(*body.first_chunk()?))).filter(|level| *level <= FormatLevel::NEWEST)
 }
 
 #[derive(Serialize, Deserialize)]

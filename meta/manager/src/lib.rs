@@ -9,6 +9,7 @@ mod manager;
 mod members;
 mod protocol;
 mod removal;
+mod restart;
 mod status;
 mod store;
 #[cfg(test)]
@@ -17,7 +18,7 @@ mod tokens;
 mod voters;
 
 pub use manager::{Config, Deps, Manager};
-pub use members::{find_node, founding_map};
+pub use members::{find_node, founding_map, label};
 pub use protocol::{Admission, Answer, Change, Error, Heartbeat, Join, Member, OsdReport, Request, Result};
 pub use status::{ClusterStatus, NodeStatus, OsdStatus, Tolerance, Tolerances};
 pub use store::{MapObserver, MapStore};

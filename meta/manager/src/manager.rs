@@ -108,6 +108,7 @@ impl Manager {
             }
             Request::ReserveOsd => store.update(|map, _| members::reserve_osd(map, from)).await.map(Answer::Osd),
             Request::Change(change) => self.change(change).await.map(Answer::Changed),
+            Request::CheckStop(node) => self.obstacles_to_stopping(node).await.map(Answer::Obstacles),
         }
     }
 

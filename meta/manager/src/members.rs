@@ -39,7 +39,8 @@ pub fn find_node(map: &ClusterMap, name: &str) -> Result<NodeId> {
     }
 }
 
-pub(crate) fn label(id: NodeId, node: &NodeEntry) -> String {
+/// A node as messages name it.
+pub fn label(id: NodeId, node: &NodeEntry) -> String {
     format!("{id} (host {}, {})", node.host, node.address)
 }
 

@@ -70,6 +70,8 @@ pub enum Request {
     ReserveOsd,
     /// Answers `Changed`.
     Change(Change),
+    /// Answers `Obstacles`. Needs protocol version 2.
+    CheckStop(NodeId),
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -82,6 +84,8 @@ pub enum Answer {
     Osd(OsdId),
     /// A sentence for the operator.
     Changed(String),
+    /// A sentence for each reason why the node cannot stop now.
+    Obstacles(Vec<String>),
 }
 
 /// An operator's command.

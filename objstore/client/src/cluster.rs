@@ -36,6 +36,7 @@ mod upkeep;
 mod write;
 
 pub use config::Config;
+pub use hosts::writable_code;
 pub use quorum::write_quorum;
 pub use slot::HANGS;
 

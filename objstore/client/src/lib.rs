@@ -16,7 +16,7 @@ mod returning;
 mod upkeep;
 mod watched;
 
-pub use cluster::{Cluster, Config, HANGS, write_quorum};
+pub use cluster::{Cluster, Config, HANGS, writable_code, write_quorum};
 pub use down::DownOsd;
 pub use fake::Fake;
 pub use holdfast_objstore_ec::placement::Site;

@@ -153,6 +153,12 @@ impl Layout {
         Ok(())
     }
 
+    /// Sets the level of new directories that become part of an existing cluster. Nothing may share `level` yet.
+    pub fn start_at_level(&mut self, level: FormatLevel) {
+        debug_assert!(self.fresh);
+        (self.level, self.announced_level, self.committed_level) = (CurrentLevel::new(level), level, level);
+    }
+
     /// Loses the state of the metadata where its folder is not there.
     pub fn find_home(&mut self, disk: &dyn Disk) -> anyhow::Result<()> {
         let there = match read(disk, self.home()) {

@@ -7,7 +7,7 @@
 
 use crate::layout::{FILE, Layout};
 use crate::silent;
-use anyhow::{Context, ensure};
+use anyhow::{Context, anyhow, ensure};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::real::RealDisk;
 use std::path::PathBuf;
@@ -16,30 +16,55 @@ use std::time::Duration;
 /// How long a device may take to return its cluster file.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Commits the newest level. `update` applies a change to the layout, writes the cluster files and returns the result. Blocks.
+/// Takes all steps for a single process. `update` applies a change to the layout, writes the cluster files and returns the result. Blocks.
 pub fn commit_newest(
     disk: &RealDisk,
     layout: &Layout,
-    mut update: impl FnMut(fn(&mut Layout)) -> anyhow::Result<Layout>,
+    mut update: impl FnMut(&dyn Fn(&mut Layout)) -> anyhow::Result<Layout>,
 ) -> anyhow::Result<()> {
-    if layout.committed_level < FormatLevel::NEWEST {
-        let absent = copies_below(disk, layout, FormatLevel::V1);
-        ensure!(
-            absent.is_empty(),
-            "cannot read {FILE} in {absent}; an upgrade needs every directory and device. \
-             Bring them back, or replace or remove them (holdfast admin osd --help); nothing was changed"
-        );
-        let retry = "the format level is unchanged; fix the cause and run the upgrade again";
-        let announced = update(announce).context(retry)?;
-        let unwritten = copies_below(disk, &announced, FormatLevel::NEWEST);
-        ensure!(unwritten.is_empty(), "cannot update {FILE} in {unwritten}: {retry}");
+    let level = FormatLevel::NEWEST;
+    if layout.committed_level < level {
+        check(disk, layout).map_err(|e| anyhow!("{e}; nothing was changed"))?;
+        announce(disk, level, &mut update)
+            .map_err(|e| anyhow!("{e:#}: the format level is unchanged; fix the cause and run the upgrade again"))?;
     }
-    update(|layout| layout.committed_level = FormatLevel::NEWEST).context("the upgrade did not finish; run it again")?;
+    commit(level, update).context("the upgrade did not finish; run it again")
+}
+
+/// Fails unless every copy of the cluster file is readable.
+pub fn check(disk: &RealDisk, layout: &Layout) -> anyhow::Result<()> {
+    let absent = copies_below(disk, layout, FormatLevel::V1);
+    ensure!(
+        absent.is_empty(),
+        "cannot read {FILE} in {absent}; an upgrade needs every directory and device. \
+         Bring them back, or replace or remove them (holdfast admin osd --help)"
+    );
     Ok(())
 }
 
-fn announce(layout: &mut Layout) {
-    layout.announced_level = FormatLevel::NEWEST;
+pub fn announce(
+    disk: &RealDisk,
+    level: FormatLevel,
+    mut update: impl FnMut(&dyn Fn(&mut Layout)) -> anyhow::Result<Layout>,
+) -> anyhow::Result<()> {
+    let unwritten = copies_below(disk, &update(&|layout| set_announced(layout, level))?, level);
+    ensure!(unwritten.is_empty(), "cannot update {FILE} in {unwritten}");
+    Ok(())
+}
+
+/// A node that started from older files commits a level that it has not announced.
+pub fn commit(level: FormatLevel, mut update: impl FnMut(&dyn Fn(&mut Layout)) -> anyhow::Result<Layout>) -> anyhow::Result<()> {
+    let change = |layout: &mut Layout| {
+        if layout.announced_level < level {
+            set_announced(layout, level);
+        }
+        layout.committed_level = layout.committed_level.max(level);
+    };
+    update(&change).map(drop)
+}
+
+fn set_announced(layout: &mut Layout, level: FormatLevel) {
+    layout.announced_level = layout.announced_level.max(level);
     if layout.is_on_devices() {
         // The devices then mark any copy of a metadata directory from before the upgrade as stale.
         layout.epoch += 1;

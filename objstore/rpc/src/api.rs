@@ -1,7 +1,9 @@
 //! The interface that the TLS transport and the simulated network implement.
 
+use crate::Release;
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::level::CurrentLevel;
 use holdfast_objstore_proto::cluster::{NodeId, TokenId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -106,13 +108,16 @@ pub enum Error {
 pub trait Channel: Send + Sync + 'static {
     /// Cancel-safe. Concurrent calls run concurrently, in any order.
     fn call(&self, request: Message, timeout: Duration) -> BoxFuture<'_, Result<Message, Error>>;
+    /// The release of the node, which this connects to if necessary. The node may restart with an older release before the next call.
+    /// That release then refuses a request that it cannot decode.
+    fn release(&self, timeout: Duration) -> BoxFuture<'_, Result<Release, Error>>;
 }
 
 /// The server side of a service. The transport runs each request to completion, even if the caller disconnects.
 ///
 /// A running request occupies part of its connection's window, so every wait in a handler needs a deadline.
 pub trait Handler: Send + Sync + 'static {
-    /// The caller receives an error unchanged.
+    /// The caller receives an error unchanged. [`Caller::current`](crate::Caller::current) tells its release.
     fn handle(&self, peer: Peer, request: Message) -> BoxFuture<'_, Result<Message, Error>>;
 }
 
@@ -122,4 +127,6 @@ pub trait Network: Send + Sync + 'static {
     fn channel(&self, target: Target, service: Service) -> Arc<dyn Channel>;
     /// Serves `service` on the calling runtime, in place of any earlier handler. Until then its callers get `Unreachable`.
     fn serve(&self, service: Service, handler: Arc<dyn Handler>);
+    /// The cluster's format level, as far as this process knows. No request passes to or from a release that does not support it.
+    fn level(&self) -> &CurrentLevel;
 }

@@ -1,8 +1,9 @@
 //! The checks that both networks apply between a caller and a handler.
 
-use crate::{Access, Authorizer, Error, Handler, MESSAGE_BYTES_MAX, Message, Peer, Service, Target};
+use crate::{Access, Authorizer, Caller, Error, Handler, MESSAGE_BYTES_MAX, Message, Peer, Release, Service, Target};
 use holdfast_objstore_base::buf::AlignedBuf;
 use holdfast_objstore_base::exec;
+use holdfast_objstore_base::level::CurrentLevel;
 use holdfast_objstore_base::units::BLOCK;
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
@@ -19,9 +20,9 @@ pub(crate) struct Route {
 }
 
 impl Route {
-    pub async fn handle(&self, peer: Peer, request: Message) -> Outcome {
+    pub async fn handle(&self, peer: Peer, caller: Arc<Caller>, request: Message) -> Outcome {
         // Without `background`, a small disk call would block the thread and every connection on it.
-        let reply = exec::background(async { self.handler.handle(peer, request).await }).await?;
+        let reply = exec::background(caller.scope(async { self.handler.handle(peer, request).await })).await?;
         match size(&reply) {
             0..=MESSAGE_BYTES_MAX => Ok(reply),
             bytes => Err(Error::OutcomeUnknown(format!("a reply of {bytes} bytes exceeds the limit of {MESSAGE_BYTES_MAX}"))),
@@ -32,14 +33,15 @@ impl Route {
 /// The services of one process.
 pub(crate) struct Router {
     pub identity: Peer,
+    pub level: CurrentLevel,
     routes: RwLock<BTreeMap<Service, Route>>,
     authorizer: RwLock<Authorizer>,
 }
 
 impl Router {
     /// `initial` applies to every peer until an authorizer is set.
-    pub fn new(identity: Peer, initial: Access) -> Self {
-        Self { identity, routes: RwLock::default(), authorizer: RwLock::new(Arc::new(move |_, _| initial.clone())) }
+    pub fn new(identity: Peer, level: CurrentLevel, initial: Access) -> Self {
+        Self { identity, level, routes: RwLock::default(), authorizer: RwLock::new(Arc::new(move |_, _| initial.clone())) }
     }
 
     // Replaced values are dropped outside the locks, because their destructors may use the network.
@@ -76,9 +78,15 @@ impl Router {
     }
 
     /// The route for a request from another process.
-    pub fn admit(&self, peer: Peer, service: Service) -> Result<Route, Error> {
+    pub fn admit(&self, peer: Peer, release: &Release, service: Service) -> Result<Route, Error> {
+        release.check(self.level.get()).map_err(Error::Refused)?;
         self.authorize(peer, service)?;
         self.route(service)
+    }
+
+    /// The failure is retryable, because the operator can restart that node with another release.
+    pub fn check_server(&self, target: &Target, release: &Release) -> Result<(), Error> {
+        release.check(self.level.get()).map_err(|why| Error::Unreachable(format!("{}: {why}", target.address)))
     }
 }
 

@@ -1,11 +1,13 @@
 //! Fuzz targets for frames, tokens and certificates.
 
 use crate::tls::frame::{self, Frame, Kind, Reader};
+use crate::tls::greeting;
 use crate::token::{self, Secret, Token};
 use crate::{Error, MESSAGE_BYTES_MAX, Message, Peer, Service, pki};
 use bytes::Bytes;
 use futures::FutureExt;
 use holdfast_objstore_base::fuzzing::Target;
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::cluster::{NodeId, TokenId};
 use prometheus_client::metrics::counter::Counter;
 
@@ -31,6 +33,7 @@ fn frame_samples() -> Vec<Vec<u8>> {
     let message = Message::new(&(7u64, "name"), Bytes::from_static(b"body")).expect("a tuple encodes");
     vec![
         frame::greeting(Service::Meta),
+        encode(Frame::new(Kind::Request, 0, greeting::introduction())),
         encode(Frame::new(Kind::Request, 1, message.clone())),
         encode(Frame::reply(1, Ok(message))),
         encode(Frame::reply(2, Err(Error::Refused("revoked".into())))),
@@ -49,6 +52,11 @@ fn fuzz_frame(bytes: &[u8]) {
     }
     let Ok(message) = finish(reader.payload(header)) else { return };
     let _ = message.value::<(u64, String)>();
+    if let Ok(release) = greeting::parse_introduction(&message)
+        && release.check(FormatLevel::NEWEST).is_ok()
+    {
+        assert!((release.oldest_protocol..=release.newest_protocol).contains(&release.protocol()));
+    }
     let encoded = encode(Frame::new(header.kind, header.id, message));
     assert!(bytes.starts_with(&encoded));
     let reply = finish(Reader::new(&encoded[..], Counter::default()).reply());

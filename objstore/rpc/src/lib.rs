@@ -8,9 +8,11 @@ mod dispatch;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 pub mod pki;
+mod release;
 pub mod seal;
 pub mod sim;
 pub mod tls;
 pub mod token;
 
 pub use api::{Access, Authorizer, Channel, Error, Handler, MESSAGE_BYTES_MAX, Message, Network, Peer, Service, Target};
+pub use release::{Caller, Protocol, Release};

@@ -7,8 +7,9 @@ mod endpoint;
 
 pub use endpoint::Endpoint;
 
-use crate::{Error, Message, Peer, Service};
+use crate::{Error, Message, Peer, Release, Service};
 use endpoint::Process;
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::sim::Rng;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -96,6 +97,8 @@ struct State {
     rng: Rng,
     faults: Faults,
     processes: BTreeMap<String, Arc<Process>>,
+    releases: BTreeMap<String, Release>,
+    level: FormatLevel,
     cuts: BTreeSet<(String, String)>,
     isolated: BTreeSet<String>,
     hook: Option<Hook>,
@@ -157,6 +160,8 @@ impl SimNetwork {
             rng: Rng::new(seed),
             faults: Faults::default(),
             processes: BTreeMap::new(),
+            releases: BTreeMap::new(),
+            level: FormatLevel::NEWEST,
             cuts: BTreeSet::new(),
             isolated: BTreeSet::new(),
             hook: None,
@@ -169,9 +174,21 @@ impl SimNetwork {
     /// Starts a process at `address`. An earlier process at that address crashes.
     pub fn endpoint(&self, address: &str, identity: Peer) -> Arc<Endpoint> {
         self.crash(address);
-        let process = Arc::new(Process::new(address, identity));
-        self.0.lock().processes.insert(address.into(), process.clone());
+        let mut state = self.0.lock();
+        let release = state.releases.get(address).cloned().unwrap_or_else(Release::current);
+        let process = Arc::new(Process::new(address, identity, release, state.level));
+        state.processes.insert(address.into(), process.clone());
         Arc::new(Endpoint { network: self.clone(), process })
+    }
+
+    /// Later processes at `address` introduce themselves as `release`. They still run the code of this build.
+    pub fn install(&self, address: &str, release: Release) {
+        self.0.lock().releases.insert(address.into(), release);
+    }
+
+    /// Later processes start at this format level instead of the newest.
+    pub fn start_at_level(&self, level: FormatLevel) {
+        self.0.lock().level = level;
     }
 
     /// Stops the process's running handlers and fails its channels for good. Messages that it has sent still arrive.

@@ -7,6 +7,7 @@ mod client;
 pub(crate) mod config;
 mod dial;
 pub(crate) mod frame;
+pub(crate) mod greeting;
 mod grpc;
 mod listener;
 mod metrics;
@@ -18,8 +19,11 @@ pub use metrics::Metrics;
 
 use crate::dispatch::{Outcome, Route, Router};
 use crate::pki::{self, Identity};
-use crate::{Access, Authorizer, Channel, Error, Handler, Message, Network, Peer, Service, Target};
+use crate::{Access, Authorizer, Caller, Channel, Error, Handler, Message, Network, Peer, Service, Target};
 use futures::FutureExt;
+use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::io;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};
@@ -49,8 +53,12 @@ fn receive_buffer_bytes(service: Service) -> usize {
 struct Shared {
     cluster: u128,
     router: Router,
+    /// This process, as the sender of the calls that skip the socket.
+    local: Arc<Caller>,
     client_config: Arc<rustls::ClientConfig>,
     server_config: Arc<rustls::ServerConfig>,
+    /// The peers whose release has been reported as unfit. They retry several times a second.
+    reported: Mutex<BTreeSet<Peer>>,
     advertised: OnceLock<String>,
     stopped: watch::Sender<bool>,
     metrics: Metrics,
@@ -67,8 +75,8 @@ impl Shared {
 }
 
 /// Runs a handler. The caller gets a reply even if the handler panics.
-async fn run_handler(route: &Route, peer: Peer, request: Message) -> Outcome {
-    let outcome = AssertUnwindSafe(route.handle(peer, request)).catch_unwind().await;
+async fn run_handler(route: &Route, peer: Peer, caller: Arc<Caller>, request: Message) -> Outcome {
+    let outcome = AssertUnwindSafe(route.handle(peer, caller, request)).catch_unwind().await;
     outcome.unwrap_or_else(|_| Err(Error::OutcomeUnknown("the request caused an internal error; see the node's log".into())))
 }
 
@@ -77,11 +85,19 @@ pub struct TlsNetwork(Arc<Shared>);
 impl TlsNetwork {
     /// Fails unless the identity's key, certificate, CA and name belong together.
     pub fn new(identity: &Identity) -> Result<Arc<Self>, pki::Error> {
+        // No networked cluster has a lower level.
+        Self::at_level(identity, CurrentLevel::new(FormatLevel::V2))
+    }
+
+    /// Like [`TlsNetwork::new`], for a process that has stored the cluster's format level.
+    pub fn at_level(identity: &Identity, level: CurrentLevel) -> Result<Arc<Self>, pki::Error> {
         Ok(Arc::new(Self(Arc::new(Shared {
             cluster: identity.cluster,
-            router: Router::new(identity.peer, Access::Unknown),
-            client_config: config::client(&identity.ca, Some(identity), config::ALPN_FRAMES)?,
+            router: Router::new(identity.peer, level, Access::Unknown),
+            local: Caller::local(),
+            client_config: config::client(&identity.ca, Some(identity), &[config::ALPN_RELEASES, config::ALPN_FRAMES])?,
             server_config: config::server(identity)?,
+            reported: Mutex::default(),
             advertised: OnceLock::new(),
             stopped: watch::Sender::new(false),
             metrics: Metrics::default(),
@@ -123,5 +139,9 @@ impl Network for TlsNetwork {
 
     fn serve(&self, service: Service, handler: Arc<dyn Handler>) {
         self.0.router.serve(service, handler);
+    }
+
+    fn level(&self) -> &CurrentLevel {
+        &self.0.router.level
     }
 }

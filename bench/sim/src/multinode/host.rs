@@ -3,11 +3,12 @@
 use super::{Broken, Bug, World, stuck};
 use crate::upkeep::Forgetful;
 use bytes::Bytes;
-use holdfast_fs_node::{Admission, LocalOsd, Machine, Member, Node, NodeDeps};
+use holdfast_fs_node::{Admission, LevelStep, LocalOsd, Machine, Member, Node, NodeDeps};
 use holdfast_meta_log::{Blocking, raft};
 use holdfast_meta_server::{self as meta, Replica, superblock};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::budget::Budget;
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::sim::SimDisk;
 use holdfast_objstore_client::remote::{ShardServer, planted};
 use holdfast_objstore_osd::{self as osd, FormatOptions, Osd};
@@ -46,6 +47,7 @@ pub struct Hardware {
     pub osds: Mutex<Vec<Arc<Osd>>>,
     map: Mutex<Arc<ClusterMap>>,
     pub unconfirmed: Arc<AtomicBool>,
+    pub level_steps: Mutex<Vec<(LevelStep, FormatLevel)>>,
 }
 
 impl Host {
@@ -93,8 +95,13 @@ impl Host {
         let network = world.network.endpoint(&self.member.address, Peer::Node(self.id));
         let replica = if self.member.roles.meta { Some(self.open_replica(world, network.clone()).await?) } else { None };
         let unconfirmed = replica.is_some() && superblock::is_restored(&self.meta_disk, Path::new(META_DIR)).map_err(stuck)?;
-        let hardware =
-            Arc::new(Hardware { id: self.id, osds: osds.into(), map: self.map.clone().into(), unconfirmed: Arc::new(unconfirmed.into()) });
+        let hardware = Arc::new(Hardware {
+            id: self.id,
+            osds: osds.into(),
+            map: self.map.clone().into(),
+            unconfirmed: Arc::new(unconfirmed.into()),
+            level_steps: Mutex::default(),
+        });
         let node = Node::start(NodeDeps {
             id: self.id,
             address: self.member.address.clone(),
@@ -127,8 +134,8 @@ impl Host {
     }
 
     async fn open_replica(&self, world: &World, network: Arc<dyn Network>) -> Result<Arc<Replica>, Broken> {
-        let log = raft::Config { group: Some(raft::Group::new(network)), ..self.log_config(world) };
-        let mut config = meta::Config::within(8 << 20);
+        let log = raft::Config { group: Some(raft::Group::new(network.clone())), ..self.log_config(world) };
+        let mut config = meta::Config { level: network.level().clone(), ..meta::Config::within(8 << 20) };
         (config.state.staged_bytes_max, config.state.held_bytes_max) = (64 << 10, log.held_bytes_max());
         let (disk, cluster) = (Arc::new(self.meta_disk.clone()), Some(CLUSTER.to_be_bytes()));
         Replica::open(meta::Deps { disk, dir: META_DIR.into(), cluster, clock: world.clock(), config, log }).await.map_err(stuck)
@@ -179,6 +186,15 @@ impl Machine for Hardware {
     fn store_map(&self, map: Arc<ClusterMap>) -> BoxFuture<'_, Result<(), String>> {
         *self.map.lock() = map;
         Box::pin(async { Ok(()) })
+    }
+
+    fn store_level(&self, step: LevelStep, level: FormatLevel) -> BoxFuture<'_, Result<(), String>> {
+        self.level_steps.lock().push((step, level));
+        // Like a disk, this takes time, so that a test can interrupt an upgrade.
+        Box::pin(async {
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+            Ok(())
+        })
     }
 
     /// Replies with the node's id, so that a test sees where a request ran.

@@ -6,12 +6,15 @@ use crate::Failure;
 use crate::clock::SimClock;
 use crate::cluster::name;
 use crate::trace::Trace;
-use holdfast_fs_node::{Admission, Change, Client, ClientDeps, ClusterStatus, Join, Leader, Member, Node, founding_map, meta_targets};
+use holdfast_fs_node::{
+    Admission, Change, Client, ClientDeps, ClusterStatus, Join, Leader, LevelStep, Member, Node, founding_map, meta_targets,
+};
 use holdfast_fs_vfs::{NoKernel, Vfs};
 use holdfast_meta_client::remote::{RemoteConfig, RemoteMeta};
 use holdfast_meta_client::{MetaService, NoEvents};
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::clock::Clock;
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::sim::Rng;
 use holdfast_objstore_proto::cluster::{NodeId, Roles, TokenId, TokenKind};
 use holdfast_objstore_proto::meta::{Command, Owner, Shape};
@@ -110,6 +113,11 @@ impl World {
 
     pub fn node(&self, host: usize) -> Arc<Node> {
         self.host(host).process.expect("the host is running").0
+    }
+
+    /// Whether the host's process has begun this step towards the newest format level.
+    pub fn has_begun(&self, host: usize, step: LevelStep) -> bool {
+        self.host(host).process.expect("the host is running").1.level_steps.lock().contains(&(step, FormatLevel::NEWEST))
     }
 
     /// Founds a cluster on host 0, joins the others and creates the buckets `home` and `ledger`.

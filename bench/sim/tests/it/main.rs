@@ -5,3 +5,4 @@ mod multinode;
 mod planted;
 mod replay;
 mod seeds;
+mod upgrade;

@@ -105,6 +105,19 @@ pub enum Cluster {
         #[command(flatten)]
         of: Of,
     },
+    /// Tell whether the cluster keeps serving reads and writes while a node restarts
+    #[command(
+        after_help = "Example:\n  holdfast cluster ok-to-stop c --data ./data\n\nThe exit status is 0 only if the node can stop now."
+    )]
+    OkToStop {
+        /// A host name, address or node number from `holdfast status`
+        node: String,
+        /// Print the answer as JSON
+        #[arg(long)]
+        json: bool,
+        #[command(flatten)]
+        of: Of,
+    },
     /// Move the data off a node, or rebuild the data of a dead one, and remove the node permanently
     #[command(after_help = "Example:\n  holdfast cluster remove c --data ./data\n\nInterrupting the command leaves the removal running.")]
     Remove {

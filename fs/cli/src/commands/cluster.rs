@@ -31,6 +31,7 @@ pub async fn run(command: Cluster) -> anyhow::Result<()> {
             Ok(())
         }
         Cluster::Voters { count, yes, of } => voters(&of.data, count, yes).await,
+        Cluster::OkToStop { node, json, of } => super::ok_to_stop::run(&of.data, node, json).await,
         Cluster::Remove { node, detach, of } => remove(&of.data, node, detach).await,
         // Recovery blocks and runs its own runtime.
         Cluster::Recover { yes, data } => tokio::task::spawn_blocking(move || recover(&data, yes)).await?,

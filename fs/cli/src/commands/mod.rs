@@ -9,6 +9,7 @@ pub mod generate;
 pub mod key;
 pub mod meta;
 pub mod mount;
+mod ok_to_stop;
 mod osd;
 mod scrub;
 pub mod status;

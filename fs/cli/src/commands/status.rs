@@ -24,6 +24,7 @@ fn table(s: &Value) -> String {
     if s["connected"].is_boolean() {
         // A remote mount knows only its own connection.
         ["cluster", "bucket", "connected"].into_iter().for_each(|field| line(field, text(&s[field])));
+        line("release", release(s));
         store_line(&s["store"]).into_iter().for_each(|store| line("store", store));
         dropped_writes(s).for_each(|warning| line("warning", warning));
         return out;
@@ -39,6 +40,7 @@ fn table(s: &Value) -> String {
     s["notes"].as_array().into_iter().flatten().for_each(|n| line("note", text(n)));
     line("cluster", text(&s["cluster"]));
     line("code", format!("{} (kernel {})", text(&s["code"]), text(&s["codec_kernel"])));
+    line("release", release(s));
     line("format", format_line(s));
     line("io engine", text(&s["io_engine"]));
     line("s3", text(&s["address"]));
@@ -104,9 +106,10 @@ fn table(s: &Value) -> String {
     }
     out.push('\n');
     out.push_str(&super::fs::table(&s["buckets"]));
-    out.push_str(&format!("\n{:<14} {:<20} {:>11}\n", "SESSION", "CLIENT", "DELEGATIONS"));
+    out.push_str(&format!("\n{:<14} {:<20} {:>11}  {:<12} ADDRESS\n", "SESSION", "CLIENT", "DELEGATIONS", "RELEASE"));
     for x in s["sessions"].as_array().into_iter().flatten() {
-        out.push_str(&format!("{:<14} {:<20} {:>11}\n", text(&x["id"]), text(&x["client"]), text(&x["grants"])));
+        let [id, client, grants, release, address] = ["id", "client", "grants", "release", "address"].map(|field| text(&x[field]));
+        out.push_str(&format!("{id:<14} {client:<20} {grants:>11}  {release:<12} {address}\n"));
     }
     out
 }
@@ -126,14 +129,20 @@ fn store_line(store: &Value) -> Option<String> {
 /// Empty for a single process.
 fn node_table(status: &Value) -> String {
     let Some(nodes) = status["nodes"].as_array().filter(|nodes| !nodes.is_empty()) else { return String::new() };
-    let mut out = format!("\n{:<5} {:<16} {:<22} {:<9} {:<7} ROLES\n", "NODE", "HOST", "ADDRESS", "STATE", "VOTE");
+    let mut out = format!("\n{:<5} {:<16} {:<22} {:<9} {:<7} {:<9} RELEASE\n", "NODE", "HOST", "ADDRESS", "STATE", "VOTE", "ROLES");
     for node in nodes {
         let [id, host, address, state] = ["id", "host", "address", "state"].map(|field| text(&node[field]));
         let vote = ["leader", "voter"].into_iter().find(|field| node[*field] == true).unwrap_or("-");
         let roles: Vec<String> = node["roles"].as_array().into_iter().flatten().map(text).collect();
-        out.push_str(&format!("{id:<5} {host:<16} {address:<22} {state:<9} {vote:<7} {}\n", roles.join(",")));
+        out.push_str(&format!("{id:<5} {host:<16} {address:<22} {state:<9} {vote:<7} {:<9} {}\n", roles.join(","), text(&node["release"])));
     }
     out
+}
+
+/// The first two releases report no name. Their newest format level tells them apart.
+fn release(status: &Value) -> String {
+    let unnamed = if status["newest_format_level"].is_null() { "40e203f" } else { "1b00535" };
+    status["release"].as_str().unwrap_or(unnamed).into()
 }
 
 fn format_line(status: &Value) -> String {

@@ -74,9 +74,16 @@ impl Method for JoinService {
 }
 
 impl JoinService {
+    /// Returns the cluster's level, if the caller supports it.
+    fn check_level(&self, newest: u32) -> anyhow::Result<u32> {
+        let level = self.level.get();
+        anyhow::ensure!(newest >= level.0, "the cluster is at format level {level}; install a newer version of Holdfast");
+        Ok(level.0)
+    }
+
     async fn enroll(&self, request: EnrollRequest) -> anyhow::Result<String> {
-        let (token, level) = (TokenId(request.token), self.level.get());
-        anyhow::ensure!(request.format_level >= level.0, "the cluster is at format level {level}; install a newer version of Holdfast");
+        let token = TokenId(request.token);
+        self.check_level(request.format_level)?;
         let hash = Secret(request.secret.try_into().map_err(|_| anyhow::anyhow!("the token is malformed"))?).hash();
         pki::check_public_key(&request.public_key)?;
         let admission = match request.node {
@@ -91,10 +98,12 @@ impl JoinService {
             None => self.node.check_client_token(token, hash).await.map(|()| None)?,
         };
         let secrets = self.node.secrets().await?;
+        // The leader may have held the request back during an upgrade. Its replies have brought the level up to date.
+        let format_level = Some(self.check_level(request.format_level)?);
         let peer = admission.as_ref().map_or(Peer::Client(token), |admission| Peer::Node(admission.node));
         let certificate = unseal::<Authority>(&self.sealing, &secrets.authority)?.issue(peer, &request.public_key)?;
         let keys = unseal(&self.sealing, &secrets.s3_keys)?;
-        let node = admission.map(|admission| Admitted { admission, keys, sealing: self.sealing.clone() });
+        let node = admission.map(|admission| Admitted { admission, keys, sealing: self.sealing.clone(), format_level });
         Ok(serde_json::to_string(&Enrollment { certificate, node, store: self.store.clone() })?)
     }
 }

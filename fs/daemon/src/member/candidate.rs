@@ -103,11 +103,12 @@ impl Candidate {
             store: layout.backends.store.clone(),
         };
         let (identity, admitted, _) = join::enroll(&self.options.join, &token, Some(node)).await.context("cannot join the cluster")?;
-        let Admitted { admission, keys, sealing } =
+        let Admitted { admission, keys, sealing, format_level } =
             admitted.filter(|node| node.admission.osds.len() == layout.places.len()).context("the cluster's reply is incomplete")?;
         (layout.cluster, layout.code) = (token.cluster, admission.map.code);
         layout.member = Some(Membership { node: admission.node, roles: self.roles, replicated: true });
         layout.assign_osd_ids(&admission.osds);
+        layout.start_at_level(format_level.map_or(FormatLevel::V2, FormatLevel));
         self.admitted =
             Some((NodeFile { host: self.host.clone(), identity, authority: None, sealing, keys, removed: false }, Some(admission.map)));
         Ok(())

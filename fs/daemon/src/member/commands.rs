@@ -29,6 +29,8 @@ pub enum ClusterCommand {
     FindNode(String),
     /// Starts a removal.
     RemoveNode(u64),
+    /// Replies with an array of the reasons why the node cannot stop now.
+    CheckStop(u64),
 }
 
 impl ClusterCommand {
@@ -37,6 +39,7 @@ impl ClusterCommand {
             Self::CreateToken { client, name, lifetime } => return create_token(member, client, name, lifetime).await,
             Self::ListTokens => return list_tokens(member).await,
             Self::FindNode(name) => return find(member, &name).await,
+            Self::CheckStop(id) => return Ok(member.node.obstacles_to_stopping(NodeId(id)).await?.into()),
             Self::RemoveNode(id) => Change::RemoveNode(NodeId(id)),
             Self::RevokeToken(id) => Change::RevokeToken(TokenId(id)),
             Self::SetCode(code) => Change::SetCode(code),

@@ -8,9 +8,10 @@ use crate::osds::{OsdSet, OsdState};
 use crate::snapshots::Roots;
 use crate::{mirrors, upkeep};
 use bytes::Bytes;
-use holdfast_fs_node::{Background, LocalOsd, Machine};
+use holdfast_fs_node::{Background, LevelStep, LocalOsd, Machine};
 use holdfast_meta_server::Replica;
 use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::cluster::{ClusterMap, Secret};
 use holdfast_objstore_repair::ScrubStore;
 use parking_lot::Mutex;
@@ -90,6 +91,10 @@ impl Machine for LocalMachine {
 
     fn store_map(&self, map: Arc<ClusterMap>) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move { self.write(move |osds| store_map(osds, &map)).await.map_err(|e| format!("{e:#}")) })
+    }
+
+    fn store_level(&self, step: LevelStep, level: FormatLevel) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move { self.osds.clone().take_level_step(step, level).await.map_err(|e| format!("{e:#}")) })
     }
 
     fn admin(&self, request: Bytes) -> BoxFuture<'_, Result<Bytes, String>> {

@@ -84,8 +84,13 @@ impl Node {
         if let Answer::Changed(sentence) = self.ask(Request::Change(change)).await? { Ok(sentence) } else { unexpected() }
     }
 
+    /// A sentence for each reason why `node` cannot stop now.
+    pub async fn obstacles_to_stopping(&self, node: NodeId) -> Result<Vec<String>> {
+        if let Answer::Obstacles(obstacles) = self.ask(Request::CheckStop(node)).await? { Ok(obstacles) } else { unexpected() }
+    }
+
     pub(super) async fn ask(&self, request: Request) -> Result<Answer> {
-        let timeout = if matches!(request, Request::Change(_)) { SCAN_TIMEOUT } else { REQUEST_TIMEOUT };
+        let timeout = if matches!(request, Request::Change(_) | Request::CheckStop(_)) { SCAN_TIMEOUT } else { REQUEST_TIMEOUT };
         if let Reply::Manager(answer) = self.client.link.call_leader(Call::Manager(request), timeout).await? {
             Ok(answer)
         } else {
@@ -97,12 +102,16 @@ impl Node {
         if let Ok(Reply::Reports(reports)) = self.call_node(id, Call::Reports, REPORTS_TIMEOUT).await { Some((id, reports)) } else { None }
     }
 
-    async fn call_node(&self, id: NodeId, call: Call, timeout: Duration) -> Result<Reply> {
+    pub(super) async fn call_node(&self, id: NodeId, call: Call, timeout: Duration) -> Result<Reply> {
+        self.client.link.call(self.target_of(id)?, call, timeout).await.map_err(from_rpc)?
+    }
+
+    pub(super) fn target_of(&self, id: NodeId) -> Result<Target> {
         let address = match self.client.map().nodes.get(&id) {
             _ if id == self.id => self.address.clone(),
             Some(node) => node.address.clone(),
             None => return Err(Error::Refused(format!("there is no {id}"))),
         };
-        self.client.link.call(Target { address, node: Some(id) }, call, timeout).await.map_err(from_rpc)?
+        Ok(Target { address, node: Some(id) })
     }
 }

@@ -17,6 +17,8 @@ use std::time::Duration;
 pub struct Leader {
     pub background: Background,
     pub manager: Manager,
+    /// A join holds it shared, and an upgrade exclusively.
+    pub(super) joins: tokio::sync::RwLock<()>,
 }
 
 impl Node {
@@ -98,7 +100,7 @@ impl Node {
             sole_tolerance: Box::new(move || machine.metadata_disk_tolerance()),
             config: self.config.clone(),
         };
-        Ok(Leader { background, manager: Manager::new(maps, deps) })
+        Ok(Leader { background, manager: Manager::new(maps, deps), joins: Default::default() })
     }
 
     /// Ends the sessions of removed nodes and revoked tokens.

@@ -1,10 +1,10 @@
 //! The server side of `Service::Cluster`, and the check of every peer against the map.
 
 use super::Node;
+use super::upgrade::known_level;
 use crate::LocalOsd;
-use crate::wire::{Call, NODE_REMOVED, Reply, Request, Response, TOKEN_REVOKED, WATCH_WAIT};
-use bytes::Bytes;
-use holdfast_meta_manager::{Error, Result};
+use crate::wire::{Call, NODE_REMOVED, Reply, Request, Response, TOKEN_REVOKED, WATCH_WAIT, encode_level};
+use holdfast_meta_manager::{self as manager, Error, Result};
 use holdfast_objstore_base::{BoxFuture, exec};
 use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion};
 use holdfast_objstore_rpc::{self as rpc, Access, Authorizer, Handler, Message, Peer};
@@ -29,7 +29,7 @@ impl Handler for Server {
             let reply = node.reply(peer, known, call).await;
             let leads = node.leader().map(|leader| leader.background.service.term());
             let map = Some(node.client.map()).filter(|map| map.version > known);
-            Message::new(&Response { leads, map, reply }, Bytes::new())
+            Message::new(&Response { leads, map, reply }, encode_level(node.client.level().get()))
         })
     }
 }
@@ -64,8 +64,15 @@ impl Node {
             (Call::Manager(request), Peer::Node(from)) => {
                 let leader = leader?;
                 // The manager reads the metadata database, which can block.
-                let answer = self.data.spawn(exec::background(async move { leader.manager.handle(from, request).await }));
+                let answer = self.data.spawn(exec::background(async move {
+                    let _no_upgrade = if matches!(request, manager::Request::Join(_)) { Some(leader.joins.read().await) } else { None };
+                    leader.manager.handle(from, request).await
+                }));
                 answer.await.map_err(|e| Error::Unavailable(format!("the request was interrupted: {e}")))?.map(Reply::Manager)
+            }
+            (Call::Upgrade { level }, _) => self.lead_upgrade(leader?, known_level(level)?).await.map(|()| Reply::Done),
+            (Call::LevelStep { step, level }, _) => {
+                self.machine.store_level(step, known_level(level)?).await.map(|()| Reply::Done).map_err(Error::Refused)
             }
             (Call::Admin { leader_only: true, .. }, _) if leader.is_err() => Err(Error::NotLeader),
             (Call::Admin { request, .. }, _) => self.machine.admin(request).await.map(Reply::Admin).map_err(Error::Refused),

@@ -52,6 +52,8 @@ pub(crate) struct Core {
     pub deposed: Told<bool>,
     pub grace: Grace,
     pub credits: Mutex<Credits>,
+    /// An older release holds it shared to open a session. An upgrade holds it exclusively.
+    pub older_sessions: Arc<tokio::sync::RwLock<()>>,
 }
 
 /// What stands behind the state's file.
@@ -126,6 +128,7 @@ impl Core {
             deposed: Told::new(false),
             grace: Grace::default(),
             credits: Mutex::default(),
+            older_sessions: Arc::default(),
         }
     }
 

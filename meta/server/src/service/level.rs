@@ -1,14 +1,23 @@
 //! Reading and raising the format level.
 
-use super::Service;
+use super::{Service, SessionStatus};
 use holdfast_meta_core::format_level;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult};
+use tokio::sync::OwnedRwLockWriteGuard;
 
 impl Service {
     /// The level in the committed metadata.
     pub fn format_level(&self) -> MetaResult<FormatLevel> {
         self.core.view_applied(|kv| format_level(kv).map(Ok))
+    }
+
+    /// Keeps older releases from opening a session while the guard lives. Also returns the open sessions that may not support `level`.
+    pub async fn exclude_older_sessions(&self, level: FormatLevel) -> (OwnedRwLockWriteGuard<()>, Vec<SessionStatus>) {
+        let guard = self.core.older_sessions.clone().write_owned().await;
+        let mut sessions = self.sessions();
+        sessions.retain(|session| session.caller.as_ref().is_none_or(|caller| !caller.release.supports(level)));
+        (guard, sessions)
     }
 
     /// Durably raises the metadata to at least `level`, then publishes the result through [`crate::Config::level`].

@@ -8,7 +8,9 @@ use holdfast_meta_log::{Devices, Error as LogError, ExternalStatus, Mirror};
 use holdfast_objstore_proto::meta::{Bucket, MetaResult};
 use holdfast_objstore_proto::shard::Stamp;
 use holdfast_objstore_proto::{SessionEpoch, SessionId, StripeId, StripeRange};
+use holdfast_objstore_rpc::{Caller, Peer};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,6 +24,10 @@ pub struct SessionStatus {
     pub grants: usize,
     /// Inodes it has open.
     pub open: usize,
+    /// `None` for a session within this process.
+    pub owner: Option<Peer>,
+    /// `None` until the session has reached this leader.
+    pub caller: Option<Arc<Caller>>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -72,11 +78,11 @@ impl Service {
         self.core.log.reached()
     }
 
-    pub fn status(&self) -> Status {
+    pub(super) fn sessions(&self) -> Vec<SessionStatus> {
         let core = &self.core;
         let sessions = core.sessions.lock().values().cloned().collect::<Vec<_>>();
         let rows = core.grants.lock();
-        let sessions = sessions
+        sessions
             .iter()
             .map(|s| SessionStatus {
                 id: s.id,
@@ -85,10 +91,16 @@ impl Service {
                 caching: s.caching,
                 grants: rows.held_by(s.id),
                 open: core.opens.open_by(s.id),
+                owner: s.lease.as_ref().map(|lease| lease.peer()),
+                caller: s.lease.as_ref().map_or_else(|| Some(Caller::local()), |lease| lease.caller.get().cloned()),
             })
-            .collect();
-        let grants = rows.held();
-        drop(rows);
+            .collect()
+    }
+
+    pub fn status(&self) -> Status {
+        let core = &self.core;
+        let sessions = self.sessions();
+        let grants = core.grants.lock().held();
         let stats = core.state.view(|kv| holdfast_meta_core::read::stats(kv)).ok().and_then(Result::ok);
         let missing = core.state.view(|kv| holdfast_meta_core::read::missing(kv, None, MISSING_SHOWN_MAX)).ok().and_then(Result::ok);
         let buckets = core.state.view(|kv| {

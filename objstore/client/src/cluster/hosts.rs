@@ -4,6 +4,12 @@ use holdfast_objstore_proto::Code;
 use holdfast_objstore_proto::cluster::HostId;
 use smallvec::SmallVec;
 
+/// The code of a write while only the `available` OSDs of `layout` take shards. Each OSD is given by its host. `None`: the write waits.
+pub fn writable_code(code: Code, layout: &[HostId], available: &[HostId]) -> Option<Code> {
+    let [all, taking] = [layout, available].map(|osds| Hosts::of(osds.iter().copied()));
+    code.narrowed(available.len()).and_then(|fits| all.narrow(fits, &taking, false))
+}
+
 /// The number of OSDs on each host.
 pub(crate) struct Hosts(SmallVec<[usize; 8]>);
 

@@ -2,8 +2,9 @@
 
 use super::{Direction, Envelope, SimNetwork, Trip};
 use crate::dispatch::{self, Outcome, Router};
-use crate::{Access, Authorizer, Channel, Error, Handler, Message, Network, Peer, Service, Target};
+use crate::{Access, Authorizer, Caller, Channel, Error, Handler, Message, Network, Peer, Release, Service, Target};
 use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,14 +15,16 @@ use tokio::time::sleep;
 pub(super) struct Process {
     address: String,
     router: Router,
+    as_caller: Arc<Caller>,
     crashed: AtomicBool,
     running: Mutex<Vec<AbortHandle>>,
 }
 
 impl Process {
-    pub fn new(address: &str, identity: Peer) -> Self {
-        let router = Router::new(identity, Access::Allowed);
-        Self { address: address.into(), router, crashed: AtomicBool::new(false), running: Mutex::default() }
+    pub fn new(address: &str, identity: Peer, release: Release, level: FormatLevel) -> Self {
+        let router = Router::new(identity, CurrentLevel::new(level), Access::Allowed);
+        let as_caller = Arc::new(Caller { release, address: Some(address.into()) });
+        Self { address: address.into(), router, as_caller, crashed: AtomicBool::new(false), running: Mutex::default() }
     }
 
     pub fn crash(&self) {
@@ -57,6 +60,10 @@ impl Network for Endpoint {
     fn serve(&self, service: Service, handler: Arc<dyn Handler>) {
         self.process.router.serve(service, handler);
     }
+
+    fn level(&self) -> &CurrentLevel {
+        &self.process.router.level
+    }
 }
 
 #[derive(Clone)]
@@ -90,9 +97,28 @@ impl Channel for Link {
             outcome.unwrap_or_else(|_| Err(Error::OutcomeUnknown(format!("{} did not reply within {timeout:?}", self.target.address))))
         })
     }
+
+    /// Only crashes and partitions affect it. The real transport usually has the answer from an open connection.
+    fn release(&self, timeout: Duration) -> BoxFuture<'_, Result<Release, Error>> {
+        Box::pin(async move {
+            let (from, to) = (&self.caller.address, &self.target.address);
+            let is_cut = |state: &super::State| from != to && (state.is_cut(from, to) || state.is_cut(to, from));
+            if is_cut(&self.network.0.lock()) {
+                sleep(timeout).await;
+                return Err(Error::Unreachable(format!("could not connect to {to} within {timeout:?}")));
+            }
+            Ok(self.server()?.as_caller.release.clone())
+        })
+    }
 }
 
 impl Link {
+    fn server(&self) -> Result<Arc<Process>, Error> {
+        let server = self.network.0.lock().processes.get(&self.target.address).cloned();
+        let server = server.ok_or_else(|| Error::Unreachable(format!("cannot connect to {}", self.target.address)))?;
+        dispatch::check_target(&self.target, server.router.identity).map(|()| server)
+    }
+
     fn send(&self, request: &Message, reply: Option<&Outcome>) -> Trip {
         let (caller, server) = (self.caller.address.as_str(), self.target.address.as_str());
         let (from, to, direction) = if reply.is_none() { (caller, server, Direction::Request) } else { (server, caller, Direction::Reply) };
@@ -128,13 +154,14 @@ impl Link {
     }
 
     fn start(&self, request: Message) -> Result<JoinHandle<Outcome>, Error> {
-        let server = self.network.0.lock().processes.get(&self.target.address).cloned();
-        let server = server.ok_or_else(|| Error::Unreachable(format!("cannot connect to {}", self.target.address)))?;
-        dispatch::check_target(&self.target, server.router.identity)?;
-        let peer = self.caller.router.identity;
-        let route =
-            if Arc::ptr_eq(&server, &self.caller) { server.router.route(self.service) } else { server.router.admit(peer, self.service) }?;
-        let task = route.runtime.clone().spawn(async move { route.handle(peer, request).await });
+        let (server, peer, caller) = (self.server()?, self.caller.router.identity, self.caller.as_caller.clone());
+        self.caller.router.check_server(&self.target, &server.as_caller.release)?;
+        let route = if Arc::ptr_eq(&server, &self.caller) {
+            server.router.route(self.service)
+        } else {
+            server.router.admit(peer, &caller.release, self.service)
+        }?;
+        let task = route.runtime.clone().spawn(async move { route.handle(peer, caller, request).await });
         let mut running = server.running.lock();
         running.retain(|task| !task.is_finished());
         running.push(task.abort_handle());

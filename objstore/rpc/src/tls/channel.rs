@@ -4,7 +4,7 @@ use super::client::Connection;
 use super::window::Window;
 use super::{Shared, run_handler};
 use crate::dispatch::{self, Outcome};
-use crate::{Channel, Error, Message, Peer, Service, Target};
+use crate::{Channel, Error, Message, Peer, Release, Service, Target};
 use holdfast_objstore_base::BoxFuture;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -42,6 +42,19 @@ impl Channel for TlsChannel {
             outcome
         })
     }
+
+    fn release(&self, timeout: Duration) -> BoxFuture<'_, Result<Release, Error>> {
+        Box::pin(async move {
+            if self.is_local() {
+                return Ok(Release::current());
+            }
+            let connection = self.connection();
+            match tokio::time::timeout(timeout, connection.established()).await {
+                Ok(release) => release.map(Arc::unwrap_or_clone),
+                Err(_) => Err(Error::Unreachable(format!("could not connect to {} within {timeout:?}", self.target.address))),
+            }
+        })
+    }
 }
 
 impl TlsChannel {
@@ -56,15 +69,16 @@ impl TlsChannel {
         let credit = self.window.acquire(bytes).await;
         if !self.is_local() {
             let connection = self.connection();
-            connection.established().await?;
+            let release = connection.established().await?;
+            self.shared.router.check_server(&self.target, &release)?;
             *sent = true;
             return connection.call(request, credit).await;
         }
-        let (route, peer) = (self.shared.router.route(self.service)?, self.shared.router.identity);
+        let (route, peer, caller) = (self.shared.router.route(self.service)?, self.shared.router.identity, self.shared.local.clone());
         *sent = true;
         let task = route.runtime.clone().spawn(async move {
             let _credit = credit;
-            run_handler(&route, peer, dispatch::aligned(request)).await.map(dispatch::aligned)
+            run_handler(&route, peer, caller, dispatch::aligned(request)).await.map(dispatch::aligned)
         });
         task.await.unwrap_or_else(|_| Err(Error::OutcomeUnknown(format!("the {:?} service has stopped", self.service))))
     }

@@ -4,16 +4,16 @@
 
 use super::frame::{self, Frame, Kind, Reader};
 use super::window::Credit;
-use super::{BATCH_FRAMES_MAX, Metrics, PING_INTERVAL, Shared, Stream, config, dial, receive_buffer_bytes};
+use super::{BATCH_FRAMES_MAX, Metrics, PING_INTERVAL, Shared, Stream, config, dial, greeting, receive_buffer_bytes};
 use crate::dispatch::{self, Outcome};
-use crate::{Error, Message, Service, Target};
+use crate::{Error, Message, Release, Service, Target};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::io::{ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -35,7 +35,7 @@ pub struct Connection {
     address: String,
     /// Bounded by the window.
     queue: mpsc::UnboundedSender<(Message, Waiter)>,
-    handshake: watch::Receiver<Option<Result<(), Error>>>,
+    handshake: watch::Receiver<Option<Result<Arc<Release>, Error>>>,
 }
 
 impl Connection {
@@ -51,8 +51,8 @@ impl Connection {
                 () = report.closed() => return,
             };
             match result {
-                Ok(stream) => {
-                    report.send_replace(Some(Ok(())));
+                Ok((stream, release)) => {
+                    report.send_replace(Some(Ok(Arc::new(release))));
                     run(stream, calls, &target.address, &shared.metrics).await;
                 }
                 Err(error) => {
@@ -70,7 +70,8 @@ impl Connection {
         self.queue.is_closed()
     }
 
-    pub async fn established(&self) -> Result<(), Error> {
+    /// Returns the server's release.
+    pub async fn established(&self) -> Result<Arc<Release>, Error> {
         let result = self.handshake.clone().wait_for(Option::is_some).await.ok().and_then(|result| result.clone());
         result.unwrap_or_else(|| Err(Error::Unreachable(self.lost())))
     }
@@ -86,7 +87,7 @@ impl Connection {
     }
 }
 
-async fn connect(shared: &Shared, target: &Target, service: Service) -> Result<Stream, Error> {
+async fn connect(shared: &Shared, target: &Target, service: Service) -> Result<(Stream, Release), Error> {
     let (address, cluster) = (&target.address, shared.cluster);
     let failed = |error: io::Error| dial::connect_error(address, cluster, &error);
     let mut stream = dial::dial(address, cluster, shared.client_config.clone(), receive_buffer_bytes(service)).await.map_err(failed)?;
@@ -95,12 +96,10 @@ async fn connect(shared: &Shared, target: &Target, service: Service) -> Result<S
     let greet = async {
         // Otherwise the kernel would keep sending the requests of a closed connection when a partition heals.
         socket2::SockRef::from(stream.get_ref().0.get_ref()).set_linger(Some(Duration::ZERO))?;
-        stream.write_all(&frame::greeting(service)).await?;
-        stream.flush().await?;
-        Reader::new(&mut stream, Counter::default()).reply().await
+        greeting::send(&mut stream, service).await
     };
-    let (_, answer) = dial::step(greet).await.map_err(failed)?;
-    answer.map(|_| stream)
+    let release = dial::step(greet).await.map_err(failed)??;
+    Ok((stream, release))
 }
 
 async fn run(stream: Stream, mut calls: Queue, address: &str, metrics: &Metrics) {

@@ -11,6 +11,9 @@ use rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Frames, after a greeting in which both sides name their release.
+pub const ALPN_RELEASES: &[u8] = b"holdfast/2";
+/// Frames with release `1b00535`.
 pub const ALPN_FRAMES: &[u8] = b"holdfast";
 pub const ALPN_GRPC: &[u8] = b"h2";
 
@@ -52,7 +55,7 @@ fn key(identity: &Identity) -> PrivateKeyDer<'static> {
     PrivateKeyDer::Pkcs8(identity.key.der().to_vec().into())
 }
 
-pub fn client(ca: &[u8], identity: Option<&Identity>, alpn: &[u8]) -> Result<Arc<ClientConfig>, Error> {
+pub fn client(ca: &[u8], identity: Option<&Identity>, alpn: &[&[u8]]) -> Result<Arc<ClientConfig>, Error> {
     let builder = ClientConfig::builder_with_details(provider(), Arc::new(FixedTime))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("ring supports TLS 1.3")
@@ -61,7 +64,7 @@ pub fn client(ca: &[u8], identity: Option<&Identity>, alpn: &[u8]) -> Result<Arc
         Some(identity) => builder.with_client_auth_cert(chain(identity), key(identity)).map_err(|e| invalid("key or certificate", e))?,
         None => builder.with_no_client_auth(),
     };
-    config.alpn_protocols = vec![alpn.to_vec()];
+    config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
     config.enable_sni = false;
     config.resumption = rustls::client::Resumption::disabled();
     Ok(Arc::new(config))
@@ -83,7 +86,7 @@ pub fn server(identity: &Identity) -> Result<Arc<ServerConfig>, Error> {
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain(identity), key(identity))
         .map_err(|e| invalid("key or certificate", e))?;
-    config.alpn_protocols = vec![ALPN_FRAMES.to_vec(), ALPN_GRPC.to_vec()];
+    config.alpn_protocols = vec![ALPN_RELEASES.to_vec(), ALPN_FRAMES.to_vec(), ALPN_GRPC.to_vec()];
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(Arc::new(config))

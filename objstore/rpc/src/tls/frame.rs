@@ -17,6 +17,7 @@ use std::io::{self, IoSlice};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 const MAGIC: &[u8; 4] = b"HFRP";
+/// The version of the greeting and the frames. The version of the messages is negotiated.
 const VERSION: u16 = 1;
 pub const GREETING_BYTES: usize = 8;
 pub const HEADER_BYTES: usize = 20;

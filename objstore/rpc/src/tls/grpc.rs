@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 
 /// Connects to any node of `cluster`. The node has been verified against `ca` on return, so a token's secret may be sent.
 pub async fn connect_grpc(address: &str, cluster: u128, ca: &[u8], identity: Option<&Identity>) -> Result<GrpcStream, Error> {
-    let config = config::client(ca, identity, config::ALPN_GRPC).map_err(|error| Error::Refused(error.to_string()))?;
+    let config = config::client(ca, identity, &[config::ALPN_GRPC]).map_err(|error| Error::Refused(error.to_string()))?;
     let failed = |error: io::Error| dial::connect_error(address, cluster, &error);
     let stream = dial::dial(address, cluster, config, UNBUFFERED).await.map_err(failed)?;
     let remote = stream.get_ref().0.get_ref().peer_addr().map_err(failed)?;

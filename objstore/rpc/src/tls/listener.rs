@@ -3,9 +3,9 @@
 //! Unauthenticated connections are limited in number and in time. At the limit, a new one evicts the oldest from the address that
 //! has the most. Idle connections therefore cannot keep a peer out.
 
-use super::frame::{self, Frame, GREETING_BYTES};
-use super::{GrpcStream, SEND_BUFFER_BYTES, Shared, Socket, Stream, UNBUFFERED, config, receive_buffer_bytes, server};
-use crate::{Error, Message, Peer, Service};
+use super::frame::{self, Frame};
+use super::{GrpcStream, SEND_BUFFER_BYTES, Shared, Socket, Stream, UNBUFFERED, config, greeting, receive_buffer_bytes, server};
+use crate::{Caller, Error, Peer, Release, Service};
 use socket2::{SockRef, TcpKeepalive};
 use std::collections::HashMap;
 use std::io;
@@ -89,23 +89,32 @@ async fn accept(shared: &Arc<Shared>, tcp: TcpStream, remote: SocketAddr, grpc: 
     if stream.get_ref().1.alpn_protocol() == Some(config::ALPN_GRPC) {
         timeout(JOIN_TIMEOUT, accept_grpc(shared, GrpcStream { stream, peer, remote, on_drop: None }, grpc)).await?
     } else {
-        timeout_at(deadline, accept_frames(shared, stream, peer)).await?
+        timeout_at(deadline, accept_frames(shared, stream, peer, remote)).await?
     }
 }
 
-async fn accept_frames(shared: &Arc<Shared>, mut stream: Stream, peer: Option<Peer>) -> io::Result<()> {
+async fn accept_frames(shared: &Arc<Shared>, mut stream: Stream, peer: Option<Peer>, remote: SocketAddr) -> io::Result<()> {
     let Some(peer) = peer else {
         return refuse(stream, Error::Refused("a certificate from this cluster is required".into())).await;
     };
-    let mut greeting = [0; GREETING_BYTES];
-    stream.read_exact(&mut greeting).await?;
-    let (service, route) = match frame::parse_greeting(&greeting).and_then(|service| Ok((service, shared.router.admit(peer, service)?))) {
+    let address = remote.ip().to_canonical().to_string();
+    let admit = |(service, release): (Service, Release)| {
+        // An older node does not print the refusal.
+        if let Err(why) = release.check(shared.router.level.get())
+            && shared.reported.lock().insert(peer)
+        {
+            tracing::warn!("refused {peer} on {address}: {why}");
+        }
+        Ok((service, shared.router.admit(peer, &release, service)?, release))
+    };
+    let (service, route, release) = match greeting::receive(&mut stream).await?.and_then(admit) {
         Ok(admitted) => admitted,
         Err(error) => return refuse(stream, error).await,
     };
-    frame::write(&mut stream, &mut vec![Frame::reply(0, Ok(Message::default()))]).await?;
+    greeting::accept(&mut stream).await?;
+    let caller = Arc::new(Caller { release, address: Some(address) });
     move_to(&route.runtime, &mut stream, service)?;
-    route.runtime.spawn(shared.clone().until_shutdown(server::run(shared.clone(), stream, peer, service)));
+    route.runtime.spawn(shared.clone().until_shutdown(server::run(shared.clone(), stream, peer, caller, service)));
     Ok(())
 }
 

@@ -4,7 +4,7 @@ use super::frame::{self, Frame, Header, Kind, Reader};
 use super::window::{Credit, Window};
 use super::{BATCH_FRAMES_MAX, Metrics, PING_INTERVAL, Shared, Stream, run_handler};
 use crate::dispatch::{self, Route};
-use crate::{Error, Message, Peer, Service};
+use crate::{Caller, Error, Message, Peer, Service};
 use std::io;
 use std::sync::Arc;
 use tokio::io::{ReadHalf, WriteHalf};
@@ -13,17 +13,18 @@ use tokio::sync::mpsc;
 struct Connection {
     shared: Arc<Shared>,
     peer: Peer,
+    caller: Arc<Caller>,
     service: Service,
     window: Window,
     replies: mpsc::Sender<Frame>,
 }
 
-pub(super) async fn run(shared: Arc<Shared>, stream: Stream, peer: Peer, service: Service) {
+pub(super) async fn run(shared: Arc<Shared>, stream: Stream, peer: Peer, caller: Arc<Caller>, service: Service) {
     let metrics = &shared.metrics;
     let _open = metrics.open_connection();
     let (reader, writer) = tokio::io::split(stream);
     let (replies, queue) = mpsc::channel(BATCH_FRAMES_MAX);
-    let connection = Connection { shared: shared.clone(), peer, service, window: Window::new(service), replies };
+    let connection = Connection { shared: shared.clone(), peer, caller, service, window: Window::new(service), replies };
     let result = tokio::select! {
         result = connection.receive_requests(Reader::new(reader, metrics.received_bytes.clone())) => result,
         result = send_replies(writer, queue, metrics) => result,
@@ -59,7 +60,7 @@ impl Connection {
     }
 
     fn admit(&self, header: Header) -> Result<(Route, Credit), Error> {
-        let route = self.shared.router.admit(self.peer, self.service)?;
+        let route = self.shared.router.admit(self.peer, &self.caller.release, self.service)?;
         dispatch::check_request_size(header.payload_bytes())?;
         let credit = self.window.try_acquire(header.payload_bytes());
         Ok((route, credit.ok_or_else(|| Error::Unreachable("too many unanswered requests on this connection".into()))?))
@@ -67,11 +68,12 @@ impl Connection {
 
     fn start(&self, route: Route, credit: Credit, id: u64, request: Message) {
         let (shared, peer, service, replies) = (self.shared.clone(), self.peer, self.service, self.replies.clone());
+        let caller = self.caller.clone();
         shared.metrics.requests.inc();
         route.runtime.clone().spawn(async move {
             // The peer may have been revoked while its payload was arriving.
             let outcome = match shared.router.authorize(peer, service) {
-                Ok(()) => run_handler(&route, peer, request).await,
+                Ok(()) => run_handler(&route, peer, caller, request).await,
                 Err(error) => Err(error),
             };
             if let Ok(slot) = replies.reserve().await {

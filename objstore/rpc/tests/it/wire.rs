@@ -2,6 +2,8 @@
 
 use crate::support::{CLIENT, CLUSTER, LONG, Server, message, until};
 use bytes::Buf;
+use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_rpc::Network;
 use holdfast_objstore_rpc::pki::Authority;
 use rustls::pki_types::PrivateKeyDer;
 use std::io;
@@ -24,6 +26,10 @@ struct RawClient(tokio_rustls::client::TlsStream<TcpStream>);
 
 impl RawClient {
     async fn connect(server: &Server, issuer: Option<&Authority>) -> Self {
+        Self::connect_with(server, issuer, b"holdfast").await
+    }
+
+    async fn connect_with(server: &Server, issuer: Option<&Authority>, alpn: &[u8]) -> Self {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(server.authority.certificate.clone().into()).unwrap();
         #[expect(deprecated, reason = "the transport uses ring")]
@@ -38,7 +44,7 @@ impl RawClient {
             }
             None => builder.with_no_client_auth(),
         };
-        config.alpn_protocols = vec![b"holdfast".to_vec()];
+        config.alpn_protocols = vec![alpn.to_vec()];
         let (name, tcp) = (format!("{CLUSTER:032x}.holdfast").try_into().unwrap(), TcpStream::connect(&server.address).await.unwrap());
         Self(tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, tcp).await.unwrap())
     }
@@ -86,6 +92,38 @@ async fn a_wrong_version_or_service_is_refused_with_the_reason() {
         let (kind, _, text) = RawClient::connect(&server, Some(&server.authority)).await.exchange(greeting).await.unwrap();
         assert!(kind == REFUSED && text.contains(reason), "{text}");
     }
+}
+
+#[tokio::test]
+async fn callers_are_admitted_by_their_range_of_versions_and_their_newest_level() {
+    let server = Server::start();
+    server.network.level().raise(FormatLevel::V3);
+    // The oldest and the newest version, the newest level, and the name.
+    for (release, kind, text) in [
+        (&b"\x01\x02\x03\x04same"[..], REPLY, env!("CARGO_PKG_VERSION")),
+        (b"\x02\x09\x07\x05later and a new field", REPLY, env!("CARGO_PKG_VERSION")),
+        (b"\x08\x09\x07\x03far", REFUSED, "release far speaks protocol versions 8 to 9"),
+        (b"\x01\x02\x02\x03old", REFUSED, "format level 3, which release old does not support"),
+        (b"\x01\x02\x03\x02\x1b[", REFUSED, "does not name a release"),
+        (b"\x01", REFUSED, "does not name a release"),
+    ] {
+        let greeting = [GREETING, &header(REQUEST, release.len() as u32, 0, 0), release].concat();
+        let answer = RawClient::connect_with(&server, Some(&server.authority), b"holdfast/2").await.exchange(&greeting).await.unwrap();
+        assert!(answer.0 == kind && answer.2.contains(text), "{answer:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_first_networked_release_is_cut_off_when_the_level_rises() {
+    let server = Server::start();
+    let (mut connected, request) = (RawClient::greeted(&server).await, [header(REQUEST, 2, 0, 8), b"hi".to_vec()].concat());
+    assert_eq!(connected.exchange(&request).await.unwrap(), (REPLY, 8, "hi".into()));
+    server.network.level().raise(FormatLevel::V3);
+    let late = RawClient::connect(&server, Some(&server.authority)).await.exchange(GREETING).await;
+    for (kind, _, text) in [connected.exchange(&request).await.unwrap(), late.unwrap()] {
+        assert!(kind == REFUSED && text.contains("format level 3, which release 1b00535 does not support"), "{text}");
+    }
+    assert_eq!(server.echo.started.get(), 1);
 }
 
 #[tokio::test]

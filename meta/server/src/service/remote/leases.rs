@@ -14,13 +14,14 @@ use holdfast_meta_client::locks::LockOutcome;
 use holdfast_meta_client::remote::wire::{BATCH_MAX, Caching, Notice, Opened, Renewal, SessionKey, Tenure, Update};
 use holdfast_meta_core::lease::Hold;
 use holdfast_meta_core::{incarnation, leased_sessions, read};
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::meta::{CacheScope, Command, MetaError, MetaResult, Reply, Request, SessionLease, SessionOwner};
 use holdfast_objstore_proto::{InodeId, SessionEpoch, SessionId};
-use holdfast_objstore_rpc::Peer;
+use holdfast_objstore_rpc::{Caller, Peer};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -35,6 +36,8 @@ pub(crate) struct Lease {
     updates: Mutex<Updates>,
     pub recalls: Arc<RecallQueue>,
     pub(super) commands: Commands,
+    /// The process that holds the session, once it has reached this leader.
+    pub caller: OnceLock<Arc<Caller>>,
 }
 
 #[derive(Default)]
@@ -64,7 +67,7 @@ impl Lease {
         self.updates.lock().reclaimed
     }
 
-    fn peer(&self) -> Peer {
+    pub fn peer(&self) -> Peer {
         match self.record.owner {
             SessionOwner::Node(node) => Peer::Node(node),
             SessionOwner::Client(token) => Peer::Client(token),
@@ -98,6 +101,7 @@ impl Core {
         let session = self.sessions.lock().get(&key.session).cloned().ok_or(MetaError::Evicted)?;
         let lease = session.lease.clone().filter(|lease| lease.peer() == peer).ok_or(MetaError::NotPermitted)?;
         self.admits(&session)?;
+        lease.caller.get_or_init(Caller::current);
         Ok((session, lease))
     }
 
@@ -107,7 +111,14 @@ impl Core {
         let session = sessions.entry(id).or_insert_with(|| {
             let recalls = Arc::new(RecallQueue::default());
             let mut session = Session::new(id, epoch, client, record.scope != CacheScope::Nothing, recalls.clone());
-            let lease = Lease { record, silence: Told::default(), updates: Mutex::default(), recalls, commands: Commands::default() };
+            let lease = Lease {
+                record,
+                silence: Told::default(),
+                updates: Mutex::default(),
+                recalls,
+                commands: Commands::default(),
+                caller: OnceLock::new(),
+            };
             session.lease = Some(Arc::new(lease));
             Arc::new(session)
         });
@@ -139,6 +150,11 @@ impl Core {
     }
 
     pub(super) async fn open_leased(&self, peer: Peer, client: String, nonce: u64, caching: Caching) -> MetaResult<Opened> {
+        let release = Caller::current().release.clone();
+        let _no_upgrade = if release.supports(FormatLevel::NEWEST) { None } else { Some(self.older_sessions.read().await) };
+        if !release.supports(self.config.level.get()) {
+            return Err(MetaError::NotPermitted);
+        }
         self.check_session_limit()?;
         let scope = match caching {
             Caching::Nothing => CacheScope::Nothing,

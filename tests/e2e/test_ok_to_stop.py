@@ -1,0 +1,37 @@
+"""`holdfast cluster ok-to-stop`."""
+import json
+import re
+
+import pytest
+
+from cluster import wait_for
+from loopback import Site, cli
+
+
+def answer(node, name):
+    result = cli(node, "cluster", "ok-to-stop", name, "--json", check=False)
+    reply = json.loads(result.stdout)
+    assert (result.returncode, bool(reply["reasons"])) == ((0, False) if reply["ok_to_stop"] else (1, True)), result
+    return "; ".join(reply["reasons"])
+
+
+@pytest.mark.full
+def test_the_exit_code_says_whether_the_others_keep_every_bucket_available(work):
+    with Site(work) as site:
+        a, b, c = site.three_voters()
+        cli(a, "fs", "create", "safe", "--code", "4+2")
+        a.s3().put_object(Bucket="safe", Key="large", Body=bytes(1 << 20))
+        for name in "abc":
+            wait_for(f"{name} may stop", lambda name=name: not answer(b, name))
+        assert cli(c, "cluster", "ok-to-stop", "c").stdout == "node c can stop now\n"
+        assert "there is no node d" in cli(a, "cluster", "ok-to-stop", "d", check=False).stderr
+
+        cli(a, "fs", "create", "scratch", "--code", "6+0")
+        a.s3().put_object(Bucket="scratch", Key="large", Body=bytes(4 << 20))
+        wait_for("the stripes without parity", lambda: "would have too few shards to be read" in answer(a, "b"))
+
+        c.kill()
+        wait_for("the lost voter", lambda: re.search(r"1 of 3 voters would be left.*host c.*safe \(4\+2\)", answer(a, "b")))
+        assert answer(a, "c") == ""
+        b.kill()
+        wait_for("the lost quorum", lambda: "no leader answers" in cli(a, "cluster", "ok-to-stop", "a", check=False).stderr, 120)
