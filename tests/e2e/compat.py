@@ -1,4 +1,4 @@
-"""Clusters made by the first release (tests/fixtures/level1), and that release's binary."""
+"""Single-process clusters made by the releases (tests/fixtures), and the binaries of those releases."""
 import contextlib
 import fcntl
 import hashlib
@@ -10,10 +10,13 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from cluster import HOLDFAST, REPO, Cluster, run
 from dataset import Dataset
 
 RELEASE = "40e203f"
+RELEASE_2 = "1b00535"
 NEWEST_LEVEL = 3
 FIXTURES = REPO / "tests/fixtures/level1"
 SEPARATE = {"HOLDFAST_TEST_FOLDERS_ARE_DEVICES": "1"}
@@ -26,13 +29,19 @@ SHAPES: dict[str, dict[str, Any]] = {
     "multipart": {"dirs": ["data"], "osds": 2, "code": "1+1"},
     "backup": {"dirs": ["data"], "osds": 1, "code": "1+0"},
 }
+# The second release made these. compat_backends.py has its other two.
+SHAPES_2: dict[str, dict[str, Any]] = {
+    "queued": {"dirs": ["data"], "osds": 3, "code": "2+1"},
+    "backup2": {"dirs": ["data"], "osds": 1, "code": "1+0"},
+}
+FIXTURES_2 = REPO / "tests/fixtures/level2"
 
 
 class FixtureCluster(Cluster):
     """A cluster with the shape of a fixture. `binary` selects the release that serves it."""
 
     def __init__(self, root: Path, name: str) -> None:
-        shape = SHAPES[name]
+        shape = (SHAPES | SHAPES_2 | {"external": {"dirs": ["data"], "osds": None}})[name]
         super().__init__(root, **{**shape, "dirs": [root / d for d in shape["dirs"]]})
         self.root, self.binary, self.dataset = root, HOLDFAST, Dataset()
         self.backup = root / "metadata.backup"
@@ -76,14 +85,19 @@ def attached(root: Path, name: str) -> Iterator[FixtureCluster]:
         yield cluster
 
 
+def extract(work: str, name: str) -> tuple[Path, Dataset]:
+    root = Path(work, name)
+    root.mkdir()
+    run("tar", "-xf", (FIXTURES if name in SHAPES else FIXTURES_2) / f"{name}.tar.xz", "-C", root)
+    return root, Dataset(**json.loads((root / "dataset.json").read_text()))
+
+
 @contextlib.contextmanager
 def unpacked(work: str, name: str) -> Iterator[FixtureCluster]:
     """A stopped copy of a fixture."""
-    root = Path(work, name)
-    root.mkdir()
-    run("tar", "-xf", FIXTURES / f"{name}.tar.xz", "-C", root)
+    root, dataset = extract(work, name)
     with attached(root, name) as cluster:
-        cluster.dataset = Dataset(**json.loads((root / "dataset.json").read_text()))
+        cluster.dataset = dataset
         yield cluster
     shutil.rmtree(root)
 
@@ -93,22 +107,26 @@ def fingerprint(root: Path) -> dict[Path, str]:
     return {path: hashlib.sha1(path.read_bytes()).hexdigest() for path in root.rglob("*") if path.is_file()}
 
 
-def released_binary() -> str | None:
-    """$HOLDFAST_RELEASED, or a build of the release under target/. None if the checkout lacks that commit."""
-    if given := os.environ.get("HOLDFAST_RELEASED"):
+def binary_variable(release: str) -> str:
+    return "HOLDFAST_RELEASED" if release == RELEASE else f"HOLDFAST_RELEASED_{release.upper()}"
+
+
+def released_binary(release: str = RELEASE) -> str | None:
+    """The binary that the release's variable names, or a build of it under target/. None if the checkout lacks that commit."""
+    if given := os.environ.get(binary_variable(release)):
         return os.path.abspath(given)
-    home = REPO / "target" / f"release-{RELEASE}"
+    home = REPO / "target" / f"release-{release}"
     binary, source = home / "holdfast", home / "source"
     home.mkdir(parents=True, exist_ok=True)
     with open(home / "lock", "w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not binary.exists():
-            if run("git", "-C", REPO, "cat-file", "-e", RELEASE, check=False).returncode != 0:
+            if run("git", "-C", REPO, "cat-file", "-e", release, check=False).returncode != 0:
                 return None
             source.mkdir(exist_ok=True)
-            run("git", "-C", REPO, "archive", "-o", source / "source.tar", RELEASE)
+            run("git", "-C", REPO, "archive", "-o", source / "source.tar", release)
             run("tar", "-xf", "source.tar", cwd=source)
-            # The release lacks the ci profile, which compiles faster than its dev profile.
+            # The first release lacks the ci profile, which compiles faster than its dev profile.
             manifest = (REPO / "Cargo.toml").read_text()
             (source / "profile.toml").write_text(manifest[manifest.index("[profile.ci]"):])
             options = ["--locked", "--config", "profile.toml", "--profile", "ci", "--target-dir", "target"]
@@ -116,3 +134,8 @@ def released_binary() -> str | None:
             (source / "target/ci/holdfast").rename(binary)
             shutil.rmtree(source)
     return str(binary)
+
+
+def require_release(release: str) -> str:
+    advice = f"set {binary_variable(release)} to a binary of that commit"
+    return released_binary(release) or pytest.skip(f"the git history lacks {release}; {advice}")

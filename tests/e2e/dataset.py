@@ -29,6 +29,8 @@ class Dataset:
     objects: dict[str, dict[str, Any]] = field(default_factory=dict)
     upload: dict[str, str] | None = None
     rounds: int = 0
+    xattrs: dict[str, dict[str, str]] = field(default_factory=dict)
+    tags: dict[str, list[dict[str, str]]] = field(default_factory=dict)
 
     def write(self, c: Cluster, name: str, size: int, hole: int = 0) -> None:
         data, path = content(name, size), Path(c.path(name))
@@ -110,6 +112,32 @@ class Dataset:
         self.objects["copy"] = self.objects["large"]
         c.sync()
 
+    def populate_level_2(self, c: Cluster) -> None:
+        """Adds extended attributes, S3 tags, and files that share their stripes with one that `modify` overwrites."""
+        for name, offset, size in (("shared/whole", 0, 5 * MIB), ("shared/part", 777, MIB)):
+            os.makedirs(c.path("shared"), exist_ok=True)
+            with open(c.path("fragmented"), "rb") as source, open(c.path(name), "wb") as copy:
+                assert os.copy_file_range(source.fileno(), copy.fileno(), size, offset) == size
+                self.files[name] = digest(os.pread(source.fileno(), size, offset))
+        self.xattrs = {"shared": {"user.empty": ""}, "sizes/4096": {"user.colour": "blue", "user.long": "x" * 3000}}
+        for name, values in self.xattrs.items():
+            for key, value in values.items():
+                os.setxattr(c.path(name), key, value.encode())
+        self.tags = {"large": [{"Key": "tier", "Value": "cold"}]}
+        for key, tags in self.tags.items():
+            c.s3().put_object_tagging(Bucket=BUCKET, Key=key, Tagging={"TagSet": tags})
+        c.sync()
+
+    def queue_changes(self, c: Cluster) -> None:
+        """Creates, renames and deletes small files without an fsync in between, so that the mount commits them in batches."""
+        os.mkdir(c.path("queued"))
+        for n in range(30):
+            Path(c.path(f"queued/{n}.tmp")).write_bytes(content(f"queued/{n}", 200 + n))
+            os.rename(c.path(f"queued/{n}.tmp"), c.path(f"queued/{n}"))
+            self.files[f"queued/{n}"] = digest(content(f"queued/{n}", 200 + n))
+        self.delete(c, "queued/7")
+        c.sync()
+
     def modify(self, c: Cluster, writes: int = 30) -> None:
         """Durably creates, overwrites and deletes data. Completes the unfinished upload."""
         self.rounds += 1
@@ -135,7 +163,10 @@ class Dataset:
         linked = os.stat(mount / "a dir/größe")
         assert (linked.st_nlink, linked.st_mode, linked.st_mtime_ns) == (2, 0o100604, MTIME_NS)
         assert os.readlink(mount / "symlink") == "a dir/größe"
+        for name, values in self.xattrs.items():
+            assert {key: os.getxattr(mount / name, key).decode() for key in os.listxattr(mount / name)} == values
         s3 = c.s3()
+        assert {key: s3.get_object_tagging(Bucket=BUCKET, Key=key)["TagSet"] for key in self.tags} == self.tags
         assert [o["Key"] for o in s3.list_objects_v2(Bucket=BUCKET)["Contents"]] == sorted(self.objects)
         for key, expected in self.objects.items():
             found = s3.get_object(Bucket=BUCKET, Key=key)

@@ -1,15 +1,20 @@
 """Lists the names that programs depend on: commands, flags, mount options, JSON fields, metrics and exit codes."""
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
 
 from cluster import HOLDFAST, run, wait_for
-from compat import FixtureCluster
+from compat import FixtureCluster, attached
+from compat_backends import ThreeNodes, external, three_nodes
 
 MOUNT_OPTIONS = (
     "ro,rw,dev,nodev,suid,nosuid,noexec,exec,noatime,atime,relatime,allow_other,default_permissions,defaults,_netdev,auto,noauto,user,"
     "nouser,users,owner,group,nofail,x-systemd.automount,binding=fuser,binding=dev,max_write=1M,read_ahead=1M,max_background=128,threads=4"
 )
+MOUNT_OPTIONS_2 = "syncfs,nosyncfs,dirsync,local_lock,strictatime,nodiratime,async,acl,user_xattr,comment=x"
+PARTS_2 = ("single", "nodes", "external")
 JSON_TYPES = {dict: "object", list: "array", str: "string", bool: "boolean", int: "number", float: "number"}
 
 
@@ -44,9 +49,9 @@ def metrics(text: str) -> Iterator[str]:
         yield from (f"label {name} {label}" for label in re.findall(r'(\w+)="', labels))
 
 
-def observe(c: FixtureCluster) -> set[str]:
+def observe(c: FixtureCluster, mount_options: str = MOUNT_OPTIONS) -> set[str]:
     """Starts a new cluster with every released mount option, uses it and returns its interface."""
-    c.options += ["-o", MOUNT_OPTIONS]
+    c.options += ["-o", mount_options]
     c.start()
     c.dataset.populate(c)
     c.dataset.verify(c)
@@ -63,3 +68,44 @@ def observe(c: FixtureCluster) -> set[str]:
         names.add(f"exit {command}: {run(HOLDFAST, *command.split(), '--data', c.data, check=False).returncode}")
     c.stop()
     return names
+
+
+def observe_process(kind: str, run: Callable[..., Any], data: str, *commands: str) -> set[str]:
+    """The metrics of a running process and the JSON of its `commands`."""
+    names = {f"{kind}: {name}" for name in metrics(run(HOLDFAST, "admin", "metrics", "--data", data).stdout)}
+    for command in commands:
+        names.update(json_fields(f"{kind}: {command} $", json.loads(run(HOLDFAST, *command.split(), "--data", data, "--json").stdout)))
+    return names
+
+
+def observe_nodes(c: ThreeNodes) -> set[str]:
+    """Founds a cluster, uses it and returns the interface of its leader and of a remote mount."""
+    c.found()
+    c.dataset.populate(c)
+    wait_for("full health", lambda: c.status()["health"] == "ok")
+    leader = c.lab.leader()
+    names = observe_process("node", run, leader.data, "status", "cluster token --list", "key create reports --bucket home", "key list")
+    names |= observe_process("mount", c.mount.run, c.mount.mnt, "status")
+    for kind, host in (("node", leader), ("mount", c.mount)):
+        names.update(f"{kind}: output {word}" for word in re.findall(r"^([a-z]\w*)(?::|$)", host.output, re.M))
+    for command in ("cluster remove missing", "cluster voters 2", "cluster voters 3", "key delete missing", "admin upgrade"):
+        names.add(f"node: exit {command}: {leader.cli(*command.split(), check=False).returncode}")
+    return names
+
+
+def observe_external(c: FixtureCluster) -> set[str]:
+    """Starts a new cluster on etcd and an S3 store, uses it and returns its interface."""
+    c.start()
+    c.dataset.populate(c)
+    return observe_process("external", run, c.data, "status")
+
+
+def observe_level_2(part: str, root: Path) -> set[str]:
+    if part == "single":
+        with attached(root, "mirrored") as c:
+            return observe(c, f"{MOUNT_OPTIONS},{MOUNT_OPTIONS_2}")
+    if part == "nodes":
+        with three_nodes(root) as nodes:
+            return observe_nodes(nodes)
+    with external(root) as c:
+        return observe_external(c)

@@ -8,7 +8,7 @@ from pathlib import Path
 import interface
 from cluster import filesystem, run, wait_for
 from compat import FIXTURES, SHAPES, FixtureCluster, attached
-from dataset import content
+from dataset import Dataset, content
 
 
 def fill(c: FixtureCluster, name: str) -> None:
@@ -44,11 +44,15 @@ def make_archive(root: Path, name: str) -> None:
         run("truncate", "-s", "128M", *(root / f"{device}.image" for device in SHAPES[name]["dirs"]))
     with attached(root, name) as c:
         fill(c, name)
-    (root / "dataset.json").write_text(json.dumps(dataclasses.asdict(c.dataset), indent=1))
+    pack(root, c.dataset, FIXTURES / f"{name}.tar.xz")
+
+
+def pack(root: Path, dataset: Dataset, archive: Path) -> None:
+    (root / "dataset.json").write_text(json.dumps(dataclasses.asdict(dataset), indent=1))
     for path in root.rglob("*"):
         if path.is_file() and path.stat().st_size:
             run("fallocate", "--dig-holes", path)
-    run("tar", "--sparse", "--sort=name", "--exclude=lost+found", "-I", "xz -3", "-cf", FIXTURES / f"{name}.tar.xz", "-C", root, ".")
+    run("tar", "--sparse", "--sort=name", "--exclude=lost+found", "-I", "xz -3", "-cf", archive, "-C", root, ".")
 
 
 def main(names: list[str]) -> None:

@@ -39,9 +39,10 @@ class Host:
         number = len(lab.hosts) + 1
         self.lab, self.name, self.options = lab, name, list(options)
         self.env = {**os.environ, **(env or {})}
+        self.binary = lab.binary
         self.ip, self.bridge_port = f"192.0.2.{number}", f"port{number}"
         self.dir = os.path.join(lab.work, f"{number}-{name}")
-        os.mkdir(self.dir)
+        os.makedirs(self.dir, exist_ok=True)
         self.process, self.logs = None, []
         self.paused = self.isolated = False
         self.blocked = set()
@@ -146,7 +147,7 @@ class Node(Daemon):
     def command(self, *flags):
         osds = ["--osds", str(self.osds)] if self.osds else []
         s3 = ["--s3", f"{self.ip}:{S3_PORT}"] if self.endpoint else []
-        return [HOLDFAST, "up", self.data, *osds, "--host", self.name, "--listen", self.address, *s3, *self.options, *flags]
+        return [self.binary, "up", self.data, *osds, "--host", self.name, "--listen", self.address, *s3, *self.options, *flags]
 
     def init(self, *flags):
         return self.start("--init", *flags)
@@ -159,7 +160,7 @@ class Node(Daemon):
         shutil.rmtree(self.data)
 
     def cli(self, *args, **options):
-        return self.run(HOLDFAST, *args, "--data", self.data, **options)
+        return self.run(self.binary, *args, "--data", self.data, **options)
 
     def status(self):
         return json.loads(self.cli("status", "--json").stdout)
@@ -185,11 +186,11 @@ class Mount(Daemon):
         super().__init__(lab, name, options, env)
         self.bucket, self.token, self.seeds = bucket, token, seeds
         self.mnt = os.path.join(self.dir, "mnt")
-        os.mkdir(self.mnt)
+        os.makedirs(self.mnt, exist_ok=True)
 
     def command(self, *flags):
         addresses = ",".join(seed if isinstance(seed, str) else seed.address for seed in self.seeds)
-        return [HOLDFAST, "mount", f"{addresses}/{self.bucket}", self.mnt, "--token-file", self.token, *self.options, *flags]
+        return [self.binary, "mount", f"{addresses}/{self.bucket}", self.mnt, "--token-file", self.token, *self.options, *flags]
 
     def path(self, *names):
         return os.path.join(self.mnt, *names)
@@ -206,6 +207,8 @@ class Lab:
         require_root("network namespaces")
         self.work = os.path.realpath(work)
         self.hosts, self.processes = [], []
+        # What new hosts run. Each has a `binary` of its own.
+        self.binary = HOLDFAST
         self.serial = itertools.count(1)
         # A parent-death signal follows the thread that forked, so one long-lived thread starts all processes.
         self.spawner = ThreadPoolExecutor(1)

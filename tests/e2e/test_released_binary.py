@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from cluster import HOLDFAST, run, wait_for
-from compat import RELEASE, SHAPES, attached, fingerprint, released_binary, unpacked
+from compat import RELEASE, SHAPES, attached, fingerprint, require_release, unpacked
 
 # The first test may have to build the release. As one group, the tests start early and only one worker waits for it.
 pytestmark = [pytest.mark.full, pytest.mark.root, pytest.mark.timeout(3600), pytest.mark.xdist_group("released")]
@@ -13,7 +13,7 @@ pytestmark = [pytest.mark.full, pytest.mark.root, pytest.mark.timeout(3600), pyt
 
 @pytest.fixture(scope="module")
 def released():
-    return released_binary() or pytest.skip(f"the git history lacks {RELEASE}; set HOLDFAST_RELEASED to a binary of that commit")
+    return require_release(RELEASE)
 
 
 def assert_refused(c, released, reason):

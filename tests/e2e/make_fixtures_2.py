@@ -1,0 +1,72 @@
+"""Makes tests/fixtures/level2. Run it as root with HOLDFAST set to the second release's binary; see tests/fixtures/README.md."""
+import contextlib
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import interface
+from cluster import HOLDFAST, filesystem, run, wait_for
+from compat import FIXTURES_2, attached
+from compat_backends import NAMES_2, external, three_nodes
+from make_fixtures import pack
+
+
+def fill(c: Any, name: str) -> None:
+    if name == "nodes":
+        c.found()
+    else:
+        c.start()
+    assert c.status()["newest_format_level"] == 2, "HOLDFAST must name the binary of the second release"
+    c.dataset.populate(c)
+    wait_for("small writes to be packed", lambda: c.status()["metadata"]["packs"]["staged"] == 0)
+    if name == "external":
+        # The log is kept back to the previous snapshot.
+        c.admin("meta", "snapshot")
+        c.admin("meta", "snapshot")
+    stripes = c.status()["metadata"]["stripes"]
+    c.dataset.populate_level_2(c)
+    assert c.status()["metadata"]["stripes"] <= stripes, "the copies share no stripes"
+    c.dataset.verify(c)
+    c.dataset.queue_changes(c)
+    if name == "backup2":
+        c.admin("meta", "backup", c.backup)
+        c.stop()
+    else:
+        c.kill()
+    if name == "queued":
+        assert "Batch" in run(HOLDFAST, "dump", Path(c.data, "meta")).stdout, "the log holds no queued changes"
+
+
+@contextlib.contextmanager
+def scratch() -> Iterator[Path]:
+    # The size of the filesystem decides the segment size.
+    with tempfile.TemporaryDirectory(prefix="holdfast-fixture.", dir="/var/tmp") as work, filesystem(work, 1024) as root:
+        yield Path(root)
+
+
+def observe(part: str) -> set[str]:
+    with scratch() as root:
+        return interface.observe_level_2(part, root)
+
+
+def main(names: list[str]) -> None:
+    FIXTURES_2.mkdir(exist_ok=True)
+    for name in names or [*NAMES_2, "interface"]:
+        if name == "interface":
+            for part in interface.PARTS_2:
+                # Some fields and labels depend on timing.
+                lines = sorted(observe(part) & observe(part))
+                (FIXTURES_2 / f"interface-{part}.txt").write_text("".join(f"{line}\n" for line in lines))
+            continue
+        with scratch() as root:
+            with three_nodes(root) if name == "nodes" else external(root) if name == "external" else attached(root, name) as c:
+                fill(c, name)
+            for leftover in [*root.glob("*/run-*.log"), *root.glob("*/*.token")]:
+                leftover.unlink()
+            pack(root, c.dataset, FIXTURES_2 / f"{name}.tar.xz")
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])
