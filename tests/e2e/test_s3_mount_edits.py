@@ -1,4 +1,6 @@
 """What S3 clients see of a file that is changed through the mount."""
+import gzip
+import mmap
 import os
 import pathlib
 import threading
@@ -90,6 +92,57 @@ def test_user_metadata_ends_with_the_content_it_describes(shared, s3):
     s3.copy_object(Bucket="home", Key="described", CopySource="home/described", MetadataDirective="REPLACE", ContentType="a/b",
                    Metadata={"mtime": "2"})
     assert metadata() == {"mtime": "2"}
+
+
+def copy_range(path, _):
+    source = f"{path}.source"
+    write(source, "wb", bytes(1 << 20))
+    with open(source, "rb") as reader, open(path, "r+b") as writer:
+        assert os.copy_file_range(reader.fileno(), writer.fileno(), 1 << 20)
+
+
+def store_in_mapping(path, _):
+    with open(path, "r+b") as file, mmap.mmap(file.fileno(), 0) as mapping:
+        mapping[:3] = b"new"
+        mapping.flush()
+
+
+CONTENT_CHANGES = {
+    "replace": lambda path, _: pathlib.Path(path).write_bytes(b"plain"),
+    "overwrite": lambda path, _: write(path, "r+b", b"new"),
+    "append": lambda path, _: write(path, "ab", b"more"),
+    "shorten": lambda path, size: os.truncate(path, size // 2),
+    "lengthen": lambda path, size: os.truncate(path, size * 2),
+    "allocate": lambda path, size: run("fallocate", "--length", size * 2, path),
+    "punch": lambda path, _: run("fallocate", "--punch-hole", "--length", 4096, path),
+    "copy_range": copy_range,
+    "mapping": store_in_mapping,
+}
+
+
+@pytest.mark.parametrize("change", CONTENT_CHANGES)
+def test_headers_and_checksums_end_with_the_content_they_describe(shared, s3, change):
+    of_name = {"ContentType": "a/b", "CacheControl": "no-cache", "ContentDisposition": "attachment"}
+    of_content = {"ContentEncoding": "gzip", "ContentLanguage": "de"}
+
+    def shown(ask, key):
+        reply = ask(Bucket="home", Key=key, ChecksumMode="ENABLED")
+        assert {name: reply[name] for name in of_name} == of_name
+        return reply.keys() & {*of_content, "ChecksumSHA256"}
+
+    body = gzip.compress(os.urandom(20_000))
+    s3.put_object(Bucket="home", Key=change, Body=body, ChecksumAlgorithm="SHA256", **of_name, **of_content)
+    path = shared.path(change)
+    os.chmod(path, 0o600)
+    os.utime(path, (5, 5))
+    run("fallocate", "--keep-size", "--length", 1 << 20, path)
+    assert shown(s3.head_object, change) == {*of_content, "ChecksumSHA256"}
+    CONTENT_CHANGES[change](path, len(body))
+    assert shown(s3.head_object, change) == shown(s3.get_object, change) == set()
+    s3.copy_object(Bucket="home", Key=f"{change}.copy", CopySource=f"home/{change}")
+    assert shown(s3.head_object, f"{change}.copy") == set()
+    s3.copy_object(Bucket="home", Key=change, CopySource=f"home/{change}", MetadataDirective="REPLACE", **of_name, **of_content)
+    assert shown(s3.head_object, change) == {*of_content}
 
 
 def rclone(cluster, *args):

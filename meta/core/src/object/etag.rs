@@ -21,7 +21,10 @@ pub(crate) fn etag_of(ino: InodeId, inode: &Inode, info: Option<&ObjectInfo>) ->
     }
 }
 
-/// The record as readers get it: always with its ETag, and without outdated user metadata.
+/// Headers that are true only of the uploaded bytes. The type and the rules for caching and download belong to the name.
+const CONTENT_HEADERS: [&str; 2] = ["content-encoding", "content-language"];
+
+/// The record as readers get it: always with its ETag, and without the headers that describe an earlier content.
 ///
 /// Sync tools keep hashes and times in user metadata, under names of their choice, and trust them over the object's own. A write
 /// through a mount therefore ends all user metadata, as a PUT does. Filtering on read also covers records of earlier releases.
@@ -33,6 +36,7 @@ pub(crate) fn with_etag(ino: InodeId, inode: &Inode, info: Option<ObjectInfo>) -
     let touched = !inode.is_dir() && inode.mtime != inode.btime;
     let is_outdated = |name: &str| rewritten || touched && (name.ends_with("mtime") || name == "s3cmd-attrs" || name == "mc-attrs");
     info.headers.retain(|(name, _)| !name.strip_prefix("x-amz-meta-").is_some_and(is_outdated));
+    info.headers.retain(|(name, _)| !(rewritten && CONTENT_HEADERS.contains(&name.as_str())));
     ObjectInfo { etag, ..info }
 }
 
@@ -42,7 +46,7 @@ pub(crate) fn attr_of(ino: InodeId, inode: &Inode) -> Attr {
     Attr { size: if attr.kind == Kind::Dir { 0 } else { attr.size }, ..attr }
 }
 
-/// Data changed through a mount: only the headers stay in the record. [`with_etag`] hides the user metadata among them.
+/// Data changed through a mount: only the headers stay in the record. [`with_etag`] hides the outdated ones among them.
 pub(crate) fn data_changed(tx: &mut Tx, ino: InodeId) -> Result<(), StateError> {
     if let Some(old) = info(tx, ino)?
         && (old.etag.is_some() || !old.checksums.is_empty() || !old.parts.is_empty())
