@@ -56,6 +56,8 @@ pub struct State {
     pub committed_size: u64,
     /// Written data was dropped, so the cached size may cover bytes that no extent holds.
     pub dropped_data: bool,
+    /// The size to which a loss has cut the file since the last Publish was begun.
+    pub shortened: Option<u64>,
     /// Counts own changes of size and times; those up to `attr_published` are published.
     pub attr_changes: u64,
     pub attr_published: u64,
@@ -270,6 +272,11 @@ impl State {
         let Some(own) = &mut self.attr else { return };
         (own.number, own.mapped, own.flags, own.change) = (attr.number, attr.mapped, attr.flags, own.change.max(attr.change));
         (self.committed_size, self.resized_to) = (attr.size, 0);
+        // The Publish was already sent when a loss cut its extents here.
+        if self.shortened.is_some_and(|end| end < attr.size) {
+            own.size = own.size.max(attr.size);
+            self.map.forget();
+        }
         if self.attr_changes == self.attr_published {
             own.size = attr.size;
         }

@@ -61,6 +61,7 @@ mod readahead;
 mod recall;
 mod resident;
 mod session;
+mod shorten;
 mod throttle;
 pub mod types;
 mod uncache;

@@ -216,6 +216,11 @@ impl Unpublished {
         }
     }
 
+    /// The ranges of the file that a flight still has to bring.
+    pub fn live_ranges(&self, seq: u64) -> SmallVec<[Range<u64>; 1]> {
+        self.flights.get(&seq).map(|flight| flight.live.clone()).unwrap_or_default()
+    }
+
     /// The flight failed: its bytes are lost.
     pub fn fail(&mut self, seq: u64) -> bool {
         self.remove(seq).is_some()

@@ -7,6 +7,7 @@ use crate::extent::Place;
 use crate::inline::Inlined;
 use crate::inode::Inode;
 use crate::session::{Session, unexpected};
+use crate::shorten::range_of;
 use crate::types::{Error, Result};
 use crate::vfs::Vfs;
 use holdfast_meta_client::MetaError;
@@ -132,6 +133,7 @@ impl Vfs {
         if st.cut {
             *landed = unpublished.landed;
         }
+        st.shortened = None;
         let fresh = st.unpublished.unnamed();
         st.unpublished.begin_publish(born);
         let mut extents = Vec::with_capacity(st.unpublished.pending.len());
@@ -178,13 +180,14 @@ impl Vfs {
             if snap.fresh {
                 self.bury(all.into_iter().filter(|m| !stable.contains(&m.id)).collect());
             }
-            extents.retain(|e| stable.contains(&e.stripe));
+            let dropped = extents.extract_if(.., |e| !stable.contains(&e.stripe)).map(|e| range_of(&e)).collect();
             inode.state.lock().map.forget();
-            self.record_error(s, inode, Error::Io);
+            self.record_loss(s, inode, Error::Io, |_| dropped);
         }
         let size = {
             // Dropped data must not leave a file of the full length that ends in zeros.
             let st = inode.state.lock();
+            st.trim_to_shortened(&mut extents);
             let end = extents.last().map_or(0, |e| e.offset + e.len as u64);
             if st.dropped_data { st.committed_size.max(end) } else { snap.size }
         };
@@ -238,7 +241,7 @@ impl Vfs {
                     if refused && snap.fresh {
                         self.bury(stripes);
                     }
-                    self.record_error(s, inode, e);
+                    self.record_loss(s, inode, e, |_| extents.iter().filter(|_| refused).map(range_of).collect());
                     return Err(e);
                 }
             }

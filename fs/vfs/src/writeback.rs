@@ -25,6 +25,7 @@ use holdfast_objstore_proto::shard::Hint;
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use holdfast_objstore_proto::{InodeId, StripeMeta};
 use smallvec::SmallVec;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -103,10 +104,12 @@ impl Drop for Departed {
             return;
         }
         let mut st = self.inode.state.lock();
+        let lost = st.unpublished.live_ranges(self.seq);
         // What an eviction took has been recorded with it.
         if st.unpublished.fail(self.seq) && self.buffered {
             failpoint::reached("vfs.writeback_dropped");
             tracing::warn!(inode = %self.inode.ino, "written data is lost with the operation that wrote it back");
+            st.shorten(lost);
             st.errors.record(Error::Io);
             st.dropped_data = true;
             self.losses.iter().for_each(Losses::count);
@@ -245,13 +248,18 @@ impl Vfs {
         let _permit = self.telling(s, d.inode.ino, self.flights.acquire()).await;
         if let Err(e) = self.fly(s, std::slice::from_mut(d), |_, _| {}).await {
             // First the error, then the end of the flight: who waits for it looks for errors then.
-            self.record_error(s, &d.inode, e);
+            self.record_loss(s, &d.inode, e, |st| st.unpublished.live_ranges(d.seq).into_vec());
             d.buffered = false;
         }
     }
 
     /// Records that written data is lost; what one eviction takes counts once.
     pub(crate) fn record_error(&self, s: &Session, inode: &Inode, e: Error) {
+        self.record_loss(s, inode, e, |_| Vec::new());
+    }
+
+    /// The same where the `lost` ranges are known. The file then ends before the first that would be a new hole.
+    pub(crate) fn record_loss(&self, s: &Session, inode: &Inode, e: Error, lost: impl FnOnce(&State) -> Vec<Range<u64>>) {
         let mut st = inode.state.lock();
         st.dropped_data = true;
         if s.is_over() && st.lost_with.replace(s.generation) == Some(s.generation) {
@@ -261,6 +269,13 @@ impl Vfs {
         tracing::warn!(inode = %inode.ino, error = %e, "written data is lost");
         self.losses.count();
         st.errors.record(e);
+        let lost = lost(&st);
+        if self.is_current(s)
+            && let Some(end) = st.shorten(lost)
+        {
+            drop(st);
+            self.runtime.spawn(self.notify.inval_inode(self.node_of(inode.ino), end as i64, 0));
+        }
     }
 
     /// Flies in the background.

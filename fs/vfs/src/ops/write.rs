@@ -38,6 +38,8 @@ impl Vfs {
             Some(h) => &h.inode,
             None => &self.inode(a.node)?,
         };
+        // A loss may shorten the file while this write waits. The write must then report it instead of leaving a hole.
+        let mut errors = inode.state.lock().errors.seq;
         if let Some(h) = &handle {
             if !h.writable() {
                 return Err(Error::BadHandle);
@@ -89,10 +91,12 @@ impl Vfs {
                 self.yield_to_other_mounts(len.into()).await;
             }
             let taken = match !a.from_cache && (a.direct || tight) {
-                true => self.write_direct(inode, offset, &a, synced || followed).await?,
-                false => self.write_buffered(inode, offset, &a).await?,
+                true => self.write_direct(inode, offset, &a, synced || followed, errors).await?,
+                false => self.write_buffered(inode, offset, &a, errors).await?,
             };
             if !taken {
+                let before = std::mem::replace(&mut errors, inode.state.lock().errors.seq);
+                handle.as_ref().filter(|_| errors != before).map_or(Ok(()), |h| h.check())?;
                 // Perhaps a recall that has not reached this side yet.
                 tokio::task::yield_now().await;
                 continue;
@@ -126,8 +130,8 @@ impl Vfs {
         synced
     }
 
-    /// Into dirty pages. False: the grant went away, begin again.
-    async fn write_buffered(&self, inode: &Arc<Inode>, offset: Option<u64>, a: &WriteArgs) -> Result<bool> {
+    /// Into dirty pages. False: the grant went away or the count of `errors` has changed, begin again.
+    async fn write_buffered(&self, inode: &Arc<Inode>, offset: Option<u64>, a: &WriteArgs, errors: u64) -> Result<bool> {
         let mut charge = None;
         let mut charged = 0;
         loop {
@@ -137,7 +141,7 @@ impl Vfs {
             let need = {
                 let mut guard = inode.state.lock();
                 let st = &mut *guard;
-                if !st.lease.may_buffer() {
+                if !st.lease.may_buffer() || st.errors.seq != errors {
                     return Ok(false);
                 }
                 let at = offset.unwrap_or_else(|| st.append_offset());
@@ -182,7 +186,7 @@ impl Vfs {
 
     /// Straight to the devices; a small one that is `synced` before the reply may travel in its Publish instead. False: the grant went away, begin
     /// again.
-    async fn write_direct(&self, inode: &Arc<Inode>, offset: Option<u64>, a: &WriteArgs, synced: bool) -> Result<bool> {
+    async fn write_direct(&self, inode: &Arc<Inode>, offset: Option<u64>, a: &WriteArgs, synced: bool, errors: u64) -> Result<bool> {
         let s = self.session().await?;
         let mut at = None;
         let mut from = 0;
@@ -193,7 +197,7 @@ impl Vfs {
             let (departed, below) = {
                 let mut guard = inode.state.lock();
                 let st = &mut *guard;
-                if !st.lease.may_buffer() {
+                if !st.lease.may_buffer() || st.errors.seq != errors {
                     return if from == 0 { Ok(false) } else { Err(Error::Io) };
                 }
                 let start = *at.get_or_insert_with(|| offset.unwrap_or_else(|| st.append_offset()));

@@ -15,5 +15,6 @@ mod names;
 mod peers;
 mod remote;
 mod rig;
+mod shorten;
 mod slow;
 mod stress;
