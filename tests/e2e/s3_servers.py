@@ -125,10 +125,15 @@ class Minio(Server):
         return [self.program, "server", "--quiet", "--address", f"127.0.0.1:{self.port}", str(self.dir / "data")], env
 
 
+def s3_error(status, code, elements=""):
+    return status, {}, f"<Error><Code>{code}</Code><Message>injected</Message>{elements}</Error>".encode()
+
+
 class Proxy(http.server.ThreadingHTTPServer):
     """Passes requests to a server, and records them in `seen` as (PUT, GET, LIST or DELETE, path, headers).
 
     `rule(operation)` runs first. It may block, or return (status, S3 error code) to answer in the server's place.
+    `intercept(request, forward)` can change the request or the reply. It returns (status, headers, body), as `forward()` does.
     """
 
     request_queue_size = 256
@@ -136,7 +141,7 @@ class Proxy(http.server.ThreadingHTTPServer):
     def __init__(self, upstream):
         super().__init__(("127.0.0.1", 0), Forwarder)
         self.upstream, self.endpoint = upstream, f"http://127.0.0.1:{self.server_port}"
-        self.seen, self.rule = [], None
+        self.seen, self.rule, self.intercept = [], None, None
         # Listings are cut into pages of this size. That breaks the signature, so it works only with moto.
         self.page_size = None
         threading.Thread(target=self.serve_forever, args=(0.1,), daemon=True).start()
@@ -155,22 +160,28 @@ class Forwarder(http.server.BaseHTTPRequestHandler):
 
     def forward(self):
         length = int(self.headers.get("Content-Length", 0))
-        if len(body := self.rfile.read(length)) < length:
+        self.body = self.rfile.read(length)
+        if len(self.body) < length:
             return
-        operation, rule = "LIST" if "list-type=" in self.path else self.command, self.server.rule
-        self.server.seen.append((operation, self.path, self.headers))
-        if fault := rule and rule(operation):
-            status, reply = fault[0], f"<Error><Code>{fault[1]}</Code><Message>injected</Message></Error>".encode()
+        self.operation, rule, intercept = "LIST" if "list-type=" in self.path else self.command, self.server.rule, self.server.intercept
+        self.server.seen.append((self.operation, self.path, self.headers))
+        if fault := rule and rule(self.operation):
+            status, headers, reply = s3_error(*fault)
         else:
-            paging = f"&max-keys={self.server.page_size}" if operation == "LIST" and self.server.page_size else ""
-            with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.server.upstream.port)) as connection:
-                connection.request(self.command, self.path + paging, body, dict(self.headers))
-                response = connection.getresponse()
-                status, reply = response.status, response.read()
+            status, headers, reply = intercept(self, self.ask_upstream) if intercept else self.ask_upstream()
         self.send_response_only(status)
-        self.send_header("Content-Length", str(len(reply)))
+        for name, value in (headers | {"Content-Length": str(len(reply))}).items():
+            self.send_header(name, value)
         self.end_headers()
         self.wfile.write(reply)
+
+    def ask_upstream(self):
+        paging = f"&max-keys={self.server.page_size}" if self.operation == "LIST" and self.server.page_size else ""
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.server.upstream.port)) as connection:
+            connection.request(self.command, self.path + paging, self.body, dict(self.headers))
+            response = connection.getresponse()
+            headers = {name: response.headers[name] for name in ("ETag", "Content-Range", "Content-Type") if name in response.headers}
+            return response.status, headers, response.read()
 
     do_GET = do_PUT = do_DELETE = forward
 

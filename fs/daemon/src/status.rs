@@ -129,8 +129,9 @@ pub async fn cluster_wide(r: &Running) -> Value {
     let debt = Debt { cleaning_bytes: debt.cleaning_bytes.max(sum("debt")), ..debt };
     let reconciled =
         leading.as_ref().map(|l| l.collector.as_ref().map_or_else(|| l.reconciler.progress(), |collector| collector.progress()));
+    let uncollected = leading.as_ref().and_then(|leading| leading.collector.as_ref()?.warning());
     let fields = json!({
-        "warnings": full.warning(usable.free).as_slice(),
+        "warnings": Vec::from_iter(full.warning(usable.free).into_iter().chain(uncollected)),
         "debt": debt,
         "code": r.code().to_string(),
         "format_level": r.layout.level.get().0,

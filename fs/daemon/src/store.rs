@@ -8,7 +8,7 @@ use crate::{startup, status};
 use anyhow::{Context, anyhow, bail, ensure};
 use holdfast_meta_server::Service;
 use holdfast_objstore_client::external::External;
-use holdfast_objstore_external::{Config, Keys, Refusal, S3Store};
+use holdfast_objstore_external::{Config, KeySource, Keys, Refusal, S3Store};
 use holdfast_objstore_host::credentials;
 use holdfast_objstore_host::layout::Layout;
 use holdfast_objstore_proto::Code;
@@ -82,7 +82,11 @@ impl Plan {
         // This memory lies outside the `Shares`. A process with OSDs spends it on them.
         let mut config = Config { location, endpoint, region, keys: None, timeout, upload_bytes: WINDOW_BYTES_MAX.min(memory / 8) };
         if let Some(path) = &options.credentials {
-            read_credentials(path, &mut config).with_context(|| format!("cannot use --store-credentials {}", path.display()))?;
+            let (first, region) = read_credentials(path)?;
+            credentials::warn_if_shared(path);
+            let path = std::path::absolute(path)?;
+            let read_again = Arc::new(move || read_credentials(&path).map(|(keys, _)| keys).map_err(|error| format!("{error:#}")));
+            (config.keys, config.region) = (Some(KeySource { first, read_again }), region.or(config.region));
         }
         let (store, owner) = S3Store::open(config.clone()).map_err(|why| refusal(&config, why))?;
         Ok(Some(Plan { store: Arc::new(store), owner }))
@@ -154,15 +158,14 @@ pub(crate) async fn refuse_stale_metadata(store: &S3Store, service: &Service) ->
     Ok(())
 }
 
-fn read_credentials(path: &Path, config: &mut Config) -> anyhow::Result<()> {
-    let mut bytes = Vec::new();
-    std::fs::File::open(path)?.take(CREDENTIALS_BYTES_MAX).read_to_end(&mut bytes)?;
+/// The keys and the region.
+fn read_credentials(path: &Path) -> anyhow::Result<(Keys, Option<String>)> {
+    let (mut bytes, context) = (Vec::new(), || format!("cannot use --store-credentials {}", path.display()));
+    std::fs::File::open(path).and_then(|file| file.take(CREDENTIALS_BYTES_MAX).read_to_end(&mut bytes)).with_context(context)?;
     let text = credentials::decode(&bytes);
-    let credentials::Credentials { access_key, secret_key } = credentials::parse(&text)?;
-    config.keys = Some(Keys { access_key, secret_key, session_token: credentials::setting(&text, "aws_session_token") });
-    config.region = credentials::setting(&text, "region").or(config.region.take());
-    credentials::warn_if_shared(path);
-    Ok(())
+    let credentials::Credentials { access_key, secret_key } = credentials::parse(&text).with_context(context)?;
+    let keys = Keys { access_key, secret_key, session_token: credentials::setting(&text, "aws_session_token") };
+    Ok((keys, credentials::setting(&text, "region")))
 }
 
 fn name(config: &Config) -> String {

@@ -6,6 +6,7 @@
 //! Retired stripes lead straight to their objects. Listings only find uploads that were never published. An idle cluster lists nothing.
 
 use crate::Packs;
+use crate::postponed::Postponed;
 use futures::{StreamExt, TryStreamExt, stream};
 use holdfast_meta_server::{Service, StripeReaper, StripeUse};
 use holdfast_objstore_base::BoxFuture;
@@ -18,7 +19,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 const OBJECTS_AT_ONCE: usize = 16;
 /// A shared object is rewritten when more than half of it, and at least this much, is dead.
@@ -34,13 +35,22 @@ pub struct Collector {
     unconfirmed: Arc<AtomicBool>,
     full_sweep_due: AtomicBool,
     progress: Mutex<Progress>,
+    postponed: Mutex<Postponed>,
 }
 
 impl Collector {
     /// `None` for a cluster of OSDs.
     pub(crate) fn new(service: Arc<Service>, packs: Arc<Packs>, unconfirmed: Arc<AtomicBool>) -> Option<Arc<Collector>> {
         let store = packs.objects.external()?.clone();
-        Some(Arc::new(Collector { store, service, packs, unconfirmed, full_sweep_due: AtomicBool::new(true), progress: Mutex::default() }))
+        Some(Arc::new(Collector {
+            store,
+            service,
+            packs,
+            unconfirmed,
+            full_sweep_due: AtomicBool::new(true),
+            progress: Mutex::default(),
+            postponed: Mutex::default(),
+        }))
     }
 
     /// Requests a listing of the whole prefix.
@@ -51,6 +61,11 @@ impl Collector {
     /// The counts are of objects.
     pub fn progress(&self) -> Progress {
         self.progress.lock().clone()
+    }
+
+    /// Names the objects that the store refuses.
+    pub fn warning(&self) -> Option<String> {
+        self.postponed.lock().warning()
     }
 
     /// Sweeps everything once, and then the ids of each session that ends.
@@ -79,6 +94,7 @@ impl Collector {
             if let Ok(bytes) = self.service.stripe_bytes() {
                 self.store.used().store(bytes, Ordering::Relaxed);
             }
+            self.retry_postponed().await;
             let session_ended = timeout(POLL_INTERVAL, self.service.ranges_closed()).await.is_ok();
             if was_unconfirmed && !self.unconfirmed.load(Ordering::Acquire) {
                 self.sweep_all();
@@ -121,9 +137,31 @@ impl Collector {
     }
 
     async fn collect(&self, objects: BTreeSet<ObjectId>) -> Result<()> {
-        let examinations: Vec<_> = objects.into_iter().map(|object| self.examine(object)).collect();
+        let examinations: Vec<_> = objects.into_iter().map(|object| self.examine_or_postpone(object)).collect();
         let survivors = stream::iter(examinations).buffer_unordered(OBJECTS_AT_ONCE).try_concat().await?;
         Ok(self.service.repack(&*self.packs, survivors).await?)
+    }
+
+    async fn retry_postponed(&self) {
+        let due = self.postponed.lock().due(Instant::now());
+        if !due.is_empty()
+            && let Err(e) = self.collect(due).await
+        {
+            tracing::debug!("garbage collection is retried: {e}");
+        }
+        if self.postponed.lock().needs_listing() {
+            self.full_sweep_due.store(true, Ordering::Release);
+        }
+    }
+
+    /// An object that is damaged, or that the store refuses, must not hold up the others.
+    async fn examine_or_postpone(&self, object: ObjectId) -> Result<Vec<Arc<StripeMeta>>> {
+        let examined = self.examine(object).await;
+        if let Some(Error::Lost { why, .. }) = examined.as_ref().err().and_then(|e| e.downcast_ref()) {
+            self.postponed.lock().add(object, why.clone(), Instant::now());
+            return Ok(Vec::new());
+        }
+        examined.inspect(|_| _ = self.postponed.lock().remove(object))
     }
 
     /// Deletes the object if it is dead. If it is mostly dead, returns the stripes to move out of it.
@@ -137,10 +175,6 @@ impl Collector {
             match self.store.contents(object).await {
                 Ok(contents) => (ids, bytes) = (contents.stripes, contents.bytes),
                 Err(Error::Gone { .. }) => return Ok(Vec::new()),
-                Err(Error::Lost { why, .. }) => {
-                    tracing::warn!("{why}; the object is kept");
-                    return Ok(Vec::new());
-                }
                 Err(e) => return Err(e.into()),
             }
         }

@@ -12,6 +12,7 @@ mod link;
 mod machine;
 mod node;
 mod packs;
+mod postponed;
 mod reconcile;
 mod records;
 mod store;

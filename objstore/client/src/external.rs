@@ -77,11 +77,12 @@ pub trait External: Debug + Send + Sync + 'static {
     fn flush<'a>(&'a self, stripes: &'a [Arc<StripeMeta>]) -> BoxFuture<'a, Result<()>>;
     /// Verified bytes of a non-empty range. `Gone` if the object is missing, `Lost` if it is damaged.
     fn read<'a>(&'a self, stripe: &'a Arc<StripeMeta>, range: Range<u32>) -> BoxFuture<'a, Result<Vec<Bytes>>>;
-    /// Fails like `read`.
+    /// Fails like `read`. Also `Lost` if the store works but refuses this object.
     fn contents(&self, object: ObjectId) -> BoxFuture<'_, Result<Contents>>;
     /// One page of the objects from `from` on, in id order.
     fn list(&self, from: StripeId, next: Option<String>) -> BoxFuture<'_, Result<Listing>>;
     /// The caller must have seen committed metadata in which no stripe of the object is referenced or can still be published.
+    /// `Lost` if the store works but refuses this object.
     fn delete(&self, object: ObjectId) -> BoxFuture<'_, Result<()>>;
     /// The referenced bytes, which the leader copies from the metadata.
     fn used(&self) -> &AtomicU64;

@@ -1,6 +1,5 @@
 //! A request body that sends a list of buffers without joining them.
 
-use crate::retry::Progress;
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 use std::convert::Infallible;
@@ -10,12 +9,11 @@ use std::task::{Context, Poll};
 pub struct Body {
     buffers: std::vec::IntoIter<Bytes>,
     pub remaining: u64,
-    progress: Progress,
 }
 
 impl Body {
-    pub fn new(buffers: Vec<Bytes>, progress: Progress) -> Body {
-        Body { remaining: buffers.iter().map(|buffer| buffer.len() as u64).sum(), buffers: buffers.into_iter(), progress }
+    pub fn new(buffers: Vec<Bytes>) -> Body {
+        Body { remaining: buffers.iter().map(|buffer| buffer.len() as u64).sum(), buffers: buffers.into_iter() }
     }
 }
 
@@ -24,7 +22,6 @@ impl http_body::Body for Body {
     type Error = Infallible;
 
     fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        self.progress.note();
         let buffer = self.buffers.next();
         self.remaining -= buffer.as_ref().map_or(0, Bytes::len) as u64;
         Poll::Ready(buffer.map(|buffer| Ok(Frame::data(buffer))))

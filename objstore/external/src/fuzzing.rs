@@ -1,5 +1,6 @@
-//! Fuzz targets for objects, keys, the marker and the store's address.
+//! Fuzz targets for objects, keys, the marker, error documents and the store's address.
 
+use crate::bucket::region_in;
 use crate::format::{Decoder, HEADER_BYTES, Stripe, decode_header, encode};
 use crate::identity::{decode_marker, encode_marker};
 use crate::{Location, parse_endpoint};
@@ -29,11 +30,13 @@ fn object(bytes: &[u8]) {
 }
 
 fn texts() -> Vec<Vec<u8>> {
-    vec!["s3://bucket/a/b".into(), "http://127.0.0.1:9100".into(), root().key(OBJECT).into(), encode_marker(7).into()]
+    let error = "<Error><Region>garage</Region></Error>";
+    vec![error.into(), "s3://bucket/a/b".into(), "http://127.0.0.1:9100".into(), root().key(OBJECT).into(), encode_marker(7).into()]
 }
 
 fn text(bytes: &[u8]) {
     let _ = decode_marker("", bytes);
+    assert!(region_in(bytes).is_none_or(|region| !region.contains(['/', '\n'])));
     let text = String::from_utf8_lossy(bytes);
     let _ = root().parse_key(&text);
     if let Ok(location) = text.parse::<Location>() {

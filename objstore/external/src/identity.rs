@@ -1,7 +1,8 @@
 //! The marker object that ties a prefix to one cluster, and the refusals at startup.
 
 use crate::bucket::{Bucket, Failure, PutMode};
-use crate::retry::{Progress, STALL_MAX, back_off};
+use crate::progress::Progress;
+use crate::retry::{STALL_MAX, back_off};
 use bytes::Bytes;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -43,7 +44,7 @@ pub(crate) async fn owner(bucket: &Bucket) -> Result<Option<u128>, Refusal> {
     }
     let mut token = None;
     loop {
-        let (keys, next) = brief(bucket, |_| bucket.list(prefix, None, token.clone())).await?;
+        let (keys, next) = brief(bucket, |progress| bucket.list(prefix, None, token.clone(), progress)).await?;
         // Consoles create a folder as an object with the prefix as its key.
         if let Some(other) = keys.into_iter().find(|key| key != prefix) {
             return marker.and(Err(Refusal::Foreign(other)));
@@ -86,7 +87,7 @@ async fn brief<T, F: Future<Output = Result<T, Failure>>>(bucket: &Bucket, reque
     let (started, mut failed) = (Instant::now(), 0);
     loop {
         let progress = Progress::start();
-        match progress.watch(STALL_MAX, request(progress.clone())).await {
+        match progress.watch(STALL_MAX, request(progress.clone())).await.inspect_err(|failure| bucket.connection.recover(failure)) {
             Err(Failure { status: None | Some(429 | 500..), .. }) if started.elapsed() < RETRY_MAX => back_off(failed).await,
             result => return result.map_err(|failure| explain(bucket, failure)),
         }
@@ -95,7 +96,7 @@ async fn brief<T, F: Future<Output = Result<T, Failure>>>(bucket: &Bucket, reque
 }
 
 fn explain(bucket: &Bucket, failure: Failure) -> Refusal {
-    let used = bucket.client.config().region().map(ToString::to_string);
+    let used = bucket.connection.client().config().region().map(ToString::to_string);
     match (failure.status, &failure.region) {
         _ if failure.is("NoSuchBucket") => Refusal::NoBucket,
         (Some(301 | 307 | 400), Some(region)) if failure.region != used => Refusal::Region(region.clone()),

@@ -11,11 +11,15 @@ pub mod fuzzing;
 mod identity;
 mod location;
 mod metrics;
+mod progress;
 mod retry;
+mod socket;
 mod store;
+mod transport;
 mod uploads;
+mod window;
 
-pub use connect::{Config, Keys};
+pub use connect::{Config, KeySource, Keys};
 pub use identity::Refusal;
 pub use location::{Location, parse_endpoint};
 pub use metrics::Metrics;

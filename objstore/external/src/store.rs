@@ -1,11 +1,12 @@
 //! The store as the rest of the process sees it. Calls from any thread run their requests on the store's runtime.
 
-use crate::bucket::Bucket;
+use crate::bucket::{Bucket, Failure};
+use crate::connect::Connection;
 use crate::format::{Decoder, HEADER_BYTES, decode_header};
 use crate::identity::{self, MARKER_BYTES_MAX};
 use crate::retry::{Health, UNAVAILABLE};
 use crate::uploads::Uploads;
-use crate::{Config, Metrics, Outage, Refusal, connect};
+use crate::{Config, Metrics, Outage, Refusal};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::budget::Budget;
@@ -66,8 +67,7 @@ impl S3Store {
         let runtime = runtime.map_err(|e| Refusal::Other(format!("cannot start its threads: {e}")))?;
         let threads = Threads { handle: runtime.handle().clone(), runtime: Some(runtime) };
         let examine = |config: &mut Config| {
-            let client = threads.handle.block_on(connect::client(config));
-            let bucket = Bucket { client, location: config.location.clone(), metrics: Metrics::default() };
+            let bucket = Bucket::new(threads.handle.block_on(Connection::new(config)), config.location.clone());
             threads.handle.block_on(identity::owner(&bucket)).map(|owner| (Arc::new(bucket), owner))
         };
         let (bucket, owner) = match examine(&mut config) {
@@ -77,7 +77,7 @@ impl S3Store {
             }
             result => result?,
         };
-        let health = |kind| Health::new(kind, config.timeout, bucket.metrics.failures.clone());
+        let health = |kind| Health::new(kind, config.timeout, bucket.metrics.failures.clone(), bucket.connection.clone());
         let uploads = Arc::new(Uploads::new(bucket.clone(), health("uploads"), Budget::new(config.upload_bytes), threads.handle.clone()));
         let [reads, lists, deletes] = ["reads", "listings", "deletes"].map(health);
         let requests = Requests { bucket, reads, lists, deletes, read_slots: Semaphore::new(READS_MAX), probe_slot: Semaphore::new(1) };
@@ -108,7 +108,7 @@ impl S3Store {
         let probe = self.threads.handle.spawn(async move {
             let Ok(_slot) = requests.probe_slot.try_acquire() else { return };
             let key = requests.bucket.location.marker();
-            requests.reads.attempt(0, |progress| requests.bucket.get_start(&key, MARKER_BYTES_MAX, progress)).await;
+            requests.reads.probe(|progress| requests.bucket.get_start(&key, MARKER_BYTES_MAX, progress)).await;
         });
         let _ = tokio::time::timeout(PROBE_WAIT, probe).await;
         let Requests { reads, lists, deletes, .. } = &*self.requests;
@@ -136,7 +136,7 @@ impl Requests {
         };
         // The second request tells damage in transit from a damaged object.
         for _ in 0..2 {
-            if let Some(data) = self.reads.call(&request).await?.ok_or(Error::Gone { stripe: stripe.id })?.finish() {
+            if let Some(data) = self.reads.call(range.len() as u64, &request).await?.ok_or(Error::Gone { stripe: stripe.id })?.finish() {
                 return Ok(vec![data]);
             }
         }
@@ -145,19 +145,38 @@ impl Requests {
 
     async fn contents(self: Arc<Self>, object: ObjectId) -> Result<Contents> {
         let key = self.bucket.location.key(object);
-        let header = self.reads.call(|progress| self.bucket.get_start(&key, HEADER_BYTES, progress)).await?;
+        let get = |progress| self.unless_refused(object, &key, self.bucket.get_start(&key, HEADER_BYTES, progress));
+        let header = self.reads.call(0, get).await??;
         decode_header(object, &header.ok_or(Error::Gone { stripe: object.first })?).ok_or_else(|| damaged(object.first, &key))
     }
 
     async fn list(self: Arc<Self>, from: StripeId, token: Option<String>) -> Result<Listing> {
         let (location, prefix) = (&self.bucket.location, self.bucket.location.data());
-        let (keys, next) = self.lists.call(|_| self.bucket.list(&prefix, Some(location.before(from)), token.clone())).await?;
+        let (keys, next) =
+            self.lists.call(0, |progress| self.bucket.list(&prefix, Some(location.before(from)), token.clone(), progress)).await?;
         Ok(Listing { objects: keys.iter().filter_map(|key| location.parse_key(key)).filter(|object| object.first >= from).collect(), next })
     }
 
     async fn delete(self: Arc<Self>, object: ObjectId) -> Result<()> {
         let key = self.bucket.location.key(object);
-        self.deletes.call(|_| self.bucket.delete(&key)).await
+        self.deletes.call(0, |progress| self.unless_refused(object, &key, self.bucket.delete(&key, progress))).await?
+    }
+
+    /// Ends the retries when a working store refuses one object. That is no outage, and the collector returns to the object later.
+    async fn unless_refused<T>(
+        &self,
+        object: ObjectId,
+        key: &str,
+        request: impl Future<Output = std::result::Result<T, Failure>>,
+    ) -> std::result::Result<Result<T>, Failure> {
+        match request.await {
+            Err(failure) if failure.is_about_object => {
+                self.bucket.metrics.failures.inc();
+                self.bucket.connection.recover(&failure);
+                Ok(Err(Error::Lost { stripe: object.first, why: format!("the store refuses a request for {key}: {failure}") }))
+            }
+            result => result.map(Ok),
+        }
     }
 }
 

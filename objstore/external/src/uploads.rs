@@ -5,7 +5,7 @@
 
 use crate::bucket::{Bucket, PutMode};
 use crate::format::{self, Stripe};
-use crate::retry::{Health, UNAVAILABLE};
+use crate::retry::{Health, Hopeless, UNAVAILABLE};
 use bytes::Bytes;
 use holdfast_objstore_base::budget::{Budget, Charge};
 use holdfast_objstore_base::real::random_bytes;
@@ -45,7 +45,7 @@ struct Object {
     stage: Told<Stage>,
     filling: Mutex<Filling>,
     first_flush: OnceLock<Instant>,
-    failing_since: Mutex<Option<Instant>>,
+    hopeless: Hopeless,
 }
 
 #[derive(Default)]
@@ -134,7 +134,7 @@ impl Uploads {
             waits.push((*object.first_flush.get_or_init(Instant::now), object));
         }
         for (started, object) in waits {
-            self.health.wait(started, &object.failing_since, object.reached(Stage::Stored)).await?;
+            self.health.wait(started, &object.hopeless, object.reached(Stage::Stored)).await?;
         }
         Ok(())
     }
@@ -153,7 +153,7 @@ impl Uploads {
             return Ok(charge);
         }
         let (started, mut charging) = (Instant::now(), std::pin::pin!(self.budget.charge(bytes.into())));
-        while !self.health.is_overdue(started, None) {
+        while !self.health.is_overdue(started) {
             self.send_open_if_idle();
             if let Ok(charge) = timeout(ROOM_CHECK_INTERVAL, &mut charging).await {
                 return Ok(charge);
@@ -172,8 +172,7 @@ impl Uploads {
 
     fn begin(self: &Arc<Self>, state: &mut State, id: ObjectId) -> Arc<Object> {
         let stage = Told::new(Stage::Open);
-        let object =
-            Arc::new(Object { id, stage, filling: Mutex::default(), first_flush: OnceLock::new(), failing_since: Mutex::default() });
+        let object = Arc::new(Object { id, stage, filling: Mutex::default(), first_flush: OnceLock::new(), hopeless: Hopeless::default() });
         state.pending.insert(id, object.clone());
         if id.shared {
             state.open.insert(in_block(id.first, 0), object.clone());
@@ -192,7 +191,8 @@ impl Uploads {
         self.state.lock().seal(&object);
         let stripes = object.filling.lock().stripes.clone();
         let (key, buffers) = (self.bucket.location.key(object.id), format::encode(object.id, &stripes));
-        self.health.persist(&object.failing_since, |progress| self.bucket.put(&key, buffers.clone(), PutMode::Always, progress)).await;
+        let bytes = stripes.iter().map(|stripe| u64::from(stripe.len)).sum();
+        self.health.persist(bytes, &object.hopeless, |progress| self.bucket.put(&key, buffers.clone(), PutMode::Always, progress)).await;
         self.state.lock().pending.remove(&object.id);
         // A flush that still waits for another object must not keep this one's memory.
         *object.filling.lock() = Filling::default();
