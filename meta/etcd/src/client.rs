@@ -2,9 +2,11 @@
 //!
 //! Requests run on a thread of their own, so a slow disk never delays the renewal of a lease.
 
-use crate::Address;
+use crate::access::Credentials;
+use crate::{Access, Address, ReadAccess};
 use etcd_client::{Certificate, Client, Compare, CompareOp, ConnectOptions, GetOptions, KeyValue, TlsOptions, Txn, TxnOp, TxnResponse};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, oneshot};
@@ -13,17 +15,6 @@ use tokio::time::timeout;
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(250);
 const REPLY_BYTES_MAX: usize = 16 << 20;
-
-/// Certificates and keys are PEM.
-#[derive(Default)]
-pub struct Access {
-    /// The name and the password.
-    pub user: Option<(String, String)>,
-    /// `None` trusts the system's authorities.
-    pub authority: Option<Vec<u8>>,
-    /// The client certificate and its key.
-    pub certificate: Option<(Vec<u8>, Vec<u8>)>,
-}
 
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
@@ -47,39 +38,28 @@ pub(crate) type Result<T> = std::result::Result<T, Error>;
 pub struct Etcd {
     pub address: Address,
     pub(crate) runtime: Handle,
-    options: ConnectOptions,
+    /// The longest time to live that etcd is known to have granted to a lease.
+    pub(crate) lease_seconds: AtomicU32,
+    credentials: Arc<Credentials>,
     connection: Mutex<Connection>,
     _stop: oneshot::Sender<()>,
 }
 
 #[derive(Default)]
 struct Connection {
-    /// The number of connections given up. It selects the endpoint.
+    /// The number of connections given up. It selects the endpoint and the credentials.
     generation: usize,
-    client: Option<Arc<Client>>,
+    client: Option<(Arc<Client>, Arc<Access>)>,
 }
 
 impl Etcd {
     /// The first request connects.
-    pub fn new(address: Address, access: Access) -> std::io::Result<Arc<Etcd>> {
-        let mut options = ConnectOptions::new().with_connect_timeout(REQUEST_TIMEOUT).with_require_leader(true);
-        if let Some((name, password)) = access.user {
-            options = options.with_user(name, password).with_auto_token_refresh(true);
-        }
-        if address.tls {
-            let mut tls = match access.authority {
-                Some(pem) => TlsOptions::new().ca_certificate(Certificate::from_pem(pem)),
-                None => TlsOptions::new().with_native_roots(),
-            };
-            if let Some((certificate, key)) = access.certificate {
-                tls = tls.identity(etcd_client::Identity::from_pem(certificate, key));
-            }
-            options = options.with_tls(tls);
-        }
+    pub fn new(address: Address, access: Access, read_again: ReadAccess) -> std::io::Result<Arc<Etcd>> {
         let (runtime, (stop, stopped)) = (tokio::runtime::Builder::new_current_thread().enable_all().build()?, oneshot::channel());
         let handle = runtime.handle().clone();
         std::thread::Builder::new().name("etcd".into()).spawn(move || runtime.block_on(stopped))?;
-        Ok(Arc::new(Etcd { address, runtime: handle, options, connection: Mutex::default(), _stop: stop }))
+        let (lease_seconds, credentials) = (AtomicU32::new(0), Credentials::new(access, read_again));
+        Ok(Arc::new(Etcd { address, runtime: handle, lease_seconds, credentials, connection: Mutex::default(), _stop: stop }))
     }
 
     pub(crate) fn key(&self, name: &str) -> String {
@@ -99,7 +79,9 @@ impl Etcd {
     }
 
     pub(crate) async fn txn(self: &Arc<Self>, txn: Txn) -> Result<TxnResponse> {
-        self.call(REQUEST_TIMEOUT, |client| async move { client.kv_client().txn(txn).await }).await
+        let etcd = self.clone();
+        let commit = |client: Arc<Client>| async move { client.kv_client().txn(txn).await.inspect(|_| etcd.note_accepted(&client)) };
+        self.call(REQUEST_TIMEOUT, commit).await
     }
 
     /// A linearizable read.
@@ -125,7 +107,7 @@ impl Etcd {
                 // A new connection also authenticates again, as etcd requires after a change of its users or roles.
                 let mut connection = etcd.connection.lock().await;
                 if connection.generation == generation {
-                    *connection = Connection { generation: generation + 1, client: None };
+                    etcd.give_up(&mut connection);
                 }
             }
             result
@@ -135,14 +117,48 @@ impl Etcd {
 
     async fn connect(&self) -> Result<(usize, Arc<Client>)> {
         let mut connection = self.connection.lock().await;
-        if let Some(client) = &connection.client {
+        if let Some((client, _)) = &connection.client {
             return Ok((connection.generation, client.clone()));
         }
         let endpoint = self.endpoint(connection.generation);
-        let connected = within(REQUEST_TIMEOUT, &endpoint, Client::connect([endpoint.clone()], Some(self.options.clone()))).await;
-        let client = Arc::new(connected.inspect_err(|_| connection.generation += 1)?);
-        connection.client = Some(client.clone());
+        let access = self.credentials.for_round(connection.generation / self.address.endpoints.len());
+        let connected = within(REQUEST_TIMEOUT, &endpoint, Client::connect([endpoint.clone()], Some(self.options(&access)))).await;
+        let client = Arc::new(connected.inspect_err(|_| self.give_up(&mut connection))?);
+        connection.client = Some((client.clone(), access));
         Ok((connection.generation, client))
+    }
+
+    /// A connection alone does not prove its credentials, because it is made lazily and the user may lack access to the prefix.
+    fn note_accepted(&self, client: &Arc<Client>) {
+        if let Ok(connection) = self.connection.try_lock()
+            && let Some((_, access)) = connection.client.as_ref().filter(|(current, _)| Arc::ptr_eq(current, client))
+        {
+            self.credentials.note_accepted(access.clone());
+        }
+    }
+
+    /// A rejected certificate looks like any broken connection, so every failure leads to reading the credentials again.
+    fn give_up(&self, connection: &mut Connection) {
+        *connection = Connection { generation: connection.generation + 1, client: None };
+        self.credentials.read_again();
+    }
+
+    fn options(&self, access: &Access) -> ConnectOptions {
+        let mut options = ConnectOptions::new().with_connect_timeout(REQUEST_TIMEOUT).with_require_leader(true);
+        if let Some((name, password)) = &access.user {
+            options = options.with_user(name, password).with_auto_token_refresh(true);
+        }
+        if self.address.tls {
+            let mut tls = match &access.authority {
+                Some(pem) => TlsOptions::new().ca_certificate(Certificate::from_pem(pem)),
+                None => TlsOptions::new().with_native_roots(),
+            };
+            if let Some((certificate, key)) = &access.certificate {
+                tls = tls.identity(etcd_client::Identity::from_pem(certificate, key));
+            }
+            options = options.with_tls(tls);
+        }
+        options
     }
 
     fn endpoint(&self, generation: usize) -> String {

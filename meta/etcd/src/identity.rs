@@ -5,7 +5,6 @@
 use crate::Etcd;
 use crate::client::{Error, RETRY_PAUSE, Result};
 use crate::format::{CLUSTER, SECRETS, TERM, encode};
-use crate::log::TAKEOVER_WAIT;
 use crate::view::{View, content};
 use etcd_client::{GetOptions, Txn};
 use holdfast_objstore_proto::cluster::NodeId;
@@ -56,7 +55,9 @@ impl Etcd {
     /// Waits for a dead leader's lease to expire. Returns the address of a live leader, which is empty if it does not listen.
     pub fn live_leader(self: &Arc<Self>) -> Result<Option<String>> {
         self.try_endpoints(async || {
-            let deadline = Instant::now() + TAKEOVER_WAIT;
+            let Some(lease) = View::read(self).await?.lease else { return Ok(None) };
+            self.examine_lease(lease).await?;
+            let deadline = Instant::now() + self.takeover_wait();
             loop {
                 let last_look = Instant::now() >= deadline;
                 let view = View::read(self).await?;

@@ -6,8 +6,6 @@ mod follow;
 mod health;
 mod snapshot;
 
-pub(crate) use election::TAKEOVER_WAIT;
-
 use crate::Etcd;
 use crate::format::{Holder, Position, Snapshot};
 use bytes::Bytes;
@@ -225,7 +223,7 @@ impl MetaLog for Log {
 
     fn hand_over(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            self.role.tell(|role| role.abstain_until_ns = self.config.clock.boot_ns() + TAKEOVER_WAIT.as_nanos() as u64);
+            self.role.tell(|role| role.abstain_until_ns = self.config.clock.boot_ns() + self.etcd.takeover_wait().as_nanos() as u64);
             if let Some(term) = self.leadership().leading.filter(|_| !self.is_single()) {
                 self.end_term(term);
             }

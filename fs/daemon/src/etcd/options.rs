@@ -31,6 +31,12 @@ impl Options {
             address.tls || (self.authority.is_none() && self.certificate.is_none()),
             "--etcd-ca and --etcd-cert need https:// endpoints"
         );
+        let options = self.clone();
+        let read_again = Box::new(move || options.read_access().map_err(|error| format!("{error:#}")));
+        Ok(Some(Etcd::new(address, self.read_access()?, read_again)?))
+    }
+
+    fn read_access(&self) -> anyhow::Result<Access> {
         let authority = self.authority.as_ref().map(|path| read_pem("--etcd-ca", path, "CERTIFICATE")).transpose()?;
         let mut access = Access { authority, ..Access::default() };
         if let Some((certificate, key)) = &self.certificate {
@@ -42,6 +48,6 @@ impl Options {
             ensure!(!password.is_empty() && !password.contains('\n'), "{} must hold the etcd password on one line", path.display());
             access.user = Some((name.clone(), password.into()));
         }
-        Ok(Some(Etcd::new(address, access)?))
+        Ok(access)
     }
 }

@@ -4,7 +4,7 @@
 //! continues unless somebody else was elected.
 
 use super::Log;
-use crate::client::{Error, REQUEST_TIMEOUT, RETRY_PAUSE, Result};
+use crate::client::{Error, RETRY_PAUSE, Result};
 use crate::format::{HEAD, LEADER, Position, SNAPSHOT, Snapshot, TERM, encode};
 use crate::view::View;
 use etcd_client::{Compare, PutOptions, Txn, TxnOp};
@@ -12,15 +12,12 @@ use holdfast_objstore_proto::cluster::Term;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-const LEASE_SECONDS: i64 = 3;
-/// Counted from the sending of a renewal. The rest of the lease allows for clock drift.
+/// Counted from the sending of a renewal. The rest of the lease, which has at least 3 s, allows for clock drift.
 const READ_LEASE: Duration = Duration::from_millis(2700);
 const RENEW_INTERVAL: Duration = Duration::from_millis(500);
 const RENEW_TIMEOUT: Duration = Duration::from_secs(2);
 /// A node of a networked cluster gives up its term after an outage of this length.
 const RESIGN_AFTER: Duration = Duration::from_secs(5);
-/// A lease that survives this long is being renewed. etcd extends all leases when it changes its own leader.
-pub(crate) const TAKEOVER_WAIT: Duration = Duration::from_secs(10);
 
 impl Log {
     /// The condition of every write in `term`.
@@ -82,8 +79,7 @@ impl Log {
     }
 
     async fn grant_lease(&self) -> Result<i64> {
-        let lease =
-            self.etcd.call(REQUEST_TIMEOUT, |client| async move { client.lease_client().grant(LEASE_SECONDS, None).await }).await?.id();
+        let lease = self.etcd.grant_lease().await?;
         self.role.tell(|role| role.lease = Some(lease));
         Ok(lease)
     }

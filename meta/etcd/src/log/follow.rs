@@ -2,7 +2,7 @@
 //!
 //! Records are read by key at etcd's current revision. The watch only says when to read, so a compacted or broken watch loses nothing.
 
-use super::{Log, TAKEOVER_WAIT};
+use super::Log;
 use crate::Etcd;
 use crate::client::{Error, REQUEST_TIMEOUT, RETRY_PAUSE, Result};
 use crate::format::{Cursor, Position, STATE, Snapshot, decode, diverged, encode, record_name};
@@ -78,7 +78,7 @@ impl Applier {
                 }
             };
             log.note_contact(obstacle.as_ref());
-            if log.is_single() && first_failure.get_or_insert_with(Instant::now).elapsed() > 2 * TAKEOVER_WAIT {
+            if log.is_single() && first_failure.get_or_insert_with(Instant::now).elapsed() > 2 * log.etcd.takeover_wait() {
                 return Err(obstacle.unwrap_or_else(|| Error::Fatal("another process leads the metadata in etcd".into())));
             }
             if obstacle.is_some() {
