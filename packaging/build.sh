@@ -36,7 +36,8 @@ stage() {
   cp --no-preserve=mode -r ../README.md ../CHANGELOG.md ../docs "$share/doc/holdfast"
   cp --no-preserve=mode ../LICENSE "$share/doc/holdfast/copyright"
   "$binary" generate man "$share/man/man1"
-  gzip -9n "$share"/man/man1/*
+  install -D -m 644 -t "$share/man/man8" mount.holdfast.8
+  gzip -9n "$share"/man/man?/*
   "$binary" generate completions bash > "$share/bash-completion/completions/holdfast"
   "$binary" generate completions fish > "$share/fish/vendor_completions.d/holdfast.fish"
   mkdir -p "$share/zsh/site-functions"

@@ -12,6 +12,10 @@ from cluster import HOLDFAST, REPO, Cluster, run
 def test_man_pages_and_completions(work):
     run(HOLDFAST, "generate", "man", f"{work}/man1")
     assert "erases its current contents" in pathlib.Path(work, "man1/holdfast-admin-osd-replace.1").read_text()
+    pages = {page.name: page.read_text().replace("\\-", "-") for page in pathlib.Path(work, "man1").iterdir()}
+    assert all(".SH EXIT STATUS\n" in text and ".SH SEE ALSO\n" in text and "EXTRA" not in text for text in pages.values())
+    assert ".SH FILES\n" in pages["holdfast-up.1"] and "mount.holdfast(8)" in pages["holdfast-mount.1"]
+    assert pages["holdfast-admin-osd-replace.1"].endswith("holdfast(1), holdfast-admin(1), holdfast-admin-osd(1)\n")
     script = run(HOLDFAST, "generate", "completions", "bash").stdout
     complete = 'COMP_WORDS=(holdfast admin osd rep); COMP_CWORD=3; _holdfast holdfast rep osd; echo "${COMPREPLY[@]}"'
     assert run("bash", input=f"{script}\n{complete}").stdout == "replace\n"
@@ -66,6 +70,7 @@ def test_the_packaged_service_mounts_serves_s3_and_writes_a_report(packages, wor
     else:
         run("tar", "-C", prefix, "--strip-components=1", "--no-overwrite-dir", "-xf", package)
     assert b"holdfast" in gzip.decompress((prefix / "share/man/man1/holdfast-up.1.gz").read_bytes())
+    assert b"fstab" in gzip.decompress((prefix / "share/man/man8/mount.holdfast.8.gz").read_bytes())
     runbooks = re.findall(r"file://(.*)#", (prefix / "share/holdfast/alerts.yml").read_text())
     assert runbooks and all(os.path.isfile(work + page) for page in runbooks)
     service = Service(work, prefix)

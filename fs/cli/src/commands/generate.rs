@@ -2,8 +2,43 @@
 
 use crate::args::{Cli, Generate};
 use anyhow::Context;
-use clap::CommandFactory;
+use clap::{Command, CommandFactory};
+use clap_mangen::Man;
 use std::io::Write;
+use std::path::Path;
+
+const EXIT_STATUS: &str = r".SH EXIT STATUS
+.TP
+0
+Success.
+.TP
+1
+The command failed, or a check found damage.
+.TP
+2
+Usage error.
+";
+
+const FILES: &str = r".SH FILES
+.TP
+\fIDIR\fR/holdfast.json
+The directories and OSDs of this host. DIR is a data directory.
+.TP
+\fIDIR\fR/credentials
+The S3 root key, as an AWS credentials file.
+.TP
+\fIDIR\fR/meta
+The metadata log and database.
+.TP
+\fIDIR\fR/osd.\fIN\fR
+The shards of one OSD.
+.TP
+/etc/default/holdfast
+The arguments of holdfast.service.
+.TP
+/usr/share/doc/holdfast/docs/README.md
+The manual. A tarball installs it under /usr/local.
+";
 
 pub fn run(command: Generate) -> anyhow::Result<()> {
     match command {
@@ -13,8 +48,31 @@ pub fn run(command: Generate) -> anyhow::Result<()> {
             clap_complete::generate(shell, &mut Cli::command(), "holdfast", &mut script);
             std::io::stdout().write_all(&script).context("cannot write the completion script")
         }
-        Generate::Man { dir } => std::fs::create_dir_all(&dir)
-            .and_then(|()| clap_mangen::generate_to(Cli::command(), &dir))
-            .with_context(|| format!("cannot write man pages to {}", dir.display())),
+        Generate::Man { dir } => {
+            let mut cli = Cli::command().disable_help_subcommand(true);
+            cli.build();
+            std::fs::create_dir_all(&dir)
+                .and_then(|()| write_pages(&cli, &[], &dir))
+                .with_context(|| format!("cannot write man pages to {}", dir.display()))
+        }
     }
+}
+
+/// Writes the pages of a command and its subcommands. `parents` names the pages above it.
+fn write_pages(command: &Command, parents: &[&str], dir: &Path) -> std::io::Result<()> {
+    let name = command.get_display_name().unwrap_or(command.get_name());
+    let man = Man::new(command.clone());
+    let mut page = Vec::new();
+    man.render(&mut page)?;
+    // The generator puts the examples under EXTRA, where man would join their lines.
+    let mut page = String::from_utf8_lossy(&page).replace(".SH EXTRA\n", ".SH EXAMPLES\n.nf\n") + ".fi\n" + EXIT_STATUS;
+    let mut related: Vec<String> = parents.iter().map(|parent| format!("{parent}(1)")).collect();
+    if matches!(name, "holdfast" | "holdfast-up" | "holdfast-mount") {
+        page += FILES;
+        related.push("mount.holdfast(8)".into());
+    }
+    page += &format!(".SH SEE ALSO\n{}\n", related.join(", ").replace('-', r"\-"));
+    std::fs::write(dir.join(man.get_filename()), page)?;
+    let parents = [parents, &[name]].concat();
+    command.get_subcommands().filter(|sub| !sub.is_hide_set()).try_for_each(|sub| write_pages(sub, &parents, dir))
 }
