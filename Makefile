@@ -19,7 +19,7 @@ deps:
 
 build:
 	@scripts/deps.sh "$(VENV)" build
-	$(CARGO) build --release --locked -p holdfast -p faultdisk
+	HOLDFAST_COMMIT=$$(git describe --always --dirty --exclude='*' 2>/dev/null) $(CARGO) build --release --locked -p holdfast -p faultdisk
 
 package: build ; @packaging/build.sh "$(HOLDFAST)" target/package
 

@@ -58,6 +58,7 @@ fn facts(e: &Environment) -> Vec<(&'static str, String)> {
     let list = |parts: &[&str]| parts.iter().copied().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(", ");
     let options: Vec<String> = e.settings.iter().map(|(flag, value)| format!("{flag}: {value}")).collect();
     let mut facts = vec![
+        ("Command", e.command.clone()),
         ("Code", e.code.clone()),
         ("Transport, binding", list(&[&e.transport, &e.binding])),
         ("File", if e.file_bytes > 0 { size(e.file_bytes) } else { String::new() }),
@@ -75,6 +76,7 @@ fn facts(e: &Environment) -> Vec<(&'static str, String)> {
         ("Kernel", e.kernel.clone()),
         ("Placement", e.placement.clone()),
         ("Version", list(&[&e.version, &e.fio])),
+        ("Commit", e.commit.clone()),
         ("Date", e.date.clone()),
     ]);
     facts.retain(|(_, text)| !text.is_empty());

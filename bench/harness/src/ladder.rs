@@ -9,6 +9,7 @@ use crate::job::{Job, Kind, count};
 use crate::jobfile::Section;
 use crate::options::FioOptions;
 use crate::process::{PATIENCE, Stop};
+use crate::results::Row;
 use crate::session::Session;
 use crate::target::Target;
 use anyhow::{Context, ensure};
@@ -73,7 +74,9 @@ impl Ladder<'_> {
                 }
             } + STARTUP_SECONDS;
             session.progress.plan(seconds * f64::from(rounds) * targets as f64);
-            cells.push(Cell::new(job.row(), seconds));
+            let one_line = |section: &Section| section.to_string().trim_end().replace('\n', " ");
+            let fio_options = self.sections(job, 0, rounds).iter().map(one_line).collect();
+            cells.push(Cell::new(Row { fio_options, ..job.row() }, seconds));
         }
         Ok(cells)
     }
@@ -126,24 +129,36 @@ impl Ladder<'_> {
         Ok(())
     }
 
-    fn measure(&self, session: &mut Session, job: &Job, target: &Target, round: u32) -> anyhow::Result<Sample> {
-        let runtime = if job.kind == Kind::Sustained { self.options.sustain } else { self.options.runtime };
-        let mut interval_ms = (runtime.as_millis() as u64 / 50).max(100);
+    fn runtime(&self, job: &Job) -> Duration {
+        if job.kind == Kind::Sustained { self.options.sustain } else { self.options.runtime }
+    }
+
+    /// The measured sections of a job, with the sizes and durations of one round.
+    fn sections(&self, job: &Job, round: u32, rounds: u32) -> Vec<Section> {
         let mut sections = job.measured.clone();
         for section in &mut sections {
             match job.kind {
-                Kind::User(_) => interval_ms = (u64::from(count(section, "runtime")) * 20).max(200),
+                Kind::User(_) => {}
                 Kind::FirstWrite => {
-                    let offset = |round: u32| self.options.file_bytes / MIB * u64::from(round) / u64::from(session.common.rounds) * MIB;
+                    let offset = |round: u32| self.options.file_bytes / MIB * u64::from(round) / u64::from(rounds) * MIB;
                     section.set("offset", offset(round));
                     section.set("size", offset(round + 1) - offset(round));
                 }
                 Kind::Timed | Kind::Sustained => {
-                    self.resize(section, runtime);
+                    self.resize(section, self.runtime(job));
                     section.set("time_based", u8::from(!job.reads));
                 }
             }
         }
+        sections
+    }
+
+    fn measure(&self, session: &mut Session, job: &Job, target: &Target, round: u32) -> anyhow::Result<Sample> {
+        let sections = self.sections(job, round, session.common.rounds);
+        let interval_ms = match (&job.kind, sections.last()) {
+            (Kind::User(_), Some(section)) => (u64::from(count(section, "runtime")) * 20).max(200),
+            _ => (self.runtime(job).as_millis() as u64 / 50).max(100),
+        };
         if job.reads {
             target.drop_caches()?;
         }

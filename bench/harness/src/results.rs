@@ -66,6 +66,12 @@ pub struct Environment {
     /// The options that shaped the run, by flag name.
     #[serde(default)]
     pub settings: BTreeMap<String, String>,
+    /// The command line, quoted for a shell.
+    #[serde(default)]
+    pub command: String,
+    /// The commit of the program that ran the benchmark. Empty if its build did not set `HOLDFAST_COMMIT`.
+    #[serde(default)]
+    pub commit: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -113,6 +119,9 @@ pub struct Row {
     pub overhead: Option<f64>,
     /// The verdict of `bench compare`.
     pub regressed: Option<bool>,
+    /// The measured sections of the fio job in the first round, each on one line.
+    #[serde(default)]
+    pub fio_options: Vec<String>,
 }
 
 /// The unit of elapsed times.
@@ -136,7 +145,7 @@ impl Row {
     }
 }
 
-/// One job on one target. Single figures are medians of the rounds. docs/BENCH-REPORTS.md defines the fields.
+/// One job on one target. Single figures are medians of the rounds. docs/dev/BENCH-REPORTS.md defines the fields.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Column {
     pub name: String,

@@ -36,6 +36,8 @@ impl Session {
             date: date::now(),
             version: env!("CARGO_PKG_VERSION").into(),
             placement: "unpinned".into(),
+            command: command_line(std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned())),
+            commit: option_env!("HOLDFAST_COMMIT").unwrap_or_default().into(),
             ..Environment::default()
         };
         let mut session = Session { common, environment, progress: Progress::start(), failures: Vec::new() };
@@ -120,5 +122,22 @@ impl Session {
         }
         ensure!(failures.is_empty(), "{} of the runs failed. The first: {}", failures.len(), failures[0]);
         Ok(())
+    }
+}
+
+fn command_line(arguments: impl Iterator<Item = String>) -> String {
+    let is_plain = |word: &str| !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "+,-./:=_".contains(c));
+    let quoted = arguments.map(|word| if is_plain(&word) { word } else { format!("'{}'", word.replace('\'', r"'\''")) });
+    std::iter::once("holdfast".into()).chain(quoted).collect::<Vec<_>>().join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_command_line_can_be_pasted_into_a_shell() {
+        let line = command_line(["--code=4+2", "/my disk", "it's", ""].map(String::from).into_iter());
+        assert_eq!(line, r"holdfast --code=4+2 '/my disk' 'it'\''s' ''");
     }
 }

@@ -20,6 +20,7 @@ pub fn html(results: &Results) -> String {
     out.extend(legend(results).map(|line| element("p", line)));
     for row in detailed(results) {
         out.extend([element("h2", &row.job), element("p", &conditions(row))]);
+        out.extend(row.fio_options.iter().map(|line| format!("<p>fio: <code>{}</code></p>\n", escape(line))));
         out += &format!("<div class=\"charts\">\n{}{}</div>\n{}", charts::bars(row), charts::timeline(row), table(&details(row)));
     }
     out + "</html>\n"

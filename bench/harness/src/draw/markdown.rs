@@ -13,7 +13,9 @@ pub fn markdown(results: &Results) -> String {
     blocks.extend(["## Setup".into(), setup.join("\n")]);
     blocks.extend(legend(results).map(String::from));
     for row in detailed(results) {
-        blocks.extend([format!("## {}", escape(&row.job)), escape(&conditions(row)), table(&details(row))]);
+        blocks.extend([format!("## {}", escape(&row.job)), escape(&conditions(row))]);
+        blocks.extend(row.fio_options.iter().map(|line| format!("fio: {}", escape(line))));
+        blocks.push(table(&details(row)));
     }
     blocks.join("\n\n") + "\n"
 }

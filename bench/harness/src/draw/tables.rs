@@ -30,8 +30,39 @@ fn targets(results: &Results) -> Vec<&str> {
     names.filter(|name| results.benchmark != Benchmark::Ceiling || !name.starts_with("raw.")).collect()
 }
 
-/// The worst, median and best job of each target.
 pub fn headlines(results: &Results) -> Vec<String> {
+    noise(results).into_iter().chain(outcomes(results)).chain(code_limit(results)).collect()
+}
+
+/// A warning for a quick run, or if at least a third of the timed jobs were disturbed.
+fn noise(results: &Results) -> Option<String> {
+    let is_disturbed = |row: &&Row| {
+        2 * row.flagged_rounds.len() > results.environment.rounds as usize
+            || row.columns.iter().filter_map(|column| column.stats).any(|stats| stats.max > 2.0 * stats.min)
+    };
+    let (disturbed, jobs) = (detailed(results).filter(is_disturbed).count(), detailed(results).count());
+    if disturbed > 0 && 3 * disturbed >= jobs {
+        return Some(format!(
+            "This run was noisy. In {disturbed} of {jobs} jobs, other processes used the CPU or the rounds varied more than twofold."
+        ));
+    }
+    (results.environment.quick && jobs > 0).then(|| "This run was noisy. Its turns were too short, because of --quick.".into())
+}
+
+/// The share of `raw` that parity leaves for large writes. With several devices, `raw` already allows for parity.
+fn code_limit(results: &Results) -> Option<String> {
+    let e = &results.environment;
+    let has_several_devices = results.rows.iter().any(|row| row.column("raw.1").is_some());
+    if results.benchmark != Benchmark::Ceiling || e.other_device || has_several_devices {
+        return None;
+    }
+    let (k, m) = e.code.split_once('+')?;
+    let (k, m) = (k.parse::<f64>().ok()?, m.parse::<f64>().ok()?);
+    (m > 0.0).then(|| format!("On one disk, the parity of {} limits large writes to {:.0} % of raw.", e.code, 100.0 * k / (k + m)))
+}
+
+/// The worst, median and best job of each target.
+fn outcomes(results: &Results) -> Vec<String> {
     if results.benchmark == Benchmark::Compare {
         let passed = results.rows.iter().filter(|row| row.regressed == Some(false)).count();
         return vec![format!("{passed} of {} cells passed.", results.rows.len())];

@@ -47,3 +47,27 @@ fn a_report_can_be_drawn_again_beside_its_results() {
     std::fs::write(&path, "{}").unwrap();
     assert!(render_beside(&path).unwrap_err().to_string().contains("results.json"));
 }
+
+/// The headlines of the golden results after a change.
+fn headlines(change: impl FnOnce(&mut Results)) -> Vec<String> {
+    let mut results: Results = serde_json::from_str(RESULTS).unwrap();
+    change(&mut results);
+    let html = render(&serde_json::to_string(&results).unwrap()).unwrap().html;
+    html.lines().filter_map(|line| line.strip_prefix("<p class=\"headline\">")).map(String::from).collect()
+}
+
+#[test]
+fn a_noisy_run_says_so_first() {
+    assert!(headlines(|_| {})[0].starts_with("mount reaches"));
+    assert!(headlines(|results| results.environment.quick = true)[0].starts_with("This run was noisy"));
+    assert!(headlines(|results| results.rows[0].flagged_rounds = vec![1, 2, 3])[0].contains("noisy. In 1 of 3 jobs"));
+    assert!(headlines(|results| results.rows[0].raw.as_mut().unwrap().min = 1.0)[0].contains("noisy. In 1 of 3 jobs"));
+}
+
+#[test]
+fn the_limit_of_the_code_is_shown_only_where_it_applies() {
+    let limit = |lines: Vec<String>| lines.into_iter().find(|line| line.contains("parity"));
+    assert!(limit(headlines(|_| {})).unwrap().contains("4+2 limits large writes to 67 % of raw"));
+    assert_eq!(limit(headlines(|results| results.environment.code = "1+0".into())), None);
+    assert_eq!(limit(headlines(|results| results.environment.other_device = true)), None);
+}
