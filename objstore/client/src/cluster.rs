@@ -207,7 +207,7 @@ impl Objects for Cluster {
         match self.external() {
             Some(store) => Box::pin(self.flush_external_without_limit(&**store, stripes)),
             None if self.is_networked() => Box::pin(self.flush_remote(stripes, None)),
-            None => self.flush(stripes),
+            None => Box::pin(self.flush_local_without_limit(stripes)),
         }
     }
 

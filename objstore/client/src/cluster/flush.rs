@@ -7,7 +7,7 @@
 
 use super::slot::{Owed, Slot, Slots};
 use super::{Cluster, quorum};
-use crate::{Error, Result};
+use crate::{Error, Objects, Result};
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_objstore_base::failpoint;
@@ -20,6 +20,7 @@ use tokio::time::Instant;
 /// How long a flush that an OSD is needed for waits for another to come in its place.
 const CHANGE_MAX: Duration = Duration::from_secs(10);
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const RETURN_CHECK: Duration = Duration::from_secs(2);
 
 /// OSDs whose flush was answered Ok.
 type Flushed = SmallVec<[OsdId; 6]>;
@@ -66,6 +67,17 @@ impl Cluster {
             if !last {
                 failpoint::reached("client.flush_again");
                 tokio::time::sleep(LOOK_AGAIN).await;
+            }
+        }
+    }
+
+    /// Waits for OSDs that were given up because they hung. The failure of a device that answers is final.
+    pub(super) async fn flush_local_without_limit(&self, stripes: Vec<Arc<StripeMeta>>) -> Result<Vec<Arc<StripeMeta>>> {
+        loop {
+            let was_expected = self.expects_return();
+            match self.flush_stripes(stripes.clone()).await {
+                Err(Error::Unavailable { .. }) if was_expected || self.expects_return() => tokio::time::sleep(RETURN_CHECK).await,
+                flushed => return flushed,
             }
         }
     }

@@ -224,3 +224,17 @@ async fn a_call_that_waits_for_room_is_no_sign_of_a_hung_osd_while_cleaning_gets
     assert!(watched[2].failure().is_some(), "now it makes no step");
     assert!(waiting.await.unwrap().is_err());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_flush_without_limit_waits_for_the_hung_half_of_a_mirror() {
+    let (osds, watched, cluster) = rig_of(2);
+    look(&watched);
+    let meta = cluster.write(stripe(1, Code::new(1, 1), 300_000)).await.unwrap();
+    osds[1].state.lock().flush_takes = FOR_EVER;
+    let mut flush = cluster.flush_without_limit(vec![meta]);
+    assert!(tokio::time::timeout(PATIENCE * 20, &mut flush).await.is_err());
+    assert!(watched[1].failure().is_some() && cluster.expects_return());
+    osds[1].state.lock().flush_takes = Duration::ZERO;
+    cluster.set_osds(vec![watched[0].clone(), Watched::new(osds[1].clone(), PATIENCE)]);
+    assert_eq!(flush.await.unwrap()[0].missing, 0);
+}
