@@ -132,7 +132,7 @@ pub struct Up {
     pub metrics: Option<SocketAddr>,
     /// Fail a call with EIO or 503 after it has waited this long for OSDs, a leader, etcd or the store, from 3s to 24h. Mounts keep
     /// their written data [default: no limit on a mount, 30s for S3]
-    #[arg(long, value_name = "DURATION", value_parser = settings::outage_timeout)]
+    #[arg(long, value_name = "DURATION", value_parser = outage_timeout)]
     pub outage_timeout: Option<std::time::Duration>,
     /// Read flags from a TOML file, with `dirs` for the directories. The command line takes precedence
     #[arg(long, value_name = "FILE")]
@@ -149,6 +149,11 @@ pub struct Up {
 
 /// Below this the daemon could not hold one stripe in each direction.
 const MEMORY_MIN: u64 = 64 << 20;
+
+fn outage_timeout(text: &str) -> Result<std::time::Duration, String> {
+    let timeout = settings::duration(text)?;
+    (3..=86_400).contains(&timeout.as_secs()).then_some(timeout).ok_or_else(|| "choose from 3s to 24h".into())
+}
 
 /// A port on the loopback interface, an address, or the first address of a host name.
 fn address(text: &str) -> Result<SocketAddr, String> {

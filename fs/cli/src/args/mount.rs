@@ -1,7 +1,7 @@
 //! The arguments of `holdfast mount`.
 
-use super::settings::{Source, outage_timeout, source};
-use super::{address, memory};
+use super::settings::{Source, source};
+use super::{address, memory, outage_timeout};
 use clap::Args;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

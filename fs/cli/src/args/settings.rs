@@ -31,10 +31,6 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     Duration::try_from_secs_f64(seconds).ok().filter(|d| d.as_millis() > 0 && *d <= DURATION_MAX).ok_or_else(invalid)
 }
 
-pub fn outage_timeout(text: &str) -> Result<Duration, String> {
-    Some(duration(text)?).filter(|timeout| (3..=86_400).contains(&timeout.as_secs())).ok_or_else(|| "choose from 3s to 24h".into())
-}
-
 pub fn host_name(text: &str) -> Result<String, String> {
     let name = text.trim();
     let valid = (1..=NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));

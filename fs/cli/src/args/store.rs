@@ -1,6 +1,6 @@
 //! The flags of an external S3 store.
 
-use super::settings::outage_timeout;
+use super::outage_timeout;
 use clap::Args;
 use holdfast_fs_daemon::store::{Location, Options, parse_endpoint};
 use std::path::PathBuf;
