@@ -23,6 +23,9 @@ pub struct Progress {
     pub narrow: usize,
     /// Stripes that nothing can be done for now: no OSD could take a shard.
     pub waiting: usize,
+    /// Those of them that repair has not tried, because it needs their OSD back or another OSD.
+    #[serde(skip)]
+    pub stranded: usize,
     /// Stripes of which more is gone than their code can replace.
     pub lost: usize,
     /// Since the start: stripes put right, their data bytes, and those of them that were written again in a wider code.
@@ -39,9 +42,9 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Nothing is known to lack anything, and everything has been looked at.
+    /// Everything has been checked, and repair has nothing to do or to retry. Stranded stripes may remain.
     pub fn settled(&self) -> bool {
-        self.state == "idle"
+        self.state == "idle" || (self.state == "waiting" && self.narrow + self.lost == 0 && self.waiting == self.stranded)
     }
 }
 

@@ -176,7 +176,7 @@ impl Repair {
     pub fn measure(&self) {
         let (counts, m) = (self.shared.queue.counts(), &self.shared.metrics);
         m.queued.set((counts.queued + counts.in_hand) as i64);
-        m.waiting.set(counts.waiting as i64);
+        m.waiting.set((counts.waiting + self.shared.walks.state().stranded) as i64);
         m.lost.set(counts.lost as i64);
     }
 
@@ -230,7 +230,7 @@ impl Repair {
         s.queue.forget_lost(LOST_LOOKED_AT, |id| matches!(s.records.stripe(id), Ok(None)));
         let (counts, walk) = (s.queue.counts(), s.walks.state());
         let rate = s.rate.bytes_s();
-        let state = match (counts.queued + counts.in_hand, walk.under_way, counts.narrow + counts.waiting + counts.lost) {
+        let state = match (counts.queued + counts.in_hand, walk.under_way, counts.narrow + counts.waiting + counts.lost + walk.stranded) {
             (1.., ..) => "repairing",
             (0, true, _) => "walking",
             (0, false, 1..) => "waiting",
@@ -241,7 +241,8 @@ impl Repair {
             queued: counts.queued + counts.in_hand,
             queued_bytes: counts.queued_bytes,
             narrow: counts.narrow,
-            waiting: counts.waiting,
+            waiting: counts.waiting + walk.stranded,
+            stranded: walk.stranded,
             lost: counts.lost,
             repaired_stripes: s.metrics.stripes.get(),
             repaired_bytes: s.metrics.bytes.get(),
@@ -302,7 +303,7 @@ impl Shared {
                 () = tokio::time::sleep_until(retry) => {
                     retry = Instant::now() + self.config.retry;
                     self.keep_lost();
-                    if self.fits_wider() || self.queue.overflowed() {
+                    if self.fits_wider() || self.queue.overflowed() || self.is_recount_due() {
                         self.walks.ask();
                     }
                     retries += 1;

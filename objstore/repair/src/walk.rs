@@ -24,6 +24,8 @@ use tokio::time::Instant;
 const KEYS: usize = 1024;
 /// After a step that metadata did not answer.
 const PAUSE: Duration = Duration::from_secs(1);
+/// A walk that only recounts the stranded stripes waits this many times as long as the last walk took.
+const RECOUNT_PAUSE_FACTOR: u32 = 20;
 
 /// A moment, told by how many walks had begun.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,6 +61,11 @@ pub(crate) struct WalkState {
     pub total: u64,
     /// Data bytes of the stripes it queued.
     pub found_bytes: u64,
+    /// Stripes with a shard on an unavailable OSD that the last walk could not queue, because no repair is possible yet.
+    /// They are only counted, so their number is not limited by the queue.
+    pub stranded: usize,
+    /// The earliest time for counting them again.
+    pub recount_at: Option<Instant>,
 }
 
 impl Walks {
@@ -143,7 +150,7 @@ impl Shared {
         }
         let out = |standing: Vec<Standing>| standing.into_iter().filter(|s| !s.up).map(|s| s.osd);
         let mut unnamed: BTreeSet<OsdId> = out(self.objects.standing()).collect();
-        let mut after = None;
+        let (mut after, mut stranded, started) = (None, 0, Instant::now());
         loop {
             let begun = Instant::now();
             let page = match self.page(after).await {
@@ -164,16 +171,35 @@ impl Shared {
                     unnamed.remove(osd);
                 });
             }
+            stranded += self.count_stranded(&page);
             for job in page.lacking {
                 self.queue.push_in_time(job).await;
             }
             if page.last.is_none() {
+                {
+                    let mut s = self.walks.state.lock();
+                    (s.stranded, s.recount_at) = (stranded, Some(Instant::now() + started.elapsed() * RECOUNT_PAUSE_FACTOR));
+                }
                 *self.walks.unnamed.lock() = out(self.objects.standing()).filter(|osd| unnamed.contains(osd)).collect();
                 return;
             }
             after = page.last;
             self.pace.after(begun.elapsed(), self.config.share).await;
         }
+    }
+
+    /// The stripes of a page that have a shard on an unavailable OSD, and that the queue does not count.
+    fn count_stranded(&self, page: &Page) -> usize {
+        let up: BTreeSet<OsdId> = self.objects.standing().iter().filter(|s| s.up).map(|s| s.osd).collect();
+        let queued: BTreeSet<StripeId> = page.lacking.iter().map(|job| job.id).collect();
+        let lacking = page.stripes.iter().filter(|stripe| !stripe.osds.iter().all(|osd| up.contains(osd)));
+        lacking.filter(|stripe| !queued.contains(&stripe.id) && self.queue.suspects_of(stripe.id) == 0).count()
+    }
+
+    /// Whether stranded stripes may have been deleted since they were counted.
+    pub(crate) fn is_recount_due(&self) -> bool {
+        let walk = self.walks.state();
+        walk.stranded > 0 && !walk.under_way && walk.recount_at <= Some(Instant::now()) && walk.total != self.records.count()
     }
 
     /// Whether what an OSD out of service had has been moved since a walk last saw a stripe name it, and nothing is left to do: another one

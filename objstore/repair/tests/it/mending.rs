@@ -359,6 +359,26 @@ async fn an_osd_counts_after_a_walk_that_began_after_it_came_but_for_what_it_lac
 }
 
 #[tokio::test]
+async fn stripes_without_a_spare_osd_are_counted_beyond_the_queue_limit() {
+    let mut rig = Rig::with(6, Config { queue_max: 2, ..quick() }).await;
+    let ids = rig.fill(20, 100_000).await;
+    rig.repair.start();
+    rig.settled().await;
+    rig.devices[3].osd = None;
+    rig.changed();
+    let waits = |rig: &Rig, count| matches!(rig.repair.progress(), now if (now.state, now.waiting) == ("waiting", count));
+    rig.until("all wait", || waits(&rig, 20)).await;
+    rig.repair.measure();
+    assert_eq!(rig.repair.metrics().waiting.get(), 20);
+    rig.map.stripes.lock().retain(|id, _| ids[..15].contains(id));
+    rig.until("deleted stripes no longer count", || waits(&rig, 15)).await;
+    rig.replace(3).await;
+    rig.until("idle", || rig.repair.progress().state == "idle").await;
+    rig.all_whole().await;
+    rig.repair.stop().await;
+}
+
+#[tokio::test]
 async fn what_the_queue_passes_over_is_not_known() {
     let mut rig = Rig::with(6, Config { queue_max: 2, ..quick() }).await;
     rig.fill(20, 100_000).await;
