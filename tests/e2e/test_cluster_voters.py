@@ -114,8 +114,6 @@ def test_recover_restarts_from_one_survivor_and_takes_old_members_back(lab):
     b.start()
     d = lab.node("d", osds=1).join(c)
     c.cli("admin", "meta", "confirm")
-    wait_for("b learns of the recovery", lambda: "restart this node" in b.output, PATIENCE)
-    b.restart()
     wait_for("three voters", lambda: voters(c) == ["b", "c", "d"], PATIENCE)
     objects = put_objects(d, "after")
     c.stop()

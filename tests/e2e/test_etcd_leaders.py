@@ -48,7 +48,7 @@ def test_killing_the_leader_of_two_nodes_loses_nothing(site):
 
 def test_a_follower_behind_compaction_catches_up_and_replaces_a_removed_leader(site):
     etcd = site.start_etcd()
-    a = site.node("a", osds=1).start()
+    a = site.node("a", "--code", "1+0", osds=1).start()
     b = site.node("b", join=a, osds=1, mount=False).start()
     follower = site.node("c", "--roles", "meta", join=a, osds=None, mount=False).start()
     follower.process.send_signal(signal.SIGSTOP)

@@ -155,7 +155,7 @@ def test_several_hosts(work):
             assert running[host].s3().get_object(Bucket="shared", Key="kept")["Body"].read() == CONTENT
         status = status_when(running["c"], lambda status: all(kind["hosts"] == 1 for kind in status["tolerance"].values()))
         assert voters(status) == ["a", "b", "c"]
-        assert {bucket["name"]: bucket["code"] for bucket in status["buckets"]} == {"home": "1+1", "shared": "4+2"}
+        assert {bucket["name"]: bucket["code"] for bucket in status["buckets"]} == {"home": "4+2", "shared": "4+2"}
         assert "laptop" in shell("b", blocks("NODES.md", "Tokens", "sh"))
 
 

@@ -120,7 +120,7 @@ def test_admin_commands_and_disk_changes_on_a_node_that_does_not_lead(site):
     assert status_when(b)["settings"] == {"code": "2+1", "rebuild_after_ms": 3_600_000}
     b.s3().create_bucket(Bucket="flat")
     cli(b, "fs", "create", "tree")
-    assert {bucket["name"]: bucket["code"] for bucket in status_when(b)["buckets"]} == {"home": "1+1", "flat": "2+1", "tree": "2+1"}
+    assert {bucket["name"]: bucket["code"] for bucket in status_when(b)["buckets"]} == {"home": "1+2", "flat": "2+1", "tree": "2+1"}
     assert "needs 6 OSDs" in cli(b, "fs", "create", "wide", "--code", "4+2", check=False).stderr
     assert "meta role" in cli(b, "cluster", "voters", 3, check=False).stderr
     assert "sound" in cli(b, "admin", "meta", "check").stdout

@@ -102,8 +102,6 @@ pub struct Running {
     pub objects: Arc<Cluster>,
     /// The memory for dirty and cached file data.
     pub budget: Budget,
-    /// The metadata stored here, if any. On a member it accepts no commands and may lag.
-    pub metadata: Option<Arc<Service>>,
     pub images: Arc<Images>,
     pub roots: Arc<Roots>,
     /// What this start rebuilt of the metadata, in a sentence.
@@ -184,12 +182,20 @@ impl Running {
         self.member().map_or(self.layout.code, |member| member.map().code)
     }
 
+    /// The metadata stored here, if any. On a member it accepts no commands, may lag, and is replaced after a recovery.
+    pub fn metadata(&self) -> Option<Arc<Service>> {
+        match &self.mode {
+            Mode::Single(background) => Some(background.service.clone()),
+            Mode::Member(member) => member.replica.as_ref().map(|replica| replica.local()),
+        }
+    }
+
     pub fn metadata_status(&self) -> Status {
-        self.metadata.as_ref().map(|service| service.status()).unwrap_or_default()
+        self.metadata().map(|service| service.status()).unwrap_or_default()
     }
 
     pub fn log_reached(&self) -> Option<Reached> {
-        self.metadata.as_ref()?.log_reached()
+        self.metadata()?.log_reached()
     }
 
     /// Runs one command for an administrator, in a session of its own, on the data thread.
@@ -419,7 +425,6 @@ async fn open(plan: Plan) -> anyhow::Result<Arc<Running>> {
         mode,
         objects,
         budget,
-        metadata,
         images: Arc::default(),
         roots,
         rebuilt,

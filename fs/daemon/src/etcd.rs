@@ -215,7 +215,7 @@ fn choose(mut stored: Vec<Secrets>, network: Option<&NetworkOptions>) -> anyhow:
 
 /// Completes with the reason when a log on etcd has stopped for good. The process must then exit, because its cache is stale.
 pub(crate) async fn log_stopped(r: &Running) -> String {
-    let Some(metadata) = r.metadata.as_ref().filter(|_| r.layout.backends.etcd.is_some()) else { return std::future::pending().await };
+    let Some(metadata) = r.metadata().filter(|_| r.layout.backends.etcd.is_some()) else { return std::future::pending().await };
     let why = metadata.log_stopped().await;
     metadata.status().failed.unwrap_or(why)
 }

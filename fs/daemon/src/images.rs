@@ -160,6 +160,9 @@ async fn upgrade(running: &Arc<Running>) -> Answer {
 }
 
 async fn confirm(running: &Arc<Running>) -> Answer {
+    if running.member().is_some() {
+        running.leading()?.service.set_unconfirmed(false).await.map_err(|e| e.to_string())?;
+    }
     let (dir, cluster) = (running.osds.layout().meta_dir(), running.layout.cluster.to_be_bytes());
     // The device may hang.
     let confirmed = tokio::task::spawn_blocking(move || superblock::confirm(&RealDisk::new(), &dir, cluster)).await;

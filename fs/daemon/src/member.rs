@@ -49,6 +49,8 @@ pub(crate) struct Plan {
     listener: TcpListener,
     pub address: String,
     roles: Roles,
+    /// Nobody chose the code of the cluster that this node founds.
+    automatic_code: bool,
     options: NetworkOptions,
 }
 
@@ -66,7 +68,7 @@ pub(crate) struct Member {
 impl Member {
     /// Starts the node on the calling data thread. It returns without waiting for a leader.
     pub async fn start(plan: Plan, parts: &mut Assembly) -> anyhow::Result<Member> {
-        let Plan { file, map, listener, address, roles, options } = plan;
+        let Plan { file, map, listener, address, roles, automatic_code, options } = plan;
         let (id, host, sealing) = (parts.layout.node(), file.host.clone(), file.sealing.clone());
         let map =
             map.map_or_else(|| first_map(holdfast_fs_node::Member { host: host.clone(), address: address.clone(), roles }, parts), Ok)?;
@@ -95,6 +97,7 @@ impl Member {
             map,
             seeds: options.join,
             secrets,
+            automatic_code,
             replica: replica.clone(),
             machine: machine.clone(),
             network: network.clone(),

@@ -1,6 +1,7 @@
 //! A FUSE mount of one bucket, for `holdfast up --mount` and `holdfast mount`.
 
 pub mod added;
+mod code;
 
 use crate::admin::client::SOURCE_PREFIX;
 use crate::data::Running;
@@ -41,6 +42,8 @@ pub struct Plan {
     pub objects: Arc<dyn Objects>,
     pub budget: Budget,
     pub config: Config,
+    /// `None` in a single process.
+    pub cluster: Option<Arc<Client>>,
 }
 
 impl Plan {
@@ -50,7 +53,8 @@ impl Plan {
         let create_hint = format!("start without --bucket and create it: holdfast fs create {bucket} --data {source}");
         let config = Config { group: Some(r.mount_group.clone()), ..crate::store::vfs_config(r.store.as_ref(), r.shares, r.limits) };
         let (meta, objects, budget) = (r.meta(), r.objects.clone(), r.budget.clone());
-        Plan { options, bucket, source, label: None, create_hint, meta, objects, budget, config }
+        let cluster = r.member().map(|member| member.node.client().clone());
+        Plan { options, bucket, source, label: None, create_hint, meta, objects, budget, config, cluster }
     }
 }
 
@@ -118,7 +122,7 @@ impl Server {
     }
 
     async fn open(plan: Plan) -> anyhow::Result<Server> {
-        let Plan { mut options, bucket, source, label, create_hint, meta, objects, budget, config } = plan;
+        let Plan { mut options, bucket, source, label, create_hint, meta, objects, budget, config, cluster } = plan;
         check_timeout(&options, config.outage_timeout)?;
         let kernel = Kernel::default();
         let name = Bytes::copy_from_slice(bucket.as_bytes());
@@ -145,10 +149,18 @@ impl Server {
             Binding::Dev => "dev",
             Binding::Fuser => "fuser",
         };
+        let follow = code::follow(vfs.clone(), cluster);
         let (canonical_point, transport) = (mounted.path().into(), mounted.transport());
         let mount = Mount { point: options.mountpoint, canonical_point, bucket, vfs, binding, transport, runtime: Handle::current() };
         let unmounter = mounted.unmounter();
-        Ok(Server { mount, unmounter, task: Some(tokio::spawn(mounted.run())), lost_writes: None })
+        let run = async move {
+            tokio::select! {
+                biased;
+                ended = mounted.run() => ended,
+                never = follow => match never {},
+            }
+        };
+        Ok(Server { mount, unmounter, task: Some(tokio::spawn(run)), lost_writes: None })
     }
 
     /// Completes once, when the mount is gone. An unmount from outside gives `Ok`. Cancel-safe.

@@ -207,7 +207,7 @@ async fn meet_leader(r: &Running, member: &Member, local_keys: &Credentials) -> 
         let ready = timeout(WAITING_NOTICE_INTERVAL, member.node.ready()).await;
         ready.map_err(|_| Error::Unavailable(no_leader.into()))??;
         if !r.layout.is_replicated() {
-            ensure_home(&*r.meta(), r.layout.code, crate::owner()).await.map_err(|e| Error::Unavailable(e.to_string()))?;
+            ensure_home(&*r.meta(), r.code(), crate::owner()).await.map_err(|e| Error::Unavailable(e.to_string()))?;
         }
         member.publish_edited_keys(local_keys).await?;
         member.current_keys().await

@@ -77,8 +77,18 @@ impl Connection {
         client.objects().metrics().register(&mut registry);
         let create_hint = format!("create it on a node: holdfast fs create {bucket}");
         let config = store::vfs_config(store.as_ref(), shares, limits);
-        let plan =
-            mount::Plan { options, bucket, source, label, create_hint, meta: client.meta(), objects: client.objects(), budget, config };
+        let plan = mount::Plan {
+            options,
+            bucket,
+            source,
+            label,
+            create_hint,
+            meta: client.meta(),
+            objects: client.objects(),
+            budget,
+            config,
+            cluster: Some(client.clone()),
+        };
         Ok(Connection { plan, client, cluster: token.cluster, memory, registry, store, monitor, data })
     }
 

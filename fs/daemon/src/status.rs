@@ -1,7 +1,10 @@
 //! The JSON document of `holdfast status`. The leader supplies the cluster-wide fields, and the asked process adds its own.
 
+mod fullness;
+mod weak_codes;
+
 use crate::data::{Mode, Running};
-use crate::debt::{Debt, Fullness};
+use crate::debt::Debt;
 use crate::health::health;
 use crate::member::forward::Request;
 use crate::mount::Mount;
@@ -124,14 +127,17 @@ pub async fn cluster_wide(r: &Running) -> Value {
     };
     let sum = |field: &str| document["osds"].as_array().into_iter().flatten().filter_map(|osd| osd[field].as_u64()).sum::<u64>();
     let usable = r.objects.space(r.code());
-    let full = Fullness::of(usable.free, usable.total, leading.as_ref().is_some_and(|leading| leading.service.tight()));
+    let codes: Vec<Code> = meta.buckets.iter().map(|(bucket, _)| bucket.code).collect();
+    let metadata_full = leading.as_ref().is_some_and(|leading| leading.service.tight());
+    let (full, mut warnings) = fullness::judge(&r.objects, r.code(), &codes, &document["osds"], metadata_full);
+    warnings.extend(r.member().and_then(fullness::of_metadata));
     let debt = Debt::of(r, &meta);
     let debt = Debt { cleaning_bytes: debt.cleaning_bytes.max(sum("debt")), ..debt };
     let reconciled =
         leading.as_ref().map(|l| l.collector.as_ref().map_or_else(|| l.reconciler.progress(), |collector| collector.progress()));
-    let uncollected = leading.as_ref().and_then(|leading| leading.collector.as_ref()?.warning());
+    warnings.extend(leading.as_ref().and_then(|leading| leading.collector.as_ref()?.warning()));
     let fields = json!({
-        "warnings": Vec::from_iter(full.warning(usable.free).into_iter().chain(uncollected)),
+        "warnings": warnings,
         "debt": debt,
         "code": r.code().to_string(),
         "format_level": r.layout.level.get().0,
@@ -143,6 +149,7 @@ pub async fn cluster_wide(r: &Running) -> Value {
     });
     merge(&mut document, fields);
     merge(&mut document, namespace(&meta));
+    weak_codes::add_warnings(&mut document, r, &meta.buckets);
     add_local_health(&mut document, r, &meta, own_health);
     if let Some(member) = r.member() {
         crate::clocks::add_status(&mut document, member).await;

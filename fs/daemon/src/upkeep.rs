@@ -126,7 +126,7 @@ pub async fn watch(running: Arc<Running>) {
 
 /// Once the metadata's state is known to be damaged, has the next start make it anew.
 pub fn look_at_state(running: &Running) {
-    if let Some(why) = running.metadata.as_ref().and_then(|service| service.state_damage()) {
+    if let Some(why) = running.metadata().and_then(|service| service.state_damage()) {
         running.way_out.get_or_init(|| {
             let covered = running.metadata_status().snapshot.is_none_or(|s| s.covers);
             let way = storage::give_up_state(&running.osds.layout(), running.osds.disk(), covered);

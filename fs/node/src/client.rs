@@ -10,7 +10,7 @@ use holdfast_objstore_base::level::CurrentLevel;
 use holdfast_objstore_client::remote::{OsdLocation, RemoteCluster, Role};
 use holdfast_objstore_client::{Cluster, Config};
 use holdfast_objstore_proto::Code;
-use holdfast_objstore_proto::cluster::{ClusterMap, OsdState};
+use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, OsdState};
 use holdfast_objstore_rpc::{self as rpc, Network, Target};
 use std::sync::Arc;
 use tokio::runtime::Handle;
@@ -93,6 +93,11 @@ impl Client {
     /// The cluster's format level. It follows an upgrade within a second while a leader answers.
     pub fn level(&self) -> &CurrentLevel {
         self.link.network.level()
+    }
+
+    /// Waits for a map that is newer than `seen`, and returns its version.
+    pub async fn map_after(&self, seen: MapVersion) -> MapVersion {
+        self.link.map.until(|map| (map.version > seen).then_some(map.version)).await
     }
 
     /// Whether a leader has answered in the last few seconds.

@@ -3,11 +3,8 @@
 use bytes::Bytes;
 use holdfast_meta_client::{MetaService, NoEvents};
 use holdfast_objstore_proto::Code;
-use holdfast_objstore_proto::meta::{Command, MetaResult, Owner, Shape};
+use holdfast_objstore_proto::meta::{Command, HOME, MetaResult, Owner, Shape};
 use std::sync::Arc;
-
-/// The bucket that is mounted by default.
-pub const HOME: &[u8] = b"home";
 
 /// Creates [`HOME`] unless it exists.
 pub async fn ensure_home(service: &dyn MetaService, code: Code, owner: Owner) -> MetaResult<()> {

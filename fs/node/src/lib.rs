@@ -23,9 +23,10 @@ pub use client::{Client, ClientDeps, meta_targets, osd_locations};
 pub use collector::Collector;
 pub use holdfast_meta_manager::{
     Admission, Change, ClusterStatus, Config, Error, Join, Member, NodeStatus, OsdStatus, Result, Tolerance, Tolerances, find_node,
-    founding_map,
+    founding_map, layout,
 };
-pub use home::{HOME, ensure_home};
+pub use holdfast_objstore_proto::meta::HOME;
+pub use home::ensure_home;
 pub use machine::{LocalOsd, Machine};
 pub use node::{Leader, LevelStep, Node, NodeDeps, To};
 pub use packs::Packs;

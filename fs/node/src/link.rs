@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_meta_manager::{Error, MapObserver, Result};
 use holdfast_objstore_base::told::Told;
-use holdfast_objstore_proto::cluster::{ClusterMap, Term};
+use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, Term};
 use holdfast_objstore_rpc::{self as rpc, Channel, Message, Network, Protocol, Release, Service, Target};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,6 +34,8 @@ pub(crate) struct Leading {
 pub(crate) struct Link {
     pub network: Arc<dyn Network>,
     seeds: Vec<String>,
+    /// Addresses of nodes that the map may not have yet. They are probed only while no leader is known.
+    announced: Mutex<BTreeMap<NodeId, String>>,
     observer: MapObserver,
     channels: Mutex<BTreeMap<Target, Arc<dyn Channel>>>,
     /// Keeps the observer's calls in order.
@@ -51,6 +53,7 @@ impl Link {
         Link {
             network,
             seeds,
+            announced: Mutex::default(),
             observer,
             channels: Mutex::default(),
             adopting: Mutex::default(),
@@ -72,11 +75,24 @@ impl Link {
         }
     }
 
+    pub fn announced(&self, node: NodeId) -> Option<String> {
+        self.announced.lock().get(&node).cloned()
+    }
+
+    pub fn set_announced(&self, node: NodeId, address: String) {
+        self.announced.lock().insert(node, address);
+    }
+
+    /// The seeds and the announced addresses.
+    pub fn other_addresses(&self) -> Vec<String> {
+        self.seeds.iter().chain(self.announced.lock().values()).cloned().collect()
+    }
+
     /// Follows the map and the leader until dropped.
     pub async fn follow(&self) {
         let (mut probes, mut probing) = (FuturesUnordered::new(), BTreeSet::new());
         let (mut search_at, mut recheck_at) = (Instant::now(), Instant::now());
-        let mut leader_heard = Instant::now();
+        let (mut leader_heard, mut searches) = (Instant::now(), 0usize);
         loop {
             let (leader, now) = (self.leader.get().address, Instant::now());
             let mut due: Vec<String> = leader.iter().cloned().collect();
@@ -87,6 +103,14 @@ impl Link {
                     recheck_at = now + RECHECK_EVERY;
                     due.extend(self.map.get().nodes.values().filter(|node| node.roles.meta).map(|node| node.address.clone()));
                     due.extend_from_slice(&self.seeds);
+                }
+                if leader.is_none() {
+                    due.extend(self.announced.lock().values().cloned());
+                    // If every metadata node has moved, another node has the new map. Asking one at a time bounds the connections.
+                    let map = self.map.get();
+                    let others: Vec<_> = map.nodes.values().filter(|node| !node.roles.meta).collect();
+                    due.extend(others.get(searches % others.len().max(1)).map(|node| node.address.clone()));
+                    searches += 1;
                 }
             }
             for address in due.into_iter().filter(|address| probing.insert(address.clone())) {

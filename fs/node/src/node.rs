@@ -3,6 +3,7 @@
 //! A node serves its OSDs and its metadata replica, reports to the leader and stores each new map. It is also a [`Client`], for its own
 //! mount and gateway. Heartbeats and the map use the control runtime, so a slow disk never makes the node look dead.
 
+mod addresses;
 mod admin;
 mod leader;
 mod serve;
@@ -44,6 +45,8 @@ pub struct NodeDeps {
     pub seeds: Vec<String>,
     /// The founder's secrets. They are imported only if the metadata has no map.
     pub secrets: Option<Secrets>,
+    /// Nobody chose the code in the founding map, so it follows the layout. Only a founder uses this.
+    pub automatic_code: bool,
     pub replica: Option<Arc<Replica>>,
     pub machine: Arc<dyn Machine>,
     pub network: Arc<dyn Network>,
@@ -61,6 +64,7 @@ pub struct Node {
     id: NodeId,
     address: String,
     founding: Option<Secrets>,
+    automatic_code: bool,
     replica: Option<Arc<Replica>>,
     machine: Arc<dyn Machine>,
     config: Config,
@@ -79,8 +83,10 @@ pub struct Node {
 impl Node {
     /// Starts serving without waiting for other nodes. Shards and background work use the calling runtime.
     pub fn start(deps: NodeDeps) -> Arc<Node> {
-        let NodeDeps { id, address, map, mut seeds, secrets, replica, machine, network, clock, budget, objects, control, config, seed } =
-            deps;
+        let automatic_code = deps.automatic_code;
+        let NodeDeps {
+            id, address, map, mut seeds, secrets, replica, machine, network, clock, budget, objects, control, config, seed, ..
+        } = deps;
         let served = Arc::new(Mutex::new(machine.osds().into_iter().map(|osd| osd.service).collect::<Vec<_>>()));
         let osds = served.clone();
         network.serve(Service::Shard, ShardServer::new(move || osds.lock().clone()));
@@ -95,6 +101,7 @@ impl Node {
             id,
             address,
             founding: secrets,
+            automatic_code,
             replica,
             machine,
             config,
@@ -198,6 +205,7 @@ impl Node {
             () = self.send_heartbeats() => {}
             () = self.store_maps() => {}
             () = self.store_levels() => {}
+            () = self.announce_address() => {}
         }
     }
 

@@ -84,14 +84,14 @@ impl Vfs {
     /// most programs look at no later moment.
     pub fn is_tight(&self, len: u64) -> bool {
         self.allowance.exceeded(len, || {
-            let space = self.objects.space(self.bucket.code);
+            let space = self.objects.space(self.code());
             // Small files are kept in whole copies, which take more of the room.
-            let (k, m) = (self.bucket.code.k as u64, self.bucket.code.m as u64);
+            let (k, m) = (self.code().k as u64, self.code().m as u64);
             let buffered = self.dirty_bytes() * (k * (m + 1)).div_ceil(k + m);
             // Free space beyond a remote mount's credit counts as taken.
             let withheld = self.session.lock().meta.space_credit().map_or(0, |credit| {
-                let beyond_credit = space.free.saturating_sub(kept(space.total) + user_bytes(credit.own_bytes, self.bucket.code));
-                beyond_credit.max(user_bytes(credit.others_bytes, self.bucket.code))
+                let beyond_credit = space.free.saturating_sub(kept(space.total) + user_bytes(credit.own_bytes, self.code()));
+                beyond_credit.max(user_bytes(credit.others_bytes, self.code()))
             });
             // Each other mount of the process may buffer its own share of the rest before it looks again.
             let (taken, mounts) = (buffered.saturating_add(withheld), self.group.members().len().max(1) as u64);
@@ -101,7 +101,7 @@ impl Vfs {
 
     /// Leaves the last free space to writes that other mounts have already acknowledged.
     pub(crate) async fn yield_to_other_mounts(&self, len: u64) {
-        let (meta, code) = (self.session.lock().meta.clone(), self.bucket.code);
+        let (meta, code) = (self.session.lock().meta.clone(), self.code());
         wait_for_unreserved_space(&*meta, code, len, || self.objects.space(code).free).await;
     }
 
@@ -126,7 +126,7 @@ impl Vfs {
 
     /// A stripe was refused for want of room.
     pub(crate) fn refused_for_room(&self) {
-        let space = self.objects.space(self.bucket.code);
+        let space = self.objects.space(self.code());
         self.allowance.refused(space.total, space.free);
     }
 
@@ -158,7 +158,7 @@ impl Vfs {
     /// room there is, it is published, so that the OSDs do not clean round stripes that are about to end.
     pub(crate) fn landed(&self, len: u32) {
         let hidden = self.hidden.fetch_add(len as u64, Ordering::Relaxed) + len as u64;
-        if hidden < HIDDEN_MIN || hidden < self.objects.space(self.bucket.code).free / HIDDEN_PARTS {
+        if hidden < HIDDEN_MIN || hidden < self.objects.space(self.code()).free / HIDDEN_PARTS {
             return;
         }
         self.hidden.store(0, Ordering::Relaxed);

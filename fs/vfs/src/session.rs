@@ -95,7 +95,7 @@ impl SessionEvents for Events {
 
     fn buffered_bytes(&self) -> u64 {
         // Small files are stored as whole copies.
-        self.vfs().map_or(0, |(vfs, _)| vfs.dirty_bytes() * (u64::from(vfs.bucket.code.m) + 1))
+        self.vfs().map_or(0, |(vfs, _)| vfs.dirty_bytes() * (u64::from(vfs.code().m) + 1))
     }
 }
 

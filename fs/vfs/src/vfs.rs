@@ -27,8 +27,8 @@ use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_client::Objects;
-use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Attr, Bucket, Kind, Name, TimeNs};
+use holdfast_objstore_proto::{Code, InodeId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -76,6 +76,8 @@ pub struct Vfs {
     pub(crate) group: Arc<MountGroup>,
     pub(crate) locks: MountLocks,
     pub(crate) bucket: Bucket,
+    /// The code of new stripes. It replaces `bucket.code`, which is the code at the time of mounting.
+    code: Mutex<Code>,
     pub(crate) runtime: tokio::runtime::Handle,
     pub(crate) session: Mutex<Arc<Session>>,
     pub(crate) session_changed: Notify,
@@ -178,6 +180,7 @@ impl Vfs {
             stopping: AtomicBool::new(false),
             gave_up_at: Mutex::default(),
             metrics: group.metrics.clone(),
+            code: Mutex::new(bucket.code),
             bucket,
             config,
         });
@@ -219,6 +222,18 @@ impl Vfs {
 
     pub fn bucket(&self) -> &Bucket {
         &self.bucket
+    }
+
+    pub(crate) fn code(&self) -> Code {
+        *self.code.lock()
+    }
+
+    /// Reads the bucket's code again. The code of an empty `home` follows the layout of a networked cluster.
+    pub async fn reload_code(&self) -> Result<()> {
+        let meta = self.session.lock().meta.clone();
+        let bucket = meta.bucket(self.bucket.name.clone()).await.map_err(crate::error::from_meta)?;
+        *self.code.lock() = bucket.code;
+        Ok(())
     }
 
     /// Bytes of dirty data and of buffered writes in flight, on all mounts of the process.

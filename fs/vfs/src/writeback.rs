@@ -176,7 +176,7 @@ impl Vfs {
             };
             let write = StripeWrite {
                 id,
-                code: self.bucket.code,
+                code: self.code(),
                 data: data.clone(),
                 session: s.id,
                 epoch: s.epoch,

@@ -81,6 +81,8 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         | C::RaiseIncarnation { .. }
         | C::RaiseFormatLevel { .. }
         | C::UpdateMap(_)
+        | C::ChangeCodes(_)
+        | C::SetUnconfirmed(_)
         | C::CreateAccessKey(_)
         | C::DeleteAccessKey { .. }
             if !service =>
@@ -143,6 +145,8 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         C::CreateAccessKey(stored) => crate::access_keys::create(tx, stored),
         C::DeleteAccessKey { id } => crate::access_keys::delete(tx, id),
         C::RaiseFormatLevel { level } => crate::level::raise(tx, FormatLevel(*level)),
+        C::ChangeCodes(change) => crate::codes::change(tx, *change),
+        C::SetUnconfirmed(unconfirmed) => incarnation::set_unconfirmed(tx, *unconfirmed),
         C::UpdateMap(update) => crate::cluster::update(tx, update),
     }
 }

@@ -29,13 +29,20 @@ pub(crate) fn show(id: BucketId, r: &BucketRecord) -> Bucket {
     Bucket { id, name: r.name.clone(), shape: r.shape, code: r.code, root: r.root, created: r.created }
 }
 
+pub(crate) fn check_code(code: Code) -> Done<()> {
+    if code.k == 0 || code.n() > 32 { invalid(format!("{code} is not a code")) } else { Ok(()) }
+}
+
+/// Whether the bucket has no entry and no unfinished upload.
+pub(crate) fn is_empty(kv: &(impl KvRead + ?Sized), id: BucketId, record: &BucketRecord) -> Done<bool> {
+    Ok(dir::open(kv, record.root)?.size == 0 && !has_uploads(kv, id)?)
+}
+
 pub(crate) fn create(tx: &mut Tx, ctx: Ctx, name: &Name, shape: Shape, code: Code, owner: Owner, mode: u32) -> Done<Reply> {
     if !(3..=63).contains(&name.len()) {
         return invalid("a bucket's name has 3 to 63 bytes");
     }
-    if code.k == 0 || code.n() > 32 {
-        return invalid(format!("{code} is not a code"));
-    }
+    check_code(code)?;
     if tx.get(&keys::bucket_name(name))?.is_some() {
         return Err(MetaError::BucketExists.into());
     }
@@ -75,10 +82,11 @@ pub(crate) fn create(tx: &mut Tx, ctx: Ctx, name: &Name, shape: Shape, code: Cod
 
 pub(crate) fn delete(tx: &mut Tx, ctx: Ctx, name: &Name) -> Done<Reply> {
     let (id, record) = by_name(tx, name)?;
-    let root = dir::open(tx, record.root)?;
-    if root.size > 0 || has_uploads(tx, id)? {
+    if !is_empty(tx, id, &record)? {
         return Err(MetaError::BucketNotEmpty.into());
     }
+    let root = dir::open(tx, record.root)?;
+    crate::codes::bucket_deleted(tx, name)?;
     tx.delete(keys::bucket(id));
     tx.delete(keys::bucket_name(name));
     let mut c = ids::counters(tx)?;
@@ -88,10 +96,10 @@ pub(crate) fn delete(tx: &mut Tx, ctx: Ctx, name: &Name) -> Done<Reply> {
     Ok(Reply::Done)
 }
 
-fn has_uploads(tx: &Tx, id: BucketId) -> Result<bool, StateError> {
+fn has_uploads(kv: &(impl KvRead + ?Sized), id: BucketId) -> Result<bool, StateError> {
     let from = keys::upload_keys(id, b"");
     let mut found = false;
-    tx.scan(&from, &keys::end_of(&from), &mut |_, _| {
+    kv.scan(&from, &keys::end_of(&from), &mut |_, _| {
         found = true;
         ControlFlow::Break(())
     })?;

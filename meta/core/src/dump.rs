@@ -116,6 +116,8 @@ families! {
     CLUSTER_MAP "cluster-map" [] of::<ClusterMap>;
     CLUSTER_SECRETS "cluster-secrets" [] of::<Secrets>;
     USABLE_OSDS "usable-osds" [] of::<UsableOsds>;
+    AUTOMATIC_CODES "automatic-codes" [] of::<crate::AutomaticCodes>;
+    UNCONFIRMED "unconfirmed" [] empty;
     ACCESS_KEY "access-key" [Name] of::<StoredKey>;
 }
 

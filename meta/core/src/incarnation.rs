@@ -2,10 +2,11 @@
 //!
 //! What always holds: stripes named after the raise never have the id of one that the replaced state named.
 
-use crate::fail::{Done, broken, split};
+use crate::fail::{Done, broken, invalid, split};
 use crate::record::{Counters, encode, load};
 use crate::tx::Tx;
-use crate::{Kv, KvRead, StateError, ids, keys, read, session};
+use crate::{Kv, KvRead, StateError, format_level, ids, keys, read, session};
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::Reply;
 
 /// The incarnation the state is in.
@@ -35,6 +36,22 @@ pub(crate) fn raise(tx: &mut Tx, at_least: u32) -> Done<Reply> {
     tx.put(keys::counters(), encode(&counters));
     if tx.get(&[keys::CLUSTER_MAP])?.is_some() {
         fence_remote_clients(tx)?;
+    }
+    Ok(Reply::Done)
+}
+
+/// Whether the state was recovered and awaits the operator's confirmation. Before it has several voters, only the superblock says so.
+pub fn is_unconfirmed(kv: &dyn KvRead) -> Result<bool, StateError> {
+    Ok(kv.get(&[keys::UNCONFIRMED])?.is_some())
+}
+
+pub(crate) fn set_unconfirmed(tx: &mut Tx, unconfirmed: bool) -> Done<Reply> {
+    if format_level(tx)? < FormatLevel::V3 {
+        return invalid("unconfirmed metadata is replicated only at format level 3: run holdfast admin meta confirm");
+    }
+    match unconfirmed {
+        true => tx.put(vec![keys::UNCONFIRMED], bytes::Bytes::new()),
+        false => tx.delete(vec![keys::UNCONFIRMED]),
     }
     Ok(Reply::Done)
 }

@@ -37,6 +37,8 @@ pub(crate) const COMPLETED_ORDER: u8 = 0x64;
 pub(crate) const CLUSTER_MAP: u8 = 0x70;
 pub(crate) const CLUSTER_SECRETS: u8 = 0x71;
 pub(crate) const USABLE_OSDS: u8 = 0x72;
+pub(crate) const AUTOMATIC_CODES: u8 = 0x76;
+pub(crate) const UNCONFIRMED: u8 = 0x77;
 pub(crate) const ACCESS_KEY: u8 = 0x78;
 
 /// Every family there is.
@@ -73,6 +75,8 @@ pub(crate) const FAMILIES: &[u8] = &[
     CLUSTER_MAP,
     CLUSTER_SECRETS,
     USABLE_OSDS,
+    AUTOMATIC_CODES,
+    UNCONFIRMED,
     ACCESS_KEY,
 ];
 

@@ -70,6 +70,7 @@ records! {
     ClusterMap => "cluster map",
     Secrets => "cluster secrets",
     UsableOsds => "usable OSDs",
+    crate::AutomaticCodes => "automatic codes",
     Xattrs => "extended attributes",
     StoredKey => "access key",
 }

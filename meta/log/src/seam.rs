@@ -4,7 +4,7 @@ use crate::raft::mirror::{Folder, Place, Reached};
 use crate::{ExternalLog, Leadership, Member, MemberChange};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_proto::cluster::Term;
+use holdfast_objstore_proto::cluster::{NodeId, Term};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -156,6 +156,12 @@ pub trait MetaLog: Send + Sync + 'static {
     /// Ends this member's term and asks the most advanced other voter to lead. Does nothing without a term or such a voter.
     fn hand_over(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {})
+    }
+    /// Tells this member where another one listens, after the known address has stopped answering.
+    fn set_address(&self, _node: NodeId, _address: String) {}
+    /// Whether this member has learnt that the group was recovered from another node. Its log is then useless.
+    fn is_superseded(&self) -> bool {
+        false
     }
     /// Index of the last applied command.
     fn applied(&self) -> u64;

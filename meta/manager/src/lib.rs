@@ -4,6 +4,7 @@
 //! Every [`Request`] may be repeated. `fs/node` carries the requests over the network, and `objstore/repair` moves the shards.
 
 mod census;
+mod codes;
 mod liveness;
 mod manager;
 mod members;
@@ -17,6 +18,7 @@ mod tests;
 mod tokens;
 mod voters;
 
+pub use codes::{begin_automatic_codes, layout};
 pub use manager::{Config, Deps, Manager};
 pub use members::{find_node, founding_map, label};
 pub use protocol::{Admission, Answer, Change, Error, Heartbeat, Join, Member, OsdReport, Request, Result};

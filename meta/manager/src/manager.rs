@@ -4,6 +4,7 @@ use crate::census::Census;
 use crate::liveness::Liveness;
 use crate::protocol::{Admission, Answer, Change, Error, Heartbeat, Join, Request, Result};
 use crate::{MapStore, members, tokens, voters};
+use holdfast_meta_server::Replica;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_client::Upkeep;
 use holdfast_objstore_proto::OsdId;
@@ -32,6 +33,7 @@ impl Default for Config {
 }
 
 pub struct Deps {
+    pub replica: Arc<Replica>,
     pub objects: Arc<dyn Upkeep>,
     pub repair: Arc<Repair>,
     pub clock: Arc<dyn Clock>,
@@ -115,14 +117,7 @@ impl Manager {
     async fn change(&self, change: Change) -> Result<String> {
         match change {
             Change::RevokeToken(id) => self.store.update(|map, secrets| tokens::revoke(map, secrets, id)).await,
-            Change::SetCode(code) => {
-                let set = self.store.update(|map, _| {
-                    code.carried_by(map.osds.values().filter(|osd| !osd.is_leaving()).count()).map_err(Error::Refused)?;
-                    map.code = code;
-                    Ok(format!("new buckets use the code {code}; existing buckets keep theirs"))
-                });
-                set.await
-            }
+            Change::SetCode(code) => self.set_code(code).await,
             Change::SetRebuildAfter(delay) => {
                 let set = self.store.update(|map, _| {
                     map.rebuild_after_ms = u64::try_from(delay.as_millis()).unwrap_or(u64::MAX);
@@ -184,10 +179,12 @@ impl Manager {
             self.liveness.lock().apply(map);
             let voters = voters::voters_of(&self.store.log.members());
             map.nodes.iter_mut().for_each(|(id, node)| node.voter = voters.contains(id));
+            self.adjust_default_code(map)?;
             log_transitions(&self.store.map(), map);
             Ok(())
         });
-        sync.await
+        sync.await?;
+        self.adjust_home_code().await
     }
 }
 
@@ -201,6 +198,9 @@ async fn repeat<F: Future<Output = Result<()>>>(what: &str, step: impl Fn() -> F
 }
 
 fn log_transitions(old: &ClusterMap, new: &ClusterMap) {
+    if old.code != new.code {
+        tracing::info!("the default code follows the layout and is now {}", new.code);
+    }
     for (id, node) in new.nodes.iter().filter(|(id, node)| old.nodes.get(id).is_some_and(|old| old.state != node.state)) {
         match node.state {
             NodeState::Down => tracing::warn!("{} is down", members::label(*id, node)),

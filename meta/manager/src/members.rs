@@ -44,10 +44,18 @@ pub fn label(id: NodeId, node: &NodeEntry) -> String {
     format!("{id} (host {}, {})", node.host, node.address)
 }
 
-/// Whether the node is down and a later node has taken its address.
+/// Whether the node is down and another node has taken its address.
+///
+/// The other node may be the older one: a host that boots without its data disk joins as a new node, and later returns as the old one.
+/// If both are down, the address belongs to the one that ran last. That node still has its OSDs and its vote.
 pub(crate) fn is_replaced(map: &ClusterMap, id: NodeId) -> bool {
-    let down = map.nodes.get(&id).filter(|node| node.state == NodeState::Down);
-    down.is_some_and(|old| map.nodes.iter().any(|(other, node)| *other > id && node.address == old.address))
+    let Some(down) = map.nodes.get(&id).filter(|node| node.state == NodeState::Down) else { return false };
+    let claim = |id: NodeId, node: &NodeEntry| {
+        let has_osds = map.osds.values().any(|osd| osd.node == id && osd.health != OsdHealth::Out);
+        (node.state == NodeState::Up, has_osds, node.voter, id)
+    };
+    let mut rivals = map.nodes.iter().filter(|(other, node)| **other != id && node.address == down.address);
+    rivals.any(|(other, node)| node.state != NodeState::Joining && claim(*other, node) > claim(id, down))
 }
 
 /// Adds a node with reserved OSD ids. A repeated request gets the same node.

@@ -128,7 +128,10 @@ impl ClusterStatus {
         let (all, up) = (voters.clone().count(), voters.filter(|node| node.state != "down").count());
         let advice = match up > all / 2 {
             true => "an election may be in progress",
-            false => "start the others, or run holdfast cluster recover if they are lost for good",
+            false => {
+                "start the others. If their addresses have changed, restart this node with --join and the new addresses. Only if they \
+                 are lost for good, run holdfast cluster recover, which can lose data"
+            }
         };
         status.fail(format!("no leader answers: {up} of {all} voters are reachable, and {} are needed; {advice}", all / 2 + 1));
         status
@@ -296,13 +299,21 @@ impl Manager {
                 None => {}
             }
         }
-        status.tolerance.metadata = match map.nodes.values().filter(|node| node.voter).count() {
+        let voters: BTreeSet<NodeId> = map.nodes.iter().filter(|(_, node)| node.voter).map(|(id, _)| *id).collect();
+        let chosen = self.chosen_voters(map, &voters);
+        if !external && chosen.len() > voters.len() {
+            let (now, goal, waiting) = (voters.len(), chosen.len(), list(chosen.difference(&voters)));
+            let blocked = self.deps.unconfirmed.load(Ordering::Acquire) && !self.replicates_unconfirmed().unwrap_or(true);
+            let until = if blocked { "until `holdfast admin meta confirm`" } else { "yet" };
+            status.degrade(format!("the metadata has {now} of {goal} voters; {waiting} cannot vote {until}"));
+        }
+        status.tolerance.metadata = match voters.len() {
             _ if external => Tolerance::of(&working, 1),
             0 | 1 => Tolerance { hosts: 0, disks: (self.deps.sole_tolerance)() },
             voters => Tolerance::of(&working, voters / 2 + 1),
         };
         if self.deps.unconfirmed.load(Ordering::Acquire) {
-            let note = "the metadata was recovered: unreferenced data is kept and no voter is added until `holdfast admin meta confirm`";
+            let note = "the metadata was recovered: unreferenced data is kept until `holdfast admin meta confirm`";
             status.reasons.push(note.into());
         }
     }

@@ -67,6 +67,15 @@ impl MapStore {
         Ok(self.log.confirm(self.service.term()).await?)
     }
 
+    /// Commits a new version of the unchanged map.
+    pub(crate) async fn renew(&self) -> Result<()> {
+        let renew = self.update(|map, _| {
+            map.version.epoch += 1;
+            Ok(())
+        });
+        renew.await
+    }
+
     /// Runs `edit` on the current map and commits any change. If `edit` fails, nothing changes. Cancel it only when the term ends.
     pub(crate) async fn update<T>(&self, edit: impl FnOnce(&mut ClusterMap, &mut Secrets) -> Result<T>) -> Result<T> {
         let mut stored_secrets = self.secrets.lock().await;
@@ -76,7 +85,7 @@ impl MapStore {
         let result = edit(&mut map, &mut secrets)?;
         let new_secrets = (secrets != *stored_secrets).then(|| secrets.clone());
         if map != *old || new_secrets.is_some() {
-            map.version.epoch += 1;
+            map.version.epoch = old.version.epoch + 1;
             commit(&self.service, MapUpdate { previous: old.version, map: map.clone(), secrets: new_secrets }).await?;
             let map = Arc::new(map);
             (self.observer)(map.clone());

@@ -2,7 +2,7 @@
 
 use crate::census::{Availability, Census};
 use crate::liveness::Liveness;
-use crate::{ClusterStatus, Heartbeat, Join, Member, OsdReport, Tolerance, find_node, founding_map, members, store, tokens, voters};
+use crate::{ClusterStatus, Heartbeat, Join, Member, OsdReport, Tolerance, codes, find_node, founding_map, members, store, tokens, voters};
 use holdfast_objstore_proto::cluster::*;
 use holdfast_objstore_proto::{Code, DeviceId, OsdId, StripeId, StripeMeta};
 use std::time::Duration;
@@ -74,6 +74,30 @@ fn a_wiped_host_takes_over_the_vote_and_its_name_finds_the_old_node() {
         assert_eq!(find_node(&rig.map, name), Ok(NodeId(id)));
     }
     assert!(find_node(&rig.map, "d").is_err());
+}
+
+#[test]
+fn a_node_that_returns_takes_the_vote_back_from_its_twin() {
+    let mut rig = Rig::new(&["b", "c"]);
+    rig.pass(5, &[3]);
+    members::admit(&mut rig.map, &join("c", 9)).unwrap();
+    rig.pass(1, &[3]);
+    rig.pass(5, &[4]);
+    assert_eq!(rig.choose(&[1, 2, 4], 0), [1, 2, 3]);
+    let health = |rig: &Rig| [2, 3].map(|osd| rig.map.osds[&OsdId(osd)].health);
+    assert_eq!((health(&rig), codes::layout(&rig.map).len()), ([OsdHealth::Up, OsdHealth::Out], 3));
+    // The twin does not turn a reboot into a rebuild.
+    rig.pass(5, &[3, 4]);
+    assert_eq!((health(&rig), codes::layout(&rig.map).len()), ([OsdHealth::Down, OsdHealth::Out], 3));
+}
+
+#[test]
+fn a_silent_voter_yields_to_a_running_node_of_its_host() {
+    let mut rig = Rig::new(&["b", "c", "C"]);
+    rig.pass(4, &[4]);
+    assert_eq!(rig.choose(&[1, 2, 4], 0), [1, 2, 4]);
+    rig.pass(1, &[4]);
+    assert_eq!(rig.choose(&[1, 2, 4], 0), [1, 2, 3]);
 }
 
 #[test]

@@ -4,7 +4,9 @@ use crate::liveness::Liveness;
 use crate::manager::{Manager, TICK};
 use crate::members::is_replaced;
 use crate::protocol::{Error, Result, refused};
+use holdfast_meta_core::format_level;
 use holdfast_meta_log::{Member, MemberChange};
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, NodeState};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -36,12 +38,17 @@ pub(crate) fn choose(
 ) -> BTreeSet<NodeId> {
     let works = |id: NodeId| liveness.current(id).is_some_and(|heartbeat| heartbeat.replica_failure.is_none());
     let overdue = |id: NodeId| liveness.is_silent(id) && liveness.silence(id) >= Duration::from_millis(map.rebuild_after_ms);
+    // A host can return as another node at another address.
+    let has_stand_in = |id: NodeId| {
+        let mut neighbours = map.nodes.iter().filter(|(_, node)| node.host_id == map.nodes[&id].host_id && node.roles.meta);
+        liveness.is_silent(id) && neighbours.any(|(other, node)| !voters.contains(other) && !node.leaving && works(*other))
+    };
     let mut ranked = Vec::new();
     for (&id, node) in map.nodes.iter().filter(|(_, node)| node.roles.meta && !node.leaving && node.state != NodeState::Joining) {
         let rank = match (voters.contains(&id), works(id)) {
             (true, _) if id == leader => Rank::Leader,
             (true, true) => Rank::Voter,
-            (true, false) if liveness.current(id).is_some() || overdue(id) || is_replaced(map, id) => Rank::Failed,
+            (true, false) if liveness.current(id).is_some() || overdue(id) || is_replaced(map, id) || has_stand_in(id) => Rank::Failed,
             (true, false) => Rank::Absent,
             (false, true) => Rank::Candidate,
             (false, false) => continue,
@@ -83,6 +90,12 @@ pub(crate) fn voters_of(members: &[Member]) -> BTreeSet<NodeId> {
 }
 
 impl Manager {
+    /// The voters that the cluster should have in place of `voters`.
+    pub(crate) fn chosen_voters(&self, map: &ClusterMap, voters: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        let (leader, sole_tolerance) = (NodeId(self.store.service.term().leader), (self.deps.sole_tolerance)());
+        choose(map, &self.liveness.lock(), voters, leader, sole_tolerance)
+    }
+
     pub(crate) async fn adjust_voters(&self) -> Result<()> {
         let (map, members, term) = (self.store.map(), self.store.log.members(), self.store.service.term());
         if self.store.log.external().is_some() {
@@ -93,11 +106,8 @@ impl Manager {
             }
             return Ok(());
         }
-        let (voters, sole_tolerance) = (voters_of(&members), (self.deps.sole_tolerance)());
-        let chosen = choose(&map, &self.liveness.lock(), &voters, NodeId(term.leader), sole_tolerance);
-        match next_step(&map, &members, &chosen) {
-            // Only this node knows that the metadata is unconfirmed. Another leader would delete the unreferenced shards.
-            Some(MemberChange::Voters(_)) if self.deps.unconfirmed.load(Ordering::Acquire) => {}
+        match next_step(&map, &members, &self.chosen_voters(&map, &voters_of(&members))) {
+            Some(MemberChange::Voters(_)) if !self.others_may_lead().await? => {}
             Some(change) => {
                 self.store.log.change_members(term, change.clone()).await?;
                 if let MemberChange::Voters(voters) = change {
@@ -109,6 +119,24 @@ impl Manager {
         Ok(())
     }
 
+    /// A leader that does not know that the metadata is unconfirmed would delete the unreferenced shards. Below format level 3,
+    /// other nodes cannot learn of it.
+    async fn others_may_lead(&self) -> Result<bool> {
+        if !self.deps.unconfirmed.load(Ordering::Acquire) {
+            return Ok(true);
+        }
+        self.store.confirm().await?;
+        if !self.replicates_unconfirmed()? {
+            return Ok(false);
+        }
+        self.deps.replica.replicate_unconfirmed(&self.store.service).await.map_err(|e| Error::Unavailable(e.to_string()))?;
+        Ok(true)
+    }
+
+    pub(crate) fn replicates_unconfirmed(&self) -> Result<bool> {
+        Ok(self.store.service.read(|kv| format_level(kv))? >= FormatLevel::V3)
+    }
+
     pub(crate) async fn set_voters(&self, count: u8) -> Result<String> {
         if self.store.log.external().is_some() {
             return refused("etcd replicates this cluster's metadata, and any node with the meta role can lead");
@@ -116,7 +144,7 @@ impl Manager {
         if ![1, 3, 5].contains(&count) {
             return refused("a cluster has 1, 3 or 5 voters");
         }
-        if count > 1 && self.deps.unconfirmed.load(Ordering::Acquire) {
+        if count > 1 && !self.others_may_lead().await? {
             return refused("the recovered metadata is unconfirmed: run holdfast admin meta confirm first");
         }
         let set = self.store.update(|map, _| {

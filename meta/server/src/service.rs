@@ -23,6 +23,7 @@ mod repair;
 mod replica;
 mod session;
 mod status;
+mod storage;
 mod submit;
 mod term;
 #[cfg(test)]

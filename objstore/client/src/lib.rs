@@ -20,7 +20,7 @@ pub use cluster::{Cluster, Config, HANGS, writable_code, write_quorum};
 pub use down::DownOsd;
 pub use fake::Fake;
 pub use holdfast_objstore_ec::placement::Site;
-pub use holdfast_objstore_ec::tolerance::{Tolerance, tolerance};
+pub use holdfast_objstore_ec::tolerance::{Tolerance, default_code, tolerance};
 pub use metrics::Metrics;
 pub use objects::*;
 pub use repair::{CountingSink, RepairSink, ShardFault};

@@ -23,6 +23,13 @@ pub fn tolerance(code: Code, osds: &[Site]) -> Tolerance {
     Tolerance { hosts: survivable(code, per_host), disks: survivable(code, per_disk.collect()) }
 }
 
+/// The code for a layout when nobody chooses one: the widest default code that survives the loss of a host, if there are several.
+pub fn default_code(osds: &[Site]) -> Code {
+    let mut widest_first = (2..=osds.len()).rev().map(Code::default_for).collect::<Vec<_>>();
+    widest_first.dedup();
+    widest_first.into_iter().find(|code| tolerance(*code, osds).hosts > 0).unwrap_or(Code::default_for(osds.len()))
+}
+
 /// The number of shards in each domain, when they are dealt in turns with at most one per OSD.
 fn spread(shards: usize, domains: &[&[Site]]) -> Vec<usize> {
     let mut counts = vec![0; domains.len()];

@@ -36,6 +36,7 @@ pub fn objects_config() -> holdfast_objstore_client::Config {
 pub struct Host {
     pub id: NodeId,
     pub member: Member,
+    pub seeds: Vec<String>,
     pub osd_disks: Vec<(OsdId, SimDisk)>,
     meta_disk: SimDisk,
     map: Arc<ClusterMap>,
@@ -53,7 +54,15 @@ pub struct Hardware {
 impl Host {
     pub async fn format(world: &World, member: Member, admission: Admission) -> Result<Host, Broken> {
         let meta_disk = SimDisk::new(world.draw());
-        let mut host = Host { id: admission.node, member, osd_disks: Vec::new(), meta_disk, map: Arc::new(admission.map), process: None };
+        let mut host = Host {
+            id: admission.node,
+            member,
+            seeds: Vec::new(),
+            osd_disks: Vec::new(),
+            meta_disk,
+            map: Arc::new(admission.map),
+            process: None,
+        };
         for id in admission.osds {
             host.add_osd(world, id).await?;
         }
@@ -106,8 +115,9 @@ impl Host {
             id: self.id,
             address: self.member.address.clone(),
             map: ClusterMap::clone(&self.map),
-            seeds: Vec::new(),
+            seeds: self.seeds.clone(),
             secrets: (self.id == NodeId::FOUNDER).then(Secrets::default),
+            automatic_code: world.automatic_code.get(),
             replica,
             machine: hardware.clone(),
             network: network.clone(),

@@ -40,6 +40,8 @@ pub struct World {
     pub(super) clock: SimClock,
     pub(super) trace: Arc<Trace>,
     pub(super) bug: Option<Bug>,
+    /// The cluster is founded without a chosen code.
+    pub automatic_code: Cell<bool>,
     rng: RefCell<Rng>,
     faults: Cell<Faults>,
     hosts: RefCell<BTreeMap<usize, Host>>,
@@ -64,6 +66,7 @@ pub fn simulate<T>(seed: u64, bug: Option<Bug>, keep: bool, scenario: impl Async
             clock,
             trace: trace.clone(),
             bug,
+            automatic_code: Cell::default(),
             rng: Rng::new(!seed).into(),
             faults: Cell::default(),
             hosts: RefCell::default(),
@@ -120,8 +123,8 @@ impl World {
         self.host(host).process.expect("the host is running").1.level_steps.lock().contains(&(step, FormatLevel::NEWEST))
     }
 
-    /// Founds a cluster on host 0, joins the others and creates the buckets `home` and `ledger`.
-    pub async fn build(&self, hosts: usize, osds_per_host: u16, code: Code) -> Result<(), Broken> {
+    /// Founds a cluster on host 0 and joins the others.
+    pub async fn form(&self, hosts: usize, osds_per_host: u16) -> Result<(), Broken> {
         let (member, osds): (_, Vec<OsdId>) = (World::member(0, World::ALL_ROLES), (0..osds_per_host).map(OsdId).collect());
         let devices: Vec<_> = osds.iter().map(|id| (*id, DeviceId(id.0.into()), false)).collect();
         let map = founding_map(&member, Code::new(1, 0), &devices, osds_per_host).map_err(stuck)?;
@@ -132,6 +135,12 @@ impl World {
         for host in 1..hosts {
             self.join(host, World::ALL_ROLES, osds_per_host).await?;
         }
+        Ok(())
+    }
+
+    /// Forms a cluster and creates the buckets `home` and `ledger`.
+    pub async fn build(&self, hosts: usize, osds_per_host: u16, code: Code) -> Result<(), Broken> {
+        self.form(hosts, osds_per_host).await?;
         self.change(Change::SetCode(code)).await?;
         let meta = self.node(0).client().meta().connect("admin", false, Arc::new(NoEvents)).await.map_err(stuck)?;
         for bucket in [SHARED, ledger::BUCKET] {
@@ -199,9 +208,24 @@ impl World {
         self.power_on(host).await
     }
 
-    /// Confirms recovered metadata until the host's next restart.
-    pub fn confirm(&self, host: usize) {
+    /// Whether the host keeps the shards that its metadata does not know.
+    pub fn is_unconfirmed(&self, host: usize) -> bool {
+        self.host(host).process.expect("the host is running").1.unconfirmed.load(Ordering::Acquire)
+    }
+
+    /// Confirms recovered metadata that has several voters again.
+    pub async fn confirm(&self) -> Result<(), Broken> {
+        let (host, leader) = self.wait_for("a leader", || self.leading()).await?;
+        leader.background.service.set_unconfirmed(false).await.map_err(stuck)?;
         self.host(host).process.expect("the host is running").1.unconfirmed.store(false, Ordering::Release);
+        Ok(())
+    }
+
+    /// Gives a stopped host another address, and the addresses of `--join`.
+    pub fn readdress(&self, host: usize, address: &str, seeds: &[&str]) {
+        self.clients.borrow_mut().insert(address.into());
+        let seeds = seeds.iter().map(ToString::to_string).collect();
+        self.hosts.borrow_mut().entry(host).and_modify(|machine| (machine.member.address, machine.seeds) = (address.into(), seeds));
     }
 
     /// Makes a change that must succeed. Random message faults pause meanwhile, because they can make a safety check refuse it.

@@ -139,20 +139,68 @@ fn a_survivor_recovers_the_cluster_and_the_old_voters_rejoin() {
         world.power_off(2);
         world.recover(2).await?;
         ledger.verify(world).await?;
-        // The first start finds out that its log is outdated, and the second replaces it.
-        for _ in 0..2 {
-            for host in [0, 1] {
-                world.power_off(host);
-                world.power_on(host).await?;
-            }
-            sleep(Duration::from_secs(4)).await;
-        }
-        assert_refused(world, Change::SetVoters(3), "unconfirmed").await;
-        assert_eq!(world.node(0).status().await.nodes.iter().map(|node| node.voter).collect::<Vec<_>>(), [false, false, true]);
-        world.confirm(2);
+        // Together, the old voters elect a leader of their own.
+        world.power_on(0).await?;
+        world.power_on(1).await?;
         world.await_redundancy().await?;
         world.power_off(2);
+        let leader = world.leader().await?;
+        assert!(world.is_unconfirmed(leader));
+        world.power_on(2).await?;
+        world.confirm().await?;
+        world.await_redundancy().await?;
+        world.power_off(leader);
+        assert!(!world.is_unconfirmed(world.leader().await?));
         Ok(())
+    });
+}
+
+#[test]
+fn codes_that_nobody_chose_follow_joins_and_removals_but_no_outage() {
+    let result = simulate(1, None, false, async |world| {
+        world.automatic_code.set(true);
+        world.form(4, 1).await?;
+        world.await_status("three voters", |status| status.code == "2+2" && status.tolerance.metadata.hosts == 1).await?;
+        world.remove(NodeId(4)).await?;
+        world.change(Change::SetRebuildAfter(Duration::from_secs(2))).await?;
+        world.power_off(0);
+        world.await_status("the outage", |status| status.osds[0].state == "out" && status.code == "1+2").await?;
+        world.power_on(0).await?;
+        world.change(Change::SetCode(Code::new(1, 1))).await?;
+        world.join(4, World::ALL_ROLES, 1).await?;
+        assert_eq!(world.node(4).status().await.code, "1+1");
+        Ok(())
+    });
+    result.unwrap();
+}
+
+#[test]
+fn all_voters_move_and_find_each_other_through_one_address() {
+    for seed in 1..=5 {
+        let result = simulate(seed, None, false, async |world| {
+            world.build(3, 1, Code::new(1, 2)).await?;
+            (0..3).for_each(|host| world.power_off(host));
+            let addresses = ["new0:7400", "new1:7400", "new2:7400"];
+            for (host, address) in addresses.iter().enumerate() {
+                world.readdress(host, address, &[addresses[seed as usize % 3]]);
+                world.power_on(host).await?;
+            }
+            world.await_status("the new addresses", |status| status.nodes.iter().map(|node| &node.address).eq(addresses)).await?;
+            world.await_redundancy().await
+        });
+        result.unwrap();
+    }
+}
+
+#[test]
+fn the_only_voter_moves_and_the_others_follow() {
+    scenario(1, Code::new(1, 2), async |world, ledger, mount| {
+        world.change(Change::SetVoters(1)).await?;
+        world.power_off(0);
+        world.readdress(0, "new:7400", &[]);
+        world.power_on(0).await?;
+        world.wait_for("the mount to follow", || (mount.client.map().nodes[&NodeId(1)].address == "new:7400").then_some(())).await?;
+        ledger.fill(&mount.vfs, 1).await
     });
 }
 

@@ -8,7 +8,11 @@ pub async fn run(command: Fs) -> anyhow::Result<()> {
     match command {
         Fs::Create { name, code, data } => {
             let code = code.map(|c| c.to_string()).unwrap_or_default();
-            Client::by_data(&data).await?.create_bucket(name, code).await
+            let mut client = Client::by_data(&data).await?;
+            client.create_bucket(name.clone(), code).await?;
+            // The bucket exists now, so a failure to describe it is no error.
+            report_created(&name, &client.status().await.unwrap_or_default());
+            Ok(())
         }
         Fs::Delete { name, data } => Client::by_data(&data).await?.delete_bucket(name).await,
         Fs::List { data, json } => {
@@ -20,6 +24,17 @@ pub async fn run(command: Fs) -> anyhow::Result<()> {
             }
             Ok(())
         }
+    }
+}
+
+fn report_created(name: &str, status: &Value) {
+    let bucket = status["buckets"].as_array().into_iter().flatten().find(|bucket| bucket["name"] == name).unwrap_or(&Value::Null);
+    match bucket["code"].as_str() {
+        Some(code) => println!("created the bucket {name} with the code {code}"),
+        None => println!("created the bucket {name}; holdfast fs list shows its code"),
+    }
+    if let Some(warning) = bucket["warning"].as_str() {
+        eprintln!("warning: {warning}");
     }
 }
 

@@ -13,6 +13,7 @@ use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_host::credentials::Credentials;
 use holdfast_objstore_host::layout::{Layout, Membership, State};
+use holdfast_objstore_proto::Code;
 use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, Roles};
 use holdfast_objstore_rpc::Peer;
 use holdfast_objstore_rpc::pki::Authority;
@@ -42,6 +43,7 @@ pub struct Candidate {
     address: String,
     host: String,
     roles: Roles,
+    automatic_code: bool,
     /// Set until a new node has been admitted.
     token: Option<Token>,
     admitted: Option<(NodeFile, Option<ClusterMap>)>,
@@ -88,7 +90,18 @@ impl Candidate {
         if layout.fresh && recovered.is_none() {
             layout.member = Some(Membership { node: NodeId::FOUNDER, roles, replicated: false });
         }
-        Ok(Some(Candidate { options, listener, address, host, roles, token, admitted: recovered.map(|node| (node.file, None)) }))
+        // A single process may have got its code from `--code` at an earlier startup.
+        let automatic_code = args.code.is_none() && layout.code == Code::default_for(layout.places.len());
+        Ok(Some(Candidate {
+            options,
+            listener,
+            address,
+            host,
+            roles,
+            automatic_code,
+            token,
+            admitted: recovered.map(|node| (node.file, None)),
+        }))
     }
 
     /// Exchanges the token for an identity and gives `layout` the ids that the cluster assigned.
@@ -153,7 +166,15 @@ impl Candidate {
             layout.home().join(files::MAP).display()
         );
         files::store(layout, disk, files::IDENTITY, &file)?;
-        Ok(Plan { file, map, listener: self.listener, address: self.address, roles: self.roles, options: self.options })
+        Ok(Plan {
+            file,
+            map,
+            listener: self.listener,
+            address: self.address,
+            roles: self.roles,
+            automatic_code: self.automatic_code,
+            options: self.options,
+        })
     }
 }
 

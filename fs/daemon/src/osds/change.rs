@@ -296,7 +296,7 @@ impl Running {
     }
 
     async fn tell_log(&self, devices: Devices) -> Vec<PathBuf> {
-        match &self.metadata {
+        match self.metadata() {
             Some(service) => service.log_follows(devices).await,
             None => Vec::new(),
         }

@@ -12,6 +12,7 @@ use holdfast_objstore_base::exec;
 use holdfast_objstore_client::remote::{RemoteCluster, Role};
 use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 pub struct Leader {
@@ -44,11 +45,15 @@ impl Node {
                 leader.background.stop().await;
             }
             osds.close();
+            // Another leader may receive the confirmation.
+            if replica.is_unconfirmed_in_state().is_ok_and(|unconfirmed| unconfirmed) {
+                self.machine.unconfirmed().store(false, Ordering::Release);
+            }
         }
     }
 
     /// Runs until dropped.
-    async fn run_term(&self, replica: &Replica, service: &Arc<Service>, osds: &Arc<RemoteCluster>) {
+    async fn run_term(&self, replica: &Arc<Replica>, service: &Arc<Service>, osds: &Arc<RemoteCluster>) {
         let leader = loop {
             match self.assemble(replica, service, osds).await {
                 Ok(leader) => break Arc::new(leader),
@@ -70,16 +75,22 @@ impl Node {
         futures::join!(leader.manager.run(), repair, self.evict_expelled(service));
     }
 
-    async fn assemble(&self, replica: &Replica, service: &Arc<Service>, osds: &Arc<RemoteCluster>) -> Result<Leader> {
+    async fn assemble(&self, replica: &Arc<Replica>, service: &Arc<Service>, osds: &Arc<RemoteCluster>) -> Result<Leader> {
         let (link, located) = (self.client.link.clone(), osds.clone());
         let observer = Arc::new(move |map: Arc<ClusterMap>| {
             located.set_layout(osd_locations(&map));
             link.adopt(map);
         });
         let (known, keys) = (self.client.map(), self.machine.s3_keys());
-        let maps = MapStore::open(service.clone(), replica.log().clone(), &known, self.founding.as_ref(), keys, observer).await?;
+        if self.automatic_code && known.version.epoch == 0 {
+            manager::begin_automatic_codes(service, known.code).await?;
+        }
+        let maps = MapStore::open(service.clone(), replica.log(), &known, self.founding.as_ref(), keys, observer).await?;
         let (clock, unconfirmed, listed, machine) =
             (self.client_deps.clock.clone(), self.machine.unconfirmed(), osds.clone(), self.machine.clone());
+        if replica.is_unconfirmed_in_state().map_err(|e| Error::Unavailable(e.to_string()))? {
+            unconfirmed.store(true, Ordering::Release);
+        }
         let deps = BackgroundDeps {
             service: service.clone(),
             code: maps.map().code,
@@ -93,6 +104,7 @@ impl Node {
         // Status must not report an idle repair before its first walk.
         background.repair.look_at_all();
         let deps = manager::Deps {
+            replica: replica.clone(),
             objects: osds.objects(),
             repair: background.repair.clone(),
             clock,

@@ -60,6 +60,10 @@ impl Node {
             }
             (_, Peer::Client(_)) => Err(Error::Refused("a client token cannot administer the cluster".into())),
             (Call::Reports, _) => Ok(Reply::Reports(self.machine.osds().into_iter().map(LocalOsd::report).collect())),
+            (Call::Heartbeat(heartbeat), Peer::Node(from)) if leader.is_err() => {
+                self.hear_address(from, heartbeat.address).await;
+                Err(Error::NotLeader)
+            }
             (Call::Heartbeat(heartbeat), Peer::Node(from)) => leader?.manager.heartbeat(from, heartbeat).map(|()| Reply::Done),
             (Call::Manager(request), Peer::Node(from)) => {
                 let leader = leader?;

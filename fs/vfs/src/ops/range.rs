@@ -33,7 +33,7 @@ impl Vfs {
             if end > FILE_BYTES_MAX {
                 return Err(Error::FileTooLarge);
             }
-            if len.saturating_sub(stored) > self.objects.space(self.bucket.code).free {
+            if len.saturating_sub(stored) > self.objects.space(self.code()).free {
                 return Err(Error::NoSpace);
             }
             if content == RangeContent::Unchanged && (keep_size || end <= attr.size) {

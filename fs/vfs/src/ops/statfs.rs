@@ -10,7 +10,7 @@ const FILES: u64 = 1 << 40;
 impl Vfs {
     pub fn statfs(&self) -> StatFs {
         self.metrics().vfs_ops.inc();
-        let space = self.objects.space(self.bucket.code);
+        let space = self.objects.space(self.code());
         let bsize = BLKSIZE as u64;
         let free = space.free / bsize;
         StatFs {

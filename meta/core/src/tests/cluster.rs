@@ -1,11 +1,11 @@
 //! The cluster map's command, and publishing to OSDs that have left.
 
 use super::world::World;
-use crate::{check, cluster_map, cluster_secrets, dump, keys, read};
+use crate::{AutomaticCodes, automatic_codes, check, cluster_map, cluster_secrets, dump, keys, read};
 use holdfast_objstore_base::dump::{Line, json};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::cluster::*;
-use holdfast_objstore_proto::meta::{Command, MetaError, Reply, Shape};
+use holdfast_objstore_proto::meta::{CodeChange, Command, HOME, MetaError, Reply, Shape};
 use holdfast_objstore_proto::{Code, DeviceId, OsdId, StripeMeta};
 use std::path::Path;
 use std::sync::Arc;
@@ -111,4 +111,41 @@ fn a_recovery_ends_all_sessions_and_reuses_no_lost_id() {
     crate::raise_incarnation(&mut w.kv, 0).unwrap();
     assert_eq!(read::sessions(&w.kv).unwrap().unwrap(), []);
     assert!(assign(&mut w).iter().zip(lost).all(|(new, lost)| *new > lost));
+}
+
+#[test]
+fn home_follows_the_layout_only_while_it_is_empty_and_nobody_chose_its_code() {
+    let change = |w: &mut World, change| assert_eq!(w.serve(Command::ChangeCodes(change)), Reply::Done);
+    let home_code = |w: &World| read::bucket(&w.kv, HOME).unwrap().unwrap().code;
+    let mut w = World::new();
+    w.fails(Command::ChangeCodes(CodeChange::DefaultChosen), MetaError::NotPermitted);
+    let home = w.bucket("home", Shape::Tree);
+    let [wide, wider] = [Code::new(5, 1), Code::new(5, 2)];
+    change(&mut w, CodeChange::Home(wide));
+    assert_eq!(home_code(&w), home.code);
+    change(&mut w, CodeChange::Begin(home.code));
+    w.serve(command(update(1)));
+    change(&mut w, CodeChange::DefaultChosen);
+    change(&mut w, CodeChange::Begin(home.code));
+    assert_eq!(automatic_codes(&w.kv).unwrap(), AutomaticCodes { default: false, home: true });
+    change(&mut w, CodeChange::Home(wide));
+    w.put_ok(home.id, "key", 10);
+    change(&mut w, CodeChange::Home(wider));
+    assert_eq!(home_code(&w), wide);
+    w.delete(home.id, "key");
+    assert_eq!(w.run(Command::DeleteBucket { name: HOME.into() }), Reply::Done);
+    w.bucket("home", Shape::Tree);
+    change(&mut w, CodeChange::Home(wider));
+    assert_eq!((home_code(&w), check(&w.kv)), (home.code, Vec::new()));
+}
+
+#[test]
+fn level_2_gets_no_row_of_level_3() {
+    let mut w = World::at_level(FormatLevel::V2);
+    w.bucket("home", Shape::Tree);
+    for command in [Command::ChangeCodes(CodeChange::Begin(Code::new(1, 0))), Command::SetUnconfirmed(true)] {
+        assert!(matches!(w.serve(command), Reply::Error(MetaError::Invalid(_))));
+    }
+    assert_eq!(w.run(Command::DeleteBucket { name: HOME.into() }), Reply::Done);
+    assert!([keys::AUTOMATIC_CODES, keys::UNCONFIRMED].iter().all(|family| !w.kv.0.contains_key(&vec![*family])));
 }

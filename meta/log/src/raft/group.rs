@@ -29,7 +29,7 @@ use super::{COMMAND_BYTES_MAX, Config, RaftLog, mirror};
 use crate::{Devices, Error, Kept, Leadership, Member, MemberChange, MetaLog, Mirror, Result};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_proto::cluster::Term;
+use holdfast_objstore_proto::cluster::{NodeId, Term};
 use holdfast_objstore_rpc::{Network, Service};
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
@@ -41,7 +41,7 @@ use tokio::sync::{Mutex, Semaphore};
 
 /// Append requests that may wait for the local disk at once.
 const APPENDS_MAX: usize = 32;
-const SUPERSEDED: &str = "the cluster was recovered from another node: restart this node to replace its outdated copy of the metadata";
+const SUPERSEDED: &str = "the cluster was recovered from another node: this node replaces its outdated copy of the metadata";
 
 /// What a log needs to join a networked group.
 #[derive(Clone)]
@@ -234,6 +234,14 @@ impl MetaLog for GroupLog {
                 let _ = self.0.peers.group.heartbeats.spawn(self.0.clone().hand_over("a handover was requested")).await;
             }
         })
+    }
+
+    fn set_address(&self, node: NodeId, address: String) {
+        self.0.peers.update(|view, _| view.set_address(node.0, address));
+    }
+
+    fn is_superseded(&self) -> bool {
+        self.0.peers.read(|view, _| view.superseded)
     }
 
     fn applied(&self) -> u64 {

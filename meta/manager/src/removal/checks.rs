@@ -5,7 +5,7 @@ use crate::protocol::{Result, refused};
 use crate::status::list;
 use holdfast_objstore_proto::cluster::{ClusterMap, OsdHealth};
 use holdfast_objstore_proto::shard::ShardKey;
-use holdfast_objstore_proto::{OsdId, StripeId, StripeMeta};
+use holdfast_objstore_proto::{Code, OsdId, StripeId, StripeMeta};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,8 +24,7 @@ fn refers_to(stripe: &StripeMeta, osds: &[OsdId]) -> bool {
 impl Manager {
     /// Refuses unless the other OSDs are enough for every bucket's code and have space for the shards of `osds`.
     pub(super) fn check_capacity_without(&self, map: &ClusterMap, osds: &[OsdId]) -> Result<()> {
-        let buckets = self.store.service.status().buckets;
-        let widest = buckets.iter().map(|(bucket, _)| bucket.code).fold(map.code, |a, b| if b.n() > a.n() { b } else { a });
+        let widest = self.fixed_codes(map)?.into_iter().max_by_key(|code| code.n()).unwrap_or(Code::new(1, 0));
         let liveness = self.liveness.lock();
         let (mut left, mut free, mut moving) = (0, 0u64, 0u64);
         for (id, osd) in &map.osds {

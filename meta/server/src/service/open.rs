@@ -33,6 +33,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 
 /// What the service needs.
+#[derive(Clone)]
 pub struct Deps {
     pub disk: Arc<dyn Disk>,
     /// A folder that [`crate::format`] made.
@@ -85,14 +86,14 @@ impl Service {
     /// Recovers the state and the log in `deps.dir` and serves. Its background work runs in the runtime this is called in.
     pub fn open(deps: Deps) -> BoxFuture<'static, Result<Arc<Self>, OpenError>> {
         Box::pin(async move {
-            let (service, mut startup) = Self::open_storage(deps).await?;
+            let (service, mut startup) = Self::open_storage(deps, Metrics::default()).await?;
             service.wait_to_lead().await?;
             service.core.unless_overdue(service.take_over(&mut startup), || Err(overdue().into())).await?;
             Ok(service)
         })
     }
 
-    pub(super) async fn open_storage(deps: Deps) -> Result<(Arc<Self>, Startup), OpenError> {
+    pub(super) async fn open_storage(deps: Deps, metrics: Metrics) -> Result<(Arc<Self>, Startup), OpenError> {
         let Deps { disk, dir, cluster, clock, mut config, log } = deps;
         config.cluster = cluster.unwrap_or_default();
         if config.external.is_some() {
@@ -103,7 +104,6 @@ impl Service {
             other => return Err(OpenError::Refused(format!("{} {}", dir.display(), other.fault()))),
         };
         crate::format::reset_if_superseded(&disk, &dir, &log).await.map_err(|e| OpenError::Refused(e.to_string()))?;
-        let metrics = Metrics::default();
         let ballast = Ballast::open(disk.clone(), &dir, config.ballast_bytes).await?;
         let file = disk.open(&superblock::state_path(&dir), Open::Existing)?;
         let (cache, blocking) = (config.state.cache_bytes, log.log.blocking);

@@ -2,6 +2,7 @@
 
 use super::core::{Kept, state_error};
 use super::open::Startup;
+use super::storage::Storage;
 use super::{Deps, OpenError, Service, Status, remote};
 use crate::Metrics;
 use holdfast_meta_core::{KvRead, StateError};
@@ -45,7 +46,7 @@ fn change_role(role: &Told<Role>, next: Role) {
 
 /// Dropping it without [`Replica::shutdown`] is a crash: the next start recovers.
 pub struct Replica {
-    local: Arc<Service>,
+    storage: Arc<Storage>,
     role: Arc<Told<Role>>,
     task: JoinHandle<()>,
 }
@@ -54,34 +55,31 @@ impl Replica {
     /// Recovers the state and the log. Returns without waiting for a leader. All tasks and handlers run on the calling runtime.
     pub fn open(deps: Deps) -> BoxFuture<'static, Result<Arc<Self>, OpenError>> {
         Box::pin(async move {
-            let (local, startup) = Service::open_storage(deps).await?;
-            Ok(Self::start(local, startup))
+            let (storage, startup) = Storage::open(deps).await?;
+            let (storage, role) = (Arc::new(storage), Arc::new(Told::new(Role::Following)));
+            let task = tokio::spawn(run(storage.clone(), role.clone(), startup));
+            Ok(Arc::new(Self { storage, role, task }))
         })
-    }
-
-    /// Follows the leadership of `local`'s log, which may be any [`holdfast_meta_log::MetaLog`].
-    pub(super) fn start(local: Arc<Service>, startup: Startup) -> Arc<Self> {
-        local.core.depose();
-        let role = Arc::new(Told::new(Role::Following));
-        let task = tokio::spawn(run(local.clone(), role.clone(), startup));
-        Arc::new(Self { local, role, task })
     }
 
     /// Serves the `Meta` and `Lease` protocols.
     pub fn serve(&self, network: &dyn Network) {
-        let _runtime = self.local.core.runtime.enter();
+        let runtime = self.local().core.runtime.clone();
+        let _runtime = runtime.enter();
         remote::serve(network, &self.role);
     }
 
     /// Serves the clients that reach this member but not the leader.
     pub fn relay(&self, network: Arc<dyn Network>) {
-        let (_runtime, log) = (self.local.core.runtime.enter(), Arc::downgrade(self.log()));
-        let find_leader = Box::new(move || log.upgrade()?.leadership().leader);
+        let (runtime, storage) = (self.local().core.runtime.clone(), Arc::downgrade(&self.storage));
+        let _runtime = runtime.enter();
+        let find_leader = Box::new(move || storage.upgrade()?.local().core.log.leadership().leader);
         network.serve(holdfast_objstore_rpc::Service::Relay, Arc::new(remote::Relay::new(self.role.clone(), find_leader, network.clone())));
     }
 
-    pub fn log(&self) -> &SharedLog {
-        &self.local.core.log
+    /// The current log. A recovery of the cluster from another node replaces it.
+    pub fn log(&self) -> SharedLog {
+        self.local().core.log.clone()
     }
 
     /// The service of the current term, if this member leads.
@@ -96,12 +94,12 @@ impl Replica {
 
     /// A service that never leads, for work on this member's own storage: checkpoints, exports, mirrors and health.
     pub fn local(&self) -> Arc<Service> {
-        self.local.clone()
+        self.storage.local()
     }
 
     /// Reads this member's applied state, which may be behind the leader's.
     pub fn read_local<T>(&self, read: impl FnOnce(&dyn KvRead) -> Result<T, StateError>) -> MetaResult<T> {
-        self.local.core.state.view(|kv| read(kv)).map_err(state_error)
+        self.local().core.state.view(|kv| read(kv)).map_err(state_error)
     }
 
     pub fn status(&self) -> Status {
@@ -109,23 +107,37 @@ impl Replica {
     }
 
     pub fn metrics(&self) -> &Metrics {
-        self.local.metrics()
+        &self.storage.metrics
     }
 
     /// Why this member has stopped for good.
     pub fn failure(&self) -> Option<String> {
-        self.local.core.state.check().err().map(|e| e.0).or_else(|| self.log().leadership().stopped)
+        let _settled = self.storage.replacing.try_read().ok()?;
+        self.local().core.state.check().err().map(|e| e.0).or_else(|| self.log().leadership().stopped)
+    }
+
+    /// Whether recovered metadata awaits confirmation according to the replicated state, and not to this member's superblock.
+    pub fn is_unconfirmed_in_state(&self) -> Result<bool, OpenError> {
+        Ok(self.read_local(holdfast_meta_core::is_unconfirmed)? && !self.storage.is_restored()?)
+    }
+
+    /// Moves the need for a confirmation from this member's superblock into the replicated state, where every later leader finds it.
+    /// `leader` is this member's service. Needs format level 3.
+    pub async fn replicate_unconfirmed(&self, leader: &Service) -> Result<(), OpenError> {
+        leader.set_unconfirmed(true).await?;
+        self.storage.clear_restored()
     }
 
     /// Hands over the leadership, checkpoints and closes. Remote sessions continue with the next leader.
     pub async fn shutdown(&self) -> Result<(), OpenError> {
+        let _settled = self.storage.replacing.read().await;
         let leader = self.leader();
         self.stop();
         self.log().hand_over().await;
         if let Some(service) = leader {
             service.core.stop_work().await;
         }
-        self.local.shutdown().await
+        self.local().shutdown().await
     }
 
     fn stop(&self) {
@@ -140,12 +152,9 @@ impl Drop for Replica {
     }
 }
 
-async fn run(local: Arc<Service>, role: Arc<Told<Role>>, startup: Startup) {
-    let result = tokio::select! {
-        biased;
-        result = lead_terms(&local, &role, startup) => result,
-        result = watch_storage(&local) => result,
-    };
+async fn run(storage: Arc<Storage>, role: Arc<Told<Role>>, startup: Startup) {
+    let result = serve_storage(&storage, &role, startup).await;
+    let local = storage.local();
     if let Err(error) = &result {
         local.core.state.fail(&StateError(error.to_string()));
     }
@@ -153,6 +162,26 @@ async fn run(local: Arc<Service>, role: Arc<Told<Role>>, startup: Startup) {
     if result.is_err() {
         // A member that cannot serve must not keep the leadership.
         local.core.log.shutdown().await;
+    }
+}
+
+/// Returns when the log stops or the state fails.
+async fn serve_storage(storage: &Storage, role: &Told<Role>, mut startup: Startup) -> Result<(), OpenError> {
+    loop {
+        let local = storage.local();
+        let superseded = async {
+            while !storage.is_superseded() {
+                tokio::time::sleep(CHECK_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            result = lead_terms(&local, role, startup) => return result,
+            result = watch_storage(&local) => return result,
+            () = superseded => change_role(role, Role::Following),
+        }
+        let _replacing = storage.replacing.write().await;
+        startup = Box::pin(storage.replace()).await?;
     }
 }
 

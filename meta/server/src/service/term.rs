@@ -42,6 +42,15 @@ impl Service {
     pub async fn propose(&self, command: Command) -> MetaResult<Reply> {
         self.core.propose_own(command).await
     }
+
+    /// Records in the state whether recovered metadata awaits the operator's confirmation. Logs nothing if the state already says so.
+    pub async fn set_unconfirmed(&self, unconfirmed: bool) -> MetaResult<()> {
+        self.confirm().await?;
+        if self.read(holdfast_meta_core::is_unconfirmed)? != unconfirmed {
+            self.propose(Command::SetUnconfirmed(unconfirmed)).await?;
+        }
+        Ok(())
+    }
 }
 
 impl Core {

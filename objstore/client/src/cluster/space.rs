@@ -6,10 +6,12 @@
 
 use super::Cluster;
 use super::hosts::Hosts;
+use super::plan::Known;
 use super::slot::Slot;
 use crate::UsableSpace;
 use holdfast_objstore_proto::cluster::HostId;
 use holdfast_objstore_proto::shard::OsdSpace;
+use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use holdfast_objstore_proto::{Code, StripeId};
 use smallvec::SmallVec;
 
@@ -33,6 +35,11 @@ impl Cluster {
 }
 
 impl Cluster {
+    /// The code that a full-sized stripe of a bucket with the code `wanted` gets now, or why it cannot be written.
+    pub fn write_code(&self, wanted: Code) -> crate::Result<Code> {
+        self.fit(&self.slots(), |_| true, wanted, STRIPE_BYTES_MAX, &Known::default()).map(|(code, _)| code)
+    }
+
     pub(crate) async fn neighbours_of(&self, stripes: Vec<StripeId>) -> Vec<Option<u64>> {
         let slots = self.slots();
         let in_service = slots.list.iter().filter(|s| s.failure().is_none() && !s.leaving());

@@ -1,7 +1,7 @@
 //! Placement over several hosts.
 
 use holdfast_objstore_ec::placement::{Candidate, Site, crowded, place};
-use holdfast_objstore_ec::tolerance::{Tolerance, tolerance};
+use holdfast_objstore_ec::tolerance::{Tolerance, default_code, tolerance};
 use holdfast_objstore_proto::cluster::HostId;
 use holdfast_objstore_proto::{Code, DeviceId, OsdId, StripeId};
 
@@ -65,5 +65,25 @@ fn tolerance_counts_hosts_and_disks() {
         ("1+1", &[], 1, 0, 0),
     ] {
         assert_eq!(tolerance(code.parse().unwrap(), &layout(osds, osds_per_disk)), Tolerance { hosts, disks }, "{code} on {osds:?}");
+    }
+}
+
+#[test]
+fn the_default_code_survives_a_host_whenever_there_are_two() {
+    let layouts: [(&[u64], &str); 9] = [
+        (&[1], "1+0"),
+        (&[6], "4+2"),
+        (&[1, 1], "1+1"),
+        (&[3, 3], "2+2"),
+        (&[6, 1], "1+2"),
+        (&[1, 1, 1], "1+2"),
+        (&[2, 2, 2], "4+2"),
+        (&[4, 4, 4], "4+2"),
+        (&[6; 5], "16+4"),
+    ];
+    for (osds_per_host, want) in layouts {
+        let sites = layout(osds_per_host, 1);
+        let code = default_code(&sites);
+        assert_eq!((code.to_string().as_str(), tolerance(code, &sites).hosts > 0), (want, osds_per_host.len() > 1), "{osds_per_host:?}");
     }
 }

@@ -4,6 +4,9 @@ use super::{Name, TimeNs};
 use crate::{BucketId, Code, InodeId};
 use serde::{Deserialize, Serialize};
 
+/// The bucket that every cluster starts with, and that is mounted by default.
+pub const HOME: &[u8] = b"home";
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Shape {
     /// Keys are opaque strings: one directory whose names may hold slashes.
@@ -20,4 +23,15 @@ pub struct Bucket {
     pub code: Code,
     pub root: InodeId,
     pub created: TimeNs,
+}
+
+/// A change of the codes that nobody chose, which follow the layout of a networked cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CodeChange {
+    /// The founder has this default code without having chosen it. No effect once the cluster has a map.
+    Begin(Code),
+    /// An operator has chosen the default code.
+    DefaultChosen,
+    /// Gives [`HOME`] this code, if nobody chose its code and it is empty.
+    Home(Code),
 }

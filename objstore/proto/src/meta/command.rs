@@ -149,12 +149,16 @@ pub enum Command {
     /// `Rename` that leaves a whiteout at `from`: the character device 0:0, with the id `ino` from the session's grant. Needs format
     /// level 3. Replies `Renamed`.
     RenameWithWhiteout { from_dir: InodeId, from: Name, to_dir: InodeId, to: Name, mode: RenameMode, ino: InodeId, owner: Owner },
+    /// Needs format level 3. Sent by the service. Idempotent. Replies `Done`.
+    ChangeCodes(super::CodeChange),
+    /// Records whether recovered metadata awaits the operator's confirmation. Needs format level 3. Sent by the service. Replies `Done`.
+    SetUnconfirmed(bool),
 }
 
 impl Command {
     /// Whether release `1b00535` cannot decode it, in the log or on the network.
     pub fn needs_level_3(&self) -> bool {
-        matches!(self, Self::RenameWithWhiteout { .. })
+        matches!(self, Self::RenameWithWhiteout { .. } | Self::ChangeCodes(_) | Self::SetUnconfirmed(_))
     }
 }
 

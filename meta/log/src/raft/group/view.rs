@@ -96,6 +96,12 @@ impl View {
         self.announced.get(&node).or_else(|| self.members.get_node(&node).map(|n| &n.addr))
     }
 
+    pub fn set_address(&mut self, node: u64, address: String) {
+        if node != self.node {
+            self.announced.insert(node, address);
+        }
+    }
+
     pub fn is_quorum(&self, agrees: impl Fn(u64) -> bool) -> bool {
         let configs = self.members.get_joint_config();
         !configs.is_empty() && configs.iter().all(|voters| 2 * voters.iter().filter(|id| agrees(**id)).count() > voters.len())

@@ -55,7 +55,9 @@ impl Core {
         let (log, (pool, code)) = self.log.external().zip(trimming.pool.get()).ok_or("the leader is starting; try again")?;
         let attempt = async {
             let _only_one = trimming.running.lock().await;
-            let mut upload = Upload { core: &self, pool: &**pool, code: *code, writer: Writer::open(&self, "snapshots").await? };
+            // The default code of a networked cluster can change during a term.
+            let code = self.view_applied(|kv| holdfast_meta_core::cluster_map(kv).map(Ok))?.map_or(*code, |map| map.code);
+            let mut upload = Upload { core: &self, pool: &**pool, code, writer: Writer::open(&self, "snapshots").await? };
             let result = upload.run(log).await;
             // This makes the stripes of a failed attempt garbage.
             upload.writer.close(&self).await;

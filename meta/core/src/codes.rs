@@ -1,0 +1,72 @@
+//! The codes that nobody chose: the default code of a networked cluster, and the code of `home`.
+//!
+//! One row says which of them follow the layout. Without it, both count as chosen. Each stripe records its own code, so changing a
+//! bucket's code never affects what is stored.
+
+use crate::fail::{Done, invalid, split};
+use crate::record::{encode, load};
+use crate::tx::Tx;
+use crate::{KvRead, StateError, bucket, format_level, keys};
+use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_proto::Code;
+use holdfast_objstore_proto::meta::{CodeChange, HOME, Reply};
+use serde::{Deserialize, Serialize};
+
+/// Which codes follow the layout.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AutomaticCodes {
+    pub default: bool,
+    /// It follows only while the bucket is empty.
+    pub home: bool,
+}
+
+pub fn automatic_codes(kv: &(impl KvRead + ?Sized)) -> Result<AutomaticCodes, StateError> {
+    Ok(load(kv, &[keys::AUTOMATIC_CODES])?.unwrap_or_default())
+}
+
+/// The code of `home`, if that code may change now.
+pub fn changeable_home_code(kv: &dyn KvRead) -> Result<Option<Code>, StateError> {
+    if !automatic_codes(kv)?.home {
+        return Ok(None);
+    }
+    let Ok((id, home)) = split(bucket::by_name(kv, HOME))? else { return Ok(None) };
+    Ok((split(bucket::is_empty(kv, id, &home))? == Ok(true)).then_some(home.code))
+}
+
+pub(crate) fn change(tx: &mut Tx, change: CodeChange) -> Done<Reply> {
+    if format_level(tx)? < FormatLevel::V3 {
+        return invalid("codes follow the layout only at format level 3: run holdfast admin upgrade");
+    }
+    match change {
+        CodeChange::Begin(code) if tx.get(&[keys::CLUSTER_MAP])?.is_none() => {
+            // The `home` of a single process may have been created again with a chosen code.
+            let home = split(bucket::by_name(tx, HOME))?.ok().is_none_or(|(_, home)| home.code == code);
+            edit(tx, |codes| *codes = AutomaticCodes { default: true, home })?;
+        }
+        CodeChange::DefaultChosen => edit(tx, |codes| codes.default = false)?,
+        CodeChange::Home(code) if changeable_home_code(tx)?.is_some() => {
+            bucket::check_code(code)?;
+            let (id, mut home) = bucket::by_name(tx, HOME)?;
+            home.code = code;
+            tx.put(keys::bucket(id), encode(&home));
+        }
+        CodeChange::Begin(_) | CodeChange::Home(_) => {}
+    }
+    Ok(Reply::Done)
+}
+
+/// A later bucket named `home` keeps the code that it is created with.
+pub(crate) fn bucket_deleted(tx: &mut Tx, name: &[u8]) -> Result<(), StateError> {
+    if name == HOME { edit(tx, |codes| codes.home = false) } else { Ok(()) }
+}
+
+/// Writes the row only if it changes, so a cluster below level 3 never has one.
+fn edit(tx: &mut Tx, edit: impl FnOnce(&mut AutomaticCodes)) -> Result<(), StateError> {
+    let before = automatic_codes(tx)?;
+    let mut after = before;
+    edit(&mut after);
+    if after != before {
+        tx.put(vec![keys::AUTOMATIC_CODES], encode(&after));
+    }
+    Ok(())
+}
