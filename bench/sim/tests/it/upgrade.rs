@@ -149,7 +149,7 @@ fn a_node_may_not_stop_while_stripes_lack_the_shards_of_another() {
         world.power_off(3);
         sleep(Duration::from_secs(20)).await;
         let found = obstacles(world, 1).await?;
-        assert!(found.contains("(code 2+1) would have too few shards") && !found.contains("voters"), "{found}");
+        assert!(found.contains("2+1) would have too few shards") && !found.contains("voters"), "{found}");
         restart(world, 3, Release::current()).await
     });
 }
