@@ -131,6 +131,7 @@ def s3_error(status, code, elements=""):
 
 class Proxy(http.server.ThreadingHTTPServer):
     """Passes requests to a server, and records them in `seen` as (PUT, GET, LIST or DELETE, path, headers).
+    Requests for the history of the metadata count as "PUT history" and "GET history".
 
     `rule(operation)` runs first. It may block, or return (status, S3 error code) to answer in the server's place.
     `intercept(request, forward)` can change the request or the reply. It returns (status, headers, body), as `forward()` does.
@@ -164,6 +165,8 @@ class Forwarder(http.server.BaseHTTPRequestHandler):
         if len(self.body) < length:
             return
         self.operation, rule, intercept = "LIST" if "list-type=" in self.path else self.command, self.server.rule, self.server.intercept
+        if self.path.partition("?")[0].endswith("/history"):
+            self.operation += " history"
         self.server.seen.append((self.operation, self.path, self.headers))
         if fault := rule and rule(self.operation):
             status, headers, reply = s3_error(*fault)

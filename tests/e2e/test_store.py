@@ -51,7 +51,7 @@ class Site(contextlib.ExitStack):
         return self.server.keys(f"{self.prefix}/data")
 
     def wait_empty(self):
-        wait_for("an empty prefix", lambda: list(self.server.keys(self.prefix)) == [f"{self.prefix}/holdfast.json"], 120)
+        wait_for("an empty prefix", lambda: set(self.server.keys(self.prefix)) == {f"{self.prefix}/history", f"{self.prefix}/holdfast.json"}, 120)
 
     def gate(self):
         """An event that is set at the end of the test at the latest."""
@@ -175,6 +175,7 @@ def test_uploads_of_a_crashed_process_are_collected_and_foreign_keys_stay(site):
     c.proxy.page_size = 2
     c.start()
     Path(c.path("lost")).unlink(missing_ok=True)
+    scrub(c)
     wait_for("the garbage to go", lambda: set(site.objects()) == live | {foreign[0]})
     assert load(c, "kept") == kept and all(site.server.get(key) == b"foreign" for key in foreign)
     assert all(f"prefix={site.prefix}%2F" in path or f"/store/{site.prefix}/" in path for _, path, _ in c.proxy.seen)
@@ -287,7 +288,8 @@ def test_startup_refusals_name_the_cause_and_change_nothing(site):
     assert "belongs to another cluster" in refusal(new, *c.options)
     assert "cannot run with --store s3://store/p" in refusal(c.data, *server.flags("p"))
     assert "cannot run without --store" in refusal(c.data)
-    server.client.delete_object(Bucket="store", Key=f"{site.prefix}/holdfast.json")
+    for key in server.keys(site.prefix):
+        server.client.delete_object(Bucket="store", Key=key)
     assert "is empty" in refusal(c.data, *c.options)
     embedded = Cluster(site.work / "embedded", osds=1, mount=False)
     embedded.start().stop()
@@ -406,4 +408,5 @@ def test_a_leader_paused_during_garbage_collection_deletes_nothing_live(site):
     assert {name: load(mount, name) for name in files} == files
     for name in files:
         os.unlink(mount.path(name))
+    scrub(leader_of([each for each in nodes if each.process]))
     site.wait_empty()

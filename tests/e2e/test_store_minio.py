@@ -88,7 +88,7 @@ def test_an_fsync_waits_for_the_server_to_restart(shared, minio):
 def test_deleting_all_files_leaves_only_the_marker(shared, minio):
     save(shared, "last")
     run("rm", "-r", *Path(shared.mnt).iterdir(), timeout=400)
-    wait_for("an empty prefix", lambda: list(minio.keys("main jöb+1")) == ["main jöb+1/holdfast.json"], 180)
+    wait_for("an empty prefix", lambda: list(minio.keys("main jöb+1")) == ["main jöb+1/history", "main jöb+1/holdfast.json"], 180)
 
 
 def test_kill_9_under_load(minio, work):

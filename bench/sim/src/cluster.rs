@@ -316,6 +316,7 @@ impl Running {
             clock: Arc::new(clock.clone()),
             scrubs: Arc::new(Forgetful),
             unconfirmed: Arc::default(),
+            guard: None,
             osds: Arc::new(move || reached.lock().clone()),
         };
         let background = Background::new(&store, deps);

@@ -9,7 +9,7 @@ mod logs;
 mod world;
 
 pub use ledger::Ledger;
-pub use world::{Mounted, World, simulate};
+pub use world::{HostCopy, Mounted, World, simulate};
 
 use crate::checkers::{self, liveness};
 use crate::clients::{self, Gateway, Mount};

@@ -42,6 +42,8 @@ const FUZZED: &[(&str, &[&str])] = &[
     ("fs/fuse/src/decode/names.rs", &["fuse_request"]),
     ("fs/fuse/src/dev/init.rs", &["fuse_init"]),
     ("fs/node/src/link.rs", &["cluster_message"]),
+    ("fs/node/src/history.rs", &["cluster_message"]),
+    ("fs/node/src/wire.rs", &["cluster_message"]),
     ("fs/fuse/src/dirbuf.rs", &["fuse_dirents"]),
     ("meta/etcd/src/address.rs", &["etcd_address"]),
     ("meta/etcd/src/format.rs", &["etcd_value"]),

@@ -5,10 +5,11 @@ use crate::osds::OsdSet;
 use crate::snapshots::{self, Roots};
 use crate::{mirrors, storage, store, upkeep};
 use anyhow::bail;
-use holdfast_fs_node::{Background, BackgroundDeps, Packs, Store, ensure_home};
+use holdfast_fs_node::{Background, BackgroundDeps, Guard, Packs, Store, Witness, ensure_home};
 use holdfast_meta_log::raft::mirror::undecided;
 use holdfast_meta_server::{Deps, External, Moved, OpenError, Service, superblock};
 use holdfast_objstore_base::budget::Budget;
+use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::real::{RealClock, RealDisk};
 use holdfast_objstore_client::{Cluster, Config};
 use holdfast_objstore_external::S3Store;
@@ -30,6 +31,7 @@ pub struct Assembly {
     pub external_log: Option<External>,
     pub roots: Arc<Roots>,
     pub unconfirmed: Arc<AtomicBool>,
+    pub witness: Arc<Witness>,
     pub accept_stale: bool,
     pub registry: Registry,
     pub rebuilt: Option<String>,
@@ -49,10 +51,21 @@ impl Assembly {
             self.rebuild_metadata(store.objects.clone()).await?;
         }
         self.read_snapshots_from(store.objects.clone());
-        let service = self.open_service().await?;
+        if self.store.is_some() {
+            self.accept_rollback()?;
+        }
+        let service = self.open_metadata(Service::open).await?;
+        let guard = self.guard(&service, &store).await?;
         let (scrubs, unconfirmed) = (upkeep::scrub_file(osds.clone()), self.unconfirmed.clone());
-        let deps =
-            BackgroundDeps { service, code, clock: Arc::new(RealClock), scrubs, unconfirmed, osds: Arc::new(move || osds.services()) };
+        let deps = BackgroundDeps {
+            service,
+            code,
+            clock: Arc::new(RealClock),
+            scrubs,
+            unconfirmed,
+            guard,
+            osds: Arc::new(move || osds.services()),
+        };
         let background = Background::new(&store, deps);
         background.service.make_snapshots(background.packs.clone(), self.roots.clone(), code);
         background.fence_osds().await;
@@ -61,16 +74,22 @@ impl Assembly {
         Ok(background)
     }
 
-    /// Opens the metadata of a single process, and compares it with an external store.
-    async fn open_service(&mut self) -> anyhow::Result<Arc<Service>> {
-        if self.store.is_some() && self.accept_stale {
+    /// With `--accept-stale`, has the metadata begin a new, unconfirmed incarnation. The log of a networked cluster does that itself.
+    fn accept_rollback(&self) -> anyhow::Result<()> {
+        if self.accept_stale {
+            self.disk.create_dir_all(&self.layout.meta_dir())?;
             superblock::write_to_raise(&*self.disk, &self.layout.meta_dir(), self.layout.cluster.to_be_bytes(), true)?;
         }
-        let service = self.open_metadata(Service::open).await?;
-        if let Some(store) = &self.store {
-            store::refuse_stale_metadata(store, &service).await?;
+        Ok(())
+    }
+
+    /// Refuses stale metadata in a single process whose log or data is stored elsewhere.
+    async fn guard(&self, service: &Arc<Service>, store: &Store) -> anyhow::Result<Option<Arc<Guard>>> {
+        if self.store.is_none() && self.external_log.is_none() {
+            return Ok(None);
         }
-        Ok(service)
+        let (external, seed) = (store.objects.external().cloned(), storage::random_u128() as u64);
+        Guard::single(service.clone(), self.witness.clone(), external, seed).await.map(Some).map_err(anyhow::Error::msg)
     }
 
     /// Lets an external log rebuild the local database.
@@ -95,6 +114,9 @@ impl Assembly {
 
     /// Opens the local metadata with `open`, and records in the cluster files where it is.
     pub async fn open_metadata<T>(&mut self, open: impl AsyncFnOnce(Deps) -> Result<T, OpenError>) -> anyhow::Result<T> {
+        if self.external_log.is_some() {
+            self.accept_rollback()?;
+        }
         let external = self.external_log.clone();
         let open = async |mut deps: Deps| {
             deps.config.external = external;

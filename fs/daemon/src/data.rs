@@ -11,9 +11,9 @@ use super::mount::Mount;
 use super::mount::added::AddedMounts;
 use super::osds::{self, OsdSet, OsdState};
 use super::snapshots::{self, Roots};
-use super::{debt, upkeep};
+use super::{debt, upkeep, witness};
 use anyhow::{Context, anyhow};
-use holdfast_fs_node::{Background, Collector};
+use holdfast_fs_node::{Background, Collector, Witness};
 use holdfast_fs_vfs::MountGroup;
 use holdfast_meta_client::{MetaError, MetaService, NoEvents};
 use holdfast_meta_log::raft::mirror::{Place, Reached};
@@ -121,6 +121,7 @@ pub struct Running {
     pub debt: debt::Gauges,
     /// The metadata was restored from a backup and no operator has agreed yet that what it does not know is deleted.
     pub unconfirmed: Arc<AtomicBool>,
+    pub witness: Arc<Witness>,
     /// Once the metadata's state has failed: what is to be done.
     pub way_out: OnceLock<String>,
     /// How the data thread makes concurrent disk calls.
@@ -348,12 +349,15 @@ async fn run(plan: Plan, tell: oneshot::Sender<anyhow::Result<Arc<Running>>>, mu
     tokio::select! {
         // A closed channel means that the process is on its way out too.
         _ = stopped.wait_for(|s| *s) => {}
-        _ = futures::future::join(upkeep::watch(running.clone()), osds::track_cluster(&running)) => {}
+        _ = futures::future::join3(upkeep::watch(running.clone()), osds::track_cluster(&running), witness::advance(&running)) => {}
     }
     // Each step is taken whatever became of the one before: nothing that can still be saved is left behind.
     let closed = match &running.mode {
         Mode::Single(background) => {
             background.stop().await;
+            if let Some(guard) = &background.guard {
+                guard.finish().await;
+            }
             background.service.shutdown().await.map_err(anyhow::Error::from)
         }
         Mode::Member(member) => member.stop().await,
@@ -378,6 +382,7 @@ async fn open(plan: Plan) -> anyhow::Result<Arc<Running>> {
     osds.remember(None)?;
     let unconfirmed = Arc::new(AtomicBool::new(false));
     let roots = Roots::new(disk.clone(), layout.code, osds.list(), unconfirmed.clone());
+    let witness = witness::open(&osds);
     let mut parts = Assembly {
         layout,
         disk,
@@ -389,6 +394,7 @@ async fn open(plan: Plan) -> anyhow::Result<Arc<Running>> {
         store,
         roots,
         unconfirmed,
+        witness,
         accept_stale,
         registry,
         rebuilt: None,
@@ -403,7 +409,7 @@ async fn open(plan: Plan) -> anyhow::Result<Arc<Running>> {
             (member.node.client().objects(), member.replica.as_ref().map(|replica| replica.local()), Mode::Member(member))
         }
     };
-    let Assembly { layout, disk, budget, osds, store, roots, unconfirmed, mut registry, rebuilt, .. } = parts;
+    let Assembly { layout, disk, budget, osds, store, roots, unconfirmed, witness, mut registry, rebuilt, .. } = parts;
     objects.metrics().register(registry.sub_registry_with_prefix("holdfast"));
     store.iter().for_each(|store| store.metrics().register(registry.sub_registry_with_prefix("holdfast")));
     if let Some(service) = &metadata {
@@ -438,6 +444,7 @@ async fn open(plan: Plan) -> anyhow::Result<Arc<Running>> {
         registry: Mutex::new(registry),
         debt,
         unconfirmed,
+        witness,
         way_out: OnceLock::new(),
         io_engine: real::runtime::io_engine(),
         data: tokio::runtime::Handle::current(),

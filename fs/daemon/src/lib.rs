@@ -34,6 +34,7 @@ mod osds;
 mod pem;
 mod status;
 mod upkeep;
+pub mod witness;
 mod worker;
 
 use holdfast_objstore_proto::meta::Owner;

@@ -79,6 +79,9 @@ impl Member {
             let _entered = control.handle.enter();
             network.listen(listener, &address)?
         };
+        let (own, known, witness, calls) = (address.clone(), map.clone(), parts.witness.clone(), network.clone());
+        let announced = control.handle.spawn(async move { holdfast_fs_node::announce(calls, id, &own, known, &witness).await });
+        announced.await?.map_err(anyhow::Error::msg)?;
         if parts.layout.lost_home().is_some() {
             rebuild_metadata(parts, &network, &map, &address).await?;
         }
@@ -100,6 +103,7 @@ impl Member {
             automatic_code,
             replica: replica.clone(),
             machine: machine.clone(),
+            witness: parts.witness.clone(),
             network: network.clone(),
             clock: Arc::new(RealClock),
             budget: parts.budget.clone(),

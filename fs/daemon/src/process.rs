@@ -101,6 +101,7 @@ impl Process {
         self.serve_admin()?;
         self.s3.keys = tokio::select! {
             why = member.removed() => bail!("{why}"),
+            why = running.witness.refused() => bail!("{why}"),
             why = etcd::log_stopped(&running) => bail!("{why}"),
             keys = meet_leader(&running, member, &self.s3.keys) => keys?,
         };
@@ -154,6 +155,7 @@ impl Process {
             }
         };
         tokio::select! {
+            why = r.witness.refused() => bail!("{why}"),
             why = etcd::log_stopped(r) => bail!("{why}"),
             outcome = unmounted => outcome,
             () = removed => Ok(()),

@@ -6,8 +6,6 @@ use crate::data::Shares;
 use crate::outage::Limits;
 use crate::{startup, status};
 use anyhow::{Context, anyhow, bail, ensure};
-use holdfast_meta_server::Service;
-use holdfast_objstore_client::external::External;
 use holdfast_objstore_external::{Config, KeySource, Keys, Refusal, S3Store};
 use holdfast_objstore_host::credentials;
 use holdfast_objstore_host::layout::Layout;
@@ -142,20 +140,6 @@ pub(crate) fn open_for_mount(
     ensure!(*options.location.get_or_insert(location.clone()) == location, "this cluster was created with --store {location}");
     options.endpoint = options.endpoint.or(endpoint);
     Plan::open(&options, region, memory, limits)?.map(|plan| plan.require(cluster).map(|()| plan.store)).transpose()
-}
-
-/// Refuses metadata that is older than the store. It would take the newer objects for garbage.
-pub(crate) async fn refuse_stale_metadata(store: &S3Store, service: &Service) -> anyhow::Result<()> {
-    let name = name(store.config());
-    let Ok(newer) = store.list(service.next_stripe()?, None).await else {
-        bail!("cannot use {name}: {}", store.probe().await.map_or("listings fail".into(), |outage| outage.why));
-    };
-    ensure!(
-        newer.objects.is_empty(),
-        "{name} holds newer data than this data directory knows, so the directory is a stale copy; use the current one, or start with \
-         --accept-stale, which loses the later changes"
-    );
-    Ok(())
 }
 
 /// The keys and the region.

@@ -1,7 +1,7 @@
 //! The work that runs beside a leading metadata service: reaping, packing, compaction, repair and reconciliation.
 
 use crate::records::ServiceRecords;
-use crate::{Collector, Packs, ServiceRanges, Store};
+use crate::{Collector, Guard, Packs, ServiceRanges, Store};
 use holdfast_meta_server::Service;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_proto::Code;
@@ -24,6 +24,8 @@ pub struct BackgroundDeps {
     pub scrubs: Arc<dyn ScrubStore>,
     /// Set while restored metadata is unconfirmed. Unreferenced shards are then kept.
     pub unconfirmed: Arc<AtomicBool>,
+    /// `None` where the metadata log and the OSDs share their directories, which then expose a stale log.
+    pub guard: Option<Arc<Guard>>,
     pub osds: OsdList,
 }
 
@@ -34,6 +36,7 @@ pub struct Background {
     pub reconciler: Arc<Reconciler>,
     /// Takes the place of the reconciler for an external store.
     pub collector: Option<Arc<Collector>>,
+    pub guard: Option<Arc<Guard>>,
     osds: OsdList,
     reconciling: Mutex<Option<JoinHandle<()>>>,
 }
@@ -45,9 +48,9 @@ impl Background {
     }
 
     pub(crate) fn with_config(store: &Store, deps: BackgroundDeps, mut config: Config) -> Background {
-        let BackgroundDeps { service, code, clock, scrubs, unconfirmed, osds } = deps;
+        let BackgroundDeps { service, code, clock, scrubs, unconfirmed, guard, osds } = deps;
         let packs = Arc::new(Packs { objects: store.objects.clone(), code });
-        let collector = Collector::new(service.clone(), packs.clone(), unconfirmed.clone());
+        let collector = Collector::new(service.clone(), packs.clone(), unconfirmed.clone(), guard.clone());
         if let Some(collector) = &collector {
             service.reap_stripes(collector.clone());
             // The store checks its own disks and charges for reads, so scrubs run only on request.
@@ -61,7 +64,7 @@ impl Background {
         let repair = Repair::new(store.objects.clone(), records, clock, scrubs, config);
         store.report_to(&repair.sink());
         let reconciler = Reconciler::new(Arc::new(ServiceRanges(service.clone())));
-        Background { service, packs, repair, reconciler, collector, osds, reconciling: Mutex::default() }
+        Background { service, packs, repair, reconciler, collector, guard, osds, reconciling: Mutex::default() }
     }
 
     /// Makes every OSD in service refuse the late writes of ended sessions.

@@ -4,9 +4,11 @@
 //! [`StripeUse::Unused`]. That verdict is final and keys are never reused, so a delete is harmless however late it arrives.
 //!
 //! Retired stripes lead straight to their objects. Listings only find uploads that were never published. An idle cluster lists nothing.
+//!
+//! A rollback of the metadata breaks that reasoning, so nothing is deleted until the [`Guard`] has compared it with the store.
 
-use crate::Packs;
 use crate::postponed::Postponed;
+use crate::{Guard, Packs};
 use futures::{StreamExt, TryStreamExt, stream};
 use holdfast_meta_server::{Service, StripeReaper, StripeUse};
 use holdfast_objstore_base::BoxFuture;
@@ -25,6 +27,8 @@ const OBJECTS_AT_ONCE: usize = 16;
 /// A shared object is rewritten when more than half of it, and at least this much, is dead.
 const DEAD_BYTES_MIN: u32 = 64 << 10;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a run keeps the unpublished objects of earlier runs. The operator can notice a rollback that was too short to be detected.
+const INHERITED_DELAY: Duration = Duration::from_secs(3600);
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
@@ -33,6 +37,9 @@ pub struct Collector {
     service: Arc<Service>,
     packs: Arc<Packs>,
     unconfirmed: Arc<AtomicBool>,
+    guard: Arc<Guard>,
+    /// When the unpublished objects of earlier runs may go. `None` from then on.
+    inherited_until: Mutex<Option<Instant>>,
     full_sweep_due: AtomicBool,
     progress: Mutex<Progress>,
     postponed: Mutex<Postponed>,
@@ -40,8 +47,15 @@ pub struct Collector {
 
 impl Collector {
     /// `None` for a cluster of OSDs.
-    pub(crate) fn new(service: Arc<Service>, packs: Arc<Packs>, unconfirmed: Arc<AtomicBool>) -> Option<Arc<Collector>> {
+    pub(crate) fn new(
+        service: Arc<Service>,
+        packs: Arc<Packs>,
+        unconfirmed: Arc<AtomicBool>,
+        guard: Option<Arc<Guard>>,
+    ) -> Option<Arc<Collector>> {
         let store = packs.objects.external()?.clone();
+        let (guard, inherited_until) =
+            (guard.expect("metadata with a store has a guard"), Mutex::new(Some(Instant::now() + INHERITED_DELAY)));
         Some(Arc::new(Collector {
             store,
             service,
@@ -50,11 +64,14 @@ impl Collector {
             full_sweep_due: AtomicBool::new(true),
             progress: Mutex::default(),
             postponed: Mutex::default(),
+            guard,
+            inherited_until,
         }))
     }
 
-    /// Requests a listing of the whole prefix.
+    /// Requests a listing of the whole prefix, which also deletes the unpublished objects of earlier runs.
     pub fn sweep_all(&self) {
+        *self.inherited_until.lock() = None;
         self.full_sweep_due.store(true, Ordering::Release);
     }
 
@@ -96,7 +113,8 @@ impl Collector {
             }
             self.retry_postponed().await;
             let session_ended = timeout(POLL_INTERVAL, self.service.ranges_closed()).await.is_ok();
-            if was_unconfirmed && !self.unconfirmed.load(Ordering::Acquire) {
+            let delay_is_over = self.inherited_until.lock().is_some_and(|until| Instant::now() >= until);
+            if delay_is_over || was_unconfirmed && !self.unconfirmed.load(Ordering::Acquire) {
                 self.sweep_all();
             }
             if session_ended || self.full_sweep_due.load(Ordering::Acquire) {
@@ -127,8 +145,14 @@ impl Collector {
             next = page.next.filter(|_| ids.len() == page.objects.len());
             // An object whose first stripe is in use costs no request. It is examined when that stripe is retired.
             let uses = self.service.stripe_uses(&ids)?;
-            let suspects =
+            let mut suspects: BTreeSet<_> =
                 page.objects.into_iter().zip(uses).filter(|(_, used)| *used == StripeUse::Unused).map(|(object, _)| object).collect();
+            if self.inherited_until.lock().is_some() {
+                suspects.retain(|object| !self.guard.is_inherited(object.first));
+            }
+            if !suspects.is_empty() {
+                self.guard.check_store().await?;
+            }
             self.collect(suspects).await?;
             if next.is_none() {
                 return Ok(());
@@ -137,6 +161,7 @@ impl Collector {
     }
 
     async fn collect(&self, objects: BTreeSet<ObjectId>) -> Result<()> {
+        self.guard.store_agrees().await;
         let examinations: Vec<_> = objects.into_iter().map(|object| self.examine_or_postpone(object)).collect();
         let survivors = stream::iter(examinations).buffer_unordered(OBJECTS_AT_ONCE).try_concat().await?;
         Ok(self.service.repack(&*self.packs, survivors).await?)

@@ -1,7 +1,8 @@
 //! The messages of `Service::Cluster`, for fuzzing.
 
-use crate::wire::{Call, Reply, Request, Response};
-use crate::{ClusterStatus, Join, Member, find_node, founding_map, osd_locations};
+use crate::history::Run;
+use crate::wire::{Call, Reply, Request, Response, Testimony};
+use crate::{ClusterStatus, History, Join, Member, find_node, founding_map, osd_locations};
 use bytes::Bytes;
 use holdfast_meta_manager::{self as manager, Heartbeat, OsdReport};
 use holdfast_objstore_base::fuzzing::Target;
@@ -11,6 +12,8 @@ use holdfast_objstore_rpc::Message;
 use serde::Serialize;
 
 pub const TARGETS: &[Target] = &[Target { name: "cluster_message", samples, body }];
+
+const RUN: Run = Run { incarnation: 1, first: 5, id: 7, last: 9 };
 
 fn encode(value: &impl Serialize) -> Message {
     Message::new(value, Bytes::new()).expect("every message encodes")
@@ -26,14 +29,24 @@ fn samples() -> Vec<Vec<u8>> {
         encode(&Request { known: map.version, call: Call::Heartbeat(heartbeat) }),
         encode(&Request { known: map.version, call: Call::LevelStep { step: crate::LevelStep::Announce, level: 3 } }),
         encode(&Response { leads: None, map: Some(map.into()), reply: Ok(Reply::Done) }),
+        encode(&Request { known: Default::default(), call: Call::History(Testimony::Store(History::of(RUN))) }),
     ];
-    messages.map(|message| message.head.to_vec()).into()
+    messages.iter().map(|message| message.head.to_vec()).chain([History::of(RUN).encode().to_vec()]).collect()
 }
 
 fn body(bytes: &[u8]) {
     let message = Message { head: Bytes::copy_from_slice(bytes), body: Bytes::new() };
     if let Some(level) = crate::wire::decode_level(bytes) {
         assert!(bytes.starts_with(&crate::wire::encode_level(level)));
+    }
+    let sent = match message.value() {
+        Ok(Request { call: Call::History(Testimony::Show(history) | Testimony::Store(history)), .. }) => Some(history),
+        _ => History::decode(bytes),
+    };
+    if let Some(mut history) = sent {
+        History::of(RUN).judge(RUN, &history);
+        history.merge(&History::of(RUN));
+        assert_eq!(History::decode(&history.encode()), Some(history));
     }
     if let Ok(request) = message.value::<Request>() {
         let encoded = encode(&request);

@@ -2,11 +2,14 @@
 //!
 //! A single process uses [`Store`] and [`Background`]. A networked cluster consists of [`Node`]s, and a remote mount is a [`Client`].
 
+mod arrival;
 mod background;
 mod client;
 mod collector;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+mod guard;
+mod history;
 mod home;
 mod link;
 mod machine;
@@ -17,10 +20,14 @@ mod reconcile;
 mod records;
 mod store;
 mod wire;
+mod witness;
 
+pub use arrival::announce;
 pub use background::{Background, BackgroundDeps, OsdList};
 pub use client::{Client, ClientDeps, meta_targets, osd_locations};
 pub use collector::Collector;
+pub use guard::Guard;
+pub use history::History;
 pub use holdfast_meta_manager::{
     Admission, Change, ClusterStatus, Config, Error, Join, Member, NodeStatus, OsdStatus, Result, Tolerance, Tolerances, find_node,
     founding_map, layout,
@@ -32,3 +39,4 @@ pub use node::{Leader, LevelStep, Node, NodeDeps, To};
 pub use packs::Packs;
 pub use reconcile::ServiceRanges;
 pub use store::Store;
+pub use witness::{Refusal, Witness, WitnessFiles};

@@ -3,7 +3,8 @@
 //! The link watches the leader with a long poll, and probes every metadata node while it knows no leader. Each response carries a newer
 //! map if there is one, so maps also spread without a leader.
 
-use crate::wire::{Call, NODE_REMOVED, Reply, Request, Response, TOKEN_REVOKED, WATCH_WAIT, decode_level};
+use crate::History;
+use crate::wire::{Call, NODE_REMOVED, Reply, Request, Response, TOKEN_REVOKED, Testimony, WATCH_WAIT, decode_level};
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_meta_manager::{Error, MapObserver, Result};
@@ -156,6 +157,18 @@ impl Link {
 
     pub async fn release_of(&self, target: Target, timeout: Duration) -> Result<Release, rpc::Error> {
         self.channel(&target).release(timeout).await
+    }
+
+    /// Returns the node's history. A release without histories is only probed, and has an empty one.
+    pub async fn testify(&self, target: Target, testimony: Testimony, timeout: Duration) -> Result<History, rpc::Error> {
+        let call = Call::History(testimony);
+        if self.release_of(target.clone(), timeout).await?.protocol() < call.protocol() {
+            return self.call(target, Call::Probe, timeout).await.map(|_| History::default());
+        }
+        match self.call(target, call, timeout).await? {
+            Ok(Reply::History(history)) => Ok(history),
+            _ => Err(rpc::Error::Unreachable("the node did not show its history".into())),
+        }
     }
 
     /// Makes one attempt. A call is not sent to a release that lacks it.

@@ -14,8 +14,8 @@ pub use leader::Leader;
 pub use upgrade::LevelStep;
 
 use crate::wire::{Call, NODE_REMOVED};
-use crate::{Client, ClientDeps, LocalOsd, Machine};
-use holdfast_meta_manager::{Config, Error, Heartbeat, Request, Result};
+use crate::{Client, ClientDeps, Guard, LocalOsd, Machine, Witness};
+use holdfast_meta_manager::{Config, Error, Heartbeat, Request, Result, is_twin_refusal};
 use holdfast_meta_server::Replica;
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::clock::Clock;
@@ -49,6 +49,7 @@ pub struct NodeDeps {
     pub automatic_code: bool,
     pub replica: Option<Arc<Replica>>,
     pub machine: Arc<dyn Machine>,
+    pub witness: Arc<Witness>,
     pub network: Arc<dyn Network>,
     pub clock: Arc<dyn Clock>,
     pub budget: Budget,
@@ -67,6 +68,9 @@ pub struct Node {
     automatic_code: bool,
     replica: Option<Arc<Replica>>,
     machine: Arc<dyn Machine>,
+    witness: Arc<Witness>,
+    /// Set while this node leads.
+    guard: Mutex<Option<Arc<Guard>>>,
     config: Config,
     client_deps: ClientDeps,
     client: Arc<Client>,
@@ -83,9 +87,23 @@ pub struct Node {
 impl Node {
     /// Starts serving without waiting for other nodes. Shards and background work use the calling runtime.
     pub fn start(deps: NodeDeps) -> Arc<Node> {
-        let automatic_code = deps.automatic_code;
         let NodeDeps {
-            id, address, map, mut seeds, secrets, replica, machine, network, clock, budget, objects, control, config, seed, ..
+            id,
+            address,
+            map,
+            mut seeds,
+            secrets,
+            automatic_code,
+            replica,
+            machine,
+            witness,
+            network,
+            clock,
+            budget,
+            objects,
+            control,
+            config,
+            seed,
         } = deps;
         let served = Arc::new(Mutex::new(machine.osds().into_iter().map(|osd| osd.service).collect::<Vec<_>>()));
         let osds = served.clone();
@@ -104,6 +122,8 @@ impl Node {
             automatic_code,
             replica,
             machine,
+            witness,
+            guard: Mutex::default(),
             config,
             client: Client::start(client_deps.clone(), map, &control),
             client_deps,
@@ -164,7 +184,13 @@ impl Node {
 
     /// Reports the local OSDs now, and returns once the map reflects them.
     pub async fn report(&self) -> Result<()> {
-        self.ask(Request::Report(self.heartbeat())).await.map(drop)
+        let reported = self.ask(Request::Report(self.heartbeat())).await.map(drop);
+        if let Err(Error::Refused(why)) = &reported
+            && is_twin_refusal(why)
+        {
+            self.witness.refuse(why.clone());
+        }
+        reported
     }
 
     /// Stops the background work and closes the replica. The caller closes its sessions before, and the OSDs afterwards.
@@ -213,7 +239,11 @@ impl Node {
         loop {
             let sent = self.client.link.call_leader(Call::Heartbeat(self.heartbeat()), HEARTBEAT_TIMEOUT);
             // The next heartbeat replaces a failed one.
-            let _ = futures::join!(timeout(HEARTBEAT_TIMEOUT, sent), sleep(self.config.heartbeat_every));
+            let (sent, ()) = futures::join!(timeout(HEARTBEAT_TIMEOUT, sent), sleep(self.config.heartbeat_every));
+            if matches!(sent, Ok(Err(Error::Refused(why))) if is_twin_refusal(&why)) {
+                // A report waits until the leader knows whether the other process is still running.
+                let _ = self.report().await;
+            }
         }
     }
 

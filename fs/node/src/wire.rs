@@ -2,7 +2,7 @@
 //!
 //! From format level 3 on, the body of a response is the level as a little-endian u32.
 
-use crate::LevelStep;
+use crate::{History, LevelStep};
 use bytes::Bytes;
 use holdfast_meta_manager::{self as manager, Heartbeat, OsdReport};
 use holdfast_objstore_base::level::FormatLevel;
@@ -50,6 +50,17 @@ pub(crate) enum Call {
         step: LevelStep,
         level: u32,
     },
+    /// Answers with the receiver's history of the metadata.
+    History(Testimony),
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum Testimony {
+    /// A starting node's history, for the leader to compare.
+    Show(History),
+    Ask,
+    /// The leader's history, for a node that has agreed with it.
+    Store(History),
 }
 
 impl Call {
@@ -57,6 +68,7 @@ impl Call {
     pub fn protocol(&self) -> Protocol {
         match self {
             Call::Upgrade { .. } | Call::LevelStep { .. } | Call::Manager(manager::Request::CheckStop(_)) => Protocol::V2,
+            Call::History(_) => Protocol::V2,
             _ => Protocol::V1,
         }
     }
@@ -85,4 +97,5 @@ pub(crate) enum Reply {
     Reports(Vec<OsdReport>),
     Manager(manager::Answer),
     Admin(Bytes),
+    History(History),
 }

@@ -189,8 +189,12 @@ async fn recover_wal(
     let members = startup::newest_members(state, tail)?;
     // OSDs and learners may know terms and entries that a networked log has lost by going back.
     let networked = !config.address.is_empty() || members.nodes().any(|(_, node)| !node.addr.is_empty());
-    let forced = config.recover.is_some() || networked && went_back.load(Ordering::Relaxed);
     let shared = startup::has_other_voters(&members, config.node) && config.recover.is_none() && !config.mirrors.behind_state;
+    if networked && members.voter_ids().eq([config.node]) && config.mirrors.accept_stale {
+        // A copy of the whole node looks intact from here.
+        config.mirrors.doubt(mirror::Doubt::Stale)?;
+    }
+    let forced = config.recover.is_some() || networked && went_back.load(Ordering::Relaxed);
     if shared && (forced || config.mirrors.accept_stale) {
         return Err(Error::Refused(startup::STALE_VOTER.into()));
     }

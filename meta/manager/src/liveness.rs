@@ -35,6 +35,13 @@ impl Liveness {
         }
     }
 
+    /// The address of another process that holds this node's identity and has not fallen silent.
+    pub fn rival(&self, node: NodeId, heartbeat: &Heartbeat) -> Option<String> {
+        self.current(node)
+            .filter(|last| last.process != heartbeat.process && last.address != heartbeat.address)
+            .map(|last| last.address.clone())
+    }
+
     pub fn advance(&mut self, map: &ClusterMap, elapsed: Duration) {
         self.nodes.retain(|id, _| !map.is_removed(*id));
         for id in map.nodes.keys() {

@@ -2,7 +2,7 @@
 
 use crate::census::Census;
 use crate::liveness::Liveness;
-use crate::protocol::{Admission, Answer, Change, Error, Heartbeat, Join, Request, Result};
+use crate::protocol::{Admission, Answer, Change, Error, Heartbeat, Join, Request, Result, twin_refusal};
 use crate::{MapStore, members, tokens, voters};
 use holdfast_meta_server::Replica;
 use holdfast_objstore_base::clock::Clock;
@@ -78,7 +78,11 @@ impl Manager {
     /// Records a heartbeat. It touches only memory.
     pub fn heartbeat(&self, from: NodeId, heartbeat: Heartbeat) -> Result<()> {
         members::check_address(&heartbeat.address)?;
-        self.liveness.lock().record(from, heartbeat);
+        let mut liveness = self.liveness.lock();
+        if let Some(address) = liveness.rival(from, &heartbeat) {
+            return Err(Error::Refused(twin_refusal(from, &address)));
+        }
+        liveness.record(from, heartbeat);
         Ok(())
     }
 
@@ -95,6 +99,10 @@ impl Manager {
         let store = &self.store;
         match request {
             Request::Report(heartbeat) => {
+                // A node that restarts at a new address waits here until its former process counts as dead.
+                if self.liveness.lock().rival(from, &heartbeat).is_some() {
+                    self.is_alive(from).await?;
+                }
                 self.heartbeat(from, heartbeat)?;
                 self.sync().await.map(|()| Answer::Done)
             }

@@ -26,6 +26,17 @@ pub(crate) fn refused<T>(why: impl Into<String>) -> Result<T> {
     Err(Error::Refused(why.into()))
 }
 
+const TWIN: &str = "these data directories are a copy of a running node";
+
+/// Why a second process of the node `id` must exit. The first one runs at `address`.
+pub fn twin_refusal(id: NodeId, address: &str) -> String {
+    format!("{TWIN}: {id} answers at {address}. To move the node, stop it there first. To add a node, --join with empty directories")
+}
+
+pub fn is_twin_refusal(why: &str) -> bool {
+    why.starts_with(TWIN)
+}
+
 impl From<MetaError> for Error {
     fn from(e: MetaError) -> Error {
         match e {

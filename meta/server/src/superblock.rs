@@ -22,6 +22,8 @@ use std::path::{Path, PathBuf};
 const NAME: &str = "meta.super";
 /// States that are not used any more, by number.
 const GIVEN_UP: &str = "state.redb.before.";
+/// Marks metadata that was refused as stale. The daemon writes it.
+pub const STALE: &str = "stale";
 const MAGIC: &[u8; 8] = b"HFSTMETA";
 const VERSION: u32 = 1;
 /// What is higher was never written by any program, but is rot.
@@ -198,7 +200,7 @@ pub fn has_state(disk: &dyn Disk, dir: &Path) -> bool {
 
 /// Whether a folder holds nothing but a copy of the log, what says of itself what it is, and states that were given up.
 fn only_log(disk: &dyn Disk, dir: &Path) -> Result<bool, DiskError> {
-    let known = [NAME, "ballast.", GIVEN_UP, COPY];
+    let known = [NAME, "ballast.", GIVEN_UP, COPY, STALE];
     Ok(disk.list(dir)?.iter().all(|name| name == "wal" || known.iter().any(|known| name.starts_with(known))))
 }
 

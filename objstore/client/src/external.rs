@@ -84,6 +84,10 @@ pub trait External: Debug + Send + Sync + 'static {
     /// The caller must have seen committed metadata in which no stripe of the object is referenced or can still be published.
     /// `Lost` if the store works but refuses this object.
     fn delete(&self, object: ObjectId) -> BoxFuture<'_, Result<()>>;
+    /// The last content of [`External::store_history`]. Both calls give up after a few seconds, with the reason.
+    fn history(&self) -> BoxFuture<'_, std::result::Result<Option<Vec<u8>>, String>>;
+    /// Replaces the record of how far the metadata has come.
+    fn store_history(&self, history: Bytes) -> BoxFuture<'_, std::result::Result<(), String>>;
     /// The referenced bytes, which the leader copies from the metadata.
     fn used(&self) -> &AtomicU64;
 }

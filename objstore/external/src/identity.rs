@@ -83,7 +83,10 @@ pub(crate) fn decode_marker(key: &str, bytes: &[u8]) -> Result<u128, Refusal> {
 }
 
 /// Runs a request with few retries.
-async fn brief<T, F: Future<Output = Result<T, Failure>>>(bucket: &Bucket, request: impl Fn(Progress) -> F) -> Result<T, Refusal> {
+pub(crate) async fn brief<T, F: Future<Output = Result<T, Failure>>>(
+    bucket: &Bucket,
+    request: impl Fn(Progress) -> F,
+) -> Result<T, Refusal> {
     let (started, mut failed) = (Instant::now(), 0);
     loop {
         let progress = Progress::start();

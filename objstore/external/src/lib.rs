@@ -8,6 +8,7 @@ mod connect;
 mod format;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+mod history;
 mod identity;
 mod location;
 mod metrics;

@@ -6,7 +6,7 @@ use crate::format::{Decoder, HEADER_BYTES, decode_header};
 use crate::identity::{self, MARKER_BYTES_MAX};
 use crate::retry::{Health, UNAVAILABLE};
 use crate::uploads::Uploads;
-use crate::{Config, Metrics, Outage, Refusal};
+use crate::{Config, Metrics, Outage, Refusal, history};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::budget::Budget;
@@ -115,6 +115,14 @@ impl S3Store {
         [&self.uploads.health, reads, lists, deletes].into_iter().filter_map(Health::outage).min_by_key(|outage| outage.since)
     }
 
+    async fn run_briefly<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = std::result::Result<T, Refusal>> + Send + 'static,
+    ) -> std::result::Result<T, String> {
+        let result = self.run(async { Ok(work.await) }).await.map_err(|e| e.to_string())?;
+        result.map_err(|why| format!("cannot use the store {self:?}: {why}"))
+    }
+
     /// Dropping the result cancels the work.
     fn run<T: Send + 'static>(&self, work: impl Future<Output = Result<T>> + Send + 'static) -> BoxFuture<'static, Result<T>> {
         let mut task = JoinSet::new();
@@ -210,6 +218,16 @@ impl External for S3Store {
 
     fn delete(&self, object: ObjectId) -> BoxFuture<'_, Result<()>> {
         self.run(self.requests.clone().delete(object))
+    }
+
+    fn history(&self) -> BoxFuture<'_, std::result::Result<Option<Vec<u8>>, String>> {
+        let bucket = self.requests.bucket.clone();
+        Box::pin(self.run_briefly(async move { history::read(&bucket).await }))
+    }
+
+    fn store_history(&self, history: Bytes) -> BoxFuture<'_, std::result::Result<(), String>> {
+        let bucket = self.requests.bucket.clone();
+        Box::pin(self.run_briefly(async move { history::write(&bucket, history).await }))
     }
 
     fn used(&self) -> &AtomicU64 {

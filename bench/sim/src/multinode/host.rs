@@ -3,7 +3,9 @@
 use super::{Broken, Bug, World, stuck};
 use crate::upkeep::Forgetful;
 use bytes::Bytes;
-use holdfast_fs_node::{Admission, LevelStep, LocalOsd, Machine, Member, Node, NodeDeps};
+use holdfast_fs_node::{
+    Admission, History, LevelStep, LocalOsd, Machine, Member, Node, NodeDeps, Refusal, Witness, WitnessFiles, announce,
+};
 use holdfast_meta_log::{Blocking, raft};
 use holdfast_meta_server::{self as meta, Replica, superblock};
 use holdfast_objstore_base::BoxFuture;
@@ -40,8 +42,13 @@ pub struct Host {
     pub osd_disks: Vec<(OsdId, SimDisk)>,
     meta_disk: SimDisk,
     map: Arc<ClusterMap>,
+    files: Arc<Files>,
     pub process: Option<(Arc<Node>, Arc<Hardware>)>,
 }
+
+/// The files of the witness.
+#[derive(Default)]
+struct Files(Mutex<(History, Option<Refusal>)>);
 
 pub struct Hardware {
     id: NodeId,
@@ -49,6 +56,7 @@ pub struct Hardware {
     map: Mutex<Arc<ClusterMap>>,
     pub unconfirmed: Arc<AtomicBool>,
     pub level_steps: Mutex<Vec<(LevelStep, FormatLevel)>>,
+    pub witness: Arc<Witness>,
 }
 
 impl Host {
@@ -61,6 +69,7 @@ impl Host {
             osd_disks: Vec::new(),
             meta_disk,
             map: Arc::new(admission.map),
+            files: Arc::default(),
             process: None,
         };
         for id in admission.osds {
@@ -102,6 +111,9 @@ impl Host {
             osds.push(open_osd(*id, disk).await?);
         }
         let network = world.network.endpoint(&self.member.address, Peer::Node(self.id));
+        let (history, refusal) = self.files.0.lock().clone();
+        let witness = Witness::new(self.files.clone(), history, refusal);
+        announce(network.clone(), self.id, &self.member.address, ClusterMap::clone(&self.map), &witness).await.map_err(stuck)?;
         let replica = if self.member.roles.meta { Some(self.open_replica(world, network.clone()).await?) } else { None };
         let unconfirmed = replica.is_some() && superblock::is_restored(&self.meta_disk, Path::new(META_DIR)).map_err(stuck)?;
         let hardware = Arc::new(Hardware {
@@ -110,6 +122,7 @@ impl Host {
             map: self.map.clone().into(),
             unconfirmed: Arc::new(unconfirmed.into()),
             level_steps: Mutex::default(),
+            witness: witness.clone(),
         });
         let node = Node::start(NodeDeps {
             id: self.id,
@@ -120,6 +133,7 @@ impl Host {
             automatic_code: world.automatic_code.get(),
             replica,
             machine: hardware.clone(),
+            witness,
             network: network.clone(),
             clock: world.clock(),
             budget: Budget::new(BUDGET_BYTES),
@@ -157,10 +171,23 @@ impl Host {
         meta::image::recover_group(disk, Path::new(META_DIR), CLUSTER.to_be_bytes(), world.clock(), log).await.map(drop).map_err(stuck)
     }
 
+    /// A stopped copy of this host, like a snapshot of its disks.
+    pub fn copy(&self, world: &World) -> Host {
+        Host {
+            osd_disks: self.osd_disks.iter().map(|(id, disk)| (*id, disk.crash(world.draw()))).collect(),
+            meta_disk: self.meta_disk.crash(world.draw()),
+            map: self.process.as_ref().map_or(self.map.clone(), |(_, hardware)| hardware.map.lock().clone()),
+            files: self.files.copy(),
+            process: None,
+            ..self.clone()
+        }
+    }
+
     /// The old process loses its disks and its network at once. Its tasks are then stopped only to save time.
     pub fn cut_power(&mut self, world: &World) {
         let Some((node, hardware)) = self.process.take() else { return };
         self.map = hardware.map.lock().clone();
+        self.files = self.files.copy();
         for disk in self.osd_disks.iter_mut().map(|(_, disk)| disk).chain([&mut self.meta_disk]) {
             let survivor = disk.crash(world.draw());
             std::mem::replace(disk, survivor).cut_now();
@@ -185,6 +212,24 @@ async fn open_osd(id: OsdId, disk: &SimDisk) -> Result<Arc<Osd>, Broken> {
         ..osd::Config::default()
     };
     Ok(Arc::new(Osd::open(Arc::new(disk.clone()), Path::new(OSD_DIR), config).await.map_err(stuck)?.0))
+}
+
+impl Files {
+    fn copy(&self) -> Arc<Files> {
+        Arc::new(Files(self.0.lock().clone().into()))
+    }
+}
+
+impl WitnessFiles for Files {
+    fn store_history(&self, history: History) -> BoxFuture<'_, Result<(), String>> {
+        self.0.lock().0 = history;
+        Box::pin(async { Ok(()) })
+    }
+
+    fn store_refusal(&self, refusal: Refusal) -> BoxFuture<'_, Result<(), String>> {
+        self.0.lock().1 = Some(refusal);
+        Box::pin(async { Ok(()) })
+    }
 }
 
 impl Machine for Hardware {

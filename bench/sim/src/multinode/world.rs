@@ -6,6 +6,7 @@ use crate::Failure;
 use crate::clock::SimClock;
 use crate::cluster::name;
 use crate::trace::Trace;
+use futures::FutureExt;
 use holdfast_fs_node::{
     Admission, Change, Client, ClientDeps, ClusterStatus, Join, Leader, LevelStep, Member, Node, founding_map, meta_targets,
 };
@@ -52,6 +53,9 @@ pub struct Mounted {
     pub vfs: Arc<Vfs>,
     pub client: Arc<Client>,
 }
+
+/// A host's disks at one moment.
+pub struct HostCopy(Host);
 
 /// Runs `scenario` in an empty world, in virtual time.
 pub fn simulate<T>(seed: u64, bug: Option<Bug>, keep: bool, scenario: impl AsyncFnOnce(&World) -> Result<T, Broken>) -> Result<T, Failure> {
@@ -184,6 +188,37 @@ impl World {
     pub fn power_off(&self, host: usize) {
         self.trace.note(format_args!("h{host} loses power"));
         self.hosts.borrow_mut().entry(host).and_modify(|machine| machine.cut_power(self));
+    }
+
+    /// Copies the disks of a running or a stopped host.
+    pub fn copy(&self, host: usize) -> HostCopy {
+        self.trace.note(format_args!("h{host} is copied"));
+        HostCopy(self.host(host).copy(self))
+    }
+
+    /// Starts `copy` as a stopped or a new host.
+    pub async fn start_copy(&self, host: usize, copy: &HostCopy) -> Result<(), Broken> {
+        let mut machine = copy.0.copy(self);
+        machine.member.address = World::address(host);
+        self.hosts.borrow_mut().insert(host, machine);
+        self.power_on(host).await
+    }
+
+    /// Waits until a process must exit, and ends it. Returns its host and the explanation.
+    pub async fn await_refusal(&self) -> Result<(usize, String), Broken> {
+        let refusal = |(number, host): (&usize, &Host)| Some((*number, host.process.as_ref()?.1.witness.refused().now_or_never()?));
+        let (host, why) = self.wait_for("a refusal", || self.hosts.borrow().iter().find_map(refusal)).await?;
+        self.power_off(host);
+        Ok((host, why))
+    }
+
+    /// The shards on a running host.
+    pub async fn shards(&self, host: usize) -> Result<BTreeSet<ShardKey>, Broken> {
+        let (osds, mut held) = (self.host(host).process.expect("the host is running").1.osds.lock().clone(), BTreeSet::new());
+        for osd in osds {
+            held.extend(osd.list(None, usize::MAX).await.map_err(stuck)?);
+        }
+        Ok(held)
     }
 
     /// Wipes a host and joins it again under its name and address. Its old node is removed before or afterwards.

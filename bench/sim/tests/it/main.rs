@@ -5,4 +5,5 @@ mod multinode;
 mod planted;
 mod replay;
 mod seeds;
+mod stale;
 mod upgrade;

@@ -249,6 +249,14 @@ fn member(disk: &RealDisk, path: &Path, sink: &mut Sink<'_>) -> io::Result<()> {
             Err(e) => line.bad(e),
         })?;
     }
+    let history = path.join(holdfast_fs_daemon::witness::HISTORY);
+    if disk.exists(&history) {
+        let line = Line::new("history", &history).at(0);
+        sink(match files::read::<serde_json::Value>(disk, &history) {
+            Ok(value) => line.with("value", value),
+            Err(e) => line.bad(e),
+        })?;
+    }
     if disk.exists(&map) {
         let line = Line::new("cached-map", &map).at(0);
         sink(match files::read::<serde_json::Value>(disk, &map) {

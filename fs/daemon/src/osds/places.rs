@@ -21,6 +21,8 @@ use std::time::Duration;
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// Of those, one in so many is for what costs more: whole directories of devices, and room on filesystems.
 const RARE_LOOKS: u64 = 8;
+/// The log's progress is recorded once in this many looks. Each record rewrites the cluster file on every device.
+const PROGRESS_LOOKS: u64 = 15;
 /// Below this much free space on an OSD, the host is measured at every look, so that freed space is soon usable.
 const SHORT_BYTES: u64 = 256 << 20;
 const WHY: &str = "its folder or files of it are gone, or another is in its place; put it back and start anew, or replace the OSD";
@@ -38,7 +40,7 @@ pub async fn watch(running: Weak<Running>) {
             osd.look_for_room();
             osd.tick();
         }
-        now.write_down().await;
+        now.write_down(look % PROGRESS_LOOKS == PROGRESS_LOOKS - 1).await;
         if let Some(Ok(missing)) = now.single().map(|single| single.service.stripes_missing(None, LACKING_MAX)) {
             now.lacking.look(missing.iter().map(|s| s.id));
         }
@@ -77,7 +79,8 @@ pub async fn watch(running: Weak<Running>) {
 impl Running {
     /// Writes the cluster file when an OSD that was made anew has got what it should hold: what it lacks at the next start is its own loss. Also once the
     /// metadata log has records of this start on every copy: one without them is from before. And when a change was given up that some folders may name.
-    async fn write_down(self: &Arc<Self>) {
+    /// With `progress`, also if the log has grown, which exposes a copy that was taken during this run.
+    async fn write_down(self: &Arc<Self>, progress: bool) {
         let layout = self.osds.layout();
         let filled = |o: &Arc<OsdState>| {
             drop(self.damage(o));
@@ -85,8 +88,10 @@ impl Running {
         };
         let reached = self.log_reached();
         let now = reached.map(log_end);
-        let began = now.is_some_and(|now| layout.metadata_log.as_ref().is_none_or(|end| (end.start, &end.log) != (now.start, &now.log)));
-        if !self.osds.list().iter().any(filled) && !began && !self.osds.is_unsaved() {
+        let began =
+            now.as_ref().is_some_and(|now| layout.metadata_log.as_ref().is_none_or(|end| (end.start, &end.log) != (now.start, &now.log)));
+        let grew = progress && now.as_ref().zip(layout.metadata_log.as_ref()).is_some_and(|(now, end)| now.record > end.record);
+        if !self.osds.list().iter().any(filled) && !began && !grew && !self.osds.is_unsaved() {
             return;
         }
         let Ok(_one) = self.osds.change.try_lock() else { return };

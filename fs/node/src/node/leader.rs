@@ -5,12 +5,13 @@
 use super::Node;
 use super::serve::expulsion;
 use crate::client::osd_locations;
-use crate::{Background, BackgroundDeps, Store};
+use crate::guard::{GuardedNetwork, Peers};
+use crate::{Background, BackgroundDeps, Guard, Store};
 use holdfast_meta_manager::{self as manager, Error, Manager, MapStore, Result};
 use holdfast_meta_server::{Replica, Service};
 use holdfast_objstore_base::exec;
 use holdfast_objstore_client::remote::{RemoteCluster, Role};
-use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion};
+use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, Term};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -32,14 +33,24 @@ impl Node {
                 service = replica.next_leader() => service,
             };
             let Some(service) = service else { return };
+            let guard = tokio::select! {
+                biased;
+                () = self.stopped() => return,
+                () = service.deposed() => continue,
+                guard = self.new_guard(replica, &service) => guard,
+            };
+            *self.guard.lock() = Some(guard.clone());
             let deps = &self.client_deps;
-            let osds = RemoteCluster::new(deps.network.clone(), Role::Leader(service.term()), deps.budget.clone(), deps.objects.clone());
+            let network = Arc::new(GuardedNetwork { network: deps.network.clone(), guard: guard.clone() });
+            let osds = RemoteCluster::new(network, Role::Leader(service.term()), deps.budget.clone(), deps.objects.clone());
             tokio::select! {
                 biased;
-                () = self.stopped() => {}
+                () = self.stopped() => guard.finish().await,
                 () = service.deposed() => {}
-                () = exec::background(self.run_term(replica, &service, &osds)) => {}
+                () = guard.run() => {}
+                () = exec::background(self.run_term(replica, &service, &osds, &guard)) => {}
             }
+            self.guard.lock().take();
             let leader = self.leader.lock().take();
             if let Some(leader) = leader {
                 leader.background.stop().await;
@@ -52,10 +63,26 @@ impl Node {
         }
     }
 
+    async fn new_guard(&self, replica: &Arc<Replica>, service: &Arc<Service>) -> Arc<Guard> {
+        loop {
+            let peers = Peers::new(self.id, self.client.link.clone(), replica.clone());
+            let store = self.client.objects().external().cloned();
+            match Guard::new(service.clone(), self.witness.clone(), store, Some(peers), self.client_deps.seed).await {
+                Ok(guard) => return guard,
+                // The read lease has lapsed, or the term is over.
+                Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+            }
+        }
+    }
+
     /// Runs until dropped.
-    async fn run_term(&self, replica: &Arc<Replica>, service: &Arc<Service>, osds: &Arc<RemoteCluster>) {
+    async fn run_term(&self, replica: &Arc<Replica>, service: &Arc<Service>, osds: &Arc<RemoteCluster>, guard: &Arc<Guard>) {
+        // Stale metadata is refused before this node is ready. A failover does not wait for the dead leader's testimony.
+        if self.client.link.leader.get().term == Term::default() {
+            guard.settled().await;
+        }
         let leader = loop {
-            match self.assemble(replica, service, osds).await {
+            match self.assemble(replica, service, osds, guard).await {
                 Ok(leader) => break Arc::new(leader),
                 Err(Error::NotLeader) => tokio::time::sleep(Duration::from_millis(50)).await,
                 Err(e) => {
@@ -75,7 +102,13 @@ impl Node {
         futures::join!(leader.manager.run(), repair, self.evict_expelled(service));
     }
 
-    async fn assemble(&self, replica: &Arc<Replica>, service: &Arc<Service>, osds: &Arc<RemoteCluster>) -> Result<Leader> {
+    async fn assemble(
+        &self,
+        replica: &Arc<Replica>,
+        service: &Arc<Service>,
+        osds: &Arc<RemoteCluster>,
+        guard: &Arc<Guard>,
+    ) -> Result<Leader> {
         let (link, located) = (self.client.link.clone(), osds.clone());
         let observer = Arc::new(move |map: Arc<ClusterMap>| {
             located.set_layout(osd_locations(&map));
@@ -97,6 +130,7 @@ impl Node {
             clock: clock.clone(),
             scrubs: self.machine.scrubs(),
             unconfirmed: unconfirmed.clone(),
+            guard: Some(guard.clone()),
             osds: Arc::new(move || listed.services()),
         };
         let background = Background::with_config(&Store::around(osds.objects()), deps, holdfast_objstore_repair::Config::networked());

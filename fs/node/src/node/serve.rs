@@ -2,13 +2,17 @@
 
 use super::Node;
 use super::upgrade::known_level;
-use crate::LocalOsd;
-use crate::wire::{Call, NODE_REMOVED, Reply, Request, Response, TOKEN_REVOKED, WATCH_WAIT, encode_level};
+use crate::wire::{Call, NODE_REMOVED, Reply, Request, Response, TOKEN_REVOKED, Testimony, WATCH_WAIT, encode_level};
+use crate::{History, LocalOsd};
 use holdfast_meta_manager::{self as manager, Error, Result};
 use holdfast_objstore_base::{BoxFuture, exec};
-use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion};
+use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, NodeId};
 use holdfast_objstore_rpc::{self as rpc, Access, Authorizer, Handler, Message, Peer};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+/// A slow disk delays the history, and not the reply.
+const STORE_WAIT: Duration = Duration::from_millis(500);
 
 /// Why the map excludes the peer. A peer that is newer than the map is admitted, because its certificate proves that a leader did so.
 pub(super) fn expulsion(map: &ClusterMap, peer: Peer) -> Option<&'static str> {
@@ -44,6 +48,23 @@ impl Node {
         })
     }
 
+    async fn testify(&self, from: NodeId, testimony: Testimony) -> History {
+        let own = self.witness.history();
+        match testimony {
+            Testimony::Ask => {}
+            Testimony::Show(history) => {
+                if let Some(guard) = self.guard.lock().clone() {
+                    self.data.spawn(async move { guard.hear(from, &history).await });
+                }
+            }
+            Testimony::Store(history) => {
+                let witness = self.witness.clone();
+                let _ = tokio::time::timeout(STORE_WAIT, tokio::spawn(async move { witness.record(&history).await })).await;
+            }
+        }
+        own
+    }
+
     async fn reply(&self, peer: Peer, known: MapVersion, call: Call) -> Result<Reply> {
         let leader = self.leader().ok_or(Error::NotLeader);
         match (call, peer) {
@@ -59,6 +80,7 @@ impl Node {
                 Ok(Reply::Done)
             }
             (_, Peer::Client(_)) => Err(Error::Refused("a client token cannot administer the cluster".into())),
+            (Call::History(testimony), Peer::Node(from)) => Ok(Reply::History(self.testify(from, testimony).await)),
             (Call::Reports, _) => Ok(Reply::Reports(self.machine.osds().into_iter().map(LocalOsd::report).collect())),
             (Call::Heartbeat(heartbeat), Peer::Node(from)) if leader.is_err() => {
                 self.hear_address(from, heartbeat.address).await;

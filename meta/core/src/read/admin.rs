@@ -92,7 +92,9 @@ pub fn stripes_live(kv: &dyn KvRead, stripes: &[StripeId]) -> Result<MetaResult<
     let has_shards =
         |id: &StripeId| Ok::<_, StateError>(load::<StripeRecord>(kv, &keys::stripe(*id))?.is_some_and(|r| r.home == Home::Shards));
     let waits = |id: &StripeId| Ok::<_, StateError>(kv.get(&keys::retired(*id))?.is_some());
-    let live = |id: &StripeId| Ok(has_shards(id)? || waits(id)? || ids::stripe_is_open(kv, *id)?);
+    // Only newer metadata can have granted these ids.
+    let ungranted = super::next_stripe(kv)?..;
+    let live = |id: &StripeId| Ok(ungranted.contains(id) || has_shards(id)? || waits(id)? || ids::stripe_is_open(kv, *id)?);
     Ok(Ok(stripes.iter().map(live).collect::<Result<_, StateError>>()?))
 }
 

@@ -29,8 +29,8 @@ impl Log {
     pub(super) async fn campaign(&self, view: &View, head: Position, snapshot: &Snapshot) -> Result<Option<Term>> {
         let (etcd, clock) = (&self.etcd, &self.config.clock);
         self.measure_space().await;
-        // OSDs refuse lower terms for good, so terms must keep growing after etcd has lost its keys.
-        let number = view.holder.as_ref().map_or(clock.wall_ns() / 1_000_000, |holder| holder.term.number + 1);
+        // OSDs refuse lower terms for good, so terms must keep growing after etcd has lost its keys or was restored.
+        let number = view.holder.as_ref().map_or(0, |holder| holder.term.number + 1).max(clock.wall_ns() / 1_000_000);
         let (holder, sent_ns) = (self.holder(Term { number, leader: self.config.node.0 }), clock.boot_ns());
         let lease = self.grant_lease().await?;
         let puts =

@@ -49,6 +49,8 @@ pub(crate) struct Core {
     /// The only term in which this service commits. `None` in a single process.
     pub term: Option<Term>,
     pub tenure: OnceLock<Tenure>,
+    /// The index of the first command that this service committed.
+    pub first_command: OnceLock<u64>,
     pub deposed: Told<bool>,
     pub grace: Grace,
     pub credits: Mutex<Credits>,
@@ -124,6 +126,7 @@ impl Core {
             refusing: AtomicBool::new(false),
             notes: Arc::default(),
             term: None,
+            first_command: OnceLock::new(),
             tenure: OnceLock::new(),
             deposed: Told::new(false),
             grace: Grace::default(),

@@ -157,6 +157,7 @@ impl Service {
         let core = &self.core;
         // Everything before this command is applied when it is answered.
         core.propose_own(Command::ForgetStripes { stripes: Vec::new() }).await?;
+        core.first_command.get_or_init(|| core.log.applied());
         core.adopt_sessions().await?;
         self.check_staged(startup.accept_stale)?;
         self.raise_format_level(core.config.level.get()).await?;

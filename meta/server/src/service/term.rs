@@ -20,6 +20,11 @@ impl Service {
         self.core.term.unwrap_or_default()
     }
 
+    /// The index of this service's first command. Every command of its predecessors has a lower one.
+    pub fn first_command(&self) -> u64 {
+        *self.core.first_command.get_or_init(|| self.core.log.applied())
+    }
+
     pub fn is_deposed(&self) -> bool {
         self.core.deposed.get()
     }

@@ -11,6 +11,9 @@ use holdfast_objstore_rpc::{Error, Handler, Message, Peer};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
 use std::sync::{Arc, Weak};
 
+const DIVERGED: &str = "the leader lacks changes that this node has committed, as after a voter was restored from an old copy. \
+    Stop all voters and run `holdfast cluster recover` on the one with the newest metadata";
+
 pub(super) struct RaftHandler(pub Weak<Local>);
 
 pub(super) fn stopped() -> Error {
@@ -61,6 +64,19 @@ impl Local {
         self.log.wal.state.lock().window.last()
     }
 
+    /// Whether the current leader's log lacks this member's last committed entry. openraft would skip the entries up to that index
+    /// unread, and the two states would differ for good.
+    fn is_contradicted(&self, term: Term, previous: Option<StoredId>, entries: &[StoredEntry]) -> bool {
+        let Some(committed) = self.log.wal.state.lock().committed else { return false };
+        let sent = entries.iter().map(|entry| StoredId { term: entry.term, leader: entry.leader, index: entry.index });
+        // Terms never decrease along one log.
+        let contradicts = |id: Id| {
+            (id.index <= committed.index && id.leader_id > committed.leader_id)
+                || (id.index >= committed.index && id.leader_id < committed.leader_id)
+        };
+        previous.into_iter().chain(sent).map(Id::from).any(contradicts) && self.peers.read(|view, _| term >= view.highest)
+    }
+
     async fn vote(&self, term: Term, last: Option<StoredId>) -> Result<Reply, Error> {
         if !self.peers.update(|view, now| view.begin_vote(now)) {
             return Ok(Reply::No);
@@ -83,6 +99,10 @@ impl Local {
         entries: Vec<StoredEntry>,
     ) -> Result<Reply, Error> {
         let _permit = self.appends.try_acquire().map_err(|_| Error::Unreachable("the metadata disk is busy".into()))?;
+        if self.is_contradicted(term, previous, &entries) {
+            self.log.health.fail(DIVERGED);
+            return Err(stopped());
+        }
         if !entries.is_empty() {
             self.log.room().await.map_err(|_| stopped())?;
         }
