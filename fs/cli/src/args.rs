@@ -124,7 +124,7 @@ pub struct Up {
     /// Limit the disk space of all directory OSDs together, parity included and metadata excluded [default: the free space]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     pub capacity: Option<u64>,
-    /// Start without a metadata quorum, or from metadata that was refused as stale. Changes that this metadata missed are permanently lost
+    /// Start without a metadata quorum, or from a stale copy of the metadata. Changes that it missed are permanently lost
     #[arg(long)]
     pub accept_stale: bool,
     /// Serve /metrics, /healthz and /readyz over plain HTTP, without authentication. A port alone listens on 127.0.0.1
