@@ -23,7 +23,11 @@ def site(work):
 
 def copy(directory):
     """The files of a running process may vanish during the copy."""
-    wait_for("a whole copy", lambda: run("rm", "-rf", f"{directory}.old") and run("cp", "-a", directory, f"{directory}.old", check=False).returncode == 0)
+    def attempt():
+        shutil.rmtree(f"{directory}.old", ignore_errors=True)
+        return run("cp", "-a", directory, f"{directory}.old", check=False).returncode == 0
+
+    wait_for("a whole copy", attempt)
 
 
 def put_back(directory):

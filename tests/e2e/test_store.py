@@ -51,7 +51,8 @@ class Site(contextlib.ExitStack):
         return self.server.keys(f"{self.prefix}/data")
 
     def wait_empty(self):
-        wait_for("an empty prefix", lambda: set(self.server.keys(self.prefix)) == {f"{self.prefix}/history", f"{self.prefix}/holdfast.json"}, 120)
+        permanent = {f"{self.prefix}/history", f"{self.prefix}/holdfast.json"}
+        wait_for("an empty prefix", lambda: set(self.server.keys(self.prefix)) == permanent, 120)
 
     def gate(self):
         """An event that is set at the end of the test at the latest."""
