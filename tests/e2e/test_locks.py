@@ -4,6 +4,7 @@ import fcntl
 import os
 import re
 import signal
+import struct
 import subprocess
 import sys
 from pathlib import Path
@@ -112,6 +113,17 @@ def test_the_kernel_can_keep_the_locks(shared, start, option):
     point.mkdir()
     run(HOLDFAST, "mount", shared.data, point, "--background", "-o", option)
     assert [start(Path(at, option))("lock('flock')") for at in (point, point, shared.mnt)] == ["ok", "EAGAIN", "ok"]
+
+
+@pytest.mark.parametrize("options, query", [("rw", fcntl.F_OFD_GETLK), ("local_lock", fcntl.F_GETLK)])
+def test_the_documented_ways_to_get_pid_minus_1_for_an_ofd_lock(shared, start, options, query):
+    point = Path(shared.work, f"ofd-{options}")
+    point.mkdir()
+    run(HOLDFAST, "mount", shared.data, point, "--background", "-o", options)
+    assert start(point / point.name)("lock('ofd')") == "ok"
+    with open(point / point.name) as f:
+        kind, *_, pid = struct.unpack("hhqqi4x", fcntl.fcntl(f, query, struct.pack("hhqqi4x", fcntl.F_WRLCK, 0, 0, 0, 0)))
+    assert (kind, pid) == (fcntl.F_WRLCK, -1)
 
 
 def test_programs_that_wait_for_a_frozen_disk_can_be_killed(work, start):

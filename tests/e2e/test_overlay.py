@@ -11,7 +11,8 @@ import pytest
 from cluster import HOLDFAST, run, wait_for
 from compat import unpacked
 
-pytestmark = [pytest.mark.root, pytest.mark.skipif("overlay" not in Path("/proc/filesystems").read_text(), reason="the kernel has no overlayfs")]
+HAS_OVERLAYFS = "overlay" in Path("/proc/filesystems").read_text()
+pytestmark = [pytest.mark.root, pytest.mark.skipif(not HAS_OVERLAYFS, reason="the kernel has no overlayfs")]
 RENAME_WHITEOUT, AT_FDCWD = 4, -100
 LOWER = """mkdir -p lower/kept lower/gone/deep lower/moved/in lower/opaque; cd lower
     for f in a b c d e kept/f gone/deep/f moved/in/f opaque/f; do echo $f > $f; done; seq 100000 > large; truncate -s 9M sparse

@@ -108,7 +108,8 @@ def test_only_cap_sys_admin_lists_trusted_xattrs(here):
         ("unshare --map-root-user", ["user.b"]),
         ("setpriv --reuid 1234 --inh-caps +sys_admin --ambient-caps +sys_admin", ["trusted.a", "user.b"]),
     ]:
-        assert run(*caller.split(), "/usr/bin/python3", "-Sc", "import os; print(*os.listxattr('f'))", cwd=here).stdout.split() == listed, caller
+        names = run(*caller.split(), "/usr/bin/python3", "-Sc", "import os; print(*os.listxattr('f'))", cwd=here).stdout
+        assert names.split() == listed, caller
 
 
 def test_acls_are_enforced_inherited_and_follow_chmod(here, mounted):

@@ -167,9 +167,9 @@ def test_a_missing_mount_point(work):
 def test_a_busy_mount_point(work):
     m = os.path.join(work, "m")
     os.mkdir(m)
-    run("mount", "-t", "tmpfs", "none", m)
+    run("mount", "-t", "proc", "none", m)
     try:
-        refused("up", os.path.join(work, "d"), "--mount", m, says="mount")
+        refused("up", os.path.join(work, "d"), "--mount", m, says="already mounted")
     finally:
         run("umount", m)
     assert not os.path.exists(os.path.join(work, "d"))

@@ -12,7 +12,8 @@ from test_mounting import sandbox  # noqa: F401
 from test_syncfs import LINUX
 
 needs_syncfs = pytest.mark.skipif(LINUX < (6, 18), reason="-o syncfs needs Linux 6.18")
-INSTALL_HELPER = 'mkdir -p sbin a b /run/mount; ln -s "$HF" sbin/umount.fuse.holdfast; mount --bind sbin /sbin; mount -t tmpfs run /run/mount'
+INSTALL_HELPER = """mkdir -p sbin a b /run/mount; ln -s "$HF" sbin/umount.fuse.holdfast
+    mount --bind sbin /sbin; mount -t tmpfs run /run/mount"""
 
 
 def cut_off_and_write(lab, *options):

@@ -33,8 +33,8 @@ pub fn run(args: Up) -> anyhow::Result<()> {
     let signals = runtime.block_on(async { Signals::take() })?;
     let claimed = startup::claim(&mut prepared, &disk)?;
     if first {
-        say(&layout_line(&prepared.layout));
         say(&format!("credentials: {} (profile default)", prepared.layout.credentials().display()));
+        say(&layout_line(&prepared.layout));
     }
     let ended = runtime.block_on(async { serve(Process::open(options, prepared, claimed, disk).await?, signals).await });
     match ended {
