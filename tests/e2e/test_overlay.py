@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from cluster import HOLDFAST, run, wait_for
-from compat import unpacked
+from compat import RELEASE_2, require_release, unpacked
 
 HAS_OVERLAYFS = "overlay" in Path("/proc/filesystems").read_text()
 pytestmark = [pytest.mark.root, pytest.mark.skipif(not HAS_OVERLAYFS, reason="the kernel has no overlayfs")]
@@ -85,3 +85,15 @@ def test_whiteouts_need_format_level_3(work):
         assert Path(c.path("a")).read_text() == "stays" and not os.path.exists(c.path("b"))
         c.admin("upgrade")
         assert rename_with_whiteout(c.path("a"), c.path("b")) == 0
+
+
+@pytest.mark.full
+def test_a_mount_does_not_send_a_whiteout_to_an_older_leader(lab):
+    lab.binary = require_release(RELEASE_2)
+    lab.cluster("a", osds=1, code="1+0")
+    lab.binary = HOLDFAST
+    x = lab.mount("x")
+    Path(x.path("a")).write_text("stays")
+    assert rename_with_whiteout(x.path("a"), x.path("b")) == errno.EINVAL and "requires format level 3" in x.output
+    os.rename(x.path("a"), x.path("c"))
+    assert Path(x.restart().path("c")).read_text() == "stays"

@@ -88,7 +88,7 @@ impl RemoteMeta {
         let request = LeaseRequest::Open { client, nonce: self.nonce.fetch_add(1, Ordering::Relaxed), caching };
         let open = async {
             let (leader, opened) = open_at_leader(&discovery, &request).await?;
-            let session = Session::new(opened, self.clock.clone(), events, deadline);
+            let session = Session::new(opened, self.clock.clone(), events, deadline, self.network.level().clone());
             #[cfg(feature = "planted")]
             let session = Session { renumber_retries: self.config.renumber_retries, ..session };
             let meta = calls::Remote(Arc::new(session));

@@ -195,15 +195,11 @@ pub(crate) struct Cushioned {
 }
 
 impl Cushioned {
-    /// Allocates the file's holes around `offset` from the ballast that was just given up. The program that filled the device would
-    /// otherwise take the rest, and each small checkpoint would cost another step. A quarter stays free for the block map and small files.
+    /// Allocates space from `offset` on, also past the end of the file. The program that filled the device would otherwise take what the
+    /// ballast or a truncation has freed, and every restart would cost another step. Half a step stays free for small files.
     fn keep_freed_space(&self, offset: u64) {
-        let start = offset.saturating_sub(STEP / 4);
-        let end = self.file.len().unwrap_or(0).min(start + STEP / 4 * 3);
-        if start < end {
-            // Without it, later writes take from the ballast.
-            let _ = self.file.allocate(start, end - start);
-        }
+        // Without it, later writes take from the ballast.
+        let _ = self.file.allocate(offset, STEP / 2);
     }
 }
 
@@ -215,7 +211,12 @@ impl File for Cushioned {
         self.file.len()
     }
     fn set_len(&self, len: u64) -> Result<()> {
-        self.file.set_len(len)
+        let frees_space = self.ballast.spent() && len <= self.file.len()?;
+        self.file.set_len(len)?;
+        if frees_space {
+            self.keep_freed_space(len);
+        }
+        Ok(())
     }
     fn read_at(&self, offset: u64, buf: AlignedBuf) -> BoxFuture<'_, Result<AlignedBuf>> {
         self.file.read_at(offset, buf)

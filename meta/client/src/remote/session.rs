@@ -8,6 +8,7 @@ use super::wire::{Answer, Call, LeaseRequest, MetaReply, MetaRequest, Opened, Se
 use crate::{CREATOR_STAMP, Grant, MetaError, MetaResult, SessionEvents, SpaceCredit, Use};
 use bytes::Bytes;
 use holdfast_objstore_base::clock::Clock;
+use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Command, Reply};
@@ -62,6 +63,7 @@ pub(super) struct Session {
     pub command_finished: Notify,
     pub closing: AtomicBool,
     pub renumber_retries: bool,
+    pub level: CurrentLevel,
 }
 
 /// Runs a function when dropped, also when the enclosing future is cancelled.
@@ -80,7 +82,13 @@ pub(super) fn timed_out() -> MetaError {
 }
 
 impl Session {
-    pub fn new(opened: Opened, clock: Arc<dyn Clock>, events: Arc<dyn SessionEvents>, deadline: Option<Duration>) -> Self {
+    pub fn new(
+        opened: Opened,
+        clock: Arc<dyn Clock>,
+        events: Arc<dyn SessionEvents>,
+        deadline: Option<Duration>,
+        level: CurrentLevel,
+    ) -> Self {
         Self {
             opened,
             clock,
@@ -95,6 +103,7 @@ impl Session {
             command_finished: Notify::new(),
             closing: AtomicBool::new(false),
             renumber_retries: false,
+            level,
         }
     }
 
@@ -154,6 +163,10 @@ impl Session {
     }
 
     pub async fn call(&self, call: Call) -> MetaResult<Answer> {
+        // Below that level, the leader may run a release that cannot decode the command.
+        if matches!(&call, Call::Submit(command) if command.needs_level_3()) && !self.level.allows(FormatLevel::V3) {
+            return Err(MetaError::NeedsUpgrade);
+        }
         let late: fn() -> MetaError = match call {
             Call::Submit(_) => || MetaError::OutcomeUnknown(NO_ANSWER.into()),
             _ => timed_out,
