@@ -216,7 +216,7 @@ pub(crate) async fn add_status(document: &mut Value, store: Option<&Arc<S3Store>
     let (Some(outage), Some(Value::Array(reasons))) = (outage, document.get_mut("reasons")) else { return };
     let (lasted, timeout) = (outage.since.elapsed().as_secs(), config.timeout.as_secs());
     reasons.push(
-        format!("{} has been unavailable for {lasted} s, and S3 requests wait up to {timeout} s: {}", name(config), outage.why).into(),
+        format!("{} has been unavailable for {lasted} s, and S3 operations wait up to {timeout} s: {}", name(config), outage.why).into(),
     );
     let health = Value::from(if lasted < timeout { "degraded" } else { "failed" });
     if status::severity(&health) > status::severity(&document["health"]) {
