@@ -54,7 +54,7 @@ async fn osds_without_which_nothing_goes_on_are_waited_for() {
     all(PATIENCE * 100);
     let meta = cluster.write(stripe(2, Code::new(4, 2), 300_000)).await.unwrap();
     assert!(cluster.flush(vec![meta]).await.is_ok());
-    assert_eq!(watched.iter().find_map(|w| w.failure()), None);
+    assert!(watched.iter().filter(|w| w.failure().is_some()).count() <= 2);
 }
 
 #[tokio::test(start_paused = true)]

@@ -103,7 +103,7 @@ async fn a_holder_keeps_its_session_while_it_flushes_and_not_for_ever() {
         }
         assert_eq!(a.events.evicted.load(Ordering::SeqCst), 1);
     }
-    // One that only ever says so is not waited for longer than the bound.
+    // One that waits out an outage keeps its session for as long as it says so.
     let service = Service::in_memory();
     let (a, b) = (Client::mount(&service, "a").await, Client::mount(&service, "b").await);
     let root = home(&a).await;
@@ -112,16 +112,13 @@ async fn a_holder_keeps_its_session_while_it_flushes_and_not_for_ever() {
     a.events.stuck.store(true, Ordering::SeqCst);
     let start = tokio::time::Instant::now();
     let says = async {
-        loop {
+        for _ in 0..400 {
             tokio::time::sleep(Duration::from_secs(1)).await;
             a.meta.progress(f);
         }
     };
-    tokio::select! {
-        read = b.meta.getattr(f) => drop(read.expect("reads")),
-        () = says => {}
-    }
-    assert_eq!(start.elapsed().as_secs(), 330);
+    futures::future::join(b.meta.getattr(f), says).await.0.expect("reads");
+    assert_eq!(start.elapsed().as_secs(), 410);
 }
 
 #[tokio::test]
