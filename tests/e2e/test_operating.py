@@ -182,7 +182,7 @@ def test_three_voters_move_at_once(site, joins):
     put(nodes[0])
     for node in nodes:
         node.stop()
-    places = dict(zip("abc", "mno"))
+    places = {"a": "m", "b": "n", "c": "o"}
     flags = {host: ["--join", ",".join(map(address, seeds))] for host, seeds in joins.items()}
     nodes = [moved(site, host, to, *flags.get(host, [])) for host, to in places.items()]
     start_together(*nodes)
