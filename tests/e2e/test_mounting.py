@@ -184,7 +184,7 @@ def test_an_ordinary_user_mounts_through_fusermount3(sandbox):
     sandbox.prefix += ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"]
     sandbox.binary, sandbox.options = f"{sandbox.work}/holdfast", ["--mount", f"{sandbox.work}/a"]
     sandbox.dirs = [f"{sandbox.work}/da,ta"]
-    sandbox.sh("mkdir a b")
+    sandbox.sh("mkdir a b da,ta")
     sh = sandbox.start().sh
     assert sh('"$HF" mount da,ta b --background >&2; echo one > a/f; "$HF" admin sync a; cat b/f; fusermount3 -u b').stdout == "one\n"
     sandbox.kill()

@@ -429,7 +429,7 @@ def test_an_osd_added_on_a_filesystem_in_use_gets_its_part_of_it(work):
             c.destroy()
 
 
-@pytest.mark.parametrize("stored, end", [(0, Cluster.kill), (20, Cluster.stop), full(0, Cluster.stop), full(20, Cluster.kill)])
+@pytest.mark.parametrize("stored, end", [(0, Cluster.kill), full(20, Cluster.stop), full(0, Cluster.stop), full(20, Cluster.kill)])
 def test_the_osd_starts_after_every_restart_on_a_full_filesystem(small, device, stored, end):
     def fill_the_host():
         with open(os.path.join(device, "other"), "ab", buffering=0) as f, pytest.raises(OSError, match="No space"):
