@@ -33,8 +33,8 @@ class Link(socketserver.ThreadingTCPServer):
         self.port, self.tls, self.protocols = port, tls, set()
         self.url = f"{'https' if tls else 'http'}://127.0.0.1:{self.server_address[1]}"
         self.bytes_per_second, self.wire = None, threading.Lock()
-        # The connections that are open, those whose bytes are dropped, and those of them that have been used.
-        self.open, self.dead, self.tried = set(), set(), set()
+        # The connections that are open, those whose bytes are dropped, and the first piece that each of those has dropped.
+        self.open, self.dead, self.tried = set(), set(), {}
         threading.Thread(target=self.serve_forever, args=(0.1,), daemon=True).start()
 
     def fail_over(self):
@@ -62,7 +62,7 @@ class Link(socketserver.ThreadingTCPServer):
                     if not (data := key.fileobj.recv(PIECE)):
                         return
                     if near in self.dead:
-                        self.tried.add(near)
+                        self.tried.setdefault(near, data)
                         continue
                     if rate := self.bytes_per_second:
                         with self.wire:

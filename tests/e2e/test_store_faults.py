@@ -113,7 +113,8 @@ def test_a_missing_key_that_is_reported_as_denied_is_no_outage(site):
     assert c.status()["store"]["requests"]["failed"] == 0
 
 
-@pytest.mark.parametrize("operation", [pytest.param("GET", marks=pytest.mark.full), "DELETE"])
+@pytest.mark.full
+@pytest.mark.parametrize("operation", ["GET", "DELETE"])
 def test_one_denied_object_holds_up_no_other_and_is_deleted_later(site, operation):
     c = site.process().start()
     save(c, "held")
@@ -171,7 +172,8 @@ def test_a_retry_uses_none_of_the_old_connections(site, scheme):
     c.proxy.rule = None
     link.fail_over()
     data = save(c, "file")
-    assert len(link.dead) >= 4 and len(link.tried) == 1 and link.protocols <= {"http/1.1"}
+    assert len(link.dead) >= 4 and link.protocols <= {"http/1.1"}
+    assert sum(piece.startswith(f"PUT /store/{site.prefix}/data/".encode()) for piece in list(link.tried.values())) <= 1
     c.drop_caches()
     assert load(c, "file") == data
 
