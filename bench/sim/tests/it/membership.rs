@@ -205,6 +205,26 @@ fn the_only_voter_moves_and_the_others_follow() {
 }
 
 #[test]
+fn a_copy_of_the_only_voter_draws_nobody_away_from_the_original() {
+    scenario(1, Code::new(1, 2), async |world, _, _| {
+        world.change(Change::SetVoters(1)).await?;
+        sleep(Duration::from_secs(2)).await;
+        // The copy cannot find the original, so it leads a later term and announces its address.
+        world.network.partition(&World::address(3), &World::address(0));
+        world.start_copy(3, &world.copy(0)).await?;
+        sleep(Duration::from_secs(20)).await;
+        world.power_off(1);
+        world.power_on(1).await?;
+        sleep(Duration::from_secs(20)).await;
+        for host in [1, 2] {
+            assert_eq!(world.node(host).status().await.nodes[0].address, World::address(0));
+        }
+        world.power_off(3);
+        Ok(())
+    });
+}
+
+#[test]
 fn a_revoked_token_stops_its_clients() {
     let result = simulate(1, None, false, async |world| {
         world.build(3, 1, Code::new(1, 1)).await?;
