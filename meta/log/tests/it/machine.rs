@@ -130,7 +130,8 @@ impl StateMachine for Machine {
         let mut live = self.live.lock();
         for e in entries {
             assert!(e.index > live.index, "entry {} after {}", e.index, live.index);
-            assert!(live.entries.last().is_none_or(|last| last.1 <= e.now_ns), "time went back");
+            let step_back = live.entries.last().map_or(0, |last| last.1 - e.now_ns);
+            assert!(!(1..=2_000_000_000).contains(&step_back), "a small step back was not hidden");
             live.index = e.index;
             live.entries.push((e.index, e.now_ns, e.command.clone()));
             if e.command.starts_with(b"keep") {
