@@ -2,6 +2,7 @@
 import json
 import os
 import shutil
+import signal
 from pathlib import Path
 
 import pytest
@@ -22,12 +23,15 @@ def site(work):
 
 
 def copy(directory):
-    """The files of a running process may vanish during the copy."""
-    def attempt():
-        shutil.rmtree(f"{directory}.old", ignore_errors=True)
-        return run("cp", "-a", directory, f"{directory}.old", check=False).returncode == 0
+    run("cp", "-a", directory, f"{directory}.old")
 
-    wait_for("a whole copy", attempt)
+
+def snapshot(process, directory):
+    """Copies the directory of a running process at one moment."""
+    process.send_signal(signal.SIGSTOP)
+    os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WNOWAIT)
+    copy(directory)
+    process.send_signal(signal.SIGCONT)
 
 
 def put_back(directory):
@@ -59,11 +63,14 @@ def store_process(site):
     return store, c
 
 
+@pytest.mark.full
 def test_a_copy_of_a_running_process_deletes_nothing_in_the_store(site):
     store, c = store_process(site)
     old = save_files(c.start(), "old")
+    # From now on the background work has its ids too, so no newer object has an id that the copy never granted.
+    wait_for("a background write", lambda: any(key.endswith(".stripe") for key in store.keys("fs/data")))
     known = set(store.keys("fs/data"))
-    copy(c.data)
+    snapshot(c.process, c.data)
     new = save_files(c, "new")
     c.stop()
     objects = set(store.keys("fs/data"))
@@ -92,15 +99,18 @@ def test_a_copy_of_a_running_process_deletes_nothing_in_the_store(site):
 def test_a_rollback_that_no_witness_knows_deletes_nothing_at_once(site):
     store, c = store_process(site)
     save_files(c.start(), "old")
-    copy(c.data)
+    known = set(store.keys("fs/data"))
+    snapshot(c.process, c.data)
     save_files(c, "new")
     c.kill()
-    objects = set(store.keys("fs/data"))
-    store.client.delete_object(Bucket="store", Key="fs/history")
+    # Background work may have used ids that the copy never granted, which would expose it too.
+    newer, *evidence = sorted(set(store.keys("fs/data")) - known)
+    for key in [*evidence, "fs/history"]:
+        store.client.delete_object(Bucket="store", Key=key)
     put_back(c.data)
     c.start()
     wait_for("the sweep", lambda: c.status()["reconcile"]["passes"])
-    assert objects <= set(store.keys("fs/data"))
+    assert newer in store.keys("fs/data")
 
 
 def roll_back_etcd(etcd, change):
@@ -197,7 +207,7 @@ def test_a_copy_of_a_node_is_refused_beside_the_original(lab):
     a, b = lab.cluster("ab", osds=1, code="1+1")
     objects = put_objects(a, "before")
     twin = lab.node("b", osds=1)
-    copy(b.data)
+    snapshot(b.process, b.data)
     os.rename(f"{b.data}.old", twin.data)
     said = node_refusal(twin)
     assert "a copy of a running node" in said and b.address in said
@@ -217,7 +227,7 @@ def test_a_copy_of_the_log_from_a_crashed_run_is_refused(site):
 
     save_files(c, "old")
     wait_for("the record of the startup", recorded)
-    copy(f"{c.data}/meta")
+    snapshot(c.process, f"{c.data}/meta")
     os.rename(f"{c.data}/meta.old", site.work / "meta")
     before = recorded()
     # The first record may have been due before the copy.
