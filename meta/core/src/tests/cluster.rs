@@ -119,7 +119,7 @@ fn home_follows_the_layout_only_while_it_is_empty_and_nobody_chose_its_code() {
     let home_code = |w: &World| read::bucket(&w.kv, HOME).unwrap().unwrap().code;
     let mut w = World::new();
     w.fails(Command::ChangeCodes(CodeChange::DefaultChosen), MetaError::NotPermitted);
-    let home = w.bucket("home", Shape::Tree);
+    let home = read::bucket(&w.kv, HOME).unwrap().unwrap();
     let [wide, wider] = [Code::new(5, 1), Code::new(5, 2)];
     change(&mut w, CodeChange::Home(wide));
     assert_eq!(home_code(&w), home.code);
@@ -142,7 +142,6 @@ fn home_follows_the_layout_only_while_it_is_empty_and_nobody_chose_its_code() {
 #[test]
 fn level_2_gets_no_row_of_level_3() {
     let mut w = World::at_level(FormatLevel::V2);
-    w.bucket("home", Shape::Tree);
     for command in [Command::ChangeCodes(CodeChange::Begin(Code::new(1, 0))), Command::SetUnconfirmed(true)] {
         assert!(matches!(w.serve(command), Reply::Error(MetaError::Invalid(_))));
     }
