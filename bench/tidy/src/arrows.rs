@@ -84,7 +84,7 @@ const ARROWS: &[(&str, &[&str])] = &[
 /// What only some crates may name: runtimes, bindings, HTTP, the control protocol.
 const ONLY: [(&str, &[&str]); 10] = [
     ("fuser", &["fs/fuse"]),
-    ("hyper", &["objstore/s3", "fs/daemon"]),
+    ("hyper", &["objstore/s3", "objstore/external", "fs/daemon"]),
     // The simulation calls the operations behind HTTP.
     ("s3s", &["objstore/s3", "bench/sim"]),
     ("tonic", &["fs/daemon"]),

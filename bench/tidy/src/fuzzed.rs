@@ -13,6 +13,7 @@ const FUZZED: &[(&str, &[&str])] = &[
     ("objstore/rpc/src/tls/frame.rs", &["rpc_frame"]),
     ("objstore/rpc/src/token.rs", &["cluster_token"]),
     ("objstore/rpc/src/pki.rs", &["peer_certificate"]),
+    ("objstore/external/src/bucket.rs", &["store_text"]),
     ("objstore/external/src/format.rs", &["store_object"]),
     ("objstore/external/src/identity.rs", &["store_text"]),
     ("objstore/external/src/location.rs", &["store_text"]),

@@ -42,13 +42,13 @@ impl Progress {
         Arc::ptr_eq(&self.state, &other.state)
     }
 
-    /// Marks a request as part of this attempt. The transport then calls [`Progress::follow`].
+    /// Marks a request as part of this attempt. The transport then calls [`Progress::attach`].
     pub fn mark(&self) -> impl Fn(&mut HttpRequest) + Send + Sync + use<> {
         let progress = self.clone();
         move |request| request.add_extension(progress.clone())
     }
 
-    pub fn follow(&self, connection: CaptureConnection) {
+    pub fn attach(&self, connection: CaptureConnection) {
         self.state.lock().connection = Some(connection);
     }
 

@@ -64,7 +64,7 @@ impl Transport {
         let progress = request.extension::<Progress>().cloned();
         let mut request = request.try_into_http1x()?;
         if let Some(progress) = progress {
-            progress.follow(connect::capture_connection(&mut request));
+            progress.attach(connect::capture_connection(&mut request));
         }
         let reads_object = request.headers().contains_key(RANGE);
         let response = pool.request(request).await?;

@@ -25,12 +25,17 @@ async fn a_failed_write_ends_the_file_but_keeps_what_was_committed() {
     m.put(f, 0, vec![1; 100]).await;
     m.fsync(f.1, false).await.unwrap();
     let hold = rig.fake.hold(Point::Write);
-    m.put(f, 0, vec![2; 2 * CHUNK]).await;
-    soon(rig.fake.parked(Point::Write, 2)).await;
+    m.put(f, 0, vec![2; CHUNK]).await;
+    soon(rig.fake.parked(Point::Write, 1)).await;
     rig.fake.fail_next(Point::Write, Fault::Full);
-    rig.fake.fail_next(Point::Write, Fault::Full);
-    m.put(f, 2 * CHUNK as u64, vec![3; 100]).await;
+    m.put(f, CHUNK as u64, vec![3; 100]).await;
     drop(hold);
+    soon(async {
+        while m.dropped_writes() == 0 {
+            tokio::task::yield_now().await;
+        }
+    })
+    .await;
     assert_eq!(m.fsync(f.1, false).await, Err(Error::NoSpace));
     assert_eq!(runs(&rig, &m, f).await, [(1, 100)]);
     m.put(f, 100, vec![4; 100]).await;
