@@ -27,6 +27,16 @@ pub enum Fullness {
     MetadataFull,
 }
 
+impl Fullness {
+    fn of(writes: Writes, free: u64, total: u64) -> Fullness {
+        match writes {
+            Writes::Refused => Fullness::Full,
+            Writes::Fit if free >= total / 10 => Fullness::Ok,
+            Writes::Fit | Writes::Narrowed { .. } => Fullness::NearlyFull,
+        }
+    }
+}
+
 /// What happens to writes in one code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Writes {
@@ -52,12 +62,7 @@ impl Writes {
 pub fn judge(objects: &Cluster, default: Code, buckets: &[Code], osds: &Value, metadata_full: bool) -> (Fullness, Vec<String>) {
     let writes: BTreeMap<Code, Writes> = buckets.iter().chain([&default]).map(|code| (*code, Writes::of(objects, *code))).collect();
     let space = objects.space(default);
-    let state = match writes[&default] {
-        _ if metadata_full => Fullness::MetadataFull,
-        Writes::Refused => Fullness::Full,
-        _ if space.free < space.total / 10 => Fullness::NearlyFull,
-        _ => Fullness::Ok,
-    };
+    let state = if metadata_full { Fullness::MetadataFull } else { Fullness::of(writes[&default], space.free, space.total) };
     let mut warnings = consequences(state, space.free, &writes);
     let is_full = |free: u64, _| free < OSD_FULL_BYTES;
     warnings.extend(places(osds, is_full).map(|places| format!("no free space on {places}")));
@@ -123,6 +128,15 @@ fn places(osds: &Value, short: impl Fn(u64, u64) -> bool) -> Option<String> {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn a_warning_comes_before_full() {
+        let gib = 1 << 30;
+        assert_eq!(Fullness::of(Writes::Fit, gib / 2, gib), Fullness::Ok);
+        assert_eq!(Fullness::of(Writes::Fit, gib / 11, gib), Fullness::NearlyFull);
+        assert_eq!(Fullness::of(Writes::Narrowed { to: Code::new(2, 2), free: gib }, 0, gib), Fullness::NearlyFull);
+        assert_eq!(Fullness::of(Writes::Refused, 1 << 20, gib), Fullness::Full);
+    }
 
     #[test]
     fn only_the_codes_that_refuse_writes_are_said_to() {

@@ -129,10 +129,10 @@ fn home_follows_the_layout_only_while_it_is_empty_and_nobody_chose_its_code() {
     change(&mut w, CodeChange::Begin(home.code));
     assert_eq!(automatic_codes(&w.kv).unwrap(), AutomaticCodes { default: false, home: true });
     change(&mut w, CodeChange::Home(wide));
-    w.put_ok(home.id, "key", 10);
+    w.file(home.root, "file");
     change(&mut w, CodeChange::Home(wider));
     assert_eq!(home_code(&w), wide);
-    w.delete(home.id, "key");
+    w.run(Command::Unlink { dir: home.root, name: "file".into() });
     assert_eq!(w.run(Command::DeleteBucket { name: HOME.into() }), Reply::Done);
     w.bucket("home", Shape::Tree);
     change(&mut w, CodeChange::Home(wider));
