@@ -11,6 +11,7 @@ const FUZZED: &[(&str, &[&str])] = &[
     ("objstore/base/src/real/volume/directory.rs", &["volume_directory"]),
     ("objstore/rpc/src/api.rs", &["rpc_frame"]),
     ("objstore/rpc/src/tls/frame.rs", &["rpc_frame"]),
+    ("objstore/rpc/src/tls/greeting.rs", &["rpc_frame"]),
     ("objstore/rpc/src/token.rs", &["cluster_token"]),
     ("objstore/rpc/src/pki.rs", &["peer_certificate"]),
     ("objstore/external/src/bucket.rs", &["store_text"]),
