@@ -27,7 +27,11 @@ struct Keeper {
 
 impl Filesystem for Keeper {
     fn handle(&self, _: Context, op: Op) -> Answer<'_> {
-        let Op::Write(w) = op else { return Answer::Ready(Reply::Err(libc::ENOENT)) };
+        let w = match op {
+            Op::Write(w) => w,
+            Op::Syncfs => return Answer::Ready(Reply::Empty),
+            _ => return Answer::Ready(Reply::Err(libc::ENOENT)),
+        };
         let len = w.data.len() as u32;
         self.kept.lock().push(w.data);
         Answer::Later(Box::pin(async move {
