@@ -78,7 +78,9 @@ class Part:
         def figure(stats: Json | None) -> str:
             if not stats:
                 return "failed"
-            return number(stats["median"]) + (f" ({number(stats['min'])}–{number(stats['max'])})" if stats["min"] < stats["max"] else "")
+            return number(stats["median"]) + (
+                f"<br><sub>{number(stats['min'])}–{number(stats['max'])}</sub>" if stats["min"] < stats["max"] else ""
+            )
 
         rows = [[row["title"], row["unit"], *(figure(self.cell(job, n)["stats"]) for n in self.public)] for job, row in self.rows.items()]
         return table(["Job", "Unit", *map(self.full_label, self.public)], rows)
