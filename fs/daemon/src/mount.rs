@@ -149,7 +149,7 @@ impl Server {
             Binding::Dev => "dev",
             Binding::Fuser => "fuser",
         };
-        let follow = code::follow(vfs.clone(), cluster);
+        let code_updates = code::keep_current(vfs.clone(), cluster);
         let (canonical_point, transport) = (mounted.path().into(), mounted.transport());
         let mount = Mount { point: options.mountpoint, canonical_point, bucket, vfs, binding, transport, runtime: Handle::current() };
         let unmounter = mounted.unmounter();
@@ -157,7 +157,7 @@ impl Server {
             tokio::select! {
                 biased;
                 ended = mounted.run() => ended,
-                never = follow => match never {},
+                never = code_updates => match never {},
             }
         };
         Ok(Server { mount, unmounter, task: Some(tokio::spawn(run)), lost_writes: None })

@@ -10,7 +10,7 @@ use std::time::Duration;
 const RETRY: Duration = Duration::from_secs(1);
 
 /// Runs until dropped. The leader commits a new map after each change of the code.
-pub(super) async fn follow(vfs: Arc<Vfs>, cluster: Option<Arc<Client>>) -> Infallible {
+pub(super) async fn keep_current(vfs: Arc<Vfs>, cluster: Option<Arc<Client>>) -> Infallible {
     let Some(cluster) = cluster.filter(|_| vfs.bucket().name == HOME) else { return std::future::pending().await };
     let mut seen = MapVersion::default();
     loop {
