@@ -98,7 +98,7 @@ impl Guard {
                 let _ = futures::join!(self.check_nodes(), timeout(WITNESS_WAIT, self.check_store()));
                 self.settle();
             }
-            futures::join!(repeat(NODE_PAUSE, || self.update_own()), self.follow_nodes(), repeat(STORE_PAUSE, || self.update_store()))
+            futures::join!(repeat(NODE_PAUSE, || self.update_own()), self.track_nodes(), repeat(STORE_PAUSE, || self.update_store()))
         };
         tokio::select! {
             biased;

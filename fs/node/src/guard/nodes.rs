@@ -52,7 +52,7 @@ impl Guard {
         self.for_each_node(|peers, node, target| async move { self.admit(peers, node, &target, WITNESS_WAIT).await.is_ok() }).await;
     }
 
-    pub(super) async fn follow_nodes(&self) {
+    pub(super) async fn track_nodes(&self) {
         let check = || async {
             self.check_nodes().await;
             true
