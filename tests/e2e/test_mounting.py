@@ -2,6 +2,7 @@
 import errno
 import json
 import os
+import shutil
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -176,7 +177,7 @@ def test_fstab_mount_and_remount(sandbox):
     assert "mount namespace" in run(HOLDFAST, "mount", sandbox.data, f"{work}/b", check=False).stderr
 
 
-def test_an_ordinary_user_mounts_through_fusermount3(sandbox):
+def start_as_ordinary_user(sandbox):
     # Machines without udev lack the usual mode of /dev/fuse, and the checkout may be closed to other users.
     device = os.stat("/dev/fuse").st_rdev
     sandbox.sh(f"mkdir dev; mount -t tmpfs none dev; mknod -m 666 dev/fuse c {os.major(device)} {os.minor(device)}")
@@ -185,7 +186,18 @@ def test_an_ordinary_user_mounts_through_fusermount3(sandbox):
     sandbox.binary, sandbox.options = f"{sandbox.work}/holdfast", ["--mount", f"{sandbox.work}/a"]
     sandbox.dirs = [f"{sandbox.work}/da,ta"]
     sandbox.sh("mkdir a b da,ta")
-    sh = sandbox.start().sh
+    return sandbox.start().sh
+
+
+@pytest.mark.full
+def test_an_ordinary_users_mounts_take_turns_and_keep_every_line(sandbox):
+    shutil.copy(Path(__file__).with_name("several_mounts.py"), sandbox.work)
+    sh = start_as_ordinary_user(sandbox)
+    sh('"$HF" mount da,ta b --background; /usr/bin/python3 several_mounts.py mounts_that_take_turns_keep_every_line 600 a b a')
+
+
+def test_an_ordinary_user_mounts_through_fusermount3(sandbox):
+    sh = start_as_ordinary_user(sandbox)
     assert sh('"$HF" mount da,ta b --background >&2; echo one > a/f; "$HF" admin sync a; cat b/f; fusermount3 -u b').stdout == "one\n"
     sandbox.kill()
     assert sandbox.start().sh("cat a/f").stdout == "one\n"

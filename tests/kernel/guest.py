@@ -11,10 +11,12 @@ import traceback
 from collections.abc import Callable
 from pathlib import Path
 
+import several_mounts
 from kernel_cases import CASES, Directory, opened, request
 
 FS_IOC_ADD_ENCRYPTION_KEY = 0xC0506617
 FS_IOC_SET_ENCRYPTION_POLICY = 0x800C6613
+ADDRESS = "127.0.0.1:7400"
 ENCRYPTED = Path("/disk/encrypted")
 # Small objects travel in the metadata log, and large ones go to the OSDs.
 OBJECTS = {f"object{n}": str(n).encode() * (300_000 if n % 2 else 1000) for n in range(10)}
@@ -80,7 +82,30 @@ def get_objects() -> None:
     assert not lost, lost
 
 
+def check_several_mounts(kind: str) -> None:
+    data, points = Path("/disk", kind), [f"/{kind}{n}" for n in range(3)]
+    # The lease outlasts the stalls of an emulated machine.
+    network = ["--init", "--listen", ADDRESS, "--lease", "120s"] if kind == "remote" else []
+    for point in points:
+        os.mkdir(point)
+    server = Server(data, "--osds", "1", "--mount", points[0], *network)
+    source = [str(data)]
+    if kind == "remote":
+        Path("/token").write_bytes(subprocess.check_output(["holdfast", "cluster", "token", "--client", "--data", str(data)]))
+        source = [f"{ADDRESS}/home", "--token-file", "/token", "--memory", "64M", "--log-file", "/mounts.log"]
+    for point in points[1:]:
+        subprocess.run(["holdfast", "mount", source[0], point, *source[1:], "--background"], check=True)
+    for name in several_mounts.CHECKS:
+        report(f"{kind}-{name}", several_mounts.run, name, points, 120)
+    subprocess.run(["umount", *points[1:]], check=True)
+    server.process.terminate()
+    assert server.process.wait() == 0
+    subprocess.run(["rm", "-r", str(data)], check=True)
+
+
 def first_boot() -> None:
+    for kind in ("local", "remote"):
+        report(kind, check_several_mounts, kind)
     report("syncfs", syncfs_is_refused)
     for binding in ("dev", "fuser"):
         server = Server(Path("/disk/plain"), "--osds", "1", "--mount", Server.mnt, "-o", f"binding={binding}")

@@ -9,6 +9,7 @@ import pytest
 from cluster import HOLDFAST
 from kernel_cases import CASES
 from machine import TOOLS, Machine, kernel_package
+from several_mounts import CHECKS
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(1500)]
 
@@ -35,6 +36,13 @@ def require(results, name):
 @pytest.mark.parametrize("binding", ["dev", "fuser"])
 def test_kernel_case_on_linux_6_1(results, binding, name):
     require(results, f"{binding}-{name}")
+
+
+@pytest.mark.parametrize("name", CHECKS)
+@pytest.mark.parametrize("kind", ["local", "remote"])
+def test_several_mounts_on_linux_6_1(results, kind, name):
+    require(results, kind)
+    require(results, f"{kind}-{name}")
 
 
 def test_syncfs_is_refused_on_linux_6_1(results):

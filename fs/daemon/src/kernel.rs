@@ -1,19 +1,19 @@
 //! Between a vfs and the kernel above it: the vfs is made before there is a mount, so its notifications go to whatever mount comes.
 
 use bytes::Bytes;
-use holdfast_fs_fuse::{Notifier, Notify, NotifyError};
-use holdfast_fs_vfs::{KernelNotify, NodeId};
+use holdfast_fs_fuse::{Notifier, Notify, NotifyError, Refresher};
+use holdfast_fs_vfs::{KernelNotify, NodeId, Refreshed};
 use holdfast_objstore_base::BoxFuture;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// Before [`Kernel::attach`] there is no kernel that caches anything, so everything succeeds.
 #[derive(Default, Clone)]
-pub struct Kernel(Arc<OnceLock<Notifier>>);
+pub struct Kernel(Arc<OnceLock<(Notifier, Refresher)>>);
 
 impl Kernel {
-    pub fn attach(&self, notifier: Notifier) {
-        if self.0.set(notifier).is_err() {
+    pub fn attach(&self, notifier: Notifier, refresher: Refresher) {
+        if self.0.set((notifier, refresher)).is_err() {
             tracing::error!("a second mount was attached to one vfs");
         }
     }
@@ -30,7 +30,7 @@ fn done(what: &str, result: Result<(), NotifyError>) {
 
 impl KernelNotify for Kernel {
     fn inval_inode(&self, node: NodeId, offset: i64, len: i64) -> BoxFuture<'static, ()> {
-        let sent = self.0.get().map(|n| n.inval_inode(holdfast_fs_fuse::NodeId(node.0), offset, len));
+        let sent = self.0.get().map(|(n, _)| n.inval_inode(holdfast_fs_fuse::NodeId(node.0), offset, len));
         Box::pin(async move {
             if let Some(s) = sent {
                 done("invalidating an inode", s.await);
@@ -38,7 +38,7 @@ impl KernelNotify for Kernel {
         })
     }
     fn inval_entry(&self, parent: NodeId, name: Bytes) -> BoxFuture<'static, ()> {
-        let sent = self.0.get().map(|n| n.inval_entry(holdfast_fs_fuse::NodeId(parent.0), name));
+        let sent = self.0.get().map(|(n, _)| n.inval_entry(holdfast_fs_fuse::NodeId(parent.0), name));
         Box::pin(async move {
             if let Some(s) = sent {
                 done("invalidating a name", s.await);
@@ -48,5 +48,16 @@ impl KernelNotify for Kernel {
 
     fn reply_stored(&self, thread: u32, age: Duration) -> BoxFuture<'static, ()> {
         Box::pin(holdfast_fs_fuse::reply_stored(thread, age))
+    }
+
+    fn refresh_inode(&self, node: NodeId, thread: u32) -> BoxFuture<'static, Refreshed> {
+        match self.0.get() {
+            Some((_, refresher)) => refresher.refresh(holdfast_fs_fuse::NodeId(node.0), thread),
+            None => Box::pin(std::future::ready(Refreshed::Stored)),
+        }
+    }
+
+    fn is_refresher(&self, thread: u32) -> bool {
+        self.0.get().is_some_and(|(_, refresher)| refresher.owns(thread))
     }
 }

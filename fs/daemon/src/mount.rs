@@ -144,7 +144,7 @@ impl Server {
         // This thread may already serve other mounts.
         let wanted = options.clone();
         let mounted = tokio::task::spawn_blocking(move || holdfast_fs_fuse::mount(&wanted, filesystem)).await??;
-        kernel.attach(mounted.notifier());
+        kernel.attach(mounted.notifier(), mounted.refresher());
         let binding = match options.binding {
             Binding::Dev => "dev",
             Binding::Fuser => "fuser",

@@ -29,6 +29,7 @@ pub mod op;
 mod options;
 pub mod passthrough;
 mod pool;
+mod refresh;
 pub mod reply;
 mod utab;
 mod vfs;
@@ -45,6 +46,7 @@ pub use mountpoint::{FS_TYPE, MountError, Unmounted, check_mountpoint, detach, i
 pub use notify::{Notifier, Notify, NotifyError, NotifyResult};
 pub use op::{Handle, NodeId, Op};
 pub use options::{Binding, MAX_WRITE_RANGE, MountOptions, parse_options};
+pub use refresh::Refresher;
 pub use reply::{Attr, Entry, Opened, Reply};
 pub use vfs::{FlatAdapter, VfsAdapter};
 pub use wire::flags;

@@ -9,6 +9,7 @@ use crate::fuser;
 use crate::mountpoint::{self, MountError, Unmounted};
 use crate::notify::Notifier;
 use crate::options::{Binding, MountOptions};
+use crate::refresh::Refresher;
 use crate::utab;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -192,6 +193,11 @@ impl Mounted {
     /// The canonical mount point.
     pub fn path(&self) -> &Path {
         &self.guard.0.path
+    }
+
+    /// Call it before the mount is handed to programs.
+    pub fn refresher(&self) -> Refresher {
+        Refresher::at(&self.guard.0.path)
     }
 
     pub fn unmounter(&self) -> Unmounter {

@@ -67,21 +67,25 @@ impl Vfs {
         }
         if inode.kind != Kind::File {
             self.accept_grant(s, inode, &mut st, grant, using);
-            if st.attr.is_none() && st.is_fresh(s, granting, grant) {
-                st.attr = Some(attr.clone());
+            if st.attr.is_none() {
+                st.kernel_attrs.observe(attr);
+                st.attr = st.is_fresh(s, granting, grant).then(|| attr.clone());
             }
         } else if st.lease.is_held() {
             // Only this mount changes a file that it holds, so the cached attributes are at least as new.
             self.accept_grant(s, inode, &mut st, grant, using);
         } else {
             st.kernel_size.observe(attr.size);
+            st.kernel_attrs.observe(attr);
             // A file that is open for writing is held exclusively or not at all. Otherwise two mounts could each wait for the other's
             // recall with a page locked.
             if (using == Use::Read && st.writers > 0) || st.changed_at > granting.began_at {
                 st.lease.decline(grant);
             } else if self.accept_grant(s, inode, &mut st, grant, using) {
                 let newer = st.own_change.take().filter(|own| own.change > attr.change);
-                st.absorb(newer.as_deref().unwrap_or(attr));
+                let newest = newer.as_deref().unwrap_or(attr);
+                st.kernel_attrs.observe(newest);
+                st.absorb(newest);
             }
         }
         st.lease.is_held()
@@ -126,12 +130,14 @@ impl Vfs {
         }
     }
 
-    /// The write delegation for a page that a mapping may dirty. Without it, two mounts could each write back their own copy of the page.
+    /// A delegation for a page that enters the kernel's cache, also if the file is contended. Without it, nothing would invalidate the
+    /// page before another mount's write returns, and two mounts could each write back their own copy of it.
     /// Gives up only if the service keeps granting nothing, as it does when its table is full.
-    pub(crate) async fn hold_for_mapping(&self, inode: &Inode) -> Result<Mode> {
+    pub(crate) async fn hold_for_page(&self, inode: &Inode, may_be_dirtied: bool) -> Result<Mode> {
         for _ in 0..MAP_TRIES {
-            if let Mode::Held = self.hold_any(inode, Use::Map).await? {
-                return Ok(Mode::Held);
+            let mode = self.hold_any(inode, Use::Map).await?;
+            if matches!(mode, Mode::Held) || (!may_be_dirtied && self.session.lock().meta.delegations().crowded) {
+                return Ok(mode);
             }
             tokio::time::sleep(MAP_RETRY).await;
         }

@@ -14,6 +14,7 @@ use crate::lease::Lease;
 use crate::names::CachedNames;
 use crate::pages::Pages;
 use crate::pending::Unpublished;
+use crate::refresh::KernelAttrs;
 use crate::resident::Charge;
 use crate::session::Session;
 use crate::types::{FileAttr, NodeId};
@@ -45,8 +46,6 @@ pub struct State {
     pub opens: u32,
     /// Of those, the writable ones whose pages the kernel keeps: a mapping may dirty them without a word to us.
     pub write_opens: u32,
-    /// Handles whose reads and writes go through the kernel's page cache.
-    pub paged_opens: u32,
     /// Operations of ours under way in this directory.
     pub dir_ops: u32,
     pub lease: Lease,
@@ -103,6 +102,7 @@ pub struct State {
     /// Boot time of the first close since the last background sync that left unpublished changes, ns.
     pub closed_at: Option<u64>,
     pub kernel_size: KernelSize,
+    pub kernel_attrs: KernelAttrs,
     /// Names in this directory that the kernel may have cached.
     pub names: Option<Box<CachedNames>>,
     pub invalidations: Invalidations,
@@ -344,7 +344,9 @@ impl State {
         self.clear_suid = false;
         self.map.forget();
         self.xattrs.invalidate();
-        self.attr = None;
+        if let Some(attr) = self.attr.take() {
+            self.kernel_attrs.follow(&attr);
+        }
         self.entries = None;
         (self.queued, self.creation, self.resized_to, self.private) = (0, 0, 0, false);
         self.truncating = None;

@@ -59,6 +59,7 @@ mod publish;
 mod queue;
 mod readahead;
 mod recall;
+mod refresh;
 mod resident;
 mod session;
 mod shorten;

@@ -54,6 +54,8 @@ metrics! {
     vfs_readahead_hits,
     /// Recalls answered.
     vfs_recalls,
+    /// Times the kernel was made to fetch attributes that another client had changed.
+    vfs_kernel_refreshes,
     /// Writes that waited for the budget.
     vfs_budget_waits,
     /// Writes that waited because one inode had too much unwritten or unpublished.

@@ -129,7 +129,7 @@ impl Vfs {
     }
 
     /// Whether another mount can have the bucket.
-    pub(crate) fn is_shared(&self) -> bool {
+    pub fn is_shared(&self) -> bool {
         self.leased || self.has_local_peer()
     }
 

@@ -309,6 +309,24 @@ pub trait KernelNotify: Send + Sync + 'static {
     fn reply_stored(&self, _thread: u32, _age: Duration) -> BoxFuture<'static, ()> {
         Box::pin(std::future::ready(()))
     }
+    /// Has the kernel fetch the attributes of `node` until it stores them. `thread` may have the inode open.
+    fn refresh_inode(&self, _node: NodeId, _thread: u32) -> BoxFuture<'static, Refreshed> {
+        Box::pin(std::future::ready(Refreshed::Stored))
+    }
+    /// Whether a request from `thread` is part of [`Self::refresh_inode`].
+    fn is_refresher(&self, _thread: u32) -> bool {
+        false
+    }
+}
+
+/// The outcome of [`KernelNotify::refresh_inode`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Refreshed {
+    Stored,
+    /// The kernel discarded every reply. A later attempt may succeed.
+    Discarded,
+    /// This process has no way to name the inode.
+    Unreachable,
 }
 
 /// Kernel behaviour that decides what the kernel may cache. The default has every feature.

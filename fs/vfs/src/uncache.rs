@@ -1,16 +1,22 @@
-//! Removes pages that reach the kernel's cache without a grant. No recall would tell when they become stale.
+//! Invalidates pages that may be stale although no recall will come.
 //!
-//! The request that brings a page holds its lock, so the invalidation can only follow the reply. On a remote mount each read(2) of such
-//! a file first asks for its attributes. That answer waits for all earlier invalidations, so the read cannot see an older page.
-//! A local mount does not ask, so a writer on another mount of the process waits for the invalidations instead.
+//! | Cause | Invalidation |
+//! |---|---|
+//! | A request brought the page without a delegation | After the reply, because the request holds the page's lock |
+//! | A read filled the page while this mount's own write to it was waiting | Before the write returns |
+//! | The kernel guessed the offset of an append, or leaves pages alone after a direct write | The same, as far as page locks allow |
 
+use crate::handle::Handle;
 use crate::inode::Inode;
 use crate::types::{KernelNotify, NodeId};
 use crate::vfs::Vfs;
-use holdfast_objstore_proto::InodeId;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// A write through the page cache may hold the lock of its last page. If an invalidation needs that lock, the write has to return first.
+const PAGED_WAIT_MAX: Duration = Duration::from_millis(200);
 
 /// The invalidations that one inode owes to the kernel.
 #[derive(Default)]
@@ -20,6 +26,31 @@ pub struct Invalidations {
     /// Page invalidations that can start. One task merges and sends them, so an inode occupies one notifier thread.
     due: Vec<(u64, Range<u64>)>,
     sending: bool,
+    writes: Vec<WatchedWrite>,
+}
+
+struct WatchedWrite {
+    id: u64,
+    range: Range<u64>,
+    /// The part of `range` that reads have put into the page cache since the write arrived.
+    filled: Option<Range<u64>>,
+}
+
+/// Watches for reads that overtake a write, while it lives.
+pub(crate) struct FillWatch<'a> {
+    inode: &'a Arc<Inode>,
+    id: u64,
+    range: Range<u64>,
+}
+
+impl Drop for FillWatch<'_> {
+    fn drop(&mut self) {
+        self.inode.state.lock().invalidations.writes.retain(|write| write.id != self.id);
+    }
+}
+
+fn hull(a: Range<u64>, b: Range<u64>) -> Range<u64> {
+    a.start.min(b.start)..a.end.max(b.end)
 }
 
 impl Invalidations {
@@ -32,9 +63,26 @@ impl Invalidations {
     pub fn is_empty(&self) -> bool {
         self.owed.is_empty()
     }
+
+    /// A read is about to put `range` into the page cache.
+    pub fn note_fill(&mut self, range: &Range<u64>) {
+        for write in &mut self.writes {
+            let both = write.range.start.max(range.start)..write.range.end.min(range.end);
+            if !both.is_empty() {
+                write.filled = write.filled.take().into_iter().chain([both]).reduce(hull);
+            }
+        }
+    }
 }
 
 impl Inode {
+    pub(crate) fn watch_fills(self: &Arc<Self>, range: Range<u64>) -> FillWatch<'_> {
+        let invalidations = &mut self.state.lock().invalidations;
+        invalidations.next += 1;
+        invalidations.writes.push(WatchedWrite { id: invalidations.next, range: range.clone(), filled: None });
+        FillWatch { inode: self, id: invalidations.next, range }
+    }
+
     pub(crate) fn end_invalidation(&self, ticket: u64) {
         self.state.lock().invalidations.owed.remove(&ticket);
         self.changed.notify_waiters();
@@ -56,15 +104,29 @@ pub(crate) struct Uncache<'a> {
 }
 
 impl Vfs {
-    /// Waits until no descriptor on another local mount can read a page from before the caller's write. The caller must hold no page lock.
-    pub(crate) async fn wait_for_peer_pages(&self, ino: InodeId) {
-        if !self.has_local_peer() {
-            return;
-        }
-        for peer in self.group.members().into_iter().filter(|peer| !std::ptr::eq(&**peer, self)) {
-            if let Some(inode) = peer.cached_inode(ino).filter(|inode| inode.state.lock().paged_opens > 0) {
+    /// Call after a write on a shared mount has taken effect.
+    pub(crate) async fn uncache_written(&self, watch: FillWatch<'_>, handle: &Handle, is_append: bool) {
+        let (inode, range) = (watch.inode, watch.range.clone());
+        let (filled, is_misplaced) = {
+            let mut st = inode.state.lock();
+            let filled = st.invalidations.writes.iter_mut().find(|write| write.id == watch.id).and_then(|write| write.filled.take());
+            (filled, is_append && st.size() != range.end)
+        };
+        drop(watch);
+        if !handle.is_paged() {
+            let is_left_alone = !self.kernel().coherent_direct_io;
+            if let Some(stale) = if is_left_alone { Some(range.start..u64::MAX) } else { filled } {
+                drop(self.uncache_after(inode, stale));
                 inode.invalidated().await;
             }
+            return;
+        }
+        if let Some(stale) = filled {
+            drop(self.uncache_after(inode, stale));
+            let _ = Box::pin(tokio::time::timeout(PAGED_WAIT_MAX, inode.invalidated())).await;
+        }
+        if is_misplaced {
+            drop(self.uncache_after(inode, range.start..u64::MAX));
         }
     }
 
@@ -94,7 +156,7 @@ async fn send_due(notify: Arc<dyn KernelNotify>, node: NodeId, inode: Arc<Inode>
             invalidations.sending = !invalidations.due.is_empty();
             std::mem::take(&mut invalidations.due)
         };
-        let Some(all) = due.iter().map(|(_, range)| range.clone()).reduce(|a, b| a.start.min(b.start)..a.end.max(b.end)) else { return };
+        let Some(all) = due.iter().map(|(_, range)| range.clone()).reduce(hull) else { return };
         // A length of 0 reaches to the end of the file.
         notify.inval_inode(node, all.start as i64, i64::try_from(all.end - all.start).unwrap_or(0)).await;
         due.into_iter().for_each(|(ticket, _)| inode.end_invalidation(ticket));

@@ -435,6 +435,11 @@ impl Vfs {
         if !st.lease.is_held() {
             st.kernel_size.observe(committed.size);
         }
+        let st = &mut *st;
+        match &st.attr {
+            Some(own) => st.kernel_attrs.follow(own),
+            None => st.kernel_attrs.observe(committed),
+        }
         st.xattrs.reported = st.attr.as_ref().unwrap_or(committed).flags;
         // A recall can overtake the reply that creates the kernel's inode. S3 alone never changes a file in place.
         let current = st.attr.is_some() && (!contended || (st.in_kernel && st.invalidations.is_empty()));

@@ -7,6 +7,7 @@ mod credentials;
 mod dirs;
 mod flat;
 mod locks;
+mod moved;
 mod ranges;
 mod repeat;
 mod translate;
@@ -31,16 +32,21 @@ pub struct VfsAdapter {
     vfs: Arc<Vfs>,
     /// Lock requests by number. Dropping the sender interrupts one.
     interrupts: Mutex<HashMap<u64, oneshot::Sender<()>>>,
+    lookups: moved::LatestLookups,
 }
 
 impl VfsAdapter {
     pub fn new(vfs: Arc<Vfs>) -> Self {
-        Self { vfs, interrupts: Mutex::default() }
+        Self { vfs, interrupts: Mutex::default(), lookups: Default::default() }
     }
 }
 
 fn node(n: op::NodeId) -> NodeId {
     NodeId(n.0)
+}
+
+fn caller(c: Context) -> Caller {
+    Caller { uid: c.uid, gid: c.gid, pid: c.pid }
 }
 
 fn handle(h: op::Handle) -> HandleId {
@@ -68,9 +74,11 @@ impl Filesystem for VfsAdapter {
         self.vfs.set_kernel(translate::features(kernel));
         let mut reply = InitReply::default();
         reply.flags |= flags::POSIX_ACL | flags::DONT_MASK | flags::EXPORT_SUPPORT;
+        // Storing a size zeroes the cached bytes beyond it. The kernel must then drop those pages, because the size can be a late one.
+        reply.flags &= !flags::EXPLICIT_INVAL_DATA;
         if self.vfs.is_leased() {
             // Cached pages then expire with the attributes, even while this process is stopped.
-            reply.flags = (reply.flags & !flags::EXPLICIT_INVAL_DATA) | flags::AUTO_INVAL_DATA;
+            reply.flags |= flags::AUTO_INVAL_DATA;
         }
         if self.vfs.supports_locks() {
             reply.flags |= flags::POSIX_LOCKS | flags::FLOCK_LOCKS;
@@ -122,7 +130,7 @@ impl VfsAdapter {
             Op::Read(o) => self.read(o),
             Op::Write(o) => self.write(o),
             Op::Syncfs => later(async move { empty(self.vfs.syncfs().await) }),
-            Op::Fsync(_) | Op::Flush(_) | Op::Open(_) | Op::Release(_) | Op::Lseek(_) => self.on_file(op),
+            Op::Fsync(_) | Op::Flush(_) | Op::Open(_) | Op::Release(_) | Op::Lseek(_) => self.on_file(c, op),
             Op::Opendir(_) | Op::Readdir(_) | Op::Readdirplus(_) | Op::Releasedir(_) | Op::Fsyncdir(_) => self.on_dir(op),
             other => self.on_name(c, other),
         }
@@ -151,7 +159,7 @@ impl VfsAdapter {
         later(async move { reply(self.vfs.write(args).await, Reply::Written) })
     }
 
-    fn on_file(&self, op: Op) -> Answer<'_> {
+    fn on_file(&self, c: Context, op: Op) -> Answer<'_> {
         let vfs = &*self.vfs;
         match op {
             Op::Fsync(o) => later(async move { empty(vfs.fsync(handle(o.handle), o.datasync).await) }),
@@ -162,7 +170,7 @@ impl VfsAdapter {
             }),
             Op::Open(o) => later(async move {
                 let flags = OpenFlags { flags: o.flags, kill_suidgid: o.kill_suidgid };
-                reply(vfs.open(node(o.ino), flags).await, |r| Reply::Opened(opened(&r)))
+                reply(vfs.open_for(caller(c), node(o.ino), flags).await, |r| Reply::Opened(opened(&r)))
             }),
             Op::Release(o) => {
                 vfs.release(handle(o.handle));
@@ -182,30 +190,28 @@ impl VfsAdapter {
 
     fn on_name(&self, c: Context, op: Op) -> Answer<'_> {
         let vfs = &*self.vfs;
-        let caller = Caller { uid: c.uid, gid: c.gid, pid: c.pid };
+        let caller = caller(c);
         match op {
             Op::Lookup(o) if o.name == "." => {
                 later(async move { reply(vfs.lookup_by_id(node(o.parent)).await, |e| Reply::Entry(entry(&e))) })
             }
             Op::Lookup(o) => later(async move {
-                reply(vfs.lookup(caller, node(o.parent), o.name).await, |r| match r {
+                reply(self.lookup(caller, o).await, |r| match r {
                     fs::LookupReply::Found(e) => Reply::Entry(entry(&e)),
                     fs::LookupReply::Absent { entry_valid } => Reply::Absent(entry_valid),
                 })
             }),
-            Op::Getattr(o) => {
-                later(
-                    async move { reply(vfs.getattr(node(o.ino), o.handle.map(handle)).await, |r| Reply::Attr(attr(&r.attr), r.attr_valid)) },
-                )
-            }
+            Op::Getattr(o) => later(async move {
+                reply(vfs.getattr_for(caller, node(o.ino), o.handle.map(handle)).await, |r| Reply::Attr(attr(&r.attr), r.attr_valid))
+            }),
             Op::Setattr(o) => later(async move {
                 reply(vfs.setattr(caller, node(o.ino), setattr_args(&o)).await, |r| Reply::Attr(attr(&r.attr), r.attr_valid))
             }),
-            Op::Statx(o) => later(async move { reply(vfs.getattr(node(o.ino), o.handle.map(handle)).await, translate::statx) }),
+            Op::Statx(o) => later(async move { reply(vfs.getattr_for(caller, node(o.ino), o.handle.map(handle)).await, translate::statx) }),
             Op::Getxattr(o) => later(self.getxattr(o)),
             Op::Listxattr(o) => later(self.listxattr(caller, o)),
             Op::Setxattr(o) => later(async move { empty(self.setxattr(caller, o).await) }),
-            Op::Removexattr(o) => later(async move { empty(vfs.removexattr(node(o.ino), o.name).await) }),
+            Op::Removexattr(o) => later(async move { empty(self.removexattr(caller, o).await) }),
             Op::Fallocate(o) => later(async move { empty(self.fallocate(caller, o).await) }),
             Op::CopyFileRange(o) => later(async move { reply(self.copy_file_range(caller, o).await, Reply::Written) }),
             Op::Create(o) => later(async move { reply(self.create(caller, o).await, translate::created) }),

@@ -6,7 +6,7 @@ use crate::op;
 use crate::reply::Reply;
 use bytes::Bytes;
 use holdfast_fs_vfs::{Caller, Error, Result, SetXattrArgs};
-use holdfast_objstore_proto::meta::{XATTR_ACCESS_ACL, XattrCondition};
+use holdfast_objstore_proto::meta::{XATTR_ACCESS_ACL, XATTR_DEFAULT_ACL, XattrCondition};
 
 /// A buffer size of 0 asks for the length.
 fn sized(value: Bytes, buffer: u32) -> Reply {
@@ -35,10 +35,20 @@ impl VfsAdapter {
             libc::XATTR_REPLACE => XattrCondition::IfPresent,
             _ => return Err(Error::Invalid),
         };
+        self.check_acl_owner(caller, o.ino, &o.name).await?;
         let clear_sgid = o.name == XATTR_ACCESS_ACL && {
             let attr = self.vfs.getattr(node(o.ino), None).await?.attr;
             attr.mode & libc::S_ISGID != 0 && !Credentials::of(caller).may_keep_sgid(attr.gid)
         };
         self.vfs.setxattr(node(o.ino), SetXattrArgs { name: o.name, value: o.value, condition, clear_sgid }).await
+    }
+
+    pub(super) async fn removexattr(&self, caller: Caller, o: op::Removexattr) -> Result<()> {
+        self.check_acl_owner(caller, o.ino, &o.name).await?;
+        self.vfs.removexattr(node(o.ino), o.name).await
+    }
+
+    async fn check_acl_owner(&self, caller: Caller, ino: op::NodeId, name: &[u8]) -> Result<()> {
+        if [XATTR_ACCESS_ACL, XATTR_DEFAULT_ACL].contains(&name) { self.vfs.check_owner(caller, node(ino)).await } else { Ok(()) }
     }
 }

@@ -13,6 +13,11 @@ use std::sync::Arc;
 
 impl Vfs {
     pub async fn getattr(&self, node: NodeId, handle: Option<HandleId>) -> Result<AttrReply> {
+        let (inode, attr) = self.attr_for_kernel(node, handle).await?;
+        Ok(self.attr_reply(&inode, &attr))
+    }
+
+    pub(crate) async fn attr_for_kernel(&self, node: NodeId, handle: Option<HandleId>) -> Result<(Arc<Inode>, Attr)> {
         self.metrics().vfs_ops.inc();
         let inode = match handle {
             Some(h) => self.handle(h)?.inode.clone(),
@@ -24,7 +29,8 @@ impl Vfs {
             Kind::File if self.leased => inode.invalidated().await,
             _ => {}
         }
-        Ok(self.attr_reply(&inode, &self.current_attr(&inode).await?))
+        let attr = self.current_attr(&inode).await?;
+        Ok((inode, attr))
     }
 
     /// The cached attributes under a delegation, and the committed ones otherwise.
@@ -52,6 +58,10 @@ impl Vfs {
             None => self.inode(node)?,
         };
         inode.state.lock().in_kernel = true;
+        let sets_time = [a.atime, a.mtime].iter().any(|time| matches!(time, Some(SetTime::At(_))));
+        if a.mode.or(a.uid).or(a.gid).is_some() || sets_time {
+            self.check_owner(caller, node).await?;
+        }
         if let Some(size) = a.size {
             match inode.kind {
                 Kind::File => self.truncate(&inode, size, a.kill_suidgid).await?,

@@ -71,7 +71,7 @@ impl Vfs {
     }
 
     fn listed_entry(&self, s: &Session, dir: &Inode, entry: &DirEntry, grant: Grant) -> Option<EntryReply> {
-        let found = self.find_cached(entry.ino)?;
+        let found = self.find_cached(entry.ino).filter(|found| !found.has_outdated_size_in_use())?;
         Some(found.into_reply(self.name_valid(s, dir, &entry.name, grant, UNKNOWN_THREAD)))
     }
 

@@ -4,6 +4,7 @@ use super::NAME_MAX;
 use crate::dircache::Slot;
 use crate::inode::Inode;
 use crate::recall::Granting;
+use crate::refresh::{Outdated, Waiter};
 use crate::session::Session;
 use crate::types::{Caller, EntryReply, Error, LookupReply, NodeId, Result};
 use crate::vfs::Vfs;
@@ -22,6 +23,12 @@ pub(crate) struct Found<'a> {
 }
 
 impl Found<'_> {
+    /// Whether only a refresh may give the kernel this inode's size.
+    pub fn has_outdated_size_in_use(&self) -> bool {
+        let st = self.inode.state.lock();
+        st.opens > 0 && st.kernel_attrs.is_outdated(Outdated::SIZE)
+    }
+
     /// Counts a lookup for the kernel.
     pub fn into_reply(self, entry_valid: Duration) -> EntryReply {
         self.inode.state.lock().lookups += 1;
@@ -58,7 +65,12 @@ impl Vfs {
             return Ok(LookupReply::Found(found.into_reply(Duration::ZERO)));
         }
         Ok(match self.find(&s, &op.dir, &name).await? {
-            (Some(found), grant) => LookupReply::Found(found.into_reply(self.name_valid(&s, &op.dir, &name, grant, caller.pid))),
+            (Some(found), grant) => {
+                if found.has_outdated_size_in_use() {
+                    Box::pin(self.refresh(&found.inode, Outdated::SIZE, Waiter { thread: caller.pid, has_descriptor: false })).await;
+                }
+                LookupReply::Found(found.into_reply(self.name_valid(&s, &op.dir, &name, grant, caller.pid)))
+            }
             (None, _) if !self.kernel().expires_absent_names => LookupReply::Absent { entry_valid: Duration::ZERO },
             (None, grant) => LookupReply::Absent { entry_valid: self.name_valid(&s, &op.dir, &name, grant, caller.pid) },
         })

@@ -66,7 +66,12 @@ impl Vfs {
             // Without FOPEN_DIRECT_IO, O_DIRECT takes the kernel's generic direct path, which keeps the page cache coherent.
             let uncached = self.kernel().coherent_direct_io && (shared || flags & libc::O_DIRECT != 0);
             // The page cache shows a write before we have it, and splits an append at page borders. Other mounts would notice both.
-            let direct_io = uncached || (self.kernel().coherent_direct_io && (has_peer || self.leased && writes));
+            let direct_io = if self.kernel().coherent_direct_io {
+                uncached || has_peer || self.leased && writes
+            } else {
+                // Such a kernel cannot map a direct handle, so only those qualify that cannot be mapped anyway.
+                (has_peer || self.leased) && flags & (libc::O_ACCMODE | libc::O_APPEND) == libc::O_WRONLY | libc::O_APPEND
+            };
             // A direct handle can still be mapped.
             if !uncached || self.leased || has_peer {
                 handle.set_cached();
@@ -74,7 +79,6 @@ impl Vfs {
             }
             if !direct_io {
                 handle.set_paged();
-                st.paged_opens += 1;
             }
             Ok(OpenReply { handle: id, direct_io, keep_cache: !shared && st.old_pages.is_none(), parallel_direct_writes: uncached })
         };
@@ -97,7 +101,6 @@ impl Vfs {
         let last = {
             let mut st = inode.state.lock();
             st.opens -= 1;
-            st.paged_opens -= u32::from(handle.is_paged());
             st.writers -= u32::from(handle.writable());
             if st.opens == 0 {
                 self.unpin(inode, &mut st);

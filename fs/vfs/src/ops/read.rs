@@ -78,23 +78,39 @@ impl Vfs {
     pub async fn read_for(&self, a: ReadArgs, fills_cache: bool) -> Result<Vec<Bytes>> {
         self.metrics().vfs_ops.inc();
         let handle = self.handle(a.handle)?;
-        let may_be_mapped = fills_cache && handle.writable() && self.is_shared();
+        let fills_shared_cache = fills_cache && self.is_shared();
         if !handle.readable() {
             return Err(Error::BadHandle);
         }
         let inode = &handle.inode;
         inode.until(|st| st.gate.is_none().then_some(())).await;
         let range = a.offset..a.offset.saturating_add(a.len as u64);
+        let mut is_size_checked = false;
         loop {
             // A page that a writable mapping may dirty is read only under a grant that foreign readers recall.
             let using = {
                 let st = inode.state.lock();
                 if st.writers > 0 && !st.lease.is_held() { Use::Write } else { Use::Read }
             };
-            let mode = if may_be_mapped { Box::pin(self.hold_for_mapping(inode)).await? } else { self.hold_any(inode, using).await? };
+            let mode = if fills_shared_cache && handle.writable() {
+                Box::pin(self.hold_for_page(inode, true)).await?
+            } else {
+                match self.hold_any(inode, using).await? {
+                    Mode::Through(_) if fills_shared_cache => Box::pin(self.hold_for_page(inode, false)).await?,
+                    mode => mode,
+                }
+            };
+            if fills_shared_cache {
+                inode.state.lock().invalidations.note_fill(&range);
+            }
             let data = match mode {
+                Mode::Held if fills_shared_cache && !is_size_checked && range.end > inode.state.lock().size() => {
+                    self.refresh_before_short_read(inode).await;
+                    is_size_checked = true;
+                    continue;
+                }
                 Mode::Through(_) => {
-                    let _uncache = handle.is_cached().then(|| self.uncache_after(inode, range.clone()));
+                    let _uncache = fills_cache.then(|| self.uncache_after(inode, range.clone()));
                     self.read_through(&handle, range.clone()).await?
                 }
                 Mode::Held => match self.read_held(&handle, range.clone()).await? {

@@ -38,6 +38,10 @@ impl Vfs {
             Some(h) => &h.inode,
             None => &self.inode(a.node)?,
         };
+        let is_shared = self.is_shared();
+        let is_paged = !a.direct && handle.as_ref().is_some_and(|h| h.is_paged());
+        let range = a.offset..a.offset.saturating_add(a.data.len() as u64);
+        let watch = (is_shared && handle.is_some()).then(|| inode.watch_fills(range));
         // A loss may shorten the file while this write waits. The write must then report it instead of leaving a hole.
         let mut errors = inode.state.lock().errors.seq;
         if let Some(h) = &handle {
@@ -47,6 +51,7 @@ impl Vfs {
             self.await_lease().await?;
             h.check()?;
             self.throttle_write(inode.ino, u32::try_from(a.data.len()).unwrap_or(u32::MAX)).await;
+            inode.yield_to_refresh().await;
             inode.until(|st| (st.gate.is_none() && st.write_gate.is_none()).then_some(())).await;
         }
         let len = u32::try_from(a.data.len()).map_err(|_| Error::Invalid)?;
@@ -71,7 +76,11 @@ impl Vfs {
         };
         loop {
             check_session()?;
-            let through = matches!(self.hold(inode, Use::Write).await?, Mode::Through(_));
+            let mode = match self.hold(inode, Use::Write).await? {
+                Mode::Through(_) if is_paged && is_shared => Box::pin(self.hold_for_page(inode, false)).await?,
+                mode => mode,
+            };
+            let through = matches!(mode, Mode::Through(_));
             self.await_write_lease(handle.as_deref()).await?;
             check_session()?;
             if through {
@@ -79,7 +88,7 @@ impl Vfs {
                 if !Box::pin(self.write_through(inode, offset, &a.data, a.kill_suidgid)).await? {
                     continue;
                 }
-                if handle.as_ref().is_none_or(|h| h.is_cached()) {
+                if is_paged || a.from_cache {
                     drop(self.uncache_after(inode, 0..u64::MAX));
                 }
                 break;
@@ -108,8 +117,8 @@ impl Vfs {
             self.await_write_lease(handle.as_deref()).await?;
             break;
         }
-        if handle.as_ref().is_some_and(|h| !h.is_paged()) {
-            self.wait_for_peer_pages(inode.ino).await;
+        if let (Some(watch), Some(handle)) = (watch, &handle) {
+            self.uncache_written(watch, handle, append).await;
         }
         if a.kill_suidgid && std::mem::take(&mut inode.state.lock().suid_shown) {
             self.notify.inval_inode(self.node_of(inode.ino), -1, 0).await;

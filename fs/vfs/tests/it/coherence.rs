@@ -334,7 +334,8 @@ async fn pages_that_a_cached_handle_reads_without_a_grant_do_not_stay_in_the_ker
     soon(rig.admin.submit(Command::SetAttr { ino, change })).await.unwrap();
     slow.deny(true);
     m.kernel.notes.lock().clear();
-    assert_eq!(m.get(f, 10, 50).await, [1; 50]);
+    let fill = holdfast_fs_vfs::ReadArgs { node: f.0, handle: f.1, offset: 10, len: 50 };
+    assert_eq!(soon(m.read_for(fill, true)).await.unwrap().concat(), [1; 50]);
     assert!(m.getattr(f.0, None).await.unwrap().attr_valid.is_zero());
     soon(async {
         while !m.kernel.notes.lock().contains(&Note::Inode(f.0, 10, 50)) {

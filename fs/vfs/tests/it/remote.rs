@@ -113,7 +113,7 @@ impl Cluster {
     }
 
     pub async fn mount_with(&self, address: &str, budget: u64, config: Config) -> Mount {
-        let kernel = Arc::new(Kernel { notes: Default::default(), hook: Default::default() });
+        let kernel = Arc::new(Kernel::default());
         let (budget, clock) = (Budget::new(budget), self.clock.clone());
         let vfs = Vfs::connect(self.remote(address), self.fake.clone(), name("home"), kernel.clone(), budget, clock, config);
         Mount { vfs: vfs.await.unwrap(), kernel }

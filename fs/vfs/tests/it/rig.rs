@@ -4,7 +4,7 @@ pub use crate::slow::{At, Slow};
 use bytes::Bytes;
 use holdfast_fs_vfs::{
     Caller, Config, CreateArgs, DirItem, EntryReply, HandleId, KernelNotify, LookupReply, MknodArgs, NodeId, OpenFlags, ROOT, ReadArgs,
-    Result, SetAttrArgs, Vfs, WriteArgs,
+    Refreshed, Result, SetAttrArgs, Vfs, WriteArgs,
 };
 use holdfast_meta_client::local::Local;
 use holdfast_meta_client::{Meta, MetaService, NoEvents};
@@ -32,14 +32,17 @@ pub enum Note {
     Inode(NodeId, i64, i64),
     Entry(NodeId, Bytes),
     Awaited(u32),
+    Refreshed(NodeId),
 }
 
 type Hook = Box<dyn Fn(NodeId, i64) -> Option<BoxFuture<'static, ()>> + Send + Sync>;
 
 /// Takes notes; a hook stands for what a kernel does during an invalidation.
+#[derive(Default)]
 pub struct Kernel {
     pub notes: Mutex<Vec<Note>>,
     pub hook: Mutex<Option<Hook>>,
+    pub discards_attributes: Mutex<bool>,
 }
 
 impl KernelNotify for Kernel {
@@ -51,6 +54,10 @@ impl KernelNotify for Kernel {
     fn inval_entry(&self, parent: NodeId, name: Bytes) -> BoxFuture<'static, ()> {
         self.notes.lock().push(Note::Entry(parent, name));
         Box::pin(std::future::ready(()))
+    }
+    fn refresh_inode(&self, node: NodeId, _: u32) -> BoxFuture<'static, Refreshed> {
+        self.notes.lock().push(Note::Refreshed(node));
+        Box::pin(std::future::ready(if *self.discards_attributes.lock() { Refreshed::Discarded } else { Refreshed::Stored }))
     }
     fn reply_stored(&self, thread: u32, _: Duration) -> BoxFuture<'static, ()> {
         self.notes.lock().push(Note::Awaited(thread));
@@ -110,7 +117,7 @@ impl Rig {
     }
 
     pub async fn mount_on(&self, service: Arc<dyn MetaService>, budget: u64, config: Config) -> Mount {
-        let kernel = Arc::new(Kernel { notes: Mutex::default(), hook: Mutex::default() });
+        let kernel = Arc::new(Kernel::default());
         let clock: Arc<dyn Clock> = Arc::new(self.clock.clone());
         let vfs = Vfs::connect(service, self.fake.clone(), Bytes::from_static(b"home"), kernel.clone(), Budget::new(budget), clock, config);
         Mount { vfs: vfs.await.unwrap(), kernel }

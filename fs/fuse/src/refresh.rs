@@ -1,0 +1,155 @@
+//! Has the kernel fetch an inode's attributes until it stores them. The VFS decides when that is needed.
+//!
+//! FUSE has no notification that sets attributes, so a thread of this process calls statx(2) on its own mount.
+//! That thread has a descriptor table of its own. A thread that waits for a FUSE reply cannot be killed, and with the shared table it
+//! would keep /dev/fuse open after the death of the process, and so wait for ever.
+
+use crate::op::NodeId;
+use holdfast_fs_vfs::Refreshed;
+use holdfast_objstore_base::BoxFuture;
+use parking_lot::Mutex;
+use std::ffi::{CStr, CString};
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsRawFd, FromRawFd};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// The kernel discards every reply during a write that extends a file through the page cache. This outlasts a commit, but not a stream.
+const ATTEMPTS_MAX: u32 = 100;
+const ATTEMPTS_WITHOUT_PAUSE: u32 = 4;
+const PAUSE: Duration = Duration::from_millis(1);
+/// The type of FUSE's file handles, from the kernel's exportfs.h.
+const FILEID_INO64_GEN: i32 = 0x81;
+
+/// The kernel's `struct file_handle` for one FUSE inode.
+#[repr(C)]
+struct FileHandle {
+    bytes: u32,
+    kind: i32,
+    node_high: u32,
+    node_low: u32,
+    generation: u32,
+}
+
+/// Refreshes inodes of one mount. Clones share their threads' identities.
+#[derive(Clone)]
+pub struct Refresher(Arc<Mount>);
+
+struct Mount {
+    point: PathBuf,
+    device: Option<(u32, u32)>,
+    threads: Mutex<Vec<u32>>,
+}
+
+impl Refresher {
+    /// `point` must have just been mounted. This sends no request.
+    pub(crate) fn at(point: &Path) -> Self {
+        let device = stored_at(point).ok().map(|root| device_of(&root));
+        Self(Arc::new(Mount { point: point.into(), device, threads: Mutex::default() }))
+    }
+
+    /// Whether a request from `thread` is part of a refresh.
+    pub fn owns(&self, thread: u32) -> bool {
+        self.0.threads.lock().contains(&thread)
+    }
+
+    /// `caller` is a thread that may have the inode open.
+    pub fn refresh(&self, node: NodeId, caller: u32) -> BoxFuture<'static, Refreshed> {
+        let (mount, (sender, receiver)) = (self.0.clone(), oneshot::channel());
+        let builder = || std::thread::Builder::new().name("fuse-refresh".into());
+        // Waking a task writes to a descriptor of the shared table, so a second thread reports the result.
+        let started = builder().spawn(move || {
+            let refreshed = builder().spawn(move || mount.refresh(node, caller)).ok().and_then(|thread| thread.join().ok());
+            let _ = sender.send(refreshed.unwrap_or(Refreshed::Discarded));
+        });
+        if let Err(error) = started {
+            tracing::warn!(%error, "cannot start a thread to refresh the kernel's attributes");
+        }
+        Box::pin(async move { receiver.await.unwrap_or(Refreshed::Discarded) })
+    }
+}
+
+impl Mount {
+    /// Runs on a new thread, which must not log or wake a task.
+    fn refresh(&self, node: NodeId, caller: u32) -> Refreshed {
+        // SAFETY: this closes descriptors only in a new table of the calling thread, which owns none and uses no other thread's.
+        if unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, libc::CLOSE_RANGE_UNSHARE) } != 0 {
+            return Refreshed::Unreachable;
+        }
+        let me = nix::unistd::gettid().as_raw() as u32;
+        self.threads.lock().push(me);
+        let refreshed = self.open_by_handle(node).or_else(|_| self.open_through(caller, node)).and_then(|inode| fetch_until_stored(&inode));
+        self.threads.lock().retain(|thread| *thread != me);
+        refreshed.unwrap_or(Refreshed::Unreachable)
+    }
+
+    /// Needs CAP_DAC_READ_SEARCH. The mount point is opened each time, because an open descriptor would block its unmount.
+    fn open_by_handle(&self, node: NodeId) -> io::Result<File> {
+        let root = self.open_if_is(&self.point, NodeId::ROOT)?;
+        if node == NodeId::ROOT {
+            return Ok(root);
+        }
+        let root = File::open(format!("/proc/thread-self/fd/{}", root.as_raw_fd()))?;
+        let handle =
+            FileHandle { bytes: 12, kind: FILEID_INO64_GEN, node_high: (node.0 >> 32) as u32, node_low: node.0 as u32, generation: 0 };
+        // SAFETY: `handle` has the layout of a file handle with 12 bytes of payload, and outlives the call.
+        match unsafe { libc::syscall(libc::SYS_open_by_handle_at, root.as_raw_fd(), &raw const handle, libc::O_PATH | libc::O_CLOEXEC) } {
+            -1 => Err(io::Error::last_os_error()),
+            // SAFETY: the call returned a new descriptor that nothing else owns.
+            fd => Ok(unsafe { File::from_raw_fd(fd as i32) }),
+        }
+    }
+
+    /// Finds the inode among the descriptors of a thread of the same user.
+    fn open_through(&self, thread: u32, node: NodeId) -> io::Result<File> {
+        let mut descriptors = std::fs::read_dir(format!("/proc/{thread}/fd"))?.flatten();
+        descriptors.find_map(|entry| self.open_if_is(&entry.path(), node).ok()).ok_or(io::ErrorKind::NotFound.into())
+    }
+
+    fn open_if_is(&self, path: &Path, node: NodeId) -> io::Result<File> {
+        let file = File::options().read(true).custom_flags(libc::O_PATH).open(path)?;
+        let found = statx(file.as_raw_fd(), c"", libc::AT_STATX_DONT_SYNC)?;
+        // The root has no inode number until its attributes are fetched.
+        let is_node = found.stx_ino == node.0 || (found.stx_ino == 0 && node == NodeId::ROOT);
+        if is_node && Some(device_of(&found)) == self.device { Ok(file) } else { Err(io::ErrorKind::NotFound.into()) }
+    }
+}
+
+/// A forced statx(2) returns the reply even if the kernel discards it. One without synchronisation returns what the kernel has stored.
+fn fetch_until_stored(inode: &File) -> io::Result<Refreshed> {
+    let values = |sync| {
+        statx(inode.as_raw_fd(), c"", sync).map(|s| (s.stx_size, s.stx_mode, s.stx_uid, s.stx_gid, s.stx_ctime.tv_sec, s.stx_ctime.tv_nsec))
+    };
+    for attempt in 0..ATTEMPTS_MAX {
+        if attempt >= ATTEMPTS_WITHOUT_PAUSE {
+            std::thread::sleep(PAUSE);
+        }
+        if values(libc::AT_STATX_FORCE_SYNC)? == values(libc::AT_STATX_DONT_SYNC)? {
+            return Ok(Refreshed::Stored);
+        }
+    }
+    Ok(Refreshed::Discarded)
+}
+
+fn device_of(found: &libc::statx) -> (u32, u32) {
+    (found.stx_dev_major, found.stx_dev_minor)
+}
+
+fn stored_at(path: &Path) -> io::Result<libc::statx> {
+    statx(libc::AT_FDCWD, &CString::new(path.as_os_str().as_bytes())?, libc::AT_STATX_DONT_SYNC)
+}
+
+fn statx(dir: i32, path: &CStr, sync: i32) -> io::Result<libc::statx> {
+    let mut found = std::mem::MaybeUninit::zeroed();
+    // SAFETY: `path` is terminated, and `found` has room for the result.
+    if unsafe { libc::statx(dir, path.as_ptr(), sync | libc::AT_EMPTY_PATH, libc::STATX_BASIC_STATS, found.as_mut_ptr()) } != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    // SAFETY: the structure consists of integers and was zeroed.
+    Ok(unsafe { found.assume_init() })
+}

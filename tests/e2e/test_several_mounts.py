@@ -1,0 +1,38 @@
+"""The kernel's cached sizes, modes and pages follow changes on other mounts."""
+import sys
+from pathlib import Path
+
+import pytest
+
+import several_mounts
+from cluster import HOLDFAST, run
+from multihost import Lab
+from tiers import full
+
+pytestmark = pytest.mark.root
+
+
+@pytest.fixture(scope="module")
+def local(shared):
+    others = [Path(shared.work, name) for name in ("second", "third")]
+    for point in others:
+        point.mkdir()
+        run(HOLDFAST, "mount", shared.data, point, "--background")
+    return [shared.mnt, *others]
+
+
+@pytest.fixture(scope="module")
+def remote(module_work):
+    with Lab(module_work) as lab:
+        lab.cluster(hosts="a", code="1+1")
+        yield [lab.mount(name).mnt for name in "xyz"]
+
+
+@pytest.mark.parametrize("rounds", [200, full(1500)])
+@pytest.mark.parametrize("name", several_mounts.CHECKS)
+@pytest.mark.parametrize("kind", ["local", "remote"])
+def test_mounts_agree(request, module_work, kind, name, rounds):
+    mounts = [Path(mount, str(rounds)) for mount in request.getfixturevalue(kind)]
+    mounts[0].mkdir(exist_ok=True)
+    # The checks fork and change their user id, so they get a process of their own.
+    run(sys.executable, several_mounts.__file__, name, rounds, *mounts, timeout=280)
