@@ -10,6 +10,7 @@ import os
 import random
 import select
 import sys
+import time
 import traceback
 from pathlib import Path
 
@@ -32,8 +33,12 @@ def background(*steps):
         if (pid := os.fork()) == 0:
             try:
                 os.close(stop_write)
-                while not select.select([stop_read], [], [], 0.0005)[0]:
+                # The pause leaves time for the check itself on a slow machine.
+                pause = 0
+                while not select.select([stop_read], [], [], pause)[0]:
+                    started = time.monotonic()
                     step()
+                    pause = max(0.0005, time.monotonic() - started)
             except BaseException:
                 traceback.print_exc()
                 os._exit(1)

@@ -7,6 +7,7 @@ import struct
 import subprocess
 import sys
 import termios
+import time
 import traceback
 from collections.abc import Callable
 from pathlib import Path
@@ -17,6 +18,8 @@ from kernel_cases import CASES, Directory, opened, request
 FS_IOC_ADD_ENCRYPTION_KEY = 0xC0506617
 FS_IOC_SET_ENCRYPTION_POLICY = 0x800C6613
 ADDRESS = "127.0.0.1:7400"
+# Shows where a check hangs.
+DUMP_STACKS = "sleep 120; for t in $(grep -l fuse /proc/[0-9]*/task/*/stack); do echo $t $(cat ${t%stack}comm); cat $t; done"
 ENCRYPTED = Path("/disk/encrypted")
 # Small objects travel in the metadata log, and large ones go to the OSDs.
 OBJECTS = {f"object{n}": str(n).encode() * (300_000 if n % 2 else 1000) for n in range(10)}
@@ -42,6 +45,7 @@ def report(name: str, check: Callable[..., None], *arguments: object) -> None:
         result = "ok"
     except Exception:
         result = traceback.format_exc()
+    print(f"{time.monotonic():.0f} s: {name}: {result}", flush=True)
     with open("/dev/ttyS1", "w") as port:
         print(json.dumps([name, result]), file=port, flush=True)
         termios.tcdrain(port)
@@ -96,7 +100,9 @@ def check_several_mounts(kind: str) -> None:
     for point in points[1:]:
         subprocess.run(["holdfast", "mount", source[0], point, *source[1:], "--background"], check=True)
     for name in several_mounts.CHECKS:
-        report(f"{kind}-{name}", several_mounts.run, name, points, 120)
+        with subprocess.Popen(["sh", "-c", DUMP_STACKS], start_new_session=True) as alarm:
+            report(f"{kind}-{name}", several_mounts.run, name, points, 120)
+            os.killpg(alarm.pid, 9)
     subprocess.run(["umount", *points[1:]], check=True)
     server.process.terminate()
     assert server.process.wait() == 0
@@ -104,8 +110,6 @@ def check_several_mounts(kind: str) -> None:
 
 
 def first_boot() -> None:
-    for kind in ("local", "remote"):
-        report(kind, check_several_mounts, kind)
     report("syncfs", syncfs_is_refused)
     for binding in ("dev", "fuser"):
         server = Server(Path("/disk/plain"), "--osds", "1", "--mount", Server.mnt, "-o", f"binding={binding}")
@@ -121,5 +125,7 @@ def first_boot() -> None:
 if __name__ == "__main__":
     if sys.argv[1] == "first":
         first_boot()
-    else:
+    elif sys.argv[1] == "second":
         report("get", get_objects)
+    else:
+        report(sys.argv[1], check_several_mounts, sys.argv[1])

@@ -1,4 +1,7 @@
-"""Holdfast on Debian 12's Linux 6.1. One boot runs every check and ends in a power cut; a second boot reads what survived."""
+"""Holdfast on Debian 12's Linux 6.1. One boot runs the checks of one mount and ends in a power cut; a second boot reads what survived.
+
+The checks of several mounts have boots of their own.
+"""
 import os
 import shutil
 import tempfile
@@ -15,16 +18,26 @@ pytestmark = [pytest.mark.full, pytest.mark.timeout(1500)]
 
 
 @pytest.fixture(scope="module")
-def results():
+def machine():
     if missing := [tool for tool in TOOLS if not shutil.which(tool)]:
         pytest.skip(f"not installed: {', '.join(missing)}")
     if not (package := kernel_package()):
         pytest.skip("apt lists no Linux 6.1: these tests need Debian 12 on amd64, after apt-get update")
     with tempfile.TemporaryDirectory(prefix="holdfast-kernel.", dir=os.environ.get("HOLDFAST_TEST_DIR", "/var/tmp")) as work:
-        machine = Machine(Path(work), package, HOLDFAST)
-        found = machine.boot("first")
-        assert "put" in found, f"the guest ended early: {found}"
-        return found | machine.boot("second")
+        yield Machine(Path(work), package, HOLDFAST)
+
+
+@pytest.fixture(scope="module")
+def results(machine):
+    found = machine.boot("first")
+    assert "put" in found, f"the guest ended early: {found}"
+    return found | machine.boot("second")
+
+
+@pytest.fixture(scope="module", params=["local", "remote"])
+def mounts(request, machine):
+    """The kind of mounts, and the results of a boot that checks them."""
+    return request.param, machine.boot(request.param)
 
 
 def require(results, name):
@@ -39,8 +52,8 @@ def test_kernel_case_on_linux_6_1(results, binding, name):
 
 
 @pytest.mark.parametrize("name", CHECKS)
-@pytest.mark.parametrize("kind", ["local", "remote"])
-def test_several_mounts_on_linux_6_1(results, kind, name):
+def test_several_mounts_on_linux_6_1(mounts, name):
+    kind, results = mounts
     require(results, kind)
     require(results, f"{kind}-{name}")
 
