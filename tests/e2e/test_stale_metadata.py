@@ -162,6 +162,9 @@ def test_a_restored_etcd_is_refused_by_a_node_that_was_off_since_the_snapshot(si
     shutil.rmtree(f"{a.data}/meta")
     a.start()
     check_files(a, old | save_files(a, "after"))
+    b.stop()
+    check_files(a, save_files(a, "led by a"))
+    wait_for("the next leader to keep the newer data", lambda: a.status()["reconcile"]["unconfirmed"], PATIENCE)
 
 
 def test_the_only_voter_is_refused_when_it_is_an_old_copy(lab):

@@ -10,6 +10,7 @@ use crate::{Background, BackgroundDeps, Guard, Store};
 use holdfast_meta_manager::{self as manager, Error, Manager, MapStore, Result};
 use holdfast_meta_server::{Replica, Service};
 use holdfast_objstore_base::exec;
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_client::remote::{RemoteCluster, Role};
 use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, Term};
 use std::sync::Arc;
@@ -123,6 +124,9 @@ impl Node {
             (self.client_deps.clock.clone(), self.machine.unconfirmed(), osds.clone(), self.machine.clone());
         if replica.is_unconfirmed_in_state().map_err(|e| Error::Unavailable(e.to_string()))? {
             unconfirmed.store(true, Ordering::Release);
+        } else if unconfirmed.load(Ordering::Acquire) && replica.log().external().is_some() && service.format_level()? >= FormatLevel::V3 {
+            // On etcd any metadata node can lead next, and it must keep the unreferenced data too.
+            replica.replicate_unconfirmed(service).await.map_err(|e| Error::Unavailable(e.to_string()))?;
         }
         let deps = BackgroundDeps {
             service: service.clone(),
