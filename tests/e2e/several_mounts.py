@@ -110,7 +110,7 @@ def mounts_that_take_turns_keep_every_line(directories, rounds):
 
 
 @check
-def chmod_on_one_mount_denies_other_users_on_all(directories, rounds):
+def chmod_on_one_mount_denies_other_users_on_all(directories, rounds, allows_at_once=True):
     a, b = directories[0], directories[1]
     (a / "sub").mkdir()
     (a / "sub/file").write_bytes(b"x")
@@ -125,7 +125,8 @@ def chmod_on_one_mount_denies_other_users_on_all(directories, rounds):
             (a / name).chmod(closed)
             assert not may_open(OTHER, top, "sub/file"), f"round {n}: opened after chmod {closed:o} {name}"
             (a / name).chmod(opened)
-            assert may_open(OTHER, top, "sub/file"), f"round {n}: denied after chmod {opened:o} {name}"
+            tries = range(1 if allows_at_once else 1000)
+            assert any(may_open(OTHER, top, "sub/file") for _ in tries), f"round {n}: denied after chmod {opened:o} {name}"
 
 
 @check

@@ -36,3 +36,12 @@ def test_mounts_agree(request, module_work, kind, name, rounds):
     mounts[0].mkdir(exist_ok=True)
     # The checks fork and change their user id, so they get a process of their own.
     run(sys.executable, several_mounts.__file__, name, rounds, *mounts, timeout=280)
+
+
+def test_a_mount_that_cannot_open_file_handles_denies_after_chmod(lab):
+    lab.cluster(hosts="a", code="1+1")
+    x, y = lab.mount("x"), lab.mount("y", start=False)
+    y.spawn("setpriv", "--bounding-set", "-dac_read_search", *y.command())
+    y.wait_ready()
+    check = f"chmod_on_one_mount_denies_other_users_on_all([Path({str(x.mnt)!r}), Path({str(y.mnt)!r})], 200, allows_at_once=False)"
+    run(sys.executable, "-c", f"from several_mounts import *; {check}", cwd=Path(__file__).parent, timeout=280)

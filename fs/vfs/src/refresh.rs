@@ -12,6 +12,7 @@ use crate::types::{AttrReply, Caller, Error, HandleId, NodeId, OpenFlags, OpenRe
 use crate::vfs::Vfs;
 use holdfast_objstore_proto::meta::{Attr, InodeFlags, Kind, TimeNs};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// How long a write yields to a refresh. It may hold a page lock that the refresh needs, so the wait must end.
@@ -63,6 +64,8 @@ pub struct KernelAttrs {
     /// What the running refresh covers.
     refreshing: Option<Outdated>,
     refreshes_ended: u64,
+    /// The latest change of mode, owner or ACL could not be refreshed, so the kernel may never have stored it.
+    is_access_unrefreshed: bool,
 }
 
 impl KernelAttrs {
@@ -146,11 +149,28 @@ impl Vfs {
             return Ok(());
         }
         let inode = self.inode(node)?;
-        if self.current_attr(&inode).await?.uid == caller.uid || !inode.state.lock().kernel_attrs.is_outdated(Outdated::ACCESS) {
+        if self.current_attr(&inode).await?.uid == caller.uid {
             return Ok(());
+        }
+        if !inode.state.lock().kernel_attrs.is_outdated(Outdated::ACCESS) {
+            return if inode.state.lock().kernel_attrs.is_access_unrefreshed { Err(Error::NotPermitted) } else { Ok(()) };
         }
         self.refresh(&inode, Outdated::ACCESS, Waiter { thread: caller.pid, has_descriptor: false }).await;
         Err(Error::Stale)
+    }
+
+    /// Whether [`Vfs::unrefreshed_access`] can return anything.
+    pub fn has_unrefreshed_access(&self) -> bool {
+        self.unrefreshed_access.load(Ordering::SeqCst)
+    }
+
+    /// The current attributes, if the kernel may have checked permissions against older ones.
+    pub async fn unrefreshed_access(&self, node: NodeId) -> Result<Option<Attr>> {
+        let inode = self.inode(node)?;
+        if !inode.state.lock().kernel_attrs.is_access_unrefreshed {
+            return Ok(None);
+        }
+        self.current_attr(&inode).await.map(Some)
     }
 
     /// Call before a short reply fills the page cache. The kernel pads it with zeros, and shows them up to its own size.
@@ -173,8 +193,10 @@ impl Vfs {
         while let Some(covered) = inode.until(|st| st.kernel_attrs.begin_refresh(awaited)).await {
             self.metrics().vfs_kernel_refreshes.inc();
             let (inode, refreshed) = (inode.clone(), self.notify.refresh_inode(self.node_of(inode.ino), waiter.thread));
+            let unrefreshed = self.unrefreshed_access.clone();
             let task = self.runtime.spawn(async move {
                 let refreshed = refreshed.await;
+                unrefreshed.fetch_or(refreshed == Refreshed::Unreachable && covered.meets(Outdated::ACCESS), Ordering::SeqCst);
                 inode.state.lock().kernel_attrs.end_refresh(refreshed, waiter);
                 inode.changed.notify_waiters();
                 refreshed
@@ -201,6 +223,11 @@ impl KernelAttrs {
     fn end_refresh(&mut self, refreshed: Refreshed, waiter: Waiter) {
         let covered = self.refreshing.take().unwrap_or_default();
         self.refreshes_ended += 1;
+        match refreshed {
+            Refreshed::Stored => self.is_access_unrefreshed = false,
+            Refreshed::Unreachable => self.is_access_unrefreshed |= covered.meets(Outdated::ACCESS),
+            Refreshed::Discarded => {}
+        }
         self.outdated = match refreshed {
             Refreshed::Stored => self.outdated,
             Refreshed::Discarded => self.outdated.with(covered, true),

@@ -84,6 +84,8 @@ pub struct Vfs {
     pub(crate) leased: bool,
     /// The cluster refuses a new session, so operations fail without waiting for one.
     pub(crate) refused: AtomicBool,
+    /// The refresh of a changed mode or owner has found an inode unreachable.
+    pub(crate) unrefreshed_access: Arc<AtomicBool>,
     pub(crate) inodes: DashMap<InodeId, Arc<Inode>>,
     pub(crate) handles: DashMap<u64, Arc<Handle>>,
     next_handle: AtomicU64,
@@ -154,6 +156,7 @@ impl Vfs {
             runtime: tokio::runtime::Handle::current(),
             leased: session.meta.lease_left().is_some(),
             refused: AtomicBool::new(false),
+            unrefreshed_access: Arc::default(),
             session: Mutex::new(session),
             session_changed: Notify::new(),
             inodes: DashMap::new(),

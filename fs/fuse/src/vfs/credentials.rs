@@ -1,9 +1,12 @@
-//! A caller's rights to keep set-ID bits and to list `trusted` attributes.
+//! A caller's rights to keep set-ID bits, to list `trusted` attributes and to use an inode.
 //!
 //! FUSE requests carry neither capabilities nor supplementary groups, so /proc supplies them.
 
 use holdfast_fs_vfs::Caller;
+use holdfast_objstore_proto::meta::{Attr, InodeFlags};
 
+const CAP_DAC_OVERRIDE: u64 = 1 << 1;
+const CAP_DAC_READ_SEARCH: u64 = 1 << 2;
 const CAP_FSETID: u64 = 1 << 4;
 const CAP_SYS_ADMIN: u64 = 1 << 21;
 
@@ -38,6 +41,21 @@ impl Credentials {
         let namespace = |process: &str| std::fs::read_link(format!("/proc/{process}/ns/user"));
         let is_here = || namespace(&self.caller.pid.to_string()).map_or(is_root, |its| namespace("self").is_ok_and(|ours| ours == its));
         self.capabilities.map_or(is_root, |capabilities| capabilities & CAP_SYS_ADMIN != 0 && is_here())
+    }
+
+    /// Whether the mode denies `rights`, whatever the ACL says. A caller that /proc does not show may be in any group.
+    pub fn is_denied(&self, attr: &Attr, rights: u32) -> bool {
+        let (group, other) = (attr.mode >> 3, attr.mode);
+        let granted = if self.caller.uid == attr.uid {
+            attr.mode >> 6
+        } else if self.capabilities.is_none() || attr.flags.intersects(InodeFlags::ACCESS_ACL) {
+            group | other
+        } else if self.groups.contains(&attr.gid) {
+            group
+        } else {
+            other
+        };
+        granted & rights != rights && self.capabilities.unwrap_or(0) & (CAP_DAC_OVERRIDE | CAP_DAC_READ_SEARCH) == 0
     }
 
     pub fn may_keep_sgid(&self, gid: u32) -> bool {

@@ -8,6 +8,7 @@ mod dirs;
 mod flat;
 mod locks;
 mod moved;
+mod permission;
 mod ranges;
 mod repeat;
 mod translate;
@@ -87,7 +88,7 @@ impl Filesystem for VfsAdapter {
     }
 
     fn handle(&self, c: Context, op: Op) -> Answer<'_> {
-        repeat::across_sessions(&self.vfs, op, move |op| self.dispatch(c, op))
+        repeat::across_sessions(&self.vfs, op, move |op| self.dispatch_if_permitted(c, op))
     }
 
     fn interrupted(&self, unique: u64) {
