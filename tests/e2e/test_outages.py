@@ -1,6 +1,7 @@
 """Waiting through outages of OSD hosts, the leader and the network, and the limit on that wait."""
 import http.client
 import os
+import signal
 import sys
 import time
 import urllib.parse
@@ -11,6 +12,7 @@ from botocore.exceptions import ClientError
 
 from cluster import HOLDFAST, run, wait_for
 from multihost import PATIENCE
+from s3_servers import Moto
 from signer import Signer
 
 MIB = 1 << 20
@@ -173,3 +175,21 @@ def test_uploads_on_an_evicted_gateway_get_503(lab):
         connection.send(bytes(8 * MIB))
     assert [connection.getresponse().status for connection in connections] == [503, 503]
     gateway.s3().put_object(Bucket="shared", Key="whole", Body=bytes(MIB))
+
+
+def test_s3_requests_behind_a_mount_that_waits_for_the_store_get_503(work):
+    with Moto(Path(work)) as store:
+        c = store.cluster(Path(work, "a"), "fs", "--outage-timeout", "3s")
+        try:
+            s3, body = c.start().s3(), os.urandom(1 << 20)
+            store.process.send_signal(signal.SIGSTOP)
+            Path(c.path("file")).write_bytes(body)
+            for request, arguments in ((s3.get_object, {"Key": "file"}), (s3.list_objects_v2, {}), (s3.delete_object, {"Key": "file"})):
+                with pytest.raises(ClientError, match="ServiceUnavailable"):
+                    request(Bucket="home", **arguments)
+            store.process.send_signal(signal.SIGCONT)
+            wait_for("the write-back", lambda: run(HOLDFAST, "admin", "sync", c.mnt, check=False).returncode == 0)
+            assert s3.get_object(Bucket="home", Key="file")["Body"].read() == body
+        finally:
+            store.process.send_signal(signal.SIGCONT)
+            c.destroy()

@@ -117,9 +117,10 @@ impl Assembly {
         if self.external_log.is_some() {
             self.accept_rollback()?;
         }
-        let external = self.external_log.clone();
+        let (external, holder_wait_max) = (self.external_log.clone(), self.limits.for_requests());
         let open = async |mut deps: Deps| {
             deps.config.external = external;
+            deps.config.holder_wait_max = Some(holder_wait_max);
             open(deps).await
         };
         let moved = on_state_moved(self.osds.clone(), self.unconfirmed.clone(), self.layout.cluster);

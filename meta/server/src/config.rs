@@ -18,6 +18,8 @@ pub struct Config {
     pub recall_timeout: Duration,
     /// A holder that has not answered a recall after this long is evicted though it gets on. With `None`, a holder may wait out any outage.
     pub recall_total: Option<Duration>,
+    /// How long a session that caches nothing, such as a gateway's, waits for a holder. The holder keeps its delegation and its data.
+    pub holder_wait_max: Option<Duration>,
     /// The lease of new remote sessions.
     pub session_lease: Duration,
     /// Sessions at once.
@@ -79,6 +81,7 @@ impl Default for Config {
             leases: Limits::default(),
             recall_timeout: Duration::from_secs(10),
             recall_total: None,
+            holder_wait_max: None,
             session_lease: Duration::from_secs(15),
             sessions_max: 4096,
             stripe_grace: Duration::from_secs(2),

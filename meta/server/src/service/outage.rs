@@ -1,4 +1,4 @@
-//! The deadline for in-process sessions while an external log is unavailable.
+//! The deadlines for sessions while an external log is unavailable, or a holder cannot write back.
 //!
 //! An abandoned command may still commit. Its session is therefore evicted, which makes the client drop its caches and delete nothing.
 //! A mount would lose its unsynced data that way, so it has no deadline unless the operator asks for one.
@@ -31,7 +31,13 @@ impl Core {
         if !self.has_deadline(session) {
             return Ok(wait.await);
         }
-        self.unless_overdue(async { Ok(wait.await) }, || Err(overdue())).await
+        self.unless_overdue(self.limit_holder_wait(session, wait), || Err(overdue())).await
+    }
+
+    /// A holder can take as long as an outage of the OSDs or the store lasts. Only mounts wait that long.
+    pub(super) async fn limit_holder_wait<T>(&self, session: &Session, wait: impl Future<Output = T>) -> MetaResult<T> {
+        let Some(limit) = self.config.holder_wait_max.filter(|_| !session.caching) else { return Ok(wait.await) };
+        tokio::time::timeout(limit, wait).await.map_err(|_| MetaError::Retry("a mount is still writing back its changes".into()))
     }
 
     /// Returns `late()` instead of the result of `work` once an outage has passed its deadline.

@@ -125,7 +125,7 @@ impl Core {
                     session.moved(&marked.inos);
                     break Proposed { core: &self, marked };
                 }
-                Err(blocked) => self.unblock(blocked).await,
+                Err(blocked) => self.limit_holder_wait(&session, self.unblock(blocked)).await?,
             }
         };
         let number = match number {
