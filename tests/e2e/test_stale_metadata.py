@@ -1,8 +1,10 @@
 """Old copies of the metadata meet newer data: they are refused, delete nothing, and can still be accepted."""
+import contextlib
 import json
 import os
 import shutil
 import signal
+import time
 from pathlib import Path
 
 import pytest
@@ -78,6 +80,7 @@ def test_a_copy_of_a_running_process_deletes_nothing_in_the_store(site):
     # A supervisor restarts a refused process, and each attempt adds commands.
     for _ in range(8):
         assert "--accept-stale" in refusal(c)
+    assert "meta/stale" in c.output
     assert set(store.keys("fs/data")) == objects
 
     os.rename(c.data, f"{c.data}.old")
@@ -111,6 +114,34 @@ def test_a_rollback_that_no_witness_knows_deletes_nothing_at_once(site):
     c.start()
     wait_for("the sweep", lambda: c.status()["reconcile"]["passes"])
     assert newer in store.keys("fs/data")
+
+
+@pytest.mark.full
+def test_a_copy_that_runs_beside_an_idle_original_deletes_none_of_its_files(site):
+    store, original = store_process(site)
+    save_files(original.start(), "old")
+
+    def is_recorded():
+        before = store.get("fs/history")
+        time.sleep(7)
+        return store.get("fs/history") == before
+
+    wait_for("an idle process", is_recorded, PATIENCE)
+    snapshot(original.process, original.data)
+    twin = store.cluster(site.work / "twin", "fs", dirs=[f"{original.data}.old"])
+    site.callback(lambda: twin.process and twin.kill())
+    twin.start()
+    wait_for("the copy's history", is_recorded, PATIENCE)
+    # The original learns of the copy only after it has changed something.
+    with contextlib.suppress(OSError):
+        save_files(original, "new")
+    assert original.process.wait(PATIENCE) == 1
+    objects = set(store.keys("fs/data"))
+    cli(twin, "admin", "scrub", check=False)
+    with contextlib.suppress(OSError):
+        save_files(twin, "later")
+    assert twin.process.wait(PATIENCE) == 1
+    assert objects <= set(store.keys("fs/data"))
 
 
 def roll_back_etcd(etcd, change):

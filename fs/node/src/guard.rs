@@ -102,10 +102,22 @@ impl Guard {
         };
         tokio::select! {
             biased;
-            verdict = self.state.until(|state| state.verdict.clone().filter(|_| state.settled)) => drop(self.refuse(verdict).await),
+            verdict = self.state.until(|state| state.verdict.clone().filter(|_| state.settled)) => {
+                let _ = timeout(WITNESS_WAIT, self.contradict_twin()).await;
+                self.refuse(verdict).await;
+            }
             _ = updates => {}
         }
         std::future::pending().await
+    }
+
+    /// A single process that is contradicted after its startup has a running copy, and both may have acknowledged changes.
+    /// Adding this run to the store's history stops the copy too, before it deletes what this process wrote.
+    async fn contradict_twin(&self) -> Option<()> {
+        let store = self.store.as_ref().filter(|_| self.peers.is_none())?;
+        let mut history = History::of(Run { last: self.service.stamp().ok()?.index, ..self.run });
+        history.merge(&store.history().await.ok()?.and_then(|bytes| History::decode(&bytes)).unwrap_or_default());
+        store.store_history(history.encode()).await.ok()
     }
 
     /// Tells the witnesses where the run ends. Call it after the last session has closed.
@@ -205,7 +217,10 @@ impl Guard {
         } else {
             "Bring back the newest metadata. If it is lost, start once with --accept-stale, which gives up the later changes"
         };
-        let why = format!("the metadata is a stale copy: {found}. {way}");
+        let mut why = format!("the metadata is a stale copy: {found}. {way}");
+        if self.witness.earlier_refusal.is_some() {
+            why += ". If you have copied the newest metadata over this directory, delete its file meta/stale, which repeats this refusal";
+        }
         self.witness.remember(Refusal { incarnation: self.run.incarnation, found }).await;
         self.witness.refuse(why.clone());
         why
