@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster import Cluster, run, wait_for
+from cluster import HOLDFAST, Cluster, run, wait_for
 from etcd_servers import Site, check_files, cli, save_files
 from multihost import PATIENCE
 from s3_servers import Moto
@@ -137,7 +137,7 @@ def test_a_copy_that_runs_beside_an_idle_original_deletes_none_of_its_files(site
         save_files(original, "new")
     assert original.process.wait(PATIENCE) == 1
     objects = set(store.keys("fs/data"))
-    cli(twin, "admin", "scrub", check=False)
+    run(HOLDFAST, "admin", "scrub", "--data", twin.data, check=False)
     with contextlib.suppress(OSError):
         save_files(twin, "later")
     assert twin.process.wait(PATIENCE) == 1
