@@ -101,7 +101,7 @@ def check_several_mounts(kind: str) -> None:
         subprocess.run(["holdfast", "mount", source[0], point, *source[1:], "--background"], check=True)
     for name in several_mounts.CHECKS:
         with subprocess.Popen(["sh", "-c", DUMP_STACKS], start_new_session=True) as alarm:
-            report(f"{kind}-{name}", several_mounts.run, name, points, 120)
+            report(f"{kind}-{name}", several_mounts.run, name, points, 120 if name.startswith("three_mounts") else 40)
             os.killpg(alarm.pid, 9)
     subprocess.run(["umount", *points[1:]], check=True)
     server.process.terminate()

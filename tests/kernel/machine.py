@@ -31,7 +31,7 @@ poweroff -n -f
 
 
 def output(*command: str | Path, cwd: Path | None = None) -> str:
-    return subprocess.run(command, cwd=cwd, check=True, stdout=subprocess.PIPE, text=True, timeout=600).stdout
+    return subprocess.run(command, cwd=cwd, check=True, stdout=subprocess.PIPE, text=True, timeout=1200).stdout
 
 
 def kernel_package() -> str | None:

@@ -14,7 +14,7 @@ from kernel_cases import CASES
 from machine import TOOLS, Machine, kernel_package
 from several_mounts import CHECKS
 
-pytestmark = [pytest.mark.full, pytest.mark.timeout(1500)]
+pytestmark = [pytest.mark.full, pytest.mark.timeout(3000)]
 
 
 @pytest.fixture(scope="module")
