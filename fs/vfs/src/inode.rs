@@ -345,7 +345,7 @@ impl State {
         self.map.forget();
         self.xattrs.invalidate();
         if let Some(attr) = self.attr.take() {
-            self.kernel_attrs.follow(&attr);
+            self.kernel_attrs.record_own(&attr);
         }
         self.entries = None;
         (self.queued, self.creation, self.resized_to, self.private) = (0, 0, 0, false);

@@ -82,7 +82,7 @@ impl KernelAttrs {
     }
 
     /// Records attributes that are cached under a delegation. Every change to those has passed through the kernel.
-    pub fn follow(&mut self, attr: &Attr) {
+    pub fn record_own(&mut self, attr: &Attr) {
         self.latest = Some(attr.into());
     }
 

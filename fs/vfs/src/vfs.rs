@@ -440,7 +440,7 @@ impl Vfs {
         }
         let st = &mut *st;
         match &st.attr {
-            Some(own) => st.kernel_attrs.follow(own),
+            Some(own) => st.kernel_attrs.record_own(own),
             None => st.kernel_attrs.observe(committed),
         }
         st.xattrs.reported = st.attr.as_ref().unwrap_or(committed).flags;
