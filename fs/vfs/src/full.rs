@@ -18,6 +18,8 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 const HIDDEN_PARTS: u64 = 8;
 /// … and to this many bytes.
 const HIDDEN_MIN: u64 = 8 << 20;
+/// Overwrites that start a publish. Without a limit, a device of 2 GB/s would hold 10 GB of old data until the next periodic publish.
+const OVERWRITTEN_BYTES_MAX: u64 = 96 << 20;
 /// Between tries.
 const RETRY: Duration = Duration::from_millis(50);
 /// Buffered writes end where this part of all room is left, within these bounds: what is free on paper may be in rests that no shard fits in.
@@ -156,7 +158,15 @@ impl Vfs {
 
     /// `len` bytes have landed. What is written and not published hides as much again of what it overwrites: once that is a good part of the
     /// room there is, it is published, so that the OSDs do not clean round stripes that are about to end.
-    pub(crate) fn landed(&self, len: u32) {
+    /// Overwrites are published sooner, so that a fast writer reuses the space that it frees.
+    pub(crate) fn landed(&self, len: u32, is_overwrite: bool) {
+        if is_overwrite && !self.config.batch_writeback {
+            let overwritten = self.overwritten.fetch_add(len.into(), Ordering::Relaxed) + u64::from(len);
+            if overwritten >= OVERWRITTEN_BYTES_MAX && !self.making_room.load(Ordering::Acquire) {
+                self.overwritten.store(0, Ordering::Relaxed);
+                self.make_room();
+            }
+        }
         let hidden = self.hidden.fetch_add(len as u64, Ordering::Relaxed) + len as u64;
         if hidden < HIDDEN_MIN || hidden < self.objects.space(self.code()).free / HIDDEN_PARTS {
             return;

@@ -231,9 +231,10 @@ impl Vfs {
         let end = st.unpublished.land_all(flights.iter().map(|d| (d.seq, d.bytes() as u32)), stripe, inline);
         landed(&mut st, end);
         let recalled = !st.lease.may_cache();
+        let is_overwrite = end.is_some_and(|end| end <= st.committed_size);
         drop(st);
         if !is_inline {
-            self.landed(len);
+            self.landed(len, is_overwrite);
         }
         if recalled {
             s.meta.progress(inode.ino);

@@ -31,6 +31,7 @@ mod writer;
 #[cfg(test)]
 mod tests;
 
+pub use allocation::Trim;
 pub use checkpoint::Mark;
 pub use config::{Allocation, Blocking, Config, OnCorruption};
 pub use dump::{Describe, dump, identity};

@@ -10,7 +10,7 @@ use super::core::{Core, state_error};
 use super::grace::Subject;
 use super::grants::{Blocked, Marked, Plan};
 use super::session::{Number, Session};
-use super::work::{Leaves, PartialWrites, is_system_name};
+use super::work::{Leaves, PartialWrites, is_bulk_write, is_system_name};
 use crate::state::inline_of;
 use holdfast_meta_client::Delegations;
 use holdfast_meta_core::lease::{Ask, Asker};
@@ -138,7 +138,7 @@ impl Core {
             }
             None => session.next_number().await,
         };
-        let left = leaves(&command);
+        let (left, is_bulk) = (leaves(&command), is_bulk_write(&command));
         let partial_writes: Vec<_> =
             command.publishes().map(|publish| PartialWrites::of(publish, self.config.compaction.fragments_min)).collect();
         let Number { seq, acked } = number;
@@ -150,6 +150,9 @@ impl Core {
         drop(marked);
         let reply = reply?;
         self.work.after(&reply, left);
+        if is_bulk {
+            self.after_bulk_write();
+        }
         for writes in partial_writes {
             self.work.compaction.published(writes);
         }

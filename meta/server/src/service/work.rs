@@ -24,6 +24,7 @@ pub use stripes::{NoStripes, StripeReaper};
 pub(crate) use compaction::PartialWrites;
 pub(crate) use orphans::Orphans;
 pub(crate) use snapshots::{Known, is_system_name};
+pub(crate) use stripes::is_bulk_write;
 
 use super::core::Core;
 use holdfast_objstore_base::exec;
@@ -79,6 +80,9 @@ pub(crate) struct Work {
     short: AtomicBool,
     /// The same for what is dead in stripes that are partly alive.
     worn: Signal,
+    /// A bulk write was published since the reaper last read the retired stripes.
+    bulk: AtomicBool,
+    bulk_published: Notify,
     stop: Told<bool>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
@@ -96,6 +100,8 @@ impl Default for Work {
             hurry: Signal::default(),
             short: AtomicBool::new(false),
             worn: Signal::default(),
+            bulk: AtomicBool::new(false),
+            bulk_published: Notify::new(),
             stop: Told::new(false),
             tasks: Mutex::default(),
         }

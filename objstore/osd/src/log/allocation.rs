@@ -2,6 +2,8 @@
 //!
 //! A record takes its place only in reserved blocks, so a full filesystem refuses it before it has a sequence number.
 //! The reservation window grows with recent traffic: a busy log reserves a segment with one call, and an idle log holds about 2 MiB.
+//! Retired segments stay allocated for reuse, as many as recent traffic would fill. Rewriting their blocks needs no allocation, no extent
+//! conversion and no discard. New segments come from this pool first, so the pool does not raise the log's peak size.
 //! Only the holder of `State::preparing` changes the reservation of a segment that is in one of the state's lists.
 
 use super::format::DATA_START;
@@ -17,8 +19,10 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 const WINDOW_MIN: u32 = 256;
 /// Host space is scarce when fewer segments than this fit in it.
 const SCARCE_SEGMENTS: u64 = 16;
-/// Retired segments that a busy log keeps allocated for reuse.
-const WARM_SEGMENTS: usize = 2;
+/// Retired segments that a busy log keeps allocated however little it appends, and when host space is scarce.
+const WARM_SEGMENTS_MIN: usize = 2;
+/// Each tick forgets one of this many parts of the demand. With a tick every 2 s, the pool is gone 25 s after a burst of 2 GiB.
+const DEMAND_PARTS: u64 = 4;
 
 /// The space behind a segment file. All generations of the segment share it.
 pub(super) struct Backing {
@@ -54,6 +58,17 @@ pub(super) struct Extension {
     pub end: u32,
     /// The class of the append that waits, if one does.
     pub need: Option<Need>,
+}
+
+/// How much of its unused space a log returns to the host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Trim {
+    /// The free segments beyond recent demand.
+    Busy,
+    /// Those, and the reservations for the next appends.
+    Idle,
+    /// Everything, because the log is closing.
+    All,
 }
 
 fn bytes(blocks: u32) -> u64 {
@@ -95,7 +110,13 @@ impl State {
 
     /// Whether a retired segment keeps its space for reuse.
     pub fn keeps_allocated(&self, config: &Config, segment: &Segment) -> bool {
-        !config.is_sparse() || segment.is_fully_reserved() && self.free.len() < self.ahead(config) + WARM_SEGMENTS
+        !config.is_sparse() || segment.is_fully_reserved() && self.free.len() < self.free_max(config, WARM_SEGMENTS_MIN)
+    }
+
+    /// Free segments that may hold space: those that must be ready, and a pool of at least `warm_min`.
+    fn free_max(&self, config: &Config, warm_min: usize) -> usize {
+        let demanded = if self.is_host_short() { 0 } else { self.demand_blocks / u64::from(config.segment_blocks()) };
+        self.ahead(config) + warm_min.max(demanded as usize)
     }
 
     /// Moves a free segment to the released ones, if more than `keep` are free. The caller must punch it.
@@ -106,16 +127,25 @@ impl State {
         Some(segment)
     }
 
-    /// Lowers the reservations that an idle log does not need. Returns the segments to punch.
-    fn plan_trim(&mut self, config: &Config) -> Vec<Arc<Segment>> {
+    /// Lowers the reservations that the log does not need. Returns the segments to punch.
+    fn plan_trim(&mut self, config: &Config, trim: Trim) -> Vec<Arc<Segment>> {
+        if trim == Trim::All {
+            self.demand_blocks = 0;
+        }
+        let keep = self.free_max(config, if trim == Trim::Busy { WARM_SEGMENTS_MIN } else { 0 });
+        let mut trimmed: Vec<_> = std::iter::from_fn(|| self.release_free(keep)).collect();
+        if trim == Trim::Busy {
+            return trimmed;
+        }
         self.recent_blocks = 0;
-        let (ahead, window) = (self.ahead(config), self.window(config));
-        let mut trimmed: Vec<_> = std::iter::from_fn(|| self.release_free(ahead)).collect();
+        let window = self.window(config);
         let sealed = self.segments.values().filter(|s| s.sealed.is_some()).map(|s| (&s.segment, s.end));
         let active = self.active.iter().map(|a| (&a.segment, a.next_block + window));
+        // The next burst begins in the active and the spare segment, so they are the last of the pool to go.
+        let is_pool_empty = self.free.len() <= self.ahead(config);
         let spare = self.spare.iter().map(|s| (s, DATA_START + window));
         let released = self.released.iter().map(|s| (s, DATA_START));
-        for (segment, end) in sealed.chain(active).chain(spare).chain(released) {
+        for (segment, end) in sealed.chain(active.chain(spare).filter(|_| is_pool_empty)).chain(released) {
             if segment.backing.reserved() > end + config.window_min() {
                 segment.backing.set_reserved(end);
                 trimmed.push(segment.clone());
@@ -194,8 +224,15 @@ impl Log {
         self.0.config.is_sparse()
     }
 
-    /// Returns the space that is reserved for future appends to the host. Call it when the log is idle.
-    pub async fn trim(&self) {
+    /// Lets recent demand fade. Call it at a steady interval. Returns whether the pool of free segments is large enough to trim.
+    pub fn age_demand(&self) -> bool {
+        let mut st = self.0.state.lock();
+        st.demand_blocks -= st.demand_blocks.div_ceil(DEMAND_PARTS);
+        self.returns_space() && st.free.len() > st.ahead(&self.0.config) + WARM_SEGMENTS_MIN
+    }
+
+    /// Returns space that is kept for future appends to the host.
+    pub async fn trim(&self, trim: Trim) {
         let shared = &self.0;
         let Some(preparing) = self.returns_space().then(|| PreparationEnds::try_begin(shared)).flatten() else { return };
         let this = shared.clone();
@@ -203,7 +240,7 @@ impl Log {
         holdfast_objstore_base::detach::Detach::new(&shared.runtime, async move {
             let _preparing = preparing;
             if this.blocking(|s| s.measure_host()).await.is_ok() {
-                let trimmed = this.state.lock().plan_trim(&this.config);
+                let trimmed = this.state.lock().plan_trim(&this.config, trim);
                 for segment in trimmed {
                     this.punch(segment).await;
                 }

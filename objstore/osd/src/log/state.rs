@@ -63,6 +63,8 @@ pub(super) struct State {
     pub extension_refused: bool,
     /// Blocks appended since the log was last idle.
     pub recent_blocks: u32,
+    /// Blocks appended, with older ones counting less and less.
+    pub demand_blocks: u64,
     /// The host filesystem was nearly full when last measured.
     pub host_scarce: bool,
     /// Writes that failed with ENOSPC and are being retried.

@@ -335,6 +335,7 @@ impl State {
         let seq = self.seq_next;
         self.seq_next += 1;
         self.recent_blocks = self.recent_blocks.saturating_add(blocks);
+        self.demand_blocks += u64::from(blocks);
         self.in_flight.insert(seq, position);
         self.writing += 1;
         let in_service = self.segments.get_mut(&position.life).expect("the active segment is in service");

@@ -5,7 +5,8 @@
 
 use super::osd::{Inner, Osd};
 use super::snapshot;
-use crate::log::{self, Location};
+use crate::log::{self, Location, Trim};
+use futures::future::join_all;
 use holdfast_objstore_base::{exec, failpoint};
 use holdfast_objstore_proto::shard::Result;
 use std::sync::Arc;
@@ -16,6 +17,8 @@ use std::time::Duration;
 const PIECE: usize = 2048;
 /// Dead segments kept only by their deletes, beyond which a checkpoint is made to let them go.
 const PINNED_MAX: usize = 4;
+/// Segments that are retired together. The device serves their header flushes with few flushes of its own.
+const RETIRES_AT_ONCE: usize = 16;
 /// Of what is written, checkpoints are one in so many bytes at most.
 const CHECKPOINT_PART: u64 = 8;
 
@@ -36,6 +39,8 @@ pub(super) struct Due {
     pub changes_at_tick: u64,
     /// The last tick found the OSD idle, and `reclaim` has not acted on that yet.
     pub idle: bool,
+    /// The last tick found a pool of free segments, and `reclaim` has not trimmed it yet.
+    pub has_pool: bool,
     /// A shard was deleted or replaced.
     pub something_died: bool,
     /// The segment appended to last: once it changes, the one before may be given back.
@@ -83,7 +88,7 @@ impl Inner {
         {
             let mut st = self.state.lock();
             let due = st.keeping.checkpoint(self.config.checkpoint_bytes) || st.keeping.something_died || st.keeping.new_segment;
-            if !due && !st.keeping.idle {
+            if !due && !st.keeping.idle && !st.keeping.has_pool {
                 return;
             }
             if st.keeping.running {
@@ -193,16 +198,21 @@ impl Inner {
             if dead.is_empty() {
                 return Ok(());
             }
-            for life in dead {
-                self.log.retire(life).await?;
-                // Only now: what this segment's shards pinned elsewhere is free.
-                let mut st = self.state.lock();
-                st.index.retired(life);
-                st.cleaning.given_back += 1;
-                drop(st);
-                self.ease();
+            for batch in dead.chunks(RETIRES_AT_ONCE) {
+                join_all(batch.iter().map(|life| self.retire_segment(*life))).await.into_iter().collect::<log::Result<()>>()?;
             }
         }
+    }
+
+    async fn retire_segment(&self, life: u32) -> log::Result<()> {
+        self.log.retire(life).await?;
+        // Only now: what this segment's shards pinned elsewhere is free.
+        let mut st = self.state.lock();
+        st.index.retired(life);
+        st.cleaning.given_back += 1;
+        drop(st);
+        self.ease();
+        Ok(())
     }
 
     /// Leaves the device to others for a multiple of the time that a piece of a checkpoint took, unless somebody waits for its end.
@@ -300,7 +310,7 @@ impl Osd {
                 inner.checkpoint().await?;
             }
             inner.log.close().await?;
-            inner.log.trim().await;
+            inner.log.trim(Trim::All).await;
             Ok(())
         };
         work.await.map_err(|e| inner.refused(e))

@@ -6,7 +6,7 @@
 use super::clean::{Candidate, Run, VICTIMS_MAX};
 use super::osd::{Inner, Osd};
 use crate::log::format::DATA_START;
-use crate::log::{self, SegmentInfo};
+use crate::log::{self, SegmentInfo, Trim};
 use holdfast_objstore_base::units::BLOCK;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -37,8 +37,10 @@ struct Usage {
 impl Osd {
     /// Call every few seconds. An OSD that was idle since the last call returns its unused space to the host.
     pub fn tick(&self) {
+        let has_pool = self.0.log.age_demand();
         {
             let keeping = &mut self.0.state.lock().keeping;
+            keeping.has_pool = has_pool;
             let appended = keeping.changes - std::mem::replace(&mut keeping.changes_at_tick, keeping.changes);
             keeping.idle = appended < IDLE_BYTES && self.0.log.returns_space();
         }
@@ -70,8 +72,9 @@ impl Inner {
                 Err(e) => return Err(e),
             }
         }
-        if idle {
-            self.log.trim().await;
+        let has_pool = std::mem::take(&mut self.state.lock().keeping.has_pool);
+        if idle || has_pool {
+            self.log.trim(if idle { Trim::Idle } else { Trim::Busy }).await;
         }
         let mut st = self.state.lock();
         if st.cleaning.given_back != retired {

@@ -122,24 +122,31 @@ impl Client {
 
     /// Publishes one stripe of `len` bytes at the file's start.
     pub async fn write(&self, ino: InodeId, len: u32) -> Arc<StripeMeta> {
-        let id = self.ids.stripe().await.expect("an id");
-        let code = Code::new(1, 0);
-        let stripe =
-            Arc::new(StripeMeta { id, codec: Codec::Replica, code, len, digest: 1, osds: [OsdId(0)].into_iter().collect(), missing: 0 });
+        self.write_stripes(ino, 1, len).await.remove(0)
+    }
+
+    /// Publishes `count` stripes of `len` bytes, one after the other from the file's start.
+    pub async fn write_stripes(&self, ino: InodeId, count: u64, len: u32) -> Vec<Arc<StripeMeta>> {
+        let (mut stripes, mut extents) = (Vec::new(), Vec::new());
+        for n in 0..count {
+            let (id, code, osds) = (self.ids.stripe().await.expect("an id"), Code::new(1, 0), [OsdId(0)].into_iter().collect());
+            stripes.push(Arc::new(StripeMeta { id, codec: Codec::Replica, code, len, digest: 1, osds, missing: 0 }));
+            extents.push(Extent { offset: n * u64::from(len), len, stripe: id, stripe_offset: 0 });
+        }
         let (attr, _) = self.meta.getattr(ino).await.expect("is there");
         let publish = Publish {
             ino,
             number: attr.number + 1,
-            extents: vec![Extent { offset: 0, len, stripe: id, stripe_offset: 0 }],
-            stripes: vec![stripe.clone()],
+            extents,
+            stripes: stripes.clone(),
             inline: vec![],
-            size: attr.size.max(len as u64),
+            size: attr.size.max(count * u64::from(len)),
             mtime: 1,
             ctime: 1,
             clear_suid: false,
         };
         self.meta.submit(Command::Publish(publish)).await.expect("publishes");
-        stripe
+        stripes
     }
 }
 

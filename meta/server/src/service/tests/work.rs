@@ -146,3 +146,25 @@ async fn retired_stripes_wait_out_the_grace_and_failures_are_tried_again() {
     assert_eq!(service.metrics().stripe_delete_failures.get(), 2);
     assert_eq!(a.meta.extents(f, 0..1).await.expect("reads")[0].stripe, second);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_bulk_write_ends_the_grace_unless_a_download_is_running() {
+    const CHUNK: u32 = 4 << 20;
+    let grace = Duration::from_secs(3600);
+    for (chunks, is_downloading, deleted) in [(16, false, 16), (15, false, 0), (16, true, 0)] {
+        let service = Service::in_memory_with(crate::Config { stripe_grace: grace, ..config() }, Arc::new(clock()));
+        let reaped = Arc::new(Deleted::default());
+        service.reap_stripes(Arc::new(To(reaped.clone())));
+        let (mount, gateway) = (Client::mount(&service, "a").await, Client::gateway(&service).await);
+        let root = home(&mount).await;
+        let (file, other) = (mount.file(root, "f").await, mount.file(root, "g").await);
+        if is_downloading {
+            gateway.meta.opened(other).await.expect("opens");
+        }
+        for _ in 0..2 {
+            mount.write_stripes(file, chunks, CHUNK).await;
+        }
+        tokio::time::sleep(grace / 2).await;
+        assert_eq!(reaped.stripes.lock().len(), deleted, "{chunks} chunks, downloading: {is_downloading}");
+    }
+}

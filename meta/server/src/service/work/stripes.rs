@@ -4,6 +4,7 @@
 //! Both steps may be repeated. Stripes retired within a grace are deleted together; where space is short the grace ends at once, for it is
 //! not what protects readers: the object cluster waits for reads under way before it deletes, and a later one that still has
 //! the old map finds the stripe gone and looks at the map again.
+//! A bulk write ends the grace too, so that the writer can reuse the space of what it overwrites.
 //! What it leaves out: shards that no record names; reconciling finds those.
 
 use super::super::core::Core;
@@ -14,12 +15,16 @@ use holdfast_objstore_base::failpoint;
 use holdfast_objstore_proto::StripeMeta;
 use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Stripes that share one grace.
 const ROUND_MAX: usize = 65_536;
 
 /// Stripes read from the state at a time.
 const PAGE: usize = 512;
+
+/// A command that publishes this much is a batch by itself. It fills a segment of an OSD.
+const BULK_BYTES_MIN: u64 = 64 << 20;
 
 /// Deletes stripes from the object cluster.
 pub trait StripeReaper: Send + Sync + 'static {
@@ -36,10 +41,40 @@ impl StripeReaper for NoStripes {
     }
 }
 
+pub(crate) fn is_bulk_write(command: &Command) -> bool {
+    command.publishes().flat_map(|publish| &publish.stripes).map(|stripe| u64::from(stripe.len)).sum::<u64>() >= BULK_BYTES_MIN
+}
+
+impl Core {
+    /// Ends the grace of the stripes that are retired now, unless S3 is reading: a download can finish from a map that it has saved.
+    pub(crate) fn after_bulk_write(&self) {
+        let uncached: Vec<_> = self.sessions.lock().values().filter(|session| !session.caching).map(|session| session.id).collect();
+        if uncached.into_iter().all(|session| self.opens.open_by(session) == 0) {
+            self.work.bulk.store(true, Ordering::Release);
+            self.work.bulk_published.notify_waiters();
+            self.work.stripes.notify();
+        }
+    }
+
+    /// Waits for the end of a round's grace. False: it is to stop.
+    async fn pass_stripe_grace(&self) -> bool {
+        let bulk_published = self.work.bulk_published.notified();
+        if self.work.bulk.load(Ordering::Acquire) {
+            return true;
+        }
+        tokio::select! {
+            biased;
+            goes_on = self.work.gather(self.config.stripe_grace) => goes_on,
+            () = bulk_published => true,
+        }
+    }
+}
+
 pub(super) async fn run(core: Arc<Core>, reaper: Arc<dyn StripeReaper>) {
     let mut backoff = Backoff::new();
     while core.work.unless_stopped(core.work.stripes.notified()).await {
         loop {
+            let follows_bulk = core.work.bulk.swap(false, Ordering::AcqRel);
             let round = match round(&core).await {
                 Ok(round) => round,
                 Err(MetaError::Failed(_)) => return,
@@ -54,7 +89,7 @@ pub(super) async fn run(core: Arc<Core>, reaper: Arc<dyn StripeReaper>) {
             if round.is_empty() {
                 break;
             }
-            if !core.work.gather(core.config.stripe_grace).await {
+            if !follows_bulk && !core.pass_stripe_grace().await {
                 return;
             }
             let mut failed = false;

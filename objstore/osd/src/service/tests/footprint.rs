@@ -31,6 +31,13 @@ async fn idle(osd: &Osd) {
     }
 }
 
+/// Long enough for the pool of free segments to go.
+async fn long_idle(osd: &Osd) {
+    for _ in 0..7 {
+        idle(osd).await;
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn allocated_space_follows_the_live_shards() {
     let (disk, osd) = roomy(Allocation::default()).await;
@@ -51,7 +58,7 @@ async fn allocated_space_follows_the_live_shards() {
         osd.delete(old.collect()).await.unwrap();
         assert!(occupied(&disk) <= live * 3 / 2 + 16 * LARGE_SEGMENT, "batch {batch}: {} for {live}", occupied(&disk));
     }
-    idle(&osd).await;
+    long_idle(&osd).await;
     assert!(occupied(&disk) <= live * 11 / 10 + 3 * LARGE_SEGMENT, "{} for {live}", occupied(&disk));
     let steps = disk.steps();
     idle(&osd).await;
@@ -60,7 +67,7 @@ async fn allocated_space_follows_the_live_shards() {
         assert!(has(&osd, *id, 9).await);
     }
     osd.delete(ids.into_iter().map(stripe).collect()).await.unwrap();
-    idle(&osd).await;
+    long_idle(&osd).await;
     assert!(occupied(&disk) <= 2 * LARGE_SEGMENT, "{}", occupied(&disk));
 }
 
@@ -76,7 +83,7 @@ async fn level_1_has_no_sparse_segment_and_an_upgrade_returns_the_space() {
     let sizes: Vec<u64> = (0..).map_while(|n| disk.open(&segment_path(n), Open::Existing).ok()?.allocated().ok()).collect();
     assert!(sizes.len() > 5 && sizes.iter().all(|size| *size == LARGE_SEGMENT), "{sizes:?}");
     level.raise(FormatLevel::V2);
-    idle(&osd).await;
+    long_idle(&osd).await;
     assert!(occupied(&disk) <= LARGE_SEGMENT, "{}", occupied(&disk));
     put(&osd, 100, 100).await;
     osd.flush().await.unwrap();
@@ -140,4 +147,39 @@ async fn idle_housekeeping_does_not_count_as_progress() {
     put(&osd, 1, 9).await;
     idle(&osd).await;
     assert_eq!(osd.steps(), 0, "each step restarts the timeout of a hung write");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_keeps_its_segments_for_the_next_one_and_they_go_when_none_comes() {
+    let (disk, osd) = roomy(Allocation::default()).await;
+    let burst = async |first: u64| {
+        for id in first..first + 200 {
+            put(&osd, id, 9).await;
+        }
+        let peak = occupied(&disk);
+        osd.delete((first..first + 200).map(stripe).collect()).await.unwrap();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        peak
+    };
+    let peak = burst(0).await;
+    assert!(osd.0.log.segments().len() <= 2 && occupied(&disk) >= peak - 2 * LARGE_SEGMENT, "{} of {peak}", occupied(&disk));
+    assert!(burst(1000).await <= peak + 2 * LARGE_SEGMENT, "the pool does not raise the peak");
+    long_idle(&osd).await;
+    assert!(occupied(&disk) <= 2 * LARGE_SEGMENT, "{}", occupied(&disk));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_pool_of_segments_goes_at_the_next_tick_when_the_host_runs_short() {
+    let (disk, osd) = roomy(Allocation::default()).await;
+    for id in 0..400 {
+        put(&osd, id, 9).await;
+    }
+    osd.delete((0..400).map(stripe).collect()).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let pooled = occupied(&disk);
+    assert!(pooled >= 25 * LARGE_SEGMENT, "{pooled}");
+    disk.set_capacity(Some(pooled + LARGE_SEGMENT));
+    osd.tick();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert!(occupied(&disk) <= 8 * LARGE_SEGMENT, "{}", occupied(&disk));
 }
