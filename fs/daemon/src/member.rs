@@ -74,6 +74,7 @@ impl Member {
             map.map_or_else(|| first_map(holdfast_fs_node::Member { host: host.clone(), address: address.clone(), roles }, parts), Ok)?;
         let (control, meta) = (Worker::start("control").await?, Worker::start("meta").await?);
         let network = TlsNetwork::at_level(&file.identity, parts.layout.level.clone())?;
+        network.start_threads(holdfast_objstore_base::offload::other_cores()).await?;
         network.metrics().register(parts.registry.sub_registry_with_prefix("holdfast"));
         let joins = {
             let _entered = control.handle.enter();

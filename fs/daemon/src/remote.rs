@@ -59,6 +59,7 @@ impl Connection {
         let (identity, _, address) = join::enroll(&nodes, &token, None).await.context("cannot mount")?;
         let store = tokio::task::spawn_blocking(move || store::open_for_mount(store, address, token.cluster, memory, limits)).await??;
         let (network, shares, mut registry) = (TlsNetwork::new(&identity)?, Shares::of(memory), Registry::with_prefix("holdfast"));
+        network.start_threads(holdfast_objstore_base::offload::other_cores()).await?;
         network.metrics().register(&mut registry);
         store.iter().for_each(|store| store.metrics().register(&mut registry));
         // Commas separate mount options, so the mount table shows only the first address.

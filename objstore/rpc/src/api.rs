@@ -125,6 +125,10 @@ pub trait Handler: Send + Sync + 'static {
 pub trait Network: Send + Sync + 'static {
     /// Each channel has its own connection. The connection runs on the runtime of the call that opens it.
     fn channel(&self, target: Target, service: Service) -> Arc<dyn Channel>;
+    /// A channel for large messages. Its connection may run on another thread, which adds a hand-off to each call.
+    fn bulk_channel(&self, target: Target, service: Service) -> Arc<dyn Channel> {
+        self.channel(target, service)
+    }
     /// Serves `service` on the calling runtime, in place of any earlier handler. Until then its callers get `Unreachable`.
     fn serve(&self, service: Service, handler: Arc<dyn Handler>);
     /// The cluster's format level, as far as this process knows. No request passes to or from a release that does not support it.

@@ -12,6 +12,7 @@ mod grpc;
 mod listener;
 mod metrics;
 mod server;
+mod threads;
 mod window;
 
 pub use grpc::{GrpcStream, connect_grpc};
@@ -38,6 +39,8 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 const SEND_BUFFER_BYTES: usize = 256 << 10;
 /// The most frames that share one write.
 const BATCH_FRAMES_MAX: usize = 64;
+/// A thread moves about 1 GB/s, so this many fill a link of 100 Gbit/s.
+const THREADS_MAX: usize = 12;
 /// Every read bypasses a `BufReader` of this capacity.
 const UNBUFFERED: usize = 1;
 
@@ -60,6 +63,7 @@ struct Shared {
     /// The peers whose release has been reported as unfit. They retry several times a second.
     reported: Mutex<BTreeSet<Peer>>,
     advertised: OnceLock<String>,
+    threads: OnceLock<threads::Threads>,
     stopped: watch::Sender<bool>,
     metrics: Metrics,
 }
@@ -99,6 +103,7 @@ impl TlsNetwork {
             server_config: config::server(identity)?,
             reported: Mutex::default(),
             advertised: OnceLock::new(),
+            threads: OnceLock::new(),
             stopped: watch::Sender::new(false),
             metrics: Metrics::default(),
         }))))
@@ -107,6 +112,12 @@ impl TlsNetwork {
     /// Without an authorizer, every other process is [`Access::Unknown`].
     pub fn set_authorizer(&self, authorizer: Authorizer) {
         self.0.router.set_authorizer(authorizer);
+    }
+
+    /// Starts `count` threads that share later shard connections and bulk channels with the runtimes that would run them.
+    pub async fn start_threads(&self, count: usize) -> io::Result<()> {
+        let threads = threads::Threads::start(count.min(THREADS_MAX)).await?;
+        self.0.threads.set(threads).map_err(|_| io::Error::other("the network already has its threads"))
     }
 
     /// Accepts connections on the calling runtime, and yields those that use gRPC. Calls to `advertised` skip the socket.
@@ -134,7 +145,12 @@ impl TlsNetwork {
 
 impl Network for TlsNetwork {
     fn channel(&self, target: Target, service: Service) -> Arc<dyn Channel> {
-        Arc::new(channel::TlsChannel::new(self.0.clone(), target, service))
+        Arc::new(channel::TlsChannel::new(self.0.clone(), target, service, None))
+    }
+
+    fn bulk_channel(&self, target: Target, service: Service) -> Arc<dyn Channel> {
+        let runtime = self.0.threads.get().and_then(threads::Threads::for_outgoing);
+        Arc::new(channel::TlsChannel::new(self.0.clone(), target, service, runtime))
     }
 
     fn serve(&self, service: Service, handler: Arc<dyn Handler>) {

@@ -48,7 +48,14 @@ struct State {
     returns: u64,
     osds: BTreeMap<OsdId, Status>,
     /// One per OSD, so that a hung disk does not use up the flow control window of its neighbours.
-    channels: BTreeMap<OsdId, Arc<dyn Channel>>,
+    channels: BTreeMap<(OsdId, Lane), Arc<dyn Channel>>,
+}
+
+/// Small calls have a connection of their own, so that they neither wait behind large ones nor change threads.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Lane {
+    Small,
+    Bulk,
 }
 
 impl Link {
@@ -59,8 +66,12 @@ impl Link {
         link
     }
 
-    pub fn channel(&self, osd: OsdId) -> Arc<dyn Channel> {
-        self.state.lock().channels.entry(osd).or_insert_with(|| self.network.channel(self.target.clone(), Service::Shard)).clone()
+    pub fn channel(&self, osd: OsdId, lane: Lane) -> Arc<dyn Channel> {
+        let open = || match lane {
+            Lane::Small => self.network.channel(self.target.clone(), Service::Shard),
+            Lane::Bulk => self.network.bulk_channel(self.target.clone(), Service::Shard),
+        };
+        self.state.lock().channels.entry((osd, lane)).or_insert_with(open).clone()
     }
 
     pub fn status<T: Default>(&self, osd: OsdId, read: impl FnOnce(&Status) -> T) -> T {

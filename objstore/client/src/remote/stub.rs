@@ -4,7 +4,7 @@
 //! `Down` therefore leaves the outcome unknown: the request may have run, or may still run.
 
 use super::OsdLocation;
-use super::link::Link;
+use super::link::{Lane, Link};
 use super::wire::{Answer, CallReply, ITEMS_MAX, Op, Request};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
@@ -21,6 +21,8 @@ use std::time::Duration;
 
 /// The timeout of each attempt, in seconds. They are long because probes detect a dead node, and resending burdens a slow one.
 const TIMEOUTS_S: [u64; 5] = [4, 8, 16, 32, 32];
+/// Encrypting and copying this much takes several times as long as handing it to another thread.
+const BULK_BYTES_MIN: usize = 192 << 10;
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 
 pub(super) struct RemoteOsd {
@@ -40,20 +42,22 @@ impl RemoteOsd {
     }
 
     async fn call(&self, op: Op, body: Bytes) -> Result<(Answer, Bytes)> {
+        let bytes = if let Op::Get { len, .. } = op { len as usize } else { body.len() };
+        let lane = if bytes >= BULK_BYTES_MIN { Lane::Bulk } else { Lane::Small };
         let request = Message::new(&Request::Call { term: self.link.role.term(), osd: self.osd, op }, body).map_err(|e| self.down(e))?;
         let (reply, body) = tokio::select! {
             biased;
             why = self.link.lost() => return Err(self.down(why)),
-            reply = self.send(request) => reply.map_err(|e| self.down(e))?,
+            reply = self.send(request, lane) => reply.map_err(|e| self.down(e))?,
         };
         self.link.heard(self.osd, reply.status);
         Ok((reply.result?, body))
     }
 
-    async fn send(&self, request: Message) -> std::result::Result<(CallReply, Bytes), rpc::Error> {
+    async fn send(&self, request: Message, lane: Lane) -> std::result::Result<(CallReply, Bytes), rpc::Error> {
         let mut attempt = 0;
         loop {
-            let reply = self.link.channel(self.osd).call(request.clone(), Duration::from_secs(TIMEOUTS_S[attempt])).await;
+            let reply = self.link.channel(self.osd, lane).call(request.clone(), Duration::from_secs(TIMEOUTS_S[attempt])).await;
             attempt += 1;
             match reply.and_then(verified) {
                 Err(rpc::Error::Unreachable(_) | rpc::Error::OutcomeUnknown(_)) if attempt < TIMEOUTS_S.len() => {

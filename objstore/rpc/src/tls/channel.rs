@@ -9,6 +9,7 @@ use holdfast_objstore_base::BoxFuture;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 /// The least time between two connection attempts of a channel. It bounds the handshakes that a retry loop can cause.
@@ -20,6 +21,8 @@ pub struct TlsChannel {
     service: Service,
     /// A closed connection returns its credit, so one window serves all of the channel's connections.
     window: Window,
+    /// Where the connection runs, if not on the runtime of the call that opens it.
+    runtime: Option<Handle>,
     connection: Mutex<Option<Arc<Connection>>>,
 }
 
@@ -58,8 +61,8 @@ impl Channel for TlsChannel {
 }
 
 impl TlsChannel {
-    pub(super) fn new(shared: Arc<Shared>, target: Target, service: Service) -> Self {
-        Self { shared, target, service, window: Window::new(service), connection: Mutex::new(None) }
+    pub(super) fn new(shared: Arc<Shared>, target: Target, service: Service, runtime: Option<Handle>) -> Self {
+        Self { shared, target, service, window: Window::new(service), runtime, connection: Mutex::new(None) }
     }
 
     /// Sets `sent` as soon as the request might run.
@@ -97,6 +100,7 @@ impl TlsChannel {
             Some(closed) => Instant::now().max(closed.start + RECONNECT_INTERVAL),
             None => Instant::now(),
         };
+        let _entered = self.runtime.as_ref().map(Handle::enter);
         current.insert(Arc::new(Connection::open(self.shared.clone(), self.target.clone(), self.service, start))).clone()
     }
 }

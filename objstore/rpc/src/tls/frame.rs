@@ -11,7 +11,6 @@ use crate::dispatch::{self, Outcome};
 use crate::{Error, MESSAGE_BYTES_MAX, Message, Service};
 use bytes::{Buf, BufMut, Bytes};
 use holdfast_objstore_base::buf::AlignedBuf;
-use holdfast_objstore_base::units::BLOCK;
 use prometheus_client::metrics::counter::Counter;
 use std::io::{self, IoSlice};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -23,7 +22,7 @@ pub const GREETING_BYTES: usize = 8;
 pub const HEADER_BYTES: usize = 20;
 /// A service's position here is its number on the wire.
 const SERVICES: [Service; 6] = [Service::Raft, Service::Lease, Service::Meta, Service::Shard, Service::Cluster, Service::Relay];
-/// From this size, a body is aligned by allocating one more block, which avoids zeroing it first.
+/// From this size, a message is worth a turn of the scheduler.
 const BULK_BYTES_MIN: usize = 128 << 10;
 
 pub fn greeting(service: Service) -> Vec<u8> {
@@ -184,16 +183,9 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         if len == 0 {
             return Ok(Bytes::new());
         }
-        if len < BULK_BYTES_MIN {
-            let mut body = AlignedBuf::zeroed(len);
-            self.fill(&mut body[..], len).await?;
-            return Ok(body.freeze());
-        }
-        let mut body = Vec::<u8>::with_capacity(len + BLOCK);
-        let padding = body.as_ptr().addr().wrapping_neg() % BLOCK;
-        body.resize(padding, 0);
-        self.fill(&mut body, len).await?;
-        Ok(Bytes::from_owner(body).slice(padding..))
+        let mut body = AlignedBuf::for_overwrite(len);
+        self.fill(&mut body[..], len).await?;
+        Ok(body.freeze())
     }
 
     async fn fill(&mut self, buffer: impl BufMut, len: usize) -> io::Result<()> {

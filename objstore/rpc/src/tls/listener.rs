@@ -4,6 +4,7 @@
 //! has the most. Idle connections therefore cannot keep a peer out.
 
 use super::frame::{self, Frame};
+use super::threads::Threads;
 use super::{GrpcStream, SEND_BUFFER_BYTES, Shared, Socket, Stream, UNBUFFERED, config, greeting, receive_buffer_bytes, server};
 use crate::{Caller, Error, Peer, Release, Service};
 use socket2::{SockRef, TcpKeepalive};
@@ -113,8 +114,10 @@ async fn accept_frames(shared: &Arc<Shared>, mut stream: Stream, peer: Option<Pe
     };
     greeting::accept(&mut stream).await?;
     let caller = Arc::new(Caller { release, address: Some(address) });
-    move_to(&route.runtime, &mut stream, service)?;
-    route.runtime.spawn(shared.clone().until_shutdown(server::run(shared.clone(), stream, peer, caller, service)));
+    let thread = shared.threads.get().filter(|_| service == Service::Shard).and_then(Threads::for_incoming);
+    let runtime = thread.unwrap_or(route.runtime);
+    move_to(&runtime, &mut stream, service)?;
+    runtime.spawn(shared.clone().until_shutdown(server::run(shared.clone(), stream, peer, caller, service)));
     Ok(())
 }
 

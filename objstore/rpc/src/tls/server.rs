@@ -8,6 +8,7 @@ use crate::{Caller, Error, Message, Peer, Service};
 use std::io;
 use std::sync::Arc;
 use tokio::io::{ReadHalf, WriteHalf};
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 struct Connection {
@@ -70,7 +71,8 @@ impl Connection {
         let (shared, peer, service, replies) = (self.shared.clone(), self.peer, self.service, self.replies.clone());
         let caller = self.caller.clone();
         shared.metrics.requests.inc();
-        route.runtime.clone().spawn(async move {
+        let runtime = if service == Service::Shard { Handle::current() } else { route.runtime.clone() };
+        runtime.spawn(async move {
             // The peer may have been revoked while its payload was arriving.
             let outcome = match shared.router.authorize(peer, service) {
                 Ok(()) => run_handler(&route, peer, caller, request).await,

@@ -175,3 +175,22 @@ async fn grpc_streams_name_their_peer_and_only_members_keep_them() {
         assert_eq!(near.read_u8().await.is_ok(), peer == Some(NODE));
     }
 }
+
+#[tokio::test]
+async fn shard_connections_are_spread_over_the_threads_and_other_services_stay() {
+    let server = Server::start();
+    server.network.start_threads(2).await.unwrap();
+    server.network.serve(Service::Shard, server.echo.clone());
+    let client = server.client();
+    client.start_threads(1).await.unwrap();
+    for (service, on_threads) in [(Service::Shard, 4), (Service::Meta, 0)] {
+        let mut threads = Vec::new();
+        for _ in 0..6 {
+            let channel = client.bulk_channel(any_node(&server.address), service);
+            threads.push(channel.call(message("thread"), LONG).await.unwrap());
+            let bulk = Message { body: vec![7; 3 << 20].into(), ..message("echo") };
+            assert!(channel.call(bulk.clone(), LONG).await == Ok(bulk));
+        }
+        assert_eq!(threads.iter().filter(|name| **name == message("shards")).count(), on_threads, "{service:?}");
+    }
+}
