@@ -50,6 +50,7 @@ mod lease;
 pub mod locks;
 pub mod metrics;
 mod names;
+mod neighbours;
 mod ops;
 mod outage;
 mod pages;

@@ -1,6 +1,9 @@
 //! Finding sequential readers and choosing what to read ahead. Pure: no I/O.
 //!
 //! What always holds: at most a window beyond what was read is asked for, each byte once; a random reader asks for nothing.
+//!
+//! The kernel sends a direct read of several MiB as requests of 1 MiB, one after the other. When a reader's last two runs of requests had
+//! the same length, the first request of its next run therefore asks for the whole run.
 
 use std::ops::Range;
 
@@ -8,6 +11,8 @@ const WINDOW_MIN: u64 = 512 << 10;
 const REFILL_BYTES: u64 = 4 << 20;
 /// Reads of a stream may be this far out of order: the kernel sends several at once.
 const SLACK: u64 = 2 << 20;
+/// The kernel cuts a call into requests of this size, less a page if the caller's buffer is not aligned.
+const PART_BYTES_MIN: u64 = (1 << 20) - 4096;
 
 #[derive(Debug, Default)]
 pub struct Readahead {
@@ -18,6 +23,10 @@ pub struct Readahead {
     window: u64,
     /// Asked for up to here.
     ahead: u64,
+    /// Where the current run of reads began.
+    start: u64,
+    /// The length of the run before it.
+    last_run: u64,
 }
 
 /// What follows from a read.
@@ -33,13 +42,17 @@ impl Readahead {
         let end = offset + len;
         let near = offset <= self.next + SLACK && end + SLACK >= self.next;
         if !near || (offset == 0 && self.next > SLACK) {
-            *self = Self { next: end, ..Self::default() };
-            return Advice { hit: false, prefetch: end..end };
+            let run = self.next - self.start;
+            let is_cut_call = len >= PART_BYTES_MIN && run == self.last_run && run > len && run <= window_max;
+            let ahead = if is_cut_call { offset + run } else { 0 };
+            *self = Self { next: end, start: offset, last_run: run, ahead, ..Self::default() };
+            // With its own bytes, which must reach the device first.
+            return Advice { hit: false, prefetch: if is_cut_call { offset..ahead } else { end..end } };
         }
         let hit = end <= self.ahead;
         self.streak += 1;
         self.next = self.next.max(end);
-        if self.streak < 2 {
+        if self.streak < 2 || hit && self.window == 0 {
             return Advice { hit, prefetch: end..end };
         }
         self.ahead = self.ahead.max(self.next);
@@ -77,6 +90,22 @@ mod tests {
         for i in 0..64u64 {
             let a = r.read((i * 7919 % 64) << 24, 4096, 8 << 20);
             assert!(a.prefetch.is_empty());
+        }
+    }
+
+    #[test]
+    fn a_call_that_the_kernel_cuts_is_asked_for_whole_and_no_further() {
+        const MIB: u64 = 1 << 20;
+        for parts in [1, 2, 4, 8] {
+            let mut r = Readahead::default();
+            let mut call = |at: u64| -> Vec<_> {
+                (0..parts).map(|part| r.read(at + part * MIB, MIB, 16 * MIB).prefetch).filter(|asked| !asked.is_empty()).collect()
+            };
+            call(900 * MIB);
+            call(100 * MIB);
+            for at in [500 * MIB, 300 * MIB] {
+                assert_eq!(call(at), Vec::from_iter((parts > 1).then_some(at..at + parts * MIB)), "{parts} parts");
+            }
         }
     }
 }

@@ -14,6 +14,7 @@ use crate::inline::Keeper;
 use crate::inode::Inode;
 use crate::locks::MountLocks;
 use crate::metrics::Metrics;
+use crate::neighbours::Neighbours;
 use crate::pin::Pins;
 use crate::recall::RecentRecalls;
 use crate::resident::Resident;
@@ -98,6 +99,7 @@ pub struct Vfs {
     pub(crate) recent: Mutex<RecentRecalls>,
     kernel: OnceLock<KernelFeatures>,
     pub(crate) maps: Mutex<LoadedMaps>,
+    pub(crate) neighbours: Mutex<Neighbours>,
     /// Bytes kept with maps.
     pub(crate) inlined: Keeper,
     pub(crate) xattr_capacity: Arc<Semaphore>,
@@ -111,6 +113,8 @@ pub struct Vfs {
     pub(crate) losses: Losses,
     /// Bytes that have landed since what had landed was published for want of room.
     pub(crate) hidden: AtomicU64,
+    /// Bytes that have landed within committed files since overwrites last started a publish.
+    pub(crate) overwritten: AtomicU64,
     pub(crate) resident: Resident,
     pub(crate) pins: Mutex<Pins>,
     /// Counts this mount's own changes.
@@ -168,6 +172,7 @@ impl Vfs {
             recent: Mutex::default(),
             kernel: OnceLock::new(),
             maps: Mutex::default(),
+            neighbours: Mutex::default(),
             inlined: Keeper::default(),
             garbage: Mutex::default(),
             making_room: AtomicBool::new(false),
@@ -176,6 +181,7 @@ impl Vfs {
             unheard: Mutex::default(),
             losses: Losses::new(group.metrics.vfs_write_errors.clone()),
             hidden: AtomicU64::new(0),
+            overwritten: AtomicU64::new(0),
             resident: Resident::default(),
             pins: Mutex::default(),
             changes: AtomicU64::new(0),

@@ -141,11 +141,16 @@ impl Vfs {
             Reading(inode)
         };
         let ahead = self.advise(handle, &range);
+        if range.start == 0 {
+            self.read_neighbours_ahead(inode.ino);
+        }
         let wanted = range.start..range.end.max(ahead.prefetch.end);
         if ahead.hit {
             self.metrics().vfs_readahead_hits.inc();
         }
-        if !ahead.prefetch.is_empty()
+        if ahead.prefetch.contains(&range.start) {
+            Box::pin(self.prefetch(inode, ahead.prefetch)).await;
+        } else if !ahead.prefetch.is_empty()
             && let Some(me) = self.me.upgrade()
         {
             // It begins when this read waits for its own bytes.
@@ -214,7 +219,7 @@ impl Vfs {
     }
 
     /// Asks for the stripes of `range`.
-    async fn prefetch(&self, inode: &Arc<Inode>, range: Range<u64>) {
+    pub(crate) async fn prefetch(&self, inode: &Arc<Inode>, range: Range<u64>) {
         // A read of the map that fails, or a grant that goes, only costs the read-ahead.
         let Ok(Some(sources)) = self.layers(inode, &range, &range).await else { return };
         self.prefetch_sources(sources);

@@ -212,3 +212,40 @@ async fn sequential_reads_are_read_ahead() {
     assert!(m.metrics().vfs_prefetched.get() >= 14 << 20, "{} bytes", m.metrics().vfs_prefetched.get());
     assert!(m.metrics().vfs_readahead_hits.get() > 100);
 }
+
+#[tokio::test]
+async fn reading_files_in_order_fetches_the_next_ones_once() {
+    let rig = Rig::new().await;
+    let m = rig.mount().await;
+    let mut files = Vec::new();
+    for n in 0..60u8 {
+        let f = m.file(&format!("f{n}")).await;
+        m.put(f, 0, vec![n; 20_000]).await;
+        m.fsync(f.1, false).await.unwrap();
+        files.push(f);
+    }
+    for (n, f) in (0..).zip(&files) {
+        assert_eq!(m.get(*f, 0, 1 << 17).await, vec![n; 20_000]);
+        tokio::task::yield_now().await;
+    }
+    let prefetched = m.metrics().vfs_prefetched.get();
+    assert!((56 * 20_000..=58 * 20_000).contains(&prefetched), "{prefetched} bytes");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_overwrite_is_published_as_it_goes_and_a_first_write_is_not() {
+    let rig = Rig::new().await;
+    let m = rig.mount().await;
+    let f = m.file("f").await;
+    m.fsync(f.1, false).await.unwrap();
+    let data = AlignedBuf::zeroed(1 << 20).freeze();
+    for early_publishes in [0, 1] {
+        let before = m.metrics().vfs_publishes.get();
+        for mib in 0..100 {
+            m.put_direct(f, mib << 20, data.clone()).await;
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        assert_eq!(m.metrics().vfs_publishes.get() - before, early_publishes);
+        m.fsync(f.1, false).await.unwrap();
+    }
+}
