@@ -309,3 +309,35 @@ def test_a_signal_during_the_first_start_leaves_a_cluster_that_starts(module_wor
     c.process = None
     c.start()
     c.stop()
+
+
+def test_a_buffer_that_changes_during_a_direct_write_leaves_every_block_readable(m):
+    mib, stop = 1 << 20, threading.Event()
+    buffer = mmap.mmap(-1, mib)
+    address = ctypes.addressof(ctypes.c_char.from_buffer(buffer))
+    fills = []
+
+    def scribble():
+        # memset releases the interpreter's lock, so it runs during the write.
+        while not stop.is_set():
+            fills.append(len(fills) % 255 + 1)
+            ctypes.memset(address, fills[-1], mib)
+
+    thread = threading.Thread(target=scribble)
+    thread.start()
+    fd = os.open(m.path("scribbled"), os.O_CREAT | os.O_WRONLY | os.O_DIRECT)
+    try:
+        wait_for("the first fills", lambda: len(fills) > 1)
+        for n in range(32):
+            assert os.pwrite(fd, buffer, n * mib) == mib
+        os.fsync(fd)
+    finally:
+        stop.set()
+        thread.join()
+        os.close(fd)
+    m.drop_caches()
+    with open(m.path("scribbled"), "rb") as f:
+        data = f.read()
+    assert len(data) == 32 * mib and 0 not in data
+    assert len(set(data[::4096])) > 1, "the buffer never changed"
+    assert m.status()["health"] == "ok"

@@ -10,6 +10,9 @@ const MINIMAL_PURGE_SIZE: c_int = 44;
 const HUGE_PAGE_KIB: c_long = 2048;
 /// With huge pages, one live allocation keeps 2 MiB resident. Small files then cost about 100 MiB more, which only a larger budget absorbs.
 const HUGE_PAGES_MEMORY_MIN: u64 = 512 << 20;
+/// Spare buffers take this part of the budget, up to the buffers of several streams at full read-ahead.
+const SPARE_PARTS: u64 = 32;
+const SPARE_BYTES_MAX: u64 = 128 << 20;
 /// Lets mimalloc choose, which gives 64 KiB.
 const DEFAULT_PURGE_SIZE: c_long = 0;
 
@@ -26,8 +29,9 @@ pub fn keep_huge_pages_whole() {
     unsafe { mi_option_set_default(MINIMAL_PURGE_SIZE, HUGE_PAGE_KIB) };
 }
 
-/// Gives up huge pages if the budget `memory` is small. Call it before starting threads.
+/// Sizes the store of spare buffers, and gives up huge pages if the budget `memory` is small. Call it before starting threads.
 pub fn fit_to_budget(memory: u64) {
+    holdfast_objstore_base::buf::keep_spares((memory / SPARE_PARTS).min(SPARE_BYTES_MAX) as usize);
     if memory < HUGE_PAGES_MEMORY_MIN {
         // SAFETY: neither call takes pointers, and no other thread reads the options yet.
         unsafe {

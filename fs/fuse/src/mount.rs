@@ -11,6 +11,7 @@ use crate::notify::Notifier;
 use crate::options::{Binding, MountOptions};
 use crate::refresh::Refresher;
 use crate::utab;
+use holdfast_objstore_base::BoxFuture;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -170,9 +171,9 @@ fn mount_fuser(o: &MountOptions, path: &Path, filesystem: Arc<dyn Filesystem>) -
 impl Mounted {
     /// Serves the mount until it is unmounted. Await it on the data thread, inside a tokio runtime with I/O and time enabled: the
     /// default binding does all its work in this future; `fuser` uses threads of its own and tasks of this runtime.
-    pub fn run(self) -> impl Future<Output = Result<(), RunError>> + Send + 'static {
+    pub fn run(self) -> BoxFuture<'static, Result<(), RunError>> {
         let Mounted { live, filesystem, notifier: _, guard, flags: _ } = self;
-        async move {
+        Box::pin(async move {
             let result = match live {
                 Live::Dev(served) => served.run().await.map_err(RunError::from),
                 Live::Fuser(session) => session.run().await.map_err(RunError::Fuser),
@@ -182,7 +183,7 @@ impl Mounted {
             }
             filesystem.destroy();
             result
-        }
+        })
     }
 
     /// Tells the kernel to drop what it caches. Clones stay usable while the mount is served.

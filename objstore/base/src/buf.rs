@@ -1,15 +1,18 @@
 //! Block-aligned memory, so that a payload goes from the kernel to a device without a copy.
 
+mod spare;
+
 use crate::units::BLOCK;
 use bytes::Bytes;
-use std::alloc::{Layout, alloc, alloc_zeroed, dealloc, handle_alloc_error};
+use spare::{Allocation, SPARES};
+use std::mem::ManuallyDrop;
 use std::ops::{Deref, DerefMut};
 
 /// An owned, writable run of memory whose address and capacity are multiples of [`BLOCK`].
 ///
 /// `len` is what `Deref` shows; the capacity is `len` rounded up to a block, and is all initialised.
 pub struct AlignedBuf {
-    ptr: std::ptr::NonNull<u8>,
+    memory: ManuallyDrop<Allocation>,
     len: usize,
     capacity: usize,
 }
@@ -20,51 +23,44 @@ unsafe impl Send for AlignedBuf {}
 unsafe impl Sync for AlignedBuf {}
 
 impl AlignedBuf {
-    fn layout(capacity: usize) -> Layout {
-        Layout::from_size_align(capacity, BLOCK).expect("capacity fits isize")
+    fn unfilled(len: usize) -> Self {
+        let capacity = len.div_ceil(BLOCK).max(1) * BLOCK;
+        Self { memory: ManuallyDrop::new(SPARES.take(capacity)), len, capacity }
     }
 
     /// `len` zero bytes.
     pub fn zeroed(len: usize) -> Self {
-        let capacity = len.div_ceil(BLOCK).max(1) * BLOCK;
-        let layout = Self::layout(capacity);
-        // SAFETY: the layout has a non-zero size.
-        let raw = unsafe { alloc_zeroed(layout) };
-        let Some(ptr) = std::ptr::NonNull::new(raw) else { handle_alloc_error(layout) };
-        Self { ptr, len, capacity }
+        let buf = Self::unfilled(len);
+        // SAFETY: the memory is valid for `capacity` bytes.
+        unsafe { buf.memory.ptr.write_bytes(0, buf.capacity) };
+        buf
     }
 
     /// `len` bytes of unspecified value, which saves clearing a large buffer. They may be leftovers of other requests: the caller
     /// must overwrite every byte that it passes on.
     pub fn for_overwrite(len: usize) -> Self {
-        let capacity = len.div_ceil(BLOCK).max(1) * BLOCK;
-        let layout = Self::layout(capacity);
-        // SAFETY: the layout has a non-zero size.
-        let raw = unsafe { alloc(layout) };
-        let Some(ptr) = std::ptr::NonNull::new(raw) else { handle_alloc_error(layout) };
+        let buf = Self::unfilled(len);
+        let raw = buf.memory.ptr.as_ptr();
         if cfg!(debug_assertions) {
             // SAFETY: `raw` is valid for `capacity` bytes. The pattern exposes callers that rely on zeros.
-            unsafe { std::ptr::write_bytes(raw, 0xa5, capacity) };
+            unsafe { std::ptr::write_bytes(raw, 0xa5, buf.capacity) };
         } else {
             // SAFETY: the block is empty. The compiler must assume that it wrote the allocation, which then counts as initialised.
             unsafe { std::arch::asm!("/* {0} */", in(reg) raw, options(nostack, preserves_flags)) };
         }
-        Self { ptr, len, capacity }
+        buf
     }
 
     /// A copy of `data`; the padding up to the capacity is zero.
     pub fn copy_of(data: &[u8]) -> Self {
-        let capacity = data.len().div_ceil(BLOCK).max(1) * BLOCK;
-        let layout = Self::layout(capacity);
-        // SAFETY: the layout has a non-zero size.
-        let raw = unsafe { alloc(layout) };
-        let Some(ptr) = std::ptr::NonNull::new(raw) else { handle_alloc_error(layout) };
+        let buf = Self::unfilled(data.len());
+        let raw = buf.memory.ptr.as_ptr();
         // SAFETY: `raw` is valid for `capacity` bytes and does not overlap `data`.
         unsafe {
             std::ptr::copy_nonoverlapping(data.as_ptr(), raw, data.len());
-            std::ptr::write_bytes(raw.add(data.len()), 0, capacity - data.len());
+            std::ptr::write_bytes(raw.add(data.len()), 0, buf.capacity - data.len());
         }
-        Self { ptr, len: data.len(), capacity }
+        buf
     }
 
     pub fn capacity(&self) -> usize {
@@ -80,12 +76,12 @@ impl AlignedBuf {
     /// The whole capacity, padding included.
     pub fn padded(&self) -> &[u8] {
         // SAFETY: `capacity` bytes are allocated and initialised.
-        unsafe { std::slice::from_raw_parts(self.ptr.as_ptr(), self.capacity) }
+        unsafe { std::slice::from_raw_parts(self.memory.ptr.as_ptr(), self.capacity) }
     }
 
     pub fn padded_mut(&mut self) -> &mut [u8] {
         // SAFETY: `capacity` bytes are allocated, initialised and exclusively ours.
-        unsafe { std::slice::from_raw_parts_mut(self.ptr.as_ptr(), self.capacity) }
+        unsafe { std::slice::from_raw_parts_mut(self.memory.ptr.as_ptr(), self.capacity) }
     }
 
     /// Freezes into shared bytes without a copy; slices of it that start on a block stay aligned.
@@ -96,8 +92,8 @@ impl AlignedBuf {
 
 impl Drop for AlignedBuf {
     fn drop(&mut self) {
-        // SAFETY: allocated by `alloc*` with this very layout.
-        unsafe { dealloc(self.ptr.as_ptr(), Self::layout(self.capacity)) }
+        // SAFETY: nothing uses `memory` after this.
+        SPARES.give_back(unsafe { ManuallyDrop::take(&mut self.memory) });
     }
 }
 
@@ -119,6 +115,11 @@ impl AsRef<[u8]> for AlignedBuf {
     fn as_ref(&self) -> &[u8] {
         self
     }
+}
+
+/// Lets the process keep up to `bytes` of freed large buffers for reuse. Until this is called it keeps none.
+pub fn keep_spares(bytes: usize) {
+    SPARES.set_limit(bytes);
 }
 
 /// Whether `data` may be handed to a direct-I/O call as it is: address and length are whole blocks.

@@ -1,4 +1,4 @@
-//! Moves coding and checksums of large buffers from a busy thread to other cores.
+//! Moves coding, checksums and copies of large buffers from a busy thread to other cores.
 //!
 //! A lone request stays on its thread, because the handover would only add latency. So does work for which no core is left.
 //! Threads that never call [`enable`], such as the simulator's, do all work in place.
@@ -6,7 +6,7 @@
 use crate::exec;
 use std::cell::OnceCell;
 use std::sync::Arc;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Below this size, the work takes less time than waking a thread.
 const BYTES_MIN: usize = 512 << 10;
@@ -25,10 +25,23 @@ pub fn other_cores() -> usize {
     std::thread::available_parallelism().map_or(0, |cores| cores.get() - 1)
 }
 
+fn spare_core(bytes: usize) -> Option<OwnedSemaphorePermit> {
+    let is_worth_it = bytes >= BYTES_MIN && exec::in_hand() != 1;
+    is_worth_it.then(|| CORES.with(|cores| cores.get()?.clone().try_acquire_owned().ok())).flatten()
+}
+
+/// Like [`run`], for work whose end nobody waits for.
+pub fn start(bytes: usize, work: impl FnOnce() + Send + 'static) {
+    let Some(core) = spare_core(bytes) else { return work() };
+    drop(tokio::task::spawn_blocking(move || {
+        let _core = core;
+        work()
+    }));
+}
+
 /// Runs `work`, which processes `bytes` and never blocks.
 pub async fn run<T: Send + 'static>(bytes: usize, work: impl FnOnce() -> T + Send + 'static) -> T {
-    let spare_core = || CORES.with(|cores| cores.get()?.clone().try_acquire_owned().ok());
-    let Some(core) = (bytes >= BYTES_MIN && exec::in_hand() != 1).then(spare_core).flatten() else { return work() };
+    let Some(core) = spare_core(bytes) else { return work() };
     let task = tokio::task::spawn_blocking(move || {
         let _core = core;
         work()

@@ -11,6 +11,7 @@ use crate::filesystem::{Answer, Context, Filesystem, Forget};
 use crate::op::Op;
 use crate::reply::Reply;
 use holdfast_objstore_base::exec::InHand;
+use holdfast_objstore_base::offload;
 use holdfast_objstore_base::spin::Spin;
 use smallvec::SmallVec;
 use std::future::poll_fn;
@@ -274,7 +275,9 @@ impl Serving<'_> {
 fn answer(requests: &InFlight, filesystem: &dyn Filesystem, done: Done) {
     let Done { unique, reply, hand } = done;
     if let Some(reply) = requests.finish(filesystem, unique, reply) {
-        send(&requests.fd, &Frame::new(unique, reply), unique);
+        let (fd, frame) = (requests.fd.clone(), Frame::new(unique, reply));
+        // The kernel copies the data of a reply on the thread that writes it.
+        offload::start(frame.len(), move || send(&fd, &frame, unique));
     }
     drop(hand);
 }

@@ -46,6 +46,8 @@ pub(super) struct Handle {
     pub ring_only: Arc<AtomicBool>,
     /// Whether a filesystem lies between this and the device.
     pub on_filesystem: bool,
+    /// See `split::takes_whole`.
+    pub takes_whole_records: bool,
 }
 
 /// An open file.
@@ -411,7 +413,8 @@ impl File for RealFile {
     fn write_at(&self, offset: u64, mut parts: Vec<Bytes>) -> BoxFuture<'_, Result<()>> {
         // Only for a lone request: the block layer merges the halves again when it gets more requests at once.
         let is_alone = exec::in_hand() == 1 && !exec::is_side_by_side();
-        let Some((half, second)) = is_alone.then(|| super::split::split_off_half(&mut parts)).flatten() else {
+        let may_split = is_alone && !self.0.takes_whole_records;
+        let Some((half, second)) = may_split.then(|| super::split::split_off_half(&mut parts)).flatten() else {
             return Box::pin(polled(&self.0, parts.iter().map(Bytes::len).sum(), move || self.write(offset, parts)));
         };
         Box::pin(exec::side_by_side(async move {

@@ -17,10 +17,7 @@ const QUEUE_PARTS: usize = 4;
 
 /// Calls of the device with this number (as `st_dev`) that may be in the kernel at once.
 pub(super) fn depth_of(device: u64) -> usize {
-    let at = format!("/sys/dev/block/{}:{}", libc::major(device), libc::minor(device));
-    // A partition has the queue of its disk.
-    let queue = ["queue", "../queue"].iter().find_map(|queue| std::fs::read_to_string(format!("{at}/{queue}/nr_requests")).ok());
-    let requests = queue.and_then(|text| text.trim().parse().ok()).unwrap_or(DEVICE_MAX);
+    let requests = super::sys::queue_setting(device, "nr_requests").unwrap_or(DEVICE_MAX);
     (requests / QUEUE_PARTS).clamp(DEVICE_MIN, DEVICE_MAX)
 }
 

@@ -5,6 +5,7 @@
 
 use super::{pool, ring};
 use std::io;
+use std::pin::{Pin, pin};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -13,6 +14,13 @@ const PARTING: Duration = Duration::from_secs(5);
 
 /// Runs `future` to its end on this thread, in a runtime of its own with a ring. Without io_uring it runs too, and says so.
 pub fn block_on<F: Future>(future: F) -> io::Result<F::Output> {
+    let mut output = None;
+    run_to_end(pin!(async { output = Some(future.await) }))?;
+    Ok(output.expect("the future has ended"))
+}
+
+/// Not generic, so that the scheduler is compiled once, and optimised.
+fn run_to_end(future: Pin<&mut dyn Future<Output = ()>>) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let work = async move {
         if let Err(e) = ring::install() {
@@ -20,7 +28,8 @@ pub fn block_on<F: Future>(future: F) -> io::Result<F::Output> {
         }
         future.await
     };
-    Ok(pool::scope(move || runtime.block_on(work)))
+    pool::scope(move || runtime.block_on(work));
+    Ok(())
 }
 
 /// The I/O engine of the calling runtime thread: `io_uring` or `threads`.

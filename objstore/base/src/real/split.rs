@@ -2,12 +2,21 @@
 //!
 //! A 1 MiB shard with its record header is such a write. A device with a 1 MiB transfer limit would cut it into a full request and a
 //! tiny one. A volume that charges at least 256 KiB per request then loses a fifth of its bandwidth.
+//!
+//! Other devices get one write. Two concurrent writes to unwritten blocks make ext4 grow and shrink the file's extent tree each time.
+//! Without a journal, the mount option `discard` then holds up every write for the discard of a tree block.
 
 use crate::units::BLOCK;
 use bytes::Bytes;
 
 const TRANSFER_BYTES: usize = 1 << 20;
 const TINY_BYTES: usize = 64 << 10;
+
+/// Whether the device with this number takes such a write as one request. A limit just above 1 MiB is the kernel's default, and says
+/// nothing about the layers below it.
+pub(super) fn takes_whole(device: u64) -> bool {
+    super::sys::queue_setting(device, "max_sectors_kb").is_some_and(|kib| kib << 10 >= 2 * TRANSFER_BYTES)
+}
 
 /// If `parts` should be two writes, keeps the first in `parts` and returns its length and the second.
 pub(super) fn split_off_half(parts: &mut Vec<Bytes>) -> Option<(u64, Vec<Bytes>)> {

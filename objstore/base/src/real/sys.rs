@@ -98,6 +98,13 @@ pub(super) fn vectors(parts: &[Bytes], mut done: usize, out: &mut Vec<libc::iove
     }
 }
 
+/// A number from the block layer's queue of the device with this number (as `st_dev`). `None` if it is no block device.
+pub(super) fn queue_setting(device: u64, name: &str) -> Option<usize> {
+    let at = format!("/sys/dev/block/{}:{}", libc::major(device), libc::minor(device));
+    // A partition has the queue of its disk.
+    ["queue", "../queue"].iter().find_map(|queue| std::fs::read_to_string(format!("{at}/{queue}/{name}")).ok())?.trim().parse().ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

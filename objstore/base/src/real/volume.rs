@@ -176,9 +176,10 @@ impl Volume {
     }
 
     fn assemble(path: &Path, file: std::fs::File, header: Header, state: State, metrics: &Metrics, ring_only: &Arc<AtomicBool>) -> Volume {
+        // Opened a moment ago: without its number it would share a lane with others like it.
+        let device = file.metadata().map_or(0, |m| m.rdev());
         let raw = RealFile(Arc::new(Handle {
-            // Opened a moment ago: without its number it would share a lane with others like it.
-            device: file.metadata().map_or(0, |m| m.rdev()),
+            device,
             file,
             path: path.to_path_buf(),
             group: FlushGroup::new(metrics.flush_waiters.clone()),
@@ -189,6 +190,7 @@ impl Volume {
             grown_stable: AtomicU64::new(0),
             ring_only: ring_only.clone(),
             on_filesystem: false,
+            takes_whole_records: super::split::takes_whole(device),
         }));
         Volume { root: path.to_path_buf(), raw, header, state: Mutex::new(state), commits: Mutex::new(()) }
     }
