@@ -4,11 +4,14 @@
 Run it as root with .venv/bin/python, after `make deps build` and `scripts/bench-deps.sh .venv`. HOLDFAST selects another binary.
 A part that fails does not stop the others. scripts/bench-docs.py turns the results into the tables of the manual.
 
-mount   1+0, 4+2 and JuiceFS, in turns with a raw file and a FUSE passthrough
+mount   1+0, 4+2, JuiceFS and SeaweedFS, in turns with a raw file and a FUSE passthrough
+ram     one stream and four streams at 1+0 and 4+2, with the OSDs in /dev/shm
 volume  1+0 on an emulated volume of 254 MiB/s and 1,014 IOPS
 hosts   a remote mount of three hosts in network namespaces, 4+2
 s3      Holdfast and MinIO, both 4+2
-meta    metadata on the filesystem of DIR, a passthrough, 4+2, --baseline, JuiceFS and a remote mount
+meta    metadata on the filesystem of DIR, a passthrough, 4+2, JuiceFS, SeaweedFS and a remote mount
+
+--baseline adds the columns baseline-1+0 and baseline-4+2 to mount and ram, and the column baseline to hosts, s3 and meta.
 """
 
 import argparse
@@ -27,9 +30,9 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests/e2e"))
 
-from bench_peers import CodedMinio, holdfast, juicefs, program, remote_mount
+from bench_peers import Clusters, CodedMinio, holdfast, juicefs, program, remote_mount, seaweedfs
 from cluster import HOLDFAST, REPO, run, wait_for
-from multihost import PATIENCE, Lab
+from multihost import PATIENCE
 from s3_servers import BUCKET
 
 PRESETS = ["full", "short", "tiny"]
@@ -37,20 +40,23 @@ PRESETS = ["full", "short", "tiny"]
 FIO = {"rounds": "5 3 1", "size": "4G 384M 4M", "runtime": "5s 600ms 100ms", "sustain": "60s 6s 300ms", "settle": "120s 6s 100ms"}
 FLAGS = {
     "mount": FIO,
+    "ram": FIO | {"size": "512M 384M 4M"},
     "volume": FIO | {"size": "1G 768M 4M", "runtime": "5s 1s 100ms", "settle": "120s 0 0"},
     "hosts": FIO,
     "s3": {"rounds": "5 3 1", "runtime": "5s 1s 100ms", "objects": "2500 500 8"},
     "meta": {"rounds": "3 3 1", "files": "10000 1500 10", "entries": "8820 1323 24", "settle": "10s 500ms 100ms"},
 }
 JOBS = {
+    "ram": "seq-read,seq-read-x4,seq-write,seq-write-x4",
     "volume": "first-write,randwrite-qd1,randwrite-qd32",
-    "hosts": "first-write,seq-read,randread-qd1,randwrite-qd1-fdatasync,randwrite-qd32",
+    "hosts": "first-write,seq-read,randread-qd1,seq-write,randwrite-qd1-fdatasync,randwrite-qd32",
 }
-# The jobs of the mount part that have a target.
+# The jobs of the mount part that the manual shows.
 SHORT_MOUNT_JOBS = (
-    "first-write,seq-read,buffered-read-4k,randread-qd1,randread-qd32,randread-128k,randread-2m,seq-write,randwrite-qd1,"
-    "randwrite-qd1-fdatasync,randwrite-qd32,randwrite-qd32-fdatasync,sustained-randwrite,aged-read"
+    "first-write,seq-read,buffered-read-4k,randread-qd1,randread-qd32,randread-128k,randread-2m,seq-read-x4,seq-write,seq-write-x4,"
+    "randwrite-qd1,randwrite-qd1-fdatasync,randwrite-qd32,randwrite-qd32-fdatasync,sustained-randwrite,aged-read"
 )
+FILESYSTEMS = {"JuiceFS": juicefs, "SeaweedFS": seaweedfs}
 
 
 @dataclass
@@ -79,64 +85,87 @@ class Part:
         if report.exists():
             results = json.loads(report.read_text().replace(str(self.work), "DIR"))
             results["environment"]["notes"] += self.notes
+            if any(column["name"].startswith("baseline") for row in results["rows"] for column in row["columns"]):
+                results["environment"]["notes"].append(f"baseline is {self.args.baseline_name}.")
             rows = ",\n".join(json.dumps(row, separators=(",", ":")) for row in results.pop("rows"))
             # One line per row keeps the committed files short.
             (self.args.out / f"{self.name}.json").write_text(f'{json.dumps(results, indent=1)[:-2]},\n "rows": [\n{rows}\n]}}\n')
         if child.returncode:
             raise RuntimeError(f"holdfast bench exited with {child.returncode}")
 
-    def holdfast_peer(self, name: str, binary: str = HOLDFAST) -> list[str]:
+    def builds(self, own: str) -> dict[str, str]:
+        """The binary of each Holdfast column."""
+        return {own: HOLDFAST} | ({"baseline": self.args.baseline} if self.args.baseline else {})
+
+    def holdfast_peer(self, name: str, code: str, binary: str = HOLDFAST) -> list[str]:
         if name in self.args.without:
             return []
-        self.servers.enter_context(holdfast(self.work / name, "--mount", "mnt", binary=binary))
+        self.servers.enter_context(holdfast(self.work / name, "--mount", "mnt", binary=binary, code=code))
         return [f"--peer={name}={self.work / name}/mnt"]
 
-    def juicefs_peer(self) -> list[str]:
-        if "JuiceFS" in self.args.without:
-            return []
-        self.notes.append(self.servers.enter_context(juicefs(self.work / "jfs")))
-        return [f"--peer=JuiceFS={self.work}/jfs/client/mnt"]
+    def holdfast_peers(self) -> list[str]:
+        """The columns beside the temporary 1+0 cluster."""
+        peers = self.holdfast_peer("4+2", "4+2")
+        for code in ("1+0", "4+2") if self.args.baseline else ():
+            peers += self.holdfast_peer(f"baseline-{code}", code, self.args.baseline)
+        return peers
+
+    def other_peers(self) -> list[str]:
+        peers = []
+        for name, start in FILESYSTEMS.items():
+            if name not in self.args.without:
+                self.notes.append(self.servers.enter_context(start(self.work / name)))
+                peers += [f"--peer={name}={self.work / name}/client/mnt", f"--peer-data={name}={self.work / name}/objects"]
+        return peers
 
     def mount(self) -> None:
-        peers = self.holdfast_peer("4+2")
-        if peer := self.juicefs_peer():
-            peers += [*peer, f"--peer-data=JuiceFS={self.work}/jfs/objects"]
-        self.bench("ceiling", self.work, "--code=1+0", *peers)
+        self.bench("ceiling", self.work, "--code=1+0", *self.holdfast_peers(), *self.other_peers())
+
+    def ram(self) -> None:
+        self.work = Path(self.servers.enter_context(tempfile.TemporaryDirectory(prefix="bench.", dir="/dev/shm")))
+        self.bench("ceiling", self.work, "--code=1+0", *self.holdfast_peers())
 
     def volume(self) -> None:
         self.bench("ceiling", self.work, "--code=1+0", "--volume=iops=1014,bps=254M")
 
     def hosts(self) -> None:
-        lab = self.servers.enter_context(Lab(self.work))
-        lab.cluster()
-        client, leader = lab.mount("x"), lab.leader()
-        wait_for("a healthy cluster", lambda: leader.status()["health"] == "ok", PATIENCE)
+        lab, flags = self.servers.enter_context(Clusters(self.work)), []
+        # A remote mount answers admin commands only in its network namespace, so the mounts and the harness share one.
+        prefix = lab.host("client").namespace.prefix
+        for name, binary in self.builds("mount").items():
+            nodes = lab.add(binary)
+            client, leader = lab.mount(name, start=False), lab.leader()
+            client.namespace.prefix = prefix
+            client.start()
+            wait_for("a healthy cluster", lambda leader=leader: leader.status()["health"] == "ok", PATIENCE)
+            flags += [f"--pid={name}={host.process.pid}" for host in (*nodes, client)]
+            if name == "mount":
+                flags += [f"--data={leader.data}", f"--mount={client.mnt}"]
+            else:
+                flags += [f"--peer={name}={client.mnt}", f"--peer-data={name}={leader.data}"]
         self.notes.append("Three nodes with two OSDs each and the mount run in network namespaces. They share the cores and the disk.")
-        self.bench("ceiling", "--data", leader.data, "--mount", client.mnt, "--raw", self.work, prefix=client.namespace.prefix)
+        self.bench("ceiling", "--raw", self.work, *flags, prefix=prefix)
 
     def s3(self) -> None:
-        version, home = run(program("minio"), "--version").stdout.split()[2], self.work / "holdfast"
+        version = run(program("minio"), "--version").stdout.split()[2]
         minio = self.servers.enter_context(CodedMinio(self.work))
-        pid = self.servers.enter_context(holdfast(home, "--s3", "127.0.0.1:0"))
-        url = next(line.removeprefix("s3: ") for line in (home / "log").read_text().splitlines() if line.startswith("s3: "))
+        endpoints = [("MinIO", f"{minio.endpoint}/{BUCKET}", minio.credentials, minio.process.pid, minio.dir)]
+        for name, binary in self.builds("Holdfast").items():
+            home = self.work / name
+            pid = self.servers.enter_context(holdfast(home, "--s3", "127.0.0.1:0", binary=binary))
+            url = next(line.removeprefix("s3: ") for line in (home / "log").read_text().splitlines() if line.startswith("s3: "))
+            endpoints.append((name, f"{url}/home", home / "data/credentials", pid, home / "data"))
         self.notes.append(f"MinIO {version} and Holdfast use 4+2 on six directories of one disk. The client shares their cores.")
-        self.notes.append("GETs repeat over a set that fits in memory, so a server that caches objects does not read the disk.")
-        self.bench(
-            "s3",
-            "--keep",
-            f"MinIO={minio.endpoint}/{BUCKET}",
-            f"--credentials=MinIO={minio.credentials}",
-            f"--pid=MinIO={minio.process.pid}",
-            f"Holdfast={url}/home",
-            f"--credentials=Holdfast={home}/data/credentials",
-            f"--pid=Holdfast={pid}",
-        )
+        self.notes.append("Except in the cold job, GETs repeat over a set that fits in memory, so a cache can answer them.")
+        flags = []
+        for name, url, keys, pid, data in endpoints:
+            flags += [f"{name}={url}", f"--credentials={name}={keys}", f"--pid={name}={pid}", f"--server-data={name}={data}"]
+        self.bench("s3", "--keep", *flags)
 
     def meta(self) -> None:
-        peers = self.juicefs_peer()
+        peers = self.other_peers()
         if self.args.baseline:
-            peers += self.holdfast_peer("baseline", self.args.baseline)
-            self.notes.append(f"baseline is {self.args.baseline_name or run(self.args.baseline, '--version').stdout.strip()}.")
+            peers += self.holdfast_peer("baseline", "4+2", self.args.baseline)
         if "remote" not in self.args.without:
             self.notes.append(self.servers.enter_context(remote_mount(self.work / "remote", self.args.link_ms / 1e3)))
             peers.append(f"--peer=remote={self.work}/remote/client/mnt")
@@ -152,15 +181,20 @@ def arguments() -> argparse.Namespace:
     for flag in sorted({flag for flags in FLAGS.values() for flag in flags}):
         parser.add_argument(f"--{flag}", help="replaces the preset's value for `holdfast bench`")
     parser.add_argument("--jobs", help="the jobs to run, separated by commas")
-    parser.add_argument("--without", choices=["4+2", "JuiceFS", "remote"], action="append", default=[], help="leave out a column")
-    parser.add_argument("--baseline", metavar="BINARY", type=os.path.abspath, help="meta: an earlier holdfast binary")
-    parser.add_argument("--baseline-name", metavar="TEXT", help="its description in the results (default: its --version)")
+    optional = ["4+2", "baseline-1+0", "baseline-4+2", *FILESYSTEMS, "remote"]
+    parser.add_argument("--without", choices=optional, action="append", default=[], help="leave out a column")
+    parser.add_argument("--baseline", metavar="[NAME=]BINARY", help="an earlier holdfast binary, and its description in the results")
+    parser.add_argument("--baseline-name", metavar="TEXT", help="the same as NAME (default: its --version)")
     parser.add_argument("--link-ms", type=float, default=1, help="meta: the round trip of the remote mount (default: 1)")
     args = parser.parse_intermixed_args()
     if not args.directory.is_dir() or not set(args.parts) <= set(FLAGS):
         parser.error(f"DIR must be a directory, and each PART one of {', '.join(FLAGS)}")
-    if args.baseline and not os.access(args.baseline, os.X_OK):
-        parser.error(f"cannot run {args.baseline}")
+    if args.baseline:
+        name, binary = args.baseline.split("=", 1) if "=" in args.baseline and not os.path.exists(args.baseline) else ("", args.baseline)
+        args.baseline = os.path.abspath(binary)
+        if not os.path.isfile(binary) or not os.access(binary, os.X_OK):
+            parser.error(f"cannot run {args.baseline}")
+        args.baseline_name = name or args.baseline_name or run(args.baseline, "--version").stdout.strip()
     if os.geteuid() != 0:
         parser.error("mounts, loop devices and network namespaces need root")
     return args

@@ -16,11 +16,12 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests/e2e"))
 
 from cluster import HOLDFAST, run, wait_for
+from multihost import Lab, Node
 from s3_servers import Minio, reserve_port
 
 
 def program(name: str) -> str:
-    directories = [f"{sys.prefix}/{prefix}bin" for prefix in ("", "redis/", "minio/")]
+    directories = [f"{sys.prefix}/{prefix}bin" for prefix in ("", "redis/", "minio/", "seaweedfs/")]
     return shutil.which(name, path=os.pathsep.join([*directories, os.environ["PATH"]])) or sys.exit(
         f"{name} is missing: run `scripts/bench-deps.sh .venv`"
     )
@@ -49,9 +50,11 @@ def server(home: Path, *command: str | Path, ready: str = "ready\n") -> Iterator
         run("umount", "--lazy", "--no-canonicalize", home / "mnt", check=False)
 
 
-def holdfast(home: Path, *flags: str, binary: str = HOLDFAST) -> contextlib.AbstractContextManager[int]:
-    """A new 4+2 cluster in `home/data`."""
-    return server(home, os.path.abspath(binary), "up", home / "data", "--osds", "6", "--code", "4+2", *flags)
+def holdfast(home: Path, *flags: str, binary: str = HOLDFAST, code: str = "4+2") -> contextlib.AbstractContextManager[int]:
+    """A new cluster in `home/data`, with one OSD for each shard."""
+    shards = sum(map(int, code.split("+")))
+    osds = [f"--osds={shards}"] if shards > 1 else []
+    return server(home, os.path.abspath(binary), "up", home / "data", *osds, "--code", code, *flags)
 
 
 @contextlib.contextmanager
@@ -67,6 +70,33 @@ def juicefs(home: Path) -> Iterator[str]:
             yield f"JuiceFS {version} uses Redis with a synced log, and one copy in local files that it does not flush, with no disk cache."
 
 
+@contextlib.contextmanager
+def seaweedfs(home: Path) -> Iterator[str]:
+    """Mounts SeaweedFS on `home/client/mnt`, with its volumes in `home/objects`. Yields a description."""
+    weed, mount, log = [program("weed"), "-logtostderr"], home / "client/mnt", home / "server/log"
+    (home / "objects").mkdir(parents=True)
+    with contextlib.ExitStack() as stack:
+        listeners = [f"{service}.port{protocol}" for service in ("master", "volume", "filer") for protocol in ("", ".grpc")]
+        ports = {name: stack.enter_context(reserve_port()).getsockname()[1] for name in listeners}
+        stack.callback(Path(f"/tmp/seaweedfs-filer-grpc-{ports['filer.port.grpc']}.sock").unlink, missing_ok=True)
+        flags = [
+            *"-ip=127.0.0.1 -master.telemetry=false -master.peers=none -master.dir=. -filer -filer.localSocket=socket".split(),
+            *"-master.volumeSizeLimitMB=1024 -volume.max=0 -volume.preStopSeconds=0".split(),
+            *(f"-{name}={port}" for name, port in ports.items()),
+        ]
+        stack.enter_context(server(home / "server", *weed, "server", f"-dir={home}/objects", *flags, ready="Start Seaweed Filer"))
+        wait_for("the SeaweedFS volume server", lambda: "added volume server" in log.read_text(), 120)
+        filer = f"-filer=127.0.0.1:{ports['filer.port']}.{ports['filer.port.grpc']}"
+        flags = [filer, f"-dir={mount}", f"-cacheDir={home}/client", "-cacheCapacityMB=0", "-localSocket=socket"]
+        stack.enter_context(server(home / "client", *weed, "mount", *flags, ready="mounted "))
+        wait_for("the SeaweedFS mount", mount.is_mount, 120)
+        # The first write creates seven volumes. A new master takes 15 s for them, and parallel writes fail meanwhile.
+        (mount / "first").write_bytes(os.urandom(1 << 20))
+        wait_for("the SeaweedFS volumes", lambda: "Registered Volume 7" in log.read_text(), 120)
+        version = run(*weed, "version").stdout.split()[2]
+        yield f"SeaweedFS {version} uses one server with a LevelDB filer, and one copy that it does not flush, with no disk cache."
+
+
 class CodedMinio(Minio):
     """MinIO with 4+2 on six directories."""
 
@@ -74,6 +104,20 @@ class CodedMinio(Minio):
         command, env = super().command()
         # Without MINIO_CI_CD, MinIO refuses directories on the root filesystem.
         return [*command[:-1], f"{self.dir}/disk{{1...6}}"], env | {"MINIO_STORAGE_CLASS_STANDARD": "EC:2", "MINIO_CI_CD": "1"}
+
+
+class Clusters(Lab):
+    """Several clusters on one bridge. The methods of `Lab` act on the latest one."""
+
+    earlier_hosts = 0
+
+    @property
+    def nodes(self) -> list[Node]:
+        return [host for host in self.hosts[self.earlier_hosts :] if isinstance(host, Node)]
+
+    def add(self, binary: str) -> list[Node]:
+        self.binary, self.earlier_hosts = binary, len(self.hosts)
+        return self.cluster()
 
 
 def forward(source: socket.socket, sink: socket.socket, delay: float) -> None:

@@ -62,7 +62,11 @@ def test_a_temporary_cluster_with_a_peer_and_a_job_file(work, place):
         assert list(row["columns"]) == ["raw", "pass", "mount", "other"]
         for column in row["columns"].values():
             latency = column["latency_us"]["write"]
+            assert latency["mean"] > 0
             assert 0 < latency["p50"] <= latency["p99"] <= latency["p999"] and column["timelines"][0]["rates"]
+    assert rows["<b>"]["buffer"] == {"contiguous": True, "reason": None}
+    buffer = rows["first-write"]["buffer"]
+    assert buffer["contiguous"] or any(buffer["reason"] in note for note in environment["notes"])
     assert list(rows["<b>"]["columns"]["mount"]["latency_us"]) == ["sync", "write"]
     page = Path(work, "report/report.html").read_text()
     assert "<dd>holdfast bench ceiling " in page and "fio: <code>[&lt;b&gt;] " in page
@@ -71,7 +75,7 @@ def test_a_temporary_cluster_with_a_peer_and_a_job_file(work, place):
 
 @pytest.mark.full
 def test_every_built_in_job_gets_a_percentage(work, place):
-    _, rows = bench(work, "ceiling", place, "--quick", *TINY)
+    _, rows = bench(work, "ceiling", place, *TINY)
     assert {name for name, row in rows.items() if row["percent"] is not None} == {path.stem for path in REPO.glob("fio-jobs/*.fio")}
 
 
@@ -81,6 +85,8 @@ def test_bad_input_is_refused_before_any_measurement(work, place):
         job.write_text(f"[job]\nrw=write\nsize=4k\n{line}\n")
         assert reason in refusal("ceiling", place, *TINY, "--job", job)
     assert "already in use" in refusal("ceiling", place, "--peer", f"raw={place}")
+    assert "neither mount nor" in refusal("ceiling", place, "--pid", "other=1")
+    assert "--peer-data names other" in refusal("meta", place, "--peer-data", f"other={place}")
     assert "NAME=DIR" in refusal("meta", place, "--peer", place)
     assert "cannot find" in refusal("ceiling", place / "missing")
     assert "cannot run" in refusal("compare", place / "mine", HOLDFAST, "--dir", place)
@@ -173,9 +179,10 @@ def test_a_terminal_shows_one_bar_and_a_signal_leaves_no_process(work, place, nu
 def test_meta_measures_every_step_on_every_target(work, place):
     flags = "--code 1+0 --files 10 --entries 24 --rounds 2 --settle 0".split()
     _, rows = bench(work, "meta", place, *flags, "--peer", f"other={place}", env=os.environ | {"GIT_DIR": str(place)})
-    assert list(rows) == "create stat create-fsync remove-files untar find git-status remove-tree".split()
+    assert list(rows) == "create stat create-fsync remove-files untar read-tree find git-status remove-tree".split()
     for row in rows.values():
         assert [name for name, column in row["columns"].items() if column["stats"]] == ["dir", "pass", "mount", "other"]
+    assert rows["read-tree"]["columns"]["dir"]["device_bytes_per_byte"] >= 1
     assert list(bench(work, "meta", place, *flags[2:], "--job", "find", "--job", "stat")[1]) == ["stat", "find"]
 
 
@@ -196,6 +203,9 @@ def test_s3_measures_two_endpoints_and_deletes_only_its_objects(work, cluster):
     for row in rows.values():
         assert all(column["latency_us"]["request"]["p50"] > 0 for column in row["columns"].values())
         assert [name for name, column in row["columns"].items() if column["server_cpu_us_per_op"] is not None] == ["a"]
+    cold = ["s3", f"a={cluster.endpoint}/home", *flags, "--job", "get-4m-cold"]
+    assert "needs --server-data" in refusal(*cold)
+    assert bench(work, *cold, "--server-data", f"a={cluster.data}")[1]["get-4m-cold"]["columns"]["a"]["stats"]["median"] > 0
     assert [item["Key"] for item in s3.list_objects_v2(Bucket="plain")["Contents"]] == ["mine"]
     assert s3.list_objects_v2(Bucket="home")["KeyCount"] == 0
 
@@ -255,10 +265,12 @@ def test_the_headlines_show_targets_misses_and_losses(work):
 @pytest.mark.full
 def test_the_measuring_script_feeds_the_generator(work):
     generate = copy_docs(work)
-    flags = ["--preset", "tiny", "--settle", "0", "--without", "JuiceFS", "--out", f"{work}/bench/results"]
-    for parts in (["mount", "hosts", "--jobs", "first-write"], ["meta"]):
+    flags = ["--preset", "tiny", "--settle", "0", "--without", "JuiceFS", "--without", "SeaweedFS", "--out", f"{work}/bench/results"]
+    for parts in (["mount", "hosts", "--jobs", "seq-write", "--baseline", f"same={HOLDFAST}"], ["meta"]):
         run(sys.executable, REPO / "scripts/bench-all.py", work, *parts, *flags, timeout=250)
     run(*generate)
     page = Path(work, "docs/PERFORMANCE.md").read_text()
     assert "| raw | pass | Holdfast 1+0 | Holdfast 4+2 |" in page and "## Three hosts" in page
-    assert "| pass | Holdfast 4+2 | Holdfast remote |" in page
+    assert "| pass | Holdfast 4+2 | Holdfast remote |" in page and "baseline" not in page
+    targets = Path(work, "docs/dev/TARGETS.md").read_text()
+    assert "baseline is same." in targets and "× the median" in targets

@@ -5,6 +5,7 @@
 mod devices;
 mod rows;
 
+use crate::buffer::Buffers;
 use crate::cell::Cell;
 use crate::daemon::Daemon;
 use crate::drive;
@@ -12,7 +13,7 @@ use crate::fio::Fio;
 use crate::job::{Job, Kind};
 use crate::ladder::Ladder;
 use crate::machine::{free_bytes, mount_of};
-use crate::options::{ClusterOptions, Common, FioOptions, Named, check_unique};
+use crate::options::{ClusterOptions, Common, FioOptions, Named, check_unique, values_of};
 use crate::place::{self, Scratch};
 use crate::results::Benchmark;
 use crate::session::Session;
@@ -58,6 +59,8 @@ pub struct CeilingOptions {
     pub peers: Vec<Named<PathBuf>>,
     /// Local directories in which peers store their data.
     pub peer_data: Vec<Named<PathBuf>>,
+    /// All processes that serve a column. They replace those that the harness finds.
+    pub pids: Vec<Named<u32>>,
 }
 
 pub fn ceiling(common: Common, options: CeilingOptions) -> anyhow::Result<()> {
@@ -65,8 +68,15 @@ pub fn ceiling(common: Common, options: CeilingOptions) -> anyhow::Result<()> {
     let mut session = Session::start(common)?;
     let work = Scratch::make(&std::env::temp_dir())?;
     let peers = peers(&mut session, &options)?;
-    let ladder = Ladder { fio: &fio, jobs: &options.jobs, options: options.fio, work: &work.path, disks: Vec::new() };
-    let run = Run { session: &mut session, ladder, peers };
+    let ladder = Ladder {
+        fio: &fio,
+        jobs: &options.jobs,
+        buffers: Buffers::allocate(&options.jobs),
+        options: options.fio,
+        work: &work.path,
+        disks: Vec::new(),
+    };
+    let run = Run { session: &mut session, ladder, peers, pids: &options.pids };
     let cells = match &options.subject {
         Subject::Running { data, mount, raw } => run.running(data, mount, raw)?,
         Subject::Directories { dirs, cluster } => run.directories(dirs, *cluster)?,
@@ -80,19 +90,16 @@ pub fn ceiling(common: Common, options: CeilingOptions) -> anyhow::Result<()> {
 fn peers(session: &mut Session, options: &CeilingOptions) -> anyhow::Result<Vec<Target>> {
     let names = || options.peers.iter().map(|peer| if is_raw(&peer.name) { "raw" } else { peer.name.as_str() });
     check_unique(["raw", "pass", "mount"].into_iter().chain(names()))?;
-    for data in &options.peer_data {
-        ensure!(names().any(|name| name == data.name), "--peer-data names {}, which is not a --peer", data.name);
-        ensure!(data.value.is_dir(), "{} is not a directory", data.value.display());
+    for Named { name, value: pid } in &options.pids {
+        ensure!(name == "mount" || names().any(|peer| peer == name), "--pid names {name}, which is neither mount nor a --peer");
+        ensure!(Path::new(&format!("/proc/{pid}")).exists(), "there is no process {pid}");
     }
-    let mut targets = Vec::new();
-    for Named { name, value } in &options.peers {
-        let mut target = Target::directory(name, value, &session.common)?;
-        target.backing.extend(options.peer_data.iter().filter(|data| data.name == *name).map(|data| data.value.clone()));
+    let targets = Target::peers(&options.peers, &options.peer_data, &session.common)?;
+    for target in &targets {
         if target.daemon.is_none() {
             let kind = mount_of(&target.path)?.fs_type;
-            session.note(&format!("{name} ({kind}) may have caches of its own, and its durability is not checked."));
+            session.note(&format!("{} ({kind}) may have caches of its own, and its durability is not checked.", target.name));
         }
-        targets.push(target);
     }
     Ok(targets)
 }
@@ -107,6 +114,7 @@ struct Run<'a> {
     session: &'a mut Session,
     ladder: Ladder<'a>,
     peers: Vec<Target>,
+    pids: &'a [Named<u32>],
 }
 
 impl Run<'_> {
@@ -146,13 +154,13 @@ impl Run<'_> {
     fn interleave(mut self, mount: Target, dirs: &[PathBuf]) -> anyhow::Result<Vec<Cell>> {
         let dirs = distinct(dirs);
         self.session.describe(&mount);
-        // raw, pass and the mount each hold two sets of files on the same disks. The mount also holds overwritten data.
-        let mut limit = free_bytes(&mount.path)? / 6;
+        // raw, pass and the mount each hold three sets of files on the same disks. The mount also holds overwritten data.
+        let mut limit = free_bytes(&mount.path)? / 8;
         let mut targets = Vec::new();
         for (index, dir) in dirs.iter().enumerate() {
             targets.push(Target::directory(&raw_name(index, dirs.len()), dir, &self.session.common)?);
             self.session.environment.drives.push(drive::probe(&targets[index].path)?);
-            limit = limit.min(free_bytes(dir)? / 12);
+            limit = limit.min(free_bytes(dir)? / 16);
         }
         self.session.environment.filesystem = mount_of(&dirs[0])?.fs_type;
         targets.extend([Target::passthrough(&dirs[0], self.session)?, mount]);
@@ -211,6 +219,9 @@ impl Run<'_> {
 
     fn with_peers(self, mut cells: Vec<Cell>, mut targets: Vec<Target>) -> anyhow::Result<Vec<Cell>> {
         targets.extend(self.peers);
+        for target in &mut targets {
+            target.servers = Some(values_of(self.pids, &target.name)).filter(|pids| !pids.is_empty()).or(target.servers.take());
+        }
         self.ladder.climb(self.session, &mut cells, &targets)?;
         self.session.progress.label("cleaning up".into());
         Ok(cells)

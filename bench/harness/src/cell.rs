@@ -53,7 +53,8 @@ impl Series {
     fn column(&self) -> Column {
         let latency = |call: &String| {
             let median = |pick: fn(&Latency) -> f64| self.median(|sample| sample.latency_us.get(call).map(pick));
-            Some((call.clone(), Latency { p50: median(|l| l.p50)?, p99: median(|l| l.p99)?, p999: median(|l| l.p999)? }))
+            let mean = self.median(|sample| sample.latency_us.get(call)?.mean);
+            Some((call.clone(), Latency { mean, p50: median(|l| l.p50)?, p99: median(|l| l.p99)?, p999: median(|l| l.p999)? }))
         };
         let per_byte = |pick: fn(&Sample) -> Option<u64>| {
             self.median(|sample| Some(100.0 * pick(sample)? as f64 / sample.bytes as f64)).map(|percent| percent.round() / 100.0)

@@ -1,5 +1,6 @@
 //! `holdfast bench compare`: two binaries serve a temporary cluster each, and take turns on the same work.
 
+use crate::buffer::Buffers;
 use crate::cell::Cell;
 use crate::fio::Fio;
 use crate::job::Job;
@@ -48,8 +49,14 @@ pub fn compare(common: Common, options: CompareOptions) -> anyhow::Result<()> {
     let mut timed = None;
     if let Some(fio) = &fio {
         let file_bytes = place::file_bytes(options.fio.file_bytes, options.cluster.file_bytes_max(machine::free_bytes(&work.path)? / 2))?;
-        let ladder =
-            Ladder { fio, jobs: &options.jobs, options: FioOptions { file_bytes, ..options.fio }, work: &work.path, disks: dirs.into() };
+        let ladder = Ladder {
+            fio,
+            jobs: &options.jobs,
+            buffers: Buffers::allocate(&options.jobs),
+            options: FioOptions { file_bytes, ..options.fio },
+            work: &work.path,
+            disks: dirs.into(),
+        };
         timed = Some((ladder.plan(&mut session, targets.len())?, ladder));
     }
     let mut rows = counters::measure(&session, &targets, &endpoints)?;

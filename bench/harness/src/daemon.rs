@@ -10,6 +10,15 @@ use std::time::{Duration, Instant};
 /// The fields of `status` that count pending background work.
 const BACKLOGS: [&str; 4] = ["/metadata/packs/staged_bytes", "/debt/cleaning_bytes", "/debt/deleting", "/debt/compaction_chunks"];
 
+/// Empties the caches of the Holdfast process that runs in `data`, if there is one.
+pub fn drop_caches_in(binary: &Path, data: &Path, stop: &Stop) -> anyhow::Result<()> {
+    let run = |arguments: &[&str]| stop.run(Command::new(binary).args(arguments).arg(data), PATIENCE);
+    if run(&["status", "--json", "--data"]).is_ok() {
+        run(&["admin", "drop-caches", "--data"])?;
+    }
+    Ok(())
+}
+
 pub struct Daemon {
     binary: PathBuf,
     mount: PathBuf,

@@ -95,7 +95,9 @@ fn title(results: &Results) -> &'static str {
 fn legend(results: &Results) -> [&'static str; 4] {
     let targets = match results.benchmark {
         Benchmark::Ceiling => "raw is the disk without Holdfast. pass is a FUSE passthrough to that disk. mount is Holdfast.",
-        Benchmark::S3 => "Each target is an endpoint. GETs repeat over a fixed set of objects, so a server may answer from its cache.",
+        Benchmark::S3 => {
+            "Each target is an endpoint. Except in get-4m-cold, GETs repeat over a set of objects, so a cache may answer them."
+        }
         Benchmark::Meta => "dir is the given directory. pass is a FUSE passthrough to it. mount is a temporary Holdfast cluster in it.",
         Benchmark::Compare => {
             "base and head are the two binaries. A work counter shows its lowest round, because background work only adds."

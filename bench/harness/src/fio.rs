@@ -114,7 +114,8 @@ pub fn parse(output: &str, job: &Job) -> anyhow::Result<Sample> {
     let cpu_us = (number("usr_cpu")? + number("sys_cpu")?) / 100.0 * number("job_runtime")? * 1000.0;
     let latency = |side: &str| {
         let us = |key: &str| measured[side]["lat_ns"]["percentile"][key].as_f64().filter(|ns| *ns > 0.0).map(|ns| ns / 1e3);
-        Some((side.to_string(), Latency { p50: us("50.000000")?, p99: us("99.000000")?, p999: us("99.900000")? }))
+        let mean = measured[side]["lat_ns"]["mean"].as_f64().map(|ns| ns / 1e3);
+        Some((side.to_string(), Latency { mean, p50: us("50.000000")?, p99: us("99.000000")?, p999: us("99.900000")? }))
     };
     Ok(Sample {
         value,

@@ -14,6 +14,8 @@ use std::path::Path;
 pub enum Kind {
     /// Runs for `--runtime` in each round.
     Timed,
+    /// Overwrites its files once in each round. fio counts the final fsync in the elapsed time.
+    OnePass,
     /// Writes the next part of a new file in each round.
     FirstWrite,
     /// Runs once, for `--sustain`.
@@ -57,7 +59,9 @@ static EMBEDDED: &[(&str, Kind, &str)] = embed![
     "randread-qd32": Timed,
     "randread-128k": Timed,
     "randread-2m": Timed,
-    "seq-write": Timed,
+    "seq-read-x4": Timed,
+    "seq-write": OnePass,
+    "seq-write-x4": OnePass,
     "seq-write-fdatasync": Timed,
     "randwrite-qd1": Timed,
     "randwrite-qd1-fdatasync": Timed,
@@ -148,6 +152,11 @@ impl Job {
         }
     }
 
+    /// A quick run leaves out the parallel streams, unless they are named.
+    pub fn is_quick(&self) -> bool {
+        !self.name.ends_with("-x4")
+    }
+
     pub(crate) fn row(&self) -> Row {
         let (job, title, unit, engine) = (self.name.clone(), self.claim.clone(), self.unit.into(), self.engine.clone());
         Row { job, title, unit, engine, depth: self.depth, durability: self.durability, ..Row::default() }
@@ -167,6 +176,7 @@ mod tests {
             assert_eq!(comment(text, "durability=").unwrap().parse(), Ok(job.durability), "{name}");
             assert_eq!(job.setup.is_empty(), *kind == Kind::FirstWrite, "{name}");
             assert_eq!((job.reads, job.writes), (!name.contains("write"), !name.contains("read")), "{name}");
+            assert_eq!(job.measured[0].is_on("end_fsync"), matches!(kind, Kind::FirstWrite | Kind::OnePass), "{name}");
             assert!(!job.claim.is_empty() && (job.depth == 32 || !name.contains("qd32")), "{name}");
         }
     }

@@ -2,6 +2,7 @@
 //!
 //! Every target gets the same sections. Reads are cold: caches are dropped before each turn, and a built-in job reads no block twice.
 
+use crate::buffer::Buffers;
 use crate::cell::{Cell, Sample, rotation};
 use crate::drive::transferred_bytes;
 use crate::fio::{Call, Fio};
@@ -41,6 +42,7 @@ impl Prepared {
 pub struct Ladder<'a> {
     pub fio: &'a Fio,
     pub jobs: &'a [Job],
+    pub buffers: Buffers,
     pub options: FioOptions,
     /// A scratch directory.
     pub work: &'a Path,
@@ -64,6 +66,7 @@ impl Ladder<'_> {
             let seconds = match job.kind {
                 Kind::Timed => runtime.as_secs_f64(),
                 Kind::Sustained => sustain.as_secs_f64(),
+                Kind::OnePass => file_bytes as f64 / TYPICAL_BYTES_PER_SECOND,
                 Kind::FirstWrite => {
                     ensure!(file_bytes / MIB >= rounds.into(), "{} needs a --size of at least 1M per round", job.name);
                     file_bytes as f64 / f64::from(rounds) / TYPICAL_BYTES_PER_SECOND
@@ -76,7 +79,12 @@ impl Ladder<'_> {
             session.progress.plan(seconds * f64::from(rounds) * targets as f64);
             let one_line = |section: &Section| section.to_string().trim_end().replace('\n', " ");
             let fio_options = self.sections(job, 0, rounds).iter().map(one_line).collect();
-            cells.push(Cell::new(Row { fio_options, ..job.row() }, seconds));
+            let buffer = self.buffers.describe(job);
+            if let Some(reason) = &buffer.reason {
+                let jobs = if matches!(job.kind, Kind::User(_)) { &job.name } else { "Jobs with blocks over 4 KiB" };
+                session.note(&format!("{jobs} had no contiguous buffer ({reason}). raw may understate the disk there."));
+            }
+            cells.push(Cell::new(Row { fio_options, buffer: Some(buffer), ..job.row() }, seconds));
         }
         Ok(cells)
     }
@@ -144,6 +152,7 @@ impl Ladder<'_> {
                     section.set("offset", offset(round));
                     section.set("size", offset(round + 1) - offset(round));
                 }
+                Kind::OnePass => self.resize(section, Duration::ZERO),
                 Kind::Timed | Kind::Sustained => {
                     self.resize(section, self.runtime(job));
                     section.set("time_based", u8::from(!job.reads));
@@ -164,7 +173,10 @@ impl Ladder<'_> {
         }
         let before = transferred_bytes(&self.disks);
         let transferred = || transferred_bytes(&self.disks)?.checked_sub(before?);
-        let run = |call: &Call<'_>| Sample::observe(target.servers.as_deref(), || self.fio.measure(call, job, interval_ms));
+        let run = |call: &Call<'_>| {
+            let call = Call { sections: self.buffers.assign(job, call.sections.clone()), ..*call };
+            Sample::observe(target.servers.as_deref(), || self.fio.measure(&call, job, interval_ms))
+        };
         let mut sample = self.call(job, target, sections, &session.common.stop, run)?;
         sample.device_bytes = transferred();
         if job.writes && target.settle(self.options.settle, session)? {

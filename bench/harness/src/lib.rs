@@ -3,6 +3,7 @@
 //! Each command runs the same work on several targets in turns, and writes `results.json`. Reports are drawn from that file alone.
 //! The harness controls Holdfast only through its command line, so it also works with binaries of other versions.
 
+mod buffer;
 mod ceiling;
 mod cell;
 mod compare;
@@ -39,13 +40,14 @@ pub use job::{Job, select_jobs};
 pub use meta::{MetaOptions, meta};
 pub use options::{ClusterOptions, Common, FioOptions, Named};
 pub use process::Stop;
-pub use results::{Durability, Environment, Results, Row, Stats};
+pub use results::{Buffer, Durability, Environment, Results, Row, Stats};
 pub use s3::{Address, Endpoint, Keys, S3Options, s3};
 pub use volume::{Limits, Pacer};
 
 #[doc(hidden)]
 pub mod for_tests {
     //! Internals for the integration tests.
+    pub use crate::buffer::Buffers;
     pub use crate::fio::{Fio, parse};
     pub use crate::job::embedded;
     pub use crate::ladder::Ladder;

@@ -8,12 +8,12 @@ use crate::process::Stop;
 use crate::recorder::Recorder;
 use crate::results::{Benchmark, Durability, MILLISECONDS, Row};
 use crate::session::Session;
-use crate::target::Target;
+use crate::target::{Target, evict};
 use crate::tree::{Tree, git, tool};
 use crate::{drive, machine};
 use anyhow::{Context, ensure};
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -23,6 +23,8 @@ pub struct MetaOptions {
     /// Adds a temporary cluster in `dir`.
     pub cluster: Option<ClusterOptions>,
     pub peers: Vec<Named<PathBuf>>,
+    /// Local directories in which peers store their data.
+    pub peer_data: Vec<Named<PathBuf>>,
     pub jobs: Vec<String>,
     /// Empty files to create. A fifth as many are written and synced.
     pub files: u64,
@@ -38,18 +40,20 @@ enum Step {
     CreateFsync,
     RemoveFiles,
     Untar,
+    ReadTree,
     Find,
     GitStatus,
     RemoveTree,
 }
 
 /// The files are removed before the tree is unpacked, because the passthrough holds a descriptor for every inode.
-const STEPS: [(&str, Step); 8] = [
+const STEPS: [(&str, Step); 9] = [
     ("create", Step::Create),
     ("stat", Step::Stat),
     ("create-fsync", Step::CreateFsync),
     ("remove-files", Step::RemoveFiles),
     ("untar", Step::Untar),
+    ("read-tree", Step::ReadTree),
     ("find", Step::Find),
     ("git-status", Step::GitStatus),
     ("remove-tree", Step::RemoveTree),
@@ -61,7 +65,9 @@ impl Step {
             _ if self == other => true,
             Step::Create | Step::Stat | Step::RemoveFiles => matches!(other, Step::Create | Step::RemoveFiles),
             Step::CreateFsync => other == Step::RemoveFiles,
-            Step::Untar | Step::Find | Step::GitStatus | Step::RemoveTree => matches!(other, Step::Untar | Step::RemoveTree),
+            Step::Untar | Step::ReadTree | Step::Find | Step::GitStatus | Step::RemoveTree => {
+                matches!(other, Step::Untar | Step::RemoveTree)
+            }
         }
     }
 }
@@ -81,7 +87,7 @@ pub fn meta(common: Common, options: MetaOptions) -> anyhow::Result<()> {
     targets[0].settle(options.settle, &mut session)?;
     let empty = if runs(Step::Create) { options.files } else { 0 };
     let synced = if runs(Step::CreateFsync) { options.files.div_ceil(5) } else { 0 };
-    let load = Load { empty, synced, entries: options.entries, tree, stop };
+    let load = Load { empty, synced, entries: options.entries, tree, disk: options.dir.clone(), stop };
     let mut cells: Vec<(Step, Cell)> =
         STEPS.iter().filter(|(_, step)| runs(*step)).map(|&(name, step)| (step, load.cell(name, step))).collect();
     session.progress.plan((cells.len() * targets.len()) as f64 * f64::from(session.common.rounds));
@@ -118,9 +124,7 @@ fn targets(session: &mut Session, options: &MetaOptions) -> anyhow::Result<Vec<T
         session.describe(&mount);
         targets.push(mount);
     }
-    for peer in &options.peers {
-        targets.push(Target::directory(&peer.name, &peer.value, &session.common)?);
-    }
+    targets.extend(Target::peers(&options.peers, &options.peer_data, &session.common)?);
     Ok(targets)
 }
 
@@ -135,6 +139,8 @@ struct Load {
     synced: u64,
     entries: u64,
     tree: Option<Tree>,
+    /// A path on the disk whose traffic is counted.
+    disk: PathBuf,
     stop: Stop,
 }
 
@@ -147,6 +153,7 @@ impl Load {
             Step::CreateFsync => format!("create, write 4 KiB and fsync, {synced} times"),
             Step::RemoveFiles => format!("remove those {} files", empty + synced),
             Step::Untar => format!("untar {entries} entries"),
+            Step::ReadTree => "cold read of every file of the tree".into(),
             Step::Find => "warm find -ls".into(),
             Step::GitStatus => "warm git status".into(),
             Step::RemoveTree => "remove the tree".into(),
@@ -164,6 +171,7 @@ impl Load {
             Step::CreateFsync => self.each_file(target, self.empty..all, create_synced),
             Step::RemoveFiles => self.each_file(target, 0..all, |path| fs::remove_file(path)),
             Step::Untar => self.command(target, tool("tar", dir).arg("-xf").arg(&tree()?.archive), 0),
+            Step::ReadTree => self.read_tree(target, tree()?.bytes),
             Step::Find => self.warm(target, tool("find", dir).args(["tree", "-ls"]), self.entries),
             Step::GitStatus => {
                 self.stop.run(tool("cp", dir).arg("-r").arg(&tree()?.repository).arg("tree/"), Duration::MAX)?;
@@ -184,6 +192,43 @@ impl Load {
             }
             Ok(Sample { value: recorder.seconds() * 1e3, ..recorder.sample("file", 1) })
         })
+    }
+
+    /// Only file contents are cold. The kernel keeps the names and attributes.
+    fn read_tree(&self, target: &Target, bytes: u64) -> anyhow::Result<Sample> {
+        let root = target.path.join("tree");
+        // Eviction opens the files, which could fill a server's cache again, so it comes first.
+        evict(&root);
+        target.drop_caches()?;
+        let transferred = || drive::transferred_bytes(std::slice::from_ref(&self.disk));
+        let before = transferred();
+        let sample = Sample::observe(target.servers.as_deref(), || {
+            let mut recorder = Recorder::new(Instant::now());
+            let read = self.read_below(&root, &mut recorder)?;
+            ensure!(read == bytes, "the tree has {read} bytes instead of {bytes}");
+            Ok(Sample { value: recorder.seconds() * 1e3, bytes, ..recorder.sample("file", 1) })
+        })?;
+        Ok(Sample { device_bytes: transferred().zip(before).and_then(|(after, before)| after.checked_sub(before)), ..sample })
+    }
+
+    /// Reads the files in the order of their names, which is the same on every filesystem. Returns the number of bytes.
+    fn read_below(&self, dir: &Path, recorder: &mut Recorder) -> anyhow::Result<u64> {
+        let mut entries = fs::read_dir(dir)?.collect::<io::Result<Vec<_>>>()?;
+        entries.sort_by_cached_key(fs::DirEntry::file_name);
+        let (mut bytes, mut contents) = (0, Vec::new());
+        for entry in entries {
+            self.stop.check()?;
+            let path = entry.path();
+            if entry.file_type()?.is_dir() {
+                bytes += self.read_below(&path, recorder)?;
+                continue;
+            }
+            contents.clear();
+            let mut read = || File::open(&path)?.read_to_end(&mut contents).map(drop);
+            recorder.time(|| read().with_context(|| path.display().to_string()))?;
+            bytes += contents.len() as u64;
+        }
+        Ok(bytes)
     }
 
     fn warm(&self, target: &Target, command: &mut Command, lines: u64) -> anyhow::Result<Sample> {

@@ -40,9 +40,9 @@ impl ClusterOptions {
         u64::from(self.k) + u64::from(self.m)
     }
 
-    /// The largest file for `free` bytes of disk. There are two sets of files, and overwritten data is freed late.
+    /// The largest file for `free` bytes of disk. There are three sets of files, and overwritten data is freed late.
     pub(crate) fn file_bytes_max(&self, free: u64) -> u64 {
-        free / (4 * self.shards()) * u64::from(self.k)
+        free / (5 * self.shards()) * u64::from(self.k)
     }
 }
 
@@ -51,6 +51,20 @@ impl ClusterOptions {
 pub struct Named<T> {
     pub name: String,
     pub value: T,
+}
+
+/// Checks that each directory of the option `flag` exists and belongs to one of `columns`.
+pub fn check_data(flag: &str, data: &[Named<PathBuf>], columns: &[&str]) -> anyhow::Result<()> {
+    for Named { name, value } in data {
+        ensure!(columns.contains(&name.as_str()), "{flag} names {name}, which is not among: {}", columns.join(", "));
+        ensure!(value.is_dir(), "{} is not a directory", value.display());
+    }
+    Ok(())
+}
+
+/// The values that belong to one column.
+pub fn values_of<T: Clone>(all: &[Named<T>], column: &str) -> Vec<T> {
+    all.iter().filter(|named| named.name == column).map(|named| named.value.clone()).collect()
 }
 
 pub fn check_unique<'a>(names: impl IntoIterator<Item = &'a str>) -> anyhow::Result<()> {

@@ -46,10 +46,14 @@ impl Recorder {
         }
         self.operations.sort_unstable_by(|a, b| a.1.total_cmp(&b.1));
         let us = |permille: usize| f64::from(self.operations[(count * permille).div_ceil(1000) - 1].1) * 1e6;
+        let mean = Some(self.operations.iter().map(|(_, seconds)| f64::from(*seconds)).sum::<f64>() / count as f64 * 1e6);
         Sample {
             value: count as f64 * items as f64 / seconds,
             ops: count as u64,
-            latency_us: (count > 0).then(|| (call.into(), Latency { p50: us(500), p99: us(990), p999: us(999) })).into_iter().collect(),
+            latency_us: (count > 0)
+                .then(|| (call.into(), Latency { mean, p50: us(500), p99: us(990), p999: us(999) }))
+                .into_iter()
+                .collect(),
             timeline: Some(Timeline { interval_ms: (interval * 1e6).round() / 1e3, rates: rates.into_iter().map(tenth).collect() }),
             ..Sample::default()
         }
@@ -64,7 +68,10 @@ mod tests {
     fn percentiles_are_nearest_ranks_and_a_stall_shows_in_the_timeline() {
         let operations = (1..=1000).rev().map(|n| (if n > 400 { 20.0 } else { 0.5 }, n as f32)).collect();
         let sample = Recorder { start: Instant::now(), operations }.sample("call", 2);
-        assert_eq!((sample.value, sample.latency_us["call"]), (100.0, Latency { p50: 500e6, p99: 990e6, p999: 999e6 }));
+        assert_eq!(
+            (sample.value, sample.latency_us["call"]),
+            (100.0, Latency { mean: Some(500.5e6), p50: 500e6, p99: 990e6, p999: 999e6 })
+        );
         assert_eq!(sample.timeline.unwrap().rates, [&[800.0][..], &[0.0; 18], &[1200.0]].concat());
     }
 }

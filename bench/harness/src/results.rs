@@ -122,6 +122,16 @@ pub struct Row {
     /// The measured sections of the fio job in the first round, each on one line.
     #[serde(default)]
     pub fio_options: Vec<String>,
+    /// fio's I/O buffer on all targets. `None` for other benchmarks, and in results that predate the field.
+    pub buffer: Option<Buffer>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Buffer {
+    /// The buffer is in huge pages, or no block is larger than a page.
+    pub contiguous: bool,
+    /// Why it is not contiguous.
+    pub reason: Option<String>,
 }
 
 /// The unit of elapsed times.
@@ -161,6 +171,8 @@ pub struct Column {
 
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Latency {
+    /// `None` in results that predate the field.
+    pub mean: Option<f64>,
     pub p50: f64,
     pub p99: f64,
     pub p999: f64,

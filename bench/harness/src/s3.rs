@@ -11,18 +11,23 @@ pub use address::Address;
 pub use client::{Client, Endpoint, Keys, Payload};
 
 use crate::cell::{Cell, Sample, rotation};
-use crate::options::{Common, check_unique, select};
+use crate::daemon::drop_caches_in;
+use crate::options::{Common, Named, check_data, check_unique, select, values_of};
 use crate::process::Stop;
 use crate::results::{Benchmark, Row};
 use crate::session::Session;
-use anyhow::Context;
+use crate::target::evict;
+use anyhow::{Context, ensure};
 use holdfast_objstore_base::dump::hex;
 use holdfast_objstore_base::real::random_bytes;
 use objects::{Burst, Objects};
+use std::path::PathBuf;
 use std::time::Duration;
 
 pub struct S3Options {
     pub endpoints: Vec<Endpoint>,
+    /// Local directories in which the servers store their data. Cold reads need one for each endpoint.
+    pub server_data: Vec<Named<PathBuf>>,
     pub jobs: Vec<String>,
     pub runtime: Duration,
     /// Replaces each job's number of clients.
@@ -38,6 +43,8 @@ pub struct S3Options {
 enum Request {
     Put,
     Get,
+    /// Reads each object once, after the caches were emptied.
+    ColdGet,
     List,
     Delete,
 }
@@ -55,19 +62,30 @@ struct Job {
 /// Object sizes, each with the divisor of `--objects` for its working set.
 const SIZES: [(usize, u64); 3] = [(4 << 10, 1), (64 << 10, 1), (4 << 20, 16)];
 const PAGE_KEYS: u64 = 1000;
-const JOBS: [Job; 7] = [
+const JOBS: [Job; 8] = [
     Job { name: "put-4k", title: "PUT 4 KiB", request: Request::Put, size: 0, clients: 16 },
     Job { name: "put-64k", title: "PUT 64 KiB", request: Request::Put, size: 1, clients: 16 },
     Job { name: "put-4m", title: "PUT 4 MiB", request: Request::Put, size: 2, clients: 4 },
     Job { name: "get-4k", title: "GET 4 KiB", request: Request::Get, size: 0, clients: 16 },
     Job { name: "get-4m", title: "GET 4 MiB", request: Request::Get, size: 2, clients: 4 },
+    Job { name: "get-4m-cold", title: "cold GET 4 MiB", request: Request::ColdGet, size: 2, clients: 4 },
     Job { name: "list", title: "ListObjectsV2", request: Request::List, size: 0, clients: 4 },
     Job { name: "delete", title: "DELETE", request: Request::Delete, size: 0, clients: 16 },
 ];
 
 pub fn s3(common: Common, options: S3Options) -> anyhow::Result<()> {
-    let jobs = select(JOBS.to_vec(), &options.jobs, |job| job.name)?;
-    check_unique(options.endpoints.iter().map(|endpoint| endpoint.name.as_str()))?;
+    let mut jobs = select(JOBS.to_vec(), &options.jobs, |job| job.name)?;
+    let names: Vec<&str> = options.endpoints.iter().map(|endpoint| endpoint.name.as_str()).collect();
+    check_unique(names.iter().copied())?;
+    check_data("--server-data", &options.server_data, &names)?;
+    if options.jobs.is_empty() && options.server_data.is_empty() {
+        jobs.retain(|job| !matches!(job.request, Request::ColdGet));
+    }
+    if jobs.iter().any(|job| matches!(job.request, Request::ColdGet)) {
+        for name in names {
+            ensure!(!values_of(&options.server_data, name).is_empty(), "get-4m-cold needs --server-data NAME=DIR for the endpoint {name}");
+        }
+    }
     let payloads = SIZES.map(|(bytes, _)| Payload::random(bytes)).map(|p| if options.unsigned_payload { p.unsigned() } else { p });
     let mut sets = Vec::new();
     for endpoint in &options.endpoints {
@@ -100,7 +118,7 @@ fn measure(session: &mut Session, job: &Job, sets: &mut [[Objects<'_>; SIZES.len
     let needed = match job.request {
         Request::Put => 0,
         Request::List => options.objects.min(PAGE_KEYS),
-        Request::Get | Request::Delete => options.objects.div_ceil(SIZES[job.size].1),
+        Request::Get | Request::ColdGet | Request::Delete => options.objects.div_ceil(SIZES[job.size].1),
     };
     let title = format!("{}, {clients} clients", job.title);
     let row = Row { job: job.name.into(), title, unit: "objects/s".into(), depth: clients, ..Row::default() };
@@ -109,12 +127,19 @@ fn measure(session: &mut Session, job: &Job, sets: &mut [[Objects<'_>; SIZES.len
         for index in rotation(round, sets.len()) {
             let objects = &mut sets[index][job.size];
             let endpoint = objects.endpoint;
-            session.turn(&mut cell, &endpoint.name, |_| {
+            session.turn(&mut cell, &endpoint.name, |session| {
                 objects.put(Burst { requests: needed.saturating_sub(objects.count()), runtime: Duration::MAX, ..burst })?;
+                if matches!(job.request, Request::ColdGet) {
+                    for dir in values_of(&options.server_data, &endpoint.name) {
+                        drop_caches_in(&session.common.binary, &dir, &stop)?;
+                        evict(&dir);
+                    }
+                }
                 Sample::observe(Some(&endpoint.pids[..]).filter(|pids| !pids.is_empty()), || {
                     Ok(match job.request {
                         Request::Put => objects.put(burst)?.sample("request", 1),
                         Request::Get => objects.get(burst, needed)?.sample("request", 1),
+                        Request::ColdGet => objects.get(Burst { requests: needed, ..burst }, needed)?.sample("request", 1),
                         Request::List => objects.list(burst, needed)?.sample("request", needed),
                         Request::Delete => objects.delete(Burst { requests: needed, ..burst })?.sample("request", 1),
                     })

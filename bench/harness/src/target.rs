@@ -2,7 +2,7 @@
 
 use crate::daemon::Daemon;
 use crate::machine;
-use crate::options::{ClusterOptions, Common};
+use crate::options::{ClusterOptions, Common, Named, check_data, values_of};
 use crate::place::Scratch;
 use crate::process::Server;
 use crate::session::Session;
@@ -49,6 +49,23 @@ impl Target {
             }
         }
         Ok(target)
+    }
+
+    /// The columns of `--peer`, with the directories of `--peer-data`.
+    pub fn peers(peers: &[Named<PathBuf>], data: &[Named<PathBuf>], common: &Common) -> anyhow::Result<Vec<Target>> {
+        check_data("--peer-data", data, &peers.iter().map(|peer| peer.name.as_str()).collect::<Vec<_>>())?;
+        let mut targets = Vec::new();
+        for Named { name, value } in peers {
+            let mut target = Target { backing: values_of(data, name), ..Target::directory(name, value, common)? };
+            // For a remote Holdfast mount, only a node knows the pending background work.
+            if let (Some(_), Some(node)) = (&target.daemon, target.backing.first())
+                && let Ok(daemon) = Daemon::connect(&common.binary, &target.path, Some(node), &common.stop)
+            {
+                target = target.served_by(daemon);
+            }
+            targets.push(target);
+        }
+        Ok(targets)
     }
 
     pub fn served_by(self, daemon: Daemon) -> Target {
@@ -119,7 +136,7 @@ fn sync_filesystem(path: &Path) -> io::Result<()> {
 }
 
 /// Evicts the files below `dir` from the page cache. Their owner may delete them meanwhile.
-fn evict(dir: &Path) {
+pub fn evict(dir: &Path) {
     for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
         let Ok(kind) = entry.file_type() else { continue };
         if kind.is_dir() {

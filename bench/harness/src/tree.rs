@@ -29,6 +29,8 @@ pub struct Tree {
     pub archive: PathBuf,
     /// The `.git` directory, after [`Tree::commit`].
     pub repository: PathBuf,
+    /// The total size of the files.
+    pub bytes: u64,
     scratch: Scratch,
 }
 
@@ -36,6 +38,7 @@ impl Tree {
     pub fn generate(entries: u64, stop: &Stop) -> anyhow::Result<Tree> {
         let scratch = Scratch::make(&std::env::temp_dir())?;
         let mut dirs = vec![scratch.dir("tree")?];
+        let mut bytes = 0;
         for entry in 1..entries {
             stop.check()?;
             let last = dirs.len() - 1;
@@ -46,12 +49,13 @@ impl Tree {
                 let line = format!("int value_{entry} = {entry};\n");
                 let mut file = File::create(dirs[last].join(format!("source{entry}.c")))?;
                 file.write_all(line.repeat(FILE_BYTES[entry as usize % FILE_BYTES.len()] / line.len()).as_bytes())?;
+                bytes += file.metadata()?.len();
                 // git would read files that are as new as its index.
                 file.set_modified(UNIX_EPOCH + Duration::from_secs(1_700_000_000))?;
             }
         }
         stop.run(tool("tar", &scratch.path).args(["--sort=name", "-cf", "tree.tar", "tree"]), Duration::MAX)?;
-        Ok(Tree { archive: scratch.path.join("tree.tar"), repository: dirs[0].join(".git"), scratch })
+        Ok(Tree { archive: scratch.path.join("tree.tar"), repository: dirs[0].join(".git"), bytes, scratch })
     }
 
     pub fn commit(&self, stop: &Stop) -> anyhow::Result<()> {

@@ -106,8 +106,9 @@ pub fn details(row: &Row) -> Table {
     let line = |column: &Column| {
         let latency = |pick: fn(&Latency) -> f64| column.latency_us.values().map(|l| number(pick(l))).collect::<Vec<_>>().join(" / ");
         let calls = column.latency_us.keys().cloned().collect::<Vec<_>>().join(" / ");
+        let means = column.latency_us.values().filter_map(|l| l.mean.map(number)).collect::<Vec<_>>().join(" / ");
         let mut line =
-            vec![column.name.clone(), with_range(&column.stats), calls, latency(|l| l.p50), latency(|l| l.p99), latency(|l| l.p999)];
+            vec![column.name.clone(), with_range(&column.stats), calls, means, latency(|l| l.p50), latency(|l| l.p99), latency(|l| l.p999)];
         let costs = [column.device_bytes_per_byte, column.settled_bytes_per_byte, column.client_cpu_us_per_op, column.server_cpu_us_per_op];
         line.extend(costs.map(|cost| optional(cost, "")));
         line
@@ -116,6 +117,7 @@ pub fn details(row: &Row) -> Table {
         "target",
         &row.unit,
         "latency of",
+        "mean µs",
         "p50 µs",
         "p99 µs",
         "p99.9 µs",
@@ -131,6 +133,7 @@ pub fn conditions(row: &Row) -> String {
     let parts = [
         Some(row.title.clone()).filter(|title| !title.is_empty()),
         (!row.engine.is_empty()).then(|| format!("{}, depth {}, durability {}", row.engine, row.depth, row.durability)),
+        row.buffer.as_ref().map(|buffer| if buffer.contiguous { "contiguous buffer" } else { "fio's own buffer" }.into()),
         row.cpu_us_per_op.map(|us| format!("{} CPU µs/op on the mount", number(us))),
         Some(format!("load {:.1}, waiting {}", row.load, optional(row.cpu_pressure, " %"))),
         (!row.flagged_rounds.is_empty()).then(|| format!("flagged rounds: {}", rounds(&row.flagged_rounds))),

@@ -1,7 +1,7 @@
 //! Whole runs over plain folders with a stand-in for fio, which notes how it was called and answers with figures that
 //! depend on the folder.
 
-use holdfast_bench_harness::for_tests::{Fio, Ladder, Session, Target, embedded};
+use holdfast_bench_harness::for_tests::{Buffers, Fio, Ladder, Session, Target, embedded};
 use holdfast_bench_harness::{Common, FioOptions, Row};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -32,7 +32,8 @@ fn measure(jobs: &[&str], targets: &[&str]) -> (Vec<Row>, Vec<String>, Vec<Strin
     let targets: Vec<_> = targets.iter().map(|name| Target::at(name, &work.join(name))).collect();
     let [runtime, sustain, settle] = [1, 9, 0].map(Duration::from_secs);
     let options = FioOptions { file_bytes: 64 << 20, runtime, sustain, settle };
-    let ladder = Ladder { fio: &Fio::find(&program).unwrap(), jobs: &jobs, options, work, disks: Vec::new() };
+    let ladder =
+        Ladder { fio: &Fio::find(&program).unwrap(), jobs: &jobs, buffers: Buffers::allocate(&jobs), options, work, disks: Vec::new() };
     let mut session = Session::start(Common { rounds: 2, ..Common::default() }).unwrap();
     let mut cells = ladder.plan(&mut session, targets.len()).unwrap();
     ladder.climb(&mut session, &mut cells, &targets).unwrap();
@@ -68,6 +69,34 @@ fn measured_writes_replace_the_preparation_and_reads_make_one_pass() {
         measure(&["aged-read"], &["a"]).1,
         ["a [prepare] size=67108864 [age] time_based=1 size=67108864 runtime=9000ms", read, read]
     );
+}
+
+#[test]
+fn a_sequential_overwrite_makes_one_whole_pass() {
+    let (rows, calls, _) = measure(&["seq-write"], &["a"]);
+    assert_eq!(calls[1..], ["a [seq-write] size=67108864"; 2]);
+    assert!(rows[0].fio_options[0].contains("end_fsync=1"));
+}
+
+#[test]
+fn fio_runs_parallel_streams_on_four_files() {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let (work, fio) = (dir.path(), Fio::find(Path::new("fio")).unwrap());
+    let jobs: Vec<_> = embedded().into_iter().filter(|job| !job.is_quick()).collect();
+    let options = FioOptions { file_bytes: 8 << 20, runtime: Duration::from_secs(60), sustain: Duration::ZERO, settle: Duration::ZERO };
+    let ladder = Ladder { fio: &fio, jobs: &jobs, buffers: Buffers::allocate(&jobs), options, work, disks: Vec::new() };
+    let mut session = Session::start(Common { rounds: 1, ..Common::default() }).unwrap();
+    let mut cells = ladder.plan(&mut session, 1).unwrap();
+    ladder.climb(&mut session, &mut cells, &[Target::at("a", &work.join("a"))]).unwrap();
+    assert!(session.failures.is_empty(), "{:?}", session.failures);
+    assert_eq!((cells.len(), std::fs::read_dir(work.join("a")).unwrap().count()), (2, 4));
+    for cell in cells {
+        assert_eq!(cell.series[0].rounds()[0].bytes, 8 << 20);
+        let row = cell.finish();
+        assert!(row.columns[0].latency_us.values().next().unwrap().mean.unwrap() > 0.0);
+        let noted = session.environment.notes.iter().any(|note| note.contains("no contiguous buffer"));
+        assert_eq!(row.buffer.unwrap().contiguous, !noted);
+    }
 }
 
 #[test]

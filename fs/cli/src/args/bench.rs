@@ -53,7 +53,7 @@ pub struct Fio {
     /// File size of the built-in jobs [default: 4G]
     #[arg(long, value_name = "SIZE", value_parser = file_size)]
     pub size: Option<u64>,
-    /// Length of one turn of a built-in job [default: 5s]
+    /// Length of one turn of a timed built-in job [default: 5s]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub runtime: Option<Duration>,
     /// Length of the sustained overwrite, which also ages the file [default: 60s]
@@ -105,6 +105,9 @@ pub struct Ceiling {
     /// The local directory in which a peer stores its data. It is evicted from the page cache before reads
     #[arg(long, value_name = "NAME=DIR", value_parser = peer)]
     pub peer_data: Vec<Named<PathBuf>>,
+    /// Count the CPU time of this process for the column mount or a peer; repeat it for all processes that serve the column
+    #[arg(long, value_name = "NAME=PID", value_parser = named::<u32>)]
+    pub pid: Vec<Named<u32>>,
     /// Measure this mount of a running cluster instead of a temporary one
     #[arg(long, value_name = "DIR", requires = "data", conflicts_with_all = ["places", "code", "memory", "meta", "volume", "format_devices"])]
     pub mount: Option<PathBuf>,
@@ -131,9 +134,12 @@ pub struct S3 {
     /// Report the CPU time of this local server process; can be repeated
     #[arg(long, value_name = "[NAME=]PID", value_parser = named::<u32>)]
     pub pid: Vec<Named<u32>>,
+    /// The local directory in which a server stores its data. Given for every endpoint, it adds the job get-4m-cold
+    #[arg(long, value_name = "NAME=DIR", value_parser = peer)]
+    pub server_data: Vec<Named<PathBuf>>,
     #[command(flatten)]
     pub run: Run,
-    /// Run only put-4k, put-64k, put-4m, get-4k, get-4m, list or delete; can be repeated
+    /// Run only put-4k, put-64k, put-4m, get-4k, get-4m, get-4m-cold, list or delete; can be repeated
     #[arg(long = "job", value_name = "NAME")]
     pub jobs: Vec<String>,
     /// Length of one turn [default: 5s]
@@ -167,7 +173,10 @@ pub struct Meta {
     /// Add a column for a directory on another mounted filesystem; can be repeated
     #[arg(long = "peer", value_name = "NAME=DIR", value_parser = peer)]
     pub peers: Vec<Named<PathBuf>>,
-    /// Report only create, stat, create-fsync, remove-files, untar, find, git-status or remove-tree; can be repeated
+    /// The local directory in which a peer stores its data. It is evicted from the page cache before read-tree
+    #[arg(long, value_name = "NAME=DIR", value_parser = peer)]
+    pub peer_data: Vec<Named<PathBuf>>,
+    /// Report only create, stat, create-fsync, remove-files, untar, read-tree, find, git-status or remove-tree; can be repeated
     #[arg(long = "job", value_name = "NAME")]
     pub jobs: Vec<String>,
     /// Empty files to create. A fifth as many are written and synced [default: 10000]

@@ -63,7 +63,10 @@ impl Temporary {
 }
 
 fn ceiling(args: Ceiling) -> anyhow::Result<()> {
-    let jobs = harness::select_jobs(&args.fio.jobs, &read_text)?;
+    let mut jobs = harness::select_jobs(&args.fio.jobs, &read_text)?;
+    if args.run.quick && args.fio.jobs.is_empty() {
+        jobs.retain(harness::Job::is_quick);
+    }
     let subject = match args.data.clone().zip(args.mount.clone()) {
         Some((data, mount)) => {
             crate::alone(check_same_cluster(&data, &mount))?;
@@ -71,7 +74,14 @@ fn ceiling(args: Ceiling) -> anyhow::Result<()> {
         }
         None => temporary(&args)?,
     };
-    let options = harness::CeilingOptions { subject, jobs, fio: args.run.fio(&args.fio), peers: args.peers, peer_data: args.peer_data };
+    let options = harness::CeilingOptions {
+        subject,
+        jobs,
+        fio: args.run.fio(&args.fio),
+        peers: args.peers,
+        peer_data: args.peer_data,
+        pids: args.pid,
+    };
     harness::ceiling(args.run.start()?, options)
 }
 
@@ -111,6 +121,7 @@ fn temporary(args: &Ceiling) -> anyhow::Result<Subject> {
 fn s3(args: S3) -> anyhow::Result<()> {
     let options = harness::S3Options {
         endpoints: endpoints::resolve(&args)?,
+        server_data: args.server_data,
         jobs: args.jobs,
         runtime: args.run.runtime(args.runtime),
         clients: args.clients,
@@ -126,6 +137,7 @@ fn meta(args: Meta) -> anyhow::Result<()> {
         dir: args.dir,
         cluster: args.cluster.code.map(|_| args.cluster.options(1)),
         peers: args.peers,
+        peer_data: args.peer_data,
         jobs: args.jobs,
         files: args.run.choose(args.files, 10_000, 500).into(),
         entries: args.run.choose(args.entries, 8820, 441).into(),
