@@ -34,6 +34,7 @@ pub struct Readahead {
 pub struct Advice {
     /// The read was within what had been asked for.
     pub hit: bool,
+    /// It includes the read itself if that is the first part of a longer call.
     pub prefetch: Range<u64>,
 }
 
@@ -46,7 +47,6 @@ impl Readahead {
             let is_cut_call = len >= PART_BYTES_MIN && run == self.last_run && run > len && run <= window_max;
             let ahead = if is_cut_call { offset + run } else { 0 };
             *self = Self { next: end, start: offset, last_run: run, ahead, ..Self::default() };
-            // With its own bytes, which must reach the device first.
             return Advice { hit: false, prefetch: if is_cut_call { offset..ahead } else { end..end } };
         }
         let hit = end <= self.ahead;

@@ -148,8 +148,13 @@ impl Vfs {
         if ahead.hit {
             self.metrics().vfs_readahead_hits.inc();
         }
+        let mut rest_of_call = None;
         if ahead.prefetch.contains(&range.start) {
-            Box::pin(self.prefetch(inode, ahead.prefetch)).await;
+            // A network hides its latency when it has all parts at once. A local device would only deliver the first part later.
+            match self.leased || self.config.batch_writeback {
+                true => Box::pin(self.prefetch(inode, ahead.prefetch)).await,
+                false => rest_of_call = Some(range.end..ahead.prefetch.end),
+            }
         } else if !ahead.prefetch.is_empty()
             && let Some(me) = self.me.upgrade()
         {
@@ -179,6 +184,11 @@ impl Vfs {
                 Err(e) => return Err(error::from_objects(e)),
             }
         };
+        if let Some(rest) = rest_of_call {
+            Box::pin(self.prefetch(inode, rest)).await;
+            // The fetches reach the device before the reply's copy occupies this thread.
+            tokio::task::yield_now().await;
+        }
         Ok(Some(data))
     }
 
