@@ -9,6 +9,7 @@ use super::cache::{Fetched, Part, Room, UNIT};
 use crate::Result;
 use bytes::Bytes;
 use futures::future::join_all;
+use holdfast_objstore_base::exec;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::{StripeId, StripeMeta};
 use std::ops::Range;
@@ -56,7 +57,8 @@ impl Cluster {
         self.metrics.prefetches_refused.inc_by(refused);
         for (fetch, run, room) in begun {
             let ending = Ending { cluster: me.clone(), stripe: stripe.id, fetch, fetched: None };
-            runtime.spawn(fetch_run(ending, stripe.clone(), run, room));
+            // Beside a lone request, the fetch would otherwise block the thread and delay that request's reply.
+            runtime.spawn(exec::background(fetch_run(ending, stripe.clone(), run, room)));
         }
     }
 
