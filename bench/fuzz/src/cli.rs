@@ -4,7 +4,9 @@
 #[path = "../../../fs/cli/src/args/settings.rs"]
 mod settings;
 
-use holdfast_fs_daemon::member::{ClusterCommand, files, forward};
+use holdfast_fs_daemon::node::forward;
+use holdfast_fs_daemon::node::member::ClusterCommand;
+use holdfast_fs_daemon::storage::files;
 use holdfast_objstore_base::fuzzing::Target;
 use holdfast_objstore_host::{credentials, layout};
 use holdfast_objstore_proto::Code;
@@ -74,7 +76,7 @@ fn scrubs() -> Vec<Vec<u8>> {
     vec![text.as_bytes().to_vec()]
 }
 
-/// As `fs/daemon/src/upkeep.rs` reads it: whatever is in it, a scrub begins or goes on.
+/// As `fs/daemon/src/node/upkeep.rs` reads it: whatever is in it, a scrub begins or goes on.
 fn scrub(bytes: &[u8]) {
     if let Ok(state) = serde_json::from_slice::<ScrubState>(bytes) {
         let again = serde_json::to_vec(&state).expect("a state has a JSON form");

@@ -13,6 +13,8 @@ mod failpoints;
 #[cfg(test)]
 mod fuzzed;
 #[cfg(test)]
+mod layers;
+#[cfg(test)]
 mod sources;
 
 #[cfg(test)]

@@ -3,38 +3,51 @@
 use crate::notify;
 use crate::signals::Signals;
 use crate::wording::for_terminal;
+use holdfast_fs_daemon::process::Foreground;
 use std::io::Write;
 use std::path::PathBuf;
 
-/// Reports readiness and waits for a signal or for `ended`.
-pub async fn serve(signals: &mut Signals, ended: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
-    say("ready");
-    notify::send("READY=1");
-    tokio::select! {
-        () = signals.any() => Ok(()),
-        outcome = ended => outcome,
+impl Foreground for Signals {
+    fn take_signals() -> std::io::Result<Self> {
+        Signals::take()
     }
-}
 
-/// Runs `drain`, which a second interrupt cuts short. Returns the errors of `outcome` and `drain`.
-pub async fn stop(
-    signals: &mut Signals,
-    outcome: anyhow::Result<()>,
-    mounts: &[PathBuf],
-    drain: impl Future<Output = anyhow::Result<()>>,
-) -> anyhow::Result<()> {
-    notify::send("STOPPING=1");
-    match &outcome {
-        Ok(()) => tracing::info!("stopping: draining pending writes"),
-        Err(why) => tracing::error!("stopping: {why:#}"),
+    fn say(&self, line: &str) {
+        say(line);
     }
-    let drained = tokio::select! {
-        drained = drain => drained,
-        () = signals.interrupt() => end_at_once(mounts),
-    };
-    match (outcome, drained) {
-        (Err(why), Err(e)) => anyhow::bail!("{why:#}; {e:#}"),
-        (outcome, drained) => outcome.and(drained),
+
+    async fn signalled(&mut self) {
+        self.any().await;
+    }
+
+    async fn serve(&mut self, ended: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+        say("ready");
+        notify::send("READY=1");
+        tokio::select! {
+                () = self.any() => Ok(()),
+                outcome = ended => outcome,
+        }
+    }
+
+    async fn stop(
+        &mut self,
+        outcome: anyhow::Result<()>,
+        mounts: &[PathBuf],
+        drain: impl Future<Output = anyhow::Result<()>>,
+    ) -> anyhow::Result<()> {
+        notify::send("STOPPING=1");
+        match &outcome {
+            Ok(()) => tracing::info!("stopping: draining pending writes"),
+            Err(why) => tracing::error!("stopping: {why:#}"),
+        }
+        let drained = tokio::select! {
+                drained = drain => drained,
+                () = self.interrupt() => end_at_once(mounts),
+        };
+        match (outcome, drained) {
+            (Err(why), Err(e)) => anyhow::bail!("{why:#}; {e:#}"),
+            (outcome, drained) => outcome.and(drained),
+        }
     }
 }
 

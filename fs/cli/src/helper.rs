@@ -3,8 +3,8 @@
 use crate::args::{self, Cli, Command};
 use anyhow::{Context, bail};
 use clap::{CommandFactory, Parser};
-use holdfast_fs_daemon::admin::client::{Client, SOURCE_PREFIX};
-use holdfast_fs_daemon::mount;
+use holdfast_fs_daemon::admin::client::Client;
+use holdfast_fs_daemon::frontends::mount::{self, SOURCE_PREFIX};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

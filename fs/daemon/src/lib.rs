@@ -1,41 +1,28 @@
 //! The only code that wires components together: which thread runs what, and in which order things start and end.
+//!
+//! The modules are layers. Each uses only those declared before it, and `bench/tidy` checks that. Start reading at [`process::up`].
 
-pub mod admin;
-pub mod etcd;
-pub mod gateway;
-pub mod keys;
-pub mod member;
-pub mod mount;
-pub mod offline;
-pub mod outage;
-pub mod process;
-pub mod remote;
-pub mod snapshots;
-pub mod startup;
-pub mod storage;
-pub mod store;
+// The flags.
+pub mod settings;
 
-mod assembly;
-mod backends;
-mod behind;
-mod clocks;
-mod control;
-mod data;
-mod debt;
-mod format;
-mod health;
-mod images;
-mod join;
-mod kernel;
-mod metrics;
-mod mirrors;
-mod monitor;
-mod osds;
-mod pem;
-mod status;
-mod upkeep;
-pub mod witness;
+// gRPC calls and threads.
+mod unary;
 mod worker;
+
+// The directories, the OSDs and the external backends.
+pub mod storage;
+
+// The services on that storage, as a single process or as a member.
+pub mod node;
+
+// FUSE and S3.
+pub mod frontends;
+
+// The admin socket and the metrics endpoint.
+pub mod admin;
+
+// The order of startup and shutdown.
+pub mod process;
 
 use holdfast_objstore_proto::meta::Owner;
 

@@ -1,25 +1,36 @@
-//! A `holdfast up` process from the main thread: storage, then the admin socket, then the frontends. Shutdown runs in reverse.
+//! A `holdfast up` process from the main thread. [`up`] lists the steps of the startup, and `Process::stop` undoes them.
 
-use crate::admin::{server, socket};
-use crate::data::{self, Data, Running};
-use crate::gateway::{self, Gateway};
-use crate::health::health;
-use crate::keys::Keyring;
-use crate::member::Member;
-use crate::monitor::Monitor;
-use crate::startup::{Claimed, Options, Prepared};
-use crate::{control, etcd, mount};
+pub mod remote;
+mod startup;
+
+use crate::admin::monitor::{self, Monitor};
+use crate::admin::{control, server, socket};
+use crate::frontends::gateway::{self, Gateway};
+use crate::frontends::mount::added::Mounts;
+use crate::frontends::{Backend, mount};
+use crate::node::data::Data;
+use crate::node::keys::Keyring;
+use crate::node::member::Member;
+use crate::node::single::Single;
+use crate::node::{LocalNode, Mode};
+use crate::settings::{Options, Shares};
+use crate::storage::{LogOptions, Storage, etcd, sealing, store};
 use anyhow::{Context, bail};
-use holdfast_fs_fuse::MountOptions;
 use holdfast_fs_node::{Error, ensure_home};
 use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_host::credentials::Credentials;
+use holdfast_objstore_host::layout::Layout;
+use holdfast_objstore_host::osd;
 use holdfast_objstore_proto::cluster::MapVersion;
-use holdfast_objstore_s3::Metrics;
+use holdfast_objstore_rpc::seal::SealingKey;
+use holdfast_objstore_s3::{Keys, Metrics};
+use prometheus_client::metrics::info::Info;
+use prometheus_client::registry::Registry;
 use std::future::pending;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -29,158 +40,143 @@ const WAITING_NOTICE_INTERVAL: Duration = Duration::from_secs(10);
 /// A member's gateway may wait for a leader to close its session. The session expires by itself.
 const GATEWAY_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub struct Process {
+/// The terminal and the signals of a process.
+pub trait Foreground: Sized {
+    /// From this call on, a signal does not end the process by itself. It runs within a runtime.
+    fn take_signals() -> std::io::Result<Self>;
+    fn say(&self, line: &str);
+    /// Completes at a signal to stop.
+    fn signalled(&mut self) -> impl Future<Output = ()>;
+    /// Reports readiness and waits for a signal or for `ended`.
+    fn serve(&mut self, ended: impl Future<Output = Outcome>) -> impl Future<Output = Outcome>;
+    /// Runs `drain`, which a second interrupt cuts short. Returns the errors of `outcome` and `drain`.
+    fn stop(&mut self, outcome: Outcome, mounts: &[PathBuf], drain: impl Future<Output = Outcome>) -> impl Future<Output = Outcome>;
+}
+
+type Outcome = anyhow::Result<()>;
+
+/// Starts a process, serves until it is told to stop, and stops it. `confirm_format` is asked before block devices are formatted.
+pub fn up<F: Foreground>(options: Options, confirm_format: impl FnOnce(&Layout) -> Outcome) -> Outcome {
+    // 1. Check everything that can be refused. Only the access log is written.
+    let disk = RealDisk::new();
+    store::check_flags(&options)?;
+    let to_mount = options.mount.as_ref().map(|point| mount::options(&options.options, point)).transpose()?;
+    to_mount.iter().try_for_each(|mount| mount::check_timeout(mount, options.limits.timeout))?;
+    let (mut layout, mut store, etcd, mut candidate) = startup::examine(&options, to_mount.as_ref(), &disk)?;
+    let metrics = monitor::bind(options.metrics)?;
+    let s3 = options.s3.map(|address| gateway::Plan::new(address, &options.gateway, options.mount.as_deref())).transpose()?;
+    let first = layout.fresh;
+    if first && layout.is_on_devices() {
+        confirm_format(&layout)?;
+    }
+
+    // 2. A new node asks the cluster to admit it. This writes nothing, so it may be interrupted or refused.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    candidate.iter_mut().try_for_each(|candidate| runtime.block_on(candidate.join(&mut layout)))?;
+
+    // 3. Lock the directories, then format them or finish interrupted changes. A signal must not leave one half formatted.
+    let mut foreground = runtime.block_on(async { F::take_signals() })?;
+    let locks = startup::lock(&mut layout, &disk)?;
+    etcd.iter().try_for_each(|plan| plan.claim(&layout, &disk))?;
+    if first {
+        startup::create(&mut layout, store.as_mut(), etcd.as_ref().and_then(|plan| plan.recovered.as_ref()), candidate.as_ref(), &disk)?;
+    }
+    let keys = startup::load_credentials(&layout, &disk)?;
+    if !first {
+        layout.mend(&disk)?;
+        // Directories may have moved since the last run.
+        layout.renew(&disk)?;
+        osd::finish_forming(&layout, &disk)?;
+    }
+
+    // 4. Load the node's identity and the sealing key, and give etcd what a recovery needs.
+    let sealing = if layout.member.is_none() { sealing::recover(&layout, &disk, etcd.as_ref())? } else { None };
+    let member = candidate.map(|candidate| candidate.into_plan(&mut layout, &disk, &keys)).transpose()?;
+    let stored = member.as_ref().and_then(|plan| plan.stored(&layout));
+    let external = etcd.map(|plan| plan.finish(&layout, &keys, sealing.clone(), stored)).transpose()?;
+    let sealing = member.as_ref().map(|plan| plan.file.sealing.clone()).or(sealing);
+    if first {
+        foreground.say(&format!("credentials: {} (profile default)", layout.credentials().display()));
+        foreground.say(&startup::layout_line(&layout));
+    }
+
+    runtime.block_on(async {
+        // 5. On the data thread, open the OSDs, then the metadata, then start the background work.
+        let (monitor, main) = (Monitor::start(metrics)?, Handle::current());
+        let (shares, limits, accept_stale) = (Shares::of(options.memory), options.limits, options.accept_stale);
+        let data = Data::start(async move || {
+            let mut registry = new_registry(&disk);
+            let (late, mut storage) = Storage::open(layout, disk, locks, store.map(|plan| plan.store), shares, limits).await?;
+            let log = LogOptions { external, accept_stale };
+            let mode: Arc<dyn Mode> = match member {
+                None => Arc::new(Single::open(&mut storage, &log, &mut registry).await?),
+                Some(plan) => Arc::new(Member::start(plan, &mut storage, &log, &mut registry, main).await?),
+            };
+            Ok(LocalNode::start(storage, mode, late, registry))
+        });
+        let mut process = Process::new(data.await?, monitor, sealing, S3 { plan: s3, keys, metrics: Metrics::default(), gateway: None });
+        process.startup_report().iter().for_each(|line| foreground.say(line));
+
+        let outcome = async {
+            // 6. A member waits without limit until a leader counts it as up. `status` answers meanwhile.
+            let node = process.data.node.clone();
+            if let Some(member) = node.mode.member() {
+                process.serve_admin()?;
+                tokio::select! {
+                    biased;
+                    joined = process.wait_for_cluster(member) => joined?,
+                    () = foreground.signalled() => return Ok(()),
+                }
+            }
+
+            // 7. Start the mount and the gateway. The admin socket of a single process comes last.
+            if let Some(mount) = to_mount {
+                process.mount = Some(process.control.mounts.start_first(mount, options.bucket).await?);
+            }
+            process.start_gateway().await?;
+            if node.mode.member().is_none() {
+                process.serve_admin()?;
+            }
+            process.monitor.set_serving(true);
+            process.frontends_report().iter().for_each(|line| foreground.say(line));
+            foreground.serve(process.ended()).await
+        }
+        .await;
+
+        let (node, mounts) = (process.data.node.clone(), process.control.mounts.list());
+        let points: Vec<PathBuf> = mounts.into_iter().filter(|mount| mount.vfs.is_mounted()).map(|mount| mount.point).collect();
+        let stopping = etcd::explain_shutdown(&node.storage.layout, || node.mode.metadata_status(), process.stop());
+        foreground.stop(outcome, &points, stopping).await
+    })
+}
+
+/// A process whose storage is open.
+struct Process {
     data: Data,
     monitor: Arc<Monitor>,
-    /// The directory of the admin socket.
-    home: PathBuf,
-    /// The mount options and the bucket, until they are mounted.
-    to_mount: Option<(MountOptions, String)>,
+    control: Arc<control::Cluster>,
+    /// The mount of `--mount`.
     mount: Option<mount::Server>,
     s3: S3,
-    tasks: JoinSet<anyhow::Result<()>>,
+    tasks: JoinSet<Outcome>,
 }
 
 impl Process {
-    /// Opens the local storage.
-    pub async fn open(options: Options, prepared: Prepared, claimed: Claimed, disk: RealDisk) -> anyhow::Result<Process> {
-        let (Options { bucket, memory, accept_stale, limits, .. }, Claimed { locks, keys, sealing, member, external_log }) =
-            (options, claimed);
-        let (monitor, home) = (Monitor::start(prepared.metrics)?, prepared.layout.home().to_path_buf());
-        let main = tokio::runtime::Handle::current();
-        let data = data::start(data::Plan {
-            layout: prepared.layout,
-            external_log,
-            member,
-            store: prepared.store.map(|plan| plan.store),
-            disk: Arc::new(disk),
-            locks,
-            memory,
-            accept_stale,
-            limits,
-            main,
-        })
-        .await?;
-        let keyring = Arc::new(Keyring::new(data.running.clone(), sealing));
-        let s3 = S3 { plan: prepared.s3, keys, keyring, metrics: Metrics::default(), gateway: None };
-        let to_mount = prepared.mount.map(|options| (options, bucket));
-        let mut tasks = JoinSet::new();
-        tasks.spawn(watch_osds(data.running.clone()));
-        Ok(Process { data, monitor, home, to_mount, mount: None, s3, tasks })
-    }
-
-    /// Lines for the user about the opened storage.
-    pub fn startup_report(&self) -> Vec<String> {
-        let r = &self.data.running;
-        let health = if r.single().is_some() { health(r, &r.metadata_status()).0 } else { "degraded" };
-        let rebuilt = r.rebuilt.iter().map(|said| format!("rebuilt: {said}"));
-        let losses = r.losses().into_iter().map(|loss| format!("{health}: {}", loss.why));
-        rebuilt
-            .chain(losses)
-            .chain(r.member().map(|member| format!("cluster: {}", member.address)))
-            .chain(self.monitor.startup_line())
-            .collect()
-    }
-
-    fn serve_admin(&mut self) -> anyhow::Result<()> {
-        let (r, home) = (&self.data.running, self.home.display());
-        let listener = socket::bind(&self.home).with_context(|| format!("cannot create the admin socket in {home}"))?;
-        let by_name = socket::bind_by_name(&socket::node_name(&format!("{:032x}", r.layout.cluster), r.layout.node()));
-        let by_name = by_name.inspect_err(|e| tracing::warn!("admin commands will not reach this process if {home} is lost: {e}")).ok();
-        let control = Arc::new(control::Cluster::new(r.clone(), self.s3.keyring.clone()));
-        self.monitor.attach(control.clone());
-        self.tasks.spawn(server::serve(Some(listener), by_name, control));
-        Ok(())
-    }
-
-    /// Waits without limit until a leader counts this node as up. A single process does not wait. Cancel-safe.
-    pub async fn wait_for_cluster(&mut self) -> anyhow::Result<()> {
-        let running = self.data.running.clone();
-        let Some(member) = running.member() else { return Ok(()) };
-        // `status` must answer while the quorum is missing.
-        self.serve_admin()?;
-        self.s3.keys = tokio::select! {
-            why = member.removed() => bail!("{why}"),
-            why = running.witness.refused() => bail!("{why}"),
-            why = etcd::log_stopped(&running) => bail!("{why}"),
-            keys = meet_leader(&running, member, &self.s3.keys) => keys?,
-        };
-        Ok(())
-    }
-
-    /// Starts the mount and the gateway. Returns lines for the user.
-    pub async fn start_frontends(&mut self) -> anyhow::Result<Vec<String>> {
-        let r = self.data.running.clone();
-        if let Some((options, bucket)) = self.to_mount.take() {
-            let server = self.mount.insert(mount::Server::start(mount::Plan::local(&r, options, bucket), &r.data).await?);
-            r.mount.get_or_init(|| server.mount.clone());
-        }
-        if self.s3.plan.is_some() {
-            self.s3.metrics.register(&mut r.registry.lock());
-            self.s3.start(&r).await?;
-        }
-        if r.single().is_some() {
-            self.serve_admin()?;
-        }
-        self.monitor.set_serving(true);
-        Ok(r.s3
-            .get()
-            .map(|url| format!("s3: {url}"))
-            .into_iter()
-            .chain(r.mount.get().into_iter().flat_map(mount::Mount::startup_report))
-            .collect())
-    }
-
-    pub fn mount_points(&self) -> Vec<PathBuf> {
-        self.data.running.mounts().into_iter().filter(|mount| mount.vfs.is_mounted()).map(|mount| mount.point).collect()
-    }
-
-    /// Completes when the process has nothing left to serve, or has failed.
-    pub async fn ended(&mut self) -> anyhow::Result<()> {
-        let r = &self.data.running;
-        let unmounted = async {
-            if let Some(mount) = &mut self.mount {
-                mount.ended().await?;
-                let has_other_users = r.member().is_some() || !r.added_mounts.list().is_empty();
-                let Some(rest) = r.s3.get().map(|_| "S3").or(has_other_users.then_some("the cluster")) else { return Ok(()) };
-                tracing::warn!("the filesystem was unmounted externally; {rest} is served until this process is stopped");
-            }
-            pending().await
-        };
-        let removed = async {
-            let Some(member) = r.member() else { return pending().await };
-            tokio::select! {
-                why = member.removed() => tracing::warn!("{why}"),
-                () = self.s3.track_keys(r, member) => {}
-            }
-        };
-        tokio::select! {
-            why = r.witness.refused() => bail!("{why}"),
-            why = etcd::log_stopped(r) => bail!("{why}"),
-            outcome = unmounted => outcome,
-            () = removed => Ok(()),
-            () = self.data.died() => bail!("the data thread ended"),
-        }
-    }
-
-    /// Drains the frontends, then closes the storage. Every step runs even if an earlier one failed.
-    pub async fn stop(self) -> anyhow::Result<()> {
-        let running = self.data.running.clone();
-        etcd::explain_shutdown(&running, self.drain_and_close()).await
-    }
-
-    async fn drain_and_close(mut self) -> anyhow::Result<()> {
+    /// Undoes the steps of [`up`]. Every step runs even if an earlier one failed.
+    async fn stop(mut self) -> Outcome {
+        // 7. Drain the gateway and the mounts.
         self.monitor.set_serving(false);
-        // This also keeps the directories locked until the socket is gone.
-        let running = self.data.running.clone();
+        let node = self.data.node.clone();
+        // This closes the listening socket once the gateway lets go of it.
         self.s3.plan = None;
-        let mut steps = vec![self.s3.stop(&running).await];
-        steps.push(running.added_mounts.stop().await);
+        let mut steps = vec![self.s3.stop(&node).await];
+        steps.push(self.control.mounts.stop_added().await);
         if let Some(mount) = self.mount {
-            steps.push(mount.stop(running.member().map(|member| member.node.client().clone())).await);
+            steps.push(mount.stop().await);
         }
-        // Nothing is left to write, so no hung OSD is worth waiting for.
-        let osds = running.osds.clone();
+
+        // 5. Stop the background work, close the metadata, then the OSDs. Nothing is left to write, so no hung OSD is worth waiting for.
+        let osds = node.storage.osds.clone();
         self.tasks.spawn(async move {
             loop {
                 sleep(POLL_INTERVAL).await;
@@ -188,28 +184,129 @@ impl Process {
             }
         });
         steps.push(self.data.stop().await);
-        socket::remove(&self.home);
+
+        // 3. `node` keeps the directories locked until the admin socket is gone.
+        socket::remove(node.storage.layout.home());
         crate::all_of(steps)
+    }
+
+    fn new(data: Data, monitor: Arc<Monitor>, sealing: Option<SealingKey>, s3: S3) -> Process {
+        let node = data.node.clone();
+        let LocalNode { storage, mode, .. } = &*node;
+        let backend = Backend {
+            meta: mode.meta(),
+            objects: mode.objects(),
+            budget: storage.budget.clone(),
+            config: store::vfs_config(storage.store.as_ref(), storage.shares, storage.limits),
+            cluster: mode.member().map(|member| member.node.client().clone()),
+            data: node.data.clone(),
+        };
+        let mounts = Mounts::new(backend, storage.osds.clone(), storage.layout.home());
+        mounts.group.metrics.register(node.registry.lock().sub_registry_with_prefix("holdfast"));
+        let (keyring, mut tasks) = (Arc::new(Keyring::new(node.clone(), sealing)), JoinSet::new());
+        tasks.spawn(watch_osds(node.clone()));
+        let control = Arc::new(control::Cluster { node, mounts, keyring, s3_url: Arc::default() });
+        Process { data, monitor, control, mount: None, s3, tasks }
+    }
+
+    fn startup_report(&self) -> Vec<String> {
+        let node = &self.data.node;
+        let rebuilt = node.storage.rebuilt.iter().map(|said| format!("rebuilt: {said}"));
+        rebuilt.chain(node.mode.startup_report(node)).chain(self.monitor.startup_line()).collect()
+    }
+
+    fn frontends_report(&self) -> Vec<String> {
+        let s3 = self.control.s3_url.get().map(|url| format!("s3: {url}"));
+        s3.into_iter().chain(self.mount.iter().flat_map(|server| server.mount.startup_report())).collect()
+    }
+
+    fn serve_admin(&mut self) -> Outcome {
+        let layout = &self.data.node.storage.layout;
+        let home = layout.home().display();
+        let listener = socket::bind(layout.home()).with_context(|| format!("cannot create the admin socket in {home}"))?;
+        let by_name = socket::bind_by_name(&socket::node_name(&format!("{:032x}", layout.cluster), layout.node()));
+        let by_name = by_name.inspect_err(|e| tracing::warn!("admin commands will not reach this process if {home} is lost: {e}")).ok();
+        self.monitor.attach(self.control.clone());
+        self.tasks.spawn(server::serve(Some(listener), by_name, self.control.clone()));
+        Ok(())
+    }
+
+    /// Cancel-safe.
+    async fn wait_for_cluster(&mut self, member: &Member) -> Outcome {
+        let storage = &self.data.node.storage;
+        self.s3.keys = tokio::select! {
+            why = member.removed() => bail!("{why}"),
+            why = storage.witness.refused() => bail!("{why}"),
+            why = etcd::log_stopped(&storage.layout, self.data.node.mode.metadata()) => bail!("{why}"),
+            keys = meet_leader(&storage.layout, member, &self.s3.keys) => keys?,
+        };
+        Ok(())
+    }
+
+    async fn start_gateway(&mut self) -> Outcome {
+        let Some(url) = self.s3.plan.as_ref().map(|plan| plan.url.clone()) else { return Ok(()) };
+        self.s3.metrics.register(&mut self.data.node.registry.lock());
+        self.s3.start(&self.control).await?;
+        self.control.s3_url.get_or_init(|| url);
+        Ok(())
+    }
+
+    /// Completes when the process has nothing left to serve, or has failed.
+    async fn ended(&mut self) -> Outcome {
+        let (node, control) = (&self.data.node, &self.control);
+        let unmounted = async {
+            if let Some(mount) = &mut self.mount {
+                mount.ended().await?;
+                let has_other_users = node.mode.member().is_some() || control.mounts.has_added();
+                let Some(rest) = control.s3_url.get().map(|_| "S3").or(has_other_users.then_some("the cluster")) else { return Ok(()) };
+                tracing::warn!("the filesystem was unmounted externally; {rest} is served until this process is stopped");
+            }
+            pending().await
+        };
+        let removed = async {
+            let Some(member) = node.mode.member() else { return pending().await };
+            tokio::select! {
+                why = member.removed() => tracing::warn!("{why}"),
+                () = self.s3.track_keys(control, member) => {}
+            }
+        };
+        tokio::select! {
+            why = node.storage.witness.refused() => bail!("{why}"),
+            why = etcd::log_stopped(&node.storage.layout, node.mode.metadata()) => bail!("{why}"),
+            outcome = unmounted => outcome,
+            () = removed => Ok(()),
+            () = self.data.died() => bail!("the data thread ended"),
+        }
     }
 }
 
+/// A registry with the metrics that exist before the storage is open.
+fn new_registry(disk: &RealDisk) -> Registry {
+    let mut registry = Registry::default();
+    disk.metrics().register(registry.sub_registry_with_prefix("holdfast"));
+    let kernel = holdfast_objstore_ec::kernel_name();
+    tracing::info!("erasure codes use the kernel {kernel}");
+    registry.sub_registry_with_prefix("holdfast_ec").register("kernel", "The GF(2^8) kernel in use", Info::new(vec![("kernel", kernel)]));
+    registry
+}
+
 /// Gives up hung OSDs. It runs on the main thread, where no disk call holds it up.
-async fn watch_osds(r: Arc<Running>) -> anyhow::Result<()> {
+async fn watch_osds(node: Arc<LocalNode>) -> Outcome {
     loop {
         sleep(POLL_INTERVAL).await;
-        r.osds.look(r.member().is_some_and(|member| member.map().osds.values().any(|osd| osd.node != r.layout.node())));
+        node.storage.osds.look(node.mode.member().is_some_and(|member| member.map().osds.values().any(|osd| osd.node != member.node.id())));
     }
 }
 
 /// The steps of a member's startup that need a leader. Returns the cluster's S3 keys.
-async fn meet_leader(r: &Running, member: &Member, local_keys: &Credentials) -> anyhow::Result<Credentials> {
+async fn meet_leader(layout: &Layout, member: &Member, local_keys: &Credentials) -> anyhow::Result<Credentials> {
     let no_leader =
-        if r.layout.backends.etcd.is_some() { etcd::NO_LEADER } else { "no leader answers; a majority of the voters must be running" };
+        if layout.backends.etcd.is_some() { etcd::NO_LEADER } else { "no leader answers; a majority of the voters must be running" };
     let attempt = async || {
         let ready = timeout(WAITING_NOTICE_INTERVAL, member.node.ready()).await;
         ready.map_err(|_| Error::Unavailable(no_leader.into()))??;
-        if !r.layout.is_replicated() {
-            ensure_home(&*r.meta(), r.code(), crate::owner()).await.map_err(|e| Error::Unavailable(e.to_string()))?;
+        if !layout.is_replicated() {
+            ensure_home(&*member.meta(), member.code(), crate::owner()).await.map_err(|e| Error::Unavailable(e.to_string()))?;
         }
         member.publish_edited_keys(local_keys).await?;
         member.current_keys().await
@@ -226,37 +323,37 @@ async fn meet_leader(r: &Running, member: &Member, local_keys: &Credentials) -> 
 /// The S3 keys and the gateway that uses them.
 struct S3 {
     plan: Option<gateway::Plan>,
-    keyring: Arc<Keyring>,
     keys: Credentials,
     metrics: Metrics,
     gateway: Option<Gateway>,
 }
 
 impl S3 {
-    async fn start(&mut self, r: &Arc<Running>) -> anyhow::Result<()> {
+    async fn start(&mut self, control: &control::Cluster) -> Outcome {
         if let Some(plan) = self.plan.as_ref().filter(|_| self.gateway.is_none()) {
-            self.gateway = Some(gateway::start(plan, self.keys.clone(), self.keyring.clone(), self.metrics.clone(), r).await?);
-            r.s3.get_or_init(|| plan.url.clone());
+            let keys = Keys::new(self.keys.access_key.clone(), self.keys.secret_key.clone(), control.keyring.clone());
+            let Storage { layout, shares, limits, .. } = &control.node.storage;
+            self.gateway = Some(gateway::start(plan, keys, self.metrics.clone(), &control.mounts, layout, *shares, *limits).await?);
         }
         Ok(())
     }
 
-    async fn stop(&mut self, r: &Running) -> anyhow::Result<()> {
+    async fn stop(&mut self, node: &LocalNode) -> Outcome {
         match self.gateway.take() {
-            Some(gateway) if r.single().is_some() => gateway.stop().await,
+            Some(gateway) if node.mode.member().is_none() => gateway.stop().await,
             Some(gateway) => timeout(GATEWAY_STOP_TIMEOUT, gateway.stop()).await.unwrap_or(Ok(())),
             None => Ok(()),
         }
     }
 
     /// Restarts the gateway on its open socket whenever the cluster's keys change. Never returns.
-    async fn track_keys(&mut self, r: &Arc<Running>, member: &Member) {
+    async fn track_keys(&mut self, control: &control::Cluster, member: &Member) {
         let mut checked = MapVersion::default();
         loop {
             sleep(POLL_INTERVAL).await;
             let version = member.map().version;
             if version != checked {
-                match self.update_keys(r, member).await {
+                match self.update_keys(control, member).await {
                     Ok(()) => checked = version,
                     Err(e) => tracing::warn!("cannot update the S3 keys: {e:#}"),
                 }
@@ -264,12 +361,12 @@ impl S3 {
         }
     }
 
-    async fn update_keys(&mut self, r: &Arc<Running>, member: &Member) -> anyhow::Result<()> {
+    async fn update_keys(&mut self, control: &control::Cluster, member: &Member) -> Outcome {
         let keys = member.current_keys().await?;
         if keys != self.keys {
             self.keys = keys;
-            self.stop(r).await?;
+            self.stop(&control.node).await?;
         }
-        self.start(r).await
+        self.start(control).await
     }
 }

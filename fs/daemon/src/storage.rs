@@ -3,8 +3,22 @@
 //! What always holds: an OSD that is missing, empty, unreadable or another's is never formatted by a start; it is lost, or the
 //! start is refused.
 
-use super::data::Shares;
-use super::{mirrors, snapshots};
+pub(crate) mod backends;
+pub(crate) mod etcd;
+pub mod files;
+pub(crate) mod format;
+pub(crate) mod mirrors;
+pub mod offline;
+mod open;
+pub(crate) mod osds;
+pub(crate) mod sealing;
+pub mod snapshots;
+pub(crate) mod store;
+pub mod witness;
+
+pub(crate) use open::{LogOptions, Storage};
+
+use crate::settings::Shares;
 use anyhow::{bail, ensure};
 use holdfast_meta_log::raft;
 use holdfast_meta_server::image::Root;
@@ -189,7 +203,7 @@ impl std::fmt::Display for Again {
 impl std::error::Error for Again {}
 
 /// Recovers the metadata service: the state in the first data folder, the log on as many devices as there are for it.
-pub async fn open_metadata<T>(
+async fn open_metadata<T>(
     layout: &Layout,
     disk: Arc<RealDisk>,
     shares: Shares,

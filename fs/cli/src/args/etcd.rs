@@ -3,7 +3,7 @@
 use super::parse_size;
 use super::settings::duration;
 use clap::Args;
-use holdfast_fs_daemon::etcd::Options;
+use holdfast_fs_daemon::settings::EtcdOptions;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -37,8 +37,8 @@ pub struct EtcdFlags {
 }
 
 impl EtcdFlags {
-    pub fn options(self) -> Options {
-        Options {
+    pub fn options(self) -> EtcdOptions {
+        EtcdOptions {
             addresses: self.etcd,
             user: self.etcd_user.zip(self.etcd_password_file),
             authority: self.etcd_ca,

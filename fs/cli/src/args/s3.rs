@@ -2,7 +2,7 @@
 
 use super::settings::{domain, duration};
 use clap::Args;
-use holdfast_fs_daemon::gateway::Options;
+use holdfast_fs_daemon::settings::GatewayOptions;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -30,8 +30,8 @@ pub struct GatewayFlags {
 }
 
 impl GatewayFlags {
-    pub fn options(self) -> Options {
-        Options {
+    pub fn options(self) -> GatewayOptions {
+        GatewayOptions {
             tls: self.tls_cert.zip(self.tls_key),
             access_log: self.access_log,
             threads: self.s3_threads,

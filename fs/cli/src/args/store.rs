@@ -2,7 +2,7 @@
 
 use super::outage_timeout;
 use clap::Args;
-use holdfast_fs_daemon::store::{Location, Options, parse_endpoint};
+use holdfast_fs_daemon::settings::{Location, StoreOptions, parse_endpoint};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -24,7 +24,12 @@ pub struct StoreFlags {
 }
 
 impl StoreFlags {
-    pub fn options(self) -> Options {
-        Options { location: self.store, endpoint: self.store_endpoint, credentials: self.store_credentials, timeout: self.store_timeout }
+    pub fn options(self) -> StoreOptions {
+        StoreOptions {
+            location: self.store,
+            endpoint: self.store_endpoint,
+            credentials: self.store_credentials,
+            timeout: self.store_timeout,
+        }
     }
 }

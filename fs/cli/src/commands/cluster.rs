@@ -5,7 +5,7 @@ use crate::args::{Cluster, Token};
 use crate::prompt;
 use anyhow::Context;
 use holdfast_fs_daemon::admin::client::Client;
-use holdfast_fs_daemon::member::{ClusterCommand, Recovery};
+use holdfast_fs_daemon::node::member::{ClusterCommand, Recovery};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::real::RealClock;
 use serde_json::Value;
@@ -120,7 +120,7 @@ async fn remove(data: &Path, node: String, detach: bool) -> anyhow::Result<()> {
     };
     // A node that removes itself exits, possibly before it has replied.
     if let Err(e) = removal.await
-        && !(target["local"] == true && holdfast_fs_daemon::member::was_removed(data))
+        && !(target["local"] == true && holdfast_fs_daemon::storage::files::was_removed(data))
     {
         return Err(e);
     }

@@ -7,7 +7,7 @@
 use crate::args::Dump;
 use crate::wording::for_terminal;
 use anyhow::{Context, bail, ensure};
-use holdfast_fs_daemon::member::files;
+use holdfast_fs_daemon::storage::files;
 use holdfast_meta_server::image;
 use holdfast_meta_server::{Rows, dump_log, dump_root, dump_state, dump_superblock};
 use holdfast_objstore_base::disk::Disk;
@@ -249,7 +249,7 @@ fn member(disk: &RealDisk, path: &Path, sink: &mut Sink<'_>) -> io::Result<()> {
             Err(e) => line.bad(e),
         })?;
     }
-    let history = path.join(holdfast_fs_daemon::witness::HISTORY);
+    let history = path.join(holdfast_fs_daemon::storage::witness::HISTORY);
     if disk.exists(&history) {
         let line = Line::new("history", &history).at(0);
         sink(match files::read::<serde_json::Value>(disk, &history) {

@@ -4,7 +4,7 @@ use super::cluster::make_output_private;
 use super::status::text;
 use crate::args::Key;
 use holdfast_fs_daemon::admin::client::Client;
-use holdfast_fs_daemon::keys::KeyCommand;
+use holdfast_fs_daemon::node::keys::KeyCommand;
 use holdfast_objstore_host::credentials::REGION;
 use serde_json::Value;
 

@@ -2,13 +2,15 @@
 
 use crate::args::Mount;
 use crate::background::{self, Parent};
-use crate::foreground::{self, say};
+use crate::foreground::say;
 use crate::signals::Signals;
 use anyhow::{Context, ensure};
 use clap::error::ErrorKind;
 use holdfast_fs_daemon::admin::client::Client;
-use holdfast_fs_daemon::mount::added::{Added, MountCommand, NewMount, mount_namespace};
-use holdfast_fs_daemon::remote::{Connection, Options};
+use holdfast_fs_daemon::frontends::mount::added::{Added, MountCommand, NewMount, mount_namespace};
+use holdfast_fs_daemon::process::Foreground;
+use holdfast_fs_daemon::process::remote::{Connection, Options};
+use holdfast_fs_daemon::settings::Limits;
 use std::path::{Path, absolute};
 
 pub fn run(args: Mount) -> anyhow::Result<()> {
@@ -25,7 +27,7 @@ pub fn run(args: Mount) -> anyhow::Result<()> {
     crate::allocator::fit_to_budget(memory);
     // A background process leaves its working directory.
     store.credentials = store.credentials.map(absolute).transpose()?;
-    let limits = holdfast_fs_daemon::outage::Limits::new(outage_timeout, &store);
+    let limits = Limits::new(outage_timeout, &store);
     let options = Options { nodes: source.nodes, bucket: source.bucket, point, token_file, options, memory, metrics, store, limits, label };
     crate::log::redirect(log_file.as_deref(), background)?;
     let parent = background.then(background::fork).transpose()?;
@@ -43,8 +45,8 @@ async fn serve_remote(options: Options, parent: Option<Parent>) -> anyhow::Resul
         parent.map_or(Ok(()), Parent::release)?;
         mounted.ended().await
     };
-    let outcome = foreground::serve(&mut signals, serving).await;
-    let stopped = foreground::stop(&mut signals, outcome, std::slice::from_ref(&point), mounted.stop()).await;
+    let outcome = signals.serve(serving).await;
+    let stopped = signals.stop(outcome, std::slice::from_ref(&point), mounted.stop()).await;
     if in_background && let Err(e) = &stopped {
         tracing::error!("{}: {e:#}", point.display());
     }
@@ -61,9 +63,9 @@ async fn add_to_process(data: &Path, new: NewMount, background: bool) -> anyhow:
         return Ok(());
     }
     let mut has_ended = false;
-    foreground::serve(&mut signals, async { client.mount(MountCommand::Wait(added.id)).await.map(|_| has_ended = true) }).await?;
+    signals.serve(async { client.mount(MountCommand::Wait(added.id)).await.map(|_| has_ended = true) }).await?;
     if has_ended {
         return Ok(());
     }
-    foreground::stop(&mut signals, Ok(()), &[point], async { client.mount(MountCommand::Remove(added.id)).await.map(drop) }).await
+    signals.stop(Ok(()), &[point], async { client.mount(MountCommand::Remove(added.id)).await.map(drop) }).await
 }

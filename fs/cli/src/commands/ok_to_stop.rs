@@ -5,7 +5,7 @@
 use super::status::text;
 use anyhow::{Context, ensure};
 use holdfast_fs_daemon::admin::client::Client;
-use holdfast_fs_daemon::member::ClusterCommand;
+use holdfast_fs_daemon::node::member::ClusterCommand;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, ensure};
 use holdfast_fs_daemon::admin::client::Client;
-use holdfast_fs_daemon::offline::upgrade_stopped;
+use holdfast_fs_daemon::storage::offline::upgrade_stopped;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_host::lock;
 use std::path::{Path, PathBuf};

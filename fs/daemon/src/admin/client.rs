@@ -2,11 +2,12 @@
 
 use super::proto::admin_client::AdminClient;
 use super::server::{ClusterService, KeyService, MountService};
-use super::unary::{self, Document};
 use super::{proto, socket};
-use crate::keys::KeyCommand;
-use crate::member::ClusterCommand;
-use crate::mount::added::MountCommand;
+use crate::frontends::mount::SOURCE_PREFIX;
+use crate::frontends::mount::added::MountCommand;
+use crate::node::keys::KeyCommand;
+use crate::node::member::ClusterCommand;
+use crate::unary::{self, Document};
 use anyhow::{Context, anyhow};
 use holdfast_objstore_base::disk::DiskError;
 use holdfast_objstore_base::real::{RealDisk, mounts};
@@ -19,9 +20,6 @@ use tokio::net::UnixStream;
 use tonic::transport::Channel;
 
 pub struct Client(AdminClient<Channel>, Channel);
-
-/// `holdfast:` and the first data folder: what a mount shows as its source, so that a mount point leads to its process.
-pub const SOURCE_PREFIX: &str = "holdfast:";
 
 /// The largest answer: a piece of a backup with one very large record.
 const REPLY_BYTES_MAX: usize = 80 << 20;

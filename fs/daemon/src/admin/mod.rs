@@ -8,6 +8,8 @@
 #[path = "generated.rs"]
 pub mod proto;
 pub mod client;
+pub(crate) mod control;
+pub(crate) mod metrics;
+pub(crate) mod monitor;
 pub mod server;
 pub mod socket;
-pub(crate) mod unary;

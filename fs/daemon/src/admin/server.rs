@@ -3,10 +3,10 @@
 use super::proto::admin_server::{Admin, AdminServer};
 use super::proto::*;
 use super::socket;
-use super::unary::{Document, Method, Unary};
-use crate::keys::KeyCommand;
-use crate::member::ClusterCommand;
-use crate::mount::added::MountCommand;
+use crate::frontends::mount::added::MountCommand;
+use crate::node::keys::KeyCommand;
+use crate::node::member::ClusterCommand;
+use crate::unary::{Document, Method, Unary};
 use futures::future::ready;
 use futures::stream::{self, StreamExt};
 use holdfast_objstore_base::BoxFuture;

@@ -1,0 +1,57 @@
+//! The metrics of a process in the OpenMetrics text format.
+
+use crate::node::{LocalNode, status};
+use prometheus_client::encoding::text::encode_registry;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+pub fn text(r: &LocalNode, status: &Value) -> String {
+    let mut current = gauges(status);
+    if let Ok(leading) = r.mode.leading() {
+        leading.repair.measure();
+        leading.repair.metrics().register(&mut current);
+    }
+    r.debt.measure(r);
+    // OSDs come and go, and nothing can be removed from a registry.
+    let osds: Vec<Registry> = r.storage.osds.list().iter().map(|osd| osd.metrics()).collect();
+    encode([&*r.registry.lock(), &current].into_iter().chain(&osds))
+}
+
+/// The headline figures of a status document.
+fn gauges(status: &Value) -> Registry {
+    let mut registry = Registry::with_prefix("holdfast");
+    let mut register = |name: &str, help: &str, value: Option<u64>| {
+        let gauge: Gauge = Gauge::default();
+        gauge.set(i64::try_from(value.unwrap_or(0)).unwrap_or(i64::MAX));
+        registry.register(name, help, gauge);
+    };
+    register("health", "0: ok, 1: degraded, 2: failed; status says why", Some(status::severity(&status["health"]) as u64));
+    register("space_usable_bytes", "Capacity for data, in the cluster's code", status["space"]["usable_total"].as_u64());
+    register("space_usable_free_bytes", "Free space for data, in the cluster's code", status["space"]["usable_free"].as_u64());
+    if let Some(nodes) = status["nodes"].as_array().filter(|_| !status["node"].is_null()) {
+        let count = |field: &str, value: Value| Some(nodes.iter().filter(|node| node[field] == value).count() as u64);
+        register("cluster_has_leader", "Whether this node reaches a leader", Some((!status["leader"].is_null()).into()));
+        register("cluster_is_leader", "Whether this node leads", Some((status["leader"] == status["node"]).into()));
+        register("cluster_nodes", "Members of the cluster", Some(nodes.len() as u64));
+        register("cluster_nodes_down", "Members that send no heartbeats", count("state", "down".into()));
+        register("cluster_voters", "Members that vote on metadata changes", count("voter", true.into()));
+    }
+    registry
+}
+
+/// Encodes registries as one document. The format allows each family only once, so the families of the OSDs are merged.
+pub fn encode<'a>(registries: impl IntoIterator<Item = &'a Registry>) -> String {
+    let mut text = String::from("\n");
+    if let Err(e) = registries.into_iter().try_for_each(|registry| encode_registry(&mut text, registry)) {
+        return format!("# metrics could not be written: {e}\n");
+    }
+    let mut families: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for family in text.split("\n# HELP ").skip(1) {
+        let samples = family.lines().skip(1).filter(|line| !line.starts_with('#'));
+        let name = family.split(' ').next().unwrap_or_default();
+        families.entry(name).and_modify(|lines| lines.extend(samples)).or_insert_with(|| family.lines().collect());
+    }
+    families.values().map(|lines| format!("# HELP {}\n", lines.join("\n"))).chain(["# EOF\n".into()]).collect()
+}

@@ -1,0 +1,147 @@
+//! The S3 gateway: its settings and its threads, each of which has a runtime and a ring.
+
+mod tls;
+
+use super::Backend;
+use super::behind::BehindMount;
+use super::mount::added::Mounts;
+use crate::settings::{GatewayOptions, Limits, Shares};
+use crate::worker::Worker;
+use anyhow::{Context, ensure};
+use holdfast_objstore_base::budget::Budget;
+use holdfast_objstore_base::real;
+use holdfast_objstore_client::Objects;
+use holdfast_objstore_host::credentials::REGION;
+use holdfast_objstore_host::layout::Layout;
+use holdfast_objstore_s3::{AccessLog, Config, Door, Keys, Metrics, ServerOptions, bind};
+use std::net::{SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use tokio::sync::oneshot;
+
+/// Open connections, at most.
+const CONNECTIONS_MAX: usize = 4096;
+
+/// As AWS has it.
+const PART_BYTES_MIN: u64 = 5 << 20;
+
+/// By default, there is at most one thread for this much of `--memory`. Each thread has its own allocator heap and ring.
+const MEMORY_PER_THREAD: u64 = 64 << 20;
+
+/// The socket and the files of a gateway. They outlive its restarts.
+pub(crate) struct Plan {
+    pub url: String,
+    options: GatewayOptions,
+    socket: TcpListener,
+    tls: Option<Arc<rustls::ServerConfig>>,
+    access_log: Option<AccessLog>,
+}
+
+impl Plan {
+    pub fn new(address: SocketAddr, options: &GatewayOptions, mount: Option<&Path>) -> anyhow::Result<Plan> {
+        let files = options.tls.iter().flat_map(|(certificate, key)| [certificate, key]);
+        for file in files.chain(&options.access_log) {
+            // A process that waits for its own mount cannot exit.
+            ensure!(
+                !mount.is_some_and(|point| is_below(file, point)),
+                "{} is on this process's mount; choose another place",
+                file.display()
+            );
+        }
+        let tls = options.tls.clone().map(|(certificate, key)| tls::server_config(certificate, key)).transpose()?;
+        let socket = TcpListener::bind(address).with_context(|| format!("cannot serve S3 on {address}"))?;
+        let url = format!("{}://{}", if tls.is_some() { "https" } else { "http" }, socket.local_addr()?);
+        let open = |path: &PathBuf| AccessLog::open(path).with_context(|| format!("cannot open --access-log {}", path.display()));
+        Ok(Plan { url, options: options.clone(), socket, tls, access_log: options.access_log.as_ref().map(open).transpose()? })
+    }
+
+    fn threads(&self, memory: u64) -> usize {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        self.options.threads.map_or(cores.min((memory / MEMORY_PER_THREAD) as usize), usize::from).max(1)
+    }
+}
+
+fn is_below(file: &Path, directory: &Path) -> bool {
+    let existing = Path::new(".").join(file).ancestors().find_map(|path| path.canonicalize().ok());
+    existing.zip(directory.canonicalize().ok()).is_some_and(|(path, directory)| path.starts_with(directory))
+}
+
+pub(crate) struct Gateway {
+    stop: oneshot::Sender<()>,
+    /// Told when all is answered.
+    over: oneshot::Receiver<()>,
+    thread: JoinHandle<std::io::Result<()>>,
+}
+
+/// Starts serving; returns when requests are answered.
+pub(crate) async fn start(
+    plan: &Plan,
+    keys: Keys,
+    metrics: Metrics,
+    mounts: &Mounts,
+    layout: &Layout,
+    shares: Shares,
+    limits: Limits,
+) -> anyhow::Result<Gateway> {
+    let Backend { meta: service, objects, config, cluster, data, .. } = mounts.backend.clone();
+    let config = Config {
+        region: REGION.into(),
+        code: layout.code,
+        owner: crate::owner(),
+        connections_max: CONNECTIONS_MAX,
+        unavailable_wait: config.unavailable_wait,
+        part_bytes_min: PART_BYTES_MIN,
+        level: layout.level.clone(),
+    };
+    let budget = Budget::new(shares.bodies);
+    let (socket, threads) = (plan.socket.try_clone()?, plan.threads(shares.memory));
+    let workers = futures::future::try_join_all((1..threads).map(|_| Worker::with_helpers("s3", 0))).await?;
+    let options = ServerOptions {
+        keys,
+        tls: plan.tls.clone(),
+        access_log: plan.access_log.clone(),
+        domains: plan.options.domains.clone(),
+        upload_expiry: plan.options.upload_expiry,
+        workers: workers.iter().map(|worker| worker.handle.clone()).collect(),
+    };
+    let objects: Arc<dyn Objects> = Arc::new(BehindMount { objects, mounts: mounts.group.clone(), data, limit: limits.for_requests() });
+    let (stop, stopped) = oneshot::channel();
+    let (tell, told) = oneshot::channel();
+    let (end, over) = oneshot::channel();
+    let thread = real::runtime::spawn_thread("s3", move || async move {
+        let opened = async {
+            let server = bind(socket)?;
+            let door = Door::open(service, objects, budget, config, metrics).await?;
+            if let Some(cluster) = cluster {
+                door.track_default_code(move || cluster.map().code);
+            }
+            door.start_hashing_threads(threads)?;
+            anyhow::Ok((server, door))
+        };
+        match opened.await {
+            Err(e) => drop(tell.send(Err(e))),
+            Ok((server, door)) => {
+                if tell.send(Ok(())).is_ok() {
+                    server.serve(door, options, Box::pin(async { drop(stopped.await) })).await;
+                }
+            }
+        }
+        futures::future::join_all(workers.into_iter().map(Worker::stop)).await;
+        drop(end);
+    })?;
+    told.await.context("the S3 thread ended early")??;
+    Ok(Gateway { stop, over, thread })
+}
+
+impl Gateway {
+    /// Refuses new requests, lets those in flight end.
+    pub async fn stop(self) -> anyhow::Result<()> {
+        drop(self.stop);
+        let _ = self.over.await;
+        match real::runtime::part(self.thread).await {
+            Some(ended) => Ok(ended.map_err(|_| anyhow::anyhow!("the S3 thread panicked"))??),
+            None => Ok(()),
+        }
+    }
+}

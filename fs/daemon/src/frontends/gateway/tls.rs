@@ -1,0 +1,100 @@
+//! The gateway's certificate. Its files are read again every second, and a pair replaces the served one only if it is valid.
+
+use crate::settings::pem::read_pem;
+use anyhow::{anyhow, bail};
+use parking_lot::RwLock;
+use rustls::ServerConfig;
+use rustls::crypto::ring::sign::any_supported_type;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+
+pub fn server_config(certificate: PathBuf, key: PathBuf) -> anyhow::Result<Arc<ServerConfig>> {
+    let files = Files { certificate, key };
+    let contents = files.read()?;
+    let served = Arc::new(Served(RwLock::new(files.certified_key(&contents)?)));
+    let watched = Arc::downgrade(&served);
+    std::thread::Builder::new().name("s3-tls".into()).spawn(move || files.watch(contents, &watched))?;
+    #[expect(deprecated, reason = "ring lacks post-quantum key exchange, but needs no large C build")]
+    let provider = rustls::crypto::ring::default_provider();
+    let builder = ServerConfig::builder_with_provider(Arc::new(provider)).with_safe_default_protocol_versions()?;
+    Ok(Arc::new(builder.with_no_client_auth().with_cert_resolver(served)))
+}
+
+#[derive(Debug)]
+struct Served(RwLock<Arc<CertifiedKey>>);
+
+impl ResolvesServerCert for Served {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.0.read().clone())
+    }
+}
+
+struct Files {
+    certificate: PathBuf,
+    key: PathBuf,
+}
+
+#[derive(PartialEq)]
+struct Contents {
+    certificate: Vec<u8>,
+    key: Vec<u8>,
+}
+
+impl Files {
+    fn read(&self) -> anyhow::Result<Contents> {
+        Ok(Contents {
+            certificate: read_pem("--tls-cert", &self.certificate, "CERTIFICATE")?,
+            key: read_pem("--tls-key", &self.key, "PRIVATE KEY")?,
+        })
+    }
+
+    fn certified_key(&self, contents: &Contents) -> anyhow::Result<Arc<CertifiedKey>> {
+        let (certificate_file, key_file) = (self.certificate.display(), self.key.display());
+        // The PEM parser's errors can quote a line of the key.
+        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&contents.certificate).collect();
+        let mut chain = chain.map_err(|_| anyhow!("--tls-cert {certificate_file} is damaged or incomplete"))?;
+        let key = PrivateKeyDer::from_pem_slice(&contents.key).map_err(|_| anyhow!("--tls-key {key_file} is damaged or incomplete"))?;
+        let key = any_supported_type(&key)
+            .map_err(|_| anyhow!("--tls-key {key_file} is not a valid RSA (2048 to 4096 bits), ECDSA (P-256, P-384) or Ed25519 key"))?;
+        let check = |certificate: &CertificateDer<'static>| CertifiedKey::new(vec![certificate.clone()], key.clone()).keys_match();
+        let Some(leaf) = chain.iter().position(|certificate| check(certificate).is_ok()) else {
+            if let Some(Err(rustls::Error::InconsistentKeys(_))) = chain.first().map(check) {
+                bail!("--tls-key {key_file} does not match any certificate in {certificate_file}");
+            }
+            bail!("--tls-cert {certificate_file} is not a valid X.509 version 3 certificate; issue one with a subjectAltName");
+        };
+        chain[..=leaf].reverse();
+        Ok(Arc::new(CertifiedKey::new(chain, key)))
+    }
+
+    /// Compares contents, because renewal tools replace files, symbolic links and whole directories.
+    fn watch(&self, mut loaded: Contents, served: &Weak<Served>) {
+        let mut reported = None;
+        loop {
+            std::thread::sleep(RELOAD_INTERVAL);
+            let Some(served) = served.upgrade() else { return };
+            let problem = self.reload(&mut loaded, &served).err().map(|e| format!("{e:#}"));
+            if let Some(why) = problem.as_ref().filter(|_| problem != reported) {
+                tracing::warn!("the previous TLS certificate stays in use: {why}");
+            }
+            reported = problem;
+        }
+    }
+
+    fn reload(&self, loaded: &mut Contents, served: &Served) -> anyhow::Result<()> {
+        let contents = self.read()?;
+        if contents != *loaded {
+            *served.0.write() = self.certified_key(&contents)?;
+            *loaded = contents;
+            tracing::info!("reloaded the TLS certificate {}", self.certificate.display());
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,281 @@
+//! A FUSE mount of one bucket, for `holdfast up --mount` and `holdfast mount`.
+
+pub mod added;
+mod code;
+
+use super::Backend;
+use super::kernel::Kernel;
+use anyhow::{Context, anyhow, bail};
+use bytes::Bytes;
+use holdfast_fs_fuse::{Binding, Filesystem, FlatAdapter, LoopError, MountOptions, RunError, Unmounted, Unmounter, VfsAdapter};
+use holdfast_fs_node::Client;
+use holdfast_fs_vfs::{Config, Error as VfsError, FlatView, Vfs};
+use holdfast_objstore_base::real::{RealClock, RealDisk};
+use holdfast_objstore_host::layout::Layout;
+use holdfast_objstore_proto::meta::Shape;
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+
+/// `holdfast:` and the first data folder: what a mount shows as its source, so that a mount point leads to its process.
+pub const SOURCE_PREFIX: &str = "holdfast:";
+
+/// How long a mount in use may keep the end waiting before it is detached and cut off.
+const DETACHED_MAX: Duration = Duration::from_secs(5);
+/// A mount with nothing to write stops after this long without a leader. Its session expires by itself.
+const LEADERLESS_MAX: Duration = Duration::from_secs(10);
+
+pub(crate) struct Plan {
+    pub options: MountOptions,
+    pub bucket: String,
+    /// The data directory or the remote bucket, for the mount table.
+    pub source: String,
+    /// Replaces the source, because mount(8) recognises a mount by the text in /etc/fstab.
+    pub label: Option<String>,
+    /// What to tell the user if the bucket does not exist.
+    pub create_hint: String,
+}
+
+/// Makes everything written so far durable: on the mount at the canonical path `point`, or on all if it is empty.
+pub(crate) async fn sync(mut mounts: Vec<Mount>, point: String) -> Result<(), String> {
+    mounts.retain(|mount| point.is_empty() || mount.canonical_point == Path::new(&point));
+    if mounts.is_empty() {
+        return Err(if point.is_empty() { "this process has no mount".into() } else { format!("{point} is not a mount of this process") });
+    }
+    futures::future::join_all(mounts.into_iter().map(Mount::sync)).await.into_iter().collect()
+}
+
+/// What other threads may use of a mount.
+#[derive(Clone)]
+pub struct Mount {
+    pub point: PathBuf,
+    /// Resolved once, because a walk through an automount point waits while the automounter mounts or unmounts it.
+    pub canonical_point: PathBuf,
+    pub bucket: String,
+    pub vfs: Arc<Vfs>,
+    binding: &'static str,
+    transport: &'static str,
+    runtime: Handle,
+}
+
+impl Mount {
+    pub fn startup_report(&self) -> Vec<String> {
+        let mut lines = vec![format!("mount: {} ({})", self.point.display(), self.transport)];
+        if self.vfs.bucket().shape == Shape::Flat {
+            lines.push(format!("read-only: {} is a flat bucket; an object `a` is hidden if other keys start with `a/`", self.bucket));
+        }
+        lines
+    }
+
+    pub fn status(&self) -> Value {
+        json!({ "point": self.point, "binding": self.binding, "transport": self.transport })
+    }
+
+    /// How often this mount has discarded data after `write` had accepted it. `None` if it never has.
+    pub fn dropped_writes(&self) -> Option<Value> {
+        let errors = self.vfs.dropped_writes();
+        (errors > 0).then(|| json!({ "mount": self.point.display().to_string(), "errors": errors }))
+    }
+
+    async fn sync(self) -> Result<(), String> {
+        let drained = self.runtime.spawn(async move { self.vfs.syncfs().await }).await;
+        drained.map_err(|e| format!("the data thread ended: {e}"))?.map_err(|e| format!("some data could not be written: {e}"))
+    }
+}
+
+/// The task that answers the kernel.
+pub(crate) struct Server {
+    pub mount: Mount,
+    unmounter: Unmounter,
+    cluster: Option<Arc<Client>>,
+    /// `None` once the task has ended.
+    task: Option<JoinHandle<Result<(), RunError>>>,
+    /// The sync at unmount has failed. The process goes on, and reports this when the mount is stopped.
+    lost_writes: Option<LoopError>,
+}
+
+impl Server {
+    /// Mounts the bucket and serves it on the data thread.
+    pub async fn start(plan: Plan, backend: &Backend) -> anyhow::Result<Server> {
+        backend.data.spawn(Self::open(plan, backend.clone())).await.context("the data thread ended")?
+    }
+
+    async fn open(plan: Plan, backend: Backend) -> anyhow::Result<Server> {
+        let Plan { mut options, bucket, source, label, create_hint } = plan;
+        let Backend { meta, objects, budget, config, cluster, .. } = backend;
+        check_timeout(&options, config.outage_timeout)?;
+        let kernel = Kernel::default();
+        let name = Bytes::copy_from_slice(bucket.as_bytes());
+        let config = Config { dirsync: options.dirsync, ..config };
+        let vfs = Vfs::connect(meta, objects, name, Arc::new(kernel.clone()), budget, Arc::new(RealClock), config).await;
+        let vfs = vfs.map_err(|e| match e {
+            VfsError::NotFound => anyhow!("there is no bucket {bucket} to mount; {create_hint}"),
+            other => anyhow!("cannot open the bucket {bucket}: {other}"),
+        })?;
+        options.fsname = label.unwrap_or_else(|| format!("{SOURCE_PREFIX}{source}"));
+        let files = VfsAdapter::new(vfs.clone());
+        let filesystem: Arc<dyn Filesystem> = match vfs.bucket().shape {
+            Shape::Tree => Arc::new(files),
+            Shape::Flat => {
+                options.read_only = true;
+                Arc::new(FlatAdapter { view: FlatView::new(vfs.clone()).await?, files })
+            }
+        };
+        // This thread may already serve other mounts.
+        let wanted = options.clone();
+        let mounted = tokio::task::spawn_blocking(move || holdfast_fs_fuse::mount(&wanted, filesystem)).await??;
+        kernel.attach(mounted.notifier(), mounted.refresher());
+        let binding = match options.binding {
+            Binding::Dev => "dev",
+            Binding::Fuser => "fuser",
+        };
+        let code_updates = code::keep_current(vfs.clone(), cluster.clone());
+        let (canonical_point, transport) = (mounted.path().into(), mounted.transport());
+        let mount = Mount { point: options.mountpoint, canonical_point, bucket, vfs, binding, transport, runtime: Handle::current() };
+        let unmounter = mounted.unmounter();
+        let run = async move {
+            tokio::select! {
+                biased;
+                ended = mounted.run() => ended,
+                never = code_updates => match never {},
+            }
+        };
+        Ok(Server { mount, unmounter, cluster, task: Some(tokio::spawn(run)), lost_writes: None })
+    }
+
+    /// Completes once, when the mount is gone. An unmount from outside gives `Ok`. Cancel-safe.
+    pub async fn ended(&mut self) -> anyhow::Result<()> {
+        let Some(task) = &mut self.task else { return std::future::pending().await };
+        let outcome = task.await;
+        self.task = None;
+        match outcome.context("the mount's loop panicked")? {
+            Err(RunError::Loop(lost @ LoopError::Sync(_))) => {
+                tracing::error!("unmounting {}: {lost}", self.mount.point.display());
+                self.lost_writes = Some(lost);
+                Ok(())
+            }
+            outcome => outcome.context("the mount failed"),
+        }
+    }
+
+    /// Drains and unmounts. It gives up when a networked cluster stays unavailable.
+    pub async fn stop(mut self) -> anyhow::Result<()> {
+        let runtime = self.mount.runtime.clone();
+        let stopping = runtime.spawn(async move {
+            let Some(cluster) = self.cluster.clone() else { return self.drain().await };
+            let vfs = self.mount.vfs.clone();
+            tokio::select! {
+                _ = cluster.expelled() => self.abandon().await,
+                drained = self.drain() => drained,
+                () = leaderless(&cluster, &vfs) => self.abandon().await,
+                () = stalled(vfs.stop_timeout() + 2 * DETACHED_MAX, Duration::from_secs(1), || u64::MAX - vfs.metrics().write_progress()) => self.abandon().await,
+            }
+        });
+        stopping.await.context("the data thread ended")?
+    }
+
+    async fn drain(&mut self) -> anyhow::Result<()> {
+        let unmounted = self.unmount().await.context("unmounting");
+        let drained = self.mount.vfs.shutdown().await.context("draining the mount");
+        crate::all_of([unmounted, self.lost_writes.take().map_or(Ok(()), |lost| Err(lost.into())), drained])
+    }
+
+    async fn unmount(&mut self) -> anyhow::Result<()> {
+        let Some(task) = self.task.as_ref().map(JoinHandle::abort_handle) else { return Ok(()) };
+        // What can be written is written before users lose the mount.
+        let mut drained = self.mount.vfs.sync_all().await.inspect_err(|e| tracing::warn!("draining the mount: {e}"));
+        if matches!(self.unmounter.unmount().await?, Unmounted::Detached) {
+            tracing::warn!("the mount is in use: it is detached, and its users have {} s to close their files", DETACHED_MAX.as_secs());
+        }
+        // Even after a clean unmount, a bind mount or another mount namespace can keep the connection open.
+        match timeout(DETACHED_MAX, self.ended()).await {
+            Ok(Ok(())) => {}
+            Ok(Err(e)) => tracing::warn!("the mount's loop: {e:#}"),
+            Err(_) => {
+                let rest = self.mount.vfs.sync_all().await.inspect_err(|e| tracing::warn!("draining the detached mount: {e}"));
+                drained = drained.and(rest);
+                task.abort();
+                self.task = None;
+            }
+        }
+        drained.context("writes that were not synced are lost")
+    }
+
+    /// Stops serving; dropping the server then aborts the mount. It is an error unless nothing was left to write.
+    async fn abandon(&mut self) -> anyhow::Result<()> {
+        if let Some(task) = self.task.take() {
+            task.abort();
+            let _ = task.await;
+        } else if matches!(timeout(Duration::from_secs(1), self.mount.vfs.sync_all()).await, Ok(Ok(()))) {
+            return self.lost_writes.take().map_or(Ok(()), |lost| Err(lost.into()));
+        }
+        bail!("the mount could not be drained because the cluster is unavailable; writes that were not synced may be lost")
+    }
+}
+
+/// Completes when `remaining` has not fallen for `limit`.
+async fn stalled(limit: Duration, poll: Duration, mut remaining: impl FnMut() -> u64) {
+    let (mut before, mut idle) = (remaining(), Duration::ZERO);
+    while idle < limit {
+        sleep(poll).await;
+        let now = remaining();
+        idle = if now < before { Duration::ZERO } else { idle + poll };
+        before = now;
+    }
+}
+
+/// Completes when no leader has answered for [`LEADERLESS_MAX`], or for the stop timeout while changes would be lost.
+async fn leaderless(cluster: &Client, vfs: &Vfs) {
+    let mut seen = Instant::now();
+    while seen.elapsed() < if vfs.has_unsynced() { vfs.stop_timeout() } else { LEADERLESS_MAX } {
+        sleep(Duration::from_millis(200)).await;
+        if cluster.reaches_leader() {
+            seen = Instant::now();
+        }
+    }
+}
+
+pub(crate) fn check_timeout(options: &MountOptions, timeout: Option<Duration>) -> anyhow::Result<()> {
+    if timeout.is_some() && matches!(options.binding, Binding::Fuser) {
+        bail!("--outage-timeout needs binding=dev, because the fuser binding cannot end a waiting request");
+    }
+    Ok(())
+}
+
+/// A mount over a data folder, or within one, would hide what it is made of. `point` is canonical.
+pub(crate) fn keep_apart(point: &Path, layout: &Layout, disk: &RealDisk) -> anyhow::Result<()> {
+    let real = |p: &Path| std::fs::canonicalize(p).unwrap_or_else(|_| p.to_path_buf());
+    for dir in layout.dirs.iter().filter(|d| disk.silent(d).is_none()).map(|d| real(d)) {
+        if dir.starts_with(point) || point.starts_with(&dir) {
+            bail!(
+                "the mount point {} and the data directory {} overlap; choose another mount point; nothing was changed",
+                point.display(),
+                dir.display()
+            );
+        }
+    }
+    Ok(())
+}
+
+/// The mount options that `-o` gives.
+pub fn options(given: &[String], point: &Path) -> anyhow::Result<MountOptions> {
+    let mut options = holdfast_fs_fuse::parse_options(&given.join(",")).map_err(anyhow::Error::msg)?;
+    options.mountpoint = std::path::absolute(point)?;
+    Ok(options)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_drain_is_abandoned_only_when_it_stops_progressing() {
+        let mut samples = [9u64, 9, 8, 8, 7, 7, 7, 0].into_iter();
+        stalled(Duration::from_millis(2), Duration::from_millis(1), || samples.next().unwrap_or(0)).await;
+        assert_eq!(samples.next(), Some(0));
+    }
+}

@@ -1,0 +1,189 @@
+//! The mounts of `holdfast up`: that of `--mount`, and those that `holdfast mount DATA_DIR` adds.
+//! Each is one more session on the data thread.
+
+use super::{Mount, Plan, Server};
+use crate::frontends::Backend;
+use crate::storage::osds::OsdSet;
+use anyhow::{Context, ensure};
+use holdfast_fs_fuse::MountOptions;
+use holdfast_fs_vfs::MountGroup;
+use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::told::Told;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+use tokio::sync::Notify;
+
+const MOUNTS_MAX: usize = 64;
+
+#[derive(Serialize, Deserialize)]
+pub enum MountCommand {
+    /// Replies [`Added`].
+    Add(NewMount),
+    /// Replies once the mount has ended and is drained.
+    Wait(u64),
+    /// Unmounts, then replies like `Wait`.
+    Remove(u64),
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct NewMount {
+    /// Absolute.
+    pub point: PathBuf,
+    pub bucket: String,
+    pub options: Vec<String>,
+    /// Replaces the source in the mount table.
+    pub label: Option<String>,
+    /// The caller's [`mount_namespace`].
+    pub namespace: Option<PathBuf>,
+    /// Set for an automount point, whose `point` is canonical.
+    #[serde(default)]
+    pub automount_link: Option<PathBuf>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Added {
+    pub id: u64,
+    /// Lines for the user.
+    pub report: Vec<String>,
+}
+
+pub fn mount_namespace() -> Option<PathBuf> {
+    std::fs::read_link("/proc/self/ns/mnt").ok()
+}
+
+pub(crate) struct Mounts {
+    pub backend: Backend,
+    pub group: Arc<MountGroup>,
+    /// A mount point must not overlap the data directories.
+    osds: Arc<OsdSet>,
+    /// The data directory that the mount table shows as the source.
+    source: String,
+    /// The mount of `--mount`.
+    first: OnceLock<Mount>,
+    entries: Mutex<BTreeMap<u64, Arc<Entry>>>,
+    /// Held while a mount is added.
+    admission: tokio::sync::Mutex<Admission>,
+}
+
+#[derive(Default)]
+struct Admission {
+    last_id: u64,
+    closed: bool,
+}
+
+struct Entry {
+    mount: Mount,
+    stop: Notify,
+    outcome: Told<Option<Result<(), String>>>,
+}
+
+impl Entry {
+    async fn ended(&self) -> anyhow::Result<()> {
+        self.outcome.until(Clone::clone).await.map_err(anyhow::Error::msg)
+    }
+}
+
+impl Mounts {
+    pub fn new(mut backend: Backend, osds: Arc<OsdSet>, home: &Path) -> Arc<Mounts> {
+        let (group, source) = (MountGroup::new(backend.budget.clone()), home.display().to_string());
+        backend.config.group = Some(group.clone());
+        let (first, entries, admission) = Default::default();
+        Arc::new(Mounts { backend, group, osds, source, first, entries, admission })
+    }
+
+    /// Serves `--mount`. The caller stops it.
+    pub async fn start_first(&self, options: MountOptions, bucket: String) -> anyhow::Result<Server> {
+        let source = self.source.clone();
+        let create_hint = format!("start without --bucket and create it: holdfast fs create {bucket} --data {source}");
+        let server = Server::start(Plan { options, bucket, source, label: None, create_hint }, &self.backend).await?;
+        self.first.get_or_init(|| server.mount.clone());
+        Ok(server)
+    }
+
+    pub fn list(&self) -> Vec<Mount> {
+        self.first.get().cloned().into_iter().chain(self.entries.lock().values().map(|entry| entry.mount.clone())).collect()
+    }
+
+    pub fn has_added(&self) -> bool {
+        !self.entries.lock().is_empty()
+    }
+
+    /// Drains and unmounts the added mounts, and refuses new ones.
+    pub async fn stop_added(&self) -> anyhow::Result<()> {
+        self.admission.lock().await.closed = true;
+        let entries: Vec<_> = self.entries.lock().values().cloned().collect();
+        entries.iter().for_each(|entry| entry.stop.notify_one());
+        crate::all_of(futures::future::join_all(entries.iter().map(|entry| entry.ended())).await)
+    }
+}
+
+/// Serves the admin socket of a mount point until it is dropped.
+type ServeAdmin = Box<dyn FnOnce(&Path) -> BoxFuture<'static, anyhow::Result<()>> + Send>;
+
+impl MountCommand {
+    pub(crate) async fn run(self, mounts: Arc<Mounts>, serve_admin: ServeAdmin) -> anyhow::Result<Value> {
+        let id = match self {
+            // In a task, so that a caller who hangs up leaves no half-made mount.
+            Self::Add(new) => return Ok(serde_json::to_value(tokio::spawn(add(mounts, new, serve_admin)).await??)?),
+            Self::Wait(id) | Self::Remove(id) => id,
+        };
+        let Some(entry) = mounts.entries.lock().get(&id).cloned() else { return Ok(Value::Null) };
+        if matches!(self, Self::Remove(_)) {
+            entry.stop.notify_one();
+        }
+        entry.ended().await.map(|()| Value::Null)
+    }
+}
+
+async fn add(mounts: Arc<Mounts>, new: NewMount, serve_admin: ServeAdmin) -> anyhow::Result<Added> {
+    ensure!(new.namespace == mount_namespace(), "`holdfast up` runs in another mount namespace; run this command there");
+    let options = MountOptions { automount_link: new.automount_link, ..super::options(&new.options, &new.point)? };
+    let others = mounts.clone();
+    let options = tokio::task::spawn_blocking(move || check_point(&others, options)).await??;
+    let mut admission = mounts.admission.lock().await;
+    ensure!(!admission.closed, "`holdfast up` is stopping");
+    ensure!(mounts.list().len() < MOUNTS_MAX, "one process serves at most {MOUNTS_MAX} mounts");
+    let create_hint = format!("create it: holdfast fs create {} --data {}", new.bucket, mounts.source);
+    let plan = Plan { options, bucket: new.bucket, source: mounts.source.clone(), label: new.label, create_hint };
+    let server = Server::start(plan, &mounts.backend).await?;
+    admission.last_id += 1;
+    let added = Added { id: admission.last_id, report: server.mount.startup_report() };
+    let entry = Arc::new(Entry { mount: server.mount.clone(), stop: Notify::new(), outcome: Told::new(None) });
+    mounts.entries.lock().insert(added.id, entry.clone());
+    let admin = serve_admin(&entry.mount.point);
+    tokio::spawn(serve(mounts.clone(), added.id, entry, server, admin));
+    Ok(added)
+}
+
+/// Returns the options with a canonical mount point. Blocks.
+fn check_point(mounts: &Mounts, mut options: MountOptions) -> anyhow::Result<MountOptions> {
+    holdfast_fs_fuse::check_mountpoint(&options)?;
+    let point = match options.automount_link {
+        Some(_) => options.mountpoint.clone(),
+        None => options.mountpoint.canonicalize().context("cannot resolve the mount point")?,
+    };
+    super::keep_apart(&point, &mounts.osds.layout(), mounts.osds.disk())?;
+    // The data thread would wait for itself when it aborts a mount below another.
+    for other in mounts.list().into_iter().map(|mount| mount.canonical_point).filter(|other| *other != point) {
+        let is_nested = point.starts_with(&other) || other.starts_with(&point);
+        ensure!(!is_nested, "{} and the mount {} contain each other; choose another mount point", point.display(), other.display());
+    }
+    options.mountpoint = point;
+    Ok(options)
+}
+
+async fn serve(mounts: Arc<Mounts>, id: u64, entry: Arc<Entry>, mut server: Server, admin: impl Future<Output = anyhow::Result<()>>) {
+    let served = tokio::select! {
+        outcome = server.ended() => outcome,
+        outcome = admin => outcome,
+        () = entry.stop.notified() => Ok(()),
+    };
+    let stopped = server.stop().await;
+    let outcome = crate::all_of([served, stopped]).map_err(|e| format!("{}: {e:#}", entry.mount.point.display()));
+    mounts.entries.lock().remove(&id);
+    entry.outcome.tell(|ended| *ended = Some(outcome.inspect_err(|why| tracing::error!("{why}"))));
+}

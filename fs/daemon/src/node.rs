@@ -1,0 +1,171 @@
+//! The services that run on the local storage: the metadata, the object client and the background work.
+//!
+//! Startup chooses the [`Mode`] once: a single process (`single`) or a member of a networked cluster (`member`).
+
+pub(crate) mod data;
+pub(crate) mod debt;
+pub mod forward;
+pub(crate) mod health;
+pub(crate) mod images;
+pub(crate) mod join;
+pub mod keys;
+pub mod member;
+pub(crate) mod single;
+pub(crate) mod status;
+mod upkeep;
+
+use crate::storage::Storage;
+use crate::storage::osds::{Change, OsdAuthority, OsdManager};
+use anyhow::{Context, anyhow};
+use forward::Request;
+use holdfast_fs_node::{Background, Collector};
+use holdfast_meta_client::{MetaError, MetaService, NoEvents};
+use holdfast_meta_server::Service;
+use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::{BoxFuture, real};
+use holdfast_objstore_client::Cluster;
+use holdfast_objstore_host::opening::Late;
+use holdfast_objstore_proto::Code;
+use holdfast_objstore_proto::meta::Command;
+use holdfast_objstore_repair::{Reconciler, Repair};
+use images::{Answer, Images};
+use member::Member;
+use parking_lot::Mutex;
+use prometheus_client::registry::Registry;
+use status::Reporter;
+use std::sync::{Arc, OnceLock};
+use tokio::runtime::Handle;
+
+/// What differs between a single process and a member.
+pub(crate) trait Mode: OsdAuthority + Reporter {
+    fn objects(&self) -> Arc<Cluster>;
+    /// The metadata as the frontends reach it.
+    fn meta(&self) -> Arc<dyn MetaService>;
+    /// The code of new buckets.
+    fn code(&self) -> Code;
+    /// The code of new buckets and the number of OSDs, both up to date.
+    fn current_layout(&self) -> BoxFuture<'_, Result<(Code, usize), String>>;
+    fn leading(&self) -> Result<Leading, String>;
+    /// Runs a request where the background work runs: here, or on the leader.
+    fn on_leader<'a>(&'a self, node: &'a LocalNode, request: Request) -> BoxFuture<'a, Answer>;
+    /// Raises the cluster to the newest level and returns the previous level. Call it on the data thread.
+    fn upgrade(&self) -> BoxFuture<'_, anyhow::Result<FormatLevel>>;
+    /// Why the process needs a restart, if it does.
+    fn failure(&self) -> Option<String>;
+    /// For the features that only a networked cluster has.
+    fn member(&self) -> Option<&Member>;
+
+    /// Called once, before any request.
+    fn start(&self, node: &Arc<LocalNode>);
+    /// The mode's work on the data thread. It is dropped before [`Mode::stop`].
+    fn run<'a>(&'a self, osds: &'a OsdManager) -> BoxFuture<'a, ()>;
+    /// Stops the background work and closes the metadata.
+    fn stop(&self) -> BoxFuture<'_, anyhow::Result<()>>;
+}
+
+/// The services that run only in a single process or on the leader.
+pub(crate) struct Leading {
+    pub objects: Arc<Cluster>,
+    pub service: Arc<Service>,
+    pub repair: Arc<Repair>,
+    pub reconciler: Arc<Reconciler>,
+    pub collector: Option<Arc<Collector>>,
+}
+
+impl Leading {
+    fn of(background: &Background) -> Leading {
+        let Background { packs, service, repair, reconciler, collector, .. } = background;
+        let (objects, service, repair) = (packs.objects.clone(), service.clone(), repair.clone());
+        Leading { objects, service, repair, reconciler: reconciler.clone(), collector: collector.clone() }
+    }
+}
+
+/// What other threads may use while the data thread runs.
+pub(crate) struct LocalNode {
+    pub storage: Storage,
+    pub mode: Arc<dyn Mode>,
+    pub registry: Mutex<Registry>,
+    pub debt: debt::Gauges,
+    /// The data thread's runtime.
+    pub data: Handle,
+    /// How the data thread makes concurrent disk calls.
+    io_engine: &'static str,
+    osds: Arc<OsdManager>,
+    images: Arc<Images>,
+    /// Once the metadata's state has failed: what is to be done.
+    way_out: OnceLock<String>,
+}
+
+impl LocalNode {
+    /// Starts the background work on the calling data thread.
+    pub fn start(storage: Storage, mode: Arc<dyn Mode>, late: Late, mut registry: Registry) -> Arc<LocalNode> {
+        mode.objects().metrics().register(registry.sub_registry_with_prefix("holdfast"));
+        storage.store.iter().for_each(|store| store.metrics().register(registry.sub_registry_with_prefix("holdfast")));
+        if let Some(service) = mode.metadata() {
+            service.metrics().register(registry.sub_registry_with_prefix("holdfast_meta"));
+        }
+        let debt = debt::Gauges::default();
+        debt.register(registry.sub_registry_with_prefix("holdfast"));
+        let osds = OsdManager::new(&storage.layout, storage.osds.clone(), storage.roots.clone(), mode.clone());
+        let (registry, data, io_engine) = (Mutex::new(registry), Handle::current(), real::runtime::io_engine());
+        let (images, way_out) = Default::default();
+        let node = Arc::new(LocalNode { storage, mode, registry, debt, data, io_engine, osds, images, way_out });
+        node.mode.start(&node);
+        node.osds.start(late);
+        node
+    }
+
+    /// Closes the metadata, then the OSDs. Every step runs even if an earlier one failed.
+    async fn close(&self) -> anyhow::Result<()> {
+        let closed = self.mode.stop().await;
+        // The damage may have been found only now.
+        upkeep::look_at_state(self);
+        let trouble = self.storage.osds.close(self.mode.log_reached()).await.into_iter().map(|why| Err(anyhow!(why)));
+        crate::all_of([closed.context("closing the metadata")].into_iter().chain(trouble))
+    }
+
+    /// Runs one command for an administrator, in a session of its own, on the data thread.
+    pub async fn run(&self, command: Command) -> Result<(), MetaError> {
+        let service = self.mode.meta();
+        let ran = self.data.spawn(async move {
+            let meta = service.connect("admin", false, Arc::new(NoEvents)).await?;
+            let reply = meta.submit(command).await;
+            meta.close_session().await;
+            reply.map(drop)
+        });
+        ran.await.unwrap_or_else(|e| Err(MetaError::Failed(format!("the data thread ended: {e}"))))
+    }
+
+    /// Changes the OSDs from any thread.
+    pub async fn request_change(&self, change: Change) -> Result<String, String> {
+        // On the data thread: OSDs are opened where they are served.
+        let (mode, osds) = (self.mode.clone(), self.osds.clone());
+        let changed = self.data.spawn(async move { mode.change(&osds, change).await }).await;
+        changed.map_err(|e| format!("the data thread ended: {e}"))?.map_err(|e| format!("{e:#}"))
+    }
+}
+
+/// A name that S3 clients can say too.
+pub(crate) fn check_name(name: &str) -> Result<(), String> {
+    let edge = |b: Option<u8>| b.is_some_and(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
+    let inner = name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'.' || b == b'-');
+    let bytes = name.as_bytes();
+    if (3..=63).contains(&name.len()) && inner && edge(bytes.first().copied()) && edge(bytes.last().copied()) && !name.contains("..") {
+        return Ok(());
+    }
+    Err(format!(
+        "'{name}' is not a valid bucket name: use 3 to 63 lower-case letters, digits, dots and hyphens, with a letter or digit at \
+         both ends"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bucket_names_are_those_that_s3_takes() {
+        assert!(["abc", "a.b-c", "0xyz"].iter().all(|n| check_name(n).is_ok()));
+        assert!(["ab", "Abc", "-abc", "abc.", "a..b", "a_b", "a/b", &"x".repeat(64)].iter().all(|n| check_name(n).is_err()));
+    }
+}

@@ -1,0 +1,109 @@
+//! Admin requests that one node runs for another. A request is JSON. A reply is one line of JSON followed by raw bytes.
+
+use super::images::Answer;
+use super::keys::table::KeyRequest;
+use super::member::Member;
+use super::{LocalNode, status};
+use crate::storage::osds::Change;
+use bytes::Bytes;
+use holdfast_fs_node::To;
+use holdfast_objstore_client::Objects;
+use holdfast_objstore_proto::OsdId;
+use holdfast_objstore_proto::cluster::Term;
+use holdfast_objstore_repair::{Begun, Depth};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub enum Request {
+    Status,
+    Scrub {
+        deep: bool,
+    },
+    /// An action of the admin protocol's `Meta` call.
+    Meta {
+        action: String,
+        id: u64,
+    },
+    /// Rebuilds one of the receiver's OSDs in place.
+    Replace {
+        osd: OsdId,
+        format: bool,
+    },
+    /// Starts a scan for the shards that an OSD lacks, or reports on an earlier one. The reply is a [`Scan`].
+    Scan {
+        osd: OsdId,
+        earlier: Option<Scan>,
+    },
+    Key(KeyRequest),
+    /// The reply is the receiver's wall clock in milliseconds. Release 1b00535 answers that it does not know the request.
+    Clock,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub struct Scan {
+    term: Term,
+    begun: u64,
+    pub repaired: bool,
+    pub stripes_lost: bool,
+}
+
+impl Request {
+    pub fn decode(bytes: &[u8]) -> Result<Request, String> {
+        serde_json::from_slice(bytes).map_err(|e| format!("the other node does not know this request: {e}"))
+    }
+
+    pub(crate) async fn run(self, r: &LocalNode) -> Answer {
+        let value = match self {
+            Request::Status => status::cluster_wide(r).await,
+            Request::Meta { action, id } => return r.images.ask(r, &action, id).await,
+            Request::Clock => status::clocks::now_ms().into(),
+            Request::Key(request) => return request.run(r).await,
+            Request::Scrub { deep } => {
+                let leading = r.mode.leading()?;
+                leading.collector.iter().for_each(|collector| collector.sweep_all());
+                leading.repair.scrub(if deep { Depth::Deep } else { Depth::Light });
+                Value::Null
+            }
+            Request::Replace { osd, format } => r.request_change(Change::Replace(osd, None, format)).await?.into(),
+            Request::Scan { osd, earlier } => json!(scan(r, osd, earlier)?),
+        };
+        Ok((value, Vec::new()))
+    }
+}
+
+fn scan(r: &LocalNode, osd: OsdId, earlier: Option<Scan>) -> Result<Scan, String> {
+    let leading = r.mode.leading()?;
+    let (term, repair) = (leading.service.term(), leading.repair);
+    // A scan learns nothing about an OSD that the leader cannot reach.
+    if !leading.objects.osds().contains(&(osd, None)) {
+        return Err(format!("the leader cannot reach {osd}"));
+    }
+    let Some(scan) = earlier.filter(|scan| scan.term == term) else {
+        let begun = repair.now().0;
+        repair.look_at_all();
+        return Ok(Scan { term, begun, repaired: false, stripes_lost: false });
+    };
+    Ok(Scan {
+        repaired: repair.looked_since(Begun(scan.begun)) && repair.suspects(osd) == 0,
+        stripes_lost: repair.progress().lost > 0,
+        ..scan
+    })
+}
+
+pub(super) async fn answer(node: &LocalNode, request: &[u8]) -> Result<Bytes, String> {
+    let (value, data) = Request::decode(request)?.run(node).await?;
+    Ok([value.to_string().as_bytes(), b"\n", &data].concat().into())
+}
+
+pub fn decode_reply(bytes: &[u8]) -> Answer {
+    let end = bytes.iter().position(|byte| *byte == b'\n').ok_or("the other node's reply is incomplete")?;
+    let value = serde_json::from_slice(&bytes[..end]).map_err(|e| format!("the other node's reply is malformed: {e}"))?;
+    Ok((value, bytes[end + 1..].to_vec()))
+}
+
+impl Member {
+    pub async fn forward(&self, to: To, request: &Request) -> Answer {
+        decode_reply(&self.node.forward(to, json!(request).to_string().into()).await.map_err(|e| e.to_string())?)
+    }
+}

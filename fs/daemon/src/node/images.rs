@@ -1,0 +1,176 @@
+//! Backups and checks of the metadata, for the control channel.
+//!
+//! What always holds: at most one backup is made at a time; one that nobody asks for any more is let go of, and with it the room in the state's
+//! file that it keeps.
+//! What it leaves out: the backup's file (the client writes it).
+
+use super::LocalNode;
+use crate::storage::snapshots;
+use holdfast_meta_server::image::{Export, Unreadable};
+use holdfast_meta_server::superblock;
+use holdfast_objstore_base::real::RealDisk;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A backup is let go of when nobody asked for more of it for this long.
+const IDLE: Duration = Duration::from_secs(60);
+
+/// A larger block of a backup is sent in pieces, so that each fits a message between nodes.
+const PIECE_BYTES_MAX: usize = 4 << 20;
+
+/// Names in one answer of `unreadable`.
+const UNREADABLE_MAX: usize = 10_000;
+/// After this time, `confirm` replies and its snapshot continues in the background.
+const CONFIRM_SNAPSHOT_WAIT: std::time::Duration = std::time::Duration::from_secs(10);
+
+/// The backup being made.
+#[derive(Default)]
+pub struct Images {
+    open: Mutex<Option<Open>>,
+}
+
+struct Open {
+    id: u64,
+    /// `None` while a piece is being read. The bytes are the unsent rest of a block.
+    export: Option<(Export, Vec<u8>)>,
+    /// Raised by each piece.
+    pieces: u64,
+}
+
+pub type Answer = Result<(Value, Vec<u8>), String>;
+
+impl Images {
+    /// One request: `backup`, `more` of it, `check`, `unreadable`, `snapshot`, `upgrade`, or `confirm` a restore.
+    pub async fn ask(self: &Arc<Self>, node: &LocalNode, action: &str, id: u64) -> Answer {
+        match action {
+            "backup" => self.begin(node).await,
+            "more" => self.more(id).await,
+            "check" => check(node).await,
+            "unreadable" => unreadable(node).await,
+            "confirm" => confirm(node).await,
+            "snapshot" => snapshot(node).await,
+            "upgrade" => upgrade(node).await,
+            other => Err(format!("{other}: this version does not support the request")),
+        }
+    }
+
+    async fn begin(self: &Arc<Self>, node: &LocalNode) -> Answer {
+        if self.open.lock().is_some() {
+            return Err("another backup is being made; try again when it is done".into());
+        }
+        let export = export(node).await?;
+        let (head, start) = (export.head().clone(), export.start());
+        let id = head.wall_ns;
+        *self.open.lock() = Some(Open { id, export: Some((export, Vec::new())), pieces: 0 });
+        tokio::spawn(let_go(self.clone(), id));
+        Ok((json!({ "id": id, "applied": head.applied, "wall_ns": head.wall_ns }), start))
+    }
+
+    async fn more(&self, id: u64) -> Answer {
+        let taken = self.open.lock().as_mut().filter(|o| o.id == id).and_then(|o| o.export.take());
+        let Some((mut export, rest)) = taken else { return Err("this backup was abandoned; begin again".into()) };
+        let read = tokio::task::spawn_blocking(move || (if rest.is_empty() { export.next_block() } else { Ok(Some(rest)) }, export)).await;
+        let (next, export) = read.map_err(|e| e.to_string())?;
+        let rows = export.rows();
+        let mut open = self.open.lock();
+        match next {
+            Ok(Some(mut bytes)) => {
+                let rest = bytes.split_off(bytes.len().min(PIECE_BYTES_MAX));
+                if let Some(o) = open.as_mut().filter(|o| o.id == id) {
+                    (o.export, o.pieces) = (Some((export, rest)), o.pieces + 1);
+                }
+                Ok((json!({ "rows": rows }), bytes))
+            }
+            Ok(None) => {
+                *open = None;
+                Ok((json!({ "rows": rows }), Vec::new()))
+            }
+            Err(e) => {
+                *open = None;
+                Err(e.to_string())
+            }
+        }
+    }
+}
+
+/// Drops a backup whose client went away.
+async fn let_go(images: Arc<Images>, id: u64) {
+    let mut seen = None;
+    loop {
+        tokio::time::sleep(IDLE).await;
+        let mut open = images.open.lock();
+        match open.as_ref().filter(|o| o.id == id) {
+            Some(o) if seen == Some(o.pieces) => {
+                *open = None;
+                return;
+            }
+            Some(o) => seen = Some(o.pieces),
+            None => return,
+        }
+    }
+}
+
+/// On the data thread, where the service lives.
+async fn export(node: &LocalNode) -> Result<Export, String> {
+    let (service, cluster) = (node.mode.leading()?.service, node.storage.layout.cluster.to_be_bytes());
+    let export = node.data.spawn(async move { service.export(cluster).await });
+    export.await.map_err(|e| format!("the data thread ended: {e}"))?.map_err(|e| e.to_string())
+}
+
+async fn check(node: &LocalNode) -> Answer {
+    let export = export(node).await?;
+    let applied = export.head().applied;
+    let complaints = tokio::task::spawn_blocking(move || export.check()).await.map_err(|e| e.to_string())?;
+    let log = node.mode.metadata_status();
+    let mut said = complaints;
+    said.extend(log.failed);
+    Ok((json!({ "applied": applied, "complaints": said, "inodes": log.stats.inodes, "stripes": log.stats.stripes }), Vec::new()))
+}
+
+/// What cannot be read whole, as far as repair and the OSDs know.
+async fn unreadable(node: &LocalNode) -> Answer {
+    let (export, repair) = (export(node).await?, node.mode.leading()?.repair);
+    let looked = tokio::task::spawn_blocking(move || export.unreadable(&|stripe| !repair.is_readable(stripe), UNREADABLE_MAX)).await;
+    let (found, all) = looked.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+    let shown = |u: Unreadable| {
+        let (bucket, path) = (String::from_utf8_lossy(&u.bucket).into_owned(), String::from_utf8_lossy(&u.path).into_owned());
+        json!({ "bucket": bucket, "path": path, "unreadable_bytes": u.bytes, "size": u.size, "upload": u.upload })
+    };
+    // Snapshots of the metadata are made anew by themselves.
+    let (own, found): (Vec<_>, Vec<_>) = found.into_iter().partition(|u| u.bucket.starts_with(b"."));
+    let all = all.saturating_sub(own.len() as u64);
+    Ok((json!({ "total": all, "names": found.into_iter().map(shown).collect::<Vec<_>>() }), Vec::new()))
+}
+
+/// On the data thread, as `export`.
+async fn snapshot(node: &LocalNode) -> Answer {
+    let service = node.mode.leading()?.service;
+    let made = node.data.spawn(async move { service.snapshot().await });
+    let made = made.await.map_err(|e| format!("the data thread ended: {e}"))??;
+    Ok((snapshots::shown(&made), Vec::new()))
+}
+
+async fn upgrade(node: &LocalNode) -> Answer {
+    let mode = node.mode.clone();
+    let upgraded = node.data.spawn(async move { mode.upgrade().await });
+    let previous = upgraded.await.map_err(|e| format!("the data thread ended: {e}"))?.map_err(|e| format!("{e:#}"))?;
+    Ok((json!({ "previous_format_level": previous.0, "format_level": node.storage.layout.level.get().0 }), Vec::new()))
+}
+
+async fn confirm(node: &LocalNode) -> Answer {
+    if node.mode.member().is_some() {
+        node.mode.leading()?.service.set_unconfirmed(false).await.map_err(|e| e.to_string())?;
+    }
+    let (dir, cluster) = (node.storage.osds.layout().meta_dir(), node.storage.layout.cluster.to_be_bytes());
+    // The device may hang.
+    let confirmed = tokio::task::spawn_blocking(move || superblock::confirm(&RealDisk::new(), &dir, cluster)).await;
+    confirmed.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+    let was_open = node.storage.unconfirmed.swap(false, std::sync::atomic::Ordering::AcqRel);
+    // A database that is rebuilt from a snapshot takes over the snapshot's mark. If this fails, the operator must confirm again then.
+    if was_open && let Ok(Err(error)) = tokio::time::timeout(CONFIRM_SNAPSHOT_WAIT, snapshot(node)).await {
+        tracing::warn!(%error, "the confirmation is not in a metadata snapshot yet");
+    }
+    Ok((json!({ "was_open": was_open }), Vec::new()))
+}

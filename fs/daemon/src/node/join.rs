@@ -1,0 +1,162 @@
+//! Exchanging a token for a certificate: the messages and the client. The private key never leaves the caller.
+
+pub mod server;
+
+use crate::storage::store;
+use crate::unary;
+use anyhow::{Context, bail, ensure};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use holdfast_fs_node::Admission;
+use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_host::credentials::Credentials;
+use holdfast_objstore_rpc::pki::{Identity, PrivateKey};
+use holdfast_objstore_rpc::seal::SealingKey;
+use holdfast_objstore_rpc::token::{Kind, Token};
+use holdfast_objstore_rpc::{Error, Peer, tls};
+use serde::{Deserialize, Serialize};
+use std::io::Read;
+use std::path::Path;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// Rounds of attempts before an unreachable cluster is reported.
+const ROUNDS_MIN: u32 = 3;
+/// How long to retry while a node answers but cannot decide, as during an election.
+const UNDECIDED_MAX: Duration = Duration::from_secs(30);
+const CALL_TIMEOUT: Duration = Duration::from_secs(45);
+const TOKEN_BYTES_MAX: u64 = 128 << 10;
+
+#[derive(Clone, prost::Message)]
+#[prost(skip_debug)]
+struct EnrollRequest {
+    #[prost(uint64, tag = "1")]
+    token: u64,
+    #[prost(bytes = "vec", tag = "2")]
+    secret: Vec<u8>,
+    #[prost(bytes = "vec", tag = "3")]
+    public_key: Vec<u8>,
+    #[prost(uint32, tag = "4")]
+    format_level: u32,
+    #[prost(message, optional, tag = "5")]
+    node: Option<NewNode>,
+}
+
+#[derive(Clone, prost::Message)]
+pub struct NewNode {
+    #[prost(string, tag = "1")]
+    pub host: String,
+    #[prost(string, tag = "2")]
+    pub address: String,
+    #[prost(bool, tag = "3")]
+    pub meta: bool,
+    #[prost(uint32, tag = "4")]
+    pub osds: u32,
+    #[prost(string, optional, tag = "5")]
+    pub etcd: Option<String>,
+    #[prost(string, optional, tag = "6")]
+    pub store: Option<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Enrollment {
+    certificate: Vec<u8>,
+    /// `None` for a mount.
+    node: Option<Admitted>,
+    store: Option<store::Address>,
+}
+
+/// What a node receives besides its certificate.
+#[derive(Serialize, Deserialize)]
+pub struct Admitted {
+    pub admission: Admission,
+    pub keys: Credentials,
+    pub sealing: SealingKey,
+    /// Absent from release `1b00535`, whose networked clusters are all at level 2.
+    pub format_level: Option<u32>,
+}
+
+enum Failure {
+    Unreachable(String),
+    Undecided(String),
+    Refused(String),
+}
+
+pub fn read_token(path: &Path, kind: Kind) -> anyhow::Result<Token> {
+    // An error about the path would print the secret.
+    ensure!(Token::parse(path.as_os_str().as_encoded_bytes()).is_err(), "--token-file takes the name of a file, not the token itself");
+    let (mut text, name) = (Vec::new(), path.display());
+    let read = std::fs::File::open(path).and_then(|file| file.take(TOKEN_BYTES_MAX).read_to_end(&mut text));
+    read.with_context(|| format!("cannot read the token file {name}"))?;
+    let token = Token::parse(text).with_context(|| name.to_string())?;
+    match (token.kind, kind) {
+        (Kind::Client, Kind::Node) => bail!("{name}: a client token cannot join a node; create a node token with `holdfast cluster token`"),
+        (Kind::Node, Kind::Client) => {
+            bail!("{name}: a node token cannot mount; create a client token with `holdfast cluster token --client`")
+        }
+        _ => Ok(token),
+    }
+}
+
+/// Asks all `seeds` at once and takes the first decision.
+pub async fn enroll(
+    seeds: &[String],
+    token: &Token,
+    node: Option<NewNode>,
+) -> anyhow::Result<(Identity, Option<Admitted>, Option<store::Address>)> {
+    let key = PrivateKey::generate()?;
+    let request = EnrollRequest {
+        token: token.id.0,
+        secret: token.secret.0.into(),
+        public_key: key.public_key()?,
+        format_level: FormatLevel::NEWEST.0,
+        node,
+    };
+    let mut attempts: FuturesUnordered<_> = seeds.iter().map(|seed| ask_repeatedly(seed, token, &request)).collect();
+    let mut errors = Vec::new();
+    while let Some(outcome) = attempts.next().await {
+        match outcome {
+            Ok(Enrollment { certificate, node, store }) => {
+                let peer = node.as_ref().map_or(Peer::Client(token.id), |node| Peer::Node(node.admission.node));
+                return Ok((Identity { cluster: token.cluster, peer, ca: token.ca.clone(), certificate, key }, node, store));
+            }
+            Err(Failure::Refused(why)) => bail!("{why}"),
+            Err(Failure::Unreachable(why) | Failure::Undecided(why)) => errors.push(why),
+        }
+    }
+    bail!("{}", errors.join("; "))
+}
+
+async fn ask_repeatedly(seed: &str, token: &Token, request: &EnrollRequest) -> Result<Enrollment, Failure> {
+    let (started, mut round) = (Instant::now(), 0);
+    loop {
+        round += 1;
+        let outcome = match tls::connect_grpc(seed, token.cluster, &token.ca, None).await {
+            Ok(stream) => ask(seed, stream, request).await,
+            // Another cluster or service has this address. The other seeds may still be right.
+            Err(Error::Refused(why)) => return Err(Failure::Unreachable(why)),
+            Err(e) => Err(Failure::Unreachable(e.to_string())),
+        };
+        match outcome {
+            Err(Failure::Unreachable(_)) if round < ROUNDS_MIN => {}
+            Err(Failure::Undecided(_)) if started.elapsed() < UNDECIDED_MAX => {}
+            outcome => return outcome,
+        }
+        sleep(Duration::from_secs(1)).await;
+    }
+}
+
+async fn ask(seed: &str, stream: tls::GrpcStream, request: &EnrollRequest) -> Result<Enrollment, Failure> {
+    let own = request.node.as_ref().and_then(|node| node.address.parse::<std::net::SocketAddr>().ok());
+    if let Some(own) = own.filter(|own| own.ip().is_loopback() && !stream.remote_address().ip().is_loopback()) {
+        return Err(Failure::Refused(format!("other hosts cannot reach {own}; give --listen a network address of this machine")));
+    }
+    let undecided = |why: &str| Failure::Undecided(format!("{seed}: {why}"));
+    let channel = unary::channel(stream).await.map_err(|e| undecided(&e.to_string()))?;
+    match timeout(CALL_TIMEOUT, unary::call::<server::JoinService>(channel, request.clone())).await {
+        Ok(Ok(reply)) => serde_json::from_str(&reply.json).map_err(|_| Failure::Refused(format!("{seed} runs an incompatible version"))),
+        Ok(Err(status)) if status.code() == tonic::Code::PermissionDenied => Err(Failure::Refused(status.message().into())),
+        Ok(Err(status)) => Err(undecided(status.message())),
+        Err(_) => Err(undecided("no answer")),
+    }
+}

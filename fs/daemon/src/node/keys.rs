@@ -1,0 +1,154 @@
+//! S3 access keys: the `holdfast key` commands, and the gateway's lookup.
+//!
+//! A single process reads a key from the metadata for every request. A member asks the leader and then trusts the answer for
+//! [`LEASE`], counted from before it asked. A deletion waits out that lease, so it needs no answer from any gateway.
+
+pub(crate) mod table;
+
+use super::{LocalNode, check_name};
+use crate::storage::{format, sealing};
+use anyhow::{Context, bail, ensure};
+use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::clock::Clock;
+use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::real::RealClock;
+use holdfast_objstore_proto::access::{AccessKey, Permissions};
+use holdfast_objstore_rpc::seal::SealingKey;
+use holdfast_objstore_s3::{Caller, KeyStore};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+use table::KeyRequest;
+use tokio::sync::{OnceCell, Semaphore};
+use tokio::time::{Instant, sleep, timeout};
+
+const LEASE: Duration = Duration::from_secs(1);
+/// The lease, and a margin for clocks that run at different rates.
+const REVOCATION_WAIT: Duration = Duration::from_millis(1200);
+/// Lookups precede authentication. This limits the load that strangers can put on the leader.
+const LOOKUPS_MAX: usize = 8;
+const ID_BYTES: usize = 20;
+const NAME_BYTES_MAX: usize = 128;
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum KeyCommand {
+    /// Replies with the key and its `secret_key`.
+    Create { name: String, permissions: Permissions },
+    /// Replies with an array, oldest first.
+    List,
+    /// Takes an id or a name. Replies with the key.
+    Delete(String),
+}
+
+pub(crate) struct Keyring {
+    node: Arc<LocalNode>,
+    sealing: OnceCell<SealingKey>,
+    /// Keys with the end of their lease.
+    leased: Mutex<HashMap<String, (Instant, Caller)>>,
+    lookups: Semaphore,
+}
+
+impl Keyring {
+    pub fn new(node: Arc<LocalNode>, sealing: Option<SealingKey>) -> Self {
+        Self { node, sealing: OnceCell::new_with(sealing), leased: Mutex::default(), lookups: Semaphore::new(LOOKUPS_MAX) }
+    }
+
+    pub async fn run(&self, command: KeyCommand) -> anyhow::Result<Value> {
+        match command {
+            KeyCommand::Create { name, permissions } => self.create(name, permissions).await,
+            KeyCommand::List => Ok(table::list(&self.node).await?.iter().map(describe).collect()),
+            KeyCommand::Delete(key) => self.delete(key.trim()).await,
+        }
+    }
+
+    async fn create(&self, name: String, permissions: Permissions) -> anyhow::Result<Value> {
+        let r = &self.node;
+        ensure!(r.storage.layout.level.allows(FormatLevel::V2), "access keys need format level 2; run `holdfast admin upgrade` first");
+        ensure!(
+            name.len() <= NAME_BYTES_MAX && !name.contains(char::is_control),
+            "a key's name is one line of up to {NAME_BYTES_MAX} bytes"
+        );
+        permissions.buckets.iter().flatten().try_for_each(|bucket| check_name(bucket)).map_err(anyhow::Error::msg)?;
+        let pair = format::new_keys();
+        let sealed_secret = self.sealing.get_or_try_init(|| self.create_sealing_key()).await?.seal(pair.secret_key.as_bytes());
+        let key = AccessKey { id: pair.access_key, name: name.trim().into(), created_ns: RealClock.wall_ns(), permissions };
+        let mut reply = describe(&key);
+        KeyRequest::Create { key, sealed_secret }.send(r).await?;
+        reply["secret_key"] = pair.secret_key.into();
+        Ok(reply)
+    }
+
+    async fn create_sealing_key(&self) -> anyhow::Result<SealingKey> {
+        ensure!(table::list(&self.node).await?.is_empty(), "{}", sealing::LOST);
+        let (osds, key) = (self.node.storage.osds.clone(), SealingKey::generate());
+        tokio::task::spawn_blocking(move || sealing::store(&osds.layout(), osds.disk(), &key).map(|()| key)).await?
+    }
+
+    async fn delete(&self, wanted: &str) -> anyhow::Result<Value> {
+        let mut keys = table::list(&self.node).await?;
+        let is_id = keys.iter().any(|key| key.id == wanted);
+        keys.retain(|key| !wanted.is_empty() && wanted == if is_id { &key.id } else { &key.name });
+        let key = match &keys[..] {
+            [key] => key,
+            // The argument is not repeated, because it may be a secret.
+            [] => bail!("no key has this id or name; see `holdfast key list`. The root key can only be replaced, in the credentials file"),
+            _ => bail!("{} keys are named {wanted}; give an id from `holdfast key list`", keys.len()),
+        };
+        KeyRequest::Delete(key.id.clone()).send(&self.node).await?;
+        if self.node.mode.member().is_some() {
+            sleep(REVOCATION_WAIT).await;
+        }
+        Ok(describe(key))
+    }
+
+    async fn fetch(&self, id: &str) -> anyhow::Result<Option<Caller>> {
+        let Some(stored) = table::get(&self.node, id).await? else { return Ok(None) };
+        let secret = self.sealing.get().and_then(|key| String::from_utf8(key.open(&stored.sealed_secret.0).ok()?).ok());
+        if secret.is_none() {
+            tracing::warn!("the access key {id} is unusable: {}", sealing::LOST);
+        }
+        Ok(secret.map(|secret| Caller::with_key(stored.key, secret)))
+    }
+
+    async fn lease(&self, id: &str) -> anyhow::Result<Option<Caller>> {
+        let leased = || self.leased.lock().get(id).filter(|(end, _)| Instant::now() < *end).map(|(_, caller)| caller.clone());
+        if let Some(caller) = leased() {
+            return Ok(Some(caller));
+        }
+        let _turn = self.lookups.acquire().await?;
+        if let Some(caller) = leased() {
+            return Ok(Some(caller));
+        }
+        let asked = Instant::now();
+        let caller = self.fetch(id).await?;
+        let mut leased = self.leased.lock();
+        leased.retain(|_, (end, _)| asked < *end);
+        leased.extend(caller.clone().map(|caller| (id.into(), (asked + LEASE, caller))));
+        Ok(caller)
+    }
+}
+
+impl KeyStore for Keyring {
+    fn find<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Option<Caller>, String>> {
+        Box::pin(async move {
+            let found = match self.node.mode.member() {
+                _ if id.len() != ID_BYTES => Ok(None),
+                Some(_) => timeout(self.node.storage.limits.for_requests(), self.lease(id)).await.context("no leader answers").flatten(),
+                None => self.fetch(id).await,
+            };
+            found.map_err(|e| format!("{e:#}"))
+        })
+    }
+}
+
+fn describe(key: &AccessKey) -> Value {
+    let Permissions { read_only, buckets, uid, gid, umask } = &key.permissions;
+    json!({
+        "access_key": key.id, "name": key.name, "created_ns": key.created_ns, "read_only": read_only, "buckets": buckets,
+        "uid": uid, "gid": gid, "umask": umask.map(|umask| format!("{umask:03o}")),
+    })
+}

@@ -1,0 +1,293 @@
+//! A member of a networked cluster: `fs/node` on real threads, sockets and disks.
+//!
+//! The `control` thread runs elections, heartbeats and TLS handshakes, and never waits for a disk. The `meta` thread runs the log and
+//! the database. The calling `data` thread runs the OSDs and repair.
+
+mod candidate;
+mod commands;
+mod machine;
+mod osds;
+mod recovery;
+
+pub(crate) use candidate::Candidate;
+pub use commands::ClusterCommand;
+pub use recovery::Recovery;
+
+use super::forward::Request;
+use super::images::Answer;
+use super::status::{Reporter, losses, merge};
+use super::{Leading, LocalNode, Mode, join};
+use crate::storage::files::{self, NodeFile};
+use crate::storage::osds::OsdManager;
+use crate::storage::{LogOptions, Storage, etcd, random_u128, store};
+use crate::worker::Worker;
+use anyhow::Context;
+use holdfast_fs_node::{Node, NodeDeps, To};
+use holdfast_meta_client::MetaService;
+use holdfast_meta_log::raft::Group;
+use holdfast_meta_server::{Deps, OpenError, Replica, Status};
+use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::real::RealClock;
+use holdfast_objstore_client::remote::{RemoteCluster, Role, ShardServer};
+use holdfast_objstore_client::{Cluster, Config, Site};
+use holdfast_objstore_host::credentials::{self, Credentials};
+use holdfast_objstore_host::layout::Layout;
+use holdfast_objstore_proto::cluster::{ClusterMap, Secrets};
+use holdfast_objstore_proto::{Code, DeviceId, OsdId};
+use holdfast_objstore_repair::Harm;
+use holdfast_objstore_rpc::seal::SealingKey;
+use holdfast_objstore_rpc::tls::TlsNetwork;
+use holdfast_objstore_rpc::{Network, Service};
+use machine::LocalMachine;
+use prometheus_client::registry::Registry;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::Handle;
+
+/// The limit on closing the replica. Everything acknowledged is already in its log.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(crate) struct Plan {
+    candidate: Candidate,
+    pub file: NodeFile,
+    /// The last known map. A founder has none before its first commit.
+    map: Option<ClusterMap>,
+}
+
+impl Plan {
+    /// What etcd keeps, so that an empty directory can return as this node.
+    pub fn stored(&self, layout: &Layout) -> Option<etcd::StoredNode> {
+        Some(etcd::StoredNode { address: self.candidate.address.clone(), membership: layout.member?, file: self.file.clone() })
+    }
+}
+
+pub(crate) struct Member {
+    pub node: Arc<Node>,
+    pub replica: Option<Arc<Replica>>,
+    pub host: String,
+    address: String,
+    sealing: SealingKey,
+    machine: Arc<LocalMachine>,
+    network: Arc<TlsNetwork>,
+    _threads: [Worker; 2],
+}
+
+impl Member {
+    /// Starts the node on the calling data thread. It returns without waiting for a leader. `main` runs forwarded admin requests.
+    pub async fn start(
+        plan: Plan,
+        storage: &mut Storage,
+        log: &LogOptions,
+        registry: &mut Registry,
+        main: Handle,
+    ) -> anyhow::Result<Member> {
+        let Plan { candidate: Candidate { listener, address, roles, automatic_code, options, .. }, file, map } = plan;
+        let (id, host, sealing) = (storage.layout.node(), file.host.clone(), file.sealing.clone());
+        let map =
+            map.map_or_else(|| first_map(holdfast_fs_node::Member { host: host.clone(), address: address.clone(), roles }, storage), Ok)?;
+        let (control, meta) = (Worker::start("control").await?, Worker::start("meta").await?);
+        let network = TlsNetwork::at_level(&file.identity, storage.layout.level.clone())?;
+        network.start_threads(holdfast_objstore_base::offload::other_cores()).await?;
+        network.metrics().register(registry.sub_registry_with_prefix("holdfast"));
+        let joins = {
+            let _entered = control.handle.enter();
+            network.listen(listener, &address)?
+        };
+        let (own, known, witness, calls) = (address.clone(), map.clone(), storage.witness.clone(), network.clone());
+        let announced = control.handle.spawn(async move { holdfast_fs_node::announce(calls, id, &own, known, &witness).await });
+        announced.await?.map_err(anyhow::Error::msg)?;
+        if storage.layout.lost_home().is_some() {
+            rebuild_metadata(storage, log, &network, &map, &address).await?;
+        }
+        let open = async |mut deps: Deps| {
+            (deps.log.node, deps.log.address) = (id.0, address.clone());
+            deps.log.group = Some(Group { heartbeats: control.handle.clone(), ..Group::new(network.clone()) });
+            deps.config.session_lease = options.lease.unwrap_or(deps.config.session_lease);
+            meta.handle.spawn(Replica::open(deps)).await.map_err(|e| OpenError::Refused(e.to_string()))?
+        };
+        let replica = if roles.meta { Some(storage.open_metadata(log, registry, open).await?) } else { None };
+        let secrets = founding_secrets(&file)?;
+        let machine = Arc::new(LocalMachine::new(storage, file, replica.clone(), main));
+        let node = Node::start(NodeDeps {
+            id,
+            address: address.clone(),
+            map,
+            seeds: options.join,
+            secrets,
+            automatic_code,
+            replica: replica.clone(),
+            machine: machine.clone(),
+            witness: storage.witness.clone(),
+            network: network.clone(),
+            clock: Arc::new(RealClock),
+            budget: storage.budget.clone(),
+            objects: storage.objects_config(Config::networked()),
+            control: control.handle.clone(),
+            config: holdfast_fs_node::Config::default(),
+            seed: random_u128() as u64,
+        });
+        storage.read_snapshots_from(log, node.client().objects());
+        network.set_authorizer(node.authorizer());
+        let (backends, store) = (storage.layout.backends.clone(), storage.store.as_deref().map(store::Address::of));
+        control.handle.spawn(join::server::serve(joins, node.clone(), storage.layout.level.clone(), sealing.clone(), backends, store));
+        Ok(Member { node, replica, host, address, sealing, machine, network, _threads: [control, meta] })
+    }
+
+    pub fn map(&self) -> Arc<ClusterMap> {
+        self.node.client().map()
+    }
+
+    /// Makes `keys` the cluster's S3 keys if they come from an edit of the local `credentials` file.
+    pub async fn publish_edited_keys(&self, keys: &Credentials) -> anyhow::Result<()> {
+        if self.machine.file.lock().keys != *keys {
+            self.node.change(holdfast_fs_node::Change::SetS3Keys(files::seal(&self.sealing, keys)?)).await?;
+            tracing::info!("the edited S3 keys replace the former keys on every gateway");
+            self.machine.update_identity(|file| file.keys = keys.clone()).await?;
+        }
+        Ok(())
+    }
+
+    /// The cluster's S3 keys. New keys are also written to the local `credentials` files.
+    pub async fn current_keys(&self) -> anyhow::Result<Credentials> {
+        let keys: Credentials = files::unseal(&self.sealing, &self.node.secrets().await?.s3_keys)?;
+        let changed = self.machine.file.lock().keys != keys;
+        // The former keys must stop working even if this disk is full.
+        if changed && let Err(e) = self.store_keys(keys.clone()).await {
+            tracing::warn!("the credentials file still has the former S3 keys: {e:#}");
+        }
+        Ok(keys)
+    }
+
+    /// The `credentials` file comes first. In the other order, a crash would make the former keys look like an edit.
+    async fn store_keys(&self, keys: Credentials) -> anyhow::Result<()> {
+        let (osds, new) = (self.machine.osds.clone(), keys.clone());
+        let stored = tokio::task::spawn_blocking(move || {
+            let (layout, disk) = (osds.layout(), osds.disk());
+            credentials::store(disk, &layout.credentials(), &new)?;
+            credentials::spread(disk, &layout.credentials(), &layout.present_dirs(disk))
+        });
+        stored.await??;
+        self.machine.update_identity(|file| file.keys = keys).await
+    }
+
+    /// Completes when the cluster has removed this node, with the reason. The removal is recorded, so a restart is refused.
+    pub async fn removed(&self) -> String {
+        let why = self.node.client().expelled().await;
+        if let Err(e) = self.machine.update_identity(|file| file.removed = true).await {
+            tracing::warn!("cannot record the removal of this node: {e:#}");
+        }
+        why
+    }
+}
+
+impl Mode for Member {
+    fn objects(&self) -> Arc<Cluster> {
+        self.node.client().objects()
+    }
+    fn meta(&self) -> Arc<dyn MetaService> {
+        self.node.client().meta()
+    }
+    fn code(&self) -> Code {
+        self.map().code
+    }
+    fn current_layout(&self) -> BoxFuture<'_, Result<(Code, usize), String>> {
+        Box::pin(async { self.node.current_map().await.map(|map| (map.code, map.osds.len())).map_err(|e| e.to_string()) })
+    }
+    fn leading(&self) -> Result<Leading, String> {
+        self.node.leader().map(|leader| Leading::of(&leader.background)).ok_or_else(|| "the leader changed; try again".into())
+    }
+    fn on_leader<'a>(&'a self, _: &'a LocalNode, request: Request) -> BoxFuture<'a, Answer> {
+        Box::pin(async move { self.forward(To::Leader, &request).await })
+    }
+    fn upgrade(&self) -> BoxFuture<'_, anyhow::Result<FormatLevel>> {
+        Box::pin(async { Ok(self.node.upgrade().await?) })
+    }
+    fn failure(&self) -> Option<String> {
+        self.replica.as_ref()?.failure()
+    }
+    fn member(&self) -> Option<&Member> {
+        Some(self)
+    }
+    /// Lets the node answer forwarded admin requests.
+    fn start(&self, node: &Arc<LocalNode>) {
+        self.machine.node.get_or_init(|| Arc::downgrade(node));
+    }
+    fn run<'a>(&'a self, local: &'a OsdManager) -> BoxFuture<'a, ()> {
+        Box::pin(osds::track_cluster(local, self))
+    }
+
+    fn stop(&self) -> BoxFuture<'_, anyhow::Result<()>> {
+        Box::pin(async {
+            let stopped = tokio::time::timeout(STOP_TIMEOUT, self.node.stop()).await;
+            self.network.shutdown();
+            Ok(stopped.context("the replica did not close in time")??)
+        })
+    }
+}
+
+/// The leader judges the data and counts bad shards. A member judges only its own metadata.
+impl Reporter for Member {
+    fn redundancy(&self, _: &Status) -> (&'static str, Vec<String>) {
+        ("ok", Vec::new())
+    }
+    fn topology<'a>(&'a self, _: &'a Status, leading: Option<&'a Leading>, _: bool) -> BoxFuture<'a, Value> {
+        Box::pin(async move {
+            let status = self.node.status().await;
+            let (mut document, term) = (json!(status), leading.map(|leading| leading.service.term()));
+            let settings = json!({ "code": self.code().to_string(), "rebuild_after_ms": self.map().rebuild_after_ms });
+            let rebalance = leading.map(|leading| leading.repair.rebalance());
+            merge(&mut document, json!({ "notes": [], "settings": settings, "term": term, "rebalance": rebalance }));
+            document
+        })
+    }
+    fn sites(&self) -> (Vec<Site>, usize) {
+        let map = self.map();
+        (holdfast_fs_node::layout(&map), (map.nodes.values().filter(|node| node.voter).count().saturating_sub(1) / 2).max(1))
+    }
+    fn harm(&self, _: OsdId) -> Harm {
+        Harm::default()
+    }
+    fn startup_report(&self, _: &LocalNode) -> Vec<String> {
+        let losses = losses(&self.machine.osds, self, |_| true).into_iter().map(|loss| format!("degraded: {}", loss.why));
+        losses.chain([format!("cluster: {}", self.address)]).collect()
+    }
+}
+
+fn first_map(founder: holdfast_fs_node::Member, storage: &Storage) -> anyhow::Result<ClusterMap> {
+    if storage.layout.is_replicated() {
+        return Ok(ClusterMap::empty(storage.layout.code));
+    }
+    let osds: Vec<_> = storage.osds.list().iter().map(|osd| (osd.id, osd.device().unwrap_or(DeviceId(0)), osd.draining())).collect();
+    Ok(holdfast_fs_node::founding_map(&founder, storage.layout.code, &osds, storage.layout.next_osd())?)
+}
+
+fn founding_secrets(file: &NodeFile) -> anyhow::Result<Option<Secrets>> {
+    let Some(authority) = &file.authority else { return Ok(None) };
+    Ok(Some(Secrets {
+        authority: files::seal(&file.sealing, authority)?,
+        s3_keys: files::seal(&file.sealing, &file.keys)?,
+        ..Secrets::default()
+    }))
+}
+
+/// Rebuilds the database of a sole voter. Its snapshot may have shards on other nodes.
+async fn rebuild_metadata(
+    storage: &mut Storage,
+    log: &LogOptions,
+    network: &Arc<TlsNetwork>,
+    map: &ClusterMap,
+    own_address: &str,
+) -> anyhow::Result<()> {
+    let osds = storage.osds.clone();
+    network.serve(Service::Shard, ShardServer::new(move || osds.services()));
+    let cluster = RemoteCluster::new(network.clone(), Role::Client, storage.budget.clone(), storage.objects_config(Config::networked()));
+    let mut map = map.clone();
+    map.nodes.entry(storage.layout.node()).and_modify(|own| own.address = own_address.into());
+    cluster.set_layout(holdfast_fs_node::osd_locations(&map));
+    cluster.ready().await;
+    let rebuilt = storage.rebuild_metadata(log, cluster.objects()).await;
+    cluster.close();
+    rebuilt
+}

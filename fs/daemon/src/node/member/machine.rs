@@ -1,0 +1,138 @@
+//! The local storage as `fs/node` sees it.
+
+use crate::node::{LocalNode, forward, upkeep};
+use crate::storage::files::{self, NodeFile};
+use crate::storage::osds::{OsdSet, OsdState};
+use crate::storage::snapshots::Roots;
+use crate::storage::{Storage, mirrors};
+use bytes::Bytes;
+use holdfast_fs_node::{Background, LevelStep, LocalOsd, Machine};
+use holdfast_meta_server::Replica;
+use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_proto::cluster::{ClusterMap, Secret};
+use holdfast_objstore_repair::ScrubStore;
+use parking_lot::Mutex;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock, Weak};
+use tokio::runtime::Handle;
+
+pub struct LocalMachine {
+    pub osds: Arc<OsdSet>,
+    pub file: Mutex<NodeFile>,
+    pub node: OnceLock<Weak<LocalNode>>,
+    /// The runtime that answers admin requests.
+    main: Handle,
+    /// The replica, if it was opened with copies on several local disks.
+    mirrored: Option<Arc<Replica>>,
+    roots: Arc<Roots>,
+    scrubs: Arc<dyn ScrubStore>,
+    unconfirmed: Arc<AtomicBool>,
+    /// Held while the identity or the map is written.
+    writing: Arc<Mutex<()>>,
+}
+
+impl LocalMachine {
+    pub fn new(storage: &Storage, file: NodeFile, replica: Option<Arc<Replica>>, main: Handle) -> Self {
+        Self {
+            osds: storage.osds.clone(),
+            file: Mutex::new(file),
+            node: OnceLock::new(),
+            main,
+            mirrored: replica.filter(|_| mirrors::several(&storage.layout, storage.osds.disk())),
+            roots: storage.roots.clone(),
+            scrubs: upkeep::scrub_file(storage.osds.clone()),
+            unconfirmed: storage.unconfirmed.clone(),
+            writing: Arc::default(),
+        }
+    }
+
+    pub async fn update_identity(self: &Arc<Self>, change: impl FnOnce(&mut NodeFile)) -> anyhow::Result<()> {
+        change(&mut self.file.lock());
+        let this = self.clone();
+        self.write(move |osds| {
+            let file = this.file.lock().clone();
+            files::store(&osds.layout(), osds.disk(), files::IDENTITY, &file)
+        })
+        .await
+    }
+
+    async fn write(&self, job: impl FnOnce(&OsdSet) -> anyhow::Result<()> + Send + 'static) -> anyhow::Result<()> {
+        let (osds, writing) = (self.osds.clone(), self.writing.clone());
+        let written = tokio::task::spawn_blocking(move || {
+            let _one = writing.lock();
+            job(&osds)
+        });
+        written.await?
+    }
+}
+
+fn store_map(osds: &OsdSet, map: &ClusterMap) -> anyhow::Result<()> {
+    let layout = osds.layout();
+    files::store(&layout, osds.disk(), files::MAP, map)?;
+    if !layout.is_replicated() && map.nodes.iter().any(|(id, node)| node.voter && *id != layout.node()) {
+        osds.rewrite(|layout| {
+            layout.member.iter_mut().for_each(|own| own.replicated = true);
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+impl Machine for LocalMachine {
+    fn osds(&self) -> Vec<LocalOsd> {
+        let local = |osd: Arc<OsdState>| LocalOsd {
+            service: osd.service(),
+            path: osd.path.display().to_string(),
+            lost: osd.was_open() && osd.failure().is_some(),
+            allocated_bytes: osd.allocated_bytes(),
+            damage: osd.damage().or_else(|| osd.rebuilding().then(|| "it is new and is being filled from the others".into())),
+        };
+        self.osds.list().into_iter().map(local).collect()
+    }
+
+    fn store_map(&self, map: Arc<ClusterMap>) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move { self.write(move |osds| store_map(osds, &map)).await.map_err(|e| format!("{e:#}")) })
+    }
+
+    fn store_level(&self, step: LevelStep, level: FormatLevel) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move { self.osds.clone().take_level_step(step, level).await.map_err(|e| format!("{e:#}")) })
+    }
+
+    fn admin(&self, request: Bytes) -> BoxFuture<'_, Result<Bytes, String>> {
+        Box::pin(async move {
+            let node = self.node.get().and_then(Weak::upgrade).ok_or("the node is starting or stopping; try again")?;
+            // The caller is the control thread, and a request may read the database.
+            self.main.spawn(async move { forward::answer(&node, &request).await }).await.map_err(|_| "the node is stopping; try again")?
+        })
+    }
+
+    fn metadata_disk_tolerance(&self) -> u32 {
+        let layout = self.osds.layout();
+        let Some(replica) = self.mirrored.as_ref().filter(|_| !layout.is_replicated()) else { return 0 };
+        mirrors::disk_tolerance(&replica.log().mirrors(), layout.code.m)
+    }
+
+    fn s3_keys(&self) -> Option<Secret> {
+        let file = self.file.lock();
+        files::seal(&file.sealing, &file.keys).inspect_err(|e| tracing::warn!("cannot seal the S3 keys: {e:#}")).ok()
+    }
+
+    fn scrubs(&self) -> Arc<dyn ScrubStore> {
+        self.scrubs.clone()
+    }
+
+    fn unconfirmed(&self) -> Arc<AtomicBool> {
+        self.unconfirmed.clone()
+    }
+
+    fn on_lead(&self, background: &Background) {
+        let layout = self.osds.layout();
+        if layout.backends.etcd.is_some() {
+            background.service.make_snapshots(background.packs.clone(), self.roots.clone(), background.packs.code);
+        } else if !layout.is_replicated() {
+            self.roots.attach(background.repair.clone());
+            background.service.make_snapshots(background.packs.clone(), self.roots.clone(), layout.code);
+        }
+    }
+}

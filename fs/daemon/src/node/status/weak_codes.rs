@@ -1,0 +1,81 @@
+//! Finds the buckets whose code survives fewer failures than the cluster's layout allows.
+//!
+//! The yardstick is the default code of the layout, limited to the host failures that the metadata survives. So 2+1 on three hosts
+//! is not weak, although 1+2 would survive one more.
+
+use crate::node::Mode;
+use holdfast_objstore_client::{Site, default_code, tolerance};
+use holdfast_objstore_proto::Code;
+use holdfast_objstore_proto::meta::Bucket;
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+/// A warning names at most this many buckets.
+const NAMES_MAX: usize = 5;
+
+/// Adds a warning for each weak code, and the reason to each bucket that has one.
+pub fn add_warnings(document: &mut Value, mode: &dyn Mode, buckets: &[(Bucket, bool)]) {
+    let (sites, host_failures) = mode.sites();
+    let mut warnings = Vec::new();
+    for code in buckets.iter().map(|(bucket, _)| bucket.code).chain([mode.code()]).collect::<BTreeSet<_>>() {
+        let Some(why) = weakness(code, &sites, host_failures) else { continue };
+        let mut names = Vec::new();
+        for bucket in document["buckets"].as_array_mut().into_iter().flatten().filter(|bucket| bucket["code"] == code.to_string()) {
+            names.extend(bucket["name"].as_str().map(String::from));
+            bucket["warning"] = why.as_str().into();
+        }
+        if !names.is_empty() {
+            warnings.push(format!("{}: {why}", subject(&names)));
+        }
+        if code == mode.code() && mode.member().is_some() {
+            warnings.push(format!("the default for new buckets: {why}; change it with `holdfast cluster set --code`"));
+        }
+    }
+    if let Some(list) = document["warnings"].as_array_mut() {
+        list.extend(warnings.into_iter().map(Value::from));
+    }
+}
+
+fn weakness(code: Code, sites: &[Site], host_failures: usize) -> Option<String> {
+    let best = default_code(sites);
+    let (own, allowed) = (tolerance(code, sites), tolerance(best, sites));
+    let lost = match own.hosts < allowed.hosts.min(host_failures) {
+        true if own.hosts == 0 => "a host".into(),
+        true => format!("{} hosts", own.hosts + 1),
+        false if own.disks == 0 && allowed.disks > 0 => "a disk".into(),
+        false => return None,
+    };
+    Some(format!("the code {code} does not survive the loss of {lost}, but {best} would"))
+}
+
+fn subject(names: &[String]) -> String {
+    match names.len() {
+        1 => format!("bucket {}", names[0]),
+        count if count <= NAMES_MAX => format!("buckets {}", names.join(", ")),
+        count => format!("buckets {} and {} more", names[..NAMES_MAX].join(", "), count - NAMES_MAX),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_objstore_proto::DeviceId;
+    use holdfast_objstore_proto::cluster::HostId;
+
+    #[test]
+    fn a_code_is_weak_only_if_the_layout_allows_more() {
+        for (code, hosts, disks, host_failures, lost) in [
+            ("1+0", 1, 1, 1, None),
+            ("1+0", 1, 3, 0, Some("a disk")),
+            ("1+0", 3, 1, 1, Some("a host")),
+            ("2+1", 3, 1, 1, None),
+            ("2+1", 5, 1, 2, Some("2 hosts")),
+            ("4+2", 2, 3, 1, Some("a host")),
+            ("4+2", 3, 2, 1, None),
+        ] {
+            let sites: Vec<_> = (0..hosts * disks).map(|n| Site { host: HostId(n / disks), device: DeviceId(n.into()) }).collect();
+            let why = weakness(code.parse().unwrap(), &sites, host_failures);
+            assert_eq!(why.as_deref().and_then(|why| why.split("loss of ").nth(1)?.split(',').next()), lost, "{code} on {hosts}x{disks}");
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! A `holdfast mount` process: one bucket of a networked cluster, without local storage.
+
+use crate::admin::control::process_status;
+use crate::admin::metrics;
+use crate::admin::monitor::{self, Monitor};
+use crate::admin::server::{self, Control};
+use crate::frontends::Backend;
+use crate::frontends::mount::{self, Mount};
+use crate::node::{join, status};
+use crate::settings::{Limits, Shares, StoreOptions};
+use crate::storage::{self, store};
+use crate::worker::Worker;
+use anyhow::{Context, bail};
+use holdfast_fs_node::{Client, ClientDeps};
+use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::budget::Budget;
+use holdfast_objstore_base::real::RealClock;
+use holdfast_objstore_client::{Config, Objects};
+use holdfast_objstore_external::S3Store;
+use holdfast_objstore_rpc::tls::TlsNetwork;
+use holdfast_objstore_rpc::token::Kind;
+use prometheus_client::registry::Registry;
+use serde_json::{Value, json};
+use std::future::ready;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+pub struct Options {
+    /// At least one address.
+    pub nodes: Vec<String>,
+    pub bucket: String,
+    pub point: PathBuf,
+    pub token_file: PathBuf,
+    pub options: Vec<String>,
+    pub memory: u64,
+    pub metrics: Option<SocketAddr>,
+    pub store: StoreOptions,
+    pub limits: Limits,
+    /// Replaces the source in the mount table.
+    pub label: Option<String>,
+}
+
+/// An authenticated client that has not mounted yet.
+pub struct Connection {
+    plan: mount::Plan,
+    backend: Backend,
+    client: Arc<Client>,
+    cluster: u128,
+    memory: u64,
+    registry: Registry,
+    store: Option<Arc<S3Store>>,
+    monitor: Arc<Monitor>,
+    data: Worker,
+}
+
+impl Connection {
+    pub async fn open(options: Options) -> anyhow::Result<Connection> {
+        let Options { nodes, bucket, point, token_file, options, memory, metrics, store, limits, label } = options;
+        let token = join::read_token(&token_file, Kind::Client)?;
+        let options = mount::options(&options, &point)?;
+        holdfast_fs_fuse::check_mountpoint(&options)?;
+        let monitor = Monitor::start(monitor::bind(metrics)?)?;
+        let (identity, _, address) = join::enroll(&nodes, &token, None).await.context("cannot mount")?;
+        let store = tokio::task::spawn_blocking(move || store::open_for_mount(store, address, token.cluster, memory, limits)).await??;
+        let (network, shares, mut registry) = (TlsNetwork::new(&identity)?, Shares::of(memory), Registry::with_prefix("holdfast"));
+        network.start_threads(holdfast_objstore_base::offload::other_cores()).await?;
+        network.metrics().register(&mut registry);
+        store.iter().for_each(|store| store.metrics().register(&mut registry));
+        // Commas separate mount options, so the mount table shows only the first address.
+        let (budget, source) = (Budget::new(shares.files), format!("{}/{bucket}", nodes[0]));
+        let objects = store::objects_config(Config::networked(), store.as_ref(), shares, limits);
+        let deps = ClientDeps {
+            seeds: nodes,
+            network,
+            clock: Arc::new(RealClock),
+            budget: budget.clone(),
+            objects,
+            seed: storage::random_u128() as u64,
+        };
+        let data = Worker::start("data").await?;
+        let client = data.handle.spawn(Client::connect(deps)).await?.context("cannot mount")?;
+        client.objects().metrics().register(&mut registry);
+        let create_hint = format!("create it on a node: holdfast fs create {bucket}");
+        let config = store::vfs_config(store.as_ref(), shares, limits);
+        let plan = mount::Plan { options, bucket, source, label, create_hint };
+        let (meta, objects, cluster) = (client.meta(), client.objects(), Some(client.clone()));
+        let backend = Backend { meta, objects, budget, config, cluster, data: data.handle.clone() };
+        Ok(Connection { plan, backend, client, cluster: token.cluster, memory, registry, store, monitor, data })
+    }
+
+    pub async fn mount(self) -> anyhow::Result<RemoteMount> {
+        let Connection { plan, backend, client, cluster, memory, mut registry, store, monitor, data } = self;
+        let server = mount::Server::start(plan, &backend).await?;
+        let mount = server.mount.clone();
+        mount.vfs.metrics().register(&mut registry);
+        let point = mount.canonical_point.clone();
+        let control = Arc::new(MountControl { mount, client: client.clone(), cluster, memory, registry, store });
+        monitor.attach(control.clone());
+        monitor.set_serving(true);
+        tokio::spawn(server::serve_mount(&point, control));
+        Ok(RemoteMount { server, client, monitor, _data: data })
+    }
+}
+
+pub struct RemoteMount {
+    server: mount::Server,
+    client: Arc<Client>,
+    monitor: Arc<Monitor>,
+    _data: Worker,
+}
+
+impl RemoteMount {
+    pub fn startup_report(&self) -> Vec<String> {
+        self.monitor.startup_line().into_iter().chain(self.server.mount.startup_report()).collect()
+    }
+
+    /// Completes after an unmount from outside, or with an error when the token is revoked.
+    pub async fn ended(&mut self) -> anyhow::Result<()> {
+        tokio::select! {
+            outcome = self.server.ended() => outcome,
+            why = self.client.expelled() => bail!("{why}"),
+        }
+    }
+
+    pub async fn stop(self) -> anyhow::Result<()> {
+        self.monitor.set_serving(false);
+        let stopped = self.server.stop().await;
+        self.client.stop();
+        stopped
+    }
+}
+
+struct MountControl {
+    mount: Mount,
+    client: Arc<Client>,
+    cluster: u128,
+    memory: u64,
+    registry: Registry,
+    store: Option<Arc<S3Store>>,
+}
+
+impl Control for MountControl {
+    fn status(&self) -> BoxFuture<'_, Value> {
+        let mut document = process_status(self.cluster, self.memory, std::slice::from_ref(&self.mount));
+        status::merge(&mut document, json!({ "bucket": self.mount.bucket, "connected": self.has_leader() }));
+        document["format_level"] = self.client.level().get().0.into();
+        Box::pin(async move {
+            store::add_status(&mut document, self.store.as_ref()).await;
+            document
+        })
+    }
+
+    fn failure(&self) -> Option<String> {
+        None
+    }
+
+    fn has_leader(&self) -> bool {
+        self.client.reaches_leader()
+    }
+
+    fn sync(&self, point: String) -> BoxFuture<'static, Result<(), String>> {
+        Box::pin(mount::sync(vec![self.mount.clone()], point))
+    }
+
+    fn drop_caches(&self) -> BoxFuture<'static, Result<(), String>> {
+        self.client.objects().drop_caches();
+        Box::pin(ready(Ok(())))
+    }
+
+    fn metrics(&self) -> BoxFuture<'_, String> {
+        Box::pin(ready(metrics::encode([&self.registry])))
+    }
+}

@@ -1,0 +1,155 @@
+//! The steps before anything is served: check the options and directories, lock them, and format a new cluster.
+
+use crate::frontends::mount::keep_apart;
+use crate::node::member::Candidate;
+use crate::settings::Options;
+use crate::storage::{self, backends, etcd, format, sealing, store};
+use anyhow::{Context, bail, ensure};
+use holdfast_fs_fuse::MountOptions;
+use holdfast_meta_server::superblock;
+use holdfast_objstore_base::disk::Disk;
+use holdfast_objstore_base::real::RealDisk;
+use holdfast_objstore_host::layout::{self, Backends, Layout};
+use holdfast_objstore_host::{credentials, devices, lock, metas, room, silent};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// Checks the directories and the backends against the flags. Writes nothing.
+pub fn examine(
+    args: &Options,
+    mount: Option<&MountOptions>,
+    disk: &RealDisk,
+) -> anyhow::Result<(Layout, Option<store::Plan>, Option<etcd::Plan>, Option<Candidate>)> {
+    let random = storage::random_u128();
+    silent::pass_by(disk, if args.meta.is_empty() { &args.dirs } else { &args.meta });
+    let joins = args.network.as_ref().is_some_and(|network| !network.join.is_empty());
+    // The cluster supplies the code of a node that joins.
+    let code = args.code.filter(|_| !joins);
+    let mut layout = match devices::meta_dirs(disk, &args.dirs, &args.meta)? {
+        Some(metas) => {
+            // Before its devices are found in use.
+            metas.iter().try_for_each(|dir| refuse_held(disk, dir))?;
+            devices::examine(disk, &args.dirs, metas, code, random)?
+        }
+        None => layout::examine(disk, &args.dirs, args.osds, code, random)?,
+    };
+    layout.dirs.iter().filter(|d| !layout.is_foreign(disk, d)).try_for_each(|dir| refuse_held(disk, dir))?;
+    let is_new = |index: &usize| layout.fresh || layout.new_metas.contains(index);
+    (0..layout.dirs.len()).filter(is_new).try_for_each(|index| holdfast_objstore_host::pattern::refuse(&layout.dirs[index]))?;
+    let etcd = args.etcd.client()?;
+    let prefix = etcd.as_ref().map(|etcd| etcd.address.prefix.clone());
+    backends::settle(&mut layout, Backends { etcd: prefix, store: args.store.location.as_ref().map(ToString::to_string) })?;
+    let store = store::Plan::open(&args.store, None, args.memory, args.limits)?;
+    if layout.fresh && store.is_some() {
+        layout.assign_osd_ids(&[]);
+    }
+    let etcd = etcd.map(|etcd| etcd::Plan::examine(etcd, args, &mut layout, store.as_ref(), disk)).transpose()?;
+    let recovered = etcd.as_ref().and_then(|plan| plan.recovered.as_ref());
+    let candidate = Candidate::examine(args, &mut layout, recovered.and_then(|secrets| secrets.node.clone()), disk)?;
+    store.iter().try_for_each(|store| store.check(&layout, joins))?;
+    storage::refuse(&mut layout, disk)?;
+    ensure!(
+        layout.passed.is_none() || args.accept_stale,
+        "{} is stale: its OSDs belong to newer metadata. Bring back the newer directory, or start with --accept-stale, which \
+         loses all later changes; nothing was changed",
+        layout.home().display()
+    );
+    layout.capacity = args.capacity;
+    room::check_capacity(&layout, disk)?;
+    if layout.fresh {
+        room::refuse_small(&layout, disk)?;
+    }
+    if let Some(m) = mount {
+        holdfast_fs_fuse::check_mountpoint(m)?;
+        keep_apart(&m.mountpoint.canonicalize().context("cannot resolve the mount point")?, &layout, disk)?;
+        if layout.fresh && !joins && recovered.is_none() && args.bucket.as_bytes() != holdfast_fs_node::HOME {
+            bail!(
+                "there is no bucket {} to mount in a new cluster; start without --bucket and create it with `holdfast fs create`",
+                args.bucket
+            );
+        }
+    }
+    Ok((layout, store, etcd, candidate))
+}
+
+fn refuse_held(disk: &RealDisk, dir: &Path) -> anyhow::Result<()> {
+    ensure!(!disk.exists(dir) || !lock::is_held(dir), "{} is in use by a running holdfast process; stop it first", dir.display());
+    Ok(())
+}
+
+fn lock_all(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<Arc<lock::Locks>> {
+    let locks = Arc::new(lock::Locks::default());
+    // A folder that is out of the cluster is let go of, as when that happened: its filesystem may be unmounted, or another cluster may have it.
+    for (_, dir) in layout.dirs.iter().enumerate().filter(|(index, dir)| !layout.is_idle(*index) && !layout.is_foreign(disk, dir)) {
+        if layout.fresh && !disk.exists(dir) {
+            disk.create_dir_all(dir)?;
+            // What is stored is its users' own business; a folder that was there keeps its mode.
+            std::fs::set_permissions(dir, std::os::unix::fs::PermissionsExt::from_mode(0o700))
+                .with_context(|| format!("cannot set the mode of {}", dir.display()))?;
+        }
+        if !layout.fresh && disk.exists(dir) && layout::takes_no_writes(dir) {
+            // A start goes on without it, if it can.
+            tracing::error!("{} is on a read-only or failed filesystem; its OSDs are unavailable until it is writable", dir.display());
+            continue;
+        }
+        if layout.fresh || layout::is_in_use(disk, dir) {
+            locks.take(dir)?;
+        }
+    }
+    Ok(locks)
+}
+
+/// Locks the directories, and records which of them have the metadata from now on.
+pub fn lock(layout: &mut Layout, disk: &RealDisk) -> anyhow::Result<Arc<lock::Locks>> {
+    let locks = lock_all(layout, disk)?;
+    if layout.passed.is_some() {
+        // The log of this folder may be whole and tell of no doubt.
+        superblock::write_to_raise(disk, &layout.meta_dir(), layout.cluster.to_be_bytes(), true)?;
+        layout.supersede();
+    }
+    metas::take_in(layout, disk, &locks)?;
+    Ok(locks)
+}
+
+/// Formats new directories. A joining or recovered node brings its keys.
+pub fn create(
+    layout: &mut Layout,
+    store: Option<&mut store::Plan>,
+    recovered: Option<&etcd::Secrets>,
+    candidate: Option<&Candidate>,
+    disk: &RealDisk,
+) -> anyhow::Result<()> {
+    // Another process may have formatted them since they were examined.
+    layout.dirs.iter().try_for_each(|dir| {
+        ensure!(!disk.exists(&dir.join(layout::FILE)), "{} has just been formatted by another process; nothing was changed", dir.display());
+        Ok(())
+    })?;
+    store.into_iter().try_for_each(|store| store.claim(layout.cluster))?;
+    let keys = candidate.and_then(Candidate::keys).or(recovered.map(|secrets| secrets.keys.clone())).unwrap_or_else(format::new_keys);
+    format::format(layout, disk, &keys, |layout| {
+        recovered.and_then(|secrets| secrets.sealing.as_ref()).map_or(Ok(()), |key| sealing::store(layout, disk, key))?;
+        candidate.map_or(Ok(()), |node| node.write_files(layout, disk, &keys))
+    })
+}
+
+/// Finds the root S3 keys, and restores their missing copies.
+pub fn load_credentials(layout: &Layout, disk: &RealDisk) -> anyhow::Result<credentials::Credentials> {
+    let ours = |dir: &&Path| matches!(layout::read(disk, dir), Ok(Some(_))) && !layout.is_foreign(disk, dir);
+    let known: Vec<&Path> = layout.dirs.iter().map(PathBuf::as_path).filter(ours).collect();
+    let keys = credentials::find(disk, &layout.credentials(), &known)?;
+    credentials::spread(disk, &layout.credentials(), &known)?;
+    credentials::warn_if_shared(&layout.credentials());
+    Ok(keys)
+}
+
+/// What the first startup has created. The code of a networked cluster does not follow from one node's OSDs.
+pub fn layout_line(layout: &Layout) -> String {
+    let directories = layout.dirs.iter().map(|dir| dir.display().to_string()).collect::<Vec<_>>().join(", ");
+    let osds = if layout.osds.len() == 1 { "1 OSD".into() } else { format!("{} OSDs", layout.osds.len()) };
+    let code = if layout.member.is_none() { format!(" with code {}", layout.code) } else { String::new() };
+    match &layout.backends.store {
+        Some(store) => format!("layout: data in {store}, local files in {directories}"),
+        None if layout.is_on_devices() => format!("layout: {osds}{code} on block devices, metadata in {directories}"),
+        None => format!("layout: {osds}{code} in {directories}"),
+    }
+}

@@ -1,0 +1,91 @@
+//! The settings of a process, as its flags give them.
+
+mod etcd;
+mod outage;
+pub(crate) mod pem;
+
+pub use etcd::EtcdOptions;
+pub use holdfast_objstore_external::{Location, parse_endpoint};
+pub use outage::Limits;
+
+use holdfast_objstore_proto::Code;
+use holdfast_objstore_proto::cluster::Roles;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// The flags of `holdfast up`.
+pub struct Options {
+    pub dirs: Vec<PathBuf>,
+    pub meta: Vec<PathBuf>,
+    pub osds: Option<u16>,
+    pub code: Option<Code>,
+    pub mount: Option<PathBuf>,
+    pub bucket: String,
+    pub options: Vec<String>,
+    pub s3: Option<SocketAddr>,
+    pub gateway: GatewayOptions,
+    pub memory: u64,
+    pub capacity: Option<u64>,
+    pub accept_stale: bool,
+    pub metrics: Option<SocketAddr>,
+    /// `None` without `--listen`.
+    pub network: Option<NetworkOptions>,
+    pub store: StoreOptions,
+    pub etcd: EtcdOptions,
+    pub limits: Limits,
+}
+
+/// `--listen` and the flags that depend on it.
+#[derive(Clone)]
+pub struct NetworkOptions {
+    pub listen: SocketAddr,
+    pub init: bool,
+    pub join: Vec<String>,
+    pub token_file: Option<PathBuf>,
+    pub advertise: Option<String>,
+    pub host: Option<String>,
+    pub roles: Option<Roles>,
+    pub lease: Option<Duration>,
+}
+
+#[derive(Clone)]
+pub struct GatewayOptions {
+    /// The certificate chain and its key.
+    pub tls: Option<(PathBuf, PathBuf)>,
+    pub access_log: Option<PathBuf>,
+    pub threads: Option<u16>,
+    pub domains: Vec<String>,
+    pub upload_expiry: Option<Duration>,
+}
+
+/// The `--store*` flags.
+#[derive(Clone, Default, PartialEq)]
+pub struct StoreOptions {
+    pub location: Option<Location>,
+    pub endpoint: Option<String>,
+    pub credentials: Option<PathBuf>,
+    pub timeout: Option<Duration>,
+}
+
+/// How the byte budget is divided. What is left over is for tables, request buffers and the logs' own caches.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Shares {
+    pub memory: u64,
+    /// Dirty data (at most half of it) and the read cache.
+    pub files: u64,
+    /// S3 bodies in flight.
+    pub bodies: u64,
+    /// Tables and caches of the metadata service.
+    pub metadata: u64,
+}
+
+impl Shares {
+    pub fn cache_bytes(&self) -> u64 {
+        self.files / 2
+    }
+
+    pub fn of(memory: u64) -> Self {
+        Self { memory, files: memory / 2, bodies: memory / 8, metadata: memory / 8 }
+    }
+}
