@@ -3,6 +3,7 @@
 //! Silence is counted in the manager's ticks, so a stall of the leader itself marks nobody down. A new leader starts every count at zero.
 
 use crate::members::is_replaced;
+use crate::policy::Outage;
 use crate::protocol::{Heartbeat, OsdReport};
 use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, NodeState, OsdHealth, OsdState};
@@ -83,8 +84,12 @@ impl Liveness {
                 node.state = NodeState::Down;
             }
         }
-        let replaced: BTreeSet<NodeId> = map.nodes.keys().copied().filter(|id| is_replaced(map, *id)).collect();
-        let rebuild_after = Duration::from_millis(map.rebuild_after_ms);
+        let is_out = |id: &OsdId, node: NodeId| {
+            let is_lost = is_replaced(map, node) || self.current(node).and(self.report(node, *id)).is_some_and(|report| report.lost);
+            let outage = if is_lost { Some(Outage::Permanent) } else { self.outages.get(id).copied().map(Outage::Missing) };
+            outage.is_some_and(|outage| outage.is_out(map))
+        };
+        let out: BTreeSet<OsdId> = map.osds.iter().filter(|(id, osd)| is_out(id, osd.node)).map(|(id, _)| *id).collect();
         for (id, osd) in &mut map.osds {
             let heard = self.current(osd.node).is_some();
             let report = self.report(osd.node, *id).filter(|_| heard);
@@ -94,10 +99,9 @@ impl Liveness {
             if osd.state == OsdState::Reserved || !(heard || self.is_silent(osd.node)) {
                 continue;
             }
-            let overdue = self.outages.get(id).is_some_and(|outage| *outage >= rebuild_after);
             match report {
                 Some(report) if report.failure.is_none() => (osd.health, osd.device) = (OsdHealth::Up, report.device),
-                _ if overdue || replaced.contains(&osd.node) || report.is_some_and(|report| report.lost) => osd.health = OsdHealth::Out,
+                _ if out.contains(id) => osd.health = OsdHealth::Out,
                 _ if osd.health == OsdHealth::Up => osd.health = OsdHealth::Down,
                 _ => {}
             }

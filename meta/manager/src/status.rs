@@ -3,6 +3,7 @@
 use crate::census::{Availability, Census};
 use crate::manager::Manager;
 use crate::members::{is_replaced, label};
+use crate::policy::{Fault, Health};
 use crate::protocol::OsdReport;
 use holdfast_objstore_client::{Site, tolerance};
 use holdfast_objstore_proto::cluster::{ClusterMap, HostId, NodeId, NodeState, OsdEntry, OsdHealth, OsdState};
@@ -133,13 +134,16 @@ impl ClusterStatus {
                  are lost for good, run holdfast cluster recover, which can lose data"
             }
         };
-        status.fail(format!("no leader answers: {up} of {all} voters are reachable, and {} are needed; {advice}", all / 2 + 1));
+        status.add(
+            Fault::MetadataStopped,
+            format!("no leader answers: {up} of {all} voters are reachable, and {} are needed; {advice}", all / 2 + 1),
+        );
         status
     }
 
     fn of_nodes(map: &ClusterMap, leader: Option<NodeId>) -> ClusterStatus {
         let mut status = ClusterStatus {
-            health: "ok".into(),
+            health: Health::Ok.name().into(),
             reasons: Vec::new(),
             epoch: map.version.epoch,
             code: map.code.to_string(),
@@ -157,7 +161,7 @@ impl ClusterStatus {
             };
             // A replaced node or a stopped gateway costs no redundancy by itself.
             if node.state == NodeState::Down && (node.voter || (node.roles.osd && !is_replaced(map, id))) {
-                status.degrade(format!("{} is down", label(id, node)));
+                status.add(Fault::Unavailable, format!("{} is down", label(id, node)));
             }
             let roles = [("meta", node.roles.meta), ("osd", node.roles.osd), ("gateway", !node.roles.meta && !node.roles.osd)];
             status.nodes.push(NodeStatus {
@@ -173,16 +177,10 @@ impl ClusterStatus {
         status
     }
 
-    fn degrade(&mut self, reason: String) {
-        if self.health == "ok" {
-            self.health = "degraded".into();
-        }
-        self.reasons.push(reason);
-    }
-
-    fn fail(&mut self, reason: String) {
-        self.health = "failed".into();
-        self.reasons.insert(0, reason);
+    /// The reasons for a failure come first.
+    fn add(&mut self, fault: Fault, reason: String) {
+        self.health = Health::named(&self.health).with(fault).name().into();
+        self.reasons.insert(if Health::Ok.with(fault) == Health::Failed { 0 } else { self.reasons.len() }, reason);
     }
 }
 
@@ -249,10 +247,10 @@ impl Manager {
                 }
                 "up" if !osds.serving.contains_key(id) => {
                     (shown.state, shown.why) = ("down".into(), Some("it does not answer the leader".into()));
-                    status.degrade(format!("{id} on {} does not answer the leader", shown.host));
+                    status.add(Fault::Unavailable, format!("{id} on {} does not answer the leader", shown.host));
                 }
                 "failed" | "lost" | "unknown" => {
-                    status.degrade(format!("{id} on {}: {}", shown.host, shown.why.as_deref().unwrap_or_default()))
+                    status.add(Fault::Unavailable, format!("{id} on {}: {}", shown.host, shown.why.as_deref().unwrap_or_default()))
                 }
                 _ => {}
             }
@@ -264,25 +262,25 @@ impl Manager {
         let (codes, writable, repair) = (self.codes_in_use(map), osds.writable().len(), self.deps.repair.progress());
         let is_external = self.deps.objects.standing().iter().any(|standing| standing.osd == OsdId::EXTERNAL);
         for code in codes.iter().filter(|code| code.n() > writable && !is_external) {
-            status.degrade(format!("the code {code} needs {} OSDs, and {writable} accept writes", code.n()));
+            status.add(Fault::DataAtRisk, format!("the code {code} needs {} OSDs, and {writable} accept writes", code.n()));
         }
         if census.is_none() || repair.state == "walking" {
-            status.degrade("the redundancy of the stored data is being checked".into());
+            status.add(Fault::DataAtRisk, "the redundancy of the stored data is being checked".into());
         }
         if repair.queued > 0 {
-            status.degrade(format!("{} stripes are being repaired", repair.queued));
+            status.add(Fault::DataAtRisk, format!("{} stripes are being repaired", repair.queued));
         }
         if repair.waiting > 0 {
-            status.degrade(format!("{} stripes wait for an OSD that can take their shards", repair.waiting));
+            status.add(Fault::DataAtRisk, format!("{} stripes wait for an OSD that can take their shards", repair.waiting));
         }
         let unreadable = census.map_or(0, |census| census.unreadable).max(repair.lost as u64);
         if unreadable > 0 {
-            status.fail(format!("{unreadable} stripes have too few available shards to be read"));
+            status.add(Fault::DataUnreadable, format!("{unreadable} stripes have too few available shards to be read"));
         }
         // Until the census is complete, nothing is promised.
         if let Some(census) = census {
             if census.degraded > 0 {
-                status.degrade(format!("{} stripes lack a shard", census.degraded));
+                status.add(Fault::DataAtRisk, format!("{} stripes lack a shard", census.degraded));
             }
             let new = osds.tolerance(&codes);
             status.tolerance.data = census.tolerance.map_or(new, |stored| stored.weakest(new));
@@ -293,7 +291,7 @@ impl Manager {
         let (mut working, external) = (Vec::new(), self.store.log.external().is_some());
         for (id, node) in map.nodes.iter().filter(|(_, node)| node.roles.meta && node.state == NodeState::Up) {
             match self.liveness.lock().current(*id).and_then(|heartbeat| heartbeat.replica_failure.as_ref()) {
-                Some(why) => status.degrade(format!("the metadata of {} has stopped: {why}", label(*id, node))),
+                Some(why) => status.add(Fault::MetadataAtRisk, format!("the metadata of {} has stopped: {why}", label(*id, node))),
                 // Voters on one host may share a disk.
                 None if node.voter || external => working.push((node.host_id, DeviceId(0))),
                 None => {}
@@ -305,7 +303,7 @@ impl Manager {
             let (now, goal, waiting) = (voters.len(), chosen.len(), list(chosen.difference(&voters)));
             let blocked = self.deps.unconfirmed.load(Ordering::Acquire) && !self.replicates_unconfirmed().unwrap_or(true);
             let until = if blocked { "until `holdfast admin meta confirm`" } else { "yet" };
-            status.degrade(format!("the metadata has {now} of {goal} voters; {waiting} cannot vote {until}"));
+            status.add(Fault::MetadataAtRisk, format!("the metadata has {now} of {goal} voters; {waiting} cannot vote {until}"));
         }
         status.tolerance.metadata = match voters.len() {
             _ if external => Tolerance::of(&working, 1),
@@ -314,7 +312,7 @@ impl Manager {
         };
         if self.deps.unconfirmed.load(Ordering::Acquire) {
             let note = "the metadata was recovered: unreferenced data is kept until `holdfast admin meta confirm`";
-            status.reasons.push(note.into());
+            status.add(Fault::Unconfirmed, note.into());
         }
     }
 }

@@ -27,7 +27,7 @@ fn gauges(status: &Value) -> Registry {
         gauge.set(i64::try_from(value.unwrap_or(0)).unwrap_or(i64::MAX));
         registry.register(name, help, gauge);
     };
-    register("health", "0: ok, 1: degraded, 2: failed; status says why", Some(status::severity(&status["health"]) as u64));
+    register("health", "0: ok, 1: degraded, 2: failed; status says why", Some(status::health_of(status) as u64));
     register("space_usable_bytes", "Capacity for data, in the cluster's code", status["space"]["usable_total"].as_u64());
     register("space_usable_free_bytes", "Free space for data, in the cluster's code", status["space"]["usable_free"].as_u64());
     if let Some(nodes) = status["nodes"].as_array().filter(|_| !status["node"].is_null()) {

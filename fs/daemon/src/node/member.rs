@@ -22,7 +22,7 @@ use crate::storage::osds::OsdManager;
 use crate::storage::{LogOptions, Storage, etcd, random_u128, store};
 use crate::worker::Worker;
 use anyhow::Context;
-use holdfast_fs_node::{Node, NodeDeps, To};
+use holdfast_fs_node::{Node, NodeDeps, To, Verdict};
 use holdfast_meta_client::MetaService;
 use holdfast_meta_log::raft::Group;
 use holdfast_meta_server::{Deps, OpenError, Replica, Status};
@@ -229,8 +229,8 @@ impl Mode for Member {
 
 /// The leader judges the data and counts bad shards. A member judges only its own metadata.
 impl Reporter for Member {
-    fn redundancy(&self, _: &Status) -> (&'static str, Vec<String>) {
-        ("ok", Vec::new())
+    fn redundancy(&self, _: &Status) -> Verdict {
+        Verdict::default()
     }
     fn topology<'a>(&'a self, _: &'a Status, leading: Option<&'a Leading>, _: bool) -> BoxFuture<'a, Value> {
         Box::pin(async move {

@@ -10,7 +10,7 @@ use super::health::health;
 use super::{Leading, LocalNode};
 use crate::storage::osds::{OsdAuthority, OsdSet, OsdState};
 use crate::storage::{etcd, mirrors, snapshots, store};
-use holdfast_fs_node::{Node, To};
+use holdfast_fs_node::{Health, Node, To, Verdict};
 use holdfast_meta_server::Status;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_client::{Objects, Site};
@@ -27,12 +27,11 @@ use std::time::Duration;
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node that takes longer to accept a connection is shown without its release.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
-const HEALTH_ORDER: [&str; 3] = ["ok", "degraded", "failed"];
 
 /// The parts of the status that depend on the mode.
 pub trait Reporter {
     /// Whether what is stored can still lose devices as its code promises, and a sentence for each reason why not.
-    fn redundancy(&self, meta: &Status) -> (&'static str, Vec<String>);
+    fn redundancy(&self, meta: &Status) -> Verdict;
     /// The nodes, the OSDs and the fault tolerance. `healthy` is this process's own health.
     fn topology<'a>(&'a self, meta: &'a Status, leading: Option<&'a Leading>, healthy: bool) -> BoxFuture<'a, Value>;
     /// The sites of the OSDs, and the number of host failures that data should survive.
@@ -111,9 +110,8 @@ pub fn merge(object: &mut Value, more: Value) {
     }
 }
 
-/// 0 is ok, 1 degraded and 2 failed.
-pub fn severity(health: &Value) -> usize {
-    HEALTH_ORDER.iter().position(|name| health == name).unwrap_or(2)
+pub fn health_of(document: &Value) -> Health {
+    Health::named(document["health"].as_str().unwrap_or_default())
 }
 
 async fn from_leader(r: &LocalNode) -> Option<Value> {
@@ -129,7 +127,7 @@ pub async fn cluster_wide(r: &LocalNode) -> Value {
     let repair = leading.as_ref().map(|leading| &leading.repair);
     // Before the repair progress is read, so that "ok" is never paired with an earlier, unfinished repair.
     let own_health = health(r, &meta);
-    let mut document = r.mode.topology(&meta, leading.as_ref(), own_health.0 == "ok").await;
+    let mut document = r.mode.topology(&meta, leading.as_ref(), own_health.health == Health::Ok).await;
     let sum = |field: &str| document["osds"].as_array().into_iter().flatten().filter_map(|osd| osd[field].as_u64()).sum::<u64>();
     let usable = r.mode.objects().space(r.mode.code());
     let codes: Vec<Code> = meta.buckets.iter().map(|(bucket, _)| bucket.code).collect();
@@ -162,8 +160,8 @@ pub async fn cluster_wide(r: &LocalNode) -> Value {
     document
 }
 
-fn add_local_health(document: &mut Value, r: &LocalNode, meta: &Status, (health, reasons): (&str, Vec<String>)) {
-    document["health"] = HEALTH_ORDER[severity(&document["health"]).max(severity(&health.into()))].into();
+fn add_local_health(document: &mut Value, r: &LocalNode, meta: &Status, Verdict { health, reasons }: Verdict) {
+    document["health"] = health_of(document).max(health).name().into();
     let prefix = r.mode.member().map_or(String::new(), |member| format!("{}: ", member.host));
     for (field, lines) in [("reasons", reasons), ("warnings", [r.osds.stale(), harmed(r), meta.notes.clone()].concat())] {
         if let Some(list) = document[field].as_array_mut() {

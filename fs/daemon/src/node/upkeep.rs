@@ -3,9 +3,11 @@
 use super::LocalNode;
 use crate::storage;
 use crate::storage::osds::{OsdSet, OsdState, take_back};
+use holdfast_fs_node::Outage;
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_client::HANGS;
 use holdfast_objstore_proto::OsdId;
+use holdfast_objstore_proto::cluster::ClusterMap;
 use holdfast_objstore_repair::{ScrubState, ScrubStore};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,8 +18,6 @@ use tokio::time::Instant;
 
 /// The file beside the metadata's state that keeps how far a scrub is.
 const SCRUB_FILE: &str = "scrub.json";
-/// An OSD that a start did not find is counted as lost for good after so long.
-const LOST_AFTER: Duration = Duration::from_secs(600);
 /// Between two looks whether an OSD has failed.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
 
@@ -82,7 +82,8 @@ impl ScrubStore for ScrubFile {
 /// An OSD that fails while it serves is lost for good: no new shards go to it, and what it had is made elsewhere where there is room. One that
 /// a start did not find may be brought back; it is given some time.
 pub async fn watch(node: &LocalNode) {
-    let osds = &node.storage.osds;
+    // The default settings apply here. `--rebuild-after` sets only when a leader rebuilds.
+    let (osds, settings) = (&node.storage.osds, ClusterMap::empty(node.storage.layout.code));
     let mut lost: BTreeMap<OsdId, Instant> = failed(osds).into_iter().map(|osd| (osd, Instant::now())).collect();
     let mut left: BTreeMap<OsdId, Weak<OsdState>> = BTreeMap::new();
     let mut hung = BTreeSet::new();
@@ -102,9 +103,10 @@ pub async fn watch(node: &LocalNode) {
             let since = *lost.entry(osd).or_insert_with(Instant::now);
             // A replacement that could not be made takes the place of one that was given up, and is given up too. One that served again is another.
             let same = |given_up: &Weak<OsdState>| given_up.as_ptr() == Arc::as_ptr(&state) || !state.was_open();
+            let outage = if state.was_open() { Outage::Permanent } else { Outage::Missing(since.elapsed()) };
             let wait = match left.get(&osd).is_some_and(same) {
                 true => state.leaving(),
-                false => !state.was_open() && since.elapsed() < LOST_AFTER,
+                false => !outage.is_out(&settings),
             };
             if wait {
                 continue;

@@ -2,6 +2,7 @@
 
 use crate::settings::{Limits, Options, Shares, StoreOptions};
 use anyhow::{Context, anyhow, bail, ensure};
+use holdfast_fs_node::{Fault, Health};
 use holdfast_objstore_external::{Config, KeySource, Keys, Location, Refusal, S3Store};
 use holdfast_objstore_host::credentials;
 use holdfast_objstore_host::layout::Layout;
@@ -205,7 +206,6 @@ pub(crate) async fn add_status(document: &mut Value, store: Option<&Arc<S3Store>
     reasons.push(
         format!("{} has been unavailable for {lasted} s, and S3 operations wait up to {timeout} s: {}", name(config), outage.why).into(),
     );
-    if document["health"] != "failed" {
-        document["health"] = if lasted < timeout { "degraded" } else { "failed" }.into();
-    }
+    let health = Health::named(document["health"].as_str().unwrap_or_default());
+    document["health"] = health.with(Fault::Backend { overdue: lasted >= timeout }).name().into();
 }

@@ -6,6 +6,7 @@ use crate::node::status::{Loss, Reporter, losses};
 use crate::node::{Leading, LocalNode, Mode};
 use crate::storage::mirrors;
 use crate::storage::osds::{OsdAuthority, OsdState};
+use holdfast_fs_node::{Fault, Verdict};
 use holdfast_meta_server::Status;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_client::{Site, tolerance};
@@ -47,7 +48,7 @@ impl Single {
 }
 
 impl Reporter for Single {
-    fn redundancy(&self, meta: &Status) -> (&'static str, Vec<String>) {
+    fn redundancy(&self, meta: &Status) -> Verdict {
         redundancy(self, &meta.buckets)
     }
     fn topology<'a>(&'a self, meta: &'a Status, _: Option<&'a Leading>, healthy: bool) -> BoxFuture<'a, Value> {
@@ -61,12 +62,12 @@ impl Reporter for Single {
         self.background.repair.harm(osd)
     }
     fn startup_report(&self, node: &LocalNode) -> Vec<String> {
-        let health = health(node, &self.metadata_status()).0;
+        let health = health(node, &self.metadata_status()).health.name();
         self.losses().into_iter().map(|loss| format!("{health}: {}", loss.why)).collect()
     }
 }
 
-fn redundancy(single: &Single, buckets: &[(Bucket, bool)]) -> (&'static str, Vec<String>) {
+fn redundancy(single: &Single, buckets: &[(Bucket, bool)]) -> Verdict {
     let (missing_stripes, losses) = (single.lacking.count(), single.losses());
     // One that no stripe names any more takes nothing from any.
     let lost: Vec<OsdId> = losses.iter().filter(|l| l.needed).map(|l| l.osd).collect();
@@ -87,50 +88,34 @@ fn redundancy(single: &Single, buckets: &[(Bucket, bool)]) -> (&'static str, Vec
         lost_at_most(code, &all.iter().map(|o| (device(o), out(&o.id))).collect::<Vec<_>>()) > code.m as usize
     };
     let fails = |code: Code| without(code, &|osd| lost.contains(osd));
-    let mut reasons: Vec<String> = losses.into_iter().map(|l| l.why).collect();
+    let mut verdict = Verdict::default();
+    losses.into_iter().for_each(|l| verdict.add(Fault::Unavailable, l.why));
+    if fails(single.code()) {
+        verdict.health = verdict.health.with(Fault::DataUnreadable);
+    }
     let repair = single.background.repair.progress();
-    let weak: Vec<&Bucket> = buckets.iter().filter(|(b, used)| *used && fails(b.code)).map(|(b, _)| b).collect();
-    for b in &weak {
-        reasons.push(format!(
-            "the bucket {} has the code {} and cannot make up for {} OSDs",
-            String::from_utf8_lossy(&b.name),
-            b.code,
-            lost.len()
-        ));
+    for (b, _) in buckets.iter().filter(|(b, used)| *used && fails(b.code)) {
+        let (name, code, lost) = (String::from_utf8_lossy(&b.name), b.code, lost.len());
+        verdict.add(Fault::DataUnreadable, format!("the bucket {name} has the code {code} and cannot make up for {lost} OSDs"));
     }
     let hang: Vec<(OsdId, Duration)> =
         all.iter().filter_map(|o| Some((o.id, o.slow().filter(|s| *s >= STANDS && o.failure().is_none())?))).collect();
     let out = |osd: &OsdId| lost.contains(osd) || hang.iter().any(|h| h.0 == *osd);
     if let Some(longest) = hang.iter().map(|h| h.1).max().filter(|_| without(single.code(), &out)) {
-        let names: Vec<String> = hang.iter().map(|h| h.0.to_string()).collect();
-        reasons.push(format!(
-            "no answer from {} for {} s, and the code {} cannot do without: what needs them waits",
-            names.join(" "),
-            longest.as_secs(),
-            single.code()
-        ));
+        let (names, s, code) = (Vec::from_iter(hang.iter().map(|h| h.0.to_string())).join(" "), longest.as_secs(), single.code());
+        let why = format!("no answer from {names} for {s} s, and the code {code} cannot do without: what needs them waits");
+        verdict.add(Fault::Unavailable, why);
     }
-    if missing_stripes > 0 {
-        reasons.push(format!("{missing_stripes} stripes wait for a missing shard"));
+    let stripes = [
+        (missing_stripes, Fault::DataAtRisk, "wait for a missing shard"),
+        (repair.queued, Fault::DataAtRisk, "are being repaired"),
+        (repair.waiting, Fault::DataAtRisk, "lack shards that no OSD can take now: each has one of the stripe, no room, or does not serve"),
+        (repair.lost, Fault::DataUnreadable, "have lost more than their code can replace"),
+    ];
+    for (count, fault, what) in stripes.into_iter().filter(|(count, ..)| *count > 0) {
+        verdict.add(fault, format!("{count} stripes {what}"));
     }
-    if repair.queued > 0 {
-        reasons.push(format!("{} stripes are being repaired", repair.queued));
-    }
-    if repair.waiting > 0 {
-        reasons.push(format!(
-            "{} stripes lack shards that no OSD can take now: each has one of the stripe, no room, or does not serve",
-            repair.waiting
-        ));
-    }
-    if repair.lost > 0 {
-        reasons.push(format!("{} stripes have lost more than their code can replace", repair.lost));
-    }
-    let health = match fails(single.code()) || !weak.is_empty() || repair.lost > 0 {
-        true => "failed",
-        false if reasons.is_empty() => "ok",
-        false => "degraded",
-    };
-    (health, reasons)
+    verdict
 }
 
 fn local_osds(r: &Single, meta: &Status, healthy: bool) -> Value {
