@@ -38,7 +38,7 @@ pub struct Background {
     pub collector: Option<Arc<Collector>>,
     pub guard: Option<Arc<Guard>>,
     osds: OsdList,
-    reconciling: Mutex<Option<JoinHandle<()>>>,
+    pub(crate) reconciling: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Background {

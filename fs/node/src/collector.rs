@@ -96,7 +96,7 @@ impl Collector {
                 is_full |= self.full_sweep_due.swap(false, Ordering::AcqRel);
                 match self.sweep((!is_full).then_some(&swept[..])).await {
                     Ok(closed) => break closed,
-                    Err(e) => tracing::debug!("garbage collection is retried: {e}"),
+                    Err(e) => self.note_error(&*e),
                 }
                 sleep(POLL_INTERVAL).await;
             };
@@ -104,6 +104,11 @@ impl Collector {
             self.progress.lock().passes += 1;
             self.wait_for_work(was_unconfirmed).await;
         }
+    }
+
+    fn note_error(&self, error: &dyn std::error::Error) {
+        tracing::debug!("garbage collection is retried: {error}");
+        self.progress.lock().last_error = Some((Instant::now(), error.to_string()));
     }
 
     async fn wait_for_work(&self, was_unconfirmed: bool) {
@@ -172,7 +177,7 @@ impl Collector {
         if !due.is_empty()
             && let Err(e) = self.collect(due).await
         {
-            tracing::debug!("garbage collection is retried: {e}");
+            self.note_error(&*e);
         }
         if self.postponed.lock().needs_listing() {
             self.full_sweep_due.store(true, Ordering::Release);

@@ -21,6 +21,7 @@ mod records;
 mod store;
 mod wire;
 mod witness;
+mod workers;
 
 pub use arrival::announce;
 pub use background::{Background, BackgroundDeps, OsdList};
@@ -40,3 +41,4 @@ pub use packs::Packs;
 pub use reconcile::ServiceRanges;
 pub use store::Store;
 pub use witness::{Refusal, Witness, WitnessFiles};
+pub use workers::WorkerStatus;

@@ -53,12 +53,19 @@ pub struct Manager {
     pub(crate) removing: tokio::sync::Mutex<()>,
     /// When each OSD was last cleared for erasure.
     pub(crate) released: Mutex<BTreeMap<OsdId, Instant>>,
+    last_error: Mutex<Option<(Instant, String)>>,
 }
 
 impl Manager {
     pub fn new(store: MapStore, deps: Deps) -> Manager {
         let liveness = Mutex::new(Liveness::new(deps.config.down_after));
-        Manager { store, deps, liveness, census: Mutex::default(), removing: tokio::sync::Mutex::default(), released: Mutex::default() }
+        let (census, removing, released, last_error) = Default::default();
+        Manager { store, deps, liveness, census, removing, released, last_error }
+    }
+
+    /// The epoch of the map, and the last error of the periodic work.
+    pub fn progress(&self) -> (u64, Option<(Instant, String)>) {
+        (self.store.map().version.epoch, self.last_error.lock().clone())
     }
 
     /// Does the periodic work. Drop the future when the term ends.
@@ -68,10 +75,10 @@ impl Manager {
             self.sync()
         };
         futures::join!(
-            repeat("failure detection", detect),
-            repeat("the choice of voters", || self.adjust_voters()),
-            repeat("the redundancy check", || self.refresh_census()),
-            repeat("node removal", || self.continue_removals()),
+            self.repeat("failure detection", detect),
+            self.repeat("the choice of voters", || self.adjust_voters()),
+            self.repeat("the redundancy check", || self.refresh_census()),
+            self.repeat("node removal", || self.continue_removals()),
         );
     }
 
@@ -194,14 +201,15 @@ impl Manager {
         sync.await?;
         self.adjust_home_code().await
     }
-}
 
-async fn repeat<F: Future<Output = Result<()>>>(what: &str, step: impl Fn() -> F) {
-    loop {
-        if let Err(e) = step().await {
-            tracing::debug!("{what} is postponed: {e}");
+    async fn repeat<F: Future<Output = Result<()>>>(&self, what: &str, step: impl Fn() -> F) {
+        loop {
+            if let Err(e) = step().await {
+                tracing::debug!("{what} is postponed: {e}");
+                *self.last_error.lock() = Some((Instant::now(), format!("{what} is postponed: {e}")));
+            }
+            tokio::time::sleep(TICK).await;
         }
-        tokio::time::sleep(TICK).await;
     }
 }
 

@@ -117,6 +117,7 @@ impl Shared {
                     self.metrics.dropped_shards.inc_by(dead.len() as u64);
                 }
                 Err(e) => {
+                    self.note_error("cleanup", &e);
                     tracing::debug!("shards that no record names stay for now: {e}")
                 }
             }

@@ -70,7 +70,10 @@ impl Shared {
                     Ok((0, _)) => sleep(self.config.retry).await,
                     // The reported usage includes the old copies until they are dropped.
                     Ok(_) => sleep(self.config.grace).await,
-                    Err(why) => tracing::debug!("rebalancing was interrupted: {why}"),
+                    Err(why) => {
+                        self.note_error("rebalance", &why);
+                        tracing::debug!("rebalancing was interrupted: {why}");
+                    }
                 }
             }
         }

@@ -73,6 +73,8 @@ pub struct Progress {
     /// Shards of an earlier incarnation that nothing refers to, on all OSDs. They are kept.
     pub unconfirmed: u64,
     pub running: bool,
+    #[serde(skip)]
+    pub last_error: Option<(Instant, String)>,
 }
 
 /// The closed ranges that one instance of an OSD has been reconciled with.
@@ -120,6 +122,7 @@ impl Reconciler {
                     Err(_) if self.ranges.is_over() => return tracing::debug!("reconcile was cut short"),
                     Err(e) => {
                         whole = false;
+                        self.progress.lock().last_error = Some((Instant::now(), format!("{}: {e}", osd.osd())));
                         tracing::warn!(osd = %osd.osd(), "reconcile was cut short and will go on: {e}");
                     }
                 }

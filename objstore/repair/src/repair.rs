@@ -25,7 +25,7 @@ use holdfast_objstore_proto::shard::ShardKey;
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use holdfast_objstore_proto::{Code, OsdId, StripeId, StripeMeta};
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::task::JoinHandle;
@@ -65,12 +65,13 @@ pub(crate) struct Shared {
     pub membership: Membership,
     pub rebalance: Mutex<Rebalance>,
     tasks: AtomicU64,
+    last_errors: Mutex<BTreeMap<&'static str, (Instant, String)>>,
 }
 
 /// Repair of one cluster, running from [`Repair::start`] to [`Repair::stop`].
 pub struct Repair {
     shared: Arc<Shared>,
-    running: Mutex<Vec<JoinHandle<()>>>,
+    running: Mutex<Vec<(&'static str, JoinHandle<()>)>>,
 }
 
 impl Repair {
@@ -104,6 +105,7 @@ impl Repair {
             in_doubt: Mutex::default(),
             membership: Membership::default(),
             rebalance: Mutex::default(),
+            last_errors: Mutex::default(),
         };
         Arc::new(Repair { shared: Arc::new(shared), running: Mutex::default() })
     }
@@ -112,24 +114,31 @@ impl Repair {
     pub fn start(&self) {
         self.shared.look_at_lost();
         self.look_at_all();
-        let parts = [
-            tokio::spawn(exec::background(self.shared.clone().work())),
-            tokio::spawn(exec::background(self.shared.clone().bury_on())),
-            tokio::spawn(exec::background(self.shared.clone().walk_on())),
-            tokio::spawn(exec::background(self.shared.clone().scrub_on())),
-        ];
-        self.running.lock().extend(parts);
+        self.spawn("repair", self.shared.clone().work());
+        self.spawn("cleanup", self.shared.clone().bury_on());
+        self.spawn("walk", self.shared.clone().walk_on());
+        self.spawn("scrub", self.shared.clone().scrub_on());
         if self.shared.config.networked {
             let shared = self.shared.clone();
-            self.running.lock().push(tokio::spawn(exec::background(async move {
+            self.spawn("rebalance", async move {
                 tokio::select! {
                     biased;
                     () = shared.stopped() => {}
                     () = shared.watch_membership() => {}
                     () = shared.rebalance_on() => {}
                 }
-            })));
+            });
         }
+    }
+
+    fn spawn(&self, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
+        self.running.lock().push((name, tokio::spawn(exec::background(work))));
+    }
+
+    /// For each worker: its name, whether it has ended, and its last error.
+    pub fn workers(&self) -> Vec<(&'static str, bool, Option<(Instant, String)>)> {
+        let (running, errors) = (self.running.lock(), self.shared.last_errors.lock());
+        running.iter().map(|(name, task)| (*name, task.is_finished(), errors.get(name).cloned())).collect()
     }
 
     /// Ends work; none is left when this returns. What waited is found again by the next start.
@@ -138,7 +147,7 @@ impl Repair {
         self.shared.keep_lost();
         self.shared.stop.tell(|s| *s = true);
         let running = std::mem::take(&mut *self.running.lock());
-        for part in running {
+        for (_, part) in running {
             // A part that panicked is as gone as one that returned.
             let _ = part.await;
         }
@@ -200,6 +209,11 @@ impl Repair {
         self.shared.harms.forget(osd);
     }
 
+    /// Whether a walk runs or was asked for.
+    pub fn is_walking(&self) -> bool {
+        self.shared.walks.state().under_way
+    }
+
     /// This moment, for [`Repair::looked_since`].
     pub fn now(&self) -> Begun {
         Begun(self.shared.walks.state().begun)
@@ -259,6 +273,11 @@ impl Repair {
 const RETRY_AMONG_OTHERS: u64 = 10;
 
 impl Shared {
+    /// Records the last error of the worker that [`Repair::start`] started under `name`.
+    pub fn note_error(&self, name: &'static str, error: impl ToString) {
+        self.last_errors.lock().insert(name, (Instant::now(), error.to_string()));
+    }
+
     pub fn look_at_all(&self) {
         self.walks.serve(&self.objects.standing());
         self.queue.retry(true);
@@ -316,6 +335,7 @@ impl Shared {
                 () = tokio::time::sleep_until(look) => {
                     look = Instant::now() + self.config.missing_every;
                     if let Err(why) = self.queue_missing() {
+                        self.note_error("repair", &why);
                         tracing::debug!("stripes with missing shards are looked up later: {why}");
                     }
                     if self.may_have_emptied() {

@@ -234,6 +234,7 @@ impl Shared {
                     tokio::task::yield_now().await;
                 }
                 Err(why) => {
+                    self.note_error("scrub", &why);
                     tracing::debug!("a scrub waits: {why}");
                     tokio::time::sleep(Duration::from_secs(1)).await;
                 }
@@ -275,6 +276,7 @@ impl Shared {
                     page
                 }
                 Err(why) => {
+                    self.note_error("scrub", &why);
                     tracing::debug!("a scrub waits: {why}");
                     tokio::time::sleep(Duration::from_secs(1)).await;
                     continue;

@@ -156,6 +156,7 @@ impl Shared {
             let page = match self.page(after).await {
                 Ok(page) => page,
                 Err(why) => {
+                    self.note_error("walk", &why);
                     tracing::debug!("a walk waits: {why}");
                     tokio::time::sleep(PAUSE).await;
                     continue;

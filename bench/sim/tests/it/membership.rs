@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use holdfast_bench_sim::multinode::{Broken, Ledger, Mounted, World, simulate};
-use holdfast_fs_node::{Change, Error, To, Tolerance};
+use holdfast_fs_node::{Change, Error, To, Tolerance, WorkerStatus};
 use holdfast_objstore_proto::cluster::{NodeId, Roles};
 use holdfast_objstore_proto::{Code, OsdId};
 use holdfast_objstore_rpc::Service;
@@ -39,6 +39,19 @@ fn writes_resume_within_three_seconds_of_a_vanished_leader() {
         ledger.fill(&mount.vfs, 1).await?;
         assert!(died.elapsed() < Duration::from_secs(3), "{:?}", died.elapsed());
         world.await_status("the loss", |status| status.health == "degraded" && status.tolerance == Default::default()).await
+    });
+}
+
+#[test]
+fn a_leader_lists_its_workers() {
+    scenario(2, Code::new(4, 2), async |world, _, _| {
+        let leader = world.node(world.leader().await?).leader().expect("it leads");
+        let has_started = |workers: &Vec<WorkerStatus>| workers.iter().any(|worker| worker.name == "repair");
+        let workers = world.wait_for("repair to start", || Some(leader.workers()).filter(has_started)).await?;
+        let listed = |name: &str| workers.iter().filter(|worker| worker.name == name).count();
+        assert_eq!(["orphans", "reaper", "packer", "repair", "rebalance", "reconciler", "manager"].map(listed), [1; 7], "{workers:?}");
+        assert!(workers.iter().all(|worker| worker.state != "stopped" && !worker.unit.is_empty()), "{workers:?}");
+        Ok(())
     });
 }
 

@@ -99,6 +99,7 @@ fn table(s: &Value) -> String {
         let bytes = |field: &str| size(&s["rebalance"][field]);
         line("rebalance", format!("{state}, {} moved, {} to go", bytes("moved_bytes"), bytes("remaining_bytes")));
     }
+    out.push_str(&worker_table(s));
     out.push_str(&node_table(s));
     if s["store"].is_null() {
         out.push('\n');
@@ -124,6 +125,19 @@ fn dropped_writes(status: &Value) -> impl Iterator<Item = String> {
 fn store_line(store: &Value) -> Option<String> {
     let why = store["why"].as_str().map_or(String::new(), |why| format!(" ({why})"));
     Some(format!("{} is {}{why}, {} to upload", store["url"].as_str()?, text(&store["state"]), size(&store["buffered_bytes"])))
+}
+
+/// Empty without a leader, or with a leader that does not list its workers.
+fn worker_table(status: &Value) -> String {
+    let Some(workers) = status["workers"].as_array().filter(|workers| !workers.is_empty()) else { return String::new() };
+    let mut out = format!("\n{:<11} {:<8} {:>14} {:>14}  LAST ERROR\n", "WORKER", "STATE", "DONE", "PENDING");
+    for worker in workers {
+        let [name, state, unit, error] = ["name", "state", "unit", "last_error"].map(|field| text(&worker[field]));
+        let amount = |value: &Value| if unit == "bytes" || value.is_null() { size(value) } else { format!("{value} {unit}") };
+        let age = worker["last_error_age_s"].as_u64().map_or(String::new(), |seconds| format!("{}: ", ago(seconds)));
+        out.push_str(&format!("{name:<11} {state:<8} {:>14} {:>14}  {age}{error}\n", amount(&worker["done"]), amount(&worker["pending"])));
+    }
+    out
 }
 
 /// Empty for a single process.
@@ -266,6 +280,16 @@ mod tests {
             let shown = table(&serde_json::json!({"connected": connected, "dropped_writes": [{"mount": "/m", "errors": 2}]}));
             assert!(shown.contains("warning    /m dropped writes that were not synced (write errors: 2)"), "{shown}");
         }
+    }
+
+    #[test]
+    fn a_table_shows_each_worker_with_its_progress_and_last_error() {
+        let status = serde_json::json!({"workers": [
+            {"name": "reaper", "state": "busy", "done": 7, "pending": 2, "unit": "stripes", "last_error": "no OSD", "last_error_age_s": 9},
+            {"name": "restager", "state": "running", "done": 3u64 << 29, "pending": null, "unit": "bytes", "last_error": null},
+        ]});
+        let rows: Vec<String> = worker_table(&status).lines().skip(2).map(|row| Vec::from_iter(row.split_whitespace()).join(" ")).collect();
+        assert_eq!(rows, ["reaper busy 7 stripes 2 stripes 9 s ago: no OSD", "restager running 1.5 GiB - -"]);
     }
 
     #[test]

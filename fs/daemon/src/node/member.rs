@@ -22,7 +22,7 @@ use crate::storage::osds::OsdManager;
 use crate::storage::{LogOptions, Storage, etcd, random_u128, store};
 use crate::worker::Worker;
 use anyhow::Context;
-use holdfast_fs_node::{Node, NodeDeps, To, Verdict};
+use holdfast_fs_node::{Node, NodeDeps, To, Verdict, WorkerStatus};
 use holdfast_meta_client::MetaService;
 use holdfast_meta_log::raft::Group;
 use holdfast_meta_server::{Deps, OpenError, Replica, Status};
@@ -245,6 +245,9 @@ impl Reporter for Member {
     fn sites(&self) -> (Vec<Site>, usize) {
         let map = self.map();
         (holdfast_fs_node::layout(&map), (map.nodes.values().filter(|node| node.voter).count().saturating_sub(1) / 2).max(1))
+    }
+    fn workers(&self) -> Vec<WorkerStatus> {
+        self.node.leader().map(|leader| leader.workers()).unwrap_or_default()
     }
     fn harm(&self, _: OsdId) -> Harm {
         Harm::default()

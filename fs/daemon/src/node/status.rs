@@ -10,7 +10,7 @@ use super::health::health;
 use super::{Leading, LocalNode};
 use crate::storage::osds::{OsdAuthority, OsdSet, OsdState};
 use crate::storage::{etcd, mirrors, snapshots, store};
-use holdfast_fs_node::{Health, Node, To, Verdict};
+use holdfast_fs_node::{Health, Node, To, Verdict, WorkerStatus};
 use holdfast_meta_server::Status;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_client::{Objects, Site};
@@ -36,6 +36,8 @@ pub trait Reporter {
     fn topology<'a>(&'a self, meta: &'a Status, leading: Option<&'a Leading>, healthy: bool) -> BoxFuture<'a, Value>;
     /// The sites of the OSDs, and the number of host failures that data should survive.
     fn sites(&self) -> (Vec<Site>, usize);
+    /// Empty on a member that does not lead.
+    fn workers(&self) -> Vec<WorkerStatus>;
     /// The bad shards that this process has met on a local OSD.
     fn harm(&self, osd: OsdId) -> Harm;
     /// Lines for the user about the opened node.
@@ -149,6 +151,7 @@ pub async fn cluster_wide(r: &LocalNode) -> Value {
         "repair": repair.map_or(Progress { state: "unknown", ..Progress::default() }, |repair| repair.progress()),
         "scrub": repair.map(|repair| repair.scrub_status()).unwrap_or_default(),
         "reconcile": reconciled.unwrap_or_default(),
+        "workers": r.mode.workers(),
     });
     merge(&mut document, fields);
     merge(&mut document, namespace(&meta));

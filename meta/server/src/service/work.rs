@@ -32,11 +32,13 @@ use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::Code;
 use holdfast_objstore_proto::meta::{Outcome, Reply};
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 /// Pauses between attempts that fail: the first, and the longest.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
@@ -84,7 +86,8 @@ pub(crate) struct Work {
     bulk: AtomicBool,
     bulk_published: Notify,
     stop: Told<bool>,
-    tasks: Mutex<Vec<JoinHandle<()>>>,
+    tasks: Mutex<Vec<(&'static str, JoinHandle<()>)>>,
+    last_errors: Mutex<BTreeMap<&'static str, (Instant, String)>>,
 }
 
 impl Default for Work {
@@ -104,6 +107,7 @@ impl Default for Work {
             bulk_published: Notify::new(),
             stop: Told::new(false),
             tasks: Mutex::default(),
+            last_errors: Mutex::default(),
         }
     }
 }
@@ -170,28 +174,44 @@ impl Work {
         self.stop.tell(|s| *s = true);
     }
 
+    /// Records the last error of the worker that [`Core::spawn_work`] started under `name`.
+    fn note_error(&self, name: &'static str, error: &impl ToString) {
+        self.last_errors.lock().insert(name, (Instant::now(), error.to_string()));
+    }
+
     fn stopping(&self) -> bool {
         self.stop.get()
     }
 }
 
+impl crate::Service {
+    /// For each worker: its name, whether it has ended, and its last error.
+    pub fn workers(&self) -> Vec<(&'static str, bool, Option<(Instant, String)>)> {
+        let (tasks, errors) = (self.core.work.tasks.lock(), self.core.work.last_errors.lock());
+        // The snapshot worker ends at once where no snapshots are made.
+        let makes_snapshots = self.core.config.snapshots.is_some() || self.core.log.external().is_some();
+        let in_use = tasks.iter().filter(|(name, _)| *name != "snapshots" || makes_snapshots);
+        in_use.map(|(name, task)| (*name, task.is_finished(), errors.get(name).cloned())).collect()
+    }
+}
+
 impl Core {
     /// Runs `work` until it is stopped.
-    fn spawn_work(&self, work: impl Future<Output = ()> + Send + 'static) {
+    fn spawn_work(&self, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
         let task = self.runtime.spawn(work);
-        self.work.tasks.lock().push(task);
+        self.work.tasks.lock().push((name, task));
     }
 
     /// Starts freeing orphans, beginning with those a former run left.
     pub(crate) fn start_orphans(self: &Arc<Self>) {
         self.work.orphans.look_at_all();
-        self.spawn_work(orphans::run(self.clone()));
+        self.spawn_work("orphans", orphans::run(self.clone()));
     }
 
     /// Starts deleting retired stripes.
     pub(crate) fn start_stripes(self: &Arc<Self>, reaper: Arc<dyn StripeReaper>) {
         self.work.stripes.notify();
-        self.spawn_work(stripes::run(self.clone(), reaper));
+        self.spawn_work("reaper", stripes::run(self.clone(), reaper));
     }
 
     /// Starts packing small stripes. From now on writers may send their bytes inline.
@@ -199,13 +219,13 @@ impl Core {
         self.work.packing.store(true, Ordering::Relaxed);
         self.credits.lock().attach(&store);
         let packing = Packing(self.clone());
-        self.spawn_work(exec::background(compaction::run(self.clone(), store.clone())));
+        self.spawn_work("compactor", exec::background(compaction::run(self.clone(), store.clone())));
         let packs = packs::run(self.clone(), store);
-        self.spawn_work(async move {
+        self.spawn_work("packer", async move {
             let _packing = packing;
             packs.await;
         });
-        self.spawn_work(relief::run(self.clone()));
+        self.spawn_work("restager", relief::run(self.clone()));
     }
 
     /// Whether a writer may send this many bytes inline.
@@ -218,14 +238,14 @@ impl Core {
         if self.log.external().is_some() {
             return self.start_trimming(packs, code);
         }
-        self.spawn_work(snapshots::run(self.clone(), packs, store, code));
+        self.spawn_work("snapshots", snapshots::run(self.clone(), packs, store, code));
     }
 
     /// Ends background work; none is left when it returns.
     pub(crate) async fn stop_work(&self) {
         self.work.request_stop();
         let tasks = std::mem::take(&mut *self.work.tasks.lock());
-        for t in tasks {
+        for (_, t) in tasks {
             // A task that panicked is as gone as one that returned.
             let _ = t.await;
         }

@@ -6,7 +6,7 @@ use crate::node::status::{Loss, Reporter, losses};
 use crate::node::{Leading, LocalNode, Mode};
 use crate::storage::mirrors;
 use crate::storage::osds::{OsdAuthority, OsdState};
-use holdfast_fs_node::{Fault, Verdict};
+use holdfast_fs_node::{Fault, Verdict, WorkerStatus};
 use holdfast_meta_server::Status;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_client::{Site, tolerance};
@@ -57,6 +57,9 @@ impl Reporter for Single {
     fn sites(&self) -> (Vec<Site>, usize) {
         let devices = self.osds.list().into_iter().filter(|osd| !osd.leaving()).filter_map(|osd| osd.device());
         (devices.map(|device| Site { host: Default::default(), device }).collect(), 0)
+    }
+    fn workers(&self) -> Vec<WorkerStatus> {
+        self.background.workers()
     }
     fn harm(&self, osd: OsdId) -> Harm {
         self.background.repair.harm(osd)

@@ -178,6 +178,7 @@ pub(super) async fn run(core: Arc<Core>, store: Arc<dyn PackStore>) {
             }
             Some(Err(Fault::Later(error))) => {
                 core.metrics.compaction_failures.inc();
+                core.work.note_error("compactor", &error);
                 tracing::warn!(error, "compaction failed and will be retried");
                 compactor.suspend().await;
                 pause = backoff.next();

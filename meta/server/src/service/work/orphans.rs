@@ -120,6 +120,7 @@ pub(super) async fn run(core: Arc<Core>) {
                 Ok(()) => backoff = Backoff::new(),
                 Err(MetaError::Failed(_)) => return,
                 Err(e) => {
+                    core.work.note_error("orphans", &e);
                     tracing::warn!(error = %e, "an orphan could not be freed; trying again later");
                     if !work.unless_stopped(tokio::time::sleep(backoff.next())).await {
                         return;

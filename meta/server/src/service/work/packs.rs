@@ -150,6 +150,7 @@ pub(super) async fn run(core: Arc<Core>, store: Arc<dyn PackStore>) {
             Some(Err(Fault::Later(why))) => {
                 failpoint::reached("meta.pack_failed");
                 core.metrics.pack_failures.inc();
+                core.work.note_error("packer", &why);
                 tracing::warn!(error = %why, "small writes could not be packed; trying again later");
                 // Only of a session that is over nothing can be published any more.
                 packer.close().await;

@@ -30,6 +30,7 @@ pub(super) async fn run(core: Arc<Core>) {
             Ok(()) => backoff = Backoff::new(),
             Err(MetaError::Failed(_)) => return,
             Err(why) => {
+                core.work.note_error("restager", &why);
                 tracing::warn!(error = %why, "small writes could not be rewritten to the metadata log; trying again later");
                 if !core.work.unless_stopped(tokio::time::sleep(backoff.next())).await {
                     return;

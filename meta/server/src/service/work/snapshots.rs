@@ -204,6 +204,7 @@ pub(super) async fn run(core: Arc<Core>, packs: Arc<dyn PackStore>, store: Arc<d
             Some(Err(Fault::Later(why))) => {
                 core.state.cover().given_up();
                 core.metrics.snapshot_failures.inc();
+                core.work.note_error("snapshots", &why);
                 tracing::warn!(error = %why, "no snapshot of the metadata could be stored; trying again later");
                 core.snapshots.ended(Some(why));
                 // Half an image would take room from the next try.

@@ -144,6 +144,7 @@ async fn delete(core: &Arc<Core>, reaper: &dyn StripeReaper, batch: &[Arc<Stripe
         Err(why) => {
             failpoint::reached("meta.stripe_delete_failed");
             core.metrics.stripe_delete_failures.inc();
+            core.work.note_error("reaper", &why);
             tracing::warn!(stripes = batch.len(), error = %why, "retired stripes could not be deleted; trying again later");
             false
         }

@@ -37,7 +37,7 @@ impl Core {
     pub(super) fn start_trimming(self: &Arc<Self>, pool: Arc<dyn PackStore>, code: Code) {
         self.work.trimming.pool.get_or_init(|| (pool, code));
         let core = self.clone();
-        self.spawn_work(async move {
+        self.spawn_work("snapshots", async move {
             let (mut pause, mut backoff) = (CHECK_INTERVAL, Backoff::new());
             while core.work.unless_stopped(tokio::time::sleep(pause)).await {
                 if core.log.external().is_some_and(|log| log.wants_snapshot()) && core.clone().trim_log().await.is_err() {
@@ -68,6 +68,7 @@ impl Core {
         trimming.failure.lock().clone_from(&failure);
         if let Some(why) = failure {
             self.metrics.snapshot_failures.inc();
+            self.work.note_error("snapshots", &why);
             tracing::warn!("{why}");
             return Err(why);
         }
