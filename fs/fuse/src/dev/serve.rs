@@ -25,10 +25,12 @@ use tokio::io::unix::AsyncFd;
 
 /// Requests read before the first of them is handled. More would only make the first one wait.
 const BATCH_MAX: usize = 64;
+/// Reads after which their disk calls are submitted. With a deep queue in one batch, the device and this thread would only take turns.
+const READ_BATCH_MAX: usize = 12;
 /// Batches handled one after the other, without waiting, before the runtime gets a turn for its other tasks.
 const ROUNDS_MAX: usize = 4;
-/// A program that calls in a loop sends its next request within this time.
-const POLL_WINDOW: Duration = Duration::from_micros(60);
+/// A program that calls in a loop sends its next request within this time. In a virtual machine, waking that program takes up to half of it.
+const POLL_WINDOW: Duration = Duration::from_micros(200);
 /// The end of the mount is an error on the device, not something to read.
 const WATCH: Interest = Interest::READABLE.add(Interest::ERROR);
 /// How long answers still under way are waited for when the mount is over.
@@ -178,17 +180,22 @@ impl Serving<'_> {
                 Mount::Live => {}
                 ended => return Ok(ended),
             }
+            let submits_reads = self.has_enough_reads();
             self.handle_batch();
-            if rounds >= ROUNDS_MAX {
+            if rounds >= ROUNDS_MAX || submits_reads {
                 rounds = 0;
                 tokio::task::yield_now().await;
             }
         }
     }
 
+    fn has_enough_reads(&self) -> bool {
+        self.batch.len() >= READ_BATCH_MAX && matches!(self.batch.last(), Some(Taken::Op(_, Op::Read(_), _)))
+    }
+
     /// Reads requests into the batch until there are no more or it is full.
     fn fill(&mut self, guard: &mut Option<tokio::io::unix::AsyncFdReadyGuard<'_, Watched>>) -> io::Result<Mount> {
-        while self.batch.len() < BATCH_MAX {
+        while self.batch.len() < BATCH_MAX && !self.has_enough_reads() {
             match self.requests.next() {
                 Got::Request(request) => match self.take(request) {
                     Mount::Live => {}
