@@ -5,7 +5,7 @@ CARGO ?= cargo
 VENV := $(CURDIR)/.venv
 HOLDFAST := $(CURDIR)/target/release/holdfast
 
-.PHONY: help quickstart cluster-demo soak test test-full fmt test-units test-e2e test-kernel toolchain build package deps check fix clean
+.PHONY: help quickstart cluster-demo soak test test-full fmt test-units test-e2e test-kernel toolchain build tune package deps check fix clean
 
 help:
 	@echo "make quickstart   install what it needs, build, run a cluster, fio, S3 and a ceiling report (KEEP=1 keeps it running)"
@@ -20,6 +20,11 @@ deps:
 build:
 	@scripts/deps.sh "$(VENV)" build
 	HOLDFAST_COMMIT=$$(git describe --always --dirty --exclude='*' 2>/dev/null) $(CARGO) build --release --locked -p holdfast -p faultdisk
+
+# For profiling after each edit. It shares the dependencies of `make build`, and recompiles only what changed in the workspace.
+tune:
+	$(CARGO) build --release --locked -p holdfast -p faultdisk --config profile.release.incremental=true \
+		--config profile.release.codegen-units=128 --config 'profile.release.package."*".codegen-units=16'
 
 package: build ; @packaging/build.sh "$(HOLDFAST)" target/package
 
