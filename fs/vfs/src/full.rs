@@ -20,6 +20,10 @@ const HIDDEN_PARTS: u64 = 8;
 const HIDDEN_MIN: u64 = 8 << 20;
 /// Overwrites that start a publish. Without a limit, a device of 2 GB/s would hold 10 GB of old data until the next periodic publish.
 const OVERWRITTEN_BYTES_MAX: u64 = 96 << 20;
+/// The next such publish waits this many times as long as the last took, so that devices with slow flushes spend little time on them.
+const REST_FACTOR: u64 = 15;
+/// A publish that waited through an outage says nothing about the next.
+const REST_NS_MAX: u64 = 5_000_000_000;
 /// Between tries.
 const RETRY: Duration = Duration::from_millis(50);
 /// Buffered writes end where this part of all room is left, within these bounds: what is free on paper may be in rests that no shard fits in.
@@ -162,7 +166,8 @@ impl Vfs {
     pub(crate) fn landed(&self, len: u32, is_overwrite: bool) {
         if is_overwrite && !self.config.batch_writeback {
             let overwritten = self.overwritten.fetch_add(len.into(), Ordering::Relaxed) + u64::from(len);
-            if overwritten >= OVERWRITTEN_BYTES_MAX && !self.making_room.load(Ordering::Acquire) {
+            let is_rested = || !self.making_room.load(Ordering::Acquire) && self.clock.boot_ns() >= self.rested_at.load(Ordering::Relaxed);
+            if overwritten >= OVERWRITTEN_BYTES_MAX && is_rested() {
                 self.overwritten.store(0, Ordering::Relaxed);
                 self.make_room();
             }
@@ -197,9 +202,12 @@ impl Vfs {
         self.metrics().vfs_room_publishes.inc();
         // Not here: whoever waits for a stripe may hold what a Publish of its inode needs.
         self.runtime.spawn(async move {
+            let started = me.clock.boot_ns();
             for inode in landed {
                 me.publish_pending(&inode).await;
             }
+            let now = me.clock.boot_ns();
+            me.rested_at.store(now + (now.saturating_sub(started) * REST_FACTOR).min(REST_NS_MAX), Ordering::Relaxed);
             me.making_room.store(false, Ordering::Release);
         });
         true

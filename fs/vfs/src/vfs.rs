@@ -115,6 +115,8 @@ pub struct Vfs {
     pub(crate) hidden: AtomicU64,
     /// Bytes that have landed within committed files since overwrites last started a publish.
     pub(crate) overwritten: AtomicU64,
+    /// The boot time before which overwrites start no publish.
+    pub(crate) rested_at: AtomicU64,
     pub(crate) resident: Resident,
     pub(crate) pins: Mutex<Pins>,
     /// Counts this mount's own changes.
@@ -182,6 +184,7 @@ impl Vfs {
             losses: Losses::new(group.metrics.vfs_write_errors.clone()),
             hidden: AtomicU64::new(0),
             overwritten: AtomicU64::new(0),
+            rested_at: AtomicU64::new(0),
             resident: Resident::default(),
             pins: Mutex::default(),
             changes: AtomicU64::new(0),
