@@ -95,7 +95,10 @@ async fn connect(shared: &Shared, target: &Target, service: Service) -> Result<(
     dispatch::check_target(target, server)?;
     let greet = async {
         // Otherwise the kernel would keep sending the requests of a closed connection when a partition heals.
-        socket2::SockRef::from(stream.get_ref().0.get_ref()).set_linger(Some(Duration::ZERO))?;
+        let socket = socket2::SockRef::from(stream.get_ref().0.get_ref());
+        socket.set_linger(Some(Duration::ZERO))?;
+        // Pings can keep arriving while lost requests wait for a retransmission, whose delay doubles up to two minutes.
+        socket.set_tcp_user_timeout(Some(PING_INTERVAL * SILENT_INTERVALS_MAX))?;
         greeting::send(&mut stream, service).await
     };
     let release = dial::step(greet).await.map_err(failed)??;

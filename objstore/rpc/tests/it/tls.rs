@@ -194,3 +194,18 @@ async fn shard_connections_are_spread_over_the_threads_and_other_services_stay()
         assert_eq!(threads.iter().filter(|name| **name == message("shards")).count(), on_threads, "{service:?}");
     }
 }
+
+#[tokio::test]
+async fn a_caller_gives_up_a_connection_whose_server_acknowledges_nothing() {
+    let server = Server::start();
+    let channel = server.channel();
+    channel.call(message("x"), LONG).await.unwrap();
+    let descriptors = std::fs::read_dir("/proc/self/fd").unwrap().filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+    let limit_towards_server = |fd| {
+        // SAFETY: the descriptor is only queried. One that was closed meanwhile gives an error.
+        let fd = unsafe { std::os::fd::BorrowedFd::borrow_raw(fd) };
+        let socket = socket2::SockRef::from(&fd);
+        (socket.peer_addr().ok()?.as_socket()?.to_string() == server.address).then(|| socket.tcp_user_timeout().unwrap())
+    };
+    assert_eq!(descriptors.filter_map(limit_towards_server).collect::<Vec<_>>(), [Some(Duration::from_secs(5))]);
+}
