@@ -109,14 +109,17 @@ fn redundancy(single: &Single, buckets: &[(Bucket, bool)]) -> Verdict {
         let why = format!("no answer from {names} for {s} s, and the code {code} cannot do without: what needs them waits");
         verdict.add(Fault::Unavailable, why);
     }
+    let (queued, waiting, lost) = (repair.queued, repair.waiting, repair.lost);
+    let homeless =
+        format!("{waiting} stripes lack shards that no OSD can take now: each has one of the stripe, no room, or does not serve");
     let stripes = [
-        (missing_stripes, Fault::DataAtRisk, "wait for a missing shard"),
-        (repair.queued, Fault::DataAtRisk, "are being repaired"),
-        (repair.waiting, Fault::DataAtRisk, "lack shards that no OSD can take now: each has one of the stripe, no room, or does not serve"),
-        (repair.lost, Fault::DataUnreadable, "have lost more than their code can replace"),
+        (missing_stripes, Fault::DataAtRisk, format!("{missing_stripes} stripes wait for a missing shard")),
+        (queued, Fault::DataAtRisk, format!("{queued} stripes are being repaired")),
+        (waiting, Fault::DataAtRisk, homeless),
+        (lost, Fault::DataUnreadable, format!("{lost} stripes have lost more than their code can replace")),
     ];
-    for (count, fault, what) in stripes.into_iter().filter(|(count, ..)| *count > 0) {
-        verdict.add(fault, format!("{count} stripes {what}"));
+    for (_, fault, why) in stripes.into_iter().filter(|(count, ..)| *count > 0) {
+        verdict.add(fault, why);
     }
     verdict
 }
