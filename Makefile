@@ -21,7 +21,7 @@ build:
 	@scripts/deps.sh "$(VENV)" build
 	HOLDFAST_COMMIT=$$(git describe --always --dirty --exclude='*' 2>/dev/null) $(CARGO) build --release --locked -p holdfast -p faultdisk
 
-# For profiling after each edit. It shares the dependencies of `make build`, and recompiles only what changed in the workspace.
+# For profiling after each edit. The first run builds everything; later ones recompile only what changed.
 tune:
 	$(CARGO) build --release --locked -p holdfast -p faultdisk --config profile.release.incremental=true \
 		--config profile.release.codegen-units=128 --config 'profile.release.package."*".codegen-units=16'
