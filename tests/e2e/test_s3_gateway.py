@@ -160,3 +160,12 @@ def test_only_idle_uploads_expire(work):
         assert idle_uploads_left() == 2
         wait_for("the expiry", lambda: idle_uploads_left() == 0)
         assert len(s3.list_parts(**active)["Parts"]) == 1
+
+        def workers():
+            return {worker["name"]: worker for worker in c.status()["workers"]}
+
+        wait_for("status to count them", lambda: workers()["s3-expiry"]["done"] == 2)
+        for name in ["osd-hangs", "osd-files", "osd-losses", "log-copies"]:
+            wait_for(f"progress of {name}", lambda name=name: workers()[name]["done"] > 0)
+        assert {"reaper", "cleaner", "osd-index", "checkpoints"} <= workers().keys()
+        assert [name for name, worker in workers().items() if worker["state"] == "stopped" or worker["last_error"]] == []

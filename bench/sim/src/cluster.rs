@@ -3,16 +3,15 @@
 //! What it leaves out: the kernel, HTTP and the admin channel.
 
 use crate::clock::SimClock;
-use crate::coverage::{Found, Meters};
+use crate::coverage::Meters;
 use crate::devices::{Devices, folder};
 use crate::network::Network;
-use crate::places::{self, Place, Standing};
 use crate::plan::{META_DEVICE, Plan};
 use crate::planted::{self, Bug};
-use crate::roots::Roots;
 use crate::trace::Trace;
 use crate::upkeep::{self, Forgetful};
 use bytes::Bytes;
+use holdfast_fs_node::osds::{OsdTable, Roots, Single};
 use holdfast_fs_node::{Background, BackgroundDeps, HOME, Packs, Store, ensure_home};
 use holdfast_fs_vfs::{NoKernel, Vfs};
 use holdfast_meta_client::{Meta, MetaService, NoEvents};
@@ -23,24 +22,24 @@ use holdfast_meta_server::{Config as MetaConfig, Deps, Service, Snapshots, State
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::disk::Disk;
-use holdfast_objstore_client::{Cluster, Config as ObjectsConfig, DownOsd, Objects, Watched};
+use holdfast_objstore_client::{Cluster, Config as ObjectsConfig, Objects};
+use holdfast_objstore_host::layout::{self, Layout, Life, OsdPlace, Standing, State};
+use holdfast_objstore_host::osd::{self, Opened};
+use holdfast_objstore_host::state::OsdState;
 use holdfast_objstore_osd::service::superblock::{FILE as SUPERBLOCK, LOG_DIR};
 use holdfast_objstore_osd::{Config as OsdConfig, FormatOptions, Inspect, Osd, inspect};
 use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_proto::meta::Owner;
-use holdfast_objstore_proto::shard::ShardService;
-use holdfast_objstore_repair::{Begun, Reconciler, Repair};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 const CLUSTER: u128 = 0x51;
 
-/// How long an OSD may take for one call before it is given up.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Changes of the cluster file that one boot may make. A device that misses the last of them never has the highest epoch when it is back.
+const CHANGES_MAX: u64 = 1 << 20;
 
 pub fn name(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
@@ -61,43 +60,51 @@ pub struct Site<'a> {
 
 /// A cluster that runs.
 pub struct Running {
-    pub osds: Mutex<Vec<Osd>>,
-    /// How others reach each OSD; lost ones stand in their places.
-    pub services: Arc<Mutex<Vec<Arc<dyn ShardService>>>>,
-    watched: Arc<Mutex<Vec<Arc<Watched>>>>,
-    /// When OSDs that were made in this life came into service, as repair counts.
-    pub came: Mutex<BTreeMap<OsdId, Begun>>,
-    /// One change of the OSDs at a time.
-    pub changing: tokio::sync::Mutex<()>,
+    pub single: Single,
+    /// The device with the metadata database.
+    pub home: usize,
     pub cluster: Arc<Cluster>,
     pub objects: Arc<dyn Objects>,
-    pub repair: Arc<Repair>,
-    pub reconciler: Arc<Reconciler>,
     pub service: Arc<Service>,
     pub roots: Arc<Roots>,
+    /// The roots that this boot found.
+    pub found: Vec<image::Root>,
     pub clock: SimClock,
     pub budget: Budget,
     /// What it counts.
-    pub meters: Arc<Meters>,
+    pub meters: Meters,
     pub plan: Plan,
     pub devices: Devices,
     pub disk: Arc<dyn Disk>,
     pub trace: Arc<Trace>,
-    network: Network,
-    bug: Option<Bug>,
-    start: u64,
-    made: AtomicU64,
+    pub network: Network,
+    pub bug: Option<Bug>,
+    pub start: u64,
+    pub made: AtomicU64,
 }
 
 pub fn osd_folder(device: usize) -> PathBuf {
     folder(device).join("osd")
 }
 
+pub fn place_on(device: usize) -> OsdPlace {
+    OsdPlace { id: device as u16, dir: device, path: "osd".into(), ..OsdPlace::default() }
+}
+
+/// The layout of the newest cluster file, in an epoch of this boot's own.
+fn read_layout(plan: &Plan, devices: &Devices) -> Result<Layout, String> {
+    let files: Vec<_> = (0..devices.count()).map(|device| layout::read(devices, &folder(device)).ok().flatten()).collect();
+    let file = layout::newest(&files).ok_or("no device has a cluster file")?;
+    let mut layout = layout::finish(false, CLUSTER, plan.code, file.dirs.clone(), file.osds.clone()).with(file);
+    layout.epoch = (layout.epoch / CHANGES_MAX + 1) * CHANGES_MAX;
+    Ok(layout)
+}
+
 fn meta_folder(home: usize) -> PathBuf {
     folder(home).join("meta")
 }
 
-/// Says that a device is this cluster's: nothing is written to one without it.
+/// Says that a device may hold metadata.
 fn mark(device: usize) -> PathBuf {
     folder(device).join("cluster")
 }
@@ -134,14 +141,15 @@ fn log_config(plan: &Plan, devices: &Devices, start: u64) -> raft::Config {
 
 /// Makes every OSD and the metadata.
 pub async fn format(plan: &Plan, devices: &Devices, clock: &SimClock) -> Result<(), String> {
+    let mut places = Vec::new();
     for device in 0..plan.osds() {
         put_mark(devices, device)?;
-    }
-    for device in 0..plan.osds() {
         let log_id = u128::from(plan.seed) << 64 | device as u128;
         form(plan, devices, device, log_id, clock.wall_ns())?;
-        places::change(devices, |places| places.insert(device as u16, Place { log_id, ..Place::default() }))?;
+        places.push(OsdPlace { life: Life { log: format!("{log_id:032x}"), ..Life::default() }, ..place_on(device) });
     }
+    let layout = layout::finish(true, CLUSTER, plan.code, (0..devices.count()).map(folder).collect(), places);
+    (0..plan.osds()).try_for_each(|device| layout.write_to(devices, device, State::Ready)).map_err(|e| e.to_string())?;
     let disk: Arc<dyn Disk> = Arc::new(devices.clone());
     let cluster = CLUSTER.to_be_bytes();
     holdfast_meta_server::format(disk, &meta_folder(META_DEVICE), cluster, Arc::new(clock.clone()), log_config(plan, devices, 0))
@@ -151,8 +159,7 @@ pub async fn format(plan: &Plan, devices: &Devices, clock: &SimClock) -> Result<
 }
 
 /// Opens the OSD of a device. An error says why it is lost; one that went back in time was not touched.
-pub async fn open_osd(disk: &Arc<dyn Disk>, plan: &Plan, device: usize, known: Option<&Place>) -> Result<Osd, String> {
-    let path = osd_folder(device);
+pub async fn open_osd(disk: &Arc<dyn Disk>, plan: &Plan, place: &OsdPlace, network: &Network, bug: Option<Bug>) -> Result<Opened, String> {
     let config = OsdConfig {
         capacity_bytes: Some(plan.capacity_bytes),
         checkpoint_bytes: 4 * plan.segment_bytes,
@@ -160,17 +167,8 @@ pub async fn open_osd(disk: &Arc<dyn Disk>, plan: &Plan, device: usize, known: O
         blocking: Blocking::Here,
         ..OsdConfig::default()
     };
-    match inspect(&**disk, &path).map_err(|e| e.to_string())? {
-        Inspect::Osd(s) => known.map_or(Ok(()), |known| places::went_back(&**disk, &path.join(LOG_DIR), s.log_id, known))?,
-        other => return Err(format!("it is {other:?}")),
-    }
-    let (osd, start) = Osd::open(disk.clone(), &path, config).await.map_err(|e| e.to_string())?;
-    let stable = known.map_or(0, |k| k.stable);
-    // Where places are not readable, records are gone for another reason.
-    if start.recovery.faults.is_empty() && start.recovery.last_seq < stable {
-        return Err(format!("stale: its newest record is number {}, and {stable} was stable", start.recovery.last_seq));
-    }
-    Ok(osd)
+    let opened = osd::open_configured(CLUSTER, OsdId(place.id), &osd_folder(place.dir), &place.life, disk, config).await?;
+    Ok(Opened { service: network.link(planted::shards(opened.service, bug)), ..opened })
 }
 
 /// Makes an empty OSD on a device, in place of what an OSD left there; one that is made already stays.
@@ -191,13 +189,6 @@ pub fn form(plan: &Plan, devices: &Devices, device: usize, log_id: u128, created
     let options =
         FormatOptions { segment_bytes: plan.segment_bytes, ..FormatOptions::new(CLUSTER, OsdId(device as u16), log_id, created_ns) };
     Osd::format(devices, &path, options).map_err(|e| e.to_string())
-}
-
-/// The way to an OSD, watched where there are others.
-fn reach(osd: &Osd, network: &Network, bug: Option<Bug>, watched: &Mutex<Vec<Arc<Watched>>>) -> Arc<dyn ShardService> {
-    let service = Watched::new(network.link(planted::shards(Arc::new(osd.clone()), bug)), PATIENCE);
-    watched.lock().push(service.clone());
-    service
 }
 
 /// Marks a device as this cluster's.
@@ -229,36 +220,31 @@ impl Running {
     pub async fn open(site: Site<'_>) -> Result<Running, String> {
         let Site { plan, devices, network, clock, trace, bug, start } = site;
         let disk: Arc<dyn Disk> = planted::disk(Arc::new(devices.clone()), bug);
-        let (mut osds, mut services, watched) = (Vec::new(), Vec::<Arc<dyn ShardService>>::new(), Arc::<Mutex<Vec<_>>>::default());
-        places::begin(devices)?;
-        let (places, mut stale) = (places::load(devices), 0);
-        for (device, place) in places.iter().map(|(id, place)| (*id as usize, place)) {
-            let id = OsdId(device as u16);
-            if place.standing == Standing::Forming {
+        let (layout, mut states, mut stale) = (read_layout(plan, devices)?, Vec::new(), 0);
+        for place in &layout.places {
+            let (id, path) = (OsdId(place.id), osd_folder(place.dir));
+            if let (Standing::Forming, Ok(log_id)) = (place.life.state, u128::from_str_radix(&place.life.log, 16)) {
                 // Ends what was begun; one that cannot be made is lost.
-                let _ = form(plan, devices, device, place.log_id, clock.now_ns());
+                let _ = form(plan, devices, place.dir, log_id, clock.now_ns());
             }
-            match open_osd(&disk, plan, device, Some(place)).await {
-                Ok(osd) => {
-                    services.push(reach(&osd, network, bug, &watched));
-                    osds.push(osd);
-                }
+            let state = match open_osd(&disk, plan, place, network, bug).await {
+                Ok(opened) => OsdState::open(id, path, opened, true, place.life.filling),
                 Err(why) => {
                     stale += why.starts_with("stale") as u64;
-                    services.push(Arc::new(DownOsd { osd: id, why }));
+                    OsdState::lost(id, path, why)
                 }
-            }
+            };
+            state.drain(place.life.state == Standing::Draining);
+            states.push(state);
         }
-        places::remember(devices, osds.iter())?;
-        let reached = Arc::new(Mutex::new(services.clone()));
+        let osds = OsdTable::new(layout.clone(), states, Box::new(devices.clone()));
+        osds.remember(None).map_err(|e| e.to_string())?;
         let budget = Budget::new(plan.budget_bytes);
         let config =
             ObjectsConfig { cache_bytes: plan.budget_bytes / 2, hedge_min: ObjectsConfig::default().hedge_max, ..ObjectsConfig::default() };
-        let store = Store::new(services, budget.clone(), config);
+        let store = Store::new(osds.services(), budget.clone(), config);
         let cluster = store.objects.clone();
-        for (id, _) in places.iter().filter(|p| p.1.standing == Standing::Draining) {
-            cluster.set_leaving(OsdId(*id), true);
-        }
+        osds.list().iter().filter(|osd| osd.draining()).for_each(|osd| cluster.set_leaving(osd.id, true));
         let objects: Arc<dyn Objects> = cluster.clone();
         let state = StateConfig {
             overlay_bytes: 256 << 10,
@@ -268,8 +254,8 @@ impl Running {
             held_bytes_max: 1 << 20,
         };
         let packs = Packs { objects: cluster.clone(), code: plan.code };
-        let found = image::read_roots(&*disk, places.keys().map(|id| osd_folder(*id as usize)), CLUSTER.to_be_bytes());
-        let home = places::home(devices);
+        let found = image::read_roots(&*disk, layout.osds.iter().map(|(_, path)| path.clone()), CLUSTER.to_be_bytes());
+        let home = layout.dirs.iter().position(|dir| dir == layout.home()).unwrap_or(META_DEVICE);
         let several = plan.snapshots() && present(devices).count() > 1;
         let lost = several && (!is_present(devices, home) || superblock::is_lost(&*disk, &meta_folder(home)).map_err(|e| e.to_string())?);
         let home = if lost && !is_present(devices, home) { plan.refuge() } else { home };
@@ -278,7 +264,8 @@ impl Running {
         }
         let log = log_config(plan, devices, start);
         let snapshots = several.then(|| Snapshots { roots: found.clone(), void: Vec::new(), every_bytes: log.checkpoint_bytes / 2 });
-        let meters = Meters::new(osds.iter().map(|o| o.metrics().clone()).collect(), cluster.clone(), log.metrics.clone());
+        let opened = Mutex::new(osds.list().iter().filter_map(|o| Some(o.osd.as_ref()?.metrics().clone())).collect());
+        let meters = Meters { osds: opened, log: log.metrics.clone(), stale, rebuilt: lost as u64 };
         let deps = Deps {
             disk: disk.clone(),
             dir: meta_folder(home),
@@ -306,10 +293,11 @@ impl Running {
         let service = Service::open(deps).await.map_err(|e| format!("the metadata cannot be recovered: {e}"))?;
         if lost {
             // From now on it counts; before, the next start would have done the same again.
-            places::set_home(devices, home)?;
+            osds.move_home(&folder(home)).map_err(|e| e.to_string())?;
         }
-        let roots = Roots::new(disk.clone(), plan.code, reached.clone(), found);
-        let services = reached.clone();
+        osds.remember(service.log_reached()).map_err(|e| e.to_string())?;
+        let roots = Roots::new(disk.clone(), Blocking::Here, plan.code, osds.list(), Arc::default());
+        let listed = osds.clone();
         let deps = BackgroundDeps {
             service: service.clone(),
             code: plan.code,
@@ -317,26 +305,20 @@ impl Running {
             scrubs: Arc::new(Forgetful),
             unconfirmed: Arc::default(),
             guard: None,
-            osds: Arc::new(move || reached.lock().clone()),
+            osds: Arc::new(move || listed.services()),
         };
         let background = Background::new(&store, deps);
         service.make_snapshots(background.packs.clone(), planted::roots(roots.clone(), bug), plan.code);
         background.fence_osds().await;
         background.start();
-        let Background { repair, reconciler, .. } = background;
-        tokio::spawn(upkeep::watch(cluster.clone(), repair.clone(), watched.clone()));
-        roots.attach(&repair);
-        let meters = Arc::new(meters.serving(&service, &repair, &reconciler, Found { stale, rebuilt: lost as u64 }));
+        tokio::spawn(upkeep::watch(cluster.clone(), background.repair.clone(), osds.clone()));
+        roots.attach(&background.repair);
         let this = Running {
-            osds: Mutex::new(osds),
-            services,
-            watched,
-            came: Mutex::default(),
-            changing: tokio::sync::Mutex::default(),
+            single: Single::new(background, osds, Arc::default()),
+            home,
+            found,
             cluster,
             objects,
-            repair,
-            reconciler,
             service,
             roots,
             clock: clock.clone(),
@@ -381,24 +363,15 @@ impl Running {
 
     /// Stops in order; mounts were shut down before.
     pub async fn close(&self) -> Result<(), String> {
-        self.repair.stop().await;
+        self.single.background.repair.stop().await;
         self.service.shutdown().await.map_err(|e| format!("closing the metadata: {e}"))?;
-        let osds = self.osds.lock().clone();
-        for osd in &osds {
-            // One that left service cannot be closed in order.
-            let _ = osd.close().await;
-        }
-        places::remember(&self.devices, osds.iter().filter(|o| o.failure().is_none()))
+        // An OSD on a faulty device cannot be closed in order.
+        self.single.osds.close(None).await;
+        self.single.osds.remember(None).map_err(|e| e.to_string())
     }
 
-    /// How others reach an OSD that was made.
-    pub fn reach(&self, osd: &Osd) -> Arc<dyn ShardService> {
-        reach(osd, &self.network, self.bug, &self.watched)
-    }
-
-    /// The identity of a log that is to be made now.
-    pub fn new_log_id(&self, device: usize) -> u128 {
-        let made = self.made.fetch_add(1, Ordering::Relaxed) + 1;
-        u128::from(self.plan.seed) << 64 | u128::from(self.start) << 40 | u128::from(made) << 16 | device as u128
+    /// The OSDs that this boot opened and that are still in the cluster.
+    pub fn osds(&self) -> Vec<Osd> {
+        self.single.osds.list().iter().filter_map(|state| state.osd.clone()).collect()
     }
 }

@@ -3,12 +3,11 @@
 //! What always holds: everything in [`REACHED`] happens over the seeds of CI, which the test asserts; the counts are a part of a
 //! run's report, so two runs of one seed have the same.
 
+use holdfast_fs_node::Background;
 use holdfast_fs_vfs::Vfs;
 use holdfast_meta_log::metrics::Metrics as LogMetrics;
-use holdfast_meta_server::{Metrics as MetaMetrics, Service};
-use holdfast_objstore_client::{Cluster, Objects};
+use holdfast_objstore_client::Objects;
 use holdfast_objstore_osd::Metrics as OsdMetrics;
-use holdfast_objstore_repair::{Metrics as RepairMetrics, Reconciler, Repair};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -91,20 +90,11 @@ impl Coverage {
     }
 }
 
-/// The counters of one life, which outlive its components.
+/// The counters of one life that its background work does not keep.
 pub struct Meters {
-    osds: Mutex<Vec<OsdMetrics>>,
-    objects: Arc<Cluster>,
-    log: LogMetrics,
-    service: Option<MetaMetrics>,
-    repair: Option<RepairMetrics>,
-    reconciler: Option<Arc<Reconciler>>,
-    found: Found,
-}
-
-/// What a start found.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Found {
+    /// Includes the OSDs that were replaced or removed.
+    pub osds: Mutex<Vec<OsdMetrics>>,
+    pub log: LogMetrics,
     /// OSDs that had gone back in time.
     pub stale: u64,
     /// States that were lost, and rebuilt.
@@ -112,24 +102,8 @@ pub struct Found {
 }
 
 impl Meters {
-    pub fn new(osds: Vec<OsdMetrics>, objects: Arc<Cluster>, log: LogMetrics) -> Self {
-        Self { osds: Mutex::new(osds), objects, log, service: None, repair: None, reconciler: None, found: Found::default() }
-    }
-
-    /// The service and all background work have started.
-    pub fn serving(mut self, service: &Service, repair: &Repair, reconciler: &Arc<Reconciler>, found: Found) -> Self {
-        (self.service, self.repair) = (Some(service.metrics().clone()), Some(repair.metrics().clone()));
-        (self.reconciler, self.found) = (Some(reconciler.clone()), found);
-        self
-    }
-
-    /// An OSD was made.
-    pub fn more(&self, osd: OsdMetrics) {
-        self.osds.lock().push(osd);
-    }
-
     /// What they show now.
-    pub fn count(&self, mounts: &[Arc<Vfs>]) -> Coverage {
+    pub fn count(&self, Background { service, repair, reconciler, packs, .. }: &Background, mounts: &[Arc<Vfs>]) -> Coverage {
         let mut c = Coverage::default();
         for o in self.osds.lock().iter() {
             c.add("starts from a torn tail", o.torn_tails.get());
@@ -140,41 +114,37 @@ impl Meters {
             c.add("waits for cleaning", o.paced.get());
             c.add("faults found by starts", o.faults.get());
         }
-        if let Some(m) = &self.service {
-            c.add("grants", m.grants.get());
-            c.add("recalls", m.recalls.get());
-            c.add("evictions", m.evictions.get());
-            c.add("state checkpoints", m.checkpoints.get());
-            c.add("orphans freed", m.orphans_reaped.get());
-            c.add("stripes deleted", m.stripes_deleted.get());
-            c.add("packs made", m.packs_written.get());
-            c.add("chunks compacted", m.compacted_chunks.get());
-            c.add("packs rewritten", m.packs_rewritten.get());
-            c.add("small stripes gathered", m.stripes_gathered.get());
-            c.add("inline bytes restaged", m.restaged_bytes.get());
-            c.add("pack failures", m.pack_failures.get());
-            c.add("snapshots made", m.snapshots.get());
-            c.add("snapshots that failed", m.snapshot_failures.get());
-            c.add("worn bytes rewritten", m.worn_copied_bytes.get());
-        }
-        if let Some(r) = &self.repair {
-            c.add("stripes repaired", r.stripes.get());
-            c.add("stripes written wider", r.reencoded.get());
-            c.add("repairs that lost a race", r.swaps_lost.get());
-            c.add("shards dropped", r.dropped_shards.get());
-            c.add("garbage found by walks", r.garbage_shards.get());
-            c.add("shards scrubbed", r.scrubbed_shards.get());
-            c.add("faults found by scrubs", r.scrub_faults.get());
-        }
-        if let Some(r) = &self.reconciler {
-            c.add("stripes reconciled away", r.progress().deleted);
-            c.add("passes of reconciling", r.progress().passes);
-        }
-        c.add("devices that went back in time", self.found.stale);
-        c.add("states rebuilt", self.found.rebuilt);
+        let m = service.metrics();
+        c.add("grants", m.grants.get());
+        c.add("recalls", m.recalls.get());
+        c.add("evictions", m.evictions.get());
+        c.add("state checkpoints", m.checkpoints.get());
+        c.add("orphans freed", m.orphans_reaped.get());
+        c.add("stripes deleted", m.stripes_deleted.get());
+        c.add("packs made", m.packs_written.get());
+        c.add("chunks compacted", m.compacted_chunks.get());
+        c.add("packs rewritten", m.packs_rewritten.get());
+        c.add("small stripes gathered", m.stripes_gathered.get());
+        c.add("inline bytes restaged", m.restaged_bytes.get());
+        c.add("pack failures", m.pack_failures.get());
+        c.add("snapshots made", m.snapshots.get());
+        c.add("snapshots that failed", m.snapshot_failures.get());
+        c.add("worn bytes rewritten", m.worn_copied_bytes.get());
+        let r = repair.metrics();
+        c.add("stripes repaired", r.stripes.get());
+        c.add("stripes written wider", r.reencoded.get());
+        c.add("repairs that lost a race", r.swaps_lost.get());
+        c.add("shards dropped", r.dropped_shards.get());
+        c.add("garbage found by walks", r.garbage_shards.get());
+        c.add("shards scrubbed", r.scrubbed_shards.get());
+        c.add("faults found by scrubs", r.scrub_faults.get());
+        c.add("stripes reconciled away", reconciler.progress().deleted);
+        c.add("passes of reconciling", reconciler.progress().passes);
+        c.add("devices that went back in time", self.stale);
+        c.add("states rebuilt", self.rebuilt);
         let given_up = |o: &(_, Option<String>)| o.1.as_ref().is_some_and(|why| why.contains("was not answered"));
-        c.add("osds given up", self.objects.osds().iter().filter(|o| given_up(o)).count() as u64);
-        let o = self.objects.metrics();
+        c.add("osds given up", packs.objects.osds().iter().filter(|o| given_up(o)).count() as u64);
+        let o = packs.objects.metrics();
         c.add("shards rebuilt", o.rebuilt_shards());
         c.add("bytes decoded", o.decoded_bytes());
         c.add("corrupt shards met", o.shards_corrupt());

@@ -3,11 +3,11 @@
 //! What always holds: no more devices are hurt in one run than the code carries, whatever kind of hurt it is. The one that holds the
 //! metadata's state may be lost where there are others, and is never hurt otherwise. So everything acknowledged must be there, all the time.
 
-use crate::devices::{Mischief, Pace};
+use crate::devices::{Mischief, Pace, folder};
 use crate::history::End;
-use crate::operator::Change;
+use holdfast_fs_node::osds::Change;
 use holdfast_objstore_base::sim::Rng;
-use holdfast_objstore_proto::Code;
+use holdfast_objstore_proto::{Code, OsdId};
 use holdfast_objstore_repair::Depth;
 
 /// The names all clients use: few, so that they meet. `s` is a folder.
@@ -203,20 +203,23 @@ impl Plan {
 
     fn changes(&self, r: &mut Rng, hurt: &mut Vec<usize>) -> Vec<(u64, Change)> {
         let (at_ms, device) = (r.below(500), r.below(self.osds() as u64) as usize);
-        let last = self.devices - 1;
+        let (osd, add) = (OsdId(device as u16), Change::Add(folder(self.devices - 1), false));
+        let (replace, drain, remove) = (Change::Replace(osd, None, false), Change::Drain(osd, true), Change::Remove(osd));
         match r.below(10) {
+            // The OSD holds the only copy of its stripes, so this must be refused. It comes when the clients' writes are published.
+            0 | 6 if self.code.m == 0 && !self.small => vec![(at_ms + 60_000, replace)],
             // What it had is gone, as if its device was lost.
             0 if hurt.contains(&device) || hurt.len() < self.code.m as usize => {
                 if !hurt.contains(&device) {
                     hurt.push(device);
                 }
-                vec![(at_ms, Change::Replace(device))]
+                vec![(at_ms, replace)]
             }
             1 | 2 if self.spare => {
-                vec![(at_ms, Change::Add(last)), (at_ms + 1000, Change::Drain(device)), (at_ms + 2000, Change::Remove(device))]
+                vec![(at_ms, add), (at_ms + 1000, drain), (at_ms + 2000, remove)]
             }
-            3 | 4 if self.spare => vec![(at_ms, Change::Add(last))],
-            5 => vec![(at_ms, Change::Drain(device)), (at_ms + 1000, Change::Remove(device))],
+            3 | 4 if self.spare => vec![(at_ms, add)],
+            5 => vec![(at_ms, drain), (at_ms + 1000, remove)],
             _ => Vec::new(),
         }
     }

@@ -33,10 +33,12 @@ pub enum Bug {
     MissingFence,
     /// The root of a snapshot names a stripe that was deleted.
     DanglingRoot,
+    /// A replacement takes the old OSD for empty, and does not ask whether stripes need it.
+    UncheckedReplace,
 }
 
 impl Bug {
-    pub const ALL: [(&'static str, Bug); 9] = [
+    pub const ALL: [(&'static str, Bug); 10] = [
         ("ack-before-flush", Bug::AckBeforeFlush),
         ("shard-ack-before-flush", Bug::ShardAckBeforeFlush),
         ("purge-before-checkpoint", Bug::PurgeBeforeCheckpoint),
@@ -46,6 +48,7 @@ impl Bug {
         ("stale-mirror", Bug::StaleMirror),
         ("missing-fence", Bug::MissingFence),
         ("dangling-root", Bug::DanglingRoot),
+        ("unchecked-replace", Bug::UncheckedReplace),
     ];
 }
 
@@ -61,6 +64,11 @@ pub fn disk(disk: Arc<dyn Disk>, bug: Option<Bug>) -> Arc<dyn Disk> {
 /// The door to roots of snapshots, with a bug in it.
 pub fn roots(store: Arc<dyn SnapshotStore>, bug: Option<Bug>) -> Arc<dyn SnapshotStore> {
     if bug == Some(Bug::DanglingRoot) { Arc::new(roots::Dangling(store)) } else { store }
+}
+
+/// Whether an OSD that is to be replaced may hold shards, with a bug in the answer.
+pub fn may_hold(truth: bool, bug: Option<Bug>) -> bool {
+    truth && bug != Some(Bug::UncheckedReplace)
 }
 
 /// An OSD, with a bug in it.

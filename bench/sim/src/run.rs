@@ -11,12 +11,11 @@ use crate::coverage::Coverage;
 use crate::devices::{Devices, Power};
 use crate::history::{Audit, End, Life};
 use crate::network::Network;
-use crate::operator::Change;
-use crate::places;
 use crate::plan::{Fault, FaultKind, LifePlan, Plan};
 use crate::planted::Bug;
 use crate::recorder::Recorder;
 use crate::trace::Trace;
+use holdfast_fs_node::osds::Change;
 use holdfast_objstore_base::sim::Rng;
 use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_proto::shard::ShardService;
@@ -204,7 +203,7 @@ impl House<'_> {
         let start = async {
             let running = Running::open(site).await.map_err(|why| ("durability", why))?;
             if self.starts.get() == 1 {
-                *self.fresh.borrow_mut() = running.osds.lock().iter().map(|o| (o.osd(), o.space().free)).collect();
+                *self.fresh.borrow_mut() = running.osds().iter().map(|o| (o.osd(), o.space().free)).collect();
             }
             let audit = clients::audit(&running).await?;
             Ok((running, audit))
@@ -228,7 +227,6 @@ impl House<'_> {
             self.power.cut_after(steps);
         }
         let (mut mounts, filler) = (Vec::new(), Arc::new(Mutex::new(Ok(()))));
-        let meters = running.meters.clone();
         let mut door = None;
         // The device with the metadata's state is gone: the service answers nothing that counts any more, and is killed.
         let over = Arc::new(Notify::new());
@@ -267,7 +265,7 @@ impl House<'_> {
                 calls.spawn(async move { *told.lock() = client.run().await });
             }
             if let Some(depth) = plan.scrub {
-                running.repair.scrub(depth);
+                running.single.background.repair.scrub(depth);
             }
             if !plan.changes.is_empty() {
                 let (changes, running, coverage) = (plan.changes.clone(), running.clone(), self.coverage.clone());
@@ -277,10 +275,10 @@ impl House<'_> {
                 if fault.kind == FaultKind::Back {
                     self.devices.will_go_back(fault.device);
                 }
-                let (devices, network, over) = (self.devices.clone(), self.network.clone(), over.clone());
+                let (devices, network, over, home) = (self.devices.clone(), self.network.clone(), over.clone(), running.home);
                 tokio::spawn(async move {
                     strike(&devices, &network, fault, seed).await;
-                    if devices.is_lost(places::home(&devices)) {
+                    if devices.is_lost(home) {
                         tokio::time::sleep(Duration::from_millis(Rng::new(seed ^ fault.at_ms).below(LOSS_SEEN_MS_MAX))).await;
                         over.notify_one();
                     }
@@ -329,7 +327,7 @@ impl House<'_> {
                 end = End::Killed;
             }
         }
-        self.coverage.lock().join(&meters.count(&mounts));
+        self.coverage.lock().join(&running.meters.count(&running.single.background, &mounts));
         self.network.fences.check().map_err(|why| ("fences", why))?;
         let evicted = mounts.iter().enumerate().filter(|(_, v)| v.metrics().vfs_evictions.get() > 0).map(|(n, _)| n).collect();
         let hurt = |f: &Fault| {
@@ -367,7 +365,7 @@ impl House<'_> {
         if tokio::time::timeout(liveness::PATIENCE, deleted).await.is_err() {
             return Err(("space", space::held(&running).unwrap_or_default()));
         }
-        running.repair.look_at_all();
+        running.single.background.repair.look_at_all();
         let hurt: BTreeSet<usize> = self.plan.lives.iter().flat_map(|l| &l.faults).map(|f| f.device).collect();
         let whole = |o: &OsdId| !hurt.contains(&(o.0 as usize));
         let fresh = self.fresh.borrow().iter().filter(|o| whole(o.0)).map(|o| (*o.0, *o.1)).collect();
@@ -384,7 +382,7 @@ impl House<'_> {
         if let Some(why) = checkers::log::lacking(&running, self.plan.log_copies(), there) {
             return Err(("log", why));
         }
-        self.coverage.lock().join(&running.meters.count(&[]));
+        self.coverage.lock().join(&running.meters.count(&running.single.background, &[]));
         self.network.fences.check().map_err(|why| ("fences", why))?;
         liveness::within("the last end", running.close(), Vec::new).await?.map_err(live)?;
         Ok(last)
@@ -396,12 +394,12 @@ async fn operate(changes: Vec<(u64, Change)>, running: Arc<Running>, coverage: A
     let begun = tokio::time::Instant::now();
     for (at_ms, change) in changes {
         tokio::time::sleep_until(begun + Duration::from_millis(at_ms)).await;
-        let done = running.ask(change).await;
+        let done = running.ask(&change).await;
         let what = match change {
             _ if !done => "changes refused",
-            Change::Replace(_) => "osds replaced",
-            Change::Add(_) => "osds added",
-            Change::Drain(_) => "osds drained",
+            Change::Replace(..) => "osds replaced",
+            Change::Add(..) => "osds added",
+            Change::Drain(..) => "osds drained",
             Change::Remove(_) => "osds removed",
         };
         coverage.lock().add(what, 1);
@@ -416,18 +414,18 @@ async fn operate(changes: Vec<(u64, Change)>, running: Arc<Running>, coverage: A
 async fn quiet(running: &Running) -> Option<String> {
     if settled(running, true).await.is_some() {
         // The hourly pass. The end of a session covers only the ranges that it closes.
-        let osds = running.services.lock().clone();
+        let osds = running.single.osds.services();
         for osd in osds.iter().filter(|osd| osd.failure().is_none()) {
             // What a failed pass leaves is reported below.
-            let _ = running.reconciler.pass(&**osd).await;
+            let _ = running.single.background.reconciler.pass(&**osd).await;
         }
         if let Some(left) = settled(running, true).await {
             return Some(left);
         }
     }
-    running.repair.look_at_all();
+    running.single.background.repair.look_at_all();
     settled(running, false).await?;
-    running.repair.look_at_all();
+    running.single.background.repair.look_at_all();
     settled(running, false).await
 }
 

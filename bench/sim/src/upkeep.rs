@@ -1,9 +1,9 @@
 //! The simulated machine's part of repair: scrub progress, and the watch over OSDs that fail.
 
-use holdfast_objstore_client::{Cluster, Objects, Watched};
+use holdfast_fs_node::osds::OsdTable;
+use holdfast_objstore_client::{Cluster, Objects};
 use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_repair::{Repair, ScrubState, ScrubStore};
-use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,13 +21,13 @@ impl ScrubStore for Forgetful {
     fn keep(&self, _: &ScrubState) {}
 }
 
-pub async fn watch(objects: Arc<Cluster>, repair: Arc<Repair>, watched: Arc<Mutex<Vec<Arc<Watched>>>>) {
+pub async fn watch(objects: Arc<Cluster>, repair: Arc<Repair>, osds: Arc<OsdTable>) {
     let failed = || -> BTreeSet<OsdId> { objects.osds().into_iter().filter(|o| o.1.is_some()).map(|o| o.0).collect() };
     // What was not there at the start may come back; what fails now is lost for good.
     let mut known = failed();
     loop {
         tokio::time::sleep(WATCH_EVERY).await;
-        watched.lock().iter().for_each(|w| w.look(true));
+        osds.look(true);
         let now = failed();
         // One that was made anew may fail again.
         known.retain(|osd| now.contains(osd));

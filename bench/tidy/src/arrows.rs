@@ -30,6 +30,8 @@ const ARROWS: &[(&str, &[&str])] = &[
             "meta-client",
             "meta-server",
             "meta-manager",
+            "meta-log",
+            "objstore-host",
         ],
     ),
     ("fs/vfs", &["objstore-base", "objstore-proto", "objstore-client", "meta-client"]),
@@ -54,6 +56,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "fs-vfs",
             "fs-node",
             "objstore-rpc",
+            "objstore-host",
         ],
     ),
     (
@@ -93,7 +96,7 @@ const ONLY: [(&str, &[&str]); 10] = [
     ("redb", &["meta/server"]),
     ("io-uring", &["objstore/base"]),
     ("reed-solomon-simd", &["objstore/ec"]),
-    ("anyhow", &["fs/cli", "fs/daemon", "objstore/host", "bench/harness"]),
+    ("anyhow", &["fs/cli", "fs/daemon", "fs/node", "objstore/host", "bench/harness", "bench/sim"]),
 ];
 
 /// Names under `[dependencies]` of a manifest (not the dev-dependencies).

@@ -5,7 +5,8 @@
 // The flags.
 pub mod settings;
 
-// gRPC calls and threads.
+// Periodic work, gRPC calls and threads.
+mod loops;
 mod unary;
 mod worker;
 

@@ -15,7 +15,7 @@ pub(crate) mod status;
 mod upkeep;
 
 use crate::storage::Storage;
-use crate::storage::osds::{Change, OsdAuthority, OsdManager};
+use crate::storage::osds::{Change, OsdAuthority, OsdManager, OsdSet};
 use anyhow::{Context, anyhow};
 use forward::Request;
 use holdfast_fs_node::{Background, Collector};
@@ -49,7 +49,7 @@ pub(crate) trait Mode: OsdAuthority + Reporter {
     /// Runs a request where the background work runs: here, or on the leader.
     fn on_leader<'a>(&'a self, node: &'a LocalNode, request: Request) -> BoxFuture<'a, Answer>;
     /// Raises the cluster to the newest level and returns the previous level. Call it on the data thread.
-    fn upgrade(&self) -> BoxFuture<'_, anyhow::Result<FormatLevel>>;
+    fn upgrade<'a>(&'a self, osds: &'a Arc<OsdSet>) -> BoxFuture<'a, anyhow::Result<FormatLevel>>;
     /// Why the process needs a restart, if it does.
     fn failure(&self) -> Option<String>;
     /// For the features that only a networked cluster has.
@@ -140,7 +140,7 @@ impl LocalNode {
     pub async fn request_change(&self, change: Change) -> Result<String, String> {
         // On the data thread: OSDs are opened where they are served.
         let (mode, osds) = (self.mode.clone(), self.osds.clone());
-        let changed = self.data.spawn(async move { mode.change(&osds, change).await }).await;
+        let changed = self.data.spawn(async move { mode.change(&*osds, change).await }).await;
         changed.map_err(|e| format!("the data thread ended: {e}"))?.map_err(|e| format!("{e:#}"))
     }
 }

@@ -11,7 +11,7 @@ use crate::frontends::{Backend, mount};
 use crate::node::data::Data;
 use crate::node::keys::Keyring;
 use crate::node::member::Member;
-use crate::node::single::Single;
+use crate::node::single;
 use crate::node::{LocalNode, Mode};
 use crate::settings::{Options, Shares};
 use crate::storage::{LogOptions, Storage, etcd, sealing, store};
@@ -109,7 +109,7 @@ pub fn up<F: Foreground>(options: Options, confirm_format: impl FnOnce(&Layout) 
             let (late, mut storage) = Storage::open(layout, disk, locks, store.map(|plan| plan.store), shares, limits).await?;
             let log = LogOptions { external, accept_stale };
             let mode: Arc<dyn Mode> = match member {
-                None => Arc::new(Single::open(&mut storage, &log, &mut registry).await?),
+                None => Arc::new(single::open(&mut storage, &log, &mut registry).await?),
                 Some(plan) => Arc::new(Member::start(plan, &mut storage, &log, &mut registry, main).await?),
             };
             Ok(LocalNode::start(storage, mode, late, registry))
@@ -292,8 +292,10 @@ fn new_registry(disk: &RealDisk) -> Registry {
 
 /// Gives up hung OSDs. It runs on the main thread, where no disk call holds it up.
 async fn watch_osds(node: Arc<LocalNode>) -> Outcome {
+    let activity = crate::loops::register("osd-hangs", "checks");
     loop {
         sleep(POLL_INTERVAL).await;
+        activity.advance(1);
         node.storage.osds.look(node.mode.member().is_some_and(|member| member.map().osds.values().any(|osd| osd.node != member.node.id())));
     }
 }
@@ -348,14 +350,15 @@ impl S3 {
 
     /// Restarts the gateway on its open socket whenever the cluster's keys change. Never returns.
     async fn track_keys(&mut self, control: &control::Cluster, member: &Member) {
-        let mut checked = MapVersion::default();
+        let (activity, mut checked) = (crate::loops::register("s3-keys", "checks"), MapVersion::default());
         loop {
             sleep(POLL_INTERVAL).await;
+            activity.advance(1);
             let version = member.map().version;
             if version != checked {
                 match self.update_keys(control, member).await {
                     Ok(()) => checked = version,
-                    Err(e) => tracing::warn!("cannot update the S3 keys: {e:#}"),
+                    Err(e) => activity.warn(format!("cannot update the S3 keys: {e:#}")),
                 }
             }
         }

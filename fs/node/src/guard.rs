@@ -8,7 +8,7 @@ mod nodes;
 pub(crate) use nodes::{GuardedNetwork, Peers};
 
 use crate::history::{Finding, Run};
-use crate::{History, Refusal, Witness};
+use crate::{Activity, History, Refusal, Witness};
 use holdfast_meta_server::Service;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_client::external::External;
@@ -42,6 +42,7 @@ pub struct Guard {
     /// The last command that this process's file and the store know.
     recorded: AtomicU64,
     uploaded: AtomicU64,
+    pub(crate) activity: Activity,
 }
 
 #[derive(Clone, Default)]
@@ -85,8 +86,8 @@ impl Guard {
     ) -> MetaResult<Arc<Guard>> {
         let (first, first_stripe) = (service.first_command(), service.next_stripe()?);
         let run = Run { incarnation: first_stripe.incarnation, first, id: seed, last: first };
-        let (known, state, recorded, uploaded) = Default::default();
-        let guard = Arc::new(Guard { service, witness, store, peers, run, first_stripe, known, state, recorded, uploaded });
+        let (known, state, recorded, uploaded, activity) = Default::default();
+        let guard = Arc::new(Guard { service, witness, store, peers, run, first_stripe, known, state, recorded, uploaded, activity });
         guard.compare("this data directory", &guard.witness.history()).await?;
         Ok(guard)
     }
@@ -200,12 +201,13 @@ impl Guard {
         });
     }
 
-    fn is_stale(&self) -> bool {
+    pub(crate) fn is_stale(&self) -> bool {
         self.state.get().verdict.is_some()
     }
 
     /// Returns the explanation.
     async fn refuse(&self, Verdict { found, recovered }: Verdict) -> String {
+        self.activity.note_error(found.clone());
         let has_other_voters = self.peers.as_ref().is_some_and(Peers::has_other_voters);
         if recovered && has_other_voters {
             // The node must keep running until the recovered leader replaces its log.
@@ -241,6 +243,7 @@ impl Guard {
         let Some((history, last)) = self.news(self.recorded.load(Ordering::Relaxed)) else { return false };
         self.witness.record(&history).await;
         self.recorded.store(last, Ordering::Relaxed);
+        self.activity.advance(1);
         true
     }
 
@@ -255,7 +258,7 @@ impl Guard {
             store.store_history(history.encode()).await.map(|()| self.uploaded.store(last, Ordering::Relaxed))
         };
         if let Err(why) = update.await {
-            tracing::warn!("cannot update the history of the metadata: {why}");
+            self.activity.warn(format!("cannot update the history of the metadata: {why}"));
         }
         true
     }

@@ -14,6 +14,7 @@ pub use leader::Leader;
 pub use upgrade::LevelStep;
 
 use crate::wire::{Call, NODE_REMOVED};
+use crate::{Activity, WorkerStatus};
 use crate::{Client, ClientDeps, Guard, LocalOsd, Machine, Witness};
 use holdfast_meta_manager::{Config, Error, Heartbeat, Request, Result, is_twin_refusal};
 use holdfast_meta_server::Replica;
@@ -81,6 +82,8 @@ pub struct Node {
     stored: Told<MapVersion>,
     leader: Mutex<Option<Arc<Leader>>>,
     stopping: Told<bool>,
+    heartbeats_sent: Activity,
+    maps_stored: Activity,
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -134,6 +137,8 @@ impl Node {
             leader: Mutex::default(),
             stopping: Told::default(),
             tasks: Mutex::default(),
+            heartbeats_sent: Activity::default(),
+            maps_stored: Activity::default(),
         });
         let leading = tokio::spawn(node.clone().lead());
         let _control = control.enter();
@@ -153,6 +158,12 @@ impl Node {
     /// The background work and the manager, while this node leads.
     pub fn leader(&self) -> Option<Arc<Leader>> {
         self.leader.lock().clone().filter(|leader| !leader.background.service.is_deposed())
+    }
+
+    /// The workers that every node has, whether it leads or not.
+    pub fn workers(&self) -> [WorkerStatus; 2] {
+        let has_ended = self.stopping.get();
+        [self.heartbeats_sent.status("heartbeat", has_ended, "calls"), self.maps_stored.status("map-store", has_ended, "maps")]
     }
 
     /// Waits, without a limit, until a stored map has this node up with its OSDs. Fails if the cluster refuses the node.
@@ -240,6 +251,11 @@ impl Node {
             let sent = self.client.link.call_leader(Call::Heartbeat(self.heartbeat()), HEARTBEAT_TIMEOUT);
             // The next heartbeat replaces a failed one.
             let (sent, ()) = futures::join!(timeout(HEARTBEAT_TIMEOUT, sent), sleep(self.config.heartbeat_every));
+            match &sent {
+                Ok(Ok(_)) => self.heartbeats_sent.advance(1),
+                Ok(Err(e)) => self.heartbeats_sent.note_error(e.to_string()),
+                Err(_) => self.heartbeats_sent.note_error("no leader answered in time".into()),
+            }
             if matches!(sent, Ok(Err(Error::Refused(why))) if is_twin_refusal(&why)) {
                 // A report waits until the leader knows whether the other process is still running.
                 let _ = self.report().await;
@@ -257,9 +273,12 @@ impl Node {
                 link.expelled.tell(|expelled| *expelled = Some(NODE_REMOVED));
             }
             match result {
-                Ok(()) => self.stored.tell(|stored| *stored = map.version),
+                Ok(()) => {
+                    self.maps_stored.advance(1);
+                    self.stored.tell(|stored| *stored = map.version);
+                }
                 Err(why) => {
-                    tracing::warn!("cannot store the cluster map: {why}");
+                    self.maps_stored.warn(format!("cannot store the cluster map: {why}"));
                     sleep(STORE_RETRY).await;
                 }
             }

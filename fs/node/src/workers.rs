@@ -1,7 +1,9 @@
-//! The workers of a single process or a leader, in one form for `status`. Their owners start and pace them.
+//! The background workers, in one form for `status`. Their owners start and pace them.
 
 use crate::{Background, Leader};
+use parking_lot::Mutex;
 use serde::Serialize;
+use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::time::Instant;
 
 #[derive(Debug, Serialize)]
@@ -22,7 +24,7 @@ pub struct WorkerStatus {
 type Task = (&'static str, bool, Option<(Instant, String)>);
 
 impl WorkerStatus {
-    fn new((name, has_ended, error): Task, (done, pending, unit): (u64, Option<u64>, &'static str)) -> WorkerStatus {
+    pub fn new((name, has_ended, error): Task, (done, pending, unit): (u64, Option<u64>, &'static str)) -> WorkerStatus {
         let state = match pending {
             _ if has_ended => "stopped",
             None => "running",
@@ -31,6 +33,33 @@ impl WorkerStatus {
         };
         let (last_error_age_s, last_error) = error.map(|(at, why)| (at.elapsed().as_secs(), why)).unzip();
         WorkerStatus { name, state, done, pending, unit, last_error, last_error_age_s }
+    }
+}
+
+/// The progress and the last error of a worker that does not count its backlog.
+#[derive(Default)]
+pub struct Activity {
+    done: AtomicU64,
+    error: Mutex<Option<(Instant, String)>>,
+}
+
+impl Activity {
+    pub fn advance(&self, units: usize) {
+        self.done.fetch_add(units as u64, Ordering::Relaxed);
+    }
+
+    /// Logs the error as a warning, and keeps it for `status`.
+    pub fn warn(&self, why: String) {
+        tracing::warn!("{why}");
+        self.note_error(why);
+    }
+
+    pub fn note_error(&self, why: String) {
+        *self.error.lock() = Some((Instant::now(), why));
+    }
+
+    pub fn status(&self, name: &'static str, has_ended: bool, unit: &'static str) -> WorkerStatus {
+        WorkerStatus::new((name, has_ended, self.error.lock().clone()), (self.done.load(Ordering::Relaxed), None, unit))
     }
 }
 
@@ -61,7 +90,8 @@ impl Background {
         let name = if self.collector.is_some() { "collector" } else { "reconciler" };
         let sweeper = self.reconciling.lock().as_ref().map(|task| (name, task.is_finished(), swept.last_error.clone()));
         let tasks = self.service.workers().into_iter().chain(self.repair.workers()).chain(sweeper);
-        tasks.map(|(name, has_ended, error)| WorkerStatus::new((name, has_ended, error), progress(name))).collect()
+        let guard = self.guard.as_ref().map(|guard| guard.activity.status("guard", guard.is_stale(), "updates"));
+        tasks.map(|(name, has_ended, error)| WorkerStatus::new((name, has_ended, error), progress(name))).chain(guard).collect()
     }
 }
 

@@ -11,6 +11,7 @@ use holdfast_objstore_base::real::{RealClock, RealDisk};
 use holdfast_objstore_osd::log;
 use holdfast_objstore_osd::service::superblock::{LOG_DIR, Superblock};
 use holdfast_objstore_osd::{Config, FormatOptions, Inspect, Osd, inspect, restore_superblock};
+use holdfast_objstore_proto::shard::ShardService;
 use holdfast_objstore_proto::{DeviceId, OsdId};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,6 +22,8 @@ pub const ROOT_FILE: &str = "superblock.snapshot";
 /// An OSD in service, with the faults that its start found.
 pub struct Opened {
     pub osd: Osd,
+    /// How others reach it.
+    pub service: Arc<dyn ShardService>,
     pub faults: usize,
 }
 
@@ -38,7 +41,21 @@ pub struct Opening {
 
 /// Opens one OSD. An error is the sentence that says why it is lost; nothing was changed then.
 pub async fn open_one(id: OsdId, path: &Path, life: &Life, with: Opening) -> Result<Opened, String> {
-    let disk = &with.disk;
+    let allocation = if with.disk.is_device(path) { log::Allocation::Whole } else { log::Allocation::OnDemand(with.level) };
+    let config =
+        Config { capacity_bytes: with.part, cache_bytes: with.cache_bytes, device: Some(with.device), allocation, ..Config::default() };
+    open_configured(with.cluster, id, path, life, &(with.disk as Arc<dyn Disk>), config).await
+}
+
+/// Like [`open_one`], on any disk.
+pub async fn open_configured(
+    cluster: u128,
+    id: OsdId,
+    path: &Path,
+    life: &Life,
+    disk: &Arc<dyn Disk>,
+    config: Config,
+) -> Result<Opened, String> {
     let mut found = inspect(&**disk, path).map_err(|e| e.to_string())?;
     let damage = match &found {
         Inspect::Damaged(why) => Some(why.clone()),
@@ -48,7 +65,7 @@ pub async fn open_one(id: OsdId, path: &Path, life: &Life, with: Opening) -> Res
     if let Some(why) = damage
         && let Ok(log_id) = u128::from_str_radix(&life.log, 16)
     {
-        let known = Superblock { cluster: with.cluster, log_id, device: 0, created_ns: 0, osd: id, whole: true };
+        let known = Superblock { cluster, log_id, device: 0, created_ns: 0, osd: id, whole: true };
         if restore_superblock(&**disk, path, &known).map_err(|e| e.to_string())? {
             tracing::warn!("{id}: {} was damaged ({why}), and its superblock is rewritten", path.display());
             found = Inspect::Osd(known);
@@ -60,9 +77,6 @@ pub async fn open_one(id: OsdId, path: &Path, life: &Life, with: Opening) -> Res
         Inspect::Damaged(why) => return Err(format!("{} is damaged: {why}", path.display())),
         _ => return Err(format!("{} is not this OSD", path.display())),
     }
-    let allocation = if disk.is_device(path) { log::Allocation::Whole } else { log::Allocation::OnDemand(with.level) };
-    let config =
-        Config { capacity_bytes: with.part, cache_bytes: with.cache_bytes, device: Some(with.device), allocation, ..Config::default() };
     let (osd, start) = Osd::open(disk.clone(), path, config).await.map_err(|e| e.to_string())?;
     tracing::debug!("{id}: {} shards, {} records replayed", start.shards, start.recovery.records);
     // Where places are not readable, records are gone for another reason.
@@ -82,7 +96,7 @@ pub async fn open_one(id: OsdId, path: &Path, life: &Life, with: Opening) -> Res
             path.display()
         );
     }
-    Ok(Opened { osd, faults })
+    Ok(Opened { service: Arc::new(osd.clone()), osd, faults })
 }
 
 /// Refuses a folder that shows less than is known of it: a copy of a former time, put back. It must not be opened: that would make it

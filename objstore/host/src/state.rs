@@ -46,7 +46,7 @@ pub struct OsdState {
 impl OsdState {
     /// `watched`: there are others on other devices, which go on when this one hangs. `filling`: it does not hold yet what it should.
     pub fn open(id: OsdId, path: PathBuf, opened: Opened, watched: bool, filling: bool) -> OsdState {
-        let service: Arc<dyn ShardService> = Arc::new(opened.osd.clone());
+        let service = opened.service;
         let watched = watched.then(|| Watched::new(service.clone(), PATIENCE));
         let service = watched.clone().map_or(service, |w| w as Arc<dyn ShardService>);
         OsdState {

@@ -53,6 +53,7 @@ pub(crate) struct Inner {
     pub hashers: OnceLock<Hashers>,
     pub config: Config,
     pub default_code: OnceLock<Box<dyn Fn() -> Code + Send + Sync>>,
+    pub on_expiry: OnceLock<Box<dyn Fn(Result<usize, String>) + Send + Sync>>,
     pub metrics: Metrics,
     /// The door is on its way out: nobody waits any more for what may not come.
     pub closing: AtomicBool,
@@ -119,6 +120,7 @@ impl Door {
             hashers: OnceLock::new(),
             config,
             default_code: OnceLock::new(),
+            on_expiry: OnceLock::new(),
             metrics,
             closing: AtomicBool::new(false),
         })))
@@ -127,6 +129,11 @@ impl Door {
     /// Takes the code of new buckets from `current` instead of [`Config::code`]. Only the first call has an effect.
     pub fn track_default_code(&self, current: impl Fn() -> Code + Send + Sync + 'static) {
         self.0.default_code.get_or_init(|| Box::new(current));
+    }
+
+    /// Reports how many expired uploads each sweep aborted, or why it failed. Only the first call has an effect.
+    pub fn report_expiry(&self, report: impl Fn(Result<usize, String>) + Send + Sync + 'static) {
+        self.0.on_expiry.get_or_init(|| Box::new(report));
     }
 
     /// Moves the MD5 of large uploads off the connections' threads. The simulation, which has one thread, does not call this.

@@ -20,6 +20,7 @@ pub async fn run(door: Arc<Inner>, idle_max: Duration) {
         let cutoff = OffsetDateTime::now_utc().unix_timestamp_nanos() - idle_max.as_nanos() as i128;
         if let Err(e) = sweep(&door, cutoff.try_into().unwrap_or(TimeNs::MIN)).await {
             tracing::warn!("cannot abort expired multipart uploads; will try again: {e}");
+            door.on_expiry.get().inspect(|report| report(Err(e.to_string())));
         }
         tokio::time::sleep((idle_max / 4).clamp(PERIOD_MIN, PERIOD_MAX)).await;
     }
@@ -30,7 +31,10 @@ async fn sweep(door: &Inner, cutoff: TimeNs) -> S3Result<()> {
     for bucket in session.meta.buckets().await.map_err(error::meta)? {
         match sweep_bucket(door, &session, bucket.id, cutoff).await {
             Ok(0) | Err(MetaError::NoSuchBucket) => {}
-            Ok(count) => tracing::info!("aborted {count} expired multipart uploads in bucket {}", String::from_utf8_lossy(&bucket.name)),
+            Ok(count) => {
+                tracing::info!("aborted {count} expired multipart uploads in bucket {}", String::from_utf8_lossy(&bucket.name));
+                door.on_expiry.get().inspect(|report| report(Ok(count)));
+            }
             Err(e) => return Err(error::meta(e)),
         }
     }

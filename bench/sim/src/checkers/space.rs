@@ -2,11 +2,23 @@
 
 use crate::cluster::Running;
 use holdfast_meta_client::Meta;
+use holdfast_meta_server::image::{Piece, Root};
 use holdfast_objstore_client::Upkeep;
 use holdfast_objstore_proto::meta::Command;
 use holdfast_objstore_proto::shard::ShardService;
 use holdfast_objstore_proto::{OsdId, StripeId};
 use std::collections::BTreeMap;
+
+fn newest_root(running: &Running) -> Option<Root> {
+    Root::decode(&running.roots.newest()?).ok()
+}
+
+/// The images of the newest root. Fewer than two `open` OSDs can take no snapshot, so those that the boot found stay.
+fn images(running: &Running, open: usize) -> Vec<Piece> {
+    let found = running.found.iter().filter(|_| open < 2).flat_map(|root| root.pieces.clone());
+    let found: BTreeMap<_, _> = found.rev().map(|piece| (piece.applied, piece)).collect();
+    newest_root(running).map_or_else(|| found.into_values().collect(), |root| root.pieces)
+}
 
 /// What still holds something though every file is gone; `None`: nothing does.
 pub fn held(running: &Running) -> Option<String> {
@@ -15,7 +27,7 @@ pub fn held(running: &Running) -> Option<String> {
         return Some("the metadata cannot be read".into());
     };
     let standing = running.cluster.standing();
-    let snapshot = running.roots.images(standing.iter().filter(|s| s.up && !s.leaving).count());
+    let snapshot = images(running, standing.iter().filter(|s| s.up && !s.leaving).count());
     let named: usize = snapshot.iter().map(|p| p.stripes.len()).sum();
     // The buckets' roots, the clients' folder and the snapshot's images.
     let inodes = buckets.len() + 1 + snapshot.len();
@@ -23,7 +35,7 @@ pub fn held(running: &Running) -> Option<String> {
         let images = format!("{} images of {named} stripes are named, {:?}", snapshot.len(), status.snapshot);
         return Some(format!("metadata holds {:?}, {} orphans queued; {images}", status.stats, status.orphans_queued));
     }
-    let queues = running.repair.progress();
+    let queues = running.single.background.repair.progress();
     // A shard of the snapshot on an OSD that is away comes back with it.
     let up = |osd: &OsdId| standing.iter().any(|s| s.osd == *osd && s.up);
     let away = stripes.iter().filter(|s| !s.osds.iter().all(up)).count();
@@ -33,7 +45,7 @@ pub fn held(running: &Running) -> Option<String> {
             queues.state, queues.queued, queues.waiting, queues.lost
         ));
     }
-    let osds = running.osds.lock().clone();
+    let osds = running.osds();
     let known = |osd: OsdId| stripes.iter().filter(|s| s.osds.contains(&osd)).count();
     let holding = osds.iter().filter(|o| o.failure().is_none() && o.shards() > known(o.osd()));
     let held: Vec<String> = holding.map(|o| format!("{} holds {} shards", o.osd(), o.shards())).collect();
@@ -54,7 +66,7 @@ pub async fn orphan(running: &Running, closed: bool) -> Option<String> {
     let service = &running.service;
     let Ok((_, ranges)) = service.closed_ranges() else { return None };
     // One that was given up is looked at again when it is back.
-    let serving = running.services.lock().clone();
+    let serving = running.single.osds.services();
     for osd in serving.iter().filter(|o| o.failure().is_none()) {
         let Ok(held) = osd.list(None, usize::MAX).await else { continue };
         let ids: Vec<StripeId> = held.iter().map(|k| k.stripe).collect();
@@ -80,9 +92,9 @@ pub async fn orphan(running: &Running, closed: bool) -> Option<String> {
 
 /// An OSD, of those that were never hurt, that has much less free than it had when it was new, beside what the metadata's snapshot takes.
 pub fn not_returned(running: &Running, fresh: &BTreeMap<OsdId, u64>, slack: u64) -> Option<String> {
-    let snapshot = running.roots.newest().map_or(0, |r| r.bytes().0 + r.bytes().1);
+    let snapshot = newest_root(running).map_or(0, |r| r.bytes().0 + r.bytes().1);
     let slack = slack + 2 * snapshot;
-    running.osds.lock().iter().find_map(|o| {
+    running.osds().iter().find_map(|o| {
         let (free, had) = (o.space().free, *fresh.get(&o.osd())?);
         (free + slack < had).then(|| format!("{} has {free} bytes free and nothing in it, and had {had} when it was new", o.osd()))
     })

@@ -49,7 +49,11 @@ fn a_leader_lists_its_workers() {
         let has_started = |workers: &Vec<WorkerStatus>| workers.iter().any(|worker| worker.name == "repair");
         let workers = world.wait_for("repair to start", || Some(leader.workers()).filter(has_started)).await?;
         let listed = |name: &str| workers.iter().filter(|worker| worker.name == name).count();
-        assert_eq!(["orphans", "reaper", "packer", "repair", "rebalance", "reconciler", "manager"].map(listed), [1; 7], "{workers:?}");
+        assert_eq!(
+            ["orphans", "reaper", "packer", "repair", "rebalance", "reconciler", "guard", "manager"].map(listed),
+            [1; 8],
+            "{workers:?}"
+        );
         assert!(workers.iter().all(|worker| worker.state != "stopped" && !worker.unit.is_empty()), "{workers:?}");
         Ok(())
     });

@@ -62,3 +62,8 @@ fn a_root_that_names_a_deleted_stripe_is_found() {
 fn a_fence_that_is_missing_is_found() {
     found(Bug::MissingFence, 200, &["fences", "space"]);
 }
+
+#[test]
+fn a_replacement_of_an_osd_that_is_needed_is_found() {
+    found(Bug::UncheckedReplace, 60, &["durability", "right bytes"]);
+}

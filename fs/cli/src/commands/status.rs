@@ -127,7 +127,7 @@ fn store_line(store: &Value) -> Option<String> {
     Some(format!("{} is {}{why}, {} to upload", store["url"].as_str()?, text(&store["state"]), size(&store["buffered_bytes"])))
 }
 
-/// Empty without a leader, or with a leader that does not list its workers.
+/// Empty for a process that does not list its workers.
 fn worker_table(status: &Value) -> String {
     let Some(workers) = status["workers"].as_array().filter(|workers| !workers.is_empty()) else { return String::new() };
     let mut out = format!("\n{:<11} {:<8} {:>14} {:>14}  LAST ERROR\n", "WORKER", "STATE", "DONE", "PENDING");

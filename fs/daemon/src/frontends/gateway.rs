@@ -116,6 +116,10 @@ pub(crate) async fn start(
             if let Some(cluster) = cluster {
                 door.track_default_code(move || cluster.map().code);
             }
+            if options.upload_expiry.is_some() {
+                let activity = crate::loops::register("s3-expiry", "uploads");
+                door.report_expiry(move |swept| swept.map_or_else(|why| activity.note_error(why), |aborted| activity.advance(aborted)));
+            }
             door.start_hashing_threads(threads)?;
             anyhow::Ok((server, door))
         };

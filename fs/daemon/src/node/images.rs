@@ -154,7 +154,8 @@ async fn snapshot(node: &LocalNode) -> Answer {
 
 async fn upgrade(node: &LocalNode) -> Answer {
     let mode = node.mode.clone();
-    let upgraded = node.data.spawn(async move { mode.upgrade().await });
+    let osds = node.storage.osds.clone();
+    let upgraded = node.data.spawn(async move { mode.upgrade(&osds).await });
     let previous = upgraded.await.map_err(|e| format!("the data thread ended: {e}"))?.map_err(|e| format!("{e:#}"))?;
     Ok((json!({ "previous_format_level": previous.0, "format_level": node.storage.layout.level.get().0 }), Vec::new()))
 }

@@ -18,7 +18,7 @@ use super::images::Answer;
 use super::status::{Reporter, losses, merge};
 use super::{Leading, LocalNode, Mode, join};
 use crate::storage::files::{self, NodeFile};
-use crate::storage::osds::OsdManager;
+use crate::storage::osds::{OsdManager, OsdSet};
 use crate::storage::{LogOptions, Storage, etcd, random_u128, store};
 use crate::worker::Worker;
 use anyhow::Context;
@@ -201,7 +201,7 @@ impl Mode for Member {
     fn on_leader<'a>(&'a self, _: &'a LocalNode, request: Request) -> BoxFuture<'a, Answer> {
         Box::pin(async move { self.forward(To::Leader, &request).await })
     }
-    fn upgrade(&self) -> BoxFuture<'_, anyhow::Result<FormatLevel>> {
+    fn upgrade<'a>(&'a self, _: &'a Arc<OsdSet>) -> BoxFuture<'a, anyhow::Result<FormatLevel>> {
         Box::pin(async { Ok(self.node.upgrade().await?) })
     }
     fn failure(&self) -> Option<String> {

@@ -1,6 +1,5 @@
 //! A single process: the metadata and the OSDs on the data thread, connected by function calls.
 
-mod osds;
 mod status;
 
 use super::forward::Request;
@@ -9,6 +8,7 @@ use super::member::Member;
 use super::{Leading, LocalNode, Mode, upkeep};
 use crate::storage::osds::{OsdManager, OsdSet};
 use crate::storage::{LogOptions, Storage, random_u128};
+use holdfast_fs_node::osds::Single;
 use holdfast_fs_node::{Background, BackgroundDeps, Guard, Store, ensure_home};
 use holdfast_meta_client::MetaService;
 use holdfast_meta_server::Service;
@@ -19,44 +19,34 @@ use holdfast_objstore_client::{Cluster, Config, Objects};
 use holdfast_objstore_proto::Code;
 use prometheus_client::registry::Registry;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
-pub struct Single {
-    background: Background,
-    osds: Arc<OsdSet>,
-    unconfirmed: Arc<AtomicBool>,
-    lacking: status::Lacking,
-}
-
-impl Single {
-    pub async fn open(storage: &mut Storage, log: &LogOptions, registry: &mut Registry) -> anyhow::Result<Single> {
-        let (code, osds) = (storage.layout.code, storage.osds.clone());
-        let store = Store::new(osds.services(), storage.budget.clone(), storage.objects_config(Config::default()));
-        osds.list().iter().filter(|o| o.draining()).for_each(|o| store.objects.set_leaving(o.id, true));
-        if storage.layout.lost_home().is_some() {
-            storage.rebuild_metadata(log, store.objects.clone()).await?;
-        }
-        storage.read_snapshots_from(log, store.objects.clone());
-        if storage.store.is_some() {
-            storage.accept_rollback(log)?;
-        }
-        let service = storage.open_metadata(log, registry, Service::open).await?;
-        // The guard refuses stale metadata where the log or the data is stored elsewhere.
-        let guard = if storage.store.is_some() || log.external.is_some() {
-            let (external, seed) = (store.objects.external().cloned(), random_u128() as u64);
-            Some(Guard::single(service.clone(), storage.witness.clone(), external, seed).await.map_err(anyhow::Error::msg)?)
-        } else {
-            None
-        };
-        let (scrubs, unconfirmed, clock) = (upkeep::scrub_file(osds.clone()), storage.unconfirmed.clone(), Arc::new(RealClock));
-        let deps = BackgroundDeps { service, code, clock, scrubs, unconfirmed, guard, osds: Arc::new(move || osds.services()) };
-        let background = Background::new(&store, deps);
-        background.service.make_snapshots(background.packs.clone(), storage.roots.clone(), code);
-        background.fence_osds().await;
-        ensure_home(&*background.service, code, crate::owner()).await?;
-        storage.roots.attach(background.repair.clone());
-        Ok(Single { background, osds: storage.osds.clone(), unconfirmed: storage.unconfirmed.clone(), lacking: Default::default() })
+pub async fn open(storage: &mut Storage, log: &LogOptions, registry: &mut Registry) -> anyhow::Result<Single> {
+    let (code, osds) = (storage.layout.code, storage.osds.clone());
+    let store = Store::new(osds.services(), storage.budget.clone(), storage.objects_config(Config::default()));
+    osds.list().iter().filter(|o| o.draining()).for_each(|o| store.objects.set_leaving(o.id, true));
+    if storage.layout.lost_home().is_some() {
+        storage.rebuild_metadata(log, store.objects.clone()).await?;
     }
+    storage.read_snapshots_from(log, store.objects.clone());
+    if storage.store.is_some() {
+        storage.accept_rollback(log)?;
+    }
+    let service = storage.open_metadata(log, registry, Service::open).await?;
+    // The guard refuses stale metadata where the log or the data is stored elsewhere.
+    let guard = if storage.store.is_some() || log.external.is_some() {
+        let (external, seed) = (store.objects.external().cloned(), random_u128() as u64);
+        Some(Guard::single(service.clone(), storage.witness.clone(), external, seed).await.map_err(anyhow::Error::msg)?)
+    } else {
+        None
+    };
+    let (scrubs, unconfirmed, clock) = (upkeep::scrub_file(osds.clone()), storage.unconfirmed.clone(), Arc::new(RealClock));
+    let deps = BackgroundDeps { service, code, clock, scrubs, unconfirmed, guard, osds: Arc::new(move || osds.services()) };
+    let background = Background::new(&store, deps);
+    background.service.make_snapshots(background.packs.clone(), storage.roots.clone(), code);
+    background.fence_osds().await;
+    ensure_home(&*background.service, code, crate::owner()).await?;
+    storage.roots.attach(&background.repair);
+    Ok(Single::new(background, storage.osds.table.clone(), storage.unconfirmed.clone()))
 }
 
 impl Mode for Single {
@@ -78,8 +68,8 @@ impl Mode for Single {
     fn on_leader<'a>(&'a self, node: &'a LocalNode, request: Request) -> BoxFuture<'a, Answer> {
         Box::pin(request.run(node))
     }
-    fn upgrade(&self) -> BoxFuture<'_, anyhow::Result<FormatLevel>> {
-        Box::pin(self.osds.upgrade(&self.background.service))
+    fn upgrade<'a>(&'a self, osds: &'a Arc<OsdSet>) -> BoxFuture<'a, anyhow::Result<FormatLevel>> {
+        Box::pin(osds.upgrade(&self.background.service))
     }
     fn failure(&self) -> Option<String> {
         self.background.service.status().failed

@@ -3,12 +3,13 @@
 pub(super) mod clocks;
 mod fullness;
 mod weak_codes;
+mod workers;
 
 use super::debt::Debt;
 use super::forward::Request;
 use super::health::health;
 use super::{Leading, LocalNode};
-use crate::storage::osds::{OsdAuthority, OsdSet, OsdState};
+use crate::storage::osds::{OsdAuthority, OsdState, OsdTable};
 use crate::storage::{etcd, mirrors, snapshots, store};
 use holdfast_fs_node::{Health, Node, To, Verdict, WorkerStatus};
 use holdfast_meta_server::Status;
@@ -54,7 +55,7 @@ pub struct Loss {
 }
 
 /// Each OSD that does not hold what it should: out of service, or found damaged.
-pub fn losses(osds: &OsdSet, authority: &dyn OsdAuthority, is_needed: impl Fn(OsdId) -> bool) -> Vec<Loss> {
+pub fn losses(osds: &OsdTable, authority: &dyn OsdAuthority, is_needed: impl Fn(OsdId) -> bool) -> Vec<Loss> {
     let loss = |o: &Arc<OsdState>| {
         let (needed, why) = match (o.failure(), authority.damage(o)) {
             (Some(why), _) if !is_needed(o.id) => (false, format!("{} is lost, and nothing that is stored needs it: {why}", o.id)),
@@ -80,6 +81,10 @@ pub async fn document(r: &LocalNode) -> Value {
     if let Some(member) = r.mode.member() {
         add_node_releases(&mut document, &member.node).await;
     }
+    // The leader may be of a release that lists none.
+    let mut listed = document["workers"].as_array().cloned().unwrap_or_default();
+    listed.extend(workers::local(r, &meta).iter().map(|worker| json!(worker)));
+    merge(&mut document, json!({ "workers": listed }));
     store::add_status(&mut document, r.storage.store.as_ref()).await;
     etcd::add_status(&mut document, &r.storage.layout, &meta);
     merge(&mut document, json!({ "node": r.storage.layout.member.map(|own| own.node), "io_engine": r.io_engine }));

@@ -86,9 +86,10 @@ pub async fn watch(node: &LocalNode) {
     let (osds, settings) = (&node.storage.osds, ClusterMap::empty(node.storage.layout.code));
     let mut lost: BTreeMap<OsdId, Instant> = failed(osds).into_iter().map(|osd| (osd, Instant::now())).collect();
     let mut left: BTreeMap<OsdId, Weak<OsdState>> = BTreeMap::new();
-    let mut hung = BTreeSet::new();
+    let (activity, mut hung) = (crate::loops::register("osd-losses", "checks"), BTreeSet::new());
     loop {
         tokio::time::sleep(WATCH_EVERY).await;
+        activity.advance(1);
         look_at_state(node);
         let hang = hanging(osds);
         if std::mem::replace(&mut hung, hang).iter().any(|osd| !hung.contains(osd)) {
@@ -113,6 +114,7 @@ pub async fn watch(node: &LocalNode) {
             }
             let why = state.failure().unwrap_or_default();
             tracing::error!("{osd} is lost ({why}): its shards are rebuilt on other OSDs where possible");
+            activity.note_error(format!("{osd} is lost: {why}"));
             state.give_up();
             let weak = Arc::downgrade(&state);
             if state.hangs() {

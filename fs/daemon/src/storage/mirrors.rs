@@ -36,12 +36,6 @@ fn reached(end: &LogEnd) -> Option<Reached> {
     Some(Reached { log, start: end.start, number: end.record, closed: end.closed })
 }
 
-/// How far the log has come, as the cluster file keeps it.
-pub fn log_end(reached: Reached) -> LogEnd {
-    let Reached { log, start, number, closed } = reached;
-    LogEnd { start, record: number, closed, log: format!("{log:032x}") }
-}
-
 /// What the log of a running cluster is told when its folders have changed. `renewed`: those that lie on another device than before, or were made anew.
 /// `lost`: those that are not looked at, and not counted on any more. Blocks.
 pub fn devices(layout: &Layout, disk: &dyn Disk, renewed: Vec<Place>, lost: &[Place]) -> Devices {

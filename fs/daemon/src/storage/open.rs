@@ -1,11 +1,13 @@
 //! The open storage of a process, and opening the metadata on top of it.
 
 use super::osds::OsdSet;
-use super::snapshots::{self, Roots};
+use super::snapshots;
 use super::{mirrors, store, witness};
 use crate::settings::{Limits, Shares};
 use anyhow::bail;
+use holdfast_fs_node::osds::Roots;
 use holdfast_fs_node::{Packs, Witness};
+use holdfast_meta_log::Blocking;
 use holdfast_meta_log::raft::mirror::undecided;
 use holdfast_meta_server::{Deps, External, Moved, OpenError, superblock};
 use holdfast_objstore_base::budget::Budget;
@@ -22,7 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 pub struct Storage {
-    /// The layout at startup. [`OsdSet::layout`] has the current one.
+    /// The layout at startup. `osds` has the current one.
     pub layout: Layout,
     pub shares: Shares,
     pub limits: Limits,
@@ -60,7 +62,7 @@ impl Storage {
         let osds = Arc::new(OsdSet::new(layout.clone(), states, disk.clone(), locks, shares));
         osds.remember(None)?;
         let unconfirmed = Arc::new(AtomicBool::new(false));
-        let roots = Roots::new(disk, layout.code, osds.list(), unconfirmed.clone());
+        let roots = Roots::new(disk, Blocking::Pool, layout.code, osds.list(), unconfirmed.clone());
         let witness = witness::open(&osds);
         Ok((late, Storage { layout, shares, limits, budget, osds, store, roots, unconfirmed, witness, rebuilt: None }))
     }

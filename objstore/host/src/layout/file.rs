@@ -2,6 +2,7 @@
 
 use super::{COPY, FILE, FORMAT};
 use anyhow::{Context, ensure};
+use holdfast_meta_log::raft::mirror::Reached;
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_base::disk::{Disk, DiskError};
 use holdfast_objstore_base::level::FormatLevel;
@@ -97,6 +98,10 @@ pub struct LogEnd {
 }
 
 impl LogEnd {
+    pub fn of(Reached { log, start, number, closed }: Reached) -> LogEnd {
+        LogEnd { start, record: number, closed, log: format!("{log:032x}") }
+    }
+
     /// What is known once this is `told`, which may be older; a log of another id takes the place of the one before.
     pub fn newer(known: Option<LogEnd>, told: Option<LogEnd>) -> Option<LogEnd> {
         match (known, told) {
@@ -259,7 +264,7 @@ pub fn decode(bytes: &[u8], path: &Path) -> anyhow::Result<ClusterFile> {
 }
 
 /// The file with the highest epoch. Of equal ones the first, with the most that any of them knows: some may be from before.
-pub(crate) fn newest(files: &[Option<ClusterFile>]) -> Option<ClusterFile> {
+pub fn newest(files: &[Option<ClusterFile>]) -> Option<ClusterFile> {
     let mut known = files.iter().flatten().rev().max_by_key(|f| f.epoch)?.clone();
     for file in files.iter().flatten().filter(|f| f.epoch == known.epoch && f.cluster == known.cluster) {
         known.metadata_log = known.metadata_log.max(file.metadata_log.clone());

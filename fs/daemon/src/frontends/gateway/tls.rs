@@ -76,15 +76,16 @@ impl Files {
 
     /// Compares contents, because renewal tools replace files, symbolic links and whole directories.
     fn watch(&self, mut loaded: Contents, served: &Weak<Served>) {
-        let mut reported = None;
+        let (activity, mut reported) = (crate::loops::register("s3-tls", "checks"), None);
         loop {
             std::thread::sleep(RELOAD_INTERVAL);
             let Some(served) = served.upgrade() else { return };
             let problem = self.reload(&mut loaded, &served).err().map(|e| format!("{e:#}"));
             if let Some(why) = problem.as_ref().filter(|_| problem != reported) {
-                tracing::warn!("the previous TLS certificate stays in use: {why}");
+                activity.warn(format!("the previous TLS certificate stays in use: {why}"));
             }
             reported = problem;
+            activity.advance(1);
         }
     }
 

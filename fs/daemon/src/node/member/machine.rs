@@ -3,9 +3,9 @@
 use crate::node::{LocalNode, forward, upkeep};
 use crate::storage::files::{self, NodeFile};
 use crate::storage::osds::{OsdSet, OsdState};
-use crate::storage::snapshots::Roots;
 use crate::storage::{Storage, mirrors};
 use bytes::Bytes;
+use holdfast_fs_node::osds::Roots;
 use holdfast_fs_node::{Background, LevelStep, LocalOsd, Machine};
 use holdfast_meta_server::Replica;
 use holdfast_objstore_base::BoxFuture;
@@ -131,7 +131,7 @@ impl Machine for LocalMachine {
         if layout.backends.etcd.is_some() {
             background.service.make_snapshots(background.packs.clone(), self.roots.clone(), background.packs.code);
         } else if !layout.is_replicated() {
-            self.roots.attach(background.repair.clone());
+            self.roots.attach(&background.repair);
             background.service.make_snapshots(background.packs.clone(), self.roots.clone(), layout.code);
         }
     }

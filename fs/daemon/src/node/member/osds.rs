@@ -2,12 +2,12 @@
 
 use super::Member;
 use crate::node::forward::{Request, Scan};
-use crate::storage::osds::{Change, OsdAuthority, OsdManager, OsdState};
+use crate::storage::osds::{Change, OsdAuthority, OsdHost, OsdState};
 use anyhow::{Context, bail, ensure};
+use holdfast_fs_node::osds::steps;
 use holdfast_fs_node::{Change as MapChange, To};
 use holdfast_meta_server::Service;
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_host::layout::Standing;
 use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, OsdState as MapState};
 use std::sync::Arc;
@@ -19,13 +19,13 @@ impl OsdAuthority for Member {
     fn metadata(&self) -> Option<Arc<Service>> {
         self.replica.as_ref().map(|replica| replica.local())
     }
-    fn change<'a>(&'a self, local: &'a OsdManager, change: Change) -> BoxFuture<'a, anyhow::Result<String>> {
+    fn change<'a>(&'a self, local: &'a dyn OsdHost, change: Change) -> BoxFuture<'a, anyhow::Result<String>> {
         Box::pin(route_change(local, self, change))
     }
     fn new_osd_id(&self) -> BoxFuture<'_, anyhow::Result<OsdId>> {
         Box::pin(async { Ok(self.node.reserve_osd().await?) })
     }
-    fn refuse_needed<'a>(&'a self, osd: &'a OsdState) -> BoxFuture<'a, anyhow::Result<()>> {
+    fn refuse_needed<'a>(&'a self, _: &'a dyn OsdHost, osd: &'a OsdState) -> BoxFuture<'a, anyhow::Result<()>> {
         Box::pin(async { Ok(self.node.change(MapChange::ReleaseOsd(osd.id)).await.map(drop)?) })
     }
     fn damage(&self, osd: &OsdState) -> Option<String> {
@@ -34,14 +34,15 @@ impl OsdAuthority for Member {
 }
 
 /// Applies the leader's decisions to the local OSDs for as long as it is polled.
-pub async fn track_cluster(local: &OsdManager, member: &Member) {
-    let mut scans = Vec::new();
+pub async fn track_cluster(local: &dyn OsdHost, member: &Member) {
+    let (activity, mut scans) = (crate::loops::register("osd-map", "checks"), Vec::new());
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        if let Ok(_one) = local.osds.change.try_lock()
+        activity.advance(1);
+        if let Ok(_one) = local.table().change.try_lock()
             && let Err(e) = apply_map(local, member.node.id(), &member.map()).await
         {
-            tracing::warn!("cannot apply the cluster map to the local OSDs: {e:#}");
+            activity.warn(format!("cannot apply the cluster map to the local OSDs: {e:#}"));
         }
         if member.node.is_ready() {
             scans = check_repairs(local, member, scans).await;
@@ -50,11 +51,11 @@ pub async fn track_cluster(local: &OsdManager, member: &Member) {
 }
 
 /// Marks new and damaged OSDs as whole once the leader has scanned and repaired them. Returns the scans still awaited.
-async fn check_repairs(local: &OsdManager, member: &Member, earlier: Vec<(Arc<OsdState>, Scan)>) -> Vec<(Arc<OsdState>, Scan)> {
+async fn check_repairs(local: &dyn OsdHost, member: &Member, earlier: Vec<(Arc<OsdState>, Scan)>) -> Vec<(Arc<OsdState>, Scan)> {
     let mut awaited = Vec::new();
     let incomplete =
         |osd: &Arc<OsdState>| osd.failure().is_none() && (osd.rebuilding() || osd.damage().is_some() || osd.lost_segments() > 0);
-    for osd in local.osds.list().into_iter().filter(incomplete) {
+    for osd in local.table().list().into_iter().filter(incomplete) {
         let earlier = earlier.iter().find(|(known, _)| Arc::ptr_eq(known, &osd)).map(|(_, scan)| *scan);
         let reply = member.forward(To::Leader, &Request::Scan { osd: osd.id, earlier }).await;
         let Some(scan) = reply.ok().and_then(|(scan, _)| serde_json::from_value::<Scan>(scan).ok()) else { continue };
@@ -71,16 +72,16 @@ async fn check_repairs(local: &OsdManager, member: &Member, earlier: Vec<(Arc<Os
 }
 
 /// Runs a change where it belongs: on this node, on the OSD's node or on the leader.
-async fn route_change(local: &OsdManager, member: &Member, change: Change) -> anyhow::Result<String> {
+async fn route_change(local: &dyn OsdHost, member: &Member, change: Change) -> anyhow::Result<String> {
     let decision = match change {
         Change::Add(dir, format) => {
             ensure!(
-                local.osds.layout().member.is_some_and(|own| own.roles.osd),
+                local.table().layout().member.is_some_and(|own| own.roles.osd),
                 "this node does not have the osd role; nothing was changed"
             );
             return change_here(local, member, local.add(dir, format)).await;
         }
-        Change::Replace(id, dir, format) if local.osds.get(id).is_some() => {
+        Change::Replace(id, dir, format) if local.table().get(id).is_some() => {
             return change_here(local, member, local.replace(id, dir, format)).await;
         }
         Change::Replace(id, dir, format) => {
@@ -97,15 +98,15 @@ async fn route_change(local: &OsdManager, member: &Member, change: Change) -> an
         Change::Remove(id) => MapChange::RemoveOsd(id),
     };
     let said = member.node.change(decision).await?;
-    let _one = local.osds.change.lock().await;
+    let _one = local.table().change.lock().await;
     let map = member.node.current_map().await?;
     apply_map(local, member.node.id(), &map).await?;
     Ok(said)
 }
 
 /// Runs `change` under the change lock, and reports the result to the leader.
-async fn change_here(local: &OsdManager, member: &Member, change: impl Future<Output = anyhow::Result<String>>) -> anyhow::Result<String> {
-    let _one = local.begin_change().await?;
+async fn change_here(local: &dyn OsdHost, member: &Member, change: impl Future<Output = anyhow::Result<String>>) -> anyhow::Result<String> {
+    let _one = local.table().begin_change().await?;
     let said = change.await?;
     if let Err(e) = member.node.report().await {
         tracing::warn!("the leader learns of the change with a later heartbeat: {e}");
@@ -114,24 +115,22 @@ async fn change_here(local: &OsdManager, member: &Member, change: impl Future<Ou
 }
 
 /// Closes removed OSDs and records which ones drain. The caller holds the change lock.
-async fn apply_map(local: &OsdManager, own: NodeId, map: &ClusterMap) -> anyhow::Result<()> {
+async fn apply_map(local: &dyn OsdHost, own: NodeId, map: &ClusterMap) -> anyhow::Result<()> {
     // A removed node exits and leaves its directories as they are.
     if !map.nodes.contains_key(&own) {
         return Ok(());
     }
-    for state in local.osds.list() {
+    for state in local.table().list() {
         let id = state.id;
         match map.osds.get(&id).map(|osd| matches!(osd.state, MapState::Draining | MapState::Sealed)) {
             None if u32::from(id.0) < map.next_osd => {
-                local.drop_place(id).await?;
-                let said = local.close_removed(&state).await;
+                steps::drop_place(local, id).await?;
+                let said = steps::close_removed(local, &state).await;
                 tracing::info!("{said}");
             }
             Some(draining) if draining != state.draining() => {
-                let standing = if draining { Standing::Draining } else { Standing::In };
-                local.osds.write(|places| places.iter_mut().filter(|p| p.id == id.0).for_each(|p| p.life.state = standing))?;
-                state.drain(draining);
-                local.log_follows(&local.osds.layout(), Vec::new()).await;
+                steps::set_draining(local, &state, draining)?;
+                local.log_follows(&local.table().layout(), Vec::new()).await;
             }
             _ => {}
         }

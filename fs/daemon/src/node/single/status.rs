@@ -14,37 +14,13 @@ use holdfast_objstore_ec::placement::lost_at_most;
 use holdfast_objstore_host::device;
 use holdfast_objstore_proto::meta::Bucket;
 use holdfast_objstore_proto::shard::OsdSpace;
-use holdfast_objstore_proto::{Code, DeviceId, OsdId, StripeId};
+use holdfast_objstore_proto::{Code, DeviceId, OsdId};
 use holdfast_objstore_repair::Harm;
-use parking_lot::Mutex;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-/// So long a stripe may lack a shard before `status` tells: on a busy machine some come late, and are made at once.
-const LATE: Duration = Duration::from_secs(10);
-
-/// Stripes that were published without all their shards, and since when that is known.
-#[derive(Default)]
-pub struct Lacking(Mutex<BTreeMap<StripeId, Instant>>);
-
-impl Lacking {
-    /// Takes in which they are now.
-    pub fn look(&self, now: impl Iterator<Item = StripeId>) {
-        let mut known = self.0.lock();
-        *known = now.map(|id| (id, known.get(&id).copied().unwrap_or_else(Instant::now))).collect();
-    }
-
-    /// Those that have lacked one for long.
-    fn count(&self) -> usize {
-        self.0.lock().values().filter(|since| since.elapsed() >= LATE).count()
-    }
-}
-
-impl Single {
-    fn losses(&self) -> Vec<Loss> {
-        losses(&self.osds, self, |osd| self.background.repair.may_name(osd))
-    }
+fn local_losses(single: &Single) -> Vec<Loss> {
+    losses(&single.osds, single, |osd| single.background.repair.may_name(osd))
 }
 
 impl Reporter for Single {
@@ -66,12 +42,12 @@ impl Reporter for Single {
     }
     fn startup_report(&self, node: &LocalNode) -> Vec<String> {
         let health = health(node, &self.metadata_status()).health.name();
-        self.losses().into_iter().map(|loss| format!("{health}: {}", loss.why)).collect()
+        local_losses(self).into_iter().map(|loss| format!("{health}: {}", loss.why)).collect()
     }
 }
 
 fn redundancy(single: &Single, buckets: &[(Bucket, bool)]) -> Verdict {
-    let (missing_stripes, losses) = (single.lacking.count(), single.losses());
+    let (missing_stripes, losses) = (single.stripes_long_incomplete(), local_losses(single));
     // One that no stripe names any more takes nothing from any.
     let lost: Vec<OsdId> = losses.iter().filter(|l| l.needed).map(|l| l.osd).collect();
     let (layout, mut all) = (single.osds.layout(), single.osds.list());

@@ -1,10 +1,8 @@
-//! Changing the set of OSDs while the cluster runs: replace, add, drain, remove.
+//! The machine's part in changing the OSDs: checking directories, locking them, formatting, and telling the operator.
 //!
-//! What always holds: what can be refused is looked at before anything is changed. The cluster file names what is being made before it is
-//! made, so a start after a crash ends it; an OSD that leaves is in no stripe's record, or every stripe it is in has enough others.
-//! What it leaves out: moving shards; that is repair's, which each change tells to look.
+//! Everything that can be refused is checked before the steps of `fs/node` change anything.
 
-pub mod answers;
+mod answers;
 mod back;
 mod device;
 mod lost;
@@ -15,42 +13,25 @@ pub use lost::leave_out_lost;
 use super::{OsdManager, OsdSet, OsdState};
 use crate::storage::{self, files, mirrors};
 use anyhow::{Context, bail, ensure};
+use holdfast_fs_node::osds::steps::{self, Target};
+use holdfast_fs_node::osds::{OsdAuthority, OsdHost, OsdTable, ROOM_MORE_PARTS, Roots, STOPPING};
 use holdfast_meta_log::Devices;
 use holdfast_meta_log::raft::mirror::Place;
+use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::real::device::is_block_device;
 use holdfast_objstore_base::units::MIB;
 use holdfast_objstore_host::device::of_osd as device_of;
-use holdfast_objstore_host::layout::{self, Layout, Life, OsdPlace, Standing};
-use holdfast_objstore_host::mounts::{is_away, mounted_at};
+use holdfast_objstore_host::layout::{self, Layout, OsdPlace};
+use holdfast_objstore_host::mounts::is_away;
 use holdfast_objstore_host::osd::{self, Opened, Opening};
 use holdfast_objstore_host::room;
 use holdfast_objstore_host::{credentials, devices};
 use holdfast_objstore_osd::{Inspect, inspect};
-use holdfast_objstore_proto::OsdId;
+use holdfast_objstore_proto::{DeviceId, OsdId};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::sync::MutexGuard;
 use tokio::task::JoinHandle;
-
-/// One part in so many more than what it holds is what an OSD needs at least.
-pub const ROOM_MORE_PARTS: u64 = 16;
-/// How long an OSD that is taken out may take to end what it has in hand, and a disk to be looked at.
-const STOPPING: Duration = Duration::from_secs(5);
-
-/// What is asked.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Change {
-    /// Makes an OSD anew, empty, in its place or (`Some`) in another folder or on another device, which is formatted only if the last says so.
-    Replace(OsdId, Option<PathBuf>, bool),
-    /// Adds an OSD in a folder or on a device.
-    Add(PathBuf, bool),
-    /// Moves everything off an OSD, or (`false`) lets it take part again.
-    Drain(OsdId, bool),
-    /// Takes out an OSD that no stripe names.
-    Remove(OsdId),
-}
 
 /// The folder a new OSD goes to, as it is really called. On another thread than the data thread: one that lies in the mount is only found by
 /// asking the mount, which the data thread serves.
@@ -77,27 +58,8 @@ pub fn settle(dir: &Path, mounts: &[PathBuf]) -> anyhow::Result<PathBuf> {
 }
 
 impl OsdManager {
-    /// Takes the lock for a change that an operator has asked for.
-    pub async fn begin_change(&self) -> anyhow::Result<MutexGuard<'_, ()>> {
-        // What is only being written down is over soon.
-        let locked = tokio::time::timeout(STOPPING, self.osds.change.lock()).await;
-        locked.ok().context("another OSD change is in progress; try again when it is done")
-    }
-
-    pub fn known(&self, id: OsdId) -> anyhow::Result<Arc<OsdState>> {
-        let all = self.osds.list();
-        let found = all.iter().find(|s| s.id == id).cloned();
-        found.with_context(|| {
-            format!("there is no {id}; this cluster has {}", all.iter().map(|s| s.id.to_string()).collect::<Vec<_>>().join(" "))
-        })
-    }
-
-    /// Runs [`Change::Replace`]. The caller holds the change lock, as for all changes below.
-    pub async fn replace(&self, id: OsdId, dir: Option<PathBuf>, format: bool) -> anyhow::Result<String> {
-        if self.osds.layout().is_on_devices() {
-            return self.replace_device(id, dir, format).await;
-        }
-        let (set, state) = (&self.osds, self.known(id)?);
+    async fn replace_folder(&self, id: OsdId, dir: Option<PathBuf>) -> anyhow::Result<String> {
+        let (set, state) = (&self.osds, self.osds.known(id)?);
         answers::refuse_hung(dir.as_deref().unwrap_or(&state.path)).await?;
         let layout = set.layout();
         let place = layout.place(id).with_context(|| format!("{id} is not in the cluster map"))?.clone();
@@ -130,26 +92,22 @@ impl OsdManager {
                 has >> 20
             );
         }
-        // What it has is lost either way: one that another has replaced is not believed when it comes back.
-        if state.failure().is_none() || self.may_hold(&state).await {
-            self.authority.refuse_needed(&state).await?;
-        }
         let (drained, lost) = (drained(&state), state.failure().is_some());
-        self.take_out(&state, dir.is_none()).await?;
-        let (made, note) = self.make(place, home, path).await?;
+        let may_hold = !lost || self.may_hold(&state).await;
+        let note = steps::replace(self, &state, may_hold, dir.is_none(), Target { place, home, path: path.clone() }).await?;
         let small = if lost { self.is_small(id) } else { String::new() };
         if note.is_empty() {
             self.osds.release_idle();
         }
-        let old = match made == state.path {
+        let old = match path == state.path {
             true => String::new(),
             false => format!("; {} is no longer needed and may be deleted", state.path.display()),
         };
-        let (shared, beside) = (self.shares_device(id), self.left_beside(&made));
+        let (shared, beside) = (self.shares_device(id), self.left_beside(&path));
         Ok(format!(
             "{id} is new in {} and is being rebuilt from the other OSDs: holdfast status shows the \
              progress{small}{drained}{shared}{beside}{old}{note}",
-            made.display()
+            path.display()
         ))
     }
 
@@ -168,7 +126,7 @@ impl OsdManager {
         }
     }
 
-    pub async fn add(&self, dir: PathBuf, format: bool) -> anyhow::Result<String> {
+    async fn add_osd(&self, dir: PathBuf, format: bool) -> anyhow::Result<String> {
         let layout = self.osds.layout();
         if layout.is_on_devices() || self.osds.list().is_empty() && is_block_device(&dir) {
             return self.add_device(dir, format).await;
@@ -207,8 +165,8 @@ impl OsdManager {
         // The checks used a provisional id, so that a refusal reserves none.
         let id = self.authority.new_osd_id().await?;
         let (place, path) = (OsdPlace { id: id.0, ..OsdPlace::default() }, path.with_file_name(id.to_string()));
-        let (made, note) = self.make(place, home, path).await?;
-        Ok(format!("{id} is in service in {}{}{}{note}", made.display(), self.shares_device(id), self.left_beside(&made)))
+        let note = steps::create(self, Target { place, home, path: path.clone() }).await?;
+        Ok(format!("{id} is in service in {}{}{}{note}", path.display(), self.shares_device(id), self.left_beside(&path)))
     }
 
     /// What is to be said of OSDs that are in the cluster no more and still take room beside a new one.
@@ -242,16 +200,6 @@ impl OsdManager {
         }
     }
 
-    /// Has the copies of the metadata log lie where the layout says; answers folders that it relies on all the same.
-    pub async fn log_follows(&self, layout: &Layout, renewed: Vec<Place>) -> Vec<PathBuf> {
-        let lost = self.lost_places().leave;
-        match tokio::time::timeout(STOPPING, self.look_at_devices(layout, renewed, lost)).await {
-            Ok(Ok(devices)) => self.tell_log(devices).await,
-            // One hangs.
-            _ => layout.dirs.clone(),
-        }
-    }
-
     async fn tell_log(&self, devices: Devices) -> Vec<PathBuf> {
         match self.authority.metadata() {
             Some(service) => service.log_follows(devices).await,
@@ -262,17 +210,6 @@ impl OsdManager {
     fn look_at_devices(&self, layout: &Layout, renewed: Vec<Place>, lost: Vec<Place>) -> JoinHandle<Devices> {
         let (disk, of) = (self.osds.disk.clone(), layout.clone());
         tokio::task::spawn_blocking(move || mirrors::devices(&of, &*disk, renewed, &lost))
-    }
-
-    /// Has the metadata log know the folder of an OSD that was made, and forget the one it had before; answers what is to be said about that.
-    async fn log_takes_in(&self, id: OsdId) -> String {
-        let layout = self.osds.layout();
-        let renewed = layout.place(id).map(|p| p.dir as Place);
-        let relied_upon = self.log_follows(&layout, renewed.into_iter().collect()).await;
-        match relied_upon.is_empty() {
-            true => String::new(),
-            false => format!("; the metadata log still relies on {}: keep it until the next startup", names(&relied_upon)),
-        }
     }
 
     /// Whether there may be something in the place of an OSD out of service. A disk that does not answer may have it.
@@ -329,96 +266,18 @@ impl OsdManager {
         }
     }
 
-    /// Makes an OSD, puts it into service, and writes down each step; answers where it is, and what is to be said about the metadata log.
-    /// `home`: a folder that becomes a data folder.
-    async fn make(&self, mut place: OsdPlace, home: Option<PathBuf>, path: PathBuf) -> anyhow::Result<(PathBuf, String)> {
-        let (set, id) = (&self.osds, OsdId(place.id));
-        let disk = set.disk.clone();
-        let log_id = storage::random_u128();
-        let folder = path.parent().context("the OSD directory has no parent")?;
-        let back = set.layout().dirs.iter().position(|d| d == folder).filter(|_| layout::read(&*disk, folder).is_ok_and(|f| f.is_none()));
-        // One that was lost and is new and empty is a data folder again.
-        if let Some(dir) = home.as_deref().or(back.map(|_| folder)) {
-            if !dir.exists() {
-                disk.create_dir_all(dir)?;
-                // What is stored is its users' own business; a folder that was there keeps its mode.
-                std::fs::set_permissions(dir, std::os::unix::fs::PermissionsExt::from_mode(0o700))
-                    .with_context(|| format!("cannot set the mode of {}", dir.display()))?;
-            }
-            // The one that was there before is not this one.
-            set.locks.release(dir);
-            set.locks.take(dir)?;
-        }
-        if place.device.is_none() {
-            // Also a folder that was let go of when its OSD left.
-            set.locks.take(folder)?;
-        }
-        let mounted = place.device.is_none().then(|| mounted_at(&path)).flatten();
-        let layout = set.rewrite(|layout| {
-            if let Some(index) = back {
-                layout.give_back(&*disk, index)?;
-            }
-            place.dir = match &home {
-                Some(dir) => layout.take_in(&*disk, dir)?,
-                None => layout.dirs.iter().position(|d| folder == *d).unwrap_or(place.dir),
-            };
-            place.path = path.strip_prefix(&layout.dirs[place.dir]).unwrap_or(&path).to_str().context("the path is not UTF-8")?.to_string();
-            place.life = Life { state: Standing::Forming, log: format!("{log_id:032x}"), opened: 0, stable: 0, filling: true, mounted };
-            layout.change(|places| {
-                places.retain(|p| p.id != place.id);
-                places.push(place.clone());
-            });
-            Ok(layout.clone())
-        })?;
-        let made = async {
-            self.format_device(&place, &path).await?;
-            let (of, at, on) = (layout.clone(), path.clone(), disk.clone());
-            // What was there may be many files, and its device slow.
-            let formed = tokio::task::spawn_blocking(move || {
-                on.give_another_try(&at);
-                let part = room::parts(&of, &on)?.get(&id).copied();
-                osd::form(of.cluster, id, &at, log_id, part.unwrap_or(0), &on)
-            });
-            formed.await.context("making it was cut short")??;
-            self.open_there(&layout, &place, &path).await
-        };
-        let state = match made.await {
-            Ok(opened) => OsdState::new(id, path.clone(), opened),
-            Err(e) => {
-                let why = format!("{e:#}");
-                set.put(OsdState::lost(id, path.clone(), format!("it could not be made: {why}")));
-                self.share();
-                bail!("{id} could not be created in {}: {why}; restart to retry, or replace it again", path.display());
-            }
-        };
-        self.make_room_beside(&state, &layout).await;
-        set.put(state);
-        // Before it is in: until then a start does not listen to what the folder says of the log, which may be from a time without the others.
-        let note = if place.device.is_none() { self.log_takes_in(id).await } else { String::new() };
-        set.write(|places| places.iter_mut().filter(|p| p.id == id.0).for_each(|p| p.life.state = Standing::In))?;
-        set.remember(self.authority.log_reached())?;
-        for secrets in [layout.credentials(), layout.home().join(files::SEALING)] {
-            if let Err(e) = credentials::spread(&*disk, &secrets, &[folder]) {
-                tracing::warn!("{} has no copy of the credentials: {e:#}", folder.display());
-            }
-        }
-        self.share();
-        self.authority.on_created(&*set.get(id).context("the OSD is no longer in the cluster")?);
-        Ok((path, note))
-    }
-
     /// Others on the device of a new OSD had its part of the room before.
-    async fn make_room_beside(&self, new: &OsdState, layout: &Layout) {
+    async fn make_room_beside(&self, id: OsdId, device: DeviceId, layout: &Layout) {
         let (disk, of) = (self.osds.disk.clone(), layout.clone());
         let Ok(Ok(parts)) = tokio::task::spawn_blocking(move || room::parts(&of, &disk)).await else { return };
-        for state in self.osds.list().iter().filter(|o| o.id != new.id && o.device() == new.device()) {
+        for state in self.osds.list().iter().filter(|o| o.id != id && o.device() == Some(device)) {
             if let (Some(osd), Some(part)) = (&state.osd, parts.get(&state.id)) {
                 osd.shrink(*part);
             }
         }
     }
 
-    /// Opens an OSD in its place; what ended sessions still send is refused from the first moment.
+    /// Opens an OSD in its place. The caller fences it.
     async fn open_there(&self, layout: &Layout, place: &OsdPlace, path: &Path) -> anyhow::Result<Opened> {
         let (set, id) = (&self.osds, OsdId(place.id));
         let part = room::parts(layout, &set.disk)?.get(&id).copied();
@@ -431,17 +290,109 @@ impl OsdManager {
             level: layout.level.clone(),
             device: device_of(&layout.dirs[place.dir], path),
         };
-        let opened = osd::open_one(id, path, &place.life, with).await.map_err(anyhow::Error::msg)?;
-        self.authority.fence(&opened).await?;
-        Ok(opened)
+        osd::open_one(id, path, &place.life, with).await.map_err(anyhow::Error::msg)
+    }
+}
+
+impl OsdHost for OsdManager {
+    fn table(&self) -> &OsdTable {
+        &self.osds
+    }
+    fn authority(&self) -> &dyn OsdAuthority {
+        &*self.authority
+    }
+    fn roots(&self) -> &Arc<Roots> {
+        &self.roots
+    }
+    fn disk(&self) -> &dyn Disk {
+        self.osds.disk()
     }
 
-    /// Closes an OSD that has left the cluster file. Returns the message for the operator.
-    pub async fn close_removed(&self, state: &OsdState) -> String {
+    fn replace(&self, id: OsdId, dir: Option<PathBuf>, format: bool) -> BoxFuture<'_, anyhow::Result<String>> {
+        match self.osds.layout().is_on_devices() {
+            true => Box::pin(self.replace_device(id, dir, format)),
+            false => Box::pin(self.replace_folder(id, dir)),
+        }
+    }
+
+    fn add(&self, dir: PathBuf, format: bool) -> BoxFuture<'_, anyhow::Result<String>> {
+        Box::pin(self.add_osd(dir, format))
+    }
+
+    fn answers<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, bool> {
+        Box::pin(answers::answers(&self.osds.disk, path))
+    }
+
+    fn claim(&self, dir: &Path, is_new: bool) -> anyhow::Result<()> {
+        if is_new {
+            if !dir.exists() {
+                self.osds.disk.create_dir_all(dir)?;
+                // What is stored is its users' own business; a folder that was there keeps its mode.
+                std::fs::set_permissions(dir, std::os::unix::fs::PermissionsExt::from_mode(0o700))
+                    .with_context(|| format!("cannot set the mode of {}", dir.display()))?;
+            }
+            // The one that was there before is not this one.
+            self.osds.locks.release(dir);
+        }
+        self.osds.locks.take(dir)
+    }
+
+    fn new_log_id(&self) -> u128 {
+        storage::random_u128()
+    }
+
+    fn format<'a>(
+        &'a self,
+        layout: &'a Layout,
+        place: &'a OsdPlace,
+        path: &'a Path,
+        log_id: u128,
+    ) -> BoxFuture<'a, anyhow::Result<Opened>> {
+        Box::pin(async move {
+            self.format_device(place, path).await?;
+            let (id, of, at, on) = (OsdId(place.id), layout.clone(), path.to_path_buf(), self.osds.disk.clone());
+            // What was there may be many files, and its device slow.
+            let formed = tokio::task::spawn_blocking(move || {
+                on.give_another_try(&at);
+                let part = room::parts(&of, &on)?.get(&id).copied();
+                osd::form(of.cluster, id, &at, log_id, part.unwrap_or(0), &on)
+            });
+            formed.await.context("making it was cut short")??;
+            let opened = self.open_there(layout, place, path).await?;
+            self.make_room_beside(id, opened.service.device(), layout).await;
+            Ok(opened)
+        })
+    }
+
+    fn log_follows<'a>(&'a self, layout: &'a Layout, renewed: Vec<Place>) -> BoxFuture<'a, Vec<PathBuf>> {
+        Box::pin(async move {
+            let lost = self.lost_places().leave;
+            match tokio::time::timeout(STOPPING, self.look_at_devices(layout, renewed, lost)).await {
+                Ok(Ok(devices)) => self.tell_log(devices).await,
+                // One hangs.
+                _ => layout.dirs.clone(),
+            }
+        })
+    }
+
+    fn on_several_devices(&self) {
+        self.osds.disk.never_in_place();
+    }
+
+    fn on_device_left(&self, path: &Path) {
+        self.osds.disk.detach_device(path);
+    }
+
+    fn on_created(&self, layout: &Layout, folder: &Path) {
+        for secrets in [layout.credentials(), layout.home().join(files::SEALING)] {
+            if let Err(e) = credentials::spread(self.osds.disk(), &secrets, &[folder]) {
+                tracing::warn!("{} has no copy of the credentials: {e:#}", folder.display());
+            }
+        }
+    }
+
+    fn on_removed(&self, state: &OsdState) -> String {
         let id = state.id;
-        self.osds.inner.lock().states.retain(|s| s.id != id);
-        self.share();
-        stop(state, "it was removed").await;
         let on_device = self.osds.disk.is_device(&state.path);
         self.osds.disk.detach_device(&state.path);
         let layout = self.osds.layout();
@@ -458,52 +409,6 @@ impl OsdManager {
         };
         format!("{id} is out of the cluster; {} holds {free}{note}", gone.display())
     }
-
-    /// Takes an empty OSD out of the cluster file.
-    pub async fn drop_place(&self, id: OsdId) -> anyhow::Result<()> {
-        // While it is still one of the cluster's: whoever takes its device away when this is answered takes no copy of the log with it.
-        let mut without = self.osds.layout();
-        without.change(|places| places.retain(|p| p.id != id.0));
-        let relied_upon = self.log_follows(&without, Vec::new()).await;
-        if !relied_upon.is_empty() {
-            self.log_follows(&self.osds.layout(), Vec::new()).await;
-            bail!(
-                "{id} is needed: the metadata log relies on {}, and no other device could take that over; nothing was changed",
-                names(&relied_upon)
-            );
-        }
-        self.osds.write(|places| places.retain(|p| p.id != id.0))
-    }
-
-    /// An OSD leaves service: its log fails first, so that it neither answers nor writes when its place is another's. `in_place`: that must be
-    /// certain.
-    async fn take_out(&self, state: &OsdState, in_place: bool) -> anyhow::Result<()> {
-        let (why, leaving) = ("it is being replaced", state.leaving());
-        if !stop(state, why).await && in_place {
-            self.share();
-            bail!("{} has hung requests and is out of service: pass another location for it, or restart Holdfast", state.id);
-        }
-        let place = OsdState::lost(state.id, state.path.clone(), why.into());
-        // Until another is made nothing has changed for repair.
-        if leaving {
-            place.give_up();
-        }
-        self.osds.put(place);
-        self.share();
-        Ok(())
-    }
-
-    /// Tells the object cluster of the set as it is now.
-    fn share(&self) {
-        let all = self.osds.list();
-        let mut devices = all.iter().filter_map(|s| s.device());
-        let first = devices.next();
-        if devices.any(|d| Some(d) != first) {
-            self.osds.disk.never_in_place();
-        }
-        self.roots.changed(all.clone());
-        self.authority.on_set_changed(all);
-    }
 }
 
 impl OsdSet {
@@ -518,26 +423,10 @@ impl OsdSet {
         Ok(())
     }
 
-    /// Puts a state in the place of the one with its number, or beside the others.
-    fn put(&self, state: OsdState) {
-        let mut inner = self.inner.lock();
-        inner.states.retain(|s| s.id != state.id);
-        inner.states.push(Arc::new(state));
-        inner.states.sort_by_key(|s| s.id);
-    }
-
     /// Lets go of folders that have neither an OSD nor the metadata's state any more: their filesystems may be unmounted.
     fn release_idle(&self) {
         let layout = self.layout();
         layout.dirs.iter().enumerate().filter(|(index, _)| layout.is_idle(*index)).for_each(|(_, dir)| self.locks.release(dir));
-    }
-
-    /// Changes the places and writes the cluster file to every data folder.
-    pub fn write(&self, change: impl FnOnce(&mut Vec<OsdPlace>)) -> anyhow::Result<()> {
-        self.rewrite(|layout| {
-            layout.change(change);
-            Ok(())
-        })
     }
 }
 
@@ -556,19 +445,4 @@ fn refuse_unmounted(place: &OsdPlace, path: &Path) -> anyhow::Result<()> {
         was.display()
     );
     Ok(())
-}
-
-fn names(paths: &[PathBuf]) -> String {
-    paths.iter().map(|p| p.display().to_string()).collect::<Vec<_>>().join(" ")
-}
-
-/// Fails the log of an OSD, whatever its state; whether nothing is written to its place any more.
-pub(super) async fn stop(state: &OsdState, why: &str) -> bool {
-    let Some(osd) = &state.osd else { return true };
-    let stopped = tokio::time::timeout(STOPPING, osd.stop(why)).await.is_ok();
-    if !stopped {
-        tracing::warn!("stopping {}: it does not answer", state.id);
-        state.give_up_calls(why);
-    }
-    stopped
 }

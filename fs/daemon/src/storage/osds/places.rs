@@ -5,11 +5,12 @@
 //! are, so nothing else would tell.
 //! What it leaves out: devices that fail or hang; their calls tell.
 
-use super::{OsdManager, OsdSet, OsdState, change};
-use crate::storage::mirrors::log_end;
+use super::{OsdManager, OsdSet, OsdState};
+use holdfast_fs_node::Activity;
+use holdfast_fs_node::osds::steps;
 use holdfast_meta_log::raft::mirror::Place;
 use holdfast_objstore_base::disk::Disk;
-use holdfast_objstore_host::layout::FILE;
+use holdfast_objstore_host::layout::{FILE, LogEnd};
 use holdfast_objstore_host::room;
 use holdfast_objstore_osd::{Inspect, inspect, log};
 use std::sync::atomic::Ordering;
@@ -28,7 +29,7 @@ const WHY: &str = "its folder or files of it are gone, or another is in its plac
 
 /// Takes them out of service, as long as the cluster runs. On the data thread.
 pub async fn watch(manager: Weak<OsdManager>) {
-    let mut under_way = None;
+    let (activity, mut under_way) = (crate::loops::register("osd-files", "checks"), None);
     for look in 0u64.. {
         tokio::time::sleep(LOOK_EVERY).await;
         let Some(now) = manager.upgrade() else { return };
@@ -37,7 +38,7 @@ pub async fn watch(manager: Weak<OsdManager>) {
             osd.look_for_room();
             osd.tick();
         }
-        now.write_down(look % PROGRESS_LOOKS == PROGRESS_LOOKS - 1).await;
+        now.write_down(look % PROGRESS_LOOKS == PROGRESS_LOOKS - 1, &activity).await;
         now.authority.look_at_stripes();
         // On a thread of its own: a device that hangs must keep nothing but this.
         let on = now.clone();
@@ -61,10 +62,12 @@ pub async fn watch(manager: Weak<OsdManager>) {
             Err(_) => under_way = Some(looking),
             Ok(Err(_)) => return,
             Ok(Ok((gone, metas))) => {
+                activity.advance(1);
                 *on.metas_gone.lock() = metas;
                 for state in gone {
                     tracing::error!("{} is out of service: {WHY} ({})", state.id, state.path.display());
-                    change::stop(&state, WHY).await;
+                    activity.note_error(format!("{} is out of service: {WHY}", state.id));
+                    steps::stop(&state, WHY).await;
                 }
             }
         }
@@ -75,14 +78,14 @@ impl OsdManager {
     /// Writes the cluster file when an OSD that was made anew has got what it should hold: what it lacks at the next start is its own loss. Also once the
     /// metadata log has records of this start on every copy: one without them is from before. And when a change was given up that some folders may name.
     /// With `progress`, also if the log has grown, which exposes a copy that was taken during this run.
-    async fn write_down(self: &Arc<Self>, progress: bool) {
+    async fn write_down(self: &Arc<Self>, progress: bool, activity: &Activity) {
         let layout = self.osds.layout();
         let filled = |o: &Arc<OsdState>| {
             drop(self.authority.damage(o));
             !o.rebuilding() && layout.place(o.id).is_some_and(|p| p.life.filling)
         };
         let reached = self.authority.log_reached();
-        let now = reached.map(log_end);
+        let now = reached.map(LogEnd::of);
         let began =
             now.as_ref().is_some_and(|now| layout.metadata_log.as_ref().is_none_or(|end| (end.start, &end.log) != (now.start, &now.log)));
         let grew = progress && now.as_ref().zip(layout.metadata_log.as_ref()).is_some_and(|(now, end)| now.record > end.record);
@@ -92,7 +95,7 @@ impl OsdManager {
         let Ok(_one) = self.osds.change.try_lock() else { return };
         let manager = self.clone();
         if let Ok(Err(e)) = tokio::task::spawn_blocking(move || manager.osds.remember(reached)).await {
-            tracing::warn!("the cluster map was not written: {e:#}");
+            activity.warn(format!("the cluster map was not written: {e:#}"));
         }
     }
 }

@@ -3,8 +3,14 @@
 //! What always holds: the folder with the metadata's state has it when this is answered, and so has every other one whose device answers; one that hangs
 //! keeps nobody for long, and is not written to again before it has answered.
 
-use super::OsdSet;
+use holdfast_fs_node::osds::{ClusterFiles, Told};
+use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_host::layout::{self, FILE, Layout, State};
+use holdfast_objstore_host::mounts::mounted_at;
+use holdfast_objstore_host::state::OsdState;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
@@ -14,18 +20,19 @@ const OTHERS: Duration = Duration::from_secs(2);
 /// How long the first may take: whoever waits for this also keeps the state from being moved away from there.
 const HOME: Duration = Duration::from_secs(15);
 
-/// What is written.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Told {
-    /// The places of OSDs have changed: also folders that are not in use any more are told.
-    Changed,
-    /// More is known of the same OSDs.
-    Renewed,
+pub(super) struct Files {
+    pub disk: Arc<RealDisk>,
+    /// Folders, by index, whose cluster file is being written.
+    pub writing: Arc<Mutex<BTreeSet<usize>>>,
 }
 
-impl OsdSet {
+impl ClusterFiles for Files {
+    fn mounted_at(&self, path: &Path) -> Option<PathBuf> {
+        mounted_at(path)
+    }
+
     /// Blocks for [`HOME`] at most.
-    pub(super) fn record(&self, layout: &Layout, told: Told) -> anyhow::Result<()> {
+    fn record(&self, layout: &Layout, osds: &[Arc<OsdState>], told: Told) -> anyhow::Result<()> {
         let shared = Arc::new(layout.clone());
         let write = move |layout: &Layout, disk: &_, index| match told {
             Told::Changed => layout.write_to(disk, index, State::Ready),
@@ -74,12 +81,14 @@ impl OsdSet {
             written?;
             open.retain(|i| *i != index);
         }
-        self.tell_devices(&shared);
+        self.tell_devices(&shared, osds);
         Ok(())
     }
+}
 
+impl Files {
     /// OSDs on block devices have a copy, once the folder has the file: none of them is ever ahead of it. Blocks for [`OTHERS`] at most.
-    fn tell_devices(&self, layout: &Arc<Layout>) {
+    fn tell_devices(&self, layout: &Arc<Layout>, osds: &[Arc<OsdState>]) {
         // A full folder keeps an older file.
         let has = || layout::read(&*self.disk, layout.home()).is_ok_and(|file| file.is_some_and(|f| f.epoch == layout.epoch));
         if layout.places.iter().all(|p| p.device.is_none()) || !has() {
@@ -88,7 +97,7 @@ impl OsdSet {
         let (answer, answers) = mpsc::channel();
         let on_device = |id: u16| layout.places.iter().any(|p| p.id == id && p.device.is_some());
         let mut asked = 0;
-        for state in self.list().into_iter().filter(|s| on_device(s.id.0) && s.was_open() && s.failure().is_none()) {
+        for state in osds.iter().filter(|s| on_device(s.id.0) && s.was_open() && s.failure().is_none()).cloned() {
             // Beside the numbers of folders.
             let number = usize::from(state.id.0) + layout.dirs.len();
             if !self.writing.lock().insert(number) {

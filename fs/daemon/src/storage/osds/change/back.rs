@@ -6,6 +6,7 @@
 use super::{STOPPING, answers};
 use crate::storage::osds::{OsdManager, OsdState};
 use anyhow::{Context, ensure};
+use holdfast_fs_node::osds::steps;
 use holdfast_objstore_base::real::device::is_block_device;
 use holdfast_objstore_host::opening::Late;
 use holdfast_objstore_host::osd::Opened;
@@ -52,9 +53,9 @@ pub async fn take_in_late(manager: Weak<OsdManager>, mut late: Late) {
             (Some(state), Ok(opened)) => {
                 let osd = opened.osd.clone();
                 let silent = |_| Err(anyhow::anyhow!("its device has stopped answering again"));
-                match tokio::time::timeout(TAKING_MAX, manager.bring_late(state, opened)).await.unwrap_or_else(silent) {
+                match tokio::time::timeout(TAKING_MAX, manager.bring_back(state, opened)).await.unwrap_or_else(silent) {
                     Ok(()) => {
-                        tracing::warn!("{id} opened late and is in service with its data{}", manager.log_takes_in(id).await);
+                        tracing::warn!("{id} opened late and is in service with its data{}", steps::log_takes_in(&*manager, id).await);
                         None
                     }
                     Err(e) => {
@@ -80,18 +81,13 @@ pub async fn take_in_late(manager: Weak<OsdManager>, mut late: Late) {
             let lost = OsdState::lost(id, path.clone(), why);
             lost.drain(state.draining());
             set.put(lost);
-            manager.share();
+            steps::share(&*manager);
         }
         set.late.lock().remove(&path);
     }
 }
 
 impl OsdManager {
-    async fn bring_late(&self, state: &OsdState, opened: Opened) -> anyhow::Result<()> {
-        self.authority.fence(&opened).await?;
-        self.bring_back(state, opened).await
-    }
-
     async fn reopen(&self, state: &OsdState) -> anyhow::Result<()> {
         let (set, id) = (&self.osds, state.id);
         match is_block_device(&state.path) {
@@ -106,6 +102,7 @@ impl OsdManager {
 
     /// Puts an OSD into service that has what it had before.
     async fn bring_back(&self, state: &OsdState, opened: Opened) -> anyhow::Result<()> {
+        self.authority.fence(&opened).await?;
         let (set, id) = (&self.osds, state.id);
         let layout = set.layout();
         let place = layout.place(id).context("it has no place")?;
@@ -119,7 +116,7 @@ impl OsdManager {
         back.came_at(Begun::NEVER);
         set.put(back);
         set.remember(self.authority.log_reached())?;
-        self.share();
+        steps::share(self);
         self.authority.on_returned(&*set.get(id).context("it was put there")?);
         Ok(())
     }

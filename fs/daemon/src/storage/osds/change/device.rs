@@ -6,6 +6,7 @@
 use super::answers;
 use crate::storage::osds::OsdManager;
 use anyhow::{Context, ensure};
+use holdfast_fs_node::osds::steps::{self, Target};
 use holdfast_objstore_base::real::device::{facts, is_block_device};
 use holdfast_objstore_base::real::probe::{Contents, contents};
 use holdfast_objstore_host::devices;
@@ -15,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 impl OsdManager {
     pub(super) async fn replace_device(&self, id: OsdId, device: Option<PathBuf>, format: bool) -> anyhow::Result<String> {
-        let (set, state) = (&self.osds, self.known(id)?);
+        let (set, state) = (&self.osds, self.osds.known(id)?);
         let place = set.layout().place(id).with_context(|| format!("{id} is not in the cluster map"))?.clone();
         ensure!(
             device.is_some() || state.failure().is_some() && is_block_device(&state.path),
@@ -48,18 +49,12 @@ impl OsdManager {
                 has >> 20
             );
         }
-        if state.failure().is_none() || still_there(&place, &state.path).await {
-            self.authority.refuse_needed(&state).await?;
-        }
+        let may_hold = state.failure().is_none() || still_there(&place, &state.path).await;
         let drained = super::drained(&state);
-        self.take_out(&state, in_place).await?;
-        if !in_place {
-            set.disk.detach_device(&state.path);
-        }
-        let (made, _) = self.make(on(place, &path)?, None, path).await?;
+        steps::replace(self, &state, may_hold, in_place, on(place, &path)?).await?;
         Ok(format!(
             "{id} is new on {} and is being rebuilt from the other OSDs: holdfast status shows the progress{drained}",
-            made.display()
+            path.display()
         ))
     }
 
@@ -67,8 +62,8 @@ impl OsdManager {
         self.osds.layout().check_growth()?;
         self.check_device(&path, format).await?;
         let id = self.authority.new_osd_id().await?;
-        let (made, _) = self.make(on(OsdPlace { id: id.0, ..OsdPlace::default() }, &path)?, None, path).await?;
-        Ok(format!("{id} is in service on {}", made.display()))
+        steps::create(self, on(OsdPlace { id: id.0, ..OsdPlace::default() }, &path)?).await?;
+        Ok(format!("{id} is in service on {}", path.display()))
     }
 
     /// Refuses a device that must not be formatted, or that nobody said yes to. Not on the data thread: devices may be slow.
@@ -100,7 +95,7 @@ async fn still_there(place: &OsdPlace, path: &Path) -> bool {
 }
 
 /// The place on another device, with a volume of its own.
-fn on(place: OsdPlace, path: &Path) -> anyhow::Result<OsdPlace> {
-    let path = path.to_str().with_context(|| format!("{} is not UTF-8", path.display()))?.to_string();
-    Ok(OsdPlace { path, device: Some(devices::new_id()), ..place })
+fn on(place: OsdPlace, path: &Path) -> anyhow::Result<Target> {
+    let name = path.to_str().with_context(|| format!("{} is not UTF-8", path.display()))?.to_string();
+    Ok(Target { place: OsdPlace { path: name, device: Some(devices::new_id()), ..place }, home: None, path: path.into() })
 }

@@ -1,19 +1,20 @@
 //! The OSDs of a single process: draining, removing, the checks that no stripe still needs one, and what repair is told.
 
-use super::Single;
-use crate::node::Mode;
-use crate::storage::osds::{Change, OsdAuthority, OsdManager, OsdState, ROOM_MORE_PARTS, answers};
+use super::{Change, OsdAuthority, OsdHost, OsdTable, ROOM_MORE_PARTS, steps};
+use crate::{Background, ServiceRanges};
 use anyhow::ensure;
-use holdfast_fs_node::ServiceRanges;
 use holdfast_meta_server::Service;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::units::MIB;
-use holdfast_objstore_host::layout::Standing;
+use holdfast_objstore_client::Cluster;
 use holdfast_objstore_host::osd::Opened;
+use holdfast_objstore_host::state::OsdState;
 use holdfast_objstore_proto::{Code, OsdId, StripeId, StripeMeta};
 use holdfast_objstore_repair::reconcile;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -27,6 +28,17 @@ const LOOK_AT_LAST: Duration = Duration::from_millis(500);
 const LOOK_AGAIN: Duration = Duration::from_secs(15);
 /// Stripes that lack a shard, looked at one by one.
 const LACKING_MAX: usize = 1000;
+/// So long a stripe may lack a shard before `status` tells: on a busy machine some come late, and are made at once.
+const LATE: Duration = Duration::from_secs(10);
+
+/// A single process, which decides about its OSDs itself.
+pub struct Single {
+    pub background: Background,
+    pub osds: Arc<OsdTable>,
+    unconfirmed: Arc<AtomicBool>,
+    /// Stripes that were published without all their shards, and since when that is known.
+    lacking: Mutex<BTreeMap<StripeId, Instant>>,
+}
 
 /// What stripes say of an OSD.
 #[derive(Default)]
@@ -44,9 +56,9 @@ impl OsdAuthority for Single {
         Some(self.background.service.clone())
     }
 
-    fn change<'a>(&'a self, local: &'a OsdManager, change: Change) -> BoxFuture<'a, anyhow::Result<String>> {
+    fn change<'a>(&'a self, local: &'a dyn OsdHost, change: Change) -> BoxFuture<'a, anyhow::Result<String>> {
         Box::pin(async move {
-            let _one = local.begin_change().await?;
+            let _one = self.osds.begin_change().await?;
             let said = match change {
                 Change::Replace(id, dir, format) => local.replace(id, dir, format).await?,
                 Change::Add(dir, format) => local.add(dir, format).await?,
@@ -62,8 +74,8 @@ impl OsdAuthority for Single {
         Box::pin(async { Ok(OsdId(self.osds.layout().next_osd())) })
     }
 
-    fn refuse_needed<'a>(&'a self, osd: &'a OsdState) -> BoxFuture<'a, anyhow::Result<()>> {
-        Box::pin(self.check_not_needed(osd))
+    fn refuse_needed<'a>(&'a self, local: &'a dyn OsdHost, osd: &'a OsdState) -> BoxFuture<'a, anyhow::Result<()>> {
+        Box::pin(self.check_not_needed(local, osd))
     }
 
     fn damage(&self, osd: &OsdState) -> Option<String> {
@@ -94,8 +106,8 @@ impl OsdAuthority for Single {
     }
 
     fn on_set_changed(&self, all: Vec<Arc<OsdState>>) {
-        self.objects().set_osds(self.osds.services());
-        all.iter().for_each(|osd| self.objects().set_leaving(osd.id, osd.leaving()));
+        self.cluster().set_osds(self.osds.services());
+        all.iter().for_each(|osd| self.cluster().set_leaving(osd.id, osd.leaving()));
     }
 
     fn on_created(&self, osd: &OsdState) {
@@ -115,7 +127,7 @@ impl OsdAuthority for Single {
     }
 
     fn on_given_up(&self, osd: OsdId) {
-        self.objects().set_leaving(osd, true);
+        self.cluster().set_leaving(osd, true);
         self.look_at_osds();
     }
 
@@ -130,14 +142,27 @@ impl OsdAuthority for Single {
 
     fn look_at_stripes(&self) {
         if let Ok(missing) = self.background.service.stripes_missing(None, LACKING_MAX) {
-            self.lacking.look(missing.iter().map(|s| s.id));
+            let mut known = self.lacking.lock();
+            *known = missing.iter().map(|s| (s.id, known.get(&s.id).copied().unwrap_or_else(Instant::now))).collect();
         }
     }
 }
 
 impl Single {
-    async fn drain(&self, local: &OsdManager, id: OsdId, on: bool) -> anyhow::Result<String> {
-        let state = local.known(id)?;
+    pub fn new(background: Background, osds: Arc<OsdTable>, unconfirmed: Arc<AtomicBool>) -> Single {
+        Single { background, osds, unconfirmed, lacking: Mutex::default() }
+    }
+
+    pub fn stripes_long_incomplete(&self) -> usize {
+        self.lacking.lock().values().filter(|since| since.elapsed() >= LATE).count()
+    }
+
+    fn cluster(&self) -> &Cluster {
+        &self.background.packs.objects
+    }
+
+    async fn drain(&self, local: &dyn OsdHost, id: OsdId, on: bool) -> anyhow::Result<String> {
+        let state = self.osds.known(id)?;
         if on && !state.draining() {
             let left = self.osds.list().iter().filter(|s| s.id != id && s.failure().is_none() && !s.draining()).count();
             let code = self.widest();
@@ -162,10 +187,8 @@ impl Single {
         if !on && !was {
             return Ok(format!("{id} is not being drained; nothing was changed"));
         }
-        let standing = if on { Standing::Draining } else { Standing::In };
-        self.osds.write(|places| places.iter_mut().filter(|p| p.id == id.0).for_each(|p| p.life.state = standing))?;
-        state.drain(on);
-        self.objects().set_leaving(id, on);
+        steps::set_draining(local, &state, on)?;
+        self.cluster().set_leaving(id, on);
         local.log_follows(&self.osds.layout(), Vec::new()).await;
         Ok(match on {
             true => format!("{id} is draining and receives no new data: holdfast status shows the progress"),
@@ -173,22 +196,22 @@ impl Single {
         })
     }
 
-    async fn remove(&self, local: &OsdManager, id: OsdId) -> anyhow::Result<String> {
-        let state = local.known(id)?;
+    async fn remove(&self, local: &dyn OsdHost, id: OsdId) -> anyhow::Result<String> {
+        let state = self.osds.known(id)?;
         let left = self.osds.list().len() - 1;
         let code = self.widest();
         ensure!(left >= code.n(), "{left} OSDs would be left, and the code {code} needs {}; nothing was changed", code.n());
         // Nothing new is written to it from here on, so that what is looked at stays true.
-        self.objects().set_leaving(id, true);
+        self.cluster().set_leaving(id, true);
         if let Err(why) = self.let_go(local, &state).await {
-            self.objects().set_leaving(id, state.leaving());
+            self.cluster().set_leaving(id, state.leaving());
             return Err(why);
         }
-        Ok(local.close_removed(&state).await)
+        Ok(steps::close_removed(local, &state).await)
     }
 
     /// Takes an OSD that nothing new is written to out of the cluster file, if nothing it has is or may still become part of a file.
-    async fn let_go(&self, local: &OsdManager, state: &OsdState) -> anyhow::Result<()> {
+    async fn let_go(&self, local: &dyn OsdHost, state: &OsdState) -> anyhow::Result<()> {
         let id = state.id;
         let (unpublished, named) = self.last_shards(state).await?;
         ensure!(
@@ -206,7 +229,7 @@ impl Single {
             unpublished == 0,
             "{unpublished} shards on {id} belong to writes that are not published yet; try again; nothing was changed"
         );
-        local.drop_place(id).await
+        steps::drop_place(local, id).await
     }
 
     /// What an OSD that nothing new is written to has left, once what was begun before is published and moved, or given up: shards of stripes that may
@@ -251,13 +274,13 @@ impl Single {
     /// The code that needs most OSDs, of all that buckets have.
     fn widest(&self) -> Code {
         let codes = self.metadata_status().buckets.into_iter().map(|(b, _)| b.code);
-        codes.max_by_key(|c| c.n()).unwrap_or(self.code())
+        codes.max_by_key(|c| c.n()).unwrap_or(self.background.packs.code)
     }
 
-    async fn check_not_needed(&self, state: &OsdState) -> anyhow::Result<()> {
+    async fn check_not_needed(&self, local: &dyn OsdHost, state: &OsdState) -> anyhow::Result<()> {
         let id = state.id;
         let unknown = self.osds.list().iter().any(|s| s.failure().is_none() && !self.looked_through(s));
-        let silent = self.silent(id).await;
+        let silent = self.silent(local, id).await;
         let named = self.named(id, &silent).await?;
         ensure!(
             named.bare == 0 || state.failure().is_some(),
@@ -293,9 +316,9 @@ impl Single {
     }
 
     /// OSDs in service whose devices do not answer now: they may never again.
-    async fn silent(&self, but: OsdId) -> Vec<OsdId> {
+    async fn silent(&self, local: &dyn OsdHost, but: OsdId) -> Vec<OsdId> {
         let others = self.osds.list().into_iter().filter(|s| s.id != but && s.failure().is_none());
-        let asked = others.map(|s| async move { (!answers::answers(self.osds.disk(), &s.path).await).then_some(s.id) });
+        let asked = others.map(|s| async move { (!local.answers(&s.path).await).then_some(s.id) });
         futures::future::join_all(asked).await.into_iter().flatten().collect()
     }
 

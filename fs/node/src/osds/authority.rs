@@ -1,10 +1,11 @@
 //! Who decides about the local OSDs: a single process itself, or the leader of a networked cluster.
 
-use super::{Change, OsdManager, OsdState};
+use super::{Change, OsdHost};
 use holdfast_meta_log::raft::mirror::Reached;
 use holdfast_meta_server::{Service, Status};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_host::osd::Opened;
+use holdfast_objstore_host::state::OsdState;
 use holdfast_objstore_proto::OsdId;
 use std::sync::Arc;
 
@@ -19,10 +20,10 @@ pub trait OsdAuthority: Send + Sync {
         self.metadata()?.log_reached()
     }
     /// Makes a change on the data thread, with settled directories. Returns the message for the operator.
-    fn change<'a>(&'a self, local: &'a OsdManager, change: Change) -> BoxFuture<'a, anyhow::Result<String>>;
+    fn change<'a>(&'a self, local: &'a dyn OsdHost, change: Change) -> BoxFuture<'a, anyhow::Result<String>>;
     fn new_osd_id(&self) -> BoxFuture<'_, anyhow::Result<OsdId>>;
     /// Refuses to make an OSD anew while stripes need what it has.
-    fn refuse_needed<'a>(&'a self, osd: &'a OsdState) -> BoxFuture<'a, anyhow::Result<()>>;
+    fn refuse_needed<'a>(&'a self, local: &'a dyn OsdHost, osd: &'a OsdState) -> BoxFuture<'a, anyhow::Result<()>>;
     /// What an OSD in service lacks of what it should hold, as far as it is known and not repaired yet.
     fn damage(&self, osd: &OsdState) -> Option<String>;
 
