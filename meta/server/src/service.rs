@@ -4,6 +4,7 @@
 //! that holds everything foreign holders had when it was asked; nobody holds a grant on what changes without them.
 //! What it leaves out: what commands mean (`meta/core`), their order (`meta/log`).
 
+mod class;
 mod connect;
 mod core;
 mod evict;

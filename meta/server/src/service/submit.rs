@@ -6,18 +6,19 @@
 //! what was missed is recalled before the change is answered.
 //! What it leaves out: what a command touches (`meta/core`'s `touches`).
 
+use super::class::Class;
 use super::core::{Core, state_error};
 use super::grace::Subject;
 use super::grants::{Blocked, Marked, Plan};
 use super::session::{Number, Session};
-use super::work::{Leaves, PartialWrites, is_bulk_write, is_system_name};
+use super::work::{PartialWrites, is_bulk_write, is_system_name};
 use crate::state::inline_of;
 use holdfast_meta_client::Delegations;
 use holdfast_meta_core::lease::{Ask, Asker};
 use holdfast_meta_core::{Touch, TouchKind, format_level, touches, traced};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_proto::meta::{ChangeRange, Command, MetaError, MetaResult, RangeContent, Reply, Request, SetXattr};
+use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult, Reply, Request};
 use std::sync::Arc;
 
 /// Folds touches into a plan: what is changed need not be asked for reading too.
@@ -90,9 +91,7 @@ impl Core {
     /// Runs a session's command. Up to its first wait it runs in the caller's turn, so commands keep the order of the calls.
     /// A remote session brings its own `number`.
     pub(crate) async fn submit(self: Arc<Self>, session: Arc<Session>, command: Command, number: Option<Number>) -> MetaResult<Reply> {
-        if !is_for_clients(&command) {
-            return Err(MetaError::NotPermitted);
-        }
+        let class = Class::of(&command).ok_or(MetaError::NotPermitted)?;
         if let Command::CreateBucket { name, .. } | Command::DeleteBucket { name } = &command
             && is_system_name(name)
         {
@@ -101,13 +100,10 @@ impl Core {
         if self.config.external.is_some() && inline_of(&command).next().is_some() {
             return Err(MetaError::Invalid("this metadata log takes no inline data".into()));
         }
-        if needs_level_2(&command) && self.view_applied(|kv| format_level(kv).map(Ok))? < FormatLevel::V2 {
+        if class.level > FormatLevel::V1 && self.view_applied(|kv| format_level(kv).map(Ok))? < class.level {
             return Err(MetaError::NeedsUpgrade);
         }
-        if command.needs_level_3() && self.view_applied(|kv| format_level(kv).map(Ok))? < FormatLevel::V3 {
-            return Err(MetaError::NeedsUpgrade);
-        }
-        if grows(&command) && !self.may_grow() {
+        if class.grows && !self.may_grow() {
             return Err(MetaError::NoSpace);
         }
         if matches!(command, Command::GrantStripes { .. } | Command::Batch(_)) {
@@ -120,7 +116,7 @@ impl Core {
         let marked = loop {
             self.admits(&session)?;
             self.state.room().await.map_err(state_error)?;
-            match self.mark(&session, &command, &mut pending)? {
+            match self.mark(&session, &command, class, &mut pending)? {
                 Ok(marked) => {
                     session.moved(&marked.inos);
                     break Proposed { core: &self, marked };
@@ -138,18 +134,18 @@ impl Core {
             }
             None => session.next_number().await,
         };
-        let (left, is_bulk) = (leaves(&command), is_bulk_write(&command));
+        let is_bulk = is_bulk_write(&command);
         let partial_writes: Vec<_> =
             command.publishes().map(|publish| PartialWrites::of(publish, self.config.compaction.fragments_min)).collect();
         let Number { seq, acked } = number;
-        let watch = goes_by_path(&command).then(|| self.state.watch(session.id, seq));
+        let watch = class.by_path.then(|| self.state.watch(session.id, seq));
         let reply = self.propose(&Request { session: session.id, epoch: session.epoch, seq, acked, command }).await;
         session.answered(seq);
         session.moved(&marked.marked.inos);
         let missed = watch.map_or_else(Vec::new, |w| missed(w.touched(), &marked.marked));
         drop(marked);
         let reply = reply?;
-        self.work.after(&reply, left);
+        self.work.after(&reply, class.leaves);
         if is_bulk {
             self.after_bulk_write();
         }
@@ -189,11 +185,11 @@ impl Core {
     }
 
     /// Marks what a command touches, or says what it waits for. What it touches cannot change in between: the state stands still.
-    fn mark(&self, session: &Session, command: &Command, pending: &mut Pending<'_>) -> MetaResult<Result<Marked, Blocked>> {
+    fn mark(&self, session: &Session, command: &Command, class: Class, pending: &mut Pending<'_>) -> MetaResult<Result<Marked, Blocked>> {
         let now = self.now_ns();
         self.view_applied(|kv| {
             let (touched, path) =
-                if goes_by_path(command) { traced(kv, |kv| touches(kv, command))? } else { (touches(kv, command)?, Default::default()) };
+                if class.by_path { traced(kv, |kv| touches(kv, command))? } else { (touches(kv, command)?, Default::default()) };
             let (plan, mut rows) = (Plan { path, ..plan(touched) }, self.grants.lock());
             rows.set_traversal(&mut pending.path, plan.path.dirs.iter().copied().collect());
             Ok(rows.admit_batch(session.id, command.steps()).map(|()| rows.admit(&plan, session.id, &mut pending.inos, now)))
@@ -207,107 +203,4 @@ impl Core {
         let rows = self.grants.lock();
         Delegations { may_queue: accepts && !rows.table().is_full(), crowded: rows.table().is_crowded() }
     }
-}
-
-/// The commands that a session may submit. All others belong to the service, or have calls of their own.
-fn is_for_clients(command: &Command) -> bool {
-    matches!(
-        command,
-        Command::GrantStripes { .. }
-            | Command::GrantInodes { .. }
-            | Command::DiscardStripes { .. }
-            | Command::Create { .. }
-            | Command::Batch(_)
-            | Command::Link { .. }
-            | Command::Unlink { .. }
-            | Command::Rmdir { .. }
-            | Command::Rename { .. }
-            | Command::RenameWithWhiteout { .. }
-            | Command::SetAttr { .. }
-            | Command::SetXattr(_)
-            | Command::ChangeRange(_)
-            | Command::CreateUnnamed { .. }
-            | Command::SetObjectHeader { .. }
-            | Command::Truncate { .. }
-            | Command::Publish(_)
-            | Command::CreateBucket { .. }
-            | Command::DeleteBucket { .. }
-            | Command::PutObject(_)
-            | Command::PutObjectWithUmask(..)
-            | Command::DeleteObject { .. }
-            | Command::CreateUpload { .. }
-            | Command::PutPart { .. }
-            | Command::CompleteUpload { .. }
-            | Command::CompleteUploadWithUmask { .. }
-            | Command::AbortUpload { .. }
-    )
-}
-
-/// Commands that must not reach a level-1 log, because the first release could not replay it.
-fn needs_level_2(command: &Command) -> bool {
-    matches!(
-        command,
-        Command::Batch(_)
-            | Command::SetXattr(_)
-            | Command::ChangeRange(_)
-            | Command::CreateUnnamed { .. }
-            | Command::SetObjectHeader { .. }
-            | Command::PutObjectWithUmask(..)
-            | Command::CompleteUploadWithUmask { .. }
-    )
-}
-
-/// Commands that make the state grow and may be refused without more ado. A Publish is not among them: its number must be used up, and
-/// its data has met the OSDs' own limits.
-fn grows(command: &Command) -> bool {
-    matches!(
-        command,
-        Command::Create { .. }
-            | Command::CreateUnnamed { .. }
-            | Command::SetXattr(SetXattr { value: Some(_), .. })
-            | Command::SetObjectHeader { value: Some(_), .. }
-            | Command::ChangeRange(ChangeRange { content: RangeContent::Copy { .. }, .. })
-            | Command::Link { .. }
-            | Command::CreateBucket { .. }
-            | Command::PutObject(_)
-            | Command::PutObjectWithUmask(..)
-            | Command::CreateUpload { .. }
-            | Command::PutPart { .. }
-            | Command::CompleteUpload { .. }
-            | Command::CompleteUploadWithUmask { .. }
-    )
-}
-
-/// What a command leaves to background work.
-fn leaves(command: &Command) -> Leaves {
-    match command {
-        Command::Truncate { .. }
-        | Command::DeleteObject { .. }
-        | Command::DeleteBucket { .. }
-        | Command::CompleteUpload { .. }
-        | Command::CompleteUploadWithUmask { .. }
-        | Command::AbortUpload { .. } => Leaves::Orphans,
-        Command::Publish(_)
-        | Command::ChangeRange(_)
-        | Command::PutObject(_)
-        | Command::PutObjectWithUmask(..)
-        | Command::PutPart { .. }
-        | Command::Batch(_)
-        | Command::SwapStripe { .. }
-        | Command::DiscardStripes { .. } => Leaves::Stripes,
-        _ => Leaves::Nothing,
-    }
-}
-
-/// Whether what a command touches is found by a path: another change of a directory above may alter that up to the last moment.
-fn goes_by_path(command: &Command) -> bool {
-    matches!(
-        command,
-        Command::SetObjectHeader { .. }
-            | Command::PutObject(_)
-            | Command::PutObjectWithUmask(..)
-            | Command::DeleteObject { .. }
-            | Command::CompleteUpload { .. }
-            | Command::CompleteUploadWithUmask { .. }
-    )
 }
