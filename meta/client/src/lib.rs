@@ -7,7 +7,6 @@
 pub mod credit;
 mod delegation;
 pub mod ids;
-pub mod local;
 pub mod locks;
 pub mod remote;
 pub mod seam;

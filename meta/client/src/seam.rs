@@ -231,7 +231,7 @@ pub trait Meta: Send + Sync + 'static {
     fn opened(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<()>>;
     fn closed(&self, ino: InodeId);
 
-    /// `None` for a test double without file locks.
+    /// `None` for a test's wrapper that does not forward file locks.
     fn locks(&self) -> Option<&dyn crate::locks::Locks> {
         None
     }

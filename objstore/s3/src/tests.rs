@@ -5,9 +5,10 @@ use crate::ingest::{Declared, Ingested, ingest};
 use crate::sums::Sums;
 use bytes::Bytes;
 use futures::StreamExt;
-use holdfast_meta_client::local::Local;
 use holdfast_meta_client::{Meta, MetaService, NoEvents};
+use holdfast_meta_server::Service;
 use holdfast_objstore_base::budget::Budget;
+use holdfast_objstore_base::clock::ManualClock;
 use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
 use holdfast_objstore_client::Fake;
 use holdfast_objstore_client::fake::Point;
@@ -29,9 +30,11 @@ const MIB: u64 = 1 << 20;
 const SOON: Duration = Duration::from_secs(300);
 /// For OSDs, at most.
 const WAIT: Duration = Duration::from_secs(30);
+/// The inline bytes that the service takes once a test lets it accept any.
+const INLINE_ROOM: usize = 30_000;
 
 struct Rig {
-    local: Local,
+    service: Arc<Service>,
     fake: Arc<Fake>,
     door: Arc<Inner>,
     session: Arc<Session>,
@@ -40,7 +43,9 @@ struct Rig {
 
 impl Rig {
     async fn new(budget: u64) -> Rig {
-        let (local, fake) = (Local::new(), Fake::new());
+        let mut meta = holdfast_meta_server::Config { orphan_grace: Duration::ZERO, ..Default::default() };
+        meta.state.staged_bytes_max = INLINE_ROOM;
+        let (service, fake) = (Service::in_memory_with(meta, Arc::new(ManualClock::default())), Fake::new());
         let config = Config {
             region: "here".into(),
             code: Code::new(4, 2),
@@ -50,13 +55,13 @@ impl Rig {
             part_bytes_min: 5 << 20,
             level: CurrentLevel::new(FormatLevel::NEWEST),
         };
-        let door = Door::open(Arc::new(local.clone()), fake.clone(), Budget::new(budget), config, Default::default()).await.unwrap().0;
+        let door = Door::open(service.clone(), fake.clone(), Budget::new(budget), config, Default::default()).await.unwrap().0;
         let session = door.session().await.unwrap();
         let command =
             Command::CreateBucket { name: "box".into(), shape: Shape::Flat, code: Code::new(4, 2), owner: door.config.owner, mode: 0o755 };
         door.commit(&session, command).await.unwrap();
         let bucket = door.bucket(&session, "box").await.unwrap();
-        Rig { local, fake, door, session, bucket }
+        Rig { service, fake, door, session, bucket }
     }
 
     async fn ingest(&self, ino: InodeId, body: StreamingBlob, length: Option<u64>) -> S3Result<Ingested> {
@@ -100,7 +105,7 @@ impl Rig {
 
     /// Another session, as a mount's.
     async fn other(&self) -> Arc<dyn Meta> {
-        self.local.connect("other", false, Arc::new(NoEvents)).await.unwrap()
+        self.service.connect("other", false, Arc::new(NoEvents)).await.unwrap()
     }
 
     /// Waits until the cluster holds as many stripes.

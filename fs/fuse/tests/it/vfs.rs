@@ -5,8 +5,8 @@ use crate::rig::{BINDINGS, Rig, can_mount};
 use bytes::Bytes;
 use holdfast_fs_fuse::{Binding, Notifier, Notify, NotifyError, VfsAdapter};
 use holdfast_fs_vfs::{Config, KernelNotify, NodeId, Vfs};
-use holdfast_meta_client::local::Local;
 use holdfast_meta_client::{MetaService, NoEvents};
+use holdfast_meta_server::Service;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::real::RealClock;
@@ -17,7 +17,8 @@ use std::fs::{self, File, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
+use tokio::runtime::{Builder, Runtime};
 
 /// The kernel above a vfs, once there is one.
 #[derive(Clone, Default)]
@@ -43,23 +44,25 @@ impl KernelNotify for Kernel {
     }
 }
 
+/// Runs the recalls and the background work of the metadata services.
+static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap());
+
 #[derive(Clone)]
 struct Bucket {
-    local: Local,
+    service: Arc<Service>,
     objects: Arc<Fake>,
 }
 
 impl Bucket {
     fn new() -> Self {
-        let rt = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let local = Local::with_clock(Arc::new(RealClock));
-        rt.block_on(async {
-            let admin = local.connect("admin", false, Arc::new(NoEvents)).await.unwrap();
+        RUNTIME.block_on(async {
+            let service = Service::in_memory();
+            let admin = service.connect("admin", false, Arc::new(NoEvents)).await.unwrap();
             let (name, owner) = (Bytes::from_static(b"home"), Owner { uid: 0, gid: 0 });
             let create = Command::CreateBucket { name, shape: Shape::Tree, code: Code::new(4, 2), owner, mode: 0o755 };
             admin.submit(create).await.unwrap();
-        });
-        Self { local, objects: Fake::new() }
+            Self { service, objects: Fake::new() }
+        })
     }
 
     fn mount(&self, binding: Binding) -> Rig {
@@ -67,7 +70,7 @@ impl Bucket {
         Rig::start_with(binding, move || async move {
             let kernel = Kernel::default();
             let home = Bytes::from_static(b"home");
-            let (meta, notify) = (Arc::new(this.local), Arc::new(kernel.clone()));
+            let (meta, notify) = (this.service, Arc::new(kernel.clone()));
             let vfs = Vfs::connect(meta, this.objects, home, notify, Budget::new(64 << 20), Arc::new(RealClock), Config::default())
                 .await
                 .unwrap();

@@ -261,11 +261,8 @@ async fn writers_wait_for_the_end_of_a_recall_and_pages_the_kernel_writes_back_d
     m.put(f, 0, vec![1; 4096]).await;
     let hold = rig.fake.hold(Point::Write);
     let reader = tokio::spawn({
-        let (local, admin) = (rig.local.clone(), rig.admin.clone());
-        async move {
-            let _keep = local;
-            admin.getattr(InodeId(f.0.0)).await.unwrap().0.size
-        }
+        let admin = rig.admin.clone();
+        async move { admin.getattr(InodeId(f.0.0)).await.unwrap().0.size }
     });
     soon(rig.fake.parked(Point::Write, 1)).await;
     let writes = [true, false].map(|direct| {
@@ -280,7 +277,7 @@ async fn writers_wait_for_the_end_of_a_recall_and_pages_the_kernel_writes_back_d
     assert!(writes.iter().all(|w| !w.is_finished()), "nothing becomes dirty that the recall would have to write");
     assert_eq!(m.get(f, 0, 4096).await, [1; 4096], "readers go on");
     drop(hold);
-    assert_eq!(soon(reader).await.unwrap(), 8192);
+    assert!(soon(reader).await.unwrap() >= 8192, "the page is published, and the waiting writes may be");
     for w in writes {
         soon(w).await.unwrap().unwrap();
     }
@@ -289,7 +286,8 @@ async fn writers_wait_for_the_end_of_a_recall_and_pages_the_kernel_writes_back_d
 
 #[tokio::test]
 async fn a_busy_reader_does_not_hold_up_a_recall() {
-    let rig = Rig::new().await;
+    // The reader can win the delegation back before the gateway looks again. The hold-down ends that.
+    let rig = Rig::with_hold_down().await;
     let m = rig.mount().await;
     let f = m.file("f").await;
     m.put(f, 0, vec![1; 8192]).await;
@@ -372,11 +370,11 @@ async fn a_released_inode_is_granted_anew() {
     let ino = InodeId(f.0.0);
     m.put(f, 0, vec![1; 10]).await;
     m.release(f.1);
-    assert!(rig.local.holder(ino).is_some());
+    assert!(rig.service.holder(ino).is_some());
     rig.clock.advance(1_000_000_000);
     m.forget(&[(f.0, 1)]);
     soon(async {
-        while rig.local.holder(ino).is_some() {
+        while rig.service.holder(ino).is_some() {
             tokio::task::yield_now().await;
         }
     })

@@ -121,7 +121,7 @@ async fn neither_a_recall_nor_a_refused_publish_nor_an_eviction_nor_the_end_leav
     // What an eviction takes was never published.
     m.put_direct(f, 0, vec![9; 4096]).await;
     m.put_direct(f, 0, vec![8; 4096]).await;
-    rig.local.evict(rig.local.holder(ino).expect("it is held"));
+    rig.service.evict_now(rig.service.holder(ino).expect("it is held")).await;
     rig.left(2).await;
     // And what is superseded when the mount ends.
     assert!(m.flush(f.1).await.is_err());

@@ -9,7 +9,7 @@ use holdfast_objstore_proto::{InodeId, SessionId};
 /// The session that holds the root.
 async fn session_of(rig: &Rig, m: &Vfs) -> SessionId {
     m.getattr(ROOT, None).await.unwrap();
-    rig.local.holder(rig.root).expect("the root is held")
+    rig.service.holder(rig.root).expect("the root is held")
 }
 
 #[tokio::test]
@@ -26,7 +26,7 @@ async fn an_eviction_drops_dirty_data_and_every_affected_handle_says_so_once() {
     m.put_direct(f, 50, vec![2; 50]).await;
     let session = session_of(&rig, &m).await;
     m.kernel.notes.lock().clear();
-    rig.local.evict(session);
+    rig.service.evict_now(session).await;
     assert_eq!(soon(m.fsync(f.1, false)).await, Err(Error::Io));
     assert_eq!(soon(m.fsync(f.1, false)).await, Ok(()));
     assert_eq!(m.flush(second).await, Err(Error::Io));
@@ -78,7 +78,7 @@ async fn pages_of_a_mapping_do_not_outlive_an_eviction_and_hold_up_nobody() {
         })
     }));
     m.kernel.notes.lock().clear();
-    rig.local.evict(session);
+    rig.service.evict_now(session).await;
     soon(async {
         let gone = Note::Entry(ROOT, name("absent"));
         while told.load(std::sync::atomic::Ordering::SeqCst) == 0 || !m.kernel.notes.lock().contains(&gone) {
@@ -106,7 +106,7 @@ async fn who_opens_a_file_after_an_eviction_reads_nothing_that_the_kernel_kept_o
         let held = held.clone();
         Some(Box::pin(async move { drop(held.acquire().await) }))
     }));
-    rig.local.evict(session_of(&rig, &m).await);
+    rig.service.evict_now(session_of(&rig, &m).await).await;
     let open = || soon(m.vfs.open(f.0, OpenFlags { flags: libc::O_RDWR, kill_suidgid: false }));
     let first = open().await.unwrap();
     assert!(!first.keep_cache && !first.direct_io, "the kernel has not dropped it yet");
@@ -156,7 +156,7 @@ async fn what_was_synced_stays_though_no_publish_could_name_all_that_had_landed(
     for write in writes.into_iter().chain([later]) {
         soon(write).await.unwrap().unwrap();
     }
-    rig.local.evict(session_of(&rig, &m).await);
+    rig.service.evict_now(session_of(&rig, &m).await).await;
     assert_eq!(soon(m.fsync(f.1, false)).await, Err(Error::Io));
     assert_eq!(m.get(f, 0, 100).await, [3; 100]);
 }
@@ -171,7 +171,7 @@ async fn an_unlinked_file_does_not_survive_its_sessions_end() {
     m.unlink(ROOT, name("f")).await.unwrap();
     m.fsyncdir(ROOT).await.unwrap();
     let session = session_of(&rig, &m).await;
-    rig.local.evict(session);
+    rig.service.evict_now(session).await;
     soon(async { while m.find(ROOT, "f").await.is_some() {} }).await;
     assert!(m.try_get(f, 0, 10).await.is_err());
     assert_eq!(m.flush(f.1).await, Err(Error::Stale));
@@ -193,7 +193,7 @@ async fn an_eviction_found_out_by_a_refused_command_counts_too() {
     });
     soon(rig.fake.parked(holdfast_objstore_client::fake::Point::Flush, 1)).await;
     let session = session_of(&rig, &m).await;
-    rig.local.evict(session);
+    rig.service.evict_now(session).await;
     drop(hold);
     assert_eq!(soon(sync).await.unwrap(), Err(Error::Io));
     assert_eq!(soon(m.fsync(f.1, false)).await, Ok(()), "once");
@@ -208,7 +208,7 @@ async fn shutdown_publishes_everything_and_ends_the_session() {
     m.put(f, 0, vec![1; 100]).await;
     soon(m.shutdown()).await.unwrap();
     assert_eq!(rig.admin.getattr(InodeId(f.0.0)).await.unwrap().0.size, 100);
-    assert!(rig.local.holder(InodeId(f.0.0)).is_none());
+    assert!(rig.service.holder(InodeId(f.0.0)).is_none());
     let again = rig.mount().await;
     assert_eq!(again.all(again.find(ROOT, "f").await.unwrap().attr.node).await, [1; 100]);
 }
@@ -264,7 +264,7 @@ async fn a_recall_that_outlives_its_session_leaves_the_next_one_alone() {
         }
     })
     .await;
-    rig.local.evict(session);
+    rig.service.evict_now(session).await;
     assert_eq!(soon(ask).await.unwrap(), 100);
     m.put(f, 100, vec![2; 100]).await;
     m.put_direct(f, 200, vec![3; 100]).await;
@@ -288,7 +288,7 @@ async fn a_handle_closed_while_the_mount_reconnects_is_closed_in_the_new_session
     }
     let session = session_of(&rig, &m).await;
     slow.shut(At::Opened);
-    rig.local.evict(session);
+    rig.service.evict_now(session).await;
     slow.parked(At::Opened).await;
     m.release(f.1);
     slow.open(At::Opened);

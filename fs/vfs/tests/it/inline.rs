@@ -16,7 +16,7 @@ fn costs(rig: &Rig, m: &Mount) -> (u64, u64, u64) {
 
 #[tokio::test]
 async fn a_small_write_and_fsync_cost_one_publish_and_no_stripe() {
-    let rig = Rig::new().await.inline(ROOM);
+    let rig = Rig::with_inline_room(ROOM).await;
     let m = rig.mount().await;
     let f = m.file("f").await;
     m.put(f, 5000, vec![7; 4096]).await;
@@ -35,7 +35,7 @@ async fn a_small_write_and_fsync_cost_one_publish_and_no_stripe() {
 
 #[tokio::test]
 async fn what_was_read_inline_is_read_again_from_the_pack() {
-    let rig = Rig::new().await.inline(ROOM);
+    let rig = Rig::with_inline_room(ROOM).await;
     let m = rig.mount_with(256 << 20, holdfast_fs_vfs::Config { inline_cache_bytes_max: 0, ..Default::default() }).await;
     let f = m.file("f").await;
     for n in 0..3u8 {
@@ -56,7 +56,7 @@ async fn what_was_read_inline_is_read_again_from_the_pack() {
 
 #[tokio::test]
 async fn a_direct_handle_that_syncs_after_each_write_pays_for_one_flush_of_the_log() {
-    let rig = Rig::new().await.inline(ROOM);
+    let rig = Rig::with_inline_room(ROOM).await;
     let m = rig.mount().await;
     let f = m.make(ROOT, "f", libc::O_RDWR | libc::O_DIRECT).await;
     let step = async |n: u64| {
@@ -84,7 +84,7 @@ async fn a_direct_handle_that_syncs_after_each_write_pays_for_one_flush_of_the_l
 
 #[tokio::test]
 async fn a_synced_write_is_one_publish_with_and_without_a_grant() {
-    let rig = Rig::new().await.inline(ROOM);
+    let rig = Rig::with_inline_room(ROOM).await;
     let m = rig.mount().await;
     let f = m.file("f").await;
     let args = WriteArgs { sync: true, direct: true, ..m.args(f, 0, vec![5; 512]) };
@@ -102,7 +102,7 @@ async fn a_synced_write_is_one_publish_with_and_without_a_grant() {
 
 #[tokio::test]
 async fn without_room_small_writes_are_stripes() {
-    let rig = Rig::new().await.inline(6000);
+    let rig = Rig::with_inline_room(6000).await;
     let m = rig.mount().await;
     let f = m.file("f").await;
     for n in 0..2u64 {
@@ -122,7 +122,7 @@ async fn without_room_small_writes_are_stripes() {
 
 #[tokio::test]
 async fn inline_bytes_do_not_wait_for_devices_that_fail() {
-    let rig = Rig::new().await.inline(ROOM);
+    let rig = Rig::with_inline_room(ROOM).await;
     let m = rig.mount().await;
     let f = m.file("f").await;
     let _held = rig.fake.hold(Point::Write);

@@ -1,4 +1,4 @@
-//! One binary of integration tests: a mount over `Local` metadata and the `Fake` object cluster.
+//! One binary of integration tests: a mount over the metadata service in memory and the `Fake` object cluster.
 
 mod batching;
 mod closed;

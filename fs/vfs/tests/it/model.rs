@@ -393,8 +393,8 @@ impl Run {
             // The root is still with a mount that has just crashed.
             return;
         }
-        let Some(session) = self.rig.local.holder(self.rig.root) else { return };
-        self.rig.local.evict(session);
+        let Some(session) = self.rig.service.holder(self.rig.root) else { return };
+        self.rig.service.evict_now(session).await;
         soon(self.m.lookup(WHO, ROOT, name("anything"))).await.unwrap();
         let model = &mut self.model;
         for (id, handle, flags) in std::mem::take(&mut model.open) {
@@ -483,7 +483,7 @@ fn config() -> Config {
 
 async fn run(seed: u64, steps: usize, foreign: bool) {
     // Small writes travel inline in two of three runs, in one of them with hardly any room.
-    let rig = Rig::new().await.inline([0, 20_000, 1 << 20][seed as usize % 3]);
+    let rig = Rig::with_inline_room([0, 20_000, 1 << 20][seed as usize % 3]).await;
     let m = rig.mount_with(BUDGET, config()).await;
     let mut run = Run { rig, m, model: Model::new(), r: Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1), seed, foreign };
     for n in 0..steps {

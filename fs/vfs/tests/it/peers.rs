@@ -17,7 +17,7 @@ async fn only_the_mount_that_lost_a_write_counts_it() {
     let (a, b) = (rig.mount_with(BUDGET, config.clone()).await, rig.mount_with(BUDGET, config).await);
     let f = a.file("f").await;
     a.put(f, 0, "lost").await;
-    rig.local.evict(rig.local.holder(InodeId(f.0.0)).unwrap());
+    rig.service.evict_now(rig.service.holder(InodeId(f.0.0)).unwrap()).await;
     assert_eq!(soon(a.fsync(f.1, false)).await, Err(Error::Io));
     assert_eq!((a.dropped_writes(), b.dropped_writes(), b.metrics().vfs_write_errors.get()), (1, 0, 1));
 }

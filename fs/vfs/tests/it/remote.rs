@@ -14,7 +14,7 @@ use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::sim::SimDisk;
-use holdfast_objstore_client::{Fake, Objects};
+use holdfast_objstore_client::Fake;
 use holdfast_objstore_proto::cluster::{NodeId as Member, TokenId};
 use holdfast_objstore_proto::meta::{Command, Owner, Shape};
 use holdfast_objstore_proto::{Code, StripeMeta};
@@ -52,8 +52,7 @@ impl PackStore for SpaceOnly {
         Box::pin(std::future::pending())
     }
     fn room(&self) -> Room {
-        let space = self.0.space(CODE);
-        Room { total: space.total, free: space.free, own: space.free }
+        Pool(self.0.clone()).room()
     }
 }
 

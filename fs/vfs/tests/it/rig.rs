@@ -4,17 +4,18 @@ pub use crate::slow::{At, Slow};
 use bytes::Bytes;
 use holdfast_fs_vfs::{
     Caller, Config, CreateArgs, DirItem, EntryReply, HandleId, KernelNotify, LookupReply, MknodArgs, NodeId, OpenFlags, ROOT, ReadArgs,
-    Refreshed, Result, SetAttrArgs, Vfs, WriteArgs,
+    Refreshed, SetAttrArgs, Vfs, WriteArgs,
 };
-use holdfast_meta_client::local::Local;
 use holdfast_meta_client::{Meta, MetaService, NoEvents};
+use holdfast_meta_server::{PackStore, PackWrite, Room, Service, StripeReaper};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::clock::{Clock, ManualClock};
 use holdfast_objstore_client::{Fake, Objects, StripeWrite};
-use holdfast_objstore_proto::meta::{Command, Kind, Owner, Pack, PackMember, Reply, Shape};
-use holdfast_objstore_proto::{Code, InodeId};
+use holdfast_objstore_proto::meta::{Command, Kind, Owner, Reply, Shape};
+use holdfast_objstore_proto::{Code, InodeId, StripeMeta};
 use parking_lot::Mutex;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -66,7 +67,7 @@ impl KernelNotify for Kernel {
 }
 
 pub struct Rig {
-    pub local: Local,
+    pub service: Arc<Service>,
     pub fake: Arc<Fake>,
     pub clock: ManualClock,
     pub root: InodeId,
@@ -88,9 +89,28 @@ impl std::ops::Deref for Mount {
 
 impl Rig {
     pub async fn new() -> Self {
+        Self::with_inline_room(0).await
+    }
+
+    /// Small writes may travel in their Publish until this many bytes wait for [`Self::pack`].
+    pub async fn with_inline_room(bytes: usize) -> Self {
+        Self::start(bytes, u32::MAX).await
+    }
+
+    /// A contended inode is held down, as in the product. The other rigs recall every time.
+    pub async fn with_hold_down() -> Self {
+        Self::start(0, holdfast_meta_server::Config::default().leases.hold_down_recalls).await
+    }
+
+    async fn start(inline_room: usize, hold_down_recalls: u32) -> Self {
         let clock = ManualClock::default();
-        let local = Local::with_clock(Arc::new(clock.clone()));
-        let admin = local.connect("admin", false, Arc::new(NoEvents)).await.unwrap();
+        // The tests choose the evictions.
+        let mut config =
+            holdfast_meta_server::Config { orphan_grace: Duration::ZERO, recall_timeout: 1000 * DEADLINE, ..Default::default() };
+        (config.leases.hold_down_recalls, config.state.staged_bytes_max) = (hold_down_recalls, inline_room);
+        let service = Service::in_memory_with(config, Arc::new(clock.clone()));
+        service.accept_inline();
+        let admin = service.connect("admin", false, Arc::new(NoEvents)).await.unwrap();
         let create = Command::CreateBucket {
             name: Bytes::from_static(b"home"),
             shape: Shape::Tree,
@@ -99,7 +119,7 @@ impl Rig {
             mode: 0o755,
         };
         let Reply::Bucket(bucket) = admin.submit(create).await.unwrap() else { panic!("a bucket") };
-        Self { local, fake: Fake::new(), clock, root: bucket.root, bucket: bucket.id, admin }
+        Self { service, fake: Fake::new(), clock, root: bucket.root, bucket: bucket.id, admin }
     }
 
     pub async fn mount(&self) -> Mount {
@@ -107,12 +127,12 @@ impl Rig {
     }
 
     pub async fn mount_with(&self, budget: u64, config: Config) -> Mount {
-        self.mount_on(Arc::new(self.local.clone()), budget, config).await
+        self.mount_on(self.service.clone(), budget, config).await
     }
 
     /// A mount whose metadata comes late where the test says so.
     pub async fn mount_slow(&self) -> (Mount, Slow) {
-        let slow = Slow::new(self.local.clone());
+        let slow = Slow::new(self.service.clone());
         (self.mount_on(Arc::new(slow.clone()), 256 << 20, at_once()).await, slow)
     }
 
@@ -134,51 +154,37 @@ impl Rig {
         assert!(done.is_ok(), "{} stripes are left, not {stripes}", self.fake.stripes().len());
     }
 
-    /// Small writes may travel in their Publish from now on.
-    pub fn inline(self, bytes_max: usize) -> Self {
-        self.local.set_inline_bytes_max(bytes_max);
-        self
+    /// Runs a round of the service's packer; the packs made.
+    pub async fn pack(&self) -> u64 {
+        soon(self.service.pack_now(Arc::new(Pool(self.fake.clone())))).await
     }
 
-    /// Packs all that waits for it, as the service's background work does; the packs made.
-    pub async fn pack(&self) -> usize {
-        let mut packs = 0;
-        while let Some(found) = self.local.gather() {
-            let (mut members, mut data, mut at) = (Vec::new(), Vec::new(), 0);
-            for p in found.places {
-                match &p.read {
-                    None => data.push(self.local.staged(p.stripe).expect("it is staged")),
-                    Some((stripe, from)) => data.extend(self.fake.read(stripe, *from..*from + p.len).await.unwrap()),
-                }
-                members.push(PackMember { stripe: p.stripe, len: p.len, at, from: p.from });
-                at += p.len;
-            }
-            let Reply::Stripes(range) = self.admin.submit(Command::GrantStripes { count: 1 }).await.unwrap() else { panic!("ids") };
-            let (session, epoch) = self.admin.session();
-            let write = StripeWrite {
-                id: range.first,
-                code: Code::new(4, 2),
-                data,
-                session,
-                epoch,
-                hint: Default::default(),
-                background: false,
-                frees: false,
-            };
-            let stripe = self.fake.write(write).await.unwrap();
-            let stripe = self.fake.flush(vec![stripe]).await.unwrap().remove(0);
-            let pack = Command::Pack(Pack { bucket: found.bucket, stripe, members });
-            assert!(matches!(self.admin.submit(pack).await, Ok(Reply::Packed { .. })));
-            packs += 1;
-        }
-        packs
-    }
-
-    /// Deletes what metadata has retired, as the service's background work does.
+    /// Runs a round of the service's stripe reaper.
     pub async fn collect(&self) {
-        let retired = self.local.retired();
-        self.fake.delete(retired.clone()).await.unwrap();
-        self.local.forget(retired.iter().map(|s| s.id).collect()).unwrap();
+        soon(self.service.reap_now(&Pool(self.fake.clone()))).await;
+    }
+}
+
+/// The object cluster, as the service's background work uses it.
+pub struct Pool(pub Arc<Fake>);
+
+impl PackStore for Pool {
+    fn write(&self, PackWrite { id, code, data, session, epoch, frees, .. }: PackWrite) -> BoxFuture<'_, Result<Arc<StripeMeta>, String>> {
+        let write = StripeWrite { id, code: code.unwrap(), data, session, epoch, hint: Default::default(), background: false, frees };
+        Box::pin(async move { Ok(self.0.flush(vec![self.0.write(write).await.unwrap()]).await.unwrap().remove(0)) })
+    }
+    fn read<'a>(&'a self, stripe: &'a Arc<StripeMeta>, range: Range<u32>) -> BoxFuture<'a, Result<Vec<Bytes>, String>> {
+        Box::pin(async move { Ok(self.0.read(stripe, range).await.unwrap()) })
+    }
+    fn room(&self) -> Room {
+        let space = self.0.space(Code::new(4, 2));
+        Room { total: space.total, free: space.free, own: space.free }
+    }
+}
+
+impl StripeReaper for Pool {
+    fn delete(&self, stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move { self.0.delete(stripes).await.map_err(|e| e.to_string()) })
     }
 }
 
@@ -246,7 +252,7 @@ impl Mount {
         assert!(soon(self.write(args)).await.is_ok());
     }
 
-    pub async fn try_get(&self, (node, handle): (NodeId, HandleId), offset: u64, len: u32) -> Result<Vec<u8>> {
+    pub async fn try_get(&self, (node, handle): (NodeId, HandleId), offset: u64, len: u32) -> holdfast_fs_vfs::Result<Vec<u8>> {
         Ok(soon(self.read(ReadArgs { node, handle, offset, len })).await?.concat())
     }
 

@@ -1,8 +1,8 @@
-//! A metadata service whose answers come late where a test asks for it.
+//! A wrapper that delays the metadata service's answers where a test asks for it. Its mounts queue nothing, so each change passes a gate.
 
 use bytes::Bytes;
-use holdfast_meta_client::local::Local;
-use holdfast_meta_client::{Grant, Looked, Meta, MetaService, Recall, SessionEvents, Use};
+use holdfast_meta_client::{DirPage, DirQuery, Grant, Looked, Meta, MetaService, SessionEvents, Use};
+use holdfast_meta_server::Service;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::meta::{
     Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MappedExtent, MetaResult, Name, ObjectInfo, Reply, Upload, UploadPart,
@@ -57,12 +57,12 @@ impl Gates {
 
 #[derive(Clone)]
 pub struct Slow {
-    inner: Local,
+    inner: Arc<Service>,
     gates: Arc<Gates>,
 }
 
 impl Slow {
-    pub fn new(inner: Local) -> Self {
+    pub fn new(inner: Arc<Service>) -> Self {
         Self {
             inner,
             gates: Arc::new(Gates {
@@ -101,22 +101,9 @@ impl MetaService for Slow {
         let client = client.to_owned();
         Box::pin(async move {
             self.gates.pass(At::Connect).await;
-            let inner = self.inner.connect(&client, caching, Arc::new(Outliving(events))).await?;
+            let inner = self.inner.connect(&client, caching, events).await?;
             Ok(Arc::new(SlowMeta { inner, gates: self.gates.clone() }) as Arc<dyn Meta>)
         })
-    }
-}
-
-/// Recalls that go on when the service no longer waits for them.
-struct Outliving(Arc<dyn SessionEvents>);
-
-impl SessionEvents for Outliving {
-    fn recall(&self, recall: Recall) -> BoxFuture<'static, ()> {
-        let recall = tokio::spawn(self.0.recall(recall));
-        Box::pin(async move { recall.await.unwrap() })
-    }
-    fn evicted(&self) {
-        self.0.evicted();
     }
 }
 
@@ -150,6 +137,18 @@ impl Meta for SlowMeta {
             self.gates.pass(At::GetAttr).await;
             self.inner.getattr(ino).await.map(|answer| self.denied(ino, answer))
         })
+    }
+    fn stat(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<(Attr, Grant)>> {
+        Box::pin(async move {
+            self.gates.pass(At::GetAttr).await;
+            self.inner.stat(ino).await.map(|answer| self.denied(ino, answer))
+        })
+    }
+    fn dir_page(&self, query: DirQuery) -> BoxFuture<'_, MetaResult<DirPage>> {
+        self.inner.dir_page(query)
+    }
+    fn size_and_extents(&self, ino: InodeId, chunks: Range<u32>) -> BoxFuture<'_, MetaResult<(u64, Vec<MappedExtent>)>> {
+        self.inner.size_and_extents(ino, chunks)
     }
     fn xattrs(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<holdfast_objstore_proto::meta::Xattrs>> {
         self.inner.xattrs(ino)

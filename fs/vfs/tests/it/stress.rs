@@ -85,7 +85,8 @@ async fn writers_on_two_mounts_read_what_they_wrote_while_others_look() {
         tasks.push(tokio::spawn(async move { (base, w.run(150).await) }));
     }
     let looker = tokio::spawn({
-        let (stop, clock, admin, local, fake) = (stop.clone(), rig.clock.clone(), rig.admin.clone(), rig.local.clone(), rig.fake.clone());
+        let (stop, clock, admin, service, pool) =
+            (stop.clone(), rig.clock.clone(), rig.admin.clone(), rig.service.clone(), Pool(rig.fake.clone()));
         let mounts = [a.vfs.clone(), b.vfs.clone()];
         async move {
             while !stop.load(Ordering::SeqCst) {
@@ -94,9 +95,7 @@ async fn writers_on_two_mounts_read_what_they_wrote_while_others_look() {
                 for m in &mounts {
                     soon(m.tick()).await;
                 }
-                let retired = local.retired();
-                holdfast_objstore_client::Objects::delete(&*fake, retired.clone()).await.unwrap();
-                local.forget(retired.iter().map(|s| s.id).collect()).unwrap();
+                soon(service.reap_now(&pool)).await;
                 tokio::task::yield_now().await;
             }
         }

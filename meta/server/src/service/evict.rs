@@ -19,7 +19,7 @@ impl Core {
         }
     }
 
-    async fn evict(&self, session: &Arc<Session>) {
+    pub(super) async fn evict(&self, session: &Arc<Session>) {
         failpoint::reached("meta.evicted");
         tracing::warn!(session = %session.id, client = %session.client, "session evicted");
         self.metrics.evictions.inc();

@@ -12,6 +12,8 @@ mod relief;
 mod relocation;
 mod snapshots;
 mod stripes;
+#[cfg(feature = "testing")]
+mod testing;
 mod trimming;
 mod worn;
 mod writer;

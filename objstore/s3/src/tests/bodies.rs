@@ -180,7 +180,7 @@ async fn a_body_that_stood_still_is_answered_request_timeout() {
 #[tokio::test]
 async fn a_small_body_travels_in_its_commit_and_is_read_back() {
     let rig = Rig::new(64 * MIB).await;
-    rig.local.set_inline_bytes_max(30_000);
+    rig.service.accept_inline();
     for (key, length, declared) in
         [("known", 5000, true), ("chunked", 16 << 10, false), ("no room", 10_000, true), ("large", 16_385, false)]
     {
@@ -220,7 +220,7 @@ async fn a_put_waits_for_osds_and_holds_up_no_reader() {
     assert_eq!(*late.await.unwrap().err().unwrap().code(), S3ErrorCode::ServiceUnavailable);
     assert!(begun.elapsed() >= WAIT && begun.elapsed() < 2 * WAIT);
     let small = rig.ingest(InodeId(0), whole(pieces(100)), Some(100));
-    rig.local.set_inline_bytes_max(1000);
+    rig.service.accept_inline();
     assert!(timeout(WAIT / 2, small).await.expect("it needs none").is_ok());
 
     // The door closes.

@@ -1,14 +1,13 @@
-//! What the seam promises, asked of the service and of `Local`, the one in memory that others test with.
+//! What the seam promises, asked of the service by function call and over the network.
 
 use super::rig::*;
 use crate::Service;
-use holdfast_meta_client::local::Local;
 use holdfast_meta_client::{Grant, MetaService, Use};
 use holdfast_objstore_proto::meta::{AttrChange, Command, ListItem, ListQuery, MetaError, RenameMode};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-macro_rules! asked_of_both {
+macro_rules! asked_in_process {
     ($($name:ident),* $(,)?) => {
         mod service {
             $(#[tokio::test]
@@ -16,16 +15,10 @@ macro_rules! asked_of_both {
                 super::$name(&*super::Service::in_memory()).await;
             })*
         }
-        mod local {
-            $(#[tokio::test]
-            async fn $name() {
-                super::$name(&super::Local::new()).await;
-            })*
-        }
     };
 }
 
-asked_of_both! {
+asked_in_process! {
     a_foreign_getattr_recalls_the_writer_and_sees_what_it_had,
     every_kind_of_foreign_read_sees_what_the_writer_had,
     a_holders_own_calls_never_recall_from_itself,

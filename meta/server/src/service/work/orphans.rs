@@ -174,7 +174,7 @@ fn is_orphan(kv: &dyn KvRead, ino: InodeId) -> Result<bool, StateError> {
 }
 
 /// Frees one, if it is an orphan that nobody has open.
-async fn free(core: &Arc<Core>, ino: InodeId) -> Result<(), MetaError> {
+pub(super) async fn free(core: &Arc<Core>, ino: InodeId) -> Result<(), MetaError> {
     let claimed = core.view(|kv| Ok(Ok(is_orphan(kv, ino)? && core.opens.begin_free(ino))))?;
     if !claimed {
         return Ok(());

@@ -125,21 +125,7 @@ enum Kind {
 }
 
 pub(super) async fn run(core: Arc<Core>, store: Arc<dyn PackStore>) {
-    let now = Instant::now();
-    let cold_at = now + core.config.pack_cold;
-    let worn = Worn::default();
-    let mut packer = Packer {
-        core: core.clone(),
-        store,
-        worn,
-        writer: None,
-        cold_at,
-        cold_from: None,
-        sparse_after: None,
-        sparse_left: 0,
-        drained_at: now,
-        failed: false,
-    };
+    let mut packer = Packer::new(core.clone(), store);
     let mut backoff = Backoff::new();
     while core.work.unless_stopped(packer.due()).await {
         // Half a pack does no harm: its shards are garbage, and what it was made of is where it was.
@@ -164,6 +150,23 @@ pub(super) async fn run(core: Arc<Core>, store: Arc<dyn PackStore>) {
 }
 
 impl Packer {
+    pub(super) fn new(core: Arc<Core>, store: Arc<dyn PackStore>) -> Self {
+        let now = Instant::now();
+        let (cold_at, worn) = (now + core.config.pack_cold, Worn::default());
+        Self {
+            core,
+            store,
+            worn,
+            writer: None,
+            cold_at,
+            cold_from: None,
+            sparse_after: None,
+            sparse_left: 0,
+            drained_at: now,
+            failed: false,
+        }
+    }
+
     /// Waits until there is a reason for a round.
     async fn due(&self) {
         let config = &self.core.config;
@@ -202,7 +205,7 @@ impl Packer {
         }
     }
 
-    async fn round(&mut self) -> Result<(), Fault> {
+    pub(super) async fn round(&mut self) -> Result<(), Fault> {
         if std::mem::replace(&mut self.failed, true) {
             // A store that is full takes nothing until half-dead packs give back what is dead in them. The round tells what fails.
             while let Ok(true) = self.sparse().await {}
@@ -385,7 +388,7 @@ impl Packer {
         Ok(self.writer.as_mut().expect("just made"))
     }
 
-    async fn close(&mut self) {
+    pub(super) async fn close(&mut self) {
         if let Some(writer) = self.writer.take() {
             writer.close(&self.core).await;
         }

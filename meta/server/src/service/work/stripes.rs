@@ -109,7 +109,7 @@ pub(super) async fn run(core: Arc<Core>, reaper: Arc<dyn StripeReaper>) {
 }
 
 /// What is retired now, up to a bound, looked up a page at a time so that nobody waits long for the state.
-async fn round(core: &Arc<Core>) -> MetaResult<Vec<Arc<StripeMeta>>> {
+pub(super) async fn round(core: &Arc<Core>) -> MetaResult<Vec<Arc<StripeMeta>>> {
     let mut round: Vec<Arc<StripeMeta>> = Vec::new();
     while round.len() < ROUND_MAX {
         let after = round.last().map(|s| s.id);
@@ -125,7 +125,7 @@ async fn round(core: &Arc<Core>) -> MetaResult<Vec<Arc<StripeMeta>>> {
 }
 
 /// Deletes and forgets one batch; whether it is done.
-async fn delete(core: &Arc<Core>, reaper: &dyn StripeReaper, batch: &[Arc<StripeMeta>]) -> bool {
+pub(super) async fn delete(core: &Arc<Core>, reaper: &dyn StripeReaper, batch: &[Arc<StripeMeta>]) -> bool {
     // Half a deletion does no harm: it is made again.
     let Some(deleted) = core.work.or_stop(reaper.delete(batch.to_vec())).await else { return false };
     let done = match deleted {
