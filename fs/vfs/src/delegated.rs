@@ -1,23 +1,23 @@
-//! Applies changes locally under write delegations, with the checks and effects that `meta/core` will repeat at the commit.
+//! Applies changes locally under write delegations, by the [`rules`] that `meta/core` applies again at the commit.
 //!
 //! Each `queue_*` function returns false or `None` if it cannot queue the change. The caller then submits a command under [`Changing`].
 //! A directory is locked before its children.
 
 use crate::append::KernelSize;
 use crate::dircache::Slot;
+use crate::error::from_meta;
 use crate::inode::{Inode, State, without_suid};
 use crate::ops::Found;
 use crate::session::Session;
 use crate::types::{Error, Result};
 use crate::vfs::Vfs;
 use bytes::Bytes;
-use holdfast_meta_client::{CREATOR_STAMP, Grant, Use};
+use holdfast_meta_client::rules::{self, New, Renaming};
+use holdfast_meta_client::{CREATOR_STAMP, Grant, MetaResult, Use};
 use holdfast_objstore_proto::meta::{Attr, AttrChange, Change, InodeFlags, Kind, RenameMode, Step, TimeNs};
 use smallvec::SmallVec;
 use std::sync::Arc;
 
-/// The metadata service decides about link counts above this.
-const LINKS_MAX: u32 = 1 << 30;
 /// Deleting a file of this size starts a commit, so that its space is freed without delay.
 const LARGE_FILE_BYTES: u64 = 4 << 20;
 
@@ -33,35 +33,25 @@ impl State {
         !s.is_over() && self.lease.may_queue() && self.is_delegated()
     }
 
-    fn may_link(&self, s: &Session) -> bool {
-        self.may_queue(s) && self.attr.as_ref().is_some_and(|attr| (1..LINKS_MAX).contains(&attr.nlink))
+    /// A copy of the attributes with the `ctime` of a change at `now`, if changes may be queued. It is stored once every rule has passed.
+    fn draft(&self, s: &Session, now: TimeNs) -> Option<Attr> {
+        self.attr.as_ref().filter(|_| self.may_queue(s)).map(|attr| Attr { ctime: attr.ctime.max(now), ..attr.clone() })
     }
 
-    /// A directory has gained or lost `count` entries of this kind.
-    fn count_entries(&mut self, kind: Kind, count: i32, now: TimeNs) {
-        self.count_links(if kind == Kind::Dir { count } else { 0 }, now);
-        if let Some(attr) = &mut self.attr {
-            (attr.size, attr.mtime) = (attr.size.saturating_add_signed(count.into()), now);
-        }
+    /// The draft of a directory that has gained an entry.
+    fn draft_with_entry(&self, s: &Session, name: &Bytes, kind: Kind, now: TimeNs) -> Option<Attr> {
+        let mut dir = self.draft(s, now).filter(|_| self.slot(name) == Slot::Absent)?;
+        rules::check_not_removed(&dir).and_then(|()| rules::change_entries(&mut dir, None, Some(kind), now)).ok()?;
+        Some(dir)
     }
+}
 
-    fn count_links(&mut self, count: i32, now: TimeNs) {
-        if let Some(attr) = &mut self.attr {
-            (attr.nlink, attr.ctime) = (attr.nlink.saturating_add_signed(count), attr.ctime.max(now));
-        }
-    }
-
-    /// Takes one name from the inode, for an operation that expects a directory or a non-directory.
-    fn drop_link(&mut self, kind: Kind, expects_dir: bool, now: TimeNs) -> Result<()> {
-        match (kind == Kind::Dir, expects_dir) {
-            (true, false) => return Err(Error::IsDir),
-            (false, true) => return Err(Error::NotDir),
-            (true, true) if self.size() > 0 => return Err(Error::NotEmpty),
-            (true, true) => self.count_links(i32::MIN, now),
-            (false, false) => self.count_links(-1, now),
-        }
-        Ok(())
-    }
+/// Takes the victim's name out of the directory.
+fn remove_entry(dir: &mut Attr, victim: &mut Attr, expects_dir: bool, now: TimeNs) -> MetaResult<()> {
+    rules::check_not_removed(dir)?;
+    rules::check_removal(victim, expects_dir)?;
+    rules::change_entries(dir, Some(victim.kind), None, now)?;
+    rules::drop_link(victim)
 }
 
 /// A synchronous command is changing these inodes. Nothing about them is queued or cached meanwhile.
@@ -131,36 +121,19 @@ impl Vfs {
     /// `create` is a [`Change::Create`]. The new inode counts as looked up.
     pub(crate) async fn queue_create(&self, s: &Arc<Session>, dir: &Arc<Inode>, create: &Change) -> Result<Option<(Arc<Inode>, Attr)>> {
         let &Change::Create { ref name, ino, kind, mode, owner, rdev, ref target, .. } = create else { return Ok(None) };
-        if target.contains(&0) || !self.delegate_vacancy(s, dir, name).await? {
+        if !self.delegate_vacancy(s, dir, name).await? {
             return Ok(None);
         }
         let (inode, now) = (self.looked_up(ino, kind), self.now());
         let (mut parent, mut st) = (dir.state.lock(), inode.state.lock());
-        let Some(inherited) = parent.attr.as_ref().filter(|_| parent.may_link(s) && parent.slot(name) == Slot::Absent) else {
+        let new = New { ino, kind, mode, owner, rdev, target };
+        let drafts = parent.draft_with_entry(s, name, kind, now).and_then(|dir| Some((rules::new_attr(&dir, &new, now).ok()?, dir)));
+        let Some((mut attr, dir_attr)) = drafts else {
             drop((parent, st));
             self.forget(&[(self.node_of(ino), 1)]);
             return Ok(None);
         };
-        let sgid = inherited.mode & libc::S_ISGID;
-        let attr = Attr {
-            ino,
-            bucket: inherited.bucket,
-            kind,
-            mode: if kind == Kind::Dir { mode | sgid } else { mode },
-            uid: owner.uid,
-            gid: if sgid == 0 { owner.gid } else { inherited.gid },
-            rdev: if matches!(kind, Kind::CharDev | Kind::BlockDev) { rdev } else { 0 },
-            nlink: if kind == Kind::Dir { 2 } else { 1 },
-            size: target.len() as u64,
-            mapped: 0,
-            atime: now,
-            mtime: now,
-            ctime: now,
-            btime: now,
-            change: 1,
-            number: 0,
-            flags: inherited.flags.inherited(kind),
-        };
+        attr.flags = dir_attr.flags.inherited(kind);
         st.lease.grant(Grant::Excl { stamp: CREATOR_STAMP }, Use::Write);
         (st.attr, st.kernel_size, st.private) = (Some(attr.clone()), KernelSize::Known(attr.size), true);
         match kind {
@@ -168,7 +141,7 @@ impl Vfs {
             Kind::Symlink => st.target = Some((target.clone(), self.resident.charge(target.len()))),
             _ => {}
         }
-        parent.count_entries(kind, 1, now);
+        parent.attr = Some(dir_attr);
         self.entries_of(&mut parent).change(name, Slot::Present(ino));
         self.enqueue(s, Some(Step { at: now, change: create.clone() }), &mut [(dir, &mut parent), (&inode, &mut st)]);
         st.creation = st.queued;
@@ -180,11 +153,13 @@ impl Vfs {
             return Ok(None);
         }
         let (mut parent, mut st, now) = (dir.state.lock(), inode.state.lock(), self.now());
-        if !parent.may_link(s) || !st.may_link(s) || parent.slot(name) != Slot::Absent {
+        // The first name of an O_TMPFILE file is committed at once.
+        let drafts = parent.draft_with_entry(s, name, inode.kind, now).zip(st.draft(s, now).filter(|attr| attr.nlink > 0));
+        let Some((dir_attr, mut attr)) = drafts else { return Ok(None) };
+        if rules::add_link(&dir_attr, &mut attr).is_err() {
             return Ok(None);
         }
-        st.count_links(1, now);
-        parent.count_entries(inode.kind, 1, now);
+        (parent.attr, st.attr) = (Some(dir_attr), Some(attr));
         self.entries_of(&mut parent).change(name, Slot::Present(inode.ino));
         let change = Change::Link { dir: dir.ino, name: Bytes::copy_from_slice(name), ino: inode.ino };
         self.enqueue(s, Some(Step { at: now, change }), &mut [(dir, &mut parent), (inode, &mut st)]);
@@ -201,15 +176,11 @@ impl Vfs {
             return Ok(false);
         }
         let (inode, mut parent, now) = (&victim.inode, dir.state.lock(), self.now());
-        if !parent.may_queue(s) || parent.slot(name) != Slot::Present(inode.ino) {
-            return Ok(false);
-        }
+        let Some(mut dir_attr) = parent.draft(s, now).filter(|_| parent.slot(name) == Slot::Present(inode.ino)) else { return Ok(false) };
         let mut st = inode.state.lock();
-        if !st.may_queue(s) || st.needs_pin() {
-            return Ok(false);
-        }
-        st.drop_link(inode.kind, matches!(change, Change::Rmdir { .. }), now)?;
-        parent.count_entries(inode.kind, -1, now);
+        let Some(mut attr) = st.draft(s, now).filter(|_| !st.needs_pin()) else { return Ok(false) };
+        remove_entry(&mut dir_attr, &mut attr, matches!(change, Change::Rmdir { .. }), now).map_err(from_meta)?;
+        (parent.attr, st.attr) = (Some(dir_attr), Some(attr));
         self.entries_of(&mut parent).change(name, Slot::Absent);
         self.enqueue(s, Some(Step { at: now, change: change.clone() }), &mut [(dir, &mut parent), (inode, &mut st)]);
         if st.committed_size >= LARGE_FILE_BYTES {
@@ -231,8 +202,11 @@ impl Vfs {
         }
         let moved = self.find(s, dir, from).await?.0.ok_or(Error::NotFound)?;
         let victim = self.find(s, dir, to).await?.0;
+        if rules::renaming(mode, moved.inode.ino, victim.as_ref().map(|victim| victim.inode.ino)) != Ok(Renaming::Move) {
+            return Ok(false);
+        }
         if let Some(victim) = &victim
-            && (mode == RenameMode::NoReplace || victim.inode.ino == moved.inode.ino || !self.delegate_victim(s, victim).await?)
+            && !self.delegate_victim(s, victim).await?
         {
             return Ok(false);
         }
@@ -241,21 +215,23 @@ impl Vfs {
         }
         let (moved, victim, mut parent, now) = (&moved.inode, victim.as_ref().map(|victim| &victim.inode), dir.state.lock(), self.now());
         let expected = (Slot::Present(moved.ino), victim.map_or(Slot::Absent, |victim| Slot::Present(victim.ino)));
-        if !parent.may_queue(s) || (parent.slot(from), parent.slot(to)) != expected {
+        let Some(mut dir_attr) = parent.draft(s, now).filter(|_| (parent.slot(from), parent.slot(to)) == expected) else {
             return Ok(false);
-        }
+        };
         let mut st = moved.state.lock();
-        // With hard links, a rename in another directory can lock the same two inodes in the opposite order.
-        let mut replaced =
-            victim.and_then(|victim| Some((victim, victim.state.try_lock().filter(|st| st.may_queue(s) && !st.needs_pin())?)));
-        if !st.may_queue(s) || replaced.is_some() != victim.is_some() {
-            return Ok(false);
+        let Some(attr) = st.draft(s, now) else { return Ok(false) };
+        let mut replaced = None;
+        if let Some(victim) = victim {
+            // With hard links, a rename in another directory can lock the same two inodes in the opposite order.
+            let Some(mut st) = victim.state.try_lock().filter(|st| !st.needs_pin()) else { return Ok(false) };
+            let Some(mut attr) = st.draft(s, now) else { return Ok(false) };
+            remove_entry(&mut dir_attr, &mut attr, moved.kind == Kind::Dir, now).map_err(from_meta)?;
+            st.attr = Some(attr);
+            replaced = Some((victim, st));
+        } else {
+            rules::change_entries(&mut dir_attr, None, None, now).map_err(from_meta)?;
         }
-        if let Some((victim, st)) = &mut replaced {
-            st.drop_link(victim.kind, moved.kind == Kind::Dir, now)?;
-        }
-        st.count_links(0, now);
-        parent.count_entries(moved.kind, -i32::from(victim.is_some()), now);
+        (parent.attr, st.attr) = (Some(dir_attr), Some(attr));
         self.entries_of(&mut parent).change(from, Slot::Absent);
         self.entries_of(&mut parent).change(to, Slot::Present(moved.ino));
         let change = Change::Rename { dir: dir.ino, from: Bytes::copy_from_slice(from), to: Bytes::copy_from_slice(to) };
@@ -270,20 +246,14 @@ impl Vfs {
             return Ok(None);
         }
         let (mut st, now) = (inode.state.lock(), self.now());
-        let Some(old) = st.attr.clone().filter(|_| st.may_queue(s)) else { return Ok(None) };
+        let Some(mut attr) = st.draft(s, now) else { return Ok(None) };
         if change.uid.or(change.gid).is_some() && inode.kind != Kind::Dir {
-            change.mode = change.mode.or(Some(without_suid(old.mode)));
+            change.mode = change.mode.or(Some(without_suid(attr.mode)));
         }
         st.clear_suid &= change.mode.is_none();
-        st.attr = Some(Attr {
-            mode: change.mode.unwrap_or(old.mode),
-            uid: change.uid.unwrap_or(old.uid),
-            gid: change.gid.unwrap_or(old.gid),
-            atime: change.atime.unwrap_or(old.atime),
-            mtime: change.mtime.unwrap_or(old.mtime),
-            ctime: *change.ctime.get_or_insert(now),
-            ..old
-        });
+        change.ctime.get_or_insert(now);
+        rules::set_attr(&mut attr, &change);
+        st.attr = Some(attr);
         self.enqueue(s, Some(Step { at: now, change: Change::SetAttr { ino: inode.ino, change } }), &mut [(inode, &mut st)]);
         Ok(st.attr.clone())
     }

@@ -13,5 +13,6 @@ pub mod seam;
 
 pub use credit::SpaceCredit;
 pub use delegation::{CREATOR_STAMP, Delegations, DirPage, DirQuery, Glimpsed};
+pub use holdfast_meta_core::{limits, rules};
 pub use holdfast_objstore_proto::meta::{MetaError, MetaResult};
 pub use seam::*;

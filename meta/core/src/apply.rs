@@ -99,7 +99,7 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         C::GrantInodes { count } => Ok(Reply::Inodes(ids::grant_inodes(tx, ctx.session, ctx.now, *count)?)),
 
         C::Create { dir, name, ino, kind, mode, owner, rdev, target } => {
-            let new = namespace::New { ino: *ino, kind: *kind, mode: *mode, owner: *owner, rdev: *rdev, target };
+            let new = crate::rules::New { ino: *ino, kind: *kind, mode: *mode, owner: *owner, rdev: *rdev, target };
             namespace::create(tx, ctx, *dir, name, new)
         }
         C::Link { dir, name, ino } => namespace::link(tx, ctx, *dir, name, *ino),

@@ -46,6 +46,7 @@ pub mod kv;
 pub mod lease;
 pub mod limits;
 pub mod read;
+pub mod rules;
 pub mod touch;
 
 #[cfg(test)]

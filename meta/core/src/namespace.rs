@@ -5,7 +5,7 @@ mod links;
 mod rename;
 mod set_attr;
 
-pub(crate) use create::{New, create, create_unnamed, inherit};
+pub(crate) use create::{create, create_unnamed};
 pub(crate) use links::{link, rmdir, unlink};
 pub(crate) use rename::{rename, rename_with_whiteout};
 pub(crate) use set_attr::set_attr;

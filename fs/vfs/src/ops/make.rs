@@ -8,12 +8,10 @@ use crate::types::{Caller, CreateArgs, CreateReply, EntryReply, Error, FileAttr,
 use crate::vfs::Vfs;
 use bytes::Bytes;
 use holdfast_meta_client::Use;
+use holdfast_meta_client::limits::TARGET_BYTES_MAX;
 use holdfast_objstore_proto::meta::{Attr, Change, Kind, Owner};
 use std::sync::Arc;
 use std::time::Duration;
-
-/// Bytes of a symlink's target, at most.
-const TARGET_MAX: usize = 4095;
 
 /// What is to be made.
 struct New {
@@ -111,7 +109,7 @@ impl Vfs {
         if target.is_empty() {
             return Err(Error::NotFound);
         }
-        if target.len() > TARGET_MAX {
+        if target.len() > TARGET_BYTES_MAX {
             return Err(Error::NameTooLong);
         }
         let new = New { kind: Kind::Symlink, mode: 0o777, rdev: 0, target, using: Use::Read };

@@ -23,22 +23,15 @@ mod xattr;
 use crate::inode::Inode;
 use crate::types::{Error, NodeId, Result};
 use crate::vfs::Vfs;
-use holdfast_meta_client::Grant;
+use holdfast_meta_client::{Grant, rules};
 use holdfast_objstore_proto::meta::Kind;
 use std::sync::Arc;
 
+pub(crate) use holdfast_meta_client::limits::NAME_BYTES_MAX as NAME_MAX;
 pub(crate) use lookup::Found;
 
-/// Bytes of a name in a tree, at most.
-pub(crate) const NAME_MAX: usize = 255;
-
 pub(crate) fn check_name(name: &[u8]) -> Result<()> {
-    match name {
-        b"" | b"." | b".." => Err(Error::Invalid),
-        _ if name.len() > NAME_MAX => Err(Error::NameTooLong),
-        _ if name.contains(&b'/') || name.contains(&0) => Err(Error::Invalid),
-        _ => Ok(()),
-    }
+    rules::check_name(name).map_err(crate::error::from_meta)
 }
 
 /// An operation of ours under way in a directory: keeps the inode in the table.

@@ -250,3 +250,38 @@ async fn a_failed_flush_in_a_batch_loses_one_file_and_reports_it() {
     assert_eq!(m.fsync(m.open_as(lost, libc::O_RDONLY).await, false).await, Err(Error::Io));
     assert_eq!((m.all(lost).await, m.all(kept).await, m.metrics().vfs_evictions.get()), (vec![], b"kept".to_vec(), 0));
 }
+
+#[tokio::test(start_paused = true)]
+async fn queued_changes_show_the_attributes_that_the_commit_stores() {
+    let c = Cluster::new(1).await;
+    let a = c.mount("a").await;
+    unpack(&a, ROOT, "first").await;
+    a.fsyncdir(ROOT).await.unwrap();
+    let requests = count_requests(&c);
+    let dir = a.mkdir(ROOT, "d").await;
+    a.setattr(WHO, dir, SetAttrArgs { mode: Some(0o2775), gid: Some(7), ..Default::default() }).await.unwrap();
+    let ((file, handle), moved) = (a.make(dir, "file", libc::O_WRONLY).await, a.mkdir(dir, "moved").await);
+    a.release(handle);
+    let symlink = a.symlink(WHO, dir, name("symlink"), name("file")).await.unwrap().attr.node;
+    for link in ["second", "third", "fourth"] {
+        a.link(file, dir, name(link)).await.unwrap();
+    }
+    a.mkdir(dir, "replaced").await;
+    a.mkdir(dir, "removed").await;
+    sleep(SECOND / 100).await;
+    rename(&a, dir, "moved", "replaced").await;
+    rename(&a, dir, "symlink", "second").await;
+    a.unlink(dir, name("third")).await.unwrap();
+    a.rmdir(dir, name("removed")).await.unwrap();
+    let mut queued = Vec::new();
+    for node in [dir, file, moved, symlink] {
+        queued.push(a.getattr(node, None).await.unwrap().attr);
+    }
+    assert_eq!(requests.load(SeqCst), 0);
+    assert_eq!(queued.iter().map(|attr| (attr.nlink, attr.gid)).collect::<Vec<_>>(), [(3, 7), (2, 7), (2, 7), (1, 7)]);
+    a.shutdown().await.unwrap();
+    let committed = walk(&c.mount("b").await).await;
+    for attr in queued {
+        assert_eq!(committed.iter().map(|entry| &entry.1).find(|found| found.node == attr.node), Some(&attr));
+    }
+}

@@ -63,7 +63,7 @@ fn dentries(r: &mut Report, inodes: &Inodes) -> Names {
             r.say(format!("{}: a directory's key does not end in a slash", show()));
             continue;
         };
-        r.expect(flat || crate::dir::check_name(bare).is_ok(), || format!("{}: it cannot be a name", show()));
+        r.expect(flat || crate::rules::check_name(bare).is_ok(), || format!("{}: it cannot be a name", show()));
         r.expect(inodes.get(&d.ino).is_some_and(|i| i.kind() == d.kind), || {
             format!("{}: {} is not there, or of another kind", show(), d.ino)
         });

@@ -1,9 +1,10 @@
 //! Rename: replace, no-replace, exchange, whiteout.
 
-use super::{New, create};
+use super::create;
 use crate::apply::Ctx;
 use crate::fail::{Done, invalid};
 use crate::record::{Body, Dentry, Inode};
+use crate::rules::{self, New, Renaming};
 use crate::tx::Tx;
 use crate::{KvRead, dir};
 use holdfast_objstore_proto::InodeId;
@@ -14,8 +15,8 @@ type Place<'a> = (InodeId, &'a Name);
 pub(crate) fn rename(tx: &mut Tx, ctx: Ctx, from: Place, to: Place, mode: RenameMode) -> Done<Reply> {
     let from_dir = dir::open_to_change(tx, from.0)?;
     let to_dir = dir::open_to_change(tx, to.0)?;
-    dir::check_name(from.1)?;
-    dir::check_name(to.1)?;
+    rules::check_name(from.1)?;
+    rules::check_name(to.1)?;
     if from_dir.bucket != to_dir.bucket {
         return invalid("a rename stays in its bucket");
     }
@@ -24,18 +25,15 @@ pub(crate) fn rename(tx: &mut Tx, ctx: Ctx, from: Place, to: Place, mode: Rename
     if moved.kind == Kind::Dir && from.0 != to.0 && is_within(tx, to.0, moved.ino)? {
         return invalid("a directory cannot move into itself");
     }
-    match (mode, target) {
-        (RenameMode::NoReplace, Some(_)) => Err(MetaError::Exists.into()),
-        (RenameMode::Exchange, None) => Err(MetaError::NotFound.into()),
-        (RenameMode::Exchange, Some(target)) => {
+    match (rules::renaming(mode, moved.ino, target.map(|t| t.ino))?, target) {
+        (Renaming::Move, _) => replace(tx, ctx, from, to, moved, target),
+        (Renaming::Exchange, Some(target)) => {
             if target.kind == Kind::Dir && from.0 != to.0 && is_within(tx, from.0, target.ino)? {
                 return invalid("a directory cannot move into itself");
             }
             exchange(tx, ctx, from, to, moved, target)
         }
-        // Two links of one inode: rename(2) does nothing, and leaves both.
-        (RenameMode::Replace, Some(target)) if target.ino == moved.ino => Ok(Reply::Renamed { moved: moved.ino, replaced: None }),
-        (_, target) => replace(tx, ctx, from, to, moved, target),
+        (Renaming::Nothing, _) | (Renaming::Exchange, None) => Ok(Reply::Renamed { moved: moved.ino, replaced: None }),
     }
 }
 
@@ -54,7 +52,7 @@ pub(crate) fn rename_with_whiteout(
     let renamed = rename(tx, ctx, from, to, mode)?;
     // The name stays if both were links of one inode.
     if dir::find(tx, from.0, from.1)?.is_none() {
-        create(tx, ctx, from.0, from.1, New { ino, kind: Kind::CharDev, mode: 0, owner, rdev: 0, target: &Name::new() })?;
+        create(tx, ctx, from.0, from.1, New { ino, kind: Kind::CharDev, mode: 0, owner, rdev: 0, target: &[] })?;
     }
     Ok(renamed)
 }
@@ -76,12 +74,7 @@ fn is_within(kv: &(impl KvRead + ?Sized), mut dir: InodeId, above: InodeId) -> D
 fn replace(tx: &mut Tx, ctx: Ctx, from: Place, to: Place, moved: Dentry, target: Option<Dentry>) -> Done<Reply> {
     let old = target.map(|t| dir::inode(tx, t.ino)).transpose()?;
     if let (Some(t), Some(old)) = (target, &old) {
-        match (moved.kind == Kind::Dir, t.kind == Kind::Dir) {
-            (true, false) => return Err(MetaError::NotDir.into()),
-            (false, true) => return Err(MetaError::IsDir.into()),
-            (true, true) if old.size > 0 => return Err(MetaError::NotEmpty.into()),
-            _ => {}
-        }
+        rules::check_removal(&old.attr(t.ino), moved.kind == Kind::Dir)?;
     }
     let now = ctx.now;
     if from.0 == to.0 {
@@ -91,7 +84,7 @@ fn replace(tx: &mut Tx, ctx: Ctx, from: Place, to: Place, moved: Dentry, target:
                 dir::remove(tx, from.0, &mut dir, from.1, moved, now)?;
                 dir::replace(tx, to.0, &mut dir, to.1, t, moved.ino, moved.kind, now)?;
             }
-            None => dir::rename_in_place(tx, from.0, &mut dir, from.1, to.1, moved, now),
+            None => dir::rename_in_place(tx, from.0, &mut dir, from.1, to.1, moved, now)?,
         }
         dir::put(tx, from.0, &dir);
     } else {
@@ -114,17 +107,15 @@ fn replace(tx: &mut Tx, ctx: Ctx, from: Place, to: Place, moved: Dentry, target:
 }
 
 fn exchange(tx: &mut Tx, ctx: Ctx, from: Place, to: Place, moved: Dentry, target: Dentry) -> Done<Reply> {
-    if moved.ino != target.ino {
-        let now = ctx.now;
-        // Each directory by itself: they may be one, so it is read again.
-        for (place, old, new) in [(from, moved, target), (to, target, moved)] {
-            let mut dir = dir::open(tx, place.0)?;
-            dir::replace(tx, place.0, &mut dir, place.1, old, new.ino, new.kind, now)?;
-            dir::put(tx, place.0, &dir);
-        }
-        settle_moved(tx, moved.ino, to.0, now)?;
-        settle_moved(tx, target.ino, from.0, now)?;
+    let now = ctx.now;
+    // Each directory by itself: they may be one, so it is read again.
+    for (place, old, new) in [(from, moved, target), (to, target, moved)] {
+        let mut dir = dir::open(tx, place.0)?;
+        dir::replace(tx, place.0, &mut dir, place.1, old, new.ino, new.kind, now)?;
+        dir::put(tx, place.0, &dir);
     }
+    settle_moved(tx, moved.ino, to.0, now)?;
+    settle_moved(tx, target.ino, from.0, now)?;
     Ok(Reply::Renamed { moved: moved.ino, replaced: None })
 }
 

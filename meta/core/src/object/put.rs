@@ -4,8 +4,8 @@ use super::{Spot, check_condition, check_info, etag_of, info, locate};
 use crate::apply::Ctx;
 use crate::fail::{Done, broken, invalid};
 use crate::limits::{COPY_BYTES_MAX, EXTENTS_MAX, FILE_BYTES_MAX};
-use crate::namespace::inherit;
 use crate::record::{Body, BucketRecord, Inode, encode};
+use crate::rules;
 use crate::stripes::{self, Claimed, Net};
 use crate::tx::Tx;
 use crate::{bucket, chunk, dir, ids, keys, map, publish, xattr};
@@ -109,33 +109,13 @@ pub(crate) fn place(tx: &mut Tx, ctx: Ctx, bucket: BucketId, spot: Spot, conditi
     check_condition(condition, etag)?;
     ids::take_inode(tx, ctx.session, new.ino)?;
     let (parent_ino, mut parent) = make_parents(tx, ctx, &spot, new.owner)?;
-    let (mode, uid, gid) = match &old {
-        Some((_, inode)) if ctx.umask.is_some() => (inode.mode & !SET_ID_BITS, inode.uid, inode.gid),
-        Some((_, inode)) => (inode.mode, inode.uid, inode.gid),
-        None => {
-            let (mode, gid) = inherit(&parent, Kind::File, masked(ctx, FILE_MODE), new.owner.gid);
-            (mode, new.owner.uid, gid)
-        }
-    };
     let now = ctx.now;
-    let mut inode = Inode {
-        bucket,
-        mode,
-        uid,
-        gid,
-        rdev: 0,
-        nlink: 1,
-        size: new.size,
-        mapped: 0,
-        atime: now,
-        mtime: now,
-        ctime: now,
-        btime: now,
-        change: 1,
-        number: 0,
-        flags: Default::default(),
-        body: Body::file(),
-    };
+    let file = rules::New { ino: new.ino, kind: Kind::File, mode: masked(ctx, FILE_MODE), owner: new.owner, rdev: 0, target: &[] };
+    let mut inode = Inode { bucket, size: new.size, ..Inode::new(rules::new_attr(&parent.attr(parent_ino), &file, now)?, Body::file()) };
+    if let Some((_, old)) = &old {
+        let mode = if ctx.umask.is_some() { old.mode & !SET_ID_BITS } else { old.mode };
+        (inode.mode, inode.uid, inode.gid) = (mode, old.uid, old.gid);
+    }
     match &old {
         Some((d, old)) => xattr::keep_acl(tx, d.ino, old, new.ino, &mut inode)?,
         None => xattr::inherit_for_object(tx, parent_ino, &parent, new.ino, &mut inode)?,
@@ -180,25 +160,8 @@ fn make_parents(tx: &mut Tx, ctx: Ctx, spot: &Spot, owner: Owner) -> Done<(Inode
 
 /// The caller stores the parent.
 fn make_dir(tx: &mut Tx, ctx: Ctx, parent: InodeId, dir: &mut Inode, name: &Name, ino: InodeId, owner: Owner) -> Done<Inode> {
-    let (mode, gid) = inherit(dir, Kind::Dir, masked(ctx, DIR_MODE), owner.gid);
-    let mut inode = Inode {
-        bucket: dir.bucket,
-        mode,
-        uid: owner.uid,
-        gid,
-        rdev: 0,
-        nlink: 2,
-        size: 0,
-        mapped: 0,
-        atime: ctx.now,
-        mtime: ctx.now,
-        ctime: ctx.now,
-        btime: ctx.now,
-        change: 1,
-        number: 0,
-        flags: Default::default(),
-        body: Body::dir(parent, false, false),
-    };
+    let new = rules::New { ino, kind: Kind::Dir, mode: masked(ctx, DIR_MODE), owner, rdev: 0, target: &[] };
+    let mut inode = Inode::new(rules::new_attr(&dir.attr(parent), &new, ctx.now)?, Body::dir(parent, false, false));
     xattr::inherit_for_object(tx, parent, dir, ino, &mut inode)?;
     dir::put_new(tx, ino, &inode);
     dir::add(tx, parent, dir, name, ino, Kind::Dir, ctx.now)?;

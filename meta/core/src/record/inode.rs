@@ -1,6 +1,7 @@
 //! An inode's record.
 
-use holdfast_objstore_proto::meta::{Attr, InodeFlags, Kind, Name, TimeNs};
+use crate::fail::{Done, broken};
+use holdfast_objstore_proto::meta::{Attr, InodeFlags, Kind, MetaError, MetaResult, Name, TimeNs};
 use holdfast_objstore_proto::{BucketId, InodeId};
 use serde::{Deserialize, Serialize};
 
@@ -76,6 +77,27 @@ impl Body {
 }
 
 impl Inode {
+    pub fn new(attr: Attr, body: Body) -> Self {
+        let Attr { bucket, mode, uid, gid, rdev, nlink, size, mapped, atime, mtime, ctime, btime, change, number, flags, .. } = attr;
+        Self { bucket, mode, uid, gid, rdev, nlink, size, mapped, atime, mtime, ctime, btime, change, number, body, flags }
+    }
+    /// Records a change at `now` that one of [`crate::rules`] describes.
+    pub fn change_by(
+        &mut self,
+        kv: &impl crate::KvRead,
+        ino: InodeId,
+        now: TimeNs,
+        rule: impl FnOnce(&mut Attr) -> MetaResult<()>,
+    ) -> Done<()> {
+        self.changed(kv, now);
+        let mut attr = Attr { mapped: self.mapped, ..self.attr(ino) };
+        match rule(&mut attr) {
+            Err(MetaError::Failed(why)) => return Err(broken(why).into()),
+            result => result?,
+        }
+        *self = Self::new(attr, std::mem::replace(&mut self.body, Body::Fifo));
+        Ok(())
+    }
     pub fn kind(&self) -> Kind {
         match self.body {
             Body::File { .. } => Kind::File,
