@@ -1,16 +1,19 @@
 //! A download returns one version of a file, however often its data moves.
 
 use super::*;
-use holdfast_objstore_client::Objects;
+use holdfast_objstore_client::{Objects, StripeWrite};
 use holdfast_objstore_proto::meta::{Relocate, Run};
 
 /// Moves a file of one extent to a new stripe and deletes the old stripe, as compaction does.
 async fn relocate(rig: &Rig, ino: InodeId, size: u64) {
     let old = rig.session.meta.extents(ino, 0..1).await.unwrap().remove(0).stripe;
-    let copy = rig.ingest(ino, whole(pieces(size)), Some(size)).await.unwrap();
+    let (id, (session, epoch)) = (rig.session.ids.stripe().await.unwrap(), rig.session.meta.session());
+    let copy =
+        StripeWrite { id, code: old.code, data: pieces(size), session, epoch, hint: Default::default(), background: false, frees: false };
+    let stripe = rig.fake.flush(vec![rig.fake.write(copy).await.unwrap()]).await.unwrap().remove(0);
     let runs = vec![Run { ino, offset: 0, len: size as u32, from: old.id, from_at: 0, at: 0 }];
-    let command = |mut stripes: Vec<_>| Command::Relocate(Relocate { bucket: rig.bucket.id, stripe: stripes.remove(0), runs });
-    assert!(matches!(copy.stripes.commit(&rig.session, command).await.unwrap(), Reply::Packed { moved: 1 }));
+    let command = Command::Relocate(Relocate { bucket: rig.bucket.id, stripe, runs });
+    assert_eq!(rig.service.commit_as(session, command).await, Ok(Reply::Packed { moved: 1 }));
     rig.fake.delete(vec![old]).await.unwrap();
 }
 

@@ -1,9 +1,11 @@
 //! Lets the tests of other crates choose the moment of an eviction or of background work. The steps are the shipped ones.
 
+use super::super::session::Number;
 use super::packs::Packer;
 use super::{PackStore, StripeReaper, orphans, stripes};
 use crate::Service;
 use holdfast_meta_core::read;
+use holdfast_objstore_proto::meta::{Command, MetaResult, Reply, Request};
 use holdfast_objstore_proto::{InodeId, SessionId};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,6 +23,15 @@ impl Service {
             self.core.evict(&session).await;
         }
         self.free_orphans().await;
+    }
+
+    /// Commits a command that only background work may send, with the ids of a client's session. It recalls nothing.
+    pub async fn commit_as(&self, id: SessionId, command: Command) -> MetaResult<Reply> {
+        let session = self.core.sessions.lock()[&id].clone();
+        let Number { seq, acked } = session.next_number().await;
+        let reply = self.core.propose(&Request { session: id, epoch: session.epoch, seq, acked, command }).await;
+        session.answered(seq);
+        reply
     }
 
     /// Accepts inline data without a running packer. It stays staged until [`Self::pack_now`].
