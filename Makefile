@@ -54,7 +54,7 @@ fmt:
 	$(CARGO) fmt --all --check
 
 soak: deps build
-	@HOLDFAST="$(HOLDFAST)" PYTHON="$(VENV)/bin/python" scripts/soak.sh
+	@HOLDFAST="$(HOLDFAST)" "$(VENV)/bin/python" tests/soak/soak.py
 
 check: toolchain
 	@scripts/deps.sh "$(VENV)" test

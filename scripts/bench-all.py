@@ -28,9 +28,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests/e2e"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "bench/harness"))
 
-from bench_peers import Clusters, CodedMinio, holdfast, juicefs, program, remote_mount, seaweedfs
+from jobs.common import Holdfast
+from jobs.peers import Clusters, CodedMinio, juicefs, program, remote_mount, seaweedfs
+
+# Importing `jobs` has put tests/e2e on the path.
 from cluster import HOLDFAST, REPO, run, wait_for
 from multihost import PATIENCE
 from s3_servers import BUCKET
@@ -100,7 +103,7 @@ class Part:
     def holdfast_peer(self, name: str, code: str, binary: str = HOLDFAST) -> list[str]:
         if name in self.args.without:
             return []
-        self.servers.enter_context(holdfast(self.work / name, "--mount", "mnt", binary=binary, code=code))
+        self.servers.enter_context(Holdfast(self.work / name, code, binary=binary))
         return [f"--peer={name}={self.work / name}/mnt"]
 
     def holdfast_peers(self) -> list[str]:
@@ -151,10 +154,8 @@ class Part:
         minio = self.servers.enter_context(CodedMinio(self.work))
         endpoints = [("MinIO", f"{minio.endpoint}/{BUCKET}", minio.credentials, minio.process.pid, minio.dir)]
         for name, binary in self.builds("Holdfast").items():
-            home = self.work / name
-            pid = self.servers.enter_context(holdfast(home, "--s3", "127.0.0.1:0", binary=binary))
-            url = next(line.removeprefix("s3: ") for line in (home / "log").read_text().splitlines() if line.startswith("s3: "))
-            endpoints.append((name, f"{url}/home", home / "data/credentials", pid, home / "data"))
+            own = self.servers.enter_context(Holdfast(self.work / name, "4+2", binary=binary, mount=False, s3=True))
+            endpoints.append((name, f"{own.endpoint}/home", f"{own.data}/credentials", own.process.pid, own.data))
         self.notes.append(f"MinIO {version} and Holdfast use 4+2 on six directories of one disk. The client shares their cores.")
         self.notes.append("Except in the cold job, GETs repeat over a set that fits in memory, so a cache can answer them.")
         flags = []

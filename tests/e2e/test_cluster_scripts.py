@@ -1,11 +1,11 @@
-"""The cluster demo and the cluster benchmark, with small files."""
+"""The cluster demo and the benchmark jobs, with small files."""
 import json
 import os
 import sys
 
 import pytest
 
-from cluster import REPO, run
+from cluster import HOLDFAST, REPO, run
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -16,9 +16,30 @@ def test_the_demo_verifies_both_files_and_cleans_up(work):
     assert os.listdir(work) == []
 
 
+def job(name, work, *flags):
+    report = json.loads(run(sys.executable, REPO / "bench/harness/jobs", name, work, *flags, timeout=500).stdout)
+    assert os.listdir(work) == []
+    return report
+
+
+@pytest.mark.full
+def test_a_released_script_runs_the_files_job(work):
+    report = json.loads(run(REPO / "scripts/million-files.py", HOLDFAST, "--dir", work, "--sizes", "1,300", "--per-dir", 70).stdout)
+    assert [row["files"] for row in report["rows"]] == [1, 300]
+    assert all(report["rows"][1][step]["per_s"] > 0 for step in ["create", "stat_random_warm", "list", "delete"])
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("hosts", [1, 3])
+def test_the_rebuild_job_repairs_every_file_beside_each_load(work, hosts):
+    rows = job("rebuild", work, "--mib", 8, "--size-kib", 1024, "--hosts", hosts)
+    assert {row["load"]: row["client"]["per_s"] > 0 for row in rows} == {"idle": False, "trickle": True, "read": True, "write": True}
+    assert all(row["stripes"] >= 8 for row in rows), rows
+
+
 @pytest.mark.full
 def test_the_benchmark_reports_every_figure(work):
-    report = json.loads(run(sys.executable, REPO / "scripts/cluster-bench.py", work, "--mib", 16, "--rounds", 1, timeout=500).stdout)
+    report = job("hosts", work, "--mib", 16, "--rounds", 1, "--files", 100)
     assert list(report["failover"]) == ["leader_kill", "leader_partition", "dead_mount"]
     assert list(report["throughput"]["median_mib_s"]) == ["tls", "raw_write", "raw_read", "mount_write", "mount_read"]
     assert report["throughput"]["tls_cipher"] == "TLS_AES_128_GCM_SHA256"

@@ -183,7 +183,7 @@ def main():
     if not os.path.isdir(a.dir):
         p.error(f"{a.dir} is not a folder")
     work = tempfile.mkdtemp(prefix="holdfast-soak.", dir=a.dir)
-    print(f"seed {seed}; replay with: scripts/soak.sh {a.minutes:g} --seed {seed}", flush=True)
+    print(f"seed {seed}; replay with: .venv/bin/python tests/soak/soak.py {a.minutes:g} --seed {seed}", flush=True)
     stand = None
     try:
         stand = Stand(work, seed)

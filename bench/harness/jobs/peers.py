@@ -1,4 +1,4 @@
-"""The servers that bench-all.py measures. Each listens on loopback and ends with its `with` block."""
+"""The servers that scripts/bench-all.py measures. Each listens on loopback and ends with its `with` block."""
 
 import contextlib
 import os
@@ -13,11 +13,11 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests/e2e"))
-
 from cluster import HOLDFAST, run, wait_for
 from multihost import Lab, Node
 from s3_servers import Minio, reserve_port
+
+from .common import Holdfast
 
 
 def program(name: str) -> str:
@@ -48,13 +48,6 @@ def server(home: Path, *command: str | Path, ready: str = "ready\n") -> Iterator
             child.kill()
             child.wait()
         run("umount", "--lazy", "--no-canonicalize", home / "mnt", check=False)
-
-
-def holdfast(home: Path, *flags: str, binary: str = HOLDFAST, code: str = "4+2") -> contextlib.AbstractContextManager[int]:
-    """A new cluster in `home/data`, with one OSD for each shard."""
-    shards = sum(map(int, code.split("+")))
-    osds = [f"--osds={shards}"] if shards > 1 else []
-    return server(home, os.path.abspath(binary), "up", home / "data", *osds, "--code", code, *flags)
 
 
 @contextlib.contextmanager
@@ -188,7 +181,7 @@ def remote_mount(home: Path, link_seconds: float) -> Iterator[str]:
     delay = max(link_seconds - overhead, 0) / 2
     description = f"remote reaches a one-node cluster through a TCP relay with a measured round trip of {round_trip(delay) * 1e3:.2f} ms."
     with reserve_port() as holder, relay(port := holder.getsockname()[1], delay) as delayed:
-        with holdfast(home / "node", "--init", "--listen", f"127.0.0.1:{port}", "--advertise", f"127.0.0.1:{delayed}"):
+        with Holdfast(home / "node", "4+2", "--init", "--listen", f"127.0.0.1:{port}", "--advertise", f"127.0.0.1:{delayed}", mount=False):
             token = home / "token"
             token.touch(0o600)
             token.write_text(run(HOLDFAST, "cluster", "token", "--client", "--data", home / "node/data").stdout)

@@ -1,11 +1,11 @@
 #!/bin/bash
-# Runs the tests of the crates with unsafe code under sanitizers: scripts/sanitize.sh [address|thread|both, default both] [CRATE...]
+# Runs the tests of the crates with unsafe code under sanitizers: tests/sanitizers/run.sh [address|thread|both, default both] [CRATE...]
 #
 # Needs a nightly toolchain. With its rust-src component the standard library is built with the sanitizer too; without it only our code and
-# the crates it uses are, which is where our unsafe code is. scripts/tsan.supp names what the thread sanitizer then cannot see (the standard
+# the crates it uses are, which is where our unsafe code is. tests/sanitizers/tsan.supp names what the thread sanitizer then cannot see (the standard
 # library's own locks), and nothing of ours.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 which=${1:-both}
 shift || true
 crates=("$@")
@@ -27,7 +27,7 @@ sanitize() {
     CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-target}/sanitize-$kind \
         RUSTFLAGS="$flags" RUSTDOCFLAGS="$flags" \
         ASAN_OPTIONS=detect_leaks=${HOLDFAST_LEAKS:-0}:detect_stack_use_after_return=1 \
-        TSAN_OPTIONS="halt_on_error=1:suppressions=$PWD/scripts/tsan.supp" \
+        TSAN_OPTIONS="halt_on_error=1:suppressions=$PWD/tests/sanitizers/tsan.supp" \
         cargo +nightly test --locked "${std[@]}" --target "$target" --lib --tests "${crates[@]/#/-p}"
 }
 

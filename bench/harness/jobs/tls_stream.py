@@ -1,5 +1,4 @@
-#!/usr/bin/env python3
-"""One TLS 1.3 stream through OpenSSL, from memory to memory: the baseline of cluster-bench.py. The receiver prints JSON."""
+"""One TLS 1.3 stream through OpenSSL, from memory to memory: the baseline of the hosts job. The receiver prints JSON."""
 
 import argparse
 import contextlib

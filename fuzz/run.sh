@@ -1,5 +1,5 @@
 #!/bin/bash
-# Fuzzes every decoder, one after the other: scripts/fuzz.sh [SECONDS each, default 60] [TARGET...]
+# Fuzzes every decoder, one after the other: fuzz/run.sh [SECONDS each, default 60] [TARGET...]
 #
 # Needs a nightly toolchain (rustup toolchain install nightly) and cargo-fuzz (cargo install cargo-fuzz).
 # What it finds lies in fuzz/artifacts/TARGET; `cargo +nightly fuzz run TARGET FILE` runs it again. An input that failed belongs into

@@ -1,0 +1,45 @@
+"""Runs one benchmark on temporary clusters under DIR, and prints JSON.
+
+Run it as root with .venv/bin/python, after `make deps build`. HOLDFAST selects another binary.
+"""
+
+import argparse
+import importlib
+import json
+import os
+import signal
+import sys
+import tempfile
+from pathlib import Path
+
+# Each is a module with `flags(parser)` and `measure(work, args)`.
+JOBS = ["files", "rebuild", "hosts", "store", "sustained", "overwrite", "checkpoints"]
+
+
+def main() -> None:
+    sys.path[0] = str(Path(__file__).resolve().parents[1])
+    parser = argparse.ArgumentParser("bench/harness/jobs", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    commands = parser.add_subparsers(metavar="JOB", required=True)
+    for name in JOBS:
+        job = importlib.import_module(f"jobs.{name}")
+        summary = str(job.__doc__).splitlines()[0]
+        command = commands.add_parser(name, help=summary, description=job.__doc__, formatter_class=parser.formatter_class)
+        command.add_argument("directory", metavar="DIR", nargs="?", type=Path, default="/var/tmp", help="default: %(default)s")
+        command.add_argument("--json", metavar="FILE", type=argparse.FileType("w"), help="also write the results to this file")
+        command.set_defaults(measure=job.measure)
+        job.flags(command)
+    args = parser.parse_args()
+    if not args.directory.is_dir():
+        parser.error(f"{args.directory} is not a directory")
+    if os.geteuid() != 0:
+        parser.error("mounts, loop devices and network namespaces need root")
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    with tempfile.TemporaryDirectory(prefix="holdfast-bench.", dir=args.directory.resolve()) as work:
+        report = json.dumps(args.measure(Path(work), args), indent=2)
+    print(report)
+    if args.json:
+        print(report, file=args.json, flush=True)
+
+
+if __name__ == "__main__":
+    main()

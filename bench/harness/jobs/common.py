@@ -1,0 +1,99 @@
+"""What the jobs share: a cluster in one process, fio, and the types of flags."""
+
+import argparse
+import json
+import os
+import re
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Self
+
+from cluster import HOLDFAST, Cluster, run, wait_for
+
+MIB = 1 << 20
+# The longest wait for a start, for background work and for fio. Millions of files need many minutes.
+LIMIT_SECONDS = 7200
+SEQUENTIAL = ["--bs=1m", "--iodepth=4"]
+FIRST_WRITE = ["--rw=write", "--end_fsync=1", *SEQUENTIAL]
+
+Report = dict[str, Any]
+
+
+class Holdfast(Cluster):
+    """A cluster in `work/data` with one OSD for each shard, mounted on `work/mnt`. It runs during its `with` block."""
+
+    # As on a host of `multihost`, which runs the command in its network namespace.
+    run = staticmethod(run)
+
+    def __init__(self, work: Path, code: str, *options: str, binary: str = HOLDFAST, **settings: Any) -> None:
+        super().__init__(work, shards(code), code, options=options, **{"s3": False} | settings)
+        work.mkdir(parents=True, exist_ok=True)
+        self.binary = os.path.abspath(binary)
+
+    def command(self) -> list[str]:
+        # Ctrl-C stops the clients first. The cluster also ends if the job is killed.
+        return ["setsid", "setpriv", "--pdeathsig", "TERM", self.binary, *super().command()[1:]]
+
+    def __enter__(self) -> Self:
+        try:
+            self.start(LIMIT_SECONDS)
+        except BaseException:
+            self.destroy()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.destroy()
+
+
+def shards(code: str) -> int:
+    return sum(map(int, code.split("+")))
+
+
+def settle(node: Any) -> None:
+    """Waits until a cluster, or the cluster of a node, has nothing left to pack, clean or delete."""
+
+    def settled() -> bool:
+        status = node.status()
+        debt, metadata = status["debt"], status["metadata"]
+        return not (debt["cleaning_bytes"] or debt["deleting"] or metadata["packs"]["staged_bytes"] or metadata["orphans_queued"])
+
+    wait_for("background work to end", settled, LIMIT_SECONDS)
+
+
+def counter(node: Any, name: str) -> float:
+    """The sum of a counter over its labels."""
+    return sum(value for key, value in node.metrics().items() if key.partition("{")[0] == f"holdfast_{name}_total")
+
+
+def memory_mib(cluster: Cluster, field: str = "VmHWM") -> int:
+    """The peak resident memory of the process, or with `VmRSS` the current one."""
+    return int(Path(f"/proc/{cluster.process.pid}/status").read_text().partition(f"{field}:")[2].split()[0]) >> 10
+
+
+def fio(file: str | Path, size: int, *options: str) -> Report:
+    """Runs one job with direct I/O, and returns the statistics of its reads or writes."""
+    common = "--output-format=json --name=job --direct=1 --ioengine=libaio --fallocate=none".split()
+    output = run("fio", *common, "--filename=" + str(file).replace(":", "\\:"), f"--size={size}", *options, timeout=LIMIT_SECONDS).stdout
+    job = json.loads(output)["jobs"][0]
+    return job["write"] if job["write"]["total_ios"] else job["read"]
+
+
+def matching(pattern: str, expected: str) -> Callable[[str], str]:
+    def check(text: str) -> str:
+        if not re.fullmatch(pattern, text):
+            raise argparse.ArgumentTypeError(f"expected {expected}, not {text!r}")
+        return text
+
+    return check
+
+
+def positive(text: str) -> int:
+    return int(matching(r"[1-9]\d*", "a positive number")(text))
+
+
+def listed(item: Callable[[str], Any]) -> Callable[[str], list[Any]]:
+    return lambda text: [item(part.strip()) for part in text.split(",")]
+
+
+erasure_code = matching(r"[1-9]\d*\+\d+", "a code such as 4+2")
