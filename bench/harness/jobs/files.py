@@ -90,7 +90,8 @@ def measure_size(cluster: Holdfast, files: Files) -> Report:
     row["list_and_stat"]["peak_rss_mib"] = memory_mib(cluster)
     stat("stat_random_warm", choose(range(files.count), sample))
     row["state_bytes"] = sum(path.stat().st_size for path in Path(cluster.data).rglob("state.redb"))
-    rate("delete", files.count, lambda: files.in_parallel(os.unlink), cluster.sync, lambda: settle(cluster))
+    rate("delete", files.count, lambda: files.in_parallel(os.unlink), cluster.sync)
+    row["delete"]["background_s"] = round(seconds(lambda: settle(cluster)), 1)
     return row | {"load_average": os.getloadavg()[0]}
 
 

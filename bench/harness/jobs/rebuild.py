@@ -76,7 +76,8 @@ def rebuild(nodes: list[Any], mount: Any, files: Files, size: int, load: str) ->
 
     def drop_caches() -> None:
         settle(nodes[0])
-        mount.run(HOLDFAST, "admin", "drop-caches", mount.mnt)
+        if mount not in nodes:
+            mount.run(HOLDFAST, "admin", "drop-caches", mount.mnt)
         for node in nodes:
             node.run(HOLDFAST, "admin", "drop-caches", "--data", node.data)
 
@@ -117,9 +118,9 @@ def measure(work: Path, args: argparse.Namespace) -> list[Report]:
                 lab = stack.enter_context(Lab(home))
                 nodes = lab.cluster([f"host{number}" for number in range(args.hosts)], shards(code) // args.hosts, code)
                 mount = lab.mount("client")
-            files, data = Files(mount.mnt, args.mib * MIB // size, 1000), os.urandom(size)
+            files = Files(mount.mnt, args.mib * MIB // size, 1000)
             files.create()
-            files.in_parallel(lambda path, data=data: Path(path).write_bytes(data))
+            files.in_parallel(lambda path: Path(path).write_bytes(os.urandom(size)))
             mount.run(HOLDFAST, "admin", "sync", mount.mnt, timeout=LIMIT_SECONDS)
             rows += [{"code": code, "hosts": args.hosts} | rebuild(nodes, mount, files, size, load) for load in args.load]
     return rows
