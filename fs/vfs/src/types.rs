@@ -406,7 +406,8 @@ impl Default for Config {
             dirty_age: Duration::from_secs(5),
             inode_dirty_bytes_max: 64 << 20,
             stripes_in_flight_max: 8,
-            pending_extents_max: 4096,
+            // Each Publish rewrites the chunks that it touches, so large ones are cheaper. Writers wait if it has to be cut.
+            pending_extents_max: 7680,
             publish_extents_max: 8192,
             unavailable_wait: Duration::from_secs(30),
             outage_timeout: None,

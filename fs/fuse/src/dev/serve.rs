@@ -31,6 +31,8 @@ const READ_BATCH_MAX: usize = 12;
 const ROUNDS_MAX: usize = 4;
 /// A program that calls in a loop sends its next request within this time. In a virtual machine, waking that program takes up to half of it.
 const POLL_WINDOW: Duration = Duration::from_micros(200);
+/// Looks at the device between two turns of the runtime while polling. A turn takes as long as a small request; these take about 10 µs.
+const LOOKS_PER_TURN: usize = 20;
 /// The end of the mount is an error on the device, not something to read.
 const WATCH: Interest = Interest::READABLE.add(Interest::ERROR);
 /// How long answers still under way are waited for when the mount is over.
@@ -164,10 +166,12 @@ impl Serving<'_> {
                         Poll::Pending if requests.has_backlog(cx.waker()) => Poll::Ready(Ok(None)),
                         poll => poll.map_ok(Some),
                     };
+                    let spins = poll.is_pending() && self.pending.len() == 0 && spin.should_poll(Instant::now());
+                    let poll = if spins && (0..LOOKS_PER_TURN).any(|_| self.fd.is_readable()) { Poll::Ready(Ok(None)) } else { poll };
                     rounds = if poll.is_pending() { 0 } else { rounds + 1 };
                     if poll.is_ready() {
                         spin.event_arrived(Instant::now());
-                    } else if self.pending.len() == 0 && spin.should_poll(Instant::now()) {
+                    } else if spins {
                         // tokio runs its other tasks, checks for I/O without sleeping, and wakes this task.
                         let _ = pin!(tokio::task::yield_now()).poll(cx);
                     }
