@@ -21,10 +21,9 @@ build:
 	@scripts/deps.sh "$(VENV)" build
 	HOLDFAST_COMMIT=$$(git describe --always --dirty --exclude='*' 2>/dev/null) $(CARGO) build --release --locked -p holdfast -p faultdisk
 
-# For profiling after each edit. The first run builds everything; later ones recompile only what changed.
+# For profiling after each edit. It shares the dependencies of `make build`. The first run compiles the whole workspace.
 tune:
-	$(CARGO) build --release --locked -p holdfast -p faultdisk --config profile.release.incremental=true \
-		--config profile.release.codegen-units=128 --config 'profile.release.package."*".codegen-units=16'
+	RUSTC_WORKSPACE_WRAPPER="$(CURDIR)/scripts/rustc-incremental.sh" $(CARGO) build --release --locked -p holdfast -p faultdisk
 
 package: build ; @packaging/build.sh "$(HOLDFAST)" target/package
 
