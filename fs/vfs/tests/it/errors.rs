@@ -327,6 +327,35 @@ async fn what_a_dropped_sync_had_begun_to_write_is_written() {
 }
 
 #[tokio::test]
+async fn a_slow_early_commit_of_overwrites_delays_the_next() {
+    const MIB: usize = 1 << 20;
+    const MILLISECOND: u64 = 1_000_000;
+    let rig = Rig::new().await;
+    let (m, slow) = rig.mount_slow().await;
+    let f = m.file("f").await;
+    let early_commits_after = async |overwrites: usize| {
+        for _ in 0..overwrites {
+            m.put_direct(f, 0, vec![1; MIB]).await;
+        }
+        m.metrics().vfs_room_publishes.get()
+    };
+    early_commits_after(1).await;
+    m.fsync(f.1, false).await.unwrap();
+
+    slow.shut(At::Publish);
+    assert_eq!((early_commits_after(95).await, early_commits_after(1).await), (0, 1));
+    slow.parked(At::Publish).await;
+    rig.clock.advance(10 * MILLISECOND);
+    slow.open(At::Publish);
+    m.fsync(f.1, false).await.unwrap();
+
+    rig.clock.advance(149 * MILLISECOND);
+    assert_eq!(early_commits_after(100).await, 1, "the rest is 15 times as long as the commit");
+    rig.clock.advance(MILLISECOND);
+    assert_eq!(early_commits_after(1).await, 2);
+}
+
+#[tokio::test]
 async fn what_a_dropped_sync_has_published_is_not_published_again() {
     let rig = Rig::new().await;
     let (m, slow) = rig.mount_slow().await;
