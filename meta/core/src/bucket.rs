@@ -5,7 +5,8 @@ use crate::fail::{Done, broken, invalid};
 use crate::limits::BUCKETS_MAX;
 use crate::record::{Body, BucketRecord, Inode, encode, load};
 use crate::tx::Tx;
-use crate::{KvRead, StateError, dir, ids, keys};
+use crate::{KvRead, StateError, dir, format_level, ids, keys};
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::{Bucket, MetaError, Name, Owner, Reply, Shape};
 use holdfast_objstore_proto::{BucketId, Code};
 use std::ops::ControlFlow;
@@ -29,8 +30,14 @@ pub(crate) fn show(id: BucketId, r: &BucketRecord) -> Bucket {
     Bucket { id, name: r.name.clone(), shape: r.shape, code: r.code, root: r.root, created: r.created }
 }
 
-pub(crate) fn check_code(code: Code) -> Done<()> {
-    if code.k == 0 || code.n() > 32 { invalid(format!("{code} is not a code")) } else { Ok(()) }
+/// Whether the metadata can hold stripes of this code at its format level.
+pub(crate) fn is_code(tx: &Tx, code: Code) -> Done<bool> {
+    let n = code.n();
+    Ok(code.k >= 1 && (n <= Code::SHARDS_MAX_LEVEL_2 || n <= Code::SHARDS_MAX && format_level(tx)? >= FormatLevel::V3))
+}
+
+pub(crate) fn check_code(tx: &Tx, code: Code) -> Done<()> {
+    if is_code(tx, code)? { Ok(()) } else { invalid(format!("{code} is not a code")) }
 }
 
 /// Whether the bucket has no entry and no unfinished upload.
@@ -42,7 +49,7 @@ pub(crate) fn create(tx: &mut Tx, ctx: Ctx, name: &Name, shape: Shape, code: Cod
     if !(3..=63).contains(&name.len()) {
         return invalid("a bucket's name has 3 to 63 bytes");
     }
-    check_code(code)?;
+    check_code(tx, code)?;
     if tx.get(&keys::bucket_name(name))?.is_some() {
         return Err(MetaError::BucketExists.into());
     }

@@ -34,6 +34,9 @@ pub(crate) fn update(tx: &mut Tx, update: &MapUpdate) -> Done<Reply> {
     if update.map.version <= update.previous {
         return invalid("a new cluster map needs a higher version");
     }
+    if update.map.code.needs_level_3() && format_level(tx)? < FormatLevel::V3 {
+        return invalid("more than 16 data shards need format level 3: run holdfast admin upgrade");
+    }
     update.map.validate().or_else(invalid)?;
     match &update.secrets {
         Some(secrets) => tx.put(vec![keys::CLUSTER_SECRETS], encode(secrets)),

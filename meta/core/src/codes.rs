@@ -45,7 +45,7 @@ pub(crate) fn change(tx: &mut Tx, change: CodeChange) -> Done<Reply> {
         }
         CodeChange::DefaultChosen => edit(tx, |codes| codes.default = false)?,
         CodeChange::Home(code) if changeable_home_code(tx)?.is_some() => {
-            bucket::check_code(code)?;
+            bucket::check_code(tx, code)?;
             let (id, mut home) = bucket::by_name(tx, HOME)?;
             home.code = code;
             tx.put(keys::bucket(id), encode(&home));

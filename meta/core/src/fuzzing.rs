@@ -84,7 +84,7 @@ impl World {
                 len,
                 digest: 7,
                 osds: [OsdId(3)].into_iter().collect(),
-                missing: counter as u32 & 1,
+                missing: counter & 1,
             })
         };
         let extents = |s: &StripeMeta, offset| vec![Extent { offset, len: s.len, stripe: s.id, stripe_offset: 0 }];

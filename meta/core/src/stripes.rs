@@ -9,7 +9,7 @@ use crate::fail::{Done, broken, invalid, refused};
 use crate::limits::EXTENTS_MAX;
 use crate::record::{Retired, StripeRecord, encode, load};
 use crate::tx::Tx;
-use crate::{KvRead, StateError, ids, keys, packs};
+use crate::{KvRead, StateError, bucket, ids, keys, packs};
 use bytes::Bytes;
 use holdfast_objstore_proto::meta::{Extent, Home, Inline, Reply};
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
@@ -54,7 +54,7 @@ pub(crate) fn claim(tx: &mut Tx, ctx: Ctx, bucket: BucketId, stripes: &[Arc<Stri
     let mut claimed = Claimed::new();
     let usable = if stripes.is_empty() { None } else { UsableOsds::load(tx)? };
     for s in stripes {
-        check_form(s)?;
+        check_form(tx, s)?;
         take(tx, ctx, s.id)?;
         let meta = usable.as_ref().map_or_else(|| Ok(s.clone()), |usable| usable.admit(s))?;
         claimed.insert(s.id, Claim { meta, bucket, data: None });
@@ -71,9 +71,9 @@ fn take(tx: &mut Tx, ctx: Ctx, id: StripeId) -> Done<()> {
     if ids::take_stripe(tx, ctx.session, id)? { Ok(()) } else { refused(format!("{id} is not an unused id of this session")) }
 }
 
-fn check_form(s: &StripeMeta) -> Done<()> {
-    let n = s.code.n();
-    let fits = s.len >= 1 && s.len <= STRIPE_BYTES_MAX && s.code.k >= 1 && n <= 32 && s.osds.len() == n && (n == 32 || s.missing >> n == 0);
+fn check_form(tx: &Tx, s: &StripeMeta) -> Done<()> {
+    let has_its_shards = bucket::is_code(tx, s.code)? && s.osds.len() == s.code.n() && s.missing & !s.code.all_shards() == 0;
+    let fits = s.len >= 1 && s.len <= STRIPE_BYTES_MAX && has_its_shards;
     if fits { Ok(()) } else { refused(format!("the record of {} contradicts itself", s.id)) }
 }
 
@@ -166,7 +166,7 @@ pub(crate) fn discard(tx: &mut Tx, ctx: Ctx, stripes: &[Arc<StripeMeta>]) -> Don
     }
     let next = crate::read::next_stripe(tx)?;
     for stripe in stripes {
-        check_form(stripe)?;
+        check_form(tx, stripe)?;
         ids::take_stripe(tx, ctx.session, stripe.id)?;
         let is_known = tx.get(&keys::stripe(stripe.id))?.is_some() || tx.get(&keys::retired(stripe.id))?.is_some();
         if stripe.id < next && !is_known && !ids::stripe_is_open(tx, stripe.id)? {
@@ -191,7 +191,7 @@ pub(crate) fn forget(tx: &mut Tx, stripes: &[StripeId]) -> Done<Reply> {
 }
 
 pub(crate) fn swap(tx: &mut Tx, old: &StripeMeta, new: &Arc<StripeMeta>) -> Done<Reply> {
-    check_form(new)?;
+    check_form(tx, new)?;
     if new.id != old.id || new.len != old.len {
         return invalid("a stripe's id and length never change");
     }

@@ -44,7 +44,7 @@ impl Census {
     }
 
     /// `suspects` has a bit for each shard that is known to be absent or corrupt.
-    pub fn count(&mut self, stripe: &StripeMeta, suspects: u32) {
+    pub fn count(&mut self, stripe: &StripeMeta, suspects: u64) {
         self.referenced.extend(&stripe.osds);
         let intact = stripe.osds.iter().enumerate().filter(|(shard, _)| (stripe.missing | suspects) >> shard & 1 == 0);
         let sites: Vec<(HostId, DeviceId)> = intact.filter_map(|(_, osd)| self.osds.serving.get(osd).copied()).collect();

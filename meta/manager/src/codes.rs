@@ -58,6 +58,9 @@ impl Manager {
     pub(crate) async fn set_code(&self, code: Code) -> Result<String> {
         self.store.confirm().await?;
         code.carried_by(self.store.map().osds.values().filter(|osd| !osd.is_leaving()).count()).map_err(Error::Refused)?;
+        if code.needs_level_3() && self.store.service.read(|kv| format_level(kv))? < FormatLevel::V3 {
+            return Err(Error::Refused("more than 16 data shards need format level 3: run `holdfast admin upgrade`".into()));
+        }
         if self.is_default_automatic()? {
             self.store.service.propose(Command::ChangeCodes(CodeChange::DefaultChosen)).await?;
         }

@@ -223,12 +223,12 @@ pub async fn lost_shards_are_found_and_made_anew(objects: &dyn Upkeep, lose: &Lo
         lose(&meta, 0);
         lose(&meta, n - 1);
         let lost = 1 | 1 << (n - 1);
-        let seen = objects.examine(&meta, u32::MAX).await;
-        assert_eq!((seen.absent, seen.corrupt, seen.down, seen.good | lost), (lost, 0, 0, ((1 << n) - 1) as u32));
+        let seen = objects.examine(&meta, u64::MAX).await;
+        assert_eq!((seen.absent, seen.corrupt, seen.down, seen.good | lost), (lost, 0, 0, meta.code.all_shards()));
         let made = objects.rebuild(Rebuild { stripe: meta.clone(), shards: lost, readable: 0, task: 1 }).await.expect("four are left");
         assert_eq!((made.digest, made.code, made.missing), (meta.digest, meta.code, 0));
-        let seen = objects.examine(&made, u32::MAX).await;
-        assert_eq!(seen.good, ((1 << n) - 1) as u32, "all are there again");
+        let seen = objects.examine(&made, u64::MAX).await;
+        assert_eq!(seen.good, meta.code.all_shards(), "all are there again");
         (1..n - 1).take(meta.code.m as usize).for_each(|shard| lose(&made, shard));
         expect(objects, &made, 0..len).await;
     }
@@ -255,7 +255,7 @@ pub async fn a_stripe_is_written_again_in_a_wider_code(objects: &dyn Upkeep) {
             .map(|(shard, osd)| (*osd, holdfast_objstore_proto::shard::ShardKey { stripe: old.id, shard: shard as u8 }));
         objects.discard(gone.collect()).await.expect("all OSDs are in service");
         expect(objects, &new, 0..len).await;
-        assert_eq!(objects.examine(&new, u32::MAX).await.good, ((1 << wide.n()) - 1) as u32);
+        assert_eq!(objects.examine(&new, u64::MAX).await.good, wide.all_shards());
     }
 }
 

@@ -50,7 +50,7 @@ struct Stored {
     flushed: bool,
     lost: bool,
     /// Shards that a test took away, as bits.
-    bad: u32,
+    bad: u64,
 }
 
 struct State {
@@ -58,7 +58,7 @@ struct State {
     counts: Counts,
     /// Errors for the next calls at each point, in order.
     faults: [VecDeque<Error>; POINTS],
-    missing: VecDeque<u32>,
+    missing: VecDeque<u64>,
     fenced: Vec<StripeRange>,
     osds: usize,
     up: usize,
@@ -135,7 +135,7 @@ impl Fake {
     }
 
     /// The next write is answered with these shards missing (bits beyond its code are ignored).
-    pub fn miss_next(&self, shards: u32) {
+    pub fn miss_next(&self, shards: u64) {
         self.state.lock().missing.push_back(shards);
     }
 
@@ -225,7 +225,7 @@ impl Fake {
             }
             return Err(Error::Lost { stripe: id, why: "it was written before with other bytes".into() });
         }
-        let missing = s.missing.pop_front().unwrap_or(0) & ((1u32 << code.n()) - 1);
+        let missing = s.missing.pop_front().unwrap_or(0) & code.all_shards();
         let meta = Arc::new(StripeMeta {
             id,
             codec: Codec::for_code(code),
@@ -326,9 +326,9 @@ impl Objects for Fake {
 
 /// Shards are bits here: one that a test lost is absent until it is rebuilt.
 impl Upkeep for Fake {
-    fn examine<'a>(&'a self, stripe: &'a Arc<StripeMeta>, _whole: u32) -> BoxFuture<'a, Examined> {
+    fn examine<'a>(&'a self, stripe: &'a Arc<StripeMeta>, _whole: u64) -> BoxFuture<'a, Examined> {
         Box::pin(async move {
-            let all = ((1u64 << stripe.code.n()) - 1) as u32;
+            let all = stripe.code.all_shards();
             let s = self.state.lock();
             let absent = s.stripes.get(&stripe.id).filter(|v| v.meta.digest == stripe.digest).map_or(all, |v| v.bad | v.meta.missing);
             Examined { good: all & !absent, absent, ..Examined::default() }
@@ -367,7 +367,7 @@ impl Upkeep for Fake {
         wanted.narrowed(self.state.lock().up)
     }
 
-    fn crowded(&self, _: &StripeMeta) -> u32 {
+    fn crowded(&self, _: &StripeMeta) -> u64 {
         0
     }
 

@@ -13,13 +13,13 @@ use std::sync::Arc;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Examined {
     /// Its home holds it, of the writing that the record names; and it is stable, also where the record calls it missing.
-    pub good: u32,
+    pub good: u64,
     /// Its home is in service and does not hold it, or holds another writing of it.
-    pub absent: u32,
+    pub absent: u64,
     /// Held, but its bytes are not what was written.
-    pub corrupt: u32,
+    pub corrupt: u64,
     /// Its home is out of service, or not known here.
-    pub down: u32,
+    pub down: u64,
     /// The bucket that a shard's head names: whose code the stripe should have. 0: none does.
     pub bucket: u32,
 }
@@ -52,9 +52,9 @@ pub struct Usage {
 pub struct Rebuild {
     pub stripe: Arc<StripeMeta>,
     /// Those to make anew, as bits; at least one.
-    pub shards: u32,
+    pub shards: u64,
     /// Of those, the ones whose present copy is good and only stands in the wrong place.
-    pub readable: u32,
+    pub readable: u64,
     /// The number of this task: it stands in the heads of what is written.
     pub task: u64,
 }
@@ -62,7 +62,7 @@ pub struct Rebuild {
 /// All calls may be made concurrently and retried; dropping a future leaves at worst shards that no record names.
 pub trait Upkeep: Objects {
     /// Looks at every shard of a stripe, from the device: at its head, and for those in `whole` (bits) at every byte.
-    fn examine<'a>(&'a self, stripe: &'a Arc<StripeMeta>, whole: u32) -> BoxFuture<'a, Examined>;
+    fn examine<'a>(&'a self, stripe: &'a Arc<StripeMeta>, whole: u64) -> BoxFuture<'a, Examined>;
 
     /// Makes shards anew from the others: on their home where it takes new shards and no other device has fewer of the stripe's, else on an OSD
     /// that has none of the stripe. They are
@@ -78,7 +78,7 @@ pub trait Upkeep: Objects {
     fn fitting(&self, code: Code, len: u32) -> Option<Code>;
 
     /// Shards that would be lost with others of their stripe, and that [`Upkeep::rebuild`] would put where fewer are, as bits.
-    fn crowded(&self, stripe: &StripeMeta) -> u32;
+    fn crowded(&self, stripe: &StripeMeta) -> u64;
 
     /// Whether an OSD that has no shard of the stripe could take one now.
     fn takes_shard(&self, stripe: &StripeMeta) -> bool;

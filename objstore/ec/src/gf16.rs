@@ -12,7 +12,7 @@ const ENCODE_BYTES: usize = 32 << 10;
 /// Larger, as every decode has its fixed cost.
 const DECODE_BYTES: usize = 64 << 10;
 
-const FITS: &str = "k ≤ 16 and m ≤ 8 shards of whole blocks are supported";
+const FITS: &str = "up to 64 shards of whole blocks are supported";
 
 pub(crate) fn encode(code: Code, data: &[&[u8]], parity: &mut [&mut [u8]]) {
     let len = data[0].len();

@@ -90,7 +90,7 @@ pub fn place_one(id: StripeId, others: &[Site], candidates: &[Candidate]) -> Sma
 
 /// The shards to move, as bits, so that a stripe is spread as evenly as possible over hosts and then over devices.
 /// `shards` has the site of each shard. `free` has the site of each OSD that holds none of them and has space for one.
-pub fn crowded(shards: &[Site], free: &[Site]) -> u32 {
+pub fn crowded(shards: &[Site], free: &[Site]) -> u64 {
     let (mut shards, mut free): (SmallVec<[Site; 6]>, SmallVec<[Site; 16]>) = (shards.into(), free.into());
     let mut moved = 0;
     loop {

@@ -12,12 +12,25 @@ pub struct Code {
 }
 
 impl Code {
+    /// The most shards of a stripe. A set of shards is the bits of a `u64`.
+    pub const SHARDS_MAX: usize = 64;
+    /// The most shards that the metadata accepts below format level 3.
+    pub const SHARDS_MAX_LEVEL_2: usize = 32;
+
     pub const fn new(k: u8, m: u8) -> Self {
         Self { k, m }
     }
     /// Shards of a stripe.
     pub const fn n(self) -> usize {
         self.k as usize + self.m as usize
+    }
+    /// A bit for each shard.
+    pub const fn all_shards(self) -> u64 {
+        if self.n() >= Self::SHARDS_MAX { u64::MAX } else { (1 << self.n()) - 1 }
+    }
+    /// Whether release `1b00535` cannot parse it.
+    pub const fn needs_level_3(self) -> bool {
+        self.k > 16
     }
     /// The code of whole copies that survives what this one does: `1 + m`.
     pub const fn copies(self) -> Code {
@@ -76,10 +89,11 @@ impl FromStr for Code {
         let bad = || format!("'{s}' is not a code: write data+parity shards, for example 4+2");
         let (k, m) = s.split_once('+').ok_or_else(bad)?;
         let (k, m): (u8, u8) = (k.parse().map_err(|_| bad())?, m.parse().map_err(|_| bad())?);
-        if k == 0 || k > 16 || m > 8 {
-            return Err(format!("'{s}' is out of range: 1 to 16 data shards and 0 to 8 parity shards"));
+        let code = Code { k, m };
+        if k == 0 || m > 8 || code.n() > Code::SHARDS_MAX {
+            return Err(format!("'{s}' is out of range: at least 1 data shard, at most 8 parity shards, and at most 64 shards in all"));
         }
-        Ok(Code { k, m })
+        Ok(code)
     }
 }
 
@@ -117,6 +131,12 @@ impl Codec {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_code_has_at_most_64_shards() {
+        let shards = |text: &str| text.parse::<Code>().ok().map(|code| code.all_shards().count_ones());
+        assert_eq!(["36+4", "56+8", "64+0", "57+8", "255+8"].map(shards), [Some(40), Some(64), Some(64), None, None]);
+    }
 
     #[test]
     fn codes_narrow_to_what_fits_and_never_to_a_single_copy() {

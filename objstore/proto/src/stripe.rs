@@ -28,7 +28,8 @@ pub struct StripeMeta {
     /// Home of shard `i`, for `i` in `0..code.n()`.
     pub osds: SmallVec<[OsdId; 6]>,
     /// Bit `i` set: shard `i` was not acknowledged when the stripe was published, and waits for repair.
-    pub missing: u32,
+    /// Postcard writes it as a varint, so releases that read 32 bits understand every stripe of up to 32 shards.
+    pub missing: u64,
 }
 
 impl StripeMeta {

@@ -20,15 +20,15 @@ pub(crate) struct Harms(Mutex<BTreeMap<OsdId, Harm>>);
 
 impl Harms {
     /// Counts shards of a stripe, as bits, for the OSDs they lie on.
-    pub fn corrupt(&self, stripe: &StripeMeta, shards: u32) {
+    pub fn corrupt(&self, stripe: &StripeMeta, shards: u64) {
         self.each(stripe, shards, |harm| harm.corrupt += 1);
     }
 
-    pub fn missing(&self, stripe: &StripeMeta, shards: u32) {
+    pub fn missing(&self, stripe: &StripeMeta, shards: u64) {
         self.each(stripe, shards, |harm| harm.missing += 1);
     }
 
-    fn each(&self, stripe: &StripeMeta, shards: u32, count: impl Fn(&mut Harm)) {
+    fn each(&self, stripe: &StripeMeta, shards: u64, count: impl Fn(&mut Harm)) {
         if shards == 0 {
             return;
         }

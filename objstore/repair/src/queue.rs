@@ -15,11 +15,11 @@ use tokio::sync::Notify;
 pub(crate) struct Job {
     pub id: StripeId,
     /// Shards someone could not use, as bits: they are verified whole.
-    pub suspect: u32,
+    pub suspect: u64,
     /// Data bytes.
     pub bytes: u64,
     /// Shards that are known to lack, as bits, and how many the code can replace.
-    gone: u32,
+    gone: u64,
     parity: u8,
     /// Homes of the suspects.
     osds: Vec<OsdId>,
@@ -75,13 +75,13 @@ pub(crate) struct Held {
 }
 
 impl Job {
-    pub fn of(stripe: &StripeMeta, suspect: u32) -> Job {
+    pub fn of(stripe: &StripeMeta, suspect: u64) -> Job {
         let osds = stripe.osds.iter().enumerate().filter(|(i, _)| suspect >> i & 1 == 1).map(|(_, osd)| *osd).collect();
         Job { id: stripe.id, suspect, bytes: stripe.len as u64, gone: stripe.missing | suspect, parity: stripe.code.m, osds }
     }
 
     /// Its shards were looked at: these, as bits, are good and suspects no more, and these are corrupt or not there.
-    pub fn found(&mut self, stripe: &StripeMeta, good: u32, bad: u32) {
+    pub fn found(&mut self, stripe: &StripeMeta, good: u64, bad: u64) {
         *self = Job { bytes: self.bytes, ..Job::of(stripe, self.suspect & !good | bad) };
     }
 
@@ -248,7 +248,7 @@ impl Queue {
     }
 
     /// Shards of a stripe that are known to lack and not repaired yet, as bits.
-    pub fn suspects_of(&self, stripe: StripeId) -> u32 {
+    pub fn suspects_of(&self, stripe: StripeId) -> u64 {
         let q = self.inner.lock();
         let in_hand = q.held.get(&stripe).into_iter().flat_map(|(job, again)| job.iter().chain(again));
         let waiting = q.jobs.get(&stripe).into_iter().chain(q.stuck.get(&stripe).map(|(_, job)| job));
@@ -287,7 +287,7 @@ mod tests {
     use super::*;
     use holdfast_objstore_proto::{Code, Codec};
 
-    fn stripe(counter: u64, missing: u32) -> StripeMeta {
+    fn stripe(counter: u64, missing: u64) -> StripeMeta {
         let code = Code::new(4, 2);
         let id = StripeId { incarnation: 1, group: 0, counter };
         StripeMeta { id, codec: Codec::for_code(code), code, len: 100, digest: 1, osds: (0..6).map(OsdId).collect(), missing }

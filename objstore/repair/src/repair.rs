@@ -227,7 +227,7 @@ impl Repair {
     }
 
     /// Shards of a stripe that are known to lack and not repaired yet, as bits.
-    pub fn suspects_of(&self, stripe: StripeId) -> u32 {
+    pub fn suspects_of(&self, stripe: StripeId) -> u64 {
         self.shared.queue.suspects_of(stripe)
     }
 
@@ -350,8 +350,7 @@ impl Shared {
     fn look_at_lost(&self) {
         for id in self.scrub.lost() {
             if let Ok(Some(stripe)) = self.records.stripe(id) {
-                let all = ((1u64 << stripe.code.n()) - 1) as u32;
-                self.queue.push(Job::of(&stripe, all));
+                self.queue.push(Job::of(&stripe, stripe.code.all_shards()));
             }
         }
     }

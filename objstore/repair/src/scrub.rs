@@ -323,7 +323,7 @@ impl Shared {
         if stripe.osds.is_empty() {
             return (0, Examined::default());
         }
-        let whole = if depth == Depth::Deep { u32::MAX } else { 0 };
+        let whole = if depth == Depth::Deep { u64::MAX } else { 0 };
         let seen = self.objects.examine(stripe, whole).await;
         self.metrics.scrubbed_shards.inc_by((seen.good | seen.corrupt).count_ones() as u64);
         let bytes = if depth == Depth::Deep { seen.good.count_ones() as u64 * stripe.shard_bytes() as u64 } else { 0 };

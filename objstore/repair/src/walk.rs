@@ -219,7 +219,7 @@ impl Shared {
         let stripes = self.records.stripes(after, self.config.page)?;
         let last = (stripes.len() == self.config.page).then(|| stripes.last().map(|s| s.id)).flatten();
         let standing = self.objects.standing();
-        let mut lacking: BTreeMap<StripeId, u32> = BTreeMap::new();
+        let mut lacking: BTreeMap<StripeId, u64> = BTreeMap::new();
         // Listing an external store costs money, and it has a collector of its own.
         for osd in standing.iter().filter(|s| s.up && s.osd != OsdId::EXTERNAL) {
             let mut named: BTreeSet<ShardKey> = BTreeSet::new();

@@ -348,7 +348,7 @@ impl Single {
 }
 
 /// Shards of a stripe that can be read without this OSD, as far as records, OSDs and repair (`suspect`, as bits) tell.
-fn others(stripe: &StripeMeta, suspect: u32, id: OsdId, up: &[OsdId]) -> usize {
+fn others(stripe: &StripeMeta, suspect: u64, id: OsdId, up: &[OsdId]) -> usize {
     let gone = stripe.missing | suspect;
     let there = |(shard, osd): &(usize, &OsdId)| **osd != id && gone >> shard & 1 == 0 && up.contains(osd);
     stripe.osds.iter().enumerate().filter(there).count()

@@ -48,3 +48,25 @@ fn a_change_time_follows_a_corrected_clock_from_level_3() {
         assert_eq!((attr.mtime <= w.now, attr.ctime <= w.now), (true, follows));
     }
 }
+
+#[test]
+fn stripes_of_more_than_32_shards_need_level_3() {
+    use holdfast_objstore_proto::meta::{Owner, Shape};
+    use holdfast_objstore_proto::{Code, Codec, OsdId};
+    for (level, k, accepted) in
+        [(FormatLevel::V2, 36, false), (FormatLevel::V3, 36, true), (FormatLevel::V3, 60, true), (FormatLevel::V3, 61, false)]
+    {
+        let (mut w, code) = (World::at_level(level), Code::new(k, 4));
+        let create = Command::CreateBucket { name: "wide".into(), shape: Shape::Tree, code, owner: Owner { uid: 0, gid: 0 }, mode: 0o755 };
+        assert!(create.needs_level_3());
+        assert_eq!(matches!(w.run(create), Reply::Bucket(_)), accepted);
+        let file = w.file(w.tree.root, "file");
+        let mut publish = w.publish(file, &[(0, 1 << 20)]);
+        let stripe = std::sync::Arc::make_mut(&mut publish.stripes[0]);
+        (stripe.code, stripe.codec, stripe.missing) = (code, Codec::for_code(code), 1 << k);
+        stripe.osds = (0..code.n() as u16).map(OsdId).collect();
+        let stripes = publish.stripes.clone();
+        assert_eq!(matches!(w.run(Command::Publish(publish)), Reply::Attr(_)), accepted);
+        assert_eq!(crate::read::missing(&w.kv, None, 9).unwrap().unwrap() == stripes, accepted);
+    }
+}

@@ -23,8 +23,8 @@ const RESTORES_MAX: usize = 4;
 /// The replies about one stripe's shards, as bits.
 #[derive(Clone, Copy)]
 struct Shards {
-    unconfirmed: u32,
-    absent: u32,
+    unconfirmed: u64,
+    absent: u64,
 }
 
 impl Cluster {
@@ -62,7 +62,7 @@ impl Cluster {
 
     /// Flushes every OSD of the stripes. Shards that the write skipped are named too, because they may have arrived since.
     async fn confirm(&self, stripes: &[Arc<StripeMeta>], slots: &Slots) -> Vec<Shards> {
-        let mut replies: Vec<_> = stripes.iter().map(|s| Shards { unconfirmed: ((1u64 << s.code.n()) - 1) as u32, absent: 0 }).collect();
+        let mut replies: Vec<_> = stripes.iter().map(|s| Shards { unconfirmed: s.code.all_shards(), absent: 0 }).collect();
         let mut asked: BTreeMap<OsdId, Vec<(usize, FlushToken)>> = BTreeMap::new();
         for (at, stripe) in stripes.iter().enumerate() {
             for (shard, osd) in (0..).zip(&stripe.osds) {

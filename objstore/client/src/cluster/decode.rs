@@ -38,7 +38,7 @@ impl Cluster {
         stripe: &StripeMeta,
         want: &[Piece],
         have: &[Have],
-        mut avoid: u32,
+        mut avoid: u64,
         faults: &mut Faults,
     ) -> Option<Vec<Bytes>> {
         self.metrics.degraded_reads.inc();
@@ -63,7 +63,7 @@ impl Cluster {
         shards: &[usize],
         blocks: Range<u32>,
         have: &[Have],
-        avoid: u32,
+        avoid: u64,
         faults: &mut Faults,
     ) -> Option<Bytes> {
         let (k, len) = (stripe.code.k as usize, blocks.len());

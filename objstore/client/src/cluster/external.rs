@@ -67,7 +67,7 @@ pub(super) fn prefetch_range(stripe: &StripeMeta, range: Range<u32>) -> Range<u3
 }
 
 /// Verifies the stripe's last block, or all of it if `whole` has its bit.
-pub(super) async fn examine(store: &dyn External, stripe: &Arc<StripeMeta>, whole: u32) -> Examined {
+pub(super) async fn examine(store: &dyn External, stripe: &Arc<StripeMeta>, whole: u64) -> Examined {
     let start = if whole & 1 == 1 { 0 } else { stripe.len - 1 };
     match store.read(stripe, start..stripe.len).await {
         Ok(_) => Examined { good: 1, ..Examined::default() },

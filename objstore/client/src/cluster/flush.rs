@@ -26,7 +26,7 @@ const RETURN_CHECK: Duration = Duration::from_secs(2);
 type Flushed = SmallVec<[OsdId; 6]>;
 /// A stripe that a flush left below its quorum.
 pub(super) struct Below {
-    missing: u32,
+    missing: u64,
     pub up: usize,
     pub need: usize,
 }
@@ -84,7 +84,7 @@ impl Cluster {
 
     /// One try, with the OSDs there are now; the last one makes up for what failed.
     async fn flush_with(&self, stripes: &mut [Arc<StripeMeta>], slots: &Slots, last: bool) -> Result<()> {
-        let mut missing: SmallVec<[u32; 8]> = SmallVec::new();
+        let mut missing: SmallVec<[u64; 8]> = SmallVec::new();
         for stripe in stripes.iter_mut() {
             self.take_late(stripe);
             let went = went(stripe, slots);
@@ -147,7 +147,7 @@ impl Cluster {
         &self,
         domains: Domains,
         stripes: &[Arc<StripeMeta>],
-        missing: &[u32],
+        missing: &[u64],
         slots: &Slots,
         stable: &mut SmallVec<[OsdId; 16]>,
     ) {
@@ -161,7 +161,7 @@ impl Cluster {
         tokio::pin!(hedge, look);
         let mut late = false;
         loop {
-            let lacks = |(stripe, missing): (&Arc<StripeMeta>, &u32)| missing | unstable(stripe, *missing, stable);
+            let lacks = |(stripe, missing): (&Arc<StripeMeta>, &u64)| missing | unstable(stripe, *missing, stable);
             let mut all = stripes.iter().zip(missing);
             if late && all.all(|s| below(s.0, lacks(s), slots).is_none()) {
                 break;
@@ -201,7 +201,7 @@ impl Cluster {
     }
 
     /// Whether a stripe can be read without the shards it lacks, and written without the OSDs that hang.
-    pub(super) fn can_make_up(&self, stripe: &StripeMeta, lacks: u32) -> bool {
+    pub(super) fn can_make_up(&self, stripe: &StripeMeta, lacks: u64) -> bool {
         stripe.code.n() - lacks.count_ones() as usize >= stripe.code.k as usize && self.can_go_round(stripe.id, stripe.code, stripe.len)
     }
 
@@ -209,7 +209,7 @@ impl Cluster {
     fn flushed(
         &self,
         stripe: &Arc<StripeMeta>,
-        missing: u32,
+        missing: u64,
         slots: &Slots,
         stable: &[OsdId],
     ) -> std::result::Result<Arc<StripeMeta>, Below> {
@@ -228,13 +228,13 @@ impl Cluster {
 }
 
 /// Shards that were acknowledged by an OSD which another has replaced since, as bits.
-fn went(stripe: &StripeMeta, slots: &Slots) -> u32 {
+fn went(stripe: &StripeMeta, slots: &Slots) -> u64 {
     let went = |osd: OsdId| slots.get(osd).is_some_and(|s| !s.answers_for(stripe.id, stripe.digest));
     present(stripe, stripe.missing).filter(|(_, osd)| went(*osd)).map(|(i, _)| 1 << i).sum()
 }
 
 /// The OSDs to flush, by domain.
-fn domains_of(stripes: &[Arc<StripeMeta>], missing: &[u32], slots: &Slots) -> Domains {
+fn domains_of(stripes: &[Arc<StripeMeta>], missing: &[u64], slots: &Slots) -> Domains {
     let mut domains = Domains::new();
     for (stripe, missing) in stripes.iter().zip(missing) {
         for slot in present(stripe, *missing).filter_map(|(_, osd)| slots.get(osd)) {
@@ -249,18 +249,18 @@ fn domains_of(stripes: &[Arc<StripeMeta>], missing: &[u32], slots: &Slots) -> Do
 }
 
 /// Shards that should be there, and their homes.
-fn present(stripe: &StripeMeta, missing: u32) -> impl Iterator<Item = (usize, OsdId)> + '_ {
+fn present(stripe: &StripeMeta, missing: u64) -> impl Iterator<Item = (usize, OsdId)> + '_ {
     stripe.osds.iter().copied().enumerate().filter(move |(i, _)| missing >> i & 1 == 0)
 }
 
 /// Shards that should be there and are not stable, as bits.
-fn unstable(stripe: &StripeMeta, missing: u32, stable: &[OsdId]) -> u32 {
+fn unstable(stripe: &StripeMeta, missing: u64, stable: &[OsdId]) -> u64 {
     present(stripe, missing).filter(|(_, osd)| !stable.contains(osd)).map(|(i, _)| 1 << i).sum()
 }
 
 /// What a stripe that lacks `missing` has and needs, if that is not enough to answer for it.
-pub(super) fn below(stripe: &StripeMeta, missing: u32, slots: &Slots) -> Option<Below> {
-    let there = !missing & ((1u64 << stripe.code.n()) - 1) as u32;
+pub(super) fn below(stripe: &StripeMeta, missing: u64, slots: &Slots) -> Option<Below> {
+    let there = !missing & stripe.code.all_shards();
     let (up, need) = (there.count_ones() as usize, quorum::needed(stripe.code, there, |shard| slots.site_of(stripe, shard)));
     (up < need).then_some(Below { missing, up, need })
 }

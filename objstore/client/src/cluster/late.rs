@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 const ENTRIES_MAX: usize = 1024;
 
 #[derive(Default)]
-pub(crate) struct Late(Mutex<VecDeque<(StripeId, u64, u32)>>);
+pub(crate) struct Late(Mutex<VecDeque<(StripeId, u64, u64)>>);
 
 impl Late {
     /// Shard `shard` of the writing of `stripe` with this digest is on its OSD now.
@@ -22,7 +22,7 @@ impl Late {
     }
 
     /// The shards that arrived, as bits; forgets them.
-    pub fn take(&self, stripe: StripeId, digest: u64) -> u32 {
+    pub fn take(&self, stripe: StripeId, digest: u64) -> u64 {
         let mut bits = 0;
         self.0.lock().retain(|&(s, d, shard)| {
             let it = s == stripe && d == digest;

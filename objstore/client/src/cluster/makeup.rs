@@ -18,7 +18,7 @@ const ATTEMPTS_MAX: usize = 4;
 
 impl Cluster {
     /// Makes `shards` anew from the others of a stripe that lacks `missing`; answers what is missing then.
-    pub(crate) async fn make_again(&self, stripe: &mut Arc<StripeMeta>, missing: u32, shards: u32) -> u32 {
+    pub(crate) async fn make_again(&self, stripe: &mut Arc<StripeMeta>, missing: u64, shards: u64) -> u64 {
         let without = Arc::new(StripeMeta { missing, ..(**stripe).clone() });
         match self.rebuild_shards(Rebuild { stripe: without, shards, readable: 0, task: 0 }).await {
             Ok(made) => {
@@ -36,7 +36,7 @@ impl Cluster {
 
     /// A stripe with its quorum stable, in place of one that is below it because it lacks `missing`: those shards made anew on other OSDs,
     /// or, where there are too few, all of it in a narrower code. `None`: neither can be had.
-    pub(crate) async fn make_up(&self, stripe: &Arc<StripeMeta>, missing: u32, slots: &Slots) -> Option<Arc<StripeMeta>> {
+    pub(crate) async fn make_up(&self, stripe: &Arc<StripeMeta>, missing: u64, slots: &Slots) -> Option<Arc<StripeMeta>> {
         let mut made = stripe.clone();
         let lacks = self.make_again(&mut made, missing, missing).await;
         if below(&made, lacks, slots).is_none() {

@@ -26,7 +26,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// What became of a round.
 pub(crate) struct Round {
     /// Bit i: shard i is acknowledged by `homes[i]`.
-    pub acked: u32,
+    pub acked: u64,
     pub homes: SmallVec<[Arc<Slot>; 6]>,
     pub refused: SmallVec<[(Arc<Slot>, u8, shard::Error); 2]>,
     spares: SmallVec<[Arc<Slot>; 6]>,

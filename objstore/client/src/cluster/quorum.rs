@@ -13,20 +13,20 @@ pub fn write_quorum(code: Code) -> usize {
 }
 
 /// Shards it takes when those `there` are (as bits), and `site` tells where each lies: no more than there are when they are enough.
-pub(crate) fn needed(code: Code, there: u32, site: impl Fn(usize) -> Site) -> usize {
+pub(crate) fn needed(code: Code, there: u64, site: impl Fn(usize) -> Site) -> usize {
     let (quorum, count) = (write_quorum(code), there.count_ones() as usize);
     if count < quorum || count == code.n() {
         return quorum;
     }
     let sites: SmallVec<[Site; 6]> = (0..code.n()).map(site).collect();
     // More of them help only if all of them would do.
-    let all = ((1u64 << code.n()) - 1) as u32;
+    let all = code.all_shards();
     let enough = |together: fn(&Site, &Site) -> bool| stands(code, there, &sites, together) || !stands(code, all, &sites, together);
     if enough(|a, b| a == b) && enough(|a, b| a.host == b.host) { quorum } else { count + 1 }
 }
 
 /// Whether these shards can be read without any one group of sites that fail `together`.
-fn stands(code: Code, shards: u32, sites: &[Site], together: fn(&Site, &Site) -> bool) -> bool {
+fn stands(code: Code, shards: u64, sites: &[Site], together: fn(&Site, &Site) -> bool) -> bool {
     let is = |shard: &usize| shards >> shard & 1 == 1;
     let left = |lost: &Site| (0..sites.len()).filter(is).filter(|i| !together(&sites[*i], lost)).count();
     sites.iter().all(|site| left(site) >= code.k as usize)
@@ -47,7 +47,7 @@ mod tests {
 
     #[test]
     fn one_device_may_be_lost_whatever_it_has() {
-        let need = |code: &str, there: u32, devices: &[u64]| {
+        let need = |code: &str, there: u64, devices: &[u64]| {
             needed(code.parse().unwrap(), there, |shard| Site { host: HostId(0), device: DeviceId(devices[shard]) })
         };
         let each = [0, 1, 2, 3, 4, 5];

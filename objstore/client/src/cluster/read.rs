@@ -207,7 +207,7 @@ impl Cluster {
 
     /// Pieces of a coded stripe, in order; those that cannot be had are decoded.
     async fn read_pieces(&self, stripe: &StripeMeta, pieces: &[Piece], faults: &mut Faults) -> Option<Vec<Bytes>> {
-        let bad = faults.iter().fold(0u32, |bits, (s, _)| bits | 1 << s) | stripe.missing;
+        let bad = faults.iter().fold(0u64, |bits, (s, _)| bits | 1 << s) | stripe.missing;
         let mut run = Run { pieces, got: pieces.iter().map(|_| None).collect(), faults };
         let ask = |at: usize| {
             let p = pieces[at];
@@ -280,12 +280,12 @@ impl Run<'_> {
     }
 
     /// The shards of late pieces, as bits.
-    fn late_shards(&self) -> u32 {
+    fn late_shards(&self) -> u64 {
         self.late().fold(0, |bits, at| bits | 1 << self.pieces[at].shard)
     }
 
     /// The shards that cannot be used, as bits.
-    fn bad(&self) -> u32 {
+    fn bad(&self) -> u64 {
         self.faults.iter().fold(0, |bits, (shard, _)| bits | 1 << shard)
     }
 

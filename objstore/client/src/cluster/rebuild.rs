@@ -186,7 +186,7 @@ impl Cluster {
     }
 
     /// Shards that lie on one device with others while one with fewer could take them, as bits.
-    pub(crate) fn crowded_shards(&self, stripe: &StripeMeta) -> u32 {
+    pub(crate) fn crowded_shards(&self, stripe: &StripeMeta) -> u64 {
         let slots = self.slots();
         if !slots.crowded || stripe.is_bare() {
             return 0;

@@ -14,7 +14,7 @@ use holdfast_objstore_proto::{Code, OsdId, StripeMeta};
 use std::sync::Arc;
 
 impl Upkeep for Cluster {
-    fn examine<'a>(&'a self, stripe: &'a Arc<StripeMeta>, whole: u32) -> BoxFuture<'a, Examined> {
+    fn examine<'a>(&'a self, stripe: &'a Arc<StripeMeta>, whole: u64) -> BoxFuture<'a, Examined> {
         if let Some(store) = self.external() {
             return Box::pin(super::external::examine(&**store, stripe, whole));
         }
@@ -50,7 +50,7 @@ impl Upkeep for Cluster {
         }
     }
 
-    fn crowded(&self, stripe: &StripeMeta) -> u32 {
+    fn crowded(&self, stripe: &StripeMeta) -> u64 {
         self.crowded_shards(stripe)
     }
 
@@ -101,7 +101,7 @@ impl Upkeep for Cluster {
 }
 
 impl Cluster {
-    async fn examine_shards(&self, stripe: &Arc<StripeMeta>, whole: u32) -> Examined {
+    async fn examine_shards(&self, stripe: &Arc<StripeMeta>, whole: u64) -> Examined {
         let looks = (0..stripe.code.n() as u8).map(|shard| async move {
             let slot = stripe.osds.get(shard as usize).and_then(|osd| self.slot(*osd));
             let Some(slot) = slot.filter(|s| s.failure().is_none()) else { return (shard, None) };

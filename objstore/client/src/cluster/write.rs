@@ -121,8 +121,7 @@ impl Cluster {
     }
 
     fn written(&self, write: &StripeWrite, encoded: &encoded::Encoded, done: &Round) -> Arc<StripeMeta> {
-        let n = encoded.code.n();
-        let missing = !done.acked & (((1u64 << n) - 1) as u32);
+        let missing = !done.acked & encoded.code.all_shards();
         self.refusals.clear();
         self.metrics.writes.inc();
         self.metrics.write_bytes.inc_by(encoded.len as u64);

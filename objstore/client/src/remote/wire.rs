@@ -159,5 +159,5 @@ fn validate_put(head: &ShardHead, crcs: &[u32], body: &[u8]) -> Result<(), &'sta
 }
 
 fn is_shard(code: Code, stripe_len: u32, shard: u8) -> bool {
-    code.k >= 1 && code.n() <= 32 && (shard as usize) < code.n() && (1..=STRIPE_BYTES_MAX).contains(&stripe_len)
+    code.k >= 1 && code.n() <= Code::SHARDS_MAX && (shard as usize) < code.n() && (1..=STRIPE_BYTES_MAX).contains(&stripe_len)
 }

@@ -225,14 +225,14 @@ async fn shards_that_are_damaged_at_different_blocks_make_up_for_each_other() {
     rotten_all_over(&rig, &meta, None);
     expect(&*rig.cluster, &meta, 0..400_000).await;
     expect(&*rig.cluster, &meta, 100_001..250_001).await;
-    let damaged = rig.cluster.examine(&meta, u32::MAX).await.corrupt;
+    let damaged = rig.cluster.examine(&meta, u64::MAX).await.corrupt;
     assert_eq!(damaged, 0b111111);
     // One after the other, as they are met: none is given up before what is to take its place is there.
     for shards in [0b1, 0b110, 0b111000] {
         rig.cluster.rebuild(Rebuild { stripe: meta.clone(), shards, readable: 0, task: 9 }).await.unwrap();
         expect(&*rig.cluster, &meta, 0..400_000).await;
     }
-    assert_eq!(rig.cluster.examine(&meta, u32::MAX).await.good, 0b111111);
+    assert_eq!(rig.cluster.examine(&meta, u64::MAX).await.good, 0b111111);
 }
 
 #[tokio::test]

@@ -15,7 +15,7 @@ async fn written(rig: &Rig, len: u32) -> Arc<StripeMeta> {
     rig.cluster.write(stripe(len as u64, CODE, len)).await.unwrap()
 }
 
-fn rebuild(stripe: &Arc<StripeMeta>, shards: u32, readable: u32) -> Rebuild {
+fn rebuild(stripe: &Arc<StripeMeta>, shards: u64, readable: u64) -> Rebuild {
     Rebuild { stripe: stripe.clone(), shards, readable, task: 9 }
 }
 
@@ -24,10 +24,10 @@ async fn a_corrupt_shard_is_replaced_in_its_place() {
     let rig = Rig::new(6, Domains::One);
     let meta = written(&rig, 300_000).await;
     rig.home(&meta, 2).corrupt(Rig::key(&meta, 2));
-    assert_eq!(rig.cluster.examine(&meta, u32::MAX).await.corrupt, 0b100);
+    assert_eq!(rig.cluster.examine(&meta, u64::MAX).await.corrupt, 0b100);
     let made = rig.cluster.rebuild(rebuild(&meta, 0b100, 0)).await.unwrap();
     assert_eq!(made, meta, "its home is as good as before");
-    assert_eq!(rig.cluster.examine(&meta, u32::MAX).await.good, 0b111111);
+    assert_eq!(rig.cluster.examine(&meta, u64::MAX).await.good, 0b111111);
     let head = rig.home(&meta, 2).head(Rig::key(&meta, 2)).await.unwrap();
     assert_eq!((head.session, head.epoch), (TASK_SESSION, SessionEpoch(9)), "the task that wrote it can be told");
     assert!(rig.home(&meta, 2).state.lock().stable.contains(&Rig::key(&meta, 2)));
@@ -41,7 +41,7 @@ async fn another_writing_of_a_shard_makes_room_for_the_right_one() {
     rig.home(&meta, 1).state.lock().shards.get_mut(&Rig::key(&meta, 1)).unwrap().0.digest ^= 1;
     assert_eq!(rig.cluster.examine(&meta, 0).await.absent, 0b10);
     rig.cluster.rebuild(rebuild(&meta, 0b10, 0)).await.unwrap();
-    assert_eq!(rig.cluster.examine(&meta, u32::MAX).await.good, 0b111111);
+    assert_eq!(rig.cluster.examine(&meta, u64::MAX).await.good, 0b111111);
 }
 
 #[tokio::test]

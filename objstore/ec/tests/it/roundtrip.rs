@@ -23,7 +23,7 @@ fn whole(codec: Codec, code: Code, len: usize) -> Vec<Vec<u8>> {
 }
 
 /// Loses the shards in `lost`, rebuilds them from the bytes `range` of the rest.
-fn check(codec: Codec, code: Code, all: &[Vec<u8>], lost: u32, range: std::ops::Range<usize>) {
+fn check(codec: Codec, code: Code, all: &[Vec<u8>], lost: u64, range: std::ops::Range<usize>) {
     let gone = |i: usize| lost >> i & 1 == 1;
     let present: Vec<Option<&[u8]>> = all.iter().enumerate().map(|(i, s)| (!gone(i)).then(|| &s[range.clone()])).collect();
     // Last first, and one that is present among them: order is the caller's.
@@ -49,7 +49,7 @@ fn every_loss_of_a_small_code_is_undone_or_refused() {
         let code = Code::new(k, m);
         for codec in codecs(code) {
             let all = whole(codec, code, 12288);
-            for lost in 0..1u32 << code.n() {
+            for lost in 0..1u64 << code.n() {
                 check(codec, code, &all, lost, 0..12288);
             }
         }
@@ -60,7 +60,7 @@ fn every_loss_of_a_small_code_is_undone_or_refused() {
 fn every_loss_of_as_many_shards_as_there_is_parity_is_undone_in_wide_codes() {
     for (code, codec) in [(Code::new(8, 3), Codec::Gf8Cauchy), (Code::new(16, 4), Codec::Gf8Cauchy), (Code::new(12, 4), Codec::Gf8Cauchy)] {
         let all = whole(codec, code, 4096);
-        for lost in (0..1u32 << code.n()).filter(|l| l.count_ones() == code.m as u32) {
+        for lost in (0..1u64 << code.n()).filter(|l| l.count_ones() == code.m as u32) {
             check(codec, code, &all, lost, 0..4096);
         }
     }
@@ -68,7 +68,7 @@ fn every_loss_of_as_many_shards_as_there_is_parity_is_undone_in_wide_codes() {
     assert_eq!(Codec::for_code(code), Codec::Gf8Cauchy);
     // The oracle undoes the same losses by other arithmetic.
     let all = whole(Codec::Gf16Simd, code, 8192);
-    for lost in (0..1u32 << 20).filter(|l| l.count_ones() <= 5).step_by(211) {
+    for lost in (0..1u64 << 20).filter(|l| l.count_ones() <= 5).step_by(211) {
         check(Codec::Gf16Simd, code, &all, lost, 0..8192);
     }
 }
@@ -86,6 +86,18 @@ fn any_range_of_positions_decodes_on_its_own() {
                 check(codec, code, &all, lost, range.clone());
                 check(codec, code, &all, lost << (k - 1), range);
             }
+        }
+    }
+}
+
+#[test]
+fn wide_codes_decode_with_the_codec_that_they_get() {
+    for (k, m, codec) in [(24, 8, Codec::Gf8Cauchy), (31, 2, Codec::Gf16Simd), (36, 4, Codec::Gf16Simd), (56, 8, Codec::Gf16Simd)] {
+        let code = Code::new(k, m);
+        assert_eq!(Codec::for_code(code), codec);
+        let (all, lost) = (whole(codec, code, 8192), (1 << m) - 1);
+        for lost in [lost, lost << (k - 1), lost << k, 1 << (k - 1), lost << k | 1] {
+            check(codec, code, &all, lost, 4096..8192);
         }
     }
 }

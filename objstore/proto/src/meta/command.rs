@@ -156,9 +156,10 @@ pub enum Command {
 }
 
 impl Command {
-    /// Whether release `1b00535` cannot decode it, in the log or on the network.
+    /// Whether release `1b00535` cannot decode or use it, in the log or on the network.
     pub fn needs_level_3(&self) -> bool {
         matches!(self, Self::RenameWithWhiteout { .. } | Self::ChangeCodes(_) | Self::SetUnconfirmed(_))
+            || matches!(self, Self::CreateBucket { code, .. } if code.needs_level_3())
     }
 }
 

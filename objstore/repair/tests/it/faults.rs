@@ -138,7 +138,7 @@ async fn blocks_that_rot_on_every_device_are_made_up_for_where_enough_others_are
         device.disk.corrupt(&log.join(name), block..block + 4096, nth as u64);
     }
     let meta = rig.record(id);
-    assert_eq!(rig.cluster.examine(&meta, u32::MAX).await.corrupt, 0b111111);
+    assert_eq!(rig.cluster.examine(&meta, u64::MAX).await.corrupt, 0b111111);
     rig.repair.sink().report(meta.clone(), 0, ShardFault::Corrupt);
     // What one repair meets on its way is the next one's.
     rig.until("repaired", || rig.repair.progress().repaired_stripes > 0).await;

@@ -3,6 +3,7 @@
 mod membership;
 mod outages;
 mod protocol;
+mod wide;
 
 use crate::rig::{BUCKET, CODE, Kept, Map};
 use holdfast_objstore_base::budget::Budget;

@@ -35,6 +35,8 @@ pub struct Map {
     pub undecided: Mutex<Option<Arc<StripeMeta>>>,
     /// They were restored, and nobody has confirmed it.
     pub old: AtomicBool,
+    /// The bucket's code, if it is not [`CODE`].
+    pub code: Mutex<Option<Code>>,
 }
 
 impl Records for Map {
@@ -58,7 +60,7 @@ impl Records for Map {
         self.old.load(Ordering::Relaxed)
     }
     fn codes(&self) -> Result<Vec<(u32, Code)>, String> {
-        Ok(vec![(BUCKET, CODE)])
+        Ok(vec![(BUCKET, self.code.lock().unwrap_or(CODE))])
     }
     fn count(&self) -> u64 {
         self.stripes.lock().len() as u64
@@ -255,7 +257,7 @@ impl Rig {
     pub async fn all_whole(&self) {
         let all: Vec<_> = self.map.stripes.lock().values().cloned().collect();
         for meta in all {
-            let seen = self.cluster.examine(&meta, u32::MAX).await;
+            let seen = self.cluster.examine(&meta, u64::MAX).await;
             assert_eq!(seen.good.count_ones() as usize, meta.code.n(), "{meta:?}: {seen:?}");
             assert_eq!(meta.missing, 0);
             expect(&*self.cluster, &meta, 0..meta.len).await;
