@@ -33,6 +33,9 @@ impl Records for ServiceRecords {
         let buckets = self.0.all_buckets().map_err(|e| e.to_string())?;
         Ok(buckets.into_iter().map(|b| (b.id.0, b.code)).collect())
     }
+    fn repair_share(&self) -> Result<Option<u8>, String> {
+        self.0.repair_share().map_err(|e| e.to_string())
+    }
     fn count(&self) -> u64 {
         self.0.stripe_count()
     }

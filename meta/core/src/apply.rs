@@ -81,6 +81,7 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         | C::RaiseIncarnation { .. }
         | C::RaiseFormatLevel { .. }
         | C::UpdateMap(_)
+        | C::SetRepairShare(_)
         | C::ChangeCodes(_)
         | C::SetUnconfirmed(_)
         | C::CreateAccessKey(_)
@@ -145,6 +146,7 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         C::CreateAccessKey(stored) => crate::access_keys::create(tx, stored),
         C::DeleteAccessKey { id } => crate::access_keys::delete(tx, id),
         C::RaiseFormatLevel { level } => crate::level::raise(tx, FormatLevel(*level)),
+        C::SetRepairShare(percent) => crate::repair_share::set(tx, *percent),
         C::ChangeCodes(change) => crate::codes::change(tx, *change),
         C::SetUnconfirmed(unconfirmed) => incarnation::set_unconfirmed(tx, *unconfirmed),
         C::UpdateMap(update) => crate::cluster::update(tx, update),

@@ -119,6 +119,7 @@ families! {
     AUTOMATIC_CODES "automatic-codes" [] of::<crate::AutomaticCodes>;
     UNCONFIRMED "unconfirmed" [] empty;
     ACCESS_KEY "access-key" [Name] of::<StoredKey>;
+    REPAIR_SHARE "repair-share" [] of::<u8>;
 }
 
 /// Adds to `line` the family of a row, what its key and its value say, and what is wrong with them.

@@ -40,6 +40,7 @@ pub(crate) const USABLE_OSDS: u8 = 0x72;
 pub(crate) const AUTOMATIC_CODES: u8 = 0x76;
 pub(crate) const UNCONFIRMED: u8 = 0x77;
 pub(crate) const ACCESS_KEY: u8 = 0x78;
+pub(crate) const REPAIR_SHARE: u8 = 0x7d;
 
 /// Every family there is.
 pub(crate) const FAMILIES: &[u8] = &[
@@ -78,6 +79,7 @@ pub(crate) const FAMILIES: &[u8] = &[
     AUTOMATIC_CODES,
     UNCONFIRMED,
     ACCESS_KEY,
+    REPAIR_SHARE,
 ];
 
 fn key(family: u8, parts: &[&[u8]]) -> Vec<u8> {

@@ -73,6 +73,7 @@ records! {
     crate::AutomaticCodes => "automatic codes",
     Xattrs => "extended attributes",
     StoredKey => "access key",
+    u8 => "repair share",
 }
 
 pub(crate) fn encode<T: Record>(value: &T) -> Bytes {

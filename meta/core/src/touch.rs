@@ -118,6 +118,7 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
         | C::Restage { .. }
         | C::RaiseIncarnation { .. }
         | C::UpdateMap(_)
+        | C::SetRepairShare(_)
         | C::ChangeCodes(_)
         | C::SetUnconfirmed(_)
         | C::RaiseFormatLevel { .. } => {}

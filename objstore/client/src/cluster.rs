@@ -52,7 +52,7 @@ use slot::{Slot, Slots};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
 pub struct Cluster {
@@ -81,6 +81,8 @@ pub struct Cluster {
     role: Option<Role>,
     /// Unavailable OSDs are no longer waited for.
     closed: AtomicBool,
+    /// One permit per data byte of the stripes that repair has in this process's memory.
+    repair_memory: Semaphore,
 }
 
 impl Cluster {
@@ -125,6 +127,7 @@ impl Cluster {
             readers: readers::Readers::default(),
             role,
             closed: AtomicBool::new(false),
+            repair_memory: Semaphore::new(rebuild::MEMORY_BYTES),
         })
     }
 

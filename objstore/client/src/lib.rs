@@ -5,6 +5,7 @@
 
 mod cluster;
 pub mod conformance;
+mod demand;
 mod down;
 pub mod external;
 pub mod fake;
@@ -17,6 +18,7 @@ mod upkeep;
 mod watched;
 
 pub use cluster::{Cluster, Config, HANGS, writable_code, write_quorum};
+pub use demand::DEMAND_UNIT;
 pub use down::DownOsd;
 pub use fake::Fake;
 pub use holdfast_objstore_ec::placement::Site;
@@ -25,5 +27,5 @@ pub use metrics::Metrics;
 pub use objects::*;
 pub use repair::{CountingSink, RepairSink, ShardFault};
 pub use returning::Returning;
-pub use upkeep::{Examined, Rebuild, Standing, Upkeep, Usage};
+pub use upkeep::{ClientDemand, Examined, Rebuild, Standing, Upkeep, Usage};
 pub use watched::Watched;

@@ -47,6 +47,15 @@ pub struct Usage {
     pub space: OsdSpace,
 }
 
+/// How much clients have used one OSD.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ClientDemand {
+    pub osd: OsdId,
+    pub site: Site,
+    /// In [`DEMAND_UNIT`](crate::DEMAND_UNIT)s. It falls only when the OSD restarts.
+    pub units: u64,
+}
+
 /// Shards to make anew.
 #[derive(Debug, Clone)]
 pub struct Rebuild {
@@ -101,6 +110,23 @@ pub trait Upkeep: Objects {
     fn copy_shard(&self, stripe: Arc<StripeMeta>, shard: usize, to: OsdId, task: u64) -> BoxFuture<'_, Result<Arc<StripeMeta>>> {
         let _ = (stripe, shard, to, task);
         Box::pin(std::future::ready(Err(Error::Unavailable { up: 0, need: 1 })))
+    }
+
+    /// The OSD that [`Upkeep::rebuild`] would try first, for each of `shards` (bits) that has one.
+    fn likely_homes(&self, stripe: &StripeMeta, shards: u64) -> Vec<OsdId> {
+        let _ = (stripe, shards);
+        Vec::new()
+    }
+
+    /// The OSDs that [`Upkeep::reencode`] would probably write to.
+    fn likely_homes_in(&self, stripe: &StripeMeta, code: Code) -> Vec<OsdId> {
+        let _ = (stripe, code);
+        Vec::new()
+    }
+
+    /// Every OSD, in order. Empty for a provider that does not measure demand.
+    fn demand(&self) -> Vec<ClientDemand> {
+        Vec::new()
     }
 
     /// Grows with every call that a user makes: while it stands still, nobody needs the devices.

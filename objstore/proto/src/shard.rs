@@ -122,7 +122,7 @@ pub struct OsdRun {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RemoteState {
     pub host: HostId,
-    /// Changes whenever the OSD serves a mount or a gateway.
+    /// Grows with the load that mounts and gateways put on the OSD.
     pub activity: u64,
     /// How often the OSD has become available.
     pub returns: u64,

@@ -7,14 +7,10 @@ use std::time::Duration;
 pub struct Config {
     /// Stripes that wait for repair at most; further ones are found again by a walk.
     pub queue_max: usize,
-    /// Bytes of stripes being repaired at once, while no client asks for anything. While one does: one stripe at a time.
+    /// Data bytes of the stripes being repaired at once, per host.
     pub in_flight_bytes: u64,
-    /// The share of the devices' time that repair takes while clients ask for something, 0 to 1.
+    /// The part of a saturated device's time that repair takes, 0 to 1, unless the operator has chosen one. A scrub takes a third of it.
     pub share: f64,
-    /// The same for scrubs.
-    pub scrub_share: f64,
-    /// After so long without a call of a client nobody needs the devices.
-    pub idle_after: Duration,
     /// How long what a record no longer names is left to readers of the record before.
     pub grace: Duration,
     /// What could not be repaired is tried again after this long, and at once when OSDs change.
@@ -31,9 +27,9 @@ pub struct Config {
 }
 
 impl Config {
-    /// The defaults for remote OSDs. Their activity is known only from probes, so it takes longer to count as idle.
+    /// The defaults for remote OSDs.
     pub fn networked() -> Self {
-        Self { networked: true, idle_after: Duration::from_secs(1), retry: Duration::from_secs(10), ..Self::default() }
+        Self { networked: true, retry: Duration::from_secs(10), ..Self::default() }
     }
 }
 
@@ -43,8 +39,6 @@ impl Default for Config {
             queue_max: 65_536,
             in_flight_bytes: 32 << 20,
             share: 0.3,
-            scrub_share: 0.1,
-            idle_after: Duration::from_millis(200),
             grace: Duration::from_secs(2),
             retry: Duration::from_secs(30),
             missing_every: Duration::from_secs(2),

@@ -4,10 +4,11 @@
 //! at; when that fails, what was written is given back and the stripe is looked at anew. What the old record named is given back only
 //! after the new one is durable, and after a grace for readers of the old one.
 
+use crate::pace::{Priority, Work};
 use crate::queue::{Job, Stuck};
 use crate::repair::Shared;
 use holdfast_objstore_base::failpoint;
-use holdfast_objstore_client::{Error, Examined, Rebuild};
+use holdfast_objstore_client::{Error, Examined, Rebuild, Standing};
 use holdfast_objstore_proto::shard::ShardKey;
 use holdfast_objstore_proto::stripe::COPIES_BYTES_MAX;
 use holdfast_objstore_proto::{Code, OsdId, StripeMeta};
@@ -46,7 +47,36 @@ pub(crate) fn improves(to: Code, from: Code) -> bool {
     to.m >= from.m && (to.m > from.m || to.k > from.k)
 }
 
+/// The shards, as bits, whose OSD matches. `standing` is in order. An OSD that was removed is given as `None`.
+pub(crate) fn shards_on(stripe: &StripeMeta, standing: &[Standing], matches: impl Fn(Option<&Standing>) -> bool) -> u64 {
+    let of = |osd: &OsdId| standing.binary_search_by_key(osd, |s| s.osd).ok().map(|at| &standing[at]);
+    stripe.osds.iter().enumerate().filter(|(_, osd)| matches(of(osd))).fold(0, |bits, (shard, _)| bits | 1 << shard)
+}
+
+/// The shards on unavailable OSDs, as bits.
+pub(crate) fn shards_down(stripe: &StripeMeta, standing: &[Standing]) -> u64 {
+    shards_on(stripe, standing, |osd| osd.is_none_or(|osd| !osd.up))
+}
+
 impl Shared {
+    /// What the repair of a stripe will probably use, judged from its record.
+    pub(crate) fn work_of(&self, job: &Job) -> Work {
+        let mut work = Work { priority: Priority::Normal, osds: Vec::new(), shard_bytes: 0, bytes: job.bytes };
+        let Ok(Some(stripe)) = self.records.stripe(job.id) else { return work };
+        let standing = self.objects.standing();
+        let (down, leaving) = (shards_down(&stripe, &standing), shards_on(&stripe, &standing, |osd| osd.is_none_or(|osd| osd.leaving)));
+        let gone = (job.suspect | stripe.missing | down) & stripe.code.all_shards();
+        // A shard on an OSD that is expected back is not rebuilt.
+        work.osds = self.objects.likely_homes(&stripe, gone & (!down | leaving));
+        if !work.osds.is_empty() && gone.count_ones() >= u32::from(stripe.code.m) {
+            work.priority = Priority::Urgent;
+        }
+        work.osds.extend(self.objects.likely_homes(&stripe, (leaving | self.objects.crowded(&stripe)) & !gone));
+        work.osds.extend(stripe.osds.iter().enumerate().filter(|(shard, _)| down >> shard & 1 == 0).map(|(_, osd)| *osd));
+        work.shard_bytes = stripe.shard_bytes().into();
+        work
+    }
+
     pub(crate) async fn mend(&self, job: &mut Job) -> Outcome {
         let stripe = match self.records.stripe(job.id) {
             Ok(Some(stripe)) if !stripe.osds.is_empty() => stripe,

@@ -1,81 +1,251 @@
-//! The share of the devices' time that background work takes.
+//! Admits background jobs, so that they run in parallel and still leave each device to its clients.
 //!
-//! What always holds: while no client asks for anything it is not slowed at all; while one does, a step of time t is followed by a pause of
-//! t·(1 − share) / share, so a slow device slows the work down by itself.
+//! A job names the OSDs that it uses. It starts when each of them has space in its window, and each of their devices has credit.
+//! A device without clients always has credit. One that clients saturate has it for the configured share of the time.
+//! A job that waits for a busy device does not delay jobs on other devices.
 
-use holdfast_objstore_client::Upkeep;
-use parking_lot::Mutex;
+mod device;
+
+use device::{Device, SLICE};
+use holdfast_objstore_client::{ClientDemand, Site, Upkeep};
+use holdfast_objstore_proto::OsdId;
+use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::counter::Counter;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// A pause never lasts longer: a single slow step must not stop the work.
+/// Shard bytes in flight on one OSD. It is halved while the device has clients, because their requests queue behind these.
+const WINDOW_BYTES: u64 = 8 << 20;
+/// A small shard still costs a seek.
+const SHARD_BYTES_MIN: u64 = 256 << 10;
+/// After this wait, the first job in line keeps later ones off its OSDs. Otherwise narrow jobs could starve a wide one.
+const RESERVE_AFTER: Duration = Duration::from_secs(10);
+/// The longest pause of a scan.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// Waiting jobs start in this order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Priority {
+    /// The stripe has no redundancy left. The job does not yield to clients.
+    Urgent,
+    Normal,
+    Low,
+}
+
+pub(crate) struct Work {
+    pub priority: Priority,
+    /// The OSDs that it reads or writes. They may repeat.
+    pub osds: Vec<OsdId>,
+    /// The bytes that it moves on each of them.
+    pub shard_bytes: u64,
+    /// The data bytes that it has in memory.
+    pub bytes: u64,
+}
 
 pub(crate) struct Pace {
     objects: Arc<dyn Upkeep>,
-    idle_after: Duration,
-    /// What clients had asked when last looked, and when that last changed.
-    seen: Mutex<(u64, Option<Instant>)>,
+    state: Mutex<State>,
     pauses: Counter,
 }
 
+struct State {
+    share: f64,
+    /// The limit on `bytes` is this times `hosts`.
+    host_bytes: u64,
+    hosts: u64,
+    bytes: u64,
+    next_slice: Instant,
+    sites: BTreeMap<OsdId, Site>,
+    devices: BTreeMap<Site, Device>,
+    windows: BTreeMap<OsdId, u64>,
+    waiting: BTreeMap<(Priority, u64), Waiter>,
+    tickets: u64,
+    reserved: Vec<OsdId>,
+}
+
+struct Waiter {
+    work: Work,
+    since: Instant,
+    /// A device has had no credit for it.
+    has_yielded: bool,
+    start: oneshot::Sender<Turn>,
+}
+
+/// A running job. Dropping it lets others start.
+pub(crate) struct Turn {
+    pace: Arc<Pace>,
+    work: Work,
+    sites: BTreeSet<Site>,
+}
+
 impl Pace {
-    pub fn new(objects: Arc<dyn Upkeep>, idle_after: Duration, pauses: Counter) -> Pace {
-        let seen = Mutex::new((objects.activity(), None));
-        Pace { objects, idle_after, seen, pauses }
+    pub fn new(objects: Arc<dyn Upkeep>, share: f64, host_bytes: u64, pauses: Counter) -> Arc<Pace> {
+        let (sites, devices, windows, waiting, reserved) = Default::default();
+        let next_slice = Instant::now();
+        let state = State { share, host_bytes, hosts: 1, bytes: 0, next_slice, sites, devices, windows, waiting, tickets: 0, reserved };
+        Arc::new(Pace { objects, state: Mutex::new(state), pauses })
     }
 
-    /// Whether a client asked for something lately.
-    pub fn busy(&self) -> bool {
-        let (asked, now) = (self.objects.activity(), Instant::now());
-        let mut seen = self.seen.lock();
-        if seen.0 != asked {
-            *seen = (asked, Some(now));
+    /// The part of a saturated device's time that the jobs get.
+    pub fn share(&self) -> f64 {
+        self.state.lock().share
+    }
+
+    pub fn set_share(&self, share: f64) {
+        self.state.lock().share = share;
+    }
+
+    /// Waits until the job may start. Cancel-safe.
+    pub async fn admit(self: &Arc<Self>, mut work: Work) -> Turn {
+        work.osds.sort_unstable();
+        work.osds.dedup();
+        work.shard_bytes = work.shard_bytes.max(SHARD_BYTES_MIN);
+        work.bytes = work.bytes.max(1);
+        let mut next_slice = self.tick();
+        let (start, mut started) = oneshot::channel();
+        {
+            let (mut state, now) = (self.state.lock(), Instant::now());
+            let mut waiter = Waiter { work, since: now, has_yielded: false, start };
+            if state.may_start(&mut waiter, now) {
+                return self.start(&mut state, waiter.work, now);
+            }
+            state.tickets += 1;
+            let place = (waiter.work.priority, state.tickets);
+            state.waiting.insert(place, waiter);
         }
-        seen.1.is_some_and(|at| now.duration_since(at) < self.idle_after)
+        loop {
+            tokio::select! {
+                biased;
+                turn = &mut started => return turn.expect("a waiter is removed only to start it"),
+                () = tokio::time::sleep_until(next_slice) => next_slice = self.tick(),
+            }
+        }
     }
 
-    /// Leaves clients their part after a step that took `took`.
-    pub async fn after(&self, took: Duration, share: f64) {
-        if !self.busy() {
+    /// Pauses after a step of a scan. A scan concerns every device, so it follows the busiest.
+    pub async fn after(self: &Arc<Self>, took: Duration) {
+        self.tick();
+        let duty = self.state.lock().devices.values().map(|device| device.duty).fold(1.0, f64::min);
+        if duty >= 1.0 {
             return tokio::task::yield_now().await;
         }
         self.pauses.inc();
-        tokio::time::sleep(pause(took, share)).await;
+        tokio::time::sleep(took.mul_f64((1.0 - duty) / duty.max(0.001)).min(PAUSE_MAX)).await;
+    }
+
+    /// Starts a slice if one is due. Returns the time of the next.
+    fn tick(self: &Arc<Self>) -> Instant {
+        let (mut state, now) = (self.state.lock(), Instant::now());
+        if now < state.next_slice {
+            return state.next_slice;
+        }
+        state.begin_slice(&self.objects.demand(), now);
+        let next = state.next_slice;
+        self.dispatch(state, now);
+        next
+    }
+
+    /// Starts every waiting job that may start.
+    fn dispatch(self: &Arc<Self>, mut state: MutexGuard<'_, State>, now: Instant) {
+        let (mut waiting, mut started) = (std::mem::take(&mut state.waiting), Vec::new());
+        state.reserved.clear();
+        let mut ready = Vec::new();
+        for (place, waiter) in &mut waiting {
+            if state.is_full() {
+                break;
+            } else if waiter.start.is_closed() {
+                ready.push((*place, None));
+            } else if state.may_start(waiter, now) {
+                let work = Work { osds: std::mem::take(&mut waiter.work.osds), ..waiter.work };
+                ready.push((*place, Some(self.start(&mut state, work, now))));
+            } else if state.reserved.is_empty() && now - waiter.since >= RESERVE_AFTER {
+                state.reserved.clone_from(&waiter.work.osds);
+            }
+        }
+        for (place, turn) in ready {
+            started.extend(waiting.remove(&place).zip(turn));
+        }
+        state.waiting = waiting;
+        // An undelivered turn locks the state when it is dropped.
+        drop(state);
+        for (waiter, turn) in started {
+            self.pauses.inc_by(waiter.has_yielded.into());
+            let _ = waiter.start.send(turn);
+        }
+    }
+
+    fn start(self: &Arc<Self>, state: &mut State, work: Work, now: Instant) -> Turn {
+        let sites: BTreeSet<Site> = work.osds.iter().filter_map(|osd| state.sites.get(osd).copied()).collect();
+        for site in &sites {
+            state.devices.entry(*site).or_insert_with(|| Device::new(now)).start_job(now);
+        }
+        for osd in &work.osds {
+            *state.windows.entry(*osd).or_default() += work.shard_bytes;
+        }
+        state.bytes += work.bytes;
+        Turn { pace: self.clone(), work, sites }
     }
 }
 
-fn pause(took: Duration, share: f64) -> Duration {
-    let share = share.clamp(0.01, 1.0);
-    took.mul_f64((1.0 - share) / share).min(PAUSE_MAX)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use holdfast_objstore_client::Fake;
-    use holdfast_objstore_client::{Objects, conformance};
-    use holdfast_objstore_proto::Code;
-
-    #[test]
-    fn a_pause_leaves_clients_their_share() {
-        assert_eq!(pause(Duration::from_millis(30), 0.25), Duration::from_millis(90));
-        assert_eq!(pause(Duration::from_secs(60), 0.1), PAUSE_MAX);
-        assert_eq!(pause(Duration::from_secs(1), 1.0), Duration::ZERO);
+impl State {
+    fn begin_slice(&mut self, osds: &[ClientDemand], now: Instant) {
+        let mut demand: BTreeMap<Site, u64> = BTreeMap::new();
+        for osd in osds {
+            let sum = demand.entry(osd.site).or_default();
+            *sum = sum.saturating_add(osd.units);
+        }
+        self.sites = osds.iter().map(|osd| (osd.osd, osd.site)).collect();
+        self.hosts = demand.keys().map(|site| site.host).collect::<BTreeSet<_>>().len().max(1) as u64;
+        self.devices.retain(|site, device| demand.contains_key(site) || device.is_in_use());
+        self.windows.retain(|_, bytes| *bytes > 0);
+        for (site, units) in demand {
+            self.devices.entry(site).or_insert_with(|| Device::new(now)).refill(now, units, self.share);
+        }
+        self.next_slice = now + SLICE;
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn nothing_is_slowed_while_nobody_asks() {
-        let fake = Fake::new();
-        let pace = Pace::new(fake.clone(), Duration::from_millis(200), Counter::default());
-        let begun = Instant::now();
-        pace.after(Duration::from_secs(1), 0.5).await;
-        assert_eq!(begun.elapsed(), Duration::ZERO);
-        fake.write(conformance::stripe(1, Code::new(4, 2), 100)).await.unwrap();
-        pace.after(Duration::from_secs(1), 0.5).await;
-        assert!(begun.elapsed() >= Duration::from_secs(1));
-        assert!(!pace.busy(), "it was a while ago");
+    fn is_full(&self) -> bool {
+        self.bytes >= self.host_bytes * self.hosts
+    }
+
+    fn may_start(&mut self, waiter: &mut Waiter, now: Instant) -> bool {
+        let yields = waiter.work.priority != Priority::Urgent;
+        if self.is_full() {
+            return false;
+        }
+        for osd in &waiter.work.osds {
+            let mut window = WINDOW_BYTES;
+            // The smaller window also leaves urgent jobs a way past the others.
+            if yields && let Some(device) = self.sites.get(osd).and_then(|site| self.devices.get_mut(site)) {
+                if !device.is_open(now) {
+                    waiter.has_yielded = true;
+                    return false;
+                }
+                if device.load > 0.0 {
+                    window /= 2;
+                }
+            }
+            if self.windows.get(osd).is_some_and(|bytes| *bytes >= window) || (yields && self.reserved.contains(osd)) {
+                return false;
+            }
+        }
+        true
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        let (mut state, now) = (self.pace.state.lock(), Instant::now());
+        for site in &self.sites {
+            state.devices.entry(*site).and_modify(|device| device.end_job(now));
+        }
+        for osd in &self.work.osds {
+            state.windows.entry(*osd).and_modify(|bytes| *bytes -= self.work.shard_bytes);
+        }
+        state.bytes -= self.work.bytes;
+        self.pace.dispatch(state, now);
     }
 }

@@ -39,6 +39,8 @@ pub struct Progress {
     pub rate_bytes_s: u64,
     /// Until the queue is empty at that rate. `None`: not known.
     pub eta_s: Option<u64>,
+    /// The part of a saturated device's time that repair takes.
+    pub share_percent: u8,
 }
 
 impl Progress {

@@ -80,14 +80,21 @@ impl Job {
         Job { id: stripe.id, suspect, bytes: stripe.len as u64, gone: stripe.missing | suspect, parity: stripe.code.m, osds }
     }
 
+    /// Also counts the shards on unavailable OSDs, as bits, against its redundancy.
+    pub fn without(self, down: u64) -> Job {
+        Job { gone: self.gone | down, ..self }
+    }
+
     /// Its shards were looked at: these, as bits, are good and suspects no more, and these are corrupt or not there.
     pub fn found(&mut self, stripe: &StripeMeta, good: u64, bad: u64) {
-        *self = Job { bytes: self.bytes, ..Job::of(stripe, self.suspect & !good | bad) };
+        *self =
+            Job { bytes: self.bytes, ..Job::of(stripe, self.suspect & !good | bad) }.without(self.gone & !good & stripe.code.all_shards());
     }
 
     /// Shards that may be lost before the stripe is.
+    /// A stripe that lacks nothing comes last, whatever its code.
     fn spare(&self) -> u8 {
-        self.parity.saturating_sub(self.gone.count_ones() as u8)
+        if self.gone == 0 { u8::MAX } else { self.parity.saturating_sub(self.gone.count_ones() as u8) }
     }
 
     fn join(&mut self, other: Job) {
@@ -163,6 +170,17 @@ impl Queue {
             }
             room.await;
         }
+    }
+
+    /// Whether a stripe is queued or being repaired.
+    pub fn is_busy(&self) -> bool {
+        let q = self.inner.lock();
+        !q.jobs.is_empty() || q.held.values().any(|(job, _)| job.is_some())
+    }
+
+    /// Whether the next stripe has no redundancy left.
+    pub fn is_next_urgent(&self) -> bool {
+        self.inner.lock().order.first().is_some_and(|(spare, _)| *spare == 0)
     }
 
     /// The stripe with the fewest survivors, into the caller's hand.
@@ -260,7 +278,8 @@ impl Queue {
         let stuck = |of: Stuck| q.stuck.values().filter(|(why, _)| *why == of).count();
         let in_hand = q.held.values().filter(|(job, _)| job.is_some()).count();
         let (narrow, waiting, lost) = (stuck(Stuck::Narrow), stuck(Stuck::Waiting), stuck(Stuck::Lost));
-        Counts { queued: q.jobs.len(), queued_bytes: q.bytes, in_hand, narrow, waiting, lost }
+        let taken_bytes: u64 = q.held.values().filter_map(|(job, _)| job.as_ref()).map(|job| job.bytes).sum();
+        Counts { queued: q.jobs.len(), queued_bytes: q.bytes + taken_bytes, in_hand, narrow, waiting, lost }
     }
 
     /// Stripes with a suspect shard on this OSD that are not repaired yet.

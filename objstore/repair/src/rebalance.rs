@@ -6,6 +6,7 @@
 mod loads;
 
 use crate::mend::Outcome;
+use crate::pace::{Priority, Work};
 use crate::queue::Job;
 use crate::records::Failure;
 use crate::repair::Shared;
@@ -24,8 +25,6 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const START_PERCENT: u64 = 6;
 /// After a pass that moved nothing, the next waits this many times as long as that pass took.
 const REST_TIMES: u32 = 20;
-/// Concurrent moves while no client is active.
-const MOVES_MAX: usize = 8;
 
 /// The progress of rebalancing under the current leader, for `status`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -96,29 +95,22 @@ impl Shared {
         }
         let (mut moved, mut tried) = (0, 0);
         while !loads.is_even() && self.next_page(&mut page).await? {
-            let mut stripes = page.iter();
-            while stripes.len() > 0 {
-                while self.queue.counts().queued > 0 {
-                    sleep(LOOK_EVERY).await;
-                }
-                if !loads.covers(&self.staying()) {
-                    return Err("the OSDs changed".into());
-                }
-                let (begun, at_once) = (Instant::now(), if self.pace.busy() { 1 } else { MOVES_MAX });
-                let mut moves = Vec::new();
-                while moves.len() < at_once
-                    && let Some(stripe) = stripes.next()
-                {
-                    if let Some((shard, to)) = loads.take_move(stripe, |after| self.objects.crowded(after) == 0) {
-                        moves.push(self.move_shard(stripe, shard, to));
-                        self.show("moving", &loads);
-                    }
-                }
-                // A failed move stays counted in `loads`. The next pass corrects that.
-                tried += moves.len();
-                moved += join_all(moves).await.into_iter().filter(|moved| *moved).count();
-                self.pace.after(begun.elapsed(), self.config.share).await;
+            while self.queue.is_busy() {
+                sleep(LOOK_EVERY).await;
             }
+            if !loads.covers(&self.staying()) {
+                return Err("the OSDs changed".into());
+            }
+            let mut moves = Vec::new();
+            for stripe in &page {
+                if let Some((shard, to)) = loads.take_move(stripe, |after| self.objects.crowded(after) == 0) {
+                    moves.push(self.move_shard(stripe, shard, to));
+                    self.show("moving", &loads);
+                }
+            }
+            // A failed move stays counted in `loads`. The next pass corrects that.
+            tried += moves.len();
+            moved += join_all(moves).await.into_iter().filter(|moved| *moved).count();
         }
         Ok((moved, tried))
     }
@@ -127,11 +119,13 @@ impl Shared {
     async fn next_page(&self, page: &mut Vec<Arc<StripeMeta>>) -> Result<bool, Failure> {
         let begun = Instant::now();
         *page = self.records.stripes(page.last().map(|s| s.id), self.config.page)?;
-        self.pace.after(begun.elapsed(), self.config.share).await;
+        self.pace.after(begun.elapsed()).await;
         Ok(!page.is_empty())
     }
 
     async fn move_shard(&self, stripe: &Arc<StripeMeta>, shard: usize, to: OsdId) -> bool {
+        let bytes = stripe.shard_bytes().into();
+        let _turn = self.pace.admit(Work { priority: Priority::Low, osds: vec![stripe.osds[shard], to], shard_bytes: bytes, bytes }).await;
         let Some(_held) = self.queue.hold(stripe.id) else { return false };
         // With an outdated record, the copy could replace a shard that the current record names.
         if self.in_doubt.lock().contains(&stripe.id) || self.records.stripe(stripe.id).ok().flatten().as_ref() != Some(stripe) {

@@ -27,6 +27,8 @@ pub trait Records: Send + Sync + 'static {
     }
     /// The codes of all buckets.
     fn codes(&self) -> Result<Vec<(u32, Code)>, Failure>;
+    /// The operator's choice of repair's share, in percent.
+    fn repair_share(&self) -> Result<Option<u8>, Failure>;
     /// About how many stripes with shards there are.
     fn count(&self) -> u64;
     /// Compare-and-swap: `new` becomes the record if it is still `old`. Durable on return.

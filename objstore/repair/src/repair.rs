@@ -1,7 +1,7 @@
 //! The worker: takes what waits, fewest survivors first, and puts it right; gives back what records no longer name.
 //!
-//! What always holds: one task drives everything, on the runtime it was started in; it stops at the next step when told to. While clients
-//! ask for something one stripe is in hand at a time, and pauses follow it.
+//! What always holds: one task drives everything, on the runtime it was started in; it stops at the next step when told to. Stripes are
+//! repaired in parallel, as far as [`crate::pace`] admits them.
 
 use crate::config::Config;
 use crate::graves::Graves;
@@ -40,6 +40,13 @@ const MISSING_PAGES: usize = 16;
 /// Stripes beyond repair that each look at the progress holds against the metadata.
 const LOST_LOOKED_AT: usize = 256;
 
+/// A scrub's share of a device, relative to repair's.
+const SCRUB_PART: f64 = 1.0 / 3.0;
+
+/// Stripes that the worker has taken, running or waiting for their devices. The waiting ones hold no data.
+const TAKEN_MIN: usize = 64;
+const TAKEN_PER_OSD: usize = 16;
+
 /// What all parts of repair share.
 pub(crate) struct Shared {
     pub objects: Arc<dyn Upkeep>,
@@ -47,7 +54,8 @@ pub(crate) struct Shared {
     pub config: Config,
     pub metrics: Metrics,
     pub queue: Arc<Queue>,
-    pub pace: Pace,
+    pub pace: Arc<Pace>,
+    pub scrub_pace: Arc<Pace>,
     pub rate: Rate,
     /// The codes of buckets, as a walk last read them.
     pub codes: Mutex<Vec<(u32, Code)>>,
@@ -86,7 +94,8 @@ impl Repair {
         let metrics = Metrics::default();
         let shared = Shared {
             queue: Queue::new(config.queue_max),
-            pace: Pace::new(objects.clone(), config.idle_after, metrics.pauses.clone()),
+            pace: Pace::new(objects.clone(), config.share, config.in_flight_bytes, metrics.pauses.clone()),
+            scrub_pace: Pace::new(objects.clone(), config.share * SCRUB_PART, config.in_flight_bytes, metrics.pauses.clone()),
             scrub: Scrub::new(clock.clone(), store),
             // Grows from run to run, so that a task of a former one is never taken for one of this.
             tasks: AtomicU64::new(clock.wall_ns()),
@@ -112,6 +121,7 @@ impl Repair {
 
     /// Begins work in the current runtime, with a walk over everything.
     pub fn start(&self) {
+        self.shared.follow_share();
         self.shared.look_at_lost();
         self.look_at_all();
         self.spawn("repair", self.shared.clone().work());
@@ -161,6 +171,11 @@ impl Repair {
     /// OSDs changed: what waited is tried again, and everything is held against them in a walk.
     pub fn look_at_all(&self) {
         self.shared.look_at_all();
+    }
+
+    /// Applies a new choice of [`Records::repair_share`] at once.
+    pub fn follow_share(&self) {
+        self.shared.follow_share();
     }
 
     /// Begins a scrub now. Another that runs ends first when it is deep and this one is not, else it is replaced.
@@ -265,6 +280,7 @@ impl Repair {
             walk_total: walk.total,
             rate_bytes_s: rate,
             eta_s: eta_s(counts.queued_bytes, &walk, rate).filter(|_| state == "repairing"),
+            share_percent: (s.pace.share() * 100.0).round() as u8,
         }
     }
 }
@@ -286,8 +302,7 @@ impl Shared {
 
     /// Whether no scan or repair is running or queued.
     pub fn is_idle(&self) -> bool {
-        let counts = self.queue.counts();
-        !self.walks.state().under_way && counts.queued + counts.in_hand == 0
+        !self.walks.state().under_way && !self.queue.is_busy()
     }
 
     /// The number of a new task.
@@ -302,22 +317,21 @@ impl Shared {
 
     async fn work(self: Arc<Self>) {
         let mut running = FuturesUnordered::new();
-        let mut in_flight = 0;
+        let mut taken_max = TAKEN_MIN;
         let mut retry = Instant::now() + self.config.retry;
         let mut retries = 0u64;
         let mut look = Instant::now();
         loop {
-            let most = if self.pace.busy() { 1 } else { self.config.in_flight_bytes };
-            while in_flight == 0 || in_flight < most {
+            // Stripes that wait for clients must not keep an urgent one out.
+            while running.len() < taken_max || (running.len() < 2 * taken_max && self.queue.is_next_urgent()) {
                 let Some((job, held)) = self.queue.take() else { break };
-                in_flight += job.bytes.max(1);
                 running.push(self.one(job, held));
             }
             tokio::select! {
                 biased;
                 // What is under way may be dropped at any step: at worst it leaves shards that no record names.
                 () = self.stopped() => return,
-                Some(bytes) = running.next() => in_flight -= bytes,
+                Some(()) = running.next() => {}
                 () = self.queue.wake.notified() => {}
                 () = tokio::time::sleep_until(retry) => {
                     retry = Instant::now() + self.config.retry;
@@ -327,13 +341,15 @@ impl Shared {
                     }
                     retries += 1;
                     // Those that nothing helps would come before what can be repaired, again and again.
-                    let idle = self.queue.counts().queued == 0;
+                    let idle = !self.queue.is_busy();
                     if idle || retries.is_multiple_of(RETRY_AMONG_OTHERS) {
                         self.queue.retry(idle);
                     }
                 }
                 () = tokio::time::sleep_until(look) => {
                     look = Instant::now() + self.config.missing_every;
+                    taken_max = TAKEN_MIN + TAKEN_PER_OSD * self.objects.standing().len();
+                    self.follow_share();
                     if let Err(why) = self.queue_missing() {
                         self.note_error("repair", &why);
                         tracing::debug!("stripes with missing shards are looked up later: {why}");
@@ -343,6 +359,14 @@ impl Shared {
                     }
                 }
             }
+        }
+    }
+
+    fn follow_share(&self) {
+        if let Ok(chosen) = self.records.repair_share() {
+            let share = chosen.map_or(self.config.share, |percent| f64::from(percent) / 100.0).clamp(0.01, 1.0);
+            self.pace.set_share(share);
+            self.scrub_pace.set_share(share * SCRUB_PART);
         }
     }
 
@@ -393,11 +417,11 @@ impl Shared {
         Ok(())
     }
 
-    /// One stripe; answers what it counted as in flight.
-    async fn one(&self, mut job: Job, held: Held) -> u64 {
-        let begun = Instant::now();
+    async fn one(&self, mut job: Job, held: Held) {
+        let turn = self.pace.admit(self.work_of(&job)).await;
         let outcome = self.mend(&mut job).await;
-        let (bytes, counted) = (job.bytes, job.bytes.max(1));
+        drop(turn);
+        let bytes = job.bytes;
         match outcome {
             Outcome::Clean => {}
             Outcome::Mended | Outcome::Widened => {
@@ -412,12 +436,8 @@ impl Shared {
             Outcome::Stuck(why) => self.queue.stuck(job, why),
         }
         drop(held);
-        tokio::select! {
-            biased;
-            () = self.pace.after(begun.elapsed(), self.config.share) => {}
-            () = self.stopped() => {}
-        }
-        counted
+        // A stripe that is looked at again and again without I/O must not hold the thread.
+        tokio::task::yield_now().await;
     }
 }
 

@@ -4,6 +4,7 @@
 //! finds wrong is queued for repair. It reads what there is when it begins (or goes on after a restart), so it ends however much is written
 //! meanwhile. Scrubs take a smaller share of the devices than repair, and run one at a time.
 
+use crate::pace::{Priority, Work};
 use crate::queue::Job;
 use crate::repair::Shared;
 use futures::future::join_all;
@@ -89,8 +90,6 @@ pub trait ScrubStore: Send + Sync + 'static {
 const KEEP_EVERY: Duration = Duration::from_secs(10);
 /// Between two looks whether one is due.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
-/// Stripes of a page looked at at once.
-const AT_ONCE: usize = 4;
 
 pub(crate) struct Scrub {
     clock: Arc<dyn Clock>,
@@ -224,6 +223,7 @@ impl Shared {
     async fn there(&self) -> There {
         let (mut there, mut after) = (There::default(), None);
         loop {
+            let begun = Instant::now();
             match self.records.stripes(after, self.config.page) {
                 Ok(stripes) => {
                     stripes.iter().for_each(|s| there.add(s.id));
@@ -231,7 +231,7 @@ impl Shared {
                     if stripes.len() < self.config.page {
                         return there;
                     }
-                    tokio::task::yield_now().await;
+                    self.pace.after(begun.elapsed()).await;
                 }
                 Err(why) => {
                     self.note_error("scrub", &why);
@@ -288,23 +288,20 @@ impl Shared {
                 self.queue.push_in_time(job).await;
             }
             let mut bytes = 0;
-            for some in page.stripes.chunks(AT_ONCE) {
-                let begun = Instant::now();
-                let looks: Vec<_> = some.iter().map(|stripe| self.scrub_stripe(stripe, depth)).collect();
-                for (stripe, (read, seen)) in some.iter().zip(join_all(looks).await) {
-                    bytes += read;
-                    let wrong = seen.corrupt | seen.absent;
-                    if wrong != 0 {
-                        // A stripe that was deleted or moved while it was looked at lacked nothing.
-                        if self.records.stripe(stripe.id).unwrap_or_default().as_ref() == Some(stripe) {
-                            faults += wrong.count_ones() as u64;
-                            self.harms.corrupt(stripe, seen.corrupt & !self.queue.suspects_of(stripe.id));
-                        }
-                        self.queue.push_in_time(Job::of(stripe, wrong)).await;
-                    }
+            let looks: Vec<_> = page.stripes.iter().map(|stripe| self.scrub_stripe(stripe, depth)).collect();
+            for (stripe, (read, seen)) in page.stripes.iter().zip(join_all(looks).await) {
+                bytes += read;
+                let wrong = seen.corrupt | seen.absent;
+                // A stripe that was deleted or moved since the page was read lacked nothing.
+                if wrong != 0 && self.records.stripe(stripe.id).map_or(true, |now| now.as_ref() == Some(stripe)) {
+                    faults += wrong.count_ones() as u64;
+                    self.harms.corrupt(stripe, seen.corrupt & !self.queue.suspects_of(stripe.id));
+                    self.queue.push_in_time(Job::of(stripe, wrong)).await;
+                } else if seen.corrupt != 0 {
+                    self.queue.push_in_time(Job::of(stripe, seen.corrupt)).await;
                 }
-                self.pace.after(begun.elapsed(), self.config.scrub_share).await;
             }
+            tokio::task::yield_now().await;
             self.metrics.scrub_faults.inc_by(faults);
             self.metrics.scrubbed_bytes.inc_by(bytes);
             self.scrub.step(page.last, stripes, bytes, faults);
@@ -323,7 +320,10 @@ impl Shared {
         if stripe.osds.is_empty() {
             return (0, Examined::default());
         }
-        let whole = if depth == Depth::Deep { u64::MAX } else { 0 };
+        let (whole, shard_bytes) = if depth == Depth::Deep { (u64::MAX, stripe.shard_bytes().into()) } else { (0, 0) };
+        let work =
+            Work { priority: Priority::Normal, osds: stripe.osds.to_vec(), shard_bytes, bytes: shard_bytes * stripe.code.n() as u64 };
+        let _turn = self.scrub_pace.admit(work).await;
         let seen = self.objects.examine(stripe, whole).await;
         self.metrics.scrubbed_shards.inc_by((seen.good | seen.corrupt).count_ones() as u64);
         let bytes = if depth == Depth::Deep { seen.good.count_ones() as u64 * stripe.shard_bytes() as u64 } else { 0 };

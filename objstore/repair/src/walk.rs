@@ -5,7 +5,7 @@
 //! It reads indexes alone, unless a scrub asks for more.
 //! What it leaves out: repairing.
 
-use crate::mend::{code_of, improves};
+use crate::mend::{code_of, improves, shards_down};
 use crate::queue::Job;
 use crate::repair::Shared;
 use holdfast_objstore_base::failpoint;
@@ -185,7 +185,7 @@ impl Shared {
                 return;
             }
             after = page.last;
-            self.pace.after(begun.elapsed(), self.config.share).await;
+            self.pace.after(begun.elapsed()).await;
         }
     }
 
@@ -236,7 +236,7 @@ impl Shared {
         let jobs = stripes.iter().filter_map(|stripe| {
             let lacks = lacking.get(&stripe.id).copied().unwrap_or(0);
             let look = lacks != 0 || self.can_improve(stripe, &standing);
-            (look && !stripe.osds.is_empty()).then(|| Job::of(stripe, lacks))
+            (look && !stripe.osds.is_empty()).then(|| Job::of(stripe, lacks).without(shards_down(stripe, &standing)))
         });
         Ok(Page { last, lacking: jobs.collect(), stripes })
     }

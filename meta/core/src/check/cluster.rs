@@ -11,6 +11,7 @@ pub(super) fn check(report: &mut Report) {
         report.expect(id == stored.key.id.as_bytes(), || format!("the access key {} is stored under another id", stored.key.id));
     }
     report.all::<crate::AutomaticCodes>(keys::AUTOMATIC_CODES);
+    report.all::<u8>(keys::REPAIR_SHARE);
     let maps = report.all::<ClusterMap>(keys::CLUSTER_MAP);
     let secrets = report.all::<Secrets>(keys::CLUSTER_SECRETS);
     let usable = report.all::<UsableOsds>(keys::USABLE_OSDS);

@@ -70,3 +70,14 @@ fn stripes_of_more_than_32_shards_need_level_3() {
         assert_eq!(crate::read::missing(&w.kv, None, 9).unwrap().unwrap() == stripes, accepted);
     }
 }
+
+#[test]
+fn the_repair_share_is_a_percentage_and_needs_level_3() {
+    for (level, percent, stored) in
+        [(FormatLevel::V2, 50, None), (FormatLevel::V3, 0, None), (FormatLevel::V3, 101, None), (FormatLevel::V3, 50, Some(50))]
+    {
+        let mut w = World::at_level(level);
+        assert_eq!(w.serve(Command::SetRepairShare(percent)) == Reply::Done, stored.is_some());
+        assert_eq!(crate::repair_share(&w.kv).unwrap(), stored);
+    }
+}

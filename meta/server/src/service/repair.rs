@@ -38,6 +38,11 @@ impl Service {
         self.core.view(|kv| read::buckets(kv))
     }
 
+    /// The operator's choice of repair's share, in percent.
+    pub fn repair_share(&self) -> MetaResult<Option<u8>> {
+        self.read(holdfast_meta_core::repair_share)
+    }
+
     /// How many stripes something refers to.
     pub fn stripe_count(&self) -> u64 {
         self.core.view(|kv| read::stats(kv)).map_or(0, |s| s.stripes)

@@ -35,10 +35,16 @@ pub(super) struct Below {
 type Domains = SmallVec<[(u64, SmallVec<[Arc<Slot>; 6]>); 6]>;
 
 async fn flush_domain(slots: SmallVec<[Arc<Slot>; 6]>) -> Flushed {
-    if let [one] = &slots[..] {
-        return if one.service.flush().await.is_ok() { smallvec![one.osd] } else { smallvec![] };
+    let (begun, first) = (Instant::now(), slots.first().cloned());
+    let flushed: Flushed = match &first {
+        Some(one) if slots.len() == 1 => one.service.flush().await.ok().map(|()| one.osd).into_iter().collect(),
+        _ => flush_together(slots).await.iter().filter(|(_, r)| r.is_ok()).map(|(s, _)| s.osd).collect(),
+    };
+    // The device flushes once for all of them.
+    if let Some(first) = first {
+        first.demand.record(begun, 0);
     }
-    flush_together(slots).await.iter().filter(|(_, r)| r.is_ok()).map(|(s, _)| s.osd).collect()
+    flushed
 }
 
 /// Flushes OSDs of one domain. All are asked before the first is polled, so that one flush of the device serves them all.

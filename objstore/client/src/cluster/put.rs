@@ -82,7 +82,9 @@ type Answer = (u8, shard::Result<()>);
 
 async fn put_on(slot: Arc<Slot>, put: ShardPut) -> Answer {
     let (ShardKey { stripe, shard }, digest) = (put.head.key, put.head.digest);
+    let (begun, bytes) = (Instant::now(), put.data.len());
     let result = slot.service.put(put).await;
+    slot.demand.record(begun, bytes);
     if result.is_ok() {
         slot.acknowledged(stripe, digest);
     }

@@ -6,6 +6,7 @@
 
 use super::Cluster;
 use super::decode::Have;
+use crate::demand::is_maintenance;
 use crate::{Error, Result, ShardFault};
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -118,9 +119,12 @@ impl Cluster {
         };
         self.metrics.gets.inc();
         self.metrics.get_bytes.inc_by(len as u64);
-        let begun = (!self.one_domain()).then(Instant::now);
+        let begun = Instant::now();
         let answer = slot.service.get(ShardKey { stripe: stripe.id, shard }, offset, len).await;
-        if let Some(begun) = begun {
+        if !is_maintenance() {
+            slot.demand.record(begun, len as usize);
+        }
+        if !self.one_domain() {
             self.get_times.record(begun.elapsed());
         }
         let (count, fault) = match answer {

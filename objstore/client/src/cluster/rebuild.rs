@@ -21,11 +21,19 @@ use holdfast_objstore_proto::shard::{self, FlushToken, Hint, OsdSpace, ShardHead
 use holdfast_objstore_proto::{OsdId, SessionEpoch, SessionId, StripeMeta};
 use smallvec::SmallVec;
 use std::sync::Arc;
+use tokio::sync::SemaphorePermit;
 
 /// Homes tried for one shard.
 const HOMES_MAX: usize = 3;
+/// Data bytes of the stripes that one process rebuilds or re-encodes at once.
+pub(super) const MEMORY_BYTES: usize = 32 << 20;
 
 impl Cluster {
+    /// Waits until repair may read this stripe into memory.
+    pub(super) async fn reserve_memory(&self, stripe: &StripeMeta) -> SemaphorePermit<'_> {
+        self.repair_memory.acquire_many(stripe.len.min(MEMORY_BYTES as u32)).await.expect("the semaphore is never closed")
+    }
+
     pub(crate) async fn rebuild_shards(&self, r: Rebuild) -> Result<Arc<StripeMeta>> {
         self.rebuild_on(r, None).await
     }
@@ -51,6 +59,8 @@ impl Cluster {
                 need: stripe.code.n(),
             });
         }
+        // A writer does not wait behind repair.
+        let _memory = if r.task == 0 { None } else { Some(self.reserve_memory(stripe).await) };
         let mut faults = Faults::new();
         let bytes = self.shards_of(&r, &wanted, &mut faults).await?;
         let (session, epoch, hint) = self.author(stripe, r.task).await?;
@@ -159,7 +169,7 @@ impl Cluster {
 
     /// OSDs that may become the home of a shard, best first: on the device with fewest of the others its own, then those without a shard of
     /// the stripe.
-    fn homes_for(&self, stripe: &StripeMeta, shard: usize, host_max: usize) -> SmallVec<[Arc<Slot>; 8]> {
+    pub(super) fn homes_for(&self, stripe: &StripeMeta, shard: usize, host_max: usize) -> SmallVec<[Arc<Slot>; 8]> {
         let slots = self.slots();
         let others = placement::without((0..stripe.osds.len()).map(|i| slots.site_of(stripe, i)), shard);
         let free = self.free_for(stripe, &slots);

@@ -6,6 +6,7 @@
 //! only for what it acknowledged itself.
 
 use super::hosts::Hosts;
+use crate::demand::Demand;
 use holdfast_objstore_ec::placement::Site;
 use holdfast_objstore_proto::cluster::HostId;
 use holdfast_objstore_proto::shard::ShardService;
@@ -22,6 +23,8 @@ pub(crate) struct Slot {
     pub site: Site,
     pub domain: u64,
     pub service: Arc<dyn ShardService>,
+    /// The calls of this process's clients. The node of a remote OSD counts those of all processes.
+    pub demand: Demand,
     /// Calls answered without: they still run.
     owed: AtomicU32,
     leaving: AtomicBool,
@@ -114,7 +117,16 @@ impl Slot {
     fn with(service: Arc<dyn ShardService>, acked: Option<Mutex<Acked>>) -> Arc<Slot> {
         let site = Site { host: service.remote().unwrap_or_default().host, device: service.device() };
         let (osd, domain) = (service.osd(), service.domain());
-        Arc::new(Slot { osd, site, domain, service, owed: AtomicU32::new(0), leaving: AtomicBool::new(false), acked })
+        Arc::new(Slot {
+            osd,
+            site,
+            domain,
+            service,
+            demand: Demand::default(),
+            owed: AtomicU32::new(0),
+            leaving: AtomicBool::new(false),
+            acked,
+        })
     }
 
     /// A shard of this writing was put here.

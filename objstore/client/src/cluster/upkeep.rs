@@ -3,14 +3,16 @@
 use super::Cluster;
 use super::plan::Known;
 use super::rebuild::flush_shard;
+use crate::demand::maintenance;
 use crate::remote::Role;
-use crate::upkeep::{Examined, Rebuild, Standing, Upkeep, Usage};
-use crate::{Error, Result};
+use crate::upkeep::{ClientDemand, Examined, Rebuild, Standing, Upkeep, Usage};
+use crate::{Error, Result, Site};
 use futures::future::join_all;
 use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_proto::cluster::HostId;
 use holdfast_objstore_proto::shard::{self, ShardKey};
 use holdfast_objstore_proto::stripe::{COPIES_BYTES_MAX, shard_bytes};
-use holdfast_objstore_proto::{Code, OsdId, StripeMeta};
+use holdfast_objstore_proto::{Code, DeviceId, OsdId, StripeMeta};
 use std::sync::Arc;
 
 impl Upkeep for Cluster {
@@ -26,11 +28,14 @@ impl Upkeep for Cluster {
             let why = "its object in the store is missing or damaged".into();
             return Box::pin(std::future::ready(Err(Error::Lost { stripe: rebuild.stripe.id, why })));
         }
-        Box::pin(self.rebuild_shards(rebuild))
+        Box::pin(maintenance(self.rebuild_shards(rebuild)))
     }
 
     fn reencode(&self, stripe: Arc<StripeMeta>, code: Code, task: u64) -> BoxFuture<'_, Result<Arc<StripeMeta>>> {
-        Box::pin(self.reencode_stripe(stripe, code, task))
+        Box::pin(maintenance(async move {
+            let _memory = self.reserve_memory(&stripe).await;
+            self.reencode_stripe(stripe, code, task).await
+        }))
     }
 
     fn fitting(&self, code: Code, len: u32) -> Option<Code> {
@@ -90,7 +95,26 @@ impl Upkeep for Cluster {
     }
 
     fn copy_shard(&self, stripe: Arc<StripeMeta>, shard: usize, to: OsdId, task: u64) -> BoxFuture<'_, Result<Arc<StripeMeta>>> {
-        Box::pin(self.rebuild_on(Rebuild { stripe, shards: 1 << shard, readable: 1 << shard, task }, Some(to)))
+        Box::pin(maintenance(self.rebuild_on(Rebuild { stripe, shards: 1 << shard, readable: 1 << shard, task }, Some(to))))
+    }
+
+    fn likely_homes(&self, stripe: &StripeMeta, shards: u64) -> Vec<OsdId> {
+        let wanted = (0..stripe.osds.len()).filter(|shard| shards >> shard & 1 == 1);
+        wanted.filter_map(|shard| self.homes_for(stripe, shard, usize::MAX).first().map(|home| home.osd)).collect()
+    }
+
+    fn likely_homes_in(&self, stripe: &StripeMeta, code: Code) -> Vec<OsdId> {
+        let plan = self.plan(stripe.id, code, stripe.len, &Known::default());
+        plan.map_or(Vec::new(), |plan| plan.homes.iter().map(|home| home.osd).collect())
+    }
+
+    fn demand(&self) -> Vec<ClientDemand> {
+        if self.external().is_some() {
+            let site = Site { host: HostId::default(), device: DeviceId::default() };
+            return vec![ClientDemand { osd: OsdId::EXTERNAL, site, units: self.activity() }];
+        }
+        let units = |slot: &super::Slot| slot.service.remote().map_or_else(|| slot.demand.units(), |remote| remote.activity);
+        self.slots().list.iter().map(|slot| ClientDemand { osd: slot.osd, site: slot.site, units: units(slot) }).collect()
     }
 
     fn activity(&self) -> u64 {

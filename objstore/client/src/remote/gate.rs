@@ -5,6 +5,7 @@
 //! bytes, because the leader then relies on that copy again.
 
 use super::wire::Versions;
+use crate::demand::Demand;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::shard::{OsdRun, Result, ShardKey, ShardPut, ShardService};
@@ -19,6 +20,7 @@ pub(super) struct Gate {
     /// Each change by a leader holds a read lock.
     term: RwLock<Term>,
     shards: Told<Shards>,
+    pub demand: Demand,
 }
 
 #[derive(Default)]

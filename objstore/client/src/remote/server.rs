@@ -14,8 +14,8 @@ use holdfast_objstore_rpc::{Error, Handler, Message, Peer};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use tokio::time::Instant;
 
 pub(super) const NOT_OPEN: &str = "its node has not opened it";
 /// Shorter than the caller's timeout, so that a slowed writer does not resend its request.
@@ -30,19 +30,12 @@ pub struct ShardServer {
     reports: Reports,
     /// The newest term that has probed. Only its leader receives reports.
     collector: Mutex<Term>,
-    activity: AtomicU64,
 }
 
 impl ShardServer {
     /// `osds` returns the node's current OSDs. It is called for each request.
     pub fn new(osds: impl Fn() -> Vec<Arc<dyn ShardService>> + Send + Sync + 'static) -> Arc<Self> {
-        Arc::new(Self {
-            osds: Box::new(osds),
-            gates: Mutex::default(),
-            reports: Reports::default(),
-            collector: Mutex::default(),
-            activity: AtomicU64::new(0),
-        })
+        Arc::new(Self { osds: Box::new(osds), gates: Mutex::default(), reports: Reports::default(), collector: Mutex::default() })
     }
 
     async fn serve(&self, peer: Peer, message: Message) -> Result<Message, Error> {
@@ -59,8 +52,10 @@ impl ShardServer {
             return Err(Error::Refused("only the leader may fence, retire, drop or write as a task".into()));
         }
         op.validate(&message.body).map_err(|why| Error::Refused(format!("invalid shard request: {why}")))?;
-        self.activity.fetch_add(term.is_none() as u64, Ordering::Relaxed);
-        let (osd, gate): (Arc<dyn ShardService>, _) = match (self.osds)().into_iter().find(|osd| osd.osd() == id) {
+        // A paced writer waits for cleaning, and does not use the device meanwhile.
+        let is_demand = term.is_none() && !matches!(op, Op::Pace { .. });
+        let (begun, received) = (Instant::now(), message.body.len());
+        let (osd, gate): (Arc<dyn ShardService>, Arc<Gate>) = match (self.osds)().into_iter().find(|osd| osd.osd() == id) {
             Some(osd) => (osd, self.gates.lock().entry(id).or_default().clone()),
             None => (Arc::new(DownOsd { osd: id, why: NOT_OPEN.into() }), Arc::default()),
         };
@@ -68,6 +63,9 @@ impl ShardServer {
             Ok((answer, body)) => (Ok(answer), body),
             Err(e) => (Err(e), Bytes::new()),
         };
+        if is_demand {
+            gate.demand.record(begun, received + body.len());
+        }
         Message::new(&CallReply { status: self.status(&*osd), result }, body)
     }
 
@@ -82,7 +80,8 @@ impl ShardServer {
     fn status(&self, osd: &dyn ShardService) -> Status {
         let failure = osd.failure();
         let space = if failure.is_none() { osd.space() } else { Default::default() };
-        Status { space, failure, waits_ms: osd.waits().as_millis() as u64, activity: self.activity.load(Ordering::Relaxed) }
+        let activity = self.gates.lock().get(&osd.osd()).map_or(0, |gate| gate.demand.units());
+        Status { space, failure, waits_ms: osd.waits().as_millis() as u64, activity }
     }
 }
 

@@ -99,7 +99,7 @@ pub struct Status {
     pub failure: Option<String>,
     /// The age of the oldest call that waits for the device.
     pub waits_ms: u64,
-    /// Calls of clients that the node has received.
+    /// The demand of clients on the OSD, in [`crate::DEMAND_UNIT`]s. Release `1b00535` counts the client calls of its whole node.
     pub activity: u64,
 }
 

@@ -153,12 +153,15 @@ pub enum Command {
     ChangeCodes(super::CodeChange),
     /// Records whether recovered metadata awaits the operator's confirmation. Needs format level 3. Sent by the service. Replies `Done`.
     SetUnconfirmed(bool),
+    /// The percentage of a saturated device's time that repair takes. Needs format level 3. Sent by the service. Replies `Done`.
+    SetRepairShare(u8),
 }
 
 impl Command {
     /// Whether release `1b00535` cannot decode or use it, in the log or on the network.
     pub fn needs_level_3(&self) -> bool {
         matches!(self, Self::RenameWithWhiteout { .. } | Self::ChangeCodes(_) | Self::SetUnconfirmed(_))
+            || matches!(self, Self::SetRepairShare(_))
             || matches!(self, Self::CreateBucket { code, .. } if code.needs_level_3())
     }
 }

@@ -5,3 +5,4 @@ mod mending;
 mod networked;
 mod rig;
 mod scrubbing;
+mod throttled;

@@ -39,20 +39,24 @@ async fn a_replaced_osd_gets_its_shards_again_and_then_any_two_others_may_go() {
     rig.repair.stop().await;
 }
 
-#[tokio::test]
-async fn each_stripe_that_is_repaired_beside_clients_leaves_them_their_share() {
-    for (idle_after, pauses) in [(Duration::ZERO, 0), (Duration::from_secs(3600), 10)] {
-        let mut rig = Rig::with(6, Config { idle_after, ..quick() }).await;
-        let ids = rig.fill(10, 100_000).await;
+#[tokio::test(start_paused = true)]
+async fn a_single_process_yields_to_its_clients_but_not_to_its_own_repair() {
+    for has_client in [false, true] {
+        let mut rig = Rig::new(6).await;
+        let ids = rig.fill(60, 70_000).await;
+        rig.replace(2).await;
+        rig.throttle(Duration::from_millis(20));
+        let (cluster, stripe) = (rig.cluster.clone(), rig.record(ids[0]));
+        let client = tokio::spawn(async move {
+            for _ in 0..if has_client { u32::MAX } else { 0 } {
+                expect(&*cluster, &stripe, 0..stripe.len).await;
+            }
+        });
         rig.repair.start();
         rig.settled().await;
-        expect(&*rig.cluster, &rig.record(ids[0]), 0..100).await;
-        let before = rig.repair.metrics().pauses.get();
-        rig.replace(2).await;
-        rig.settled().await;
+        client.abort();
+        assert_eq!(rig.repair.metrics().pauses.get() > 0, has_client);
         rig.all_whole().await;
-        let paused = rig.repair.metrics().pauses.get() - before;
-        assert!(paused >= pauses && (paused == 0) == (pauses == 0), "{paused} pauses");
         rig.repair.stop().await;
     }
 }

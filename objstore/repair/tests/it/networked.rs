@@ -2,10 +2,12 @@
 
 mod membership;
 mod outages;
+mod pacing;
 mod protocol;
 mod wide;
 
 use crate::rig::{BUCKET, CODE, Kept, Map};
+use crate::throttled::Throttled;
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::clock::ManualClock;
 use holdfast_objstore_base::sim::SimDisk;
@@ -41,6 +43,8 @@ struct Lab {
     map: Arc<Map>,
     bug: Option<Bug>,
     next: u64,
+    /// The time that a disk takes for each read or write.
+    per_call: Duration,
 }
 
 fn address(host: u32) -> String {
@@ -77,6 +81,7 @@ impl Lab {
             map: Arc::default(),
             bug,
             next: 0,
+            per_call: Duration::ZERO,
         };
         for osds in hosts {
             lab.add_host(*osds).await;
@@ -106,13 +111,20 @@ impl Lab {
     }
 
     fn serve(&self, host: u32) {
-        let osds: Vec<_> = self.on(host).into_iter().map(|id| Arc::new(self.osds[id].clone()) as Arc<dyn ShardService>).collect();
+        let osds: Vec<_> = self.on(host).into_iter().map(|id| Throttled::service(&self.osds[id], self.per_call)).collect();
         let osds = move || osds.clone();
         let mut handler: Arc<dyn Handler> = ShardServer::new(osds.clone());
         if let Some(bug) = self.bug {
             handler = plant(handler, osds, bug);
         }
         self.net.endpoint(&address(host), Peer::Node(NodeId(100 + host as u64))).serve(Service::Shard, handler);
+    }
+
+    /// Restarts every host with slow disks.
+    async fn throttle(&mut self, per_call: Duration) {
+        self.per_call = per_call;
+        (0..=self.layout.last().unwrap().host.0).for_each(|host| self.serve(host));
+        pass(1).await;
     }
 
     async fn announce(&self) {

@@ -1,5 +1,6 @@
 //! Six or more OSDs on simulated disks, a cluster over them, records in a map, and repair of it all.
 
+use crate::throttled::Throttled;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::clock::ManualClock;
@@ -37,6 +38,7 @@ pub struct Map {
     pub old: AtomicBool,
     /// The bucket's code, if it is not [`CODE`].
     pub code: Mutex<Option<Code>>,
+    pub repair_share: Mutex<Option<u8>>,
 }
 
 impl Records for Map {
@@ -61,6 +63,9 @@ impl Records for Map {
     }
     fn codes(&self) -> Result<Vec<(u32, Code)>, String> {
         Ok(vec![(BUCKET, self.code.lock().unwrap_or(CODE))])
+    }
+    fn repair_share(&self) -> Result<Option<u8>, String> {
+        Ok(*self.repair_share.lock())
     }
     fn count(&self) -> u64 {
         self.stripes.lock().len() as u64
@@ -162,7 +167,6 @@ pub fn quick() -> Config {
         retry: Duration::from_millis(200),
         missing_every: Duration::from_millis(20),
         grace: Duration::from_millis(20),
-        idle_after: Duration::ZERO,
         page: 7,
         ..Config::default()
     }
@@ -220,6 +224,11 @@ impl Rig {
     pub fn changed(&self) {
         self.cluster.set_osds(self.devices.iter().enumerate().map(|(id, d)| d.service(id)).collect());
         self.repair.look_at_all();
+    }
+
+    /// From now on each read and write takes this long.
+    pub fn throttle(&self, per_call: Duration) {
+        self.cluster.set_osds(self.devices.iter().flat_map(|d| &d.osd).map(|osd| Throttled::service(osd, per_call)).collect());
     }
 
     /// An empty OSD in the place of another.

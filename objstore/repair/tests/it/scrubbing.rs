@@ -1,10 +1,10 @@
 //! Scrubs find what nobody read, go on over restarts, and fall due.
 
-use crate::rig::{Rig, quick};
+use crate::rig::Rig;
 use holdfast_objstore_client::Objects;
 use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_proto::shard::ShardService;
-use holdfast_objstore_repair::{Config, Depth, Harm};
+use holdfast_objstore_repair::{Depth, Harm};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -80,12 +80,11 @@ async fn nothing_is_deleted_while_the_records_may_be_old() {
     rig.repair.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_scrub_goes_on_where_it_stopped() {
-    // Clients seem to ask for something all the time, so it pauses after each step and can be met half way.
-    let slow = Config { idle_after: Duration::from_secs(3600), scrub_share: 0.01, ..quick() };
-    let mut rig = Rig::with(6, slow).await;
+    let mut rig = Rig::new(6).await;
     rig.fill(40, 100_000).await;
+    rig.throttle(Duration::from_millis(20));
     rig.repair.start();
     rig.settled().await;
     rig.repair.scrub(Depth::Deep);
