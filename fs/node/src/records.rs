@@ -2,8 +2,9 @@
 
 use holdfast_meta_server::Service;
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_proto::{Code, StripeId, StripeMeta};
-use holdfast_objstore_repair::Records;
+use holdfast_objstore_proto::meta::{CodeChange, Command};
+use holdfast_objstore_proto::{BucketId, StripeId, StripeMeta};
+use holdfast_objstore_repair::{BucketCode, Records, Reencoding};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -17,8 +18,9 @@ impl Records for ServiceRecords {
     fn bucket(&self, id: StripeId) -> Result<Option<u32>, String> {
         self.0.stripe_bucket(id).map(|bucket| bucket.map(|b| b.0)).map_err(|e| e.to_string())
     }
-    fn stripes(&self, after: Option<StripeId>, max: usize) -> Result<Vec<Arc<StripeMeta>>, String> {
-        self.0.stripes(after, max).map_err(|e| e.to_string())
+    fn stripes(&self, after: Option<StripeId>, max: usize) -> Result<Vec<(Arc<StripeMeta>, u32)>, String> {
+        let page = self.0.stripes_with_buckets(after, max).map_err(|e| e.to_string())?;
+        Ok(page.into_iter().map(|(stripe, bucket)| (stripe, bucket.0)).collect())
     }
     fn missing(&self, after: Option<StripeId>, max: usize) -> Result<Vec<Arc<StripeMeta>>, String> {
         self.0.stripes_missing(after, max).map_err(|e| e.to_string())
@@ -29,9 +31,17 @@ impl Records for ServiceRecords {
     fn may_be_old(&self) -> bool {
         self.1.load(Ordering::Acquire)
     }
-    fn codes(&self) -> Result<Vec<(u32, Code)>, String> {
-        let buckets = self.0.all_buckets().map_err(|e| e.to_string())?;
-        Ok(buckets.into_iter().map(|b| (b.id.0, b.code)).collect())
+    fn code(&self, bucket: u32) -> Result<Option<BucketCode>, String> {
+        let target = self.0.target_code(BucketId(bucket)).map_err(|e| e.to_string())?;
+        Ok(target.map(|(code, is_changed)| BucketCode { code, is_changed }))
+    }
+    fn reencodings(&self) -> Result<Vec<Reencoding>, String> {
+        let pending = self.0.pending_reencodings().map_err(|e| e.to_string())?;
+        Ok(pending.into_iter().map(|(bucket, since)| Reencoding { bucket: bucket.0, since }).collect())
+    }
+    fn finish_reencoding(&self, done: Reencoding) -> BoxFuture<'_, Result<(), String>> {
+        let command = Command::ChangeCodes(CodeChange::Reencoded(BucketId(done.bucket), done.since));
+        Box::pin(async move { self.0.propose(command).await.map(drop).map_err(|e| e.to_string()) })
     }
     fn repair_share(&self) -> Result<Option<u8>, String> {
         self.0.repair_share().map_err(|e| e.to_string())

@@ -138,7 +138,7 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         C::ReapOrphan { ino, chunks_max } => orphan::reap(tx, ctx, *ino, *chunks_max),
         C::ForgetStripes { stripes } => stripes::forget(tx, stripes),
         C::DiscardStripes { stripes } => stripes::discard(tx, ctx, stripes),
-        C::SwapStripe { old, new } => stripes::swap(tx, old, new),
+        C::SwapStripe { old, new } => stripes::swap(tx, ctx, old, new),
         C::Pack(p) => packs::pack(tx, ctx, p),
         C::Relocate(r) => relocate::relocate(tx, ctx, r),
         C::Restage { inline } => packs::restage(tx, ctx, inline),
@@ -147,7 +147,7 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         C::DeleteAccessKey { id } => crate::access_keys::delete(tx, id),
         C::RaiseFormatLevel { level } => crate::level::raise(tx, FormatLevel(*level)),
         C::SetRepairShare(percent) => crate::repair_share::set(tx, *percent),
-        C::ChangeCodes(change) => crate::codes::change(tx, *change),
+        C::ChangeCodes(change) => crate::codes::change(tx, ctx.index, *change),
         C::SetUnconfirmed(unconfirmed) => incarnation::set_unconfirmed(tx, *unconfirmed),
         C::UpdateMap(update) => crate::cluster::update(tx, update),
     }

@@ -93,7 +93,8 @@ pub(crate) fn delete(tx: &mut Tx, ctx: Ctx, name: &Name) -> Done<Reply> {
         return Err(MetaError::BucketNotEmpty.into());
     }
     let root = dir::open(tx, record.root)?;
-    crate::codes::bucket_deleted(tx, name)?;
+    crate::codes::stop_following(tx, name)?;
+    crate::reencoding::bucket_deleted(tx, id)?;
     tx.delete(keys::bucket(id));
     tx.delete(keys::bucket_name(name));
     let mut c = ids::counters(tx)?;

@@ -6,7 +6,7 @@
 use crate::fail::{Done, invalid, split};
 use crate::record::{encode, load};
 use crate::tx::Tx;
-use crate::{KvRead, StateError, bucket, format_level, keys};
+use crate::{KvRead, StateError, bucket, format_level, keys, reencoding};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::Code;
 use holdfast_objstore_proto::meta::{CodeChange, HOME, Reply};
@@ -33,14 +33,16 @@ pub fn changeable_home_code(kv: &dyn KvRead) -> Result<Option<Code>, StateError>
     Ok((split(bucket::is_empty(kv, id, &home))? == Ok(true)).then_some(home.code))
 }
 
-pub(crate) fn change(tx: &mut Tx, change: CodeChange) -> Done<Reply> {
+pub(crate) fn change(tx: &mut Tx, index: u64, change: CodeChange) -> Done<Reply> {
     if format_level(tx)? < FormatLevel::V3 {
-        return invalid("codes follow the layout only at format level 3: run holdfast admin upgrade");
+        return invalid("codes can change only at format level 3: run holdfast admin upgrade");
     }
     match change {
         CodeChange::Begin(code) if tx.get(&[keys::CLUSTER_MAP])?.is_none() => {
             // The `home` of a single process may have been created again with a chosen code.
-            let home = split(bucket::by_name(tx, HOME))?.ok().is_none_or(|(_, home)| home.code == code);
+            let home = split(bucket::by_name(tx, HOME))?.ok().map(|(id, _)| id);
+            // Or it may have been given one.
+            let home = home.map_or(Ok(None), |id| crate::target_code(tx, id))?.is_none_or(|target| target == (code, false));
             edit(tx, |codes| *codes = AutomaticCodes { default: true, home })?;
         }
         CodeChange::DefaultChosen => edit(tx, |codes| codes.default = false)?,
@@ -50,13 +52,15 @@ pub(crate) fn change(tx: &mut Tx, change: CodeChange) -> Done<Reply> {
             home.code = code;
             tx.put(keys::bucket(id), encode(&home));
         }
+        CodeChange::Bucket(id, code) => reencoding::begin(tx, index, id, code)?,
+        CodeChange::Reencoded(id, pending) => reencoding::finish(tx, id, pending)?,
         CodeChange::Begin(_) | CodeChange::Home(_) => {}
     }
     Ok(Reply::Done)
 }
 
-/// A later bucket named `home` keeps the code that it is created with.
-pub(crate) fn bucket_deleted(tx: &mut Tx, name: &[u8]) -> Result<(), StateError> {
+/// The bucket was deleted or given a code. If it is `home`, that name no longer follows the layout.
+pub(crate) fn stop_following(tx: &mut Tx, name: &[u8]) -> Result<(), StateError> {
     if name == HOME { edit(tx, |codes| codes.home = false) } else { Ok(()) }
 }
 

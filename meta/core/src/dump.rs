@@ -89,6 +89,7 @@ families! {
     STATS "totals" [] of::<Stats>;
     BUCKET "bucket" [U32("bucket")] of::<BucketRecord>;
     BUCKET_NAME "bucket-name" [Name] of::<BucketId>;
+    REENCODING "reencoding" [U32("bucket")] of::<crate::reencoding::Reencoding>;
     INODE "inode" [U64("inode")] of::<Inode>;
     INFO "object-record" [U64("inode")] of::<ObjectInfo>;
     CHUNK "chunk" [U64("inode"), U32("chunk"), Maybe, U8("block")] chunk;

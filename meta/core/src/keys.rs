@@ -10,6 +10,7 @@ pub(crate) const COUNTERS: u8 = 0x02;
 pub(crate) const STATS: u8 = 0x03;
 pub(crate) const BUCKET: u8 = 0x10;
 pub(crate) const BUCKET_NAME: u8 = 0x11;
+pub(crate) const REENCODING: u8 = 0x1d;
 pub(crate) const INODE: u8 = 0x20;
 pub(crate) const INFO: u8 = 0x21;
 pub(crate) const CHUNK: u8 = 0x22;
@@ -49,6 +50,7 @@ pub(crate) const FAMILIES: &[u8] = &[
     STATS,
     BUCKET,
     BUCKET_NAME,
+    REENCODING,
     INODE,
     INFO,
     CHUNK,
@@ -118,6 +120,9 @@ pub(crate) fn stats() -> Vec<u8> {
 }
 pub(crate) fn bucket(id: BucketId) -> Vec<u8> {
     key(BUCKET, &[&id.0.to_be_bytes()])
+}
+pub(crate) fn reencoding(id: BucketId) -> Vec<u8> {
+    key(REENCODING, &[&id.0.to_be_bytes()])
 }
 pub(crate) fn bucket_name(name: &[u8]) -> Vec<u8> {
     key(BUCKET_NAME, &[name])

@@ -15,7 +15,9 @@ mod worn;
 
 pub use crate::record::Stats;
 pub use crate::xattr::xattrs;
-pub use admin::{Orphans, SessionInfo, missing, orphans, retired, sessions, stats, stripe, stripe_bucket, stripes, stripes_live};
+pub use admin::{
+    Orphans, SessionInfo, missing, orphans, retired, sessions, stats, stripe, stripe_bucket, stripes, stripes_live, stripes_with_buckets,
+};
 pub use compaction::{ChunkId, CompactionPlan, code_of, fragmented_chunks, plan_compaction};
 pub use list::list;
 pub use names::{Staged, StagedBytes, extents, getattr, lookup, next_chunk, parent, readdir, readlink};

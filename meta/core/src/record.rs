@@ -74,6 +74,7 @@ records! {
     Xattrs => "extended attributes",
     StoredKey => "access key",
     u8 => "repair share",
+    crate::reencoding::Reencoding => "re-encoding",
 }
 
 pub(crate) fn encode<T: Record>(value: &T) -> Bytes {

@@ -190,7 +190,7 @@ pub(crate) fn forget(tx: &mut Tx, stripes: &[StripeId]) -> Done<Reply> {
     Ok(Reply::Done)
 }
 
-pub(crate) fn swap(tx: &mut Tx, old: &StripeMeta, new: &Arc<StripeMeta>) -> Done<Reply> {
+pub(crate) fn swap(tx: &mut Tx, ctx: Ctx, old: &StripeMeta, new: &Arc<StripeMeta>) -> Done<Reply> {
     check_form(tx, new)?;
     if new.id != old.id || new.len != old.len {
         return invalid("a stripe's id and length never change");
@@ -201,6 +201,9 @@ pub(crate) fn swap(tx: &mut Tx, old: &StripeMeta, new: &Arc<StripeMeta>) -> Done
     };
     if UsableOsds::load(tx)?.is_some_and(|usable| !usable.allows_move(old, new)) {
         return Ok(Reply::Swapped { swapped: false });
+    }
+    if new.code != old.code {
+        crate::reencoding::stripe_stored(tx, ctx.index, record.bucket, new)?;
     }
     match (old.missing != 0, new.missing != 0) {
         (true, false) => tx.delete(keys::missing(old.id)),

@@ -71,6 +71,11 @@ impl Manager {
         set.await
     }
 
+    /// Makes every mount read its bucket's code again. Not cancel-safe.
+    pub async fn announce_codes(&self) -> Result<()> {
+        self.store.renew().await
+    }
+
     /// The codes that would not follow a smaller layout.
     pub(crate) fn fixed_codes(&self, map: &ClusterMap) -> Result<Vec<Code>> {
         let home_follows = self.store.service.read(changeable_home_code)?.is_some();

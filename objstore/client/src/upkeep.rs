@@ -20,8 +20,6 @@ pub struct Examined {
     pub corrupt: u64,
     /// Its home is out of service, or not known here.
     pub down: u64,
-    /// The bucket that a shard's head names: whose code the stripe should have. 0: none does.
-    pub bucket: u32,
 }
 
 /// One OSD, as placement sees it.

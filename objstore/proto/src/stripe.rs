@@ -55,6 +55,11 @@ impl StripeMeta {
     }
 }
 
+/// The code of a stripe of `len` data bytes in a bucket of `code`, while all OSDs are available.
+pub fn code_for(code: Code, len: u32) -> Code {
+    if len <= COPIES_BYTES_MAX { code.copies() } else { code }
+}
+
 /// Bytes of each shard of a stripe of `len` data bytes.
 pub fn shard_bytes(code: Code, len: u32) -> u32 {
     block_up((len as u64).div_ceil(code.k as u64)).max(BLOCK as u64) as u32

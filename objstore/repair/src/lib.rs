@@ -9,7 +9,9 @@
 //! [`reconcile`], which fences what ended sessions may still send and drops what they left.
 //! What it leaves out: which OSDs there are and what becomes of them (the operator, through `fs/daemon`), and the arithmetic.
 
+mod codes;
 mod config;
+mod cursor;
 mod graves;
 mod harm;
 mod membership;
@@ -31,7 +33,7 @@ pub use metrics::Metrics;
 pub use progress::Progress;
 pub use rebalance::Rebalance;
 pub use reconcile::Reconciler;
-pub use records::{Ranges, Records};
+pub use records::{BucketCode, Ranges, Records, Reencoding};
 pub use repair::Repair;
 pub use scrub::{Depth, ScrubState, ScrubStatus, ScrubStore};
 pub use walk::Begun;

@@ -4,7 +4,6 @@
 //! nothing from its predecessor. Writers report the degraded stripes that they may publish after the scan has passed.
 
 use crate::queue::Job;
-use crate::records::Failure;
 use crate::repair::Shared;
 use holdfast_objstore_proto::StripeId;
 use parking_lot::Mutex;
@@ -45,31 +44,29 @@ impl Shared {
             } else if rescan_at.take_if(|at| *at <= Instant::now()).is_some() {
                 self.walks.ask();
             }
-            if let Err(why) = self.queue_expected() {
-                tracing::debug!("degraded stripes are looked up later: {why}");
-            }
+            self.queue_expected();
             sleep(LOOK_EVERY).await;
         }
     }
 
     /// Queues the reported stripes that are published by now and can be improved.
-    fn queue_expected(&self) -> Result<(), Failure> {
+    fn queue_expected(&self) {
         let count = self.membership.expected.lock().len().min(EXPECTED_PER_LOOK);
         if count == 0 {
-            return Ok(());
+            return;
         }
-        *self.codes.lock() = self.records.codes()?;
         let standing = self.objects.standing();
         let ids: BTreeSet<StripeId> = self.membership.expected.lock().drain(..count).collect();
         for id in ids {
             match (self.may_be_published(id), self.records.stripe(id)) {
                 (true, _) | (_, Err(_)) => self.membership.expect(id),
-                (_, Ok(Some(stripe))) if !stripe.is_bare() && self.can_improve(&stripe, &standing) => {
+                (_, Ok(Some(stripe)))
+                    if !stripe.is_bare() && (self.is_misplaced(&stripe, &standing) || self.new_code(&stripe).is_some()) =>
+                {
                     self.queue.push(Job::of(&stripe, 0));
                 }
                 _ => {}
             }
         }
-        Ok(())
     }
 }

@@ -10,7 +10,7 @@ use crate::repair::Shared;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_client::{Error, Examined, Rebuild, Standing};
 use holdfast_objstore_proto::shard::ShardKey;
-use holdfast_objstore_proto::stripe::COPIES_BYTES_MAX;
+use holdfast_objstore_proto::stripe::shard_bytes;
 use holdfast_objstore_proto::{Code, OsdId, StripeMeta};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -35,16 +35,6 @@ pub(crate) fn unnamed(of: &StripeMeta, by: Option<&StripeMeta>) -> Vec<(OsdId, S
     let named = |shard: usize, osd: OsdId| by.is_some_and(|b| b.osds.get(shard) == Some(&osd));
     let shards = of.osds.iter().enumerate().filter(|(shard, osd)| !named(*shard, **osd));
     shards.map(|(shard, osd)| (*osd, ShardKey { stripe: of.id, shard: shard as u8 })).collect()
-}
-
-/// The code a stripe of `len` bytes has in a bucket of `code`.
-pub(crate) fn code_of(code: Code, len: u32) -> Code {
-    if len <= COPIES_BYTES_MAX { code.copies() } else { code }
-}
-
-/// Whether `to` keeps more than `from` does, or the same in less space.
-pub(crate) fn improves(to: Code, from: Code) -> bool {
-    to.m >= from.m && (to.m > from.m || to.k > from.k)
 }
 
 /// The shards, as bits, whose OSD matches. `standing` is in order. An OSD that was removed is given as `None`.
@@ -74,6 +64,14 @@ impl Shared {
         work.osds.extend(self.objects.likely_homes(&stripe, (leaving | self.objects.crowded(&stripe)) & !gone));
         work.osds.extend(stripe.osds.iter().enumerate().filter(|(shard, _)| down >> shard & 1 == 0).map(|(_, osd)| *osd));
         work.shard_bytes = stripe.shard_bytes().into();
+        if let Some(code) = self.new_code(&stripe) {
+            let homes = self.objects.likely_homes_in(&stripe, code);
+            if !homes.is_empty() && gone != 0 && gone.count_ones() >= u32::from(stripe.code.m) {
+                work.priority = Priority::Urgent;
+            }
+            work.osds.extend(homes);
+            work.shard_bytes = work.shard_bytes.max(shard_bytes(code, stripe.len).into());
+        }
         work
     }
 
@@ -123,12 +121,12 @@ impl Shared {
     fn has_nowhere_to_go(&self, stripe: &StripeMeta) -> bool {
         let standing = self.objects.standing();
         let leaves = |osd: &OsdId| standing.iter().find(|s| s.osd == *osd).is_none_or(|s| s.leaving);
-        stripe.osds.iter().any(leaves) && !self.objects.takes_shard(stripe) && !self.narrow(stripe)
+        stripe.osds.iter().any(leaves) && !self.objects.takes_shard(stripe) && self.new_code(stripe).is_none()
     }
 
     async fn put_right(&self, job: &Job, stripe: &Arc<StripeMeta>, seen: Examined) -> Outcome {
         let mut narrow = None;
-        if let Some(code) = self.wider(stripe, seen.bucket) {
+        if let Some(code) = self.new_code(stripe) {
             match self.widen(stripe, code).await {
                 Outcome::Stuck(_) => narrow = Some(if code.m > stripe.code.m { Stuck::Waiting } else { Stuck::Narrow }),
                 outcome => return outcome,
@@ -169,13 +167,6 @@ impl Shared {
             Outcome::Mended => narrow.map_or(Outcome::Mended, Outcome::Stuck),
             outcome => outcome,
         }
-    }
-
-    /// The wider code that the stripe should have and can have now, if it was written narrower.
-    fn wider(&self, stripe: &StripeMeta, bucket: u32) -> Option<Code> {
-        let code = self.codes.lock().iter().find(|(b, _)| *b == bucket).map(|(_, code)| *code)?;
-        let fits = self.objects.fitting(code, stripe.len)?;
-        improves(fits, stripe.code).then_some(fits)
     }
 
     async fn widen(&self, stripe: &Arc<StripeMeta>, code: Code) -> Outcome {
@@ -237,26 +228,5 @@ impl Shared {
             tracing::error!(stripe = %job.id, "it cannot be repaired: {why}");
         }
         Outcome::Stuck(Stuck::Lost)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_code_improves_on_one_that_keeps_less_or_takes_more() {
-        let c = |s: &str| s.parse::<Code>().unwrap();
-        for (to, from, want) in [
-            ("4+2", "2+2", true),
-            ("1+2", "1+1", true),
-            ("4+2", "1+1", true),
-            ("2+2", "4+2", false),
-            ("4+2", "4+2", false),
-            ("4+1", "2+2", false),
-        ] {
-            assert_eq!(improves(c(to), c(from)), want, "{from} to {to}");
-        }
-        assert_eq!((code_of(c("4+2"), 100), code_of(c("4+2"), 1 << 20)), (c("1+2"), c("4+2")));
     }
 }

@@ -1,6 +1,6 @@
 //! What waits for repair: by how few survivors a stripe has to spare, each stripe once.
 //!
-//! What always holds: bounded; a stripe that is in hand is in nobody else's; what is asked for a stripe in hand is done after it. A stripe that
+//! What always holds: bounded, for each number of spare shards, so that safer stripes never keep out those in more danger; a stripe that is in hand is in nobody else's; what is asked for a stripe in hand is done after it. A stripe that
 //! could not be repaired *waits* (nothing for it to go to, or metadata did not answer) or is *lost* (more is gone than its code can replace),
 //! until everything is tried again.
 
@@ -34,10 +34,33 @@ pub(crate) enum Stuck {
     Lost,
 }
 
+/// The queued stripes by their spare shards, and how many there are of each.
+#[derive(Default)]
+struct Order(BTreeMap<u8, BTreeSet<StripeId>>);
+
+impl Order {
+    fn insert(&mut self, job: &Job) {
+        self.0.entry(job.spare()).or_default().insert(job.id);
+    }
+
+    fn remove(&mut self, job: &Job) {
+        self.0.entry(job.spare()).or_default().remove(&job.id);
+    }
+
+    fn first(&self) -> Option<(u8, StripeId)> {
+        self.0.iter().find_map(|(spare, ids)| Some((*spare, *ids.first()?)))
+    }
+
+    /// The number of stripes that have at most so many spare shards.
+    fn up_to(&self, spare: u8) -> usize {
+        self.0.range(..=spare).map(|(_, ids)| ids.len()).sum()
+    }
+}
+
 #[derive(Default)]
 struct Inner {
     jobs: BTreeMap<StripeId, Job>,
-    order: BTreeSet<(u8, StripeId)>,
+    order: Order,
     bytes: u64,
     /// Stripes in hand, with the job that is being done (none: someone only holds it) and what was asked meanwhile.
     held: BTreeMap<StripeId, (Option<Job>, Option<Job>)>,
@@ -93,7 +116,7 @@ impl Job {
 
     /// Shards that may be lost before the stripe is.
     /// A stripe that lacks nothing comes last, whatever its code.
-    fn spare(&self) -> u8 {
+    pub fn spare(&self) -> u8 {
         if self.gone == 0 { u8::MAX } else { self.parity.saturating_sub(self.gone.count_ones() as u8) }
     }
 
@@ -117,7 +140,7 @@ impl Inner {
             }
             return true;
         }
-        if !self.jobs.contains_key(&job.id) && self.jobs.len() >= max {
+        if !self.jobs.contains_key(&job.id) && self.order.up_to(job.spare()) >= max {
             self.overflowed = true;
             if let Some((_, stuck)) = self.stuck.get_mut(&job.id) {
                 stuck.join(job);
@@ -129,12 +152,12 @@ impl Inner {
             job.join(stuck);
         }
         if let Some(known) = self.jobs.get_mut(&job.id) {
-            self.order.remove(&(known.spare(), known.id));
+            self.order.remove(known);
             known.join(job);
-            self.order.insert((known.spare(), known.id));
+            self.order.insert(known);
             return true;
         }
-        self.order.insert((job.spare(), job.id));
+        self.order.insert(&job);
         self.bytes += job.bytes;
         self.jobs.insert(job.id, job);
         true
@@ -180,14 +203,15 @@ impl Queue {
 
     /// Whether the next stripe has no redundancy left.
     pub fn is_next_urgent(&self) -> bool {
-        self.inner.lock().order.first().is_some_and(|(spare, _)| *spare == 0)
+        self.inner.lock().order.first().is_some_and(|(spare, _)| spare == 0)
     }
 
     /// The stripe with the fewest survivors, into the caller's hand.
     pub fn take(self: &Arc<Self>) -> Option<(Job, Held)> {
         let mut q = self.inner.lock();
-        let (_, id) = q.order.pop_first()?;
+        let (_, id) = q.order.first()?;
         let job = q.jobs.remove(&id).expect("jobs and order name the same");
+        q.order.remove(&job);
         q.bytes -= job.bytes;
         q.held.insert(id, (Some(job.clone()), None));
         drop(q);
@@ -203,7 +227,7 @@ impl Queue {
         }
         // What waits for it is done after.
         let again = q.jobs.remove(&id).inspect(|job| {
-            q.order.remove(&(job.spare(), id));
+            q.order.remove(job);
             q.bytes -= job.bytes;
         });
         q.held.insert(id, (None, again));
@@ -321,6 +345,15 @@ mod tests {
         q.push(Job::of(&stripe(2, 0), 0b111));
         let order: Vec<u64> = std::iter::from_fn(|| q.take()).map(|(job, _)| job.id.counter).collect();
         assert_eq!(order, [2, 3, 4, 1]);
+    }
+
+    #[test]
+    fn a_queue_that_is_full_of_safer_stripes_takes_one_in_more_danger() {
+        let q = Queue::new(2);
+        let taken =
+            [0, 0, 0, 0b1, 0b1, 0b1, 0b11].into_iter().zip(1..).map(|(missing, counter)| q.push(Job::of(&stripe(counter, missing), 0)));
+        assert_eq!(taken.collect::<Vec<_>>(), [true, true, false, true, true, false, true]);
+        assert!(q.is_next_urgent());
     }
 
     #[test]

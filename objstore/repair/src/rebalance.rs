@@ -118,7 +118,7 @@ impl Shared {
     /// Replaces `page` with the records that follow it. At the end it is empty, and the next call starts over.
     async fn next_page(&self, page: &mut Vec<Arc<StripeMeta>>) -> Result<bool, Failure> {
         let begun = Instant::now();
-        *page = self.records.stripes(page.last().map(|s| s.id), self.config.page)?;
+        *page = self.records.stripes(page.last().map(|s| s.id), self.config.page)?.into_iter().map(|(stripe, _)| stripe).collect();
         self.pace.after(begun.elapsed()).await;
         Ok(!page.is_empty())
     }

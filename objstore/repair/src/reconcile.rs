@@ -5,11 +5,14 @@
 //! asked for, so nothing can arrive behind the look. An OSD is given all fences before it serves. Ids of an earlier incarnation of the
 //! metadata (there was a restore) are never deleted: those that nothing refers to are counted for the operator.
 //! A pass goes on where it stopped when an OSD failed or the process was busy; a full one runs at startup and once an hour.
+//! A pass merges the indexes of all OSDs, so it reads each record once. It writes only to OSDs that hold garbage.
 //! The end of a session costs only a pass over the ranges that were closed since.
 //! What it leaves out: reading shards (scrub does, and calls [`range`] for what it walks over).
 
+use crate::cursor::{Cursor, KEYS};
 use crate::records::{Failure, Ranges};
-use holdfast_objstore_proto::shard::{Error, ShardKey, ShardService};
+use futures::future::join_all;
+use holdfast_objstore_proto::shard::{Error, ShardKey, ShardService, Stamp};
 use holdfast_objstore_proto::{OsdId, StripeId, StripeRange};
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -18,8 +21,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Shards looked at in one step; between steps other work runs.
+/// Stripes looked up at a time. A pause follows.
 const PAGE: usize = 512;
+/// A pass rests this many times as long as it reads records.
+const PAUSE_FACTOR: u32 = 2;
 /// Ids that lie no further apart are looked at together. In wider gaps metadata may know any number of stripes that the OSD has nothing of:
 /// those in packs, or on the other OSDs.
 const APART_MAX: u64 = 64;
@@ -80,7 +85,35 @@ pub struct Progress {
 /// The closed ranges that one instance of an OSD has been reconciled with.
 struct Reconciled {
     service: Weak<dyn ShardService>,
-    closed: Arc<Vec<StripeRange>>,
+    closed: Closed,
+}
+
+type Closed = Arc<Vec<StripeRange>>;
+
+/// One OSD during a pass.
+struct Swept<'a> {
+    osd: &'a dyn ShardService,
+    cursor: Cursor,
+    /// The stripes deleted so far, or why the pass goes on without this OSD.
+    result: Result<u64, Failure>,
+}
+
+impl<'a> Swept<'a> {
+    /// Fences the OSD first, so that nothing can arrive behind the listing.
+    async fn fenced(osd: &'a dyn ShardService, closed: &[StripeRange]) -> Swept<'a> {
+        Swept { osd, cursor: Cursor::after(None), result: osd.fence(closed.to_vec()).await.map(|()| 0).map_err(said) }
+    }
+
+    /// Lists more keys when few are left. Keys beyond `only` end the listing.
+    async fn refill(&mut self, only: Option<StripeRange>) {
+        if self.result.is_err() || self.cursor.is_exhausted || self.cursor.buffered() >= KEYS / 2 {
+            return;
+        }
+        match self.osd.list(self.cursor.listed, KEYS).await {
+            Ok(keys) => self.cursor.extend(keys.into_iter().filter(|key| only.is_none_or(|only| only.contains(key.stripe))).collect()),
+            Err(e) => self.result = Err(said(e)),
+        }
+    }
 }
 
 /// The background pass.
@@ -114,16 +147,16 @@ impl Reconciler {
             self.progress.lock().running = true;
             let there = osds();
             self.unconfirmed.lock().retain(|id, _| there.iter().any(|osd| osd.osd() == *id));
-            let closed = self.ranges.closed().map(|(_, closed)| Arc::new(closed));
+            let serving: Vec<_> = there.into_iter().filter(|o| o.failure().is_none()).collect();
             let (mut whole, mut current) = (true, BTreeSet::new());
-            for osd in there.into_iter().filter(|o| o.failure().is_none()) {
-                match self.catch_up(&osd, closed.clone(), &mut done).await {
-                    Ok(()) => current.extend([osd.osd()]),
+            for (osd, result) in self.catch_up(&serving, &mut done).await {
+                match result {
+                    Ok(_) => current.extend([osd]),
                     Err(_) if self.ranges.is_over() => return tracing::debug!("reconcile was cut short"),
                     Err(e) => {
                         whole = false;
-                        self.progress.lock().last_error = Some((Instant::now(), format!("{}: {e}", osd.osd())));
-                        tracing::warn!(osd = %osd.osd(), "reconcile was cut short and will go on: {e}");
+                        self.progress.lock().last_error = Some((Instant::now(), format!("{osd}: {e}")));
+                        tracing::warn!(%osd, "reconcile was cut short and will go on: {e}");
                     }
                 }
             }
@@ -147,92 +180,148 @@ impl Reconciler {
         }
     }
 
-    /// Reconciles the ranges that were closed since the OSD's last pass, or everything if it has had none.
-    async fn catch_up(
-        &self,
-        osd: &Arc<dyn ShardService>,
-        closed: Result<Arc<Vec<StripeRange>>, Failure>,
-        done: &mut BTreeMap<OsdId, Reconciled>,
-    ) -> Result<(), Failure> {
-        let (closed, service) = (closed?, Arc::downgrade(osd));
-        // Only a full pass counts the unconfirmed shards again.
-        let has_unconfirmed = self.unconfirmed.lock().get(&osd.osd()).is_some_and(|(last, _)| *last > 0);
-        match done.get(&osd.osd()).filter(|before| before.service.ptr_eq(&service) && !has_unconfirmed) {
-            None => self.pass(&**osd).await.map(drop)?,
-            Some(before) => {
-                osd.fence(closed.to_vec()).await.map_err(said)?;
-                for new in difference(&closed, &before.closed) {
-                    self.pass_range(&**osd, new).await?;
+    /// For each OSD, reconciles the ranges that were closed since its last pass, or everything if it has had none.
+    async fn catch_up(&self, osds: &[Arc<dyn ShardService>], done: &mut BTreeMap<OsdId, Reconciled>) -> Vec<(OsdId, Result<u64, Failure>)> {
+        let (stamp, closed) = match self.ranges.closed() {
+            Ok((stamp, closed)) => (stamp, Arc::new(closed)),
+            Err(e) => return osds.iter().map(|osd| (osd.osd(), Err(e.clone()))).collect(),
+        };
+        // OSDs that were last reconciled together form one group.
+        let mut groups: Vec<(Option<Closed>, Vec<&dyn ShardService>)> = Vec::new();
+        for osd in osds {
+            // Only a full pass counts the unconfirmed shards again.
+            let has_unconfirmed = self.unconfirmed.lock().get(&osd.osd()).is_some_and(|(last, _)| *last > 0);
+            let before = done.get(&osd.osd()).filter(|before| before.service.ptr_eq(&Arc::downgrade(osd)) && !has_unconfirmed);
+            let before = before.map(|before| before.closed.clone());
+            match groups.iter_mut().find(|(other, _)| other.as_ref().map(Arc::as_ptr) == before.as_ref().map(Arc::as_ptr)) {
+                Some((_, group)) => group.push(&**osd),
+                None => groups.push((before, vec![&**osd])),
+            }
+        }
+        let mut results = Vec::new();
+        for (before, group) in groups {
+            let mut fences = Vec::new();
+            for osd in group {
+                fences.push(Swept::fenced(osd, &closed));
+            }
+            let mut group = join_all(fences).await;
+            match before {
+                None => self.sweep_all(&mut group, stamp, &closed).await,
+                Some(before) => {
+                    for new in difference(&closed, &before) {
+                        group.iter_mut().for_each(|swept| swept.cursor = Cursor::after(ShardKey::before(new.first)));
+                        self.sweep(&mut group, stamp, &closed, Some(new)).await;
+                    }
                 }
             }
+            results.extend(group.into_iter().map(|swept| (swept.osd.osd(), swept.result)));
         }
-        done.insert(osd.osd(), Reconciled { service, closed });
-        Ok(())
-    }
-
-    async fn pass_range(&self, osd: &dyn ShardService, closed: StripeRange) -> Result<(), Failure> {
-        let mut after = ShardKey::before(closed.first);
-        loop {
-            let mut page = osd.list(after, PAGE).await.map_err(said)?;
-            page.retain(|key| closed.contains(key.stripe));
-            for run in runs(&page) {
-                let deleted = range(osd, &*self.ranges, run).await?;
-                self.progress.lock().deleted += deleted;
-                tokio::task::yield_now().await;
-            }
-            if page.len() < PAGE {
-                return Ok(());
-            }
-            after = page.last().copied();
+        for osd in osds.iter().filter(|osd| results.iter().any(|(id, result)| *id == osd.osd() && result.is_ok())) {
+            done.insert(osd.osd(), Reconciled { service: Arc::downgrade(osd), closed: closed.clone() });
         }
+        results
     }
 
     /// One pass over one OSD, from where the last one stopped.
     pub async fn pass(&self, osd: &dyn ShardService) -> Result<u64, Failure> {
-        fence(osd, &*self.ranges).await?;
         let (stamp, closed) = self.ranges.closed()?;
-        let mut after = self.cursors.lock().get(&osd.osd()).copied();
-        let mut deleted = 0;
-        let count = |more: u64, begins: bool| {
-            let mut unconfirmed = self.unconfirmed.lock();
-            let (_, now) = unconfirmed.entry(osd.osd()).or_default();
-            *now = if begins { 0 } else { *now } + more;
-        };
-        count(0, after.is_none());
-        loop {
-            let page = osd.list(after, PAGE).await.map_err(said)?;
-            let (Some(first), Some(last)) = (page.first().map(|k| k.stripe), page.last()) else { break };
-            if first.incarnation != stamp.incarnation || last.stripe.incarnation != stamp.incarnation {
-                count(self.unreferenced(&page, stamp.incarnation)?, false);
-            }
-            for (n, r) in runs(&page).into_iter().flat_map(|run| within(&closed, run)).enumerate() {
-                deleted += range(osd, &*self.ranges, r).await?;
-                if n % 16 == 15 {
-                    tokio::task::yield_now().await;
-                }
-            }
-            after = Some(*last);
-            self.cursors.lock().insert(osd.osd(), *last);
-            tokio::task::yield_now().await;
-        }
-        self.cursors.lock().remove(&osd.osd());
-        self.unconfirmed.lock().entry(osd.osd()).and_modify(|(last, now)| *last = *now);
-        let mut p = self.progress.lock();
-        p.deleted += deleted;
-        drop(p);
-        if deleted > 0 {
-            tracing::info!(osd = %osd.osd(), stripes = deleted, "reconcile deleted what nothing refers to");
-        }
-        Ok(deleted)
+        let mut group = [Swept::fenced(osd, &closed).await];
+        self.sweep_all(&mut group, stamp, &closed).await;
+        let [swept] = group;
+        swept.result
     }
 
-    /// Shards of other incarnations that metadata does not know.
-    fn unreferenced(&self, page: &[ShardKey], incarnation: u32) -> Result<u64, Failure> {
-        let mut n = 0;
-        for key in page.iter().filter(|k| k.stripe.incarnation != incarnation) {
-            n += self.ranges.held_in(StripeRange { first: key.stripe, count: 1 })?.is_empty() as u64;
+    /// A full pass. Each OSD resumes where its last one stopped.
+    async fn sweep_all(&self, group: &mut [Swept<'_>], stamp: Stamp, closed: &[StripeRange]) {
+        for swept in group.iter_mut() {
+            let (osd, after) = (swept.osd.osd(), self.cursors.lock().get(&swept.osd.osd()).copied());
+            swept.cursor = Cursor::after(after);
+            if after.is_none() {
+                self.unconfirmed.lock().entry(osd).or_default().1 = 0;
+            }
         }
-        Ok(n)
+        self.sweep(group, stamp, closed, None).await;
+        for swept in group {
+            let (osd, Ok(&deleted)) = (swept.osd.osd(), swept.result.as_ref()) else { continue };
+            self.cursors.lock().remove(&osd);
+            self.unconfirmed.lock().entry(osd).and_modify(|(last, now)| *last = *now);
+            if deleted > 0 {
+                tracing::info!(%osd, stripes = deleted, "reconcile deleted what nothing refers to");
+            }
+        }
+    }
+
+    /// Merges the indexes from their cursors to their ends, or to the end of `only`.
+    async fn sweep(&self, group: &mut [Swept<'_>], stamp: Stamp, closed: &[StripeRange], only: Option<StripeRange>) {
+        loop {
+            let mut refills = Vec::new();
+            for swept in group.iter_mut() {
+                refills.push(swept.refill(only));
+            }
+            join_all(refills).await;
+            // Every index has been listed up to this stripe.
+            let last = group
+                .iter()
+                .filter(|s| s.result.is_ok() && !s.cursor.is_exhausted)
+                .filter_map(|s| s.cursor.listed)
+                .min()
+                .map(|key| key.stripe);
+            let taken: Vec<Vec<ShardKey>> = group.iter_mut().map(|s| std::iter::from_fn(|| s.cursor.take(last)).collect()).collect();
+            let is_foreign = |id: StripeId| id.incarnation != stamp.incarnation;
+            let is_checked =
+                |key: &&ShardKey| is_foreign(key.stripe) || within(closed, StripeRange { first: key.stripe, count: 1 }).next().is_some();
+            let mut ids: Vec<ShardKey> = taken.iter().flatten().filter(is_checked).copied().collect();
+            ids.sort_unstable();
+            ids.dedup_by_key(|key| key.stripe);
+            let unknown = self.unknown(&ids).await;
+            for (swept, mut keys) in group.iter_mut().zip(taken) {
+                let (osd, reached) = (swept.osd.osd(), keys.last().copied());
+                let (Ok(before), Ok(unknown)) = (swept.result.clone(), &unknown) else {
+                    swept.result = swept.result.clone().and(unknown.clone().map(|_| 0));
+                    continue;
+                };
+                keys.retain(|key| unknown.contains(&key.stripe));
+                let (foreign, garbage): (Vec<ShardKey>, Vec<ShardKey>) = keys.into_iter().partition(|key| is_foreign(key.stripe));
+                swept.result = self.delete(swept.osd, &garbage, closed).await.map(|deleted| before + deleted);
+                if let (Ok(_), None, Some(reached)) = (&swept.result, only, reached) {
+                    self.cursors.lock().insert(osd, reached);
+                    self.unconfirmed.lock().entry(osd).or_default().1 += foreign.len() as u64;
+                }
+            }
+            if last.is_none() {
+                return;
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// The stripes of these keys that the metadata does not know. The keys are in order.
+    async fn unknown(&self, keys: &[ShardKey]) -> Result<BTreeSet<StripeId>, Failure> {
+        let mut unknown = BTreeSet::new();
+        for page in keys.chunks(PAGE) {
+            let (begun, mut held) = (Instant::now(), Vec::new());
+            for run in runs(page) {
+                held.extend(self.ranges.held_in(run)?);
+            }
+            unknown.extend(page.iter().map(|key| key.stripe).filter(|id| held.binary_search(id).is_err()));
+            if page.len() == PAGE {
+                tokio::time::sleep(begun.elapsed() * PAUSE_FACTOR).await;
+            }
+        }
+        Ok(unknown)
+    }
+
+    /// Reconciles the closed ranges around these keys. The metadata is asked again for each.
+    async fn delete(&self, osd: &dyn ShardService, garbage: &[ShardKey], closed: &[StripeRange]) -> Result<u64, Failure> {
+        let parts: Vec<StripeRange> = runs(garbage).into_iter().flat_map(|run| within(closed, run)).collect();
+        let mut deleted = 0;
+        for part in parts {
+            let count = range(osd, &*self.ranges, part).await?;
+            self.progress.lock().deleted += count;
+            deleted += count;
+            tokio::task::yield_now().await;
+        }
+        Ok(deleted)
     }
 }
 

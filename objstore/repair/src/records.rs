@@ -8,15 +8,31 @@ use std::sync::Arc;
 /// Why metadata did not answer: one sentence. It is asked again later.
 pub type Failure = String;
 
+/// The code that the stripes of a bucket should have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct BucketCode {
+    pub code: Code,
+    /// An operator has changed it. Only then is a stripe rewritten in a code that is no improvement.
+    pub is_changed: bool,
+}
+
+/// A bucket whose code was changed, and that may still have stripes in another code.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Reencoding {
+    pub bucket: u32,
+    /// It changes whenever such a stripe is stored.
+    pub since: u64,
+}
+
 /// What repair asks of metadata. Reads answer from committed state and never wait.
 pub trait Records: Send + Sync + 'static {
     /// The record of a stripe that something refers to.
     fn stripe(&self, id: StripeId) -> Result<Option<Arc<StripeMeta>>, Failure>;
     /// Number of the bucket that it was published in.
     fn bucket(&self, id: StripeId) -> Result<Option<u32>, Failure>;
-    /// Records in order of their ids, after `after`, at most `max`. One without OSDs is passed over.
-    fn stripes(&self, after: Option<StripeId>, max: usize) -> Result<Vec<Arc<StripeMeta>>, Failure>;
-    /// The same, of stripes that were published with shards missing.
+    /// Records in order of their ids, after `after`, at most `max`, each with the number of its bucket.
+    fn stripes(&self, after: Option<StripeId>, max: usize) -> Result<Vec<(Arc<StripeMeta>, u32)>, Failure>;
+    /// The records alone, of stripes that were published with shards missing.
     fn missing(&self, after: Option<StripeId>, max: usize) -> Result<Vec<Arc<StripeMeta>>, Failure>;
     /// For each id: does something refer to it, does it wait for its deletion, or may a living session still publish it?
     fn live(&self, ids: &[StripeId]) -> Result<Vec<bool>, Failure>;
@@ -25,8 +41,11 @@ pub trait Records: Send + Sync + 'static {
     fn may_be_old(&self) -> bool {
         false
     }
-    /// The codes of all buckets.
-    fn codes(&self) -> Result<Vec<(u32, Code)>, Failure>;
+    /// `None` if the bucket was deleted.
+    fn code(&self, bucket: u32) -> Result<Option<BucketCode>, Failure>;
+    fn reencodings(&self) -> Result<Vec<Reencoding>, Failure>;
+    /// Records that a scan found every stripe of the bucket in its code. No effect if `since` has changed.
+    fn finish_reencoding(&self, done: Reencoding) -> BoxFuture<'_, Result<(), Failure>>;
     /// The operator's choice of repair's share, in percent.
     fn repair_share(&self) -> Result<Option<u8>, Failure>;
     /// About how many stripes with shards there are.

@@ -3,11 +3,12 @@
 //! What always holds: one task drives everything, on the runtime it was started in; it stops at the next step when told to. Stripes are
 //! repaired in parallel, as far as [`crate::pace`] admits them.
 
+use crate::codes::Fitted;
 use crate::config::Config;
 use crate::graves::Graves;
 use crate::harm::{Harm, Harms};
 use crate::membership::Membership;
-use crate::mend::{Outcome, improves};
+use crate::mend::Outcome;
 use crate::metrics::Metrics;
 use crate::pace::Pace;
 use crate::progress::{Progress, Rate, eta_s};
@@ -22,8 +23,7 @@ use holdfast_objstore_base::exec;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_client::{RepairSink, ShardFault, Upkeep};
 use holdfast_objstore_proto::shard::ShardKey;
-use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
-use holdfast_objstore_proto::{Code, OsdId, StripeId, StripeMeta};
+use holdfast_objstore_proto::{OsdId, StripeId, StripeMeta};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -57,10 +57,7 @@ pub(crate) struct Shared {
     pub pace: Arc<Pace>,
     pub scrub_pace: Arc<Pace>,
     pub rate: Rate,
-    /// The codes of buckets, as a walk last read them.
-    pub codes: Mutex<Vec<(u32, Code)>>,
-    /// What new stripes of them got when it began, or at the last look since.
-    pub fitted: Mutex<Vec<(u32, Option<Code>)>>,
+    pub fitted: Fitted,
     pub walks: Walks,
     pub scrub: Scrub,
     pub stop: Told<bool>,
@@ -104,8 +101,7 @@ impl Repair {
             config,
             metrics,
             rate: Rate::default(),
-            codes: Mutex::default(),
-            fitted: Mutex::default(),
+            fitted: Fitted::default(),
             walks: Walks::default(),
             stop: Told::new(false),
             moved: AtomicU64::default(),
@@ -229,6 +225,12 @@ impl Repair {
         self.shared.walks.state().under_way
     }
 
+    /// Whether the first walk since the OSDs changed is still to end.
+    pub fn is_surveying(&self) -> bool {
+        let walk = self.shared.walks.state();
+        walk.survey_asked || walk.is_survey
+    }
+
     /// This moment, for [`Repair::looked_since`].
     pub fn now(&self) -> Begun {
         Begun(self.shared.walks.state().begun)
@@ -297,7 +299,7 @@ impl Shared {
     pub fn look_at_all(&self) {
         self.walks.serve(&self.objects.standing());
         self.queue.retry(true);
-        self.walks.ask();
+        self.walks.ask_survey();
     }
 
     /// Whether no scan or repair is running or queued.
@@ -336,7 +338,7 @@ impl Shared {
                 () = tokio::time::sleep_until(retry) => {
                     retry = Instant::now() + self.config.retry;
                     self.keep_lost();
-                    if self.fits_wider() || self.queue.overflowed() || self.is_recount_due() {
+                    if self.fits_wider() || self.queue.overflowed() || self.is_recount_due() || self.is_reencoding_due() {
                         self.walks.ask();
                     }
                     retries += 1;
@@ -354,7 +356,7 @@ impl Shared {
                         self.note_error("repair", &why);
                         tracing::debug!("stripes with missing shards are looked up later: {why}");
                     }
-                    if self.may_have_emptied() {
+                    if self.may_have_emptied() || self.may_have_reencoded() {
                         self.walks.ask();
                     }
                 }
@@ -383,22 +385,6 @@ impl Shared {
         if let Some(lost) = self.queue.lost(LOST_KEPT) {
             self.scrub.keep_lost(lost);
         }
-    }
-
-    /// The code that new stripes of each bucket get now.
-    pub fn fits(&self) -> Vec<(u32, Option<Code>)> {
-        self.codes.lock().iter().map(|(bucket, code)| (*bucket, self.objects.fitting(*code, STRIPE_BYTES_MAX))).collect()
-    }
-
-    /// Whether a wider one fits than when stripes were last looked at: OSDs that were full have room again, and no change of OSDs tells.
-    fn fits_wider(&self) -> bool {
-        let (now, mut before) = (self.fits(), self.fitted.lock());
-        let wider = now.iter().any(|(bucket, fits)| {
-            let before = before.iter().find(|(b, _)| b == bucket);
-            before.is_some_and(|(_, before)| fits.is_some_and(|fits| before.is_none_or(|before| improves(fits, before))))
-        });
-        *before = now;
-        wider
     }
 
     /// Takes in what was published with shards missing, but for what is stuck already.

@@ -7,6 +7,7 @@
 use crate::pace::{Priority, Work};
 use crate::queue::Job;
 use crate::repair::Shared;
+use crate::walk::Scan;
 use futures::future::join_all;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_client::Examined;
@@ -226,8 +227,8 @@ impl Shared {
             let begun = Instant::now();
             match self.records.stripes(after, self.config.page) {
                 Ok(stripes) => {
-                    stripes.iter().for_each(|s| there.add(s.id));
-                    after = stripes.last().map(|s| s.id);
+                    stripes.iter().for_each(|(s, _)| there.add(s.id));
+                    after = stripes.last().map(|(s, _)| s.id);
                     if stripes.len() < self.config.page {
                         return there;
                     }
@@ -268,9 +269,9 @@ impl Shared {
     async fn scrub_all(&self) {
         let mut kept = Instant::now();
         self.scrub.state.lock().2 = self.records.count();
-        let there = self.there().await;
+        let (there, mut scan) = (self.there().await, Scan::default());
         while let Some((depth, after)) = self.scrub.after() {
-            let page = match self.page(after).await {
+            let page = match self.page(&mut scan, after).await {
                 Ok(mut page) => {
                     page.stripes.retain(|s| there.has(s.id));
                     page

@@ -3,16 +3,25 @@
 //! What always holds: a walk sees every stripe that was published before it began and is still there when it gets to it. What a record
 //! names and its OSD lacks is queued; what an OSD holds and nothing names is dropped, after the record was read while the stripe was in hand.
 //! It reads indexes alone, unless a scrub asks for more.
+//! It reads each record and each key once, however many OSDs and buckets there are.
+//!
+//! The first walk after a change of OSDs is a *survey*. It never waits for space in the queue, so it soon finds the stripes in most danger.
+//! Further walks feed what it had to pass over to the queue, one number of spare shards at a time. The next survey interrupts them.
 //! What it leaves out: repairing.
 
-use crate::mend::{code_of, improves, shards_down};
+use crate::codes::differs;
+use crate::cursor::{Cursor, KEYS};
+use crate::mend::{shards_down, shards_on};
 use crate::queue::Job;
+use crate::records::BucketCode;
 use crate::repair::Shared;
+use futures::future::join_all;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_client::Standing;
 use holdfast_objstore_proto::shard::ShardKey;
 use holdfast_objstore_proto::{OsdId, StripeId, StripeMeta};
 use parking_lot::Mutex;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,8 +29,6 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// Keys of one OSD looked at in one step.
-const KEYS: usize = 1024;
 /// After a step that metadata did not answer.
 const PAUSE: Duration = Duration::from_secs(1);
 /// A walk that only recounts the stranded stripes waits this many times as long as the last walk took.
@@ -42,6 +49,7 @@ pub(crate) struct Walks {
     /// OSDs that were out of service when the last walk that ended began, and that no stripe named.
     unnamed: Mutex<BTreeSet<OsdId>>,
     asked: Notify,
+    survey: Notify,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -50,6 +58,13 @@ pub(crate) struct WalkState {
     pub under_way: bool,
     /// Another was asked for since it began.
     pub again: bool,
+    /// The walk that was asked for is a survey, and the one that runs is.
+    pub survey_asked: bool,
+    pub is_survey: bool,
+    /// The fewest spare shards among the stripes that the last walk passed over.
+    pub backlog: Option<u8>,
+    /// Stripes that had been re-encoded when the last walk began, if that walk found a changed bucket unfinished.
+    pub reencoded: Option<u64>,
     /// Walks begun, and the last of them that ended.
     pub begun: u64,
     pub ended: u64,
@@ -74,12 +89,26 @@ impl Walks {
         let mut s = self.state.lock();
         s.under_way = std::mem::take(&mut s.again);
         s.begun += s.under_way as u64;
+        s.is_survey = std::mem::take(&mut s.survey_asked);
         s.under_way
     }
 
-    fn end(&self, passed_over: u64) {
+    fn end(&self, passed_over: u64, backlog: Option<u8>) {
         let mut s = self.state.lock();
-        (s.ended, s.passed_over) = (s.begun, passed_over);
+        (s.ended, s.passed_over, s.backlog) = (s.begun, passed_over, backlog);
+        s.again |= backlog.is_some();
+    }
+
+    pub fn ask_survey(&self) {
+        self.state.lock().survey_asked = true;
+        self.survey.notify_one();
+        self.ask();
+    }
+
+    async fn survey_asked(&self) {
+        while !self.state().survey_asked {
+            self.survey.notified().await;
+        }
     }
 
     /// Begins a walk, or another one after the one that runs.
@@ -104,6 +133,22 @@ impl Walks {
     pub fn serve(&self, standing: &[Standing]) {
         self.unnamed.lock().retain(|osd| standing.iter().any(|s| s.osd == *osd && !s.up));
     }
+}
+
+/// What one pass over the records keeps from page to page.
+#[derive(Default)]
+pub(crate) struct Scan {
+    cursors: BTreeMap<OsdId, Cursor>,
+    codes: BTreeMap<u32, Option<BucketCode>>,
+    /// The buckets with a stripe in another code.
+    mixed: BTreeSet<u32>,
+}
+
+/// How one OSD differs from a page of records.
+struct Difference {
+    absent: BTreeSet<ShardKey>,
+    extra: Vec<ShardKey>,
+    cursor: Cursor,
 }
 
 /// What one page of a walk found.
@@ -136,24 +181,28 @@ impl Shared {
                 tokio::select! {
                     biased;
                     () = self.stopped() => return,
-                    () = self.walk() => self.walks.end(passed_over),
+                    () = self.walk(passed_over) => {}
                 }
             }
         }
     }
 
-    /// One walk over everything.
-    async fn walk(&self) {
-        {
+    /// One walk over everything, unless a survey interrupts it.
+    async fn walk(&self, passed_over: u64) {
+        let (total, reencoded) = (self.records.count(), self.metrics.reencoded.get());
+        // It waits for space in the queue for stripes with up to this many spare shards.
+        let waits_for = {
             let mut s = self.walks.state.lock();
-            (s.seen, s.total, s.found_bytes, s.moved) = (0, self.records.count(), 0, self.moved.load(Ordering::Relaxed));
-        }
+            (s.seen, s.total, s.found_bytes, s.moved) = (0, total, 0, self.moved.load(Ordering::Relaxed));
+            (!s.is_survey).then_some(s.backlog.unwrap_or(u8::MAX))
+        };
+        let (reencodings, mut scan, mut backlog) = (self.records.reencodings().unwrap_or_default(), Scan::default(), None::<u8>);
         let out = |standing: Vec<Standing>| standing.into_iter().filter(|s| !s.up).map(|s| s.osd);
         let mut unnamed: BTreeSet<OsdId> = out(self.objects.standing()).collect();
-        let (mut after, mut stranded, started) = (None, 0, Instant::now());
+        let (mut after, mut stranded, mut worked) = (None, 0, Duration::ZERO);
         loop {
             let begun = Instant::now();
-            let page = match self.page(after).await {
+            let page = match self.page(&mut scan, after).await {
                 Ok(page) => page,
                 Err(why) => {
                     self.note_error("walk", &why);
@@ -173,19 +222,37 @@ impl Shared {
                 });
             }
             stranded += self.count_stranded(&page);
+            let took = begun.elapsed();
             for job in page.lacking {
-                self.queue.push_in_time(job).await;
+                let spare = job.spare();
+                if Some(spare) <= waits_for {
+                    tokio::select! {
+                        biased;
+                        () = self.queue.push_in_time(job) => {}
+                        () = self.walks.survey_asked() => return,
+                    }
+                } else if !self.queue.push(job) {
+                    backlog = Some(backlog.map_or(spare, |fewest| fewest.min(spare)));
+                }
             }
+            worked += took;
             if page.last.is_none() {
+                let (unfinished, finished): (Vec<_>, Vec<_>) = reencodings.into_iter().partition(|r| scan.mixed.contains(&r.bucket));
+                for done in finished {
+                    if let Err(why) = self.records.finish_reencoding(done).await {
+                        self.note_error("walk", &why);
+                    }
+                }
                 {
                     let mut s = self.walks.state.lock();
-                    (s.stranded, s.recount_at) = (stranded, Some(Instant::now() + started.elapsed() * RECOUNT_PAUSE_FACTOR));
+                    (s.stranded, s.recount_at) = (stranded, Some(Instant::now() + worked * RECOUNT_PAUSE_FACTOR));
+                    s.reencoded = (!unfinished.is_empty()).then_some(reencoded);
                 }
                 *self.walks.unnamed.lock() = out(self.objects.standing()).filter(|osd| unnamed.contains(osd)).collect();
-                return;
+                return self.walks.end(passed_over, backlog);
             }
             after = page.last;
-            self.pace.after(begun.elapsed()).await;
+            self.pace.after(took).await;
         }
     }
 
@@ -203,6 +270,16 @@ impl Shared {
         walk.stranded > 0 && !walk.under_way && walk.recount_at <= Some(Instant::now()) && walk.total != self.records.count()
     }
 
+    /// Whether all stripes that the last walk found in a former code may have been rewritten. Another walk then confirms it.
+    pub(crate) fn may_have_reencoded(&self) -> bool {
+        self.walks.state().reencoded.is_some_and(|before| before != self.metrics.reencoded.get()) && self.is_idle()
+    }
+
+    /// Whether a changed bucket waits for a walk: for late writers, or for space or OSDs.
+    pub(crate) fn is_reencoding_due(&self) -> bool {
+        self.is_idle() && self.walks.state().recount_at <= Some(Instant::now()) && self.records.reencodings().is_ok_and(|r| !r.is_empty())
+    }
+
     /// Whether what an OSD out of service had has been moved since a walk last saw a stripe name it, and nothing is left to do: another one
     /// may find that it is named no more.
     pub(crate) fn may_have_emptied(&self) -> bool {
@@ -211,66 +288,83 @@ impl Shared {
     }
 
     /// The next page after `after`: its stripes, and what lacks. Drops what nothing names.
-    pub(crate) async fn page(&self, after: Option<StripeId>) -> Result<Page, String> {
-        if after.is_none() {
-            *self.codes.lock() = self.records.codes()?;
-            *self.fitted.lock() = self.fits();
-        }
-        let stripes = self.records.stripes(after, self.config.page)?;
+    pub(crate) async fn page(&self, scan: &mut Scan, after: Option<StripeId>) -> Result<Page, String> {
+        let (stripes, buckets): (Vec<_>, Vec<_>) = self.records.stripes(after, self.config.page)?.into_iter().unzip();
         let last = (stripes.len() == self.config.page).then(|| stripes.last().map(|s| s.id)).flatten();
         let standing = self.objects.standing();
-        let mut lacking: BTreeMap<StripeId, u64> = BTreeMap::new();
         // Listing an external store costs money, and it has a collector of its own.
-        for osd in standing.iter().filter(|s| s.up && s.osd != OsdId::EXTERNAL) {
-            let mut named: BTreeSet<ShardKey> = BTreeSet::new();
-            for stripe in &stripes {
-                let shard = stripe.osds.iter().position(|o| *o == osd.osd);
-                named.extend(shard.map(|shard| ShardKey { stripe: stripe.id, shard: shard as u8 }));
+        let listed = standing.iter().filter(|s| s.up && s.osd != OsdId::EXTERNAL);
+        let mut named: BTreeMap<OsdId, BTreeSet<ShardKey>> = listed.map(|s| (s.osd, BTreeSet::new())).collect();
+        for stripe in &stripes {
+            for (shard, osd) in (0..).zip(&stripe.osds) {
+                if let Some(keys) = named.get_mut(osd) {
+                    keys.insert(ShardKey { stripe: stripe.id, shard });
+                }
             }
-            let extra = self.against(osd.osd, after, last, &mut named).await?;
-            for key in named {
+        }
+        // After an error the page is read again, with new cursors.
+        let (mut before, mut cursors) = (std::mem::take(&mut scan.cursors), BTreeMap::new());
+        let compared: Vec<_> = named.iter().map(|(osd, named)| self.against(*osd, before.remove(osd), after, last, named)).collect();
+        let mut lacking: BTreeMap<StripeId, u64> = BTreeMap::new();
+        for (osd, difference) in named.keys().zip(join_all(compared).await) {
+            let Difference { absent, extra, cursor } = difference?;
+            for key in absent {
                 *lacking.entry(key.stripe).or_default() |= 1 << key.shard;
             }
-            self.drop_unnamed(osd.osd, extra).await?;
+            self.drop_unnamed(*osd, extra).await?;
+            cursors.insert(*osd, cursor);
         }
-        let jobs = stripes.iter().filter_map(|stripe| {
+        let mut jobs = Vec::new();
+        for (stripe, bucket) in stripes.iter().zip(buckets).filter(|(stripe, _)| !stripe.is_bare()) {
+            let code = match scan.codes.entry(bucket) {
+                Entry::Occupied(known) => *known.get(),
+                Entry::Vacant(unknown) => *unknown.insert(self.bucket_code(bucket)?),
+            };
+            let other_code = code.filter(|code| differs(stripe, *code));
+            scan.mixed.extend(other_code.map(|_| bucket));
             let lacks = lacking.get(&stripe.id).copied().unwrap_or(0);
-            let look = lacks != 0 || self.can_improve(stripe, &standing);
-            (look && !stripe.osds.is_empty()).then(|| Job::of(stripe, lacks).without(shards_down(stripe, &standing)))
-        });
-        Ok(Page { last, lacking: jobs.collect(), stripes })
+            if lacks != 0 || self.is_misplaced(stripe, &standing) || other_code.is_some_and(|code| self.new_code_in(stripe, code).is_some())
+            {
+                jobs.push(Job::of(stripe, lacks).without(shards_down(stripe, &standing)));
+            }
+        }
+        scan.cursors = cursors;
+        Ok(Page { last, lacking: jobs, stripes })
     }
 
-    /// Takes what the OSD holds between the two stripes off `named`; answers what it holds beside that.
+    /// Compares what the OSD holds between the two stripes with `named`. `cursor` is where the page before ended.
     async fn against(
         &self,
         osd: OsdId,
+        mut cursor: Option<Cursor>,
         after: Option<StripeId>,
         last: Option<StripeId>,
-        named: &mut BTreeSet<ShardKey>,
-    ) -> Result<Vec<ShardKey>, String> {
-        let mut extra = Vec::new();
-        let mut from = after.map(|stripe| ShardKey { stripe, shard: u8::MAX });
+        named: &BTreeSet<ShardKey>,
+    ) -> Result<Difference, String> {
         loop {
-            let keys = self.objects.holdings(osd, from, KEYS).await.map_err(|e| format!("{osd}: {e}"))?;
-            let more = keys.len() == KEYS;
-            for key in keys {
-                if last.is_some_and(|last| key.stripe > last) {
-                    return Ok(extra);
+            let is_fresh = cursor.is_none();
+            let mut at = cursor.take().unwrap_or_else(|| Cursor::after(after.map(|stripe| ShardKey { stripe, shard: u8::MAX })));
+            let (mut absent, mut extra) = (named.clone(), Vec::new());
+            loop {
+                while let Some(key) = at.take(last) {
+                    if !absent.remove(&key) {
+                        extra.push(key);
+                    }
                 }
-                from = Some(key);
-                if !named.remove(&key) {
-                    extra.push(key);
+                if at.buffered() > 0 || at.is_exhausted {
+                    break;
                 }
+                // An OSD with much garbage must not fill memory.
+                if extra.len() >= KEYS * 16 {
+                    self.drop_unnamed(osd, std::mem::take(&mut extra)).await?;
+                }
+                at.extend(self.objects.holdings(osd, at.listed, KEYS).await.map_err(|e| format!("{osd}: {e}"))?);
+                tokio::task::yield_now().await;
             }
-            if !more {
-                return Ok(extra);
+            // Keys that were listed before the records were read do not prove that a shard is absent.
+            if is_fresh || absent.is_empty() {
+                return Ok(Difference { absent, extra, cursor: at });
             }
-            // One with much garbage must not fill memory: the rest of it is met by the next walk.
-            if extra.len() >= KEYS * 16 {
-                self.drop_unnamed(osd, std::mem::take(&mut extra)).await?;
-            }
-            tokio::task::yield_now().await;
         }
     }
 
@@ -303,29 +397,10 @@ impl Shared {
         Ok(())
     }
 
-    /// Whether the record alone shows that the stripe needs repair.
-    pub(crate) fn can_improve(&self, stripe: &StripeMeta, standing: &[Standing]) -> bool {
-        stripe.missing != 0 || self.misplaced(stripe, standing) || self.objects.crowded(stripe) != 0 || self.narrow(stripe)
-    }
-
-    /// A shard lies on an OSD that is to be left, or that was removed, and there is another that could take it.
-    fn misplaced(&self, stripe: &StripeMeta, standing: &[Standing]) -> bool {
-        let stays = |osd: &OsdId| standing.iter().any(|s| s.osd == *osd && !s.leaving);
+    /// Whether the record alone shows that a shard is missing, or that another OSD should have one.
+    pub(crate) fn is_misplaced(&self, stripe: &StripeMeta, standing: &[Standing]) -> bool {
+        let leaves = shards_on(stripe, standing, |osd| osd.is_none_or(|osd| osd.leaving)) != 0;
         let other = |s: &Standing| s.up && !s.leaving && !stripe.osds.contains(&s.osd);
-        !stripe.osds.iter().all(stays) && standing.iter().any(other)
-    }
-
-    /// It was perhaps written narrower than its bucket's code, and something wider fits now.
-    pub(crate) fn narrow(&self, stripe: &StripeMeta) -> bool {
-        let codes = self.codes.lock().clone();
-        let wider = |code| {
-            code_of(code, stripe.len) != stripe.code
-                && self.objects.fitting(code, stripe.len).is_some_and(|fits| improves(fits, stripe.code))
-        };
-        // Few stripes need the second question.
-        codes.iter().any(|(_, code)| wider(*code)) && {
-            let bucket = self.records.bucket(stripe.id).ok().flatten();
-            codes.iter().any(|(of, code)| Some(*of) == bucket && wider(*code))
-        }
+        stripe.missing != 0 || (leaves && standing.iter().any(other)) || self.objects.crowded(stripe) != 0
     }
 }

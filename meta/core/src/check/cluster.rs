@@ -1,10 +1,13 @@
-//! Checks the access keys, and the cluster map against its secrets and its OSD bitmap.
+//! Checks the access keys, the re-encodings, and the cluster map against its secrets and its OSD bitmap.
 
 use super::Report;
 use crate::cluster::UsableOsds;
 use crate::keys;
+use crate::record::BucketRecord;
+use crate::reencoding::Reencoding;
 use holdfast_objstore_proto::access::StoredKey;
 use holdfast_objstore_proto::cluster::{ClusterMap, Secrets};
+use std::collections::BTreeMap;
 
 pub(super) fn check(report: &mut Report) {
     for (id, stored) in report.all::<StoredKey>(keys::ACCESS_KEY) {
@@ -12,6 +15,12 @@ pub(super) fn check(report: &mut Report) {
     }
     report.all::<crate::AutomaticCodes>(keys::AUTOMATIC_CODES);
     report.all::<u8>(keys::REPAIR_SHARE);
+    let buckets: BTreeMap<_, _> = report.all::<BucketRecord>(keys::BUCKET).into_iter().collect();
+    for (id, row) in report.all::<Reencoding>(keys::REENCODING) {
+        report.expect(buckets.get(&id).is_some_and(|bucket| bucket.code == row.code), || {
+            format!("the re-encoding {id:02x?} contradicts its bucket")
+        });
+    }
     let maps = report.all::<ClusterMap>(keys::CLUSTER_MAP);
     let secrets = report.all::<Secrets>(keys::CLUSTER_SECRETS);
     let usable = report.all::<UsableOsds>(keys::USABLE_OSDS);

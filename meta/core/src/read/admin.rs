@@ -85,6 +85,12 @@ pub fn stripes(kv: &dyn KvRead, after: Option<StripeId>, max: usize) -> Result<M
     Ok(Ok(found.iter().map(|(_, v)| decode::<StripeRecord>(v).map(|r| r.meta)).collect::<Result<_, _>>()?))
 }
 
+/// The same, each with the bucket that it was published in.
+pub fn stripes_with_buckets(kv: &dyn KvRead, after: Option<StripeId>, max: usize) -> Result<Vec<(Arc<StripeMeta>, BucketId)>, StateError> {
+    let found = page(kv, keys::STRIPE, after.map(keys::stripe), max)?;
+    found.iter().map(|(_, v)| decode::<StripeRecord>(v).map(|r| (r.meta, r.bucket))).collect()
+}
+
 /// For each id: is it referred to, does it wait for its deletion, or may a living session still publish it? All others may be deleted at the
 /// OSDs at once. One that waits is not for anybody else to delete: readers may still have a map that names it.
 pub fn stripes_live(kv: &dyn KvRead, stripes: &[StripeId]) -> Result<MetaResult<Vec<bool>>, StateError> {

@@ -5,7 +5,7 @@
 use super::Service;
 use holdfast_meta_core::read;
 use holdfast_objstore_proto::meta::{Bucket, Command, MetaError, MetaResult, Reply};
-use holdfast_objstore_proto::{BucketId, StripeId, StripeMeta};
+use holdfast_objstore_proto::{BucketId, Code, StripeId, StripeMeta};
 use std::sync::Arc;
 
 impl Service {
@@ -36,6 +36,21 @@ impl Service {
 
     pub fn all_buckets(&self) -> MetaResult<Vec<Bucket>> {
         self.core.view(|kv| read::buckets(kv))
+    }
+
+    /// As [`Service::stripes`], each with the bucket that it was published in.
+    pub fn stripes_with_buckets(&self, after: Option<StripeId>, max: usize) -> MetaResult<Vec<(Arc<StripeMeta>, BucketId)>> {
+        self.read(|kv| read::stripes_with_buckets(kv, after, max))
+    }
+
+    /// The bucket's code, and whether an operator has changed it.
+    pub fn target_code(&self, bucket: BucketId) -> MetaResult<Option<(Code, bool)>> {
+        self.read(|kv| holdfast_meta_core::target_code(kv, bucket))
+    }
+
+    /// The buckets that may have stripes in another code, each with its pending index.
+    pub fn pending_reencodings(&self) -> MetaResult<Vec<(BucketId, u64)>> {
+        self.read(holdfast_meta_core::pending_reencodings)
     }
 
     /// The operator's choice of repair's share, in percent.

@@ -202,6 +202,10 @@ impl Cluster {
             return 0;
         }
         let shards: SmallVec<[Site; 6]> = (0..stripe.osds.len()).map(|i| slots.site_of(stripe, i)).collect();
+        // The usual stripe on many hosts needs no look at the other OSDs.
+        if shards.iter().enumerate().all(|(at, site)| shards[..at].iter().all(|other| other.host != site.host)) {
+            return 0;
+        }
         let free: SmallVec<[Site; 16]> = self.free_for(stripe, &slots).iter().map(|s| s.site).collect();
         placement::crowded(&shards, &free)
     }

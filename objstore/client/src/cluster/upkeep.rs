@@ -142,10 +142,7 @@ impl Cluster {
         for (shard, answer) in join_all(looks).await {
             let bit = 1 << shard;
             match answer {
-                Some(Ok(head)) if head.digest == stripe.digest => {
-                    seen.good |= bit;
-                    seen.bucket = head.hint.bucket;
-                }
+                Some(Ok(head)) if head.digest == stripe.digest => seen.good |= bit,
                 Some(Ok(_) | Err(shard::Error::NotFound { .. })) => seen.absent |= bit,
                 Some(Err(shard::Error::Corrupt { .. })) => seen.corrupt |= bit,
                 None | Some(Err(_)) => seen.down |= bit,

@@ -25,7 +25,7 @@ pub struct Bucket {
     pub created: TimeNs,
 }
 
-/// A change of the codes that nobody chose, which follow the layout of a networked cluster.
+/// A change of codes. Those that nobody chose follow the layout of a networked cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CodeChange {
     /// The founder has this default code without having chosen it. No effect once the cluster has a map.
@@ -34,4 +34,8 @@ pub enum CodeChange {
     DefaultChosen,
     /// Gives [`HOME`] this code, if nobody chose its code and it is empty.
     Home(Code),
+    /// An operator gives the bucket this code, for new and for stored data.
+    Bucket(BucketId, Code),
+    /// A scan found all stripes of the bucket in its code. No effect unless the bucket is still pending since this log index.
+    Reencoded(BucketId, u64),
 }

@@ -4,5 +4,6 @@ mod faults;
 mod mending;
 mod networked;
 mod rig;
+mod scanning;
 mod scrubbing;
 mod throttled;

@@ -1,9 +1,10 @@
 //! Hosts with real OSDs on a simulated network, with one client and one leader.
 
-mod membership;
+pub mod membership;
 mod outages;
 mod pacing;
 mod protocol;
+mod reencoding;
 mod wide;
 
 use crate::rig::{BUCKET, CODE, Kept, Map};
@@ -160,7 +161,11 @@ impl Lab {
 
     /// Starts repair under a new leader.
     async fn repair(&mut self) -> Arc<Repair> {
-        let (leader, config) = (self.elect().await, Config { page: 16, ..Config::networked() });
+        self.repair_with(Config { page: 16, ..Config::networked() }).await
+    }
+
+    async fn repair_with(&mut self, config: Config) -> Arc<Repair> {
+        let leader = self.elect().await;
         let repair = Repair::new(leader.objects(), self.map.clone(), Arc::new(ManualClock::default()), Arc::new(Kept::default()), config);
         leader.attach_repair(&repair.sink());
         repair.start();
@@ -172,7 +177,7 @@ impl Lab {
         for _ in 0..count {
             self.next += 1;
             let mut write = stripe(self.next, code, len);
-            write.hint.bucket = if code == CODE { BUCKET } else { 0 };
+            write.hint.bucket = BUCKET;
             self.map.open.lock().insert(write.id);
             written.push(self.client.write(write).await.unwrap());
         }

@@ -11,12 +11,13 @@ use holdfast_objstore_client::{Cluster, Config as ClientConfig, DownOsd, Error, 
 use holdfast_objstore_osd::{Config as OsdConfig, FormatOptions, Osd};
 use holdfast_objstore_proto::shard::{Hint, ShardKey, ShardService};
 use holdfast_objstore_proto::{Code, DeviceId, OsdId, StripeId, StripeMeta};
-use holdfast_objstore_repair::{Config, Records, Repair, ScrubState, ScrubStore};
+use holdfast_objstore_repair::{BucketCode, Config, Records, Reencoding, Repair, ScrubState, ScrubStore};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 pub const CODE: Code = Code::new(4, 2);
@@ -39,17 +40,38 @@ pub struct Map {
     /// The bucket's code, if it is not [`CODE`].
     pub code: Mutex<Option<Code>>,
     pub repair_share: Mutex<Option<u8>>,
+    /// An operator has changed the code. The inner value is set while the change is pending.
+    pub changed: Mutex<Option<Option<u64>>>,
+    /// The stripes are spread over this many further buckets.
+    pub more_buckets: AtomicU32,
+    /// Records of stripes and buckets that were read.
+    pub reads: AtomicU64,
+}
+
+impl Map {
+    pub fn change_code(&self, code: Code) {
+        *self.code.lock() = Some(code);
+        *self.changed.lock() = Some(Some(code.n() as u64));
+    }
+
+    fn bucket_of(&self, id: StripeId) -> u32 {
+        BUCKET + id.counter as u32 % (self.more_buckets.load(Ordering::Relaxed) + 1)
+    }
 }
 
 impl Records for Map {
     fn stripe(&self, id: StripeId) -> Result<Option<Arc<StripeMeta>>, String> {
+        self.reads.fetch_add(1, Ordering::Relaxed);
         Ok(self.stripes.lock().get(&id).cloned())
     }
     fn bucket(&self, id: StripeId) -> Result<Option<u32>, String> {
-        Ok(self.stripes.lock().contains_key(&id).then_some(BUCKET))
+        Ok(self.stripe(id)?.map(|_| self.bucket_of(id)))
     }
-    fn stripes(&self, after: Option<StripeId>, max: usize) -> Result<Vec<Arc<StripeMeta>>, String> {
-        Ok(self.stripes.lock().values().filter(|s| after.is_none_or(|a| s.id > a)).take(max).cloned().collect())
+    fn stripes(&self, after: Option<StripeId>, max: usize) -> Result<Vec<(Arc<StripeMeta>, u32)>, String> {
+        let (stripes, from) = (self.stripes.lock(), after.map_or(Bound::Unbounded, Bound::Excluded));
+        let page: Vec<_> = stripes.range((from, Bound::Unbounded)).take(max).map(|(id, s)| (s.clone(), self.bucket_of(*id))).collect();
+        self.reads.fetch_add(page.len() as u64, Ordering::Relaxed);
+        Ok(page)
     }
     fn missing(&self, after: Option<StripeId>, max: usize) -> Result<Vec<Arc<StripeMeta>>, String> {
         Ok(self.stripes.lock().values().filter(|s| s.missing != 0 && after.is_none_or(|a| s.id > a)).take(max).cloned().collect())
@@ -61,8 +83,16 @@ impl Records for Map {
     fn may_be_old(&self) -> bool {
         self.old.load(Ordering::Relaxed)
     }
-    fn codes(&self) -> Result<Vec<(u32, Code)>, String> {
-        Ok(vec![(BUCKET, self.code.lock().unwrap_or(CODE))])
+    fn code(&self, _: u32) -> Result<Option<BucketCode>, String> {
+        self.reads.fetch_add(1, Ordering::Relaxed);
+        Ok(Some(BucketCode { code: self.code.lock().unwrap_or(CODE), is_changed: self.changed.lock().is_some() }))
+    }
+    fn reencodings(&self) -> Result<Vec<Reencoding>, String> {
+        Ok(self.changed.lock().flatten().map(|since| Reencoding { bucket: BUCKET, since }).into_iter().collect())
+    }
+    fn finish_reencoding(&self, done: Reencoding) -> BoxFuture<'_, Result<(), String>> {
+        self.changed.lock().iter_mut().for_each(|pending| _ = pending.take_if(|since| *since == done.since));
+        Box::pin(async { Ok(()) })
     }
     fn repair_share(&self) -> Result<Option<u8>, String> {
         Ok(*self.repair_share.lock())

@@ -93,6 +93,7 @@ async fn the_data_of_a_single_host_spreads_when_the_cluster_grows() {
 #[tokio::test(start_paused = true)]
 async fn stripes_without_parity_are_rebalanced_too() {
     let mut lab = Lab::new(&[1]).await;
+    *lab.map.code.lock() = Some(Code::new(1, 0));
     let written = lab.write(60, Code::new(1, 0), 100).await;
     lab.publish(written).await;
     let repair = lab.repair().await;
@@ -135,11 +136,11 @@ async fn a_swap_with_an_unknown_outcome_discards_nothing() {
 
 /// Stripe ids below `end` are closed.
 #[derive(Default)]
-struct Closed {
-    map: Arc<Map>,
-    end: Mutex<u64>,
-    changed: Notify,
-    looked_up: Mutex<Vec<StripeRange>>,
+pub struct Closed {
+    pub map: Arc<Map>,
+    pub end: Mutex<u64>,
+    pub changed: Notify,
+    pub looked_up: Mutex<Vec<StripeRange>>,
 }
 
 impl Ranges for Closed {
@@ -151,7 +152,9 @@ impl Ranges for Closed {
     }
     fn held_in(&self, range: StripeRange) -> Result<Vec<StripeId>, String> {
         self.looked_up.lock().push(range);
-        Ok(self.map.stripes.lock().keys().copied().filter(|id| range.contains(*id)).collect())
+        let held: Vec<_> = self.map.stripes.lock().range(range.first..).map(|(id, _)| *id).take_while(|id| range.contains(*id)).collect();
+        self.map.reads.fetch_add(held.len() as u64, Ordering::Relaxed);
+        Ok(held)
     }
     fn more_closed(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.changed.notified())

@@ -54,7 +54,7 @@ impl Clients {
     }
 }
 
-async fn until(mut is: impl FnMut() -> bool) {
+pub async fn until(mut is: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(600);
     while !is() {
         assert!(Instant::now() < deadline);
