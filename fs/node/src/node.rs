@@ -110,7 +110,8 @@ impl Node {
         } = deps;
         let served = Arc::new(Mutex::new(machine.osds().into_iter().map(|osd| osd.service).collect::<Vec<_>>()));
         let osds = served.clone();
-        network.serve(Service::Shard, ShardServer::new(move || osds.lock().clone()));
+        let shards = ShardServer::new(move || osds.lock().clone());
+        network.serve(Service::Shard, shards.clone());
         if let Some(replica) = &replica {
             replica.serve(&*network);
             replica.relay(network.clone());
@@ -140,6 +141,7 @@ impl Node {
             heartbeats_sent: Activity::default(),
             maps_stored: Activity::default(),
         });
+        shards.rebuild_from(&node.client.objects());
         let leading = tokio::spawn(node.clone().lead());
         let _control = control.enter();
         network.serve(Service::Cluster, Arc::new(serve::Server(Arc::downgrade(&node))));

@@ -9,6 +9,7 @@ mod cache;
 mod config;
 mod confirm;
 mod decode;
+mod delegate;
 mod delete;
 mod encoded;
 mod external;

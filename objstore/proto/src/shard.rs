@@ -2,7 +2,7 @@
 
 use crate::cluster::{HostId, Term};
 use crate::stripe::shard_bytes;
-use crate::{Code, Codec, DeviceId, InodeId, OsdId, SessionEpoch, SessionId, StripeId, StripeRange};
+use crate::{Code, Codec, DeviceId, InodeId, OsdId, SessionEpoch, SessionId, StripeId, StripeMeta, StripeRange};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use serde::{Deserialize, Serialize};
@@ -67,6 +67,18 @@ pub struct ShardPut {
     /// CRC32C of each block of `data`.
     pub crcs: Arc<[u32]>,
     /// A copy that lets other shards die: it may take the room that is kept for such.
+    pub background: bool,
+}
+
+/// A shard that the node of its new OSD makes from the other shards.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ShardRebuild {
+    /// Where the other shards are.
+    pub stripe: Arc<StripeMeta>,
+    pub head: ShardHead,
+    /// The shard's present copy is good, so it can be copied instead of decoded.
+    pub readable: bool,
+    /// As in [`ShardPut`].
     pub background: bool,
 }
 
@@ -175,6 +187,11 @@ pub trait ShardService: Send + Sync + 'static {
         let _ = term;
         let why = self.failure().unwrap_or_else(|| "it cannot record leader terms".into());
         Box::pin(std::future::ready(Err(Error::Down { osd: self.osd(), why })))
+    }
+    /// As `put`, but the OSD's node fetches the bytes itself. `false` means that it cannot, and that the caller should send them.
+    fn rebuild(&self, rebuild: ShardRebuild) -> BoxFuture<'_, Result<bool>> {
+        let _ = rebuild;
+        Box::pin(std::future::ready(Ok(false)))
     }
     /// `None` for a local OSD.
     fn remote(&self) -> Option<RemoteState> {

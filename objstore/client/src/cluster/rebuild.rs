@@ -17,7 +17,7 @@ use holdfast_objstore_base::failpoint;
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_ec::layout::Piece;
 use holdfast_objstore_ec::placement::{self, Candidate, Site};
-use holdfast_objstore_proto::shard::{self, FlushToken, Hint, OsdSpace, ShardHead, ShardKey, ShardPut, TASK_SESSION};
+use holdfast_objstore_proto::shard::{self, FlushToken, Hint, OsdSpace, ShardHead, ShardKey, ShardPut, ShardRebuild, TASK_SESSION};
 use holdfast_objstore_proto::{OsdId, SessionEpoch, SessionId, StripeMeta};
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -48,7 +48,7 @@ impl Cluster {
             homes.retain(|home| only.is_none_or(|only| home.osd == only));
             homes
         };
-        let wanted: SmallVec<[usize; 4]> = (0..stripe.code.n()).filter(|i| r.shards >> i & 1 == 1).collect();
+        let mut wanted: SmallVec<[usize; 4]> = (0..stripe.code.n()).filter(|i| r.shards >> i & 1 == 1).collect();
         assert!(!wanted.is_empty(), "a rebuild names shards");
         let mut record = (**stripe).clone();
         let mut homeless = wanted.clone();
@@ -59,34 +59,50 @@ impl Cluster {
                 need: stripe.code.n(),
             });
         }
+        let author = self.author(stripe, r.task).await;
+        let head_of = |shard: usize, (session, epoch, hint): (SessionId, SessionEpoch, Hint)| ShardHead {
+            key: ShardKey { stripe: stripe.id, shard: shard as u8 },
+            codec: stripe.codec,
+            code: stripe.code,
+            stripe_len: stripe.len,
+            digest: stripe.digest,
+            session,
+            epoch,
+            hint,
+        };
+        let mut made = 0;
+        if let (Ok(author), Some(Role::Leader(_)), 1..) = (&author, self.role, r.task) {
+            for shard in wanted.clone() {
+                let Some(home) = homes_for(&record, shard).into_iter().next() else { continue };
+                let (readable, background) = (r.readable >> shard & 1 == 1, home.osd == stripe.osds[shard]);
+                if self.delegate(&home, ShardRebuild { stripe: stripe.clone(), head: head_of(shard, *author), readable, background }).await
+                {
+                    self.note_rebuilt(&mut record, shard, home.osd);
+                    wanted.retain(|other| *other != shard);
+                    made += 1;
+                }
+            }
+            if made > 0 && wanted.iter().all(|shard| homes_for(&record, *shard).is_empty()) {
+                return Ok(Arc::new(record));
+            }
+        }
         // A writer does not wait behind repair.
         let _memory = if r.task == 0 { None } else { Some(self.reserve_memory(stripe).await) };
         let mut faults = Faults::new();
-        let bytes = self.shards_of(&r, &wanted, &mut faults).await?;
-        let (session, epoch, hint) = self.author(stripe, r.task).await?;
-        let mut made = 0;
+        let bytes = match self.shards_of(&r, &wanted, &mut faults).await {
+            Err(_) if made > 0 => return Ok(Arc::new(record)),
+            bytes => bytes?,
+        };
+        let author = author?;
         for (shard, data) in wanted.into_iter().zip(bytes) {
-            let crcs: Arc<[u32]> = data.chunks(BLOCK).map(crc32c).collect();
-            let head = ShardHead {
-                key: ShardKey { stripe: stripe.id, shard: shard as u8 },
-                codec: stripe.codec,
-                code: stripe.code,
-                stripe_len: stripe.len,
-                digest: stripe.digest,
-                session,
-                epoch,
-                hint,
-            };
+            let (head, crcs) = (head_of(shard, author), data.chunks(BLOCK).map(crc32c).collect());
             let mut put = ShardPut { head, data, crcs, background: false };
             for home in homes_for(&record, shard).into_iter().take(HOMES_MAX) {
                 // It had room for it before, if perhaps in another order: what is kept back there makes up for that.
                 put.background = home.osd == stripe.osds[shard];
                 match self.place_shard(&home, &put).await {
                     Ok(()) => {
-                        self.metrics.rebuilt_shards.inc();
-                        self.metrics.rebuilt_bytes.inc_by(put.data.len() as u64);
-                        record.osds[shard] = home.osd;
-                        record.missing &= !(1 << shard);
+                        self.note_rebuilt(&mut record, shard, home.osd);
                         made += 1;
                         break;
                     }
@@ -113,8 +129,15 @@ impl Cluster {
         }
     }
 
+    fn note_rebuilt(&self, record: &mut StripeMeta, shard: usize, home: OsdId) {
+        self.metrics.rebuilt_shards.inc();
+        self.metrics.rebuilt_bytes.inc_by(record.shard_bytes().into());
+        record.osds[shard] = home;
+        record.missing &= !(1 << shard);
+    }
+
     /// All bytes of each wanted shard: as they stand where they can be read, else decoded.
-    async fn shards_of(&self, r: &Rebuild, wanted: &[usize], faults: &mut Faults) -> Result<Vec<Bytes>> {
+    pub(super) async fn shards_of(&self, r: &Rebuild, wanted: &[usize], faults: &mut Faults) -> Result<Vec<Bytes>> {
         let (stripe, len) = (&r.stripe, r.stripe.shard_bytes());
         let mut bytes: Vec<Option<Bytes>> = vec![None; wanted.len()];
         for (at, shard) in wanted.iter().enumerate().filter(|(_, s)| r.readable >> **s & 1 == 1) {

@@ -48,6 +48,13 @@ fn requests() -> Vec<Vec<u8>> {
         Op::List { after: Some(KEY), limit: 10 },
         Op::Drop(Versions { run: OsdRun { log_id: 4, epoch: 2 }, shards: vec![(KEY, 1)] }),
         Op::Fence(vec![range]),
+        Op::Fetch { key: KEY, offset: 0, len: 100 },
+        Op::Rebuild(holdfast_objstore_proto::shard::ShardRebuild {
+            stripe: Arc::new(StripeMeta { digest: 3, osds: [OsdId(1)].into_iter().collect(), ..StripeMeta::bare(KEY.stripe, 100) }),
+            head: head(),
+            readable: true,
+            background: false,
+        }),
         Op::Retire { range, live: vec![KEY.stripe], stamp: Stamp::default() },
     ];
     let calls = ops.into_iter().map(|op| Request::Call { term, osd: OsdId(1), op });

@@ -9,6 +9,7 @@ use super::server::NOT_OPEN;
 use super::wire::{ProbeReply, Request, Status};
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_rpc::{Channel, Error, Message, Network, Service, Target};
@@ -76,6 +77,11 @@ impl Link {
 
     pub fn status<T: Default>(&self, osd: OsdId, read: impl FnOnce(&Status) -> T) -> T {
         self.state.lock().osds.get(&osd).map(read).unwrap_or_default()
+    }
+
+    /// Whether every node understands the messages of format level 3.
+    pub fn is_at_level_3(&self) -> bool {
+        self.network.level().allows(FormatLevel::V3)
     }
 
     pub fn returns(&self) -> u64 {

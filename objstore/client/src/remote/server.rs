@@ -3,23 +3,26 @@
 use super::gate::Gate;
 use super::reports::Reports;
 use super::wire::{Answer, CallReply, Op, ProbeReply, Report, Request, Status};
-use crate::DownOsd;
+use crate::demand::maintenance;
+use crate::{Cluster, DownOsd};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_proto::cluster::{NodeId, Term};
-use holdfast_objstore_proto::shard::{self, FlushToken, ShardKey, ShardPut, ShardService};
+use holdfast_objstore_proto::shard::{self, FlushToken, ShardKey, ShardPut, ShardRebuild, ShardService};
 use holdfast_objstore_rpc::{Error, Handler, Message, Peer};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
 pub(super) const NOT_OPEN: &str = "its node has not opened it";
 /// Shorter than the caller's timeout, so that a slowed writer does not resend its request.
 const PACE_MAX: Duration = Duration::from_secs(3);
+/// Shorter than the caller's timeout, for the same reason.
+const REBUILD_MAX: Duration = Duration::from_secs(7);
 
 pub(super) type LocalOsds = Box<dyn Fn() -> Vec<Arc<dyn ShardService>> + Send + Sync>;
 
@@ -30,12 +33,34 @@ pub struct ShardServer {
     reports: Reports,
     /// The newest term that has probed. Only its leader receives reports.
     collector: Mutex<Term>,
+    sources: OnceLock<Weak<Cluster>>,
 }
 
 impl ShardServer {
     /// `osds` returns the node's current OSDs. It is called for each request.
     pub fn new(osds: impl Fn() -> Vec<Arc<dyn ShardService>> + Send + Sync + 'static) -> Arc<Self> {
-        Arc::new(Self { osds: Box::new(osds), gates: Mutex::default(), reports: Reports::default(), collector: Mutex::default() })
+        Arc::new(Self {
+            osds: Box::new(osds),
+            gates: Mutex::default(),
+            reports: Reports::default(),
+            collector: Mutex::default(),
+            sources: OnceLock::new(),
+        })
+    }
+
+    /// Lets this node rebuild the shards that it receives, from shards that it reads through `cluster`.
+    pub fn rebuild_from(&self, cluster: &Arc<Cluster>) {
+        self.sources.get_or_init(|| Arc::downgrade(cluster));
+    }
+
+    /// Makes the shard and stores it as a put of the leader would. Declines on any failure to make it: the leader then tries itself.
+    async fn rebuild(&self, osd: &dyn ShardService, gate: &Gate, term: Option<Term>, r: ShardRebuild) -> shard::Result<(Answer, Bytes)> {
+        let declined = Ok((Answer::Declined, Bytes::new()));
+        let Some(cluster) = self.sources.get().and_then(Weak::upgrade).filter(|_| osd.failure().is_none()) else { return declined };
+        let Ok(Some((put, _memory))) = tokio::time::timeout(REBUILD_MAX, maintenance(cluster.make_shard(&r))).await else {
+            return declined;
+        };
+        execute(osd, gate, term, Op::Put { head: put.head, crcs: put.crcs, background: put.background }, put.data).await
     }
 
     async fn serve(&self, peer: Peer, message: Message) -> Result<Message, Error> {
@@ -53,13 +78,17 @@ impl ShardServer {
         }
         op.validate(&message.body).map_err(|why| Error::Refused(format!("invalid shard request: {why}")))?;
         // A paced writer waits for cleaning, and does not use the device meanwhile.
-        let is_demand = term.is_none() && !matches!(op, Op::Pace { .. });
+        let is_demand = term.is_none() && !matches!(op, Op::Pace { .. } | Op::Fetch { .. });
         let (begun, received) = (Instant::now(), message.body.len());
         let (osd, gate): (Arc<dyn ShardService>, Arc<Gate>) = match (self.osds)().into_iter().find(|osd| osd.osd() == id) {
             Some(osd) => (osd, self.gates.lock().entry(id).or_default().clone()),
             None => (Arc::new(DownOsd { osd: id, why: NOT_OPEN.into() }), Arc::default()),
         };
-        let (result, body) = match execute(&*osd, &gate, term, op, message.body).await {
+        let executed = match op {
+            Op::Rebuild(rebuild) => Box::pin(self.rebuild(&*osd, &gate, term, rebuild)).await,
+            op => execute(&*osd, &gate, term, op, message.body).await,
+        };
+        let (result, body) = match executed {
             Ok((answer, body)) => (Ok(answer), body),
             Err(e) => (Err(e), Bytes::new()),
         };
@@ -104,10 +133,11 @@ async fn execute(osd: &dyn ShardService, gate: &Gate, term: Option<Term>, op: Op
             Answer::Done
         }
         Op::Flush(tokens) => Answer::Keys(flush(osd, tokens).await?),
-        Op::Get { key, offset, len } => {
+        Op::Get { key, offset, len } | Op::Fetch { key, offset, len } => {
             let read = osd.get(key, offset, len).await?;
             return Ok((Answer::Data { head: read.head, crc: crc32c(&read.data) }, read.data));
         }
+        Op::Rebuild(_) => unreachable!("a rebuild is executed as a put"),
         Op::Look(key) => Answer::Head(osd.look(key).await?),
         Op::Verify(key) => Answer::Head(osd.verify(key).await?),
         Op::List { after, limit } => Answer::Keys(osd.list(after, limit as usize).await?),

@@ -6,12 +6,13 @@
 use super::OsdLocation;
 use super::link::{Lane, Link};
 use super::wire::{Answer, CallReply, ITEMS_MAX, Op, Request};
+use crate::demand::is_maintenance;
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_proto::cluster::HostId;
 use holdfast_objstore_proto::shard::{
-    Error, FlushToken, OsdSpace, RemoteState, Result, ShardHead, ShardKey, ShardPut, ShardRead, ShardService, Stamp,
+    Error, FlushToken, OsdSpace, RemoteState, Result, ShardHead, ShardKey, ShardPut, ShardRead, ShardRebuild, ShardService, Stamp,
 };
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use holdfast_objstore_proto::{DeviceId, OsdId, StripeId, StripeRange};
@@ -42,20 +43,21 @@ impl RemoteOsd {
     }
 
     async fn call(&self, op: Op, body: Bytes) -> Result<(Answer, Bytes)> {
-        let bytes = if let Op::Get { len, .. } = op { len as usize } else { body.len() };
+        let bytes = if let Op::Get { len, .. } | Op::Fetch { len, .. } = op { len as usize } else { body.len() };
+        // A node gives up a rebuild before the second timeout, so a slow one is not started twice.
+        let first_attempt = matches!(op, Op::Rebuild(_)).into();
         let lane = if bytes >= BULK_BYTES_MIN { Lane::Bulk } else { Lane::Small };
         let request = Message::new(&Request::Call { term: self.link.role.term(), osd: self.osd, op }, body).map_err(|e| self.down(e))?;
         let (reply, body) = tokio::select! {
             biased;
             why = self.link.lost() => return Err(self.down(why)),
-            reply = self.send(request, lane) => reply.map_err(|e| self.down(e))?,
+            reply = self.send(request, lane, first_attempt) => reply.map_err(|e| self.down(e))?,
         };
         self.link.heard(self.osd, reply.status);
         Ok((reply.result?, body))
     }
 
-    async fn send(&self, request: Message, lane: Lane) -> std::result::Result<(CallReply, Bytes), rpc::Error> {
-        let mut attempt = 0;
+    async fn send(&self, request: Message, lane: Lane, mut attempt: usize) -> std::result::Result<(CallReply, Bytes), rpc::Error> {
         loop {
             let reply = self.link.channel(self.osd, lane).call(request.clone(), Duration::from_secs(TIMEOUTS_S[attempt])).await;
             attempt += 1;
@@ -124,6 +126,10 @@ impl ShardService for RemoteOsd {
         Box::pin(self.change(Op::Put { head: put.head, crcs: put.crcs, background: put.background }, put.data))
     }
 
+    fn rebuild(&self, rebuild: ShardRebuild) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move { Ok(self.link.is_at_level_3() && matches!(self.ask(Op::Rebuild(rebuild)).await?, Answer::Done)) })
+    }
+
     /// Covers only the puts since the OSD's last startup. Writers use `flush_shards`.
     fn flush(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move { self.flush_shards(Vec::new()).await.map(drop) })
@@ -141,7 +147,9 @@ impl ShardService for RemoteOsd {
 
     fn get(&self, key: ShardKey, offset: u32, len: u32) -> BoxFuture<'_, Result<ShardRead>> {
         Box::pin(async move {
-            match self.call(Op::Get { key, offset, len }, Bytes::new()).await? {
+            let op =
+                if is_maintenance() && self.link.is_at_level_3() { Op::Fetch { key, offset, len } } else { Op::Get { key, offset, len } };
+            match self.call(op, Bytes::new()).await? {
                 (Answer::Data { head, .. }, data) if head.key == key && data.len() == len as usize => Ok(ShardRead { head, data }),
                 _ => self.unexpected(),
             }

@@ -4,9 +4,9 @@ use crate::ShardFault;
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_proto::cluster::Term;
-use holdfast_objstore_proto::shard::{self, FlushToken, OsdRun, OsdSpace, ShardHead, ShardKey, Stamp, TASK_SESSION};
+use holdfast_objstore_proto::shard::{self, FlushToken, OsdRun, OsdSpace, ShardHead, ShardKey, ShardRebuild, Stamp, TASK_SESSION};
 use holdfast_objstore_proto::stripe::{STRIPE_BYTES_MAX, shard_bytes};
-use holdfast_objstore_proto::{Code, OsdId, StripeId, StripeMeta, StripeRange};
+use holdfast_objstore_proto::{Code, Codec, OsdId, StripeId, StripeMeta, StripeRange};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -56,6 +56,14 @@ pub enum Op {
         live: Vec<StripeId>,
         stamp: Stamp,
     },
+    /// A `Put` whose bytes the node makes from other shards. The answer may be `Declined`. Needs format level 3.
+    Rebuild(ShardRebuild),
+    /// A `Get` by a node that rebuilds a shard. It does not count as client demand. Needs format level 3.
+    Fetch {
+        key: ShardKey,
+        offset: u32,
+        len: u32,
+    },
 }
 
 /// A shard's version is valid until the next put or drop of that shard, and only within one run of the OSD.
@@ -78,6 +86,7 @@ pub enum Answer {
     Segments(Vec<Option<u32>>),
     Versions(Versions),
     Count(u64),
+    Declined,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -124,7 +133,7 @@ impl Op {
     pub(super) fn needs_leader(&self) -> bool {
         match self {
             Op::Put { head, .. } => head.session == TASK_SESSION,
-            op => matches!(op, Op::Versions(_) | Op::Drop(_) | Op::Fence(_) | Op::Retire { .. }),
+            op => matches!(op, Op::Versions(_) | Op::Drop(_) | Op::Fence(_) | Op::Retire { .. } | Op::Rebuild(_)),
         }
     }
 
@@ -136,6 +145,7 @@ impl Op {
         let is_range = |range: &StripeRange| range.first.counter.checked_add(range.count).is_some();
         let items = match self {
             Op::Put { head, crcs, .. } => return validate_put(head, crcs, body),
+            Op::Rebuild(rebuild) => return validate_rebuild(rebuild),
             Op::Fence(ranges) if !ranges.iter().all(is_range) => return Err("a stripe range overflows"),
             Op::Retire { range, .. } if !is_range(range) => return Err("a stripe range overflows"),
             Op::Pace { bytes } if *bytes > STRIPE_BYTES_MAX => return Err("the size exceeds a stripe"),
@@ -145,7 +155,7 @@ impl Op {
             Op::Versions(keys) => keys.len(),
             Op::Drop(versions) => versions.shards.len(),
             Op::Fence(ranges) => ranges.len(),
-            Op::Get { .. } | Op::Look(_) | Op::Verify(_) | Op::Pace { .. } | Op::Retire { .. } => 0,
+            Op::Get { .. } | Op::Fetch { .. } | Op::Look(_) | Op::Verify(_) | Op::Pace { .. } | Op::Retire { .. } => 0,
         };
         if items > ITEMS_MAX { Err("a list is too long") } else { Ok(()) }
     }
@@ -156,6 +166,17 @@ fn validate_put(head: &ShardHead, crcs: &[u32], body: &[u8]) -> Result<(), &'sta
         return Err("the shard does not match its header");
     }
     if body.chunks(BLOCK).map(crc32c).eq(crcs.iter().copied()) { Ok(()) } else { Err("block checksum mismatch") }
+}
+
+fn validate_rebuild(ShardRebuild { stripe, head, .. }: &ShardRebuild) -> Result<(), &'static str> {
+    let is_record = stripe.osds.len() == stripe.code.n() && stripe.codec == Codec::for_code(stripe.code);
+    let described = (head.key.stripe, head.codec, head.code, head.stripe_len, head.digest);
+    let matches = described == (stripe.id, stripe.codec, stripe.code, stripe.len, stripe.digest);
+    if is_record && matches && is_shard(stripe.code, stripe.len, head.key.shard) {
+        Ok(())
+    } else {
+        Err("the record does not match the header")
+    }
 }
 
 fn is_shard(code: Code, stripe_len: u32, shard: u8) -> bool {

@@ -1,5 +1,6 @@
 //! Hosts with real OSDs on a simulated network, with one client and one leader.
 
+mod distribution;
 pub mod membership;
 mod outages;
 mod pacing;
@@ -23,6 +24,8 @@ use holdfast_objstore_proto::{Code, DeviceId, OsdId, StripeMeta};
 use holdfast_objstore_repair::{Config, Repair};
 use holdfast_objstore_rpc::sim::SimNetwork;
 use holdfast_objstore_rpc::{Handler, Network, Peer, Service, Target};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,6 +41,8 @@ struct Lab {
     layout: Vec<OsdLocation>,
     disks: Vec<Arc<SimDisk>>,
     osds: Vec<Osd>,
+    /// Each host's own view of the OSDs, through which it rebuilds shards.
+    hosts: Mutex<BTreeMap<u32, Arc<RemoteCluster>>>,
     /// The client, then each leader.
     users: Vec<Arc<RemoteCluster>>,
     client: Arc<Cluster>,
@@ -78,6 +83,7 @@ impl Lab {
             disks: vec![],
             osds: vec![],
             client: user.objects(),
+            hosts: Mutex::default(),
             users: vec![user],
             map: Arc::default(),
             bug,
@@ -114,11 +120,18 @@ impl Lab {
     fn serve(&self, host: u32) {
         let osds: Vec<_> = self.on(host).into_iter().map(|id| Throttled::service(&self.osds[id], self.per_call)).collect();
         let osds = move || osds.clone();
-        let mut handler: Arc<dyn Handler> = ShardServer::new(osds.clone());
+        let endpoint = self.net.endpoint(&address(host), Peer::Node(NodeId(100 + host as u64)));
+        let (server, sources) = (ShardServer::new(osds.clone()), connect(endpoint.clone(), Role::Client));
+        server.rebuild_from(&sources.objects());
+        sources.set_layout(self.layout.clone());
+        if let Some(before) = self.hosts.lock().insert(host, sources) {
+            before.close();
+        }
+        let mut handler: Arc<dyn Handler> = server;
         if let Some(bug) = self.bug {
             handler = plant(handler, osds, bug);
         }
-        self.net.endpoint(&address(host), Peer::Node(NodeId(100 + host as u64))).serve(Service::Shard, handler);
+        endpoint.serve(Service::Shard, handler);
     }
 
     /// Restarts every host with slow disks.
@@ -129,6 +142,7 @@ impl Lab {
     }
 
     async fn announce(&self) {
+        self.hosts.lock().values().for_each(|host| host.set_layout(self.layout.clone()));
         for user in &self.users {
             user.set_layout(self.layout.clone());
             user.ready().await;
