@@ -196,6 +196,21 @@ pub enum Fs {
         #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]
         data: PathBuf,
     },
+    /// Change a bucket's erasure code. Its data is re-encoded in the background
+    #[command(after_help = "Example:\n  holdfast fs set home --code 4+2 --data ./data")]
+    Set {
+        /// Bucket name
+        name: String,
+        /// Erasure code: K data and M parity shards
+        #[arg(long, value_name = "K+M")]
+        code: Code,
+        /// Do not ask for confirmation if the new code has fewer parity shards
+        #[arg(long)]
+        yes: bool,
+        /// Any data directory of the cluster
+        #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]
+        data: PathBuf,
+    },
     /// List all buckets with their codes
     #[command(after_help = "Example:\n  holdfast fs list --data ./data")]
     List {

@@ -10,6 +10,7 @@ pub(crate) mod images;
 pub(crate) mod join;
 pub mod keys;
 pub mod member;
+pub mod setting;
 pub(crate) mod single;
 pub(crate) mod status;
 mod upkeep;

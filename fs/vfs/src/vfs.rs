@@ -240,7 +240,7 @@ impl Vfs {
         *self.code.lock()
     }
 
-    /// Reads the bucket's code again. The code of an empty `home` follows the layout of a networked cluster.
+    /// Reads the bucket's code again. An operator can change it, and that of an empty `home` follows the layout.
     pub async fn reload_code(&self) -> Result<()> {
         let meta = self.session.lock().meta.clone();
         let bucket = meta.bucket(self.bucket.name.clone()).await.map_err(crate::error::from_meta)?;

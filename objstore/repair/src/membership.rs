@@ -5,7 +5,8 @@
 
 use crate::queue::Job;
 use crate::repair::Shared;
-use holdfast_objstore_proto::StripeId;
+use holdfast_objstore_client::Site;
+use holdfast_objstore_proto::{OsdId, StripeId};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -16,6 +17,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 const RESCAN_AFTER: Duration = Duration::from_secs(30);
 const EXPECTED_MAX: usize = 1 << 16;
 const EXPECTED_PER_LOOK: usize = 1024;
+
+/// An OSD, its site, whether it responds, whether it is leaving, and how often it has returned.
+type Member = (OsdId, Site, bool, bool, u64);
 
 #[derive(Default)]
 pub(crate) struct Membership {
@@ -34,10 +38,16 @@ impl Membership {
 }
 
 impl Shared {
-    pub(crate) async fn watch_membership(&self) {
-        let (mut known, mut rescan_at) = (Vec::new(), None);
+    /// What of the OSDs starts a scan when it changes.
+    pub(crate) fn members(&self) -> Vec<Member> {
+        self.objects.usage().iter().map(|u| (u.osd, u.site, u.responsive, u.leaving, u.returns)).collect()
+    }
+
+    /// `known` is from before the first scan.
+    pub(crate) async fn watch_membership(&self, mut known: Vec<Member>) {
+        let mut rescan_at = (!known.is_empty()).then(|| Instant::now() + RESCAN_AFTER);
         loop {
-            let members: Vec<_> = self.objects.usage().iter().map(|u| (u.osd, u.site, u.responsive, u.leaving, u.returns)).collect();
+            let members = self.members();
             if members != known {
                 (known, rescan_at) = (members, Some(Instant::now() + RESCAN_AFTER));
                 self.look_at_all();

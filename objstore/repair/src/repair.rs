@@ -117,6 +117,7 @@ impl Repair {
 
     /// Begins work in the current runtime, with a walk over everything.
     pub fn start(&self) {
+        let members = self.shared.members();
         self.shared.follow_share();
         self.shared.look_at_lost();
         self.look_at_all();
@@ -130,7 +131,7 @@ impl Repair {
                 tokio::select! {
                     biased;
                     () = shared.stopped() => {}
-                    () = shared.watch_membership() => {}
+                    () = shared.watch_membership(members) => {}
                     () = shared.rebalance_on() => {}
                 }
             });

@@ -71,6 +71,20 @@ fn lease(text: &str) -> Result<Duration, String> {
     Some(duration(text)?).filter(|lease| (1..=3600).contains(&lease.as_secs())).ok_or_else(|| "a lease lasts from 1s to 1h".into())
 }
 
+/// Accepts `30`, `30%` and `0.3`.
+fn percentage(text: &str) -> Result<u8, &'static str> {
+    let text = text.trim();
+    let percent = match text.strip_suffix('%') {
+        Some(number) => number.trim_end().parse::<f64>(),
+        None => text.parse().map(|number: f64| if text.contains('.') && number <= 1.0 { number * 100.0 } else { number }),
+    };
+    percent
+        .ok()
+        .filter(|percent| (1.0..=100.0).contains(percent))
+        .map(|percent| percent.round() as u8)
+        .ok_or("give a percentage from 1% to 100%")
+}
+
 fn voter_count(text: &str) -> Result<u8, &'static str> {
     text.parse().ok().filter(|count| matches!(count, 1 | 3 | 5)).ok_or("a cluster has 1, 3 or 5 voters")
 }
@@ -81,15 +95,18 @@ pub enum Cluster {
     Token(Token),
     /// Change cluster-wide settings
     #[command(after_help = "Example:\n  holdfast cluster set --code 4+2 --data ./data")]
-    #[command(override_usage = "holdfast cluster set [--code <K+M>] [--rebuild-after <DURATION>] <DIR>")]
+    #[command(override_usage = "holdfast cluster set [--code <K+M>] [--rebuild-after <DURATION>] [--repair-share <PERCENT>] <DIR>")]
     #[command(group = ArgGroup::new("setting").required(true).multiple(true))]
     Set {
-        /// The erasure code of new buckets. Existing buckets keep theirs
+        /// The erasure code of new buckets. `holdfast fs set` changes that of an existing bucket
         #[arg(long, value_name = "K+M", group = "setting")]
         code: Option<Code>,
         /// How long a host may be down before its shards are rebuilt elsewhere, such as 10m
         #[arg(long, value_name = "DURATION", group = "setting", value_parser = duration)]
         rebuild_after: Option<Duration>,
+        /// The part of a device's time that repair takes while clients saturate it, from 1% to 100% [default: 30%]
+        #[arg(long, value_name = "PERCENT", group = "setting", value_parser = percentage)]
+        repair_share: Option<u8>,
         #[command(flatten)]
         data: DataDir,
     },

@@ -6,6 +6,7 @@ use crate::prompt;
 use anyhow::Context;
 use holdfast_fs_daemon::admin::client::Client;
 use holdfast_fs_daemon::node::member::{ClusterCommand, Recovery};
+use holdfast_fs_daemon::node::setting::Setting;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::real::RealClock;
 use serde_json::Value;
@@ -23,9 +24,12 @@ const POLLS_PER_REPORT: u64 = 20;
 pub async fn run(command: Cluster) -> anyhow::Result<()> {
     match command {
         Cluster::Token(args) => token(args).await,
-        Cluster::Set { code, rebuild_after, data } => {
+        Cluster::Set { code, rebuild_after, repair_share, data } => {
             let mut client = Client::by_data(&data).await?;
-            for command in code.map(ClusterCommand::SetCode).into_iter().chain(rebuild_after.map(ClusterCommand::SetRebuildAfter)) {
+            let share = repair_share.map(|percent| ClusterCommand::Set(Setting::RepairShare(percent)));
+            for command in
+                [code.map(ClusterCommand::SetCode), rebuild_after.map(ClusterCommand::SetRebuildAfter), share].into_iter().flatten()
+            {
                 println!("{}", text(&client.cluster(command).await?));
             }
             Ok(())
@@ -94,7 +98,7 @@ async fn voters(data: &Path, count: u8, yes: bool) -> anyhow::Result<()> {
 }
 
 /// Only a leader knows the fault tolerance, so this waits out an election.
-async fn status_from_leader(client: &mut Client) -> anyhow::Result<Value> {
+pub(super) async fn status_from_leader(client: &mut Client) -> anyhow::Result<Value> {
     let started = Instant::now();
     loop {
         let status = client.status().await?;

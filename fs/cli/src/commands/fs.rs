@@ -1,7 +1,11 @@
 //! `holdfast fs …`: buckets that are filesystems, each with a code of its own.
 
 use crate::args::Fs;
+use crate::prompt;
 use holdfast_fs_daemon::admin::client::Client;
+use holdfast_fs_daemon::node::member::ClusterCommand;
+use holdfast_fs_daemon::node::setting::Setting;
+use holdfast_objstore_proto::Code;
 use serde_json::Value;
 
 pub async fn run(command: Fs) -> anyhow::Result<()> {
@@ -14,6 +18,7 @@ pub async fn run(command: Fs) -> anyhow::Result<()> {
             report_created(&name, &client.status().await.unwrap_or_default());
             Ok(())
         }
+        Fs::Set { name, code, yes, data } => set_code(Client::by_data(&data).await?, name, code, yes).await,
         Fs::Delete { name, data } => Client::by_data(&data).await?.delete_bucket(name).await,
         Fs::List { data, json } => {
             let status = Client::by_data(&data).await?.status().await?;
@@ -27,8 +32,26 @@ pub async fn run(command: Fs) -> anyhow::Result<()> {
     }
 }
 
+async fn set_code(mut client: Client, name: String, code: Code, yes: bool) -> anyhow::Result<()> {
+    let status = super::cluster::status_from_leader(&mut client).await?;
+    if let Some(now) = bucket(&status, &name)["code"].as_str().and_then(|now| now.parse::<Code>().ok()).filter(|now| now.m > code.m) {
+        println!("each stripe of {name} survives {} lost OSDs with {now}, and would survive {} with {code}", now.m, code.m);
+        prompt::confirm("change the code", yes)?;
+    }
+    let said = client.cluster(ClusterCommand::Set(Setting::BucketCode { bucket: name.clone(), code })).await?;
+    println!("{}", super::status::text(&said));
+    if let Some(warning) = bucket(&client.status().await.unwrap_or_default(), &name)["warning"].as_str() {
+        eprintln!("warning: {warning}");
+    }
+    Ok(())
+}
+
+fn bucket<'a>(status: &'a Value, name: &str) -> &'a Value {
+    status["buckets"].as_array().into_iter().flatten().find(|bucket| bucket["name"] == name).unwrap_or(&Value::Null)
+}
+
 fn report_created(name: &str, status: &Value) {
-    let bucket = status["buckets"].as_array().into_iter().flatten().find(|bucket| bucket["name"] == name).unwrap_or(&Value::Null);
+    let bucket = bucket(status, name);
     match bucket["code"].as_str() {
         Some(code) => println!("created the bucket {name} with the code {code}"),
         None => println!("created the bucket {name}; holdfast fs list shows its code"),
@@ -43,7 +66,9 @@ pub fn table(buckets: &Value) -> String {
     let text = |v: &Value| v.as_str().unwrap_or("-").to_string();
     let mut out = format!("{:<32} {:<6} {:<6} {}\n", "BUCKET", "CODE", "SHAPE", "MOUNT");
     for b in buckets.as_array().into_iter().flatten() {
-        out.push_str(&format!("{:<32} {:<6} {:<6} {}\n", text(&b["name"]), text(&b["code"]), text(&b["shape"]), text(&b["mount"])));
+        let (name, code, shape, mount) = (text(&b["name"]), text(&b["code"]), text(&b["shape"]), text(&b["mount"]));
+        let note = if b["reencoding"] == true { " (re-encoding)" } else { "" };
+        out.push_str(&format!("{name:<32} {code:<6} {shape:<6} {mount}{note}\n"));
     }
     out
 }

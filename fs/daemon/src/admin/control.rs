@@ -9,6 +9,7 @@ use crate::node::forward::Request;
 use crate::node::images::Answer;
 use crate::node::keys::{KeyCommand, Keyring};
 use crate::node::member::ClusterCommand;
+use crate::node::setting::Setting;
 use crate::node::status::{self, merge};
 use crate::node::{LocalNode, check_name};
 use crate::storage::osds::{Change, settle};
@@ -155,8 +156,17 @@ impl Control for Cluster {
     }
 
     fn cluster(&self, command: ClusterCommand) -> BoxFuture<'static, Result<Value, String>> {
-        let r = self.node.clone();
+        let (r, mounts) = (self.node.clone(), self.mounts.clone());
         Box::pin(async move {
+            if let ClusterCommand::Set(setting) = command {
+                let (sentence, _) = r.mode.on_leader(&r, Request::Set(setting.clone())).await?;
+                // The mounts of other processes follow the cluster map.
+                if let Setting::BucketCode { bucket, .. } = setting {
+                    futures::future::join_all(mounts.list().into_iter().filter(|mount| mount.bucket == bucket).map(Mount::reload_code))
+                        .await;
+                }
+                return Ok(sentence);
+            }
             let member = r
                 .mode
                 .member()

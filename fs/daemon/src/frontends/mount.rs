@@ -81,6 +81,13 @@ impl Mount {
         (errors > 0).then(|| json!({ "mount": self.point.display().to_string(), "errors": errors }))
     }
 
+    /// After a failure the mount keeps writing its former code, and repair re-encodes those stripes.
+    pub(crate) async fn reload_code(self) {
+        if let Ok(Err(e)) = self.runtime.spawn(async move { self.vfs.reload_code().await }).await {
+            tracing::warn!("a mount could not read the new code of its bucket: {e}");
+        }
+    }
+
     async fn sync(self) -> Result<(), String> {
         let drained = self.runtime.spawn(async move { self.vfs.syncfs().await }).await;
         drained.map_err(|e| format!("the data thread ended: {e}"))?.map_err(|e| format!("some data could not be written: {e}"))

@@ -160,12 +160,22 @@ pub async fn cluster_wide(r: &LocalNode) -> Value {
     });
     merge(&mut document, fields);
     merge(&mut document, namespace(&meta));
+    mark_reencodings(&mut document, &meta, leading.as_ref().and_then(|leading| leading.service.pending_reencodings().ok()));
     weak_codes::add_warnings(&mut document, &*r.mode, &meta.buckets);
     add_local_health(&mut document, r, &meta, own_health);
     if let Some(member) = r.mode.member() {
         clocks::add_status(&mut document, member).await;
     }
     document
+}
+
+/// The document lists the buckets in the order of `meta`.
+fn mark_reencodings(document: &mut Value, meta: &Status, pending: Option<Vec<(holdfast_objstore_proto::BucketId, u64)>>) {
+    for (shown, (bucket, _)) in document["buckets"].as_array_mut().into_iter().flatten().zip(&meta.buckets) {
+        if pending.as_ref().is_some_and(|pending| pending.binary_search_by_key(&bucket.id, |(id, _)| *id).is_ok()) {
+            shown["reencoding"] = true.into();
+        }
+    }
 }
 
 fn add_local_health(document: &mut Value, r: &LocalNode, meta: &Status, Verdict { health, reasons }: Verdict) {

@@ -64,6 +64,7 @@ impl Class {
             | C::UpdateMap(_)
             | C::CreateAccessKey(_)
             | C::DeleteAccessKey { .. }
+            | C::SetRepairShare(_)
             | C::ChangeCodes(_)
             | C::SetUnconfirmed(_) => return None,
         };

@@ -51,6 +51,8 @@ struct Lab {
     next: u64,
     /// The time that a disk takes for each read or write.
     per_call: Duration,
+    /// An OSD that its host does not serve.
+    dead: Option<usize>,
 }
 
 fn address(host: u32) -> String {
@@ -89,6 +91,7 @@ impl Lab {
             bug,
             next: 0,
             per_call: Duration::ZERO,
+            dead: None,
         };
         for osds in hosts {
             lab.add_host(*osds).await;
@@ -118,7 +121,12 @@ impl Lab {
     }
 
     fn serve(&self, host: u32) {
-        let osds: Vec<_> = self.on(host).into_iter().map(|id| Throttled::service(&self.osds[id], self.per_call)).collect();
+        let osds: Vec<_> = self
+            .on(host)
+            .into_iter()
+            .filter(|id| self.dead != Some(*id))
+            .map(|id| Throttled::service(&self.osds[id], self.per_call))
+            .collect();
         let osds = move || osds.clone();
         let endpoint = self.net.endpoint(&address(host), Peer::Node(NodeId(100 + host as u64)));
         let (server, sources) = (ShardServer::new(osds.clone()), connect(endpoint.clone(), Role::Client));

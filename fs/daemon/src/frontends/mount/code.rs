@@ -1,6 +1,6 @@
-//! Gives a mount of `home` the code that the bucket gets when hosts join or leave.
+//! Gives a mount the new code of its bucket in a networked cluster.
 
-use holdfast_fs_node::{Client, HOME};
+use holdfast_fs_node::Client;
 use holdfast_fs_vfs::Vfs;
 use holdfast_objstore_proto::cluster::MapVersion;
 use std::convert::Infallible;
@@ -11,7 +11,7 @@ const RETRY: Duration = Duration::from_secs(1);
 
 /// Runs until dropped. The leader commits a new map after each change of the code.
 pub(super) async fn keep_current(vfs: Arc<Vfs>, cluster: Option<Arc<Client>>) -> Infallible {
-    let Some(cluster) = cluster.filter(|_| vfs.bucket().name == HOME) else { return std::future::pending().await };
+    let Some(cluster) = cluster else { return std::future::pending().await };
     let mut seen = MapVersion::default();
     loop {
         let version = cluster.map_after(seen).await;

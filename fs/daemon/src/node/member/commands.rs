@@ -1,6 +1,7 @@
 //! The `holdfast cluster` commands of a running node.
 
 use super::Member;
+use crate::node::setting::Setting;
 use holdfast_fs_node::{Change, find_node};
 use holdfast_objstore_proto::Code;
 use holdfast_objstore_proto::cluster::{NodeId, TokenId, TokenKind};
@@ -31,12 +32,15 @@ pub enum ClusterCommand {
     RemoveNode(u64),
     /// Replies with an array of the reasons why the node cannot stop now.
     CheckStop(u64),
+    /// Also works in a single process.
+    Set(Setting),
 }
 
 impl ClusterCommand {
     pub(crate) async fn run(self, member: &Member) -> anyhow::Result<Value> {
         let change = match self {
             Self::CreateToken { client, name, lifetime } => return create_token(member, client, name, lifetime).await,
+            Self::Set(_) => unreachable!("the control channel sends a setting to the leader"),
             Self::ListTokens => return list_tokens(member).await,
             Self::FindNode(name) => return find(member, &name).await,
             Self::CheckStop(id) => return Ok(member.node.obstacles_to_stopping(NodeId(id)).await?.into()),

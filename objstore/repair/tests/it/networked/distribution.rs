@@ -41,7 +41,8 @@ async fn lose_a_disk(lab: &mut Lab, stripes: usize) {
         lab.fill(1, CODED).await;
     }
     lab.osds[0].delete(lab.records().iter().map(|stripe| stripe.id).collect()).await.unwrap();
-    lab.layout[0].leaving = true;
+    (lab.dead, lab.layout[0].leaving) = (Some(0), true);
+    lab.serve(0);
     lab.announce().await;
 }
 
