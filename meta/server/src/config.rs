@@ -2,7 +2,7 @@
 
 use crate::External;
 use crate::service::{CompactionConfig, Snapshots};
-use crate::state::StateConfig;
+use crate::state::{COALESCED_BYTES_MAX, StateConfig};
 use crate::superblock::ClusterId;
 use crate::twin::Copies;
 use holdfast_meta_core::lease::Limits;
@@ -62,7 +62,7 @@ impl Config {
     pub fn within(bytes: u64) -> Self {
         let part = |n: u64| usize::try_from(bytes / n).unwrap_or(usize::MAX);
         let default = Self::default();
-        let state = StateConfig {
+        let mut state = StateConfig {
             overlay_bytes: part(12).clamp(1 << 20, default.state.overlay_bytes),
             overlay_bytes_max: part(3).clamp(4 << 20, default.state.overlay_bytes_max),
             cache_bytes: part(4).clamp(4 << 20, default.state.cache_bytes),
@@ -70,6 +70,9 @@ impl Config {
             held_bytes_max: default.state.held_bytes_max,
         };
         let grants_max = (part(4) / Limits::GRANT_BYTES).clamp(1024, Limits::GRANTS_MAX);
+        // The other tables stop growing at their defaults. The page cache takes what they leave.
+        let others = state.overlay_bytes_max + state.staged_bytes_max + grants_max * Limits::GRANT_BYTES + COALESCED_BYTES_MAX;
+        state.cache_bytes = state.cache_bytes.max(part(1).saturating_sub(others));
         Self { state, leases: Limits { grants_max, ..default.leases }, ..default }
     }
 }
@@ -101,5 +104,22 @@ impl Default for Config {
             cluster: ClusterId::default(),
             level: CurrentLevel::new(FormatLevel::NEWEST),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_page_cache_grows_with_the_budget_and_stays_within_it() {
+        let cache_mib = |mib: u64| {
+            let Config { state, leases, .. } = Config::within(mib << 20);
+            let tables = state.overlay_bytes_max + state.staged_bytes_max + leases.grants_max * Limits::GRANT_BYTES;
+            assert!((tables + state.cache_bytes) as u64 <= mib << 20, "{mib} MiB");
+            state.cache_bytes >> 20
+        };
+        assert_eq!([128, 256, 1024].map(cache_mib), [32, 64, 592]);
+        assert!(cache_mib(8192) > 7000);
     }
 }

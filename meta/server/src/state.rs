@@ -54,6 +54,9 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use watches::Watches;
 
+/// Pages of a checkpoint that are sorted and merged before they are written.
+pub(crate) const COALESCED_BYTES_MAX: usize = 32 << 20;
+
 /// Bounds of the state in memory.
 #[derive(Debug, Clone)]
 pub struct StateConfig {

@@ -101,7 +101,7 @@ impl Store {
     }
 
     fn over(backend: FileBackend, cache_bytes: usize, blocking: Blocking, pace: Arc<Pace>) -> Result<Self, StateError> {
-        let backend = Coalescing::new(backend, cache_bytes / 2);
+        let backend = Coalescing::new(backend, super::COALESCED_BYTES_MAX.min(cache_bytes / 2));
         guard(|| {
             let db =
                 redb::Builder::new().set_cache_size(cache_bytes).create_with_backend(backend).map_err(|e| error("open the state", e))?;
