@@ -8,6 +8,7 @@ use crate::inode::Inode;
 use crate::session::Session;
 use crate::vfs::Vfs;
 use holdfast_meta_client::credit::{user_bytes, wait_for_unreserved_space};
+use prometheus_client::metrics::counter::Counter;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
@@ -152,7 +153,7 @@ impl Vfs {
         if wait.published != published {
             return true;
         }
-        if !self.make_room() {
+        if !self.make_room(&self.metrics().vfs_room_publishes) {
             return false;
         }
         s.meta.progress(inode.ino);
@@ -169,7 +170,7 @@ impl Vfs {
             let is_rested = || !self.making_room.load(Ordering::Acquire) && self.clock.boot_ns() >= self.rested_at.load(Ordering::Relaxed);
             if overwritten >= OVERWRITTEN_BYTES_MAX && is_rested() {
                 self.overwritten.store(0, Ordering::Relaxed);
-                self.make_room();
+                self.make_room(&self.metrics().vfs_overwrite_publishes);
             }
         }
         let hidden = self.hidden.fetch_add(len as u64, Ordering::Relaxed) + len as u64;
@@ -177,11 +178,11 @@ impl Vfs {
             return;
         }
         self.hidden.store(0, Ordering::Relaxed);
-        self.make_room();
+        self.make_room(&self.metrics().vfs_room_publishes);
     }
 
     /// Has what has landed published, in the background; whether there is any, or is being published already.
-    fn make_room(&self) -> bool {
+    fn make_room(&self, rounds: &Counter) -> bool {
         let Some(me) = self.me.upgrade() else { return false };
         if self.making_room.swap(true, Ordering::AcqRel) {
             return true;
@@ -199,7 +200,7 @@ impl Vfs {
             self.making_room.store(false, Ordering::Release);
             return false;
         }
-        self.metrics().vfs_room_publishes.inc();
+        rounds.inc();
         // Not here: whoever waits for a stripe may hold what a Publish of its inode needs.
         self.runtime.spawn(async move {
             let started = me.clock.boot_ns();

@@ -64,6 +64,8 @@ metrics! {
     vfs_write_errors,
     /// Rounds of publishing because a stripe found no free space.
     vfs_room_publishes,
+    /// Rounds of publishing so that a fast writer reuses the space that it overwrote.
+    vfs_overwrite_publishes,
     /// Stripes superseded before they were published, and deleted.
     vfs_stripes_superseded,
     /// Evictions of the session.

@@ -82,8 +82,7 @@ impl ScrubStore for ScrubFile {
 /// An OSD that fails while it serves is lost for good: no new shards go to it, and what it had is made elsewhere where there is room. One that
 /// a start did not find may be brought back; it is given some time.
 pub async fn watch(node: &LocalNode) {
-    // The default settings apply here. `--rebuild-after` sets only when a leader rebuilds.
-    let (osds, settings) = (&node.storage.osds, ClusterMap::empty(node.storage.layout.code));
+    let (osds, defaults) = (&node.storage.osds, Arc::new(ClusterMap::empty(node.storage.layout.code)));
     let mut lost: BTreeMap<OsdId, Instant> = failed(osds).into_iter().map(|osd| (osd, Instant::now())).collect();
     let mut left: BTreeMap<OsdId, Weak<OsdState>> = BTreeMap::new();
     let (activity, mut hung) = (crate::loops::register("osd-losses", "checks"), BTreeSet::new());
@@ -96,6 +95,7 @@ pub async fn watch(node: &LocalNode) {
             // It answers again, or is given up: what was written without it can have all its shards.
             node.mode.look_at_osds();
         }
+        let settings = node.mode.member().map_or_else(|| defaults.clone(), |member| member.map());
         let now = failed(osds);
         lost.retain(|osd, _| now.contains(osd));
         left.retain(|osd, _| now.contains(osd));

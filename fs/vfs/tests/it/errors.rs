@@ -337,7 +337,8 @@ async fn a_slow_early_commit_of_overwrites_delays_the_next() {
         for _ in 0..overwrites {
             m.put_direct(f, 0, vec![1; MIB]).await;
         }
-        m.metrics().vfs_room_publishes.get()
+        assert_eq!(m.metrics().vfs_room_publishes.get(), 0, "space is not short");
+        m.metrics().vfs_overwrite_publishes.get()
     };
     early_commits_after(1).await;
     m.fsync(f.1, false).await.unwrap();

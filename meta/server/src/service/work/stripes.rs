@@ -48,18 +48,22 @@ pub(crate) fn is_bulk_write(command: &Command) -> bool {
 impl Core {
     /// Ends the grace of the stripes that are retired now, unless S3 is reading: a download can finish from a map that it has saved.
     pub(crate) fn after_bulk_write(&self) {
-        let uncached: Vec<_> = self.sessions.lock().values().filter(|session| !session.caching).map(|session| session.id).collect();
-        if uncached.into_iter().all(|session| self.opens.open_by(session) == 0) {
+        if !self.has_download() {
             self.work.bulk.store(true, Ordering::Release);
             self.work.bulk_published.notify_waiters();
             self.work.stripes.notify();
         }
     }
 
+    fn has_download(&self) -> bool {
+        let uncached: Vec<_> = self.sessions.lock().values().filter(|session| !session.caching).map(|session| session.id).collect();
+        uncached.into_iter().any(|session| self.opens.open_by(session) > 0)
+    }
+
     /// Waits for the end of a round's grace. False: it is to stop.
     async fn pass_stripe_grace(&self) -> bool {
         let bulk_published = self.work.bulk_published.notified();
-        if self.work.bulk.load(Ordering::Acquire) {
+        if self.work.bulk.load(Ordering::Acquire) && !self.has_download() {
             return true;
         }
         tokio::select! {
@@ -89,7 +93,9 @@ pub(super) async fn run(core: Arc<Core>, reaper: Arc<dyn StripeReaper>) {
             if round.is_empty() {
                 break;
             }
-            if !follows_bulk && !core.pass_stripe_grace().await {
+            // A download may have begun since the bulk write, and this round may hold stripes that were retired after that.
+            let skips_grace = follows_bulk && !core.has_download();
+            if !skips_grace && !core.pass_stripe_grace().await {
                 return;
             }
             let mut failed = false;
