@@ -457,7 +457,7 @@ def test_an_empty_object_does_not_disturb_the_next_request(shared):
 def test_unsupported_features_are_refused_not_ignored(s3):
     assert code(s3.put_object, Bucket="home", Key="e", Body=b"", ServerSideEncryption="AES256")[1] == 501
     assert code(s3.put_object, Bucket="home", Key="e", Body=b"", StorageClass="GLACIER") == ("InvalidStorageClass", 400)
-    assert code(s3.put_object, Bucket="home", Key="e", Body=b"", ACL="public-read-write")[1] == 501
+    assert code(s3.put_object, Bucket="home", Key="e", Body=b"", ACL="aws-exec-read")[1] == 501
     assert code(s3.put_object, Bucket="home", Key="e", Body=b"", GrantRead="id=all")[1] == 501
     assert code(s3.get_object, Bucket="home", Key="e", VersionId="abc")[1] in (400, 404)
     assert code(s3.put_bucket_versioning, Bucket="home", VersioningConfiguration={"Status": "Enabled"})[1] == 501

@@ -25,23 +25,28 @@ READS = {name for name in IMPLEMENTED if name.startswith(("Get", "Head", "List")
 DENIED = {"AccessDenied", "InvalidAccessKeyId", "SignatureDoesNotMatch", "403"}
 
 
-def allowed_operations(cluster, key, upload, **config):
+def allowed_operations(cluster, key, upload, only=None, **config):
     """Sends every operation of the S3 model to the bucket `guarded`. Returns those that passed the access check."""
     s3 = client(cluster, key, parameter_validation=False, inject_host_prefix=False, **config)
     known = {"Bucket": "guarded", "Key": "kept", "CopySource": "guarded/kept", "UploadId": upload}
     model, allowed = s3.meta.service_model, set()
-    # These two are not addressed to a bucket, and botocore signs them for other services.
-    for name in sorted(set(model.operation_names) - {"WriteGetObjectResponse", "ListDirectoryBuckets"}):
-        arguments = {field: known.get(field, value) for field, value in example(model.operation_model(name).input_shape).items()}
-        if name == "CompleteMultipartUpload":
-            arguments["MultipartUpload"] = {"Parts": [{"PartNumber": 1, "ETag": "0" * 32}]}
-        code = outcome(getattr(s3, botocore.xform_name(name)), **arguments)
-        if code not in DENIED and (name in IMPLEMENTED or code != "NotImplemented"):
-            allowed.add(name)
     # A form upload is not part of the model.
     fields = s3.generate_presigned_post("guarded", "kept")["fields"] if key else {"key": "kept"}
     if post_form(cluster, "guarded", fields).status != 403:
         allowed.add("PostObject")
+    # These two are not addressed to a bucket, and botocore signs them for other services.
+    names = set(model.operation_names) - {"WriteGetObjectResponse", "ListDirectoryBuckets"}
+    # The last three change the outcome of others.
+    last = ["DeleteObject", "DeleteObjects", "DeleteBucketPolicy"]
+    for name in sorted(names & set(only or names), key=lambda name: (name in last, name == last[-1], name)):
+        arguments = {field: known.get(field, value) for field, value in example(model.operation_model(name).input_shape).items()}
+        if name == "CompleteMultipartUpload":
+            arguments["MultipartUpload"] = {"Parts": [{"PartNumber": 1, "ETag": "0" * 32}]}
+        code = outcome(getattr(s3, botocore.xform_name(name)), **arguments)
+        if (name, code) == ("DeleteObjects", "ok"):
+            code = s3.delete_objects(**arguments).get("Errors", [{"Code": "ok"}])[0]["Code"]
+        if code not in DENIED and (name in IMPLEMENTED or code != "NotImplemented"):
+            allowed.add(name)
     return allowed
 
 
@@ -212,8 +217,8 @@ def test_changes_apply_at_once_on_every_gateway_and_across_a_partition(lab):
     key_command(a, "delete", older[0])
     # With a valid key this operation gets 501 without any use of the metadata. So only the key's lookup can be waiting.
     with pytest.raises(ReadTimeoutError):
-        client(b, older, read_timeout=1).get_bucket_website(Bucket="home")
-    assert outcome(b.s3().get_bucket_website, Bucket="home") == "NotImplemented"
+        client(b, older, read_timeout=1).delete_bucket_website(Bucket="home")
+    assert outcome(b.s3().delete_bucket_website, Bucket="home") == "NotImplemented"
     b.rejoin()
     assert settled(b, older) == "InvalidAccessKeyId"
 
@@ -228,7 +233,7 @@ def test_a_new_leader_has_the_keys_and_a_deposed_one_accepts_no_deleted_key(lab)
     successor = lab.leader()
     key_command(successor, "delete", deleted[0])
     with pytest.raises(ReadTimeoutError):
-        client(leader, deleted, read_timeout=1).get_bucket_website(Bucket="home")
+        client(leader, deleted, read_timeout=1).delete_bucket_website(Bucket="home")
     assert [settled(successor, key) for key in (kept, deleted)] == ["ok", "InvalidAccessKeyId"]
 
 

@@ -1,17 +1,31 @@
 """A request runs as the operation it names, with all its options, or it changes nothing."""
 import datetime
+import email.utils
 import http.client
 import urllib.parse
 
 import botocore
 import pytest
-from botocore.auth import S3SigV4QueryAuth
+from botocore.auth import S3SigV4Auth, S3SigV4QueryAuth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 from botocore.exceptions import ClientError
 
+from s3_access import outcome
 from signer import Signer, raw, sha
 
+# Reads of settings that cannot be set, with their policy action and their outcome.
+UNCONFIGURED = {
+    "GetBucketWebsite": ("GetBucketWebsite", "NoSuchWebsiteConfiguration"),
+    "GetBucketEncryption": ("GetEncryptionConfiguration", "ServerSideEncryptionConfigurationNotFoundError"),
+    "GetBucketReplication": ("GetReplicationConfiguration", "ReplicationConfigurationNotFoundError"),
+    "GetBucketOwnershipControls": ("GetBucketOwnershipControls", "OwnershipControlsNotFoundError"),
+    "GetBucketRequestPayment": ("GetBucketRequestPayment", "ok"), "GetBucketLogging": ("GetBucketLogging", "ok"),
+    "GetBucketNotification": ("GetBucketNotification", "ok"), "GetBucketNotificationConfiguration": ("GetBucketNotification", "ok"),
+    "GetBucketAccelerateConfiguration": ("GetAccelerateConfiguration", "ok"),
+    **{name.format(kind): (f"Get{kind}Configuration", code) for kind in ["Analytics", "IntelligentTiering", "Inventory", "Metrics"]
+       for name, code in [("GetBucket{}Configuration", "NoSuchConfiguration"), ("ListBucket{}Configurations", "ok")]},
+}
 IMPLEMENTED = {
     "AbortMultipartUpload", "CompleteMultipartUpload", "CopyObject", "CreateBucket", "CreateMultipartUpload", "DeleteBucket",
     "DeleteObject", "DeleteObjects", "GetBucketLocation", "GetBucketVersioning", "GetObject", "GetObjectAttributes", "GetObjectTagging",
@@ -19,6 +33,8 @@ IMPLEMENTED = {
     "PutObject", "UploadPart", "UploadPartCopy",
     "DeleteBucketCors", "DeleteBucketTagging", "DeleteObjectTagging", "GetBucketAcl", "GetBucketCors", "GetBucketTagging", "GetObjectAcl",
     "PutBucketAcl", "PutBucketCors", "PutBucketTagging", "PutObjectAcl", "PutObjectTagging",
+    "DeleteBucketPolicy", "GetBucketPolicy", "GetBucketPolicyStatus", "PutBucketPolicy",
+    "DeletePublicAccessBlock", "GetPublicAccessBlock", "PutPublicAccessBlock", *UNCONFIGURED,
 }
 
 
@@ -146,3 +162,30 @@ def test_a_client_that_sends_an_oversized_body_gets_the_error(shared, declared):
     headers, _ = Signer(shared).headers("POST", "/home", "UNSIGNED-PAYLOAD", {}, "delete=")
     status, text = raw(shared, "POST", "/home?delete=", headers, body if declared else iter([body]))
     assert status == 400 and "MaxMessageLengthExceeded" in text
+
+
+def test_a_setting_that_cannot_be_set_reads_as_not_configured(s3):
+    for name, (_, expected) in UNCONFIGURED.items():
+        call, arguments = getattr(s3, botocore.xform_name(name)), example(s3.meta.service_model.operation_model(name).input_shape)
+        assert [outcome(call, **arguments | {"Bucket": bucket}) for bucket in ["home", "absent"]] == [expected, "NoSuchBucket"], name
+        assert send(s3, name, Bucket="home") == (200 if expected == "ok" else 404)
+
+
+def test_a_signature_mismatch_names_the_host(shared):
+    signed, _ = Signer(shared).headers("GET", "/home", sha(b""))
+    changed = {name: value for name, value in signed.items() if name.lower() != "host"} | {"Host": "<upstream>:9000"}
+    for path, headers in [("/home", changed), (presign(shared, "GET", "/home", {}), {"Host": changed["Host"]})]:
+        status, text = raw(shared, "GET", path, headers)
+        assert status == 403 and "<Code>SignatureDoesNotMatch" in text and "&lt;upstream&gt;:9000" in text
+
+
+def test_a_signature_may_take_its_time_from_the_date_header(shared):
+    request = AWSRequest("GET", f"{shared.endpoint}/home", {"Date": "replaced by the signer"})
+    S3SigV4Auth(Credentials(*shared.keys), "s3", "us-east-1").add_auth(request)
+    headers = dict(request.headers)
+    assert "X-Amz-Date" not in headers and raw(shared, "GET", "/home", headers)[0] == 200
+    assert raw(shared, "GET", "/home", headers | {"Date": email.utils.formatdate(0)})[0] == 403
+
+
+def test_the_readiness_path_needs_no_key(shared):
+    assert raw(shared, "GET", "/_readyz") == (200, "ok\n") and raw(shared, "HEAD", "/_readyz") == (200, "")

@@ -146,7 +146,7 @@ def test_grants_are_accepted_where_they_equal_a_canned_acl(s3, anonymous, bucket
     public = {name: s3.get_object_acl(**target)[name] for name in ["Owner", "Grants"]}
     everyone, owner = public["Grants"]
     s3.put_object_acl(**target, AccessControlPolicy=public | {"Grants": [owner]})
-    for options in [{"ACL": "public-read-write"}, {"GrantRead": "id=other"},
+    for options in [{"ACL": "aws-exec-read"}, {"GrantRead": "id=other"},
                     {"AccessControlPolicy": public | {"Grants": [owner, everyone | {"Permission": "WRITE"}]}}]:
         assert outcome(s3.put_object_acl, **target, **options) == outcome(s3.put_bucket_acl, Bucket=bucket, **options) == "NotImplemented"
     assert outcome(s3.put_object_acl, **target) == "InvalidRequest"

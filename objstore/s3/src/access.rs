@@ -2,14 +2,18 @@
 //!
 //! An operation cannot enter the table in `service.rs` without a rule. A request without a [`Caller`] is anonymous.
 
-use crate::acl::Acl;
+pub(crate) mod decision;
+pub(crate) mod facts;
+pub(crate) mod need;
+pub(crate) mod rules;
+
+pub(crate) use decision::{Access, authorize};
+
 use crate::door::Inner;
-use crate::settings::Setting;
+use crate::policy::{Action, Sender};
 use holdfast_objstore_proto::access::{AccessKey, DEFAULT_UMASK, Permissions};
-use holdfast_objstore_proto::meta::{Command, ObjectInfo, Owner};
+use holdfast_objstore_proto::meta::{Command, Owner};
 use hyper::http::Extensions;
-use s3s::dto::CopySource;
-use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 use std::sync::Arc;
 
 /// The sender of a request. It holds a secret, so it has no `Debug`.
@@ -20,6 +24,7 @@ struct Key {
     id: String,
     secret: String,
     permissions: Permissions,
+    is_root: bool,
 }
 
 impl Caller {
@@ -27,12 +32,12 @@ impl Caller {
 
     /// The root key has no umask, so its commands stay valid at format level 1.
     pub(crate) fn root(id: String, secret: String) -> Self {
-        Self(Some(Arc::new(Key { id, secret, permissions: Permissions::default() })))
+        Self(Some(Arc::new(Key { id, secret, permissions: Permissions::default(), is_root: true })))
     }
 
     pub fn with_key(key: AccessKey, secret: String) -> Self {
         let permissions = Permissions { umask: key.permissions.umask.or(Some(DEFAULT_UMASK)), ..key.permissions };
-        Self(Some(Arc::new(Key { id: key.id, secret, permissions })))
+        Self(Some(Arc::new(Key { id: key.id, secret, permissions, is_root: false })))
     }
 
     pub(crate) fn of(extensions: &Extensions) -> &Caller {
@@ -62,17 +67,18 @@ impl Caller {
         self.permissions().is_some_and(|p| p.buckets.as_ref().is_none_or(|names| names.contains(bucket)))
     }
 
-    fn is_reader(&self, stored_acl: Option<&str>) -> bool {
-        Acl::from_stored(stored_acl) >= if self.is_anonymous() { Acl::PublicRead } else { Acl::AuthenticatedRead }
+    /// Whether the key itself allows the action, whatever the bucket's policy and ACLs say.
+    fn has_right(&self, action: Action, bucket: &str) -> bool {
+        self.sees(bucket) && !self.is_barred_from(action)
     }
 
-    /// Checks the record that a read will return. A private object may have replaced the one that [`authorize`] saw.
-    pub(crate) fn check_object(&self, bucket: &str, info: &ObjectInfo) -> S3Result<()> {
-        if self.sees(bucket) || self.is_reader(Setting::Acl.of_object(info)) { Ok(()) } else { Err(denied()) }
+    /// No policy or ACL lets a read-only key write.
+    fn is_barred_from(&self, action: Action) -> bool {
+        self.permissions().is_some_and(|p| p.read_only) && !action.is_read()
     }
 
-    fn may_write(&self, bucket: &str) -> bool {
-        self.sees(bucket) && self.permissions().is_some_and(|p| !p.read_only)
+    fn sender(&self) -> Sender<'_> {
+        Sender { access_key: self.access_key(), is_root: self.0.as_ref().is_some_and(|key| key.is_root) }
     }
 
     /// The owner of the files that this caller creates.
@@ -83,7 +89,7 @@ impl Caller {
 
     /// Adds the caller's umask to a command that creates an object.
     pub(crate) fn with_umask(&self, command: Command) -> Command {
-        let Some(umask) = self.permissions().and_then(|p| p.umask) else { return command };
+        let Some(umask) = self.permissions().map_or(Some(DEFAULT_UMASK), |p| p.umask) else { return command };
         match command {
             Command::PutObject(put) => Command::PutObjectWithUmask(put, umask),
             Command::CompleteUpload { bucket, upload, ino, parts, info, owner, part_bytes_min, condition } => {
@@ -91,87 +97,5 @@ impl Caller {
             }
             other => other,
         }
-    }
-}
-
-/// The access that one request needs.
-pub enum Need<'a> {
-    AnyKey,
-    Read {
-        bucket: &'a str,
-    },
-    /// A read that an ACL can open to everyone: of an object, or with `None` of the bucket's listing.
-    PublicRead {
-        bucket: &'a str,
-        key: Option<&'a str>,
-    },
-    Write {
-        bucket: &'a str,
-    },
-    Copy {
-        bucket: &'a str,
-        source: &'a CopySource,
-    },
-}
-
-/// The [`Need`] of an operation's input under a rule of the operation table.
-macro_rules! need {
-    (list_buckets, $input:expr) => {
-        $crate::access::Need::AnyKey
-    };
-    (read, $input:expr) => {
-        $crate::access::Need::Read { bucket: &$input.bucket }
-    };
-    (read_object, $input:expr) => {
-        $crate::access::Need::PublicRead { bucket: &$input.bucket, key: Some(&$input.key) }
-    };
-    (list_bucket, $input:expr) => {
-        $crate::access::Need::PublicRead { bucket: &$input.bucket, key: None }
-    };
-    (write, $input:expr) => {
-        $crate::access::Need::Write { bucket: &$input.bucket }
-    };
-    // rclone and restic send CreateBucket before they upload, so a key manages every bucket that it may write to.
-    (manage, $input:expr) => {
-        $crate::access::Need::Write { bucket: &$input.bucket }
-    };
-    (copy, $input:expr) => {
-        $crate::access::Need::Copy { bucket: &$input.bucket, source: &$input.copy_source }
-    };
-}
-pub(crate) use need;
-
-/// A refusal does not tell whether the bucket or the object exists.
-pub async fn authorize(door: &Inner, caller: &Caller, need: Need<'_>) -> S3Result<()> {
-    let allowed = match need {
-        Need::AnyKey => !caller.is_anonymous(),
-        Need::PublicRead { bucket, key } => caller.sees(bucket) || Box::pin(acl_allows(door, caller, bucket, key)).await?,
-        Need::Read { bucket } => caller.sees(bucket),
-        Need::Write { bucket } => caller.may_write(bucket),
-        Need::Copy { bucket, source: CopySource::Bucket { bucket: source, .. } } => caller.may_write(bucket) && caller.sees(source),
-        // An access point names no bucket, so it needs a key for all buckets.
-        Need::Copy { .. } => caller.permissions().is_some_and(|p| !p.read_only && p.buckets.is_none()),
-    };
-    if allowed { Ok(()) } else { Err(denied()) }
-}
-
-fn denied() -> S3Error {
-    s3_error!(AccessDenied, "Access Denied")
-}
-
-/// An object's ACL opens the object. A bucket's ACL opens its listing, and with it the fact that a key is missing.
-async fn acl_allows(door: &Inner, caller: &Caller, bucket: &str, key: Option<&str>) -> S3Result<bool> {
-    let acl = async {
-        if let Some(key) = key {
-            match crate::ops::record(door, bucket, key).await {
-                Err(e) if *e.code() == S3ErrorCode::NoSuchKey => {}
-                info => return Ok(Setting::Acl.of_object(&info?).map(str::to_string)),
-            }
-        }
-        Setting::Acl.of_bucket(door, bucket).await
-    };
-    match acl.await {
-        Err(e) if *e.code() == S3ErrorCode::NoSuchBucket => Ok(false),
-        acl => Ok(caller.is_reader(acl?.as_deref())),
     }
 }

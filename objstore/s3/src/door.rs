@@ -1,6 +1,7 @@
 //! What all operations share: the session with the metadata service, the object cluster, budgets.
 
 use crate::access::Caller;
+use crate::access::rules::RulesCache;
 use crate::error::meta as meta_error;
 use crate::etag::Hashers;
 use crate::metrics::Metrics;
@@ -50,6 +51,7 @@ pub(crate) struct Inner {
     pub objects: Arc<dyn Objects>,
     pub budget: Budget,
     pub transfers: Transfers,
+    pub rules: RulesCache,
     pub hashers: OnceLock<Hashers>,
     pub config: Config,
     pub default_code: OnceLock<Box<dyn Fn() -> Code + Send + Sync>>,
@@ -117,6 +119,7 @@ impl Door {
             objects,
             budget,
             transfers,
+            rules: RulesCache::default(),
             hashers: OnceLock::new(),
             config,
             default_code: OnceLock::new(),

@@ -7,6 +7,7 @@ use crate::http::{address, chunked, query::Query, routes};
 use crate::info::kept_headers;
 use crate::ingest::Declared;
 use crate::ops::{copy, get, list, part_number, upload_id, upload_text};
+use crate::policy::{Action, Policy, Sender, Verdict, context};
 use crate::refusals;
 use crate::sums::{Sums, of_parts};
 use crate::tags::Tags;
@@ -28,6 +29,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "s3_form", samples: forms, body: form },
     Target { name: "s3_policy", samples: policies, body: policy },
     Target { name: "s3_settings", samples: settings, body: setting },
+    Target { name: "s3_bucket_policy", samples: bucket_policies, body: bucket_policy },
 ];
 
 fn samples(texts: &[&str]) -> Vec<Vec<u8>> {
@@ -245,5 +247,29 @@ fn setting(bytes: &[u8]) {
     if let Ok(configuration) = cors::parse(text) {
         let _ = cors::matching(&configuration.cors_rules, "http://ü.a", "GET", &["x-a", ""]);
         assert!(cors::stored(&configuration).iter().all(|xml| cors::parse(xml).is_ok()));
+    }
+}
+
+fn bucket_policies() -> Vec<Vec<u8>> {
+    samples(&[
+        r#"{"Statement":{"Effect":"Allow","Principal":"*","Action":"s3:Get*","Resource":"arn:aws:s3:::b/*.j?g"}}"#,
+        r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Principal":{"AWS":["K","*"]},"NotAction":["s3:PutObject"],
+        "Resource":"arn:aws:s3:::b/${aws:username}/*","Condition":{"IpAddress":{"aws:SourceIp":["10.0.0.0/8","fd00::/64"]},
+        "NumericLessThanIfExists":{"s3:max-keys":10},"DateGreaterThan":{"aws:CurrentTime":"2020-01-01"}}},
+        {"Effect":"Deny","NotPrincipal":{"AWS":"arn:aws:iam::1:root"},"Action":"*","NotResource":"*","Condition":{"Null":{"s3:prefix":true},
+        "ForAllValues:StringNotLike":{"s3:RequestObjectTagKeys":["a*${*}"]},"Bool":{"aws:SecureTransport":"false"}}}]}"#,
+    ])
+}
+
+/// A policy that is not public allows nothing to a stranger.
+fn bucket_policy(bytes: &[u8]) {
+    let Some(policy) = std::str::from_utf8(bytes).ok().and_then(|text| Policy::parse(text, "b").ok()) else { return };
+    let mut facts = context::Context::default();
+    for (key, value) in [(context::USER_ID, context::ANONYMOUS), (context::CURRENT_TIME, "1800000000"), (context::REQUEST_TAG_KEYS, "ü")] {
+        facts.add(key, value);
+    }
+    for action in [Action::GetObject, Action::ListBucket, Action::DeleteObjectVersion] {
+        let verdict = policy.evaluate(Sender::default(), action, "b/ü/a.jpg", &facts);
+        assert!(matches!(verdict, Verdict::Silent | Verdict::Denies) || policy.is_public() && verdict == Verdict::AllowsEveryone);
     }
 }

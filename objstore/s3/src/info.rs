@@ -30,7 +30,7 @@ pub fn kept_headers(headers: &HeaderMap) -> S3Result<Vec<(String, String)>> {
         let mut value = std::str::from_utf8(value.as_bytes())
             .map_err(|_| S3Error::with_message(S3ErrorCode::InvalidArgument, format!("the header {name} is not UTF-8")))?
             .to_string();
-        if name == "content-encoding" {
+        if name == "content-encoding" && (value.is_empty() || value.contains("aws-chunked")) {
             // `aws-chunked` describes the transfer, not the object.
             value = value.split(',').map(str::trim).filter(|v| *v != "aws-chunked").collect::<Vec<_>>().join(",");
             if value.is_empty() {

@@ -29,6 +29,8 @@ mod messages;
 mod metrics;
 mod ops;
 mod part_sums;
+mod policy;
+mod public_access;
 mod refusals;
 mod serve;
 mod service;

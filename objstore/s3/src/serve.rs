@@ -177,7 +177,7 @@ impl Shared {
         http.timer(TokioTimer::new()).header_read_timeout(HEADERS_TIMEOUT).max_buf_size(256 << 10).max_headers(HEADERS_MAX);
         let service = hyper::service::service_fn(|mut request| {
             let entry = self.access_log.as_ref().map(|log| log.begin(&mut request, peer));
-            self.frontend.answer(request).map(move |response| Ok::<_, Infallible>(Logged::wrap(response, entry))).boxed()
+            self.frontend.answer(request, peer.ip()).map(move |response| Ok::<_, Infallible>(Logged::wrap(response, entry))).boxed()
         });
         let mut connection = std::pin::pin!(http.serve_connection(TokioIo::new(socket), service));
         tokio::select! {

@@ -1,6 +1,6 @@
 //! The table of operations: which call of the S3 API is which function of ours, and its access rule. What is not here answers 501.
 
-use crate::access::{self, Caller};
+use crate::access::{self, need::need};
 use crate::door::Inner;
 use crate::metrics::Op;
 use crate::{access_log, ops, refusals};
@@ -11,7 +11,7 @@ use std::sync::Arc;
 pub struct Operations(pub(crate) Arc<Inner>);
 
 macro_rules! operations {
-    ($($name:ident: $input:ident => $output:ident = $f:path, $rule:ident;)*) => {
+    ($($name:ident: $input:ident => $output:ident = $f:path, $rule:ident $(($action:ident))?;)*) => {
         #[async_trait::async_trait]
         impl S3 for Operations {
             $(async fn $name(&self, mut request: S3Request<$input>) -> S3Result<S3Response<$output>> {
@@ -20,7 +20,9 @@ macro_rules! operations {
                 self.0.metrics.requests.get_or_create(&op).inc();
                 let result = async {
                     access_log::note(&request.extensions, Some(op.op));
-                    access::authorize(&self.0, Caller::of(&request.extensions), access::need!($rule, request.input)).await?;
+                    let need = need!($rule, request.input $(, $action)?);
+                    let access = Box::pin(access::authorize(&self.0, &request.extensions, &request.headers, need)).await?;
+                    request.extensions.insert(Arc::new(access));
                     refusals::check(op.op, &request.method, &request.headers)?;
                     $f(&self.0, request).await
                 }
@@ -35,44 +37,87 @@ macro_rules! operations {
 }
 
 operations! {
-    create_bucket: CreateBucketInput => CreateBucketOutput = ops::bucket::create, manage;
-    delete_bucket: DeleteBucketInput => DeleteBucketOutput = ops::bucket::delete, manage;
-    head_bucket: HeadBucketInput => HeadBucketOutput = ops::bucket::head, list_bucket;
-    list_buckets: ListBucketsInput => ListBucketsOutput = ops::bucket::list, list_buckets;
-    get_bucket_location: GetBucketLocationInput => GetBucketLocationOutput = ops::bucket::location, read;
-    get_bucket_versioning: GetBucketVersioningInput => GetBucketVersioningOutput = ops::bucket::versioning, read;
+    create_bucket: CreateBucketInput => CreateBucketOutput = ops::bucket::create, new_bucket;
+    delete_bucket: DeleteBucketInput => DeleteBucketOutput = ops::bucket::delete, bucket(DeleteBucket);
+    head_bucket: HeadBucketInput => HeadBucketOutput = ops::bucket::head, head_bucket;
+    list_buckets: ListBucketsInput => ListBucketsOutput = ops::bucket::list, any_key;
+    get_bucket_location: GetBucketLocationInput => GetBucketLocationOutput = ops::bucket::location, bucket(GetBucketLocation);
+    get_bucket_versioning: GetBucketVersioningInput => GetBucketVersioningOutput = ops::bucket::versioning, bucket(GetBucketVersioning);
 
-    put_object: PutObjectInput => PutObjectOutput = ops::put::put, write;
-    get_object: GetObjectInput => GetObjectOutput = ops::get::get, read_object;
-    head_object: HeadObjectInput => HeadObjectOutput = ops::get::head, read_object;
-    delete_object: DeleteObjectInput => DeleteObjectOutput = ops::delete::one, write;
-    delete_objects: DeleteObjectsInput => DeleteObjectsOutput = ops::delete::many, write;
-    get_object_attributes: GetObjectAttributesInput => GetObjectAttributesOutput = ops::attributes::get, read;
+    put_object: PutObjectInput => PutObjectOutput = ops::put::put, new_object;
+    get_object: GetObjectInput => GetObjectOutput = ops::get::get, content;
+    head_object: HeadObjectInput => HeadObjectOutput = ops::get::head, content;
+    delete_object: DeleteObjectInput => DeleteObjectOutput = ops::delete::one, object(DeleteObject);
+    delete_objects: DeleteObjectsInput => DeleteObjectsOutput = ops::delete::many, batch;
+    get_object_attributes: GetObjectAttributesInput => GetObjectAttributesOutput = ops::attributes::get, object(GetObjectAttributes);
     copy_object: CopyObjectInput => CopyObjectOutput = ops::copy::object, copy;
 
-    get_object_tagging: GetObjectTaggingInput => GetObjectTaggingOutput = ops::tagging::get, read;
-    put_object_tagging: PutObjectTaggingInput => PutObjectTaggingOutput = ops::tagging::put, write;
-    delete_object_tagging: DeleteObjectTaggingInput => DeleteObjectTaggingOutput = ops::tagging::delete, write;
-    get_bucket_tagging: GetBucketTaggingInput => GetBucketTaggingOutput = ops::tagging::get_bucket, read;
-    put_bucket_tagging: PutBucketTaggingInput => PutBucketTaggingOutput = ops::tagging::put_bucket, write;
-    delete_bucket_tagging: DeleteBucketTaggingInput => DeleteBucketTaggingOutput = ops::tagging::delete_bucket, write;
-    get_object_acl: GetObjectAclInput => GetObjectAclOutput = ops::acl::get, read;
-    put_object_acl: PutObjectAclInput => PutObjectAclOutput = ops::acl::put, write;
-    get_bucket_acl: GetBucketAclInput => GetBucketAclOutput = ops::acl::get_bucket, read;
-    put_bucket_acl: PutBucketAclInput => PutBucketAclOutput = ops::acl::put_bucket, write;
-    get_bucket_cors: GetBucketCorsInput => GetBucketCorsOutput = ops::cors::get, read;
-    put_bucket_cors: PutBucketCorsInput => PutBucketCorsOutput = ops::cors::put, write;
-    delete_bucket_cors: DeleteBucketCorsInput => DeleteBucketCorsOutput = ops::cors::delete, write;
+    get_object_tagging: GetObjectTaggingInput => GetObjectTaggingOutput = ops::tagging::get, object(GetObjectTagging);
+    put_object_tagging: PutObjectTaggingInput => PutObjectTaggingOutput = ops::tagging::put, object_tags;
+    delete_object_tagging: DeleteObjectTaggingInput => DeleteObjectTaggingOutput = ops::tagging::delete, object(DeleteObjectTagging);
+    get_bucket_tagging: GetBucketTaggingInput => GetBucketTaggingOutput = ops::tagging::get_bucket, bucket(GetBucketTagging);
+    put_bucket_tagging: PutBucketTaggingInput => PutBucketTaggingOutput = ops::tagging::put_bucket, bucket(PutBucketTagging);
+    delete_bucket_tagging: DeleteBucketTaggingInput => DeleteBucketTaggingOutput = ops::tagging::delete_bucket, bucket(PutBucketTagging);
+    get_object_acl: GetObjectAclInput => GetObjectAclOutput = ops::acl::get, object(GetObjectAcl);
+    put_object_acl: PutObjectAclInput => PutObjectAclOutput = ops::acl::put, object_acl;
+    get_bucket_acl: GetBucketAclInput => GetBucketAclOutput = ops::acl::get_bucket, bucket(GetBucketAcl);
+    put_bucket_acl: PutBucketAclInput => PutBucketAclOutput = ops::acl::put_bucket, bucket_acl;
+    get_bucket_cors: GetBucketCorsInput => GetBucketCorsOutput = ops::cors::get, bucket(GetBucketCors);
+    put_bucket_cors: PutBucketCorsInput => PutBucketCorsOutput = ops::cors::put, bucket(PutBucketCors);
+    delete_bucket_cors: DeleteBucketCorsInput => DeleteBucketCorsOutput = ops::cors::delete, bucket(PutBucketCors);
 
-    list_objects: ListObjectsInput => ListObjectsOutput = ops::list::v1, list_bucket;
-    list_objects_v2: ListObjectsV2Input => ListObjectsV2Output = ops::list::v2, list_bucket;
-    list_object_versions: ListObjectVersionsInput => ListObjectVersionsOutput = ops::list::versions, list_bucket;
+    get_bucket_policy: GetBucketPolicyInput => GetBucketPolicyOutput = ops::policy::get, bucket(GetBucketPolicy);
+    put_bucket_policy: PutBucketPolicyInput => PutBucketPolicyOutput = ops::policy::put, bucket(PutBucketPolicy);
+    delete_bucket_policy: DeleteBucketPolicyInput => DeleteBucketPolicyOutput = ops::policy::delete, bucket(DeleteBucketPolicy);
+    get_bucket_policy_status: GetBucketPolicyStatusInput => GetBucketPolicyStatusOutput
+        = ops::policy::status, bucket(GetBucketPolicyStatus);
+    get_public_access_block: GetPublicAccessBlockInput => GetPublicAccessBlockOutput
+        = ops::policy::get_block, bucket(GetBucketPublicAccessBlock);
+    put_public_access_block: PutPublicAccessBlockInput => PutPublicAccessBlockOutput
+        = ops::policy::put_block, bucket(PutBucketPublicAccessBlock);
+    delete_public_access_block: DeletePublicAccessBlockInput => DeletePublicAccessBlockOutput
+        = ops::policy::delete_block, bucket(PutBucketPublicAccessBlock);
 
-    create_multipart_upload: CreateMultipartUploadInput => CreateMultipartUploadOutput = ops::multipart::create, write;
-    upload_part: UploadPartInput => UploadPartOutput = ops::multipart::part, write;
-    upload_part_copy: UploadPartCopyInput => UploadPartCopyOutput = ops::copy::part, copy;
-    complete_multipart_upload: CompleteMultipartUploadInput => CompleteMultipartUploadOutput = ops::complete::complete, write;
-    abort_multipart_upload: AbortMultipartUploadInput => AbortMultipartUploadOutput = ops::multipart::abort, write;
-    list_parts: ListPartsInput => ListPartsOutput = ops::multipart::parts, read;
-    list_multipart_uploads: ListMultipartUploadsInput => ListMultipartUploadsOutput = ops::multipart::uploads, read;
+    get_bucket_website: GetBucketWebsiteInput => GetBucketWebsiteOutput = ops::unconfigured::website, bucket(GetBucketWebsite);
+    get_bucket_encryption: GetBucketEncryptionInput => GetBucketEncryptionOutput
+        = ops::unconfigured::encryption, bucket(GetEncryptionConfiguration);
+    get_bucket_replication: GetBucketReplicationInput => GetBucketReplicationOutput
+        = ops::unconfigured::replication, bucket(GetReplicationConfiguration);
+    get_bucket_ownership_controls: GetBucketOwnershipControlsInput => GetBucketOwnershipControlsOutput
+        = ops::unconfigured::ownership, bucket(GetBucketOwnershipControls);
+    get_bucket_request_payment: GetBucketRequestPaymentInput => GetBucketRequestPaymentOutput
+        = ops::unconfigured::payment, bucket(GetBucketRequestPayment);
+    get_bucket_logging: GetBucketLoggingInput => GetBucketLoggingOutput = ops::unconfigured::empty, bucket(GetBucketLogging);
+    get_bucket_notification_configuration: GetBucketNotificationConfigurationInput => GetBucketNotificationConfigurationOutput
+        = ops::unconfigured::empty, bucket(GetBucketNotification);
+    get_bucket_accelerate_configuration: GetBucketAccelerateConfigurationInput => GetBucketAccelerateConfigurationOutput
+        = ops::unconfigured::empty, bucket(GetAccelerateConfiguration);
+    get_bucket_analytics_configuration: GetBucketAnalyticsConfigurationInput => GetBucketAnalyticsConfigurationOutput
+        = ops::unconfigured::by_id, bucket(GetAnalyticsConfiguration);
+    get_bucket_inventory_configuration: GetBucketInventoryConfigurationInput => GetBucketInventoryConfigurationOutput
+        = ops::unconfigured::by_id, bucket(GetInventoryConfiguration);
+    get_bucket_metrics_configuration: GetBucketMetricsConfigurationInput => GetBucketMetricsConfigurationOutput
+        = ops::unconfigured::by_id, bucket(GetMetricsConfiguration);
+    get_bucket_intelligent_tiering_configuration: GetBucketIntelligentTieringConfigurationInput => GetBucketIntelligentTieringConfigurationOutput
+        = ops::unconfigured::by_id, bucket(GetIntelligentTieringConfiguration);
+    list_bucket_analytics_configurations: ListBucketAnalyticsConfigurationsInput => ListBucketAnalyticsConfigurationsOutput
+        = ops::unconfigured::empty, bucket(GetAnalyticsConfiguration);
+    list_bucket_inventory_configurations: ListBucketInventoryConfigurationsInput => ListBucketInventoryConfigurationsOutput
+        = ops::unconfigured::empty, bucket(GetInventoryConfiguration);
+    list_bucket_metrics_configurations: ListBucketMetricsConfigurationsInput => ListBucketMetricsConfigurationsOutput
+        = ops::unconfigured::empty, bucket(GetMetricsConfiguration);
+    list_bucket_intelligent_tiering_configurations: ListBucketIntelligentTieringConfigurationsInput => ListBucketIntelligentTieringConfigurationsOutput
+        = ops::unconfigured::empty, bucket(GetIntelligentTieringConfiguration);
+
+    list_objects: ListObjectsInput => ListObjectsOutput = ops::list::v1, listing(ListBucket);
+    list_objects_v2: ListObjectsV2Input => ListObjectsV2Output = ops::list::v2, listing(ListBucket);
+    list_object_versions: ListObjectVersionsInput => ListObjectVersionsOutput = ops::list::versions, listing(ListBucketVersions);
+
+    create_multipart_upload: CreateMultipartUploadInput => CreateMultipartUploadOutput = ops::multipart::create, new_upload;
+    upload_part: UploadPartInput => UploadPartOutput = ops::multipart::part, part;
+    upload_part_copy: UploadPartCopyInput => UploadPartCopyOutput = ops::copy::part, part_copy;
+    complete_multipart_upload: CompleteMultipartUploadInput => CompleteMultipartUploadOutput = ops::complete::complete, completion;
+    abort_multipart_upload: AbortMultipartUploadInput => AbortMultipartUploadOutput = ops::multipart::abort, upload(AbortMultipartUpload);
+    list_parts: ListPartsInput => ListPartsOutput = ops::multipart::parts, upload(ListMultipartUploadParts);
+    list_multipart_uploads: ListMultipartUploadsInput => ListMultipartUploadsOutput = ops::multipart::uploads, uploads;
 }

@@ -1,4 +1,4 @@
-//! Where ACLs, tags and CORS rules are stored: in an object's record, or in hidden attributes of a bucket's root directory.
+//! Where ACLs, tags, CORS rules and policies are stored: in an object's record, or in hidden attributes of a bucket's root directory.
 //!
 //! Nothing is cached, so a change applies at once on every gateway.
 
@@ -16,6 +16,8 @@ pub enum Setting {
     Acl,
     Tags,
     Cors,
+    Policy,
+    PublicAccessBlock,
 }
 
 impl Setting {
@@ -25,10 +27,12 @@ impl Setting {
             Self::Acl => "holdfast-acl",
             Self::Tags => "holdfast-tags",
             Self::Cors => "holdfast-cors",
+            Self::Policy => "holdfast-policy",
+            Self::PublicAccessBlock => "holdfast-public-access-block",
         }
     }
 
-    fn attribute(self) -> Vec<u8> {
+    pub fn attribute(self) -> Vec<u8> {
         [XATTR_HIDDEN_PREFIX, b"s3.", self.header().trim_start_matches("holdfast-").as_bytes()].concat()
     }
 
@@ -49,6 +53,11 @@ impl Setting {
             false if value.is_some() => Err(error::meta(MetaError::NeedsUpgrade)),
             allowed => Ok(allowed),
         }
+    }
+
+    /// A gateway of the previous release would ignore a setting of format level 3.
+    pub fn check_level_3(door: &Inner) -> S3Result<()> {
+        if door.config.level.allows(FormatLevel::V3) { Ok(()) } else { Err(error::meta(MetaError::NeedsUpgrade)) }
     }
 
     /// `None` removes the setting.
@@ -79,7 +88,7 @@ impl Setting {
 }
 
 /// The root directory is missing only if its bucket was deleted.
-fn bucket_error(error: MetaError) -> s3s::S3Error {
+pub fn bucket_error(error: MetaError) -> s3s::S3Error {
     error::meta(if matches!(error, MetaError::NotFound | MetaError::Stale) { MetaError::NoSuchBucket } else { error })
 }
 

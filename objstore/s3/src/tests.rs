@@ -2,6 +2,7 @@
 
 use crate::door::{Config, Door, Inner, Session, request};
 use crate::ingest::{Declared, Ingested, ingest};
+use crate::service::Operations;
 use crate::sums::Sums;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -16,7 +17,7 @@ use holdfast_objstore_proto::meta::{Bucket, Command, Extent, ObjectInfo, Owner, 
 use holdfast_objstore_proto::{Code, InodeId};
 use hyper::HeaderMap;
 use s3s::dto::{CopyObjectInput, CopySource, StreamingBlob, UploadPartCopyInput};
-use s3s::{S3ErrorCode, S3Result};
+use s3s::{S3, S3ErrorCode, S3Result};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;

@@ -51,6 +51,9 @@ pub struct PermissionFlags {
     /// Allow only this bucket, which need not exist yet. Repeat the flag or use commas for several [default: all buckets]
     #[arg(long, alias = "buckets", value_name = "NAME", value_delimiter = ',')]
     bucket: Option<Vec<String>>,
+    /// Allow no bucket. The key then has only the rights that bucket policies and ACLs give it
+    #[arg(long, alias = "no-buckets", conflicts_with = "bucket")]
+    no_bucket: bool,
     /// The numeric owner of uploaded files [default: the gateway's user]
     #[arg(long, value_name = "ID", value_parser = numeric_id)]
     uid: Option<u32>,
@@ -63,8 +66,9 @@ pub struct PermissionFlags {
 }
 
 impl From<PermissionFlags> for Permissions {
-    fn from(PermissionFlags { read_only, bucket, uid, gid, umask }: PermissionFlags) -> Self {
+    fn from(PermissionFlags { read_only, bucket, no_bucket, uid, gid, umask }: PermissionFlags) -> Self {
         let name = |text: &String| text.trim().trim_start_matches("s3://").trim_end_matches('/').to_string();
+        let bucket = bucket.or(no_bucket.then(Vec::new));
         Permissions { read_only, buckets: bucket.map(|names| names.iter().map(name).collect()), uid, gid, umask }
     }
 }

@@ -44,6 +44,14 @@ fn print_table(keys: &Value) {
         let field = |name: &str| text(&key[name]);
         let access = if key["read_only"] == true { "read-only" } else { "read-write" };
         let buckets = key["buckets"].as_array().map_or("*".into(), |names| names.iter().map(text).collect::<Vec<_>>().join(","));
-        print([&field("access_key"), access, &field("uid"), &field("gid"), &field("umask"), &buckets, &field("name")]);
+        print([
+            &field("access_key"),
+            access,
+            &field("uid"),
+            &field("gid"),
+            &field("umask"),
+            if buckets.is_empty() { "-" } else { &buckets },
+            &field("name"),
+        ]);
     }
 }

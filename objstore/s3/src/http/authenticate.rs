@@ -3,11 +3,12 @@
 use super::query::Query;
 use super::{chunked, response, signature_v2};
 use crate::access::Caller;
+use crate::access::facts::Signing;
 use crate::auth::Keys;
 use crate::door::Door;
 use crate::ingest::hex;
 use crate::{error, signed};
-use hyper::header::AUTHORIZATION;
+use hyper::header::{AUTHORIZATION, HOST, HeaderValue};
 use hyper::http::{Extensions, request::Parts};
 use hyper::{HeaderMap, Method, Request, Response, Uri};
 use s3s::auth::{S3Auth, SecretKey};
@@ -77,7 +78,7 @@ pub enum PolicySignature<'a> {
 }
 
 pub struct Authenticator {
-    keys: Keys,
+    pub keys: Keys,
     region: String,
 }
 
@@ -90,17 +91,15 @@ impl Authenticator {
         Self { keys, region: door.0.config.region.clone() }
     }
 
-    /// The proven sender of a request, or the response that refuses it. Only a GET or HEAD may be anonymous.
+    /// The proven sender of a request, or the response that refuses it.
     pub async fn authenticate(&self, head: &Parts, query: &Query<'_>) -> Result<Caller, Box<Response<Body>>> {
         check_form(head, query).map_err(refuse)?;
         if signature_v2::is_used(&head.headers, query) {
             self.verify_v2(head, query).await.map_err(refuse)
         } else if head.headers.contains_key(AUTHORIZATION) || query.get("X-Amz-Signature").is_some() {
             self.verify_v4(head).await
-        } else if head.method == Method::GET || head.method == Method::HEAD {
-            Ok(Caller::ANONYMOUS)
         } else {
-            Err(refuse(s3_error!(AccessDenied, "Signature is required")))
+            Ok(Caller::ANONYMOUS)
         }
     }
 
@@ -125,8 +124,12 @@ impl Authenticator {
         if head.extensions.get::<HostBucket>().is_some() {
             verifier.set_validation(AnyName);
         }
-        let verdict = response::call(&verifier.build(), Request::from_parts(head.clone(), Body::empty())).await.map_err(refuse)?;
-        verdict.extensions().get::<Verified>().and(found.get()).cloned().ok_or_else(|| Box::new(verdict))
+        let mut request = Request::from_parts(head.clone(), Body::empty());
+        request
+            .headers_mut()
+            .extend(date_for_signature(&head.headers).map(|date| (hyper::header::HeaderName::from_static("x-amz-date"), date)));
+        let verdict = response::call(&verifier.build(), request).await.map_err(refuse)?;
+        verdict.extensions().get::<Verified>().and(found.get()).cloned().ok_or_else(|| naming_the_host(verdict, &head.headers))
     }
 
     /// The signer of a form upload's base64 policy. The policy's conditions and expiry are not checked here.
@@ -147,6 +150,36 @@ impl Authenticator {
         };
         if matches { Ok(caller) } else { Err(s3_error!(SignatureDoesNotMatch)) }
     }
+}
+
+/// A signature may take its time from Date, but s3s reads only x-amz-date. The time is part of the string to sign either way.
+fn date_for_signature(headers: &HeaderMap) -> Option<HeaderValue> {
+    if headers.contains_key("x-amz-date") || !headers.contains_key(AUTHORIZATION) {
+        return None;
+    }
+    let date = headers.get(hyper::header::DATE)?;
+    let Some(time) = signature_v2::date(date) else { return Some(date.clone()) };
+    let time = time.checked_to_offset(time::UtcOffset::UTC)?;
+    let ((year, month, day), (hour, minute, second)) = (time.to_calendar_date(), time.to_hms());
+    format!("{year:04}{:02}{day:02}T{hour:02}{minute:02}{second:02}Z", u8::from(month)).try_into().ok()
+}
+
+/// A proxy that rewrites the Host header is the usual cause of a mismatch.
+fn naming_the_host(refusal: Response<Body>, headers: &HeaderMap) -> Box<Response<Body>> {
+    if refusal.body().bytes().is_none_or(|xml| memchr::memmem::find(&xml, b"<Code>SignatureDoesNotMatch<").is_none()) {
+        return Box::new(refusal);
+    }
+    let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or("");
+    refuse(s3_error!(
+        SignatureDoesNotMatch,
+        "The signature does not match the request for the host '{host:.260}'. Check the secret key, and that no proxy changes the Host header."
+    ))
+}
+
+/// How a request that is not anonymous was signed.
+pub fn signing(headers: &HeaderMap, query: &Query<'_>) -> Signing {
+    let auth_type = if headers.contains_key(AUTHORIZATION) { "REST-HEADER" } else { "REST-QUERY-STRING" };
+    Signing { auth_type, is_version_2: signature_v2::is_used(headers, query) }
 }
 
 /// A field of a Signature Version 4 Authorization header. `prefix` includes the equals sign.
@@ -170,6 +203,10 @@ fn check_form(head: &Parts, query: &Query<'_>) -> S3Result<()> {
     // Version 2 signs one value of each parameter.
     if is_v2 && (signatures > 1 || query.has_repeated_name()) {
         return Err(s3_error!(InvalidArgument, "A request takes one signature and each parameter once."));
+    }
+    // Version 2 does not sign this parameter, so a signed DeleteBucket could be replayed as DeletePublicAccessBlock.
+    if is_v2 && !head.method.is_safe() && query.get("publicAccessBlock").is_some() {
+        return Err(s3_error!(InvalidRequest, "A change of the public access block needs Signature Version 4."));
     }
     if query.get("X-Amz-Signature").is_some_and(|s| s.len() != 64 || !s.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))) {
         // s3s would report a missing field.

@@ -1,4 +1,5 @@
 //! Browser uploads: a POST of a form with a signed policy. A form that meets its policy runs as a PutObject with the signer's rights.
+//! A form without a policy runs as an anonymous PutObject.
 
 pub mod multipart;
 pub mod policy;
@@ -7,6 +8,7 @@ mod reply;
 use super::authenticate::{PolicySignature, is_form_upload};
 use super::query::Query;
 use super::{Frontend, address, headers, payload, response};
+use crate::access::facts::Signing;
 use crate::info::KEPT;
 use crate::ops::list::shown;
 use crate::tags::{OBJECT_TAGS_MAX, Tags};
@@ -42,17 +44,23 @@ pub async fn upload(frontend: &Frontend, mut head: Parts, body: Incoming, bucket
     let late = |_| s3_error!(RequestTimeout, "The fields of the form did not arrive within {} seconds.", FIELDS_TIMEOUT.as_secs());
     let (mut fields, filename) = tokio::time::timeout(FIELDS_TIMEOUT, reader.fields()).await.map_err(late)??;
 
-    let (signature, policy) = signature(&fields)?;
-    head.extensions.insert(frontend.authenticator.verify_policy(signature, policy).await?);
-    crate::access_log::note(&head.extensions, None);
-    let policy = policy::parse(policy)?;
+    let policy = match signature(&fields)? {
+        Some((signature, policy)) => {
+            head.extensions.insert(Signing { auth_type: "POST", is_version_2: matches!(signature, PolicySignature::V2 { .. }) });
+            head.extensions.insert(frontend.authenticator.verify_policy(signature, policy).await?);
+            crate::access_log::note(&head.extensions, None);
+            Some(policy::parse(policy)?)
+        }
+        None if frontend.admits_anonymous_writes(&head).await? => None,
+        None => return Err(s3_error!(AccessDenied, "A form upload needs a signed policy.")),
+    };
     let key = key(&fields, &filename)?;
     let encoded_key = shown(key.as_bytes(), true);
     fields.insert("key".into(), key);
     if fields.insert("bucket".into(), bucket.clone()).is_some_and(|named| named != bucket) {
         return Err(s3_error!(AccessDenied, "The form names another bucket than its URL."));
     }
-    let sizes = policy::check(&policy, &fields, time::OffsetDateTime::now_utc())?;
+    let sizes = policy.map_or(Ok(0..=u64::MAX), |policy| policy::check(&policy, &fields, time::OffsetDateTime::now_utc()))?;
 
     let location = format!("{}/{encoded_key}", url.trim_end_matches('/'));
     head.method = Method::PUT;
@@ -64,14 +72,16 @@ pub async fn upload(frontend: &Frontend, mut head: Parts, body: Incoming, bucket
 }
 
 /// The signature and the policy that it signs.
-fn signature(fields: &Fields) -> S3Result<(PolicySignature<'_>, &str)> {
+fn signature(fields: &Fields) -> S3Result<Option<(PolicySignature<'_>, &str)>> {
     let names = ["policy", "x-amz-algorithm", "x-amz-credential", "x-amz-signature", "awsaccesskeyid", "signature"];
     match names.map(|name| fields.get(name).map(String::as_str)) {
         [Some(policy), Some("AWS4-HMAC-SHA256"), Some(credential), Some(signature), None, None] => {
-            Ok((PolicySignature::V4 { credential, signature }, policy))
+            Ok(Some((PolicySignature::V4 { credential, signature }, policy)))
         }
-        [Some(policy), None, None, None, Some(access_key), Some(signature)] => Ok((PolicySignature::V2 { access_key, signature }, policy)),
-        [None, None, None, None, None, None] => Err(s3_error!(AccessDenied, "A form upload needs a signed policy.")),
+        [Some(policy), None, None, None, Some(access_key), Some(signature)] => {
+            Ok(Some((PolicySignature::V2 { access_key, signature }, policy)))
+        }
+        [None, None, None, None, None, None] => Ok(None),
         _ => Err(s3_error!(
             InvalidArgument,
             "Before its file, a form needs policy and either x-amz-algorithm (AWS4-HMAC-SHA256), x-amz-credential and x-amz-signature, \

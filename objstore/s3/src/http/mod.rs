@@ -1,8 +1,8 @@
 //! The path of one HTTP request: authenticate, identify the operation, normalize the headers, decode the body, dispatch.
 //!
 //! s3s sees each request twice. The first pass verifies the signature over the original header and never sees the body. The second
-//! pass parses the normalized request and calls the operation. Only [`Frontend::dispatch`] and a form with a
-//! verified policy reach the second pass.
+//! pass parses the normalized request and calls the operation. Only [`Frontend::dispatch`] and a verified form reach the
+//! second pass. An unsigned write gets that far only if its bucket is open to anonymous writes.
 
 pub mod address;
 mod authenticate;
@@ -11,6 +11,7 @@ mod cross_origin;
 mod document;
 pub mod form;
 pub mod headers;
+mod health;
 pub mod payload;
 pub mod query;
 pub mod response;
@@ -18,6 +19,7 @@ pub mod routes;
 pub mod signature_v2;
 pub mod socket;
 
+use crate::access::facts::Channel;
 use crate::auth::Keys;
 use crate::door::Door;
 use authenticate::Authenticator;
@@ -30,8 +32,9 @@ use hyper::{Method, Request, Response};
 use query::Query;
 use routes::BodyKind;
 use s3s::service::{S3Service, S3ServiceBuilder};
-use s3s::{Body, S3Result};
+use s3s::{Body, S3Result, s3_error};
 use std::hash::{BuildHasher, RandomState};
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 pub struct Frontend {
@@ -59,13 +62,15 @@ impl Frontend {
         }
     }
 
-    pub async fn answer(&self, request: Request<Incoming>) -> Response<Body> {
+    pub async fn answer(&self, mut request: Request<Incoming>, peer: IpAddr) -> Response<Body> {
         let _in_hand = InHand::new();
         // Lets this thread's other connections take their requests. Otherwise each request would count as alone and block on the disk.
         tokio::task::yield_now().await;
         let id = self.next_request_id.fetch_add(1, Ordering::Relaxed);
         let expects_continue = request.headers().contains_key(EXPECT);
         let has_body = !request.body().is_end_stream();
+        let channel = Channel::new(peer, self.scheme == "https", request.headers());
+        request.extensions_mut().insert(channel);
         let vary = cross_origin::vary(request.method());
         let mut response = response::finish(self.route(request).await.unwrap_or_else(response::from_error), id);
         response.headers_mut().extend(vary.map(|value| (VARY, value)));
@@ -81,6 +86,9 @@ impl Frontend {
     async fn route(&self, request: Request<Incoming>) -> S3Result<Response<Body>> {
         let (mut head, body) = request.into_parts();
         address::note_host_bucket(&mut head, &self.domains)?;
+        if health::is_check(&head) {
+            return Ok(Box::pin(health::answer(&self.door.0)).await);
+        }
         if head.method == Method::OPTIONS {
             return Box::pin(cross_origin::preflight(&self.door.0, &head)).await;
         }
@@ -104,6 +112,14 @@ impl Frontend {
             Ok(caller) => caller,
             Err(refusal) => return Ok(*refusal),
         };
+        if !caller.is_anonymous() {
+            head.extensions.insert(authenticate::signing(&head.headers, &query));
+        } else if head.method != Method::GET && head.method != Method::HEAD && !Box::pin(self.admits_anonymous_writes(&head)).await? {
+            return Err(s3_error!(AccessDenied, "Signature is required"));
+        }
+        if query.get("policy").is_some() {
+            head.extensions.insert(self.authenticator.keys.clone());
+        }
         head.extensions.insert(caller.clone());
         crate::access_log::note(&head.extensions, None);
         if head.method == Method::POST {
@@ -127,5 +143,10 @@ impl Frontend {
         };
         headers::normalize(&mut head);
         response::call(&self.operations, Request::from_parts(head, body)).await
+    }
+
+    async fn admits_anonymous_writes(&self, head: &Parts) -> S3Result<bool> {
+        let Some(bucket) = address::target(head).and_then(|target| target.get_bucket_name().map(str::to_string)) else { return Ok(false) };
+        Ok(self.door.0.rules.current(&self.door.0, &bucket).await?.is_some_and(|(_, rules)| rules.admit_anonymous_writes()))
     }
 }

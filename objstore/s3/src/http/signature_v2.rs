@@ -7,7 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hmac::{Hmac, KeyInit, Mac};
 use hyper::HeaderMap;
-use hyper::header::{AUTHORIZATION, DATE};
+use hyper::header::{AUTHORIZATION, DATE, HeaderValue};
 use hyper::http::request::Parts;
 use s3s::{S3Result, s3_error};
 use sha1::Sha1;
@@ -83,13 +83,17 @@ fn header_fields(headers: &HeaderMap, now: i64) -> S3Result<Fields<'_>> {
     let (access_key, signature) =
         fields.ok_or_else(|| s3_error!(InvalidArgument, "A version 2 Authorization header is `AWS key:signature`."))?;
     let amz_date = headers.get("x-amz-date");
-    let date =
-        amz_date.or(headers.get(DATE)).and_then(|value| value.to_str().ok()).filter(|date| date.len() <= DATE_BYTES_MAX).unwrap_or("");
-    match OffsetDateTime::parse(&date.replace(" UTC", " GMT"), &Rfc2822).map(OffsetDateTime::unix_timestamp) {
-        Ok(sent) if sent.abs_diff(now) <= SKEW_SECONDS_MAX => Ok((access_key, signature, if amz_date.is_some() { "" } else { date })),
-        Ok(0..) => Err(s3_error!(RequestTimeTooSkewed, "The request's time is more than 15 minutes from the server's.")),
+    let line = headers.get(DATE).filter(|_| amz_date.is_none()).and_then(|value| value.to_str().ok()).unwrap_or("");
+    match amz_date.or(headers.get(DATE)).and_then(date).map(OffsetDateTime::unix_timestamp) {
+        Some(sent) if sent.abs_diff(now) <= SKEW_SECONDS_MAX => Ok((access_key, signature, line)),
+        Some(0..) => Err(s3_error!(RequestTimeTooSkewed, "The request's time is more than 15 minutes from the server's.")),
         _ => Err(s3_error!(AccessDenied, "Signature version 2 needs a valid Date or x-amz-date header.")),
     }
+}
+
+pub fn date(header: &HeaderValue) -> Option<OffsetDateTime> {
+    let text = header.to_str().ok().filter(|text| text.len() <= DATE_BYTES_MAX)?;
+    OffsetDateTime::parse(&text.replace(" UTC", " GMT"), &Rfc2822).ok()
 }
 
 fn resources(head: &Parts, query: &Query<'_>) -> Vec<String> {

@@ -1,5 +1,6 @@
 //! ACLs of objects and buckets.
 
+use crate::access::Access;
 use crate::acl::Acl;
 use crate::door::Inner;
 use crate::info::owner;
@@ -19,6 +20,7 @@ fn requested(headers: &HeaderMap, policy: Option<&AccessControlPolicy>) -> S3Res
 pub async fn get(door: &Inner, r: S3Request<GetObjectAclInput>) -> S3Result<S3Response<GetObjectAclOutput>> {
     super::check_version(r.input.version_id.as_deref())?;
     let info = super::record(door, &r.input.bucket, &r.input.key).await?;
+    Access::of(&r.extensions)?.check_object(&r.input.key, &info)?;
     let grants = Acl::from_stored(Setting::Acl.of_object(&info)).grants();
     Ok(S3Response::new(GetObjectAclOutput { grants: Some(grants), owner: Some(owner()), request_charged: None }))
 }

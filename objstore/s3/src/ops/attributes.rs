@@ -1,5 +1,6 @@
 //! GetObjectAttributes.
 
+use crate::access::Access;
 use crate::door::Inner;
 use crate::http::response::UnquotedEtag;
 use crate::info::{etag, timestamp};
@@ -17,6 +18,7 @@ pub async fn get(door: &Arc<Inner>, r: S3Request<GetObjectAttributesInput>) -> S
     let session = door.session().await?;
     let bucket = door.bucket(&session, &input.bucket).await?;
     let (attr, info) = super::resolve(&session, bucket.id, &input.key).await?;
+    Access::of(&r.extensions)?.check_object(&input.key, &info)?;
     let mut output = GetObjectAttributesOutput { last_modified: Some(timestamp(attr.mtime)), ..Default::default() };
     // s3s does not split a list that arrives in one header.
     for name in input.object_attributes.iter().flat_map(|list| list.as_str().split(',')).map(str::trim) {

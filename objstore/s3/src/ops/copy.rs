@@ -2,7 +2,7 @@
 //!
 //! What always holds: what lies in a bucket has the bucket's code: a copy from a bucket with another one is read and written anew.
 
-use crate::access::Caller;
+use crate::access::{Access, Caller};
 use crate::algorithm;
 use crate::conditions::{ReadConditions, write_condition_of};
 use crate::deliver::deliver;
@@ -27,17 +27,18 @@ use std::sync::Arc;
 const TRIES: usize = 3;
 
 async fn source(
-    door: &Arc<Inner>,
+    access: &Access,
     session: &Session,
     source: &CopySource,
     conditions: ReadConditions<'_>,
 ) -> S3Result<(Bucket, Attr, ObjectInfo)> {
-    let CopySource::Bucket { bucket, key, version_id } = source else {
+    let CopySource::Bucket { key, version_id, .. } = source else {
         return Err(S3Error::with_message(S3ErrorCode::NotImplemented, "only bucket/key copy sources are supported"));
     };
     super::check_version(version_id.as_deref())?;
-    let from = door.bucket(session, bucket).await?;
+    let from = access.source()?.bucket()?;
     let (attr, info) = super::resolve(session, from.id, key).await?;
+    access.source()?.check_object(key, &info)?;
     match conditions.check(&etag_text(&attr, &info), attr.mtime) {
         // A copy has no 304.
         Err(e) if *e.code() == S3ErrorCode::NotModified => return Err(S3ErrorCode::PreconditionFailed.into()),
@@ -47,7 +48,7 @@ async fn source(
 }
 
 pub async fn object(door: &Arc<Inner>, r: S3Request<CopyObjectInput>) -> S3Result<S3Response<CopyObjectOutput>> {
-    let i = &r.input;
+    let (i, access) = (&r.input, Access::of(&r.extensions)?);
     let replace = match i.metadata_directive.as_ref().map(MetadataDirective::as_str) {
         None | Some("COPY") => false,
         Some("REPLACE") => true,
@@ -66,7 +67,7 @@ pub async fn object(door: &Arc<Inner>, r: S3Request<CopyObjectInput>) -> S3Resul
         })?),
     };
     let session = door.session().await?;
-    let bucket = door.bucket(&session, &i.bucket).await?;
+    let bucket = access.bucket()?;
     let mut scattered = false;
     for _ in 0..TRIES {
         let conditions = ReadConditions {
@@ -75,12 +76,15 @@ pub async fn object(door: &Arc<Inner>, r: S3Request<CopyObjectInput>) -> S3Resul
             if_modified_since: i.copy_source_if_modified_since.as_ref(),
             if_unmodified_since: i.copy_source_if_unmodified_since.as_ref(),
         };
-        let (from, attr, mut info) = source(door, &session, &i.copy_source, conditions).await?;
+        let (from, attr, mut info) = source(access, &session, &i.copy_source, conditions).await?;
         let onto_itself = from.id == bucket.id && matches!(&i.copy_source, CopySource::Bucket { key, .. } if **key == *i.key);
         if onto_itself && !replace {
             return Err(S3Error::with_message(S3ErrorCode::InvalidRequest, "copying an object onto itself changes nothing: say REPLACE"));
         }
         let source_tags = Tags::from_stored(Setting::Tags.of_object(&info))?;
+        if new_tags.is_none() {
+            access.check_copied_tags(&i.copy_source, &i.key, &info)?;
+        }
         if replace {
             info.headers = kept_headers(&r.headers)?;
         }
@@ -153,10 +157,10 @@ fn keeps_changing() -> S3Error {
 }
 
 pub async fn part(door: &Arc<Inner>, r: S3Request<UploadPartCopyInput>) -> S3Result<S3Response<UploadPartCopyOutput>> {
-    let i = &r.input;
+    let (i, access) = (&r.input, Access::of(&r.extensions)?);
     let (id, number) = (super::upload_id(&i.upload_id)?, super::part_number(i.part_number)?);
     let session = door.session().await?;
-    let bucket = door.bucket(&session, &i.bucket).await?;
+    let bucket = access.bucket()?;
     let upload = super::multipart::find(&session, bucket.id, id, &i.key).await?;
     let conditions = ReadConditions {
         if_match: i.copy_source_if_match.as_ref(),
@@ -167,7 +171,7 @@ pub async fn part(door: &Arc<Inner>, r: S3Request<UploadPartCopyInput>) -> S3Res
     let algorithm = upload_note(&upload.info, UPLOAD_ALGORITHM);
     let mut whole = None;
     for _ in 0..TRIES {
-        let (_, attr, _) = source(door, &session, &i.copy_source, conditions).await?;
+        let (_, attr, _) = source(access, &session, &i.copy_source, conditions).await?;
         let range = match &i.copy_source_range {
             None => 0..attr.size,
             Some(text) => exact_range(text, attr.size)?,

@@ -1,5 +1,6 @@
 //! DELETE of one object and of many.
 
+use crate::access::Access;
 use crate::conditions::write_condition;
 use crate::door::{Inner, Session};
 use crate::{directories, error};
@@ -19,7 +20,7 @@ pub async fn one(door: &Arc<Inner>, r: S3Request<DeleteObjectInput>) -> S3Result
     super::check_version(i.version_id.as_deref())?;
     let condition = write_condition(i.if_match.as_ref(), None)?;
     let session = door.session().await?;
-    let bucket = door.bucket(&session, &i.bucket).await?;
+    let bucket = Access::of(&r.extensions)?.bucket()?;
     remove(door, &session, &bucket, &i.key, condition).await?;
     Ok(S3Response::new(DeleteObjectOutput::default()))
 }
@@ -48,13 +49,14 @@ pub async fn many(door: &Arc<Inner>, r: S3Request<DeleteObjectsInput>) -> S3Resu
         return Err(S3Error::with_message(S3ErrorCode::MalformedXML, "a multi-delete names 1 to 1000 keys"));
     }
     let session = door.session().await?;
-    let bucket = door.bucket(&session, &r.input.bucket).await?;
+    let access = Access::of(&r.extensions)?;
+    let bucket = access.bucket()?;
     let quiet = delete.quiet.unwrap_or(false);
     let done: Vec<(ObjectIdentifier, S3Result<()>)> = stream::iter(delete.objects)
         .map(|o| {
             let (door, session, bucket) = (door.clone(), session.clone(), &bucket);
             async move {
-                let result = match condition_of(&o) {
+                let result = match access.check_deletion(&o.key, o.version_id.as_deref()).await.and_then(|()| condition_of(&o)) {
                     Ok(condition) => remove(&door, &session, bucket, &o.key, condition).await,
                     Err(e) => Err(e),
                 };

@@ -1,6 +1,6 @@
 //! GET and HEAD of an object.
 
-use crate::access::Caller;
+use crate::access::Access;
 use crate::conditions::{ReadConditions, range_holds};
 use crate::deliver::deliver;
 use crate::door::Inner;
@@ -86,7 +86,7 @@ pub(super) fn checksum_type(sums: &[(String, String)]) -> Option<ChecksumType> {
 
 /// The answer that GET and HEAD share: all that is said of the object and of the part selected, without a body.
 macro_rules! described {
-    ($output:ident, $attr:expr, $info:expr, $selected:expr, $input:expr, $caller:expr) => {{
+    ($output:ident, $attr:expr, $info:expr, $selected:expr, $input:expr, $reader:expr) => {{
         let sums = shown_checksums(&$info, $input.checksum_mode.as_ref(), $input.part_number, &$selected);
         let mut out = $output {
             accept_ranges: Some("bytes".into()),
@@ -103,7 +103,7 @@ macro_rules! described {
         let mut response = S3Response::new(out);
         show_headers(&$info, &mut response.headers);
         show_newer(&sums, &mut response.headers);
-        if let Some(tags) = Setting::Tags.of_object(&$info).filter(|_| $caller.sees(&$input.bucket)) {
+        if let Some(tags) = Setting::Tags.of_object(&$info).filter(|_| $reader.sees_tags) {
             response.headers.insert("x-amz-tagging-count", Tags::from_stored(Some(tags))?.count().into());
         }
         let overrides = [
@@ -114,16 +114,16 @@ macro_rules! described {
             ("cache-control", $input.response_cache_control.clone()),
             ("expires", $input.response_expires.as_ref().map(http_date)),
         ];
-        override_headers($caller.sees(&$input.bucket), overrides, &mut response.headers)?;
+        override_headers($reader.is_trusted, overrides, &mut response.headers)?;
         response
     }};
 }
 
 pub async fn get(door: &Arc<Inner>, r: S3Request<GetObjectInput>) -> S3Result<S3Response<GetObjectOutput>> {
-    let (i, caller) = (&r.input, Caller::of(&r.extensions));
+    let (i, access) = (&r.input, Access::of(&r.extensions)?);
     super::check_version(i.version_id.as_deref())?;
     let session = door.session().await?;
-    let bucket = door.bucket(&session, &i.bucket).await?;
+    let bucket = access.bucket()?;
     let conditions = ReadConditions {
         if_match: i.if_match.as_ref(),
         if_none_match: i.if_none_match.as_ref(),
@@ -131,20 +131,20 @@ pub async fn get(door: &Arc<Inner>, r: S3Request<GetObjectInput>) -> S3Result<S3
         if_unmodified_since: i.if_unmodified_since.as_ref(),
     };
     let mut tries = 0;
-    let (attr, info, selected, body) = loop {
+    let (attr, info, selected, body, reader) = loop {
         let (attr, info) = super::resolve(&session, bucket.id, &i.key).await?;
-        caller.check_object(&i.bucket, &info)?;
+        let reader = access.check_object(&i.key, &info)?;
         let etag = etag_text(&attr, &info);
         conditions.check(&etag, attr.mtime).map_err(|e| with_validators(e, &attr, &info))?;
         let range = i.range.filter(|_| range_holds(&r.headers, &etag, attr.mtime));
         let selected = select(&attr, &info, range, i.part_number)?;
         match deliver(door, &session, &attr, selected.range.clone()).await {
-            Ok(body) => break (attr, info, selected, body),
+            Ok(body) => break (attr, info, selected, body, reader),
             Err(e) if (*e.code() == S3ErrorCode::NoSuchKey || was_overwritten(&e)) && tries < RETRIES => tries += 1,
             Err(e) => return Err(e),
         }
     };
-    let mut response = described!(GetObjectOutput, attr, info, selected, i, caller);
+    let mut response = described!(GetObjectOutput, attr, info, selected, i, reader);
     response.output.body = Some(body);
     Ok(response)
 }
@@ -177,12 +177,12 @@ fn override_headers(has_key: bool, wanted: [(&'static str, Option<String>); 6], 
 }
 
 pub async fn head(door: &Arc<Inner>, r: S3Request<HeadObjectInput>) -> S3Result<S3Response<HeadObjectOutput>> {
-    let (i, caller) = (&r.input, Caller::of(&r.extensions));
+    let (i, access) = (&r.input, Access::of(&r.extensions)?);
     super::check_version(i.version_id.as_deref())?;
     let session = door.session().await?;
-    let bucket = door.bucket(&session, &i.bucket).await?;
+    let bucket = access.bucket()?;
     let (attr, info) = super::resolve(&session, bucket.id, &i.key).await?;
-    caller.check_object(&i.bucket, &info)?;
+    let reader = access.check_object(&i.key, &info)?;
     ReadConditions {
         if_match: i.if_match.as_ref(),
         if_none_match: i.if_none_match.as_ref(),
@@ -193,5 +193,5 @@ pub async fn head(door: &Arc<Inner>, r: S3Request<HeadObjectInput>) -> S3Result<
     .map_err(|e| with_validators(e, &attr, &info))?;
     let range = i.range.filter(|_| range_holds(&r.headers, &etag_text(&attr, &info), attr.mtime));
     let selected = select(&attr, &info, range, i.part_number)?;
-    Ok(described!(HeadObjectOutput, attr, info, selected, i, caller))
+    Ok(described!(HeadObjectOutput, attr, info, selected, i, reader))
 }

@@ -10,8 +10,10 @@ pub mod delete;
 pub mod get;
 pub mod list;
 pub mod multipart;
+pub mod policy;
 pub mod put;
 pub mod tagging;
+pub mod unconfigured;
 
 use crate::door::{Inner, Session};
 use bytes::Bytes;

@@ -1,8 +1,9 @@
 //! Multipart uploads: begin, parts, what is there, give up. Completion is in `complete.rs`.
 
+use crate::access::{Access, facts};
 use crate::algorithm;
 use crate::door::{Inner, Session};
-use crate::info::{UPLOAD_ALGORITHM, UPLOAD_TYPE, kept_headers, timestamp, upload_note};
+use crate::info::{UPLOAD_ALGORITHM, UPLOAD_TYPE, kept_headers, owner, timestamp, upload_note};
 use crate::ingest::{Declared, Ingested, ingest};
 use crate::sums::{Sums, set_checksums, show_newer};
 use crate::tags::Tags;
@@ -19,6 +20,7 @@ pub async fn create(door: &Arc<Inner>, r: S3Request<CreateMultipartUploadInput>)
     let i = r.input;
     let mut headers = kept_headers(&r.headers)?;
     headers.extend(settings::for_new_object(door, &r.headers, &Tags::requested(&r.headers)?)?);
+    headers.extend(facts::upload_notes(&r.headers));
     if let Some(asked) = &i.checksum_algorithm {
         let name = algorithm::by_name(asked.as_str()).filter(|a| a.of_uploads).map(|a| a.name).ok_or_else(|| {
             S3Error::with_message(
@@ -63,7 +65,7 @@ pub async fn part(door: &Arc<Inner>, r: S3Request<UploadPartInput>) -> S3Result<
     let i = r.input;
     let (id, number) = (super::upload_id(&i.upload_id)?, super::part_number(i.part_number)?);
     let session = door.session().await?;
-    let bucket = door.bucket(&session, &i.bucket).await?;
+    let bucket = Access::of(&r.extensions)?.bucket()?;
     let upload = find(&session, bucket.id, id, &i.key).await?;
     let sums = Sums::from_headers(&r.headers, upload_note(&upload.info, UPLOAD_ALGORITHM))?;
     let length = i.content_length.and_then(|n| u64::try_from(n).ok());
@@ -78,7 +80,7 @@ pub async fn part(door: &Arc<Inner>, r: S3Request<UploadPartInput>) -> S3Result<
 }
 
 /// An upload, if it is for this key.
-pub(super) async fn find(session: &Session, bucket: BucketId, id: UploadId, key: &str) -> S3Result<Upload> {
+pub(crate) async fn find(session: &Session, bucket: BucketId, id: UploadId, key: &str) -> S3Result<Upload> {
     let (upload, _) = session.meta.upload_parts(bucket, id, u16::MAX, 1).await.map_err(error::meta)?;
     if upload.key == key.as_bytes() { Ok(upload) } else { Err(S3ErrorCode::NoSuchUpload.into()) }
 }
@@ -120,6 +122,11 @@ pub async fn abort(door: &Arc<Inner>, r: S3Request<AbortMultipartUploadInput>) -
     Ok(S3Response::new(AbortMultipartUploadOutput::default()))
 }
 
+fn initiator() -> Initiator {
+    let Owner { display_name, id } = owner();
+    Initiator { display_name, id }
+}
+
 pub async fn parts(door: &Arc<Inner>, r: S3Request<ListPartsInput>) -> S3Result<S3Response<ListPartsOutput>> {
     let i = r.input;
     let id = super::upload_id(&i.upload_id)?;
@@ -153,6 +160,9 @@ pub async fn parts(door: &Arc<Inner>, r: S3Request<ListPartsInput>) -> S3Result<
         key: Some(i.key),
         upload_id: Some(i.upload_id),
         parts: Some(parts),
+        initiator: Some(initiator()),
+        owner: Some(owner()),
+        storage_class: Some(StorageClass::from_static(StorageClass::STANDARD)),
         is_truncated: Some(truncated),
         max_parts: Some(max),
         part_number_marker: Some(after as i32),
@@ -189,6 +199,9 @@ pub async fn uploads(door: &Arc<Inner>, r: S3Request<ListMultipartUploadsInput>)
             key: Some(super::list::shown(&u.key, url)),
             upload_id: Some(super::upload_text(u.id)),
             initiated: Some(timestamp(u.created)),
+            initiator: Some(initiator()),
+            owner: Some(owner()),
+            storage_class: Some(StorageClass::from_static(StorageClass::STANDARD)),
             ..Default::default()
         })
         .collect();

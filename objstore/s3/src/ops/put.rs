@@ -1,6 +1,6 @@
 //! PUT of an object: one pass over the body, one commit that swaps the name.
 
-use crate::access::Caller;
+use crate::access::{Access, Caller};
 use crate::conditions::write_condition;
 use crate::door::Inner;
 use crate::info::kept_headers;
@@ -19,7 +19,7 @@ pub async fn put(door: &Arc<Inner>, r: S3Request<PutObjectInput>) -> S3Result<S3
     headers.extend(settings::for_new_object(door, &r.headers, &Tags::requested(&r.headers)?)?);
     let sums = Sums::from_headers(&r.headers, None)?;
     let session = door.session().await?;
-    let bucket = door.bucket(&session, &r.input.bucket).await?;
+    let bucket = Access::of(&r.extensions)?.bucket()?;
     let ino = session.ids.inode().await.map_err(error::meta)?;
     let length = r.input.content_length.and_then(|n| u64::try_from(n).ok());
     let declared = Declared { headers: &r.headers, trailers: r.extensions.get(), length };

@@ -1,5 +1,6 @@
 //! Tags of objects and buckets.
 
+use crate::access::Access;
 use crate::door::Inner;
 use crate::error;
 use crate::settings::Setting;
@@ -10,6 +11,7 @@ use s3s::{S3Request, S3Response, S3Result};
 pub async fn get(door: &Inner, r: S3Request<GetObjectTaggingInput>) -> S3Result<S3Response<GetObjectTaggingOutput>> {
     super::check_version(r.input.version_id.as_deref())?;
     let info = super::record(door, &r.input.bucket, &r.input.key).await?;
+    Access::of(&r.extensions)?.check_object(&r.input.key, &info)?;
     let tag_set = Tags::from_stored(Setting::Tags.of_object(&info))?.into_set();
     Ok(S3Response::new(GetObjectTaggingOutput { tag_set, version_id: None }))
 }

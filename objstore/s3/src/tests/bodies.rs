@@ -16,7 +16,9 @@ async fn copies_of_ranges_do_not_wait_for_one_another() {
         input.set_copy_source(source);
         input.set_part_number(number);
         input.set_upload_id(crate::ops::upload_text(id));
-        crate::ops::copy::part(&rig.door, request(input.build().unwrap()))
+        let operations = Operations(rig.door.clone());
+        let request = request(input.build().unwrap());
+        async move { operations.upload_part_copy(request).await }
     });
     for copied in timeout(SOON, futures::future::join_all(copies)).await.expect("none waits for ever") {
         copied.unwrap();
@@ -58,7 +60,7 @@ async fn a_copy_of_what_lies_in_too_many_pieces_is_written_anew() {
     input.set_bucket("box".into());
     input.set_key("to".into());
     input.set_copy_source(CopySource::Bucket { bucket: "box".into(), key: "from".into(), version_id: None });
-    crate::ops::copy::object(&rig.door, request(input.build().unwrap())).await.unwrap();
+    Operations(rig.door.clone()).copy_object(request(input.build().unwrap())).await.unwrap();
     let (copy, _) = rig.session.meta.resolve(rig.bucket.id, "to".into()).await.unwrap();
     assert!(rig.content(copy.ino, size).await.unwrap() == rig.content(ino, size).await.unwrap());
     assert_eq!(rig.session.meta.extents(copy.ino, 0..1).await.unwrap().len(), 1);

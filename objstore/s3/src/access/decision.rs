@@ -1,0 +1,291 @@
+//! Decides a request. A Deny in the bucket's policy wins. Otherwise the key's own rights, an Allow or an ACL is enough.
+//!
+//! A refusal does not tell whether the bucket or the object exists.
+
+use super::need::{Kind, Need};
+use super::rules::Rules;
+use super::{Caller, facts};
+use crate::acl::Acl;
+use crate::door::Inner;
+use crate::policy::context::{self, Context};
+use crate::policy::{Action, Verdict};
+use crate::settings::Setting;
+use crate::tags::Tags;
+use crate::{error, ops};
+use holdfast_objstore_proto::meta::{Bucket, MetaError, ObjectInfo};
+use hyper::HeaderMap;
+use hyper::http::Extensions;
+use s3s::dto::CopySource;
+use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
+use std::borrow::Cow;
+use std::sync::Arc;
+
+/// A request extension: the bucket in which the request was authorized, for the checks that only the operation can make.
+pub struct Access {
+    caller: Caller,
+    bucket: Option<Bucket>,
+    rules: Arc<Rules>,
+    /// Empty without a policy.
+    facts: Context,
+    action: Action,
+    /// Whether an object's ACL can allow the action.
+    is_content: bool,
+    source: Option<Box<Access>>,
+}
+
+/// What the reader of an object gets besides its content.
+pub struct Reader {
+    /// The read was allowed to this key in particular.
+    pub is_trusted: bool,
+    pub sees_tags: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Grant {
+    None,
+    Public,
+    Personal,
+}
+
+impl Grant {
+    fn check(self) -> S3Result<()> {
+        if self == Grant::None { Err(denied()) } else { Ok(()) }
+    }
+}
+
+fn denied() -> S3Error {
+    s3_error!(AccessDenied, "Access Denied")
+}
+
+pub async fn authorize(door: &Inner, extensions: &Extensions, headers: &HeaderMap, need: Need<'_>) -> S3Result<Access> {
+    let caller = Caller::of(extensions);
+    if caller.is_barred_from(need.action) || caller.is_anonymous() && need.source.is_some() {
+        return Err(denied());
+    }
+    let mut access = Access::decide(door, extensions, headers, &need).await?;
+    if let Some(acl) = facts::new_acl(headers, &need).filter(|acl| *acl != Acl::Private) {
+        if access.rules.block.block_acls {
+            return Err(s3_error!(AccessDenied, "The ACL is public, and the bucket's public access block has BlockPublicAcls."));
+        }
+        if acl == Acl::PublicReadWrite {
+            Setting::check_level_3(door)?;
+        }
+    }
+    match need.source {
+        Some(CopySource::Bucket { bucket, key, version_id }) => {
+            let read = Need::object(Action::GetObject, bucket, key, version_id.as_deref(), Kind::Plain);
+            access.source = Some(Box::new(Access::decide(door, extensions, headers, &read).await?));
+        }
+        // An access point names no bucket, so it needs a key for all buckets.
+        Some(_) if caller.permissions().is_none_or(|p| p.buckets.is_some()) => return Err(denied()),
+        _ => {}
+    }
+    Ok(access)
+}
+
+impl Access {
+    pub fn of(extensions: &Extensions) -> S3Result<&Access> {
+        extensions.get::<Arc<Access>>().map(Arc::as_ref).ok_or_else(denied)
+    }
+
+    pub fn bucket(&self) -> S3Result<Bucket> {
+        self.bucket.clone().ok_or_else(|| error::meta(MetaError::NoSuchBucket))
+    }
+
+    pub fn rules(&self) -> &Rules {
+        &self.rules
+    }
+
+    /// The access to the source of a copy.
+    pub fn source(&self) -> S3Result<&Access> {
+        self.source.as_deref().ok_or_else(denied)
+    }
+
+    /// Checks the record that a read will return. Another object may have replaced the one that [`authorize`] saw.
+    pub fn check_object(&self, key: &str, info: &ObjectInfo) -> S3Result<Reader> {
+        let facts = self.facts_with(info)?;
+        let by_acl = self.is_content && self.is_reader(self.rules.effective(Acl::from_stored(Setting::Acl.of_object(info))));
+        let mut grant = self.grant(self.action, Some(key), &facts, by_acl);
+        let version = facts.values(context::VERSION_ID).next();
+        if self.action.without_version() == Action::GetObjectAttributes {
+            grant = grant.min(self.grant(Action::GetObject.with_version(version), Some(key), &facts, false));
+        }
+        grant.check()?;
+        let sees_tags = Setting::Tags.of_object(info).is_some()
+            && self.grant(Action::GetObjectTagging.with_version(version), Some(key), &facts, false) != Grant::None;
+        Ok(Reader { is_trusted: grant == Grant::Personal, sees_tags })
+    }
+
+    /// Checks a copy that takes the tags of its source, whose record is `info`.
+    pub fn check_copied_tags(&self, source: &CopySource, key: &str, info: &ObjectInfo) -> S3Result<()> {
+        let (CopySource::Bucket { key: source_key, .. }, Some(tags)) = (source, Setting::Tags.of_object(info)) else { return Ok(()) };
+        if !self.source()?.check_object(source_key, info)?.sees_tags {
+            return Err(s3_error!(AccessDenied, "Copying the source's tags needs s3:GetObjectTagging."));
+        }
+        let mut facts = self.facts.clone();
+        facts::add_request_tags(&mut facts, Tags::from_stored(Some(tags))?.iter());
+        let actions = [Action::PutObject, Action::PutObjectTagging];
+        actions.into_iter().try_for_each(|action| self.grant(action, Some(key), &facts, self.is_public_for_writes()).check())
+    }
+
+    /// Checks one entry of DeleteObjects.
+    pub async fn check_deletion(&self, key: &str, version: Option<&str>) -> S3Result<()> {
+        if self.rules.policy.is_some() {
+            // A thousand evaluations of a large policy must not hold up the thread's other connections.
+            tokio::task::yield_now().await;
+        }
+        let action = Action::DeleteObject.with_version(version);
+        self.grant(action, Some(key), &self.facts_of_version(version), self.bucket_acl_allows(action)).check()
+    }
+
+    async fn decide(door: &Inner, extensions: &Extensions, headers: &HeaderMap, need: &Need<'_>) -> S3Result<Access> {
+        let (caller, action) = (Caller::of(extensions).clone(), need.action);
+        let found = if matches!(need.kind, Kind::Service) { None } else { door.rules.current(door, need.bucket).await? };
+        let is_content = matches!(need.kind, Kind::Content);
+        let Some((bucket, rules)) = found else {
+            if !(caller.has_right(action, need.bucket) || action == Action::ListAllMyBuckets && !caller.is_anonymous()) {
+                return Err(denied());
+            }
+            let access =
+                Access { caller, bucket: None, rules: Arc::default(), facts: Context::default(), action, is_content, source: None };
+            return if matches!(need.kind, Kind::Service) { Ok(access) } else { Err(error::meta(MetaError::NoSuchBucket)) };
+        };
+        let facts = if rules.policy.is_some() { facts::of_request(extensions, headers, need) } else { Context::default() };
+        let mut access = Access { caller, bucket: Some(bucket), rules, facts, action, is_content, source: None };
+        if let (Kind::Part { upload, .. }, Some(key)) = (need.kind, need.key)
+            && access.has_condition(facts::is_of_upload)
+        {
+            Box::pin(access.add_upload(door, upload, key)).await?;
+        }
+        match (need.kind, need.key) {
+            (Kind::Batch, _) => access.check_batch()?,
+            (Kind::NewObject | Kind::NewUpload | Kind::Part { .. }, Some(key)) => access.check_write(headers, need, key)?,
+            (_, Some(key)) => access.check_existing(door, need, key).await?,
+            (_, None) => access.grant(action, None, &access.facts, access.bucket_acl_allows(action)).check()?,
+        }
+        Ok(access)
+    }
+
+    async fn add_upload(&mut self, door: &Inner, upload: &str, key: &str) -> S3Result<()> {
+        let (session, bucket) = (door.session().await?, self.bucket()?.id);
+        match async { ops::multipart::find(&session, bucket, ops::upload_id(upload)?, key).await }.await {
+            Ok(upload) => facts::add_upload(&mut self.facts, &upload.info),
+            Err(e) if *e.code() == S3ErrorCode::NoSuchUpload => Ok(()),
+            Err(e) => Err(e),
+        }
+    }
+
+    /// Refuses a caller who cannot delete any key.
+    fn check_batch(&self) -> S3Result<()> {
+        let deletes = |action: Action| action.without_version() == Action::DeleteObject;
+        let verdict = self.rules.policy.as_ref().map_or(Verdict::Silent, |policy| policy.might_allow(self.caller.sender(), deletes));
+        self.combine(self.action, verdict, self.is_public_for_writes()).check()
+    }
+
+    /// A write also needs the actions that would set its options one by one.
+    fn check_write(&self, headers: &HeaderMap, need: &Need<'_>, key: &str) -> S3Result<()> {
+        let by_acl = self.is_public_for_writes();
+        self.grant(Action::PutObject, Some(key), &self.facts, by_acl).check()?;
+        if self.rules.policy.is_none() && self.caller.sees(need.bucket) {
+            return Ok(());
+        }
+        let has = |name: &str| headers.contains_key(name);
+        let options = [
+            (Action::PutObjectAcl, by_acl, facts::new_acl(headers, need).is_some_and(|acl| acl != Acl::Private)),
+            (Action::PutObjectTagging, by_acl, facts::new_tags(headers, need).count() > 0),
+            (Action::PutObjectRetention, false, has("x-amz-object-lock-mode") || has("x-amz-object-lock-retain-until-date")),
+            (Action::PutObjectLegalHold, false, has("x-amz-object-lock-legal-hold")),
+            (Action::GetObject, false, has("if-match")),
+        ];
+        let mut used = options.into_iter().filter(|option| option.2);
+        used.try_for_each(|(action, by_acl, _)| self.grant(action, Some(key), &self.facts, by_acl).check())
+    }
+
+    /// Reads the object's record only if its tags or its ACL can change the result.
+    async fn check_existing(&self, door: &Inner, need: &Need<'_>, key: &str) -> S3Result<()> {
+        let untagged = self.grant(self.action, Some(key), &self.facts, self.bucket_acl_allows(self.action));
+        let uses_tags = self.has_condition(|key| key.starts_with(context::EXISTING_TAG))
+            && !self.action.replaces_object()
+            && !matches!(self.action, Action::AbortMultipartUpload | Action::ListMultipartUploadParts);
+        if !uses_tags && (untagged != Grant::None || !self.is_content) {
+            return untagged.check();
+        }
+        match Box::pin(ops::record(door, need.bucket, key)).await {
+            Ok(info) => self.check_object(key, &info).map(drop),
+            Err(e) if e.status_code().is_some_and(|status| status.is_server_error()) => Err(e),
+            Err(e) if untagged != Grant::None || self.is_content && self.may_list(key) => Err(e),
+            Err(_) => Err(denied()),
+        }
+    }
+
+    /// Whether a listing would show that the key is missing.
+    fn may_list(&self, key: &str) -> bool {
+        let mut facts = self.facts.clone();
+        facts.add(context::PREFIX, key);
+        self.grant(Action::ListBucket, None, &facts, self.bucket_acl_allows(Action::ListBucket)) != Grant::None
+    }
+
+    fn grant(&self, action: Action, key: Option<&str>, facts: &Context, by_acl: bool) -> Grant {
+        let verdict = self.rules.policy.as_ref().map_or(Verdict::Silent, |policy| {
+            let resource = key.map_or(self.bucket_name(), |key| format!("{}/{key}", self.bucket_name()).into());
+            policy.evaluate(self.caller.sender(), action, &resource, facts)
+        });
+        self.combine(action, verdict, by_acl)
+    }
+
+    fn combine(&self, action: Action, verdict: Verdict, by_acl: bool) -> Grant {
+        let governs_access = action.is_about_policy() || action == Action::PutBucketPublicAccessBlock;
+        match verdict {
+            // No policy locks the root key out for good.
+            _ if self.caller.sender().is_root && action.is_about_policy() => Grant::Personal,
+            _ if self.caller.is_barred_from(action) => Grant::None,
+            Verdict::Denies => Grant::None,
+            Verdict::AllowsKey => Grant::Personal,
+            _ if self.caller.sees(&self.bucket_name()) => Grant::Personal,
+            Verdict::AllowsEveryone if self.rules.may_allow_everyone() && !governs_access => Grant::Public,
+            _ if by_acl => Grant::Public,
+            _ => Grant::None,
+        }
+    }
+
+    fn bucket_name(&self) -> Cow<'_, str> {
+        self.bucket.as_ref().map_or(Cow::Borrowed(""), |bucket| String::from_utf8_lossy(&bucket.name))
+    }
+
+    fn bucket_acl_allows(&self, action: Action) -> bool {
+        match action {
+            Action::ListBucket | Action::ListBucketVersions => self.is_reader(self.rules.bucket_acl()),
+            Action::DeleteObject | Action::AbortMultipartUpload => self.is_public_for_writes(),
+            _ => false,
+        }
+    }
+
+    fn is_reader(&self, acl: Acl) -> bool {
+        acl >= if self.caller.is_anonymous() { Acl::PublicRead } else { Acl::AuthenticatedRead }
+    }
+
+    fn is_public_for_writes(&self) -> bool {
+        self.rules.bucket_acl() == Acl::PublicReadWrite
+    }
+
+    fn has_condition(&self, is_key: impl Fn(&str) -> bool) -> bool {
+        self.rules.policy.as_ref().is_some_and(|policy| policy.has_condition(is_key))
+    }
+
+    fn facts_with(&self, info: &ObjectInfo) -> S3Result<Cow<'_, Context>> {
+        let mut facts = Cow::Borrowed(&self.facts);
+        if self.has_condition(|key| key.starts_with(context::EXISTING_TAG)) {
+            facts::add_existing_tags(facts.to_mut(), info)?;
+        }
+        Ok(facts)
+    }
+
+    fn facts_of_version(&self, version: Option<&str>) -> Cow<'_, Context> {
+        let mut facts = Cow::Borrowed(&self.facts);
+        if let Some(id) = version.filter(|id| !id.is_empty() && self.rules.policy.is_some()) {
+            facts.to_mut().remove(|key| key == context::VERSION_ID);
+            facts.to_mut().add(context::VERSION_ID, id);
+        }
+        facts
+    }
+}

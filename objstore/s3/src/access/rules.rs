@@ -1,0 +1,118 @@
+//! A bucket's policy, ACL and public access block, as they are now.
+//!
+//! Every request reads them from the metadata, so a change applies at once on every gateway. The cache saves only the parsing and a
+//! round trip: it knows the bucket's root directory, so the bucket and its settings are requested together.
+
+use crate::acl::Acl;
+use crate::door::Inner;
+use crate::policy::{Policy, Sender, Verdict};
+use crate::public_access::PublicAccessBlock;
+use crate::settings::{Setting, bucket_error};
+use bytes::Bytes;
+use futures::future::{OptionFuture, join};
+use holdfast_objstore_proto::InodeId;
+use holdfast_objstore_proto::meta::Bucket;
+use parking_lot::Mutex;
+use s3s::{S3ErrorCode, S3Result};
+use std::collections::HashMap;
+use std::sync::Arc;
+
+/// The cache starts again when its entries have this many bytes of stored text.
+const CACHE_BYTES_MAX: usize = 1 << 20;
+const ENTRY_BYTES: usize = 64;
+const SETTINGS: [Setting; 3] = [Setting::Policy, Setting::Acl, Setting::PublicAccessBlock];
+
+#[derive(Default)]
+pub struct Rules {
+    /// The values of [`SETTINGS`].
+    stored: [Option<Bytes>; 3],
+    pub policy: Option<Policy>,
+    acl: Option<Acl>,
+    pub block: PublicAccessBlock,
+    is_policy_public: bool,
+}
+
+impl Rules {
+    fn new(bucket: &str, stored: [Option<Bytes>; 3]) -> Rules {
+        let [policy, acl, block] = stored.each_ref().map(|value| value.as_deref().map(String::from_utf8_lossy));
+        let policy = policy.map(|text| {
+            Policy::parse(&text, bucket).unwrap_or_else(|why| {
+                tracing::warn!("the policy of the bucket {bucket} denies everything until the root key replaces it: {why}");
+                Policy::deny_all()
+            })
+        });
+        let (acl, block) = (acl.map(|acl| Acl::from_stored(Some(&acl))), PublicAccessBlock::from_stored(&block.unwrap_or_default()));
+        Rules { is_policy_public: policy.as_ref().is_some_and(Policy::is_public), policy, acl, block, stored: stored.clone() }
+    }
+
+    /// The effect of an ACL of this bucket or of an object in it.
+    pub fn effective(&self, acl: Acl) -> Acl {
+        if self.block.ignore_acls { Acl::Private } else { acl }
+    }
+
+    pub fn bucket_acl(&self) -> Acl {
+        self.effective(self.acl.unwrap_or(Acl::Private))
+    }
+
+    /// Whether a statement for the principal `*` may allow anything.
+    pub fn may_allow_everyone(&self) -> bool {
+        !(self.block.restrict_policy && self.is_policy_public)
+    }
+
+    pub fn are_public(&self) -> bool {
+        self.is_policy_public || self.bucket_acl() != Acl::Private
+    }
+
+    pub fn admit_anonymous_writes(&self) -> bool {
+        let allows = |policy: &Policy| policy.might_allow(Sender::default(), |action| !action.is_read()) != Verdict::Silent;
+        self.bucket_acl() == Acl::PublicReadWrite || self.may_allow_everyone() && self.policy.as_ref().is_some_and(allows)
+    }
+}
+
+#[derive(Default)]
+pub struct RulesCache(Mutex<Entries>);
+
+#[derive(Default)]
+struct Entries {
+    by_name: HashMap<String, (InodeId, Arc<Rules>)>,
+    /// Includes entries that were replaced.
+    bytes: usize,
+}
+
+impl RulesCache {
+    /// `None` if the bucket does not exist.
+    pub async fn current(&self, door: &Inner, name: &str) -> S3Result<Option<(Bucket, Arc<Rules>)>> {
+        match self.read(door, name).await {
+            Err(e) if *e.code() == S3ErrorCode::NoSuchBucket => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    async fn read(&self, door: &Inner, name: &str) -> S3Result<(Bucket, Arc<Rules>)> {
+        let session = door.session().await?;
+        let known = self.0.lock().by_name.get(name).cloned();
+        let early = OptionFuture::from(known.as_ref().map(|(root, _)| session.meta.xattrs(*root)));
+        let (bucket, early) = join(door.bucket(&session, name), early).await;
+        let bucket = bucket?;
+        let known = known.filter(|(root, _)| *root == bucket.root);
+        let attributes = match early.filter(|_| known.is_some()) {
+            Some(attributes) => attributes,
+            None => session.meta.xattrs(bucket.root).await,
+        };
+        let attributes = attributes.map_err(bucket_error)?;
+        let stored = if attributes.0.is_empty() { Default::default() } else { SETTINGS.map(|s| attributes.get(&s.attribute()).cloned()) };
+        if let Some((_, rules)) = known.filter(|(_, rules)| rules.stored == stored) {
+            return Ok((bucket, rules));
+        }
+        let bytes = ENTRY_BYTES + stored.iter().flatten().map(Bytes::len).sum::<usize>();
+        // A copy does not keep the buffer of the whole message alive.
+        let rules = Arc::new(Rules::new(name, stored.map(|value| value.as_deref().map(Bytes::copy_from_slice))));
+        let mut entries = self.0.lock();
+        if entries.bytes + bytes > CACHE_BYTES_MAX {
+            *entries = Entries::default();
+        }
+        entries.bytes += bytes;
+        entries.by_name.insert(name.into(), (bucket.root, rules.clone()));
+        Ok((bucket, rules))
+    }
+}

@@ -1,0 +1,138 @@
+//! Bucket policies in the language of AWS IAM: parsing and evaluation, without I/O.
+//!
+//! The parser refuses whatever the evaluator would have to ignore. `access` combines a verdict with keys and ACLs.
+
+mod action;
+mod condition;
+pub mod context;
+mod json;
+mod parse;
+mod pattern;
+#[cfg(test)]
+mod tests;
+
+pub use action::Action;
+pub use condition::seconds;
+
+use action::Actions;
+use condition::Condition;
+use context::Context;
+use pattern::Pattern;
+
+#[derive(Debug)]
+pub struct Policy {
+    statements: Vec<Statement>,
+}
+
+#[derive(Debug)]
+struct Statement {
+    denies: bool,
+    principals: Negatable<Vec<Principal>>,
+    actions: Actions,
+    /// Patterns for `bucket` or `bucket/key`.
+    resources: Negatable<Vec<Pattern>>,
+    conditions: Vec<Condition>,
+}
+
+/// An element such as Resource, or NotResource if negated.
+#[derive(Debug)]
+struct Negatable<T> {
+    listed: T,
+    negated: bool,
+}
+
+#[derive(Debug, PartialEq)]
+enum Principal {
+    Everyone,
+    /// `arn:aws:iam::ACCOUNT:root`. All keys belong to one account.
+    Account,
+    Key(String),
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Sender<'a> {
+    /// `None` is anonymous.
+    pub access_key: Option<&'a str>,
+    pub is_root: bool,
+}
+
+/// The strongest effect of the matching statements, in ascending order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Verdict {
+    Silent,
+    AllowsEveryone,
+    AllowsKey,
+    Denies,
+}
+
+impl Policy {
+    /// Stands in for a stored policy that cannot be read.
+    pub fn deny_all() -> Policy {
+        let statement = Statement {
+            denies: true,
+            principals: Negatable { listed: vec![Principal::Everyone], negated: false },
+            actions: Action::all().collect(),
+            resources: Negatable { listed: Vec::new(), negated: true },
+            conditions: Vec::new(),
+        };
+        Policy { statements: vec![statement] }
+    }
+
+    /// `resource` is `bucket` or `bucket/key`.
+    pub fn evaluate(&self, sender: Sender<'_>, action: Action, resource: &str, context: &Context) -> Verdict {
+        self.statements.iter().map(|statement| statement.evaluate(sender, action, resource, context)).max().unwrap_or(Verdict::Silent)
+    }
+
+    /// The strongest Allow for the sender and one of the `wanted` actions, on any resource and under any condition.
+    pub fn might_allow(&self, sender: Sender<'_>, wanted: impl Fn(Action) -> bool) -> Verdict {
+        let allowing = self.statements.iter().filter(|statement| !statement.denies && statement.actions.iter().any(&wanted));
+        allowing.map(|statement| statement.effect_on(sender)).max().unwrap_or(Verdict::Silent)
+    }
+
+    /// Whether a statement allows something to unknown senders.
+    pub fn is_public(&self) -> bool {
+        self.statements.iter().any(|statement| {
+            statement.effect_on(Sender::default()) == Verdict::AllowsEveryone
+                && !statement.conditions.iter().any(Condition::excludes_strangers)
+        })
+    }
+
+    pub fn has_condition(&self, is_key: impl Fn(&str) -> bool) -> bool {
+        self.statements.iter().flat_map(|statement| &statement.conditions).any(|condition| is_key(&condition.key))
+    }
+
+    /// The ids of the keys that are named as principals.
+    pub fn access_keys(&self) -> std::collections::BTreeSet<&str> {
+        let principals = self.statements.iter().flat_map(|statement| &statement.principals.listed);
+        principals.filter_map(|principal| if let Principal::Key(id) = principal { Some(id.as_str()) } else { None }).collect()
+    }
+}
+
+impl Statement {
+    fn evaluate(&self, sender: Sender<'_>, action: Action, resource: &str, context: &Context) -> Verdict {
+        // Unlike on AWS, `?versionId=null` is no way around a Deny of the plain action.
+        let has_action = self.actions.contains(action) || self.denies && self.actions.contains(action.without_version());
+        let effect = if has_action { self.effect_on(sender) } else { Verdict::Silent };
+        if effect == Verdict::Silent || self.resources.listed.iter().any(|p| p.matches(resource, context)) == self.resources.negated {
+            return Verdict::Silent;
+        }
+        // A condition that cannot be decided counts against the request.
+        if self.conditions.iter().all(|condition| condition.holds(context).unwrap_or(self.denies)) { effect } else { Verdict::Silent }
+    }
+
+    fn effect_on(&self, sender: Sender<'_>) -> Verdict {
+        let Negatable { listed, negated } = &self.principals;
+        let is_named = listed.iter().any(|principal| match principal {
+            Principal::Everyone => false,
+            // As on AWS, a Deny of the account covers all its keys, while an Allow leaves each key to its own rights.
+            Principal::Account => sender.is_root || self.denies && !negated && sender.access_key.is_some(),
+            Principal::Key(id) => sender.access_key == Some(id.as_str()),
+        });
+        match (is_named || listed.contains(&Principal::Everyone)) != *negated {
+            false => Verdict::Silent,
+            true if self.denies => Verdict::Denies,
+            true if is_named => Verdict::AllowsKey,
+            true => Verdict::AllowsEveryone,
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Strings in a policy, with the wildcards `*` and `?` and variables such as `${aws:username}`.
+
+use super::context::{Context, USER_ID, USER_NAME};
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Token {
+    Char(char),
+    AnyChar,
+    AnyText,
+    Variable(&'static str),
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Syntax {
+    pub wildcards: bool,
+    pub variables: bool,
+    pub ignore_case: bool,
+}
+
+#[derive(Debug)]
+pub struct Pattern {
+    tokens: Vec<Token>,
+    ignore_case: bool,
+}
+
+impl Pattern {
+    pub fn parse(text: &str, syntax: Syntax) -> Result<Pattern, String> {
+        let (mut tokens, mut rest) = (Vec::new(), text);
+        while let Some(first) = rest.chars().next() {
+            let (token, length) = match first {
+                '$' if rest.starts_with("${") => {
+                    let (name, _) = rest[2..].split_once('}').ok_or_else(|| format!("{text:?} has a variable without an end"))?;
+                    (variable(name, syntax)?, name.len() + 3)
+                }
+                '*' if syntax.wildcards => (Token::AnyText, 1),
+                '?' if syntax.wildcards => (Token::AnyChar, 1),
+                other => (Token::Char(other), other.len_utf8()),
+            };
+            tokens.push(token);
+            rest = &rest[length..];
+        }
+        Ok(Pattern { tokens, ignore_case: syntax.ignore_case })
+    }
+
+    /// Whether it matches one text only.
+    pub fn is_fixed(&self) -> bool {
+        self.tokens.iter().all(|token| matches!(token, Token::Char(_)))
+    }
+
+    /// The characters after the first `*`. A match takes up to this many steps for each character of the text.
+    pub fn backtracking(&self) -> usize {
+        self.tokens.iter().skip_while(|token| **token != Token::AnyText).skip(1).count()
+    }
+
+    /// A pattern with a variable that the request lacks matches nothing.
+    pub fn matches(&self, text: &str, context: &Context) -> bool {
+        let (mut tokens, mut text) = (&self.tokens[..], text);
+        // The tokens after the last `*`, and the text at which they were last tried.
+        let mut retry: Option<(&[Token], &str)> = None;
+        loop {
+            let rest = match tokens.first() {
+                None if text.is_empty() => return true,
+                None => None,
+                Some(Token::AnyText) if tokens.len() == 1 => return true,
+                Some(Token::AnyText) => {
+                    retry = Some((&tokens[1..], text));
+                    Some(text)
+                }
+                Some(Token::AnyChar) => after_first(text),
+                Some(Token::Char(wanted)) => self.strip(text, *wanted),
+                Some(Token::Variable(name)) => {
+                    context.values(name).next().and_then(|value| value.chars().try_fold(text, |text, wanted| self.strip(text, wanted)))
+                }
+            };
+            if let Some(rest) = rest {
+                (tokens, text) = (&tokens[1..], rest);
+            } else {
+                retry = retry.and_then(|(tokens, text)| Some((tokens, after_first(text)?)));
+                let Some(next) = retry else { return false };
+                (tokens, text) = next;
+            }
+        }
+    }
+
+    fn strip<'a>(&self, text: &'a str, wanted: char) -> Option<&'a str> {
+        text.strip_prefix(|found: char| found == wanted || self.ignore_case && found.to_lowercase().eq(wanted.to_lowercase()))
+    }
+}
+
+fn after_first(text: &str) -> Option<&str> {
+    text.strip_prefix(|_: char| true)
+}
+
+fn variable(name: &str, syntax: Syntax) -> Result<Token, String> {
+    match name.to_ascii_lowercase().as_str() {
+        _ if !syntax.variables => Err(format!("the variable ${{{name}}} needs \"Version\": \"2012-10-17\", and a resource or a string")),
+        "*" => Ok(Token::Char('*')),
+        "?" => Ok(Token::Char('?')),
+        "$" => Ok(Token::Char('$')),
+        USER_ID => Ok(Token::Variable(USER_ID)),
+        USER_NAME => Ok(Token::Variable(USER_NAME)),
+        _ => Err(format!("the variable ${{{name}}} is not supported")),
+    }
+}
