@@ -127,9 +127,15 @@ def read_file(cluster: Cluster, size: int, flags: int = 0) -> float:
 
 
 @contextlib.contextmanager
-def mounted(server: Minio, work: Path, endpoint: str, memory: str) -> Iterator[Cluster]:
+def mounted(server: Minio, work: Path, endpoint: str, args: argparse.Namespace) -> Iterator[Cluster]:
     """A new cluster whose prefix is the name of `work`."""
-    cluster = server.cluster(work, work.name, "--memory", memory, endpoint=endpoint, s3=False)
+    options = ["--memory", args.memory]
+    if args.encrypt:
+        key = work.with_suffix(".key")
+        key.touch(0o600)
+        key.write_text(os.urandom(32).hex())
+        options += ["--store-key-file", str(key)]
+    cluster = server.cluster(work, work.name, *options, endpoint=endpoint, s3=False)
     try:
         yield cluster.start()
     finally:
@@ -143,7 +149,7 @@ def compare(size: int, rounds: list[tuple[float, float]]) -> Report:
 
 def sequential(server: Minio, work: Path, latency_ms: int, args: argparse.Namespace) -> Report:
     size, writes, reads, uncached = args.mib * MIB, [], [], []
-    with delayed(server, latency_ms) as endpoint, mounted(server, work, endpoint, args.memory) as cluster:
+    with delayed(server, latency_ms) as endpoint, mounted(server, work, endpoint, args) as cluster:
         for _ in range(args.rounds):
             writes.append((direct(server, endpoint, "PUT", size), write_file(cluster, size)))
             reads.append((direct(server, endpoint, "GET", size), read_file(cluster, size)))
@@ -163,7 +169,7 @@ def small_files(server: Minio, work: Path, args: argparse.Namespace) -> Report:
             info = tarfile.TarInfo(f"{n // 100}/{n}")
             info.size = sizes.randint(1, 32 << 10)
             archive.addfile(info, io.BytesIO(PART))
-    with mounted(server, work, server.endpoint, args.memory) as cluster:
+    with mounted(server, work, server.endpoint, args) as cluster:
         start = time.monotonic()
         run("tar", "-xf", path, "-C", cluster.mnt, timeout=1800)
         cluster.sync()
@@ -177,13 +183,14 @@ def flags(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--mib", type=positive, default=512, help="size of each transfer, a multiple of 8 (default: %(default)s)")
     parser.add_argument("--rounds", type=positive, default=3, help="transfers of each kind, for the medians (default: %(default)s)")
     parser.add_argument("--memory", default="512M", help="passed to holdfast (default: %(default)s)")
+    parser.add_argument("--encrypt", action="store_true", help="start holdfast with --store-key-file")
     parser.add_argument("--files", type=positive, default=10_000, help="small files to unpack (default: %(default)s)")
 
 
 def measure(work: Path, args: argparse.Namespace) -> Report:
     if args.mib * MIB % PART_BYTES:
         raise SystemExit("--mib must be a multiple of 8")
-    report: Report = {"mib": args.mib, "memory": args.memory}
+    report: Report = {"mib": args.mib, "memory": args.memory, "encrypted": args.encrypt}
     with Minio(work) as server:
         for latency_ms in (0, 20):
             report[f"latency_{latency_ms}_ms"] = sequential(server, Path(work, f"latency-{latency_ms}"), latency_ms, args)

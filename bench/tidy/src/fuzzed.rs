@@ -15,6 +15,7 @@ const FUZZED: &[(&str, &[&str])] = &[
     ("objstore/rpc/src/token.rs", &["cluster_token"]),
     ("objstore/rpc/src/pki.rs", &["peer_certificate"]),
     ("objstore/external/src/bucket.rs", &["store_text"]),
+    ("objstore/external/src/cipher.rs", &["store_text"]),
     ("objstore/external/src/format.rs", &["store_object"]),
     ("objstore/external/src/identity.rs", &["store_text"]),
     ("objstore/external/src/location.rs", &["store_text"]),

@@ -65,6 +65,8 @@ pub struct StoreOptions {
     pub location: Option<Location>,
     pub endpoint: Option<String>,
     pub credentials: Option<PathBuf>,
+    pub key_file: Option<PathBuf>,
+    pub old_key_file: Option<PathBuf>,
     pub timeout: Option<Duration>,
 }
 

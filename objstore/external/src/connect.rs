@@ -1,9 +1,9 @@
 //! The settings of a store, and the SDK client that follows from them.
 
-use crate::Location;
 use crate::bucket::Failure;
 use crate::retry::STALL_MAX;
 use crate::transport::Transport;
+use crate::{Location, WrappingKey};
 use aws_config::environment::EnvironmentVariableRegionProvider;
 use aws_config::meta::region::RegionProviderChain;
 use aws_config::profile::ProfileFileRegionProvider;
@@ -37,6 +37,10 @@ pub struct Config {
     pub timeout: Duration,
     /// The memory for data that the store has not acknowledged yet.
     pub upload_bytes: u64,
+    /// Encrypts a new prefix, and is needed for an encrypted one.
+    pub wrapping_key: Option<WrappingKey>,
+    /// Tried if `wrapping_key` does not open the marker.
+    pub old_wrapping_key: Option<WrappingKey>,
 }
 
 #[derive(Clone)]

@@ -1,14 +1,20 @@
-//! The marker object that ties a prefix to one cluster, and the refusals at startup.
+//! The marker object that ties a prefix to one cluster and holds its wrapped data key, and the refusals at startup.
 
+use crate::Config;
 use crate::bucket::{Bucket, Failure, PutMode};
+use crate::cipher::DataKey;
+use crate::format::Format;
 use crate::progress::Progress;
 use crate::retry::{STALL_MAX, back_off};
 use bytes::Bytes;
+use holdfast_objstore_base::dump::{hex, unhex};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::Instant;
 
-const FORMAT: u64 = 1;
+const PLAIN_FORMAT: u64 = 1;
+/// Releases without encryption refuse this format.
+const ENCRYPTED_FORMAT: u64 = 2;
 pub(crate) const MARKER_BYTES_MAX: u32 = 4096;
 /// Startup retries throttling and network errors for this long.
 const RETRY_MAX: Duration = Duration::from_secs(2);
@@ -28,16 +34,28 @@ pub enum Refusal {
     Foreign(String),
     #[error("the prefix was written by a newer Holdfast (format {0}); upgrade")]
     Newer(u64),
+    #[error("it is encrypted; pass --store-key-file")]
+    KeyMissing,
+    #[error("--store-key-file is not the key of this store")]
+    WrongKey,
+    #[error("it was created without encryption, which cannot be added later; remove --store-key-file")]
+    NotEncrypted,
     #[error("{0}")]
     Other(String),
 }
 
-/// The cluster that owns the prefix. `None` if the prefix is empty.
-pub(crate) async fn owner(bucket: &Bucket) -> Result<Option<u128>, Refusal> {
+#[derive(Debug, PartialEq)]
+pub(crate) struct Marker {
+    pub cluster: u128,
+    pub wrapped_key: Option<Vec<u8>>,
+}
+
+/// `None` if the prefix is empty.
+pub(crate) async fn read(bucket: &Bucket) -> Result<Option<Marker>, Refusal> {
     let (key, prefix) = (bucket.location.marker(), &bucket.location.prefix);
     let marker = brief(bucket, |progress| bucket.get_start(&key, MARKER_BYTES_MAX, progress)).await;
     match &marker {
-        Ok(Some(bytes)) => return decode_marker(&key, bytes).map(Some),
+        Ok(Some(bytes)) => return Marker::decode(&key, bytes).map(Some),
         // Under a policy that is limited to the prefix, S3 can report a missing key as denied.
         Ok(None) | Err(Refusal::Credentials(_)) => {}
         Err(_) => return marker.map(|_| None),
@@ -54,31 +72,62 @@ pub(crate) async fn owner(bucket: &Bucket) -> Result<Option<u128>, Refusal> {
     }
 }
 
-/// Writes the marker unless another cluster was faster. Returns the owner.
-pub(crate) async fn claim(bucket: &Bucket, cluster: u128) -> Result<Option<u128>, Refusal> {
-    let (key, marker) = (&bucket.location.marker(), &encode_marker(cluster));
+/// The format of the objects below a prefix with this marker. An empty prefix gets a new data key.
+pub(crate) fn format(marker: Option<&Marker>, config: &Config) -> Result<Format, Refusal> {
+    let Some(Marker { cluster, wrapped_key }) = marker else {
+        return Ok(config.wrapping_key.as_ref().map_or(Format::Plain, |_| Format::Encrypted(DataKey::generate())));
+    };
+    match (wrapped_key, &config.wrapping_key) {
+        (None, None) => Ok(Format::Plain),
+        // Whoever can replace the marker must not be able to turn encryption off.
+        (None, Some(_)) => Err(Refusal::NotEncrypted),
+        (Some(_), None) => Err(Refusal::KeyMissing),
+        (Some(wrapped), Some(key)) => {
+            let mut keys = std::iter::once(key).chain(&config.old_wrapping_key);
+            keys.find_map(|key| key.open(wrapped, *cluster)).map(Format::Encrypted).ok_or(Refusal::WrongKey)
+        }
+    }
+}
+
+/// Writes the marker, and returns the one that the prefix has afterwards. With `IfAbsent`, that may be another cluster's.
+pub(crate) async fn write(bucket: &Bucket, marker: &Marker, mode: PutMode) -> Result<Option<Marker>, Refusal> {
+    let (key, bytes) = (&bucket.location.marker(), &marker.encode());
     let put = |progress: Progress| async move {
-        match bucket.put(key, vec![marker.clone()], PutMode::IfAbsent, progress.clone()).await {
+        match bucket.put(key, vec![bytes.clone()], mode, progress.clone()).await {
             Err(Failure { status: Some(409 | 412), .. }) => Ok(()),
             // The server has no conditional writes.
-            Err(Failure { status: Some(400 | 501), .. }) => bucket.put(key, vec![marker.clone()], PutMode::Always, progress).await,
+            Err(Failure { status: Some(400 | 501), .. }) => bucket.put(key, vec![bytes.clone()], PutMode::Always, progress).await,
             result => result,
         }
     };
     brief(bucket, put).await?;
-    owner(bucket).await
+    read(bucket).await
 }
 
-pub(crate) fn encode_marker(cluster: u128) -> Bytes {
-    format!("{}\n", json!({ "holdfast_store": FORMAT, "cluster": format!("{cluster:032x}") })).into()
-}
+impl Marker {
+    pub fn new(cluster: u128, format: &Format, config: &Config) -> Marker {
+        let data_key = if let Format::Encrypted(key) = format { Some(key) } else { None };
+        Marker { cluster, wrapped_key: config.wrapping_key.as_ref().zip(data_key).map(|(key, data_key)| key.wrap(data_key, cluster)) }
+    }
 
-pub(crate) fn decode_marker(key: &str, bytes: &[u8]) -> Result<u128, Refusal> {
-    let marker: Value = serde_json::from_slice(bytes).unwrap_or_default();
-    match (marker["holdfast_store"].as_u64(), marker["cluster"].as_str().and_then(|id| u128::from_str_radix(id, 16).ok())) {
-        (Some(FORMAT), Some(cluster)) => Ok(cluster),
-        (Some(format), _) if format > FORMAT => Err(Refusal::Newer(format)),
-        _ => Err(Refusal::Foreign(key.into())),
+    pub fn encode(&self) -> Bytes {
+        let mut marker = json!({ "holdfast_store": PLAIN_FORMAT, "cluster": format!("{:032x}", self.cluster) });
+        if let Some(wrapped) = &self.wrapped_key {
+            marker["holdfast_store"] = ENCRYPTED_FORMAT.into();
+            marker["wrapped_key"] = hex(wrapped).into();
+        }
+        format!("{marker}\n").into()
+    }
+
+    pub fn decode(key: &str, bytes: &[u8]) -> Result<Marker, Refusal> {
+        let marker: Value = serde_json::from_slice(bytes).unwrap_or_default();
+        let cluster = marker["cluster"].as_str().and_then(|id| u128::from_str_radix(id, 16).ok());
+        match (marker["holdfast_store"].as_u64(), cluster, marker["wrapped_key"].as_str().and_then(unhex)) {
+            (Some(PLAIN_FORMAT), Some(cluster), _) => Ok(Marker { cluster, wrapped_key: None }),
+            (Some(ENCRYPTED_FORMAT), Some(cluster), wrapped_key @ Some(_)) => Ok(Marker { cluster, wrapped_key }),
+            (Some(format), ..) if format > ENCRYPTED_FORMAT => Err(Refusal::Newer(format)),
+            _ => Err(Refusal::Foreign(key.into())),
+        }
     }
 }
 

@@ -4,6 +4,7 @@
 
 mod body;
 mod bucket;
+mod cipher;
 mod connect;
 mod format;
 #[cfg(feature = "fuzzing")]
@@ -20,6 +21,7 @@ mod transport;
 mod uploads;
 mod window;
 
+pub use cipher::WrappingKey;
 pub use connect::{Config, KeySource, Keys};
 pub use identity::Refusal;
 pub use location::{Location, parse_endpoint};

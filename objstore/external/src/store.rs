@@ -1,9 +1,9 @@
 //! The store as the rest of the process sees it. Calls from any thread run their requests on the store's runtime.
 
-use crate::bucket::{Bucket, Failure};
+use crate::bucket::{Bucket, Failure, PutMode};
 use crate::connect::Connection;
-use crate::format::{Decoder, HEADER_BYTES, decode_header};
-use crate::identity::{self, MARKER_BYTES_MAX};
+use crate::format::{Decoder, Format};
+use crate::identity::{self, MARKER_BYTES_MAX, Marker};
 use crate::retry::{Health, UNAVAILABLE};
 use crate::uploads::Uploads;
 use crate::{Config, Metrics, Outage, Refusal, history};
@@ -38,6 +38,7 @@ pub struct S3Store {
 
 struct Requests {
     bucket: Arc<Bucket>,
+    format: Format,
     reads: Health,
     lists: Health,
     deletes: Health,
@@ -68,25 +69,58 @@ impl S3Store {
         let threads = Threads { handle: runtime.handle().clone(), runtime: Some(runtime) };
         let examine = |config: &mut Config| {
             let bucket = Bucket::new(threads.handle.block_on(Connection::new(config)), config.location.clone());
-            threads.handle.block_on(identity::owner(&bucket)).map(|owner| (Arc::new(bucket), owner))
+            threads.handle.block_on(identity::read(&bucket)).map(|marker| (Arc::new(bucket), marker))
         };
-        let (bucket, owner) = match examine(&mut config) {
+        let (bucket, marker) = match examine(&mut config) {
             Err(Refusal::Region(region)) => {
                 config.region = Some(region);
                 examine(&mut config)?
             }
             result => result?,
         };
+        let (format, owner) = (identity::format(marker.as_ref(), &config)?, marker.map(|marker| marker.cluster));
         let health = |kind| Health::new(kind, config.timeout, bucket.metrics.failures.clone(), bucket.connection.clone());
-        let uploads = Arc::new(Uploads::new(bucket.clone(), health("uploads"), Budget::new(config.upload_bytes), threads.handle.clone()));
+        let uploads = Arc::new(Uploads::new(
+            bucket.clone(),
+            format.clone(),
+            health("uploads"),
+            Budget::new(config.upload_bytes),
+            threads.handle.clone(),
+        ));
         let [reads, lists, deletes] = ["reads", "listings", "deletes"].map(health);
-        let requests = Requests { bucket, reads, lists, deletes, read_slots: Semaphore::new(READS_MAX), probe_slot: Semaphore::new(1) };
+        let requests =
+            Requests { bucket, format, reads, lists, deletes, read_slots: Semaphore::new(READS_MAX), probe_slot: Semaphore::new(1) };
         Ok((S3Store { config, requests: Arc::new(requests), uploads, used: AtomicU64::new(0), threads }, owner))
     }
 
     /// Marks an empty prefix as `cluster`'s, and returns the owner afterwards. Blocks.
     pub fn claim(&self, cluster: u128) -> std::result::Result<Option<u128>, Refusal> {
-        self.threads.handle.block_on(identity::claim(&self.requests.bucket, cluster))
+        let Requests { bucket, format, .. } = &*self.requests;
+        let found =
+            self.threads.handle.block_on(identity::write(bucket, &Marker::new(cluster, format, &self.config), PutMode::IfAbsent))?;
+        match found {
+            Some(found) if found.cluster == cluster && identity::format(Some(&found), &self.config)? != *format => {
+                Err(Refusal::Other("another process has just given it another data key".into()))
+            }
+            found => Ok(found.map(|marker| marker.cluster)),
+        }
+    }
+
+    /// If only the old key opens the marker, wraps the data key with the new one. Returns whether it did. Blocks.
+    pub fn change_key(&self) -> std::result::Result<bool, Refusal> {
+        let Requests { bucket, format, .. } = &*self.requests;
+        let (Some(key), Some(_)) = (&self.config.wrapping_key, &self.config.old_wrapping_key) else { return Ok(false) };
+        let changed = || Refusal::Other("its marker changed during startup".into());
+        let found = self.threads.handle.block_on(identity::read(bucket))?.ok_or_else(changed)?;
+        if identity::format(Some(&found), &self.config)? != *format {
+            return Err(changed());
+        }
+        if found.wrapped_key.is_some_and(|wrapped| key.open(&wrapped, found.cluster).is_some()) {
+            return Ok(false);
+        }
+        let marker = Marker::new(found.cluster, format, &self.config);
+        let stored = self.threads.handle.block_on(identity::write(bucket, &marker, PutMode::Always))?;
+        if stored == Some(marker) { Ok(true) } else { Err(changed()) }
     }
 
     /// The settings in effect.
@@ -136,7 +170,7 @@ impl Requests {
         let _slot = self.read_slots.acquire().await;
         let (bucket, key) = (&self.bucket, &self.bucket.location.key(Locator::of(&stripe).object));
         let request = |progress| {
-            let mut decoder = Decoder::new(&stripe, range.clone());
+            let mut decoder = Decoder::new(&self.format, &stripe, range.clone());
             async move {
                 let exists = bucket.get(key, decoder.object_range(), progress, |chunk| decoder.push(chunk)).await?;
                 Ok(exists.then_some(decoder))
@@ -153,9 +187,9 @@ impl Requests {
 
     async fn contents(self: Arc<Self>, object: ObjectId) -> Result<Contents> {
         let key = self.bucket.location.key(object);
-        let get = |progress| self.unless_refused(object, &key, self.bucket.get_start(&key, HEADER_BYTES, progress));
+        let get = |progress| self.unless_refused(object, &key, self.bucket.get_start(&key, self.format.header_bytes(), progress));
         let header = self.reads.call(0, get).await??;
-        decode_header(object, &header.ok_or(Error::Gone { stripe: object.first })?).ok_or_else(|| damaged(object.first, &key))
+        self.format.decode_header(object, &header.ok_or(Error::Gone { stripe: object.first })?).ok_or_else(|| damaged(object.first, &key))
     }
 
     async fn list(self: Arc<Self>, from: StripeId, token: Option<String>) -> Result<Listing> {

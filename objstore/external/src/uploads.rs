@@ -4,7 +4,7 @@
 //! durable. Only callers time out. Every attempt sends the same bytes to the same key.
 
 use crate::bucket::{Bucket, PutMode};
-use crate::format::{self, Stripe};
+use crate::format::{Format, Stripe};
 use crate::retry::{Health, Hopeless, UNAVAILABLE};
 use bytes::Bytes;
 use holdfast_objstore_base::budget::{Budget, Charge};
@@ -85,6 +85,7 @@ pub struct Uploads {
     pub health: Health,
     pub budget: Budget,
     bucket: Arc<Bucket>,
+    format: Format,
     runtime: Handle,
     tag: u32,
     partial_slots: Semaphore,
@@ -92,11 +93,11 @@ pub struct Uploads {
 }
 
 impl Uploads {
-    pub fn new(bucket: Arc<Bucket>, health: Health, budget: Budget, runtime: Handle) -> Uploads {
+    pub fn new(bucket: Arc<Bucket>, format: Format, health: Health, budget: Budget, runtime: Handle) -> Uploads {
         let mut random = [0; 4];
         random_bytes(&mut random);
         let (tag, partial_slots) = (u32::from_le_bytes(random) & TAG_MAX, Semaphore::new(PARTIAL_UPLOADS_MAX));
-        Uploads { health, budget, bucket, runtime, tag, partial_slots, state: Mutex::default() }
+        Uploads { health, budget, bucket, format, runtime, tag, partial_slots, state: Mutex::default() }
     }
 
     pub async fn write(self: &Arc<Self>, write: StripeWrite) -> Result<Arc<StripeMeta>> {
@@ -106,7 +107,8 @@ impl Uploads {
         // Packs and metadata snapshots cannot be moved out of a shared object.
         let shared = len < OWN_OBJECT_BYTES && !write.background;
         // The caller's buffer may be as large as a full stripe. Small stripes are copied out of it.
-        let charge = self.reserve(if shared { len } else { STRIPE_BYTES_MAX }).await?;
+        let plain_bytes = if shared { len } else { STRIPE_BYTES_MAX };
+        let charge = self.reserve(plain_bytes + if self.format.is_encrypted() { len } else { 0 }).await?;
         let data = if shared { vec![write.data.concat().into()] } else { write.data };
 
         let mut state = self.state.lock();
@@ -120,7 +122,7 @@ impl Uploads {
         filling.stripes.push(Stripe { id, len, data });
         filling.charges.push(charge);
         filling.data_bytes += len;
-        filling.next_offset += format::stored_bytes(len);
+        filling.next_offset += self.format.stored_bytes(len);
         if !shared || filling.data_bytes == STRIPE_BYTES_MAX {
             state.seal(&object);
         }
@@ -190,7 +192,7 @@ impl Uploads {
         };
         self.state.lock().seal(&object);
         let stripes = object.filling.lock().stripes.clone();
-        let (key, buffers) = (self.bucket.location.key(object.id), format::encode(object.id, &stripes));
+        let (key, buffers) = (self.bucket.location.key(object.id), self.format.encode(object.id, &stripes));
         let bytes = stripes.iter().map(|stripe| u64::from(stripe.len)).sum();
         self.health.persist(bytes, &object.hopeless, |progress| self.bucket.put(&key, buffers.clone(), PutMode::Always, progress)).await;
         self.state.lock().pending.remove(&object.id);

@@ -18,6 +18,12 @@ pub struct StoreFlags {
     /// An AWS credentials file with the store's keys in the profile [default]. Without it, the standard AWS settings apply
     #[arg(long, value_name = "FILE")]
     store_credentials: Option<PathBuf>,
+    /// Encrypt the store with the key in this file, as `openssl rand -hex 32` writes it. Every node and mount needs it from the start
+    #[arg(long, value_name = "FILE")]
+    store_key_file: Option<PathBuf>,
+    /// The previous key. `holdfast up` replaces it with --store-key-file, without rewriting data
+    #[arg(long, value_name = "FILE")]
+    store_old_key_file: Option<PathBuf>,
     /// Like --outage-timeout for the store alone, but mounts also drop their unsynced data at this limit. From 3s to 24h
     #[arg(long, value_name = "DURATION", value_parser = outage_timeout)]
     store_timeout: Option<Duration>,
@@ -29,6 +35,8 @@ impl StoreFlags {
             location: self.store,
             endpoint: self.store_endpoint,
             credentials: self.store_credentials,
+            key_file: self.store_key_file,
+            old_key_file: self.store_old_key_file,
             timeout: self.store_timeout,
         }
     }

@@ -3,7 +3,7 @@
 use crate::settings::{Limits, Options, Shares, StoreOptions};
 use anyhow::{Context, anyhow, bail, ensure};
 use holdfast_fs_node::{Fault, Health};
-use holdfast_objstore_external::{Config, KeySource, Keys, Location, Refusal, S3Store};
+use holdfast_objstore_external::{Config, KeySource, Keys, Location, Refusal, S3Store, WrappingKey};
 use holdfast_objstore_host::credentials;
 use holdfast_objstore_host::layout::Layout;
 use holdfast_objstore_proto::Code;
@@ -17,6 +17,7 @@ use std::time::Duration;
 /// Enough for 64 parallel transfers of full objects.
 const WINDOW_BYTES_MAX: u64 = 256 << 20;
 const CREDENTIALS_BYTES_MAX: u64 = 1 << 20;
+const KEY_FILE_BYTES_MAX: u64 = 4096;
 
 /// What a node tells a mount about the store. Credentials are never passed on.
 #[derive(Clone, Serialize, Deserialize)]
@@ -43,6 +44,7 @@ pub struct Plan {
 /// Refuses flags that contradict `--store` or lack it.
 pub(crate) fn check_flags(args: &Options) -> anyhow::Result<()> {
     if args.store.location.is_none() {
+        ensure!(args.store.key_file.is_none() && args.store.old_key_file.is_none(), "key files need --store; use LUKS to encrypt OSDs");
         ensure!(args.store == StoreOptions::default(), "--store-endpoint, --store-credentials and --store-timeout need --store");
         return Ok(());
     }
@@ -65,8 +67,12 @@ impl Plan {
     pub(crate) fn open(options: &StoreOptions, region: Option<String>, memory: u64, limits: Limits) -> anyhow::Result<Option<Plan>> {
         let Some(location) = options.location.clone() else { return Ok(None) };
         let (endpoint, timeout) = (options.endpoint.clone(), options.timeout.unwrap_or(limits.for_requests()));
+        ensure!(options.key_file.is_some() || options.old_key_file.is_none(), "--store-old-key-file needs --store-key-file");
+        let wrapping_key = options.key_file.as_deref().map(read_key).transpose()?;
+        let old_wrapping_key = options.old_key_file.as_deref().map(read_key).transpose()?;
         // This memory lies outside the `Shares`. A process with OSDs spends it on them.
-        let mut config = Config { location, endpoint, region, keys: None, timeout, upload_bytes: WINDOW_BYTES_MAX.min(memory / 8) };
+        let upload_bytes = WINDOW_BYTES_MAX.min(memory / 8);
+        let mut config = Config { location, endpoint, region, keys: None, timeout, upload_bytes, wrapping_key, old_wrapping_key };
         if let Some(path) = &options.credentials {
             let (first, region) = read_credentials(path)?;
             credentials::warn_if_shared(path);
@@ -102,6 +108,15 @@ impl Plan {
         self.require(cluster)
     }
 
+    /// Applies `--store-old-key-file`. Blocks.
+    pub(crate) fn change_key(&self) -> anyhow::Result<()> {
+        let name = name(self.store.config());
+        if self.store.change_key().with_context(|| format!("cannot change the key of {name}; keep both key files and start again"))? {
+            tracing::warn!("{name} has the new key; every node and mount needs it at its next startup");
+        }
+        Ok(())
+    }
+
     pub(crate) fn require(&self, cluster: u128) -> anyhow::Result<()> {
         let name = name(self.store.config());
         match self.owner {
@@ -128,6 +143,16 @@ pub(crate) fn open_for_mount(
     ensure!(*options.location.get_or_insert(location.clone()) == location, "this cluster was created with --store {location}");
     options.endpoint = options.endpoint.or(endpoint);
     Plan::open(&options, region, memory, limits)?.map(|plan| plan.require(cluster).map(|()| plan.store)).transpose()
+}
+
+/// The error never shows the file's content.
+fn read_key(path: &Path) -> anyhow::Result<WrappingKey> {
+    let (mut bytes, context) = (Vec::new(), || format!("cannot use the key file {}", path.display()));
+    std::fs::File::open(path).and_then(|file| file.take(KEY_FILE_BYTES_MAX).read_to_end(&mut bytes)).with_context(context)?;
+    credentials::warn_if_shared(path);
+    WrappingKey::parse(&credentials::decode(&bytes))
+        .context("it must hold 64 hex digits, as from `openssl rand -hex 32`")
+        .with_context(context)
 }
 
 /// The keys and the region.
@@ -194,6 +219,7 @@ pub(crate) async fn add_status(document: &mut Value, store: Option<&Arc<S3Store>
         "url": config.location.to_string(),
         "endpoint": config.endpoint,
         "region": config.region,
+        "encrypted": config.wrapping_key.is_some(),
         "state": if outage.is_some() { "unavailable" } else { "up" },
         "why": outage.as_ref().map(|outage| &outage.why),
         "timeout_ms": config.timeout.as_millis() as u64,

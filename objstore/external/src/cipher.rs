@@ -1,0 +1,82 @@
+//! The keys of an encrypted store, and AES-256-GCM from `ring`.
+//!
+//! The key file wraps a random data key, from which HKDF derives one key per object. Nonces are random, so even an object name that
+//! is used twice repeats no nonce. A sealed value is the ciphertext, the nonce and the tag.
+
+use holdfast_objstore_base::dump::unhex;
+use holdfast_objstore_base::real::random_bytes;
+use holdfast_objstore_client::external::ObjectId;
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use ring::hkdf::{HKDF_SHA256, Salt};
+
+const KEY_BYTES: usize = 32;
+const TAG_BYTES: usize = 16;
+pub const TRAILER_BYTES: usize = NONCE_LEN + TAG_BYTES;
+
+/// The content of `--store-key-file`.
+#[derive(Clone)]
+pub struct WrappingKey([u8; KEY_BYTES]);
+
+#[derive(Clone, PartialEq)]
+pub struct DataKey([u8; KEY_BYTES]);
+
+pub struct Cipher(Box<LessSafeKey>);
+
+impl WrappingKey {
+    /// Takes 64 hex digits, with any white space around them.
+    pub fn parse(text: &str) -> Option<Self> {
+        unhex(text.trim_start_matches('\u{feff}').trim())?.try_into().ok().map(Self)
+    }
+
+    /// The result opens only for the same cluster.
+    pub(crate) fn wrap(&self, key: &DataKey, cluster: u128) -> Vec<u8> {
+        let mut sealed = key.0.to_vec();
+        self.cipher().seal(&cluster.to_be_bytes(), &mut sealed);
+        sealed
+    }
+
+    pub(crate) fn open(&self, wrapped: &[u8], cluster: u128) -> Option<DataKey> {
+        let mut sealed: [u8; KEY_BYTES + TRAILER_BYTES] = wrapped.try_into().ok()?;
+        self.cipher().open(&cluster.to_be_bytes(), &mut sealed).then(|| sealed.first_chunk().copied().map(DataKey))?
+    }
+
+    fn cipher(&self) -> Cipher {
+        Cipher::derive(&self.0, &[b"holdfast store wrap"])
+    }
+}
+
+impl DataKey {
+    pub fn generate() -> Self {
+        let mut key = [0; KEY_BYTES];
+        random_bytes(&mut key);
+        Self(key)
+    }
+
+    pub fn cipher(&self, object: ObjectId) -> Cipher {
+        Cipher::derive(&self.0, &[b"holdfast store object", &object.first.to_bytes(), &object.tag.to_le_bytes()])
+    }
+}
+
+impl Cipher {
+    fn derive(key: &[u8], purpose: &[&[u8]]) -> Cipher {
+        let extracted = Salt::new(HKDF_SHA256, &[]).extract(key);
+        let derived = extracted.expand(purpose, &AES_256_GCM).expect("HKDF can produce 32 bytes");
+        Cipher(Box::new(LessSafeKey::new(UnboundKey::from(derived))))
+    }
+
+    /// Encrypts `buffer` and appends the trailer. `place` is authenticated, but not stored.
+    pub fn seal(&self, place: &[u8], buffer: &mut Vec<u8>) {
+        let mut nonce = [0; NONCE_LEN];
+        random_bytes(&mut nonce);
+        let tag = self.0.seal_in_place_separate_tag(Nonce::assume_unique_for_key(nonce), Aad::from(place), buffer);
+        buffer.extend_from_slice(&nonce);
+        buffer.extend_from_slice(tag.expect("a block is under 64 GiB").as_ref());
+    }
+
+    /// Decrypts the bytes before the trailer in place. After a failure they are undefined.
+    pub fn open(&self, place: &[u8], sealed: &mut [u8]) -> bool {
+        let Some((data, tag)) = sealed.split_last_chunk_mut::<TAG_BYTES>() else { return false };
+        let Some((data, nonce)) = data.split_last_chunk_mut() else { return false };
+        self.0.open_in_place_separate_tag(Nonce::assume_unique_for_key(*nonce), Aad::from(place), (*tag).into(), data, 0..).is_ok()
+    }
+}
