@@ -38,6 +38,12 @@ def test_the_rebuild_job_repairs_every_file_beside_each_load(work, hosts):
 
 
 @pytest.mark.full
+def test_the_snapshots_job_runs_each_workload_with_snapshots(work):
+    report = job("snapshots", work, "--seconds", 2, "--every", 1, "--mib", 8)
+    assert all(report[name]["percent_with_snapshots"] > 0 for name in ["seq-write", "rand-write", "untar"])
+
+
+@pytest.mark.full
 def test_the_benchmark_reports_every_figure(work):
     report = job("hosts", work, "--mib", 16, "--rounds", 1, "--files", 100)
     assert list(report["failover"]) == ["leader_kill", "leader_partition", "dead_mount"]

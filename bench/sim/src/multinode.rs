@@ -6,6 +6,7 @@ mod faults;
 mod host;
 mod ledger;
 mod logs;
+pub mod snapshots;
 mod world;
 
 pub use ledger::Ledger;

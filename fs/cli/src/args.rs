@@ -9,6 +9,7 @@ mod key;
 mod mount;
 mod s3;
 mod settings;
+pub mod snapshot;
 mod store;
 
 pub use cluster::{Cluster, Network, Token};
@@ -50,6 +51,9 @@ pub enum Command {
     /// Create, list and delete filesystems (buckets that mount read-write)
     #[command(subcommand, after_help = "Example:\n  holdfast fs create scratch --code 2+1 --data ./data")]
     Fs(Fs),
+    /// Take, schedule, restore and delete snapshots of a bucket
+    #[command(subcommand, after_help = "Example:\n  holdfast snapshot create home before-upgrade --data ./data")]
+    Snapshot(snapshot::Snapshot),
     /// Create, list and delete S3 access keys
     #[command(subcommand, after_help = "Example:\n  holdfast key create reports --read-only --bucket home --data ./data")]
     Key(Key),
@@ -137,6 +141,8 @@ pub struct Up {
     /// Read flags from a TOML file, with `dirs` for the directories. The command line takes precedence
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
+    #[command(flatten)]
+    pub backups: snapshot::BackupFlags,
     #[command(flatten)]
     pub gateway: s3::GatewayFlags,
     #[command(flatten)]
@@ -353,11 +359,36 @@ pub struct Of {
 
 #[derive(Subcommand)]
 pub enum AdminMeta {
-    /// Back up the metadata of a running cluster. This is not a backup of file contents
+    /// Back up the metadata of a running cluster. The cluster holds the data that the backup refers to, but the file does not contain it
     #[command(after_help = "Example:\n  holdfast admin meta backup /backup/holdfast.meta --data ./data")]
     Backup {
         /// Backup file. An existing file is overwritten once the new backup is complete
         file: PathBuf,
+        /// Hold the data for this long, even on a full cluster. 0 holds nothing [default: 7d, but less when space is short]
+        #[arg(long, value_name = "DURATION", value_parser = snapshot::hold)]
+        keep: Option<std::time::Duration>,
+        /// Any data directory of the cluster
+        #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]
+        data: PathBuf,
+    },
+    /// List the backups whose data the cluster holds
+    #[command(after_help = "Example:\n  holdfast admin meta holds --data ./data")]
+    Holds {
+        #[command(flatten)]
+        data: DataDir,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Stop holding the data of backups. Their files then restore only what has not changed or moved since
+    #[command(after_help = "Example:\n  holdfast admin meta release 12 --data ./data")]
+    Release {
+        /// Ids from `holdfast admin meta holds`
+        #[arg(value_name = "ID", required_unless_present = "all")]
+        ids: Vec<u64>,
+        /// Release every hold
+        #[arg(long, conflicts_with = "ids")]
+        all: bool,
         /// Any data directory of the cluster
         #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]
         data: PathBuf,
@@ -383,6 +414,9 @@ pub enum AdminMeta {
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
+        /// Only report what would be lost. This also works while the cluster is running
+        #[arg(long, conflicts_with = "yes")]
+        dry_run: bool,
     },
     /// Check the metadata of a running or stopped cluster. Exits with 1 if it is inconsistent
     #[command(after_help = "Example:\n  holdfast admin meta check --data ./data")]

@@ -62,6 +62,7 @@ fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Cluster(a) => alone(commands::cluster::run(a)),
         Command::Status(a) => alone(commands::status::run(a)),
         Command::Fs(a) => alone(commands::fs::run(a)),
+        Command::Snapshot(a) => alone(commands::snapshot::run(a)),
         Command::Key(a) => alone(commands::key::run(a)),
         Command::Admin(a) => alone(commands::admin::run(a)),
         Command::Bench(a) => commands::bench::run(a),

@@ -2,6 +2,7 @@
 //!
 //! Startup chooses the [`Mode`] once: a single process (`single`) or a member of a networked cluster (`member`).
 
+pub mod backups;
 pub(crate) mod data;
 pub(crate) mod debt;
 pub mod forward;
@@ -10,6 +11,7 @@ pub(crate) mod images;
 pub(crate) mod join;
 pub mod keys;
 pub mod member;
+pub mod protection;
 pub(crate) mod single;
 pub(crate) mod status;
 mod upkeep;

@@ -60,6 +60,7 @@ pub fn up<F: Foreground>(options: Options, confirm_format: impl FnOnce(&Layout) 
     // 1. Check everything that can be refused. Only the access log is written.
     let disk = RealDisk::new();
     store::check_flags(&options)?;
+    options.backups.iter().try_for_each(|backups| crate::node::backups::check(backups, options.mount.as_deref()))?;
     let to_mount = options.mount.as_ref().map(|point| mount::options(&options.options, point)).transpose()?;
     to_mount.iter().try_for_each(|mount| mount::check_timeout(mount, options.limits.timeout))?;
     let (mut layout, mut store, etcd, mut candidate) = startup::examine(&options, to_mount.as_ref(), &disk)?;
@@ -130,7 +131,10 @@ pub fn up<F: Foreground>(options: Options, confirm_format: impl FnOnce(&Layout) 
                 }
             }
 
-            // 7. Start the mount and the gateway. The admin socket of a single process comes last.
+            // 7. Start the backups, the mount and the gateway. The admin socket of a single process comes last.
+            if let Some(backups) = options.backups {
+                process.tasks.spawn(crate::node::backups::run_schedule(node.clone(), backups));
+            }
             if let Some(mount) = to_mount {
                 process.mount = Some(process.control.mounts.start_first(mount, options.bucket).await?);
             }

@@ -34,6 +34,15 @@ pub struct Options {
     pub store: StoreOptions,
     pub etcd: EtcdOptions,
     pub limits: Limits,
+    pub backups: Option<BackupOptions>,
+}
+
+/// The `--meta-backup-*` flags.
+#[derive(Clone)]
+pub struct BackupOptions {
+    pub dir: PathBuf,
+    pub every: Duration,
+    pub keep: Option<Duration>,
 }
 
 /// `--listen` and the flags that depend on it.

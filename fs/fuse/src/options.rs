@@ -28,6 +28,8 @@ pub struct MountOptions {
     pub local_lock: bool,
     /// Each change of a directory is durable when it returns.
     pub dirsync: bool,
+    /// The name of the directory of snapshots at the root, if the mount has one.
+    pub snapdir: Option<String>,
     /// The kernel checks permissions by mode, owner and group.
     pub default_permissions: bool,
     pub suid: bool,
@@ -60,6 +62,7 @@ impl Default for MountOptions {
             allow_other: false,
             local_lock: false,
             dirsync: false,
+            snapdir: Some(".snapshots".into()),
             default_permissions: true,
             suid: false,
             dev: false,
@@ -114,6 +117,8 @@ fn set_flag(o: &mut MountOptions, key: &str) -> Result<(), String> {
         "allow_other" => o.allow_other = true,
         "default_permissions" => o.default_permissions = true,
         "dirsync" => o.dirsync = true,
+        "nosnapdir" => o.snapdir = None,
+        "snapdir" => o.snapdir = MountOptions::default().snapdir,
         "local_lock" => o.local_lock = true,
         "defaults" | "_netdev" | "relatime" | "strictatime" | "nodiratime" | "async" | "acl" | "user_xattr" => {}
         // What mount(8) itself acts on.
@@ -141,6 +146,10 @@ fn set_value(o: &mut MountOptions, key: &str, value: &str) -> Result<(), String>
             }
             o.max_write = n;
         }
+        "snapdir" if matches!(value, "" | "." | "..") || value.len() > 255 || value.contains(['/', '\0']) => {
+            return Err(format!("mount option 'snapdir' needs a file name without a slash, not '{value}'"));
+        }
+        "snapdir" => o.snapdir = Some(value.into()),
         "read_ahead" => o.read_ahead = size(key, value)?,
         "max_background" => o.max_background = count(key, value)?,
         "threads" => {
@@ -191,6 +200,8 @@ mod tests {
             "max_write=2M",
             "max_write=130000",
             "threads=0",
+            "snapdir=",
+            "snapdir=a/b",
             "max_background=x",
             "fsname=cluster",
             "a=b",

@@ -9,7 +9,7 @@ use holdfast_objstore_proto::shard::ShardService;
 use holdfast_objstore_repair::{Config, Reconciler, Repair, ScrubStore, reconcile};
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
@@ -38,6 +38,8 @@ pub struct Background {
     pub collector: Option<Arc<Collector>>,
     pub guard: Option<Arc<Guard>>,
     osds: OsdList,
+    unconfirmed: Arc<AtomicBool>,
+    locating: Mutex<Option<JoinHandle<()>>>,
     pub(crate) reconciling: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -60,11 +62,22 @@ impl Background {
         }
         service.pack_stripes(packs.clone());
         store.reclaim_from(&service);
-        let records = Arc::new(ServiceRecords(service.clone(), unconfirmed));
+        let records = Arc::new(ServiceRecords(service.clone(), unconfirmed.clone()));
         let repair = Repair::new(store.objects.clone(), records, clock, scrubs, config);
         store.report_to(&repair.sink());
         let reconciler = Reconciler::new(Arc::new(ServiceRanges(service.clone())));
-        Background { service, packs, repair, reconciler, collector, guard, osds, reconciling: Mutex::default() }
+        Background {
+            service,
+            packs,
+            repair,
+            reconciler,
+            collector,
+            guard,
+            osds,
+            unconfirmed,
+            locating: Mutex::default(),
+            reconciling: Mutex::default(),
+        }
     }
 
     /// Makes every OSD in service refuse the late writes of ended sessions.
@@ -82,6 +95,19 @@ impl Background {
     /// Starts repair and reconciliation on the calling runtime.
     pub fn start(&self) {
         self.repair.start();
+        if self.collector.is_none() && self.unconfirmed.load(Ordering::Acquire) {
+            let (service, objects, repair) = (self.service.clone(), self.packs.objects.clone(), self.repair.clone());
+            *self.locating.lock() = Some(tokio::spawn(async move {
+                match crate::locate_shards(&service, &objects).await {
+                    Ok(0) => {}
+                    Ok(stripes) => {
+                        tracing::info!(stripes, "found shards that had moved since the metadata was saved");
+                        repair.look_at_all();
+                    }
+                    Err(error) => tracing::warn!(%error, "the search for moved shards failed; `holdfast admin meta confirm` repeats it"),
+                }
+            }));
+        }
         let osds = self.osds.clone();
         *self.reconciling.lock() = Some(match &self.collector {
             Some(collector) => tokio::spawn(collector.clone().run()),
@@ -91,9 +117,7 @@ impl Background {
 
     /// Stops what [`Background::start`] started.
     pub async fn stop(&self) {
-        if let Some(task) = self.reconciling.lock().take() {
-            task.abort();
-        }
+        [&self.reconciling, &self.locating].into_iter().filter_map(|task| task.lock().take()).for_each(|task| task.abort());
         self.repair.stop().await;
     }
 }

@@ -12,6 +12,7 @@ mod guard;
 mod history;
 mod home;
 mod link;
+mod locate;
 mod machine;
 mod node;
 pub mod osds;
@@ -36,6 +37,7 @@ pub use holdfast_meta_manager::{
 };
 pub use holdfast_objstore_proto::meta::HOME;
 pub use home::ensure_home;
+pub use locate::locate_shards;
 pub use machine::{LocalOsd, Machine};
 pub use node::{Leader, LevelStep, Node, NodeDeps, To};
 pub use packs::Packs;

@@ -74,7 +74,7 @@ impl RepairSink for Links {
 
 impl Returning for Links {
     fn pending(&self) -> u64 {
-        self.service().map_or(0, |service| service.returning())
+        self.service().map_or(0, |service| service.returning() + u64::from(service.has_yielding_holds()))
     }
 
     fn worn(&self) -> u64 {

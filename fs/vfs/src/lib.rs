@@ -64,6 +64,7 @@ mod refresh;
 mod resident;
 mod session;
 mod shorten;
+mod snapshots;
 mod throttle;
 pub mod types;
 mod uncache;

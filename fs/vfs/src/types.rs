@@ -395,6 +395,8 @@ pub struct Config {
     pub batch_writeback: bool,
     /// Every change of names and attributes is committed before it returns.
     pub dirsync: bool,
+    /// The name of the directory of snapshots at the root, if the mount has one.
+    pub snapdir: Option<Bytes>,
 }
 
 impl Default for Config {
@@ -418,6 +420,7 @@ impl Default for Config {
             inline_cache_bytes_max: 4 << 20,
             batch_writeback: false,
             dirsync: false,
+            snapdir: Some(Bytes::from_static(b".snapshots")),
         }
     }
 }

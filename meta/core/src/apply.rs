@@ -83,6 +83,8 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         | C::UpdateMap(_)
         | C::ChangeCodes(_)
         | C::SetUnconfirmed(_)
+        | C::Snapshot(_)
+        | C::Hold(_)
         | C::CreateAccessKey(_)
         | C::DeleteAccessKey { .. }
             if !service =>
@@ -115,6 +117,10 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         C::SetXattr(change) => crate::xattr::set(tx, ctx, change),
         C::ChangeRange(change) => crate::range::change(tx, ctx, change),
         C::CreateUnnamed { dir, ino, mode, owner } => namespace::create_unnamed(tx, ctx, *dir, *ino, *mode, *owner),
+
+        C::Snapshot(change) => crate::snapshot::change(tx, ctx, change),
+        C::Hold(change) => crate::hold::change(tx, ctx, *change),
+        C::Restore(step) => crate::snapshot::restore(tx, ctx, step),
 
         C::CreateBucket { name, shape, code, owner, mode } => bucket::create(tx, ctx, name, *shape, *code, *owner, *mode),
         C::DeleteBucket { name } => bucket::delete(tx, ctx, name),

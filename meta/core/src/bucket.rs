@@ -85,6 +85,7 @@ pub(crate) fn delete(tx: &mut Tx, ctx: Ctx, name: &Name) -> Done<Reply> {
     if !is_empty(tx, id, &record)? {
         return Err(MetaError::BucketNotEmpty.into());
     }
+    crate::snapshot::bucket_deleted(tx, id)?;
     let root = dir::open(tx, record.root)?;
     crate::codes::bucket_deleted(tx, name)?;
     tx.delete(keys::bucket(id));

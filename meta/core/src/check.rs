@@ -7,6 +7,7 @@ mod cluster;
 mod data;
 mod names;
 mod packs;
+mod protection;
 mod sessions;
 mod xattrs;
 

@@ -18,7 +18,7 @@ use holdfast_objstore_proto::InodeId;
 use std::ops::{ControlFlow, Range};
 
 /// Bytes per record of a split chunk.
-const BLOCK: u32 = 64 << 10;
+pub(crate) const BLOCK: u32 = 64 << 10;
 const BLOCKS: u32 = CHUNK / BLOCK;
 
 fn head(kv: &(impl KvRead + ?Sized), ino: InodeId, chunk: u32) -> Result<Option<Chunk>, StateError> {

@@ -12,6 +12,7 @@ use crate::record::{
     self, Chunk, Completed, CookieRecord, Counters, Dentry, Inode, Orphan, Owned, Pieces, Record, Retired, Session, Stats, StripeRecord,
     UploadRecord, decode,
 };
+use crate::snapshot::Snapshot;
 use holdfast_objstore_base::dump::{Line, hex};
 use holdfast_objstore_proto::access::StoredKey;
 use holdfast_objstore_proto::cluster::{ClusterMap, Secrets};
@@ -76,6 +77,10 @@ fn chunk(line: Line, bytes: &[u8]) -> Line {
     if line.field("block").is_some() { of::<Pieces>(line, bytes) } else { of::<Chunk>(line, bytes) }
 }
 
+fn saved(line: Line, bytes: &[u8]) -> Line {
+    line.with("value", hex(bytes))
+}
+
 macro_rules! families {
     ($($byte:ident $name:literal [$($part:expr),*] $value:expr;)*) => {
         const TABLE: &[Family] = &[$(Family { byte: keys::$byte, name: $name, key: &[$($part),*], value: $value }),*];
@@ -119,6 +124,18 @@ families! {
     AUTOMATIC_CODES "automatic-codes" [] of::<crate::AutomaticCodes>;
     UNCONFIRMED "unconfirmed" [] empty;
     ACCESS_KEY "access-key" [Name] of::<StoredKey>;
+    PROTECTION "protection-totals" [] of::<crate::snapshot::Totals>;
+    SNAPSHOT "snapshot" [U32("bucket"), U64("inverted")] of::<Snapshot>;
+    SNAPSHOT_NAME "snapshot-name" [U32("bucket"), Name] of::<Snapshot>;
+    SNAPSHOT_TAG "snapshot-tag" [U32("tag")] of::<Snapshot>;
+    SNAPSHOT_DELETED "deleted-snapshot" [U64("snapshot")] of::<Snapshot>;
+    SCHEDULE "snapshot-schedule" [U32("bucket"), U64("every_ns")] of::<crate::snapshot::Schedule>;
+    SAVED "saved-row" [U8("of"), U64("inode"), Name] saved;
+    SAVED_BY "saved-by" [U64("snapshot"), U8("of"), U64("inode"), Name] empty;
+    HELD "held-stripe" [Stripe] of::<crate::snapshot::space::Held>;
+    HOLD "backup-hold" [U64("inverted")] of::<crate::hold::Hold>;
+    KEPT "kept-stripe" [U64("hold"), Stripe] empty;
+    LATE "late-stripe" [Stripe] of::<crate::hold::Late>;
 }
 
 /// Adds to `line` the family of a row, what its key and its value say, and what is wrong with them.

@@ -40,6 +40,18 @@ pub(crate) const USABLE_OSDS: u8 = 0x72;
 pub(crate) const AUTOMATIC_CODES: u8 = 0x76;
 pub(crate) const UNCONFIRMED: u8 = 0x77;
 pub(crate) const ACCESS_KEY: u8 = 0x78;
+pub(crate) const PROTECTION: u8 = 0x90;
+pub(crate) const SNAPSHOT: u8 = 0x91;
+pub(crate) const SNAPSHOT_NAME: u8 = 0x92;
+pub(crate) const SNAPSHOT_TAG: u8 = 0x93;
+pub(crate) const SNAPSHOT_DELETED: u8 = 0x94;
+pub(crate) const SCHEDULE: u8 = 0x95;
+pub(crate) const SAVED: u8 = 0x96;
+pub(crate) const SAVED_BY: u8 = 0x97;
+pub(crate) const HELD: u8 = 0x98;
+pub(crate) const HOLD: u8 = 0x99;
+pub(crate) const KEPT: u8 = 0x9a;
+pub(crate) const LATE: u8 = 0x9b;
 
 /// Every family there is.
 pub(crate) const FAMILIES: &[u8] = &[
@@ -78,9 +90,21 @@ pub(crate) const FAMILIES: &[u8] = &[
     AUTOMATIC_CODES,
     UNCONFIRMED,
     ACCESS_KEY,
+    PROTECTION,
+    SNAPSHOT,
+    SNAPSHOT_NAME,
+    SNAPSHOT_TAG,
+    SNAPSHOT_DELETED,
+    SCHEDULE,
+    SAVED,
+    SAVED_BY,
+    HELD,
+    HOLD,
+    KEPT,
+    LATE,
 ];
 
-fn key(family: u8, parts: &[&[u8]]) -> Vec<u8> {
+pub(crate) fn key(family: u8, parts: &[&[u8]]) -> Vec<u8> {
     let mut k = Vec::with_capacity(1 + parts.iter().map(|p| p.len()).sum::<usize>());
     k.push(family);
     for p in parts {

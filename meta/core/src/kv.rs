@@ -29,7 +29,7 @@ pub fn tells_of_damage(why: &str) -> bool {
     why.contains(DAMAGED)
 }
 
-/// Ordered reads. Keys are at most 1,100 bytes.
+/// Ordered reads. Keys are at most 2,100 bytes.
 pub trait KvRead {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError>;
     /// Visits pairs with `from <= key < to` in byte order until `visit` breaks.
@@ -41,6 +41,18 @@ pub trait KvRead {
 pub trait Kv: KvRead {
     fn put(&mut self, key: &[u8], value: Bytes);
     fn delete(&mut self, key: &[u8]);
+}
+
+/// The first `max` pairs with `from <= key < to`.
+pub(crate) fn rows(kv: &(impl KvRead + ?Sized), from: &[u8], to: &[u8], max: usize) -> Result<Vec<(Vec<u8>, Bytes)>, StateError> {
+    let mut found = Vec::new();
+    if max > 0 && from < to {
+        kv.scan(from, to, &mut |key, value| {
+            found.push((key.to_vec(), Bytes::copy_from_slice(value)));
+            if found.len() == max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+    }
+    Ok(found)
 }
 
 /// State in memory: for tests, models and the in-process fake.

@@ -8,7 +8,7 @@ mod row;
 
 pub use row::{Answer, Ask, Asker, Hold, Row, Using};
 
-use holdfast_objstore_proto::meta::{MetaError, MetaResult, Step};
+use holdfast_objstore_proto::meta::{MetaError, MetaResult, SnapshotTag, Step};
 use holdfast_objstore_proto::{InodeId, SessionId};
 use std::collections::HashMap;
 
@@ -71,6 +71,13 @@ impl Table {
         self.rows.get(&ino).cloned().unwrap_or_default()
     }
 
+    /// The inodes whose rows `wanted` accepts, in order. It visits the whole table.
+    pub fn inodes(&self, wanted: impl Fn(InodeId, &Row) -> bool) -> Vec<InodeId> {
+        let mut inos: Vec<InodeId> = self.rows.iter().filter(|(ino, row)| wanted(**ino, row)).map(|(ino, _)| *ino).collect();
+        inos.sort_unstable();
+        inos
+    }
+
     /// Holds of all sessions.
     pub fn held(&self) -> usize {
         self.held_all
@@ -96,7 +103,9 @@ impl Table {
 
     /// Decides and carries out. `now_ns` is boot time.
     pub fn ask(&mut self, ino: InodeId, asker: Asker, ask: Ask, now_ns: u64) -> Answer {
-        let new_stamp = (!self.is_full() && !self.held_down(ino, now_ns)).then_some(self.stamp + 1);
+        // The list of snapshots changes without a recall.
+        let is_list = matches!(SnapshotTag::of_inode(ino), Some((SnapshotTag::LIST, _)));
+        let new_stamp = (!is_list && !self.is_full() && !self.held_down(ino, now_ns)).then_some(self.stamp + 1);
         let answer = self.change_hold(ino, asker.session, |row| row.ask(asker, ask, new_stamp));
         match answer {
             Answer::Granted { stamp } => self.stamp = self.stamp.max(stamp),
@@ -157,8 +166,7 @@ impl Table {
 
     /// The session is over. Returns what it held, in order.
     pub fn end_session(&mut self, session: SessionId) -> Vec<InodeId> {
-        let mut inos: Vec<InodeId> = self.rows.iter().filter(|(_, row)| row.hold(session).is_some()).map(|(ino, _)| *ino).collect();
-        inos.sort_unstable();
+        let inos = self.inodes(|_, row| row.hold(session).is_some());
         inos.iter().for_each(|ino| self.release(*ino, session));
         inos
     }

@@ -7,7 +7,7 @@ use crate::tx::Tx;
 use crate::{KvRead, StateError, keys};
 use bytes::Bytes;
 use holdfast_objstore_base::level::FormatLevel;
-use holdfast_objstore_proto::meta::Reply;
+use holdfast_objstore_proto::meta::{MetaError, Reply};
 
 const MAGIC: [u8; 4] = *b"HFMS";
 
@@ -24,6 +24,10 @@ pub fn format_level(kv: &(impl KvRead + ?Sized)) -> Result<FormatLevel, StateErr
     }
     let level = FormatLevel(u32::from_be_bytes(level.try_into().map_err(|_| broken("its header has another length"))?));
     readable(level)
+}
+
+pub(crate) fn require_level_3(kv: &(impl KvRead + ?Sized)) -> Done<()> {
+    if format_level(kv)? < FormatLevel::V3 { Err(MetaError::NeedsUpgrade.into()) } else { Ok(()) }
 }
 
 fn readable(level: FormatLevel) -> Result<FormatLevel, StateError> {

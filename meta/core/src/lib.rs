@@ -42,11 +42,13 @@ pub mod check;
 pub mod dump;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+pub mod hold;
 pub mod kv;
 pub mod lease;
 pub mod limits;
 pub mod read;
 pub mod rules;
+pub mod snapshot;
 pub mod touch;
 
 #[cfg(test)]

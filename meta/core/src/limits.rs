@@ -61,3 +61,11 @@ pub(crate) const RANGE_EXTENTS_MAX: usize = 4096;
 pub const REAP_CHUNKS_MAX: u32 = 4096;
 /// Names one page of a listing looks at, beyond what it returns.
 pub(crate) const LIST_VISITS_MAX: usize = 20_000;
+/// Snapshots of a cluster.
+pub const SNAPSHOTS_MAX: u64 = 20_000;
+/// Snapshots that one schedule keeps.
+pub const SCHEDULED_SNAPSHOTS_MAX: u64 = 2_000;
+/// Snapshot schedules of a cluster.
+pub const SCHEDULES_MAX: usize = 1_000;
+/// Backup holds of a cluster: one a minute for two weeks.
+pub const HOLDS_MAX: u64 = 20_160;

@@ -11,7 +11,7 @@ use crate::limits::{INLINE_BYTES_MAX, PACK_MEMBERS_MAX};
 use crate::record::{Packed, Small, StripeRecord, encode, load};
 use crate::stripes::{self, retire};
 use crate::tx::Tx;
-use crate::{KvRead, bucket, keys};
+use crate::{KvRead, bucket, hold, keys};
 use bytes::Bytes;
 use holdfast_objstore_proto::meta::{Home, Inline, Pack, PackMember, Reply};
 use holdfast_objstore_proto::stripe::COPIES_BYTES_MAX;
@@ -36,6 +36,7 @@ fn unstage(tx: &mut Tx, index: u64, id: StripeId, len: u32) {
 
 /// A stripe with shards comes into use: it is counted, and listed for the packer if it is small.
 pub(crate) fn enter(tx: &mut Tx, ctx: Ctx, owner: BucketId, meta: &StripeMeta) -> Done<()> {
+    hold::stripe_entered(tx, meta.id)?;
     tx.delta.stripes += 1;
     tx.delta.bytes += meta.len as i64;
     if meta.missing != 0 {
@@ -50,15 +51,21 @@ pub(crate) fn enter(tx: &mut Tx, ctx: Ctx, owner: BucketId, meta: &StripeMeta) -
 
 /// Its shards are no longer needed.
 fn leave_shards(tx: &mut Tx, ctx: Ctx, owner: BucketId, meta: Arc<StripeMeta>) -> Done<()> {
-    tx.delta.stripes -= 1;
-    tx.delta.bytes -= meta.len as i64;
-    if meta.missing != 0 {
-        tx.delete(keys::missing(meta.id));
-    }
     let small = keys::small(owner, meta.id);
     if meta.len <= COPIES_BYTES_MAX && tx.get(&small)?.is_some() {
         tx.delta.small -= 1;
         tx.delete(small);
+    }
+    if hold::keep(tx, owner, &meta)? { Ok(()) } else { drop_shards(tx, ctx, meta) }
+}
+
+/// No backup needs them either.
+pub(crate) fn drop_shards(tx: &mut Tx, ctx: Ctx, meta: Arc<StripeMeta>) -> Done<()> {
+    hold::stripe_left(tx, meta.id)?;
+    tx.delta.stripes -= 1;
+    tx.delta.bytes -= meta.len as i64;
+    if meta.missing != 0 {
+        tx.delete(keys::missing(meta.id));
     }
     retire(tx, ctx, meta);
     Ok(())
@@ -166,7 +173,7 @@ fn move_member(tx: &mut Tx, ctx: Ctx, owner: BucketId, pack: StripeId, m: &PackM
     let Some(mut record) = load::<StripeRecord>(tx, &key)? else { return Ok(false) };
     // Only what has shards can be a pack itself.
     let other = record.home != m.from || record.meta.len != m.len || record.bucket != owner;
-    if other || record.home == Home::Shards && is_pack(tx, m.stripe)? {
+    if other || record.home == Home::Shards && (is_pack(tx, m.stripe)? || hold::is_covered(tx, m.stripe)?) {
         return Ok(false);
     }
     if record.home == Home::Shards {

@@ -5,9 +5,10 @@ use crate::chunk::{Allowance, FREED_BYTES};
 use crate::fail::{Done, invalid};
 use crate::limits::{FILE_BYTES_MAX, RANGE_CHUNKS_MAX, RANGE_EXTENTS_MAX};
 use crate::record::Inode;
+use crate::snapshot::reads::of_inode;
 use crate::stripes::{self, Net};
 use crate::tx::Tx;
-use crate::{chunk, dir, map, object, orphan, publish, xattr};
+use crate::{KvRead, chunk, dir, map, object, orphan, publish, xattr};
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{CHUNK_BYTES, ChangeRange, Extent, MetaError, RangeContent, Reply};
 use std::ops::Range;
@@ -21,11 +22,13 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, change: &ChangeRange) -> Done<Reply>
         RangeContent::Unchanged => end,
         RangeContent::Hole => unmap(tx, ino, &inode, start..end, &mut net)?,
         RangeContent::Copy { source, offset } => {
-            let original = publish::file(tx, source)?;
-            if original.bucket != inode.bucket || change.keep_size {
-                return invalid("a copy stays in its bucket and cannot keep the size");
-            }
-            let (extents, len) = extents_in(tx, source, &original, offset..original.size.min(offset.saturating_add(change.len)))?;
+            let (extents, len) = of_inode(tx, source, |kv, source, _| {
+                let original = publish::file(kv, source)?;
+                if original.bucket != inode.bucket || change.keep_size {
+                    return invalid("a copy stays in its bucket and cannot keep the size");
+                }
+                extents_in(kv, source, &original, offset..original.size.min(offset.saturating_add(change.len)))
+            })?;
             let reached = unmap(tx, ino, &inode, start..start + len, &mut net)?;
             let moved = extents.into_iter().map(|extent| Extent { offset: start + (extent.offset - offset), ..extent });
             // `unmap` stops early only at a chunk border.
@@ -77,12 +80,12 @@ fn unmap(tx: &mut Tx, ino: InodeId, inode: &Inode, range: Range<u64>, net: &mut 
 }
 
 /// The extents at the start of `range`, and the length of the part that was read.
-fn extents_in(tx: &Tx, ino: InodeId, inode: &Inode, range: Range<u64>) -> Done<(Vec<Extent>, u64)> {
+fn extents_in(kv: &dyn KvRead, ino: InodeId, inode: &Inode, range: Range<u64>) -> Done<(Vec<Extent>, u64)> {
     let (mut extents, mut at) = (Vec::new(), range.start);
     let end = range.end.min(at.saturating_add(u64::from(RANGE_CHUNKS_MAX) * CHUNK_BYTES));
     while at < end && extents.len() < RANGE_EXTENTS_MAX {
         let (index, part) = first_chunk(at..end);
-        chunk::read(tx, ino, inode, index..index + 1, &mut |_, pieces| {
+        chunk::read(kv, ino, inode, index..index + 1, &mut |_, pieces| {
             extents.extend(map::within(&pieces, part.start, part.end).map(|piece| Extent {
                 offset: u64::from(index) * CHUNK_BYTES + u64::from(piece.start),
                 len: piece.len,

@@ -73,6 +73,12 @@ records! {
     crate::AutomaticCodes => "automatic codes",
     Xattrs => "extended attributes",
     StoredKey => "access key",
+    crate::snapshot::Totals => "protection totals",
+    crate::snapshot::Snapshot => "snapshot",
+    crate::snapshot::Schedule => "snapshot schedule",
+    crate::snapshot::space::Held => "held stripe",
+    crate::hold::Hold => "backup hold",
+    crate::hold::Late => "late stripe",
 }
 
 pub(crate) fn encode<T: Record>(value: &T) -> Bytes {

@@ -93,6 +93,7 @@ fn relocate_in(tx: &mut Tx, r: &Relocate, (ino, chunk): (InodeId, u32), runs: &[
     if !new.is_empty() {
         let mut merged = Vec::new();
         new.into_iter().for_each(|p| map::append(&mut merged, p));
+        crate::snapshot::rewrite_in_place(tx, ino, &inode, chunk)?;
         chunk::write(tx, ino, &inode, chunk, &merged, inode.number, net)?;
     }
     Ok(moved)

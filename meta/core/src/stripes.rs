@@ -1,6 +1,6 @@
 //! Stripes: their records, how much of them is referred to, and their end.
 //!
-//! What always holds: a stripe's live bytes are the sum of the extents and parts that refer to it; at zero it moves to the
+//! What always holds: a stripe's live bytes are the sum of the extents, parts and saved rows that refer to it; at zero it moves to the
 //! retired list, where only deletion at the OSDs is left to do. A stripe with missing shards is in the repair index.
 
 use crate::apply::Ctx;
@@ -9,7 +9,7 @@ use crate::fail::{Done, broken, invalid, refused};
 use crate::limits::EXTENTS_MAX;
 use crate::record::{Retired, StripeRecord, encode, load};
 use crate::tx::Tx;
-use crate::{KvRead, StateError, ids, keys, packs};
+use crate::{KvRead, StateError, ids, keys, packs, snapshot};
 use bytes::Bytes;
 use holdfast_objstore_proto::meta::{Extent, Home, Inline, Reply};
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
@@ -97,7 +97,23 @@ pub(crate) fn check_extents(extents: &[Extent], size: u64, claimed: &Claimed) ->
 }
 
 /// Writes what a command changed: new stripes with their live bytes, old ones with theirs, the end of those at zero.
-pub(crate) fn settle(tx: &mut Tx, ctx: Ctx, net: &Net, mut claimed: Claimed) -> Done<()> {
+pub(crate) fn settle(tx: &mut Tx, ctx: Ctx, net: &Net, claimed: Claimed) -> Done<()> {
+    let saved = snapshot::preserve_maps(tx)?;
+    if saved.0.is_empty() {
+        return store(tx, ctx, net, &saved, claimed);
+    }
+    let mut all = saved.0.clone();
+    net.0.iter().for_each(|(id, change)| *all.entry(*id).or_default() += change);
+    store(tx, ctx, &Net(all), &saved, claimed)
+}
+
+/// The same for a change of only the rows that snapshots have saved.
+pub(crate) fn settle_saved(tx: &mut Tx, ctx: Ctx, saved: &Net) -> Done<()> {
+    store(tx, ctx, saved, saved, Claimed::new())
+}
+
+/// `saved` is the part of `net` that belongs to saved rows.
+fn store(tx: &mut Tx, ctx: Ctx, net: &Net, saved: &Net, mut claimed: Claimed) -> Done<()> {
     for (&id, &change) in &net.0 {
         tx.delta.live += change;
         let live = |before: u64| before.checked_add_signed(change).ok_or_else(|| broken(format!("live bytes of {id} fell below zero")));
@@ -112,12 +128,14 @@ pub(crate) fn settle(tx: &mut Tx, ctx: Ctx, net: &Net, mut claimed: Claimed) -> 
             continue;
         }
         // As many bytes came as went: an upload's parts become an object.
-        if change == 0 {
+        let saved_change = saved.0.get(&id).copied().unwrap_or(0);
+        if change == 0 && saved_change == 0 {
             continue;
         }
         let mut record: StripeRecord = load(tx, &key)?.ok_or_else(|| broken(format!("a map refers to {id}, which has no record")))?;
-        let before = record.dead();
+        let (before, live_before) = (record.dead(), record.live);
         record.live = live(record.live)?;
+        snapshot::space::account(tx, &record, live_before, saved_change)?;
         if record.home == Home::Shards {
             tx.delta.dead += if record.live > 0 { record.dead() } else { 0 } - before;
         }

@@ -6,7 +6,7 @@
 use crate::fail::{Done, Fail};
 use crate::record::{BucketRecord, UploadRecord, load};
 use crate::{KvRead, StateError, bucket, dir, keys, object};
-use holdfast_objstore_proto::meta::{Command, Kind, Name, RangeContent};
+use holdfast_objstore_proto::meta::{Command, Kind, Name, RangeContent, RestoreStep};
 use holdfast_objstore_proto::{BucketId, InodeId};
 
 /// One inode a command touches.
@@ -74,6 +74,16 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
             }
         }
         C::CreateUnnamed { dir, .. } => out.push(Touch { ino: *dir, kind: TouchKind::Read }),
+        C::Restore(step) => match &**step {
+            RestoreStep::Attributes { ino, .. } => out.push(change(*ino)),
+            RestoreStep::Copy { at, .. } | RestoreStep::Link { at, .. } | RestoreStep::Remove { at } => {
+                out.push(name_in(at.dir, &at.name));
+                out.extend(dir::find(kv, at.dir, &at.name)?.map(|d| change(d.ino)));
+                if let RestoreStep::Link { ino, .. } = **step {
+                    out.push(change(ino));
+                }
+            }
+        },
         C::DeleteBucket { name } => out.push(change(bucket::by_name(kv, name)?.1.root)),
         C::PutObject(p) | C::PutObjectWithUmask(p, _) => {
             out.extend(p.copy_from.map(|(ino, _)| Touch { ino, kind: TouchKind::Read }));
@@ -120,6 +130,8 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
         | C::UpdateMap(_)
         | C::ChangeCodes(_)
         | C::SetUnconfirmed(_)
+        | C::Snapshot(_)
+        | C::Hold(_)
         | C::RaiseFormatLevel { .. } => {}
     }
     Ok(())

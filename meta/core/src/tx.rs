@@ -4,11 +4,12 @@
 //! So an operation may write as it goes and still fail at any point without a trace.
 
 use crate::record::{Stats, encode, load};
+use crate::snapshot::{self, Totals};
 use crate::{Kv, KvRead, RowKey, StateError, keys};
 use bytes::Bytes;
-use holdfast_objstore_proto::StripeId;
-use std::collections::BTreeMap;
-use std::ops::ControlFlow;
+use holdfast_objstore_proto::{InodeId, StripeId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{ControlFlow, Range};
 
 pub(crate) struct Tx<'a> {
     kv: &'a mut dyn Kv,
@@ -17,6 +18,10 @@ pub(crate) struct Tx<'a> {
     pub delta: Delta,
     /// What becomes of inline bytes.
     pub effects: Effects,
+    /// Chunks whose contents stay the same, and whose rows snapshots need not save.
+    pub in_place: BTreeSet<(InodeId, u32)>,
+    /// As stored and as changed, once they were needed.
+    totals: Option<(Totals, Totals)>,
 }
 
 /// What a command means for the inline bytes that the service keeps beside the state.
@@ -51,7 +56,24 @@ pub(crate) struct Delta {
 
 impl<'a> Tx<'a> {
     pub fn new(kv: &'a mut dyn Kv) -> Self {
-        Self { kv, writes: BTreeMap::new(), delta: Delta::default(), effects: Effects::default() }
+        Self { kv, writes: BTreeMap::new(), delta: Delta::default(), effects: Effects::default(), in_place: BTreeSet::new(), totals: None }
+    }
+    /// The state without this transaction's writes.
+    pub fn before(&self) -> &dyn KvRead {
+        &*self.kv
+    }
+    pub fn has_written(&self, families: Range<u8>) -> bool {
+        self.writes.range(RowKey::new(&[families.start])..RowKey::new(&[families.end])).next().is_some()
+    }
+    /// The written keys of some families, and whether each row exists now.
+    pub fn written(&self, families: Range<u8>) -> Vec<(RowKey, bool)> {
+        let rows = self.writes.range(RowKey::new(&[families.start])..RowKey::new(&[families.end]));
+        rows.map(|(key, value)| (key.clone(), value.is_some())).collect()
+    }
+    /// The counters of snapshots and holds. `commit` stores their changes.
+    pub fn totals(&mut self) -> Result<&mut Totals, StateError> {
+        let both = self.totals.map_or_else(|| snapshot::totals(&*self.kv).map(|stored| (stored, stored)), Ok)?;
+        Ok(&mut self.totals.insert(both).1)
     }
     pub fn put(&mut self, key: Vec<u8>, value: Bytes) {
         self.writes.insert(RowKey::new(&key), Some(value));
@@ -64,9 +86,15 @@ impl<'a> Tx<'a> {
         self.writes.clear();
         self.delta = Delta::default();
         self.effects = Effects::default();
+        self.in_place.clear();
+        self.totals = None;
     }
     /// Puts everything; answers what it means for inline bytes.
-    pub fn commit(self) -> Result<Effects, StateError> {
+    pub fn commit(mut self) -> Result<Effects, StateError> {
+        snapshot::finish(&mut self)?;
+        if let Some((_, changed)) = self.totals.filter(|(stored, changed)| stored != changed) {
+            self.kv.put(&[keys::PROTECTION], encode(&changed));
+        }
         let d = self.delta;
         if d != Delta::default() {
             let old: Stats = load(&*self.kv, &keys::stats())?.unwrap_or_default();

@@ -3,6 +3,7 @@
 use crate::apply::Ctx;
 use crate::fail::{Done, split};
 use crate::record::{Body, Inode, encode, load};
+use crate::snapshot::reads::{List, of_inode};
 use crate::tx::Tx;
 use crate::{KvRead, StateError, dir, keys};
 use holdfast_objstore_proto::InodeId;
@@ -10,15 +11,18 @@ use holdfast_objstore_proto::meta::{InodeFlags, Kind, MetaResult, Reply, SetXatt
 
 /// All attributes of an inode, including the hidden ones.
 pub fn xattrs(kv: &dyn KvRead, ino: InodeId) -> Result<MetaResult<Xattrs>, StateError> {
-    split(dir::inode(kv, ino).and_then(|_| stored(kv, ino)))
+    split(List::open(kv, ino).and_then(|list| match list {
+        Some(_) => Ok(Xattrs::default()),
+        None => of_inode(kv, ino, |kv, ino, _| dir::inode(kv, ino).and_then(|_| stored(kv, ino))),
+    }))
 }
 
-fn stored(kv: &(impl KvRead + ?Sized), ino: InodeId) -> Done<Xattrs> {
+pub(crate) fn stored(kv: &(impl KvRead + ?Sized), ino: InodeId) -> Done<Xattrs> {
     Ok(load(kv, &keys::xattrs(ino))?.unwrap_or_default())
 }
 
 /// The caller stores the inode.
-fn store(tx: &mut Tx, ino: InodeId, inode: &mut Inode, xattrs: &Xattrs) {
+pub(crate) fn store(tx: &mut Tx, ino: InodeId, inode: &mut Inode, xattrs: &Xattrs) {
     inode.flags = inode.flags.without(InodeFlags::XATTRS).with(xattrs.flags());
     if xattrs.0.is_empty() { tx.delete(keys::xattrs(ino)) } else { tx.put(keys::xattrs(ino), encode(xattrs)) }
 }

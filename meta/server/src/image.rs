@@ -26,6 +26,7 @@ pub use format::{Head, Reader};
 #[cfg(feature = "fuzzing")]
 pub(crate) use format::{fuzz, samples};
 pub use holdfast_meta_core::access_key_in_row;
+pub use holdfast_meta_core::hold::{Hold, hold_in_row};
 pub use holdfast_meta_core::read::Unreadable;
 pub use rebuild::{Lost, Rebuild, Rebuilt};
 pub use recover::{Recovered, recover_group};

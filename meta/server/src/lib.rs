@@ -27,8 +27,8 @@ pub use format::{FormatError, format, format_joining};
 pub use holdfast_meta_core::read::StripeUse;
 pub use metrics::Metrics;
 pub use service::{
-    CompactionConfig, Deps, NoStripes, OpenError, PackStore, PackWrite, Replica, Room, Service, SessionStatus, SnapshotStatus,
-    SnapshotStore, Snapshots, Status, StripeReaper,
+    CompactionConfig, Deps, NoStripes, OpenError, PackStore, PackWrite, Protection, Replica, RestoreCounts, Room, Service, SessionStatus,
+    SnapshotRestore, SnapshotStatus, SnapshotStore, Snapshots, Status, StripeReaper,
 };
 pub use state::StateConfig;
 pub use twin::{Copies, Moved};

@@ -66,6 +66,9 @@ pub struct Metrics {
     pub packs_unreadable: Counter,
     /// Inline bytes written to the log anew, because they could not be packed.
     pub restaged_bytes: Counter,
+    /// Snapshots of buckets that a schedule took.
+    pub scheduled_snapshots: Counter,
+    pub purge_steps: Counter,
     /// Snapshots of the state made in the pool.
     pub snapshots: Counter,
     /// Bytes of their images, without what coding adds.
@@ -110,6 +113,8 @@ impl Metrics {
         r.register("pack_failures", "attempts to pack that failed", self.pack_failures.clone());
         r.register("packs_unreadable", "packs that could not be read completely for rewriting", self.packs_unreadable.clone());
         r.register("restaged_bytes", "inline bytes written to the log again", self.restaged_bytes.clone());
+        r.register("scheduled_snapshots", "bucket snapshots taken by schedules", self.scheduled_snapshots.clone());
+        r.register("purge_steps", "commands that freed deleted snapshots and released backup holds", self.purge_steps.clone());
         r.register("snapshots", "metadata snapshots stored", self.snapshots.clone());
         r.register("snapshot_bytes", "bytes of metadata snapshots before coding", self.snapshot_bytes.clone());
         r.register("snapshot_failures", "attempts to make a snapshot that failed", self.snapshot_failures.clone());

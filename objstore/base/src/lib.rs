@@ -11,6 +11,7 @@ pub mod budget;
 pub mod buf;
 pub mod checksum;
 pub mod clock;
+pub mod date;
 pub mod detach;
 pub mod disk;
 pub mod dump;

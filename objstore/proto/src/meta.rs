@@ -13,6 +13,7 @@ mod flags;
 mod lease;
 mod listing;
 mod range;
+mod snapshot;
 mod xattr;
 
 pub use acl::*;
@@ -26,6 +27,7 @@ pub use flags::*;
 pub use lease::*;
 pub use listing::*;
 pub use range::*;
+pub use snapshot::*;
 pub use xattr::*;
 
 use bytes::Bytes;

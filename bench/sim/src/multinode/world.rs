@@ -305,7 +305,7 @@ impl World {
         Ok(Mounted { vfs: vfs.map_err(|e| stuck(format!("{address} cannot mount: {e}")))?, client })
     }
 
-    fn leading(&self) -> Option<(usize, Arc<Leader>)> {
+    pub(super) fn leading(&self) -> Option<(usize, Arc<Leader>)> {
         let hosts = self.hosts.borrow();
         let leaders = hosts.iter().filter_map(|(number, host)| Some((*number, host.process.as_ref()?.0.leader()?)));
         leaders.max_by_key(|(_, leader)| leader.background.service.term())

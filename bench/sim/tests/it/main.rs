@@ -5,5 +5,6 @@ mod multinode;
 mod planted;
 mod replay;
 mod seeds;
+mod snapshots;
 mod stale;
 mod upgrade;

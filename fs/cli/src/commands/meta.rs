@@ -1,15 +1,17 @@
 //! `holdfast admin meta …`: backup, restore and check of the metadata.
 //!
-//! What always holds: a backup's file appears under its name only whole and durable; nothing of a cluster is changed before the whole backup
-//! was read and its operator agreed.
+//! What always holds: nothing of a cluster is changed before the whole backup was read and its operator agreed.
 
+use super::snapshot::time;
+use super::status::human;
 use crate::args::AdminMeta;
 use crate::wording::for_terminal;
 use anyhow::{Context, ensure};
 use holdfast_fs_daemon::admin::client::Client;
+use holdfast_fs_daemon::node::backups::{self, Written, cluster_file};
 use holdfast_fs_daemon::storage::offline::{check_stopped, log_config, stopped};
 use holdfast_fs_daemon::storage::snapshots;
-use holdfast_meta_server::image::{self, Reader};
+use holdfast_meta_server::image::{self, Head, Hold, Reader};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::real::{self, RealClock, RealDisk};
@@ -17,85 +19,129 @@ use holdfast_objstore_host::credentials;
 use holdfast_objstore_host::layout::{self, State};
 use holdfast_objstore_proto::access::AccessKey;
 use serde_json::Value;
-use std::fs::{File, OpenOptions};
-use std::io::{BufReader, IsTerminal, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::fs::File;
+use std::io::{BufReader, IsTerminal};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 pub async fn run(command: AdminMeta) -> anyhow::Result<()> {
     match command {
-        AdminMeta::Backup { file, data } => backup(&file, &data).await,
+        AdminMeta::Backup { file, keep, data } => backup(&file, keep, &data).await,
+        AdminMeta::Holds { data, json } => holds(&data, json).await,
+        AdminMeta::Release { ids, all, data } => release(ids, all, &data).await,
         AdminMeta::Snapshot { data } => snapshot(&data).await,
         AdminMeta::Check { data, json } => check(&data, json).await,
         AdminMeta::Confirm { data } => confirm(&data).await,
+        AdminMeta::Restore { file, data, dry_run: true, .. } if let Ok(client) = Client::by_data(&data).await => {
+            report_losses(file, &data, client).await
+        }
         // Its work blocks, and brings its own runtime.
-        AdminMeta::Restore { file, data, yes } => tokio::task::spawn_blocking(move || restore(&file, &data, yes)).await?,
+        AdminMeta::Restore { file, data, yes, dry_run } => tokio::task::spawn_blocking(move || restore(&file, &data, yes, dry_run)).await?,
     }
 }
 
-/// The cluster file that belongs to a backup: of a cluster on block devices nothing else has a copy.
-fn cluster_file(backup: &Path) -> PathBuf {
-    PathBuf::from(format!("{}.{}", backup.display(), layout::FILE))
-}
-
-async fn backup(file: &Path, data: &Path) -> anyhow::Result<()> {
+async fn backup(file: &Path, keep: Option<Duration>, data: &Path) -> anyhow::Result<()> {
     // A link is followed, and what is no file is not replaced by one.
     let file = &std::fs::canonicalize(file).unwrap_or_else(|_| file.to_path_buf());
     ensure!(!file.exists() || file.is_file(), "{} is not a regular file; pass a file name for the backup", file.display());
     let mut client = Client::by_data(data).await?;
-    let partial = PathBuf::from(format!("{}.partial-{}", file.display(), std::process::id()));
-    // A backup holds every name, the contents of small files and the sealed access keys.
-    let out = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial);
-    let mut out = out.with_context(|| format!("cannot create {}", file.display()))?;
-    let copied = copy(&mut client, &mut out).await;
-    let (about, rows, bytes) = match copied {
-        Ok(done) => done,
-        Err(e) => {
-            drop(std::fs::remove_file(&partial));
-            return Err(e.context("no backup was made"));
-        }
-    };
-    out.sync_all()?;
-    std::fs::rename(&partial, file).with_context(|| format!("cannot rename the backup to {}", file.display()))?;
-    let folder = file.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    File::open(folder)?.sync_all()?;
+    let shown = |done: &Written| progress(Some(format!("{} records, {} MiB", done.rows, done.bytes >> 20)));
+    let written = backups::write(file, keep, async |action: &str, id| client.meta(action, id).await, shown).await;
+    progress(None);
+    let Written { about, rows, bytes } = written?;
     println!(
         "{}: {rows} records, {bytes} bytes, up to command {}, {}",
         file.display(),
         about["applied"],
         when(about["wall_ns"].as_u64().unwrap_or(0))
     );
-    let disk = RealDisk::new();
-    if layout::read(&disk, data)?.is_some_and(|f| f.osds.iter().any(|o| o.device.is_some()))
-        && let Some(bytes) = disk.read_small(&data.join(layout::FILE))?
-    {
-        disk.write_small(&cluster_file(file), &bytes, 0o644)?;
+    match (about["expires_ns"].is_null(), keep) {
+        (true, None) => println!("the cluster does not hold its data; that needs free space and format level 3 (`holdfast admin upgrade`)"),
+        (true, Some(_)) => println!("the cluster does not hold its data"),
+        (false, None) => println!("hold {} keeps its data until {}, unless space gets short", about["hold"], time(&about["expires_ns"])),
+        (false, Some(_)) => println!("hold {} keeps its data until {}", about["hold"], time(&about["expires_ns"])),
+    }
+    if backups::copy_cluster_file(data, file)? {
         println!("{}: the cluster map, which lists the devices; keep it with the backup", cluster_file(file).display());
     }
     Ok(())
 }
 
-/// Copies a backup; answers what it is of, its records and its bytes.
-async fn copy(client: &mut Client, out: &mut File) -> anyhow::Result<(Value, u64, u64)> {
-    let (about, start) = client.meta("backup", 0).await?;
-    let id = about["id"].as_u64().context("the reply is malformed")?;
-    out.write_all(&start)?;
-    let (mut bytes, mut shown) = (start.len() as u64, 0);
-    loop {
-        let (said, more) = client.meta("more", id).await?;
-        let rows = said["rows"].as_u64().unwrap_or(0);
-        if more.is_empty() {
-            progress(None);
-            return Ok((about, rows, bytes));
-        }
-        out.write_all(&more)?;
-        bytes += more.len() as u64;
-        if bytes >> 23 != shown {
-            shown = bytes >> 23;
-            progress(Some(format!("{rows} records, {} MiB", bytes >> 20)));
-        }
+async fn holds(data: &Path, as_json: bool) -> anyhow::Result<()> {
+    let holds = Client::by_data(data).await?.meta("holds", 0).await?.0;
+    if as_json {
+        println!("{holds:#}");
+        return Ok(());
     }
+    println!("{:<6} {:<20} {:<20} {:>10}  NOTES", "ID", "TAKEN", "EXPIRES", "HOLDS");
+    for hold in holds.as_array().into_iter().flatten() {
+        let notes = [(hold["gives_way"] == true, "ends when space is short"), (hold["complete"] == false, "incomplete")];
+        let notes: Vec<&str> = notes.into_iter().filter_map(|(applies, note)| applies.then_some(note)).collect();
+        let (id, bytes) = (hold["id"].to_string(), human(hold["held_bytes"].as_u64().unwrap_or(0)));
+        println!("{id:<6} {:<20} {:<20} {bytes:>10}  {}", time(&hold["created_ns"]), time(&hold["expires_ns"]), notes.join(", "));
+    }
+    Ok(())
+}
+
+async fn release(mut ids: Vec<u64>, all: bool, data: &Path) -> anyhow::Result<()> {
+    let mut client = Client::by_data(data).await?;
+    if all {
+        ids.extend(client.meta("holds", 0).await?.0.as_array().into_iter().flatten().filter_map(|hold| hold["id"].as_u64()));
+    }
+    for id in ids {
+        client.meta("release", id).await.with_context(|| format!("hold {id}"))?;
+        println!("released hold {id}");
+    }
+    Ok(())
+}
+
+/// All of a backup, read before anything is asked or changed.
+struct Contents {
+    head: Head,
+    rows: u64,
+    keys: Vec<AccessKey>,
+    /// The backup's own hold, which was not sealed yet when it was captured.
+    hold: Option<Hold>,
+}
+
+fn open(file: &Path) -> anyhow::Result<Reader<BufReader<File>>> {
+    let file = File::open(file).with_context(|| format!("cannot open {}", file.display()))?;
+    Ok(Reader::open(BufReader::with_capacity(1 << 20, file))?)
+}
+
+fn contents(file: &Path) -> anyhow::Result<Contents> {
+    let unusable = || format!("{} cannot be used", file.display());
+    let (mut all, mut keys, mut holds) = (open(file).with_context(unusable)?, Vec::new(), Vec::new());
+    let mut visit = |row: &[u8], value: &[u8]| {
+        keys.extend(image::access_key_in_row(row, value));
+        holds.extend(image::hold_in_row(row, value).filter(|hold| hold.end.is_none()));
+    };
+    while all.block(|row, value| value.iter().for_each(|value| visit(row, value))).with_context(unusable)? {}
+    Ok(Contents { head: all.head().clone(), rows: all.rows(), keys, hold: holds.pop() })
+}
+
+const NOT_HELD: &str = "files deleted or overwritten since the backup reappear and may be unreadable, as may files whose data was moved, packed \
+                        or compacted; check `holdfast admin unreadable` before you confirm";
+
+/// A dry run against a running cluster, which knows whether the hold still exists.
+async fn report_losses(file: PathBuf, data: &Path, mut client: Client) -> anyhow::Result<()> {
+    let Contents { head, rows, keys, hold } = tokio::task::spawn_blocking(move || contents(&file)).await??;
+    let status = client.status().await?;
+    ensure!(status["cluster"] == format!("{:032x}", u128::from_be_bytes(head.cluster)), "this is a backup of another cluster");
+    println!("the backup: {rows} records, up to command {}, {}", head.applied, when(head.wall_ns));
+    let lost = status["metadata"]["applied"].as_u64().unwrap_or(0).saturating_sub(head.applied);
+    println!("lost by the restore: {lost} commands after the backup");
+    let holds = if hold.is_some() { client.meta("holds", 0).await?.0 } else { Value::Null };
+    let is_listed =
+        |hold: &Hold| holds.as_array().into_iter().flatten().any(|held| held["id"] == hold.id && held["created_ns"] == hold.created);
+    match hold.filter(is_listed) {
+        Some(hold) => println!("the cluster holds all data of the backup until {}", time(&hold.expires.into())),
+        None => println!("{NOT_HELD}"),
+    }
+    warn_of_revived_keys("the restore", &keys, data);
+    Ok(())
 }
 
 /// A line that is written over, for people; nothing where nobody looks.
@@ -153,26 +199,23 @@ async fn check(data: &Path, as_json: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn restore(file: &Path, data: &Path, yes: bool) -> anyhow::Result<()> {
-    let open = || -> anyhow::Result<Reader<BufReader<File>>> {
-        let file = File::open(file).with_context(|| format!("cannot open {}", file.display()))?;
-        Ok(Reader::open(BufReader::with_capacity(1 << 20, file))?)
-    };
-    let unusable = || format!("{} cannot be used", file.display());
-    // All of it is read before anything is asked or changed.
-    let mut all = open().with_context(unusable)?;
-    let mut keys = Vec::new();
-    while all.block(|row, value| keys.extend(value.and_then(|value| image::access_key_in_row(row, &value)))).with_context(unusable)? {}
-    let head = all.head().clone();
+fn restore(file: &Path, data: &Path, yes: bool, dry_run: bool) -> anyhow::Result<()> {
+    let Contents { head, rows, keys, hold } = contents(file)?;
     let disk = RealDisk::new();
-    bring_back(&cluster_file(file), data, &disk)?;
+    if !dry_run {
+        bring_back(&cluster_file(file), data, &disk)?;
+    }
     let (mut layout, _locks) = stopped(data, &disk)?;
     let cluster = layout.cluster.to_be_bytes();
     ensure!(head.cluster == cluster, "{} is a backup of another cluster; nothing was changed", file.display());
     if let Some(prefix) = &layout.backends.etcd {
-        println!("the backup: {} records, up to command {}, {}", all.rows(), head.applied, when(head.wall_ns));
+        println!("the backup: {rows} records, up to command {}, {}", head.applied, when(head.wall_ns));
+        if dry_run {
+            println!("lost by the restore: nothing, because the next startup applies all later changes from etcd");
+            return Ok(());
+        }
         crate::prompt::confirm("restore", yes)?;
-        image::restore_cache(&disk, &layout.meta_dir(), open()?)?;
+        image::restore_cache(&disk, &layout.meta_dir(), open(file)?)?;
         println!("restored the local metadata; etcd is unchanged, and the next startup applies all later changes from it");
         println!("to discard those changes, stop all nodes, delete the keys below {prefix}/ and start this node with --accept-stale");
         warn_of_revived_keys("discarding them", &keys, data);
@@ -182,7 +225,7 @@ fn restore(file: &Path, data: &Path, yes: bool) -> anyhow::Result<()> {
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     let (look, at, config) = (shared.clone(), dir.clone(), log.clone());
     let found = real::runtime::block_on(async move { image::newest(&look, &at, cluster, &config).await })?;
-    println!("the backup: {} records, up to command {}, {}", all.rows(), head.applied, when(head.wall_ns));
+    println!("the backup: {rows} records, up to command {}, {}", head.applied, when(head.wall_ns));
     match found.log {
         Some((index, now)) => println!("current metadata: up to command {index}, {}", when(u64::try_from(now).unwrap_or(0))),
         None => println!("current metadata: no part of the metadata log can be read"),
@@ -198,16 +241,22 @@ fn restore(file: &Path, data: &Path, yes: bool) -> anyhow::Result<()> {
         Some(_) => println!("lost by the restore: {lost} commands after the backup"),
         None => println!("lost by the restore: everything after the backup"),
     }
-    println!(
-        "files deleted or overwritten since the backup reappear and may be unreadable, as may files whose data was moved, packed \
-         or compacted; check `holdfast admin unreadable` before you confirm"
-    );
+    match hold.filter(|hold| hold.expires.unsigned_abs() > RealClock.wall_ns()) {
+        Some(hold) => println!(
+            "the backup's data is held until {}, unless the hold was ended early; check `holdfast admin unreadable` before you confirm",
+            time(&hold.expires.into())
+        ),
+        None => println!("{NOT_HELD}"),
+    }
     warn_of_revived_keys("the restore", &keys, data);
     if layout.member.is_some() {
         println!("this node becomes the only voter: stop all other nodes first");
     }
+    if dry_run {
+        return Ok(());
+    }
     crate::prompt::confirm("restore", yes)?;
-    let image = open()?;
+    let image = open(file)?;
     if layout.lost_home().is_some() {
         // First: what the old folder has by the time it is back must not count.
         layout.found_home();

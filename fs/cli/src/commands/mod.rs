@@ -12,6 +12,7 @@ pub mod mount;
 mod ok_to_stop;
 mod osd;
 mod scrub;
+pub mod snapshot;
 pub mod status;
 mod unreadable;
 pub mod up;

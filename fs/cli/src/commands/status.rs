@@ -51,6 +51,18 @@ fn table(s: &Value) -> String {
         Some(store) => line("store", store),
         None => line("raw", format!("{} live with parity, {} allocated of {}", space("live"), space("allocated"), space("total"))),
     }
+    let (snapshots, backups) = (&s["snapshots"], &s["backups"]);
+    if snapshots["count"].as_u64() > Some(0) {
+        line("snapshots", format!("{}, holding {}", snapshots["count"], size(&snapshots["held_bytes"])));
+    }
+    if backups["count"].as_u64() > Some(0) {
+        let newest = if backups["newest_ns"].is_null() {
+            "none is complete".into()
+        } else {
+            format!("the newest from {}", when(&backups["newest_ns"]))
+        };
+        line("backups", format!("{}, holding {}; {newest}", backups["count"], size(&backups["held_bytes"])));
+    }
     let packs = &s["metadata"]["packs"];
     line(
         "backlog",

@@ -56,6 +56,7 @@ fn options(args: Up) -> Options {
         limits: Limits::new(args.outage_timeout, &store),
         store,
         etcd: etcd.options(),
+        backups: args.backups.options(),
     }
 }
 

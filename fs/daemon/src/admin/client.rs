@@ -1,12 +1,13 @@
 //! Finds the process that serves a data folder and asks it.
 
 use super::proto::admin_client::AdminClient;
-use super::server::{ClusterService, KeyService, MountService};
+use super::server::{ClusterService, KeyService, MountService, SnapshotService};
 use super::{proto, socket};
 use crate::frontends::mount::SOURCE_PREFIX;
 use crate::frontends::mount::added::MountCommand;
 use crate::node::keys::KeyCommand;
 use crate::node::member::ClusterCommand;
+use crate::node::protection::SnapshotRequest;
 use crate::unary::{self, Document};
 use anyhow::{Context, anyhow};
 use holdfast_objstore_base::disk::DiskError;
@@ -140,6 +141,9 @@ impl Client {
     }
     pub async fn key(&mut self, command: KeyCommand) -> anyhow::Result<Value> {
         self.run::<KeyService>(command).await
+    }
+    pub async fn snapshot(&mut self, request: SnapshotRequest) -> anyhow::Result<Value> {
+        self.run::<SnapshotService>(request).await
     }
     pub async fn mount(&mut self, command: MountCommand) -> anyhow::Result<Value> {
         self.run::<MountService>(command).await

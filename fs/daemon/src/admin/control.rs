@@ -9,6 +9,7 @@ use crate::node::forward::Request;
 use crate::node::images::Answer;
 use crate::node::keys::{KeyCommand, Keyring};
 use crate::node::member::ClusterCommand;
+use crate::node::protection::SnapshotRequest;
 use crate::node::status::{self, merge};
 use crate::node::{LocalNode, check_name};
 use crate::storage::osds::{Change, settle};
@@ -108,7 +109,9 @@ impl Control for Cluster {
                     Some(m) => format!("the bucket {name} is mounted on {}", m.point.display()),
                     None => format!("the bucket {name} is in use"),
                 },
-                MetaError::BucketNotEmpty => format!("the bucket {name} is not empty: delete its objects and unfinished uploads first"),
+                MetaError::BucketNotEmpty => {
+                    format!("the bucket {name} is not empty: delete its objects, unfinished uploads and snapshots first")
+                }
                 other => format!("the bucket {name} could not be deleted: {other}"),
             })
         })
@@ -163,6 +166,10 @@ impl Control for Cluster {
                 .ok_or("this cluster is a single process; restart it with --listen ADDRESS:PORT to make it a networked cluster")?;
             command.run(member).await.map_err(|e| format!("{e:#}"))
         })
+    }
+
+    fn snapshot(&self, request: SnapshotRequest) -> BoxFuture<'static, Result<Value, String>> {
+        Box::pin(self.on_leader(Request::Snapshot(request)).map_ok(|(reply, _)| reply))
     }
 
     fn key(&self, command: KeyCommand) -> BoxFuture<'_, Result<Value, String>> {

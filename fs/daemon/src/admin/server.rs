@@ -6,6 +6,7 @@ use super::socket;
 use crate::frontends::mount::added::MountCommand;
 use crate::node::keys::KeyCommand;
 use crate::node::member::ClusterCommand;
+use crate::node::protection::SnapshotRequest;
 use crate::unary::{Document, Method, Unary};
 use futures::future::ready;
 use futures::stream::{self, StreamExt};
@@ -53,6 +54,9 @@ pub trait Control: Send + Sync + 'static {
     fn key(&self, _command: KeyCommand) -> BoxFuture<'_, Result<serde_json::Value, String>> {
         needs_node()
     }
+    fn snapshot(&self, _request: SnapshotRequest) -> BoxFuture<'static, Result<serde_json::Value, String>> {
+        needs_node()
+    }
     fn metrics(&self) -> BoxFuture<'_, String>;
 }
 
@@ -88,6 +92,22 @@ impl Method for ClusterService {
         Box::pin(async move {
             let command = serde_json::from_str(&request.json).map_err(|e| Status::invalid_argument(format!("unknown command: {e}")))?;
             Ok(Document { json: self.0.cluster(command).await.map_err(Status::failed_precondition)?.to_string() })
+        })
+    }
+}
+
+pub(super) struct SnapshotService(Arc<dyn Control>);
+
+impl Method for SnapshotService {
+    const SERVICE: &'static str = "holdfast.cluster.v1.Snapshots";
+    const PATH: &'static str = "/holdfast.cluster.v1.Snapshots/Run";
+    type Request = Document;
+    type Reply = Document;
+
+    fn handle(&self, request: Document) -> BoxFuture<'_, Result<Document, Status>> {
+        Box::pin(async move {
+            let request = serde_json::from_str(&request.json).map_err(|e| Status::invalid_argument(format!("unknown command: {e}")))?;
+            Ok(Document { json: self.0.snapshot(request).await.map_err(Status::failed_precondition)?.to_string() })
         })
     }
 }
@@ -173,6 +193,7 @@ pub async fn serve(listener: Option<UnixListener>, by_name: Option<UnixListener>
         .concurrency_limit_per_connection(16)
         .add_service(Unary(Arc::new(MountService(control.clone()))))
         .add_service(Unary(Arc::new(ClusterService(control.clone()))))
+        .add_service(Unary(Arc::new(SnapshotService(control.clone()))))
         .add_service(Unary(Arc::new(KeyService(control.clone()))))
         .add_service(AdminServer::new(Service(control)))
         .serve_with_incoming(incoming)

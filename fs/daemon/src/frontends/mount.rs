@@ -110,7 +110,7 @@ impl Server {
         check_timeout(&options, config.outage_timeout)?;
         let kernel = Kernel::default();
         let name = Bytes::copy_from_slice(bucket.as_bytes());
-        let config = Config { dirsync: options.dirsync, ..config };
+        let config = Config { dirsync: options.dirsync, snapdir: options.snapdir.clone().map(Bytes::from), ..config };
         let vfs = Vfs::connect(meta, objects, name, Arc::new(kernel.clone()), budget, Arc::new(RealClock), config).await;
         let vfs = vfs.map_err(|e| match e {
             VfsError::NotFound => anyhow!("there is no bucket {bucket} to mount; {create_hint}"),

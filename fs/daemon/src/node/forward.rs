@@ -3,6 +3,7 @@
 use super::images::Answer;
 use super::keys::table::KeyRequest;
 use super::member::Member;
+use super::protection::SnapshotRequest;
 use super::{LocalNode, status};
 use crate::storage::osds::Change;
 use bytes::Bytes;
@@ -38,6 +39,7 @@ pub enum Request {
     Key(KeyRequest),
     /// The reply is the receiver's wall clock in milliseconds. Release 1b00535 answers that it does not know the request.
     Clock,
+    Snapshot(SnapshotRequest),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -58,6 +60,7 @@ impl Request {
             Request::Status => status::cluster_wide(r).await,
             Request::Meta { action, id } => return r.images.ask(r, &action, id).await,
             Request::Clock => status::clocks::now_ms().into(),
+            Request::Snapshot(request) => return request.run(r).await,
             Request::Key(request) => return request.run(r).await,
             Request::Scrub { deep } => {
                 let leading = r.mode.leading()?;

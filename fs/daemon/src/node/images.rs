@@ -6,13 +6,19 @@
 
 use super::LocalNode;
 use crate::storage::snapshots;
+use holdfast_fs_node::locate_shards;
+use holdfast_meta_client::MetaError;
 use holdfast_meta_server::image::{Export, Unreadable};
 use holdfast_meta_server::superblock;
 use holdfast_objstore_base::real::RealDisk;
+use holdfast_objstore_proto::meta::HoldChange;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
+
+/// How long a backup holds its data unless it says otherwise.
+pub(super) const DEFAULT_KEEP: Duration = Duration::from_secs(7 * 86_400);
 
 /// A backup is let go of when nobody asked for more of it for this long.
 const IDLE: Duration = Duration::from_secs(60);
@@ -29,6 +35,8 @@ const CONFIRM_SNAPSHOT_WAIT: std::time::Duration = std::time::Duration::from_sec
 #[derive(Default)]
 pub struct Images {
     open: Mutex<Option<Open>>,
+    /// Held from the start of a hold until its backup is captured.
+    starting: Arc<tokio::sync::Mutex<()>>,
 }
 
 struct Open {
@@ -43,9 +51,14 @@ pub type Answer = Result<(Value, Vec<u8>), String>;
 
 impl Images {
     /// One request: `backup`, `more` of it, `check`, `unreadable`, `snapshot`, `upgrade`, or `confirm` a restore.
+    /// `backup-keep` starts a backup that holds its data for `id` seconds. `backup-done` and `release` take the id of a hold.
     pub async fn ask(self: &Arc<Self>, node: &LocalNode, action: &str, id: u64) -> Answer {
         match action {
-            "backup" => self.begin(node).await,
+            "backup" => self.begin(node, None).await,
+            "backup-keep" => self.begin(node, Some(Duration::from_secs(id))).await,
+            "backup-done" => change_hold(node, HoldChange::Complete { id }).await,
+            "release" => change_hold(node, HoldChange::Release { id }).await,
+            "holds" => holds(node).await,
             "more" => self.more(id).await,
             "check" => check(node).await,
             "unreadable" => unreadable(node).await,
@@ -56,16 +69,23 @@ impl Images {
         }
     }
 
-    async fn begin(self: &Arc<Self>, node: &LocalNode) -> Answer {
+    async fn begin(self: &Arc<Self>, node: &LocalNode, keep: Option<Duration>) -> Answer {
+        let starting = self.starting.clone().lock_owned().await;
         if self.open.lock().is_some() {
             return Err("another backup is being made; try again when it is done".into());
         }
-        let export = export(node).await?;
+        let (service, cluster) = (node.mode.leading()?.service, node.storage.layout.cluster.to_be_bytes());
+        // The task seals the hold even if the client has gone.
+        let captured =
+            node.data.spawn(async move { (service.back_up(cluster, keep.unwrap_or(DEFAULT_KEEP), keep.is_none()).await, starting) });
+        let (captured, _starting) = captured.await.map_err(|e| format!("the data thread ended: {e}"))?;
+        let (export, hold) = captured.map_err(|e| e.to_string())?;
+        let (hold, expires_ns) = hold.map(|hold| (hold.id, hold.expires)).unzip();
         let (head, start) = (export.head().clone(), export.start());
         let id = head.wall_ns;
         *self.open.lock() = Some(Open { id, export: Some((export, Vec::new())), pieces: 0 });
         tokio::spawn(let_go(self.clone(), id));
-        Ok((json!({ "id": id, "applied": head.applied, "wall_ns": head.wall_ns }), start))
+        Ok((json!({ "id": id, "applied": head.applied, "wall_ns": head.wall_ns, "hold": hold, "expires_ns": expires_ns }), start))
     }
 
     async fn more(&self, id: u64) -> Answer {
@@ -119,6 +139,27 @@ async fn export(node: &LocalNode) -> Result<Export, String> {
     export.await.map_err(|e| format!("the data thread ended: {e}"))?.map_err(|e| e.to_string())
 }
 
+async fn change_hold(node: &LocalNode, change: HoldChange) -> Answer {
+    let service = node.mode.leading()?.service;
+    match node.data.spawn(async move { service.change_hold(change).await }).await.map_err(|e| format!("the data thread ended: {e}"))? {
+        Ok(()) => Ok((Value::Null, Vec::new())),
+        Err(MetaError::NotFound) => Err("this hold does not exist or has ended; see `holdfast admin meta holds`".into()),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+/// Oldest first.
+async fn holds(node: &LocalNode) -> Answer {
+    let service = node.mode.leading()?.service;
+    let holds = node.data.spawn(async move { service.confirm().await.and_then(|()| service.holds()) }).await;
+    let holds = holds.map_err(|e| format!("the data thread ended: {e}"))?.map_err(|e| e.to_string())?;
+    let shown = holds.iter().rev().map(|hold| {
+        json!({ "id": hold.id, "created_ns": hold.created, "expires_ns": hold.expires, "gives_way": hold.gives_way,
+                "complete": hold.is_complete, "held_bytes": hold.bytes })
+    });
+    Ok((shown.collect(), Vec::new()))
+}
+
 async fn check(node: &LocalNode) -> Answer {
     let export = export(node).await?;
     let applied = export.head().applied;
@@ -161,6 +202,11 @@ async fn upgrade(node: &LocalNode) -> Answer {
 }
 
 async fn confirm(node: &LocalNode) -> Answer {
+    if node.storage.unconfirmed.load(std::sync::atomic::Ordering::Acquire) {
+        let leading = node.mode.leading()?;
+        let located = node.data.spawn(async move { locate_shards(&leading.service, &leading.objects).await });
+        located.await.map_err(|e| format!("the data thread ended: {e}"))?.map_err(|e| format!("nothing was confirmed: {e}"))?;
+    }
     if node.mode.member().is_some() {
         node.mode.leading()?.service.set_unconfirmed(false).await.map_err(|e| e.to_string())?;
     }

@@ -160,6 +160,9 @@ pub async fn cluster_wide(r: &LocalNode) -> Value {
     });
     merge(&mut document, fields);
     merge(&mut document, namespace(&meta));
+    if let Some(leading) = &leading {
+        super::protection::add_status(&mut document, leading.service.protection());
+    }
     weak_codes::add_warnings(&mut document, &*r.mode, &meta.buckets);
     add_local_health(&mut document, r, &meta, own_health);
     if let Some(member) = r.mode.member() {

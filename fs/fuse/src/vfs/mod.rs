@@ -11,6 +11,7 @@ mod moved;
 mod permission;
 mod ranges;
 mod repeat;
+mod snapshots;
 mod translate;
 mod xattrs;
 
@@ -125,6 +126,9 @@ impl Filesystem for VfsAdapter {
 
 impl VfsAdapter {
     fn dispatch(&self, c: Context, op: Op) -> Answer<'_> {
+        if let Some(errno) = snapshots::refusal(&op) {
+            return Answer::Ready(Reply::Err(errno));
+        }
         match op {
             Op::Getlk(o) => self.test_lock(o),
             Op::Setlk(o) => self.set_lock(c.unique, &o),

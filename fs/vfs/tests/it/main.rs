@@ -17,4 +17,5 @@ mod remote;
 mod rig;
 mod shorten;
 mod slow;
+mod snapshots;
 mod stress;

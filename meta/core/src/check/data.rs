@@ -1,7 +1,7 @@
 //! Checks maps, parts and stripes against each other, and the totals.
 
 use super::names::Inodes;
-use super::{Report, number, packs};
+use super::{Report, number, packs, protection};
 use crate::map::{CHUNK, is_sound};
 use crate::record::{Body, Chunk, Completed, Inode, Orphan, Part, Piece, Pieces, Retired, Stats, StripeRecord, UploadRecord, decode, load};
 use crate::{ids, keys};
@@ -21,6 +21,7 @@ pub(super) fn check(r: &mut Report, inodes: &Inodes) {
     let mut live = Live::new();
     maps(r, inodes, &stripes, &mut live);
     parts(r, &stripes, &mut live);
+    protection::check(r, &stripes, &mut live);
     let mut stats = Stats { inodes: inodes.len() as u64, live: live.values().sum(), ..Stats::default() };
     packs::check(r, &stripes, &mut live, &mut stats);
     stats.retired = stripe_records(r, &stripes, &live);
@@ -33,7 +34,7 @@ pub(super) fn check(r: &mut Report, inodes: &Inodes) {
     }
 }
 
-fn refer(r: &mut Report, stripes: &Stripes, live: &mut Live, stripe: StripeId, at: u32, len: u32, who: &str) {
+pub(super) fn refer(r: &mut Report, stripes: &Stripes, live: &mut Live, stripe: StripeId, at: u32, len: u32, who: &str) {
     let fits = stripes.get(&stripe).is_some_and(|s| at as u64 + len as u64 <= s.meta.len as u64);
     r.expect(fits, || format!("{who} refers to bytes of {stripe} that are not there"));
     *live.entry(stripe).or_default() += len as u64;

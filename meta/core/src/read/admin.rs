@@ -7,7 +7,6 @@ use crate::{KvRead, StateError, ids, keys};
 use bytes::Bytes;
 use holdfast_objstore_proto::meta::{Home, MetaResult, TimeNs};
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, StripeMeta};
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 /// (id, epoch, the name the client gave itself, when it was opened).
@@ -33,14 +32,7 @@ fn page(kv: &dyn KvRead, family: u8, after: Option<Vec<u8>>, max: usize) -> Resu
         }
         None => family,
     };
-    let mut found = Vec::new();
-    if max > 0 {
-        kv.scan(&from, &to, &mut |k, v| {
-            found.push((k.to_vec(), Bytes::copy_from_slice(v)));
-            if found.len() == max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-        })?;
-    }
-    Ok(found)
+    crate::kv::rows(kv, &from, &to, max)
 }
 
 /// What waits to be freed, in order of ids: inodes without names (send `ReapOrphan` once nobody has them open), and hidden ids

@@ -2,11 +2,13 @@
 //!
 //! A plan contains only mapped bytes, in file order, so compaction never fills a hole. It leaves out stripes that several files
 //! share, because a copy would take more space than it frees, and inline data, which the packer moves first.
+//! Bytes that a snapshot would keep are copied only from stripes that the current files have mostly left.
 
 use super::WornRun;
 use crate::fail::{Done, broken, split};
 use crate::limits::RUNS_MAX;
 use crate::record::{Body, Chunk, Inode, Piece, StripeRecord, decode, load};
+use crate::snapshot::space::{self, Sharing};
 use crate::{KvRead, StateError, bucket, chunk, keys};
 use holdfast_objstore_proto::meta::{CHUNK_BYTES, Home, MetaResult, Run};
 use holdfast_objstore_proto::{BucketId, Code, InodeId, StripeId, StripeMeta};
@@ -20,6 +22,9 @@ const LARGE_EXTENT_BYTES: u32 = 256 << 10;
 const COPIED_PER_DEAD_BYTE: u64 = 5;
 /// Fewer dead bytes do not pay for a new stripe and a commit.
 const DEAD_BYTES_MIN: u64 = 256 << 10;
+/// Bytes that a snapshot would keep are copied once at most one part of this many of their stripe is in use. The copies then take at
+/// most half of what was overwritten. Never copying them would let a rolling schedule pin every stripe for good.
+const SHARED_LIVE_PARTS: u64 = 3;
 
 /// One chunk of one file. The order is file order.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,7 +76,7 @@ fn plan(kv: &dyn KvRead, id: ChunkId, fragments_min: usize) -> Done<Option<Compa
         pieces = found;
         Ok(())
     })?;
-    let mut moving = candidates(kv, id, &pieces)?;
+    let mut moving = candidates(kv, id, &pieces, Sharing::of(kv, id.ino, &inode, id.index)?)?;
     while moving.pop_if(|last| last.can_stay()).is_some() {}
     moving.drain(..moving.iter().take_while(|first| first.can_stay()).count());
     let truncated = moving.len() > RUNS_MAX;
@@ -91,15 +96,18 @@ fn is_worth_copying(moving: &[Candidate], fragments_min: usize) -> bool {
     merges + 1 >= fragments_min.max(2) || dead >= DEAD_BYTES_MIN.max(copied / COPIED_PER_DEAD_BYTE)
 }
 
-fn candidates(kv: &dyn KvRead, id: ChunkId, pieces: &[Piece]) -> Result<Vec<Candidate>, StateError> {
+fn candidates(kv: &dyn KvRead, id: ChunkId, pieces: &[Piece], sharing: Option<Sharing>) -> Result<Vec<Candidate>, StateError> {
     let mut sources = HashMap::new();
     let mut found = Vec::with_capacity(pieces.len());
     for piece in pieces {
         let source = match sources.entry(piece.stripe) {
             Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(new) => new.insert(movable_source(kv, piece.stripe)?),
+            Entry::Vacant(new) => new.insert(movable_source(kv, piece.stripe, sharing.is_some())?),
         };
         let Some(source) = source else { continue };
+        if source.live * SHARED_LIVE_PARTS > source.len && sharing.as_ref().map_or(Ok(false), |sharing| sharing.is_shared(piece))? {
+            continue;
+        }
         let offset = u64::from(id.index) * CHUNK_BYTES + u64::from(piece.start);
         let run = Run { ino: id.ino, offset, len: piece.len, from: piece.stripe, from_at: piece.at, at: 0 };
         found.push(Candidate {
@@ -110,11 +118,12 @@ fn candidates(kv: &dyn KvRead, id: ChunkId, pieces: &[Piece]) -> Result<Vec<Cand
     Ok(found)
 }
 
-fn movable_source(kv: &dyn KvRead, id: StripeId) -> Result<Option<Source>, StateError> {
+fn movable_source(kv: &dyn KvRead, id: StripeId, has_snapshots: bool) -> Result<Option<Source>, StateError> {
     let record =
         |id| load::<StripeRecord>(kv, &keys::stripe(id))?.ok_or_else(|| broken(format!("a map refers to {id}, which has no record")));
     let stripe = record(id)?;
-    let (len, live) = (u64::from(stripe.meta.len), stripe.live);
+    let held = if has_snapshots { space::held(kv, id)? } else { 0 };
+    let (len, live) = (u64::from(stripe.meta.len), stripe.live.saturating_sub(held));
     Ok(match stripe.home {
         _ if live > len => None,
         Home::Staged { .. } => None,

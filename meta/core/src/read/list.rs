@@ -9,6 +9,7 @@ use crate::fail::{Done, split};
 use crate::limits::{KEY_BYTES_MAX, LIST_VISITS_MAX};
 use crate::object::{attr_of, info, with_etag};
 use crate::record::{Dentry, decode};
+use crate::snapshot::reads::of_bucket;
 use crate::{KvRead, StateError, bucket, dir, keys};
 use bytes::Bytes;
 use holdfast_objstore_proto::meta::{Kind, ListItem, ListPage, ListQuery, MetaResult, Name, Shape};
@@ -18,7 +19,15 @@ use std::ops::ControlFlow;
 
 /// One page of keys. `NoSuchBucket`. Objects have their ETag filled in.
 pub fn list(kv: &dyn KvRead, bucket: BucketId, query: &ListQuery) -> Result<MetaResult<ListPage>, StateError> {
-    split(list_in(kv, bucket, query))
+    split(of_bucket(kv, bucket, |kv, bucket, numbers| {
+        let mut page = list_in(kv, bucket, query)?;
+        for item in &mut page.items {
+            if let ListItem::Object { attr, .. } = item {
+                attr.ino = numbers.inode(attr.ino);
+            }
+        }
+        Ok(page)
+    }))
 }
 
 fn list_in(kv: &dyn KvRead, bucket: BucketId, query: &ListQuery) -> Done<ListPage> {

@@ -3,37 +3,44 @@
 use crate::fail::{Done, broken, invalid, split};
 use crate::limits::{KEY_BYTES_MAX, NAME_BYTES_MAX};
 use crate::record::{Body, CookieRecord, Inode, decode};
+use crate::snapshot::reads::{List, Numbers, of_inode};
 use crate::{KvRead, StateError, chunk, dir, keys, stripes};
 use bytes::Bytes;
-use holdfast_objstore_proto::meta::{Attr, CHUNK_BYTES, DirEntry, Entry, MappedExtent, MetaError, MetaResult};
+use holdfast_objstore_proto::meta::{Attr, CHUNK_BYTES, DirEntry, Entry, MappedExtent, MetaError, MetaResult, SnapshotTag};
 use holdfast_objstore_proto::{InodeId, StripeId};
 use std::ops::{ControlFlow, Range};
 
 /// One name in a directory; `None`: not there. `NotDir`, `Stale`, `NameTooLong`.
 pub fn lookup(kv: &dyn KvRead, dir: InodeId, name: &[u8]) -> Result<MetaResult<Option<Entry>>, StateError> {
-    split(lookup_in(kv, dir, name))
+    split(List::open(kv, dir).and_then(|list| match list {
+        Some(list) => list.lookup(name),
+        None => of_inode(kv, dir, |kv, dir, numbers| lookup_in(kv, dir, name, numbers)),
+    }))
 }
 
-fn lookup_in(kv: &dyn KvRead, dir: InodeId, name: &[u8]) -> Done<Option<Entry>> {
+fn lookup_in(kv: &dyn KvRead, dir: InodeId, name: &[u8], numbers: Numbers) -> Done<Option<Entry>> {
     let record = dir::open(kv, dir)?;
     let flat = matches!(record.body, Body::Dir { flat: true, .. });
     if name.len() > if flat { KEY_BYTES_MAX } else { NAME_BYTES_MAX } {
         return Err(MetaError::NameTooLong.into());
     }
     match dir::find(kv, dir, name)? {
-        Some(d) => Ok(Some(Entry { ino: d.ino, attr: dir::inode(kv, d.ino)?.attr(d.ino) })),
+        Some(d) => Ok(Some(Entry { ino: numbers.inode(d.ino), attr: dir::inode(kv, d.ino)?.attr(numbers.inode(d.ino)) })),
         None => Ok(None),
     }
 }
 
 /// `Stale` when the inode is gone.
 pub fn getattr(kv: &dyn KvRead, ino: InodeId) -> Result<MetaResult<Attr>, StateError> {
-    split(dir::inode(kv, ino).map(|inode| inode.attr(ino)))
+    split(List::open(kv, ino).and_then(|list| match list {
+        Some(list) => list.attr(),
+        None => of_inode(kv, ino, |kv, original, _| Ok(dir::inode(kv, original)?.attr(ino))),
+    }))
 }
 
 /// The target of a symlink; `Invalid` for anything else.
 pub fn readlink(kv: &dyn KvRead, ino: InodeId) -> Result<MetaResult<Bytes>, StateError> {
-    split(dir::inode(kv, ino).and_then(|inode| match inode.body {
+    split(of_inode(kv, ino, |kv, ino, _| match dir::inode(kv, ino)?.body {
         Body::Symlink { target } => Ok(target),
         _ => invalid("not a symbolic link"),
     }))
@@ -41,15 +48,24 @@ pub fn readlink(kv: &dyn KvRead, ino: InodeId) -> Result<MetaResult<Bytes>, Stat
 
 /// The parent of a directory (itself for a root).
 pub fn parent(kv: &dyn KvRead, dir: InodeId) -> Result<MetaResult<InodeId>, StateError> {
-    split(dir::open(kv, dir).and_then(|record| Ok(dir::parent_of(&record)?)))
+    split(List::open(kv, dir).and_then(|list| match list {
+        Some(list) => Ok(list.root),
+        None => of_inode(kv, dir, |kv, dir, numbers| {
+            let parent = dir::parent_of(&dir::open(kv, dir)?)?;
+            Ok(if parent == dir && numbers.is_in_snapshot() { SnapshotTag::LIST.inode(dir) } else { numbers.inode(parent) })
+        }),
+    }))
 }
 
 /// Entries with cookies above `after`, in cookie order, at most `entries_max`; empty at the end.
 pub fn readdir(kv: &dyn KvRead, dir: InodeId, after: u64, entries_max: usize) -> Result<MetaResult<Vec<(DirEntry, Attr)>>, StateError> {
-    split(readdir_in(kv, dir, after, entries_max))
+    split(List::open(kv, dir).and_then(|list| match list {
+        Some(list) => list.entries(after, entries_max),
+        None => of_inode(kv, dir, |kv, dir, numbers| readdir_in(kv, dir, after, entries_max, numbers)),
+    }))
 }
 
-fn readdir_in(kv: &dyn KvRead, dir: InodeId, after: u64, entries_max: usize) -> Done<Vec<(DirEntry, Attr)>> {
+fn readdir_in(kv: &dyn KvRead, dir: InodeId, after: u64, entries_max: usize, numbers: Numbers) -> Done<Vec<(DirEntry, Attr)>> {
     dir::open(kv, dir)?;
     let Some(from) = after.checked_add(1).filter(|_| entries_max > 0) else { return Ok(Vec::new()) };
     let mut found: Vec<(u64, Bytes)> = Vec::new();
@@ -60,8 +76,8 @@ fn readdir_in(kv: &dyn KvRead, dir: InodeId, after: u64, entries_max: usize) -> 
     let mut entries = Vec::with_capacity(found.len());
     for (cookie, value) in found {
         let c: CookieRecord = decode(&value)?;
-        let attr = dir::inode(kv, c.ino)?.attr(c.ino);
-        entries.push((DirEntry { name: c.name, cookie, kind: c.kind, ino: c.ino }, attr));
+        let attr = dir::inode(kv, c.ino)?.attr(numbers.inode(c.ino));
+        entries.push((DirEntry { name: c.name, cookie, kind: c.kind, ino: attr.ino }, attr));
     }
     Ok(entries)
 }
@@ -79,12 +95,12 @@ pub type Staged<'a> = &'a dyn Fn(StripeId) -> Option<StagedBytes>;
 
 /// The map of the chunks in `chunks`, in file order. No extent crosses a chunk's border. Empty for what is no file.
 pub fn extents(kv: &dyn KvRead, ino: InodeId, chunks: Range<u32>, staged: Staged) -> Result<MetaResult<Vec<MappedExtent>>, StateError> {
-    split(extents_in(kv, ino, chunks, staged))
+    split(of_inode(kv, ino, |kv, ino, _| extents_in(kv, ino, chunks, staged)))
 }
 
 /// The first chunk from `from` on that anything is mapped in.
 pub fn next_chunk(kv: &dyn KvRead, ino: InodeId, from: u32) -> Result<MetaResult<Option<u32>>, StateError> {
-    split(dir::inode(kv, ino).and_then(|inode| Ok(chunk::next(kv, ino, &inode, from)?)))
+    split(of_inode(kv, ino, |kv, ino, _| Ok(chunk::next(kv, ino, &dir::inode(kv, ino)?, from)?)))
 }
 
 fn extents_in(kv: &dyn KvRead, ino: InodeId, chunks: Range<u32>, staged: Staged) -> Done<Vec<MappedExtent>> {

@@ -3,6 +3,7 @@
 use crate::fail::{Done, split};
 use crate::object::{self, attr_of, info, with_etag};
 use crate::record::{Part, UploadRecord, decode};
+use crate::snapshot::reads::of_bucket;
 use crate::{KvRead, StateError, bucket as buckets_of, dir, keys, upload};
 use bytes::Bytes;
 use holdfast_objstore_proto::meta::{Attr, Bucket, MetaError, MetaResult, Name, ObjectInfo, Upload, UploadPart};
@@ -35,7 +36,7 @@ pub fn buckets(kv: &dyn KvRead) -> Result<MetaResult<Vec<Bucket>>, StateError> {
 /// The object under a key, with its ETag filled in. `NotFound`, `NoSuchBucket`. A directory only for a key ending in `/`, and only
 /// if a PUT of that key made it an object.
 pub fn resolve(kv: &dyn KvRead, bucket: BucketId, key: &Name) -> Result<MetaResult<(Attr, ObjectInfo)>, StateError> {
-    split(resolve_in(kv, bucket, key))
+    split(of_bucket(kv, bucket, |kv, bucket, numbers| resolve_in(kv, bucket, key).map(|(attr, info)| (numbers.attr(attr), info))))
 }
 
 fn resolve_in(kv: &dyn KvRead, bucket: BucketId, key: &Name) -> Done<(Attr, ObjectInfo)> {

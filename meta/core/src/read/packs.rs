@@ -238,8 +238,9 @@ pub fn gather_small(
         if !(1..=DAY_NS).contains(&decode::<Small>(v)?.since.saturating_sub(until)) {
             let record = g.record(id)?;
             if members(kv, id)?.is_empty() {
-                let meta = record.meta.clone();
-                g.take(id, &record, Some((meta, 0)));
+                if !crate::hold::is_covered(kv, id)? {
+                    g.take(id, &record, Some((record.meta.clone(), 0)));
+                }
             } else {
                 g.take_members(id)?;
             }

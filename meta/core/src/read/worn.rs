@@ -11,7 +11,8 @@ use crate::fail::broken;
 use crate::limits::RUNS_MAX;
 use crate::read::packs::members;
 use crate::record::{Body, Inode, Piece, StripeRecord, decode, load};
-use crate::{KvRead, StateError, bucket, chunk, keys};
+use crate::snapshot::space::{self, Sharing};
+use crate::{KvRead, StateError, bucket, chunk, hold, keys, snapshot};
 use holdfast_objstore_proto::meta::{CHUNK_BYTES, Home, MetaResult, Run};
 use holdfast_objstore_proto::{BucketId, Code, InodeId, StripeId, StripeMeta};
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap};
@@ -139,6 +140,8 @@ pub fn lives(kv: &dyn KvRead, after: Option<StripeId>, looks_max: usize) -> Resu
     })?;
     failed?;
     let (mut lives, mut last) = (Vec::new(), None);
+    let totals = snapshot::totals(kv)?;
+    let is_held = |id: StripeId| Ok::<_, StateError>(totals.snapshots > 0 && space::held(kv, id)? > 0);
     for (id, record) in &page {
         last = Some(*id);
         if record.home != Home::Shards {
@@ -146,11 +149,15 @@ pub fn lives(kv: &dyn KvRead, after: Option<StripeId>, looks_max: usize) -> Resu
         }
         let members = members(kv, *id)?;
         let mut live = if members.is_empty() { record.live } else { 0 };
+        // Rewriting frees nothing while a snapshot or a backup keeps the stripe, so it counts as fully live.
+        let mut is_pinned = is_held(*id)? || (totals.holds > 0 && hold::is_covered(kv, *id)?);
         for (_, member) in &members {
+            is_pinned |= is_held(member.stripe)?;
             let member: StripeRecord =
                 load(kv, &keys::stripe(member.stripe))?.ok_or_else(|| broken(format!("{id} has a member without a record")))?;
             live += member.live.min(member.meta.len as u64);
         }
+        let live = if is_pinned { live.max(record.meta.len.into()) } else { live };
         lives.push(Life { id: *id, bucket: record.bucket, live, len: record.meta.len });
         looked += members.len();
         if looked >= 2 * looks_max {
@@ -229,7 +236,14 @@ impl Pass<'_> {
     }
 
     /// Takes what is worn of one chunk; where to go on if it had to stop.
-    fn take(&mut self, ino: InodeId, chunk: u32, pieces: &[Piece], from: u32) -> Result<Option<Cursor>, StateError> {
+    fn take(
+        &mut self,
+        ino: InodeId,
+        chunk: u32,
+        pieces: &[Piece],
+        from: u32,
+        sharing: Option<&Sharing>,
+    ) -> Result<Option<Cursor>, StateError> {
         for p in pieces.iter().filter(|p| p.end() > from) {
             let here = Cursor { ino, chunk, start: p.start.max(from) };
             if self.is_full() || self.looked >= self.bounds.pieces_max {
@@ -238,6 +252,9 @@ impl Pass<'_> {
             self.looked += 1;
             let known = self.know(p.stripe)?;
             let Some((meta, shift)) = known.read else { continue };
+            if sharing.map_or(Ok(false), |sharing| sharing.is_shared(p))? {
+                continue;
+            }
             if self.worn.runs.is_empty() {
                 self.worn.bucket = known.bucket;
             } else if self.worn.bucket != known.bucket {
@@ -279,6 +296,7 @@ pub fn gather_worn(
     let bounds = WornBounds { runs_max: bounds.runs_max.clamp(1, RUNS_MAX), bytes_max: bounds.bytes_max.max(1), ..bounds };
     let mut pass = Pass { kv, bounds, victims, known: HashMap::new(), worn: Worn::none(), looked: 0 };
     let (mut at, mut inode): (Cursor, Option<(InodeId, Option<Inode>)>) = (from, None);
+    let has_snapshots = snapshot::totals(kv)?.snapshots > 0;
     while let Some((ino, n)) = next_chunk(kv, at)? {
         if pass.is_full() || pass.looked >= bounds.pieces_max {
             pass.worn.next = Some(Cursor { ino, chunk: n, start: if (ino, n) == (at.ino, at.chunk) { at.start } else { 0 } });
@@ -294,8 +312,9 @@ pub fn gather_worn(
         if let Some((_, Some(inode))) = &inode
             && matches!(inode.body, Body::File { reaping: false, .. })
         {
+            let sharing = if has_snapshots { Sharing::of(kv, ino, inode, n)? } else { None };
             chunk::read(kv, ino, inode, n..n.saturating_add(1), &mut |_, pieces| {
-                stopped = pass.take(ino, n, &pieces, start)?;
+                stopped = pass.take(ino, n, &pieces, start, sharing.as_ref())?;
                 Ok(())
             })?;
         }

@@ -40,7 +40,16 @@ impl Kv for Counting<'_> {
     }
 }
 
-fn create(w: &mut World, dir: InodeId, n: u32) -> Command {
+/// Keys read and rows written.
+pub(super) fn cost_of_service_command(w: &mut World, command: Command) -> (u64, u64) {
+    w.index += 1;
+    let request = Request { session: crate::SERVICE_SESSION, epoch: crate::SERVICE_EPOCH, seq: 0, acked: 0, command };
+    let mut kv = Counting { kv: &mut w.kv, read: Cell::new(0), written: 0 };
+    assert_eq!(apply(&mut kv, w.index, w.now, &request).expect("a sound state"), Reply::Done);
+    (kv.read.get(), kv.written)
+}
+
+pub(super) fn create(w: &mut World, dir: InodeId, n: u32) -> Command {
     let ino = w.next_ino();
     Command::Create {
         dir,

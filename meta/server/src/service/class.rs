@@ -48,6 +48,7 @@ impl Class {
             C::CompleteUploadWithUmask { .. } => by_path(V2, Orphans).growing(true),
 
             C::RenameWithWhiteout { .. } => by_inode(V3, Nothing),
+            C::Restore(_) => by_inode(V3, Orphans).growing(true),
 
             C::OpenSession { .. }
             | C::OpenLeasedSession { .. }
@@ -64,6 +65,8 @@ impl Class {
             | C::UpdateMap(_)
             | C::CreateAccessKey(_)
             | C::DeleteAccessKey { .. }
+            | C::Snapshot(_)
+            | C::Hold(_)
             | C::ChangeCodes(_)
             | C::SetUnconfirmed(_) => return None,
         };

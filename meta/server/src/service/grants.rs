@@ -9,7 +9,7 @@ use holdfast_meta_client::Grant;
 use holdfast_meta_core::Traversal;
 use holdfast_meta_core::lease::{Answer, Ask, Asker, Hold, Limits, Table, Using};
 use holdfast_objstore_proto::meta::{MetaResult, Name, Step};
-use holdfast_objstore_proto::{InodeId, SessionId};
+use holdfast_objstore_proto::{BucketId, InodeId, SessionId};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use tokio::sync::oneshot;
@@ -70,6 +70,10 @@ pub(crate) struct Rows {
     names: HashSet<(InodeId, Name)>,
     /// The service has failed or is deposed: nobody waits any more.
     stopped: bool,
+    /// The buckets that get no write delegations, once for each snapshot that is being taken.
+    pub frozen: Vec<BucketId>,
+    /// Snapshots that keep mounts from queueing changes.
+    pub queue_stops: usize,
     metrics: Metrics,
 }
 
@@ -77,7 +81,15 @@ pub(crate) struct Grants(Mutex<Rows>);
 
 impl Grants {
     pub(crate) fn new(limits: Limits, metrics: Metrics) -> Self {
-        Self(Mutex::new(Rows { table: Table::new(limits), waiters: HashMap::new(), names: HashSet::new(), stopped: false, metrics }))
+        Self(Mutex::new(Rows {
+            table: Table::new(limits),
+            waiters: HashMap::new(),
+            names: HashSet::new(),
+            stopped: false,
+            frozen: Vec::new(),
+            queue_stops: 0,
+            metrics,
+        }))
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, Rows> {

@@ -143,7 +143,12 @@ impl Core {
             let asker = Asker { session: session.id, caching: session.caching && tries <= ACQUIRE_TRIES };
             Ok(read::getattr(kv, ino)?.map(|attr| {
                 let ask = if (using, attr.kind) == (Using::Write, Kind::Dir) { Ask::Delegate } else { Ask::Acquire(using) };
-                let grant = grants.lock().ask(ino, asker, ask, now)?;
+                let mut rows = grants.lock();
+                let is_frozen = using == Using::Write && rows.frozen.contains(&attr.bucket);
+                let grant = match is_frozen && rows.table().row(ino).writer() != Some(session.id) {
+                    true => self.refuse_writer(&mut rows, session.id, &attr, now)?,
+                    false => rows.ask(ino, asker, ask, now)?,
+                };
                 Ok((attr, grant))
             }))
         })

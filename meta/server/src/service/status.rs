@@ -161,7 +161,7 @@ impl Service {
     /// Stripes and inodes that nobody can reach any more and that are not deleted yet; what somebody has open does not count.
     pub fn returning(&self) -> u64 {
         let retired = self.core.state.view(|kv| holdfast_meta_core::read::stats(kv)).ok().and_then(Result::ok).map_or(0, |s| s.retired);
-        retired + self.core.work.orphans.queued() as u64
+        retired + self.core.work.orphans.queued() as u64 + u64::from(self.core.work.retention.is_purging())
     }
 
     /// Data bytes that are dead in stripes which are partly alive, and that rewriting is about to give back.
@@ -227,6 +227,7 @@ impl Service {
     /// Asks for them to be deleted now: space is short.
     pub fn hurry_returning(&self) {
         self.core.work.hurry();
+        self.core.work.retention.hurry();
     }
 
     /// Every metric, for a registry.

@@ -201,6 +201,6 @@ impl Core {
         let leads = self.check_term().is_ok() && self.log.is_sole_leader() && self.state.check().is_ok();
         let accepts = leads && self.config.level.allows(FormatLevel::V2) && !self.tight();
         let rows = self.grants.lock();
-        Delegations { may_queue: accepts && !rows.table().is_full(), crowded: rows.table().is_crowded() }
+        Delegations { may_queue: accepts && rows.queue_stops == 0 && !rows.table().is_full(), crowded: rows.table().is_crowded() }
     }
 }

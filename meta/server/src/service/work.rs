@@ -10,6 +10,7 @@ mod orphans;
 mod packs;
 mod relief;
 mod relocation;
+pub(super) mod retention;
 mod snapshots;
 mod stripes;
 #[cfg(feature = "testing")]
@@ -73,6 +74,7 @@ pub(crate) struct Work {
     pub stripes: Signal,
     pub compaction: compaction::Compaction,
     pub trimming: trimming::Trimming,
+    pub retention: retention::Retention,
     packing: AtomicBool,
     /// While rewriting worn stripes gives nothing.
     worn_rest: worn::Rest,
@@ -99,6 +101,7 @@ impl Default for Work {
             stripes: Signal::default(),
             compaction: compaction::Compaction::default(),
             trimming: trimming::Trimming::default(),
+            retention: retention::Retention::default(),
             packing: AtomicBool::new(false),
             worn_rest: worn::Rest::default(),
             ranges: Signal::default(),
@@ -204,10 +207,13 @@ impl Core {
         self.work.tasks.lock().push((name, task));
     }
 
-    /// Starts freeing orphans, beginning with those a former run left.
+    /// Starts freeing orphans and deleted snapshots, beginning with those a former run left, and the snapshot schedules.
     pub(crate) fn start_orphans(self: &Arc<Self>) {
         self.work.orphans.look_at_all();
         self.spawn_work("orphans", orphans::run(self.clone()));
+        let last_hold = self.state.view(|kv| holdfast_meta_core::snapshot::totals(kv)).map_or(0, |totals| totals.last_hold);
+        self.spawn_work("scheduler", retention::schedule(self.clone()));
+        self.spawn_work("purger", retention::purge(self.clone(), last_hold));
     }
 
     /// Starts deleting retired stripes.
@@ -220,6 +226,7 @@ impl Core {
     pub(crate) fn start_packs(self: &Arc<Self>, store: Arc<dyn PackStore>) {
         self.work.packing.store(true, Ordering::Relaxed);
         self.credits.lock().attach(&store);
+        self.work.retention.attach(&store);
         let packing = Packing(self.clone());
         self.spawn_work("compactor", exec::background(compaction::run(self.clone(), store.clone())));
         let packs = packs::run(self.clone(), store);

@@ -153,12 +153,19 @@ pub enum Command {
     ChangeCodes(super::CodeChange),
     /// Records whether recovered metadata awaits the operator's confirmation. Needs format level 3. Sent by the service. Replies `Done`.
     SetUnconfirmed(bool),
+    /// Needs format level 3. Sent by the service.
+    Snapshot(super::SnapshotChange),
+    /// Needs format level 3. Sent by the service.
+    Hold(super::HoldChange),
+    /// Needs format level 3.
+    Restore(Box<super::RestoreStep>),
 }
 
 impl Command {
     /// Whether release `1b00535` cannot decode it, in the log or on the network.
     pub fn needs_level_3(&self) -> bool {
         matches!(self, Self::RenameWithWhiteout { .. } | Self::ChangeCodes(_) | Self::SetUnconfirmed(_))
+            || matches!(self, Self::Snapshot(_) | Self::Hold(_) | Self::Restore(_))
     }
 }
 
@@ -293,4 +300,6 @@ pub enum Reply {
     },
     /// One outcome per step, up to the first change of names that failed.
     Batch(Vec<super::Outcome>),
+    /// The id of a new backup hold.
+    Hold(u64),
 }

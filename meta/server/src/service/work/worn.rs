@@ -89,7 +89,7 @@ impl Default for Worn {
 }
 
 /// What rewriting could give back, if it is worth a pass.
-fn worth(s: &Stats) -> u64 {
+pub(super) fn worth(s: &Stats) -> u64 {
     let dead = s.dead_bytes();
     if dead < (STRIPE_BYTES_MAX as u64).max(s.bytes / WORTH_PARTS) { 0 } else { dead }
 }

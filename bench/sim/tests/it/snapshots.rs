@@ -1,0 +1,31 @@
+//! Snapshots under faults, and the planted early release of a stripe.
+
+use holdfast_bench_sim::multinode::snapshots::run;
+use std::ops::Range;
+
+fn passes(seeds: Range<u64>) {
+    let all: Vec<_> =
+        seeds.map(|seed| run(seed, false).unwrap_or_else(|failure| panic!("seed {seed}: {}: {}", failure.promise, failure.why))).collect();
+    assert!(all.iter().all(|counts| counts.verified > 0), "{all:?}");
+    let totals = all.iter().fold([0; 3], |[deleted, compacted, repaired], counts| {
+        [deleted + counts.deleted as u64, compacted + counts.compacted_chunks, repaired + counts.repaired_stripes]
+    });
+    assert!(!totals.contains(&0), "{all:?}");
+}
+
+#[test]
+fn snapshots_stay_whole_under_each_kind_of_fault() {
+    passes(0..4);
+}
+
+#[test]
+#[ignore = "full: more seeds"]
+fn snapshots_stay_whole_on_more_seeds() {
+    passes(4..20);
+}
+
+#[test]
+fn an_early_release_of_a_snapshots_stripe_is_caught() {
+    let failure = (0..4).find_map(|seed| run(seed, true).err()).expect("no seed catches the bug");
+    assert!(failure.promise == "snapshots" && failure.why.contains("cannot be read"), "{}: {}", failure.promise, failure.why);
+}

@@ -1,0 +1,127 @@
+//! The arguments of `holdfast snapshot`, and the flags for scheduled metadata backups.
+
+use super::data_dir::DATA_VARIABLE;
+use super::settings::duration;
+use clap::{Args, Subcommand};
+use holdfast_fs_daemon::settings::BackupOptions;
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+#[derive(Args)]
+pub struct OfBucket {
+    /// The bucket
+    #[arg(value_parser = bucket)]
+    pub bucket: String,
+    /// Any data directory of the cluster
+    #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]
+    pub data: PathBuf,
+}
+
+#[derive(Subcommand)]
+pub enum Snapshot {
+    /// Take a read-only snapshot of a bucket. It appears in .snapshots at the root of every mount
+    #[command(after_help = "Example:\n  holdfast snapshot create home before-upgrade --data ./data")]
+    Create {
+        #[command(flatten)]
+        of: OfBucket,
+        /// The snapshot's name [default: the time in UTC]
+        #[arg(value_parser = name)]
+        name: Option<String>,
+    },
+    /// List the snapshots of a bucket, with the space that deleting each one would free
+    #[command(after_help = "Example:\n  holdfast snapshot list home --data ./data")]
+    List {
+        #[command(flatten)]
+        of: OfBucket,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Delete snapshots. Their space returns in the background
+    #[command(after_help = "Example:\n  holdfast snapshot delete home before-upgrade --data ./data")]
+    Delete {
+        #[command(flatten)]
+        of: OfBucket,
+        /// The snapshots
+        #[arg(value_name = "NAME", required = true, value_parser = name)]
+        names: Vec<String>,
+    },
+    /// Take and expire snapshots automatically, or list the schedules. A bucket can have one schedule for each interval
+    #[command(
+        after_help = "Examples:\n  holdfast snapshot schedule home --every 15m --keep 24h --data ./data\n  holdfast snapshot schedule home --every 15m --remove --data ./data"
+    )]
+    Schedule {
+        #[command(flatten)]
+        of: OfBucket,
+        /// The interval between snapshots
+        #[arg(long, value_name = "DURATION", value_parser = duration, requires = "action")]
+        every: Option<Duration>,
+        /// How long each snapshot is kept
+        #[arg(long, value_name = "DURATION", value_parser = duration, requires = "every", group = "action")]
+        keep: Option<Duration>,
+        /// Remove the schedule with this interval. Its snapshots stay
+        #[arg(long, requires = "every", group = "action")]
+        remove: bool,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Bring back a path or the whole bucket without copying data. Files that the snapshot lacks are removed there
+    #[command(
+        after_help = "Example:\n  holdfast snapshot restore home before-upgrade --path project --data ./data\n\nThe command first takes a snapshot, which can undo the restore. Exits with 1 if it skipped names that were changed meanwhile."
+    )]
+    Restore {
+        #[command(flatten)]
+        of: OfBucket,
+        /// The snapshot
+        #[arg(value_parser = name)]
+        name: String,
+        /// A file or directory, relative to the bucket's root [default: the whole bucket]
+        #[arg(long)]
+        path: Option<OsString>,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+}
+
+#[derive(Args)]
+pub struct BackupFlags {
+    /// Write metadata backups to this directory on a schedule, and delete the expired ones. Only the leader writes them
+    #[arg(long, value_name = "DIR")]
+    meta_backup_dir: Option<PathBuf>,
+    /// The interval between those backups [default: 1h]
+    #[arg(long, value_name = "DURATION", value_parser = interval, requires = "meta_backup_dir")]
+    meta_backup_every: Option<Duration>,
+    /// How long each is kept and holds its data, even on a full cluster [default: 7d, but the data is given up when space is short]
+    #[arg(long, value_name = "DURATION", value_parser = interval, requires = "meta_backup_dir")]
+    meta_backup_keep: Option<Duration>,
+}
+
+impl BackupFlags {
+    pub fn options(self) -> Option<BackupOptions> {
+        let every = self.meta_backup_every.unwrap_or(Duration::from_secs(3600));
+        self.meta_backup_dir.map(|dir| BackupOptions { dir, every, keep: self.meta_backup_keep })
+    }
+}
+
+fn interval(text: &str) -> Result<Duration, String> {
+    Some(duration(text)?).filter(|interval| interval.as_secs() > 0).ok_or_else(|| "give at least 1s".into())
+}
+
+/// A duration, or zero for none.
+pub fn hold(text: &str) -> Result<Duration, String> {
+    if matches!(text.trim(), "0" | "0s" | "0m" | "0h" | "0d" | "none") { Ok(Duration::ZERO) } else { duration(text) }
+}
+
+fn bucket(text: &str) -> Result<String, String> {
+    Ok(text.trim().trim_start_matches("s3://").trim_end_matches('/').into())
+}
+
+/// Completion in the directory of snapshots appends a slash.
+fn name(text: &str) -> Result<String, String> {
+    let name = text.trim().trim_end_matches('/');
+    let is_valid = !matches!(name, "" | "." | "..") && name.len() <= 255 && !name.contains(|c: char| c == '/' || c.is_control());
+    is_valid.then(|| name.into()).ok_or_else(|| "a snapshot's name is a file name of up to 255 bytes, without a slash".into())
+}

@@ -1,0 +1,76 @@
+//! `holdfast snapshot …`: takes, lists, schedules, restores and deletes snapshots of a bucket.
+
+use super::status::{human, text};
+use crate::args::snapshot::{OfBucket, Snapshot};
+use crate::wording::for_terminal;
+use anyhow::ensure;
+use holdfast_fs_daemon::admin::client::Client;
+use holdfast_fs_daemon::node::protection::{SnapshotCommand, SnapshotRequest};
+use holdfast_objstore_base::clock::Clock;
+use holdfast_objstore_base::date;
+use holdfast_objstore_base::real::RealClock;
+use holdfast_objstore_base::units::format_duration;
+use serde_json::Value;
+use std::os::unix::ffi::OsStringExt;
+use std::time::Duration;
+
+pub async fn run(command: Snapshot) -> anyhow::Result<()> {
+    match command {
+        Snapshot::Create { of, name } => {
+            let name = name.unwrap_or_else(|| date::compact(RealClock.wall_ns()));
+            ask(&of, SnapshotCommand::Create(name.clone())).await?;
+            println!("created the snapshot {name} of {}", of.bucket);
+        }
+        Snapshot::List { of, json } => print(&ask(&of, SnapshotCommand::List).await?, json, table),
+        Snapshot::Delete { of, names } => {
+            for name in names {
+                ask(&of, SnapshotCommand::Delete(name.clone())).await?;
+                println!("deleted the snapshot {name} of {}", of.bucket);
+            }
+        }
+        Snapshot::Schedule { of, every, keep, json, .. } => {
+            let command = every.map_or(SnapshotCommand::Schedules, |every| SnapshotCommand::Schedule { every, keep });
+            print(&ask(&of, command).await?, json, schedules);
+        }
+        Snapshot::Restore { of, name, path, json } => {
+            // An unset shell variable must not select the whole bucket.
+            ensure!(path.as_ref().is_none_or(|path| !path.is_empty()), "--path is empty; leave it out to restore the whole bucket");
+            let done = ask(&of, SnapshotCommand::Restore { name, path: path.unwrap_or_default().into_vec() }).await?;
+            print(&done, json, restored);
+            ensure!(done["skipped"] == 0, "{} names were changed during the restore and were left alone", done["skipped"]);
+        }
+    }
+    Ok(())
+}
+
+async fn ask(of: &OfBucket, command: SnapshotCommand) -> anyhow::Result<Value> {
+    Client::by_data(&of.data).await?.snapshot(SnapshotRequest { bucket: of.bucket.clone(), command }).await
+}
+
+fn print(reply: &Value, json: bool, for_people: fn(&Value) -> String) {
+    if json { println!("{reply:#}") } else { print!("{}", for_terminal(&for_people(reply))) }
+}
+
+pub(super) fn time(wall_ns: &Value) -> String {
+    wall_ns.as_u64().map_or("-".into(), date::iso)
+}
+
+fn table(snapshots: &Value) -> String {
+    let row = |snapshot: &Value| {
+        let frees = snapshot["unique_bytes"].as_u64().map_or("-".into(), human);
+        format!("{:<32} {:<20} {frees:>10}\n", text(&snapshot["name"]), time(&snapshot["created_ns"]))
+    };
+    let rows: String = snapshots.as_array().into_iter().flatten().map(row).collect();
+    format!("{:<32} {:<20} {:>10}\n{rows}", "NAME", "TAKEN", "FREES")
+}
+
+fn schedules(all: &Value) -> String {
+    let shown = |seconds: &Value| format_duration(Duration::from_secs(seconds.as_u64().unwrap_or(0)));
+    let row = |schedule: &Value| format!("{:<8} {}\n", shown(&schedule["every_s"]), shown(&schedule["keep_s"]));
+    format!("EVERY    KEEP\n{}", all.as_array().into_iter().flatten().map(row).collect::<String>())
+}
+
+fn restored(done: &Value) -> String {
+    let [before, restored, removed, unchanged] = ["before", "restored", "removed", "unchanged"].map(|field| text(&done[field]));
+    format!("{restored} restored, {removed} removed, {unchanged} unchanged\nthe snapshot {before} has the previous state\n")
+}

@@ -1,0 +1,155 @@
+//! Writes metadata backups to files, for `admin meta backup` and on the schedule of `--meta-backup-dir`.
+//!
+//! A file appears under its name only when it is complete and durable. Only then does its hold count as a usable backup.
+
+use super::LocalNode;
+use crate::settings::BackupOptions;
+use anyhow::{Context, anyhow, ensure};
+use holdfast_objstore_base::clock::Clock;
+use holdfast_objstore_base::date;
+use holdfast_objstore_base::disk::Disk;
+use holdfast_objstore_base::real::{RealClock, RealDisk};
+use holdfast_objstore_host::layout;
+use serde_json::Value;
+use std::fs::{File, OpenOptions};
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How often the schedule checks the age of the newest file, and the pause after a failure.
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+const SUFFIX: &str = ".meta";
+
+pub struct Written {
+    /// `applied` and `wall_ns`, and `hold` with `expires_ns` if the backup holds its data.
+    pub about: Value,
+    pub rows: u64,
+    pub bytes: u64,
+}
+
+/// `ask` sends a request of the admin protocol's `Meta` call. Without `keep`, the hold has the default length and gives way.
+pub async fn write(
+    file: &Path,
+    keep: Option<Duration>,
+    mut ask: impl AsyncFnMut(&str, u64) -> anyhow::Result<(Value, Vec<u8>)>,
+    mut progress: impl FnMut(&Written),
+) -> anyhow::Result<Written> {
+    let partial = PathBuf::from(format!("{}.partial-{}", file.display(), std::process::id()));
+    // A backup holds every name, the contents of small files and the sealed access keys.
+    let out = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial);
+    let mut out = out.with_context(|| format!("cannot create {}", file.display()))?;
+    let mut written = Written { about: Value::Null, rows: 0, bytes: 0 };
+    let copied = async {
+        let (action, seconds) = keep.map_or(("backup", 0), |keep| ("backup-keep", keep.as_secs_f64().ceil() as u64));
+        let mut bytes;
+        (written.about, bytes) = ask(action, seconds).await?;
+        let id = written.about["id"].as_u64().context("the reply is malformed")?;
+        while !bytes.is_empty() {
+            out.write_all(&bytes)?;
+            written.bytes += bytes.len() as u64;
+            progress(&written);
+            let said;
+            (said, bytes) = ask("more", id).await?;
+            written.rows = said["rows"].as_u64().unwrap_or(0);
+        }
+        out.sync_all()?;
+        std::fs::rename(&partial, file).with_context(|| format!("cannot rename the backup to {}", file.display()))
+    };
+    let (copied, hold) = (copied.await, written.about["hold"].as_u64());
+    if let Err(error) = copied {
+        drop(std::fs::remove_file(&partial));
+        if let Some(hold) = hold {
+            // If this fails too, the hold expires.
+            drop(ask("release", hold).await);
+        }
+        return Err(error.context("no backup was made"));
+    }
+    File::open(file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new(".")))?.sync_all()?;
+    if let Some(hold) = hold
+        && let Err(error) = ask("backup-done", hold).await
+    {
+        tracing::warn!("the backup may not hold its data: {error:#}");
+        written.about["expires_ns"] = Value::Null;
+    }
+    Ok(written)
+}
+
+/// The cluster file that belongs to a backup. A cluster on block devices has no other copy of it.
+pub fn cluster_file(backup: &Path) -> PathBuf {
+    PathBuf::from(format!("{}.{}", backup.display(), layout::FILE))
+}
+
+/// Returns whether the cluster is on block devices, and the file was therefore copied.
+pub fn copy_cluster_file(data: &Path, backup: &Path) -> anyhow::Result<bool> {
+    let disk = RealDisk::new();
+    if layout::read(&disk, data)?.is_some_and(|file| file.osds.iter().any(|osd| osd.device.is_some()))
+        && let Some(bytes) = disk.read_small(&data.join(layout::FILE))?
+    {
+        disk.write_small(&cluster_file(backup), &bytes, 0o644)?;
+        return Ok(true);
+    }
+    Ok(false)
+}
+
+/// Refuses a directory that cannot take backups, before the process starts.
+pub(crate) fn check(options: &BackupOptions, mount: Option<&Path>) -> anyhow::Result<()> {
+    let dir = std::fs::canonicalize(&options.dir).ok().filter(|dir| dir.is_dir());
+    let dir = dir.with_context(|| format!("--meta-backup-dir {} is not an existing directory", options.dir.display()))?;
+    let is_inside = mount.and_then(|mount| std::fs::canonicalize(mount).ok()).is_some_and(|mount| dir.starts_with(mount));
+    ensure!(!is_inside, "--meta-backup-dir lies in the mount, where a backup would be lost together with the metadata");
+    ensure!(options.keep.unwrap_or(super::images::DEFAULT_KEEP) >= options.every, "--meta-backup-keep is shorter than --meta-backup-every");
+    Ok(())
+}
+
+/// Writes backups while this node leads.
+pub(crate) async fn run_schedule(node: Arc<LocalNode>, options: BackupOptions) -> anyhow::Result<()> {
+    let activity = crate::loops::register("backups", "backups");
+    loop {
+        if node.mode.leading().is_ok() {
+            let ((done, result), runtime) = (tokio::sync::oneshot::channel(), tokio::runtime::Handle::current());
+            let (node, options) = (node.clone(), options.clone());
+            // A thread of its own, because the directory's device may hang.
+            let round = move || drop(done.send(runtime.block_on(back_up_if_due(&node, &options))));
+            let started = std::thread::Builder::new().name("backup".into()).spawn(round);
+            match result.await.unwrap_or_else(|_| Err(anyhow!("its thread ended: {:?}", started.err()))) {
+                Ok(made) => activity.advance(made.into()),
+                Err(error) => {
+                    tracing::warn!("the scheduled metadata backup failed: {error:#}");
+                    activity.note_error(format!("{error:#}"));
+                }
+            }
+        }
+        tokio::time::sleep(CHECK_INTERVAL.min(options.every / 2)).await;
+    }
+}
+
+/// Returns whether a backup was made.
+async fn back_up_if_due(node: &LocalNode, options: &BackupOptions) -> anyhow::Result<bool> {
+    let (prefix, now) = (format!("holdfast-{:08x}-", node.storage.layout.cluster >> 96), RealClock.wall_ns());
+    let name_at = |ago: Duration| format!("{prefix}{}{SUFFIX}", date::compact(now.saturating_sub(ago.as_nanos() as u64)));
+    let (newest, keep) = (name_at(Duration::ZERO), options.keep.unwrap_or(super::images::DEFAULT_KEEP));
+    let mut names = RealDisk::new().list(&options.dir)?;
+    names.retain(|name| name.starts_with(&prefix));
+    // An earlier run was killed while it wrote this one.
+    for partial in names.iter().filter(|name| name.contains(".meta.partial-") && **name < name_at(keep)) {
+        std::fs::remove_file(options.dir.join(partial))?;
+    }
+    names.retain(|name| name.len() == newest.len() && name.ends_with(SUFFIX) && *name <= newest);
+    names.sort_unstable_by(|a, b| b.cmp(a));
+    if names.first().is_some_and(|last| *last > name_at(options.every)) {
+        return Ok(false);
+    }
+    let (file, ask) =
+        (options.dir.join(&newest), async |action: &str, id| node.images.ask(node, action, id).await.map_err(anyhow::Error::msg));
+    write(&file, options.keep, ask, |_| {}).await?;
+    copy_cluster_file(node.storage.osds.layout().home(), &file)?;
+    // The count protects the files from a clock that jumps forward.
+    let count = keep.as_secs().div_ceil(options.every.as_secs().max(1)) as usize;
+    for old in names.iter().skip(count.saturating_sub(1)).filter(|name| **name <= name_at(keep)) {
+        std::fs::remove_file(options.dir.join(old))?;
+        drop(std::fs::remove_file(cluster_file(&options.dir.join(old))));
+    }
+    Ok(true)
+}

@@ -1,0 +1,129 @@
+//! The `holdfast snapshot` commands, which run on the leader, and the space that snapshots and backups hold in `status`.
+
+use super::LocalNode;
+use super::images::Answer;
+use bytes::Bytes;
+use holdfast_meta_client::MetaError;
+use holdfast_meta_core::snapshot::Snapshot;
+use holdfast_meta_server::{Protection, Service};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// After this time a listing shows the remaining snapshots without their sizes.
+const MEASURE_MAX: Duration = Duration::from_secs(10);
+const SECOND_NS: i64 = 1_000_000_000;
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct SnapshotRequest {
+    pub bucket: String,
+    pub command: SnapshotCommand,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SnapshotCommand {
+    /// Replies with the snapshot.
+    Create(String),
+    /// Replies with an array, oldest first.
+    List,
+    Delete(String),
+    /// Without `keep` it removes the schedule. Replies like `Schedules`.
+    Schedule {
+        every: Duration,
+        keep: Option<Duration>,
+    },
+    /// Replies with an array.
+    Schedules,
+    /// Replies with the name of the snapshot that it took first, and with counts.
+    Restore {
+        name: String,
+        path: Vec<u8>,
+    },
+}
+
+impl SnapshotRequest {
+    pub(crate) async fn run(self, node: &LocalNode) -> Answer {
+        let task = node.data.spawn(self.execute(node.mode.leading()?.service));
+        Ok((task.await.map_err(|_| "the node is stopping; try again")??, Vec::new()))
+    }
+
+    async fn execute(self, service: Arc<Service>) -> Result<Value, String> {
+        let (bucket, explain) = (Bytes::from(self.bucket.clone()), |error: MetaError| self.explain(error));
+        service.confirm().await.map_err(explain)?;
+        match &self.command {
+            SnapshotCommand::Create(name) => Ok(describe(&service.create_snapshot(&bucket, name.clone().into()).await.map_err(explain)?)),
+            SnapshotCommand::Delete(name) => service.delete_snapshot(&bucket, name.as_bytes()).await.map(|()| Value::Null).map_err(explain),
+            SnapshotCommand::List => {
+                let (mut listed, started) = (Vec::new(), Instant::now());
+                for snapshot in service.snapshots(&bucket).map_err(explain)?.iter().rev() {
+                    let mut entry = describe(snapshot);
+                    let is_in_time = started.elapsed() < MEASURE_MAX;
+                    entry["unique_bytes"] =
+                        if is_in_time { service.snapshot_bytes(snapshot).await.map_err(explain)?.into() } else { Value::Null };
+                    listed.push(entry);
+                }
+                Ok(listed.into())
+            }
+            SnapshotCommand::Schedule { every, keep } => {
+                service.schedule_snapshots(&bucket, *every, *keep).await.map_err(explain)?;
+                schedules(&service, &bucket).map_err(explain)
+            }
+            SnapshotCommand::Schedules => schedules(&service, &bucket).map_err(explain),
+            SnapshotCommand::Restore { name, path } => {
+                let restore = service.restore_snapshot(&bucket, name.as_bytes(), &path.clone().into()).await.map_err(explain)?;
+                let before = String::from_utf8_lossy(&restore.before.name);
+                let counts = restore.outcome.map_err(|error| {
+                    format!("the restore is incomplete: {error}; run it again, or restore {before}, which has the previous state")
+                })?;
+                Ok(json!({ "before": before, "restored": counts.restored, "removed": counts.removed, "unchanged": counts.unchanged,
+                           "skipped": counts.skipped }))
+            }
+        }
+    }
+
+    fn explain(&self, error: MetaError) -> String {
+        let bucket = &self.bucket;
+        match (error, &self.command) {
+            (MetaError::NoSuchBucket, _) => format!("there is no bucket {bucket}"),
+            (MetaError::NeedsUpgrade, _) => "snapshots need format level 3; run `holdfast admin upgrade` first".into(),
+            (MetaError::NoSpace, _) => "the device of the metadata is full; free some space there first".into(),
+            (MetaError::Exists, SnapshotCommand::Create(name)) => format!("{bucket} already has a snapshot named {name}"),
+            (MetaError::NotFound, SnapshotCommand::Delete(name) | SnapshotCommand::Restore { name, .. }) => {
+                format!("{bucket} has no snapshot named {name}; see `holdfast snapshot list {bucket}`")
+            }
+            (MetaError::NotFound, SnapshotCommand::Schedule { .. }) => format!("{bucket} has no schedule with this interval"),
+            (MetaError::Invalid(why), _) => why,
+            (other, _) => other.to_string(),
+        }
+    }
+}
+
+fn describe(snapshot: &Snapshot) -> Value {
+    let every_s = snapshot.every_ns.map(|ns| ns / SECOND_NS);
+    json!({ "name": String::from_utf8_lossy(&snapshot.name), "created_ns": snapshot.created, "every_s": every_s })
+}
+
+fn schedules(service: &Service, bucket: &Bytes) -> Result<Value, MetaError> {
+    let all = service.snapshot_schedules(bucket)?;
+    Ok(all.iter().map(|schedule| json!({ "every_s": schedule.every_ns / SECOND_NS, "keep_s": schedule.keep_ns / SECOND_NS })).collect())
+}
+
+/// Adds the fields `snapshots` and `backups`, and a warning if they hold space that the cluster lacks.
+pub(super) fn add_status(document: &mut Value, Protection { totals, newest_backup }: Protection) {
+    document["snapshots"] = json!({ "count": totals.snapshots, "held_bytes": totals.snapshot_bytes });
+    document["backups"] = json!({
+        "count": totals.holds, "held_bytes": totals.hold_bytes,
+        "newest_ns": newest_backup.map(|hold| hold.created), "newest_expires_ns": newest_backup.map(|hold| hold.expires),
+    });
+    let is_short = matches!(document["space"]["state"].as_str(), Some("nearly_full" | "full"));
+    let holders = [
+        ("snapshots", totals.snapshot_bytes, "`holdfast snapshot delete`"),
+        ("metadata backups", totals.hold_bytes, "`holdfast admin meta release`"),
+    ];
+    let held = holders.into_iter().filter(|(_, bytes, _)| is_short && *bytes > 0);
+    if let Some(warnings) = document["warnings"].as_array_mut() {
+        warnings.extend(held.map(|(who, bytes, how)| json!(format!("{who} hold {} MiB, which {how} can free", bytes.div_ceil(1 << 20)))));
+    }
+}

@@ -1,0 +1,201 @@
+//! Holds for metadata backups. A hold keeps the shards of every stripe that existed when its backup was captured.
+//!
+//! A held stripe that loses its last reference gets one from the newest hold. It stays an ordinary stripe, so repair and rebalancing
+//! look after it. Inline data needs no hold, because the backup contains it.
+//!
+//! Stripe ids are granted in advance. A hold therefore covers the ids below its `end`, except those with a `LATE` row, which were
+//! published after it.
+
+use crate::apply::Ctx;
+use crate::fail::{Done, broken, invalid};
+use crate::kv::rows;
+use crate::limits::HOLDS_MAX;
+use crate::record::{StripeRecord, decode, encode, load};
+use crate::snapshot::add;
+use crate::tx::Tx;
+use crate::{KvRead, StateError, keys, packs};
+use bytes::Bytes;
+use holdfast_objstore_proto::meta::{HoldChange, Home, MetaError, Reply, TimeNs};
+use holdfast_objstore_proto::{BucketId, StripeId, StripeMeta};
+use serde::{Deserialize, Serialize};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+/// Stripes that one step of a purge looks at.
+const STRIPES_MAX: usize = 512;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hold {
+    pub id: u64,
+    pub created: TimeNs,
+    pub expires: TimeNs,
+    /// It is released early when the cluster runs out of space.
+    pub gives_way: bool,
+    /// The first stripe id that was not granted at the seal. Until then every stripe is covered.
+    pub end: Option<StripeId>,
+    /// The backup's file was written.
+    pub is_complete: bool,
+    pub is_released: bool,
+    /// Data bytes of the stripes that this hold keeps and no newer one does.
+    pub bytes: u64,
+}
+
+/// The newest hold that was sealed when the stripe was published.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Late(u64);
+
+/// Newest first.
+fn key(id: u64) -> Vec<u8> {
+    keys::key(keys::HOLD, &[&(!id).to_be_bytes()])
+}
+
+fn kept_key(hold: u64, stripe: StripeId) -> Vec<u8> {
+    keys::key(keys::KEPT, &[&hold.to_be_bytes(), &stripe.to_bytes()])
+}
+
+fn late_key(stripe: StripeId) -> Vec<u8> {
+    keys::key(keys::LATE, &[&stripe.to_bytes()])
+}
+
+/// All holds, newest first, including released ones that are not purged yet.
+pub fn holds(kv: &(impl KvRead + ?Sized)) -> Result<Vec<Hold>, StateError> {
+    rows(kv, &[keys::HOLD], &[keys::HOLD + 1], usize::MAX)?.iter().map(|(_, value)| decode(value)).collect()
+}
+
+/// The hold of the newest backup that can be restored in full.
+pub fn newest_complete(kv: &(impl KvRead + ?Sized)) -> Result<Option<Hold>, StateError> {
+    newest(kv, u64::MAX, |hold| hold.is_complete && !hold.is_released)
+}
+
+pub fn has_released(kv: &(impl KvRead + ?Sized)) -> Result<bool, StateError> {
+    Ok(newest(kv, u64::MAX, |hold| hold.is_released)?.is_some())
+}
+
+/// The hold in a row of a backup, if it is one.
+pub fn hold_in_row(key: &[u8], value: &[u8]) -> Option<Hold> {
+    key.first().filter(|family| **family == keys::HOLD).and_then(|_| decode(value).ok())
+}
+
+/// The newest hold up to `id` that `wanted` accepts.
+fn newest(kv: &(impl KvRead + ?Sized), id: u64, wanted: fn(&Hold) -> bool) -> Result<Option<Hold>, StateError> {
+    let mut found = Ok(None);
+    kv.scan(&key(id), &[keys::HOLD + 1], &mut |_, value| {
+        found = decode::<Hold>(value).map(|hold| Some(hold).filter(wanted));
+        if matches!(found, Ok(None)) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    found
+}
+
+impl Hold {
+    /// If a hold covers a stripe that is in use, every newer hold does too.
+    fn covers(&self, kv: &(impl KvRead + ?Sized), stripe: StripeId) -> Result<bool, StateError> {
+        let Some(end) = self.end else { return Ok(true) };
+        Ok(stripe < end && load::<Late>(kv, &late_key(stripe))?.is_none_or(|late| late.0 < self.id))
+    }
+}
+
+/// Whether the stripe's shards must stay. Moving its bytes elsewhere would then free nothing.
+pub(crate) fn is_covered(kv: &(impl KvRead + ?Sized), stripe: StripeId) -> Result<bool, StateError> {
+    newest(kv, u64::MAX, |_| true)?.map_or(Ok(false), |hold| hold.covers(kv, stripe))
+}
+
+/// A stripe with shards comes into use.
+pub(crate) fn stripe_entered(tx: &mut Tx, stripe: StripeId) -> Result<(), StateError> {
+    if tx.totals()?.holds > 0
+        && let Some(hold) = newest(tx, u64::MAX, |hold| hold.end.is_some())?.filter(|hold| Some(stripe) < hold.end)
+    {
+        tx.put(late_key(stripe), encode(&Late(hold.id)));
+        tx.totals()?.late_stripes += 1;
+    }
+    Ok(())
+}
+
+/// A stripe's shards are retired.
+pub(crate) fn stripe_left(tx: &mut Tx, stripe: StripeId) -> Result<(), StateError> {
+    if tx.totals()?.late_stripes > 0 && tx.get(&late_key(stripe))?.is_some() {
+        tx.delete(late_key(stripe));
+        tx.totals()?.late_stripes -= 1;
+    }
+    Ok(())
+}
+
+/// A stripe has lost its last reference and its record. Returns whether a hold keeps it.
+pub(crate) fn keep(tx: &mut Tx, bucket: BucketId, meta: &Arc<StripeMeta>) -> Result<bool, StateError> {
+    if tx.totals()?.holds == 0 || !assign(tx, u64::MAX, meta)? {
+        return Ok(false);
+    }
+    let record = StripeRecord { meta: meta.clone(), live: meta.len.into(), bucket, home: Home::Shards };
+    tx.put(keys::stripe(meta.id), encode(&record));
+    tx.delta.live += i64::from(meta.len);
+    tx.totals()?.hold_bytes += record.live;
+    Ok(true)
+}
+
+/// Lists the stripe under the newest hold up to `id`, if that one covers it.
+fn assign(tx: &mut Tx, id: u64, meta: &StripeMeta) -> Result<bool, StateError> {
+    let Some(hold) = newest(tx, id, |hold| !hold.is_released)? else { return Ok(false) };
+    let covers = hold.covers(tx, meta.id)?;
+    if covers {
+        tx.put(kept_key(hold.id, meta.id), Bytes::new());
+        tx.put(key(hold.id), encode(&Hold { bytes: hold.bytes + u64::from(meta.len), ..hold }));
+    }
+    Ok(covers)
+}
+
+pub(crate) fn change(tx: &mut Tx, ctx: Ctx, change: HoldChange) -> Done<Reply> {
+    crate::level::require_level_3(tx)?;
+    let next = Some(crate::read::next_stripe(tx)?);
+    let existing = |id| load::<Hold>(tx, &key(id)).map(|hold| hold.filter(|hold| !hold.is_released).ok_or(MetaError::NotFound));
+    let changed = match change {
+        HoldChange::Begin { keep_ns, gives_way } => return begin(tx, ctx, keep_ns, gives_way),
+        HoldChange::Purge => return Ok(Reply::Reaped { done: purge(tx, ctx)? }),
+        HoldChange::Seal { id } => existing(id)?.map(|hold| Hold { end: hold.end.or(next), ..hold })?,
+        HoldChange::Complete { id } => Hold { is_complete: true, ..existing(id)?? },
+        HoldChange::Release { id } => existing(id)?.map(|hold| Hold { end: hold.end.or(next), is_released: true, ..hold })?,
+    };
+    tx.put(key(changed.id), encode(&changed));
+    Ok(Reply::Done)
+}
+
+fn begin(tx: &mut Tx, ctx: Ctx, keep_ns: TimeNs, gives_way: bool) -> Done<Reply> {
+    if newest(tx, u64::MAX, |_| true)?.is_some_and(|hold| hold.end.is_none()) {
+        return Err(MetaError::Retry("another backup is starting".into()).into());
+    }
+    let totals = tx.totals()?;
+    if totals.holds >= HOLDS_MAX {
+        return invalid(format!("{HOLDS_MAX} backups are already held; release some, or pass a shorter --keep"));
+    }
+    totals.holds += 1;
+    totals.last_hold += 1;
+    let (id, expires) = (totals.last_hold, ctx.now.saturating_add(keep_ns));
+    let hold = Hold { id, created: ctx.now, expires, gives_way, end: None, is_complete: false, is_released: false, bytes: 0 };
+    tx.put(key(id), encode(&hold));
+    Ok(Reply::Hold(id))
+}
+
+/// Hands the stripes of a released hold to the previous hold, or retires them. Returns whether no released hold is left.
+fn purge(tx: &mut Tx, ctx: Ctx) -> Done<bool> {
+    let Some(mut hold) = newest(tx, u64::MAX, |hold| hold.is_released)? else { return Ok(true) };
+    let kept = rows(tx, &kept_key(hold.id, StripeId::default()), &kept_key(hold.id + 1, StripeId::default()), STRIPES_MAX)?;
+    let is_last = kept.len() < STRIPES_MAX;
+    for (row, _) in kept {
+        let record_key = keys::key(keys::STRIPE, &[row.get(9..).unwrap_or_default()]);
+        let record: StripeRecord = load(tx, &record_key)?.ok_or_else(|| broken("a hold keeps a stripe that has no record"))?;
+        let len = i64::from(record.meta.len);
+        tx.delete(row);
+        add(&mut hold.bytes, -len)?;
+        if !assign(tx, hold.id, &record.meta)? {
+            tx.delete(record_key);
+            tx.delta.live -= len;
+            add(&mut tx.totals()?.hold_bytes, -len)?;
+            packs::drop_shards(tx, ctx, record.meta)?;
+        }
+    }
+    if is_last {
+        tx.delete(key(hold.id));
+        add(&mut tx.totals()?.holds, -1)?;
+    } else {
+        tx.put(key(hold.id), encode(&hold));
+    }
+    Ok(!has_released(tx)?)
+}

@@ -1,0 +1,179 @@
+//! Snapshots of buckets, by copy on write of rows. `docs/dev/SNAPSHOTS.md` describes the design.
+//!
+//! Taking a snapshot writes three rows. The first later change of a row saves its old value under the snapshot's number, and a read
+//! takes the first saved version at or after that number, else the current row. Saved chunk rows count as stripe references.
+//! The caller must have recalled the bucket's write delegations before it creates a snapshot.
+
+mod preserve;
+mod purge;
+pub(crate) mod reads;
+mod restore;
+pub(crate) mod saved;
+mod schedule;
+pub(crate) mod space;
+pub(crate) mod view;
+
+pub(crate) use preserve::{finish, preserve_maps, rewrite_in_place};
+pub(crate) use restore::restore;
+pub use restore::{is_unchanged, restorable};
+pub use schedule::{Schedule, expired, schedules};
+pub use space::{SpaceCursor, unique_bytes};
+
+use crate::apply::Ctx;
+use crate::fail::{Done, broken, invalid};
+use crate::limits::SNAPSHOTS_MAX;
+use crate::record::{decode, encode, load};
+use crate::tx::Tx;
+use crate::{KvRead, StateError, bucket, ids, keys, rules};
+use bytes::Bytes;
+use holdfast_objstore_proto::BucketId;
+use holdfast_objstore_proto::meta::{MetaError, Name, Reply, SnapshotChange, SnapshotTag, TimeNs};
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Snapshot {
+    /// Grows with each snapshot of the cluster.
+    pub number: u64,
+    pub bucket: BucketId,
+    pub name: Name,
+    pub created: TimeNs,
+    /// The interval of the schedule that took it.
+    pub every_ns: Option<TimeNs>,
+}
+
+impl Snapshot {
+    pub fn tag(&self) -> SnapshotTag {
+        SnapshotTag::of_number(self.number)
+    }
+}
+
+/// Counters of snapshots and backup holds. The row is absent until either is used.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Totals {
+    pub last_snapshot: u64,
+    /// Includes deleted snapshots that are not purged yet.
+    pub snapshots: u64,
+    /// Data bytes that only snapshots refer to.
+    pub snapshot_bytes: u64,
+    pub last_hold: u64,
+    /// Includes released holds that are not purged yet.
+    pub holds: u64,
+    /// Data bytes of the stripes that only holds keep.
+    pub hold_bytes: u64,
+    /// Rows that exempt a stripe from older holds.
+    pub late_stripes: u64,
+}
+
+pub fn totals(kv: &(impl KvRead + ?Sized)) -> Result<Totals, StateError> {
+    Ok(load(kv, &[keys::PROTECTION])?.unwrap_or_default())
+}
+
+/// Newest first.
+fn key(bucket: BucketId, number: u64) -> Vec<u8> {
+    keys::key(keys::SNAPSHOT, &[&bucket.0.to_be_bytes(), &(!number).to_be_bytes()])
+}
+
+fn name_key(bucket: BucketId, name: &[u8]) -> Vec<u8> {
+    keys::key(keys::SNAPSHOT_NAME, &[&bucket.0.to_be_bytes(), name])
+}
+
+fn tag_key(tag: SnapshotTag) -> Vec<u8> {
+    keys::key(keys::SNAPSHOT_TAG, &[&tag.0.to_be_bytes()])
+}
+
+fn deleted_key(number: u64) -> Vec<u8> {
+    keys::key(keys::SNAPSHOT_DELETED, &[&number.to_be_bytes()])
+}
+
+/// At most `max` snapshots of a bucket with numbers below `before`, newest first.
+pub fn list(kv: &(impl KvRead + ?Sized), bucket: BucketId, before: u64, max: usize) -> Result<Vec<Snapshot>, StateError> {
+    let rows = crate::kv::rows(kv, &key(bucket, before.saturating_sub(1)), &key(bucket, 0), max)?;
+    rows.iter().map(|(_, value)| decode(value)).collect()
+}
+
+/// The number of the bucket's newest snapshot below `before`.
+fn previous(kv: &(impl KvRead + ?Sized), bucket: BucketId, before: u64) -> Result<Option<u64>, StateError> {
+    Ok(list(kv, bucket, before, 1)?.pop().map(|snapshot| snapshot.number))
+}
+
+pub(crate) fn newest(kv: &(impl KvRead + ?Sized), bucket: BucketId) -> Result<Option<u64>, StateError> {
+    previous(kv, bucket, u64::MAX)
+}
+
+pub fn by_name(kv: &(impl KvRead + ?Sized), bucket: BucketId, name: &[u8]) -> Result<Option<Snapshot>, StateError> {
+    load(kv, &name_key(bucket, name))
+}
+
+pub(crate) fn by_tag(kv: &(impl KvRead + ?Sized), tag: SnapshotTag) -> Result<Option<Snapshot>, StateError> {
+    load(kv, &tag_key(tag))
+}
+
+/// The oldest deleted snapshot that still has to be purged.
+pub fn first_deleted(kv: &(impl KvRead + ?Sized)) -> Result<Option<Snapshot>, StateError> {
+    let rows = crate::kv::rows(kv, &[keys::SNAPSHOT_DELETED], &[keys::SNAPSHOT_DELETED + 1], 1)?;
+    rows.first().map(|(_, value)| decode(value)).transpose()
+}
+
+/// The rows that a snapshot has until it is deleted. Each holds the whole record.
+pub(crate) fn keys_of(snapshot: &Snapshot) -> [Vec<u8>; 3] {
+    [key(snapshot.bucket, snapshot.number), name_key(snapshot.bucket, &snapshot.name), tag_key(snapshot.tag())]
+}
+
+pub(crate) fn change(tx: &mut Tx, ctx: Ctx, change: &SnapshotChange) -> Done<Reply> {
+    crate::level::require_level_3(tx)?;
+    match change {
+        SnapshotChange::Create { bucket, name, scheduled } => create(tx, ctx, *bucket, name, *scheduled)?,
+        SnapshotChange::Delete { bucket, name } => delete(tx, *bucket, name)?,
+        SnapshotChange::Schedule { bucket, every_ns, keep_ns } => schedule::set(tx, *bucket, *every_ns, *keep_ns)?,
+        SnapshotChange::Purge => return Ok(Reply::Reaped { done: purge::step(tx, ctx)? }),
+    }
+    Ok(Reply::Done)
+}
+
+fn create(tx: &mut Tx, ctx: Ctx, bucket: BucketId, name: &Name, scheduled: Option<(TimeNs, i64)>) -> Done<()> {
+    bucket::by_id(tx, bucket)?;
+    rules::check_name(name)?;
+    if let Some((every_ns, interval)) = scheduled {
+        schedule::taken(tx, bucket, every_ns, interval)?;
+    }
+    if by_name(tx, bucket, name)?.is_some() {
+        // A corrected clock can repeat an interval.
+        return if scheduled.is_some() { Ok(()) } else { Err(MetaError::Exists.into()) };
+    }
+    let totals = *tx.totals()?;
+    if totals.snapshots >= SNAPSHOTS_MAX {
+        return invalid(format!("the cluster already has {SNAPSHOTS_MAX} snapshots"));
+    }
+    if ids::counters(tx)?.inode_block.saturating_mul(crate::limits::BLOCK_IDS) > SnapshotTag::INODES_MAX {
+        return invalid("the cluster's inode numbers are too large for snapshots");
+    }
+    let mut number = totals.last_snapshot + 1;
+    while SnapshotTag::of_number(number) == SnapshotTag::LIST || by_tag(tx, SnapshotTag::of_number(number))?.is_some() {
+        number += 1;
+    }
+    *tx.totals()? = Totals { last_snapshot: number, snapshots: totals.snapshots + 1, ..totals };
+    let snapshot = Snapshot { number, bucket, name: name.clone(), created: ctx.now, every_ns: scheduled.map(|(every_ns, _)| every_ns) };
+    let value: Bytes = encode(&snapshot);
+    keys_of(&snapshot).into_iter().for_each(|key| tx.put(key, value.clone()));
+    Ok(())
+}
+
+fn delete(tx: &mut Tx, bucket: BucketId, name: &Name) -> Done<()> {
+    let snapshot = by_name(tx, bucket, name)?.ok_or(MetaError::NotFound)?;
+    keys_of(&snapshot).into_iter().for_each(|key| tx.delete(key));
+    tx.put(deleted_key(snapshot.number), encode(&snapshot));
+    Ok(())
+}
+
+/// A bucket with snapshots cannot be deleted. Its schedules go with it.
+pub(crate) fn bucket_deleted(tx: &mut Tx, bucket: BucketId) -> Done<()> {
+    if newest(tx, bucket)?.is_some() {
+        return Err(MetaError::BucketNotEmpty.into());
+    }
+    schedule::remove_all(tx, bucket)
+}
+
+pub(crate) fn add(counter: &mut u64, change: i64) -> Result<(), StateError> {
+    *counter = counter.checked_add_signed(change).ok_or_else(|| broken("a counter of snapshots or holds fell below zero"))?;
+    Ok(())
+}

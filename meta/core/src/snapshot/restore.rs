@@ -1,0 +1,202 @@
+//! The steps of a restore. A restored file is a new inode that shares the snapshot's stripes, and gets its name only when it is complete.
+
+use super::Snapshot;
+use super::reads::of_inode;
+use super::view::View;
+use crate::apply::Ctx;
+use crate::fail::{Done, Fail, invalid, split};
+use crate::limits::{KEY_BYTES_MAX, LINKS_MAX, RANGE_CHUNKS_MAX, RANGE_EXTENTS_MAX};
+use crate::record::{Body, Dentry, Inode, Piece, encode};
+use crate::stripes::{self, Net};
+use crate::tx::Tx;
+use crate::{KvRead, StateError, chunk, dir, ids, keys, orphan, publish, rules, xattr};
+use bytes::Bytes;
+use holdfast_objstore_proto::InodeId;
+use holdfast_objstore_proto::meta::{
+    Bucket, InodeFlags, Kind, MetaError, MetaResult, Name, Reply, RestoreStep, RestoredName, SetXattr, Shape, SnapshotTag, Xattrs,
+};
+
+/// An inode of a snapshot, without its map.
+struct Source {
+    inode: Inode,
+    info: Option<Bytes>,
+    xattrs: Xattrs,
+}
+
+fn source(kv: &dyn KvRead, ino: InodeId) -> Done<Source> {
+    of_inode(kv, ino, |kv, ino, numbers| match numbers.is_in_snapshot() {
+        true => Ok(Source { inode: dir::inode(kv, ino)?, info: kv.get(&keys::info(ino))?, xattrs: xattr::stored(kv, ino)? }),
+        false => invalid("the source of a restore must be in a snapshot"),
+    })
+}
+
+/// Checks that the snapshot has `path`, and returns its components. A key or a key prefix of a flat bucket is one component.
+pub fn restorable(kv: &dyn KvRead, bucket: &Bucket, snapshot: &Snapshot, path: &Name) -> Result<MetaResult<Vec<Name>>, StateError> {
+    let view = View::of(kv, snapshot);
+    let parts: Vec<&[u8]> = match bucket.shape {
+        _ if matches!(&path[..], b"" | b"." | b"/") => Vec::new(),
+        Shape::Flat => vec![path.strip_suffix(b"/").unwrap_or(path)],
+        Shape::Tree => path.split(|byte| *byte == b'/').filter(|part| !matches!(*part, b"" | b".")).collect(),
+    };
+    let mut found = Some(bucket.root);
+    for part in &parts {
+        let Some(dir) = found else { break };
+        // The rows of an inode that is no directory contain no names.
+        found = dir::find(&view, dir, part)?.map(|entry| entry.ino);
+        let prefix = keys::dentry_dir(dir, part);
+        if bucket.shape == Shape::Flat && !crate::kv::rows(&view, &prefix, &keys::end_of(&prefix), 1)?.is_empty() {
+            found = Some(dir);
+        }
+    }
+    let missing = || MetaError::Invalid(format!("the snapshot does not contain {}", String::from_utf8_lossy(path)));
+    Ok(found.map(|_| parts.into_iter().map(Bytes::copy_from_slice).collect()).ok_or_else(missing))
+}
+
+/// Whether two snapshots have the same version of a file. A file with several names never qualifies, so that all of them get one copy.
+pub fn is_unchanged(kv: &dyn KvRead, a: InodeId, b: InodeId) -> Result<MetaResult<bool>, StateError> {
+    let original = |ino| SnapshotTag::of_inode(ino).map(|(_, ino)| ino);
+    split(source(kv, a).and_then(|old| {
+        let new = source(kv, b)?;
+        Ok(original(a) == original(b) && old.inode.nlink == 1 && (old.inode.change, old.info) == (new.inode.change, new.info))
+    }))
+}
+
+/// An inode that is gone was removed by someone else during the restore.
+fn unless_gone(inode: Done<Inode>) -> Done<Inode> {
+    inode.map_err(|fail| if matches!(fail, Fail::Meta(MetaError::Stale)) { MetaError::PreconditionFailed.into() } else { fail })
+}
+
+pub(crate) fn restore(tx: &mut Tx, ctx: Ctx, step: &RestoreStep) -> Done<Reply> {
+    crate::level::require_level_3(tx)?;
+    match step {
+        RestoreStep::Copy { source, ino, from_chunk, at } => return copy(tx, ctx, *source, *ino, *from_chunk, at),
+        RestoreStep::Link { ino, at } => {
+            let mut inode = unless_gone(dir::inode(tx, *ino))?;
+            if inode.is_dir() || !(1..LINKS_MAX).contains(&inode.nlink) || at.expected.is_some_and(|(old, _)| old == *ino) {
+                return Err(MetaError::PreconditionFailed.into());
+            }
+            inode.nlink += 1;
+            inode.changed(tx, ctx.now);
+            dir::put(tx, *ino, &inode);
+            place(tx, ctx, at, Some((*ino, &inode)))?;
+        }
+        RestoreStep::Remove { at } => place(tx, ctx, at, None)?,
+        RestoreStep::Attributes { source, ino } => attributes(tx, ctx, *source, *ino)?,
+    }
+    Ok(Reply::Done)
+}
+
+fn copy(tx: &mut Tx, ctx: Ctx, from: InodeId, ino: InodeId, from_chunk: u32, at: &RestoredName) -> Done<Reply> {
+    let source = source(tx, from)?;
+    let mut inode = if from_chunk == 0 { create(tx, ctx, ino, at.dir, &source)? } else { publish::file(tx, ino)? };
+    let is_its_copy = (inode.bucket, inode.size, inode.number) == (source.inode.bucket, source.inode.size, 0);
+    if from_chunk > 0 && !(is_its_copy && inode.flags.intersects(InodeFlags::UNNAMED)) {
+        return invalid("a restore can only continue its own copy");
+    }
+    let (maps, next) = maps(tx, from, &source.inode, from_chunk)?;
+    let mut net = Net::default();
+    for (index, pieces) in &maps {
+        chunk::write(tx, ino, &inode, *index, pieces, 0, &mut net)?;
+    }
+    inode.mapped = orphan::mapped_after(&inode, &net)?;
+    stripes::settle(tx, ctx, &net, Default::default())?;
+    if next.is_some() {
+        inode.flags = inode.flags.with(InodeFlags::UNNAMED);
+        orphan::add_inode(tx, ino);
+    } else {
+        if from_chunk > 0 {
+            tx.delete(keys::orphan(ino));
+        }
+        inode.flags = inode.flags.without(InodeFlags::UNNAMED);
+        inode.nlink = if inode.is_dir() { 2 } else { 1 };
+        place(tx, ctx, at, Some((ino, &inode)))?;
+    }
+    dir::put(tx, ino, &inode);
+    Ok(Reply::RangeChanged { attr: inode.attr(ino), len: next.map_or(0, u64::from) })
+}
+
+/// The caller stores the inode.
+fn create(tx: &mut Tx, ctx: Ctx, ino: InodeId, parent: InodeId, source: &Source) -> Done<Inode> {
+    ids::take_inode(tx, ctx.session, ino)?;
+    tx.delta.inodes += 1;
+    let (body, size) = match &source.inode.body {
+        Body::File { .. } => (Body::file(), source.inode.size),
+        Body::Dir { explicit, .. } => (Body::dir(parent, *explicit, false), 0),
+        other => (other.clone(), source.inode.size),
+    };
+    if let Some(info) = &source.info {
+        tx.put(keys::info(ino), info.clone());
+    }
+    if !source.xattrs.0.is_empty() {
+        tx.put(keys::xattrs(ino), encode(&source.xattrs));
+    }
+    Ok(Inode { nlink: 0, size, mapped: 0, ctime: ctx.now, change: 1, number: 0, body, ..source.inode.clone() })
+}
+
+type Maps = Vec<(u32, Vec<Piece>)>;
+
+/// A bounded number of the source's chunk maps, and the chunk at which to continue.
+fn maps(tx: &Tx, source: InodeId, inode: &Inode, from: u32) -> Done<(Maps, Option<u32>)> {
+    of_inode(tx, source, |kv, ino, _| {
+        let (mut maps, mut extents, mut next) = (Maps::new(), 0, chunk::next(kv, ino, inode, from)?);
+        for _ in 0..RANGE_CHUNKS_MAX {
+            let Some(index) = next.filter(|_| extents < RANGE_EXTENTS_MAX) else { break };
+            chunk::read(kv, ino, inode, index..index + 1, &mut |_, pieces| {
+                extents += pieces.len();
+                maps.push((index, pieces));
+                Ok(())
+            })?;
+            next = chunk::next(kv, ino, inode, index + 1)?;
+        }
+        Ok((maps, next))
+    })
+}
+
+/// Points a name at `new`, or removes it.
+fn place(tx: &mut Tx, ctx: Ctx, at: &RestoredName, new: Option<(InodeId, &Inode)>) -> Done<()> {
+    let mut parent = unless_gone(dir::open(tx, at.dir))?;
+    let is_flat = matches!(parent.body, Body::Dir { flat: true, .. });
+    if !is_flat {
+        rules::check_name(&at.name)?;
+    }
+    let fits = |inode: &Inode| inode.bucket == parent.bucket && (!is_flat || inode.kind() == Kind::File);
+    if !(1..=KEY_BYTES_MAX).contains(&at.name.len()) || new.is_some_and(|(_, inode)| !fits(inode)) {
+        return invalid("a restore stays in its bucket");
+    }
+    let old: Option<(Dentry, Inode)> = match dir::find(tx, at.dir, &at.name)? {
+        Some(entry) => Some((entry, dir::inode(tx, entry.ino)?)),
+        None => None,
+    };
+    let is_occupied = old.as_ref().is_some_and(|(_, inode)| inode.is_dir() && inode.size > 0);
+    if parent.nlink == 0 || is_occupied || old.as_ref().map(|(entry, inode)| (entry.ino, inode.number)) != at.expected {
+        return Err(MetaError::PreconditionFailed.into());
+    }
+    match (&old, new) {
+        (Some((entry, _)), Some((ino, inode))) => dir::replace(tx, at.dir, &mut parent, &at.name, *entry, ino, inode.kind(), ctx.now)?,
+        (Some((entry, _)), None) => dir::remove(tx, at.dir, &mut parent, &at.name, *entry, ctx.now)?,
+        (None, Some((ino, inode))) => dir::add(tx, at.dir, &mut parent, &at.name, ino, inode.kind(), ctx.now)?,
+        (None, None) => {}
+    }
+    dir::put(tx, at.dir, &parent);
+    old.map_or(Ok(()), |(entry, inode)| dir::drop_link(tx, entry.ino, inode, ctx.now).map(drop))
+}
+
+fn attributes(tx: &mut Tx, ctx: Ctx, from: InodeId, ino: InodeId) -> Done<()> {
+    let (Source { inode: old, info, mut xattrs }, current) = (source(tx, from)?, unless_gone(dir::open(tx, ino))?);
+    if !old.is_dir() || old.bucket != current.bucket {
+        return invalid("a restore stays in its bucket");
+    }
+    // The hidden attributes of a root hold the bucket's settings, such as who may read it. A restore must not bring old ones back.
+    let is_hidden = |name: &Bytes| SetXattr::new(ino, name.clone(), None).is_hidden();
+    xattrs.0.retain(|name, _| !is_hidden(name));
+    xattrs.0.extend(xattr::stored(tx, ino)?.0.into_iter().filter(|(name, _)| is_hidden(name)));
+    let mut inode = Inode { mode: old.mode, uid: old.uid, gid: old.gid, atime: old.atime, mtime: old.mtime, ..current };
+    xattr::store(tx, ino, &mut inode, &xattrs);
+    match info {
+        Some(info) => tx.put(keys::info(ino), info),
+        None => tx.delete(keys::info(ino)),
+    }
+    inode.changed(tx, ctx.now);
+    dir::put(tx, ino, &inode);
+    Ok(())
+}

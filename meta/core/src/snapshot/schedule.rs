@@ -1,0 +1,90 @@
+//! Snapshot schedules. A schedule takes one snapshot in each interval since the epoch.
+//!
+//! A snapshot expires only when it is older than the retention and enough newer ones exist. An outage or a clock that jumps forward
+//! therefore removes no more snapshots than it adds.
+
+use super::Snapshot;
+use crate::fail::{Done, invalid};
+use crate::kv::rows;
+use crate::limits::{SCHEDULED_SNAPSHOTS_MAX, SCHEDULES_MAX};
+use crate::record::{decode, encode, load};
+use crate::tx::Tx;
+use crate::{KvRead, StateError, bucket, keys};
+use holdfast_objstore_proto::BucketId;
+use holdfast_objstore_proto::meta::{MetaError, TimeNs};
+use serde::{Deserialize, Serialize};
+
+const SECOND_NS: TimeNs = 1_000_000_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Schedule {
+    pub bucket: BucketId,
+    pub every_ns: TimeNs,
+    pub keep_ns: TimeNs,
+    /// The interval of the last snapshot.
+    pub taken: Option<i64>,
+}
+
+impl Schedule {
+    /// The current interval, if it has no snapshot yet.
+    pub fn due(&self, now: TimeNs) -> Option<i64> {
+        Some(now / self.every_ns.max(1)).filter(|interval| Some(*interval) != self.taken)
+    }
+
+    /// The number of snapshots that are kept whatever their age.
+    fn count(&self) -> u64 {
+        self.keep_ns.unsigned_abs().div_ceil(self.every_ns.unsigned_abs().max(1))
+    }
+}
+
+fn key(bucket: BucketId, every_ns: TimeNs) -> Vec<u8> {
+    keys::key(keys::SCHEDULE, &[&bucket.0.to_be_bytes(), &every_ns.to_be_bytes()])
+}
+
+/// All schedules, by bucket and interval.
+pub fn schedules(kv: &(impl KvRead + ?Sized)) -> Result<Vec<Schedule>, StateError> {
+    rows(kv, &[keys::SCHEDULE], &[keys::SCHEDULE + 1], usize::MAX)?.iter().map(|(_, value)| decode(value)).collect()
+}
+
+/// The snapshots of a schedule that are due for deletion.
+pub fn expired(kv: &(impl KvRead + ?Sized), schedule: &Schedule, now: TimeNs) -> Result<Vec<Snapshot>, StateError> {
+    let all = super::list(kv, schedule.bucket, u64::MAX, usize::MAX)?.into_iter();
+    let surplus = all.filter(|snapshot| snapshot.every_ns == Some(schedule.every_ns)).skip(schedule.count() as usize);
+    Ok(surplus.filter(|snapshot| now.saturating_sub(snapshot.created) >= schedule.keep_ns).collect())
+}
+
+pub(super) fn set(tx: &mut Tx, bucket: BucketId, every_ns: TimeNs, keep_ns: Option<TimeNs>) -> Done<()> {
+    bucket::by_id(tx, bucket)?;
+    let old: Option<Schedule> = load(tx, &key(bucket, every_ns))?;
+    let Some(keep_ns) = keep_ns else {
+        old.ok_or(MetaError::NotFound)?;
+        tx.delete(key(bucket, every_ns));
+        return Ok(());
+    };
+    let schedule = Schedule { bucket, every_ns, keep_ns, taken: old.and_then(|old| old.taken) };
+    if every_ns < SECOND_NS || every_ns % SECOND_NS != 0 || keep_ns < every_ns {
+        return invalid("the interval must be a whole number of seconds, and the retention at least one interval");
+    }
+    if schedule.count() > SCHEDULED_SNAPSHOTS_MAX {
+        return invalid(format!("a schedule keeps at most {SCHEDULED_SNAPSHOTS_MAX} snapshots; add one with a longer interval instead"));
+    }
+    if old.is_none() && schedules(tx)?.len() >= SCHEDULES_MAX {
+        return invalid(format!("the cluster already has {SCHEDULES_MAX} schedules"));
+    }
+    tx.put(key(bucket, every_ns), encode(&schedule));
+    Ok(())
+}
+
+/// `NotFound` if the schedule was removed meanwhile.
+pub(super) fn taken(tx: &mut Tx, bucket: BucketId, every_ns: TimeNs, interval: i64) -> Done<()> {
+    let schedule: Schedule = load(tx, &key(bucket, every_ns))?.ok_or(MetaError::NotFound)?;
+    tx.put(key(bucket, every_ns), encode(&Schedule { taken: Some(interval), ..schedule }));
+    Ok(())
+}
+
+pub(super) fn remove_all(tx: &mut Tx, bucket: BucketId) -> Done<()> {
+    for (key, _) in rows(tx, &key(bucket, 0), &key(bucket, -1), usize::MAX)? {
+        tx.delete(key);
+    }
+    Ok(())
+}

@@ -1,0 +1,100 @@
+//! Backup holds: which stripes they keep, and that those return.
+
+use crate::tests::world::World;
+use crate::{hold, read};
+use holdfast_objstore_proto::meta::*;
+use holdfast_objstore_proto::{OsdId, StripeId, StripeMeta};
+use std::sync::Arc;
+
+const MIB: u32 = 1 << 20;
+const BOUNDS: read::PackBounds = read::PackBounds { bytes_max: 4 << 20, members_max: 512 };
+
+impl World {
+    fn begin_hold(&mut self) -> u64 {
+        let Reply::Hold(id) = self.serve(Command::Hold(HoldChange::Begin { keep_ns: 1000, gives_way: true })) else { panic!() };
+        id
+    }
+
+    fn hold(&mut self) -> u64 {
+        let id = self.begin_hold();
+        assert_eq!(self.serve(Command::Hold(HoldChange::Seal { id })), Reply::Done);
+        id
+    }
+
+    fn release(&mut self, id: u64) {
+        assert_eq!(self.serve(Command::Hold(HoldChange::Release { id })), Reply::Done);
+        self.purge(Command::Hold(HoldChange::Purge));
+    }
+
+    fn with_shards(&self) -> Vec<StripeId> {
+        read::stripes(&self.kv, None, usize::MAX)
+            .unwrap()
+            .unwrap()
+            .iter()
+            .filter(|stripe| !stripe.is_bare())
+            .map(|stripe| stripe.id)
+            .collect()
+    }
+}
+
+#[test]
+fn a_hold_keeps_exactly_the_stripes_that_existed_at_its_seal() {
+    let mut w = World::new();
+    let file = w.file(w.tree.root, "f");
+    let dead = w.write(file, 0, MIB);
+    let oldest = w.write(file, 0, MIB);
+    let first = w.begin_hold();
+    let during = w.write(file, 0, MIB);
+    w.serve(Command::Hold(HoldChange::Seal { id: first }));
+    let shared = w.write(file, MIB.into(), MIB);
+    let between = w.write(file, 0, MIB);
+    let last = w.write(file, 0, MIB);
+    let second = w.hold();
+    w.remove("f");
+    w.reap_all(16);
+    assert_eq!((w.retired(), w.with_shards()), (vec![dead, between], vec![oldest, during, shared, last]));
+    assert_eq!(hold::holds(&w.kv).unwrap().iter().map(|hold| hold.bytes).collect::<Vec<_>>(), [2 << 20, 2 << 20]);
+    assert_eq!(w.stats().dead_bytes(), 0, "held stripes are no work for rewriting");
+    w.release(second);
+    assert_eq!(w.with_shards(), [oldest, during]);
+    w.release(first);
+    assert_eq!((w.stats().bytes, w.totals().hold_bytes, w.totals().holds, w.totals().late_stripes), (0, 0, 0, 0));
+}
+
+#[test]
+fn a_released_hold_hands_its_stripes_to_the_previous_one_and_repair_can_move_them() {
+    let mut w = World::new();
+    let file = w.file(w.tree.root, "f");
+    let stripe = w.write(file, 0, MIB);
+    let (first, second) = (w.hold(), w.hold());
+    w.truncate(file, 0);
+    let third = w.hold();
+    w.release(second);
+    let old = read::stripe(&w.kv, stripe).unwrap().unwrap().unwrap();
+    let new = Arc::new(StripeMeta { osds: [OsdId(9)].into_iter().collect(), ..(*old).clone() });
+    assert_eq!(w.serve(Command::SwapStripe { old, new }), Reply::Swapped { swapped: true });
+    assert_eq!(read::stripes_live(&w.kv, &[stripe]).unwrap().unwrap(), [true]);
+    w.release(first);
+    assert_eq!(w.retired(), [stripe], "the third backup does not need it");
+    w.release(third);
+}
+
+#[test]
+fn a_hold_keeps_old_shards_through_packing_and_compaction() {
+    let mut w = World::new();
+    let (small, inline, large) = (w.file(w.tree.root, "small"), w.file(w.tree.root, "inline"), w.file(w.tree.root, "large"));
+    w.write(small, 0, 100);
+    w.write_inline(inline, 0, 100);
+    w.write(large, 0, MIB);
+    w.scatter(large, 0, 128, 4096, 8192);
+    let pack = w.pack_of(&read::gather_staged(&w.kv, BOUNDS).unwrap().unwrap().unwrap());
+    w.run(Command::Pack(pack));
+    let gathered = read::gather_small(&w.kv, w.tree.id, w.now, None, BOUNDS).unwrap().unwrap().unwrap();
+    let (before, id) = (w.with_shards(), w.hold());
+    let pack = w.pack_of(&gathered);
+    assert_eq!((gathered.places.len(), w.run(Command::Pack(pack))), (2, Reply::Packed { moved: 1 }), "only the member of the pack moves");
+    assert!(w.compact(large, 0).is_some());
+    assert!(w.retired().is_empty() && before.iter().all(|stripe| w.with_shards().contains(stripe)));
+    w.release(id);
+    assert_eq!(w.retired().len(), 3);
+}

@@ -1,0 +1,165 @@
+//! The operator's commands for snapshots and backup holds. The workers in `work/retention` do the rest.
+
+use super::core::Core;
+use super::{OpenError, Service};
+use crate::image::Export;
+use crate::superblock::ClusterId;
+use holdfast_meta_core::format_level;
+use holdfast_meta_core::hold::{self, Hold};
+use holdfast_meta_core::snapshot::{self, Schedule, Snapshot, Totals};
+use holdfast_objstore_base::detach::Detach;
+use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_proto::BucketId;
+use holdfast_objstore_proto::meta::{Command, HoldChange, MetaError, MetaResult, Name, Reply, SnapshotChange, TimeNs};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// What snapshots and backups hold.
+#[derive(Debug, Clone, Default)]
+pub struct Protection {
+    pub totals: Totals,
+    /// The newest hold whose backup was completed.
+    pub newest_backup: Option<Hold>,
+}
+
+fn nanos(duration: Duration) -> TimeNs {
+    TimeNs::try_from(duration.as_nanos()).unwrap_or(TimeNs::MAX)
+}
+
+impl Service {
+    /// The snapshot contains every operation that had completed when this was called. `Exists` if the name is taken.
+    pub async fn create_snapshot(&self, bucket: &Name, name: Name) -> MetaResult<Snapshot> {
+        self.core.clone().create_snapshot(self.core.bucket(bucket)?.id, name, None).await
+    }
+
+    /// Works on a full cluster. The space returns in the background.
+    pub async fn delete_snapshot(&self, bucket: &Name, name: &[u8]) -> MetaResult<()> {
+        self.core.delete_snapshot(&self.core.snapshot_named(self.core.bucket(bucket)?.id, name)?).await
+    }
+
+    /// Newest first.
+    pub fn snapshots(&self, bucket: &Name) -> MetaResult<Vec<Snapshot>> {
+        let bucket = self.core.bucket(bucket)?.id;
+        self.read(|kv| snapshot::list(kv, bucket, u64::MAX, usize::MAX))
+    }
+
+    /// The data bytes that deleting only this snapshot would free. It reads the rows that changed before the next snapshot.
+    pub async fn snapshot_bytes(&self, snapshot: &Snapshot) -> MetaResult<u64> {
+        let (mut sum, mut cursor) = (0, None);
+        loop {
+            let (bytes, next) = self.read(|kv| snapshot::unique_bytes(kv, snapshot, cursor.take()))?;
+            (sum, cursor) = (sum + bytes, next);
+            tokio::task::yield_now().await;
+            if cursor.is_none() {
+                return Ok(sum);
+            }
+        }
+    }
+
+    /// Sets the schedule with this interval, or removes it if there is no `keep`.
+    pub async fn schedule_snapshots(&self, bucket: &Name, every: Duration, keep: Option<Duration>) -> MetaResult<()> {
+        let change = SnapshotChange::Schedule { bucket: self.core.bucket(bucket)?.id, every_ns: nanos(every), keep_ns: keep.map(nanos) };
+        self.core.protect(Command::Snapshot(change)).await?;
+        self.core.work.retention.schedules.notify();
+        Ok(())
+    }
+
+    pub fn snapshot_schedules(&self, bucket: &Name) -> MetaResult<Vec<Schedule>> {
+        let bucket = self.core.bucket(bucket)?.id;
+        Ok(self.read(|kv| snapshot::schedules(kv))?.into_iter().filter(|schedule| schedule.bucket == bucket).collect())
+    }
+
+    /// Captures a backup, and holds its data for `keep` unless that is zero. The caller runs one backup at a time.
+    /// A hold that `gives_way` ends early when space is short, and is left out below format level 3.
+    pub async fn back_up(&self, cluster: ClusterId, keep: Duration, gives_way: bool) -> Result<(Export, Option<Hold>), OpenError> {
+        if keep.is_zero() || (gives_way && self.core.check_level_3().is_err()) {
+            return Ok((self.export(cluster).await?, None));
+        }
+        self.confirm().await?;
+        // The caller of an unsealed hold has failed.
+        for unsealed in self.holds()?.into_iter().filter(|hold| hold.end.is_none()) {
+            self.change_hold(HoldChange::Seal { id: unsealed.id }).await?;
+        }
+        let id = match self.core.protect(Command::Hold(HoldChange::Begin { keep_ns: nanos(keep), gives_way })).await? {
+            Reply::Hold(id) => id,
+            other => return Err(MetaError::Failed(format!("a hold was answered with {other:?}")).into()),
+        };
+        let export = self.export(cluster).await;
+        match self.change_hold(if export.is_ok() { HoldChange::Seal { id } } else { HoldChange::Release { id } }).await {
+            // It has already expired or given way.
+            Ok(()) | Err(MetaError::NotFound) => {}
+            Err(error) => return Err(error.into()),
+        }
+        let holds = self.core.view_applied(|kv| hold::holds(kv).map(Ok))?;
+        Ok((export?, holds.into_iter().find(|hold| hold.id == id && !hold.is_released)))
+    }
+
+    /// `NotFound` if the hold has ended.
+    pub async fn change_hold(&self, change: HoldChange) -> MetaResult<()> {
+        self.core.protect(Command::Hold(change)).await?;
+        if matches!(change, HoldChange::Complete { .. }) {
+            super::work::retention::forget_warning(&self.core);
+        }
+        Ok(())
+    }
+
+    /// Newest first.
+    pub fn holds(&self) -> MetaResult<Vec<Hold>> {
+        Ok(self.read(|kv| hold::holds(kv))?.into_iter().filter(|hold| !hold.is_released).collect())
+    }
+
+    /// From the applied state, so it also answers on a follower.
+    pub fn protection(&self) -> Protection {
+        let read = self.core.state.view(|kv| Ok(Protection { totals: snapshot::totals(kv)?, newest_backup: hold::newest_complete(kv)? }));
+        read.unwrap_or_default()
+    }
+
+    /// Whether a backup hold would free space for a write that finds none.
+    pub fn has_yielding_holds(&self) -> bool {
+        self.core.work.retention.can_give_way()
+    }
+}
+
+impl Core {
+    /// A log below level 3 must never contain these commands.
+    fn check_level_3(&self) -> MetaResult<()> {
+        if self.view_applied(|kv| format_level(kv).map(Ok))? < FormatLevel::V3 { Err(MetaError::NeedsUpgrade) } else { Ok(()) }
+    }
+
+    async fn protect(&self, command: Command) -> MetaResult<Reply> {
+        self.check_level_3()?;
+        let reply = self.propose_own(command).await;
+        self.work.retention.changed();
+        reply
+    }
+
+    pub(super) fn snapshot_named(&self, bucket: BucketId, name: &[u8]) -> MetaResult<Snapshot> {
+        self.view(|kv| Ok(snapshot::by_name(kv, bucket, name)?.ok_or(MetaError::NotFound)))
+    }
+
+    pub(super) async fn create_snapshot(
+        self: Arc<Self>,
+        bucket: BucketId,
+        name: Name,
+        scheduled: Option<(TimeNs, i64)>,
+    ) -> MetaResult<Snapshot> {
+        self.check_level_3()?;
+        if !self.may_grow() {
+            return Err(MetaError::NoSpace);
+        }
+        // Detached, because the bucket must stay frozen until the command has an outcome.
+        let runtime = self.runtime.clone();
+        let create = async move {
+            let _frozen = self.freeze(bucket).await?;
+            self.propose_own(Command::Snapshot(SnapshotChange::Create { bucket, name: name.clone(), scheduled })).await?;
+            self.view_applied(|kv| Ok(snapshot::by_name(kv, bucket, &name)?.ok_or(MetaError::NotFound)))
+        };
+        Detach::begin(&runtime, create).await
+    }
+
+    pub(super) async fn delete_snapshot(self: &Arc<Self>, snapshot: &Snapshot) -> MetaResult<()> {
+        self.protect(Command::Snapshot(SnapshotChange::Delete { bucket: snapshot.bucket, name: snapshot.name.clone() })).await?;
+        self.recall_snapshot(snapshot.tag());
+        Ok(())
+    }
+}

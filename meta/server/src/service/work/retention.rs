@@ -1,0 +1,218 @@
+//! Two workers. The scheduler takes and expires scheduled snapshots. The purger ends backup holds, and frees what deleted snapshots
+//! and released holds kept. They are separate because a snapshot can wait for a mount, and space must return meanwhile.
+
+use super::super::core::Core;
+use super::{Backoff, PackStore, Signal};
+use holdfast_meta_core::hold::{self, Hold};
+use holdfast_meta_core::read;
+use holdfast_meta_core::snapshot::{self, Schedule};
+use holdfast_objstore_base::date;
+use holdfast_objstore_base::units::format_duration;
+use holdfast_objstore_proto::meta::{Command, HoldChange, MetaError, MetaResult, Reply, SnapshotChange, TimeNs};
+use parking_lot::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The longest sleep towards a time on the wall clock, which can be corrected meanwhile.
+const CLOCK_CHECK: Duration = Duration::from_secs(30);
+/// How often the free space is checked while a hold could give way.
+const SPACE_CHECK: Duration = Duration::from_millis(250);
+/// Default holds give way when less than one part of this many is free. That is before rewriting gets urgent.
+const FREE_PARTS: u64 = 10;
+/// The same while a write waits for space, which it can lack on one OSD.
+const STARVING_PARTS: u64 = 4;
+/// The time that the space of one hold gets to return before the next hold gives way.
+const RETURN_WAIT: Duration = Duration::from_secs(1);
+const GAVE_WAY: &str = "a metadata backup no longer holds its data, because the cluster was running out of space";
+
+#[derive(Default)]
+pub(crate) struct Retention {
+    pub schedules: Signal,
+    purge: Signal,
+    purging: AtomicBool,
+    can_give_way: AtomicBool,
+    /// A write is waiting for space.
+    starving: AtomicBool,
+    gave_way: Mutex<Option<Instant>>,
+    store: OnceLock<Weak<dyn PackStore>>,
+}
+
+impl Retention {
+    pub(super) fn attach(&self, store: &Arc<dyn PackStore>) {
+        self.store.get_or_init(|| Arc::downgrade(store));
+    }
+
+    /// A snapshot or a hold has changed.
+    pub fn changed(&self) {
+        self.purging.store(true, Ordering::Relaxed);
+        self.purge.notify();
+    }
+
+    pub fn is_purging(&self) -> bool {
+        self.purging.load(Ordering::Relaxed)
+    }
+
+    pub fn can_give_way(&self) -> bool {
+        self.can_give_way.load(Ordering::Relaxed)
+    }
+
+    pub fn hurry(&self) {
+        if self.can_give_way() {
+            self.starving.store(true, Ordering::Relaxed);
+            self.purge.notify();
+        }
+    }
+
+    fn is_short(&self) -> bool {
+        let room = self.store.get().and_then(Weak::upgrade).map(|store| store.room());
+        let starving = self.starving.swap(false, Ordering::Relaxed);
+        // A store without reachable OSDs reports no space at all.
+        room.is_some_and(|room| room.free < room.total / if starving { STARVING_PARTS } else { FREE_PARTS } && (starving || room.own > 0))
+    }
+}
+
+pub(super) async fn schedule(core: Arc<Core>) {
+    repeat(&core, "scheduler", &core.work.retention.schedules, || run_schedules(&core)).await;
+}
+
+pub(super) async fn purge(core: Arc<Core>, predecessors: u64) {
+    repeat(&core, "purger", &core.work.retention.purge, || run_purges(&core, predecessors)).await;
+}
+
+/// Runs `round` after each signal, and after the pause that it returns.
+async fn repeat<F: Future<Output = MetaResult<Option<Duration>>>>(core: &Core, name: &'static str, signal: &Signal, round: impl Fn() -> F) {
+    let mut backoff = Backoff::new();
+    loop {
+        let pause = match core.work.or_stop(round()).await {
+            None | Some(Err(MetaError::Failed(_))) => return,
+            Some(Ok(pause)) => {
+                backoff = Backoff::new();
+                pause
+            }
+            Some(Err(error)) => {
+                if error != MetaError::NotLeader {
+                    core.work.note_error(name, &error);
+                    tracing::warn!(%error, "the {name} of snapshots failed; trying again later");
+                }
+                Some(backoff.next())
+            }
+        };
+        let wait = async {
+            match pause {
+                Some(pause) => drop(tokio::time::timeout(pause, signal.notified()).await),
+                None => signal.notified().await,
+            }
+        };
+        if !core.work.unless_stopped(wait).await {
+            return;
+        }
+    }
+}
+
+fn now(core: &Core) -> TimeNs {
+    TimeNs::try_from(core.clock.wall_ns()).unwrap_or(TimeNs::MAX)
+}
+
+fn pause_of(nanos: TimeNs) -> Duration {
+    Duration::from_nanos(nanos.max(0).unsigned_abs()).clamp(Duration::from_millis(1), CLOCK_CHECK)
+}
+
+async fn run_schedules(core: &Arc<Core>) -> MetaResult<Option<Duration>> {
+    let (schedules, mut failed) = (core.view_applied(|kv| snapshot::schedules(kv).map(Ok))?, Ok(()));
+    let started = now(core);
+    for schedule in &schedules {
+        match run_schedule(core, schedule).await {
+            // The operator has removed the schedule or a snapshot meanwhile.
+            Ok(()) | Err(MetaError::NotFound | MetaError::NoSuchBucket) => {}
+            Err(error) => failed = Err(error),
+        }
+    }
+    let next = schedules.iter().map(|schedule| (started - started % schedule.every_ns).saturating_add(schedule.every_ns)).min();
+    failed.map(|()| next.map(|next| pause_of(next - now(core))))
+}
+
+async fn run_schedule(core: &Arc<Core>, schedule: &Schedule) -> MetaResult<()> {
+    let (time, every) = (now(core), schedule.every_ns);
+    let Some(interval) = schedule.due(time) else { return Ok(()) };
+    let name = format!("{}-{}", format_duration(Duration::from_nanos(every.unsigned_abs())), date::compact(time.unsigned_abs()));
+    let created = core.clone().create_snapshot(schedule.bucket, name.into(), Some((every, interval))).await;
+    // The start of the next interval, so that a snapshot which was taken a moment late does not stay for a whole further one.
+    let horizon = (time - time % every).saturating_add(every);
+    for expired in core.view(|kv| snapshot::expired(kv, schedule, horizon).map(Ok))? {
+        core.delete_snapshot(&expired).await?;
+    }
+    created.map(|_| _ = core.metrics.scheduled_snapshots.inc())
+}
+
+/// `predecessors`: the last hold that an earlier service began. Nobody else will seal it.
+async fn run_purges(core: &Arc<Core>, predecessors: u64) -> MetaResult<Option<Duration>> {
+    let retention = &core.work.retention;
+    let mut pause = end_holds(core, predecessors).await?;
+    let (has_deleted, has_released) = core.view_applied(|kv| Ok(Ok((snapshot::first_deleted(kv)?.is_some(), hold::has_released(kv)?))))?;
+    retention.purging.store(has_deleted || has_released, Ordering::Relaxed);
+    let steps = [(has_released, Command::Hold(HoldChange::Purge)), (has_deleted, Command::Snapshot(SnapshotChange::Purge))];
+    for (_, step) in steps.into_iter().filter(|(is_needed, _)| *is_needed) {
+        purge_some(core, step).await?;
+        if retention.gave_way.lock().is_some_and(|at| at.elapsed() < RETURN_WAIT) {
+            core.work.hurry();
+        }
+        pause = Some(Duration::ZERO);
+    }
+    Ok(pause)
+}
+
+/// A bounded number of steps, so that a large snapshot does not keep a hold from giving way.
+async fn purge_some(core: &Core, step: Command) -> MetaResult<()> {
+    const STEPS_MAX: usize = 64;
+    for _ in 0..STEPS_MAX {
+        drop(core.state.room().await);
+        let reply = core.propose_own(step.clone()).await?;
+        core.metrics.purge_steps.inc();
+        core.work.stripes.notify();
+        if reply != (Reply::Reaped { done: false }) {
+            break;
+        }
+    }
+    Ok(())
+}
+
+async fn change_hold(core: &Core, change: HoldChange) -> MetaResult<()> {
+    match core.propose_own(Command::Hold(change)).await {
+        Ok(_) | Err(MetaError::NotFound) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Releases the expired holds, and the oldest default hold if space is short. Returns when to look again.
+async fn end_holds(core: &Core, predecessors: u64) -> MetaResult<Option<Duration>> {
+    let (retention, time) = (&core.work.retention, now(core));
+    let (all, stats) = (core.view_applied(|kv| hold::holds(kv).map(Ok))?, core.view_applied(|kv| read::stats(kv))?);
+    let (expired, held): (Vec<Hold>, Vec<Hold>) = all.iter().filter(|hold| !hold.is_released).partition(|hold| hold.expires <= time);
+    for hold in &expired {
+        change_hold(core, HoldChange::Release { id: hold.id }).await?;
+    }
+    for hold in held.iter().filter(|hold| hold.end.is_none() && hold.id <= predecessors) {
+        change_hold(core, HoldChange::Seal { id: hold.id }).await?;
+    }
+    let oldest = held.iter().rfind(|hold| hold.gives_way);
+    // A hold also keeps partly overwritten stripes from being rewritten.
+    let helps = held.iter().any(|hold| hold.gives_way && hold.bytes > 0) || super::worn::worth(&stats) > 0;
+    retention.can_give_way.store(oldest.is_some() && helps, Ordering::Relaxed);
+    let is_settled = held.len() == all.len() && retention.gave_way.lock().is_none_or(|at| at.elapsed() >= RETURN_WAIT);
+    if let Some(oldest) = oldest.filter(|_| retention.is_short() && helps && is_settled) {
+        change_hold(core, HoldChange::Release { id: oldest.id }).await?;
+        *retention.gave_way.lock() = (oldest.bytes > 0).then(Instant::now);
+        let note = format!("{GAVE_WAY} (it was taken at {}); free some space and take a new one", date::iso(oldest.created.unsigned_abs()));
+        tracing::warn!("{note}");
+        forget_warning(core);
+        core.notes.lock().push(note);
+    }
+    let expiry = held.iter().map(|hold| pause_of(hold.expires - time)).min();
+    Ok(expiry.map(|expiry| if oldest.is_some() { expiry.min(SPACE_CHECK) } else { expiry }))
+}
+
+pub(crate) fn forget_warning(core: &Core) {
+    core.notes.lock().retain(|note| !note.starts_with(GAVE_WAY));
+}

@@ -1,0 +1,117 @@
+"""Metadata backups hold the data that they refer to."""
+import json
+import os
+import pathlib
+import random
+import shutil
+
+import pytest
+
+from cluster import HOLDFAST, Cluster, run, wait_for
+
+pytestmark = pytest.mark.root
+
+MIB = 1 << 20
+
+
+def meta(c, *args, **kw):
+    return run(HOLDFAST, "admin", "meta", *args, "--data", c.data, **kw)
+
+
+def holds(c):
+    return json.loads(meta(c, "holds", "--json").stdout)
+
+
+def contents(root):
+    return {path.name: path.read_bytes() for path in pathlib.Path(root).iterdir()}
+
+
+def fill(c, name, mib):
+    return run("dd", "if=/dev/zero", f"of={c.path(name)}", "bs=1M", f"count={mib}", "conv=fsync", check=False).returncode
+
+
+def test_a_backup_restores_every_file_after_deletes_rewriting_and_moved_shards(work):
+    c, backup, rng = Cluster(work, osds=5, code="2+1", s3=False).start(), f"{work}/backup", random.Random(1)
+    try:
+        for n in range(100):
+            pathlib.Path(c.path(f"small{n}")).write_bytes(rng.randbytes(3000))
+        for n in range(8):
+            pathlib.Path(c.path(f"large{n}")).write_bytes(rng.randbytes(MIB))
+        c.sync()
+        with open(c.path("large0"), "r+b", buffering=0) as scattered:
+            for block in range(0, 256, 2):
+                os.pwrite(scattered.fileno(), rng.randbytes(4096), block * 4096)
+        c.sync()
+        assert "hold 1 keeps its data" in meta(c, "backup", backup).stdout
+        wanted = contents(c.mnt)
+
+        wait_for("packing and compaction", lambda: c.metrics()["holdfast_meta_compacted_chunks_total"] > 0
+                 and c.status()["metadata"]["packs"]["staged"] == 0)
+        pathlib.Path(c.path("large1")).write_bytes(b"overwritten")
+        for name in wanted:
+            os.unlink(c.path(name))
+        c.sync()
+        wait_for("the hold", lambda: c.status()["backups"]["held_bytes"] >= 8 * MIB and c.status()["debt"]["deleting"] == 0)
+        # Some stripes have a shard on both, and then keep too few in their old places.
+        for osd in (0, 1):
+            run(HOLDFAST, "admin", "osd", "drain", osd, "--data", c.data)
+            wait_for("the drain", lambda osd=osd: c.status()["osds"][osd]["state"] == "drained")
+        wait_for("the old shards to go", lambda: all(osd["live"] == 0 for osd in c.status()["osds"][:2]))
+        shutil.rmtree(f"{c.data}/osd.2")
+        c.restart()
+        run(HOLDFAST, "admin", "osd", "replace", 2, "--data", c.data)
+        wait_for("the rebuild", lambda: c.status()["osds"][2]["state"] == "up")
+        assert "holds all data of the backup" in meta(c, "restore", backup, "--dry-run").stdout
+
+        c.stop()
+        assert "restored" not in meta(c, "restore", backup, "--dry-run").stdout
+        meta(c, "restore", backup, "--yes")
+        c.start()
+        meta(c, "confirm")
+        run(HOLDFAST, "admin", "scrub", "--deep", "--data", c.data)
+        assert contents(c.mnt) == wanted
+        meta(c, "check")
+    finally:
+        c.destroy()
+
+
+def test_a_default_hold_gives_way_and_an_explicit_one_stays_until_it_is_released(work):
+    c, backup = Cluster(work, osds=1, s3=False, options=["--capacity", "256M"]).start(), f"{work}/backup"
+    try:
+        mib = c.status()["space"]["usable_free"] * 2 // 3 // MIB
+        assert fill(c, "first", mib) == 0
+        meta(c, "backup", backup)
+        assert c.status()["backups"]["newest_ns"] == holds(c)[0]["created_ns"]
+        os.unlink(c.path("first"))
+        wait_for("the hold", lambda: c.status()["backups"]["held_bytes"] == mib * MIB)
+        assert fill(c, "second", mib) == 0
+        assert holds(c) == [] and any("no longer holds its data" in warning for warning in c.status()["warnings"])
+        assert "may be unreadable" in meta(c, "restore", backup, "--dry-run").stdout
+
+        meta(c, "backup", backup, "--keep", "1h")
+        os.unlink(c.path("second"))
+        assert fill(c, "third", mib) != 0
+        assert any(warning.startswith("metadata backups hold") for warning in c.status()["warnings"])
+        meta(c, "release", holds(c)[0]["id"])
+        wait_for("free space", lambda: c.status()["space"]["state"] == "ok")
+        assert "does not hold" in meta(c, "backup", backup, "--keep", "0").stdout and holds(c) == []
+    finally:
+        c.destroy()
+
+
+def test_scheduled_backups_are_pruned_and_their_holds_expire(work):
+    directory = pathlib.Path(work, "backups")
+    options = ["--meta-backup-dir", str(directory), "--meta-backup-every", "1s", "--meta-backup-keep", "2s"]
+    c = Cluster(work, osds=1, s3=False, mount=False, options=options)
+    assert "not an existing directory" in run(*c.command(), check=False).stderr
+    directory.mkdir()
+    (directory / "mine.meta").touch()
+    c.start()
+    try:
+        wait_for("six backups", lambda: any(hold["id"] >= 6 for hold in holds(c)))
+        assert min(hold["id"] for hold in holds(c)) > 1
+    finally:
+        c.destroy()
+    backups = sorted(directory.glob("holdfast-*.meta"))
+    assert 2 <= len(backups) <= 4 and (directory / "mine.meta").exists()
+    run(HOLDFAST, "dump", backups[-1])
