@@ -92,6 +92,7 @@ pub(crate) fn delete(tx: &mut Tx, ctx: Ctx, name: &Name) -> Done<Reply> {
     if !is_empty(tx, id, &record)? {
         return Err(MetaError::BucketNotEmpty.into());
     }
+    crate::snapshot::bucket_deleted(tx, id)?;
     let root = dir::open(tx, record.root)?;
     crate::codes::stop_following(tx, name)?;
     crate::reencoding::bucket_deleted(tx, id)?;

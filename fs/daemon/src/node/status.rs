@@ -160,6 +160,9 @@ pub async fn cluster_wide(r: &LocalNode) -> Value {
     });
     merge(&mut document, fields);
     merge(&mut document, namespace(&meta));
+    if let Some(leading) = &leading {
+        super::protection::add_status(&mut document, leading.service.protection());
+    }
     mark_reencodings(&mut document, &meta, leading.as_ref().and_then(|leading| leading.service.pending_reencodings().ok()));
     weak_codes::add_warnings(&mut document, &*r.mode, &meta.buckets);
     add_local_health(&mut document, r, &meta, own_health);
