@@ -47,7 +47,8 @@ impl Shared {
             return None;
         }
         let fits = self.objects.fitting(bucket.code, stripe.len)?;
-        if !bucket.is_changed {
+        // Restored metadata may know a change that the operator has since replaced.
+        if !bucket.is_changed || self.records.may_be_old() {
             return improves(fits, stripe.code).then_some(fits);
         }
         let has_space = || {

@@ -40,7 +40,6 @@ async fn set_code(mut client: Client, name: String, code: Code, yes: bool) -> an
     }
     let said = client.cluster(ClusterCommand::Set(Setting::BucketCode { bucket: name.clone(), code })).await?;
     println!("{}", super::status::text(&said));
-    println!("take a new metadata backup when that has finished: older backups cannot find re-encoded data");
     if let Some(warning) = bucket(&client.status().await.unwrap_or_default(), &name)["warning"].as_str() {
         eprintln!("warning: {warning}");
     }
