@@ -88,6 +88,20 @@ def test_a_mount_writes_the_new_code_at_once(cluster):
     assert cluster.status()["repair"]["reencoded_stripes"] == 0
 
 
+def test_a_backup_from_before_the_change_still_restores(site):
+    c, backup = site.adopt(Cluster(site.work, mount=False)).start(), site.work / "backup"
+    fill(c, "home")
+    cli(c, "admin", "meta", "backup", backup)
+    cli(c, "fs", "set", "home", "--code", "2+3")
+    wait_for("the re-encoding", lambda: is_finished(c.status()))
+    wait_for("the old shards to go", lambda: c.metrics()["holdfast_repair_dropped_shards_total"] >= 12)
+    c.stop()
+    cli(c, "admin", "meta", "restore", backup, "--yes")
+    cli(c.start(), "admin", "meta", "confirm")
+    cli(c, "admin", "scrub", "--deep")
+    check(c, "home")
+
+
 def test_a_grown_cluster_spreads_its_old_data(site):
     a = site.node("a", "--init").start()
     for number in range(20):
