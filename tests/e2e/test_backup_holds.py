@@ -75,6 +75,28 @@ def test_a_backup_restores_every_file_after_deletes_rewriting_and_moved_shards(w
         c.destroy()
 
 
+def test_confirming_waits_for_an_osd_that_may_have_the_moved_shards(work):
+    c, backup = Cluster(work, osds=4, code="2+1", s3=False).start(), f"{work}/backup"
+    try:
+        for n in range(24):
+            pathlib.Path(c.path(f"file{n}")).write_bytes(os.urandom(MIB))
+        c.sync()
+        meta(c, "backup", backup, "--keep", "0")
+        # Without a hold, the shards leave their recorded places for good. The search cannot tell that from a move.
+        for n in range(24):
+            os.unlink(c.path(f"file{n}"))
+        c.sync()
+        wait_for("the shards to go", lambda: all(osd["live"] < MIB for osd in c.status()["osds"]))
+        c.stop()
+        meta(c, "restore", backup, "--yes")
+        shutil.rmtree(f"{c.data}/osd.3")
+        c.start()
+        assert "nothing was confirmed" in meta(c, "confirm", check=False).stderr
+        assert "confirmed: " in meta(c, "confirm", "--force").stdout
+    finally:
+        c.destroy()
+
+
 def test_a_default_hold_gives_way_and_an_explicit_one_stays_until_it_is_released(work):
     c, backup = Cluster(work, osds=1, s3=False, options=["--capacity", "256M"]).start(), f"{work}/backup"
     try:

@@ -138,6 +138,17 @@ def test_a_flat_bucket_is_read_through_a_mount_and_restored_by_prefix(cluster):
     assert (head["ETag"], head["ContentType"]) == (etag, "image/png")
 
 
+def test_a_restore_does_not_revive_the_headers_of_overwritten_data(cluster):
+    s3 = cluster.s3()
+    s3.put_object(Bucket="home", Key="file", Body=b"old", ContentEncoding="gzip", Metadata={"md5": "old"})
+    pathlib.Path(cluster.path("file")).write_text("plain")
+    snapshot(cluster, "create", "home", "s")
+    os.unlink(cluster.path("file"))
+    snapshot(cluster, "restore", "home", "s")
+    got = s3.get_object(Bucket="home", Key="file")
+    assert (got["Body"].read(), got.get("ContentEncoding"), "md5" in got["Metadata"]) == (b"plain", None, False)
+
+
 def test_a_full_cluster_names_its_snapshots_and_deletes_them(work):
     c = Cluster(work, osds=1, s3=False, options=["--capacity", "256M"]).start()
     try:

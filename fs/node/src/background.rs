@@ -99,8 +99,8 @@ impl Background {
             let (service, objects, repair) = (self.service.clone(), self.packs.objects.clone(), self.repair.clone());
             *self.locating.lock() = Some(tokio::spawn(async move {
                 match crate::locate_shards(&service, &objects).await {
-                    Ok(0) => {}
-                    Ok(stripes) => {
+                    Ok(crate::Located { corrected: 0, .. }) => {}
+                    Ok(crate::Located { corrected: stripes, .. }) => {
                         tracing::info!(stripes, "found shards that had moved since the metadata was saved");
                         repair.look_at_all();
                     }

@@ -37,7 +37,7 @@ pub use holdfast_meta_manager::{
 };
 pub use holdfast_objstore_proto::meta::HOME;
 pub use home::ensure_home;
-pub use locate::locate_shards;
+pub use locate::{Located, locate_shards};
 pub use machine::{LocalOsd, Machine};
 pub use node::{Leader, LevelStep, Node, NodeDeps, To};
 pub use packs::Packs;

@@ -99,6 +99,11 @@ pub(crate) fn is_covered(kv: &(impl KvRead + ?Sized), stripe: StripeId) -> Resul
     newest(kv, u64::MAX, |_| true)?.map_or(Ok(false), |hold| hold.covers(kv, stripe))
 }
 
+/// No hold covers this stripe id or a later one. `None` without holds, and while one is not sealed.
+pub(crate) fn covered_end(kv: &(impl KvRead + ?Sized)) -> Result<Option<StripeId>, StateError> {
+    Ok(newest(kv, u64::MAX, |_| true)?.and_then(|hold| hold.end))
+}
+
 /// A stripe with shards comes into use.
 pub(crate) fn stripe_entered(tx: &mut Tx, stripe: StripeId) -> Result<(), StateError> {
     if tx.totals()?.holds > 0

@@ -33,7 +33,7 @@ pub async fn run(command: AdminMeta) -> anyhow::Result<()> {
         AdminMeta::Release { ids, all, data } => release(ids, all, &data).await,
         AdminMeta::Snapshot { data } => snapshot(&data).await,
         AdminMeta::Check { data, json } => check(&data, json).await,
-        AdminMeta::Confirm { data } => confirm(&data).await,
+        AdminMeta::Confirm { force, data } => confirm(&data, force).await,
         AdminMeta::Restore { file, data, dry_run: true, .. } if let Ok(client) = Client::by_data(&data).await => {
             report_losses(file, &data, client).await
         }
@@ -58,7 +58,9 @@ async fn backup(file: &Path, keep: Option<Duration>, data: &Path) -> anyhow::Res
         when(about["wall_ns"].as_u64().unwrap_or(0))
     );
     match (about["expires_ns"].is_null(), keep) {
-        (true, None) => println!("the cluster does not hold its data; that needs free space and format level 3 (`holdfast admin upgrade`)"),
+        (true, None) => {
+            println!("the cluster does not hold its data; that needs a healthy cluster at format level 3 (`holdfast admin upgrade`)")
+        }
         (true, Some(_)) => println!("the cluster does not hold its data"),
         (false, None) => println!("hold {} keeps its data until {}, unless space gets short", about["hold"], time(&about["expires_ns"])),
         (false, Some(_)) => println!("hold {} keeps its data until {}", about["hold"], time(&about["expires_ns"])),
@@ -302,8 +304,8 @@ async fn snapshot(data: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn confirm(data: &Path) -> anyhow::Result<()> {
-    let said = Client::by_data(data).await?.meta("confirm", 0).await?.0;
+async fn confirm(data: &Path, force: bool) -> anyhow::Result<()> {
+    let said = Client::by_data(data).await?.meta("confirm", u64::from(force)).await?.0;
     println!(
         "{}",
         match said["was_open"].as_bool() {

@@ -52,6 +52,7 @@ pub type Answer = Result<(Value, Vec<u8>), String>;
 impl Images {
     /// One request: `backup`, `more` of it, `check`, `unreadable`, `snapshot`, `upgrade`, or `confirm` a restore.
     /// `backup-keep` starts a backup that holds its data for `id` seconds. `backup-done` and `release` take the id of a hold.
+    /// `confirm` is forced if `id` is 1.
     pub async fn ask(self: &Arc<Self>, node: &LocalNode, action: &str, id: u64) -> Answer {
         match action {
             "backup" => self.begin(node, None).await,
@@ -62,7 +63,7 @@ impl Images {
             "more" => self.more(id).await,
             "check" => check(node).await,
             "unreadable" => unreadable(node).await,
-            "confirm" => confirm(node).await,
+            "confirm" => confirm(node, id == 1).await,
             "snapshot" => snapshot(node).await,
             "upgrade" => upgrade(node).await,
             other => Err(format!("{other}: this version does not support the request")),
@@ -201,11 +202,18 @@ async fn upgrade(node: &LocalNode) -> Answer {
     Ok((json!({ "previous_format_level": previous.0, "format_level": node.storage.layout.level.get().0 }), Vec::new()))
 }
 
-async fn confirm(node: &LocalNode) -> Answer {
+async fn confirm(node: &LocalNode, force: bool) -> Answer {
     if node.storage.unconfirmed.load(std::sync::atomic::Ordering::Acquire) {
         let leading = node.mode.leading()?;
         let located = node.data.spawn(async move { locate_shards(&leading.service, &leading.objects).await });
-        located.await.map_err(|e| format!("the data thread ended: {e}"))?.map_err(|e| format!("nothing was confirmed: {e}"))?;
+        let located = located.await.map_err(|e| format!("the data thread ended: {e}"))?;
+        let in_doubt = located.map_err(|e| format!("nothing was confirmed: {e}"))?.in_doubt;
+        if in_doubt > 0 && !force {
+            return Err(format!(
+                "nothing was confirmed: {in_doubt} stripes may have moved to OSDs that are down or not in the cluster. \
+                 Bring those OSDs back, or pass --force to give up their data"
+            ));
+        }
     }
     if node.mode.member().is_some() {
         node.mode.leading()?.service.set_unconfirmed(false).await.map_err(|e| e.to_string())?;

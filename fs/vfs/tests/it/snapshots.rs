@@ -275,3 +275,14 @@ async fn two_mounts_and_s3_agree_with_their_snapshots_through_restores_and_delet
     }
     assert!(restores > 5, "{restores}");
 }
+
+#[tokio::test]
+async fn a_restore_keeps_an_unchanged_file_with_its_other_names() {
+    let rig = Rig::new().await;
+    let mount = rig.mount().await;
+    let (dir, file) = (mount.mkdir(ROOT, "dir").await, mount.file("outside").await);
+    mount.link(file.0, dir, name("inside")).await.unwrap();
+    rig.snapshot("s").await;
+    assert_eq!(rig.restore("s", "dir").await.1, RestoreCounts { unchanged: 1, ..Default::default() });
+    assert_eq!(mount.at("dir/inside").await, Some(file.0));
+}

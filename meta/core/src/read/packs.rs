@@ -15,6 +15,8 @@ const DAY_NS: TimeNs = 86_400 * 1_000_000_000;
 
 /// Records one gathering looks at beyond those it takes.
 const VISITS_MAX: usize = 16_384;
+/// After this many small stripes that a backup holds, a gathering skips to those that are newer than the backup.
+const HELD_MAX: usize = 1024;
 
 /// A stripe to copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -231,23 +233,29 @@ pub fn gather_small(
     let mut g = Gathering::new(kv, bounds);
     let list = keys::small_all(bucket);
     let end = keys::end_of(&list);
-    visit_to(kv, &behind(after, list, |id| keys::small(bucket, id)), &end, |k, v| {
-        let (_, id) = keys::parse_small(k).ok_or_else(other_form)?;
-        g.last = id;
-        // A stripe that was stamped by a clock far ahead would otherwise never get old.
-        if !(1..=DAY_NS).contains(&decode::<Small>(v)?.since.saturating_sub(until)) {
-            let record = g.record(id)?;
-            if members(kv, id)?.is_empty() {
-                if !crate::hold::is_covered(kv, id)? {
+    let mut from = behind(after, list, |id| keys::small(bucket, id));
+    loop {
+        let mut held = 0;
+        visit_to(kv, &from, &end, |k, v| {
+            let (_, id) = keys::parse_small(k).ok_or_else(other_form)?;
+            g.last = id;
+            // A stripe that was stamped by a clock far ahead would otherwise never get old.
+            if !(1..=DAY_NS).contains(&decode::<Small>(v)?.since.saturating_sub(until)) {
+                let record = g.record(id)?;
+                if !members(kv, id)?.is_empty() {
+                    g.take_members(id)?;
+                } else if crate::hold::is_covered(kv, id)? {
+                    held += 1;
+                } else {
                     g.take(id, &record, Some((record.meta.clone(), 0)));
                 }
-            } else {
-                g.take_members(id)?;
             }
-        }
-        Ok(goes_on(g.is_full()))
-    })?;
-    g.finish()
+            Ok(goes_on(g.is_full() || held == HELD_MAX))
+        })?;
+        let next = if held == HELD_MAX { crate::hold::covered_end(kv)? } else { None };
+        let Some(next) = next.filter(|next| *next > g.last) else { return g.finish() };
+        from = keys::small(bucket, next);
+    }
 }
 
 /// Buckets that have small stripes.

@@ -2,6 +2,8 @@
 //!
 //! Reads everything, so it is for an operator after a loss, on a copy, not for a running service.
 
+mod kept;
+
 use crate::record::{Body, BucketRecord, Chunk, Dentry, Inode, Part, Piece, Pieces, StripeRecord, UploadRecord, decode, load};
 use crate::{KvRead, StateError, keys};
 use bytes::Bytes;
@@ -44,7 +46,7 @@ pub fn unreadable(kv: &dyn KvRead, lost: &dyn Fn(&StripeMeta) -> bool, max: usiz
             _ => {}
         }
     })?;
-    let mut found = Vec::new();
+    let mut found = [kept::snapshots(kv, &lost)?, kept::holds(kv, &lost)?].concat();
     for (file, mut dir, name) in names {
         let mut parts = vec![name];
         while let Some((parent, name)) = dirs.get(&dir).filter(|_| parts.len() <= dirs.len()) {

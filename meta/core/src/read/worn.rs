@@ -121,6 +121,8 @@ pub struct Life {
     pub live: u64,
     /// … of this many.
     pub len: u32,
+    /// A backup keeps the stripe for some time after it is rewritten.
+    pub has_hold: bool,
 }
 
 /// What lives of the stripes behind `after`, in about `looks_max` records, and where to go on, `None` at the end. A pack counts by what lives of
@@ -149,8 +151,8 @@ pub fn lives(kv: &dyn KvRead, after: Option<StripeId>, looks_max: usize) -> Resu
         }
         let members = members(kv, *id)?;
         let mut live = if members.is_empty() { record.live } else { 0 };
-        // Rewriting frees nothing while a snapshot or a backup keeps the stripe, so it counts as fully live.
-        let mut is_pinned = is_held(*id)? || (totals.holds > 0 && hold::is_covered(kv, *id)?);
+        // Rewriting frees nothing while a snapshot keeps the stripe, so it counts as fully live.
+        let mut is_pinned = is_held(*id)?;
         for (_, member) in &members {
             is_pinned |= is_held(member.stripe)?;
             let member: StripeRecord =
@@ -158,7 +160,8 @@ pub fn lives(kv: &dyn KvRead, after: Option<StripeId>, looks_max: usize) -> Resu
             live += member.live.min(member.meta.len as u64);
         }
         let live = if is_pinned { live.max(record.meta.len.into()) } else { live };
-        lives.push(Life { id: *id, bucket: record.bucket, live, len: record.meta.len });
+        let has_hold = totals.holds > 0 && hold::is_covered(kv, *id)?;
+        lives.push(Life { id: *id, bucket: record.bucket, live, len: record.meta.len, has_hold });
         looked += members.len();
         if looked >= 2 * looks_max {
             return Ok(Ok((lives, last)));

@@ -6,14 +6,15 @@ use super::view::View;
 use crate::apply::Ctx;
 use crate::fail::{Done, Fail, invalid, split};
 use crate::limits::{KEY_BYTES_MAX, LINKS_MAX, RANGE_CHUNKS_MAX, RANGE_EXTENTS_MAX};
-use crate::record::{Body, Dentry, Inode, Piece, encode};
+use crate::record::{Body, Dentry, Inode, Piece, decode, encode};
 use crate::stripes::{self, Net};
 use crate::tx::Tx;
 use crate::{KvRead, StateError, chunk, dir, ids, keys, orphan, publish, rules, xattr};
 use bytes::Bytes;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{
-    Bucket, InodeFlags, Kind, MetaError, MetaResult, Name, Reply, RestoreStep, RestoredName, SetXattr, Shape, SnapshotTag, Xattrs,
+    Bucket, InodeFlags, Kind, MetaError, MetaResult, Name, ObjectInfo, Reply, RestoreStep, RestoredName, SetXattr, Shape, SnapshotTag,
+    Xattrs,
 };
 
 /// An inode of a snapshot, without its map.
@@ -52,12 +53,12 @@ pub fn restorable(kv: &dyn KvRead, bucket: &Bucket, snapshot: &Snapshot, path: &
     Ok(found.map(|_| parts.into_iter().map(Bytes::copy_from_slice).collect()).ok_or_else(missing))
 }
 
-/// Whether two snapshots have the same version of a file. A file with several names never qualifies, so that all of them get one copy.
+/// Whether two snapshots have the same version of a file.
 pub fn is_unchanged(kv: &dyn KvRead, a: InodeId, b: InodeId) -> Result<MetaResult<bool>, StateError> {
     let original = |ino| SnapshotTag::of_inode(ino).map(|(_, ino)| ino);
     split(source(kv, a).and_then(|old| {
         let new = source(kv, b)?;
-        Ok(original(a) == original(b) && old.inode.nlink == 1 && (old.inode.change, old.info) == (new.inode.change, new.info))
+        Ok(original(a) == original(b) && (old.inode.change, old.info) == (new.inode.change, new.info))
     }))
 }
 
@@ -125,7 +126,10 @@ fn create(tx: &mut Tx, ctx: Ctx, ino: InodeId, parent: InodeId, source: &Source)
         other => (other.clone(), source.inode.size),
     };
     if let Some(info) = &source.info {
-        tx.put(keys::info(ino), info.clone());
+        // The copy counts as never rewritten, so it must not inherit the headers that a rewrite has hidden.
+        let info: ObjectInfo = decode(info)?;
+        let etag = info.etag.clone();
+        tx.put(keys::info(ino), encode(&ObjectInfo { etag, ..crate::object::with_etag(ino, &source.inode, Some(info)) }));
     }
     if !source.xattrs.0.is_empty() {
         tx.put(keys::xattrs(ino), encode(&source.xattrs));

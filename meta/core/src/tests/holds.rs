@@ -98,3 +98,17 @@ fn a_hold_keeps_old_shards_through_packing_and_compaction() {
     w.release(id);
     assert_eq!(w.retired().len(), 3);
 }
+
+#[test]
+fn lost_data_is_traced_to_the_snapshot_or_the_hold_that_keeps_it() {
+    let mut w = World::new();
+    let file = w.file(w.tree.root, "f");
+    w.write(file, 0, MIB);
+    let id = w.hold();
+    w.write(file, 0, MIB);
+    w.serve(Command::Snapshot(SnapshotChange::Create { bucket: w.tree.id, name: "s".into(), scheduled: None }));
+    w.truncate(file, 0);
+    let (found, _) = read::unreadable(&w.kv, &|_| true, 10).unwrap();
+    let found: Vec<_> = found.into_iter().map(|lost| (String::from_utf8(lost.path).unwrap(), lost.bytes)).collect();
+    assert_eq!(found, [(id.to_string(), 1 << 20), (".snapshots/s".to_string(), 1 << 20)]);
+}

@@ -26,6 +26,16 @@ fn nanos(duration: Duration) -> TimeNs {
     TimeNs::try_from(duration.as_nanos()).unwrap_or(TimeNs::MAX)
 }
 
+/// A backup matters most when the log is in trouble. It therefore goes on without an optional hold that fails or takes too long.
+async fn hold_step<T>(is_optional: bool, step: impl Future<Output = MetaResult<T>>) -> MetaResult<Option<T>> {
+    const WAIT_MAX: Duration = Duration::from_secs(10);
+    if !is_optional {
+        return step.await.map(Some);
+    }
+    let outcome = tokio::time::timeout(WAIT_MAX, step).await.unwrap_or_else(|_| Err(MetaError::Retry("the log does not commit".into())));
+    Ok(outcome.inspect_err(|error| tracing::warn!(%error, "a metadata backup does not hold its data")).ok())
+}
+
 impl Service {
     /// The snapshot contains every operation that had completed when this was called. `Exists` if the name is taken.
     pub async fn create_snapshot(&self, bucket: &Name, name: Name) -> MetaResult<Snapshot> {
@@ -70,28 +80,36 @@ impl Service {
     }
 
     /// Captures a backup, and holds its data for `keep` unless that is zero. The caller runs one backup at a time.
-    /// A hold that `gives_way` ends early when space is short, and is left out below format level 3.
+    /// A hold that `gives_way` ends early when space is short, and is left out if the metadata cannot record it.
     pub async fn back_up(&self, cluster: ClusterId, keep: Duration, gives_way: bool) -> Result<(Export, Option<Hold>), OpenError> {
         if keep.is_zero() || (gives_way && self.core.check_level_3().is_err()) {
             return Ok((self.export(cluster).await?, None));
         }
+        let Some(id) = hold_step(gives_way, self.begin_hold(keep, gives_way)).await? else {
+            return Ok((self.export(cluster).await?, None));
+        };
+        let export = self.export(cluster).await;
+        let end = if export.is_ok() { HoldChange::Seal { id } } else { HoldChange::Release { id } };
+        match hold_step(gives_way, self.change_hold(end)).await {
+            Ok(Some(())) => {}
+            // `NotFound`: it has already expired.
+            Ok(None) | Err(MetaError::NotFound) => return Ok((export?, None)),
+            Err(error) => return Err(error.into()),
+        }
+        let holds = self.core.view_applied(|kv| hold::holds(kv).map(Ok))?;
+        Ok((export?, holds.into_iter().find(|hold| hold.id == id && !hold.is_released)))
+    }
+
+    async fn begin_hold(&self, keep: Duration, gives_way: bool) -> MetaResult<u64> {
         self.confirm().await?;
         // The caller of an unsealed hold has failed.
         for unsealed in self.holds()?.into_iter().filter(|hold| hold.end.is_none()) {
             self.change_hold(HoldChange::Seal { id: unsealed.id }).await?;
         }
-        let id = match self.core.protect(Command::Hold(HoldChange::Begin { keep_ns: nanos(keep), gives_way })).await? {
-            Reply::Hold(id) => id,
-            other => return Err(MetaError::Failed(format!("a hold was answered with {other:?}")).into()),
-        };
-        let export = self.export(cluster).await;
-        match self.change_hold(if export.is_ok() { HoldChange::Seal { id } } else { HoldChange::Release { id } }).await {
-            // It has already expired or given way.
-            Ok(()) | Err(MetaError::NotFound) => {}
-            Err(error) => return Err(error.into()),
+        match self.core.protect(Command::Hold(HoldChange::Begin { keep_ns: nanos(keep), gives_way })).await? {
+            Reply::Hold(id) => Ok(id),
+            other => Err(MetaError::Failed(format!("a hold was answered with {other:?}"))),
         }
-        let holds = self.core.view_applied(|kv| hold::holds(kv).map(Ok))?;
-        Ok((export?, holds.into_iter().find(|hold| hold.id == id && !hold.is_released)))
     }
 
     /// `NotFound` if the hold has ended.
@@ -158,6 +176,9 @@ impl Core {
     }
 
     pub(super) async fn delete_snapshot(self: &Arc<Self>, snapshot: &Snapshot) -> MetaResult<()> {
+        if self.work.retention.is_pinned(snapshot) {
+            return Err(MetaError::Invalid("a restore is using this snapshot; delete it when the restore has ended".into()));
+        }
         self.protect(Command::Snapshot(SnapshotChange::Delete { bucket: snapshot.bucket, name: snapshot.name.clone() })).await?;
         self.recall_snapshot(snapshot.tag());
         Ok(())

@@ -59,7 +59,7 @@ struct Restore<'a> {
     path: Vec<Name>,
     is_flat: bool,
     ids: tokio::sync::Mutex<Range<u64>>,
-    /// The restored copies of files with several names.
+    /// The inodes that now stand for the files with several names.
     links: Mutex<BTreeMap<InodeId, InodeId>>,
     counts: Mutex<RestoreCounts>,
 }
@@ -69,8 +69,10 @@ impl Service {
     pub async fn restore_snapshot(&self, bucket: &Name, name: &[u8], path: &Name) -> MetaResult<SnapshotRestore> {
         let (core, bucket) = (&self.core, self.core.bucket(bucket)?);
         let source = core.snapshot_named(bucket.id, name)?;
+        let _source = core.work.retention.pin(&source);
         let path = core.view(|kv| snapshot::restorable(kv, &bucket, &source, path))?;
         let before = self.snapshot_before_restore(&bucket).await?;
+        let _before = core.work.retention.pin(&before);
         let meta = self.connect("restore", false, Arc::new(NoEvents)).await?;
         let (ids, links, counts) = Default::default();
         let restore = Restore { core, meta, path, is_flat: bucket.shape == Shape::Flat, ids, links, counts };
@@ -167,13 +169,18 @@ impl Restore<'_> {
             }
             self.remove_tree(job.dir, name.clone(), before).await?;
         }
+        let link = self.links.lock().get(&source.ino).copied();
         if let Some(old) = &old
+            && link.is_none_or(|ino| ino == original(old))
             && self.core.view(|kv| snapshot::is_unchanged(kv, source.ino, old.ino))?
         {
+            if source.nlink > 1 {
+                self.links.lock().insert(source.ino, original(old));
+            }
             self.counts.lock().unchanged += 1;
             return Ok(None);
         }
-        let (at, link) = (name_in(job.dir, name, old.as_ref()), self.links.lock().get(&source.ino).copied());
+        let at = name_in(job.dir, name, old.as_ref());
         let restored = match link {
             Some(ino) => self.step(RestoreStep::Link { ino, at }).await?.map(|_| ino),
             None => self.copy(&source, at).await?,

@@ -5,11 +5,12 @@ use super::super::core::Core;
 use super::{Backoff, PackStore, Signal};
 use holdfast_meta_core::hold::{self, Hold};
 use holdfast_meta_core::read;
-use holdfast_meta_core::snapshot::{self, Schedule};
+use holdfast_meta_core::snapshot::{self, Schedule, Snapshot};
 use holdfast_objstore_base::date;
 use holdfast_objstore_base::units::format_duration;
 use holdfast_objstore_proto::meta::{Command, HoldChange, MetaError, MetaResult, Reply, SnapshotChange, TimeNs};
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -21,7 +22,9 @@ const CLOCK_CHECK: Duration = Duration::from_secs(30);
 const SPACE_CHECK: Duration = Duration::from_millis(250);
 /// Default holds give way when less than one part of this many is free. That is before rewriting gets urgent.
 const FREE_PARTS: u64 = 10;
-/// The same while a write waits for space, which it can lack on one OSD.
+/// They must then keep at least one part of this many of the space, or ending them would cost backups and change little.
+const WORTH_PARTS: u64 = 50;
+/// The free part while a write waits for space, which it can lack on one OSD.
 const STARVING_PARTS: u64 = 4;
 /// The time that the space of one hold gets to return before the next hold gives way.
 const RETURN_WAIT: Duration = Duration::from_secs(1);
@@ -37,6 +40,22 @@ pub(crate) struct Retention {
     starving: AtomicBool,
     gave_way: Mutex<Option<Instant>>,
     store: OnceLock<Weak<dyn PackStore>>,
+    /// The numbers of the snapshots that restores are using, once for each restore.
+    pinned: Mutex<Vec<u64>>,
+    /// When each hold expires by the monotonic clock, counted from when this leader first saw it.
+    deadlines: Mutex<BTreeMap<u64, Instant>>,
+}
+
+/// Keeps a snapshot from being deleted.
+pub(crate) struct Pinned<'a>(&'a Retention, u64);
+
+impl Drop for Pinned<'_> {
+    fn drop(&mut self) {
+        let mut pinned = self.0.pinned.lock();
+        if let Some(at) = pinned.iter().position(|number| *number == self.1) {
+            pinned.swap_remove(at);
+        }
+    }
 }
 
 impl Retention {
@@ -48,6 +67,22 @@ impl Retention {
     pub fn changed(&self) {
         self.purging.store(true, Ordering::Relaxed);
         self.purge.notify();
+    }
+
+    pub fn pin(&self, snapshot: &Snapshot) -> Pinned<'_> {
+        self.pinned.lock().push(snapshot.number);
+        Pinned(self, snapshot.number)
+    }
+
+    pub fn is_pinned(&self, snapshot: &Snapshot) -> bool {
+        self.pinned.lock().contains(&snapshot.number)
+    }
+
+    /// The time until both clocks agree that the hold has expired. A jump of the wall clock alone thus ends no hold.
+    fn time_left(&self, hold: &Hold, time: TimeNs) -> Duration {
+        let by_wall = Duration::from_nanos(hold.expires.saturating_sub(time).max(0).unsigned_abs());
+        let deadline = *self.deadlines.lock().entry(hold.id).or_insert_with(|| Instant::now() + by_wall);
+        by_wall.max(deadline.saturating_duration_since(Instant::now()))
     }
 
     pub fn is_purging(&self) -> bool {
@@ -65,11 +100,15 @@ impl Retention {
         }
     }
 
-    fn is_short(&self) -> bool {
+    /// `gain`: the bytes that ending the default holds would surely free.
+    fn is_short(&self, gain: u64) -> bool {
         let room = self.store.get().and_then(Weak::upgrade).map(|store| store.room());
         let starving = self.starving.swap(false, Ordering::Relaxed);
-        // A store without reachable OSDs reports no space at all.
-        room.is_some_and(|room| room.free < room.total / if starving { STARVING_PARTS } else { FREE_PARTS } && (starving || room.own > 0))
+        room.is_some_and(|room| match starving {
+            true => room.free < room.total / STARVING_PARTS,
+            // A store without reachable OSDs reports no space at all.
+            false => room.free < room.total / FREE_PARTS && room.own > 0 && gain >= room.total / WORTH_PARTS,
+        })
     }
 }
 
@@ -141,7 +180,9 @@ async fn run_schedule(core: &Arc<Core>, schedule: &Schedule) -> MetaResult<()> {
     // The start of the next interval, so that a snapshot which was taken a moment late does not stay for a whole further one.
     let horizon = (time - time % every).saturating_add(every);
     for expired in core.view(|kv| snapshot::expired(kv, schedule, horizon).map(Ok))? {
-        core.delete_snapshot(&expired).await?;
+        if !core.work.retention.is_pinned(&expired) {
+            core.delete_snapshot(&expired).await?;
+        }
     }
     created.map(|_| _ = core.metrics.scheduled_snapshots.inc())
 }
@@ -172,6 +213,8 @@ async fn purge_some(core: &Core, step: Command) -> MetaResult<()> {
         core.metrics.purge_steps.inc();
         core.work.stripes.notify();
         if reply != (Reply::Reaped { done: false }) {
+            // Worn stripes that had to stay can be rewritten now.
+            core.work.worn_rest.end();
             break;
         }
     }
@@ -189,7 +232,9 @@ async fn change_hold(core: &Core, change: HoldChange) -> MetaResult<()> {
 async fn end_holds(core: &Core, predecessors: u64) -> MetaResult<Option<Duration>> {
     let (retention, time) = (&core.work.retention, now(core));
     let (all, stats) = (core.view_applied(|kv| hold::holds(kv).map(Ok))?, core.view_applied(|kv| read::stats(kv))?);
-    let (expired, held): (Vec<Hold>, Vec<Hold>) = all.iter().filter(|hold| !hold.is_released).partition(|hold| hold.expires <= time);
+    retention.deadlines.lock().retain(|id, _| all.binary_search_by(|hold| id.cmp(&hold.id)).is_ok());
+    let active = all.iter().filter(|hold| !hold.is_released);
+    let (expired, held): (Vec<Hold>, Vec<Hold>) = active.partition(|hold| retention.time_left(hold, time).is_zero());
     for hold in &expired {
         change_hold(core, HoldChange::Release { id: hold.id }).await?;
     }
@@ -201,7 +246,9 @@ async fn end_holds(core: &Core, predecessors: u64) -> MetaResult<Option<Duration
     let helps = held.iter().any(|hold| hold.gives_way && hold.bytes > 0) || super::worn::worth(&stats) > 0;
     retention.can_give_way.store(oldest.is_some() && helps, Ordering::Relaxed);
     let is_settled = held.len() == all.len() && retention.gave_way.lock().is_none_or(|at| at.elapsed() >= RETURN_WAIT);
-    if let Some(oldest) = oldest.filter(|_| retention.is_short() && helps && is_settled) {
+    // The stripes of a newer hold may only pass to an older one that stays.
+    let gain: u64 = held.iter().rev().take_while(|hold| hold.gives_way).map(|hold| hold.bytes).sum();
+    if let Some(oldest) = oldest.filter(|_| retention.is_short(gain) && helps && is_settled) {
         change_hold(core, HoldChange::Release { id: oldest.id }).await?;
         *retention.gave_way.lock() = (oldest.bytes > 0).then(Instant::now);
         let note = format!("{GAVE_WAY} (it was taken at {}); free some space and take a new one", date::iso(oldest.created.unsigned_abs()));
@@ -209,10 +256,24 @@ async fn end_holds(core: &Core, predecessors: u64) -> MetaResult<Option<Duration
         forget_warning(core);
         core.notes.lock().push(note);
     }
-    let expiry = held.iter().map(|hold| pause_of(hold.expires - time)).min();
+    let expiry = held.iter().map(|hold| retention.time_left(hold, time).clamp(Duration::from_millis(1), CLOCK_CHECK)).min();
     Ok(expiry.map(|expiry| if oldest.is_some() { expiry.min(SPACE_CHECK) } else { expiry }))
 }
 
 pub(crate) fn forget_warning(core: &Core) {
     core.notes.lock().retain(|note| !note.starts_with(GAVE_WAY));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_jump_of_the_wall_clock_ends_no_hold() {
+        const DAY: TimeNs = 86_400_000_000_000;
+        let hold = Hold { id: 1, created: 0, expires: DAY, gives_way: true, end: None, is_complete: true, is_released: false, bytes: 0 };
+        let retention = Retention::default();
+        assert!([0, 2 * DAY].iter().all(|time| retention.time_left(&hold, *time) > Duration::from_secs(80_000)));
+        assert!(retention.time_left(&Hold { id: 2, ..hold }, DAY).is_zero());
+    }
 }

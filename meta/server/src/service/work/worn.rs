@@ -37,6 +37,8 @@ const SHORT_PARTS: u64 = 12;
 const TIGHT_PARTS: u64 = 24;
 /// Also with less than this, in which users' writes may wait already.
 const TIGHT_BYTES: u64 = 16 << 20;
+/// Stripes that a backup holds are rewritten only while one part of this many is free, because their space returns late.
+const PLENTY_PARTS: u64 = 4;
 /// Of a new stripe, when larger ones find no room.
 const COPY_BYTES_MIN: u64 = 256 << 10;
 /// Less than a part of this many of what is stored is not worth a pass.
@@ -54,6 +56,10 @@ pub(super) struct Worn {
 pub(crate) struct Rest(Mutex<Option<(u64, u32)>>);
 
 impl Rest {
+    pub(super) fn end(&self) {
+        *self.0.lock() = None;
+    }
+
     fn holds(&self, dead: u64, below: u32) -> bool {
         let mut rest = self.0.lock();
         let Some((least, as_far_as)) = &mut *rest else { return false };
@@ -184,7 +190,11 @@ impl Packer {
     async fn look_at_stripes(&self, mut look: impl FnMut(Seen)) -> Result<(), Fault> {
         let mut after = None;
         loop {
-            let (lives, next) = self.core.view(|kv| read::lives(kv, after, STRIPES))?;
+            let (mut lives, next) = self.core.view(|kv| read::lives(kv, after, STRIPES))?;
+            let room = self.store.room();
+            for life in lives.iter_mut().filter(|life| life.has_hold && room.free < room.total / PLENTY_PARTS) {
+                life.live = life.live.max(life.len.into());
+            }
             let segments = self.store.neighbours(lives.iter().map(|l| l.id).collect()).await;
             // Asked for after the look: the bucket may have been made just before it.
             let system = self.core.system_bucket()?;
