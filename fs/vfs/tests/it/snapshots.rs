@@ -286,3 +286,12 @@ async fn a_restore_keeps_an_unchanged_file_with_its_other_names() {
     assert_eq!(rig.restore("s", "dir").await.1, RestoreCounts { unchanged: 1, ..Default::default() });
     assert_eq!(mount.at("dir/inside").await, Some(file.0));
 }
+
+#[tokio::test]
+async fn a_snapshot_cannot_be_deleted_while_it_is_restored() {
+    let (rig, home) = (Rig::new().await, name("home"));
+    rig.snapshot("s").await;
+    let (_, deleted) = tokio::join!(biased; rig.restore("s", ""), rig.service.delete_snapshot(&home, b"s"));
+    assert!(matches!(deleted, Err(MetaError::Invalid(_))), "{deleted:?}");
+    rig.service.delete_snapshot(&home, b"s").await.unwrap();
+}
