@@ -66,6 +66,7 @@ def test_a_bucket_goes_from_1_0_to_4_2_under_load_and_through_a_crash(site):
         cli(c, "fs", "set", "home", "--code", "4+2")
         wait_for("the first stripe", lambda: c.status()["repair"]["reencoded_stripes"])
     assert "(re-encoding)" in cli(c, "fs", "list").stdout
+    assert any("former code" in reason for reason in c.status()["reasons"])
     c.kill()
     c.start()
     assert (buckets(c)["home"]["code"], c.status()["repair"]["share_percent"]) == ("4+2", 1)

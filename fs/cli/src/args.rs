@@ -210,7 +210,7 @@ pub enum Fs {
         /// Erasure code: K data and M parity shards
         #[arg(long, value_name = "K+M")]
         code: Code,
-        /// Do not ask for confirmation if the new code has fewer parity shards
+        /// Do not ask for confirmation if the data would survive fewer failures, or may not fit
         #[arg(long)]
         yes: bool,
         /// Any data directory of the cluster

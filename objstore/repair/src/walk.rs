@@ -33,6 +33,8 @@ use tokio::time::Instant;
 const PAUSE: Duration = Duration::from_secs(1);
 /// A walk that only recounts the stranded stripes waits this many times as long as the last walk took.
 const RECOUNT_PAUSE_FACTOR: u32 = 20;
+/// The least time between two walks for a re-encoding that makes no progress.
+const STALLED_PAUSE: Duration = Duration::from_secs(300);
 
 /// A moment, told by how many walks had begun.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -245,7 +247,9 @@ impl Shared {
                 }
                 {
                     let mut s = self.walks.state.lock();
-                    (s.stranded, s.recount_at) = (stranded, Some(Instant::now() + worked * RECOUNT_PAUSE_FACTOR));
+                    let is_stalled = !unfinished.is_empty() && s.reencoded == Some(reencoded);
+                    let rest = (worked * RECOUNT_PAUSE_FACTOR).max(if is_stalled { STALLED_PAUSE } else { Duration::ZERO });
+                    (s.stranded, s.recount_at) = (stranded, Some(Instant::now() + rest));
                     s.reencoded = (!unfinished.is_empty()).then_some(reencoded);
                 }
                 *self.walks.unnamed.lock() = out(self.objects.standing()).filter(|osd| unnamed.contains(osd)).collect();

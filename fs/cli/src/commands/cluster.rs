@@ -98,7 +98,7 @@ async fn voters(data: &Path, count: u8, yes: bool) -> anyhow::Result<()> {
 }
 
 /// Only a leader knows the fault tolerance, so this waits out an election.
-pub(super) async fn status_from_leader(client: &mut Client) -> anyhow::Result<Value> {
+async fn status_from_leader(client: &mut Client) -> anyhow::Result<Value> {
     let started = Instant::now();
     loop {
         let status = client.status().await?;

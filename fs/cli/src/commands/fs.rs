@@ -33,12 +33,15 @@ pub async fn run(command: Fs) -> anyhow::Result<()> {
 }
 
 async fn set_code(mut client: Client, name: String, code: Code, yes: bool) -> anyhow::Result<()> {
-    let status = super::cluster::status_from_leader(&mut client).await?;
-    if let Some(now) = bucket(&status, &name)["code"].as_str().and_then(|now| now.parse::<Code>().ok()).filter(|now| now.m > code.m) {
-        println!("each stripe of {name} survives {} lost OSDs with {now}, and would survive {} with {code}", now.m, code.m);
+    let set = |confirmed| ClusterCommand::Set(Setting::BucketCode { bucket: name.clone(), code, confirmed });
+    let mut said = client.cluster(set(false)).await?;
+    if said.is_array() {
+        for risk in said.as_array().into_iter().flatten() {
+            println!("{}", super::status::text(risk));
+        }
         prompt::confirm("change the code", yes)?;
+        said = client.cluster(set(true)).await?;
     }
-    let said = client.cluster(ClusterCommand::Set(Setting::BucketCode { bucket: name.clone(), code })).await?;
     println!("{}", super::status::text(&said));
     if let Some(warning) = bucket(&client.status().await.unwrap_or_default(), &name)["warning"].as_str() {
         eprintln!("warning: {warning}");

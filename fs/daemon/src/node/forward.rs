@@ -64,7 +64,7 @@ impl Request {
             Request::Meta { action, id } => return r.images.ask(r, &action, id).await,
             Request::Clock => status::clocks::now_ms().into(),
             Request::Snapshot(request) => return request.run(r).await,
-            Request::Set(setting) => setting.apply(r).await.map_err(|e| format!("{e:#}"))?.into(),
+            Request::Set(setting) => setting.apply(r).await.map_err(|e| format!("{e:#}"))?,
             Request::Key(request) => return request.run(r).await,
             Request::Scrub { deep } => {
                 let leading = r.mode.leading()?;

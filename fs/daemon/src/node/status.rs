@@ -133,7 +133,12 @@ pub async fn cluster_wide(r: &LocalNode) -> Value {
     let meta = leading.as_ref().map_or_else(|| r.mode.metadata_status(), |leading| leading.service.status());
     let repair = leading.as_ref().map(|leading| &leading.repair);
     // Before the repair progress is read, so that "ok" is never paired with an earlier, unfinished repair.
-    let own_health = health(r, &meta);
+    let mut own_health = health(r, &meta);
+    let reencodings = leading.as_ref().and_then(|leading| leading.service.pending_reencodings().ok()).unwrap_or_default();
+    if !reencodings.is_empty() {
+        let why = "buckets may still have data in a former code; re-encoding needs all OSDs of the new code, and 5 % of free space";
+        own_health.add(holdfast_fs_node::Fault::DataAtRisk, format!("{} {why}", reencodings.len()));
+    }
     let mut document = r.mode.topology(&meta, leading.as_ref(), own_health.health == Health::Ok).await;
     let sum = |field: &str| document["osds"].as_array().into_iter().flatten().filter_map(|osd| osd[field].as_u64()).sum::<u64>();
     let usable = r.mode.objects().space(r.mode.code());
@@ -163,7 +168,7 @@ pub async fn cluster_wide(r: &LocalNode) -> Value {
     if let Some(leading) = &leading {
         super::protection::add_status(&mut document, leading.service.protection());
     }
-    mark_reencodings(&mut document, &meta, leading.as_ref().and_then(|leading| leading.service.pending_reencodings().ok()));
+    mark_reencodings(&mut document, &meta, &reencodings);
     weak_codes::add_warnings(&mut document, &*r.mode, &meta.buckets);
     add_local_health(&mut document, r, &meta, own_health);
     if let Some(member) = r.mode.member() {
@@ -173,9 +178,9 @@ pub async fn cluster_wide(r: &LocalNode) -> Value {
 }
 
 /// The document lists the buckets in the order of `meta`.
-fn mark_reencodings(document: &mut Value, meta: &Status, pending: Option<Vec<(holdfast_objstore_proto::BucketId, u64)>>) {
+fn mark_reencodings(document: &mut Value, meta: &Status, pending: &[(holdfast_objstore_proto::BucketId, u64)]) {
     for (shown, (bucket, _)) in document["buckets"].as_array_mut().into_iter().flatten().zip(&meta.buckets) {
-        if pending.as_ref().is_some_and(|pending| pending.binary_search_by_key(&bucket.id, |(id, _)| *id).is_ok()) {
+        if pending.binary_search_by_key(&bucket.id, |(id, _)| *id).is_ok() {
             shown["reencoding"] = true.into();
         }
     }

@@ -29,6 +29,8 @@ pub fn add_warnings(document: &mut Value, mode: &dyn Mode, buckets: &[(Bucket, b
         }
         if code == mode.code() && mode.member().is_some() {
             warnings.push(format!("the default for new buckets: {why}; change it with `holdfast cluster set --code`"));
+        } else if code == mode.code() && names.is_empty() {
+            warnings.push(format!("the metadata and new buckets: {why}"));
         }
     }
     if let Some(list) = document["warnings"].as_array_mut() {
