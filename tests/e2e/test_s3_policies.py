@@ -246,6 +246,26 @@ def test_anonymous_writes_need_a_policy_or_an_acl(shared, root, bucket):
     assert statuses("drop/a") == [403] * 3
 
 
+def test_a_policy_can_forbid_overwrites(shared, root, bucket):
+    set_policy(root, bucket, allow("*", "PutObject", f"{bucket}/*", Null={"s3:if-none-match": "false"}))
+    conditions = [{"If-None-Match": "*"}, {"If-None-Match": "*"}, {"If-None-Match": ""}, {}]
+    assert [http(shared, "PUT", f"/{bucket}/a", headers, b"data").status for headers in conditions] == [200, 412, 403, 403]
+
+
+def test_a_drop_box_tells_nothing_about_other_uploads(shared, root):
+    run(HOLDFAST, "fs", "create", "drop", "--data", shared.data)
+    target = {"Bucket": "drop", "Key": "reports/secret"}
+    upload = root.create_multipart_upload(**target)["UploadId"]
+    part = {"PartNumber": 1, "ETag": root.upload_part(**target, UploadId=upload, PartNumber=1, Body=b"data")["ETag"]}
+    root.complete_multipart_upload(**target, UploadId=upload, MultipartUpload={"Parts": [part]})
+    set_policy(root, "drop", allow("*", "PutObject", "drop/*"))
+    conflict = http(shared, "PUT", "/drop/reports", body=b"data")
+    assert conflict.status == 409 and "secret" not in conflict.text
+    guess = {"Bucket": "drop", "Key": "mine", "UploadId": upload, "MultipartUpload": {"Parts": [part | {"ETag": "0" * 32}]}}
+    assert outcome(client(shared, None).complete_multipart_upload, **guess) == "NoSuchUpload"
+    assert post_form(shared, "drop", {"key": "form", "success_action_redirect": "https://example.com"}).status == 204
+
+
 def test_an_anonymous_upload_clears_the_setuid_bit(shared, root):
     program = Path(shared.path("program"))
     program.write_text("old")
@@ -278,6 +298,7 @@ def test_each_flag_of_the_public_access_block(shared, root, guest, bucket):
         assert (readers(), [name for name in shown if shown[name]]) == (expected, [flag])
 
     block(root, bucket, "BlockPublicAcls", "BlockPublicPolicy")
+    assert outcome(root.put_public_access_block, Bucket=bucket, PublicAccessBlockConfiguration={}) == "MalformedXML"
     assert readers() == ["ok"] * 3
     opened = target | {"ACL": "public-read"}
     assert {outcome(call, **arguments) for call, arguments in [

@@ -92,6 +92,9 @@ def test_a_wrong_key_is_refused_and_a_change_rewrites_only_the_marker(site):
     assert {name for name in before if before[name] != after[name]} - {f"{site.prefix}/history"} == {marker}
     assert "not the key" in refusal(c.data, *flags, "--store-key-file", old)
     c.options = [*flags, "--store-key-file", key_file(site.work, "typed", f"\ufeff {Path(new).read_text().upper()}\r\n")]
+    site.server.client.delete_object(Bucket="store", Key=marker)
+    assert "store-marker.json" in refusal(c.data, *c.options)
+    site.server.put(marker, Path(c.data, "store-marker.json").read_bytes())
     assert load(c.start(), "file") == data
 
 

@@ -82,7 +82,7 @@ pub fn up<F: Foreground>(options: Options, confirm_format: impl FnOnce(&Layout) 
     if first {
         startup::create(&mut layout, store.as_mut(), etcd.as_ref().and_then(|plan| plan.recovered.as_ref()), candidate.as_ref(), &disk)?;
     }
-    store.iter().try_for_each(store::Plan::change_key)?;
+    store.iter().try_for_each(|store| store.settle_key(&layout, &disk))?;
     let keys = startup::load_credentials(&layout, &disk)?;
     if !first {
         layout.mend(&disk)?;

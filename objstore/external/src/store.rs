@@ -106,6 +106,12 @@ impl S3Store {
         }
     }
 
+    /// A valid marker for the current key file, if the store is encrypted.
+    pub fn encrypted_marker(&self, cluster: u128) -> Option<Bytes> {
+        let format = &self.requests.format;
+        format.is_encrypted().then(|| Marker::new(cluster, format, &self.config).encode())
+    }
+
     /// If only the old key opens the marker, wraps the data key with the new one. Returns whether it did. Blocks.
     pub fn change_key(&self) -> std::result::Result<bool, Refusal> {
         let Requests { bucket, format, .. } = &*self.requests;

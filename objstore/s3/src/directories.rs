@@ -1,5 +1,6 @@
 //! Directories that a mount left in a tree bucket. They hold no object, so listings do not show them, but they block a PUT of their name.
 
+use crate::access::Access;
 use crate::door::{Inner, Session};
 use crate::{error, ops};
 use holdfast_objstore_proto::InodeId;
@@ -89,9 +90,13 @@ pub async fn remove_if_empty(door: &Inner, session: &Session, bucket: &Bucket, k
     }
 }
 
-/// The S3 error for a failed write of `key`. If a directory is in the way, the error says what keeps it there.
-pub async fn explain(session: &Session, bucket: &Bucket, key: &str, failure: MetaError) -> S3Error {
+/// The S3 error for a failed write of `key`. If a directory is in the way, the error says what keeps it there,
+/// if the caller may list it.
+pub async fn explain(access: &Access, session: &Session, bucket: &Bucket, key: &str, failure: MetaError) -> S3Error {
     let MetaError::KeyConflict(why) = &failure else { return error::meta(failure) };
+    if !access.may_list(&format!("{key}/")) {
+        return error::meta(failure);
+    }
     let why = match Box::pin(inspect(session, bucket, key)).await {
         Ok(Some(Contents::Empty(_))) => format!("{why} without objects; delete the key '{key}/' to remove it"),
         Ok(Some(Contents::Entry(path))) => format!("{why} that holds '{path}'"),
@@ -102,9 +107,10 @@ pub async fn explain(session: &Session, bucket: &Bucket, key: &str, failure: Met
 }
 
 /// The S3 error for deleting a bucket that is not empty. For a tree it names an entry, because listings may show none.
-pub async fn explain_not_empty(session: &Session, bucket: &Bucket) -> S3Error {
+pub async fn explain_not_empty(access: &Access, session: &Session, bucket: &Bucket) -> S3Error {
     let mut error = error::meta(MetaError::BucketNotEmpty);
     if bucket.shape == Shape::Tree
+        && access.may_list("")
         && let Ok((entries, _)) = session.meta.readdir(bucket.root, 0, 1).await
         && let Some((entry, attr)) = entries.first()
     {

@@ -3,6 +3,7 @@
 use crate::settings::{Limits, Options, Shares, StoreOptions};
 use anyhow::{Context, anyhow, bail, ensure};
 use holdfast_fs_node::{Fault, Health};
+use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_external::{Config, KeySource, Keys, Location, Refusal, S3Store, WrappingKey};
 use holdfast_objstore_host::credentials;
 use holdfast_objstore_host::layout::Layout;
@@ -18,6 +19,8 @@ use std::time::Duration;
 const WINDOW_BYTES_MAX: u64 = 256 << 20;
 const CREDENTIALS_BYTES_MAX: u64 = 1 << 20;
 const KEY_FILE_BYTES_MAX: u64 = 4096;
+/// In the data directory. Without it, the marker in the store would be the only copy of the wrapped data key.
+const MARKER_COPY: &str = "store-marker.json";
 
 /// What a node tells a mount about the store. Credentials are never passed on.
 #[derive(Clone, Serialize, Deserialize)]
@@ -108,13 +111,15 @@ impl Plan {
         self.require(cluster)
     }
 
-    /// Applies `--store-old-key-file`. Blocks.
-    pub(crate) fn change_key(&self) -> anyhow::Result<()> {
+    /// Applies `--store-old-key-file`, and saves a copy of an encrypted store's marker. Blocks.
+    pub(crate) fn settle_key(&self, layout: &Layout, disk: &dyn Disk) -> anyhow::Result<()> {
         let name = name(self.store.config());
         if self.store.change_key().with_context(|| format!("cannot change the key of {name}; keep both key files and start again"))? {
             tracing::warn!("{name} has the new key; every node and mount needs it at its next startup");
         }
-        Ok(())
+        let Some(marker) = self.owner.and_then(|cluster| self.store.encrypted_marker(cluster)) else { return Ok(()) };
+        let path = layout.home().join(MARKER_COPY);
+        disk.write_small(&path, &marker, 0o600).with_context(|| format!("cannot write {}", path.display()))
     }
 
     pub(crate) fn require(&self, cluster: u128) -> anyhow::Result<()> {
@@ -173,6 +178,9 @@ fn refusal(config: &Config, why: Refusal) -> anyhow::Error {
     let hint = match why {
         Refusal::Credentials(_) if config.keys.is_none() => {
             "; if the AWS settings hold Holdfast's own key or none, pass --store-credentials FILE"
+        }
+        Refusal::Foreign(_) if config.wrapping_key.is_some() => {
+            "; if this store has lost holdfast.json, upload a node's store-marker.json under that name"
         }
         _ => "",
     };

@@ -218,8 +218,8 @@ impl Access {
         }
     }
 
-    /// Whether a listing would show that the key is missing.
-    fn may_list(&self, key: &str) -> bool {
+    /// Whether the caller may list the keys with this prefix, which also shows that one is missing.
+    pub fn may_list(&self, key: &str) -> bool {
         let mut facts = self.facts.clone();
         facts.add(context::PREFIX, key);
         self.grant(Action::ListBucket, None, &facts, self.bucket_acl_allows(Action::ListBucket)) != Grant::None

@@ -63,7 +63,8 @@ fn add_present(facts: &mut Context, values: impl IntoIterator<Item = (&'static s
 pub fn of_request(extensions: &Extensions, headers: &HeaderMap, need: &Need<'_>) -> Context {
     let (mut facts, now) = (Context::default(), OffsetDateTime::now_utc().unix_timestamp().to_string());
     let (id, channel, signing) = (Caller::of(extensions).access_key(), extensions.get::<Channel>(), extensions.get::<Signing>());
-    let header = |name: &str| headers.get(name).map(text);
+    // s3s takes an empty header for a missing one, so an empty If-None-Match sets no condition.
+    let header = |name: &str| headers.get(name).filter(|value| !value.is_empty()).map(text);
     let common = [
         (context::CURRENT_TIME, Some(now.clone())),
         (context::EPOCH_TIME, Some(now)),

@@ -60,6 +60,10 @@ pub async fn upload(frontend: &Frontend, mut head: Parts, body: Incoming, bucket
     if fields.insert("bucket".into(), bucket.clone()).is_some_and(|named| named != bucket) {
         return Err(s3_error!(AccessDenied, "The form names another bucket than its URL."));
     }
+    if policy.is_none() {
+        // Nobody has signed the target, so any site could use the gateway to redirect.
+        fields.retain(|name, _| name != "success_action_redirect" && name != "redirect");
+    }
     let sizes = policy.map_or(Ok(0..=u64::MAX), |policy| policy::check(&policy, &fields, time::OffsetDateTime::now_utc()))?;
 
     let location = format!("{}/{encoded_key}", url.trim_end_matches('/'));

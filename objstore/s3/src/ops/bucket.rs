@@ -1,6 +1,6 @@
 //! Buckets: create, delete, head, list, where they are.
 
-use crate::access::Caller;
+use crate::access::{Access, Caller};
 use crate::acl::Acl;
 use crate::door::{Inner, Session};
 use crate::error;
@@ -59,7 +59,7 @@ pub async fn delete(door: &Arc<Inner>, r: S3Request<DeleteBucketInput>) -> S3Res
             Err(MetaError::BucketNotEmpty) if abort_uploads(door, &session, &r.input.bucket).await? => {}
             Err(MetaError::BucketNotEmpty) => {
                 let bucket = door.bucket(&session, &r.input.bucket).await?;
-                return Err(crate::directories::explain_not_empty(&session, &bucket).await);
+                return Err(crate::directories::explain_not_empty(Access::of(&r.extensions)?, &session, &bucket).await);
             }
             result => return result.map(|_| S3Response::new(DeleteBucketOutput::default())).map_err(error::meta),
         }

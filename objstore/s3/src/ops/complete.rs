@@ -95,7 +95,7 @@ pub async fn complete(
         },
         Err(e) => return Err(e),
     };
-    let checksums = info.checksums.clone();
+    let (checksums, expected_etag) = (info.checksums.clone(), info.etag.clone());
     let ino = session.ids.inode().await.map_err(error::meta)?;
     let caller = Caller::of(&r.extensions);
     let command = Command::CompleteUpload {
@@ -112,6 +112,10 @@ pub async fn complete(
         Reply::Put { etag, .. } => etag,
         other => return Err(error::unexpected(other)),
     };
+    // The remembered answer is only for a client that knows the parts. Another could guess the id of an upload to a foreign key.
+    if expected_etag.as_ref() != Some(&etag) {
+        return Err(S3ErrorCode::NoSuchUpload.into());
+    }
     let mut out = CompleteMultipartUploadOutput {
         location: r.extensions.get().map(|Url(url)| url.clone()),
         bucket: Some(i.bucket),

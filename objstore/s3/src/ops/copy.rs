@@ -142,7 +142,7 @@ pub async fn object(door: &Arc<Inner>, r: S3Request<CopyObjectInput>) -> S3Resul
                 scattered = true;
                 continue;
             }
-            Err(e) => return Err(directories::explain(&session, &bucket, &i.key, e).await),
+            Err(e) => return Err(directories::explain(access, &session, &bucket, &i.key, e).await),
         };
         let mut result =
             CopyObjectResult { e_tag: Some(ETag::Strong(etag)), last_modified: Some(timestamp(attr.mtime)), ..Default::default() };

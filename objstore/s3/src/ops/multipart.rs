@@ -49,7 +49,7 @@ pub async fn create(door: &Arc<Inner>, r: S3Request<CreateMultipartUploadInput>)
     let id = match door.commit(&session, command).await {
         Ok(Reply::Upload(id)) => id,
         Ok(other) => return Err(error::unexpected(other)),
-        Err(e) => return Err(directories::explain(&session, &bucket, &i.key, e).await),
+        Err(e) => return Err(directories::explain(Access::of(&r.extensions)?, &session, &bucket, &i.key, e).await),
     };
     Ok(S3Response::new(CreateMultipartUploadOutput {
         bucket: Some(i.bucket),

@@ -44,7 +44,7 @@ pub async fn put(door: &Arc<Inner>, r: S3Request<PutObjectInput>) -> S3Result<S3
     let etag = match body.stripes.commit(&session, command).await {
         Ok(Reply::Put { etag, .. }) => etag,
         Ok(other) => return Err(error::unexpected(other)),
-        Err(e) => return Err(directories::explain(&session, &bucket, &r.input.key, e).await),
+        Err(e) => return Err(directories::explain(Access::of(&r.extensions)?, &session, &bucket, &r.input.key, e).await),
     };
     let mut out = PutObjectOutput { e_tag: Some(ETag::Strong(etag)), ..Default::default() };
     set_checksums!(out, body.checksums);
