@@ -90,7 +90,7 @@ def test_an_unreadable_date_is_ignored(shared, s3):
 def test_a_missing_feature_can_be_turned_off(s3):
     s3.create_bucket(Bucket="unlocked", ObjectLockEnabledForBucket=False)
     s3.put_object(Bucket="unlocked", Key="k", Body=b"x", Tagging="")
-    assert failure(s3.create_bucket, Bucket="locked", ObjectLockEnabledForBucket=True)["Error"]["Code"] == "NotImplemented"
+    assert failure(s3.get_object_lock_configuration, Bucket="unlocked")["Error"]["Code"] == "ObjectLockConfigurationNotFoundError"
 
 
 @pytest.mark.parametrize("headers", [

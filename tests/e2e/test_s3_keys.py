@@ -42,6 +42,8 @@ def allowed_operations(cluster, key, upload, only=None, **config):
         arguments = {field: known.get(field, value) for field, value in example(model.operation_model(name).input_shape).items()}
         if name == "CompleteMultipartUpload":
             arguments["MultipartUpload"] = {"Parts": [{"PartNumber": 1, "ETag": "0" * 32}]}
+        # Without a body these two are refused as malformed, before the access check.
+        arguments |= {"PutObjectRetention": {"Retention": {}}, "PutObjectLegalHold": {"LegalHold": {"Status": "OFF"}}}.get(name, {})
         code = outcome(getattr(s3, botocore.xform_name(name)), **arguments)
         if (name, code) == ("DeleteObjects", "ok"):
             code = s3.delete_objects(**arguments).get("Errors", [{"Code": "ok"}])[0]["Code"]

@@ -33,6 +33,9 @@ IMPLEMENTED = {
     "PutObject", "UploadPart", "UploadPartCopy",
     "DeleteBucketCors", "DeleteBucketTagging", "DeleteObjectTagging", "GetBucketAcl", "GetBucketCors", "GetBucketTagging", "GetObjectAcl",
     "PutBucketAcl", "PutBucketCors", "PutBucketTagging", "PutObjectAcl", "PutObjectTagging",
+    "DeleteBucketLifecycle", "GetBucketLifecycle", "GetBucketLifecycleConfiguration", "GetObjectLegalHold", "GetObjectLockConfiguration",
+    "GetObjectRetention", "PutBucketLifecycle", "PutBucketLifecycleConfiguration", "PutBucketVersioning", "PutObjectLegalHold",
+    "PutObjectLockConfiguration", "PutObjectRetention",
     "DeleteBucketPolicy", "GetBucketPolicy", "GetBucketPolicyStatus", "PutBucketPolicy",
     "DeletePublicAccessBlock", "GetPublicAccessBlock", "PutPublicAccessBlock", *UNCONFIGURED,
 }

@@ -30,6 +30,9 @@ ACTIONS = {
     "HeadObject": "GetObject", "GetObjectAttributes": "GetObject GetObjectAttributes", "DeleteObjects": "DeleteObject",
     "ListObjectVersions": "ListBucketVersions", "ListMultipartUploads": "ListBucketMultipartUploads",
     "ListParts": "ListMultipartUploadParts", "DeleteBucketCors": "PutBucketCors", "DeleteBucketTagging": "PutBucketTagging",
+    **dict.fromkeys(["GetBucketLifecycle", "GetBucketLifecycleConfiguration"], "GetLifecycleConfiguration"),
+    **dict.fromkeys(["PutBucketLifecycle", "PutBucketLifecycleConfiguration", "DeleteBucketLifecycle"], "PutLifecycleConfiguration"),
+    "GetObjectLockConfiguration": "GetBucketObjectLockConfiguration", "PutObjectLockConfiguration": "PutBucketObjectLockConfiguration",
     **{name: action for name, (action, _) in UNCONFIGURED.items()},
 }
 
@@ -100,7 +103,8 @@ def test_every_operation_with_every_kind_of_key_under_a_policy(shared, root, gue
     assert allowed(guest, allow(member, *everything)) == {"ListBuckets"}
     closed = allow("*", *everything), deny("*", *everything)
     assert allowed(None, *closed) == set()
-    assert allowed(member, *closed) == allowed(member, *closed, signature_version="s3") - BLOCK_CHANGES == WITHOUT_POLICY
+    need_version_4 = BLOCK_CHANGES | {"PutObjectRetention", "PutObjectLegalHold"}
+    assert allowed(member, *closed) == allowed(member, *closed, signature_version="s3") - need_version_4 == WITHOUT_POLICY
     assert allowed(shared.keys, *closed) == WITHOUT_POLICY | POLICY_OPERATIONS
     assert root.get_object(Bucket="guarded", Key="kept")["Body"].read() == b"kept"
 

@@ -202,6 +202,17 @@ impl std::fmt::Display for Again {
 
 impl std::error::Error for Again {}
 
+/// Lets a test see lifecycle rules act within seconds.
+fn lifecycle_day_for_tests() -> anyhow::Result<Option<std::time::Duration>> {
+    const VARIABLE: &str = "HOLDFAST_TEST_LIFECYCLE_DAY_SECONDS";
+    let Some(value) = std::env::var_os(VARIABLE) else { return Ok(None) };
+    let Some(seconds @ 1..=86_400) = value.to_str().and_then(|text| text.parse().ok()) else {
+        anyhow::bail!("{VARIABLE} must be a number from 1 to 86400");
+    };
+    tracing::warn!("{VARIABLE} is set: lifecycle rules count {seconds} s as a day, and delete objects that much earlier");
+    Ok(Some(std::time::Duration::from_secs(seconds)))
+}
+
 /// Recovers the metadata service: the state in the first data folder, the log on as many devices as there are for it.
 async fn open_metadata<T>(
     layout: &Layout,
@@ -224,6 +235,7 @@ async fn open_metadata<T>(
         config.copies = Some(Copies { dirs: mirrors::metadata_dirs(layout, &*disk), count: layout.code.m as usize, moved });
     }
     config.level = layout.level.clone();
+    config.lifecycle_day = lifecycle_day_for_tests()?.unwrap_or(config.lifecycle_day);
     config.ballast_bytes = room::ballast_bytes(layout, &*disk)?;
     config.state.held_bytes_max = config.state.held_bytes_max.min(log.held_bytes_max());
     config.state.staged_bytes_max = config.state.staged_bytes_max.min(log.held_bytes_max() as usize / 2);

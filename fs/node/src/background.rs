@@ -62,6 +62,7 @@ impl Background {
         }
         service.pack_stripes(packs.clone());
         store.reclaim_from(&service);
+        service.allow_lifecycle(unconfirmed.clone());
         let records = Arc::new(ServiceRecords(service.clone(), unconfirmed.clone()));
         let repair = Repair::new(store.objects.clone(), records, clock, scrubs, config);
         store.report_to(&repair.sink());

@@ -74,6 +74,7 @@ impl Background {
         let scrubbed = scrub.state.running.as_ref().map(|running| running.stripes);
         let progress = |name| match name {
             "orphans" => (counts.orphans_reaped.get(), Some(meta.orphans_queued as u64), "files"),
+            "lifecycle" => (counts.lifecycle_expired.get(), Some(self.service.lifecycle_backlog()), "objects"),
             "reaper" => (counts.stripes_deleted.get(), Some(meta.stats.retired), "stripes"),
             "compactor" => (counts.compacted_chunks.get(), Some(self.service.compaction_backlog()), "chunks"),
             "packer" => (counts.drained_bytes.get(), Some(meta.stats.staged_bytes), "bytes"),

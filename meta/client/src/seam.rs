@@ -19,8 +19,8 @@ use bytes::Bytes;
 use holdfast_meta_core::lease::Using;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::meta::{
-    Attr, Bucket, Command, DirEntry, Entry, ListPage, ListQuery, MappedExtent, MetaResult, Name, ObjectInfo, Reply, Upload, UploadPart,
-    Xattrs,
+    Attr, Bucket, Command, DirEntry, Entry, ListPage, ListQuery, MappedExtent, MetaError, MetaResult, Name, ObjectInfo, Protection, Reply,
+    StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
 };
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, UploadId};
 use serde::{Deserialize, Serialize};
@@ -174,6 +174,18 @@ pub trait Meta: Send + Sync + 'static {
     fn resolve(&self, bucket: BucketId, key: Name) -> BoxFuture<'_, MetaResult<(Attr, ObjectInfo)>>;
     /// As S3 lists. In a tree, a directory that a PUT of `name/` made is an object; others show only by what is in them.
     fn list(&self, bucket: BucketId, query: ListQuery) -> BoxFuture<'_, MetaResult<ListPage>>;
+    /// The versioning, object lock and lifecycle settings. This call and the next two need format level 3.
+    fn protection(&self, _bucket: BucketId) -> BoxFuture<'_, MetaResult<Protection>> {
+        Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
+    }
+    /// A version in a flat bucket, or with `None` the current one. `NotFound`, `NoSuchVersion`, `DeleteMarker`.
+    fn version(&self, _bucket: BucketId, _key: Name, _id: Option<VersionId>) -> BoxFuture<'_, MetaResult<StoredObject>> {
+        Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
+    }
+    /// The versions in a flat bucket. A page has at most 1,000 items.
+    fn list_versions(&self, _bucket: BucketId, _query: VersionQuery) -> BoxFuture<'_, MetaResult<VersionPage>> {
+        Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
+    }
     /// Uploads in order of (key, id), after that pair, at most `uploads_max`.
     fn uploads(
         &self,

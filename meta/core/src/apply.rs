@@ -3,7 +3,9 @@
 use crate::fail::{Done, Fail};
 use crate::session::{self, NOBODY, SERVICE_SESSION, Seen};
 use crate::tx::{Effects, Tx};
-use crate::{Kv, StateError, bucket, ids, incarnation, namespace, object, orphan, packs, publish, relocate, stripes, truncate, upload};
+use crate::{
+    Kv, StateError, bucket, ids, incarnation, namespace, object, orphan, packs, publish, relocate, stripes, truncate, upload, versions,
+};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::SessionId;
 use holdfast_objstore_proto::meta::{Command, MetaError, Reply, Request, TimeNs};
@@ -86,6 +88,7 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         | C::SetUnconfirmed(_)
         | C::Snapshot(_)
         | C::Hold(_)
+        | C::ReportClock { .. }
         | C::CreateAccessKey(_)
         | C::DeleteAccessKey { .. }
             if !service =>
@@ -140,6 +143,10 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
             upload::complete(tx, ctx, *bucket, *upload, join)
         }
         C::AbortUpload { bucket, upload } => upload::abort(tx, *bucket, *upload),
+        C::Protect { bucket, change } => versions::settings::change(tx, ctx, *bucket, change),
+        C::ChangeVersion { bucket, key, version, change } => versions::change(tx, ctx, *bucket, key, *version, change),
+        C::Expire(step) => versions::lifecycle::expire(tx, ctx, step),
+        C::ReportClock { elapsed_ns } => versions::trusted_time::report(tx, ctx, *elapsed_ns),
 
         C::ReapOrphan { ino, chunks_max } => orphan::reap(tx, ctx, *ino, *chunks_max),
         C::ForgetStripes { stripes } => stripes::forget(tx, stripes),

@@ -40,9 +40,9 @@ pub(crate) fn check_code(tx: &Tx, code: Code) -> Done<()> {
     if is_code(tx, code)? { Ok(()) } else { invalid(format!("{code} is not a code")) }
 }
 
-/// Whether the bucket has no entry and no unfinished upload.
+/// Whether the bucket has no entry, no object version and no unfinished upload.
 pub(crate) fn is_empty(kv: &(impl KvRead + ?Sized), id: BucketId, record: &BucketRecord) -> Done<bool> {
-    Ok(dir::open(kv, record.root)?.size == 0 && !has_uploads(kv, id)?)
+    Ok(dir::open(kv, record.root)?.size == 0 && !has_uploads(kv, id)? && !crate::versions::has_any(kv, id)?)
 }
 
 pub(crate) fn create(tx: &mut Tx, ctx: Ctx, name: &Name, shape: Shape, code: Code, owner: Owner, mode: u32) -> Done<Reply> {
@@ -96,6 +96,7 @@ pub(crate) fn delete(tx: &mut Tx, ctx: Ctx, name: &Name) -> Done<Reply> {
     let root = dir::open(tx, record.root)?;
     crate::codes::stop_following(tx, name)?;
     crate::reencoding::bucket_deleted(tx, id)?;
+    crate::versions::settings::bucket_deleted(tx, id)?;
     tx.delete(keys::bucket(id));
     tx.delete(keys::bucket_name(name));
     let mut c = ids::counters(tx)?;

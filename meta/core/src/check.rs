@@ -9,6 +9,7 @@ mod names;
 mod packs;
 mod protection;
 mod sessions;
+mod versions;
 mod xattrs;
 
 use crate::record::{Record, decode};

@@ -105,6 +105,7 @@ pub(crate) fn rename_in_place(tx: &mut Tx, ino: InodeId, dir: &mut Inode, from: 
 
 /// Takes one link (a directory: its only one) from an inode and stores it; without links it is an orphan. Answers the links left.
 pub(crate) fn drop_link(tx: &mut Tx, ino: InodeId, mut inode: Inode, now: TimeNs) -> Done<u32> {
+    crate::versions::check_mutable(&inode)?;
     inode.change_by(tx, ino, now, rules::drop_link)?;
     if inode.nlink == 0 {
         orphan::add_inode(tx, ino);

@@ -13,10 +13,11 @@ use crate::record::{
     UploadRecord, decode,
 };
 use crate::snapshot::Snapshot;
+use crate::versions;
 use holdfast_objstore_base::dump::{Line, hex};
 use holdfast_objstore_proto::access::StoredKey;
 use holdfast_objstore_proto::cluster::{ClusterMap, Secrets};
-use holdfast_objstore_proto::meta::{ObjectInfo, Reply, SessionLease, Xattrs};
+use holdfast_objstore_proto::meta::{Lifecycle, ObjectInfo, Pass, Reply, SessionLease, Xattrs};
 use holdfast_objstore_proto::{BucketId, StripeId, UploadId};
 
 /// What follows the family in a key.
@@ -119,6 +120,12 @@ families! {
     PART "part" [U64("upload"), U16("part")] of::<record::Part>;
     COMPLETED "completed-upload" [U64("upload")] of::<Completed>;
     COMPLETED_ORDER "completed-order" [U64("n")] of::<UploadId>;
+    VERSIONING "versioning" [U32("bucket")] of::<versions::Settings>;
+    VERSION_HEAD "version-head" [U32("bucket"), Name] of::<versions::Head>;
+    VERSION "version" [U32("bucket"), U64("head"), U64("order")] of::<versions::Version>;
+    LIFECYCLE "lifecycle" [U32("bucket")] of::<Lifecycle>;
+    LIFECYCLE_PASS "lifecycle-pass" [U32("bucket")] of::<Pass>;
+    TRUSTED_TIME "trusted-time" [] of::<crate::read::TrustedTime>;
     CLUSTER_MAP "cluster-map" [] of::<ClusterMap>;
     CLUSTER_SECRETS "cluster-secrets" [] of::<Secrets>;
     USABLE_OSDS "usable-osds" [] of::<UsableOsds>;

@@ -35,6 +35,12 @@ pub(crate) const UPLOAD_KEY: u8 = 0x61;
 pub(crate) const PART: u8 = 0x62;
 pub(crate) const COMPLETED: u8 = 0x63;
 pub(crate) const COMPLETED_ORDER: u8 = 0x64;
+pub(crate) const VERSIONING: u8 = 0x68;
+pub(crate) const VERSION_HEAD: u8 = 0x69;
+pub(crate) const VERSION: u8 = 0x6a;
+pub(crate) const LIFECYCLE: u8 = 0x6b;
+pub(crate) const LIFECYCLE_PASS: u8 = 0x6c;
+pub(crate) const TRUSTED_TIME: u8 = 0x6d;
 pub(crate) const CLUSTER_MAP: u8 = 0x70;
 pub(crate) const CLUSTER_SECRETS: u8 = 0x71;
 pub(crate) const USABLE_OSDS: u8 = 0x72;
@@ -87,6 +93,12 @@ pub(crate) const FAMILIES: &[u8] = &[
     PART,
     COMPLETED,
     COMPLETED_ORDER,
+    VERSIONING,
+    VERSION_HEAD,
+    VERSION,
+    LIFECYCLE,
+    LIFECYCLE_PASS,
+    TRUSTED_TIME,
     CLUSTER_MAP,
     CLUSTER_SECRETS,
     USABLE_OSDS,
@@ -335,6 +347,25 @@ pub(crate) fn completed(upload: UploadId) -> Vec<u8> {
 }
 pub(crate) fn completed_order(n: u64) -> Vec<u8> {
     key(COMPLETED_ORDER, &[&n.to_be_bytes()])
+}
+pub(crate) fn versioning(bucket: BucketId) -> Vec<u8> {
+    key(VERSIONING, &[&bucket.0.to_be_bytes()])
+}
+pub(crate) fn version_head(bucket: BucketId, name: &[u8]) -> Vec<u8> {
+    key(VERSION_HEAD, &[&bucket.0.to_be_bytes(), name])
+}
+/// A noncurrent version under the number of its key's head. The newest sorts first.
+pub(crate) fn version(bucket: BucketId, head: u64, sequence: u64) -> Vec<u8> {
+    key(VERSION, &[&bucket.0.to_be_bytes(), &head.to_be_bytes(), &(!sequence).to_be_bytes()])
+}
+pub(crate) fn versions(bucket: BucketId, head: u64) -> Vec<u8> {
+    key(VERSION, &[&bucket.0.to_be_bytes(), &head.to_be_bytes()])
+}
+pub(crate) fn lifecycle(bucket: BucketId) -> Vec<u8> {
+    key(LIFECYCLE, &[&bucket.0.to_be_bytes()])
+}
+pub(crate) fn lifecycle_pass(bucket: BucketId) -> Vec<u8> {
+    key(LIFECYCLE_PASS, &[&bucket.0.to_be_bytes()])
 }
 /// The last eight bytes of a key as a number.
 pub(crate) fn tail_u64(key: &[u8]) -> Option<u64> {

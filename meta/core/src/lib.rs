@@ -38,6 +38,7 @@ mod trace;
 mod truncate;
 mod tx;
 mod upload;
+mod versions;
 mod xattr;
 
 pub mod check;

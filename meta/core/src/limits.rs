@@ -69,3 +69,5 @@ pub const SCHEDULED_SNAPSHOTS_MAX: u64 = 2_000;
 pub const SCHEDULES_MAX: usize = 1_000;
 /// Backup holds of a cluster: one a minute for two weeks.
 pub const HOLDS_MAX: u64 = 20_160;
+/// Versions and uploads that one step of a lifecycle pass looks at.
+pub const EXPIRE_ITEMS_MAX: usize = 128;

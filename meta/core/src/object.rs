@@ -11,6 +11,6 @@ mod put;
 
 pub(crate) use delete::{delete, vanishing};
 pub(crate) use etag::{attr_of, check_condition, check_info, data_changed, etag_of, info, with_etag};
-pub(crate) use header::set_header;
+pub(crate) use header::{set_header, set_header_of};
 pub(crate) use key::{Found, Spot, find, locate};
 pub(crate) use put::{NewObject, place, put};

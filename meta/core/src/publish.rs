@@ -26,13 +26,20 @@ pub(crate) fn file(kv: &(impl KvRead + ?Sized), ino: InodeId) -> Done<Inode> {
     }
 }
 
+/// The same for a command that changes the data.
+pub(crate) fn file_to_change(kv: &(impl KvRead + ?Sized), ino: InodeId) -> Done<Inode> {
+    let inode = file(kv, ino)?;
+    crate::versions::check_mutable(&inode)?;
+    Ok(inode)
+}
+
 pub(crate) fn check_number(inode: &Inode, number: u64) -> Done<()> {
     let next = inode.number + 1;
     if number == next { Ok(()) } else { refused(format!("number {number}, the inode's next is {next}")) }
 }
 
 pub(crate) fn publish(tx: &mut Tx, ctx: Ctx, p: &Publish) -> Done<Reply> {
-    let mut inode = file(tx, p.ino)?;
+    let mut inode = file_to_change(tx, p.ino)?;
     check_number(&inode, p.number)?;
     let size = inode.size.max(p.size);
     if size > FILE_BYTES_MAX {
@@ -79,7 +86,7 @@ pub(crate) fn consume_number(tx: &mut Tx, command: &Command, why: &MetaError) ->
     if *why == MetaError::Evicted {
         return Ok(());
     }
-    match file(tx, ino) {
+    match file_to_change(tx, ino) {
         Ok(mut inode) if check_number(&inode, number).is_ok() => {
             inode.number = number;
             tx.put(keys::inode(ino), encode(&inode));

@@ -15,7 +15,7 @@ use std::ops::Range;
 
 pub(crate) fn change(tx: &mut Tx, ctx: Ctx, change: &ChangeRange) -> Done<Reply> {
     let ChangeRange { ino, offset: start, .. } = *change;
-    let mut inode = publish::file(tx, ino)?;
+    let mut inode = publish::file_to_change(tx, ino)?;
     let end = start.checked_add(change.len).filter(|end| *end <= FILE_BYTES_MAX).ok_or(MetaError::FileTooLarge)?;
     let mut net = Net::default();
     let reached = match change.content {

@@ -4,6 +4,7 @@
 
 mod admin;
 mod compaction;
+mod lifecycle;
 mod list;
 mod names;
 mod objects;
@@ -11,14 +12,17 @@ mod packs;
 mod ranges;
 mod unreadable;
 mod uses;
+mod versions;
 mod worn;
 
 pub use crate::record::Stats;
+pub use crate::versions::trusted_time::{CLOCK_REPORT_NS, Jump, TrustedTime, trusted_time};
 pub use crate::xattr::xattrs;
 pub use admin::{
     Orphans, SessionInfo, missing, orphans, retired, sessions, stats, stripe, stripe_bucket, stripes, stripes_live, stripes_with_buckets,
 };
 pub use compaction::{ChunkId, CompactionPlan, code_of, fragmented_chunks, plan_compaction};
+pub use lifecycle::{due_passes, plan_expiry};
 pub use list::list;
 pub use names::{Staged, StagedBytes, extents, getattr, lookup, next_chunk, parent, readdir, readlink};
 pub use objects::{bucket, buckets, resolve, upload_parts, uploads};
@@ -26,4 +30,5 @@ pub use packs::{Gathered, PackBounds, Place, gather_small, gather_sparse, gather
 pub use ranges::{closed_ranges, held_in, incarnation};
 pub use unreadable::{Unreadable, unreadable};
 pub use uses::{StripeUse, next_stripe, stripe_uses};
+pub use versions::{list_versions, protection, version};
 pub use worn::{Cursor, Life, Segments, Victims, Worn, WornBounds, WornRun, gather_worn, lives};

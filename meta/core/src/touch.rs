@@ -5,8 +5,9 @@
 
 use crate::fail::{Done, Fail};
 use crate::record::{BucketRecord, UploadRecord, load};
+use crate::versions::{History, Settings, Version};
 use crate::{KvRead, StateError, bucket, dir, keys, object};
-use holdfast_objstore_proto::meta::{Command, Kind, Name, RangeContent, RestoreStep};
+use holdfast_objstore_proto::meta::{Command, Kind, Name, RangeContent, RestoreStep, VersionChange, VersionId, Versioning};
 use holdfast_objstore_proto::{BucketId, InodeId};
 
 /// One inode a command touches.
@@ -78,6 +79,7 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
             RestoreStep::Attributes { ino, .. } => out.push(change(*ino)),
             RestoreStep::Copy { at, .. } | RestoreStep::Link { at, .. } | RestoreStep::Remove { at } => {
                 out.push(name_in(at.dir, &at.name));
+                replaced_null(kv, dir::inode(kv, at.dir)?.bucket, at.dir, &at.name, out)?;
                 out.extend(dir::find(kv, at.dir, &at.name)?.map(|d| change(d.ino)));
                 if let RestoreStep::Link { ino, .. } = **step {
                     out.push(change(ino));
@@ -96,6 +98,7 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
         }
         C::DeleteObject { bucket, key, .. } => {
             let record: BucketRecord = bucket::by_id(kv, *bucket)?;
+            replaced_null(kv, *bucket, record.root, key, out)?;
             if let Some(found) = object::find(kv, &record, key)? {
                 out.push(change(found.dentry.ino));
                 for (dir, name, child) in object::vanishing(kv, &found)? {
@@ -103,6 +106,22 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
                 }
             }
         }
+        C::ChangeVersion { bucket, key, version, change: VersionChange::Delete { .. } } => {
+            let root = bucket::by_id(kv, *bucket)?.root;
+            let found = History::load(kv, *bucket, root, key)?.find(kv, *version)?;
+            removed(root, key, found.map(|(_, version)| version), out);
+        }
+        C::Expire(step) => {
+            let root = bucket::by_id(kv, step.bucket)?.root;
+            for (key, sequence) in &step.versions {
+                let version = History::load(kv, step.bucket, root, key)?.at(kv, *sequence)?;
+                removed(root, key, version, out);
+                if version.is_some_and(|version| version.superseded.is_none()) {
+                    replaced_null(kv, step.bucket, root, key, out)?;
+                }
+            }
+        }
+        C::ChangeVersion { .. } | C::Protect { .. } | C::ReportClock { .. } => {}
         // No inode changes, but a caller that traces this function must see the path.
         C::SetObjectHeader { bucket, key, .. } => drop(object::find(kv, &bucket::by_id(kv, *bucket)?, key)?),
         // Its session is the only holder of everything that it changes.
@@ -138,11 +157,28 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
     Ok(())
 }
 
+/// A version that is removed. Only the current one has a name.
+fn removed(root: InodeId, key: &Name, version: Option<Version>, out: &mut Vec<Touch>) {
+    let Some(version) = version else { return };
+    out.extend(version.ino.map(|ino| Touch { ino, kind: TouchKind::ChangeFile }));
+    out.extend(version.superseded.is_none().then(|| Touch { ino: root, kind: TouchKind::ChangeDir { name: key.clone() } }));
+}
+
+/// While versioning is suspended, a new version replaces the null version.
+fn replaced_null(kv: &dyn KvRead, bucket: BucketId, root: InodeId, key: &Name, out: &mut Vec<Touch>) -> Done<()> {
+    if Settings::of(kv, bucket)?.versioning == Versioning::Suspended {
+        let null = History::load(kv, bucket, root, key)?.find(kv, Some(VersionId::Null))?;
+        removed(root, key, null.map(|(_, version)| version), out);
+    }
+    Ok(())
+}
+
 /// A key that is PUT: the directory in which a name appears or changes (directories it makes are new, so nobody holds them), and
 /// what the name stood for.
 fn placed(kv: &dyn KvRead, bucket: BucketId, key: &Name, out: &mut Vec<Touch>) -> Done<()> {
     let record = bucket::by_id(kv, bucket)?;
     let spot = object::locate(kv, &record, key)?;
+    replaced_null(kv, bucket, record.root, key, out)?;
     let name = spot.missing.first().unwrap_or(&spot.name).clone();
     // A directory that becomes an object keeps its name; only it changes.
     if spot.found.is_none_or(|d| d.kind != Kind::Dir) {

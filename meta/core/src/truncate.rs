@@ -9,7 +9,7 @@ use crate::chunk::{Allowance, FREED_BYTES};
 use crate::fail::Done;
 use crate::limits::{CUT_CHUNKS_NOW, CUTS_MAX, FILE_BYTES_MAX};
 use crate::map::CHUNK;
-use crate::publish::{check_number, file};
+use crate::publish::{check_number, file_to_change};
 use crate::record::{Body, Cut, encode};
 use crate::stripes::{self, Net};
 use crate::tx::Tx;
@@ -18,7 +18,7 @@ use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{MetaError, Reply, TimeNs};
 
 pub(crate) fn truncate(tx: &mut Tx, ctx: Ctx, ino: InodeId, number: u64, size: u64, mtime: TimeNs) -> Done<Reply> {
-    let mut inode = file(tx, ino)?;
+    let mut inode = file_to_change(tx, ino)?;
     check_number(&inode, number)?;
     if size > FILE_BYTES_MAX {
         return Err(MetaError::FileTooLarge.into());

@@ -52,11 +52,13 @@ pub(crate) fn create(tx: &mut Tx, ctx: Ctx, bucket: BucketId, key: &Name, info: 
         object::locate(tx, &record, key)?;
     }
     object::check_info(info)?;
+    crate::versions::lock::check_requested(tx, bucket, info, ctx.now)?;
+    let created = crate::versions::Settings::of(tx, bucket)?.stamp(tx, ctx.now)?;
     let mut c = ids::counters(tx)?;
     let id = UploadId(c.upload);
     c.upload += 1;
     ids::put_counters(tx, &c);
-    tx.put(keys::upload(id), encode(&UploadRecord { bucket, key: key.clone(), created: ctx.now, info: info.clone() }));
+    tx.put(keys::upload(id), encode(&UploadRecord { bucket, key: key.clone(), created, info: info.clone() }));
     tx.put(keys::upload_key(bucket, key, id), Bytes::new());
     Ok(Reply::Upload(id))
 }

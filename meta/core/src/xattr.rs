@@ -29,6 +29,7 @@ pub(crate) fn store(tx: &mut Tx, ino: InodeId, inode: &mut Inode, xattrs: &Xattr
 
 pub(crate) fn set(tx: &mut Tx, ctx: Ctx, change: &SetXattr) -> Done<Reply> {
     let mut inode = dir::inode(tx, change.ino)?;
+    crate::versions::check_mutable(&inode)?;
     let xattrs = stored(tx, change.ino)?.changed(change)?;
     xattrs.validate(inode.kind())?;
     store(tx, change.ino, &mut inode, &xattrs);

@@ -41,6 +41,8 @@ pub struct Config {
     /// How often it is looked whether worn stripes are to be rewritten, when nobody asks.
     pub worn_look: Duration,
     pub compaction: CompactionConfig,
+    /// The day of lifecycle rules: 24 hours, or less in tests. It does not affect object lock.
+    pub lifecycle_day: Duration,
     /// Bytes kept back for the state's file on a device that fills up. 0: none.
     pub ballast_bytes: u64,
     /// How long a start waits for the log to lead.
@@ -96,6 +98,7 @@ impl Default for Config {
             pack_cold: Duration::from_secs(600),
             worn_look: Duration::from_secs(1),
             compaction: CompactionConfig::default(),
+            lifecycle_day: Duration::from_secs(86_400),
             ballast_bytes: 0,
             lead_timeout: Duration::from_secs(60),
             snapshots: None,

@@ -39,6 +39,10 @@ pub struct Metrics {
     pub hidden_rows: Counter,
     /// Orphans freed.
     pub orphans_reaped: Counter,
+    /// Object versions and uploads that lifecycle rules expired.
+    pub lifecycle_expired: Counter,
+    /// The part of the leader's wall clock that object lock and lifecycle rules do not trust yet.
+    pub clock_jump_seconds: Gauge,
     /// Retired stripes deleted and forgotten.
     pub stripes_deleted: Counter,
     /// Inline bytes that wait to be packed.
@@ -99,6 +103,12 @@ impl Metrics {
         r.register("overlay_bytes", "memory of the changes since the last checkpoint", self.overlay_bytes.clone());
         r.register("hidden_rows", "deleted rows that scans walked over", self.hidden_rows.clone());
         r.register("orphans_reaped", "orphans freed", self.orphans_reaped.clone());
+        r.register("lifecycle_expired", "object versions and uploads that lifecycle rules expired", self.lifecycle_expired.clone());
+        r.register(
+            "clock_jump_seconds",
+            "clock change or downtime that object lock and lifecycle rules do not count yet",
+            self.clock_jump_seconds.clone(),
+        );
         r.register("stripes_deleted", "retired stripes deleted", self.stripes_deleted.clone());
         r.register("staged_bytes", "inline bytes that wait to be packed", self.staged_bytes.clone());
         r.register("drained_bytes", "inline bytes packed", self.drained_bytes.clone());

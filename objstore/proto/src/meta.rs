@@ -11,9 +11,11 @@ mod error;
 mod extent;
 mod flags;
 mod lease;
+mod lifecycle;
 mod listing;
 mod range;
 mod snapshot;
+mod versions;
 mod xattr;
 
 pub use acl::*;
@@ -25,9 +27,11 @@ pub use error::*;
 pub use extent::*;
 pub use flags::*;
 pub use lease::*;
+pub use lifecycle::*;
 pub use listing::*;
 pub use range::*;
 pub use snapshot::*;
+pub use versions::*;
 pub use xattr::*;
 
 use bytes::Bytes;

@@ -34,6 +34,11 @@ pub fn meta(e: MetaError) -> S3Error {
         MetaError::FileTooLarge => S3ErrorCode::EntityTooLarge,
         MetaError::NotPermitted => S3ErrorCode::AccessDenied,
         MetaError::NeedsUpgrade => S3ErrorCode::NotImplemented,
+        MetaError::NoSuchVersion => S3ErrorCode::NoSuchVersion,
+        MetaError::DeleteMarker { .. } => S3ErrorCode::MethodNotAllowed,
+        MetaError::Locked(_) => S3ErrorCode::AccessDenied,
+        MetaError::NoObjectLock => S3ErrorCode::InvalidRequest,
+        MetaError::BucketState(_) => S3ErrorCode::InvalidBucketState,
         MetaError::NoSpace => return no_space(),
         MetaError::KeyConflict(why) => return custom("KeyConflict", 409, format!("The key does not fit this bucket's tree: {why}")),
         MetaError::Exists | MetaError::NotDir | MetaError::IsDir | MetaError::NotEmpty | MetaError::TooManyLinks => {

@@ -11,6 +11,7 @@ use crate::policy::{Action, Policy, Sender, Verdict, context};
 use crate::refusals;
 use crate::sums::{Sums, of_parts};
 use crate::tags::Tags;
+use crate::{lifecycle, lock};
 use futures::FutureExt;
 use holdfast_objstore_base::fuzzing::Target;
 use holdfast_objstore_proto::UploadId;
@@ -28,6 +29,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "s3_part_checksums", samples: part_sums, body: part_sum },
     Target { name: "s3_form", samples: forms, body: form },
     Target { name: "s3_policy", samples: policies, body: policy },
+    Target { name: "s3_versions", samples: version_inputs, body: version_input },
     Target { name: "s3_settings", samples: settings, body: setting },
     Target { name: "s3_bucket_policy", samples: bucket_policies, body: bucket_policy },
 ];
@@ -247,6 +249,33 @@ fn setting(bytes: &[u8]) {
     if let Ok(configuration) = cors::parse(text) {
         let _ = cors::matching(&configuration.cors_rules, "http://ü.a", "GET", &["x-a", ""]);
         assert!(cors::stored(&configuration).iter().all(|xml| cors::parse(xml).is_ok()));
+    }
+}
+
+fn version_inputs() -> Vec<Vec<u8>> {
+    samples(&[
+        "18c4f0a1b2c3d4e5",
+        "COMPLIANCE\n2030-01-01T00:00:00.5+01:00\nON",
+        "<LifecycleConfiguration><Rule><ID>a</ID><Status>Enabled</Status><Filter><And><Prefix>p/</Prefix><Tag><Key>k</Key><Value>v</Value>\
+         </Tag><ObjectSizeLessThan>9</ObjectSizeLessThan></And></Filter><Expiration><Date>2030-01-01T00:00:00Z</Date></Expiration>\
+         <NoncurrentVersionExpiration><NoncurrentDays>3</NoncurrentDays></NoncurrentVersionExpiration></Rule></LifecycleConfiguration>",
+    ])
+}
+
+/// A version id, the headers of a lock, or lifecycle rules. What is accepted is returned to clients unchanged.
+fn version_input(bytes: &[u8]) {
+    if let Ok(text) = str::from_utf8(bytes)
+        && let Ok(Some(id)) = crate::versioning::parse_id(Some(text))
+    {
+        assert_eq!(id.to_string(), text);
+    }
+    let lines = [lock::MODE_HEADER, lock::UNTIL_HEADER, lock::HOLD_HEADER].into_iter().zip(bytes.split(|byte| *byte == b'\n'));
+    let headers = lines.filter_map(|(name, line)| Some((HeaderName::from_static(name), HeaderValue::from_bytes(line).ok()?))).collect();
+    if let Some(retention) = lock::parse_headers(&headers).ok().and_then(|lock| lock.retention) {
+        assert!(retention.until_ms < 0 || lock::retention(retention.mode, lock::until(&retention)).until_ms <= retention.until_ms);
+    }
+    if let Ok(compiled) = lifecycle::check_text(bytes).and_then(|()| lifecycle::parse(bytes)).and_then(lifecycle::compile) {
+        assert!(lifecycle::parse(&compiled.document).is_ok_and(|stored| stored.rules.len() >= compiled.rules.len()));
     }
 }
 

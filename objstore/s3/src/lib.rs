@@ -25,6 +25,8 @@ pub mod fuzzing;
 mod http;
 mod info;
 mod ingest;
+mod lifecycle;
+mod lock;
 mod messages;
 mod metrics;
 mod ops;
@@ -43,6 +45,7 @@ mod tags;
 mod tests;
 mod transfers;
 mod version;
+mod versioning;
 mod waiting;
 
 pub use access::Caller;

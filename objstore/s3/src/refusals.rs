@@ -5,6 +5,7 @@
 
 use crate::acl::Acl;
 use crate::info::OWNER;
+use crate::lock;
 use hyper::{HeaderMap, Method};
 use s3s::{S3Error, S3ErrorCode, S3Result};
 
@@ -40,6 +41,17 @@ fn turns_feature_off(name: &str, value: &[u8]) -> bool {
     }
 }
 
+/// Whether it is an object lock header that the operation reads.
+fn is_lock_header(operation: &str, name: &str) -> bool {
+    match operation {
+        "put_object" | "copy_object" | "create_multipart_upload" => {
+            [lock::MODE_HEADER, lock::UNTIL_HEADER, lock::HOLD_HEADER].contains(&name)
+        }
+        "create_bucket" => name == "x-amz-bucket-object-lock-enabled",
+        _ => false,
+    }
+}
+
 /// Whether a Content-Range value has the form `bytes 0-(n-1)/n`.
 fn is_whole_object(range: &[u8]) -> bool {
     let bounds = str::from_utf8(range).ok().and_then(|range| range.strip_prefix("bytes 0-")?.split_once('/'));
@@ -53,7 +65,7 @@ fn not_implemented(why: String) -> S3Error {
 /// Refuses a request for `operation` that asks for more than it would get.
 pub fn check(operation: &str, method: &Method, headers: &HeaderMap) -> S3Result<()> {
     for (name, value) in headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes())) {
-        if turns_feature_off(name, value) {
+        if turns_feature_off(name, value) || is_lock_header(operation, name) {
             continue;
         }
         // Ignoring one of these would replace the object with other bytes than the client meant.

@@ -42,7 +42,22 @@ operations! {
     head_bucket: HeadBucketInput => HeadBucketOutput = ops::bucket::head, head_bucket;
     list_buckets: ListBucketsInput => ListBucketsOutput = ops::bucket::list, any_key;
     get_bucket_location: GetBucketLocationInput => GetBucketLocationOutput = ops::bucket::location, bucket(GetBucketLocation);
-    get_bucket_versioning: GetBucketVersioningInput => GetBucketVersioningOutput = ops::bucket::versioning, bucket(GetBucketVersioning);
+    get_bucket_versioning: GetBucketVersioningInput => GetBucketVersioningOutput = ops::versions::get, bucket(GetBucketVersioning);
+    put_bucket_versioning: PutBucketVersioningInput => PutBucketVersioningOutput = ops::versions::put, bucket(PutBucketVersioning);
+    get_bucket_lifecycle_configuration: GetBucketLifecycleConfigurationInput => GetBucketLifecycleConfigurationOutput
+        = ops::lifecycle::get, bucket(GetLifecycleConfiguration);
+    put_bucket_lifecycle_configuration: PutBucketLifecycleConfigurationInput => PutBucketLifecycleConfigurationOutput
+        = ops::lifecycle::put, bucket(PutLifecycleConfiguration);
+    delete_bucket_lifecycle: DeleteBucketLifecycleInput => DeleteBucketLifecycleOutput
+        = ops::lifecycle::delete, bucket(PutLifecycleConfiguration);
+    get_object_lock_configuration: GetObjectLockConfigurationInput => GetObjectLockConfigurationOutput
+        = ops::lock::get_configuration, bucket(GetBucketObjectLockConfiguration);
+    put_object_lock_configuration: PutObjectLockConfigurationInput => PutObjectLockConfigurationOutput
+        = ops::lock::put_configuration, bucket(PutBucketObjectLockConfiguration);
+    get_object_retention: GetObjectRetentionInput => GetObjectRetentionOutput = ops::lock::get_retention, object(GetObjectRetention);
+    put_object_retention: PutObjectRetentionInput => PutObjectRetentionOutput = ops::lock::put_retention, retention;
+    get_object_legal_hold: GetObjectLegalHoldInput => GetObjectLegalHoldOutput = ops::lock::get_hold, object(GetObjectLegalHold);
+    put_object_legal_hold: PutObjectLegalHoldInput => PutObjectLegalHoldOutput = ops::lock::put_hold, legal_hold;
 
     put_object: PutObjectInput => PutObjectOutput = ops::put::put, new_object;
     get_object: GetObjectInput => GetObjectOutput = ops::get::get, content;
@@ -111,7 +126,7 @@ operations! {
 
     list_objects: ListObjectsInput => ListObjectsOutput = ops::list::v1, listing(ListBucket);
     list_objects_v2: ListObjectsV2Input => ListObjectsV2Output = ops::list::v2, listing(ListBucket);
-    list_object_versions: ListObjectVersionsInput => ListObjectVersionsOutput = ops::list::versions, listing(ListBucketVersions);
+    list_object_versions: ListObjectVersionsInput => ListObjectVersionsOutput = ops::versions::list, listing(ListBucketVersions);
 
     create_multipart_upload: CreateMultipartUploadInput => CreateMultipartUploadOutput = ops::multipart::create, new_upload;
     upload_part: UploadPartInput => UploadPartOutput = ops::multipart::part, part;

@@ -4,10 +4,12 @@
 
 use crate::acl::Acl;
 use crate::door::Inner;
-use crate::error;
 use crate::tags::Tags;
+use crate::{error, lock, versioning};
 use holdfast_objstore_base::level::FormatLevel;
-use holdfast_objstore_proto::meta::{Bucket, Command, MetaError, ObjectInfo, SetXattr, XATTR_HIDDEN_PREFIX};
+use holdfast_objstore_proto::meta::{
+    Bucket, Command, LOCK_HEADER, MetaError, ObjectInfo, SetXattr, TAGS_HEADER, VersionChange, XATTR_HIDDEN_PREFIX,
+};
 use hyper::HeaderMap;
 use s3s::S3Result;
 
@@ -25,7 +27,7 @@ impl Setting {
     pub fn header(self) -> &'static str {
         match self {
             Self::Acl => "holdfast-acl",
-            Self::Tags => "holdfast-tags",
+            Self::Tags => TAGS_HEADER,
             Self::Cors => "holdfast-cors",
             Self::Policy => "holdfast-policy",
             Self::PublicAccessBlock => "holdfast-public-access-block",
@@ -74,16 +76,28 @@ impl Setting {
         Ok(())
     }
 
-    /// `None` removes the setting. The object's data, ETag and times stay.
-    pub async fn set_on_object(self, door: &Inner, bucket: &str, key: &str, value: Option<String>) -> S3Result<()> {
-        let session = door.session().await?;
-        let (bucket, key) = (door.bucket(&session, bucket).await?.id, crate::ops::key(key));
+    /// `None` removes the setting. The object's data, ETag and times stay. Returns the version's id in a bucket with versioning.
+    pub async fn set_on_object(
+        self,
+        door: &Inner,
+        bucket: &str,
+        key: &str,
+        version: Option<&str>,
+        value: Option<String>,
+    ) -> S3Result<Option<String>> {
+        let (session, version) = (door.session().await?, versioning::parse_id(version)?);
+        let bucket = door.bucket(&session, bucket).await?;
+        if versioning::is_available(door, &bucket) {
+            return versioning::change(door, &bucket, key, version, VersionChange::Header { name: self.header().into(), value }).await;
+        }
+        versioning::check_null(version)?;
+        let (bucket, key) = (bucket.id, crate::ops::key(key));
         let result = if Self::check_level(door, value.as_deref())? {
             door.commit(&session, Command::SetObjectHeader { bucket, key, name: self.header().into(), value }).await.map(drop)
         } else {
             session.meta.resolve(bucket, key).await.map(drop)
         };
-        result.map_err(error::meta)
+        result.map(|()| None).map_err(error::meta)
     }
 }
 
@@ -93,12 +107,12 @@ pub fn bucket_error(error: MetaError) -> s3s::S3Error {
 }
 
 pub fn is_object_setting(header: &str) -> bool {
-    [Setting::Acl, Setting::Tags].iter().any(|setting| setting.header() == header)
+    header == LOCK_HEADER || [Setting::Acl, Setting::Tags].iter().any(|setting| setting.header() == header)
 }
 
-/// The entries of a new object's record for the ACL that `request` names and for `tags`.
+/// The entries of a new object's record for the ACL and the lock that `request` names, and for `tags`.
 pub fn for_new_object(door: &Inner, request: &HeaderMap, tags: &Tags) -> S3Result<Vec<(String, String)>> {
-    let mut entries = Vec::new();
+    let mut entries = Vec::from_iter(lock::for_new_object(door, request)?);
     for (setting, value) in [(Setting::Acl, Acl::requested(request)?.and_then(Acl::stored)), (Setting::Tags, tags.stored())] {
         Setting::check_level(door, value.as_deref())?;
         entries.extend(value.map(|value| (setting.header().to_string(), value)));

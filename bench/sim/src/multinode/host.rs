@@ -160,6 +160,7 @@ impl Host {
     async fn open_replica(&self, world: &World, network: Arc<dyn Network>) -> Result<Arc<Replica>, Broken> {
         let log = raft::Config { group: Some(raft::Group::new(network.clone())), ..self.log_config(world) };
         let mut config = meta::Config { level: network.level().clone(), ..meta::Config::within(8 << 20) };
+        config.lifecycle_day = super::versions::DAY;
         (config.state.staged_bytes_max, config.state.held_bytes_max) = (64 << 10, log.held_bytes_max());
         let (disk, cluster) = (Arc::new(self.meta_disk.clone()), Some(CLUSTER.to_be_bytes()));
         Replica::open(meta::Deps { disk, dir: META_DIR.into(), cluster, clock: world.clock(), config, log }).await.map_err(stuck)

@@ -8,3 +8,4 @@ mod seeds;
 mod snapshots;
 mod stale;
 mod upgrade;
+mod versions;

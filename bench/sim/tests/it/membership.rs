@@ -50,8 +50,8 @@ fn a_leader_lists_its_workers() {
         let workers = world.wait_for("repair to start", || Some(leader.workers()).filter(has_started)).await?;
         let listed = |name: &str| workers.iter().filter(|worker| worker.name == name).count();
         assert_eq!(
-            ["orphans", "reaper", "packer", "repair", "rebalance", "reconciler", "guard", "manager"].map(listed),
-            [1; 8],
+            ["orphans", "lifecycle", "reaper", "packer", "repair", "rebalance", "reconciler", "guard", "manager"].map(listed),
+            [1; 9],
             "{workers:?}"
         );
         assert!(workers.iter().all(|worker| worker.state != "stopped" && !worker.unit.is_empty()), "{workers:?}");

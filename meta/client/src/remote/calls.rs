@@ -7,7 +7,8 @@ use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_proto::meta::{
-    Attr, Bucket, CHUNK_BYTES, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Reply, Upload, UploadPart, Xattrs,
+    Attr, Bucket, CHUNK_BYTES, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Protection, Reply, StoredObject,
+    Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
 };
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, UploadId};
 use std::num::NonZeroU64;
@@ -125,6 +126,18 @@ impl Meta for Remote {
 
     fn list(&self, bucket: BucketId, query: ListQuery) -> BoxFuture<'_, MetaResult<ListPage>> {
         call!(self.0, Call::List { bucket, query }, Answer::List(page) => page)
+    }
+
+    fn protection(&self, bucket: BucketId) -> BoxFuture<'_, MetaResult<Protection>> {
+        call!(self.0, Call::Protection(bucket), Answer::Protection(protection) => protection)
+    }
+
+    fn version(&self, bucket: BucketId, key: Name, id: Option<VersionId>) -> BoxFuture<'_, MetaResult<StoredObject>> {
+        call!(self.0, Call::Version { bucket, key, id }, Answer::Version(object) => *object)
+    }
+
+    fn list_versions(&self, bucket: BucketId, query: VersionQuery) -> BoxFuture<'_, MetaResult<VersionPage>> {
+        call!(self.0, Call::ListVersions { bucket, query }, Answer::Versions(page) => page)
     }
 
     fn uploads(

@@ -163,8 +163,8 @@ impl Session {
     }
 
     pub async fn call(&self, call: Call) -> MetaResult<Answer> {
-        // Below that level, the leader may run a release that cannot decode the command.
-        if matches!(&call, Call::Submit(command) if command.needs_level_3()) && !self.level.allows(FormatLevel::V3) {
+        // Below that level, the leader may run a release that cannot decode the call.
+        if call.needs_level_3() && !self.level.allows(FormatLevel::V3) {
             return Err(MetaError::NeedsUpgrade);
         }
         let late: fn() -> MetaError = match call {

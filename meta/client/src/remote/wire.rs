@@ -7,7 +7,8 @@ use crate::{Delegations, DirPage, DirQuery, Glimpsed, Grant, Looked, MetaError, 
 use bytes::Bytes;
 use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::meta::{
-    Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Reply, Upload, UploadPart, Xattrs,
+    Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Protection, Reply, StoredObject, Upload,
+    UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
 };
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, StripeMeta, UploadId};
 use holdfast_objstore_rpc::Peer;
@@ -199,6 +200,19 @@ pub enum Call {
     TestLock(LockTest),
     Stat(InodeId),
     DirPage(DirQuery),
+    Protection(BucketId),
+    Version { bucket: BucketId, key: Name, id: Option<VersionId> },
+    ListVersions { bucket: BucketId, query: VersionQuery },
+}
+
+impl Call {
+    /// Whether release `1b00535` cannot decode it.
+    pub fn needs_level_3(&self) -> bool {
+        match self {
+            Self::Submit(command) => command.needs_level_3(),
+            call => matches!(call, Self::Protection(_) | Self::Version { .. } | Self::ListVersions { .. }),
+        }
+    }
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -225,6 +239,9 @@ pub enum Answer {
     Xattrs(Xattrs),
     LockConflict(Option<Conflict>),
     DirPage(DirPage),
+    Protection(Protection),
+    Version(Box<StoredObject>),
+    Versions(VersionPage),
 }
 
 /// Part of an extent map. Each stripe record and its inline bytes are sent once.

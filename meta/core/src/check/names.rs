@@ -14,7 +14,8 @@ pub(super) fn check(r: &mut Report) -> Inodes {
     let roots = buckets(r, &inodes);
     let names = dentries(r, &inodes);
     cookies(r, &inodes, &names);
-    links(r, &inodes, &roots, &names);
+    let noncurrent = super::versions::check(r, &inodes);
+    links(r, &inodes, &roots, &names, &noncurrent);
     orphans(r, &inodes);
     for (k, _) in r.all::<ObjectInfo>(keys::INFO) {
         let ino = InodeId(number(&k, 0));
@@ -96,8 +97,8 @@ fn cookies(r: &mut Report, inodes: &Inodes, names: &Names) {
     }
 }
 
-fn links(r: &mut Report, inodes: &Inodes, roots: &BTreeSet<InodeId>, names: &Names) {
-    let mut links: BTreeMap<InodeId, u32> = BTreeMap::new();
+fn links(r: &mut Report, inodes: &Inodes, roots: &BTreeSet<InodeId>, names: &Names, noncurrent: &[InodeId]) {
+    let mut links: BTreeMap<InodeId, u32> = noncurrent.iter().map(|ino| (*ino, 1)).collect();
     let mut children: BTreeMap<InodeId, u32> = BTreeMap::new();
     for ((dir, name), d) in names {
         *links.entry(d.ino).or_default() += 1;

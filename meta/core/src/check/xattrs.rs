@@ -17,7 +17,7 @@ pub(super) fn check(r: &mut Report, inodes: &Inodes) {
     }
     for (ino, inode) in inodes {
         let flags = if inode.nlink == 0 { inode.flags.without(InodeFlags::UNNAMED) } else { inode.flags };
-        r.expect(flags == expected.remove(ino).unwrap_or_default(), || {
+        r.expect(flags.without(InodeFlags::VERSION) == expected.remove(ino).unwrap_or_default(), || {
             format!("the flags of {ino} do not match its links and extended attributes")
         });
     }

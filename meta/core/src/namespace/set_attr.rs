@@ -10,6 +10,7 @@ use holdfast_objstore_proto::meta::{AttrChange, Reply};
 
 pub(crate) fn set_attr(tx: &mut Tx, ctx: Ctx, ino: InodeId, change: &AttrChange) -> Done<Reply> {
     let mut inode = dir::inode(tx, ino)?;
+    crate::versions::check_mutable(&inode)?;
     if *change == AttrChange::default() {
         return Ok(Reply::Attr(inode.attr(ino)));
     }

@@ -5,12 +5,15 @@ use crate::apply::Ctx;
 use crate::fail::Done;
 use crate::record::{Body, Inode};
 use crate::tx::Tx;
-use crate::{KvRead, bucket, dir, keys};
+use crate::{KvRead, bucket, dir, keys, versions};
 use holdfast_objstore_proto::meta::{Condition, Kind, Name, Reply};
 use holdfast_objstore_proto::{BucketId, InodeId};
 
-pub(crate) fn delete(tx: &mut Tx, ctx: Ctx, bucket: BucketId, key: &Name, condition: &Condition) -> Done<Reply> {
-    let bucket = bucket::by_id(tx, bucket)?;
+pub(crate) fn delete(tx: &mut Tx, ctx: Ctx, id: BucketId, key: &Name, condition: &Condition) -> Done<Reply> {
+    let bucket = bucket::by_id(tx, id)?;
+    if versions::Settings::of(tx, id)?.is_versioned() {
+        return versions::add_marker(tx, ctx, id, &bucket, key, condition);
+    }
     let found = find(tx, &bucket, key)?;
     let object = match &found {
         Some(f) => {

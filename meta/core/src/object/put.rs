@@ -8,7 +8,7 @@ use crate::record::{Body, BucketRecord, Inode, encode};
 use crate::rules;
 use crate::stripes::{self, Claimed, Net};
 use crate::tx::Tx;
-use crate::{bucket, chunk, dir, ids, keys, map, publish, xattr};
+use crate::{bucket, chunk, dir, ids, keys, map, publish, versions, xattr};
 use holdfast_objstore_proto::access::DEFAULT_UMASK;
 use holdfast_objstore_proto::meta::{CHUNK_BYTES, Condition, Extent, Kind, MetaError, Name, ObjectInfo, Owner, PutObject, Reply};
 use holdfast_objstore_proto::{BucketId, InodeId};
@@ -36,6 +36,7 @@ pub(crate) fn put(tx: &mut Tx, ctx: Ctx, p: &PutObject) -> Done<Reply> {
     let bucket = bucket::by_id(tx, p.bucket)?;
     let spot = locate(tx, &bucket, &p.key)?;
     check_info(&p.info)?;
+    versions::lock::check_requested(tx, p.bucket, &p.info, ctx.now)?;
     if spot.is_dir {
         let data = !p.extents.is_empty() || !p.stripes.is_empty() || !p.inline.is_empty();
         if p.size != 0 || data || p.copy_from.is_some() {
@@ -127,6 +128,15 @@ pub(crate) fn place(tx: &mut Tx, ctx: Ctx, bucket: BucketId, spot: Spot, conditi
     }
     inode.mapped = u64::try_from(net.total() - before).map_err(|_| broken("a new inode maps less than nothing"))?;
     stripes::settle(tx, ctx, &net, new.claimed)?;
+    let (settings, etag) = (versions::Settings::of(tx, bucket)?, etag_of(new.ino, &inode, Some(new.info)));
+    inode.mtime = settings.stamp(tx, ctx.now)?;
+    inode.btime = inode.mtime;
+    if settings.is_versioned() {
+        let history = versions::History::load(tx, bucket, parent_ino, &spot.name)?;
+        let (version, replaced) = versions::put(tx, ctx, settings, history, new.ino, &mut inode, new.info)?;
+        let reply = Reply::Put { attr: inode.attr(new.ino), etag, replaced };
+        return versions::with_expiry(tx, &settings, &spot.name, new.info, Some(version), reply);
+    }
     dir::put_new(tx, new.ino, &inode);
     tx.put(keys::info(new.ino), encode(new.info));
 
@@ -142,8 +152,7 @@ pub(crate) fn place(tx: &mut Tx, ctx: Ctx, bucket: BucketId, spot: Spot, conditi
         }
         None => None,
     };
-    let etag = etag_of(new.ino, &inode, Some(new.info));
-    Ok(Reply::Put { attr: inode.attr(new.ino), etag, replaced })
+    versions::with_expiry(tx, &settings, &spot.name, new.info, None, Reply::Put { attr: inode.attr(new.ino), etag, replaced })
 }
 
 /// The directory the last name goes into, after making those that are missing. They vanish with their last key.

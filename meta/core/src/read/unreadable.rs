@@ -5,6 +5,7 @@
 mod kept;
 
 use crate::record::{Body, BucketRecord, Chunk, Dentry, Inode, Part, Piece, Pieces, StripeRecord, UploadRecord, decode, load};
+use crate::versions::{Head, Version};
 use crate::{KvRead, StateError, keys};
 use bytes::Bytes;
 use holdfast_objstore_proto::meta::{Home, Kind, Name};
@@ -59,11 +60,34 @@ pub fn unreadable(kv: &dyn KvRead, lost: &dyn Fn(&StripeMeta) -> bool, max: usiz
         let (bytes, size) = files[&file];
         found.push(Unreadable { bucket: bucket.clone(), path: parts.concat(), bytes, size, upload: false });
     }
+    found.extend(noncurrent_versions(kv, &files)?);
     found.extend(uploads(kv, &lost)?);
     found.sort_by(|a, b| (&a.bucket, &a.path).cmp(&(&b.bucket, &b.path)));
     let all = found.len() as u64;
     found.truncate(max);
     Ok((found, all))
+}
+
+/// A noncurrent version has no name. Its path is its key, followed by its S3 version id.
+fn noncurrent_versions(kv: &dyn KvRead, files: &BTreeMap<InodeId, (u64, u64)>) -> Result<Vec<Unreadable>, StateError> {
+    let (mut damaged, mut buckets, mut found) = (HashMap::<_, Vec<_>>::new(), HashMap::new(), Vec::new());
+    each(kv, keys::VERSION, |row, version: Version| {
+        if let (Some(sizes), Some(head)) = (version.ino.and_then(|ino| files.get(&ino)), row.get(1..13)) {
+            damaged.entry(head.to_vec()).or_default().push((version, *sizes));
+        }
+    })?;
+    if damaged.is_empty() {
+        return Ok(found);
+    }
+    each(kv, keys::BUCKET, |row, bucket: BucketRecord| drop(buckets.insert(row[1..].to_vec(), bucket.name)))?;
+    each(kv, keys::VERSION_HEAD, |row, head: Head| {
+        let Some((id, key)) = row[1..].split_at_checked(4) else { return };
+        for (version, (bytes, size)) in damaged.remove(&[id, &head.number.to_be_bytes()].concat()).unwrap_or_default() {
+            let path = [key, format!("?versionId={}", head.id(&version)).as_bytes()].concat();
+            found.extend(buckets.get(id).map(|bucket| Unreadable { bucket: bucket.clone(), path, bytes, size, upload: false }));
+        }
+    })?;
+    Ok(found)
 }
 
 /// Calls `see` with each key and record of a family.

@@ -9,7 +9,7 @@ use crate::limits::{KEY_BYTES_MAX, LINKS_MAX, RANGE_CHUNKS_MAX, RANGE_EXTENTS_MA
 use crate::record::{Body, Dentry, Inode, Piece, decode, encode};
 use crate::stripes::{self, Net};
 use crate::tx::Tx;
-use crate::{KvRead, StateError, chunk, dir, ids, keys, orphan, publish, rules, xattr};
+use crate::{KvRead, StateError, chunk, dir, ids, keys, orphan, publish, rules, versions, xattr};
 use bytes::Bytes;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{
@@ -76,6 +76,7 @@ pub(crate) fn restore(tx: &mut Tx, ctx: Ctx, step: &RestoreStep) -> Done<Reply> 
             if inode.is_dir() || !(1..LINKS_MAX).contains(&inode.nlink) || at.expected.is_some_and(|(old, _)| old == *ino) {
                 return Err(MetaError::PreconditionFailed.into());
             }
+            versions::check_mutable(&inode)?;
             inode.nlink += 1;
             inode.changed(tx, ctx.now);
             dir::put(tx, *ino, &inode);
@@ -110,6 +111,10 @@ fn copy(tx: &mut Tx, ctx: Ctx, from: InodeId, ino: InodeId, from_chunk: u32, at:
         }
         inode.flags = inode.flags.without(InodeFlags::UNNAMED);
         inode.nlink = if inode.is_dir() { 2 } else { 1 };
+        if versions::Settings::of(tx, inode.bucket)?.is_versioned() {
+            // S3 clients order the versions of a key by this time.
+            (inode.flags, inode.mtime, inode.btime) = (inode.flags.with(InodeFlags::VERSION), ctx.now, ctx.now);
+        }
         place(tx, ctx, at, Some((ino, &inode)))?;
     }
     dir::put(tx, ino, &inode);
@@ -134,7 +139,8 @@ fn create(tx: &mut Tx, ctx: Ctx, ino: InodeId, parent: InodeId, source: &Source)
     if !source.xattrs.0.is_empty() {
         tx.put(keys::xattrs(ino), encode(&source.xattrs));
     }
-    Ok(Inode { nlink: 0, size, mapped: 0, ctime: ctx.now, change: 1, number: 0, body, ..source.inode.clone() })
+    let flags = source.inode.flags.without(InodeFlags::VERSION);
+    Ok(Inode { nlink: 0, flags, size, mapped: 0, ctime: ctx.now, change: 1, number: 0, body, ..source.inode.clone() })
 }
 
 type Maps = Vec<(u32, Vec<Piece>)>;
@@ -174,6 +180,9 @@ fn place(tx: &mut Tx, ctx: Ctx, at: &RestoredName, new: Option<(InodeId, &Inode)
     let is_occupied = old.as_ref().is_some_and(|(_, inode)| inode.is_dir() && inode.size > 0);
     if parent.nlink == 0 || is_occupied || old.as_ref().map(|(entry, inode)| (entry.ino, inode.number)) != at.expected {
         return Err(MetaError::PreconditionFailed.into());
+    }
+    if is_flat && versions::restore(tx, ctx, parent.bucket, at, new)? {
+        return Ok(());
     }
     match (&old, new) {
         (Some((entry, _)), Some((ino, inode))) => dir::replace(tx, at.dir, &mut parent, &at.name, *entry, ino, inode.kind(), ctx.now)?,

@@ -10,10 +10,10 @@ use std::cell::Cell;
 use std::ops::ControlFlow;
 
 /// Counts keys read (gets, and rows a scan visits) and rows written.
-struct Counting<'a> {
-    kv: &'a mut MemKv,
-    read: Cell<u64>,
-    written: u64,
+pub(super) struct Counting<'a> {
+    pub kv: &'a mut MemKv,
+    pub read: Cell<u64>,
+    pub written: u64,
 }
 
 impl KvRead for Counting<'_> {

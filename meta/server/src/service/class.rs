@@ -2,7 +2,7 @@
 
 use super::work::Leaves;
 use holdfast_objstore_base::level::FormatLevel;
-use holdfast_objstore_proto::meta::{Command, RangeContent};
+use holdfast_objstore_proto::meta::{Command, RangeContent, VersionChange};
 
 const V1: FormatLevel = FormatLevel::V1;
 const V2: FormatLevel = FormatLevel::V2;
@@ -49,6 +49,10 @@ impl Class {
 
             C::RenameWithWhiteout { .. } => by_inode(V3, Nothing),
             C::Restore(_) => by_inode(V3, Orphans).growing(true),
+            // Locks must take effect, and rules must be able to free space, even while the metadata has none.
+            C::Protect { .. } => by_inode(V3, Nothing),
+            C::ChangeVersion { change: VersionChange::Delete { .. }, .. } | C::Expire(_) => by_path(V3, Orphans),
+            C::ChangeVersion { change, .. } => by_path(V3, Nothing).growing(matches!(change, VersionChange::Header { value: Some(_), .. })),
 
             C::OpenSession { .. }
             | C::OpenLeasedSession { .. }
@@ -69,6 +73,7 @@ impl Class {
             | C::Hold(_)
             | C::SetRepairShare(_)
             | C::ChangeCodes(_)
+            | C::ReportClock { .. }
             | C::SetUnconfirmed(_) => return None,
         };
         debug_assert_eq!(class.level >= V3, command.needs_level_3(), "the network client must know the level too");

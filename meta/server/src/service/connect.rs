@@ -36,7 +36,7 @@ impl Core {
         Ok(())
     }
 
-    async fn connect(self: &Arc<Self>, client: &str, caching: bool, events: Arc<dyn SessionEvents>) -> MetaResult<Arc<Session>> {
+    pub(super) async fn connect(self: &Arc<Self>, client: &str, caching: bool, events: Arc<dyn SessionEvents>) -> MetaResult<Arc<Session>> {
         self.check_session_limit()?;
         // The one request that belongs to no session.
         let request = Request {

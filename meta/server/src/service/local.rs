@@ -7,8 +7,8 @@ use holdfast_meta_client::{Delegations, DirPage, DirQuery, Grant, Looked, Meta, 
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_proto::meta::{
-    Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MappedExtent, MetaError, MetaResult, Name, ObjectInfo, Reply, Upload, UploadPart,
-    Xattrs,
+    Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MappedExtent, MetaError, MetaResult, Name, ObjectInfo, Protection, Reply,
+    StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
 };
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, UploadId};
 use std::ops::Range;
@@ -95,6 +95,15 @@ impl Meta for Local {
     }
     fn list(&self, bucket: BucketId, query: ListQuery) -> BoxFuture<'_, MetaResult<ListPage>> {
         Box::pin(async move { self.core.list(&self.session, bucket, &query).await })
+    }
+    fn protection(&self, bucket: BucketId) -> BoxFuture<'_, MetaResult<Protection>> {
+        Box::pin(async move { self.core.plain(&self.session, |kv| holdfast_meta_core::read::protection(kv, bucket)) })
+    }
+    fn version(&self, bucket: BucketId, key: Name, id: Option<VersionId>) -> BoxFuture<'_, MetaResult<StoredObject>> {
+        Box::pin(async move { self.core.version(&self.session, bucket, &key, id).await })
+    }
+    fn list_versions(&self, bucket: BucketId, query: VersionQuery) -> BoxFuture<'_, MetaResult<VersionPage>> {
+        Box::pin(async move { self.core.list_versions(&self.session, bucket, query) })
     }
     fn uploads(
         &self,

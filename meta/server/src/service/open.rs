@@ -168,6 +168,7 @@ impl Service {
         startup.to_raise = None;
         core.begin_tenure()?;
         core.start_orphans();
+        core.start_lifecycle();
         Ok(startup.twin.take().map_or(Ok(()), |twin| twin.keep_copies())?)
     }
 
@@ -186,6 +187,7 @@ impl Service {
         let log = Solo::open(clock.clone(), state.clone()).expect("memory does not fail");
         let service = Self::assemble(state, log, None, clock, config, metrics);
         service.core.start_orphans();
+        service.core.start_lifecycle();
         service
     }
 

@@ -16,6 +16,7 @@ use holdfast_meta_core::lease::{Ask, Asker, Using};
 use holdfast_meta_core::{StateError, read, traced};
 use holdfast_objstore_proto::meta::{
     Attr, Bucket, DirEntry, Entry, Kind, ListItem, ListPage, ListQuery, MappedExtent, MetaError, MetaResult, Name, ObjectInfo,
+    StoredObject, VersionId, VersionPage, VersionQuery,
 };
 use holdfast_objstore_proto::{BucketId, InodeId};
 use std::ops::Range;
@@ -23,6 +24,8 @@ use std::sync::Arc;
 
 /// Entries and keys of one page, at most.
 const PAGE_MAX: usize = 10_000;
+/// Items in one page of versions, at most.
+const VERSIONS_MAX: usize = 1000;
 /// Chunks one question may name.
 const CHUNKS_MAX: u32 = 4096;
 
@@ -188,6 +191,25 @@ impl Core {
             Ok(found.inspect(|(attr, _)| attempt.object(attr)))
         })
         .await
+    }
+
+    pub(crate) async fn version(
+        self: &Arc<Self>,
+        session: &Session,
+        bucket: BucketId,
+        key: &Name,
+        id: Option<VersionId>,
+    ) -> MetaResult<StoredObject> {
+        self.read_past_writers(session, Subject::Bucket(bucket), |kv, attempt| {
+            Ok(read::version(kv, bucket, key, id)?.inspect(|object| attempt.object(&object.attr)))
+        })
+        .await
+    }
+
+    /// Mounts of a flat bucket are read-only, so no holder has changes to wait for.
+    pub(crate) fn list_versions(&self, session: &Session, bucket: BucketId, query: VersionQuery) -> MetaResult<VersionPage> {
+        let query = VersionQuery { items_max: query.items_max.min(VERSIONS_MAX), ..query };
+        self.plain(session, |kv| read::list_versions(kv, bucket, &query))
     }
 
     pub(crate) async fn readdir(

@@ -6,6 +6,7 @@
 
 mod compaction;
 mod external;
+mod lifecycle;
 mod orphans;
 mod packs;
 mod relief;
@@ -75,6 +76,7 @@ pub(crate) struct Work {
     pub compaction: compaction::Compaction,
     pub trimming: trimming::Trimming,
     pub retention: retention::Retention,
+    lifecycle: lifecycle::Lifecycle,
     packing: AtomicBool,
     /// While rewriting worn stripes gives nothing.
     worn_rest: worn::Rest,
@@ -102,6 +104,7 @@ impl Default for Work {
             compaction: compaction::Compaction::default(),
             trimming: trimming::Trimming::default(),
             retention: retention::Retention::default(),
+            lifecycle: lifecycle::Lifecycle::default(),
             packing: AtomicBool::new(false),
             worn_rest: worn::Rest::default(),
             ranges: Signal::default(),
@@ -123,6 +126,8 @@ impl Work {
         match reply {
             Reply::Unlinked { ino, nlink: 0 } | Reply::Renamed { replaced: Some((ino, 0)), .. } => self.orphans.look_at([*ino]),
             Reply::Put { replaced: Some(ino), .. } | Reply::Removed { ino: Some(ino) } => self.orphans.look_at([*ino]),
+            Reply::PutVersion { replaced: Some(ino), .. } => self.orphans.look_at([*ino]),
+            Reply::Protected => self.lifecycle.changed.notify(),
             Reply::Batch(outcomes) => self
                 .orphans
                 .look_at(outcomes.iter().filter_map(|outcome| if let Outcome::Orphaned(ino) = outcome { Some(*ino) } else { None })),
@@ -214,6 +219,11 @@ impl Core {
         let last_hold = self.state.view(|kv| holdfast_meta_core::snapshot::totals(kv)).map_or(0, |totals| totals.last_hold);
         self.spawn_work("scheduler", retention::schedule(self.clone()));
         self.spawn_work("purger", retention::purge(self.clone(), last_hold));
+    }
+
+    /// Starts running lifecycle rules.
+    pub(crate) fn start_lifecycle(self: &Arc<Self>) {
+        self.spawn_work("lifecycle", lifecycle::run(self.clone()));
     }
 
     /// Starts deleting retired stripes.

@@ -161,6 +161,14 @@ pub enum Command {
     Restore(Box<super::RestoreStep>),
     /// The percentage of a saturated device's time that repair takes. Needs format level 3. Sent by the service. Replies `Done`.
     SetRepairShare(u8),
+    /// Changes the versioning, object lock or lifecycle rules of a flat bucket. Needs format level 3. Replies `Protected`.
+    Protect { bucket: BucketId, change: super::ProtectionChange },
+    /// Changes one version in a flat bucket, or with `None` the current one. Needs format level 3.
+    ChangeVersion { bucket: BucketId, key: Name, version: Option<super::VersionId>, change: super::VersionChange },
+    /// One step of a lifecycle pass. Needs format level 3. Replies `Expired`.
+    Expire(Box<super::Expire>),
+    /// The time that the leader's monotonic clock has counted since its last report. Needs format level 3. Sent by the service. Replies `Done`.
+    ReportClock { elapsed_ns: u64 },
 }
 
 impl Command {
@@ -170,6 +178,7 @@ impl Command {
             || matches!(self, Self::Snapshot(_) | Self::Hold(_) | Self::Restore(_))
             || matches!(self, Self::SetRepairShare(_))
             || matches!(self, Self::CreateBucket { code, .. } if code.needs_level_3())
+            || matches!(self, Self::Protect { .. } | Self::ChangeVersion { .. } | Self::Expire(_) | Self::ReportClock { .. })
     }
 }
 
@@ -306,4 +315,25 @@ pub enum Reply {
     Batch(Vec<super::Outcome>),
     /// The id of a new backup hold.
     Hold(u64),
+    Protected,
+    /// Replaces `Put` in a bucket with versioning or lifecycle rules.
+    PutVersion {
+        attr: Attr,
+        etag: String,
+        replaced: Option<InodeId>,
+        version: Option<super::VersionId>,
+        expiry: Option<super::Expiry>,
+    },
+    /// Replaces `Removed` in a bucket with versioning.
+    MarkerAdded(super::VersionId),
+    /// The version does not exist any more. It may not have existed before.
+    VersionRemoved {
+        was_marker: bool,
+    },
+    /// `None` in a bucket without versioning.
+    VersionChanged(Option<super::VersionId>),
+    /// The number of versions and uploads that were due.
+    Expired {
+        count: u32,
+    },
 }

@@ -71,6 +71,17 @@ pub enum MetaError {
     /// The command needs a higher format level. Never stored.
     #[error("this feature needs a newer data format: run `holdfast admin upgrade`")]
     NeedsUpgrade,
+    /// This error and the next four answer only calls that need format level 3.
+    #[error("no such version")]
+    NoSuchVersion,
+    #[error("the version is a delete marker")]
+    DeleteMarker { version: super::VersionId, created: super::TimeNs },
+    #[error("the version is protected by object lock: it has {0}")]
+    Locked(String),
+    #[error("the bucket does not have object lock enabled")]
+    NoObjectLock,
+    #[error("{0}")]
+    BucketState(String),
 }
 
 pub type MetaResult<T> = std::result::Result<T, MetaError>;

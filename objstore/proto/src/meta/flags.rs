@@ -18,6 +18,8 @@ impl InodeFlags {
     pub const XATTRS: Self = Self(15);
     /// The file was made with O_TMPFILE and has never had a name.
     pub const UNNAMED: Self = Self(16);
+    /// The file is a recorded version of an object, and therefore immutable. Only at format level 3.
+    pub const VERSION: Self = Self(256);
 
     pub fn intersects(self, other: Self) -> bool {
         self.0 & other.0 != 0

@@ -12,7 +12,7 @@ use crate::policy::{Action, Verdict};
 use crate::settings::Setting;
 use crate::tags::Tags;
 use crate::{error, ops};
-use holdfast_objstore_proto::meta::{Bucket, MetaError, ObjectInfo};
+use holdfast_objstore_proto::meta::{Bucket, Governance, MetaError, ObjectInfo, ObjectLock};
 use hyper::HeaderMap;
 use hyper::http::Extensions;
 use s3s::dto::CopySource;
@@ -138,6 +138,25 @@ impl Access {
         self.grant(action, Some(key), &self.facts_of_version(version), self.bucket_acl_allows(action)).check()
     }
 
+    /// Whether a request that asks to `bypass` governance retention does so.
+    ///
+    /// It takes a key for all buckets. A policy can only deny the action, because a bucket's own key could otherwise grant it to itself.
+    pub fn governance(&self, key: &str, version: Option<&str>, bypass: Option<bool>) -> Governance {
+        let bypasses = bypass == Some(true)
+            && self.caller.permissions().is_some_and(|permissions| permissions.buckets.is_none())
+            && self.grant(Action::BypassGovernanceRetention, Some(key), &self.facts_of_version(version), false) != Grant::None;
+        if bypasses { Governance::Bypass } else { Governance::Respect }
+    }
+
+    /// The parts of an object's lock that its reader may see.
+    pub fn visible_lock(&self, key: &str, info: &ObjectInfo, lock: Option<ObjectLock>) -> S3Result<ObjectLock> {
+        let Some(lock) = lock else { return Ok(ObjectLock::default()) };
+        let facts = self.facts_with(info)?;
+        let may = |action| self.grant(action, Some(key), &facts, false) != Grant::None;
+        let retention = lock.retention.filter(|_| may(Action::GetObjectRetention));
+        Ok(ObjectLock { retention, legal_hold: lock.legal_hold.filter(|_| may(Action::GetObjectLegalHold)) })
+    }
+
     async fn decide(door: &Inner, extensions: &Extensions, headers: &HeaderMap, need: &Need<'_>) -> S3Result<Access> {
         let (caller, action) = (Caller::of(extensions).clone(), need.action);
         let found = if matches!(need.kind, Kind::Service) { None } else { door.rules.current(door, need.bucket).await? };
@@ -210,8 +229,8 @@ impl Access {
         if !uses_tags && (untagged != Grant::None || !self.is_content) {
             return untagged.check();
         }
-        match Box::pin(ops::record(door, need.bucket, key)).await {
-            Ok(info) => self.check_object(key, &info).map(drop),
+        match Box::pin(ops::record(door, need.bucket, key, need.version)).await {
+            Ok(object) => self.check_object(key, &object.info).map(drop),
             Err(e) if e.status_code().is_some_and(|status| status.is_server_error()) => Err(e),
             Err(e) if untagged != Grant::None || self.is_content && self.may_list(key) => Err(e),
             Err(_) => Err(denied()),

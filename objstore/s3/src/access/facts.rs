@@ -4,6 +4,7 @@ use super::Caller;
 use super::need::{Kind, Need};
 use crate::acl::Acl;
 use crate::info::upload_note;
+use crate::lock;
 use crate::policy::context::{self, Context};
 use crate::settings::Setting;
 use crate::tags::Tags;
@@ -15,6 +16,7 @@ use s3s::S3Result;
 use s3s::dto::CopySource;
 use std::net::IpAddr;
 use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 /// The headers that describe a new object, and their condition keys.
 const OBJECT_HEADERS: [(&str, &str); 5] = [
@@ -103,6 +105,14 @@ pub fn of_request(extensions: &Extensions, headers: &HeaderMap, need: &Need<'_>)
         }
         Kind::Tags(set) => {
             add_request_tags(&mut facts, set.iter().map(|tag| (tag.key.as_deref().unwrap_or(""), tag.value.as_deref().unwrap_or(""))));
+        }
+        Kind::Retention(Some(retention)) => add_object_headers(&mut facts, |name| match name {
+            lock::MODE_HEADER => retention.mode.as_ref().map(|mode| mode.as_str().into()),
+            lock::UNTIL_HEADER => OffsetDateTime::from(retention.retain_until_date.clone()?).format(&Rfc3339).ok(),
+            _ => None,
+        }),
+        Kind::LegalHold(hold) => {
+            add_present(&mut facts, [(context::LEGAL_HOLD, hold.and_then(|hold| Some(hold.status.as_ref()?.as_str().into())))])
         }
         _ => {}
     }

@@ -1,7 +1,7 @@
 //! What a request needs: an action on a bucket or an object, taken from the operation's input.
 
 use crate::policy::Action;
-use s3s::dto::{AccessControlPolicy, CopySource, TagSet};
+use s3s::dto::{AccessControlPolicy, CopySource, ObjectLockLegalHold, ObjectLockRetention, TagSet};
 
 pub struct Need<'a> {
     pub action: Action,
@@ -38,6 +38,8 @@ pub enum Kind<'a> {
     Batch,
     Acl(Option<&'a AccessControlPolicy>),
     Tags(&'a TagSet),
+    Retention(Option<&'a ObjectLockRetention>),
+    LegalHold(Option<&'a ObjectLockLegalHold>),
 }
 
 impl<'a> Need<'a> {
@@ -79,6 +81,8 @@ macro_rules! need {
     (content, $i:expr) => { need!(@key $i, GetObject, $i.version_id.as_deref(), Content) };
     (object_acl, $i:expr) => { need!(@key $i, PutObjectAcl, $i.version_id.as_deref(), Acl($i.access_control_policy.as_ref())) };
     (object_tags, $i:expr) => { need!(@key $i, PutObjectTagging, $i.version_id.as_deref(), Tags(&$i.tagging.tag_set)) };
+    (retention, $i:expr) => { need!(@key $i, PutObjectRetention, $i.version_id.as_deref(), Retention($i.retention.as_ref())) };
+    (legal_hold, $i:expr) => { need!(@key $i, PutObjectLegalHold, $i.version_id.as_deref(), LegalHold($i.legal_hold.as_ref())) };
     (new_object, $i:expr) => { need!(@key $i, PutObject, None, NewObject) };
     (copy, $i:expr) => { $crate::access::need::Need { source: Some(&$i.copy_source), ..need!(new_object, $i) } };
     (new_upload, $i:expr) => { need!(@key $i, PutObject, None, NewUpload) };

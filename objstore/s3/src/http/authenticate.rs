@@ -208,6 +208,10 @@ fn check_form(head: &Parts, query: &Query<'_>) -> S3Result<()> {
     if is_v2 && !head.method.is_safe() && query.get("publicAccessBlock").is_some() {
         return Err(s3_error!(InvalidRequest, "A change of the public access block needs Signature Version 4."));
     }
+    // Nor these, so a presigned upload could be turned into a change of the object's lock.
+    if is_v2 && !head.method.is_safe() && ["retention", "legal-hold"].iter().any(|name| query.get(name).is_some()) {
+        return Err(s3_error!(InvalidRequest, "A change of a retention or a legal hold needs Signature Version 4."));
+    }
     if query.get("X-Amz-Signature").is_some_and(|s| s.len() != 64 || !s.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))) {
         // s3s would report a missing field.
         return Err(s3_error!(SignatureDoesNotMatch, "The signature does not match the request."));

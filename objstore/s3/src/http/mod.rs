@@ -138,7 +138,11 @@ impl Frontend {
                 let is_empty = body.is_end_stream();
                 let payload = payload::verified(&mut head, body, secret)?;
                 let charge = if is_empty { None } else { document::reserve(&head.headers, &self.documents).await? };
-                (document::read(&head.headers, payload, query.get("uploadId").is_none()).await?.into(), charge)
+                let document = document::read(&head.headers, payload, query.get("uploadId").is_none()).await?;
+                if query.get("lifecycle").is_some() {
+                    crate::lifecycle::check_text(&document)?;
+                }
+                (document.into(), charge)
             }
         };
         headers::normalize(&mut head);

@@ -10,6 +10,27 @@ use s3s::{Body, S3Error, S3ErrorCode, S3Result};
 #[derive(Clone)]
 pub struct UnquotedEtag;
 
+/// A response extension for ListObjectVersions. s3s writes all delete markers before all versions, but clients rely on one order.
+#[derive(Clone)]
+pub struct VersionOrder {
+    pub is_marker: Vec<bool>,
+}
+
+impl VersionOrder {
+    /// Keys are escaped, so the tags occur nowhere else.
+    fn restore(&self, xml: &str) -> Option<String> {
+        let (mut rest, mut lists) = (xml.to_string(), Vec::new());
+        for (open, close) in [("<Version>", "</Version>"), ("<DeleteMarker>", "</DeleteMarker>")] {
+            let range = xml.find(open)?..xml.rfind(close)? + close.len();
+            rest = rest.replacen(&xml[range.clone()], "", 1);
+            lists.push(xml[range].split_inclusive(close));
+        }
+        let merged: Option<String> = self.is_marker.iter().map(|is_marker| lists[usize::from(*is_marker)].next()).collect();
+        rest.insert_str(rest.rfind("</ListVersionsResult>")?, &merged?);
+        Some(rest)
+    }
+}
+
 pub async fn call(service: &S3Service, request: Request<Body>) -> S3Result<Response<Body>> {
     Box::pin(service.call(request)).await.map_err(|e| S3Error::with_message(S3ErrorCode::InternalError, format!("{e:?}")))
 }
@@ -41,6 +62,12 @@ pub fn finish(response: Response<Body>, request_id: u64) -> Response<Body> {
     if let (Some(UnquotedEtag), Some(xml)) = (response.extensions().get(), response.body().bytes()) {
         *response.body_mut() = String::from_utf8_lossy(&xml).replace("<ETag>\"", "<ETag>").replace("\"</ETag>", "</ETag>").into();
         response.headers_mut().remove(CONTENT_LENGTH);
+    }
+    if let (Some(order), Some(xml)) = (response.extensions().get::<VersionOrder>(), response.body().bytes())
+        && order.is_marker.contains(&true)
+        && let Some(ordered) = order.restore(&String::from_utf8_lossy(&xml))
+    {
+        *response.body_mut() = ordered.into();
     }
     if status.is_client_error() || status.is_server_error() {
         add_error_field(&mut response, "RequestId", &id);

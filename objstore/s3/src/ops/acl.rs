@@ -18,17 +18,15 @@ fn requested(headers: &HeaderMap, policy: Option<&AccessControlPolicy>) -> S3Res
 }
 
 pub async fn get(door: &Inner, r: S3Request<GetObjectAclInput>) -> S3Result<S3Response<GetObjectAclOutput>> {
-    super::check_version(r.input.version_id.as_deref())?;
-    let info = super::record(door, &r.input.bucket, &r.input.key).await?;
-    Access::of(&r.extensions)?.check_object(&r.input.key, &info)?;
-    let grants = Acl::from_stored(Setting::Acl.of_object(&info)).grants();
+    let object = super::record(door, &r.input.bucket, &r.input.key, r.input.version_id.as_deref()).await?;
+    Access::of(&r.extensions)?.check_object(&r.input.key, &object.info)?;
+    let grants = Acl::from_stored(Setting::Acl.of_object(&object.info)).grants();
     Ok(S3Response::new(GetObjectAclOutput { grants: Some(grants), owner: Some(owner()), request_charged: None }))
 }
 
 pub async fn put(door: &Inner, r: S3Request<PutObjectAclInput>) -> S3Result<S3Response<PutObjectAclOutput>> {
-    super::check_version(r.input.version_id.as_deref())?;
     let acl = requested(&r.headers, r.input.access_control_policy.as_ref())?;
-    Setting::Acl.set_on_object(door, &r.input.bucket, &r.input.key, acl.stored()).await?;
+    Setting::Acl.set_on_object(door, &r.input.bucket, &r.input.key, r.input.version_id.as_deref(), acl.stored()).await?;
     Ok(S3Response::new(Default::default()))
 }
 

@@ -5,7 +5,7 @@ use crate::door::Inner;
 use crate::http::response::UnquotedEtag;
 use crate::info::{etag, timestamp};
 use crate::sums::set_checksums;
-use holdfast_objstore_proto::meta::ObjectInfo;
+use holdfast_objstore_proto::meta::{ObjectInfo, StoredObject};
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 use std::sync::Arc;
@@ -14,12 +14,12 @@ const PARTS_MAX: i32 = 1000;
 
 pub async fn get(door: &Arc<Inner>, r: S3Request<GetObjectAttributesInput>) -> S3Result<S3Response<GetObjectAttributesOutput>> {
     let input = r.input;
-    super::check_version(input.version_id.as_deref())?;
     let session = door.session().await?;
     let bucket = door.bucket(&session, &input.bucket).await?;
-    let (attr, info) = super::resolve(&session, bucket.id, &input.key).await?;
+    let StoredObject { attr, info, version, .. } = super::resolve(door, &session, &bucket, &input.key, input.version_id.as_deref()).await?;
     Access::of(&r.extensions)?.check_object(&input.key, &info)?;
-    let mut output = GetObjectAttributesOutput { last_modified: Some(timestamp(attr.mtime)), ..Default::default() };
+    let version_id = version.map(|id| id.to_string());
+    let mut output = GetObjectAttributesOutput { last_modified: Some(timestamp(attr.mtime)), version_id, ..Default::default() };
     // s3s does not split a list that arrives in one header.
     for name in input.object_attributes.iter().flat_map(|list| list.as_str().split(',')).map(str::trim) {
         match name {

@@ -3,11 +3,12 @@
 use crate::access::{Access, Caller};
 use crate::acl::Acl;
 use crate::door::{Inner, Session};
-use crate::error;
 use crate::info::{owner, timestamp};
 use crate::settings::Setting;
+use crate::{error, versioning};
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::Code;
-use holdfast_objstore_proto::meta::{Command, MetaError, Reply, Shape};
+use holdfast_objstore_proto::meta::{Command, MetaError, ProtectionChange, Reply, Shape, VersionQuery};
 use hyper::HeaderMap;
 use hyper::header::HeaderValue;
 use s3s::dto::*;
@@ -40,14 +41,27 @@ pub async fn create(door: &Arc<Inner>, r: S3Request<CreateBucketInput>) -> S3Res
     let code = asked_code(door, &r.headers)?.or_else(|| door.default_code.get().map(|current| current())).unwrap_or(door.config.code);
     let acl = Acl::requested(&r.headers)?.and_then(Acl::stored);
     Setting::check_level(door, acl.as_deref())?;
+    let has_lock = r.input.object_lock_enabled_for_bucket == Some(true);
+    if has_lock && !door.config.level.allows(FormatLevel::V3) {
+        return Err(error::meta(MetaError::NeedsUpgrade));
+    }
     let session = door.session().await?;
     let name = super::key(&r.input.bucket);
     let command = Command::CreateBucket { name, shape: Shape::Flat, code, owner: Caller::of(&r.extensions).owner(door), mode: 0o755 };
-    match door.commit(&session, command).await.map_err(error::meta)? {
+    let created = door.commit(&session, command).await;
+    // Clients take "already owned" for success. An earlier attempt may have ended before it enabled the lock.
+    if has_lock && created == Err(MetaError::BucketExists) && !versioning::protection(door, &r.input.bucket).await?.has_lock {
+        return Err(S3Error::with_message(S3ErrorCode::InvalidBucketState, "the bucket exists, and does not have object lock"));
+    }
+    match created.map_err(error::meta)? {
         // A failure between the two commits leaves a private bucket.
         Reply::Bucket(bucket) if acl.is_some() => Setting::Acl.set_on_root(door, &bucket, acl).await?,
         Reply::Bucket(_) => {}
         other => return Err(error::unexpected(other)),
+    }
+    if has_lock {
+        versioning::protect(door, &r.input.bucket, ProtectionChange::EnableVersioning).await?;
+        versioning::protect(door, &r.input.bucket, ProtectionChange::Lock(None)).await?;
     }
     Ok(with_code(CreateBucketOutput { location: Some(format!("/{}", r.input.bucket)) }, code))
 }
@@ -71,6 +85,12 @@ async fn abort_uploads(door: &Inner, session: &Session, name: &str) -> S3Result<
     let bucket = door.bucket(session, name).await?;
     // The size of a directory is its number of entries.
     if session.meta.getattr(bucket.root).await.map_err(error::meta)?.0.size > 0 {
+        return Ok(false);
+    }
+    let first_version = VersionQuery { items_max: 1, ..Default::default() };
+    if versioning::is_available(door, &bucket)
+        && !session.meta.list_versions(bucket.id, first_version).await.map_err(error::meta)?.items.is_empty()
+    {
         return Ok(false);
     }
     let uploads = session.meta.uploads(bucket.id, Default::default(), None, 100).await.map_err(error::meta)?;
@@ -116,11 +136,4 @@ pub async fn location(door: &Arc<Inner>, r: S3Request<GetBucketLocationInput>) -
     let region = &door.config.region;
     let constraint = (region != "us-east-1").then(|| BucketLocationConstraint::from(region.clone()));
     Ok(with_code(GetBucketLocationOutput { location_constraint: constraint }, bucket.code))
-}
-
-/// Versioning was never enabled: an empty answer, as AWS gives it.
-pub async fn versioning(door: &Arc<Inner>, r: S3Request<GetBucketVersioningInput>) -> S3Result<S3Response<GetBucketVersioningOutput>> {
-    let session = door.session().await?;
-    door.bucket(&session, &r.input.bucket).await?;
-    Ok(S3Response::new(GetBucketVersioningOutput::default()))
 }

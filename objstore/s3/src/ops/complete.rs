@@ -10,8 +10,9 @@ use crate::info::{UPLOAD_ALGORITHM, UPLOAD_TYPE, upload_note};
 use crate::ingest::hex;
 use crate::settings::is_object_setting;
 use crate::sums::{self, of_parts, set_checksums};
+use crate::versioning::Written;
 use holdfast_objstore_base::level::FormatLevel;
-use holdfast_objstore_proto::meta::{Command, ObjectInfo, Reply, Upload, UploadPart};
+use holdfast_objstore_proto::meta::{Command, ObjectInfo, Upload, UploadPart};
 use holdfast_objstore_proto::{BucketId, UploadId};
 use s3s::crypto::{Checksum, Md5};
 use s3s::dto::*;
@@ -108,10 +109,8 @@ pub async fn complete(
         part_bytes_min: door.config.part_bytes_min,
         condition,
     };
-    let etag = match door.commit(&session, caller.with_umask(command)).await.map_err(error::meta)? {
-        Reply::Put { etag, .. } => etag,
-        other => return Err(error::unexpected(other)),
-    };
+    let Written { etag, version_id, expiration, .. } =
+        door.commit(&session, caller.with_umask(command)).await.map_err(error::meta)?.try_into()?;
     // The remembered answer is only for a client that knows the parts. Another could guess the id of an upload to a foreign key.
     if expected_etag.as_ref() != Some(&etag) {
         return Err(S3ErrorCode::NoSuchUpload.into());
@@ -122,6 +121,8 @@ pub async fn complete(
         key: Some(i.key),
         checksum_type: super::get::checksum_type(&checksums),
         e_tag: Some(ETag::Strong(etag)),
+        version_id,
+        expiration,
         ..Default::default()
     };
     set_checksums!(out, checksums);

@@ -13,10 +13,11 @@ use crate::settings::{self, Setting};
 use crate::sums::{Sums, set_checksums};
 use crate::tags::Tags;
 use crate::version::was_overwritten;
+use crate::versioning::Written;
 use crate::{directories, error};
 use holdfast_meta_client::MetaError;
 use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_proto::meta::{Attr, Bucket, Command, ObjectInfo, PutObject, Reply};
+use holdfast_objstore_proto::meta::{Attr, Bucket, Command, PutObject, StoredObject};
 use holdfast_objstore_proto::stripe::INLINE_BYTES_MAX;
 use hyper::HeaderMap;
 use s3s::dto::*;
@@ -27,24 +28,29 @@ use std::sync::Arc;
 const TRIES: usize = 3;
 
 async fn source(
+    door: &Inner,
     access: &Access,
     session: &Session,
     source: &CopySource,
     conditions: ReadConditions<'_>,
-) -> S3Result<(Bucket, Attr, ObjectInfo)> {
+) -> S3Result<(Bucket, StoredObject)> {
     let CopySource::Bucket { key, version_id, .. } = source else {
         return Err(S3Error::with_message(S3ErrorCode::NotImplemented, "only bucket/key copy sources are supported"));
     };
-    super::check_version(version_id.as_deref())?;
     let from = access.source()?.bucket()?;
-    let (attr, info) = super::resolve(session, from.id, key).await?;
-    access.source()?.check_object(key, &info)?;
-    match conditions.check(&etag_text(&attr, &info), attr.mtime) {
+    let object = super::resolve(door, session, &from, key, version_id.as_deref()).await.map_err(|e| match e.code() {
+        S3ErrorCode::MethodNotAllowed => {
+            S3Error::with_message(S3ErrorCode::InvalidRequest, "the source of a copy cannot be a delete marker")
+        }
+        _ => e,
+    })?;
+    access.source()?.check_object(key, &object.info)?;
+    match conditions.check(&etag_text(&object.attr, &object.info), object.attr.mtime) {
         // A copy has no 304.
         Err(e) if *e.code() == S3ErrorCode::NotModified => return Err(S3ErrorCode::PreconditionFailed.into()),
         other => other?,
     }
-    Ok((from, attr, info))
+    Ok((from, object))
 }
 
 pub async fn object(door: &Arc<Inner>, r: S3Request<CopyObjectInput>) -> S3Result<S3Response<CopyObjectOutput>> {
@@ -76,9 +82,11 @@ pub async fn object(door: &Arc<Inner>, r: S3Request<CopyObjectInput>) -> S3Resul
             if_modified_since: i.copy_source_if_modified_since.as_ref(),
             if_unmodified_since: i.copy_source_if_unmodified_since.as_ref(),
         };
-        let (from, attr, mut info) = source(access, &session, &i.copy_source, conditions).await?;
+        let (from, StoredObject { attr, mut info, version, .. }) = source(door, access, &session, &i.copy_source, conditions).await?;
         let onto_itself = from.id == bucket.id && matches!(&i.copy_source, CopySource::Bucket { key, .. } if **key == *i.key);
-        if onto_itself && !replace {
+        // Copying a version over its own key restores it.
+        let restores = matches!(&i.copy_source, CopySource::Bucket { version_id: Some(_), .. });
+        if onto_itself && !replace && !restores {
             return Err(S3Error::with_message(S3ErrorCode::InvalidRequest, "copying an object onto itself changes nothing: say REPLACE"));
         }
         let source_tags = Tags::from_stored(Setting::Tags.of_object(&info))?;
@@ -134,9 +142,8 @@ pub async fn object(door: &Arc<Inner>, r: S3Request<CopyObjectInput>) -> S3Resul
                 body.stripes.commit(&session, command).await
             }
         };
-        let (attr, etag) = match copied {
-            Ok(Reply::Put { attr, etag, .. }) => (attr, etag),
-            Ok(other) => return Err(error::unexpected(other)),
+        let Written { attr, etag, version_id, expiration } = match copied {
+            Ok(reply) => reply.try_into()?,
             Err(MetaError::Stale | MetaError::Retry(_)) => continue,
             Err(MetaError::Scattered) if by_reference => {
                 scattered = true;
@@ -147,7 +154,14 @@ pub async fn object(door: &Arc<Inner>, r: S3Request<CopyObjectInput>) -> S3Resul
         let mut result =
             CopyObjectResult { e_tag: Some(ETag::Strong(etag)), last_modified: Some(timestamp(attr.mtime)), ..Default::default() };
         set_checksums!(result, checksums);
-        return Ok(S3Response::new(CopyObjectOutput { copy_object_result: Some(result), ..Default::default() }));
+        let copy_source_version_id = version.map(|id| id.to_string());
+        return Ok(S3Response::new(CopyObjectOutput {
+            copy_object_result: Some(result),
+            version_id,
+            copy_source_version_id,
+            expiration,
+            ..Default::default()
+        }));
     }
     Err(keeps_changing())
 }
@@ -171,23 +185,23 @@ pub async fn part(door: &Arc<Inner>, r: S3Request<UploadPartCopyInput>) -> S3Res
     let algorithm = upload_note(&upload.info, UPLOAD_ALGORITHM);
     let mut whole = None;
     for _ in 0..TRIES {
-        let (_, attr, _) = source(access, &session, &i.copy_source, conditions).await?;
+        let (_, StoredObject { attr, version, .. }) = source(door, access, &session, &i.copy_source, conditions).await?;
         let range = match &i.copy_source_range {
             None => 0..attr.size,
             Some(text) => exact_range(text, attr.size)?,
         };
         match rewrite(door, &session, &bucket, InodeId(0), &attr, range, algorithm).await {
             Err(e) if was_overwritten(&e) => continue,
-            body => whole = Some(body?),
+            body => whole = Some((body?, version.map(|id| id.to_string()))),
         }
         break;
     }
-    let body = whole.ok_or_else(keeps_changing)?;
+    let (body, copy_source_version_id) = whole.ok_or_else(keeps_changing)?;
     let part = super::multipart::commit_part(&session, bucket.id, id, number, body).await?;
     let mut result =
         CopyPartResult { e_tag: Some(ETag::Strong(part.etag)), last_modified: Some(timestamp(part.modified)), ..Default::default() };
     set_checksums!(result, part.checksums);
-    Ok(S3Response::new(UploadPartCopyOutput { copy_part_result: Some(result), ..Default::default() }))
+    Ok(S3Response::new(UploadPartCopyOutput { copy_part_result: Some(result), copy_source_version_id, ..Default::default() }))
 }
 
 /// Reads `range` of a source and writes it into stripes of `bucket`, in its code. `algorithm`: of a checksum to make on the way.

@@ -3,9 +3,9 @@
 use crate::access::Access;
 use crate::conditions::write_condition;
 use crate::door::{Inner, Session};
-use crate::{directories, error};
+use crate::{directories, error, versioning};
 use futures::stream::{self, StreamExt};
-use holdfast_objstore_proto::meta::{Bucket, Command, Condition, Reply};
+use holdfast_objstore_proto::meta::{Bucket, Command, Condition, Governance, Reply, VersionChange, VersionId};
 use s3s::dto::*;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result};
 use std::sync::Arc;
@@ -17,26 +17,44 @@ const COMMITS_AT_ONCE: usize = 32;
 
 pub async fn one(door: &Arc<Inner>, r: S3Request<DeleteObjectInput>) -> S3Result<S3Response<DeleteObjectOutput>> {
     let i = r.input;
-    super::check_version(i.version_id.as_deref())?;
     let condition = write_condition(i.if_match.as_ref(), None)?;
+    let access = Access::of(&r.extensions)?;
+    let governance = access.governance(&i.key, i.version_id.as_deref(), i.bypass_governance_retention);
     let session = door.session().await?;
-    let bucket = Access::of(&r.extensions)?.bucket()?;
-    remove(door, &session, &bucket, &i.key, condition).await?;
-    Ok(S3Response::new(DeleteObjectOutput::default()))
+    let bucket = access.bucket()?;
+    let marker = remove(door, &session, &bucket, (&i.key, i.version_id.as_deref()), condition, governance).await?;
+    let (delete_marker, version_id) = (marker.map(|_| true), marker.map(|id| id.to_string()).or(i.version_id));
+    Ok(S3Response::new(DeleteObjectOutput { delete_marker, version_id, request_charged: None }))
 }
 
-/// Removing what is not there succeeds, unless a condition names what should have been.
-async fn remove(door: &Arc<Inner>, session: &Session, bucket: &Bucket, key: &str, condition: Condition) -> S3Result<()> {
-    let command = Command::DeleteObject { bucket: bucket.id, key: super::key(key), condition };
+/// Removing what is not there succeeds, unless a condition names what should have been. Returns the delete marker that it added or removed.
+async fn remove(
+    door: &Arc<Inner>,
+    session: &Session,
+    bucket: &Bucket,
+    (key, version): (&str, Option<&str>),
+    condition: Condition,
+    governance: Governance,
+) -> S3Result<Option<VersionId>> {
+    let version = versioning::parse_id(version)?;
+    let command = if version.is_some() && versioning::is_available(door, bucket) {
+        Command::ChangeVersion { bucket: bucket.id, key: super::key(key), version, change: VersionChange::Delete { condition, governance } }
+    } else {
+        versioning::check_null(version)?;
+        Command::DeleteObject { bucket: bucket.id, key: super::key(key), condition }
+    };
     match door.commit(session, command).await.map_err(error::meta)? {
-        Reply::Removed { ino: None } if key.ends_with('/') => Box::pin(directories::remove_if_empty(door, session, bucket, key)).await,
-        _ => Ok(()),
+        Reply::MarkerAdded(marker) => Ok(Some(marker)),
+        Reply::VersionRemoved { was_marker } => Ok(version.filter(|_| was_marker)),
+        Reply::Removed { ino: None } if key.ends_with('/') => {
+            Box::pin(directories::remove_if_empty(door, session, bucket, key)).await.map(|()| None)
+        }
+        _ => Ok(None),
     }
 }
 
 /// What has to hold for one of many, as for a single one.
 fn condition_of(o: &ObjectIdentifier) -> S3Result<Condition> {
-    super::check_version(o.version_id.as_deref())?;
     if o.last_modified_time.is_some() || o.size.is_some() {
         return Err(S3Error::with_message(S3ErrorCode::NotImplemented, "conditions on time and size are for directory buckets"));
     }
@@ -52,12 +70,16 @@ pub async fn many(door: &Arc<Inner>, r: S3Request<DeleteObjectsInput>) -> S3Resu
     let access = Access::of(&r.extensions)?;
     let bucket = access.bucket()?;
     let quiet = delete.quiet.unwrap_or(false);
-    let done: Vec<(ObjectIdentifier, S3Result<()>)> = stream::iter(delete.objects)
+    let bypass = r.input.bypass_governance_retention;
+    let done: Vec<(ObjectIdentifier, S3Result<Option<VersionId>>)> = stream::iter(delete.objects)
         .map(|o| {
             let (door, session, bucket) = (door.clone(), session.clone(), &bucket);
             async move {
-                let result = match access.check_deletion(&o.key, o.version_id.as_deref()).await.and_then(|()| condition_of(&o)) {
-                    Ok(condition) => remove(&door, &session, bucket, &o.key, condition).await,
+                let version = o.version_id.as_deref();
+                let result = match access.check_deletion(&o.key, version).await.and_then(|()| condition_of(&o)) {
+                    Ok(condition) => {
+                        remove(&door, &session, bucket, (&o.key, version), condition, access.governance(&o.key, version, bypass)).await
+                    }
                     Err(e) => Err(e),
                 };
                 (o, result)
@@ -69,8 +91,13 @@ pub async fn many(door: &Arc<Inner>, r: S3Request<DeleteObjectsInput>) -> S3Resu
     let (mut deleted, mut errors) = (Vec::new(), Vec::new());
     for (ObjectIdentifier { key, version_id, .. }, result) in done {
         match result {
-            Ok(()) if quiet => {}
-            Ok(()) => deleted.push(DeletedObject { key: Some(key), version_id, ..Default::default() }),
+            Ok(_) if quiet => {}
+            Ok(marker) => deleted.push(DeletedObject {
+                key: Some(key),
+                version_id,
+                delete_marker: marker.map(|_| true),
+                delete_marker_version_id: marker.map(|id| id.to_string()),
+            }),
             Err(e) => errors.push(Error {
                 code: Some(e.code().as_str().to_string()),
                 message: e.message().map(str::to_string),

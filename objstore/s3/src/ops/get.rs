@@ -9,7 +9,7 @@ use crate::settings::Setting;
 use crate::sums::{set_checksums, show_newer};
 use crate::tags::Tags;
 use crate::version::was_overwritten;
-use holdfast_objstore_proto::meta::{Attr, ObjectInfo};
+use holdfast_objstore_proto::meta::{Attr, ObjectInfo, StoredObject};
 use hyper::HeaderMap;
 use hyper::header::HeaderValue;
 use s3s::dto::*;
@@ -86,24 +86,32 @@ pub(super) fn checksum_type(sums: &[(String, String)]) -> Option<ChecksumType> {
 
 /// The answer that GET and HEAD share: all that is said of the object and of the part selected, without a body.
 macro_rules! described {
-    ($output:ident, $attr:expr, $info:expr, $selected:expr, $input:expr, $reader:expr) => {{
-        let sums = shown_checksums(&$info, $input.checksum_mode.as_ref(), $input.part_number, &$selected);
+    ($output:ident, $object:expr, $selected:expr, $input:expr, $access:expr, $reader:expr) => {{
+        let StoredObject { attr, info, version, lock, expiry } = &$object;
+        let lock = $access.visible_lock(&$input.key, info, *lock)?;
+        let sums = shown_checksums(info, $input.checksum_mode.as_ref(), $input.part_number, &$selected);
         let mut out = $output {
             accept_ranges: Some("bytes".into()),
-            checksum_type: checksum_type(&$info.checksums).filter(|_| !sums.is_empty()),
+            checksum_type: checksum_type(&info.checksums).filter(|_| !sums.is_empty()),
             content_length: Some(($selected.range.end - $selected.range.start) as i64),
             content_range: $selected.content_range.clone(),
-            e_tag: Some(ETag::Strong(etag_text(&$attr, &$info))),
-            last_modified: Some(timestamp($attr.mtime)),
+            e_tag: Some(ETag::Strong(etag_text(attr, info))),
+            last_modified: Some(timestamp(attr.mtime)),
             parts_count: $selected.parts_count,
-            version_id: $input.version_id.clone().filter(|id| !id.is_empty()),
+            version_id: version.map(|id| id.to_string()),
+            expiration: expiry.as_ref().map(crate::versioning::expiration),
+            object_lock_mode: lock.retention.map(|retention| ObjectLockMode::from_static(crate::lock::mode_text(retention.mode))),
+            object_lock_retain_until_date: lock.retention.as_ref().map(crate::lock::until),
+            object_lock_legal_hold_status: lock
+                .legal_hold
+                .map(|is_on| ObjectLockLegalHoldStatus::from_static(crate::lock::hold_text(is_on))),
             ..Default::default()
         };
         set_checksums!(out, sums);
         let mut response = S3Response::new(out);
-        show_headers(&$info, &mut response.headers);
+        show_headers(info, &mut response.headers);
         show_newer(&sums, &mut response.headers);
-        if let Some(tags) = Setting::Tags.of_object(&$info).filter(|_| $reader.sees_tags) {
+        if let Some(tags) = Setting::Tags.of_object(info).filter(|_| $reader.sees_tags) {
             response.headers.insert("x-amz-tagging-count", Tags::from_stored(Some(tags))?.count().into());
         }
         let overrides = [
@@ -121,7 +129,6 @@ macro_rules! described {
 
 pub async fn get(door: &Arc<Inner>, r: S3Request<GetObjectInput>) -> S3Result<S3Response<GetObjectOutput>> {
     let (i, access) = (&r.input, Access::of(&r.extensions)?);
-    super::check_version(i.version_id.as_deref())?;
     let session = door.session().await?;
     let bucket = access.bucket()?;
     let conditions = ReadConditions {
@@ -131,20 +138,21 @@ pub async fn get(door: &Arc<Inner>, r: S3Request<GetObjectInput>) -> S3Result<S3
         if_unmodified_since: i.if_unmodified_since.as_ref(),
     };
     let mut tries = 0;
-    let (attr, info, selected, body, reader) = loop {
-        let (attr, info) = super::resolve(&session, bucket.id, &i.key).await?;
-        let reader = access.check_object(&i.key, &info)?;
-        let etag = etag_text(&attr, &info);
-        conditions.check(&etag, attr.mtime).map_err(|e| with_validators(e, &attr, &info))?;
+    let (object, selected, body, reader) = loop {
+        let object = super::resolve(door, &session, &bucket, &i.key, i.version_id.as_deref()).await?;
+        let (attr, info) = (&object.attr, &object.info);
+        let reader = access.check_object(&i.key, info)?;
+        let etag = etag_text(attr, info);
+        conditions.check(&etag, attr.mtime).map_err(|e| with_validators(e, attr, info))?;
         let range = i.range.filter(|_| range_holds(&r.headers, &etag, attr.mtime));
-        let selected = select(&attr, &info, range, i.part_number)?;
-        match deliver(door, &session, &attr, selected.range.clone()).await {
-            Ok(body) => break (attr, info, selected, body, reader),
+        let selected = select(attr, info, range, i.part_number)?;
+        match deliver(door, &session, attr, selected.range.clone()).await {
+            Ok(body) => break (object, selected, body, reader),
             Err(e) if (*e.code() == S3ErrorCode::NoSuchKey || was_overwritten(&e)) && tries < RETRIES => tries += 1,
             Err(e) => return Err(e),
         }
     };
-    let mut response = described!(GetObjectOutput, attr, info, selected, i, reader);
+    let mut response = described!(GetObjectOutput, object, selected, i, access, reader);
     response.output.body = Some(body);
     Ok(response)
 }
@@ -178,20 +186,20 @@ fn override_headers(has_key: bool, wanted: [(&'static str, Option<String>); 6], 
 
 pub async fn head(door: &Arc<Inner>, r: S3Request<HeadObjectInput>) -> S3Result<S3Response<HeadObjectOutput>> {
     let (i, access) = (&r.input, Access::of(&r.extensions)?);
-    super::check_version(i.version_id.as_deref())?;
     let session = door.session().await?;
     let bucket = access.bucket()?;
-    let (attr, info) = super::resolve(&session, bucket.id, &i.key).await?;
-    let reader = access.check_object(&i.key, &info)?;
+    let object = super::resolve(door, &session, &bucket, &i.key, i.version_id.as_deref()).await?;
+    let (attr, info) = (&object.attr, &object.info);
+    let reader = access.check_object(&i.key, info)?;
     ReadConditions {
         if_match: i.if_match.as_ref(),
         if_none_match: i.if_none_match.as_ref(),
         if_modified_since: i.if_modified_since.as_ref(),
         if_unmodified_since: i.if_unmodified_since.as_ref(),
     }
-    .check(&etag_text(&attr, &info), attr.mtime)
-    .map_err(|e| with_validators(e, &attr, &info))?;
-    let range = i.range.filter(|_| range_holds(&r.headers, &etag_text(&attr, &info), attr.mtime));
-    let selected = select(&attr, &info, range, i.part_number)?;
-    Ok(described!(HeadObjectOutput, attr, info, selected, i, reader))
+    .check(&etag_text(attr, info), attr.mtime)
+    .map_err(|e| with_validators(e, attr, info))?;
+    let range = i.range.filter(|_| range_holds(&r.headers, &etag_text(attr, info), attr.mtime));
+    let selected = select(attr, info, range, i.part_number)?;
+    Ok(described!(HeadObjectOutput, object, selected, i, access, reader))
 }

@@ -35,17 +35,24 @@ struct Listed {
     next: Option<Bytes>,
 }
 
+pub fn is_url_encoded(encoding: Option<&EncodingType>) -> S3Result<bool> {
+    match encoding.map(EncodingType::as_str) {
+        None => Ok(false),
+        Some("url") => Ok(true),
+        Some(_) => Err(S3Error::with_message(S3ErrorCode::InvalidArgument, "encoding-type takes only url")),
+    }
+}
+
+pub fn page_size(max_keys: Option<i32>) -> S3Result<i32> {
+    match max_keys {
+        None => Ok(KEYS_MAX),
+        Some(n) if n >= 0 => Ok(n.min(KEYS_MAX)),
+        Some(_) => Err(S3Error::with_message(S3ErrorCode::InvalidArgument, "max-keys must not be negative")),
+    }
+}
+
 async fn list(door: &Arc<Inner>, a: Asked<'_>) -> S3Result<Listed> {
-    let url = match a.encoding.map(EncodingType::as_str) {
-        None => false,
-        Some("url") => true,
-        Some(_) => return Err(S3Error::with_message(S3ErrorCode::InvalidArgument, "encoding-type takes only url")),
-    };
-    let max_keys = match a.max_keys {
-        None => KEYS_MAX,
-        Some(n) if n >= 0 => n.min(KEYS_MAX),
-        Some(_) => return Err(S3Error::with_message(S3ErrorCode::InvalidArgument, "max-keys must not be negative")),
-    };
+    let (url, max_keys) = (is_url_encoded(a.encoding)?, page_size(a.max_keys)?);
     let session = door.session().await?;
     let bucket = door.bucket(&session, a.bucket).await?;
     let page = if max_keys == 0 {
@@ -106,7 +113,7 @@ pub(crate) fn token_text(after: &[u8]) -> String {
     URL_SAFE_NO_PAD.encode([&crc32c(after).to_le_bytes(), after].concat())
 }
 
-fn encoding(url: bool) -> Option<EncodingType> {
+pub fn encoding(url: bool) -> Option<EncodingType> {
     url.then(|| EncodingType::from_static(EncodingType::URL))
 }
 
@@ -170,50 +177,6 @@ pub async fn v1(door: &Arc<Inner>, r: S3Request<ListObjectsInput>) -> S3Result<S
         delimiter: text(i.delimiter.filter(|d| !d.is_empty())),
         encoding_type: encoding(l.url),
         request_charged: None,
-    }))
-}
-
-/// Buckets are unversioned, so every object has exactly one version, whose id is `null`.
-pub async fn versions(door: &Arc<Inner>, r: S3Request<ListObjectVersionsInput>) -> S3Result<S3Response<ListObjectVersionsOutput>> {
-    let i = r.input;
-    super::check_version(i.version_id_marker.as_deref())
-        .map_err(|_| S3Error::with_message(S3ErrorCode::InvalidArgument, "version-id-marker takes only null"))?;
-    let asked = Asked {
-        bucket: &i.bucket,
-        prefix: i.prefix.as_deref(),
-        delimiter: i.delimiter.as_deref(),
-        after: i.key_marker.as_deref().filter(|m| !m.is_empty()).map(super::key),
-        max_keys: i.max_keys,
-        encoding: i.encoding_type.as_ref(),
-        owners: true,
-    };
-    let page = list(door, asked).await?;
-    let text = |t: Option<String>| t.map(|t| shown(t.as_bytes(), page.url));
-    let version = |object: Object| ObjectVersion {
-        key: object.key,
-        version_id: Some("null".into()),
-        is_latest: Some(true),
-        size: object.size,
-        e_tag: object.e_tag,
-        last_modified: object.last_modified,
-        owner: object.owner,
-        storage_class: Some(ObjectVersionStorageClass::from_static(ObjectVersionStorageClass::STANDARD)),
-        ..Default::default()
-    };
-    Ok(S3Response::new(ListObjectVersionsOutput {
-        versions: Some(page.contents.into_iter().map(version).collect()),
-        common_prefixes: Some(page.prefixes),
-        is_truncated: Some(page.next.is_some()),
-        next_version_id_marker: page.next.as_ref().map(|_| "null".into()),
-        next_key_marker: page.next.map(|next| shown(&next, page.url)),
-        max_keys: Some(page.max_keys),
-        name: Some(i.bucket),
-        prefix: Some(text(i.prefix).unwrap_or_default()),
-        key_marker: Some(text(i.key_marker).unwrap_or_default()),
-        version_id_marker: Some(i.version_id_marker.unwrap_or_default()),
-        delimiter: text(i.delimiter.filter(|d| !d.is_empty())),
-        encoding_type: encoding(page.url),
-        ..Default::default()
     }))
 }
 

@@ -8,17 +8,20 @@ pub mod copy;
 pub mod cors;
 pub mod delete;
 pub mod get;
+pub mod lifecycle;
 pub mod list;
+pub mod lock;
 pub mod multipart;
 pub mod policy;
 pub mod put;
 pub mod tagging;
 pub mod unconfigured;
+pub mod versions;
 
 use crate::door::{Inner, Session};
 use bytes::Bytes;
-use holdfast_objstore_proto::meta::{Attr, ObjectInfo};
-use holdfast_objstore_proto::{BucketId, UploadId};
+use holdfast_objstore_proto::UploadId;
+use holdfast_objstore_proto::meta::{Bucket, StoredObject};
 use s3s::{S3Error, S3ErrorCode, S3Result};
 
 /// A key as metadata takes it.
@@ -27,22 +30,22 @@ pub fn key(text: &str) -> Bytes {
 }
 
 /// The object under `name`. A file that a mount wrote gets the content type of its extension, unless one is stored.
-pub async fn resolve(session: &Session, bucket: BucketId, name: &str) -> S3Result<(Attr, ObjectInfo)> {
-    let (attr, mut info) = session.meta.resolve(bucket, key(name)).await.map_err(crate::error::meta)?;
-    if attr.number > 0
-        && info.headers.iter().all(|(header, _)| header != "content-type")
+pub async fn resolve(door: &Inner, session: &Session, bucket: &Bucket, name: &str, version: Option<&str>) -> S3Result<StoredObject> {
+    let mut object = crate::versioning::find(door, session, bucket, name, version).await?;
+    if object.attr.number > 0
+        && object.info.headers.iter().all(|(header, _)| header != "content-type")
         && let Some(guess) = mime_guess::from_path(name).first_raw()
     {
-        info.headers.push(("content-type".into(), guess.into()));
+        object.info.headers.push(("content-type".into(), guess.into()));
     }
-    Ok((attr, info))
+    Ok(object)
 }
 
 /// The stored record of an object.
-pub async fn record(door: &Inner, bucket: &str, name: &str) -> S3Result<ObjectInfo> {
+pub async fn record(door: &Inner, bucket: &str, name: &str, version: Option<&str>) -> S3Result<StoredObject> {
     let session = door.session().await?;
     let bucket = door.bucket(&session, bucket).await?;
-    Ok(session.meta.resolve(bucket.id, key(name)).await.map_err(crate::error::meta)?.1)
+    crate::versioning::find(door, &session, &bucket, name, version).await
 }
 
 /// Upload ids go out as 16 hex digits.
@@ -62,13 +65,5 @@ pub fn part_number(n: i32) -> S3Result<u16> {
     match u16::try_from(n) {
         Ok(n @ 1..=10_000) => Ok(n),
         _ => Err(S3Error::with_message(S3ErrorCode::InvalidArgument, "part numbers are 1 to 10000")),
-    }
-}
-
-/// Only the version that every object here has: none, or `null`.
-pub fn check_version(version: Option<&str>) -> S3Result<()> {
-    match version {
-        None | Some("null" | "") => Ok(()),
-        Some(_) => Err(S3ErrorCode::NoSuchVersion.into()),
     }
 }

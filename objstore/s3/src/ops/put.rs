@@ -7,8 +7,9 @@ use crate::info::kept_headers;
 use crate::ingest::{Declared, ingest};
 use crate::sums::{Sums, set_checksums, show_newer};
 use crate::tags::Tags;
+use crate::versioning::Written;
 use crate::{directories, error, settings};
-use holdfast_objstore_proto::meta::{Command, ObjectInfo, PutObject, Reply};
+use holdfast_objstore_proto::meta::{Command, ObjectInfo, PutObject};
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result};
 use std::sync::Arc;
@@ -41,12 +42,11 @@ pub async fn put(door: &Arc<Inner>, r: S3Request<PutObjectInput>) -> S3Result<S3
             copy_from: None,
         }))
     };
-    let etag = match body.stripes.commit(&session, command).await {
-        Ok(Reply::Put { etag, .. }) => etag,
-        Ok(other) => return Err(error::unexpected(other)),
+    let Written { etag, version_id, expiration, .. } = match body.stripes.commit(&session, command).await {
+        Ok(reply) => reply.try_into()?,
         Err(e) => return Err(directories::explain(Access::of(&r.extensions)?, &session, &bucket, &r.input.key, e).await),
     };
-    let mut out = PutObjectOutput { e_tag: Some(ETag::Strong(etag)), ..Default::default() };
+    let mut out = PutObjectOutput { e_tag: Some(ETag::Strong(etag)), version_id, expiration, ..Default::default() };
     set_checksums!(out, body.checksums);
     if !body.checksums.is_empty() {
         out.checksum_type = Some(ChecksumType::from_static(ChecksumType::FULL_OBJECT));

@@ -9,24 +9,21 @@ use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result};
 
 pub async fn get(door: &Inner, r: S3Request<GetObjectTaggingInput>) -> S3Result<S3Response<GetObjectTaggingOutput>> {
-    super::check_version(r.input.version_id.as_deref())?;
-    let info = super::record(door, &r.input.bucket, &r.input.key).await?;
-    Access::of(&r.extensions)?.check_object(&r.input.key, &info)?;
-    let tag_set = Tags::from_stored(Setting::Tags.of_object(&info))?.into_set();
-    Ok(S3Response::new(GetObjectTaggingOutput { tag_set, version_id: None }))
+    let object = super::record(door, &r.input.bucket, &r.input.key, r.input.version_id.as_deref()).await?;
+    Access::of(&r.extensions)?.check_object(&r.input.key, &object.info)?;
+    let tag_set = Tags::from_stored(Setting::Tags.of_object(&object.info))?.into_set();
+    Ok(S3Response::new(GetObjectTaggingOutput { tag_set, version_id: object.version.map(|id| id.to_string()) }))
 }
 
 pub async fn put(door: &Inner, r: S3Request<PutObjectTaggingInput>) -> S3Result<S3Response<PutObjectTaggingOutput>> {
-    super::check_version(r.input.version_id.as_deref())?;
     let tags = Tags::from_set(r.input.tagging.tag_set, OBJECT_TAGS_MAX)?;
-    Setting::Tags.set_on_object(door, &r.input.bucket, &r.input.key, tags.stored()).await?;
-    Ok(S3Response::new(Default::default()))
+    let version_id = Setting::Tags.set_on_object(door, &r.input.bucket, &r.input.key, r.input.version_id.as_deref(), tags.stored()).await?;
+    Ok(S3Response::new(PutObjectTaggingOutput { version_id }))
 }
 
 pub async fn delete(door: &Inner, r: S3Request<DeleteObjectTaggingInput>) -> S3Result<S3Response<DeleteObjectTaggingOutput>> {
-    super::check_version(r.input.version_id.as_deref())?;
-    Setting::Tags.set_on_object(door, &r.input.bucket, &r.input.key, None).await?;
-    Ok(S3Response::new(Default::default()))
+    let version_id = Setting::Tags.set_on_object(door, &r.input.bucket, &r.input.key, r.input.version_id.as_deref(), None).await?;
+    Ok(S3Response::new(DeleteObjectTaggingOutput { version_id }))
 }
 
 pub async fn get_bucket(door: &Inner, r: S3Request<GetBucketTaggingInput>) -> S3Result<S3Response<GetBucketTaggingOutput>> {

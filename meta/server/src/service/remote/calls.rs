@@ -55,6 +55,9 @@ impl Core {
             Call::Buckets => self.buckets(s).map(Answer::Buckets),
             Call::Resolve { bucket, key } => self.resolve(s, bucket, &key).await.map(|(attr, info)| Answer::Object(attr, info)),
             Call::List { bucket, query } => self.list(s, bucket, &query).await.map(fit_page).map(Answer::List),
+            Call::Protection(bucket) => self.plain(s, |kv| read::protection(kv, bucket)).map(Answer::Protection),
+            Call::Version { bucket, key, id } => self.version(s, bucket, &key, id).await.map(Box::new).map(Answer::Version),
+            Call::ListVersions { bucket, query } => self.list_versions(s, bucket, query).map(Answer::Versions),
             Call::Uploads { bucket, prefix, after, max } => {
                 self.plain(s, |kv| read::uploads(kv, bucket, &prefix, after.as_ref(), max.min(UPLOADS_MAX))).map(Answer::Uploads)
             }

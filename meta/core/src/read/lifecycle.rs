@@ -1,0 +1,94 @@
+//! Plans the steps of a lifecycle pass. A pass visits the versions under the rules' prefixes, and then the unfinished uploads.
+
+use super::versions::{Keys, successor};
+use crate::fail::{Done, broken, split};
+use crate::limits::EXPIRE_ITEMS_MAX;
+use crate::record::{decode, load};
+use crate::versions::lifecycle::Evaluator;
+use crate::versions::{History, Settings, trusted_time};
+use crate::{KvRead, StateError, bucket, keys};
+use holdfast_objstore_proto::BucketId;
+use holdfast_objstore_proto::meta::{DAY_NS, Expire, MetaResult, Name, Pass, PassCursor, TimeNs};
+use std::ops::ControlFlow;
+
+/// The buckets whose pass is unfinished or due, each with the point to continue from.
+///
+/// Periods end at midnight UTC, so one pass a day finds everything. Shortened days have no midnight and get ten passes.
+pub fn due_passes(kv: &dyn KvRead, now: TimeNs, day_ns: TimeNs) -> Result<Vec<(BucketId, Pass)>, StateError> {
+    let (from, mut rows) = (keys::family(keys::VERSIONING), Vec::new());
+    kv.scan(&from, &keys::end_of(&from), &mut |key, value| {
+        rows.push((key[1..].try_into().map(u32::from_be_bytes), decode::<Settings>(value)));
+        ControlFlow::Continue(())
+    })?;
+    let (now, period) = (trusted_time::for_expiry(kv, now)?, if day_ns == DAY_NS { day_ns } else { (day_ns / 10).max(1) });
+    let mut due = Vec::new();
+    for (id, settings) in rows {
+        let bucket = BucketId(id.map_err(|_| broken("the key of a bucket's settings has another form"))?);
+        let Some(revision) = settings?.lifecycle else { continue };
+        match load::<Pass>(kv, &keys::lifecycle_pass(bucket))? {
+            Some(pass) if pass.cursor != PassCursor::Done => due.push((bucket, pass)),
+            Some(pass) if pass.began.div_euclid(period) == now.div_euclid(period) => {}
+            _ => due.push((bucket, Pass { revision, began: now, cursor: PassCursor::Versions { key: Name::new(), below: u64::MAX } })),
+        }
+    }
+    Ok(due)
+}
+
+/// The step that follows `pass`. It looks at no more than [`EXPIRE_ITEMS_MAX`] items. `None` if the bucket or these rules are gone.
+pub fn plan_expiry(
+    kv: &dyn KvRead,
+    bucket: BucketId,
+    pass: &Pass,
+    now: TimeNs,
+    day_ns: TimeNs,
+) -> Result<MetaResult<Option<Expire>>, StateError> {
+    if Settings::of(kv, bucket)?.lifecycle != Some(pass.revision) {
+        return Ok(Ok(None));
+    }
+    let evaluator = Evaluator::new(kv, bucket, now, day_ns)?;
+    let mut step = Expire { bucket, day_ns, versions: Vec::new(), uploads: Vec::new(), pass: pass.clone() };
+    let cursor = match &pass.cursor {
+        PassCursor::Versions { key, below } => split(scan_versions(kv, &evaluator, key, *below, &mut step))?,
+        PassCursor::Uploads { after } if evaluator.rules.iter().any(|rule| rule.upload_days.is_some()) => {
+            super::uploads(kv, bucket, b"", after.as_ref(), EXPIRE_ITEMS_MAX)?.map(|uploads| {
+                step.uploads
+                    .extend(uploads.iter().filter(|upload| evaluator.is_upload_due(&upload.key, upload.created)).map(|upload| upload.id));
+                let last = uploads.last().filter(|_| uploads.len() == EXPIRE_ITEMS_MAX);
+                last.map_or(PassCursor::Done, |last| PassCursor::Uploads { after: Some((last.key.clone(), last.id)) })
+            })
+        }
+        PassCursor::Uploads { .. } | PassCursor::Done => Ok(PassCursor::Done),
+    };
+    Ok(cursor.map(|cursor| Some(Expire { pass: Pass { cursor, ..pass.clone() }, ..step })))
+}
+
+fn scan_versions(kv: &dyn KvRead, evaluator: &Evaluator, start: &Name, below: u64, step: &mut Expire) -> Done<PassCursor> {
+    let root = bucket::by_id(kv, step.bucket)?.root;
+    let relevant = || evaluator.rules.iter().filter(|rule| rule.current.is_some() || rule.noncurrent.is_some());
+    let (mut keys, mut from, mut left) = (Keys::new(kv, step.bucket, root), start.to_vec(), EXPIRE_ITEMS_MAX);
+    while let Some(key) = keys.first_from(&from)? {
+        if left == 0 {
+            return Ok(PassCursor::Versions { key, below: u64::MAX });
+        }
+        if !relevant().any(|rule| key.starts_with(&rule.filter.prefix)) {
+            let Some(next) = relevant().map(|rule| &rule.filter.prefix).filter(|prefix| **prefix > key).min() else { break };
+            (from, left) = (next.to_vec(), left - 1);
+            continue;
+        }
+        let history = History::load(kv, step.bucket, root, &key)?;
+        let has_noncurrent_rule = relevant().any(|rule| rule.noncurrent.is_some() && key.starts_with(&rule.filter.prefix));
+        let below = if key == start { below } else { u64::MAX };
+        let versions = history.below(kv, below, if has_noncurrent_rule { left } else { 1 })?;
+        for version in &versions {
+            if evaluator.is_due(kv, &history, version)? {
+                step.versions.push((key.clone(), version.sequence));
+            }
+        }
+        left -= versions.len().max(1);
+        if let Some(last) = versions.last().filter(|_| left == 0 && has_noncurrent_rule) {
+            return Ok(PassCursor::Versions { key, below: last.sequence });
+        }
+        from = successor(&key);
+    }
+    Ok(PassCursor::Uploads { after: None })
+}

@@ -1,0 +1,207 @@
+//! The versions of one key. A head row holds the current version, and each older one has a row under the head's number.
+//!
+//! An object from before versioning has no head. It is the null version, with sequence number 0, and gets its head at its first change.
+
+use super::{Settings, lock};
+use crate::fail::{Done, broken};
+use crate::record::{decode, encode, load};
+use crate::tx::Tx;
+use crate::{KvRead, StateError, dir, keys};
+use holdfast_objstore_proto::meta::{Governance, InodeFlags, Kind, Name, ObjectLock, TimeNs, VersionId, Versioning};
+use holdfast_objstore_proto::{BucketId, InodeId};
+use serde::{Deserialize, Serialize};
+use std::ops::ControlFlow;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Version {
+    pub sequence: u64,
+    /// `None` for a delete marker.
+    pub ino: Option<InodeId>,
+    pub created: TimeNs,
+    /// When it became noncurrent.
+    pub superseded: Option<TimeNs>,
+    pub lock: ObjectLock,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Head {
+    /// Stands for the key in the rows of older versions. 0 while the head is not stored.
+    pub number: u64,
+    pub current: Version,
+    /// The sequence number of the null version.
+    pub null: Option<u64>,
+}
+
+impl Head {
+    pub fn id(&self, version: &Version) -> VersionId {
+        if self.null == Some(version.sequence) { VersionId::Null } else { VersionId::Sequence(version.sequence) }
+    }
+}
+
+pub(crate) struct History {
+    bucket: BucketId,
+    root: InodeId,
+    key: Name,
+    /// `None` if the key has no version.
+    pub head: Option<Head>,
+}
+
+/// Whether any key of the bucket has a head.
+pub(crate) fn has_any(kv: &(impl KvRead + ?Sized), bucket: BucketId) -> Result<bool, StateError> {
+    let (from, mut found) = (keys::version_head(bucket, b""), false);
+    kv.scan(&from, &keys::end_of(&from), &mut |_, _| {
+        found = true;
+        ControlFlow::Break(())
+    })?;
+    Ok(found)
+}
+
+impl History {
+    /// `root` is the root of a flat bucket.
+    pub fn load(kv: &(impl KvRead + ?Sized), bucket: BucketId, root: InodeId, key: &Name) -> Done<Self> {
+        let mut head = load(kv, &keys::version_head(bucket, key))?;
+        if head.is_none()
+            && let Some(entry) = dir::find(kv, root, key)?
+        {
+            let created = dir::inode(kv, entry.ino)?.mtime;
+            let current = Version { sequence: 0, ino: Some(entry.ino), created, superseded: None, lock: ObjectLock::default() };
+            head = Some(Head { number: 0, current, null: Some(0) });
+        }
+        Ok(Self { bucket, root, key: key.clone(), head })
+    }
+
+    pub fn key(&self) -> &Name {
+        &self.key
+    }
+
+    /// The version with this id, or with `None` the current one.
+    pub fn find(&self, kv: &(impl KvRead + ?Sized), id: Option<VersionId>) -> Result<Option<(VersionId, Version)>, StateError> {
+        let Some(head) = &self.head else { return Ok(None) };
+        let sequence = match id {
+            None => Some(head.current.sequence),
+            Some(VersionId::Null) => head.null,
+            Some(VersionId::Sequence(sequence)) => Some(sequence).filter(|_| head.null != Some(sequence)),
+        };
+        let Some(sequence) = sequence else { return Ok(None) };
+        Ok(self.at(kv, sequence)?.map(|version| (head.id(&version), version)))
+    }
+
+    pub fn at(&self, kv: &(impl KvRead + ?Sized), sequence: u64) -> Result<Option<Version>, StateError> {
+        match &self.head {
+            Some(head) if head.current.sequence == sequence => Ok(Some(head.current)),
+            Some(head) => load(kv, &keys::version(self.bucket, head.number, sequence)),
+            None => Ok(None),
+        }
+    }
+
+    /// Up to `max` versions with sequence numbers below `below`, newest first.
+    pub fn below(&self, kv: &(impl KvRead + ?Sized), below: u64, max: usize) -> Result<Vec<Version>, StateError> {
+        let (Some(head), Some(newest)) = (&self.head, below.checked_sub(1).filter(|_| max > 0)) else { return Ok(Vec::new()) };
+        let mut found = Vec::from_iter((head.current.sequence <= newest).then_some(Ok(head.current)));
+        if head.number != 0 && found.len() < max {
+            let end = keys::end_of(&keys::versions(self.bucket, head.number));
+            kv.scan(&keys::version(self.bucket, head.number, newest), &end, &mut |_, value| {
+                found.push(decode(value));
+                if found.len() == max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            })?;
+        }
+        found.into_iter().collect()
+    }
+
+    /// Gives an object from before versioning its head. The caller stores the head.
+    fn adopt(&mut self, tx: &mut Tx, settings: &mut Settings, now: TimeNs) -> Done<()> {
+        if let Some(head) = self.head.as_mut().filter(|head| head.number == 0) {
+            head.number = settings.next_sequence(tx, self.bucket, now)?;
+            if let Some(ino) = head.current.ino {
+                let mut inode = dir::inode(tx, ino)?;
+                inode.flags = inode.flags.with(InodeFlags::VERSION);
+                dir::put(tx, ino, &inode);
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds a current version, whose inode already has its flag. Returns its id, and the inode of a null version that it replaced.
+    pub fn push(
+        &mut self,
+        tx: &mut Tx,
+        settings: &mut Settings,
+        ino: Option<InodeId>,
+        lock: ObjectLock,
+        now: TimeNs,
+    ) -> Done<(VersionId, Option<InodeId>)> {
+        let is_null = settings.versioning != Versioning::Enabled;
+        let replaced = if is_null { self.find(tx, Some(VersionId::Null))?.map(|(_, null)| null) } else { None };
+        if let Some(null) = &replaced {
+            self.remove(tx, null, Governance::Respect, now)?;
+        }
+        self.adopt(tx, settings, now)?;
+        let sequence = settings.next_sequence(tx, self.bucket, now)?;
+        let created = settings.stamp(tx, now)?;
+        let current = Version { sequence, ino, created, superseded: None, lock };
+        let mut head = Head { current, ..self.head.unwrap_or(Head { number: sequence, current, null: None }) };
+        if let Some(Head { current: old, .. }) = self.head {
+            tx.put(keys::version(self.bucket, head.number, old.sequence), encode(&Version { superseded: Some(created), ..old }));
+        }
+        if is_null {
+            head.null = Some(sequence);
+        }
+        self.head = Some(head);
+        self.store(tx, now)?;
+        Ok((head.id(&current), replaced.and_then(|null| null.ino)))
+    }
+
+    /// Removes a version for good, unless it is locked. The next older one takes the place of a current version.
+    pub fn remove(&mut self, tx: &mut Tx, version: &Version, governance: Governance, now: TimeNs) -> Done<()> {
+        lock::check_removal(tx, &version.lock, governance, now)?;
+        let mut head = self.head.ok_or_else(|| broken("a version has no head"))?;
+        head.null = head.null.filter(|null| *null != version.sequence);
+        if head.current.sequence == version.sequence {
+            self.head = self.below(tx, version.sequence, 1)?.pop().map(|older| {
+                tx.delete(keys::version(self.bucket, head.number, older.sequence));
+                Head { current: Version { superseded: None, ..older }, ..head }
+            });
+        } else {
+            tx.delete(keys::version(self.bucket, head.number, version.sequence));
+            self.head = Some(head);
+        }
+        if self.head.is_none() && head.number != 0 {
+            tx.delete(keys::version_head(self.bucket, &self.key));
+        }
+        self.store(tx, now)?;
+        if let Some(ino) = version.ino {
+            let mut inode = dir::inode(tx, ino)?;
+            inode.flags = inode.flags.without(InodeFlags::VERSION);
+            dir::drop_link(tx, ino, inode, now)?;
+        }
+        Ok(())
+    }
+
+    /// The caller has checked that the lock may change.
+    pub fn set_lock(&mut self, tx: &mut Tx, settings: &mut Settings, version: Version, now: TimeNs) -> Done<()> {
+        self.adopt(tx, settings, now)?;
+        let head = self.head.as_mut().ok_or_else(|| broken("a version has no head"))?;
+        if head.current.sequence == version.sequence {
+            head.current = version;
+        } else {
+            tx.put(keys::version(self.bucket, head.number, version.sequence), encode(&version));
+        }
+        self.store(tx, now)
+    }
+
+    /// Stores the head, and makes the directory entry agree with it.
+    fn store(&self, tx: &mut Tx, now: TimeNs) -> Done<()> {
+        if let Some(head) = &self.head {
+            tx.put(keys::version_head(self.bucket, &self.key), encode(head));
+        }
+        let mut root = dir::open(tx, self.root)?;
+        match (dir::find(tx, self.root, &self.key)?, self.head.and_then(|head| head.current.ino)) {
+            (Some(entry), Some(ino)) if entry.ino != ino => dir::replace(tx, self.root, &mut root, &self.key, entry, ino, Kind::File, now)?,
+            (Some(entry), None) => dir::remove(tx, self.root, &mut root, &self.key, entry, now)?,
+            (None, Some(ino)) => dir::add(tx, self.root, &mut root, &self.key, ino, Kind::File, now)?,
+            _ => return Ok(()),
+        }
+        dir::put(tx, self.root, &root);
+        Ok(())
+    }
+}

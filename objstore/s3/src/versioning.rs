@@ -1,0 +1,125 @@
+//! Version ids, and the calls that address one version of an object.
+//!
+//! Tree buckets, and all buckets below format level 3, have only null versions. They use the calls that older leaders know.
+
+use crate::door::{Inner, Session};
+use crate::info::{http_date, timestamp};
+use crate::{error, ops};
+use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_proto::meta::{
+    Attr, Bucket, Command, Expiry, MetaError, Protection, ProtectionChange, Reply, Shape, StoredObject, VersionChange, VersionId,
+};
+use hyper::HeaderMap;
+use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
+
+pub fn is_available(door: &Inner, bucket: &Bucket) -> bool {
+    bucket.shape == Shape::Flat && door.config.level.allows(FormatLevel::V3)
+}
+
+/// `None` stands for the current version.
+pub fn parse_id(text: Option<&str>) -> S3Result<Option<VersionId>> {
+    match text {
+        None | Some("") => Ok(None),
+        Some("null") => Ok(Some(VersionId::Null)),
+        Some(text) => {
+            let id = u64::from_str_radix(text, 16).ok().map(VersionId::Sequence).filter(|id| id.to_string() == text);
+            id.map(Some).ok_or_else(|| S3ErrorCode::NoSuchVersion.into())
+        }
+    }
+}
+
+/// Refuses every id but `null`, for a bucket that cannot have versions.
+pub fn check_null(id: Option<VersionId>) -> S3Result<()> {
+    if matches!(id, Some(VersionId::Sequence(_))) { Err(S3ErrorCode::NoSuchVersion.into()) } else { Ok(()) }
+}
+
+/// A delete marker is a missing key if it is current, and a wrong target if the request named it.
+fn lookup_error(failure: MetaError, wanted: Option<VersionId>) -> S3Error {
+    let MetaError::DeleteMarker { version, created } = failure else { return error::meta(failure) };
+    let mut headers = vec![("x-amz-delete-marker", "true".to_string()), ("x-amz-version-id", version.to_string())];
+    let mut error = s3_error!(NoSuchKey, "The current version of the key is a delete marker.");
+    if wanted.is_some() {
+        headers.extend([("last-modified", http_date(&timestamp(created))), ("allow", "DELETE".into())]);
+        error = s3_error!(MethodNotAllowed, "The version is a delete marker.");
+    }
+    error.set_headers(
+        headers.into_iter().filter_map(|(name, value)| Some((name.parse().ok()?, value.parse().ok()?))).collect::<HeaderMap>(),
+    );
+    error
+}
+
+pub async fn find(door: &Inner, session: &Session, bucket: &Bucket, key: &str, version: Option<&str>) -> S3Result<StoredObject> {
+    let wanted = parse_id(version)?;
+    let mut object = if is_available(door, bucket) {
+        session.meta.version(bucket.id, ops::key(key), wanted).await.map_err(|e| lookup_error(e, wanted))?
+    } else {
+        check_null(wanted)?;
+        let (attr, info) = session.meta.resolve(bucket.id, ops::key(key)).await.map_err(error::meta)?;
+        StoredObject { version: None, attr, info, lock: None, expiry: None }
+    };
+    object.version = object.version.or(wanted);
+    Ok(object)
+}
+
+/// Changes the tags, the ACL or the lock of a version. Returns its id in a bucket with versioning.
+pub async fn change(
+    door: &Inner,
+    bucket: &Bucket,
+    key: &str,
+    version: Option<VersionId>,
+    change: VersionChange,
+) -> S3Result<Option<String>> {
+    let command = Command::ChangeVersion { bucket: bucket.id, key: ops::key(key), version, change };
+    match door.commit(&*door.session().await?, command).await.map_err(|e| lookup_error(e, version))? {
+        Reply::VersionChanged(id) => Ok(id.map(|id| id.to_string())),
+        other => Err(error::unexpected(other)),
+    }
+}
+
+pub async fn protection(door: &Inner, name: &str) -> S3Result<Protection> {
+    let session = door.session().await?;
+    let bucket = door.bucket(&session, name).await?;
+    if is_available(door, &bucket) { session.meta.protection(bucket.id).await.map_err(error::meta) } else { Ok(Protection::default()) }
+}
+
+pub async fn protect(door: &Inner, name: &str, change: ProtectionChange) -> S3Result<()> {
+    let session = door.session().await?;
+    let bucket = door.bucket(&session, name).await?;
+    match change {
+        ProtectionChange::Lifecycle(None) if !is_available(door, &bucket) => Ok(()),
+        _ if bucket.shape == Shape::Tree => Err(s3_error!(
+            NotImplemented,
+            "Versioning, object lock and lifecycle rules need a flat bucket. Protect a tree bucket with snapshots."
+        )),
+        change => door.commit(&session, Command::Protect { bucket: bucket.id, change }).await.map(drop).map_err(error::meta),
+    }
+}
+
+/// The reply to a PUT, a copy or a completed upload.
+pub struct Written {
+    pub attr: Attr,
+    pub etag: String,
+    /// As on AWS, a write does not report a null version.
+    pub version_id: Option<String>,
+    pub expiration: Option<String>,
+}
+
+impl TryFrom<Reply> for Written {
+    type Error = S3Error;
+
+    fn try_from(reply: Reply) -> S3Result<Self> {
+        match reply {
+            Reply::Put { attr, etag, .. } => Ok(Self { attr, etag, version_id: None, expiration: None }),
+            Reply::PutVersion { attr, etag, version, expiry, .. } => {
+                let version_id = version.filter(|id| *id != VersionId::Null).map(|id| id.to_string());
+                Ok(Self { attr, etag, version_id, expiration: expiry.as_ref().map(expiration) })
+            }
+            other => Err(error::unexpected(other)),
+        }
+    }
+}
+
+/// The value of `x-amz-expiration`.
+pub fn expiration(expiry: &Expiry) -> String {
+    format!("expiry-date=\"{}\", rule-id=\"{}\"", http_date(&timestamp(expiry.at)), urlencoding::encode(&expiry.rule))
+}
