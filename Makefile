@@ -5,7 +5,7 @@ CARGO ?= cargo
 VENV := $(CURDIR)/.venv
 HOLDFAST := $(CURDIR)/target/release/holdfast
 
-.PHONY: help quickstart cluster-demo soak test test-full fmt test-units test-e2e test-kernel toolchain build tune package deps check fix clean
+.PHONY: help quickstart cluster-demo soak test test-full fmt test-units test-e2e test-kernel toolchain build tune package image deps check fix clean
 
 help:
 	@echo "make quickstart   install what it needs, build, run a cluster, fio, S3 and a ceiling report (KEEP=1 keeps it running)"
@@ -26,6 +26,10 @@ tune:
 	RUSTC_WORKSPACE_WRAPPER="$(CURDIR)/scripts/rustc-incremental.sh" $(CARGO) build --release --locked -p holdfast -p faultdisk
 
 package: build ; @packaging/build.sh "$(HOLDFAST)" target/package
+
+image: build
+	@scripts/deps.sh "$(VENV)" image
+	@packaging/image.py "$(HOLDFAST)" target/package
 
 quickstart: deps build
 	@HOLDFAST="$(HOLDFAST)" VENV="$(VENV)" scripts/quickstart.sh

@@ -1,4 +1,4 @@
-# Prometheus alert rules. docs/INSTALL.md shows how to collect the metrics.
+# Prometheus alert rules. docs/INSTALL.md shows how to collect the metrics. Give each cluster a job of its own.
 groups:
   - name: holdfast
     rules:
@@ -64,3 +64,48 @@ groups:
         annotations:
           summary: "Holdfast has less than 10 % free space"
           runbook_url: file://@PREFIX@/share/doc/holdfast/docs/SPACE.md#the-cluster-is-full
+
+      - alert: HoldfastNoLeader
+        expr: holdfast_cluster_has_leader == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The node reaches no metadata leader"
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/NODES.md#voters
+
+      - alert: HoldfastVoterDown
+        expr: max by (job) (holdfast_cluster_voters - holdfast_cluster_voters_up) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Voters that do not answer: {{ $value }}"
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/NODES.md#voters
+
+      - alert: HoldfastClockSkew
+        expr: max by (job) (holdfast_cluster_clock_skew_seconds) > 2
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The nodes' clocks differ by {{ $value | humanizeDuration }}"
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/MONITORING.md#warnings-and-notes
+
+      - alert: HoldfastBackupOld
+        expr: time() - max by (job) (max_over_time(holdfast_meta_backup_timestamp_seconds[3d])) > 2 * 86400
+        for: 1d
+        labels:
+          severity: warning
+        annotations:
+          summary: "The metadata has no recent backup"
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/BACKUP.md#back-up-the-metadata
+
+      - alert: HoldfastCertificateExpires
+        expr: holdfast_s3_certificate_expiry_timestamp_seconds - time() < 7 * 86400
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The gateway's certificate expires within a week"
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/S3-ACCESS.md#https

@@ -13,6 +13,9 @@ cd "$(dirname "$0")"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 version=$("$binary" --version | cut -d' ' -f2)
+# The date orders the builds of one version, and the commit names the source.
+commit=$(TZ=UTC git log -1 --date=format-local:%Y%m%d%H%M --format=+git%cd.%h 2> /dev/null || true)
+deb_version=${version/-/\~}$commit
 # The generated usage lines depend on this variable.
 unset HOLDFAST_DATA
 
@@ -32,7 +35,8 @@ stage() {
     sed "s|@PREFIX@|$prefix|" "$unit" > "$dir/lib/systemd/system/$unit"
   done
   sed "s|@PREFIX@|$prefix|" alerts.yml > "$share/holdfast/alerts.yml"
-  cp --no-preserve=mode holdfast.env node.toml mount.toml "$share/holdfast"
+  cp --no-preserve=mode -r holdfast.env node.toml mount.toml dashboard.json compose.yaml ../fio-jobs "$share/holdfast"
+  install -D -m 644 holdfast.sysusers "$dir/lib/sysusers.d/holdfast.conf"
   cp --no-preserve=mode -r ../README.md ../CHANGELOG.md ../docs "$share/doc/holdfast"
   cp --no-preserve=mode ../LICENSE "$share/doc/holdfast/copyright"
   "$binary" generate man "$share/man/man1"
@@ -59,7 +63,7 @@ install -D -t "$root/DEBIAN" postinst prerm postrm
 depends=$(cd "$work" && touch debian/control && dpkg-shlibdeps -O "$root/usr/bin/holdfast")
 cat > "$root/DEBIAN/control" <<CONTROL
 Package: holdfast
-Version: ${version/-/\~}
+Version: $deb_version
 Architecture: $(dpkg --print-architecture)
 Maintainer: ${DEBFULLNAME:-Holdfast maintainers} <${DEBEMAIL:-root@localhost}>
 Installed-Size: $(du -sk "$root/usr" | cut -f1)
@@ -72,4 +76,4 @@ Description: erasure-coded object store with S3 and a POSIX mount
  same namespace through S3 and FUSE.
 CONTROL
 dpkg-deb --root-owner-group -Zgzip --build "$root" "$out" > /dev/null
-ls "$out/$name.tar.gz" "$out/holdfast_${version/-/\~}"_*.deb
+ls "$out/$name.tar.gz" "$out/holdfast_$deb_version"_*.deb

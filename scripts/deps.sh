@@ -2,13 +2,14 @@
 # deps.sh VENV [SET]: installs the missing packages of one set.
 #   build        gcc and protoc
 #   toolchain    build, plus clippy and rustfmt
+#   image        what `make image` copies into the image, and strip
 #   quickstart   the default: what the quickstart and the scripts use
 #   test         quickstart, plus what `make test` uses
-#   full         test, plus QEMU, MinIO, Chromium and more S3 clients for `make test-full`
+#   full         test, plus QEMU, MinIO, Chromium, Prometheus, runc and more S3 clients for `make test-full`
 set -euo pipefail
 venv=${1:-}
 set=${2:-quickstart}
-[[ -n $venv && $set =~ ^(build|toolchain|quickstart|test|full)$ ]] || { echo "usage: $0 VENV [build|toolchain|quickstart|test|full]" >&2; exit 2; }
+[[ -n $venv && $set =~ ^(build|toolchain|image|quickstart|test|full)$ ]] || { echo "usage: $0 VENV [build|toolchain|image|quickstart|test|full]" >&2; exit 2; }
 
 missing=()
 # need COMMAND PACKAGE...
@@ -46,15 +47,16 @@ npm_install() {
   echo "$*" > "$prefix/.holdfast"
 }
 
-# Unpacks etcd and etcdctl into the virtual environment. Installing etcd-server would also start a system service.
-unpack_etcd() (
-  [ -x "$venv/bin/etcd" ] && [ -x "$venv/bin/etcdctl" ] && exit
-  echo "unpacking into $venv: etcd-server etcd-client"
+# unpack SERVER TOOL PACKAGE...: copies two programs into the virtual environment. Installing a server would also start a system service.
+unpack() (
+  [ -x "$venv/bin/$1" ] && [ -x "$venv/bin/$2" ] && exit
+  packages=("${@:3}")
+  echo "unpacking into $venv: ${packages[*]}"
   bin=$(realpath "$venv/bin") && scratch=$(mktemp -d) && trap 'rm -rf "$scratch"' EXIT && cd "$scratch" || exit
-  download() { apt-get download -qq etcd-server etcd-client; }
+  download() { apt-get download -qq "${packages[@]}"; }
   download 2>/dev/null || { as_root apt-get update -qq && download; } || exit
   for package in ./*.deb; do dpkg-deb -x "$package" . || exit; done
-  install usr/bin/etcd usr/bin/etcdctl "$bin"
+  install "usr/bin/$1" "usr/bin/$2" "$bin"
 )
 
 need gcc gcc libc6-dev
@@ -66,6 +68,12 @@ if [ "$set" = toolchain ]; then
   apt_install
   { clippy-driver --version && rustfmt --version; } >/dev/null 2>&1 || rustup component add clippy rustfmt
   exit
+fi
+if [[ $set =~ ^(image|full)$ ]]; then
+  need busybox busybox-static
+  need strip binutils
+  need update-ca-certificates ca-certificates
+  [ "$set" != image ] || { apt_install; exit; }
 fi
 
 need fio fio
@@ -88,13 +96,14 @@ if [ "$set" != quickstart ]; then
   need rclone rclone
   need s3cmd s3cmd
   need strace strace
+  need tmux tmux
   need xz xz-utils
 fi
 if [ "$set" = full ]; then
   need qemu-system-x86_64 qemu-system-x86
-  need busybox busybox-static
-  need strip binutils
   need chromium chromium
+  need runc runc
+  need umoci umoci
   need npm npm
   need restic restic
   need dpkg-shlibdeps dpkg-dev
@@ -110,11 +119,12 @@ fi
 # Exact versions: a resolver left to choose among the releases of the first three searches for minutes.
 pip_install .holdfast boto3==1.43.11 botocore==1.43.11 awscli==1.45.11 pytest==8.4.2 pytest-timeout==2.4.0 pytest-xdist==3.8.0
 # Without root, the tests that need etcd are skipped if it cannot be downloaded.
-[ "$set" = quickstart ] || unpack_etcd || [ "$(id -u)" != 0 ]
+[ "$set" = quickstart ] || unpack etcd etcdctl etcd-server etcd-client || [ "$(id -u)" != 0 ]
 [ "$set" = quickstart ] || pip_install .holdfast-lint ruff==0.17.8 mypy==2.5.0
 # moto's `server` extra would add the libraries of every other AWS service.
 [ "$set" = quickstart ] || pip_install .holdfast-s3 moto==5.2.7 flask==3.1.3 flask-cors==6.0.5 werkzeug==3.1.9
 if [ "$set" = full ]; then
+  unpack prometheus promtool prometheus || [ "$(id -u)" != 0 ]
   pip_install .holdfast-arrow pyarrow==26.0.1
   ! command -v npm >/dev/null || npm_install @aws-sdk/client-s3@3.1194.0 @aws-sdk/lib-storage@3.1193.0
 fi

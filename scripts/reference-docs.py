@@ -22,6 +22,7 @@ METRIC_GROUPS = {
     "cluster": "Networked cluster",
     "debt": "Reclamation backlog",
     "disk": "Devices",
+    "fuse": "Mounts",
     "meta": "Metadata",
     "objects": "Stripes",
     "osd": "OSDs",
@@ -125,10 +126,13 @@ def exported_metrics(work: Path) -> str:
 
 
 def metrics_page(exported: str) -> str:
-    groups: dict[str, dict[str, list[str]]] = {title: {} for title in ["General", *sorted(METRIC_GROUPS.values())]}
+    groups: dict[str, dict[str, list[str]]] = {title: {} for title in ["General", *sorted(set(METRIC_GROUPS.values()))]}
     for family, description, kind in re.findall(r"^# HELP (\S+) (.*)\n# TYPE \S+ (\S+)", exported, re.M):
         name = family + {"counter": "_total", "info": "_info"}.get(kind, "")
-        labels = sorted({label for found in re.findall(rf"^{name}\{{(.*)}}", exported, re.M) for label in re.findall(r'(\w+)="', found)})
+        # A histogram has no samples before its first operation. It has the labels of the error counter beside it.
+        labelled = name.replace("_duration_seconds", "_errors_total")
+        samples = re.findall(rf"^{labelled}\{{(.*)}}", exported, re.M) + ['op="'] * (kind == "histogram")
+        labels = sorted({label for found in samples for label in re.findall(r'(\w+)="', found)})
         description = description.strip(" .")
         row = [f"`{name}`", kind, ", ".join(f"`{label}`" for label in labels), description[0].upper() + description[1:]]
         groups[METRIC_GROUPS.get(family.split("_")[1], "General")][name] = row

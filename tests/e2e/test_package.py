@@ -7,6 +7,7 @@ import re
 import pytest
 
 from cluster import HOLDFAST, REPO, Cluster, run
+from s3_access import Authority
 
 
 def test_man_pages_and_completions(work):
@@ -22,7 +23,9 @@ def test_man_pages_and_completions(work):
 
 
 def test_alerts_use_existing_metrics_and_link_to_existing_sections(work):
-    cluster = Cluster(work, osds=1, mount=False, s3=False)
+    certificate, key = Authority(work).issue("gateway")
+    flags = ["--listen", "127.0.0.1:0", "--init", "--tls-cert", certificate, "--tls-key", key]
+    cluster = Cluster(work, osds=1, mount=False, options=flags)
     try:
         exported = {name.partition("{")[0] for name in cluster.start().metrics()}
     finally:
@@ -66,11 +69,14 @@ def test_the_packaged_service_mounts_serves_s3_and_writes_a_report(packages, wor
     prefix.mkdir(parents=True)
     if kind == "deb":
         assert "libc6" in run("dpkg-deb", "--field", package, "Depends").stdout
+        assert run("git", "-C", REPO, "log", "-1", "--format=%h").stdout in run("dpkg-deb", "--field", package, "Version").stdout
         run("dpkg-deb", "--extract", package, work)
     else:
         run("tar", "-C", prefix, "--strip-components=1", "--no-overwrite-dir", "-xf", package)
     assert b"holdfast" in gzip.decompress((prefix / "share/man/man1/holdfast-up.1.gz").read_bytes())
     assert b"fstab" in gzip.decompress((prefix / "share/man/man8/mount.holdfast.8.gz").read_bytes())
+    assert {"fio-jobs", "dashboard.json", "compose.yaml"} <= set(os.listdir(prefix / "share/holdfast"))
+    assert (prefix / "share/holdfast/fio-jobs/seq-read.fio").is_file() and (prefix / "lib/systemd/system/holdfast-node.service").is_file()
     runbooks = re.findall(r"file://(.*)#", (prefix / "share/holdfast/alerts.yml").read_text())
     assert runbooks and all(os.path.isfile(work + page) for page in runbooks)
     service = Service(work, prefix)

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
+from browser import FLAGS
 from cluster import run
 from s3_access import client, create_key, form_body, http, outcome, post_form
-from tiers import IS_ROOT
 
 PAGE = Path(__file__).parent / "clients/upload.html"
 
@@ -109,9 +109,7 @@ def test_uploads_from_chromium(shared, s3, work):
         rule = {"AllowedOrigins": [origin], "AllowedMethods": ["GET", "PUT", "POST"], "AllowedHeaders": ["*"], "ExposeHeaders": ["ETag"]}
         s3.put_bucket_cors(Bucket="home", CORSConfiguration={"CORSRules": [rule]})
         threading.Thread(target=site.serve_forever, daemon=True).start()
-        flags = ["--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-sync",
-                 "--disable-component-update", "--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
-                 f"--user-data-dir={work}/profile", *(["--no-sandbox"] if IS_ROOT else [])]
+        flags = [*FLAGS, f"--user-data-dir={work}/profile"]
         browser = subprocess.Popen(["chromium", *flags, origin], env=os.environ | {"HOME": work, "TMPDIR": work}, start_new_session=True)
         try:
             result = results.get(timeout=90)

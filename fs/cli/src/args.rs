@@ -7,15 +7,17 @@ mod data_dir;
 mod etcd;
 mod key;
 mod mount;
+mod observe;
 mod s3;
 mod settings;
 pub mod snapshot;
 mod store;
 
 pub use cluster::{Cluster, Network, Token};
-pub use config::with_config;
+pub use config::{key_of, with_config};
 pub use key::Key;
 pub use mount::Mount;
+pub use observe::Top;
 
 use clap::{Args, Parser, Subcommand};
 use data_dir::{DATA_VARIABLE, DataDir};
@@ -48,6 +50,8 @@ pub enum Command {
     Cluster(Cluster),
     /// Show health, OSDs, space and sessions of a running cluster
     Status(Status),
+    /// Watch the operations, latencies, busiest files and clients of a process
+    Top(Top),
     /// Create, list and delete filesystems (buckets that mount read-write)
     #[command(subcommand, after_help = "Example:\n  holdfast fs create scratch --code 2+1 --data ./data")]
     Fs(Fs),
@@ -57,7 +61,7 @@ pub enum Command {
     /// Create, list and delete S3 access keys
     #[command(subcommand, after_help = "Example:\n  holdfast key create reports --read-only --bucket home --data ./data")]
     Key(Key),
-    /// Manage OSDs and metadata, scrub, sync and read metrics
+    /// Manage OSDs, metadata and clients, scrub, sync and read metrics
     #[command(subcommand, after_help = "Examples:\n  holdfast admin sync ./mnt\n  holdfast admin osd list --data ./data")]
     Admin(Admin),
     /// Benchmark mounts, disks and S3 endpoints, or compare two builds
@@ -131,7 +135,7 @@ pub struct Up {
     /// Start without a metadata quorum, or from a stale copy of the metadata. Changes that it missed are permanently lost
     #[arg(long)]
     pub accept_stale: bool,
-    /// Serve /metrics, /healthz and /readyz over plain HTTP, without authentication. A port alone listens on 127.0.0.1
+    /// Serve a status page, /metrics, /healthz and /readyz over plain HTTP, without authentication. A port alone listens on 127.0.0.1
     #[arg(long, value_name = "[ADDRESS:]PORT", value_parser = address)]
     pub metrics: Option<SocketAddr>,
     /// Fail a call with EIO or 503 after it has waited this long for OSDs, a leader, etcd or the store, from 3s to 24h. Mounts keep
@@ -141,6 +145,9 @@ pub struct Up {
     /// Read flags from a TOML file, with `dirs` for the directories. The command line takes precedence
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
+    /// Check the settings and print them, without starting or changing anything
+    #[arg(long)]
+    pub check: bool,
     #[command(flatten)]
     pub backups: snapshot::BackupFlags,
     #[command(flatten)]
@@ -198,7 +205,7 @@ pub enum Fs {
         /// Erasure code: K data and M parity shards [default: the cluster's code]
         #[arg(long, value_name = "K+M")]
         code: Option<Code>,
-        /// Any data directory of the cluster
+        /// Any data directory or mount point of the cluster
         #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]
         data: PathBuf,
     },
@@ -213,7 +220,7 @@ pub enum Fs {
         /// Do not ask for confirmation if the data would survive fewer failures, or may not fit
         #[arg(long)]
         yes: bool,
-        /// Any data directory of the cluster
+        /// Any data directory or mount point of the cluster
         #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]
         data: PathBuf,
     },
@@ -231,7 +238,7 @@ pub enum Fs {
     Delete {
         /// Bucket name
         name: String,
-        /// Any data directory of the cluster
+        /// Any data directory or mount point of the cluster
         #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]
         data: PathBuf,
     },
@@ -251,6 +258,26 @@ pub enum Admin {
         #[command(flatten)]
         data: DataDir,
     },
+    /// List the mounts and gateways with their hosts and rates
+    #[command(after_help = "Example:\n  holdfast admin clients --data ./data")]
+    Clients {
+        #[command(flatten)]
+        data: DataDir,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// List the holders and waiters of file locks, and the recalls that are unanswered after a second
+    #[command(after_help = "Example:\n  holdfast admin locks --data ./data")]
+    Locks {
+        #[command(flatten)]
+        data: DataDir,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// End a client's session and free its locks. This discards its writes that were not synced
+    Evict(observe::Evict),
     /// Replace, add, drain, remove and list the OSDs of a running cluster
     #[command(subcommand, after_help = "Example:\n  holdfast admin osd replace 2 /mnt/newdisk --data ./data")]
     Osd(AdminOsd),
@@ -305,8 +332,8 @@ pub enum AdminOsd {
         after_help = "Examples:\n  holdfast admin osd replace 2 --data ./data\n  holdfast admin osd replace 2 /mnt/newdisk --data ./data"
     )]
     Replace {
-        /// OSD number, as shown by `holdfast admin osd list`
-        #[arg(value_name = "N")]
+        /// An OSD from `holdfast admin osd list`, as 4 or osd.4
+        #[arg(value_name = "N", value_parser = observe::osd_number)]
         osd: u16,
         /// An empty or missing directory, or a data directory of this cluster. In a cluster on block devices: a device, which is
         /// formatted [default: erase and reuse the current location]
@@ -335,8 +362,8 @@ pub enum AdminOsd {
     /// Move all shards off an OSD, so that it can be removed
     #[command(after_help = "Example:\n  holdfast admin osd drain 2 --data ./data")]
     Drain {
-        /// OSD number, as shown by `holdfast admin osd list`
-        #[arg(value_name = "N")]
+        /// An OSD from `holdfast admin osd list`, as 4 or osd.4
+        #[arg(value_name = "N", value_parser = observe::osd_number)]
         osd: u16,
         /// Stop draining and return the OSD to service
         #[arg(long)]
@@ -347,8 +374,8 @@ pub enum AdminOsd {
     /// Permanently remove a drained OSD from the cluster
     #[command(after_help = "Example:\n  holdfast admin osd remove 2 --data ./data")]
     Remove {
-        /// OSD number, as shown by `holdfast admin osd list`
-        #[arg(value_name = "N")]
+        /// An OSD from `holdfast admin osd list`, as 4 or osd.4
+        #[arg(value_name = "N", value_parser = observe::osd_number)]
         osd: u16,
         #[command(flatten)]
         of: Of,
@@ -367,7 +394,7 @@ pub enum AdminOsd {
 /// Which cluster is asked.
 #[derive(Args)]
 pub struct Of {
-    /// Any data directory of the cluster
+    /// Any data directory or mount point of the cluster
     #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]
     pub data: PathBuf,
 }
@@ -382,7 +409,7 @@ pub enum AdminMeta {
         /// Hold the data for this long, even on a full cluster. 0 holds nothing [default: 7d, but less when space is short]
         #[arg(long, value_name = "DURATION", value_parser = snapshot::hold)]
         keep: Option<std::time::Duration>,
-        /// Any data directory of the cluster
+        /// Any data directory or mount point of the cluster
         #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]
         data: PathBuf,
     },
@@ -404,7 +431,7 @@ pub enum AdminMeta {
         /// Release every hold
         #[arg(long, conflicts_with = "ids")]
         all: bool,
-        /// Any data directory of the cluster
+        /// Any data directory or mount point of the cluster
         #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]
         data: PathBuf,
     },
@@ -423,7 +450,7 @@ pub enum AdminMeta {
     Restore {
         /// A file written by `holdfast admin meta backup`
         file: PathBuf,
-        /// Any data directory of the cluster
+        /// Any data directory or mount point of the cluster
         #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]
         data: PathBuf,
         /// Do not ask for confirmation

@@ -10,6 +10,7 @@ mod log;
 mod notify;
 mod prompt;
 mod signals;
+mod table;
 mod umount;
 mod wording;
 
@@ -29,15 +30,15 @@ fn main() -> ExitCode {
     if umount::is_invoked() {
         return umount::main();
     }
-    let cli = match args::with_config(std::env::args_os().collect()) {
-        Ok(arguments) => Cli::parse_from(arguments),
+    let arguments = match args::with_config(std::env::args_os().collect()) {
+        Ok(arguments) => arguments,
         Err(e) => {
             eprintln!("holdfast: {e:#}");
             // The exit status of a usage error.
             return ExitCode::from(2);
         }
     };
-    match run(cli) {
+    match run(Cli::parse_from(&arguments), &arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(e) => {
             eprintln!("holdfast: {}", wording::for_terminal(&format!("{e:#}")));
@@ -46,7 +47,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(cli: Cli) -> anyhow::Result<()> {
+fn run(cli: Cli, arguments: &[std::ffi::OsString]) -> anyhow::Result<()> {
     let leaves_work_behind = matches!(
         cli.command,
         Command::Up(_) | Command::Mount(_) | Command::Cluster(Cluster::Recover { .. }) | Command::Bench(_) | Command::Admin(Admin::Meta(_))
@@ -57,10 +58,12 @@ fn run(cli: Cli) -> anyhow::Result<()> {
         unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
     }
     match cli.command {
+        Command::Up(a) if a.check => commands::up::check(*a, arguments),
         Command::Up(a) => commands::up::run(*a),
         Command::Mount(a) => commands::mount::run(*a),
         Command::Cluster(a) => alone(commands::cluster::run(a)),
         Command::Status(a) => alone(commands::status::run(a)),
+        Command::Top(a) => alone(commands::top::run(a)),
         Command::Fs(a) => alone(commands::fs::run(a)),
         Command::Snapshot(a) => alone(commands::snapshot::run(a)),
         Command::Key(a) => alone(commands::key::run(a)),

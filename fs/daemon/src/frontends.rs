@@ -9,6 +9,7 @@ use holdfast_fs_node::Client;
 use holdfast_meta_client::MetaService;
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_client::Cluster;
+use prometheus_client::registry::Registry;
 use std::sync::Arc;
 
 #[derive(Clone)]
@@ -21,4 +22,21 @@ pub(crate) struct Backend {
     pub cluster: Option<Arc<Client>>,
     /// The data thread's runtime, which serves the mounts.
     pub data: tokio::runtime::Handle,
+    pub store: Option<Arc<holdfast_objstore_external::S3Store>>,
+    pub fuse: holdfast_fs_fuse::Metrics,
+}
+
+impl Backend {
+    /// `registry` has the prefix `holdfast`.
+    pub fn register_latencies(&self, registry: &mut Registry) {
+        self.fuse.table().register(registry.sub_registry_with_prefix("fuse"), "FUSE requests");
+        if let Some(client) = &self.cluster {
+            client.remote_meta().latencies.table().register(registry.sub_registry_with_prefix("meta_client"), "calls to the leader");
+            client
+                .remote_osds()
+                .latencies
+                .table()
+                .register(registry.sub_registry_with_prefix("osd_client"), "calls to the OSDs of all nodes");
+        }
+    }
 }

@@ -33,6 +33,10 @@ fn owner() -> Owner {
     unsafe { Owner { uid: libc::geteuid(), gid: libc::getegid() } }
 }
 
+fn hostname() -> Option<String> {
+    std::fs::read_to_string("/proc/sys/kernel/hostname").ok().map(|name| name.trim().to_string()).filter(|name| !name.is_empty())
+}
+
 /// Joins the errors of shutdown steps, all of which have run.
 fn all_of(steps: impl IntoIterator<Item = anyhow::Result<()>>) -> anyhow::Result<()> {
     let errors: Vec<String> = steps.into_iter().filter_map(Result::err).map(|e| format!("{e:#}")).collect();

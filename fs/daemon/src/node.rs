@@ -12,6 +12,7 @@ pub(crate) mod join;
 pub mod keys;
 pub mod member;
 pub mod protection;
+pub mod sessions;
 pub mod setting;
 pub(crate) mod single;
 pub(crate) mod status;
@@ -94,7 +95,7 @@ pub(crate) struct LocalNode {
     /// How the data thread makes concurrent disk calls.
     io_engine: &'static str,
     osds: Arc<OsdManager>,
-    images: Arc<Images>,
+    pub images: Arc<Images>,
     /// Once the metadata's state has failed: what is to be done.
     way_out: OnceLock<String>,
 }

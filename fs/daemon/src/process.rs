@@ -1,10 +1,13 @@
 //! A `holdfast up` process from the main thread. [`up`] lists the steps of the startup, and `Process::stop` undoes them.
 
+mod check;
 pub mod remote;
 mod startup;
 
+pub use check::check;
+
 use crate::admin::monitor::{self, Monitor};
-use crate::admin::{control, server, socket};
+use crate::admin::{control, metrics, server, slow, socket};
 use crate::frontends::gateway::{self, Gateway};
 use crate::frontends::mount::added::Mounts;
 use crate::frontends::{Backend, mount};
@@ -13,7 +16,7 @@ use crate::node::keys::Keyring;
 use crate::node::member::Member;
 use crate::node::single;
 use crate::node::{LocalNode, Mode};
-use crate::settings::{Options, Shares};
+use crate::settings::{Options, Shares, secrets};
 use crate::storage::{LogOptions, Storage, etcd, sealing, store};
 use anyhow::{Context, bail};
 use holdfast_fs_node::{Error, ensure_home};
@@ -67,6 +70,7 @@ pub fn up<F: Foreground>(options: Options, confirm_format: impl FnOnce(&Layout) 
     let metrics = monitor::bind(options.metrics)?;
     let s3 = options.s3.map(|address| gateway::Plan::new(address, &options.gateway, options.mount.as_deref())).transpose()?;
     let first = layout.fresh;
+    let preset_keys = if first { secrets::root_key()? } else { None };
     if first && layout.is_on_devices() {
         confirm_format(&layout)?;
     }
@@ -80,10 +84,18 @@ pub fn up<F: Foreground>(options: Options, confirm_format: impl FnOnce(&Layout) 
     let locks = startup::lock(&mut layout, &disk)?;
     etcd.iter().try_for_each(|plan| plan.claim(&layout, &disk))?;
     if first {
-        startup::create(&mut layout, store.as_mut(), etcd.as_ref().and_then(|plan| plan.recovered.as_ref()), candidate.as_ref(), &disk)?;
+        startup::create(
+            &mut layout,
+            store.as_mut(),
+            etcd.as_ref().and_then(|plan| plan.recovered.as_ref()),
+            candidate.as_ref(),
+            preset_keys,
+            &disk,
+        )?;
     }
     store.iter().try_for_each(|store| store.settle_key(&layout, &disk))?;
     let keys = startup::load_credentials(&layout, &disk)?;
+    secrets::warn_if_ignored(&keys);
     if !first {
         layout.mend(&disk)?;
         // Directories may have moved since the last run.
@@ -205,12 +217,17 @@ impl Process {
             config: store::vfs_config(storage.store.as_ref(), storage.shares, storage.limits),
             cluster: mode.member().map(|member| member.node.client().clone()),
             data: node.data.clone(),
+            store: storage.store.clone(),
+            fuse: Default::default(),
         };
+        backend.register_latencies(node.registry.lock().sub_registry_with_prefix("holdfast"));
         let mounts = Mounts::new(backend, storage.osds.clone(), storage.layout.home());
         mounts.group.metrics.register(node.registry.lock().sub_registry_with_prefix("holdfast"));
         let (keyring, mut tasks) = (Arc::new(Keyring::new(node.clone(), sealing)), JoinSet::new());
         tasks.spawn(watch_osds(node.clone()));
-        let control = Arc::new(control::Cluster { node, mounts, keyring, s3_url: Arc::default() });
+        let control = Arc::new(control::Cluster { node, mounts, keyring, s3_url: Arc::default(), s3_metrics: s3.metrics.clone() });
+        let observed = control.clone();
+        tasks.spawn(async move { slow::log_slow_operations(observed.parts()).await });
         Process { data, monitor, control, mount: None, s3, tasks }
     }
 
@@ -251,6 +268,7 @@ impl Process {
     async fn start_gateway(&mut self) -> Outcome {
         let Some(url) = self.s3.plan.as_ref().map(|plan| plan.url.clone()) else { return Ok(()) };
         self.s3.metrics.register(&mut self.data.node.registry.lock());
+        self.s3.plan.iter().for_each(|plan| plan.register_metrics(&mut self.data.node.registry.lock()));
         self.s3.start(&self.control).await?;
         self.control.s3_url.get_or_init(|| url);
         Ok(())
@@ -289,6 +307,7 @@ impl Process {
 fn new_registry(disk: &RealDisk) -> Registry {
     let mut registry = Registry::default();
     disk.metrics().register(registry.sub_registry_with_prefix("holdfast"));
+    metrics::register_release(registry.sub_registry_with_prefix("holdfast"));
     let kernel = holdfast_objstore_ec::kernel_name();
     tracing::info!("erasure codes use the kernel {kernel}");
     registry.sub_registry_with_prefix("holdfast_ec").register("kernel", "The GF(2^8) kernel in use", Info::new(vec![("kernel", kernel)]));

@@ -3,6 +3,7 @@
 mod etcd;
 mod outage;
 pub(crate) mod pem;
+pub mod secrets;
 
 pub use etcd::EtcdOptions;
 pub use holdfast_objstore_external::{Location, parse_endpoint};

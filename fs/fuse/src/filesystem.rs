@@ -1,6 +1,7 @@
 //! The trait the bindings drive.
 
 use crate::flags;
+use crate::metrics::Metrics;
 use crate::op::{NodeId, Op};
 use crate::reply::Reply;
 use holdfast_objstore_base::BoxFuture;
@@ -95,6 +96,11 @@ pub trait Filesystem: Send + Sync + 'static {
     /// The limit on each request's wait. Only the `/dev/fuse` loop applies it.
     fn request_timeout(&self) -> Option<RequestTimeout> {
         None
+    }
+
+    /// Where the binding records its requests. Called once.
+    fn metrics(&self) -> Metrics {
+        Metrics::default()
     }
 
     /// The mount is over. Nothing follows.

@@ -21,6 +21,7 @@ mod fuser;
 mod fusermount;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+mod metrics;
 mod mount;
 mod mountpoint;
 mod notify;
@@ -41,6 +42,7 @@ pub use dev::LoopError;
 pub use dirbuf::{DirBuffer, DirPlusBuffer, Dirent};
 pub use filesystem::{Answer, Context, Filesystem, Forget, InitReply, KernelInfo, RequestTimeout};
 pub use fuseblk::fsname_of;
+pub use metrics::Metrics;
 pub use mount::{Mounted, RunError, Unmounter, mount};
 pub use mountpoint::{FS_TYPE, MountError, Unmounted, check_mountpoint, detach, is_holdfast, remount};
 pub use notify::{Notifier, Notify, NotifyError, NotifyResult};

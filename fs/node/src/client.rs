@@ -81,6 +81,15 @@ impl Client {
         self.meta.clone()
     }
 
+    /// The same as [`Client::meta`], with its metrics and its host name.
+    pub fn remote_meta(&self) -> &RemoteMeta {
+        &self.meta
+    }
+
+    pub fn remote_osds(&self) -> &RemoteCluster {
+        &self.osds
+    }
+
     pub fn objects(&self) -> Arc<Cluster> {
         self.osds.objects()
     }

@@ -23,6 +23,7 @@ pub struct Handle {
     /// read(2) and write(2) go through those pages.
     paged: AtomicBool,
     habit: Mutex<Habit>,
+    pub traffic: crate::traffic::Meter,
 }
 
 /// How writes and syncs follow each other on a handle.
@@ -50,6 +51,7 @@ impl Handle {
             cached: AtomicBool::new(false),
             paged: AtomicBool::new(false),
             habit: Mutex::default(),
+            traffic: Default::default(),
         }
     }
 

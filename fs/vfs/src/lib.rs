@@ -66,6 +66,7 @@ mod session;
 mod shorten;
 mod snapshots;
 mod throttle;
+mod traffic;
 pub mod types;
 mod uncache;
 mod unreported;

@@ -8,7 +8,7 @@ use crate::queue::Queue;
 use crate::types::{Error, Result};
 use crate::vfs::Vfs;
 use holdfast_meta_client::ids::IdPool;
-use holdfast_meta_client::{Glimpsed, Meta, MetaError, Recall, SessionEvents};
+use holdfast_meta_client::{Glimpsed, Meta, MetaError, Recall, SessionEvents, Traffic};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::meta::{Attr, Command, Reply};
 use holdfast_objstore_proto::{InodeId, SessionEpoch, SessionId};
@@ -91,6 +91,10 @@ impl SessionEvents for Events {
         if let Some((vfs, _)) = self.vfs() {
             vfs.lease_lapsed();
         }
+    }
+
+    fn traffic(&self) -> Traffic {
+        self.vfs().map(|(vfs, _)| vfs.traffic.get()).unwrap_or_default()
     }
 
     fn buffered_bytes(&self) -> u64 {

@@ -108,6 +108,7 @@ pub struct Vfs {
     pub(crate) making_room: AtomicBool,
     pub(crate) allowance: Allowance,
     pub(crate) throttle: Throttle,
+    pub(crate) traffic: crate::traffic::Meter,
     /// Losses of files that the kernel has forgotten, of which nobody has heard.
     pub(crate) unheard: Mutex<Unheard>,
     pub(crate) losses: Losses,
@@ -180,6 +181,7 @@ impl Vfs {
             making_room: AtomicBool::new(false),
             allowance: Allowance::default(),
             throttle: Throttle::default(),
+            traffic: Default::default(),
             unheard: Mutex::default(),
             losses: Losses::new(group.metrics.vfs_write_errors.clone()),
             hidden: AtomicU64::new(0),

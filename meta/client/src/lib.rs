@@ -10,9 +10,12 @@ pub mod ids;
 pub mod locks;
 pub mod remote;
 pub mod seam;
+pub mod timed;
+mod traffic;
 
 pub use credit::SpaceCredit;
 pub use delegation::{CREATOR_STAMP, Delegations, DirPage, DirQuery, Glimpsed};
 pub use holdfast_meta_core::{limits, rules};
 pub use holdfast_objstore_proto::meta::{MetaError, MetaResult};
 pub use seam::*;
+pub use traffic::Traffic;

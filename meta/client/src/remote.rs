@@ -9,21 +9,24 @@ mod discovery;
 mod heartbeat;
 mod holdings;
 mod locks;
+mod report;
 mod route;
 mod session;
 pub mod wire;
 
+use crate::timed::Timed;
 use crate::{Meta, MetaError, MetaResult, MetaService, SessionEvents};
 use discovery::{Discovery, RelayedAt};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::clock::Clock;
+use holdfast_objstore_base::latency::Latencies;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::meta::Name;
 use holdfast_objstore_rpc::{Network, Target};
 use route::Leader;
 use session::{RESEND_PAUSE, Session};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use wire::{Caching, LeaseRequest, Opened};
 
@@ -60,6 +63,9 @@ pub struct RemoteMeta {
     config: RemoteConfig,
     nonce: AtomicU64,
     relayed_at: RelayedAt,
+    host: OnceLock<String>,
+    /// The calls of all sessions, with the network and with any wait for a leader.
+    pub latencies: Latencies<Timed>,
 }
 
 impl RemoteMeta {
@@ -67,7 +73,13 @@ impl RemoteMeta {
     pub fn new(network: Arc<dyn Network>, targets: Vec<Target>, clock: Arc<dyn Clock>, config: RemoteConfig) -> Arc<Self> {
         // An odd multiplier keeps the nonces of neighbouring seeds apart.
         let nonce = AtomicU64::new(config.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        Arc::new(Self { network, targets: Arc::new(Told::new(targets)), clock, config, nonce, relayed_at: RelayedAt::default() })
+        let (relayed_at, host, latencies) = Default::default();
+        Arc::new(Self { network, targets: Arc::new(Told::new(targets)), clock, config, nonce, relayed_at, host, latencies })
+    }
+
+    /// The name that later sessions report to the leader. Only the first call has an effect.
+    pub fn set_host(&self, host: &str) {
+        self.host.get_or_init(|| host.into());
     }
 
     /// Replaces the nodes that may lead, also for open sessions.
@@ -88,7 +100,8 @@ impl RemoteMeta {
         let request = LeaseRequest::Open { client, nonce: self.nonce.fetch_add(1, Ordering::Relaxed), caching };
         let open = async {
             let (leader, opened) = open_at_leader(&discovery, &request).await?;
-            let session = Session::new(opened, self.clock.clone(), events, deadline, self.network.level().clone());
+            let (level, host) = (self.network.level().clone(), self.host.get().cloned().unwrap_or_default());
+            let session = Session::new(opened, self.clock.clone(), events, deadline, level, host, self.latencies.clone());
             #[cfg(feature = "planted")]
             let session = Session { renumber_retries: self.config.renumber_retries, ..session };
             let meta = calls::Remote(Arc::new(session));

@@ -100,6 +100,10 @@ pub trait SessionEvents: Send + Sync + 'static {
     fn evicted(&self);
     /// The lease ran out before it was renewed. Grants may not be used until it is renewed, but dirty data stays.
     fn lease_lapsed(&self) {}
+    /// The bytes of file data that the client has moved so far.
+    fn traffic(&self) -> crate::Traffic {
+        crate::Traffic::default()
+    }
     /// The device bytes that the session's buffered writes will need.
     fn buffered_bytes(&self) -> u64 {
         0

@@ -1,12 +1,21 @@
 //! Every metric of the metadata service, with its unit.
 
+use holdfast_meta_client::timed::Timed;
+use holdfast_objstore_base::latency::Latencies;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
+holdfast_objstore_base::timed_operations! {
+    /// What a call can wait for: the log, the holder of a delegation, or the sessions of the previous leader.
+    pub enum Wait { Commit = "commit", Recall = "recall", Grace = "grace" }
+}
+
 /// Cheap to clone; clones count together.
 #[derive(Debug, Clone, Default)]
 pub struct Metrics {
+    pub latencies: Latencies<Timed>,
+    pub waits: Latencies<Wait>,
     /// Commands answered, with or without an error.
     pub commands: Counter,
     /// Reads answered from committed state.
@@ -86,6 +95,8 @@ pub struct Metrics {
 impl Metrics {
     /// Names them all in `registry`; the caller gives it a prefix.
     pub fn register(&self, r: &mut Registry) {
+        self.latencies.table().register(r, "calls on the leader");
+        self.waits.table().register_durations(r.sub_registry_with_prefix("wait"), "log commits, recalls and grace periods");
         r.register("commands", "commands answered", self.commands.clone());
         r.register("reads", "reads answered", self.reads.clone());
         r.register("grants", "delegations granted", self.grants.clone());

@@ -12,6 +12,7 @@ mod freeze;
 mod glimpse;
 mod grace;
 mod grants;
+mod inspect;
 mod level;
 mod local;
 mod locks;
@@ -34,6 +35,7 @@ mod term;
 mod tests;
 mod work;
 
+pub use inspect::{ClientStatus, Location, LockStatus, RecallStatus, Release};
 pub use open::{Deps, OpenError};
 pub use protection::Protection;
 pub use replica::Replica;

@@ -20,6 +20,7 @@ pub mod failpoint;
 mod flush;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+pub mod latency;
 pub mod level;
 pub mod metrics;
 pub mod offload;

@@ -17,8 +17,9 @@ pub use server::ShardServer;
 
 use crate::{Cluster, Config, RepairSink};
 use holdfast_objstore_base::budget::Budget;
+use holdfast_objstore_base::latency::Latencies;
 use holdfast_objstore_proto::cluster::{HostId, Term};
-use holdfast_objstore_proto::shard::ShardService;
+use holdfast_objstore_proto::shard::{ShardService, Timed};
 use holdfast_objstore_proto::{DeviceId, OsdId};
 use holdfast_objstore_rpc::{Network, Target};
 use link::Link;
@@ -67,6 +68,8 @@ pub struct RemoteCluster {
     objects: Arc<Cluster>,
     reports: Arc<Reports>,
     members: Mutex<Members>,
+    /// The calls to all OSDs, with the network and with resending.
+    pub latencies: Latencies<Timed>,
 }
 
 #[derive(Default)]
@@ -87,7 +90,15 @@ impl RemoteCluster {
     pub fn new(network: Arc<dyn Network>, role: Role, budget: Budget, config: Config) -> Arc<Self> {
         let reports = Arc::new(Reports::default());
         let objects = Cluster::with_role(Vec::new(), budget, config, reports.clone(), Some(role));
-        Arc::new(Self { network, role, runtime: Handle::current(), objects, reports, members: Mutex::default() })
+        Arc::new(Self {
+            network,
+            role,
+            runtime: Handle::current(),
+            objects,
+            reports,
+            members: Mutex::default(),
+            latencies: Latencies::default(),
+        })
     }
 
     /// Replaces the set of OSDs. Unchanged OSDs keep their connections and their status.
@@ -100,7 +111,11 @@ impl RemoteCluster {
         for at in &layout {
             let start = || Link::start(self.network.clone(), at.target.clone(), self.role, self.reports.clone(), &self.runtime);
             let link = members.links.entry(at.target.clone()).or_insert_with(|| before.links.remove(&at.target).unwrap_or_else(start));
-            let osd = before.osds.remove(&at.osd).filter(|osd| osd.is_at(at)).unwrap_or_else(|| RemoteOsd::new(at, link.clone()));
+            let osd = before
+                .osds
+                .remove(&at.osd)
+                .filter(|osd| osd.is_at(at))
+                .unwrap_or_else(|| RemoteOsd::new(at, link.clone(), self.latencies.clone()));
             members.osds.insert(at.osd, osd);
         }
         self.objects.set_osds(members.services());

@@ -151,6 +151,11 @@ impl S3Store {
             requests.reads.probe(|progress| requests.bucket.get_start(&key, MARKER_BYTES_MAX, progress)).await;
         });
         let _ = tokio::time::timeout(PROBE_WAIT, probe).await;
+        self.outage()
+    }
+
+    /// The oldest outage that a recent request has met.
+    pub fn outage(&self) -> Option<Outage> {
         let Requests { reads, lists, deletes, .. } = &*self.requests;
         [&self.uploads.health, reads, lists, deletes].into_iter().filter_map(Health::outage).min_by_key(|outage| outage.since)
     }

@@ -14,8 +14,8 @@ pub struct Credentials {
 /// The region clients sign for unless they say another.
 pub const REGION: &str = "us-east-1";
 
-const ACCESS_KEY_BYTES_MIN: usize = 3;
-const SECRET_KEY_BYTES_MIN: usize = 8;
+pub const ACCESS_KEY_BYTES_MIN: usize = 3;
+pub const SECRET_KEY_BYTES_MIN: usize = 8;
 
 const LETTERS: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
 
@@ -171,7 +171,7 @@ pub fn setting(text: &str, wanted: &str) -> Option<String> {
 }
 
 /// Refuses a value that clients would not read as its author meant it.
-fn check_key(value: &str, bytes_min: usize) -> anyhow::Result<()> {
+pub fn check_key(value: &str, bytes_min: usize) -> anyhow::Result<()> {
     const QUOTES: [char; 6] = ['"', '\'', '“', '”', '‘', '’'];
     if value.split_whitespace().skip(1).any(|word| word.starts_with(['#', ';'])) {
         bail!("move the comment to a line of its own; clients read it as part of the key");

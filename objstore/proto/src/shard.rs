@@ -163,7 +163,19 @@ pub enum Error {
     Stale { osd: OsdId },
 }
 
+impl Error {
+    /// The other errors are answers of a working OSD.
+    pub fn is_failure(&self) -> bool {
+        matches!(self, Error::Corrupt { .. } | Error::Full { .. } | Error::Down { .. })
+    }
+}
+
 pub type Result<T> = std::result::Result<T, Error>;
+
+holdfast_objstore_base::timed_operations! {
+    /// The calls that an OSD and its remote users time.
+    pub enum Timed { Put = "put", Get = "get", Flush = "flush", Delete = "delete" }
+}
 
 /// One OSD, by function call or by RPC. All calls may be made concurrently, from any thread.
 pub trait ShardService: Send + Sync + 'static {

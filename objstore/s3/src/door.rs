@@ -68,7 +68,7 @@ pub(crate) struct Session {
     over: Arc<AtomicBool>,
 }
 
-struct Events(Arc<AtomicBool>);
+struct Events(Arc<AtomicBool>, Metrics);
 
 impl SessionEvents for Events {
     fn recall(&self, _: Recall) -> BoxFuture<'static, ()> {
@@ -76,6 +76,9 @@ impl SessionEvents for Events {
     }
     fn evicted(&self) {
         self.0.store(true, Ordering::Release);
+    }
+    fn traffic(&self) -> holdfast_meta_client::Traffic {
+        holdfast_meta_client::Traffic { read: self.1.bytes_out.get(), written: self.1.bytes_in.get() }
     }
 }
 
@@ -96,9 +99,9 @@ pub fn request<T>(input: T) -> S3Request<T> {
     }
 }
 
-async fn connect(service: &dyn MetaService) -> MetaResult<Arc<Session>> {
+async fn connect(service: &dyn MetaService, metrics: &Metrics) -> MetaResult<Arc<Session>> {
     let over = Arc::new(AtomicBool::new(false));
-    let meta = service.connect("s3", false, Arc::new(Events(over.clone()))).await?;
+    let meta = service.connect("s3", false, Arc::new(Events(over.clone(), metrics.clone()))).await?;
     Ok(Arc::new(Session { ids: IdPool::new(meta.clone()), meta, over }))
 }
 
@@ -111,7 +114,7 @@ impl Door {
         config: Config,
         metrics: Metrics,
     ) -> MetaResult<Door> {
-        let session = Mutex::new(connect(&*service).await?);
+        let session = Mutex::new(connect(&*service, &metrics).await?);
         let transfers = Transfers::new(budget.clone());
         Ok(Door(Arc::new(Inner {
             service,
@@ -170,7 +173,7 @@ impl Inner {
         if !now.over.load(Ordering::Acquire) {
             return Ok(now);
         }
-        let fresh = connect(&*self.service).await.map_err(meta_error)?;
+        let fresh = connect(&*self.service, &self.metrics).await.map_err(meta_error)?;
         let mut held = self.session.lock();
         if held.over.load(Ordering::Acquire) {
             *held = fresh.clone();

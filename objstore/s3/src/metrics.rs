@@ -1,22 +1,28 @@
 //! Every metric of the S3 door.
 
-use prometheus_client::encoding::EncodeLabelSet;
+use crate::service::Timed;
+use holdfast_objstore_base::latency::{Latencies, Operation, Timer, counters};
 use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use std::sync::Arc;
 
-#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-pub struct Op {
-    pub op: &'static str,
+/// One counter for each operation.
+#[derive(Clone)]
+struct Requests(Arc<[Counter]>);
+
+impl Default for Requests {
+    fn default() -> Self {
+        Self(Timed::NAMES.iter().map(|_| Counter::default()).collect())
+    }
 }
 
 #[derive(Clone, Default)]
 pub struct Metrics {
     /// Requests by operation, counted when they begin.
-    pub requests: Family<Op, Counter>,
-    /// Requests that ended in an error, by operation.
-    pub errors: Family<Op, Counter>,
+    requests: Requests,
+    /// From authentication until the response header is ready. Every error response counts as a failure.
+    pub latencies: Latencies<Timed>,
     pub bytes_in: Counter,
     pub bytes_out: Counter,
     /// Metadata commits made for requests.
@@ -29,10 +35,16 @@ pub struct Metrics {
 }
 
 impl Metrics {
+    pub(crate) fn begin(&self, op: Timed) -> Timer<'_> {
+        self.requests.0[op.index()].inc();
+        self.latencies.start(op)
+    }
+
     pub fn register(&self, r: &mut Registry) {
         let r = r.sub_registry_with_prefix("holdfast_s3");
-        r.register("requests", "Requests by operation", self.requests.clone());
-        r.register("errors", "Failed requests by operation", self.errors.clone());
+        let requests = self.requests.0.clone();
+        r.register("requests", "Requests by operation", counters(Timed::NAMES, move |index| requests[index].get()));
+        self.latencies.table().register(r, "requests");
         r.register("in_bytes", "Object bytes received", self.bytes_in.clone());
         r.register("out_bytes", "Object bytes sent", self.bytes_out.clone());
         r.register("commits", "Metadata commits made for requests", self.commits.clone());

@@ -2,7 +2,6 @@
 
 use crate::access::{self, need::need};
 use crate::door::Inner;
-use crate::metrics::Op;
 use crate::{access_log, ops, refusals};
 use s3s::dto::*;
 use s3s::{S3, S3Request, S3Response, S3Result};
@@ -12,24 +11,26 @@ pub struct Operations(pub(crate) Arc<Inner>);
 
 macro_rules! operations {
     ($($name:ident: $input:ident => $output:ident = $f:path, $rule:ident $(($action:ident))?;)*) => {
+        holdfast_objstore_base::timed_operations! {
+            #[expect(non_camel_case_types, reason = "the variants are the names of the methods")]
+            pub enum Timed { $($name = stringify!($name)),* }
+        }
+
         #[async_trait::async_trait]
         impl S3 for Operations {
             $(async fn $name(&self, mut request: S3Request<$input>) -> S3Result<S3Response<$output>> {
                 crate::http::headers::restore(&mut request);
-                let op = Op { op: stringify!($name) };
-                self.0.metrics.requests.get_or_create(&op).inc();
+                let timer = self.0.metrics.begin(Timed::$name);
                 let result = async {
-                    access_log::note(&request.extensions, Some(op.op));
+                    access_log::note(&request.extensions, Some(stringify!($name)));
                     let need = need!($rule, request.input $(, $action)?);
                     let access = Box::pin(access::authorize(&self.0, &request.extensions, &request.headers, need)).await?;
                     request.extensions.insert(Arc::new(access));
-                    refusals::check(op.op, &request.method, &request.headers)?;
+                    refusals::check(stringify!($name), &request.method, &request.headers)?;
                     $f(&self.0, request).await
                 }
                 .await;
-                if result.is_err() {
-                    self.0.metrics.errors.get_or_create(&op).inc();
-                }
+                timer.finish(result.is_err());
                 result
             })*
         }

@@ -22,7 +22,7 @@ pub struct Network {
     /// Join the cluster of these nodes, separated by commas. The default port is 7400
     #[arg(long, value_name = "HOST[:PORT]", requires = "listen", value_delimiter = ',', value_parser = node_address)]
     pub join: Vec<String>,
-    /// The output of `holdfast cluster token`. A member does not read it
+    /// The output of `holdfast cluster token`. A member does not read it [default: $HOLDFAST_TOKEN, or the file $HOLDFAST_TOKEN_FILE]
     #[arg(long, value_name = "FILE", requires = "listen")]
     pub token_file: Option<PathBuf>,
     /// The address at which others reach this node [default: the --listen address]

@@ -30,7 +30,7 @@ pub fn with_config(mut arguments: Vec<OsString>) -> anyhow::Result<Vec<OsString>
 }
 
 fn extend(arguments: &mut Vec<OsString>, command: &Command, given: &ArgMatches, path: &Path) -> anyhow::Result<()> {
-    let known: Vec<&Arg> = command.get_arguments().filter(|arg| !matches!(arg.get_id().as_str(), "help" | "config")).collect();
+    let known: Vec<&Arg> = command.get_arguments().filter(|arg| !matches!(arg.get_id().as_str(), "help" | "config" | "check")).collect();
     let settings = read_settings(path, &known)?;
     let typed: Vec<&Arg> =
         known.iter().copied().filter(|arg| given.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine)).collect();
@@ -50,7 +50,7 @@ fn extend(arguments: &mut Vec<OsString>, command: &Command, given: &ArgMatches, 
     Ok(())
 }
 
-fn key_of(arg: &Arg) -> String {
+pub fn key_of(arg: &Arg) -> String {
     arg.get_id().as_str().replace('_', "-")
 }
 

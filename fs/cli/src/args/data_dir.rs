@@ -10,7 +10,7 @@ pub const DATA_VARIABLE: &str = "HOLDFAST_DATA";
 // For commands without another positional argument. The variable is not declared with clap's `env`, because it would then conflict with DIR.
 #[derive(Args)]
 pub struct DataDir {
-    /// Any data directory of the cluster [default: $HOLDFAST_DATA]
+    /// Any data directory or mount point of the cluster [default: $HOLDFAST_DATA]
     #[arg(value_name = "DIR", required = from_environment().is_none(), conflicts_with = "data")]
     dir: Option<PathBuf>,
     /// The same as DIR

@@ -19,7 +19,7 @@ pub enum Key {
         /// Print JSON
         #[arg(long)]
         json: bool,
-        /// Any data directory of the cluster
+        /// Any data directory or mount point of the cluster
         #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]
         data: PathBuf,
     },
@@ -37,7 +37,7 @@ pub enum Key {
     Delete {
         /// The access key id, or the key's name
         key: String,
-        /// Any data directory of the cluster
+        /// Any data directory or mount point of the cluster
         #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]
         data: PathBuf,
     },

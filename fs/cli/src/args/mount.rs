@@ -3,6 +3,7 @@
 use super::settings::{Source, source};
 use super::{address, memory, outage_timeout};
 use clap::Args;
+use holdfast_fs_daemon::settings::secrets::has_token;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -30,25 +31,25 @@ pub struct Mount {
     /// Read flags from a TOML file, with `source` and `mount` for the arguments. The command line takes precedence
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// The output of `holdfast cluster token --client`
+    /// The output of `holdfast cluster token --client` [default: $HOLDFAST_TOKEN, or the file $HOLDFAST_TOKEN_FILE]
     #[arg(long, value_name = "FILE", help_heading = "Remote mount")]
     pub token_file: Option<PathBuf>,
     /// Memory for dirty data, read-ahead and caches, at least 64M
     #[arg(long, value_name = "SIZE", default_value = "1G", value_parser = memory)]
-    #[arg(requires = "token_file", conflicts_with = "bucket", help_heading = "Remote mount")]
+    #[arg(requires = token_argument(), conflicts_with = "bucket", help_heading = "Remote mount")]
     pub memory: u64,
-    /// Serve /metrics, /healthz and /readyz over plain HTTP, without authentication. A port alone listens on 127.0.0.1
+    /// Serve a status page, /metrics, /healthz and /readyz over plain HTTP, without authentication. A port alone listens on 127.0.0.1
     #[arg(long, value_name = "[ADDRESS:]PORT", value_parser = address)]
-    #[arg(requires = "token_file", conflicts_with = "bucket", help_heading = "Remote mount")]
+    #[arg(requires = token_argument(), conflicts_with = "bucket", help_heading = "Remote mount")]
     pub metrics: Option<SocketAddr>,
     /// Append the log to this file [default: standard error; with --background, syslog]
     #[arg(long, value_name = "FILE")]
-    #[arg(requires = "token_file", conflicts_with = "bucket", help_heading = "Remote mount")]
+    #[arg(requires = token_argument(), conflicts_with = "bucket", help_heading = "Remote mount")]
     pub log_file: Option<PathBuf>,
     /// Fail a call with EIO after it has waited this long for OSDs, a leader, etcd or the store, from 3s to 24h. The mount keeps its
     /// written data [default: no limit]
     #[arg(long, value_name = "DURATION", value_parser = outage_timeout)]
-    #[arg(requires = "token_file", conflicts_with = "bucket", help_heading = "Remote mount")]
+    #[arg(requires = token_argument(), conflicts_with = "bucket", help_heading = "Remote mount")]
     pub outage_timeout: Option<std::time::Duration>,
     #[command(flatten)]
     pub store: super::store::StoreFlags,
@@ -57,14 +58,23 @@ pub struct Mount {
     pub label: Option<String>,
 }
 
+/// What the flags of a remote mount require. With a token in the environment, that is an argument which is always present.
+fn token_argument() -> &'static str {
+    if has_token() { "source" } else { "token_file" }
+}
+
 impl Mount {
     /// The nodes and the token file of a remote mount. The token decides, because `a/b` can also be a directory.
-    pub fn remote(&self) -> Result<Option<(Source, PathBuf)>, String> {
+    pub fn remote(&self) -> Result<Option<(Source, Option<PathBuf>)>, String> {
         match (&self.token_file, source(&self.source)) {
-            (Some(token), Ok(source)) => Ok(Some((source, token.clone()))),
+            (Some(token), Ok(source)) => Ok(Some((source, Some(token.clone())))),
             (Some(_), Err(why)) => Err(format!("{}: {why}; a data directory needs no --token-file", self.source)),
+            (None, Ok(source)) if has_token() && !Path::new(&self.source).exists() => Ok(Some((source, None))),
             (None, Ok(_)) if !Path::new(&self.source).exists() => {
                 Err(format!("{} is not a directory, and a remote mount needs --token-file", self.source))
+            }
+            (None, _) if self.metrics.is_some() || self.log_file.is_some() || self.outage_timeout.is_some() => {
+                Err(format!("{} is a data directory, which takes no flags of a remote mount", self.source))
             }
             (None, _) => Ok(None),
         }

@@ -13,7 +13,7 @@ pub struct OfBucket {
     /// The bucket
     #[arg(value_parser = bucket)]
     pub bucket: String,
-    /// Any data directory of the cluster
+    /// Any data directory or mount point of the cluster
     #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]
     pub data: PathBuf,
 }

@@ -2,7 +2,7 @@
 
 use crate::args::Admin;
 use anyhow::Context;
-use holdfast_fs_daemon::admin::client::Client;
+use holdfast_fs_daemon::admin::client::{Client, data_directory};
 use std::io::Write;
 use std::os::fd::AsRawFd;
 use std::path::Path;
@@ -14,12 +14,15 @@ pub async fn run(command: Admin) -> anyhow::Result<()> {
             push_kernel_pages(&mount)?;
             client.sync(point).await?;
         }
+        Admin::Clients { data, json } => super::sessions::clients(&data, json).await?,
+        Admin::Locks { data, json } => super::sessions::locks(&data, json).await?,
+        Admin::Evict(a) => super::sessions::evict(&a.of.data, a.session, a.now, a.yes, a.json).await?,
         Admin::Meta(command) => super::meta::run(command).await?,
         Admin::DropCaches { data } => Client::by_data(&data).await?.drop_caches().await?,
         Admin::Osd(command) => super::osd::run(command).await?,
         Admin::Scrub { deep, detach, data } => super::scrub::run(deep, detach, &data).await?,
         Admin::Unreadable { data, json } => super::unreadable::run(&data, json).await?,
-        Admin::Upgrade { data } => super::upgrade::run(data.to_path_buf()).await?,
+        Admin::Upgrade { data } => super::upgrade::run(data_directory(&data)).await?,
         Admin::Metrics { data } => {
             let text = Client::by_data(&data).await?.metrics().await?;
             std::io::stdout().write_all(text.as_bytes())?;

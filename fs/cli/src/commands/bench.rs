@@ -70,7 +70,7 @@ fn ceiling(args: Ceiling) -> anyhow::Result<()> {
     let subject = match args.data.clone().zip(args.mount.clone()) {
         Some((data, mount)) => {
             crate::alone(check_same_cluster(&data, &mount))?;
-            Subject::Running { data, mount, raw: args.raw }
+            Subject::Running { data: holdfast_fs_daemon::admin::client::data_directory(&data), mount, raw: args.raw }
         }
         None => temporary(&args)?,
     };

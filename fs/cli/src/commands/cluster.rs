@@ -4,7 +4,7 @@ use super::status::text;
 use crate::args::{Cluster, Token};
 use crate::prompt;
 use anyhow::Context;
-use holdfast_fs_daemon::admin::client::Client;
+use holdfast_fs_daemon::admin::client::{Client, data_directory};
 use holdfast_fs_daemon::node::member::{ClusterCommand, Recovery};
 use holdfast_fs_daemon::node::setting::Setting;
 use holdfast_objstore_base::clock::Clock;
@@ -116,6 +116,7 @@ fn nodes(status: &Value) -> impl Iterator<Item = &Value> {
 
 async fn remove(data: &Path, node: String, detach: bool) -> anyhow::Result<()> {
     let mut client = Client::by_data(data).await?;
+    let data = &data_directory(data);
     let target = client.cluster(ClusterCommand::FindNode(node.clone())).await?;
     let id = target["node"].as_u64().context("the reply names no node")?;
     let removal = async {
@@ -149,7 +150,7 @@ async fn wait_for_removal(client: &mut Client, id: u64) -> anyhow::Result<()> {
 }
 
 fn recover(data: &Path, yes: bool) -> anyhow::Result<()> {
-    let recovery = Recovery::prepare(data)?;
+    let recovery = Recovery::prepare(&data_directory(data))?;
     println!("this node becomes the only voter; the other voters were: {}", recovery.other_voters());
     if let Some((index, wall_ns)) = recovery.newest_command()? {
         println!("this node has the metadata up to command {index}, {}", super::meta::when(wall_ns));

@@ -7,7 +7,7 @@ use super::status::human;
 use crate::args::AdminMeta;
 use crate::wording::for_terminal;
 use anyhow::{Context, ensure};
-use holdfast_fs_daemon::admin::client::Client;
+use holdfast_fs_daemon::admin::client::{Client, data_directory};
 use holdfast_fs_daemon::node::backups::{self, Written, cluster_file};
 use holdfast_fs_daemon::storage::offline::{check_stopped, log_config, stopped};
 use holdfast_fs_daemon::storage::snapshots;
@@ -35,10 +35,12 @@ pub async fn run(command: AdminMeta) -> anyhow::Result<()> {
         AdminMeta::Check { data, json } => check(&data, json).await,
         AdminMeta::Confirm { force, data } => confirm(&data, force).await,
         AdminMeta::Restore { file, data, dry_run: true, .. } if let Ok(client) = Client::by_data(&data).await => {
-            report_losses(file, &data, client).await
+            report_losses(file, &data_directory(&data), client).await
         }
         // Its work blocks, and brings its own runtime.
-        AdminMeta::Restore { file, data, yes, dry_run } => tokio::task::spawn_blocking(move || restore(&file, &data, yes, dry_run)).await?,
+        AdminMeta::Restore { file, data, yes, dry_run } => {
+            tokio::task::spawn_blocking(move || restore(&file, &data_directory(&data), yes, dry_run)).await?
+        }
     }
 }
 
@@ -65,7 +67,7 @@ async fn backup(file: &Path, keep: Option<Duration>, data: &Path) -> anyhow::Res
         (false, None) => println!("hold {} keeps its data until {}, unless space gets short", about["hold"], time(&about["expires_ns"])),
         (false, Some(_)) => println!("hold {} keeps its data until {}", about["hold"], time(&about["expires_ns"])),
     }
-    if backups::copy_cluster_file(data, file)? {
+    if backups::copy_cluster_file(&data_directory(data), file)? {
         println!("{}: the cluster map, which lists the devices; keep it with the backup", cluster_file(file).display());
     }
     Ok(())
@@ -182,7 +184,7 @@ async fn check(data: &Path, as_json: bool) -> anyhow::Result<()> {
     let report = match Client::by_data(data).await {
         Ok(mut client) => client.meta("check", 0).await?.0,
         Err(_) => {
-            let data = data.to_path_buf();
+            let data = data_directory(data);
             tokio::task::spawn_blocking(move || check_stopped(&data)).await??
         }
     };

@@ -2,6 +2,7 @@
 
 pub mod admin;
 pub mod bench;
+mod check;
 pub mod cluster;
 pub mod dump;
 pub mod fs;
@@ -12,8 +13,10 @@ pub mod mount;
 mod ok_to_stop;
 mod osd;
 mod scrub;
+mod sessions;
 pub mod snapshot;
 pub mod status;
+pub mod top;
 mod unreadable;
 pub mod up;
 mod upgrade;

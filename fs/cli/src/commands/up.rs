@@ -25,6 +25,14 @@ pub fn run(args: Up) -> anyhow::Result<()> {
     }
 }
 
+pub fn check(args: Up, arguments: &[std::ffi::OsString]) -> anyhow::Result<()> {
+    // The settings are printed only if they are valid, because a refused one may hold a secret.
+    let verdict = process::check(&options(args))?;
+    print!("{}", super::check::settings(arguments)?);
+    eprintln!("{verdict}");
+    Ok(())
+}
+
 /// Starts the same program in this process, with nothing left of this run; returns only when that fails.
 fn once_again() -> anyhow::Error {
     let mut args = std::env::args_os();

@@ -1,13 +1,15 @@
 //! Finds the process that serves a data folder and asks it.
 
+use super::activity::Activity;
 use super::proto::admin_client::AdminClient;
-use super::server::{ClusterService, KeyService, MountService, SnapshotService};
+use super::server::{ClusterService, KeyService, MountService, Observe, ObserveService, SnapshotService};
 use super::{proto, socket};
 use crate::frontends::mount::SOURCE_PREFIX;
 use crate::frontends::mount::added::MountCommand;
 use crate::node::keys::KeyCommand;
 use crate::node::member::ClusterCommand;
 use crate::node::protection::SnapshotRequest;
+use crate::node::sessions::SessionCommand;
 use crate::unary::{self, Document};
 use anyhow::{Context, anyhow};
 use holdfast_objstore_base::disk::DiskError;
@@ -29,14 +31,14 @@ const REPLY_BYTES_MAX: usize = 80 << 20;
 const ANOTHER_MAX: Duration = Duration::from_secs(3);
 
 impl Client {
-    /// By any data folder of the cluster, or by the mount point of a `holdfast mount`.
+    /// By any data directory of the cluster, or by any mount point.
     pub async fn by_data(dir: &Path) -> anyhow::Result<Client> {
         let point: PathBuf = std::path::absolute(dir)?.components().collect();
         if let Ok(stream) = socket::connect_by_name(&socket::mount_name(&point)) {
             return Client::over(stream).await;
         }
-        // Reading inside a remote mount would block while its cluster is down.
-        if mount_source(&point).is_ok_and(|source| source.is_some_and(|address| address.is_relative())) {
+        // Reading inside a mount would block while its cluster is down.
+        if mount_behind(&point).is_some() {
             return Ok(Client::by_mount(&point).await?.0);
         }
         let file = match layout::read(&RealDisk::new(), dir) {
@@ -148,6 +150,12 @@ impl Client {
     pub async fn mount(&mut self, command: MountCommand) -> anyhow::Result<Value> {
         self.run::<MountService>(command).await
     }
+    pub async fn sessions(&mut self, command: SessionCommand) -> anyhow::Result<Value> {
+        self.run::<ObserveService>(Observe::Sessions(command)).await
+    }
+    pub async fn activity(&mut self) -> anyhow::Result<Activity> {
+        Ok(serde_json::from_value(self.run::<ObserveService>(Observe::Activity).await?)?)
+    }
     async fn run<M: unary::Method<Request = Document, Reply = Document>>(&self, command: impl serde::Serialize) -> anyhow::Result<Value> {
         match unary::call::<M>(self.1.clone(), Document { json: serde_json::to_string(&command)? }).await {
             Err(e) if e.code() == tonic::Code::Unimplemented => Err(anyhow!("an older release is running; restart it with this release")),
@@ -213,6 +221,17 @@ fn said(status: tonic::Status) -> anyhow::Error {
         return anyhow!("the holdfast process exited before it answered; start it again to complete any interrupted change");
     }
     anyhow!("{}", status.message())
+}
+
+/// For the commands that also read the directory: the data directory behind a local mount point, or else `path` itself.
+pub fn data_directory(path: &Path) -> PathBuf {
+    mount_behind(path).filter(|source| source.is_absolute()).unwrap_or_else(|| path.into())
+}
+
+/// The source of the mount that `path` names, also through symbolic links. Resolving a path sends no request to a mount at its end.
+fn mount_behind(path: &Path) -> Option<PathBuf> {
+    let point: PathBuf = std::path::absolute(path).ok()?.components().collect();
+    mount_source(&point).ok()?.or_else(|| mount_source(&point.canonicalize().ok()?).ok()?)
 }
 
 /// The first data folder behind a mount point, from the kernel's mount table.

@@ -1,5 +1,6 @@
 //! What the control channel shows of a running cluster.
 
+use super::activity::{self, Activity, OpenFile, Parts};
 use super::metrics;
 use super::proto::OsdRequest;
 use super::server::{self, Control};
@@ -10,6 +11,7 @@ use crate::node::images::Answer;
 use crate::node::keys::{KeyCommand, Keyring};
 use crate::node::member::ClusterCommand;
 use crate::node::protection::SnapshotRequest;
+use crate::node::sessions::SessionCommand;
 use crate::node::setting::Setting;
 use crate::node::status::{self, merge};
 use crate::node::{LocalNode, check_name};
@@ -33,9 +35,14 @@ pub struct Cluster {
     pub keyring: Arc<Keyring>,
     /// Set once the gateway serves.
     pub s3_url: Arc<OnceLock<String>>,
+    pub s3_metrics: holdfast_objstore_s3::Metrics,
 }
 
 impl Cluster {
+    pub fn parts(&self) -> Parts<'_> {
+        Parts { backend: &self.mounts.backend, node: Some((&self.node, &self.s3_metrics)) }
+    }
+
     fn on_leader(&self, request: Request) -> BoxFuture<'static, Answer> {
         let r = self.node.clone();
         Box::pin(async move { r.mode.on_leader(&r, request).await })
@@ -184,6 +191,18 @@ impl Control for Cluster {
 
     fn key(&self, command: KeyCommand) -> BoxFuture<'_, Result<Value, String>> {
         Box::pin(self.keyring.run(command).map_err(|e| format!("{e:#}")))
+    }
+
+    fn sessions(&self, command: SessionCommand) -> BoxFuture<'static, Result<Value, String>> {
+        Box::pin(self.on_leader(Request::Sessions(command)).map_ok(|(reply, _)| reply))
+    }
+
+    fn activity(&self) -> Activity {
+        self.parts().activity(&self.mounts.group.metrics)
+    }
+
+    fn open_files(&self) -> Vec<OpenFile> {
+        activity::open_files(&self.mounts.list())
     }
 
     fn metrics(&self) -> BoxFuture<'_, String> {

@@ -2,10 +2,13 @@
 
 use crate::node::{LocalNode, status};
 use prometheus_client::encoding::text::encode_registry;
+use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 use serde_json::Value;
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 pub fn text(r: &LocalNode, status: &Value) -> String {
     let mut current = gauges(status);
@@ -13,10 +16,25 @@ pub fn text(r: &LocalNode, status: &Value) -> String {
         leading.repair.measure();
         leading.repair.metrics().register(&mut current);
     }
+    let backed_up = ConstGauge::new(r.images.backed_up_s.load(Ordering::Relaxed) as i64);
+    current.register(
+        "meta_backup_timestamp_seconds",
+        "The last metadata backup that this process served, or 0 since its startup",
+        backed_up,
+    );
     r.debt.measure(r);
     // OSDs come and go, and nothing can be removed from a registry.
     let osds: Vec<Registry> = r.storage.osds.list().iter().map(|osd| osd.metrics()).collect();
     encode([&*r.registry.lock(), &current].into_iter().chain(&osds))
+}
+
+/// `registry` has the prefix `holdfast`.
+pub fn register_release(registry: &mut Registry) {
+    registry.register(
+        "build",
+        "The release that this process runs",
+        Info::new(vec![("release", holdfast_objstore_rpc::Release::current().name)]),
+    );
 }
 
 /// The headline figures of a status document.
@@ -37,6 +55,12 @@ fn gauges(status: &Value) -> Registry {
         register("cluster_nodes", "Members of the cluster", Some(nodes.len() as u64));
         register("cluster_nodes_down", "Members that send no heartbeats", count("state", "down".into()));
         register("cluster_voters", "Members that vote on metadata changes", count("voter", true.into()));
+        let voters_up = nodes.iter().filter(|node| node["voter"] == true && node["state"] != "down").count();
+        register("cluster_voters_up", "Voters that send heartbeats", Some(voters_up as u64));
+        let offsets = nodes.iter().filter_map(|node| node["clock_offset_ms"].as_i64());
+        let skew_ms = offsets.clone().max().zip(offsets.min()).map_or(0, |(ahead, behind)| ahead.saturating_sub(behind));
+        let help = "The largest difference between the clocks of two nodes";
+        registry.register("cluster_clock_skew_seconds", help, ConstGauge::new(skew_ms as f64 / 1000.0));
     }
     registry
 }

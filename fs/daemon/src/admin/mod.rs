@@ -7,9 +7,12 @@
 #[rustfmt::skip]
 #[path = "generated.rs"]
 pub mod proto;
+pub mod activity;
 pub mod client;
 pub(crate) mod control;
 pub(crate) mod metrics;
 pub(crate) mod monitor;
+mod page;
 pub mod server;
+pub(crate) mod slow;
 pub mod socket;

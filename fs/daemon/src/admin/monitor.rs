@@ -1,8 +1,9 @@
-//! `--metrics`: `/metrics`, `/healthz` and `/readyz` over plain HTTP, on the main thread.
+//! `--metrics`: the status page, `/metrics`, `/healthz` and `/readyz` over plain HTTP, on the main thread.
 
+use crate::admin::page;
 use crate::admin::server::Control;
 use anyhow::Context;
-use hyper::header::CONTENT_TYPE;
+use hyper::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Response, StatusCode};
@@ -18,6 +19,7 @@ const CONNECTIONS_MAX: usize = 128;
 /// A connection carries one request and is closed after this long.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(15);
 const REQUEST_BYTES_MAX: usize = 16 << 10;
+const PLAIN: &str = "text/plain; charset=utf-8";
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 pub fn bind(address: Option<SocketAddr>) -> anyhow::Result<Option<std::net::TcpListener>> {
@@ -80,8 +82,17 @@ impl Monitor {
             async move {
                 let path = head.uri.path().trim_end_matches('/');
                 let (status, body) = monitor.answer(&head.method, path).await;
-                let format = if path == "/metrics" && status.is_success() { OPEN_METRICS } else { "text/plain; charset=utf-8" };
-                Response::builder().status(status).header(CONTENT_TYPE, format).body(body)
+                let format = match path {
+                    _ if !status.is_success() => PLAIN,
+                    "" => "text/html; charset=utf-8",
+                    "/status.js" => "text/javascript; charset=utf-8",
+                    "/status.css" => "text/css; charset=utf-8",
+                    "/status.json" => "application/json",
+                    "/metrics" => OPEN_METRICS,
+                    _ => PLAIN,
+                };
+                let response = Response::builder().status(status).header(CONTENT_TYPE, format).header(CACHE_CONTROL, "no-store");
+                response.header(CONTENT_SECURITY_POLICY, page::CONTENT_POLICY).header(X_CONTENT_TYPE_OPTIONS, "nosniff").body(body)
             }
         });
         let connection =
@@ -92,12 +103,18 @@ impl Monitor {
     async fn answer(&self, method: &Method, path: &str) -> (StatusCode, String) {
         let problem = match (path, self.control.get()) {
             _ if ![Method::GET, Method::HEAD].contains(method) => return (StatusCode::METHOD_NOT_ALLOWED, "use GET\n".into()),
+            ("", _) => return (StatusCode::OK, page::HTML.into()),
+            ("/status.js", _) => return (StatusCode::OK, page::SCRIPT.into()),
+            ("/status.css", _) => return (StatusCode::OK, page::STYLE.into()),
+            ("/status.json", Some(control)) => {
+                return (StatusCode::OK, page::document(&control.status().await, control.activity()).to_string());
+            }
             ("/metrics", Some(control)) => return (StatusCode::OK, control.metrics().await),
             ("/healthz", control) => control.and_then(|control| control.failure()),
             ("/readyz", Some(control)) if !control.has_leader() => Some("no leader is reachable".into()),
             ("/readyz", Some(control)) if self.serving.load(Ordering::Acquire) => control.failure(),
-            ("/readyz" | "/metrics", _) => Some("the process is starting or stopping".into()),
-            _ => return (StatusCode::NOT_FOUND, "the paths are /metrics, /healthz and /readyz\n".into()),
+            ("/readyz" | "/metrics" | "/status.json", _) => Some("the process is starting or stopping".into()),
+            _ => return (StatusCode::NOT_FOUND, "the paths are /, /metrics, /healthz and /readyz\n".into()),
         };
         problem.map_or((StatusCode::OK, "ok\n".into()), |why| (StatusCode::SERVICE_UNAVAILABLE, why + "\n"))
     }

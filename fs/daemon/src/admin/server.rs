@@ -1,5 +1,6 @@
 //! Answers the control channel. It runs on the control thread, so that a hung disk cannot silence it.
 
+use super::activity::Activity;
 use super::proto::admin_server::{Admin, AdminServer};
 use super::proto::*;
 use super::socket;
@@ -7,6 +8,7 @@ use crate::frontends::mount::added::MountCommand;
 use crate::node::keys::KeyCommand;
 use crate::node::member::ClusterCommand;
 use crate::node::protection::SnapshotRequest;
+use crate::node::sessions::SessionCommand;
 use crate::unary::{Document, Method, Unary};
 use futures::future::ready;
 use futures::stream::{self, StreamExt};
@@ -57,7 +59,12 @@ pub trait Control: Send + Sync + 'static {
     fn snapshot(&self, _request: SnapshotRequest) -> BoxFuture<'static, Result<serde_json::Value, String>> {
         needs_node()
     }
+    fn sessions(&self, _command: SessionCommand) -> BoxFuture<'static, Result<serde_json::Value, String>> {
+        needs_node()
+    }
     fn metrics(&self) -> BoxFuture<'_, String>;
+    fn activity(&self) -> Activity;
+    fn open_files(&self) -> Vec<super::activity::OpenFile>;
 }
 
 fn needs_node<T: Send + 'static>() -> BoxFuture<'static, Result<T, String>> {
@@ -124,6 +131,31 @@ impl Method for KeyService {
         Box::pin(async move {
             let command = serde_json::from_str(&request.json).map_err(|e| Status::invalid_argument(format!("unknown command: {e}")))?;
             Ok(Document { json: self.0.key(command).await.map_err(Status::failed_precondition)?.to_string() })
+        })
+    }
+}
+
+pub(super) struct ObserveService(Arc<dyn Control>);
+
+#[derive(serde::Serialize, serde::Deserialize)]
+pub(super) enum Observe {
+    Activity,
+    Sessions(SessionCommand),
+}
+
+impl Method for ObserveService {
+    const SERVICE: &'static str = "holdfast.cluster.v1.Observe";
+    const PATH: &'static str = "/holdfast.cluster.v1.Observe/Run";
+    type Request = Document;
+    type Reply = Document;
+
+    fn handle(&self, request: Document) -> BoxFuture<'_, Result<Document, Status>> {
+        Box::pin(async move {
+            let reply = match serde_json::from_str(&request.json).map_err(|e| Status::invalid_argument(format!("unknown command: {e}")))? {
+                Observe::Activity => serde_json::json!(Activity { files: self.0.open_files(), ..self.0.activity() }),
+                Observe::Sessions(command) => self.0.sessions(command).await.map_err(Status::failed_precondition)?,
+            };
+            Ok(Document { json: reply.to_string() })
         })
     }
 }
@@ -195,6 +227,7 @@ pub async fn serve(listener: Option<UnixListener>, by_name: Option<UnixListener>
         .add_service(Unary(Arc::new(ClusterService(control.clone()))))
         .add_service(Unary(Arc::new(SnapshotService(control.clone()))))
         .add_service(Unary(Arc::new(KeyService(control.clone()))))
+        .add_service(Unary(Arc::new(ObserveService(control.clone()))))
         .add_service(AdminServer::new(Service(control)))
         .serve_with_incoming(incoming)
         .await?;

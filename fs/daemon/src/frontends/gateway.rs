@@ -34,26 +34,34 @@ pub(crate) struct Plan {
     pub url: String,
     options: GatewayOptions,
     socket: TcpListener,
-    tls: Option<Arc<rustls::ServerConfig>>,
+    tls: Option<tls::Tls>,
     access_log: Option<AccessLog>,
+}
+
+/// Writes nothing. Returns the certificate.
+pub(crate) fn check_files(options: &GatewayOptions, mount: Option<&Path>) -> anyhow::Result<Option<tls::Tls>> {
+    let files = options.tls.iter().flat_map(|(certificate, key)| [certificate, key]);
+    for file in files.chain(&options.access_log) {
+        // A process that waits for its own mount cannot exit.
+        ensure!(!mount.is_some_and(|point| is_below(file, point)), "{} is on this process's mount; choose another place", file.display());
+    }
+    options.tls.clone().map(|(certificate, key)| tls::Tls::load(certificate, key)).transpose()
 }
 
 impl Plan {
     pub fn new(address: SocketAddr, options: &GatewayOptions, mount: Option<&Path>) -> anyhow::Result<Plan> {
-        let files = options.tls.iter().flat_map(|(certificate, key)| [certificate, key]);
-        for file in files.chain(&options.access_log) {
-            // A process that waits for its own mount cannot exit.
-            ensure!(
-                !mount.is_some_and(|point| is_below(file, point)),
-                "{} is on this process's mount; choose another place",
-                file.display()
-            );
-        }
-        let tls = options.tls.clone().map(|(certificate, key)| tls::server_config(certificate, key)).transpose()?;
+        let tls = check_files(options, mount)?;
         let socket = TcpListener::bind(address).with_context(|| format!("cannot serve S3 on {address}"))?;
         let url = format!("{}://{}", if tls.is_some() { "https" } else { "http" }, socket.local_addr()?);
         let open = |path: &PathBuf| AccessLog::open(path).with_context(|| format!("cannot open --access-log {}", path.display()));
         Ok(Plan { url, options: options.clone(), socket, tls, access_log: options.access_log.as_ref().map(open).transpose()? })
+    }
+
+    pub fn register_metrics(&self, registry: &mut prometheus_client::registry::Registry) {
+        if let Some(tls) = &self.tls {
+            let help = "When the gateway's certificate expires";
+            registry.register("holdfast_s3_certificate_expiry_timestamp_seconds", help, tls.expiry_s.clone());
+        }
     }
 
     fn threads(&self, memory: u64) -> usize {
@@ -99,7 +107,7 @@ pub(crate) async fn start(
     let workers = futures::future::try_join_all((1..threads).map(|_| Worker::with_helpers("s3", 0))).await?;
     let options = ServerOptions {
         keys,
-        tls: plan.tls.clone(),
+        tls: plan.tls.as_ref().map(|tls| tls.config.clone()),
         access_log: plan.access_log.clone(),
         domains: plan.options.domains.clone(),
         upload_expiry: plan.options.upload_expiry,

@@ -113,7 +113,7 @@ impl Server {
 
     async fn open(plan: Plan, backend: Backend) -> anyhow::Result<Server> {
         let Plan { mut options, bucket, source, label, create_hint } = plan;
-        let Backend { meta, objects, budget, config, cluster, .. } = backend;
+        let Backend { meta, objects, budget, config, cluster, fuse, .. } = backend;
         check_timeout(&options, config.outage_timeout)?;
         let kernel = Kernel::default();
         let name = Bytes::copy_from_slice(bucket.as_bytes());
@@ -124,7 +124,7 @@ impl Server {
             other => anyhow!("cannot open the bucket {bucket}: {other}"),
         })?;
         options.fsname = label.unwrap_or_else(|| format!("{SOURCE_PREFIX}{source}"));
-        let files = VfsAdapter::new(vfs.clone());
+        let files = VfsAdapter::new(vfs.clone()).with_metrics(fuse);
         let filesystem: Arc<dyn Filesystem> = match vfs.bucket().shape {
             Shape::Tree => Arc::new(files),
             Shape::Flat => {

@@ -4,6 +4,7 @@ use super::images::Answer;
 use super::keys::table::KeyRequest;
 use super::member::Member;
 use super::protection::SnapshotRequest;
+use super::sessions::SessionCommand;
 use super::setting::Setting;
 use super::{LocalNode, status};
 use crate::storage::osds::Change;
@@ -43,6 +44,7 @@ pub enum Request {
     Snapshot(SnapshotRequest),
     /// The reply is a sentence for the operator.
     Set(Setting),
+    Sessions(SessionCommand),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -65,6 +67,7 @@ impl Request {
             Request::Clock => status::clocks::now_ms().into(),
             Request::Snapshot(request) => return request.run(r).await,
             Request::Set(setting) => setting.apply(r).await.map_err(|e| format!("{e:#}"))?,
+            Request::Sessions(command) => command.run(r).await?,
             Request::Key(request) => return request.run(r).await,
             Request::Scrub { deep } => {
                 let leading = r.mode.leading()?;

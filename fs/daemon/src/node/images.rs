@@ -15,6 +15,7 @@ use holdfast_objstore_proto::meta::HoldChange;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// How long a backup holds its data unless it says otherwise.
@@ -37,6 +38,8 @@ pub struct Images {
     open: Mutex<Option<Open>>,
     /// Held from the start of a hold until its backup is captured.
     starting: Arc<tokio::sync::Mutex<()>>,
+    /// When the last backup that was read to its end had begun, in seconds since 1970.
+    pub backed_up_s: AtomicU64,
 }
 
 struct Open {
@@ -105,6 +108,7 @@ impl Images {
                 Ok((json!({ "rows": rows }), bytes))
             }
             Ok(None) => {
+                self.backed_up_s.store(id / 1_000_000_000, Ordering::Relaxed);
                 *open = None;
                 Ok((json!({ "rows": rows }), Vec::new()))
             }
@@ -222,7 +226,7 @@ async fn confirm(node: &LocalNode, force: bool) -> Answer {
     // The device may hang.
     let confirmed = tokio::task::spawn_blocking(move || superblock::confirm(&RealDisk::new(), &dir, cluster)).await;
     confirmed.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
-    let was_open = node.storage.unconfirmed.swap(false, std::sync::atomic::Ordering::AcqRel);
+    let was_open = node.storage.unconfirmed.swap(false, Ordering::AcqRel);
     // A database that is rebuilt from a snapshot takes over the snapshot's mark. If this fails, the operator must confirm again then.
     if was_open && let Ok(Err(error)) = tokio::time::timeout(CONFIRM_SNAPSHOT_WAIT, snapshot(node)).await {
         tracing::warn!(%error, "the confirmation is not in a metadata snapshot yet");

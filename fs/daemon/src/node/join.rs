@@ -2,6 +2,7 @@
 
 pub mod server;
 
+use crate::settings::secrets;
 use crate::storage::store;
 use crate::unary;
 use anyhow::{Context, bail, ensure};
@@ -82,19 +83,29 @@ enum Failure {
     Refused(String),
 }
 
-pub fn read_token(path: &Path, kind: Kind) -> anyhow::Result<Token> {
+fn read_token_file(path: &Path) -> anyhow::Result<Vec<u8>> {
     // An error about the path would print the secret.
     ensure!(Token::parse(path.as_os_str().as_encoded_bytes()).is_err(), "--token-file takes the name of a file, not the token itself");
     let (mut text, name) = (Vec::new(), path.display());
     let read = std::fs::File::open(path).and_then(|file| file.take(TOKEN_BYTES_MAX).read_to_end(&mut text));
     read.with_context(|| format!("cannot read the token file {name}"))?;
-    let token = Token::parse(text).with_context(|| name.to_string())?;
+    Ok(text)
+}
+
+/// The token in the file or, without one, in the environment.
+pub fn read_token(path: Option<&Path>, kind: Kind) -> anyhow::Result<Option<Token>> {
+    let (text, name) = match path {
+        Some(path) => (Some(read_token_file(path)?), path.display().to_string()),
+        None => (secrets::read(secrets::TOKEN)?.map(String::into_bytes), secrets::TOKEN.into()),
+    };
+    let Some(text) = text else { return Ok(None) };
+    let token = Token::parse(text).with_context(|| name.clone())?;
     match (token.kind, kind) {
         (Kind::Client, Kind::Node) => bail!("{name}: a client token cannot join a node; create a node token with `holdfast cluster token`"),
         (Kind::Node, Kind::Client) => {
             bail!("{name}: a node token cannot mount; create a client token with `holdfast cluster token --client`")
         }
-        _ => Ok(token),
+        _ => Ok(Some(token)),
     }
 }
 

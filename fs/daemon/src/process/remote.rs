@@ -1,9 +1,11 @@
 //! A `holdfast mount` process: one bucket of a networked cluster, without local storage.
 
+use crate::admin::activity::{self, Activity, OpenFile, Parts};
 use crate::admin::control::process_status;
 use crate::admin::metrics;
 use crate::admin::monitor::{self, Monitor};
 use crate::admin::server::{self, Control};
+use crate::admin::slow;
 use crate::frontends::Backend;
 use crate::frontends::mount::{self, Mount};
 use crate::node::{join, status};
@@ -16,7 +18,6 @@ use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::real::RealClock;
 use holdfast_objstore_client::{Config, Objects};
-use holdfast_objstore_external::S3Store;
 use holdfast_objstore_rpc::tls::TlsNetwork;
 use holdfast_objstore_rpc::token::Kind;
 use prometheus_client::registry::Registry;
@@ -31,7 +32,8 @@ pub struct Options {
     pub nodes: Vec<String>,
     pub bucket: String,
     pub point: PathBuf,
-    pub token_file: PathBuf,
+    /// `None`: the environment has the token.
+    pub token_file: Option<PathBuf>,
     pub options: Vec<String>,
     pub memory: u64,
     pub metrics: Option<SocketAddr>,
@@ -49,7 +51,6 @@ pub struct Connection {
     cluster: u128,
     memory: u64,
     registry: Registry,
-    store: Option<Arc<S3Store>>,
     monitor: Arc<Monitor>,
     data: Worker,
 }
@@ -57,7 +58,7 @@ pub struct Connection {
 impl Connection {
     pub async fn open(options: Options) -> anyhow::Result<Connection> {
         let Options { nodes, bucket, point, token_file, options, memory, metrics, store, limits, label } = options;
-        let token = join::read_token(&token_file, Kind::Client)?;
+        let token = join::read_token(token_file.as_deref(), Kind::Client)?.context("a remote mount needs --token-file")?;
         let options = mount::options(&options, &point)?;
         holdfast_fs_fuse::check_mountpoint(&options)?;
         let monitor = Monitor::start(monitor::bind(metrics)?)?;
@@ -80,22 +81,27 @@ impl Connection {
         };
         let data = Worker::start("data").await?;
         let client = data.handle.spawn(Client::connect(deps)).await?.context("cannot mount")?;
+        client.remote_meta().set_host(&crate::hostname().unwrap_or_default());
         client.objects().metrics().register(&mut registry);
+        metrics::register_release(&mut registry);
         let create_hint = format!("create it on a node: holdfast fs create {bucket}");
         let config = store::vfs_config(store.as_ref(), shares, limits);
         let plan = mount::Plan { options, bucket, source, label, create_hint };
         let (meta, objects, cluster) = (client.meta(), client.objects(), Some(client.clone()));
-        let backend = Backend { meta, objects, budget, config, cluster, data: data.handle.clone() };
-        Ok(Connection { plan, backend, client, cluster: token.cluster, memory, registry, store, monitor, data })
+        let backend = Backend { meta, objects, budget, config, cluster, data: data.handle.clone(), store, fuse: Default::default() };
+        backend.register_latencies(&mut registry);
+        Ok(Connection { plan, backend, client, cluster: token.cluster, memory, registry, monitor, data })
     }
 
     pub async fn mount(self) -> anyhow::Result<RemoteMount> {
-        let Connection { plan, backend, client, cluster, memory, mut registry, store, monitor, data } = self;
+        let Connection { plan, backend, client, cluster, memory, mut registry, monitor, data } = self;
         let server = mount::Server::start(plan, &backend).await?;
         let mount = server.mount.clone();
         mount.vfs.metrics().register(&mut registry);
         let point = mount.canonical_point.clone();
-        let control = Arc::new(MountControl { mount, client: client.clone(), cluster, memory, registry, store });
+        let control = Arc::new(MountControl { mount, client: client.clone(), cluster, memory, registry, backend });
+        let observed = control.clone();
+        tokio::spawn(async move { slow::log_slow_operations(observed.parts()).await });
         monitor.attach(control.clone());
         monitor.set_serving(true);
         tokio::spawn(server::serve_mount(&point, control));
@@ -137,7 +143,13 @@ struct MountControl {
     cluster: u128,
     memory: u64,
     registry: Registry,
-    store: Option<Arc<S3Store>>,
+    backend: Backend,
+}
+
+impl MountControl {
+    fn parts(&self) -> Parts<'_> {
+        Parts { backend: &self.backend, node: None }
+    }
 }
 
 impl Control for MountControl {
@@ -146,7 +158,7 @@ impl Control for MountControl {
         status::merge(&mut document, json!({ "bucket": self.mount.bucket, "connected": self.has_leader() }));
         document["format_level"] = self.client.level().get().0.into();
         Box::pin(async move {
-            store::add_status(&mut document, self.store.as_ref()).await;
+            store::add_status(&mut document, self.backend.store.as_ref()).await;
             document
         })
     }
@@ -166,6 +178,14 @@ impl Control for MountControl {
     fn drop_caches(&self) -> BoxFuture<'static, Result<(), String>> {
         self.client.objects().drop_caches();
         Box::pin(ready(Ok(())))
+    }
+
+    fn activity(&self) -> Activity {
+        self.parts().activity(self.mount.vfs.metrics())
+    }
+
+    fn open_files(&self) -> Vec<OpenFile> {
+        activity::open_files(std::slice::from_ref(&self.mount))
     }
 
     fn metrics(&self) -> BoxFuture<'_, String> {

@@ -117,6 +117,7 @@ pub fn create(
     store: Option<&mut store::Plan>,
     recovered: Option<&etcd::Secrets>,
     candidate: Option<&Candidate>,
+    preset: Option<credentials::Credentials>,
     disk: &RealDisk,
 ) -> anyhow::Result<()> {
     // Another process may have formatted them since they were examined.
@@ -125,7 +126,8 @@ pub fn create(
         Ok(())
     })?;
     store.into_iter().try_for_each(|store| store.claim(layout.cluster))?;
-    let keys = candidate.and_then(Candidate::keys).or(recovered.map(|secrets| secrets.keys.clone())).unwrap_or_else(format::new_keys);
+    let keys =
+        candidate.and_then(Candidate::keys).or(recovered.map(|secrets| secrets.keys.clone())).or(preset).unwrap_or_else(format::new_keys);
     format::format(layout, disk, &keys, |layout| {
         recovered.and_then(|secrets| secrets.sealing.as_ref()).map_or(Ok(()), |key| sealing::store(layout, disk, key))?;
         candidate.map_or(Ok(()), |node| node.write_files(layout, disk, &keys))

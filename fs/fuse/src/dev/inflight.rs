@@ -11,10 +11,12 @@ use crate::decode::{Body, Request};
 use crate::encode::Frame;
 use crate::filesystem::{Answer, Context, Filesystem, Forget};
 use crate::footprint::{Effect, Footprint};
+use crate::metrics::{Metrics, Timed, is_failure};
 use crate::op::{Handle, NodeId, Op, Release, Releasedir};
 use crate::reply::Reply;
 use futures::FutureExt;
 use futures::task::AtomicWaker;
+use holdfast_objstore_base::latency::Started;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, VecDeque};
@@ -35,6 +37,13 @@ pub(super) struct InFlight {
     backlog_waker: AtomicWaker,
     /// A request was interrupted or abandoned, or an abandoned one finished.
     changed: Notify,
+    metrics: Metrics,
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        std::mem::take(&mut self.state.get_mut().open).into_values().for_each(|open| self.metrics.end(open.started, false));
+    }
 }
 
 struct State {
@@ -54,10 +63,11 @@ struct Open {
     interrupted: bool,
     /// How often the watchdog has seen it.
     looks: u32,
+    started: Started,
 }
 
 impl InFlight {
-    pub fn new(fd: Arc<DevFd>, max_write: u32) -> Arc<Self> {
+    pub fn new(fd: Arc<DevFd>, max_write: u32, metrics: Metrics) -> Arc<Self> {
         let state = State {
             receiver: Receiver::new(max_write),
             backlog: VecDeque::new(),
@@ -68,14 +78,18 @@ impl InFlight {
             deferred_forgets: Vec::new(),
         };
         let (has_abandoned, has_backlog, backlog_waker, changed) = Default::default();
-        Arc::new(Self { fd, state: Mutex::new(state), has_abandoned, has_backlog, backlog_waker, changed })
+        Arc::new(Self { fd, state: Mutex::new(state), has_abandoned, has_backlog, backlog_waker, changed, metrics })
     }
 
     fn read(&self, state: &mut State) -> Got {
         let got = state.receiver.next(&self.fd);
         match &got {
             Got::Request(Ok(Request { context, body: Body::Op(op, _) })) => {
-                state.open.insert(context.unique, Open { thread: context.pid, footprint: Footprint::of(op), interrupted: false, looks: 0 });
+                let started = self.metrics.begin(Timed::of(op));
+                state.open.insert(
+                    context.unique,
+                    Open { thread: context.pid, footprint: Footprint::of(op), interrupted: false, looks: 0, started },
+                );
             }
             Got::Request(Ok(Request { body: Body::Interrupt(unique), .. })) => {
                 state.open.entry(*unique).and_modify(|open| open.interrupted = true);
@@ -154,7 +168,8 @@ impl InFlight {
     /// Returns the reply if the kernel still waits for it.
     pub fn finish(&self, fs: &dyn Filesystem, unique: u64, reply: Reply) -> Option<Reply> {
         let mut state = self.state.lock();
-        if state.open.remove(&unique).is_some() {
+        if let Some(open) = state.open.remove(&unique) {
+            self.metrics.end(open.started, is_failure(&reply));
             return Some(reply);
         }
         let footprint = state.abandoned.remove(&unique)?;
@@ -204,6 +219,7 @@ impl InFlight {
     pub fn abandon(&self, unique: u64, errno: i32) {
         let mut state = self.state.lock();
         let Some(open) = state.open.remove(&unique) else { return };
+        self.metrics.end(open.started, is_failure(&Reply::Err(errno)));
         state.abandoned.insert(unique, open.footprint);
         self.has_abandoned.store(true, Ordering::Release);
         drop(state);

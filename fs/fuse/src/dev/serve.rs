@@ -98,7 +98,7 @@ impl Loop {
         // SAFETY: `Watched` holds the device open for as long as it is watched, and always names the same descriptor.
         let watched = unsafe { AsyncFd::register_with_interest(Watched(fd.clone()), WATCH) }
             .map_err(|e| LoopError::Watch(io::Error::other(e.to_string())))?;
-        let requests = InFlight::new(fd.clone(), max_write);
+        let requests = InFlight::new(fd.clone(), max_write, filesystem.metrics());
         watchdog::spawn(&requests, filesystem.request_timeout()).map_err(LoopError::Watch)?;
         let mut s = Serving {
             fd: &fd,

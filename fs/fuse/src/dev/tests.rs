@@ -148,7 +148,8 @@ fn an_end_of_the_device_ends_the_loop_with_an_error() {
 #[tokio::test]
 async fn an_abandoned_write_ends_before_later_ones_start_and_an_unstarted_one_is_dropped() {
     let ((ours, kernel), fs) = (pair(), keeper());
-    let requests = InFlight::new(Arc::new(ours), 128 << 10);
+    let metrics = crate::Metrics::default();
+    let requests = InFlight::new(Arc::new(ours), 128 << 10, metrics.clone());
     let write = |unique: u8| {
         let w = WriteIn { fh: 0, offset: 0, size: 1, write_flags: 0, lock_owner: 0, flags: 0, padding: 0 };
         send(&kernel, opcode::WRITE, unique.into(), &[w.as_bytes(), &[unique]]);
@@ -170,4 +171,6 @@ async fn an_abandoned_write_ends_before_later_ones_start_and_an_unstarted_one_is
     assert!(requests.finish(&*fs, 1, started.await).is_none());
     assert!(matches!(requests.finish(&*fs, 3, later.await), Some(Reply::Written(1))));
     assert_eq!((fs.kept.lock().concat(), fs.forgotten.lock().clone()), (vec![1, 3], vec![4]));
+    let timed = Vec::from_iter(metrics.table().snapshots().map(|(op, taken)| (op, taken.count(), taken.errors)));
+    assert_eq!(timed, [("write", 3, 0)]);
 }

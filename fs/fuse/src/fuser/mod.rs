@@ -12,6 +12,7 @@ mod replies;
 use crate::dev::DevFd;
 use crate::filesystem::{Answer, Context, Filesystem, KernelInfo};
 use crate::flags;
+use crate::metrics::{Metrics, Timed, is_failure};
 use crate::op::Op;
 use crate::options::MountOptions;
 use ::fuser as lib;
@@ -31,6 +32,7 @@ struct Adapter {
     agreed: Arc<OnceLock<u64>>,
     max_write: u32,
     max_background: u16,
+    metrics: Metrics,
 }
 
 impl Adapter {
@@ -49,12 +51,14 @@ impl Adapter {
     fn drive<R: Answered>(&self, request: &lib::Request, op: Op, reply: R) {
         let context = Context { uid: request.uid(), gid: request.gid(), pid: request.pid(), unique: request.unique().0 };
         let Some(runtime) = self.runtime.get() else { return reply.answer(crate::Reply::Err(libc::EIO)) };
-        let filesystem = self.filesystem.clone();
+        let (filesystem, metrics) = (self.filesystem.clone(), self.metrics.clone());
         let mut work = Box::pin(async move {
+            let timer = metrics.start(Timed::of(&op));
             let answer = match filesystem.handle(context, op) {
                 Answer::Ready(r) => r,
                 Answer::Later(f) => f.await,
             };
+            timer.finish(is_failure(&answer));
             reply.answer(answer);
         });
         let _inside = runtime.enter();
@@ -81,6 +85,7 @@ impl Session {
     pub fn start(device: Arc<DevFd>, filesystem: Arc<dyn Filesystem>, o: &MountOptions) -> io::Result<(Self, u64)> {
         let (runtime, agreed) = (Arc::new(OnceLock::new()), Arc::new(OnceLock::new()));
         let adapter = Adapter {
+            metrics: filesystem.metrics(),
             filesystem,
             runtime: runtime.clone(),
             agreed: agreed.clone(),

@@ -45,6 +45,10 @@ impl Filesystem for FlatAdapter {
         items.iter().for_each(|item| self.view.forget(node(item.node), item.lookups));
     }
 
+    fn metrics(&self) -> crate::Metrics {
+        self.files.metrics()
+    }
+
     fn destroy(&self) {
         self.files.destroy();
     }

@@ -19,6 +19,7 @@ pub use flat::FlatAdapter;
 
 use crate::filesystem::{Answer, Context, Filesystem, Forget, InitReply, KernelInfo, RequestTimeout};
 use crate::flags;
+use crate::metrics::Metrics;
 use crate::op::{self, Op};
 use crate::reply::{Parts, Reply};
 use holdfast_fs_vfs::{self as fs, Caller, HandleId, NodeId, OpenFlags, ReadArgs, RenameArgs, Vfs, WriteArgs};
@@ -35,11 +36,17 @@ pub struct VfsAdapter {
     /// Lock requests by number. Dropping the sender interrupts one.
     interrupts: Mutex<HashMap<u64, oneshot::Sender<()>>>,
     lookups: moved::LatestLookups,
+    metrics: Metrics,
 }
 
 impl VfsAdapter {
     pub fn new(vfs: Arc<Vfs>) -> Self {
-        Self { vfs, interrupts: Mutex::default(), lookups: Default::default() }
+        Self { vfs, interrupts: Mutex::default(), lookups: Default::default(), metrics: Metrics::default() }
+    }
+
+    /// The mounts of a process share their metrics.
+    pub fn with_metrics(self, metrics: Metrics) -> Self {
+        Self { metrics, ..self }
     }
 }
 
@@ -94,6 +101,10 @@ impl Filesystem for VfsAdapter {
 
     fn interrupted(&self, unique: u64) {
         self.interrupts.lock().remove(&unique);
+    }
+
+    fn metrics(&self) -> Metrics {
+        self.metrics.clone()
     }
 
     fn destroy(&self) {

@@ -118,7 +118,7 @@ impl Vfs {
                     None => continue,
                 },
             };
-            self.metrics().vfs_read.inc_by(data.iter().map(|d| d.len() as u64).sum());
+            self.count_read(&handle, data.iter().map(|d| d.len() as u64).sum());
             return Ok(data);
         }
     }

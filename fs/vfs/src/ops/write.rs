@@ -123,7 +123,7 @@ impl Vfs {
         if a.kill_suidgid && std::mem::take(&mut inode.state.lock().suid_shown) {
             self.notify.inval_inode(self.node_of(inode.ino), -1, 0).await;
         }
-        self.metrics().vfs_written.inc_by(len as u64);
+        self.count_written(handle.as_deref(), len as u64);
         Ok(len)
     }
 

@@ -3,6 +3,7 @@
 use super::{Conflict, Lock, LockChange, LockClass, LockMode, LockOwner};
 use holdfast_objstore_proto::{InodeId, SessionId};
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 /// By first byte.
 type Ranges = BTreeMap<u64, Lock>;
@@ -51,6 +52,17 @@ impl LockTable {
 
     pub fn all(&self) -> impl Iterator<Item = Lock> {
         self.owners.values().flat_map(Ranges::values).copied()
+    }
+
+    /// The locks on the inodes in `inodes`, with their holders.
+    pub fn held_on(&self, inodes: RangeInclusive<InodeId>) -> impl Iterator<Item = (SessionId, Lock)> {
+        let first = (LockOwner { ino: *inodes.start(), class: LockClass::Record, id: 0 }, SessionId(0));
+        let owners = self.owners.range(first..).take_while(move |((owner, _), _)| inodes.contains(&owner.ino));
+        owners.flat_map(|((_, session), ranges)| ranges.values().map(|lock| (*session, *lock)))
+    }
+
+    pub fn total(&self) -> usize {
+        self.counts.values().sum()
     }
 
     /// Does not check for conflicts.

@@ -63,6 +63,7 @@ impl Session {
                 next = self.send_updates(discovery, &leader) => next,
                 never = self.receive_recalls(&leader) => match never {},
                 never = discovery.prefer_direct(&leader) => match never {},
+                never = self.send_reports(&leader) => match never {},
             };
             match next {
                 Ok(next) => leader = next,

@@ -5,9 +5,11 @@ use super::holdings::Holdings;
 use super::locks::SessionLocks;
 use super::route::Leader;
 use super::wire::{Answer, Call, LeaseRequest, MetaReply, MetaRequest, Opened, SessionKey, SessionService, Tenure, WriteLimits};
+use crate::timed::{Timed, is_failure};
 use crate::{CREATOR_STAMP, Grant, MetaError, MetaResult, SessionEvents, SpaceCredit, Use};
 use bytes::Bytes;
 use holdfast_objstore_base::clock::Clock;
+use holdfast_objstore_base::latency::Latencies;
 use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::InodeId;
@@ -64,6 +66,8 @@ pub(super) struct Session {
     pub closing: AtomicBool,
     pub renumber_retries: bool,
     pub level: CurrentLevel,
+    pub host: String,
+    pub latencies: Latencies<Timed>,
 }
 
 /// Runs a function when dropped, also when the enclosing future is cancelled.
@@ -88,6 +92,8 @@ impl Session {
         events: Arc<dyn SessionEvents>,
         deadline: Option<Duration>,
         level: CurrentLevel,
+        host: String,
+        latencies: Latencies<Timed>,
     ) -> Self {
         Self {
             opened,
@@ -104,6 +110,8 @@ impl Session {
             closing: AtomicBool::new(false),
             renumber_retries: false,
             level,
+            host,
+            latencies,
         }
     }
 
@@ -171,11 +179,14 @@ impl Session {
             Call::Submit(_) => || MetaError::OutcomeUnknown(NO_ANSWER.into()),
             _ => timed_out,
         };
-        tokio::select! {
+        let timer = Timed::of(&call).map(|timed| self.latencies.start(timed));
+        let answer = tokio::select! {
             biased;
             error = self.give_up(late) => Err(error),
             answer = self.resend_until_answered(Arc::new(call)) => answer,
-        }
+        };
+        timer.into_iter().for_each(|timer| timer.finish(answer.as_ref().is_err_and(is_failure)));
+        answer
     }
 
     async fn number(&self, command: &Command) -> (u64, impl Send + use<'_>) {

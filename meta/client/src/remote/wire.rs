@@ -3,7 +3,7 @@
 //! Every reply is a `MetaResult`. `NotLeader` means "send it again, here or to the next leader", and says nothing about the outcome.
 
 use crate::locks::{Conflict, Lock, LockChange, LockOutcome, LockTest};
-use crate::{Delegations, DirPage, DirQuery, Glimpsed, Grant, Looked, MetaError, MetaResult, Recall, SpaceCredit, Use};
+use crate::{Delegations, DirPage, DirQuery, Glimpsed, Grant, Looked, MetaError, MetaResult, Recall, SpaceCredit, Traffic, Use};
 use bytes::Bytes;
 use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::meta::{
@@ -71,6 +71,20 @@ pub enum LeaseRequest {
     Poll { key: SessionKey, after: u64 },
     /// Replies `()`.
     Close(SessionKey),
+    /// From format level 3 on. Replies `()`, and does not renew the lease.
+    Report(SessionKey, Report),
+}
+
+/// How often a busy session sends a [`Report`].
+pub const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What a client says about itself, for the operator.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Report {
+    /// Empty on a node, whose host the cluster map names.
+    pub host: String,
+    /// Bytes per second since the previous report.
+    pub rate: Traffic,
 }
 
 pub type Recalls = Vec<(u64, Callback)>;

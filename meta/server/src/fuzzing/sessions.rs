@@ -4,7 +4,7 @@ use bytes::Bytes;
 use holdfast_meta_client::locks::{Lock, LockChange, LockClass, LockMode, LockOwner};
 use holdfast_meta_client::remote::wire::{
     Answer, Caching, Call, Callback, ExtentPage, LeaseRequest, LockUpdate, MetaReply, MetaRequest, Notice, Opened, Recalls, Relayed,
-    Renewal, Sequence, SessionKey, SessionService, Update, WriteLimits,
+    Renewal, Report, Sequence, SessionKey, SessionService, Update, WriteLimits,
 };
 use holdfast_meta_client::{MetaResult, Recall, Use};
 use holdfast_objstore_proto::cluster::TokenId;
@@ -37,6 +37,7 @@ pub fn requests() -> Vec<Vec<u8>> {
     vec![
         encode(&LeaseRequest::Open { client: "mount".into(), nonce: 7, caching: Caching::Bucket("home".into()) }),
         encode(&LeaseRequest::Update(key, Update { number: 1, notices, reserved_bytes: 1 << 20, locks })),
+        encode(&LeaseRequest::Report(key, Report { host: "laptop".into(), rate: Default::default() })),
         encode(&MetaRequest { key, wait_ms: 1000, sequence: Some(Sequence { seq: 3, acked: 1, after: 2 }), call }),
         encode(&Relayed { service: SessionService::Meta, timeout_ms: 2000, origin: Some(Peer::Client(TokenId(1))) }),
     ]

@@ -9,7 +9,7 @@ use super::session::Session;
 use super::work::{Known, Work};
 use crate::ballast::Ballast;
 use crate::config::Config;
-use crate::metrics::Metrics;
+use crate::metrics::{Metrics, Wait};
 use crate::state::{self, Layers, State};
 use crate::twin::Twin;
 use holdfast_meta_client::remote::wire::Tenure;
@@ -193,6 +193,7 @@ impl Core {
             return Err(MetaError::Invalid(format!("a command of {} bytes; the largest is {}", bytes.len(), raft::COMMAND_BYTES_MAX)));
         }
         self.check_term()?;
+        let commit = self.metrics.waits.start(Wait::Commit);
         let answer = match self.term {
             // The tables in memory cannot account for a command whose outcome is unknown. The next service starts after it.
             Some(term) => self.log.propose_in(term, bytes).await.inspect_err(|e| {
@@ -202,6 +203,7 @@ impl Core {
             }),
             None => self.log.propose(bytes).await,
         };
+        drop(commit);
         let answer = answer.map_err(log_error)?;
         self.metrics.commands.inc();
         match state::decode_reply(&answer).map_err(|e| MetaError::Failed(format!("a reply cannot be decoded: {e}")))? {

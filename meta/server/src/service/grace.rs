@@ -67,6 +67,7 @@ impl Core {
         }
         let buckets = self.buckets_at_risk(subject)?;
         let blocks = |scope: &CacheScope| buckets.iter().any(|bucket| scope.covers(*bucket));
+        let _timer = self.metrics.waits.start(crate::metrics::Wait::Grace);
         Box::pin(self.grace.unreclaimed.until(|sessions| (!sessions.values().any(blocks)).then_some(()))).await;
         Ok(())
     }

@@ -3,6 +3,8 @@
 use super::core::{Core, state_error};
 use super::session::Session;
 use bytes::Bytes;
+use futures::FutureExt;
+use holdfast_meta_client::timed::{Timed, is_failure};
 use holdfast_meta_client::{Delegations, DirPage, DirQuery, Grant, Looked, Meta, Use};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::detach::Detach;
@@ -29,6 +31,13 @@ impl Drop for Local {
     }
 }
 
+impl Local {
+    fn timed<'a, T: 'a>(&'a self, op: Timed, work: impl Future<Output = MetaResult<T>> + Send + 'a) -> BoxFuture<'a, MetaResult<T>> {
+        self.session.count_call();
+        Box::pin(self.core.metrics.latencies.time(op, is_failure, work))
+    }
+}
+
 impl Meta for Local {
     fn session(&self) -> (SessionId, SessionEpoch) {
         (self.session.id, self.session.epoch)
@@ -44,10 +53,10 @@ impl Meta for Local {
     }
 
     fn lookup(&self, dir: InodeId, name: Name) -> BoxFuture<'_, MetaResult<Looked>> {
-        Box::pin(async move { self.core.lookup(&self.session, dir, &name).await })
+        self.timed(Timed::Lookup, async move { self.core.lookup(&self.session, dir, &name).await })
     }
     fn getattr(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<(Attr, Grant)>> {
-        Box::pin(async move { self.core.getattr(&self.session, ino).await })
+        self.timed(Timed::Getattr, async move { self.core.getattr(&self.session, ino).await })
     }
     fn xattrs(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<Xattrs>> {
         Box::pin(async move { self.core.plain(&self.session, |kv| holdfast_meta_core::read::xattrs(kv, ino)) })
@@ -57,13 +66,13 @@ impl Meta for Local {
         Box::pin(async move { self.core.plain(&self.session, |kv| holdfast_meta_core::read::readlink(kv, ino)) })
     }
     fn readdir(&self, dir: InodeId, after: u64, entries_max: usize) -> BoxFuture<'_, MetaResult<(Vec<(DirEntry, Attr)>, Grant)>> {
-        Box::pin(async move { self.core.readdir(&self.session, dir, after, entries_max).await })
+        self.timed(Timed::Readdir, async move { self.core.readdir(&self.session, dir, after, entries_max).await })
     }
     fn stat(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<(Attr, Grant)>> {
-        Box::pin(self.core.stat(&self.session, ino))
+        self.timed(Timed::Getattr, self.core.stat(&self.session, ino))
     }
     fn dir_page(&self, query: DirQuery) -> BoxFuture<'_, MetaResult<DirPage>> {
-        Box::pin(self.core.dir_page(&self.session, query))
+        self.timed(Timed::Readdir, self.core.dir_page(&self.session, query))
     }
     fn delegations(&self) -> Delegations {
         self.core.delegations()
@@ -72,13 +81,13 @@ impl Meta for Local {
         Box::pin(async move { self.core.plain(&self.session, |kv| holdfast_meta_core::read::parent(kv, dir)) })
     }
     fn extents(&self, ino: InodeId, chunks: Range<u32>) -> BoxFuture<'_, MetaResult<Vec<MappedExtent>>> {
-        Box::pin(async move { Ok(self.core.extents(&self.session, ino, chunks).await?.1) })
+        self.timed(Timed::Extents, async move { Ok(self.core.extents(&self.session, ino, chunks).await?.1) })
     }
     fn size_and_extents(&self, ino: InodeId, chunks: Range<u32>) -> BoxFuture<'_, MetaResult<(u64, Vec<MappedExtent>)>> {
-        Box::pin(async move { self.core.extents(&self.session, ino, chunks).await })
+        self.timed(Timed::Extents, async move { self.core.extents(&self.session, ino, chunks).await })
     }
     fn next_chunk(&self, ino: InodeId, from: u32) -> BoxFuture<'_, MetaResult<Option<u32>>> {
-        Box::pin(async move { self.core.next_chunk(&self.session, ino, from).await })
+        self.timed(Timed::Extents, async move { self.core.next_chunk(&self.session, ino, from).await })
     }
 
     fn bucket(&self, name: Name) -> BoxFuture<'_, MetaResult<Bucket>> {
@@ -91,10 +100,10 @@ impl Meta for Local {
         Box::pin(async move { self.core.buckets(&self.session) })
     }
     fn resolve(&self, bucket: BucketId, key: Name) -> BoxFuture<'_, MetaResult<(Attr, ObjectInfo)>> {
-        Box::pin(async move { self.core.resolve(&self.session, bucket, &key).await })
+        self.timed(Timed::Resolve, async move { self.core.resolve(&self.session, bucket, &key).await })
     }
     fn list(&self, bucket: BucketId, query: ListQuery) -> BoxFuture<'_, MetaResult<ListPage>> {
-        Box::pin(async move { self.core.list(&self.session, bucket, &query).await })
+        self.timed(Timed::List, async move { self.core.list(&self.session, bucket, &query).await })
     }
     fn protection(&self, bucket: BucketId) -> BoxFuture<'_, MetaResult<Protection>> {
         Box::pin(async move { self.core.plain(&self.session, |kv| holdfast_meta_core::read::protection(kv, bucket)) })
@@ -132,8 +141,10 @@ impl Meta for Local {
     }
 
     fn submit(&self, command: Command) -> BoxFuture<'_, MetaResult<Reply>> {
+        self.session.count_call();
+        let timer = self.core.metrics.latencies.start(Timed::of_command(&command));
         let work = self.core.clone().submit(self.session.clone(), command, None);
-        let work = Detach::begin(&self.core.runtime, work);
+        let work = Detach::begin(&self.core.runtime, work).inspect(move |reply| timer.finish(reply.as_ref().is_err_and(is_failure)));
         if !self.core.has_deadline(&self.session) {
             return Box::pin(work);
         }
@@ -156,7 +167,7 @@ impl Meta for Local {
     }
 
     fn acquire(&self, ino: InodeId, using: Use) -> BoxFuture<'_, MetaResult<(Attr, Grant)>> {
-        Box::pin(async move { self.core.acquire(&self.session, ino, using).await })
+        self.timed(Timed::Acquire, async move { self.core.acquire(&self.session, ino, using).await })
     }
     fn release(&self, inos: Vec<InodeId>) {
         self.core.grants.lock().release(&inos, self.session.id);

@@ -2,15 +2,17 @@
 
 use super::core::Core;
 use super::grace::Subject;
+use super::inspect::LockStatus;
 use super::local::Local;
 use super::session::Session;
 use futures::FutureExt;
-use holdfast_meta_client::locks::{Conflict, Lock, LockChange, LockOutcome, LockTable, LockTest, Locks, RANGES_MAX};
+use holdfast_meta_client::locks::{Conflict, Lock, LockChange, LockOutcome, LockOwner, LockTable, LockTest, Locks, RANGES_MAX};
 use holdfast_meta_client::remote::wire::{BATCH_MAX, LockUpdate};
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_proto::SessionId;
 use holdfast_objstore_proto::meta::{MetaError, MetaResult};
+use holdfast_objstore_proto::{InodeId, SessionId};
 use parking_lot::{Mutex, MutexGuard};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
@@ -25,9 +27,66 @@ pub(crate) struct FileLocks {
     table: Mutex<LockTable>,
     /// By inode number, so that an unlock wakes few waiters of other files.
     lowered: [Notify; 31],
+    waiters: Mutex<Waiters>,
+}
+
+/// A waiter that has not asked again for this long has given up.
+const WAITER_EXPIRY: Duration = Duration::from_secs(2);
+
+/// Those who recently waited for a lock. Only the operator reads this.
+#[derive(Default)]
+struct Waiters {
+    all: BTreeMap<(LockOwner, SessionId), Waiter>,
+    /// The size at which expired waiters are next removed.
+    prune_at: usize,
+}
+
+struct Waiter {
+    lock: Lock,
+    since: Instant,
+    asked: Instant,
+}
+
+impl Waiters {
+    fn note(&mut self, session: SessionId, lock: Lock, is_blocked: bool) {
+        let (key, now) = ((lock.owner, session), Instant::now());
+        let earlier = self.all.remove(&key).filter(|waiter| waiter.lock == lock && now - waiter.asked < WAITER_EXPIRY);
+        if is_blocked {
+            self.all.insert(key, Waiter { lock, since: earlier.map_or(now, |waiter| waiter.since), asked: now });
+        }
+        if self.all.len() > self.prune_at {
+            self.prune();
+        }
+    }
+
+    fn prune(&mut self) {
+        let now = Instant::now();
+        self.all.retain(|_, waiter| now - waiter.asked < WAITER_EXPIRY);
+        self.prune_at = 2 * self.all.len();
+    }
 }
 
 impl FileLocks {
+    pub fn count(&self, session: SessionId) -> usize {
+        self.table.lock().count(session)
+    }
+
+    /// See [`Service::locks`](super::Service::locks).
+    pub fn list(&self, max: usize) -> (Vec<LockStatus>, usize) {
+        let mut waiters = self.waiters.lock();
+        waiters.prune();
+        let waiting = waiters.all.iter().take(max);
+        let waiting = waiting.map(|((_, session), w)| LockStatus { session: *session, lock: w.lock, waited: Some(w.since.elapsed()) });
+        let (mut list, waiting) = (Vec::from_iter(waiting), waiters.all.len());
+        drop(waiters);
+        let (contended, table) = (BTreeSet::from_iter(list.iter().map(|waiter| waiter.lock.owner.ino)), self.table.lock());
+        let others = table.held_on(InodeId(0)..=InodeId(u64::MAX)).filter(|(_, lock)| !contended.contains(&lock.owner.ino));
+        let held = contended.iter().flat_map(|ino| table.held_on(*ino..=*ino)).chain(others).take(max);
+        list.extend(held.map(|(session, lock)| LockStatus { session, lock, waited: None }));
+        list.sort_by_key(|l| (!contended.contains(&l.lock.owner.ino), l.lock.owner.ino, l.waited.is_some(), l.lock.start));
+        (list, waiting + table.total())
+    }
+
     fn lowered(&self, lock: &Lock) -> &Notify {
         &self.lowered[lock.owner.ino.0 as usize % self.lowered.len()]
     }
@@ -95,6 +154,9 @@ impl Core {
             }
             let lowered = self.locks.lowered(&test.lock).notified();
             let conflict = self.locks.table_for(session, &test.lock)?.conflicts(session.id, test.lock).next();
+            if test.wait {
+                self.locks.waiters.lock().note(session.id, test.lock, conflict.is_some());
+            }
             if conflict.is_none() || !test.wait || timeout_at(deadline, lowered).await.is_err() {
                 return Ok(conflict);
             }

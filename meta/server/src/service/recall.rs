@@ -64,6 +64,7 @@ impl Core {
 
     /// Evicts a holder that does not answer. Its delegations end with its session.
     async fn ask_holder(self: &Arc<Self>, session: Arc<Session>, ino: InodeId, stamp: u64, callback: Callback) -> Option<Glimpsed> {
+        let _timer = self.metrics.waits.start(crate::metrics::Wait::Recall);
         session.recall_begins(ino, stamp);
         let answer = match callback {
             Callback::Recall(recall) => session.events.recall(recall).map(|()| Glimpsed::Returned).boxed(),

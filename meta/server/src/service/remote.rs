@@ -15,6 +15,7 @@ use super::core::Core;
 use super::replica::Role;
 use bytes::Bytes;
 use holdfast_meta_client::remote::wire::{LeaseRequest, MetaRequest, POLL_WAIT};
+use holdfast_meta_client::timed::{Timed, is_failure};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::meta::{MetaError, MetaResult};
@@ -77,6 +78,10 @@ async fn answer_lease(core: &Arc<Core>, peer: Peer, request: LeaseRequest) -> Me
             let (_, lease) = core.leased(peer, key)?;
             success(tokio::time::timeout(POLL_WAIT, lease.recalls.after(after)).await.unwrap_or_default())
         }
+        LeaseRequest::Report(key, report) => {
+            core.leased(peer, key)?.1.keep_report(report);
+            success(())
+        }
         LeaseRequest::Close(key) => {
             let (session, _) = core.leased(peer, key)?;
             core.close(&session).await;
@@ -91,7 +96,10 @@ async fn answer_meta(core: &Arc<Core>, peer: Peer, request: MetaRequest) -> Meta
         return Err(MetaError::NotLeader);
     }
     let wait = Duration::from_millis(request.wait_ms.into()).min(WAIT_MAX);
+    session.count_call();
+    let timer = Timed::of(&request.call).map(|timed| core.metrics.latencies.start(timed));
     let answer = core.answer(&session, &lease, Arc::unwrap_or_clone(request.call), request.sequence);
-    let answer = tokio::time::timeout(wait, answer).await.map_err(|_| MetaError::NotLeader)??;
-    success((answer, core.write_limits()))
+    let answer = tokio::time::timeout(wait, answer).await.map_err(|_| MetaError::NotLeader)?;
+    timer.into_iter().for_each(|timer| timer.finish(answer.as_ref().is_err_and(is_failure)));
+    success((answer?, core.write_limits()))
 }

@@ -10,7 +10,7 @@ use holdfast_objstore_proto::{InodeId, SessionEpoch, SessionId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -27,9 +27,16 @@ pub(crate) struct Session {
     pub lease: Option<Arc<Lease>>,
     /// Evicted or closed.
     over: AtomicBool,
+    calls: AtomicU64,
     numbers: Mutex<Numbers>,
-    /// Recalls under way, by inode and stamp, and when the session was last seen to do something about each.
-    recalls: Mutex<BTreeMap<(InodeId, u64), Instant>>,
+    /// Recalls under way, by inode and stamp.
+    recalls: Mutex<BTreeMap<(InodeId, u64), OpenRecall>>,
+}
+
+struct OpenRecall {
+    sent: Instant,
+    /// When the session was last seen to do something about it.
+    moved: Instant,
 }
 
 #[derive(Default)]
@@ -56,6 +63,7 @@ impl Session {
             events,
             lease: None,
             over: AtomicBool::new(false),
+            calls: AtomicU64::new(0),
             numbers: Mutex::default(),
             recalls: Mutex::default(),
         }
@@ -71,7 +79,21 @@ impl Session {
     }
 
     pub(crate) fn recall_begins(&self, ino: InodeId, stamp: u64) {
-        self.recalls.lock().insert((ino, stamp), Instant::now());
+        let now = Instant::now();
+        self.recalls.lock().insert((ino, stamp), OpenRecall { sent: now, moved: now });
+    }
+
+    /// The inode of each recall under way, and when it was sent.
+    pub(crate) fn open_recalls(&self) -> Vec<(InodeId, Instant)> {
+        self.recalls.lock().iter().map(|((ino, _), recall)| (*ino, recall.sent)).collect()
+    }
+
+    pub(crate) fn count_call(&self) {
+        self.calls.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn calls(&self) -> u64 {
+        self.calls.load(Ordering::Relaxed)
     }
 
     pub(crate) fn recall_ends(&self, ino: InodeId, stamp: u64) {
@@ -80,7 +102,7 @@ impl Session {
 
     /// When it was last seen to do something about a recall; `None` when that is not under way.
     pub(crate) fn last_move(&self, ino: InodeId, stamp: u64) -> Option<Instant> {
-        self.recalls.lock().get(&(ino, stamp)).copied()
+        self.recalls.lock().get(&(ino, stamp)).map(|recall| recall.moved)
     }
 
     /// It does something about these inodes.
@@ -91,14 +113,14 @@ impl Session {
         }
         let now = Instant::now();
         for ino in inos {
-            recalls.range_mut((*ino, 0)..=(*ino, u64::MAX)).for_each(|(_, at)| *at = now);
+            recalls.range_mut((*ino, 0)..=(*ino, u64::MAX)).for_each(|(_, recall)| recall.moved = now);
         }
     }
 
     /// It asks for what any flush may need.
     pub(crate) fn moved_all(&self) {
         let now = Instant::now();
-        self.recalls.lock().values_mut().for_each(|at| *at = now);
+        self.recalls.lock().values_mut().for_each(|recall| recall.moved = now);
     }
 
     /// The next number, or a wait until the window has room.

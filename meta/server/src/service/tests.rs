@@ -8,6 +8,7 @@ mod doubt;
 mod dumps;
 mod group;
 mod images;
+mod inspect;
 mod level;
 mod life;
 mod locks;

@@ -10,9 +10,10 @@ use crate::demand::is_maintenance;
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::checksum::crc32c;
+use holdfast_objstore_base::latency::Latencies;
 use holdfast_objstore_proto::cluster::HostId;
 use holdfast_objstore_proto::shard::{
-    Error, FlushToken, OsdSpace, RemoteState, Result, ShardHead, ShardKey, ShardPut, ShardRead, ShardRebuild, ShardService, Stamp,
+    Error, FlushToken, OsdSpace, RemoteState, Result, ShardHead, ShardKey, ShardPut, ShardRead, ShardRebuild, ShardService, Stamp, Timed,
 };
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use holdfast_objstore_proto::{DeviceId, OsdId, StripeId, StripeRange};
@@ -31,11 +32,12 @@ pub(super) struct RemoteOsd {
     host: HostId,
     device: DeviceId,
     link: Arc<Link>,
+    latencies: Latencies<Timed>,
 }
 
 impl RemoteOsd {
-    pub fn new(at: &OsdLocation, link: Arc<Link>) -> Arc<Self> {
-        Arc::new(Self { osd: at.osd, host: at.host, device: at.device, link })
+    pub fn new(at: &OsdLocation, link: Arc<Link>, latencies: Latencies<Timed>) -> Arc<Self> {
+        Arc::new(Self { osd: at.osd, host: at.host, device: at.device, link, latencies })
     }
 
     pub fn is_at(&self, at: &OsdLocation) -> bool {
@@ -43,6 +45,20 @@ impl RemoteOsd {
     }
 
     async fn call(&self, op: Op, body: Bytes) -> Result<(Answer, Bytes)> {
+        let timed = match op {
+            Op::Put { .. } => Some(Timed::Put),
+            Op::Get { .. } | Op::Fetch { .. } => Some(Timed::Get),
+            Op::Flush(_) => Some(Timed::Flush),
+            Op::Delete(_) => Some(Timed::Delete),
+            _ => None,
+        };
+        let timer = timed.map(|timed| self.latencies.start(timed));
+        let result = self.exchange(op, body).await;
+        timer.into_iter().for_each(|timer| timer.finish(result.as_ref().is_err_and(Error::is_failure)));
+        result
+    }
+
+    async fn exchange(&self, op: Op, body: Bytes) -> Result<(Answer, Bytes)> {
         let bytes = if let Op::Get { len, .. } | Op::Fetch { len, .. } = op { len as usize } else { body.len() };
         // A node gives up a rebuild before the second timeout, so a slow one is not started twice.
         let first_attempt = matches!(op, Op::Rebuild(_)).into();

@@ -1,6 +1,8 @@
 //! The counters of an OSD, with their names, units and meaning in one place.
 
 use crate::log;
+use holdfast_objstore_base::latency::Latencies;
+use holdfast_objstore_proto::shard::Timed;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
@@ -38,6 +40,7 @@ pub struct Metrics {
     pub torn_tails: Counter,
     /// Faults found at the start.
     pub faults: Counter,
+    pub latencies: Latencies<Timed>,
     /// The log's own.
     pub log: log::Counters,
 }
@@ -46,6 +49,7 @@ impl Metrics {
     /// Makes the counters visible as `osd_*_total`.
     pub fn register(&self, registry: &mut Registry) {
         let r = registry.sub_registry_with_prefix("osd");
+        self.latencies.table().register(r, "shard calls");
         r.register("puts", "Shards appended", self.puts.clone());
         r.register("put_bytes", "Payload bytes of the shards appended", self.put_bytes.clone());
         r.register("gets", "Reads answered", self.gets.clone());

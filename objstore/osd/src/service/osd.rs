@@ -7,7 +7,9 @@ use super::superblock::Superblock;
 use crate::log::{self, Log};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::cluster::Term;
-use holdfast_objstore_proto::shard::{Error, OsdRun, OsdSpace, Result, ShardHead, ShardKey, ShardPut, ShardRead, ShardService, Stamp};
+use holdfast_objstore_proto::shard::{
+    Error, OsdRun, OsdSpace, Result, ShardHead, ShardKey, ShardPut, ShardRead, ShardService, Stamp, Timed,
+};
 use holdfast_objstore_proto::{DeviceId, OsdId, StripeId, StripeRange};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -105,6 +107,9 @@ impl Osd {
     pub fn shrink(&self, capacity_bytes: u64) {
         self.0.log.shrink(self.segments(capacity_bytes));
     }
+    fn timed<'a, T: 'a>(&'a self, op: Timed, work: impl Future<Output = Result<T>> + Send + 'a) -> BoxFuture<'a, Result<T>> {
+        Box::pin(self.0.metrics.latencies.time(op, Error::is_failure, work))
+    }
     fn segments(&self, bytes: u64) -> u32 {
         u32::try_from(bytes / self.0.log.segment_bytes()).unwrap_or(u32::MAX)
     }
@@ -162,11 +167,11 @@ impl ShardService for Osd {
     }
 
     fn put(&self, put: ShardPut) -> BoxFuture<'_, Result<()>> {
-        Box::pin(self.0.put(put))
+        self.timed(Timed::Put, self.0.put(put))
     }
 
     fn flush(&self) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async {
+        self.timed(Timed::Flush, async {
             self.0.alive()?;
             self.0.metrics.flushes.inc();
             self.0.log.flush().await.map(|_| ()).map_err(|e| self.0.refused(e))
@@ -178,7 +183,7 @@ impl ShardService for Osd {
     }
 
     fn get(&self, key: ShardKey, offset: u32, len: u32) -> BoxFuture<'_, Result<ShardRead>> {
-        Box::pin(self.0.get(key, offset, len))
+        self.timed(Timed::Get, self.0.get(key, offset, len))
     }
 
     fn head(&self, key: ShardKey) -> BoxFuture<'_, Result<ShardHead>> {
@@ -186,7 +191,7 @@ impl ShardService for Osd {
     }
 
     fn delete(&self, stripes: Vec<StripeId>) -> BoxFuture<'_, Result<()>> {
-        Box::pin(self.0.delete(stripes))
+        self.timed(Timed::Delete, self.0.delete(stripes))
     }
 
     fn drop_shards(&self, keys: Vec<ShardKey>) -> BoxFuture<'_, Result<()>> {

@@ -3,32 +3,59 @@
 use crate::settings::pem::read_pem;
 use anyhow::{anyhow, bail};
 use parking_lot::RwLock;
-use rustls::ServerConfig;
+use prometheus_client::metrics::gauge::Gauge;
 use rustls::crypto::ring::sign::any_supported_type;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
+use rustls::{CertificateError, RootCertStore, ServerConfig};
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
-pub fn server_config(certificate: PathBuf, key: PathBuf) -> anyhow::Result<Arc<ServerConfig>> {
-    let files = Files { certificate, key };
-    let contents = files.read()?;
-    let served = Arc::new(Served(RwLock::new(files.certified_key(&contents)?)));
-    let watched = Arc::downgrade(&served);
-    std::thread::Builder::new().name("s3-tls".into()).spawn(move || files.watch(contents, &watched))?;
-    #[expect(deprecated, reason = "ring lacks post-quantum key exchange, but needs no large C build")]
-    let provider = rustls::crypto::ring::default_provider();
-    let builder = ServerConfig::builder_with_provider(Arc::new(provider)).with_safe_default_protocol_versions()?;
-    Ok(Arc::new(builder.with_no_client_auth().with_cert_resolver(served)))
+pub struct Tls {
+    pub config: Arc<ServerConfig>,
+    /// In seconds since 1970.
+    pub expiry_s: Gauge,
+}
+
+impl Tls {
+    pub fn load(certificate: PathBuf, key: PathBuf) -> anyhow::Result<Tls> {
+        let files = Files { certificate, key };
+        let contents = files.read()?;
+        let (first, expiry_s) = (files.certified_key(&contents)?, Gauge::default());
+        let served = Arc::new(Served(RwLock::new(first.clone()), expiry_s.clone()));
+        served.replace(first);
+        let watched = Arc::downgrade(&served);
+        std::thread::Builder::new().name("s3-tls".into()).spawn(move || files.watch(contents, &watched))?;
+        #[expect(deprecated, reason = "ring lacks post-quantum key exchange, but needs no large C build")]
+        let provider = rustls::crypto::ring::default_provider();
+        let builder = ServerConfig::builder_with_provider(Arc::new(provider)).with_safe_default_protocol_versions()?;
+        Ok(Tls { config: Arc::new(builder.with_no_client_auth().with_cert_resolver(served)), expiry_s })
+    }
+}
+
+/// rustls has no accessor for the validity period. It names the end when it refuses a certificate at a time beyond any end.
+fn not_after(certificate: &CertificateDer<'_>) -> Option<i64> {
+    let (parsed, never) = (ParsedCertificate::try_from(certificate).ok()?, UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX)));
+    match rustls::client::verify_server_cert_signed_by_trust_anchor(&parsed, &RootCertStore::empty(), &[], never, &[]) {
+        Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => not_after.as_secs().try_into().ok(),
+        _ => None,
+    }
 }
 
 #[derive(Debug)]
-struct Served(RwLock<Arc<CertifiedKey>>);
+struct Served(RwLock<Arc<CertifiedKey>>, Gauge);
+
+impl Served {
+    fn replace(&self, new: Arc<CertifiedKey>) {
+        self.1.set(new.cert.first().and_then(not_after).unwrap_or(0));
+        *self.0.write() = new;
+    }
+}
 
 impl ResolvesServerCert for Served {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
@@ -92,7 +119,7 @@ impl Files {
     fn reload(&self, loaded: &mut Contents, served: &Served) -> anyhow::Result<()> {
         let contents = self.read()?;
         if contents != *loaded {
-            *served.0.write() = self.certified_key(&contents)?;
+            served.replace(self.certified_key(&contents)?);
             *loaded = contents;
             tracing::info!("reloaded the TLS certificate {}", self.certificate.display());
         }

@@ -59,7 +59,10 @@ impl Candidate {
             layout.member.map(|own| own.roles).or(options.roles).unwrap_or(Roles { meta: true, osd: layout.backends.store.is_none() });
         let (host, token) = match stored {
             Some(file) => (check_member(&options, file.host, roles)?, None),
-            None => (options.host.clone().map_or_else(hostname, Ok)?, check_newcomer(&options, layout, roles)?),
+            None => (
+                options.host.clone().or_else(crate::hostname).context("this machine has no hostname; add --host NAME")?,
+                check_newcomer(&options, layout, roles)?,
+            ),
         };
         if layout.member.is_none() && !roles.osd && layout.backends.store.is_none() {
             let has_osds =
@@ -176,9 +179,8 @@ fn check_newcomer(options: &NetworkOptions, layout: &Layout, roles: Roles) -> an
     let home = layout.home().display();
     if !options.join.is_empty() {
         ensure!(layout.fresh, "{home} holds a cluster of its own, and only empty directories can join; nothing was changed");
-        let path =
-            options.token_file.as_ref().context("--join needs --token-file; create a token on a member with `holdfast cluster token`")?;
-        return join::read_token(path, Kind::Node).map(Some);
+        let token = join::read_token(options.token_file.as_deref(), Kind::Node)?;
+        return token.context("--join needs --token-file; create a token on a member with `holdfast cluster token`").map(Some);
     }
     if layout.fresh && !options.init {
         bail!("{home} is empty; add --join ADDRESS --token-file FILE to join a cluster, or --init to found a new one; nothing was changed");
@@ -190,10 +192,4 @@ fn check_newcomer(options: &NetworkOptions, layout: &Layout, roles: Roles) -> an
         "--listen needs format level 2; run `holdfast admin upgrade --data {home}` first; nothing was changed"
     );
     Ok(None)
-}
-
-fn hostname() -> anyhow::Result<String> {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    ensure!(!name.trim().is_empty(), "this machine has no hostname; add --host NAME");
-    Ok(name.trim().into())
 }

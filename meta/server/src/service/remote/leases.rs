@@ -11,13 +11,15 @@ use crate::service::session::Session;
 use crate::service::work::is_system_name;
 use holdfast_meta_client::Glimpsed;
 use holdfast_meta_client::locks::LockOutcome;
-use holdfast_meta_client::remote::wire::{BATCH_MAX, Caching, Notice, Opened, Renewal, SessionKey, Tenure, Update};
+use holdfast_meta_client::remote::wire::{
+    BATCH_MAX, Caching, Notice, Opened, REPORT_INTERVAL, Renewal, Report, SessionKey, Tenure, Update,
+};
 use holdfast_meta_core::lease::Hold;
 use holdfast_meta_core::{incarnation, leased_sessions, read};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::meta::{CacheScope, Command, MetaError, MetaResult, Reply, Request, SessionLease, SessionOwner};
-use holdfast_objstore_proto::{InodeId, SessionEpoch, SessionId};
+use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId};
 use holdfast_objstore_rpc::{Caller, Peer};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -29,6 +31,7 @@ const TICK: Duration = Duration::from_millis(200);
 const CODES_EVERY_TICKS: u32 = 10;
 /// A tick that takes longer means that this process was stalled.
 const STALL: Duration = Duration::from_secs(1);
+const HOST_CHARS_MAX: usize = 64;
 
 pub(crate) struct Lease {
     record: SessionLease,
@@ -38,6 +41,7 @@ pub(crate) struct Lease {
     pub(super) commands: Commands,
     /// The process that holds the session, once it has reached this leader.
     pub caller: OnceLock<Arc<Caller>>,
+    report: Mutex<Option<(Report, Instant)>>,
 }
 
 #[derive(Default)]
@@ -61,6 +65,31 @@ impl Lease {
 
     pub async fn expired(&self) {
         self.silence.until(|silence| self.is_expired(*silence).then_some(())).await;
+    }
+
+    pub fn silence(&self) -> Duration {
+        self.silence.get()
+    }
+
+    /// Treats the lease of an evicted session as expired.
+    pub fn forfeit(&self) {
+        self.silence.tell(|silence| *silence = 2 * (self.length() + TICK));
+    }
+
+    pub fn bucket(&self) -> Option<BucketId> {
+        if let CacheScope::Bucket(bucket) = self.record.scope { Some(bucket) } else { None }
+    }
+
+    /// The host name is printed in logs and tables.
+    pub(super) fn keep_report(&self, report: Report) {
+        let host = report.host.chars().take(HOST_CHARS_MAX).map(|c| if c.is_ascii_graphic() { c } else { '?' }).collect();
+        *self.report.lock() = Some((Report { host, ..report }, Instant::now()));
+    }
+
+    /// The last report. Its rates are zero once it is old.
+    pub fn report(&self) -> Option<Report> {
+        let (report, received) = self.report.lock().clone()?;
+        Some(if received.elapsed() < 3 * REPORT_INTERVAL { report } else { Report { rate: Default::default(), ..report } })
     }
 
     pub(super) fn has_reclaimed(&self) -> bool {
@@ -118,6 +147,7 @@ impl Core {
                 recalls,
                 commands: Commands::default(),
                 caller: OnceLock::new(),
+                report: Mutex::default(),
             };
             session.lease = Some(Arc::new(lease));
             Arc::new(session)

@@ -21,9 +21,13 @@ fn lock(mode: LockMode) -> Lock {
 }
 
 async fn take(client: &Client, mode: LockMode) {
-    let locks = client.meta.locks().unwrap();
-    while locks.change(LockChange::Raise(BUCKET, lock(mode))).await.unwrap() != LockOutcome::Applied {
-        locks.test(LockTest { bucket: BUCKET, lock: lock(mode), wait: true }).await.unwrap();
+    take_on(client, lock(mode).owner.ino, mode).await;
+}
+
+pub async fn take_on(client: &Client, ino: InodeId, mode: LockMode) {
+    let (locks, lock) = (client.meta.locks().unwrap(), Lock::whole_file(LockOwner { ino, ..lock(mode).owner }, mode));
+    while locks.change(LockChange::Raise(BUCKET, lock)).await.unwrap() != LockOutcome::Applied {
+        locks.test(LockTest { bucket: BUCKET, lock, wait: true }).await.unwrap();
     }
 }
 

@@ -1,0 +1,59 @@
+//! The arguments of `holdfast top` and `holdfast admin evict`, and the names of OSDs and sessions.
+
+use super::Of;
+use super::data_dir::DataDir;
+use super::settings::duration;
+use clap::Args;
+use std::time::Duration;
+
+#[derive(Args)]
+#[command(after_help = "Examples:\n  holdfast top ./mnt\n  holdfast top ./data --count 3 > activity.txt\n\nPress q to quit.")]
+pub struct Top {
+    #[command(flatten)]
+    pub data: DataDir,
+    /// The time between updates, from 500ms to 1h
+    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = interval)]
+    pub interval: Duration,
+    /// Exit after this many updates
+    #[arg(long, short = 'n', value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    pub count: Option<u64>,
+    /// Print one update after another, as when the output is not a terminal
+    #[arg(long)]
+    pub plain: bool,
+}
+
+#[derive(Args)]
+#[command(after_help = "Example:\n  holdfast admin evict session.7 --data ./data")]
+pub struct Evict {
+    /// A session from `holdfast admin clients`, as 7 or session.7
+    #[arg(value_parser = |text: &str| numbered::<u64>("session", text))]
+    pub session: u64,
+    /// Release its locks and delegations before its lease ends. Use this only if its process is stopped or its machine is down
+    #[arg(long)]
+    pub now: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub yes: bool,
+    /// Print JSON. Needs --yes
+    #[arg(long)]
+    pub json: bool,
+    #[command(flatten)]
+    pub of: Of,
+}
+
+fn interval(text: &str) -> Result<Duration, String> {
+    Some(duration(text)?)
+        .filter(|interval| (500..=3_600_000).contains(&interval.as_millis()))
+        .ok_or_else(|| "choose from 500ms to 1h".into())
+}
+
+pub fn osd_number(text: &str) -> Result<u16, String> {
+    numbered("osd", text)
+}
+
+/// A number, alone or as `status` prints it.
+fn numbered<T: std::str::FromStr>(kind: &str, text: &str) -> Result<T, String> {
+    let text = text.trim().to_ascii_lowercase();
+    let number = text.strip_prefix(kind).map_or(&*text, |rest| rest.strip_prefix('.').unwrap_or(rest));
+    number.parse().map_err(|_| format!("write a number, as in 4 or {kind}.4"))
+}

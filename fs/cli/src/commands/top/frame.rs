@@ -1,0 +1,132 @@
+//! One update of `holdfast top`, as text.
+
+use super::names;
+use crate::commands::sessions::{host, rate};
+use crate::commands::status::{human, text};
+use crate::table::{printable, render};
+use holdfast_fs_daemon::admin::activity::{Activity, Bytes, Layer};
+use holdfast_objstore_base::latency::Snapshot;
+use serde_json::Value;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// More files than any screen shows.
+const FILES_MAX: usize = 50;
+
+type Rows = Vec<Vec<String>>;
+
+pub struct Frame {
+    summary: String,
+    /// The busiest of each layer first, then the second busiest, and so on.
+    operations: Vec<(Layer, Vec<String>)>,
+    files: Rows,
+    clients: Rows,
+}
+
+fn duration(us: u64) -> String {
+    match us {
+        0..1_000 => format!("{us} us"),
+        1_000..1_000_000 => format!("{:.1} ms", us as f64 / 1e3),
+        _ => format!("{:.1} s", us as f64 / 1e6),
+    }
+}
+
+fn since(now: Bytes, before: Option<&Bytes>) -> Bytes {
+    let before = before.copied().unwrap_or_default();
+    Bytes { read: now.read.saturating_sub(before.read), written: now.written.saturating_sub(before.written) }
+}
+
+fn per_second(bytes: u64, seconds: f64) -> String {
+    format!("{}/s", human((bytes as f64 / seconds) as u64))
+}
+
+impl Frame {
+    pub fn new(place: &Path, before: &Activity, now: &Activity, clients: &Value) -> Frame {
+        let seconds = now.at_ms.saturating_sub(before.at_ms).max(1) as f64 / 1000.0;
+        let read = now.cache_read_bytes.saturating_sub(before.cache_read_bytes);
+        let hits = (100 * now.cache_hit_bytes.saturating_sub(before.cache_hit_bytes)).checked_div(read);
+        let hits = hits.map_or("-".into(), |percent| format!("{} %", percent.min(100)));
+        let throughput = now.bytes.iter().map(|(layer, total)| {
+            let moved = since(*total, before.bytes.get(layer));
+            vec![layer.name().into(), per_second(moved.read, seconds), per_second(moved.written, seconds)]
+        });
+        let throughput = render(&["DATA", ">READ", ">WRITTEN"], throughput);
+        Frame {
+            summary: format!(
+                "holdfast top: {}, last {seconds:.1} s, cache hits {hits}\n\n{throughput}",
+                printable(&place.to_string_lossy())
+            ),
+            operations: operations(before, now, seconds),
+            files: files(before, now, seconds),
+            clients: client_rows(clients),
+        }
+    }
+
+    /// With at most `operations` rows of operations, and `others` rows of files and of clients.
+    pub fn render(&self, operations: usize, others: usize) -> String {
+        let mut shown = Vec::from_iter(self.operations.iter().take(operations).cloned());
+        shown.sort_by_key(|(layer, _)| *layer);
+        let head = ["LAYER", "OPERATION", ">OPS/S", ">ERRORS", ">MEAN", ">P50 <=", ">P99 <="];
+        let mut tables = vec![self.summary.clone(), render(&head, shown.into_iter().map(|(_, row)| row))];
+        let file_head = [">READ", ">WRITTEN", "PROGRAM", "FILE"];
+        let client_head = [">READ", ">WRITTEN", ">CALLS/S", "SESSION", "KIND", "HOST", "BUCKET"];
+        for (head, rows) in [(&file_head[..], &self.files), (&client_head[..], &self.clients)] {
+            tables.extend((!rows.is_empty()).then(|| render(head, rows.iter().take(others).cloned())));
+        }
+        tables.join("\n")
+    }
+
+    /// As many rows as fit on a screen of this height.
+    pub fn fit(&self, height: usize) -> String {
+        let mut fitting = (1..=height).rev().map(|rows| self.render(2 * rows, rows));
+        fitting.find(|frame| frame.lines().count() <= height).unwrap_or_else(|| self.render(1, 1))
+    }
+}
+
+fn operations(before: &Activity, now: &Activity, seconds: f64) -> Vec<(Layer, Vec<String>)> {
+    let (mut ranked, none) = (Vec::new(), Snapshot::default());
+    for (layer, all) in &now.operations {
+        let earlier = |op: &String| before.operations.get(layer).and_then(|all| all.get(op)).unwrap_or(&none);
+        let mut recent = Vec::from_iter(all.iter().map(|(op, total)| (op, total.since(earlier(op)))).filter(|(_, new)| new.count() > 0));
+        recent.sort_by_key(|(_, new)| Reverse((new.errors, new.sum_ns)));
+        ranked.extend(recent.into_iter().enumerate().map(|(rank, (op, new))| {
+            let [p50, p99] = [50, 99].map(|percent| new.percentile_us(percent).map_or("> 60 s".into(), duration));
+            let (per_second, mean) = (format!("{:.1}", new.count() as f64 / seconds), duration(new.sum_ns / new.count() / 1000));
+            (rank, *layer, vec![layer.name().into(), op.clone(), per_second, new.errors.to_string(), mean, p50, p99])
+        }));
+    }
+    ranked.sort_by_key(|(rank, layer, _)| (*rank, *layer));
+    ranked.into_iter().map(|(_, layer, row)| (layer, row)).collect()
+}
+
+fn files(before: &Activity, now: &Activity, seconds: f64) -> Rows {
+    let earlier = BTreeMap::from_iter(before.files.iter().map(|file| ((&file.mount, file.handle), file.bytes)));
+    let mut moved: BTreeMap<(&Path, u64), Bytes> = BTreeMap::new();
+    for file in &now.files {
+        let (new, sum) = (since(file.bytes, earlier.get(&(&file.mount, file.handle))), moved.entry((&file.mount, file.inode)).or_default());
+        *sum = Bytes { read: sum.read + new.read, written: sum.written + new.written };
+    }
+    let mut busiest = Vec::from_iter(moved.into_iter().filter(|(_, bytes)| bytes.read + bytes.written > 0));
+    busiest.sort_by_key(|(_, bytes)| Reverse(bytes.read + bytes.written));
+    busiest.truncate(FILES_MAX);
+    let mut names = names::of_open_files(&busiest.iter().map(|(file, _)| *file).collect());
+    let row = |((mount, inode), bytes): ((&Path, u64), Bytes)| {
+        let (program, path) =
+            names.remove(&(mount.into(), inode)).unwrap_or_else(|| ("-".into(), format!("{}: inode {inode}", mount.display())));
+        vec![per_second(bytes.read, seconds), per_second(bytes.written, seconds), program, path]
+    };
+    busiest.into_iter().map(row).collect()
+}
+
+fn client_rows(clients: &Value) -> Rows {
+    let mut clients = Vec::from_iter(clients.as_array().into_iter().flatten());
+    let count = |client: &Value, field: &str| client[field].as_u64().unwrap_or(0);
+    clients
+        .sort_by_key(|c| Reverse((count(c, "read_bytes_per_s").saturating_add(count(c, "written_bytes_per_s")), count(c, "calls_per_s"))));
+    let row = |client: &Value| {
+        let [calls, session, kind, bucket] = ["calls_per_s", "session", "kind", "bucket"].map(|field| text(&client[field]));
+        vec![rate(&client["read_bytes_per_s"]), rate(&client["written_bytes_per_s"]), calls, session, kind, host(client), bucket]
+    };
+    clients.into_iter().map(row).collect()
+}

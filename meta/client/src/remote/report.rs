@@ -1,0 +1,29 @@
+//! Tells the leader what `holdfast admin clients` shows of this session. Nothing else depends on a report.
+
+use super::route::Leader;
+use super::session::{Session, TIMEOUT_MIN};
+use super::wire::{LeaseRequest, REPORT_INTERVAL, Report};
+use crate::Traffic;
+use holdfast_objstore_base::level::FormatLevel;
+use std::convert::Infallible;
+use tokio::time::Instant;
+
+impl Session {
+    /// An idle session reports once to each leader.
+    pub async fn send_reports(&self, leader: &Leader) -> Infallible {
+        let (mut total, mut counted_at) = (self.events.traffic(), Instant::now());
+        let mut report = Report { host: self.host.clone(), rate: Traffic::default() };
+        // The leader has all that it needs to know of an idle session.
+        let mut is_known_idle = report.host.is_empty();
+        loop {
+            let is_idle = report.rate == Traffic::default();
+            if !(is_idle && is_known_idle) && self.level.allows(FormatLevel::V3) {
+                let sent = leader.ask::<()>(&LeaseRequest::Report(self.key(leader), report.clone()), TIMEOUT_MIN).await;
+                is_known_idle = is_idle && sent.is_ok();
+            }
+            tokio::time::sleep(REPORT_INTERVAL).await;
+            let (earlier, now) = (std::mem::replace(&mut total, self.events.traffic()), Instant::now());
+            report.rate = total.rate_since(earlier, now - std::mem::replace(&mut counted_at, now));
+        }
+    }
+}

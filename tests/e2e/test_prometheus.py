@@ -1,0 +1,95 @@
+"""The dashboard and the alert rules under Debian's Prometheus."""
+import json
+import os
+import re
+import shutil
+import sys
+import urllib.parse
+from pathlib import Path
+
+import pytest
+
+from cluster import REPO, run, wait_for
+from s3_access import Authority
+from test_latency import writing
+
+pytestmark = pytest.mark.full
+RULES = REPO / "packaging/alerts.yml"
+DAY = 86400
+# For each alert: the values of its metrics when all is well, and those that differ when it must fire.
+CASES = {
+    "Down": ({"health": 0}, {"health": "_"}),
+    "Failed": ({"health": 1}, {"health": 2}),
+    "Degraded": ({"health": 0}, {"health": 1}),
+    "OsdDown": ({"osd_up": 1}, {"osd_up": 0}),
+    "DataUnreadable": ({"repair_lost_stripes": 0}, {"repair_lost_stripes": 1}),
+    "RepairBlocked": ({"repair_waiting_stripes": 0}, {"repair_waiting_stripes": 1}),
+    "NearlyFull": ({"space_usable_bytes": 100, "space_usable_free_bytes": 11}, {"space_usable_free_bytes": 9}),
+    "NoLeader": ({"cluster_has_leader": 1}, {"cluster_has_leader": 0}),
+    "VoterDown": ({"cluster_voters": 3, "cluster_voters_up": 3}, {"cluster_voters_up": 2}),
+    "ClockSkew": ({"cluster_clock_skew_seconds": 0.5}, {"cluster_clock_skew_seconds": 3}),
+    "BackupOld": ({"meta_backup_timestamp_seconds": 3 * DAY}, {"meta_backup_timestamp_seconds": 0}),
+    "CertificateExpires": ({"s3_certificate_expiry_timestamp_seconds": 12 * DAY}, {"s3_certificate_expiry_timestamp_seconds": 10 * DAY}),
+}
+
+
+def program(name):
+    return shutil.which(name, path=f"{Path(sys.executable).parent}:{os.environ['PATH']}") or pytest.skip(f"needs {name}")
+
+
+def test_each_alert_fires_for_its_fault_and_not_without_it(work):
+    assert re.findall(r"alert: Holdfast(\w+)", RULES.read_text()) == list(CASES)
+    tests = []
+    for alert, (good, bad) in CASES.items():
+        minutes = 4 * 24 * 60 if alert in ("BackupOld", "CertificateExpires") else 60
+        for values, count in [(good, 0), (good | bad, 1)]:
+            series = [{"series": f'holdfast_{name}{{job="a"}}', "values": f"{value}x{minutes // 5}"} for name, value in values.items()]
+            firing = f'count(ALERTS{{alertname="Holdfast{alert}", alertstate="firing"}}) or vector(0)'
+            check = {"expr": firing, "eval_time": f"{minutes}m", "exp_samples": [{"labels": "{}", "value": count}]}
+            tests.append({"name": alert, "interval": "5m", "input_series": series, "promql_expr_test": [check]})
+    Path(work, "tests.yml").write_text(json.dumps({"rule_files": [str(RULES)], "evaluation_interval": "5m", "tests": tests}))
+    run(program("promtool"), "test", "rules", f"{work}/tests.yml")
+
+
+def test_every_query_evaluates_against_a_scraped_cluster(lab):
+    flags = ["--metrics", "0.0.0.0:9400"]
+    a, b, c = lab.cluster(osds=1, code="2+1", options=flags)
+    certificate, key = Authority(lab.work).issue("gateway")
+    c.options += ["--tls-cert", certificate, "--tls-key", key]
+    c.restart()
+    mount, server = lab.mount("x", options=flags), lab.host("prometheus")
+    job = {"job_name": "holdfast", "static_configs": [{"targets": [f"{host.ip}:9400" for host in (a, b, c, mount)]}]}
+    config = {"global": {"scrape_interval": "2s", "evaluation_interval": "2s"}, "rule_files": [str(RULES)], "scrape_configs": [job]}
+    Path(server.dir, "config.yml").write_text(json.dumps(config))
+    server.spawn(program("prometheus"), f"--config.file={server.dir}/config.yml", f"--storage.tsdb.path={server.dir}/data",
+                 f"--web.listen-address={server.ip}:9090")
+    wait_for("Prometheus", lambda: "ready to receive" in server.output)
+
+    def api(path, **query):
+        status, text = server.http(9090, f"/api/v1/{path}?{urllib.parse.urlencode(query)}")
+        assert status == 200, text
+        return json.loads(text)["data"]
+
+    def has_values(query):
+        return any(sample["value"][1] != "NaN" for sample in api("query", query=query)["result"])
+
+    panels = json.loads((REPO / "packaging/dashboard.json").read_text())["panels"]
+    queries = {target["expr"].replace("$job", "holdfast").replace("$__rate_interval", "1m") for p in panels for target in p["targets"]}
+    queries |= {"count(up == 1) == 4", *re.findall(r"holdfast_\w+", RULES.read_text())}
+
+    def all_have_values():
+        a.s3().put_object(Bucket="shared", Key="object", Body=bytes(1 << 20))
+        queries.difference_update(list(filter(has_values, queries)))
+        return not queries
+
+    with writing(mount.path("busy")):
+        wait_for("a value for every query", all_have_values)
+
+    def rules():
+        return {rule["name"]: rule for group in api("rules")["groups"] for rule in group["rules"]}
+
+    assert [rule["health"] for rule in rules().values()] == ["ok"] * len(CASES)
+    a.cli("admin", "meta", "backup", f"{lab.work}/backup")
+    lab.followers()[0].kill()
+    states = {"HoldfastVoterDown": "pending", "HoldfastDegraded": "pending", "HoldfastBackupOld": "inactive"}
+    wait_for("the alerts to follow", lambda: all(rules()[name]["state"] == state for name, state in states.items()))
