@@ -76,3 +76,16 @@ def test_check_prints_the_effective_settings_and_changes_nothing(work):
         assert "would open" in check().stderr
     finally:
         c.destroy()
+
+
+def test_check_leaves_the_mount_of_a_crashed_process_in_place(work):
+    c = Cluster(work, osds=1, s3=False).start()
+    command = [*c.command(), "--check"]
+    try:
+        c.process.kill()
+        c.process.wait(30)
+        assert "would open" in run(*command).stderr
+        assert f" {c.mnt} " in Path("/proc/self/mounts").read_text()
+        assert "cannot use the mount point" in run(HOLDFAST, "up", c.data, "--mount", f"{work}/absent", "--check", check=False).stderr
+    finally:
+        c.kill()

@@ -7,6 +7,8 @@ use holdfast_fs_daemon::settings::secrets::has_token;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+const MEMORY_DEFAULT: &str = "1G";
+
 #[derive(Args)]
 #[command(
     after_help = "Examples:\n  holdfast mount ./data ./scratch --bucket scratch --background\n  holdfast mount a:7400,b:7400,c:7400/shared ./mnt --token-file client.token"
@@ -35,7 +37,7 @@ pub struct Mount {
     #[arg(long, value_name = "FILE", help_heading = "Remote mount")]
     pub token_file: Option<PathBuf>,
     /// Memory for dirty data, read-ahead and caches, at least 64M
-    #[arg(long, value_name = "SIZE", default_value = "1G", value_parser = memory)]
+    #[arg(long, value_name = "SIZE", default_value = MEMORY_DEFAULT, value_parser = memory)]
     #[arg(requires = token_argument(), conflicts_with = "bucket", help_heading = "Remote mount")]
     pub memory: u64,
     /// Serve a status page, /metrics, /healthz and /readyz over plain HTTP, without authentication. A port alone listens on 127.0.0.1
@@ -64,6 +66,10 @@ fn token_argument() -> &'static str {
 }
 
 impl Mount {
+    fn has_remote_flags(&self) -> bool {
+        self.metrics.is_some() || self.log_file.is_some() || self.outage_timeout.is_some() || memory(MEMORY_DEFAULT) != Ok(self.memory)
+    }
+
     /// The nodes and the token file of a remote mount. The token decides, because `a/b` can also be a directory.
     pub fn remote(&self) -> Result<Option<(Source, Option<PathBuf>)>, String> {
         match (&self.token_file, source(&self.source)) {
@@ -73,7 +79,7 @@ impl Mount {
             (None, Ok(_)) if !Path::new(&self.source).exists() => {
                 Err(format!("{} is not a directory, and a remote mount needs --token-file", self.source))
             }
-            (None, _) if self.metrics.is_some() || self.log_file.is_some() || self.outage_timeout.is_some() => {
+            (None, _) if self.has_remote_flags() => {
                 Err(format!("{} is a data directory, which takes no flags of a remote mount", self.source))
             }
             (None, _) => Ok(None),

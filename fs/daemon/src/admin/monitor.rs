@@ -8,16 +8,19 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use serde_json::Value;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, Semaphore};
+use tokio::time::Instant;
 
 const CONNECTIONS_MAX: usize = 128;
 /// A connection carries one request and is closed after this long.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(15);
+const STATUS_LIFETIME: Duration = Duration::from_secs(1);
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 const PLAIN: &str = "text/plain; charset=utf-8";
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -32,6 +35,8 @@ pub struct Monitor {
     /// Unset while the storage is being opened.
     control: OnceLock<Arc<dyn Control>>,
     serving: AtomicBool,
+    /// The page's last status. All viewers share it, because each new one is a call to every node.
+    status: Mutex<Option<(Instant, Value)>>,
 }
 
 impl Monitor {
@@ -100,6 +105,16 @@ impl Monitor {
         connection.await
     }
 
+    async fn recent_status(&self, control: &dyn Control) -> Value {
+        let mut last = self.status.lock().await;
+        if let Some((_, status)) = last.as_ref().filter(|(at, _)| at.elapsed() < STATUS_LIFETIME) {
+            return status.clone();
+        }
+        let status = control.status().await;
+        *last = Some((Instant::now(), status.clone()));
+        status
+    }
+
     async fn answer(&self, method: &Method, path: &str) -> (StatusCode, String) {
         let problem = match (path, self.control.get()) {
             _ if ![Method::GET, Method::HEAD].contains(method) => return (StatusCode::METHOD_NOT_ALLOWED, "use GET\n".into()),
@@ -107,7 +122,7 @@ impl Monitor {
             ("/status.js", _) => return (StatusCode::OK, page::SCRIPT.into()),
             ("/status.css", _) => return (StatusCode::OK, page::STYLE.into()),
             ("/status.json", Some(control)) => {
-                return (StatusCode::OK, page::document(&control.status().await, control.activity()).to_string());
+                return (StatusCode::OK, page::document(&self.recent_status(&**control).await, control.activity()).to_string());
             }
             ("/metrics", Some(control)) => return (StatusCode::OK, control.metrics().await),
             ("/healthz", control) => control.and_then(|control| control.failure()),

@@ -39,6 +39,12 @@ pub fn stopped(data: &Path, disk: &RealDisk) -> anyhow::Result<(Layout, Vec<lock
             layout::examine(disk, &dirs, None, None, 0)?
         }
     };
+    if let Some(owner) = std::fs::metadata(data.join(layout::FILE)).ok().map(|file| file.uid()).filter(|uid| *uid != crate::owner().uid) {
+        tracing::warn!(
+            "{} belongs to user {owner}, who cannot open the files that this command writes; run it as that user, or chown them afterwards",
+            data.display()
+        );
+    }
     let mut locks = Vec::new();
     for dir in layout.dirs.iter().filter(|d| layout::is_in_use(disk, d) && !layout.is_foreign(disk, d) && !layout::takes_no_writes(d)) {
         locks.push(lock::take(dir)?);
