@@ -216,7 +216,7 @@ impl Core {
     pub(crate) fn start_orphans(self: &Arc<Self>) {
         self.work.orphans.look_at_all();
         self.spawn_work("orphans", orphans::run(self.clone()));
-        let last_hold = self.state.view(|kv| holdfast_meta_core::snapshot::totals(kv)).map_or(0, |totals| totals.last_hold);
+        let last_hold = self.state.view(holdfast_meta_core::snapshot::totals).map_or(0, |totals| totals.last_hold);
         self.spawn_work("scheduler", retention::schedule(self.clone()));
         self.spawn_work("purger", retention::purge(self.clone(), last_hold));
     }
