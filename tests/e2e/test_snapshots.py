@@ -10,6 +10,7 @@ import threading
 import pytest
 
 from cluster import HOLDFAST, Cluster, run, wait_for
+from etcd_servers import Site, trim
 
 pytestmark = pytest.mark.root
 
@@ -126,7 +127,8 @@ def test_a_flat_bucket_is_read_through_a_mount_and_restored_by_prefix(cluster):
     run(HOLDFAST, "mount", cluster.data, point, "--bucket", "photos", "-o", "snapdir=history", "--background")
     try:
         assert os.listdir(f"{point}/history") == ["s"] and not os.path.exists(f"{point}/.snapshots")
-        files = {name: entry[-1] for name, entry in tree(f"{point}/history/s").items()}
+        root = pathlib.Path(point, "history/s")
+        files = {str(path.relative_to(root)): path.read_bytes() if path.is_file() else None for path in root.rglob("*")}
         assert files == {"2025": None, "2025/a": b"old", "2025/b": b"old", "20250": b"old", "other": b"old"}
     finally:
         run("umount", point)
@@ -160,6 +162,60 @@ def test_a_full_cluster_names_its_snapshots_and_deletes_them(work):
         wait_for("free space", lambda: c.status()["space"]["state"] == "ok")
     finally:
         c.destroy()
+
+
+def test_a_snapshot_has_the_unsynced_writes_of_remote_mounts_and_survives_the_leader(lab):
+    lab.cluster()
+    x, y, leader, follower = lab.mount("x"), lab.mount("y"), lab.leader(), lab.followers()[0]
+    project = make_project(x.path())
+    with open(y.path("project/open"), "wb", buffering=0) as unsynced:
+        unsynced.write(b"before")
+        follower.cli("snapshot", "create", "shared", "s")
+        unsynced.write(b" and after")
+    wanted = tree(x.path(".snapshots/s/project"))
+    assert wanted["open"][-1] == b"before" and wanted["big"][-1] == (project / "big").read_bytes()
+    shutil.rmtree(project)
+    leader.kill()
+    lab.leader()
+    assert tree(y.path(".snapshots/s/project")) == wanted
+    follower.cli("snapshot", "restore", "shared", "s")
+    follower.cli("snapshot", "delete", "shared", "s")
+    assert tree(project) == wanted and not os.path.exists(y.path(".snapshots/s"))
+    follower.cli("admin", "meta", "check")
+
+
+@pytest.mark.full
+def test_a_snapshot_lives_in_etcd_and_an_s3_store(work):
+    with Site(work) as site:
+        site.start_etcd()
+        site.start_store()
+        c = site.process().start()
+        project = make_project(c.path())
+        snapshot(c, "create", "home", "s")
+        wanted = tree(project)
+        shutil.rmtree(project)
+        c.sync()
+        trim(c)
+        c.kill()
+        shutil.rmtree(f"{c.data}/meta")
+        c.start()
+        assert tree(c.path(".snapshots/s/project")) == wanted
+        snapshot(c, "restore", "home", "s")
+        snapshot(c, "delete", "home", "s")
+        assert tree(project) == wanted
+        run(HOLDFAST, "admin", "meta", "check", "--data", c.data)
+
+
+def test_a_restore_keeps_locked_versions(cluster):
+    s3, key = cluster.s3(), {"Bucket": "vault", "Key": "file"}
+    s3.create_bucket(Bucket="vault", ObjectLockEnabledForBucket=True)
+    s3.put_object(**key, Body=b"old")
+    snapshot(cluster, "create", "vault", "s")
+    locked = [(name, s3.put_object(Bucket="vault", Key=name, Body=b"new", ObjectLockLegalHoldStatus="ON")) for name in ["file", "later"]]
+    snapshot(cluster, "restore", "vault", "s")
+    assert s3.get_object(**key)["Body"].read() == b"old" and s3.list_objects_v2(Bucket="vault")["KeyCount"] == 1
+    assert all(s3.get_object(Bucket="vault", Key=name, VersionId=put["VersionId"])["Body"].read() == b"new" for name, put in locked)
+    run(HOLDFAST, "admin", "meta", "check", "--data", cluster.data)
 
 
 def test_restic_backs_up_a_snapshot_while_the_bucket_changes(cluster):

@@ -45,12 +45,12 @@ def measure(work: Path, args: argparse.Namespace) -> Report:
     def untar(cluster: Holdfast) -> float:
         start, rounds = time.monotonic(), 0
         while time.monotonic() < start + args.seconds:
-            run("tar", "-xf", archive, f"--one-top-level={rounds}", "-C", cluster.path())
+            run("tar", "-xf", archive, f"--one-top-level=round{rounds}", "-C", cluster.path())
             rounds += 1
         return rounds * ARCHIVE_FILES / (time.monotonic() - start)
 
     def overwrite(*options: str) -> Callable[[Holdfast], float]:
-        timed = ["--time_based", f"--runtime={args.seconds}", "--ioengine=libaio", "--iodepth=16"]
+        timed = ["--time_based", f"--runtime={args.seconds}", "--iodepth=16"]
         return lambda cluster: float(fio(cluster.path("file"), args.mib << 20, *timed, *options)["iops"])
 
     workloads = {"seq-write": overwrite("--rw=write", "--bs=1M"), "rand-write": overwrite("--rw=randwrite", "--bs=4k"), "untar": untar}
