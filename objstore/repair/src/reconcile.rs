@@ -149,7 +149,10 @@ impl Reconciler {
             self.unconfirmed.lock().retain(|id, _| there.iter().any(|osd| osd.osd() == *id));
             let serving: Vec<_> = there.into_iter().filter(|o| o.failure().is_none()).collect();
             let (mut whole, mut current) = (true, BTreeSet::new());
-            for (osd, result) in self.catch_up(&serving, &mut done).await {
+            let results = self.catch_up(&serving, &mut done).await;
+            // A removed OSD closes its device only when nothing refers to it.
+            drop(serving);
+            for (osd, result) in results {
                 match result {
                     Ok(_) => current.extend([osd]),
                     Err(_) if self.ranges.is_over() => return tracing::debug!("reconcile was cut short"),
