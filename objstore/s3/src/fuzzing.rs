@@ -274,6 +274,7 @@ fn version_input(bytes: &[u8]) {
     if let Some(retention) = lock::parse_headers(&headers).ok().and_then(|lock| lock.retention) {
         assert!(retention.until_ms < 0 || lock::retention(retention.mode, lock::until(&retention)).until_ms <= retention.until_ms);
     }
+    assert!(lock::check_elements(bytes).is_ok() || bytes.contains(&b'<'));
     if let Ok(compiled) = lifecycle::check_text(bytes).and_then(|()| lifecycle::parse(bytes)).and_then(lifecycle::compile) {
         assert!(lifecycle::parse(&compiled.document).is_ok_and(|stored| stored.rules.len() >= compiled.rules.len()));
     }

@@ -48,7 +48,12 @@ fn wrong_state<T>(why: &str) -> Done<T> {
 }
 
 pub(crate) fn change(tx: &mut Tx, ctx: Ctx, bucket: BucketId, change: &ProtectionChange) -> Done<Reply> {
-    if bucket::by_id(tx, bucket)?.shape == Shape::Tree && *change != ProtectionChange::Lifecycle(None) {
+    let record = bucket::by_id(tx, bucket)?;
+    // The service keeps its own data in buckets with such names.
+    if record.name.starts_with(b".") {
+        return Err(MetaError::NoSuchBucket.into());
+    }
+    if record.shape == Shape::Tree && *change != ProtectionChange::Lifecycle(None) {
         return wrong_state("versioning, object lock and lifecycle rules need a flat bucket; protect a tree bucket with snapshots");
     }
     let mut settings = Settings::of(tx, bucket)?;

@@ -142,6 +142,9 @@ impl Frontend {
                 if query.get("lifecycle").is_some() {
                     crate::lifecycle::check_text(&document)?;
                 }
+                if query.get("retention").or(query.get("object-lock")).is_some() {
+                    crate::lock::check_elements(&document)?;
+                }
                 (document.into(), charge)
             }
         };

@@ -63,6 +63,8 @@ async fn execute(core: Arc<Core>, session: Arc<Session>, number: Number, command
     match core.view_applied(|kv| stored_reply(kv, session.id, number.seq).map(Ok))? {
         Some(Reply::Error(error)) => Err(error),
         Some(reply) => Ok(reply),
+        // Only the leader's own worker runs lifecycle rules, because the command says how long a day is.
+        None if matches!(command, Command::Expire(_)) => Err(MetaError::NotPermitted),
         None => core.submit(session, command, Some(number)).await,
     }
 }
