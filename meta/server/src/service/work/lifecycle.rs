@@ -69,9 +69,14 @@ pub(super) async fn run(core: Arc<Core>) {
         let changed = core.work.lifecycle.changed.notified();
         let wait = async {
             match pause {
-                Some(pause) => _ = tokio::time::timeout(pause, changed).await,
+                Some(Duration::ZERO) => return,
+                Some(pause) => {
+                    let Ok(()) = tokio::time::timeout(pause, changed).await else { return };
+                }
                 None => changed.await,
             }
+            // As on AWS, new rules do not act at once. That leaves a moment to take back a wrong one.
+            tokio::time::sleep(POLL.min(core.config.lifecycle_day / 10)).await;
         };
         if !core.work.unless_stopped(wait).await {
             return;
