@@ -12,6 +12,8 @@ pub const STYLE: &str = include_str!("page/status.css");
 pub const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:";
 
 const HIDDEN: &str = "[path]";
+/// The fields of the status whose text may start with a path without being one.
+const SENTENCES: [&str; 7] = ["reasons", "warnings", "warning", "notes", "why", "last_error", "rebuilt"];
 
 fn pick(object: &Value, fields: &[&str]) -> Value {
     fields.iter().map(|field| (*field, object[field].clone())).collect()
@@ -29,7 +31,9 @@ fn known_paths(status: &Value) -> Vec<&str> {
                 paths.extend(text.match_indices('/').map(|(at, _)| &text[..at]).chain([&**text]))
             }
             Value::Array(all) => all.iter().for_each(|item| collect(item, paths)),
-            Value::Object(all) => all.values().for_each(|item| collect(item, paths)),
+            Value::Object(all) => {
+                all.iter().filter(|(key, _)| !SENTENCES.contains(&key.as_str())).for_each(|(_, item)| collect(item, paths))
+            }
             _ => {}
         }
     }
