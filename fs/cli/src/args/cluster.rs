@@ -95,7 +95,9 @@ pub enum Cluster {
     Token(Token),
     /// Change cluster-wide settings
     #[command(after_help = "Example:\n  holdfast cluster set --code 4+2 --data ./data")]
-    #[command(override_usage = "holdfast cluster set [--code <K+M>] [--rebuild-after <DURATION>] [--repair-share <PERCENT>] <DIR>")]
+    #[command(
+        override_usage = "holdfast cluster set [--code <K+M>] [--rebuild-after <DURATION>]\n           [--repair-share <PERCENT>] <DIR>"
+    )]
     #[command(group = ArgGroup::new("setting").required(true).multiple(true))]
     Set {
         /// The erasure code of new buckets. `holdfast fs set` changes that of an existing bucket
