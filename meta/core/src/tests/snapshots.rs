@@ -99,7 +99,7 @@ fn a_snapshot_costs_the_same_rows_with_twenty_times_as_many_files() {
 }
 
 #[test]
-#[ignore = "creates a million files"]
+#[ignore = "full: creates a million files"]
 fn a_snapshot_costs_the_same_rows_with_a_million_files() {
     let costs = rows_written_by_a_snapshot(&[1_000, 1_000_000]);
     assert_eq!(costs[0], costs[1]);
