@@ -118,7 +118,7 @@ impl Repair {
     /// Begins work in the current runtime, with a walk over everything.
     pub fn start(&self) {
         let members = self.shared.members();
-        self.shared.follow_share();
+        self.shared.reload_share();
         self.shared.look_at_lost();
         self.look_at_all();
         self.spawn("repair", self.shared.clone().work());
@@ -171,8 +171,8 @@ impl Repair {
     }
 
     /// Applies a new choice of [`Records::repair_share`] at once.
-    pub fn follow_share(&self) {
-        self.shared.follow_share();
+    pub fn reload_share(&self) {
+        self.shared.reload_share();
     }
 
     /// Begins a scrub now. Another that runs ends first when it is deep and this one is not, else it is replaced.
@@ -352,7 +352,7 @@ impl Shared {
                 () = tokio::time::sleep_until(look) => {
                     look = Instant::now() + self.config.missing_every;
                     taken_max = TAKEN_MIN + TAKEN_PER_OSD * self.objects.standing().len();
-                    self.follow_share();
+                    self.reload_share();
                     if let Err(why) = self.queue_missing() {
                         self.note_error("repair", &why);
                         tracing::debug!("stripes with missing shards are looked up later: {why}");
@@ -365,7 +365,7 @@ impl Shared {
         }
     }
 
-    fn follow_share(&self) {
+    fn reload_share(&self) {
         if let Ok(chosen) = self.records.repair_share() {
             let share = chosen.map_or(self.config.share, |percent| f64::from(percent) / 100.0).clamp(0.01, 1.0);
             self.pace.set_share(share);

@@ -36,7 +36,7 @@ impl Setting {
             Setting::BucketCode { bucket, code, confirmed } => (bucket, code, confirmed),
             Setting::RepairShare(percent) => {
                 propose(&service, Command::SetRepairShare(percent)).await?;
-                repair.follow_share();
+                repair.reload_share();
                 return Ok(format!("repair takes {percent} % of the time of a device that clients saturate").into());
             }
         };
