@@ -12,6 +12,7 @@ use holdfast_meta_server::image::{Export, Unreadable};
 use holdfast_meta_server::superblock;
 use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_proto::meta::HoldChange;
+use holdfast_objstore_repair::Repair;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -31,6 +32,8 @@ const PIECE_BYTES_MAX: usize = 4 << 20;
 const UNREADABLE_MAX: usize = 10_000;
 /// After this time, `confirm` replies and its snapshot continues in the background.
 const CONFIRM_SNAPSHOT_WAIT: std::time::Duration = std::time::Duration::from_secs(10);
+/// How long a confirmation waits for repair to look at the corrected stripes again.
+const CONFIRM_REPAIR_WAIT: Duration = Duration::from_secs(5);
 
 /// The backup being made.
 #[derive(Default)]
@@ -206,10 +209,28 @@ async fn upgrade(node: &LocalNode) -> Answer {
     Ok((json!({ "previous_format_level": previous.0, "format_level": node.storage.layout.level.get().0 }), Vec::new()))
 }
 
+/// Repair counts a stripe as lost if it looked before the record was corrected. Jobs that began with an old record end first.
+async fn retry_lost_stripes(repair: &Repair) {
+    let drained = async || {
+        while repair.progress().queued > 0 {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    drained().await;
+    repair.look_at_all();
+    drained().await;
+}
+
 async fn confirm(node: &LocalNode, force: bool) -> Answer {
     if node.storage.unconfirmed.load(std::sync::atomic::Ordering::Acquire) {
         let leading = node.mode.leading()?;
-        let located = node.data.spawn(async move { locate_shards(&leading.service, &leading.objects).await });
+        let located = node.data.spawn(async move {
+            let located = locate_shards(&leading.service, &leading.objects).await;
+            if tokio::time::timeout(CONFIRM_REPAIR_WAIT, retry_lost_stripes(&leading.repair)).await.is_err() {
+                leading.repair.look_at_all();
+            }
+            located
+        });
         let located = located.await.map_err(|e| format!("the data thread ended: {e}"))?;
         let in_doubt = located.map_err(|e| format!("nothing was confirmed: {e}"))?.in_doubt;
         if in_doubt > 0 && !force {
