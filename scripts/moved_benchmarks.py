@@ -1,9 +1,11 @@
 """Importing this replaces a benchmark script of release 1b00535 with the job that succeeded it."""
 
 import argparse
+import json
 import os
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 REPO = Path(__file__).resolve().parents[1]
@@ -36,8 +38,14 @@ if script == "cost-per-operation" or (script == "write-path" and "volume" in arg
         jobs = ["--job=first-write", "--job=randwrite-qd1", "--job=randwrite-qd32"]
         os.execv(binary, [binary, "bench", "ceiling", args.directory, *flags, *jobs])
     parser.add_argument("--codes", default="1+0,4+2")
+    parser.add_argument("--operations", help="has no effect: `holdfast bench` runs each job for a fixed time")
+    parser.add_argument("--json", type=Path, help="write a list with the results of each code to this file")
     args = parser.parse_args(arguments)
-    compare = [binary, "bench", "compare", binary, binary, "--counters-only", f"--dir={args.directory}"]
-    sys.exit(max(subprocess.call([*compare, f"--code={code}"]) for code in args.codes.split(",")))
+    with tempfile.TemporaryDirectory() as out:
+        compare = [binary, "bench", "compare", binary, binary, "--counters-only", f"--dir={args.directory}"]
+        status = max(subprocess.call([*compare, f"--code={code}", f"--out={out}/{code}"]) for code in args.codes.split(","))
+        if args.json:
+            args.json.write_text(json.dumps([json.loads(path.read_text()) for path in sorted(Path(out).glob("*/results.json"))]))
+    sys.exit(status)
 python = str(venv) if (venv := REPO / ".venv/bin/python").exists() else sys.executable
 os.execv(python, [python, str(REPO / "bench/harness/jobs"), *JOBS[script].split(), *arguments])
