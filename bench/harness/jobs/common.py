@@ -1,10 +1,12 @@
 """What the jobs share: a cluster in one process, fio, and the types of flags."""
 
 import argparse
+import contextlib
 import json
 import os
 import re
-from collections.abc import Callable
+import signal
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Self
 
@@ -59,6 +61,16 @@ def settle(node: Any) -> None:
         return not (debt["cleaning_bytes"] or debt["deleting"] or metadata["packs"]["staged_bytes"] or metadata["orphans_queued"])
 
     wait_for("background work to end", settled, LIMIT_SECONDS)
+
+
+@contextlib.contextmanager
+def paused(cluster: Cluster) -> Iterator[None]:
+    """Stops the process during the block, so that its background work does not slow another cluster."""
+    cluster.process.send_signal(signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        cluster.process.send_signal(signal.SIGCONT)
 
 
 def counter(node: Any, name: str) -> float:
