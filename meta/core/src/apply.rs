@@ -43,6 +43,7 @@ pub fn apply_with(kv: &mut dyn Kv, index: u64, now: TimeNs, request: &Request) -
     }
     let (reply, mut tx) = match &request.command {
         Command::Batch(steps) if request.session != NOBODY => crate::batch::apply(kv, ctx, steps)?,
+        Command::ReapOrphans { inos, chunks_max } if request.session == SERVICE_SESSION => crate::batch::reap(kv, ctx, inos, *chunks_max)?,
         command => attempt(kv, ctx, command)?,
     };
     if request.session != NOBODY {
@@ -98,7 +99,7 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         _ => {}
     }
     match command {
-        C::OpenSession { .. } | C::OpenLeasedSession { .. } | C::Batch(_) => Err(MetaError::NotPermitted.into()),
+        C::OpenSession { .. } | C::OpenLeasedSession { .. } | C::Batch(_) | C::ReapOrphans { .. } => Err(MetaError::NotPermitted.into()),
         C::CloseSession => session::end(tx, ctx.session),
         C::Evict { session } => session::end(tx, *session),
         C::GrantStripes { count } => Ok(Reply::Stripes(ids::grant_stripes(tx, ctx.session, ctx.now, *count)?)),

@@ -10,7 +10,7 @@ pub use row::{Answer, Ask, Asker, Hold, Row, Using};
 
 use holdfast_objstore_proto::meta::{MetaError, MetaResult, SnapshotTag, Step};
 use holdfast_objstore_proto::{InodeId, SessionId};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 /// The stamp of the delegation on an inode that a batch creates. It is fixed, because the mount uses it before the batch is sent.
 pub const CREATOR_STAMP: u64 = 1;
@@ -31,8 +31,8 @@ pub struct Limits {
 impl Limits {
     /// Grants at once, however much memory there is.
     pub const GRANTS_MAX: usize = 1 << 22;
-    /// Memory one hold takes, about: its row, and its share of a table at its fullest.
-    pub const GRANT_BYTES: usize = 2 * size_of::<(InodeId, Row)>();
+    /// Memory one hold takes, about: its row, its entry in the session's index, and its share of both tables at their fullest.
+    pub const GRANT_BYTES: usize = 2 * (size_of::<(InodeId, Row)>() + size_of::<InodeId>());
 }
 
 impl Default for Limits {
@@ -56,7 +56,7 @@ const PAST_MAX: usize = 4096;
 pub struct Table {
     rows: HashMap<InodeId, Row>,
     past: HashMap<InodeId, Past>,
-    held: HashMap<SessionId, usize>,
+    held: HashMap<SessionId, HashSet<InodeId>>,
     held_all: usize,
     stamp: u64,
     limits: Limits,
@@ -84,7 +84,7 @@ impl Table {
     }
 
     pub fn held_by(&self, session: SessionId) -> usize {
-        self.held.get(&session).copied().unwrap_or(0)
+        self.held.get(&session).map_or(0, HashSet::len)
     }
 
     /// Whether another session holds the inode in a way that a read must know of.
@@ -105,7 +105,10 @@ impl Table {
     pub fn ask(&mut self, ino: InodeId, asker: Asker, ask: Ask, now_ns: u64) -> Answer {
         // The list of snapshots changes without a recall.
         let is_list = matches!(SnapshotTag::of_inode(ino), Some((SnapshotTag::LIST, _)));
-        let new_stamp = (!is_list && !self.is_full() && !self.held_down(ino, now_ns)).then_some(self.stamp + 1);
+        // Lookups and listings leave the last eighth to open files and writers. A walk of a large tree must not make creates synchronous.
+        let reserve = if matches!(ask, Ask::Look | Ask::Glimpse) { self.limits.grants_max / 8 } else { 0 };
+        let has_room = self.held_all + reserve < self.limits.grants_max;
+        let new_stamp = (!is_list && has_room && !self.held_down(ino, now_ns)).then_some(self.stamp + 1);
         let answer = self.change_hold(ino, asker.session, |row| row.ask(asker, ask, new_stamp));
         match answer {
             Answer::Granted { stamp } => self.stamp = self.stamp.max(stamp),
@@ -166,7 +169,8 @@ impl Table {
 
     /// The session is over. Returns what it held, in order.
     pub fn end_session(&mut self, session: SessionId) -> Vec<InodeId> {
-        let inos = self.inodes(|_, row| row.hold(session).is_some());
+        let mut inos: Vec<InodeId> = self.held.get(&session).into_iter().flatten().copied().collect();
+        inos.sort_unstable();
         inos.iter().for_each(|ino| self.release(*ino, session));
         inos
     }
@@ -176,10 +180,12 @@ impl Table {
         let (before, result, after) = self.change(ino, |row| (row.holds.len(), change(row), row.holds.len()));
         if before != after {
             self.held_all = self.held_all + after - before;
-            match self.held_by(session) + after - before {
-                0 => self.held.remove(&session),
-                held => self.held.insert(session, held),
-            };
+            let held = self.held.entry(session).or_default();
+            if after > before {
+                held.insert(ino);
+            } else if held.remove(&ino) && held.is_empty() {
+                self.held.remove(&session);
+            }
         }
         result
     }

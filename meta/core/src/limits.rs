@@ -59,6 +59,8 @@ pub(crate) const RANGE_CHUNKS_MAX: u32 = 256;
 pub(crate) const RANGE_EXTENTS_MAX: usize = 4096;
 /// Chunks one ReapOrphan may free.
 pub const REAP_CHUNKS_MAX: u32 = 4096;
+/// Orphans of one ReapOrphans.
+pub const REAP_ORPHANS_MAX: usize = 128;
 /// Names one page of a listing looks at, beyond what it returns.
 pub(crate) const LIST_VISITS_MAX: usize = 20_000;
 /// Snapshots of a cluster.

@@ -137,6 +137,7 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
         | C::PutPart { .. }
         | C::AbortUpload { .. }
         | C::ReapOrphan { .. }
+        | C::ReapOrphans { .. }
         | C::ForgetStripes { .. }
         | C::DiscardStripes { .. }
         | C::SwapStripe { .. }

@@ -83,7 +83,7 @@ pub trait StateMachine: Send + Sync + 'static {
     }
     /// Begins a durable checkpoint of all that is applied now and returns its index when it is stable. In the background of whoever awaits it.
     fn checkpoint(&self) -> BoxFuture<'_, Result<u64>>;
-    /// Captures an image of everything applied so far, including the bytes that `hold` protects.
+    /// Captures an image of at least everything applied so far, including the bytes that `hold` protects.
     fn export(self: Arc<Self>) -> BoxFuture<'static, Result<Box<dyn ImageSource>>> {
         Box::pin(async { Err(Error::Refused("this database cannot be exported".into())) })
     }
@@ -101,6 +101,8 @@ pub trait StateMachine: Send + Sync + 'static {
 pub trait ImageSource: Send {
     /// The next chunk, of at most a few MiB, or `None` after the last.
     fn next(&mut self) -> BoxFuture<'_, Result<Option<Bytes>>>;
+    /// The index of the last command in the image. It is known at the latest after the last chunk.
+    fn applied(&self) -> Option<u64>;
 }
 
 /// Receives the chunks of an [`ImageSource`], in order.

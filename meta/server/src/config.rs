@@ -49,6 +49,8 @@ pub struct Config {
     pub lead_timeout: Duration,
     /// Snapshots are made in the pool. `None`: one device keeps everything.
     pub snapshots: Option<Snapshots>,
+    /// Stripes in one object of such a snapshot. Below format level 3, an image must fit into one object.
+    pub snapshot_stripes_max: usize,
     /// The state has copies on other devices, which take over when its own fails. `None`: one device keeps everything.
     pub copies: Option<Copies>,
     /// Replaces the embedded Raft log.
@@ -102,6 +104,7 @@ impl Default for Config {
             ballast_bytes: 0,
             lead_timeout: Duration::from_secs(60),
             snapshots: None,
+            snapshot_stripes_max: 3200,
             copies: None,
             external: None,
             cluster: ClusterId::default(),

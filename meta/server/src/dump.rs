@@ -11,6 +11,7 @@ use holdfast_meta_core::dump::describe;
 use holdfast_meta_log::raft;
 use holdfast_objstore_base::disk::{Disk, Open};
 use holdfast_objstore_base::dump::{Line, Sink, hex};
+use holdfast_objstore_proto::StripeId;
 use holdfast_objstore_proto::meta::Request;
 use std::io;
 use std::ops::Bound;
@@ -57,7 +58,8 @@ pub fn dump_superblock(disk: &dyn Disk, dir: &Path, sink: &mut Sink<'_>) -> io::
 /// Tells of the root of a snapshot, if there is one at `path`.
 pub fn dump_root(disk: &dyn Disk, path: &Path, sink: &mut Sink<'_>) -> io::Result<()> {
     let line = Line::new("snapshot-root", path).at(0);
-    let stripes = |p: &Piece| p.stripes.iter().map(|(id, len)| format!("{id} ({len})")).collect::<Vec<_>>().join(" ");
+    let stripe = |&(id, len): &(StripeId, u32)| if len == Piece::UNRECORDED { id.to_string() } else { format!("{id} ({len})") };
+    let stripes = |p: &Piece| p.stripes.iter().map(stripe).collect::<Vec<_>>().join(" ");
     let pieces = |r: &Root| r.pieces.iter().map(|p| format!("up to {}: {}", p.applied, stripes(p))).collect::<Vec<_>>();
     match disk.read_small(path) {
         Ok(None) => Ok(()),

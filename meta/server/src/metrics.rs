@@ -46,6 +46,8 @@ pub struct Metrics {
     pub overlay_bytes: Gauge,
     /// Deleted rows that scans of the state walked over because a checkpoint has not dropped them yet.
     pub hidden_rows: Counter,
+    /// Requests that waited for uncached pages of the database.
+    pub cold_reads: Counter,
     /// Orphans freed.
     pub orphans_reaped: Counter,
     /// Object versions and uploads that lifecycle rules expired.
@@ -113,6 +115,7 @@ impl Metrics {
         r.register("checkpoint_us", "microseconds that checkpoints took, including pauses", self.checkpoint_us.clone());
         r.register("overlay_bytes", "memory of the changes since the last checkpoint", self.overlay_bytes.clone());
         r.register("hidden_rows", "deleted rows that scans walked over", self.hidden_rows.clone());
+        r.register("cold_reads", "requests that waited for uncached database pages", self.cold_reads.clone());
         r.register("orphans_reaped", "orphans freed", self.orphans_reaped.clone());
         r.register("lifecycle_expired", "object versions and uploads that lifecycle rules expired", self.lifecycle_expired.clone());
         r.register(

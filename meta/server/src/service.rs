@@ -5,6 +5,7 @@
 //! What it leaves out: what commands mean (`meta/core`), their order (`meta/log`).
 
 mod class;
+mod cold;
 mod connect;
 mod core;
 mod evict;

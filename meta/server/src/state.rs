@@ -7,8 +7,10 @@
 
 mod backend;
 mod coalesce;
+mod cold;
 mod cover;
 mod dump;
+mod feed;
 mod fold;
 mod gaps;
 mod guarded;
@@ -24,8 +26,10 @@ mod transfer;
 mod watches;
 
 pub(crate) use backend::mark_plain_thread;
+pub(crate) use cold::{LOADS_MAX, Unlocked};
 pub(crate) use cover::{Change, Cover};
 pub(crate) use dump::{Item, dump_rows};
+pub(crate) use feed::{Checkpoint, Feed, Overrun};
 pub(crate) use layers::Layers;
 #[cfg(feature = "fuzzing")]
 pub(crate) use machine::encode_reply;
@@ -50,7 +54,7 @@ use parking_lot::RwLock;
 use staging::STRIPE_BYTES;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 use watches::Watches;
 
@@ -132,6 +136,8 @@ pub(crate) struct State {
     folded: Notify,
     /// Held while an image is captured or installed.
     replacing: tokio::sync::Mutex<()>,
+    /// One permit for each load of cold pages.
+    loads: Arc<Semaphore>,
     level: OnceLock<CurrentLevel>,
     config: StateConfig,
     metrics: Metrics,
@@ -184,6 +190,7 @@ impl State {
             cover: Cover::default(),
             folded: Notify::new(),
             replacing: Default::default(),
+            loads: Arc::new(Semaphore::new(LOADS_MAX)),
             level: OnceLock::new(),
             config,
             metrics,
@@ -198,6 +205,9 @@ impl State {
             self.check()?;
             read(&layers)
         };
+        if cold::missed() {
+            return Err(StateError("a page is not cached".into()));
+        }
         result.inspect_err(|e| self.fail(e))
     }
 
@@ -298,9 +308,11 @@ impl State {
         self.cover.folding(&job.overlay, job.mark.applied);
         on.begin();
         store.fold(&job.overlay, &job.mark, |took| on.between_pieces(store.pace(), took)).await?;
-        let snapshot = store.snapshot()?;
+        let snapshot = store.snapshot()?.map(Arc::new);
         let old = {
             let mut layers = self.layers.write();
+            layers.feeds.retain(|feed| feed.push(&job, &snapshot, self.config.overlay_bytes_max));
+            layers.durable_mark = job.mark.clone();
             let old = (std::mem::replace(&mut layers.durable, snapshot), layers.sealed.take());
             self.count(&layers);
             old
@@ -344,6 +356,11 @@ impl State {
     /// The newest durable commit as it is; `None` before the first. Blocks for a moment.
     pub(crate) fn newest_image(&self) -> Result<Option<(Mark, Snapshot)>, StateError> {
         self.store.as_ref().map_or(Ok(None), Store::image)
+    }
+
+    /// The length of the database file, if it is known. An image is never larger.
+    pub(crate) fn file_bytes(&self) -> Option<u64> {
+        self.store.as_ref()?.file_bytes()
     }
 
     /// How long its device has not answered a write or a flush.
@@ -400,6 +417,7 @@ impl State {
     /// Checkpoints and ends the fold worker. Later batches fail. The file is let go of with the last reference the caller has.
     pub(crate) async fn close(&self) -> Result<(), StateError> {
         self.hurry();
+        self.end_loads().await;
         self.checkpoint().await?;
         if let Some(folder) = &self.folder {
             folder.end().await;

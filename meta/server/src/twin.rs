@@ -105,8 +105,8 @@ fn no_thread(path: &Path, e: &std::io::Error) -> DiskError {
 
 impl Side {
     fn new(dir: PathBuf, file: Arc<dyn File>, ballast: Arc<Ballast>) -> Result<Arc<Side>> {
-        let lane = || Lane::new().map_err(|e| no_thread(&dir, &e));
-        let (reads, writes) = (lane()?, lane()?);
+        let lane = |threads| Lane::with_threads(threads).map_err(|e| no_thread(&dir, &e));
+        let (reads, writes) = (lane(crate::state::LOADS_MAX)?, lane(1)?);
         Ok(Arc::new(Side { dir, file, ballast, reads, writes }))
     }
 

@@ -109,3 +109,13 @@ fn a_directory_on_the_path_of_a_command_is_not_delegated() {
     assert_eq!((t.ask(INO, me(), Ask::Delegate, 0), t.row(INO).writer()), (read, Some(ME)));
     assert!(matches!(t.ask(INO, other(), Ask::Glimpse, 0), Answer::Glimpse(_)));
 }
+
+#[test]
+fn lookups_leave_room_for_writers() {
+    let mut t = Table::new(Limits { grants_max: 16, ..Limits::default() });
+    let granted = (100..200).filter(|i| t.ask(InodeId(*i), other(), Ask::Look, 0) != Answer::Through).count();
+    assert_eq!((granted, t.is_full(), t.is_crowded()), (14, false, true));
+    assert!(matches!(t.ask(InodeId(1), me(), Ask::Delegate, 0), Answer::Granted { .. }));
+    assert!(matches!(t.ask(InodeId(2), me(), Ask::Acquire(Using::Write), 0), Answer::Granted { .. }));
+    assert_eq!((t.is_full(), t.end_session(ME), t.held()), (true, vec![InodeId(1), InodeId(2)], 14));
+}

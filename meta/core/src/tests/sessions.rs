@@ -82,6 +82,7 @@ fn only_the_service_does_its_work_and_only_nobody_opens_sessions() {
     for c in [
         Command::Evict { session: w.session },
         Command::ReapOrphan { ino: InodeId(1), chunks_max: 1 },
+        Command::ReapOrphans { inos: vec![InodeId(1)], chunks_max: 1 },
         Command::ForgetStripes { stripes: vec![] },
         Command::RaiseIncarnation { at_least: 7 },
         swap,

@@ -17,7 +17,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// A follower with a slower disk keeps the entries and acknowledges a later attempt.
-const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
+pub const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 pub const VOTE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone)]
@@ -57,7 +57,7 @@ impl Link {
     }
 }
 
-fn stored(entry: &RaftEntry) -> StoredEntry {
+pub fn stored(entry: &RaftEntry) -> StoredEntry {
     StoredEntry::from_raft(entry, if let Payload::Normal(command) = &entry.payload { command.now_ns } else { 0 })
 }
 

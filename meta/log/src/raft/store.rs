@@ -43,13 +43,7 @@ impl RaftLogReader<Types> for Store {
             // Purged since openraft chose the range.
             return Ok(Vec::new());
         }
-        let (mut bytes, bytes_max) = (0, batch_bytes(self.wal.mirrors.log.segment_bytes));
-        let fitting = entries.iter().take_while(|entry| {
-            bytes += ENTRY_OVERHEAD + command_bytes(entry);
-            bytes <= bytes_max
-        });
-        let count = fitting.count().max(1);
-        entries.truncate(count);
+        cut_to_one_message(&self.wal, &mut entries);
         Ok(entries)
     }
 
@@ -99,6 +93,16 @@ impl Store {
         }
         Ok(records)
     }
+}
+
+pub fn cut_to_one_message(wal: &Wal, entries: &mut Vec<RaftEntry>) {
+    let (mut bytes, bytes_max) = (0, batch_bytes(wal.mirrors.log.segment_bytes));
+    let fitting = entries.iter().take_while(|entry| {
+        bytes += ENTRY_OVERHEAD + command_bytes(entry);
+        bytes <= bytes_max
+    });
+    let count = fitting.count().max(1);
+    entries.truncate(count);
 }
 
 fn seal(batch: &mut Entries) -> (Vec<u8>, About) {

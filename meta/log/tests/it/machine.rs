@@ -77,11 +77,15 @@ pub fn reply(index: u64, command: &[u8]) -> Bytes {
     r.into()
 }
 
-struct Source(Bytes);
+struct Source(Bytes, u64);
 
 impl ImageSource for Source {
     fn next(&mut self) -> BoxFuture<'_, Result<Option<Bytes>>> {
         Box::pin(async { Ok((!self.0.is_empty()).then(|| self.0.split_to(self.0.len().min(512)))) })
+    }
+
+    fn applied(&self) -> Option<u64> {
+        Some(self.1)
     }
 }
 
@@ -112,7 +116,8 @@ impl ImageSink for Sink {
 
 impl StateMachine for Machine {
     fn export(self: Arc<Self>) -> BoxFuture<'static, Result<Box<dyn ImageSource>>> {
-        Box::pin(async move { Ok(Box::new(Source(postcard::to_stdvec(&self.live()).unwrap().into())) as _) })
+        let live = self.live();
+        Box::pin(async move { Ok(Box::new(Source(postcard::to_stdvec(&live).unwrap().into(), live.index)) as _) })
     }
 
     fn import(self: Arc<Self>) -> BoxFuture<'static, Result<Box<dyn ImageSink>>> {

@@ -2,7 +2,7 @@
 
 use super::format::Reader;
 use super::restore::RestoreError;
-use crate::state::{Mark, StateConfig, Store, mark_plain_thread};
+use crate::state::{Mark, Overlay, StateConfig, Store, mark_plain_thread};
 use crate::superblock;
 use holdfast_meta_log::Blocking;
 use holdfast_objstore_base::disk::{Disk, Open};
@@ -23,9 +23,9 @@ pub fn restore_cache<R: Read>(disk: &dyn Disk, dir: &Path, mut image: Reader<R>)
     }
     let store = Store::open(disk.open(&superblock::state_path(dir), Open::CreateNew)?, StateConfig::default().cache_bytes, Blocking::Pool)?;
     disk.sync_dir(dir)?;
-    let mut rows = Vec::new();
-    while image.block(|key, value| rows.extend(value.map(|value| (key.to_vec(), value))))? {
-        store.write_incoming(&std::mem::take(&mut rows), &[])?;
+    let mut rows = Overlay::default();
+    while image.block(|key, value| rows.set(key, value))? {
+        store.write_incoming(&std::mem::take(&mut rows), &Overlay::default())?;
     }
     store.install_incoming(&Mark { applied: head.applied, tail: head.tail })?;
     drop(store);

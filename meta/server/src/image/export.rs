@@ -22,6 +22,7 @@ pub struct Export {
     staged: std::vec::IntoIter<Inline>,
     /// The key to go on at.
     from: Vec<u8>,
+    has_rows: bool,
     number: u64,
     counted: u64,
     ended: bool,
@@ -29,7 +30,12 @@ pub struct Export {
 
 impl Export {
     pub(crate) fn new(head: Head, rows: Snapshot, staged: Vec<Inline>) -> Self {
-        Self { head, rows, staged: staged.into_iter(), from: Vec::new(), number: 0, counted: 0, ended: false }
+        Self { head, rows, staged: staged.into_iter(), from: Vec::new(), has_rows: true, number: 0, counted: 0, ended: false }
+    }
+
+    /// Only the head and the inline bytes.
+    pub(super) fn without_rows(self) -> Self {
+        Self { has_rows: false, ..self }
     }
 
     pub fn head(&self) -> &Head {
@@ -55,7 +61,7 @@ impl Export {
         let mut block = Block::default();
         let mut range = self.rows.range(&self.from, &[0xff])?;
         while let Some(key) = range.key() {
-            if block.bytes() >= BLOCK_BYTES {
+            if !self.has_rows || block.bytes() >= BLOCK_BYTES {
                 break;
             }
             block.push(key, range.value());

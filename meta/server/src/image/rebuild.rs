@@ -62,7 +62,7 @@ impl Lost {
         for piece in root.iter().flat_map(|r| &r.pieces) {
             for (id, len) in &piece.stripes {
                 let stripe = pool.find(*id).await.ok_or_else(|| format!("too few shards of {id} are left"))?;
-                if stripe.len != *len {
+                if !Piece::len_matches(*len, stripe.len) {
                     return Err(format!("{id} has {} bytes and should have {len}", stripe.len));
                 }
                 found.push((piece, Arc::new(stripe)));

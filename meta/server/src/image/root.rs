@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  0  8  magic "HFSTROOT"             44  4  flags: 1 the state was restored from a backup and not confirmed
-//!  8  4  version (1)                  48  2  pieces, P, from 1
+//!  8  4  version (1 or 2)             48  2  pieces, P, from 1
 //! 12  4  length of all                50  6  zero
 //! 16 16  cluster id                   56     P pieces
 //! 32  8  number of the root, rising    …  4  CRC-32C of all before
@@ -13,7 +13,7 @@
 //!       20 20S the stripes in order: id (16), length (4)
 //! ```
 //! Numbers are little-endian. The first piece has all rows, each further one those that changed since the one before; a stripe is a part of
-//! an image (`format`). Where a stripe's shards lie is not told: a reader asks the OSDs.
+//! an image (`format`). Version 2 lists runs of consecutive ids instead of stripes: first id (16), count (4). Where a stripe's shards lie is not told: a reader asks the OSDs.
 //!
 //! What always holds: of two roots the one with the higher number is the newer.
 //! What it leaves out: where it is kept (the caller's).
@@ -23,7 +23,11 @@ use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_proto::StripeId;
 
 const MAGIC: &[u8; 8] = b"HFSTROOT";
-const VERSION: u32 = 1;
+const STRIPES_VERSION: u32 = 1;
+/// Needs format level 3.
+const RUNS_VERSION: u32 = 2;
+/// Stripes in one run, at most. It bounds the memory that a decoded root takes.
+const RUN_MAX: u32 = 512;
 const HEAD: usize = 56;
 const PIECE: usize = 20;
 const STRIPE: usize = 20;
@@ -37,7 +41,36 @@ pub struct Piece {
     /// Index of the last command in it.
     pub applied: u64,
     pub bytes: u64,
+    /// Each with its length, or with [`Piece::UNRECORDED`].
     pub stripes: Vec<(StripeId, u32)>,
+}
+
+impl Piece {
+    /// In place of a length. A root with such a stripe is encoded as version 2, which has no lengths.
+    pub(crate) const UNRECORDED: u32 = 0;
+
+    /// Whether a stripe of `actual` bytes can be the one that was recorded with `len`.
+    pub(crate) fn len_matches(len: u32, actual: u32) -> bool {
+        len == actual || len == Self::UNRECORDED
+    }
+
+    /// The first id and the count of each run of consecutive ids.
+    fn runs(&self) -> Vec<(StripeId, u32)> {
+        let consecutive = self.stripes.chunk_by(|a, b| nth_after(a.0, 1) == Some(b.0));
+        consecutive.flat_map(|run| run.chunks(RUN_MAX as usize)).map(|run| (run[0].0, run.len() as u32)).collect()
+    }
+}
+
+fn nth_after(first: StripeId, n: u32) -> Option<StripeId> {
+    Some(StripeId { counter: first.counter.checked_add(n.into())?, ..first })
+}
+
+/// The reverse of [`Piece::runs`]. `None` if a run is impossible.
+fn stripes_of_runs(runs: &[(StripeId, u32)]) -> Option<Vec<(StripeId, u32)>> {
+    if !runs.iter().all(|(_, count)| (1..=RUN_MAX).contains(count)) {
+        return None;
+    }
+    runs.iter().flat_map(|&(first, count)| (0..count).map(move |n| Some((nth_after(first, n)?, Piece::UNRECORDED)))).collect()
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,7 +90,7 @@ impl Root {
         self.pieces.last().map_or(0, |p| p.applied)
     }
 
-    /// Whether there is room to name one more image of changed rows, of about 1.6 GiB at most.
+    /// Whether there is room to name one more image of changed rows, of at least 1.6 GiB.
     pub(crate) fn takes_more(&self) -> bool {
         self.encode().len() <= ROOT_BYTES_MAX / 8 * 7
     }
@@ -71,7 +104,8 @@ impl Root {
     pub fn encode(&self) -> Vec<u8> {
         let mut b = vec![0; HEAD];
         b[..8].copy_from_slice(MAGIC);
-        b[8..12].copy_from_slice(&VERSION.to_le_bytes());
+        let has_runs = self.pieces.iter().flat_map(|p| &p.stripes).any(|(_, len)| *len == Piece::UNRECORDED);
+        b[8..12].copy_from_slice(&if has_runs { RUNS_VERSION } else { STRIPES_VERSION }.to_le_bytes());
         b[16..32].copy_from_slice(&self.cluster);
         b[32..40].copy_from_slice(&self.number.to_le_bytes());
         b[40..44].copy_from_slice(&self.incarnation.to_le_bytes());
@@ -80,10 +114,11 @@ impl Root {
         for piece in &self.pieces {
             b.extend_from_slice(&piece.applied.to_le_bytes());
             b.extend_from_slice(&piece.bytes.to_le_bytes());
-            b.extend_from_slice(&(piece.stripes.len() as u32).to_le_bytes());
-            for (id, len) in &piece.stripes {
+            let entries = if has_runs { piece.runs() } else { piece.stripes.clone() };
+            b.extend_from_slice(&(entries.len() as u32).to_le_bytes());
+            for (id, number) in entries {
                 b.extend_from_slice(&id.to_bytes());
-                b.extend_from_slice(&len.to_le_bytes());
+                b.extend_from_slice(&number.to_le_bytes());
             }
         }
         let len = (b.len() + 4) as u32;
@@ -102,8 +137,8 @@ impl Root {
             return Err("it is not the root of a snapshot".into());
         }
         match word(8) {
-            Some(version) if version > VERSION => return Err(format!("it was written by a newer program (version {version})")),
-            Some(VERSION) if word(12) == Some(b.len() as u32) && b.len() >= HEAD + PIECE + 4 => {}
+            Some(version) if version > RUNS_VERSION => return Err(format!("it was written by a newer program (version {version})")),
+            Some(STRIPES_VERSION | RUNS_VERSION) if word(12) == Some(b.len() as u32) && b.len() >= HEAD + PIECE + 4 => {}
             _ => return Err(damaged()),
         }
         let end = b.len() - 4;
@@ -123,7 +158,12 @@ impl Root {
                 let id = StripeId::from_bytes(s[..16].try_into().expect("16 bytes"));
                 (id, u32::from_le_bytes(s[16..].try_into().expect("four bytes")))
             };
-            let stripes: Vec<_> = list.chunks_exact(STRIPE).map(stripe).collect();
+            let entries: Vec<_> = list.chunks_exact(STRIPE).map(stripe).collect();
+            let stripes = match word(8) {
+                Some(RUNS_VERSION) => stripes_of_runs(&entries),
+                _ => entries.iter().all(|(_, len)| *len != Piece::UNRECORDED).then_some(entries),
+            };
+            let stripes = stripes.ok_or_else(damaged)?;
             at += list.len();
             pieces.push(Piece { applied: applied.ok_or_else(damaged)?, bytes: bytes.ok_or_else(damaged)?, stripes });
         }
@@ -148,7 +188,8 @@ pub(crate) fn samples() -> Vec<Vec<u8>> {
     let piece = |applied, n: u64| Piece { applied, bytes: n * 1000, stripes: (0..n).map(|i| (id(applied * 10 + i), 1000)).collect() };
     let root = |pieces| Root { cluster: [7; 16], number: 5, incarnation: 1, unconfirmed: false, pieces };
     let all = [root(vec![piece(9, 3)]), Root { unconfirmed: true, ..root(vec![piece(9, 2), piece(12, 1), piece(13, 0)]) }];
-    all.iter().map(Root::encode).collect()
+    let runs = Piece { applied: 9, bytes: 4000, stripes: [1, 2, 3, 7].map(|n| (id(n), Piece::UNRECORDED)).into() };
+    all.iter().chain([&root(vec![runs])]).map(Root::encode).collect()
 }
 
 /// The bytes as they are, and with a right checksum and length.
@@ -186,7 +227,16 @@ mod tests {
         let last = Root::decode(&samples()[1]).expect("decodes");
         assert_eq!((last.applied(), last.bytes(), last.unconfirmed), (13, (2000, 1000), true));
         let mut newer = samples()[0].clone();
-        newer[8] = 2;
+        newer[8] = 3;
         assert!(Root::decode(&newer).is_err_and(|e| e.contains("newer")));
+    }
+
+    #[test]
+    fn a_root_of_runs_names_a_terabyte() {
+        // Other writers take a block of ids after each block of the image.
+        let ids = (0..1u64 << 18).map(|n| StripeId { incarnation: 1, group: 0, counter: n + n / 512 * 512 });
+        let piece = Piece { applied: 9, bytes: 1 << 40, stripes: ids.map(|id| (id, Piece::UNRECORDED)).collect() };
+        let root = Root { cluster: [7; 16], number: 5, incarnation: 1, unconfirmed: false, pieces: vec![piece] };
+        assert!(root.takes_more() && Root::decode(&root.encode()) == Ok(root));
     }
 }

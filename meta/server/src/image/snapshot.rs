@@ -1,10 +1,11 @@
 //! Cutting a durable commit into the parts of a snapshot: of all rows, or of those that changed.
 //!
-//! What always holds: every part is of the same commit, whole for itself (head, blocks, end), and fits into a stripe.
+//! What always holds: all parts together give one commit; each is whole for itself (head, blocks, end), and fits into a stripe.
 //! What it leaves out: inline bytes, which the log keeps; where parts go.
 
 use super::format::{Block, Head};
-use crate::state::{Snapshot, mark_plain_thread};
+use super::live::{Fault, Live, OVERRUN};
+use crate::state::{Mark, Snapshot, mark_plain_thread};
 use holdfast_meta_core::StateError;
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 
@@ -17,15 +18,15 @@ const ROW_HEAD: usize = 8;
 /// A snapshot being cut. Its calls block on the state's file: they belong on a thread that runs nothing else.
 pub(crate) struct Parts {
     head: Head,
-    rows: Snapshot,
     what: What,
     made: u64,
 }
 
 enum What {
     /// All rows from a key on.
-    All(Vec<u8>),
-    Changed(std::iter::Peekable<std::vec::IntoIter<Vec<u8>>>),
+    All(Snapshot, Vec<u8>),
+    Changed(Snapshot, std::iter::Peekable<std::vec::IntoIter<Vec<u8>>>),
+    Live(Live),
     Nothing,
 }
 
@@ -73,12 +74,27 @@ fn too_large(key: &[u8]) -> StateError {
 impl Parts {
     /// Of all rows.
     pub(crate) fn all(head: Head, rows: Snapshot) -> Self {
-        Self { head, rows, what: What::All(Vec::new()), made: 0 }
+        Self { head, what: What::All(rows, Vec::new()), made: 0 }
     }
 
     /// Of the rows of these keys, as they are in the commit.
     pub(crate) fn changed(head: Head, rows: Snapshot, keys: Vec<Vec<u8>>) -> Self {
-        Self { head, rows, what: What::Changed(keys.into_iter().peekable()), made: 0 }
+        Self { head, what: What::Changed(rows, keys.into_iter().peekable()), made: 0 }
+    }
+
+    /// Of all rows, followed by what changes meanwhile. Together they give the commit of [`Parts::live_mark`], whatever `head` says.
+    pub(crate) fn live(head: Head, live: Live) -> Self {
+        Self { head, what: What::Live(live), made: 0 }
+    }
+
+    /// One part without rows, which only moves a snapshot to the index in `head`.
+    pub(crate) fn empty(head: Head) -> Self {
+        Self { head, what: What::Nothing, made: 0 }
+    }
+
+    /// The commit that a live image has reached.
+    pub(crate) fn live_mark(&self) -> Option<&Mark> {
+        if let What::Live(live) = &self.what { Some(&live.at.mark) } else { None }
     }
 
     /// The next part; `None` after the last. There is one at least, which says up to where the snapshot reaches.
@@ -87,8 +103,8 @@ impl Parts {
         let mut part = Part { bytes: self.head.encode(), block: Block::default(), number: 0 };
         let empty = part.bytes.len();
         match &mut self.what {
-            What::All(from) => {
-                let mut range = self.rows.range(from, &[0xff])?;
+            What::All(rows, from) => {
+                let mut range = rows.range(from, &[0xff])?;
                 let mut more = false;
                 while let Some(key) = range.key() {
                     if !part.fits(key.len() + range.value().len()) {
@@ -106,9 +122,9 @@ impl Parts {
                     return Err(too_large(from));
                 }
             }
-            What::Changed(keys) => {
+            What::Changed(rows, keys) => {
                 while let Some(key) = keys.peek() {
-                    let value = self.rows.get(key)?;
+                    let value = rows.get(key)?;
                     if !part.fits(key.len() + value.as_ref().map_or(0, |v| v.len())) {
                         if part.bytes.len() == empty && part.block.bytes() == 0 {
                             return Err(too_large(key));
@@ -120,6 +136,16 @@ impl Parts {
                 }
                 if keys.peek().is_none() {
                     self.what = What::Nothing;
+                }
+            }
+            What::Live(live) => {
+                let room = (STRIPE_BYTES_MAX as usize).saturating_sub(empty + 2 * BLOCK_HEAD);
+                match live.next_block(room) {
+                    Ok(Some(block)) if block.bytes() > room => return Err(too_large(&[])),
+                    Ok(Some(block)) => part.block = block,
+                    Ok(None) => return Ok(None),
+                    Err(Fault::State(e)) => return Err(e),
+                    Err(Fault::Overrun) => return Err(StateError(OVERRUN.into())),
                 }
             }
             What::Nothing if self.made > 0 => return Ok(None),

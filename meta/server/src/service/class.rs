@@ -60,6 +60,7 @@ impl Class {
             | C::CloseSession
             | C::Evict { .. }
             | C::ReapOrphan { .. }
+            | C::ReapOrphans { .. }
             | C::ForgetStripes { .. }
             | C::SwapStripe { .. }
             | C::Pack(_)

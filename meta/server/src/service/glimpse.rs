@@ -3,6 +3,7 @@
 //! Each writer is asked at most once per read. What it changes after its answer is concurrent with the read, so a busy writer
 //! cannot starve a reader. Only a callback that this read started counts: an earlier glimpse may predate a completed write.
 
+use super::cold::Rows;
 use super::core::Core;
 use super::grace::Subject;
 use super::grants::{Blocked, Grants};
@@ -113,28 +114,36 @@ impl Core {
         self: &Arc<Self>,
         session: &Session,
         subject: Subject<'_>,
+        rows: Rows<'_>,
         read: impl Fn(&Layers, &mut Attempt<'_>) -> Result<MetaResult<T>, StateError>,
     ) -> MetaResult<T> {
         self.pass_grace(subject).await?;
         let asker = Asker { session: session.id, caching: session.caching };
         let mut progress = Progress::default();
-        loop {
-            self.admits(session)?;
+        let result = loop {
             let files_before = progress.files.len();
-            let mut attempt = Attempt { grants: &self.grants, asker, now_ns: self.now_ns(), progress: &mut progress, blocked: Vec::new() };
-            let result = self.view(|kv| read(kv, &mut attempt));
-            if !attempt.is_blocked() {
-                self.metrics.reads.inc();
-                return result;
-            }
-            drop(result);
-            let (inos, waits): (Vec<_>, Vec<_>) = attempt.blocked.into_iter().map(|(ino, blocked)| (ino, self.begin(blocked))).unzip();
+            let try_read = || {
+                self.admits(session)?;
+                let mut attempt =
+                    Attempt { grants: &self.grants, asker, now_ns: self.now_ns(), progress: &mut progress, blocked: Vec::new() };
+                let result = self.view(|kv| read(kv, &mut attempt));
+                // The callbacks must start even if a page was missing.
+                if attempt.is_blocked() { Ok(Err(attempt.blocked)) } else { result.map(Ok) }
+            };
+            let blocked = match self.when_cached(rows, try_read).await {
+                Ok(Err(blocked)) => blocked,
+                Ok(Ok(found)) => break Ok(found),
+                Err(e) => break Err(e),
+            };
+            let (inos, waits): (Vec<_>, Vec<_>) = blocked.into_iter().map(|(ino, blocked)| (ino, self.begin(blocked))).unzip();
             let answered = self.wait_for_holder(session, futures::future::join_all(waits)).await?;
             progress.rounds += usize::from(progress.files.len() > files_before && inos.iter().all(|ino| progress.files.contains_key(ino)));
             for (ino, answer) in inos.into_iter().zip(answered) {
                 progress.answers.extend(answer.map(|answer| (ino, answer)));
                 progress.drained.extend(progress.path.get(&ino).filter(|_| answer == Some(Glimpsed::Shared)));
             }
-        }
+        };
+        self.metrics.reads.inc();
+        result
     }
 }

@@ -1,5 +1,6 @@
 //! One session's view of the service, by function call.
 
+use super::cold::Rows;
 use super::core::{Core, state_error};
 use super::session::Session;
 use bytes::Bytes;
@@ -59,11 +60,11 @@ impl Meta for Local {
         self.timed(Timed::Getattr, async move { self.core.getattr(&self.session, ino).await })
     }
     fn xattrs(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<Xattrs>> {
-        Box::pin(async move { self.core.plain(&self.session, |kv| holdfast_meta_core::read::xattrs(kv, ino)) })
+        Box::pin(self.core.xattrs(&self.session, ino))
     }
 
     fn readlink(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<Bytes>> {
-        Box::pin(async move { self.core.plain(&self.session, |kv| holdfast_meta_core::read::readlink(kv, ino)) })
+        Box::pin(self.core.readlink(&self.session, ino))
     }
     fn readdir(&self, dir: InodeId, after: u64, entries_max: usize) -> BoxFuture<'_, MetaResult<(Vec<(DirEntry, Attr)>, Grant)>> {
         self.timed(Timed::Readdir, async move { self.core.readdir(&self.session, dir, after, entries_max).await })
@@ -112,7 +113,7 @@ impl Meta for Local {
         Box::pin(async move { self.core.version(&self.session, bucket, &key, id).await })
     }
     fn list_versions(&self, bucket: BucketId, query: VersionQuery) -> BoxFuture<'_, MetaResult<VersionPage>> {
-        Box::pin(async move { self.core.list_versions(&self.session, bucket, query) })
+        Box::pin(self.core.list_versions(&self.session, bucket, query))
     }
     fn uploads(
         &self,
@@ -176,7 +177,7 @@ impl Meta for Local {
         self.session.moved(&[ino]);
     }
     fn opened(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<()>> {
-        Box::pin(async move { self.core.may_read().and_then(|()| self.core.opened(&self.session, ino)) })
+        Box::pin(self.core.when_cached(Rows::Inode(ino), move || self.core.may_read().and_then(|()| self.core.opened(&self.session, ino))))
     }
     fn closed(&self, ino: InodeId) {
         self.core.closed(&self.session, ino);

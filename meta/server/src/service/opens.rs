@@ -5,7 +5,7 @@
 
 use holdfast_objstore_proto::{InodeId, SessionId};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 #[derive(Default)]
 pub(crate) struct Opens(Mutex<Inner>);
@@ -17,7 +17,7 @@ struct Inner {
     /// Being freed, or roots of buckets being deleted: may not be opened.
     freeing: HashSet<InodeId>,
     /// Inodes open, by session.
-    by_session: HashMap<SessionId, usize>,
+    by_session: HashMap<SessionId, BTreeSet<InodeId>>,
 }
 
 impl Inner {
@@ -25,10 +25,10 @@ impl Inner {
         self.counts.range((ino, SessionId(0))..=(ino, SessionId(u64::MAX))).next().is_some()
     }
 
-    fn left(&mut self, session: SessionId) {
-        if let Some(n) = self.by_session.get_mut(&session) {
-            *n -= 1;
-            if *n == 0 {
+    fn left(&mut self, ino: InodeId, session: SessionId) {
+        if let Some(open) = self.by_session.get_mut(&session) {
+            open.remove(&ino);
+            if open.is_empty() {
                 self.by_session.remove(&session);
             }
         }
@@ -45,7 +45,7 @@ impl Opens {
         let n = o.counts.entry((ino, session)).or_default();
         *n += 1;
         if *n == 1 {
-            *o.by_session.entry(session).or_default() += 1;
+            o.by_session.entry(session).or_default().insert(ino);
         }
         true
     }
@@ -59,18 +59,17 @@ impl Opens {
             return false;
         }
         o.counts.remove(&(ino, session));
-        o.left(session);
+        o.left(ino, session);
         !o.is_open(ino)
     }
 
     /// Forgets a session's handles; the inodes nobody has open now.
     pub(crate) fn end_session(&self, session: SessionId) -> Vec<InodeId> {
         let mut o = self.0.lock();
-        let inos: Vec<InodeId> = o.counts.keys().filter(|(_, s)| *s == session).map(|(i, _)| *i).collect();
+        let inos = o.by_session.remove(&session).unwrap_or_default();
         for ino in &inos {
             o.counts.remove(&(*ino, session));
         }
-        o.by_session.remove(&session);
         inos.into_iter().filter(|i| !o.is_open(*i)).collect()
     }
 
@@ -92,7 +91,7 @@ impl Opens {
     }
 
     pub(crate) fn open_by(&self, session: SessionId) -> usize {
-        self.0.lock().by_session.get(&session).copied().unwrap_or(0)
+        self.0.lock().by_session.get(&session).map_or(0, BTreeSet::len)
     }
 }
 

@@ -4,6 +4,7 @@
 //! between the two. The state's read lock is taken first, the grant table's below it.
 //! What it leaves out: what readers see (`meta/core`'s `read`).
 
+use super::cold::Rows;
 use super::core::Core;
 use super::grace::Subject;
 use super::grants::{Blocked, Grants};
@@ -16,7 +17,7 @@ use holdfast_meta_core::lease::{Ask, Asker, Using};
 use holdfast_meta_core::{StateError, read, traced};
 use holdfast_objstore_proto::meta::{
     Attr, Bucket, DirEntry, Entry, Kind, ListItem, ListPage, ListQuery, MappedExtent, MetaError, MetaResult, Name, ObjectInfo,
-    StoredObject, VersionId, VersionPage, VersionQuery,
+    StoredObject, VersionId, VersionPage, VersionQuery, Xattrs,
 };
 use holdfast_objstore_proto::{BucketId, InodeId};
 use std::ops::Range;
@@ -45,19 +46,25 @@ impl Core {
         self: &Arc<Self>,
         session: &Session,
         subject: Subject<'_>,
+        rows: Rows<'_>,
         mut look: impl FnMut(&Layers, &Grants, u64) -> Result<MetaResult<Step<T>>, StateError>,
     ) -> MetaResult<T> {
         self.pass_grace(subject).await?;
         loop {
-            self.admits(session)?;
-            let now = self.now_ns();
-            match self.view(|kv| look(kv, &self.grants, now))? {
+            let try_look = || {
+                self.admits(session)?;
+                let now = self.now_ns();
+                self.view(|kv| look(kv, &self.grants, now))
+            };
+            let step = self.when_cached(rows, try_look).await?;
+            let blocked = match step {
                 Ok(found) => {
                     self.metrics.reads.inc();
                     return Ok(found);
                 }
-                Err(blocked) => self.wait_for_holder(session, self.unblock(blocked)).await?,
-            }
+                Err(blocked) => blocked,
+            };
+            self.wait_for_holder(session, self.unblock(blocked)).await?;
         }
     }
 
@@ -66,6 +73,14 @@ impl Core {
         self.admits(session)?;
         self.metrics.reads.inc();
         self.view(read)
+    }
+
+    pub(super) async fn xattrs(&self, session: &Session, ino: InodeId) -> MetaResult<Xattrs> {
+        self.when_cached(Rows::Xattrs(ino), || self.plain(session, |kv| read::xattrs(kv, ino))).await
+    }
+
+    pub(super) async fn readlink(&self, session: &Session, ino: InodeId) -> MetaResult<Name> {
+        self.when_cached(Rows::Inode(ino), || self.plain(session, |kv| read::readlink(kv, ino))).await
     }
 
     pub(super) fn bucket(&self, name: &Name) -> MetaResult<Bucket> {
@@ -83,7 +98,7 @@ impl Core {
     }
 
     pub(crate) async fn lookup(self: &Arc<Self>, session: &Session, dir: InodeId, name: &Name) -> MetaResult<Looked> {
-        self.read_past_writers(session, Subject::Directory(dir), |kv, attempt| {
+        self.read_past_writers(session, Subject::Directory(dir), Rows::Entry(dir, name), |kv, attempt| {
             attempt.glimpse(dir);
             Ok(read::lookup(kv, dir, name)?.map(|entry| {
                 let Some(Entry { ino, attr }) = entry else {
@@ -98,7 +113,7 @@ impl Core {
     }
 
     pub(crate) async fn stat(self: &Arc<Self>, session: &Session, ino: InodeId) -> MetaResult<(Attr, Grant)> {
-        self.read_past_writers(session, Subject::Inode(ino), |kv, attempt| {
+        self.read_past_writers(session, Subject::Inode(ino), Rows::Inode(ino), |kv, attempt| {
             Ok(read::getattr(kv, ino)?.map(|attr| {
                 attempt.glimpse(ino);
                 attempt.attr(attr)
@@ -109,7 +124,7 @@ impl Core {
 
     pub(crate) async fn dir_page(self: &Arc<Self>, session: &Session, query: DirQuery) -> MetaResult<DirPage> {
         let (dir, max) = (query.dir, query.entries_max.clamp(1, BATCH_MAX));
-        self.read_past_writers(session, Subject::Directory(dir), |kv, attempt| {
+        self.read_past_writers(session, Subject::Directory(dir), Rows::Directory { dir, after: query.after, max }, |kv, attempt| {
             attempt.glimpse(dir);
             let found = read::readdir(kv, dir, query.after, max)?;
             Ok(read::parent(kv, dir)?.and_then(|parent| {
@@ -124,7 +139,7 @@ impl Core {
     }
 
     pub(crate) async fn getattr(self: &Arc<Self>, session: &Session, ino: InodeId) -> MetaResult<(Attr, Grant)> {
-        self.look(session, Subject::Inode(ino), |kv, grants, now| {
+        self.look(session, Subject::Inode(ino), Rows::Inode(ino), |kv, grants, now| {
             Ok(read::getattr(kv, ino)?.map(|attr| {
                 let grant = grants.lock().ask(ino, asker(session), Ask::Look, now)?;
                 Ok((attr, grant))
@@ -136,7 +151,7 @@ impl Core {
     pub(crate) async fn acquire(self: &Arc<Self>, session: &Session, ino: InodeId, wanted: Use) -> MetaResult<(Attr, Grant)> {
         let (using, mut tries) = (Using::from(wanted), 0);
         let subject = if using == Using::Write { Subject::Exclusive(ino) } else { Subject::Inode(ino) };
-        self.look(session, subject, |kv, grants, now| {
+        self.look(session, subject, Rows::Inode(ino), |kv, grants, now| {
             if wanted == Use::Map {
                 grants.lock().end_hold_down(ino);
             }
@@ -166,7 +181,7 @@ impl Core {
         chunks: Range<u32>,
     ) -> MetaResult<(u64, Vec<MappedExtent>)> {
         let chunks = chunks.start..chunks.end.min(chunks.start.saturating_add(CHUNKS_MAX));
-        self.look(session, Subject::Inode(ino), |kv, grants, now| {
+        self.look(session, Subject::Inode(ino), Rows::Extents { ino, from: chunks.start, to: chunks.end }, |kv, grants, now| {
             // First, since a long map is dear to read twice.
             if let Err(blocked) = grants.lock().look_through(ino, session.id, now) {
                 return Ok(Ok(Err(blocked)));
@@ -178,14 +193,14 @@ impl Core {
     }
 
     pub(crate) async fn next_chunk(self: &Arc<Self>, session: &Session, ino: InodeId, from: u32) -> MetaResult<Option<u32>> {
-        self.look(session, Subject::Inode(ino), |kv, grants, now| {
+        self.look(session, Subject::Inode(ino), Rows::Extents { ino, from, to: from.saturating_add(1) }, |kv, grants, now| {
             Ok(read::next_chunk(kv, ino, from)?.map(|next| grants.lock().look_through(ino, session.id, now).map(|_| next)))
         })
         .await
     }
 
     pub(crate) async fn resolve(self: &Arc<Self>, session: &Session, bucket: BucketId, key: &Name) -> MetaResult<(Attr, ObjectInfo)> {
-        self.read_past_writers(session, Subject::Bucket(bucket), |kv, attempt| {
+        self.read_past_writers(session, Subject::Bucket(bucket), Rows::Object(bucket, key), |kv, attempt| {
             let (found, path) = traced(kv, |kv| read::resolve(kv, bucket, key))?;
             path.dirs.into_iter().for_each(|dir| attempt.traverse(dir));
             Ok(found.inspect(|(attr, _)| attempt.object(attr)))
@@ -200,16 +215,16 @@ impl Core {
         key: &Name,
         id: Option<VersionId>,
     ) -> MetaResult<StoredObject> {
-        self.read_past_writers(session, Subject::Bucket(bucket), |kv, attempt| {
+        self.read_past_writers(session, Subject::Bucket(bucket), Rows::Version(bucket, key, id), |kv, attempt| {
             Ok(read::version(kv, bucket, key, id)?.inspect(|object| attempt.object(&object.attr)))
         })
         .await
     }
 
     /// Mounts of a flat bucket are read-only, so no holder has changes to wait for.
-    pub(crate) fn list_versions(&self, session: &Session, bucket: BucketId, query: VersionQuery) -> MetaResult<VersionPage> {
+    pub(crate) async fn list_versions(&self, session: &Session, bucket: BucketId, query: VersionQuery) -> MetaResult<VersionPage> {
         let query = VersionQuery { items_max: query.items_max.min(VERSIONS_MAX), ..query };
-        self.plain(session, |kv| read::list_versions(kv, bucket, &query))
+        self.when_cached(Rows::Versions(bucket, &query), || self.plain(session, |kv| read::list_versions(kv, bucket, &query))).await
     }
 
     pub(crate) async fn readdir(
@@ -219,9 +234,10 @@ impl Core {
         after: u64,
         entries_max: usize,
     ) -> MetaResult<(Vec<(DirEntry, Attr)>, Grant)> {
-        self.read_past_writers(session, Subject::Directory(dir), |kv, attempt| {
+        let max = entries_max.min(PAGE_MAX);
+        self.read_past_writers(session, Subject::Directory(dir), Rows::Directory { dir, after, max }, |kv, attempt| {
             attempt.glimpse(dir);
-            Ok(read::readdir(kv, dir, after, entries_max.min(PAGE_MAX))?.map(|page| {
+            Ok(read::readdir(kv, dir, after, max)?.map(|page| {
                 page.iter().for_each(|(_, attr)| attempt.object(attr));
                 (page, attempt.grant(dir))
             }))
@@ -231,7 +247,7 @@ impl Core {
 
     pub(crate) async fn list(self: &Arc<Self>, session: &Session, bucket: BucketId, query: &ListQuery) -> MetaResult<ListPage> {
         let query = ListQuery { keys_max: query.keys_max.min(PAGE_MAX), ..query.clone() };
-        self.read_past_writers(session, Subject::Bucket(bucket), |kv, attempt| {
+        self.read_past_writers(session, Subject::Bucket(bucket), Rows::Listing(bucket, &query), |kv, attempt| {
             let (page, path) = traced(kv, |kv| read::list(kv, bucket, &query))?;
             path.dirs.into_iter().for_each(|dir| attempt.traverse(dir));
             for item in page.iter().flat_map(|page| &page.items) {

@@ -7,6 +7,7 @@
 //! What it leaves out: what a command touches (`meta/core`'s `touches`).
 
 use super::class::Class;
+use super::cold::Rows;
 use super::core::{Core, state_error};
 use super::grace::Subject;
 use super::grants::{Blocked, Marked, Plan};
@@ -116,7 +117,10 @@ impl Core {
         let marked = loop {
             self.admits(&session)?;
             self.state.room().await.map_err(state_error)?;
-            match self.mark(&session, &command, class, &mut pending)? {
+            let mut mark = || self.admits(&session).and_then(|()| self.mark(&session, &command, class, &mut pending));
+            // A mount's commands must keep their order, and follow lookups of the same rows. Those that name a key do neither.
+            let admitted = if class.by_path { self.when_cached(Rows::Touched(&command), mark).await } else { mark() };
+            match admitted? {
                 Ok(marked) => {
                     session.moved(&marked.inos);
                     break Proposed { core: &self, marked };

@@ -1,7 +1,9 @@
 //! Sessions against each other, over the in-memory log.
 
+mod catch_up;
 mod chains;
 mod coherence;
+mod cold;
 mod compaction;
 mod conformance;
 mod doubt;
@@ -9,6 +11,7 @@ mod dumps;
 mod group;
 mod images;
 mod inspect;
+mod large_images;
 mod level;
 mod life;
 mod locks;

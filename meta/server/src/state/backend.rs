@@ -2,7 +2,7 @@
 //!
 //! What it is: a [`StorageBackend`] that turns redb's reads and writes at any offset into whole blocks, writing through.
 //! What always holds: no byte is kept here, so what redb synced is what the device has. The door's futures are driven
-//! only on threads that poll nothing else: a call from a runtime's thread (a cold read below `apply` or a lookup) hops to the
+//! only on threads that poll nothing else: a call from a runtime's thread (a cold read below `apply` or background work) hops to the
 //! reader thread, because a file may complete on a ring that the very runtime would have to poll. Where blocking is to be done on
 //! the spot (simulated files, which complete when polled) there is no such thread.
 //! What it leaves out: caching (redb's page cache does it) and locks (the folder has one owner).
@@ -32,7 +32,7 @@ type Job = Box<dyn FnOnce() + Send>;
 
 /// The block-aligned file under redb.
 pub(crate) struct FileBackend {
-    file: Arc<dyn File>,
+    pub(super) file: Arc<dyn File>,
     /// Writes of part of a block read it first; two of them must not cross.
     partial: Mutex<()>,
     /// To the reader thread, if there is to be one; it ends when this is dropped.
@@ -126,6 +126,7 @@ impl StorageBackend for FileBackend {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        super::cold::before_device_read();
         let len = out.len();
         let got = self.on_plain_thread(move |f| read_any(f, offset, len))?;
         let lead = (offset % BLOCK as u64) as usize;

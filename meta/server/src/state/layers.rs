@@ -4,6 +4,7 @@
 //! nothing but deleted rows they step over the next time.
 //! What it leaves out: who may look when (`state`).
 
+use super::feed::Feed;
 use super::gaps::{self, Gaps};
 use super::overlay::{Overlay, Rows};
 use super::staging::Staging;
@@ -26,7 +27,8 @@ pub(crate) struct Layers {
     /// Being folded into the durable rows.
     pub(super) sealed: Option<Arc<Overlay>>,
     /// `None`: nothing was ever folded, or the state lives in memory only.
-    pub(super) durable: Option<Snapshot>,
+    pub(super) durable: Option<Arc<Snapshot>>,
+    pub(super) durable_mark: Mark,
     pub(super) mark: Mark,
     /// Bytes of the stripes that the rows list as staged.
     pub(super) staging: Staging,
@@ -40,6 +42,8 @@ pub(crate) struct Layers {
     /// The file still holds that image's inline bytes.
     pub(super) has_installed_inline: bool,
     pub(super) captures: Vec<Capture>,
+    /// Running readers of images, which receive each checkpoint.
+    pub(super) feeds: Vec<Feed>,
 }
 
 /// Deleted rows that follow one another.
@@ -55,7 +59,8 @@ impl Layers {
     pub(super) fn load(store: &Store) -> Result<Self, StateError> {
         let (mut layers, mut installed) = (Self::default(), None);
         if let Some(mark) = store.mark()? {
-            (layers.mark, layers.durable, installed) = (mark, store.snapshot()?, store.installed()?);
+            layers.durable_mark = mark.clone();
+            (layers.mark, layers.durable, installed) = (mark, store.snapshot()?.map(Arc::new), store.installed()?);
         }
         // Looks at the rows' version; in a fresh state it makes the same rows every time, until a first checkpoint keeps them.
         initialise(&mut layers)?;
@@ -152,6 +157,11 @@ impl Layers {
         }
     }
 
+    /// `None`: only the durable rows can tell. `Some(None)`: deleted.
+    pub(super) fn in_overlays(&self, key: &[u8]) -> Option<&Option<Bytes>> {
+        self.active.get(key).or_else(|| self.sealed.as_ref()?.get(key))
+    }
+
     pub(super) fn overlay_bytes(&self) -> usize {
         self.active.bytes() + self.sealed.as_ref().map_or(0, |s| s.bytes())
     }
@@ -159,10 +169,7 @@ impl Layers {
 
 impl KvRead for Layers {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
-        if let Some(v) = self.active.get(key) {
-            return Ok(v.clone());
-        }
-        if let Some(v) = self.sealed.as_ref().and_then(|s| s.get(key)) {
+        if let Some(v) = self.in_overlays(key) {
             return Ok(v.clone());
         }
         match &self.durable {

@@ -41,6 +41,7 @@ pub(crate) struct Mark {
 
 pub(crate) struct Store {
     db: Guarded<Database>,
+    file: Option<Arc<dyn File>>,
     blocking: Blocking,
     pace: Arc<Pace>,
 }
@@ -101,17 +102,22 @@ impl Store {
     }
 
     fn over(backend: FileBackend, cache_bytes: usize, blocking: Blocking, pace: Arc<Pace>) -> Result<Self, StateError> {
+        let file = Some(backend.file.clone());
         let backend = Coalescing::new(backend, super::COALESCED_BYTES_MAX.min(cache_bytes / 2));
         guard(|| {
             let db =
                 redb::Builder::new().set_cache_size(cache_bytes).create_with_backend(backend).map_err(|e| error("open the state", e))?;
-            Ok(Self { db: Guarded::new(db), blocking, pace })
+            Ok(Self { db: Guarded::new(db), file, blocking, pace })
         })
     }
 
     /// Where its work that blocks is to run.
     pub(crate) fn blocking(&self) -> Blocking {
         self.blocking
+    }
+
+    pub(super) fn file_bytes(&self) -> Option<u64> {
+        self.file.as_ref()?.len().ok()
     }
 
     /// How folds into it give way.
@@ -123,7 +129,12 @@ impl Store {
     pub(super) fn open_frozen(backend: super::dump::Frozen) -> Result<Self, StateError> {
         guard(|| {
             let db = redb::Builder::new().set_cache_size(FROZEN_CACHE_BYTES).create_with_backend(backend);
-            Ok(Self { db: Guarded::new(db.map_err(|e| error("open the state", e))?), blocking: Blocking::Here, pace: Arc::default() })
+            Ok(Self {
+                db: Guarded::new(db.map_err(|e| error("open the state", e))?),
+                file: None,
+                blocking: Blocking::Here,
+                pace: Arc::default(),
+            })
         })
     }
 

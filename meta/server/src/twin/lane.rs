@@ -5,7 +5,7 @@
 use holdfast_objstore_base::disk::{DiskError, Result};
 use parking_lot::Mutex;
 use std::path::Path;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -27,12 +27,18 @@ pub(super) fn is_silent(e: &DiskError) -> bool {
 
 impl Lane {
     pub fn new() -> std::io::Result<Lane> {
+        Self::with_threads(1)
+    }
+
+    /// Up to `threads` calls run at once, in any order.
+    pub fn with_threads(threads: usize) -> std::io::Result<Lane> {
         let (jobs, queue) = mpsc::channel::<Job>();
-        std::thread::Builder::new().name("state-dev".into()).spawn(move || {
-            while let Ok(job) = queue.recv() {
-                job();
-            }
-        })?;
+        let queue = Arc::new(Mutex::new(queue));
+        for _ in 0..threads {
+            let queue = queue.clone();
+            let next = move || queue.lock().recv().ok();
+            std::thread::Builder::new().name("state-dev".into()).spawn(move || std::iter::from_fn(next).for_each(|job| job()))?;
+        }
         Ok(Lane(Mutex::new(jobs)))
     }
 

@@ -169,6 +169,8 @@ pub enum Command {
     Expire(Box<super::Expire>),
     /// The time that the leader's monotonic clock has counted since its last report. Needs format level 3. Sent by the service. Replies `Done`.
     ReportClock { elapsed_ns: u64 },
+    /// One `ReapOrphan` for each id. Needs format level 3. Sent by the service. Replies `Reaped`, with `done` if all are freed.
+    ReapOrphans { inos: Vec<InodeId>, chunks_max: u32 },
 }
 
 impl Command {
@@ -176,6 +178,7 @@ impl Command {
     pub fn needs_level_3(&self) -> bool {
         matches!(self, Self::RenameWithWhiteout { .. } | Self::ChangeCodes(_) | Self::SetUnconfirmed(_))
             || matches!(self, Self::Snapshot(_) | Self::Hold(_) | Self::Restore(_))
+            || matches!(self, Self::ReapOrphans { .. })
             || matches!(self, Self::SetRepairShare(_))
             || matches!(self, Self::CreateBucket { code, .. } if code.needs_level_3())
             || matches!(self, Self::Protect { .. } | Self::ChangeVersion { .. } | Self::Expire(_) | Self::ReportClock { .. })

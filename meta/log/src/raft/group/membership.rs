@@ -12,7 +12,7 @@ use openraft::{BasicNode, ChangeMembers};
 use std::collections::BTreeSet;
 
 /// A member counts as caught up while it lacks at most this many entries.
-const LAG_MAX: u64 = 1024;
+pub(super) const LAG_MAX: u64 = 1024;
 
 impl Local {
     pub(super) fn members(&self) -> Vec<Member> {

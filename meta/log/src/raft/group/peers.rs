@@ -44,6 +44,8 @@ pub struct Peers {
     pub next_transfer: AtomicU64,
     /// Each running transfer holds a clone.
     pub transfers: Arc<()>,
+    /// Members that were sent an image and have not caught up yet, with the last index that each should have.
+    pub catching_up: Mutex<BTreeMap<u64, u64>>,
     channels: Mutex<BTreeMap<(u64, Lane), (String, Arc<dyn Channel>)>>,
 }
 
@@ -60,6 +62,7 @@ impl Peers {
             retained_from: AtomicU64::new(0),
             next_transfer: AtomicU64::new(0),
             transfers: Arc::default(),
+            catching_up: Mutex::default(),
             channels: Mutex::default(),
         })
     }

@@ -9,7 +9,9 @@ use super::peers::Peers;
 use super::wire::{Reply, Request, Step, check_id};
 use crate::ImageSink;
 use crate::raft::machine::{Checkpoint, Shared};
+use crate::raft::network::{APPEND_TIMEOUT, stored};
 use crate::raft::record::{self, Tail};
+use crate::raft::store::cut_to_one_message;
 use crate::raft::types::{leader_vote, term_of};
 use bytes::Bytes;
 use holdfast_objstore_proto::cluster::Term;
@@ -22,6 +24,8 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 /// A lost message or a slow disk must not restart a long transfer.
 const STEP_ATTEMPTS: u32 = 20;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Entries in one append that follows an image, at most.
+const ENTRIES_MAX: u64 = 512;
 
 /// The newest transfer that this member has accepted.
 #[derive(Default)]
@@ -37,6 +41,9 @@ fn refused(why: impl ToString) -> Error {
 
 /// Brings member `to` up to at least `index`. Returns `term` on success, or the later term that the member knows.
 pub async fn send(peers: &Peers, shared: &Shared, to: u64, term: Term, index: u64) -> Result<Term, Error> {
+    if let Some(known) = send_entries(peers, shared, to, term, index).await? {
+        return Ok(known);
+    }
     let transfer = peers.next_transfer.fetch_add(1, Ordering::Relaxed);
     let call = |step, body| peers.call(to, term, Request::Image { transfer, step }, body, STEP_TIMEOUT);
     match call(Step::Offer { index }, Bytes::new()).await? {
@@ -49,7 +56,12 @@ pub async fn send(peers: &Peers, shared: &Shared, to: u64, term: Term, index: u6
     let mut image = shared.sm.clone().export().await.map_err(refused)?;
     let mut number = 0;
     loop {
-        let chunk = image.next().await.map_err(refused)?;
+        let chunk =
+            image.next().await.inspect_err(|error| tracing::warn!(node = to, %error, "the snapshot transfer failed")).map_err(refused)?;
+        if let (None, Some(applied)) = (&chunk, image.applied()) {
+            // Noted first, because the installation can succeed although its reply is lost.
+            peers.catching_up.lock().insert(to, applied);
+        }
         let (step, body) = chunk.map_or((Step::Install, Bytes::new()), |chunk| (Step::Chunk { number }, chunk));
         let mut attempts = 1;
         let reply = loop {
@@ -64,6 +76,37 @@ pub async fn send(peers: &Peers, shared: &Shared, to: u64, term: Term, index: u6
             (Reply::Yes, Step::Install) => return Ok(term),
             (Reply::Yes, _) => number += 1,
             _ => return Err(refused("unexpected reply to a snapshot")),
+        }
+    }
+}
+
+/// Brings a member that has received an image up to the checkpoint `index` from the log. `None` if it needs another image.
+///
+/// openraft credits the member only with the checkpoint at the start of the transfer. Once that is purged, it asks for a second image.
+async fn send_entries(peers: &Peers, shared: &Shared, to: u64, term: Term, index: u64) -> Result<Option<Term>, Error> {
+    let Some(mut reached) = peers.catching_up.lock().get(&to).map(|has| index.min(*has)) else { return Ok(None) };
+    loop {
+        let (previous, mut entries) = {
+            let state = shared.wal.state.lock();
+            (state.window.id_at(reached), state.window.range(reached + 1..=index.min(reached + ENTRIES_MAX)))
+        };
+        let Some(previous) = previous.filter(|_| reached == index || !entries.is_empty()) else { return Ok(None) };
+        cut_to_one_message(&shared.wal, &mut entries);
+        // A checkpoint covers only committed entries.
+        let last = entries.last().map_or(previous, |entry| entry.log_id);
+        let entries = entries.iter().map(stored).collect();
+        let request = Request::Append { previous: Some(previous.into()), committed: Some(last.into()), entries };
+        match peers.call(to, term, request, Bytes::new(), APPEND_TIMEOUT).await? {
+            Reply::Yes => reached = last.index,
+            Reply::Higher(higher) => return Ok(Some(higher)),
+            _ => {
+                peers.catching_up.lock().remove(&to);
+                return Ok(None);
+            }
+        }
+        peers.catching_up.lock().entry(to).and_modify(|has| *has = reached.max(*has));
+        if reached == index {
+            return Ok(Some(term));
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The member's tasks on the storage runtime: following openraft's state, trimming the log and reporting on the local disk.
 
 use super::heartbeat::INTERVAL;
+use super::membership::LAG_MAX;
 use super::{Local, SUPERSEDED, superseded_marker};
 use crate::raft::checkpoint;
 use crate::raft::types::{Members, command_bytes, term_of};
@@ -78,23 +79,35 @@ impl Local {
         let Some(checkpoint) = self.log.raft.metrics().borrow_watched().snapshot else { return };
         let wal = &self.log.wal;
         let alone = self.peers.read(|view, _| view.members().nodes().count() == 1);
-        let mut budget = if alone || wal.tight() || wal.crowded() {
-            0
-        } else if Arc::strong_count(&self.peers.transfers) > 1 {
-            // The receiver of an image needs every entry that is written during the transfer.
-            self.log.wal_bytes_max
-        } else {
-            wal.checkpoint_bytes / 2
-        };
-        let mut from = checkpoint.index + 1;
+        let (is_short, needed) = (alone || wal.tight() || wal.crowded(), self.first_needed_after_image(checkpoint.index));
+        let (mut from, mut bytes) = (checkpoint.index + 1, 0);
         for entry in wal.state.lock().window.iter().rev().skip_while(|e| e.log_id.index > checkpoint.index) {
             // At worst each entry has a record, and so a block, of its own.
-            let Some(left) = budget.checked_sub((command_bytes(entry) + BLOCK) as u64) else { break };
-            (budget, from) = (left, entry.log_id.index);
+            bytes += (command_bytes(entry) + BLOCK) as u64;
+            let budget = if entry.log_id.index >= needed { self.log.wal_bytes_max } else { wal.checkpoint_bytes / 2 };
+            if is_short || bytes > budget {
+                break;
+            }
+            from = entry.log_id.index;
         }
         if self.peers.retained_from.fetch_max(from, Ordering::AcqRel) < from {
             let _ = self.log.raft.trigger().purge_log(from - 1).await;
         }
+    }
+
+    /// The first entry that the receiver of an image may need. Forgets the receivers that have caught up or no longer can.
+    fn first_needed_after_image(&self, checkpoint: u64) -> u64 {
+        let progress = self.log.raft.metrics().borrow_watched().replication.clone().unwrap_or_default();
+        let (last, retained) = (self.last_id().map_or(0, |id| id.index), self.peers.retained_from.load(Ordering::Acquire));
+        let mut catching_up = self.peers.catching_up.lock();
+        catching_up.retain(|node, has| {
+            let Some(matched) = progress.get(node).map(|id| id.map_or(0, |id| id.index)) else { return false };
+            let caught_up = matched >= checkpoint.max(*has) && matched + LAG_MAX >= last;
+            *has = matched.max(*has);
+            !caught_up && *has + 1 >= retained
+        });
+        let is_sending = Arc::strong_count(&self.peers.transfers) > 1;
+        if is_sending { 0 } else { catching_up.values().min().map_or(u64::MAX, |has| has + 1) }
     }
 
     /// Resets the heartbeat runtime's stall counter for as long as this runtime and the WAL make progress.
@@ -126,7 +139,9 @@ impl Local {
                     return self.log.health.fail(e);
                 }
             }
-            if tight || wal.crowded() {
+            // After a transfer, this spares the receiver the entries that its image covers.
+            let has_receivers = !self.peers.catching_up.lock().is_empty();
+            if tight || wal.crowded() || has_receivers {
                 self.trim().await;
             }
             tokio::time::sleep(INTERVAL).await;

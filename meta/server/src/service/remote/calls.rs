@@ -35,8 +35,8 @@ impl Core {
             Call::Lookup { dir, name } => self.lookup(s, dir, &name).await.map(Answer::Looked),
             Call::Getattr(ino) => self.getattr(s, ino).await.map(|(attr, grant)| Answer::Attr(attr, grant)),
             Call::Acquire(ino, using) => self.acquire(s, ino, using).await.map(|(attr, grant)| Answer::Attr(attr, grant)),
-            Call::Xattrs(ino) => self.plain(s, |kv| read::xattrs(kv, ino)).map(Answer::Xattrs),
-            Call::Readlink(ino) => self.plain(s, |kv| read::readlink(kv, ino)).map(Answer::Target),
+            Call::Xattrs(ino) => self.xattrs(s, ino).await.map(Answer::Xattrs),
+            Call::Readlink(ino) => self.readlink(s, ino).await.map(Answer::Target),
             Call::Readdir { dir, after, max } => {
                 self.readdir(s, dir, after, max.min(BATCH_MAX)).await.map(|(entries, grant)| Answer::Entries(entries, grant))
             }
@@ -57,7 +57,7 @@ impl Core {
             Call::List { bucket, query } => self.list(s, bucket, &query).await.map(fit_page).map(Answer::List),
             Call::Protection(bucket) => self.plain(s, |kv| read::protection(kv, bucket)).map(Answer::Protection),
             Call::Version { bucket, key, id } => self.version(s, bucket, &key, id).await.map(Box::new).map(Answer::Version),
-            Call::ListVersions { bucket, query } => self.list_versions(s, bucket, query).map(Answer::Versions),
+            Call::ListVersions { bucket, query } => self.list_versions(s, bucket, query).await.map(Answer::Versions),
             Call::Uploads { bucket, prefix, after, max } => {
                 self.plain(s, |kv| read::uploads(kv, bucket, &prefix, after.as_ref(), max.min(UPLOADS_MAX))).map(Answer::Uploads)
             }

@@ -154,6 +154,14 @@ pub fn n(name: &'static str) -> Name {
     Bytes::from_static(name.as_bytes())
 }
 
+/// Creates a file with an attribute of 64 KiB, to fill the database quickly.
+pub async fn heavy_file(client: &Client, dir: InodeId, number: usize) -> InodeId {
+    let ino = client.file(dir, format!("heavy {number}").leak()).await;
+    let change = holdfast_objstore_proto::meta::SetXattr::new(ino, n("user.fill"), Some(vec![number as u8; 64 << 10].into()));
+    client.meta.submit(Command::SetXattr(change)).await.expect("sets");
+    ino
+}
+
 /// Publishes a size, without data.
 pub async fn publish(meta: &dyn Meta, ino: InodeId, size: u64) -> MetaResult<Reply> {
     let (attr, _) = meta.getattr(ino).await?;

@@ -36,6 +36,8 @@ pub struct Pool {
     pub broken: AtomicBool,
     /// The stripe that was refused last.
     pub refused: Mutex<Option<StripeId>>,
+    /// Writes wait.
+    pub held: AtomicBool,
     /// Next to nothing is free.
     pub short: AtomicBool,
 }
@@ -73,6 +75,9 @@ impl PackStore for To {
     fn write(&self, w: PackWrite) -> BoxFuture<'_, Result<Arc<StripeMeta>, String>> {
         Box::pin(async move {
             tokio::task::yield_now().await;
+            while self.0.held.load(Ordering::SeqCst) {
+                tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+            }
             if self.0.broken.load(Ordering::SeqCst) {
                 *self.0.refused.lock() = Some(w.id);
                 return Err("the test says so".into());
@@ -151,16 +156,21 @@ pub async fn open(disk: &SimDisk, dir: &Path, pool: &Arc<Pool>, seed: u128) -> R
 }
 
 async fn open_log(disk: &SimDisk, dir: &Path, pool: &Arc<Pool>, log: raft::Config) -> Result<Arc<Service>, OpenError> {
+    open_changed(disk, dir, pool, |deps| deps.log = log).await
+}
+
+pub async fn open_changed(disk: &SimDisk, dir: &Path, pool: &Arc<Pool>, change: impl FnOnce(&mut Deps)) -> Result<Arc<Service>, OpenError> {
     let state = StateConfig { overlay_bytes: 256 << 10, overlay_bytes_max: 4 << 20, cache_bytes: 1 << 20, ..StateConfig::default() };
     let snapshots = Some(Snapshots { roots: pool.roots(), void: Vec::new(), every_bytes: 64 << 10 });
-    let deps = Deps {
+    let mut deps = Deps {
         disk: Arc::new(disk.clone()),
         dir: dir.into(),
         cluster: Some(CLUSTER),
         clock: Arc::new(clock()),
         config: crate::Config { state, snapshots, ..config() },
-        log,
+        log: log_config(1),
     };
+    change(&mut deps);
     let service = Service::open(deps).await?;
     let to = Arc::new(To(pool.clone()));
     service.reap_stripes(to.clone());

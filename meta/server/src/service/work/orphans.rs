@@ -8,7 +8,9 @@
 use super::super::core::Core;
 use super::{Backoff, Signal};
 use futures::{StreamExt, stream};
-use holdfast_meta_core::{KvRead, StateError, read};
+use holdfast_meta_core::limits::REAP_ORPHANS_MAX;
+use holdfast_meta_core::{KvRead, StateError, format_level, read};
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Command, MetaError, Reply};
 use parking_lot::Mutex;
@@ -19,12 +21,16 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Inodes in the queue; past it all orphans are looked at.
 const QUEUE_MAX: usize = 16_384;
-/// Orphans freed at the same time.
+/// Batches that are freed at the same time.
+const BATCHES_AT_ONCE: usize = 4;
+/// Chunks that a batch frees of each orphan.
+const BATCH_CHUNKS: u32 = 2;
+/// Orphans of one batch that are freed at the same time by commands of their own: large ones, and all below format level 3.
 const AT_ONCE: usize = 64;
 /// Orphans looked at in one view of the state.
 const PAGE: usize = 256;
 /// Orphans of a look at all that wait out their grace together.
-const SWEEP_MAX: usize = 16_384;
+const SWEEP_MAX: usize = 1 << 18;
 
 /// What may be free to go.
 #[derive(Default)]
@@ -101,7 +107,7 @@ pub(super) async fn run(core: Arc<Core>) {
             return;
         }
         let each = match due {
-            Ok(inos) => inos.into_iter().map(Ok).collect(),
+            Ok(inos) => inos.chunks(REAP_ORPHANS_MAX).map(|batch| Ok(batch.to_vec())).collect(),
             Err(e) => {
                 // What was taken from the queue is among all.
                 work.orphans.look_at_all();
@@ -110,11 +116,15 @@ pub(super) async fn run(core: Arc<Core>) {
         };
         // Those that are freed at once share their flushes. What has begun is ended.
         let begun = stream::iter(each).take_while(|_| ready(!work.stopping()));
-        let freed = begun.map(async |one| match one {
-            Ok(ino) => free(&core, ino).await.inspect_err(|_| work.orphans.look_at([ino])),
+        let freed = begun.map(async |batch: Result<Vec<InodeId>, MetaError>| match batch {
+            Ok(batch) => {
+                let freed = free(&core, &batch).await.inspect_err(|_| work.orphans.look_at(batch.clone()));
+                let _ = work.orphans.in_hand.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(batch.len()));
+                freed
+            }
             Err(e) => Err(e),
         });
-        let mut freed = std::pin::pin!(freed.buffer_unordered(AT_ONCE));
+        let mut freed = std::pin::pin!(freed.buffer_unordered(BATCHES_AT_ONCE));
         while let Some(done) = freed.next().await {
             match done {
                 Ok(()) => backoff = Backoff::new(),
@@ -127,7 +137,6 @@ pub(super) async fn run(core: Arc<Core>) {
                     }
                 }
             }
-            let _ = work.orphans.in_hand.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1));
         }
         if work.stopping() {
             return;
@@ -146,14 +155,7 @@ async fn due(core: &Arc<Core>, sweep: &mut Sweep) -> Result<Vec<InodeId>, MetaEr
     core.work.orphans.in_hand.store(queued.len(), Ordering::Relaxed);
     let mut due = Vec::new();
     for page in Vec::from(queued).chunks(PAGE) {
-        core.view(|kv| {
-            for ino in page {
-                if is_orphan(kv, *ino)? {
-                    due.push(*ino);
-                }
-            }
-            Ok(Ok(()))
-        })?;
+        due.extend(core.view(|kv| orphans_among(kv, page).map(Ok))?);
         tokio::task::yield_now().await;
     }
     let Some(mut after) = sweep.take() else { return Ok(due) };
@@ -173,16 +175,45 @@ fn is_orphan(kv: &dyn KvRead, ino: InodeId) -> Result<bool, StateError> {
     Ok(read::orphans(kv, ino.0.checked_sub(1).map(InodeId), 1)?.is_ok_and(|f| f.first() == Some(&ino)))
 }
 
-/// Frees one, if it is an orphan that nobody has open.
-pub(super) async fn free(core: &Arc<Core>, ino: InodeId) -> Result<(), MetaError> {
-    let claimed = core.view(|kv| Ok(Ok(is_orphan(kv, ino)? && core.opens.begin_free(ino))))?;
-    if !claimed {
+fn orphans_among(kv: &dyn KvRead, inos: &[InodeId]) -> Result<Vec<InodeId>, StateError> {
+    inos.iter().filter_map(|&ino| is_orphan(kv, ino).map(|is| is.then_some(ino)).transpose()).collect()
+}
+
+/// Frees those of one batch that are orphans and that nobody has open.
+pub(super) async fn free(core: &Arc<Core>, batch: &[InodeId]) -> Result<(), MetaError> {
+    let (level, claimed) = core.view(|kv| {
+        let (level, mut orphans) = (format_level(kv)?, orphans_among(kv, batch)?);
+        orphans.retain(|ino| core.opens.begin_free(*ino));
+        Ok(Ok((level, orphans)))
+    })?;
+    if claimed.is_empty() {
         return Ok(());
     }
-    let freed = free_claimed(core, ino).await;
-    core.opens.end_free(ino);
+    let freed = async {
+        let rest = if level >= FormatLevel::V3 && claimed.len() > 1 { free_small(core, &claimed).await? } else { claimed.clone() };
+        // Every command that has begun must end before the claims do.
+        let results: Vec<_> = stream::iter(rest).map(|ino| free_claimed(core, ino)).buffer_unordered(AT_ONCE).collect().await;
+        results.into_iter().collect::<Result<(), MetaError>>()
+    };
+    let freed = freed.await;
+    claimed.iter().for_each(|ino| core.opens.end_free(*ino));
     core.work.stripes.notify();
     freed
+}
+
+/// Frees the small ones with one command, and returns the others.
+async fn free_small(core: &Core, claimed: &[InodeId]) -> Result<Vec<InodeId>, MetaError> {
+    if !core.work.unless_stopped(async { drop(core.state.room().await) }).await {
+        return Ok(Vec::new());
+    }
+    let command = Command::ReapOrphans { inos: claimed.to_vec(), chunks_max: core.config.reap_chunks.min(BATCH_CHUNKS) };
+    let rest = match core.propose_own(command).await? {
+        Reply::Reaped { done: true } => Vec::new(),
+        _ => core.view_applied(|kv| orphans_among(kv, claimed).map(Ok))?,
+    };
+    core.metrics.orphans_reaped.inc_by((claimed.len() - rest.len()) as u64);
+    core.work.stripes.notify();
+    Ok(rest)
 }
 
 async fn free_claimed(core: &Arc<Core>, ino: InodeId) -> Result<(), MetaError> {

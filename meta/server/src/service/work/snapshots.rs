@@ -12,18 +12,20 @@
 use super::super::core::{Core, state_error};
 use super::writer::Writer;
 use super::{Backoff, Leaves, PackStore, PackWrite};
-use crate::image::{Head, Parts, Piece, Root};
-use crate::state::Change;
+use crate::image::{Head, Live, Parts, Piece, Root};
+use crate::state::{Change, Mark};
 use bytes::Bytes;
 use holdfast_meta_core::{incarnation, read};
 use holdfast_meta_log::Blocking;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::failpoint;
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::meta::{
     Bucket, CHUNK_BYTES, Command, Condition, Extent, ListItem, ListQuery, MetaError, MetaResult, Name, ObjectInfo, Owner, PutObject, Reply,
     Shape,
 };
+use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use holdfast_objstore_proto::{BucketId, Code, StripeMeta};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -43,6 +45,8 @@ const PAUSE_MAX: Duration = Duration::from_millis(250);
 const LOOK: Duration = Duration::from_secs(30);
 /// Old images are looked for so many at a time.
 const PAGE: usize = 256;
+/// How long an image that was too large is not tried again, unless an operator asks or the format level rises.
+const TOO_LARGE_PAUSE: Duration = Duration::from_secs(6 * 3600);
 const REPLICATED: &str = "the metadata has several voters: no snapshots are written to the OSDs";
 
 /// Whether sessions do not see a bucket of this name.
@@ -151,6 +155,10 @@ struct Maker {
     tried: Option<Root>,
     /// The highest number that any root may have.
     number: u64,
+    /// An attempt has stored objects and published no root for them.
+    has_leftovers: bool,
+    /// When, and at which level, an image of all rows was found too large.
+    too_large: Option<(Instant, FormatLevel)>,
 }
 
 pub(super) async fn run(core: Arc<Core>, packs: Arc<dyn PackStore>, store: Arc<dyn SnapshotStore>, code: Code) {
@@ -169,6 +177,8 @@ pub(super) async fn run(core: Arc<Core>, packs: Arc<dyn PackStore>, store: Arc<d
         others: Vec::new(),
         tried: None,
         number,
+        has_leftovers: false,
+        too_large: None,
     };
     let mut backoff = Backoff::new();
     let mut begun = false;
@@ -266,18 +276,23 @@ impl Maker {
     fn is_whole(&mut self, root: &Root) -> Result<bool, Fault> {
         let Some(bucket) = self.found_bucket()? else { return Ok(false) };
         for piece in &root.pieces {
-            let stored = self.core.view(|kv| {
-                let (attr, _) = match read::resolve(kv, bucket, &key(piece.applied))? {
-                    Ok(found) => found,
-                    Err(MetaError::NotFound) => return Ok(Ok(Vec::new())),
-                    Err(e) => return Ok(Err(e)),
-                };
-                let chunks = u32::try_from(attr.size.div_ceil(CHUNK_BYTES)).unwrap_or(u32::MAX);
-                read::extents(kv, attr.ino, 0..chunks, &|id| kv.staged(id))
-            })?;
-            let as_told = stored.iter().map(|e| (e.stripe.id, e.len)).eq(piece.stripes.iter().copied());
-            if !as_told || !stored.iter().all(|e| self.store.is_readable(&e.stripe)) {
-                return Ok(false);
+            let (mut rest, mut object) = (&piece.stripes[..], 0);
+            while !rest.is_empty() {
+                let stored = self.core.view(|kv| {
+                    let (attr, _) = match read::resolve(kv, bucket, &object_key(piece.applied, object))? {
+                        Ok(found) => found,
+                        Err(MetaError::NotFound) => return Ok(Ok(Vec::new())),
+                        Err(e) => return Ok(Err(e)),
+                    };
+                    let chunks = u32::try_from(attr.size.div_ceil(CHUNK_BYTES)).unwrap_or(u32::MAX);
+                    read::extents(kv, attr.ino, 0..chunks, &|id| kv.staged(id))
+                })?;
+                let Some((named, later)) = rest.split_at_checked(stored.len().max(1)) else { return Ok(false) };
+                let as_told = stored.iter().zip(named).all(|(e, (id, len))| e.stripe.id == *id && Piece::len_matches(*len, e.len));
+                if stored.is_empty() || !as_told || !stored.iter().all(|e| self.store.is_readable(&e.stripe)) {
+                    return Ok(false);
+                }
+                (rest, object) = (later, object + 1);
             }
         }
         Ok(true)
@@ -332,6 +347,12 @@ impl Maker {
             if core.snapshots.inner.lock().is_none() || (!asked && cover.whole() && kept.bytes < self.config.every_bytes) {
                 return Ok(());
             }
+            if self.has_leftovers {
+                self.clean().await?;
+            }
+            if !asked && self.too_large.is_some_and(|(at, level)| at.elapsed() < TOO_LARGE_PAUSE && level == core.config.level.get()) {
+                return Err(self.size_fault());
+            }
             if core.tight() {
                 return Err(Fault::Later("the device of the metadata has no room".into()));
             }
@@ -348,7 +369,7 @@ impl Maker {
                     return Ok(());
                 }
             };
-            let applied = mark.applied;
+            let mut applied = mark.applied;
             let change = match &self.root {
                 Some(root) if root.pieces.len() < PIECES_MAX && root.bytes().1 <= root.bytes().0.max(SMALL_BYTES) && root.takes_more() => {
                     cover.change()
@@ -363,14 +384,30 @@ impl Maker {
             let head =
                 Head { cluster: self.core.config.cluster, applied, wall_ns: core.clock.wall_ns(), behind: Some(behind), tail: mark.tail };
             let all = change == Change::All;
+            if all {
+                self.check_size(&head).await?;
+            }
             let parts = match change {
-                Change::All => Parts::all(head, rows),
-                Change::Rows(keys) => Parts::changed(head, rows, keys),
+                Change::All if self.may_outlast_log() => {
+                    drop(rows);
+                    Parts::live(head.clone(), Live::new(&core.state))
+                }
+                Change::All => Parts::all(head.clone(), rows),
+                Change::Rows(keys) => Parts::changed(head.clone(), rows, keys),
             };
-            let piece = self.write(parts, applied, all).await?;
+            let (piece, reached) = self.write(parts, applied, all).await?;
             let written = piece.bytes;
             let mut pieces = if all { Vec::new() } else { self.root.as_ref().map_or_else(Vec::new, |r| r.pieces.clone()) };
             pieces.push(piece);
+            match reached {
+                Some(mark) if mark.applied > applied => {
+                    let head = Head { applied: mark.applied, behind: Some(applied), tail: mark.tail, ..head };
+                    pieces.push(self.write(Parts::empty(head), mark.applied, false).await?.0);
+                    applied = mark.applied;
+                }
+                Some(mark) if mark.applied < applied => return Err(Fault::Later("a checkpoint has not ended yet".into())),
+                _ => {}
+            }
             let incarnation = core.view(|kv| incarnation(kv).map(Ok))?;
             let unconfirmed = self.store.unconfirmed();
             self.publish(Root { cluster: self.core.config.cluster, number: 0, incarnation, unconfirmed, pieces }).await?;
@@ -381,14 +418,70 @@ impl Maker {
         }
     }
 
-    /// Writes an image's parts as stripes, a chunk each, and commits them as one object.
-    async fn write(&mut self, mut parts: Parts, applied: u64, all: bool) -> Result<Piece, Fault> {
+    /// Whether an image of all rows is so large, above 800 MiB by default, that it must follow the changes while it is written.
+    fn may_outlast_log(&self) -> bool {
+        let large = self.core.config.snapshot_stripes_max as u64 * u64::from(STRIPE_BYTES_MAX) / 16;
+        self.core.config.level.allows(FormatLevel::V3) && self.core.state.file_bytes().is_some_and(|bytes| bytes > large)
+    }
+
+    fn size_fault(&self) -> Fault {
+        let mib = (self.core.config.snapshot_stripes_max as u64 * u64::from(STRIPE_BYTES_MAX)) >> 20;
+        Fault::Later(match self.core.config.level.allows(FormatLevel::V3) {
+            true => "the metadata is too large for a snapshot: make backups".into(),
+            false => format!("the metadata has more than {mib} MiB, and a snapshot of it needs format level 3: run holdfast admin upgrade"),
+        })
+    }
+
+    /// Prevents a repeat of an image that cannot be named. After an image of changed rows, the next one has all rows.
+    fn refuse_size(&mut self, all: bool) -> Fault {
+        match all {
+            true => self.too_large = Some((Instant::now(), self.core.config.level.get())),
+            false => self.others.extend(self.root.take()),
+        }
+        self.size_fault()
+    }
+
+    /// Below level 3, counts the parts of a large database before any is written.
+    async fn check_size(&mut self, head: &Head) -> Result<(), Fault> {
+        self.too_large = None;
+        let (core, max) = (self.core.clone(), self.core.config.snapshot_stripes_max);
+        let is_small = core.state.file_bytes().is_some_and(|bytes| bytes < max as u64 * u64::from(STRIPE_BYTES_MAX) / 2);
+        if is_small || core.config.level.allows(FormatLevel::V3) {
+            return Ok(());
+        }
+        let Some((_, rows)) = core.state.newest_image().map_err(state_error)? else { return Ok(()) };
+        let mut parts = Parts::all(head.clone(), rows);
+        for _ in 0..=max {
+            let part;
+            (part, parts) = self.next(parts).await?;
+            if part.is_none() {
+                return Ok(());
+            }
+        }
+        Err(self.refuse_size(true))
+    }
+
+    /// Writes an image's parts as stripes, a chunk each, and commits them as objects. Also returns where a live image has ended.
+    async fn write(&mut self, mut parts: Parts, applied: u64, all: bool) -> Result<(Piece, Option<Mark>), Fault> {
         let (core, bucket) = (self.core.clone(), self.bucket().await?);
         let (mut extents, mut stripes, mut piece) = (Vec::new(), Vec::new(), Piece { applied, bytes: 0, stripes: Vec::new() });
+        let (is_level_3, mut object) = (core.config.level.allows(FormatLevel::V3), 0);
         loop {
             let part;
             (part, parts) = self.next(parts).await?;
+            if let Some(mark) = parts.live_mark() {
+                // Only the log after this commit is needed now.
+                core.state.cover().reaches_back_to(core.log.kept().first);
+                core.state.cover().take(mark.applied);
+            }
             let Some(part) = part else { break };
+            if stripes.len() >= core.config.snapshot_stripes_max {
+                if !is_level_3 {
+                    return Err(self.refuse_size(all));
+                }
+                self.put(bucket, object_key(applied, object), std::mem::take(&mut extents), std::mem::take(&mut stripes)).await?;
+                object += 1;
+            }
             let len = part.len() as u32;
             let begun = Instant::now();
             let writer = self.writer().await?;
@@ -400,7 +493,7 @@ impl Maker {
             let offset = extents.len() as u64 * CHUNK_BYTES;
             extents.push(Extent { offset, len, stripe: id, stripe_offset: 0 });
             stripes.push(stripe);
-            piece.stripes.push((id, len));
+            piece.stripes.push((id, if is_level_3 { Piece::UNRECORDED } else { len }));
             piece.bytes += len as u64;
             // Clients come first, as long as the log has room.
             let kept = core.log.kept();
@@ -408,11 +501,18 @@ impl Maker {
                 tokio::time::sleep(begun.elapsed().min(PAUSE_MAX)).await;
             }
         }
-        let size = extents.last().map_or(0, |e| e.offset + e.len as u64);
+        let reached = parts.live_mark().cloned();
+        drop(parts);
+        self.put(bucket, object_key(applied, object), extents, stripes).await?;
+        Ok((piece, reached))
+    }
+
+    async fn put(&mut self, bucket: BucketId, key: Name, extents: Vec<Extent>, stripes: Vec<Arc<StripeMeta>>) -> Result<(), Fault> {
+        let (core, size) = (self.core.clone(), extents.last().map_or(0, |e| e.offset + e.len as u64));
         let ino = self.writer().await?.inode(&core).await?;
         let put = PutObject {
             bucket,
-            key: key(applied),
+            key,
             ino,
             size,
             extents,
@@ -423,8 +523,9 @@ impl Maker {
             condition: Condition::default(),
             copy_from: None,
         };
+        self.has_leftovers = true;
         self.run(Command::PutObject(put)).await?;
-        Ok(piece)
+        Ok(())
     }
 
     /// Cuts the next part where blocking is allowed.
@@ -442,15 +543,13 @@ impl Maker {
         self.number += 1;
         let root = Root { number: self.number, ..root };
         let bytes = root.encode();
-        // Before anything may refuse it: the next try takes its image away.
+        if bytes.len() > crate::image::ROOT_BYTES_MAX {
+            let all = self.root.as_ref().is_none_or(|old| old.pieces.first() != root.pieces.first());
+            return Err(self.refuse_size(all));
+        }
+        // Before an OSD may have it: the next try takes its image away.
         self.tried = Some(root.clone());
         *self.core.snapshots.published.lock() = self.root.iter().chain(&self.others).chain(&self.tried).cloned().collect();
-        if bytes.len() > crate::image::ROOT_BYTES_MAX {
-            let size = root.pieces.iter().map(|p| p.bytes).sum::<u64>() >> 20;
-            return Err(Fault::Later(format!(
-                "the metadata has {size} MiB, and a snapshot can name no more than about 12,800: make backups"
-            )));
-        }
         self.store.publish(bytes.into()).await.map_err(Fault::Later)?;
         self.tried = None;
         self.others.clear();
@@ -470,13 +569,14 @@ impl Maker {
             let page = self.core.view(|kv| read::list(kv, bucket, &query))?;
             for item in page.items {
                 if let ListItem::Object { key, .. } = item
-                    && !named.contains(&key)
+                    && !named.iter().any(|first| key.starts_with(first))
                 {
                     self.run(Command::DeleteObject { bucket, key, condition: Condition::default() }).await?;
                 }
             }
             after = page.next;
             if after.is_none() {
+                self.has_leftovers = false;
                 return Ok(());
             }
         }
@@ -486,6 +586,11 @@ impl Maker {
 /// Under which an image lies.
 pub(super) fn key(applied: u64) -> Name {
     format!("{applied:020}").into()
+}
+
+/// The objects of an image after the first have its key and a number.
+fn object_key(applied: u64, object: u32) -> Name {
+    if object == 0 { key(applied) } else { format!("{applied:020}.{object}").into() }
 }
 
 impl Core {

@@ -56,7 +56,7 @@ impl Service {
 
     async fn free_orphans(&self) {
         for ino in self.core.view(|kv| read::orphans(kv, None, usize::MAX)).expect("the state is readable") {
-            orphans::free(&self.core, ino).await.expect("memory does not fail");
+            orphans::free(&self.core, &[ino]).await.expect("memory does not fail");
         }
     }
 }

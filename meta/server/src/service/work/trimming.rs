@@ -11,7 +11,7 @@ use crate::external::read_stripe;
 use crate::image::Reader;
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_meta_core::read;
-use holdfast_meta_log::{ExternalLog, SnapshotStripe, StateMachine};
+use holdfast_meta_log::{ExternalLog, SnapshotStripe};
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_proto::meta::{
     CHUNK_BYTES, Command, Condition, Extent, ListItem, ListQuery, MetaError, MetaResult, Name, ObjectInfo, Owner, PutObject, Shape,
@@ -90,7 +90,7 @@ impl Upload<'_> {
     async fn run(&mut self, log: &dyn ExternalLog) -> MetaResult<()> {
         let (core, bucket) = (self.core, self.bucket().await?);
         let term = core.term.or(core.log.leadership().leading).ok_or(MetaError::NotLeader)?;
-        let mut source = core.state.clone().export().await.map_err(log_error)?;
+        let mut source = crate::image::stream::whole(core.state.clone()).await.map_err(log_error)?;
         let mut next = source.next().await.map_err(log_error)?;
         let head = Reader::open(next.as_deref().unwrap_or_default()).map_err(|e| MetaError::Failed(e.to_string()))?.head().clone();
         let (mut buffer, mut written) = (BytesMut::new(), Vec::new());

@@ -1,6 +1,6 @@
 //! Receiving an image into spare tables of the database, and swapping them in with one commit.
 
-use super::{ABOUT, Mark, ROWS, Store, error, guard, seal, unseal, write_mark};
+use super::{ABOUT, Mark, Overlay, ROWS, Store, error, guard, seal, unseal, write_mark};
 use bytes::Bytes;
 use holdfast_meta_core::StateError;
 use holdfast_objstore_proto::StripeId;
@@ -32,12 +32,16 @@ impl Store {
         self.commit(|write| [INCOMING_ROWS, INCOMING_INLINE].into_iter().try_for_each(|t| write.delete_table(t).map(drop).map_err(failed)))
     }
 
-    pub(crate) fn write_incoming(&self, rows: &[(Vec<u8>, Bytes)], inline: &[(Vec<u8>, Bytes)]) -> Result<(), StateError> {
+    pub(crate) fn write_incoming(&self, rows: &Overlay, inline: &Overlay) -> Result<(), StateError> {
         self.commit(|write| {
             for (table, rows) in [(INCOMING_ROWS, rows), (INCOMING_INLINE, inline)] {
                 let mut table = write.open_table(table).map_err(failed)?;
-                for (key, value) in rows {
-                    table.insert(key.as_slice(), [&value[..], &seal(key, value)].concat().as_slice()).map_err(failed)?;
+                for (key, value) in rows.iter() {
+                    match value {
+                        Some(value) => table.insert(key, [&value[..], &seal(key, value)].concat().as_slice()),
+                        None => table.remove(key),
+                    }
+                    .map_err(failed)?;
                 }
             }
             Ok(())

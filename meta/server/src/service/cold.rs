@@ -1,0 +1,76 @@
+//! Which rows each request reads, so that another thread can load them when they are not cached.
+
+use super::core::Core;
+use crate::state::Unlocked;
+use holdfast_meta_core::{read, touches};
+use holdfast_objstore_proto::meta::{Command, ListQuery, MetaResult, Name, VersionId, VersionQuery};
+use holdfast_objstore_proto::{BucketId, InodeId};
+use std::time::Duration;
+
+/// After this long the serving thread reads the device itself. If the device hangs, so does that thread, and a leader resigns.
+const LOAD_PATIENCE: Duration = Duration::from_secs(10);
+
+/// A request that reads more than it names here is still correct, but blocks on the other rows.
+#[derive(Clone, Copy)]
+pub(super) enum Rows<'a> {
+    Inode(InodeId),
+    Xattrs(InodeId),
+    Entry(InodeId, &'a Name),
+    Directory { dir: InodeId, after: u64, max: usize },
+    Extents { ino: InodeId, from: u32, to: u32 },
+    Object(BucketId, &'a Name),
+    Version(BucketId, &'a Name, Option<VersionId>),
+    Listing(BucketId, &'a ListQuery),
+    Versions(BucketId, &'a VersionQuery),
+    Touched(&'a Command),
+}
+
+impl Rows<'_> {
+    fn reader(self) -> Box<dyn FnOnce(&Unlocked) + Send> {
+        fn unused<T>(read: impl FnOnce(&Unlocked) -> T + Send + 'static) -> Box<dyn FnOnce(&Unlocked) + Send> {
+            Box::new(|kv| drop(read(kv)))
+        }
+        match self {
+            Rows::Inode(ino) => unused(move |kv| read::getattr(kv, ino)),
+            Rows::Xattrs(ino) => unused(move |kv| read::xattrs(kv, ino)),
+            Rows::Entry(dir, name) => {
+                let name = name.clone();
+                unused(move |kv| read::lookup(kv, dir, &name))
+            }
+            Rows::Directory { dir, after, max } => unused(move |kv| read::readdir(kv, dir, after, max)),
+            Rows::Extents { ino, from, to } => unused(move |kv| read::extents(kv, ino, from..to, &|id| kv.staged(id))),
+            Rows::Object(bucket, key) => {
+                let key = key.clone();
+                unused(move |kv| read::resolve(kv, bucket, &key))
+            }
+            Rows::Version(bucket, key, id) => {
+                let key = key.clone();
+                unused(move |kv| read::version(kv, bucket, &key, id))
+            }
+            Rows::Listing(bucket, query) => {
+                let query = query.clone();
+                unused(move |kv| read::list(kv, bucket, &query))
+            }
+            Rows::Versions(bucket, query) => {
+                let query = query.clone();
+                unused(move |kv| read::list_versions(kv, bucket, &query))
+            }
+            Rows::Touched(command) => {
+                let command = command.clone();
+                unused(move |kv| touches(kv, &command))
+            }
+        }
+    }
+}
+
+impl Core {
+    /// Runs `read` at once if its pages are cached, and otherwise again after `rows` are loaded. It must be safe to repeat after an error.
+    pub(super) async fn when_cached<T>(&self, rows: Rows<'_>, mut read: impl FnMut() -> MetaResult<T>) -> MetaResult<T> {
+        if let Some(result) = self.state.if_cached(&mut read) {
+            return result;
+        }
+        // Boxed, because most requests never get here and their futures are copied.
+        let _ = Box::pin(tokio::time::timeout(LOAD_PATIENCE, self.state.load(&self.runtime, rows.reader()))).await;
+        read()
+    }
+}
