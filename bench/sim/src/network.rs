@@ -8,6 +8,7 @@ use crate::trace::Trace;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::sim::Rng;
 use holdfast_objstore_base::told::Told;
+use holdfast_objstore_proto::scan::HeldSpan;
 use holdfast_objstore_proto::shard::{Error, OsdSpace, Result, ShardHead, ShardKey, ShardPut, ShardRead, ShardService, Stamp};
 use holdfast_objstore_proto::{DeviceId, OsdId, StripeId, StripeRange};
 use parking_lot::Mutex;
@@ -171,6 +172,9 @@ impl ShardService for Link {
     }
     fn list(&self, after: Option<ShardKey>, limit: usize) -> BoxFuture<'_, Result<Vec<ShardKey>>> {
         self.call(move || self.inner.list(after, limit))
+    }
+    fn spans(&self, from: StripeId, limit: usize) -> BoxFuture<'_, Result<Option<Vec<HeldSpan>>>> {
+        self.call(move || self.inner.spans(from, limit))
     }
     fn space(&self) -> OsdSpace {
         self.inner.space()

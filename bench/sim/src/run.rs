@@ -414,11 +414,7 @@ async fn operate(changes: Vec<(u64, Change)>, running: Arc<Running>, coverage: A
 async fn quiet(running: &Running) -> Option<String> {
     if settled(running, true).await.is_some() {
         // The hourly pass. The end of a session covers only the ranges that it closes.
-        let osds = running.single.osds.services();
-        for osd in osds.iter().filter(|osd| osd.failure().is_none()) {
-            // What a failed pass leaves is reported below.
-            let _ = running.single.background.reconciler.pass(&**osd).await;
-        }
+        running.single.background.repair.scan_soon();
         if let Some(left) = settled(running, true).await {
             return Some(left);
         }

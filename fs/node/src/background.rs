@@ -66,7 +66,7 @@ impl Background {
         let records = Arc::new(ServiceRecords(service.clone(), unconfirmed.clone()));
         let repair = Repair::new(store.objects.clone(), records, clock, scrubs, config);
         store.report_to(&repair.sink());
-        let reconciler = Reconciler::new(Arc::new(ServiceRanges(service.clone())));
+        let reconciler = Reconciler::new(Arc::new(ServiceRanges(service.clone())), repair.clone());
         Background {
             service,
             packs,

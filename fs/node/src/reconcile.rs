@@ -40,8 +40,7 @@ mod tests {
     use holdfast_objstore_proto::meta::{Command, Extent, Kind, Owner, Publish, Reply, Shape};
     use holdfast_objstore_proto::shard::{Error, Hint, ShardHead, ShardKey, ShardPut, ShardService};
     use holdfast_objstore_proto::{Code, Codec, InodeId, OsdId, StripeMeta};
-    use holdfast_objstore_repair::Reconciler;
-    use holdfast_objstore_repair::reconcile::fence;
+    use holdfast_objstore_repair::reconcile::{fence, range};
     use std::path::Path;
 
     async fn osd(n: u16) -> Osd {
@@ -115,13 +114,20 @@ mod tests {
             put(&b, &*meta, id(n)).await.unwrap();
         }
         publish(&*meta, bucket.root, "kept", id(3), OsdId(0)).await;
-        let reconciler = Reconciler::new(Arc::new(ServiceRanges(service.clone())));
+        let ranges = ServiceRanges(service.clone());
+        let reconcile = async |osd: &Osd| {
+            let mut deleted = 0;
+            for closed in ranges.closed().unwrap().1 {
+                deleted += range(osd, &ranges, closed).await.unwrap();
+            }
+            deleted
+        };
         // While its session lives, an id may still be published.
-        assert_eq!(reconciler.pass(&a).await.unwrap(), 0);
+        assert_eq!(reconcile(&a).await, 0);
         assert_eq!(a.shards(), 8);
         meta.close_session().await;
         // `b` is out of contact now.
-        assert_eq!(reconciler.pass(&a).await.unwrap(), 7);
+        assert_eq!(reconcile(&a).await, 7);
         assert_eq!(a.shards(), 1);
         assert!(matches!(put(&a, &*meta, id(500)).await, Err(Error::Fenced { .. })), "a late arrival");
         // Another session goes on with ids of its own.
@@ -132,8 +138,8 @@ mod tests {
         fence(&b, &ServiceRanges(service.clone())).await.unwrap();
         assert!(matches!(put(&b, &*meta, id(501)).await, Err(Error::Fenced { .. })));
         put(&b, &*other, theirs.first).await.unwrap();
-        assert_eq!(reconciler.pass(&b).await.unwrap(), 7);
-        assert_eq!((a.shards(), b.shards(), reconciler.progress().deleted), (2, 2, 14));
+        assert_eq!(reconcile(&b).await, 7);
+        assert_eq!((a.shards(), b.shards()), (2, 2));
         assert_eq!((a.fences(), b.fences()), (1, 1));
         service.shutdown().await.unwrap();
     }

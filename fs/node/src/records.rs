@@ -2,7 +2,9 @@
 
 use holdfast_meta_server::Service;
 use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::{CodeChange, Command};
+use holdfast_objstore_proto::scan::{Balance, ScanResult, SpanSummary};
 use holdfast_objstore_proto::{BucketId, StripeId, StripeMeta};
 use holdfast_objstore_repair::{BucketCode, Records, Reencoding};
 use std::sync::Arc;
@@ -48,6 +50,21 @@ impl Records for ServiceRecords {
     }
     fn count(&self) -> u64 {
         self.0.stripe_count()
+    }
+    fn next_stripe(&self) -> Result<StripeId, String> {
+        self.0.next_stripe().map_err(|e| e.to_string())
+    }
+    fn keeps_scans(&self) -> bool {
+        self.0.format_level().is_ok_and(|level| level >= FormatLevel::V3)
+    }
+    fn summaries(&self, from: StripeId, max: usize) -> Result<Vec<SpanSummary>, String> {
+        self.0.span_summaries(from, max).map_err(|e| e.to_string())
+    }
+    fn balance(&self) -> Result<Option<Balance>, String> {
+        self.0.balance().map_err(|e| e.to_string())
+    }
+    fn record_scan(&self, result: ScanResult) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move { self.0.propose(Command::RecordScan(Box::new(result))).await.map(drop).map_err(|e| e.to_string()) })
     }
     fn swap(&self, old: Arc<StripeMeta>, new: Arc<StripeMeta>) -> BoxFuture<'_, Result<bool, String>> {
         Box::pin(async move { self.0.swap_stripe(old, new).await.map_err(|e| e.to_string()) })

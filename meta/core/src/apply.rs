@@ -85,6 +85,7 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         | C::RaiseFormatLevel { .. }
         | C::UpdateMap(_)
         | C::SetRepairShare(_)
+        | C::RecordScan(_)
         | C::ChangeCodes(_)
         | C::SetUnconfirmed(_)
         | C::Snapshot(_)
@@ -161,6 +162,7 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         C::DeleteAccessKey { id } => crate::access_keys::delete(tx, id),
         C::RaiseFormatLevel { level } => crate::level::raise(tx, FormatLevel(*level)),
         C::SetRepairShare(percent) => crate::repair_share::set(tx, *percent),
+        C::RecordScan(result) => crate::scans::record(tx, result),
         C::ChangeCodes(change) => crate::codes::change(tx, ctx.index, *change),
         C::SetUnconfirmed(unconfirmed) => incarnation::set_unconfirmed(tx, *unconfirmed),
         C::UpdateMap(update) => crate::cluster::update(tx, update),

@@ -106,6 +106,8 @@ families! {
     STRIPE "stripe" [Stripe] of::<StripeRecord>;
     RETIRED "retired-stripe" [Stripe] of::<Retired>;
     MISSING "missing-shards" [Stripe] empty;
+    SPAN "span-summary" [Stripe] of::<holdfast_objstore_proto::scan::SpanSummary>;
+    BALANCE "balance" [] of::<holdfast_objstore_proto::scan::Balance>;
     STAGED "staged-stripe" [U64("index"), Stripe] empty;
     PACKED "packed-stripe" [Stripe, U32("at")] of::<record::Packed>;
     SPARSE "sparse-pack" [Stripe] empty;

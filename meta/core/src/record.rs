@@ -56,6 +56,8 @@ records! {
     Orphan => "orphan",
     StripeRecord => "stripe",
     Retired => "retired stripe",
+    holdfast_objstore_proto::scan::SpanSummary => "span summary",
+    holdfast_objstore_proto::scan::Balance => "balance",
     Packed => "packed stripe",
     Small => "small stripe",
     Session => "session",

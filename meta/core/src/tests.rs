@@ -17,6 +17,7 @@ mod posix;
 mod reencoding;
 pub(crate) mod rng;
 mod scale;
+mod scans;
 mod sessions;
 mod snapshots;
 mod touch;

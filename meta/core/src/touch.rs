@@ -149,6 +149,7 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
         | C::RaiseIncarnation { .. }
         | C::UpdateMap(_)
         | C::SetRepairShare(_)
+        | C::RecordScan(_)
         | C::ChangeCodes(_)
         | C::SetUnconfirmed(_)
         | C::Snapshot(_)

@@ -92,6 +92,7 @@ impl<'a> Tx<'a> {
     /// Puts everything; answers what it means for inline bytes.
     pub fn commit(mut self) -> Result<Effects, StateError> {
         snapshot::finish(&mut self)?;
+        crate::scans::update_summaries(&mut self)?;
         if let Some((_, changed)) = self.totals.filter(|(stored, changed)| stored != changed) {
             self.kv.put(&[keys::PROTECTION], encode(&changed));
         }

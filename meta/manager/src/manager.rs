@@ -1,6 +1,5 @@
 //! The manager of one term: its periodic work and its answers to requests.
 
-use crate::census::Census;
 use crate::liveness::Liveness;
 use crate::protocol::{Admission, Answer, Change, Error, Heartbeat, Join, Request, Result, twin_refusal};
 use crate::{MapStore, members, tokens, voters};
@@ -48,7 +47,10 @@ pub struct Manager {
     pub(crate) store: MapStore,
     pub(crate) deps: Deps,
     pub(crate) liveness: Mutex<Liveness>,
-    pub(crate) census: Mutex<Option<Arc<Census>>>,
+    /// The applied log index and the backlog of repair when a census was last asked for.
+    pub(crate) census_asked_at: Mutex<Option<(u64, usize)>>,
+    /// Since when each OSD that the map has down has answered the leader.
+    pub(crate) answering_since: Mutex<BTreeMap<OsdId, Instant>>,
     /// Held from the safety check of a removal to its commit, so that two removals never rely on each other's OSDs.
     pub(crate) removing: tokio::sync::Mutex<()>,
     /// When each OSD was last cleared for erasure.
@@ -59,8 +61,8 @@ pub struct Manager {
 impl Manager {
     pub fn new(store: MapStore, deps: Deps) -> Manager {
         let liveness = Mutex::new(Liveness::new(deps.config.down_after));
-        let (census, removing, released, last_error) = Default::default();
-        Manager { store, deps, liveness, census, removing, released, last_error }
+        let (census_asked_at, answering_since, removing, released, last_error) = Default::default();
+        Manager { store, deps, liveness, census_asked_at, answering_since, removing, released, last_error }
     }
 
     /// The epoch of the map, and the last error of the periodic work.
@@ -74,10 +76,14 @@ impl Manager {
             self.liveness.lock().advance(&self.store.map(), TICK);
             self.sync()
         };
+        let recount = || {
+            self.refresh_census();
+            std::future::ready(Ok(()))
+        };
         futures::join!(
             self.repeat("failure detection", detect),
             self.repeat("the choice of voters", || self.adjust_voters()),
-            self.repeat("the redundancy check", || self.refresh_census()),
+            self.repeat("the redundancy check", recount),
             self.repeat("node removal", || self.continue_removals()),
         );
     }

@@ -124,7 +124,7 @@ impl Manager {
             let osds = map.osds_of(*id);
             if !osds.is_empty() {
                 let census = self.census_for(&self.availability(&map));
-                if census.is_some_and(|census| osds.iter().all(|osd| !census.referenced.contains(osd))) {
+                if census.is_some_and(|census| osds.iter().all(|osd| !census.refers_to(*osd))) {
                     blocked |= self.remove_empty(&osds).await.is_err();
                 }
             } else if self.store.log.members().iter().all(|member| member.node != *id) {

@@ -1,13 +1,15 @@
 //! The cluster's status: nodes, OSDs, health and fault tolerance.
 
-use crate::census::{Availability, Census};
+use crate::census::Availability;
 use crate::manager::Manager;
 use crate::members::{is_replaced, label};
 use crate::policy::{Fault, Health};
 use crate::protocol::OsdReport;
 use holdfast_objstore_client::{Site, tolerance};
-use holdfast_objstore_proto::cluster::{ClusterMap, HostId, NodeId, NodeState, OsdEntry, OsdHealth, OsdState};
+use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, NodeState, OsdEntry, OsdHealth, OsdState};
+pub use holdfast_objstore_proto::scan::Tolerance;
 use holdfast_objstore_proto::{Code, DeviceId, OsdId};
+use holdfast_objstore_repair::Census;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -62,35 +64,6 @@ pub struct OsdStatus {
 pub struct Tolerances {
     pub data: Tolerance,
     pub metadata: Tolerance,
-}
-
-/// How many more hosts, or else disks, may fail in the worst case.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tolerance {
-    pub hosts: u32,
-    pub disks: u32,
-}
-
-impl Tolerance {
-    /// The tolerance of a stripe or a Raft group that needs `needed` of the parts at `sites`.
-    pub(crate) fn of(sites: &[(HostId, DeviceId)], needed: usize) -> Tolerance {
-        fn survived<D: Ord>(mut domains: Vec<D>, needed: usize) -> u32 {
-            domains.sort_unstable();
-            let mut sizes: Vec<usize> = domains.chunk_by(|a, b| a == b).map(<[D]>::len).collect();
-            sizes.sort_unstable();
-            let (mut left, mut failures) = (domains.len(), 0);
-            while let Some(largest) = sizes.pop().filter(|largest| left - largest >= needed) {
-                left -= largest;
-                failures += 1;
-            }
-            failures
-        }
-        Tolerance { hosts: survived(sites.iter().map(|site| site.0).collect(), needed), disks: survived(sites.to_vec(), needed) }
-    }
-
-    pub(crate) fn weakest(self, other: Tolerance) -> Tolerance {
-        Tolerance { hosts: self.hosts.min(other.hosts), disks: self.disks.min(other.disks) }
-    }
 }
 
 impl Availability {
@@ -242,7 +215,7 @@ impl Manager {
             let harm = self.deps.repair.harm(*id);
             (shown.corrupt_met, shown.missing_met) = (harm.corrupt, harm.missing);
             match shown.state.as_str() {
-                "draining" if census.is_some_and(|census| !census.referenced.contains(id)) => {
+                "draining" if census.is_some_and(|census| !census.refers_to(*id)) => {
                     (shown.state, shown.why) = ("drained".into(), Some("no stripe needs it: it may be removed".into()));
                 }
                 "up" if !osds.serving.contains_key(id) => {

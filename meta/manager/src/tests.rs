@@ -1,10 +1,9 @@
 //! The manager's decisions, without a runtime. `bench/sim` tests whole clusters.
 
-use crate::census::{Availability, Census};
 use crate::liveness::Liveness;
-use crate::{ClusterStatus, Heartbeat, Join, Member, OsdReport, Tolerance, codes, find_node, founding_map, members, store, tokens, voters};
+use crate::{ClusterStatus, Heartbeat, Join, Member, OsdReport, codes, find_node, founding_map, members, store, tokens, voters};
 use holdfast_objstore_proto::cluster::*;
-use holdfast_objstore_proto::{Code, DeviceId, OsdId, StripeId, StripeMeta};
+use holdfast_objstore_proto::{Code, DeviceId, OsdId};
 use std::time::Duration;
 
 fn join(host: &str, key: u8) -> Join {
@@ -176,17 +175,6 @@ fn a_restored_backup_keeps_later_s3_keys() {
     let at = |epoch| MapVersion { incarnation: 1, epoch };
     for (known_epoch, want) in [(9, 2u8), (5, 1), (3, 1)] {
         assert_eq!(store::newest_keys((at(5), Secret(vec![1])), (at(known_epoch), Some(Secret(vec![2])))), Secret(vec![want]));
-    }
-}
-
-#[test]
-fn the_weakest_stripe_sets_the_tolerance() {
-    let serving = (0..6).map(|id| (OsdId(id), (HostId(u32::from(id) / 2), DeviceId(u64::from(id) % 2)))).collect();
-    let mut census = Census::new(Availability { serving, ..Availability::default() });
-    for (last, suspects, hosts, disks, counts) in [(5, 0, 1, 2, (0, 0)), (9, 0, 0, 1, (1, 0)), (5, 0b111, 0, 0, (2, 1))] {
-        let osds = [0, 1, 2, 3, 4, last].into_iter().map(OsdId).collect();
-        census.count(&StripeMeta { code: Code::new(4, 2), osds, ..StripeMeta::bare(StripeId::default(), 1) }, suspects);
-        assert_eq!((census.tolerance, (census.degraded, census.unreadable)), (Some(Tolerance { hosts, disks }), counts));
     }
 }
 

@@ -5,8 +5,9 @@
 
 use crate::{Error, Objects, Result, Site};
 use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_proto::scan::HeldSpan;
 use holdfast_objstore_proto::shard::{OsdSpace, ShardKey};
-use holdfast_objstore_proto::{Code, OsdId, StripeMeta};
+use holdfast_objstore_proto::{Code, OsdId, StripeId, StripeMeta};
 use std::sync::Arc;
 
 /// What an examination of a stripe found. Bit `i` is shard `i`; each is set in one of the four.
@@ -92,6 +93,12 @@ pub trait Upkeep: Objects {
 
     /// Keys that an OSD holds, greater than `after`, in order, at most `max`. Empty when it is out of service.
     fn holdings(&self, osd: OsdId, after: Option<ShardKey>, max: usize) -> BoxFuture<'_, Result<Vec<ShardKey>>>;
+
+    /// The spans that an OSD holds keys of, in order, from the span that starts at `from`, at most `max`. `None` if it cannot tell.
+    fn held_spans(&self, osd: OsdId, from: StripeId, max: usize) -> BoxFuture<'_, Result<Option<Vec<HeldSpan>>>> {
+        let _ = (osd, from, max);
+        Box::pin(std::future::ready(Ok(None)))
+    }
 
     /// Forgets single shards that no record names, durably, where their OSD is in service.
     fn discard(&self, shards: Vec<(OsdId, ShardKey)>) -> BoxFuture<'_, Result<()>>;

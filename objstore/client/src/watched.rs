@@ -8,6 +8,7 @@ use futures::FutureExt;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_proto::cluster::Term;
+use holdfast_objstore_proto::scan::HeldSpan;
 use holdfast_objstore_proto::shard::{
     Error, FlushToken, OsdRun, OsdSpace, Result, ShardHead, ShardKey, ShardPut, ShardRead, ShardService, Stamp,
 };
@@ -270,6 +271,9 @@ impl ShardService for Watched {
     }
     fn list(&self, after: Option<ShardKey>, limit: usize) -> BoxFuture<'_, Result<Vec<ShardKey>>> {
         self.watch(self.inner.list(after, limit))
+    }
+    fn spans(&self, from: StripeId, limit: usize) -> BoxFuture<'_, Result<Option<Vec<HeldSpan>>>> {
+        self.watch(self.inner.spans(from, limit))
     }
     fn space(&self) -> OsdSpace {
         self.inner.space()

@@ -11,6 +11,7 @@ pub mod fuzzing;
 pub mod gather;
 pub mod ids;
 pub mod meta;
+pub mod scan;
 pub mod shard;
 pub mod stripe;
 

@@ -265,6 +265,11 @@ pub trait ShardService: Send + Sync + 'static {
     }
     /// Held keys greater than `after`, in order, at most `limit`.
     fn list(&self, after: Option<ShardKey>, limit: usize) -> BoxFuture<'_, Result<Vec<ShardKey>>>;
+    /// The spans with held keys, in order, from the span that starts at `from`, at most `limit`. `None` if the OSD cannot tell.
+    fn spans(&self, from: StripeId, limit: usize) -> BoxFuture<'_, Result<Option<Vec<crate::scan::HeldSpan>>>> {
+        let _ = (from, limit);
+        Box::pin(std::future::ready(Ok(None)))
+    }
     fn space(&self) -> OsdSpace;
     /// Waits while cleaning is behind, the longer the less room is left, and returns at once when nothing could come of
     /// waiting. To be called before a client's put of `bytes`, outside of any time that counts against the OSD; deletes, repair and

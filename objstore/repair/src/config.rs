@@ -22,6 +22,10 @@ pub struct Config {
     /// A light scrub begins this long after the one before; likewise a deep one.
     pub light_every: Duration,
     pub deep_every: Duration,
+    /// For this long, an outage does not make a scan read the spans that have a summary and can still be read.
+    pub outage_grace: Duration,
+    /// A table with fewer stripes is cheap to read, so nothing is deferred and no balance is stored.
+    pub large_table_stripes: u64,
     /// Repair itself watches for OSD changes, and rebalances.
     pub networked: bool,
 }
@@ -29,7 +33,7 @@ pub struct Config {
 impl Config {
     /// The defaults for remote OSDs.
     pub fn networked() -> Self {
-        Self { networked: true, retry: Duration::from_secs(10), ..Self::default() }
+        Self { networked: true, retry: Duration::from_secs(10), outage_grace: Duration::from_secs(120), ..Self::default() }
     }
 }
 
@@ -45,6 +49,8 @@ impl Default for Config {
             page: 256,
             light_every: Duration::from_secs(24 * 3600),
             deep_every: Duration::from_secs(7 * 24 * 3600),
+            outage_grace: Duration::ZERO,
+            large_table_stripes: 4096,
             networked: false,
         }
     }

@@ -27,6 +27,12 @@ impl Cursor {
         self.ahead.extend(keys);
     }
 
+    /// Moves on to the keys after `stripe`, and keeps those of them that were listed ahead.
+    pub fn skip_past(&mut self, stripe: StripeId) {
+        while self.take(Some(stripe)).is_some() {}
+        self.listed = self.listed.max(Some(ShardKey { stripe, shard: u8::MAX }));
+    }
+
     pub fn buffered(&self) -> usize {
         self.ahead.len()
     }

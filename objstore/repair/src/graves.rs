@@ -4,6 +4,7 @@
 //! have had their time.
 //! What it leaves out: shards that nobody told of; a walk finds them ([`crate::walk`]).
 
+use crate::cursor::KEYS;
 use crate::repair::Shared;
 use holdfast_objstore_proto::shard::ShardKey;
 use holdfast_objstore_proto::{OsdId, StripeId};
@@ -74,7 +75,10 @@ impl Shared {
             self.dig(open, true);
             // Its readers have their grace from now on.
             self.dig(closed, false);
-            self.bury_now(due).await;
+            for shards in due.chunks(KEYS) {
+                self.bury_now(shards.to_vec()).await;
+                tokio::task::yield_now().await;
+            }
         }
     }
 

@@ -9,6 +9,7 @@
 //! [`reconcile`], which fences what ended sessions may still send and drops what they left.
 //! What it leaves out: which OSDs there are and what becomes of them (the operator, through `fs/daemon`), and the arithmetic.
 
+mod census;
 mod codes;
 mod config;
 mod cursor;
@@ -18,6 +19,7 @@ mod membership;
 mod mend;
 mod metrics;
 mod pace;
+mod pass;
 mod progress;
 mod queue;
 mod rebalance;
@@ -25,8 +27,10 @@ pub mod reconcile;
 mod records;
 mod repair;
 mod scrub;
+mod spans;
 mod walk;
 
+pub use census::Census;
 pub use config::Config;
 pub use harm::Harm;
 pub use metrics::Metrics;
@@ -36,4 +40,4 @@ pub use reconcile::Reconciler;
 pub use records::{BucketCode, Ranges, Records, Reencoding};
 pub use repair::Repair;
 pub use scrub::{Depth, ScrubState, ScrubStatus, ScrubStore};
-pub use walk::Begun;
+pub use walk::{Begun, Ticket};

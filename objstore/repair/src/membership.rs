@@ -1,7 +1,7 @@
 //! Follows the OSDs of a networked cluster as they return, join and leave.
 //!
-//! Each change starts a scan. A scan compares indexes with records, so only the difference is repaired, and a new leader needs
-//! nothing from its predecessor. Writers report the degraded stripes that they may publish after the scan has passed.
+//! Each change starts a scan. A scan compares indexes with records, so only the difference is repaired.
+//! Writers report the degraded stripes that they may publish after the scan has passed.
 
 use crate::queue::Job;
 use crate::repair::Shared;
@@ -19,7 +19,7 @@ const EXPECTED_MAX: usize = 1 << 16;
 const EXPECTED_PER_LOOK: usize = 1024;
 
 /// An OSD, its site, whether it responds, whether it is leaving, and how often it has returned.
-type Member = (OsdId, Site, bool, bool, u64);
+pub(crate) type Member = (OsdId, Site, bool, bool, u64);
 
 #[derive(Default)]
 pub(crate) struct Membership {
@@ -48,6 +48,8 @@ impl Shared {
         let mut rescan_at = (!known.is_empty()).then(|| Instant::now() + RESCAN_AFTER);
         loop {
             let members = self.members();
+            let is_outage = members.iter().any(|&(_, _, is_responsive, is_leaving, _)| !is_responsive && !is_leaving);
+            self.walks.note_outage(is_outage, self.config.outage_grace);
             if members != known {
                 (known, rescan_at) = (members, Some(Instant::now() + RESCAN_AFTER));
                 self.look_at_all();

@@ -15,6 +15,8 @@ pub struct Metrics {
     pub swaps_lost: Counter,
     pub dropped_shards: Counter,
     pub garbage_shards: Counter,
+    pub scanned_records: Counter,
+    pub skipped_stripes: Counter,
     pub scrubbed_shards: Counter,
     pub scrubbed_bytes: Counter,
     pub scrub_faults: Counter,
@@ -38,6 +40,8 @@ impl Metrics {
         r.register("swaps_lost", "Repairs whose stripe changed meanwhile", self.swaps_lost.clone());
         r.register("dropped_shards", "Shards deleted because the metadata places them elsewhere", self.dropped_shards.clone());
         r.register("garbage_shards", "Shards found whose stripe is unreferenced", self.garbage_shards.clone());
+        r.register("scanned_records", "Stripe records that scans compared with the OSDs", self.scanned_records.clone());
+        r.register("skipped_stripes", "Stripes that scans confirmed by a digest, without their records", self.skipped_stripes.clone());
         r.register("scrubbed_shards", "Shards a scrub looked at", self.scrubbed_shards.clone());
         r.register("scrubbed_bytes", "Bytes a deep scrub verified", self.scrubbed_bytes.clone());
         r.register("scrub_faults", "Shards a scrub found missing or corrupt", self.scrub_faults.clone());

@@ -7,6 +7,7 @@
 use holdfast_objstore_proto::{OsdId, StripeId, StripeMeta};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
@@ -265,6 +266,14 @@ impl Queue {
     /// Whether the stripe was tried and stays as it is for now.
     pub fn is_stuck(&self, id: StripeId) -> bool {
         self.inner.lock().stuck.contains_key(&id)
+    }
+
+    /// Whether any of these stripes is queued, in hand or stuck.
+    pub fn knows_any(&self, ids: RangeInclusive<StripeId>) -> bool {
+        let q = self.inner.lock();
+        q.jobs.range(ids.clone()).next().is_some()
+            || q.stuck.range(ids.clone()).next().is_some()
+            || q.held.range(ids).any(|(_, (job, again))| job.is_some() || again.is_some())
     }
 
     /// What waits is tried again, and what is lost if that says so.

@@ -1,6 +1,6 @@
 //! Moves shards from fuller OSDs to emptier ones.
 //!
-//! The usage that OSDs report only triggers a pass. The pass counts bytes from the stripe records, so garbage and pending drops
+//! The usage that OSDs report only triggers a pass. The bytes come from the census of a scan, so garbage and pending drops
 //! cause no moves. Rebalancing yields to repair, and waits while an OSD is unavailable.
 
 mod loads;
@@ -12,10 +12,12 @@ use crate::records::Failure;
 use crate::repair::Shared;
 use futures::future::join_all;
 use holdfast_objstore_client::Usage;
+use holdfast_objstore_proto::scan::{Balance, ScanResult};
 use holdfast_objstore_proto::shard::ShardKey;
 use holdfast_objstore_proto::{OsdId, StripeMeta};
 use loads::{Loads, Weights};
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -25,6 +27,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const START_PERCENT: u64 = 6;
 /// After a pass that moved nothing, the next waits this many times as long as that pass took.
 const REST_TIMES: u32 = 20;
+/// Between two checks whether the scan has ended.
+const POLL: Duration = Duration::from_millis(50);
 
 /// The progress of rebalancing under the current leader, for `status`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -61,11 +65,16 @@ impl Shared {
                 self.show("idle", &reported);
             } else if !reported.covers(&osds) || !self.is_idle() || self.records.may_be_old() {
                 self.show("waiting", &reported);
+            } else if let Some(stored) = self.stored_balance(&osds, &weights).filter(|stored| stored.resembles(&reported)) {
+                settled = Some((stored, Instant::now()));
             } else {
-                let begun = Instant::now();
+                let (begun, layout) = (Instant::now(), self.layout().digest);
                 settled = None;
-                match self.rebalance_pass(Loads::new(&osds, &weights, |_| 0)).await {
-                    Ok((0, 0)) => settled = Some((reported, Instant::now() + begun.elapsed() * REST_TIMES)),
+                match self.rebalance_pass(&osds, &weights).await {
+                    Ok((0, 0)) => {
+                        settled = Some((reported, Instant::now() + begun.elapsed() * REST_TIMES));
+                        self.store_balance(Balance { layout, bytes: osds.iter().map(|u| (u.osd, u.space.live)).collect() }).await;
+                    }
                     Ok((0, _)) => sleep(self.config.retry).await,
                     // The reported usage includes the old copies until they are dropped.
                     Ok(_) => sleep(self.config.grace).await,
@@ -87,12 +96,30 @@ impl Shared {
         *self.rebalance.lock() = Rebalance { state, remaining_bytes, spread_percent: loads.spread_percent(), ..Rebalance::default() };
     }
 
-    /// Returns how many moves succeeded and how many were tried.
-    async fn rebalance_pass(&self, mut loads: Loads) -> Result<(usize, usize), Failure> {
-        let mut page = Vec::new();
-        while self.next_page(&mut page).await? {
-            page.iter().for_each(|stripe| loads.add(stripe));
+    /// The usage at which this or an earlier leader found nothing to move.
+    fn stored_balance(&self, osds: &[Usage], weights: &Weights) -> Option<Loads> {
+        let stored = self.records.balance().ok()?.filter(|stored| stored.layout == self.layout().digest)?;
+        let bytes: BTreeMap<OsdId, u64> = stored.bytes.into_iter().collect();
+        Some(Loads::new(osds, weights, |u| bytes.get(&u.osd).copied().unwrap_or(0)))
+    }
+
+    async fn store_balance(&self, balance: Balance) {
+        if self.records.keeps_scans()
+            && self.records.count() >= self.config.large_table_stripes
+            && let Err(why) = self.records.record_scan(ScanResult::Balance(balance)).await
+        {
+            self.note_error("rebalance", &why);
         }
+    }
+
+    /// Returns how many moves succeeded and how many were tried. It reads records only while it looks for moves.
+    async fn rebalance_pass(&self, osds: &[Usage], weights: &Weights) -> Result<(usize, usize), Failure> {
+        let asked = self.walks.ask_quiet();
+        while !self.walks.is_fulfilled(asked) {
+            sleep(POLL).await;
+        }
+        let census = self.walks.census.lock().clone().unwrap_or_default();
+        let (mut loads, mut page) = (Loads::new(osds, weights, |u| census.bytes.get(&u.osd).copied().unwrap_or(0)), Vec::new());
         let (mut moved, mut tried) = (0, 0);
         while !loads.is_even() && self.next_page(&mut page).await? {
             while self.queue.is_busy() {

@@ -3,16 +3,18 @@
 //!
 //! What always holds. Only ranges that no session may publish any more are looked at; each is fenced at the OSD before its live ids are
 //! asked for, so nothing can arrive behind the look. An OSD is given all fences before it serves. Ids of an earlier incarnation of the
-//! metadata (there was a restore) are never deleted: those that nothing refers to are counted for the operator.
-//! A pass goes on where it stopped when an OSD failed or the process was busy; a full one runs at startup and once an hour.
-//! A pass merges the indexes of all OSDs, so it reads each record once. It writes only to OSDs that hold garbage.
-//! The end of a session costs only a pass over the ranges that were closed since.
-//! What it leaves out: reading shards (scrub does, and calls [`range`] for what it walks over).
+//! metadata (there was a restore) are left to the scan, which only counts them until the operator has confirmed the restore.
+//! The end of a session costs only a pass over the ranges that were closed since. That pass merges the indexes of all OSDs, so it reads
+//! each record once, and writes only to OSDs that hold garbage.
+//! At startup and once an hour, all closed ranges are fenced, and the scan of [`Repair`] finds the garbage in them.
+//! What it leaves out: reading shards, which scrub does.
 
 use crate::cursor::{Cursor, KEYS};
 use crate::records::{Failure, Ranges};
+use crate::repair::Repair;
+use crate::walk::Ticket;
 use futures::future::join_all;
-use holdfast_objstore_proto::shard::{Error, ShardKey, ShardService, Stamp};
+use holdfast_objstore_proto::shard::{Error, ShardKey, ShardService};
 use holdfast_objstore_proto::{OsdId, StripeId, StripeRange};
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -49,7 +51,7 @@ fn said(e: Error) -> Failure {
 
 /// Reconciles one range of stripe ids at one OSD: fences it, and drops every stripe of it that the OSD holds and metadata does not know.
 /// Answers how many were dropped, durably. `range` must be closed (part of one of [`Ranges::closed`]) and should hold no more
-/// ids than fit in memory as a list; it may be repeated at any time. For scrub, which walks over a device's shards anyway.
+/// ids than fit in memory as a list; it may be repeated at any time.
 pub async fn range(osd: &dyn ShardService, ranges: &dyn Ranges, range: StripeRange) -> Result<u64, Failure> {
     for _ in 1..TRIES_MAX {
         match range_once(osd, ranges, range).await? {
@@ -105,12 +107,12 @@ impl<'a> Swept<'a> {
     }
 
     /// Lists more keys when few are left. Keys beyond `only` end the listing.
-    async fn refill(&mut self, only: Option<StripeRange>) {
+    async fn refill(&mut self, only: StripeRange) {
         if self.result.is_err() || self.cursor.is_exhausted || self.cursor.buffered() >= KEYS / 2 {
             return;
         }
         match self.osd.list(self.cursor.listed, KEYS).await {
-            Ok(keys) => self.cursor.extend(keys.into_iter().filter(|key| only.is_none_or(|only| only.contains(key.stripe))).collect()),
+            Ok(keys) => self.cursor.extend(keys.into_iter().filter(|key| only.contains(key.stripe)).collect()),
             Err(e) => self.result = Err(said(e)),
         }
     }
@@ -119,21 +121,36 @@ impl<'a> Swept<'a> {
 /// The background pass.
 pub struct Reconciler {
     ranges: Arc<dyn Ranges>,
+    repair: Arc<Repair>,
     progress: Mutex<Progress>,
-    /// Where a pass that was cut short goes on, by OSD: behind this key.
-    cursors: Mutex<BTreeMap<OsdId, ShardKey>>,
-    /// What each OSD has that is unconfirmed: in its last whole pass, and in the one under way.
-    unconfirmed: Mutex<BTreeMap<OsdId, (u64, u64)>>,
+    /// Set until the scan that follows the last fences has ended.
+    awaited: Mutex<Option<Ticket>>,
 }
 
 impl Reconciler {
-    pub fn new(ranges: Arc<dyn Ranges>) -> Arc<Self> {
-        Arc::new(Self { ranges, progress: Mutex::default(), cursors: Mutex::default(), unconfirmed: Mutex::default() })
+    pub fn new(ranges: Arc<dyn Ranges>, repair: Arc<Repair>) -> Arc<Self> {
+        Arc::new(Self { ranges, repair, progress: Mutex::default(), awaited: Mutex::default() })
     }
 
     pub fn progress(&self) -> Progress {
-        let unconfirmed = self.unconfirmed.lock().values().map(|(last, now)| (*last).max(*now)).sum();
-        Progress { unconfirmed, ..self.progress.lock().clone() }
+        let is_scanning = self.awaits_scan();
+        let own = self.progress.lock().clone();
+        let deleted = own.deleted + self.repair.metrics().garbage_shards.get();
+        Progress { deleted, unconfirmed: self.repair.unconfirmed_shards(), running: own.running || is_scanning, ..own }
+    }
+
+    /// Counts the awaited scan as a pass once it has ended.
+    fn awaits_scan(&self) -> bool {
+        let mut awaited = self.awaited.lock();
+        if awaited.take_if(|asked| self.repair.has_scanned(*asked)).is_some() {
+            self.progress.lock().passes += 1;
+        }
+        awaited.is_some()
+    }
+
+    fn ask_for_scan(&self) {
+        self.awaits_scan();
+        *self.awaited.lock() = Some(self.repair.scan_soon());
     }
 
     /// Passes over the OSDs that `osds` answers, again and again; ends when metadata does.
@@ -145,9 +162,7 @@ impl Reconciler {
                 full_at = Instant::now() + EVERY;
             }
             self.progress.lock().running = true;
-            let there = osds();
-            self.unconfirmed.lock().retain(|id, _| there.iter().any(|osd| osd.osd() == *id));
-            let serving: Vec<_> = there.into_iter().filter(|o| o.failure().is_none()).collect();
+            let serving: Vec<_> = osds().into_iter().filter(|o| o.failure().is_none()).collect();
             let (mut whole, mut current) = (true, BTreeSet::new());
             let results = self.catch_up(&serving, &mut done).await;
             // A removed OSD closes its device only when nothing refers to it.
@@ -164,9 +179,10 @@ impl Reconciler {
                 }
             }
             {
+                let is_complete = whole && !self.awaits_scan();
                 let mut p = self.progress.lock();
                 p.running = false;
-                p.passes += whole as u64;
+                p.passes += u64::from(is_complete);
             }
             let behind = async {
                 tokio::time::sleep(if whole { POLL } else { 5 * POLL }).await;
@@ -183,25 +199,24 @@ impl Reconciler {
         }
     }
 
-    /// For each OSD, reconciles the ranges that were closed since its last pass, or everything if it has had none.
+    /// For each OSD, reconciles the ranges that were closed since its last pass. If it has had none, it is fenced and left to a scan.
     async fn catch_up(&self, osds: &[Arc<dyn ShardService>], done: &mut BTreeMap<OsdId, Reconciled>) -> Vec<(OsdId, Result<u64, Failure>)> {
-        let (stamp, closed) = match self.ranges.closed() {
-            Ok((stamp, closed)) => (stamp, Arc::new(closed)),
+        let closed = match self.ranges.closed() {
+            Ok((_, closed)) => Arc::new(closed),
             Err(e) => return osds.iter().map(|osd| (osd.osd(), Err(e.clone()))).collect(),
         };
         // OSDs that were last reconciled together form one group.
         let mut groups: Vec<(Option<Closed>, Vec<&dyn ShardService>)> = Vec::new();
         for osd in osds {
-            // Only a full pass counts the unconfirmed shards again.
-            let has_unconfirmed = self.unconfirmed.lock().get(&osd.osd()).is_some_and(|(last, _)| *last > 0);
-            let before = done.get(&osd.osd()).filter(|before| before.service.ptr_eq(&Arc::downgrade(osd)) && !has_unconfirmed);
+            let before = done.get(&osd.osd()).filter(|before| before.service.ptr_eq(&Arc::downgrade(osd)));
             let before = before.map(|before| before.closed.clone());
             match groups.iter_mut().find(|(other, _)| other.as_ref().map(Arc::as_ptr) == before.as_ref().map(Arc::as_ptr)) {
                 Some((_, group)) => group.push(&**osd),
                 None => groups.push((before, vec![&**osd])),
             }
         }
-        let mut results = Vec::new();
+        // Only a scan counts the unconfirmed shards again.
+        let (mut results, mut needs_scan) = (Vec::new(), self.repair.unconfirmed_shards() > 0);
         for (before, group) in groups {
             let mut fences = Vec::new();
             for osd in group {
@@ -209,11 +224,11 @@ impl Reconciler {
             }
             let mut group = join_all(fences).await;
             match before {
-                None => self.sweep_all(&mut group, stamp, &closed).await,
+                None => needs_scan |= group.iter().any(|swept| swept.result.is_ok()),
                 Some(before) => {
                     for new in difference(&closed, &before) {
                         group.iter_mut().for_each(|swept| swept.cursor = Cursor::after(ShardKey::before(new.first)));
-                        self.sweep(&mut group, stamp, &closed, Some(new)).await;
+                        self.sweep(&mut group, &closed, new).await;
                     }
                 }
             }
@@ -222,40 +237,14 @@ impl Reconciler {
         for osd in osds.iter().filter(|osd| results.iter().any(|(id, result)| *id == osd.osd() && result.is_ok())) {
             done.insert(osd.osd(), Reconciled { service: Arc::downgrade(osd), closed: closed.clone() });
         }
+        if needs_scan {
+            self.ask_for_scan();
+        }
         results
     }
 
-    /// One pass over one OSD, from where the last one stopped.
-    pub async fn pass(&self, osd: &dyn ShardService) -> Result<u64, Failure> {
-        let (stamp, closed) = self.ranges.closed()?;
-        let mut group = [Swept::fenced(osd, &closed).await];
-        self.sweep_all(&mut group, stamp, &closed).await;
-        let [swept] = group;
-        swept.result
-    }
-
-    /// A full pass. Each OSD resumes where its last one stopped.
-    async fn sweep_all(&self, group: &mut [Swept<'_>], stamp: Stamp, closed: &[StripeRange]) {
-        for swept in group.iter_mut() {
-            let (osd, after) = (swept.osd.osd(), self.cursors.lock().get(&swept.osd.osd()).copied());
-            swept.cursor = Cursor::after(after);
-            if after.is_none() {
-                self.unconfirmed.lock().entry(osd).or_default().1 = 0;
-            }
-        }
-        self.sweep(group, stamp, closed, None).await;
-        for swept in group {
-            let (osd, Ok(&deleted)) = (swept.osd.osd(), swept.result.as_ref()) else { continue };
-            self.cursors.lock().remove(&osd);
-            self.unconfirmed.lock().entry(osd).and_modify(|(last, now)| *last = *now);
-            if deleted > 0 {
-                tracing::info!(%osd, stripes = deleted, "reconcile deleted what nothing refers to");
-            }
-        }
-    }
-
-    /// Merges the indexes from their cursors to their ends, or to the end of `only`.
-    async fn sweep(&self, group: &mut [Swept<'_>], stamp: Stamp, closed: &[StripeRange], only: Option<StripeRange>) {
+    /// Merges the indexes from their cursors to the end of `only`, which is closed.
+    async fn sweep(&self, group: &mut [Swept<'_>], closed: &[StripeRange], only: StripeRange) {
         loop {
             let mut refills = Vec::new();
             for swept in group.iter_mut() {
@@ -270,26 +259,17 @@ impl Reconciler {
                 .min()
                 .map(|key| key.stripe);
             let taken: Vec<Vec<ShardKey>> = group.iter_mut().map(|s| std::iter::from_fn(|| s.cursor.take(last)).collect()).collect();
-            let is_foreign = |id: StripeId| id.incarnation != stamp.incarnation;
-            let is_checked =
-                |key: &&ShardKey| is_foreign(key.stripe) || within(closed, StripeRange { first: key.stripe, count: 1 }).next().is_some();
-            let mut ids: Vec<ShardKey> = taken.iter().flatten().filter(is_checked).copied().collect();
+            let mut ids: Vec<ShardKey> = taken.iter().flatten().copied().collect();
             ids.sort_unstable();
             ids.dedup_by_key(|key| key.stripe);
             let unknown = self.unknown(&ids).await;
             for (swept, mut keys) in group.iter_mut().zip(taken) {
-                let (osd, reached) = (swept.osd.osd(), keys.last().copied());
                 let (Ok(before), Ok(unknown)) = (swept.result.clone(), &unknown) else {
                     swept.result = swept.result.clone().and(unknown.clone().map(|_| 0));
                     continue;
                 };
                 keys.retain(|key| unknown.contains(&key.stripe));
-                let (foreign, garbage): (Vec<ShardKey>, Vec<ShardKey>) = keys.into_iter().partition(|key| is_foreign(key.stripe));
-                swept.result = self.delete(swept.osd, &garbage, closed).await.map(|deleted| before + deleted);
-                if let (Ok(_), None, Some(reached)) = (&swept.result, only, reached) {
-                    self.cursors.lock().insert(osd, reached);
-                    self.unconfirmed.lock().entry(osd).or_default().1 += foreign.len() as u64;
-                }
+                swept.result = self.delete(swept.osd, &keys, closed).await.map(|deleted| before + deleted);
             }
             if last.is_none() {
                 return;

@@ -1,6 +1,7 @@
 //! The seam to metadata: the records of stripes, as repair reads and swaps them, and the ranges of ids that reconciling looks at.
 
 use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_proto::scan::{Balance, ScanResult, SpanSummary};
 use holdfast_objstore_proto::shard::Stamp;
 use holdfast_objstore_proto::{Code, StripeId, StripeMeta, StripeRange};
 use std::sync::Arc;
@@ -50,6 +51,15 @@ pub trait Records: Send + Sync + 'static {
     fn repair_share(&self) -> Result<Option<u8>, Failure>;
     /// About how many stripes with shards there are.
     fn count(&self) -> u64;
+    /// The next id to be granted.
+    fn next_stripe(&self) -> Result<StripeId, Failure>;
+    /// Whether the format level allows [`Records::record_scan`].
+    fn keeps_scans(&self) -> bool;
+    /// In order, from the span that starts at `from`, at most `max`. Each matches the present records of its span.
+    fn summaries(&self, from: StripeId, max: usize) -> Result<Vec<SpanSummary>, Failure>;
+    fn balance(&self) -> Result<Option<Balance>, Failure>;
+    /// Durable on return. Idempotent and cancel-safe.
+    fn record_scan(&self, result: ScanResult) -> BoxFuture<'_, Result<(), Failure>>;
     /// Compare-and-swap: `new` becomes the record if it is still `old`. Durable on return.
     fn swap(&self, old: Arc<StripeMeta>, new: Arc<StripeMeta>) -> BoxFuture<'_, Result<bool, Failure>>;
 }

@@ -3,6 +3,7 @@
 //! What always holds: one task drives everything, on the runtime it was started in; it stops at the next step when told to. Stripes are
 //! repaired in parallel, as far as [`crate::pace`] admits them.
 
+use crate::census::Census;
 use crate::codes::Fitted;
 use crate::config::Config;
 use crate::graves::Graves;
@@ -16,7 +17,7 @@ use crate::queue::{Held, Job, Queue};
 use crate::rebalance::Rebalance;
 use crate::records::Records;
 use crate::scrub::{Depth, Scrub, ScrubStatus, ScrubStore};
-use crate::walk::{Begun, Walks};
+use crate::walk::{Begun, Ticket, Walks};
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::exec;
@@ -120,7 +121,8 @@ impl Repair {
         let members = self.shared.members();
         self.shared.reload_share();
         self.shared.look_at_lost();
-        self.look_at_all();
+        self.shared.walks.state.lock().grace_end = None;
+        self.shared.look_at_all();
         self.spawn("repair", self.shared.clone().work());
         self.spawn("cleanup", self.shared.clone().bury_on());
         self.spawn("walk", self.shared.clone().walk_on());
@@ -165,9 +167,41 @@ impl Repair {
         self.shared.clone()
     }
 
-    /// OSDs changed: what waited is tried again, and everything is held against them in a walk.
+    /// OSDs changed: what waited is tried again, and everything is held against them in a walk. It does not wait for an outage to end.
     pub fn look_at_all(&self) {
+        self.shared.walks.state.lock().grace_end = Some(Instant::now());
         self.shared.look_at_all();
+    }
+
+    /// Asks for a pass that `status` does not show.
+    pub fn scan_soon(&self) -> Ticket {
+        self.shared.walks.ask_quiet()
+    }
+
+    pub fn has_scanned(&self, ticket: Ticket) -> bool {
+        self.shared.walks.is_fulfilled(ticket)
+    }
+
+    /// Whether a pass of any kind runs or was asked for.
+    pub fn is_scanning(&self) -> bool {
+        let walk = self.shared.walks.state();
+        walk.under_way || walk.is_quiet || walk.quiet_asked
+    }
+
+    /// The census of the last pass, if the same OSDs are in service now.
+    pub fn census(&self) -> Option<Arc<Census>> {
+        let census = self.shared.walks.census.lock().clone();
+        census.filter(|census| census.osds == self.shared.objects.standing() && census.discounted == *self.shared.walks.discounted.lock())
+    }
+
+    /// Makes each further census count these OSDs as unavailable, although they answer.
+    pub fn discount(&self, osds: BTreeSet<OsdId>) {
+        *self.shared.walks.discounted.lock() = osds;
+    }
+
+    /// Shards of another incarnation of the metadata that nothing refers to. They are kept.
+    pub fn unconfirmed_shards(&self) -> u64 {
+        self.shared.walks.unconfirmed.lock().values().sum()
     }
 
     /// Applies a new choice of [`Records::repair_share`] at once.
@@ -341,6 +375,8 @@ impl Shared {
                     self.keep_lost();
                     if self.fits_wider() || self.queue.overflowed() || self.is_recount_due() || self.is_reencoding_due() {
                         self.walks.ask();
+                    } else if self.is_summary_due() {
+                        self.walks.ask_quiet();
                     }
                     retries += 1;
                     // Those that nothing helps would come before what can be repaired, again and again.

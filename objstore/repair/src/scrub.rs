@@ -271,7 +271,7 @@ impl Shared {
         self.scrub.state.lock().2 = self.records.count();
         let (there, mut scan) = (self.there().await, Scan::default());
         while let Some((depth, after)) = self.scrub.after() {
-            let page = match self.page(&mut scan, after).await {
+            let page = match self.page(&mut scan, after, None).await {
                 Ok(mut page) => {
                     page.stripes.retain(|s| there.has(s.id));
                     page

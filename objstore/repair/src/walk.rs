@@ -1,23 +1,24 @@
-//! Walks: what OSDs hold is held against what records name, in order of stripe ids, a page at a time.
+//! Schedules the passes over the stripe table ([`crate::pass`]), and compares one page of records with what the OSDs hold.
 //!
-//! What always holds: a walk sees every stripe that was published before it began and is still there when it gets to it. What a record
-//! names and its OSD lacks is queued; what an OSD holds and nothing names is dropped, after the record was read while the stripe was in hand.
-//! It reads indexes alone, unless a scrub asks for more.
-//! It reads each record and each key once, however many OSDs and buckets there are.
+//! What a record names and its OSD lacks is queued. What an OSD holds and nothing names is dropped, after the record was read while
+//! the stripe was in hand. A pass reads each record and each key at most once, however many OSDs and buckets there are.
 //!
-//! The first walk after a change of OSDs is a *survey*. It never waits for space in the queue, so it soon finds the stripes in most danger.
-//! Further walks feed what it had to pass over to the queue, one number of spare shards at a time. The next survey interrupts them.
-//! What it leaves out: repairing.
+//! The first pass after a change of OSDs is a *survey*. It never waits for space in the queue, so it soon finds the stripes in most danger.
+//! Further passes feed what it had to pass over to the queue, one number of spare shards at a time. The next survey interrupts them.
+//! A *quiet* pass serves the census, reconciliation or rebalancing while nothing is in doubt. `status` does not show it.
 
+use crate::census::Census;
 use crate::codes::differs;
 use crate::cursor::{Cursor, KEYS};
 use crate::mend::{shards_down, shards_on};
+use crate::pass::Pass;
 use crate::queue::Job;
 use crate::records::BucketCode;
 use crate::repair::Shared;
 use futures::future::join_all;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_client::Standing;
+use holdfast_objstore_proto::scan::SPAN_IDS;
 use holdfast_objstore_proto::shard::ShardKey;
 use holdfast_objstore_proto::{OsdId, StripeId, StripeMeta};
 use parking_lot::Mutex;
@@ -27,14 +28,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::Notify;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
-/// After a step that metadata did not answer.
-const PAUSE: Duration = Duration::from_secs(1);
-/// A walk that only recounts the stranded stripes waits this many times as long as the last walk took.
-const RECOUNT_PAUSE_FACTOR: u32 = 20;
-/// The least time between two walks for a re-encoding that makes no progress.
-const STALLED_PAUSE: Duration = Duration::from_secs(300);
+/// New spans get their summaries this long after the last pass. The next leader reads what was written since.
+const SUMMARISE_AFTER: Duration = Duration::from_secs(300);
 
 /// A moment, told by how many walks had begun.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,29 +42,53 @@ impl Begun {
     pub const NEVER: Begun = Begun(u64::MAX);
 }
 
+/// A request for a pass. Any pass that begins later fulfils it, quiet or not.
+#[derive(Debug, Clone, Copy)]
+pub struct Ticket(u64);
+
 #[derive(Default)]
 pub(crate) struct Walks {
-    state: Mutex<WalkState>,
+    pub state: Mutex<WalkState>,
     /// OSDs that were out of service when the last walk that ended began, and that no stripe named.
-    unnamed: Mutex<BTreeSet<OsdId>>,
+    pub unnamed: Mutex<BTreeSet<OsdId>>,
+    /// Of the last pass that ended.
+    pub census: Mutex<Option<Arc<Census>>>,
+    /// See [`crate::Repair::discount`].
+    pub discounted: Mutex<BTreeSet<OsdId>>,
+    /// For each OSD, the shards of another incarnation that nothing refers to and that are kept.
+    pub unconfirmed: Mutex<BTreeMap<OsdId, u64>>,
     asked: Notify,
     survey: Notify,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct WalkState {
-    /// One runs or was asked for.
+    /// One runs or was asked for. Quiet passes do not count.
     pub under_way: bool,
     /// Another was asked for since it began.
     pub again: bool,
     /// The walk that was asked for is a survey, and the one that runs is.
     pub survey_asked: bool,
     pub is_survey: bool,
+    /// A quiet pass was asked for, and the one that runs is quiet. None begins before `quiet_at`.
+    pub quiet_asked: bool,
+    pub is_quiet: bool,
+    pub quiet_at: Option<Instant>,
+    /// Set during an outage. Until then, passes leave the summarised spans unread.
+    pub grace_end: Option<Instant>,
+    /// The next id to be granted when the last pass began.
+    pub next_stripe: Option<StripeId>,
+    /// When a pass last ended, and when one last stored a summary.
+    pub ended_at: Option<Instant>,
+    pub recorded_at: Option<Instant>,
     /// The fewest spare shards among the stripes that the last walk passed over.
     pub backlog: Option<u8>,
     /// Stripes that had been re-encoded when the last walk began, if that walk found a changed bucket unfinished.
     pub reencoded: Option<u64>,
-    /// Walks begun, and the last of them that ended.
+    /// Passes begun, and the last of them that ended.
+    pub passes_begun: u64,
+    pub passes_ended: u64,
+    /// The same without the quiet ones.
     pub begun: u64,
     pub ended: u64,
     /// What the queue had passed over when that one began.
@@ -90,15 +111,60 @@ impl Walks {
     fn begin(&self) -> bool {
         let mut s = self.state.lock();
         s.under_way = std::mem::take(&mut s.again);
-        s.begun += s.under_way as u64;
         s.is_survey = std::mem::take(&mut s.survey_asked);
-        s.under_way
+        s.is_quiet = !s.under_way && s.quiet_asked && s.quiet_at <= Some(Instant::now());
+        let begins = s.under_way || s.is_quiet;
+        s.quiet_asked &= !begins;
+        s.passes_begun += u64::from(begins);
+        s.begun += u64::from(s.under_way);
+        begins
     }
 
-    fn end(&self, passed_over: u64, backlog: Option<u8>) {
+    /// Completes when a pass may be due.
+    async fn due(&self) {
+        let s = self.state();
+        match s.quiet_at.filter(|_| s.quiet_asked) {
+            Some(at) => _ = timeout_at(at, self.asked.notified()).await,
+            None => self.asked.notified().await,
+        }
+    }
+
+    pub fn ask_quiet(&self) -> Ticket {
         let mut s = self.state.lock();
-        (s.ended, s.passed_over, s.backlog) = (s.begun, passed_over, backlog);
-        s.again |= backlog.is_some();
+        s.quiet_asked = true;
+        self.asked.notify_one();
+        Ticket(s.passes_begun)
+    }
+
+    pub fn is_fulfilled(&self, ticket: Ticket) -> bool {
+        self.state().passes_ended > ticket.0
+    }
+
+    /// Notes whether an OSD is unavailable. If so, returns when the grace period of this outage ends.
+    pub fn note_outage(&self, is_outage: bool, grace: Duration) -> Option<Instant> {
+        let mut s = self.state.lock();
+        s.grace_end = is_outage.then(|| s.grace_end.unwrap_or_else(|| Instant::now() + grace));
+        s.grace_end
+    }
+
+    /// Follows a pass that has deferred spans. Waits for a change or for the end of the grace period, and then asks for a survey.
+    /// With `is_urgent`, the grace period ends now.
+    pub async fn await_outage(&self, is_urgent: bool) {
+        let grace_end = {
+            let mut s = self.state.lock();
+            (s.under_way, s.is_survey) = (true, true);
+            s.grace_end = s.grace_end.map(|at| if is_urgent { Instant::now() } else { at });
+            s.grace_end
+        };
+        let asked = async {
+            while !self.state().again {
+                self.asked.notified().await;
+            }
+        };
+        if let Some(at) = grace_end {
+            let _ = timeout_at(at, asked).await;
+        }
+        self.ask_survey();
     }
 
     pub fn ask_survey(&self) {
@@ -107,7 +173,7 @@ impl Walks {
         self.ask();
     }
 
-    async fn survey_asked(&self) {
+    pub async fn survey_asked(&self) {
         while !self.state().survey_asked {
             self.survey.notified().await;
         }
@@ -143,13 +209,36 @@ pub(crate) struct Scan {
     cursors: BTreeMap<OsdId, Cursor>,
     codes: BTreeMap<u32, Option<BucketCode>>,
     /// The buckets with a stripe in another code.
-    mixed: BTreeSet<u32>,
+    pub mixed: BTreeSet<u32>,
+    /// It leaves the former shards of a stripe to their readers for the usual time.
+    is_patient: bool,
+}
+
+impl Scan {
+    pub fn new(is_patient: bool) -> Scan {
+        Scan { is_patient, ..Scan::default() }
+    }
+
+    /// The next page starts after `stripe`.
+    pub fn skip_past(&mut self, stripe: StripeId) {
+        self.cursors.values_mut().for_each(|cursor| cursor.skip_past(stripe));
+    }
+}
+
+/// The stripe ids of one page.
+#[derive(Clone, Copy)]
+struct Bounds<'a> {
+    after: Option<StripeId>,
+    last: Option<StripeId>,
+    is_patient: bool,
+    /// OSDs take turns in dropping, because each takes the same stripes in hand.
+    turn: &'a tokio::sync::Mutex<()>,
 }
 
 /// How one OSD differs from a page of records.
 struct Difference {
     absent: BTreeSet<ShardKey>,
-    extra: Vec<ShardKey>,
+    unconfirmed: u64,
     cursor: Cursor,
 }
 
@@ -161,6 +250,9 @@ pub(crate) struct Page {
     pub stripes: Vec<Arc<StripeMeta>>,
     /// Stripes to look at, with the shards that lack.
     pub lacking: Vec<Job>,
+    pub in_other_code: BTreeSet<StripeId>,
+    /// See [`Walks::unconfirmed`].
+    pub unconfirmed: Vec<(OsdId, u64)>,
 }
 
 impl Page {
@@ -172,100 +264,24 @@ impl Page {
 
 impl Shared {
     pub(crate) async fn walk_on(self: Arc<Self>) {
-        loop {
-            tokio::select! {
-                biased;
-                () = self.stopped() => return,
-                () = self.walks.asked.notified() => {}
+        let walking = async {
+            loop {
+                if self.walks.begin() { Pass::run(&self).await } else { self.walks.due().await }
             }
-            while self.walks.begin() {
-                let passed_over = self.queue.passed_over();
-                tokio::select! {
-                    biased;
-                    () = self.stopped() => return,
-                    () = self.walk(passed_over) => {}
-                }
-            }
-        }
-    }
-
-    /// One walk over everything, unless a survey interrupts it.
-    async fn walk(&self, passed_over: u64) {
-        let (total, reencoded) = (self.records.count(), self.metrics.reencoded.get());
-        // It waits for space in the queue for stripes with up to this many spare shards.
-        let waits_for = {
-            let mut s = self.walks.state.lock();
-            (s.seen, s.total, s.found_bytes, s.moved) = (0, total, 0, self.moved.load(Ordering::Relaxed));
-            (!s.is_survey).then_some(s.backlog.unwrap_or(u8::MAX))
         };
-        let (reencodings, mut scan, mut backlog) = (self.records.reencodings().unwrap_or_default(), Scan::default(), None::<u8>);
-        let out = |standing: Vec<Standing>| standing.into_iter().filter(|s| !s.up).map(|s| s.osd);
-        let mut unnamed: BTreeSet<OsdId> = out(self.objects.standing()).collect();
-        let (mut after, mut stranded, mut worked) = (None, 0, Duration::ZERO);
-        loop {
-            let begun = Instant::now();
-            let page = match self.page(&mut scan, after).await {
-                Ok(page) => page,
-                Err(why) => {
-                    self.note_error("walk", &why);
-                    tracing::debug!("a walk waits: {why}");
-                    tokio::time::sleep(PAUSE).await;
-                    continue;
-                }
-            };
-            {
-                let mut s = self.walks.state.lock();
-                s.seen += page.looked_at();
-                s.found_bytes += page.lacking.iter().map(|j| j.bytes).sum::<u64>();
-            }
-            if !unnamed.is_empty() {
-                page.stripes.iter().flat_map(|s| &s.osds).for_each(|osd| {
-                    unnamed.remove(osd);
-                });
-            }
-            stranded += self.count_stranded(&page);
-            let took = begun.elapsed();
-            for job in page.lacking {
-                let spare = job.spare();
-                if Some(spare) <= waits_for {
-                    tokio::select! {
-                        biased;
-                        () = self.queue.push_in_time(job) => {}
-                        () = self.walks.survey_asked() => return,
-                    }
-                } else if !self.queue.push(job) {
-                    backlog = Some(backlog.map_or(spare, |fewest| fewest.min(spare)));
-                }
-            }
-            worked += took;
-            if page.last.is_none() {
-                let (unfinished, finished): (Vec<_>, Vec<_>) = reencodings.into_iter().partition(|r| scan.mixed.contains(&r.bucket));
-                for done in finished {
-                    if let Err(why) = self.records.finish_reencoding(done).await {
-                        self.note_error("walk", &why);
-                    }
-                }
-                {
-                    let mut s = self.walks.state.lock();
-                    let is_stalled = !unfinished.is_empty() && s.reencoded == Some(reencoded);
-                    let rest = (worked * RECOUNT_PAUSE_FACTOR).max(if is_stalled { STALLED_PAUSE } else { Duration::ZERO });
-                    (s.stranded, s.recount_at) = (stranded, Some(Instant::now() + rest));
-                    s.reencoded = (!unfinished.is_empty()).then_some(reencoded);
-                }
-                *self.walks.unnamed.lock() = out(self.objects.standing()).filter(|osd| unnamed.contains(osd)).collect();
-                return self.walks.end(passed_over, backlog);
-            }
-            after = page.last;
-            self.pace.after(took).await;
+        tokio::select! {
+            biased;
+            () = self.stopped() => {}
+            () = walking => {}
         }
     }
 
-    /// The stripes of a page that have a shard on an unavailable OSD, and that the queue does not count.
-    fn count_stranded(&self, page: &Page) -> usize {
-        let up: BTreeSet<OsdId> = self.objects.standing().iter().filter(|s| s.up).map(|s| s.osd).collect();
-        let queued: BTreeSet<StripeId> = page.lacking.iter().map(|job| job.id).collect();
-        let lacking = page.stripes.iter().filter(|stripe| !stripe.osds.iter().all(|osd| up.contains(osd)));
-        lacking.filter(|stripe| !queued.contains(&stripe.id) && self.queue.suspects_of(stripe.id) == 0).count()
+    /// Whether much has been written since the last pass, and could be summarised now.
+    pub(crate) fn is_summary_due(&self) -> bool {
+        let walk = self.walks.state();
+        let has_rested = !walk.under_way && !walk.is_quiet && walk.ended_at.is_some_and(|at| at.elapsed() >= SUMMARISE_AFTER);
+        let has_grown = || self.records.count() >= walk.total + SPAN_IDS || self.records.next_stripe().ok() != walk.next_stripe;
+        has_rested && self.records.keeps_scans() && has_grown() && self.layout().down.is_empty()
     }
 
     /// Whether stranded stripes may have been deleted since they were counted.
@@ -291,10 +307,13 @@ impl Shared {
         self.is_idle() && self.walks.state().moved != self.moved.load(Ordering::Relaxed) && self.objects.standing().iter().any(lost)
     }
 
-    /// The next page after `after`: its stripes, and what lacks. Drops what nothing names.
-    pub(crate) async fn page(&self, scan: &mut Scan, after: Option<StripeId>) -> Result<Page, String> {
-        let (stripes, buckets): (Vec<_>, Vec<_>) = self.records.stripes(after, self.config.page)?.into_iter().unzip();
+    /// The next page after `after`, up to and including `until`: its stripes, and what lacks. Drops what nothing names.
+    pub(crate) async fn page(&self, scan: &mut Scan, after: Option<StripeId>, until: Option<StripeId>) -> Result<Page, String> {
+        let records = self.records.stripes(after, self.config.page)?.into_iter();
+        let (stripes, buckets): (Vec<_>, Vec<_>) = records.filter(|(stripe, _)| until.is_none_or(|until| stripe.id <= until)).unzip();
         let last = (stripes.len() == self.config.page).then(|| stripes.last().map(|s| s.id)).flatten();
+        let turn = tokio::sync::Mutex::new(());
+        let bounds = Bounds { after, last: last.or(until), is_patient: scan.is_patient, turn: &turn };
         let standing = self.objects.standing();
         // Listing an external store costs money, and it has a collector of its own.
         let listed = standing.iter().filter(|s| s.up && s.osd != OsdId::EXTERNAL);
@@ -308,17 +327,17 @@ impl Shared {
         }
         // After an error the page is read again, with new cursors.
         let (mut before, mut cursors) = (std::mem::take(&mut scan.cursors), BTreeMap::new());
-        let compared: Vec<_> = named.iter().map(|(osd, named)| self.against(*osd, before.remove(osd), after, last, named)).collect();
-        let mut lacking: BTreeMap<StripeId, u64> = BTreeMap::new();
+        let compared: Vec<_> = named.iter().map(|(osd, named)| self.against(*osd, before.remove(osd), bounds, named)).collect();
+        let (mut lacking, mut unconfirmed) = (BTreeMap::<StripeId, u64>::new(), Vec::new());
         for (osd, difference) in named.keys().zip(join_all(compared).await) {
-            let Difference { absent, extra, cursor } = difference?;
+            let Difference { absent, unconfirmed: kept, cursor } = difference?;
             for key in absent {
                 *lacking.entry(key.stripe).or_default() |= 1 << key.shard;
             }
-            self.drop_unnamed(*osd, extra).await?;
+            unconfirmed.push((*osd, kept));
             cursors.insert(*osd, cursor);
         }
-        let mut jobs = Vec::new();
+        let (mut jobs, mut in_other_code) = (Vec::new(), BTreeSet::new());
         for (stripe, bucket) in stripes.iter().zip(buckets).filter(|(stripe, _)| !stripe.is_bare()) {
             let code = match scan.codes.entry(bucket) {
                 Entry::Occupied(known) => *known.get(),
@@ -326,6 +345,7 @@ impl Shared {
             };
             let other_code = code.filter(|code| differs(stripe, *code));
             scan.mixed.extend(other_code.map(|_| bucket));
+            in_other_code.extend(other_code.map(|_| stripe.id));
             let lacks = lacking.get(&stripe.id).copied().unwrap_or(0);
             if lacks != 0 || self.is_misplaced(stripe, &standing) || other_code.is_some_and(|code| self.new_code_in(stripe, code).is_some())
             {
@@ -333,22 +353,21 @@ impl Shared {
             }
         }
         scan.cursors = cursors;
-        Ok(Page { last, lacking: jobs, stripes })
+        Ok(Page { last, lacking: jobs, stripes, in_other_code, unconfirmed })
     }
 
-    /// Compares what the OSD holds between the two stripes with `named`. `cursor` is where the page before ended.
+    /// Compares what the OSD holds between the two stripes with `named`, and drops the rest. `cursor` is where the page before ended.
     async fn against(
         &self,
         osd: OsdId,
         mut cursor: Option<Cursor>,
-        after: Option<StripeId>,
-        last: Option<StripeId>,
+        Bounds { after, last, is_patient, turn }: Bounds<'_>,
         named: &BTreeSet<ShardKey>,
     ) -> Result<Difference, String> {
         loop {
             let is_fresh = cursor.is_none();
             let mut at = cursor.take().unwrap_or_else(|| Cursor::after(after.map(|stripe| ShardKey { stripe, shard: u8::MAX })));
-            let (mut absent, mut extra) = (named.clone(), Vec::new());
+            let (mut absent, mut extra, mut unconfirmed) = (named.clone(), Vec::new(), 0);
             loop {
                 while let Some(key) = at.take(last) {
                     if !absent.remove(&key) {
@@ -360,33 +379,45 @@ impl Shared {
                 }
                 // An OSD with much garbage must not fill memory.
                 if extra.len() >= KEYS * 16 {
-                    self.drop_unnamed(osd, std::mem::take(&mut extra)).await?;
+                    let _turn = turn.lock().await;
+                    unconfirmed += self.drop_unnamed(osd, std::mem::take(&mut extra), is_patient).await?;
                 }
                 at.extend(self.objects.holdings(osd, at.listed, KEYS).await.map_err(|e| format!("{osd}: {e}"))?);
                 tokio::task::yield_now().await;
             }
             // Keys that were listed before the records were read do not prove that a shard is absent.
             if is_fresh || absent.is_empty() {
-                return Ok(Difference { absent, extra, cursor: at });
+                let _turn = turn.lock().await;
+                unconfirmed += self.drop_unnamed(osd, extra, is_patient).await?;
+                return Ok(Difference { absent, unconfirmed, cursor: at });
             }
         }
     }
 
     /// Drops what an OSD holds and nothing names: what was written and never published, what a delete missed, what was repaired elsewhere.
-    async fn drop_unnamed(&self, osd: OsdId, keys: Vec<ShardKey>) -> Result<(), String> {
-        if self.records.may_be_old() {
-            return Ok(());
-        }
+    /// Returns how many shards of another incarnation it kept although nothing refers to them.
+    async fn drop_unnamed(&self, osd: OsdId, keys: Vec<ShardKey>, is_patient: bool) -> Result<u64, String> {
+        let mut unconfirmed = 0;
         for keys in keys.chunks(KEYS) {
             let mut ids: Vec<StripeId> = keys.iter().map(|k| k.stripe).collect();
             ids.dedup();
+            let (may_be_old, next) = (self.records.may_be_old(), self.records.next_stripe()?);
             let live: BTreeMap<StripeId, bool> = ids.iter().copied().zip(self.records.live(&ids)?).collect();
-            let mut unnamed = Vec::new();
+            let is_live = |id: StripeId| live.get(&id).copied().unwrap_or(true);
+            let is_kept = |id: StripeId| id.incarnation != next.incarnation && (id > next || (may_be_old && !is_live(id)));
+            unconfirmed += keys.iter().filter(|key| is_kept(key.stripe)).count() as u64;
+            if may_be_old {
+                continue;
+            }
+            let (mut unnamed, mut superseded) = (Vec::new(), Vec::new());
             for key in keys {
                 match self.records.stripe(key.stripe)? {
+                    // It was packed, and the reaper deletes its shards.
+                    Some(stripe) if is_patient && stripe.is_bare() && is_live(key.stripe) => {}
                     // Published, and its record names another place, or this one by now.
+                    Some(_) if is_patient => superseded.push((osd, *key)),
                     Some(_) => unnamed.push((osd, *key)),
-                    None if !live.get(&key.stripe).copied().unwrap_or(true) => {
+                    None if !is_live(key.stripe) => {
                         failpoint::reached("repair.unnamed_shard");
                         self.metrics.garbage_shards.inc();
                         unnamed.push((osd, *key));
@@ -395,10 +426,11 @@ impl Shared {
                     None => {}
                 }
             }
+            self.bury(superseded);
             self.bury_now(unnamed).await;
             tokio::task::yield_now().await;
         }
-        Ok(())
+        Ok(unconfirmed)
     }
 
     /// Whether the record alone shows that a shard is missing, or that another OSD should have one.

@@ -4,6 +4,7 @@ mod membership;
 mod multinode;
 mod planted;
 mod replay;
+mod scans;
 mod seeds;
 mod snapshots;
 mod stale;

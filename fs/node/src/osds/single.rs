@@ -118,12 +118,6 @@ impl OsdAuthority for Single {
     fn on_returned(&self, osd: &OsdState) {
         osd.came_at(self.background.repair.now());
         self.look_at_osds();
-        let (id, reconciler, service) = (osd.id, self.background.reconciler.clone(), osd.service());
-        tokio::spawn(async move {
-            if let Err(e) = reconciler.pass(&*service).await {
-                tracing::warn!("{id} is reconciled later: {e}");
-            }
-        });
     }
 
     fn on_given_up(&self, osd: OsdId) {

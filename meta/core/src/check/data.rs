@@ -6,6 +6,7 @@ use crate::map::{CHUNK, is_sound};
 use crate::record::{Body, Chunk, Completed, Inode, Orphan, Part, Piece, Pieces, Retired, Stats, StripeRecord, UploadRecord, decode, load};
 use crate::{ids, keys};
 use holdfast_objstore_proto::meta::{CHUNK_BYTES, Home};
+use holdfast_objstore_proto::scan::{Balance, SpanSummary};
 use holdfast_objstore_proto::{InodeId, StripeId, UploadId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,6 +26,11 @@ pub(super) fn check(r: &mut Report, inodes: &Inodes) {
     let mut stats = Stats { inodes: inodes.len() as u64, live: live.values().sum(), ..Stats::default() };
     packs::check(r, &stripes, &mut live, &mut stats);
     stats.retired = stripe_records(r, &stripes, &live);
+    r.all::<Balance>(keys::BALANCE);
+    for (key, summary) in r.all::<SpanSummary>(keys::SPAN) {
+        let matches = key == summary.first.to_bytes() && crate::scans::matches_records(r.kv, &summary).unwrap_or(false);
+        r.expect(matches, || format!("the summary of the span at {} contradicts its stripes", summary.first));
+    }
     match load::<Stats>(r.kv, &keys::stats()) {
         Ok(found) => {
             let found = found.unwrap_or_default();

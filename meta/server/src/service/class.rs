@@ -74,6 +74,7 @@ impl Class {
             | C::Snapshot(_)
             | C::Hold(_)
             | C::SetRepairShare(_)
+            | C::RecordScan(_)
             | C::ChangeCodes(_)
             | C::ReportClock { .. }
             | C::SetUnconfirmed(_) => return None,

@@ -5,6 +5,7 @@
 use super::Service;
 use holdfast_meta_core::read;
 use holdfast_objstore_proto::meta::{Bucket, Command, MetaError, MetaResult, Reply};
+use holdfast_objstore_proto::scan::{Balance, SpanSummary};
 use holdfast_objstore_proto::{BucketId, Code, StripeId, StripeMeta};
 use std::sync::Arc;
 
@@ -56,6 +57,16 @@ impl Service {
     /// The operator's choice of repair's share, in percent.
     pub fn repair_share(&self) -> MetaResult<Option<u8>> {
         self.read(holdfast_meta_core::repair_share)
+    }
+
+    /// In order, from the span that starts at `from`, at most `max`.
+    pub fn span_summaries(&self, from: StripeId, max: usize) -> MetaResult<Vec<SpanSummary>> {
+        self.read(|kv| holdfast_meta_core::span_summaries(kv, from, max))
+    }
+
+    /// The usage at which rebalancing last found nothing to move.
+    pub fn balance(&self) -> MetaResult<Option<Balance>> {
+        self.read(holdfast_meta_core::balance)
     }
 
     /// How many stripes something refers to.

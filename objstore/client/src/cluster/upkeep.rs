@@ -10,9 +10,10 @@ use crate::{Error, Result, Site};
 use futures::future::join_all;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::cluster::HostId;
+use holdfast_objstore_proto::scan::HeldSpan;
 use holdfast_objstore_proto::shard::{self, ShardKey};
 use holdfast_objstore_proto::stripe::{COPIES_BYTES_MAX, shard_bytes};
-use holdfast_objstore_proto::{Code, DeviceId, OsdId, StripeMeta};
+use holdfast_objstore_proto::{Code, DeviceId, OsdId, StripeId, StripeMeta};
 use std::sync::Arc;
 
 impl Upkeep for Cluster {
@@ -67,6 +68,13 @@ impl Upkeep for Cluster {
         Box::pin(async move {
             let Some(slot) = self.slot(osd).filter(|s| s.failure().is_none()) else { return Ok(Vec::new()) };
             slot.service.list(after, max).await.map_err(|_| Error::Unavailable { up: 0, need: 1 })
+        })
+    }
+
+    fn held_spans(&self, osd: OsdId, from: StripeId, max: usize) -> BoxFuture<'_, Result<Option<Vec<HeldSpan>>>> {
+        Box::pin(async move {
+            let unavailable = || Error::Unavailable { up: 0, need: 1 };
+            self.slot(osd).ok_or_else(unavailable)?.service.spans(from, max).await.map_err(|_| unavailable())
         })
     }
 

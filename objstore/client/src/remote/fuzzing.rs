@@ -48,6 +48,7 @@ fn requests() -> Vec<Vec<u8>> {
         Op::List { after: Some(KEY), limit: 10 },
         Op::Drop(Versions { run: OsdRun { log_id: 4, epoch: 2 }, shards: vec![(KEY, 1)] }),
         Op::Fence(vec![range]),
+        Op::Spans { from: KEY.stripe, limit: 10 },
         Op::Fetch { key: KEY, offset: 0, len: 100 },
         Op::Rebuild(holdfast_objstore_proto::shard::ShardRebuild {
             stripe: Arc::new(StripeMeta { digest: 3, osds: [OsdId(1)].into_iter().collect(), ..StripeMeta::bare(KEY.stripe, 100) }),

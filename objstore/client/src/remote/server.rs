@@ -141,6 +141,7 @@ async fn execute(osd: &dyn ShardService, gate: &Gate, term: Option<Term>, op: Op
         Op::Look(key) => Answer::Head(osd.look(key).await?),
         Op::Verify(key) => Answer::Head(osd.verify(key).await?),
         Op::List { after, limit } => Answer::Keys(osd.list(after, limit as usize).await?),
+        Op::Spans { from, limit } => osd.spans(from, limit as usize).await?.map_or(Answer::Declined, Answer::Spans),
         Op::Segments(stripes) => Answer::Segments(osd.segments(stripes).await?),
         Op::Pace { bytes } => {
             let _ = tokio::time::timeout(PACE_MAX, osd.pace(bytes.into())).await;

@@ -12,6 +12,7 @@ use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_base::latency::Latencies;
 use holdfast_objstore_proto::cluster::HostId;
+use holdfast_objstore_proto::scan::HeldSpan;
 use holdfast_objstore_proto::shard::{
     Error, FlushToken, OsdSpace, RemoteState, Result, ShardHead, ShardKey, ShardPut, ShardRead, ShardRebuild, ShardService, Stamp, Timed,
 };
@@ -242,6 +243,20 @@ impl ShardService for RemoteOsd {
                 }
             }
             Ok(all)
+        })
+    }
+
+    /// The node refuses a limit above `ITEMS_MAX`.
+    fn spans(&self, from: StripeId, limit: usize) -> BoxFuture<'_, Result<Option<Vec<HeldSpan>>>> {
+        Box::pin(async move {
+            if !self.link.is_at_level_3() {
+                return Ok(None);
+            }
+            match self.ask(Op::Spans { from, limit: u32::try_from(limit).unwrap_or(u32::MAX) }).await? {
+                Answer::Spans(spans) => Ok(Some(spans)),
+                Answer::Declined => Ok(None),
+                _ => self.unexpected(),
+            }
         })
     }
 

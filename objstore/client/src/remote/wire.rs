@@ -4,6 +4,7 @@ use crate::ShardFault;
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_proto::cluster::Term;
+use holdfast_objstore_proto::scan::HeldSpan;
 use holdfast_objstore_proto::shard::{self, FlushToken, OsdRun, OsdSpace, ShardHead, ShardKey, ShardRebuild, Stamp, TASK_SESSION};
 use holdfast_objstore_proto::stripe::{STRIPE_BYTES_MAX, shard_bytes};
 use holdfast_objstore_proto::{Code, Codec, OsdId, StripeId, StripeMeta, StripeRange};
@@ -64,6 +65,11 @@ pub enum Op {
         offset: u32,
         len: u32,
     },
+    /// The answer may be `Declined`. Needs format level 3.
+    Spans {
+        from: StripeId,
+        limit: u32,
+    },
 }
 
 /// A shard's version is valid until the next put or drop of that shard, and only within one run of the OSD.
@@ -87,6 +93,7 @@ pub enum Answer {
     Versions(Versions),
     Count(u64),
     Declined,
+    Spans(Vec<HeldSpan>),
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -150,7 +157,7 @@ impl Op {
             Op::Retire { range, .. } if !is_range(range) => return Err("a stripe range overflows"),
             Op::Pace { bytes } if *bytes > STRIPE_BYTES_MAX => return Err("the size exceeds a stripe"),
             Op::Flush(tokens) => tokens.len(),
-            Op::List { limit, .. } => *limit as usize,
+            Op::List { limit, .. } | Op::Spans { limit, .. } => *limit as usize,
             Op::Segments(stripes) | Op::Delete(stripes) => stripes.len(),
             Op::Versions(keys) => keys.len(),
             Op::Drop(versions) => versions.shards.len(),

@@ -14,9 +14,13 @@ use crate::log::{Location, Position};
 use crate::service::record::SHARD_META_BYTES;
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_proto::cluster::Term;
+use holdfast_objstore_proto::scan::{HeldSpan, first_of, key_hash};
 use holdfast_objstore_proto::shard::ShardKey;
 use holdfast_objstore_proto::{StripeId, StripeRange};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The memory that the index takes per shard.
+pub(super) const BYTES_PER_SHARD: u64 = 45;
 
 /// A shard's key in 17 bytes whose order is the key's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -72,6 +76,11 @@ impl Entry {
         (entry.location() == *at).then_some(entry)
     }
 
+    /// Its part of [`HeldSpan::bytes`].
+    fn span_bytes(&self) -> u64 {
+        (u64::from(self.payload_blocks) + 1) * BLOCK as u64
+    }
+
     pub fn location(&self) -> Location {
         let payload_bytes = self.payload_blocks as u32 * BLOCK as u32;
         Location { position: self.position, head_blocks: head_blocks(SHARD_META_BYTES, payload_bytes), payload_bytes }
@@ -108,6 +117,25 @@ pub(super) struct Index {
     pub term: Term,
     /// For each segment, the key groups that may have shards in it. Cleaning searches only these.
     pub groups: BTreeMap<u32, BTreeSet<Key>>,
+    /// The digests of the spans that have shards, by first id.
+    pub spans: BTreeMap<StripeId, HeldSpan>,
+}
+
+fn add_to_span(spans: &mut BTreeMap<StripeId, HeldSpan>, key: Key, entry: Entry) {
+    let first = first_of(key.stripe());
+    let span = spans.entry(first).or_insert(HeldSpan { first, digest: 0, bytes: 0 });
+    span.digest = span.digest.wrapping_add(key_hash(key.into()));
+    span.bytes += entry.span_bytes();
+}
+
+fn remove_from_span(spans: &mut BTreeMap<StripeId, HeldSpan>, key: Key, entry: Entry) {
+    let first = first_of(key.stripe());
+    let Some(span) = spans.get_mut(&first) else { return };
+    span.digest = span.digest.wrapping_sub(key_hash(key.into()));
+    span.bytes -= entry.span_bytes();
+    if span.bytes == 0 {
+        spans.remove(&first);
+    }
 }
 
 impl Index {
@@ -120,8 +148,9 @@ impl Index {
         self.lives.entry(entry.position.life).or_default().live_bytes += bytes;
         self.live_bytes += bytes;
         self.groups.entry(entry.position.life).or_default().insert(key.group());
+        add_to_span(&mut self.spans, key, entry);
         if let Some(old) = self.shards.insert(key, entry) {
-            self.took_away(entry.position, old);
+            self.took_away(entry.position, key, old);
         }
         true
     }
@@ -132,7 +161,7 @@ impl Index {
             self.shards.range(Key::all_of(stripe)).filter(|(_, e)| e.position < at).map(|(k, e)| (*k, *e)).collect();
         for (key, entry) in dead {
             self.shards.remove(&key);
-            self.took_away(at, entry);
+            self.took_away(at, key, entry);
         }
     }
 
@@ -141,11 +170,12 @@ impl Index {
         if self.shards.get(&key).is_some_and(|e| e.position < at)
             && let Some(entry) = self.shards.remove(&key)
         {
-            self.took_away(at, entry);
+            self.took_away(at, key, entry);
         }
     }
 
-    fn took_away(&mut self, by: Position, entry: Entry) {
+    fn took_away(&mut self, by: Position, key: Key, entry: Entry) {
+        remove_from_span(&mut self.spans, key, entry);
         let bytes = entry.location().stored_bytes();
         self.live_bytes -= bytes;
         if let Some(life) = self.lives.get_mut(&entry.position.life) {
@@ -240,8 +270,10 @@ impl Index {
         self.live_bytes = 0;
         self.lives.values_mut().for_each(|l| l.live_bytes = 0);
         self.groups.clear();
+        self.spans.clear();
         let mut previous = None;
         for (key, entry) in &self.shards {
+            add_to_span(&mut self.spans, *key, *entry);
             let (life, group) = (entry.position.life, key.group());
             if previous.replace((life, group)) != Some((life, group)) {
                 self.groups.entry(life).or_default().insert(group);
@@ -282,6 +314,23 @@ mod tests {
         assert_eq!(i.groups, groups);
         i.retired(2);
         assert!(!i.groups.contains_key(&2));
+    }
+
+    #[test]
+    fn span_digests_depend_only_on_the_shards_that_are_held() {
+        let (mut i, mut fresh) = (Index::default(), Index::default());
+        for n in [1, 2, 3, 5000] {
+            i.insert(key(n), entry(1, 2 + n as u32));
+        }
+        i.insert(key(1), entry(2, 2));
+        i.delete(stripe(2), at(3, 2));
+        i.drop_shard(key(5000), at(3, 3));
+        fresh.insert(key(3), entry(7, 2));
+        fresh.insert(key(1), entry(7, 4));
+        assert_eq!((&i.spans, i.spans.len()), (&fresh.spans, 1));
+        // The segment that holds stripe 3 is lost.
+        i.settle(&BTreeSet::from([2, 3]));
+        assert_eq!(i.spans[&stripe(0)], HeldSpan { first: stripe(0), digest: key_hash(key(1).into()), bytes: 8192 });
     }
 
     #[test]

@@ -1,12 +1,13 @@
 //! The OSD itself: what its operations share, and the protocol's trait over them.
 
 use super::config::Config;
-use super::index::{Index, Key};
+use super::index::{BYTES_PER_SHARD, Index, Key};
 use super::metrics::Metrics;
 use super::superblock::Superblock;
 use crate::log::{self, Log};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::cluster::Term;
+use holdfast_objstore_proto::scan::HeldSpan;
 use holdfast_objstore_proto::shard::{
     Error, OsdRun, OsdSpace, Result, ShardHead, ShardKey, ShardPut, ShardRead, ShardService, Stamp, Timed,
 };
@@ -112,6 +113,10 @@ impl Osd {
     }
     fn segments(&self, bytes: u64) -> u32 {
         u32::try_from(bytes / self.0.log.segment_bytes()).unwrap_or(u32::MAX)
+    }
+    /// An estimate of the memory that the index takes.
+    pub fn index_bytes(&self) -> u64 {
+        self.shards() as u64 * BYTES_PER_SHARD
     }
     /// Shards held.
     pub fn shards(&self) -> usize {
@@ -230,6 +235,13 @@ impl ShardService for Osd {
             let from = after.map_or(Bound::Unbounded, |k| Bound::Excluded(Key::from(k)));
             let st = self.0.state.lock();
             Ok(st.index.shards.range((from, Bound::Unbounded)).take(limit).map(|(k, _)| ShardKey::from(*k)).collect())
+        })
+    }
+
+    fn spans(&self, from: StripeId, limit: usize) -> BoxFuture<'_, Result<Option<Vec<HeldSpan>>>> {
+        Box::pin(async move {
+            self.0.alive()?;
+            Ok(Some(self.0.state.lock().index.spans.range(from..).take(limit).map(|(_, span)| *span).collect()))
         })
     }
 

@@ -171,6 +171,8 @@ pub enum Command {
     ReportClock { elapsed_ns: u64 },
     /// One `ReapOrphan` for each id. Needs format level 3. Sent by the service. Replies `Reaped`, with `done` if all are freed.
     ReapOrphans { inos: Vec<InodeId>, chunks_max: u32 },
+    /// Stores what a scan has established. Needs format level 3. Sent by the service. Idempotent. Replies `Done`.
+    RecordScan(Box<crate::scan::ScanResult>),
 }
 
 impl Command {
@@ -179,7 +181,7 @@ impl Command {
         matches!(self, Self::RenameWithWhiteout { .. } | Self::ChangeCodes(_) | Self::SetUnconfirmed(_))
             || matches!(self, Self::Snapshot(_) | Self::Hold(_) | Self::Restore(_))
             || matches!(self, Self::ReapOrphans { .. })
-            || matches!(self, Self::SetRepairShare(_))
+            || matches!(self, Self::SetRepairShare(_) | Self::RecordScan(_))
             || matches!(self, Self::CreateBucket { code, .. } if code.needs_level_3())
             || matches!(self, Self::Protect { .. } | Self::ChangeVersion { .. } | Self::Expire(_) | Self::ReportClock { .. })
     }

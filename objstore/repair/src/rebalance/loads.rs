@@ -3,7 +3,7 @@
 //! An OSD's load is its bytes divided by its weight. A move never makes its target fuller than its source, so moves cannot cycle.
 //! A move never puts a shard beside more shards of its stripe, so fault tolerance takes precedence over balance.
 
-use holdfast_objstore_base::units::BLOCK;
+use crate::census::stored_bytes;
 use holdfast_objstore_client::{Site, Usage};
 use holdfast_objstore_proto::{OsdId, StripeMeta};
 use std::collections::BTreeMap;
@@ -78,10 +78,6 @@ impl Loads {
         self.0.values().zip(other.0.values()).all(|(a, b)| (a.with(0.0) - b.with(0.0)).abs() <= slack)
     }
 
-    pub fn add(&mut self, stripe: &StripeMeta) {
-        stripe.osds.iter().for_each(|osd| self.change(*osd, stored_bytes(stripe), 0.0));
-    }
-
     pub fn spread_percent(&self) -> u64 {
         let (min, max) = self.0.values().map(|l| l.with(0.0)).fold((f64::MAX, 0.0), |(min, max), load| (load.min(min), load.max(max)));
         if max > 0.0 { ((max - min) / self.mean() * 100.0).ceil() as u64 } else { 0 }
@@ -101,7 +97,7 @@ impl Loads {
         if stripe.missing != 0 || stripe.is_bare() {
             return None;
         }
-        let (bytes, slack) = (stored_bytes(stripe), self.mean() * SLACK);
+        let (bytes, slack) = (stored_bytes(stripe) as f64, self.mean() * SLACK);
         let homes: Vec<&Load> = stripe.osds.iter().map(|osd| self.0.get(osd)).collect::<Option<_>>()?;
         let mut moves = Vec::new();
         for (shard, from) in homes.iter().enumerate() {
@@ -135,11 +131,6 @@ impl Loads {
     }
 }
 
-/// One shard with its record header.
-fn stored_bytes(stripe: &StripeMeta) -> f64 {
-    (stripe.shard_bytes() as usize + BLOCK) as f64
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -165,8 +156,7 @@ mod tests {
         let (mut stripes, mut weights) = (vec![stripe; 400], Weights::default());
         let mut pass = |osds: Vec<Usage>| {
             weights.update(&osds);
-            let mut loads = Loads::new(&osds, &weights, |_| 0);
-            stripes.iter().for_each(|stripe| loads.add(stripe));
+            let mut loads = Loads::new(&osds, &weights, |u| stripes.iter().filter(|s| s.osds[0] == u.osd).map(stored_bytes).sum());
             for stripe in &mut stripes {
                 if let Some((shard, to)) = loads.take_move(stripe, |_| true) {
                     stripe.osds[shard] = to;

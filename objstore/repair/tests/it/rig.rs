@@ -9,6 +9,7 @@ use holdfast_objstore_base::sim::SimDisk;
 use holdfast_objstore_client::conformance::{expect, stripe};
 use holdfast_objstore_client::{Cluster, Config as ClientConfig, DownOsd, Error, Objects, Upkeep};
 use holdfast_objstore_osd::{Config as OsdConfig, FormatOptions, Osd};
+use holdfast_objstore_proto::scan::{Balance, ScanResult, SpanSummary, first_of};
 use holdfast_objstore_proto::shard::{Hint, ShardKey, ShardService};
 use holdfast_objstore_proto::{Code, DeviceId, OsdId, StripeId, StripeMeta};
 use holdfast_objstore_repair::{BucketCode, Config, Records, Reencoding, Repair, ScrubState, ScrubStore};
@@ -46,6 +47,10 @@ pub struct Map {
     pub more_buckets: AtomicU32,
     /// Records of stripes and buckets that were read.
     pub reads: AtomicU64,
+    /// The format level allows summaries. A test that changes a record removes the summary of its span.
+    pub keeps_scans: AtomicBool,
+    pub summaries: Mutex<BTreeMap<StripeId, SpanSummary>>,
+    pub balance: Mutex<Option<Balance>>,
 }
 
 impl Map {
@@ -100,6 +105,26 @@ impl Records for Map {
     fn count(&self) -> u64 {
         self.stripes.lock().len() as u64
     }
+    fn next_stripe(&self) -> Result<StripeId, String> {
+        Ok(StripeId { incarnation: 1, group: 0, counter: 1 << 40 })
+    }
+    fn keeps_scans(&self) -> bool {
+        self.keeps_scans.load(Ordering::Relaxed)
+    }
+    fn summaries(&self, from: StripeId, max: usize) -> Result<Vec<SpanSummary>, String> {
+        Ok(self.summaries.lock().range(from..).take(max).map(|(_, summary)| *summary).collect())
+    }
+    fn balance(&self) -> Result<Option<Balance>, String> {
+        Ok(self.balance.lock().clone())
+    }
+    fn record_scan(&self, result: ScanResult) -> BoxFuture<'_, Result<(), String>> {
+        assert!(self.keeps_scans());
+        match result {
+            ScanResult::Span(summary) => _ = self.summaries.lock().insert(summary.first, summary),
+            ScanResult::Balance(balance) => *self.balance.lock() = Some(balance),
+        }
+        Box::pin(async { Ok(()) })
+    }
     fn swap(&self, old: Arc<StripeMeta>, new: Arc<StripeMeta>) -> BoxFuture<'_, Result<bool, String>> {
         Box::pin(async move {
             {
@@ -116,6 +141,7 @@ impl Records for Map {
             let mut stripes = self.stripes.lock();
             let same = stripes.get(&old.id) == Some(&old);
             if same {
+                self.summaries.lock().remove(&first_of(new.id));
                 stripes.insert(new.id, new);
             }
             Ok(same)

@@ -3,6 +3,7 @@
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_osd::Osd;
 use holdfast_objstore_proto::cluster::Term;
+use holdfast_objstore_proto::scan::HeldSpan;
 use holdfast_objstore_proto::shard::{OsdRun, OsdSpace, Result, ShardHead, ShardKey, ShardPut, ShardRead, ShardService};
 use holdfast_objstore_proto::{OsdId, StripeId};
 use std::sync::Arc;
@@ -60,6 +61,9 @@ impl ShardService for Throttled {
     }
     fn list(&self, after: Option<ShardKey>, limit: usize) -> BoxFuture<'_, Result<Vec<ShardKey>>> {
         self.osd.list(after, limit)
+    }
+    fn spans(&self, from: StripeId, limit: usize) -> BoxFuture<'_, Result<Option<Vec<HeldSpan>>>> {
+        self.osd.spans(from, limit)
     }
     fn space(&self) -> OsdSpace {
         self.osd.space()

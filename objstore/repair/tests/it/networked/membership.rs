@@ -170,7 +170,10 @@ async fn an_ended_session_costs_only_its_ranges_and_a_returning_host_gets_the_fe
     lab.fill(9, CODED).await;
     let ranges = Arc::new(Closed { map: lab.map.clone(), end: Mutex::new(10), ..Closed::default() });
     let leader = lab.elect().await;
-    tokio::spawn(Reconciler::new(ranges.clone()).run(move || leader.services()));
+    // It is not started, so only reconciliation deletes.
+    let repair =
+        Repair::new(leader.objects(), lab.map.clone(), Arc::new(ManualClock::default()), Arc::new(Kept::default()), Config::networked());
+    tokio::spawn(Reconciler::new(ranges.clone(), repair).run(move || leader.services()));
     lab.write(3, CODE, CODED).await;
     pass(1).await;
     lab.net.isolate("host0");

@@ -1,0 +1,90 @@
+//! What scans have established: a summary per span of stripe ids, and the usage at which rebalancing had nothing to move.
+//!
+//! A summary always matches the records of its span. Removing a stripe updates it. Adding or moving one deletes it, and so does
+//! removing a witness. The next scan then reads the span. There are no rows below format level 3.
+
+use crate::fail::{Done, broken, invalid};
+use crate::record::{StripeRecord, decode, encode, load};
+use crate::tx::Tx;
+use crate::{KvRead, StateError, keys};
+use holdfast_objstore_proto::meta::Reply;
+use holdfast_objstore_proto::scan::{Balance, ScanResult, SpanSummary, first_of, last_of, stripe_digest};
+use holdfast_objstore_proto::{StripeId, StripeMeta};
+use std::sync::Arc;
+
+fn key(first: StripeId) -> Vec<u8> {
+    keys::key(keys::SPAN, &[&first.to_bytes()])
+}
+
+/// In order, from the span that starts at `from`, at most `max`.
+pub fn span_summaries(kv: &dyn KvRead, from: StripeId, max: usize) -> Result<Vec<SpanSummary>, StateError> {
+    crate::kv::rows(kv, &key(from), &[keys::SPAN + 1], max)?.iter().map(|(_, value)| decode(value)).collect()
+}
+
+pub fn balance(kv: &dyn KvRead) -> Result<Option<Balance>, StateError> {
+    load(kv, &[keys::BALANCE])
+}
+
+pub(crate) fn record(tx: &mut Tx, result: &ScanResult) -> Done<Reply> {
+    crate::level::require_level_3(tx)?;
+    match result {
+        ScanResult::Span(summary) if summary.first != first_of(summary.first) => return invalid("a summary must start at a span"),
+        ScanResult::Span(summary) => {
+            if matches_records(&*tx, summary)? {
+                tx.put(key(summary.first), encode(summary));
+            }
+        }
+        ScanResult::Balance(balance) => tx.put(vec![keys::BALANCE], encode(balance)),
+    }
+    Ok(Reply::Done)
+}
+
+/// Reads the whole span.
+pub(crate) fn matches_records(kv: &dyn KvRead, summary: &SpanSummary) -> Result<bool, StateError> {
+    let (from, mut to) = (keys::stripe(summary.first), keys::stripe(last_of(summary.first)));
+    to.push(0);
+    let (mut digest, mut stripes, mut witnesses, mut missing) = (0u64, 0, 0, 0);
+    for (_, value) in crate::kv::rows(kv, &from, &to, usize::MAX)? {
+        let meta = decode::<StripeRecord>(&value)?.meta;
+        digest = digest.wrapping_add(stripe_digest(&meta));
+        stripes += u32::from(!meta.is_bare());
+        witnesses += summary.witnesses.iter().filter(|id| **id == meta.id).count();
+        missing |= meta.missing;
+    }
+    Ok((digest, stripes, witnesses, missing) == (summary.digest, summary.stripes, 2, 0))
+}
+
+/// Brings the summaries in line with the stripe records that the transaction has written. One point read per span without a summary.
+pub(crate) fn update_summaries(tx: &mut Tx) -> Result<(), StateError> {
+    if !tx.has_written(keys::STRIPE..keys::STRIPE + 1) {
+        return Ok(());
+    }
+    let mut without_summary = None;
+    for (row, _) in tx.written(keys::STRIPE..keys::STRIPE + 1) {
+        let id = keys::parse_stripe(&row).ok_or_else(|| broken("a stripe's key has another form"))?;
+        let first = first_of(id);
+        if without_summary == Some(first) {
+            continue;
+        }
+        let Some(mut summary) = load::<SpanSummary>(&*tx, &key(first))? else {
+            without_summary = Some(first);
+            continue;
+        };
+        let (old, new) = (placement(tx.before(), &row)?, placement(&*tx, &row)?);
+        if old == new {
+            continue;
+        }
+        if summary.witnesses.contains(&id) || new.is_some_and(|new| !new.is_bare()) {
+            tx.delete(key(first));
+        } else if let Some(old) = old.filter(|old| !old.is_bare()) {
+            summary.digest = summary.digest.wrapping_sub(stripe_digest(&old));
+            summary.stripes = summary.stripes.saturating_sub(1);
+            tx.put(key(first), encode(&summary));
+        }
+    }
+    Ok(())
+}
+
+fn placement(kv: &dyn KvRead, row: &[u8]) -> Result<Option<Arc<StripeMeta>>, StateError> {
+    Ok(load::<StripeRecord>(kv, row)?.map(|record| record.meta))
+}

@@ -1,0 +1,86 @@
+//! The redundancy of the stored data, as one pass has counted it.
+//!
+//! The layout alone says too little: stripes may predate a host or still refer to a removed OSD.
+
+use holdfast_objstore_base::units::BLOCK;
+use holdfast_objstore_client::{Standing, Upkeep};
+use holdfast_objstore_proto::cluster::HostId;
+use holdfast_objstore_proto::scan::Tolerance;
+use holdfast_objstore_proto::{DeviceId, OsdId, StripeMeta};
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Debug, Default)]
+pub struct Census {
+    /// The OSDs when the pass began, in order.
+    pub osds: Vec<Standing>,
+    /// Those of them that it counts as unavailable although they were in service.
+    pub discounted: BTreeSet<OsdId>,
+    /// The sites of the others that were in service.
+    serving: BTreeMap<OsdId, (HostId, DeviceId)>,
+    /// The tolerance of the weakest stripe. `None` without stripes.
+    pub tolerance: Option<Tolerance>,
+    /// Stripes that lack a shard, and those among them that lack too many to be read.
+    pub degraded: u64,
+    pub unreadable: u64,
+    /// For each OSD that a stripe refers to, the bytes of those shards.
+    pub bytes: BTreeMap<OsdId, u64>,
+    /// It counts absent shards that repair has not examined yet.
+    pub is_provisional: bool,
+}
+
+/// One shard with its record header.
+pub(crate) fn stored_bytes(stripe: &StripeMeta) -> u64 {
+    u64::from(stripe.shard_bytes()) + BLOCK as u64
+}
+
+impl Census {
+    pub(crate) fn begin(objects: &dyn Upkeep, discounted: BTreeSet<OsdId>) -> Census {
+        let osds = objects.standing();
+        let is_up = |osd: OsdId| !discounted.contains(&osd) && osds.iter().any(|standing| standing.osd == osd && standing.up);
+        let serving = objects.usage().iter().filter(|u| is_up(u.osd)).map(|u| (u.osd, (u.site.host, u.site.device))).collect();
+        Census { osds, discounted, serving, ..Census::default() }
+    }
+
+    /// Returns the stripe's own tolerance, if OSDs hold it. `suspects` has a bit for each shard that is known to be absent or corrupt.
+    pub(crate) fn count(&mut self, stripe: &StripeMeta, suspects: u64) -> Option<Tolerance> {
+        if stripe.is_bare() || stripe.is_external() {
+            return None;
+        }
+        let intact = stripe.osds.iter().enumerate().filter(|(shard, _)| (stripe.missing | suspects) >> shard & 1 == 0);
+        let sites: Vec<(HostId, DeviceId)> = intact.filter_map(|(_, osd)| self.serving.get(osd).copied()).collect();
+        let needed = usize::from(stripe.code.k);
+        self.degraded += u64::from(sites.len() < stripe.osds.len());
+        self.unreadable += u64::from(sites.len() < needed);
+        let own = Some(Tolerance::of(&sites, needed));
+        self.add(own, stripe.osds.iter().map(|osd| (*osd, stored_bytes(stripe))));
+        own
+    }
+
+    pub(crate) fn add(&mut self, tolerance: Option<Tolerance>, bytes: impl IntoIterator<Item = (OsdId, u64)>) {
+        self.tolerance = self.tolerance.into_iter().chain(tolerance).reduce(Tolerance::weakest);
+        for (osd, bytes) in bytes {
+            *self.bytes.entry(osd).or_default() += bytes;
+        }
+    }
+
+    pub fn refers_to(&self, osd: OsdId) -> bool {
+        self.bytes.contains_key(&osd)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_objstore_proto::{Code, StripeId};
+
+    #[test]
+    fn the_weakest_stripe_sets_the_tolerance() {
+        let serving = (0..6).map(|id| (OsdId(id), (HostId(u32::from(id) / 2), DeviceId(u64::from(id) % 2)))).collect();
+        let mut census = Census { serving, ..Census::default() };
+        for (last, suspects, hosts, disks, counts) in [(5, 0, 1, 2, (0, 0)), (9, 0, 0, 1, (1, 0)), (5, 0b111, 0, 0, (2, 1))] {
+            let osds = [0, 1, 2, 3, 4, last].into_iter().map(OsdId).collect();
+            census.count(&StripeMeta { code: Code::new(4, 2), osds, ..StripeMeta::bare(StripeId::default(), 1) }, suspects);
+            assert_eq!((census.tolerance, (census.degraded, census.unreadable)), (Some(Tolerance { hosts, disks }), counts));
+        }
+    }
+}

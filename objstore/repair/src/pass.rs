@@ -1,0 +1,350 @@
+//! One pass over the stripe table. It queues repairs, deletes garbage, takes the census and counts the bytes for rebalancing.
+//!
+//! It sees every stripe that was published before it began, either in its record or in the summary of its span.
+
+use crate::census::Census;
+use crate::membership::Member;
+use crate::queue::Job;
+use crate::records::{Failure, Reencoding};
+use crate::repair::Shared;
+use crate::spans::{Step, Tally};
+use crate::walk::{Page, Scan};
+use holdfast_objstore_client::{Site, tolerance};
+use holdfast_objstore_proto::scan::{ScanResult, Tolerance, first_of, last_of};
+use holdfast_objstore_proto::shard::ShardKey;
+use holdfast_objstore_proto::{Code, OsdId, StripeId};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// After a step that the metadata or an OSD did not answer.
+const PAUSE: Duration = Duration::from_secs(1);
+/// A pass that only counts again waits this many times as long as the last pass worked.
+const REST_FACTOR: u32 = 20;
+/// A quiet pass pauses this many times as long as it works.
+const QUIET_PAUSE_FACTOR: u32 = 2;
+/// The most that one page adds to the pauses in and before a quiet pass.
+const PAGE_PAUSE_MAX: Duration = Duration::from_millis(100);
+/// The least time between two passes for a re-encoding that makes no progress.
+const STALLED_PAUSE: Duration = Duration::from_secs(300);
+/// Repair does not wait longer for a summary to be committed.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
+/// Quiet passes can follow each other quickly, and would summarise the spans that are being written again and again.
+const RECORD_PAUSE: Duration = Duration::from_secs(60);
+/// Reading fewer records costs about as much as comparing their digests.
+const SUMMARISED_RECORDS_MIN: u32 = 64;
+
+/// Another pass has been asked for, and takes over.
+struct Interrupted;
+
+/// What summaries are made under.
+struct Recording {
+    layout: u64,
+    members: Vec<Member>,
+    /// What each code tolerates at best on these OSDs.
+    possible: BTreeMap<Code, Tolerance>,
+}
+
+impl Recording {
+    /// Repair leaves a crowded stripe alone while the better OSDs are full or busy. A later pass must find it again.
+    fn is_well_spread(&mut self, code: Code, own: Tolerance) -> bool {
+        let possible = *self.possible.entry(code).or_insert_with(|| {
+            let sites: Vec<Site> = self.members.iter().filter(|(_, _, _, is_leaving, _)| !is_leaving).map(|member| member.1).collect();
+            let survived = tolerance(code, &sites);
+            Tolerance { hosts: survived.hosts as u32, disks: survived.disks as u32 }
+        });
+        own.weakest(possible) == possible
+    }
+}
+
+pub(crate) struct Pass<'a> {
+    shared: &'a Shared,
+    is_quiet: bool,
+    began_in_outage: bool,
+    /// It waits for space in the queue for stripes with up to this many spare shards.
+    waits_for: Option<u8>,
+    scan: Scan,
+    census: Census,
+    recording: Option<Recording>,
+    tally: Option<Tally>,
+    has_deferred: bool,
+    backlog: Option<u8>,
+    unconfirmed: BTreeMap<OsdId, u64>,
+    stranded: usize,
+    seen: u64,
+    found_bytes: u64,
+    worked: Duration,
+    pages: u32,
+}
+
+impl<'a> Pass<'a> {
+    pub async fn run(shared: &'a Shared) {
+        let (passed_over, reencoded) = (shared.queue.passed_over(), shared.metrics.reencoded.get());
+        let (total, reencodings) = (shared.records.count(), shared.records.reencodings());
+        let mut pass = Pass::begin(shared, total);
+        // Summaries cover neither a change of a bucket's code nor an OSD that must not be counted.
+        let may_skip = reencodings.as_ref().is_ok_and(Vec::is_empty) && pass.census.discounted.is_empty();
+        if pass.cover(may_skip).await.is_err() {
+            return;
+        }
+        if pass.has_deferred {
+            return shared.walks.await_outage(pass.backlog.is_some()).await;
+        }
+        let is_reencoding = pass.finish_reencodings(reencodings.unwrap_or_default()).await;
+        let standing = shared.objects.standing();
+        let was_out = |osd: OsdId| pass.census.osds.iter().any(|s| s.osd == osd && !s.up);
+        *shared.walks.unnamed.lock() =
+            standing.iter().filter(|s| !s.up && was_out(s.osd) && !pass.census.refers_to(s.osd)).map(|s| s.osd).collect();
+        {
+            // An OSD that was not listed keeps its last count.
+            let mut unconfirmed = shared.walks.unconfirmed.lock();
+            unconfirmed.retain(|osd, _| was_out(*osd));
+            unconfirmed.append(&mut pass.unconfirmed);
+        }
+        *shared.walks.census.lock() = Some(Arc::new(pass.census));
+        let (now, rest) = (Instant::now(), pass.worked * REST_FACTOR);
+        let mut s = shared.walks.state.lock();
+        let is_stalled = is_reencoding && s.reencoded == Some(reencoded);
+        s.recount_at = Some(now + rest.max(if is_stalled { STALLED_PAUSE } else { Duration::ZERO }));
+        s.quiet_at = Some(now + rest.min(PAGE_PAUSE_MAX * pass.pages));
+        s.reencoded = is_reencoding.then_some(reencoded);
+        (s.seen, s.total, s.stranded) = (pass.seen, total, pass.stranded);
+        (s.passes_ended, s.ended_at, s.backlog) = (s.passes_begun, Some(now), pass.backlog);
+        if !pass.is_quiet {
+            (s.ended, s.passed_over) = (s.begun, passed_over);
+        }
+        s.again |= pass.backlog.is_some();
+    }
+
+    fn begin(shared: &'a Shared, total: u64) -> Pass<'a> {
+        let discounted = shared.walks.discounted.lock().clone();
+        // In this order, so that a change after the first read is noticed before a summary is stored.
+        let (members, layout, census) = (shared.members(), shared.layout(), Census::begin(&*shared.objects, discounted));
+        let next = shared.records.next_stripe().ok();
+        let may_record =
+            layout.down.is_empty() && census.discounted.is_empty() && shared.records.keeps_scans() && !shared.records.may_be_old();
+        let mut s = shared.walks.state.lock();
+        let has_just_recorded = s.is_quiet && s.recorded_at.is_some_and(|at| at.elapsed() < RECORD_PAUSE);
+        let recording =
+            (may_record && !has_just_recorded).then_some(Recording { layout: layout.digest, members, possible: BTreeMap::new() });
+        (s.moved, s.next_stripe) = (shared.moved.load(Ordering::Relaxed), next);
+        if !s.is_quiet {
+            (s.seen, s.total, s.found_bytes) = (0, total, 0);
+        }
+        Pass {
+            shared,
+            is_quiet: s.is_quiet,
+            began_in_outage: !layout.down.is_empty(),
+            waits_for: (!s.is_survey && !s.is_quiet).then_some(s.backlog.unwrap_or(u8::MAX)),
+            scan: Scan::new(s.is_quiet),
+            census,
+            recording,
+            tally: None,
+            has_deferred: false,
+            backlog: None,
+            unconfirmed: BTreeMap::new(),
+            stranded: 0,
+            seen: 0,
+            found_bytes: 0,
+            worked: Duration::ZERO,
+            pages: 0,
+        }
+    }
+
+    /// Covers all stripe ids, and reads those that no summary accounts for.
+    async fn cover(&mut self, may_skip: bool) -> Result<(), Interrupted> {
+        let (mut next, mut after, mut is_unknown) = (may_skip.then(StripeId::default), None, false);
+        while let Some(from) = next {
+            let begun = Instant::now();
+            let steps;
+            (steps, next) = match self.shared.plan(from).await {
+                Ok(plan) => plan,
+                Err(why) => {
+                    self.retry_after(why).await?;
+                    continue;
+                }
+            };
+            let took = begun.elapsed();
+            for step in steps {
+                let first = match step {
+                    Step::Unknown => {
+                        is_unknown = true;
+                        continue;
+                    }
+                    Step::Verified(summary, bytes) => {
+                        self.census.add(summary.tolerance, bytes);
+                        self.seen += u64::from(summary.stripes);
+                        self.shared.metrics.skipped_stripes.inc_by(summary.stripes.into());
+                        summary.first
+                    }
+                    Step::Deferred(first) => {
+                        self.has_deferred = true;
+                        first
+                    }
+                };
+                if let Some(until) = ShardKey::before(first).map(|key| key.stripe).filter(|until| after != Some(*until))
+                    && (is_unknown || self.may_have_records(after, until))
+                {
+                    self.read(after, Some(until)).await?;
+                }
+                (after, is_unknown) = (Some(last_of(first)), false);
+            }
+            if next.is_some() {
+                self.pause(took).await?;
+            }
+        }
+        self.read(after, None).await
+    }
+
+    fn may_have_records(&self, after: Option<StripeId>, until: StripeId) -> bool {
+        self.shared.records.stripes(after, 1).map_or(true, |found| found.first().is_some_and(|(stripe, _)| stripe.id <= until))
+    }
+
+    /// Compares the records between the two ids with the OSDs. Both ids end a span.
+    async fn read(&mut self, mut after: Option<StripeId>, until: Option<StripeId>) -> Result<(), Interrupted> {
+        if let Some(after) = after {
+            self.scan.skip_past(after);
+        }
+        loop {
+            let begun = Instant::now();
+            let mut page = match self.shared.page(&mut self.scan, after, until).await {
+                Ok(page) => page,
+                Err(why) => {
+                    self.retry_after(why).await?;
+                    continue;
+                }
+            };
+            let mut complete = self.count(&mut page);
+            let took = begun.elapsed();
+            self.queue(page.lacking).await?;
+            complete.extend(self.tally.take_if(|_| page.last.is_none()));
+            for tally in complete {
+                self.record(tally).await;
+            }
+            if page.last.is_none() && until.is_none() {
+                (self.worked, self.pages) = (self.worked + took, self.pages + 1);
+                return Ok(());
+            }
+            self.pause(took).await?;
+            after = page.last;
+            if after.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Counts a page, and leaves in it the jobs that are to be queued. Returns the spans that ended in it.
+    fn count(&mut self, page: &mut Page) -> Vec<Tally> {
+        let shared = self.shared;
+        if self.is_quiet {
+            // A stripe that was deleted or moved since the page was read must not show in `status`.
+            let is_unchanged =
+                |id: StripeId| shared.records.stripe(id).map_or(true, |now| now.is_some_and(|now| page.stripes.contains(&now)));
+            page.lacking.retain(|job| job.suspect == 0 || is_unchanged(job.id));
+        }
+        let jobs: BTreeMap<StripeId, u64> = page.lacking.iter().map(|job| (job.id, job.suspect)).collect();
+        let mut complete = Vec::new();
+        for stripe in &page.stripes {
+            let (absent, known) = (jobs.get(&stripe.id).copied(), shared.queue.suspects_of(stripe.id));
+            let suspects = known | absent.unwrap_or(0);
+            self.census.is_provisional |= suspects != known;
+            let tolerance = self.census.count(stripe, suspects);
+            let standing = |osd: &OsdId| self.census.osds.binary_search_by_key(osd, |s| s.osd).ok().map(|at| self.census.osds[at]);
+            let is_available = stripe.osds.iter().all(|osd| standing(osd).is_some_and(|s| s.up));
+            let is_staying = stripe.osds.iter().all(|osd| standing(osd).is_some_and(|s| !s.leaving));
+            let is_unreported = absent.is_none() && known == 0;
+            self.stranded += usize::from(is_unreported && !is_available);
+            if let Some(recording) = &mut self.recording {
+                complete.extend(self.tally.take_if(|tally| tally.summary.first != first_of(stripe.id)));
+                let is_well_placed = is_staying && tolerance.is_none_or(|own| recording.is_well_spread(stripe.code, own));
+                let is_sound = is_unreported && is_available && is_well_placed && !page.in_other_code.contains(&stripe.id);
+                self.tally.get_or_insert_with(|| Tally::starting_with(stripe.id, recording.layout)).add(stripe, tolerance, is_sound);
+            }
+        }
+        if self.is_quiet {
+            // A stripe that waits is retried on its own schedule.
+            page.lacking.retain(|job| job.suspect & !shared.queue.suspects_of(job.id) != 0 || !shared.queue.knows_any(job.id..=job.id));
+        }
+        for (osd, count) in page.unconfirmed.drain(..) {
+            *self.unconfirmed.entry(osd).or_default() += count;
+        }
+        self.seen += page.looked_at();
+        shared.metrics.scanned_records.inc_by(page.stripes.len() as u64);
+        self.found_bytes += page.lacking.iter().map(|job| job.bytes).sum::<u64>();
+        if !self.is_quiet {
+            let mut s = shared.walks.state.lock();
+            (s.seen, s.found_bytes) = (self.seen, self.found_bytes);
+        }
+        complete
+    }
+
+    async fn queue(&mut self, jobs: Vec<Job>) -> Result<(), Interrupted> {
+        for job in jobs {
+            let spare = job.spare();
+            if Some(spare) <= self.waits_for {
+                tokio::select! {
+                    biased;
+                    () = self.shared.queue.push_in_time(job) => {}
+                    () = self.shared.walks.survey_asked() => return Err(Interrupted),
+                }
+            } else if !self.shared.queue.push(job) {
+                self.backlog = Some(self.backlog.map_or(spare, |fewest| fewest.min(spare)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores the summary of a sound span, unless the metadata has it. After a failure, this pass stores no more.
+    async fn record(&mut self, Tally { summary, records, is_sound }: Tally) {
+        let shared = self.shared;
+        self.recording.take_if(|recording| recording.members != shared.members());
+        if !is_sound || records < SUMMARISED_RECORDS_MIN || self.recording.is_none() {
+            return;
+        }
+        let Ok(stored) = shared.records.summaries(summary.first, 1) else { return };
+        if stored.iter().any(|stored| (stored.first, stored.layout) == (summary.first, summary.layout)) {
+            return;
+        }
+        shared.walks.state.lock().recorded_at = Some(Instant::now());
+        if !matches!(timeout(RECORD_TIMEOUT, shared.records.record_scan(ScanResult::Span(summary))).await, Ok(Ok(()))) {
+            tracing::debug!("the summaries from {} on are left to a later scan", summary.first);
+            self.recording = None;
+        }
+    }
+
+    /// Ends the changes of which no stripe is left in another code. Returns whether any other remains.
+    async fn finish_reencodings(&self, reencodings: Vec<Reencoding>) -> bool {
+        let (unfinished, finished): (Vec<_>, Vec<_>) = reencodings.into_iter().partition(|r| self.scan.mixed.contains(&r.bucket));
+        for done in finished {
+            if let Err(why) = self.shared.records.finish_reencoding(done).await {
+                self.shared.note_error("walk", &why);
+            }
+        }
+        !unfinished.is_empty()
+    }
+
+    async fn pause(&mut self, took: Duration) -> Result<(), Interrupted> {
+        (self.worked, self.pages) = (self.worked + took, self.pages + 1);
+        if self.is_quiet {
+            sleep((took * QUIET_PAUSE_FACTOR).min(PAGE_PAUSE_MAX)).await;
+        }
+        self.shared.pace.after(took).await;
+        self.check_interrupted()
+    }
+
+    async fn retry_after(&self, why: Failure) -> Result<(), Interrupted> {
+        self.shared.note_error("walk", &why);
+        tracing::debug!("a walk waits: {why}");
+        sleep(PAUSE).await;
+        self.check_interrupted()
+    }
+
+    /// A quiet pass yields to any other. A pass that could skip nothing because of an outage yields to the survey after that outage.
+    fn check_interrupted(&self) -> Result<(), Interrupted> {
+        let s = self.shared.walks.state();
+        let outage_is_over = || self.began_in_outage && s.survey_asked && self.shared.layout().down.is_empty();
+        if (self.is_quiet && s.again) || outage_is_over() { Err(Interrupted) } else { Ok(()) }
+    }
+}
