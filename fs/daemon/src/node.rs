@@ -10,6 +10,7 @@ pub(crate) mod health;
 pub(crate) mod images;
 pub(crate) mod join;
 pub mod keys;
+mod limits;
 pub mod member;
 pub mod protection;
 pub mod sessions;

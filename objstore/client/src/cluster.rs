@@ -141,6 +141,11 @@ impl Cluster {
         self.cache.bytes()
     }
 
+    /// Makes the read cache smaller than configured by `bytes`, in place of any earlier amount.
+    pub fn cede_cache(&self, bytes: u64) {
+        self.cache.cede(bytes);
+    }
+
     /// Changes the set of OSDs while the cluster runs: those that were in it before stay as they are, with what they owe. Calls under way end
     /// with the OSDs they began with.
     pub fn set_osds(&self, osds: Vec<Arc<dyn ShardService>>) {

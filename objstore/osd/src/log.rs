@@ -32,7 +32,7 @@ mod writer;
 mod tests;
 
 pub use allocation::Trim;
-pub use checkpoint::Mark;
+pub use checkpoint::{Content, Mark};
 pub use config::{Allocation, Blocking, Config, OnCorruption};
 pub use dump::{Describe, dump, identity};
 pub use error::{Error, Fault, Recovery, Result, Torn};

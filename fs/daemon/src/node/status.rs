@@ -8,7 +8,7 @@ mod workers;
 use super::debt::Debt;
 use super::forward::Request;
 use super::health::health;
-use super::{Leading, LocalNode};
+use super::{Leading, LocalNode, limits};
 use crate::storage::osds::{OsdAuthority, OsdState, OsdTable};
 use crate::storage::{etcd, mirrors, snapshots, store};
 use holdfast_fs_node::{Health, Node, To, Verdict, WorkerStatus};
@@ -146,6 +146,7 @@ pub async fn cluster_wide(r: &LocalNode) -> Value {
     let metadata_full = leading.as_ref().is_some_and(|leading| leading.service.tight());
     let (full, mut warnings) = fullness::judge(&r.mode.objects(), r.mode.code(), &codes, &document["osds"], metadata_full);
     warnings.extend(r.mode.member().and_then(fullness::of_metadata));
+    warnings.extend(limits::stripes_warning(meta.stats.stripes, usable.free, usable.total));
     let debt = Debt::of(r, &meta);
     let debt = Debt { cleaning_bytes: debt.cleaning_bytes.max(sum("debt")), ..debt };
     let reconciled =
@@ -189,7 +190,8 @@ fn mark_reencodings(document: &mut Value, meta: &Status, pending: &[(holdfast_ob
 fn add_local_health(document: &mut Value, r: &LocalNode, meta: &Status, Verdict { health, reasons }: Verdict) {
     document["health"] = health_of(document).max(health).name().into();
     let prefix = r.mode.member().map_or(String::new(), |member| format!("{}: ", member.host));
-    for (field, lines) in [("reasons", reasons), ("warnings", [r.osds.stale(), harmed(r), meta.notes.clone()].concat())] {
+    let warnings = [r.osds.stale(), harmed(r), meta.notes.clone(), Vec::from_iter(limits::memory_warning(r))].concat();
+    for (field, lines) in [("reasons", reasons), ("warnings", warnings)] {
         if let Some(list) = document[field].as_array_mut() {
             list.extend(lines.iter().map(|line| Value::from(format!("{prefix}{line}"))));
         }

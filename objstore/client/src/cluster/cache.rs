@@ -146,6 +146,8 @@ pub(crate) struct Cache {
     state: Mutex<State>,
     budget: Budget,
     bytes_max: u64,
+    /// The part of `bytes_max` that has been given to others.
+    ceded: AtomicU64,
     taken: Arc<AtomicU64>,
     /// Entries of any kind: reads look no further when there are none.
     entries: AtomicUsize,
@@ -154,7 +156,22 @@ pub(crate) struct Cache {
 impl Cache {
     pub fn new(budget: Budget, bytes_max: u64) -> Self {
         let bytes_max = bytes_max.min(budget.bytes_max());
-        Self { state: Mutex::default(), budget, bytes_max, taken: Arc::default(), entries: AtomicUsize::new(0) }
+        Self { state: Mutex::default(), budget, bytes_max, ceded: AtomicU64::new(0), taken: Arc::default(), entries: AtomicUsize::new(0) }
+    }
+
+    fn limit(&self) -> u64 {
+        self.bytes_max.saturating_sub(self.ceded.load(Ordering::Relaxed))
+    }
+
+    /// Keeps `bytes` of the limit unused from now on, and evicts entries to get there.
+    pub fn cede(&self, bytes: u64) {
+        self.ceded.store(bytes, Ordering::Relaxed);
+        let mut state = self.state.lock();
+        while self.bytes() > self.limit() {
+            let Some((_, &(stripe, start))) = state.order.first_key_value() else { break };
+            state.remove(stripe, start);
+        }
+        self.entries.store(state.entries(), Ordering::Release);
     }
 
     pub fn is_empty(&self) -> bool {
@@ -228,11 +245,11 @@ impl Cache {
 
     /// Takes room for `bytes`, evicting what is here as far as it must.
     fn room(&self, state: &mut State, bytes: u64) -> Option<Room> {
-        if bytes > self.bytes_max {
+        if bytes > self.limit() {
             return None;
         }
         loop {
-            if self.bytes() + bytes <= self.bytes_max
+            if self.bytes() + bytes <= self.limit()
                 && let Some(charge) = self.budget.try_charge(bytes)
             {
                 self.taken.fetch_add(bytes, Ordering::Relaxed);
@@ -357,6 +374,20 @@ mod tests {
         drop(parts);
         cache.clear();
         assert_eq!((cache.bytes(), budget.bytes_used(), cache.is_empty()), (0, 0, true));
+    }
+
+    #[test]
+    fn ceded_memory_is_freed_at_once_and_stays_unused() {
+        let cache = Cache::new(Budget::new(1 << 30), 3 * UNIT as u64);
+        let fill = || (0..3).for_each(|unit| arrive(&cache, cache.begin(ID, unit * UNIT..(unit + 1) * UNIT, UNIT, 8).0));
+        fill();
+        cache.cede(2 * UNIT as u64);
+        assert_eq!(cache.bytes(), UNIT as u64);
+        fill();
+        assert_eq!(cache.bytes(), UNIT as u64);
+        cache.cede(0);
+        fill();
+        assert_eq!(cache.bytes(), 3 * UNIT as u64);
     }
 
     #[test]

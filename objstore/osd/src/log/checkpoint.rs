@@ -9,8 +9,8 @@ use super::format::checkpoint::{CONTENT_BYTES_MAX, CheckpointHeader};
 use super::state::{Checkpoints, Log};
 use super::{Error, Result};
 use bytes::Bytes;
-use holdfast_objstore_base::buf::{AlignedBuf, is_aligned};
-use holdfast_objstore_base::checksum::crc32c;
+use holdfast_objstore_base::buf::AlignedBuf;
+use holdfast_objstore_base::checksum::{Crc32cSuffix, crc32c};
 use holdfast_objstore_base::disk::{Disk, DiskError, Open};
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_base::units::{BLOCK, MIB, block_up};
@@ -27,6 +27,34 @@ pub struct Mark {
     pub position: Position,
     /// The first sequence number not covered.
     pub seq: u64,
+}
+
+/// The content of a checkpoint, produced while it is written.
+pub trait Content: Send {
+    /// The slot gets this much space at once, and more if the content turns out longer.
+    fn expected_bytes(&self) -> u64;
+    /// Appends the next part. Returns whether more follows.
+    fn append_to(&mut self, out: &mut Vec<u8>) -> bool;
+    /// Completes the first block, or the whole content if it is shorter. Called after the last part.
+    fn amend(&self, _first: &mut [u8]) {}
+}
+
+impl Content for Bytes {
+    fn expected_bytes(&self) -> u64 {
+        self.len() as u64
+    }
+
+    fn append_to(&mut self, out: &mut Vec<u8>) -> bool {
+        out.extend_from_slice(&self.split_to(self.len().min(PIECE_BYTES)));
+        !self.is_empty()
+    }
+}
+
+/// With zeroes up to the end of its last block.
+fn padded(data: &[u8]) -> Bytes {
+    let mut buf = AlignedBuf::copy_of(data);
+    buf.set_len(block_up(data.len() as u64) as usize);
+    buf.freeze()
 }
 
 pub(super) fn slot_path(dir: &Path, slot: u64) -> PathBuf {
@@ -49,20 +77,22 @@ impl Log {
     }
 
     /// The same, giving way to others: `pause` is told how long a piece of [`PIECE_BYTES`] took, and waited for before the next.
+    /// Only about one piece is in memory at a time.
     pub async fn checkpoint_in_pieces<P: Future<Output = ()>>(
         &self,
         mark: Mark,
-        bytes: Bytes,
+        mut content: impl Content,
         pause: impl Fn(Duration) -> P,
     ) -> Result<()> {
         let shared = self.0.clone();
-        if bytes.len() as u64 > CONTENT_BYTES_MAX {
-            return Err(Error::Bug("a checkpoint beyond its limit".into()));
-        }
+        let slot_bytes = |content_bytes: u64| match content_bytes {
+            ..=CONTENT_BYTES_MAX => Ok(BLOCK as u64 + block_up(content_bytes)),
+            _ => Err(Error::Bug("a checkpoint beyond its limit".into())),
+        };
+        let length = slot_bytes(content.expected_bytes())?;
         let _one = shared.checkpointing.acquire().await.expect("never closed");
         self.flush().await?;
         let generation = shared.state.lock().checkpoints.generation + 1;
-        let length = BLOCK as u64 + block_up(bytes.len() as u64);
         let file = shared
             .blocking(move |s| {
                 let file = s.disk.open(&slot_path(&s.dir, generation % 2), Open::Create)?;
@@ -73,33 +103,43 @@ impl Log {
                 Ok(file)
             })
             .await?;
-        let header = CheckpointHeader {
-            log_id: shared.id,
-            generation,
-            position: mark.position,
-            seq: mark.seq,
-            content_bytes: bytes.len() as u64,
-            content_crc: crc32c(&bytes),
-        };
-        file.write_at(0, vec![header.encode().freeze()]).await?;
-        let mut at = 0;
-        while at < bytes.len() {
+        let (mut buffer, mut has_more, mut content_bytes) = (Vec::new(), true, 0);
+        let (mut first_block, mut crc) = (Vec::new(), Crc32cSuffix::default());
+        loop {
             let begun = Instant::now();
-            let run = bytes.slice(at..bytes.len().min(at + PIECE_BYTES));
-            let part = if is_aligned(&run) {
-                run
-            } else {
-                let mut b = AlignedBuf::copy_of(&run);
-                b.set_len(b.capacity());
-                b.freeze()
-            };
-            let n = part.len();
-            file.write_at((BLOCK + at) as u64, vec![part]).await?;
-            at += n;
-            if at < bytes.len() {
-                pause(begun.elapsed()).await;
+            while has_more && buffer.len() < PIECE_BYTES {
+                has_more = content.append_to(&mut buffer);
             }
+            let len = buffer.len().min(PIECE_BYTES);
+            let needed = slot_bytes(content_bytes + len as u64)?;
+            if needed > length {
+                let file = file.clone();
+                shared.blocking(move |_| if file.len()? < needed { Ok(file.set_len(needed)?) } else { Ok(()) }).await?;
+            }
+            // The first block is written last, with the header.
+            let kept = if content_bytes == 0 { len.min(BLOCK) } else { 0 };
+            first_block.extend_from_slice(&buffer[..kept]);
+            if len > kept {
+                crc.update(&buffer[kept..len]);
+                file.write_at((BLOCK + kept) as u64 + content_bytes, vec![padded(&buffer[kept..len])]).await?;
+            }
+            content_bytes += len as u64;
+            buffer.drain(..len);
+            if !has_more && buffer.is_empty() {
+                break;
+            }
+            pause(begun.elapsed()).await;
         }
+        // The content may hold the effect of records that were appended meanwhile.
+        self.flush().await?;
+        content.amend(&mut first_block);
+        let (position, seq, content_crc) = (mark.position, mark.seq, crc.after(&first_block));
+        let header = CheckpointHeader { log_id: shared.id, generation, position, seq, content_bytes, content_crc };
+        let mut start = vec![header.encode().freeze()];
+        if !first_block.is_empty() {
+            start.push(padded(&first_block));
+        }
+        file.write_at(0, start).await?;
         if let Err(e) = file.flush_all().await {
             failpoint::reached("osd.log.checkpoint_flush_failed");
             return Err(shared.fail(format!("a flush failed: {e}")));

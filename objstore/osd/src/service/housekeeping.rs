@@ -238,16 +238,12 @@ impl Inner {
         self.state.lock().keeping.bytes = 0;
         // What is indexed from here on may or may not get into the pieces; it is behind the mark and will be read again.
         let mark = self.log.mark();
-        let mut writer = snapshot::Writer::new(&self.state.lock().index);
-        while {
-            let st = self.state.lock();
-            writer.piece(&st.index, PIECE)
-        } {
-            tokio::task::yield_now().await;
-        }
-        let bytes = writer.finish(&self.state.lock().index);
-        self.state.lock().keeping.stored = bytes.len() as u64;
-        match self.log.checkpoint_in_pieces(mark, bytes.into(), |took| self.give_way(took)).await {
+        let content = {
+            let mut st = self.state.lock();
+            st.keeping.stored = snapshot::Writer::expected_bytes(&st.index);
+            IndexContent { inner: self, writer: snapshot::Writer::new(&st.index), expected_bytes: st.keeping.stored }
+        };
+        match self.log.checkpoint_in_pieces(mark, content, |took| self.give_way(took)).await {
             Ok(()) => {
                 self.metrics.checkpoints.inc();
                 self.state.lock().keeping.unstored = false;
@@ -264,6 +260,33 @@ impl Inner {
             }
             Err(e) => Err(e),
         }
+    }
+}
+
+/// Reads the index piece by piece while its checkpoint is written.
+struct IndexContent<'a> {
+    inner: &'a Inner,
+    writer: snapshot::Writer,
+    expected_bytes: u64,
+}
+
+impl log::Content for IndexContent<'_> {
+    fn expected_bytes(&self) -> u64 {
+        self.expected_bytes
+    }
+
+    fn append_to(&mut self, out: &mut Vec<u8>) -> bool {
+        let st = self.inner.state.lock();
+        let has_more = self.writer.piece(&st.index, PIECE);
+        if !has_more {
+            self.writer.end(&st.index);
+        }
+        self.writer.drain_to(out);
+        has_more
+    }
+
+    fn amend(&self, first: &mut [u8]) {
+        self.writer.amend(first);
     }
 }
 

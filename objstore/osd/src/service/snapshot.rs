@@ -40,6 +40,9 @@ pub(super) struct Writer {
     out: Vec<u8>,
     shards: u64,
     after: Option<Key>,
+    /// The greatest key at the mark. Greater ones are left to their records, so the writer never chases new shards.
+    last: Option<Key>,
+    header: [u8; HEADER],
     /// As they were at the mark. A later one is a record behind it, which a start applies in its turn: told here, it would turn away shards
     /// that were put before it.
     fences: BTreeMap<StripeId, u64>,
@@ -48,14 +51,31 @@ pub(super) struct Writer {
 impl Writer {
     /// Begins right after the log's mark was taken.
     pub fn new(index: &Index) -> Self {
-        Self { out: vec![0; HEADER], shards: 0, after: None, fences: index.fences.clone() }
+        let last = index.shards.last_key_value().map(|(key, _)| *key);
+        Self { out: vec![0; HEADER], shards: 0, after: None, last, header: [0; HEADER], fences: index.fences.clone() }
+    }
+
+    /// The length of the checkpoint if the index does not change.
+    pub fn expected_bytes(index: &Index) -> u64 {
+        let pins: usize = index.lives.values().filter(|l| l.last.is_some()).map(|l| SEGMENT + 4 * l.targets.len()).sum();
+        (HEADER + index.shards.len() * SHARD + pins + index.fences.len() * FENCE + TERM) as u64
+    }
+
+    /// Moves what has been written so far to `out`.
+    pub fn drain_to(&mut self, out: &mut Vec<u8>) {
+        out.append(&mut self.out);
+    }
+
+    /// Fills in the header at the start of the output. Valid after [`Writer::end`].
+    pub fn amend(&self, start: &mut [u8]) {
+        start[..HEADER].copy_from_slice(&self.header);
     }
 
     /// Writes the next shards, at most `limit`. False: there were none left.
     pub fn piece(&mut self, index: &Index, limit: usize) -> bool {
         let from = self.after.map_or(Bound::Unbounded, Bound::Excluded);
-        let before = self.shards;
-        for (key, e) in index.shards.range((from, Bound::Unbounded)).take(limit) {
+        let (before, last) = (self.shards, self.last);
+        for (key, e) in index.shards.range((from, Bound::Unbounded)).take(limit).take_while(|(key, _)| Some(**key) <= last) {
             self.out.extend_from_slice(&key.0);
             self.out.extend_from_slice(&e.position.life.to_le_bytes());
             self.out.extend_from_slice(&e.position.block.to_le_bytes());
@@ -66,7 +86,16 @@ impl Writer {
         self.shards > before
     }
 
+    #[cfg(any(test, feature = "fuzzing"))]
     pub fn finish(mut self, index: &Index) -> Vec<u8> {
+        self.end(index);
+        let mut out = std::mem::take(&mut self.out);
+        self.amend(&mut out);
+        out
+    }
+
+    /// Writes what follows the shards.
+    pub fn end(&mut self, index: &Index) {
         let pinned = index.lives.iter().filter_map(|(life, l)| l.last.map(|last| (life, l, last)));
         let mut segments = 0u64;
         for (life, l, last) in pinned {
@@ -89,12 +118,11 @@ impl Writer {
             self.out.extend_from_slice(&index.term.number.to_le_bytes());
             self.out.extend_from_slice(&index.term.leader.to_le_bytes());
         }
-        self.out[..8].copy_from_slice(&MAGIC);
-        self.out[8..12].copy_from_slice(&version.to_le_bytes());
-        self.out[16..24].copy_from_slice(&self.shards.to_le_bytes());
-        self.out[24..32].copy_from_slice(&segments.to_le_bytes());
-        self.out[32..40].copy_from_slice(&(self.fences.len() as u64).to_le_bytes());
-        self.out
+        self.header[..8].copy_from_slice(&MAGIC);
+        self.header[8..12].copy_from_slice(&version.to_le_bytes());
+        self.header[16..24].copy_from_slice(&self.shards.to_le_bytes());
+        self.header[24..32].copy_from_slice(&segments.to_le_bytes());
+        self.header[32..40].copy_from_slice(&(self.fences.len() as u64).to_le_bytes());
     }
 }
 

@@ -479,6 +479,32 @@ async fn a_checkpoint_of_the_index_is_written_in_small_pieces_with_a_pause_after
 }
 
 #[tokio::test]
+async fn a_checkpoint_is_written_while_its_content_is_produced() {
+    /// Parts of 50,000 bytes, and more of them than it announces. Its first byte is known last.
+    struct Parts(u8);
+    impl super::super::Content for Parts {
+        fn expected_bytes(&self) -> u64 {
+            1
+        }
+        fn append_to(&mut self, out: &mut Vec<u8>) -> bool {
+            assert!(out.len() < super::super::checkpoint::PIECE_BYTES, "earlier parts are still in memory");
+            self.0 += 1;
+            out.resize(out.len() + 50_000, self.0);
+            self.0 < 9
+        }
+        fn amend(&self, first: &mut [u8]) {
+            first[0] = self.0;
+        }
+    }
+    let disk = rig();
+    let (log, _, _) = open(&disk).await;
+    log.checkpoint_in_pieces(log.mark(), Parts(0), |_| std::future::ready(())).await.unwrap();
+    let mut expected: Vec<u8> = (1..=9).flat_map(|part| std::iter::repeat_n(part, 50_000)).collect();
+    expected[0] = 9;
+    assert!(open(&disk.crash(1)).await.2.checkpoint.unwrap().1 == expected);
+}
+
+#[tokio::test]
 async fn a_torn_checkpoint_leaves_the_one_before_and_losing_both_is_a_fault() {
     let _reached = holdfast_objstore_base::failpoint::must_reach(&["osd.log.checkpoint_lost"]);
     let disk = rig();
