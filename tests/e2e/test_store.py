@@ -359,6 +359,12 @@ def leader_of(nodes):
     return wait_for("a leader of three voters", lambda: next(filter(leads, nodes), None), 120)
 
 
+def test_a_scoped_token_is_refused_because_mounts_reach_the_store_themselves(site):
+    node = site.process("--listen", "127.0.0.1:0", "--host", "a", "--init", name="a", mount=False).start(120)
+    result = run(HOLDFAST, "cluster", "token", "--client", "--read-only", "--data", node.data, check=False)
+    assert result.returncode == 1 and "their own credentials" in result.stderr and not result.stdout
+
+
 @pytest.mark.full
 def test_a_leader_paused_during_garbage_collection_deletes_nothing_live(site):
     def node(name, *flags):

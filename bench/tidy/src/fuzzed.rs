@@ -52,6 +52,7 @@ const FUZZED: &[(&str, &[&str])] = &[
     ("meta/etcd/src/format.rs", &["etcd_value"]),
     ("fs/fuse/src/options.rs", &["mount_options"]),
     ("objstore/proto/src/code.rs", &["codes"]),
+    ("objstore/proto/src/scope.rs", &["token_scope"]),
     ("objstore/proto/src/meta/acl.rs", &["posix_acl"]),
     ("objstore/proto/src/meta/flags.rs", &["state_record"]),
     ("objstore/s3/src/http/signature_v2.rs", &["s3_headers", "s3_query"]),

@@ -30,6 +30,8 @@ pub struct MountOptions {
     pub dirsync: bool,
     /// The name of the directory of snapshots at the root, if the mount has one.
     pub snapdir: Option<String>,
+    /// The names that lead from the bucket's root to the directory to mount.
+    pub subdir: Vec<String>,
     /// The kernel checks permissions by mode, owner and group.
     pub default_permissions: bool,
     pub suid: bool,
@@ -63,6 +65,7 @@ impl Default for MountOptions {
             local_lock: false,
             dirsync: false,
             snapdir: Some(".snapshots".into()),
+            subdir: Vec::new(),
             default_permissions: true,
             suid: false,
             dev: false,
@@ -150,6 +153,7 @@ fn set_value(o: &mut MountOptions, key: &str, value: &str) -> Result<(), String>
             return Err(format!("mount option 'snapdir' needs a file name without a slash, not '{value}'"));
         }
         "snapdir" => o.snapdir = Some(value.into()),
+        "subdir" => o.subdir = subdir(value)?,
         "read_ahead" => o.read_ahead = size(key, value)?,
         "max_background" => o.max_background = count(key, value)?,
         "threads" => {
@@ -163,6 +167,16 @@ fn set_value(o: &mut MountOptions, key: &str, value: &str) -> Result<(), String>
         _ => return Err(format!("unknown mount option '{key}'")),
     }
     Ok(())
+}
+
+/// Accepts leading, trailing and repeated slashes.
+fn subdir(path: &str) -> Result<Vec<String>, String> {
+    let names: Vec<String> = path.split('/').filter(|name| !matches!(*name, "" | ".")).map(String::from).collect();
+    // An empty value is usually an unset variable, and would mount the whole bucket.
+    if path.is_empty() || path.len() > 4095 || names.iter().any(|name| name == ".." || name.len() > 255 || name.contains('\0')) {
+        return Err(format!("'subdir' needs a path within the bucket, without '..', not '{path}'"));
+    }
+    Ok(names)
 }
 
 fn size(key: &str, value: &str) -> Result<u32, String> {
@@ -191,6 +205,7 @@ mod tests {
         assert!(!o.read_only && !o.suid && !o.dev && !o.exec && !o.atime);
         let o = parse_options("ro,suid,dev,read_ahead=4M").unwrap();
         assert!(o.read_only && o.suid && o.dev && o.read_ahead == 4 << 20);
+        assert_eq!(parse_options("subdir=/teams//./ml/").unwrap().subdir, ["teams", "ml"]);
         assert_eq!(parse_options("").unwrap(), MountOptions::default());
         for bad in [
             "frobnicate",
@@ -202,6 +217,8 @@ mod tests {
             "threads=0",
             "snapdir=",
             "snapdir=a/b",
+            "subdir=",
+            "subdir=a/../b",
             "max_background=x",
             "fsname=cluster",
             "a=b",

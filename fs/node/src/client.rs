@@ -119,7 +119,7 @@ impl Client {
         self.has_leader() || self.meta.is_relayed()
     }
 
-    /// Waits until this node is removed or this client's token is revoked, and returns the reason.
+    /// Waits until this node is removed or this client's token is revoked or expires, and returns the reason.
     pub async fn expelled(&self) -> String {
         self.link.expelled.until(|reason| *reason).await.into()
     }

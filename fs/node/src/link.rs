@@ -4,7 +4,7 @@
 //! map if there is one, so maps also spread without a leader.
 
 use crate::History;
-use crate::wire::{Call, NODE_REMOVED, Reply, Request, Response, TOKEN_REVOKED, Testimony, WATCH_WAIT, decode_level};
+use crate::wire::{Call, NODE_REMOVED, Reply, Request, Response, TOKEN_EXPIRED, TOKEN_REVOKED, Testimony, WATCH_WAIT, decode_level};
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_meta_manager::{Error, MapObserver, Result};
@@ -183,7 +183,7 @@ impl Link {
         let request = Message::new(&Request { known: self.map.get().version, call }, Bytes::new())?;
         let response = channel.call(request, timeout).await;
         if let Err(rpc::Error::Refused(why)) = &response
-            && let Some(reason) = [NODE_REMOVED, TOKEN_REVOKED].into_iter().find(|reason| why.contains(reason))
+            && let Some(reason) = [NODE_REMOVED, TOKEN_REVOKED, TOKEN_EXPIRED].into_iter().find(|reason| why.contains(reason))
         {
             self.expelled.tell(|expelled| *expelled = Some(reason));
         }

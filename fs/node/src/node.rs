@@ -6,6 +6,7 @@
 mod addresses;
 mod admin;
 mod leader;
+mod scopes;
 mod serve;
 mod upgrade;
 
@@ -142,6 +143,7 @@ impl Node {
             maps_stored: Activity::default(),
         });
         shards.rebuild_from(&node.client.objects());
+        shards.check_scopes_with(Arc::new(scopes::LeaderScopes::new(&node.client.link, control.clone())));
         let leading = tokio::spawn(node.clone().lead());
         let _control = control.enter();
         network.serve(Service::Cluster, Arc::new(serve::Server(Arc::downgrade(&node))));

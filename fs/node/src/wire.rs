@@ -6,7 +6,8 @@ use crate::{History, LevelStep};
 use bytes::Bytes;
 use holdfast_meta_manager::{self as manager, Heartbeat, OsdReport};
 use holdfast_objstore_base::level::FormatLevel;
-use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, Term};
+use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, Term, TokenId};
+use holdfast_objstore_proto::scope::{Permit, Question};
 use holdfast_objstore_rpc::Protocol;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -18,6 +19,7 @@ pub(crate) const WATCH_WAIT: Duration = Duration::from_secs(1);
 /// The refusals that end a process. A peer recognises them by their text.
 pub(crate) const NODE_REMOVED: &str = "this node was removed from the cluster; to join again, start with empty data directories";
 pub(crate) const TOKEN_REVOKED: &str = "this client's token was revoked";
+pub(crate) const TOKEN_EXPIRED: &str = "this client's token has expired";
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Request {
@@ -52,6 +54,11 @@ pub(crate) enum Call {
     },
     /// Answers with the receiver's history of the metadata.
     History(Testimony),
+    /// Asks the leader about a shard request of a scoped token.
+    Permit {
+        token: TokenId,
+        question: Question,
+    },
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -68,7 +75,7 @@ impl Call {
     pub fn protocol(&self) -> Protocol {
         match self {
             Call::Upgrade { .. } | Call::LevelStep { .. } | Call::Manager(manager::Request::CheckStop(_)) => Protocol::V2,
-            Call::History(_) => Protocol::V2,
+            Call::History(_) | Call::Permit { .. } | Call::Manager(manager::Request::CreateScopedToken(_)) => Protocol::V2,
             _ => Protocol::V1,
         }
     }
@@ -98,4 +105,5 @@ pub(crate) enum Reply {
     Manager(manager::Answer),
     Admin(Bytes),
     History(History),
+    Permit(Permit),
 }

@@ -134,14 +134,16 @@ impl Vfs {
     /// page before another mount's write returns, and two mounts could each write back their own copy of it.
     /// Gives up only if the service keeps granting nothing, as it does when its table is full.
     pub(crate) async fn hold_for_page(&self, inode: &Inode, may_be_dirtied: bool) -> Result<Mode> {
+        let only_reads = || self.config.is_scoped && !may_be_dirtied && inode.state.lock().writers == 0;
+        let using = || if only_reads() { Use::MapRead } else { Use::Map };
         for _ in 0..MAP_TRIES {
-            let mode = self.hold_any(inode, Use::Map).await?;
+            let mode = self.hold_any(inode, using()).await?;
             if matches!(mode, Mode::Held) || (!may_be_dirtied && self.session.lock().meta.delegations().crowded) {
                 return Ok(mode);
             }
             tokio::time::sleep(MAP_RETRY).await;
         }
-        self.hold_any(inode, Use::Map).await
+        self.hold_any(inode, using()).await
     }
 
     /// Asks for `using` once, and settles for a read delegation.

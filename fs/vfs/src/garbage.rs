@@ -71,11 +71,11 @@ impl Vfs {
         });
     }
 
-    /// Hands external stripes to the leader's collector. Their uploads must end first, or an object could arrive after its delete.
+    /// Hands stripes to the leader. The uploads of external ones must end first, or an object could arrive after its delete.
     async fn discard(&self, stripes: Vec<Arc<StripeMeta>>) {
         for batch in stripes.chunks(DISCARDS_PER_COMMAND) {
             let discarded = async {
-                let stripes = self.objects.flush(batch.to_vec()).await.ok()?;
+                let stripes = if batch[0].is_external() { self.objects.flush(batch.to_vec()).await.ok()? } else { batch.to_vec() };
                 let s = self.session.lock().clone();
                 self.submit_raw(&s, Command::DiscardStripes { stripes }).await.ok()
             };
@@ -99,7 +99,7 @@ impl Vfs {
         if batch.is_empty() {
             return;
         }
-        if batch[0].is_external() {
+        if batch[0].is_external() || self.config.is_scoped {
             return self.discard(batch).await;
         }
         if let Err(e) = self.objects.delete(batch).await {

@@ -65,6 +65,7 @@ mod resident;
 mod session;
 mod shorten;
 mod snapshots;
+mod subdir;
 mod throttle;
 mod traffic;
 pub mod types;

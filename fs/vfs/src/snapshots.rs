@@ -18,7 +18,7 @@ impl NodeId {
 
 impl Vfs {
     pub(crate) fn is_snapdir(&self, parent: NodeId, name: &[u8]) -> bool {
-        parent == ROOT && self.config.snapdir.as_deref() == Some(name)
+        parent == ROOT && self.root == self.bucket.root && self.config.snapdir.as_deref() == Some(name)
     }
 
     /// `NotFound` below format level 3.

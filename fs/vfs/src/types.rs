@@ -397,6 +397,10 @@ pub struct Config {
     pub dirsync: bool,
     /// The name of the directory of snapshots at the root, if the mount has one.
     pub snapdir: Option<Bytes>,
+    /// The path from the bucket's root to the mount's root. A mount of a subdirectory has no directory of snapshots.
+    pub subdir: Vec<Bytes>,
+    /// The mount has a scoped token. It hands its garbage to the leader, and asks for write delegations only to write.
+    pub is_scoped: bool,
 }
 
 impl Default for Config {
@@ -421,6 +425,8 @@ impl Default for Config {
             batch_writeback: false,
             dirsync: false,
             snapdir: Some(Bytes::from_static(b".snapshots")),
+            subdir: Vec::new(),
+            is_scoped: false,
         }
     }
 }

@@ -77,6 +77,8 @@ pub struct Vfs {
     pub(crate) group: Arc<MountGroup>,
     pub(crate) locks: MountLocks,
     pub(crate) bucket: Bucket,
+    /// The bucket's root, or the mounted subdirectory.
+    pub(crate) root: InodeId,
     /// The code of new stripes. It replaces `bucket.code`, which is the code at the time of mounting.
     code: Mutex<Code>,
     pub(crate) runtime: tokio::runtime::Handle,
@@ -133,7 +135,7 @@ impl Vfs {
     /// Opens a caching session and mounts a bucket. `budget` is the process's: dirty data takes at most half of it. Call it on the runtime
     /// that is to do background work.
     ///
-    /// Errors: `NotFound` without such a bucket, `Io` when the service does not answer.
+    /// Errors: `NotFound` without such a bucket, `NotDir` without such a subdirectory, `Io` when the service does not answer.
     pub async fn connect(
         service: Arc<dyn MetaService>,
         objects: Arc<dyn Objects>,
@@ -150,6 +152,11 @@ impl Vfs {
         let group = config.group.clone().unwrap_or_else(|| MountGroup::new(budget.clone()));
         // For as long as the session lasts: the bucket cannot be deleted under the mount.
         session.meta.opened(bucket.root).await.map_err(crate::error::from_meta)?;
+        let root = crate::subdir::find(&*session.meta, &bucket, &config.subdir).await;
+        if root.is_err() {
+            session.meta.close_session().await;
+        }
+        let root = root?;
         let vfs = Arc::new_cyclic(|me| Vfs {
             me: me.clone(),
             xattr_capacity: crate::xattr_cache::capacity(budget.bytes_max()),
@@ -196,11 +203,12 @@ impl Vfs {
             metrics: group.metrics.clone(),
             code: Mutex::new(bucket.code),
             bucket,
+            root,
             config,
         });
         group.join(&vfs);
         // The kernel never forgets the root.
-        vfs.looked_up(vfs.bucket.root, Kind::Dir);
+        vfs.looked_up(vfs.root, Kind::Dir);
         events.attach(Arc::downgrade(&vfs), 0);
         let weak = Arc::downgrade(&vfs);
         vfs.runtime.spawn(async move {
@@ -381,11 +389,11 @@ impl Vfs {
     // ---- ids ----
 
     pub(crate) fn node_of(&self, ino: InodeId) -> NodeId {
-        if ino == self.bucket.root { ROOT } else { NodeId(ino.0) }
+        if ino == self.root { ROOT } else { NodeId(ino.0) }
     }
 
     pub(crate) fn ino_of(&self, node: NodeId) -> InodeId {
-        if node == ROOT { self.bucket.root } else { InodeId(node.0) }
+        if node == ROOT { self.root } else { InodeId(node.0) }
     }
 
     pub(crate) fn now(&self) -> TimeNs {

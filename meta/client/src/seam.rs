@@ -56,19 +56,24 @@ pub enum Use {
     Write,
     /// A request for `Write` that also ends the inode's hold-down. A writable mapping cannot work without the delegation.
     Map,
+    /// A request for `Read` that also ends the hold-down, by a scoped token that may not write. Needs format level 3.
+    MapRead,
 }
 
 impl Use {
     /// The delegation that this request gets.
     pub fn held(self) -> Use {
-        self.min(Use::Write)
+        match self {
+            Use::Read | Use::MapRead => Use::Read,
+            Use::Write | Use::Map => Use::Write,
+        }
     }
 }
 
 impl From<Use> for Using {
     fn from(using: Use) -> Self {
         match using {
-            Use::Read => Using::Read,
+            Use::Read | Use::MapRead => Using::Read,
             Use::Write | Use::Map => Using::Write,
         }
     }

@@ -37,6 +37,9 @@ pub(crate) fn update(tx: &mut Tx, update: &MapUpdate) -> Done<Reply> {
     if update.map.code.needs_level_3() && format_level(tx)? < FormatLevel::V3 {
         return invalid("more than 16 data shards need format level 3: run holdfast admin upgrade");
     }
+    if update.map.tokens.values().any(|token| token.scope().is_some()) && format_level(tx)? < FormatLevel::V3 {
+        return invalid("scoped tokens need format level 3: run holdfast admin upgrade");
+    }
     update.map.validate().or_else(invalid)?;
     match &update.secrets {
         Some(secrets) => tx.put(vec![keys::CLUSTER_SECRETS], encode(secrets)),

@@ -161,8 +161,12 @@ pub(crate) fn take_inode(tx: &mut Tx, session: SessionId, id: InodeId) -> Done<(
 
 /// Whether a living session may still publish this stripe.
 pub(crate) fn stripe_is_open(kv: &(impl KvRead + ?Sized), id: StripeId) -> Result<bool, StateError> {
-    let (block, i) = BlockId::of_stripe(id);
-    Ok(load::<Block>(kv, &keys::block(block))?.is_some_and(|b| i < b.count as u64 && !bit(&b.used, i)))
+    Ok(unspent_by(kv, BlockId::of_stripe(id))?.is_some())
+}
+
+/// The session that may still spend this id of a block.
+pub(crate) fn unspent_by(kv: &(impl KvRead + ?Sized), (block, i): (BlockId, u64)) -> Result<Option<SessionId>, StateError> {
+    Ok(load::<Block>(kv, &keys::block(block))?.filter(|b| i < b.count as u64 && !bit(&b.used, i)).map(|b| b.session))
 }
 
 /// An inode id for the state itself.

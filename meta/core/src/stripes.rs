@@ -11,6 +11,7 @@ use crate::record::{Retired, StripeRecord, encode, load};
 use crate::tx::Tx;
 use crate::{KvRead, StateError, bucket, ids, keys, packs, snapshot};
 use bytes::Bytes;
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::{Extent, Home, Inline, Reply};
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use holdfast_objstore_proto::{BucketId, StripeId, StripeMeta};
@@ -177,15 +178,19 @@ pub(crate) fn retire(tx: &mut Tx, ctx: Ctx, meta: Arc<StripeMeta>) {
     tx.put(keys::retired(meta.id), encode(&Retired { meta, index: ctx.index }));
 }
 
-/// Skips stripes that are published, retired or another session's. Late uploads of an ended session are accepted.
+/// Skips stripes that are published, retired or another session's. Late uploads of an ended session to an external store are accepted.
 pub(crate) fn discard(tx: &mut Tx, ctx: Ctx, stripes: &[Arc<StripeMeta>]) -> Done<Reply> {
-    if stripes.len() > EXTENTS_MAX || !stripes.iter().all(|stripe| stripe.is_external()) {
+    let is_permitted = stripes.iter().all(|stripe| stripe.is_external()) || crate::format_level(tx)? >= FormatLevel::V3;
+    if stripes.len() > EXTENTS_MAX || !is_permitted {
         return invalid(format!("only external stripes can be discarded, at most {EXTENTS_MAX} in one command"));
     }
     let next = crate::read::next_stripe(tx)?;
     for stripe in stripes {
         check_form(tx, stripe)?;
-        ids::take_stripe(tx, ctx.session, stripe.id)?;
+        // Reconciliation deletes the shards of ended sessions.
+        if !ids::take_stripe(tx, ctx.session, stripe.id)? && !stripe.is_external() {
+            continue;
+        }
         let is_known = tx.get(&keys::stripe(stripe.id))?.is_some() || tx.get(&keys::retired(stripe.id))?.is_some();
         if stripe.id < next && !is_known && !ids::stripe_is_open(tx, stripe.id)? {
             retire(tx, ctx, stripe.clone());

@@ -23,6 +23,8 @@ pub use codes::{begin_automatic_codes, layout};
 pub use manager::{Config, Deps, Manager};
 pub use members::{find_node, founding_map, label};
 pub use policy::{Fault, Health, Outage, Verdict};
-pub use protocol::{Admission, Answer, Change, Error, Heartbeat, Join, Member, OsdReport, Request, Result, is_twin_refusal, twin_refusal};
+pub use protocol::{
+    Admission, Answer, Change, Error, Heartbeat, Join, Member, NewScopedToken, OsdReport, Request, Result, is_twin_refusal, twin_refusal,
+};
 pub use status::{ClusterStatus, NodeStatus, OsdStatus, Tolerance, Tolerances};
 pub use store::{MapObserver, MapStore};

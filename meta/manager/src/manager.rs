@@ -1,13 +1,14 @@
 //! The manager of one term: its periodic work and its answers to requests.
 
 use crate::liveness::Liveness;
-use crate::protocol::{Admission, Answer, Change, Error, Heartbeat, Join, Request, Result, twin_refusal};
+use crate::protocol::{Admission, Answer, Change, Error, Heartbeat, Join, NewScopedToken, Request, Result, twin_refusal};
 use crate::{MapStore, members, tokens, voters};
 use holdfast_meta_server::Replica;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_client::Upkeep;
 use holdfast_objstore_proto::OsdId;
-use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, NodeState, OsdHealth, TokenKind};
+use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, NodeState, OsdHealth, TokenId, TokenKind};
+use holdfast_objstore_proto::scope::{SCOPE_BUCKETS_MAX, Scope};
 use holdfast_objstore_repair::Repair;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -129,10 +130,22 @@ impl Manager {
                 let token = tokens::entry(kind, name, lifetime, self.deps.clock.wall_ns());
                 store.update(|map, secrets| tokens::create(map, secrets, token, hash)).await.map(Answer::Token)
             }
+            Request::CreateScopedToken(new) => self.create_scoped_token(new).await.map(Answer::Token),
             Request::ReserveOsd => store.update(|map, _| members::reserve_osd(map, from)).await.map(Answer::Osd),
             Request::Change(change) => self.change(change).await.map(Answer::Changed),
             Request::CheckStop(node) => self.obstacles_to_stopping(node).await.map(Answer::Obstacles),
         }
+    }
+
+    async fn create_scoped_token(&self, new: NewScopedToken) -> Result<TokenId> {
+        let NewScopedToken { name, buckets, read_only, lifetime, hash } = new;
+        if buckets.as_ref().is_some_and(|names| names.len() > SCOPE_BUCKETS_MAX) {
+            return Err(Error::Refused(format!("a token names at most {SCOPE_BUCKETS_MAX} buckets")));
+        }
+        self.store.confirm().await?;
+        let buckets = buckets.map(|names| self.store.service.buckets_named(&names)).transpose()?;
+        let token = tokens::scoped_entry(Scope { buckets, read_only }, name, lifetime, self.deps.clock.wall_ns());
+        self.store.update(|map, secrets| tokens::create(map, secrets, token, hash)).await
     }
 
     async fn change(&self, change: Change) -> Result<String> {
@@ -201,6 +214,7 @@ impl Manager {
             let voters = voters::voters_of(&self.store.log.members());
             map.nodes.iter_mut().for_each(|(id, node)| node.voter = voters.contains(id));
             self.adjust_default_code(map)?;
+            tokens::mark_expired(map, self.deps.clock.wall_ns());
             log_transitions(&self.store.map(), map);
             Ok(())
         });

@@ -6,6 +6,7 @@ use holdfast_objstore_proto::meta::MetaError;
 use holdfast_objstore_proto::shard::OsdSpace;
 use holdfast_objstore_proto::{Code, DeviceId, OsdId};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -83,6 +84,18 @@ pub enum Request {
     Change(Change),
     /// Answers `Obstacles`. Needs protocol version 2.
     CheckStop(NodeId),
+    /// Answers `Token`. Needs format level 3.
+    CreateScopedToken(NewScopedToken),
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct NewScopedToken {
+    pub name: String,
+    /// `None` stands for all buckets. Named ones must exist.
+    pub buckets: Option<BTreeSet<String>>,
+    pub read_only: bool,
+    pub lifetime: Option<Duration>,
+    pub hash: Secret,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -48,7 +48,9 @@ impl MapStore {
             stored => {
                 let previous = stored.as_ref().map(|map| map.version).unwrap_or_default();
                 secrets.s3_keys = newest_keys((previous, secrets.s3_keys), (known.version, known_keys));
-                let map = first_of_incarnation(stored, known, incarnation);
+                let mut map = first_of_incarnation(stored, known, incarnation);
+                // A token that is newer than the metadata may list bucket ids that will be assigned again.
+                map.tokens.retain(|id, token| token.scope().is_none() || secrets.token_hashes.contains_key(id));
                 commit(&service, MapUpdate { previous, map: map.clone(), secrets: Some(secrets.clone()) }).await?;
                 map
             }

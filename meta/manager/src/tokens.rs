@@ -2,18 +2,38 @@
 
 use crate::protocol::{Result, refused};
 use holdfast_objstore_proto::cluster::{ClusterMap, NodeState, Secret, Secrets, TokenEntry, TokenId, TokenKind};
+use holdfast_objstore_proto::scope::Scope;
+use std::sync::Arc;
 use std::time::Duration;
 use subtle::ConstantTimeEq;
 
 /// These limits keep a map update far below the size limit of a command.
 const TOKENS_MAX: usize = 4096;
 const NAME_BYTES_MAX: usize = 128;
+const LISTED_BUCKETS_MAX: usize = 4096;
 /// An expired token stays this long, so that its user is told that it expired.
 const EXPIRED_KEPT_NS: u64 = 24 * 3600 * 1_000_000_000;
 
 pub(crate) fn entry(kind: TokenKind, name: String, lifetime: Duration, now_ns: u64) -> TokenEntry {
-    let end_ns = now_ns.saturating_add(u64::try_from(lifetime.as_nanos()).unwrap_or(u64::MAX));
-    TokenEntry { kind, name, created_ns: now_ns, expires_ns: (kind == TokenKind::Node).then_some(end_ns) }
+    TokenEntry { expires_ns: (kind == TokenKind::Node).then(|| end_ns(lifetime, now_ns)), kind, name, created_ns: now_ns }
+}
+
+pub(crate) fn scoped_entry(scope: Scope, name: String, lifetime: Option<Duration>, now_ns: u64) -> TokenEntry {
+    let kind = TokenKind::Scoped { scope: Arc::new(scope), expired: false };
+    TokenEntry { kind, name, created_ns: now_ns, expires_ns: lifetime.map(|lifetime| end_ns(lifetime, now_ns)) }
+}
+
+fn end_ns(lifetime: Duration, now_ns: u64) -> u64 {
+    now_ns.saturating_add(u64::try_from(lifetime.as_nanos()).unwrap_or(u64::MAX))
+}
+
+/// Marks the scoped tokens whose time is over. A token is valid again when a clock that was ahead has been corrected.
+pub(crate) fn mark_expired(map: &mut ClusterMap, now_ns: u64) {
+    for token in map.tokens.values_mut() {
+        if let TokenKind::Scoped { expired, .. } = &mut token.kind {
+            *expired = token.expires_ns.is_some_and(|end| end <= now_ns);
+        }
+    }
 }
 
 pub(crate) fn create(map: &mut ClusterMap, secrets: &mut Secrets, token: TokenEntry, hash: Secret) -> Result<TokenId> {
@@ -30,6 +50,10 @@ pub(crate) fn create(map: &mut ClusterMap, secrets: &mut Secrets, token: TokenEn
     secrets.token_hashes.retain(|id, _| map.tokens.contains_key(id));
     if map.tokens.len() >= TOKENS_MAX {
         return refused(format!("the cluster has {TOKENS_MAX} tokens already; revoke one first"));
+    }
+    let listed = map.tokens.values().chain([&token]).filter_map(|entry| Some(entry.scope()?.buckets.as_ref()?.len()));
+    if listed.sum::<usize>() > LISTED_BUCKETS_MAX {
+        return refused(format!("all tokens together can name {LISTED_BUCKETS_MAX} buckets; revoke one first"));
     }
     let id = TokenId(map.next_token);
     map.next_token += 1;
@@ -53,6 +77,10 @@ pub(crate) fn verify<'a>(map: &'a ClusterMap, secrets: &Secrets, id: TokenId, ha
     match map.tokens.get(&id).filter(|_| genuine) {
         None => refused("the token is unknown to this cluster or was revoked"),
         Some(token) if token.kind == kind => Ok(token),
+        Some(token) if kind == TokenKind::Client && token.has_expired() => {
+            refused("the token has expired; create another with holdfast cluster token --client")
+        }
+        Some(token) if kind == TokenKind::Client && token.scope().is_some() => Ok(token),
         Some(_) if kind == TokenKind::Node => refused("a client token cannot join a node; create a node token with holdfast cluster token"),
         Some(_) => refused("a node token cannot mount; create a client token with holdfast cluster token --client"),
     }

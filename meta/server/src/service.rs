@@ -27,6 +27,7 @@ mod remote;
 mod repair;
 mod replica;
 mod restore;
+mod scope;
 mod session;
 mod status;
 mod storage;

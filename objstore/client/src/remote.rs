@@ -9,10 +9,12 @@ mod gate;
 mod link;
 pub mod planted;
 mod reports;
+mod scope;
 mod server;
 mod stub;
 pub mod wire;
 
+pub use scope::ScopeSource;
 pub use server::ShardServer;
 
 use crate::{Cluster, Config, RepairSink};

@@ -2,10 +2,12 @@
 //!
 //! The map is replicated state and holds no secret. Every node and client keeps a copy. [`Secrets`] are stored beside it.
 
+use crate::scope::Scope;
 use crate::{Code, DeviceId, OsdId};
 use serde::{Deserialize, Serialize, Serializer};
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
 /// A cluster member, and its Raft id. The founding node is 1. Ids are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -138,14 +140,31 @@ pub struct TokenEntry {
     pub name: String,
     /// Wall-clock nanoseconds.
     pub created_ns: u64,
-    /// Only node tokens expire.
+    /// Node tokens expire, and scoped tokens may.
     pub expires_ns: Option<u64>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TokenKind {
     Node,
     Client,
+    /// A client token with limits. Needs format level 3.
+    Scoped {
+        scope: Arc<Scope>,
+        /// The leader sets this by its clock, so a wrong clock on another node ends no mount.
+        expired: bool,
+    },
+}
+
+impl TokenEntry {
+    pub fn scope(&self) -> Option<&Arc<Scope>> {
+        if let TokenKind::Scoped { scope, .. } = &self.kind { Some(scope) } else { None }
+    }
+
+    /// Whether it is a scoped token that has expired.
+    pub fn has_expired(&self) -> bool {
+        matches!(self.kind, TokenKind::Scoped { expired: true, .. })
+    }
 }
 
 impl ClusterMap {
@@ -176,6 +195,11 @@ impl ClusterMap {
         token.0 < self.next_token && !self.tokens.contains_key(&token)
     }
 
+    /// `None` unless this copy of the map has the token as scoped and valid.
+    pub fn scope_of(&self, token: TokenId) -> Option<&Arc<Scope>> {
+        self.tokens.get(&token).filter(|entry| !entry.has_expired())?.scope()
+    }
+
     pub fn osds_of(&self, node: NodeId) -> Vec<OsdId> {
         self.osds.iter().filter(|(_, osd)| osd.node == node).map(|(id, _)| *id).collect()
     }
@@ -188,6 +212,7 @@ impl ClusterMap {
         if let Some(id) = self.tokens.keys().find(|id| id.0 >= self.next_token) {
             return Err(format!("token {} has an unassigned id", id.0));
         }
+        self.tokens.values().filter_map(TokenEntry::scope).try_for_each(|scope| scope.validate())?;
         for (id, osd) in &self.osds {
             if u32::from(id.0) >= self.next_osd {
                 return Err(format!("{id} has an unassigned id"));

@@ -1,10 +1,15 @@
 //! The text forms of this crate, for fuzzing.
 
 use crate::meta::Acl;
-use crate::{Code, Codec, StripeId};
+use crate::scope::{SCOPE_BUCKETS_MAX, Scope};
+use crate::{BucketId, Code, Codec, StripeId};
 use holdfast_objstore_base::fuzzing::Target;
 
-pub const TARGETS: &[Target] = &[Target { name: "posix_acl", samples: acls, body: acl }, Target { name: "codes", samples, body }];
+pub const TARGETS: &[Target] = &[
+    Target { name: "posix_acl", samples: acls, body: acl },
+    Target { name: "codes", samples, body },
+    Target { name: "token_scope", samples: scopes, body: scope },
+];
 
 fn samples() -> Vec<Vec<u8>> {
     ["4+2", "1+0", "16+4"].map(|t| t.as_bytes().to_vec()).to_vec()
@@ -25,6 +30,19 @@ fn body(bytes: &[u8]) {
     if let Some(id) = bytes.first_chunk::<16>() {
         assert_eq!(StripeId::from_bytes(*id).to_bytes(), *id);
     }
+}
+
+fn scopes() -> Vec<Vec<u8>> {
+    let listed = Scope { buckets: Some([(BucketId(1), "home".into()), (BucketId(3), "shared".into())].into()), read_only: false };
+    [listed, Scope { buckets: None, read_only: true }].map(|scope| postcard::to_stdvec(&scope).expect("a scope encodes")).to_vec()
+}
+
+fn scope(bytes: &[u8]) {
+    let Some(scope) = postcard::from_bytes::<Scope>(bytes).ok().filter(|scope| scope.validate().is_ok()) else { return };
+    assert_ne!(scope.lists(BucketId(0)), Some(true));
+    assert!(scope.bucket_names().is_none_or(|names| (1..=SCOPE_BUCKETS_MAX).contains(&names.len())));
+    assert_eq!(scope.to_string().starts_with("ro:"), scope.read_only);
+    assert_eq!(postcard::from_bytes(&postcard::to_stdvec(&scope).expect("a scope encodes")), Ok(scope));
 }
 
 fn acls() -> Vec<Vec<u8>> {

@@ -12,6 +12,7 @@ pub mod gather;
 pub mod ids;
 pub mod meta;
 pub mod scan;
+pub mod scope;
 pub mod shard;
 pub mod stripe;
 

@@ -36,6 +36,8 @@ pub enum Service {
 pub enum Peer {
     Node(NodeId),
     Client(TokenId),
+    /// A client whose token has a scope, which the cluster map holds. Needs format level 3.
+    Scoped(TokenId),
 }
 
 impl fmt::Display for Peer {
@@ -43,6 +45,7 @@ impl fmt::Display for Peer {
         match self {
             Self::Node(id) => write!(f, "node {}", id.0),
             Self::Client(id) => write!(f, "client token {}", id.0),
+            Self::Scoped(id) => write!(f, "scoped client token {}", id.0),
         }
     }
 }

@@ -77,7 +77,9 @@ fn fuzz_token(bytes: &[u8]) {
 
 fn certificate_samples() -> Vec<Vec<u8>> {
     let authority = pki::Authority::generate(CLUSTER).expect("keys can be generated");
-    [Peer::Node(NodeId(2)), Peer::Client(TokenId(3))].map(|peer| authority.identity(peer).expect("the CA signs").certificate).to_vec()
+    [Peer::Node(NodeId(2)), Peer::Client(TokenId(3)), Peer::Scoped(TokenId(4))]
+        .map(|peer| authority.identity(peer).expect("the CA signs").certificate)
+        .to_vec()
 }
 
 fn fuzz_certificate(bytes: &[u8]) {

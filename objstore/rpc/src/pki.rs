@@ -149,6 +149,8 @@ fn peer_name(cluster: u128, peer: Peer) -> String {
     match peer {
         Peer::Node(id) => format!("node-{}.{}", id.0, server_name(cluster)),
         Peer::Client(id) => format!("client-{}.{}", id.0, server_name(cluster)),
+        // A release without scopes does not accept this name.
+        Peer::Scoped(id) => format!("scoped-{}.{}", id.0, server_name(cluster)),
     }
 }
 
@@ -158,6 +160,8 @@ pub(crate) fn parse_peer(cluster: u128, certificate: &[u8]) -> Option<Peer> {
     let certificate = webpki::EndEntityCert::try_from(&der).ok()?;
     certificate.valid_dns_names().find_map(|name| {
         let id = name.split(['-', '.']).nth(1)?.parse().ok()?;
-        [Peer::Node(NodeId(id)), Peer::Client(TokenId(id))].into_iter().find(|peer| peer_name(cluster, *peer) == name)
+        [Peer::Node(NodeId(id)), Peer::Client(TokenId(id)), Peer::Scoped(TokenId(id))]
+            .into_iter()
+            .find(|peer| peer_name(cluster, *peer) == name)
     })
 }

@@ -1,6 +1,6 @@
 //! Encryption of the secrets in the replicated state.
 //!
-//! A sole voter stores metadata snapshots as shards, and a mount can read every shard. The CA key and the S3 keys are therefore sealed
+//! A sole voter stores metadata snapshots as shards, and a mount without a scope can read every shard. The CA key and the S3 keys are therefore sealed
 //! with a key that only nodes hold. A sealed value is a random 12-byte nonce, the AES-256-GCM ciphertext and the 16-byte tag.
 
 use crate::pki::{Error, invalid};

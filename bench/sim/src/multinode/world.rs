@@ -275,24 +275,28 @@ impl World {
         Ok(())
     }
 
-    fn client_deps(&self, address: &str) -> ClientDeps {
+    fn client_deps(&self, address: &str, peer: Peer) -> ClientDeps {
         self.clients.borrow_mut().insert(address.into());
         ClientDeps {
             seeds: (0..self.host_count()).map(World::address).collect(),
-            network: self.network.endpoint(address, Peer::Client(World::CLIENT_TOKEN)),
+            network: self.network.endpoint(address, peer),
             clock: self.clock(),
             budget: Budget::new(BUDGET_BYTES),
-            objects: objects_config(),
+            objects: holdfast_objstore_client::Config { may_list: !matches!(peer, Peer::Scoped(_)), ..objects_config() },
             seed: self.draw(),
         }
     }
 
     pub async fn client(&self, address: &str) -> Result<Arc<Client>, Broken> {
-        Client::connect(self.client_deps(address)).await.map_err(stuck)
+        Client::connect(self.client_deps(address, Peer::Client(World::CLIENT_TOKEN))).await.map_err(stuck)
     }
 
     pub async fn mount(&self, address: &str, bucket: &str) -> Result<Mounted, Broken> {
-        let deps = self.client_deps(address);
+        self.mount_as(Peer::Client(World::CLIENT_TOKEN), address, bucket).await
+    }
+
+    pub async fn mount_as(&self, peer: Peer, address: &str, bucket: &str) -> Result<Mounted, Broken> {
+        let deps = self.client_deps(address, peer);
         let client = Client::connect(deps.clone()).await.map_err(stuck)?;
         let meta: Arc<dyn MetaService> = if self.bug == Some(Bug::RenumberedRetry) {
             let config = RemoteConfig { renumber_retries: true, ..RemoteConfig::new(deps.seed) };
@@ -300,7 +304,7 @@ impl World {
         } else {
             client.meta()
         };
-        let config = holdfast_fs_vfs::Config::default();
+        let config = holdfast_fs_vfs::Config { is_scoped: matches!(peer, Peer::Scoped(_)), ..Default::default() };
         let vfs = Vfs::connect(meta, client.objects(), name(bucket), Arc::new(NoKernel), deps.budget, deps.clock, config).await;
         Ok(Mounted { vfs: vfs.map_err(|e| stuck(format!("{address} cannot mount: {e}")))?, client })
     }

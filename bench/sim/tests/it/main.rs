@@ -5,6 +5,7 @@ mod multinode;
 mod planted;
 mod replay;
 mod scans;
+mod scopes;
 mod seeds;
 mod snapshots;
 mod stale;

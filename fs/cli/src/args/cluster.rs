@@ -85,6 +85,15 @@ fn percentage(text: &str) -> Result<u8, &'static str> {
         .ok_or("give a percentage from 1% to 100%")
 }
 
+fn bucket_name(text: &str) -> Result<String, &'static str> {
+    let name = text.trim().trim_start_matches("s3://").trim_end_matches('/');
+    if name.is_empty() || name.contains('/') {
+        Err("give the name of a bucket; a token cannot be limited to a directory")
+    } else {
+        Ok(name.into())
+    }
+}
+
 fn voter_count(text: &str) -> Result<u8, &'static str> {
     text.parse().ok().filter(|count| matches!(count, 1 | 3 | 5)).ok_or("a cluster has 1, 3 or 5 voters")
 }
@@ -161,15 +170,22 @@ pub enum Cluster {
 
 #[derive(Args)]
 #[command(
-    after_help = "Examples:\n  holdfast cluster token --data ./data > node.token\n  holdfast cluster token --client --name laptop --data ./data > client.token\n  holdfast cluster token --list --data ./data\n  holdfast cluster token --revoke 2 --data ./data"
+    after_help = "Examples:\n  holdfast cluster token --data ./data > node.token\n  holdfast cluster token --client --name laptop --data ./data > client.token\n  holdfast cluster token --client --bucket shared --read-only \\\n    --expires 30d --data ./data > reader.token\n  holdfast cluster token --list --data ./data\n  holdfast cluster token --revoke 2 --data ./data"
 )]
 pub struct Token {
-    /// Create a token for `holdfast mount`. It is valid until revoked, and cannot join or administer
+    /// Create a token for `holdfast mount`. It cannot join or administer
     #[arg(long)]
     pub client: bool,
-    /// How long a node token admits new nodes
-    #[arg(long, value_name = "DURATION", default_value = "1h", conflicts_with = "client", value_parser = duration)]
-    pub expires: Duration,
+    /// Allow only this bucket, which must exist. Repeat the flag or use commas for several [default: all buckets]
+    #[arg(long, alias = "buckets", value_name = "NAME", value_delimiter = ',', requires = "client", value_parser = bucket_name)]
+    #[arg(conflicts_with_all = ["list", "revoke"])]
+    pub bucket: Option<Vec<String>>,
+    /// Allow no changes
+    #[arg(long, alias = "readonly", requires = "client", conflicts_with_all = ["list", "revoke"])]
+    pub read_only: bool,
+    /// How long the token is valid. A client token's mounts end then [default: 1h; with --client, until revoked]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub expires: Option<Duration>,
     /// A label for --list
     #[arg(long, value_name = "TEXT")]
     pub name: Option<String>,

@@ -24,6 +24,9 @@ pub struct Mount {
     /// The bucket to mount from a data directory. A bucket that was created over S3 mounts read-only
     #[arg(long, value_name = "NAME", default_value = "home", conflicts_with = "token_file")]
     pub bucket: String,
+    /// Mount this directory of the bucket instead of its root. It is no security boundary
+    #[arg(long, value_name = "PATH", value_parser = subdir)]
+    pub subdir: Option<String>,
     /// Mount options, as for `holdfast up`
     #[arg(short = 'o', long = "options", value_name = "OPTIONS")]
     pub options: Vec<String>,
@@ -58,6 +61,14 @@ pub struct Mount {
     /// Set by the mount helper: the source that mount(8) expects in the mount table.
     #[arg(skip)]
     pub label: Option<String>,
+}
+
+/// The path travels as a mount option.
+fn subdir(path: &str) -> Result<String, String> {
+    if path.contains(',') {
+        return Err("the path cannot contain a comma".into());
+    }
+    holdfast_fs_fuse::parse_options(&format!("subdir={path}")).map(|_| path.into())
 }
 
 /// What the flags of a remote mount require. With a token in the environment, that is an argument which is always present.

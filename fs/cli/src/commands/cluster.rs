@@ -16,6 +16,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+const NODE_TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
+const DAY_NS: u64 = 86_400_000_000_000;
 const ELECTION_WAIT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A removal reports its progress once in this many polls.
@@ -50,7 +52,12 @@ async fn token(args: Token) -> anyhow::Result<()> {
         let tokens = client.cluster(ClusterCommand::ListTokens).await?;
         if args.json { println!("{tokens:#}") } else { print_tokens(&tokens) }
     } else {
-        let command = ClusterCommand::CreateToken { client: args.client, name: args.name.unwrap_or_default(), lifetime: args.expires };
+        let (name, read_only, lifetime) = (args.name.unwrap_or_default(), args.read_only, args.expires);
+        let command = if args.client && (args.bucket.is_some() || read_only || lifetime.is_some()) {
+            ClusterCommand::CreateScopedToken { name, buckets: args.bucket.map(FromIterator::from_iter), read_only, lifetime }
+        } else {
+            ClusterCommand::CreateToken { client: args.client, name, lifetime: lifetime.unwrap_or(NODE_TOKEN_LIFETIME) }
+        };
         let token = client.cluster(command).await?;
         if let Err(e) = make_output_private() {
             tracing::warn!("other users may be able to read the token: {e}");
@@ -68,20 +75,17 @@ pub(super) fn make_output_private() -> std::io::Result<()> {
 }
 
 fn print_tokens(tokens: &Value) {
-    println!("{:<6} {:<8} {:<14} NAME", "ID", "KIND", "EXPIRES");
-    for token in tokens.as_array().into_iter().flatten() {
+    let rows = tokens.as_array().into_iter().flatten().map(|token| {
         let expires = match token["expires_ns"].as_u64().map(|at| at.saturating_sub(RealClock.wall_ns())) {
             None => "never".to_string(),
             Some(0) => "expired".to_string(),
+            Some(ns) if ns > 2 * DAY_NS => format!("in {} days", ns.div_ceil(DAY_NS)),
             Some(ns) => format!("in {} min", ns.div_ceil(60_000_000_000)),
         };
-        println!(
-            "{:<6} {:<8} {expires:<14} {}",
-            text(&token["id"]),
-            text(&token["kind"]),
-            text(&token["name"]).replace(char::is_control, " ")
-        );
-    }
+        let name = token["name"].as_str().filter(|name| !name.is_empty()).unwrap_or("-");
+        vec![text(&token["id"]), text(&token["kind"]), expires, name.into(), text(&token["scope"]["summary"])]
+    });
+    print!("{}", crate::table::render(&["ID", "KIND", "EXPIRES", "NAME", "SCOPE"], rows));
 }
 
 async fn voters(data: &Path, count: u8, yes: bool) -> anyhow::Result<()> {

@@ -15,7 +15,9 @@ use std::path::{Path, absolute};
 
 pub fn run(args: Mount) -> anyhow::Result<()> {
     let remote = args.remote().unwrap_or_else(|why| clap::Error::raw(ErrorKind::InvalidValue, why + "\n").exit());
-    let Mount { source, mount, bucket, options, background, memory, metrics, log_file, outage_timeout, store, label, .. } = args;
+    let Mount { source, mount, bucket, subdir, mut options, background, memory, metrics, log_file, outage_timeout, store, label, .. } =
+        args;
+    options.extend(subdir.map(|path| format!("subdir={path}")));
     let (point, mut store) = (absolute(mount)?, store.options());
     let Some((source, token_file)) = remote else {
         ensure!(store == Default::default(), "the --store flags are for remote mounts; this one uses the settings of `holdfast up`");

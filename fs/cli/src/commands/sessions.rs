@@ -38,9 +38,10 @@ pub async fn clients(data: &Path, as_json: bool) -> anyhow::Result<()> {
         let token = client["token_name"].as_str().filter(|name| !name.is_empty()).map_or_else(|| text(&client["token"]), String::from);
         let contact = if client["state"] == "ending" { "evicted".into() } else { seconds(&client["last_contact_ms"]) };
         let (read, written) = (rate(&client["read_bytes_per_s"]), rate(&client["written_bytes_per_s"]));
-        vec![session, kind, host, address, token, bucket, release, contact, locks, calls, read, written]
+        vec![session, kind, host, address, token, bucket, release, contact, locks, calls, read, written, text(&client["scope"]["summary"])]
     });
-    let head = ["SESSION", "KIND", "HOST", "ADDRESS", "TOKEN", "BUCKET", "RELEASE", ">SILENT", ">LOCKS", ">CALLS/S", ">READ", ">WRITTEN"];
+    let head =
+        ["SESSION", "KIND", "HOST", "ADDRESS", "TOKEN", "BUCKET", "RELEASE", ">SILENT", ">LOCKS", ">CALLS/S", ">READ", ">WRITTEN", "SCOPE"];
     print!("{}", table::render(&head, rows));
     Ok(())
 }

@@ -117,10 +117,20 @@ impl Server {
         check_timeout(&options, config.outage_timeout)?;
         let kernel = Kernel::default();
         let name = Bytes::copy_from_slice(bucket.as_bytes());
-        let config = Config { dirsync: options.dirsync, snapdir: options.snapdir.clone().map(Bytes::from), ..config };
+        let (snapdir, subdir) = (options.snapdir.clone().map(Bytes::from), options.subdir.iter().cloned().map(Bytes::from).collect());
+        let config = Config { dirsync: options.dirsync, snapdir, subdir, ..config };
         let vfs = Vfs::connect(meta, objects, name, Arc::new(kernel.clone()), budget, Arc::new(RealClock), config).await;
         let vfs = vfs.map_err(|e| match e {
             VfsError::NotFound => anyhow!("there is no bucket {bucket} to mount; {create_hint}"),
+            VfsError::NotPermitted => {
+                anyhow!("the token does not allow the bucket {bucket}; a token never covers a bucket that was created again")
+            }
+            VfsError::NotDir => {
+                anyhow!("there is no directory {} in the bucket {bucket}; symbolic links are not followed", options.subdir.join("/"))
+            }
+            VfsError::NotSupported if !options.subdir.is_empty() => {
+                anyhow!("{bucket} is a flat bucket, which has no subdirectories to mount")
+            }
             other => anyhow!("cannot open the bucket {bucket}: {other}"),
         })?;
         options.fsname = label.unwrap_or_else(|| format!("{SOURCE_PREFIX}{source}"));

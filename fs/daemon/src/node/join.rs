@@ -65,6 +65,9 @@ struct Enrollment {
     /// `None` for a mount.
     node: Option<Admitted>,
     store: Option<store::Address>,
+    /// The certificate names a scoped client.
+    #[serde(default)]
+    scoped: bool,
 }
 
 /// What a node receives besides its certificate.
@@ -127,8 +130,9 @@ pub async fn enroll(
     let mut errors = Vec::new();
     while let Some(outcome) = attempts.next().await {
         match outcome {
-            Ok(Enrollment { certificate, node, store }) => {
-                let peer = node.as_ref().map_or(Peer::Client(token.id), |node| Peer::Node(node.admission.node));
+            Ok(Enrollment { certificate, node, store, scoped }) => {
+                let client = if scoped { Peer::Scoped(token.id) } else { Peer::Client(token.id) };
+                let peer = node.as_ref().map_or(client, |node| Peer::Node(node.admission.node));
                 return Ok((Identity { cluster: token.cluster, peer, ca: token.ca.clone(), certificate, key }, node, store));
             }
             Err(Failure::Refused(why)) => bail!("{why}"),

@@ -11,6 +11,7 @@ mod recovery;
 
 pub(crate) use candidate::Candidate;
 pub use commands::ClusterCommand;
+pub(crate) use commands::describe_scope;
 pub use recovery::Recovery;
 
 use super::forward::Request;

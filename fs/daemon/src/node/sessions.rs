@@ -1,6 +1,7 @@
 //! `admin clients`, `admin locks` and `admin evict`. They run where the metadata service runs.
 
 use super::LocalNode;
+use super::member::describe_scope;
 use super::status::merge;
 use holdfast_meta_client::MetaError;
 use holdfast_meta_client::locks::{LockClass, LockMode, OFFSET_MAX};
@@ -52,7 +53,7 @@ fn identity(node: &LocalNode, client: &ClientStatus) -> Value {
     let member = node.mode.member();
     let map = member.map(|member| member.map());
     let (host, token) = match client.session.owner {
-        Some(Peer::Client(token)) => (client.host.clone(), Some(token)),
+        Some(Peer::Client(token) | Peer::Scoped(token)) => (client.host.clone(), Some(token)),
         Some(Peer::Node(id)) => (map.as_ref().and_then(|map| Some(map.nodes.get(&id)?.host.clone())), None),
         None => (member.map(|member| member.host.clone()).or_else(crate::hostname), None),
     };
@@ -62,6 +63,7 @@ fn identity(node: &LocalNode, client: &ClientStatus) -> Value {
         "address": client.session.caller.as_ref().and_then(|caller| caller.address.as_ref()),
         "token": token,
         "token_name": token.and_then(|token| Some(map.as_ref()?.tokens.get(&token)?.name.clone())),
+        "scope": token.and_then(|token| Some(describe_scope(map.as_ref()?.tokens.get(&token)?))),
     })
 }
 

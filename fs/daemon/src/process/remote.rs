@@ -12,12 +12,15 @@ use crate::node::{join, status};
 use crate::settings::{Limits, Shares, StoreOptions};
 use crate::storage::{self, store};
 use crate::worker::Worker;
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use holdfast_fs_node::{Client, ClientDeps};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::budget::Budget;
+use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::real::RealClock;
 use holdfast_objstore_client::{Config, Objects};
+use holdfast_objstore_proto::cluster::TokenEntry;
+use holdfast_objstore_rpc::Peer;
 use holdfast_objstore_rpc::tls::TlsNetwork;
 use holdfast_objstore_rpc::token::Kind;
 use prometheus_client::registry::Registry;
@@ -26,6 +29,9 @@ use std::future::ready;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
+
+const DRAIN_BEFORE_EXPIRY_NS: u64 = 30_000_000_000;
 
 pub struct Options {
     /// At least one address.
@@ -53,13 +59,14 @@ pub struct Connection {
     registry: Registry,
     monitor: Arc<Monitor>,
     data: Worker,
+    token: Option<TokenEntry>,
 }
 
 impl Connection {
     pub async fn open(options: Options) -> anyhow::Result<Connection> {
         let Options { nodes, bucket, point, token_file, options, memory, metrics, store, limits, label } = options;
         let token = join::read_token(token_file.as_deref(), Kind::Client)?.context("a remote mount needs --token-file")?;
-        let options = mount::options(&options, &point)?;
+        let mut options = mount::options(&options, &point)?;
         holdfast_fs_fuse::check_mountpoint(&options)?;
         let monitor = Monitor::start(monitor::bind(metrics)?)?;
         let (identity, _, address) = join::enroll(&nodes, &token, None).await.context("cannot mount")?;
@@ -70,7 +77,8 @@ impl Connection {
         store.iter().for_each(|store| store.metrics().register(&mut registry));
         // Commas separate mount options, so the mount table shows only the first address.
         let (budget, source) = (Budget::new(shares.files), format!("{}/{bucket}", nodes[0]));
-        let objects = store::objects_config(Config::networked(), store.as_ref(), shares, limits);
+        let is_scoped = matches!(identity.peer, Peer::Scoped(_));
+        let objects = store::objects_config(Config { may_list: !is_scoped, ..Config::networked() }, store.as_ref(), shares, limits);
         let deps = ClientDeps {
             seeds: nodes,
             network,
@@ -85,16 +93,24 @@ impl Connection {
         client.objects().metrics().register(&mut registry);
         metrics::register_release(&mut registry);
         let create_hint = format!("create it on a node: holdfast fs create {bucket}");
-        let config = store::vfs_config(store.as_ref(), shares, limits);
+        let mut config = store::vfs_config(store.as_ref(), shares, limits);
+        config.is_scoped = is_scoped;
+        // Nodes serve a scoped token only with a map that has it.
+        let entry = client.map().tokens.get(&token.id).cloned();
+        if let Some(scope) = entry.as_ref().and_then(TokenEntry::scope) {
+            let names = scope.bucket_names().unwrap_or_else(|| vec![bucket.as_str()]);
+            ensure!(names.contains(&bucket.as_str()), "the token does not allow the bucket {bucket}; it allows {}", names.join(", "));
+            options.read_only |= scope.read_only;
+        }
         let plan = mount::Plan { options, bucket, source, label, create_hint };
         let (meta, objects, cluster) = (client.meta(), client.objects(), Some(client.clone()));
         let backend = Backend { meta, objects, budget, config, cluster, data: data.handle.clone(), store, fuse: Default::default() };
         backend.register_latencies(&mut registry);
-        Ok(Connection { plan, backend, client, cluster: token.cluster, memory, registry, monitor, data })
+        Ok(Connection { plan, backend, client, cluster: token.cluster, memory, registry, monitor, data, token: entry })
     }
 
     pub async fn mount(self) -> anyhow::Result<RemoteMount> {
-        let Connection { plan, backend, client, cluster, memory, mut registry, monitor, data } = self;
+        let Connection { plan, backend, client, cluster, memory, mut registry, monitor, data, token } = self;
         let server = mount::Server::start(plan, &backend).await?;
         let mount = server.mount.clone();
         mount.vfs.metrics().register(&mut registry);
@@ -105,7 +121,30 @@ impl Connection {
         monitor.attach(control.clone());
         monitor.set_serving(true);
         tokio::spawn(server::serve_mount(&point, control));
-        Ok(RemoteMount { server, client, monitor, _data: data })
+        Ok(RemoteMount { server, client, monitor, token, _data: data })
+    }
+}
+
+fn describe_limits(token: &TokenEntry) -> Vec<String> {
+    let read_only = token.scope().is_some_and(|scope| scope.read_only).then(|| "read-only: the token allows no changes".to_string());
+    let expiry = token.expires_ns.map(|end| match end.saturating_sub(RealClock.wall_ns()).div_ceil(60_000_000_000) {
+        minutes @ ..=2880 => format!("token: expires in {minutes} min, which ends this mount"),
+        minutes => format!("token: expires in {} days, which ends this mount", minutes.div_ceil(1440)),
+    });
+    read_only.into_iter().chain(expiry).collect()
+}
+
+/// Completes while the token is still valid, so that the mount can write back its data.
+async fn about_to_expire(token: Option<&TokenEntry>) {
+    let stop_ns = token.and_then(|token| {
+        let end_ns = token.expires_ns?;
+        Some(end_ns - (end_ns.saturating_sub(token.created_ns) / 10).min(DRAIN_BEFORE_EXPIRY_NS))
+    });
+    // The leader has accepted the token, so a clock that shows a later time is probably wrong.
+    let Some(stop_ns) = stop_ns.filter(|stop_ns| RealClock.wall_ns() < *stop_ns) else { return std::future::pending().await };
+    // A timer does not count the time in which the machine is suspended.
+    while let Some(left_ns) = stop_ns.checked_sub(RealClock.wall_ns()) {
+        tokio::time::sleep(Duration::from_nanos(left_ns.min(1_000_000_000))).await;
     }
 }
 
@@ -113,19 +152,26 @@ pub struct RemoteMount {
     server: mount::Server,
     client: Arc<Client>,
     monitor: Arc<Monitor>,
+    token: Option<TokenEntry>,
     _data: Worker,
 }
 
 impl RemoteMount {
     pub fn startup_report(&self) -> Vec<String> {
-        self.monitor.startup_line().into_iter().chain(self.server.mount.startup_report()).collect()
+        self.monitor
+            .startup_line()
+            .into_iter()
+            .chain(self.server.mount.startup_report())
+            .chain(self.token.iter().flat_map(describe_limits))
+            .collect()
     }
 
-    /// Completes after an unmount from outside, or with an error when the token is revoked.
+    /// Completes after an unmount from outside, or with an error when the token is revoked or expires.
     pub async fn ended(&mut self) -> anyhow::Result<()> {
         tokio::select! {
             outcome = self.server.ended() => outcome,
             why = self.client.expelled() => bail!("{why}"),
+            () = about_to_expire(self.token.as_ref()) => bail!("this client's token is about to expire"),
         }
     }
 

@@ -153,7 +153,7 @@ impl Node {
         Ok(Leader { background, manager: Manager::new(maps, deps), joins: Default::default() })
     }
 
-    /// Ends the sessions of removed nodes and revoked tokens.
+    /// Ends the sessions of removed nodes, and of revoked and expired tokens.
     async fn evict_expelled(&self, service: &Service) {
         let mut seen = MapVersion::default();
         loop {

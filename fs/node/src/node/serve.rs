@@ -2,7 +2,7 @@
 
 use super::Node;
 use super::upgrade::known_level;
-use crate::wire::{Call, NODE_REMOVED, Reply, Request, Response, TOKEN_REVOKED, Testimony, WATCH_WAIT, encode_level};
+use crate::wire::{Call, NODE_REMOVED, Reply, Request, Response, TOKEN_EXPIRED, TOKEN_REVOKED, Testimony, WATCH_WAIT, encode_level};
 use crate::{History, LocalOsd};
 use holdfast_meta_manager::{self as manager, Error, Result};
 use holdfast_objstore_base::{BoxFuture, exec};
@@ -18,8 +18,30 @@ const STORE_WAIT: Duration = Duration::from_millis(500);
 pub(super) fn expulsion(map: &ClusterMap, peer: Peer) -> Option<&'static str> {
     match peer {
         Peer::Node(id) => map.is_removed(id).then_some(NODE_REMOVED),
-        Peer::Client(token) => map.is_revoked(token).then_some(TOKEN_REVOKED),
+        // After a recovery, the id of a lost token can belong to one of another kind.
+        Peer::Client(token) | Peer::Scoped(token) => match map.tokens.get(&token) {
+            None => map.is_revoked(token).then_some(TOKEN_REVOKED),
+            Some(entry) if entry.scope().is_some() != matches!(peer, Peer::Scoped(_)) => Some(TOKEN_REVOKED),
+            Some(entry) => entry.has_expired().then_some(TOKEN_EXPIRED),
+        },
     }
+}
+
+/// A scoped token is served only once the map has its scope.
+fn access(map: &ClusterMap, peer: Peer) -> Access {
+    match (expulsion(map, peer), peer) {
+        (Some(why), _) => Access::Denied(why.into()),
+        (None, Peer::Scoped(token)) if map.scope_of(token).is_none() => Access::Unknown,
+        (None, _) => Access::Allowed,
+    }
+}
+
+/// A scoped token does not see the other tokens, whose scopes name buckets.
+fn map_for(peer: Peer, mut map: Arc<ClusterMap>) -> Arc<ClusterMap> {
+    if let Peer::Scoped(token) = peer {
+        Arc::make_mut(&mut map).tokens.retain(|id, _| *id == token);
+    }
+    map
 }
 
 pub(super) struct Server(pub Weak<Node>);
@@ -32,7 +54,7 @@ impl Handler for Server {
             let Request { known, call } = request.value().map_err(|e| rpc::Error::Refused(e.to_string()))?;
             let reply = node.reply(peer, known, call).await;
             let leads = node.leader().map(|leader| leader.background.service.term());
-            let map = Some(node.client.map()).filter(|map| map.version > known);
+            let map = Some(node.client.map()).filter(|map| map.version > known).map(|map| map_for(peer, map));
             Message::new(&Response { leads, map, reply }, encode_level(node.client.level().get()))
         })
     }
@@ -43,7 +65,7 @@ impl Node {
     pub fn authorizer(&self) -> Authorizer {
         let link = Arc::downgrade(&self.client.link);
         Arc::new(move |peer, _| match link.upgrade() {
-            Some(link) => expulsion(&link.map.get(), peer).map_or(Access::Allowed, |why| Access::Denied(why.into())),
+            Some(link) => access(&link.map.get(), peer),
             None => Access::Unknown,
         })
     }
@@ -79,8 +101,9 @@ impl Node {
                 }
                 Ok(Reply::Done)
             }
-            (_, Peer::Client(_)) => Err(Error::Refused("a client token cannot administer the cluster".into())),
+            (_, Peer::Client(_) | Peer::Scoped(_)) => Err(Error::Refused("a client token cannot administer the cluster".into())),
             (Call::History(testimony), Peer::Node(from)) => Ok(Reply::History(self.testify(from, testimony).await)),
+            (Call::Permit { token, question }, _) => self.permit(leader?, token, question).await.map(Reply::Permit),
             (Call::Reports, _) => Ok(Reply::Reports(self.machine.osds().into_iter().map(LocalOsd::report).collect())),
             (Call::Heartbeat(heartbeat), Peer::Node(from)) if leader.is_err() => {
                 self.hear_address(from, heartbeat.address).await;

@@ -154,7 +154,7 @@ fn refuse_if(obstacles: Vec<String>) -> Result<()> {
 
 /// `None` for the session of a node. Every node runs a newer release by now, so the process that opened it is gone.
 fn describe_mount(map: &ClusterMap, session: &SessionStatus) -> Option<String> {
-    let Some(Peer::Client(token)) = session.owner else { return None };
+    let Some(Peer::Client(token) | Peer::Scoped(token)) = session.owner else { return None };
     let label = map.tokens.get(&token).filter(|entry| !entry.name.is_empty()).map(|entry| format!(" {:?}", entry.name));
     let name = format!("the mount with {} and client token {}{}", session.id, token.0, label.unwrap_or_default());
     Some(match session.caller.as_deref() {

@@ -128,7 +128,7 @@ impl Vfs {
 
     /// The inode of `.` or `..`; a mount ends at its root.
     pub(crate) async fn dot(&self, s: &Session, dir: InodeId, name: &[u8]) -> Result<InodeId> {
-        if name == b"." || dir == self.bucket.root {
+        if name == b"." || dir == self.root || dir == self.bucket.root {
             return Ok(dir);
         }
         s.meta.parent(dir).await.map_err(|e| self.meta_error(s, e))

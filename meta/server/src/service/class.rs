@@ -28,6 +28,7 @@ impl Class {
         let by_path = |level, leaves| Self { by_path: true, ..by_inode(level, leaves) };
         let class = match command {
             C::CreateBucket { code, .. } if code.needs_level_3() => by_inode(V3, Nothing).growing(true),
+            C::DiscardStripes { .. } if command.needs_level_3() => by_inode(V3, Stripes),
             C::GrantStripes { .. } | C::GrantInodes { .. } => by_inode(V1, Nothing),
             C::Unlink { .. } | C::Rmdir { .. } | C::Rename { .. } | C::SetAttr { .. } => by_inode(V1, Nothing),
             C::Create { .. } | C::Link { .. } | C::CreateBucket { .. } | C::CreateUpload { .. } => by_inode(V1, Nothing).growing(true),

@@ -13,6 +13,7 @@ use holdfast_objstore_proto::meta::{MetaError, MetaResult};
 use holdfast_objstore_proto::{InodeId, SessionId};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
@@ -122,6 +123,7 @@ impl FileLocks {
 impl Core {
     fn change_lock(&self, session: &Session, change: LockChange) -> MetaResult<LockOutcome> {
         match change {
+            LockChange::Raise(_, lock) if !self.permits_lock(session, &lock)? => Ok(LockOutcome::Conflict),
             LockChange::Raise(bucket, lock) => match self.pass_grace(Subject::Bucket(bucket)).now_or_never() {
                 // Deposing a leader also ends its grace period.
                 Some(Ok(())) if self.check_term().is_ok() => self.locks.raise(session, lock),
@@ -135,9 +137,20 @@ impl Core {
         }
     }
 
+    fn reclaim_lock(self: &Arc<Self>, session: &Session, lock: Lock) -> bool {
+        let mut outcome = self.locks.raise(session, lock);
+        if outcome == Ok(LockOutcome::Conflict) && session.lease.as_ref().is_some_and(|lease| lease.is_adopted) {
+            let rivals = Vec::from_iter(self.locks.table.lock().conflicts(session.id, lock).map(|(rival, _)| rival));
+            self.evict_read_only_rivals(session, rivals).into_iter().for_each(|loser| self.locks.end_session(loser));
+            outcome = self.locks.raise(session, lock);
+        }
+        outcome == Ok(LockOutcome::Applied)
+    }
+
     /// Applies the locks of a heartbeat. `None` if the session broke the protocol.
-    pub(super) fn update_locks(&self, session: &Session, number: u64, update: &LockUpdate) -> Option<Vec<LockOutcome>> {
-        let reclaim = |lock: &Lock| number == 1 && self.locks.raise(session, *lock) == Ok(LockOutcome::Applied);
+    pub(super) fn update_locks(self: &Arc<Self>, session: &Session, number: u64, update: &LockUpdate) -> Option<Vec<LockOutcome>> {
+        let is_ignored = |lock: &Lock| self.permits_lock(session, lock) == Ok(false);
+        let reclaim = |lock: &Lock| number == 1 && (is_ignored(lock) || self.reclaim_lock(session, *lock));
         if update.changes.len() > BATCH_MAX || !update.reclaimed.iter().all(reclaim) {
             return None;
         }

@@ -93,7 +93,7 @@ impl Core {
 
     pub(super) fn buckets(&self, session: &Session) -> MetaResult<Vec<Bucket>> {
         let mut all = self.plain(session, |kv| read::buckets(kv))?;
-        all.retain(|b| !is_system_name(&b.name));
+        all.retain(|b| !is_system_name(&b.name) && session.scope().is_none_or(|scope| super::scope::covers(scope, b)));
         Ok(all)
     }
 
@@ -152,7 +152,7 @@ impl Core {
         let (using, mut tries) = (Using::from(wanted), 0);
         let subject = if using == Using::Write { Subject::Exclusive(ino) } else { Subject::Inode(ino) };
         self.look(session, subject, Rows::Inode(ino), |kv, grants, now| {
-            if wanted == Use::Map {
+            if matches!(wanted, Use::Map | Use::MapRead) {
                 grants.lock().end_hold_down(ino);
             }
             // The answers of many readers to one recall count as one try.

@@ -95,6 +95,7 @@ async fn answer_meta(core: &Arc<Core>, peer: Peer, request: MetaRequest) -> Meta
     if !lease.has_reclaimed() {
         return Err(MetaError::NotLeader);
     }
+    core.check_call(&session, &request.call)?;
     let wait = Duration::from_millis(request.wait_ms.into()).min(WAIT_MAX);
     session.count_call();
     let timer = Timed::of(&request.call).map(|timed| core.metrics.latencies.start(timed));

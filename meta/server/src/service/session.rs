@@ -6,6 +6,7 @@
 
 use super::remote::Lease;
 use holdfast_meta_client::SessionEvents;
+use holdfast_objstore_proto::scope::Scope;
 use holdfast_objstore_proto::{InodeId, SessionEpoch, SessionId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,6 +68,11 @@ impl Session {
             numbers: Mutex::default(),
             recalls: Mutex::default(),
         }
+    }
+
+    /// `None` for a session without limits.
+    pub(crate) fn scope(&self) -> Option<&Scope> {
+        self.lease.as_ref()?.scope.get().map(Arc::as_ref)
     }
 
     pub(crate) fn is_over(&self) -> bool {

@@ -30,6 +30,8 @@ pub struct Config {
     pub owed_max: u32,
     /// The store that takes the place of OSDs.
     pub external: Option<Arc<dyn External>>,
+    /// False with a scoped token, whose lists the OSDs refuse.
+    pub may_list: bool,
 }
 
 impl Config {
@@ -63,6 +65,7 @@ impl Default for Config {
             full_wait: Duration::from_secs(30),
             owed_max: 8,
             external: None,
+            may_list: true,
         }
     }
 }

@@ -16,17 +16,24 @@ const SHARDS_MAX: usize = 64;
 impl Cluster {
     /// A stripe's record, as the OSDs tell of it; `None`: too few of its shards are left.
     pub async fn find(&self, id: StripeId) -> Option<StripeMeta> {
+        self.find_among(id, SHARDS_MAX).await
+    }
+
+    /// The same. A client that may not list asks each OSD for the first `shards` shard numbers.
+    pub(super) async fn find_among(&self, id: StripeId, shards: usize) -> Option<StripeMeta> {
         if let Some(store) = self.external() {
             return super::external::find(&**store, id).await;
         }
         // A stripe may have been written again in another code: two writings differ in their digests.
         let mut writings: BTreeMap<(u8, u8, u64), Shards> = BTreeMap::new();
         for slot in self.slots().list.iter().filter(|s| s.failure().is_none()) {
-            let Ok(keys) = slot.service.list(ShardKey::before(id), SHARDS_MAX).await else { continue };
-            for key in keys.into_iter().take_while(|k| k.stripe == id) {
-                if let Ok(head) = slot.service.head(key).await {
-                    writings.entry((head.code.k, head.code.m, head.digest)).or_default().insert(key.shard, (slot.osd, head));
-                }
+            let keys = match self.config.may_list {
+                true => slot.service.list(ShardKey::before(id), SHARDS_MAX).await.unwrap_or_default(),
+                false => (0..shards as u8).map(|shard| ShardKey { stripe: id, shard }).collect(),
+            };
+            let heads = keys.into_iter().take_while(|k| k.stripe == id).map(|key| slot.service.head(key));
+            for head in futures::future::join_all(heads).await.into_iter().flatten() {
+                writings.entry((head.code.k, head.code.m, head.digest)).or_default().insert(head.key.shard, (slot.osd, head));
             }
         }
         let whole = writings.into_values().filter(|w| w.values().next().is_some_and(|(_, h)| w.len() >= h.code.k as usize));

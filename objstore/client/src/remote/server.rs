@@ -2,6 +2,7 @@
 
 use super::gate::Gate;
 use super::reports::Reports;
+use super::scope::{Limits, ScopeSource, Scopes};
 use super::wire::{Answer, CallReply, Op, ProbeReply, Report, Request, Status};
 use crate::demand::maintenance;
 use crate::{Cluster, DownOsd};
@@ -16,6 +17,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 pub(super) const NOT_OPEN: &str = "its node has not opened it";
@@ -23,6 +25,8 @@ pub(super) const NOT_OPEN: &str = "its node has not opened it";
 const PACE_MAX: Duration = Duration::from_secs(3);
 /// Shorter than the caller's timeout, for the same reason.
 const REBUILD_MAX: Duration = Duration::from_secs(7);
+/// Probes of scoped tokens whose reports are being checked. Further reports are dropped.
+const REPORT_CHECKS_MAX: usize = 64;
 
 pub(super) type LocalOsds = Box<dyn Fn() -> Vec<Arc<dyn ShardService>> + Send + Sync>;
 
@@ -30,10 +34,12 @@ pub(super) type LocalOsds = Box<dyn Fn() -> Vec<Arc<dyn ShardService>> + Send + 
 pub struct ShardServer {
     osds: LocalOsds,
     gates: Mutex<BTreeMap<OsdId, Arc<Gate>>>,
-    reports: Reports,
+    reports: Arc<Reports>,
     /// The newest term that has probed. Only its leader receives reports.
     collector: Mutex<Term>,
     sources: OnceLock<Weak<Cluster>>,
+    scopes: OnceLock<Arc<Scopes>>,
+    report_checks: Arc<Semaphore>,
 }
 
 impl ShardServer {
@@ -42,15 +48,43 @@ impl ShardServer {
         Arc::new(Self {
             osds: Box::new(osds),
             gates: Mutex::default(),
-            reports: Reports::default(),
+            reports: Arc::default(),
             collector: Mutex::default(),
             sources: OnceLock::new(),
+            scopes: OnceLock::new(),
+            report_checks: Arc::new(Semaphore::new(REPORT_CHECKS_MAX)),
         })
     }
 
     /// Lets this node rebuild the shards that it receives, from shards that it reads through `cluster`.
     pub fn rebuild_from(&self, cluster: &Arc<Cluster>) {
         self.sources.get_or_init(|| Arc::downgrade(cluster));
+    }
+
+    /// Until this is called, scoped tokens are not served.
+    pub fn check_scopes_with(&self, source: Arc<dyn ScopeSource>) {
+        self.scopes.get_or_init(|| Scopes::new(source));
+    }
+
+    fn limits_of(&self, peer: Peer) -> Result<Option<Limits>, Error> {
+        match peer {
+            Peer::Node(_) | Peer::Client(_) => Ok(None),
+            Peer::Scoped(token) => match self.scopes.get().and_then(|scopes| scopes.limits(token)) {
+                Some(limits) => Ok(Some(limits)),
+                None => Err(Error::Unreachable(format!("the node does not know the scope of token {}", token.0))),
+            },
+        }
+    }
+
+    /// The check can wait for the leader, and a probe must not.
+    fn accept_reports(&self, limits: Option<Limits>, reports: Vec<Report>) {
+        let Some(limits) = limits.filter(|_| !reports.is_empty()) else { return self.reports.add(reports) };
+        let Ok(permit) = self.report_checks.clone().try_acquire_owned() else { return };
+        let queue = self.reports.clone();
+        tokio::spawn(async move {
+            queue.add(limits.own_reports(reports).await);
+            drop(permit);
+        });
     }
 
     /// Makes the shard and stores it as a put of the leader would. Declines on any failure to make it: the leader then tries itself.
@@ -69,8 +103,12 @@ impl ShardServer {
         if term.is_some_and(|term| peer != Peer::Node(NodeId(term.leader))) {
             return Err(Error::Refused("the sender is not the leader of the term that it names".into()));
         }
+        let limits = self.limits_of(peer)?;
         let (id, op) = match request {
-            Request::Probe { reports, .. } => return Message::new(&self.probe(term, reports), Bytes::new()),
+            Request::Probe { reports, .. } => {
+                self.accept_reports(limits, reports);
+                return Message::new(&self.probe(term), Bytes::new());
+            }
             Request::Call { osd, op, .. } => (osd, op),
         };
         if term.is_none() && op.needs_leader() {
@@ -84,9 +122,10 @@ impl ShardServer {
             Some(osd) => (osd, self.gates.lock().entry(id).or_default().clone()),
             None => (Arc::new(DownOsd { osd: id, why: NOT_OPEN.into() }), Arc::default()),
         };
-        let executed = match op {
-            Op::Rebuild(rebuild) => Box::pin(self.rebuild(&*osd, &gate, term, rebuild)).await,
-            op => execute(&*osd, &gate, term, op, message.body).await,
+        let executed = match (op, limits) {
+            (op, Some(limits)) => Box::pin(limits.execute(&*osd, &gate, op, message.body)).await?,
+            (Op::Rebuild(rebuild), None) => Box::pin(self.rebuild(&*osd, &gate, term, rebuild)).await,
+            (op, None) => execute(&*osd, &gate, term, op, message.body).await,
         };
         let (result, body) = match executed {
             Ok((answer, body)) => (Ok(answer), body),
@@ -98,8 +137,7 @@ impl ShardServer {
         Message::new(&CallReply { status: self.status(&*osd), result }, body)
     }
 
-    fn probe(&self, term: Option<Term>, reports: Vec<Report>) -> ProbeReply {
-        self.reports.add(reports);
+    fn probe(&self, term: Option<Term>) -> ProbeReply {
         let osds = (self.osds)().iter().map(|osd| (osd.osd(), self.status(&**osd))).collect();
         let mut collector = self.collector.lock();
         *collector = term.unwrap_or_default().max(*collector);
@@ -120,7 +158,13 @@ impl Handler for ShardServer {
     }
 }
 
-async fn execute(osd: &dyn ShardService, gate: &Gate, term: Option<Term>, op: Op, body: Bytes) -> shard::Result<(Answer, Bytes)> {
+pub(super) async fn execute(
+    osd: &dyn ShardService,
+    gate: &Gate,
+    term: Option<Term>,
+    op: Op,
+    body: Bytes,
+) -> shard::Result<(Answer, Bytes)> {
     let admitted = match term {
         Some(term) if op.is_change() => Some(gate.enter(osd, term).await?),
         _ => None,

@@ -116,7 +116,7 @@ pub enum Command {
     OpenLeasedSession { client: String, lease: super::SessionLease },
     /// Compare-and-swap of the cluster map. Sent by the service. Replies `Swapped`.
     UpdateMap(Box<MapUpdate>),
-    /// Spends the ids of uploaded external stripes that will not be published, and retires them. Replies `Done`.
+    /// Spends the ids of written stripes that will not be published, and retires them. Stripes on OSDs need format level 3. Replies `Done`.
     DiscardStripes { stripes: Vec<Arc<StripeMeta>> },
     /// Sets or removes one extended attribute. An access ACL also sets the mode. Replies `Attr`.
     SetXattr(super::SetXattr),
@@ -182,6 +182,7 @@ impl Command {
             || matches!(self, Self::Snapshot(_) | Self::Hold(_) | Self::Restore(_))
             || matches!(self, Self::ReapOrphans { .. })
             || matches!(self, Self::SetRepairShare(_) | Self::RecordScan(_))
+            || matches!(self, Self::DiscardStripes { stripes } if !stripes.iter().all(|stripe| stripe.is_external()))
             || matches!(self, Self::CreateBucket { code, .. } if code.needs_level_3())
             || matches!(self, Self::Protect { .. } | Self::ChangeVersion { .. } | Self::Expire(_) | Self::ReportClock { .. })
     }

@@ -19,6 +19,8 @@ pub struct SessionLease {
 pub enum SessionOwner {
     Node(NodeId),
     Client(TokenId),
+    /// Needs format level 3.
+    Scoped(TokenId),
 }
 
 /// Where a session may hold grants. A new leader blocks these buckets until the session reclaims or expires.

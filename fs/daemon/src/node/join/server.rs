@@ -9,7 +9,7 @@ use holdfast_fs_node::{Error, Join, Member, Node};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::level::CurrentLevel;
 use holdfast_objstore_host::layout::Backends;
-use holdfast_objstore_proto::cluster::{Roles, TokenId};
+use holdfast_objstore_proto::cluster::{Roles, TokenId, TokenKind};
 use holdfast_objstore_rpc::Peer;
 use holdfast_objstore_rpc::pki::{self, Authority};
 use holdfast_objstore_rpc::seal::SealingKey;
@@ -100,11 +100,17 @@ impl JoinService {
         let secrets = self.node.secrets().await?;
         // The leader may have held the request back during an upgrade. Its replies have brought the level up to date.
         let format_level = Some(self.check_level(request.format_level)?);
-        let peer = admission.as_ref().map_or(Peer::Client(token), |admission| Peer::Node(admission.node));
+        // They have done the same for the map.
+        let peer = match (&admission, self.node.client().map().tokens.get(&token).map(|entry| &entry.kind)) {
+            (Some(admission), _) => Peer::Node(admission.node),
+            (None, Some(TokenKind::Client)) => Peer::Client(token),
+            (None, Some(TokenKind::Scoped { .. })) => Peer::Scoped(token),
+            (None, Some(TokenKind::Node) | None) => anyhow::bail!("the token is unknown to this cluster or was revoked"),
+        };
         let certificate = unseal::<Authority>(&self.sealing, &secrets.authority)?.issue(peer, &request.public_key)?;
         let keys = unseal(&self.sealing, &secrets.s3_keys)?;
         let node = admission.map(|admission| Admitted { admission, keys, sealing: self.sealing.clone(), format_level });
-        Ok(serde_json::to_string(&Enrollment { certificate, node, store: self.store.clone() })?)
+        Ok(serde_json::to_string(&Enrollment { certificate, node, store: self.store.clone(), scoped: matches!(peer, Peer::Scoped(_)) })?)
     }
 }
 

@@ -65,6 +65,9 @@ async fn execute(core: Arc<Core>, session: Arc<Session>, number: Number, command
         Some(reply) => Ok(reply),
         // Only the leader's own worker runs lifecycle rules, because the command says how long a day is.
         None if matches!(command, Command::Expire(_)) => Err(MetaError::NotPermitted),
-        None => core.submit(session, command, Some(number)).await,
+        None => {
+            core.check_command(&session, &command)?;
+            core.submit(session, command, Some(number)).await
+        }
     }
 }

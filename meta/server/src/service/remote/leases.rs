@@ -9,16 +9,17 @@ use crate::service::Service;
 use crate::service::core::Core;
 use crate::service::session::Session;
 use crate::service::work::is_system_name;
-use holdfast_meta_client::Glimpsed;
 use holdfast_meta_client::locks::LockOutcome;
 use holdfast_meta_client::remote::wire::{
     BATCH_MAX, Caching, Notice, Opened, REPORT_INTERVAL, Renewal, Report, SessionKey, Tenure, Update,
 };
+use holdfast_meta_client::{Glimpsed, Use};
 use holdfast_meta_core::lease::Hold;
 use holdfast_meta_core::{incarnation, leased_sessions, read};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::meta::{CacheScope, Command, MetaError, MetaResult, Reply, Request, SessionLease, SessionOwner};
+use holdfast_objstore_proto::scope::Scope;
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId};
 use holdfast_objstore_rpc::{Caller, Peer};
 use parking_lot::Mutex;
@@ -35,12 +36,16 @@ const HOST_CHARS_MAX: usize = 64;
 
 pub(crate) struct Lease {
     record: SessionLease,
+    /// An earlier leader opened the session, so it may have grants to reclaim.
+    pub is_adopted: bool,
     silence: Told<Duration>,
     updates: Mutex<Updates>,
     pub recalls: Arc<RecallQueue>,
     pub(super) commands: Commands,
     /// The process that holds the session, once it has reached this leader.
     pub caller: OnceLock<Arc<Caller>>,
+    /// For a scoped token, [`Core::leased`] sets this before any request gets the session.
+    pub scope: OnceLock<Arc<Scope>>,
     report: Mutex<Option<(Report, Instant)>>,
 }
 
@@ -100,6 +105,7 @@ impl Lease {
         match self.record.owner {
             SessionOwner::Node(node) => Peer::Node(node),
             SessionOwner::Client(token) => Peer::Client(token),
+            SessionOwner::Scoped(token) => Peer::Scoped(token),
         }
     }
 }
@@ -130,23 +136,29 @@ impl Core {
         let session = self.sessions.lock().get(&key.session).cloned().ok_or(MetaError::Evicted)?;
         let lease = session.lease.clone().filter(|lease| lease.peer() == peer).ok_or(MetaError::NotPermitted)?;
         self.admits(&session)?;
+        if let (Peer::Scoped(token), None) = (peer, lease.scope.get()) {
+            let scope = self.scope_of(token)?;
+            lease.scope.get_or_init(|| scope);
+        }
         lease.caller.get_or_init(Caller::current);
         Ok((session, lease))
     }
 
     /// Adds the session unless it is known. Returns its lease length in milliseconds.
-    fn register(&self, id: SessionId, epoch: SessionEpoch, client: &str, record: SessionLease) -> u32 {
+    fn register(&self, id: SessionId, epoch: SessionEpoch, client: &str, record: SessionLease, is_adopted: bool) -> u32 {
         let mut sessions = self.sessions.lock();
         let session = sessions.entry(id).or_insert_with(|| {
             let recalls = Arc::new(RecallQueue::default());
             let mut session = Session::new(id, epoch, client, record.scope != CacheScope::Nothing, recalls.clone());
             let lease = Lease {
                 record,
+                is_adopted,
                 silence: Told::default(),
                 updates: Mutex::default(),
                 recalls,
                 commands: Commands::default(),
                 caller: OnceLock::new(),
+                scope: OnceLock::new(),
                 report: Mutex::default(),
             };
             session.lease = Some(Arc::new(lease));
@@ -163,7 +175,7 @@ impl Core {
         for (session, epoch, client, _) in self.view_applied(|kv| read::sessions(kv))? {
             match leases.get(&session).filter(|_| self.term.is_some()) {
                 Some(record) => {
-                    self.register(session, epoch, &client, *record);
+                    self.register(session, epoch, &client, *record, true);
                     self.grace.wait_for(session, record.scope);
                 }
                 None => evictions.push(self.propose_own(Command::Evict { session })),
@@ -185,6 +197,9 @@ impl Core {
         if !release.supports(self.config.level.get()) {
             return Err(MetaError::NotPermitted);
         }
+        if let Peer::Scoped(token) = peer {
+            self.check_caching(&*self.scope_of(token)?, &caching)?;
+        }
         self.check_session_limit()?;
         let scope = match caching {
             Caching::Nothing => CacheScope::Nothing,
@@ -194,6 +209,7 @@ impl Core {
         let owner = match peer {
             Peer::Node(node) => SessionOwner::Node(node),
             Peer::Client(token) => SessionOwner::Client(token),
+            Peer::Scoped(token) => SessionOwner::Scoped(token),
         };
         let lease = SessionLease { owner, nonce, scope, length_ms: self.config.session_lease.as_millis().try_into().unwrap_or(u32::MAX) };
         let command = Command::OpenLeasedSession { client: client.clone(), lease };
@@ -206,7 +222,7 @@ impl Core {
                     session,
                     epoch,
                     outage_deadline_s,
-                    lease_ms: self.register(session, epoch, &client, lease),
+                    lease_ms: self.register(session, epoch, &client, lease, false),
                 })
             }
             other => Err(MetaError::Failed(format!("unexpected reply to OpenLeasedSession: {other:?}"))),
@@ -236,17 +252,36 @@ impl Core {
             }
         }
         lease.silence.tell(|silence| *silence = Duration::ZERO);
+        let writes = session.caching && !session.scope().is_some_and(|scope| scope.read_only);
         let mut credits = self.credits.lock();
-        let credit = if session.caching { credits.renew(session.id, update.reserved_bytes) } else { credits.for_gateway() };
+        let credit = if writes { credits.renew(session.id, update.reserved_bytes) } else { credits.for_gateway() };
         Ok(Renewal { stale: updates.stale.clone(), credit, limits: self.write_limits(), locks: updates.locks.clone() })
     }
 
     /// False if the session claims something that it cannot have.
-    fn apply_notice(&self, session: &Session, lease: &Lease, updates: &mut Updates, notice: Notice) -> MetaResult<bool> {
+    fn apply_notice(self: &Arc<Self>, session: &Session, lease: &Lease, updates: &mut Updates, notice: Notice) -> MetaResult<bool> {
+        // An honest mount can name an inode of a deleted snapshot, so this is no reason to evict it.
+        if !self.permits_notice(session, notice)? {
+            if let Notice::Open(ino) = notice {
+                updates.stale.push(ino);
+            }
+            return Ok(!matches!(notice, Notice::Reclaimed { .. }));
+        }
         match notice {
             Notice::Reclaim { ino, stamp, using } => {
                 let hold = Hold::new(session.id, using.into(), stamp);
-                return Ok(session.caching && !updates.reclaimed && self.grants.lock().reclaim(ino, hold));
+                if !session.caching || updates.reclaimed {
+                    return Ok(false);
+                }
+                if self.grants.lock().reclaim(ino, hold) {
+                    return Ok(true);
+                }
+                let holders = Vec::from_iter(self.grants.lock().table().row(ino).holds.iter().map(|other| other.session));
+                let rivals = if lease.is_adopted && using == Use::Write { holders } else { Vec::new() };
+                for loser in self.evict_read_only_rivals(session, rivals) {
+                    self.grants.lock().release(&[ino], loser);
+                }
+                return Ok(self.grants.lock().reclaim(ino, hold));
             }
             Notice::Reclaimed { stamp_max } => {
                 if !self.grants.lock().skip_stamps(stamp_max) {

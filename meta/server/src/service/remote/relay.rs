@@ -63,7 +63,7 @@ impl Handler for Relay {
         Box::pin(async move {
             let head: Relayed = request.value().map_err(|error| Error::Refused(error.to_string()))?;
             let client = match (head.origin, peer) {
-                (Some(_), Peer::Client(_)) => return Err(Error::Refused("only nodes may relay requests".into())),
+                (Some(_), Peer::Client(_) | Peer::Scoped(_)) => return Err(Error::Refused("only nodes may relay requests".into())),
                 (Some(origin), Peer::Node(_)) => origin,
                 (None, _) if self.role.get().service().is_some() => peer,
                 (None, _) => return self.pass_on(Relayed { origin: Some(peer), ..head }, request.body).await,
