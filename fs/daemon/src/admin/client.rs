@@ -2,7 +2,7 @@
 
 use super::activity::Activity;
 use super::proto::admin_client::AdminClient;
-use super::server::{ClusterService, KeyService, MountService, Observe, ObserveService, SnapshotService};
+use super::server::{JsonCommand, JsonService, Observe};
 use super::{proto, socket};
 use crate::frontends::mount::SOURCE_PREFIX;
 use crate::frontends::mount::added::MountCommand;
@@ -139,25 +139,25 @@ impl Client {
     }
 
     pub async fn cluster(&mut self, command: ClusterCommand) -> anyhow::Result<Value> {
-        self.run::<ClusterService>(command).await
+        self.run(command).await
     }
     pub async fn key(&mut self, command: KeyCommand) -> anyhow::Result<Value> {
-        self.run::<KeyService>(command).await
+        self.run(command).await
     }
     pub async fn snapshot(&mut self, request: SnapshotRequest) -> anyhow::Result<Value> {
-        self.run::<SnapshotService>(request).await
+        self.run(request).await
     }
     pub async fn mount(&mut self, command: MountCommand) -> anyhow::Result<Value> {
-        self.run::<MountService>(command).await
+        self.run(command).await
     }
     pub async fn sessions(&mut self, command: SessionCommand) -> anyhow::Result<Value> {
-        self.run::<ObserveService>(Observe::Sessions(command)).await
+        self.run(Observe::Sessions(command)).await
     }
     pub async fn activity(&mut self) -> anyhow::Result<Activity> {
-        Ok(serde_json::from_value(self.run::<ObserveService>(Observe::Activity).await?)?)
+        Ok(serde_json::from_value(self.run(Observe::Activity).await?)?)
     }
-    async fn run<M: unary::Method<Request = Document, Reply = Document>>(&self, command: impl serde::Serialize) -> anyhow::Result<Value> {
-        match unary::call::<M>(self.1.clone(), Document { json: serde_json::to_string(&command)? }).await {
+    async fn run<C: JsonCommand>(&self, command: C) -> anyhow::Result<Value> {
+        match unary::call::<JsonService<C>>(self.1.clone(), Document { json: serde_json::to_string(&command)? }).await {
             Err(e) if e.code() == tonic::Code::Unimplemented => Err(anyhow!("an older release is running; restart it with this release")),
             reply => Ok(serde_json::from_str(&reply.map_err(said)?.json)?),
         }

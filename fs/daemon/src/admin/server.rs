@@ -13,6 +13,9 @@ use crate::unary::{Document, Method, Unary};
 use futures::future::ready;
 use futures::stream::{self, StreamExt};
 use holdfast_objstore_base::BoxFuture;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::marker::PhantomData;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,92 +74,65 @@ fn needs_node<T: Send + 'static>() -> BoxFuture<'static, Result<T, String>> {
     Box::pin(ready(Err("a mount cannot administer the cluster; run this command on a node".into())))
 }
 
-pub(super) struct MountService(Arc<dyn Control>);
+/// The request of a service on the admin socket that takes and returns one JSON document.
+pub(super) trait JsonCommand: Serialize + DeserializeOwned + Send + 'static {
+    const SERVICE: &'static str;
+    const PATH: &'static str;
+    fn run(self, control: &dyn Control) -> BoxFuture<'_, Result<serde_json::Value, String>>;
+}
 
-impl Method for MountService {
-    const SERVICE: &'static str = "holdfast.cluster.v1.Mounts";
-    const PATH: &'static str = "/holdfast.cluster.v1.Mounts/Run";
+/// Names each command's service in `fs/daemon/proto/cluster.proto`, and the function that runs it.
+macro_rules! json_commands {
+    ($($command:ty => $service:literal, $run:path;)*) => {$(
+        impl JsonCommand for $command {
+            const SERVICE: &'static str = concat!("holdfast.cluster.v1.", $service);
+            const PATH: &'static str = concat!("/holdfast.cluster.v1.", $service, "/Run");
+
+            fn run(self, control: &dyn Control) -> BoxFuture<'_, Result<serde_json::Value, String>> {
+                $run(control, self)
+            }
+        }
+    )*};
+}
+
+json_commands! {
+    MountCommand => "Mounts", Control::mount;
+    ClusterCommand => "Cluster", Control::cluster;
+    SnapshotRequest => "Snapshots", Control::snapshot;
+    KeyCommand => "Keys", Control::key;
+    Observe => "Observe", observe;
+}
+
+pub(super) struct JsonService<C>(Arc<dyn Control>, PhantomData<fn(C)>);
+
+fn json_service<C: JsonCommand>(control: &Arc<dyn Control>) -> Unary<JsonService<C>> {
+    Unary(Arc::new(JsonService(control.clone(), PhantomData)))
+}
+
+impl<C: JsonCommand> Method for JsonService<C> {
+    const SERVICE: &'static str = C::SERVICE;
+    const PATH: &'static str = C::PATH;
     type Request = Document;
     type Reply = Document;
 
     fn handle(&self, request: Document) -> BoxFuture<'_, Result<Document, Status>> {
         Box::pin(async move {
-            let command = serde_json::from_str(&request.json).map_err(|e| Status::invalid_argument(format!("unknown command: {e}")))?;
-            Ok(Document { json: self.0.mount(command).await.map_err(Status::failed_precondition)?.to_string() })
+            let command: C = serde_json::from_str(&request.json).map_err(|e| Status::invalid_argument(format!("unknown command: {e}")))?;
+            Ok(Document { json: command.run(&*self.0).await.map_err(Status::failed_precondition)?.to_string() })
         })
     }
 }
 
-pub(super) struct ClusterService(Arc<dyn Control>);
-
-impl Method for ClusterService {
-    const SERVICE: &'static str = "holdfast.cluster.v1.Cluster";
-    const PATH: &'static str = "/holdfast.cluster.v1.Cluster/Run";
-    type Request = Document;
-    type Reply = Document;
-
-    fn handle(&self, request: Document) -> BoxFuture<'_, Result<Document, Status>> {
-        Box::pin(async move {
-            let command = serde_json::from_str(&request.json).map_err(|e| Status::invalid_argument(format!("unknown command: {e}")))?;
-            Ok(Document { json: self.0.cluster(command).await.map_err(Status::failed_precondition)?.to_string() })
-        })
-    }
-}
-
-pub(super) struct SnapshotService(Arc<dyn Control>);
-
-impl Method for SnapshotService {
-    const SERVICE: &'static str = "holdfast.cluster.v1.Snapshots";
-    const PATH: &'static str = "/holdfast.cluster.v1.Snapshots/Run";
-    type Request = Document;
-    type Reply = Document;
-
-    fn handle(&self, request: Document) -> BoxFuture<'_, Result<Document, Status>> {
-        Box::pin(async move {
-            let request = serde_json::from_str(&request.json).map_err(|e| Status::invalid_argument(format!("unknown command: {e}")))?;
-            Ok(Document { json: self.0.snapshot(request).await.map_err(Status::failed_precondition)?.to_string() })
-        })
-    }
-}
-
-pub(super) struct KeyService(Arc<dyn Control>);
-
-impl Method for KeyService {
-    const SERVICE: &'static str = "holdfast.cluster.v1.Keys";
-    const PATH: &'static str = "/holdfast.cluster.v1.Keys/Run";
-    type Request = Document;
-    type Reply = Document;
-
-    fn handle(&self, request: Document) -> BoxFuture<'_, Result<Document, Status>> {
-        Box::pin(async move {
-            let command = serde_json::from_str(&request.json).map_err(|e| Status::invalid_argument(format!("unknown command: {e}")))?;
-            Ok(Document { json: self.0.key(command).await.map_err(Status::failed_precondition)?.to_string() })
-        })
-    }
-}
-
-pub(super) struct ObserveService(Arc<dyn Control>);
-
-#[derive(serde::Serialize, serde::Deserialize)]
+#[derive(Serialize, serde::Deserialize)]
 pub(super) enum Observe {
     Activity,
     Sessions(SessionCommand),
 }
 
-impl Method for ObserveService {
-    const SERVICE: &'static str = "holdfast.cluster.v1.Observe";
-    const PATH: &'static str = "/holdfast.cluster.v1.Observe/Run";
-    type Request = Document;
-    type Reply = Document;
-
-    fn handle(&self, request: Document) -> BoxFuture<'_, Result<Document, Status>> {
-        Box::pin(async move {
-            let reply = match serde_json::from_str(&request.json).map_err(|e| Status::invalid_argument(format!("unknown command: {e}")))? {
-                Observe::Activity => serde_json::json!(Activity { files: self.0.open_files(), ..self.0.activity() }),
-                Observe::Sessions(command) => self.0.sessions(command).await.map_err(Status::failed_precondition)?,
-            };
-            Ok(Document { json: reply.to_string() })
-        })
+fn observe(control: &dyn Control, command: Observe) -> BoxFuture<'_, Result<serde_json::Value, String>> {
+    match command {
+        Observe::Activity => Box::pin(ready(Ok(serde_json::json!(Activity { files: control.open_files(), ..control.activity() })))),
+        Observe::Sessions(command) => control.sessions(command),
     }
 }
 
@@ -223,11 +199,11 @@ pub async fn serve(listener: Option<UnixListener>, by_name: Option<UnixListener>
     let incoming = stream::select(stream::iter(listener).flat_map(UnixListenerStream::new), heard);
     tonic::transport::Server::builder()
         .concurrency_limit_per_connection(16)
-        .add_service(Unary(Arc::new(MountService(control.clone()))))
-        .add_service(Unary(Arc::new(ClusterService(control.clone()))))
-        .add_service(Unary(Arc::new(SnapshotService(control.clone()))))
-        .add_service(Unary(Arc::new(KeyService(control.clone()))))
-        .add_service(Unary(Arc::new(ObserveService(control.clone()))))
+        .add_service(json_service::<MountCommand>(&control))
+        .add_service(json_service::<ClusterCommand>(&control))
+        .add_service(json_service::<SnapshotRequest>(&control))
+        .add_service(json_service::<KeyCommand>(&control))
+        .add_service(json_service::<Observe>(&control))
         .add_service(AdminServer::new(Service(control)))
         .serve_with_incoming(incoming)
         .await?;
