@@ -7,6 +7,7 @@ import shlex
 import ssl
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -93,6 +94,23 @@ def test_a_mount_logs_that_it_waits_for_the_leader(lab):
     wait_for("the log line", lambda: re.search(r"slow operations: FUSE \w+ \(1 running .*waiting for: .*leader", mount.output))
     node.resume()
     assert reader.wait(60) == 1
+
+
+def test_a_gateway_and_the_leader_name_the_same_slow_request(lab):
+    leader = lab.node("a", osds=1).init()
+    gateway = lab.node("b", osds=0, options=["--roles", "gateway"]).join(leader)
+    mount, s3 = lab.mount("x", bucket="home"), gateway.s3()
+    Path(mount.path("file")).write_bytes(b"data")
+    mount.pause()
+    # The leader must recall the mount's delegation first.
+    with ThreadPoolExecutor() as pool:
+        put = pool.submit(s3.put_object, Bucket="home", Key="file", Body=b"new")
+        try:
+            wait_for("the log lines", lambda: all("; requests: " in node.output for node in (gateway, leader)))
+        finally:
+            mount.resume()
+    request = put.result()["ResponseMetadata"]["RequestId"][-12:]
+    assert all(re.search(f"slow operations: .*; requests: .*{request}", node.output) for node in (gateway, leader))
 
 
 def test_top_prints_plain_updates_into_a_pipe(shared):

@@ -17,7 +17,7 @@ use crate::vfs::Vfs;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
 use holdfast_meta_client::MetaError;
-use holdfast_objstore_base::failpoint;
+use holdfast_objstore_base::{failpoint, request};
 use holdfast_objstore_client as objects;
 use holdfast_objstore_client::StripeWrite;
 use holdfast_objstore_proto::meta::CHUNK_BYTES;
@@ -284,7 +284,7 @@ impl Vfs {
         for mut d in departed {
             let Some(me) = self.me.upgrade() else { return };
             let s = s.clone();
-            self.runtime.spawn(async move { me.fly_buffered(&s, &mut d).await });
+            self.runtime.spawn(request::inherit(async move { me.fly_buffered(&s, &mut d).await }));
         }
     }
 

@@ -3,7 +3,7 @@
 //! What always holds: dropped half way, it goes on in the runtime it was given, not in the one of whoever dropped it: that one may be ending.
 //! What it leaves out: a runtime that ends itself; what the operation holds must see to that when it is dropped.
 
-use crate::BoxFuture;
+use crate::{BoxFuture, request};
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 use tokio::runtime::Handle;
@@ -16,7 +16,7 @@ pub struct Detach<T: Send + 'static> {
 
 impl<T: Send + 'static> Detach<T> {
     pub fn new(runtime: &Handle, work: impl Future<Output = T> + Send + 'static) -> Self {
-        Self { work: Some(Box::pin(work)), runtime: runtime.clone() }
+        Self { work: Some(Box::pin(request::inherit(work))), runtime: runtime.clone() }
     }
 
     /// The same, begun at once: what `work` does before its first wait is done in the order of these calls.

@@ -1,7 +1,8 @@
 //! Latency histograms and error counts for a fixed set of operations.
 //!
 //! Timing an operation takes two clock reads and four atomic additions. It takes no lock, allocates nothing and looks up no label.
-//! Operations that are still running are only counted. [`Table::find_slow`] derives their age from those counts.
+//! Operations that are still running are only counted, and the first few leave the id of their request. [`Table::find_slow`] derives
+//! their age from those counts.
 
 mod export;
 mod slow;
@@ -9,10 +10,11 @@ mod slow;
 pub use export::{Snapshot, counters};
 pub use slow::Slow;
 
+use crate::request::{self, RequestId};
 use futures::FutureExt;
 use std::marker::PhantomData;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use tokio::time::Instant;
 
 /// The upper bounds of the buckets, in microseconds. One more bucket takes the rest.
@@ -21,6 +23,20 @@ pub const BOUNDS_US: [u64; 21] = [
     10_000_000, 30_000_000, 60_000_000,
 ];
 const BUCKETS: usize = BOUNDS_US.len() + 1;
+/// The requests that a row names in each generation, and among those that have finished.
+const REQUESTS_MAX: usize = 8;
+
+static IS_ENABLED: AtomicBool = AtomicBool::new(true);
+
+/// Stops timing operations and naming requests in this process. It exists to measure their cost.
+pub fn disable() {
+    IS_ENABLED.store(false, Relaxed);
+}
+
+#[inline]
+pub(crate) fn is_enabled() -> bool {
+    IS_ENABLED.load(Relaxed)
+}
 
 /// A fixed set of operations. [`timed_operations!`](crate::timed_operations) implements it.
 pub trait Operation: Copy {
@@ -60,6 +76,8 @@ struct Row {
     sum_ns: AtomicU64,
     errors: AtomicU64,
     buckets: [AtomicU64; BUCKETS],
+    /// The requests of running operations, by generation. Zero is a free slot. Two threads that take one slot at once lose a name.
+    requests: [[AtomicU64; REQUESTS_MAX]; 2],
     watch: parking_lot::Mutex<slow::Watch>,
 }
 
@@ -84,9 +102,13 @@ impl<O: Operation> Default for Latencies<O> {
 #[derive(Debug)]
 #[must_use]
 pub struct Started {
-    at: Instant,
+    /// `None` if timing is disabled.
+    at: Option<Instant>,
+    request: Option<RequestId>,
     row: u16,
     generation: u8,
+    /// The index in `Row::requests`, if one was free.
+    slot: Option<u8>,
 }
 
 impl<O: Operation> Latencies<O> {
@@ -97,10 +119,24 @@ impl<O: Operation> Latencies<O> {
     /// For an owner that cannot borrow `self`. Others use [`Self::start`] or [`Self::time`].
     #[inline]
     pub fn begin(&self, op: O) -> Started {
+        self.begin_for(op, request::current())
+    }
+
+    /// The same outside the scope of the request.
+    #[inline]
+    pub fn begin_for(&self, op: O, request: Option<RequestId>) -> Started {
+        if !is_enabled() {
+            return Started { at: None, request: None, row: 0, generation: 0, slot: None };
+        }
         let row = &self.0.rows[op.index()];
         let generation = row.generation.load(Relaxed) & 1;
         row.running[generation].fetch_add(1, Relaxed);
-        Started { at: Instant::now(), row: op.index() as u16, generation: generation as u8 }
+        let slots = &row.requests[generation];
+        let slot = request.and_then(|_| slots.iter().position(|slot| slot.load(Relaxed) == 0));
+        if let Some(slot) = slot {
+            slots[slot].store(RequestId::number(request), Relaxed);
+        }
+        Started { at: Some(Instant::now()), request, row: op.index() as u16, generation: generation as u8, slot: slot.map(|slot| slot as u8) }
     }
 
     #[inline]
@@ -129,7 +165,14 @@ impl<O: Operation> Latencies<O> {
 impl Table {
     #[inline]
     fn record(&self, started: &Started, failed: bool) {
-        let (row, ns) = (&self.rows[usize::from(started.row)], started.at.elapsed().as_nanos() as u64);
+        let Some(at) = started.at else { return };
+        let (row, ns) = (&self.rows[usize::from(started.row)], at.elapsed().as_nanos() as u64);
+        if let Some(slot) = started.slot {
+            row.requests[usize::from(started.generation & 1)][usize::from(slot)].store(0, Relaxed);
+        }
+        if let Some(request) = started.request.filter(|_| ns > slow::SLOW.as_nanos() as u64) {
+            row.note_slow(request);
+        }
         row.buckets[BOUNDS_US.partition_point(|bound| bound * 1000 < ns)].fetch_add(1, Relaxed);
         row.sum_ns.fetch_add(ns, Relaxed);
         row.running[usize::from(started.generation & 1)].fetch_sub(1, Relaxed);

@@ -25,6 +25,7 @@ pub mod level;
 pub mod metrics;
 pub mod offload;
 pub mod real;
+pub mod request;
 pub mod sim;
 pub mod spin;
 pub mod told;

@@ -8,7 +8,7 @@ use crate::transfers::{BASE_BYTES, DownloadCharge, Transfer};
 use crate::version::{Version, was_overwritten};
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
-use holdfast_objstore_base::{exec, failpoint};
+use holdfast_objstore_base::{exec, failpoint, request};
 use holdfast_objstore_proto::meta::Attr;
 use s3s::dto::StreamingBlob;
 use s3s::{S3Result, StdError};
@@ -85,7 +85,7 @@ pub async fn deliver(door: &Inner, session: &Session, attr: &Attr, range: Range<
         // The reserved steps bound the length of the channel.
         let (send, mut receive) = mpsc::unbounded_channel();
         // Beside one other request, these reads would otherwise block the thread and run one at a time.
-        tokio::spawn(exec::background(send_steps(version, transfer, range, send)));
+        tokio::spawn(request::inherit(exec::background(send_steps(version, transfer, range, send))));
         StreamingBlob::new(Plain(stream::poll_fn(move |cx| receive.poll_recv(cx))))
     };
     door.metrics.bytes_out.inc_by(length);

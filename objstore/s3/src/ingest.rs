@@ -20,7 +20,7 @@ use futures::StreamExt;
 use holdfast_objstore_base::budget::Charge;
 use holdfast_objstore_base::buf::AlignedBuf;
 use holdfast_objstore_base::detach::Detach;
-use holdfast_objstore_base::exec;
+use holdfast_objstore_base::{exec, request};
 use holdfast_objstore_client::StripeWrite;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Bucket, CHUNK_BYTES, Extent, Inline};
@@ -269,7 +269,7 @@ impl Writer<'_> {
             let _slot = self.transfer.uncharged_write_slot().await;
             return Detach::new(&Handle::current(), work).await;
         }
-        self.writing.push_back(tokio::spawn(work));
+        self.writing.push_back(tokio::spawn(request::inherit(work)));
         Ok(())
     }
 

@@ -1,10 +1,11 @@
 //! Logs operations that take over a second, and what they wait for.
 //!
 //! It runs on the main thread, so it also reports a data thread that is blocked in a disk call. The cause is whatever else is slow in
-//! the layers below at that moment. No single request is traced.
+//! the layers below at that moment. The line ends with the ids of some of the requests, which other hosts name too.
 
 use super::activity::{Layer, Parts, Probe};
 use holdfast_objstore_base::latency::Slow;
+use holdfast_objstore_base::request::RequestId;
 use holdfast_objstore_client::Objects;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -50,9 +51,13 @@ impl SlowLog {
     fn due(&mut self, probes: &[Probe]) -> Option<BTreeMap<Key, Slow>> {
         self.found.values_mut().for_each(|slow| slow.running = 0);
         for probe in probes {
-            for slow in probe.table.find_slow() {
-                let entry = self.found.entry((probe.layer, probe.name.clone(), slow.op)).or_insert(Slow { finished: 0, ..slow });
-                *entry = Slow { finished: entry.finished + slow.finished, ..slow };
+            for mut slow in probe.table.find_slow() {
+                let key = (probe.layer, probe.name.clone(), slow.op);
+                if let Some(earlier) = self.found.remove(&key) {
+                    slow.finished += earlier.finished;
+                    slow.requests = distinct(slow.requests.iter().chain(&earlier.requests));
+                }
+                self.found.insert(key, slow);
             }
         }
         self.found.retain(|_, slow| slow.running + slow.finished > 0);
@@ -85,7 +90,21 @@ fn sentence(found: &BTreeMap<Key, Slow>, conditions: Vec<String>) -> (String, bo
         }
     }
     let waits = if causes.is_empty() { String::new() } else { format!("; waiting for: {}", list(&causes)) };
-    (format!("slow operations: {}{waits}", list(&subjects)), !causes.is_empty())
+    // The lowest layer first, because its requests are the ones that another host can have slowed down.
+    let ids = Vec::from_iter(distinct(found.values().rev().flat_map(|slow| &slow.requests)).iter().map(RequestId::to_string));
+    let requests = if ids.is_empty() { String::new() } else { format!("; requests: {}", ids.join(", ")) };
+    (format!("slow operations: {}{waits}{requests}", list(&subjects)), !causes.is_empty())
+}
+
+/// The first few different ones.
+fn distinct<'a>(requests: impl Iterator<Item = &'a RequestId>) -> Vec<RequestId> {
+    let mut found = Vec::new();
+    for request in requests {
+        if found.len() < ITEMS_MAX && !found.contains(request) {
+            found.push(*request);
+        }
+    }
+    found
 }
 
 fn list(items: &[String]) -> String {
@@ -119,6 +138,7 @@ fn conditions(parts: Parts<'_>) -> Vec<String> {
 mod tests {
     use super::*;
     use holdfast_objstore_base::latency::Latencies;
+    use holdfast_objstore_base::request;
     use holdfast_objstore_proto::shard::Timed;
 
     #[tokio::test(start_paused = true)]
@@ -134,10 +154,11 @@ mod tests {
             }
             lines
         };
-        let stuck = (upper.start(Timed::Get), lower.start(Timed::Flush));
-        let line = |s| format!("slow operations: FUSE get (1 running for {s} s); waiting for: osd.3 flush (1 running for {s} s)");
+        let stuck = request::within(RequestId::new(0xab), || (upper.start(Timed::Get), lower.start(Timed::Flush)));
+        let id = "; requests: 0000000000AB";
+        let line = |s| format!("slow operations: FUSE get (1 running for {s} s); waiting for: osd.3 flush (1 running for {s} s){id}");
         assert_eq!(lines_within(100).await, [1, 11, 31, 71].map(line));
         drop(stuck);
-        assert_eq!(lines_within(100).await, ["slow operations: FUSE get (1 finished); waiting for: osd.3 flush (1 finished)"]);
+        assert_eq!(lines_within(100).await, [format!("slow operations: FUSE get (1 finished); waiting for: osd.3 flush (1 finished){id}")]);
     }
 }

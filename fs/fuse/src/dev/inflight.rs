@@ -17,6 +17,7 @@ use crate::reply::Reply;
 use futures::FutureExt;
 use futures::task::AtomicWaker;
 use holdfast_objstore_base::latency::Started;
+use holdfast_objstore_base::request::RequestIds;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, VecDeque};
@@ -31,6 +32,7 @@ const BACKLOG_BYTES_MAX: usize = 32 << 20;
 
 pub(super) struct InFlight {
     pub fd: Arc<DevFd>,
+    pub ids: RequestIds,
     state: Mutex<State>,
     has_abandoned: AtomicBool,
     has_backlog: AtomicBool,
@@ -78,14 +80,14 @@ impl InFlight {
             deferred_forgets: Vec::new(),
         };
         let (has_abandoned, has_backlog, backlog_waker, changed) = Default::default();
-        Arc::new(Self { fd, state: Mutex::new(state), has_abandoned, has_backlog, backlog_waker, changed, metrics })
+        Arc::new(Self { fd, ids: RequestIds::random(), state: Mutex::new(state), has_abandoned, has_backlog, backlog_waker, changed, metrics })
     }
 
     fn read(&self, state: &mut State) -> Got {
         let got = state.receiver.next(&self.fd);
         match &got {
             Got::Request(Ok(Request { context, body: Body::Op(op, _) })) => {
-                let started = self.metrics.begin(Timed::of(op));
+                let started = self.metrics.begin_for(Timed::of(op), self.ids.of(context.unique));
                 state.open.insert(
                     context.unique,
                     Open { thread: context.pid, footprint: Footprint::of(op), interrupted: false, looks: 0, started },

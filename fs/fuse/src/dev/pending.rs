@@ -7,6 +7,7 @@
 use futures::task::{ArcWake, AtomicWaker, waker};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::exec::InHand;
+use holdfast_objstore_base::request::{self, RequestIds};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -56,6 +57,7 @@ pub struct Done {
 }
 
 pub struct Pending<'a> {
+    ids: RequestIds,
     slots: Vec<Slot<'a>>,
     free: Vec<usize>,
     woken: Arc<Woken>,
@@ -64,9 +66,9 @@ pub struct Pending<'a> {
 }
 
 impl<'a> Pending<'a> {
-    pub fn new() -> Self {
+    pub fn new(ids: RequestIds) -> Self {
         let woken = Arc::new(Woken { slots: Mutex::new(Vec::new()), task: AtomicWaker::new() });
-        Self { slots: Vec::new(), free: Vec::new(), woken, batch: Vec::new() }
+        Self { ids, slots: Vec::new(), free: Vec::new(), woken, batch: Vec::new() }
     }
 
     /// Requests that wait.
@@ -74,7 +76,7 @@ impl<'a> Pending<'a> {
         self.slots.len() - self.free.len()
     }
 
-    /// Polls `future` once; keeps it if it has to wait.
+    /// Polls `future` once, within the caller's request; keeps it if it has to wait.
     pub fn start(&mut self, unique: u64, mut future: BoxFuture<'a, Reply>, hand: Option<InHand>) -> Option<Done> {
         let index = match self.free.pop() {
             Some(i) => i,
@@ -110,7 +112,8 @@ impl<'a> Pending<'a> {
             // Before the poll: a wake during it must queue the slot again.
             slot.state.queued.store(false, Ordering::Release);
             let Some(work) = &mut slot.work else { continue };
-            let Poll::Ready(reply) = work.future.as_mut().poll(&mut Context::from_waker(&slot.waker)) else { continue };
+            let polled = request::within(self.ids.of(work.unique), || work.future.as_mut().poll(&mut Context::from_waker(&slot.waker)));
+            let Poll::Ready(reply) = polled else { continue };
             let work = slot.work.take().expect("just polled");
             self.free.push(index);
             done(Done { unique: work.unique, reply, hand: work.hand });
@@ -136,7 +139,7 @@ mod tests {
 
     #[test]
     fn a_ready_future_takes_no_slot_and_a_woken_one_is_answered_once() {
-        let mut p = Pending::new();
+        let mut p = Pending::new(RequestIds::random());
         let noop = noop_waker();
         let cx = Context::from_waker(&noop);
         assert!(p.start(1, Box::pin(std::future::ready(Reply::Empty)), None).is_some());
@@ -155,7 +158,7 @@ mod tests {
 
     #[test]
     fn a_late_wake_of_a_reused_slot_only_polls_it_again() {
-        let mut p = Pending::new();
+        let mut p = Pending::new(RequestIds::random());
         let noop = noop_waker();
         let cx = Context::from_waker(&noop);
         let (tx, rx) = oneshot::channel();

@@ -11,8 +11,8 @@ use crate::filesystem::{Answer, Context, Filesystem, Forget};
 use crate::op::Op;
 use crate::reply::Reply;
 use holdfast_objstore_base::exec::InHand;
-use holdfast_objstore_base::offload;
 use holdfast_objstore_base::spin::Spin;
+use holdfast_objstore_base::{offload, request};
 use smallvec::SmallVec;
 use std::future::poll_fn;
 use std::io;
@@ -104,7 +104,7 @@ impl Loop {
             fd: &fd,
             filesystem: &*filesystem,
             requests: &requests,
-            pending: Pending::new(),
+            pending: Pending::new(requests.ids),
             batch: Vec::with_capacity(BATCH_MAX),
             destroy: None,
         };
@@ -265,10 +265,10 @@ impl Serving<'_> {
             let unique = context.unique;
             // A wait for a lock can last for hours. Other requests must still count as alone meanwhile.
             let hand = (!matches!(op, Op::Setlk(_))).then_some(hand);
-            let done = match self.requests.start(self.filesystem, context, op) {
+            let done = request::within(self.requests.ids.of(unique), || match self.requests.start(self.filesystem, context, op) {
                 Answer::Ready(reply) => Some(Done { unique, reply, hand }),
                 Answer::Later(future) => self.pending.start(unique, future, hand),
-            };
+            });
             if let Some(done) = done {
                 answer(self.requests, self.filesystem, done);
             }

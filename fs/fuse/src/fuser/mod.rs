@@ -17,6 +17,7 @@ use crate::op::Op;
 use crate::options::MountOptions;
 use ::fuser as lib;
 use holdfast_objstore_base::exec::InHand;
+use holdfast_objstore_base::request::{self, RequestIds};
 use replies::Answered;
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -33,6 +34,7 @@ struct Adapter {
     max_write: u32,
     max_background: u16,
     metrics: Metrics,
+    ids: RequestIds,
 }
 
 impl Adapter {
@@ -52,7 +54,7 @@ impl Adapter {
         let context = Context { uid: request.uid(), gid: request.gid(), pid: request.pid(), unique: request.unique().0 };
         let Some(runtime) = self.runtime.get() else { return reply.answer(crate::Reply::Err(libc::EIO)) };
         let (filesystem, metrics) = (self.filesystem.clone(), self.metrics.clone());
-        let mut work = Box::pin(async move {
+        let mut work = Box::pin(request::scope(self.ids.of(context.unique), async move {
             let timer = metrics.start(Timed::of(&op));
             let answer = match filesystem.handle(context, op) {
                 Answer::Ready(r) => r,
@@ -60,7 +62,7 @@ impl Adapter {
             };
             timer.finish(is_failure(&answer));
             reply.answer(answer);
-        });
+        }));
         let _inside = runtime.enter();
         let hand = InHand::new();
         // Polled again by the task at once, so this waker is never missed.
@@ -86,6 +88,7 @@ impl Session {
         let (runtime, agreed) = (Arc::new(OnceLock::new()), Arc::new(OnceLock::new()));
         let adapter = Adapter {
             metrics: filesystem.metrics(),
+            ids: RequestIds::random(),
             filesystem,
             runtime: runtime.clone(),
             agreed: agreed.clone(),

@@ -56,7 +56,7 @@ async fn one_stuck_operation_is_found_among_quick_ones() {
     let look_during_quick_ones = async |ticks: usize| {
         let mut found = Vec::new();
         for _ in 0..ticks {
-            let _quick = latencies.start(Op::Get);
+            let _quick = request::within(RequestId::new(2), || latencies.start(Op::Get));
             found = latencies.table().find_slow();
             advance(TICK).await;
         }
@@ -65,10 +65,11 @@ async fn one_stuck_operation_is_found_among_quick_ones() {
     for ticks in 1..10 {
         assert_eq!(look_during_quick_ones(ticks).await, []);
     }
-    let stuck = latencies.start(Op::Get);
+    let stuck = request::within(RequestId::new(1), || latencies.start(Op::Get));
+    let requests = Vec::from_iter(RequestId::new(1));
     assert_eq!(look_during_quick_ones(4).await, []);
-    assert_eq!(look_during_quick_ones(9).await, [Slow { op: "get", finished: 0, running: 1, age: 12 * TICK }]);
+    assert_eq!(look_during_quick_ones(9).await, [Slow { op: "get", finished: 0, running: 1, age: 12 * TICK, requests: requests.clone() }]);
     drop(stuck);
-    assert_eq!(look_during_quick_ones(1).await, [Slow { op: "get", finished: 1, running: 0, age: Duration::ZERO }]);
+    assert_eq!(look_during_quick_ones(1).await, [Slow { op: "get", finished: 1, running: 0, age: Duration::ZERO, requests }]);
     assert_eq!(look_during_quick_ones(1).await, []);
 }

@@ -5,7 +5,7 @@ use super::window::Window;
 use super::{Shared, run_handler};
 use crate::dispatch::{self, Outcome};
 use crate::{Channel, Error, Message, Peer, Release, Service, Target};
-use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::{BoxFuture, request};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,10 +79,10 @@ impl TlsChannel {
         }
         let (route, peer, caller) = (self.shared.router.route(self.service)?, self.shared.router.identity, self.shared.local.clone());
         *sent = true;
-        let task = route.runtime.clone().spawn(async move {
+        let task = route.runtime.clone().spawn(request::inherit(async move {
             let _credit = credit;
             run_handler(&route, peer, caller, dispatch::aligned(request)).await.map(dispatch::aligned)
-        });
+        }));
         task.await.unwrap_or_else(|_| Err(Error::OutcomeUnknown(format!("the {:?} service has stopped", self.service))))
     }
 

@@ -7,6 +7,7 @@ use super::window::Credit;
 use super::{BATCH_FRAMES_MAX, Metrics, PING_INTERVAL, Shared, Stream, config, dial, greeting, receive_buffer_bytes};
 use crate::dispatch::{self, Outcome};
 use crate::{Error, Message, Release, Service, Target};
+use holdfast_objstore_base::request::{self, RequestId};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use std::collections::HashMap;
@@ -23,6 +24,7 @@ const SILENT_INTERVALS_MAX: u32 = 5;
 /// An unanswered call. It keeps its credit after the caller gives up, because the server still runs it.
 struct Waiter {
     reply: oneshot::Sender<Outcome>,
+    request: Option<RequestId>,
     _credit: Credit,
 }
 
@@ -78,7 +80,7 @@ impl Connection {
 
     pub async fn call(&self, request: Message, credit: Credit) -> Outcome {
         let (reply, outcome) = oneshot::channel();
-        self.queue.send((request, Waiter { reply, _credit: credit })).map_err(|_| Error::Unreachable(self.lost()))?;
+        self.queue.send((request, Waiter { reply, request: request::current(), _credit: credit })).map_err(|_| Error::Unreachable(self.lost()))?;
         outcome.await.unwrap_or_else(|_| Err(Error::OutcomeUnknown(self.lost())))
     }
 
@@ -130,11 +132,19 @@ async fn run(stream: Stream, mut calls: Queue, address: &str, metrics: &Metrics)
 }
 
 async fn send_requests(mut writer: WriteHalf<Stream>, calls: &mut Queue, pending: &Pending, metrics: &Metrics) -> io::Result<()> {
-    let (mut batch, mut frames, mut id) = (Vec::new(), Vec::new(), 0);
+    let (mut batch, mut frames, mut serial) = (Vec::new(), Vec::new(), 0u16);
     while calls.recv_many(&mut batch, BATCH_FRAMES_MAX).await > 0 {
         for (request, waiter) in batch.drain(..).filter(|(_, waiter)| !waiter.reply.is_closed()) {
-            id += 1;
-            pending.lock().insert(id, waiter);
+            let mut pending = pending.lock();
+            // The window admits far fewer calls than there are serial numbers. The id 0 belongs to the greeting.
+            let id = loop {
+                serial = serial.checked_add(1).unwrap_or(1);
+                let id = frame::call_id(waiter.request, serial);
+                if !pending.contains_key(&id) {
+                    break id;
+                }
+            };
+            pending.insert(id, waiter);
             frames.push(Frame::new(Kind::Request, id, request));
         }
         metrics.count_batch(frame::write(&mut writer, &mut frames).await?);

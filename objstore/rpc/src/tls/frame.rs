@@ -8,9 +8,10 @@
 //! Frames have no checksum, because TLS authenticates every byte.
 
 use crate::dispatch::{self, Outcome};
-use crate::{Error, MESSAGE_BYTES_MAX, Message, Service};
+use crate::{Error, MESSAGE_BYTES_MAX, Message, Protocol, Release, Service};
 use bytes::{Buf, BufMut, Bytes};
 use holdfast_objstore_base::buf::AlignedBuf;
+use holdfast_objstore_base::request::RequestId;
 use prometheus_client::metrics::counter::Counter;
 use std::io::{self, IoSlice};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -77,6 +78,19 @@ impl Header {
     pub fn payload_bytes(&self) -> usize {
         (self.head_bytes as usize).saturating_add(self.body_bytes as usize)
     }
+}
+
+/// The low bits of a call id tell a connection's unanswered calls apart. From protocol version 2 on, the others are the request's id.
+const SERIAL_BITS: u32 = u64::BITS - RequestId::BITS;
+
+/// A server of any release only repeats the call id.
+pub fn call_id(request: Option<RequestId>, serial: u16) -> u64 {
+    (RequestId::number(request) << SERIAL_BITS) | u64::from(serial)
+}
+
+/// Release `1b00535` counts its calls in all the bits.
+pub fn request_of(call_id: u64, caller: &Release) -> Option<RequestId> {
+    RequestId::new(call_id >> SERIAL_BITS).filter(|_| caller.protocol() >= Protocol::V2)
 }
 
 pub fn violation(reason: String) -> io::Error {
@@ -205,5 +219,17 @@ impl<R: AsyncRead + Unpin> Reader<R> {
 pub async fn yield_after(bytes: usize) {
     if bytes >= BULK_BYTES_MIN {
         tokio::task::yield_now().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_call_ids_of_later_releases_name_a_request() {
+        let request = RequestId::new(u64::MAX);
+        let named = [Release::current(), Release::first_networked()].map(|caller| request_of(call_id(request, 7), &caller));
+        assert_eq!((named, request_of(call_id(None, u16::MAX), &Release::current())), ([request, None], None));
     }
 }

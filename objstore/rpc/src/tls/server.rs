@@ -5,6 +5,7 @@ use super::window::{Credit, Window};
 use super::{BATCH_FRAMES_MAX, Metrics, PING_INTERVAL, Shared, Stream, run_handler};
 use crate::dispatch::{self, Route};
 use crate::{Caller, Error, Message, Peer, Service};
+use holdfast_objstore_base::request;
 use std::io;
 use std::sync::Arc;
 use tokio::io::{ReadHalf, WriteHalf};
@@ -72,7 +73,7 @@ impl Connection {
         let caller = self.caller.clone();
         shared.metrics.requests.inc();
         let runtime = if service == Service::Shard { Handle::current() } else { route.runtime.clone() };
-        runtime.spawn(async move {
+        runtime.spawn(request::scope(frame::request_of(id, &caller.release), async move {
             // The peer may have been revoked while its payload was arriving.
             let outcome = match shared.router.authorize(peer, service) {
                 Ok(()) => run_handler(&route, peer, caller, request).await,
@@ -83,7 +84,7 @@ impl Connection {
                 drop(credit);
                 slot.send(Frame::reply(id, outcome));
             }
-        });
+        }));
     }
 }
 

@@ -1,6 +1,7 @@
 //! A test handler and a node on a loopback port.
 
 use bytes::Bytes;
+use holdfast_objstore_base::request::{self, RequestId};
 use holdfast_objstore_base::{BoxFuture, exec};
 use holdfast_objstore_proto::cluster::{NodeId, TokenId};
 use holdfast_objstore_rpc::pki::Authority;
@@ -79,6 +80,7 @@ impl Handler for Echo {
                     Ok(Message::default())
                 }
                 b"peer" => Message::new(&peer, Bytes::new()),
+                b"request" => Message::new(&RequestId::number(request::current()), Bytes::new()),
                 b"thread" => Ok(message(std::thread::current().name().unwrap())),
                 b"huge" => Ok(Message { body: vec![0; MESSAGE_BYTES_MAX].into(), ..request }),
                 b"refused" => Err(Error::Refused("né".into())),

@@ -2,6 +2,7 @@
 
 use crate::support::{CLIENT, CLUSTER, Echo, LONG, NODE, Server, any_node, assert_error, message, spawn_call, until};
 use futures::future::try_join_all;
+use holdfast_objstore_base::request::{self, RequestId};
 use holdfast_objstore_rpc::pki::Authority;
 use holdfast_objstore_rpc::tls::connect_grpc;
 use holdfast_objstore_rpc::{Message, Network, Service};
@@ -50,6 +51,17 @@ async fn concurrent_calls_share_one_connection_and_few_writes() {
     }
     assert_eq!(server.network.metrics().connections.get(), 1);
     assert!(client.metrics().sent_batches.get() < 1000);
+}
+
+#[tokio::test]
+async fn a_handler_works_for_the_request_of_its_caller() {
+    let server = Server::start();
+    for channel in [server.channel(), server.network.channel(any_node(&server.address), Service::Meta)] {
+        let numbers = [7, 7, 0, (1 << RequestId::BITS) - 1];
+        let calls = numbers.map(|number| request::scope(RequestId::new(number), channel.call(message("request"), LONG)));
+        let seen: Vec<u64> = try_join_all(calls).await.unwrap().iter().map(|reply| reply.value().unwrap()).collect();
+        assert_eq!(seen, numbers);
+    }
 }
 
 #[tokio::test]

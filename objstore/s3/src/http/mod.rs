@@ -25,6 +25,7 @@ use crate::door::Door;
 use authenticate::Authenticator;
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::exec::InHand;
+use holdfast_objstore_base::request::{self, RequestId};
 use hyper::body::{Body as _, Incoming};
 use hyper::header::{CONNECTION, EXPECT, HeaderValue, ORIGIN, VARY};
 use hyper::http::request::Parts;
@@ -72,7 +73,8 @@ impl Frontend {
         let channel = Channel::new(peer, self.scheme == "https", request.headers());
         request.extensions_mut().insert(channel);
         let vary = cross_origin::vary(request.method());
-        let mut response = response::finish(self.route(request).await.unwrap_or_else(response::from_error), id);
+        let routed = request::scope(RequestId::new(id), self.route(request)).await;
+        let mut response = response::finish(routed.unwrap_or_else(response::from_error), id);
         response.headers_mut().extend(vary.map(|value| (VARY, value)));
         // After a refusal the body may be unread. For an empty body hyper sends no `100 Continue`, and some clients then take the next
         // response on the connection for a part of this one.

@@ -9,6 +9,7 @@ use crate::service::session::{Number, Session};
 use holdfast_meta_client::remote::wire::Sequence;
 use holdfast_meta_core::limits::REPLIES_MAX;
 use holdfast_meta_core::stored_reply;
+use holdfast_objstore_base::request;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult, Reply};
 use std::collections::BTreeMap;
@@ -49,10 +50,10 @@ impl Commands {
             let outcome = Outcome::default();
             table.started.insert(seq, outcome.clone());
             let (work, done) = (execute(core.clone(), session.clone(), Number { seq, acked }, command), outcome.clone());
-            core.runtime.spawn(async move {
+            core.runtime.spawn(request::inherit(async move {
                 let result = work.await;
                 done.tell(|outcome| *outcome = Some(result));
-            });
+            }));
             Ok(outcome)
         })?;
         outcome.until(Option::clone).await
