@@ -8,12 +8,14 @@ from pathlib import Path
 
 import pytest
 
+from backends import BACKENDS, running
 from cluster import HOLDFAST, run, wait_for
 from compat import unpacked
 from s3_access import Authority, client, create_key, gateway, http, key_command, outcome, post_form
 from test_s3_keys import READS, allowed_operations
 from test_s3_operations import IMPLEMENTED, UNCONFIGURED
 from test_s3_settings import tagging, upload_in_parts
+from tiers import IS_ROOT
 
 NO = "AccessDenied"
 NUMBERS = itertools.count()
@@ -56,6 +58,12 @@ def set_policy(s3, bucket, *statements):
 
 def block(s3, bucket, *flags):
     s3.put_public_access_block(Bucket=bucket, PublicAccessBlockConfiguration=dict.fromkeys(flags, True))
+
+
+@pytest.fixture(scope="module", params=BACKENDS)
+def shared(request, module_work):
+    with running(request.param, module_work, mount=IS_ROOT) as c:
+        yield c
 
 
 @pytest.fixture(scope="module")

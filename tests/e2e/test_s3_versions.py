@@ -8,15 +8,23 @@ from pathlib import Path
 import pytest
 from botocore.exceptions import ClientError
 
+from backends import BACKENDS, LOCAL, STORE, running
 from cluster import HOLDFAST, run, wait_for
 from compat import unpacked
-from s3_access import client, create_key, gateway, http, outcome
+from s3_access import client, create_key, http, outcome
 from test_mounting import add_mount
 from test_s3_clients import User
 from test_s3_policies import allow, deny, set_policy
+from tiers import IS_ROOT
 
 SHORT_DAY = {"HOLDFAST_TEST_LIFECYCLE_DAY_SECONDS": "1"}
 FAR = datetime.datetime(2400, 1, 1, tzinfo=datetime.UTC)
+
+
+@pytest.fixture(scope="module", params=BACKENDS)
+def shared(request, module_work):
+    with running(request.param, module_work, mount=IS_ROOT) as c:
+        yield c
 
 
 def set_versioning(s3, bucket, status="Enabled"):
@@ -79,6 +87,17 @@ def test_every_operation_addresses_the_version_that_it_names(shared):
     assert [s3.get_object(**target, VersionId=id)["Body"].read() for id in objects] == [b"suspended", b"first", b"before", b"first"]
     s3.delete_objects(Bucket="history", Delete={"Objects": [{"Key": "k", "VersionId": id} for id in objects]})
     s3.delete_bucket(Bucket="history")
+
+
+def test_a_repeated_completion_makes_no_version_and_needs_the_same_parts(shared):
+    s3 = shared.s3()
+    upload = versioned(s3, "repeated")
+    upload["UploadId"] = s3.create_multipart_upload(**upload)["UploadId"]
+    used, unused = ({"Parts": [{"PartNumber": n, "ETag": s3.upload_part(**upload, PartNumber=n, Body=bytes(n))["ETag"]}]} for n in (1, 2))
+    first, again = (s3.complete_multipart_upload(**upload, MultipartUpload=used) for _ in range(2))
+    assert (again["ETag"], again["VersionId"]) == (first["ETag"], first["VersionId"])
+    assert outcome(s3.complete_multipart_upload, **upload, MultipartUpload=unused) == "NoSuchUpload"
+    assert versions(s3, "repeated") == [[first["VersionId"]], []]
 
 
 def test_a_listing_has_versions_and_markers_in_one_order(shared):
@@ -227,8 +246,9 @@ def test_an_older_cluster_gets_versions_with_its_upgrade(work):
         assert s3.get_object(**target, VersionId="null")["Body"].read() == b"old"
 
 
-def test_lifecycle_rules_survive_a_crash_and_free_space(work):
-    with gateway(work, env=SHORT_DAY) as c:
+@pytest.mark.parametrize("backend", BACKENDS)
+def test_lifecycle_rules_survive_a_crash_and_free_space(work, backend):
+    with running(backend, work, osds=1, mount=False, env=SHORT_DAY) as c:
         s3, target = c.s3(), {"Bucket": "logs", "Key": "tmp/k"}
         s3.create_bucket(Bucket="logs", ObjectLockEnabledForBucket=True)
         set_rules(s3, "logs", {"ID": "a b", "Filter": {"Prefix": "tmp/"}, "Expiration": {"Days": 2},
@@ -247,8 +267,9 @@ def test_lifecycle_rules_survive_a_crash_and_free_space(work):
         assert worker["done"] > 0 and worker["last_error"] is None
 
 
-def test_rules_in_restored_metadata_wait_for_the_confirmation(work):
-    with gateway(work) as c:
+@pytest.mark.parametrize("backend", [LOCAL, STORE])
+def test_rules_in_restored_metadata_wait_for_the_confirmation(work, backend):
+    with running(backend, work, osds=1, mount=False) as c:
         def meta(*args):
             run(HOLDFAST, "admin", "meta", *args, "--data", c.data)
 
@@ -289,8 +310,9 @@ def test_rclone_lists_and_restores_old_versions(shared, work):
 
 
 @pytest.mark.full
-def test_restic_works_on_a_versioned_bucket_with_an_expiry_rule(work):
-    with gateway(work, env=SHORT_DAY) as c:
+@pytest.mark.parametrize("backend", BACKENDS)
+def test_restic_works_on_a_versioned_bucket_with_an_expiry_rule(work, backend):
+    with running(backend, work, osds=1, mount=False, env=SHORT_DAY) as c:
         s3, user = c.s3(), User(work, c.endpoint, "restic", create_key(c, "--bucket", "restic"), "")
         versioned(s3, "restic")
         set_rules(s3, "restic", {"NoncurrentVersionExpiration": {"NoncurrentDays": 1}, "Expiration": {"ExpiredObjectDeleteMarker": True}})
