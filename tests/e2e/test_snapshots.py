@@ -164,6 +164,21 @@ def test_a_full_cluster_names_its_snapshots_and_deletes_them(work):
         c.destroy()
 
 
+def test_a_tree_with_its_own_directory_of_snapshots_can_be_copied_in(cluster, work):
+    source = pathlib.Path(work, "source")
+    (source / ".snapshots/1").mkdir(parents=True)
+    (source / ".snapshots/1/info.xml").write_text("own")
+    assert not os.path.exists(cluster.path(".snapshots"))
+    snapshot(cluster, "create", "home", "first")
+    assert os.listdir(cluster.path(".snapshots")) == ["first"]
+    snapshot(cluster, "delete", "home", "first")
+    run("cp", "-a", f"{source}/.", cluster.mnt)
+    snapshot(cluster, "create", "home", "s")
+    assert os.listdir(cluster.mnt) == [".snapshots"] and os.listdir(cluster.path(".snapshots")) == ["1"]
+    shutil.rmtree(cluster.path(".snapshots"))
+    assert pathlib.Path(cluster.path(".snapshots/s/.snapshots/1/info.xml")).read_text() == "own"
+
+
 def test_a_snapshot_has_the_unsynced_writes_of_remote_mounts_and_survives_the_leader(lab):
     lab.cluster()
     x, y, leader, follower = lab.mount("x"), lab.mount("y"), lab.leader(), lab.followers()[0]

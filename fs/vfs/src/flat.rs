@@ -117,7 +117,12 @@ impl FlatView {
     }
 
     async fn has_keys(&self, prefix: &Prefix) -> Result<bool> {
-        Ok(!self.list(prefix, None, 1).await?.items.is_empty())
+        let mut page = self.list(prefix, None, 1).await?;
+        // A page of a snapshot can end among the keys that were created later.
+        while page.items.is_empty() && page.next.is_some() {
+            page = self.list(prefix, page.next, 1).await?;
+        }
+        Ok(!page.items.is_empty())
     }
 
     pub async fn lookup(&self, parent: NodeId, name: Bytes) -> Result<EntryReply> {

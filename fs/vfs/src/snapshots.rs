@@ -21,7 +21,7 @@ impl Vfs {
         parent == ROOT && self.root == self.bucket.root && self.config.snapdir.as_deref() == Some(name)
     }
 
-    /// `NotFound` below format level 3.
+    /// `NotFound` while the bucket has no snapshot.
     pub(crate) async fn enter_snapdir(&self) -> Result<EntryReply> {
         let (s, granting) = (self.session().await?, self.granting());
         match s.meta.stat(SnapshotTag::LIST.inode(self.bucket.root)).await {

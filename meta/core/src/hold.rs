@@ -3,6 +3,8 @@
 //! A held stripe that loses its last reference gets one from the newest hold. It stays an ordinary stripe, so repair and rebalancing
 //! look after it. Inline data needs no hold, because the backup contains it.
 //!
+//! A small stripe that is packed keeps its id. Its record then names both the pack, for reads, and the old shards, for the hold.
+//!
 //! Stripe ids are granted in advance. A hold therefore covers the ids below its `end`, except those with a `LATE` row, which were
 //! published after it.
 
@@ -13,6 +15,7 @@ use crate::limits::HOLDS_MAX;
 use crate::record::{StripeRecord, decode, encode, load};
 use crate::snapshot::add;
 use crate::tx::Tx;
+use crate::versions::trusted_time;
 use crate::{KvRead, StateError, keys, packs};
 use bytes::Bytes;
 use holdfast_objstore_proto::meta::{HoldChange, Home, MetaError, Reply, TimeNs};
@@ -124,16 +127,19 @@ pub(crate) fn stripe_left(tx: &mut Tx, stripe: StripeId) -> Result<(), StateErro
     Ok(())
 }
 
-/// A stripe has lost its last reference and its record. Returns whether a hold keeps it.
-pub(crate) fn keep(tx: &mut Tx, bucket: BucketId, meta: &Arc<StripeMeta>) -> Result<bool, StateError> {
+/// A stripe no longer needs its shards. Returns whether a hold keeps them, which counts as a reference to all of their bytes.
+pub(crate) fn keep(tx: &mut Tx, meta: &StripeMeta) -> Result<bool, StateError> {
     if tx.totals()?.holds == 0 || !assign(tx, u64::MAX, meta)? {
         return Ok(false);
     }
-    let record = StripeRecord { meta: meta.clone(), live: meta.len.into(), bucket, home: Home::Shards };
-    tx.put(keys::stripe(meta.id), encode(&record));
     tx.delta.live += i64::from(meta.len);
-    tx.totals()?.hold_bytes += record.live;
+    tx.totals()?.hold_bytes += u64::from(meta.len);
     Ok(true)
+}
+
+/// Stores the record of a stripe that only a hold refers to.
+pub(crate) fn store_kept(tx: &mut Tx, bucket: BucketId, meta: Arc<StripeMeta>) {
+    tx.put(keys::stripe(meta.id), encode(&StripeRecord { live: meta.len.into(), meta, bucket, home: Home::Shards }));
 }
 
 /// Lists the stripe under the newest hold up to `id`, if that one covers it.
@@ -172,7 +178,9 @@ fn begin(tx: &mut Tx, ctx: Ctx, keep_ns: TimeNs, gives_way: bool) -> Done<Reply>
     }
     totals.holds += 1;
     totals.last_hold += 1;
-    let (id, expires) = (totals.last_hold, ctx.now.saturating_add(keep_ns));
+    let id = totals.last_hold;
+    trusted_time::start(tx, ctx.now)?;
+    let expires = trusted_time::for_start(tx, ctx.now)?.saturating_add(keep_ns);
     let hold = Hold { id, created: ctx.now, expires, gives_way, end: None, is_complete: false, is_released: false, bytes: 0 };
     tx.put(key(id), encode(&hold));
     Ok(Reply::Hold(id))
@@ -190,7 +198,12 @@ fn purge(tx: &mut Tx, ctx: Ctx) -> Done<bool> {
         tx.delete(row);
         add(&mut hold.bytes, -len)?;
         if !assign(tx, hold.id, &record.meta)? {
-            tx.delete(record_key);
+            if record.home == Home::Shards {
+                tx.delete(record_key);
+            } else {
+                let meta = Arc::new(StripeMeta::bare(record.meta.id, record.meta.len));
+                tx.put(record_key, encode(&StripeRecord { meta, ..record }));
+            }
             tx.delta.live -= len;
             add(&mut tx.totals()?.hold_bytes, -len)?;
             packs::drop_shards(tx, ctx, record.meta)?;

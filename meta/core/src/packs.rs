@@ -50,14 +50,22 @@ pub(crate) fn enter(tx: &mut Tx, ctx: Ctx, owner: BucketId, meta: &StripeMeta) -
     Ok(())
 }
 
-/// Its shards are no longer needed.
-fn leave_shards(tx: &mut Tx, ctx: Ctx, owner: BucketId, meta: Arc<StripeMeta>) -> Done<()> {
+/// Its shards are no longer needed. Returns whether a backup hold keeps them.
+fn give_up_shards(tx: &mut Tx, ctx: Ctx, owner: BucketId, meta: &Arc<StripeMeta>) -> Done<bool> {
     let small = keys::small(owner, meta.id);
     if meta.len <= COPIES_BYTES_MAX && tx.get(&small)?.is_some() {
         tx.delta.small -= 1;
         tx.delete(small);
     }
-    if hold::keep(tx, owner, &meta)? { Ok(()) } else { drop_shards(tx, ctx, meta) }
+    if hold::keep(tx, meta)? { Ok(true) } else { drop_shards(tx, ctx, meta.clone()).map(|()| false) }
+}
+
+/// The same for a stripe whose record is deleted.
+fn leave_shards(tx: &mut Tx, ctx: Ctx, owner: BucketId, meta: Arc<StripeMeta>) -> Done<()> {
+    if give_up_shards(tx, ctx, owner, &meta)? {
+        hold::store_kept(tx, owner, meta);
+    }
+    Ok(())
 }
 
 /// No backup needs them either.
@@ -80,7 +88,12 @@ pub(crate) fn leave(tx: &mut Tx, ctx: Ctx, record: &StripeRecord) -> Done<()> {
             unstage(tx, index, record.meta.id, record.meta.len);
             Ok(())
         }
-        Home::Packed { pack, at } => leave_pack(tx, ctx, pack, at, record.meta.len),
+        Home::Packed { pack, at } => {
+            if record.has_shards() {
+                hold::store_kept(tx, record.bucket, record.meta.clone());
+            }
+            leave_pack(tx, ctx, pack, at, record.meta.len)
+        }
     }
 }
 
@@ -174,14 +187,21 @@ fn move_member(tx: &mut Tx, ctx: Ctx, owner: BucketId, pack: StripeId, m: &PackM
     let Some(mut record) = load::<StripeRecord>(tx, &key)? else { return Ok(false) };
     // Only what has shards can be a pack itself.
     let other = record.home != m.from || record.meta.len != m.len || record.bucket != owner;
-    if other || record.home == Home::Shards && (is_pack(tx, m.stripe)? || hold::is_covered(tx, m.stripe)?) {
+    if other || record.home == Home::Shards && is_pack(tx, m.stripe)? {
         return Ok(false);
     }
     if record.home == Home::Shards {
+        // A stripe that only a hold keeps is not listed as small.
+        if hold::is_covered(tx, m.stripe)? && tx.get(&keys::small(owner, m.stripe))?.is_none() {
+            return Ok(false);
+        }
         tx.delta.dead -= record.dead();
+        if !give_up_shards(tx, ctx, owner, &record.meta)? {
+            record.meta = Arc::new(StripeMeta::bare(m.stripe, m.len));
+        }
+    } else {
+        leave(tx, ctx, &record)?;
     }
-    leave(tx, ctx, &record)?;
-    record.meta = Arc::new(StripeMeta::bare(m.stripe, m.len));
     record.home = Home::Packed { pack, at: m.at };
     tx.put(key, encode(&record));
     Ok(true)

@@ -18,7 +18,7 @@ mod versions;
 mod worn;
 
 pub use crate::record::Stats;
-pub use crate::versions::trusted_time::{CLOCK_REPORT_NS, Jump, TrustedTime, trusted_time};
+pub use crate::versions::trusted_time::{CLOCK_REPORT_NS, Jump, TrustedTime, for_expiry, trusted_time};
 pub use crate::xattr::xattrs;
 pub use admin::{
     Orphans, SessionInfo, missing, orphans, retired, sessions, stats, stripe, stripe_bucket, stripes, stripes_live, stripes_with_buckets,
@@ -29,7 +29,9 @@ pub use list::list;
 pub use names::{Staged, StagedBytes, extents, getattr, lookup, next_chunk, parent, readdir, readlink};
 pub use objects::{bucket, buckets, resolve, upload_parts, uploads};
 pub use owners::{InodeOwner, bucket_by_id, inode_owner, stripe_grant};
-pub use packs::{Gathered, PackBounds, Place, gather_small, gather_sparse, gather_staged, gather_staged_from, small_buckets, staged};
+pub use packs::{
+    Gathered, PackBounds, Place, gather_small, gather_small_unheld, gather_sparse, gather_staged, gather_staged_from, small_buckets, staged,
+};
 pub use paths::PathSearch;
 pub use ranges::{closed_ranges, held_in, incarnation};
 pub use unreadable::{Unreadable, unreadable};

@@ -247,7 +247,7 @@ pub(crate) enum Orphan {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StripeRecord {
-    /// Bare unless the stripe has shards of its own.
+    /// Bare unless the stripe has shards of its own. A packed stripe still has them while a backup hold keeps them.
     pub meta: Arc<StripeMeta>,
     /// Bytes of extents and parts that refer to it; more than `meta.len` when shared. Of a pack: data bytes of its members.
     pub live: u64,
@@ -257,6 +257,11 @@ pub(crate) struct StripeRecord {
 }
 
 impl StripeRecord {
+    /// Whether the OSDs must keep shards under its id. Reads go by `home` alone.
+    pub(crate) fn has_shards(&self) -> bool {
+        !self.meta.is_bare()
+    }
+
     /// Data bytes that nothing refers to, as far as the sum tells: what is shared may hide some.
     pub(crate) fn dead(&self) -> i64 {
         (self.meta.len as i64).saturating_sub_unsigned(self.live).max(0)

@@ -124,7 +124,10 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, change: &SnapshotChange) -> Done<Rep
     match change {
         SnapshotChange::Create { bucket, name, scheduled } => create(tx, ctx, *bucket, name, *scheduled)?,
         SnapshotChange::Delete { bucket, name } => delete(tx, *bucket, name)?,
-        SnapshotChange::Schedule { bucket, every_ns, keep_ns } => schedule::set(tx, *bucket, *every_ns, *keep_ns)?,
+        SnapshotChange::Schedule { bucket, every_ns, keep_ns } => {
+            schedule::set(tx, *bucket, *every_ns, *keep_ns)?;
+            crate::versions::trusted_time::start(tx, ctx.now)?;
+        }
         SnapshotChange::Purge => return Ok(Reply::Reaped { done: purge::step(tx, ctx)? }),
     }
     Ok(Reply::Done)

@@ -219,7 +219,7 @@ pub(crate) fn swap(tx: &mut Tx, ctx: Ctx, old: &StripeMeta, new: &Arc<StripeMeta
         return invalid("a stripe's id and length never change");
     }
     let key = keys::stripe(old.id);
-    let Some(record) = load::<StripeRecord>(tx, &key)?.filter(|r| r.home == Home::Shards && *r.meta == *old) else {
+    let Some(record) = load::<StripeRecord>(tx, &key)?.filter(|r| r.has_shards() && *r.meta == *old) else {
         return Ok(Reply::Swapped { swapped: false });
     };
     if UsableOsds::load(tx)?.is_some_and(|usable| !usable.allows_move(old, new)) {

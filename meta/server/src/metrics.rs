@@ -120,7 +120,7 @@ impl Metrics {
         r.register("lifecycle_expired", "object versions and uploads that lifecycle rules expired", self.lifecycle_expired.clone());
         r.register(
             "clock_jump_seconds",
-            "clock change or downtime that object lock and lifecycle rules do not count yet",
+            "clock change or downtime that locks, lifecycle rules, snapshots and backups do not count yet",
             self.clock_jump_seconds.clone(),
         );
         r.register("stripes_deleted", "retired stripes deleted", self.stripes_deleted.clone());

@@ -136,7 +136,13 @@ impl<O: Operation> Latencies<O> {
         if let Some(slot) = slot {
             slots[slot].store(RequestId::number(request), Relaxed);
         }
-        Started { at: Some(Instant::now()), request, row: op.index() as u16, generation: generation as u8, slot: slot.map(|slot| slot as u8) }
+        Started {
+            at: Some(Instant::now()),
+            request,
+            row: op.index() as u16,
+            generation: generation as u8,
+            slot: slot.map(|slot| slot as u8),
+        }
     }
 
     #[inline]

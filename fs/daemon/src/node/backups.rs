@@ -145,9 +145,12 @@ async fn back_up_if_due(node: &LocalNode, options: &BackupOptions) -> anyhow::Re
         (options.dir.join(&newest), async |action: &str, id| node.images.ask(node, action, id).await.map_err(anyhow::Error::msg));
     write(&file, options.keep, ask, |_| {}).await?;
     copy_cluster_file(node.storage.osds.layout().home(), &file)?;
-    // The count protects the files from a clock that jumps forward.
+    let service = node.mode.leading().map_err(anyhow::Error::msg)?.service;
+    let trusted = node.data.spawn(async move { service.confirm().await.and_then(|()| service.expiry_time()) }).await??;
+    let expired = name_at(keep.saturating_add(Duration::from_nanos(now.saturating_sub(trusted))));
+    // The count protects the files from an outage, and from a wrong clock that lasts.
     let count = keep.as_secs().div_ceil(options.every.as_secs().max(1)) as usize;
-    for old in names.iter().skip(count.saturating_sub(1)).filter(|name| **name <= name_at(keep)) {
+    for old in names.iter().skip(count.saturating_sub(1)).filter(|name| **name <= expired) {
         std::fs::remove_file(options.dir.join(old))?;
         drop(std::fs::remove_file(cluster_file(&options.dir.join(old))));
     }

@@ -80,7 +80,16 @@ impl InFlight {
             deferred_forgets: Vec::new(),
         };
         let (has_abandoned, has_backlog, backlog_waker, changed) = Default::default();
-        Arc::new(Self { fd, ids: RequestIds::random(), state: Mutex::new(state), has_abandoned, has_backlog, backlog_waker, changed, metrics })
+        Arc::new(Self {
+            fd,
+            ids: RequestIds::random(),
+            state: Mutex::new(state),
+            has_abandoned,
+            has_backlog,
+            backlog_waker,
+            changed,
+            metrics,
+        })
     }
 
     fn read(&self, state: &mut State) -> Got {

@@ -71,7 +71,11 @@ impl Vfs {
                 }
                 LookupReply::Found(found.into_reply(self.name_valid(&s, &op.dir, &name, grant, caller.pid)))
             }
-            (None, _) if self.is_snapdir(parent, &name) => LookupReply::Found(Box::pin(self.enter_snapdir()).await?),
+            (None, _) if self.is_snapdir(parent, &name) => match Box::pin(self.enter_snapdir()).await {
+                // The first snapshot recalls no name.
+                Err(Error::NotFound) => LookupReply::Absent { entry_valid: Duration::ZERO },
+                entered => LookupReply::Found(entered?),
+            },
             (None, _) if !self.kernel().expires_absent_names => LookupReply::Absent { entry_valid: Duration::ZERO },
             (None, grant) => LookupReply::Absent { entry_valid: self.name_valid(&s, &op.dir, &name, grant, caller.pid) },
         })

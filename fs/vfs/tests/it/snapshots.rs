@@ -135,7 +135,7 @@ async fn an_entry_of_the_same_name_wins_and_the_directory_can_be_renamed() {
     let rig = Rig::new().await;
     let mount = rig.mount().await;
     let other = rig.mount_with(64 << 20, Config { snapdir: Some(name("old")), ..Config::default() }).await;
-    assert_eq!(mount.names(mount.at(".snapshots").await.unwrap()).await, [".", ".."]);
+    assert_eq!(mount.at(".snapshots").await, None);
     rig.snapshot("s").await;
     assert_eq!((mount.names(mount.at(".snapshots").await.unwrap()).await.len(), other.at(".snapshots").await), (3, None));
     let own = other.mkdir(ROOT, ".snapshots").await;

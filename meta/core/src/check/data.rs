@@ -5,7 +5,7 @@ use super::{Report, number, packs, protection};
 use crate::map::{CHUNK, is_sound};
 use crate::record::{Body, Chunk, Completed, Inode, Orphan, Part, Piece, Pieces, Retired, Stats, StripeRecord, UploadRecord, decode, load};
 use crate::{ids, keys};
-use holdfast_objstore_proto::meta::{CHUNK_BYTES, Home};
+use holdfast_objstore_proto::meta::CHUNK_BYTES;
 use holdfast_objstore_proto::scan::{Balance, SpanSummary};
 use holdfast_objstore_proto::{InodeId, StripeId, UploadId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -165,7 +165,7 @@ fn stripe_records(r: &mut Report, stripes: &Stripes, live: &Live) -> u64 {
     let retired = r.all::<Retired>(keys::RETIRED);
     for (key, rec) in &retired {
         let id = rec.meta.id;
-        let in_use = stripes.get(&id).is_some_and(|s| s.home == Home::Shards);
+        let in_use = stripes.get(&id).is_some_and(|s| s.has_shards());
         r.expect(key[..] == id.to_bytes() && !in_use, || format!("{id} is retired and in use, or under another id"));
     }
     retired.len() as u64

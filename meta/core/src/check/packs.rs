@@ -14,7 +14,12 @@ pub(super) fn check(r: &mut Report, stripes: &Stripes, live: &mut Live, stats: &
     let (mut staged, mut packed) = (0, 0);
     for (id, s) in stripes {
         let len = s.meta.len as u64;
-        r.expect(s.meta.is_bare() == (s.home != Home::Shards), || format!("{id} has shards and is kept elsewhere, or neither"));
+        // The check of the holds makes sure that one keeps it.
+        let is_kept = s.has_shards() && matches!(s.home, Home::Packed { .. });
+        if is_kept {
+            (stats.stripes, stats.bytes, stats.live) = (stats.stripes + 1, stats.bytes + len, stats.live + len);
+        }
+        r.expect(is_kept || s.meta.is_bare() == (s.home != Home::Shards), || format!("{id} has shards and is kept elsewhere, or neither"));
         let listed = match s.home {
             Home::Shards => {
                 (stats.stripes, stats.bytes) = (stats.stripes + 1, stats.bytes + len);

@@ -78,12 +78,16 @@ fn saved_rows(r: &mut Report, stripes: &Stripes, numbers: &BTreeSet<u64>) -> Liv
 fn holds(r: &mut Report, stripes: &Stripes, live: &mut Live, counted: &mut Totals) {
     let holds = r.all::<Hold>(keys::HOLD);
     let mut bytes: BTreeMap<u64, u64> = holds.iter().map(|(_, hold)| (hold.id, 0)).collect();
-    let with_shards = |key: &[u8]| stripes.get(&stripe_id(key)).filter(|stripe| stripe.home == Home::Shards);
+    let with_shards = |key: &[u8]| stripes.get(&stripe_id(key)).filter(|stripe| stripe.has_shards());
+    let mut packed: BTreeSet<StripeId> =
+        stripes.iter().filter(|(_, stripe)| stripe.has_shards() && stripe.home != Home::Shards).map(|(id, _)| *id).collect();
     for (key, _) in r.raw(keys::KEPT) {
         let (id, len) = (stripe_id(&key), with_shards(&key).map_or(0, |stripe| u64::from(stripe.meta.len)));
-        r.expect(len > 0 && live.insert(id, len).is_none(), || format!("a backup hold keeps {id}, which is missing or in use"));
+        let is_valid = len > 0 && (packed.remove(&id) || live.insert(id, len).is_none());
+        r.expect(is_valid, || format!("a backup hold keeps {id}, which is missing or in use"));
         *bytes.entry(number(&key, 0)).or_default() += len;
     }
+    r.expect(packed.is_empty(), || "a packed stripe has shards that no backup hold keeps".into());
     let stored: BTreeMap<u64, u64> = holds.iter().map(|(_, hold)| (hold.id, hold.bytes)).collect();
     r.expect(stored == bytes, || "the backup holds and the stripes that they keep disagree".into());
     let late = r.all::<Late>(keys::LATE);

@@ -5,7 +5,7 @@ use crate::record::{Retired, Session, StripeRecord, decode, load};
 use crate::session::SERVICE_SESSION;
 use crate::{KvRead, StateError, ids, keys};
 use bytes::Bytes;
-use holdfast_objstore_proto::meta::{Home, MetaResult, TimeNs};
+use holdfast_objstore_proto::meta::{MetaResult, TimeNs};
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, StripeMeta};
 use std::sync::Arc;
 
@@ -87,8 +87,7 @@ pub fn stripes_with_buckets(kv: &dyn KvRead, after: Option<StripeId>, max: usize
 /// OSDs at once. One that waits is not for anybody else to delete: readers may still have a map that names it.
 pub fn stripes_live(kv: &dyn KvRead, stripes: &[StripeId]) -> Result<MetaResult<Vec<bool>>, StateError> {
     // A stripe that is staged or packed has no shards: what an OSD holds under its id is left over.
-    let has_shards =
-        |id: &StripeId| Ok::<_, StateError>(load::<StripeRecord>(kv, &keys::stripe(*id))?.is_some_and(|r| r.home == Home::Shards));
+    let has_shards = |id: &StripeId| Ok::<_, StateError>(load::<StripeRecord>(kv, &keys::stripe(*id))?.is_some_and(|r| r.has_shards()));
     let waits = |id: &StripeId| Ok::<_, StateError>(kv.get(&keys::retired(*id))?.is_some());
     // Only newer metadata can have granted these ids.
     let ungranted = super::next_stripe(kv)?..;

@@ -9,21 +9,22 @@ use crate::fail::{Done, split};
 use crate::limits::{KEY_BYTES_MAX, LIST_VISITS_MAX};
 use crate::object::{attr_of, info, with_etag};
 use crate::record::{Dentry, decode};
-use crate::snapshot::reads::of_bucket;
+use crate::snapshot::view::View;
 use crate::{KvRead, StateError, bucket, dir, keys};
 use bytes::Bytes;
-use holdfast_objstore_proto::meta::{Kind, ListItem, ListPage, ListQuery, MetaResult, Name, Shape};
+use holdfast_objstore_proto::meta::{Kind, ListItem, ListPage, ListQuery, MetaResult, Name, Shape, SnapshotTag};
 use holdfast_objstore_proto::{BucketId, InodeId};
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
 /// One page of keys. `NoSuchBucket`. Objects have their ETag filled in.
 pub fn list(kv: &dyn KvRead, bucket: BucketId, query: &ListQuery) -> Result<MetaResult<ListPage>, StateError> {
-    split(of_bucket(kv, bucket, |kv, bucket, numbers| {
-        let mut page = list_in(kv, bucket, query)?;
+    let Some(tag) = SnapshotTag::of_bucket(bucket) else { return split(list_in(kv, bucket, query)) };
+    split(View::open(kv, tag).map(View::with_gaps).and_then(|view| {
+        let mut page = list_in(&view, view.bucket, query)?;
         for item in &mut page.items {
             if let ListItem::Object { attr, .. } = item {
-                attr.ino = numbers.inode(attr.ino);
+                attr.ino = tag.inode(attr.ino);
             }
         }
         Ok(page)
@@ -60,6 +61,17 @@ fn list_in(kv: &dyn KvRead, bucket: BucketId, query: &ListQuery) -> Done<ListPag
         if !key.starts_with(prefix) {
             break;
         }
+        let Some(dentry) = dentry else {
+            if visits >= LIST_VISITS_MAX.saturating_add(query.keys_max) {
+                // To go on behind a common prefix would skip its keys. A further byte prevents that, unless it makes a key of the snapshot.
+                let next = if common(&key) == Some(key.len()) { [&key[..], b"\0"].concat() } else { key.clone() };
+                if next == key || kv.get(&keys::dentry(bucket.root, &next))?.is_none() {
+                    page.next = Some(next.into());
+                    return Ok(page);
+                }
+            }
+            continue;
+        };
         if std::str::from_utf8(&key).is_err() || key.len() > KEY_BYTES_MAX {
             page.hidden += 1;
             // What is below a hidden directory is hidden with it.
@@ -119,7 +131,8 @@ fn show(kv: &dyn KvRead, key: &[u8], dentry: Dentry) -> Done<Option<ListItem>> {
 /// A name met on the way: its whole key (a directory's ends in `/`).
 struct Step {
     key: Vec<u8>,
-    dentry: Dentry,
+    /// `None` in a snapshot that lacks the name.
+    dentry: Option<Dentry>,
 }
 
 /// One directory on the walk's path.
@@ -129,7 +142,7 @@ struct Frame {
     path_len: usize,
     /// Names at or above this are still to come; `None`: no more.
     from: Option<Vec<u8>>,
-    read: VecDeque<(Vec<u8>, Dentry)>,
+    read: VecDeque<(Vec<u8>, Option<Dentry>)>,
     /// Names to read at once: few after a jump, more as the walk goes on.
     batch: usize,
 }
@@ -180,8 +193,8 @@ impl Walk<'_> {
             };
             self.path.extend_from_slice(&name);
             let key = self.path.clone();
-            if self.tree && dentry.kind == Kind::Dir {
-                self.push(dentry.ino, Vec::new());
+            if let Some(dir) = dentry.as_ref().filter(|dentry| self.tree && dentry.kind == Kind::Dir) {
+                self.push(dir.ino, Vec::new());
             }
             return Ok(Some(Step { key, dentry }));
         }
@@ -202,7 +215,7 @@ fn fill(kv: &dyn KvRead, frame: &mut Frame) -> Result<(), StateError> {
     let read = &mut frame.read;
     let batch = frame.batch;
     kv.scan(&keys::dentry(frame.dir, &from), &keys::end_of(&keys::dentry(frame.dir, b"")), &mut |k, v| {
-        match decode::<Dentry>(v) {
+        match (!v.is_empty()).then(|| decode::<Dentry>(v)).transpose() {
             Ok(d) => read.push_back((keys::dentry_name(k).to_vec(), d)),
             Err(e) => failed = Err(e),
         }

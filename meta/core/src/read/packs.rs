@@ -230,6 +230,28 @@ pub fn gather_small(
     after: Option<StripeId>,
     bounds: PackBounds,
 ) -> Result<MetaResult<Option<Gathered>>, StateError> {
+    gather_small_except(kv, bucket, until, after, bounds, |_| Ok(false))
+}
+
+/// The same without the stripes that a backup holds. Packing those frees no space until the hold ends.
+pub fn gather_small_unheld(
+    kv: &dyn KvRead,
+    bucket: BucketId,
+    until: TimeNs,
+    after: Option<StripeId>,
+    bounds: PackBounds,
+) -> Result<MetaResult<Option<Gathered>>, StateError> {
+    gather_small_except(kv, bucket, until, after, bounds, |id| crate::hold::is_covered(kv, id))
+}
+
+fn gather_small_except(
+    kv: &dyn KvRead,
+    bucket: BucketId,
+    until: TimeNs,
+    after: Option<StripeId>,
+    bounds: PackBounds,
+    is_held: impl Fn(StripeId) -> Result<bool, StateError>,
+) -> Result<MetaResult<Option<Gathered>>, StateError> {
     let mut g = Gathering::new(kv, bounds);
     let list = keys::small_all(bucket);
     let end = keys::end_of(&list);
@@ -244,7 +266,7 @@ pub fn gather_small(
                 let record = g.record(id)?;
                 if !members(kv, id)?.is_empty() {
                     g.take_members(id)?;
-                } else if crate::hold::is_covered(kv, id)? {
+                } else if is_held(id)? {
                     held += 1;
                 } else {
                     g.take(id, &record, Some((record.meta.clone(), 0)));

@@ -7,7 +7,7 @@ use crate::keys::{self, BlockId};
 use crate::limits::BLOCK_IDS;
 use crate::record::{StripeRecord, decode};
 use crate::{KvRead, StateError, ids};
-use holdfast_objstore_proto::meta::{Home, MetaResult};
+use holdfast_objstore_proto::meta::MetaResult;
 use holdfast_objstore_proto::{StripeId, StripeRange};
 use std::ops::ControlFlow;
 
@@ -57,7 +57,7 @@ pub fn held_in(kv: &dyn KvRead, range: StripeRange) -> Result<MetaResult<Vec<Str
     let (mut held, mut failed) = (Vec::new(), None);
     kv.scan(&keys::stripe(range.first), &keys::stripe(end), &mut |k, v| {
         match decode::<StripeRecord>(v) {
-            Ok(record) if record.home == Home::Shards => held.extend(keys::parse_stripe(k)),
+            Ok(record) if record.has_shards() => held.extend(keys::parse_stripe(k)),
             Ok(_) => {}
             Err(e) => failed = Some(e),
         }

@@ -29,8 +29,8 @@ pub struct Unreadable {
 /// At most `max` of them, in order of bucket and path, and how many there are. `lost` says of a stripe with shards that it cannot be read.
 /// A file with several names is there by each.
 pub fn unreadable(kv: &dyn KvRead, lost: &dyn Fn(&StripeMeta) -> bool, max: usize) -> Result<(Vec<Unreadable>, u64), StateError> {
-    let lost = stripes(kv, lost)?;
-    if lost.is_empty() {
+    let (held, lost) = (kept::holds(kv, lost)?, stripes(kv, lost)?);
+    if lost.is_empty() && held.is_empty() {
         return Ok((Vec::new(), 0));
     }
     let files = files(kv, &lost)?;
@@ -47,7 +47,7 @@ pub fn unreadable(kv: &dyn KvRead, lost: &dyn Fn(&StripeMeta) -> bool, max: usiz
             _ => {}
         }
     })?;
-    let mut found = [kept::snapshots(kv, &lost)?, kept::holds(kv, &lost)?].concat();
+    let mut found = [kept::snapshots(kv, &lost)?, held].concat();
     for (file, mut dir, name) in names {
         let mut parts = vec![name];
         while let Some((parent, name)) = dirs.get(&dir).filter(|_| parts.len() <= dirs.len()) {

@@ -5,7 +5,7 @@
 use crate::limits::BLOCK_IDS;
 use crate::record::{StripeRecord, load};
 use crate::{KvRead, StateError, ids, keys};
-use holdfast_objstore_proto::meta::{Home, MetaResult};
+use holdfast_objstore_proto::meta::MetaResult;
 use holdfast_objstore_proto::{StripeId, StripeMeta};
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ pub fn stripe_uses(kv: &dyn KvRead, stripes: &[StripeId]) -> Result<MetaResult<V
     let next = next_stripe(kv)?;
     let of = |id: &StripeId| {
         Ok(match load::<StripeRecord>(kv, &keys::stripe(*id))? {
-            Some(record) if record.home == Home::Shards => StripeUse::Stored(record.meta),
+            Some(record) if record.has_shards() => StripeUse::Stored(record.meta),
             None if *id >= next || ids::stripe_is_open(kv, *id)? => StripeUse::Publishable,
             _ => StripeUse::Unused,
         })

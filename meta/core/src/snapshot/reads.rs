@@ -53,11 +53,11 @@ pub(crate) struct List<'a> {
 }
 
 impl<'a> List<'a> {
-    /// `None` if `ino` is not such a directory. It exists from format level 3 on.
+    /// `None` if `ino` is not such a directory. It exists while the bucket has a snapshot, so that a user can otherwise take its name.
     pub fn open(kv: &'a dyn KvRead, ino: InodeId) -> Done<Option<Self>> {
         let Some((SnapshotTag::LIST, root)) = SnapshotTag::of_inode(ino) else { return Ok(None) };
         let inode = dir::inode(kv, root)?;
-        if crate::level::require_level_3(kv).is_err() || !matches!(inode.body, Body::Dir { parent, .. } if parent == root) {
+        if super::newest(kv, inode.bucket)?.is_none() || !matches!(inode.body, Body::Dir { parent, .. } if parent == root) {
             return Err(MetaError::Stale.into());
         }
         Ok(Some(Self { kv, root, inode }))

@@ -1,7 +1,7 @@
 //! Snapshot schedules. A schedule takes one snapshot in each interval since the epoch.
 //!
-//! A snapshot expires only when it is older than the retention and enough newer ones exist. An outage or a clock that jumps forward
-//! therefore removes no more snapshots than it adds.
+//! A snapshot expires only when it is older than the retention, by the trusted time, and enough newer ones exist. An outage or a wrong
+//! clock that lasts therefore removes no more snapshots than it adds.
 
 use super::Snapshot;
 use crate::fail::{Done, invalid};
@@ -48,9 +48,12 @@ pub fn schedules(kv: &(impl KvRead + ?Sized)) -> Result<Vec<Schedule>, StateErro
 
 /// The snapshots of a schedule that are due for deletion.
 pub fn expired(kv: &(impl KvRead + ?Sized), schedule: &Schedule, now: TimeNs) -> Result<Vec<Snapshot>, StateError> {
+    let (time, every) = (crate::read::for_expiry(kv, now)?, schedule.every_ns.max(1));
+    // The start of the next interval, so that a snapshot which was taken a moment late does not stay for a whole further one.
+    let horizon = (time - time % every).saturating_add(every);
     let all = super::list(kv, schedule.bucket, u64::MAX, usize::MAX)?.into_iter();
     let surplus = all.filter(|snapshot| snapshot.every_ns == Some(schedule.every_ns)).skip(schedule.count() as usize);
-    Ok(surplus.filter(|snapshot| now.saturating_sub(snapshot.created) >= schedule.keep_ns).collect())
+    Ok(surplus.filter(|snapshot| horizon.saturating_sub(snapshot.created) >= schedule.keep_ns).collect())
 }
 
 pub(super) fn set(tx: &mut Tx, bucket: BucketId, every_ns: TimeNs, keep_ns: Option<TimeNs>) -> Done<()> {

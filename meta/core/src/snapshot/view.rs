@@ -16,6 +16,7 @@ pub(crate) struct View<'a> {
     kv: &'a dyn KvRead,
     number: u64,
     pub bucket: BucketId,
+    shows_gaps: bool,
 }
 
 impl<'a> View<'a> {
@@ -25,12 +26,17 @@ impl<'a> View<'a> {
 
     /// The first snapshot from `number` on, or the current state if there is none.
     pub(super) fn at(kv: &'a dyn KvRead, bucket: BucketId, number: u64) -> Self {
-        Self { kv, number, bucket }
+        Self { kv, number, bucket, shows_gaps: false }
     }
 
     /// `Stale` if the snapshot was deleted.
     pub fn open(kv: &'a dyn KvRead, tag: SnapshotTag) -> Done<Self> {
         Ok(Self::of(kv, &super::by_tag(kv, tag)?.ok_or(MetaError::Stale)?))
+    }
+
+    /// Scans of directory entries then visit each name that the snapshot lacks, with an empty value. A reader can thus bound its work.
+    pub fn with_gaps(self) -> Self {
+        Self { shows_gaps: true, ..self }
     }
 
     /// The end of the rows that the inode had. What it has gained since need not be skipped row by row.
@@ -85,7 +91,8 @@ impl KvRead for View<'_> {
                 flow
             })?;
             let Some(key) = changed.filter(|_| flow.is_continue()) else { break };
-            if saved::row_at(self.kv, &key, self.number)?.is_some_and(|value| emit(&key, &value).is_break()) {
+            let gap = (self.shows_gaps && key[0] == keys::DENTRY).then(Bytes::new);
+            if saved::row_at(self.kv, &key, self.number)?.or(gap).is_some_and(|value| emit(&key, &value).is_break()) {
                 break;
             }
             cursor = key;

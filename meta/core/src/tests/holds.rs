@@ -3,7 +3,7 @@
 use crate::tests::world::World;
 use crate::{hold, read};
 use holdfast_objstore_proto::meta::*;
-use holdfast_objstore_proto::{OsdId, StripeId, StripeMeta};
+use holdfast_objstore_proto::{OsdId, StripeId, StripeMeta, StripeRange};
 use std::sync::Arc;
 
 const MIB: u32 = 1 << 20;
@@ -92,11 +92,62 @@ fn a_hold_keeps_old_shards_through_packing_and_compaction() {
     let gathered = read::gather_small(&w.kv, w.tree.id, w.now, None, BOUNDS).unwrap().unwrap().unwrap();
     let (before, id) = (w.with_shards(), w.hold());
     let pack = w.pack_of(&gathered);
-    assert_eq!((gathered.places.len(), w.run(Command::Pack(pack))), (2, Reply::Packed { moved: 1 }), "only the member of the pack moves");
+    assert_eq!((gathered.places.len(), w.run(Command::Pack(pack))), (2, Reply::Packed { moved: 2 }));
     assert!(w.compact(large, 0).is_some());
     assert!(w.retired().is_empty() && before.iter().all(|stripe| w.with_shards().contains(stripe)));
     w.release(id);
-    assert_eq!(w.retired().len(), 3);
+    assert_eq!(w.retired().len(), 4);
+}
+
+#[test]
+fn small_stripes_are_packed_while_holds_overlap_and_their_old_shards_go_with_the_last_older_hold() {
+    let mut w = World::new();
+    let [stays, goes, gone] = ["stays", "goes", "gone"].map(|n| {
+        let file = w.file(w.tree.root, n);
+        (file, w.write(file, 0, 100))
+    });
+    let (first, second) = (w.hold(), w.hold());
+    assert_eq!(read::gather_small_unheld(&w.kv, w.tree.id, w.now, None, BOUNDS).unwrap().unwrap(), None);
+    let pack = w.pack_of(&read::gather_small(&w.kv, w.tree.id, w.now, None, BOUNDS).unwrap().unwrap().unwrap());
+    let pack_id = pack.stripe.id;
+    w.truncate(gone.0, 0);
+    assert_eq!(w.run(Command::Pack(pack)), Reply::Packed { moved: 2 });
+    assert_eq!((w.map(stays.0)[0].2, w.totals().hold_bytes, w.retired()), (pack_id, 300, vec![]));
+
+    // The old shards remain ordinary shards for repair, reconciliation and the collector.
+    let old = read::stripe(&w.kv, stays.1).unwrap().unwrap().unwrap();
+    let new = Arc::new(StripeMeta { osds: [OsdId(9)].into_iter().collect(), ..(*old).clone() });
+    assert_eq!(w.serve(Command::SwapStripe { old, new: new.clone() }), Reply::Swapped { swapped: true });
+    assert_eq!(read::held_in(&w.kv, StripeRange { first: stays.1, count: 1 }).unwrap().unwrap(), [stays.1]);
+    assert_eq!(read::stripes_live(&w.kv, &[stays.1]).unwrap().unwrap(), [true]);
+    assert_eq!(read::stripe_uses(&w.kv, &[stays.1]).unwrap().unwrap(), [read::StripeUse::Stored(new)]);
+    let (lost, _) = read::unreadable(&w.kv, &|stripe| stripe.id == stays.1, 10).unwrap();
+    assert_eq!(lost.iter().map(|lost| &lost.bucket[..]).collect::<Vec<_>>(), [b"(backup holds)"]);
+
+    let third = w.hold();
+    w.truncate(goes.0, 0);
+    let pack = w.pack_of(&read::gather_sparse(&w.kv, None, BOUNDS).unwrap().unwrap().unwrap());
+    let second_pack = pack.stripe.id;
+    assert_eq!(w.run(Command::Pack(pack)), Reply::Packed { moved: 1 });
+    w.release(second);
+    assert!(w.retired().is_empty());
+    w.release(first);
+    assert_eq!((w.retired(), w.with_shards()), (vec![stays.1, goes.1, gone.1], vec![pack_id, second_pack]));
+    w.release(third);
+    assert_eq!((w.map(stays.0)[0].2, w.totals().hold_bytes, w.stats().stripes), (second_pack, 0, 1));
+}
+
+#[test]
+fn a_clock_jump_counts_against_a_hold_only_after_a_day() {
+    let mut w = World::new();
+    w.serve(Command::Hold(HoldChange::Begin { keep_ns: 7 * DAY_NS, gives_way: true }));
+    let has_expired = |w: &World| hold::holds(&w.kv).unwrap()[0].expires <= read::for_expiry(&w.kv, w.now).unwrap();
+    w.now += 365 * DAY_NS;
+    w.pass_time(0);
+    w.pass_time(DAY_NS / 2);
+    assert!(!has_expired(&w));
+    w.pass_time(DAY_NS / 2);
+    assert!(has_expired(&w));
 }
 
 #[test]

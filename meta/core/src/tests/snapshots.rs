@@ -205,6 +205,7 @@ fn the_list_of_snapshots_is_a_directory_and_nothing_in_it_can_change() {
     let mut w = World::new();
     let (root, list) = (w.tree.root, SnapshotTag::LIST.inode(w.tree.root));
     let file = w.file(root, "f");
+    assert_eq!(read::getattr(&w.kv, list).unwrap(), Err(MetaError::Stale));
     let snapshots = [w.snapshot("a"), w.snapshot("b")];
     let (inside, copy) = (w.look(list, "a").unwrap().ino, snapshots[0].tag().inode(file));
     assert_eq!((w.names(list), w.look(list, "c"), w.look(inside, "f").unwrap().ino), (vec!["b".into(), "a".into()], None, copy));
@@ -272,4 +273,47 @@ fn a_clock_that_jumps_forward_expires_only_the_surplus_of_a_schedule() {
     let schedule = snapshot::schedules(&w.kv).unwrap()[0];
     let expired: Vec<_> = snapshot::expired(&w.kv, &schedule, w.now).unwrap().into_iter().map(|snapshot| snapshot.name).collect();
     assert_eq!((schedule.due(w.now), expired), (None, vec![name("m0")]));
+}
+
+#[test]
+fn a_clock_that_keeps_jumping_expires_no_scheduled_snapshot_for_a_day() {
+    let mut w = World::new();
+    let (bucket, every_ns) = (w.tree.id, DAY_NS);
+    assert_eq!(w.serve(Command::Snapshot(SnapshotChange::Schedule { bucket, every_ns, keep_ns: Some(2 * every_ns) })), Reply::Done);
+    for day in [0, 10, 20, 30] {
+        w.now += day * DAY_NS;
+        w.serve(Command::Snapshot(SnapshotChange::Create { bucket, name: name(&format!("d{day}")), scheduled: Some((every_ns, day)) }));
+    }
+    let expired = |w: &World| snapshot::expired(&w.kv, &snapshot::schedules(&w.kv).unwrap()[0], w.now).unwrap().len();
+    w.pass_time(0);
+    assert_eq!(expired(&w), 0);
+    w.pass_time(DAY_NS);
+    assert_eq!(expired(&w), 2);
+}
+
+#[test]
+fn a_listing_of_a_snapshot_ends_its_page_among_later_keys() {
+    let mut w = World::new();
+    w.tree = w.bucket("flat", Shape::Flat);
+    let (bucket, later) = (w.tree.id, crate::limits::LIST_VISITS_MAX + 9);
+    // The page would end at "m/", which is no reason to skip what has that prefix.
+    for key in ["m/\0", "m/x", "z"] {
+        w.put_ok(bucket, key, 1);
+    }
+    let tag = w.snapshot("s").tag();
+    w.checked = false;
+    for (n, key) in (0..later).map(|n| format!("later{n:06}")).chain(["m/".into()]).enumerate() {
+        if n % 4000 == 0 {
+            w.open();
+        }
+        w.put_ok(bucket, &key, 0);
+    }
+    for (delimiter, wanted) in [("", vec!["m/\0", "m/x", "z"]), ("/", vec!["[m/]", "z"])] {
+        for keys_max in [5, 10] {
+            let first = w.list(tag.bucket(), "", delimiter, None, keys_max);
+            let next = String::from_utf8(first.next.clone().unwrap().to_vec()).unwrap();
+            let second = w.list(tag.bucket(), "", delimiter, Some(&next), 10);
+            assert_eq!([first, second].iter().flat_map(super::world::shown).collect::<Vec<_>>(), wanted);
+        }
+    }
 }

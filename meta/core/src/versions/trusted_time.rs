@@ -1,4 +1,4 @@
-//! The time against which locks and objects expire. It ignores a jump of the leader's clock until the jump has lasted a day.
+//! The time against which locks, objects, snapshots and backups expire. It ignores a jump of the leader's clock until that has lasted a day.
 //!
 //! The leader reports how much time its monotonic clock has counted. A wall clock that agrees with those reports is trusted at once.
 //! Downtime looks like a jump, so it delays expiry until the cluster has run for a day. Nothing ever expires early because of that.
@@ -57,13 +57,13 @@ impl TrustedTime {
     }
 }
 
-/// `None` until a bucket first gets object lock or lifecycle rules.
+/// `None` until the first object lock, lifecycle rule, snapshot schedule or backup hold.
 pub fn trusted_time(kv: &(impl KvRead + ?Sized)) -> Result<Option<TrustedTime>, StateError> {
     load(kv, &keys::family(keys::TRUSTED_TIME))
 }
 
 /// The time to compare expiry dates with.
-pub(crate) fn for_expiry(kv: &(impl KvRead + ?Sized), now: TimeNs) -> Result<TimeNs, StateError> {
+pub fn for_expiry(kv: &(impl KvRead + ?Sized), now: TimeNs) -> Result<TimeNs, StateError> {
     Ok(trusted_time(kv)?.map_or(now, |trusted| trusted.limit(now)))
 }
 

@@ -4,9 +4,9 @@ use super::core::Core;
 use super::{OpenError, Service};
 use crate::image::Export;
 use crate::superblock::ClusterId;
-use holdfast_meta_core::format_level;
 use holdfast_meta_core::hold::{self, Hold};
 use holdfast_meta_core::snapshot::{self, Schedule, Snapshot, Totals};
+use holdfast_meta_core::{format_level, read};
 use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::BucketId;
@@ -121,6 +121,27 @@ impl Service {
         Ok(())
     }
 
+    /// The wall clock in nanoseconds, less a forward jump that is not trusted yet.
+    pub fn expiry_time(&self) -> MetaResult<u64> {
+        let now = TimeNs::try_from(self.core.clock.wall_ns()).unwrap_or(TimeNs::MAX);
+        Ok(self.read(|kv| read::for_expiry(kv, now))?.max(0).unsigned_abs())
+    }
+
+    /// Ends the holds that keep stripes and have expired by the wall clock, trusted or not. Returns whether there were any.
+    pub async fn release_overdue_holds(&self) -> MetaResult<bool> {
+        let now = self.core.clock.wall_ns();
+        let overdue: Vec<Hold> = self.holds()?.into_iter().filter(|hold| hold.bytes > 0 && hold.expires.unsigned_abs() <= now).collect();
+        for hold in &overdue {
+            match self.change_hold(HoldChange::Release { id: hold.id }).await {
+                Ok(()) | Err(MetaError::NotFound) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        while !overdue.is_empty() && self.core.protect(Command::Hold(HoldChange::Purge)).await? == (Reply::Reaped { done: false }) {}
+        self.core.work.stripes.notify();
+        Ok(!overdue.is_empty())
+    }
+
     /// Newest first.
     pub fn holds(&self) -> MetaResult<Vec<Hold>> {
         Ok(self.read(|kv| hold::holds(kv))?.into_iter().filter(|hold| !hold.is_released).collect())
@@ -146,7 +167,12 @@ impl Core {
 
     async fn protect(&self, command: Command) -> MetaResult<Reply> {
         self.check_level_3()?;
+        let had_time = self.view_applied(|kv| read::trusted_time(kv).map(Ok))?.is_some();
         let reply = self.propose_own(command).await;
+        if !had_time {
+            // That worker reports the passing of time.
+            self.work.lifecycle.changed.notify();
+        }
         self.work.retention.changed();
         reply
     }

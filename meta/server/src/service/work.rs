@@ -76,7 +76,7 @@ pub(crate) struct Work {
     pub compaction: compaction::Compaction,
     pub trimming: trimming::Trimming,
     pub retention: retention::Retention,
-    lifecycle: lifecycle::Lifecycle,
+    pub lifecycle: lifecycle::Lifecycle,
     packing: AtomicBool,
     /// While rewriting worn stripes gives nothing.
     worn_rest: worn::Rest,

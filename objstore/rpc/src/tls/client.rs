@@ -80,7 +80,9 @@ impl Connection {
 
     pub async fn call(&self, request: Message, credit: Credit) -> Outcome {
         let (reply, outcome) = oneshot::channel();
-        self.queue.send((request, Waiter { reply, request: request::current(), _credit: credit })).map_err(|_| Error::Unreachable(self.lost()))?;
+        self.queue
+            .send((request, Waiter { reply, request: request::current(), _credit: credit }))
+            .map_err(|_| Error::Unreachable(self.lost()))?;
         outcome.await.unwrap_or_else(|_| Err(Error::OutcomeUnknown(self.lost())))
     }
 

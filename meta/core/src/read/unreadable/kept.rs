@@ -5,8 +5,8 @@ use crate::kv::rows;
 use crate::record::{BucketRecord, StripeRecord, load};
 use crate::snapshot::{Snapshot, saved};
 use crate::{KvRead, StateError, hold, keys};
-use holdfast_objstore_proto::StripeId;
 use holdfast_objstore_proto::meta::Name;
+use holdfast_objstore_proto::{StripeId, StripeMeta};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
@@ -41,13 +41,15 @@ pub(super) fn snapshots(kv: &dyn KvRead, lost: &BTreeSet<StripeId>) -> Result<Ve
 }
 
 /// A hold belongs to no bucket. It is listed by its id, under a name that no bucket can have.
-pub(super) fn holds(kv: &dyn KvRead, lost: &BTreeSet<StripeId>) -> Result<Vec<Unreadable>, StateError> {
+pub(super) fn holds(kv: &dyn KvRead, is_lost: &dyn Fn(&StripeMeta) -> bool) -> Result<Vec<Unreadable>, StateError> {
     let mut found = Vec::new();
     for hold in hold::holds(kv)?.into_iter().filter(|hold| !hold.is_released) {
         let (prefix, mut bytes) = (keys::key(keys::KEPT, &[&hold.id.to_be_bytes()]), 0);
         for (key, _) in rows(kv, &prefix, &keys::end_of(&prefix), usize::MAX)? {
-            if let Some(id) = key.last_chunk().map(|id| StripeId::from_bytes(*id)).filter(|id| lost.contains(id)) {
-                bytes += load::<StripeRecord>(kv, &keys::stripe(id))?.map_or(0, |record| u64::from(record.meta.len));
+            if let Some(id) = key.last_chunk().map(|id| StripeId::from_bytes(*id)) {
+                bytes += load::<StripeRecord>(kv, &keys::stripe(id))?
+                    .filter(|record| is_lost(&record.meta))
+                    .map_or(0, |record| u64::from(record.meta.len));
             }
         }
         if bytes > 0 {

@@ -1,4 +1,4 @@
-//! Runs the lifecycle rules of all buckets, and reports the passing of time that locks and rules expire against.
+//! Runs the lifecycle rules of all buckets, and reports the passing of time that locks, rules, snapshots and holds expire against.
 //!
 //! A pass goes in bounded steps with pauses, and the buckets take turns. Each commit stores the cursor, so the next leader continues
 //! there. The steps are ordinary commands of a session, because deleting a key must recall delegations. `meta/core` decides what is due.
@@ -89,7 +89,7 @@ impl Worker {
         self.core.clock.wall_ns() as TimeNs
     }
 
-    /// Gives each bucket that is due one turn. Returns the pause before the next round, or `None` if no bucket ever had a lock or rules.
+    /// Gives each bucket that is due one turn. Returns the pause before the next round, or `None` if nothing has ever had an expiry.
     async fn round(&mut self) -> MetaResult<Option<Duration>> {
         if self.core.view_applied(|kv| read::trusted_time(kv).map(Ok))?.is_none() {
             return Ok(None);
@@ -128,7 +128,8 @@ impl Worker {
         self.core.metrics.clock_jump_seconds.set(jump.map_or(0, |jump| jump.offset_ns / 1_000_000_000));
         if let Some(jump) = jump.filter(|jump| jump.lasted_ns == 0 || elapsed_ns.is_none()) {
             let note = format!(
-                "the clock moved by {} s, through downtime or a wrong setting; object locks and lifecycle rules count that time after a day",
+                "the clock moved by {} s, through downtime or a wrong setting; \
+                 locks, lifecycle rules, snapshots and backups count that time after a day",
                 jump.offset_ns / 1_000_000_000
             );
             tracing::warn!("{note}");

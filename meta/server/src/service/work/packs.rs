@@ -9,7 +9,7 @@
 
 use super::super::core::Core;
 use super::Backoff;
-use super::worn::Worn;
+use super::worn::{PLENTY_PARTS, Worn};
 use super::writer::Writer;
 use bytes::Bytes;
 use futures::future::join_all;
@@ -296,7 +296,9 @@ impl Packer {
             self.cold_from = Some(bucket);
             let mut after = None;
             for _ in 0..TURNS_MAX {
-                let Some(found) = self.core.view(|kv| read::gather_small(kv, bucket, until, after, BOUNDS))? else { break };
+                let room = self.store.room();
+                let gather = if room.free < room.total / PLENTY_PARTS { read::gather_small_unheld } else { read::gather_small };
+                let Some(found) = self.core.view(|kv| gather(kv, bucket, until, after, BOUNDS))? else { break };
                 if found.bytes <= COPIES_BYTES_MAX as u64 {
                     break;
                 }

@@ -10,7 +10,6 @@ use holdfast_objstore_base::date;
 use holdfast_objstore_base::units::format_duration;
 use holdfast_objstore_proto::meta::{Command, HoldChange, MetaError, MetaResult, Reply, SnapshotChange, TimeNs};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -42,8 +41,6 @@ pub(crate) struct Retention {
     store: OnceLock<Weak<dyn PackStore>>,
     /// The numbers of the snapshots that restores are using, once for each restore.
     pinned: Mutex<Vec<u64>>,
-    /// When each hold expires by the monotonic clock, counted from when this leader first saw it.
-    deadlines: Mutex<BTreeMap<u64, Instant>>,
 }
 
 /// Keeps a snapshot from being deleted.
@@ -76,13 +73,6 @@ impl Retention {
 
     pub fn is_pinned(&self, snapshot: &Snapshot) -> bool {
         self.pinned.lock().contains(&snapshot.number)
-    }
-
-    /// The time until both clocks agree that the hold has expired. A jump of the wall clock alone thus ends no hold.
-    fn time_left(&self, hold: &Hold, time: TimeNs) -> Duration {
-        let by_wall = Duration::from_nanos(hold.expires.saturating_sub(time).max(0).unsigned_abs());
-        let deadline = *self.deadlines.lock().entry(hold.id).or_insert_with(|| Instant::now() + by_wall);
-        by_wall.max(deadline.saturating_duration_since(Instant::now()))
     }
 
     pub fn is_purging(&self) -> bool {
@@ -177,9 +167,7 @@ async fn run_schedule(core: &Arc<Core>, schedule: &Schedule) -> MetaResult<()> {
     let Some(interval) = schedule.due(time) else { return Ok(()) };
     let name = format!("{}-{}", format_duration(Duration::from_nanos(every.unsigned_abs())), date::compact(time.unsigned_abs()));
     let created = core.clone().create_snapshot(schedule.bucket, name.into(), Some((every, interval))).await;
-    // The start of the next interval, so that a snapshot which was taken a moment late does not stay for a whole further one.
-    let horizon = (time - time % every).saturating_add(every);
-    for expired in core.view(|kv| snapshot::expired(kv, schedule, horizon).map(Ok))? {
+    for expired in core.view(|kv| snapshot::expired(kv, schedule, time).map(Ok))? {
         if !core.work.retention.is_pinned(&expired) {
             core.delete_snapshot(&expired).await?;
         }
@@ -230,11 +218,10 @@ async fn change_hold(core: &Core, change: HoldChange) -> MetaResult<()> {
 
 /// Releases the expired holds, and the oldest default hold if space is short. Returns when to look again.
 async fn end_holds(core: &Core, predecessors: u64) -> MetaResult<Option<Duration>> {
-    let (retention, time) = (&core.work.retention, now(core));
+    let (retention, time) = (&core.work.retention, core.view_applied(|kv| read::for_expiry(kv, now(core)).map(Ok))?);
     let (all, stats) = (core.view_applied(|kv| hold::holds(kv).map(Ok))?, core.view_applied(|kv| read::stats(kv))?);
-    retention.deadlines.lock().retain(|id, _| all.binary_search_by(|hold| id.cmp(&hold.id)).is_ok());
     let active = all.iter().filter(|hold| !hold.is_released);
-    let (expired, held): (Vec<Hold>, Vec<Hold>) = active.partition(|hold| retention.time_left(hold, time).is_zero());
+    let (expired, held): (Vec<Hold>, Vec<Hold>) = active.partition(|hold| hold.expires <= time);
     for hold in &expired {
         change_hold(core, HoldChange::Release { id: hold.id }).await?;
     }
@@ -256,24 +243,10 @@ async fn end_holds(core: &Core, predecessors: u64) -> MetaResult<Option<Duration
         forget_warning(core);
         core.notes.lock().push(note);
     }
-    let expiry = held.iter().map(|hold| retention.time_left(hold, time).clamp(Duration::from_millis(1), CLOCK_CHECK)).min();
+    let expiry = held.iter().map(|hold| pause_of(hold.expires.saturating_sub(time))).min();
     Ok(expiry.map(|expiry| if oldest.is_some() { expiry.min(SPACE_CHECK) } else { expiry }))
 }
 
 pub(crate) fn forget_warning(core: &Core) {
     core.notes.lock().retain(|note| !note.starts_with(GAVE_WAY));
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_jump_of_the_wall_clock_ends_no_hold() {
-        const DAY: TimeNs = 86_400_000_000_000;
-        let hold = Hold { id: 1, created: 0, expires: DAY, gives_way: true, end: None, is_complete: true, is_released: false, bytes: 0 };
-        let retention = Retention::default();
-        assert!([0, 2 * DAY].iter().all(|time| retention.time_left(&hold, *time) > Duration::from_secs(80_000)));
-        assert!(retention.time_left(&Hold { id: 2, ..hold }, DAY).is_zero());
-    }
 }

@@ -38,7 +38,7 @@ const TIGHT_PARTS: u64 = 24;
 /// Also with less than this, in which users' writes may wait already.
 const TIGHT_BYTES: u64 = 16 << 20;
 /// Stripes that a backup holds are rewritten only while one part of this many is free, because their space returns late.
-const PLENTY_PARTS: u64 = 4;
+pub(super) const PLENTY_PARTS: u64 = 4;
 /// Of a new stripe, when larger ones find no room.
 const COPY_BYTES_MIN: u64 = 256 << 10;
 /// Less than a part of this many of what is stored is not worth a pass.
