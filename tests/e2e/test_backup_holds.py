@@ -8,6 +8,8 @@ import shutil
 import pytest
 
 from cluster import HOLDFAST, Cluster, run, wait_for
+from multihost import PATIENCE
+from test_clocks import YEAR, Clock
 
 pytestmark = pytest.mark.root
 
@@ -15,7 +17,11 @@ MIB = 1 << 20
 
 
 def meta(c, *args, **kw):
-    return run(HOLDFAST, "admin", "meta", *args, "--data", c.data, **kw)
+    return admin(c, "meta", *args, **kw)
+
+
+def admin(c, *args, **kw):
+    return run(HOLDFAST, "admin", *args, "--data", c.data, **kw)
 
 
 def holds(c):
@@ -93,6 +99,73 @@ def test_confirming_waits_for_an_osd_that_may_have_the_moved_shards(work):
         c.start()
         assert "nothing was confirmed" in meta(c, "confirm", check=False).stderr
         assert "confirmed: " in meta(c, "confirm", "--force").stdout
+    finally:
+        c.destroy()
+
+
+def test_shards_on_a_disk_that_was_added_after_the_backup_outlast_a_forced_confirmation(work):
+    c, backup, added = Cluster(work, osds=2, code="1+0", s3=False).start(), f"{work}/backup", f"{work}/added"
+    try:
+        for n in range(12):
+            pathlib.Path(c.path(f"file{n}")).write_bytes(os.urandom(MIB))
+        c.sync()
+        meta(c, "backup", backup)
+        wanted = contents(c.mnt)
+        admin(c, "osd", "add", added)
+        admin(c, "osd", "drain", 1)
+        wait_for("the drain", lambda: c.status()["osds"][1]["state"] == "drained")
+        admin(c, "osd", "remove", 1)
+        c.stop()
+        meta(c, "restore", backup, "--yes")
+        os.rename(f"{added}/osd.2", f"{work}/away")
+        c.start()
+        assert "nothing was confirmed" in meta(c, "confirm", check=False).stderr
+        assert "stripes were not found" in meta(c, "confirm", "--force").stdout
+        c.stop()
+        os.rename(f"{work}/away", f"{added}/osd.2")
+        c.start()
+        admin(c, "scrub", "--deep", check=False)
+        wait_for("the shards to be found", lambda: c.status()["repair"]["lost"] == 0)
+        assert contents(c.mnt) == wanted
+    finally:
+        c.destroy()
+
+
+def test_a_restore_on_a_node_that_missed_a_join_finds_the_shards_on_the_new_node(lab):
+    a = lab.node("a", osds=1).init("--code", "1+0")
+    spare = lab.node("spare", osds=0, options=["--roles", "meta"]).join(a)
+    wanted, backup = {f"file{n}": os.urandom(MIB) for n in range(8)}, f"{lab.work}/backup"
+    for key, data in wanted.items():
+        a.s3().put_object(Bucket="home", Key=key, Body=data)
+    a.cli("admin", "meta", "backup", backup)
+    spare.stop()
+    new = lab.node("new", osds=1, options=["--roles", "osd"]).join(a)
+    a.cli("admin", "osd", "drain", 0)
+    wait_for("the drain", lambda: a.status()["osds"][0]["state"] == "drained", PATIENCE)
+    new.stop()
+    a.wipe()
+
+    spare.cli("admin", "meta", "restore", backup, "--yes")
+    assert [node["host"] for node in spare.start().members()] == ["a", "spare"]
+    assert "nothing was confirmed" in spare.cli("admin", "meta", "confirm", check=False).stderr
+    new.start()
+    wait_for("the confirmation", lambda: spare.cli("admin", "meta", "confirm", check=False).returncode == 0, PATIENCE)
+    spare.cli("admin", "scrub", "--deep", check=False)
+    assert {key: spare.s3().get_object(Bucket="home", Key=key)["Body"].read() for key in wanted} == wanted
+
+
+def test_a_clock_jump_and_a_restart_end_no_backup(work):
+    directory, clock = pathlib.Path(work, "backups"), Clock(work)
+    directory.mkdir()
+    options = ["--meta-backup-dir", str(directory), "--meta-backup-every", "1h", "--meta-backup-keep", "1h"]
+    c = Cluster(work, osds=1, s3=False, mount=False, options=options, env=clock.env).start()
+    try:
+        for years in range(3):
+            wait_for("a backup", lambda years=years: sum(hold["complete"] for hold in holds(c)) == years + 1)
+            c.stop()
+            clock.shift((years + 1) * YEAR)
+            c.start()
+        assert holds(c)[0]["id"] == 1 and len(list(directory.glob("*.meta"))) >= 3
     finally:
         c.destroy()
 

@@ -473,7 +473,7 @@ pub enum AdminMeta {
     /// --accept-stale
     #[command(after_help = "Example:\n  holdfast admin meta confirm --data ./data")]
     Confirm {
-        /// Confirm even if some data may be on OSDs that are down. That data is deleted when they return
+        /// Confirm even if some data may be on OSDs that are down. It stays unreadable until they return
         #[arg(long)]
         force: bool,
         #[command(flatten)]

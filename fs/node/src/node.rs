@@ -17,7 +17,7 @@ pub use upgrade::LevelStep;
 use crate::wire::{Call, NODE_REMOVED};
 use crate::{Activity, WorkerStatus};
 use crate::{Client, ClientDeps, Guard, LocalOsd, Machine, Witness};
-use holdfast_meta_manager::{Config, Error, Heartbeat, Request, Result, is_twin_refusal};
+use holdfast_meta_manager::{Config, Error, Heartbeat, Request, Result, is_twin_refusal, knows_more};
 use holdfast_meta_server::Replica;
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::clock::Clock;
@@ -120,6 +120,7 @@ impl Node {
             seeds.push(address.clone());
         }
         let client_deps = ClientDeps { seeds, network: network.clone(), clock, budget, objects, seed };
+        let first_map = Arc::new(map.clone());
         let node = Arc::new(Node {
             id,
             address,
@@ -147,7 +148,7 @@ impl Node {
         let leading = tokio::spawn(node.clone().lead());
         let _control = control.enter();
         network.serve(Service::Cluster, Arc::new(serve::Server(Arc::downgrade(&node))));
-        *node.tasks.lock() = vec![leading, control.spawn(node.clone().participate())];
+        *node.tasks.lock() = vec![leading, control.spawn(node.clone().participate(first_map))];
         node
     }
 
@@ -239,12 +240,12 @@ impl Node {
         }
     }
 
-    async fn participate(self: Arc<Self>) {
+    async fn participate(self: Arc<Self>, first_map: Arc<ClusterMap>) {
         tokio::select! {
             biased;
             () = self.stopped() => {}
             () = self.send_heartbeats() => {}
-            () = self.store_maps() => {}
+            () = self.store_maps(first_map) => {}
             () = self.store_levels() => {}
             () = self.announce_address() => {}
         }
@@ -267,11 +268,23 @@ impl Node {
         }
     }
 
-    async fn store_maps(&self) {
+    async fn store_maps(&self, mut previous: Arc<ClusterMap>) {
         let link = &self.client.link;
         loop {
             let stored = self.stored.get();
             let map = link.map.until(|map| (map.version > stored).then(|| map.clone())).await;
+            // The stored map may be the only record of some members, so it stays until the leader has them.
+            if knows_more(&previous, &map) && !map.is_removed(self.id) {
+                match self.ask(Request::AddLostMembers(Box::new(ClusterMap::clone(&previous)))).await {
+                    Ok(_) => previous = map,
+                    Err(e) => {
+                        self.maps_stored.warn(format!("cannot report the members that the recovered cluster lacks: {e}"));
+                        sleep(self.config.heartbeat_every).await;
+                    }
+                }
+                continue;
+            }
+            previous = map.clone();
             let result = self.machine.store_map(map.clone()).await;
             if map.is_removed(self.id) {
                 link.expelled.tell(|expelled| *expelled = Some(NODE_REMOVED));

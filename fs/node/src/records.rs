@@ -33,6 +33,9 @@ impl Records for ServiceRecords {
     fn may_be_old(&self) -> bool {
         self.1.load(Ordering::Acquire)
     }
+    fn predates_recovery(&self, id: StripeId) -> bool {
+        !self.0.next_stripe().is_ok_and(|next| next.incarnation == id.incarnation)
+    }
     fn code(&self, bucket: u32) -> Result<Option<BucketCode>, String> {
         let target = self.0.target_code(BucketId(bucket)).map_err(|e| e.to_string())?;
         Ok(target.map(|(code, is_changed)| BucketCode { code, is_changed }))

@@ -76,6 +76,7 @@ impl Call {
         match self {
             Call::Upgrade { .. } | Call::LevelStep { .. } | Call::Manager(manager::Request::CheckStop(_)) => Protocol::V2,
             Call::History(_) | Call::Permit { .. } | Call::Manager(manager::Request::CreateScopedToken(_)) => Protocol::V2,
+            Call::Manager(manager::Request::AddLostMembers(_)) => Protocol::V2,
             _ => Protocol::V1,
         }
     }

@@ -2,7 +2,7 @@
 
 use crate::liveness::Liveness;
 use crate::protocol::{Admission, Answer, Change, Error, Heartbeat, Join, NewScopedToken, Request, Result, twin_refusal};
-use crate::{MapStore, members, tokens, voters};
+use crate::{MapStore, members, recovery, tokens, voters};
 use holdfast_meta_server::Replica;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_client::Upkeep;
@@ -131,9 +131,18 @@ impl Manager {
                 store.update(|map, secrets| tokens::create(map, secrets, token, hash)).await.map(Answer::Token)
             }
             Request::CreateScopedToken(new) => self.create_scoped_token(new).await.map(Answer::Token),
-            Request::ReserveOsd => store.update(|map, _| members::reserve_osd(map, from)).await.map(Answer::Osd),
+            Request::ReserveOsd => {
+                store.update(|map, _| self.assign_ids(map, |map| members::reserve_osd(map, from))).await.map(Answer::Osd)
+            }
             Request::Change(change) => self.change(change).await.map(Answer::Changed),
             Request::CheckStop(node) => self.obstacles_to_stopping(node).await.map(Answer::Obstacles),
+            Request::AddLostMembers(lost) => {
+                let add = store.update(|map, _| {
+                    recovery::add_lost_members(map, &lost);
+                    Ok(Answer::Done)
+                });
+                add.await
+            }
         }
     }
 
@@ -186,7 +195,7 @@ impl Manager {
         }
         let admit = self.store.update(|map, secrets| {
             tokens::verify_join(map, secrets, join, now_ns)?;
-            members::admit(map, join)
+            self.assign_ids(map, |map| members::admit(map, join))
         });
         let node = admit.await?;
         let map = ClusterMap::clone(&self.store.map());

@@ -86,6 +86,8 @@ pub enum Request {
     CheckStop(NodeId),
     /// Answers `Token`. Needs format level 3.
     CreateScopedToken(NewScopedToken),
+    /// The sender's map from before a recovery. Answers `Done` once the map has its later members. Needs protocol version 2.
+    AddLostMembers(Box<ClusterMap>),
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -1,6 +1,7 @@
 //! The leader's copy of the cluster map, and the only code that commits a new one.
 
 use crate::protocol::{Error, Result, refused};
+use crate::recovery::{IDS_SKIPPED, skip_member_ids};
 use holdfast_meta_core::{cluster_map, cluster_secrets, incarnation};
 use holdfast_meta_log::SharedLog;
 use holdfast_meta_server::Service;
@@ -8,9 +9,6 @@ use holdfast_objstore_proto::cluster::{ClusterMap, MapUpdate, MapVersion, Secret
 use holdfast_objstore_proto::meta::{Command, Reply};
 use parking_lot::Mutex;
 use std::sync::Arc;
-
-/// A recovery skips this many node, OSD and token ids, because lost commands may have assigned some.
-const IDS_SKIPPED: u32 = 256;
 
 /// Receives each committed map, in order.
 pub type MapObserver = Arc<dyn Fn(Arc<ClusterMap>) + Send + Sync>;
@@ -26,13 +24,14 @@ pub struct MapStore {
 
 impl MapStore {
     /// Loads the map. `known` is the newest map that this node has seen. If the metadata has no map, `known` and `founding` are imported.
-    /// `known_keys` are the S3 keys that this node last saw.
+    /// `known_keys` are the S3 keys that this node last saw. With `defers_skip`, the [`Manager`](crate::Manager) skips member ids later.
     pub async fn open(
         service: Arc<Service>,
         log: SharedLog,
         known: &ClusterMap,
         founding: Option<&Secrets>,
         known_keys: Option<Secret>,
+        defers_skip: bool,
         observer: MapObserver,
     ) -> Result<MapStore> {
         log.confirm(service.term()).await?;
@@ -48,7 +47,7 @@ impl MapStore {
             stored => {
                 let previous = stored.as_ref().map(|map| map.version).unwrap_or_default();
                 secrets.s3_keys = newest_keys((previous, secrets.s3_keys), (known.version, known_keys));
-                let mut map = first_of_incarnation(stored, known, incarnation);
+                let mut map = first_of_incarnation(stored, known, incarnation, defers_skip);
                 // A token that is newer than the metadata may list bucket ids that will be assigned again.
                 map.tokens.retain(|id, token| token.scope().is_none() || secrets.token_hashes.contains_key(id));
                 commit(&service, MapUpdate { previous, map: map.clone(), secrets: Some(secrets.clone()) }).await?;
@@ -112,11 +111,12 @@ pub(crate) fn newest_keys(stored: (MapVersion, Secret), known: (MapVersion, Opti
 
 /// The map of a new or recovered cluster. Restored metadata may be older than the node's own copy, which then keeps later joins,
 /// removals and revocations in force.
-pub(crate) fn first_of_incarnation(stored: Option<ClusterMap>, known: &ClusterMap, incarnation: u32) -> ClusterMap {
+pub(crate) fn first_of_incarnation(stored: Option<ClusterMap>, known: &ClusterMap, incarnation: u32, defers_skip: bool) -> ClusterMap {
     let mut map = stored.filter(|stored| stored.version >= known.version).unwrap_or_else(|| known.clone());
     if map.version.epoch > 0 {
-        map.next_node += u64::from(IDS_SKIPPED);
-        map.next_osd += IDS_SKIPPED;
+        if !defers_skip {
+            skip_member_ids(&mut map);
+        }
         map.next_token += u64::from(IDS_SKIPPED);
         // The recovered node is the only voter, and too few nodes may be left for an earlier choice of five.
         map.voters_wanted = map.voters_wanted.map(|count| count.min(3));

@@ -1,6 +1,7 @@
 //! The manager's decisions, without a runtime. `bench/sim` tests whole clusters.
 
 use crate::liveness::Liveness;
+use crate::recovery::{add_lost_members, assign_after_skip, knows_more};
 use crate::{ClusterStatus, Heartbeat, Join, Member, OsdReport, codes, find_node, founding_map, members, store, tokens, voters};
 use holdfast_objstore_proto::cluster::*;
 use holdfast_objstore_proto::{Code, DeviceId, OsdId};
@@ -165,9 +166,26 @@ fn tokens_expire_keep_their_kind_and_can_be_revoked() {
 #[test]
 fn a_restored_backup_keeps_later_members_and_reuses_no_id() {
     let at = |epoch, hosts: &[&str]| ClusterMap { version: MapVersion { incarnation: 1, epoch }, ..Rig::new(hosts).map };
-    let map = store::first_of_incarnation(Some(at(3, &[])), &at(9, &["b"]), 2);
+    let map = store::first_of_incarnation(Some(at(3, &[])), &at(9, &["b"]), 2, false);
     assert!(map.nodes.len() == 2 && map.is_removed(NodeId(3)) && map.next_osd > 2 && map.version > at(1000, &[]).version);
-    assert_eq!(store::first_of_incarnation(None, &Rig::new(&[]).map, 1).next_node, 2);
+    assert_eq!(store::first_of_incarnation(None, &Rig::new(&[]).map, 1, false).next_node, 2);
+}
+
+#[test]
+fn a_recovered_map_takes_later_members_back_until_it_assigns_an_id() {
+    let at = |epoch, hosts: &[&str]| ClusterMap { version: MapVersion { incarnation: 1, epoch }, ..Rig::new(hosts).map };
+    let (mut later, latest) = (at(5, &["b"]), at(9, &["b", "c"]));
+    let mut map = store::first_of_incarnation(None, &at(3, &[]), 2, true);
+    assert!(!map.is_removed(NodeId(2)) && knows_more(&later, &map));
+    later.nodes.values_mut().for_each(|node| node.voter = true);
+    add_lost_members(&mut map, &later);
+    assert_eq!((map.nodes[&NodeId(2)].voter, map.osds[&OsdId(1)].health, knows_more(&later, &map)), (false, OsdHealth::Down, false));
+
+    assert_eq!(assign_after_skip(&mut map, |map| members::admit(map, &join("b", 1))).unwrap(), NodeId(2));
+    assert!(knows_more(&latest, &map), "a repeated join assigns nothing");
+    assert_eq!(assign_after_skip(&mut map, |map| members::admit(map, &join("d", 9))).unwrap(), NodeId(259));
+    add_lost_members(&mut map, &latest);
+    assert!(map.is_removed(NodeId(3)) && map.validate().is_ok());
 }
 
 #[test]

@@ -103,6 +103,11 @@ pub trait Upkeep: Objects {
     /// Forgets single shards that no record names, durably, where their OSD is in service.
     fn discard(&self, shards: Vec<(OsdId, ShardKey)>) -> BoxFuture<'_, Result<()>>;
 
+    /// The record that the shards on the OSDs in service add up to. `None` if there are too few.
+    fn find_record(&self, _: StripeId) -> BoxFuture<'_, Option<StripeMeta>> {
+        Box::pin(std::future::ready(None))
+    }
+
     /// Every OSD of the cluster, in order.
     fn standing(&self) -> Vec<Standing>;
 

@@ -110,6 +110,8 @@ impl Shared {
             let unpublished = self.may_be_published(key.stripe);
             match self.records.stripe(key.stripe) {
                 Ok(Some(now)) if now.osds.get(key.shard as usize) == Some(&osd) => {}
+                // A later walk finds it again.
+                Ok(Some(now)) if self.may_need_stray(&now, key.shard).await => {}
                 Ok(None) if unpublished => open.push((osd, key)),
                 Ok(_) => dead.push((osd, key)),
                 Err(_) => later.push((osd, key)),

@@ -15,6 +15,7 @@ mod config;
 mod cursor;
 mod graves;
 mod harm;
+pub mod locate;
 mod membership;
 mod mend;
 mod metrics;

@@ -92,6 +92,9 @@ impl Shared {
         }
         // A damaged one may have a head that is whole.
         let seen = self.objects.examine(&stripe, job.suspect | stripe.missing).await;
+        if Box::pin(self.relocate(&stripe, seen)).await {
+            return Outcome::Again;
+        }
         self.harms.corrupt(&stripe, seen.corrupt & !job.suspect);
         job.found(&stripe, seen.good, seen.corrupt | seen.absent);
         let outcome = self.put_right(job, &stripe, seen).await;

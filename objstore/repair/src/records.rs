@@ -42,6 +42,10 @@ pub trait Records: Send + Sync + 'static {
     fn may_be_old(&self) -> bool {
         false
     }
+    /// Whether the stripe is older than the last restore or recovery of the metadata. Its shards may then have moved without its record.
+    fn predates_recovery(&self, _: StripeId) -> bool {
+        false
+    }
     /// `None` if the bucket was deleted.
     fn code(&self, bucket: u32) -> Result<Option<BucketCode>, Failure>;
     fn reencodings(&self) -> Result<Vec<Reencoding>, Failure>;

@@ -251,7 +251,7 @@ impl World {
     /// Confirms recovered metadata that has several voters again.
     pub async fn confirm(&self) -> Result<(), Broken> {
         let (host, leader) = self.wait_for("a leader", || self.leading()).await?;
-        leader.background.service.set_unconfirmed(false).await.map_err(stuck)?;
+        leader.manager.confirm_recovery().await.map_err(stuck)?;
         self.host(host).process.expect("the host is running").1.unconfirmed.store(false, Ordering::Release);
         Ok(())
     }

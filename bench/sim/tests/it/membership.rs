@@ -173,6 +173,28 @@ fn a_survivor_recovers_the_cluster_and_the_old_voters_rejoin() {
 }
 
 #[test]
+fn a_recovery_takes_back_a_node_and_an_osd_that_the_survivor_never_knew() {
+    scenario(1, Code::new(1, 1), async |world, ledger, _| {
+        sleep(Duration::from_secs(1)).await;
+        world.power_off(2);
+        world.join(3, Roles { meta: false, osd: true }, 1).await?;
+        let added = world.add_osd(1).await?;
+        sleep(Duration::from_secs(1)).await;
+        [0, 1, 3].into_iter().for_each(|host| world.power_off(host));
+        world.recover(2).await?;
+        world.await_status("the old map", |status| status.nodes.len() == 3).await?;
+        for host in [3, 1, 0] {
+            world.power_on(host).await?;
+        }
+        world.await_status("all OSDs", |status| status.osds.len() == 5 && status.osds.iter().all(|osd| osd.state == "up")).await?;
+        ledger.verify(world).await?;
+        world.confirm().await?;
+        assert!(world.add_osd(3).await?.0 > added.0 + 256);
+        Ok(())
+    });
+}
+
+#[test]
 fn codes_that_nobody_chose_follow_joins_and_removals_but_no_outage() {
     let result = simulate(1, None, false, async |world| {
         world.automatic_code.set(true);

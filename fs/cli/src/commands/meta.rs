@@ -315,5 +315,8 @@ async fn confirm(data: &Path, force: bool) -> anyhow::Result<()> {
             _ => "confirmed: data that the metadata does not reference will be permanently deleted",
         }
     );
+    if let Some(missing @ 1..) = said["missing_stripes"].as_u64() {
+        println!("{missing} stripes were not found; see `holdfast admin unreadable`. They are readable if an OSD returns with them");
+    }
     Ok(())
 }

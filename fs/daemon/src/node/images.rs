@@ -6,11 +6,13 @@
 
 use super::LocalNode;
 use crate::storage::snapshots;
-use holdfast_fs_node::locate_shards;
-use holdfast_meta_client::MetaError;
+use holdfast_fs_node::{Located, locate_shards};
+use holdfast_meta_client::{MetaError, MetaResult};
 use holdfast_meta_server::image::{Export, Unreadable};
-use holdfast_meta_server::superblock;
+use holdfast_meta_server::{Service, superblock};
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::real::RealDisk;
+use holdfast_objstore_client::Cluster;
 use holdfast_objstore_proto::meta::HoldChange;
 use holdfast_objstore_repair::Repair;
 use parking_lot::Mutex;
@@ -221,27 +223,44 @@ async fn retry_lost_stripes(repair: &Repair) {
     drained().await;
 }
 
+/// A backup contains the holds of older backups. Those that have expired since then have lost their stripes, and the restored metadata
+/// would wait up to a day before it trusts that time. Missing stripes are the evidence that it has passed.
+async fn locate_and_end_holds(service: &Service, objects: &Cluster) -> MetaResult<Located> {
+    let located = locate_shards(service, objects).await?;
+    if located.missing > 0 && located.in_doubt == 0 && service.release_overdue_holds().await? {
+        return locate_shards(service, objects).await;
+    }
+    Ok(located)
+}
+
 async fn confirm(node: &LocalNode, force: bool) -> Answer {
+    let mut missing = 0;
     if node.storage.unconfirmed.load(std::sync::atomic::Ordering::Acquire) {
         let leading = node.mode.leading()?;
         let located = node.data.spawn(async move {
-            let located = locate_shards(&leading.service, &leading.objects).await;
+            let located = locate_and_end_holds(&leading.service, &leading.objects).await;
             if tokio::time::timeout(CONFIRM_REPAIR_WAIT, retry_lost_stripes(&leading.repair)).await.is_err() {
                 leading.repair.look_at_all();
             }
             located
         });
         let located = located.await.map_err(|e| format!("the data thread ended: {e}"))?;
-        let in_doubt = located.map_err(|e| format!("nothing was confirmed: {e}"))?.in_doubt;
+        let located = located.map_err(|e| format!("nothing was confirmed: {e}"))?;
+        // A node that is down may have an OSD that the map lacks, and could not bring it back after the confirmation.
+        let takes_members_back = node.mode.member().is_some() && node.storage.layout.level.allows(FormatLevel::V3);
+        let in_doubt = located.in_doubt + if takes_members_back { located.unreachable } else { 0 };
+        missing = in_doubt + located.missing;
         if in_doubt > 0 && !force {
             return Err(format!(
                 "nothing was confirmed: {in_doubt} stripes may have moved to OSDs that are down or not in the cluster. \
-                 Bring those OSDs back, or pass --force to give up their data"
+                 Bring those OSDs back, or pass --force to confirm without them"
             ));
         }
     }
-    if node.mode.member().is_some() {
-        node.mode.leading()?.service.set_unconfirmed(false).await.map_err(|e| e.to_string())?;
+    if let Some(member) = node.mode.member() {
+        let leader = member.node.leader().ok_or("nothing was confirmed: the leader has changed; try again")?;
+        let confirmed = node.data.spawn(async move { leader.manager.confirm_recovery().await }).await;
+        confirmed.map_err(|e| format!("the data thread ended: {e}"))?.map_err(|e| e.to_string())?;
     }
     let (dir, cluster) = (node.storage.osds.layout().meta_dir(), node.storage.layout.cluster.to_be_bytes());
     // The device may hang.
@@ -252,5 +271,5 @@ async fn confirm(node: &LocalNode, force: bool) -> Answer {
     if was_open && let Ok(Err(error)) = tokio::time::timeout(CONFIRM_SNAPSHOT_WAIT, snapshot(node)).await {
         tracing::warn!(%error, "the confirmation is not in a metadata snapshot yet");
     }
-    Ok((json!({ "was_open": was_open }), Vec::new()))
+    Ok((json!({ "was_open": was_open, "missing_stripes": missing }), Vec::new()))
 }

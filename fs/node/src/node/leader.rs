@@ -119,7 +119,7 @@ impl Node {
         if self.automatic_code && known.version.epoch == 0 {
             manager::begin_automatic_codes(service, known.code).await?;
         }
-        let maps = MapStore::open(service.clone(), replica.log(), &known, self.founding.as_ref(), keys, observer).await?;
+        service.confirm().await?;
         let (clock, unconfirmed, listed, machine) =
             (self.client_deps.clock.clone(), self.machine.unconfirmed(), osds.clone(), self.machine.clone());
         if replica.is_unconfirmed_in_state().map_err(|e| Error::Unavailable(e.to_string()))? {
@@ -128,6 +128,8 @@ impl Node {
             // On etcd any metadata node can lead next, and it must keep the unreferenced data too.
             replica.replicate_unconfirmed(service).await.map_err(|e| Error::Unavailable(e.to_string()))?;
         }
+        let defers_skip = unconfirmed.load(Ordering::Acquire) && service.format_level()? >= FormatLevel::V3;
+        let maps = MapStore::open(service.clone(), replica.log(), &known, self.founding.as_ref(), keys, defers_skip, observer).await?;
         let deps = BackgroundDeps {
             service: service.clone(),
             code: maps.map().code,

@@ -82,6 +82,10 @@ impl Upkeep for Cluster {
         Box::pin(self.discard_shards(shards))
     }
 
+    fn find_record(&self, id: StripeId) -> BoxFuture<'_, Option<StripeMeta>> {
+        Box::pin(self.find(id))
+    }
+
     fn standing(&self) -> Vec<Standing> {
         if self.external().is_some() {
             return vec![Standing { osd: OsdId::EXTERNAL, up: true, leaving: false }];

@@ -3,6 +3,7 @@
 mod faults;
 mod mending;
 mod networked;
+mod restored;
 mod rig;
 mod scanning;
 mod scrubbing;

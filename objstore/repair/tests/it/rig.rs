@@ -38,6 +38,8 @@ pub struct Map {
     pub undecided: Mutex<Option<Arc<StripeMeta>>>,
     /// They were restored, and nobody has confirmed it.
     pub old: AtomicBool,
+    /// They were restored at some time.
+    pub recovered: AtomicBool,
     /// The bucket's code, if it is not [`CODE`].
     pub code: Mutex<Option<Code>>,
     pub repair_share: Mutex<Option<u8>>,
@@ -87,6 +89,9 @@ impl Records for Map {
     }
     fn may_be_old(&self) -> bool {
         self.old.load(Ordering::Relaxed)
+    }
+    fn predates_recovery(&self, _: StripeId) -> bool {
+        self.recovered.load(Ordering::Relaxed)
     }
     fn code(&self, _: u32) -> Result<Option<BucketCode>, String> {
         self.reads.fetch_add(1, Ordering::Relaxed);

@@ -1,0 +1,85 @@
+//! The nodes and OSDs that joined after the map from which a cluster was recovered.
+//!
+//! They may hold the only shards of restored files. An id below the map's next one counts as removed, so a recovered map skips no node or
+//! OSD id until it assigns one or is confirmed. Until then, a node that returns with a later map of the lost history adds its members.
+
+use crate::Manager;
+use crate::protocol::{Result, refused};
+use holdfast_objstore_proto::cluster::{ClusterMap, NodeEntry, NodeId, NodeState, OsdEntry, OsdHealth};
+use std::sync::atomic::Ordering;
+
+/// A recovery skips this many node, OSD and token ids, because lost commands may have assigned some.
+pub(crate) const IDS_SKIPPED: u32 = 256;
+
+pub(crate) fn skip_member_ids(map: &mut ClusterMap) {
+    map.next_node += u64::from(IDS_SKIPPED);
+    map.next_osd += IDS_SKIPPED;
+}
+
+/// Whether `lost`, a map from before a recovery, has members that `recovered` has never heard of.
+pub fn knows_more(lost: &ClusterMap, recovered: &ClusterMap) -> bool {
+    lost.version.incarnation < recovered.version.incarnation && (lost.next_node > recovered.next_node || lost.next_osd > recovered.next_osd)
+}
+
+/// Adds those members. They are down until their node reports.
+pub(crate) fn add_lost_members(map: &mut ClusterMap, lost: &ClusterMap) {
+    if !knows_more(lost, map) || lost.validate().is_err() {
+        return;
+    }
+    for (id, node) in lost.nodes.range(NodeId(map.next_node)..) {
+        let state = if node.state == NodeState::Up { NodeState::Down } else { node.state };
+        map.nodes.insert(*id, NodeEntry { state, voter: false, ..node.clone() });
+    }
+    for (id, osd) in &lost.osds {
+        if u32::from(id.0) >= map.next_osd && map.nodes.contains_key(&osd.node) {
+            map.osds.insert(*id, OsdEntry { health: OsdHealth::Down, ..osd.clone() });
+        }
+    }
+    (map.next_node, map.next_osd) = (map.next_node.max(lost.next_node), map.next_osd.max(lost.next_osd));
+}
+
+/// Runs `assign` after a skip. The skip is undone if `assign` needs no new id, as for a repeated request.
+pub(crate) fn assign_after_skip<T>(map: &mut ClusterMap, assign: impl FnOnce(&mut ClusterMap) -> Result<T>) -> Result<T> {
+    let before = (map.next_node, map.next_osd);
+    skip_member_ids(map);
+    let skipped = (map.next_node, map.next_osd);
+    let assigned = assign(map);
+    if (map.next_node, map.next_osd) == skipped {
+        (map.next_node, map.next_osd) = before;
+    }
+    assigned
+}
+
+impl Manager {
+    fn owes_skip(&self) -> Result<bool> {
+        Ok(self.deps.unconfirmed.load(Ordering::Acquire) && self.replicates_unconfirmed()?)
+    }
+
+    /// Runs a change that may assign node or OSD ids. The caller discards the map after an error.
+    pub(crate) fn assign_ids<T>(&self, map: &mut ClusterMap, assign: impl FnOnce(&mut ClusterMap) -> Result<T>) -> Result<T> {
+        if !self.owes_skip()? {
+            return assign(map);
+        }
+        let (next_node, unreadable) = (map.next_node, self.census_for(&self.availability(map)).map_or(0, |census| census.unreadable));
+        let assigned = assign_after_skip(map, assign)?;
+        if unreadable > 0 && map.next_node != next_node {
+            return refused(format!(
+                "{unreadable} stripes of the recovered metadata are unreadable, and may be on a node that this would shut out; \
+                 start all surviving nodes, or run holdfast admin meta confirm, first"
+            ));
+        }
+        Ok(assigned)
+    }
+
+    /// Confirms recovered metadata. Members that no node has reported count as removed from now on. Not cancel-safe.
+    pub async fn confirm_recovery(&self) -> Result<()> {
+        let skip = self.store.update(|map, _| {
+            if self.owes_skip()? {
+                skip_member_ids(map);
+            }
+            Ok(())
+        });
+        skip.await?;
+        Ok(self.store.service.set_unconfirmed(false).await?)
+    }
+}
