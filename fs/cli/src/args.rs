@@ -473,7 +473,7 @@ pub enum AdminMeta {
     /// --accept-stale
     #[command(after_help = "Example:\n  holdfast admin meta confirm --data ./data")]
     Confirm {
-        /// Confirm even if some data may be on OSDs that are down. It stays unreadable until they return
+        /// Confirm even if some data was not found. Only the OSDs that `holdfast status` lists can still bring it back
         #[arg(long)]
         force: bool,
         #[command(flatten)]

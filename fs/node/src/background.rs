@@ -100,7 +100,8 @@ impl Background {
             let (service, objects, repair) = (self.service.clone(), self.packs.objects.clone(), self.repair.clone());
             *self.locating.lock() = Some(tokio::spawn(async move {
                 match crate::locate_shards(&service, &objects).await {
-                    Ok(crate::Located { corrected: 0, .. }) => {}
+                    // Stripes of expired holds may have gone.
+                    Ok(crate::Located { corrected: 0, .. }) => repair.look_at_all(),
                     Ok(crate::Located { corrected: stripes, .. }) => {
                         tracing::info!(stripes, "found shards that had moved since the metadata was saved");
                         repair.look_at_all();

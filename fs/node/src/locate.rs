@@ -64,6 +64,7 @@ async fn locate(service: &Service, objects: &Cluster, mut old: Arc<StripeMeta>) 
                     return Ok(Located { corrected: 1, ..Located::default() });
                 }
             }
+            Finding::Missing if !service.account_for_missing(old.id).await? => return Ok(Located::default()),
             Finding::Missing if objects.standing().iter().all(|osd| osd.up) => unresolved = Located { missing: 1, ..Located::default() },
             Finding::Missing => {}
         }

@@ -74,6 +74,16 @@ pub fn has_released(kv: &(impl KvRead + ?Sized)) -> Result<bool, StateError> {
     Ok(newest(kv, u64::MAX, |hold| hold.is_released)?.is_some())
 }
 
+/// The hold that keeps the stripe's shards, if it has expired at `now` or was released.
+pub fn overdue_keeper(kv: &(impl KvRead + ?Sized), stripe: StripeId, now: TimeNs) -> Result<Option<Hold>, StateError> {
+    for hold in holds(kv)?.into_iter().filter(|hold| hold.is_released || hold.expires <= now) {
+        if kv.get(&kept_key(hold.id, stripe))?.is_some() {
+            return Ok(Some(hold));
+        }
+    }
+    Ok(None)
+}
+
 /// The hold in a row of a backup, if it is one.
 pub fn hold_in_row(key: &[u8], value: &[u8]) -> Option<Hold> {
     key.first().filter(|family| **family == keys::HOLD).and_then(|_| decode(value).ok())

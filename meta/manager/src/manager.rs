@@ -56,14 +56,16 @@ pub struct Manager {
     pub(crate) removing: tokio::sync::Mutex<()>,
     /// When each OSD was last cleared for erasure.
     pub(crate) released: Mutex<BTreeMap<OsdId, Instant>>,
+    /// The next node id after this leader's skip for a recovery.
+    pub(crate) skipped_to: Mutex<Option<u64>>,
     last_error: Mutex<Option<(Instant, String)>>,
 }
 
 impl Manager {
     pub fn new(store: MapStore, deps: Deps) -> Manager {
         let liveness = Mutex::new(Liveness::new(deps.config.down_after));
-        let (census_asked_at, answering_since, removing, released, last_error) = Default::default();
-        Manager { store, deps, liveness, census_asked_at, answering_since, removing, released, last_error }
+        let (census_asked_at, answering_since, removing, released, skipped_to, last_error) = Default::default();
+        Manager { store, deps, liveness, census_asked_at, answering_since, removing, released, skipped_to, last_error }
     }
 
     /// The epoch of the map, and the last error of the periodic work.
@@ -132,7 +134,8 @@ impl Manager {
             }
             Request::CreateScopedToken(new) => self.create_scoped_token(new).await.map(Answer::Token),
             Request::ReserveOsd => {
-                store.update(|map, _| self.assign_ids(map, |map| members::reserve_osd(map, from))).await.map(Answer::Osd)
+                let obstacle = self.obstacle_to_new_ids().await?;
+                store.update(|map, _| self.assign_ids(map, obstacle, |map| members::reserve_osd(map, from))).await.map(Answer::Osd)
             }
             Request::Change(change) => self.change(change).await.map(Answer::Changed),
             Request::CheckStop(node) => self.obstacles_to_stopping(node).await.map(Answer::Obstacles),
@@ -193,9 +196,10 @@ impl Manager {
                 self.is_alive(*id).await?;
             }
         }
+        let obstacle = self.obstacle_to_new_ids().await?;
         let admit = self.store.update(|map, secrets| {
             tokens::verify_join(map, secrets, join, now_ns)?;
-            self.assign_ids(map, |map| members::admit(map, join))
+            self.assign_ids(map, obstacle, |map| members::admit(map, join))
         });
         let node = admit.await?;
         let map = ClusterMap::clone(&self.store.map());

@@ -4,7 +4,7 @@
 //! OSD id until it assigns one or is confirmed. Until then, a node that returns with a later map of the lost history adds its members.
 
 use crate::Manager;
-use crate::protocol::{Result, refused};
+use crate::protocol::{Error, Result};
 use holdfast_objstore_proto::cluster::{ClusterMap, NodeEntry, NodeId, NodeState, OsdEntry, OsdHealth};
 use std::sync::atomic::Ordering;
 
@@ -51,22 +51,53 @@ pub(crate) fn assign_after_skip<T>(map: &mut ClusterMap, assign: impl FnOnce(&mu
 }
 
 impl Manager {
-    fn owes_skip(&self) -> Result<bool> {
-        Ok(self.deps.unconfirmed.load(Ordering::Acquire) && self.replicates_unconfirmed()?)
+    /// A later leader skips again, because it cannot know of this skip.
+    fn owes_skip(&self, map: &ClusterMap) -> Result<bool> {
+        let has_skipped = self.skipped_to.lock().is_some_and(|next_node| map.next_node >= next_node);
+        Ok(!has_skipped && self.deps.unconfirmed.load(Ordering::Acquire) && self.replicates_unconfirmed()?)
+    }
+
+    /// Why no id may be assigned now. The skip would shut out a node that may have the shards of unreadable stripes.
+    pub(crate) async fn obstacle_to_new_ids(&self) -> Result<Option<Error>> {
+        const WHY: &str = "some recovered data is unreadable, and may be on a node that a new member would shut out; \
+                           first start all surviving nodes, or run holdfast admin meta confirm";
+        let map = self.store.map();
+        if !self.owes_skip(&map)? {
+            return Ok(None);
+        }
+        let (osds, has_lost) = (self.availability(&map), self.deps.repair.progress().lost > 0);
+        match self.census_for(&osds).filter(|census| !census.is_provisional) {
+            Some(census) => return Ok((has_lost || census.unreadable > 0).then(|| Error::Refused(WHY.into()))),
+            None if has_lost => return Ok(Some(Error::Unavailable(WHY.into()))),
+            None => {}
+        }
+        let mut after = None;
+        while let Some(page) = self.next_stripes(&mut after).await? {
+            if page
+                .iter()
+                .any(|stripe| stripe.osds.iter().filter(|osd| osds.serving.contains_key(*osd)).count() < usize::from(stripe.code.k))
+            {
+                return Ok(Some(Error::Unavailable(WHY.into())));
+            }
+        }
+        Ok(None)
     }
 
     /// Runs a change that may assign node or OSD ids. The caller discards the map after an error.
-    pub(crate) fn assign_ids<T>(&self, map: &mut ClusterMap, assign: impl FnOnce(&mut ClusterMap) -> Result<T>) -> Result<T> {
-        if !self.owes_skip()? {
+    pub(crate) fn assign_ids<T>(
+        &self,
+        map: &mut ClusterMap,
+        obstacle: Option<Error>,
+        assign: impl FnOnce(&mut ClusterMap) -> Result<T>,
+    ) -> Result<T> {
+        if !self.owes_skip(map)? {
             return assign(map);
         }
-        let (next_node, unreadable) = (map.next_node, self.census_for(&self.availability(map)).map_or(0, |census| census.unreadable));
+        let next_node = map.next_node;
         let assigned = assign_after_skip(map, assign)?;
-        if unreadable > 0 && map.next_node != next_node {
-            return refused(format!(
-                "{unreadable} stripes of the recovered metadata are unreadable, and may be on a node that this would shut out; \
-                 start all surviving nodes, or run holdfast admin meta confirm, first"
-            ));
+        if map.next_node != next_node {
+            obstacle.map_or(Ok(()), Err)?;
+            *self.skipped_to.lock() = Some(map.next_node);
         }
         Ok(assigned)
     }
@@ -74,7 +105,7 @@ impl Manager {
     /// Confirms recovered metadata. Members that no node has reported count as removed from now on. Not cancel-safe.
     pub async fn confirm_recovery(&self) -> Result<()> {
         let skip = self.store.update(|map, _| {
-            if self.owes_skip()? {
+            if self.owes_skip(map)? {
                 skip_member_ids(map);
             }
             Ok(())

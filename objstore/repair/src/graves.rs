@@ -6,6 +6,7 @@
 
 use crate::cursor::KEYS;
 use crate::repair::Shared;
+use futures::future::join_all;
 use holdfast_objstore_proto::shard::ShardKey;
 use holdfast_objstore_proto::{OsdId, StripeId};
 use parking_lot::Mutex;
@@ -16,6 +17,9 @@ use tokio::time::Instant;
 
 /// Lots of shards that wait out their grace, at most; what does not fit is found by the next walk.
 const GRAVES_MAX: usize = 65_536;
+
+/// Unnamed shards of recovered stripes that are checked together.
+const STRAYS_AT_ONCE: usize = 32;
 
 type Shards = Vec<(OsdId, ShardKey)>;
 
@@ -91,6 +95,7 @@ impl Shared {
     /// Drops shards that no record names at this moment.
     pub async fn bury_now(&self, shards: Shards) {
         let (mut dead, mut hands, mut later, mut open) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let mut strays = Vec::new();
         for (osd, key) in shards {
             let held = hands.iter().any(|(id, _)| *id == key.stripe);
             if !held {
@@ -110,12 +115,18 @@ impl Shared {
             let unpublished = self.may_be_published(key.stripe);
             match self.records.stripe(key.stripe) {
                 Ok(Some(now)) if now.osds.get(key.shard as usize) == Some(&osd) => {}
-                // A later walk finds it again.
-                Ok(Some(now)) if self.may_need_stray(&now, key.shard).await => {}
+                Ok(Some(now)) if self.may_have_moved(&now) => strays.push((now, osd, key)),
                 Ok(None) if unpublished => open.push((osd, key)),
                 Ok(_) => dead.push((osd, key)),
                 Err(_) => later.push((osd, key)),
             }
+        }
+        for strays in strays.chunks(STRAYS_AT_ONCE) {
+            let checks: Vec<_> = strays.iter().map(|(stripe, _, key)| self.may_need_stray(stripe, key.shard)).collect();
+            // A later walk finds those again that stay.
+            dead.extend(
+                strays.iter().zip(join_all(checks).await).filter(|(_, is_needed)| !is_needed).map(|((_, osd, key), _)| (*osd, *key)),
+            );
         }
         if !dead.is_empty() {
             match self.objects.discard(dead.clone()).await {

@@ -59,7 +59,7 @@ fn place_missing(osds: &mut [OsdId], standing: &[Standing]) {
 }
 
 impl Shared {
-    fn may_have_moved(&self, stripe: &StripeMeta) -> bool {
+    pub(crate) fn may_have_moved(&self, stripe: &StripeMeta) -> bool {
         !stripe.is_bare() && !stripe.is_external() && self.records.predates_recovery(stripe.id)
     }
 
@@ -74,9 +74,6 @@ impl Shared {
 
     /// Whether the stripe may need a copy of `shard` that its record does not name.
     pub(crate) async fn may_need_stray(&self, stripe: &Arc<StripeMeta>, shard: u8) -> bool {
-        if !self.may_have_moved(stripe) {
-            return false;
-        }
         let good = self.objects.examine(stripe, 0).await.good;
         good.count_ones() < u32::from(stripe.code.k) || (usize::from(shard) < stripe.osds.len() && good >> shard & 1 == 0)
     }

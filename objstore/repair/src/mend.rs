@@ -87,7 +87,7 @@ impl Shared {
         if self.in_doubt.lock().contains(&job.id) {
             return self.resolve_doubt(job, &stripe).await;
         }
-        if job.suspect | stripe.missing == 0 && self.has_nowhere_to_go(&stripe) {
+        if job.suspect | stripe.missing == 0 && self.has_nowhere_to_go(&stripe) && !self.may_have_moved(&stripe) {
             return Outcome::Stuck(Stuck::Waiting);
         }
         // A damaged one may have a head that is whole.

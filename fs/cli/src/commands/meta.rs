@@ -316,7 +316,7 @@ async fn confirm(data: &Path, force: bool) -> anyhow::Result<()> {
         }
     );
     if let Some(missing @ 1..) = said["missing_stripes"].as_u64() {
-        println!("{missing} stripes were not found; see `holdfast admin unreadable`. They are readable if an OSD returns with them");
+        println!("{missing} stripes were not found; see `holdfast admin unreadable`. An OSD that `status` lists may still bring them back");
     }
     Ok(())
 }

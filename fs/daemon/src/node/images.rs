@@ -6,13 +6,12 @@
 
 use super::LocalNode;
 use crate::storage::snapshots;
-use holdfast_fs_node::{Located, locate_shards};
-use holdfast_meta_client::{MetaError, MetaResult};
+use holdfast_fs_node::locate_shards;
+use holdfast_meta_client::MetaError;
 use holdfast_meta_server::image::{Export, Unreadable};
-use holdfast_meta_server::{Service, superblock};
+use holdfast_meta_server::superblock;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::real::RealDisk;
-use holdfast_objstore_client::Cluster;
 use holdfast_objstore_proto::meta::HoldChange;
 use holdfast_objstore_repair::Repair;
 use parking_lot::Mutex;
@@ -223,22 +222,12 @@ async fn retry_lost_stripes(repair: &Repair) {
     drained().await;
 }
 
-/// A backup contains the holds of older backups. Those that have expired since then have lost their stripes, and the restored metadata
-/// would wait up to a day before it trusts that time. Missing stripes are the evidence that it has passed.
-async fn locate_and_end_holds(service: &Service, objects: &Cluster) -> MetaResult<Located> {
-    let located = locate_shards(service, objects).await?;
-    if located.missing > 0 && located.in_doubt == 0 && service.release_overdue_holds().await? {
-        return locate_shards(service, objects).await;
-    }
-    Ok(located)
-}
-
 async fn confirm(node: &LocalNode, force: bool) -> Answer {
     let mut missing = 0;
     if node.storage.unconfirmed.load(std::sync::atomic::Ordering::Acquire) {
         let leading = node.mode.leading()?;
         let located = node.data.spawn(async move {
-            let located = locate_and_end_holds(&leading.service, &leading.objects).await;
+            let located = locate_shards(&leading.service, &leading.objects).await;
             if tokio::time::timeout(CONFIRM_REPAIR_WAIT, retry_lost_stripes(&leading.repair)).await.is_err() {
                 leading.repair.look_at_all();
             }
@@ -246,14 +235,19 @@ async fn confirm(node: &LocalNode, force: bool) -> Answer {
         });
         let located = located.await.map_err(|e| format!("the data thread ended: {e}"))?;
         let located = located.map_err(|e| format!("nothing was confirmed: {e}"))?;
-        // A node that is down may have an OSD that the map lacks, and could not bring it back after the confirmation.
-        let takes_members_back = node.mode.member().is_some() && node.storage.layout.level.allows(FormatLevel::V3);
-        let in_doubt = located.in_doubt + if takes_members_back { located.unreachable } else { 0 };
-        missing = in_doubt + located.missing;
-        if in_doubt > 0 && !force {
+        missing = located.in_doubt + located.missing + located.unreachable;
+        // The data may be on a node or an OSD that the map lacks, and those cannot return after the confirmation.
+        if missing > 0 && !force && node.mode.member().is_some() && node.storage.layout.level.allows(FormatLevel::V3) {
             return Err(format!(
-                "nothing was confirmed: {in_doubt} stripes may have moved to OSDs that are down or not in the cluster. \
-                 Bring those OSDs back, or pass --force to confirm without them"
+                "nothing was confirmed: {missing} stripes were not found. Start every surviving node, including those that joined after \
+                 the backup, or pass --force. Nodes and OSDs that `holdfast status` does not list can then never return"
+            ));
+        }
+        if located.in_doubt > 0 && !force {
+            return Err(format!(
+                "nothing was confirmed: {} stripes may have moved to OSDs that are down or not in the cluster. \
+                 Bring those OSDs back, or pass --force to confirm without them",
+                located.in_doubt
             ));
         }
     }

@@ -124,6 +124,9 @@ fn small_stripes_are_packed_while_holds_overlap_and_their_old_shards_go_with_the
     let (lost, _) = read::unreadable(&w.kv, &|stripe| stripe.id == stays.1, 10).unwrap();
     assert_eq!(lost.iter().map(|lost| &lost.bucket[..]).collect::<Vec<_>>(), [b"(backup holds)"]);
 
+    let keeper = |stripe, now| hold::overdue_keeper(&w.kv, stripe, now).unwrap().map(|hold| hold.id);
+    assert_eq!([keeper(stays.1, 0), keeper(stays.1, TimeNs::MAX), keeper(pack_id, TimeNs::MAX)], [None, Some(second), None]);
+
     let third = w.hold();
     w.truncate(goes.0, 0);
     let pack = w.pack_of(&read::gather_sparse(&w.kv, None, BOUNDS).unwrap().unwrap().unwrap());

@@ -9,8 +9,8 @@ use holdfast_meta_core::snapshot::{self, Schedule, Snapshot, Totals};
 use holdfast_meta_core::{format_level, read};
 use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_base::level::FormatLevel;
-use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::meta::{Command, HoldChange, MetaError, MetaResult, Name, Reply, SnapshotChange, TimeNs};
+use holdfast_objstore_proto::{BucketId, StripeId};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -127,19 +127,21 @@ impl Service {
         Ok(self.read(|kv| read::for_expiry(kv, now))?.max(0).unsigned_abs())
     }
 
-    /// Ends the holds that keep stripes and have expired by the wall clock, trusted or not. Returns whether there were any.
-    pub async fn release_overdue_holds(&self) -> MetaResult<bool> {
-        let now = self.core.clock.wall_ns();
-        let overdue: Vec<Hold> = self.holds()?.into_iter().filter(|hold| hold.bytes > 0 && hold.expires.unsigned_abs() <= now).collect();
-        for hold in &overdue {
-            match self.change_hold(HoldChange::Release { id: hold.id }).await {
-                Ok(()) | Err(MetaError::NotFound) => {}
+    /// For a stripe of restored metadata whose shards are gone. Returns whether a file or a hold that is still due needs it.
+    ///
+    /// A backup contains the holds of older backups, and some have expired since. The missing stripe proves that, before the time that has
+    /// passed is trusted. Such a hold ends here.
+    pub async fn account_for_missing(&self, stripe: StripeId) -> MetaResult<bool> {
+        let now = TimeNs::try_from(self.core.clock.wall_ns()).unwrap_or(TimeNs::MAX);
+        while let Some(hold) = self.read(|kv| hold::overdue_keeper(kv, stripe, now))? {
+            match self.change_hold(if hold.is_released { HoldChange::Purge } else { HoldChange::Release { id: hold.id } }).await {
+                Ok(()) | Err(MetaError::NotFound) => self.core.work.stripes.notify(),
                 Err(error) => return Err(error),
             }
         }
-        while !overdue.is_empty() && self.core.protect(Command::Hold(HoldChange::Purge)).await? == (Reply::Reaped { done: false }) {}
-        self.core.work.stripes.notify();
-        Ok(!overdue.is_empty())
+        let bucket = self.stripe(stripe)?.filter(|stripe| !stripe.is_bare()).and(self.stripe_bucket(stripe)?);
+        // The metadata's own snapshots are made again.
+        bucket.map_or(Ok(false), |bucket| self.core.is_system(bucket).map(|is_system| !is_system))
     }
 
     /// Newest first.
