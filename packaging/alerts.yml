@@ -65,6 +65,17 @@ groups:
           summary: "Holdfast has less than 10 % free space"
           runbook_url: file://@PREFIX@/share/doc/holdfast/docs/SPACE.md#the-cluster-is-full
 
+      - alert: HoldfastQuotaNearlyFull
+        expr: >-
+          max by (job, bucket, path) (holdfast_quota_used_bytes / holdfast_quota_limit_bytes > 0.9
+          or holdfast_quota_used_files / holdfast_quota_limit_files > 0.9)
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.bucket }}{{ $labels.path }} uses {{ $value | humanizePercentage }} of its quota"
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/QUOTAS.md#at-the-limit
+
       - alert: HoldfastNoLeader
         expr: holdfast_cluster_has_leader == 0
         for: 1m

@@ -16,7 +16,7 @@ from test_latency import writing
 pytestmark = pytest.mark.full
 RULES = REPO / "packaging/alerts.yml"
 DAY = 86400
-# For each alert: the values of its metrics when all is well, and those that differ when it must fire.
+# For each alert: the values of its metrics when all is well, and those that differ in each fault.
 CASES = {
     "Down": ({"health": 0}, {"health": "_"}),
     "Failed": ({"health": 1}, {"health": 2}),
@@ -25,6 +25,8 @@ CASES = {
     "DataUnreadable": ({"repair_lost_stripes": 0}, {"repair_lost_stripes": 1}),
     "RepairBlocked": ({"repair_waiting_stripes": 0}, {"repair_waiting_stripes": 1}),
     "NearlyFull": ({"space_usable_bytes": 100, "space_usable_free_bytes": 11}, {"space_usable_free_bytes": 9}),
+    "QuotaNearlyFull": ({"quota_limit_bytes": 100, "quota_used_bytes": 89, "quota_limit_files": 100, "quota_used_files": 89},
+                        {"quota_used_bytes": 91}, {"quota_used_files": 91}),
     "NoLeader": ({"cluster_has_leader": 1}, {"cluster_has_leader": 0}),
     "VoterDown": ({"cluster_voters": 3, "cluster_voters_up": 3}, {"cluster_voters_up": 2}),
     "ClockSkew": ({"cluster_clock_skew_seconds": 0.5}, {"cluster_clock_skew_seconds": 3}),
@@ -40,9 +42,9 @@ def program(name):
 def test_each_alert_fires_for_its_fault_and_not_without_it(work):
     assert re.findall(r"alert: Holdfast(\w+)", RULES.read_text()) == list(CASES)
     tests = []
-    for alert, (good, bad) in CASES.items():
+    for alert, (good, *faults) in CASES.items():
         minutes = 4 * 24 * 60 if alert in ("BackupOld", "CertificateExpires") else 60
-        for values, count in [(good, 0), (good | bad, 1)]:
+        for values, count in [(good, 0), *((good | bad, 1) for bad in faults)]:
             series = [{"series": f'holdfast_{name}{{job="a"}}', "values": f"{value}x{minutes // 5}"} for name, value in values.items()]
             firing = f'count(ALERTS{{alertname="Holdfast{alert}", alertstate="firing"}}) or vector(0)'
             check = {"expr": firing, "eval_time": f"{minutes}m", "exp_samples": [{"labels": "{}", "value": count}]}
@@ -57,6 +59,7 @@ def test_every_query_evaluates_against_a_scraped_cluster(lab):
     certificate, key = Authority(lab.work).issue("gateway")
     c.options += ["--tls-cert", certificate, "--tls-key", key]
     c.restart()
+    a.cli("quota", "set", "shared", "--bytes", "1T", "--files", "1M")
     mount, server = lab.mount("x", options=flags), lab.host("prometheus")
     job = {"job_name": "holdfast", "static_configs": [{"targets": [f"{host.ip}:9400" for host in (a, b, c, mount)]}]}
     config = {"global": {"scrape_interval": "2s", "evaluation_interval": "2s"}, "rule_files": [str(RULES)], "scrape_configs": [job]}

@@ -33,3 +33,9 @@ pub fn judge(lives: &[Life], last: &Audit, applied: u64) -> Verdict {
     }
     Ok(())
 }
+
+/// The metadata must not contradict itself, and its usage counters must equal a recount.
+pub fn metadata(service: &holdfast_meta_server::Service) -> Verdict {
+    let complaints = service.check().unwrap_or_else(|error| vec![error.to_string()]);
+    if complaints.is_empty() { Ok(()) } else { Err(("metadata", complaints.join("; "))) }
+}

@@ -6,6 +6,7 @@ mod faults;
 mod host;
 mod ledger;
 mod logs;
+pub mod quotas;
 pub mod snapshots;
 pub mod versions;
 mod world;
@@ -94,6 +95,7 @@ pub fn run(seed: u64, bug: Option<Bug>, keep: bool) -> Result<Report, Failure> {
         world.leader().await?;
         ledger.verify(world).await?;
         checkers::judge(&[life], &audit(world).await?, 0)?;
+        quotas::check_metadata(world).await?;
 
         let (mut coverage, messages) = (coverage.lock().clone(), world.network.stats());
         coverage.add("calls answered", answered as u64);

@@ -346,6 +346,7 @@ impl House<'_> {
         let (running, last) = self.start("the last start").await?.ok_or(("liveness", "the power went by itself".into()))?;
         self.trace.note(format_args!("ends with {last:?}"));
         checkers::judge(lives, &last, running.service.status().applied)?;
+        checkers::metadata(&running.service)?;
         let live = |why: String| ("liveness", why);
         let empty = async {
             let meta = running.connect("reconcile", false).await.map_err(|e| live(e.to_string()))?;

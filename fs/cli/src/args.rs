@@ -8,6 +8,7 @@ mod etcd;
 mod key;
 mod mount;
 mod observe;
+pub mod quota;
 mod s3;
 mod settings;
 pub mod snapshot;
@@ -58,6 +59,9 @@ pub enum Command {
     /// Take, schedule, restore and delete snapshots of a bucket
     #[command(subcommand, after_help = "Example:\n  holdfast snapshot create home before-upgrade --data ./data")]
     Snapshot(snapshot::Snapshot),
+    /// Limit the bytes and files of a bucket or directory
+    #[command(subcommand, after_help = "Example:\n  holdfast quota set home --bytes 100G --files 500000 --data ./data")]
+    Quota(quota::Quota),
     /// Create, list and delete S3 access keys
     #[command(subcommand, after_help = "Example:\n  holdfast key create reports --read-only --bucket home --data ./data")]
     Key(Key),
@@ -224,7 +228,7 @@ pub enum Fs {
         #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]
         data: PathBuf,
     },
-    /// List all buckets with their codes
+    /// List all buckets with their codes, usage and quotas
     #[command(after_help = "Example:\n  holdfast fs list --data ./data")]
     List {
         #[command(flatten)]

@@ -69,6 +69,7 @@ fn run(cli: Cli, arguments: &[std::ffi::OsString]) -> anyhow::Result<()> {
         Command::Top(a) => alone(commands::top::run(a)),
         Command::Fs(a) => alone(commands::fs::run(a)),
         Command::Snapshot(a) => alone(commands::snapshot::run(a)),
+        Command::Quota(a) => alone(commands::quota::run(a)),
         Command::Key(a) => alone(commands::key::run(a)),
         Command::Admin(a) => alone(commands::admin::run(a)),
         Command::Bench(a) => commands::bench::run(a),

@@ -13,6 +13,7 @@ pub mod keys;
 mod limits;
 pub mod member;
 pub mod protection;
+pub mod quota;
 pub mod sessions;
 pub mod setting;
 pub(crate) mod single;

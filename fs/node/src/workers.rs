@@ -82,6 +82,7 @@ impl Background {
             "snapshots" => (counts.snapshots.get(), None, "snapshots"),
             "scheduler" => (counts.scheduled_snapshots.get(), None, "snapshots"),
             "purger" => (counts.purge_steps.get(), None, "steps"),
+            "usage" => (counts.count_steps.get(), None, "steps"),
             "repair" => (repair.repaired_stripes, Some((repair.queued + repair.waiting) as u64), "stripes"),
             "cleanup" => (self.repair.metrics().dropped_shards.get(), None, "shards"),
             "walk" => pass(repair.walked, repair.walk_total, self.repair.is_walking()),

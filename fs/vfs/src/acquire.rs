@@ -4,12 +4,13 @@
 
 use crate::inode::{Inode, State};
 use crate::lease::{Granted, Standing};
+use crate::quota::Scope;
 use crate::recall::Granting;
 use crate::session::Session;
 use crate::types::Result;
 use crate::vfs::Vfs;
 use holdfast_meta_client::{Grant, Use};
-use holdfast_objstore_proto::meta::{Attr, Kind};
+use holdfast_objstore_proto::meta::{Attr, InodeFlags, Kind};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -162,7 +163,21 @@ impl Vfs {
         });
         self.settle(s, inode).await?;
         let granting = self.granting();
-        let (attr, grant) = s.meta.acquire(inode.ino, using).await.map_err(|e| self.meta_error(s, e))?;
-        Ok(if self.granted(s, &granting, inode, &attr, grant, using.held()) { Mode::Held } else { Mode::Through(attr) })
+        let (mut attr, grant) = s.meta.acquire(inode.ino, using).await.map_err(|e| self.meta_error(s, e))?;
+        let is_limited = attr.flags.intersects(InodeFlags::QUOTA);
+        if is_limited {
+            // Before the grant, so that no write can use it unchecked.
+            inode.state.lock().quota = Scope::Unknown;
+            attr.flags = attr.flags.without(InodeFlags::QUOTA);
+        }
+        let is_held = self.granted(s, &granting, inode, &attr, grant, using.held());
+        if is_held && !is_limited && using.held() == Use::Write {
+            // A late reply may be older than the quota.
+            let mut st = inode.state.lock();
+            if st.lease.current() == grant {
+                st.quota = Scope::Unlimited;
+            }
+        }
+        Ok(if is_held { Mode::Held } else { Mode::Through(attr) })
     }
 }

@@ -8,13 +8,14 @@ use crate::dircache::Slot;
 use crate::error::from_meta;
 use crate::inode::{Inode, State, without_suid};
 use crate::ops::Found;
+use crate::quota::Scope;
 use crate::session::Session;
 use crate::types::{Error, Result};
 use crate::vfs::Vfs;
 use bytes::Bytes;
 use holdfast_meta_client::rules::{self, New, Renaming};
 use holdfast_meta_client::{CREATOR_STAMP, Grant, MetaResult, Use};
-use holdfast_objstore_proto::meta::{Attr, AttrChange, Change, InodeFlags, Kind, RenameMode, Step, TimeNs};
+use holdfast_objstore_proto::meta::{Amount, Attr, AttrChange, Change, InodeFlags, Kind, RenameMode, Step, TimeNs};
 use smallvec::SmallVec;
 use std::sync::Arc;
 
@@ -124,11 +125,12 @@ impl Vfs {
         if !self.delegate_vacancy(s, dir, name).await? {
             return Ok(None);
         }
+        let Some(_reserved) = self.reserve(dir, Amount::ONE_FILE).await? else { return Ok(None) };
         let (inode, now) = (self.looked_up(ino, kind), self.now());
         let (mut parent, mut st) = (dir.state.lock(), inode.state.lock());
         let new = New { ino, kind, mode, owner, rdev, target };
         let drafts = parent.draft_with_entry(s, name, kind, now).and_then(|dir| Some((rules::new_attr(&dir, &new, now).ok()?, dir)));
-        let Some((mut attr, dir_attr)) = drafts else {
+        let Some((mut attr, dir_attr)) = drafts.filter(|_| parent.quota != Scope::Unknown) else {
             drop((parent, st));
             self.forget(&[(self.node_of(ino), 1)]);
             return Ok(None);
@@ -136,6 +138,7 @@ impl Vfs {
         attr.flags = dir_attr.flags.inherited(kind);
         st.lease.grant(Grant::Excl { stamp: CREATOR_STAMP }, Use::Write);
         (st.attr, st.kernel_size, st.private) = (Some(attr.clone()), KernelSize::Known(attr.size), true);
+        st.quota = parent.quota;
         match kind {
             Kind::Dir => self.entries_of(&mut st).start_empty(dir.ino),
             Kind::Symlink => st.target = Some((target.clone(), self.resident.charge(target.len()))),
@@ -155,7 +158,9 @@ impl Vfs {
         let (mut parent, mut st, now) = (dir.state.lock(), inode.state.lock(), self.now());
         // The first name of an O_TMPFILE file is committed at once.
         let drafts = parent.draft_with_entry(s, name, inode.kind, now).zip(st.draft(s, now).filter(|attr| attr.nlink > 0));
-        let Some((dir_attr, mut attr)) = drafts else { return Ok(None) };
+        // Only the service can tell whether any other link crosses the border of a directory quota.
+        let has_one_scope = parent.quota == st.quota && st.quota != Scope::Unknown;
+        let Some((dir_attr, mut attr)) = drafts.filter(|_| has_one_scope) else { return Ok(None) };
         if rules::add_link(&dir_attr, &mut attr).is_err() {
             return Ok(None);
         }

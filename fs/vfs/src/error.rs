@@ -18,6 +18,8 @@ pub fn from_meta(e: MetaError) -> Error {
         MetaError::TooManyLinks => Error::TooManyLinks,
         MetaError::NeedsUpgrade => Error::NotSupported,
         MetaError::NoSpace => Error::NoSpace,
+        MetaError::QuotaExceeded => Error::QuotaExceeded,
+        MetaError::CrossesQuota => Error::CrossesQuota,
         MetaError::FileTooLarge => Error::FileTooLarge,
         other => {
             tracing::warn!(error = %other, "metadata");

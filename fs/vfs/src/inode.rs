@@ -137,6 +137,7 @@ pub struct State {
     pub listing_is_stale: bool,
     /// A symlink's target, which never changes.
     pub target: Option<(Bytes, Charge)>,
+    pub quota: crate::quota::Scope,
     /// Used since the last sweep.
     pub used: bool,
 }

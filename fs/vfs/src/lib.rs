@@ -58,6 +58,7 @@ mod pending;
 mod pin;
 mod publish;
 mod queue;
+mod quota;
 mod readahead;
 mod recall;
 mod refresh;

@@ -67,6 +67,12 @@ pub enum Error {
     /// [ENOSPC]
     #[error("no space")]
     NoSpace,
+    /// [EDQUOT]
+    #[error("the quota is exceeded")]
+    QuotaExceeded,
+    /// [EXDEV]
+    #[error("the name would cross the border of a directory quota")]
+    CrossesQuota,
     /// [EFBIG]
     #[error("file too large")]
     FileTooLarge,
@@ -285,7 +291,7 @@ pub struct StatFs {
     pub blocks: u64,
     pub bfree: u64,
     pub bavail: u64,
-    /// Inodes are not limited: a round number that is never used up.
+    /// Without a quota on files, a round number that is never used up.
     pub files: u64,
     pub ffree: u64,
     pub namelen: u32,

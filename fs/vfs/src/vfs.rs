@@ -109,6 +109,7 @@ pub struct Vfs {
     /// What has landed is being published, because a stripe found no room.
     pub(crate) making_room: AtomicBool,
     pub(crate) allowance: Allowance,
+    pub(crate) quotas: crate::quota::Quotas,
     pub(crate) throttle: Throttle,
     pub(crate) traffic: crate::traffic::Meter,
     /// Losses of files that the kernel has forgotten, of which nobody has heard.
@@ -187,6 +188,7 @@ impl Vfs {
             garbage: Mutex::default(),
             making_room: AtomicBool::new(false),
             allowance: Allowance::default(),
+            quotas: Default::default(),
             throttle: Throttle::default(),
             traffic: Default::default(),
             unheard: Mutex::default(),

@@ -19,8 +19,8 @@ use bytes::Bytes;
 use holdfast_meta_core::lease::Using;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::meta::{
-    Attr, Bucket, Command, DirEntry, Entry, ListPage, ListQuery, MappedExtent, MetaError, MetaResult, Name, ObjectInfo, Protection, Reply,
-    StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
+    Attr, Bucket, Command, DirEntry, Entry, ListPage, ListQuery, MappedExtent, MetaError, MetaResult, Name, ObjectInfo, Protection,
+    QuotaTarget, QuotaView, Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
 };
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, UploadId};
 use serde::{Deserialize, Serialize};
@@ -193,6 +193,10 @@ pub trait Meta: Send + Sync + 'static {
     }
     /// The versions in a flat bucket. A page has at most 1,000 items.
     fn list_versions(&self, _bucket: BucketId, _query: VersionQuery) -> BoxFuture<'_, MetaResult<VersionPage>> {
+        Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
+    }
+    /// The committed usage and the limits at a place in a bucket. It recalls nothing. Needs format level 3.
+    fn quota(&self, _bucket: BucketId, _target: QuotaTarget) -> BoxFuture<'_, MetaResult<QuotaView>> {
         Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
     }
     /// Uploads in order of (key, id), after that pair, at most `uploads_max`.

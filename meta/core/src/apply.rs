@@ -18,6 +18,8 @@ pub(crate) struct Ctx {
     pub session: SessionId,
     /// Set for an upload that names a umask.
     pub umask: Option<u32>,
+    /// The command is a step of a batch. A mount has acknowledged it, so no quota may refuse it.
+    pub is_queued: bool,
 }
 
 /// Applies one request at log `index`, which grows from call to call; `now` is the leader's stamp, which goes back when its clock is corrected.
@@ -32,7 +34,7 @@ pub fn apply_with(kv: &mut dyn Kv, index: u64, now: TimeNs, request: &Request) -
         Command::PutObjectWithUmask(_, umask) | Command::CompleteUploadWithUmask { umask, .. } => Some(umask),
         _ => None,
     };
-    let ctx = Ctx { index, now, session: request.session, umask };
+    let ctx = Ctx { index, now, session: request.session, umask, is_queued: matches!(request.command, Command::Batch(_)) };
     if request.session != NOBODY {
         match session::admit(kv, request) {
             Ok(Seen::New) => {}
@@ -56,7 +58,8 @@ pub fn apply_with(kv: &mut dyn Kv, index: u64, now: TimeNs, request: &Request) -
 /// Runs one command. The caller commits the transaction, also after a failure.
 pub(crate) fn attempt<'a>(kv: &'a mut dyn Kv, ctx: Ctx, command: &Command) -> Result<(Reply, Tx<'a>), StateError> {
     let mut tx = Tx::new(kv);
-    let reply = match run(&mut tx, ctx, command) {
+    let may_refuse = !ctx.is_queued && crate::quota::may_refuse(command);
+    let reply = match run(&mut tx, ctx, command).and_then(|reply| crate::usage::settle(&mut tx, may_refuse).map(|()| reply)) {
         Ok(reply) => reply,
         Err(Fail::State(e)) => return Err(e),
         Err(Fail::Meta(e)) => {
@@ -90,6 +93,7 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         | C::SetUnconfirmed(_)
         | C::Snapshot(_)
         | C::Hold(_)
+        | C::Quota(_)
         | C::ReportClock { .. }
         | C::CreateAccessKey(_)
         | C::DeleteAccessKey { .. }
@@ -126,6 +130,7 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
 
         C::Snapshot(change) => crate::snapshot::change(tx, ctx, change),
         C::Hold(change) => crate::hold::change(tx, ctx, *change),
+        C::Quota(change) => crate::quota::change(tx, change),
         C::Restore(step) => crate::snapshot::restore(tx, ctx, step),
 
         C::CreateBucket { name, shape, code, owner, mode } => bucket::create(tx, ctx, name, *shape, *code, *owner, *mode),

@@ -80,10 +80,13 @@ pub(crate) fn create(tx: &mut Tx, ctx: Ctx, name: &Name, shape: Shape, code: Cod
         btime: ctx.now,
         change: 1,
         number: 0,
+        project: Default::default(),
         flags: Default::default(),
+        stored: None,
         body: Body::dir(root, true, shape == Shape::Flat),
     };
     dir::put_new(tx, root, &inode);
+    crate::quota::bucket_created(tx, id, root)?;
     Ok(Reply::Bucket(show(id, &record)))
 }
 
@@ -96,6 +99,7 @@ pub(crate) fn delete(tx: &mut Tx, ctx: Ctx, name: &Name) -> Done<Reply> {
     let root = dir::open(tx, record.root)?;
     crate::codes::stop_following(tx, name)?;
     crate::reencoding::bucket_deleted(tx, id)?;
+    crate::quota::bucket_deleted(tx, id)?;
     crate::versions::settings::bucket_deleted(tx, id)?;
     tx.delete(keys::bucket(id));
     tx.delete(keys::bucket_name(name));

@@ -9,6 +9,7 @@ mod names;
 mod packs;
 mod protection;
 mod sessions;
+mod usage;
 mod versions;
 mod xattrs;
 
@@ -27,6 +28,7 @@ pub fn check(kv: &dyn KvRead) -> Vec<String> {
     let inodes = names::check(&mut report);
     data::check(&mut report, &inodes);
     xattrs::check(&mut report, &inodes);
+    usage::check(&mut report, &inodes);
     sessions::check(&mut report);
     cluster::check(&mut report);
     report.complaints

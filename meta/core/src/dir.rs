@@ -6,6 +6,7 @@
 use crate::fail::{Done, broken};
 use crate::record::{Body, CookieRecord, Dentry, Inode, encode, load};
 use crate::tx::Tx;
+use crate::usage::Charge;
 use crate::{KvRead, StateError, keys, orphan, rules};
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Kind, MetaError, Name, TimeNs};
@@ -110,12 +111,16 @@ pub(crate) fn drop_link(tx: &mut Tx, ino: InodeId, mut inode: Inode, now: TimeNs
     if inode.nlink == 0 {
         orphan::add_inode(tx, ino);
     }
-    let left = inode.nlink;
-    tx.put(keys::inode(ino), encode(&inode));
-    Ok(left)
+    if inode.is_dir() {
+        crate::quota::directory_removed(tx, ino, &inode)?;
+    }
+    put(tx, ino, &inode);
+    Ok(inode.nlink)
 }
 
+/// The only way to store an inode, because it keeps the usage.
 pub(crate) fn put(tx: &mut Tx, ino: InodeId, inode: &Inode) {
+    tx.ledger.note(ino, inode.stored, Charge::of(inode));
     tx.put(keys::inode(ino), encode(inode));
 }
 

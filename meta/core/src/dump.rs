@@ -147,6 +147,11 @@ families! {
     HOLD "backup-hold" [U64("inverted")] of::<crate::hold::Hold>;
     KEPT "kept-stripe" [U64("hold"), Stripe] empty;
     LATE "late-stripe" [Stripe] of::<crate::hold::Late>;
+    ACCOUNT "account" [U32("bucket"), U64("project")] of::<crate::quota::Account>;
+    QUOTA_PATH "quota-path" [U32("bucket"), U64("project")] of::<crate::quota::QuotaPath>;
+    QUOTA_WALK "quota-walk" [U32("bucket"), U64("project"), U64("dir")] of::<crate::quota::walk::Walk>;
+    UPLOAD_USAGE "upload-usage" [U64("upload")] of::<crate::usage::uploads::UploadUsage>;
+    CENSUS "census" [] of::<crate::usage::census::Census>;
 }
 
 /// Adds to `line` the family of a row, what its key and its value say, and what is wrong with them.

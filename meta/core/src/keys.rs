@@ -3,6 +3,7 @@
 //! Every family is drawn in `docs/dev/formats/metadata.md`.
 
 use crate::limits::BLOCK_IDS;
+use holdfast_objstore_proto::meta::ProjectId;
 use holdfast_objstore_proto::{BucketId, InodeId, SessionId, StripeId, UploadId};
 
 pub(crate) const HEADER: u8 = 0x01;
@@ -62,6 +63,11 @@ pub(crate) const HELD: u8 = 0x98;
 pub(crate) const HOLD: u8 = 0x99;
 pub(crate) const KEPT: u8 = 0x9a;
 pub(crate) const LATE: u8 = 0x9b;
+pub(crate) const ACCOUNT: u8 = 0xb0;
+pub(crate) const QUOTA_PATH: u8 = 0xb1;
+pub(crate) const QUOTA_WALK: u8 = 0xb2;
+pub(crate) const UPLOAD_USAGE: u8 = 0xb3;
+pub(crate) const CENSUS: u8 = 0xb4;
 
 /// Every family there is.
 pub(crate) const FAMILIES: &[u8] = &[
@@ -122,6 +128,11 @@ pub(crate) const FAMILIES: &[u8] = &[
     HOLD,
     KEPT,
     LATE,
+    ACCOUNT,
+    QUOTA_PATH,
+    QUOTA_WALK,
+    UPLOAD_USAGE,
+    CENSUS,
 ];
 
 pub(crate) fn key(family: u8, parts: &[&[u8]]) -> Vec<u8> {
@@ -370,6 +381,21 @@ pub(crate) fn lifecycle(bucket: BucketId) -> Vec<u8> {
 }
 pub(crate) fn lifecycle_pass(bucket: BucketId) -> Vec<u8> {
     key(LIFECYCLE_PASS, &[&bucket.0.to_be_bytes()])
+}
+pub(crate) fn account(bucket: BucketId, project: ProjectId) -> Vec<u8> {
+    key(ACCOUNT, &[&bucket.0.to_be_bytes(), &project.0.to_be_bytes()])
+}
+pub(crate) fn quota_path(bucket: BucketId, project: ProjectId) -> Vec<u8> {
+    key(QUOTA_PATH, &[&bucket.0.to_be_bytes(), &project.0.to_be_bytes()])
+}
+pub(crate) fn quota_walk(bucket: BucketId, project: ProjectId, dir: InodeId) -> Vec<u8> {
+    key(QUOTA_WALK, &[&bucket.0.to_be_bytes(), &project.0.to_be_bytes(), &dir.0.to_be_bytes()])
+}
+pub(crate) fn quota_walks(bucket: BucketId, project: ProjectId) -> Vec<u8> {
+    key(QUOTA_WALK, &[&bucket.0.to_be_bytes(), &project.0.to_be_bytes()])
+}
+pub(crate) fn upload_usage(id: UploadId) -> Vec<u8> {
+    key(UPLOAD_USAGE, &[&id.0.to_be_bytes()])
 }
 /// The last eight bytes of a key as a number.
 pub(crate) fn tail_u64(key: &[u8]) -> Option<u64> {

@@ -39,6 +39,7 @@ mod trace;
 mod truncate;
 mod tx;
 mod upload;
+mod usage;
 mod versions;
 mod xattr;
 
@@ -50,6 +51,7 @@ pub mod hold;
 pub mod kv;
 pub mod lease;
 pub mod limits;
+pub mod quota;
 pub mod read;
 pub mod rules;
 pub mod snapshot;

@@ -7,5 +7,5 @@ mod set_attr;
 
 pub(crate) use create::{create, create_unnamed};
 pub(crate) use links::{link, rmdir, unlink};
-pub(crate) use rename::{rename, rename_with_whiteout};
+pub(crate) use rename::{is_within, rename, rename_with_whiteout};
 pub(crate) use set_attr::set_attr;

@@ -10,7 +10,7 @@ use crate::limits::REAP_CHUNKS_MAX;
 use crate::record::{Body, Inode, Orphan, encode, load};
 use crate::stripes::{self, Net};
 use crate::tx::Tx;
-use crate::{KvRead, StateError, chunk, ids, keys, upload};
+use crate::{KvRead, StateError, chunk, dir, ids, keys, upload};
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::Reply;
 
@@ -81,7 +81,7 @@ pub(crate) fn reap(tx: &mut Tx, ctx: Ctx, ino: InodeId, chunks_max: u32) -> Done
             let mut inode: Inode = load(tx, &keys::inode(of))?.ok_or_else(|| broken(format!("the tail of {of} outlived it")))?;
             reap_cuts(tx, of, &mut inode, left, &mut net)?;
             inode.mapped = mapped_after(&inode, &net)?;
-            tx.put(keys::inode(of), encode(&inode));
+            dir::put(tx, of, &inode);
             stripes::settle(tx, ctx, &net, Default::default())?;
             inode.cuts().is_empty()
         }
@@ -105,7 +105,7 @@ fn reap_inode(tx: &mut Tx, ctx: Ctx, ino: InodeId, mut left: Allowance) -> Done<
         inode.mapped = mapped_after(&inode, &net)?;
         stripes::settle(tx, ctx, &net, Default::default())?;
         if next.is_some() {
-            tx.put(keys::inode(ino), encode(&inode));
+            dir::put(tx, ino, &inode);
             return Ok(false);
         }
     }
@@ -118,6 +118,7 @@ fn reap_inode(tx: &mut Tx, ctx: Ctx, ino: InodeId, mut left: Allowance) -> Done<
         }
     }
     tx.delete(keys::inode(ino));
+    tx.ledger.note(ino, inode.stored, None);
     tx.delete(keys::orphan(ino));
     tx.delta.inodes -= 1;
     Ok(true)

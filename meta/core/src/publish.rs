@@ -4,10 +4,10 @@ use crate::apply::Ctx;
 use crate::chunk::Allowance;
 use crate::fail::{Done, Fail, invalid, refused};
 use crate::limits::FILE_BYTES_MAX;
-use crate::record::{Body, Inode, encode, load};
+use crate::record::{Body, Inode, load};
 use crate::stripes::{self, Net};
 use crate::tx::Tx;
-use crate::{KvRead, StateError, chunk, keys, map, object, orphan};
+use crate::{KvRead, StateError, chunk, dir, keys, map, object, orphan};
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Command, MetaError, Publish, Reply};
 
@@ -70,7 +70,7 @@ pub(crate) fn publish(tx: &mut Tx, ctx: Ctx, p: &Publish) -> Done<Reply> {
         }
     }
     crate::xattr::drop_capability(tx, p.ino, &mut inode)?;
-    tx.put(keys::inode(p.ino), encode(&inode));
+    dir::put(tx, p.ino, &inode);
     object::data_changed(tx, p.ino)?;
     Ok(Reply::Attr(inode.attr(p.ino)))
 }
@@ -89,7 +89,7 @@ pub(crate) fn consume_number(tx: &mut Tx, command: &Command, why: &MetaError) ->
     match file_to_change(tx, ino) {
         Ok(mut inode) if check_number(&inode, number).is_ok() => {
             inode.number = number;
-            tx.put(keys::inode(ino), encode(&inode));
+            dir::put(tx, ino, &inode);
             Ok(())
         }
         Err(Fail::State(e)) => Err(e),

@@ -89,6 +89,11 @@ records! {
     crate::hold::Late => "late stripe",
     u8 => "repair share",
     crate::reencoding::Reencoding => "re-encoding",
+    crate::quota::Account => "account",
+    crate::quota::QuotaPath => "quota path",
+    crate::quota::walk::Walk => "quota walk",
+    crate::usage::uploads::UploadUsage => "upload usage",
+    crate::usage::census::Census => "census",
 }
 
 pub(crate) fn encode<T: Record>(value: &T) -> Bytes {

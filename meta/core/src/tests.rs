@@ -14,6 +14,7 @@ mod namespace;
 mod objects;
 mod packs;
 mod posix;
+mod quotas;
 mod reencoding;
 pub(crate) mod rng;
 mod scale;

@@ -154,6 +154,7 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
         | C::SetUnconfirmed(_)
         | C::Snapshot(_)
         | C::Hold(_)
+        | C::Quota(_)
         | C::RaiseFormatLevel { .. } => {}
     }
     Ok(())

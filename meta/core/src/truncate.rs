@@ -10,10 +10,10 @@ use crate::fail::Done;
 use crate::limits::{CUT_CHUNKS_NOW, CUTS_MAX, FILE_BYTES_MAX};
 use crate::map::CHUNK;
 use crate::publish::{check_number, file_to_change};
-use crate::record::{Body, Cut, encode};
+use crate::record::{Body, Cut};
 use crate::stripes::{self, Net};
 use crate::tx::Tx;
-use crate::{chunk, keys, object, orphan};
+use crate::{chunk, dir, object, orphan};
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{MetaError, Reply, TimeNs};
 
@@ -55,7 +55,7 @@ pub(crate) fn truncate(tx: &mut Tx, ctx: Ctx, ino: InodeId, number: u64, size: u
     inode.mtime = mtime;
     inode.changed(tx, ctx.now);
     crate::xattr::drop_capability(tx, ino, &mut inode)?;
-    tx.put(keys::inode(ino), encode(&inode));
+    dir::put(tx, ino, &inode);
     object::data_changed(tx, ino)?;
     Ok(Reply::Attr(inode.attr(ino)))
 }

@@ -5,6 +5,7 @@
 
 use crate::record::{Stats, encode, load};
 use crate::snapshot::{self, Totals};
+use crate::usage::Ledger;
 use crate::{Kv, KvRead, RowKey, StateError, keys};
 use bytes::Bytes;
 use holdfast_objstore_proto::{InodeId, StripeId};
@@ -20,6 +21,8 @@ pub(crate) struct Tx<'a> {
     pub effects: Effects,
     /// Chunks whose contents stay the same, and whose rows snapshots need not save.
     pub in_place: BTreeSet<(InodeId, u32)>,
+    /// How the usage changes. `usage::settle` applies it.
+    pub ledger: Ledger,
     /// As stored and as changed, once they were needed.
     totals: Option<(Totals, Totals)>,
 }
@@ -56,7 +59,8 @@ pub(crate) struct Delta {
 
 impl<'a> Tx<'a> {
     pub fn new(kv: &'a mut dyn Kv) -> Self {
-        Self { kv, writes: BTreeMap::new(), delta: Delta::default(), effects: Effects::default(), in_place: BTreeSet::new(), totals: None }
+        let (writes, delta, effects, in_place, ledger) = Default::default();
+        Self { kv, writes, delta, effects, in_place, ledger, totals: None }
     }
     /// The state without this transaction's writes.
     pub fn before(&self) -> &dyn KvRead {
@@ -87,6 +91,7 @@ impl<'a> Tx<'a> {
         self.delta = Delta::default();
         self.effects = Effects::default();
         self.in_place.clear();
+        self.ledger = Ledger::default();
         self.totals = None;
     }
     /// Puts everything; answers what it means for inline bytes.

@@ -10,6 +10,7 @@ use crate::object::{self, NewObject};
 use crate::record::{Completed, Orphan, Part, UploadRecord, decode, encode, load};
 use crate::stripes::{self, Net};
 use crate::tx::Tx;
+use crate::usage::uploads;
 use crate::{KvRead, StateError, bucket, ids, keys, orphan};
 use bytes::Bytes;
 use holdfast_objstore_proto::meta::{Condition, Extent, Inline, MetaError, Name, ObjectInfo, Owner, Reply, Shape};
@@ -60,6 +61,7 @@ pub(crate) fn create(tx: &mut Tx, ctx: Ctx, bucket: BucketId, key: &Name, info: 
     ids::put_counters(tx, &c);
     tx.put(keys::upload(id), encode(&UploadRecord { bucket, key: key.clone(), created, info: info.clone() }));
     tx.put(keys::upload_key(bucket, key, id), Bytes::new());
+    uploads::count(tx, bucket, id)?;
     Ok(Reply::Upload(id))
 }
 
@@ -70,7 +72,7 @@ pub(crate) fn open(kv: &(impl KvRead + ?Sized), bucket: BucketId, id: UploadId) 
 }
 
 pub(crate) fn put_part(tx: &mut Tx, ctx: Ctx, bucket: BucketId, id: UploadId, p: NewPart) -> Done<Reply> {
-    open(tx, bucket, id)?;
+    let upload = open(tx, bucket, id)?;
     if !(1..=PARTS_MAX).contains(&p.number) {
         return invalid(format!("parts are numbered 1 to {PARTS_MAX}"));
     }
@@ -85,9 +87,9 @@ pub(crate) fn put_part(tx: &mut Tx, ctx: Ctx, bucket: BucketId, id: UploadId, p:
     }
     let mut net = Net::default();
     let key = keys::part(id, p.number);
-    if let Some(old) = load::<Part>(tx, &key)? {
-        old.extents.iter().for_each(|e| net.sub(e.stripe, e.len));
-    }
+    let old = load::<Part>(tx, &key)?;
+    old.iter().flat_map(|old| &old.extents).for_each(|e| net.sub(e.stripe, e.len));
+    uploads::part_changed(tx, bucket, id, &upload.key, old.map_or(0, |old| old.size), p.size)?;
     p.extents.iter().for_each(|e| net.add(e.stripe, e.len));
     stripes::settle(tx, ctx, &net, claimed)?;
     let part = Part { size: p.size, etag: p.etag.into(), modified: ctx.now, checksums: p.checksums.to_vec(), extents: p.extents.to_vec() };
@@ -150,6 +152,7 @@ pub(crate) fn abort(tx: &mut Tx, bucket: BucketId, id: UploadId) -> Done<Reply> 
 /// Takes the upload out of every list; parts that are left go to the reaper.
 fn close(tx: &mut Tx, bucket: BucketId, id: UploadId, key: &[u8]) -> Done<()> {
     tx.delete(keys::upload(id));
+    uploads::closed(tx, bucket, id)?;
     tx.delete(keys::upload_key(bucket, key, id));
     if !first_parts(tx, id, 1)?.is_empty() {
         orphan::add_hidden(tx, &Orphan::Parts { of: id })?;

@@ -40,12 +40,13 @@ pub fn meta(e: MetaError) -> S3Error {
         MetaError::NoObjectLock => S3ErrorCode::InvalidRequest,
         MetaError::BucketState(_) => S3ErrorCode::InvalidBucketState,
         MetaError::NoSpace => return no_space(),
+        MetaError::QuotaExceeded => return custom("QuotaExceeded", 403, "The quota of the bucket or directory is exceeded.".into()),
         MetaError::KeyConflict(why) => return custom("KeyConflict", 409, format!("The key does not fit this bucket's tree: {why}")),
         MetaError::Exists | MetaError::NotDir | MetaError::IsDir | MetaError::NotEmpty | MetaError::TooManyLinks => {
             return custom("KeyConflict", 409, format!("The key does not fit this bucket's tree: {e}"));
         }
         MetaError::Evicted | MetaError::Retry(_) | MetaError::NotLeader | MetaError::OutcomeUnknown(_) => S3ErrorCode::ServiceUnavailable,
-        MetaError::PublishRefused(_) | MetaError::Failed(_) | MetaError::Scattered => {
+        MetaError::PublishRefused(_) | MetaError::Failed(_) | MetaError::Scattered | MetaError::CrossesQuota => {
             tracing::error!("metadata refused an S3 request: {e}");
             S3ErrorCode::InternalError
         }

@@ -3,6 +3,7 @@
 mod membership;
 mod multinode;
 mod planted;
+mod quotas;
 mod replay;
 mod scans;
 mod scopes;

@@ -115,7 +115,7 @@ pub fn hold(text: &str) -> Result<Duration, String> {
     if matches!(text.trim(), "0" | "0s" | "0m" | "0h" | "0d" | "none") { Ok(Duration::ZERO) } else { duration(text) }
 }
 
-fn bucket(text: &str) -> Result<String, String> {
+pub(super) fn bucket(text: &str) -> Result<String, String> {
     Ok(text.trim().trim_start_matches("s3://").trim_end_matches('/').into())
 }
 

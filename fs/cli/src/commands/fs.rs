@@ -66,12 +66,15 @@ fn report_created(name: &str, status: &Value) {
 
 /// One line for each bucket.
 pub fn table(buckets: &Value) -> String {
-    let text = |v: &Value| v.as_str().unwrap_or("-").to_string();
-    let mut out = format!("{:<32} {:<6} {:<6} {}\n", "BUCKET", "CODE", "SHAPE", "MOUNT");
-    for b in buckets.as_array().into_iter().flatten() {
-        let (name, code, shape, mount) = (text(&b["name"]), text(&b["code"]), text(&b["shape"]), text(&b["mount"]));
+    use super::status::{human, text};
+    let row = |b: &Value| {
+        let (used, files) = (b["bytes"].as_u64().map_or("-".into(), human), text(&b["files"]));
         let note = if b["reencoding"] == true { " (re-encoding)" } else { "" };
-        out.push_str(&format!("{name:<32} {code:<6} {shape:<6} {mount}{note}\n"));
-    }
-    out
+        let quota = super::quota::limits(&b["quota"]) + note;
+        vec![text(&b["name"]), text(&b["code"]), text(&b["shape"]), text(&b["mount"]), used, files, quota]
+    };
+    crate::table::render(
+        &["BUCKET", "CODE", "SHAPE", "MOUNT", ">USED", ">FILES", "QUOTA"],
+        buckets.as_array().into_iter().flatten().map(row),
+    )
 }

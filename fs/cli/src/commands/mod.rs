@@ -12,6 +12,7 @@ pub mod meta;
 pub mod mount;
 mod ok_to_stop;
 mod osd;
+pub mod quota;
 mod scrub;
 mod sessions;
 pub mod snapshot;

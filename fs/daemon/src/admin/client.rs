@@ -9,6 +9,7 @@ use crate::frontends::mount::added::MountCommand;
 use crate::node::keys::KeyCommand;
 use crate::node::member::ClusterCommand;
 use crate::node::protection::SnapshotRequest;
+use crate::node::quota::QuotaCommand;
 use crate::node::sessions::SessionCommand;
 use crate::unary::{self, Document};
 use anyhow::{Context, anyhow};
@@ -146,6 +147,9 @@ impl Client {
     }
     pub async fn snapshot(&mut self, request: SnapshotRequest) -> anyhow::Result<Value> {
         self.run(request).await
+    }
+    pub async fn quota(&mut self, command: QuotaCommand) -> anyhow::Result<Value> {
+        self.run(command).await
     }
     pub async fn mount(&mut self, command: MountCommand) -> anyhow::Result<Value> {
         self.run(command).await

@@ -11,6 +11,7 @@ use crate::node::images::Answer;
 use crate::node::keys::{KeyCommand, Keyring};
 use crate::node::member::ClusterCommand;
 use crate::node::protection::SnapshotRequest;
+use crate::node::quota::QuotaCommand;
 use crate::node::sessions::SessionCommand;
 use crate::node::setting::Setting;
 use crate::node::status::{self, merge};
@@ -187,6 +188,10 @@ impl Control for Cluster {
 
     fn snapshot(&self, request: SnapshotRequest) -> BoxFuture<'static, Result<Value, String>> {
         Box::pin(self.on_leader(Request::Snapshot(request)).map_ok(|(reply, _)| reply))
+    }
+
+    fn quota(&self, command: QuotaCommand) -> BoxFuture<'static, Result<Value, String>> {
+        Box::pin(self.on_leader(Request::Quota(command)).map_ok(|(reply, _)| reply))
     }
 
     fn key(&self, command: KeyCommand) -> BoxFuture<'_, Result<Value, String>> {

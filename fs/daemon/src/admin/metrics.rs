@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering;
 
 pub fn text(r: &LocalNode, status: &Value) -> String {
     let mut current = gauges(status);
+    crate::node::quota::register_metrics(&mut current, status);
     if let Ok(leading) = r.mode.leading() {
         leading.repair.measure();
         leading.repair.metrics().register(&mut current);

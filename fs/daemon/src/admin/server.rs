@@ -8,6 +8,7 @@ use crate::frontends::mount::added::MountCommand;
 use crate::node::keys::KeyCommand;
 use crate::node::member::ClusterCommand;
 use crate::node::protection::SnapshotRequest;
+use crate::node::quota::QuotaCommand;
 use crate::node::sessions::SessionCommand;
 use crate::unary::{Document, Method, Unary};
 use futures::future::ready;
@@ -62,6 +63,9 @@ pub trait Control: Send + Sync + 'static {
     fn snapshot(&self, _request: SnapshotRequest) -> BoxFuture<'static, Result<serde_json::Value, String>> {
         needs_node()
     }
+    fn quota(&self, _command: QuotaCommand) -> BoxFuture<'static, Result<serde_json::Value, String>> {
+        needs_node()
+    }
     fn sessions(&self, _command: SessionCommand) -> BoxFuture<'static, Result<serde_json::Value, String>> {
         needs_node()
     }
@@ -99,6 +103,7 @@ json_commands! {
     MountCommand => "Mounts", Control::mount;
     ClusterCommand => "Cluster", Control::cluster;
     SnapshotRequest => "Snapshots", Control::snapshot;
+    QuotaCommand => "Quotas", Control::quota;
     KeyCommand => "Keys", Control::key;
     Observe => "Observe", observe;
 }
@@ -202,6 +207,7 @@ pub async fn serve(listener: Option<UnixListener>, by_name: Option<UnixListener>
         .add_service(json_service::<MountCommand>(&control))
         .add_service(json_service::<ClusterCommand>(&control))
         .add_service(json_service::<SnapshotRequest>(&control))
+        .add_service(json_service::<QuotaCommand>(&control))
         .add_service(json_service::<KeyCommand>(&control))
         .add_service(json_service::<Observe>(&control))
         .add_service(AdminServer::new(Service(control)))

@@ -4,6 +4,7 @@ use super::images::Answer;
 use super::keys::table::KeyRequest;
 use super::member::Member;
 use super::protection::SnapshotRequest;
+use super::quota::QuotaCommand;
 use super::sessions::SessionCommand;
 use super::setting::Setting;
 use super::{LocalNode, status};
@@ -45,6 +46,7 @@ pub enum Request {
     /// The reply is a sentence for the operator.
     Set(Setting),
     Sessions(SessionCommand),
+    Quota(QuotaCommand),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -68,6 +70,7 @@ impl Request {
             Request::Snapshot(request) => return request.run(r).await,
             Request::Set(setting) => setting.apply(r).await.map_err(|e| format!("{e:#}"))?,
             Request::Sessions(command) => command.run(r).await?,
+            Request::Quota(command) => command.run(r).await?,
             Request::Key(request) => return request.run(r).await,
             Request::Scrub { deep } => {
                 let leading = r.mode.leading()?;

@@ -168,6 +168,7 @@ pub async fn cluster_wide(r: &LocalNode) -> Value {
     merge(&mut document, namespace(&meta));
     if let Some(leading) = &leading {
         super::protection::add_status(&mut document, leading.service.protection());
+        super::quota::add_status(&mut document, &leading.service, &meta.buckets);
     }
     mark_reencodings(&mut document, &meta, &reencodings);
     weak_codes::add_warnings(&mut document, &*r.mode, &meta.buckets);

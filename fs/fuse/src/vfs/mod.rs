@@ -253,7 +253,7 @@ impl VfsAdapter {
                 };
                 empty(if args.flags == o.flags { vfs.rename(args).await } else { vfs.rename_with_whiteout(caller, args).await })
             }),
-            Op::Statfs(_) => Answer::Ready(Reply::Statfs(translate::statfs(&vfs.statfs()))),
+            Op::Statfs(o) => later(async move { Reply::Statfs(translate::statfs(&vfs.statfs_at(node(o.ino)).await)) }),
             _ => Answer::Ready(Reply::Err(libc::ENOSYS)),
         }
     }

@@ -37,6 +37,8 @@ pub(super) fn errno(e: Error) -> i32 {
         Error::NotPermitted => libc::EPERM,
         Error::TooManyLinks => libc::EMLINK,
         Error::NoSpace => libc::ENOSPC,
+        Error::QuotaExceeded => libc::EDQUOT,
+        Error::CrossesQuota => libc::EXDEV,
         Error::FileTooLarge => libc::EFBIG,
         Error::BadHandle => libc::EBADF,
         Error::NoSuchOffset => libc::ENXIO,

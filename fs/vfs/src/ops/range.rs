@@ -82,7 +82,7 @@ impl Vfs {
     }
 
     /// Returns the number of bytes changed.
-    async fn change_range(&self, inode: &Arc<Inode>, change: ChangeRange) -> Result<u64> {
+    pub(crate) async fn change_range(&self, inode: &Arc<Inode>, change: ChangeRange) -> Result<u64> {
         self.hold(inode, Use::Write).await?;
         self.sync_inode(inode).await?;
         let mut done = 0;
@@ -106,6 +106,7 @@ impl Vfs {
         let _order = inode.order.lock().await;
         let reply = self.submit(&s, Command::ChangeRange(change)).await;
         inode.state.lock().map.forget();
+        self.quotas.expire();
         let (attr, len) = match reply? {
             Reply::RangeChanged { attr, len } => (attr, len),
             other => return Err(unexpected(other)),

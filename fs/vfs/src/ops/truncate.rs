@@ -38,6 +38,10 @@ impl Vfs {
         if size > FILE_BYTES_MAX {
             return Err(Error::FileTooLarge);
         }
+        let _reserved = match size {
+            0 => None,
+            _ => Some(self.reserve_growth(inode, &self.hold(inode, Use::Write).await?, Some(size), 0).await?),
+        };
         let now = self.now();
         let had = loop {
             if let Some(mode) = self.truncate_once(inode, size, now).await? {

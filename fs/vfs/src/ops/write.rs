@@ -81,6 +81,9 @@ impl Vfs {
                 mode => mode,
             };
             let through = matches!(mode, Mode::Through(_));
+            // A page of a mapping lies within the file.
+            let end = if a.from_cache { Some(0) } else { offset.map(|at| at + u64::from(len)) };
+            let _reserved = self.reserve_growth(inode, &mode, end, len.into()).await?;
             self.await_write_lease(handle.as_deref()).await?;
             check_session()?;
             if through {
@@ -374,7 +377,7 @@ impl Drop for PublishingThrough<'_> {
 
 impl State {
     /// Where an append goes: behind all that is there and all that is on its way.
-    fn append_offset(&self) -> u64 {
+    pub(crate) fn append_offset(&self) -> u64 {
         self.size().max(self.unpublished.flying_end())
     }
 }

@@ -13,6 +13,7 @@ mod kernel;
 mod model;
 mod names;
 mod peers;
+mod quotas;
 mod remote;
 mod rig;
 mod shorten;

@@ -7,8 +7,8 @@ use crate::{Delegations, DirPage, DirQuery, Glimpsed, Grant, Looked, MetaError, 
 use bytes::Bytes;
 use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::meta::{
-    Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Protection, Reply, StoredObject, Upload,
-    UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
+    Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Protection, QuotaTarget, QuotaView, Reply,
+    StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
 };
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, StripeMeta, UploadId};
 use holdfast_objstore_rpc::Peer;
@@ -217,6 +217,7 @@ pub enum Call {
     Protection(BucketId),
     Version { bucket: BucketId, key: Name, id: Option<VersionId> },
     ListVersions { bucket: BucketId, query: VersionQuery },
+    Quota { bucket: BucketId, target: QuotaTarget },
 }
 
 impl Call {
@@ -224,7 +225,7 @@ impl Call {
     pub fn needs_level_3(&self) -> bool {
         match self {
             Self::Submit(command) => command.needs_level_3(),
-            call => matches!(call, Self::Protection(_) | Self::Version { .. } | Self::ListVersions { .. }),
+            call => matches!(call, Self::Protection(_) | Self::Version { .. } | Self::ListVersions { .. } | Self::Quota { .. }),
         }
     }
 }
@@ -256,6 +257,7 @@ pub enum Answer {
     Protection(Protection),
     Version(Box<StoredObject>),
     Versions(VersionPage),
+    Quota(QuotaView),
 }
 
 /// Part of an extent map. Each stripe record and its inline bytes are sent once.

@@ -45,7 +45,7 @@ fn new_inode(tx: &mut Tx, ctx: Ctx, parent: InodeId, dir: &Inode, new: &New) -> 
         Kind::BlockDev => Body::BlockDev,
     };
     ids::take_inode(tx, ctx.session, new.ino)?;
-    let mut inode = Inode::new(attr, body);
+    let mut inode = Inode { project: dir.project, ..Inode::new(attr, body) };
     xattr::inherit(tx, parent, dir, new.ino, &mut inode)?;
     Ok(inode)
 }

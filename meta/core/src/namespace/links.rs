@@ -3,7 +3,7 @@
 use crate::apply::Ctx;
 use crate::fail::Done;
 use crate::tx::Tx;
-use crate::{dir, keys, rules};
+use crate::{dir, keys, quota, rules};
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{InodeFlags, MetaError, Name, Reply};
 
@@ -18,7 +18,11 @@ pub(crate) fn link(tx: &mut Tx, ctx: Ctx, parent: InodeId, name: &Name, ino: Ino
     if dir::find(tx, parent, name)?.is_some() {
         return Err(MetaError::Exists.into());
     }
+    if !ctx.is_queued {
+        quota::check_link(tx, &inode, (parent, &dir))?;
+    }
     dir::put(tx, ino, &inode);
+    quota::walk::adopt(tx, ino, &dir)?;
     dir::add(tx, parent, &mut dir, name, ino, inode.kind(), ctx.now)?;
     dir::put(tx, parent, &dir);
     Ok(Reply::Attr(inode.attr(ino)))

@@ -6,7 +6,7 @@ use crate::fail::{Done, invalid};
 use crate::record::{Body, Dentry, Inode};
 use crate::rules::{self, New, Renaming};
 use crate::tx::Tx;
-use crate::{KvRead, dir};
+use crate::{KvRead, dir, quota};
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Kind, MetaError, Name, Owner, RenameMode, Reply, TimeNs};
 
@@ -25,12 +25,16 @@ pub(crate) fn rename(tx: &mut Tx, ctx: Ctx, from: Place, to: Place, mode: Rename
     if moved.kind == Kind::Dir && from.0 != to.0 && is_within(tx, to.0, moved.ino)? {
         return invalid("a directory cannot move into itself");
     }
-    match (rules::renaming(mode, moved.ino, target.map(|t| t.ino))?, target) {
+    let renaming = rules::renaming(mode, moved.ino, target.map(|t| t.ino))?;
+    quota::check_move(tx, (from.0, &from_dir), (to.0, &to_dir))?;
+    quota::walk::adopt(tx, moved.ino, &to_dir)?;
+    match (renaming, target) {
         (Renaming::Move, _) => replace(tx, ctx, from, to, moved, target),
         (Renaming::Exchange, Some(target)) => {
             if target.kind == Kind::Dir && from.0 != to.0 && is_within(tx, from.0, target.ino)? {
                 return invalid("a directory cannot move into itself");
             }
+            quota::walk::adopt(tx, target.ino, &from_dir)?;
             exchange(tx, ctx, from, to, moved, target)
         }
         (Renaming::Nothing, _) | (Renaming::Exchange, None) => Ok(Reply::Renamed { moved: moved.ino, replaced: None }),
@@ -58,7 +62,7 @@ pub(crate) fn rename_with_whiteout(
 }
 
 /// Whether `dir` is `above` or below it. As long as the path is deep.
-fn is_within(kv: &(impl KvRead + ?Sized), mut dir: InodeId, above: InodeId) -> Done<bool> {
+pub(crate) fn is_within(kv: &(impl KvRead + ?Sized), mut dir: InodeId, above: InodeId) -> Done<bool> {
     loop {
         if dir == above {
             return Ok(true);

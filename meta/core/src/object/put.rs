@@ -112,7 +112,8 @@ pub(crate) fn place(tx: &mut Tx, ctx: Ctx, bucket: BucketId, spot: Spot, conditi
     let (parent_ino, mut parent) = make_parents(tx, ctx, &spot, new.owner)?;
     let now = ctx.now;
     let file = rules::New { ino: new.ino, kind: Kind::File, mode: masked(ctx, FILE_MODE), owner: new.owner, rdev: 0, target: &[] };
-    let mut inode = Inode { bucket, size: new.size, ..Inode::new(rules::new_attr(&parent.attr(parent_ino), &file, now)?, Body::file()) };
+    let empty = Inode::new(rules::new_attr(&parent.attr(parent_ino), &file, now)?, Body::file());
+    let mut inode = Inode { bucket, size: new.size, project: parent.project, ..empty };
     if let Some((_, old)) = &old {
         let mode = if ctx.umask.is_some() { old.mode & !SET_ID_BITS } else { old.mode };
         (inode.mode, inode.uid, inode.gid) = (mode, old.uid, old.gid);
@@ -171,6 +172,7 @@ fn make_parents(tx: &mut Tx, ctx: Ctx, spot: &Spot, owner: Owner) -> Done<(Inode
 fn make_dir(tx: &mut Tx, ctx: Ctx, parent: InodeId, dir: &mut Inode, name: &Name, ino: InodeId, owner: Owner) -> Done<Inode> {
     let new = rules::New { ino, kind: Kind::Dir, mode: masked(ctx, DIR_MODE), owner, rdev: 0, target: &[] };
     let mut inode = Inode::new(rules::new_attr(&dir.attr(parent), &new, ctx.now)?, Body::dir(parent, false, false));
+    inode.project = dir.project;
     xattr::inherit_for_object(tx, parent, dir, ino, &mut inode)?;
     dir::put_new(tx, ino, &inode);
     dir::add(tx, parent, dir, name, ino, Kind::Dir, ctx.now)?;

@@ -1,9 +1,10 @@
 //! An inode's record.
 
 use crate::fail::{Done, broken};
-use holdfast_objstore_proto::meta::{Attr, InodeFlags, Kind, MetaError, MetaResult, Name, TimeNs};
+use crate::usage::Charge;
+use holdfast_objstore_proto::meta::{Attr, InodeFlags, Kind, MetaError, MetaResult, Name, ProjectId, TimeNs};
 use holdfast_objstore_proto::{BucketId, InodeId};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
@@ -24,11 +25,34 @@ pub(crate) struct Inode {
     pub change: u64,
     pub number: u64,
     pub body: Body,
+    /// Only at format level 3. Without one, the record ends before this field.
+    #[serde(skip_serializing_if = "ProjectId::is_none", deserialize_with = "project_if_present")]
+    pub project: ProjectId,
     #[serde(skip)]
     pub flags: InodeFlags,
+    /// What the record added to its accounts when it was decoded. `None` for a new inode.
+    #[serde(skip)]
+    pub stored: Option<Charge>,
 }
 
-holdfast_objstore_proto::serde_with_flags_in_mode!(Inode);
+fn project_if_present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ProjectId, D::Error> {
+    Ok(ProjectId::deserialize(deserializer).unwrap_or_default())
+}
+
+/// The flags are stored in the upper half of the mode.
+impl Serialize for Inode {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        Self::serialize(&Self { mode: self.flags.pack(self.mode), ..self.clone() }, serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Inode {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let packed = Self::deserialize(deserializer)?;
+        let (flags, mode) = InodeFlags::unpack(packed.mode);
+        Ok(Self { flags, mode, stored: Charge::of(&packed), ..packed })
+    }
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Body {
@@ -79,7 +103,8 @@ impl Body {
 impl Inode {
     pub fn new(attr: Attr, body: Body) -> Self {
         let Attr { bucket, mode, uid, gid, rdev, nlink, size, mapped, atime, mtime, ctime, btime, change, number, flags, .. } = attr;
-        Self { bucket, mode, uid, gid, rdev, nlink, size, mapped, atime, mtime, ctime, btime, change, number, body, flags }
+        let (project, stored) = (ProjectId::NONE, None);
+        Self { bucket, mode, uid, gid, rdev, nlink, size, mapped, atime, mtime, ctime, btime, change, number, body, project, flags, stored }
     }
     /// Records a change at `now` that one of [`crate::rules`] describes.
     pub fn change_by(
@@ -95,7 +120,7 @@ impl Inode {
             Err(MetaError::Failed(why)) => return Err(broken(why).into()),
             result => result?,
         }
-        *self = Self::new(attr, std::mem::replace(&mut self.body, Body::Fifo));
+        *self = Self { project: self.project, stored: self.stored, ..Self::new(attr, std::mem::replace(&mut self.body, Body::Fifo)) };
         Ok(())
     }
     pub fn kind(&self) -> Kind {

@@ -81,6 +81,8 @@ pub(crate) fn restore(tx: &mut Tx, ctx: Ctx, step: &RestoreStep) -> Done<Reply> 
             inode.changed(tx, ctx.now);
             dir::put(tx, *ino, &inode);
             place(tx, ctx, at, Some((*ino, &inode)))?;
+            let parent = dir::open(tx, at.dir)?;
+            crate::quota::walk::adopt(tx, *ino, &parent)?;
         }
         RestoreStep::Remove { at } => place(tx, ctx, at, None)?,
         RestoreStep::Attributes { source, ino } => attributes(tx, ctx, *source, *ino)?,
@@ -95,6 +97,7 @@ fn copy(tx: &mut Tx, ctx: Ctx, from: InodeId, ino: InodeId, from_chunk: u32, at:
     if from_chunk > 0 && !(is_its_copy && inode.flags.intersects(InodeFlags::UNNAMED)) {
         return invalid("a restore can only continue its own copy");
     }
+    inode.project = unless_gone(dir::open(tx, at.dir))?.project;
     let (maps, next) = maps(tx, from, &source.inode, from_chunk)?;
     let mut net = Net::default();
     for (index, pieces) in &maps {
@@ -140,7 +143,7 @@ fn create(tx: &mut Tx, ctx: Ctx, ino: InodeId, parent: InodeId, source: &Source)
         tx.put(keys::xattrs(ino), encode(&source.xattrs));
     }
     let flags = source.inode.flags.without(InodeFlags::VERSION);
-    Ok(Inode { nlink: 0, flags, size, mapped: 0, ctime: ctx.now, change: 1, number: 0, body, ..source.inode.clone() })
+    Ok(Inode { nlink: 0, flags, size, mapped: 0, ctime: ctx.now, change: 1, number: 0, body, stored: None, ..source.inode.clone() })
 }
 
 type Maps = Vec<(u32, Vec<Piece>)>;

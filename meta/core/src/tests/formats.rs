@@ -41,10 +41,14 @@ fn records_are_the_bytes_the_format_page_draws() {
         btime: 0,
         change: 4,
         number: 1,
+        project: Default::default(),
         flags: Default::default(),
+        stored: None,
         body: Body::file(),
     };
     assert_eq!(hex(&encode(&inode)), "01 01 a4 03 01 02 00 01 03 03 01 02 04 00 04 01 00 00 00 00");
+    let limited = encode(&Inode { project: ProjectId(300), ..inode.clone() });
+    assert_eq!((&limited[20..], decode::<Inode>(&limited).unwrap().project), (&[0xac, 2][..], ProjectId(300)));
     let dir = Body::dir(InodeId(1), true, false);
     assert_eq!(hex(&encode(&Inode { body: dir, ..inode })).split_at(48).1, "01 01 03 01 00");
     assert_eq!(hex(&encode(&Block { session: SessionId(2), count: 512, used: Bytes::from_static(&[5]) })), "01 02 80 04 01 05");

@@ -74,6 +74,7 @@ impl Class {
             | C::DeleteAccessKey { .. }
             | C::Snapshot(_)
             | C::Hold(_)
+            | C::Quota(_)
             | C::SetRepairShare(_)
             | C::RecordScan(_)
             | C::ChangeCodes(_)

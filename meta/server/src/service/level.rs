@@ -28,6 +28,7 @@ impl Service {
         // A level-1 log must not contain this command: the first release cannot decode it.
         if level > self.format_level()? {
             self.core.propose_own(Command::RaiseFormatLevel { level: level.0 }).await?;
+            self.core.work.counting.notify();
         }
         self.core.config.level.raise(self.format_level()?);
         Ok(())

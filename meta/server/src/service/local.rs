@@ -10,8 +10,8 @@ use holdfast_meta_client::{Delegations, DirPage, DirQuery, Grant, Looked, Meta, 
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_proto::meta::{
-    Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MappedExtent, MetaError, MetaResult, Name, ObjectInfo, Protection, Reply,
-    StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
+    Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MappedExtent, MetaError, MetaResult, Name, ObjectInfo, Protection, QuotaTarget,
+    QuotaView, Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
 };
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, UploadId};
 use std::ops::Range;
@@ -114,6 +114,9 @@ impl Meta for Local {
     }
     fn list_versions(&self, bucket: BucketId, query: VersionQuery) -> BoxFuture<'_, MetaResult<VersionPage>> {
         Box::pin(self.core.list_versions(&self.session, bucket, query))
+    }
+    fn quota(&self, bucket: BucketId, target: QuotaTarget) -> BoxFuture<'_, MetaResult<QuotaView>> {
+        Box::pin(async move { self.core.quota_view(&self.session, bucket, &target) })
     }
     fn uploads(
         &self,

@@ -163,7 +163,7 @@ impl Service {
 
 impl Core {
     /// A log below level 3 must never contain these commands.
-    fn check_level_3(&self) -> MetaResult<()> {
+    pub(super) fn check_level_3(&self) -> MetaResult<()> {
         if self.view_applied(|kv| format_level(kv).map(Ok))? < FormatLevel::V3 { Err(MetaError::NeedsUpgrade) } else { Ok(()) }
     }
 

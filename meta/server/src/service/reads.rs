@@ -14,9 +14,9 @@ use crate::state::Layers;
 use holdfast_meta_client::remote::wire::BATCH_MAX;
 use holdfast_meta_client::{DirPage, DirQuery, Grant, Looked, Use};
 use holdfast_meta_core::lease::{Ask, Asker, Using};
-use holdfast_meta_core::{StateError, read, traced};
+use holdfast_meta_core::{StateError, quota, read, traced};
 use holdfast_objstore_proto::meta::{
-    Attr, Bucket, DirEntry, Entry, Kind, ListItem, ListPage, ListQuery, MappedExtent, MetaError, MetaResult, Name, ObjectInfo,
+    Attr, Bucket, DirEntry, Entry, InodeFlags, Kind, ListItem, ListPage, ListQuery, MappedExtent, MetaError, MetaResult, Name, ObjectInfo,
     StoredObject, VersionId, VersionPage, VersionQuery, Xattrs,
 };
 use holdfast_objstore_proto::{BucketId, InodeId};
@@ -159,7 +159,14 @@ impl Core {
             tries += u32::from(!grants.lock().table().row(ino).has_callbacks());
             // Where one change follows another for ever there is nothing to be granted.
             let asker = Asker { session: session.id, caching: session.caching && tries <= ACQUIRE_TRIES };
-            Ok(read::getattr(kv, ino)?.map(|attr| {
+            let mut found = read::getattr(kv, ino)?;
+            if let Ok(attr) = &mut found
+                && using == Using::Write
+                && quota::is_limited(kv, attr.bucket)?
+            {
+                attr.flags = attr.flags.with(InodeFlags::QUOTA);
+            }
+            Ok(found.map(|attr| {
                 let ask = if (using, attr.kind) == (Using::Write, Kind::Dir) { Ask::Delegate } else { Ask::Acquire(using) };
                 let mut rows = grants.lock();
                 let is_frozen = using == Using::Write && rows.frozen.contains(&attr.bucket);

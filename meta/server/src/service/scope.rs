@@ -183,6 +183,7 @@ impl Check<'_> {
             | C::SetUnconfirmed(_)
             | C::Snapshot(_)
             | C::Hold(_)
+            | C::Quota(_)
             | C::Restore(_)
             | C::SetRepairShare(_)
             | C::Expire(_)
@@ -212,6 +213,7 @@ impl Check<'_> {
             | Call::Uploads { bucket, .. }
             | Call::UploadParts { bucket, .. }
             | Call::Protection(bucket)
+            | Call::Quota { bucket, .. }
             | Call::Version { bucket, .. }
             | Call::ListVersions { bucket, .. } => self.bucket(*bucket),
             Call::StripesLive(_) => require(false),

@@ -111,6 +111,7 @@ impl Core {
             session.moved_all();
         }
         self.pass_grace(Subject::Command(&command)).await?;
+        self.await_reaper(&session, &command).await?;
         let _unmounted = self.claim_root(&command)?;
         let _arriving = self.state.arriving(inline_of(&command));
         let mut pending = Pending { core: &self, inos: Vec::new(), path: Vec::new() };

@@ -5,6 +5,7 @@
 //! What it leaves out: repair and scrubbing (they are the object cluster's).
 
 mod compaction;
+mod counting;
 mod external;
 mod lifecycle;
 mod orphans;
@@ -76,6 +77,8 @@ pub(crate) struct Work {
     pub compaction: compaction::Compaction,
     pub trimming: trimming::Trimming,
     pub retention: retention::Retention,
+    /// Existing files may have to be counted.
+    pub counting: Signal,
     pub lifecycle: lifecycle::Lifecycle,
     packing: AtomicBool,
     /// While rewriting worn stripes gives nothing.
@@ -104,6 +107,7 @@ impl Default for Work {
             compaction: compaction::Compaction::default(),
             trimming: trimming::Trimming::default(),
             retention: retention::Retention::default(),
+            counting: Signal::default(),
             lifecycle: lifecycle::Lifecycle::default(),
             packing: AtomicBool::new(false),
             worn_rest: worn::Rest::default(),
@@ -212,13 +216,14 @@ impl Core {
         self.work.tasks.lock().push((name, task));
     }
 
-    /// Starts freeing orphans and deleted snapshots, beginning with those a former run left, and the snapshot schedules.
+    /// Starts freeing orphans and deleted snapshots, beginning with those a former run left, the snapshot schedules, and counting usage.
     pub(crate) fn start_orphans(self: &Arc<Self>) {
         self.work.orphans.look_at_all();
         self.spawn_work("orphans", orphans::run(self.clone()));
         let last_hold = self.state.view(holdfast_meta_core::snapshot::totals).map_or(0, |totals| totals.last_hold);
         self.spawn_work("scheduler", retention::schedule(self.clone()));
         self.spawn_work("purger", retention::purge(self.clone(), last_hold));
+        self.spawn_work("usage", counting::run(self.clone()));
     }
 
     /// Starts running lifecycle rules.

@@ -82,6 +82,11 @@ pub enum MetaError {
     NoObjectLock,
     #[error("{0}")]
     BucketState(String),
+    /// This error and the next need a quota, and therefore format level 3.
+    #[error("the quota is exceeded")]
+    QuotaExceeded,
+    #[error("the name would cross the border of a directory quota")]
+    CrossesQuota,
 }
 
 pub type MetaResult<T> = std::result::Result<T, MetaError>;

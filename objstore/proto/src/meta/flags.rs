@@ -20,6 +20,8 @@ impl InodeFlags {
     pub const UNNAMED: Self = Self(16);
     /// The file is a recorded version of an object, and therefore immutable. Only at format level 3.
     pub const VERSION: Self = Self(256);
+    /// The inode's bucket has a quota. Never stored: only the reply to a request for a write delegation has it.
+    pub const QUOTA: Self = Self(512);
 
     pub fn intersects(self, other: Self) -> bool {
         self.0 & other.0 != 0

@@ -9,10 +9,24 @@ use crate::sums::{Sums, set_checksums, show_newer};
 use crate::tags::Tags;
 use crate::versioning::Written;
 use crate::{directories, error, settings};
-use holdfast_objstore_proto::meta::{Command, ObjectInfo, PutObject};
+use holdfast_meta_client::{Meta, MetaError};
+use holdfast_objstore_proto::BucketId;
+use holdfast_objstore_proto::meta::{Command, ObjectInfo, PutObject, QuotaTarget};
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result};
 use std::sync::Arc;
+
+/// A smaller body is cheaper to receive than to ask about.
+const EARLY_REFUSAL_BYTES_MIN: u64 = 16 << 20;
+
+/// Refuses a large body that cannot fit a quota, before it is sent. The commit decides in all other cases.
+async fn check_quota(meta: &dyn Meta, bucket: BucketId, key: &str, length: Option<u64>) -> S3Result<()> {
+    let Some(length) = length.filter(|length| *length >= EARLY_REFUSAL_BYTES_MIN) else { return Ok(()) };
+    let Ok(view) = meta.quota(bucket, QuotaTarget::Key(super::key(key))).await else { return Ok(()) };
+    let growth = length.saturating_sub(view.replaced_bytes.unwrap_or(0));
+    let may_fit = view.accounts().all(|(_, usage)| growth <= usage.room().bytes.saturating_add(usage.unlinked.bytes));
+    if may_fit { Ok(()) } else { Err(error::meta(MetaError::QuotaExceeded)) }
+}
 
 pub async fn put(door: &Arc<Inner>, r: S3Request<PutObjectInput>) -> S3Result<S3Response<PutObjectOutput>> {
     let condition = write_condition(r.input.if_match.as_ref(), r.input.if_none_match.as_ref())?;
@@ -23,6 +37,7 @@ pub async fn put(door: &Arc<Inner>, r: S3Request<PutObjectInput>) -> S3Result<S3
     let bucket = Access::of(&r.extensions)?.bucket()?;
     let ino = session.ids.inode().await.map_err(error::meta)?;
     let length = r.input.content_length.and_then(|n| u64::try_from(n).ok());
+    check_quota(&*session.meta, bucket.id, &r.input.key, length).await?;
     let declared = Declared { headers: &r.headers, trailers: r.extensions.get(), length };
     let body = ingest(door, &session, &bucket, ino, r.input.body, declared, sums).await?;
     let info = ObjectInfo { etag: Some(body.etag()), headers, checksums: body.checksums.clone(), parts: Vec::new() };

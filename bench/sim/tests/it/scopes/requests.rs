@@ -131,6 +131,7 @@ pub fn commands(target: &Target, home: &Target, own: InodeId) -> Vec<(Right, Com
         C::Hold(HoldChange::Release { id: 1 }),
         C::Restore(Box::new(RestoreStep::Remove { at: RestoredName { dir, name: KEY, expected: None } })),
         C::SetRepairShare(1),
+        C::Quota(QuotaChange::Set { bucket, path: Name::new(), bytes: Some(1), files: None }),
         C::Protect { bucket, change: ProtectionChange::EnableVersioning },
         C::ChangeVersion {
             bucket,
@@ -187,6 +188,7 @@ pub fn calls(target: &Target) -> Vec<(Right, Call)> {
         Call::Uploads { bucket, prefix: Name::new(), after: None, max: 10 },
         Call::UploadParts { bucket, upload: UploadId(1), after: 0, max: 10 },
         Call::Protection(bucket),
+        Call::Quota { bucket, target: QuotaTarget::Inode(ino) },
         Call::Version { bucket, key: KEY, id: None },
         Call::ListVersions { bucket, query: VersionQuery { items_max: 10, ..VersionQuery::default() } },
         Call::Lookup { dir: SnapshotTag::LIST.inode(dir), name: "first".into() },

@@ -58,6 +58,7 @@ impl Core {
             Call::Protection(bucket) => self.plain(s, |kv| read::protection(kv, bucket)).map(Answer::Protection),
             Call::Version { bucket, key, id } => self.version(s, bucket, &key, id).await.map(Box::new).map(Answer::Version),
             Call::ListVersions { bucket, query } => self.list_versions(s, bucket, query).await.map(Answer::Versions),
+            Call::Quota { bucket, target } => self.quota_view(s, bucket, &target).map(Answer::Quota),
             Call::Uploads { bucket, prefix, after, max } => {
                 self.plain(s, |kv| read::uploads(kv, bucket, &prefix, after.as_ref(), max.min(UPLOADS_MAX))).map(Answer::Uploads)
             }

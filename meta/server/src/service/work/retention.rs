@@ -111,7 +111,12 @@ pub(super) async fn purge(core: Arc<Core>, predecessors: u64) {
 }
 
 /// Runs `round` after each signal, and after the pause that it returns.
-async fn repeat<F: Future<Output = MetaResult<Option<Duration>>>>(core: &Core, name: &'static str, signal: &Signal, round: impl Fn() -> F) {
+pub(super) async fn repeat<F: Future<Output = MetaResult<Option<Duration>>>>(
+    core: &Core,
+    name: &'static str,
+    signal: &Signal,
+    round: impl Fn() -> F,
+) {
     let mut backoff = Backoff::new();
     loop {
         let pause = match core.work.or_stop(round()).await {
@@ -123,7 +128,7 @@ async fn repeat<F: Future<Output = MetaResult<Option<Duration>>>>(core: &Core, n
             Some(Err(error)) => {
                 if error != MetaError::NotLeader {
                     core.work.note_error(name, &error);
-                    tracing::warn!(%error, "the {name} of snapshots failed; trying again later");
+                    tracing::warn!(%error, "the worker `{name}` failed; trying again later");
                 }
                 Some(backoff.next())
             }

@@ -1,0 +1,137 @@
+//! The `holdfast quota` commands, which run on the leader, and usage and quotas in `status` and in the metrics.
+
+use super::LocalNode;
+use super::status::merge;
+use bytes::Bytes;
+use holdfast_meta_client::MetaError;
+use holdfast_meta_server::{Quota, Service};
+use holdfast_objstore_proto::meta::{Bucket, Usage};
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+/// The metrics cover the largest buckets and the fullest quotas, up to this many of each. `status` lists the same quotas.
+const SERIES_MAX: usize = 100;
+
+/// A path has no leading slash, and is empty for the whole bucket.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum QuotaCommand {
+    /// A limit of `None` stays and one of 0 goes. Replies like `Get`, or with `false` while the bucket is being counted.
+    Set { bucket: String, path: Vec<u8>, bytes: Option<u64>, files: Option<u64> },
+    /// Replies with the quota that is set on exactly this path, or `null`.
+    Get { bucket: String, path: Vec<u8> },
+    /// Replies with an array.
+    List { bucket: Option<String> },
+}
+
+impl QuotaCommand {
+    pub(crate) async fn run(self, node: &LocalNode) -> Result<Value, String> {
+        let service = node.mode.leading()?.service;
+        let task = node.data.spawn(async move { self.execute(service).await.map_err(|error| self.explain(error)) });
+        task.await.map_err(|_| "the node is stopping; try again")?
+    }
+
+    async fn execute(&self, service: Arc<Service>) -> Result<Value, MetaError> {
+        service.confirm().await?;
+        let name = |bucket: &String| Bytes::from(bucket.clone());
+        let get = |bucket, path| service.quota(&name(bucket), path).map(|quota| quota.as_ref().map_or(Value::Null, describe));
+        match self {
+            Self::Set { bucket, path, bytes, files } => {
+                match service.set_quota(&name(bucket), path.clone().into(), *bytes, *files).await? {
+                    true => get(bucket, path),
+                    false => Ok(false.into()),
+                }
+            }
+            Self::Get { bucket, path } => get(bucket, path),
+            Self::List { bucket } => Ok(service.quotas(bucket.as_ref().map(name).as_ref(), usize::MAX)?.iter().map(describe).collect()),
+        }
+    }
+
+    fn explain(&self, error: MetaError) -> String {
+        let (bucket, path) = match self {
+            Self::Set { bucket, path, .. } | Self::Get { bucket, path } => (bucket.as_str(), String::from_utf8_lossy(path)),
+            Self::List { bucket } => (bucket.as_deref().unwrap_or_default(), "".into()),
+        };
+        match error {
+            MetaError::NoSuchBucket => format!("there is no bucket {bucket}"),
+            MetaError::NeedsUpgrade => "quotas need format level 3; run `holdfast admin upgrade` first".into(),
+            MetaError::NotFound => format!("{bucket} has no directory /{path}; --path starts at the root of the bucket"),
+            MetaError::NotDir => format!("/{path} in {bucket} is not a directory; symbolic links are not followed"),
+            MetaError::Invalid(why) => why,
+            other => other.to_string(),
+        }
+    }
+}
+
+fn usage_fields(usage: Option<Usage>) -> Value {
+    let limits = usage.map(|usage| usage.limits).filter(|limits| limits.is_set());
+    json!({ "bytes": usage.map(|usage| usage.used.bytes), "files": usage.map(|usage| usage.used.files), "quota": limits })
+}
+
+fn describe(quota: &Quota) -> Value {
+    let mut shown = json!({ "bucket": String::from_utf8_lossy(&quota.bucket), "path": quota.path, "counting": !quota.is_counted });
+    merge(&mut shown, usage_fields(Some(quota.usage)));
+    shown
+}
+
+/// Adds `bytes`, `files` and `quota` to each bucket, and the list `quotas`. The document lists the buckets in the order of `buckets`.
+pub(super) fn add_status(document: &mut Value, service: &Service, buckets: &[(Bucket, bool)]) {
+    for (shown, (bucket, _)) in document["buckets"].as_array_mut().into_iter().flatten().zip(buckets) {
+        merge(shown, usage_fields(service.usage(bucket.id)));
+    }
+    document["quotas"] = service.quotas(None, SERIES_MAX).unwrap_or_default().iter().map(describe).collect();
+}
+
+/// The encoder does not escape label values, so the characters that could end one are written as in a URL.
+fn label(text: &Value) -> String {
+    let escaped = |c: char| if matches!(c, '"' | '\\' | '%') || c.is_ascii_control() { format!("%{:02X}", c as u32) } else { c.into() };
+    text.as_str().unwrap_or_default().chars().map(escaped).collect()
+}
+
+/// Registers the usage that a status document shows.
+pub(crate) fn register_metrics(registry: &mut Registry, status: &Value) {
+    let list = |field: &str| Vec::from_iter(status[field].as_array().into_iter().flatten());
+    let (mut buckets, quotas) = (list("buckets"), list("quotas"));
+    buckets.sort_by_key(|bucket| std::cmp::Reverse(bucket["bytes"].as_u64()));
+    buckets.truncate(SERIES_MAX);
+    let (by_name, by_path) = (&[("bucket", "name")][..], &[("bucket", "bucket"), ("path", "path")][..]);
+    let families = [
+        ("bucket_used_bytes", "Logical bytes of each of the 100 largest buckets", &buckets, by_name, "/bytes"),
+        ("bucket_used_files", "Files and directories of each of the 100 largest buckets", &buckets, by_name, "/files"),
+        ("quota_used_bytes", "Logical bytes under each of the 100 fullest quotas", &quotas, by_path, "/bytes"),
+        ("quota_used_files", "Files and directories under each of the 100 fullest quotas", &quotas, by_path, "/files"),
+        ("quota_limit_bytes", "The quota's limit on bytes, if it has one", &quotas, by_path, "/quota/bytes"),
+        ("quota_limit_files", "The quota's limit on files, if it has one", &quotas, by_path, "/quota/files"),
+    ];
+    for (name, help, rows, labels, pointer) in families {
+        let family = Family::<Vec<(&'static str, String)>, Gauge>::default();
+        for row in rows {
+            if let Some(value) = row.pointer(pointer).and_then(Value::as_u64) {
+                let labels = labels.iter().map(|(name, field)| (*name, label(&row[*field]))).collect();
+                family.get_or_create(&labels).set(i64::try_from(value).unwrap_or(i64::MAX));
+            }
+        }
+        registry.register(name, help, family);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_series_are_bounded_and_a_path_cannot_end_its_label() {
+        let buckets: Value = (0..300).map(|n| json!({ "name": format!("b{n}"), "bytes": n, "files": 1 })).collect();
+        let quota = json!({ "bucket": "b1", "path": "/a\"}\n", "bytes": 1, "files": 2, "quota": { "bytes": 3, "files": null } });
+        let (mut registry, mut text) = (Registry::default(), String::new());
+        register_metrics(&mut registry, &json!({ "buckets": buckets, "quotas": [quota] }));
+        prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
+        assert_eq!(text.matches("bucket_used_bytes{").count(), SERIES_MAX);
+        assert!(text.contains("bucket_used_bytes{bucket=\"b299\"} 299") && !text.contains("quota_limit_files{"));
+        assert!(text.contains("quota_limit_bytes{bucket=\"b1\",path=\"/a%22}%0A\"} 3"), "{text}");
+    }
+}

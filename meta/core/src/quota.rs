@@ -1,0 +1,224 @@
+//! Sets and removes the limits of buckets and directory trees, and keeps names from crossing the border of a tree.
+//!
+//! Files have no parent pointer, so the inodes of a limited tree carry its project id. Removing a quota deletes only its rows. The id
+//! stays in the inodes and means nothing from then on. Directory quotas do not nest.
+
+mod paths;
+mod read;
+pub(crate) mod walk;
+
+pub use crate::usage::{Account, account};
+pub use paths::Paths;
+pub use read::{Work, accounts, demand, is_limited, project_at, view, work};
+
+use crate::fail::{Done, Fail, invalid};
+use crate::limits::{PROJECTS_MAX, TARGET_BYTES_MAX};
+use crate::record::{Body, BucketRecord, Inode, encode};
+use crate::tx::Tx;
+use crate::usage::{census, put_account};
+use crate::{KvRead, StateError, bucket, dir, format_level, ids, keys, level, object};
+use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_proto::meta::{Command, Kind, Limits, MetaError, Name, ProjectId, QuotaChange, Reply, Shape, Versioning};
+use holdfast_objstore_proto::{BucketId, InodeId};
+use serde::{Deserialize, Serialize};
+
+/// The path at which a directory quota was last set. The directory may have been renamed since.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct QuotaPath(pub Name);
+
+/// Whether a quota may refuse the command when it is not a step of a batch. Its caller must still be waiting for the outcome.
+/// A mount checks its writes and truncations itself, before it acknowledges them. A whiteout is a deletion.
+pub(crate) fn may_refuse(command: &Command) -> bool {
+    use Command as C;
+    matches!(command, C::Create { .. } | C::CreateUnnamed { .. } | C::ChangeRange(_) | C::PutObject(_) | C::PutObjectWithUmask(..))
+        || matches!(command, C::PutPart { .. } | C::CompleteUpload { .. } | C::CompleteUploadWithUmask { .. })
+}
+
+pub(crate) fn change(tx: &mut Tx, change: &QuotaChange) -> Done<Reply> {
+    level::require_level_3(tx)?;
+    match change {
+        QuotaChange::Set { bucket, path, bytes, files } => set(tx, *bucket, path, (*bytes, *files))?,
+        QuotaChange::BeginCensus => census::begin(tx)?,
+        QuotaChange::Count => {
+            match census::is_running(tx)? {
+                true => census::step(tx)?,
+                false => walk::step(tx, &[keys::QUOTA_WALK])?,
+            }
+            return Ok(Reply::Reaped { done: !census::is_running(tx)? && !walk::has_rows(tx, &[keys::QUOTA_WALK])? });
+        }
+        QuotaChange::Counted { bucket, project } => mark_counted(tx, *bucket, *project)?,
+    }
+    Ok(Reply::Done)
+}
+
+fn set(tx: &mut Tx, bucket: BucketId, path: &Name, (bytes, files): (Option<u64>, Option<u64>)) -> Done<()> {
+    let record = bucket::by_id(tx, bucket)?;
+    let whole = account(tx, bucket, ProjectId::NONE)?.filter(|account| account.is_counted);
+    let mut whole = whole.ok_or_else(|| MetaError::Retry("the files of the bucket are still being counted".into()))?;
+    let limit = |old: Option<u64>, new: Option<u64>| new.or(old).filter(|limit| *limit > 0);
+    let changed = |old: Limits| Limits { bytes: limit(old.bytes, bytes), files: limit(old.files, files) };
+    let ino = directory_at(tx, &record, path)?;
+    if ino == record.root {
+        whole.usage.limits = changed(whole.usage.limits);
+        put_account(tx, bucket, ProjectId::NONE, &whole);
+        return Ok(());
+    }
+    let mut top = dir::open(tx, ino)?;
+    if let Some(mut own) = account(tx, bucket, top.project)?.filter(|account| account.root == ino) {
+        own.usage.limits = changed(own.usage.limits);
+        if !own.usage.limits.is_set() {
+            return remove(tx, bucket, top.project);
+        }
+        put_account(tx, bucket, top.project, &own);
+        tx.put(keys::quota_path(bucket, top.project), encode(&QuotaPath(path.clone())));
+        return Ok(());
+    }
+    let mut new = Account::new(ino, false);
+    new.usage.limits = changed(Limits::default());
+    if !new.usage.limits.is_set() {
+        return Ok(());
+    }
+    if whole.projects >= PROJECTS_MAX {
+        return invalid(format!("a bucket has at most {PROJECTS_MAX} directory quotas"));
+    }
+    check_not_nested(tx, ino, &top)?;
+    let project = ProjectId(ids::own_inode(tx)?.0);
+    whole.projects += 1;
+    put_account(tx, bucket, ProjectId::NONE, &whole);
+    put_account(tx, bucket, project, &new);
+    tx.put(keys::quota_path(bucket, project), encode(&QuotaPath(path.clone())));
+    // A directory that a PUT made must not vanish with its last key any more.
+    if let Body::Dir { explicit, .. } = &mut top.body {
+        *explicit = true;
+    }
+    walk::tag(tx, ino, top, project);
+    // A small tree is counted at once.
+    walk::step(tx, &keys::quota_walks(bucket, project))?;
+    mark_counted(tx, bucket, project)
+}
+
+fn check_not_nested(tx: &Tx, ino: InodeId, top: &Inode) -> Done<()> {
+    let mut other = Some(enclosing(tx, ino, top)?).filter(|project| !project.is_none());
+    // Without subdirectories, a directory has two links.
+    if other.is_none() && top.nlink > 2 {
+        for (_, project, account) in accounts(tx, Some(top.bucket))? {
+            if crate::namespace::is_within(tx, account.root, ino)? {
+                other = Some(project);
+                break;
+            }
+        }
+    }
+    let Some(other) = other else { return Ok(()) };
+    let other = paths::stored(tx, top.bucket, other)?;
+    invalid(format!("directory quotas cannot be nested, and /{} has one", String::from_utf8_lossy(&other)))
+}
+
+fn mark_counted(tx: &mut Tx, bucket: BucketId, project: ProjectId) -> Done<()> {
+    if let Some(account) = account(tx, bucket, project)?
+        && !project.is_none()
+        && !walk::has_rows(tx, &keys::quota_walks(bucket, project))?
+    {
+        put_account(tx, bucket, project, &Account { is_counted: true, ..account });
+    }
+    Ok(())
+}
+
+fn remove(tx: &mut Tx, bucket: BucketId, project: ProjectId) -> Done<()> {
+    tx.delete(keys::account(bucket, project));
+    tx.delete(keys::quota_path(bucket, project));
+    if let Some(whole) = account(tx, bucket, ProjectId::NONE)? {
+        put_account(tx, bucket, ProjectId::NONE, &Account { projects: whole.projects.saturating_sub(1), ..whole });
+    }
+    Ok(())
+}
+
+/// `path` has no empty component, unless it is empty.
+fn directory_at(kv: &(impl KvRead + ?Sized), bucket: &BucketRecord, path: &[u8]) -> Done<InodeId> {
+    if path.is_empty() {
+        return Ok(bucket.root);
+    }
+    if bucket.shape == Shape::Flat {
+        return invalid("a bucket that was created over S3 has no directories; limit the whole bucket");
+    }
+    if path.len() > TARGET_BYTES_MAX {
+        return Err(MetaError::NameTooLong.into());
+    }
+    path.split(|byte| *byte == b'/').try_fold(bucket.root, |dir, name| {
+        crate::rules::check_name(name)?;
+        let entry = dir::find(kv, dir, name)?.ok_or(MetaError::NotFound)?;
+        if entry.kind == Kind::Dir { Ok(entry.ino) } else { Err(MetaError::NotDir.into()) }
+    })
+}
+
+/// The inode's project, if its quota still exists.
+pub(crate) fn project_of(kv: &(impl KvRead + ?Sized), inode: &Inode) -> Result<ProjectId, StateError> {
+    let exists = !inode.project.is_none() && kv.get(&keys::account(inode.bucket, inode.project))?.is_some();
+    Ok(if exists { inode.project } else { ProjectId::NONE })
+}
+
+/// The project whose tree contains a directory, even if the count has not reached that directory yet.
+fn enclosing(kv: &(impl KvRead + ?Sized), mut ino: InodeId, directory: &Inode) -> Done<ProjectId> {
+    if account(kv, directory.bucket, ProjectId::NONE)?.is_none_or(|whole| whole.projects == 0) {
+        return Ok(ProjectId::NONE);
+    }
+    let mut directory = directory.clone();
+    loop {
+        let (project, parent) = (project_of(kv, &directory)?, dir::parent_of(&directory)?);
+        if !project.is_none() || parent == ino {
+            return Ok(project);
+        }
+        (ino, directory) = (parent, dir::open(kv, parent)?);
+    }
+}
+
+/// The project that an object under `key` would belong to, and the size of the object that it would unlink. Neither is looked up without quotas.
+pub(crate) fn project_of_key(kv: &(impl KvRead + ?Sized), bucket: BucketId, key: &Name) -> Result<(ProjectId, Option<u64>), StateError> {
+    let find = || -> Done<(ProjectId, Option<u64>)> {
+        let spot = object::locate(kv, &bucket::by_id(kv, bucket)?, key)?;
+        let keeps_old = crate::versions::Settings::of(kv, bucket)?.versioning == Versioning::Enabled;
+        let old = spot.found.filter(|entry| entry.kind == Kind::File && !keeps_old).map(|entry| dir::inode(kv, entry.ino)).transpose()?;
+        Ok((project_of(kv, &dir::open(kv, spot.dir)?)?, old.map(|old| old.size)))
+    };
+    match is_limited(kv, bucket)?.then(find) {
+        Some(Ok(found)) => Ok(found),
+        Some(Err(Fail::State(error))) => Err(error),
+        None | Some(Err(Fail::Meta(_))) => Ok((ProjectId::NONE, None)),
+    }
+}
+
+/// A rename between two directories must stay within a limited tree, or outside all of them. Mounts never queue such a rename.
+pub(crate) fn check_move(tx: &Tx, from: (InodeId, &Inode), to: (InodeId, &Inode)) -> Done<()> {
+    let stays = from.0 == to.0 || enclosing(tx, from.0, from.1)? == enclosing(tx, to.0, to.1)?;
+    if stays { Ok(()) } else { Err(MetaError::CrossesQuota.into()) }
+}
+
+/// The same for a new link.
+pub(crate) fn check_link(tx: &Tx, inode: &Inode, (ino, directory): (InodeId, &Inode)) -> Done<()> {
+    let (own, wanted) = (project_of(tx, inode)?, enclosing(tx, ino, directory)?);
+    // The count may not have reached a file of the tree yet.
+    let stays = own == wanted || (own.is_none() && account(tx, inode.bucket, wanted)?.is_some_and(|account| !account.is_counted));
+    if stays { Ok(()) } else { Err(MetaError::CrossesQuota.into()) }
+}
+
+/// A directory has lost its name, and with it its quota.
+pub(crate) fn directory_removed(tx: &mut Tx, ino: InodeId, directory: &Inode) -> Done<()> {
+    if !directory.project.is_none() && account(tx, directory.bucket, directory.project)?.is_some_and(|account| account.root == ino) {
+        remove(tx, directory.bucket, directory.project)?;
+    }
+    Ok(())
+}
+
+pub(crate) fn bucket_created(tx: &mut Tx, bucket: BucketId, root: InodeId) -> Done<()> {
+    if format_level(tx)? >= FormatLevel::V3 {
+        put_account(tx, bucket, ProjectId::NONE, &Account::new(root, true));
+    }
+    Ok(())
+}
+
+/// The bucket is empty, so it has no directory quotas.
+pub(crate) fn bucket_deleted(tx: &mut Tx, bucket: BucketId) -> Done<()> {
+    if account(tx, bucket, ProjectId::NONE)?.is_some() {
+        tx.delete(keys::account(bucket, ProjectId::NONE));
+    }
+    Ok(())
+}

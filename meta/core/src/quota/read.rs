@@ -1,0 +1,103 @@
+//! Reads of usage and quotas.
+
+use super::{Account, account, directory_at, project_of, project_of_key, walk};
+use crate::fail::{broken, split};
+use crate::record::{Inode, UploadRecord, decode, load};
+use crate::usage::census;
+use crate::{KvRead, StateError, bucket, dir, keys, kv};
+use holdfast_objstore_proto::BucketId;
+use holdfast_objstore_proto::meta::{Amount, Command, MetaResult, ProjectId, QuotaTarget, QuotaView, RangeContent};
+
+/// What the leader has to do next.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Work {
+    BeginCensus,
+    Count,
+    /// All inodes of the tree have the id. Mounts may still have cached that some have none.
+    MarkCounted(BucketId, ProjectId),
+}
+
+pub fn work(kv: &dyn KvRead) -> Result<Option<Work>, StateError> {
+    if census::must_begin(kv)? {
+        return Ok(Some(Work::BeginCensus));
+    }
+    if census::is_running(kv)? || walk::has_rows(kv, &[keys::QUOTA_WALK])? {
+        return Ok(Some(Work::Count));
+    }
+    let uncounted = accounts(kv, None)?.into_iter().find(|(_, project, account)| !project.is_none() && !account.is_counted);
+    Ok(uncounted.map(|(bucket, project, _)| Work::MarkCounted(bucket, project)))
+}
+
+/// The accounts of one bucket or of all. A bucket's own account comes before those of its directories.
+pub fn accounts(kv: &dyn KvRead, bucket: Option<BucketId>) -> Result<Vec<(BucketId, ProjectId, Account)>, StateError> {
+    let prefix = bucket.map_or_else(|| vec![keys::ACCOUNT], |bucket| keys::key(keys::ACCOUNT, &[&bucket.0.to_be_bytes()]));
+    let mut found = Vec::new();
+    for (key, value) in kv::rows(kv, &prefix, &keys::end_of(&prefix), usize::MAX)? {
+        let ids = key[1..].first_chunk::<4>().zip(keys::tail_u64(&key));
+        let (bucket, project) = ids.ok_or_else(|| broken("an account's key is cut short"))?;
+        found.push((BucketId(u32::from_be_bytes(*bucket)), ProjectId(project), decode(&value)?));
+    }
+    Ok(found)
+}
+
+/// Whether the bucket or any of its directories has a quota.
+pub fn is_limited(kv: &(impl KvRead + ?Sized), bucket: BucketId) -> Result<bool, StateError> {
+    Ok(account(kv, bucket, ProjectId::NONE)?.is_some_and(|whole| whole.projects > 0 || whole.usage.limits.is_set()))
+}
+
+/// The id of the quota that is set on exactly this path, if there is one.
+pub fn project_at(kv: &dyn KvRead, bucket: BucketId, path: &[u8]) -> Result<MetaResult<Option<ProjectId>>, StateError> {
+    split(bucket::by_id(kv, bucket).and_then(|record| {
+        let ino = directory_at(kv, &record, path)?;
+        let project = dir::open(kv, ino)?.project;
+        Ok(account(kv, bucket, project)?.filter(|account| account.root == ino && account.usage.limits.is_set()).map(|_| project))
+    }))
+}
+
+/// A target that does not exist in the bucket has only the bucket's quota.
+pub fn view(kv: &dyn KvRead, bucket: BucketId, target: &QuotaTarget) -> Result<QuotaView, StateError> {
+    let Some(whole) = account(kv, bucket, ProjectId::NONE)? else { return Ok(QuotaView::default()) };
+    let (project, replaced_bytes) = match target {
+        QuotaTarget::Key(key) => project_of_key(kv, bucket, key)?,
+        QuotaTarget::Inode(_) | QuotaTarget::Project(_) if whole.projects == 0 => (ProjectId::NONE, None),
+        QuotaTarget::Project(project) => (*project, None),
+        QuotaTarget::Inode(ino) => {
+            (load::<Inode>(kv, &keys::inode(*ino))?.map_or(Ok(ProjectId::NONE), |inode| project_of(kv, &inode))?, None)
+        }
+    };
+    let directory = if project.is_none() { None } else { account(kv, bucket, project)?.map(|account| (project, account.usage)) };
+    Ok(QuotaView { bucket: whole.usage, directory, replaced_bytes, is_reaping: false })
+}
+
+/// Where a command that a quota can refuse adds usage, and about how much. `None` for other commands and in a bucket without quotas.
+pub fn demand(kv: &dyn KvRead, command: &Command) -> Result<Option<(BucketId, QuotaTarget, Amount)>, StateError> {
+    use Command as C;
+    let inode = |ino| load::<Inode>(kv, &keys::inode(ino));
+    let in_upload = |id, need| -> Result<_, StateError> {
+        Ok(load::<UploadRecord>(kv, &keys::upload(id))?.map(|upload| (upload.bucket, QuotaTarget::Key(upload.key), need)))
+    };
+    let found = match command {
+        C::Create { dir, .. } | C::CreateUnnamed { dir, .. } => {
+            inode(*dir)?.map(|found| (found.bucket, QuotaTarget::Inode(*dir), Amount::ONE_FILE))
+        }
+        C::ChangeRange(range) if !range.keep_size => {
+            let len = match range.content {
+                RangeContent::Copy { source, offset } => inode(source)?.map_or(range.len, |from| from.size.saturating_sub(offset)),
+                _ => range.len,
+            };
+            let growth = |file: &Inode| Amount::of_bytes(range.offset.saturating_add(len.min(range.len)).saturating_sub(file.size));
+            inode(range.ino)?.map(|file| (file.bucket, QuotaTarget::Inode(range.ino), growth(&file)))
+        }
+        C::PutObject(put) | C::PutObjectWithUmask(put, _) => {
+            let source = put.copy_from.map_or(Ok(None), |(source, _)| inode(source))?;
+            Some((put.bucket, QuotaTarget::Key(put.key.clone()), Amount { bytes: source.map_or(put.size, |source| source.size), files: 1 }))
+        }
+        C::PutPart { upload, size, .. } => in_upload(*upload, Amount::of_bytes(*size))?,
+        C::CompleteUpload { upload, .. } | C::CompleteUploadWithUmask { upload, .. } => in_upload(*upload, Amount::ONE_FILE)?,
+        _ => None,
+    };
+    match found {
+        Some(found) if is_limited(kv, found.0)? => Ok(Some(found)),
+        _ => Ok(None),
+    }
+}

@@ -1,0 +1,143 @@
+//! The leader's part of quotas: the operator's commands, the questions of clients, and the wait for space that is about to be freed.
+//!
+//! The leader keeps nothing about quotas in memory, so a failover changes nothing.
+
+use super::Service;
+use super::core::Core;
+use super::session::Session;
+use super::work::is_system_name;
+use holdfast_meta_core::quota::{self, Account, Paths};
+use holdfast_meta_core::{KvRead, StateError, read};
+use holdfast_objstore_base::detach::Detach;
+use holdfast_objstore_proto::BucketId;
+use holdfast_objstore_proto::meta::{Amount, Command, MetaResult, Name, ProjectId, QuotaChange, QuotaTarget, QuotaView, Usage};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+const REAPER_POLL: Duration = Duration::from_millis(50);
+
+/// What replaced objects may add to a full quota before further replacements wait for the reaper.
+const REPLACED_MAX: Amount = Amount { bytes: 8 << 20, files: 1000 };
+
+/// Whether a PUT fits in place of the object that it replaces, while little else waits to be freed.
+fn replaces_cheaply(view: &QuotaView, need: Amount) -> bool {
+    view.replaced_bytes.is_some_and(|replaced| view.has_room(Amount::of_bytes(need.bytes.saturating_sub(replaced))))
+        && view.accounts().all(|(_, usage)| usage.unlinked.fits_in(REPLACED_MAX))
+}
+
+/// A quota as the operator sees it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Quota {
+    pub bucket: Name,
+    /// `/` for the whole bucket.
+    pub path: String,
+    pub usage: Usage,
+    /// False while the files that existed before the quota are being counted.
+    pub is_counted: bool,
+}
+
+fn describe(kv: &dyn KvRead, paths: &mut Paths, name: Name, row: (BucketId, ProjectId, Account)) -> Result<Quota, StateError> {
+    let (bucket, project, account) = row;
+    let path = paths.of(kv, bucket, project, account.root)?;
+    Ok(Quota { bucket: name, path, usage: account.usage, is_counted: account.is_counted })
+}
+
+impl Service {
+    /// Changes limits as [`QuotaChange::Set`] does. They hold on every mount when this returns, or else when the tree is counted.
+    /// Returns false, and changes nothing, while the bucket itself is being counted.
+    pub async fn set_quota(&self, bucket: &Name, path: Name, bytes: Option<u64>, files: Option<u64>) -> MetaResult<bool> {
+        self.core.check_level_3()?;
+        let bucket = self.core.bucket(bucket)?.id;
+        if !self.read(|kv| quota::account(kv, bucket, ProjectId::NONE))?.is_some_and(|account| account.is_counted) {
+            return Ok(false);
+        }
+        self.core.clone().change_quota(bucket, QuotaChange::Set { bucket, path, bytes, files }).await.map(|()| true)
+    }
+
+    /// The quota that is set on exactly this path.
+    pub fn quota(&self, bucket: &Name, path: &[u8]) -> MetaResult<Option<Quota>> {
+        self.core.check_level_3()?;
+        let id = self.core.bucket(bucket)?.id;
+        self.read(|kv| match quota::project_at(kv, id, path)? {
+            Ok(Some(project)) => {
+                let account = quota::account(kv, id, project)?;
+                account.map(|account| describe(kv, &mut Paths::default(), bucket.clone(), (id, project, account))).transpose().map(Ok)
+            }
+            other => Ok(other.map(|_| None)),
+        })?
+    }
+
+    /// The `max` fullest quotas of one bucket or of all, in the order of their names.
+    pub fn quotas(&self, bucket: Option<&Name>, max: usize) -> MetaResult<Vec<Quota>> {
+        self.core.check_level_3()?;
+        let only = bucket.map(|name| self.core.bucket(name)).transpose()?.map(|bucket| bucket.id);
+        self.core.view_applied(|kv| {
+            let mut accounts = quota::accounts(kv, only)?;
+            accounts.retain(|(_, _, account)| account.usage.limits.is_set());
+            accounts.sort_by(|a, b| b.2.usage.fullness().total_cmp(&a.2.usage.fullness()));
+            accounts.truncate(max);
+            let buckets = if accounts.is_empty() { Vec::new() } else { read::buckets(kv)?.unwrap_or_default() };
+            let names: BTreeMap<_, _> = buckets.into_iter().filter(|b| !is_system_name(&b.name)).map(|b| (b.id, b.name)).collect();
+            let mut paths = Paths::default();
+            let named = accounts.into_iter().filter_map(|row| Some(describe(kv, &mut paths, names.get(&row.0)?.clone(), row)));
+            let mut quotas = named.collect::<Result<Vec<_>, _>>()?;
+            quotas.sort_by(|a, b| (&a.bucket, &a.path).cmp(&(&b.bucket, &b.path)));
+            Ok(Ok(quotas))
+        })
+    }
+
+    /// Checks the applied state like `admin meta check`, which includes a recount. No command is applied meanwhile, so it is for tests.
+    pub fn check(&self) -> MetaResult<Vec<String>> {
+        self.core.view_applied(|kv| Ok(Ok(holdfast_meta_core::check(kv))))
+    }
+
+    /// The committed usage of a bucket. `None` below format level 3 and while it is being counted.
+    pub fn usage(&self, bucket: BucketId) -> Option<Usage> {
+        let account = self.core.state.view(|kv| quota::account(kv, bucket, ProjectId::NONE)).ok()??;
+        account.is_counted.then_some(account.usage)
+    }
+}
+
+impl Core {
+    /// Commits the change while the bucket has no write delegation. Each mount learns of it with its next one.
+    pub(super) async fn change_quota(self: Arc<Self>, bucket: BucketId, change: QuotaChange) -> MetaResult<()> {
+        // Detached, because the bucket must stay frozen until the command has an outcome.
+        let runtime = self.runtime.clone();
+        let commit = async move {
+            let _frozen = self.freeze(bucket).await?;
+            let reply = self.propose_own(Command::Quota(change)).await;
+            self.work.counting.notify();
+            reply.map(drop)
+        };
+        Detach::begin(&runtime, commit).await
+    }
+
+    /// It needs no read lease: what a mount can add on the strength of an old answer is bounded, and it must commit that to add more.
+    pub(super) fn quota_view(&self, session: &Session, bucket: BucketId, target: &QuotaTarget) -> MetaResult<QuotaView> {
+        self.admits(session)?;
+        let view = self.view_applied(|kv| quota::view(kv, bucket, target).map(Ok))?;
+        Ok(QuotaView { is_reaping: self.work.orphans.queued() > 0, ..view })
+    }
+
+    /// Delays a command that would exceed a quota only because deleted files are not freed yet.
+    pub(super) async fn await_reaper(&self, session: &Session, command: &Command) -> MetaResult<()> {
+        if self.work.orphans.queued() == 0 {
+            return Ok(());
+        }
+        let Some((bucket, target, need)) = self.view_applied(|kv| quota::demand(kv, command).map(Ok))? else { return Ok(()) };
+        // An orphan may have to wait for the grace period of earlier ones, and then for its own.
+        let wait_max = 2 * self.config.orphan_grace + Duration::from_secs(1);
+        for _ in 0..wait_max.as_millis() / REAPER_POLL.as_millis() {
+            let view = self.quota_view(session, bucket, &target)?;
+            if !view.is_worth_waiting(need) || replaces_cheaply(&view, need) {
+                break;
+            }
+            if let QuotaTarget::Inode(ino) = target {
+                session.moved(&[ino]);
+            }
+            tokio::time::sleep(REAPER_POLL).await;
+        }
+        Ok(())
+    }
+}

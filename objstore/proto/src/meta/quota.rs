@@ -1,0 +1,139 @@
+//! Usage and quotas. All of it needs format level 3. `docs/dev/QUOTAS.md` describes the protocol.
+
+use super::Name;
+use crate::{BucketId, InodeId};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// Names a directory quota. The inodes of its tree carry the id, which is never used again.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ProjectId(pub u64);
+
+impl ProjectId {
+    /// No directory quota. The account of a whole bucket has this id.
+    pub const NONE: Self = Self(0);
+
+    pub fn is_none(&self) -> bool {
+        *self == Self::NONE
+    }
+}
+
+impl fmt::Display for ProjectId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "project {}", self.0)
+    }
+}
+
+/// The sizes of regular files and multipart parts, and the number of inodes of any kind.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Amount {
+    pub bytes: u64,
+    pub files: u64,
+}
+
+impl Amount {
+    pub const ONE_FILE: Self = Self { bytes: 0, files: 1 };
+
+    pub fn of_bytes(bytes: u64) -> Self {
+        Self { bytes, files: 0 }
+    }
+
+    /// Combines the bytes with the bytes, and the files with the files.
+    pub fn zip(self, other: Self, combine: impl Fn(u64, u64) -> u64) -> Self {
+        Self { bytes: combine(self.bytes, other.bytes), files: combine(self.files, other.files) }
+    }
+
+    pub fn fits_in(self, room: Self) -> bool {
+        self.bytes <= room.bytes && self.files <= room.files
+    }
+}
+
+/// `None` means no limit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Limits {
+    pub bytes: Option<u64>,
+    pub files: Option<u64>,
+}
+
+impl Limits {
+    pub fn is_set(self) -> bool {
+        self != Self::default()
+    }
+}
+
+/// The committed usage and the limits of a bucket or a directory tree.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Usage {
+    pub used: Amount,
+    /// The part of `used` that has no name. It is freed once nobody has it open.
+    pub unlinked: Amount,
+    pub limits: Limits,
+}
+
+impl Usage {
+    /// `u64::MAX` where there is no limit.
+    pub fn room(&self) -> Amount {
+        let room = |limit: Option<u64>, used: u64| limit.map_or(u64::MAX, |limit| limit.saturating_sub(used));
+        Amount { bytes: room(self.limits.bytes, self.used.bytes), files: room(self.limits.files, self.used.files) }
+    }
+
+    /// The larger of the two used shares of a limit. 1 means full.
+    pub fn fullness(&self) -> f64 {
+        let share = |limit: Option<u64>, used: u64| limit.map_or(0.0, |limit| used as f64 / limit.max(1) as f64);
+        share(self.limits.bytes, self.used.bytes).max(share(self.limits.files, self.used.files))
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum QuotaChange {
+    /// Changes the limits of the directory at `path`, or of the bucket if `path` is empty. `None` keeps a limit and `Some(0)` removes
+    /// it. The quota ends with its last limit. Replies `Done`.
+    Set { bucket: BucketId, path: Name, bytes: Option<u64>, files: Option<u64> },
+    /// Gives the buckets from before format level 3 an account, and starts to count them. Replies `Done`.
+    BeginCensus,
+    /// One bounded step of counting what existed before format level 3 or before a directory quota. Replies `Reaped`.
+    Count,
+    /// Marks a directory quota as counted, unless directories are left to count. Replies `Done`.
+    Counted { bucket: BucketId, project: ProjectId },
+}
+
+/// A place in a bucket.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum QuotaTarget {
+    /// A file, or the entries of a directory.
+    Inode(InodeId),
+    /// For an inode whose creation is not committed.
+    Project(ProjectId),
+    Key(Name),
+}
+
+/// The quotas that apply at a [`QuotaTarget`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QuotaView {
+    pub bucket: Usage,
+    pub directory: Option<(ProjectId, Usage)>,
+    /// The size of the object that a PUT of the key would unlink, if any quota applies.
+    pub replaced_bytes: Option<u64>,
+    /// The leader has unlinked inodes to free.
+    pub is_reaping: bool,
+}
+
+impl QuotaView {
+    /// The directory comes first.
+    pub fn accounts(&self) -> impl Iterator<Item = (ProjectId, Usage)> + use<> {
+        self.directory.into_iter().chain([(ProjectId::NONE, self.bucket)])
+    }
+
+    pub fn has_room(&self, need: Amount) -> bool {
+        self.accounts().all(|(_, usage)| need.fits_in(usage.room()))
+    }
+
+    /// Whether `need` exceeds a limit under which space is about to be freed.
+    pub fn is_worth_waiting(&self, need: Amount) -> bool {
+        let helps = |usage: Usage| {
+            let room = usage.room();
+            (need.bytes > room.bytes && usage.unlinked.bytes > 0) || (need.files > room.files && usage.unlinked.files > 0)
+        };
+        self.is_reaping && self.accounts().any(|(_, usage)| helps(usage))
+    }
+}
