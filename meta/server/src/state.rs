@@ -54,7 +54,7 @@ use parking_lot::RwLock;
 use staging::STRIPE_BYTES;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use watches::Watches;
 
@@ -136,8 +136,7 @@ pub(crate) struct State {
     folded: Notify,
     /// Held while an image is captured or installed.
     replacing: tokio::sync::Mutex<()>,
-    /// One permit for each load of cold pages.
-    loads: Arc<Semaphore>,
+    loads: cold::Loads,
     level: OnceLock<CurrentLevel>,
     config: StateConfig,
     metrics: Metrics,
@@ -161,6 +160,7 @@ impl State {
         let (folder, jobs) = Folder::new();
         let state = Arc::new(Self::build(layers, Some(store), Some(folder), reached, config, metrics));
         state.staged_changed(&state.layers.read(), false, false);
+        state.store.iter().try_for_each(|store| state.delete_retired(store))?;
         fold::start(&state, jobs, blocking)?;
         Ok(state)
     }
@@ -190,7 +190,7 @@ impl State {
             cover: Cover::default(),
             folded: Notify::new(),
             replacing: Default::default(),
-            loads: Arc::new(Semaphore::new(LOADS_MAX)),
+            loads: cold::Loads::default(),
             level: OnceLock::new(),
             config,
             metrics,
@@ -311,9 +311,9 @@ impl State {
         let snapshot = store.snapshot()?.map(Arc::new);
         let old = {
             let mut layers = self.layers.write();
-            layers.feeds.retain(|feed| feed.push(&job, &snapshot, self.config.overlay_bytes_max));
+            let ended: Vec<Feed> = layers.feeds.extract_if(.., |feed| !feed.push(&job, &snapshot, self.config.overlay_bytes_max)).collect();
             layers.durable_mark = job.mark.clone();
-            let old = (std::mem::replace(&mut layers.durable, snapshot), layers.sealed.take());
+            let old = (std::mem::replace(&mut layers.durable, snapshot), layers.sealed.take(), ended);
             self.count(&layers);
             old
         };

@@ -68,6 +68,9 @@ impl Source {
                     live.up_to = export.head().applied;
                     self.export = Some(export);
                 }
+                (Ok(None), Some(export)) if export.head().applied != live.at.mark.applied => {
+                    return Err(invalid("its rows and its index are of different commits"));
+                }
                 (Ok(None), Some(export)) => {
                     self.ready.extend([Block::default().encode(self.blocks), export.start()]);
                     break;
@@ -145,7 +148,7 @@ struct Sink {
 }
 
 pub(crate) async fn sink(state: Arc<State>) -> Result<Box<dyn ImageSink>> {
-    state.with_store(|_, store| store.discard_incoming()).await.map_err(failed)?;
+    state.with_store(|state, store| store.discard_incoming().and_then(|()| state.delete_retired(store))).await.map_err(failed)?;
     Ok(Box::new(Sink { state, reader: None, rows: Overlay::default(), inline: Overlay::default(), has_rows: false, mark: None }))
 }
 

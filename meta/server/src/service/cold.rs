@@ -5,10 +5,6 @@ use crate::state::Unlocked;
 use holdfast_meta_core::{read, touches};
 use holdfast_objstore_proto::meta::{Command, ListQuery, MetaResult, Name, VersionId, VersionQuery};
 use holdfast_objstore_proto::{BucketId, InodeId};
-use std::time::Duration;
-
-/// After this long the serving thread reads the device itself. If the device hangs, so does that thread, and a leader resigns.
-const LOAD_PATIENCE: Duration = Duration::from_secs(10);
 
 /// A request that reads more than it names here is still correct, but blocks on the other rows.
 #[derive(Clone, Copy)]
@@ -69,8 +65,9 @@ impl Core {
         if let Some(result) = self.state.if_cached(&mut read) {
             return result;
         }
+        let is_listing = matches!(rows, Rows::Directory { .. } | Rows::Listing(..) | Rows::Versions(..));
         // Boxed, because most requests never get here and their futures are copied.
-        let _ = Box::pin(tokio::time::timeout(LOAD_PATIENCE, self.state.load(&self.runtime, rows.reader()))).await;
+        Box::pin(self.state.load(&self.runtime, is_listing, rows.reader())).await;
         read()
     }
 }

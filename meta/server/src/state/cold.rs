@@ -12,12 +12,35 @@ use holdfast_objstore_proto::StripeId;
 use std::cell::Cell;
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
 
 /// Loads that run at the same time.
 pub(crate) const LOADS_MAX: usize = 8;
+/// Listings among them. The other threads stay free for the few rows of a lookup or an open file.
+const LISTINGS_MAX: usize = 6;
+/// If no load has read a row for this long, the serving thread reads the device itself. If that hangs, a leader resigns.
+const PATIENCE: Duration = Duration::from_secs(10);
 /// Rows of the active overlay that a scan copies each time it takes the lock.
 const EXCERPT_ROWS: usize = 64;
+
+pub(super) struct Loads {
+    threads: Arc<Semaphore>,
+    listings: Arc<Semaphore>,
+    rows_read: AtomicU64,
+}
+
+impl Default for Loads {
+    fn default() -> Self {
+        Self {
+            threads: Arc::new(Semaphore::new(LOADS_MAX)),
+            listings: Arc::new(Semaphore::new(LISTINGS_MAX)),
+            rows_read: AtomicU64::new(0),
+        }
+    }
+}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
@@ -66,11 +89,22 @@ impl State {
     }
 
     /// Runs `read` on a thread that may block, so that its pages are cached afterwards.
-    pub(crate) async fn load(self: &Arc<Self>, runtime: &Handle, read: impl FnOnce(&Unlocked) + Send + 'static) {
-        let Ok(permit) = self.loads.clone().acquire_owned().await else { return };
+    pub(crate) async fn load(self: &Arc<Self>, runtime: &Handle, is_listing: bool, read: impl FnOnce(&Unlocked) + Send + 'static) {
+        let mut load = std::pin::pin!(self.load_in_turn(runtime, is_listing, read));
+        loop {
+            let before = self.loads.rows_read.load(Ordering::Relaxed);
+            if tokio::time::timeout(PATIENCE, &mut load).await.is_ok() || self.loads.rows_read.load(Ordering::Relaxed) == before {
+                return;
+            }
+        }
+    }
+
+    async fn load_in_turn(self: &Arc<Self>, runtime: &Handle, is_listing: bool, read: impl FnOnce(&Unlocked) + Send + 'static) {
+        let listing = if is_listing { self.loads.listings.clone().acquire_owned().await.ok() } else { None };
+        let Ok(permit) = self.loads.threads.clone().acquire_owned().await else { return };
         self.metrics.cold_reads.inc();
         // Fields drop in order. `close` waits for the permit, and must then hold the last reference to the file.
-        let job = (Unlocked(self.clone()), permit);
+        let job = (Unlocked(self.clone()), permit, listing);
         let run = move || {
             let job = job;
             mark_plain_thread();
@@ -82,8 +116,8 @@ impl State {
 
     /// Waits for the running loads, and refuses later ones.
     pub(super) async fn end_loads(&self) {
-        let _all = self.loads.acquire_many(LOADS_MAX as u32).await;
-        self.loads.close();
+        let _all = self.loads.threads.acquire_many(LOADS_MAX as u32).await;
+        self.loads.threads.close();
     }
 }
 
@@ -98,6 +132,7 @@ impl Unlocked {
 
 impl KvRead for Unlocked {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
+        self.0.loads.rows_read.fetch_add(1, Ordering::Relaxed);
         let durable = {
             let layers = self.0.layers.read();
             if let Some(value) = layers.in_overlays(key) {
@@ -113,6 +148,7 @@ impl KvRead for Unlocked {
         while flow.is_continue() && from.as_slice() < to {
             let (excerpt, end) = excerpt(&self.0.layers.read(), &from, to);
             let scanned = excerpt.scan(&from, &end, &mut |key, value| {
+                self.0.loads.rows_read.fetch_add(1, Ordering::Relaxed);
                 flow = visit(key, value);
                 flow
             });

@@ -50,6 +50,16 @@ impl State {
         }
     }
 
+    /// Deletes retired rows in the background, one step between any two checkpoints.
+    pub(crate) fn delete_retired(&self, store: &Store) -> Result<(), StateError> {
+        if let Some(folder) = &self.folder
+            && store.has_retired()?
+        {
+            folder.send(Work::Call(Box::new(|state, store| store.delete_some_retired().and_then(|()| state.delete_retired(store)))));
+        }
+        Ok(())
+    }
+
     /// Runs `call` on the checkpoint worker. An error is final for the state.
     pub(crate) async fn with_store(
         &self,
@@ -72,6 +82,7 @@ impl State {
         self.seal();
         self.with_store(move |state, store| {
             store.install_incoming(&mark)?;
+            state.delete_retired(store)?;
             let mut fresh = Layers::load(store)?;
             let mut layers = state.layers.write();
             (fresh.generation, fresh.hidden) = (layers.generation, layers.hidden.clone());

@@ -42,9 +42,7 @@ pub struct Peers {
     pub retained_from: AtomicU64,
     /// The number of the next image transfer.
     pub next_transfer: AtomicU64,
-    /// Each running transfer holds a clone.
-    pub transfers: Arc<()>,
-    /// Members that were sent an image and have not caught up yet, with the last index that each should have.
+    /// Members that get or got an image and have not caught up yet, with the last index that each should have.
     pub catching_up: Mutex<BTreeMap<u64, u64>>,
     channels: Mutex<BTreeMap<(u64, Lane), (String, Arc<dyn Channel>)>>,
 }
@@ -61,7 +59,6 @@ impl Peers {
             updated: Notify::new(),
             retained_from: AtomicU64::new(0),
             next_transfer: AtomicU64::new(0),
-            transfers: Arc::default(),
             catching_up: Mutex::default(),
             channels: Mutex::default(),
         })

@@ -52,14 +52,13 @@ pub async fn send(peers: &Peers, shared: &Shared, to: u64, term: Term, index: u6
         _ => {}
     }
     tracing::info!(node = to, "sending a snapshot of the metadata");
-    let _running = peers.transfers.clone();
     let mut image = shared.sm.clone().export().await.map_err(refused)?;
     let mut number = 0;
     loop {
         let chunk =
             image.next().await.inspect_err(|error| tracing::warn!(node = to, %error, "the snapshot transfer failed")).map_err(refused)?;
-        if let (None, Some(applied)) = (&chunk, image.applied()) {
-            // Noted first, because the installation can succeed although its reply is lost.
+        if let Some(applied) = image.applied() {
+            // The log is kept from here on. The note also outlives an installation whose reply is lost.
             peers.catching_up.lock().insert(to, applied);
         }
         let (step, body) = chunk.map_or((Step::Install, Bytes::new()), |chunk| (Step::Chunk { number }, chunk));

@@ -106,8 +106,7 @@ impl Local {
             *has = matched.max(*has);
             !caught_up && *has + 1 >= retained
         });
-        let is_sending = Arc::strong_count(&self.peers.transfers) > 1;
-        if is_sending { 0 } else { catching_up.values().min().map_or(u64::MAX, |has| has + 1) }
+        catching_up.values().min().map_or(u64::MAX, |has| has + 1)
     }
 
     /// Resets the heartbeat runtime's stall counter for as long as this runtime and the WAL make progress.
@@ -139,9 +138,7 @@ impl Local {
                     return self.log.health.fail(e);
                 }
             }
-            // After a transfer, this spares the receiver the entries that its image covers.
-            let has_receivers = !self.peers.catching_up.lock().is_empty();
-            if tight || wal.crowded() || has_receivers {
+            if tight || wal.crowded() {
                 self.trim().await;
             }
             tokio::time::sleep(INTERVAL).await;

@@ -2,7 +2,7 @@
 
 use super::group::{Group, until};
 use super::rig::*;
-use crate::state::{State, Store};
+use crate::state::{Mark, Overlay, State, Store};
 use crate::{Metrics, StateConfig};
 use bytes::Bytes;
 use holdfast_meta_core::{Kv, KvRead};
@@ -89,6 +89,42 @@ async fn an_image_has_the_state_at_its_end_and_is_committed_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn replaced_rows_are_deleted_after_the_installation_and_across_a_crash() {
+    let disk = SimDisk::new(1);
+    let (sender, receiver) = (state(&SimDisk::new(2), FormatLevel::V3), state(&disk, FormatLevel::V3));
+    let filled = receiver.update(|layers| {
+        (0..3000u16).for_each(|number| layers.put(&[[0xf0, 0], number.to_be_bytes()].concat(), Bytes::from_static(b"old")));
+        Ok(())
+    });
+    filled.unwrap();
+    let (mut source, mut sink) = (sender.clone().export().await.unwrap(), receiver.clone().import().await.unwrap());
+    while let Some(chunk) = source.next().await.unwrap() {
+        sink.write(chunk).await.unwrap();
+    }
+    let mut interrupted = 0;
+    sink.install().await.unwrap();
+    assert_eq!(contents(&receiver), contents(&sender));
+    // The installation alone, as a crash right after its commit leaves it.
+    let store = Store::open(disk.open(Path::new("second"), Open::Create).unwrap(), 1 << 20, Blocking::Here).unwrap();
+    let mut rows = Overlay::default();
+    (0..3000u16).for_each(|number| rows.set(&[[0xf0, 0], number.to_be_bytes()].concat(), Some(Bytes::from_static(b"old"))));
+    for rows in [rows, Overlay::default()] {
+        store.write_incoming(&rows, &Overlay::default()).unwrap();
+        store.install_incoming(&Mark::default()).unwrap();
+        interrupted += usize::from(store.has_retired().unwrap());
+    }
+    assert_eq!(interrupted, 1);
+    let restarted = State::open(store, StateConfig::default(), Metrics::default()).unwrap();
+    for state in [receiver, restarted] {
+        // Each call queues behind at most one step.
+        for _ in 0..7 {
+            state.with_store(|_, _| Ok(())).await.unwrap();
+        }
+        state.with_store(|_, store| store.has_retired().map(|left| assert!(!left))).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_transfer_that_falls_behind_the_changes_ends_without_harm() {
     let (sender, mut rng) = (state(&SimDisk::new(1), FormatLevel::V3), Rng::new(1));
     let mut source = sender.clone().export().await.unwrap();
@@ -138,7 +174,7 @@ async fn a_member_needs_one_transfer_although_the_log_is_trimmed_meanwhile() {
         until("a chunk is held", || (group.net.held() > 0).then_some(())).await;
         let began_at = leader.core.log.applied();
         write(count).await;
-        assert_eq!(leader.core.log.kept().first > began_at, count == 400);
+        assert_eq!(leader.core.log.kept().first > began_at + 1, count == 400);
         hold.store(next, SeqCst);
         group.net.release();
     }

@@ -30,7 +30,7 @@ const AT_ONCE: usize = 64;
 /// Orphans looked at in one view of the state.
 const PAGE: usize = 256;
 /// Orphans of a look at all that wait out their grace together.
-const SWEEP_MAX: usize = 1 << 18;
+const SWEEP_MAX: usize = 1 << 16;
 
 /// What may be free to go.
 #[derive(Default)]

@@ -5,17 +5,31 @@ use bytes::Bytes;
 use holdfast_meta_core::StateError;
 use holdfast_objstore_proto::StripeId;
 use holdfast_objstore_proto::meta::Inline;
-use redb::{ReadableDatabase, ReadableTable, TableDefinition, TableError, WriteTransaction};
+use redb::{ReadableDatabase, ReadableTable, ReadableTableMetadata, TableDefinition, TableError, WriteTransaction};
 
 /// Stripe id → inline bytes that came with the installed image. The local log never had them.
 const INLINE: TableDefinition<&[u8], &[u8]> = TableDefinition::new("inline");
 const INCOMING_ROWS: TableDefinition<&[u8], &[u8]> = TableDefinition::new("incoming_rows");
 const INCOMING_INLINE: TableDefinition<&[u8], &[u8]> = TableDefinition::new("incoming_inline");
+/// Rows that an image has replaced, or those of an unfinished image. They are deleted in steps, because redb reads every page to delete a table.
+const RETIRED: TableDefinition<&[u8], &[u8]> = TableDefinition::new("retired");
+/// Rows that one commit deletes, at most.
+const RETIRED_STEP: u64 = if cfg!(test) { 512 } else { 1 << 15 };
 /// The key in `about` of the installed image's index.
 const INSTALLED: &str = "installed";
 
 fn failed(e: impl Into<redb::Error>) -> StateError {
     error("store a snapshot", e)
+}
+
+/// Frees the name of `table`, in a time that does not depend on its size.
+fn retire(write: &WriteTransaction, table: TableDefinition<&'static [u8], &'static [u8]>) -> Result<(), StateError> {
+    if write.open_table(table).map_err(failed)?.len().map_err(failed)? <= RETIRED_STEP {
+        return write.delete_table(table).map(drop).map_err(failed);
+    }
+    // Normally the steps have finished during the transfer.
+    write.delete_table(RETIRED).map_err(failed)?;
+    write.rename_table(table, RETIRED).map_err(failed)
 }
 
 impl Store {
@@ -29,7 +43,27 @@ impl Store {
     }
 
     pub(crate) fn discard_incoming(&self) -> Result<(), StateError> {
-        self.commit(|write| [INCOMING_ROWS, INCOMING_INLINE].into_iter().try_for_each(|t| write.delete_table(t).map(drop).map_err(failed)))
+        self.commit(|write| [INCOMING_ROWS, INCOMING_INLINE].into_iter().try_for_each(|table| retire(write, table)))
+    }
+
+    pub(crate) fn has_retired(&self) -> Result<bool, StateError> {
+        guard(|| match self.db.begin_read().map_err(failed)?.open_table(RETIRED) {
+            Err(TableError::TableDoesNotExist(_)) => Ok(false),
+            table => table.map(|_| true).map_err(failed),
+        })
+    }
+
+    pub(crate) fn delete_some_retired(&self) -> Result<(), StateError> {
+        self.commit(|write| {
+            let mut table = write.open_table(RETIRED).map_err(failed)?;
+            for _ in 0..RETIRED_STEP {
+                if table.pop_first().map_err(failed)?.is_none() {
+                    drop(table);
+                    return write.delete_table(RETIRED).map(drop).map_err(failed);
+                }
+            }
+            Ok(())
+        })
     }
 
     pub(crate) fn write_incoming(&self, rows: &Overlay, inline: &Overlay) -> Result<(), StateError> {
@@ -51,7 +85,7 @@ impl Store {
     pub(crate) fn install_incoming(&self, mark: &Mark) -> Result<(), StateError> {
         self.commit(|write| {
             for (incoming, current) in [(INCOMING_ROWS, ROWS), (INCOMING_INLINE, INLINE)] {
-                write.delete_table(current).map_err(failed)?;
+                retire(write, current)?;
                 write.rename_table(incoming, current).map_err(failed)?;
             }
             write.open_table(ABOUT).map_err(failed)?.insert(INSTALLED, mark.applied.to_be_bytes().as_slice()).map_err(failed)?;
