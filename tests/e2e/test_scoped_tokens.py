@@ -121,13 +121,15 @@ def test_a_subdirectory_is_mounted_as_the_root(site):
     for key in ["teams/ml/model", "teams/other"]:
         a.s3().put_object(Bucket="home", Key=key, Body=BODY)
     a.s3().create_bucket(Bucket="flat")
-    token = site.token(a, "--client")
+    token, scoped = site.token(a, "--client"), site.token(a, "--client", "--bucket", "home")
     for bucket, path, message in [("home", "teams/missing", "no directory teams/missing"), ("home", "teams/other", "no directory"),
                                   ("flat", "teams", "flat bucket")]:
         assert message in mount(site, "x", bucket, token, "--subdir", path).refusal()
     assert "without '..'" in run(HOLDFAST, "mount", a.data, site.work, "--subdir", "a/../b", check=False).stderr
 
-    x = mount(site, "x", "home", token, "--subdir", "/teams/ml/").start()
+    cli(a, "quota", "set", "home", "--path", "teams/ml", "--bytes", "8M")
+    x = mount(site, "x", "home", scoped, "--subdir", "/teams/ml/").start()
+    wait_for("df to show the quota", lambda: shutil.disk_usage(x.mnt).total == 8 << 20)
     y = mount(site, "y", "home", token, "-o", "subdir=teams").start()
     assert os.listdir(x.mnt) == ["model"] and not os.path.exists(x.path(".snapshots"))
     os.mkdir(x.path("runs"))
