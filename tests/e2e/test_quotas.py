@@ -132,7 +132,7 @@ def test_three_mounts_and_a_gateway_share_a_quota_through_a_failover(lab):
         sizes = list(pool.map(lambda mount: fill(mount.path(mount.name), fail_over_once), mounts))
     acknowledged = sum(sizes) + put.result()
     assert once.locked() and limit - MIB <= acknowledged <= limit + 3 * 8 * MIB
-    for mount, size in zip(mounts, sizes):
+    for mount, size in zip(mounts, sizes, strict=True):
         assert Path(mounts[0].path(mount.name)).read_bytes() == b"x" * size
     wait_for("the usage", lambda: json.loads(gateway.cli("quota", "list", "--json").stdout)[0]["bytes"] == acknowledged)
     gateway.cli("admin", "meta", "check")

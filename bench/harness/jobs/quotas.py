@@ -11,6 +11,7 @@ import os
 import shutil
 import statistics
 import tarfile
+import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -20,15 +21,14 @@ from .common import FIRST_WRITE, HOLDFAST, Holdfast, Report, fio, positive, run
 def flags(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--rounds", type=positive, default=5, help="default: %(default)s")
     parser.add_argument("--files", type=positive, default=20_000, help="in the archive (default: %(default)s)")
-    parser.add_argument("--mib", type=positive, default=512, help="the size of fio's file (default: %(default)s)")
+    parser.add_argument("--mib", type=positive, default=1024, help="the size of fio's file (default: %(default)s)")
     parser.add_argument("--limit", default="100G", help="the quotas' limit on bytes (default: %(default)s)")
     parser.add_argument("--baseline-only", action="store_true", help="set no quota")
 
 
 def cpu_seconds(cluster: Holdfast) -> float:
-    """The user and system time of all threads."""
-    fields = Path(f"/proc/{cluster.process.pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    """The time of all threads. /proc counts only ticks of 10 ms, so this reads the clock that clock_getcpuclockid(3) would name."""
+    return time.clock_gettime(~cluster.process.pid << 3 | 2)
 
 
 def measure(work: Path, args: argparse.Namespace) -> Report:
@@ -43,6 +43,7 @@ def measure(work: Path, args: argparse.Namespace) -> Report:
         "seq-write": lambda top: fio(f"{top}/file", size, *FIRST_WRITE),
         "rand-write": lambda top: fio(f"{top}/file", size, "--rw=randwrite", "--bs=4k", "--iodepth=16", f"--io_size={size // 4}"),
     }
+    limits = ["--bytes", args.limit, "--files", str(max(500_000, 2 * args.files))]
     variants = [False] if args.baseline_only else [False, True]
     seconds: dict[tuple[str, bool], list[float]] = {(name, is_limited): [] for name in workloads for is_limited in variants}
     for number in range(args.rounds):
@@ -50,15 +51,15 @@ def measure(work: Path, args: argparse.Namespace) -> Report:
             with Holdfast(work / "cluster", "4+2") as cluster:
                 os.mkdir(cluster.path("team"))
                 for path in ("/", "team") if is_limited else ():
-                    run(HOLDFAST, "quota", "set", "home", "--path", path, "--bytes", args.limit, "--files", "500000", "--data", cluster.data)
+                    run(HOLDFAST, "quota", "set", "home", "--path", path, *limits, "--data", cluster.data)
                 for name, workload in workloads.items():
                     before = cpu_seconds(cluster)
                     workload(cluster.path("team"))
                     cluster.sync()
-                    seconds[name, is_limited].append(round(cpu_seconds(cluster) - before, 2))
+                    seconds[name, is_limited].append(round(cpu_seconds(cluster) - before, 3))
             shutil.rmtree(work / "cluster")
     report: Report = {name: {"cpu_seconds": seconds[name, False]} for name in workloads}
     for name in () if args.baseline_only else workloads:
-        ratio = statistics.median(seconds[name, True]) / max(statistics.median(seconds[name, False]), 0.01)
+        ratio = statistics.median(seconds[name, True]) / max(statistics.median(seconds[name, False]), 0.001)
         report[name] |= {"cpu_seconds_with_quotas": seconds[name, True], "percent_added": round(100 * (ratio - 1), 1)}
     return report
