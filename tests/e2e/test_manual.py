@@ -132,6 +132,22 @@ def test_getting_started(work):
         reader.destroy()
 
 
+def test_snapshots_and_quotas(work):
+    reader = Reader(work, "data", "mnt")
+    try:
+        reader.follow("GETTING-STARTED.md", "Start a cluster")
+        os.makedirs(reader.path("teams/ml"))
+        reader.kept_file().write_bytes(CONTENT)
+        assert "before-upgrade" in reader.follow("SNAPSHOTS.md", "Commands")
+        names = os.listdir(reader.path(".snapshots"))
+        assert "before-upgrade" not in names and any(name.startswith("before-restore-") for name in names)
+        assert reader.kept_file().read_bytes() == CONTENT
+        assert "teams/ml" in reader.follow("QUOTAS.md", "Commands")
+        assert "teams/ml" not in reader.shell("holdfast quota list --data ./data")
+    finally:
+        reader.destroy()
+
+
 def test_several_hosts(work):
     def shell(host, script):
         os.makedirs(f"{work}/{host}", exist_ok=True)
