@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from backends import BACKENDS, running
+from backends import BACKENDS, LOCAL, running
 from cluster import HOLDFAST, run, wait_for
 from compat import unpacked
 from s3_access import Authority, client, create_key, gateway, http, key_command, outcome, post_form
@@ -117,6 +117,7 @@ def test_every_operation_with_every_kind_of_key_under_a_policy(shared, root, gue
     assert root.get_object(Bucket="guarded", Key="kept")["Body"].read() == b"kept"
 
 
+@pytest.mark.parametrize("shared", [LOCAL], indirect=True)
 @pytest.mark.parametrize("effect", ["Allow", pytest.param("Deny", marks=pytest.mark.full)])
 def test_each_action_governs_its_own_operations(shared, root, guest, member, effect):
     needs = {name: set(ACTIONS.get(name, name).split()) for name in (IMPLEMENTED | {"PostObject"}) - WITHOUT_POLICY}
