@@ -97,6 +97,8 @@ impl Connection {
         config.is_scoped = is_scoped;
         // Nodes serve a scoped token only with a map that has it.
         let entry = client.map().tokens.get(&token.id).cloned();
+        let is_too_late = entry.as_ref().and_then(last_moments).is_some_and(|moments| moments.contains(&RealClock.wall_ns()));
+        ensure!(!is_too_late, "the token is about to expire; create another with holdfast cluster token --client");
         if let Some(scope) = entry.as_ref().and_then(TokenEntry::scope) {
             let names = scope.bucket_names().unwrap_or_else(|| vec![bucket.as_str()]);
             ensure!(names.contains(&bucket.as_str()), "the token does not allow the bucket {bucket}; it allows {}", names.join(", "));
@@ -134,12 +136,15 @@ fn describe_limits(token: &TokenEntry) -> Vec<String> {
     read_only.into_iter().chain(expiry).collect()
 }
 
+/// The wall-clock time before the token's expiry that a mount has for writing back its data.
+fn last_moments(token: &TokenEntry) -> Option<std::ops::Range<u64>> {
+    let end_ns = token.expires_ns?;
+    Some(end_ns - (end_ns.saturating_sub(token.created_ns) / 10).min(DRAIN_BEFORE_EXPIRY_NS)..end_ns)
+}
+
 /// Completes while the token is still valid, so that the mount can write back its data.
 async fn about_to_expire(token: Option<&TokenEntry>) {
-    let stop_ns = token.and_then(|token| {
-        let end_ns = token.expires_ns?;
-        Some(end_ns - (end_ns.saturating_sub(token.created_ns) / 10).min(DRAIN_BEFORE_EXPIRY_NS))
-    });
+    let stop_ns = token.and_then(last_moments).map(|moments| moments.start);
     // The leader has accepted the token, so a clock that shows a later time is probably wrong.
     let Some(stop_ns) = stop_ns.filter(|stop_ns| RealClock.wall_ns() < *stop_ns) else { return std::future::pending().await };
     // A timer does not count the time in which the machine is suspended.
