@@ -154,6 +154,23 @@ def test_a_restore_on_a_node_that_missed_a_join_finds_the_shards_on_the_new_node
     assert {key: spare.s3().get_object(Bucket="home", Key=key)["Body"].read() for key in wanted} == wanted
 
 
+def test_the_lost_stripes_of_an_older_hold_do_not_block_a_confirmation(lab):
+    a, backup = lab.node("a", osds=1).init(), f"{lab.work}/backup"
+    a.s3().put_object(Bucket="home", Key="old", Body=os.urandom(4 * MIB))
+    a.cli("admin", "meta", "backup", f"{lab.work}/older")
+    a.s3().delete_object(Bucket="home", Key="old")
+    wait_for("the hold", lambda: a.status()["backups"]["held_bytes"] >= 4 * MIB)
+    a.cli("admin", "meta", "backup", backup)
+    a.cli("admin", "meta", "release", 1)
+    wait_for("the shards to go", lambda: a.status()["osds"][0]["live"] < MIB, PATIENCE)
+    a.stop()
+    a.cli("admin", "meta", "restore", backup, "--yes")
+    assert "confirmed: " in a.start().cli("admin", "meta", "confirm").stdout
+    wait_for("the report", lambda: "(backup holds)/1" in a.cli("admin", "unreadable", check=False).stdout)
+    a.cli("admin", "meta", "release", 1)
+    wait_for("good health", lambda: a.status()["health"] == "ok", PATIENCE)
+
+
 def test_a_clock_jump_and_a_restart_end_no_backup(work):
     directory, clock = pathlib.Path(work, "backups"), Clock(work)
     directory.mkdir()

@@ -127,7 +127,7 @@ impl Service {
         Ok(self.read(|kv| read::for_expiry(kv, now))?.max(0).unsigned_abs())
     }
 
-    /// For a stripe of restored metadata whose shards are gone. Returns whether a file or a hold that is still due needs it.
+    /// For a stripe of restored metadata whose shards are gone. Returns whether a file or a snapshot needs it.
     ///
     /// A backup contains the holds of older backups, and some have expired since. The missing stripe proves that, before the time that has
     /// passed is trusted. Such a hold ends here.
@@ -138,6 +138,10 @@ impl Service {
                 Ok(()) | Err(MetaError::NotFound) => self.core.work.stripes.notify(),
                 Err(error) => return Err(error),
             }
+        }
+        // A hold that ended early, or that is not due yet, stays for the operator to release.
+        if self.read(|kv| hold::overdue_keeper(kv, stripe, TimeNs::MAX))?.is_some() {
+            return Ok(false);
         }
         let bucket = self.stripe(stripe)?.filter(|stripe| !stripe.is_bare()).and(self.stripe_bucket(stripe)?);
         // The metadata's own snapshots are made again.
