@@ -24,6 +24,7 @@ pub enum Quota {
     /// Set or change the limits of a bucket or directory tree. A limit that is not given stays as it is
     #[command(
         group = ArgGroup::new("limits").required(true).multiple(true),
+        override_usage = "holdfast quota set [--path <DIR>] [--bytes <SIZE>] [--files <N>]\n           [--json] --data <DIR> <BUCKET>",
         after_help = "Examples:\n  holdfast quota set home --bytes 100G --files 500000 --data ./data\n  holdfast quota set home --path teams/ml --bytes 20G --data ./data"
     )]
     Set {

@@ -23,9 +23,9 @@ pub async fn run(command: Fs) -> anyhow::Result<()> {
         Fs::List { data, json } => {
             let status = Client::by_data(&data).await?.status().await?;
             if json {
-                println!("{}", serde_json::to_string_pretty(&status["buckets"])?);
+                println!("{}", serde_json::to_string_pretty(&with_usage(&status))?);
             } else {
-                print!("{}", table(&status["buckets"]));
+                print!("{}", table(&status));
             }
             Ok(())
         }
@@ -64,17 +64,26 @@ fn report_created(name: &str, status: &Value) {
     }
 }
 
+/// The buckets of a status document, each with `bytes`, `files` and `quota`. Those are null if the leader does not know them.
+fn with_usage(status: &Value) -> Vec<Value> {
+    let mut buckets = status["buckets"].as_array().cloned().unwrap_or_default();
+    // Both lists have the same order.
+    for (index, bucket) in buckets.iter_mut().enumerate() {
+        for field in ["bytes", "files", "quota"] {
+            bucket[field] = status["usage"][index][field].clone();
+        }
+    }
+    buckets
+}
+
 /// One line for each bucket.
-pub fn table(buckets: &Value) -> String {
+pub fn table(status: &Value) -> String {
     use super::status::{human, text};
     let row = |b: &Value| {
         let (used, files) = (b["bytes"].as_u64().map_or("-".into(), human), text(&b["files"]));
         let note = if b["reencoding"] == true { " (re-encoding)" } else { "" };
-        let quota = super::quota::limits(&b["quota"]) + note;
-        vec![text(&b["name"]), text(&b["code"]), text(&b["shape"]), text(&b["mount"]), used, files, quota]
+        let quota = super::quota::limits(&b["quota"]);
+        vec![text(&b["name"]), text(&b["code"]), text(&b["shape"]), text(&b["mount"]) + note, used, files, quota]
     };
-    crate::table::render(
-        &["BUCKET", "CODE", "SHAPE", "MOUNT", ">USED", ">FILES", "QUOTA"],
-        buckets.as_array().into_iter().flatten().map(row),
-    )
+    crate::table::render(&["BUCKET", "CODE", "SHAPE", "MOUNT", ">USED", ">FILES", "QUOTA"], with_usage(status).iter().map(row))
 }

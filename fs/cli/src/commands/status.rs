@@ -118,7 +118,7 @@ fn table(s: &Value) -> String {
         out.push_str(&osd_table(s));
     }
     out.push('\n');
-    out.push_str(&super::fs::table(&s["buckets"]));
+    out.push_str(&super::fs::table(s));
     out.push_str(&format!("\n{:<14} {:<20} {:>11}  {:<12} ADDRESS\n", "SESSION", "CLIENT", "DELEGATIONS", "RELEASE"));
     for x in s["sessions"].as_array().into_iter().flatten() {
         let [id, client, grants, release, address] = ["id", "client", "grants", "release", "address"].map(|field| text(&x[field]));

@@ -78,11 +78,14 @@ fn describe(quota: &Quota) -> Value {
     shown
 }
 
-/// Adds `bytes`, `files` and `quota` to each bucket, and the list `quotas`. The document lists the buckets in the order of `buckets`.
+/// Adds the lists `usage` and `quotas`. The entries of `buckets` keep their released fields.
 pub(super) fn add_status(document: &mut Value, service: &Service, buckets: &[(Bucket, bool)]) {
-    for (shown, (bucket, _)) in document["buckets"].as_array_mut().into_iter().flatten().zip(buckets) {
-        merge(shown, usage_fields(service.usage(bucket.id)));
-    }
+    let entry = |bucket: &Bucket| {
+        let mut shown = usage_fields(service.usage(bucket.id));
+        merge(&mut shown, json!({ "name": String::from_utf8_lossy(&bucket.name) }));
+        shown
+    };
+    document["usage"] = buckets.iter().map(|(bucket, _)| entry(bucket)).collect();
     document["quotas"] = service.quotas(None, SERIES_MAX).unwrap_or_default().iter().map(describe).collect();
 }
 
@@ -95,7 +98,7 @@ fn label(text: &Value) -> String {
 /// Registers the usage that a status document shows.
 pub(crate) fn register_metrics(registry: &mut Registry, status: &Value) {
     let list = |field: &str| Vec::from_iter(status[field].as_array().into_iter().flatten());
-    let (mut buckets, quotas) = (list("buckets"), list("quotas"));
+    let (mut buckets, quotas) = (list("usage"), list("quotas"));
     buckets.sort_by_key(|bucket| std::cmp::Reverse(bucket["bytes"].as_u64()));
     buckets.truncate(SERIES_MAX);
     let (by_name, by_path) = (&[("bucket", "name")][..], &[("bucket", "bucket"), ("path", "path")][..]);
@@ -128,7 +131,7 @@ mod tests {
         let buckets: Value = (0..300).map(|n| json!({ "name": format!("b{n}"), "bytes": n, "files": 1 })).collect();
         let quota = json!({ "bucket": "b1", "path": "/a\"}\n", "bytes": 1, "files": 2, "quota": { "bytes": 3, "files": null } });
         let (mut registry, mut text) = (Registry::default(), String::new());
-        register_metrics(&mut registry, &json!({ "buckets": buckets, "quotas": [quota] }));
+        register_metrics(&mut registry, &json!({ "usage": buckets, "quotas": [quota] }));
         prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
         assert_eq!(text.matches("bucket_used_bytes{").count(), SERIES_MAX);
         assert!(text.contains("bucket_used_bytes{bucket=\"b299\"} 299") && !text.contains("quota_limit_files{"));
