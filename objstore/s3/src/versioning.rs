@@ -35,17 +35,27 @@ pub fn check_null(id: Option<VersionId>) -> S3Result<()> {
 
 /// A delete marker is a missing key if it is current, and a wrong target if the request named it.
 fn lookup_error(failure: MetaError, wanted: Option<VersionId>) -> S3Error {
-    let MetaError::DeleteMarker { version, created } = failure else { return error::meta(failure) };
+    let MetaError::DeleteMarker { version, created } = failure else {
+        let mut error = error::meta(failure);
+        if *error.code() == S3ErrorCode::NoSuchKey {
+            set_headers(&mut error, vec![("x-amz-delete-marker", "false".into())]);
+        }
+        return error;
+    };
     let mut headers = vec![("x-amz-delete-marker", "true".to_string()), ("x-amz-version-id", version.to_string())];
     let mut error = s3_error!(NoSuchKey, "The current version of the key is a delete marker.");
     if wanted.is_some() {
         headers.extend([("last-modified", http_date(&timestamp(created))), ("allow", "DELETE".into())]);
         error = s3_error!(MethodNotAllowed, "The version is a delete marker.");
     }
-    error.set_headers(
-        headers.into_iter().filter_map(|(name, value)| Some((name.parse().ok()?, value.parse().ok()?))).collect::<HeaderMap>(),
-    );
+    set_headers(&mut error, headers);
     error
+}
+
+/// These replace all headers of the error's response, so they include its content type.
+fn set_headers(error: &mut S3Error, headers: Vec<(&str, String)>) {
+    let headers = headers.into_iter().chain([("content-type", "application/xml".into())]);
+    error.set_headers(headers.filter_map(|(name, value)| Some((name.parse().ok()?, value.parse().ok()?))).collect::<HeaderMap>());
 }
 
 pub async fn find(door: &Inner, session: &Session, bucket: &Bucket, key: &str, version: Option<&str>) -> S3Result<StoredObject> {

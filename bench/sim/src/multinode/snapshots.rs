@@ -19,12 +19,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-const CALLER: Caller = Caller { uid: 0, gid: 0, pid: 1 };
+pub(super) const CALLER: Caller = Caller { uid: 0, gid: 0, pid: 1 };
 const FILES: [&str; 2] = ["a", "b"];
 const CELLS: u32 = 256;
 const WRITES: usize = 120;
 /// A leader that has lost its power never answers.
-const CALL_TIMEOUT: Duration = Duration::from_secs(8);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 const FAULTS: [Fault; 4] = [Fault::PowerCut, Fault::LeaderPartition, Fault::Wipe, Fault::OneWayCut];
 
 /// The write that each cell of each file came from.
@@ -69,13 +69,13 @@ pub fn run(seed: u64, release_early: bool) -> Result<Counts, Failure> {
     })
 }
 
-impl Run<'_> {
-    async fn service(&self) -> Result<Arc<Service>, Broken> {
-        self.world.wait_for("a leader", || Some(self.world.leading()?.1.background.service.clone()).filter(|s| s.holds().is_ok())).await
-    }
+pub(super) async fn leading_service(world: &World) -> Result<Arc<Service>, Broken> {
+    world.wait_for("a leader", || Some(world.leading()?.1.background.service.clone()).filter(|s| s.holds().is_ok())).await
+}
 
+impl Run<'_> {
     async fn compact_under_a_snapshot(&self, rng: &mut Rng) -> Result<(), Broken> {
-        let (mount, service) = (self.world.mount("fragmenter", world::SHARED).await?, self.service().await?);
+        let (mount, service) = (self.world.mount("fragmenter", world::SHARED).await?, leading_service(self.world).await?);
         self.write([&mount.vfs; 2], rng, true).await.map_err(stuck)?;
         service.create_snapshot(&name(world::SHARED), name("unchanged")).await.map_err(stuck)?;
         self.snapshots.borrow_mut().insert("unchanged".into(), (self.latest().0, Some(self.latest().0)));
@@ -133,7 +133,7 @@ impl Run<'_> {
         let bucket = name(world::SHARED);
         while !over.get() {
             sleep(Duration::from_millis(300 + rng.below(2500))).await;
-            let (service, snapshot) = (self.service().await?, format!("s{:x}", rng.next_u64()));
+            let (service, snapshot) = (leading_service(self.world).await?, format!("s{:x}", rng.next_u64()));
             let first = self.latest().0.saturating_sub(1);
             let created = matches!(timeout(CALL_TIMEOUT, service.create_snapshot(&bucket, name(&snapshot))).await, Ok(Ok(_)));
             self.snapshots.borrow_mut().insert(snapshot, (first, created.then(|| self.latest().0)));
@@ -190,7 +190,7 @@ impl Run<'_> {
     }
 
     async fn restore_and_delete(&self) -> Result<(), Broken> {
-        let (service, bucket) = (self.service().await?, name(world::SHARED));
+        let (service, bucket) = (leading_service(self.world).await?, name(world::SHARED));
         let newest = self.snapshots.borrow().iter().filter_map(|(snapshot, (_, last))| Some(((*last)?, snapshot.clone()))).max();
         let (state, snapshot) = newest.ok_or_else(|| stuck("no snapshot is left"))?;
         service.restore_snapshot(&bucket, snapshot.as_bytes(), &name("")).await.and_then(|restore| restore.outcome).map_err(stuck)?;
@@ -216,11 +216,11 @@ async fn open(vfs: &Vfs, file: &str) -> Result<(NodeId, HandleId), Error> {
     Ok((created.entry.attr.node, created.open.handle))
 }
 
-async fn find_in(vfs: &Vfs, dir: NodeId, entry: &str) -> Result<Option<NodeId>, Error> {
+pub(super) async fn find_in(vfs: &Vfs, dir: NodeId, entry: &str) -> Result<Option<NodeId>, Error> {
     Ok(if let LookupReply::Found(found) = vfs.lookup(CALLER, dir, name(entry)).await? { Some(found.attr.node) } else { None })
 }
 
-async fn find(vfs: &Vfs, path: &[&str]) -> Result<Option<NodeId>, Error> {
+pub(super) async fn find(vfs: &Vfs, path: &[&str]) -> Result<Option<NodeId>, Error> {
     let mut node = ROOT;
     for entry in path {
         let Some(found) = find_in(vfs, node, entry).await? else { return Ok(None) };

@@ -73,7 +73,7 @@ fn body(write: u32) -> bytes::Bytes {
 }
 
 /// `None` if the outcome is unknown.
-fn outcome<T>(result: S3Result<T>) -> Result<Option<T>, Broken> {
+pub(super) fn outcome<T>(result: S3Result<T>) -> Result<Option<T>, Broken> {
     match result {
         Ok(value) => Ok(Some(value)),
         Err(e) if *e.code() == S3ErrorCode::ServiceUnavailable => Ok(None),
@@ -81,21 +81,26 @@ fn outcome<T>(result: S3Result<T>) -> Result<Option<T>, Broken> {
     }
 }
 
+/// The gateway works while its client exists.
+pub(super) async fn gateway(world: &World, code: Code) -> Result<(Door, Arc<holdfast_fs_node::Client>), Broken> {
+    let client = world.client("gateway").await?;
+    let config = Config {
+        region: "here".into(),
+        code,
+        owner: Owner { uid: 0, gid: 0 },
+        connections_max: 1,
+        unavailable_wait: Duration::from_secs(30),
+        part_bytes_min: 0,
+        level: CurrentLevel::new(FormatLevel::NEWEST),
+    };
+    let door =
+        Door::open(client.meta(), client.objects(), Budget::new(host::BUDGET_BYTES), config, Default::default()).await.map_err(stuck)?;
+    Ok((door, client))
+}
+
 impl Client {
     async fn open(world: &World, code: Code) -> Result<Self, Broken> {
-        let client = world.client("gateway").await?;
-        let config = Config {
-            region: "here".into(),
-            code,
-            owner: Owner { uid: 0, gid: 0 },
-            connections_max: 1,
-            unavailable_wait: Duration::from_secs(30),
-            part_bytes_min: 0,
-            level: CurrentLevel::new(FormatLevel::NEWEST),
-        };
-        let door = Door::open(client.meta(), client.objects(), Budget::new(host::BUDGET_BYTES), config, Default::default())
-            .await
-            .map_err(stuck)?;
+        let (door, client) = gateway(world, code).await?;
         let create = CreateBucketInput { bucket: BUCKET.into(), object_lock_enabled_for_bucket: Some(true), ..Default::default() };
         door.operations().create_bucket(request(create)).await.map_err(stuck)?;
         let rule = |prefix: &str, days: Option<i32>, kept: usize| LifecycleRule {

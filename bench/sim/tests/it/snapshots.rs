@@ -1,5 +1,6 @@
 //! Snapshots under faults, and the planted early release of a stripe.
 
+use holdfast_bench_sim::multinode::restores;
 use holdfast_bench_sim::multinode::snapshots::run;
 use std::ops::Range;
 
@@ -22,6 +23,14 @@ fn snapshots_stay_whole_under_each_kind_of_fault() {
 #[ignore = "full: more seeds"]
 fn snapshots_stay_whole_on_more_seeds() {
     passes(4..20);
+}
+
+#[test]
+fn two_mounts_and_a_gateway_agree_with_a_model_through_interrupted_restores() {
+    let run = |seed| restores::run(seed).unwrap_or_else(|failure| panic!("seed {seed}: {}: {}", failure.promise, failure.why));
+    let all: Vec<_> = (0..3).map(run).collect();
+    assert!(all.iter().all(|counts| counts.puts > 0 && counts.deleted > 0), "{all:?}");
+    assert!(all.iter().any(|counts| counts.interrupted_restores > 0), "{all:?}");
 }
 
 #[test]
