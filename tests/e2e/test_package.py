@@ -27,7 +27,10 @@ def test_alerts_use_existing_metrics_and_link_to_existing_sections(work):
     flags = ["--listen", "127.0.0.1:0", "--init", "--tls-cert", certificate, "--tls-key", key]
     cluster = Cluster(work, osds=1, mount=False, options=flags)
     try:
-        exported = {name.partition("{")[0] for name in cluster.start().metrics()}
+        cluster.start()
+        # A family without series is not exported.
+        run(HOLDFAST, "quota", "set", "home", "--bytes", "1G", "--files", "10", "--data", cluster.data)
+        exported = {name.partition("{")[0] for name in cluster.metrics()}
     finally:
         cluster.destroy()
     alerts = (REPO / "packaging/alerts.yml").read_text().split("- alert:")[1:]
