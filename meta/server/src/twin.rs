@@ -168,6 +168,7 @@ pub(crate) struct Twin {
     /// Changes are made one after the other, and none while a piece is copied or a copy takes over.
     order: Mutex<()>,
     moved: Moved,
+    is_abandoned: AtomicBool,
 }
 
 impl Twin {
@@ -198,6 +199,7 @@ impl Twin {
             now: Mutex::new(now),
             order: Mutex::new(()),
             moved: copies.moved,
+            is_abandoned: AtomicBool::new(false),
         }))
     }
 
@@ -206,6 +208,11 @@ impl Twin {
         let kept = Arc::downgrade(self);
         std::thread::Builder::new().name("state-copy".into()).spawn(move || keep(kept)).map_err(|e| no_thread(&self.path, &e))?;
         Ok(())
+    }
+
+    /// No copy replaces the file from now on. Call it before a damaged file is set aside, because the copies may have the same damage.
+    pub fn abandon(&self) {
+        self.is_abandoned.store(true, Ordering::SeqCst);
     }
 
     /// What is kept back for the state where it is now.
@@ -340,6 +347,9 @@ impl Twin {
         let (now, copies) = self.all();
         if !Arc::ptr_eq(&now, first) {
             return true;
+        }
+        if self.is_abandoned.load(Ordering::SeqCst) {
+            return false;
         }
         let mut whole: Vec<Copy> = copies.into_iter().filter(|c| c.whole).collect();
         whole.sort_by_cached_key(|c| !c.side.has_room(self.ballast_bytes));

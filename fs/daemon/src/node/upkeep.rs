@@ -129,8 +129,11 @@ pub async fn watch(node: &LocalNode) {
 
 /// Once the metadata's state is known to be damaged, has the next start make it anew.
 pub fn look_at_state(node: &LocalNode) {
-    if let Some(why) = node.mode.metadata().and_then(|service| service.state_damage()) {
+    if let Some(service) = node.mode.metadata()
+        && let Some(why) = service.state_damage()
+    {
         node.way_out.get_or_init(|| {
+            service.abandon_state();
             let covered = node.mode.metadata_status().snapshot.is_none_or(|s| s.covers);
             let way = storage::give_up_state(&node.storage.osds.layout(), node.storage.osds.disk(), covered);
             tracing::error!("the metadata has failed: {why}{way}");

@@ -158,6 +158,13 @@ impl Service {
         self.core.state.check().err().filter(|e| e.is_damage()).map(|e| e.0)
     }
 
+    /// Keeps the copies of a damaged database from replacing it once it is set aside.
+    pub fn abandon_state(&self) {
+        if let Some(Kept::Twin(twin)) = &self.core.kept {
+            twin.abandon();
+        }
+    }
+
     /// Stripes and inodes that nobody can reach any more and that are not deleted yet; what somebody has open does not count.
     pub fn returning(&self) -> u64 {
         let retired = self.core.state.view(|kv| holdfast_meta_core::read::stats(kv)).ok().and_then(Result::ok).map_or(0, |s| s.retired);

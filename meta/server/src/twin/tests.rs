@@ -144,6 +144,17 @@ fn a_state_whose_device_fails_or_hangs_goes_on_where_its_copy_is() {
 }
 
 #[test]
+fn no_copy_replaces_an_abandoned_file_that_is_set_aside() {
+    let mut rig = rig(1, &[]);
+    rig.settle();
+    rig.twin.abandon();
+    superblock::set_state_aside(&*rig.disk, Path::new("/a/meta")).unwrap();
+    let (first, copies) = rig.twin.all();
+    rig.twin.look(&first, &copies);
+    assert!(rig.is_on("/a") && rig.moved.lock().is_empty());
+}
+
+#[test]
 fn a_copy_whose_device_fails_is_given_up_and_the_state_stays() {
     let _reached = must_reach(&["meta.state_copy_lost"]);
     let mut rig = rig(1, &[]);
