@@ -127,10 +127,10 @@ def read_file(cluster: Cluster, size: int, flags: int = 0) -> float:
 
 
 @contextlib.contextmanager
-def mounted(server: Minio, work: Path, endpoint: str, args: argparse.Namespace) -> Iterator[Cluster]:
+def mounted(server: Minio, work: Path, endpoint: str, args: argparse.Namespace, encrypt: bool = False) -> Iterator[Cluster]:
     """A new cluster whose prefix is the name of `work`."""
     options = ["--memory", args.memory]
-    if args.encrypt:
+    if args.encrypt or encrypt:
         key = work.with_suffix(".key")
         key.touch(0o600)
         key.write_text(os.urandom(32).hex())
@@ -161,6 +161,25 @@ def sequential(server: Minio, work: Path, latency_ms: int, args: argparse.Namesp
                 "peak_rss_mib": memory_mib(cluster), "requests": cluster.status()["store"]["requests"]}
 
 
+def encryption(server: Minio, work: Path, args: argparse.Namespace) -> Report:
+    """The rates of a plain and an encrypted store, which take turns."""
+    size, names = args.mib * MIB, ["plain", "encrypted"]
+    uncached = partial(read_file, flags=os.O_DIRECT)
+    jobs: dict[str, Callable[[Cluster, int], float]] = {"write": write_file, "read": read_file, "read_o_direct": uncached}
+    rates: dict[str, dict[str, list[int]]] = {job: {name: [] for name in names} for job in jobs}
+    with contextlib.ExitStack() as stack:
+        clusters = {name: stack.enter_context(mounted(server, work / name, server.endpoint, args, name == "encrypted")) for name in names}
+        for number in range(args.rounds):
+            for job, transfer in jobs.items():
+                for name in names[:: -1 if number % 2 else 1]:
+                    rates[job][name].append(round(args.mib / transfer(clusters[name], size)))
+            for cluster in clusters.values():
+                os.unlink(cluster.path("file"))
+            wait_for("the objects to be deleted", lambda: not any(server.keys(f"{name}/data") for name in names))
+    percent = {job: round(100 * statistics.median(both["encrypted"]) / statistics.median(both["plain"])) for job, both in rates.items()}
+    return {"mib_s": rates, "percent": percent}
+
+
 def small_files(server: Minio, work: Path, args: argparse.Namespace) -> Report:
     """Unpacks files of 1 byte to 32 KiB."""
     sizes, path = random.Random(1), work.with_suffix(".tar")
@@ -183,7 +202,9 @@ def flags(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--mib", type=positive, default=512, help="size of each transfer, a multiple of 8 (default: %(default)s)")
     parser.add_argument("--rounds", type=positive, default=3, help="transfers of each kind, for the medians (default: %(default)s)")
     parser.add_argument("--memory", default="512M", help="passed to holdfast (default: %(default)s)")
-    parser.add_argument("--encrypt", action="store_true", help="start holdfast with --store-key-file")
+    modes = parser.add_mutually_exclusive_group()
+    modes.add_argument("--encrypt", action="store_true", help="start holdfast with --store-key-file")
+    modes.add_argument("--encryption-cost", action="store_true", help="only compare an encrypted store with a plain one")
     parser.add_argument("--files", type=positive, default=10_000, help="small files to unpack (default: %(default)s)")
 
 
@@ -192,6 +213,8 @@ def measure(work: Path, args: argparse.Namespace) -> Report:
         raise SystemExit("--mib must be a multiple of 8")
     report: Report = {"mib": args.mib, "memory": args.memory, "encrypted": args.encrypt}
     with Minio(work) as server:
+        if args.encryption_cost:
+            return report | encryption(server, work, args)
         for latency_ms in (0, 20):
             report[f"latency_{latency_ms}_ms"] = sequential(server, Path(work, f"latency-{latency_ms}"), latency_ms, args)
         report["small_files"] = small_files(server, Path(work, "small"), args)
