@@ -1,7 +1,7 @@
 //! The chain of images that a root names: nothing takes a stripe of it away, and one that is gone all the same is noticed.
 
 use super::rig::*;
-use super::snapshots::{Pool, To, lose, make, open, rebuild, stored};
+use super::snapshots::{Pool, To, lose, make, open, open_changed, rebuild, stored};
 use crate::Service;
 use bytes::Bytes;
 use holdfast_objstore_base::failpoint;
@@ -62,7 +62,9 @@ async fn rewriting_worn_stripes_leaves_the_snapshot_where_its_root_says() {
     let pool = Arc::new(Pool::default());
     let disk = SimDisk::new(9);
     make(&disk).await;
-    let service = open(&disk, Path::new("meta0"), &pool, 5).await.expect("opens");
+    // The log of this test is long enough for a checkpoint, which must not start a second snapshot.
+    let only_on_request = |deps: &mut crate::Deps| deps.config.snapshots.as_mut().expect("is set").every_bytes = u64::MAX;
+    let service = open_changed(&disk, Path::new("meta0"), &pool, only_on_request).await.expect("opens");
     service.pack_stripes(Arc::new(To(pool.clone())));
     let a = Client::mount(&service, "a").await;
     let root = home(&a).await;
