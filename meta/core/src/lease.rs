@@ -8,9 +8,10 @@ mod row;
 
 pub use row::{Answer, Ask, Asker, Hold, Row, Using};
 
+use holdfast_objstore_proto::cluster::TokenId;
 use holdfast_objstore_proto::meta::{MetaError, MetaResult, SnapshotTag, Step};
 use holdfast_objstore_proto::{InodeId, SessionId};
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 /// The stamp of the delegation on an inode that a batch creates. It is fixed, because the mount uses it before the batch is sent.
 pub const CREATOR_STAMP: u64 = 1;
@@ -20,6 +21,8 @@ pub const CREATOR_STAMP: u64 = 1;
 pub struct Limits {
     /// Holds at once; beyond it everybody reads and writes through.
     pub grants_max: usize,
+    /// Holds that need no grant are refused beyond this many. Each scoped token is counted alone, and all other sessions together.
+    pub reclaims_max: usize,
     /// An inode recalled this often …
     pub hold_down_recalls: u32,
     /// … within this many nanoseconds …
@@ -37,7 +40,14 @@ impl Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { grants_max: 1 << 18, hold_down_recalls: 3, hold_down_window_ns: 1_000_000_000, hold_down_ns: 1_000_000_000 }
+        Self {
+            grants_max: 1 << 18,
+            // An earlier leader may have had more memory, and queued creates can exceed the limit on grants.
+            reclaims_max: 2 * Self::GRANTS_MAX,
+            hold_down_recalls: 3,
+            hold_down_window_ns: 1_000_000_000,
+            hold_down_ns: 1_000_000_000,
+        }
     }
 }
 
@@ -58,13 +68,30 @@ pub struct Table {
     past: HashMap<InodeId, Past>,
     held: HashMap<SessionId, HashSet<InodeId>>,
     held_all: usize,
+    /// The sessions of scoped tokens. Their reclaims may be false.
+    tokens: HashMap<SessionId, TokenId>,
+    /// Holds per scoped token, and under `None` those of all other sessions.
+    held_by_token: BTreeMap<Option<TokenId>, usize>,
     stamp: u64,
     limits: Limits,
 }
 
 impl Table {
     pub fn new(limits: Limits) -> Self {
-        Self { rows: HashMap::new(), past: HashMap::new(), held: HashMap::new(), held_all: 0, stamp: CREATOR_STAMP, limits }
+        let (rows, past, held, tokens, held_by_token) = Default::default();
+        Self { rows, past, held, held_all: 0, tokens, held_by_token, stamp: CREATOR_STAMP, limits }
+    }
+
+    /// Records that a session belongs to a scoped token. Call it before the session holds anything.
+    pub fn add_scoped(&mut self, session: SessionId, token: TokenId) {
+        self.tokens.insert(session, token);
+    }
+
+    /// Whether a hold of at least `using` proves to `asker` that no conflicting hold is still to be reclaimed.
+    /// A scoped session's hold proves that only to itself.
+    pub fn is_settled(&self, ino: InodeId, using: Using, asker: Option<SessionId>) -> bool {
+        let is_trusted = |session| Some(session) == asker || !self.tokens.contains_key(&session);
+        self.rows.get(&ino).is_some_and(|row| row.holds.iter().any(|hold| hold.using >= using && is_trusted(hold.session)))
     }
 
     pub fn row(&self, ino: InodeId) -> Row {
@@ -135,8 +162,8 @@ impl Table {
 
     /// Restores a hold that an earlier leader granted. False if it conflicts or is implausible.
     pub fn reclaim(&mut self, ino: InodeId, hold: Hold) -> bool {
-        // Queued creates can exceed the limit on grants.
-        self.held_all < 2 * Limits::GRANTS_MAX
+        let token = self.tokens.get(&hold.session).copied();
+        self.held_by_token.get(&token).is_none_or(|held| *held < self.limits.reclaims_max)
             && self.skip_stamps(hold.stamp)
             && self.change_hold(ino, hold.session, |row| row.insert(hold))
     }
@@ -172,6 +199,7 @@ impl Table {
         let mut inos: Vec<InodeId> = self.held.get(&session).into_iter().flatten().copied().collect();
         inos.sort_unstable();
         inos.iter().for_each(|ino| self.release(*ino, session));
+        self.tokens.remove(&session);
         inos
     }
 
@@ -180,6 +208,12 @@ impl Table {
         let (before, result, after) = self.change(ino, |row| (row.holds.len(), change(row), row.holds.len()));
         if before != after {
             self.held_all = self.held_all + after - before;
+            let token = self.tokens.get(&session).copied();
+            let of_token = self.held_by_token.entry(token).or_default();
+            *of_token = *of_token + after - before;
+            if *of_token == 0 {
+                self.held_by_token.remove(&token);
+            }
             let held = self.held.entry(session).or_default();
             if after > before {
                 held.insert(ino);

@@ -6,8 +6,8 @@ mod requests;
 use bytes::Bytes;
 use holdfast_bench_sim::multinode::{Broken, Ledger, World, simulate};
 use holdfast_fs_node::{Error, NewScopedToken};
-use holdfast_fs_vfs::{Caller, CreateArgs, OpenFlags, ROOT, WriteArgs};
-use holdfast_meta_client::locks::{LockChange, LockOutcome};
+use holdfast_fs_vfs::{Caller, CreateArgs, LockArgs, LockReply, LookupReply, OpenFlags, ROOT, WriteArgs};
+use holdfast_meta_client::locks::{LockChange, LockClass, LockMode, LockOutcome};
 use holdfast_meta_client::remote::wire::{Answer, Caching, Call, LockUpdate, Notice};
 use holdfast_meta_client::{Meta, MetaError, NoEvents, Use};
 use holdfast_meta_server::Service;
@@ -325,6 +325,54 @@ fn false_reclaims_after_a_failover_gain_nothing_and_evict_no_writer() {
         assert_eq!((before.len(), writers(&service)), (2, before));
         Ok(())
     });
+}
+
+#[test]
+fn an_unscoped_mount_keeps_its_unsynced_writes_against_the_false_reclaims_of_a_writing_token() {
+    for claims_lock in [false, true] {
+        scenario(async |world| {
+            world.build(3, 1, CODE).await?;
+            let token = create_token(world, Some(&["home"]), false, None).await.unwrap();
+            let (mut liar, mut bystander) = (Raw::connect(world, token).await?, Raw::connect(world, token).await?);
+            let (mount, open) =
+                (world.mount("home", "home").await?, OpenFlags { flags: libc::O_RDWR | libc::O_CREAT, kill_suidgid: false });
+            let args = CreateArgs { parent: ROOT, name: "file".into(), mode: 0o644, open };
+            let created = mount.vfs.create(Caller { uid: 0, gid: 0, pid: 1 }, args).await.unwrap();
+            let (node, handle, file) = (created.entry.attr.node, created.open.handle, InodeId(created.entry.attr.node.0));
+            mount.vfs.fsync(handle, false).await.unwrap();
+            let (class, mode) = (LockClass::Record, LockMode::Exclusive);
+            let lock = LockArgs { handle, class, owner: 1, start: 0, end: 0, mode, pid: 1, wait: false };
+            assert_eq!(mount.vfs.set_lock(lock, std::future::pending()).await, Ok(LockReply::Done));
+            liar.open(Caching::Bucket("home".into())).await.unwrap();
+            bystander.open(Caching::Bucket("home".into())).await.unwrap();
+            let (data, (append, sync, kill_suidgid, from_cache)) = (vec![7; 1000].into(), Default::default());
+            let write = WriteArgs { node, handle, offset: 0, data, direct: false, append, sync, kill_suidgid, from_cache };
+            mount.vfs.write(write).await.unwrap();
+
+            world.network.isolate("home");
+            world.power_off(world.leader().await?);
+            liar.follow(world).await?;
+            bystander.follow(world).await?;
+            let service = service(world).await?;
+            let grants = |raw: &Raw| service.clients().into_iter().find(|c| c.session.id == raw.session()).map(|c| c.session.grants);
+            let (claim, done) = (Notice::Reclaim { ino: file, stamp: 5, using: Use::Write }, Notice::Reclaimed { stamp_max: 5 });
+            let locks = LockUpdate { reclaimed: Vec::from_iter(claims_lock.then(|| requests::lock(file))), changes: Vec::new() };
+            liar.update(if claims_lock { vec![done] } else { vec![claim, done] }, locks).await.unwrap();
+            bystander.update(vec![done], LockUpdate::default()).await.unwrap();
+            // The bystander waits for the grace period. It does not recall the file from the liar and take its place.
+            let recalls = service.metrics().recalls.get();
+            assert!(bystander.call(Call::Acquire(file, Use::Write)).await.is_err());
+            assert_eq!((grants(&bystander), service.metrics().recalls.get()), (Some(0), recalls));
+
+            world.network.heal();
+            mount.vfs.fsync(handle, false).await.unwrap();
+            let reader = world.mount("reader", "home").await?;
+            let found = reader.vfs.lookup(Caller { uid: 0, gid: 0, pid: 1 }, ROOT, "file".into()).await.unwrap();
+            assert!(matches!(found, LookupReply::Found(entry) if entry.attr.size == 1000));
+            assert_eq!(liar.update(Vec::new(), LockUpdate::default()).await.err(), Some(MetaError::Evicted));
+            Ok(())
+        });
+    }
 }
 
 #[test]

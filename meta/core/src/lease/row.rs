@@ -27,6 +27,10 @@ impl Hold {
     pub fn new(session: SessionId, using: Using, stamp: u64) -> Self {
         Self { session, using, stamp, lagging: false, called: false }
     }
+
+    pub fn conflicts_with(&self, other: &Hold) -> bool {
+        other.session == self.session || other.using.max(self.using) == Using::Write
+    }
 }
 
 /// A default row is not stored.
@@ -152,7 +156,7 @@ impl Row {
 
     /// Adds a hold that needs no decision. False if it conflicts with another.
     pub fn insert(&mut self, hold: Hold) -> bool {
-        let fits = self.holds.iter().all(|other| other.session != hold.session && other.using.max(hold.using) == Using::Read);
+        let fits = !self.holds.iter().any(|other| hold.conflicts_with(other));
         if fits {
             self.holds.push(hold);
         }

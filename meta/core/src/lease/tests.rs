@@ -119,3 +119,24 @@ fn lookups_leave_room_for_writers() {
     assert!(matches!(t.ask(InodeId(2), me(), Ask::Acquire(Using::Write), 0), Answer::Granted { .. }));
     assert_eq!((t.is_full(), t.end_session(ME), t.held()), (true, vec![InodeId(1), InodeId(2)], 14));
 }
+
+#[test]
+fn a_scoped_token_that_reclaims_without_end_leaves_room_for_all_others() {
+    let mut t = Table::new(Limits { reclaims_max: 4, ..Limits::default() });
+    let (greedy, its_twin, scoped) = (SessionId(10), SessionId(11), SessionId(12));
+    [(greedy, 1), (its_twin, 1), (scoped, 2)].into_iter().for_each(|(session, token)| t.add_scoped(session, TokenId(token)));
+    let accepted = |t: &mut Table, session| (0..10).filter(|n| t.reclaim(InodeId(*n), Hold::new(session, Using::Read, 5))).count();
+    assert_eq!([greedy, its_twin, scoped, ME, OTHER].map(|session| accepted(&mut t, session)), [4, 0, 4, 4, 0]);
+    t.end_session(greedy);
+    assert_eq!(accepted(&mut t, its_twin), 4);
+}
+
+#[test]
+fn the_hold_of_a_scoped_session_settles_an_inode_only_for_that_session() {
+    let mut t = Table::new(Limits::default());
+    t.add_scoped(ME, TokenId(1));
+    assert!(t.reclaim(INO, Hold::new(ME, Using::Read, 5)));
+    assert_eq!([Some(ME), Some(OTHER), None].map(|asker| t.is_settled(INO, Using::Read, asker)), [true, false, false]);
+    assert!(t.reclaim(INO, Hold::new(OTHER, Using::Read, 6)));
+    assert_eq!([Using::Read, Using::Write].map(|using| t.is_settled(INO, using, None)), [true, false]);
+}

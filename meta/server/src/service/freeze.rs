@@ -42,7 +42,7 @@ impl Drop for Frozen<'_> {
 impl Core {
     /// Returns when the bucket has no write delegation.
     pub(super) async fn freeze(self: &Arc<Self>, bucket: BucketId) -> MetaResult<Frozen<'_>> {
-        self.pass_grace(Subject::Bucket(bucket)).await?;
+        self.pass_grace(None, Subject::Bucket(bucket)).await?;
         let mut elsewhere = HashSet::new();
         // A glimpse turns an idle writer into a reader that keeps its caches. A dead mount is waited for here, before the freeze.
         self.call_writers(self.writers(bucket, &mut elsewhere).await?, Ask::Glimpse).await;

@@ -5,9 +5,11 @@
 //! | mount | its bucket, except batches, reads of an inode with a known holder, and changes of one with a known writer |
 //! | any | freeing orphans, which it may have open |
 //!
+//! A scoped session counts as a known holder only for its own calls, because its reclaim may be false.
 //! The set of unreclaimed sessions only shrinks, so a call that has passed once need not check again.
 
 use super::core::Core;
+use holdfast_meta_core::lease::Using;
 use holdfast_meta_core::{read, touches, traced};
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::meta::{CacheScope, Command, MetaResult};
@@ -61,31 +63,31 @@ pub(super) enum Subject<'a> {
 }
 
 impl Core {
-    pub(super) async fn pass_grace(&self, subject: Subject<'_>) -> MetaResult<()> {
+    pub(super) async fn pass_grace(&self, asker: Option<SessionId>, subject: Subject<'_>) -> MetaResult<()> {
         if !self.grace.active.load(Ordering::Acquire) {
             return Ok(());
         }
-        let buckets = self.buckets_at_risk(subject)?;
+        let buckets = self.buckets_at_risk(asker, subject)?;
         let blocks = |scope: &CacheScope| buckets.iter().any(|bucket| scope.covers(*bucket));
         let _timer = self.metrics.waits.start(crate::metrics::Wait::Grace);
         Box::pin(self.grace.unreclaimed.until(|sessions| (!sessions.values().any(blocks)).then_some(()))).await;
         Ok(())
     }
 
-    fn buckets_at_risk(&self, subject: Subject<'_>) -> MetaResult<Vec<BucketId>> {
+    fn buckets_at_risk(&self, asker: Option<SessionId>, subject: Subject<'_>) -> MetaResult<Vec<BucketId>> {
         let inodes = match subject {
             Subject::Bucket(bucket) => return Ok(vec![bucket]),
-            Subject::Command(Command::Publish(publish)) => return self.buckets_at_risk(Subject::Exclusive(publish.ino)),
+            Subject::Command(Command::Publish(publish)) => return self.buckets_at_risk(asker, Subject::Exclusive(publish.ino)),
             Subject::Command(Command::Truncate { ino, .. } | Command::SetAttr { ino, .. }) => {
-                return self.buckets_at_risk(Subject::Exclusive(*ino));
+                return self.buckets_at_risk(asker, Subject::Exclusive(*ino));
             }
             Subject::Command(command) => {
                 let (touched, path) = self.view_applied(|kv| traced(kv, |kv| touches(kv, command)).map(Ok))?;
                 touched.iter().map(|touch| touch.ino).chain(path.dirs).collect()
             }
             // A known holder excludes an unreclaimed writer, and a known writer excludes all unreclaimed holders.
-            Subject::Inode(ino) if !self.grants.lock().table().row(ino).holds.is_empty() => Vec::new(),
-            Subject::Exclusive(ino) if self.grants.lock().table().row(ino).writer().is_some() => Vec::new(),
+            Subject::Inode(ino) if self.grants.lock().table().is_settled(ino, Using::Read, asker) => Vec::new(),
+            Subject::Exclusive(ino) if self.grants.lock().table().is_settled(ino, Using::Write, asker) => Vec::new(),
             Subject::Inode(ino) | Subject::Exclusive(ino) | Subject::Directory(ino) => vec![ino],
         };
         self.view_applied(|kv| {

@@ -8,6 +8,7 @@ use crate::metrics::Metrics;
 use holdfast_meta_client::Grant;
 use holdfast_meta_core::Traversal;
 use holdfast_meta_core::lease::{Answer, Ask, Asker, Hold, Limits, Table, Using};
+use holdfast_objstore_proto::cluster::TokenId;
 use holdfast_objstore_proto::meta::{MetaResult, Name, Step};
 use holdfast_objstore_proto::{BucketId, InodeId, SessionId};
 use parking_lot::{Mutex, MutexGuard};
@@ -259,6 +260,10 @@ impl Rows {
         let valid = self.table.reclaim(ino, hold);
         self.count();
         valid
+    }
+
+    pub(crate) fn add_scoped(&mut self, session: SessionId, token: TokenId) {
+        self.table.add_scoped(session, token);
     }
 
     pub(crate) fn skip_stamps(&mut self, stamp: u64) -> bool {

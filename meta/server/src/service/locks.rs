@@ -124,7 +124,7 @@ impl Core {
     fn change_lock(&self, session: &Session, change: LockChange) -> MetaResult<LockOutcome> {
         match change {
             LockChange::Raise(_, lock) if !self.permits_lock(session, &lock)? => Ok(LockOutcome::Conflict),
-            LockChange::Raise(bucket, lock) => match self.pass_grace(Subject::Bucket(bucket)).now_or_never() {
+            LockChange::Raise(bucket, lock) => match self.pass_grace(None, Subject::Bucket(bucket)).now_or_never() {
                 // Deposing a leader also ends its grace period.
                 Some(Ok(())) if self.check_term().is_ok() => self.locks.raise(session, lock),
                 _ => Ok(LockOutcome::Grace),
@@ -141,7 +141,7 @@ impl Core {
         let mut outcome = self.locks.raise(session, lock);
         if outcome == Ok(LockOutcome::Conflict) && session.lease.as_ref().is_some_and(|lease| lease.is_adopted) {
             let rivals = Vec::from_iter(self.locks.table.lock().conflicts(session.id, lock).map(|(rival, _)| rival));
-            self.evict_read_only_rivals(session, rivals).into_iter().for_each(|loser| self.locks.end_session(loser));
+            self.evict_lesser_rivals(session, rivals).into_iter().for_each(|loser| self.locks.end_session(loser));
             outcome = self.locks.raise(session, lock);
         }
         outcome == Ok(LockOutcome::Applied)
@@ -159,7 +159,7 @@ impl Core {
 
     pub(super) async fn test_lock(&self, session: &Session, test: LockTest) -> MetaResult<Option<Conflict>> {
         let deadline = Instant::now() + WAIT;
-        self.pass_grace(Subject::Bucket(test.bucket)).await?;
+        self.pass_grace(None, Subject::Bucket(test.bucket)).await?;
         loop {
             // A single process has the only table, so its locks work while its log is unavailable.
             if self.term.is_some() {

@@ -49,7 +49,7 @@ impl Core {
         rows: Rows<'_>,
         mut look: impl FnMut(&Layers, &Grants, u64) -> Result<MetaResult<Step<T>>, StateError>,
     ) -> MetaResult<T> {
-        self.pass_grace(subject).await?;
+        self.pass_grace(Some(session.id), subject).await?;
         loop {
             let try_look = || {
                 self.admits(session)?;

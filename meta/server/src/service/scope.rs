@@ -281,12 +281,13 @@ impl Core {
         Ok(self.judge_session(session, |check| check.notice(notice, stamp_max(), is_adopted))?.is_ok())
     }
 
-    /// Reclaims conflict only if one of them is false. A read-only token must not cost a writer its session that way, so this evicts
-    /// the read-only sessions among `rivals`, and returns them.
-    pub(super) fn evict_read_only_rivals(self: &Arc<Self>, claimant: &Session, rivals: Vec<SessionId>) -> Vec<SessionId> {
-        let is_read_only = |session: &Session| session.scope().is_some_and(|scope| scope.read_only);
+    /// Reclaims conflict only if one of them is false. No token may cost a session with more rights its unsynced writes that way,
+    /// so this evicts the `rivals` with fewer rights than the claimant, and returns them.
+    pub(super) fn evict_lesser_rivals(self: &Arc<Self>, claimant: &Session, rivals: Vec<SessionId>) -> Vec<SessionId> {
+        // Unscoped ranks above scoped, and that above read-only.
+        let rank = |session: &Session| session.scope().map_or(2, |scope| u8::from(!scope.read_only));
         let sessions = Vec::from_iter(rivals.into_iter().filter_map(|id| self.sessions.lock().get(&id).cloned()));
-        let losers = sessions.into_iter().filter(|rival| is_read_only(rival) && !is_read_only(claimant));
+        let losers = sessions.into_iter().filter(|rival| rank(rival) < rank(claimant));
         losers.inspect(|loser| self.evict_in_background(loser.clone())).map(|loser| loser.id).collect()
     }
 

@@ -110,7 +110,7 @@ impl Core {
         if matches!(command, Command::GrantStripes { .. } | Command::Batch(_)) {
             session.moved_all();
         }
-        self.pass_grace(Subject::Command(&command)).await?;
+        self.pass_grace(Some(session.id), Subject::Command(&command)).await?;
         self.await_reaper(&session, &command).await?;
         let _unmounted = self.claim_root(&command)?;
         let _arriving = self.state.arriving(inline_of(&command));

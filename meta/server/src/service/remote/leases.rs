@@ -9,11 +9,11 @@ use crate::service::Service;
 use crate::service::core::Core;
 use crate::service::session::Session;
 use crate::service::work::is_system_name;
+use holdfast_meta_client::Glimpsed;
 use holdfast_meta_client::locks::LockOutcome;
 use holdfast_meta_client::remote::wire::{
     BATCH_MAX, Caching, Notice, Opened, REPORT_INTERVAL, Renewal, Report, SessionKey, Tenure, Update,
 };
-use holdfast_meta_client::{Glimpsed, Use};
 use holdfast_meta_core::lease::Hold;
 use holdfast_meta_core::{incarnation, leased_sessions, read};
 use holdfast_objstore_base::level::FormatLevel;
@@ -146,6 +146,9 @@ impl Core {
 
     /// Adds the session unless it is known. Returns its lease length in milliseconds.
     fn register(&self, id: SessionId, epoch: SessionEpoch, client: &str, record: SessionLease, is_adopted: bool) -> u32 {
+        if let SessionOwner::Scoped(token) = record.owner {
+            self.grants.lock().add_scoped(id, token);
+        }
         let mut sessions = self.sessions.lock();
         let session = sessions.entry(id).or_insert_with(|| {
             let recalls = Arc::new(RecallQueue::default());
@@ -276,9 +279,9 @@ impl Core {
                 if self.grants.lock().reclaim(ino, hold) {
                     return Ok(true);
                 }
-                let holders = Vec::from_iter(self.grants.lock().table().row(ino).holds.iter().map(|other| other.session));
-                let rivals = if lease.is_adopted && using == Use::Write { holders } else { Vec::new() };
-                for loser in self.evict_read_only_rivals(session, rivals) {
+                let holds = self.grants.lock().table().row(ino).holds;
+                let rivals = Vec::from_iter(holds.iter().filter(|other| lease.is_adopted && hold.conflicts_with(other)).map(|h| h.session));
+                for loser in self.evict_lesser_rivals(session, rivals) {
                     self.grants.lock().release(&[ino], loser);
                 }
                 return Ok(self.grants.lock().reclaim(ino, hold));
