@@ -26,7 +26,7 @@ CONTENT = bytes(range(256)) * 4096
 def blocks(page, heading, language):
     """The fenced blocks of one language in a section of a page."""
     section = (REPO / "docs" / page).read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
-    return "".join(re.findall(rf"^```{language}\n(.*?)^```", section, re.S | re.M))
+    return "".join(map(textwrap.dedent, re.findall(rf"^ *```{language}\n(.*?)^ *```", section, re.S | re.M)))
 
 
 @contextlib.contextmanager
@@ -142,6 +142,11 @@ def test_snapshots_and_quotas(work):
         names = os.listdir(reader.path(".snapshots"))
         assert "before-upgrade" not in names and any(name.startswith("before-restore-") for name in names)
         assert reader.kept_file().read_bytes() == CONTENT
+        os.mkdir(reader.path("project"))
+        shutil.copy(reader.kept_file(), reader.path("project"))
+        copy = re.search(r"^`(cp -a .*?)`", (REPO / "docs/SNAPSHOTS.md").read_text(), re.M)[1]
+        reader.shell(f"holdfast snapshot create home before-upgrade --data ./data\nrm -r mnt/project\n{copy}")
+        assert pathlib.Path(reader.path("project/kept")).read_bytes() == CONTENT
         assert "teams/ml" in reader.follow("QUOTAS.md", "Commands")
         assert "teams/ml" not in reader.shell("holdfast quota list --data ./data")
     finally:
@@ -173,6 +178,7 @@ def test_several_hosts(work):
         assert voters(status) == ["a", "b", "c"]
         assert {bucket["name"]: bucket["code"] for bucket in status["buckets"]} == {"home": "4+2", "shared": "4+2"}
         assert "laptop" in shell("b", blocks("NODES.md", "Tokens", "sh"))
+        assert "can stop" in shell("a", blocks("UPGRADING.md", "Several hosts", "sh"))
 
 
 def test_replacing_and_retiring_disks(six_disks):
