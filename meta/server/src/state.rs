@@ -18,6 +18,7 @@ mod layers;
 mod machine;
 mod overlay;
 mod pace;
+mod recent;
 mod staging;
 mod store;
 #[cfg(test)]

@@ -10,6 +10,7 @@ use super::coalesce::Coalescing;
 use super::guarded::{Guarded, guard};
 use super::overlay::Overlay;
 use super::pace::{Pace, ROWS_BYTES};
+use super::recent::RecentRows;
 use crate::twin::Twin;
 use bytes::Bytes;
 use holdfast_meta_core::StateError;
@@ -49,6 +50,7 @@ pub(crate) struct Store {
 /// A consistent view of the durable layer.
 pub(crate) struct Snapshot {
     rows: Guarded<ReadOnlyTable<&'static [u8], &'static [u8]>>,
+    recent: RecentRows,
 }
 
 type Row = (redb::AccessGuard<'static, &'static [u8]>, redb::AccessGuard<'static, &'static [u8]>);
@@ -158,7 +160,7 @@ impl Store {
             let read = self.db.begin_read().map_err(|e| error("read the state", e))?;
             let Some(mark) = mark_in(&read)? else { return Ok(None) };
             match read.open_table(ROWS) {
-                Ok(rows) => Ok(Some((mark, Snapshot { rows: Guarded::new(rows) }))),
+                Ok(rows) => Ok(Some((mark, Snapshot { rows: Guarded::new(rows), recent: RecentRows::default() }))),
                 Err(redb::TableError::TableDoesNotExist(_)) => Ok(None),
                 Err(e) => Err(error("read the state", e)),
             }
@@ -175,7 +177,7 @@ impl Store {
         guard(|| {
             let read = self.db.begin_read().map_err(|e| error("read the state", e))?;
             match read.open_table(ROWS) {
-                Ok(rows) => Ok(Some(Snapshot { rows: Guarded::new(rows) })),
+                Ok(rows) => Ok(Some(Snapshot { rows: Guarded::new(rows), recent: RecentRows::default() })),
                 Err(redb::TableError::TableDoesNotExist(_)) => Ok(None),
                 Err(e) => Err(error("read the state", e)),
             }
@@ -261,6 +263,10 @@ fn write_mark(write: &WriteTransaction, mark: &Mark) -> Result<(), StateError> {
 
 impl Snapshot {
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
+        self.recent.get_or_read(key, || self.read(key))
+    }
+
+    fn read(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
         guard(|| {
             let row = self.rows.get(key).map_err(|e| error("read the state", e))?;
             match row {
