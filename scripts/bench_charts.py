@@ -49,7 +49,7 @@ def draw_panel(panel: Panel, colours: list[str]) -> list[str]:
     def x(value: float) -> float:
         return round(SCALE_WIDTH * value / scale[-1], 1)
 
-    title = textwrap.wrap(f"{panel.title} ({panel.unit})", 46, max_lines=2, placeholder=f"… ({panel.unit})")
+    title = textwrap.wrap(f"{panel.title} ({panel.unit})", 46)
     shapes = [text(0, TITLE_HEIGHT - 8 - 13 * (len(title) - 1 - index), line) for index, line in enumerate(title)]
     bottom = TITLE_HEIGHT + BAR_PITCH * len(panel.bars)
     for tick in scale:
