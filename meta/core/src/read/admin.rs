@@ -43,6 +43,11 @@ pub fn orphans(kv: &dyn KvRead, after: Option<InodeId>, max: usize) -> Result<Me
     Ok(Ok(ids.collect::<Result<_, _>>()?))
 }
 
+/// Whether [`orphans`] lists the inode.
+pub fn is_orphan(kv: &dyn KvRead, ino: InodeId) -> Result<bool, StateError> {
+    Ok(kv.get(&keys::orphan(ino))?.is_some())
+}
+
 /// Stripes no map refers to, waiting for deletion at the OSDs (then `ForgetStripes`), in order of ids.
 pub fn retired(kv: &dyn KvRead, after: Option<StripeId>, max: usize) -> Result<MetaResult<Vec<Arc<StripeMeta>>>, StateError> {
     let found = page(kv, keys::RETIRED, after.map(keys::retired), max)?;

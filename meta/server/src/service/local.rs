@@ -189,7 +189,9 @@ impl Meta for Local {
 
 impl Core {
     pub(super) fn closed(&self, session: &Session, ino: InodeId) {
-        if self.opens.close(ino, session.id) {
+        // Most closed files have a name. Checking that here saves waking the worker's thread after every GET.
+        let is_orphan = || self.view_applied(|kv| holdfast_meta_core::read::is_orphan(kv, ino).map(Ok));
+        if self.opens.close(ino, session.id) && self.state.if_cached(is_orphan) != Some(Ok(false)) {
             self.work.orphans.look_at([ino]);
         }
     }

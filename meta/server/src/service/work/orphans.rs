@@ -171,12 +171,8 @@ async fn due(core: &Arc<Core>, sweep: &mut Sweep) -> Result<Vec<InodeId>, MetaEr
     Ok(due)
 }
 
-fn is_orphan(kv: &dyn KvRead, ino: InodeId) -> Result<bool, StateError> {
-    Ok(read::orphans(kv, ino.0.checked_sub(1).map(InodeId), 1)?.is_ok_and(|f| f.first() == Some(&ino)))
-}
-
 fn orphans_among(kv: &dyn KvRead, inos: &[InodeId]) -> Result<Vec<InodeId>, StateError> {
-    inos.iter().filter_map(|&ino| is_orphan(kv, ino).map(|is| is.then_some(ino)).transpose()).collect()
+    inos.iter().filter_map(|&ino| read::is_orphan(kv, ino).map(|is| is.then_some(ino)).transpose()).collect()
 }
 
 /// Frees those of one batch that are orphans and that nobody has open.
