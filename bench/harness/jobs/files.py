@@ -109,6 +109,22 @@ def seconds(work: Callable[[], object]) -> float:
     return time.monotonic() - start
 
 
+def cpu_seconds(cluster: Holdfast) -> float:
+    return time.clock_gettime(~cluster.process.pid << 3 | 2)  # what clock_getcpuclockid returns on Linux
+
+
+def forget_files(cluster: Holdfast) -> None:
+    """Empties the kernel's caches, and waits until the server has handled the FORGET of every inode."""
+
+    def is_idle() -> bool:
+        before = cpu_seconds(cluster)
+        time.sleep(0.2)
+        return cpu_seconds(cluster) - before < 0.02
+
+    drop_kernel_caches(cluster.mnt)
+    wait_for("an idle server", is_idle, LIMIT_SECONDS)
+
+
 def read_latency(path: str, files: Files, lookups: Sequence[int]) -> Report:
     """Reads for as long as other processes look up those files, and at least 1,000 times."""
     took: list[float] = []
@@ -172,13 +188,12 @@ def measure_size(cluster: Holdfast, files: Files, args: argparse.Namespace) -> R
         print(files.count, name, json.dumps(result), file=sys.stderr)
 
     def rate(name: str, count: int | None, *steps: Callable[[], object]) -> None:
-        clock = ~cluster.process.pid << 3 | 2  # what clock_getcpuclockid returns on Linux
-        cpu, elapsed = time.clock_gettime(clock), sum(map(seconds, steps))
+        cpu, elapsed = cpu_seconds(cluster), sum(map(seconds, steps))
         count = count or files.count
-        note(name, {"count": count, "per_s": round(count / elapsed), "cpu_us": round((time.clock_gettime(clock) - cpu) / count * 1e6, 1)})
+        note(name, {"count": count, "per_s": round(count / elapsed), "cpu_us": round((cpu_seconds(cluster) - cpu) / count * 1e6, 1)})
 
     def stat(name: str, numbers: Sequence[int]) -> None:
-        drop_kernel_caches(cluster.mnt)
+        forget_files(cluster)
         rate(name, len(numbers), lambda: files.each(os.stat, numbers))
 
     def restart(name: str, stop: Callable[[], object]) -> None:
@@ -204,7 +219,7 @@ def measure_size(cluster: Holdfast, files: Files, args: argparse.Namespace) -> R
     cluster.start(LIMIT_SECONDS)
     lookups = choose(range(files.count), stats)
     for name, numbers in {"alone": [], "beside_cold": lookups, "beside_warm": lookups}.items():
-        drop_kernel_caches(cluster.mnt)
+        forget_files(cluster)
         note("open_file_read_us", {name: read_latency(str(data), files, numbers)})
     row["state_bytes"] = sum(path.stat().st_size for path in Path(cluster.data).rglob("state.redb"))
     # The failover needs the upper half.

@@ -10,6 +10,8 @@ import http.client
 import itertools
 import os
 import shutil
+import socket
+import statistics
 import threading
 import time
 from collections.abc import Iterator
@@ -33,16 +35,21 @@ def puts(node: Node, per_second: int, size: int) -> Iterator[Report]:
     node.s3().create_bucket(Bucket="load")
     body, numbers, stop, start = os.urandom(size), itertools.count(), threading.Event(), time.monotonic()
 
+    took: list[float] = []
+
     def write(_: int) -> list[int]:
         statuses = []
         with contextlib.closing(http.client.HTTPConnection(node.ip, S3_PORT)) as connection:
             connection.sock = node.namespace.connect(node.ip, S3_PORT)
+            # Otherwise the body waits 40 ms for the acknowledgement of the headers.
+            connection.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             while not stop.wait(start + (number := next(numbers)) / per_second - time.monotonic()):
-                path = f"/load/{number:010}"
+                path, sent = f"/load/{number:010}", time.monotonic()
                 connection.request("PUT", path, body, Signer(node).headers("PUT", path, sha(body))[0])
                 response = connection.getresponse()
                 response.read()
                 statuses.append(response.status)
+                took.append(time.monotonic() - sent)
         return statuses
 
     report: Report = {}
@@ -55,6 +62,7 @@ def puts(node: Node, per_second: int, size: int) -> Iterator[Report]:
         statuses = list(itertools.chain.from_iterable(results))
     stored = statuses.count(200)
     report.update(per_s=round(stored / (time.monotonic() - start)), errors=len(statuses) - stored)
+    report.update(p50_ms=round(statistics.median(took) * 1e3, 1), max_ms=round(max(took) * 1e3))
 
 
 def flags(parser: argparse.ArgumentParser) -> None:
