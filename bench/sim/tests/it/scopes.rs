@@ -6,7 +6,8 @@ mod requests;
 use bytes::Bytes;
 use holdfast_bench_sim::multinode::{Broken, Ledger, World, simulate};
 use holdfast_fs_node::{Error, NewScopedToken};
-use holdfast_fs_vfs::{Caller, CreateArgs, LockArgs, LockReply, LookupReply, OpenFlags, ROOT, WriteArgs};
+use holdfast_fs_vfs::locks::{LockArgs, LockReply};
+use holdfast_fs_vfs::{Caller, CreateArgs, LookupReply, OpenFlags, ROOT, WriteArgs};
 use holdfast_meta_client::locks::{LockChange, LockClass, LockMode, LockOutcome};
 use holdfast_meta_client::remote::wire::{Answer, Caching, Call, LockUpdate, Notice};
 use holdfast_meta_client::{Meta, MetaError, NoEvents, Use};
@@ -332,8 +333,8 @@ fn an_unscoped_mount_keeps_its_unsynced_writes_against_the_false_reclaims_of_a_w
     for claims_lock in [false, true] {
         scenario(async |world| {
             world.build(3, 1, CODE).await?;
-            let token = create_token(world, Some(&["home"]), false, None).await.unwrap();
-            let (mut liar, mut bystander) = (Raw::connect(world, token).await?, Raw::connect(world, token).await?);
+            let writer = async || Raw::connect(world, create_token(world, Some(&["home"]), false, None).await.unwrap()).await;
+            let (mut liar, mut bystander) = (writer().await?, writer().await?);
             let (mount, open) =
                 (world.mount("home", "home").await?, OpenFlags { flags: libc::O_RDWR | libc::O_CREAT, kill_suidgid: false });
             let args = CreateArgs { parent: ROOT, name: "file".into(), mode: 0o644, open };

@@ -37,7 +37,7 @@ fn next(counter: &Cell<u64>) -> u64 {
 impl Raw {
     pub async fn connect(world: &World, token: TokenId) -> Result<Raw, Broken> {
         let (leader, (channels, key, nonce, updates, commands)) = (world.leader().await?, Default::default());
-        let (network, map) = (world.network.endpoint("raw", Peer::Scoped(token)), world.node(leader).client().map());
+        let (network, map) = (world.network.endpoint(&format!("raw-{}", token.0), Peer::Scoped(token)), world.node(leader).client().map());
         let (leader, follower) = (World::address(leader), World::address((leader + 1) % 3));
         Ok(Raw { network, channels, map, leader, follower, key, nonce, updates, commands })
     }
