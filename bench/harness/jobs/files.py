@@ -6,7 +6,8 @@ Each size gets a new 1+0 cluster, and everything goes through its mount. Four pr
 stat_adjacent, stat_random_cold   follow a kill and a restart
 open_file_read_us                 4 KiB direct reads of an open file: alone, beside cold lookups, and beside the same lookups again
 list                              --sample files, after another restart
-list_and_stat, stat_random_warm   all files, then random ones. Above --warm-max files: only the sample, and no warm figure
+list_and_stat, stat_random_warm   all files; then random ones, after a lookup of every 16th name. Above --warm-max files: only
+                                  the sample, and no warm figure
 failover                          with --failover: two more voters copy the metadata, and the leader is killed
 """
 
@@ -26,11 +27,12 @@ from pathlib import Path
 from cluster import drop_kernel_caches, wait_for
 from multihost import Lab, Node
 
-from .common import LIMIT_SECONDS, MIB, Holdfast, Report, listed, memory_mib, positive, settle
+from .common import LIMIT_SECONDS, MIB, Holdfast, Report, counter, listed, memory_mib, positive, settle
 
 THREADS = 32
 PROCESSES = 4
 STATS = 5000
+WARMING_STEP = 16
 # The kernel's caches are dropped after this many creates. Ten million cached inodes would take 10 GiB.
 WAVE = 200_000
 # The most files in one task. Small tasks let Ctrl-C end a pool soon.
@@ -194,7 +196,9 @@ def measure_size(cluster: Holdfast, files: Files, args: argparse.Namespace) -> R
 
     def stat(name: str, numbers: Sequence[int]) -> None:
         forget_files(cluster)
+        before = counter(cluster, "meta_cold_reads")
         rate(name, len(numbers), lambda: files.each(os.stat, numbers))
+        note(name, {"cache_misses": round(counter(cluster, "meta_cold_reads") - before)})
 
     def restart(name: str, stop: Callable[[], object]) -> None:
         times = {"stop_s": round(seconds(stop), 2), "ready_s": round(seconds(lambda: cluster.start(LIMIT_SECONDS)), 2)}
@@ -214,6 +218,9 @@ def measure_size(cluster: Holdfast, files: Files, args: argparse.Namespace) -> R
     rate("list_and_stat", walked, lambda: files.walk(walked, stat=True))
     note("list_and_stat", {"peak_rss_mib": memory_mib(cluster)})
     if walked == files.count:
+        # A listing does not read the index of names. Each page of that index has more names than this step.
+        forget_files(cluster)
+        files.each(os.stat, range(0, files.count, WARMING_STEP))
         stat("stat_random_warm", choose(range(files.count), stats))
     cluster.stop(LIMIT_SECONDS)
     cluster.start(LIMIT_SECONDS)
