@@ -244,7 +244,10 @@ impl Rig {
             devices.push(Device::new(id).await);
         }
         let services = devices.iter().enumerate().map(|(id, d)| d.service(id)).collect();
-        let cluster = Cluster::new(services, Budget::new(16 << 20), ClientConfig { cache_bytes: 0, ..ClientConfig::default() });
+        // On a busy machine, a short hedge would leave out shards of healthy devices, and tests would count their repair.
+        let hedge = Duration::from_secs(30);
+        let client = ClientConfig { cache_bytes: 0, hedge_min: hedge, hedge_max: hedge, ..ClientConfig::default() };
+        let cluster = Cluster::new(services, Budget::new(16 << 20), client);
         let (map, kept, clock) = (Arc::new(Map::default()), Arc::new(Kept::default()), ManualClock::default());
         let repair = Repair::new(cluster.clone(), map.clone(), Arc::new(clock.clone()), kept.clone(), config);
         Rig { devices, cluster, map, kept, clock, repair, next: 0 }
