@@ -1,6 +1,7 @@
 """A restore of the metadata never makes things worse: it spares a running cluster, keeps redundancy, and says what returns."""
 import json
 import os
+import shutil
 import time
 
 import pytest
@@ -8,7 +9,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 import etcd_servers
 from cluster import Cluster, wait_for
-from loopback import Site, cli, start_together, status_when, voters
+from loopback import Site, address, cli, start_together, status_when, voters
 from multihost import PATIENCE
 from s3_access import create_key
 from test_cluster_voters import assert_objects, put_objects
@@ -268,3 +269,79 @@ def test_a_change_of_code_resumes_when_space_returns(site):
     for number in range(count // 2):
         s3.delete_object(Bucket="home", Key=str(2 * number))
     wait_for("the re-encoding", lambda: is_finished(c.status()), 120)
+
+
+def restore_on(node, backup):
+    meta(node, "restore", backup, "--yes")
+    node.start(120)
+
+
+def wait_for_three_voters(node, osds_up=6):
+    status_when(node, lambda status: voters(status) == ["a", "b", "c"] and [osd["state"] for osd in status["osds"]].count("up") == osds_up)
+
+
+def assert_bodies(node, bodies):
+    assert {key: node.s3().get_object(Bucket="home", Key=key)["Body"].read() for key in bodies} == bodies
+
+
+def back_up_objects(site, node):
+    wait_for_three_voters(node)
+    bodies = {"small": b"small", "large": os.urandom(4 * MIB)}
+    for key, body in bodies.items():
+        node.s3().put_object(Bucket="home", Key=key, Body=body)
+    meta(node, "backup", site.work / "backup")
+    return bodies
+
+
+def test_a_backup_is_restored_after_every_voter_has_lost_its_metadata(site):
+    a, b, c = site.three_voters()
+    bodies = back_up_objects(site, a)
+    c.kill()
+    shutil.rmtree(f"{c.data}/meta")
+    assert "is missing or empty" in c.refusal(), "the running voters count on what it has forgotten"
+    for node in (a, b):
+        node.kill()
+    shutil.rmtree(f"{b.data}/meta")
+    with open(f"{a.data}/meta/state.redb", "r+b") as database:
+        database.write(bytes(MIB))
+    assert "admin meta restore" in c.refusal()
+
+    restore_on(b, site.work / "backup")
+    assert "without their `meta` directories" in a.refusal()
+    os.rename(f"{a.data}/meta", site.work / "damaged")
+    start_together(a, c)
+    wait_for_three_voters(c)
+    assert_bodies(c, bodies)
+
+    c.kill()
+    shutil.rmtree(f"{c.data}/meta")
+    assert "is missing or empty" in c.refusal(), "it has voted since the restore"
+
+
+@pytest.mark.full
+def test_nodes_that_lost_the_disk_with_their_metadata_follow_a_restore(site):
+    def node(host, *flags):
+        process = site.process(host, "up", "data", "second", "--host", host, "--listen", address(host), "--s3", "0", *flags)
+        process.env |= {"HOLDFAST_TEST_FOLDERS_ARE_DEVICES": "1"}
+        return process.start(120)
+
+    a = node("a", "--init")
+    b, c = (node(host, "--join", address("a"), "--token-file", site.token(a)) for host in "bc")
+    bodies = back_up_objects(site, a)
+    for each in (a, b, c):
+        each.kill()
+    for each in (a, c):
+        shutil.rmtree(each.data)
+        each.data = f"{each.work}/second"
+    shutil.rmtree(f"{b.data}/meta")
+
+    restore_on(b, site.work / "backup")
+    # The founder kept a copy of its log on the second disk.
+    assert "has metadata from before the restore" in a.refusal()
+    os.rename(f"{a.data}/meta", site.work / "former")
+    for _ in range(2):
+        start_together(a, c)
+        wait_for_three_voters(c, osds_up=4)
+        assert_bodies(c, bodies)
+        for each in (a, c):
+            each.kill()

@@ -117,6 +117,7 @@ pub fn up<F: Foreground>(
     let keys = startup::load_credentials(&layout, &disk)?;
     secrets::warn_if_ignored(&keys);
     if !first {
+        crate::storage::lost_replica::replace(&mut layout, &disk)?;
         layout.mend(&disk)?;
         // Directories may have moved since the last run.
         layout.renew(&disk)?;

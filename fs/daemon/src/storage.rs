@@ -9,6 +9,7 @@ pub mod cache;
 pub(crate) mod etcd;
 pub mod files;
 pub(crate) mod format;
+pub(crate) mod lost_replica;
 pub(crate) mod marker;
 pub(crate) mod mirrors;
 pub mod offline;
@@ -47,7 +48,7 @@ pub fn refuse(layout: &mut Layout, disk: &dyn Disk) -> anyhow::Result<()> {
             layout.found_home();
         }
     } else if layout.is_replicated() {
-        refuse_replica(layout, disk)?;
+        lost_replica::refuse(layout, disk)?;
     } else {
         refuse_metadata(layout, disk)?;
     }
@@ -56,13 +57,6 @@ pub fn refuse(layout: &mut Layout, disk: &dyn Disk) -> anyhow::Result<()> {
 
 /// A replica that has forgotten its votes or its log must not return under the same node id.
 pub(crate) const REJOIN: &str = "run `holdfast cluster remove` for this node on another one, then join again with empty directories";
-
-fn refuse_replica(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<()> {
-    let dir = layout.lost_home().unwrap_or(layout.home()).join("meta");
-    let is_lost = layout.lost_home().is_some() || superblock::inspect(disk, &dir)? == Found::Nothing;
-    ensure!(!is_lost, "{} is missing or empty; bring it back, or {REJOIN}; nothing was changed", dir.display());
-    Ok(())
-}
 
 fn refuse_metadata(layout: &mut Layout, disk: &dyn Disk) -> anyhow::Result<()> {
     if let Some(lost) = layout.lost_home().filter(|_| !mirrors::several(layout, disk)) {
@@ -149,6 +143,10 @@ pub fn format(layout: &Layout, disk: &RealDisk) -> anyhow::Result<()> {
         options.segment_bytes = room::segment_bytes(parts.get(id).copied().unwrap_or(0));
         Osd::format(disk, path, options)?;
     }
+    format_metadata(layout, disk)
+}
+
+fn format_metadata(layout: &Layout, disk: &RealDisk) -> anyhow::Result<()> {
     if !layout.has_metadata() {
         return Ok(());
     }
@@ -253,7 +251,7 @@ async fn open_metadata<T>(
         let way = match &e {
             e if layout.backends.etcd.is_some() && e.is_state_damaged() => give_up_state(layout, &given_up, true),
             _ if layout.backends.etcd.is_some() => String::new(),
-            OpenError::Log(_) | OpenError::State(_) if layout.is_replicated() => format!("; {REJOIN}"),
+            OpenError::Log(_) | OpenError::State(_) if layout.is_replicated() => format!("; {REJOIN}. {}", lost_replica::IF_ALL_ARE_LOST),
             // One that was just made anew would be no better the next time.
             e if e.is_state_damaged() && layout.lost_home().is_none() => give_up_state(layout, &given_up, covered),
             OpenError::Log(_) | OpenError::State(_) => {

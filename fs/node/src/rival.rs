@@ -57,6 +57,14 @@ pub async fn running_voters(network: &dyn Network, own: NodeId, map: &ClusterMap
     survey(network, own, map).await.iter().filter(votes).map(|answer| label(&answer.map, answer.node)).collect()
 }
 
+/// Whether a node leads with metadata that was restored or recovered after `map`, and does not count on the vote of `own`.
+pub async fn has_restored_leader(network: &dyn Network, own: NodeId, map: &ClusterMap) -> bool {
+    let answers = survey(network, own, map).await;
+    let mut leaders = answers.iter().filter(|answer| answer.leads).map(|answer| &answer.map).peekable();
+    leaders.peek().is_some()
+        && leaders.all(|led| led.version.incarnation > map.version.incarnation && !led.nodes.get(&own).is_some_and(|node| node.voter))
+}
+
 /// For a starting node whose restore is unconfirmed, before it serves anything. Fails with the explanation if an older leader still runs.
 pub async fn refuse_beside_leader(
     network: &dyn Network,
