@@ -2,6 +2,7 @@
 import base64
 import json
 import os
+import re
 import signal
 import stat
 import sys
@@ -11,9 +12,11 @@ import pytest
 
 from cluster import HOLDFAST, REPO, run
 from k8s_tools import k8s_cluster, tool
+from transcripts import blocks, replay
 
 pytestmark = [pytest.mark.full, pytest.mark.root, pytest.mark.timeout(2400)]
-CHART, EXAMPLES, BUSYBOX, FIO = k8s_cluster.CHART, k8s_cluster.EXAMPLES, k8s_cluster.BUSYBOX, "localhost/fio:local"
+CHART, BUSYBOX, FIO = k8s_cluster.CHART, k8s_cluster.BUSYBOX, "localhost/fio:local"
+PAGE = "KUBERNETES.md"
 NODES = ["holdfast-0", "holdfast-1", "holdfast-2"]
 WORKLOADS = ["statefulset/holdfast", "deployment/holdfast-controller", "daemonset/holdfast-node"]
 # Each round writes and verifies a file of its own, and syncs it. Its name enters `synced` only after that.
@@ -34,7 +37,9 @@ def installation(module_work):
         k8s.start(Path(HOLDFAST))
         for _ in NODES:
             k8s.add_disk()
-        k8s.helm("install", "holdfast", CHART)
+        (k8s.work / "packaging").symlink_to(REPO / "packaging")
+        (k8s.work / "values.json").write_text(json.dumps(k8s_cluster.VALUES))
+        replay_section(k8s, "Install")
         yield k8s
 
 
@@ -43,6 +48,21 @@ def k8s(installation):
     yield installation
     print(installation.kubectl("get", "pods,pvc", "-o", "wide"), installation.kubectl("events", "--types=Warning")[-6000:])
     print(installation.kubectl("logs", "-l", "app.kubernetes.io/name=holdfast", "--all-containers", "--prefix", "--tail=15", check=False))
+
+
+def enter(k8s, script, check=True):
+    """Runs commands of the manual, with the images and the values of this cluster."""
+    script = re.sub(r"REGISTRY/holdfast,image.tag=[\d.]+", "localhost/holdfast,image.tag=latest", script)
+    script = script.replace("helm install", "helm install --values values.json")
+    return k8s.run("bash", "-eo", "pipefail", "-c", f"cd {k8s.work}\n{script}", check=check)
+
+
+def replay_section(k8s, heading):
+    def execute(_host, command):
+        # These only read, and are repeated until they match.
+        return enter(k8s, command, check=not command.startswith("kubectl exec"))
+
+    replay(PAGE, heading, execute, k8s_cluster.WAIT_SECONDS, blur=lambda text: re.sub(r"writers-\w+-\w+", "POD", text))
 
 
 def claim(name, size="1Gi", storage_class="holdfast"):
@@ -97,15 +117,18 @@ def serving_processes(k8s):
 
 
 def test_two_pods_without_root_share_a_claim_that_s3_also_reaches(k8s):
-    k8s.kubectl("apply", "-f", EXAMPLES / "shared-volume.yaml")
-    k8s.rolled_out(*WORKLOADS, "deployment/writers")
+    replay_section(k8s, "Share a volume")
+    k8s.rolled_out(*WORKLOADS)
     k8s.until("a line of each pod", lambda: shell(k8s, "deployment/writers", "sort -u /shared/log", False).count("hello from") == 2)
     bucket = "k8s-" + k8s.get("pvc", "shared")["spec"]["volumeName"]
     assert [(each["code"], each["quota"]["bytes"]) for each in ask(k8s, "fs list") if each["name"] == bucket] == [("4+2", 1 << 30)]
     endpoint = f"http://{k8s.get('service', 'holdfast-s3')['spec']['clusterIP']}:9000"
-    keys = [f"{name}={value}" for name, value in secret(k8s, "holdfast-s3").items()]
+    (k8s.work / "reports").write_text(enter(k8s, blocks(PAGE, "Share a volume", "sh")).partition("patched\n")[2])
+    k8s.wait("jsonpath={.status.capacity.storage}=5Gi", "pvc/shared")
+    root_key = [f"{name}={value}" for name, value in secret(k8s, "holdfast-s3").items()]
     read = f"import boto3; print(boto3.client('s3', endpoint_url='{endpoint}').get_object(Bucket='{bucket}', Key='log')['Body'].read())"
-    assert "hello from" in k8s.run("env", *keys, "AWS_EC2_METADATA_DISABLED=true", sys.executable, "-c", read)
+    for key in (root_key, [f"AWS_SHARED_CREDENTIALS_FILE={k8s.work}/reports"]):
+        assert "hello from" in k8s.run("env", *key, "AWS_EC2_METADATA_DISABLED=true", sys.executable, "-c", read)
     start(k8s, pod("reader", "shared", read_only=True), pod("grouped", "shared", fsGroup=2000))
     assert "Read-only file system" in shell(k8s, "reader", "touch /v/new", False)
     assert shell(k8s, "grouped", "touch /v/new; stat -c %g /v/new /v/log").split() == ["2000", "0"]
@@ -125,17 +148,21 @@ def test_a_full_claim_gives_edquot_and_is_expanded(k8s):
 
 def test_a_snapshot_becomes_a_claim_and_deleting_claims_returns_the_space(k8s):
     shell(k8s, "grouped", "echo monday > /v/day")
-    k8s.kubectl("apply", "-f", EXAMPLES / "snapshot.yaml")
+    enter(k8s, blocks(PAGE, "Snapshots and clones", "sh"))
     k8s.wait("jsonpath={.status.readyToUse}=true", "volumesnapshot/monday")
     shell(k8s, "grouped", "echo tuesday > /v/day")
-    clone = claim("clone")
+    clone = claim("clone", "5Gi")
     clone["spec"]["dataSource"] = {"kind": "PersistentVolumeClaim", "name": "shared"}
     start(k8s, clone, pod("restored", "restored"), pod("clone", "clone"))
     assert [shell(k8s, name, "cat /v/day") for name in ("restored", "clone")] == ["monday\n", "tuesday\n"]
+    smaller = claim("smaller")
+    smaller["spec"]["dataSource"] = k8s.get("pvc", "restored")["spec"]["dataSource"]
+    k8s.apply(smaller)
+    k8s.until("the refusal", lambda: "is less than the size" in k8s.kubectl("events", "--for=pvc/smaller"))
     full = ask(k8s, "status")["space"]["usable_used"]
     k8s.kubectl("delete", "deployment/writers", "--wait=false")
     k8s.kubectl("delete", "pods", "-l", "test=pod")
-    k8s.kubectl("delete", "pvc/shared", "pvc/small", "pvc/restored", "pvc/clone", "volumesnapshot/monday")
+    k8s.kubectl("delete", "pvc/shared", "pvc/small", "pvc/restored", "pvc/clone", "pvc/smaller", "volumesnapshot/monday")
     k8s.until("the deletions", lambda: [bucket["name"] for bucket in ask(k8s, "fs list")] == ["home"])
     k8s.until("the space", lambda: ask(k8s, "status")["space"]["usable_used"] < full - (30 << 20))
     assert sorted(token["name"] for token in ask(k8s, "cluster token list")) == ["holdfast-driver", "holdfast-join"]
@@ -157,7 +184,7 @@ def test_fio_runs_through_upgrades_kills_and_new_addresses(k8s):
     k8s.import_holdfast(k8s.work / "next", "next")
     keys, [server], pods = secret(k8s, "holdfast-s3"), serving_processes(k8s), node_pods(k8s)
     program = os.stat(f"/proc/{server}/exe").st_size
-    k8s.helm("upgrade", "holdfast", CHART, "--set", "image.tag=next")
+    enter(k8s, blocks(PAGE, "Upgrade", "sh").replace("=NEW", "=next"))
     k8s.rolled_out(*WORKLOADS)
     k8s.until("the new program", lambda: "runs the new program" in k8s.kubectl("logs", "daemonset/holdfast-mounter"))
     progress()
@@ -237,13 +264,16 @@ def test_without_the_cluster_pods_are_deleted_and_new_ones_name_the_cause(k8s):
 
 
 def test_a_second_driver_uses_the_cluster_from_outside(k8s):
-    for name, flags in [("outside", "--admin --prefix other-"), ("home-token", "--client --bucket home")]:
-        token = shell(k8s, "holdfast-0", f"holdfast cluster token create {name} {flags}")
-        k8s.apply({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": {"token": token}})
-    k8s.helm("install", "other", CHART, "--set", "storage.enabled=false,external.tokenSecret=outside,driver.name=other.csi",
-             "--set", "external.addresses={holdfast-0.holdfast-nodes.default.svc.cluster.local},driver.prefix=other-",
-             "--set", f"storageClass.name=other,storageClass.parameters.code=1+1,driver.cache.hostPath={k8s.work}/cache")
-    k8s.kubectl("apply", "-f", EXAMPLES / "static-volume.yaml")
+    # The first release is the cluster outside, so the second one needs names of its own.
+    values = "driver.name=other.csi,driver.prefix=other-,storageClass.name=other,storageClass.parameters.code=1+1"
+    script = blocks(PAGE, "Use a cluster outside Kubernetes", "sh")
+    for shown, here in [("holdfast cluster", "kubectl exec holdfast-0 -- holdfast cluster"), ("k8s- --data ./data", "other-"),
+                        ("install holdfast", f"install other --set {values},driver.cache.hostPath={k8s.work}/cache"),
+                        ("10.0.0.1,10.0.0.2,10.0.0.3", ",".join(f"{name}.holdfast-nodes.default.svc.cluster.local" for name in NODES))]:
+        assert shown in script
+        script = script.replace(shown, here)
+    enter(k8s, script)
+    enter(k8s, blocks(PAGE, "Use an existing bucket", "sh"))
     start(k8s, claim("other", storage_class="other"), pod("other", "other"), pod("static", "home"))
     assert [each["code"] for each in ask(k8s, "fs list") if each["name"].startswith("other-")] == ["1+1"]
     assert "/home on /v type fuse.holdfast" in shell(k8s, "static", "mount") and list((k8s.work / "cache").glob("*/*"))

@@ -17,4 +17,5 @@ spec:
   dataSource: {apiGroup: snapshot.storage.k8s.io, kind: VolumeSnapshot, name: monday}
   resources:
     requests:
-      storage: 1Gi
+      # At least the size that the claim "shared" had when the snapshot was taken.
+      storage: 5Gi
