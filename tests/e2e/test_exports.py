@@ -119,11 +119,15 @@ def test_samba(exported):
     assert machines("x", f"{smbclient}'get {version}/report.txt old' > /dev/null 2>&1; cat old") == "sent over SMB\n"
 
 
+def start_ganesha(machines, protocols="Protocols = 4;"):
+    # A new server has no clients to wait for.
+    config = blocks(PAGE, "NFS-Ganesha", "ini").replace("Protocols = 4;", protocols) + "NFSv4 { Graceless = true; }\n"
+    machines.start("NFS-Ganesha", 2049, "> /etc/ganesha/ganesha.conf", config)
+
+
 def test_ganesha(exported):
     cluster, machines = exported
-    # A new server has no clients to wait for.
-    config = blocks(PAGE, "NFS-Ganesha", "ini") + "NFSv4 { Graceless = true; }\n"
-    machines.start("NFS-Ganesha", 2049, "> /etc/ganesha/ganesha.conf", config)
+    start_ganesha(machines)
     replay(PAGE, "NFS-Ganesha", machines)
     url = "'nfs://10.0.0.1/team/{}?version=4&uid=2000&gid=2000'"
     # Over NFSv4, the nfs-cp of libnfs 4.0 cannot write 4 KiB or more, to an export of ext4 either.
@@ -131,3 +135,18 @@ def test_ganesha(exported):
     assert "object" in machines("x", f"nfs-ls {url.format('')}")
     cluster.s3().delete_object(Bucket="home", Key="team/object")
     assert "object" not in machines("x", f"nfs-ls {url.format('')}")
+
+
+def test_a_large_file_goes_through_ganesha_in_both_directions(exported):
+    """The upload uses NFSv3, over which nfs-cp can write a large file."""
+    cluster, machines = exported
+    machines("a", "id _rpc || useradd --system _rpc\nPATH=$PATH:$PACKAGES/sbin rpcbind < /dev/null > /dev/null 2>&1")
+    start_ganesha(machines, blocks(PAGE, "NFS-Ganesha", "conf"))
+    url = "'nfs://10.0.0.1/team/{}?version=%d&uid=2000&gid=2000'"
+    wait_for("the export", lambda: "listed" in machines("x", f"nfs-ls {url % 3} && echo listed".format(""), check=False))
+    check_both_directions(cluster, machines, f"nfs-cp local {url % 3}", f"nfs-cp {url % 3} local", 50 << 20)
+    body = os.urandom(50 << 20)
+    cluster.s3().put_object(Bucket="home", Key="team/large", Body=body)
+    for version in (3, 4):
+        machines("x", f"nfs-cp {url % version} large.{version}".format("large"))
+        assert Path(machines.hosts["x"].dir, f"large.{version}").read_bytes() == body
