@@ -3,6 +3,7 @@
 Whatever one device does, what was acknowledged is read, writes go on, and `status` names the device.
 """
 import os
+import re
 import signal
 import subprocess
 import threading
@@ -15,11 +16,13 @@ from test_devices import Loops
 from test_power_cut import FAULTDISK
 from test_repair import check, fill, osd, refused, states, until_healthy
 from tiers import full, serial_devices
+from transcripts import blocks
 
 pytestmark = pytest.mark.root
 
 MIB = 1 << 20
 BAD = "osd.1"
+SLOW_OSD = re.compile(r"slow operations: FUSE \w+ \(.*\); waiting for: .*osd\.\d \w+ \(.*\).*; requests: [0-9A-F]{12}")
 
 
 class FaultyDisk:
@@ -282,6 +285,8 @@ def test_a_slow_device_is_named_and_keeps_nobody_waiting_for_ever(work, disks):
         wait_for("status names the device", lambda: named(c, "slow", "failed"))
         writer.join(90)
         assert not writer.is_alive()
+        assert SLOW_OSD.fullmatch(blocks("MONITORING.md", "Find out why a program hangs", "text").strip())
+        wait_for("the log line that the manual shows", lambda: SLOW_OSD.search(c.output))
         check(c, "before", "slow")
         disks[1].order("lat-us 0")
         fill(c, "after")

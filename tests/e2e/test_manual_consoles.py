@@ -145,6 +145,24 @@ def test_restoring_a_backup_on_several_hosts(work):
         assert s3.get_object(Bucket="shared", Key="kept")["Body"].read() == CONTENT
 
 
+@pytest.mark.full
+def test_restarting_a_mount(work):
+    with Hosts(work) as hosts:
+        hosts("a", "holdfast up ./data --osds 3 --listen 10.0.0.1:7400 --init")
+        hosts("a", "holdfast fs create shared --data ./data && holdfast cluster token --client --data ./data > client.token")
+        replay("RESTARTS.md", "Start a supervised mount", hosts)
+        x = hosts.running["x"]
+        try:
+            with open(x.path("open"), "wb", buffering=0) as file:
+                file.write(b"before")
+                assert "1 planned, 0 after a crash" in replay("RESTARTS.md", "Upgrading", hosts)
+                file.write(b" and after")
+            assert Path(x.path("open")).read_bytes() == b"before and after"
+        finally:
+            # A killed supervisor would leave its child running.
+            x.stop()
+
+
 def test_remote_administration(work):
     with Hosts(work) as hosts:
         hosts("a", "holdfast up ./data --osds 6 --code 4+2 --listen 10.0.0.1:7400 --init")
@@ -172,8 +190,10 @@ def test_the_examples_of_the_command_line_page(work):
 
 def test_a_team_gets_a_limited_bucket(work):
     with getting_started(work) as reader:
+        Path(work, "keep.json").write_text(blocks("QUOTAS.md", "Give a team a limited bucket", "json"))
         assert "home" not in replay("QUOTAS.md", "Give a team a limited bucket", Terminal(reader))
         team = client(reader, key_in(f"{work}/design.credentials"))
+        assert [outcome(call, Bucket="design") for call in (team.delete_bucket_policy, team.delete_bucket)] == ["AccessDenied"] * 2
         assert [outcome(team.put_object, Bucket=name, Key="a", Body=CONTENT) for name in ("design", "home")] == ["ok", "AccessDenied"]
         cli(reader, "quota", "set", "design", "--bytes", "1M")
         wait_for("the limit", lambda: outcome(team.put_object, Bucket="design", Key="b", Body=CONTENT) == "QuotaExceeded")

@@ -7,6 +7,7 @@ import pytest
 
 from cluster import HOLDFAST, run, wait_for
 from loopback import Site, cli, status_when
+from transcripts import blocks, missing
 
 pytestmark = pytest.mark.root
 
@@ -50,6 +51,8 @@ def test_status_and_df_keep_the_last_known_space_of_stopped_nodes_and_status_say
     b.kill()
     c.kill()
     wait_for("the note", lambda: "includes the last known space of 4 unreachable OSDs" in cli(a, "status").stdout)
+    shown = blocks("SPACE.md", "Disk usage", "text").splitlines()
+    assert shown and missing(shown, cli(a, "status").stdout) == []
     space, df = a.status()["space"], os.statvfs(x.mnt)
     assert space["unreachable_osds"] == 4
     # Other tests use the same filesystem.
