@@ -126,9 +126,13 @@ def postgresql(directory, sockets, crashes, sync_method):
         def committed():
             if crashes and control("status", check=False).returncode:
                 control("start", check=False)
-            return query(f"insert into marks values ({len(marks)})", check=not crashes).returncode == 0
+            failed = query(f"insert into marks values ({len(marks)})", check=not crashes).returncode
+            if crashes and (failed or loads and loads[-1].poll() is not None):
+                # It comes by itself within minutes. Its fsync reports the loss, which starts the recovery.
+                return query("checkpoint", check=False).returncode == 0 and not failed
+            return not failed
 
-        wait_for("a commit", committed, 120)
+        wait_for("a commit", committed, 300)
         marks.append(len(marks))
         if not loads or loads[-1].poll() is not None:
             assert crashes or not loads, "pgbench has failed"
@@ -139,11 +143,14 @@ def postgresql(directory, sockets, crashes, sync_method):
     run(programs / "initdb", "--data-checksums", "-D", data, timeout=300, **user)
     control("start")
     try:
+        # Each recovery syncs every file, and the templates have two thirds of them.
+        for sql in ("update pg_database set datistemplate = false", "drop database template0", "drop database template1"):
+            query(sql)
         run(programs / "pgbench", "-h", sockets, "-i", "postgres", timeout=300, **user)
         query("create table marks (n int); checkpoint")
         commit_one()
         yield commit_one
-        commit_one()
+        wait_for("a checkpoint", lambda: commit_one() or query("checkpoint", check=False).returncode == 0, 300)
         assert int(query("select count(distinct n) from marks").stdout) == len(marks)
         sums = ["sum(abalance) from pgbench_accounts", "sum(bbalance) from pgbench_branches", "sum(delta) from pgbench_history"]
         assert len(set(query("select " + ", ".join(f"(select {what})" for what in sums)).stdout.strip().split("|"))) == 1
@@ -175,7 +182,7 @@ def test_crashes_lose_nothing_silently(request, kind):
 
 
 @pytest.mark.full
-@pytest.mark.timeout(1200)
+@pytest.mark.timeout(3000)
 @pytest.mark.parametrize("crashes", [False, True])
 @pytest.mark.parametrize(("kind", "options"), [("remote", "syncfs"), ("local", "nosyncfs")])
 def test_a_hundred_restarts_under_load(request, work, kind, options, crashes):

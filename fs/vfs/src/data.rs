@@ -31,6 +31,7 @@ pub(crate) mod sync;
 mod throttle;
 mod through;
 mod truncate;
+pub(crate) mod unreadable;
 pub(crate) mod write;
 mod writeback;
 

@@ -40,6 +40,8 @@ pub struct State {
     pub(crate) node: Note,
     /// In the ledger from before a change is acknowledged until the inode is seen to be clean.
     unsynced: Note,
+    /// Some of those changes were written through a handle that updates the file.
+    has_unsynced_updates: bool,
     pub opens: u32,
     /// Handles that can write.
     pub writers: u32,
@@ -90,13 +92,23 @@ impl State {
 
     pub fn note_unsynced(&mut self, ledger: &Ledger, ino: InodeId) {
         if !self.unsynced.is_kept() {
-            self.unsynced = ledger.note(|| Record::Unsynced(ino));
+            self.unsynced = ledger.note(|| Record::Unsynced { has_updates: false, ino });
         }
     }
 
+    /// Call it after [`Self::note_unsynced`].
+    pub(crate) fn note_update(&mut self) {
+        self.has_unsynced_updates = true;
+        self.unsynced.set(1);
+    }
+
+    pub(crate) fn has_unsynced_updates(&self) -> bool {
+        self.has_unsynced_updates
+    }
+
     pub fn note_if_synced(&mut self) {
-        if self.unsynced.is_kept() && self.is_clean() {
-            self.unsynced = Note::default();
+        if (self.unsynced.is_kept() || self.has_unsynced_updates) && self.is_clean() {
+            (self.unsynced, self.has_unsynced_updates) = (Note::default(), false);
         }
     }
 

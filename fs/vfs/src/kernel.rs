@@ -11,6 +11,7 @@ pub(crate) mod refresh;
 mod uncache;
 mod unreported;
 
+use crate::data::unreadable::Reads;
 use crate::inode::{Inode, State};
 use crate::types::{FileAttr, KernelFeatures};
 use crate::vfs::Vfs;
@@ -189,7 +190,8 @@ impl Vfs {
         st.namespace.report_flags(st.attr.as_ref().unwrap_or(committed).flags);
         // A recall can overtake the reply that creates the kernel's inode. S3 alone never changes a file in place.
         let current = st.attr.is_some() && (!contended || (st.kernel.in_kernel && st.kernel.invalidations.is_empty()));
-        let valid = if st.lease.may_cache() && current { timeout } else { Duration::ZERO };
+        let is_readable = st.errors.reads() != Reads::Refused && !st.errors.reads().was_just_reported();
+        let valid = if st.lease.may_cache() && current && is_readable { timeout } else { Duration::ZERO };
         (st.overlay(committed, self.node_of(inode.ino)), valid)
     }
 }

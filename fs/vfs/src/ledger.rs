@@ -256,7 +256,7 @@ mod tests {
     fn an_incomplete_or_newer_ledger_is_refused() {
         let memory = memory(8);
         let ledger = Ledger::new(memory.clone());
-        let _notes: Vec<_> = (0..4).map(|ino| ledger.note(|| Record::Unsynced(InodeId(ino)))).collect();
+        let _notes: Vec<_> = (0..4).map(|ino| ledger.note(|| Record::Unsynced { has_updates: false, ino: InodeId(ino) })).collect();
         assert_eq!(read(&memory), Err(Unusable::Overflow));
         memory[VERSION_AT].store(VERSION + 1, Ordering::Relaxed);
         assert_eq!(read(&memory), Err(Unusable::Version(VERSION + 1)));

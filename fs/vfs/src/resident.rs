@@ -151,7 +151,7 @@ impl Vfs {
 
     /// The caller is removing a clean inode from the table, and holds the table's lock.
     pub(crate) fn unload_inode(&self, s: &crate::session::Session, inode: &Inode, st: &mut State) {
-        if st.errors.is_unseen() {
+        if st.errors.is_pending() {
             self.data.keep_unheard(inode.ino, std::mem::take(&mut st.errors));
         }
         self.bury(st.discard());

@@ -37,7 +37,8 @@ pub struct Legacy {
     names: BTreeMap<InodeId, Vec<Bytes>>,
     /// The inode, the flags and the state.
     handles: BTreeMap<u64, (InodeId, i32, u64)>,
-    unsynced: BTreeSet<InodeId>,
+    /// With whether the changes include updates.
+    unsynced: BTreeMap<InodeId, bool>,
     errors: BTreeMap<InodeId, u64>,
     locks: Vec<Lock>,
     lock_users: Vec<(LockOwner, HandleId)>,
@@ -59,7 +60,7 @@ impl Legacy {
                 Record::Node { lookups, ino, kind } => legacy.nodes.push((ino, kind, lookups)),
                 Record::Name { dir, name } => legacy.names.entry(dir).or_default().push(name),
                 Record::Handle { state, id, ino, flags } => _ = legacy.handles.insert(id, (ino, flags, state)),
-                Record::Unsynced(ino) => _ = legacy.unsynced.insert(ino),
+                Record::Unsynced { has_updates, ino } => *legacy.unsynced.entry(ino).or_default() |= has_updates,
                 Record::Errors { state, ino } => _ = legacy.errors.insert(ino, state),
                 Record::Lock(lock) => legacy.locks.push(lock),
                 Record::LockUser { handle, owner } => legacy.lock_users.push((owner, HandleId(handle))),
@@ -153,11 +154,11 @@ impl Vfs {
     }
 
     fn adopt_losses(&self, legacy: &Legacy) {
-        for &ino in BTreeSet::from_iter(legacy.errors.keys().chain(&legacy.unsynced)) {
-            let errors = self.adopt_errors(ino, legacy.errors.get(&ino).copied().unwrap_or(0), legacy.unsynced.contains(&ino));
+        for &ino in BTreeSet::from_iter(legacy.errors.keys().chain(legacy.unsynced.keys())) {
+            let errors = self.adopt_errors(ino, legacy.errors.get(&ino).copied().unwrap_or(0), legacy.unsynced.get(&ino).copied());
             match self.load_inode(ino, None) {
                 Some(inode) => inode.state.lock().errors = errors,
-                None if errors.is_unseen() => self.data.keep_unheard(ino, errors),
+                None if errors.is_pending() => self.data.keep_unheard(ino, errors),
                 None => {}
             }
         }

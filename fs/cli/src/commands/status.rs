@@ -171,7 +171,12 @@ fn restarts(supervisor: &Value) -> Option<String> {
 fn dropped_writes(status: &Value) -> impl Iterator<Item = String> {
     items(&status["dropped_writes"]).map(|entry| {
         let (mount, errors) = (text(&entry["mount"]), &entry["errors"]);
-        format!("{mount} dropped writes that were not synced (write errors: {errors}); the log lists the inodes")
+        let unreadable = entry["unreadable_files"].as_u64().filter(|files| *files > 0);
+        let advice = unreadable.map(|files| format!("; files that refuse reads until `sync FILE` has reported their loss: {files}"));
+        format!(
+            "{mount} dropped writes that were not synced (write errors: {errors}); the log lists the inodes{}",
+            advice.unwrap_or_default()
+        )
     })
 }
 

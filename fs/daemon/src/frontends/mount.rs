@@ -112,7 +112,9 @@ impl Mount {
     /// How often this mount has discarded data after `write` had accepted it. `None` if it never has.
     pub fn dropped_writes(&self) -> Option<Value> {
         let errors = self.vfs.dropped_writes();
-        (errors > 0).then(|| json!({ "mount": self.point.display().to_string(), "errors": errors }))
+        (errors > 0).then(
+            || json!({ "mount": self.point.display().to_string(), "errors": errors, "unreadable_files": self.vfs.unreadable_files() }),
+        )
     }
 
     /// After a failure the mount keeps writing its former code, and repair re-encodes those stripes.

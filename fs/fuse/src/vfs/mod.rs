@@ -151,7 +151,7 @@ impl VfsAdapter {
             Op::Setlk(o) => self.set_lock(c.unique, &o),
             Op::Read(o) => self.read(o),
             Op::Write(o) => self.write(o),
-            Op::Syncfs => later(async move { empty(self.vfs.syncfs().await) }),
+            Op::Syncfs => later(async move { empty(self.vfs.syncfs_for(c.uid).await) }),
             Op::Fsync(_) | Op::Flush(_) | Op::Open(_) | Op::Release(_) | Op::Lseek(_) => self.on_file(c, op),
             Op::Opendir(_) | Op::Readdir(_) | Op::Readdirplus(_) | Op::Releasedir(_) | Op::Fsyncdir(_) => self.on_dir(op),
             other => self.on_name(c, other),

@@ -3,6 +3,7 @@
 //! What always holds: a loss is told to every handle that could have caused it, once; to the next that opens the file when there was none; and to
 //! whoever drains the mount, unless a handle has heard of it before. The kernel's forgetting a file takes nothing away from that.
 
+use crate::data::unreadable::Reads;
 use crate::inode::Inode;
 use crate::ledger::{Ledger, Note, Record};
 use crate::types::{Error, Result};
@@ -22,6 +23,7 @@ pub struct ErrorLog {
     unseen: bool,
     /// Whoever drained the mount has heard of it.
     drained: bool,
+    reads: Reads,
     note: Note,
 }
 
@@ -42,7 +44,29 @@ impl ErrorLog {
     }
 
     fn state(&self) -> u64 {
-        self.seq << 2 | u64::from(self.drained) << 1 | u64::from(self.unseen)
+        self.seq << 3 | u64::from(self.reads == Reads::Refused) << 2 | u64::from(self.drained) << 1 | u64::from(self.unseen)
+    }
+
+    pub(crate) fn reads(&self) -> Reads {
+        self.reads
+    }
+
+    pub(crate) fn set_reads(&mut self, reads: Reads) {
+        self.reads = reads;
+        self.note.set(self.state());
+    }
+
+    /// Counts a loss of updates as reported.
+    pub(crate) fn allow_reads(&mut self) {
+        if self.reads == Reads::Refused {
+            self.unseen = false;
+            self.set_reads(Reads::Allowed);
+        }
+    }
+
+    /// Whether the log must outlive its inode.
+    pub(crate) fn is_pending(&self) -> bool {
+        self.unseen || self.reads == Reads::Refused
     }
 
     /// What a new handle has already seen.
@@ -116,6 +140,17 @@ impl Unheard {
         self.files.insert(ino, errors);
     }
 
+    pub fn allow_reads(&mut self) {
+        self.files.retain(|_, errors| {
+            errors.allow_reads();
+            errors.is_pending()
+        });
+    }
+
+    pub fn unreadable(&self) -> usize {
+        self.files.values().filter(|errors| errors.reads == Reads::Refused).count()
+    }
+
     /// The file is known again.
     pub fn take(&mut self, ino: InodeId) -> Option<ErrorLog> {
         self.files.remove(&ino)
@@ -128,13 +163,16 @@ impl Vfs {
         self.data.losses.own.get()
     }
 
-    /// The log that the previous process has left with `state`. `has_lost`: that process had changes that it did not commit.
-    pub(crate) fn adopt_errors(&self, ino: InodeId, state: u64, has_lost: bool) -> ErrorLog {
-        let mut errors = ErrorLog { seq: state >> 2, drained: state & 2 != 0, unseen: state & 1 != 0, ..ErrorLog::default() };
+    /// The log that the previous process has left with `state`. `lost` is set if it had uncommitted changes, and true if they include updates.
+    pub(crate) fn adopt_errors(&self, ino: InodeId, state: u64, lost: Option<bool>) -> ErrorLog {
+        let reads = if state & 4 != 0 || lost == Some(true) { Reads::Refused } else { Reads::Allowed };
+        let mut errors = ErrorLog { seq: state >> 3, drained: state & 2 != 0, unseen: state & 1 != 0, reads, ..ErrorLog::default() };
         errors.keep_in(&self.config.ledger, ino);
-        if has_lost {
-            self.data.losses.count();
+        if lost.is_some() {
             errors.record(Error::Io);
+        }
+        if lost.is_some() || reads == Reads::Refused {
+            self.data.losses.count();
         }
         errors
     }

@@ -10,7 +10,10 @@ impl Vfs {
         self.metrics().vfs_ops.inc();
         let handle = self.handle(id)?;
         handle.synced();
-        self.sync_for(&handle).await
+        let synced = self.sync_for(&handle).await;
+        // A handle that has lost its lock fails anyway, so its error says nothing about the data.
+        handle.check_lock()?;
+        synced.and(handle.inode.report_lost_updates(id))
     }
 
     /// Commits all queued changes. Reports once if changes in this directory were lost.

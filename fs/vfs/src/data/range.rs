@@ -55,6 +55,7 @@ impl Vfs {
             return Err(Error::NotSupported);
         }
         self.sync_inode(&source.inode).await?;
+        source.inode.check_readable(args.from).await?;
         let content = RangeContent::Copy { source: source.inode.ino, offset: args.from_offset };
         let change = ChangeRange { ino: inode.ino, offset: args.to_offset, len: args.len, content, keep_size: false, mtime: self.now() };
         self.change_range(&inode, change).await

@@ -127,6 +127,7 @@ impl Vfs {
                     None => continue,
                 },
             };
+            inode.check_readable(a.handle).await?;
             self.count_read(&handle, data.iter().map(|d| d.len() as u64).sum());
             return Ok(data);
         }

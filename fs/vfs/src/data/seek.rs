@@ -19,6 +19,7 @@ impl Vfs {
     pub async fn lseek(&self, id: HandleId, offset: u64, seek: Seek) -> Result<u64> {
         self.metrics().vfs_ops.inc();
         let inode = self.handle(id)?.inode.clone();
+        inode.check_readable(id).await?;
         let mut at = offset - offset % BLOCK_BYTES;
         // The first block boundary after the data seen so far.
         let mut hole_start = at;

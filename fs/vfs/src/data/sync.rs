@@ -77,7 +77,14 @@ impl Vfs {
     ///
     /// Errors: the first write error met, or one from before of which nobody has heard, once; what failed is recorded for its handles as well.
     pub async fn syncfs(&self) -> Result<()> {
-        self.sync_unless_stalled(self.config.outage_timeout, false).await
+        self.syncfs_for(0).await
+    }
+
+    /// The same for a call of the user `uid`.
+    pub async fn syncfs_for(&self, uid: u32) -> Result<()> {
+        let synced = self.sync_unless_stalled(self.config.outage_timeout, false).await;
+        self.allow_reads_of_closed_files(uid).await;
+        synced
     }
 
     /// The same for a mount that is stopping. `Io` after [`Vfs::stop_timeout`] without progress: the log says how much stays unwritten.

@@ -3,6 +3,7 @@
 //! What always holds: what lies beyond the new size is gone from every layer here before metadata hears of it, so that nothing written before can
 //! come back when the file grows again.
 
+use crate::data::unreadable::Reads;
 use crate::data::write::FILE_BYTES_MAX;
 use crate::inode::{Inode, without_suid};
 use crate::session::acquire::Mode;
@@ -48,6 +49,10 @@ impl Vfs {
                 break mode;
             }
         };
+        if size == 0 {
+            // No older contents remain.
+            inode.state.lock().errors.set_reads(Reads::Allowed);
+        }
         if kill_suidgid && without_suid(had) != had {
             self.change_attr(inode, AttrChange { mode: Some(without_suid(had)), ctime: Some(now), ..Default::default() }).await?;
         }

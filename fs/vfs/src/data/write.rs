@@ -166,6 +166,13 @@ impl Vfs {
         Ok(is_taken)
     }
 
+    fn touch_for(&self, write: &Admitted<'_>, st: &mut State) {
+        self.touch(write.inode, st);
+        if write.handle.is_some_and(Handle::updates) {
+            st.note_update();
+        }
+    }
+
     async fn complete(&self, write: &Admitted<'_>) -> Result<()> {
         match (write.durability, write.handle) {
             (Durability::Now, Some(handle)) => Box::pin(self.sync_for(handle)).await?,
@@ -189,7 +196,7 @@ impl Vfs {
             let departed = st.depart(inode, whole(at, write.args.data.clone()), vec![charge], true);
             st.wrote(range.end, self.now(), write.args.kill_suidgid);
             st.kept_meanwhile(&range);
-            self.touch(inode, &mut st);
+            self.touch_for(write, &mut st);
             (below, departed, st.data.unpublished.mark())
         };
         self.metrics().vfs_writes_behind.inc();
@@ -235,7 +242,7 @@ impl Vfs {
                     if !a.from_cache {
                         st.kept_meanwhile(&(at..end));
                     }
-                    self.touch(inode, st);
+                    self.touch_for(write, st);
                     self.pressable(inode, st);
                     let filled = st.data.pages.take_filled(at..end);
                     let departed = st.depart_runs(inode, filled);
@@ -287,7 +294,7 @@ impl Vfs {
                 // What is dirty there is older: it departs first, so that this write lies over it.
                 let below = st.data.pages.take_overlapping(range.clone());
                 let below = st.depart_runs(inode, below);
-                self.touch(inode, st);
+                self.touch_for(write, st);
                 let inline = write.durability != Durability::Later && self.may_inline(&s, st, data.len());
                 let mut departed = st.depart(inode, whole(range.start, data), Vec::new(), false);
                 departed.inline = inline;

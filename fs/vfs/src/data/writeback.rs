@@ -114,7 +114,7 @@ impl Drop for Departed {
             tracing::warn!(inode = %self.inode.ino, "written data is lost with the operation that wrote it back");
             st.shorten(lost);
             self.losses.iter().for_each(|losses| st.errors.keep_in(&losses.ledger, self.inode.ino));
-            st.errors.record(Error::Io);
+            st.record_loss(Error::Io);
             st.data.dropped_data = true;
             self.losses.iter().for_each(Losses::count);
         }
@@ -279,7 +279,7 @@ impl Vfs {
         tracing::warn!(inode = %inode.ino, error = %e, "written data is lost");
         self.data.losses.count();
         st.errors.keep_in(&self.config.ledger, inode.ino);
-        st.errors.record(e);
+        st.record_loss(e);
         let lost = lost(&st);
         if self.is_current(s)
             && let Some(end) = st.shorten(lost)

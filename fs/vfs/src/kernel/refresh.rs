@@ -129,6 +129,10 @@ impl Vfs {
     /// Errors: `Stale` for a permission check that would use an old mode or owner.
     pub async fn getattr_for(&self, caller: Caller, node: NodeId, handle: Option<HandleId>) -> Result<AttrReply> {
         let (inode, attr) = self.attr_for_kernel(node, handle).await?;
+        // A seek to the end names its handle. A database finds the next free page in this way.
+        if let Some(id) = handle.filter(|id| self.handle(*id).is_ok_and(|handle| handle.readable())) {
+            inode.check_readable(id).await?;
+        }
         // The kernel uses the size only of open files, and `open_for` refreshes it.
         let needed = Outdated::ACCESS.with(Outdated::SIZE, inode.state.lock().opens > 0);
         let discarded = self.refresh(&inode, needed, Waiter { thread: caller.pid, has_descriptor: handle.is_some() }).await;

@@ -1,5 +1,6 @@
 //! Changes that finished after their caller was killed or timed out. The kernel was told that they failed, so its caches do not show them.
 
+use crate::data::unreadable::Reads;
 use crate::kernel::append::KernelSize;
 use crate::types::NodeId;
 use crate::vfs::Vfs;
@@ -12,6 +13,9 @@ impl Vfs {
         let errors = &mut inode.state.lock().errors;
         if errors.seq > 0 {
             errors.record(errors.last());
+        }
+        if errors.reads().was_just_reported() {
+            errors.set_reads(Reads::Refused);
         }
     }
 

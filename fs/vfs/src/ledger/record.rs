@@ -32,8 +32,11 @@ pub enum Record {
         ino: InodeId,
         flags: i32,
     },
-    /// The inode has accepted changes that are not committed.
-    Unsynced(InodeId),
+    /// The inode has accepted changes that are not committed. `has_updates`: their loss makes the file unreadable.
+    Unsynced {
+        has_updates: bool,
+        ino: InodeId,
+    },
     /// The inode has had write errors.
     Errors {
         state: u64,
@@ -93,7 +96,7 @@ impl Record {
             Self::Node { lookups, ino, kind } => (2, smallvec![*lookups, ino.0, kind.mode_bits().into()], &[]),
             Self::Name { dir, name } => (3, smallvec![dir.0], name),
             Self::Handle { state, id, ino, flags } => (4, smallvec![*state, *id, ino.0, *flags as u64], &[]),
-            Self::Unsynced(ino) => (5, smallvec![ino.0], &[]),
+            Self::Unsynced { has_updates, ino } => (5, smallvec![(*has_updates).into(), ino.0], &[]),
             Self::Errors { state, ino } => (6, smallvec![*state, ino.0], &[]),
             Self::Lock(Lock { owner, start, end, mode, pid }) => {
                 (7, smallvec![owner.ino.0, index(&CLASSES, owner.class), owner.id, *start, *end, index(&MODES, *mode), (*pid).into()], &[])
@@ -114,7 +117,7 @@ impl Record {
             (2, &[lookups, ino, mode]) => Self::Node { lookups, ino: InodeId(ino), kind: Kind::from_mode(mode as u32)? },
             (3, &[dir]) => Self::Name { dir: InodeId(dir), name },
             (4, &[state, id, ino, flags]) => Self::Handle { state, id, ino: InodeId(ino), flags: flags as i32 },
-            (5, &[ino]) => Self::Unsynced(InodeId(ino)),
+            (5, &[has_updates, ino]) => Self::Unsynced { has_updates: has_updates != 0, ino: InodeId(ino) },
             (6, &[state, ino]) => Self::Errors { state, ino: InodeId(ino) },
             (7, &[ino, class, id, start, end, mode, pid]) => {
                 let lock = Lock { owner: owner(ino, class, id)?, start, end, mode: *MODES.get(mode as usize)?, pid: pid as u32 };
@@ -138,7 +141,7 @@ impl Record {
             Self::Node { lookups: 4, ino, kind: Kind::Dir },
             Self::Name { dir: ino, name: name.clone() },
             Self::Handle { state: 1 << 40, id: 9, ino, flags: i32::MIN | libc::O_RDWR },
-            Self::Unsynced(ino),
+            Self::Unsynced { has_updates: true, ino },
             Self::Errors { state: 3, ino },
             Self::Lock(Lock { owner, start: 5, end: 6, mode: LockMode::Shared, pid: 8 }),
             Self::LockUser { handle: 9, owner },

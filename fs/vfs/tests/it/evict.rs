@@ -313,3 +313,69 @@ async fn a_handle_closed_while_the_mount_reconnects_is_closed_in_the_new_session
     })
     .await;
 }
+
+/// A file of 100 synced bytes, whose overwrite through a handle with `flags` is lost.
+async fn lose_overwrite(rig: &Rig, m: &Mount, name: &str, flags: i32) -> (holdfast_fs_vfs::NodeId, holdfast_fs_vfs::HandleId) {
+    let f = m.make(ROOT, name, flags).await;
+    m.put(f, 0, vec![1; 100]).await;
+    m.fsync(f.1, false).await.unwrap();
+    m.put(f, 0, vec![2; 200]).await;
+    rig.service.evict_now(session_of(rig, m).await).await;
+    assert_eq!(soon(m.flush(f.1)).await, Err(Error::Io));
+    f
+}
+
+#[tokio::test]
+async fn lost_updates_refuse_reads_until_an_fsync_has_reported_them() {
+    let rig = Rig::new().await;
+    let m = rig.mount().await;
+    let f = lose_overwrite(&rig, &m, "f", libc::O_RDWR).await;
+    assert_eq!(m.write(m.args(f, 0, vec![3])).await, Err(Error::Io));
+    m.put(f, 0, vec![3]).await;
+    let later = (f.0, m.open_as(f.0, libc::O_RDONLY).await);
+    let _ = m.syncfs().await;
+    for opened in [f, later] {
+        assert_eq!(m.try_get(opened, 0, 200).await, Err(Error::Io));
+        assert_eq!(m.getattr_for(Default::default(), f.0, Some(opened.1)).await.err(), Some(Error::Io));
+    }
+    let stat = m.getattr(f.0, None).await.unwrap();
+    assert_eq!((stat.attr.size, stat.attr_valid.is_zero(), m.unreadable_files()), (100, true, 1));
+    assert_eq!((m.fsync(later.1, false).await, m.fsync(later.1, false).await), (Err(Error::Io), Ok(())));
+    for opened in [later, f] {
+        assert_eq!(m.get(opened, 0, 200).await, [vec![3], vec![1; 99]].concat());
+    }
+}
+
+#[tokio::test]
+async fn a_file_that_is_not_updated_in_place_stays_readable_after_a_loss() {
+    let rig = Rig::new().await;
+    let m = rig.mount().await;
+    for (name, flags) in [("written", libc::O_WRONLY), ("appended", libc::O_RDWR | libc::O_APPEND)] {
+        let f = lose_overwrite(&rig, &m, name, flags).await;
+        assert_eq!(m.all(f.0).await, [1; 100]);
+    }
+}
+
+#[tokio::test]
+async fn emptying_a_file_or_syncing_the_mount_after_its_close_allows_reads_again() {
+    let rig = Rig::new().await;
+    let m = rig.mount().await;
+    let emptied = lose_overwrite(&rig, &m, "emptied", libc::O_RDWR).await;
+    m.resize(emptied.0, 0).await;
+    assert_eq!(m.try_get(emptied, 0, 200).await, Ok(Vec::new()));
+
+    let closed = lose_overwrite(&rig, &m, "closed", libc::O_RDWR).await;
+    m.release(closed.1);
+    assert_eq!(m.unreadable_files(), 1);
+    m.syncfs().await.unwrap();
+    assert_eq!(m.all(closed.0).await, [1; 100]);
+
+    let closed = lose_overwrite(&rig, &m, "beside an open one", libc::O_RDWR).await;
+    m.release(closed.1);
+    let open = lose_overwrite(&rig, &m, "open", libc::O_RDWR).await;
+    let owner = m.getattr(open.0, None).await.unwrap().attr.uid;
+    for (uid, unreadable) in [(0, 2), (owner, 2), (owner + 1, 1)] {
+        let _ = m.syncfs_for(uid).await;
+        assert_eq!(m.unreadable_files(), unreadable);
+    }
+}

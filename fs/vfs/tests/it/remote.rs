@@ -156,7 +156,7 @@ async fn an_expired_mount_changes_nothing_reports_its_loss_once_and_goes_on() {
     let on_b = open(&b, "f").await;
     b.put(on_b, 0, "new").await;
     let (late, ()) = join(a.write(a.args(f, 0, "late")), async { c.net.heal() }).await;
-    assert_eq!((late, a.fsync(f.1, false).await), (Err(Error::Io), Ok(())));
+    assert_eq!((late, a.fsync(f.1, false).await, a.fsync(f.1, false).await), (Err(Error::Io), Err(Error::Io), Ok(())));
     assert_eq!(a.get(f, 0, 99).await, b"new");
     a.put(f, 3, "er").await;
     assert_eq!(b.get(on_b, 0, 99).await, b"newer");

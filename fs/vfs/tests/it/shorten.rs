@@ -71,6 +71,6 @@ async fn a_write_that_waits_during_a_loss_reports_it() {
         drop(hold);
     };
     let (written, ()) = soon(async { tokio::join!(m.write(m.args(f, CHUNK as u64, vec![2; 100])), release) }).await;
-    assert_eq!(written, Err(Error::NoSpace));
+    assert_eq!((written, m.fsync(f.1, false).await), (Err(Error::NoSpace), Err(Error::NoSpace)));
     assert_eq!(runs(&rig, &m, f).await, []);
 }

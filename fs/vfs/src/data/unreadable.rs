@@ -1,0 +1,97 @@
+//! A file that has lost updates refuses reads until `fsync` has reported the loss.
+//!
+//! A database writes a page, drops it from its own cache and reads it again later. If that read returned the older contents, the database
+//! would log and commit changes to them. An error from `write` or `close` does not make it recover. Only one from `fsync` does.
+
+use crate::handle::Handle;
+use crate::inode::{Inode, State};
+use crate::types::{Error, HandleId, Result};
+use crate::vfs::Vfs;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Reads through other handles wait this long after the report. The program needs that time to stop its other processes.
+const TIME_TO_STOP: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reads {
+    #[default]
+    Allowed,
+    Refused,
+    /// An `fsync` has reported the loss.
+    Reported {
+        through: HandleId,
+        at: Instant,
+    },
+}
+
+impl Reads {
+    pub fn was_just_reported(self) -> bool {
+        matches!(self, Self::Reported { at, .. } if at.elapsed() < TIME_TO_STOP)
+    }
+}
+
+impl Handle {
+    /// Whether its program may read back what it writes, and change it in place.
+    pub(crate) fn updates(&self) -> bool {
+        self.flags & (libc::O_ACCMODE | libc::O_APPEND) == libc::O_RDWR
+    }
+}
+
+impl Inode {
+    /// Call it after the contents or the size were read, because a loss can happen during the read.
+    pub(crate) async fn check_readable(&self, through: HandleId) -> Result<()> {
+        loop {
+            let reads = self.state.lock().errors.reads();
+            match reads {
+                Reads::Refused => return Err(Error::Io),
+                Reads::Reported { through: told, at } if told != through && reads.was_just_reported() => {
+                    Box::pin(tokio::time::sleep_until(at + TIME_TO_STOP)).await;
+                }
+                _ => return Ok(()),
+            }
+        }
+    }
+
+    /// Reports the loss of updates, whatever the handle has reported before.
+    pub(crate) fn report_lost_updates(&self, through: HandleId) -> Result<()> {
+        let errors = &mut self.state.lock().errors;
+        if errors.reads() != Reads::Refused {
+            return Ok(());
+        }
+        errors.set_reads(Reads::Reported { through, at: Instant::now() });
+        Err(errors.last())
+    }
+}
+
+impl State {
+    /// Records a loss of this inode's unsynced changes.
+    pub(crate) fn record_loss(&mut self, error: Error) {
+        self.errors.record(error);
+        if self.has_unsynced_updates() {
+            self.errors.set_reads(Reads::Refused);
+        }
+    }
+}
+
+impl Vfs {
+    /// `syncfs` stands for an `fsync` of each closed file, as a database uses it at its start. An unrelated `sync` looks the same, so
+    /// nothing changes while the user `uid` owns such a file that is open. For root, every file counts.
+    pub(crate) async fn allow_reads_of_closed_files(&self, uid: u32) {
+        let unreadable = self.inodes.iter().filter(|inode| inode.state.lock().errors.reads() == Reads::Refused).map(|inode| inode.clone());
+        let (open, closed): (Vec<_>, Vec<_>) = unreadable.partition(|inode| inode.state.lock().opens > 0);
+        for inode in open {
+            if uid == 0 || self.current_attr(&inode).await.is_ok_and(|attr| attr.uid == uid) {
+                return;
+            }
+        }
+        closed.iter().for_each(|inode| inode.state.lock().errors.allow_reads());
+        self.data.unheard.lock().allow_reads();
+    }
+
+    /// The files that refuse reads.
+    pub fn unreadable_files(&self) -> usize {
+        let loaded = self.inodes.iter().filter(|inode| inode.state.lock().errors.reads() == Reads::Refused).count();
+        loaded + self.data.unheard.lock().unreadable()
+    }
+}
