@@ -17,6 +17,7 @@ mod dump;
 mod error;
 mod flush;
 pub mod format;
+mod merge;
 mod no_space;
 mod open;
 mod reader;

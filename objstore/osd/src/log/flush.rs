@@ -29,6 +29,19 @@ impl Log {
             }
             (st.completed_max, st.prefix() >= st.completed_max)
         };
+        self.flush_segments(target, ready, u32::MAX).await
+    }
+
+    /// Makes the sealed segments stable. The host filesystem has usually committed their block maps already, unlike the active one's.
+    pub(super) async fn flush_sealed(&self) -> Result<()> {
+        let last = self.0.state.lock().unflushed.iter().nth_back(1).map(|u| (u.last_seq, u.segment.life()));
+        let Some((seal, life)) = last else { return Ok(()) };
+        self.flush_segments(seal, false, life).await.map(drop)
+    }
+
+    /// Waits for the records up to `target` unless they are `ready`, and flushes the segments up to `last_life`.
+    async fn flush_segments(&self, target: u64, ready: bool, last_life: u32) -> Result<u64> {
+        let shared = &self.0;
         if !ready {
             let complete = shared.wait_for(|st| match st.failed.is_some() || st.prefix() >= target {
                 true => Some(Ok(())),
@@ -40,12 +53,12 @@ impl Log {
             let st = shared.state.lock();
             st.alive()?;
             let mut files: SmallVec<[Arc<Segment>; 2]> = SmallVec::new();
-            for u in &st.unflushed {
+            for u in st.unflushed.iter().take_while(|u| u.segment.life() <= last_life) {
                 if !files.iter().any(|f| f.flush_covers(&u.segment)) {
                     files.push(u.segment.clone());
                 }
             }
-            (st.prefix(), files)
+            (if last_life == u32::MAX { st.prefix() } else { target }, files)
         };
         // Concurrent flushes share one journal commit of the host filesystem.
         if let Err(e) = futures::future::try_join_all(files.iter().map(|segment| segment.flush())).await {

@@ -506,6 +506,7 @@ fn assemble(
         state: Mutex::new(state),
         changed: Notify::new(),
         turnstile: Semaphore::new(1),
+        merger: Default::default(),
         checkpointing: Semaphore::new(1),
         root_writes: Mutex::new(()),
         heads,

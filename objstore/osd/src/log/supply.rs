@@ -201,7 +201,7 @@ impl Shared {
             shared.prepare_all(what, next).await;
             // Bounds how far the durable number can fall behind when nobody flushes.
             if shared.state.lock().unflushed.len() > UNFLUSHED_MAX {
-                super::Log(shared).flush().await?;
+                super::Log(shared).flush_sealed().await?;
             }
             Ok(())
         });

@@ -3,6 +3,7 @@
 mod appending;
 mod crash;
 mod decoders;
+mod merging;
 mod recovery;
 mod room;
 mod write_through;
