@@ -1,16 +1,24 @@
 //! The serving side of one authenticated connection.
+//!
+//! Shard requests run within the connection's task. One turn reads a request, starts its disk call, and sends the replies that are ready.
 
 use super::frame::{self, Frame, Header, Kind, Reader};
 use super::window::{Credit, Window};
 use super::{BATCH_FRAMES_MAX, Metrics, PING_INTERVAL, Shared, Stream, run_handler};
 use crate::dispatch::{self, Route};
 use crate::{Caller, Error, Message, Peer, Service};
+use futures::stream::{FuturesUnordered, StreamExt};
+use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_base::request;
+use parking_lot::Mutex;
+use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
+use std::task::Poll;
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
+use tokio::task::unconstrained;
 
 struct Connection {
     shared: Arc<Shared>,
@@ -19,6 +27,8 @@ struct Connection {
     service: Service,
     window: Window,
     replies: mpsc::Sender<Frame>,
+    /// They become tasks of their own if the connection ends first.
+    running: Mutex<FuturesUnordered<Detach<()>>>,
 }
 
 pub(super) async fn run(shared: Arc<Shared>, stream: Stream, peer: Peer, caller: Arc<Caller>, service: Service) {
@@ -26,10 +36,14 @@ pub(super) async fn run(shared: Arc<Shared>, stream: Stream, peer: Peer, caller:
     let _open = metrics.open_connection();
     let (reader, writer) = tokio::io::split(stream);
     let (replies, queue) = mpsc::channel(BATCH_FRAMES_MAX);
-    let connection = Connection { shared: shared.clone(), peer, caller, service, window: Window::for_connection(service), replies };
+    let window = Window::for_connection(service);
+    let connection = Connection { shared: shared.clone(), peer, caller, service, window, replies, running: Mutex::default() };
+    // Only the reader is subject to the task's budget, which bounds the work of a turn. It would otherwise starve the other two.
     let result = tokio::select! {
+        biased;
         result = connection.receive_requests(Reader::new(reader, metrics.received_bytes.clone())) => result,
-        result = send_replies(writer, queue, metrics) => result,
+        result = unconstrained(connection.run_requests()) => result,
+        result = unconstrained(send_replies(writer, queue, metrics)) => result,
     };
     match result {
         Err(error) if error.kind() == io::ErrorKind::InvalidData => tracing::warn!("closed a connection from {peer}: {error}"),
@@ -61,6 +75,15 @@ impl Connection {
         }
     }
 
+    /// Never returns. It must be polled after each poll of the reader, because a new request wakes nobody.
+    fn run_requests(&self) -> impl Future<Output = io::Result<()>> {
+        poll_fn(|cx| {
+            let mut running = self.running.lock();
+            while let Poll::Ready(Some(())) = running.poll_next_unpin(cx) {}
+            Poll::Pending
+        })
+    }
+
     fn admit(&self, header: Header) -> Result<(Route, Credit), Error> {
         let route = self.shared.router.admit(self.peer, &self.caller.release, self.service)?;
         dispatch::check_request_size(header.payload_bytes())?;
@@ -72,8 +95,8 @@ impl Connection {
         let (shared, peer, service, replies) = (self.shared.clone(), self.peer, self.service, self.replies.clone());
         let caller = self.caller.clone();
         shared.metrics.requests.inc();
-        let runtime = if service == Service::Shard { Handle::current() } else { route.runtime.clone() };
-        runtime.spawn(request::scope(frame::request_of(id, &caller.release), async move {
+        let elsewhere = (service != Service::Shard).then(|| route.runtime.clone());
+        let handling = request::scope(frame::request_of(id, &caller.release), async move {
             // The peer may have been revoked while its payload was arriving.
             let outcome = match shared.router.authorize(peer, service) {
                 Ok(()) => run_handler(&route, peer, caller, request).await,
@@ -84,7 +107,11 @@ impl Connection {
                 drop(credit);
                 slot.send(Frame::reply(id, outcome));
             }
-        }));
+        });
+        match elsewhere {
+            Some(runtime) => drop(runtime.spawn(handling)),
+            None => self.running.lock().push(Detach::new(&Handle::current(), handling)),
+        }
     }
 }
 
