@@ -93,6 +93,9 @@ pub trait Filesystem: Send + Sync + 'static {
     /// A request for `node` failed with EIO or ENOSPC after the kernel was given another reply.
     fn failure_unreported(&self, _node: NodeId) {}
 
+    /// The kernel repeats an open of `node` that a crashed process had read.
+    fn open_repeated(&self, _node: NodeId) {}
+
     /// The limit on each request's wait. Only the `/dev/fuse` loop applies it.
     fn request_timeout(&self) -> Option<RequestTimeout> {
         None

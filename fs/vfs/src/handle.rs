@@ -24,6 +24,8 @@ pub struct Handle {
     cached: AtomicBool,
     /// read(2) and write(2) go through those pages.
     paged: AtomicBool,
+    /// The kernel may not know it, and would then never release it. Its next use proves otherwise.
+    in_doubt: AtomicBool,
     habit: Mutex<Habit>,
     /// Fair. It keeps the parts of a direct append in order, which the kernel can send together.
     pub append_turn: tokio::sync::Mutex<()>,
@@ -36,6 +38,7 @@ const LOST: u64 = 1;
 const LOST_LOCK: u64 = 2;
 const CACHED: u64 = 4;
 const PAGED: u64 = 8;
+const IN_DOUBT: u64 = 16;
 const SEEN_SHIFT: u32 = 8;
 
 /// How writes and syncs follow each other on a handle.
@@ -63,6 +66,7 @@ impl Handle {
             lost_lock: AtomicBool::new(false),
             cached: AtomicBool::new(false),
             paged: AtomicBool::new(false),
+            in_doubt: AtomicBool::new(false),
             habit: Mutex::default(),
             append_turn: Default::default(),
             traffic: Default::default(),
@@ -70,8 +74,8 @@ impl Handle {
         }
     }
 
-    fn marks(&self) -> [(&AtomicBool, u64); 4] {
-        [(&self.lost, LOST), (&self.lost_lock, LOST_LOCK), (&self.cached, CACHED), (&self.paged, PAGED)]
+    fn marks(&self) -> [(&AtomicBool, u64); 5] {
+        [(&self.lost, LOST), (&self.lost_lock, LOST_LOCK), (&self.cached, CACHED), (&self.paged, PAGED), (&self.in_doubt, IN_DOUBT)]
     }
 
     /// A handle of the previous process.
@@ -155,6 +159,21 @@ impl Handle {
 
     pub fn is_paged(&self) -> bool {
         self.paged.load(Ordering::Acquire)
+    }
+
+    pub fn doubt(&self) {
+        self.mark(&self.in_doubt, IN_DOUBT);
+    }
+
+    pub fn is_in_doubt(&self) -> bool {
+        self.in_doubt.load(Ordering::Acquire)
+    }
+
+    pub fn used(&self) {
+        if self.is_in_doubt() {
+            self.in_doubt.store(false, Ordering::Release);
+            self.note.update(|state| state & !IN_DOUBT);
+        }
     }
 
     pub fn lose_lock(&self) {

@@ -170,6 +170,7 @@ impl Vfs {
 
     pub(crate) fn handle(&self, id: HandleId) -> Result<Arc<Handle>> {
         let handle = self.handles.get(&id.0).map(|h| h.clone()).ok_or(Error::BadHandle)?;
+        handle.used();
         handle.check_lock().map(|()| handle)
     }
 

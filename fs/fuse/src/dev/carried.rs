@@ -43,5 +43,8 @@ pub(super) fn may_run(fs: &dyn Filesystem, context: Context, op: &Op) -> bool {
         // The crashed process may have counted an error as reported.
         footprint.targets().for_each(|(node, _)| fs.failure_unreported(*node));
     }
+    if let Op::Open(open) = op {
+        fs.open_repeated(open.ino);
+    }
     footprint.effect != Effect::Change
 }

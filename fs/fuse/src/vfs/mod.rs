@@ -126,6 +126,10 @@ impl Filesystem for VfsAdapter {
         self.vfs.changed_unreported(node(changed), name);
     }
 
+    fn open_repeated(&self, opened: op::NodeId) {
+        self.vfs.open_repeated(node(opened));
+    }
+
     fn failure_unreported(&self, failed: op::NodeId) {
         self.vfs.failure_unreported(node(failed));
     }

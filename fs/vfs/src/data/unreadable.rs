@@ -7,6 +7,7 @@ use crate::handle::Handle;
 use crate::inode::{Inode, State};
 use crate::types::{Error, HandleId, Result};
 use crate::vfs::Vfs;
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -79,7 +80,12 @@ impl Vfs {
     /// nothing changes while the user `uid` owns such a file that is open. For root, every file counts.
     pub(crate) async fn allow_reads_of_closed_files(&self, uid: u32) {
         let unreadable = self.inodes.iter().filter(|inode| inode.state.lock().errors.reads() == Reads::Refused).map(|inode| inode.clone());
-        let (open, closed): (Vec<_>, Vec<_>) = unreadable.partition(|inode| inode.state.lock().opens > 0);
+        let unreadable = Vec::from_iter(unreadable);
+        if unreadable.is_empty() && self.data.unheard.lock().unreadable() == 0 {
+            return;
+        }
+        let in_use = BTreeSet::from_iter(self.handles.iter().filter(|handle| !handle.is_in_doubt()).map(|handle| handle.inode.ino));
+        let (open, closed): (Vec<_>, Vec<_>) = unreadable.into_iter().partition(|inode| in_use.contains(&inode.ino));
         for inode in open {
             if uid == 0 || self.current_attr(&inode).await.is_ok_and(|attr| attr.uid == uid) {
                 return;

@@ -19,6 +19,12 @@ impl Vfs {
         }
     }
 
+    /// The kernel repeats an open of `node` after a crash. The crashed process may have made a handle for it that nobody received.
+    pub fn open_repeated(&self, node: NodeId) {
+        let ino = self.ino_of(node);
+        self.handles.iter().filter(|handle| handle.inode.ino == ino).for_each(|handle| handle.doubt());
+    }
+
     /// Invalidates the kernel's view of `node`, and of `name` in it.
     pub fn changed_unreported(&self, node: NodeId, name: Option<Bytes>) {
         let Ok(inode) = self.inode(node) else { return };

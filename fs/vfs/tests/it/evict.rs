@@ -378,4 +378,13 @@ async fn emptying_a_file_or_syncing_the_mount_after_its_close_allows_reads_again
         let _ = m.syncfs_for(uid).await;
         assert_eq!(m.unreadable_files(), unreadable);
     }
+
+    // A handle that the kernel may never have received counts only once it is used.
+    m.open_repeated(open.0);
+    assert_eq!(m.try_get(open, 0, 1).await, Err(Error::Io));
+    let _ = m.syncfs().await;
+    assert_eq!(m.unreadable_files(), 1);
+    m.open_repeated(open.0);
+    let _ = m.syncfs().await;
+    assert_eq!(m.unreadable_files(), 0);
 }
