@@ -198,7 +198,8 @@ impl Run<'_> {
         let (count, file_bytes) = (layout.volumes as u64, self.ladder.options.file_bytes);
         // The first one also holds the files of raw.
         let wanted = (file_bytes.saturating_mul(8 * cluster.shards()) / u64::from(cluster.k) / count).max(file_bytes.saturating_mul(2));
-        let create = |_| Volume::create(dir, layout.limits, wanted, &self.session.common);
+        let available = Volume::memory_for_each(count)?;
+        let create = |_| Volume::create(dir, layout.limits, wanted, available, &self.session.common);
         let volumes = (0..count).map(create).collect::<anyhow::Result<Vec<_>>>()?;
         layout.describe(self.session);
         let smallest = volumes.iter().map(|volume| volume.bytes).min().unwrap_or(0);

@@ -4,6 +4,7 @@
 //! What it leaves out: a verdict on old numbers; a round is flagged, and kept.
 
 use std::fs;
+use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 /// A round is flagged when others took more than this part of all cores. Kernel threads working for us are among the
@@ -11,6 +12,14 @@ use std::time::Instant;
 const OTHERS_MAX: f64 = 0.15;
 /// Without knowing the daemon, its time cannot be told from others'; then the part of time tasks waited for a CPU decides.
 const WAITING_MAX: f64 = 0.30;
+
+/// The processes that emulate devices for this run.
+static EMULATORS: Mutex<Vec<u32>> = Mutex::new(Vec::new());
+
+/// The CPU time of this process no longer counts as a disturbance.
+pub fn count_as_own(pid: u32) {
+    EMULATORS.lock().unwrap_or_else(PoisonError::into_inner).push(pid);
+}
 
 /// Counters at one moment.
 pub struct Snapshot {
@@ -22,6 +31,7 @@ pub struct Snapshot {
     /// This process and its ended children, such as fio.
     ours_us: f64,
     daemon_us: Option<f64>,
+    emulators_us: f64,
     load: f64,
 }
 
@@ -44,8 +54,10 @@ pub struct Pressure {
 impl Snapshot {
     pub fn take(daemons: &[u32]) -> Snapshot {
         let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
+        let emulators = EMULATORS.lock().unwrap_or_else(PoisonError::into_inner).clone();
         Snapshot {
             at: Instant::now(),
+            emulators_us: emulators.iter().filter_map(|pid| process_us(&text(&format!("/proc/{pid}/stat")))).sum(),
             busy_us: busy_us(&text("/proc/stat")),
             waited_us: waited_us(&text("/proc/pressure/cpu")),
             ours_us: usage_us(libc::RUSAGE_SELF) + usage_us(libc::RUSAGE_CHILDREN),
@@ -61,7 +73,7 @@ impl Snapshot {
         let waiting = between(self.waited_us, end.waited_us).map(|us| (us / elapsed_us).min(1.0));
         let daemon_us = between(self.daemon_us, end.daemon_us);
         let others = between(self.busy_us, end.busy_us).zip(daemon_us).map(|(busy, daemon)| {
-            let ours = end.ours_us - self.ours_us + daemon;
+            let ours = end.ours_us - self.ours_us + daemon + end.emulators_us - self.emulators_us;
             (busy - ours).max(0.0) / (elapsed_us * cores as f64)
         });
         let flagged = match others {
@@ -133,7 +145,14 @@ mod tests {
     }
 
     fn snapshot(at: Instant, busy: f64, waited: f64, ours: f64, daemon: Option<f64>) -> Snapshot {
-        Snapshot { at, busy_us: Some(busy), waited_us: Some(waited), ours_us: ours, daemon_us: daemon, load: 2.5 }
+        Snapshot { at, busy_us: Some(busy), waited_us: Some(waited), ours_us: ours, daemon_us: daemon, emulators_us: 0.0, load: 2.5 }
+    }
+
+    #[test]
+    fn the_emulation_of_devices_is_no_disturbance() {
+        let start = snapshot(Instant::now(), 0.0, 0.0, 0.0, Some(0.0));
+        let end = |emulators_us| Snapshot { emulators_us, ..snapshot(start.at + Duration::from_secs(1), 2e6, 0.0, 0.2e6, Some(0.8e6)) };
+        assert_eq!([0.0, 1e6].map(|us| start.until(&end(us), 2).flagged), [true, false]);
     }
 
     #[test]

@@ -26,13 +26,19 @@ pub struct Volume {
 }
 
 impl Volume {
-    /// Creates a volume of `wanted` bytes, or less if memory is short. Its mount points are in `dir`.
-    pub fn create(dir: &Path, limits: Limits, wanted: u64, common: &Common) -> anyhow::Result<Volume> {
+    /// The most bytes that each of `count` volumes can have.
+    pub fn memory_for_each(count: u64) -> anyhow::Result<u64> {
+        let available = crate::machine::free_bytes(Path::new(MEMORY))?.min(crate::machine::memory_bytes() / 2);
+        let needed = GIB.max(count * GIB / 2);
+        ensure!(available >= needed, "--volume needs {} MiB free in {MEMORY}, and twice that much memory", needed / MIB);
+        Ok(available / count)
+    }
+
+    /// Creates a volume of `wanted` bytes, or less if that exceeds `available`. Its mount points are in `dir`.
+    pub fn create(dir: &Path, limits: Limits, wanted: u64, available: u64, common: &Common) -> anyhow::Result<Volume> {
         // SAFETY: geteuid has no preconditions.
         ensure!(unsafe { libc::geteuid() } == 0, "--volume needs root, because it creates a loop device");
         let (filesystem, served, memory) = (Scratch::make(dir)?, Scratch::make(dir)?, Scratch::make(Path::new(MEMORY))?);
-        let available = crate::machine::free_bytes(&memory.path)?.min(crate::machine::memory_bytes() / 2);
-        ensure!(available >= GIB, "--volume needs 1 GiB free in {MEMORY}");
         let bytes = wanted.max(4 * GIB).min(available) / MIB * MIB;
         let mut disk = File::create(memory.path.join("disk"))?;
         // In a virtual machine, touching memory for the first time can be slower than the volume.
@@ -46,6 +52,7 @@ impl Volume {
         let mut serve = Command::new(&common.binary);
         serve.args(["bench", "serve", &format!("--volume={limits}")]).args([&memory.path, &point]);
         let server = Server::start(&mut serve, &served.path.join("log"), &common.stop)?;
+        crate::pressure::count_as_own(server.pid());
         let device = PathBuf::from(run("losetup --find --show --direct-io=on", &[&point.join("disk")])?.trim());
         let attached = File::open(&device);
         // The kernel defers the detach until the last close, so the device goes away with its last user.
@@ -57,7 +64,8 @@ impl Volume {
     pub fn mount(&self) -> anyhow::Result<PathBuf> {
         let point = self.filesystem.dir("ext4")?;
         // Lazy initialisation would use the budget during the measurements.
-        run("mkfs.ext4 -q -F -m 0 -N 8192 -J size=32 -E nodiscard,lazy_itable_init=0,lazy_journal_init=0", &[&self.device])?;
+        // With one flex group, files start at the front, where the memory has been touched.
+        run("mkfs.ext4 -q -F -m 0 -N 8192 -G 4096 -J size=32 -E nodiscard,lazy_itable_init=0,lazy_journal_init=0", &[&self.device])?;
         run("mount -t ext4", &[&self.device, &point])?;
         Ok(point)
     }

@@ -105,7 +105,14 @@ fn temporary(args: &Ceiling) -> anyhow::Result<Subject> {
         ensure!(!places.contains(&place), "{} is given twice", given.display());
         places.push(place);
     }
-    let (disk, cluster) = (RealDisk::new(), args.cluster.options(args.volumes.map_or(places.len(), usize::from)));
+    let (disk, mut cluster) = (RealDisk::new(), args.cluster.options(args.volumes.map_or(places.len(), usize::from)));
+    // Three hosts survive the loss of one only if a third of the shards is parity.
+    if args.hosts.is_some() && u32::from(cluster.k) > 2 * u32::from(cluster.m) {
+        ensure!(args.cluster.code.is_none() || !args.degraded, "--degraded needs a code that survives a lost host, such as 4+2");
+        if args.cluster.code.is_none() {
+            (cluster.k, cluster.m) = (4, 2);
+        }
+    }
     if let Some(limits) = args.volume {
         ensure!(places.len() == 1 && places[0].is_dir(), "--volume takes one directory, for its mount points");
         let round_trip = args.hosts.as_ref().map(|_| args.round_trip.unwrap_or_default());

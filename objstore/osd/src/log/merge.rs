@@ -73,6 +73,10 @@ impl Merger {
         }
         let merged = parts.iter().chain(followers.iter().flat_map(|follower| &follower.parts)).cloned().collect();
         let written = segment.file.write_at(offset, merged).await;
+        if written.is_err() {
+            // A failing disk can take long for each write, so the others do not wait for their turns.
+            self.0.lock().waiting.clear();
+        }
         drop(turn);
         for follower in followers.into_iter().filter(|_| written.is_ok()) {
             let _ = follower.order.send(Order::Written);
