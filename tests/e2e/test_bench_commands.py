@@ -149,6 +149,11 @@ def test_several_volumes_count_together_on_one_host_and_on_three(work, place, fl
     assert sorted(limited) == sorted(rows)
 
 
+def test_a_degraded_run_needs_a_code_that_survives_a_host(work):
+    refusal = run(HOLDFAST, "bench", "ceiling", work, *"--volume cloud --volumes 6 --hosts 3 --code 5+1 --degraded".split(), check=False)
+    assert refusal.returncode != 0 and "survives a lost host" in refusal.stderr
+
+
 def children(pid):
     """The names of a process's children, by id."""
     found = {}

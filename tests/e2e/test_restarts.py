@@ -239,6 +239,7 @@ os.kill(int(sys.argv[2]), int(sys.argv[3]))
 print(flush=True)
 input()
 os.system("true")
+print(outcome(os.pread, dirty, 99, 0), outcome(os.lseek, dirty, 0, os.SEEK_END), end="; ")
 print(*(outcome(os.fsync, fd) for fd in (dirty, dirty, clean, clean)), os.pread(dirty, 99, 0).decode())
 """
 
@@ -250,7 +251,7 @@ def test_a_loss_is_reported_once_also_after_further_restarts(work):
         wait_for("the next process", lambda: served.counts() == (0, 1))
         served.restart()
         served.crash()
-        assert program.communicate("\n")[0] == "EIO ok ok ok synced\n"
+        assert program.communicate("\n")[0] == "EIO EIO; EIO ok ok ok synced\n"
 
 
 @pytest.mark.full
@@ -263,7 +264,7 @@ def test_a_lock_that_outlives_its_lease_fails_its_descriptor(lab):
     program.stdout.readline()
     wait_for("the eviction", lambda: "session evicted" in node.output)
     os.kill(pid, signal.SIGKILL)
-    assert program.communicate("\n")[0] == "EIO ok EIO EIO synced\n"
+    assert program.communicate("\n")[0] == "EIO EIO; EIO ok EIO EIO synced\n"
     host.stop()
 
 
