@@ -17,7 +17,6 @@ mod dump;
 mod error;
 mod flush;
 pub mod format;
-mod merge;
 mod no_space;
 mod open;
 mod reader;

@@ -506,7 +506,6 @@ fn assemble(
         state: Mutex::new(state),
         changed: Notify::new(),
         turnstile: Semaphore::new(1),
-        merger: Default::default(),
         checkpointing: Semaphore::new(1),
         root_writes: Mutex::new(()),
         heads,

@@ -40,7 +40,6 @@ pub(super) struct Shared {
     pub changed: Notify,
     /// Lets those who wait for a segment through in the order they came.
     pub turnstile: Semaphore,
-    pub merger: super::merge::Merger,
     /// One checkpoint at a time.
     pub checkpointing: Semaphore,
     /// Held while the root file is composed and written, on a thread that may block.

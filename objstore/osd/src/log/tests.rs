@@ -3,7 +3,6 @@
 mod appending;
 mod crash;
 mod decoders;
-mod merging;
 mod recovery;
 mod room;
 mod write_through;

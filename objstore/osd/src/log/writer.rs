@@ -374,11 +374,8 @@ impl Place {
     async fn write(self, head: Head, mut parts: Vec<Bytes>, then: impl FnOnce(Appended) + Send + 'static) -> Result<Appended> {
         parts.insert(0, head.encode(self.shared.id).freeze());
         let offset = self.position.block as u64 * BLOCK as u64;
-        let is_through = self.may_write_through();
-        let written = match is_through {
-            true => self.segment.file.write_through_at(offset, parts.clone()).await,
-            false => self.shared.merger.write(&self.segment, offset, &parts).await,
-        };
+        let (file, is_through) = (&self.segment.file, self.may_write_through());
+        let written = if is_through { file.write_through_at(offset, parts.clone()) } else { file.write_at(offset, parts.clone()) }.await;
         if !lacks_space(&written) {
             return self.finish(written, is_through, head, then);
         }
