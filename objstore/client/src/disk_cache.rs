@@ -88,7 +88,7 @@ struct State {
 struct Contents {
     data: Arc<dyn File>,
     index: Index,
-    /// Records that are in the index and not yet on the disk, by [`queue_key`]. That is the order of writing.
+    /// Records that are in the index and not yet on the disk, by [`queue_key`]. Writes start in that order.
     queue: BTreeMap<(u64, u16), Arc<Queued>>,
 }
 
@@ -170,7 +170,7 @@ impl DiskCache {
         let Some(last) = queued(&self.state.lock()) else { return };
         loop {
             let progress = self.progress.changed();
-            let is_waiting = self.state.lock().usable().is_some_and(|contents| contents.queue.contains_key(&last));
+            let is_waiting = self.state.lock().usable().is_some_and(|contents| contents.queue.range(..=last).next().is_some());
             if !is_waiting || timeout(DISK_TIMEOUT, progress).await.is_err() {
                 return;
             }

@@ -7,6 +7,7 @@ use super::index::Index;
 use super::status::Problem;
 use super::{Contents, DISK_TIMEOUT, DiskCache, Health, Queued, queue_key};
 use futures::future::join;
+use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_objstore_base::buf::AlignedBuf;
 use holdfast_objstore_base::disk::{self, Disk, DiskError, File, Open};
 use std::collections::BTreeMap;
@@ -41,6 +42,13 @@ struct Files<'a> {
     dir: PathBuf,
     data: Arc<dyn File>,
     index: Arc<dyn File>,
+}
+
+/// Consecutive queued records of one segment.
+struct Batch {
+    queued: Vec<Arc<Queued>>,
+    /// The entries of the segment's index page, or `None` if the segment has been given up meanwhile.
+    records: Option<Vec<Record>>,
 }
 
 /// The path in the error is not the one that the user gave.
@@ -82,12 +90,7 @@ impl DiskCache {
         }
         self.progress.tell(|count| *count += 1);
         loop {
-            let next_check = Instant::now() + CHECK_INTERVAL;
-            while Instant::now() < next_check {
-                if !self.write_batch(&files).await.map_err(failure)? && timeout_at(next_check, self.queued.notified()).await.is_ok() {
-                    sleep(GATHER_FOR).await;
-                }
-            }
+            self.write_queue(&files, Instant::now() + CHECK_INTERVAL).await.map_err(failure)?;
             self.check(&files).await?;
         }
     }
@@ -114,9 +117,33 @@ impl DiskCache {
         Ok(if kept == 0 { Index::new(self.limits) } else { index })
     }
 
-    /// Writes the queued records of one segment, and its index page. Returns whether there were any.
-    async fn write_batch(&self, files: &Files<'_>) -> disk::Result<bool> {
-        let Some((batch, records)) = self.next_batch() else { return Ok(false) };
+    /// Starts writes until `end` or a failure, and returns when none is in flight.
+    /// Several segments are written at once, so the disk works while the next batch is encoded.
+    async fn write_queue(&self, files: &Files<'_>, end: Instant) -> disk::Result<()> {
+        let (mut writes, mut busy_segments, mut result) = (FuturesUnordered::new(), Vec::new(), Ok(()));
+        loop {
+            let may_start = result.is_ok() && Instant::now() < end;
+            while may_start
+                && busy_segments.len() < self.limits.writes
+                && let Some(batch) = self.next_batch(&busy_segments)
+            {
+                let segment = batch.queued[0].location.segment;
+                busy_segments.push(segment);
+                writes.push(async move { (segment, self.write_batch(files, batch).await) });
+            }
+            if let Some((segment, written)) = writes.next().await {
+                busy_segments.retain(|busy| *busy != segment);
+                result = result.and(written);
+            } else if may_start && timeout_at(end, self.queued.notified()).await.is_ok() {
+                sleep(GATHER_FOR).await;
+            } else {
+                return result;
+            }
+        }
+    }
+
+    /// Writes the records and their index page, and removes them from the queue.
+    async fn write_batch(&self, files: &Files<'_>, Batch { queued: batch, records }: Batch) -> disk::Result<()> {
         let first = batch[0].location;
         let written = match records {
             Some(records) => self.write_records(files, &batch, &records).await,
@@ -138,20 +165,20 @@ impl DiskCache {
             Err(error) if error.is_no_space() => {
                 self.metrics.errors.inc();
                 self.report(failure(error));
+                Ok(())
             }
-            written => written?,
+            written => written,
         }
-        Ok(true)
     }
 
-    /// Consecutive records, and the entries of their index page. A segment that has been given up meanwhile has no entries.
-    fn next_batch(&self) -> Option<(Vec<Arc<Queued>>, Option<Vec<Record>>)> {
+    /// A segment has only one write in flight. Otherwise older data or an older index page could replace a newer one.
+    fn next_batch(&self, busy_segments: &[u32]) -> Option<Batch> {
         let state = self.state.lock();
         let Contents { queue, index, .. } = state.contents.as_ref().ok()?;
-        let generation = queue.values().next()?.location.generation;
-        let batch = Vec::from_iter(queue.values().take_while(|queued| queued.location.generation == generation).cloned());
-        let records = index.records_through(&batch.last()?.location).map(<[Record]>::to_vec);
-        Some((batch, records))
+        let generation = queue.values().find(|queued| !busy_segments.contains(&queued.location.segment))?.location.generation;
+        let queued = Vec::from_iter(queue.range((generation, 0)..=(generation, u16::MAX)).map(|(_, queued)| queued.clone()));
+        let records = index.records_through(&queued.last()?.location).map(<[Record]>::to_vec);
+        Some(Batch { queued, records })
     }
 
     async fn write_records(&self, files: &Files<'_>, batch: &[Arc<Queued>], records: &[Record]) -> disk::Result<()> {

@@ -1,6 +1,7 @@
 //! The disk cache below a cluster, on a simulated disk and a paused clock.
 
 use crate::rig::{Domains, Rig};
+use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::disk::{Disk, Open};
 use holdfast_objstore_base::sim::{Rng, SimDisk};
 use holdfast_objstore_client::conformance::{content, expect, stripe};
@@ -41,13 +42,17 @@ impl Reader {
     }
 
     async fn of_cluster(id: u128, rig: &Rig, disk: &SimDisk, mib: u64) -> Reader {
-        let cache = DiskCache::new(Config { name: DIR.into(), size_bytes: mib << 20, memory_bytes: 64 << 20, cluster: id, ciphers: None });
+        Self::with_memory(64 << 20, id, rig, disk, mib).await
+    }
+
+    async fn with_memory(memory_bytes: u64, id: u128, rig: &Rig, disk: &SimDisk, mib: u64) -> Reader {
+        let cache = DiskCache::new(Config { name: DIR.into(), size_bytes: mib << 20, memory_bytes, cluster: id, ciphers: None });
         let (kept, disk) = (cache.clone(), disk.clone());
         let keeper = tokio::spawn(async move { match kept.run(&disk, &mut SimDirectory(disk.clone())).await {} });
         cache.started().await;
         let osds = rig.osds.iter().map(|osd| osd.clone() as Arc<dyn ShardService>).collect();
         let cluster = Cluster::new(osds, rig.budget.clone(), Default::default());
-        cluster.attach_disk_cache(cache.clone(), rig.budget.charge(cache.memory_bytes()).await);
+        cluster.attach_disk_cache(cache.clone(), Budget::new(memory_bytes).charge(cache.memory_bytes()).await);
         Reader { cluster, cache, keeper }
     }
 
@@ -191,6 +196,20 @@ async fn a_hung_disk_delays_readers_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn four_segments_are_written_at_once_if_the_memory_allows_it() {
+    let (rig, disk, stripes) = stored([4 * MIB; 8]).await;
+    let reader = Reader::with_memory(1 << 30, 1, &rig, &disk, 64).await;
+    disk.hold_writes(true);
+    let before = disk.metrics().write_bytes();
+    reader.read(&stripes).await;
+    assert_eq!((disk.metrics().write_bytes() - before) / u64::from(4 * MIB), 4);
+    disk.hold_writes(false);
+    reader.cache.drain().await;
+    drop(reader);
+    assert_eq!(Reader::start(&rig, &disk.kill(), 64).await.read(&stripes).await, 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_small_filesystem_keeps_its_reserve_and_a_full_one_fails_no_read() {
     let (rig, disk, stripes) = stored([MIB; 24]).await;
     disk.set_capacity(Some(14 << 20));
@@ -213,8 +232,8 @@ async fn random_reads_are_right_over_power_cuts_evictions_and_corruption() {
     let lens = Vec::from_iter((0..40).map(|n| 1 + rng.below(if n % 3 == 0 { 4 << 20 } else { 200_000 }) as u32));
     let (rig, mut disk, stripes) = stored(lens).await;
     let (mut hit_bytes, mut evicted_bytes, mut damaged_reads) = (0, 0, 0);
-    for seed in 0..6 {
-        let reader = Reader::start(&rig, &disk, 16).await;
+    for seed in 0..12 {
+        let reader = Reader::with_memory(if seed < 6 { 64 << 20 } else { 1 << 30 }, 1, &rig, &disk, 16).await;
         for _ in 0..25 {
             let ranges = [(); 4].map(|()| {
                 let stripe = &stripes[rng.below(stripes.len() as u64) as usize];
