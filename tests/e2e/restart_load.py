@@ -39,7 +39,9 @@ class Load:
             self.process.kill()
 
     def ask(self, order):
-        print(order, file=self.process.stdin, flush=True)
+        # A load that has failed is gone already. Its output says why.
+        with contextlib.suppress(BrokenPipeError):
+            print(order, file=self.process.stdin, flush=True)
         answer = self.process.stdout.readline()
         assert answer.startswith("ok "), answer + self.process.stdout.read()
         return answer[3:]

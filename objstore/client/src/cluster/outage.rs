@@ -1,6 +1,7 @@
 //! Reading remote OSDs through an outage.
 //!
 //! `Lost` and `Gone` need evidence from OSDs that replied. While unreachable OSDs could make a stripe readable, the read waits.
+//! It does not wait for OSDs that were removed. The caller's record is then out of date, and the error makes it fetch a new one.
 
 use super::Cluster;
 use crate::{Error, Result, Upkeep};
@@ -51,6 +52,11 @@ impl Cluster {
             } else {
                 if let Some(bytes) = self.read_moved(stripe, range.clone()).await {
                     return Ok(bytes);
+                }
+                // The short pauses before this check let a late cluster map arrive.
+                let may_return = seen.down & !self.slots().on_removed_osds(stripe);
+                if pause == RETRY_AFTER_MAX && (held | may_return).count_ones() < need {
+                    return Err(error);
                 }
                 sleep(pause).await;
                 pause = (pause * 2).min(RETRY_AFTER_MAX);

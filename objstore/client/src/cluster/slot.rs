@@ -103,6 +103,12 @@ impl Slots {
         Some(&self.list[at])
     }
 
+    /// The shards whose OSDs have left the cluster, as a bit mask. Ids only grow, so an unknown id above all others may be a new OSD.
+    pub fn on_removed_osds(&self, stripe: &StripeMeta) -> u64 {
+        let is_removed = |osd: OsdId| self.get(osd).is_none() && self.list.last().is_some_and(|newest| osd < newest.osd);
+        stripe.osds.iter().enumerate().filter(|(_, osd)| is_removed(**osd)).map(|(shard, _)| 1 << shard).sum()
+    }
+
     /// The device that a shard of a stripe lies on. One whose OSD is not known lies on none that another does.
     pub fn site_of(&self, stripe: &StripeMeta, shard: usize) -> Site {
         let unknown = Site { host: self.sole_host.unwrap_or(HostId(u32::MAX - shard as u32)), device: DeviceId(u64::MAX - shard as u64) };

@@ -103,6 +103,26 @@ async fn unreachable_hosts_never_make_a_stripe_lost_or_gone() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_read_waits_for_unknown_new_osds_but_not_for_removed_ones() {
+    let mut lab = Lab::new(&[2, 2, 2]).await;
+    let old = [lab.fill(1, CODED).await, lab.fill(1, 100).await].concat();
+    for host in 0..3 {
+        lab.add_host(2).await;
+        lab.mark_leaving(host).await;
+    }
+    let new = lab.fill(1, CODED).await.remove(0);
+    lab.users[0].set_layout(lab.layout[..6].to_vec());
+    assert!(matches!(lab.client.read(&new, 0..new.len).await, Err(Error::Unavailable { .. })));
+
+    lab.users[0].set_layout(lab.layout[6..].to_vec());
+    lab.users[0].ready().await;
+    for stripe in &old {
+        // Mounts and gateways read the extent map again after these errors, and not after `Unavailable`.
+        assert!(matches!(lab.client.read(stripe, 0..stripe.len).await, Err(Error::Lost { .. } | Error::Gone { .. })));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_reader_with_an_old_record_finds_the_rebuilt_shards() {
     let mut lab = Lab::new(&[2, 2, 2]).await;
     let old = lab.fill(4, CODED).await;
