@@ -39,15 +39,18 @@ def idle(c):
     wait_for("small writes are packed", done)
 
 
-def cost(c, what):
+def cost(c, what, finished=None):
     """The counters that `what`, done OPS times, moved, per operation: the least of three runs, so that what the background does meanwhile
-    (packing, deleting, freeing) does not count."""
+    (packing, deleting, freeing) does not count. `finished` names a counter of completions, for calls that return before their work ends."""
     runs, disturbed = [], []
     for _ in range(20):
         idle(c)
         before = c.metrics()
         for n in range(OPS):
             what(n)
+        if finished:
+            total = before[finished] + OPS
+            wait_for("the operations have finished", lambda total=total: c.metrics()[finished] >= total)
         after = c.metrics()
         moved = {k: (after[k] - before.get(k, 0)) / OPS for k in after}
         if all(moved[k] == 0 for k in BACKGROUND):
@@ -141,7 +144,7 @@ def test_a_1_mib_direct_write(counted):
     c, copies, fd = counted
     page = mmap.mmap(-1, 1 << 20)
     page.write(os.urandom(1 << 20))
-    d = cost(c, lambda n: os.pwrite(fd, page, (n % 8) << 20))
+    d = cost(c, lambda n: os.pwrite(fd, page, (n % 8) << 20), finished="holdfast_objects_writes_total")
     assert d["holdfast_objects_writes_total"] == 1
     assert d["holdfast_vfs_copied_bytes_total"] == 0 and d["holdfast_objects_copied_bytes_total"] == 0, "from the kernel's reply to the devices without a copy"
     assert d["holdfast_objects_puts_total"] == (1 if copies == 1 else 6)
