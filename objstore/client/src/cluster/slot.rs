@@ -61,6 +61,8 @@ pub(crate) struct Slots {
     pub crowded: bool,
     /// The host of all OSDs, unless there are several hosts.
     pub sole_host: Option<HostId>,
+    /// The highest id in this layout or an earlier one.
+    newest: Option<OsdId>,
 }
 
 impl Slots {
@@ -85,7 +87,8 @@ impl Slots {
         let hosts: HashSet<HostId> = list.iter().map(|s| s.site.host).collect();
         let crowded = [devices.len(), hosts.len()].iter().any(|domains| (2..list.len()).contains(domains));
         let sole_host = (hosts.len() <= 1).then(|| hosts.into_iter().next().unwrap_or_default());
-        Slots { list, one_domain, crowded, sole_host }
+        let newest = list.last().map(|s| s.osd).max(before.and_then(|b| b.newest));
+        Slots { list, one_domain, crowded, sole_host, newest }
     }
 
     /// The hosts of the OSDs that are not leaving, reachable or not. `None` on a single host.
@@ -103,9 +106,9 @@ impl Slots {
         Some(&self.list[at])
     }
 
-    /// The shards whose OSDs have left the cluster, as a bit mask. Ids only grow, so an unknown id above all others may be a new OSD.
+    /// The shards whose OSDs have left the cluster, as a bit mask. Ids only grow, so an id above all known ones may be a new OSD.
     pub fn on_removed_osds(&self, stripe: &StripeMeta) -> u64 {
-        let is_removed = |osd: OsdId| self.get(osd).is_none() && self.list.last().is_some_and(|newest| osd < newest.osd);
+        let is_removed = |osd: OsdId| self.get(osd).is_none() && Some(osd) <= self.newest;
         stripe.osds.iter().enumerate().filter(|(_, osd)| is_removed(**osd)).map(|(shard, _)| 1 << shard).sum()
     }
 

@@ -120,6 +120,11 @@ async fn a_read_waits_for_unknown_new_osds_but_not_for_removed_ones() {
         // Mounts and gateways read the extent map again after these errors, and not after `Unavailable`.
         assert!(matches!(lab.client.read(stripe, 0..stripe.len).await, Err(Error::Lost { .. } | Error::Gone { .. })));
     }
+
+    // A cluster that is scaled down loses its newest OSDs.
+    lab.users[0].set_layout(lab.layout[..6].to_vec());
+    lab.users[0].ready().await;
+    assert!(matches!(lab.client.read(&new, 0..new.len).await, Err(Error::Lost { .. } | Error::Gone { .. })));
 }
 
 #[tokio::test(start_paused = true)]
