@@ -231,6 +231,7 @@ def test_s3_measures_two_endpoints_and_deletes_only_its_objects(work, cluster):
     assert s3.list_objects_v2(Bucket="home")["KeyCount"] == 0
 
 
+@pytest.mark.full
 def test_compare_passes_an_unchanged_build(work, place):
     environment, rows = bench(work, "compare", HOLDFAST, HOLDFAST, "--dir", place, "--counters-only")
     assert environment["rounds"] == 5 and {row["regressed"] for row in rows.values()} == {False}

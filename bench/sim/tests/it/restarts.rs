@@ -8,12 +8,14 @@ use holdfast_fs_vfs::{Caller, Config, CreateArgs, Error, HandleId, Legacy, NodeI
 use holdfast_objstore_proto::Code;
 use holdfast_objstore_rpc::Peer;
 use holdfast_objstore_rpc::sim::Faults;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 use tokio::time::sleep;
 
-const SEEDS: u64 = 8;
+/// These seeds cover both kinds of network, and both orders of planned restarts and crashes.
+const DEFAULT_SEEDS: Range<u64> = 0..4;
 const RESTARTS: u64 = 4;
 
 type File = (NodeId, HandleId);
@@ -74,7 +76,17 @@ fn scenario(seed: u64, steps: impl AsyncFnOnce(&World) -> Result<(), Broken>) {
 
 #[test]
 fn locks_and_unlinked_files_pass_to_the_next_process_and_losses_are_reported() {
-    for seed in 0..SEEDS {
+    restart_with_locks_and_unlinked_files(DEFAULT_SEEDS);
+}
+
+#[test]
+#[ignore = "full: more seeds"]
+fn locks_and_unlinked_files_pass_on_more_seeds() {
+    restart_with_locks_and_unlinked_files(DEFAULT_SEEDS.end..8);
+}
+
+fn restart_with_locks_and_unlinked_files(seeds: Range<u64>) {
+    for seed in seeds {
         scenario(seed, async |world| {
             world.build(3, 1, Code::new(2, 1)).await?;
             let (mut process, rival) = (Process::start(world, 0, None).await?, world.mount("rival", "home").await?);
