@@ -5,6 +5,7 @@
 sequential, sequential_direct   one file in reads of 1 MiB, buffered and with O_DIRECT
 small, small_16                 files of 100 KiB in shuffled order, by one process and by 16
 cold                            the buffered sequential read with an empty cache, and without a cache
+cold_at_startup                 the same at once after a start. The process then flushes its metadata, which is on the cache's disk
 
 Every pass starts without data in memory: neither the mounts nor JuiceFS's cache files have pages in the kernel's cache.
 `juicefs_in_memory` leaves those files there, as for a set that is smaller than the machine's memory. Names and attributes are looked up
@@ -37,6 +38,8 @@ from .store import delayed
 LATENCY_MS = 20
 SMALL_BYTES = 100 << 10
 READERS = 16
+# A process flushes its history file a second after its start, and its settings after two.
+STARTUP_SECONDS = 3
 CONTENT = os.urandom(MIB)
 
 
@@ -119,7 +122,7 @@ def percent(part: list[int], whole: list[int]) -> int:
     return round(100 * statistics.median(part) / statistics.median(whole))
 
 
-def cold(cached: Holdfast, uncached: Holdfast, cache_dir: Path, rounds: int) -> Report:
+def cold(cached: Holdfast, uncached: Holdfast, cache_dir: Path, rounds: int, pause: float) -> Report:
     """Both restart before each pass, so neither has open connections."""
     rates: dict[str, list[int]] = {"with_cache": [], "without_cache": []}
     for number in range(rounds):
@@ -128,6 +131,7 @@ def cold(cached: Holdfast, uncached: Holdfast, cache_dir: Path, rounds: int) -> 
             if cluster is cached:
                 shutil.rmtree(cache_dir)
             cluster.start()
+            time.sleep(pause)
             rates[name].append(round(sequential(Path(cluster.mnt))))
             wait_for("the cache's writes", lambda: not cache_status(cached)["queued_bytes"])
     percent_kept = percent(rates["with_cache"], rates["without_cache"])
@@ -184,7 +188,8 @@ def measure(work: Path, args: argparse.Namespace) -> Report:
             write_large(Path(uncached.mnt), args.mib)
             # MinIO does not flush, and its writeback would compete with the cache's.
             run("sync", "--file-system", work)
-            report["cold"] = cold(cached, uncached, own_cache, args.rounds)
+            for name, pause in [("cold", STARTUP_SECONDS), ("cold_at_startup", 0)]:
+                report[name] = cold(cached, uncached, own_cache, args.rounds, pause)
 
         local = stack.enter_context(Holdfast(work / "local", "1+0", "--memory", args.memory))
         storage = ["--storage", "minio", "--bucket", f"{endpoint}/{BUCKET}", "--access-key", minio.key, "--secret-key", minio.secret]
