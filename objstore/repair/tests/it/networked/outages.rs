@@ -112,7 +112,11 @@ async fn a_read_waits_for_unknown_new_osds_but_not_for_removed_ones() {
     }
     let new = lab.fill(1, CODED).await.remove(0);
     lab.users[0].set_layout(lab.layout[..6].to_vec());
-    assert!(matches!(lab.client.read(&new, 0..new.len).await, Err(Error::Unavailable { .. })));
+    // A cluster that is scaled down loses its newest OSDs. Only higher ids can belong to OSDs that have just been added.
+    assert!(matches!(lab.client.read(&new, 0..new.len).await, Err(Error::Lost { .. } | Error::Gone { .. })));
+    let mut on_unknown_osds = (*new).clone();
+    on_unknown_osds.osds.iter_mut().for_each(|osd| osd.0 += 100);
+    assert!(matches!(lab.client.read(&on_unknown_osds.into(), 0..new.len).await, Err(Error::Unavailable { .. })));
 
     lab.users[0].set_layout(lab.layout[6..].to_vec());
     lab.users[0].ready().await;
@@ -120,11 +124,6 @@ async fn a_read_waits_for_unknown_new_osds_but_not_for_removed_ones() {
         // Mounts and gateways read the extent map again after these errors, and not after `Unavailable`.
         assert!(matches!(lab.client.read(stripe, 0..stripe.len).await, Err(Error::Lost { .. } | Error::Gone { .. })));
     }
-
-    // A cluster that is scaled down loses its newest OSDs.
-    lab.users[0].set_layout(lab.layout[..6].to_vec());
-    lab.users[0].ready().await;
-    assert!(matches!(lab.client.read(&new, 0..new.len).await, Err(Error::Lost { .. } | Error::Gone { .. })));
 }
 
 #[tokio::test(start_paused = true)]
