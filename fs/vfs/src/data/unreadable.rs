@@ -37,6 +37,16 @@ impl Handle {
     pub(crate) fn updates(&self) -> bool {
         self.flags & (libc::O_ACCMODE | libc::O_APPEND) == libc::O_RDWR
     }
+
+    /// Call it at the release. A program that has lost its lock opens the file again and cannot expect the same contents.
+    pub(crate) fn allow_reads_if_lock_was_lost(&self) {
+        if self.updates() && self.check_lock().is_err() {
+            let errors = &mut self.inode.state.lock().errors;
+            if errors.reads() == Reads::Refused {
+                errors.set_reads(Reads::Allowed);
+            }
+        }
+    }
 }
 
 impl Inode {

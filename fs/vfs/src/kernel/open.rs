@@ -85,6 +85,7 @@ impl Vfs {
     pub fn release(&self, id: HandleId) {
         let Some((_, handle)) = self.handles.remove(&id.0) else { return };
         let inode = &handle.inode;
+        handle.allow_reads_if_lock_was_lost();
         self.release_locks(inode.ino, id);
         if handle.writable() {
             // A mapping may have written since close(2).

@@ -61,6 +61,26 @@ async fn a_handle_that_lost_its_lock_fails_until_it_is_reopened() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_file_that_lost_updates_and_a_lock_is_readable_when_it_is_reopened() {
+    let c = Cluster::new(1).await;
+    let (a, b) = (c.mount("a").await, c.mount("b").await);
+    let holder = a.make(holdfast_fs_vfs::ROOT, "f", libc::O_RDWR).await;
+    a.put(holder, 0, "old").await;
+    a.fsync(holder.1, false).await.unwrap();
+    let (bystander, g) = (open(&a, "f").await, open(&b, "f").await);
+    assert_eq!(lock(&a, byte(holder, 1, 0, Exclusive)).await, Ok(Done));
+    a.put(holder, 0, "new").await;
+    c.net.isolate("a");
+    assert_eq!(lock(&b, byte(g, 1, 0, Exclusive)).await, Ok(Done));
+    c.net.heal();
+    assert_eq!(a.fsync(holder.1, false).await, Err(Error::Io));
+    a.release(bystander.1);
+    assert_eq!(a.unreadable_files(), 1);
+    a.release(holder.1);
+    assert_eq!(a.get(open(&a, "f").await, 0, 9).await, b"old");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_cycle_of_waits_is_a_deadlock_and_a_chain_is_not() {
     let c = Cluster::new(1).await;
     let a = c.mount("a").await;
