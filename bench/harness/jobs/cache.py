@@ -5,7 +5,7 @@
 sequential, sequential_direct   one file in reads of 1 MiB, buffered and with O_DIRECT
 small, small_16                 files of 100 KiB in shuffled order, by one process and by 16
 cold                            the buffered sequential read with an empty cache, and without a cache
-cold_at_startup                 the same at once after a start. The process then flushes its metadata, which is on the cache's disk
+cold_at_startup                 the same immediately after startup. The process then flushes its metadata, which is on the cache's disk
 
 Every pass starts without data in memory: neither the mounts nor JuiceFS's cache files have pages in the kernel's cache.
 `juicefs_in_memory` leaves those files there, as for a set that is smaller than the machine's memory. Names and attributes are looked up
@@ -38,7 +38,7 @@ from .store import delayed
 LATENCY_MS = 20
 SMALL_BYTES = 100 << 10
 READERS = 16
-# A process flushes its history file a second after its start, and its settings after two.
+# A process flushes its history file a second after startup, and its settings after two.
 STARTUP_SECONDS = 3
 CONTENT = os.urandom(MIB)
 
