@@ -158,6 +158,23 @@ pub fn parts(layout: &Layout, disk: &RealDisk) -> anyhow::Result<HashMap<OsdId, 
     Ok(parts)
 }
 
+/// Like [`parts`], for OSDs that are running. It omits those whose filesystem's free space changed during the measurement.
+///
+/// A part is the sum of two readings: the OSD's files and the free space. A segment that is allocated between them is in neither,
+/// and one that is returned is in both.
+pub fn steady_parts(layout: &Layout, disk: &RealDisk) -> anyhow::Result<HashMap<OsdId, u64>> {
+    let free = |path: &Path| space(disk, path).map(|space| space.free);
+    let directories = layout.osds.iter().filter(|(_, path)| !disk.is_device(path));
+    let before = directories.map(|(id, path)| Ok((id, path, free(path)?))).collect::<anyhow::Result<Vec<_>>>()?;
+    let mut parts = parts(layout, disk)?;
+    for (id, path, before) in before {
+        if free(path)?.abs_diff(before) > MIB {
+            parts.remove(id);
+        }
+    }
+    Ok(parts)
+}
+
 /// Divides `all` bytes among OSDs that have taken these of them: evenly, but one that has more keeps that, and the others have the less.
 /// Room that two count on would be had by one.
 fn divide(all: u64, taken: &[u64]) -> Vec<u64> {

@@ -7,7 +7,7 @@ use super::allocation::Backing;
 use super::format::DATA_START;
 use super::format::segment::{Header, State as HeaderState};
 use super::segment::{self, Segment};
-use super::state::Shared;
+use super::state::{Shared, State};
 use super::{Allocation, Error, Result};
 use holdfast_objstore_base::disk::{self, File, Open};
 use holdfast_objstore_base::units::BLOCK;
@@ -25,18 +25,17 @@ impl Shared {
             let wanted = if self.config.is_sparse() { 4 * st.segments.len() as u32 } else { 1 };
             st.files..st.files + wanted.min(st.segments_max.saturating_sub(st.files)).clamp(1, BATCH_MAX)
         };
-        let mut segments = self.create(numbers).await?;
-        self.state.lock().released.extend(segments.drain(1..));
-        Ok(segments.remove(0))
+        self.create(numbers).await
     }
 
     /// Resets a segment file that is blank, half created or lost.
     pub async fn recreate(self: &Arc<Self>, number: u32) -> Result<Arc<Segment>> {
-        Ok(self.create(number..number + 1).await?.remove(0))
+        self.create(number..number + 1).await
     }
 
-    async fn create(self: &Arc<Self>, numbers: Range<u32>) -> Result<Vec<Arc<Segment>>> {
-        let (new, end) = (numbers.start >= self.state.lock().files, numbers.end);
+    /// Returns the first segment. The others join the released ones.
+    async fn create(self: &Arc<Self>, numbers: Range<u32>) -> Result<Arc<Segment>> {
+        let (new, start, end) = (numbers.start >= self.state.lock().files, numbers.start, numbers.end);
         let (sparse, blocks) = (self.config.is_sparse(), self.config.segment_blocks());
         let files: Vec<_> = self.blocking(move |s| numbers.map(|n| Ok((n, s.size_file(n, new, sparse)?))).collect()).await?;
         let mut segments = Vec::new();
@@ -56,19 +55,26 @@ impl Shared {
             let header = Header { log_id: self.id, number, life: 0, state: HeaderState::Free, blocks, generation: 0, seq_floor: 0 };
             segments.push(Arc::new(Segment { header, file, backing: Backing::new(if sparse { 0 } else { blocks }, sparse) }));
         }
+        let first = segments.remove(0);
         self.blocking(move |s| {
             s.disk.sync_dir(&s.dir)?;
             let before = s.state.lock().files;
+            // Both change together: a counted file that is not among the released ones would be missing from the free space.
+            let count = |st: &mut State| {
+                st.files = st.files.max(end);
+                st.released.extend(segments);
+            };
             // The files are whole even if the root cannot be written. The next attempt takes them up again.
-            s.write_root(|st| st.files = st.files.max(end)).inspect_err(|_| {
+            s.write_root(count).inspect_err(|_| {
                 let mut st = s.state.lock();
+                st.released.retain(|segment| !(start..end).contains(&segment.header.number));
                 st.raw.retain(|number| !(before..end).contains(number));
                 st.raw.extend(before..end);
             })
         })
         .await?;
-        self.state.lock().raw.retain(|number| segments.iter().all(|s| s.header.number != *number));
-        Ok(segments)
+        self.state.lock().raw.retain(|number| !(start..end).contains(number));
+        Ok(first)
     }
 
     /// Opens a file and gives it a segment's length. Also returns whether it still needs zero-filling. Blocks.

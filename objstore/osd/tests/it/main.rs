@@ -10,6 +10,7 @@ use holdfast_objstore_osd::{Config, FormatOptions, Osd};
 use holdfast_objstore_proto::shard::{Error, Hint, ShardHead, ShardKey, ShardPut, ShardService};
 use holdfast_objstore_proto::{Code, Codec, OsdId, SessionEpoch, SessionId, StripeId};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 fn shard(n: u64, blocks: usize) -> ShardPut {
     let mut b = AlignedBuf::zeroed(blocks * 4096);
@@ -72,4 +73,32 @@ fn shards_on_a_real_disk_survive_restarts_deletes_and_recycling() {
         })
         .unwrap();
     }
+}
+
+/// Writers refuse a stripe when they see no free space, also for a moment.
+#[test]
+fn the_free_space_does_not_dip_while_segment_files_are_created() {
+    const SEGMENT: u64 = 1 << 20;
+    let dir = tempfile::tempdir().unwrap();
+    let folder = dir.path().join("osd.0");
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk::new());
+    let options = FormatOptions { segment_bytes: SEGMENT, ..FormatOptions::new(7, OsdId(0), 0x1357, 1) };
+    Osd::format(&*disk, &folder, options).unwrap();
+    let config = Config { capacity_bytes: Some(32 * SEGMENT), ..Config::default() };
+    block_on(async {
+        let (osd, _) = Osd::open(disk, &folder, config).await.unwrap();
+        let is_done = Arc::new(AtomicBool::new(false));
+        let watcher = std::thread::spawn({
+            let (osd, is_done) = (osd.clone(), is_done.clone());
+            move || std::iter::repeat_with(|| osd.space().free).take_while(|_| !is_done.load(Ordering::Relaxed)).min()
+        });
+        for n in 0..22 * 8 {
+            osd.put(shard(n, 30)).await.unwrap();
+        }
+        is_done.store(true, Ordering::Relaxed);
+        let (least, at_end) = (watcher.join().unwrap().unwrap_or(u64::MAX), osd.space().free);
+        assert!(at_end > 3 * SEGMENT && least >= at_end - SEGMENT, "{least} bytes were free at one time, and {at_end} at the end");
+        osd.close().await.unwrap();
+    })
+    .unwrap();
 }

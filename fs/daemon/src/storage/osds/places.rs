@@ -104,7 +104,7 @@ impl OsdManager {
 impl OsdSet {
     /// Room that others gave back on their filesystems is the OSDs', and what others took is not. Blocks.
     fn grow(&self) {
-        let Ok(parts) = room::parts(&self.layout(), &self.disk) else { return };
+        let Ok(parts) = room::steady_parts(&self.layout(), &self.disk) else { return };
         for state in self.list() {
             if let (Some(osd), Some(part)) = (state.osd.as_ref().filter(|_| state.failure().is_none()), parts.get(&state.id)) {
                 osd.grow(*part);
