@@ -87,12 +87,15 @@ fn the_free_space_does_not_dip_while_segment_files_are_created() {
     let config = Config { capacity_bytes: Some(32 * SEGMENT), ..Config::default() };
     block_on(async {
         let (osd, _) = Osd::open(disk, &folder, config).await.unwrap();
+        // As a node does from time to time. Only then does the count of files limit the free space.
+        osd.grow(32 * SEGMENT);
         let is_done = Arc::new(AtomicBool::new(false));
         let watcher = std::thread::spawn({
             let (osd, is_done) = (osd.clone(), is_done.clone());
             move || std::iter::repeat_with(|| osd.space().free).take_while(|_| !is_done.load(Ordering::Relaxed)).min()
         });
-        for n in 0..22 * 8 {
+        // Nine segments are enough for a batch of sixteen files, most of which stay unused.
+        for n in 0..9 * 8 {
             osd.put(shard(n, 30)).await.unwrap();
         }
         is_done.store(true, Ordering::Relaxed);
