@@ -84,6 +84,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     ("bench/tidy", &[]),
+    ("bench/features", &[]),
 ];
 
 /// What only some crates may name: runtimes, bindings, HTTP, the control protocol.

@@ -20,8 +20,10 @@ impl FormatLevel {
     pub const V3: FormatLevel = FormatLevel(3);
     /// The formats and messages of release 0.3.0. No process of release `2f2fba71` is connected.
     pub const V4: FormatLevel = FormatLevel(4);
+    /// The formats and messages of release 0.4.0. No process of release 0.3.0 is connected.
+    pub const V5: FormatLevel = FormatLevel(5);
     /// The level of new clusters, and the highest that this build reads.
-    pub const NEWEST: FormatLevel = FormatLevel::V4;
+    pub const NEWEST: FormatLevel = FormatLevel::V5;
 }
 
 impl fmt::Display for FormatLevel {

@@ -19,7 +19,9 @@ impl Protocol {
     pub const V2: Protocol = Protocol(2);
     /// The messages of release 0.3.0. Format level 4 guarantees this version.
     pub const V3: Protocol = Protocol(3);
-    pub const NEWEST: Protocol = Protocol::V3;
+    /// The messages of release 0.4.0. Format level 5 guarantees this version.
+    pub const V4: Protocol = Protocol(4);
+    pub const NEWEST: Protocol = Protocol::V4;
 }
 
 /// A build of Holdfast, as it introduces itself. A later release may append fields, which this one ignores.
