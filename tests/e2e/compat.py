@@ -19,7 +19,8 @@ from protections import ProtectedDataset
 RELEASE = "40e203f"
 RELEASE_2 = "1b00535"
 RELEASE_3 = "2f2fba71"
-NEWEST_LEVEL = 4
+RELEASE_4 = "40f9d604"
+NEWEST_LEVEL = 5
 FIXTURES = REPO / "tests/fixtures/level1"
 SEPARATE = {"HOLDFAST_TEST_FOLDERS_ARE_DEVICES": "1"}
 # Arguments of Cluster. Directories are relative to the fixture.

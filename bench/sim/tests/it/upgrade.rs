@@ -5,7 +5,7 @@ use holdfast_fs_node::{Error, LevelStep};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::Code;
 use holdfast_objstore_proto::cluster::{NodeId, Roles};
-use holdfast_objstore_rpc::Release;
+use holdfast_objstore_rpc::{Protocol, Release};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -50,6 +50,8 @@ async fn restart(world: &World, host: usize, release: Release) -> Result<(), Bro
 fn an_upgrade_waits_for_every_node_and_mount_and_then_reaches_them_all() {
     upgrade_from(&Release::first_networked(), "0.2.0 (1b00535)");
     upgrade_from(&Release::second_networked(), "0.2.1 (2f2fba71)");
+    let third = Release { oldest_protocol: Protocol::V1, newest_protocol: Protocol::V3, newest_level: 4, name: "0.3.0+40f9d604".into() };
+    upgrade_from(&third, "0.3.0 (40f9d604)");
 }
 
 fn upgrade_from(release: &Release, name: &str) {
@@ -69,7 +71,7 @@ fn upgrade_from(release: &Release, name: &str) {
         assert_eq!(world.node(3).upgrade().await, Ok(FormatLevel(release.newest_level)));
         assert!((0..4).all(|host| level(world, host) == FormatLevel::NEWEST && world.has_begun(host, LevelStep::Commit)));
         world.wait_for("the mount to learn the level", || new.client.level().allows(FormatLevel::NEWEST).then_some(())).await?;
-        assert!(world.client("old").await.is_err_and(|(_, why)| why.contains("format level 4")));
+        assert!(world.client("old").await.is_err_and(|(_, why)| why.contains(&format!("format level {}", FormatLevel::NEWEST))));
         // A node without metadata that starts from older files.
         restart(world, 3, Release::current()).await?;
         world.wait_for("the node to record the level", || world.has_begun(3, LevelStep::Commit).then_some(())).await?;
