@@ -8,7 +8,7 @@ use crate::{
 };
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::SessionId;
-use holdfast_objstore_proto::meta::{Command, MetaError, Reply, Request, TimeNs};
+use holdfast_objstore_proto::meta::{Command, MetaError, Reply, Request, Sender, TimeNs};
 
 /// What an operation knows of the request beside its command.
 #[derive(Clone, Copy)]
@@ -79,29 +79,7 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         C::OpenLeasedSession { client, lease } if ctx.session == NOBODY => return session::open_leased(tx, ctx.now, client, lease),
         C::OpenSession { .. } => return Err(MetaError::NotPermitted.into()),
         _ if ctx.session == NOBODY => return Err(MetaError::Evicted.into()),
-        C::Evict { .. }
-        | C::ReapOrphan { .. }
-        | C::ForgetStripes { .. }
-        | C::SwapStripe { .. }
-        | C::Restage { .. }
-        | C::RaiseIncarnation { .. }
-        | C::RaiseFormatLevel { .. }
-        | C::UpdateMap(_)
-        | C::SetRepairShare(_)
-        | C::RecordScan(_)
-        | C::ChangeCodes(_)
-        | C::SetUnconfirmed(_)
-        | C::Snapshot(_)
-        | C::Hold(_)
-        | C::Quota(_)
-        | C::Bucket(_)
-        | C::ReportClock { .. }
-        | C::CreateAccessKey(_)
-        | C::DeleteAccessKey { .. }
-            if !service =>
-        {
-            return Err(MetaError::NotPermitted.into());
-        }
+        _ if command.sender() == Sender::Service && !service => return Err(MetaError::NotPermitted.into()),
         _ => {}
     }
     match command {

@@ -174,7 +174,7 @@ impl Session {
 
     pub async fn call(&self, call: Call) -> MetaResult<Answer> {
         // Below that level, the leader may run a release that cannot decode the call.
-        if call.needs_level_3() && !self.level.allows(FormatLevel::V3) {
+        if call.level() > FormatLevel::V2 && !self.level.allows(call.level()) {
             return Err(MetaError::NeedsUpgrade);
         }
         let late: fn() -> MetaError = match call {

@@ -6,6 +6,7 @@ use crate::locks::{Conflict, Lock, LockChange, LockOutcome, LockTest};
 use crate::takeover::{Inherited, Takeover};
 use crate::{Delegations, DirPage, DirQuery, Glimpsed, Grant, Looked, MetaError, MetaResult, Recall, SpaceCredit, Traffic, Use};
 use bytes::Bytes;
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::meta::{
     Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Protection, QuotaTarget, QuotaView, Reply,
@@ -223,11 +224,12 @@ pub enum Call {
 }
 
 impl Call {
-    /// Whether release `1b00535` cannot decode it.
-    pub fn needs_level_3(&self) -> bool {
+    /// The lowest format level whose releases can decode it.
+    pub fn level(&self) -> FormatLevel {
         match self {
-            Self::Submit(command) => command.needs_level_3(),
-            call => matches!(call, Self::Protection(_) | Self::Version { .. } | Self::ListVersions { .. } | Self::Quota { .. }),
+            Self::Submit(command) => command.level(),
+            Self::Protection(_) | Self::Version { .. } | Self::ListVersions { .. } | Self::Quota { .. } => FormatLevel::V3,
+            _ => FormatLevel::V2,
         }
     }
 }

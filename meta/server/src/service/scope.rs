@@ -14,7 +14,7 @@ use holdfast_meta_core::read::{self, InodeOwner};
 use holdfast_meta_core::{KvRead, StateError, bucket, cluster_map};
 use holdfast_objstore_proto::cluster::{TokenId, TokenKind};
 use holdfast_objstore_proto::meta::{
-    BATCH_STEPS_MAX, Bucket, Change, Command, MetaError, MetaResult, Name, Publish, RangeContent, SessionOwner, Shape,
+    BATCH_STEPS_MAX, Bucket, Change, Command, MetaError, MetaResult, Name, Publish, RangeContent, Sender, SessionOwner, Shape,
 };
 use holdfast_objstore_proto::scope::{Permit, Question, Scope};
 use holdfast_objstore_proto::{BucketId, InodeId, SessionId, StripeId, StripeMeta};
@@ -160,49 +160,10 @@ impl Check<'_> {
                 RangeContent::Copy { source, .. } => self.inode(source, Need::Read),
             }),
             C::Batch(steps) => require(steps.len() <= BATCH_STEPS_MAX).and_then(|()| steps.iter().try_for_each(|s| self.change(&s.change))),
-
-            // The commands of gateways.
-            C::PutObject(_)
-            | C::PutObjectWithUmask(..)
-            | C::DeleteObject { .. }
-            | C::SetObjectHeader { .. }
-            | C::CreateUpload { .. }
-            | C::PutPart { .. }
-            | C::CompleteUpload { .. }
-            | C::CompleteUploadWithUmask { .. }
-            | C::AbortUpload { .. }
-            | C::Protect { .. }
-            | C::ChangeVersion { .. }
-            // The commands of operators and of the service.
-            | C::CreateBucket { .. }
-            | C::DeleteBucket { .. }
-            | C::OpenSession { .. }
-            | C::OpenLeasedSession { .. }
-            | C::CloseSession
-            | C::Evict { .. }
-            | C::ReapOrphan { .. }
-            | C::ReapOrphans { .. }
-            | C::RecordScan(_)
-            | C::ForgetStripes { .. }
-            | C::SwapStripe { .. }
-            | C::Pack(_)
-            | C::Relocate(_)
-            | C::Restage { .. }
-            | C::RaiseIncarnation { .. }
-            | C::RaiseFormatLevel { .. }
-            | C::UpdateMap(_)
-            | C::CreateAccessKey(_)
-            | C::DeleteAccessKey { .. }
-            | C::ChangeCodes(_)
-            | C::SetUnconfirmed(_)
-            | C::Snapshot(_)
-            | C::Hold(_)
-            | C::Quota(_)
-            | C::Bucket(_)
-            | C::Restore(_)
-            | C::SetRepairShare(_)
-            | C::Expire(_)
-            | C::ReportClock { .. } => require(false),
+            _ => {
+                debug_assert_ne!(command.sender(), Sender::Mount, "a mount's command needs a rule");
+                require(false)
+            }
         }
     }
 

@@ -101,7 +101,7 @@ impl Core {
         if self.config.external.is_some() && inline_of(&command).next().is_some() {
             return Err(MetaError::Invalid("this metadata log takes no inline data".into()));
         }
-        if class.level > FormatLevel::V1 && self.view_applied(|kv| format_level(kv).map(Ok))? < class.level {
+        if command.level() > FormatLevel::V1 && self.view_applied(|kv| format_level(kv).map(Ok))? < command.level() {
             return Err(MetaError::NeedsUpgrade);
         }
         if class.grows && !self.may_grow() {

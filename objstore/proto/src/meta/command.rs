@@ -179,19 +179,6 @@ pub enum Command {
     Bucket(super::BucketChange),
 }
 
-impl Command {
-    /// Whether release `1b00535` cannot decode or use it, in the log or on the network.
-    pub fn needs_level_3(&self) -> bool {
-        matches!(self, Self::RenameWithWhiteout { .. } | Self::ChangeCodes(_) | Self::SetUnconfirmed(_))
-            || matches!(self, Self::Snapshot(_) | Self::Hold(_) | Self::Restore(_))
-            || matches!(self, Self::ReapOrphans { .. })
-            || matches!(self, Self::SetRepairShare(_) | Self::RecordScan(_) | Self::Quota(_) | Self::Bucket(_))
-            || matches!(self, Self::DiscardStripes { stripes } if !stripes.iter().all(|stripe| stripe.is_external()))
-            || matches!(self, Self::CreateBucket { code, .. } if code.needs_level_3())
-            || matches!(self, Self::Protect { .. } | Self::ChangeVersion { .. } | Self::Expire(_) | Self::ReportClock { .. })
-    }
-}
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RenameMode {
     Replace,
