@@ -46,7 +46,7 @@ struct Family {
 fn of<T: Record>(line: Line, bytes: &[u8]) -> Line {
     match decode::<T>(bytes) {
         Ok(value) => line.with("value", value),
-        Err(e) => line.bad(e.0),
+        Err(e) => line.bad(e.reason),
     }
 }
 
@@ -69,7 +69,7 @@ fn xattrs(line: Line, bytes: &[u8]) -> Line {
     match decode::<Xattrs>(bytes) {
         // As pairs, because a name need not be text.
         Ok(xattrs) => line.with("value", Vec::from_iter(xattrs.0)),
-        Err(e) => line.bad(e.0),
+        Err(e) => line.bad(e.reason),
     }
 }
 

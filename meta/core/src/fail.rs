@@ -44,5 +44,5 @@ pub(crate) fn refused<T>(why: impl Into<String>) -> Done<T> {
 
 /// The state contradicts itself.
 pub(crate) fn broken(why: impl Into<String>) -> StateError {
-    StateError(why.into())
+    StateError::new(why.into())
 }

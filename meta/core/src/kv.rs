@@ -5,27 +5,26 @@ use std::ops::ControlFlow;
 
 /// The state could not be read, or holds bytes that no version of this code wrote. Final: the service stops.
 #[derive(Debug, Clone, thiserror::Error)]
-#[error("metadata state: {0}")]
-pub struct StateError(pub String);
-
-/// How a sentence begins that tells of damage.
-const DAMAGED: &str = "the state's file is damaged";
+#[error("metadata state: {reason}")]
+pub struct StateError {
+    pub reason: String,
+    is_damage: bool,
+}
 
 impl StateError {
+    pub fn new(reason: String) -> Self {
+        Self { reason, is_damage: false }
+    }
+
     /// The file of the state holds what was never written. `why`: what showed it.
     pub fn damaged(why: impl std::fmt::Display) -> Self {
-        Self(format!("{DAMAGED} ({why})"))
+        Self { reason: format!("the state's file is damaged ({why})"), is_damage: true }
     }
 
     /// Whether another file with the same state would do, rather than another program or device.
     pub fn is_damage(&self) -> bool {
-        tells_of_damage(&self.0)
+        self.is_damage
     }
-}
-
-/// Whether a sentence holds one of damage: what a checkpoint or the log says of it has more around it.
-pub fn tells_of_damage(why: &str) -> bool {
-    why.contains(DAMAGED)
 }
 
 /// Ordered reads. Keys are at most 2,100 bytes.

@@ -70,7 +70,7 @@ pub use incarnation::{incarnation, is_unconfirmed, raise_incarnation};
 pub use initialise::{initialise, initialise_at};
 #[cfg(feature = "testing")]
 pub use kv::MemKv;
-pub use kv::{Kv, KvRead, StateError, tells_of_damage};
+pub use kv::{Kv, KvRead, StateError};
 pub use level::format_level;
 pub use reencoding::{is_reencoding, pending_reencodings, target_code};
 pub use repair_share::repair_share;

@@ -119,7 +119,7 @@ pub(crate) struct State {
     store: Option<Store>,
     folder: Option<Folder>,
     reached: Told<Reached>,
-    failure: OnceLock<String>,
+    failure: OnceLock<StateError>,
     watches: Watches,
     /// Bytes of both overlays.
     overlay_bytes: AtomicUsize,
@@ -208,7 +208,7 @@ impl State {
             read(&layers)
         };
         if cold::missed() {
-            return Err(StateError("a page is not cached".into()));
+            return Err(StateError::new("a page is not cached".into()));
         }
         result.inspect_err(|e| self.fail(e))
     }
@@ -242,15 +242,15 @@ impl State {
     /// The failure that ended the service, if any.
     pub(crate) fn check(&self) -> Result<(), StateError> {
         match self.failure.get() {
-            Some(why) => Err(StateError(why.clone())),
+            Some(error) => Err(error.clone()),
             None => Ok(()),
         }
     }
 
     pub(crate) fn fail(&self, e: &StateError) {
-        if self.failure.set(e.0.clone()).is_ok() {
+        if self.failure.set(e.clone()).is_ok() {
             failpoint::reached("meta.state_failed");
-            tracing::error!(error = %e.0, "the metadata state failed; the service stops");
+            tracing::error!(error = %e.reason, "the metadata state failed; the service stops");
         }
         self.reached.tell(|r| r.failed = true);
     }
@@ -283,7 +283,7 @@ impl State {
             let overlay = Arc::new(std::mem::take(&mut layers.active));
             layers.sealed = Some(overlay.clone());
             if !folder.send(Work::Fold(Job { overlay, mark: layers.mark.clone(), generation: layers.generation })) {
-                self.fail(&StateError("the checkpoint worker has ended".into()));
+                self.fail(&StateError::new("the checkpoint worker has ended".into()));
             }
         }
         Self::after_seal(&mut layers, folder);

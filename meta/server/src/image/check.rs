@@ -60,8 +60,8 @@ pub async fn check_folder(disk: &Arc<dyn Disk>, dir: &Path, cluster: ClusterId, 
 pub async fn check_database(disk: &dyn Disk, dir: &Path, cluster: ClusterId, blocking: holdfast_meta_log::Blocking) -> (u64, Vec<String>) {
     let opened = disk.open(&superblock::state_path(dir), Open::Existing);
     let read = move || -> Result<(u64, Vec<String>), StateError> {
-        let file = opened.map_err(|e| StateError(e.to_string()))?;
-        if file.len().map_err(|e| StateError(e.to_string()))? == 0 {
+        let file = opened.map_err(|e| StateError::new(e.to_string()))?;
+        if file.len().map_err(|e| StateError::new(e.to_string()))? == 0 {
             return Err(StateError::damaged("it is empty"));
         }
         // Kept open as long as its rows are read.
@@ -73,14 +73,16 @@ pub async fn check_database(disk: &dyn Disk, dir: &Path, cluster: ClusterId, blo
     // Not on this thread, which may have a ring to poll.
     let checked = match blocking {
         holdfast_meta_log::Blocking::Here => read(),
-        holdfast_meta_log::Blocking::Pool => tokio::task::spawn_blocking(read).await.unwrap_or_else(|e| Err(StateError(e.to_string()))),
+        holdfast_meta_log::Blocking::Pool => {
+            tokio::task::spawn_blocking(read).await.unwrap_or_else(|e| Err(StateError::new(e.to_string())))
+        }
     };
     checked.unwrap_or_else(|e| (0, vec![e.to_string()]))
 }
 
 /// [`Export::changes_since`] for a stopped database, with the index of its last command. It blocks, and writes nothing.
 pub fn changes_in_database(disk: &dyn Disk, dir: &Path, wall_ns: u64) -> Result<(u64, super::Changes), StateError> {
-    let file = disk.open(&superblock::state_path(dir), Open::Existing).map_err(|e| StateError(e.to_string()))?;
+    let file = disk.open(&superblock::state_path(dir), Open::Existing).map_err(|e| StateError::new(e.to_string()))?;
     let store = Store::open_unchanged(file)?;
     let (mark, rows) = store.image()?.ok_or_else(|| StateError::damaged("it is empty"))?;
     let head = Head { cluster: ClusterId::default(), applied: mark.applied, wall_ns: 0, behind: None, tail: mark.tail };

@@ -165,7 +165,7 @@ pub async fn restore<R: Read>(
     for piece in pieces(staged) {
         let command = Command::Restage { inline: piece };
         let request = Request { session: SERVICE_SESSION, epoch: SERVICE_EPOCH, seq: 0, acked: 0, command };
-        log.propose(encode_request(&request).map_err(StateError)?).await?;
+        log.propose(encode_request(&request).map_err(StateError::new)?).await?;
     }
     log.shutdown().await;
     state.close().await?;

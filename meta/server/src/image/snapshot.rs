@@ -68,7 +68,7 @@ impl Part {
 }
 
 fn too_large(key: &[u8]) -> StateError {
-    StateError(format!("a row of the state does not fit into a stripe (its key begins with {:02x?})", &key[..key.len().min(8)]))
+    StateError::new(format!("a row of the state does not fit into a stripe (its key begins with {:02x?})", &key[..key.len().min(8)]))
 }
 
 impl Parts {
@@ -145,7 +145,7 @@ impl Parts {
                     Ok(Some(block)) => part.block = block,
                     Ok(None) => return Ok(None),
                     Err(Fault::State(e)) => return Err(e),
-                    Err(Fault::Overrun) => return Err(StateError(OVERRUN.into())),
+                    Err(Fault::Overrun) => return Err(StateError::new(OVERRUN.into())),
                 }
             }
             What::Nothing if self.made > 0 => return Ok(None),

@@ -99,7 +99,7 @@ pub(super) fn log_error(e: LogError) -> MetaError {
 }
 
 pub(crate) fn state_error(e: StateError) -> MetaError {
-    MetaError::Failed(e.0)
+    MetaError::Failed(e.reason)
 }
 
 impl Core {

@@ -83,7 +83,7 @@ impl Core {
         }
         failpoint::reached("meta.end_failed");
         tracing::error!(session = %session.id, error = %e, "the end of a session could not be committed");
-        self.state.fail(&holdfast_meta_core::StateError(format!("the end of {} could not be committed: {e}", session.id)));
+        self.state.fail(&holdfast_meta_core::StateError::new(format!("the end of {} could not be committed: {e}", session.id)));
         self.grants.lock().wake_all();
     }
 }

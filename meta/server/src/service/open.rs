@@ -15,7 +15,7 @@ use crate::metrics::Metrics;
 use crate::state::{State, Store};
 use crate::superblock::{self, ClusterId, Found};
 use crate::twin::Twin;
-use holdfast_meta_core::{StateError, tells_of_damage};
+use holdfast_meta_core::StateError;
 use holdfast_meta_log::raft::mirror::{Doubt, OnDoubt};
 use holdfast_meta_log::solo::Solo;
 use holdfast_meta_log::{Blocking, Error as LogError, SharedLog, raft};
@@ -64,8 +64,12 @@ pub enum OpenError {
 impl OpenError {
     /// Whether the state's file is damaged, or lacks what it had: with the same state made anew the start would go on.
     pub fn is_state_damaged(&self) -> bool {
-        // Whoever met it may have said more around it.
-        matches!(self, Self::Log(LogError::StateBehind { .. })) || tells_of_damage(&self.to_string())
+        matches!(self, Self::Log(LogError::StateBehind { .. })) || matches!(self, Self::State(error) if error.is_damage())
+    }
+
+    /// The log and the service report a damaged database as their own failure. The state keeps the cause.
+    fn or_damage_of(self, state: &State) -> Self {
+        state.check().err().filter(StateError::is_damage).map_or(self, Self::State)
     }
 }
 
@@ -87,8 +91,9 @@ impl Service {
     pub fn open(deps: Deps) -> BoxFuture<'static, Result<Arc<Self>, OpenError>> {
         Box::pin(async move {
             let (service, mut startup) = Self::open_storage(deps, Metrics::default()).await?;
-            service.wait_to_lead().await?;
-            service.core.unless_overdue(service.take_over(&mut startup), || Err(overdue().into())).await?;
+            let cause = |error: OpenError| error.or_damage_of(&service.core.state);
+            service.wait_to_lead().await.map_err(cause)?;
+            service.core.unless_overdue(service.take_over(&mut startup), || Err(overdue().into())).await.map_err(cause)?;
             Ok(service)
         })
     }
@@ -134,16 +139,17 @@ impl Service {
         }
         let segment = log.log.segment_bytes;
         let log = match &config.external {
-            Some(external) => external.open_log(state.clone()).await?,
+            Some(external) => external.open_log(state.clone()).await,
             None => match raft::open(disk.clone(), vec![wal.clone()], log.clone(), clock.clone(), state.clone()).await {
                 // On a full device it may lack the segment that every start begins.
                 Err(e) if ballast.make_way(segment + BLOCK as u64).is_ok_and(|given| given > 0) => {
                     tracing::warn!("{e}; retrying with the space reserved for the metadata database; free some space in {}", dir.display());
-                    raft::open(disk.clone(), vec![wal], log, clock.clone(), state.clone()).await?
+                    raft::open(disk.clone(), vec![wal], log, clock.clone(), state.clone()).await
                 }
-                opened => opened?,
+                opened => opened,
             },
         };
+        let log = log.map_err(|error| OpenError::from(error).or_damage_of(&state))?;
         let service = Self::assemble(state, log, Some(kept), clock, config, metrics);
         if service.core.config.snapshots.is_some() {
             service.core.snapshots.begin();

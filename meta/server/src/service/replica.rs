@@ -118,7 +118,7 @@ impl Replica {
     /// Why this member has stopped for good.
     pub fn failure(&self) -> Option<String> {
         let _settled = self.storage.replacing.try_read().ok()?;
-        self.local().core.state.check().err().map(|e| e.0).or_else(|| self.log().leadership().stopped)
+        self.local().core.state.check().err().map(|e| e.reason).or_else(|| self.log().leadership().stopped)
     }
 
     /// Whether recovered metadata awaits confirmation according to the replicated state, and not to this member's superblock.
@@ -161,7 +161,8 @@ async fn run(storage: Arc<Storage>, role: Arc<Told<Role>>, startup: Startup) {
     let result = serve_storage(&storage, &role, startup).await;
     let local = storage.local();
     if let Err(error) = &result {
-        local.core.state.fail(&StateError(error.to_string()));
+        let cause = if let OpenError::State(cause) = error { cause.clone() } else { StateError::new(error.to_string()) };
+        local.core.state.fail(&cause);
     }
     change_role(&role, Role::Stopped);
     if result.is_err() {

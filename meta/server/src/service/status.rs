@@ -113,7 +113,7 @@ impl Service {
         });
         Status {
             buckets: buckets.unwrap_or_default(),
-            failed: core.state.check().err().map(|e| e.0).or_else(|| match core.log.may_read() {
+            failed: core.state.check().err().map(|e| e.reason).or_else(|| match core.log.may_read() {
                 Err(LogError::Failed(why)) => Some(why),
                 _ => None,
             }),
@@ -162,7 +162,7 @@ impl Service {
 
     /// Why the service is over, if that is because the state's file is damaged.
     pub fn state_damage(&self) -> Option<String> {
-        self.core.state.check().err().filter(|e| e.is_damage()).map(|e| e.0)
+        self.core.state.check().err().filter(|e| e.is_damage()).map(|e| e.reason)
     }
 
     /// Keeps the copies of a damaged database from replacing it once it is set aside.

@@ -30,43 +30,43 @@ pub(crate) fn dump_rows(
 ) -> io::Result<()> {
     let mut store = match Store::open_unchanged(file) {
         Ok(store) => store,
-        Err(e) => return tell(Item::Damage(e.0)),
+        Err(e) => return tell(Item::Damage(e.reason)),
     };
     match store.mark() {
         Ok(None) => {}
         Ok(Some(mark)) => tell(Item::Mark(super::store::VERSION, mark.applied, &mark.tail))?,
-        Err(e) => tell(Item::Damage(e.0))?,
+        Err(e) => tell(Item::Damage(e.reason))?,
     }
     let mut snapshot = match store.snapshot().and_then(|s| s.map(|s| s.raw_range(&range)).transpose()) {
         Ok(None) => return Ok(()),
         Ok(Some(rows)) => rows,
-        Err(e) => return tell(Item::Damage(e.0)),
+        Err(e) => return tell(Item::Damage(e.reason)),
     };
     loop {
         // Copied under the guard: what a damaged page says of its own lengths is believed only there.
         let row = guard(|| match snapshot.next() {
             None => Ok(None),
             Some(Ok((key, value))) => Ok(Some((key.value().to_vec(), value.value().to_vec()))),
-            Some(Err(e)) => Err(StateError(format!("read the state: {e}"))),
+            Some(Err(e)) => Err(StateError::new(format!("read the state: {e}"))),
         });
         match row {
             Ok(None) => break,
-            Ok(Some((key, stored))) => tell(Item::Row(&key, unseal(&key, &stored).map_err(|e| e.0)))?,
+            Ok(Some((key, stored))) => tell(Item::Row(&key, unseal(&key, &stored).map_err(|e| e.reason)))?,
             // Behind it nothing can be found: the pages name each other.
-            Err(e) => return tell(Item::Damage(e.0)),
+            Err(e) => return tell(Item::Damage(e.reason)),
         }
     }
     drop(snapshot);
     match store.check_pages() {
         Ok(()) => Ok(()),
-        Err(e) => tell(Item::Damage(e.0)),
+        Err(e) => tell(Item::Damage(e.reason)),
     }
 }
 
 impl Store {
     /// Nothing is written to `file`.
     pub(crate) fn open_unchanged(file: Arc<dyn File>) -> Result<Store, StateError> {
-        Frozen::new(file).map_err(|e| StateError(e.to_string())).and_then(Store::open_frozen)
+        Frozen::new(file).map_err(|e| StateError::new(e.to_string())).and_then(Store::open_frozen)
     }
 }
 

@@ -84,7 +84,7 @@ pub(super) fn start(state: &Arc<State>, jobs: Jobs, blocking: Blocking) -> Resul
         Blocking::Here => drop(tokio::spawn(on_task(state, jobs))),
         Blocking::Pool => {
             let thread = std::thread::Builder::new().name("state-fold".into()).spawn(|| on_thread(state, jobs));
-            thread.map_err(|e| StateError(format!("start the checkpoint thread: {e}")))?;
+            thread.map_err(|e| StateError::new(format!("start the checkpoint thread: {e}")))?;
         }
     }
     Ok(())

@@ -64,7 +64,7 @@ impl Layers {
         }
         // Looks at the rows' version; in a fresh state it makes the same rows every time, until a first checkpoint keeps them.
         initialise(&mut layers)?;
-        layers.staging = Staging::listed(read::staged(&layers)?.map_err(|e| StateError(e.to_string()))?);
+        layers.staging = Staging::listed(read::staged(&layers)?.map_err(|e| StateError::new(e.to_string()))?);
         if let Some((index, inline)) = installed {
             (layers.installed, layers.has_installed_inline) = (Some(index), !inline.is_empty());
             layers.staging.installed(index, inline);

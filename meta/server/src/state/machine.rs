@@ -47,7 +47,7 @@ pub(crate) fn decode<'a, T: serde::Deserialize<'a>>(bytes: &'a [u8]) -> std::res
 }
 
 fn failed(e: StateError) -> Error {
-    Error::Failed(e.0)
+    Error::Failed(e.reason)
 }
 
 impl StateMachine for State {
@@ -57,7 +57,7 @@ impl StateMachine for State {
             let (was_empty, mut sparse) = (layers.staging.hold().is_none(), false);
             for e in entries {
                 let request: Request =
-                    decode(&e.command).map_err(|why| StateError(format!("command {} cannot be decoded: {why}", e.index)))?;
+                    decode(&e.command).map_err(|why| StateError::new(format!("command {} cannot be decoded: {why}", e.index)))?;
                 self.watches.look(layers, &request)?;
                 let (reply, effects) = holdfast_meta_core::apply_with(layers, e.index, e.now_ns, &request)?;
                 if matches!(request.command, Command::RaiseFormatLevel { .. }) {
@@ -65,7 +65,7 @@ impl StateMachine for State {
                 }
                 sparse |= effects.sparse;
                 layers.staging.applied(e.index, e.command.len(), effects);
-                replies.push(encode(&reply).map_err(|why| StateError(format!("reply {} cannot be encoded: {why}", e.index)))?);
+                replies.push(encode(&reply).map_err(|why| StateError::new(format!("reply {} cannot be encoded: {why}", e.index)))?);
                 layers.mark.applied = e.index;
             }
             layers.mark.tail = tail;
@@ -94,7 +94,7 @@ impl StateMachine for State {
             return Ok(());
         }
         let request: Request =
-            decode(&e.command).map_err(|why| failed(StateError(format!("command {} cannot be decoded: {why}", e.index))))?;
+            decode(&e.command).map_err(|why| failed(StateError::new(format!("command {} cannot be decoded: {why}", e.index))))?;
         let mut layers = self.layers.write();
         layers.staging.show(e.index, super::inline_of(&request.command));
         layers.staging.shown(e.command.len());

@@ -68,7 +68,7 @@ fn error(what: &str, e: impl Into<redb::Error>) -> StateError {
     match e.into() {
         redb::Error::Corrupted(why) => StateError::damaged(format!("{what}: {why}")),
         redb::Error::Io(e) if e.kind() == std::io::ErrorKind::InvalidData => StateError::damaged(format!("{what}: {e}")),
-        e => StateError(format!("{what}: {e}")),
+        e => StateError::new(format!("{what}: {e}")),
     }
 }
 
@@ -145,7 +145,7 @@ impl Store {
     pub(super) fn check_pages(&mut self) -> Result<(), StateError> {
         guard(|| match self.db.check_integrity() {
             Ok(true) => Ok(()),
-            Ok(false) => Err(StateError("the newest commit's pages do not verify; an older one would be used".into())),
+            Ok(false) => Err(StateError::new("the newest commit's pages do not verify; an older one would be used".into())),
             Err(e) => Err(error("check the state's pages", e)),
         })
     }
@@ -224,7 +224,9 @@ fn mark_in(read: &ReadTransaction) -> Result<Option<Mark>, StateError> {
     };
     let version = u32::from_be_bytes(get("version")?.try_into().map_err(|_| StateError::damaged("its version has a wrong length"))?);
     if version != VERSION {
-        return Err(StateError(format!("the state has format version {version}, this program reads {VERSION}: use the newer program")));
+        return Err(StateError::new(format!(
+            "the state has format version {version}, this program reads {VERSION}: use the newer program"
+        )));
     }
     let applied = u64::from_be_bytes(get("applied")?.try_into().map_err(|_| StateError::damaged("its index has a wrong length"))?);
     Ok(Some(Mark { applied, tail: get("tail")?.into() }))

@@ -278,7 +278,7 @@ async fn a_batch_that_failed_half_way_never_gets_into_the_file() {
     let half = state.update(|layers| {
         layers.put(&key(2), Bytes::from(vec![7; 2 << 20]));
         layers.mark.applied = 2;
-        Err::<(), _>(StateError("the second command fails".into()))
+        Err::<(), _>(StateError::new("the second command fails".into()))
     });
     assert!(half.is_err());
     assert!(state.layers.read().active.bytes() > config().overlay_bytes, "full, and not sealed");
@@ -303,7 +303,7 @@ async fn a_state_of_a_newer_format_is_refused() {
     store.write_version(store::VERSION + 1);
     drop(store);
     let refused = Store::open(file, 1 << 20, Blocking::Pool).expect("a database").mark();
-    assert!(refused.is_err_and(|e| e.0.contains("newer")));
+    assert!(refused.is_err_and(|e| e.reason.contains("newer")));
 }
 
 #[tokio::test]

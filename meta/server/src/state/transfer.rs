@@ -14,13 +14,13 @@ use tokio::sync::oneshot;
 pub(super) type Capture = oneshot::Sender<(Option<(Mark, Snapshot)>, Vec<Inline>)>;
 
 fn no_worker() -> StateError {
-    StateError("the database has no open file".into())
+    StateError::new("the database has no open file".into())
 }
 
 impl State {
     /// An image of everything applied so far. Its rows and its inline bytes are of the same moment.
     pub(crate) async fn capture(&self, cluster: ClusterId, wall_ns: u64) -> Result<Export, StateError> {
-        self.folder.as_ref().ok_or_else(|| StateError("a database in memory has no image".into()))?;
+        self.folder.as_ref().ok_or_else(|| StateError::new("a database in memory has no image".into()))?;
         let _not_replaced = self.replacing.lock().await;
         let (request, mut captured) = oneshot::channel();
         self.layers.write().captures.push(request);
@@ -34,7 +34,7 @@ impl State {
                 () = changed => {}
             }
         };
-        let (mark, rows) = image.ok_or_else(|| StateError("nothing was ever written".into()))?;
+        let (mark, rows) = image.ok_or_else(|| StateError::new("nothing was ever written".into()))?;
         Ok(Export::new(Head { cluster, applied: mark.applied, wall_ns, behind: None, tail: mark.tail }, rows, inline))
     }
 

@@ -535,7 +535,7 @@ impl Maker {
             Blocking::Here => cut(),
             Blocking::Pool => tokio::task::spawn_blocking(cut).await.map_err(|e| Fault::Later(e.to_string()))?,
         };
-        Ok((next.map_err(|e| Fault::Later(e.0))?, parts))
+        Ok((next.map_err(|e| Fault::Later(e.reason))?, parts))
     }
 
     /// Makes a root be found, under a number of its own.
@@ -627,7 +627,7 @@ impl Core {
         self.state.folded_or_asked();
         loop {
             let changed = self.snapshots.rounds.changed();
-            self.state.check().map_err(|e| e.0)?;
+            self.state.check().map_err(|e| e.reason)?;
             let (rounds, why) = self.snapshots.rounds.get();
             if self.state.cover().covered() >= want {
                 return self.snapshot_status().ok_or_else(none);
