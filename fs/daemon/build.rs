@@ -6,15 +6,15 @@ const API: &str = "holdfast.api.v1";
 
 /// Fields that the JSON output leaves out when they are absent. Other absent fields are null.
 const OMITTED_IF_ABSENT: [&str; 4] = ["Bucket.warning", "Bucket.reencoding", "Key.secret_key", "Scope.prefix"];
-/// Fields that travel beside the JSON between nodes.
+/// Fields that travel beside the JSON of released nodes.
 const BULK_DATA: [&str; 2] = ["BeginBackupReply.data", "ReadBackupReply.data"];
 
 fn main() -> std::io::Result<()> {
     println!("cargo::rerun-if-changed=proto");
     let mut config = Config::new();
     config.service_generator(Box::new(Methods));
-    config.type_attribute(format!(".{API}"), "#[derive(serde::Serialize, serde::Deserialize)]");
-    config.message_attribute(format!(".{API}"), "#[serde(default)]");
+    config.type_attribute(".holdfast", "#[derive(serde::Serialize, serde::Deserialize)]");
+    config.message_attribute(".holdfast", "#[serde(default)]");
     config.message_attribute(format!(".{API}.BucketNames"), "#[serde(transparent)]");
     for field in OMITTED_IF_ABSENT {
         config.field_attribute(format!(".{API}.{field}"), r#"#[serde(skip_serializing_if = "Option::is_none")]"#);
@@ -36,9 +36,9 @@ impl ServiceGenerator for Methods {
         for method in &service.methods {
             let (request, reply) = (&method.input_type, &method.output_type);
             let path = format!("/{API}.{}/{}", service.proto_name, method.proto_name);
-            *code += &format!("impl super::Rpc for {request} {{ const PATH: &'static str = {path:?}; type Reply = {reply}; }}\n");
+            *code += &format!("super::rpc!({path:?}, protobuf {request} => protobuf {reply});\n");
         }
-        let requests = Vec::from_iter(service.methods.iter().map(|method| method.input_type.as_str())).join(", ");
+        let requests = Vec::from_iter(service.methods.iter().map(|method| format!("$crate::api::{}", method.input_type))).join(", ");
         *code += &format!("macro_rules! with_requests {{ ($then:ident) => {{ $then!({requests}) }}; }} pub(crate) use with_requests;\n");
     }
 }

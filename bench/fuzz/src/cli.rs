@@ -8,8 +8,7 @@ mod settings;
 
 use holdfast_fs_csi::parse;
 use holdfast_fs_daemon::admin::methods;
-use holdfast_fs_daemon::node::forward;
-use holdfast_fs_daemon::node::member::ClusterCommand;
+use holdfast_fs_daemon::node::{forward, released};
 use holdfast_fs_daemon::storage::files;
 use holdfast_objstore_base::fuzzing::Target;
 use holdfast_objstore_host::{credentials, layout};
@@ -154,13 +153,14 @@ fn admin_requests() -> Vec<Vec<u8>> {
 }
 
 fn admin_request(bytes: &[u8]) {
-    drop(serde_json::from_slice::<ClusterCommand>(bytes));
-    methods::all().for_each(|method| drop((method.read_request)(bytes)));
-    if let Ok((_, data)) = forward::decode_reply(bytes) {
-        assert!(bytes.ends_with(&data));
+    methods::PUBLISHED.iter().chain(methods::UNPUBLISHED).for_each(|method| drop((method.policy)(bytes)));
+    if let Ok((_, data)) = forward::split_line(bytes) {
+        assert!(bytes.ends_with(data));
     }
-    if let Ok(request) = forward::Request::decode(bytes) {
-        assert_eq!(forward::Request::decode(&serde_json::to_vec(&request).expect("a request encodes")), Ok(request));
+    let json: serde_json::Value = serde_json::from_slice(bytes).unwrap_or_default();
+    let document = (holdfast_fs_daemon::api::Codec::json().encode)(&json);
+    for route in std::collections::BTreeSet::from_iter(released::routes()) {
+        drop([bytes, &document].map(|message| released::read_on_socket(route, message)));
     }
 }
 

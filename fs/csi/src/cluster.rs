@@ -3,7 +3,6 @@
 use crate::Result;
 use crate::server::waiting_for;
 use holdfast_fs_daemon::admin::client::Client;
-use holdfast_fs_daemon::admin::methods::Translate;
 use holdfast_fs_daemon::api;
 use std::path::PathBuf;
 use tonic::{Code, Status};
@@ -35,13 +34,13 @@ impl Cluster {
 }
 
 impl Admin {
-    pub async fn call<R: Translate>(&mut self, request: R) -> Result<R::Reply> {
+    pub async fn call<R: api::Rpc>(&mut self, request: R) -> Result<R::Reply> {
         waiting_for(format!("{} to answer {}", self.description, R::PATH.rsplit('/').next().unwrap_or_default()));
         self.client.call(request).await.map_err(status_of)
     }
 
     /// `None` if the bucket or the snapshot does not exist.
-    pub async fn find<R: Translate>(&mut self, request: R) -> Result<Option<R::Reply>> {
+    pub async fn find<R: api::Rpc>(&mut self, request: R) -> Result<Option<R::Reply>> {
         without(Code::NotFound, self.call(request).await)
     }
 }

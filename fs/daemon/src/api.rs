@@ -1,17 +1,19 @@
 //! The messages of `fs/daemon/proto/administration.proto`. A reply serialises to the JSON that the commands print.
 
 mod error;
+mod method;
 
 #[allow(clippy::all, missing_docs)]
 mod messages {
     include!(concat!(env!("OUT_DIR"), "/holdfast.api.v1.rs"));
 }
 
-pub use error::{Error, Kind};
+pub use error::{Error, Kind, Result};
 pub use messages::*;
+pub use method::{Codec, Rpc};
+pub(crate) use method::{malformed, rpc};
 
-use holdfast_objstore_proto::meta;
-use serde::de::DeserializeOwned;
+use holdfast_objstore_proto::{Code, meta};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -24,15 +26,6 @@ pub(crate) const NOT_STARTED: &str = "holdfast-not-started";
 /// Request metadata: the caller accepts the status of a node that has no leader.
 pub(crate) const WITHOUT_LEADER: &str = "holdfast-without-leader";
 
-/// The request of one method.
-pub trait Rpc: prost::Message + Default + Clone {
-    const PATH: &'static str;
-    type Reply: prost::Message + Default + DeserializeOwned;
-}
-
-/// A result as it passes between nodes and through the released services: the reply's JSON, and its bulk data.
-pub type Answer = Result<(Value, Vec<u8>), Error>;
-
 /// The status of a call that has not run.
 pub(crate) fn not_started(why: impl Into<String>) -> tonic::Status {
     let mut status = tonic::Status::unavailable(why);
@@ -43,6 +36,21 @@ pub(crate) fn not_started(why: impl Into<String>) -> tonic::Status {
 /// The value of a field that ends in `_ms`.
 pub fn milliseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// A field `path` without empty components and dots.
+pub fn directory(path: &[u8]) -> Result<Vec<u8>> {
+    let names: Vec<&[u8]> = path.split(|byte| *byte == b'/').filter(|name| !matches!(*name, b"" | b".")).collect();
+    require(names.iter().all(|name| *name != b".."), "--path starts at the root of the bucket and cannot contain `..`")?;
+    Ok(names.join(&b'/'))
+}
+
+pub(crate) fn code(text: &str) -> Result<Code> {
+    text.parse().map_err(|why: String| Kind::Invalid.because(why))
+}
+
+pub(crate) fn require(condition: bool, otherwise: &str) -> Result<()> {
+    if condition { Ok(()) } else { Err(Kind::Invalid.because(otherwise)) }
 }
 
 impl Bucket {
@@ -70,6 +78,15 @@ impl Bucket {
 
     pub(crate) fn named(buckets: Vec<Bucket>, name: &str) -> Result<Bucket, Error> {
         buckets.into_iter().find(|bucket| bucket.name == name).ok_or_else(|| Kind::NotFound.because(format!("there is no bucket {name}")))
+    }
+}
+
+impl From<Value> for GetStatusReply {
+    fn from(document: Value) -> Self {
+        let lines = |name: &str| serde_json::from_value(document[name].clone()).unwrap_or_default();
+        let [total_bytes, free_bytes] = ["usable_total", "usable_free"].map(|name| document["space"][name].as_u64().unwrap_or(0));
+        let health = document["health"].as_str().unwrap_or_default().into();
+        Self { health, reasons: lines("reasons"), warnings: lines("warnings"), total_bytes, free_bytes, json: document.to_string() }
     }
 }
 

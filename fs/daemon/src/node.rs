@@ -2,7 +2,8 @@
 //!
 //! Startup chooses the [`Mode`] once: a single process (`single`) or a member of a networked cluster (`member`).
 
-pub mod buckets;
+pub(crate) mod buckets;
+pub mod call;
 pub(crate) mod data;
 pub(crate) mod debt;
 pub mod forward;
@@ -14,20 +15,21 @@ pub(crate) mod join;
 pub mod keys;
 mod limits;
 pub mod member;
-pub mod protection;
+pub(crate) mod osds;
+mod protection;
 pub mod quota;
 pub(crate) mod rates;
-pub mod sessions;
-pub mod setting;
+pub mod released;
+mod sessions;
+pub(crate) mod setting;
 pub(crate) mod single;
 pub(crate) mod status;
 mod upkeep;
 
-use crate::api::{self, Answer};
+use crate::api;
 use crate::storage::Storage;
-use crate::storage::osds::{Change, OsdAuthority, OsdManager, OsdSet};
+use crate::storage::osds::{OsdAuthority, OsdManager, OsdSet};
 use anyhow::{Context, anyhow};
-use forward::Request;
 use holdfast_fs_node::Background;
 use holdfast_meta_client::{MetaError, MetaService, NoEvents};
 use holdfast_meta_server::Service;
@@ -38,7 +40,6 @@ use holdfast_objstore_host::opening::Late;
 use holdfast_objstore_proto::Code;
 use holdfast_objstore_proto::meta::Command;
 use images::Images;
-pub use images::MetaAction;
 pub use join::read_any_token;
 use member::Member;
 use parking_lot::Mutex;
@@ -59,8 +60,6 @@ pub(crate) trait Mode: OsdAuthority + Reporter {
     fn current_layout(&self) -> BoxFuture<'_, Result<(Code, usize), api::Error>>;
     /// The services that run only in a single process or on the leader.
     fn leading(&self) -> Result<Arc<Background>, api::Error>;
-    /// Runs a request where the background work runs: here, or on the leader.
-    fn on_leader<'a>(&'a self, node: &'a LocalNode, request: Request) -> BoxFuture<'a, Answer>;
     /// Raises the cluster to the newest level and returns the previous level. Call it on the data thread.
     fn upgrade<'a>(&'a self, osds: &'a Arc<OsdSet>) -> BoxFuture<'a, anyhow::Result<FormatLevel>>;
     /// Why the process needs a restart, if it does.
@@ -138,11 +137,9 @@ impl LocalNode {
         Ok(self.data.spawn(work(self.mode.leading()?.service.clone())).await?)
     }
 
-    /// Changes the OSDs from any thread.
-    pub async fn request_change(&self, change: Change) -> Result<String, api::Error> {
-        // On the data thread: OSDs are opened where they are served.
-        let (mode, osds) = (self.mode.clone(), self.osds.clone());
-        Ok(self.data.spawn(async move { mode.change(&*osds, change).await }).await??)
+    /// For the calls that only a networked cluster has.
+    pub fn member(&self) -> Result<&Member, &'static str> {
+        self.mode.member().ok_or("this cluster is a single process; restart it with --listen ADDRESS:PORT to make it a networked cluster")
     }
 }
 

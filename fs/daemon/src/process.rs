@@ -9,7 +9,7 @@ pub use check::{check, usable_mount_point};
 
 use crate::admin::control::Control;
 use crate::admin::monitor::{self, Monitor};
-use crate::admin::{activity, cluster_port, control, metrics, page, server, slow, socket};
+use crate::admin::{activity, cluster_port, control, methods, metrics, page, server, slow, socket};
 use crate::frontends::gateway::{self, Gateway};
 use crate::frontends::mount::added::Mounts;
 use crate::frontends::{Backend, mount};
@@ -147,7 +147,7 @@ pub fn up<F: Foreground>(
             let log = LogOptions { external, accept_stale, keeps_orphans };
             let mode: Arc<dyn Mode> = match member {
                 None => Arc::new(single::open(&mut storage, &log, &mut registry).await?),
-                Some(plan) => Arc::new(Member::start(plan, &mut storage, &log, &mut registry, main).await?),
+                Some(plan) => Arc::new(Member::start(plan, &mut storage, &log, &mut registry, methods::answerer(main)).await?),
             };
             Ok(LocalNode::start(storage, mode, late, registry))
         });

@@ -14,7 +14,7 @@ pub async fn run(command: Cache) -> anyhow::Result<()> {
     match command {
         Cache::Warm { paths, jobs } => warm::run(paths, jobs.into()).await,
         Cache::Status { path, json } => {
-            let status = Client::by_data(&path).await?.cache(CacheCommand::Status).await?;
+            let status = Client::by_data(&path).await?.call(CacheCommand::Status).await?;
             if json {
                 return print_json(&status);
             }

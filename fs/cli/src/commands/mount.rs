@@ -96,7 +96,7 @@ async fn add_to_process(data: &Path, new: NewMount, background: bool) -> anyhow:
     let (mut client, point) = (Client::by_data(data).await?, new.point.clone());
     let supervisor = if background { None } else { client.status().await?["supervisor"]["socket"].as_str().map(String::from) };
     let mut signals = Signals::take()?;
-    let added: Added = serde_json::from_value(client.mount(MountCommand::Add(new)).await?).context("unexpected reply")?;
+    let added: Added = client.call(MountCommand::Add(new)).await?.context("unexpected reply")?;
     added.report.iter().for_each(|line| say(line));
     if background {
         say("ready");
@@ -107,15 +107,15 @@ async fn add_to_process(data: &Path, new: NewMount, background: bool) -> anyhow:
     if has_ended {
         return Ok(());
     }
-    signals.stop(Ok(()), &[point], async { client.mount(MountCommand::Remove(added.id)).await.map(drop) }).await
+    signals.stop(Ok(()), &[point], async { client.call(MountCommand::Remove(added.id)).await.map(drop) }).await
 }
 
 /// The mount keeps its id when the supervisor with this socket replaces the process.
 async fn wait_for_end(client: &mut Client, data: &Path, id: u64, supervisor: Option<String>) -> anyhow::Result<()> {
-    let Some(supervisor) = supervisor else { return client.mount(MountCommand::Wait(id)).await.map(drop) };
+    let Some(supervisor) = supervisor else { return client.call(MountCommand::Wait(id)).await.map(drop) };
     let mut pid = client.status().await?["pid"].clone();
     loop {
-        let Err(error) = client.mount(MountCommand::Wait(id)).await else { return Ok(()) };
+        let Err(error) = client.call(MountCommand::Wait(id)).await else { return Ok(()) };
         match successor(data, &supervisor).await {
             Some((next, next_pid)) if next_pid != pid => (*client, pid) = (next, next_pid),
             _ => return Err(error),

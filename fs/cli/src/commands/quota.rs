@@ -6,8 +6,8 @@ use crate::bucket_path::{self, Target};
 use crate::prompt::Asking;
 use crate::table::{or_dash, print_json, printable, render};
 use anyhow::ensure;
-use holdfast_fs_daemon::admin::methods::directory;
 use holdfast_fs_daemon::api;
+use holdfast_fs_daemon::api::directory;
 use std::time::Duration;
 
 const POLL: Duration = Duration::from_millis(200);

@@ -3,8 +3,7 @@
 //! The lines go to the log of the process that took the call. The first line is written before the change, so a crash cannot hide one.
 
 use super::access::Caller;
-use crate::api::Answer;
-use holdfast_objstore_rpc::token::Token;
+use crate::api::Error;
 use parking_lot::Mutex;
 use std::fmt;
 use std::net::IpAddr;
@@ -29,9 +28,9 @@ impl Entry {
         Entry { subject, outcome: "outcome unknown, because the call was interrupted".into() }
     }
 
-    pub fn end(mut self, answer: &Answer) {
+    pub fn end(mut self, answer: Result<Option<String>, &Error>) {
         self.outcome = match answer {
-            Ok((reply, _)) => made(reply).map_or("done".into(), |made| format!("done ({made})")),
+            Ok(made) => made.map_or("done".into(), |made| format!("done ({made})")),
             Err(error) => format!("failed: {:?}", error.message),
         };
     }
@@ -41,12 +40,6 @@ impl Drop for Entry {
     fn drop(&mut self) {
         tracing::info!(target: TARGET, "audit: {}: {}", self.subject, self.outcome);
     }
-}
-
-/// The id of the token or key in a reply. The rest of such a reply is secret.
-fn made(reply: &serde_json::Value) -> Option<String> {
-    let token = reply.as_str().and_then(|text| Token::parse(text).ok());
-    token.map(|token| format!("token {}", token.id.0)).or_else(|| Some(format!("key {}", reply["access_key"].as_str()?)))
 }
 
 pub fn refused(caller: &Caller, attempt: &str) {

@@ -2,14 +2,13 @@
 //!
 //! A file appears under its name only when it is complete and durable. Only then does its hold count as a usable backup.
 
-use super::methods::Translate;
+use super::methods;
 use super::on_mount::refuse_backup_into;
-use super::operation::Operation;
 use crate::api;
 use crate::node::LocalNode;
 use crate::node::images::DEFAULT_KEEP;
 use crate::settings::BackupOptions;
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, anyhow, ensure};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::date;
 use holdfast_objstore_base::disk::Disk;
@@ -35,15 +34,13 @@ pub struct Written {
 
 /// The leader, as the writer of a backup reaches it.
 pub trait Source {
-    fn ask<R: Translate>(&mut self, request: R) -> impl Future<Output = anyhow::Result<R::Reply>>;
+    fn ask<R: api::Rpc>(&mut self, request: R) -> impl Future<Output = anyhow::Result<R::Reply>>;
 }
 
 /// A node that has ceased to lead refuses the requests, so only a leader writes scheduled backups.
 impl Source for &LocalNode {
-    async fn ask<R: Translate>(&mut self, request: R) -> anyhow::Result<R::Reply> {
-        let Operation::OnLeader(request) = request.operation()? else { bail!("{} is no request to the leader", R::PATH) };
-        let (value, data) = request.run(self).await?;
-        Ok(R::reply(value, data)?)
+    async fn ask<R: api::Rpc>(&mut self, request: R) -> anyhow::Result<R::Reply> {
+        Ok((R::REPLY.decode)(&methods::run_on(self, R::PATH, &(R::REQUEST.encode)(&request)).await?)?)
     }
 }
 

@@ -2,16 +2,11 @@
 
 mod remote;
 
-use super::access::Policy;
 use super::activity::Activity;
-use super::control::NOT_A_NODE;
-use super::methods::Translate;
-use super::operation::Operation;
-use super::{backups, released, socket};
+use super::{backups, methods, socket};
 use crate::frontends::mount::SOURCE_PREFIX;
-use crate::frontends::mount::added::MountCommand;
 use crate::node::Status;
-use crate::storage::cache;
+use crate::node::released::{self, NOT_A_NODE, SyncRequest};
 use crate::{api, unary};
 use anyhow::{Context, anyhow};
 use holdfast_objstore_base::disk::DiskError;
@@ -152,40 +147,27 @@ impl Client {
     }
 
     /// An error that the cluster reports is an [`api::Error`].
-    pub async fn call<R: Translate>(&mut self, request: R) -> anyhow::Result<R::Reply> {
-        let (message, operation) = (request.encode_to_vec(), request.operation()?);
-        let reply = match &mut self.0 {
-            Route::Remote(remote) => remote.call(R::PATH, message, Policy::of(&operation).is_repeatable).await?,
-            Route::Local(channel) => match unary::call(channel.clone(), R::PATH, tonic::Request::new(message)).await {
-                // The process is of a release without this API.
-                Err(status) if status.code() == tonic::Code::Unimplemented => {
-                    let (value, data) = self.call_released(operation).await?;
-                    return Ok(R::reply(value, data)?);
-                }
-                reply => reply.map_err(said)?,
-            },
+    pub async fn call<R: api::Rpc>(&mut self, request: R) -> anyhow::Result<R::Reply> {
+        Ok((R::REPLY.decode)(&self.call_encoded(R::PATH, (R::REQUEST.encode)(&request)).await?)?)
+    }
+
+    async fn call_encoded(&mut self, path: &'static str, message: Vec<u8>) -> anyhow::Result<bytes::Bytes> {
+        let policy = (methods::find(path)?.policy)(&message)?;
+        let channel = match &mut self.0 {
+            Route::Remote(remote) => return remote.call(path, message, policy.is_repeatable).await,
+            Route::Local(channel) => channel.clone(),
         };
-        unary::read(&reply).map_err(said)
-    }
-
-    async fn call_released(&mut self, operation: Operation) -> anyhow::Result<(Value, Vec<u8>)> {
-        let Route::Local(channel) = &self.0 else { anyhow::bail!("this command works only on the machine of the process; pass --data") };
-        released::call(channel.clone(), operation).await.map_err(|status| match status.code() {
-            tonic::Code::Unimplemented => anyhow!("an older release is running; restart it with this release"),
-            _ => said(status),
-        })
-    }
-
-    pub async fn mount(&mut self, command: MountCommand) -> anyhow::Result<Value> {
-        Ok(self.call_released(Operation::Mount(command)).await?.0)
-    }
-
-    pub async fn cache(&mut self, command: cache::CacheCommand) -> anyhow::Result<cache::Status> {
-        Ok(serde_json::from_value(self.call_released(Operation::Cache(command)).await?.0)?)
+        let is_unknown = |status: &tonic::Status| status.code() == tonic::Code::Unimplemented;
+        let reply = match unary::call(channel.clone(), path, tonic::Request::new(message.clone())).await {
+            Err(status) if is_unknown(&status) => released::ask_process(channel, path, &message).await.map(Into::into),
+            reply => reply,
+        };
+        anyhow::ensure!(!reply.as_ref().is_err_and(is_unknown), "an older release is running; restart it with this release");
+        reply.map_err(said)
     }
 
     pub async fn sync(&mut self, mount: String) -> anyhow::Result<()> {
-        self.call_released(Operation::Sync(mount)).await.map(drop)
+        self.call(SyncRequest { mount }).await
     }
 
     pub async fn activity(&mut self) -> anyhow::Result<Activity> {
@@ -217,7 +199,7 @@ impl Client {
 }
 
 impl backups::Source for Client {
-    async fn ask<R: Translate>(&mut self, request: R) -> anyhow::Result<R::Reply> {
+    async fn ask<R: api::Rpc>(&mut self, request: R) -> anyhow::Result<R::Reply> {
         self.call(request).await
     }
 }

@@ -46,10 +46,9 @@ pub fn attach(control: &Arc<Cluster>) {
     });
 }
 
-async fn answer(control: &Cluster, strangers: &audit::Strangers, request: HttpRequest) -> HttpResponse {
+async fn answer(control: &Arc<Cluster>, strangers: &audit::Strangers, request: HttpRequest) -> HttpResponse {
     let path = request.uri().path();
-    let (Some(method), Some(member), Some(peer)) = (methods::find(path), control.node.mode.member(), request.extensions().get::<Peer>())
-    else {
+    let (Ok(_), Some(member), Some(peer)) = (methods::find(path), control.node.mode.member(), request.extensions().get::<Peer>()) else {
         return unary::no_such_method();
     };
     let (peer, address) = (peer.clone(), peer.address.ip().to_canonical());
@@ -60,7 +59,7 @@ async fn answer(control: &Cluster, strangers: &audit::Strangers, request: HttpRe
         let entry = check(member, &token, needs_leader).await?;
         let rights = entry.admin_rights().ok_or_else(|| Status::unauthenticated("this is not an admin token"))?.clone();
         let map = if is_revocation {
-            Arc::new(control.map_with_present_names(member).await.map_err(|error| Status::unavailable(error.to_string()))?)
+            Arc::new(member.map_with_present_names().await.map_err(|error| Status::unavailable(error.to_string()))?)
         } else {
             member.map()
         };
@@ -69,7 +68,7 @@ async fn answer(control: &Cluster, strangers: &audit::Strangers, request: HttpRe
     match holder.await {
         Ok(holder) => {
             peer.keep_connected();
-            server::answer(control, &Caller::Token(holder), method, request).await
+            server::answer(methods::Process { control: control.clone(), caller: Caller::Token(holder) }, request).await
         }
         Err(status) => {
             if status.code() == tonic::Code::Unauthenticated {

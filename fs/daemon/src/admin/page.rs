@@ -4,9 +4,7 @@
 //! its sentences.
 
 use crate::api;
-use crate::node::forward::Request;
 use crate::node::rates::{History, Rates};
-use crate::node::sessions::SessionCommand;
 use crate::node::status::document::{Node, Osd};
 use crate::node::{LocalNode, Status};
 use holdfast_fs_node::Severity;
@@ -54,9 +52,9 @@ impl Source {
             Source::Node(node) => node,
             Source::Mount(history) => return document(&status.await, &[], Vec::new(), Rates::of([Some(history.samples())])),
         };
-        let clients = tokio::time::timeout(CLIENTS_TIMEOUT, node.mode.on_leader(node, Request::Sessions(SessionCommand::Clients)));
+        let clients = tokio::time::timeout(CLIENTS_TIMEOUT, node.call(api::ListClientsRequest {}));
         let (status, clients, rates) = futures::join!(status, clients, Rates::of_cluster(node));
-        let clients = clients.ok().and_then(|answer| serde_json::from_value(answer.ok()?.0).ok()).unwrap_or_default();
+        let clients = clients.ok().and_then(Result::ok).unwrap_or_default().clients;
         document(&status, &node.storage.osds.layout().dirs, clients, rates)
     }
 }

@@ -1,11 +1,11 @@
 //! Answers calls, and serves the local sockets. It runs on the main thread, so that a hung disk cannot silence it.
 
-use super::access::{Caller, Policy};
-use super::control::{self, Control};
-use super::methods::{self, Method};
-use super::operation::Operation;
-use super::{audit, released, socket};
-use crate::api::Answer;
+use super::access::Caller;
+use super::control::Control;
+use super::methods::{self, Process};
+use super::socket;
+use crate::api;
+use crate::node::released;
 use crate::unary::{self, HttpRequest, HttpResponse};
 use futures::future::ready;
 use futures::stream::{self, StreamExt};
@@ -19,36 +19,22 @@ use tokio_stream::wrappers::UnixListenerStream;
 use tonic::transport::server::UdsConnectInfo;
 
 /// Answers one call of an authenticated caller.
-pub(super) async fn answer(control: &dyn Control, caller: &Caller, method: Method, request: HttpRequest) -> HttpResponse {
-    unary::answer(request, |message| {
-        Box::pin(async move {
-            let operation = (method.read_request)(&message).map_err(method.write_error)?;
-            let answer = run(control, caller, method, operation).await;
-            answer.and_then(|(value, data)| (method.write_reply)(value, data)).map_err(method.write_error)
-        })
-    })
-    .await
-}
-
-/// The only way from a caller to [`control::run`].
-async fn run(control: &dyn Control, caller: &Caller, method: Method, operation: Operation) -> Answer {
-    let operation = caller.confine(operation);
-    let Policy { need, change, .. } = Policy::of(&operation);
-    if let Err(refusal) = caller.check(&need) {
-        audit::refused(caller, change.as_deref().unwrap_or(method.name));
-        return Err(refusal);
+pub(super) async fn answer(process: Process, request: HttpRequest) -> HttpResponse {
+    let (process, path) = (&process, &request.uri().path().to_owned());
+    if methods::find(path).is_err() && released::routes().all(|route| route != path) {
+        return unary::no_such_method();
     }
-    let entry = change.map(|change| audit::Entry::begin(caller, change));
-    let answer = control::run(control, operation).await;
-    entry.into_iter().for_each(|entry| entry.end(&answer));
-    answer.map(|(value, data)| (caller.visible_part(&need, value), data))
+    // The released services have one status code for all errors.
+    let status = |e: api::Error| if path.starts_with(api::SERVICE_PATH) { e.into() } else { tonic::Status::failed_precondition(e.message) };
+    unary::answer(request, |message| Box::pin(async move { run(process, path, &message).await.map_err(status) })).await
 }
 
-async fn answer_locally(control: &dyn Control, request: HttpRequest) -> HttpResponse {
-    let path = request.uri().path();
-    let Some(method) = methods::find(path).or_else(|| released::find(path)) else { return unary::no_such_method() };
-    let caller = Caller::Local(request.extensions().get::<UdsConnectInfo>().and_then(|connection| connection.peer_cred));
-    answer(control, &caller, method, request).await
+async fn run(process: &Process, path: &str, message: &[u8]) -> api::Result<Vec<u8>> {
+    if let Ok(method) = methods::find(path) {
+        return (method.answer)(process, message.into()).await;
+    }
+    let (row, message) = released::read_on_socket(path, message)?;
+    row.reply_on_socket(&(methods::find(row.method)?.answer)(process, message).await?)
 }
 
 /// Serves the socket named after a canonical mount point. An earlier mount there may keep the name while it drains.
@@ -71,8 +57,9 @@ pub async fn serve(listener: Option<UnixListener>, by_name: Option<UnixListener>
     let heard = by_name.filter(|stream| ready(stream.as_ref().map_or(true, socket::trusted)));
     let incoming = stream::select(stream::iter(listener).flat_map(UnixListenerStream::new), heard);
     let service = tower::service_fn(move |request: HttpRequest| -> BoxFuture<'static, Result<HttpResponse, Infallible>> {
-        let control = control.clone();
-        Box::pin(async move { Ok(answer_locally(&*control, request).await) })
+        let caller = Caller::Local(request.extensions().get::<UdsConnectInfo>().and_then(|connection| connection.peer_cred));
+        let process = Process { control: control.clone(), caller };
+        Box::pin(async move { Ok(answer(process, request).await) })
     });
     tonic::transport::Server::builder().concurrency_limit_per_connection(16).serve_with_incoming(service, incoming).await?;
     Ok(())

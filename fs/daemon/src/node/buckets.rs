@@ -1,36 +1,21 @@
-//! Descriptions, clones, renames and recursive deletions of buckets, and differences between snapshots. They run on the leader.
+//! The calls that create, describe, clone, rename and recursively delete buckets, and compare their snapshots.
 
+use super::call::{AnyNode, Leader, Metadata, Need, call, internal_call};
 use super::keys::REVOCATION_WAIT;
-use super::status::weak_codes::{Sites, weakness};
-use super::{LocalNode, check_name, info};
-use crate::api::{self, Error, Kind};
+use super::status::weak_codes::{self, weakness};
+use super::{LocalNode, check_name};
+use crate::api::{self, Error, Kind, Result};
 use bytes::Bytes;
 use holdfast_meta_client::MetaError;
 use holdfast_meta_core::{is_reencoding, read};
 use holdfast_meta_server::{BucketJob, Difference, DifferenceKind, ListedKeys, Service};
 use holdfast_objstore_proto::BucketId;
-use holdfast_objstore_proto::meta::{Bucket, Shape};
+use holdfast_objstore_proto::meta::{Bucket, Command, Shape};
 use holdfast_objstore_s3::renamed_policy;
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use std::sync::Arc;
+use std::time::Duration;
 
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum BucketCommand {
-    Clone(api::CloneBucketRequest),
-    Rename(api::RenameBucketRequest),
-    PlanDeletion(api::PlanBucketDeletionRequest),
-    Delete(api::DeleteBucketRecursivelyRequest),
-    Job(api::GetBucketJobRequest),
-    Jobs,
-    Diff(api::DiffSnapshotsRequest),
-    Info(api::GetPathInfoRequest),
-    Get(String),
-    /// The id and the name of every bucket.
-    Names,
-}
-
-fn name(text: &str) -> Bytes {
+pub(super) fn name(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
@@ -42,107 +27,144 @@ fn listed_keys(are_allowed: bool) -> ListedKeys {
     if are_allowed { ListedKeys::Allow } else { ListedKeys::Guard }
 }
 
-impl BucketCommand {
-    pub(crate) async fn run(self, node: &LocalNode) -> Result<Value, Error> {
-        let service = node.mode.leading()?.service.clone();
-        match &self {
-            Self::Clone(api::CloneBucketRequest { name, .. }) | Self::Rename(api::RenameBucketRequest { new_name: name, .. }) => {
-                check_name(name)?;
-            }
-            Self::Info(request) => return info::describe(node, request).await.map_err(|error| self.explain(error, &service)),
-            _ => {}
-        }
-        let (has_key_leases, layout) = (node.mode.member().is_some(), node.mode.sites());
-        let task = async move { self.execute(&service, has_key_leases, &layout).await.map_err(|error| self.explain(error, &service)) };
-        node.data.spawn(task).await?
+call!(api::CreateBucketRequest, AnyNode, create, |r| Need::change(&r.name).changing(format!("create the bucket {:?}", r.name)));
+async fn create(api::CreateBucketRequest { name, code }: api::CreateBucketRequest, node: &LocalNode) -> Result<api::Done> {
+    check_name(&name)?;
+    let (default, osds) = node.mode.current_layout().await?;
+    let code = if code.is_empty() { default } else { api::code(&code)? };
+    match &node.storage.store {
+        Some(_) if code != default => return Err(format!("the S3 store provides the redundancy, so the only code is {default}").into()),
+        Some(_) => {}
+        None => code.carried_by(osds)?,
     }
+    let command = Command::CreateBucket { name: name.clone().into(), shape: Shape::Tree, code, owner: crate::owner(), mode: 0o755 };
+    let explain = |error: &MetaError| match error {
+        MetaError::BucketExists => format!("the bucket {name} already exists"),
+        other => format!("the bucket {name} could not be created: {other}"),
+    };
+    node.run(command).await.map(|()| api::Done {}).map_err(|error| Error::caused_by(&error, explain(&error)))
+}
 
-    async fn execute(&self, service: &Arc<Service>, has_key_leases: bool, layout: &Sites) -> Result<Value, MetaError> {
-        service.confirm().await?;
-        // A gateway may go by a key's former list for the length of its lease, while another bucket could take the name.
-        let must_wait = |bucket: &str| Ok::<_, MetaError>(has_key_leases && !service.keys_for(&name(bucket))?.is_empty());
-        let (reply, waits) = match self {
-            Self::Clone(r) => {
-                let (snapshot, keys) = (r.snapshot.as_deref().map(name), listed_keys(r.allow_keys));
-                let job = service.clone_bucket(&name(&r.source), snapshot, name(&r.name), keys).await?;
-                (json!(api::StartedJob { id: job.0 }), false)
-            }
-            Self::Rename(r) => {
-                let waits = must_wait(&r.name)?;
-                let rewrite = |policy: &[u8]| match renamed_policy(&text(policy), &r.name, &r.new_name) {
-                    Ok(policy) => Ok(policy.into()),
-                    Err(why) => Err(format!("the bucket's policy does not fit the new name ({why}); change the policy first")),
-                };
-                service.rename_bucket(&name(&r.name), name(&r.new_name), listed_keys(r.allow_keys), rewrite).await?;
-                (json!(api::Done {}), waits)
-            }
-            Self::Delete(r) => {
-                let waits = !r.keep_keys && must_wait(&r.name)?;
-                (json!(api::StartedJob { id: service.delete_bucket(&name(&r.name), listed_keys(r.keep_keys)).await?.0 }), waits)
-            }
-            Self::PlanDeletion(r) => (json!(plan_deletion(service, &r.name).await?), false),
-            Self::Job(r) => (json!(job(service, r)?), false),
-            Self::Jobs => (json!(Vec::from_iter(service.bucket_jobs()?.iter().map(describe_job))), false),
-            Self::Names => (json!(Vec::from_iter(service.all_buckets()?.iter().map(|bucket| (bucket.id.0, text(&bucket.name))))), false),
-            Self::Diff(r) => (json!(diff(service, r).await?), false),
-            Self::Get(bucket) => (json!(get(service, bucket, layout)?), false),
-            Self::Info(_) => unreachable!("`run` answers it"),
+call!(api::CloneBucketRequest, Metadata, clone, |api::CloneBucketRequest { source, name, snapshot, allow_keys }| {
+    let at = snapshot.as_ref().map_or(String::new(), |snapshot| format!(" at the snapshot {snapshot:?}"));
+    let keys = if *allow_keys { ", allowing its S3 keys" } else { "" };
+    Need::ChangeBuckets(vec![source.clone(), name.clone()]).changing(format!("clone the bucket {source:?}{at} to {name:?}{keys}"))
+});
+async fn clone(r: api::CloneBucketRequest, service: &Arc<Service>) -> Result<api::StartedJob> {
+    check_name(&r.name)?;
+    let job = service.clone_bucket(&name(&r.source), r.snapshot.as_deref().map(name), name(&r.name), listed_keys(r.allow_keys)).await;
+    let explain = |e| name_taken(&e, &r.name).unwrap_or_else(|| explain(e, service, &r.source, r.snapshot.as_slice()));
+    Ok(api::StartedJob { id: job.map_err(explain)?.0 })
+}
+
+call!(api::RenameBucketRequest, Leader, rename, |api::RenameBucketRequest { name, new_name, allow_keys }| {
+    let keys = if *allow_keys { ", allowing its S3 keys" } else { "" };
+    Need::ChangeBuckets(vec![name.clone(), new_name.clone()]).changing(format!("rename the bucket {name:?} to {new_name:?}{keys}"))
+});
+async fn rename(r: api::RenameBucketRequest, node: &LocalNode) -> Result<api::Done> {
+    check_name(&r.new_name)?;
+    let has_leases = node.mode.member().is_some();
+    let renamed = node.as_leader(move |service| async move {
+        let wait = key_lease(&service, &r.name, has_leases)?;
+        let rewrite = |policy: &[u8]| match renamed_policy(&text(policy), &r.name, &r.new_name) {
+            Ok(policy) => Ok(policy.into()),
+            Err(why) => Err(format!("the bucket's policy does not fit the new name ({why}); change the policy first")),
         };
-        if waits {
-            tokio::time::sleep(REVOCATION_WAIT).await;
-        }
-        Ok(reply)
-    }
+        let renamed = service.rename_bucket(&name(&r.name), name(&r.new_name), listed_keys(r.allow_keys), rewrite).await;
+        renamed.map_err(|e| name_taken(&e, &r.new_name).unwrap_or_else(|| explain(e, &service, &r.name, &[])))?;
+        tokio::time::sleep(wait).await;
+        Ok(api::Done {})
+    });
+    renamed.await
+}
 
-    /// The existing bucket that the command names, the snapshots of it, and the name that it gives.
-    fn names(&self) -> (&str, Vec<&String>, &str) {
-        match self {
-            Self::Clone(r) => (&r.source, r.snapshot.iter().collect(), &r.name),
-            Self::Rename(r) => (&r.name, Vec::new(), &r.new_name),
-            Self::Get(name)
-            | Self::PlanDeletion(api::PlanBucketDeletionRequest { name })
-            | Self::Delete(api::DeleteBucketRecursivelyRequest { name, .. })
-            | Self::Job(api::GetBucketJobRequest { bucket: name, .. }) => (name, Vec::new(), ""),
-            Self::Jobs | Self::Names => ("", Vec::new(), ""),
-            Self::Diff(r) => (&r.bucket, [&r.first].into_iter().chain(&r.second).collect(), ""),
-            Self::Info(r) => (&r.bucket, r.snapshot.iter().collect(), ""),
-        }
-    }
+call!(api::DeleteBucketRecursivelyRequest, Leader, delete, |r| {
+    let keys = if r.keep_keys { ", keeping its S3 keys" } else { "" };
+    Need::change(&r.name).changing(format!("delete the bucket {:?} with its contents{keys}", r.name))
+});
+async fn delete(r: api::DeleteBucketRecursivelyRequest, node: &LocalNode) -> Result<api::StartedJob> {
+    let has_leases = node.mode.member().is_some();
+    let started = node.as_leader(move |service| async move {
+        let wait = key_lease(&service, &r.name, has_leases && !r.keep_keys)?;
+        let job = service.delete_bucket(&name(&r.name), listed_keys(r.keep_keys)).await.map_err(|e| explain(e, &service, &r.name, &[]))?;
+        tokio::time::sleep(wait).await;
+        Ok(api::StartedJob { id: job.0 })
+    });
+    started.await
+}
 
-    fn explain(&self, error: MetaError, service: &Service) -> Error {
-        let (bucket, snapshots, new) = self.names();
-        let why = match &error {
-            MetaError::NoSuchBucket => format!("there is no bucket {bucket}"),
-            MetaError::BucketExists => format!("the bucket {new} already exists"),
-            MetaError::BucketState(_) => return Kind::Exists.because(format!("another clone named {new} is being made")),
-            MetaError::BucketInUse => format!("the bucket {bucket} is mounted{}; unmount it first", mounted_where(service, bucket)),
-            MetaError::NoSpace => "the device of the metadata is full; free some space there first".into(),
-            MetaError::NotFound | MetaError::NotDir | MetaError::Stale => {
-                let existing = service.snapshots(&name(bucket)).unwrap_or_default();
-                let why = match (snapshots.iter().find(|wanted| existing.iter().all(|snapshot| snapshot.name != ***wanted)), self) {
-                    (Some(absent), _) => format!("{bucket} has no snapshot named {absent}; see `holdfast snapshot list {bucket}`"),
-                    (None, Self::Info(r)) => format!("{bucket} has no file or directory /{}", text(&r.path)),
-                    (None, _) => error.to_string(),
-                };
-                return Kind::NotFound.because(why);
-            }
-            MetaError::Invalid(why) => return Kind::Refused.because(why),
-            other => other.to_string(),
-        };
-        Error::caused_by(&error, why)
+/// A gateway may go by a key's former list for this long, while another bucket could take the name.
+fn key_lease(service: &Service, bucket: &str, applies: bool) -> Result<Duration> {
+    Ok(if applies && !service.keys_for(&name(bucket))?.is_empty() { REVOCATION_WAIT } else { Duration::ZERO })
+}
+
+fn name_taken(error: &MetaError, new: &str) -> Option<Error> {
+    match error {
+        MetaError::BucketExists => Some(Kind::Exists.because(format!("the bucket {new} already exists"))),
+        MetaError::BucketState(_) => Some(Kind::Exists.because(format!("another clone named {new} is being made"))),
+        _ => None,
     }
 }
 
+pub(super) fn absent_snapshot(service: &Service, bucket: &str, wanted: &[String]) -> Option<String> {
+    let existing = service.snapshots(&name(bucket)).unwrap_or_default();
+    let absent = wanted.iter().find(|wanted| existing.iter().all(|snapshot| snapshot.name != **wanted))?;
+    Some(format!("{bucket} has no snapshot named {absent}; see `holdfast snapshot list {bucket}`"))
+}
+
+/// The error of a request that names `bucket` and these snapshots of it.
+pub(super) fn explain(error: MetaError, service: &Service, bucket: &str, snapshots: &[String]) -> Error {
+    let why = match &error {
+        MetaError::NoSuchBucket => format!("there is no bucket {bucket}"),
+        MetaError::BucketInUse => format!("the bucket {bucket} is mounted{}; unmount it first", mounted_where(service, bucket)),
+        MetaError::NoSpace => "the device of the metadata is full; free some space there first".into(),
+        MetaError::NotFound | MetaError::NotDir | MetaError::Stale => {
+            return Kind::NotFound.because(absent_snapshot(service, bucket, snapshots).unwrap_or_else(|| error.to_string()));
+        }
+        MetaError::Invalid(why) => return Kind::Refused.because(why),
+        other => other.to_string(),
+    };
+    Error::caused_by(&error, why)
+}
+
+internal_call!(ListBucketNames {} => postcard Vec<(u32, String)>, Metadata, names);
+async fn names(_: ListBucketNames, service: &Service) -> Result<Vec<(u32, String)>> {
+    Ok(service.all_buckets()?.iter().map(|bucket| (bucket.id.0, text(&bucket.name))).collect())
+}
+
+internal_call!(DescribeBucket { name: String } => protobuf api::Bucket, Leader, get);
 /// Reads only the rows of this bucket.
-fn get(service: &Service, bucket: &str, layout: &Sites) -> Result<api::Bucket, MetaError> {
-    let bucket = service.bucket(&name(bucket))?;
-    let is_used = service.read(|kv| read::getattr(kv, bucket.root))?.is_ok_and(|root| root.size > 0);
-    let reencoding = service.read(|kv| is_reencoding(kv, bucket.id))?.then_some(true);
-    Ok(api::Bucket { reencoding, warning: weakness(bucket.code, layout), ..describe(&bucket, is_used, Some(service)) })
+async fn get(r: DescribeBucket, node: &LocalNode) -> Result<api::Bucket> {
+    let layout = node.mode.sites();
+    let described = node.as_leader(|service| async move {
+        let bucket = service.bucket(&name(&r.name)).map_err(|e| explain(e, &service, &r.name, &[]))?;
+        let is_used = service.read(|kv| read::getattr(kv, bucket.root))?.is_ok_and(|root| root.size > 0);
+        let reencoding = service.read(|kv| is_reencoding(kv, bucket.id))?.then_some(true);
+        Ok(api::Bucket { reencoding, warning: weakness(bucket.code, &layout), ..describe(&bucket, is_used, Some(&service)) })
+    });
+    described.await
+}
+
+internal_call!(DescribeBuckets {} => protobuf api::ListBucketsReply, Leader, list);
+/// A node that does not lead answers from its own replica.
+pub(crate) async fn list(_: DescribeBuckets, node: &LocalNode) -> Result<api::ListBucketsReply> {
+    let leader = node.mode.leading().ok().map(|leading| leading.service.clone());
+    let meta = leader.as_ref().map_or_else(|| node.mode.metadata_status(), |service| service.status());
+    let mut buckets = describe_all(&meta, leader.as_deref());
+    weak_codes::warn(&mut buckets, &*node.mode);
+    Ok(api::ListBucketsReply { buckets })
+}
+
+pub(super) fn describe_all(meta: &holdfast_meta_server::Status, leader: Option<&Service>) -> Vec<api::Bucket> {
+    let reencodings = leader.and_then(|service| service.pending_reencodings().ok()).unwrap_or_default();
+    Vec::from_iter(meta.buckets.iter().map(|(bucket, is_used)| api::Bucket {
+        reencoding: reencodings.binary_search_by_key(&bucket.id, |(id, _)| *id).is_ok().then_some(true),
+        ..describe(bucket, *is_used, leader)
+    }))
 }
 
 /// Only the service of a leader knows the usage.
-pub(super) fn describe(bucket: &Bucket, is_used: bool, leader: Option<&Service>) -> api::Bucket {
+fn describe(bucket: &Bucket, is_used: bool, leader: Option<&Service>) -> api::Bucket {
     let usage = leader.and_then(|service| service.usage(bucket.id));
     api::Bucket {
         name: text(&bucket.name),
@@ -162,8 +184,9 @@ fn mounted_where(service: &Service, bucket: &str) -> String {
     if sessions.is_empty() { String::new() } else { format!(" (see {} in `holdfast admin clients`)", sessions.join(", ")) }
 }
 
-async fn plan_deletion(service: &Service, bucket: &str) -> Result<api::PlanBucketDeletionReply, MetaError> {
-    let plan = service.plan_deletion(&name(bucket)).await?;
+call!(api::PlanBucketDeletionRequest, Metadata, plan_deletion, |r| Need::read(&r.name).reading());
+async fn plan_deletion(r: api::PlanBucketDeletionRequest, service: &Service) -> Result<api::PlanBucketDeletionReply> {
+    let plan = service.plan_deletion(&name(&r.name)).await.map_err(|e| explain(e, service, &r.name, &[]))?;
     Ok(api::PlanBucketDeletionReply {
         bytes: plan.contents.map(|contents| contents.bytes),
         files: plan.contents.map(|contents| contents.files),
@@ -173,7 +196,19 @@ async fn plan_deletion(service: &Service, bucket: &str) -> Result<api::PlanBucke
     })
 }
 
-fn job(service: &Service, request: &api::GetBucketJobRequest) -> Result<api::GetBucketJobReply, MetaError> {
+call!(
+    api::ListBucketJobsRequest,
+    Metadata,
+    jobs,
+    |_| Need::List.reading(),
+    filter = |reply, prefix| reply.jobs.retain(|job| job.bucket.starts_with(prefix))
+);
+async fn jobs(_: api::ListBucketJobsRequest, service: &Service) -> Result<api::ListBucketJobsReply> {
+    Ok(api::ListBucketJobsReply { jobs: service.bucket_jobs()?.iter().map(describe_job).collect() })
+}
+
+call!(api::GetBucketJobRequest, Metadata, job, |r| Need::read(&r.bucket).reading());
+async fn job(request: api::GetBucketJobRequest, service: &Service) -> Result<api::GetBucketJobReply> {
     let id = BucketId(request.id);
     // In this order, because a clone can end between the two reads.
     let job = service.bucket_jobs()?.iter().find(|job| job.id == id && job.bucket == request.bucket).map(describe_job);
@@ -198,9 +233,11 @@ pub(super) fn describe_job(job: &BucketJob) -> api::BucketJob {
     }
 }
 
-async fn diff(service: &Service, request: &api::DiffSnapshotsRequest) -> Result<api::DiffSnapshotsReply, MetaError> {
+call!(api::DiffSnapshotsRequest, Metadata, diff, |r| Need::read(&r.bucket).reading());
+async fn diff(request: api::DiffSnapshotsRequest, service: &Service) -> Result<api::DiffSnapshotsReply> {
     let (first, second) = (request.first.as_bytes(), request.second.as_deref().map(str::as_bytes));
-    let page = service.diff_snapshots(&name(&request.bucket), first, second, request.after.as_deref()).await?;
+    let page = service.diff_snapshots(&name(&request.bucket), first, second, request.after.as_deref()).await;
+    let page = page.map_err(|e| explain(e, service, &request.bucket, &[&[request.first], request.second.as_slice()].concat()))?;
     let describe = |Difference { path, kind, is_dir }: &Difference| {
         let (change, from) = match kind {
             DifferenceKind::Added => ("added", None),

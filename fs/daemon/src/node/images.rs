@@ -4,14 +4,10 @@
 //! file that it keeps.
 //! What it leaves out: the backup's file (the client writes it).
 
-pub(crate) mod action;
-
-pub use action::MetaAction;
-
 use super::LocalNode;
+use super::call::{AnyNode, Leader, Need, Policy, call};
 use super::hold_guard::HoldGuard;
-use crate::api::{self, Answer, Error, Kind};
-use crate::storage::snapshots;
+use crate::api::{self, Error, Kind, Result};
 use holdfast_fs_node::locate_shards;
 use holdfast_meta_client::MetaError;
 use holdfast_meta_server::image::{Export, Unreadable};
@@ -21,7 +17,6 @@ use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_proto::meta::HoldChange;
 use holdfast_objstore_repair::Repair;
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -64,80 +59,61 @@ struct Open {
     hold: Option<HoldGuard>,
 }
 
-impl Images {
-    pub async fn run(self: &Arc<Self>, node: &LocalNode, action: MetaAction) -> Answer {
-        let value = match action {
-            MetaAction::BeginBackup { keep_s } => {
-                return self.begin(node, keep_s.map(Duration::from_secs)).await.map(|reply| (json!(reply), reply.data));
-            }
-            MetaAction::ReadBackup { id } => return self.more(id).await.map(|reply| (json!(reply), reply.data)),
-            MetaAction::CompleteBackup { hold } => change_hold(node, HoldChange::Complete { id: hold }).await.map(|()| Value::Null)?,
-            MetaAction::ReleaseHold { hold } => change_hold(node, HoldChange::Release { id: hold }).await.map(|()| Value::Null)?,
-            MetaAction::NameBackup { hold, file } => {
-                change_hold(node, HoldChange::NameFile { id: hold, file }).await.map(|()| Value::Null)?
-            }
-            MetaAction::ListChanges { since_ns } => json!(changed(node, since_ns).await?),
-            MetaAction::ListHolds => json!(holds(node).await?),
-            MetaAction::Check => json!(check(node).await?),
-            MetaAction::ListUnreadable => json!(unreadable(node).await?),
-            MetaAction::Confirm { force } => json!(confirm(node, force).await?),
-            MetaAction::Snapshot => snapshot(node).await?,
-            MetaAction::Upgrade => json!(upgrade(node).await?),
-        };
-        Ok((value, Vec::new()))
+call!(api::BeginBackupRequest, Leader, begin, |_| Need::Full.changing("begin a metadata backup"));
+async fn begin(r: api::BeginBackupRequest, node: &LocalNode) -> Result<api::BeginBackupReply> {
+    let (images, keep) = (&node.images, r.keep_s.map(Duration::from_secs));
+    let starting = images.starting.clone().lock_owned().await;
+    if images.open.lock().is_some() {
+        return Err("another backup is being made; try again when it is done".into());
     }
+    let (service, cluster) = (node.mode.leading()?.service.clone(), node.storage.layout.cluster.to_be_bytes());
+    // The task ends the hold if the client has gone.
+    let captured = node.data.spawn(async move {
+        let captured = service.back_up(cluster, keep.unwrap_or(DEFAULT_KEEP), keep.is_none()).await;
+        let guard = captured.as_ref().ok().and_then(|(_, hold)| *hold).map(|hold| HoldGuard::new(&service, hold.id));
+        (captured, guard, starting)
+    });
+    let (captured, guard, _starting) = captured.await?;
+    let (export, hold) = captured.map_err(|e| e.to_string())?;
+    let (hold, expires_ns) = hold.map(|hold| (hold.id, hold.expires)).unzip();
+    let (head, start) = (export.head().clone(), export.start());
+    let id = head.wall_ns;
+    *images.open.lock() = Some(Open { id, export: Some((export, Vec::new())), pieces: 0, hold: guard });
+    tokio::spawn(let_go(images.clone(), id));
+    Ok(api::BeginBackupReply { id, applied: head.applied, wall_ns: head.wall_ns, hold, expires_ns, data: start })
+}
 
-    async fn begin(self: &Arc<Self>, node: &LocalNode, keep: Option<Duration>) -> Result<api::BeginBackupReply, Error> {
-        let starting = self.starting.clone().lock_owned().await;
-        if self.open.lock().is_some() {
-            return Err("another backup is being made; try again when it is done".into());
+// Each call takes the next piece.
+call!(api::ReadBackupRequest, Leader, more, |_| Policy { is_repeatable: false, ..Need::Full.reading() });
+async fn more(r: api::ReadBackupRequest, node: &LocalNode) -> Result<api::ReadBackupReply> {
+    let (images, id) = (&node.images, r.id);
+    let taken = images.open.lock().as_mut().filter(|o| o.id == id).and_then(|o| o.export.take());
+    let Some((mut export, rest)) = taken else { return Err("this backup was abandoned; begin again".into()) };
+    let read = tokio::task::spawn_blocking(move || (if rest.is_empty() { export.next_block() } else { Ok(Some(rest)) }, export)).await;
+    let (next, export) = read?;
+    let rows = export.rows();
+    let mut open = images.open.lock();
+    match next {
+        Ok(Some(mut bytes)) => {
+            let rest = bytes.split_off(bytes.len().min(PIECE_BYTES_MAX));
+            if let Some(o) = open.as_mut().filter(|o| o.id == id) {
+                (o.export, o.pieces) = (Some((export, rest)), o.pieces + 1);
+            }
+            Ok(api::ReadBackupReply { rows, data: bytes })
         }
-        let (service, cluster) = (node.mode.leading()?.service.clone(), node.storage.layout.cluster.to_be_bytes());
-        // The task ends the hold if the client has gone.
-        let captured = node.data.spawn(async move {
-            let captured = service.back_up(cluster, keep.unwrap_or(DEFAULT_KEEP), keep.is_none()).await;
-            let guard = captured.as_ref().ok().and_then(|(_, hold)| *hold).map(|hold| HoldGuard::new(&service, hold.id));
-            (captured, guard, starting)
-        });
-        let (captured, guard, _starting) = captured.await?;
-        let (export, hold) = captured.map_err(|e| e.to_string())?;
-        let (hold, expires_ns) = hold.map(|hold| (hold.id, hold.expires)).unzip();
-        let (head, start) = (export.head().clone(), export.start());
-        let id = head.wall_ns;
-        *self.open.lock() = Some(Open { id, export: Some((export, Vec::new())), pieces: 0, hold: guard });
-        tokio::spawn(let_go(self.clone(), id));
-        Ok(api::BeginBackupReply { id, applied: head.applied, wall_ns: head.wall_ns, hold, expires_ns, data: start })
-    }
-
-    async fn more(&self, id: u64) -> Result<api::ReadBackupReply, Error> {
-        let taken = self.open.lock().as_mut().filter(|o| o.id == id).and_then(|o| o.export.take());
-        let Some((mut export, rest)) = taken else { return Err("this backup was abandoned; begin again".into()) };
-        let read = tokio::task::spawn_blocking(move || (if rest.is_empty() { export.next_block() } else { Ok(Some(rest)) }, export)).await;
-        let (next, export) = read?;
-        let rows = export.rows();
-        let mut open = self.open.lock();
-        match next {
-            Ok(Some(mut bytes)) => {
-                let rest = bytes.split_off(bytes.len().min(PIECE_BYTES_MAX));
-                if let Some(o) = open.as_mut().filter(|o| o.id == id) {
-                    (o.export, o.pieces) = (Some((export, rest)), o.pieces + 1);
-                }
-                Ok(api::ReadBackupReply { rows, data: bytes })
+        Ok(None) => {
+            images.backed_up_s.store(id / 1_000_000_000, Ordering::Relaxed);
+            if let Some(hold) = open.take_if(|o| o.id == id).and_then(|o| o.hold) {
+                tokio::spawn(async move {
+                    tokio::time::sleep(COMPLETION_WAIT).await;
+                    drop(hold);
+                });
             }
-            Ok(None) => {
-                self.backed_up_s.store(id / 1_000_000_000, Ordering::Relaxed);
-                if let Some(hold) = open.take_if(|o| o.id == id).and_then(|o| o.hold) {
-                    tokio::spawn(async move {
-                        tokio::time::sleep(COMPLETION_WAIT).await;
-                        drop(hold);
-                    });
-                }
-                Ok(api::ReadBackupReply { rows, data: Vec::new() })
-            }
-            Err(e) => {
-                *open = None;
-                Err(e.to_string().into())
-            }
+            Ok(api::ReadBackupReply { rows, data: Vec::new() })
+        }
+        Err(e) => {
+            *open = None;
+            Err(e.to_string().into())
         }
     }
 }
@@ -165,15 +141,30 @@ async fn export(node: &LocalNode) -> Result<Export, Error> {
     Ok(export.await?.map_err(|e| e.to_string())?)
 }
 
-async fn change_hold(node: &LocalNode, change: HoldChange) -> Result<(), Error> {
+call!(api::CompleteBackupRequest, Leader, complete, |r| Need::Full.setting(format!("complete the backup of hold {}", r.hold)));
+async fn complete(r: api::CompleteBackupRequest, node: &LocalNode) -> Result<api::Done> {
+    change_hold(node, HoldChange::Complete { id: r.hold }).await
+}
+
+call!(api::NameBackupRequest, Leader, name_file, |r| Need::Full.setting(format!("record {:?} as the file of hold {}", r.file, r.hold)));
+async fn name_file(r: api::NameBackupRequest, node: &LocalNode) -> Result<api::Done> {
+    change_hold(node, HoldChange::NameFile { id: r.hold, file: r.file }).await
+}
+
+call!(api::ReleaseHoldRequest, Leader, release, |r| Need::Full.changing(format!("release hold {}", r.hold)));
+async fn release(r: api::ReleaseHoldRequest, node: &LocalNode) -> Result<api::Done> {
+    change_hold(node, HoldChange::Release { id: r.hold }).await
+}
+
+async fn change_hold(node: &LocalNode, change: HoldChange) -> Result<api::Done> {
     match node.with_service(|service| async move { service.change_hold(change).await }).await? {
         Err(MetaError::NotFound) => Err(Kind::NotFound.because("this hold does not exist or has ended; see `holdfast admin meta holds`")),
-        changed => Ok(changed?),
+        changed => Ok(changed.map(|()| api::Done {})?),
     }
 }
 
-/// Oldest first.
-async fn holds(node: &LocalNode) -> Result<Vec<api::BackupHold>, Error> {
+call!(api::ListHoldsRequest, Leader, holds, |_| Need::ReadCluster.reading());
+async fn holds(_: api::ListHoldsRequest, node: &LocalNode) -> Result<api::ListHoldsReply> {
     let holds = node.with_service(|service| async move {
         service.confirm().await?;
         service.holds()?.into_iter().map(|hold| Ok((hold, service.backup_file(hold.id)?))).collect::<Result<Vec<_>, MetaError>>()
@@ -187,16 +178,18 @@ async fn holds(node: &LocalNode) -> Result<Vec<api::BackupHold>, Error> {
         held_bytes: hold.bytes,
         file,
     });
-    Ok(shown.collect())
+    Ok(api::ListHoldsReply { holds: shown.collect() })
 }
 
-async fn changed(node: &LocalNode, since_ns: u64) -> Result<api::ListChangesReply, Error> {
+call!(api::ListChangesRequest, Leader, changed, |_| Need::ReadCluster.reading());
+async fn changed(r: api::ListChangesRequest, node: &LocalNode) -> Result<api::ListChangesReply> {
     let export = export(node).await?;
-    let changes = tokio::task::spawn_blocking(move || export.changes_since(since_ns)).await?;
+    let changes = tokio::task::spawn_blocking(move || export.changes_since(r.since_ns)).await?;
     Ok(changes.map_err(|e| e.to_string())?.into())
 }
 
-async fn check(node: &LocalNode) -> Result<api::CheckMetadataReply, Error> {
+call!(api::CheckMetadataRequest, Leader, check, |_| Need::ReadCluster.reading());
+async fn check(_: api::CheckMetadataRequest, node: &LocalNode) -> Result<api::CheckMetadataReply> {
     let export = export(node).await?;
     let applied = export.head().applied;
     let complaints = tokio::task::spawn_blocking(move || export.check()).await?;
@@ -206,8 +199,9 @@ async fn check(node: &LocalNode) -> Result<api::CheckMetadataReply, Error> {
     Ok(api::CheckMetadataReply { applied, complaints: said, inodes: Some(log.stats.inodes), stripes: Some(log.stats.stripes) })
 }
 
-/// What cannot be read whole, as far as repair and the OSDs know.
-async fn unreadable(node: &LocalNode) -> Result<api::ListUnreadableReply, Error> {
+// What cannot be read whole, as far as repair and the OSDs know.
+call!(api::ListUnreadableRequest, Leader, unreadable, |_| Need::ReadCluster.reading());
+async fn unreadable(_: api::ListUnreadableRequest, node: &LocalNode) -> Result<api::ListUnreadableReply> {
     let (export, repair) = (export(node).await?, node.mode.leading()?.repair.clone());
     let looked = tokio::task::spawn_blocking(move || export.unreadable(&|stripe| !repair.is_readable(stripe), UNREADABLE_MAX)).await;
     let (found, all) = looked?.map_err(|e| e.to_string())?;
@@ -221,12 +215,16 @@ async fn unreadable(node: &LocalNode) -> Result<api::ListUnreadableReply, Error>
     Ok(api::ListUnreadableReply { total: all, names: found.into_iter().map(shown).collect() })
 }
 
-async fn snapshot(node: &LocalNode) -> Result<Value, Error> {
+call!(api::SnapshotMetadataRequest, Leader, snapshot, |_| Need::Full.setting("store a metadata snapshot"));
+async fn snapshot(_: api::SnapshotMetadataRequest, node: &LocalNode) -> Result<api::SnapshotMetadataReply> {
     let made = node.with_service(|service| async move { service.snapshot().await }).await??;
-    Ok(snapshots::shown(&made))
+    let holdfast_meta_server::SnapshotStatus { number, applied, pieces, bytes, behind_bytes, covers, why } = made;
+    Ok(api::SnapshotMetadataReply { number, applied, images: pieces as u64, bytes, log_bytes_behind: behind_bytes, covers, why })
 }
 
-async fn upgrade(node: &LocalNode) -> Result<api::UpgradeReply, Error> {
+// An older leader would report its own newest level as reached.
+call!(api::UpgradeRequest, AnyNode, upgrade, |_| Need::Full.changing("raise the format level"));
+async fn upgrade(_: api::UpgradeRequest, node: &LocalNode) -> Result<api::UpgradeReply> {
     let mode = node.mode.clone();
     let osds = node.storage.osds.clone();
     let upgraded = node.data.spawn(async move { mode.upgrade(&osds).await });
@@ -246,7 +244,11 @@ async fn retry_lost_stripes(repair: &Repair) {
     drained().await;
 }
 
-async fn confirm(node: &LocalNode, force: bool) -> Result<api::ConfirmMetadataReply, Error> {
+call!(api::ConfirmMetadataRequest, Leader, confirm, |_| Need::Full.changing("confirm the metadata"));
+async fn confirm(
+    api::ConfirmMetadataRequest { force }: api::ConfirmMetadataRequest,
+    node: &LocalNode,
+) -> Result<api::ConfirmMetadataReply> {
     let mut missing = 0;
     if node.storage.unconfirmed.load(std::sync::atomic::Ordering::Acquire) {
         let leading = node.mode.leading()?;
@@ -288,7 +290,7 @@ async fn confirm(node: &LocalNode, force: bool) -> Result<api::ConfirmMetadataRe
     confirmed?.map_err(|e| e.to_string())?;
     let was_open = node.storage.unconfirmed.swap(false, Ordering::AcqRel);
     // A database that is rebuilt from a snapshot takes over the snapshot's mark. If this fails, the operator must confirm again then.
-    if was_open && let Ok(Err(error)) = tokio::time::timeout(CONFIRM_SNAPSHOT_WAIT, snapshot(node)).await {
+    if was_open && let Ok(Err(error)) = tokio::time::timeout(CONFIRM_SNAPSHOT_WAIT, snapshot(Default::default(), node)).await {
         tracing::warn!(%error, "the confirmation is not in a metadata snapshot yet");
     }
     Ok(api::ConfirmMetadataReply { was_open, missing_stripes: missing })

@@ -1,6 +1,7 @@
 //! `holdfast info` on the leader: what the metadata says about a path, with the names and states of the OSDs and sessions.
 
-use super::buckets::text;
+use super::buckets::{absent_snapshot, explain, text};
+use super::call::{Leader, Need, call};
 use super::{LocalNode, Osd, sessions};
 use crate::api;
 use bytes::Bytes;
@@ -8,18 +9,25 @@ use holdfast_meta_client::MetaError;
 use holdfast_objstore_client::Objects;
 use holdfast_objstore_proto::meta::Kind;
 use holdfast_objstore_proto::{OsdId, SessionId};
-use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-pub(super) async fn describe(node: &LocalNode, request: &api::GetPathInfoRequest) -> Result<Value, MetaError> {
-    let leading = node.mode.leading().map_err(|_| MetaError::NotLeader)?;
+// It shows hosts, disks and other tenants' gateways.
+call!(api::GetPathInfoRequest, Leader, describe, |_| Need::ReadCluster.reading());
+async fn describe(request: api::GetPathInfoRequest, node: &LocalNode) -> api::Result<api::PathInfo> {
+    let leading = node.mode.leading()?;
     let up: BTreeSet<OsdId> = leading.packs.objects.osds().into_iter().filter(|(_, failure)| failure.is_none()).map(|(id, _)| id).collect();
     let (service, asked) = (leading.service.clone(), request.clone());
     let survey = node.data.spawn(async move {
         service.confirm().await?;
         service.path_info(&Bytes::from(asked.bucket), asked.snapshot.as_deref().map(str::as_bytes), &asked.path, up).await
     });
-    let info = survey.await.map_err(|_| MetaError::Retry("the node is stopping".into()))??;
+    let info = survey.await?.map_err(|error| match error {
+        MetaError::NotFound | MetaError::NotDir | MetaError::Stale => {
+            let why = absent_snapshot(&leading.service, &request.bucket, request.snapshot.as_slice());
+            api::Kind::NotFound.because(why.unwrap_or(format!("{} has no file or directory /{}", request.bucket, text(&request.path))))
+        }
+        other => explain(other, &leading.service, &request.bucket, &[]),
+    })?;
 
     let known = node.mode.topology(&leading.service.status(), Some(&leading), true).await.osds;
     let osds = info.osds.iter().map(|(id, used)| {
@@ -44,7 +52,7 @@ pub(super) async fn describe(node: &LocalNode, request: &api::GetPathInfoRequest
         (0, _) => "degraded",
         _ => "unreadable",
     };
-    Ok(json!(api::PathInfo {
+    Ok(api::PathInfo {
         bucket: request.bucket.clone(),
         snapshot: request.snapshot.clone(),
         path: text(&request.path),
@@ -67,5 +75,5 @@ pub(super) async fn describe(node: &LocalNode, request: &api::GetPathInfoRequest
         osds: osds.collect(),
         open: info.opens.iter().filter_map(|(path, session)| opener(*session, path)).collect(),
         silent: info.silent.iter().filter_map(|session| opener(*session, &request.path)).collect(),
-    }))
+    })
 }

@@ -17,12 +17,9 @@ use holdfast_objstore_proto::access::{AccessKey, Permissions};
 use holdfast_objstore_rpc::seal::SealingKey;
 use holdfast_objstore_s3::{Caller, KeyStore};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
-use table::KeyRequest;
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -33,17 +30,6 @@ pub(super) const REVOCATION_WAIT: Duration = Duration::from_millis(1200);
 const LOOKUPS_MAX: usize = 8;
 const ID_BYTES: usize = 20;
 const NAME_BYTES_MAX: usize = 128;
-
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum KeyCommand {
-    /// Replies with the key and its `secret_key`.
-    Create { name: String, permissions: Permissions },
-    /// Replies with an array, oldest first.
-    List,
-    /// Takes an id or a name. Replies with the key.
-    Delete(String),
-}
 
 pub(crate) struct Keyring {
     node: Arc<LocalNode>,
@@ -58,15 +44,11 @@ impl Keyring {
         Self { node, sealing: OnceCell::new_with(sealing), leased: Mutex::default(), lookups: Semaphore::new(LOOKUPS_MAX) }
     }
 
-    pub async fn run(&self, command: KeyCommand) -> anyhow::Result<Value> {
-        match command {
-            KeyCommand::Create { name, permissions } => Ok(json!(self.create(name, permissions).await?)),
-            KeyCommand::List => Ok(json!(Vec::from_iter(table::list(&self.node).await?.iter().map(describe)))),
-            KeyCommand::Delete(key) => Ok(json!(self.delete(key.trim()).await?)),
-        }
+    pub async fn list(&self) -> anyhow::Result<Vec<api::Key>> {
+        Ok(table::list(&self.node).await?.iter().map(describe).collect())
     }
 
-    async fn create(&self, name: String, permissions: Permissions) -> anyhow::Result<api::Key> {
+    pub async fn create(&self, name: String, permissions: Permissions) -> anyhow::Result<api::Key> {
         let r = &self.node;
         ensure!(r.storage.layout.level.allows(FormatLevel::V2), "access keys need format level 2; run `holdfast admin upgrade` first");
         ensure!(
@@ -78,7 +60,7 @@ impl Keyring {
         let sealed_secret = self.sealing.get_or_try_init(|| self.create_sealing_key()).await?.seal(pair.secret_key.as_bytes());
         let key = AccessKey { id: pair.access_key, name: name.trim().into(), created_ns: RealClock.wall_ns(), permissions };
         let reply = api::Key { secret_key: Some(pair.secret_key), ..describe(&key) };
-        KeyRequest::Create { key, sealed_secret }.send(r).await?;
+        table::send(r, table::StoreKey { key, sealed_secret }).await?;
         Ok(reply)
     }
 
@@ -88,7 +70,7 @@ impl Keyring {
         tokio::task::spawn_blocking(move || sealing::store(&osds.layout(), osds.disk(), &key).map(|()| key)).await?
     }
 
-    async fn delete(&self, wanted: &str) -> anyhow::Result<api::Key> {
+    pub async fn delete(&self, wanted: &str) -> anyhow::Result<api::Key> {
         let mut keys = table::list(&self.node).await?;
         let is_id = keys.iter().any(|key| key.id == wanted);
         keys.retain(|key| !wanted.is_empty() && wanted == if is_id { &key.id } else { &key.name });
@@ -101,7 +83,7 @@ impl Keyring {
             }
             _ => bail!("{} keys are named {wanted}; give an id from `holdfast key list`", keys.len()),
         };
-        KeyRequest::Delete(key.id.clone()).send(&self.node).await?;
+        table::send(&self.node, table::DeleteStoredKey { id: key.id.clone() }).await?;
         if self.node.mode.member().is_some() {
             sleep(REVOCATION_WAIT).await;
         }

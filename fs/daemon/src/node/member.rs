@@ -9,23 +9,22 @@ pub(crate) mod grpc;
 mod machine;
 mod osds;
 mod recovery;
-mod tokens;
+pub(crate) mod tokens;
 
 pub(crate) use candidate::Candidate;
-pub use commands::ClusterCommand;
 pub use recovery::Recovery;
-pub(crate) use tokens::{describe_scope, describe_tokens};
+pub(crate) use tokens::describe_scope;
 
-use super::forward::Request;
+use super::forward::Answerer;
 use super::status::{Reporter, document, losses};
 use super::{LocalNode, Mode, join};
-use crate::api::{self, Answer};
+use crate::api;
 use crate::storage::files::{self, NodeFile};
 use crate::storage::osds::{OsdManager, OsdSet};
 use crate::storage::{LogOptions, Storage, etcd, random_u128, store};
 use crate::thread::Thread;
 use anyhow::Context;
-use holdfast_fs_node::{Background, ClusterStatus, Condition, Health, Node, NodeDeps, To, Verdict, WorkerStatus};
+use holdfast_fs_node::{Background, ClusterStatus, Condition, Health, Node, NodeDeps, Verdict, WorkerStatus};
 use holdfast_meta_client::MetaService;
 use holdfast_meta_log::raft::Group;
 use holdfast_meta_server::{Deps, OpenError, Replica, Status};
@@ -47,7 +46,6 @@ use prometheus_client::registry::Registry;
 use serde_json::json;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::runtime::Handle;
 
 /// The limit on closing the replica. Everything acknowledged is already in its log.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -80,13 +78,13 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    /// Starts the node on the calling data thread. It returns without waiting for a leader. `main` runs forwarded admin requests.
+    /// Starts the node on the calling data thread. It returns without waiting for a leader.
     pub async fn start(
         plan: Plan,
         storage: &mut Storage,
         log: &LogOptions,
         registry: &mut Registry,
-        main: Handle,
+        answerer: Answerer,
     ) -> anyhow::Result<Member> {
         let Plan { candidate: Candidate { listener, address, roles, automatic_code, options, .. }, file, map } = plan;
         let (id, host, sealing) = (storage.layout.node(), file.host.clone(), file.sealing.clone());
@@ -119,7 +117,7 @@ impl Member {
             control.handle.spawn(checked).await?.map_err(anyhow::Error::msg)?;
         }
         let secrets = founding_secrets(&file)?;
-        let machine = Arc::new(LocalMachine::new(storage, file, replica.clone(), main));
+        let machine = Arc::new(LocalMachine::new(storage, file, replica.clone(), answerer));
         let node = Node::start(NodeDeps {
             id,
             address: address.clone(),
@@ -211,9 +209,6 @@ impl Mode for Member {
     fn leading(&self) -> Result<Arc<Background>, api::Error> {
         let leader = self.node.leader().ok_or_else(|| api::Kind::Unavailable.because("the leader changed; try again"))?;
         Ok(leader.background.clone())
-    }
-    fn on_leader<'a>(&'a self, _: &'a LocalNode, request: Request) -> BoxFuture<'a, Answer> {
-        Box::pin(async move { self.forward(To::Leader, &request).await })
     }
     fn upgrade<'a>(&'a self, _: &'a Arc<OsdSet>) -> BoxFuture<'a, anyhow::Result<FormatLevel>> {
         Box::pin(async { Ok(self.node.upgrade().await?) })

@@ -1,16 +1,16 @@
 //! The `holdfast snapshot` commands, which run on the leader, and the space that snapshots and backups hold in `status`.
 
+use super::buckets::name;
+use super::call::{Metadata, Need, call, quoted_path};
 use super::status::document::{BackupTotals, SnapshotTotals};
-use crate::api;
+use crate::api::{self, Result};
 use bytes::Bytes;
 use holdfast_fs_node::Condition;
 use holdfast_meta_client::MetaError;
 use holdfast_meta_core::snapshot::Snapshot;
-use holdfast_meta_server::{OverdueSchedule, Protection, RestoreAction, RestorePlan, Service};
+use holdfast_meta_server::{OverdueSchedule, Protection, RestoreAction, Service};
 use holdfast_objstore_base::units::format_duration;
 use holdfast_objstore_proto::meta::Limits;
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -18,95 +18,70 @@ use std::time::{Duration, Instant};
 const MEASURE_MAX: Duration = Duration::from_secs(10);
 const SECOND_NS: i64 = 1_000_000_000;
 
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct SnapshotRequest {
-    pub bucket: String,
-    pub command: SnapshotCommand,
+call!(api::CreateSnapshotRequest, Metadata, create, |r| {
+    Need::change(&r.bucket).changing(format!("create the snapshot {:?} of {:?}", r.name, r.bucket))
+});
+async fn create(r: api::CreateSnapshotRequest, service: &Arc<Service>) -> Result<api::Snapshot> {
+    Ok(describe(&service.create_snapshot(&name(&r.bucket), name(&r.name)).await.map_err(explain(&r.bucket, Some(&r.name)))?))
 }
 
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum SnapshotCommand {
-    /// Replies with the snapshot.
-    Create(String),
-    /// Replies with an array, oldest first.
-    List,
-    Delete(String),
-    /// Without `keep` it removes the schedule. Replies like `Schedules`.
-    Schedule {
-        every: Duration,
-        keep: Option<Duration>,
-    },
-    /// Replies with an array.
-    Schedules,
-    /// Replies with the name of the snapshot that it took first, and with counts.
-    Restore {
-        name: String,
-        path: Vec<u8>,
-    },
-    /// Changes nothing. Replies like `Restore`, without a snapshot and with the first changes.
-    PlanRestore {
-        name: String,
-        path: Vec<u8>,
-    },
+call!(api::DeleteSnapshotRequest, Metadata, delete, |r| {
+    Need::change(&r.bucket).changing(format!("delete the snapshot {:?} of {:?}", r.name, r.bucket))
+});
+async fn delete(r: api::DeleteSnapshotRequest, service: &Arc<Service>) -> Result<api::Done> {
+    service.delete_snapshot(&name(&r.bucket), r.name.as_bytes()).await.map_err(explain(&r.bucket, Some(&r.name)))?;
+    Ok(api::Done {})
 }
 
-impl SnapshotRequest {
-    pub(super) async fn run(self, service: Arc<Service>) -> Result<Value, api::Error> {
-        let (bucket, explain) = (Bytes::from(self.bucket.clone()), |error: MetaError| api::Error::caused_by(&error, self.explain(&error)));
-        service.confirm().await.map_err(explain)?;
-        Ok(match &self.command {
-            SnapshotCommand::Create(name) => {
-                json!(describe(&service.create_snapshot(&bucket, name.clone().into()).await.map_err(explain)?))
-            }
-            SnapshotCommand::Delete(name) => json!(service.delete_snapshot(&bucket, name.as_bytes()).await.map_err(explain)?),
-            SnapshotCommand::List => json!(list(&service, &bucket).await.map_err(explain)?),
-            SnapshotCommand::Schedule { every, keep } => {
-                service.schedule_snapshots(&bucket, *every, *keep).await.map_err(explain)?;
-                json!(schedules(&service, &bucket).map_err(explain)?)
-            }
-            SnapshotCommand::Schedules => json!(schedules(&service, &bucket).map_err(explain)?),
-            SnapshotCommand::Restore { name, path } => {
-                let restore = service.restore_snapshot(&bucket, name.as_bytes(), &path.clone().into()).await.map_err(explain)?;
-                let before = String::from_utf8_lossy(&restore.before.name).into_owned();
-                let counts = restore.outcome.map_err(|error| {
-                    format!("the restore is incomplete: {error}; run it again, or restore {before}, which has the previous state")
-                })?;
-                json!(api::RestoreSnapshotReply {
-                    restored: counts.restored,
-                    removed: counts.removed,
-                    unchanged: counts.unchanged,
-                    skipped: counts.skipped,
-                    quotas: describe_quotas(&restore.plan.quotas),
-                    ended_quotas: describe_quotas(&restore.plan.ended_quotas),
-                    warnings: restore.plan.warnings,
-                    before,
-                    before_expires_ns: restore.before_expires,
-                })
-            }
-            SnapshotCommand::PlanRestore { name, path } => {
-                json!(describe_plan(service.plan_restore(&bucket, name.as_bytes(), &path.clone().into()).await.map_err(explain)?))
-            }
-        })
+call!(api::SetScheduleRequest, Metadata, set_schedule, |api::SetScheduleRequest { bucket, every_ms, keep_ms }| {
+    let every = format_duration(Duration::from_millis(*every_ms));
+    match keep_ms.map(Duration::from_millis).map(format_duration) {
+        Some(keep) => Need::change(bucket).setting(format!("snapshot {bucket:?} every {every}, and keep each for {keep}")),
+        None => Need::change(bucket).changing(format!("stop the snapshots of {bucket:?} every {every}")),
     }
+});
+async fn set_schedule(r: api::SetScheduleRequest, service: &Arc<Service>) -> Result<api::ListSchedulesReply> {
+    match service.schedule_snapshots(&name(&r.bucket), Duration::from_millis(r.every_ms), r.keep_ms.map(Duration::from_millis)).await {
+        Err(MetaError::NotFound) => Err(api::Kind::NotFound.because(format!("{} has no schedule with this interval", r.bucket))),
+        Err(error) => Err(explain(&r.bucket, None)(error)),
+        Ok(_) => schedules(api::ListSchedulesRequest { bucket: r.bucket }, service).await,
+    }
+}
 
-    fn explain(&self, error: &MetaError) -> String {
-        let bucket = &self.bucket;
-        match (error, &self.command) {
+call!(api::RestoreSnapshotRequest, Metadata, restore, |r| {
+    Need::change(&r.bucket).changing(format!("restore {} from the snapshot {:?}", quoted_path(&r.bucket, &r.path), r.name))
+});
+async fn restore(r: api::RestoreSnapshotRequest, service: &Arc<Service>) -> Result<api::RestoreSnapshotReply> {
+    let restore = service.restore_snapshot(&name(&r.bucket), r.name.as_bytes(), &r.path.into()).await;
+    let restore = restore.map_err(explain(&r.bucket, Some(&r.name)))?;
+    let before = String::from_utf8_lossy(&restore.before.name).into_owned();
+    let advice = format!("run it again, or restore {before}, which has the previous state");
+    let counts = restore.outcome.map_err(|error| format!("the restore is incomplete: {error}; {advice}"))?;
+    Ok(api::RestoreSnapshotReply {
+        restored: counts.restored,
+        removed: counts.removed,
+        unchanged: counts.unchanged,
+        skipped: counts.skipped,
+        quotas: describe_quotas(&restore.plan.quotas),
+        ended_quotas: describe_quotas(&restore.plan.ended_quotas),
+        warnings: restore.plan.warnings,
+        before,
+        before_expires_ns: restore.before_expires,
+    })
+}
+
+fn explain(bucket: &str, snapshot: Option<&str>) -> impl Fn(MetaError) -> api::Error {
+    move |error| {
+        let why = match (&error, snapshot) {
             (MetaError::NoSuchBucket, _) => format!("there is no bucket {bucket}"),
             (MetaError::NeedsUpgrade, _) => "snapshots need format level 3; run `holdfast admin upgrade` first".into(),
             (MetaError::NoSpace, _) => "the device of the metadata is full; free some space there first".into(),
-            (MetaError::Exists, SnapshotCommand::Create(name)) => format!("{bucket} already has a snapshot named {name}"),
-            (
-                MetaError::NotFound,
-                SnapshotCommand::Delete(name) | SnapshotCommand::Restore { name, .. } | SnapshotCommand::PlanRestore { name, .. },
-            ) => {
-                format!("{bucket} has no snapshot named {name}; see `holdfast snapshot list {bucket}`")
-            }
-            (MetaError::NotFound, SnapshotCommand::Schedule { .. }) => format!("{bucket} has no schedule with this interval"),
+            (MetaError::Exists, Some(name)) => format!("{bucket} already has a snapshot named {name}"),
+            (MetaError::NotFound, Some(name)) => format!("{bucket} has no snapshot named {name}; see `holdfast snapshot list {bucket}`"),
             (MetaError::Invalid(why), _) => why.clone(),
             (other, _) => other.to_string(),
-        }
+        };
+        api::Error::caused_by(&error, why)
     }
 }
 
@@ -115,13 +90,14 @@ fn describe(snapshot: &Snapshot) -> api::Snapshot {
     api::Snapshot { name, created_ns: snapshot.created, every_s, ..Default::default() }
 }
 
-async fn list(service: &Service, bucket: &Bytes) -> Result<Vec<api::Snapshot>, MetaError> {
+call!(api::ListSnapshotsRequest, Metadata, list, |r| Need::read(&r.bucket).reading());
+async fn list(r: api::ListSnapshotsRequest, service: &Service) -> Result<api::ListSnapshotsReply> {
     let (mut listed, started) = (Vec::new(), Instant::now());
-    for snapshot in service.snapshots(bucket)?.iter().rev() {
+    for snapshot in service.snapshots(&name(&r.bucket)).map_err(explain(&r.bucket, None))?.iter().rev() {
         let unique_bytes = if started.elapsed() < MEASURE_MAX { Some(service.snapshot_bytes(snapshot).await?) } else { None };
         listed.push(api::Snapshot { expires_ns: service.snapshot_expiry(snapshot)?, unique_bytes, ..describe(snapshot) });
     }
-    Ok(listed)
+    Ok(api::ListSnapshotsReply { snapshots: listed })
 }
 
 fn describe_quotas(quotas: &[(Bytes, Limits)]) -> Vec<api::DirectoryQuota> {
@@ -129,7 +105,10 @@ fn describe_quotas(quotas: &[(Bytes, Limits)]) -> Vec<api::DirectoryQuota> {
     quotas.iter().map(|(path, limits)| api::DirectoryQuota { path: shown(path), quota: Some((*limits).into()) }).collect()
 }
 
-fn describe_plan(plan: RestorePlan) -> api::PlanRestoreReply {
+call!(api::PlanRestoreRequest, Metadata, plan_restore, |r| Need::read(&r.bucket).reading());
+async fn plan_restore(r: api::PlanRestoreRequest, service: &Arc<Service>) -> Result<api::PlanRestoreReply> {
+    let plan = service.plan_restore(&name(&r.bucket), r.name.as_bytes(), &r.path.into()).await;
+    let plan = plan.map_err(explain(&r.bucket, Some(&r.name)))?;
     let change = |(action, path): &(RestoreAction, Bytes)| {
         let action = match action {
             RestoreAction::Create => "create",
@@ -138,7 +117,7 @@ fn describe_plan(plan: RestorePlan) -> api::PlanRestoreReply {
         };
         api::PlannedChange { action: action.into(), path: String::from_utf8_lossy(path).into() }
     };
-    api::PlanRestoreReply {
+    Ok(api::PlanRestoreReply {
         restored: plan.counts.restored,
         removed: plan.counts.removed,
         unchanged: plan.counts.unchanged,
@@ -148,12 +127,14 @@ fn describe_plan(plan: RestorePlan) -> api::PlanRestoreReply {
         warnings: plan.warnings,
         replaced: plan.replaced,
         changes: plan.changes.iter().map(change).collect(),
-    }
+    })
 }
 
-fn schedules(service: &Service, bucket: &Bytes) -> Result<Vec<api::Schedule>, MetaError> {
-    let all = service.snapshot_schedules(bucket)?;
-    Ok(all.iter().map(|each| api::Schedule { every_s: each.every_ns / SECOND_NS, keep_s: each.keep_ns / SECOND_NS }).collect())
+call!(api::ListSchedulesRequest, Metadata, schedules, |r| Need::read(&r.bucket).reading());
+async fn schedules(r: api::ListSchedulesRequest, service: &Service) -> Result<api::ListSchedulesReply> {
+    let all = service.snapshot_schedules(&name(&r.bucket)).map_err(explain(&r.bucket, None))?;
+    let schedules = all.iter().map(|each| api::Schedule { every_s: each.every_ns / SECOND_NS, keep_s: each.keep_ns / SECOND_NS });
+    Ok(api::ListSchedulesReply { schedules: schedules.collect() })
 }
 
 /// Adds the fields `snapshots` and `backups`, and warnings about overdue schedules and about held space that the cluster lacks.

@@ -1,69 +1,62 @@
 //! The `holdfast quota` commands, which run on the leader, and usage and quotas in `status` and in the metrics.
 
-use crate::api;
-use bytes::Bytes;
+use super::buckets::name;
+use super::call::{Metadata, Need, call, quoted_path};
+use crate::api::{self, Result};
 use holdfast_meta_client::MetaError;
 use holdfast_meta_server::{Quota, Service};
 use holdfast_objstore_proto::meta::Usage;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// The metrics cover the largest buckets and the fullest quotas, up to this many of each. `status` lists the same quotas.
 const SERIES_MAX: usize = 100;
 
-/// A path has no leading slash, and is empty for the whole bucket.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum QuotaCommand {
-    /// A limit of `None` stays and one of 0 goes. Replies like `Get`, or with `false` while the bucket is being counted.
-    Set { bucket: String, path: Vec<u8>, bytes: Option<u64>, files: Option<u64> },
-    /// Replies with the quota that is set on exactly this path, or `null`.
-    Get { bucket: String, path: Vec<u8> },
-    /// Replies with an array.
-    List { bucket: Option<String> },
+call!(api::SetQuotaRequest, Metadata, set, |r| {
+    r.path = api::directory(&r.path)?;
+    let limit = |limit: Option<u64>| limit.map_or("unchanged".into(), |limit| if limit == 0 { "none".into() } else { limit.to_string() });
+    let (place, bytes, files) = (quoted_path(&r.bucket, &r.path), limit(r.bytes), limit(r.files));
+    Need::change(&r.bucket).setting(format!("set the quota of {place}: bytes {bytes}, files {files}"))
+});
+async fn set(api::SetQuotaRequest { bucket, path, bytes, files }: api::SetQuotaRequest, service: &Arc<Service>) -> Result<api::QuotaReply> {
+    let is_set = service.set_quota(&name(&bucket), path.clone().into(), bytes, files).await.map_err(|e| explain(e, &bucket, &path))?;
+    if is_set { get(api::GetQuotaRequest { bucket, path }, service).await } else { Ok(api::QuotaReply { quota: None, postponed: true }) }
 }
 
-impl QuotaCommand {
-    pub(super) async fn run(self, service: Arc<Service>) -> Result<Value, api::Error> {
-        self.execute(service).await.map_err(|error| api::Error::caused_by(&error, self.explain(&error)))
-    }
+call!(api::GetQuotaRequest, Metadata, get, |r| {
+    r.path = api::directory(&r.path)?;
+    Need::read(&r.bucket).reading()
+});
+async fn get(r: api::GetQuotaRequest, service: &Service) -> Result<api::QuotaReply> {
+    let quota = service.quota(&name(&r.bucket), &r.path).map_err(|e| explain(e, &r.bucket, &r.path))?;
+    Ok(api::QuotaReply { quota: quota.as_ref().map(describe), postponed: false })
+}
 
-    async fn execute(&self, service: Arc<Service>) -> Result<Value, MetaError> {
-        service.confirm().await?;
-        let name = |bucket: &String| Bytes::from(bucket.clone());
-        let get = |bucket, path| service.quota(&name(bucket), path).map(|quota| json!(quota.as_ref().map(describe)));
-        match self {
-            Self::Set { bucket, path, bytes, files } => {
-                match service.set_quota(&name(bucket), path.clone().into(), *bytes, *files).await? {
-                    true => get(bucket, path),
-                    false => Ok(false.into()),
-                }
-            }
-            Self::Get { bucket, path } => get(bucket, path),
-            Self::List { bucket } => {
-                Ok(service.quotas(bucket.as_ref().map(name).as_ref(), usize::MAX)?.iter().map(|q| json!(describe(q))).collect())
-            }
-        }
-    }
+call!(
+    api::ListQuotasRequest,
+    Metadata,
+    list,
+    |r| r.bucket.as_deref().map_or(Need::List, Need::read).reading(),
+    filter = |reply, prefix| reply.quotas.retain(|quota| quota.bucket.starts_with(prefix))
+);
+async fn list(r: api::ListQuotasRequest, service: &Service) -> Result<api::ListQuotasReply> {
+    let quotas = service.quotas(r.bucket.as_deref().map(name).as_ref(), usize::MAX);
+    Ok(api::ListQuotasReply { quotas: quotas.map_err(|e| explain(e, &r.bucket.unwrap_or_default(), b""))?.iter().map(describe).collect() })
+}
 
-    fn explain(&self, error: &MetaError) -> String {
-        let (bucket, path) = match self {
-            Self::Set { bucket, path, .. } | Self::Get { bucket, path } => (bucket.as_str(), String::from_utf8_lossy(path)),
-            Self::List { bucket } => (bucket.as_deref().unwrap_or_default(), "".into()),
-        };
-        match error {
-            MetaError::NoSuchBucket => format!("there is no bucket {bucket}"),
-            MetaError::NeedsUpgrade => "quotas need format level 3; run `holdfast admin upgrade` first".into(),
-            MetaError::NotFound => format!("{bucket} has no directory /{path}; --path starts at the root of the bucket"),
-            MetaError::NotDir => format!("/{path} in {bucket} is not a directory; symbolic links are not followed"),
-            MetaError::Invalid(why) => why.clone(),
-            other => other.to_string(),
-        }
-    }
+fn explain(error: MetaError, bucket: &str, path: &[u8]) -> api::Error {
+    let path = String::from_utf8_lossy(path);
+    let why = match &error {
+        MetaError::NoSuchBucket => format!("there is no bucket {bucket}"),
+        MetaError::NeedsUpgrade => "quotas need format level 3; run `holdfast admin upgrade` first".into(),
+        MetaError::NotFound => format!("{bucket} has no directory /{path}; --path starts at the root of the bucket"),
+        MetaError::NotDir => format!("/{path} in {bucket} is not a directory; symbolic links are not followed"),
+        MetaError::Invalid(why) => why.clone(),
+        other => other.to_string(),
+    };
+    api::Error::caused_by(&error, why)
 }
 
 fn describe(quota: &Quota) -> api::Quota {
@@ -122,7 +115,8 @@ mod tests {
     #[test]
     fn the_series_are_bounded_and_a_path_cannot_end_its_label() {
         let buckets = (0..300).map(|n| api::Bucket { name: format!("b{n}"), bytes: Some(n), ..Default::default() }).collect();
-        let quota = json!({ "bucket": "b1", "path": "/a\"}\n", "bytes": 1, "files": 2, "quota": { "bytes": 3, "files": null } });
+        let quota =
+            serde_json::json!({ "bucket": "b1", "path": "/a\"}\n", "bytes": 1, "files": 2, "quota": { "bytes": 3, "files": null } });
         let (mut registry, mut text) = (Registry::default(), String::new());
         register_metrics(&mut registry, buckets, &[serde_json::from_value(quota).unwrap()]);
         prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();

@@ -4,7 +4,7 @@
 //! newest step, so no two clocks are compared.
 
 use super::LocalNode;
-use super::forward::Request;
+use super::call::{AnyNode, internal_call};
 use holdfast_fs_node::To;
 use holdfast_objstore_proto::cluster::{NodeId, NodeState};
 use parking_lot::Mutex;
@@ -26,6 +26,11 @@ pub struct Sample {
     pub throughput: [u64; 4],
     /// The 99th percentile in microseconds for FUSE, S3, the metadata and the OSDs. `None` without operations.
     pub latency: [Option<u64>; 4],
+}
+
+internal_call!(GetRates {} => postcard Vec<Sample>, AnyNode, own_samples);
+async fn own_samples(_: GetRates, node: &LocalNode) -> crate::api::Result<Vec<Sample>> {
+    Ok(node.rates.samples())
 }
 
 #[derive(Default)]
@@ -75,10 +80,7 @@ impl Rates {
     pub(crate) async fn of_cluster(node: &LocalNode) -> Rates {
         let own = Some(node.rates.samples());
         let Some(member) = node.mode.member() else { return Rates::of([own]) };
-        let ask = async |id: NodeId| {
-            let (reply, _) = tokio::time::timeout(ANSWER_TIMEOUT, member.forward(To::Node(id), &Request::Rates)).await.ok()?.ok()?;
-            serde_json::from_value(reply).ok()
-        };
+        let ask = async |id: NodeId| tokio::time::timeout(ANSWER_TIMEOUT, member.forward(To::Node(id), GetRates {})).await.ok()?.ok();
         let map = member.map();
         let others = map.nodes.iter().filter(|(id, other)| **id != member.node.id() && other.state == NodeState::Up);
         let asked: Vec<_> = others.map(|(id, _)| ask(*id)).collect();

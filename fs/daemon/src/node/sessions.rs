@@ -2,17 +2,15 @@
 
 use super::LocalNode;
 use super::buckets::text;
+use super::call::{Leader, Need, call};
 use super::member::describe_scope;
-use crate::api::{self, milliseconds};
+use crate::api::{self, Result, milliseconds};
 use holdfast_meta_client::MetaError;
 use holdfast_meta_client::locks::{LockClass, LockMode, OFFSET_MAX};
-use holdfast_meta_server::{ClientStatus, LockStatus, Release, Service};
+use holdfast_meta_server::{ClientStatus, LockStatus, Release};
 use holdfast_objstore_proto::{InodeId, SessionId};
 use holdfast_objstore_rpc::Peer;
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 /// The limit on each of the listed holders, waiters and recalls.
@@ -20,32 +18,19 @@ const ROWS_MAX: usize = 1000;
 const RECALL_OVERDUE: Duration = Duration::from_secs(1);
 const EVICTION_WAIT: Duration = Duration::from_secs(2);
 
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub enum SessionCommand {
-    Clients,
-    Locks,
-    /// Replies whether the session's locks and delegations have been released. The command may be repeated until they are.
-    Evict {
-        session: u64,
-        now: bool,
-    },
+call!(api::ListClientsRequest, Leader, clients, |_| Need::ReadCluster.reading());
+async fn clients(_: api::ListClientsRequest, node: &LocalNode) -> Result<api::ListClientsReply> {
+    let clients = node.mode.leading()?.service.clients_with_rates().await;
+    Ok(api::ListClientsReply { clients: clients.iter().map(|client| describe(node, client)).collect() })
 }
 
-impl SessionCommand {
-    pub(crate) async fn run(self, node: &LocalNode) -> Result<Value, api::Error> {
-        let service = node.mode.leading()?.service.clone();
-        match self {
-            Self::Clients => Ok(service.clients_with_rates().await.iter().map(|client| json!(describe(node, client))).collect()),
-            Self::Locks => Ok(json!(locks(node, service).await?)),
-            Self::Evict { session, now } => {
-                let release = if now { Release::Now } else { Release::AfterLease };
-                match service.evict(SessionId(session), release, EVICTION_WAIT).await {
-                    Ok(released) => Ok(released.into()),
-                    Err(MetaError::NotFound) => Ok(true.into()),
-                    Err(e) => Err(api::Error::caused_by(&e, format!("the eviction may be incomplete ({e}); run the command again"))),
-                }
-            }
-        }
+call!(api::EvictClientRequest, Leader, evict, |r| Need::Full.setting(format!("evict session.{}", r.session)));
+async fn evict(r: api::EvictClientRequest, node: &LocalNode) -> Result<api::EvictClientReply> {
+    let release = if r.now { Release::Now } else { Release::AfterLease };
+    match node.mode.leading()?.service.evict(SessionId(r.session), release, EVICTION_WAIT).await {
+        Ok(released) => Ok(api::EvictClientReply { released }),
+        Err(MetaError::NotFound) => Ok(api::EvictClientReply { released: true }),
+        Err(e) => Err(api::Error::caused_by(&e, format!("the eviction may be incomplete ({e}); run the command again"))),
     }
 }
 
@@ -85,7 +70,9 @@ pub(super) fn describe(node: &LocalNode, client: &ClientStatus) -> api::Client {
     }
 }
 
-async fn locks(node: &LocalNode, service: Arc<Service>) -> Result<api::ListLocksReply, api::Error> {
+call!(api::ListLocksRequest, Leader, locks, |_| Need::ReadCluster.reading());
+async fn locks(_: api::ListLocksRequest, node: &LocalNode) -> Result<api::ListLocksReply> {
+    let service = node.mode.leading()?.service.clone();
     let ((locks, total), recalls) = (service.locks(ROWS_MAX), service.overdue_recalls(RECALL_OVERDUE));
     let (omitted, recalls) = (total - locks.len() + recalls.len().saturating_sub(ROWS_MAX), &recalls[..recalls.len().min(ROWS_MAX)]);
     let clients = BTreeMap::from_iter(service.clients().iter().map(|client| (client.session.id, describe(node, client))));

@@ -1,81 +1,75 @@
 //! Settings that are stored in the metadata. They work in a single process too, and the leader applies them.
 
 use super::LocalNode;
-use crate::api::Kind;
-use anyhow::ensure;
+use super::call::{Leader, Need, call, internal_call};
+use crate::api::{self, Kind, Result};
 use holdfast_meta_client::MetaError;
 use holdfast_meta_server::Service;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_client::{Site, Upkeep, tolerance};
 use holdfast_objstore_proto::Code;
 use holdfast_objstore_proto::meta::{Bucket, CodeChange, Command, Reply};
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use std::sync::Arc;
 
-/// Each is idempotent.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Setting {
-    /// In percent.
-    RepairShare(u8),
-    BucketCode {
-        bucket: String,
-        code: Code,
-        /// Without it, a change with risks is not made. The reply is then an array with a sentence for each.
-        confirmed: bool,
-    },
+async fn leading(node: &LocalNode) -> Result<Arc<holdfast_fs_node::Background>> {
+    let leading = node.mode.leading()?;
+    leading.service.confirm().await?;
+    if leading.service.format_level()? < FormatLevel::V3 {
+        return Err("this needs format level 3; run `holdfast admin upgrade` first".into());
+    }
+    Ok(leading)
 }
 
-impl Setting {
-    /// Runs on the leader. Returns a sentence for the operator.
-    pub(super) async fn apply(self, r: &LocalNode) -> anyhow::Result<Value> {
-        let leading = r.mode.leading()?;
-        let (service, repair) = (leading.service.clone(), leading.repair.clone());
-        service.confirm().await?;
-        ensure!(service.format_level()? >= FormatLevel::V3, "this needs format level 3; run `holdfast admin upgrade` first");
-        let (bucket, code, confirmed) = match self {
-            Setting::BucketCode { bucket, code, confirmed } => (bucket, code, confirmed),
-            Setting::RepairShare(percent) => {
-                propose(&service, Command::SetRepairShare(percent)).await?;
-                repair.reload_share();
-                return Ok(format!("repair takes {percent} % of the time of a device that clients saturate").into());
-            }
-        };
-        ensure!(r.storage.store.is_none(), "the S3 store provides the redundancy, so a bucket's code cannot change");
-        let osds: Vec<_> = leading.packs.objects.usage().into_iter().filter(|osd| !osd.leaving).collect();
-        code.to_string().parse::<Code>().and_then(|code| code.carried_by(osds.len())).map_err(anyhow::Error::msg)?;
-        // Names with a leading dot are the cluster's own buckets.
-        let found = service.all_buckets()?.into_iter().find(|found| found.name == bucket && !bucket.starts_with('.'));
-        let Bucket { id, code: before, .. } = found.ok_or_else(|| Kind::NotFound.because(format!("there is no bucket {bucket}")))?;
-        let space = Space { stored: service.status().stats.bytes, free: osds.iter().map(|osd| osd.space.free).sum() };
-        let risks = risks(before, code, &r.mode.sites().0, space);
-        if !confirmed && !risks.is_empty() {
-            return Ok(risks.into());
-        }
-        let is_clone = service.is_clone(id)?;
-        let manager = r.mode.member().and_then(|member| member.node.leader());
-        // On its own task, so that the steps after the commit run even if the operator disconnects.
-        let change = r.data.spawn(async move {
-            propose(&service, Command::ChangeCodes(CodeChange::Bucket(id, code))).await?;
-            repair.look_at_all();
-            if let Some(leader) = manager {
-                leader.manager.announce_codes().await?;
-            }
-            anyhow::Ok(())
-        });
-        change.await??;
-        let mut said = format!("the bucket {bucket} has the code {code}; its data is re-encoded in the background (see holdfast fs list)");
-        if is_clone {
-            said += "\nthe bucket is a clone: data that it shares with its source keeps the source's code while the source exists";
-        }
-        let default = r.mode.code();
-        if r.mode.member().is_none() && code.m > default.m {
-            said += &format!(
-                "\nthe metadata and new buckets keep the code {default}, which survives less; do not change --code of holdfast up"
-            );
-        }
-        Ok(said.into())
+call!(api::SetRepairShareRequest, Leader, set_repair_share, |r| {
+    api::require((1..=100).contains(&r.percent), "give a percentage from 1 to 100")?;
+    Need::Full.setting(format!("set the repair share to {} %", r.percent))
+});
+async fn set_repair_share(r: api::SetRepairShareRequest, node: &LocalNode) -> Result<api::Outcome> {
+    let leading = leading(node).await?;
+    propose(&leading.service, Command::SetRepairShare(r.percent as u8)).await?;
+    leading.repair.reload_share();
+    Ok(api::Outcome { message: format!("repair takes {} % of the time of a device that clients saturate", r.percent) })
+}
+
+internal_call!(ChangeCode { bucket: String, code: Code, confirmed: bool } => protobuf api::SetBucketCodeReply, Leader, change_code);
+async fn change_code(ChangeCode { bucket, code, confirmed }: ChangeCode, r: &LocalNode) -> Result<api::SetBucketCodeReply> {
+    let leading = leading(r).await?;
+    let (service, repair) = (leading.service.clone(), leading.repair.clone());
+    if r.storage.store.is_some() {
+        return Err("the S3 store provides the redundancy, so a bucket's code cannot change".into());
     }
+    let osds: Vec<_> = leading.packs.objects.usage().into_iter().filter(|osd| !osd.leaving).collect();
+    code.to_string().parse::<Code>().and_then(|code| code.carried_by(osds.len()))?;
+    // Names with a leading dot are the cluster's own buckets.
+    let found = service.all_buckets()?.into_iter().find(|found| found.name == bucket && !bucket.starts_with('.'));
+    let Bucket { id, code: before, .. } = found.ok_or_else(|| Kind::NotFound.because(format!("there is no bucket {bucket}")))?;
+    let space = Space { stored: service.status().stats.bytes, free: osds.iter().map(|osd| osd.space.free).sum() };
+    let risks = risks(before, code, &r.mode.sites().0, space);
+    if !confirmed && !risks.is_empty() {
+        return Ok(api::SetBucketCodeReply { risks, message: String::new() });
+    }
+    let is_clone = service.is_clone(id)?;
+    let manager = r.mode.member().and_then(|member| member.node.leader());
+    // On its own task, so that the steps after the commit run even if the operator disconnects.
+    let change = r.data.spawn(async move {
+        propose(&service, Command::ChangeCodes(CodeChange::Bucket(id, code))).await?;
+        repair.look_at_all();
+        if let Some(leader) = manager {
+            leader.manager.announce_codes().await?;
+        }
+        anyhow::Ok(())
+    });
+    change.await??;
+    let mut said = format!("the bucket {bucket} has the code {code}; its data is re-encoded in the background (see holdfast fs list)");
+    if is_clone {
+        said += "\nthe bucket is a clone: data that it shares with its source keeps the source's code while the source exists";
+    }
+    let default = r.mode.code();
+    if r.mode.member().is_none() && code.m > default.m {
+        said +=
+            &format!("\nthe metadata and new buckets keep the code {default}, which survives less; do not change --code of holdfast up");
+    }
+    Ok(api::SetBucketCodeReply { risks: Vec::new(), message: said })
 }
 
 #[derive(Clone, Copy)]

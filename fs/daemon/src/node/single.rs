@@ -2,10 +2,9 @@
 
 mod status;
 
-use super::forward::Request;
 use super::member::Member;
 use super::{LocalNode, Mode, upkeep};
-use crate::api::{self, Answer};
+use crate::api;
 use crate::storage::osds::{OsdManager, OsdSet};
 use crate::storage::{LogOptions, Storage, random_u128};
 use holdfast_fs_node::osds::Single;
@@ -64,9 +63,6 @@ impl Mode for Single {
     }
     fn leading(&self) -> Result<Arc<Background>, api::Error> {
         Ok(self.background.clone())
-    }
-    fn on_leader<'a>(&'a self, node: &'a LocalNode, request: Request) -> BoxFuture<'a, Answer> {
-        Box::pin(request.run(node))
     }
     fn upgrade<'a>(&'a self, osds: &'a Arc<OsdSet>) -> BoxFuture<'a, anyhow::Result<FormatLevel>> {
         Box::pin(osds.upgrade(&self.background.service))

@@ -1,6 +1,6 @@
 //! The document of `holdfast status`. The leader supplies the cluster-wide fields, and the asked process adds its own.
 
-pub(super) mod clocks;
+pub(crate) mod clocks;
 pub mod document;
 mod fullness;
 pub(super) mod weak_codes;
@@ -8,8 +8,8 @@ mod workers;
 
 pub use workers::watch_backlogs;
 
+use super::call::{Leader, internal_call};
 use super::debt::Debt;
-use super::forward::Request;
 use super::health::conditions;
 use super::{LocalNode, buckets, limits, quota};
 use crate::api;
@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Without an answer from the leader in this time, a node reports what it knows itself.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node that takes longer to accept a connection is shown without its release.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -104,10 +104,15 @@ pub fn merge(object: &mut Value, more: Value) {
     }
 }
 
+internal_call!(GetClusterStatus {} => json Status, Leader, for_follower);
+async fn for_follower(_: GetClusterStatus, node: &LocalNode) -> api::Result<Status> {
+    Ok(cluster_wide(node).await)
+}
+
 async fn from_leader(r: &LocalNode) -> Option<Status> {
     let member = r.mode.member().filter(|member| member.node.leader().is_none() && member.node.client().has_leader())?;
-    let (reply, _) = tokio::time::timeout(LEADER_TIMEOUT, member.forward(To::Leader, &Request::Status)).await.ok()?.ok()?;
-    let status: Status = serde_json::from_value(reply).inspect_err(|e| tracing::warn!("the leader's status is unreadable: {e}")).ok()?;
+    let reply = tokio::time::timeout(LEADER_TIMEOUT, member.forward(To::Leader, GetClusterStatus {})).await.ok()?;
+    let status = reply.inspect_err(|e| tracing::debug!("the leader gave no status: {e}")).ok()?;
     Some(Status { verdict: status.verdict.completed(), ..status })
 }
 
@@ -138,10 +143,7 @@ pub async fn cluster_wide(r: &LocalNode) -> Status {
     let (code, level) = (r.mode.code().to_string(), r.storage.layout.level.get().0);
     merge(&mut status.more, json!({ "debt": debt, "code": code, "format_level": level, "reconcile": reconciled.unwrap_or_default() }));
     (status.sessions, status.metadata) = (meta.sessions.iter().map(session).collect(), metadata(&meta));
-    let mut buckets = Vec::from_iter(meta.buckets.iter().map(|(bucket, is_used)| api::Bucket {
-        reencoding: reencodings.binary_search_by_key(&bucket.id, |(id, _)| *id).is_ok().then_some(true),
-        ..buckets::describe(bucket, *is_used, leading.as_ref().map(|leading| &*leading.service))
-    }));
+    let mut buckets = buckets::describe_all(&meta, leading.as_ref().map(|leading| &*leading.service));
     if let Some(leading) = &leading {
         status.verdict.add("", leading.collector.as_ref().and_then(|collector| collector.warning()).map(Condition::StoreRefusesDeletes));
         super::protection::add_status(&mut status, leading.service.protection());

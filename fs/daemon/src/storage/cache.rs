@@ -47,7 +47,7 @@ pub enum CacheCommand {
 }
 
 impl CacheCommand {
-    pub(crate) async fn run(self, objects: &Cluster) -> Result<Value, &'static str> {
+    pub(crate) async fn run(self, objects: &Cluster) -> Result<Status, &'static str> {
         let cache = objects.disk_cache().ok_or("this process has no disk cache; start it with --cache-dir DIR")?;
         match self {
             CacheCommand::Status => {}
@@ -57,7 +57,7 @@ impl CacheCommand {
                 cache.drain().await;
             }
         }
-        Ok(json!(cache.status()))
+        Ok(cache.status())
     }
 }
 

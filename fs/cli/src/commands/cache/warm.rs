@@ -39,7 +39,7 @@ struct Part {
 
 pub async fn run(paths: Vec<PathBuf>, jobs: usize) -> anyhow::Result<()> {
     let mut client = Client::by_data(&common_mount(&paths)?).await?;
-    let before = client.cache(CacheCommand::Status).await?;
+    let before = client.call(CacheCommand::Status).await?;
     let sizes = Tree::new(paths.clone()).flatten().map(|(_, found)| data_bytes(&found));
     let (files, bytes) = sizes.fold((0, 0u64), |(files, bytes), size| (files + 1, bytes.saturating_add(size)));
     ensure!(
@@ -50,7 +50,7 @@ pub async fn run(paths: Vec<PathBuf>, jobs: usize) -> anyhow::Result<()> {
     );
 
     let id = std::process::id().into();
-    client.cache(CacheCommand::Warm(id)).await?;
+    client.call(CacheCommand::Warm(id)).await?;
     // Data that was read ahead would be answered from memory, past the cache.
     client.call(api::DropCachesRequest {}).await?;
     let (done, mut progress, mut failures) = (Arc::new(AtomicU64::new(0)), Progress::new(bytes), 0);
@@ -64,13 +64,13 @@ pub async fn run(paths: Vec<PathBuf>, jobs: usize) -> anyhow::Result<()> {
                 failures += 1;
             }
             _ = renewals.tick() => {
-                client.cache(CacheCommand::Warm(id)).await.inspect_err(|_| progress.clear())?;
+                client.call(CacheCommand::Warm(id)).await.inspect_err(|_| progress.clear())?;
                 progress.show(done.load(Ordering::Relaxed));
             }
         }
     }
 
-    let after = client.cache(CacheCommand::EndWarming(id)).await?;
+    let after = client.call(CacheCommand::EndWarming(id)).await?;
     ensure!(failures == 0, "{} failed; the other files were read", counted(failures, "read", "reads"));
     ensure!(has_kept_all(&before, &after, bytes), "the cache has not kept all of the data; its state is {}", super::state(&after));
     let fetched = after.miss_bytes.saturating_sub(before.miss_bytes);

@@ -1,7 +1,9 @@
 //! The rights of tokens, over every method of the API.
 
 use super::*;
-use crate::admin::methods::{self, Translate};
+use crate::admin::methods::{Method, PUBLISHED};
+use crate::api;
+use crate::node::call::{Call, Policy};
 use holdfast_objstore_proto::cluster::{TokenEntry, TokenKind};
 use holdfast_objstore_proto::scope::Scope;
 use holdfast_objstore_proto::{BucketId, Code};
@@ -27,8 +29,15 @@ fn holder(prefix: Option<&str>, read_only: bool) -> Caller {
     Caller::Token(TokenHolder { id: TokenId(2), name: "test".into(), rights, address: [127, 0, 0, 1].into(), map: Arc::new(map) })
 }
 
-fn allows(caller: &Caller, operation: Operation) -> bool {
-    caller.check(&Policy::of(&caller.confine(operation)).need).is_ok()
+fn allows(caller: &Caller, mut request: impl Call) -> bool {
+    caller.check(&request.admit().unwrap().need).is_ok()
+}
+
+/// How many of the rows a token with the prefix `k8s-` sees.
+fn visible<R: Call>(list: &str, rows: serde_json::Value) -> usize {
+    let mut reply = serde_json::from_value(json!({ list: rows })).unwrap();
+    R::FILTER.unwrap()(&mut reply, "k8s-");
+    json!(reply)[list].as_array().unwrap().len()
 }
 
 /// Each of the first four fields is absent, the number 1, or a bucket outside the prefix, a code or a path.
@@ -41,23 +50,21 @@ fn messages() -> Vec<Vec<u8>> {
 }
 
 /// The names of the methods with a valid request that meets the condition.
-fn methods_where(condition: impl Fn(Operation) -> bool) -> BTreeSet<&'static str> {
+fn methods_where(condition: impl Fn(Policy) -> bool) -> BTreeSet<&'static str> {
     let messages = messages();
-    let meets = |method: &methods::Method| messages.iter().filter_map(|message| (method.read_request)(message).ok()).any(&condition);
-    methods::all().filter(meets).map(|method| method.name).collect()
+    let meets = |method: &&Method| messages.iter().filter_map(|message| (method.policy)(message).ok()).any(&condition);
+    PUBLISHED.iter().filter(meets).map(|method| &method.path[api::SERVICE_PATH.len()..]).collect()
 }
 
 #[test]
 fn a_full_token_has_every_method_except_those_that_lead_to_the_ca_key() {
     let (all, full) = (methods_where(|_| true), holder(None, false));
-    assert_eq!(all.len(), methods::all().count());
-    let allowed = methods_where(|operation| allows(&full, operation));
+    assert_eq!(all.len(), PUBLISHED.len());
+    let allowed = methods_where(|policy| full.check(&policy.need).is_ok());
     assert_eq!(Vec::from_iter(all.difference(&allowed).copied()), ["AddOsd", "CreateAdminToken", "CreateNodeToken"]);
     let elsewhere = api::ReplaceOsdRequest { osd: 1, path: Some("/x".into()), format: false };
-    assert!(!allows(&full, elsewhere.operation().unwrap()));
-    for unlisted in [Request::Clock, Request::Status, Request::WithErrorKind(Box::new(Request::Scrub { deep: false }))] {
-        assert!(!allows(&full, Operation::OnLeader(unlisted)));
-    }
+    assert!(!allows(&full, elsewhere));
+    assert!(!allows(&full, crate::node::status::GetClusterStatus {}));
 }
 
 #[test]
@@ -65,38 +72,37 @@ fn a_read_only_token_has_only_methods_that_read_and_every_other_method_is_logged
     let reads = |name: &&str| ["Get", "List", "Check", "Find", "Plan", "Diff"].iter().any(|verb| name.starts_with(verb));
     let reading: BTreeSet<_> = methods_where(|_| true).into_iter().filter(reads).collect();
     let reader = holder(None, true);
-    assert_eq!(methods_where(|operation| allows(&reader, operation)), reading);
-    let unlogged = methods_where(|operation| Policy::of(&operation).change.is_none());
+    assert_eq!(methods_where(|policy| reader.check(&policy.need).is_ok()), reading);
+    let unlogged = methods_where(|policy| policy.change.is_none());
     assert_eq!(Vec::from_iter(unlogged.difference(&reading).copied()), ["ReadBackup"]);
 }
 
 #[test]
 fn outside_its_prefix_a_token_has_only_the_filtered_lists() {
     let caller = holder(Some("k8s-"), false);
-    let is_tested_elsewhere = |need| matches!(need, Need::List(_) | Need::Revoke(TokenId(0)));
-    let allowed = methods_where(|operation| !is_tested_elsewhere(Policy::of(&operation).need) && allows(&caller, operation));
+    let allowed =
+        methods_where(|policy| !matches!(policy.need, Need::List | Need::Revoke(TokenId(0))) && caller.check(&policy.need).is_ok());
     assert_eq!(allowed, BTreeSet::new());
 
-    let visible = |rows, answer| caller.visible_part(&Need::List(rows), answer);
-    assert_eq!(visible(Rows::Buckets, json!([{ "name": "k8s" }, { "name": "k8s-a" }, 7])), json!([{ "name": "k8s-a" }]));
-    assert_eq!(visible(Rows::Jobs, json!([{ "bucket": "web", "source": "k8s-a" }, { "bucket": "k8s-a" }])), json!([{ "bucket": "k8s-a" }]));
-    assert_eq!(visible(Rows::Quotas, json!([{ "bucket": "web", "path": "k8s-a" }])), json!([]));
+    assert_eq!(["k8s", "k8s-a"].map(|name| visible::<api::ListBucketsRequest>("buckets", json!([{ "name": name }]))), [0, 1]);
+    let rows = ["web", "k8s-a"].map(|bucket| json!([{ "bucket": bucket, "source": "k8s-a", "path": "k8s-a" }]));
+    assert_eq!(rows.clone().map(|rows| visible::<api::ListBucketJobsRequest>("jobs", rows)), [0, 1]);
+    assert_eq!(rows.map(|rows| visible::<api::ListQuotasRequest>("quotas", rows)), [0, 1]);
     let tokens = [json!(null), json!({ "prefix": "k8s-" }), json!({ "buckets": ["k8s-a", "web"] }), json!({ "buckets": ["k8s-a"] })];
-    let tokens = tokens.map(|scope| json!({ "scope": scope }));
-    assert_eq!(visible(Rows::Tokens, json!(tokens)), json!(tokens[3..]));
+    assert_eq!(tokens.map(|scope| visible::<api::ListTokensRequest>("tokens", json!([{ "scope": scope }]))), [0, 0, 0, 1]);
 }
 
 #[test]
 fn a_prefix_token_creates_and_revokes_only_client_tokens_of_its_buckets() {
     let (caller, reader) = (holder(Some("k8s-"), false), holder(Some("k8s-"), true));
-    let revocable = |caller| Vec::from_iter((0..9).filter(|id| allows(caller, Operation::Cluster(ClusterCommand::RevokeToken(*id)))));
+    let revocable = |caller| Vec::from_iter((0..9).filter(|id| allows(caller, api::RevokeTokenRequest { id: *id })));
     // Neither 0 nor 6 names a token, so revoking them changes nothing.
     assert_eq!((revocable(&caller), revocable(&reader)), (vec![0, 3, 6], vec![]));
     for (buckets, is_allowed) in
         [(Some(&["k8s-a", "k8s-b"][..]), true), (Some(&["k8s-a", "web-a"]), false), (Some(&[]), false), (None, false)]
     {
         let request = api::CreateClientTokenRequest { buckets: buckets.map(|names| names.iter().copied().collect()), ..Default::default() };
-        assert_eq!(allows(&caller, request.operation().unwrap()), is_allowed, "{buckets:?}");
+        assert_eq!(allows(&caller, request), is_allowed, "{buckets:?}");
     }
 }
 
@@ -106,13 +112,13 @@ fn a_prefix_token_moves_no_data_across_its_border() {
     for (from, to, is_allowed) in [("k8s-a", "k8s-b", true), ("web-a", "k8s-b", false), ("k8s-a", "web-b", false)] {
         let clone = api::CloneBucketRequest { source: from.into(), name: to.into(), ..Default::default() };
         let rename = api::RenameBucketRequest { name: from.into(), new_name: to.into(), allow_keys: false };
-        assert_eq!([clone.operation(), rename.operation()].map(|operation| allows(&caller, operation.unwrap())), [is_allowed; 2]);
+        assert_eq!([allows(&caller, clone), allows(&caller, rename)], [is_allowed; 2]);
     }
 }
 
 #[test]
 fn a_name_cannot_forge_a_line_of_the_audit_log() {
-    let request = api::CreateSnapshotRequest { bucket: "a\naudit: x".into(), name: "\"\u{1b}[2J".into() };
-    let change = Policy::of(&request.operation().unwrap()).change.unwrap();
+    let mut request = api::CreateSnapshotRequest { bucket: "a\naudit: x".into(), name: "\"\u{1b}[2J".into() };
+    let change = request.admit().unwrap().change.unwrap();
     assert_eq!(change, r#"create the snapshot "\"\u{1b}[2J" of "a\naudit: x""#);
 }

@@ -12,7 +12,6 @@ use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::told::Told;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -161,17 +160,17 @@ impl Mounts {
 pub(crate) type ServeAdmin = Box<dyn FnOnce(&Path) -> BoxFuture<'static, anyhow::Result<()>> + Send>;
 
 impl MountCommand {
-    pub(crate) async fn run(self, mounts: Arc<Mounts>, serve_admin: ServeAdmin) -> anyhow::Result<Value> {
+    pub(crate) async fn run(self, mounts: Arc<Mounts>, serve_admin: ServeAdmin) -> anyhow::Result<Option<Added>> {
         let id = match self {
             // In a task, so that a caller who hangs up leaves no half-made mount.
-            Self::Add(new) => return Ok(serde_json::to_value(tokio::spawn(add(mounts, new, serve_admin)).await??)?),
+            Self::Add(new) => return Ok(Some(tokio::spawn(add(mounts, new, serve_admin)).await??)),
             Self::Wait(id) | Self::Remove(id) => id,
         };
-        let Some(entry) = mounts.entries.lock().get(&id).cloned() else { return Ok(Value::Null) };
+        let Some(entry) = mounts.entries.lock().get(&id).cloned() else { return Ok(None) };
         if matches!(self, Self::Remove(_)) {
             entry.stop.notify_one();
         }
-        entry.ended().await.map(|()| Value::Null)
+        entry.ended().await.map(|()| None)
     }
 }
 

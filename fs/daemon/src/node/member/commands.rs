@@ -1,83 +1,48 @@
-//! The `holdfast cluster` commands of a running node.
+//! The calls about the nodes and settings of a networked cluster. The node that takes them asks the leader's manager.
 
-use super::Member;
-use crate::api;
-use crate::node::setting::Setting;
+use crate::api::{self, Result};
+use crate::node::LocalNode;
+use crate::node::call::{AnyNode, Need, call};
 use holdfast_fs_node::{Change, find_node};
-use holdfast_objstore_proto::Code;
-use holdfast_objstore_proto::cluster::{AdminRights, NodeId, TokenId, TokenKind};
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use holdfast_objstore_base::units::format_duration;
+use holdfast_objstore_proto::cluster::NodeId;
 use std::time::Duration;
 
-/// The reply is a sentence for the operator, unless stated otherwise.
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum ClusterCommand {
-    /// Replies with the token's text.
-    CreateToken {
-        client: bool,
-        name: String,
-        lifetime: Duration,
-    },
-    /// Replies with the token's text. It is a command of its own, because an older node would ignore unknown fields.
-    CreateScopedToken {
-        name: String,
-        buckets: Option<BTreeSet<String>>,
-        read_only: bool,
-        lifetime: Option<Duration>,
-    },
-    /// Replies with an array.
-    ListTokens,
-    RevokeToken(u64),
-    SetCode(Code),
-    SetRebuildAfter(Duration),
-    SetVoters(u8),
-    /// Replies with the `node` id, and whether that is the `local` node.
-    FindNode(String),
-    /// Starts a removal.
-    RemoveNode(u64),
-    /// Replies with an array of the reasons why the node cannot stop now.
-    CheckStop(u64),
-    /// Also works in a single process.
-    Set(Setting),
-    /// Replies with the token's text.
-    CreateAdminToken {
-        name: String,
-        rights: AdminRights,
-        lifetime: Duration,
-    },
+pub(super) async fn change(node: &LocalNode, change: Change) -> Result<api::Outcome> {
+    Ok(api::Outcome { message: node.member()?.node.change(change).await? })
 }
 
-impl ClusterCommand {
-    pub(crate) async fn run(self, member: &Member) -> anyhow::Result<Value> {
-        let change = match self {
-            Self::CreateToken { client, name, lifetime } => {
-                let kind = if client { TokenKind::Client } else { TokenKind::Node };
-                return Ok(member.create_token(kind, name, lifetime).await?.into());
-            }
-            Self::CreateScopedToken { name, buckets, read_only, lifetime } => {
-                return Ok(member.create_scoped_token(name, buckets, read_only, lifetime).await?.into());
-            }
-            Self::CreateAdminToken { name, rights, lifetime } => {
-                return Ok(member.create_admin_token(name, rights, lifetime).await?.into());
-            }
-            Self::Set(_) | Self::ListTokens => unreachable!("the control channel asks the leader"),
-            Self::FindNode(name) => return find(member, &name).await,
-            Self::CheckStop(id) => return Ok(member.node.obstacles_to_stopping(NodeId(id)).await?.into()),
-            Self::RemoveNode(id) => Change::RemoveNode(NodeId(id)),
-            Self::RevokeToken(id) => Change::RevokeToken(TokenId(id)),
-            Self::SetCode(code) => Change::SetCode(code),
-            Self::SetRebuildAfter(delay) => Change::SetRebuildAfter(delay),
-            Self::SetVoters(count) => Change::SetVoters(count),
-        };
-        Ok(member.node.change(change).await?.into())
-    }
+call!(api::SetDefaultCodeRequest, AnyNode, set_code, |r| Need::Full.setting(format!("set the default code to {}", api::code(&r.code)?)));
+async fn set_code(r: api::SetDefaultCodeRequest, node: &LocalNode) -> Result<api::Outcome> {
+    change(node, Change::SetCode(api::code(&r.code)?)).await
 }
 
-async fn find(member: &Member, name: &str) -> anyhow::Result<Value> {
-    let map = member.node.current_map().await?;
-    let node = find_node(&map, name)?;
-    Ok(json!(api::FindNodeReply { node: node.0, local: node == member.machine.osds.layout().node() }))
+call!(api::SetRebuildAfterRequest, AnyNode, set_rebuild_after, |r| {
+    api::require(r.delay_ms > 0, "the delay before a rebuild must be above zero")?;
+    Need::Full.setting(format!("set the rebuild delay to {}", format_duration(Duration::from_millis(r.delay_ms))))
+});
+async fn set_rebuild_after(r: api::SetRebuildAfterRequest, node: &LocalNode) -> Result<api::Outcome> {
+    change(node, Change::SetRebuildAfter(Duration::from_millis(r.delay_ms))).await
+}
+
+call!(api::SetVotersRequest, AnyNode, set_voters, |r| Need::Full.setting(format!("set the number of voters to {}", r.count)));
+async fn set_voters(r: api::SetVotersRequest, node: &LocalNode) -> Result<api::Outcome> {
+    change(node, Change::SetVoters(r.count.try_into().unwrap_or(u8::MAX))).await
+}
+
+call!(api::RemoveNodeRequest, AnyNode, remove, |r| Need::Full.changing(format!("remove node.{}", r.node)));
+async fn remove(r: api::RemoveNodeRequest, node: &LocalNode) -> Result<api::Outcome> {
+    change(node, Change::RemoveNode(NodeId(r.node))).await
+}
+
+call!(api::CheckStopRequest, AnyNode, check_stop, |_| Need::ReadCluster.reading());
+async fn check_stop(r: api::CheckStopRequest, node: &LocalNode) -> Result<api::CheckStopReply> {
+    Ok(api::CheckStopReply { obstacles: node.member()?.node.obstacles_to_stopping(NodeId(r.node)).await? })
+}
+
+call!(api::FindNodeRequest, AnyNode, find, |_| Need::ReadCluster.reading());
+async fn find(r: api::FindNodeRequest, node: &LocalNode) -> Result<api::FindNodeReply> {
+    let own = &node.member()?.node;
+    let found = find_node(&*own.current_map().await?, &r.name)?;
+    Ok(api::FindNodeReply { node: found.0, local: found == own.id() })
 }

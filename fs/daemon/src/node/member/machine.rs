@@ -1,6 +1,7 @@
 //! The local storage as `fs/node` sees it.
 
-use crate::node::{LocalNode, forward, upkeep};
+use crate::node::forward::Answerer;
+use crate::node::{LocalNode, upkeep};
 use crate::storage::files::{self, NodeFile};
 use crate::storage::osds::{OsdSet, OsdState};
 use crate::storage::{Storage, mirrors};
@@ -15,14 +16,12 @@ use holdfast_objstore_repair::ScrubStore;
 use parking_lot::Mutex;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock, Weak};
-use tokio::runtime::Handle;
 
 pub struct LocalMachine {
     pub osds: Arc<OsdSet>,
     pub file: Mutex<NodeFile>,
     pub node: OnceLock<Weak<LocalNode>>,
-    /// The runtime that answers admin requests.
-    main: Handle,
+    answerer: Answerer,
     /// The replica, if it was opened with copies on several local disks.
     mirrored: Option<Arc<Replica>>,
     roots: Arc<Roots>,
@@ -33,12 +32,12 @@ pub struct LocalMachine {
 }
 
 impl LocalMachine {
-    pub fn new(storage: &Storage, file: NodeFile, replica: Option<Arc<Replica>>, main: Handle) -> Self {
+    pub fn new(storage: &Storage, file: NodeFile, replica: Option<Arc<Replica>>, answerer: Answerer) -> Self {
         Self {
             osds: storage.osds.clone(),
             file: Mutex::new(file),
             node: OnceLock::new(),
-            main,
+            answerer,
             mirrored: replica.filter(|_| mirrors::several(&storage.layout, storage.osds.disk())),
             roots: storage.roots.clone(),
             scrubs: upkeep::scrub_file(storage.osds.clone()),
@@ -102,8 +101,7 @@ impl Machine for LocalMachine {
     fn admin(&self, request: Bytes) -> BoxFuture<'_, Result<Bytes, String>> {
         Box::pin(async move {
             let node = self.node.get().and_then(Weak::upgrade).ok_or("the node is starting or stopping; try again")?;
-            // The caller is the control thread, and a request may read the database.
-            self.main.spawn(async move { forward::answer(&node, &request).await }).await.map_err(|_| "the node is stopping; try again")?
+            self.answerer.answer(node, request).await
         })
     }
 

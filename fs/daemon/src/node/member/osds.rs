@@ -1,7 +1,7 @@
 //! The OSDs of a member. The leader decides their membership, and the local cluster file follows the map.
 
 use super::Member;
-use crate::node::forward::{Request, Scan};
+use crate::node::osds::{ReplaceOwnOsd, Scan, ScanOsd};
 use crate::storage::osds::{Change, OsdAuthority, OsdHost, OsdState};
 use anyhow::{Context, bail, ensure};
 use holdfast_fs_node::osds::steps;
@@ -57,8 +57,7 @@ async fn check_repairs(local: &dyn OsdHost, member: &Member, earlier: Vec<(Arc<O
         |osd: &Arc<OsdState>| osd.failure().is_none() && (osd.rebuilding() || osd.damage().is_some() || osd.lost_segments() > 0);
     for osd in local.table().list().into_iter().filter(incomplete) {
         let earlier = earlier.iter().find(|(known, _)| Arc::ptr_eq(known, &osd)).map(|(_, scan)| *scan);
-        let reply = member.forward(To::Leader, &Request::Scan { osd: osd.id, earlier }).await;
-        let Some(scan) = reply.ok().and_then(|(scan, _)| serde_json::from_value::<Scan>(scan).ok()) else { continue };
+        let Ok(scan) = member.forward(To::Leader, ScanOsd { osd: osd.id, earlier }).await else { continue };
         if scan.repaired {
             osd.repaired();
             // Lost segments may hold the last shards of a stripe that is beyond repair.
@@ -91,8 +90,7 @@ async fn route_change(local: &dyn OsdHost, member: &Member, change: Change) -> a
             if let Some(node) = map.nodes.get(&owner).filter(|_| dir.is_some()) {
                 bail!("{id} is on the host {}; run this command there, because it names a path; nothing was changed", node.host);
             }
-            let reply = member.forward(To::Node(owner), &Request::Replace { osd: id, format }).await;
-            return Ok(reply?.0.as_str().unwrap_or_default().into());
+            return Ok(member.forward(To::Node(owner), ReplaceOwnOsd { osd: id, format }).await?.message);
         }
         Change::Drain(id, on) => MapChange::DrainOsd(id, on),
         Change::Remove(id) => MapChange::RemoveOsd(id),

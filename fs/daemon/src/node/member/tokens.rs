@@ -1,43 +1,117 @@
 //! Creates, lists and checks tokens. A secret is generated here, and only its hash goes to the leader.
 
 use super::Member;
-use crate::api;
-use anyhow::ensure;
-use holdfast_fs_node::{NewScopedToken, verify_admin};
+use crate::api::{self, Result};
+use crate::node::LocalNode;
+use crate::node::buckets::ListBucketNames;
+use crate::node::call::{AnyNode, Need, Policy, call};
+use holdfast_fs_node::{Change, NewScopedToken, To, verify_admin};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::real::RealClock;
+use holdfast_objstore_base::units::format_duration;
 use holdfast_objstore_proto::cluster::{self, AdminRights, ClusterMap, TokenEntry, TokenId, TokenKind};
 use holdfast_objstore_rpc::token::{Kind, Secret, Token};
-use std::collections::BTreeSet;
+use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-/// Each function that creates a token returns its text.
+call!(
+    api::CreateNodeTokenRequest,
+    AnyNode,
+    create_for_node,
+    |r| {
+        lifetime(r.lifetime_ms)?;
+        Need::Local("a node receives the key of the certificate authority").changing(format!("create the node token {:?}", r.name))
+    },
+    subject = subject
+);
+async fn create_for_node(r: api::CreateNodeTokenRequest, node: &LocalNode) -> Result<api::NewToken> {
+    node.member()?.create_token(TokenKind::Node, r.name, lifetime(r.lifetime_ms)?).await
+}
+
+call!(
+    api::CreateAdminTokenRequest,
+    AnyNode,
+    create_for_admin,
+    |r| {
+        let rights = AdminRights { prefix: r.prefix.clone(), read_only: r.read_only }.to_string();
+        let change = format!("create the admin token {:?} with {rights:?} for {}", r.name, format_duration(lifetime(r.lifetime_ms)?));
+        Need::Local("the new token could outlast this one").changing(change)
+    },
+    subject = subject
+);
+async fn create_for_admin(r: api::CreateAdminTokenRequest, node: &LocalNode) -> Result<api::NewToken> {
+    let (member, rights) = (node.member()?, AdminRights { prefix: r.prefix, read_only: r.read_only });
+    rights.validate().map_err(|why| api::Kind::Invalid.because(why))?;
+    // The leader's reply brings the level up to date.
+    member.node.report().await?;
+    if !member.node.client().level().allows(FormatLevel::V4) {
+        return Err("admin tokens need format level 4; run `holdfast admin upgrade` first".into());
+    }
+    member.create_token(TokenKind::Admin(rights), r.name, lifetime(r.lifetime_ms)?).await
+}
+
+/// A client token that is scoped even if it has no limits.
+#[derive(serde::Serialize, serde::Deserialize)]
+pub(crate) struct CreateScopedToken(pub api::CreateClientTokenRequest);
+
+api::rpc!("CreateScopedToken", postcard CreateScopedToken => protobuf api::NewToken);
+call!(CreateScopedToken, AnyNode, create_scoped, |r| client_policy(&r.0)?, subject = subject);
+async fn create_scoped(CreateScopedToken(r): CreateScopedToken, node: &LocalNode) -> Result<api::NewToken> {
+    let (member, secret) = (node.member()?, Secret::generate().map_err(anyhow::Error::from)?);
+    let (buckets, lifetime) = (r.buckets.map(|buckets| buckets.names.into_iter().collect()), r.lifetime_ms.map(Duration::from_millis));
+    let new = NewScopedToken { name: r.name, buckets, read_only: r.read_only, lifetime, hash: cluster::Secret(secret.hash().into()) };
+    Ok(member.new_token(Kind::Client, member.node.create_scoped_token(new).await?, secret))
+}
+
+pub(crate) fn client_policy(r: &api::CreateClientTokenRequest) -> Result<Policy> {
+    r.lifetime_ms.map(lifetime).transpose()?;
+    let (need, reach) = match &r.buckets {
+        Some(api::BucketNames { names }) => (Need::ChangeBuckets(names.clone()), format!("{names:?}")),
+        None => (Need::Full, "all buckets".into()),
+    };
+    Ok(need.changing(format!("create the {} client token {:?} for {reach}", if r.read_only { "read-only" } else { "read-write" }, r.name)))
+}
+
+call!(api::RevokeTokenRequest, AnyNode, revoke, |r| Need::Revoke(TokenId(r.id)).setting(format!("revoke the token {}", r.id)));
+async fn revoke(r: api::RevokeTokenRequest, node: &LocalNode) -> Result<api::Outcome> {
+    super::commands::change(node, Change::RevokeToken(TokenId(r.id))).await
+}
+
+pub(crate) fn subject(reply: &api::NewToken) -> String {
+    format!("token {}", reply.id)
+}
+
+/// A field that the caller forgot reads as zero.
+fn lifetime(milliseconds: u64) -> Result<Duration> {
+    api::require(milliseconds > 0, "a token's lifetime must be above zero").map(|()| Duration::from_millis(milliseconds))
+}
+
 impl Member {
-    pub(super) async fn create_token(&self, kind: TokenKind, name: String, lifetime: Duration) -> anyhow::Result<String> {
-        let (secret, text_kind) = (Secret::generate()?, kind_of(&kind));
+    pub(crate) async fn create_token(&self, kind: TokenKind, name: String, lifetime: Duration) -> Result<api::NewToken> {
+        let (secret, text_kind) = (Secret::generate().map_err(anyhow::Error::from)?, kind_of(&kind));
         let id = self.node.create_token(kind, name, lifetime, secret.hash()).await?;
-        Ok(self.token_text(text_kind, id, secret))
+        Ok(self.new_token(text_kind, id, secret))
     }
 
-    pub(super) async fn create_scoped_token(
-        &self,
-        name: String,
-        buckets: Option<BTreeSet<String>>,
-        read_only: bool,
-        lifetime: Option<Duration>,
-    ) -> anyhow::Result<String> {
-        let secret = Secret::generate()?;
-        let new = NewScopedToken { name, buckets, read_only, lifetime, hash: cluster::Secret(secret.hash().into()) };
-        Ok(self.token_text(Kind::Client, self.node.create_scoped_token(new).await?, secret))
-    }
-
-    pub(super) async fn create_admin_token(&self, name: String, rights: AdminRights, lifetime: Duration) -> anyhow::Result<String> {
-        rights.validate().map_err(|why| api::Kind::Invalid.because(why))?;
-        // The leader's reply brings the level up to date.
-        self.node.report().await?;
-        ensure!(self.node.client().level().allows(FormatLevel::V4), "admin tokens need format level 4; run `holdfast admin upgrade` first");
-        self.create_token(TokenKind::Admin(rights), name, lifetime).await
+    /// A token's scope keeps the names that its buckets had at its creation. This replaces those of buckets that were renamed since.
+    pub(crate) async fn map_with_present_names(&self) -> Result<ClusterMap> {
+        let mut map = ClusterMap::clone(&*self.node.current_map().await?);
+        // An earlier level has no renames, and its leader may not know the request.
+        if !self.node.client().level().allows(FormatLevel::V4) {
+            return Ok(map);
+        }
+        let names: HashMap<u32, String> = self.forward(To::Leader, ListBucketNames {}).await?.into_iter().collect();
+        for token in map.tokens.values_mut() {
+            let TokenKind::Scoped { scope, .. } = &mut token.kind else { continue };
+            for (id, name) in Arc::make_mut(scope).buckets.iter_mut().flatten() {
+                if let Some(present) = names.get(&id.0) {
+                    name.clone_from(present);
+                }
+            }
+        }
+        Ok(map)
     }
 
     /// Checks an admin token against this node's own replica and clock, which may not know of a revocation.
@@ -48,9 +122,9 @@ impl Member {
         verify_admin(&self.map(), &secrets, token.id, &token.secret.hash(), RealClock.wall_ns()).ok()
     }
 
-    fn token_text(&self, kind: Kind, id: TokenId, secret: Secret) -> String {
+    fn new_token(&self, kind: Kind, id: TokenId, secret: Secret) -> api::NewToken {
         let identity = &self.machine.file.lock().identity;
-        Token { kind, cluster: identity.cluster, ca: identity.ca.clone(), id, secret }.encode()
+        api::NewToken { id: id.0, token: Token { kind, cluster: identity.cluster, ca: identity.ca.clone(), id, secret }.encode() }
     }
 }
 
@@ -62,7 +136,9 @@ fn kind_of(stored: &TokenKind) -> Kind {
     }
 }
 
-pub(crate) fn describe_tokens(map: &ClusterMap) -> Vec<api::Token> {
+call!(api::ListTokensRequest, AnyNode, list, |_| Need::List.reading(), filter = keep_within);
+async fn list(_: api::ListTokensRequest, node: &LocalNode) -> Result<api::ListTokensReply> {
+    let map = node.member()?.map_with_present_names().await?;
     let describe = |(id, token): (&TokenId, &TokenEntry)| api::Token {
         id: id.0,
         kind: kind_of(&token.kind).name().into(),
@@ -71,7 +147,12 @@ pub(crate) fn describe_tokens(map: &ClusterMap) -> Vec<api::Token> {
         expires_ns: token.expires_ns,
         scope: describe_scope(token),
     };
-    map.tokens.iter().map(describe).collect()
+    Ok(api::ListTokensReply { tokens: map.tokens.iter().map(describe).collect() })
+}
+
+fn keep_within(reply: &mut api::ListTokensReply, prefix: &str) {
+    let is_within = |buckets: &api::BucketNames| !buckets.names.is_empty() && buckets.names.iter().all(|name| name.starts_with(prefix));
+    reply.tokens.retain(|token| token.scope.as_ref().and_then(|scope| scope.buckets.as_ref()).is_some_and(is_within));
 }
 
 pub(crate) fn describe_scope(token: &TokenEntry) -> Option<api::Scope> {

@@ -1,6 +1,7 @@
 //! The skew between the nodes' clocks, for `status`. The leader's clock stamps S3 objects, so skew shows as jumps after a failover.
 
-use crate::node::forward::Request;
+use crate::node::LocalNode;
+use crate::node::call::{AnyNode, internal_call};
 use crate::node::member::Member;
 use holdfast_fs_node::{Condition, To};
 use holdfast_objstore_base::clock::Clock;
@@ -36,11 +37,16 @@ pub(crate) async fn add_status(status: &mut super::Status, member: &Member) {
     status.verdict.add("", warning(&offsets));
 }
 
+internal_call!(GetClock {} => postcard i64, AnyNode, own_clock);
+async fn own_clock(_: GetClock, _: &LocalNode) -> crate::api::Result<i64> {
+    Ok(now_ms())
+}
+
 async fn measure(member: &Member, node: NodeId, host: &str) -> Option<Offset> {
     let (sent_ms, sent) = (now_ms(), Instant::now());
-    let (answer, _) = tokio::time::timeout(ANSWER_TIMEOUT, member.forward(To::Node(node), &Request::Clock)).await.ok()?.ok()?;
+    let answer = tokio::time::timeout(ANSWER_TIMEOUT, member.forward(To::Node(node), GetClock {})).await.ok()?.ok()?;
     let error_ms = sent.elapsed().as_millis() as i64 / 2;
-    Some(Offset { node, host: host.into(), ms: answer.as_i64()?.saturating_sub(sent_ms + error_ms), error_ms })
+    Some(Offset { node, host: host.into(), ms: answer.saturating_sub(sent_ms + error_ms), error_ms })
 }
 
 /// Slow answers alone never cause the warning.

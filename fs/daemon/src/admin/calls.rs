@@ -1,0 +1,199 @@
+//! The calls that need the frontends of the process, or the caller. The others are in `node`, beside the code that they use.
+
+use super::access::Caller;
+use super::activity::{self, Activity};
+use super::methods::Process;
+use super::server;
+use crate::api::{self, Error, Result, rpc};
+use crate::frontends::mount::added::{Added, MountCommand};
+use crate::frontends::mount::{self, Mount};
+use crate::node::buckets::{self, DescribeBucket, DescribeBuckets};
+use crate::node::call::{Need, call};
+use crate::node::member::tokens;
+use crate::node::released::SyncRequest;
+use crate::node::{osds, setting, status};
+use crate::storage::cache::{self, CacheCommand};
+use crate::storage::osds::{Change, settle};
+use holdfast_meta_client::MetaError;
+use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_client::Objects;
+use holdfast_objstore_proto::access::Permissions;
+use holdfast_objstore_proto::cluster::TokenKind;
+use holdfast_objstore_proto::meta::Command;
+use serde_json::json;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+call!(api::GetStatusRequest, Process, get_status, |_| Need::ReadCluster.reading());
+async fn get_status(_: api::GetStatusRequest, process: &Process) -> Result<api::GetStatusReply> {
+    Ok(process.control.status().await.into())
+}
+
+call!(api::GetMetricsRequest, Process, get_metrics, |_| Need::ReadCluster.reading());
+async fn get_metrics(_: api::GetMetricsRequest, process: &Process) -> Result<api::GetMetricsReply> {
+    Ok(api::GetMetricsReply { text: process.control.metrics().await })
+}
+
+call!(api::GetActivityRequest, Process, get_activity, |_| Need::ReadCluster.reading());
+async fn get_activity(_: api::GetActivityRequest, Process { control, .. }: &Process) -> Result<api::GetActivityReply> {
+    Ok(api::GetActivityReply { json: json!(Activity { files: activity::open_files(&control.mounts()), ..control.activity() }).to_string() })
+}
+
+call!(api::DropCachesRequest, Process, drop_caches, |_| Need::Full.setting("drop the caches"));
+async fn drop_caches(_: api::DropCachesRequest, process: &Process) -> Result<api::Done> {
+    process.control.parts().backend.objects.drop_caches();
+    Ok(api::Done {})
+}
+
+rpc!("/holdfast.admin.v1.Admin/Sync", protobuf SyncRequest => protobuf ());
+call!(SyncRequest, Process, sync, |_| Need::OWN_MACHINE.reading());
+async fn sync(r: SyncRequest, process: &Process) -> Result<()> {
+    Ok(mount::sync(process.control.mounts(), r.mount).await?)
+}
+
+rpc!("/holdfast.cluster.v1.Cache/Run", json CacheCommand => json cache::Status);
+call!(CacheCommand, Process, use_cache, |_| Need::OWN_MACHINE.reading());
+async fn use_cache(command: CacheCommand, process: &Process) -> Result<cache::Status> {
+    Ok(command.run(&process.control.parts().backend.objects).await?)
+}
+
+rpc!("/holdfast.cluster.v1.Mounts/Run", json MountCommand => json Option<Added>);
+call!(MountCommand, Process, change_mounts, |command| match command {
+    MountCommand::Add(new) => Need::OWN_MACHINE.changing(format!("mount {:?} on {:?}", new.bucket, new.point)),
+    MountCommand::Remove(id) => Need::OWN_MACHINE.changing(format!("end the added mount {id}")),
+    MountCommand::Wait(_) => Need::OWN_MACHINE.reading(),
+});
+async fn change_mounts(command: MountCommand, process: &Process) -> Result<Option<Added>> {
+    let control = Arc::clone(&process.control);
+    Ok(command.run(process.cluster()?.mounts.clone(), Box::new(|point| Box::pin(server::serve_mount(point, control)))).await?)
+}
+
+call!(
+    api::ListBucketsRequest,
+    Process,
+    list_buckets,
+    |_| Need::List.reading(),
+    filter = |reply, prefix| reply.buckets.retain(|bucket| bucket.name.starts_with(prefix))
+);
+/// Without a leader, a local caller gets the list from the node's own replica.
+async fn list_buckets(_: api::ListBucketsRequest, process: &Process) -> Result<api::ListBucketsReply> {
+    let node = &process.cluster()?.node;
+    let listed = if matches!(process.caller, Caller::Token(_)) {
+        node.call(DescribeBuckets {}).await?
+    } else if node.mode.member().is_some_and(|member| member.node.client().has_leader())
+        && let Ok(Ok(listed)) = tokio::time::timeout(status::LEADER_TIMEOUT, node.call(DescribeBuckets {})).await
+    {
+        listed
+    } else {
+        buckets::list(DescribeBuckets {}, node).await?
+    };
+    Ok(api::ListBucketsReply { buckets: listed.buckets.into_iter().map(|bucket| with_mount(bucket, process)).collect() })
+}
+
+call!(api::GetBucketRequest, Process, get_bucket, |r| Need::read(&r.name).reading());
+async fn get_bucket(r: api::GetBucketRequest, process: &Process) -> Result<api::Bucket> {
+    let node = &process.cluster()?.node;
+    // Below level 4 the leader may be of a release that reports buckets only in its status.
+    if node.mode.member().is_some_and(|member| !member.node.client().level().allows(FormatLevel::V4)) {
+        return Ok(with_mount(api::Bucket::named(node.call(DescribeBuckets {}).await?.buckets, &r.name)?, process));
+    }
+    Ok(with_mount(node.call(DescribeBucket { name: r.name }).await?, process))
+}
+
+fn with_mount(bucket: api::Bucket, process: &Process) -> api::Bucket {
+    let mount = process.control.mounts().into_iter().find(|mount| mount.bucket == bucket.name && mount.vfs.is_mounted());
+    api::Bucket { mount: mount.map(|mount| mount.point.display().to_string()), ..bucket }
+}
+
+call!(api::DeleteBucketRequest, Process, delete_bucket, |r| Need::change(&r.name).changing(format!("delete the bucket {:?}", r.name)));
+async fn delete_bucket(api::DeleteBucketRequest { name }: api::DeleteBucketRequest, process: &Process) -> Result<api::Done> {
+    let explain = |error: &MetaError| match error {
+        MetaError::NoSuchBucket => format!("there is no bucket {name}"),
+        MetaError::BucketInUse => match process.control.mounts().into_iter().find(|m| m.bucket == name) {
+            Some(m) => format!("the bucket {name} is mounted on {}", m.point.display()),
+            None => format!("the bucket {name} is in use"),
+        },
+        MetaError::BucketNotEmpty => {
+            format!("the bucket {name} is not empty: delete its objects, unfinished uploads and snapshots first, or pass --recursive")
+        }
+        other => format!("the bucket {name} could not be deleted: {other}"),
+    };
+    let deleted = process.cluster()?.node.run(Command::DeleteBucket { name: name.clone().into() }).await;
+    deleted.map(|()| api::Done {}).map_err(|error| Error::caused_by(&error, explain(&error)))
+}
+
+call!(api::SetBucketCodeRequest, Process, set_code, |r| {
+    let condition = if r.confirmed { "" } else { ", unless that is risky" };
+    Need::Full.setting(format!("set the code of {:?} to {}{condition}", r.name, api::code(&r.code)?))
+});
+async fn set_code(r: api::SetBucketCodeRequest, process: &Process) -> Result<api::SetBucketCodeReply> {
+    let change = setting::ChangeCode { bucket: r.name.clone(), code: api::code(&r.code)?, confirmed: r.confirmed };
+    let reply = process.cluster()?.node.call(change).await?;
+    // The mounts of other processes follow the cluster map.
+    futures::future::join_all(process.control.mounts().into_iter().filter(|mount| mount.bucket == r.name).map(Mount::reload_code)).await;
+    Ok(reply)
+}
+
+call!(api::AddOsdRequest, Process, add_osd, |r| Need::OWN_MACHINE.changing(format!("add an OSD in {:?}", r.path)));
+async fn add_osd(r: api::AddOsdRequest, process: &Process) -> Result<api::Outcome> {
+    process.cluster()?.node.request_change(Change::Add(osd_place(r.path, process).await?, r.format)).await
+}
+
+call!(api::ReplaceOsdRequest, Process, replace_osd, |r| match &r.path {
+    Some(path) => Need::OWN_MACHINE.changing(format!("replace osd.{} with {path:?}", r.osd)),
+    None => Need::Full.changing(format!("erase and rebuild osd.{}", r.osd)),
+});
+async fn replace_osd(r: api::ReplaceOsdRequest, process: &Process) -> Result<api::Outcome> {
+    let place = if let Some(path) = r.path { Some(osd_place(path, process).await?) } else { None };
+    process.cluster()?.node.request_change(Change::Replace(osds::osd_id(r.osd)?, place, r.format)).await
+}
+
+async fn osd_place(path: String, process: &Process) -> Result<PathBuf> {
+    api::require(path.starts_with('/'), "the path of an OSD must be absolute")?;
+    let mounts = Vec::from_iter(process.control.mounts().into_iter().map(|mount| mount.point));
+    Ok(tokio::task::spawn_blocking(move || settle(path.as_ref(), &mounts)).await??)
+}
+
+call!(api::CreateClientTokenRequest, Process, create_client_token, |r| tokens::client_policy(r)?, subject = tokens::subject);
+/// Only a local caller gets an unscoped token, because its holder can change metadata snapshots.
+async fn create_client_token(r: api::CreateClientTokenRequest, process: &Process) -> Result<api::NewToken> {
+    let node = &process.cluster()?.node;
+    if r.buckets.is_some() || r.read_only || r.lifetime_ms.is_some() || matches!(process.caller, Caller::Token(_)) {
+        return node.call(tokens::CreateScopedToken(r)).await;
+    }
+    node.member()?.create_token(TokenKind::Client, r.name, Default::default()).await
+}
+
+call!(
+    api::CreateKeyRequest,
+    Process,
+    create_key,
+    |r| Need::Full.changing(format!("create the S3 key {:?} with {}", r.name, json!(permissions(r)?))),
+    subject = key_id
+);
+async fn create_key(r: api::CreateKeyRequest, process: &Process) -> Result<api::Key> {
+    Ok(process.cluster()?.keyring.create(r.name.clone(), permissions(&r)?).await?)
+}
+
+fn permissions(r: &api::CreateKeyRequest) -> Result<Permissions> {
+    // The kernel reserves the highest id.
+    api::require(![r.uid, r.gid].contains(&Some(u32::MAX)), "4294967295 is not a user or group id")?;
+    api::require(r.umask.is_none_or(|umask| umask <= 0o777), "a umask is at most 777 in octal")?;
+    let buckets = r.buckets.as_ref().map(|buckets| buckets.names.iter().cloned().collect());
+    Ok(Permissions { read_only: r.read_only, buckets, uid: r.uid, gid: r.gid, umask: r.umask })
+}
+
+call!(api::ListKeysRequest, Process, list_keys, |_| Need::ReadCluster.reading());
+async fn list_keys(_: api::ListKeysRequest, process: &Process) -> Result<api::ListKeysReply> {
+    Ok(api::ListKeysReply { keys: process.cluster()?.keyring.list().await? })
+}
+
+// The argument may be a secret that was pasted by mistake, so only the result names the key.
+call!(api::DeleteKeyRequest, Process, delete_key, |_| Need::Full.changing("delete an S3 key"), subject = key_id);
+async fn delete_key(r: api::DeleteKeyRequest, process: &Process) -> Result<api::Key> {
+    Ok(process.cluster()?.keyring.delete(r.key.trim()).await?)
+}
+
+fn key_id(key: &api::Key) -> String {
+    format!("key {}", key.access_key)
+}
