@@ -9,6 +9,7 @@ mod foreground;
 mod helper;
 mod log;
 mod notify;
+mod output;
 mod prompt;
 mod signals;
 mod supervision;

@@ -4,8 +4,8 @@ mod progress;
 mod tree;
 mod warm;
 
-use super::status::human;
 use crate::args::Cache;
+use crate::output::human;
 use crate::table::{print_json, printable};
 use holdfast_fs_daemon::admin::client::Client;
 use holdfast_fs_daemon::storage::cache::{CacheCommand, Status};

@@ -1,7 +1,8 @@
 //! `holdfast cluster …`: settings, voters, node removal and recovery.
 
-use super::status::{repair_line, text};
+use super::status::repair_line;
 use crate::args::{Cluster, Removal, Target};
+use crate::output::text;
 use crate::prompt;
 use anyhow::Context;
 use holdfast_fs_daemon::admin::client::{Client, data_directory};
@@ -125,7 +126,7 @@ fn recover(data: &Path, yes: bool, dry_run: bool) -> anyhow::Result<()> {
     let recovery = Recovery::prepare(&data_directory(data))?;
     println!("this node becomes the only voter; the other voters were: {}", recovery.other_voters());
     if let Some((index, wall_ns)) = recovery.newest_command()? {
-        println!("this node has the metadata up to command {index}, {}", super::status::when(wall_ns));
+        println!("this node has the metadata up to command {index}, {}", crate::output::when(wall_ns));
     }
     println!("any later change is permanently lost, even if it was acknowledged");
     println!("files with too many shards on the lost hosts stay unreadable");

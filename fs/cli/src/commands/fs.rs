@@ -96,7 +96,7 @@ fn report_created(name: &str, bucket: Option<Bucket>) {
 /// One line for each bucket.
 pub fn table(buckets: Vec<Bucket>) -> String {
     let row = |b: Bucket| {
-        let (used, files) = (or_dash(b.bytes.map(super::status::human)), or_dash(b.files));
+        let (used, files) = (or_dash(b.bytes.map(crate::output::human)), or_dash(b.files));
         let note = if b.reencoding == Some(true) { " (re-encoding)" } else { "" };
         vec![b.name, b.code, b.shape, or_dash(b.mount) + note, used, files, super::quota::limits(b.quota)]
     };

@@ -1,9 +1,9 @@
 //! `holdfast info`: where a file or directory is stored, how healthy it is, and who has it open.
 
 use super::fs::jobs::counted;
-use super::status::human;
 use crate::args::Info;
 use crate::bucket_path;
+use crate::output::human;
 use crate::table::{print_json, printable, render};
 use anyhow::{Context, ensure};
 use holdfast_fs_daemon::api::{self, Opener, OsdUse, PathInfo};

@@ -3,9 +3,9 @@
 //! What always holds: nothing of a cluster is changed before the whole backup was read and its operator agreed.
 
 use super::snapshot::time;
-use super::status::{human, when};
 use crate::args::duration::{Period, in_words};
 use crate::args::{AdminMeta, Removal, Target};
+use crate::output::{human, when};
 use crate::prompt::Asking;
 use crate::table::print_json;
 use anyhow::{Context, ensure};

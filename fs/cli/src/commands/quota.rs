@@ -1,8 +1,8 @@
 //! `holdfast quota …`: sets, lists and removes the limits of buckets and directory trees.
 
-use super::status::human;
 use crate::args::quota::{Place, Quota};
 use crate::bucket_path::{self, Target};
+use crate::output::human;
 use crate::prompt::Asking;
 use crate::table::{or_dash, print_json, printable, render};
 use anyhow::ensure;

@@ -1,6 +1,7 @@
 //! `holdfast admin scrub`: begins one and shows how far it is.
 
-use super::status::{human, scrub_line};
+use super::status::scrub_line;
+use crate::output::human;
 use anyhow::ensure;
 use holdfast_fs_daemon::admin::client::Client;
 use holdfast_fs_daemon::api;

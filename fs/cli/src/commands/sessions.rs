@@ -1,7 +1,7 @@
 //! `holdfast admin clients`, `admin locks` and `admin evict`.
 
-use super::status::human;
 use crate::args::Evict;
+use crate::output::human;
 use crate::prompt;
 use crate::table::{self, or_dash, print_json, printable};
 use anyhow::Context;
@@ -28,7 +28,7 @@ pub async fn clients(mut process: Client, as_json: bool) -> anyhow::Result<()> {
         return print_json(&clients);
     }
     let rows = clients.into_iter().map(|c| {
-        let release = super::status::version(c.release.as_deref(), c.commit.as_deref());
+        let release = crate::output::version(c.release.as_deref(), c.commit.as_deref());
         let token = c.token_name.filter(|name| !name.is_empty()).unwrap_or_else(|| or_dash(c.token));
         let contact = if c.state == "ending" { "evicted".into() } else { seconds(c.last_contact_ms) };
         let (read, written, scope) = (rate(c.read_bytes_per_s), rate(c.written_bytes_per_s), or_dash(c.scope.map(|scope| scope.summary)));

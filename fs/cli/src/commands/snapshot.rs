@@ -4,9 +4,9 @@ mod diff;
 mod restore;
 mod schedule;
 
-use super::status::human;
 use crate::args::snapshot::{OfBucket, Snapshot};
 use crate::bucket_path::{self, Target};
+use crate::output::human;
 use crate::prompt::Asking;
 use crate::table::{or_dash, print_json};
 use anyhow::Context;

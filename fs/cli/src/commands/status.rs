@@ -1,10 +1,11 @@
 //! `holdfast status`: as a table for people, as JSON for programs. The JSON is made by the running process.
 
 use crate::args::Status;
-use crate::table::{or_dash, printable};
+use crate::output::{ago, human, size, span, text, version, when};
+use crate::table::printable;
 use holdfast_fs_daemon::api::Bucket;
 use holdfast_fs_daemon::node::{Osd, Session, Status as Document};
-use holdfast_fs_daemon::{Severity, Version, WorkerStatus, for_terminal};
+use holdfast_fs_daemon::{Severity, WorkerStatus, for_terminal};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::real::RealClock;
 use serde_json::Value;
@@ -230,11 +231,6 @@ fn release(status: &Value) -> String {
     version(status["release"].as_str().or(Some(unnamed)), status["commit"].as_str())
 }
 
-/// The number and the commit of a process, a node or a session, whichever release has reported them.
-pub fn version(release: Option<&str>, commit: Option<&str>) -> String {
-    or_dash(release.map(Version::parse).map(|named| Version { commit: commit.or(named.commit), ..named }))
-}
-
 fn format_line(status: &Value, all: bool) -> Option<String> {
     // The first release reports no level.
     let level = status["format_level"].as_u64().unwrap_or(1);
@@ -242,18 +238,6 @@ fn format_line(status: &Value, all: bool) -> Option<String> {
         Some(newest) => Some(format!("level {level} (`holdfast admin upgrade` raises it to {newest})")),
         None => all.then(|| format!("level {level}")),
     }
-}
-
-pub fn text(v: &Value) -> String {
-    match v {
-        Value::String(t) => t.clone(),
-        Value::Null => "-".to_string(),
-        other => other.to_string(),
-    }
-}
-
-fn size(v: &Value) -> String {
-    v.as_u64().map_or("-".to_string(), human)
 }
 
 /// A line for each OSD, and why it is not simply up.
@@ -294,35 +278,6 @@ pub fn scrub_line(Document { scrub, .. }: &Document) -> String {
         last.as_ref().map(|last| format!("{depth} {} stripes, {} faults, ended {}", last.stripes, last.faults, when(last.ended_ns)))
     });
     ended.reduce(|deep, light| format!("{deep}; last {light}")).unwrap_or("none yet".into())
-}
-
-/// How long ago a moment was, given in nanoseconds since 1970.
-pub fn when(wall_ns: u64) -> String {
-    ago(RealClock.wall_ns().saturating_sub(wall_ns) / 1_000_000_000)
-}
-
-fn ago(seconds: u64) -> String {
-    span(seconds) + " ago"
-}
-
-fn span(seconds: u64) -> String {
-    match seconds {
-        0..120 => format!("{seconds} s"),
-        120..7200 => format!("{} min", seconds / 60),
-        7200..172_800 => format!("{} h", seconds / 3600),
-        _ => format!("{} days", seconds / 86_400),
-    }
-}
-
-pub fn human(bytes: u64) -> String {
-    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let mut value = bytes as f64;
-    let mut unit = 0;
-    while value >= 1024.0 && unit + 1 < UNITS.len() {
-        value /= 1024.0;
-        unit += 1;
-    }
-    if unit == 0 { format!("{bytes} B") } else { format!("{value:.1} {}", UNITS[unit]) }
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! `holdfast admin unreadable`: which files and objects lost bytes.
 
-use super::status::human;
+use crate::output::human;
 use crate::table::print_json;
 use anyhow::ensure;
 use holdfast_fs_daemon::admin::client::Client;

@@ -1,6 +1,6 @@
 //! The progress of `holdfast cache warm` on standard error: a bar on a terminal, and otherwise an occasional line.
 
-use crate::commands::status::human;
+use crate::output::human;
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 

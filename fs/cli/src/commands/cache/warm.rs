@@ -3,7 +3,7 @@
 use super::progress::Progress;
 use super::tree::Tree;
 use crate::commands::fs::jobs::counted;
-use crate::commands::status::human;
+use crate::output::human;
 use crate::table::printable;
 use anyhow::{Context, ensure};
 use holdfast_fs_daemon::admin::client::Client;

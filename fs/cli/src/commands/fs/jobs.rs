@@ -1,7 +1,7 @@
 //! `holdfast bucket clone`, `delete --recursive` and `jobs`. The leader does the work, so these commands only watch it.
 
 use crate::args::Removal;
-use crate::commands::status::human;
+use crate::output::human;
 use crate::table::{self, printable};
 use anyhow::{bail, ensure};
 use holdfast_fs_daemon::admin::client::Client;

@@ -3,7 +3,7 @@
 use super::names;
 use crate::commands::cache::hit_rate;
 use crate::commands::sessions::{host, rate};
-use crate::commands::status::human;
+use crate::output::human;
 use crate::table::{or_dash, printable, render};
 use holdfast_fs_daemon::admin::activity::{Activity, Bytes, Layer};
 use holdfast_fs_daemon::api;
