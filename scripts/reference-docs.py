@@ -67,12 +67,12 @@ def helps(*command: str) -> Iterator[Help]:
     own = Help(["holdfast", *command], holdfast(*command, "--help").stdout)
     yield own
     for heading, name, _ in own.entries():
-        if heading == "Commands" and name != "help":
+        if heading.lower().endswith("commands") and name != "help":
             yield from helps(*command, name)
 
 
 def commands_page(all_helps: list[Help]) -> str:
-    leaves = [own for own in all_helps if not any(heading == "Commands" for heading, _, _ in own.entries())]
+    leaves = [own for own in all_helps if not any(heading.lower().endswith("commands") for heading, _, _ in own.entries())]
     rows = [[f"[`{' '.join(own.command[1:])}`](#{'-'.join(own.command)})", " ".join(own.text.split("\n\n")[0].split())] for own in leaves]
     sections = [f"## {' '.join(own.command)}\n\n```text\n{re.sub(r' +$', '', own.text, flags=re.M)}```" for own in leaves]
     return page(

@@ -1,5 +1,6 @@
 """Lists the names that programs depend on: commands, flags, mount options, JSON fields, metrics and exit codes."""
 import fcntl
+import functools
 import json
 import re
 from collections.abc import Callable, Iterator
@@ -19,17 +20,28 @@ MOUNT_OPTIONS_2 = "syncfs,nosyncfs,dirsync,local_lock,strictatime,nodiratime,asy
 MOUNT_OPTIONS_3 = "nosnapdir,snapdir,snapdir=.snapshots"
 PARTS_2 = ("single", "nodes", "external")
 PARTS = (*PARTS_2, "protection")
+# Released commands that the help of their parent does not list.
+UNLISTED = {"": ["fs"], "admin": ["osd", "meta", "scrub", "clients", "locks", "evict"], "cluster": ["token", "ok-to-stop", "remove"]}
 JSON_TYPES = {dict: "object", list: "array", str: "string", bool: "boolean", int: "number", float: "number"}
 
 
+@functools.cache
+def top_help() -> str:
+    return run(HOLDFAST, "--help").stdout
+
+
 def command_line(*command: str) -> Iterator[str]:
-    text, name = run(HOLDFAST, *command, "-h").stdout, " ".join(["holdfast", *command])
+    text, name = run(HOLDFAST, *command, "--help").stdout, " ".join(["holdfast", *command])
     yield f"command {name}"
     for short, long, value in re.findall(r"^  (?:(-\w), |    )(--[\w-]+)( <)?", text, re.M):
         yield from (f"flag {name} {flag}{' VALUE' if value else ''}" for flag in (short, long) if flag)
     for aliases in re.findall(r"\[alias(?:es)?:\s+([^]]*)]", text):
         yield from (f"flag {name} {alias}" for alias in aliases.split(", "))
-    for child in re.findall(r"^  ([a-z][\w-]*)", text.partition("Commands:\n")[2].partition("\n\n")[0], re.M):
+    children = re.findall(r"^  ([a-z][\w-]*)", "".join(re.findall(r"[Cc]ommands:\n((?:.+\n)+)", text)), re.M)
+    if "bucket" in children:
+        # Earlier releases list it as an alias of `fs`.
+        yield f"flag {name} bucket"
+    for child in {*children, *(UNLISTED.get(" ".join(command), []) if "\n  disk " in top_help() else [])}:
         if child != "help":
             yield from command_line(*command, child)
 

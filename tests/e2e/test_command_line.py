@@ -16,7 +16,7 @@ def help_of(*command, columns=80):
 
 def commands(*parent):
     yield parent
-    listing = help_of(*parent).partition("Commands:\n")[2].partition("\n\n")[0]
+    listing = "".join(re.findall(r"[Cc]ommands:\n((?:.+\n)+)", help_of(*parent)))
     for name in re.findall(r"^  (\S+)", listing, re.M):
         if name != "help":
             yield from commands(*parent, name)
@@ -24,7 +24,7 @@ def commands(*parent):
 
 def test_help_fits_the_terminal_and_has_an_example():
     found = list(commands())
-    assert ("admin", "osd", "replace") in found
+    assert ("disk", "replace") in found
     for command in found:
         text = help_of(*command)
         assert max(map(len, text.splitlines())) <= 80, text

@@ -14,13 +14,13 @@ from s3_access import Authority
 
 def test_man_pages_and_completions(work):
     run(HOLDFAST, "generate", "man", f"{work}/man1")
-    assert "erases its current contents" in pathlib.Path(work, "man1/holdfast-admin-osd-replace.1").read_text()
+    assert "erases its current contents" in pathlib.Path(work, "man1/holdfast-disk-replace.1").read_text()
     pages = {page.name: page.read_text().replace("\\-", "-") for page in pathlib.Path(work, "man1").iterdir()}
     assert all(".SH EXIT STATUS\n" in text and ".SH SEE ALSO\n" in text and "EXTRA" not in text for text in pages.values())
     assert ".SH FILES\n" in pages["holdfast-up.1"] and "mount.holdfast(8)" in pages["holdfast-mount.1"]
-    assert pages["holdfast-admin-osd-replace.1"].endswith("holdfast(1), holdfast-admin(1), holdfast-admin-osd(1)\n")
+    assert pages["holdfast-disk-replace.1"].endswith("holdfast(1), holdfast-disk(1)\n")
     script = run(HOLDFAST, "generate", "completions", "bash").stdout
-    complete = 'COMP_WORDS=(holdfast admin osd rep); COMP_CWORD=3; _holdfast holdfast rep osd; echo "${COMPREPLY[@]}"'
+    complete = 'COMP_WORDS=(holdfast disk rep); COMP_CWORD=2; _holdfast holdfast rep disk; echo "${COMPREPLY[@]}"'
     assert run("bash", input=f"{script}\n{complete}").stdout == "replace\n"
 
 

@@ -23,42 +23,43 @@ ANY, READS_CLUSTER, CHANGES_PREFIX, ONLY_FULL, NOBODY = set(FLAGS), {FULL, READE
 # Each row runs once inside the prefix and once outside. {b} is `k8s` or `web`, and {n} is new in each round.
 BUCKET_READS = [
     "snapshot list {b}-data", "snapshot schedule {b}-data", "snapshot restore {b}-data base --dry-run", "quota list {b}-data",
-    "fs delete {b}-old{n} --dry-run", "fs delete {b}-old{n} --recursive --dry-run", "snapshot diff {b}-data base",
+    "bucket delete {b}-old{n} --dry-run", "bucket delete {b}-old{n} --recursive --dry-run", "snapshot diff {b}-data base",
+    "bucket info {b}-data",
 ]
 BUCKET_CHANGES = [
-    "fs create {b}-new{n}", "fs delete {b}-old{n}",
-    "fs clone {b}-data {b}-copy{n}", "fs rename {b}-copy{n} {b}-moved{n}", "fs delete {b}-moved{n} --recursive",
+    "bucket create {b}-new{n}", "bucket delete {b}-old{n}",
+    "bucket clone {b}-data {b}-copy{n}", "bucket rename {b}-copy{n} {b}-moved{n}", "bucket delete {b}-moved{n} --recursive",
     "snapshot create {b}-data new{n}", "snapshot delete {b}-data old{n}", "snapshot restore {b}-data base",
     "snapshot schedule {b}-data --every 1y --keep 2y", "snapshot schedule {b}-data --every 1y --remove",
     "quota remove {b}-data", "quota set {b}-data --bytes {n}G",
-    "cluster token create new{n} --client --bucket {b}-data", "cluster token --client --bucket k8s-data,{b}-data --expires 1h",
-    "cluster token revoke {{b}_token}",
+    "token create new{n} --client --bucket {b}-data", "cluster token --client --bucket k8s-data,{b}-data --expires 1h",
+    "token revoke {{b}_token}",
 ]
 COMMANDS = [
     *((row.replace("{b}", b), allowed) for row in BUCKET_READS for b, allowed in [("k8s", ANY), ("web", READS_CLUSTER)]),
     *((row.replace("{b}", b), allowed)
       for row in BUCKET_CHANGES for b, allowed in [("k8s", CHANGES_PREFIX), ("web", ONLY_FULL)]),
-    *((row, ANY) for row in ["fs list", "fs jobs", "quota list", "cluster token list"]),
+    *((row, ANY) for row in ["bucket list", "bucket jobs", "snapshot list", "quota list", "token list"]),
     *((row, READS_CLUSTER) for row in [
-        "status", "top --count 1 --interval 500ms", "key list", "admin clients", "admin locks", "admin metrics", "admin osd list",
-        "admin unreadable", "admin meta holds", "admin meta check", "cluster ok-to-stop {dead}", "info / --bucket k8s-data"]),
+        "status", "top --count 1 --interval 500ms", "key list", "client list", "client locks", "admin metrics", "disk list", "node list",
+        "admin unreadable", "meta holds", "meta check", "node ok-to-stop {dead}", "info / --bucket k8s-data"]),
     *((row, ONLY_FULL) for row in [
-        "fs clone web-data k8s-taken{n}", "fs rename k8s-taken{n} web-taken{n}", "fs rename web-taken{n} k8s-taken{n}",
-        "fs set k8s-data --code 2+1 --yes", "key create new{n} --bucket k8s-data", "key delete old{n}",
-        "cluster token create all{n} --client", "cluster token create all{n} --client --read-only", "cluster token revoke {admin_token}",
+        "bucket clone web-data k8s-taken{n}", "bucket rename k8s-taken{n} web-taken{n}", "bucket rename web-taken{n} k8s-taken{n}",
+        "bucket set k8s-data --code 2+1 --yes", "key create new{n} --bucket k8s-data", "key delete old{n}",
+        "token create all{n} --client", "token create all{n} --client --read-only", "token revoke {admin_token}",
         "cluster set --code 2+1", "cluster set --rebuild-after {n}h", "cluster set --repair-share {n}", "cluster voters 3",
-        "admin drop-caches", "admin scrub --detach", "admin upgrade", "admin evict {session} --yes",
-        "admin meta backup {work}/backup{n}", "admin meta release {hold}", "admin meta snapshot", "admin meta confirm",
-        "admin osd drain 0", "admin osd drain 0 --cancel", "admin osd remove 0", "admin osd replace 1", "cluster remove {spare}"]),
+        "admin drop-caches", "scrub --detach", "admin upgrade", "client evict {session} --yes",
+        "meta backup {work}/backup{n}", "meta release {hold}", "meta snapshot", "meta confirm",
+        "disk drain 0", "disk drain 0 --cancel", "disk remove 0", "disk replace 1", "node remove {spare}"]),
     *((row, NOBODY) for row in [
-        "cluster token create node{n}", "cluster token create more{n} --admin",
-        "cluster token create less{n} --admin --prefix k8s-x --read-only --expires 1m"]),
+        "token create node{n}", "token create more{n} --admin",
+        "token create less{n} --admin --prefix k8s-x --read-only --expires 1m"]),
 ]
 # The cluster may refuse these for its own reasons, such as a host that is down.
-MAY_BE_UNSAFE = ("cluster ok-to-stop", "cluster voters", "admin meta snapshot", "admin osd")
-NEEDS_OWN_DISKS = {"up", "mount", "dump", "cluster recover", "admin sync", "admin restart", "admin osd add", "admin meta restore",
+MAY_BE_UNSAFE = ("node ok-to-stop", "cluster voters", "meta snapshot", "disk")
+NEEDS_OWN_DISKS = {"up", "mount", "dump", "cluster recover", "admin sync", "admin restart", "disk add", "meta restore",
                    "cache warm", "cache status"}
-NEEDS_NO_CLUSTER = ("bench", "csi", "generate", "cluster token inspect")
+NEEDS_NO_CLUSTER = ("alias", "version", "bench", "csi", "generate", "token inspect")
 
 
 @pytest.fixture

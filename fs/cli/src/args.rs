@@ -1,5 +1,6 @@
 //! The command line: what can be said, with an example for each command.
 
+pub mod alias;
 pub mod bench;
 pub mod bucket;
 mod cache;
@@ -9,6 +10,7 @@ pub mod csi;
 mod data_dir;
 pub mod duration;
 mod etcd;
+mod help;
 mod key;
 mod mount;
 mod observe;
@@ -17,15 +19,17 @@ mod removal;
 mod s3;
 mod settings;
 pub mod snapshot;
+pub mod spelling;
 mod store;
 mod supervise;
 pub mod token;
 
 pub use bucket::Info;
 pub use cache::Cache;
-pub use cluster::{Cluster, Network};
+pub use cluster::{Cluster, Network, Node};
 pub use config::{config_text, key_of, with_config};
 pub use data_dir::{DataDir, Of, Target};
+pub use help::{UsageError, parse};
 pub use key::Key;
 pub use mount::Mount;
 pub use observe::{Evict, Top};
@@ -52,23 +56,25 @@ pub struct Cli {
     pub command: Command,
 }
 
+// The help lists the commands in this order, under the headings of `help::GROUPS`.
 #[derive(Subcommand)]
 pub enum Command {
     /// Create or open a cluster and run it in the foreground
     Up(Box<Up>),
     /// Mount a bucket of a local or networked cluster
     Mount(Box<Mount>),
-    /// Manage the tokens, nodes and settings of a networked cluster
-    #[command(subcommand, after_help = "Example:\n  holdfast cluster token --data ./data > node.token")]
-    Cluster(Cluster),
     /// Show the health, space, nodes, OSDs and buckets of a running cluster
     Status(Status),
     /// Watch the operations, latencies, busiest files and clients of a process
     Top(Top),
-    /// Show where a file or directory is stored, its health, and who has it open
-    Info(Info),
+
     /// Create, list, clone, rename and delete buckets
-    #[command(subcommand, visible_alias = "bucket", after_help = "Example:\n  holdfast fs create scratch --code 2+1 --data ./data")]
+    #[command(
+        subcommand,
+        name = "bucket",
+        alias = "fs",
+        after_help = "Example:\n  holdfast bucket create scratch --code 2+1 --data ./data"
+    )]
     Fs(Fs),
     /// Take, schedule, restore and delete snapshots of a bucket
     #[command(subcommand, after_help = "Example:\n  holdfast snapshot create home before-upgrade --data ./data")]
@@ -76,15 +82,55 @@ pub enum Command {
     /// Limit the bytes and files of a bucket or directory
     #[command(subcommand, after_help = "Example:\n  holdfast quota set home --bytes 100G --files 500000 --data ./data")]
     Quota(quota::Quota),
+    /// Show where a file or directory is stored, its health, and who has it open
+    Info(Info),
     /// Warm and inspect the disk cache of a mount
     #[command(subcommand, after_help = "Example:\n  holdfast cache warm ./mnt/datasets/imagenet")]
     Cache(Cache),
+
     /// Create, list and delete S3 access keys
     #[command(subcommand, after_help = "Example:\n  holdfast key create reports --read-only --bucket home --data ./data")]
     Key(Key),
-    /// Manage OSDs, metadata and clients, scrub, sync and read metrics
-    #[command(subcommand, after_help = "Examples:\n  holdfast admin sync ./mnt\n  holdfast admin osd list --data ./data")]
+    /// Create, list and revoke the tokens of nodes, mounts and administrators
+    #[command(subcommand, after_help = "Example:\n  holdfast token create laptop --client --data ./data > laptop.token")]
+    Token(token::TokenCommand),
+    /// List mounts, gateways and their locks, or evict one
+    #[command(subcommand, after_help = "Example:\n  holdfast client list --data ./data")]
+    Client(Clients),
+    /// Give a cluster a name for --cluster
+    #[command(subcommand, after_help = "Example:\n  holdfast alias set prod 10.0.0.1,10.0.0.2 --token-file admin.token")]
+    Alias(alias::Alias),
+
+    /// List, add, replace, drain and remove disks (OSDs)
+    #[command(subcommand, alias = "osd", after_help = "Example:\n  holdfast disk replace 2 /mnt/newdisk --data ./data")]
+    Disk(AdminOsd),
+    /// List and remove nodes, or ask whether one can stop
+    #[command(subcommand, after_help = "Example:\n  holdfast node list --data ./data")]
+    Node(Node),
+    /// Change the settings and voters of a cluster, or recover it
+    #[command(subcommand, after_help = "Example:\n  holdfast cluster set --code 4+2 --data ./data")]
+    Cluster(Cluster),
+    /// Back up, restore and check the metadata
+    #[command(subcommand, after_help = "Example:\n  holdfast meta backup /backup/holdfast.meta --data ./data")]
+    Meta(AdminMeta),
+    /// Check stored shards, repair damage and delete unreferenced shards
+    #[command(
+        after_help = "Example:\n  holdfast admin scrub --deep --data ./data\n\nA light scrub checks every shard header; a deep scrub checks every block. Interrupting the command leaves the scrub running. Exits with 1 if any damage is beyond repair."
+    )]
+    Scrub {
+        /// Read every block and verify its checksum
+        #[arg(long)]
+        deep: bool,
+        /// Start the scrub and return immediately
+        #[arg(long)]
+        detach: bool,
+        #[command(flatten)]
+        data: DataDir,
+    },
+    /// Sync or restart a mount, upgrade, and list metrics or unreadable files
+    #[command(subcommand, after_help = "Example:\n  holdfast admin sync ./mnt")]
     Admin(Admin),
+
     /// Run a part of the Kubernetes driver. The Helm chart starts these commands
     #[command(subcommand, after_help = "Example:\n  holdfast csi mounter --state /var/lib/holdfast-csi")]
     Csi(csi::Csi),
@@ -96,6 +142,9 @@ pub enum Command {
     /// Generate shell completions, man pages and the API definition
     #[command(subcommand, after_help = "Example:\n  holdfast generate completions bash")]
     Generate(Generate),
+    /// Print the release and its commit
+    #[command(after_help = "Example:\n  holdfast version")]
+    Version,
 }
 
 #[derive(Subcommand)]
@@ -282,6 +331,15 @@ pub enum Fs {
         #[arg(long)]
         json: bool,
     },
+    /// Show the code, usage and quota of one bucket
+    #[command(after_help = "Example:\n  holdfast bucket info home --data ./data")]
+    Info {
+        #[command(flatten)]
+        of: snapshot::OfBucket,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
     /// Make a writable copy of a bucket or of a snapshot, without copying file data
     Clone(bucket::CloneBucket),
     /// Give a bucket another name. It must not be mounted
@@ -336,9 +394,38 @@ pub enum Admin {
         #[command(flatten)]
         data: DataDir,
     },
+    /// List files and objects with damage beyond repair
+    #[command(
+        after_help = "Example:\n  holdfast admin unreadable --data ./data\n\nOnly damage already found is listed, so run `holdfast admin scrub --deep` first. Exits with 1 if any file is listed."
+    )]
+    Unreadable {
+        #[command(flatten)]
+        data: DataDir,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Raise the cluster to the newest format level. This cannot be undone: older releases refuse the cluster afterwards
+    #[command(
+        after_help = "Example:\n  holdfast admin upgrade --data ./data\n\nThe cluster may be running or stopped. Every data directory and device must be present.\nIf the command is interrupted, run it again."
+    )]
+    Upgrade {
+        #[command(flatten)]
+        data: DataDir,
+    },
+    /// Print all metrics in the Prometheus text format
+    #[command(after_help = "Example:\n  holdfast admin metrics --data ./data | grep flush")]
+    Metrics {
+        #[command(flatten)]
+        data: DataDir,
+    },
+}
+
+#[derive(Subcommand)]
+pub enum Clients {
     /// List the mounts and gateways with their hosts and rates
     #[command(after_help = "Example:\n  holdfast admin clients --data ./data")]
-    Clients {
+    List {
         #[command(flatten)]
         data: DataDir,
         /// Print JSON
@@ -356,51 +443,6 @@ pub enum Admin {
     },
     /// End a client's session and free its locks. This discards its writes that were not synced
     Evict(observe::Evict),
-    /// Replace, add, drain, remove and list the OSDs of a running cluster
-    #[command(subcommand, after_help = "Example:\n  holdfast admin osd replace 2 /mnt/newdisk --data ./data")]
-    Osd(AdminOsd),
-    /// Check stored shards, repair damage and delete unreferenced shards
-    #[command(
-        after_help = "Example:\n  holdfast admin scrub --deep --data ./data\n\nA light scrub checks every shard header; a deep scrub checks every block. Interrupting the command leaves the scrub running. Exits with 1 if any damage is beyond repair."
-    )]
-    Scrub {
-        /// Read every block and verify its checksum
-        #[arg(long)]
-        deep: bool,
-        /// Start the scrub and return immediately
-        #[arg(long)]
-        detach: bool,
-        #[command(flatten)]
-        data: DataDir,
-    },
-    /// List files and objects with damage beyond repair
-    #[command(
-        after_help = "Example:\n  holdfast admin unreadable --data ./data\n\nOnly damage already found is listed, so run `holdfast admin scrub --deep` first. Exits with 1 if any file is listed."
-    )]
-    Unreadable {
-        #[command(flatten)]
-        data: DataDir,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-    },
-    /// Back up, restore and check the metadata
-    #[command(subcommand, after_help = "Example:\n  holdfast admin meta backup /backup/holdfast.meta --data ./data")]
-    Meta(AdminMeta),
-    /// Raise the cluster to the newest format level. This cannot be undone: older releases refuse the cluster afterwards
-    #[command(
-        after_help = "Example:\n  holdfast admin upgrade --data ./data\n\nThe cluster may be running or stopped. Every data directory and device must be present.\nIf the command is interrupted, run it again."
-    )]
-    Upgrade {
-        #[command(flatten)]
-        data: DataDir,
-    },
-    /// Print all metrics in the Prometheus text format
-    #[command(after_help = "Example:\n  holdfast admin metrics --data ./data | grep flush")]
-    Metrics {
-        #[command(flatten)]
-        data: DataDir,
-    },
 }
 
 #[derive(Subcommand)]

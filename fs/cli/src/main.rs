@@ -16,8 +16,7 @@ mod supervision;
 mod table;
 mod umount;
 
-use args::{Admin, Cli, Cluster, Command};
-use clap::Parser;
+use args::{Cli, Cluster, Command};
 use std::process::ExitCode;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
@@ -36,7 +35,7 @@ fn main() -> ExitCode {
     if umount::is_invoked() {
         return umount::main();
     }
-    let mut arguments = match args::with_config(std::env::args_os().collect()) {
+    let arguments = match args::with_config(args::spelling::normalise(std::env::args_os().collect())) {
         Ok(arguments) => arguments,
         Err(e) => {
             eprintln!("holdfast: {e:#}");
@@ -44,12 +43,11 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    args::token::put_subcommand_first(&mut arguments);
-    match run(Cli::parse_from(&arguments), &arguments) {
+    match run(args::parse(&arguments), &arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(e) => {
             eprintln!("holdfast: {}", holdfast_fs_daemon::for_terminal(&format!("{e:#}")));
-            ExitCode::FAILURE
+            if e.is::<args::UsageError>() { ExitCode::from(2) } else { ExitCode::FAILURE }
         }
     }
 }
@@ -62,7 +60,7 @@ fn run(cli: Cli, arguments: &[std::ffi::OsString]) -> anyhow::Result<()> {
             | Command::Csi(_)
             | Command::Cluster(Cluster::Recover { .. })
             | Command::Bench(_)
-            | Command::Admin(Admin::Meta(_))
+            | Command::Meta(_)
     );
     if !leaves_work_behind {
         // Whoever reads the first line only wants no more, and no complaint. What serves, mounts or restores must not end so.
@@ -83,11 +81,22 @@ fn run(cli: Cli, arguments: &[std::ffi::OsString]) -> anyhow::Result<()> {
         Command::Quota(a) => alone(commands::quota::run(a)),
         Command::Cache(a) => alone(commands::cache::run(a)),
         Command::Key(a) => alone(commands::key::run(a)),
+        Command::Token(a) => alone(commands::token::run(a)),
+        Command::Client(a) => alone(commands::sessions::run(a)),
+        Command::Alias(a) => commands::alias::run(a),
+        Command::Disk(a) => alone(commands::osd::run(a)),
+        Command::Node(a) => alone(commands::cluster::run_for_node(a)),
+        Command::Meta(a) => alone(commands::meta::run(a)),
+        Command::Scrub { deep, detach, data } => alone(async { commands::scrub::run(deep, detach, data.connect().await?).await }),
         Command::Admin(a) => alone(commands::admin::run(a)),
         Command::Csi(a) => alone(commands::csi::run(a)),
         Command::Bench(a) => commands::bench::run(a),
         Command::Dump(a) => commands::dump::run(a),
         Command::Generate(a) => commands::generate::run(a),
+        Command::Version => {
+            println!("holdfast {}", env!("BUILD_VERSION"));
+            Ok(())
+        }
     }
 }
 

@@ -44,15 +44,15 @@ pub struct RenameBucket {
 }
 
 #[derive(Args)]
-#[command(after_help = "Examples:\n  holdfast info mnt/big.bin\n  holdfast info photos/2027 --bucket home --data ./data")]
+#[command(after_help = "Examples:\n  holdfast info mnt/big.bin\n  holdfast info home:/photos/2027 --data ./data")]
 pub struct Info {
-    /// A file or directory on a mount. With --bucket: a path, key or key prefix in that bucket
+    /// A file or directory on a mount, or BUCKET:/PATH. With --bucket: a path, key or key prefix in that bucket
     pub path: PathBuf,
     /// Look the path up in this bucket, which need not be mounted
     #[arg(long, value_name = "NAME", value_parser = bucket)]
     pub bucket: Option<String>,
     /// Look the path up in this snapshot of the bucket
-    #[arg(long, value_name = "NAME", value_parser = name, requires = "bucket")]
+    #[arg(long, value_name = "NAME", value_parser = name)]
     pub snapshot: Option<String>,
     /// Print JSON
     #[arg(long)]

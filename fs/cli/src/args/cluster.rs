@@ -94,11 +94,12 @@ fn voter_count(text: &str) -> Result<u8, &'static str> {
 #[derive(Subcommand)]
 pub enum Cluster {
     /// Create, list or revoke the tokens that admit nodes, mounts and administrators
+    #[command(hide = true)]
     Token(Box<Token>),
     /// Change cluster-wide settings. Without flags, print them
     #[command(after_help = "Example:\n  holdfast cluster set --code 4+2 --data ./data")]
     #[command(
-        override_usage = "holdfast cluster set [--code <K+M>] [--rebuild-after <DURATION>]\n           [--repair-share <PERCENT>] <DIR>"
+        override_usage = "holdfast cluster set [--code <K+M>] [--rebuild-after <DURATION>]\n           [--repair-share <PERCENT>] [DIR]"
     )]
     Set {
         /// The erasure code of new buckets. `holdfast fs set` changes that of an existing bucket
@@ -125,6 +126,31 @@ pub enum Cluster {
         #[command(flatten)]
         of: Of,
     },
+    /// Make a stopped node the only voter, after most voters are gone for good. Changes that this node missed are permanently lost
+    #[command(after_help = "Example:\n  holdfast cluster recover --data ./data")]
+    Recover {
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+        /// Only report what would be lost
+        #[arg(long)]
+        dry_run: bool,
+        #[command(flatten)]
+        data: LocalDir,
+    },
+}
+
+#[derive(Subcommand)]
+pub enum Node {
+    /// List the nodes with their states, votes and releases
+    #[command(after_help = "Example:\n  holdfast node list --data ./data")]
+    List {
+        #[command(flatten)]
+        data: DataDir,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
     /// Tell whether the cluster keeps serving reads and writes while a node restarts
     #[command(
         after_help = "Example:\n  holdfast cluster ok-to-stop c --data ./data\n\nThe exit status is 0 only if the node can stop now."
@@ -150,17 +176,5 @@ pub enum Cluster {
         removal: Removal,
         #[command(flatten)]
         of: Of,
-    },
-    /// Make a stopped node the only voter, after most voters are gone for good. Changes that this node missed are permanently lost
-    #[command(after_help = "Example:\n  holdfast cluster recover --data ./data")]
-    Recover {
-        /// Do not ask for confirmation
-        #[arg(long)]
-        yes: bool,
-        /// Only report what would be lost
-        #[arg(long)]
-        dry_run: bool,
-        #[command(flatten)]
-        data: LocalDir,
     },
 }

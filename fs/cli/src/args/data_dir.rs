@@ -2,6 +2,7 @@
 //!
 //! The variables are not declared with clap's `env`, because they would then conflict with the arguments that replace them.
 
+use super::UsageError;
 use super::settings::node_address;
 use clap::Args;
 use holdfast_fs_daemon::admin::client::Client;
@@ -10,12 +11,14 @@ use std::path::{Path, PathBuf};
 /// The environment variable that supplies `--data`.
 pub const DATA_VARIABLE: &str = "HOLDFAST_DATA";
 const CLUSTER_VARIABLE: &str = "HOLDFAST_CLUSTER";
+const NO_CLUSTER: &str = "name the cluster: --data DIR on one of its hosts, or --cluster HOST --token-file FILE from anywhere; \
+                          HOLDFAST_DATA and HOLDFAST_CLUSTER set a default";
 
 // For commands with other positional arguments.
 #[derive(Args)]
 pub struct Of {
     /// Any data directory or mount point of the cluster [default: $HOLDFAST_DATA]
-    #[arg(long, value_name = "DIR", required = !is_in_environment(), conflicts_with_all = ["cluster", "token_file"])]
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["cluster", "token_file"])]
     data: Option<PathBuf>,
     #[command(flatten)]
     remote: RemoteFlags,
@@ -25,7 +28,7 @@ pub struct Of {
 #[derive(Args)]
 pub struct DataDir {
     /// Any data directory or mount point of the cluster [default: $HOLDFAST_DATA]
-    #[arg(value_name = "DIR", required = !is_in_environment(), conflicts_with_all = ["data", "cluster"])]
+    #[arg(value_name = "DIR", conflicts_with_all = ["data", "cluster"])]
     dir: Option<PathBuf>,
     /// The same as DIR
     #[arg(long, value_name = "DIR", conflicts_with_all = ["cluster", "token_file"])]
@@ -57,7 +60,7 @@ pub struct LocalDir {
 
 #[derive(Args)]
 struct RemoteFlags {
-    /// Administer the cluster of these nodes over the network, instead of through a data directory [default: $HOLDFAST_CLUSTER]
+    /// Administer the cluster over the network, through these nodes or by a name from `holdfast alias` [default: $HOLDFAST_CLUSTER]
     #[arg(long, value_name = "HOST[:PORT],...", value_parser = addresses)]
     cluster: Option<Addresses>,
     /// The admin token for --cluster [default: $HOLDFAST_TOKEN, or the file $HOLDFAST_TOKEN_FILE]
@@ -66,7 +69,11 @@ struct RemoteFlags {
 }
 
 #[derive(Clone)]
-pub struct Addresses(Vec<String>);
+pub struct Addresses {
+    pub all: Vec<String>,
+    /// As it was typed. It may be an alias.
+    text: String,
+}
 
 /// The cluster that the arguments and the environment select.
 pub enum Target {
@@ -78,7 +85,7 @@ impl Target {
     pub async fn connect(&self) -> anyhow::Result<Client> {
         match self {
             Target::Local(dir) => Client::by_data(dir).await,
-            Target::Remote { addresses, token_file } => Client::by_addresses(addresses.0.clone(), token_file.as_deref()).await,
+            Target::Remote { addresses, token_file } => Client::by_addresses(addresses.all.clone(), token_file.as_deref()).await,
         }
     }
 
@@ -91,7 +98,7 @@ impl std::fmt::Display for Target {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Target::Local(dir) => dir.display().fmt(f),
-            Target::Remote { addresses, .. } => f.write_str(&addresses.0.join(",")),
+            Target::Remote { addresses, .. } => f.write_str(&addresses.all.join(",")),
         }
     }
 }
@@ -138,7 +145,10 @@ impl LocalDir {
 impl RemoteFlags {
     /// Arguments come first, then `HOLDFAST_CLUSTER`, then `HOLDFAST_DATA`.
     fn select(&self, dir: Option<PathBuf>) -> anyhow::Result<Target> {
-        let remote = |addresses| Ok(Target::Remote { addresses, token_file: self.token_file.clone() });
+        let remote = |typed: Addresses| {
+            let (of_alias, token_file) = super::alias::find(&typed.text)?.unzip();
+            Ok(Target::Remote { addresses: of_alias.unwrap_or(typed), token_file: self.token_file.clone().or(token_file) })
+        };
         match (dir, &self.cluster, variable(CLUSTER_VARIABLE)) {
             (Some(dir), ..) if self.token_file.is_some() => {
                 anyhow::bail!("--token-file does not apply to the directory {0}; if those are nodes, write --cluster {0}", dir.display())
@@ -150,16 +160,20 @@ impl RemoteFlags {
             }
             // The local socket would ignore the token's limits.
             (None, None, None) if self.token_file.is_some() => anyhow::bail!("--token-file needs --cluster or {CLUSTER_VARIABLE}"),
-            (None, None, None) => Ok(Target::Local(variable(DATA_VARIABLE).unwrap_or_default().into())),
+            (None, None, None) => Ok(Target::Local(variable(DATA_VARIABLE).ok_or(UsageError(NO_CLUSTER))?.into())),
         }
     }
 }
 
 /// Commas or spaces separate the addresses.
-fn addresses(text: &str) -> Result<Addresses, String> {
+pub(super) fn addresses(text: &str) -> Result<Addresses, String> {
     let named = text.split([',', ' ', '\t', '\n']).filter(|address| !address.is_empty());
     let addresses: Vec<String> = named.map(node_address).collect::<Result<_, _>>()?;
-    if addresses.is_empty() { Err("name at least one node, for example 10.0.0.1:7400".into()) } else { Ok(Addresses(addresses)) }
+    if addresses.is_empty() {
+        Err("name at least one node, for example 10.0.0.1:7400".into())
+    } else {
+        Ok(Addresses { all: addresses, text: text.into() })
+    }
 }
 
 fn variable(name: &str) -> Option<std::ffi::OsString> {

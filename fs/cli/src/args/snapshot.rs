@@ -29,11 +29,14 @@ pub enum Snapshot {
         #[arg(value_parser = name)]
         name: Option<String>,
     },
-    /// List the snapshots of a bucket, with the space that deleting each one would free
+    /// List snapshots, with the space that deleting each one would free
     #[command(after_help = "Example:\n  holdfast snapshot list home --data ./data")]
     List {
+        /// The bucket [default: all buckets]
+        #[arg(value_parser = bucket)]
+        bucket: Option<String>,
         #[command(flatten)]
-        of: OfBucket,
+        of: Of,
         /// Print JSON
         #[arg(long)]
         json: bool,

@@ -1,4 +1,4 @@
-//! The arguments of `holdfast cluster token`. Without a subcommand, it takes the flags of release 0.2.1.
+//! The arguments of `holdfast token`. Its released spelling, `cluster token`, also takes the flags of release 0.2.1.
 
 use super::duration::{Period, period};
 use super::{Cli, DataDir, Of, Removal};
@@ -118,7 +118,9 @@ pub fn put_subcommand_first(arguments: &mut [OsString]) {
         return;
     }
     let token = TokenCommand::augment_subcommands(Command::new("token"));
-    let is_value = |at: usize| ["--data", "--name", "--revoke", "--bucket", "--prefix"].iter().any(|flag| arguments[at - 1] == *flag);
+    let is_value = |at: usize| {
+        ["--data", "--name", "--revoke", "--bucket", "--prefix", "--cluster", "--token-file"].iter().any(|flag| arguments[at - 1] == *flag)
+    };
     if let Some(at) = (3..arguments.len()).find(|at| token.find_subcommand(&arguments[*at]).is_some() && !is_value(*at)) {
         arguments[3..=at].rotate_right(1);
     }

@@ -17,13 +17,7 @@ pub async fn run(command: Admin) -> anyhow::Result<()> {
             client.sync(point).await?;
         }
         Admin::Restart(a) => crate::supervision::restart(a).await?,
-        Admin::Clients { data, json } => super::sessions::clients(data.connect().await?, json).await?,
-        Admin::Locks { data, json } => super::sessions::locks(data.connect().await?, json).await?,
-        Admin::Evict(a) => super::sessions::evict(a).await?,
-        Admin::Meta(command) => super::meta::run(command).await?,
         Admin::DropCaches { data } => data.connect().await?.call(api::DropCachesRequest {}).await.map(drop)?,
-        Admin::Osd(command) => super::osd::run(command).await?,
-        Admin::Scrub { deep, detach, data } => super::scrub::run(deep, detach, data.connect().await?).await?,
         Admin::Unreadable { data, json } => super::unreadable::run(data.connect().await?, json).await?,
         Admin::Upgrade { data } => super::upgrade::run(data.target()?).await?,
         Admin::Metrics { data } => {

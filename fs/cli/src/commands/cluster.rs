@@ -1,7 +1,7 @@
-//! `holdfast cluster …`: settings, voters, node removal and recovery.
+//! `holdfast cluster …` and `holdfast node …`: settings, voters, node removal and recovery.
 
 use super::status::repair_line;
-use crate::args::{Cluster, Removal, Target};
+use crate::args::{Cluster, Node, Removal, Target};
 use crate::output::text;
 use crate::prompt;
 use anyhow::Context;
@@ -19,7 +19,7 @@ const POLLS_PER_REPORT: u64 = 20;
 
 pub async fn run(command: Cluster) -> anyhow::Result<()> {
     match command {
-        Cluster::Token(args) => super::token::run(*args).await,
+        Cluster::Token(args) => super::token::run_released(*args).await,
         Cluster::Set { code: None, rebuild_after: None, repair_share: None, data } => {
             print_settings(&status_from_leader(&mut data.connect().await?).await?);
             Ok(())
@@ -38,11 +38,29 @@ pub async fn run(command: Cluster) -> anyhow::Result<()> {
             Ok(())
         }
         Cluster::Voters { count, yes, of } => voters(of.connect().await?, count, yes).await,
-        Cluster::OkToStop { node, json, of } => super::ok_to_stop::run(of.connect().await?, node, json).await,
-        Cluster::Remove { node, detach, removal, of } => remove(of.target()?, node, detach, removal).await,
         // Recovery blocks and runs its own runtime.
         Cluster::Recover { yes, dry_run, data } => tokio::task::spawn_blocking(move || recover(&data.path(), yes, dry_run)).await?,
     }
+}
+
+pub async fn run_for_node(command: Node) -> anyhow::Result<()> {
+    match command {
+        Node::List { data, json } => list_nodes(data.connect().await?, json).await,
+        Node::OkToStop { node, json, of } => super::ok_to_stop::run(of.connect().await?, node, json).await,
+        Node::Remove { node, detach, removal, of } => remove(of.target()?, node, detach, removal).await,
+    }
+}
+
+async fn list_nodes(mut client: Client, json: bool) -> anyhow::Result<()> {
+    let status: Status = serde_json::from_value(client.cluster_status().await?)?;
+    if json {
+        return crate::table::print_json(&status.nodes);
+    }
+    if status.nodes.is_empty() {
+        println!("this cluster is a single process; restart it with --listen ADDRESS:PORT to let nodes join");
+    }
+    print!("{}", super::status::node_table(&status).trim_start());
+    Ok(())
 }
 
 fn print_settings(status: &Status) {

@@ -48,6 +48,15 @@ pub async fn run(command: Fs) -> anyhow::Result<()> {
             }
             Ok(())
         }
+        Fs::Info { of, json } => {
+            let bucket = find(&mut of.cluster.connect().await?, &of.bucket).await?;
+            if json {
+                return print_json(&bucket);
+            }
+            bucket.warning.iter().for_each(|warning| eprintln!("warning: {warning}"));
+            print!("{}", table(vec![bucket]));
+            Ok(())
+        }
         Fs::List { data, json } => {
             let buckets = data.connect().await?.call(api::ListBucketsRequest {}).await?.buckets;
             if json {

@@ -1,6 +1,7 @@
 //! One file per command.
 
 pub mod admin;
+pub mod alias;
 pub mod bench;
 pub mod cache;
 mod check;
@@ -14,14 +15,14 @@ pub mod key;
 pub mod meta;
 pub mod mount;
 mod ok_to_stop;
-mod osd;
+pub mod osd;
 pub mod quota;
 mod restore_losses;
-mod scrub;
-mod sessions;
+pub mod scrub;
+pub mod sessions;
 pub mod snapshot;
 pub mod status;
-mod token;
+pub mod token;
 pub mod top;
 mod unreadable;
 pub mod up;

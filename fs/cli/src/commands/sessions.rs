@@ -1,6 +1,6 @@
 //! `holdfast admin clients`, `admin locks` and `admin evict`.
 
-use crate::args::Evict;
+use crate::args::{Clients, Evict};
 use crate::output::human;
 use crate::prompt;
 use crate::table::{self, or_dash, print_json, printable};
@@ -8,6 +8,14 @@ use anyhow::Context;
 use holdfast_fs_daemon::admin::client::Client;
 use holdfast_fs_daemon::api;
 use serde_json::json;
+
+pub async fn run(command: Clients) -> anyhow::Result<()> {
+    match command {
+        Clients::List { data, json } => clients(data.connect().await?, json).await,
+        Clients::Locks { data, json } => locks(data.connect().await?, json).await,
+        Clients::Evict(args) => evict(args).await,
+    }
+}
 
 fn seconds(ms: Option<u64>) -> String {
     or_dash(ms.map(|ms| format!("{:.1} s", ms as f64 / 1000.0)))
@@ -22,7 +30,7 @@ pub fn host(name: &Option<String>, address: &Option<String>) -> String {
     or_dash(name.as_ref().or(address.as_ref()))
 }
 
-pub async fn clients(mut process: Client, as_json: bool) -> anyhow::Result<()> {
+async fn clients(mut process: Client, as_json: bool) -> anyhow::Result<()> {
     let clients = process.call(api::ListClientsRequest {}).await?.clients;
     if as_json {
         return print_json(&clients);
@@ -46,7 +54,7 @@ fn file(bucket: Option<String>, path: Option<String>, inode: u64) -> String {
     format!("{}:{}", or_dash(bucket), path.unwrap_or_else(|| format!(" inode {inode}")))
 }
 
-pub async fn locks(mut process: Client, as_json: bool) -> anyhow::Result<()> {
+async fn locks(mut process: Client, as_json: bool) -> anyhow::Result<()> {
     let found = process.call(api::ListLocksRequest {}).await?;
     if as_json {
         return print_json(&found);
@@ -94,7 +102,7 @@ fn consequences(client: &api::Client, now: bool) -> Vec<String> {
     lines
 }
 
-pub async fn evict(Evict { session, now, yes, dry_run, json: as_json, of }: Evict) -> anyhow::Result<()> {
+async fn evict(Evict { session, now, yes, dry_run, json: as_json, of }: Evict) -> anyhow::Result<()> {
     let (mut process, name) = (of.connect().await?, format!("session.{session}"));
     let clients = process.call(api::ListClientsRequest {}).await?.clients;
     let client = clients.iter().find(|client| client.session == name);

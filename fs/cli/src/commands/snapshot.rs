@@ -4,7 +4,7 @@ mod diff;
 mod restore;
 mod schedule;
 
-use crate::args::snapshot::{OfBucket, Snapshot};
+use crate::args::snapshot::Snapshot;
 use crate::bucket_path::{self, Target};
 use crate::output::human;
 use crate::prompt::Asking;
@@ -25,14 +25,15 @@ pub async fn run(command: Snapshot) -> anyhow::Result<()> {
             of.cluster.connect().await?.call(api::CreateSnapshotRequest { bucket: of.bucket.clone(), name: name.clone() }).await?;
             println!("created the snapshot {name} of {}", of.bucket);
         }
-        Snapshot::List { of, json } => print(&list(&mut of.cluster.connect().await?, &of).await?[..], json, table)?,
+        Snapshot::List { bucket: Some(bucket), of, json } => print(&list(&mut of.connect().await?, &bucket).await?[..], json, table)?,
+        Snapshot::List { bucket: None, of, json } => print(&list_all(of.connect().await?).await?[..], json, table_of_all)?,
         Snapshot::Diff { of, first, second, json } => {
             let request = api::DiffSnapshotsRequest { bucket: of.bucket.clone(), first, second, after: None };
             diff::run(of.cluster.connect().await?, request, json).await?;
         }
         Snapshot::Delete { of, names, removal } => {
             let mut client = of.cluster.connect().await?;
-            let losses = async || deletion_losses(&of.bucket, &list(&mut client, &of).await?, &names);
+            let losses = async || deletion_losses(&of.bucket, &list(&mut client, &of.bucket).await?, &names);
             if !removal.permits("delete", losses).await? {
                 return Ok(());
             }
@@ -68,8 +69,34 @@ fn deletion_losses(bucket: &str, snapshots: &[api::Snapshot], names: &[String]) 
     names.iter().map(loss).collect()
 }
 
-async fn list(client: &mut Client, of: &OfBucket) -> anyhow::Result<Vec<api::Snapshot>> {
-    Ok(client.call(api::ListSnapshotsRequest { bucket: of.bucket.clone() }).await?.snapshots)
+async fn list(client: &mut Client, bucket: &str) -> anyhow::Result<Vec<api::Snapshot>> {
+    Ok(client.call(api::ListSnapshotsRequest { bucket: bucket.into() }).await?.snapshots)
+}
+
+#[derive(serde::Serialize)]
+struct InBucket {
+    bucket: String,
+    #[serde(flatten)]
+    snapshot: api::Snapshot,
+}
+
+async fn list_all(mut client: Client) -> anyhow::Result<Vec<InBucket>> {
+    let mut all = Vec::new();
+    for api::Bucket { name, .. } in client.call(api::ListBucketsRequest {}).await?.buckets {
+        match list(&mut client, &name).await {
+            // The bucket was deleted meanwhile.
+            Err(error) if error.downcast_ref::<api::Error>().is_some_and(|error| error.kind == api::Kind::NotFound) => {}
+            listed => all.extend(listed?.into_iter().map(|snapshot| InBucket { bucket: name.clone(), snapshot })),
+        }
+    }
+    Ok(all)
+}
+
+fn table_of_all(all: &[InBucket]) -> String {
+    let buckets = ["BUCKET"].into_iter().chain(all.iter().map(|row| row.bucket.as_str()));
+    let width = buckets.clone().map(str::len).max().unwrap_or(0);
+    let rest = table(&Vec::from_iter(all.iter().map(|row| row.snapshot.clone())));
+    buckets.zip(rest.lines()).map(|(bucket, rest)| format!("{bucket:<width$}  {rest}\n")).collect()
 }
 
 fn print<Reply: serde::Serialize + ?Sized>(reply: &Reply, json: bool, for_people: fn(&Reply) -> String) -> anyhow::Result<()> {

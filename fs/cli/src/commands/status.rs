@@ -205,7 +205,7 @@ fn worker_table(workers: &[WorkerStatus], all: bool) -> String {
     section(&["WORKER", "STATE", ">DONE", ">PENDING", "LAST ERROR"], shown.map(row).collect())
 }
 
-fn node_table(status: &Document) -> String {
+pub fn node_table(status: &Document) -> String {
     let rows = status.nodes.iter().map(|node| {
         let (release, node) = (version(node.release.release.as_deref(), node.release.commit.as_deref()), node.entry.clone());
         let vote = if node.leader {

@@ -22,14 +22,18 @@ const NODE_TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
 const ADMIN_TOKEN_LIFETIME: Duration = Duration::from_secs(90 * 86_400);
 const DAY_NS: u64 = 86_400_000_000_000;
 
-pub async fn run(Token { command, new, list: lists, json, revoke: revoked, dry_run, yes, data }: Token) -> anyhow::Result<()> {
+pub async fn run(command: TokenCommand) -> anyhow::Result<()> {
+    match command {
+        TokenCommand::Create { name, new, yes, of } => create(of.connect().await?, NewToken { name: name.or(new.name), ..new }, yes).await,
+        TokenCommand::List { data, json } => list(data.connect().await?, json).await,
+        TokenCommand::Revoke { token, removal, of } => revoke(of.connect().await?, &token, removal).await,
+        TokenCommand::Inspect { file, json } => inspect(file.as_deref(), json),
+    }
+}
+
+pub async fn run_released(Token { command, new, list: lists, json, revoke: revoked, dry_run, yes, data }: Token) -> anyhow::Result<()> {
     match (command, revoked) {
-        (Some(TokenCommand::Create { name, new, yes, of }), _) => {
-            create(of.connect().await?, NewToken { name: name.or(new.name), ..new }, yes).await
-        }
-        (Some(TokenCommand::List { data, json }), _) => list(data.connect().await?, json).await,
-        (Some(TokenCommand::Revoke { token, removal, of }), _) => revoke(of.connect().await?, &token, removal).await,
-        (Some(TokenCommand::Inspect { file, json }), _) => inspect(file.as_deref(), json),
+        (Some(command), _) => run(command).await,
         (None, Some(token)) => revoke(data.connect().await?, &token, Removal { dry_run, yes }).await,
         (None, None) if lists => list(data.connect().await?, json).await,
         (None, None) => create(data.connect().await?, new, yes).await,

@@ -55,7 +55,7 @@ async fn describe_losses(client: &mut Client, of: &OfBucket, every: Duration, ke
     if schedules.iter().any(|old| old.every_s == every_s && old.keep_s <= keep_s) {
         return Ok(Vec::new());
     }
-    let mut own = list(client, of).await?;
+    let mut own = list(client, &of.bucket).await?;
     own.retain(|snapshot| snapshot.every_s == Some(every_s));
     // The next snapshot takes one of the places, and expiry then goes by the end of its interval.
     let (surplus, every_ns) = (own.len().saturating_sub(count(every, keep) - 1), every.as_nanos() as u64);
