@@ -70,6 +70,27 @@ def test_files_are_imported_backed_up_and_restored_into_a_new_cluster(work):
 
 
 @pytest.mark.root
+@pytest.mark.parametrize("fault", ["stopped", "killed", "detached before rsync"])
+def test_the_backup_of_a_mount_that_is_down_fails_and_deletes_nothing(work, fault):
+    with empty_cluster(work) as reader:
+        make_tree(Path(reader.mnt))
+        reader.follow("BACKUP.md", "Back up files")
+        script = reader.localize(blocks("BACKUP.md", "Back up files", "sh"))
+        if fault == "stopped":
+            reader.stop()
+        elif fault == "killed":
+            reader.process.kill()
+            reader.process.wait(30)
+        else:
+            script = f'rsync() {{ umount -l {reader.mnt}; command rsync "$@"; }}\n{script}'
+        # As from cron: a failed line does not end the script.
+        result = run("bash", "-c", script, cwd=work, env=reader.env, check=False)
+        run("umount", "-l", reader.mnt, check=False)
+        assert result.returncode != 0 and result.stderr, result
+        check_tree(Path(work, "backup/files"))
+
+
+@pytest.mark.root
 def test_objects_are_imported_and_backed_up(work):
     keys = ["a", "a/b", "caf\u00e9 1.txt"]
     with gateway(f"{work}/other") as other, empty_cluster(work) as reader:
