@@ -2,7 +2,8 @@
 """Measures the published results on temporary clusters under DIR, and writes PART.json for each part.
 
 Run it as root with .venv/bin/python, after `make deps build` and `scripts/bench-deps.sh .venv`. HOLDFAST selects another binary.
-A part that fails does not stop the others. scripts/bench-docs.py turns the results into the tables of the manual.
+A part that fails does not stop the others, and --resume measures only the parts that are left.
+scripts/bench-docs.py turns the results into the tables of the manual.
 
 mount   1+0, 4+2, JuiceFS and SeaweedFS, in turns with a raw file and a FUSE passthrough
 ram     one stream and four streams at 1+0 and 4+2, with the OSDs in /dev/shm
@@ -16,6 +17,7 @@ meta    metadata on the filesystem of DIR, a passthrough, 4+2, JuiceFS, SeaweedF
 
 import argparse
 import contextlib
+import hashlib
 import json
 import os
 import signal
@@ -183,6 +185,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--out", type=Path, default=REPO / "bench/results", help="default: bench/results")
     for flag in sorted({flag for flags in FLAGS.values() for flag in flags}):
         parser.add_argument(f"--{flag}", help="replaces the preset's value for `holdfast bench`")
+    parser.add_argument("--resume", action="store_true", help="keep the parts that were completed with the same binaries and options")
     parser.add_argument("--jobs", help="the jobs to run, separated by commas")
     optional = ["4+2", "baseline-1+0", "baseline-4+2", *FILESYSTEMS, "remote"]
     parser.add_argument("--without", choices=optional, action="append", default=[], help="leave out a column")
@@ -203,15 +206,30 @@ def arguments() -> argparse.Namespace:
     return args
 
 
+def fingerprint(name: str, args: argparse.Namespace) -> str:
+    """Covers what a part was measured with, and its results."""
+    options = {option: value for option, value in vars(args).items() if option not in ("parts", "resume")}
+    digest = hashlib.sha256(repr(sorted(options.items())).encode())
+    for file in (HOLDFAST, args.baseline, __file__, args.out / f"{name}.json"):
+        if file and os.path.exists(file):
+            digest.update(Path(file).read_bytes())
+    return digest.hexdigest()
+
+
 def main() -> None:
     args, failed = arguments(), []
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     args.out.mkdir(parents=True, exist_ok=True)
     for name in args.parts:
-        start = time.monotonic()
+        start, completed = time.monotonic(), args.out / f".{name}.completed"
+        if args.resume and completed.exists() and completed.read_text() == fingerprint(name, args):
+            print(f"== {name}: kept from an earlier run", flush=True)
+            continue
+        completed.unlink(missing_ok=True)
         try:
             with tempfile.TemporaryDirectory(prefix="bench.", dir=args.directory.resolve()) as work, contextlib.ExitStack() as servers:
                 getattr(Part(name, args, Path(work), servers), name)()
+            completed.write_text(fingerprint(name, args))
         except (Exception, SystemExit):
             traceback.print_exc()
             failed.append(name)

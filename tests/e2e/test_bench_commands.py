@@ -298,3 +298,21 @@ def test_the_measuring_script_feeds_the_generator(work):
     assert "| pass | Holdfast 4+2 | Holdfast remote |" in page and "baseline" not in page
     targets = Path(work, "docs/dev/TARGETS.md").read_text()
     assert "baseline is same." in targets and "× the median" in targets
+
+
+@pytest.mark.full
+def test_the_measuring_script_resumes(work):
+    binary, calls = Path(work, "holdfast"), Path(work, "calls")
+    binary.write_text(f"#!/bin/sh\necho >> {calls}\n[ ! -e {work}/fail ]\n")
+    binary.chmod(0o755)
+
+    def measured(*arguments):
+        calls.write_text("")
+        script = [sys.executable, REPO / "scripts/bench-all.py", work, "--out", work, "--without", "4+2", "--resume"]
+        run("env", f"HOLDFAST={binary}", *script, *arguments, check=False)
+        return len(calls.read_text())
+
+    assert [measured("volume"), measured("volume", "ram"), measured("ram", "--rounds", 2)] == [1, 1, 1]
+    binary.write_text(binary.read_text() + "# Another build.\n")
+    Path(work, "fail").touch()
+    assert [measured("volume"), measured("volume")] == [1, 1]
