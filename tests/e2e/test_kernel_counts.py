@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from jobs.disks import memory_disks
-from jobs.events import Unavailable
+from jobs.events import Unavailable, tracepoint_ids
 from jobs.probe import Probe
 from jobs.setups import Build, serving
 from jobs.workloads import LargeFiles, idle, on_small_files
@@ -123,8 +123,14 @@ def test_the_fragments_of_one_read_reach_the_device_together(work):
     with new_cluster(work, "1+0") as cluster:
         LargeFiles(cluster.servers.mount, 1 << 20).run("write-4k")
         cluster.servers.processes[0].cli("admin", "drop-caches")
-        counts = cluster.fio("read-1m", 1, "calls.io_uring_enter")
-    # One call for each fragment would make 256. The first call fills the device's queue, and each later one refills it.
+        with cluster.probe("calls.io_uring_enter") as probe:
+            [enter] = tracepoint_ids(["syscalls/sys_enter_io_uring_enter"]).values()
+            # No device's queue is shorter than 8.
+            probe.add_tracepoint("batches", enter, cluster.servers.threads(), "to_submit >= 8")
+            counts = probe.count(lambda: cluster.file.run("read-1m", "--number_ios=1"))
+            one_at_a_time = probe.count(lambda: cluster.file.run("read-4k", "--number_ios=256"))
+    # The first call fills the device's queue. The number of calls that refill it depends on timing.
+    assert counts["batches"] >= 1 and one_at_a_time["batches"] == 0, (counts, one_at_a_time)
     assert counts["read_kib"] >= 1024 and counts["calls.io_uring_enter"] < 250, counts
 
 
