@@ -16,6 +16,16 @@ fn main() {
     let suffix = if commit.is_empty() { String::new() } else { format!(" ({commit})") };
     println!("cargo::rustc-env=BUILD_COMMIT={commit}");
     println!("cargo::rustc-env=BUILD_VERSION={}{suffix}", env!("CARGO_PKG_VERSION"));
+    link_test_builds_at_a_fixed_address();
+}
+
+/// An unoptimised binary has over 400,000 relocations. Applying them would be most of the cost of a short command, and the end-to-end
+/// tests run thousands of those. Release builds stay position-independent.
+fn link_test_builds_at_a_fixed_address() {
+    let variable = |name| std::env::var(name).unwrap_or_default();
+    if variable("OPT_LEVEL") == "0" && !variable("CARGO_CFG_TARGET_FEATURE").contains("crt-static") {
+        println!("cargo::rustc-link-arg-bins=-no-pie");
+    }
 }
 
 fn checked_out() -> Option<String> {
