@@ -5,14 +5,15 @@ CARGO ?= cargo
 VENV := $(CURDIR)/.venv
 HOLDFAST := $(CURDIR)/target/release/holdfast
 
-.PHONY: help quickstart cluster-demo k8s-demo soak test test-full fmt test-units test-e2e test-kernel toolchain build tune package image deps check fix clean
+.PHONY: help quickstart cluster-demo k8s-demo soak test fmt test-units test-e2e toolchain build tune package image deps check fix clean
 
 help:
 	@echo "make quickstart   install what it needs, build, run a cluster, fio, S3 and a ceiling report (KEEP=1 keeps it running)"
 	@echo "make cluster-demo three nodes and two mounts; kills the leader under fio and verifies the data (KEEP=1 keeps it running)"
 	@echo "make k8s-demo     a private Kubernetes cluster with the Helm chart and a shared volume (KEEP=1 keeps it running)"
 	@echo "make test         lints, every feature and each kind of fault once"
-	@echo "make test-full    adds all simulation seeds, the long fault matrices and Linux 6.1 under QEMU"
+	@echo "make test-SUITE   long tests: faults, simulation, compatibility, clients, kubernetes, kernel and more (scripts/run_tests.py --help)"
+	@echo "make test-full    every suite; ARGS=--resume continues an interrupted run"
 	@echo "make check        formatting and lints, looks only;  make fix edits"
 
 deps:
@@ -42,8 +43,8 @@ k8s-demo: build
 	@scripts/deps.sh "$(VENV)" kubernetes
 	@HOLDFAST="$(HOLDFAST)" scripts/k8s-demo.py $(if $(filter 1,$(KEEP)),--keep)
 
-# docs/dev/TESTING.md describes the tiers.
-RUN_TESTS = CARGO="$(CARGO)" VENV="$(VENV)" scripts/run_tests.py
+# docs/dev/TESTING.md describes the suites. ARGS has options for the runner. BINS=target/release tests the binaries of `make build`.
+RUN_TESTS = CARGO="$(CARGO)" VENV="$(VENV)" $(if $(BINS),HOLDFAST="$(abspath $(BINS))/holdfast" FAULTDISK="$(abspath $(BINS))/faultdisk") scripts/run_tests.py $(ARGS)
 
 toolchain:
 	@scripts/deps.sh "$(VENV)" toolchain
@@ -51,12 +52,13 @@ toolchain:
 test: toolchain
 	@$(RUN_TESTS)
 
-test-full: toolchain
-	@$(RUN_TESTS) --full
+# One kind of test. FULL=1 adds those of the long suites.
+test-units test-e2e: test-%: toolchain
+	@$(RUN_TESTS) --only $* $(if $(FULL),full)
 
-# One suite. FULL=1 selects the full tier. BINS=target/release tests the binaries of `make build`.
-test-units test-e2e test-kernel: test-%: toolchain
-	@$(if $(BINS),HOLDFAST="$(abspath $(BINS))/holdfast" FAULTDISK="$(abspath $(BINS))/faultdisk") $(RUN_TESTS) --only $* $(if $(FULL),--full)
+# A long suite or a family of them, such as test-faults. test-full runs every suite.
+test-%: toolchain
+	@$(RUN_TESTS) $*
 
 fmt:
 	$(CARGO) fmt --all --check
@@ -65,10 +67,7 @@ soak: deps build
 	@HOLDFAST="$(HOLDFAST)" "$(VENV)/bin/python" tests/soak/soak.py
 
 check: toolchain
-	@scripts/deps.sh "$(VENV)" test
-	scripts/lint-python.sh "$(VENV)"
-	$(CARGO) fmt --all --check
-	$(CARGO) clippy --workspace --all-targets --locked -- -D warnings
+	@$(RUN_TESTS) --only lint
 
 fix: toolchain
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty

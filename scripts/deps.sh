@@ -6,11 +6,21 @@
 #   quickstart   the default: what the quickstart and the scripts use
 #   test         quickstart, plus what `make test` uses
 #   kubernetes   what `make k8s-demo` uses
-#   full         test and kubernetes, plus QEMU, MinIO, Chromium, Prometheus, runc, Docker Compose, OpenTofu, Samba, Ganesha and more S3 clients for `make test-full`
+#   sanitizers   the source of Rust's standard library
+# The long suites use these sets. Each includes `test`.
+#   clients            Chromium, Prometheus, runc, Docker Compose, OpenTofu, Samba, Ganesha and more S3 clients
+#   minio              MinIO
+#   kernel             QEMU
+#   kubernetes-tests   the set `kubernetes`, if this user can install it
+#   full               all four
 set -euo pipefail
 venv=${1:-}
 set=${2:-quickstart}
-[[ -n $venv && $set =~ ^(build|toolchain|image|quickstart|kubernetes|test|full)$ ]] || { echo "usage: $0 VENV [build|toolchain|image|quickstart|kubernetes|test|full]" >&2; exit 2; }
+sets='build|toolchain|image|quickstart|kubernetes|test|sanitizers|clients|minio|kernel|kubernetes-tests|full'
+[[ -n $venv && $set =~ ^($sets)$ ]] || { echo "usage: $0 VENV [$sets]" >&2; exit 2; }
+
+# wants SET...: whether one of these sets, or `full`, was asked for.
+wants() { [[ " $* full " == *" $set "* ]]; }
 
 missing=()
 # need COMMAND PACKAGE...
@@ -95,7 +105,17 @@ if [ "$set" = toolchain ]; then
   { clippy-driver --version && rustfmt --version; } >/dev/null 2>&1 || rustup component add clippy rustfmt
   exit
 fi
-if [[ $set =~ ^(image|kubernetes|full)$ ]]; then
+if [ "$set" = sanitizers ]; then
+  version=$(rustc -V | cut -d' ' -f2)
+  [[ -d $(rustc --print sysroot)/lib/rustlib/src || -d $venv/rust-src-$version/lib ]] && exit
+  if [ -n "$(type -P micromamba mamba conda)" ]; then
+    conda_install "rust-src-$version" rust-src --no-deps "rust-src=$version"
+  else
+    rustup component add rust-src || echo "without rust-src, the thread sanitizer will be skipped" >&2
+  fi
+  exit
+fi
+if wants image kubernetes kubernetes-tests clients kernel; then
   need busybox busybox-static
   need strip binutils
   need update-ca-certificates ca-certificates
@@ -113,7 +133,7 @@ need losetup mount
 need umount mount
 need fusermount3 fuse3
 python3 -c 'import venv, ensurepip' 2>/dev/null || missing+=(python3-venv)
-if [[ $set =~ ^(kubernetes|full)$ ]]; then
+if wants kubernetes kubernetes-tests; then
   need dnsmasq dnsmasq-base
   need nft nftables
 fi
@@ -128,19 +148,21 @@ if [ "$set" != quickstart ]; then
   need mkfs.btrfs btrfs-progs
   need openssl openssl
   need rclone rclone
+  need restic restic
   need s3cmd s3cmd
   need strace strace
   need tmux tmux
   need xz xz-utils
 fi
-if [ "$set" = full ]; then
-  need qemu-system-x86_64 qemu-system-x86
+if wants clients; then
   need chromium chromium
   need runc runc
   need umoci umoci
   need npm npm
-  need restic restic
   need dpkg-shlibdeps dpkg-dev
+fi
+if wants kernel; then
+  need qemu-system-x86_64 qemu-system-x86
   need /usr/bin/python3 python3
   # The kernel tests download a package, which needs current lists even when nothing is missing.
   [ ${#missing[@]} -gt 0 ] || as_root apt-get update -qq || echo "could not update apt's lists" >&2
@@ -158,16 +180,18 @@ pip_install .holdfast boto3==1.43.11 botocore==1.43.11 awscli==1.45.11 pytest==8
 # moto's `server` extra would add the libraries of every other AWS service.
 [ "$set" = quickstart ] || pip_install .holdfast-s3 moto==5.2.7 flask==3.1.3 flask-cors==6.0.5 werkzeug==3.1.9
 [ "$set" = quickstart ] || pip_install .holdfast-grpc grpcio==1.85.1 grpcio-tools==1.85.1 protobuf==7.36.2
-if [ "$set" = full ]; then
+if wants clients; then
   unpack prometheus promtool prometheus || [ "$(id -u)" != 0 ]
   unpack_tree exports samba samba-common samba-vfs-modules smbclient nfs-ganesha nfs-ganesha-vfs libnfs-utils || [ "$(id -u)" != 0 ]
   pip_install .holdfast-arrow pyarrow==26.0.1
   ! command -v npm >/dev/null || npm_install @aws-sdk/client-s3@3.1194.0 @aws-sdk/lib-storage@3.1193.0
-fi
-if [ "$set" = full ]; then
-  conda_install minio minio minio-server=2025.01.20.14.49.07
   conda_install compose docker-compose docker-compose=5.5.1
   conda_install terraform tofu opentofu=1.11.5 terraform-provider-aws=6.46.0
+fi
+if wants minio; then
+  conda_install minio minio minio-server=2025.01.20.14.49.07
+fi
+if wants kubernetes-tests; then
   # The Kubernetes tests need root, and are skipped without a conda client.
   [[ $(id -u) != 0 || -z $(type -P micromamba mamba conda) ]] || "$(dirname "$0")/k8s-deps.sh" "$venv/kubernetes"
 fi

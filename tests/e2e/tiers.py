@@ -12,7 +12,7 @@ def require_root(action):
 
 
 def full(*values):
-    """A parameter set that only `make test-full` runs."""
+    """A parameter set that only a long suite runs."""
     return pytest.param(*values, marks=pytest.mark.full)
 
 

@@ -1,0 +1,96 @@
+"""Assigns tests to suites. A long test belongs to the first suite that matches its name, and the last suite matches every name."""
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+
+# Repetitions in the default suite. A file that names one of these variables runs again in its long suite, with its own larger default.
+SHORT_RUNS = {"HOLDFAST_SIM_SEEDS": "100", "HOLDFAST_KILL_ROUNDS": "3", "HOLDFAST_CUTS": "6"}
+
+
+@dataclass(frozen=True)
+class Suite:
+    name: str
+    patterns: tuple[str, ...] = ()
+    # Concurrent pytest tests. Tests that keep a core busy, or that must renew short leases, get fewer neighbours.
+    workers: int = 3
+    # Sets of scripts/deps.sh, besides `test`.
+    tools: tuple[str, ...] = ()
+
+
+def e2e(names: str) -> tuple[str, ...]:
+    """Patterns for the end-to-end tests whose names continue with one of these words after `test_`."""
+    return tuple(f"tests/e2e/test_{name}*" for name in names.split())
+
+
+# Its tests mostly wait for disks and timers, so it has more workers than a small machine has cores.
+DEFAULT = Suite("default", workers=5)
+ROLLING = Suite("compatibility-rolling", e2e("rolling_upgrade.py::*nodes_"), workers=2)
+# It also takes every other long test that runs a released binary.
+BINARIES = Suite("compatibility-binaries", e2e("released_binary rolling_upgrade"))
+LONG = [
+    Suite("simulation", ("bench/sim/*",)),
+    Suite("scale", ("objstore/*", "meta/*", "fs/*", "bench/*", "doctests")),
+    Suite("compatibility-fixtures", e2e("compatibility upgrade")),
+    ROLLING,
+    BINARIES,
+    Suite("faults-disks", e2e("devices faulty_devices lost_osds metadata_copies power_cut crash.py host_environments")),
+    Suite("faults-repair", e2e("repair reencoding scan disk_reports")),
+    Suite("faults-lost-disks", e2e("lost_disks")),
+    Suite("faults-nodes", e2e("nodes cluster_voters ok_to_stop operating remote_administration")),
+    Suite("faults-failover", e2e("failover outages clocks locks delegations mounting"), workers=2),
+    Suite("faults-recovery", e2e("restore stale_metadata snapshot_restores manual")),
+    Suite("faults-restarts-local", e2e("restarts.py::*local"), workers=2),
+    Suite("faults-restarts-remote", e2e("restarts"), workers=2),
+    Suite("faults-losses", e2e("losses"), workers=2),
+    Suite("faults-programs-crashed", e2e("loss_programs.py::*-crash-"), workers=2),
+    Suite("faults-programs-evicted", e2e("loss_programs"), workers=2),
+    Suite("space", e2e("space footprint memory quotas"), workers=2),
+    Suite("mounts", e2e("cache several_mounts model main_job latency kernel_counts"), workers=2),
+    Suite("etcd", e2e("etcd")),
+    Suite("store", e2e("store"), tools=("minio",)),
+    Suite("clients-s3", e2e("s3"), tools=("clients", "minio")),
+    Suite("clients-tools", e2e("exports prometheus status_page package image config snapshot"), workers=2, tools=("clients",)),
+    Suite("benchmarks", e2e("bench cluster_scripts protection_costs"), workers=2),
+    Suite("kubernetes-driver", e2e("csi helm"), workers=2, tools=("kubernetes-tests",)),
+    Suite("kubernetes-demo", e2e("kubernetes.py::test_the_demo"), workers=1, tools=("kubernetes-tests",)),
+    Suite("kubernetes-cluster", e2e("kubernetes"), workers=1, tools=("kubernetes-tests",)),
+    Suite("kernel-remote", ("tests/kernel/*[[]remote*",), workers=1, tools=("kernel",)),
+    Suite("kernel-local", ("tests/kernel/*",), workers=1, tools=("kernel",)),
+    Suite("sanitizers-address", ("sanitizers::address",)),
+    Suite("sanitizers-thread", ("sanitizers::thread",), tools=("sanitizers",)),
+    Suite("other", ("*",), workers=2),
+]
+ALL = [DEFAULT, *LONG]
+
+
+def named(word: str) -> list[Suite]:
+    """A suite, a family of suites such as `faults`, or the words `long` and `full`."""
+    return {"full": ALL, "long": LONG}.get(word) or [suite for suite in ALL if f"{suite.name}-".startswith(f"{word}-")]
+
+
+def matching(name: str) -> Suite:
+    return next(suite for suite in LONG if any(fnmatchcase(name, pattern) for pattern in suite.patterns))
+
+
+def repeats(source: str) -> bool:
+    return any(variable in source for variable in SHORT_RUNS)
+
+
+@dataclass(frozen=True)
+class Test:
+    name: str
+    is_long: bool = False
+    repeats: bool = False
+    runs_release: bool = False
+    # The tests of a group share a cluster, and may depend on their order.
+    group: str = ""
+    # Empty for a test that pytest runs.
+    command: tuple[str, ...] = ()
+    directory: str = "."
+
+    def suites(self) -> list[Suite]:
+        suite = matching(self.name)
+        if self.runs_release and suite != ROLLING and "kubernetes-tests" not in suite.tools:
+            suite = BINARIES
+        if self.is_long:
+            return [suite]
+        return [DEFAULT, suite] if self.repeats else [DEFAULT]
