@@ -6,20 +6,23 @@ import json
 import os
 import shutil
 import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from clones import ClonedDataset
 from cluster import HOLDFAST, REPO, Cluster, run
 from dataset import Dataset
 from protections import ProtectedDataset
 
-RELEASE = "40e203f"
-RELEASE_2 = "1b00535"
-RELEASE_3 = "2f2fba71"
-RELEASE_4 = "40f9d604"
+sys.path.append(str(REPO / "scripts"))
+
+from testrunner import releases  # noqa: E402
+
+RELEASE, RELEASE_2, RELEASE_3, RELEASE_4 = releases.COMMITS
 NEWEST_LEVEL = 5
 FIXTURES = REPO / "tests/fixtures/level1"
 SEPARATE = {"HOLDFAST_TEST_FOLDERS_ARE_DEVICES": "1"}
@@ -44,6 +47,10 @@ SHAPES_3: dict[str, dict[str, Any]] = {
     "reencoding": {"dirs": ["data"], "osds": 6, "code": "4+2"},
 }
 FIXTURES_3 = REPO / "tests/fixtures/level3"
+# The fourth release made this one, and two more in compat_backends.py.
+SHAPES_4: dict[str, dict[str, Any]] = {"cloned": {"dirs": ["data"], "osds": 3, "code": "2+1"}}
+FIXTURES_4 = REPO / "tests/fixtures/level4"
+DATASETS = {1: Dataset, 2: Dataset, 3: ProtectedDataset, 4: ClonedDataset}
 EXTERNAL = {"dirs": ["data"], "osds": None}
 
 
@@ -60,7 +67,7 @@ class FixtureCluster(Cluster):
     """A cluster with the shape of a fixture. `binary` selects the release that serves it."""
 
     def __init__(self, root: Path, name: str) -> None:
-        shape = (SHAPES | SHAPES_2 | SHAPES_3 | {"external": EXTERNAL})[name]
+        shape = (SHAPES | SHAPES_2 | SHAPES_3 | SHAPES_4 | {"external": EXTERNAL})[name]
         super().__init__(root, **{**shape, "dirs": [root / d for d in shape["dirs"]]})
         self.root, self.binary, self.dataset = root, HOLDFAST, Dataset()
         self.backup = root / "metadata.backup"
@@ -111,7 +118,7 @@ def extract(work: str, name: str) -> tuple[Path, Dataset]:
     root = Path(work, name)
     root.mkdir()
     run("tar", "-xf", archive_of(name), "-C", root)
-    return root, (ProtectedDataset if level_of(name) >= 3 else Dataset)(**json.loads((root / "dataset.json").read_text()))
+    return root, DATASETS[level_of(name)](**json.loads((root / "dataset.json").read_text()))
 
 
 @contextlib.contextmanager
@@ -129,35 +136,7 @@ def fingerprint(root: Path) -> dict[Path, str]:
     return {path: hashlib.sha1(path.read_bytes()).hexdigest() for path in root.rglob("*") if path.is_file()}
 
 
-def binary_variable(release: str) -> str:
-    return "HOLDFAST_RELEASED" if release == RELEASE else f"HOLDFAST_RELEASED_{release.upper()}"
-
-
-def released_binary(release: str = RELEASE) -> str | None:
-    """The binary that the release's variable names, or a build of it under target/. None if the checkout lacks that commit."""
-    if given := os.environ.get(binary_variable(release)):
-        return os.path.abspath(given)
-    home = REPO / "target" / f"release-{release}"
-    binary, source = home / "holdfast", home / "source"
-    home.mkdir(parents=True, exist_ok=True)
-    with open(home / "lock", "w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        if not binary.exists():
-            if run("git", "-C", REPO, "cat-file", "-e", release, check=False).returncode != 0:
-                return None
-            source.mkdir(exist_ok=True)
-            run("git", "-C", REPO, "archive", "-o", source / "source.tar", release)
-            run("tar", "-xf", "source.tar", cwd=source)
-            # The first release lacks the ci profile, which compiles faster than its dev profile.
-            manifest = (REPO / "Cargo.toml").read_text()
-            (source / "profile.toml").write_text(manifest[manifest.index("[profile.ci]"):])
-            options = ["--locked", "--config", "profile.toml", "--profile", "ci", "--target-dir", "target"]
-            run("nice", "cargo", "build", *options, "--bin", "holdfast", cwd=source, timeout=3000)
-            (source / "target/ci/holdfast").rename(binary)
-            shutil.rmtree(source)
-    return str(binary)
-
-
-def require_release(release: str) -> str:
-    advice = f"set {binary_variable(release)} to a binary of that commit"
-    return released_binary(release) or pytest.skip(f"the git history lacks {release}; {advice}")
+def require_release(commit: str) -> str:
+    """The binary of a release. scripts/run_tests.py builds it before a test that calls this function."""
+    advice = f"run `make test-compatibility` in a clone with that commit, or set {releases.variable(commit)}"
+    return releases.binary(commit) or pytest.skip(f"needs a binary of {commit}: {advice}")

@@ -10,14 +10,28 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from cluster import HOLDFAST
-from compat import SHAPES_2, SHAPES_3, FixtureCluster, attached, extract
+from cluster import HOLDFAST, run
+from compat import SHAPES_2, SHAPES_3, SHAPES_4, FixtureCluster, attached, extract
 from dataset import Dataset
 from etcd_servers import PREFIX, Site
 from multihost import Lab
 
 NAMES_2 = [*SHAPES_2, "nodes", "external"]
 NAMES_3 = [*SHAPES_3, "nodes3", "encrypted"]
+NAMES_4 = [*SHAPES_4, "nodes4", "cached"]
+# The admin tokens of `nodes4`, with their flags.
+ADMIN_TOKENS = {"admin": [], "reader": ["--read-only"], "prefix": ["--prefix", "k8s-"], "revoked": []}
+# The only file in the disk caches of `nodes4` and `cached`.
+CACHED_FILE = "cached"
+
+
+def cache_flags(root: Path) -> list[str]:
+    return ["--cache-dir", str(root / "cache"), "--cache-size", "32M"] if (root / "cache").exists() else []
+
+
+def cache_status(c: Any) -> dict[str, Any]:
+    run_beside_mount = c.mount.run if isinstance(c, ThreeNodes) else run
+    return json.loads(run_beside_mount(c.binary, "cache", "status", c.path(), "--json").stdout)
 
 
 class ThreeNodes:
@@ -27,7 +41,7 @@ class ThreeNodes:
         self.lab, self.root, self.binary, self.dataset = lab, Path(lab.work), HOLDFAST, Dataset()
         self.nodes = [lab.node(name) for name in "abc"]
         self.token, self.scoped_token = self.root / "client.token", self.root / "scoped.token"
-        self.mount = lab.mount("x", "home", token=str(self.token), seeds=self.nodes, start=False)
+        self.mount = lab.mount("x", "home", token=str(self.token), seeds=self.nodes, options=cache_flags(self.root), start=False)
         self.path, self.s3, self.status, self.cli = self.mount.path, self.nodes[1].s3, self.nodes[0].status, self.nodes[0].cli
 
     def found(self) -> None:
@@ -97,7 +111,7 @@ def external(root: Path) -> Iterator[FixtureCluster]:
                 assert (response.read() and response.status) == 200
         for number, key in enumerate(contents["store"]):
             store.put(key, (root / f"{number}.object").read_bytes())
-        c.options += ["--etcd", etcd.endpoints + PREFIX, *store.flags("fs")]
+        c.options += ["--etcd", etcd.endpoints + PREFIX, *store.flags("fs"), *cache_flags(root)]
         if (root / "store.key").exists():
             c.options += ["--store-key-file", str(root / "store.key")]
         yield c
@@ -112,9 +126,9 @@ def external(root: Path) -> Iterator[FixtureCluster]:
 
 def shaped(root: Path, name: str) -> contextlib.AbstractContextManager[Any]:
     """The stopped cluster in `root`, with the shape of the named fixture."""
-    if name in ("nodes", "nodes3"):
+    if name in ("nodes", "nodes3", "nodes4"):
         return three_nodes(root)
-    return external(root) if name in ("external", "encrypted") else attached(root, name)
+    return external(root) if name in ("external", "encrypted", "cached") else attached(root, name)
 
 
 @contextlib.contextmanager

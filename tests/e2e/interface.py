@@ -9,7 +9,7 @@ from typing import Any
 
 from cluster import HOLDFAST, run, wait_for
 from compat import FixtureCluster, attached
-from compat_backends import ThreeNodes, external, three_nodes
+from compat_backends import ThreeNodes, cache_flags, external, three_nodes
 from protections import TEN_YEARS, ProtectedDataset
 
 MOUNT_OPTIONS = (
@@ -18,8 +18,10 @@ MOUNT_OPTIONS = (
 )
 MOUNT_OPTIONS_2 = "syncfs,nosyncfs,dirsync,local_lock,strictatime,nodiratime,async,acl,user_xattr,comment=x"
 MOUNT_OPTIONS_3 = "nosnapdir,snapdir,snapdir=.snapshots"
+MOUNT_OPTIONS_4 = "nowrite_behind,write_behind,nocolocate,colocate"
 PARTS_2 = ("single", "nodes", "external")
-PARTS = (*PARTS_2, "protection")
+PARTS_3 = (*PARTS_2, "protection")
+PARTS = (*PARTS_3, "administration")
 # Released commands that the help of their parent does not list.
 UNLISTED = {"": ["fs"], "admin": ["osd", "meta", "scrub", "clients", "locks", "evict"], "cluster": ["token", "ok-to-stop", "remove"]}
 JSON_TYPES = {dict: "object", list: "array", str: "string", bool: "boolean", int: "number", float: "number"}
@@ -143,7 +145,39 @@ def observe_protection(c: FixtureCluster) -> set[str]:
     return names
 
 
+def observe_administration(c: ThreeNodes) -> set[str]:
+    """The interface that release 0.3.0 added: remote commands, clones, the disk cache and supervision. One node is enough."""
+    node, mount = c.nodes[0].init(), c.mount
+    Path(node.token("--client")).rename(c.token)
+    (c.root / "cache").mkdir()
+    mount.seeds = [node]
+    mount.start("--supervise", "-o", MOUNT_OPTIONS_4, *cache_flags(c.root))
+    token = node.token("create", "operator", "--admin")
+    remote = f"--cluster {node.address} --token-file {token}"
+    node.cli("snapshot", "create", "home", "empty")
+    c.dataset.write(c, "file", 300_000)
+    names = {f"supervised: output {word}" for word in re.findall(r"^([a-z]\w*)(?::|$)", mount.output, re.M)}
+
+    def ask(command: str, *flags: str, check: bool = True) -> Any:
+        return mount.run(HOLDFAST, *command.format(mount=mount.mnt, token=token, remote=remote).split(), *flags, check=check)
+
+    for command in ("cache warm {mount}", "admin restart {mount}", "bucket clone home copy {remote}", "bucket clone home copy {remote}",
+                    "bucket rename copy moved {remote}", "bucket rename missing other {remote}", "bucket delete moved {remote}",
+                    "bucket delete moved --recursive --yes {remote}", "cluster token create more --admin {remote}", "generate proto"):
+        names.add(f"exit {command}: {ask(command, check=False).returncode}")
+    for command in ("cache status {mount}", "cluster token inspect {token}", "cluster token list {remote}", "bucket list {remote}",
+                    "bucket jobs {remote}", "info file --bucket home {remote}", "info / --bucket home {remote}",
+                    "snapshot diff home empty {remote}", "snapshot restore home empty --dry-run {remote}", "admin osd list {remote}"):
+        names.update(json_fields(f"{command} $", json.loads(ask(command, "--json").stdout)))
+    names |= observe_process("supervised", mount.run, mount.mnt, "status")
+    mount.stop()
+    return names
+
+
 def observe_part(part: str, root: Path) -> set[str]:
+    if part == "administration":
+        with three_nodes(root) as nodes:
+            return observe_administration(nodes)
     if part == "protection":
         with attached(root, "protected") as c:
             return observe_protection(c)

@@ -62,8 +62,8 @@ def observe(part: str) -> set[str]:
 
 def main(names: list[str]) -> None:
     FIXTURES_3.mkdir(exist_ok=True)
-    for name in names or [*NAMES_3, *interface.PARTS]:
-        if name in interface.PARTS:
+    for name in names or [*NAMES_3, *interface.PARTS_3]:
+        if name in interface.PARTS_3:
             # Some fields and labels depend on timing.
             lines = sorted(observe(name) & observe(name))
             (FIXTURES_3 / f"interface-{name}.txt").write_text("".join(f"{line}\n" for line in lines))

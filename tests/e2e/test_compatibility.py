@@ -7,16 +7,19 @@ from pathlib import Path
 
 import pytest
 
+import definitions
 import interface
-from cluster import wait_for
-from compat import FIXTURES, NEWEST_LEVEL, SHAPES, SHAPES_2, attached, level_of, unpacked
-from compat_backends import fixture
+from cluster import HOLDFAST, REPO, wait_for
+from compat import FIXTURES, FIXTURES_4, NEWEST_LEVEL, SHAPES, SHAPES_2, attached, level_of, unpacked
+from compat_backends import ADMIN_TOKENS, CACHED_FILE, cache_status, fixture
+from dataset import digest
 from tiers import full
 
 pytestmark = pytest.mark.root
 
 
-@pytest.mark.parametrize("name", [*SHAPES, *SHAPES_2, "nodes", "protected", *map(full, ["nodes3", "external", "reencoding", "encrypted"])])
+@pytest.mark.parametrize("name", [*SHAPES, *SHAPES_2, "nodes", "protected", "cloned",
+                                  *map(full, ["nodes3", "nodes4", "external", "reencoding", "encrypted", "cached"])])
 def test_a_released_cluster_works_before_and_after_the_upgrade(work, name):
     level = level_of(name)
     with fixture(work, name) as c:
@@ -38,7 +41,7 @@ def test_a_released_cluster_works_before_and_after_the_upgrade(work, name):
         assert c.status()["scrub"]["deep"]["faults"] == 0
 
 
-@pytest.mark.parametrize("name", ["killed", "queued", *map(full, ["clean", "multipart", "backup", "protected"])])
+@pytest.mark.parametrize("name", ["killed", "queued", *map(full, ["clean", "multipart", "backup", "protected", "cloned"])])
 def test_a_released_cluster_is_upgraded_before_its_first_startup(work, name):
     with unpacked(work, name) as c:
         c.admin("upgrade")
@@ -70,8 +73,9 @@ def test_restoring_a_released_backup_keeps_the_level_of_the_cluster(work, name, 
 
 
 @pytest.mark.parametrize("upgraded", [full(False), True])
-def test_a_released_hold_keeps_the_data_of_its_backup(work, upgraded):
-    with unpacked(work, "protected") as c:
+@pytest.mark.parametrize("name", ["protected", full("cloned")])
+def test_a_released_hold_keeps_the_data_of_its_backup(work, name, upgraded):
+    with unpacked(work, name) as c:
         backed_up = copy.deepcopy(c.dataset)
         backed_up.hold = None
         if upgraded:
@@ -124,6 +128,44 @@ def test_a_released_scoped_token_keeps_its_limits(work):
             c.admin("upgrade")
 
 
+@pytest.mark.full
+def test_released_admin_tokens_keep_their_rights(work):
+    def allowed(*command):
+        remote = [HOLDFAST, *command, "--cluster", c.nodes[1].address, "--token-file"]
+        results = {name: c.mount.run(*remote, c.root / f"{name}.token", check=False) for name in ADMIN_TOKENS}
+        assert "revoked" in results["revoked"].stderr.replace("revoked.token", "")
+        return {name for name, result in results.items() if result.returncode == 0}
+
+    with fixture(work, "nodes4") as c:
+        c.start()
+        c.cli("bucket", "create", "k8s-data")
+        for level in (4, NEWEST_LEVEL):
+            c.assert_level(level)
+            assert allowed("snapshot", "list", "home") == {"admin", "reader"}
+            assert allowed("quota", "set", "k8s-data", "--files", level) == {"admin", "prefix"}
+            c.admin("upgrade")
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("name", ["nodes4", "cached"])
+def test_a_released_disk_cache_serves_its_data(work, name):
+    with fixture(work, name) as c:
+        for level in (4, NEWEST_LEVEL):
+            c.start()
+            c.assert_level(level)
+            data = Path(c.path(CACHED_FILE)).read_bytes()
+            cache = cache_status(c)
+            assert digest(data) == c.dataset.files[CACHED_FILE]
+            assert cache["hit_bytes"] >= len(data) and cache["miss_bytes"] == cache["errors"] == 0, cache
+            c.admin("upgrade")
+            c.stop()
+
+
+def test_released_grpc_definitions_and_chart_values_remain():
+    released = set((FIXTURES_4 / "definitions.txt").read_text().splitlines())
+    assert len(released) > 400 and sorted(released - definitions.observe(REPO)) == []
+
+
 def test_released_metadata_is_rebuilt_from_its_mirrors_at_level_1(work):
     with unpacked(work, "mirrored") as c:
         shutil.rmtree(c.dirs[0])
@@ -136,7 +178,7 @@ def test_released_metadata_is_rebuilt_from_its_mirrors_at_level_1(work):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("name", ["external", "encrypted"])
+@pytest.mark.parametrize("name", ["external", "encrypted", "cached"])
 def test_a_directory_that_is_recovered_from_etcd_takes_the_level_of_the_cluster(work, name):
     with fixture(work, name) as c:
         for level in (level_of(name), NEWEST_LEVEL):
@@ -157,6 +199,6 @@ def test_released_flags_json_fields_and_metric_names_remain(work):
 @pytest.mark.parametrize("part", interface.PARTS)
 def test_flags_json_fields_and_metric_names_of_the_later_releases_remain(work, part):
     files = list(FIXTURES.parent.glob(f"level*/interface-{part}.txt"))
-    assert len(files) == (2 if part in interface.PARTS_2 else 1)
+    assert len(files) == 1 + (part in interface.PARTS_2) + (part in interface.PARTS_3)
     released = {line for file in files for line in file.read_text().splitlines()}
     assert sorted(released - interface.observe_part(part, Path(work))) == []

@@ -6,10 +6,10 @@ import boto3
 import pytest
 
 from cluster import HOLDFAST, run, wait_for
-from compat import RELEASE_4, binary_variable, require_release
+from compat import RELEASE_4, require_release
 from loopback import Site, cli, status_when
 
-pytestmark = [] if os.environ.get(binary_variable(RELEASE_4)) else [pytest.mark.full, pytest.mark.xdist_group("released")]
+pytestmark = pytest.mark.full
 
 CHANGES = [
     "bucket create kept --code 1+1", "bucket set kept --code 1+0 --yes", "snapshot create kept first", "snapshot create kept gone",
@@ -31,7 +31,6 @@ def run_as(node, binary):
     return node.start()
 
 
-@pytest.mark.timeout(3600)
 @pytest.mark.parametrize("leader_is_old", [True, False])
 def test_a_follower_and_a_leader_of_different_releases_give_the_same_answers(work, leader_is_old):
     def ask(node, command):

@@ -161,8 +161,6 @@ def test_a_recovered_cluster_returns_to_three_voters(site, way):
 
 @pytest.mark.full
 @pytest.mark.root
-@pytest.mark.timeout(3600)
-@pytest.mark.xdist_group("released")
 def test_at_format_level_2_codes_stay_and_voters_return_with_the_confirmation(lab):
     lab.binary = require_release(RELEASE_2)
     a, b, c = nodes = lab.cluster(osds=1, code="1+2")

@@ -7,8 +7,7 @@ import pytest
 from cluster import HOLDFAST, run, wait_for
 from compat import RELEASE, SHAPES, attached, fingerprint, require_release, unpacked
 
-# The first test may have to build the release. As one group, the tests start early and only one worker waits for it.
-pytestmark = [pytest.mark.full, pytest.mark.root, pytest.mark.timeout(3600), pytest.mark.xdist_group("released")]
+pytestmark = [pytest.mark.full, pytest.mark.root, pytest.mark.timeout(900)]
 
 
 @pytest.fixture(scope="module")

@@ -12,7 +12,7 @@ import pytest
 
 from cluster import HOLDFAST, REPO, run, wait_for
 from cluster_wire import Connection, Token, tcp
-from compat import RELEASE_3, binary_variable, require_release
+from compat import RELEASE_3, require_release
 from loopback import Site, address, cli, status_when
 from tiers import full
 
@@ -355,12 +355,8 @@ def without_absent(value):
     return [without_absent(item) for item in value] if isinstance(value, list) else value
 
 
-# Building the release takes minutes.
-NEEDS_RELEASE = [] if os.environ.get(binary_variable(RELEASE_3)) else [pytest.mark.full, pytest.mark.xdist_group("released")]
-
-
-@pytest.mark.timeout(3600)
-@pytest.mark.parametrize("process_is_old", [pytest.param(is_old, marks=NEEDS_RELEASE) for is_old in [False, True]])
+@pytest.mark.full
+@pytest.mark.parametrize("process_is_old", [False, True])
 def test_commands_and_processes_of_this_and_the_last_release_understand_each_other(site, process_is_old):
     old = require_release(RELEASE_3)
     other = HOLDFAST if process_is_old else old

@@ -1,4 +1,4 @@
-"""Nodes and mounts of releases 0.2.0 and 0.2.1 work with this build until the format level is raised."""
+"""Nodes and mounts of release 0.2.0 and later work with this build until the format level is raised."""
 import json
 import os
 import shutil
@@ -8,12 +8,11 @@ from typing import NamedTuple
 import pytest
 
 from cluster import HOLDFAST, run, wait_for
-from compat import NEWEST_LEVEL, RELEASE_2, RELEASE_3, fingerprint, require_release
-from compat_backends import NAMES_2, NAMES_3, assert_level, fixture
+from compat import NEWEST_LEVEL, RELEASE_2, RELEASE_3, RELEASE_4, fingerprint, level_of, require_release
+from compat_backends import NAMES_2, NAMES_3, NAMES_4, assert_level, fixture
 from etcd_servers import PREFIX, Site
 
-# The first test may have to build the release. As one group, the tests start early and only one worker waits for it.
-pytestmark = [pytest.mark.full, pytest.mark.root, pytest.mark.timeout(3600), pytest.mark.xdist_group("released")]
+pytestmark = [pytest.mark.full, pytest.mark.root, pytest.mark.timeout(900)]
 
 
 class Release(NamedTuple):
@@ -29,7 +28,11 @@ class Release(NamedTuple):
         return f"{self.number} ({self.commit})"
 
 
-RELEASES = [Release(RELEASE_2, "0.2.0", RELEASE_2, 2, "backup2"), Release(RELEASE_3, "0.2.1", "0.2.0-dev", 3, "protected")]
+RELEASES = [
+    Release(RELEASE_2, "0.2.0", RELEASE_2, 2, "backup2"),
+    Release(RELEASE_3, "0.2.1", "0.2.0-dev", 3, "protected"),
+    Release(RELEASE_4, "0.3.0", "0.3.0", 4, "cloned"),
+]
 
 
 @pytest.fixture(scope="module", params=RELEASES, ids=lambda release: release.commit)
@@ -45,6 +48,10 @@ def old(release):
 @pytest.fixture(scope="module")
 def new_name():
     return run(HOLDFAST, "--version").stdout.split()[1]
+
+
+def maker_of(fixture_name):
+    return next(release for release in RELEASES if release.level == level_of(fixture_name))
 
 
 def cli(node, *args):
@@ -204,8 +211,9 @@ def test_nodes_and_mounts_of_either_release_join_a_cluster_at_the_older_level(la
     load.verify(mounts=[x])
 
 
-def test_an_older_mount_behind_a_relay_stops_the_upgrade(lab):
-    lab.binary = require_release(RELEASE_3)
+@pytest.mark.parametrize("release", RELEASES[1:], ids=lambda release: release.commit)
+def test_an_older_mount_behind_a_relay_stops_the_upgrade(lab, release):
+    lab.binary = require_release(release.commit)
     nodes = lab.cluster()
     x = lab.mount("x", start=False)
 
@@ -224,10 +232,49 @@ def test_an_older_mount_behind_a_relay_stops_the_upgrade(lab):
     leader.binary = HOLDFAST
     leader.restart()
     mount_behind_a_relay()
-    assert_upgrade_names(leader, f"on {x.ip} runs release {RELEASES[1]}")
+    assert_upgrade_names(leader, f"on {x.ip} runs release {release}")
     x.stop()
-    upgrade(leader, RELEASES[1])
+    upgrade(leader, release)
     assert_level(nodes, NEWEST_LEVEL)
+
+
+@pytest.mark.parametrize("leader_is_old", [True, False])
+@pytest.mark.parametrize("commit", [RELEASE_4])
+def test_remote_commands_of_either_release_work_on_a_mixed_cluster(lab, commit, leader_is_old):
+    lab.binary = old = require_release(commit)
+    leader = lab.node("a").init()
+    token = leader.token("create", "operator", "--admin")
+    if leader_is_old:
+        lab.binary = HOLDFAST
+    else:
+        leader.binary = HOLDFAST
+        leader.restart()
+    other = lab.node("b", options=["--roles", "osd,gateway"]).join(leader)
+    routes = [(binary, node) for binary in (old, HOLDFAST) for node in (leader, other)]
+
+    def ask(binary, node, command, **options):
+        return node.run(binary, *command.split(), "--cluster", node.address, "--token-file", token, input="", **options)
+
+    for n, route in enumerate(routes):
+        for command in [
+            f"bucket create kept{n}", f"snapshot create kept{n} first", f"snapshot schedule kept{n} --every 300d --keep 600d",
+            f"snapshot restore kept{n} first", f"snapshot diff kept{n} first", f"quota set kept{n} --bytes 1G", f"info / --bucket kept{n}",
+            f"bucket clone kept{n} copy", "bucket rename copy gone", "bucket delete gone --recursive --yes", f"key create key{n}",
+            f"cluster token create pod{n} --client --bucket kept{n}", f"cluster token revoke pod{n}", "cluster set --repair-share 40",
+            f"admin meta backup {lab.work}/backup{n} --keep 1h", "admin meta check", "admin clients", "admin osd list", "status",
+        ]:
+            ask(*route, command)
+        assert "already exists" in ask(*route, "bucket create kept0", check=False).stderr
+    for command in ["bucket list", "snapshot schedule kept3", "quota list", "key list", "cluster token list", "admin meta holds"]:
+        released, *others = (json.loads(ask(*route, f"{command} --json").stdout) for route in routes)
+        assert released and all(extends(reply, released) for reply in others), (command, released, others)
+
+
+def extends(new, old):
+    """Whether a JSON value differs from the old one only by further fields."""
+    if isinstance(old, dict):
+        return all(name in new and extends(new[name], value) for name, value in old.items())
+    return len(new) == len(old) and all(map(extends, new, old)) if isinstance(old, list) else new == old
 
 
 def test_nodes_on_etcd_with_a_store_are_upgraded_one_at_a_time(work, release, old):
@@ -266,9 +313,9 @@ def test_nodes_on_etcd_with_a_store_are_upgraded_one_at_a_time(work, release, ol
         assert {name: Path(b.path(name)).read_bytes() for name in files} == files
 
 
-@pytest.mark.parametrize("name", [*NAMES_2, *NAMES_3])
+@pytest.mark.parametrize("name", [*NAMES_2, *NAMES_3, *NAMES_4], ids=lambda name: f"{maker_of(name).commit}-{name}")
 def test_the_release_reopens_its_cluster_after_this_build_wrote_to_it(work, name):
-    release = RELEASES[name in NAMES_3]
+    release = maker_of(name)
     old = require_release(release.commit)
     with fixture(work, name) as c:
         for end in (c.kill, c.stop):

@@ -9,7 +9,7 @@ import pytest
 from botocore.exceptions import IncompleteReadError, ResponseStreamingError
 
 from cluster import HOLDFAST, run
-from compat import released_binary, unpacked
+from compat import RELEASE, require_release, unpacked
 
 # More than the read-ahead and the socket buffers hold.
 SIZE = 32 << 20
@@ -167,9 +167,8 @@ def test_rclone_sees_an_edit_of_the_same_size(shared, tmp_path, key, flags):
 
 
 @pytest.mark.full
-@pytest.mark.timeout(3600)
 def test_rclone_sees_edits_at_format_level_1_by_either_release(work, tmp_path):
-    released = released_binary() or pytest.skip("set HOLDFAST_RELEASED to a binary of the first release")
+    released = require_release(RELEASE)
     files = [tmp_path / "by-release", tmp_path / "by-this-build"]
     for file in files:
         file.write_text("old")
