@@ -142,8 +142,7 @@ class Run:
                 self.run_command(test, recorder, env)
             self.run_pytest(scripted, 1, recorder, env)
             return
-        # Beside the end-to-end tests, the other tests with deadlines get half of the cores.
-        with ThreadPoolExecutor(max(CORES // 2, 1) if scripted else CORES) as normal, ThreadPoolExecutor(CORES) as low:
+        with ThreadPoolExecutor(CORES) as normal, ThreadPoolExecutor(CORES) as low:
             futures = [(low if t.name.startswith(LOW_PRIORITY) else normal).submit(self.run_command, t, recorder, env) for t in commands]
             self.run_pytest(scripted, int(os.environ.get("HOLDFAST_TEST_WORKERS", suite.workers)), recorder, env)
         for future in futures:
