@@ -159,6 +159,8 @@ if wants clients; then
   need runc runc
   need umoci umoci
   need npm npm
+  need jq jq
+  need unzip unzip
   need dpkg-shlibdeps dpkg-dev
 fi
 if wants kernel; then
@@ -184,6 +186,8 @@ if wants clients; then
   unpack prometheus promtool prometheus || [ "$(id -u)" != 0 ]
   unpack_tree exports samba samba-common samba-vfs-modules smbclient nfs-ganesha nfs-ganesha-vfs libnfs-utils || [ "$(id -u)" != 0 ]
   pip_install .holdfast-arrow pyarrow==26.0.1
+  pip_install .holdfast-barman barman==3.19.1 psycopg2-binary==2.9.13
+  conda_install mc mc minio-client=2025.08.13.08.35.41
   ! command -v npm >/dev/null || npm_install @aws-sdk/client-s3@3.1194.0 @aws-sdk/lib-storage@3.1193.0
   conda_install compose docker-compose docker-compose=5.5.1
   conda_install terraform tofu opentofu=1.11.5 terraform-provider-aws=6.46.0

@@ -23,6 +23,10 @@ def gateway(work, *options, **settings):
         cluster.destroy()
 
 
+def command(cluster, *args, **options):
+    return run(HOLDFAST, *args, "--data", cluster.data, **options)
+
+
 def key_command(cluster, *args, **options):
     return run(HOLDFAST, "key", *args, "--data", cluster.data, **options)
 
@@ -33,11 +37,36 @@ def create_key(cluster, *flags):
 
 
 def client(cluster, key, verify=None, **config):
-    """A client that does not retry. Without a key it is anonymous."""
+    """A client that does not retry. Without a key it is anonymous. A temporary key has its token as a third item."""
     if key is None:
         key, config = ("unused", "unused"), config | {"signature_version": UNSIGNED}
     return boto3.client("s3", "us-east-1", endpoint_url=cluster.endpoint, aws_access_key_id=key[0], aws_secret_access_key=key[1],
+                        aws_session_token=key[2] if key[2:] else None,
                         verify=verify, config=Config(retries={"total_max_attempts": 1}, **config))
+
+
+def identity(*statements):
+    """An identity policy. A statement is a tuple of "EFFECT ACTION...", "RESOURCE..." and perhaps conditions."""
+    def statement(actions, resources, conditions=None):
+        effect, *names = actions.split()
+        return {"Effect": effect, "Action": [name if ":" in name else f"s3:{name}" for name in names],
+                "Resource": [f"arn:aws:s3:::{name}" for name in resources.split()]} | ({"Condition": conditions} if conditions else {})
+
+    return json.dumps({"Version": "2012-10-17", "Statement": [statement(*parts) for parts in statements]})
+
+
+def policy_key(cluster, *statements, flags=()):
+    file = Path(cluster.work, "policy.json")
+    file.write_text(identity(*statements))
+    return create_key(cluster, "--policy", file, *flags)
+
+
+def assume_role(cluster, key, **parameters):
+    sts = boto3.client("sts", "us-east-1", endpoint_url=cluster.endpoint, aws_access_key_id=key[0], aws_secret_access_key=key[1],
+                       aws_session_token=key[2] if key[2:] else None,
+                       config=Config(retries={"total_max_attempts": 1}, parameter_validation=False))
+    issued = sts.assume_role(RoleArn="arn:aws:iam::0:role/unused", RoleSessionName="test", **parameters)["Credentials"]
+    return issued["AccessKeyId"], issued["SecretAccessKey"], issued["SessionToken"]
 
 
 def outcome(call, **arguments):

@@ -31,7 +31,7 @@ BUCKET_CHANGES = [
     "bucket clone {b}-data {b}-copy{n}", "bucket rename {b}-copy{n} {b}-moved{n}", "bucket delete {b}-moved{n} --recursive",
     "snapshot create {b}-data new{n}", "snapshot delete {b}-data old{n}", "snapshot restore {b}-data base",
     "snapshot schedule {b}-data --every 1y --keep 2y", "snapshot schedule {b}-data --every 1y --remove",
-    "quota remove {b}-data", "quota set {b}-data --bytes {n}G",
+    "quota remove {b}-data", "quota set {b}-data --bytes {n}G", "bucket clone {b}-data {b}-tree{n} --shape tree",
     "token create new{n} --client --bucket {b}-data", "cluster token --client --bucket k8s-data,{b}-data --expires 1h",
     "token revoke {{b}_token}",
 ]
@@ -42,12 +42,14 @@ COMMANDS = [
     *((row, ANY) for row in ["bucket list", "bucket jobs", "snapshot list", "quota list", "token list"]),
     *((row, READS_CLUSTER) for row in [
         "status", "top --count 1 --interval 500ms", "key list", "client list", "client locks", "admin metrics", "disk list", "node list",
-        "admin unreadable", "meta holds", "meta check", "node ok-to-stop {dead}", "info / --bucket k8s-data"]),
+        "admin unreadable", "meta holds", "meta check", "node ok-to-stop {dead}", "info / --bucket k8s-data", "cluster export"]),
     *((row, ONLY_FULL) for row in [
         "bucket clone web-data k8s-taken{n}", "bucket rename k8s-taken{n} web-taken{n}", "bucket rename web-taken{n} k8s-taken{n}",
         "bucket set k8s-data --code 2+1 --yes", "key create new{n} --bucket k8s-data", "key delete old{n}",
         "token create all{n} --client", "token create all{n} --client --read-only", "token revoke {admin_token}",
         "cluster set --code 2+1", "cluster set --rebuild-after {n}h", "cluster set --repair-share {n}", "cluster voters 3",
+        "cluster export --with-secrets", "cluster import {work}/settings.json", "cluster set --new-buckets tree --disks-encrypted",
+        "key create --import {work}/credentials",
         "admin drop-caches", "scrub --detach", "admin upgrade", "client evict {session} --yes",
         "meta backup {work}/backup{n}", "meta release {hold}", "meta snapshot", "meta confirm",
         "disk drain 0", "disk drain 0 --cancel", "disk remove 0", "disk replace 1", "node remove {spare}"]),
@@ -123,6 +125,8 @@ def prepare_round(site, node, n):
         values[f"{b}_token"] = Token.read(site.token(node, "--client", "--bucket", f"{b}-data")).id
     values["admin_token"] = Token.read(admin_token(site, node, f"old{n}", "--prefix", "k8s-")).id
     cli(node, "key", "create", f"old{n}")
+    (site.work / "credentials").write_text(f"[default]\naws_access_key_id = imported{n}\naws_secret_access_key = {os.urandom(8).hex()}\n")
+    (site.work / "settings.json").write_text(json.dumps({"holdfast_settings": 1, "buckets": [{"name": f"k8s-imported{n}"}]}))
     cli(node, "admin", "meta", "backup", site.work / "held", "--keep", "1h")
     values["hold"] = as_json(cli(node, "admin", "meta", "holds", "--json"))[-1]["id"]
     node.s3().list_buckets()

@@ -37,6 +37,7 @@ IMPLEMENTED = {
     "PutObjectLockConfiguration", "PutObjectRetention",
     "DeleteBucketPolicy", "GetBucketPolicy", "GetBucketPolicyStatus", "PutBucketPolicy",
     "DeleteBucketOwnershipControls", "GetBucketOwnershipControls", "PutBucketOwnershipControls",
+    "DeleteBucketEncryption", "PutBucketEncryption",
     "DeletePublicAccessBlock", "GetPublicAccessBlock", "PutPublicAccessBlock", *UNCONFIGURED,
 }
 

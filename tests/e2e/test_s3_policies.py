@@ -35,6 +35,7 @@ ACTIONS = {
     "DeleteBucketOwnershipControls": "PutBucketOwnershipControls",
     **dict.fromkeys(["GetBucketLifecycle", "GetBucketLifecycleConfiguration"], "GetLifecycleConfiguration"),
     **dict.fromkeys(["PutBucketLifecycle", "PutBucketLifecycleConfiguration", "DeleteBucketLifecycle"], "PutLifecycleConfiguration"),
+    **dict.fromkeys(["PutBucketEncryption", "DeleteBucketEncryption"], "PutEncryptionConfiguration"),
     "GetObjectLockConfiguration": "GetBucketObjectLockConfiguration", "PutObjectLockConfiguration": "PutBucketObjectLockConfiguration",
     **{name: action for name, (action, _) in UNCONFIGURED.items()},
 }
@@ -113,7 +114,7 @@ def test_every_operation_with_every_kind_of_key_under_a_policy(shared, root, gue
     closed = allow("*", *everything), deny("*", *everything)
     assert allowed(None, *closed) == set()
     need_version_4 = BLOCK_CHANGES | {"PutObjectRetention", "PutObjectLegalHold"}
-    need_version_4 |= {"PutBucketOwnershipControls", "DeleteBucketOwnershipControls"}
+    need_version_4 |= {"PutBucketOwnershipControls", "DeleteBucketOwnershipControls", "PutBucketEncryption", "DeleteBucketEncryption"}
     assert allowed(member, *closed) == allowed(member, *closed, signature_version="s3") - need_version_4 == WITHOUT_POLICY
     assert allowed(shared.keys, *closed) == WITHOUT_POLICY | POLICY_OPERATIONS
     assert root.get_object(Bucket="guarded", Key="kept")["Body"].read() == b"kept"

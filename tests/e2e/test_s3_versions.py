@@ -223,9 +223,8 @@ def test_a_mount_shows_the_current_versions(shared):
 
 def test_a_tree_bucket_points_to_snapshots(shared):
     s3 = shared.s3()
-    for change in [lambda: set_versioning(s3, "home"), lambda: set_rules(s3, "home", {"Expiration": {"Days": 1}})]:
-        with pytest.raises(ClientError, match=r"NotImplemented.*snapshots"):
-            change()
+    with pytest.raises(ClientError, match=r"NotImplemented.*snapshots"):
+        set_versioning(s3, "home")
     assert "Status" not in s3.get_bucket_versioning(Bucket="home")
 
 

@@ -29,6 +29,7 @@ pub const TARGETS: &[Target] = &[
         body: |bytes| _ = holdfast_fs_daemon::supervision::is_message(bytes),
     },
     Target { name: "admin_request", samples: admin_requests, body: admin_request },
+    Target { name: "settings_file", samples: settings_files, body: settings_file },
     Target { name: "container_text", samples: container_texts, body: container_text },
 ];
 
@@ -182,5 +183,34 @@ fn container_text(bytes: &[u8]) {
     let pairs = text.lines().filter_map(|line| line.split_once('=')).map(|(key, value)| (key.into(), value.into()));
     if let Ok(parameters) = parse::Parameters::parse(&pairs.collect()) {
         assert_eq!(parse::Parameters::parse(&parameters.attributes()), Ok(parse::Parameters { code: None, ..parameters }));
+    }
+}
+
+fn settings_files() -> Vec<Vec<u8>> {
+    let file = r#"{"holdfast_settings":1,"keys":[{"access_key":"app","secret_key":"12345678","umask":"027","policy":{"document":{}}}],
+        "buckets":[{"name":"box","quotas":[{"path":"/a","bytes":1}],"schedules":[{"every_seconds":1,"keep_seconds":2}],
+        "s3":{"versioning":"Enabled","object_lock":{"mode":"COMPLIANCE","days":1},"tags":{"a":"b"},"acl":"private"}}]}"#;
+    let table = r#"{"app":{"status":"enabled","secretKey":"s","policy":"app","members":["app"],"Statement":[{"Action":["s3:*"]}]}}"#;
+    let rules =
+        "<LifecycleConfiguration><Rule><Status>Enabled</Status></Rule><ExpiryUpdatedAt>1</ExpiryUpdatedAt></LifecycleConfiguration>";
+    [file, table, rules].map(Into::into).into()
+}
+
+/// The text as a settings file, and as the files of MinIO's exports.
+fn settings_file(bytes: &[u8]) {
+    use holdfast_fs_daemon::node::transfer::{file::SettingsFile, minio};
+    let text = String::from_utf8_lossy(bytes).into_owned();
+    let converted = |directory: &str, names: &str| {
+        let files = names.split(' ').map(|name| (name.into(), text.clone())).chain([("quota.json".into(), "{}".into())]);
+        minio::convert(&[(directory.into(), files.collect())].into()).map(|(file, _)| file)
+    };
+    let keys = converted("iam-assets", "users.json svcaccts.json groups.json policies.json user_mappings.json group_mappings.json");
+    let buckets = ["policy.json", "tagging.xml", "lifecycle.xml", "versioning.xml", "object-lock.xml"].map(|name| converted("box", name));
+    for file in [SettingsFile::parse(&text), keys].into_iter().chain(buckets).flatten() {
+        file.keys.iter().for_each(|key| _ = key.request());
+        for bucket in &file.buckets {
+            let _ = bucket.check(holdfast_objstore_proto::meta::Shape::Tree);
+            assert!(bucket.s3.changes(&bucket.name, &bucket.s3).unwrap_or_default().is_empty());
+        }
     }
 }

@@ -7,6 +7,7 @@ mod bucket_path;
 mod commands;
 mod foreground;
 mod helper;
+mod input;
 mod log;
 mod notify;
 mod output;

@@ -20,10 +20,12 @@ mod protection;
 pub mod quota;
 pub(crate) mod rates;
 pub mod released;
+pub(crate) mod s3_settings;
 mod sessions;
 pub(crate) mod setting;
 pub(crate) mod single;
 pub(crate) mod status;
+pub mod transfer;
 mod upkeep;
 
 use crate::api;

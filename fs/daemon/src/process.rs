@@ -412,7 +412,7 @@ impl S3 {
     async fn start(&mut self, control: &control::Cluster) -> Outcome {
         if let Some(plan) = self.plan.as_ref().filter(|_| self.gateway.is_none()) {
             let keys = Keys::new(self.keys.access_key.clone(), self.keys.secret_key.clone(), control.keyring.clone());
-            self.gateway = Some(gateway::start(plan, keys, self.metrics.clone(), &control.mounts, &control.node.storage).await?);
+            self.gateway = Some(gateway::start(plan, keys, self.metrics.clone(), &control.mounts, &control.node).await?);
         }
         Ok(())
     }

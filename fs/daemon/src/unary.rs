@@ -15,7 +15,7 @@ use tonic::transport::{Channel, Endpoint};
 pub type HttpRequest = http::Request<tonic::body::Body>;
 pub type HttpResponse = http::Response<tonic::body::Body>;
 
-const REQUEST_BYTES_MAX: usize = 16 << 10;
+pub const REQUEST_BYTES_MAX: usize = 16 << 10;
 /// The largest reply is a piece of a backup from release 0.1.0, with one very large record.
 const REPLY_BYTES_MAX: usize = 80 << 20;
 
@@ -28,7 +28,16 @@ pub struct Document {
 
 /// Reads the request's message, and replies with the result of `handle`.
 pub async fn answer<'a>(request: HttpRequest, handle: impl FnMut(Bytes) -> BoxFuture<'a, Result<Vec<u8>, Status>> + Send) -> HttpResponse {
-    tonic::server::Grpc::new(Verbatim).max_decoding_message_size(REQUEST_BYTES_MAX).unary(Handler(handle), request).await
+    answer_up_to(REQUEST_BYTES_MAX, request, handle).await
+}
+
+/// The same with another limit on the message, for callers that are already authenticated.
+pub async fn answer_up_to<'a>(
+    bytes_max: usize,
+    request: HttpRequest,
+    handle: impl FnMut(Bytes) -> BoxFuture<'a, Result<Vec<u8>, Status>> + Send,
+) -> HttpResponse {
+    tonic::server::Grpc::new(Verbatim).max_decoding_message_size(bytes_max).unary(Handler(handle), request).await
 }
 
 pub fn no_such_method() -> HttpResponse {

@@ -189,6 +189,7 @@ pub trait Meta: Send + Sync + 'static {
         Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
     }
     /// A version in a flat bucket, or with `None` the current one. `NotFound`, `NoSuchVersion`, `DeleteMarker`.
+    /// From format level 5 on, it also finds the current object in a tree.
     fn version(&self, _bucket: BucketId, _key: Name, _id: Option<VersionId>) -> BoxFuture<'_, MetaResult<StoredObject>> {
         Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
     }

@@ -34,7 +34,7 @@ impl Timed {
             Call::Acquire(..) => Self::Acquire,
             Call::Readdir { .. } | Call::DirPage(_) => Self::Readdir,
             Call::Extents { .. } | Call::NextChunk { .. } => Self::Extents,
-            Call::Resolve { .. } => Self::Resolve,
+            Call::Resolve { .. } | Call::Version { .. } => Self::Resolve,
             Call::List { .. } => Self::List,
             _ => return None,
         })

@@ -1,11 +1,11 @@
-//! S3 access keys in the replicated state, one row per key. No session can read or change them.
+//! S3 access keys in the replicated state, with one row per key and one per identity policy. No session can read or change them.
 
 use crate::fail::{Done, invalid};
 use crate::record::{decode, encode, load};
 use crate::tx::Tx;
 use crate::{KvRead, StateError, format_level, keys};
 use holdfast_objstore_base::level::FormatLevel;
-use holdfast_objstore_proto::access::{AccessKey, StoredKey};
+use holdfast_objstore_proto::access::{AccessKey, KeyPolicy, StoredKey};
 use holdfast_objstore_proto::meta::{MetaError, Name, Reply};
 use std::ops::ControlFlow;
 
@@ -13,6 +13,14 @@ const ID_BYTES_MAX: usize = 128;
 
 fn row(id: &str) -> Vec<u8> {
     [&[keys::ACCESS_KEY], id.as_bytes()].concat()
+}
+
+fn policy_row(id: &str) -> Vec<u8> {
+    [&[keys::KEY_POLICY], id.as_bytes()].concat()
+}
+
+pub fn key_policy(kv: &dyn KvRead, id: &str) -> Result<Option<KeyPolicy>, StateError> {
+    load(kv, &policy_row(id))
 }
 
 pub fn access_key(kv: &dyn KvRead, id: &str) -> Result<Option<StoredKey>, StateError> {
@@ -35,23 +43,31 @@ pub fn access_key_in_row(row: &[u8], value: &[u8]) -> Option<AccessKey> {
     decode::<StoredKey>(value).ok().map(|stored| stored.key)
 }
 
-pub(crate) fn create(tx: &mut Tx, stored: &StoredKey) -> Done<Reply> {
+pub(crate) fn create(tx: &mut Tx, stored: &StoredKey, policy: Option<&KeyPolicy>) -> Done<Reply> {
     if format_level(tx)? < FormatLevel::V2 {
         return invalid("access keys need format level 2: run holdfast admin upgrade");
     }
     if !(1..=ID_BYTES_MAX).contains(&stored.key.id.len()) {
         return invalid(format!("an access key id has 1 to {ID_BYTES_MAX} bytes"));
     }
-    if access_key(tx, &stored.key.id)?.is_some_and(|existing| existing != *stored) {
+    if let Some(existing) = access_key(tx, &stored.key.id)?
+        && (existing != *stored || key_policy(tx, &stored.key.id)?.as_ref() != policy)
+    {
         return Err(MetaError::Exists.into());
     }
     tx.put(row(&stored.key.id), encode(stored));
+    if let Some(policy) = policy {
+        tx.put(policy_row(&stored.key.id), encode(policy));
+    }
     Ok(Reply::Done)
 }
 
 pub(crate) fn delete(tx: &mut Tx, id: &str) -> Done<Reply> {
     if access_key(tx, id)?.is_some() {
         tx.delete(row(id));
+        if key_policy(tx, id)?.is_some() {
+            tx.delete(policy_row(id));
+        }
     }
     Ok(Reply::Done)
 }

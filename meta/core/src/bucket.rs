@@ -3,6 +3,7 @@
 pub mod clone;
 pub mod deletion;
 pub mod job;
+pub mod paths;
 mod rename;
 pub mod shared;
 

@@ -15,7 +15,7 @@ use crate::record::{
 use crate::snapshot::Snapshot;
 use crate::versions;
 use holdfast_objstore_base::dump::{Line, hex};
-use holdfast_objstore_proto::access::StoredKey;
+use holdfast_objstore_proto::access::{KeyPolicy, S3Settings, StoredKey};
 use holdfast_objstore_proto::cluster::{ClusterMap, Secrets};
 use holdfast_objstore_proto::meta::{Lifecycle, ObjectInfo, Pass, Reply, SessionLease, Xattrs};
 use holdfast_objstore_proto::{BucketId, StripeId, UploadId};
@@ -138,6 +138,8 @@ families! {
     AUTOMATIC_CODES "automatic-codes" [] of::<crate::AutomaticCodes>;
     UNCONFIRMED "unconfirmed" [] empty;
     ACCESS_KEY "access-key" [Name] of::<StoredKey>;
+    KEY_POLICY "key-policy" [Name] of::<KeyPolicy>;
+    S3_SETTINGS "s3-settings" [] of::<S3Settings>;
     REPAIR_SHARE "repair-share" [] of::<u8>;
     PROTECTION "protection-totals" [] of::<crate::snapshot::Totals>;
     SNAPSHOT "snapshot" [U32("bucket"), U64("inverted")] of::<Snapshot>;

@@ -54,6 +54,8 @@ pub(crate) const USABLE_OSDS: u8 = 0x72;
 pub(crate) const AUTOMATIC_CODES: u8 = 0x76;
 pub(crate) const UNCONFIRMED: u8 = 0x77;
 pub(crate) const ACCESS_KEY: u8 = 0x78;
+pub(crate) const KEY_POLICY: u8 = 0x79;
+pub(crate) const S3_SETTINGS: u8 = 0x7a;
 pub(crate) const REPAIR_SHARE: u8 = 0x7d;
 pub(crate) const PROTECTION: u8 = 0x90;
 pub(crate) const SNAPSHOT: u8 = 0x91;
@@ -131,6 +133,8 @@ pub(crate) const FAMILIES: &[u8] = &[
     AUTOMATIC_CODES,
     UNCONFIRMED,
     ACCESS_KEY,
+    KEY_POLICY,
+    S3_SETTINGS,
     REPAIR_SHARE,
     PROTECTION,
     SNAPSHOT,

@@ -31,6 +31,7 @@ mod reencoding;
 mod relocate;
 mod repair_share;
 mod row_key;
+mod s3_settings;
 mod scans;
 mod session;
 mod stripes;
@@ -61,7 +62,7 @@ pub mod touch;
 #[cfg(test)]
 mod tests;
 
-pub use access_keys::{access_key, access_key_in_row, access_keys, access_keys_for};
+pub use access_keys::{access_key, access_key_in_row, access_keys, access_keys_for, key_policy};
 pub use apply::{apply, apply_with};
 pub use check::{check, check_structure};
 pub use cluster::{cluster_map, cluster_secrets};
@@ -75,6 +76,7 @@ pub use level::format_level;
 pub use reencoding::{is_reencoding, pending_reencodings, target_code};
 pub use repair_share::repair_share;
 pub use row_key::RowKey;
+pub use s3_settings::{gateway_xattrs, s3_settings};
 pub use scans::{balance, span_summaries};
 pub use session::{SERVICE_EPOCH, SERVICE_SESSION, leased_sessions, stored_reply};
 pub use touch::{Touch, TouchKind, touches};

@@ -27,7 +27,7 @@ pub use admin::{
 };
 pub use changes::{Changes, changes_since};
 pub use compaction::{ChunkId, CompactionPlan, code_of, fragmented_chunks, plan_compaction};
-pub use lifecycle::{due_passes, plan_expiry};
+pub use lifecycle::{due_files, due_passes, plan_expiry};
 pub use list::list;
 pub use names::{Staged, StagedBytes, extents, getattr, lookup, next_chunk, parent, readdir, readlink};
 pub use objects::{bucket, buckets, resolve, upload_parts, uploads};

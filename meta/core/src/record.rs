@@ -7,7 +7,7 @@ use crate::cluster::UsableOsds;
 use crate::fail::broken;
 use crate::{KvRead, StateError};
 use bytes::Bytes;
-use holdfast_objstore_proto::access::StoredKey;
+use holdfast_objstore_proto::access::{KeyPolicy, S3Settings, StoredKey};
 use holdfast_objstore_proto::cluster::{ClusterMap, Secrets};
 use holdfast_objstore_proto::meta::{Home, Kind, Name, ObjectInfo, Reply, SessionLease, Shape, TimeNs, Xattrs};
 use holdfast_objstore_proto::{BucketId, Code, InodeId, SessionEpoch, SessionId, StripeId, StripeMeta, UploadId};
@@ -84,6 +84,8 @@ records! {
     crate::AutomaticCodes => "automatic codes",
     Xattrs => "extended attributes",
     StoredKey => "access key",
+    KeyPolicy => "key policy",
+    S3Settings => "S3 settings",
     crate::snapshot::Totals => "protection totals",
     crate::snapshot::Snapshot => "snapshot",
     crate::snapshot::Schedule => "snapshot schedule",

@@ -7,7 +7,7 @@ use crate::fail::{Done, Fail};
 use crate::record::{BucketRecord, UploadRecord, load};
 use crate::versions::{History, Settings, Version};
 use crate::{KvRead, StateError, bucket, dir, keys, object};
-use holdfast_objstore_proto::meta::{Command, Kind, Name, RangeContent, RestoreStep, VersionChange, VersionId, Versioning};
+use holdfast_objstore_proto::meta::{Command, Kind, Name, RangeContent, RestoreStep, Shape, VersionChange, VersionId, Versioning};
 use holdfast_objstore_proto::{BucketId, InodeId};
 
 /// One inode a command touches.
@@ -111,6 +111,21 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
             let found = History::load(kv, *bucket, root, key)?.find(kv, *version)?;
             removed(root, key, found.map(|(_, version)| version), out);
         }
+        C::Expire(step) if bucket::by_id(kv, step.bucket)?.shape == Shape::Tree => {
+            let record = bucket::by_id(kv, step.bucket)?;
+            for (key, _) in &step.versions {
+                let Some(found) = object::find(kv, &record, key)? else { continue };
+                out.push(change(found.dentry.ino));
+                // The files of one step can empty a directory together, so every directory that could vanish counts.
+                for (dir, name) in found.way.iter().rev() {
+                    out.push(name_in(*dir, name));
+                    if object::is_explicit(&dir::open(kv, *dir)?) {
+                        break;
+                    }
+                    out.push(change(*dir));
+                }
+            }
+        }
         C::Expire(step) => {
             let root = bucket::by_id(kv, step.bucket)?.root;
             for (key, sequence) in &step.versions {
@@ -145,6 +160,7 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
         | C::Relocate(_)
         | C::CreateAccessKey(_)
         | C::DeleteAccessKey { .. }
+        | C::S3(_)
         | C::Restage { .. }
         | C::RaiseIncarnation { .. }
         | C::UpdateMap(_)

@@ -1,6 +1,7 @@
-//! The S3 access keys that `holdfast key create` makes.
+//! The S3 access keys that `holdfast key create` makes, and the S3 settings of the whole cluster.
 
 use crate::cluster::Secret;
+use crate::meta::Shape;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -34,4 +35,44 @@ pub struct StoredKey {
     pub key: AccessKey,
     /// Encrypted with the cluster's sealing key.
     pub sealed_secret: Secret,
+}
+
+/// The identity policy of a key, as JSON. Such a key lists no bucket, so it has no rights without its policy.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyPolicy {
+    pub dialect: Dialect,
+    pub document: String,
+    /// A second policy that must allow each request too.
+    pub boundary: Option<String>,
+}
+
+/// AWS and MinIO read the same policy differently. `docs/S3-POLICIES.md` lists the differences.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Dialect {
+    #[default]
+    Aws,
+    Minio,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct S3Settings {
+    /// What CreateBucket makes.
+    pub new_buckets: Shape,
+    /// The operator has declared that all storage is encrypted below Holdfast.
+    pub disks_encrypted: bool,
+}
+
+impl Default for S3Settings {
+    fn default() -> Self {
+        Self { new_buckets: Shape::Flat, disks_encrypted: false }
+    }
+}
+
+/// Each change is idempotent.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum S3Change {
+    CreateKey(Box<StoredKey>, KeyPolicy),
+    NewBuckets(Shape),
+    DisksEncrypted(bool),
 }

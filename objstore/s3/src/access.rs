@@ -9,9 +9,12 @@ pub(crate) mod rules;
 
 pub(crate) use decision::{Access, authorize};
 
+use crate::auth::KeyRecord;
 use crate::door::Inner;
-use crate::policy::{Action, Sender};
-use holdfast_objstore_proto::access::{AccessKey, DEFAULT_UMASK, Permissions};
+use crate::http::chunked::hmac;
+use crate::policy::{Action, Policy, Sender, Verdict};
+use holdfast_objstore_base::dump::hex;
+use holdfast_objstore_proto::access::{AccessKey, DEFAULT_UMASK, Dialect, Permissions};
 use holdfast_objstore_proto::meta::{Command, Owner};
 use hyper::http::Extensions;
 use std::sync::Arc;
@@ -20,24 +23,78 @@ use std::sync::Arc;
 #[derive(Clone)]
 pub struct Caller(Option<Arc<Key>>);
 
+/// A temporary key is its parent with another secret, and with its session policy as a further boundary.
+#[derive(Clone)]
 struct Key {
-    id: String,
-    secret: String,
-    permissions: Permissions,
+    record: Arc<KeyRecord>,
     is_root: bool,
+    identity: Option<Arc<Policy>>,
+    /// Policies that grant nothing. Each must allow a request.
+    boundaries: Vec<Arc<Policy>>,
+    temporary_secret: Option<String>,
 }
 
 impl Caller {
     pub(crate) const ANONYMOUS: Caller = Caller(None);
 
-    /// The root key has no umask, so its commands stay valid at format level 1.
     pub(crate) fn root(id: String, secret: String) -> Self {
-        Self(Some(Arc::new(Key { id, secret, permissions: Permissions::default(), is_root: true })))
+        let record = Arc::new(KeyRecord { key: AccessKey { id, ..AccessKey::default() }, secret, policy: None });
+        Self(Some(Arc::new(Key { record, is_root: true, identity: None, boundaries: Vec::new(), temporary_secret: None })))
     }
 
-    pub fn with_key(key: AccessKey, secret: String) -> Self {
-        let permissions = Permissions { umask: key.permissions.umask.or(Some(DEFAULT_UMASK)), ..key.permissions };
-        Self(Some(Arc::new(Key { id: key.id, secret, permissions, is_root: false })))
+    pub(crate) fn with_key(record: Arc<KeyRecord>, parse: impl Fn(&str, Dialect) -> Arc<Policy>) -> Self {
+        let policy = record.policy.as_ref();
+        let identity = policy.map(|policy| parse(&policy.document, policy.dialect));
+        let boundaries = Vec::from_iter(policy.and_then(|policy| Some(parse(policy.boundary.as_ref()?, policy.dialect))));
+        Self(Some(Arc::new(Key { record, is_root: false, identity, boundaries, temporary_secret: None })))
+    }
+
+    pub(crate) fn temporary(self, secret: String, session_policy: Option<Arc<Policy>>) -> Self {
+        Self(self.0.map(|parent| {
+            let mut key = Key { temporary_secret: Some(secret), ..Arc::unwrap_or_clone(parent) };
+            key.boundaries.extend(session_policy);
+            Arc::new(key)
+        }))
+    }
+
+    pub(crate) fn is_temporary(&self) -> bool {
+        self.0.as_ref().is_some_and(|key| key.temporary_secret.is_some())
+    }
+
+    /// Tells a permanent key from an earlier one with the same id, even if that had the same secret.
+    pub(crate) fn fingerprint(&self) -> String {
+        let created_ns = self.0.as_ref().map_or(0, |key| key.record.key.created_ns);
+        hex(&hmac(self.secret_key().as_bytes(), &created_ns.to_string()))
+    }
+
+    pub(crate) fn dialect(&self) -> Dialect {
+        self.identity().map_or(Dialect::Aws, |policy| policy.dialect)
+    }
+
+    fn identity(&self) -> Option<&Policy> {
+        self.0.as_ref()?.identity.as_deref()
+    }
+
+    fn boundaries(&self) -> impl Iterator<Item = &Policy> {
+        self.0.iter().flat_map(|key| &key.boundaries).map(Arc::as_ref)
+    }
+
+    fn policies(&self) -> impl Iterator<Item = &Policy> {
+        self.identity().into_iter().chain(self.boundaries())
+    }
+
+    /// What the key's own policies say together, given what `ask` finds in each.
+    fn verdict(&self, ask: impl Fn(&Policy) -> Verdict) -> Verdict {
+        match self.identity().map_or(Verdict::Silent, &ask) {
+            _ if self.boundaries().any(|boundary| ask(boundary) != Verdict::AllowsEveryone) => Verdict::Denies,
+            Verdict::AllowsEveryone => Verdict::AllowsKey,
+            other => other,
+        }
+    }
+
+    /// Whether the key covers all buckets, and has no policy.
+    pub(crate) fn is_unrestricted(&self) -> bool {
+        self.permissions().is_some_and(|permissions| permissions.buckets.is_none()) && self.policies().next().is_none()
     }
 
     pub(crate) fn of(extensions: &Extensions) -> &Caller {
@@ -49,27 +106,23 @@ impl Caller {
         self.0.is_none()
     }
 
+    /// For a temporary key, this is its parent's id.
     pub(crate) fn access_key(&self) -> Option<&str> {
-        self.0.as_ref().map(|key| &*key.id)
+        self.0.as_ref().map(|key| &*key.record.key.id)
     }
 
     /// Empty for an anonymous caller.
     pub(crate) fn secret_key(&self) -> &str {
-        self.0.as_ref().map_or("", |key| &key.secret)
+        self.0.as_ref().map_or("", |key| key.temporary_secret.as_ref().unwrap_or(&key.record.secret))
     }
 
     fn permissions(&self) -> Option<&Permissions> {
-        self.0.as_ref().map(|key| &key.permissions)
+        self.0.as_ref().map(|key| &key.record.key.permissions)
     }
 
     /// Whether the caller's key covers the bucket.
-    pub(crate) fn sees(&self, bucket: &str) -> bool {
+    fn sees(&self, bucket: &str) -> bool {
         self.permissions().is_some_and(|p| p.buckets.as_ref().is_none_or(|names| names.contains(bucket)))
-    }
-
-    /// Whether the key itself allows the action, whatever the bucket's policy and ACLs say.
-    fn has_right(&self, action: Action, bucket: &str) -> bool {
-        self.sees(bucket) && !self.is_barred_from(action)
     }
 
     /// No policy or ACL lets a read-only key write.
@@ -89,7 +142,11 @@ impl Caller {
 
     /// Adds the caller's umask to a command that creates an object.
     pub(crate) fn with_umask(&self, command: Command) -> Command {
-        let Some(umask) = self.permissions().map_or(Some(DEFAULT_UMASK), |p| p.umask) else { return command };
+        // The root key has no umask, so its commands stay valid at format level 1.
+        if self.sender().is_root {
+            return command;
+        }
+        let umask = self.permissions().and_then(|p| p.umask).unwrap_or(DEFAULT_UMASK);
         match command {
             Command::PutObject(put) => Command::PutObjectWithUmask(put, umask),
             Command::CompleteUpload { bucket, upload, ino, parts, info, owner, part_bytes_min, condition } => {

@@ -1,35 +1,103 @@
-//! Finds the key that a request names: the root key, or one from `holdfast key create`.
+//! Finds the key that a request names: the root key, one from `holdfast key create`, or a temporary one.
 
 use crate::access::Caller;
+use crate::policy::Policy;
+use crate::sts::token::{self, Claims};
 use holdfast_objstore_base::BoxFuture;
-use s3s::{S3Result, s3_error};
+use holdfast_objstore_proto::access::{AccessKey, Dialect, KeyPolicy};
+use parking_lot::Mutex;
+use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
+use std::collections::HashMap;
 use std::sync::Arc;
+
+/// The cache of parsed policies starts again when their texts have this many bytes.
+const CACHE_BYTES_MAX: usize = 512 << 10;
+
+/// A key with its secret in plain text, so it has no `Debug`.
+pub struct KeyRecord {
+    pub key: AccessKey,
+    pub secret: String,
+    pub policy: Option<KeyPolicy>,
+}
 
 pub trait KeyStore: Send + Sync {
     /// Reflects every creation and deletion that was acknowledged before the call, or fails with the reason. `id` is untrusted.
-    fn find<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Option<Caller>, String>>;
+    fn find<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Option<Arc<KeyRecord>>, String>>;
+    /// Encrypts and authenticates with a key that all gateways of the cluster have, also after a restart.
+    fn seal<'a>(&'a self, plaintext: &'a [u8]) -> BoxFuture<'a, Result<Vec<u8>, String>>;
+    /// `None` unless this cluster sealed exactly these bytes.
+    fn open(&self, sealed: &[u8]) -> Option<Vec<u8>>;
 }
 
 #[derive(Clone)]
 pub struct Keys {
     root: Caller,
     store: Arc<dyn KeyStore>,
+    parsed: Arc<Mutex<ParsedPolicies>>,
+}
+
+#[derive(Default)]
+struct ParsedPolicies {
+    by_text: HashMap<Dialect, HashMap<String, Arc<Policy>>>,
+    bytes: usize,
+}
+
+fn unavailable(why: String) -> S3Error {
+    tracing::warn!("cannot look up an S3 access key: {why}");
+    s3_error!(ServiceUnavailable, "The access key cannot be checked at the moment; try again.")
 }
 
 impl Keys {
     pub fn new(root_access_key: String, root_secret_key: String, store: Arc<dyn KeyStore>) -> Self {
-        Self { root: Caller::root(root_access_key, root_secret_key), store }
+        Self { root: Caller::root(root_access_key, root_secret_key), store, parsed: Arc::default() }
     }
 
-    /// The holder of a key. The request's signature has yet to prove that it comes from this caller.
+    /// The holder of a permanent key.
     pub(crate) async fn find(&self, id: &str) -> S3Result<Caller> {
         if self.root.access_key() == Some(id) {
             return Ok(self.root.clone());
         }
-        let found = self.store.find(id).await.map_err(|why| {
-            tracing::warn!("cannot look up an S3 access key: {why}");
-            s3_error!(ServiceUnavailable, "The access key cannot be checked at the moment; try again.")
-        });
-        found?.ok_or_else(|| s3_error!(InvalidAccessKeyId))
+        let record = self.store.find(id).await.map_err(unavailable)?.ok_or_else(|| s3_error!(InvalidAccessKeyId))?;
+        Ok(Caller::with_key(record, |text, dialect| self.parse(text, dialect)))
+    }
+
+    /// The holder of any key. The request's signature has yet to prove that it comes from this caller.
+    pub(crate) async fn claimed(&self, id: &str, session_token: Option<&str>) -> S3Result<Caller> {
+        let Some(session_token) = session_token.filter(|_| token::is_temporary_id(id)) else { return self.find(id).await };
+        let claims = Claims::open(&*self.store, session_token).filter(|claims| claims.id == id);
+        let claims =
+            claims.ok_or_else(|| s3_error!(InvalidToken, "The session token is damaged, or belongs to another key or cluster."))?;
+        if claims.expires_s <= time::OffsetDateTime::now_utc().unix_timestamp() {
+            return Err(s3_error!(ExpiredToken, "The session token has expired."));
+        }
+        match self.find(&claims.parent).await {
+            Ok(parent) if parent.fingerprint() == claims.parent_fingerprint => {
+                let policy = claims.policy.map(|text| self.parse(&text, parent.dialect()));
+                Ok(parent.temporary(claims.secret, policy))
+            }
+            Err(e) if *e.code() != S3ErrorCode::InvalidAccessKeyId => Err(e),
+            _ => Err(s3_error!(InvalidAccessKeyId, "The key that issued this temporary key was deleted or replaced.")),
+        }
+    }
+
+    pub(crate) async fn session_token(&self, claims: &Claims) -> S3Result<String> {
+        claims.seal(&*self.store).await.map_err(unavailable)
+    }
+
+    fn parse(&self, text: &str, dialect: Dialect) -> Arc<Policy> {
+        if let Some(policy) = self.parsed.lock().by_text.get(&dialect).and_then(|policies| policies.get(text)) {
+            return policy.clone();
+        }
+        let policy = Arc::new(Policy::parse_identity(text, dialect).unwrap_or_else(|why| {
+            tracing::warn!("the policy of an access key cannot be read, and denies everything: {why}");
+            Policy::deny_all()
+        }));
+        let mut parsed = self.parsed.lock();
+        if parsed.bytes + text.len() > CACHE_BYTES_MAX {
+            *parsed = ParsedPolicies::default();
+        }
+        parsed.bytes += text.len();
+        parsed.by_text.entry(dialect).or_default().insert(text.into(), policy.clone());
+        policy
     }
 }

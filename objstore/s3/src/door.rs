@@ -5,6 +5,7 @@ use crate::access::rules::RulesCache;
 use crate::error::meta as meta_error;
 use crate::etag::Hashers;
 use crate::metrics::Metrics;
+use crate::operator::OperatorSettings;
 use crate::service::Operations;
 use crate::transfers::Transfers;
 use bytes::Bytes;
@@ -55,6 +56,7 @@ pub(crate) struct Inner {
     pub hashers: OnceLock<Hashers>,
     pub config: Config,
     pub default_code: OnceLock<Box<dyn Fn() -> Code + Send + Sync>>,
+    pub operator: OnceLock<Arc<dyn OperatorSettings>>,
     pub on_expiry: OnceLock<Box<dyn Fn(Result<usize, String>) + Send + Sync>>,
     pub metrics: Metrics,
     /// The door is on its way out: nobody waits any more for what may not come.
@@ -126,6 +128,7 @@ impl Door {
             hashers: OnceLock::new(),
             config,
             default_code: OnceLock::new(),
+            operator: OnceLock::new(),
             on_expiry: OnceLock::new(),
             metrics,
             closing: AtomicBool::new(false),
@@ -135,6 +138,11 @@ impl Door {
     /// Takes the code of new buckets from `current` instead of [`Config::code`]. Only the first call has an effect.
     pub fn track_default_code(&self, current: impl Fn() -> Code + Send + Sync + 'static) {
         self.0.default_code.get_or_init(|| Box::new(current));
+    }
+
+    /// Without this call, new buckets are flat. Only the first call has an effect.
+    pub fn track_operator_settings(&self, settings: Arc<dyn OperatorSettings>) {
+        self.0.operator.get_or_init(|| settings);
     }
 
     /// Reports how many expired uploads each sweep aborted, or why it failed. Only the first call has an effect.

@@ -35,6 +35,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "s3_versions", samples: version_inputs, body: version_input },
     Target { name: "s3_settings", samples: settings, body: setting },
     Target { name: "s3_bucket_policy", samples: bucket_policies, body: bucket_policy },
+    Target { name: "s3_identity", samples: identities, body: identity },
 ];
 
 fn samples(texts: &[&str]) -> Vec<Vec<u8>> {
@@ -318,5 +319,26 @@ fn bucket_policy(bytes: &[u8]) {
     for action in [Action::GetObject, Action::ListBucket, Action::DeleteObjectVersion] {
         let verdict = policy.evaluate(Sender::default(), action, "b/ü/a.jpg", &facts);
         assert!(matches!(verdict, Verdict::Silent | Verdict::Denies) || policy.is_public() && verdict == Verdict::AllowsEveryone);
+    }
+}
+
+fn identities() -> Vec<Vec<u8>> {
+    samples(&[
+        r#"{"PolicyName":"p","Policy":{"Statement":[{"Effect":"Allow","Action":["s3:*"],"Resource":["arn:aws:s3:::${aws:username}/*"]}]}}"#,
+        "Action=AssumeRole&Version=2011-06-15&DurationSeconds=900&Policy=%7B+%7D&Tags.member.1.Key=a",
+        "holdfast-session-1\nHFTMP0A\nsecret\nparent\n00ff\n1800000000\n{}",
+    ])
+}
+
+/// Policy files, STS requests and the contents of session tokens.
+fn identity(bytes: &[u8]) {
+    use crate::sts::{AssumeRole, token::Claims};
+    let _ = AssumeRole::parse(bytes);
+    if let Some(claims) = Claims::decode(bytes) {
+        assert!(Claims::decode(claims.encode().as_bytes()) == Some(claims));
+    }
+    if let Ok(policy) = crate::identity::read_file(&String::from_utf8_lossy(bytes), None) {
+        assert!(!crate::identity::gains_by_name(&policy, "key", "b", "b"));
+        assert_eq!(crate::identity::read_file(&policy.document, Some(policy.dialect)), Ok(policy));
     }
 }

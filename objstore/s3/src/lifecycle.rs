@@ -16,7 +16,7 @@ use time::OffsetDateTime;
 const ID_CHARS_MAX: usize = 255;
 const PREFIX_BYTES_MAX: usize = 1024;
 /// Ends the stored document if the request had this value in `x-amz-transition-default-minimum-object-size`.
-const VARIES_BY_CLASS: &[u8] = b"<!--varies_by_storage_class-->";
+pub const VARIES_BY_CLASS: &[u8] = b"<!--varies_by_storage_class-->";
 
 pub fn compile(
     mut configuration: BucketLifecycleConfiguration,

@@ -3,7 +3,7 @@
 use s3s::dto::PublicAccessBlockConfiguration;
 
 /// The flags are stored as a list of these words.
-const WORDS: [&str; 4] = ["block-acls", "ignore-acls", "block-policy", "restrict-policy"];
+pub const WORDS: [&str; 4] = ["block-acls", "ignore-acls", "block-policy", "restrict-policy"];
 
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct PublicAccessBlock {

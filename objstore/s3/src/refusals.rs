@@ -14,7 +14,7 @@ const UNSUPPORTED: [&str; 2] = ["x-amz-website-redirect-location", "x-amz-write-
 /// How the headers of whole families of them begin.
 const UNSUPPORTED_FAMILIES: [&str; 7] = [
     "x-amz-rename-source",
-    "x-amz-server-side-encryption",
+    "x-amz-server-side-encryption-",
     "x-amz-copy-source-server-side-encryption",
     "x-amz-object-lock-",
     "x-amz-bucket-object-lock-",
@@ -110,7 +110,7 @@ mod tests {
             check(operation, &method, &headers).map_err(|e| e.code().as_str().to_string())
         };
         let refused = Err("NotImplemented".to_string());
-        for name in ["x-amz-grant-read", "x-amz-server-side-encryption", "x-amz-server-side-encryption-customer-key", "x-amz-tagging"] {
+        for name in ["x-amz-grant-read", "x-amz-server-side-encryption-customer-key", "x-amz-tagging"] {
             assert_eq!(ask("upload_part_copy", Method::PUT, name, "x"), refused, "{name}");
         }
         assert_eq!(ask("delete_objects", Method::POST, "x-amz-trailer", "x-amz-checksum-crc32"), refused);

@@ -2,7 +2,7 @@
 
 use crate::access::{self, need::need};
 use crate::door::Inner;
-use crate::{access_log, ops, refusals};
+use crate::{access_log, encryption, ops, refusals};
 use s3s::dto::*;
 use s3s::{S3, S3Request, S3Response, S3Result};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ macro_rules! operations {
     ($($name:ident: $input:ident => $output:ident = $f:path, $rule:ident $(($action:ident))?;)*) => {
         holdfast_objstore_base::timed_operations! {
             #[expect(non_camel_case_types, reason = "the variants are the names of the methods")]
-            pub enum Timed { $($name = stringify!($name)),* }
+            pub enum Timed { $($name = stringify!($name),)* assume_role = "assume_role" }
         }
 
         #[async_trait::async_trait]
@@ -27,12 +27,17 @@ macro_rules! operations {
                     let access = Box::pin(access::authorize(&self.0, &request.extensions, &request.headers, need)).await?;
                     let access = Arc::new(access);
                     let concealing = access.may_conceal().then(|| access.clone());
-                    request.extensions.insert(access);
                     refusals::check(stringify!($name), &request.method, &request.headers)?;
-                    $f(&self.0, request).await.map_err(|error| match concealing {
+                    let algorithm = encryption::negotiate(Timed::$name, &access, &request.headers)?;
+                    request.extensions.insert(access);
+                    let mut response: S3Response<$output> = $f(&self.0, request).await.map_err(|error| match concealing {
                         Some(access) => access.conceal(error),
                         None => error,
-                    })
+                    })?;
+                    if let Some(algorithm) = algorithm {
+                        response.headers.insert(encryption::HEADER, algorithm);
+                    }
+                    S3Result::Ok(response)
                 }
                 .await;
                 timer.finish(result.is_err());
@@ -104,10 +109,12 @@ operations! {
         = ops::ownership::put, bucket(PutBucketOwnershipControls);
     delete_bucket_ownership_controls: DeleteBucketOwnershipControlsInput => DeleteBucketOwnershipControlsOutput
         = ops::ownership::delete, bucket(PutBucketOwnershipControls);
+    get_bucket_encryption: GetBucketEncryptionInput => GetBucketEncryptionOutput = ops::encryption::get, bucket(GetEncryptionConfiguration);
+    put_bucket_encryption: PutBucketEncryptionInput => PutBucketEncryptionOutput = ops::encryption::put, bucket(PutEncryptionConfiguration);
+    delete_bucket_encryption: DeleteBucketEncryptionInput => DeleteBucketEncryptionOutput
+        = ops::encryption::delete, bucket(PutEncryptionConfiguration);
 
     get_bucket_website: GetBucketWebsiteInput => GetBucketWebsiteOutput = ops::unconfigured::website, bucket(GetBucketWebsite);
-    get_bucket_encryption: GetBucketEncryptionInput => GetBucketEncryptionOutput
-        = ops::unconfigured::encryption, bucket(GetEncryptionConfiguration);
     get_bucket_replication: GetBucketReplicationInput => GetBucketReplicationOutput
         = ops::unconfigured::replication, bucket(GetReplicationConfiguration);
     get_bucket_request_payment: GetBucketRequestPaymentInput => GetBucketRequestPaymentOutput

@@ -21,6 +21,8 @@ pub enum Setting {
     Policy,
     PublicAccessBlock,
     Ownership,
+    /// Read-only: the leader derives it from a setting of the cluster.
+    Encrypted,
 }
 
 impl Setting {
@@ -33,6 +35,7 @@ impl Setting {
             Self::Policy => "holdfast-policy",
             Self::PublicAccessBlock => "holdfast-public-access-block",
             Self::Ownership => "holdfast-ownership",
+            Self::Encrypted => "holdfast-encrypted",
         }
     }
 
@@ -67,6 +70,10 @@ impl Setting {
     /// A gateway of the releases before format level 4 would ignore the setting, or fail to read it.
     pub fn check_level_4(door: &Inner) -> S3Result<()> {
         if door.config.level.allows(FormatLevel::V4) { Ok(()) } else { Err(error::meta(MetaError::NeedsUpgrade)) }
+    }
+
+    pub fn check_level_5(door: &Inner) -> S3Result<()> {
+        if door.config.level.allows(FormatLevel::V5) { Ok(()) } else { Err(error::meta(MetaError::NeedsUpgrade)) }
     }
 
     /// `None` removes the setting.

@@ -20,7 +20,7 @@ fn invalid(why: String) -> S3Error {
 }
 
 impl Tags {
-    fn new(pairs: impl Iterator<Item = (String, String)>, count_max: usize) -> S3Result<Self> {
+    pub fn new(pairs: impl Iterator<Item = (String, String)>, count_max: usize) -> S3Result<Self> {
         let fits = |text: &str, units_max| text.encode_utf16().count() <= units_max && !text.contains(char::is_control);
         let mut tags = BTreeMap::new();
         for (key, value) in pairs {

@@ -1,6 +1,6 @@
 //! Version ids, and the calls that address one version of an object.
 //!
-//! Tree buckets, and all buckets below format level 3, have only null versions. They use the calls that older leaders know.
+//! Tree buckets, and all buckets below format level 3, have only null versions.
 
 use crate::door::{Inner, Session};
 use crate::info::{http_date, timestamp};
@@ -14,6 +14,10 @@ use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 
 pub fn is_available(door: &Inner, bucket: &Bucket) -> bool {
     bucket.shape == Shape::Flat && door.config.level.allows(FormatLevel::V3)
+}
+
+pub fn takes_lifecycle(door: &Inner, bucket: &Bucket) -> bool {
+    is_available(door, bucket) || door.config.level.allows(FormatLevel::V5)
 }
 
 /// `None` stands for the current version.
@@ -54,7 +58,7 @@ fn set_headers(error: &mut S3Error, headers: Vec<(&str, String)>) {
 
 pub async fn find(door: &Inner, session: &Session, bucket: &Bucket, key: &str, version: Option<&str>) -> S3Result<StoredObject> {
     let wanted = parse_id(version)?;
-    let mut object = if is_available(door, bucket) {
+    let mut object = if is_available(door, bucket) || wanted.is_none() && takes_lifecycle(door, bucket) {
         session.meta.version(bucket.id, ops::key(key), wanted).await.map_err(|e| lookup_error(e, wanted))?
     } else {
         check_null(wanted)?;
@@ -83,18 +87,18 @@ pub async fn change(
 pub async fn protection(door: &Inner, name: &str) -> S3Result<Protection> {
     let session = door.session().await?;
     let bucket = door.bucket(&session, name).await?;
-    if is_available(door, &bucket) { session.meta.protection(bucket.id).await.map_err(error::meta) } else { Ok(Protection::default()) }
+    if takes_lifecycle(door, &bucket) { session.meta.protection(bucket.id).await.map_err(error::meta) } else { Ok(Protection::default()) }
 }
 
 pub async fn protect(door: &Inner, name: &str, change: ProtectionChange) -> S3Result<()> {
     let session = door.session().await?;
     let bucket = door.bucket(&session, name).await?;
     match change {
-        ProtectionChange::Lifecycle(None) if !is_available(door, &bucket) => Ok(()),
-        _ if bucket.shape == Shape::Tree => Err(s3_error!(
-            NotImplemented,
-            "Versioning, object lock and lifecycle rules need a flat bucket. Protect a tree bucket with snapshots."
-        )),
+        ProtectionChange::Lifecycle(None) if !takes_lifecycle(door, &bucket) => Ok(()),
+        ProtectionChange::Lifecycle(_) if !takes_lifecycle(door, &bucket) => Err(error::meta(MetaError::NeedsUpgrade)),
+        _ if bucket.shape == Shape::Tree && !matches!(change, ProtectionChange::Lifecycle(_)) => {
+            Err(s3_error!(NotImplemented, "Versioning and object lock need a flat bucket. Protect a tree bucket with snapshots."))
+        }
         change => door.commit(&session, Command::Protect { bucket: bucket.id, change }).await.map(drop).map_err(error::meta),
     }
 }

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use holdfast_meta_client::{Grant, Looked, Meta, MetaError, MetaResult, MetaService, SessionEvents, Use};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::meta::{
-    Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Reply, Upload, UploadPart,
+    Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Protection, Reply, StoredObject, Upload,
+    UploadPart, VersionId,
 };
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, UploadId};
 use parking_lot::Mutex;
@@ -107,6 +108,14 @@ impl Meta for Session {
         })
     }
 
+    fn version(&self, bucket: BucketId, key: Name, id: Option<VersionId>) -> BoxFuture<'_, MetaResult<StoredObject>> {
+        Box::pin(async move {
+            let found = self.inner.version(bucket, key, id).await;
+            self.window.passed.lock().found = found.as_ref().ok().map(|object| (object.attr.ino, object.attr.size));
+            found
+        })
+    }
+
     fn submit(&self, command: Command) -> BoxFuture<'_, MetaResult<Reply>> {
         self.window.sets_out(&command);
         Box::pin(async move {
@@ -130,6 +139,7 @@ impl Meta for Session {
         fn extents(ino: InodeId, chunks: Range<u32>) -> BoxFuture<'_, MetaResult<Vec<MappedExtent>>>;
         fn next_chunk(ino: InodeId, from: u32) -> BoxFuture<'_, MetaResult<Option<u32>>>;
         fn bucket(name: Name) -> BoxFuture<'_, MetaResult<Bucket>>;
+        fn protection(bucket: BucketId) -> BoxFuture<'_, MetaResult<Protection>>;
         fn buckets() -> BoxFuture<'_, MetaResult<Vec<Bucket>>>;
         fn list(bucket: BucketId, query: ListQuery) -> BoxFuture<'_, MetaResult<ListPage>>;
         fn uploads(bucket: BucketId, prefix: Name, after: Option<(Name, UploadId)>, max: usize) -> BoxFuture<'_, MetaResult<Vec<Upload>>>;

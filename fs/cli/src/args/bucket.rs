@@ -17,6 +17,9 @@ pub struct CloneBucket {
     /// A snapshot of the source [default: its present state]
     #[arg(long, value_name = "NAME", value_parser = name)]
     pub snapshot: Option<String>,
+    /// `tree` makes a flat bucket mountable for writing. Every key must be a valid path [default: the source's]
+    #[arg(long, value_parser = ["flat", "tree"], ignore_case = true)]
+    pub shape: Option<String>,
     /// Give S3 keys that already list the new name access to the clone
     #[arg(long)]
     pub allow_keys: bool,

@@ -99,7 +99,7 @@ pub enum Cluster {
     /// Change cluster-wide settings. Without flags, print them
     #[command(after_help = "Example:\n  holdfast cluster set --code 4+2 --data ./data")]
     #[command(
-        override_usage = "holdfast cluster set [--code <K+M>] [--rebuild-after <DURATION>]\n           [--repair-share <PERCENT>] [DIR]"
+        override_usage = "holdfast cluster set [--code <K+M>] [--rebuild-after <DURATION>]\n           [--repair-share <PERCENT>] [--new-buckets <SHAPE>] [--disks-encrypted] [DIR]"
     )]
     Set {
         /// The erasure code of new buckets. `holdfast fs set` changes that of an existing bucket
@@ -111,8 +111,38 @@ pub enum Cluster {
         /// The part of a device's time that repair takes while clients saturate it, from 1% to 100% [default: 30%]
         #[arg(long, value_name = "PERCENT", value_parser = percentage)]
         repair_share: Option<u8>,
+        /// What S3's CreateBucket makes. A tree mounts read-write, and has no versioning [default: flat]
+        #[arg(long, value_name = "SHAPE", value_parser = ["flat", "tree"], ignore_case = true)]
+        new_buckets: Option<String>,
+        /// Declare that all disks are encrypted, so that S3 clients may ask for AES256. `=false` withdraws that
+        #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        #[arg(value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
+        disks_encrypted: Option<bool>,
         #[command(flatten)]
         data: DataDir,
+    },
+    /// Print the settings of all buckets and the S3 keys as JSON
+    #[command(after_help = "Example:\n  holdfast cluster export --with-secrets --data ./data > settings.json")]
+    Export {
+        /// Include the secret keys, which an import needs to create the keys
+        #[arg(long, alias = "secrets")]
+        with_secrets: bool,
+        #[command(flatten)]
+        data: DataDir,
+    },
+    /// Create buckets and S3 keys with the settings of an export. It removes nothing
+    #[command(after_help = "Example:\n  holdfast cluster import settings.json --dry-run --data ./data")]
+    Import {
+        /// The output of `holdfast cluster export`, or - for standard input
+        file: PathBuf,
+        /// FILE is a directory with the unpacked output of `mc admin cluster iam export` and `bucket export`
+        #[arg(long)]
+        from_minio: bool,
+        /// Check the file and list the changes, without making them
+        #[arg(long)]
+        dry_run: bool,
+        #[command(flatten)]
+        of: Of,
     },
     /// Set the number of nodes that vote on metadata changes
     #[command(after_help = "Example:\n  holdfast cluster voters 5 --data ./data")]

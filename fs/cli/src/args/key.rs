@@ -3,18 +3,28 @@
 use super::{DataDir, Of, Removal};
 use clap::{Args, Subcommand};
 use holdfast_fs_daemon::api::CreateKeyRequest;
+use std::path::PathBuf;
 
 #[derive(Subcommand)]
 pub enum Key {
-    /// Create a key and print it as an AWS credentials file. The secret is shown only once
+    /// Create a key and print it as an AWS credentials file
     #[command(
-        after_help = "Examples:\n  holdfast key create reports --read-only --data ./data\n  holdfast key create alice --bucket home --uid 1000 --gid 1000 --umask 027 --data ./data > alice.credentials"
+        after_help = "Examples:\n  holdfast key create reports --read-only --data ./data\n  holdfast key create alice --bucket home --uid 1000 --gid 1000 --umask 027 --data ./data > alice.credentials\n  holdfast key create app --import app.credentials --policy app.json --data ./data"
     )]
     Create {
         /// A label for `key list` and `key delete`
         name: Option<String>,
         #[command(flatten)]
         permissions: PermissionFlags,
+        /// Take the id and the secret from this AWS credentials file, or from standard input with -
+        #[arg(long, value_name = "FILE")]
+        import: Option<PathBuf>,
+        /// Allow only what the identity policy in this JSON file allows
+        #[arg(long, value_name = "FILE", conflicts_with = "bucket")]
+        policy: Option<PathBuf>,
+        /// Whose rules the policy follows [default: aws, or minio for the output of `mc admin policy info`]
+        #[arg(long, value_name = "NAME", requires = "policy", value_parser = ["aws", "minio"], ignore_case = true)]
+        dialect: Option<String>,
         /// Print JSON
         #[arg(long)]
         json: bool,

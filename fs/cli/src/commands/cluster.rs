@@ -1,6 +1,7 @@
 //! `holdfast cluster …` and `holdfast node …`: settings, voters, node removal and recovery.
 
 use super::status::repair_line;
+use super::transfer;
 use crate::args::{Cluster, Node, Removal, Target};
 use crate::output::text;
 use crate::prompt;
@@ -20,11 +21,16 @@ const POLLS_PER_REPORT: u64 = 20;
 pub async fn run(command: Cluster) -> anyhow::Result<()> {
     match command {
         Cluster::Token(args) => super::token::run_released(*args).await,
-        Cluster::Set { code: None, rebuild_after: None, repair_share: None, data } => {
-            print_settings(&status_from_leader(&mut data.connect().await?).await?);
+        Cluster::Set { code: None, rebuild_after: None, repair_share: None, new_buckets: None, disks_encrypted: None, data } => {
+            let mut client = data.connect().await?;
+            let status = status_from_leader(&mut client).await?;
+            print_settings(&status);
+            if status.more["format_level"].as_u64() >= Some(5) {
+                print_s3_settings(&client.call(api::GetS3SettingsRequest {}).await?);
+            }
             Ok(())
         }
-        Cluster::Set { code, rebuild_after, repair_share, data } => {
+        Cluster::Set { code, rebuild_after, repair_share, new_buckets, disks_encrypted, data } => {
             let mut client = data.connect().await?;
             if let Some(code) = code {
                 println!("{}", client.call(api::SetDefaultCodeRequest { code: code.to_string() }).await?.message);
@@ -35,7 +41,15 @@ pub async fn run(command: Cluster) -> anyhow::Result<()> {
             if let Some(percent) = repair_share {
                 println!("{}", client.call(api::SetRepairShareRequest { percent: percent.into() }).await?.message);
             }
+            if new_buckets.is_some() || disks_encrypted.is_some() {
+                print_s3_settings(&client.call(api::SetS3SettingsRequest { new_buckets, disks_encrypted }).await?);
+            }
             Ok(())
+        }
+        Cluster::Export { with_secrets, data } => transfer::export(data.connect().await?, with_secrets).await,
+        Cluster::Import { file, from_minio, dry_run, of } => {
+            let settings = if from_minio { transfer::read_minio(&file)? } else { transfer::read(&file)? };
+            transfer::import(of.connect().await?, &settings, dry_run).await
         }
         Cluster::Voters { count, yes, of } => voters(of.connect().await?, count, yes).await,
         // Recovery blocks and runs its own runtime.
@@ -71,6 +85,14 @@ fn print_settings(status: &Status) {
     if let Some(percent) = Some(status.repair.share_percent).filter(|percent| *percent > 0) {
         println!("repair-share   {percent}%");
     }
+}
+
+fn print_s3_settings(settings: &api::S3Settings) {
+    println!("new-buckets    {}", settings.new_buckets);
+    println!(
+        "disks          {}",
+        if settings.disks_encrypted { "declared encrypted; `holdfast status` shows which are verified" } else { "not declared encrypted" }
+    );
 }
 
 async fn voters(mut client: Client, count: u8, yes: bool) -> anyhow::Result<()> {

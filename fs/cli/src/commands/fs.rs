@@ -22,8 +22,8 @@ pub async fn run(command: Fs) -> anyhow::Result<()> {
             Ok(())
         }
         Fs::Set { name, code, yes, of } => set_code(of.connect().await?, name, code, yes).await,
-        Fs::Clone(CloneBucket { source, name, snapshot, allow_keys, no_wait, of }) => {
-            jobs::clone(of.connect().await?, api::CloneBucketRequest { source, name, snapshot, allow_keys }, no_wait).await
+        Fs::Clone(CloneBucket { source, name, snapshot, shape, allow_keys, no_wait, of }) => {
+            jobs::clone(of.connect().await?, api::CloneBucketRequest { source, name, snapshot, allow_keys }, shape, no_wait).await
         }
         Fs::Rename(RenameBucket { name, new_name, allow_keys, of }) => {
             of.connect().await?.call(api::RenameBucketRequest { name: name.clone(), new_name: new_name.clone(), allow_keys }).await?;

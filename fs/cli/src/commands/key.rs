@@ -2,21 +2,35 @@
 
 use super::token::make_output_private;
 use crate::args::Key;
+use crate::input;
 use crate::table::{or_dash, print_json};
-use anyhow::ensure;
+use anyhow::{Context, anyhow, ensure};
 use holdfast_fs_daemon::api;
-use holdfast_objstore_host::credentials::REGION;
+use holdfast_fs_daemon::node::keys::policy;
+use holdfast_objstore_host::credentials::{self, Credentials, REGION};
+use std::path::Path;
 
 pub async fn run(command: Key) -> anyhow::Result<()> {
     match command {
-        Key::Create { name, permissions, json, of } => {
-            let mut client = of.connect().await?;
-            let key = client.call(permissions.request(name.unwrap_or_default())).await?;
+        Key::Create { name, permissions, import, policy, dialect, json, of } => {
+            let pair = import.as_deref().map(read_pair).transpose()?;
+            let policy = policy.map(|path| read_policy(&path, dialect.as_deref())).transpose()?;
+            let (mut client, settings) = (of.connect().await?, permissions.request(name.unwrap_or_default()));
+            let key = if pair.is_none() && policy.is_none() {
+                client.call(settings).await?
+            } else {
+                // A call of its own, because an older node would ignore new fields and create a key with all rights.
+                let (access_key, secret_key) = pair.map(|pair| (pair.access_key, pair.secret_key)).unwrap_or_default();
+                let request = api::ImportKeyRequest { settings: Some(settings), access_key, secret_key, policy, dry_run: false };
+                client.call(request).await?.key.unwrap_or_default()
+            };
             if let Err(e) = make_output_private() {
                 tracing::warn!("other users may be able to read the key: {e}");
             }
             if json {
                 print_json(&key)?
+            } else if import.is_some() {
+                println!("imported the key {}", key.access_key)
             } else {
                 print_credentials(&key)
             }
@@ -39,6 +53,38 @@ pub async fn run(command: Key) -> anyhow::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Reads an AWS credentials file, or the JSON of MinIO's console or of `key create --json`.
+fn read_pair(path: &Path) -> anyhow::Result<Credentials> {
+    let (text, unusable) = (input::read_lossy(path)?, || format!("{} has no usable key", path.display()));
+    if text.trim_start().starts_with('{') {
+        let json: serde_json::Value = serde_json::from_str(&text).with_context(unusable)?;
+        let field =
+            |names: [&str; 2]| names.iter().find_map(|name| json[name].as_str().filter(|value| !value.is_empty())).with_context(unusable);
+        return Ok(Credentials {
+            access_key: field(["accessKey", "access_key"])?.into(),
+            secret_key: field(["secretKey", "secret_key"])?.into(),
+        });
+    }
+    // A file's only profile counts whatever its name.
+    let text = match Vec::from_iter(text.split(['\n', '\r']).filter(|line| line.trim_start().starts_with('[')))[..] {
+        [only] => text
+            .split_inclusive(['\n', '\r'])
+            .map(|line| line.strip_prefix(only).map_or(line.into(), |end| format!("[default]{end}")))
+            .collect(),
+        _ => text.clone(),
+    };
+    credentials::parse(&text).with_context(unusable)
+}
+
+fn read_policy(path: &Path, dialect: Option<&str>) -> anyhow::Result<api::KeyPolicy> {
+    let read = policy::read_file(&input::read(path)?, dialect.map(policy::dialect).transpose()?);
+    let read = read.map_err(|why| anyhow!("the policy in {} is refused: {why}", path.display()))?;
+    if dialect.is_none() && policy::seems_written_for_minio(&read) {
+        eprintln!("note: by AWS's rules, BUCKET/* does not let the key list the bucket; a policy from MinIO needs --dialect minio");
+    }
+    Ok(read.into())
 }
 
 fn note_missing_buckets(named: &[String], existing: &[api::Bucket]) {
@@ -66,7 +112,13 @@ fn print_table(keys: Vec<api::Key>) {
     for key in keys {
         let access = if key.read_only { "read-only" } else { "read-write" };
         let buckets = key.buckets.map_or("*".into(), |buckets| buckets.names.join(","));
-        let buckets = if buckets.is_empty() { "-" } else { &buckets };
+        let buckets = if key.policy.is_some() {
+            "(policy)"
+        } else if buckets.is_empty() {
+            "-"
+        } else {
+            &buckets
+        };
         print([&key.access_key, access, &or_dash(key.uid), &or_dash(key.gid), &or_dash(key.umask), buckets, &key.name]);
     }
 }

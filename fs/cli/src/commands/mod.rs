@@ -24,6 +24,7 @@ pub mod snapshot;
 pub mod status;
 pub mod token;
 pub mod top;
+mod transfer;
 mod unreadable;
 pub mod up;
 mod upgrade;

@@ -128,6 +128,11 @@ fn cluster_lines(status @ Document { more: s, .. }: &Document) -> Lines {
         let whole = copies.iter().filter(|copy| copy.role == "copy").count();
         lines.push(("log", format!("{whole} copies on {} devices, {lag} records behind", copies.len())));
     }
+    for (number, disk) in status.encryption.iter().enumerate() {
+        let host = disk.host.as_ref().map_or(String::new(), |host| format!("{host}:"));
+        let state = disk.mechanism.as_ref().map_or("only declared".into(), |mechanism| format!("verified ({mechanism})"));
+        lines.push((if number == 0 { "encryption" } else { "" }, format!("{host}{} is {state}", disk.path)));
+    }
     lines.extend([("repair", repair_line(status)), ("scrub", scrub_line(status))]);
     if let Some(state) = s["rebalance"]["state"].as_str().filter(|state| *state != "idle") {
         let bytes = |field: &str| size(&s["rebalance"][field]);

@@ -175,6 +175,28 @@ async fn create_key(r: api::CreateKeyRequest, process: &Process) -> Result<api::
     Ok(process.cluster()?.keyring.create(r.name.clone(), permissions(&r)?).await?)
 }
 
+// The id is not logged before it is checked, because the two values may have been swapped.
+call!(
+    api::ImportKeyRequest,
+    Process,
+    import_key,
+    |r| {
+        let (settings, verb) = (r.settings.clone().unwrap_or_default(), if r.dry_run { "check" } else { "create" });
+        let policy = if r.policy.is_some() { " and a policy" } else { "" };
+        Need::Full.changing(format!("{verb} the S3 key {:?} with {}{policy}", settings.name, json!(permissions(&settings)?)))
+    },
+    subject = |reply| reply.key.as_ref().map(key_id).unwrap_or_default()
+);
+async fn import_key(r: api::ImportKeyRequest, process: &Process) -> Result<api::ImportKeyReply> {
+    let permissions = permissions(&r.settings.clone().unwrap_or_default())?;
+    Ok(process.cluster()?.keyring.import(r, permissions).await?)
+}
+
+call!(api::RevealKeysRequest, Process, reveal_keys, |_| Need::Full.setting("export the secrets of all S3 keys"));
+async fn reveal_keys(_: api::RevealKeysRequest, process: &Process) -> Result<api::ListKeysReply> {
+    Ok(api::ListKeysReply { keys: process.cluster()?.keyring.reveal().await? })
+}
+
 fn permissions(r: &api::CreateKeyRequest) -> Result<Permissions> {
     // The kernel reserves the highest id.
     api::require(![r.uid, r.gid].contains(&Some(u32::MAX)), "4294967295 is not a user or group id")?;

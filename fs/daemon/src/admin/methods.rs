@@ -9,7 +9,7 @@ use crate::node::call::{Call, Metadata, Need, On, Place, Policy};
 use crate::node::forward::Answerer;
 use crate::node::keys::table;
 use crate::node::released::{NOT_A_NODE, SyncRequest, UNKNOWN_REQUEST};
-use crate::node::{LocalNode, buckets, member, osds, rates, setting, status};
+use crate::node::{LocalNode, buckets, member, osds, rates, s3_settings, setting, status};
 use crate::storage::cache::CacheCommand;
 use holdfast_objstore_base::BoxFuture;
 use std::sync::Arc;
@@ -35,6 +35,7 @@ pub static UNPUBLISHED: &[Method] = methods! {
     buckets::DescribeBucket, buckets::DescribeBuckets, buckets::ListBucketNames, setting::ChangeCode,
     osds::ReplaceOwnOsd, osds::ScanOsd, rates::GetRates, status::GetClusterStatus, status::clocks::GetClock,
     table::GetStoredKey, table::ListStoredKeys, table::StoreKey, table::DeleteStoredKey,
+    table::GetKeyRows, table::StoreKeyWithPolicy, s3_settings::IsBucketConfigured, status::encryption::ProbeDisks,
 };
 
 pub(super) fn find(path: &str) -> Result<&'static Method> {

@@ -4,7 +4,7 @@ use super::access::Caller;
 use super::control::Control;
 use super::methods::{self, Process};
 use super::socket;
-use crate::api;
+use crate::api::{self, Rpc};
 use crate::node::released;
 use crate::unary::{self, HttpRequest, HttpResponse};
 use futures::future::ready;
@@ -26,7 +26,10 @@ pub(super) async fn answer(process: Process, request: HttpRequest) -> HttpRespon
     }
     // The released services have one status code for all errors.
     let status = |e: api::Error| if path.starts_with(api::SERVICE_PATH) { e.into() } else { tonic::Status::failed_precondition(e.message) };
-    unary::answer(request, |message| Box::pin(async move { run(process, path, &message).await.map_err(status) })).await
+    // Imports carry policies and lifecycle rules.
+    let is_import = [api::ImportKeyRequest::PATH, api::ImportBucketRequest::PATH].contains(&request.uri().path());
+    let bytes_max = if is_import { 1 << 20 } else { unary::REQUEST_BYTES_MAX };
+    unary::answer_up_to(bytes_max, request, |message| Box::pin(async move { run(process, path, &message).await.map_err(status) })).await
 }
 
 async fn run(process: &Process, path: &str, message: &[u8]) -> api::Result<Vec<u8>> {

@@ -5,8 +5,8 @@ mod tls;
 use super::Backend;
 use super::behind::BehindMount;
 use super::mount::added::Mounts;
+use crate::node::LocalNode;
 use crate::settings::GatewayOptions;
-use crate::storage::Storage;
 use crate::thread::Thread;
 use anyhow::{Context, ensure};
 use holdfast_objstore_base::budget::Budget;
@@ -83,7 +83,8 @@ pub(crate) struct Gateway {
 }
 
 /// Starts serving; returns when requests are answered.
-pub(crate) async fn start(plan: &Plan, keys: Keys, metrics: Metrics, mounts: &Mounts, storage: &Storage) -> anyhow::Result<Gateway> {
+pub(crate) async fn start(plan: &Plan, keys: Keys, metrics: Metrics, mounts: &Mounts, node: &Arc<LocalNode>) -> anyhow::Result<Gateway> {
+    let (storage, node) = (&node.storage, node.clone());
     let (layout, shares, limits, osds) = (&storage.layout, storage.shares, storage.limits, &storage.osds);
     plan.tls.iter().for_each(|tls| osds.workers.add(&tls.worker));
     let expiry = plan.options.upload_expiry.map(|_| osds.workers.enter("s3-expiry", "uploads"));
@@ -117,6 +118,7 @@ pub(crate) async fn start(plan: &Plan, keys: Keys, metrics: Metrics, mounts: &Mo
         let opened = async {
             let server = bind(socket)?;
             let door = Door::open(service, objects, budget, config, metrics).await?;
+            door.track_operator_settings(node);
             if let Some(cluster) = cluster {
                 door.track_default_code(move || cluster.map().code);
             }

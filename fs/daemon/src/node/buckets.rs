@@ -1,7 +1,8 @@
 //! The calls that create, describe, clone, rename and recursively delete buckets, and compare their snapshots.
 
-use super::call::{AnyNode, Leader, Metadata, Need, call, internal_call};
+use super::call::{AnyNode, Leader, Metadata, Need, Policy, call, internal_call};
 use super::keys::REVOCATION_WAIT;
+use super::keys::policy::check_none_gains;
 use super::status::weak_codes::{self, weakness};
 use super::{LocalNode, check_name};
 use crate::api::{self, Error, Kind, Result};
@@ -9,10 +10,9 @@ use bytes::Bytes;
 use holdfast_meta_client::MetaError;
 use holdfast_meta_core::{is_reencoding, read};
 use holdfast_meta_server::{BucketJob, Difference, DifferenceKind, ListedKeys, Service};
-use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::meta::{Bucket, Command, Shape};
+use holdfast_objstore_proto::{BucketId, Code};
 use holdfast_objstore_s3::renamed_policy;
-use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) fn name(text: &str) -> Bytes {
@@ -23,6 +23,15 @@ pub(super) fn text(name: &[u8]) -> String {
     String::from_utf8_lossy(name).into_owned()
 }
 
+pub(super) fn shape_name(shape: Shape) -> &'static str {
+    if shape == Shape::Tree { "tree" } else { "flat" }
+}
+
+pub(super) fn shape(name: &str) -> Result<Shape> {
+    let named = [Shape::Flat, Shape::Tree].into_iter().find(|shape| name.trim().eq_ignore_ascii_case(shape_name(*shape)));
+    named.ok_or_else(|| Kind::Invalid.because("a bucket's shape is flat or tree"))
+}
+
 fn listed_keys(are_allowed: bool) -> ListedKeys {
     if are_allowed { ListedKeys::Allow } else { ListedKeys::Guard }
 }
@@ -30,13 +39,7 @@ fn listed_keys(are_allowed: bool) -> ListedKeys {
 call!(api::CreateBucketRequest, AnyNode, create, |r| Need::change(&r.name).changing(format!("create the bucket {:?}", r.name)));
 async fn create(api::CreateBucketRequest { name, code }: api::CreateBucketRequest, node: &LocalNode) -> Result<api::Done> {
     check_name(&name)?;
-    let (default, osds) = node.mode.current_layout().await?;
-    let code = if code.is_empty() { default } else { api::code(&code)? };
-    match &node.storage.store {
-        Some(_) if code != default => return Err(format!("the S3 store provides the redundancy, so the only code is {default}").into()),
-        Some(_) => {}
-        None => code.carried_by(osds)?,
-    }
+    let code = new_code(node, &code).await?;
     let command = Command::CreateBucket { name: name.clone().into(), shape: Shape::Tree, code, owner: crate::owner(), mode: 0o755 };
     let explain = |error: &MetaError| match error {
         MetaError::BucketExists => format!("the bucket {name} already exists"),
@@ -45,16 +48,54 @@ async fn create(api::CreateBucketRequest { name, code }: api::CreateBucketReques
     node.run(command).await.map(|()| api::Done {}).map_err(|error| Error::caused_by(&error, explain(&error)))
 }
 
-call!(api::CloneBucketRequest, Metadata, clone, |api::CloneBucketRequest { source, name, snapshot, allow_keys }| {
+/// The code of a new bucket. An empty text stands for the default.
+pub(super) async fn new_code(node: &LocalNode, code: &str) -> Result<Code> {
+    let (default, osds) = node.mode.current_layout().await?;
+    let code = if code.is_empty() { default } else { api::code(code)? };
+    match &node.storage.store {
+        Some(_) if code != default => return Err(format!("the S3 store provides the redundancy, so the only code is {default}").into()),
+        Some(_) => {}
+        None => code.carried_by(osds)?,
+    }
+    Ok(code)
+}
+
+fn clone_policy(api::CloneBucketRequest { source, name, snapshot, allow_keys }: &api::CloneBucketRequest) -> Policy {
     let at = snapshot.as_ref().map_or(String::new(), |snapshot| format!(" at the snapshot {snapshot:?}"));
     let keys = if *allow_keys { ", allowing its S3 keys" } else { "" };
     Need::ChangeBuckets(vec![source.clone(), name.clone()]).changing(format!("clone the bucket {source:?}{at} to {name:?}{keys}"))
-});
-async fn clone(r: api::CloneBucketRequest, service: &Arc<Service>) -> Result<api::StartedJob> {
+}
+
+call!(api::CloneBucketRequest, Metadata, clone, |r| clone_policy(r));
+async fn clone(r: api::CloneBucketRequest, service: &Service) -> Result<api::StartedJob> {
+    start_clone(r, None, service).await
+}
+
+call!(api::CloneBucketAsRequest, Metadata, clone_as, |r| clone_policy(r.request.get_or_insert_default()));
+async fn clone_as(r: api::CloneBucketAsRequest, service: &Service) -> Result<api::StartedJob> {
+    start_clone(r.request.unwrap_or_default(), Some(shape(&r.shape)?), service).await
+}
+
+async fn start_clone(r: api::CloneBucketRequest, shape: Option<Shape>, service: &Service) -> Result<api::StartedJob> {
     check_name(&r.name)?;
-    let job = service.clone_bucket(&name(&r.source), r.snapshot.as_deref().map(name), name(&r.name), listed_keys(r.allow_keys)).await;
+    if !r.allow_keys {
+        check_none_gains(service, &r.source, &r.name)?;
+    }
+    let (source, snapshot, keys) = (name(&r.source), r.snapshot.as_deref().map(name), listed_keys(r.allow_keys));
+    let job = match shape {
+        Some(shape) => service.clone_bucket_as(shape, &source, snapshot, name(&r.name), keys).await,
+        None => service.clone_bucket(&source, snapshot, name(&r.name), keys).await,
+    };
     let explain = |e| name_taken(&e, &r.name).unwrap_or_else(|| explain(e, service, &r.source, r.snapshot.as_slice()));
     Ok(api::StartedJob { id: job.map_err(explain)?.0 })
+}
+
+call!(api::ListUnfitKeysRequest, Metadata, unfit_keys, |r| Need::read(&r.bucket).reading());
+async fn unfit_keys(r: api::ListUnfitKeysRequest, service: &Service) -> Result<api::ListUnfitKeysReply> {
+    let unfit = service.unfit_keys(&name(&r.bucket), r.snapshot.as_deref().map(name).as_ref()).await;
+    let unfit = unfit.map_err(|e| explain(e, service, &r.bucket, r.snapshot.as_slice()))?;
+    let keys = unfit.listed.into_iter().map(|(key, reason)| api::UnfitKey { key: text(&key), reason }).collect();
+    Ok(api::ListUnfitKeysReply { keys, count: unfit.count })
 }
 
 call!(api::RenameBucketRequest, Leader, rename, |api::RenameBucketRequest { name, new_name, allow_keys }| {
@@ -65,6 +106,9 @@ async fn rename(r: api::RenameBucketRequest, node: &LocalNode) -> Result<api::Do
     check_name(&r.new_name)?;
     let has_leases = node.mode.member().is_some();
     let renamed = node.as_leader(move |service| async move {
+        if !r.allow_keys {
+            check_none_gains(&service, &r.name, &r.new_name)?;
+        }
         let wait = key_lease(&service, &r.name, has_leases)?;
         let rewrite = |policy: &[u8]| match renamed_policy(&text(policy), &r.name, &r.new_name) {
             Ok(policy) => Ok(policy.into()),
@@ -121,7 +165,7 @@ pub(super) fn explain(error: MetaError, service: &Service, bucket: &str, snapsho
         MetaError::NotFound | MetaError::NotDir | MetaError::Stale => {
             return Kind::NotFound.because(absent_snapshot(service, bucket, snapshots).unwrap_or_else(|| error.to_string()));
         }
-        MetaError::Invalid(why) => return Kind::Refused.because(why),
+        MetaError::Invalid(why) | MetaError::KeyConflict(why) => return Kind::Refused.because(why),
         other => other.to_string(),
     };
     Error::caused_by(&error, why)
@@ -169,7 +213,7 @@ fn describe(bucket: &Bucket, is_used: bool, leader: Option<&Service>) -> api::Bu
     api::Bucket {
         name: text(&bucket.name),
         code: bucket.code.to_string(),
-        shape: if bucket.shape == Shape::Tree { "tree" } else { "flat" }.into(),
+        shape: shape_name(bucket.shape).into(),
         empty: !is_used,
         bytes: usage.map(|usage| usage.used.bytes),
         files: usage.map(|usage| usage.used.files),

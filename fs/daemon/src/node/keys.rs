@@ -3,6 +3,8 @@
 //! A single process reads a key from the metadata for every request. A member asks the leader and then trusts the answer for
 //! [`LEASE`], counted from before it asked. A deletion waits out that lease, so it needs no answer from any gateway.
 
+mod import;
+pub mod policy;
 pub(crate) mod table;
 
 use super::{LocalNode, check_name};
@@ -13,9 +15,9 @@ use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::real::RealClock;
-use holdfast_objstore_proto::access::{AccessKey, Permissions};
+use holdfast_objstore_proto::access::{AccessKey, KeyPolicy, Permissions, StoredKey};
 use holdfast_objstore_rpc::seal::SealingKey;
-use holdfast_objstore_s3::{Caller, KeyStore};
+use holdfast_objstore_s3::{KeyRecord, KeyStore};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -28,14 +30,13 @@ const LEASE: Duration = Duration::from_secs(1);
 pub(super) const REVOCATION_WAIT: Duration = Duration::from_millis(1200);
 /// Lookups precede authentication. This limits the load that strangers can put on the leader.
 const LOOKUPS_MAX: usize = 8;
-const ID_BYTES: usize = 20;
 const NAME_BYTES_MAX: usize = 128;
 
 pub(crate) struct Keyring {
     node: Arc<LocalNode>,
     sealing: OnceCell<SealingKey>,
     /// Keys with the end of their lease.
-    leased: Mutex<HashMap<String, (Instant, Caller)>>,
+    leased: Mutex<HashMap<String, (Instant, Arc<KeyRecord>)>>,
     lookups: Semaphore,
 }
 
@@ -45,23 +46,45 @@ impl Keyring {
     }
 
     pub async fn list(&self) -> anyhow::Result<Vec<api::Key>> {
-        Ok(table::list(&self.node).await?.iter().map(describe).collect())
+        if !self.node.storage.layout.level.allows(FormatLevel::V5) {
+            return Ok(table::list(&self.node).await?.iter().map(|key| describe(key, None)).collect());
+        }
+        Ok(table::all_rows(&self.node).await?.into_iter().map(|(stored, policy)| describe(&stored.key, policy)).collect())
+    }
+
+    /// The list with the secrets.
+    pub async fn reveal(&self) -> anyhow::Result<Vec<api::Key>> {
+        let with_secret = |(stored, policy): table::Row| {
+            Ok(api::Key { secret_key: Some(self.secret(&stored).context(sealing::LOST)?), ..describe(&stored.key, policy) })
+        };
+        table::all_rows(&self.node).await?.into_iter().map(with_secret).collect()
     }
 
     pub async fn create(&self, name: String, permissions: Permissions) -> anyhow::Result<api::Key> {
-        let r = &self.node;
-        ensure!(r.storage.layout.level.allows(FormatLevel::V2), "access keys need format level 2; run `holdfast admin upgrade` first");
         ensure!(
-            name.len() <= NAME_BYTES_MAX && !name.contains(char::is_control),
-            "a key's name is one line of up to {NAME_BYTES_MAX} bytes"
+            self.node.storage.layout.level.allows(FormatLevel::V2),
+            "access keys need format level 2; run `holdfast admin upgrade` first"
         );
-        permissions.buckets.iter().flatten().try_for_each(|bucket| check_name(bucket))?;
         let pair = format::new_keys();
-        let sealed_secret = self.sealing.get_or_try_init(|| self.create_sealing_key()).await?.seal(pair.secret_key.as_bytes());
-        let key = AccessKey { id: pair.access_key, name: name.trim().into(), created_ns: RealClock.wall_ns(), permissions };
-        let reply = api::Key { secret_key: Some(pair.secret_key), ..describe(&key) };
-        table::send(r, table::StoreKey { key, sealed_secret }).await?;
-        Ok(reply)
+        let key = new_key(pair.access_key, &name, permissions)?;
+        self.store(key.clone(), &pair.secret_key, None).await?;
+        Ok(api::Key { secret_key: Some(pair.secret_key), ..describe(&key, None) })
+    }
+
+    async fn store(&self, key: AccessKey, secret: &str, policy: Option<KeyPolicy>) -> anyhow::Result<()> {
+        let sealed_secret = self.sealing_key().await?.seal(secret.as_bytes());
+        match policy {
+            Some(policy) => table::send(&self.node, table::StoreKeyWithPolicy { key, sealed_secret, policy }).await,
+            None => table::send(&self.node, table::StoreKey { key, sealed_secret }).await,
+        }
+    }
+
+    fn secret(&self, stored: &StoredKey) -> Option<String> {
+        String::from_utf8(self.open(&stored.sealed_secret.0)?).ok()
+    }
+
+    async fn sealing_key(&self) -> anyhow::Result<&SealingKey> {
+        self.sealing.get_or_try_init(|| self.create_sealing_key()).await
     }
 
     async fn create_sealing_key(&self) -> anyhow::Result<SealingKey> {
@@ -87,51 +110,65 @@ impl Keyring {
         if self.node.mode.member().is_some() {
             sleep(REVOCATION_WAIT).await;
         }
-        Ok(describe(key))
+        Ok(describe(key, None))
     }
 
-    async fn fetch(&self, id: &str) -> anyhow::Result<Option<Caller>> {
-        let Some(stored) = table::get(&self.node, id).await? else { return Ok(None) };
-        let secret = self.sealing.get().and_then(|key| String::from_utf8(key.open(&stored.sealed_secret.0).ok()?).ok());
+    async fn fetch(&self, id: &str) -> anyhow::Result<Option<Arc<KeyRecord>>> {
+        let Some((stored, policy)) = table::get(&self.node, id).await? else { return Ok(None) };
+        let secret = self.secret(&stored);
         if secret.is_none() {
             tracing::warn!("the access key {id} is unusable: {}", sealing::LOST);
         }
-        Ok(secret.map(|secret| Caller::with_key(stored.key, secret)))
+        Ok(secret.map(|secret| Arc::new(KeyRecord { key: stored.key, secret, policy })))
     }
 
-    async fn lease(&self, id: &str) -> anyhow::Result<Option<Caller>> {
-        let leased = || self.leased.lock().get(id).filter(|(end, _)| Instant::now() < *end).map(|(_, caller)| caller.clone());
-        if let Some(caller) = leased() {
-            return Ok(Some(caller));
+    async fn lease(&self, id: &str) -> anyhow::Result<Option<Arc<KeyRecord>>> {
+        let leased = || self.leased.lock().get(id).filter(|(end, _)| Instant::now() < *end).map(|(_, record)| record.clone());
+        if let Some(record) = leased() {
+            return Ok(Some(record));
         }
         let _turn = self.lookups.acquire().await?;
-        if let Some(caller) = leased() {
-            return Ok(Some(caller));
+        if let Some(record) = leased() {
+            return Ok(Some(record));
         }
         let asked = Instant::now();
-        let caller = self.fetch(id).await?;
+        let record = self.fetch(id).await?;
         let mut leased = self.leased.lock();
         leased.retain(|_, (end, _)| asked < *end);
-        leased.extend(caller.clone().map(|caller| (id.into(), (asked + LEASE, caller))));
-        Ok(caller)
+        leased.extend(record.clone().map(|record| (id.into(), (asked + LEASE, record))));
+        Ok(record)
     }
 }
 
 impl KeyStore for Keyring {
-    fn find<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Option<Caller>, String>> {
+    fn find<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Option<Arc<KeyRecord>>, String>> {
         Box::pin(async move {
             let found = match self.node.mode.member() {
-                _ if id.len() != ID_BYTES => Ok(None),
+                _ if !import::is_valid_id(id) => Ok(None),
                 Some(_) => timeout(self.node.storage.limits.for_requests(), self.lease(id)).await.context("no leader answers").flatten(),
                 None => self.fetch(id).await,
             };
             found.map_err(|e| format!("{e:#}"))
         })
     }
+
+    fn seal<'a>(&'a self, plaintext: &'a [u8]) -> BoxFuture<'a, Result<Vec<u8>, String>> {
+        Box::pin(async move { self.sealing_key().await.map(|key| key.seal(plaintext)).map_err(|e| format!("{e:#}")) })
+    }
+
+    fn open(&self, sealed: &[u8]) -> Option<Vec<u8>> {
+        self.sealing.get()?.open(sealed).ok()
+    }
 }
 
-fn describe(key: &AccessKey) -> api::Key {
+fn new_key(id: String, name: &str, permissions: Permissions) -> anyhow::Result<AccessKey> {
+    ensure!(name.len() <= NAME_BYTES_MAX && !name.contains(char::is_control), "a key's name is one line of up to {NAME_BYTES_MAX} bytes");
+    permissions.buckets.iter().flatten().try_for_each(|bucket| check_name(bucket))?;
+    Ok(AccessKey { id, name: name.trim().into(), created_ns: RealClock.wall_ns(), permissions })
+}
+
+fn describe(key: &AccessKey, policy: Option<KeyPolicy>) -> api::Key {
     let AccessKey { id, name, created_ns, permissions: Permissions { read_only, buckets, uid, gid, umask } } = key.clone();
     let (buckets, umask) = (buckets.map(FromIterator::from_iter), umask.map(|umask| format!("{umask:03o}")));
-    api::Key { access_key: id, name, created_ns, read_only, buckets, uid, gid, umask, secret_key: None }
+    api::Key { access_key: id, name, created_ns, read_only, buckets, uid, gid, umask, secret_key: None, policy: policy.map(Into::into) }
 }

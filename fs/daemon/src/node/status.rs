@@ -2,6 +2,7 @@
 
 pub(crate) mod clocks;
 pub mod document;
+pub(crate) mod encryption;
 mod fullness;
 pub(super) mod weak_codes;
 mod workers;
@@ -148,6 +149,7 @@ pub async fn cluster_wide(r: &LocalNode) -> Status {
         status.verdict.add("", leading.collector.as_ref().and_then(|collector| collector.warning()).map(Condition::StoreRefusesDeletes));
         super::protection::add_status(&mut status, leading.service.protection());
         status.more["usage"] = buckets.iter().map(api::Bucket::usage_entry).collect();
+        encryption::add_status(&mut status, r, &leading.service).await;
         status.quotas = Some(quota::fullest(&leading.service));
         status.jobs = leading.service.bucket_jobs().unwrap_or_default().iter().map(buckets::describe_job).collect();
     }

@@ -9,16 +9,16 @@ use crate::chunk::FREED_BYTES;
 use crate::fail::{Done, broken};
 use crate::kv::rows;
 use crate::limits::RANGE_EXTENTS_MAX;
-use crate::record::{CookieRecord, Inode, decode, encode, load};
+use crate::record::{BucketRecord, CookieRecord, Inode, decode, encode, load};
 use crate::snapshot::restore::{self, Source};
 use crate::snapshot::view::View;
 use crate::snapshot::{self, Snapshot};
 use crate::stripes::{self, Net};
 use crate::tx::Tx;
-use crate::{access_keys, bucket, chunk, dir, ids, keys, xattr};
+use crate::{access_keys, bucket, chunk, dir, ids, keys, object, xattr};
 use bytes::Bytes;
 use holdfast_objstore_proto::meta::{
-    ACL_HEADER, CloneFrom, Kind, MetaError, Name, ObjectInfo, Owner, ProjectId, Reply, XATTR_HIDDEN_PREFIX,
+    ACL_HEADER, CloneFrom, Kind, MetaError, Name, ObjectInfo, Owner, ProjectId, Reply, Shape, XATTR_HIDDEN_PREFIX,
 };
 use holdfast_objstore_proto::{BucketId, InodeId};
 use serde::{Deserialize, Serialize};
@@ -51,7 +51,16 @@ pub(crate) struct Link {
     names_left: u32,
 }
 
-pub(super) fn begin(tx: &mut Tx, ctx: Ctx, source: BucketId, from: &CloneFrom, name: &Name, allow_keys: bool) -> Done<Reply> {
+/// Without a `shape`, the clone has its source's.
+pub(super) fn begin(
+    tx: &mut Tx,
+    ctx: Ctx,
+    source: BucketId,
+    from: &CloneFrom,
+    name: &Name,
+    shape: Option<Shape>,
+    allow_keys: bool,
+) -> Done<Reply> {
     let record = bucket::by_id(tx, source)?;
     bucket::check_new_name(tx, name)?;
     if !allow_keys {
@@ -64,7 +73,7 @@ pub(super) fn begin(tx: &mut Tx, ctx: Ctx, source: BucketId, from: &CloneFrom, n
     };
     let Source { inode: old, xattrs, .. } = private(restore::source(tx, snapshot.tag().inode(record.root))?)?;
     let (hidden, owner) = ([CLONING, name].concat().into(), Owner { uid: old.uid, gid: old.gid });
-    let new = bucket::insert(tx, ctx, &hidden, record.shape, record.code, owner, old.mode)?;
+    let new = bucket::insert(tx, ctx, &hidden, shape.unwrap_or(record.shape), record.code, owner, old.mode)?;
     let mut root = Inode { atime: old.atime, mtime: old.mtime, ..dir::open(tx, new.root)? };
     xattr::store(tx, new.root, &mut root, &xattrs);
     dir::put(tx, new.root, &root);
@@ -78,7 +87,9 @@ pub(super) fn begin(tx: &mut Tx, ctx: Ctx, source: BucketId, from: &CloneFrom, n
 
 /// Returns where to continue, or `None` when the bucket has got its name.
 pub(super) fn step(tx: &mut Tx, ctx: Ctx, job: &mut Job, cloning: Cloning) -> Done<Option<Cloning>> {
-    let mut step = Step { ctx, bucket: job.bucket, cloning, net: Net::default(), files: 0, items: 0, extents: 0, bytes: 0 };
+    let source_shape = bucket::stored(tx, cloning.snapshot.bucket)?.shape;
+    let tree = Some(bucket::stored(tx, job.bucket)?).filter(|clone| clone.shape != source_shape);
+    let mut step = Step { ctx, bucket: job.bucket, tree, cloning, net: Net::default(), files: 0, items: 0, extents: 0, bytes: 0 };
     if let Some(partial) = step.cloning.partial.take() {
         step.continue_file(tx, partial)?;
     }
@@ -109,9 +120,15 @@ fn private(mut source: Source) -> Done<Source> {
     Ok(source)
 }
 
+fn cookie_after(key: &[u8]) -> Done<u64> {
+    Ok(keys::tail_u64(key).ok_or_else(|| broken("a cookie's key is cut short"))?.saturating_add(1))
+}
+
 struct Step {
     ctx: Ctx,
     bucket: BucketId,
+    /// The clone, if it is a tree and its source is flat.
+    tree: Option<BucketRecord>,
     cloning: Cloning,
     net: Net,
     files: u64,
@@ -138,13 +155,24 @@ impl Step {
             (self.cloning.depth, self.items) = (depth - 1, self.items + 1);
             return Ok(());
         }
+        if let Some(tree) = self.tree.clone() {
+            for (key, value) in page {
+                self.copy_to_path(tx, &tree, &decode(&value)?)?;
+                frame.next_cookie = cookie_after(&key)?;
+                if self.is_spent() {
+                    break;
+                }
+            }
+            frame.store(tx, self.bucket, depth);
+            return Ok(());
+        }
         let mut directory = dir::open(tx, frame.dir)?;
         let mtime = directory.mtime;
         for (key, value) in page {
             let entry: CookieRecord = decode(&value)?;
             let copy = self.copy_entry(tx, frame.dir, entry.ino)?;
             dir::add(tx, frame.dir, &mut directory, &entry.name, copy, entry.kind, self.ctx.now)?;
-            frame.next_cookie = keys::tail_u64(&key).ok_or_else(|| broken("a cookie's key is cut short"))?.saturating_add(1);
+            frame.next_cookie = cookie_after(&key)?;
             self.items += 1;
             if self.cloning.depth > depth || self.is_spent() {
                 break;
@@ -152,6 +180,29 @@ impl Step {
         }
         dir::put(tx, frame.dir, &Inode { mtime, ..directory });
         frame.store(tx, self.bucket, depth);
+        Ok(())
+    }
+
+    /// Puts an object of a flat bucket where a PUT of its key would. `KeyConflict` if the key is no path.
+    fn copy_to_path(&mut self, tx: &mut Tx, tree: &BucketRecord, entry: &CookieRecord) -> Done<()> {
+        let mut spot = object::locate(tx, tree, &entry.name)?;
+        let source = private(restore::source(tx.before(), self.cloning.snapshot.tag().inode(entry.ino))?)?;
+        match spot.found {
+            _ if !spot.is_dir => {}
+            _ if source.inode.size > 0 => return Err(MetaError::KeyConflict("it ends in '/' and has data".into()).into()),
+            Some(directory) => spot.dir = directory.ino,
+            None => spot.missing.push(spot.name.clone()),
+        }
+        let (parent, mut directory) = object::make_parents(tx, self.ctx, &spot, Owner { uid: source.inode.uid, gid: source.inode.gid })?;
+        self.items += 1 + spot.missing.len();
+        if spot.is_dir {
+            tx.put(keys::info(parent), source.info.unwrap_or_else(|| encode(&ObjectInfo::default())));
+            self.files += 1;
+        } else {
+            let copy = self.copy_entry(tx, parent, entry.ino)?;
+            dir::add(tx, parent, &mut directory, &spot.name, copy, Kind::File, self.ctx.now)?;
+            dir::put(tx, parent, &directory);
+        }
         Ok(())
     }
 

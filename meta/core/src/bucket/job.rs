@@ -5,14 +5,15 @@
 
 use super::{clone, deletion, rename};
 use crate::apply::Ctx;
-use crate::fail::{Done, broken, invalid};
+use crate::fail::{Done, Fail, broken, invalid};
 use crate::kv::rows;
 use crate::limits::BUCKET_JOBS_MAX;
 use crate::record::{decode, encode, load};
 use crate::snapshot::Snapshot;
 use crate::tx::Tx;
 use crate::{KvRead, StateError, keys, level, usage};
-use holdfast_objstore_proto::meta::{BucketChange, MetaError, Name, ProjectId, Reply, TimeNs};
+use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_proto::meta::{BucketChange, MetaError, Name, ProjectId, Reply, Shape, TimeNs};
 use holdfast_objstore_proto::{BucketId, InodeId};
 use serde::{Deserialize, Serialize};
 
@@ -86,7 +87,11 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, change: &BucketChange) -> Done<Reply
         return Err(MetaError::NeedsUpgrade.into());
     }
     match change {
-        BucketChange::Clone { source, from, name, allow_keys } => return clone::begin(tx, ctx, *source, from, name, *allow_keys),
+        BucketChange::Clone { source, from, name, allow_keys } => return clone::begin(tx, ctx, *source, from, name, None, *allow_keys),
+        BucketChange::CloneAsTree { .. } if level::format_level(tx)? < FormatLevel::V5 => return Err(MetaError::NeedsUpgrade.into()),
+        BucketChange::CloneAsTree { source, from, name, allow_keys } => {
+            return clone::begin(tx, ctx, *source, from, name, Some(Shape::Tree), *allow_keys);
+        }
         BucketChange::Delete { bucket, locks_checked_at, keep_keys } => deletion::begin(tx, ctx, *bucket, *locks_checked_at, *keep_keys)?,
         BucketChange::Rename { bucket, name, policy, allow_keys } => rename::rename(tx, *bucket, name, policy.as_ref(), *allow_keys)?,
         BucketChange::Step { bucket } => return Ok(Reply::Reaped { done: step(tx, ctx, *bucket)? }),
@@ -98,7 +103,14 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, change: &BucketChange) -> Done<Reply
 fn step(tx: &mut Tx, ctx: Ctx, bucket: BucketId) -> Done<bool> {
     let Some(mut job) = job(tx, bucket)? else { return Ok(true) };
     let next = match job.task.clone() {
-        Task::Clone(cloning) => clone::step(tx, ctx, &mut job, cloning)?.map(Task::Clone),
+        Task::Clone(cloning) => match clone::step(tx, ctx, &mut job, cloning) {
+            // The key was written after the leader had checked the source. A clone is complete or does not appear.
+            Err(Fail::Meta(MetaError::KeyConflict(_))) => {
+                tx.reset();
+                return deletion::begin(tx, ctx, bucket, 0, true).map(|()| false);
+            }
+            next => next?.map(Task::Clone),
+        },
         Task::Delete(stage) => deletion::step(tx, ctx, &mut job, stage)?.map(Task::Delete),
     };
     let is_done = next.is_none();

@@ -5,7 +5,7 @@ use crate::cluster::UsableOsds;
 use crate::keys;
 use crate::record::BucketRecord;
 use crate::reencoding::Reencoding;
-use holdfast_objstore_proto::access::StoredKey;
+use holdfast_objstore_proto::access::{KeyPolicy, S3Settings, StoredKey};
 use holdfast_objstore_proto::cluster::{ClusterMap, Secrets};
 use std::collections::BTreeMap;
 
@@ -13,6 +13,11 @@ pub(super) fn check(report: &mut Report) {
     for (id, stored) in report.all::<StoredKey>(keys::ACCESS_KEY) {
         report.expect(id == stored.key.id.as_bytes(), || format!("the access key {} is stored under another id", stored.key.id));
     }
+    for (id, _) in report.all::<KeyPolicy>(keys::KEY_POLICY) {
+        let id = String::from_utf8_lossy(&id);
+        report.expect(matches!(crate::access_key(report.kv, &id), Ok(Some(_))), || format!("the deleted access key {id} has a policy"));
+    }
+    report.all::<S3Settings>(keys::S3_SETTINGS);
     report.all::<crate::AutomaticCodes>(keys::AUTOMATIC_CODES);
     report.all::<u8>(keys::REPAIR_SHARE);
     let buckets: BTreeMap<_, _> = report.all::<BucketRecord>(keys::BUCKET).into_iter().collect();

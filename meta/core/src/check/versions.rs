@@ -62,7 +62,7 @@ fn settings(r: &mut Report) -> BTreeMap<u32, (InodeId, Settings)> {
     let has_time = !r.all::<TrustedTime>(keys::TRUSTED_TIME).is_empty();
     let mut found = BTreeMap::new();
     for (key, settings) in r.all::<Settings>(keys::VERSIONING) {
-        let root = buckets.get(&key).filter(|bucket| bucket.shape == Shape::Flat).map(|bucket| bucket.root);
+        let root = buckets.get(&key).filter(|bucket| bucket.shape == Shape::Flat || !settings.is_versioned()).map(|bucket| bucket.root);
         let is_valid = root.is_some()
             && rules.remove(&key).is_some() == settings.lifecycle.is_some()
             && passes.remove(&key).is_none_or(|pass| Some(pass.revision) == settings.lifecycle)

@@ -69,6 +69,6 @@ pub(crate) fn vanishing(kv: &(impl KvRead + ?Sized), found: &Found) -> Done<Vec<
     Ok(gone)
 }
 
-fn is_explicit(dir: &Inode) -> bool {
+pub(crate) fn is_explicit(dir: &Inode) -> bool {
     matches!(dir.body, Body::Dir { explicit: true, .. })
 }

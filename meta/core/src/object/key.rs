@@ -9,6 +9,7 @@ use holdfast_objstore_proto::meta::{Kind, MetaError, Name, Shape};
 
 /// Where a PUT would go.
 pub(crate) struct Spot {
+    pub key: Name,
     /// The deepest directory on the way that is there.
     pub dir: InodeId,
     /// Directories to make below it, outermost first.
@@ -60,6 +61,10 @@ fn path(key: &Name) -> Result<Path, String> {
     Ok(Path { parents: names, name, is_dir })
 }
 
+pub(crate) fn why_no_path(key: &Name) -> Option<String> {
+    path(key).err()
+}
+
 fn check_len(key: &Name) -> Done<()> {
     if key.len() > KEY_BYTES_MAX {
         return Err(MetaError::NameTooLong.into());
@@ -72,7 +77,7 @@ pub(crate) fn locate(kv: &(impl KvRead + ?Sized), bucket: &BucketRecord, key: &N
     check_len(key)?;
     if bucket.shape == Shape::Flat {
         let found = dir::find(kv, bucket.root, key)?;
-        return Ok(Spot { dir: bucket.root, missing: Vec::new(), name: key.clone(), found, is_dir: false });
+        return Ok(Spot { key: key.clone(), dir: bucket.root, missing: Vec::new(), name: key.clone(), found, is_dir: false });
     }
     let conflict = |why: String| MetaError::KeyConflict(why);
     let Path { parents, name, is_dir } = path(key).map_err(conflict)?;
@@ -84,14 +89,14 @@ pub(crate) fn locate(kv: &(impl KvRead + ?Sized), bucket: &BucketRecord, key: &N
                 let way = parents[..=i].join(&b'/');
                 return Err(conflict(format!("'{}' is not a directory", String::from_utf8_lossy(&way))).into());
             }
-            None => return Ok(Spot { dir, missing: parents[i..].to_vec(), name, found: None, is_dir }),
+            None => return Ok(Spot { key: key.clone(), dir, missing: parents[i..].to_vec(), name, found: None, is_dir }),
         }
     }
     let found = dir::find(kv, dir, &name)?;
     match found.map(|d| d.kind) {
         Some(Kind::Dir) if !is_dir => Err(conflict("it is a directory".into()).into()),
         Some(Kind::File) if is_dir => Err(conflict("it is a file, and the key ends in '/'".into()).into()),
-        Some(Kind::Dir | Kind::File) | None => Ok(Spot { dir, missing: Vec::new(), name, found, is_dir }),
+        Some(Kind::Dir | Kind::File) | None => Ok(Spot { key: key.clone(), dir, missing: Vec::new(), name, found, is_dir }),
         Some(_) => Err(conflict("it is a symbolic link or a special file".into()).into()),
     }
 }

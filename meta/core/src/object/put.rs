@@ -153,11 +153,11 @@ pub(crate) fn place(tx: &mut Tx, ctx: Ctx, bucket: BucketId, spot: Spot, conditi
         }
         None => None,
     };
-    versions::with_expiry(tx, &settings, &spot.name, new.info, None, Reply::Put { attr: inode.attr(new.ino), etag, replaced })
+    versions::with_expiry(tx, &settings, &spot.key, new.info, None, Reply::Put { attr: inode.attr(new.ino), etag, replaced })
 }
 
 /// The directory the last name goes into, after making those that are missing. They vanish with their last key.
-fn make_parents(tx: &mut Tx, ctx: Ctx, spot: &Spot, owner: Owner) -> Done<(InodeId, Inode)> {
+pub(crate) fn make_parents(tx: &mut Tx, ctx: Ctx, spot: &Spot, owner: Owner) -> Done<(InodeId, Inode)> {
     let (mut ino, mut dir) = (spot.dir, dir::open(tx, spot.dir)?);
     for name in &spot.missing {
         let child = ids::own_inode(tx)?;

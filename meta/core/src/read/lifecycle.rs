@@ -3,12 +3,12 @@
 use super::versions::{Keys, successor};
 use crate::fail::{Done, broken, split};
 use crate::limits::EXPIRE_ITEMS_MAX;
-use crate::record::{decode, load};
+use crate::record::{BucketRecord, decode, load};
 use crate::versions::lifecycle::Evaluator;
 use crate::versions::{History, Settings, trusted_time};
 use crate::{KvRead, StateError, bucket, keys};
 use holdfast_objstore_proto::BucketId;
-use holdfast_objstore_proto::meta::{DAY_NS, Expire, MetaResult, Name, Pass, PassCursor, TimeNs};
+use holdfast_objstore_proto::meta::{DAY_NS, Expire, ListItem, ListQuery, MetaResult, Name, Pass, PassCursor, Shape, TimeNs};
 use std::ops::ControlFlow;
 
 /// The buckets whose pass is unfinished or due, each with the point to continue from.
@@ -49,6 +49,7 @@ pub fn plan_expiry(
     let mut step = Expire { bucket, day_ns, versions: Vec::new(), uploads: Vec::new(), pass: pass.clone() };
     let cursor = match &pass.cursor {
         PassCursor::Versions { key, below } => split(scan_versions(kv, &evaluator, key, *below, &mut step))?,
+        PassCursor::Files { prefixes_done, after } => split(scan_files(kv, &evaluator, *prefixes_done, after.clone(), &mut step))?,
         PassCursor::Uploads { after } if evaluator.rules.iter().any(|rule| rule.upload_days.is_some()) => {
             super::uploads(kv, bucket, b"", after.as_ref(), EXPIRE_ITEMS_MAX)?.map(|uploads| {
                 step.uploads
@@ -62,8 +63,49 @@ pub fn plan_expiry(
     Ok(cursor.map(|cursor| Some(Expire { pass: Pass { cursor, ..pass.clone() }, ..step })))
 }
 
+/// The files of a step that are still due. `None` in a flat bucket.
+pub fn due_files(kv: &dyn KvRead, step: &Expire, now: TimeNs) -> Result<MetaResult<Option<Candidates>>, StateError> {
+    split(bucket::by_id(kv, step.bucket).and_then(|record| {
+        if record.shape == Shape::Flat {
+            return Ok(None);
+        }
+        let mut due = Vec::new();
+        if Settings::of(kv, step.bucket)?.lifecycle == Some(step.pass.revision) {
+            let evaluator = Evaluator::new(kv, step.bucket, now, step.day_ns)?;
+            for (key, number) in &step.versions {
+                if evaluator.is_path_due(kv, &record, key, *number)? {
+                    due.push((key.clone(), *number));
+                }
+            }
+        }
+        Ok(Some(due))
+    }))
+}
+
+/// As in [`Expire::versions`].
+type Candidates = Vec<(Name, u64)>;
+
+fn scan_files(kv: &dyn KvRead, evaluator: &Evaluator, prefixes_done: u32, after: Option<Name>, step: &mut Expire) -> Done<PassCursor> {
+    let mut prefixes = Vec::from_iter(evaluator.rules.iter().filter(|rule| rule.current.is_some()).map(|rule| &rule.filter.prefix));
+    prefixes.sort();
+    prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
+    let Some(&prefix) = prefixes.get(prefixes_done as usize) else { return Ok(PassCursor::Uploads { after: None }) };
+    let page = super::list(kv, step.bucket, &ListQuery { prefix: prefix.clone(), delimiter: None, after, keys_max: EXPIRE_ITEMS_MAX })??;
+    for item in page.items {
+        if let ListItem::Object { key, attr, info } = item
+            && evaluator.is_file_due(&key, &attr, &info)
+        {
+            step.versions.push((key, attr.ino.0));
+        }
+    }
+    Ok(PassCursor::Files { prefixes_done: prefixes_done + u32::from(page.next.is_none()), after: page.next })
+}
+
 fn scan_versions(kv: &dyn KvRead, evaluator: &Evaluator, start: &Name, below: u64, step: &mut Expire) -> Done<PassCursor> {
-    let root = bucket::by_id(kv, step.bucket)?.root;
+    let BucketRecord { shape, root, .. } = bucket::by_id(kv, step.bucket)?;
+    if shape == Shape::Tree {
+        return scan_files(kv, evaluator, 0, None, step);
+    }
     let relevant = || evaluator.rules.iter().filter(|rule| rule.current.is_some() || rule.noncurrent.is_some());
     let (mut keys, mut from, mut left) = (Keys::new(kv, step.bucket, root), start.to_vec(), EXPIRE_ITEMS_MAX);
     while let Some(key) = keys.first_from(&from)? {

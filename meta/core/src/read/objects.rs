@@ -2,7 +2,7 @@
 
 use crate::fail::{Done, split};
 use crate::object::{self, attr_of, info, with_etag};
-use crate::record::{Part, UploadRecord, decode};
+use crate::record::{BucketRecord, Part, UploadRecord, decode};
 use crate::snapshot::reads::of_bucket;
 use crate::{KvRead, StateError, bucket as buckets_of, dir, keys, upload};
 use bytes::Bytes;
@@ -40,8 +40,11 @@ pub fn resolve(kv: &dyn KvRead, bucket: BucketId, key: &Name) -> Result<MetaResu
 }
 
 fn resolve_in(kv: &dyn KvRead, bucket: BucketId, key: &Name) -> Done<(Attr, ObjectInfo)> {
-    let bucket = buckets_of::by_id(kv, bucket)?;
-    let found = object::find(kv, &bucket, key)?.ok_or(MetaError::NotFound)?;
+    object_at(kv, &buckets_of::by_id(kv, bucket)?, key)
+}
+
+pub(super) fn object_at(kv: &dyn KvRead, bucket: &BucketRecord, key: &Name) -> Done<(Attr, ObjectInfo)> {
+    let found = object::find(kv, bucket, key)?.ok_or(MetaError::NotFound)?;
     let ino = found.dentry.ino;
     let info = info(kv, ino)?;
     if found.is_dir && info.is_none() {

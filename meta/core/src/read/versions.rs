@@ -25,10 +25,23 @@ fn flat_root(kv: &dyn KvRead, bucket: BucketId) -> Done<InodeId> {
     if record.shape == Shape::Flat { Ok(record.root) } else { invalid("a tree bucket has no versions") }
 }
 
-/// A version in a flat bucket, or with `None` the current one. `NotFound`, `NoSuchVersion`, `DeleteMarker`, `NoSuchBucket`.
+/// A version, or with `None` the current one. A tree has only those. `NotFound`, `NoSuchVersion`, `DeleteMarker`, `NoSuchBucket`.
 pub fn version(kv: &dyn KvRead, bucket: BucketId, key: &Name, wanted: Option<VersionId>) -> Result<MetaResult<StoredObject>, StateError> {
-    split(flat_root(kv, bucket).and_then(|root| {
-        let settings = Settings::of(kv, bucket)?;
+    split(bucket::by_id(kv, bucket).and_then(|record| {
+        let (root, settings) = (record.root, Settings::of(kv, bucket)?);
+        if record.shape == Shape::Tree {
+            if wanted.is_some() {
+                return invalid("a tree bucket has no versions");
+            }
+            let (attr, info) = super::objects::object_at(kv, &record, key)?;
+            return Ok(StoredObject {
+                version: None,
+                lock: None,
+                expiry: lifecycle::expiry(kv, &settings, key, &attr, &info)?,
+                attr,
+                info,
+            });
+        }
         let (id, version, ino) = object_of(History::load(kv, bucket, root, key)?.find(kv, wanted)?, wanted, &settings)?;
         let inode = dir::inode(kv, ino)?;
         let (attr, info) = (attr_of(ino, &inode), with_etag(ino, &inode, info(kv, ino)?));

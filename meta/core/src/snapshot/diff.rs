@@ -12,7 +12,6 @@ use super::{Snapshot, quotas, restore, saved};
 use crate::kv::rows;
 use crate::limits::{RANGE_CHUNKS_MAX, RANGE_EXTENTS_MAX};
 use crate::record::{Body, Dentry, Inode, Piece, decode, load};
-use crate::versions::Settings;
 use crate::{KvRead, StateError, chunk, dir, keys, map, object};
 use bytes::Bytes;
 use holdfast_objstore_proto::meta::{Attr, Kind, Limits, Name, ObjectInfo, SetXattr, SnapshotTag, Xattrs};
@@ -187,7 +186,7 @@ impl Diff {
             (Body::Symlink { target: a }, Body::Symlink { target: b }) if a != b => false,
             // Another inode with further names stands for another file of the source.
             _ if old.size != new.size || (source.0 != current.0 && new.nlink > old.nlink) => false,
-            _ => (old.mtime, old.btime) == (new.mtime, new.btime) || restore::takes_new_time(&Settings::of(kv, self.bucket)?),
+            _ => (old.mtime, old.btime) == (new.mtime, new.btime) || restore::takes_new_time(kv, self.bucket)?,
         };
         Ok(is_same && self.details(kv, Side::Source, source)? == self.details(kv, Side::Current, current)?)
     }

@@ -132,7 +132,7 @@ fn copy(tx: &mut Tx, ctx: Ctx, from: InodeId, ino: InodeId, from_chunk: u32, at:
         if settings.is_versioned() {
             (inode.flags, inode.mtime, inode.btime) = (inode.flags.with(InodeFlags::VERSION), ctx.now, ctx.now);
         }
-        if takes_new_time(&settings) && level::has_level_4(tx)? {
+        if takes_new_time(tx, inode.bucket)? && level::has_level_4(tx)? {
             let now = settings.stamp(tx, ctx.now)?;
             (inode.mtime, inode.btime) = (now, now);
         }
@@ -166,8 +166,11 @@ pub(super) fn copied_info(ino: InodeId, inode: &Inode, info: ObjectInfo) -> Obje
 }
 
 /// Whether a restored object gets the time of the restore. S3 clients order versions by that time, and expiry rules count from it.
-pub(super) fn takes_new_time(settings: &versions::Settings) -> bool {
-    settings.is_versioned() || settings.lifecycle.is_some()
+/// A file in a tree keeps its time, because its age counts from its ctime.
+pub(super) fn takes_new_time(kv: &dyn KvRead, bucket: BucketId) -> Result<bool, StateError> {
+    let settings = versions::Settings::of(kv, bucket)?;
+    let is_flat = || Ok::<_, StateError>(crate::read::bucket_by_id(kv, bucket)?.is_some_and(|bucket| bucket.shape == Shape::Flat));
+    Ok(settings.is_versioned() || settings.lifecycle.is_some() && is_flat()?)
 }
 
 type Maps = Vec<(u32, Vec<Piece>)>;

@@ -353,3 +353,28 @@ fn only_the_service_changes_buckets_and_only_at_level_4() {
         assert_eq!(w.serve(command), Reply::Error(MetaError::NeedsUpgrade));
     }
 }
+
+#[test]
+fn a_flat_bucket_becomes_a_tree_exactly_if_the_check_finds_nothing() {
+    const KEYS: [(&str, u32); 7] = [("a/b/c", 9), ("a/", 0), ("a", 1), ("a.b", 2), ("a/b/", 3), ("d/e/", 0), ("a//b", 4)];
+    for subset in 0..1 << KEYS.len() {
+        let mut w = World::new();
+        let flat = w.bucket("flat", Shape::Flat);
+        for (_, (key, size)) in KEYS.iter().enumerate().filter(|(n, _)| subset >> n & 1 == 1) {
+            let put = w.put(flat.id, key, *size);
+            w.run(Command::PutObject(put));
+        }
+        let mut paths = crate::bucket::paths::PathCheck::new(flat.root, None);
+        paths.step(&w.kv).unwrap().unwrap();
+        let from = CloneFrom::Now { snapshot: name("now") };
+        let change = BucketChange::CloneAsTree { source: flat.id, from, name: name("paths"), allow_keys: false };
+        let Reply::Bucket(clone) = w.serve(Command::Bucket(change)) else { panic!("the clone did not begin") };
+        w.finish_job(clone.id);
+        assert_eq!(w.named("paths").is_ok(), paths.unfit.count == 0, "{subset:b}: {:?}", paths.unfit);
+        assert_eq!(snapshot::list(&w.kv, flat.id, u64::MAX, 1).unwrap(), []);
+        if paths.unfit.count == 0 {
+            let listed = |bucket| super::world::shown(&w.list(bucket, "", "", None, 10));
+            assert_eq!((clone.shape, listed(clone.id)), (Shape::Tree, listed(flat.id)));
+        }
+    }
+}

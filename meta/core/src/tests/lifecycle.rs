@@ -184,3 +184,24 @@ fn what_is_written_while_the_clock_is_behind_does_not_expire_early() {
         assert_eq!([1, 31].map(|days| w.run_passes(days).1), [0, 2 + u32::from(is_versioned)]);
     }
 }
+
+#[test]
+fn files_of_a_tree_expire_by_their_last_change() {
+    let mut w = World::new();
+    let (tree, root) = (w.tree.id, w.tree.root);
+    w.set_rules(tree, &[after(2, under("log/")), after(9, under("log/a/")), after(2, under("tmp"))]);
+    w.checked = false;
+    for key in (0..EXPIRE_ITEMS_MAX + 2).map(|n| format!("log/a/{n}")).chain(["kept/log/1".into(), "tmp-touched".into()]) {
+        let put = w.put(tree, &key, 1);
+        w.run(Command::PutObject(put));
+    }
+    w.checked = true;
+    assert_eq!(read::version(&w.kv, tree, &name("log/a/1"), None).unwrap().unwrap().expiry.unwrap().at, 3 * DAY_NS);
+    assert_eq!(w.run_passes(2).1, 0);
+    let ino = w.resolve(tree, "tmp-touched").unwrap().0.ino;
+    w.run(Command::SetAttr { ino, change: AttrChange { mode: Some(0o600), ..Default::default() } });
+    assert_eq!(w.run_passes(1).1 as usize, EXPIRE_ITEMS_MAX + 2);
+    assert_eq!(shown(&w.list(tree, "", "", None, 10)), ["kept/log/1", "tmp-touched"]);
+    assert_eq!(read::getattr(&w.kv, root).unwrap().unwrap().size, 2, "the emptied directories are gone");
+    assert_eq!(w.run_passes(2).1, 1);
+}

@@ -4,13 +4,13 @@ use super::{History, Settings, Version, lock, trusted_time};
 use crate::apply::Ctx;
 use crate::fail::{Done, broken, invalid, split};
 use crate::limits::{EXPIRE_ITEMS_MAX, KEY_BYTES_MAX};
-use crate::record::{encode, load};
+use crate::record::{BucketRecord, encode, load};
 use crate::tx::Tx;
 use crate::{KvRead, StateError, bucket, dir, keys, object, upload};
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::meta::{
-    Attr, CurrentExpiry, DAY_NS, Expire, Expiry, Filter, Governance, LIFECYCLE_BYTES_MAX, LIFECYCLE_RULES_MAX, Lifecycle, NEWER_KEPT_MAX,
-    ObjectInfo, ObjectLock, Reply, Rule, TAGS_HEADER, TimeNs,
+    Attr, Condition, CurrentExpiry, DAY_NS, Expire, Expiry, Filter, Governance, Kind, LIFECYCLE_BYTES_MAX, LIFECYCLE_RULES_MAX, Lifecycle,
+    NEWER_KEPT_MAX, Name, ObjectInfo, ObjectLock, Reply, Rule, Shape, TAGS_HEADER, TimeNs,
 };
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -81,13 +81,19 @@ fn first_expiry<'a>(
     rules.iter().filter_map(expiry).min_by_key(|(at, _)| *at)
 }
 
+/// The age of a file in a tree counts from here. The mtime alone would expire a file that `cp -p` or a restore has just made.
+fn last_change(attr: &Attr) -> TimeNs {
+    attr.mtime.max(attr.ctime)
+}
+
 /// The expiry of a current object, for `x-amz-expiration`.
 pub(crate) fn expiry(kv: &(impl KvRead + ?Sized), settings: &Settings, key: &[u8], attr: &Attr, info: &ObjectInfo) -> Done<Option<Expiry>> {
-    if settings.lifecycle.is_none() {
+    if settings.lifecycle.is_none() || attr.kind != Kind::File {
         return Ok(None);
     }
     let rules = stored(kv, attr.bucket)?.rules;
-    let first = first_expiry(&rules, key, Some(&Subject::new(attr.size, info)), attr.mtime, DAY_NS);
+    let since = if bucket::by_id(kv, attr.bucket)?.shape == Shape::Tree { last_change(attr) } else { attr.mtime };
+    let first = first_expiry(&rules, key, Some(&Subject::new(attr.size, info)), since, DAY_NS);
     Ok(first.map(|(at, rule)| Expiry { at, rule: rule.id.clone() }))
 }
 
@@ -125,6 +131,17 @@ impl Evaluator {
         Ok(!is_kept && split(lock::check_removal(kv, &version.lock, Governance::Respect, self.now))?.is_ok())
     }
 
+    pub fn is_file_due(&self, key: &[u8], attr: &Attr, info: &ObjectInfo) -> bool {
+        let first = first_expiry(&self.rules, key, Some(&Subject::new(attr.size, info)), last_change(attr), self.day_ns);
+        attr.kind == Kind::File && first.is_some_and(|(at, _)| at <= self.now)
+    }
+
+    /// Whether the key of a tree still stands for the inode `number`, and that file is due.
+    pub fn is_path_due(&self, kv: &dyn KvRead, tree: &BucketRecord, key: &Name, number: u64) -> Done<bool> {
+        let Some(ino) = object::find(kv, tree, key)?.map(|found| found.dentry.ino).filter(|ino| ino.0 == number) else { return Ok(false) };
+        Ok(self.is_file_due(key, &dir::inode(kv, ino)?.attr(ino), &object::info(kv, ino)?.unwrap_or_default()))
+    }
+
     pub fn is_upload_due(&self, key: &[u8], created: TimeNs) -> bool {
         let mut periods = self.rules.iter().filter_map(|rule| rule.upload_days.filter(|_| matches(&rule.filter, key, None)));
         periods.any(|days| after_days(created, days, self.day_ns) <= self.now)
@@ -136,13 +153,20 @@ pub(crate) fn expire(tx: &mut Tx, ctx: Ctx, step: &Expire) -> Done<Reply> {
     if step.versions.len() + step.uploads.len() > EXPIRE_ITEMS_MAX || !(1..=DAY_NS).contains(&step.day_ns) {
         return invalid("not a step of a lifecycle pass");
     }
-    let (root, mut settings) = (bucket::by_id(tx, step.bucket)?.root, Settings::of(tx, step.bucket)?);
+    let (record, mut settings) = (bucket::by_id(tx, step.bucket)?, Settings::of(tx, step.bucket)?);
     if settings.lifecycle != Some(step.pass.revision) {
         return Ok(Reply::Expired { count: 0 });
     }
     let (evaluator, mut count) = (Evaluator::new(tx, step.bucket, ctx.now, step.day_ns)?, 0);
     for (key, sequence) in &step.versions {
-        let mut history = History::load(tx, step.bucket, root, key)?;
+        if record.shape == Shape::Tree {
+            if evaluator.is_path_due(tx, &record, key, *sequence)? {
+                object::delete(tx, ctx, step.bucket, key, &Condition::default())?;
+                count += 1;
+            }
+            continue;
+        }
+        let mut history = History::load(tx, step.bucket, record.root, key)?;
         let Some(version) = history.at(tx, *sequence)? else { continue };
         if !evaluator.is_due(tx, &history, &version)? {
             continue;

@@ -5,7 +5,8 @@ use crate::apply::Ctx;
 use crate::fail::{Done, broken};
 use crate::record::{encode, load};
 use crate::tx::Tx;
-use crate::{KvRead, StateError, bucket, keys};
+use crate::{KvRead, StateError, bucket, format_level, keys};
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::meta::{DefaultRetention, MetaError, ProtectionChange, Reply, Shape, TimeNs, Versioning};
 use serde::{Deserialize, Serialize};
@@ -53,7 +54,11 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, bucket: BucketId, change: &Protectio
     if record.name.starts_with(b".") {
         return Err(MetaError::NoSuchBucket.into());
     }
-    if record.shape == Shape::Tree && *change != ProtectionChange::Lifecycle(None) {
+    let fits_tree = match change {
+        ProtectionChange::Lifecycle(rules) => rules.is_none() || format_level(tx)? >= FormatLevel::V5,
+        _ => false,
+    };
+    if record.shape == Shape::Tree && !fits_tree {
         return wrong_state("versioning, object lock and lifecycle rules need a flat bucket; protect a tree bucket with snapshots");
     }
     let mut settings = Settings::of(tx, bucket)?;

@@ -9,14 +9,16 @@ use super::work::retention::now;
 use bytes::Bytes;
 use holdfast_meta_core::bucket::deletion::{self, LockSearch};
 use holdfast_meta_core::bucket::job::{self, Job};
+use holdfast_meta_core::bucket::paths::{PathCheck, UnfitKeys};
 use holdfast_meta_core::bucket::shared;
 use holdfast_meta_core::{KvRead, StateError, access_keys_for, read, snapshot};
 use holdfast_objstore_base::date;
 use holdfast_objstore_base::detach::Detach;
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::access::AccessKey;
 use holdfast_objstore_proto::meta::{
-    Amount, Bucket, BucketChange, CloneFrom, Command, MetaError, MetaResult, Name, PolicyChange, Reply, TimeNs, XATTR_BUCKET_POLICY,
+    Amount, Bucket, BucketChange, CloneFrom, Command, MetaError, MetaResult, Name, PolicyChange, Reply, Shape, TimeNs, XATTR_BUCKET_POLICY,
 };
 use std::sync::Arc;
 
@@ -61,32 +63,76 @@ impl Service {
     ///
     /// `NotFound` without such a snapshot, and `BucketExists` or `BucketState` if the name is taken.
     pub async fn clone_bucket(&self, source: &Name, snapshot: Option<Name>, name: Name, keys: ListedKeys) -> MetaResult<BucketId> {
+        self.core.check_level_4()?;
+        self.clone_bucket_as(self.core.bucket(source)?.shape, source, snapshot, name, keys).await
+    }
+
+    /// The same with a chosen shape. `KeyConflict` if a flat bucket has [keys that do not fit](Service::unfit_keys) a tree.
+    pub async fn clone_bucket_as(
+        &self,
+        shape: Shape,
+        source: &Name,
+        snapshot: Option<Name>,
+        name: Name,
+        keys: ListedKeys,
+    ) -> MetaResult<BucketId> {
         let core = self.core.clone();
         core.check_level_4()?;
-        let source = core.bucket(source)?.id;
+        let Bucket { id: source, name: source_name, shape: source_shape, .. } = core.bucket(source)?;
+        let becomes_tree = match (source_shape, shape) {
+            (Shape::Tree, Shape::Flat) => return Err(MetaError::Invalid("a tree cannot be cloned into a flat bucket".into())),
+            (Shape::Flat, Shape::Tree) if self.format_level()? < FormatLevel::V5 => return Err(MetaError::NeedsUpgrade),
+            _ => source_shape != shape,
+        };
         let is_same = |job: &Job| match &job.task {
             job::Task::Clone(running) if running.snapshot.bucket == source => {
                 snapshot.as_ref() == Some(&running.snapshot.name).filter(|_| !running.is_temporary)
             }
             _ => false,
         };
-        if let Some(running) = core.unfinished_clone(&name)?.filter(is_same) {
+        if let Some(running) = core.unfinished_clone(&name)?.filter(is_same)
+            && self.read(|kv| read::bucket_by_id(kv, running.bucket))?.is_some_and(|clone| clone.shape == shape)
+        {
             return Ok(running.bucket);
         }
         if !core.may_grow() {
             return Err(MetaError::NoSpace);
+        }
+        if becomes_tree {
+            let unfit = self.unfit_keys(&source_name, snapshot.as_ref()).await?;
+            if let Some((key, why)) = unfit.listed.first() {
+                let key = String::from_utf8_lossy(key);
+                return Err(MetaError::KeyConflict(format!("a tree cannot hold {} of the keys, such as {key:?}: {why}", unfit.count)));
+            }
         }
         let own_name = format!("clone-{}-{}", String::from_utf8_lossy(&name), date::compact(core.clock.wall_ns()));
         let from = snapshot.map_or_else(|| CloneFrom::Now { snapshot: own_name.into() }, CloneFrom::Snapshot);
         // Detached, because the bucket must stay frozen until the command has an outcome.
         let start = async move {
             let _frozen = if matches!(from, CloneFrom::Now { .. }) { Some(core.freeze(source).await?) } else { None };
-            match core.change_bucket(BucketChange::Clone { source, from, name, allow_keys: keys == ListedKeys::Allow }).await? {
+            let allow_keys = keys == ListedKeys::Allow;
+            let change = match becomes_tree {
+                true => BucketChange::CloneAsTree { source, from, name, allow_keys },
+                false => BucketChange::Clone { source, from, name, allow_keys },
+            };
+            match core.change_bucket(change).await? {
                 Reply::Bucket(clone) => Ok(clone.id),
                 other => Err(MetaError::Failed(format!("a clone was answered with {other:?}"))),
             }
         };
         Detach::begin(&self.core.runtime, start).await
+    }
+
+    /// The keys of a bucket or of its snapshot that a tree cannot hold. `NotFound` without such a snapshot.
+    pub async fn unfit_keys(&self, bucket: &Name, snapshot: Option<&Name>) -> MetaResult<UnfitKeys> {
+        let bucket = self.core.bucket(bucket)?;
+        let find = |name: &Name| self.read(|kv| snapshot::by_name(kv, bucket.id, name))?.ok_or(MetaError::NotFound);
+        let mut check = PathCheck::new(bucket.root, snapshot.map(find).transpose()?);
+        while bucket.shape == Shape::Flat && !check.is_done() {
+            self.core.view(|kv| check.step(kv))?;
+            tokio::task::yield_now().await;
+        }
+        Ok(check.unfit)
     }
 
     /// Makes the checks of [`Service::delete_bucket`], and changes nothing.

@@ -115,7 +115,7 @@ impl Meta for Local {
         Box::pin(async move { self.core.plain(&self.session, |kv| holdfast_meta_core::read::protection(kv, bucket)) })
     }
     fn version(&self, bucket: BucketId, key: Name, id: Option<VersionId>) -> BoxFuture<'_, MetaResult<StoredObject>> {
-        Box::pin(async move { self.core.version(&self.session, bucket, &key, id).await })
+        self.timed(Timed::Resolve, async move { self.core.version(&self.session, bucket, &key, id).await })
     }
     fn list_versions(&self, bucket: BucketId, query: VersionQuery) -> BoxFuture<'_, MetaResult<VersionPage>> {
         Box::pin(self.core.list_versions(&self.session, bucket, query))

@@ -76,7 +76,8 @@ impl Core {
     }
 
     pub(super) async fn xattrs(&self, session: &Session, ino: InodeId) -> MetaResult<Xattrs> {
-        self.when_cached(Rows::Xattrs(ino), || self.plain(session, |kv| read::xattrs(kv, ino))).await
+        let xattrs = if session.caching { read::xattrs } else { holdfast_meta_core::gateway_xattrs };
+        self.when_cached(Rows::Xattrs(ino), || self.plain(session, |kv| xattrs(kv, ino))).await
     }
 
     pub(super) async fn readlink(&self, session: &Session, ino: InodeId) -> MetaResult<Name> {
@@ -224,7 +225,9 @@ impl Core {
         id: Option<VersionId>,
     ) -> MetaResult<StoredObject> {
         self.read_past_writers(session, Subject::Bucket(bucket), Rows::Version(bucket, key, id), |kv, attempt| {
-            Ok(read::version(kv, bucket, key, id)?.inspect(|object| attempt.object(&object.attr)))
+            let (found, path) = traced(kv, |kv| read::version(kv, bucket, key, id))?;
+            path.dirs.into_iter().for_each(|dir| attempt.traverse(dir));
+            Ok(found.inspect(|object| attempt.object(&object.attr)))
         })
         .await
     }

@@ -74,7 +74,7 @@ impl Drop for Proposed<'_> {
     }
 }
 
-/// The root of a bucket that is being deleted or renamed, which nobody can open.
+/// The root of a bucket that is being deleted or renamed, or a file that is expiring. Nobody can open it.
 pub(super) struct ClaimedRoot<'a> {
     core: &'a Core,
     root: InodeId,
@@ -91,7 +91,7 @@ impl Drop for ClaimedRoot<'_> {
 impl Core {
     /// Runs a session's command. Up to its first wait it runs in the caller's turn, so commands keep the order of the calls.
     /// A remote session brings its own `number`.
-    pub(crate) async fn submit(self: Arc<Self>, session: Arc<Session>, command: Command, number: Option<Number>) -> MetaResult<Reply> {
+    pub(crate) async fn submit(self: Arc<Self>, session: Arc<Session>, mut command: Command, number: Option<Number>) -> MetaResult<Reply> {
         let class = Class::of(&command).ok_or(MetaError::NotPermitted)?;
         if let Command::CreateBucket { name, .. } | Command::DeleteBucket { name } = &command
             && is_system_name(name)
@@ -132,6 +132,7 @@ impl Core {
                 Err(blocked) => self.limit_holder_wait(&session, self.unblock(blocked)).await?,
             }
         };
+        let _expiring = self.claim_expiring_files(&mut command)?;
         let number = match number {
             Some(number) => {
                 // A remote holder's cache is behind until the reply reaches it. Nobody else may see the change before that.
@@ -173,6 +174,24 @@ impl Core {
     fn claim_deleted_root(&self, command: &Command) -> MetaResult<Option<ClaimedRoot<'_>>> {
         let Command::DeleteBucket { name } = command else { return Ok(None) };
         self.view(|kv| Ok(holdfast_meta_core::read::bucket(kv, name)?.and_then(|bucket| self.claim_root(bucket.root).map(Some))))
+    }
+
+    /// Takes the open files out of a lifecycle step, and keeps the others from being opened. It must follow the recalls, because a
+    /// mount reports an open file and publishes its writes only when it returns the delegation.
+    fn claim_expiring_files(&self, command: &mut Command) -> MetaResult<Vec<ClaimedRoot<'_>>> {
+        let mut claims = Vec::new();
+        if let Command::Expire(step) = command
+            && let Some(due) = self.view_applied(|kv| holdfast_meta_core::read::due_files(kv, step, super::work::retention::now(self)))?
+        {
+            step.versions.clear();
+            for (key, number) in due {
+                if let Ok(claim) = self.claim_root(InodeId(number)) {
+                    claims.push(claim);
+                    step.versions.push((key, number));
+                }
+            }
+        }
+        Ok(claims)
     }
 
     /// Keeps a bucket's root from being opened while the claim lives. `BucketInUse` if somebody has it open.

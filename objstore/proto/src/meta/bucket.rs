@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 pub const HOME: &[u8] = b"home";
 /// The hidden attribute of a bucket's root that holds its S3 policy.
 pub const XATTR_BUCKET_POLICY: &[u8] = b"holdfast.s3.policy";
+/// A hidden attribute that is never stored. The leader adds it for gateways while the disks are declared encrypted.
+pub const XATTR_ENCRYPTED: &[u8] = b"holdfast.s3.encrypted";
 /// The header of an object's record that holds its S3 ACL.
 pub const ACL_HEADER: &str = "holdfast-acl";
 
@@ -58,6 +60,8 @@ pub enum BucketChange {
     Rename { bucket: BucketId, name: Name, policy: Option<PolicyChange>, allow_keys: bool },
     /// One bounded step of the bucket's job. Replies `Reaped`, with `done` when the job has ended.
     Step { bucket: BucketId },
+    /// `Clone` that makes a tree of a flat bucket. The job turns into a deletion if it meets a key that is no path. Needs format level 5.
+    CloneAsTree { source: BucketId, from: CloneFrom, name: Name, allow_keys: bool },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -161,7 +161,7 @@ pub enum Command {
     Restore(Box<super::RestoreStep>),
     /// The percentage of a saturated device's time that repair takes. Needs format level 3. Sent by the service. Replies `Done`.
     SetRepairShare(u8),
-    /// Changes the versioning, object lock or lifecycle rules of a flat bucket. Needs format level 3. Replies `Protected`.
+    /// Changes the versioning, object lock or lifecycle rules of a bucket. Needs format level 3. Replies `Protected`.
     Protect { bucket: BucketId, change: super::ProtectionChange },
     /// Changes one version in a flat bucket, or with `None` the current one. Needs format level 3.
     ChangeVersion { bucket: BucketId, key: Name, version: Option<super::VersionId>, change: super::VersionChange },
@@ -177,6 +177,8 @@ pub enum Command {
     Quota(super::QuotaChange),
     /// Needs format level 4. Sent by the service.
     Bucket(super::BucketChange),
+    /// Needs format level 5. Sent by the service. Replies `Done`.
+    S3(crate::access::S3Change),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,4 +1,4 @@
-//! Lifecycle rules of flat buckets, and the steps in which the leader runs them. Everything here needs format level 3.
+//! Lifecycle rules, and the steps in which the leader runs them. Everything here needs format level 3, and level 5 in a tree.
 
 use super::{Name, TimeNs};
 use crate::{BucketId, UploadId};
@@ -82,6 +82,11 @@ pub enum PassCursor {
         after: Option<(Name, UploadId)>,
     },
     Done,
+    /// In a tree: the number of the rules' prefixes that are done, and the last key that was visited under the next one.
+    Files {
+        prefixes_done: u32,
+        after: Option<Name>,
+    },
 }
 
 /// One step of a pass. It names candidates: the commit evaluates the rules again and skips whatever is not due.
@@ -90,7 +95,7 @@ pub struct Expire {
     pub bucket: BucketId,
     /// [`DAY_NS`], except in tests. It is part of the command because all replicas must agree on it.
     pub day_ns: TimeNs,
-    /// Keys and sequence numbers.
+    /// Keys and sequence numbers. In a tree, keys and inode numbers.
     pub versions: Vec<(Name, u64)>,
     pub uploads: Vec<UploadId>,
     /// The progress after this step.

@@ -50,6 +50,7 @@ impl Command {
             C::RaiseFormatLevel { .. } | C::UpdateMap(_) | C::CreateAccessKey(_) | C::DeleteAccessKey { .. } => (Service, L::V2),
             C::ReapOrphans { .. } | C::SetRepairShare(_) | C::RecordScan(_) | C::ChangeCodes(_) | C::SetUnconfirmed(_) => (Service, L::V3),
             C::Snapshot(_) | C::Hold(_) | C::Quota(_) | C::ReportClock { .. } => (Service, L::V3),
+            C::S3(_) | C::Bucket(super::BucketChange::CloneAsTree { .. }) => (Service, L::V5),
             C::Bucket(_) => (Service, L::V4),
         }
     }

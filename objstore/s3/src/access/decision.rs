@@ -1,6 +1,9 @@
-//! Decides a request. A Deny in the bucket's policy wins. Otherwise the key's own rights, an Allow or an ACL is enough.
+//! Decides a request. A Deny in any policy wins, and so does a boundary or a session policy without an Allow.
+//! Otherwise the key's own rights, an Allow or an ACL is enough.
 //!
 //! A refusal does not tell whether the bucket or the object exists.
+
+mod buckets;
 
 use super::need::{Kind, Need};
 use super::rules::Rules;
@@ -9,10 +12,11 @@ use crate::acl::Acl;
 use crate::door::Inner;
 use crate::info::{UPLOAD_INITIATOR, upload_note};
 use crate::policy::context::{self, Context};
-use crate::policy::{Action, Verdict};
+use crate::policy::{Action, Policy, Verdict};
 use crate::settings::Setting;
 use crate::tags::Tags;
 use crate::{error, ops, ownership, versioning};
+use holdfast_objstore_proto::access::Dialect;
 use holdfast_objstore_proto::meta::{Bucket, Governance, MetaError, ObjectInfo, ObjectLock, Upload, Versioning};
 use hyper::HeaderMap;
 use hyper::http::Extensions;
@@ -24,7 +28,8 @@ use std::sync::Arc;
 /// A request extension: the bucket in which the request was authorized, for the checks that only the operation can make.
 pub struct Access {
     caller: Caller,
-    bucket: Option<Bucket>,
+    /// The name alone, if the bucket does not exist.
+    bucket: Result<Bucket, String>,
     rules: Arc<Rules>,
     /// Empty without a policy.
     facts: Context,
@@ -83,7 +88,7 @@ pub async fn authorize(door: &Inner, extensions: &Extensions, headers: &HeaderMa
             access.source = Some(Box::new(Access::decide(door, extensions, headers, &read).await?));
         }
         // An access point names no bucket, so it needs a key for all buckets.
-        Some(_) if caller.permissions().is_none_or(|p| p.buckets.is_some()) => return Err(denied()),
+        Some(_) if !caller.is_unrestricted() => return Err(denied()),
         _ => {}
     }
     Ok(access)
@@ -106,7 +111,7 @@ impl Access {
     }
 
     pub fn bucket(&self) -> S3Result<Bucket> {
-        self.bucket.clone().ok_or_else(|| error::meta(MetaError::NoSuchBucket))
+        self.bucket.clone().map_err(|_| error::meta(MetaError::NoSuchBucket))
     }
 
     pub fn rules(&self) -> &Rules {
@@ -147,33 +152,50 @@ impl Access {
     /// Checks a copy that takes the tags of its source, whose record is `info`.
     pub fn check_copied_tags(&self, source: &CopySource, key: &str, info: &ObjectInfo) -> S3Result<()> {
         let (CopySource::Bucket { key: source_key, .. }, Some(tags)) = (source, Setting::Tags.of_object(info)) else { return Ok(()) };
-        if !self.source()?.check_object(source_key, info)?.sees_tags {
+        let source = self.source()?;
+        if !source.check_object(source_key, info)?.sees_tags
+            && !source.is_implied(Action::GetObjectTagging, source_key, &*source.facts_with(info)?)
+        {
             return Err(s3_error!(AccessDenied, "Copying the source's tags needs s3:GetObjectTagging."));
         }
         let mut facts = self.facts.clone();
         facts::add_request_tags(&mut facts, Tags::from_stored(Some(tags))?.iter());
         let actions = [Action::PutObject, Action::PutObjectTagging];
-        actions.into_iter().try_for_each(|action| self.grant(action, Some(key), &facts, self.is_public_for_writes()).check())
+        actions
+            .into_iter()
+            .filter(|action| !self.is_implied(*action, key, &facts))
+            .try_for_each(|action| self.grant(action, Some(key), &facts, self.is_public_for_writes()).check())
     }
 
     /// Checks one entry of DeleteObjects.
     pub async fn check_deletion(&self, door: &Inner, key: &str, version: Option<&str>, etag: Option<&ETag>) -> S3Result<()> {
-        if self.rules.policy.is_some() {
+        if self.has_policy() {
             // A thousand evaluations of a large policy must not hold up the thread's other connections.
             tokio::task::yield_now().await;
         }
         let action = Action::DeleteObject.with_version(version);
         let facts = self.facts_of_entry(version, etag);
         self.grant(action, Some(key), &facts, self.bucket_acl_allows(action)).check()?;
+        self.check_compared_etag(key, version, etag.map(|etag| etag.value().as_bytes()), &facts)?;
         self.check_permanent_deletion(door, action, key, &facts).await
+    }
+
+    /// The answer to a delete that names an ETag tells whether the object has it, so only a reader may send one.
+    fn check_compared_etag(&self, key: &str, version: Option<&str>, etag: Option<&[u8]>, facts: &Context) -> S3Result<()> {
+        match etag {
+            None | Some(b"" | b"*" | b"\"*\"") => Ok(()),
+            Some(_) => self.grant(Action::GetObject.with_version(version), Some(key), facts, false).check(),
+        }
     }
 
     /// Unless versioning is enabled, a plain delete destroys the null version. A Deny of `s3:DeleteObjectVersion` forbids that.
     async fn check_permanent_deletion(&self, door: &Inner, action: Action, key: &str, facts: &Context) -> S3Result<()> {
-        let Some(policy) = self.rules.policy.as_ref().filter(|_| action == Action::DeleteObject) else { return Ok(()) };
+        if action != Action::DeleteObject || !self.has_policy() {
+            return Ok(());
+        }
         let (bucket, mut facts) = (self.bucket_name(), facts.clone());
         facts.add(context::VERSION_ID, "null");
-        if policy.denies_by_name(self.caller.sender(), Action::DeleteObjectVersion, &format!("{bucket}/{key}"), &facts)
+        if self.is_denied_by_name(Action::DeleteObjectVersion, Some(key), &facts)
             && Box::pin(versioning::protection(door, &bucket)).await?.versioning != Versioning::Enabled
         {
             return Err(denied());
@@ -183,11 +205,16 @@ impl Access {
 
     /// Whether a request that asks to `bypass` governance retention does so.
     ///
-    /// It takes a key for all buckets. A policy can only deny the action, because a bucket's own key could otherwise grant it to itself.
+    /// It takes a key for all buckets, or an identity policy that allows it. A bucket's policy can only deny the action, because the
+    /// bucket's own key could otherwise grant it to itself.
     pub fn governance(&self, key: &str, version: Option<&str>, etag: Option<&ETag>, bypass: Option<bool>) -> Governance {
-        let bypasses = bypass == Some(true)
-            && self.caller.permissions().is_some_and(|permissions| permissions.buckets.is_none())
-            && self.grant(Action::BypassGovernanceRetention, Some(key), &self.facts_of_entry(version, etag), false) != Grant::None;
+        if bypass != Some(true) {
+            return Governance::Respect;
+        }
+        let (action, facts) = (Action::BypassGovernanceRetention, self.facts_of_entry(version, etag));
+        let by_identity = self.caller.verdict(|policy| policy.evaluate(self.caller.sender(), action, &self.resource(Some(key)), &facts));
+        let is_entitled = by_identity == Verdict::AllowsKey || self.caller.permissions().is_some_and(|p| p.buckets.is_none());
+        let bypasses = is_entitled && self.grant(action, Some(key), &facts, false) != Grant::None;
         if bypasses { Governance::Bypass } else { Governance::Respect }
     }
 
@@ -204,25 +231,19 @@ impl Access {
         let (caller, action) = (Caller::of(extensions).clone(), need.action);
         let found = if matches!(need.kind, Kind::Service) { None } else { door.rules.current(door, need.bucket).await? };
         let is_content = matches!(need.kind, Kind::Content);
-        let Some((bucket, rules)) = found else {
-            if !(caller.has_right(action, need.bucket) || action == Action::ListAllMyBuckets && !caller.is_anonymous()) {
-                return Err(denied());
-            }
-            let access = Access {
-                caller,
-                bucket: None,
-                rules: Arc::default(),
-                facts: Context::default(),
-                action,
-                is_content,
-                subject: None,
-                source: None,
-            };
-            return if matches!(need.kind, Kind::Service) { Ok(access) } else { Err(error::meta(MetaError::NoSuchBucket)) };
-        };
-        let facts = rules.policy.as_ref().map(|policy| facts::of_request(policy, extensions, headers, need)).unwrap_or_default();
-        let subject = need.key.filter(|_| rules.policy.is_some() && !action.replaces_object()).map(Into::into);
-        let mut access = Access { caller, bucket: Some(bucket), rules, facts, action, is_content, subject, source: None };
+        let (bucket, rules) = found.map_or_else(|| (Err(need.bucket.into()), Arc::default()), |(bucket, rules)| (Ok(bucket), rules));
+        let mut access = Access { caller, bucket, rules, facts: Context::default(), action, is_content, subject: None, source: None };
+        if access.has_policy() {
+            access.facts = facts::of_request(access.policies(), extensions, headers, need);
+            // MinIO tells every reader that an object is missing.
+            access.subject = need.key.filter(|_| !action.replaces_object() && access.caller.dialect() == Dialect::Aws).map(Into::into);
+        }
+        if access.bucket.is_err() {
+            return access.check_without_bucket(headers, need).map(|()| access);
+        }
+        if let Some(key) = need.key.filter(|_| action.without_version() == Action::DeleteObject) {
+            access.check_compared_etag(key, need.version, headers.get("if-match").map(|etag| etag.as_bytes()), &access.facts)?;
+        }
         if let (Kind::Part { upload, .. }, Some(key)) = (need.kind, need.key)
             && access.has_condition(facts::describes_object)
             && let Some(upload) = Box::pin(access.find_upload(door, upload, key)).await?
@@ -248,11 +269,11 @@ impl Access {
         }
     }
 
-    /// The key that began an upload needs no Allow to list its parts or to abort it.
+    /// The key that began an upload needs no Allow to list its parts or to abort it, except by MinIO's rules.
     async fn check_upload(&self, door: &Inner, upload: &str, key: &str) -> S3Result<()> {
         let verdict = self.verdict(self.action, Some(key), &self.facts);
         let grant = self.combine(self.action, verdict, self.bucket_acl_allows(self.action));
-        if grant != Grant::None || verdict == Verdict::Denies || self.caller.is_anonymous() {
+        if grant != Grant::None || verdict == Verdict::Denies || self.caller.is_anonymous() || self.caller.dialect() == Dialect::Minio {
             return grant.check();
         }
         match self.find_upload(door, upload, key).await? {
@@ -267,7 +288,7 @@ impl Access {
 
     /// Refuses a caller who has none of the `wanted` actions, on any key and under any condition.
     fn check_possible(&self, wanted: impl Fn(Action) -> bool) -> S3Result<()> {
-        let verdict = self.rules.policy.as_ref().map_or(Verdict::Silent, |policy| policy.might_allow(self.caller.sender(), wanted));
+        let verdict = self.ask_policies(|policy| policy.might_allow(self.caller.sender(), &wanted));
         self.combine(self.action, verdict, self.bucket_acl_allows(self.action)).check()
     }
 
@@ -275,7 +296,7 @@ impl Access {
     fn check_write(&self, headers: &HeaderMap, need: &Need<'_>, key: &str) -> S3Result<()> {
         let by_acl = self.is_public_for_writes();
         self.grant(Action::PutObject, Some(key), &self.facts, by_acl).check()?;
-        if self.rules.policy.is_none() && self.caller.sees(need.bucket) {
+        if !self.has_policy() && self.caller.sees(need.bucket) {
             return Ok(());
         }
         let has = |name: &str| headers.contains_key(name);
@@ -286,7 +307,7 @@ impl Access {
             (Action::PutObjectLegalHold, false, has("x-amz-object-lock-legal-hold")),
             (Action::GetObject, false, has("if-match") || has("if-none-match") && !facts::requires_absence(headers)),
         ];
-        let mut used = options.into_iter().filter(|option| option.2);
+        let mut used = options.into_iter().filter(|option| option.2 && !self.is_implied(option.0, key, &self.facts));
         used.try_for_each(|(action, by_acl, _)| self.grant(action, Some(key), &self.facts, by_acl).check())
     }
 
@@ -301,7 +322,9 @@ impl Access {
         match Box::pin(ops::record(door, need.bucket, key, need.version)).await {
             Ok(object) => self.check_object(key, &object.info).map(drop),
             Err(e) if e.status_code().is_some_and(|status| status.is_server_error()) => Err(e),
-            Err(e) if untagged != Grant::None || self.is_content && self.may_list(key) => Err(self.conceal(e)),
+            Err(e) if untagged != Grant::None || self.is_content && self.caller.policies().next().is_none() && self.may_list(key) => {
+                Err(self.conceal(e))
+            }
             Err(_) => Err(denied()),
         }
     }
@@ -318,17 +341,43 @@ impl Access {
     }
 
     fn verdict(&self, action: Action, key: Option<&str>, facts: &Context) -> Verdict {
-        self.rules.policy.as_ref().map_or(Verdict::Silent, |policy| {
-            let resource = key.map_or(self.bucket_name(), |key| format!("{}/{key}", self.bucket_name()).into());
-            policy.evaluate(self.caller.sender(), action, &resource, facts)
-        })
+        self.ask_policies(|policy| policy.evaluate(self.caller.sender(), action, &self.resource(key), facts))
+    }
+
+    fn ask_policies(&self, ask: impl Fn(&Policy) -> Verdict) -> Verdict {
+        self.rules.policy.as_ref().map_or(Verdict::Silent, &ask).max(self.caller.verdict(&ask))
+    }
+
+    /// For a request that has the effect of `action` without needing it. MinIO's policies do not reach that far.
+    fn is_denied_by_name(&self, action: Action, key: Option<&str>, facts: &Context) -> bool {
+        let mut policies = self.policies().filter(|policy| policy.dialect == Dialect::Aws);
+        policies.any(|policy| policy.denies_by_name(self.caller.sender(), action, &self.resource(key), facts))
+    }
+
+    /// By MinIO's rules, a write or a copy needs no action for its tags, nor for an ACL that has no effect.
+    fn is_implied(&self, action: Action, key: &str, facts: &Context) -> bool {
+        let is_free = matches!(action, Action::GetObjectTagging | Action::PutObjectTagging)
+            || action == Action::PutObjectAcl && self.rules.block.ignore_acls;
+        is_free && self.caller.dialect() == Dialect::Minio && !self.is_denied_by_name(action, Some(key), facts)
+    }
+
+    fn policies(&self) -> impl Iterator<Item = &Policy> {
+        self.rules.policy.iter().chain(self.caller.policies())
+    }
+
+    fn has_policy(&self) -> bool {
+        self.policies().next().is_some()
+    }
+
+    fn resource(&self, key: Option<&str>) -> Cow<'_, str> {
+        key.map_or(self.bucket_name(), |key| format!("{}/{key}", self.bucket_name()).into())
     }
 
     fn combine(&self, action: Action, verdict: Verdict, by_acl: bool) -> Grant {
         let governs_access = action.is_about_policy() || action == Action::PutBucketPublicAccessBlock;
         match verdict {
             // No policy locks the root key out for good.
-            _ if self.caller.sender().is_root && action.is_about_policy() => Grant::Personal,
+            _ if self.caller.sender().is_root && !self.caller.is_temporary() && action.is_about_policy() => Grant::Personal,
             _ if self.caller.is_barred_from(action) => Grant::None,
             Verdict::Denies => Grant::None,
             Verdict::AllowsKey => Grant::Personal,
@@ -340,7 +389,7 @@ impl Access {
     }
 
     fn bucket_name(&self) -> Cow<'_, str> {
-        self.bucket.as_ref().map_or(Cow::Borrowed(""), |bucket| String::from_utf8_lossy(&bucket.name))
+        self.bucket.as_ref().map_or_else(Cow::from, |bucket| String::from_utf8_lossy(&bucket.name))
     }
 
     fn bucket_acl_allows(&self, action: Action) -> bool {
@@ -360,7 +409,7 @@ impl Access {
     }
 
     fn has_condition(&self, is_key: impl Fn(&str) -> bool) -> bool {
-        self.rules.policy.as_ref().is_some_and(|policy| policy.has_condition(is_key))
+        self.policies().any(|policy| policy.has_condition(&is_key))
     }
 
     fn facts_with(&self, info: &ObjectInfo) -> S3Result<Cow<'_, Context>> {
@@ -374,11 +423,11 @@ impl Access {
     /// An entry of DeleteObjects has its own version and its own condition.
     fn facts_of_entry(&self, version: Option<&str>, etag: Option<&ETag>) -> Cow<'_, Context> {
         let mut facts = Cow::Borrowed(&self.facts);
-        if let Some(id) = version.filter(|id| !id.is_empty() && self.rules.policy.is_some()) {
+        if let Some(id) = version.filter(|id| !id.is_empty() && self.has_policy()) {
             facts.to_mut().remove(|key| key == context::VERSION_ID);
             facts.to_mut().add(context::VERSION_ID, id);
         }
-        if let Some(etag) = etag.filter(|_| self.rules.policy.is_some()).map(ETag::value) {
+        if let Some(etag) = etag.filter(|_| self.has_policy()).map(ETag::value) {
             facts.to_mut().add(context::IF_MATCH, if etag == "*" { etag.into() } else { format!("\"{etag}\"") });
         }
         facts

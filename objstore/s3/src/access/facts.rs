@@ -20,7 +20,10 @@ use time::OffsetDateTime;
 use time::format_description::well_known::{Iso8601, Rfc3339};
 
 /// The headers that describe a new object, and their condition keys.
-const OBJECT_HEADERS: [(&str, &str); 5] = [
+const OBJECT_HEADERS: [(&str, &str); 8] = [
+    (crate::encryption::HEADER, context::ENCRYPTION),
+    ("x-amz-server-side-encryption-aws-kms-key-id", context::KMS_KEY),
+    ("x-amz-server-side-encryption-customer-algorithm", context::CUSTOMER_ALGORITHM),
     ("x-amz-acl", context::ACL),
     ("x-amz-storage-class", context::STORAGE_CLASS),
     ("x-amz-object-lock-mode", context::LOCK_MODE),
@@ -78,7 +81,12 @@ fn add_present(facts: &mut Context, values: impl IntoIterator<Item = (&'static s
 }
 
 /// Everything but the tags of the existing object and the description of an upload, which come from the metadata.
-pub fn of_request(policy: &Policy, extensions: &Extensions, headers: &HeaderMap, need: &Need<'_>) -> Context {
+pub fn of_request<'a>(
+    mut policies: impl Iterator<Item = &'a Policy>,
+    extensions: &Extensions,
+    headers: &HeaderMap,
+    need: &Need<'_>,
+) -> Context {
     let (mut facts, now) = (Context::default(), OffsetDateTime::now_utc().unix_timestamp().to_string());
     let (id, channel, signing) = (Caller::of(extensions).access_key(), extensions.get::<Channel>(), extensions.get::<Signing>());
     // s3s takes an empty header for a missing one, so an empty If-None-Match sets no condition.
@@ -97,7 +105,7 @@ pub fn of_request(policy: &Policy, extensions: &Extensions, headers: &HeaderMap,
         (context::VERSION_ID, need.version.filter(|id| !id.is_empty()).map(Into::into)),
     ];
     add_present(&mut facts, common);
-    if policy.needs_level_4 {
+    if policies.any(|policy| policy.needs_level_4) {
         add_level_4(&mut facts, extensions, header("x-amz-content-sha256"));
     }
     if let Some(CopySource::Bucket { bucket, key, .. }) = need.source {
@@ -127,6 +135,7 @@ pub fn of_request(policy: &Policy, extensions: &Extensions, headers: &HeaderMap,
             let name = new_acl(headers, need).map(|acl| acl.stored().unwrap_or_else(|| "private".into()));
             add_present(&mut facts, [(context::ACL, header("x-amz-acl").or(name))]);
         }
+        Kind::Service => add_present(&mut facts, [(context::ACL, header("x-amz-acl"))]),
         Kind::Tags(set) => {
             add_request_tags(&mut facts, set.iter().map(|tag| (tag.key.as_deref().unwrap_or(""), tag.value.as_deref().unwrap_or(""))));
         }

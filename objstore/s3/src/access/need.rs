@@ -17,7 +17,7 @@ pub struct Need<'a> {
 #[derive(Clone, Copy)]
 pub enum Kind<'a> {
     Plain,
-    /// The request names no existing bucket, so no policy applies.
+    /// The request names no existing bucket, so only the key's policies apply.
     Service,
     /// GetObject or HeadObject, which the object's ACL can open.
     Content,
@@ -78,7 +78,7 @@ macro_rules! need {
         need!(@bucket $i, $action, Listing { prefix: $i.prefix.as_deref(), delimiter: $i.delimiter.as_deref(), max_keys: $i.max_keys })
     };
     (uploads, $i:expr) => {
-        need!(@bucket $i, ListBucketMultipartUploads, Listing { prefix: $i.prefix.as_deref(), delimiter: None, max_keys: None })
+        need!(@bucket $i, ListBucketMultipartUploads, Listing { prefix: $i.prefix.as_deref(), delimiter: $i.delimiter.as_deref(), max_keys: None })
     };
     (batch, $i:expr) => { need!(@bucket $i, DeleteObject, Batch) };
     (object, $i:expr, $action:ident) => { need!(@key $i, $action, $i.version_id.as_deref(), Plain) };

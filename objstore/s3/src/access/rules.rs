@@ -21,24 +21,26 @@ use std::sync::{Arc, LazyLock};
 /// The cache starts again when its entries have this many bytes of stored text.
 const CACHE_BYTES_MAX: usize = 1 << 20;
 const ENTRY_BYTES: usize = 64;
-const SETTINGS: [Setting; 4] = [Setting::Policy, Setting::Acl, Setting::PublicAccessBlock, Setting::Ownership];
-static ATTRIBUTES: LazyLock<[Vec<u8>; 4]> = LazyLock::new(|| SETTINGS.map(Setting::attribute));
+const SETTINGS: [Setting; 5] = [Setting::Policy, Setting::Acl, Setting::PublicAccessBlock, Setting::Ownership, Setting::Encrypted];
+static ATTRIBUTES: LazyLock<[Vec<u8>; 5]> = LazyLock::new(|| SETTINGS.map(Setting::attribute));
 
 #[derive(Default)]
 pub struct Rules {
     /// The values of [`SETTINGS`].
-    stored: [Option<Bytes>; 4],
+    stored: [Option<Bytes>; 5],
     pub policy: Option<Policy>,
     /// As it was set. See [`Self::bucket_acl`] for its effect.
     pub acl: Option<Acl>,
     pub ownership: Option<Ownership>,
     pub block: PublicAccessBlock,
+    /// The disks of the cluster are declared encrypted.
+    pub is_encrypted: bool,
     is_policy_public: bool,
 }
 
 impl Rules {
-    fn new(bucket: &str, stored: [Option<Bytes>; 4]) -> Rules {
-        let [policy, acl, block, ownership] = stored.each_ref().map(|value| value.as_deref().map(String::from_utf8_lossy));
+    fn new(bucket: &str, stored: [Option<Bytes>; 5]) -> Rules {
+        let [policy, acl, block, ownership, encrypted] = stored.each_ref().map(|value| value.as_deref().map(String::from_utf8_lossy));
         let policy = policy.map(|text| {
             Policy::parse(&text, bucket).unwrap_or_else(|why| {
                 tracing::warn!("the policy of the bucket {bucket} denies everything until the root key replaces it: {why}");
@@ -47,7 +49,15 @@ impl Rules {
         });
         let (acl, block) = (acl.map(|acl| Acl::from_stored(Some(&acl))), PublicAccessBlock::from_stored(&block.unwrap_or_default()));
         let ownership = ownership.map(|name| Ownership::parse(&name).unwrap_or(Ownership::Enforced));
-        Rules { is_policy_public: policy.as_ref().is_some_and(Policy::is_public), policy, acl, block, ownership, stored: stored.clone() }
+        Rules {
+            is_policy_public: policy.as_ref().is_some_and(Policy::is_public),
+            policy,
+            acl,
+            block,
+            ownership,
+            is_encrypted: encrypted.is_some(),
+            stored: stored.clone(),
+        }
     }
 
     /// The effect of an ACL of this bucket or of an object in it.

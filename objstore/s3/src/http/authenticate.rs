@@ -17,11 +17,14 @@ use s3s::route::S3Route;
 use s3s::service::S3ServiceBuilder;
 use s3s::validation::NameValidation;
 use s3s::{Body, S3, S3Error, S3Request, S3Response, S3Result, s3_error};
+use sha2::{Digest, Sha256};
 use std::sync::{Arc, OnceLock};
 use subtle::ConstantTimeEq;
 
 /// The longest life of a URL presigned with Signature Version 4, as on AWS.
 const PRESIGN_SECONDS_MAX: u64 = 7 * 24 * 3600;
+
+pub const SESSION_TOKEN: &str = "x-amz-security-token";
 
 /// An s3s route that takes every request, and the mark it leaves on the response. s3s calls a route only for a valid signature.
 #[derive(Clone)]
@@ -47,13 +50,14 @@ impl S3Route for Verified {
 /// Gives s3s the secret of one request, and remembers whose it is.
 struct Lookup {
     keys: Keys,
+    session_token: Option<String>,
     found: Arc<OnceLock<Caller>>,
 }
 
 #[async_trait::async_trait]
 impl S3Auth for Lookup {
     async fn get_secret_key(&self, access_key: &str) -> S3Result<SecretKey> {
-        let caller = self.keys.find(access_key).await?;
+        let caller = self.keys.claimed(access_key, self.session_token.as_deref()).await?;
         Ok(self.found.get_or_init(|| caller).secret_key().into())
     }
 }
@@ -97,19 +101,32 @@ impl Authenticator {
         if signature_v2::is_used(&head.headers, query) {
             self.verify_v2(head, query).await.map_err(refuse)
         } else if head.headers.contains_key(AUTHORIZATION) || query.get("X-Amz-Signature").is_some() {
-            self.verify_v4(head).await
+            self.verify_v4(head, query).await
         } else {
             Ok(Caller::ANONYMOUS)
         }
     }
 
+    /// The sender of an STS request. Its signature must cover the body, although no header states the body's hash.
+    pub async fn authenticate_with_body(&self, mut head: Parts, query: &Query<'_>, body: &[u8]) -> Result<Caller, Box<Response<Body>>> {
+        let scope = authorization_field(&head.headers, "Credential=").unwrap_or("");
+        let is_other_form =
+            signature_v2::is_used(&head.headers, query) || query.get("X-Amz-Signature").is_some() || is_form_upload(&head.headers);
+        if is_other_form || !scope.ends_with("/sts/aws4_request") {
+            return Err(refuse(s3_error!(AccessDenied, "The request needs a Signature Version 4 header for the service sts.")));
+        }
+        let hash = hex(&Sha256::digest(body)).try_into().expect("hex digits are a valid header value");
+        head.headers.insert("x-amz-content-sha256", hash);
+        self.verify_v4(&head, query).await
+    }
+
     async fn verify_v2(&self, head: &Parts, query: &Query<'_>) -> S3Result<Caller> {
         let claim = signature_v2::Claim::parse(head, query, time::OffsetDateTime::now_utc().unix_timestamp())?;
-        let caller = self.keys.find(claim.access_key).await?;
+        let caller = self.keys.claimed(claim.access_key, session_token(head, query)).await?;
         if claim.is_signed_with(caller.secret_key()) { Ok(caller) } else { Err(s3_error!(SignatureDoesNotMatch)) }
     }
 
-    async fn verify_v4(&self, head: &Parts) -> Result<Caller, Box<Response<Body>>> {
+    async fn verify_v4(&self, head: &Parts, query: &Query<'_>) -> Result<Caller, Box<Response<Body>>> {
         let region = authorization_field(&head.headers, "Credential=").and_then(|credential| credential.rsplit('/').nth(2));
         if region.is_some_and(|region| !region.is_empty() && region.parse::<Region>().is_err()) {
             // s3cmd signs for the region "US" by default. It signs again for the region that this error names.
@@ -119,7 +136,11 @@ impl Authenticator {
         }
         let found = Arc::new(OnceLock::new());
         let mut verifier = S3ServiceBuilder::new(Verified);
-        verifier.set_auth(Lookup { keys: self.keys.clone(), found: found.clone() });
+        verifier.set_auth(Lookup {
+            keys: self.keys.clone(),
+            session_token: session_token(head, query).map(Into::into),
+            found: found.clone(),
+        });
         verifier.set_route(Verified);
         if head.extensions.get::<HostBucket>().is_some() {
             verifier.set_validation(AnyName);
@@ -133,23 +154,28 @@ impl Authenticator {
     }
 
     /// The signer of a form upload's base64 policy. The policy's conditions and expiry are not checked here.
-    pub async fn verify_policy(&self, signature: PolicySignature<'_>, policy: &str) -> S3Result<Caller> {
+    pub async fn verify_policy(&self, signature: PolicySignature<'_>, policy: &str, session_token: Option<&str>) -> S3Result<Caller> {
         let (matches, caller) = match signature {
             PolicySignature::V2 { access_key, signature } => {
-                let caller = self.keys.find(access_key).await?;
+                let caller = self.keys.claimed(access_key, session_token).await?;
                 (signature_v2::signs(caller.secret_key(), policy.as_bytes(), signature), caller)
             }
             PolicySignature::V4 { credential, signature } => {
                 let parts =
                     credential.split_once('/').filter(|(_, scope)| scope.ends_with("/s3/aws4_request") && scope.split('/').count() == 4);
                 let (access_key, scope) = parts.ok_or_else(|| s3_error!(InvalidArgument, "x-amz-credential is malformed."))?;
-                let caller = self.keys.find(access_key).await?;
+                let caller = self.keys.claimed(access_key, session_token).await?;
                 let expected = hex(&chunked::hmac(&chunked::signing_key(caller.secret_key(), scope), policy));
                 (expected.as_bytes().ct_eq(signature.as_bytes()).into(), caller)
             }
         };
         if matches { Ok(caller) } else { Err(s3_error!(SignatureDoesNotMatch)) }
     }
+}
+
+fn session_token<'a>(head: &'a Parts, query: &'a Query<'_>) -> Option<&'a str> {
+    let in_header = head.headers.get(SESSION_TOKEN).and_then(|value| value.to_str().ok());
+    in_header.or_else(|| query.get("X-Amz-Security-Token")).or_else(|| query.get(SESSION_TOKEN))
 }
 
 /// A signature may take its time from Date, but s3s reads only x-amz-date. The time is part of the string to sign either way.
@@ -210,6 +236,13 @@ fn check_form(head: &Parts, query: &Query<'_>) -> S3Result<()> {
     }
     if is_v2 && !head.method.is_safe() && query.get("ownershipControls").is_some() {
         return Err(s3_error!(InvalidRequest, "A change of the ownership controls needs Signature Version 4."));
+    }
+    if is_v2
+        && !head.method.is_safe()
+        && query.get("encryption").is_some()
+        && super::address::target(head).is_some_and(|path| path.as_bucket().is_some())
+    {
+        return Err(s3_error!(InvalidRequest, "A change of the default encryption needs Signature Version 4."));
     }
     // Nor these, so a presigned upload could be turned into a change of the object's lock.
     if is_v2 && !head.method.is_safe() && ["retention", "legal-hold"].iter().any(|name| query.get(name).is_some()) {

@@ -5,7 +5,7 @@ pub mod multipart;
 pub mod policy;
 mod reply;
 
-use super::authenticate::{PolicySignature, is_form_upload};
+use super::authenticate::{PolicySignature, SESSION_TOKEN, is_form_upload};
 use super::query::Query;
 use super::{Frontend, address, headers, payload, response};
 use crate::access::facts::Signing;
@@ -27,7 +27,7 @@ use std::time::Duration;
 
 /// The fields carry the signature, so they get as much time as the headers of another request.
 const FIELDS_TIMEOUT: Duration = Duration::from_secs(30);
-const SIGNATURE_FIELDS: [&str; 5] = ["x-amz-algorithm", "x-amz-credential", "x-amz-date", "x-amz-signature", "x-amz-security-token"];
+const SIGNATURE_FIELDS: [&str; 5] = ["x-amz-algorithm", "x-amz-credential", "x-amz-date", "x-amz-signature", SESSION_TOKEN];
 
 /// The bucket, if the request is a form upload.
 pub fn bucket(head: &Parts, query: &Query<'_>) -> Option<String> {
@@ -48,7 +48,8 @@ pub async fn upload(frontend: &Frontend, mut head: Parts, body: Incoming, bucket
         Some((signature, policy)) => {
             let is_version_2 = matches!(signature, PolicySignature::V2 { .. });
             head.extensions.insert(Signing { auth_type: "POST", is_version_2, date: fields.get("x-amz-date").cloned() });
-            head.extensions.insert(frontend.authenticator.verify_policy(signature, policy).await?);
+            let session_token = fields.get(SESSION_TOKEN).map(String::as_str);
+            head.extensions.insert(frontend.authenticator.verify_policy(signature, policy, session_token).await?);
             crate::access_log::note(&head.extensions, None);
             Some(policy::parse(policy)?)
         }
@@ -117,7 +118,7 @@ pub fn object_headers(fields: &Fields) -> S3Result<HeaderMap> {
             name if value.is_empty() && !name.starts_with("x-amz-meta-") => continue,
             "acl" | "x-amz-acl" => ("x-amz-acl", value.clone()),
             "tagging" => ("x-amz-tagging", parse_tagging(value)?.header()),
-            name @ ("content-md5" | "x-amz-storage-class" | "x-amz-tagging") => (name, value.clone()),
+            name @ ("content-md5" | "x-amz-storage-class" | "x-amz-tagging" | crate::encryption::HEADER) => (name, value.clone()),
             name if KEPT.contains(&name) || name.starts_with("x-amz-meta-") || name.starts_with("x-amz-checksum-") => (name, value.clone()),
             name if name.starts_with("x-amz-") && !SIGNATURE_FIELDS.contains(&name) => {
                 return Err(s3_error!(NotImplemented, "The form field {name} is not supported."));

@@ -20,6 +20,7 @@ pub mod response;
 pub mod routes;
 pub mod signature_v2;
 pub mod socket;
+mod sts;
 
 use crate::access::facts::Channel;
 use crate::auth::Keys;
@@ -90,7 +91,7 @@ impl Frontend {
         head.extensions.insert(Channel::new(client?, &head.headers));
         address::note_host_bucket(&mut head, &self.domains)?;
         if health::is_check(&head) {
-            return Ok(Box::pin(health::answer(&self.door.0)).await);
+            return Ok(Box::pin(health::answer(&self.door.0, &head)).await);
         }
         if head.method == Method::OPTIONS {
             return Box::pin(cross_origin::preflight(&self.door.0, &head)).await;
@@ -108,6 +109,9 @@ impl Frontend {
     async fn dispatch(&self, mut head: Parts, body: Incoming) -> S3Result<Response<Body>> {
         let uri = head.uri.clone();
         let query = Query::parse(uri.query().unwrap_or(""));
+        if sts::is_call(&head) {
+            return Ok(Box::pin(sts::answer(self, head, &query, body)).await);
+        }
         if let Some(bucket) = form::bucket(&head, &query) {
             return Box::pin(form::upload(self, head, body, bucket)).await;
         }

@@ -39,6 +39,8 @@ const WRITES: &[(&str, Target, &[&str], BodyKind)] = &[
     ("PUT", Target::Bucket, &["acl"], xml!(put_bucket_acl, PutBucketAcl, SETTING)),
     ("PUT", Target::Bucket, &["cors"], xml!(put_bucket_cors, PutBucketCors, SETTING)),
     ("DELETE", Target::Bucket, &["cors"], BodyKind::None),
+    ("PUT", Target::Bucket, &["encryption"], xml!(put_bucket_encryption, PutEncryptionConfiguration, SETTING)),
+    ("DELETE", Target::Bucket, &["encryption"], BodyKind::None),
     ("PUT", Target::Bucket, &["policy"], xml!(put_bucket_policy, PutBucketPolicy, POLICY)),
     ("DELETE", Target::Bucket, &["policy"], BodyKind::None),
     ("PUT", Target::Bucket, &["publicAccessBlock"], xml!(put_public_access_block, PutBucketPublicAccessBlock, SETTING)),

@@ -7,7 +7,7 @@ use crate::info::{owner, timestamp};
 use crate::ownership::{self, Ownership};
 use crate::settings::Setting;
 use crate::tags::Tags;
-use crate::{error, versioning};
+use crate::{error, operator, versioning};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::{Command, MetaError, ProtectionChange, Reply, Shape, SnapshotTag, VersionQuery};
 use holdfast_objstore_proto::{Code, InodeId};
@@ -44,7 +44,7 @@ fn with_code<T>(output: T, code: Code) -> S3Response<T> {
     response
 }
 
-/// Makes a flat bucket, with the code asked for or else the cluster's.
+/// Makes a bucket, with the code asked for or else the cluster's.
 pub async fn create(door: &Arc<Inner>, r: S3Request<CreateBucketInput>) -> S3Result<S3Response<CreateBucketOutput>> {
     let code = asked_code(door, &r.headers)?.or_else(|| door.default_code.get().map(|current| current())).unwrap_or(door.config.code);
     let acl = Acl::requested(&r.headers)?.and_then(Acl::stored);
@@ -60,7 +60,9 @@ pub async fn create(door: &Arc<Inner>, r: S3Request<CreateBucketInput>) -> S3Res
     }
     let session = door.session().await?;
     let name = super::key(&r.input.bucket);
-    let command = Command::CreateBucket { name, shape: Shape::Flat, code, owner: Caller::of(&r.extensions).owner(door), mode: 0o755 };
+    // Only a flat bucket has versions to lock.
+    let shape = if has_lock { Shape::Flat } else { operator::new_bucket_shape(door).await? };
+    let command = Command::CreateBucket { name, shape, code, owner: Caller::of(&r.extensions).owner(door), mode: 0o755 };
     let created = door.commit(&session, command).await;
     // Clients take "already owned" for success. An earlier attempt may have ended before it enabled the lock.
     if has_lock && created == Err(MetaError::BucketExists) && !versioning::protection(door, &r.input.bucket).await?.has_lock {
@@ -87,6 +89,9 @@ pub async fn create(door: &Arc<Inner>, r: S3Request<CreateBucketInput>) -> S3Res
 
 pub async fn delete(door: &Arc<Inner>, r: S3Request<DeleteBucketInput>) -> S3Result<S3Response<DeleteBucketOutput>> {
     let session = door.session().await?;
+    if !Caller::of(&r.extensions).is_unrestricted() {
+        operator::check_replaceable(door, &session, Access::of(&r.extensions)?).await?;
+    }
     loop {
         match door.commit(&session, Command::DeleteBucket { name: super::key(&r.input.bucket) }).await {
             Err(MetaError::BucketNotEmpty) if abort_uploads(door, &session, &r.input.bucket).await? => {}
@@ -148,7 +153,7 @@ pub async fn head(door: &Arc<Inner>, r: S3Request<HeadBucketInput>) -> S3Result<
 
 pub async fn list(door: &Arc<Inner>, r: S3Request<ListBucketsInput>) -> S3Result<S3Response<ListBucketsOutput>> {
     let session = door.session().await?;
-    let all = session.meta.buckets().await.map_err(error::meta)?;
+    let all = Access::of(&r.extensions)?.visible_buckets(session.meta.buckets().await.map_err(error::meta)?)?;
     let i = r.input;
     let prefix = i.prefix.as_deref().unwrap_or("");
     // The token is the name behind which the listing goes on.
@@ -156,7 +161,7 @@ pub async fn list(door: &Arc<Inner>, r: S3Request<ListBucketsInput>) -> S3Result
     let mut buckets: Vec<Bucket> = all
         .into_iter()
         .map(|b| (String::from_utf8_lossy(&b.name).into_owned(), b.created))
-        .filter(|(name, _)| name.starts_with(prefix) && name.as_str() > after && Caller::of(&r.extensions).sees(name))
+        .filter(|(name, _)| name.starts_with(prefix) && name.as_str() > after)
         .map(|(name, created)| Bucket { name: Some(name), creation_date: Some(timestamp(created)), bucket_region: None })
         .collect();
     let max = i.max_buckets.map_or(usize::MAX, |n| n.max(1) as usize);

@@ -87,7 +87,8 @@ pub async fn object(door: &Arc<Inner>, r: S3Request<CopyObjectInput>) -> S3Resul
         let onto_itself = from.id == bucket.id && matches!(&i.copy_source, CopySource::Bucket { key, .. } if **key == *i.key);
         // Copying a version over its own key restores it.
         let restores = matches!(&i.copy_source, CopySource::Bucket { version_id: Some(_), .. });
-        if onto_itself && !replace && !restores {
+        // Clients encrypt an existing object in the same way.
+        if onto_itself && !replace && !restores && i.server_side_encryption.is_none() {
             return Err(S3Error::with_message(S3ErrorCode::InvalidRequest, "copying an object onto itself changes nothing: say REPLACE"));
         }
         let source_tags = Tags::from_stored(Setting::Tags.of_object(&info))?;

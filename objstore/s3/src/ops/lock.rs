@@ -48,7 +48,7 @@ pub async fn put_configuration(
     Ok(S3Response::new(Default::default()))
 }
 
-fn default_retention(given: &DefaultRetention) -> S3Result<meta::DefaultRetention> {
+pub fn default_retention(given: &DefaultRetention) -> S3Result<meta::DefaultRetention> {
     let mode = mode(given.mode.as_ref())?;
     let period = match (given.days, given.years) {
         (Some(days @ 1..=36_500), None) => RetentionPeriod::Days(days as u32),

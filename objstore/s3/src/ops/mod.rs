@@ -7,6 +7,7 @@ pub mod complete;
 pub mod copy;
 pub mod cors;
 pub mod delete;
+pub mod encryption;
 pub mod get;
 pub mod lifecycle;
 pub mod list;

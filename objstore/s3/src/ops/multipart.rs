@@ -9,7 +9,7 @@ use crate::lifecycle::AbortRule;
 use crate::sums::{Sums, set_checksums, show_newer};
 use crate::tags::Tags;
 use crate::{directories, error, settings, versioning};
-use holdfast_objstore_proto::meta::{Bucket, Command, ObjectInfo, Reply, TimeNs, Upload};
+use holdfast_objstore_proto::meta::{Bucket, Command, Name, ObjectInfo, Reply, TimeNs, Upload};
 use holdfast_objstore_proto::{BucketId, InodeId, UploadId};
 use s3s::dto::*;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result};
@@ -71,7 +71,7 @@ pub async fn create(door: &Arc<Inner>, r: S3Request<CreateMultipartUploadInput>)
 }
 
 async fn abort_rule(door: &Inner, session: &Session, bucket: &Bucket, key: &str) -> S3Result<Option<AbortRule>> {
-    if !versioning::is_available(door, bucket) {
+    if !versioning::takes_lifecycle(door, bucket) {
         return Ok(None);
     }
     let lifecycle = session.meta.protection(bucket.id).await.map_err(error::meta)?.lifecycle;
@@ -195,9 +195,6 @@ pub async fn parts(door: &Arc<Inner>, r: S3Request<ListPartsInput>) -> S3Result<
 
 pub async fn uploads(door: &Arc<Inner>, r: S3Request<ListMultipartUploadsInput>) -> S3Result<S3Response<ListMultipartUploadsOutput>> {
     let i = r.input;
-    if i.delimiter.as_ref().is_some_and(|d| !d.is_empty()) {
-        return Err(S3Error::with_message(S3ErrorCode::NotImplemented, "a delimiter in a listing of uploads is not supported"));
-    }
     let max = i.max_uploads.unwrap_or(PAGE_MAX).clamp(1, PAGE_MAX) as usize;
     let after = match (i.key_marker.as_deref().filter(|k| !k.is_empty()), i.upload_id_marker.as_deref().filter(|u| !u.is_empty())) {
         (None, _) => None,
@@ -208,13 +205,18 @@ pub async fn uploads(door: &Arc<Inner>, r: S3Request<ListMultipartUploadsInput>)
     let session = door.session().await?;
     let bucket = door.bucket(&session, &i.bucket).await?;
     let prefix = super::key(i.prefix.as_deref().unwrap_or(""));
-    let mut found = session.meta.uploads(bucket.id, prefix, after, max + 1).await.map_err(error::meta)?;
+    let mut found = list_uploads(&session, bucket.id, &prefix, i.delimiter.as_deref().unwrap_or(""), after, max + 1).await?;
     let truncated = found.len() > max;
     found.truncate(max);
     let url = i.encoding_type.as_ref().is_some_and(|e| e.as_str() == "url");
-    let next = found.last().filter(|_| truncated).map(|u| (super::list::shown(&u.key, url), super::upload_text(u.id)));
+    let last = found.last().filter(|_| truncated);
+    let next_key_marker = last.map(|(key, _)| super::list::shown(key, url));
+    let next_upload_id_marker = last.map(|(_, upload)| upload.as_ref().map(|u| super::upload_text(u.id)).unwrap_or_default());
+    let groups = found.iter().filter(|(_, upload)| upload.is_none());
+    let common_prefixes = groups.map(|(key, _)| CommonPrefix { prefix: Some(super::list::shown(key, url)) }).collect();
     let uploads = found
         .into_iter()
+        .filter_map(|(_, upload)| upload)
         .map(|u| MultipartUpload {
             key: Some(super::list::shown(&u.key, url)),
             upload_id: Some(super::upload_text(u.id)),
@@ -225,7 +227,6 @@ pub async fn uploads(door: &Arc<Inner>, r: S3Request<ListMultipartUploadsInput>)
             ..Default::default()
         })
         .collect();
-    let (next_key_marker, next_upload_id_marker) = next.unzip();
     let text = |t: Option<String>| t.map(|t| super::list::shown(t.as_bytes(), url));
     Ok(S3Response::new(ListMultipartUploadsOutput {
         bucket: Some(i.bucket),
@@ -237,7 +238,47 @@ pub async fn uploads(door: &Arc<Inner>, r: S3Request<ListMultipartUploadsInput>)
         next_key_marker,
         next_upload_id_marker,
         uploads: Some(uploads),
+        common_prefixes: Some(common_prefixes),
+        delimiter: text(i.delimiter),
         encoding_type: i.encoding_type,
         ..Default::default()
     }))
+}
+
+/// Up to `max` keys with their uploads, and common prefixes without one. The uploads below a common prefix are skipped, not read.
+async fn list_uploads(
+    session: &Session,
+    bucket: BucketId,
+    prefix: &Name,
+    delimiter: &str,
+    mut after: Option<(Name, UploadId)>,
+    max: usize,
+) -> S3Result<Vec<(Name, Option<Upload>)>> {
+    /// A page can fall under one common prefix, so a large one could be read in vain.
+    const GROUPED_PAGE: usize = 32;
+    let group_of = |key: &Name| {
+        let rest = key.strip_prefix(&prefix[..]).filter(|_| !delimiter.is_empty())?;
+        Some(key.slice(..prefix.len() + memchr::memmem::find(rest, delimiter.as_bytes())? + delimiter.len()))
+    };
+    let (mut found, page_max) = (Vec::<(Name, Option<Upload>)>::new(), if delimiter.is_empty() { max } else { GROUPED_PAGE });
+    while found.len() < max {
+        if let Some(group) = after.as_ref().and_then(|(key, _)| group_of(key)) {
+            // No key has the byte 0xff, because keys are UTF-8.
+            after = Some(([&group[..], &[0xff]].concat().into(), UploadId(u64::MAX)));
+        }
+        let page = session.meta.uploads(bucket, prefix.clone(), after, page_max).await.map_err(error::meta)?;
+        after = page.get(page_max - 1).map(|last| (last.key.clone(), last.id));
+        for upload in page {
+            match group_of(&upload.key) {
+                Some(group) if found.last().is_some_and(|(last, _)| *last == group) => {}
+                Some(group) => found.push((group, None)),
+                None => found.push((upload.key.clone(), Some(upload))),
+            }
+        }
+        if after.is_none() {
+            break;
+        }
+    }
+    found.truncate(max);
+    Ok(found)
 }

@@ -27,6 +27,9 @@ pub async fn put(door: &Inner, r: S3Request<PutBucketPolicyInput>) -> S3Result<S
     if policy.needs_level_4 {
         Setting::check_level_4(door)?;
     }
+    if policy.has_condition(|key| policy::context::LEVEL_5_KEYS.contains(&key)) {
+        Setting::check_level_5(door)?;
+    }
     if access.rules().block.block_policy && policy.is_public() {
         return Err(s3_error!(AccessDenied, "The policy is public, and the bucket's public access block has BlockPublicPolicy."));
     }

@@ -15,10 +15,6 @@ pub async fn website<I, O>(_: &Inner, _: S3Request<I>) -> S3Result<O> {
     missing("NoSuchWebsiteConfiguration", "website configuration")
 }
 
-pub async fn encryption<I, O>(_: &Inner, _: S3Request<I>) -> S3Result<O> {
-    missing("ServerSideEncryptionConfigurationNotFoundError", "encryption configuration")
-}
-
 pub async fn replication<I, O>(_: &Inner, _: S3Request<I>) -> S3Result<O> {
     missing("ReplicationConfigurationNotFoundError", "replication configuration")
 }

@@ -34,6 +34,9 @@ pub const LOCK_MODE: &str = "s3:object-lock-mode";
 pub const LEGAL_HOLD: &str = "s3:object-lock-legal-hold";
 pub const RETAIN_UNTIL: &str = "s3:object-lock-retain-until-date";
 pub const RETENTION_DAYS: &str = "s3:object-lock-remaining-retention-days";
+pub const ENCRYPTION: &str = "s3:x-amz-server-side-encryption";
+pub const KMS_KEY: &str = "s3:x-amz-server-side-encryption-aws-kms-key-id";
+pub const CUSTOMER_ALGORITHM: &str = "s3:x-amz-server-side-encryption-customer-algorithm";
 pub const REQUEST_TAG_KEYS: &str = "s3:requestobjecttagkeys";
 /// A tag's key follows these two.
 pub const REQUEST_TAG: &str = "s3:requestobjecttag/";
@@ -42,6 +45,8 @@ pub const EXISTING_TAG: &str = "s3:existingobjecttag/";
 /// The keys that gateways know from format level 4 on.
 pub const LEVEL_4_KEYS: [&str; 7] =
     [SIGNATURE_AGE, CONTENT_SHA256, TLS_VERSION, PRINCIPAL_ARN, PRINCIPAL_TYPE, PRINCIPAL_IS_SERVICE, VIA_SERVICE];
+
+pub const LEVEL_5_KEYS: [&str; 3] = [ENCRYPTION, KMS_KEY, CUSTOMER_ALGORITHM];
 
 /// A value of [`PRINCIPAL_ARN`] begins like this. All keys belong to one account, which has no number.
 pub const ARN_START: &str = "arn:aws:iam:::";
@@ -64,7 +69,7 @@ pub fn value_type(key: &str) -> Option<ValueType> {
         SECURE_TRANSPORT | CREATES_OBJECT | PRINCIPAL_IS_SERVICE | VIA_SERVICE => ValueType::Bool,
         CURRENT_TIME | EPOCH_TIME | RETAIN_UNTIL => ValueType::Date,
         MAX_KEYS | RETENTION_DAYS | SIGNATURE_AGE | TLS_VERSION => ValueType::Number,
-        CONTENT_SHA256 | PRINCIPAL_ARN | PRINCIPAL_TYPE => ValueType::Text,
+        CONTENT_SHA256 | PRINCIPAL_ARN | PRINCIPAL_TYPE | ENCRYPTION | KMS_KEY | CUSTOMER_ALGORITHM => ValueType::Text,
         REFERER | USER_AGENT | USER_ID | USER_NAME | AUTH_TYPE | SIGNATURE_VERSION | PREFIX | DELIMITER | VERSION_ID | ACL
         | STORAGE_CLASS | COPY_SOURCE | METADATA_DIRECTIVE | IF_MATCH | IF_NONE_MATCH | LOCK_MODE | LEGAL_HOLD | REQUEST_TAG_KEYS => {
             ValueType::Text

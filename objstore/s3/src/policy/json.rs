@@ -7,6 +7,8 @@ use std::fmt;
 /// The policy, its statements, one statement, its conditions, one operator and a list of values.
 const DEPTH_MAX: usize = 6;
 
+#[derive(Debug, Clone, PartialEq, serde::Serialize)]
+#[serde(untagged)]
 pub enum Json {
     /// A string, a number or a boolean.
     Text(String),
@@ -16,8 +18,16 @@ pub enum Json {
 
 impl Json {
     pub fn parse(text: &str) -> Result<Json, String> {
+        Self::parse_wrapped(text, 0)
+    }
+
+    /// For a policy that lies inside up to `wrappers` other objects.
+    pub fn parse_wrapped(text: &str, wrappers: usize) -> Result<Json, String> {
         let mut reader = serde_json::Deserializer::from_str(text.trim_start_matches('\u{feff}'));
-        Depth(0).deserialize(&mut reader).and_then(|json| reader.end().map(|()| json)).map_err(|e| format!("it is not valid JSON: {e}"))
+        Depth(DEPTH_MAX + wrappers)
+            .deserialize(&mut reader)
+            .and_then(|json| reader.end().map(|()| json))
+            .map_err(|e| format!("it is not valid JSON: {e}"))
     }
 
     /// A single value counts as a list of one.
@@ -42,6 +52,18 @@ impl Json {
     }
 }
 
+impl<'de> serde::Deserialize<'de> for Json {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Json, D::Error> {
+        Depth(DEPTH_MAX).deserialize(deserializer)
+    }
+}
+
+impl fmt::Display for Json {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&serde_json::to_string(self).map_err(|_| fmt::Error)?)
+    }
+}
+
 /// Removes the white space outside of strings.
 pub fn without_white_space(text: &str) -> String {
     let (mut in_string, mut is_escaped) = (false, false);
@@ -53,12 +75,13 @@ pub fn without_white_space(text: &str) -> String {
     text.chars().filter(is_kept).collect()
 }
 
+/// The levels that are left.
 #[derive(Clone, Copy)]
 struct Depth(usize);
 
 impl Depth {
     fn deeper<E: Error>(self) -> Result<Depth, E> {
-        if self.0 < DEPTH_MAX { Ok(Depth(self.0 + 1)) } else { Err(E::custom(format!("more than {DEPTH_MAX} levels of nesting"))) }
+        if self.0 > 0 { Ok(Depth(self.0 - 1)) } else { Err(E::custom(format!("more than {DEPTH_MAX} levels of nesting"))) }
     }
 }
 

@@ -1,10 +1,11 @@
-//! Bucket policies in the language of AWS IAM: parsing and evaluation, without I/O.
+//! Bucket, identity and session policies in the language of AWS IAM: parsing and evaluation, without I/O.
 //!
 //! The parser refuses whatever the evaluator would have to ignore. `access` combines a verdict with keys and ACLs.
 
 mod action;
 mod condition;
 pub mod context;
+pub mod identity;
 mod json;
 mod parse;
 mod pattern;
@@ -13,16 +14,19 @@ mod tests;
 
 pub use action::Action;
 pub use condition::seconds;
+pub use json::{Json, without_white_space};
 pub use parse::{renamed_policy, stored_text};
 
 use action::Actions;
 use condition::Condition;
 use context::Context;
+use holdfast_objstore_proto::access::Dialect;
 use pattern::Pattern;
 
 #[derive(Debug)]
 pub struct Policy {
     statements: Vec<Statement>,
+    pub dialect: Dialect,
     /// A gateway of an earlier release cannot read the policy, and would deny everything.
     pub needs_level_4: bool,
 }
@@ -35,6 +39,8 @@ struct Statement {
     actions: Actions,
     /// A Deny with Action, not NotAction. It also closes other ways to the effect of its actions.
     denies_by_name: bool,
+    /// As in MinIO, a pattern for `bucket/` also stands for the bucket itself.
+    slash_covers_bucket: bool,
     /// Patterns for `bucket` or `bucket/key`.
     resources: Negatable<Vec<Pattern>>,
     conditions: Vec<Condition>,
@@ -79,10 +85,11 @@ impl Policy {
             principals: Negatable { listed: vec![Principal::Everyone], negated: false },
             actions: Action::all().collect(),
             denies_by_name: true,
+            slash_covers_bucket: false,
             resources: Negatable { listed: Vec::new(), negated: true },
             conditions: Vec::new(),
         };
-        Policy { statements: vec![statement], needs_level_4: false }
+        Policy { statements: vec![statement], dialect: Dialect::Aws, needs_level_4: false }
     }
 
     /// `resource` is `bucket` or `bucket/key`.
@@ -126,11 +133,16 @@ impl Statement {
         // Unlike on AWS, `?versionId=null` is no way around a Deny of the plain action.
         let has_action = self.actions.contains(action) || self.denies_by_name && self.actions.contains(action.without_version());
         let effect = if has_action { self.effect_on(sender) } else { Verdict::Silent };
-        if effect == Verdict::Silent || self.resources.listed.iter().any(|p| p.matches(resource, context)) == self.resources.negated {
+        if effect == Verdict::Silent || self.lists(resource, context) == self.resources.negated {
             return Verdict::Silent;
         }
         // A condition that cannot be decided counts against the request.
         if self.conditions.iter().all(|condition| condition.holds(context).unwrap_or(self.denies)) { effect } else { Verdict::Silent }
+    }
+
+    fn lists(&self, resource: &str, context: &Context) -> bool {
+        let is_listed = |resource: &str| self.resources.listed.iter().any(|pattern| pattern.matches(resource, context));
+        is_listed(resource) || self.slash_covers_bucket && !resource.contains('/') && is_listed(&format!("{resource}/"))
     }
 
     fn effect_on(&self, sender: Sender<'_>) -> Verdict {

@@ -6,6 +6,7 @@ use super::context::{Context, EXISTING_TAG};
 use super::json::{self, Json};
 use super::pattern::{Pattern, Syntax};
 use super::{Negatable, Policy, Principal, Statement};
+use holdfast_objstore_proto::access::Dialect;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
@@ -15,16 +16,43 @@ const BYTES_MAX: usize = 20 << 10;
 const BACKTRACKING_MAX: usize = 2048;
 const RESOURCE_PREFIX: &str = "arn:aws:s3:::";
 
+/// Actions of operations that only MinIO has. No request can need them, so naming one neither allows nor denies anything.
+const MINIO_OPERATIONS: [&str; 5] = [
+    "s3:ListenBucketNotification",
+    "s3:ListenNotification",
+    "s3:ForceDeleteBucket",
+    "s3:PutObjectFanOut",
+    "s3:ResetBucketReplicationState",
+];
+
+/// What a policy is attached to.
+#[derive(Clone, Copy, PartialEq)]
+enum Holder<'a> {
+    Bucket(&'a str),
+    Key(Dialect),
+}
+
 type Members = BTreeMap<String, Json>;
 
 impl Policy {
     pub fn parse(text: &str, bucket: &str) -> Result<Policy, String> {
+        Self::parse_for(text, Holder::Bucket(bucket))
+    }
+
+    /// An identity policy or a session policy. It names no principal, and may name any bucket.
+    pub fn parse_identity(text: &str, dialect: Dialect) -> Result<Policy, String> {
+        Self::parse_for(text, Holder::Key(dialect))
+    }
+
+    fn parse_for(text: &str, holder: Holder<'_>) -> Result<Policy, String> {
+        let dialect = if let Holder::Key(dialect) = holder { dialect } else { Dialect::Aws };
         if stored_text(text).len() > BYTES_MAX {
             return Err(format!("it has more than {BYTES_MAX} bytes, not counting white space"));
         }
         let mut members = Json::parse(text)?.into_object("the policy")?;
         let variables = match members.remove("Version").map(|version| version.into_text("Version")).transpose()?.as_deref() {
             Some("2012-10-17") => true,
+            Some("") | None if dialect == Dialect::Minio => true,
             Some("2008-10-17") | None => false,
             Some(_) => return Err("Version must be 2012-10-17 or 2008-10-17".into()),
         };
@@ -32,14 +60,14 @@ impl Policy {
         members.retain(|name, value| !(matches!(name.as_str(), "Id" | "ID") && matches!(value, Json::Text(_))));
         let listed = members.remove("Statement").map(Json::into_list).unwrap_or_default();
         check_no_more(&members)?;
-        let numbered = (1..).zip(listed).map(|(n, json)| statement(json, bucket, variables).map_err(|why| format!("statement {n}: {why}")));
+        let numbered = (1..).zip(listed).map(|(n, json)| statement(json, holder, variables).map_err(|why| format!("statement {n}: {why}")));
         let statements: Vec<Statement> = numbered.collect::<Result<_, _>>()?;
         let patterns = statements.iter().flat_map(|s| s.resources.listed.iter().chain(s.conditions.iter().flat_map(Condition::patterns)));
         if patterns.map(Pattern::backtracking).sum::<usize>() > BACKTRACKING_MAX {
             return Err(format!("its patterns have more than {BACKTRACKING_MAX} characters after a *"));
         }
         let needs_level_4 = statements.iter().flat_map(|statement| &statement.conditions).any(|condition| condition.needs_level_4);
-        if statements.is_empty() { Err("it has no Statement".into()) } else { Ok(Policy { statements, needs_level_4 }) }
+        if statements.is_empty() { Err("it has no Statement".into()) } else { Ok(Policy { statements, dialect, needs_level_4 }) }
     }
 }
 
@@ -67,32 +95,38 @@ fn either(members: &mut Members, name: &str) -> Result<Negatable<Json>, String> 
     }
 }
 
-fn statement(json: Json, bucket: &str, variables: bool) -> Result<Statement, String> {
+fn statement(json: Json, holder: Holder<'_>, variables: bool) -> Result<Statement, String> {
     let mut members = json.into_object("a statement")?;
     members.remove("Sid").map(|sid| sid.into_text("Sid")).transpose()?;
     let denies = match members.remove("Effect") {
         Some(Json::Text(effect)) if effect == "Allow" || effect == "Deny" => effect == "Deny",
         _ => return Err("Effect must be Allow or Deny".into()),
     };
-    let principals = principals(either(&mut members, "Principal")?)?;
+    let principals = match holder {
+        Holder::Bucket(_) => principals(either(&mut members, "Principal")?)?,
+        Holder::Key(_) if members.contains_key("Principal") => return Err("only a bucket's policy has a Principal".into()),
+        Holder::Key(_) => Negatable { listed: vec![Principal::Everyone], negated: false },
+    };
     if principals.negated && !denies {
         return Err("NotPrincipal needs the effect Deny".into());
     }
     let listed_actions = either(&mut members, "Action")?;
     let denies_by_name = denies && !listed_actions.negated;
-    let actions = actions(listed_actions)?;
+    let is_minio = holder == Holder::Key(Dialect::Minio);
+    let actions = actions(listed_actions, holder)?;
     let Negatable { listed, negated } = either(&mut members, "Resource")?;
     let arns = listed.into_texts("Resource")?;
-    let resources = Negatable { listed: arns.iter().map(|arn| resource(arn, bucket, variables)).collect::<Result<_, _>>()?, negated };
+    let resources = Negatable { listed: arns.iter().map(|arn| resource(arn, holder, variables)).collect::<Result<_, _>>()?, negated };
     let conditions = members.remove("Condition").map_or(Ok(Vec::new()), |json| conditions(json, variables))?;
     check_no_more(&members)?;
 
     // Either mistake would leave data unprotected without a sign.
     let is_covered = |action: Action| match action.resource_type() {
-        ResourceType::Bucket => arns.iter().any(|arn| !arn.contains('/')),
+        ResourceType::Bucket => arns.iter().any(|arn| arn.split_once('/').is_none_or(|(_, key)| is_minio && key == "*")),
         ResourceType::Object => arns.iter().any(|arn| arn.contains(['/', '*', '?'])),
     };
-    if denies && !negated && !actions.iter().any(is_covered) {
+    if denies && !negated && (actions != Actions::default() || !denies_by_name) && !actions.iter().any(is_covered) {
+        let bucket = if let Holder::Bucket(name) = holder { name } else { "BUCKET" };
         return Err(format!("no action applies to its resources. Objects are {RESOURCE_PREFIX}{bucket}/*, and the bucket has no slash"));
     }
     if conditions.iter().any(|condition| condition.key.starts_with(EXISTING_TAG))
@@ -100,7 +134,7 @@ fn statement(json: Json, bucket: &str, variables: bool) -> Result<Statement, Str
     {
         return Err(format!("s3:ExistingObjectTag does not apply to s3:{}", action.name()));
     }
-    Ok(Statement { denies, principals, actions, denies_by_name, resources, conditions })
+    Ok(Statement { denies, principals, actions, denies_by_name, slash_covers_bucket: is_minio, resources, conditions })
 }
 
 fn principals(Negatable { listed, negated }: Negatable<Json>) -> Result<Negatable<Vec<Principal>>, String> {
@@ -125,9 +159,14 @@ fn principal(name: &str) -> Result<Principal, String> {
     id.map(|id| Principal::Key(id.into())).ok_or_else(|| format!("the principal {name:?} is not * or an access key id"))
 }
 
-fn actions(Negatable { listed, negated }: Negatable<Json>) -> Result<Actions, String> {
+fn actions(Negatable { listed, negated }: Negatable<Json>, holder: Holder<'_>) -> Result<Actions, String> {
     let (mut names, mut named) = (listed.into_texts("Action")?, Actions::default());
     names.dedup();
+    if let Holder::Key(_) = holder {
+        // s3:ListBucket decides HeadBucket, so MinIO's own action can be honoured only beside it.
+        let lists = names.iter().any(|name| name == "s3:ListBucket");
+        names.retain(|name| !(MINIO_OPERATIONS.contains(&name.as_str()) || lists && name == "s3:HeadBucket"));
+    }
     for name in names {
         let unknown = || format!("the action {name:?} is unknown");
         let lower = name.to_ascii_lowercase();
@@ -139,11 +178,17 @@ fn actions(Negatable { listed, negated }: Negatable<Json>) -> Result<Actions, St
         }
         named = named.iter().chain(matching.iter()).collect();
     }
-    Ok(Action::all().filter(|action| named.contains(*action) != negated).collect())
+    let covers_versions = holder == Holder::Key(Dialect::Minio);
+    let is_named = |action: Action| named.contains(action) || covers_versions && named.contains(action.without_version());
+    Ok(Action::all().filter(|action| is_named(*action) != negated).collect())
 }
 
-fn resource(arn: &str, bucket: &str, variables: bool) -> Result<Pattern, String> {
+fn resource(arn: &str, holder: Holder<'_>, variables: bool) -> Result<Pattern, String> {
     let syntax = Syntax { wildcards: true, variables, ignore_case: false };
+    let Holder::Bucket(bucket) = holder else {
+        let path = if arn == "*" { Some(arn) } else { arn.strip_prefix(RESOURCE_PREFIX).filter(|path| !path.is_empty()) };
+        return Pattern::parse(path.ok_or_else(|| format!("the resource {arn:?} is not {RESOURCE_PREFIX}BUCKET or below one"))?, syntax);
+    };
     let foreign = || format!("the resource {arn:?} is not {RESOURCE_PREFIX}{bucket} or below it");
     let path = if arn == "*" { arn } else { arn.strip_prefix(RESOURCE_PREFIX).ok_or_else(foreign)? };
     let name = path.split_once('/').map_or(path, |(name, _)| name);

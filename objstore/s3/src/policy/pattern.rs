@@ -17,7 +17,7 @@ pub struct Syntax {
     pub ignore_case: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub struct Pattern {
     tokens: Vec<Token>,
     ignore_case: bool,
@@ -45,6 +45,11 @@ impl Pattern {
     /// Whether it matches one text only.
     pub fn is_fixed(&self) -> bool {
         self.tokens.iter().all(|token| matches!(token, Token::Char(_)))
+    }
+
+    /// The part of a resource before its first slash.
+    pub fn bucket_part(&self) -> Pattern {
+        Pattern { tokens: self.tokens.iter().copied().take_while(|token| *token != Token::Char('/')).collect(), ignore_case: false }
     }
 
     /// The characters after the first `*`. A match takes up to this many steps for each character of the text.

@@ -17,17 +17,35 @@ const REPORT_EVERY: Duration = Duration::from_secs(10);
 /// The wait outlasts a failover, but not a cluster that has stopped.
 const UNAVAILABLE_MAX: Duration = Duration::from_secs(60);
 
-pub async fn clone(mut client: Client, request: api::CloneBucketRequest, no_wait: bool) -> anyhow::Result<()> {
+pub async fn clone(mut client: Client, request: api::CloneBucketRequest, shape: Option<String>, no_wait: bool) -> anyhow::Result<()> {
     let api::CloneBucketRequest { source, name, snapshot, .. } = request.clone();
     let source = snapshot.map_or(source.clone(), |snapshot| format!("the snapshot {snapshot} of {source}"));
-    let id = client.call(request).await?.id;
+    let other_cause = if shape.is_some() { ", or its source got a key that is no path" } else { "" };
+    let id = match shape {
+        Some(shape) => start_with_shape(&mut client, request, shape).await?,
+        None => client.call(request).await?.id,
+    };
     if no_wait {
         println!("cloning {source} to {name}; `holdfast bucket jobs` shows the progress");
         return Ok(());
     }
-    ensure!(wait(&mut client, &name, id, "clone").await?, "the clone {name} was deleted or renamed meanwhile");
+    ensure!(wait(&mut client, &name, id, "clone").await?, "the clone {name} was deleted or renamed meanwhile{other_cause}");
     println!("cloned {source} to {name}");
     Ok(())
+}
+
+/// After a refusal, it prints the keys that a tree cannot hold.
+async fn start_with_shape(client: &mut Client, request: api::CloneBucketRequest, shape: String) -> anyhow::Result<u32> {
+    let search = api::ListUnfitKeysRequest { bucket: request.source.clone(), snapshot: request.snapshot.clone() };
+    let is_tree = shape.eq_ignore_ascii_case("tree");
+    let started = client.call(api::CloneBucketAsRequest { request: Some(request), shape }).await;
+    if is_tree
+        && started.is_err()
+        && let Ok(unfit) = client.call(search).await
+    {
+        unfit.keys.iter().for_each(|api::UnfitKey { key, reason }| println!("{key:?}: {reason}"));
+    }
+    Ok(started?.id)
 }
 
 pub async fn delete(

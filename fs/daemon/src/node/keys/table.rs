@@ -3,9 +3,10 @@
 use crate::api::Result;
 use crate::node::LocalNode;
 use crate::node::call::{Call, Metadata, internal_call};
-use holdfast_meta_core::{access_key, access_keys};
+use holdfast_meta_core::{KvRead, StateError, access_key, access_keys, key_policy};
 use holdfast_meta_server::Service;
-use holdfast_objstore_proto::access::{AccessKey, StoredKey};
+use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_proto::access::{AccessKey, KeyPolicy, S3Change, StoredKey};
 use holdfast_objstore_proto::cluster::Secret;
 use holdfast_objstore_proto::meta::Command;
 use std::time::Duration;
@@ -13,13 +14,42 @@ use tokio::time::{Instant, sleep};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-pub(super) async fn get(r: &LocalNode, id: &str) -> anyhow::Result<Option<StoredKey>> {
+/// Keys with two policies of the largest size still fit into one reply.
+const ROWS_PER_CALL: usize = 128;
+
+pub(super) type Row = (StoredKey, Option<KeyPolicy>);
+
+fn row(kv: &dyn KvRead, id: &str) -> Result<Option<Row>, StateError> {
+    access_key(kv, id)?.map(|stored| Ok((stored, key_policy(kv, id)?))).transpose()
+}
+
+pub(super) async fn get(r: &LocalNode, id: &str) -> anyhow::Result<Option<Row>> {
     if r.mode.member().is_none()
-        && let Some(Ok(stored)) = r.mode.metadata().map(|service| service.read(|kv| access_key(kv, id)))
+        && let Some(Ok(row)) = r.mode.metadata().map(|service| service.read(|kv| row(kv, id)))
     {
-        return Ok(stored);
+        return Ok(row);
     }
-    send(r, GetStoredKey { id: id.into() }).await
+    Ok(rows(r, vec![id.into()]).await?.pop())
+}
+
+/// Leaves out the keys that do not exist.
+async fn rows(r: &LocalNode, ids: Vec<String>) -> anyhow::Result<Vec<Row>> {
+    if r.storage.layout.level.allows(FormatLevel::V5) {
+        return send(r, GetKeyRows { ids }).await;
+    }
+    let mut rows = Vec::new();
+    for id in ids {
+        rows.extend(send(r, GetStoredKey { id }).await?.map(|stored| (stored, None)));
+    }
+    Ok(rows)
+}
+
+pub(super) async fn all_rows(r: &LocalNode) -> anyhow::Result<Vec<Row>> {
+    let mut all = Vec::new();
+    for keys in list(r).await?.chunks(ROWS_PER_CALL) {
+        all.extend(rows(r, keys.iter().map(|key| key.id.clone()).collect()).await?);
+    }
+    Ok(all)
 }
 
 pub(super) async fn list(r: &LocalNode) -> anyhow::Result<Vec<AccessKey>> {
@@ -29,7 +59,7 @@ pub(super) async fn list(r: &LocalNode) -> anyhow::Result<Vec<AccessKey>> {
 }
 
 /// Runs an idempotent request on the leader, and repeats it through elections.
-pub(super) async fn send<R: Call + Clone>(r: &LocalNode, request: R) -> anyhow::Result<R::Reply> {
+pub(in crate::node) async fn send<R: Call + Clone>(r: &LocalNode, request: R) -> anyhow::Result<R::Reply> {
     let has_elections = r.mode.member().is_some() || r.storage.layout.backends.etcd.is_some();
     let deadline = Instant::now() + r.storage.limits.for_requests();
     loop {
@@ -43,7 +73,16 @@ pub(super) async fn send<R: Call + Clone>(r: &LocalNode, request: R) -> anyhow::
 
 internal_call!(GetStoredKey { id: String } => postcard Option<StoredKey>, Metadata, read_one);
 async fn read_one(r: GetStoredKey, service: &Service) -> Result<Option<StoredKey>> {
-    Ok(service.read(|kv| access_key(kv, &r.id))?)
+    // A gateway that has yet to learn of format level 5 must not use a key without its policy.
+    match service.read(|kv| row(kv, &r.id))? {
+        Some((_, Some(_))) => Err("the key has a policy, which needs format level 5".into()),
+        found => Ok(found.map(|(stored, _)| stored)),
+    }
+}
+
+internal_call!(GetKeyRows { ids: Vec<String> } => postcard Vec<Row>, Metadata, read_rows);
+async fn read_rows(r: GetKeyRows, service: &Service) -> Result<Vec<Row>> {
+    Ok(service.read(|kv| r.ids.iter().filter_map(|id| row(kv, id).transpose()).collect())?)
 }
 
 internal_call!(ListStoredKeys {} => postcard Vec<AccessKey>, Metadata, read_all);
@@ -55,6 +94,12 @@ internal_call!(StoreKey { key: AccessKey, sealed_secret: Vec<u8> } => postcard (
 async fn store(r: StoreKey, service: &Service) -> Result<()> {
     let stored = StoredKey { key: r.key, sealed_secret: Secret(r.sealed_secret) };
     Ok(service.propose(Command::CreateAccessKey(Box::new(stored))).await.map(drop)?)
+}
+
+internal_call!(StoreKeyWithPolicy { key: AccessKey, sealed_secret: Vec<u8>, policy: KeyPolicy } => postcard (), Metadata, store_with_policy);
+async fn store_with_policy(r: StoreKeyWithPolicy, service: &Service) -> Result<()> {
+    let stored = StoredKey { key: r.key, sealed_secret: Secret(r.sealed_secret) };
+    Ok(service.propose(Command::S3(S3Change::CreateKey(Box::new(stored), r.policy))).await.map(drop)?)
 }
 
 internal_call!(DeleteStoredKey { id: String } => postcard (), Metadata, delete);

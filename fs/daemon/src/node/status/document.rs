@@ -41,6 +41,9 @@ pub struct Status {
     pub backups: Option<BackupTotals>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub jobs: Vec<api::BucketJob>,
+    /// Empty unless the operator has declared the disks encrypted.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub encryption: Vec<DiskEncryption>,
     /// The other fields, including those of a newer leader.
     #[serde(flatten)]
     pub more: Value,
@@ -72,6 +75,16 @@ pub struct Session {
     pub address: Option<String>,
     #[serde(flatten)]
     pub release: Release,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct DiskEncryption {
+    pub host: Option<String>,
+    /// A directory, a block device or the address of an external backend.
+    pub path: String,
+    /// `verified` if the kernel confirms the mechanism, and otherwise `declared`.
+    pub state: String,
+    pub mechanism: Option<String>,
 }
 
 /// What a node or a client runs, as far as that is known. Releases before 0.3.0 report no version and no commit.

@@ -68,13 +68,13 @@ async fn turn(core: &Arc<Core>, job: &Job) -> MetaResult<()> {
         let reply = core.propose_own(Command::Bucket(BucketChange::Step { bucket: job.bucket })).await?;
         core.metrics.bucket_job_steps.inc();
         if reply == (Reply::Reaped { done: true }) {
-            core.after_clone(job);
             tracing::info!(bucket = %String::from_utf8_lossy(&job.name), "{}", if is_clone { "a clone has ended" } else { "a bucket is deleted" });
             break;
         }
     }
     // A clone may have been turned into a deletion during its turn.
     if !is_clone || core.view_applied(|kv| job::job(kv, job.bucket).map(Ok))?.is_none_or(|job| job.source().is_none()) {
+        core.after_clone(job);
         core.work.orphans.look_at_all();
         core.work.retention.changed();
     }

@@ -1,0 +1,153 @@
+//! Export and import of one bucket's settings. `holdfast cluster export` and `import` make one call for each bucket.
+//!
+//! An import only adds and replaces, and can be repeated. It is not atomic.
+
+pub mod file;
+pub mod minio;
+
+use super::buckets::{self, name, shape_name};
+use super::call::{Leader, Metadata, Need, call};
+use super::s3_settings::require_level_5;
+use super::{LocalNode, check_name};
+use crate::api::{self, Kind, Result};
+use file::{BucketEntry, QuotaEntry, ScheduleEntry};
+use holdfast_meta_client::ids::IdPool;
+use holdfast_meta_client::{Meta, MetaError, MetaService, NoEvents};
+use holdfast_meta_core::{read, s3_settings};
+use holdfast_meta_server::Service;
+use holdfast_objstore_proto::Code;
+use holdfast_objstore_proto::meta::{self, Bucket, Command, Shape};
+use holdfast_objstore_s3::{BucketSettings, SettingChange};
+use std::sync::Arc;
+use std::time::Duration;
+
+call!(api::GetBucketSettingsRequest, Metadata, export, |_| Need::ReadCluster.reading());
+async fn export(r: api::GetBucketSettingsRequest, service: &Service) -> Result<api::GetBucketSettingsReply> {
+    let bucket = service.bucket(&name(&r.name)).map_err(|e| buckets::explain(e, service, &r.name, &[]))?;
+    Ok(api::GetBucketSettingsReply { json: serde_json::json!(describe(service, &bucket)?).to_string() })
+}
+
+fn describe(service: &Service, bucket: &Bucket) -> Result<BucketEntry> {
+    let (attributes, protection) = service.read(|kv| Ok((read::xattrs(kv, bucket.root)?, read::protection(kv, bucket.id)?)))?;
+    let quotas = match service.quotas(Some(&bucket.name), usize::MAX) {
+        Err(MetaError::NeedsUpgrade) => Vec::new(),
+        found => found?,
+    };
+    let (schedules, seconds) = (service.snapshot_schedules(&bucket.name)?, |ns: i64| ns.unsigned_abs() / 1_000_000_000);
+    Ok(BucketEntry {
+        name: buckets::text(&bucket.name),
+        shape: Some(shape_name(bucket.shape).into()),
+        code: Some(bucket.code.to_string()),
+        quotas: quotas.into_iter().map(|q| QuotaEntry { path: q.path, bytes: q.usage.limits.bytes, files: q.usage.limits.files }).collect(),
+        schedules: schedules
+            .iter()
+            .map(|s| ScheduleEntry { every_seconds: seconds(s.every_ns), keep_seconds: seconds(s.keep_ns) })
+            .collect(),
+        s3: BucketSettings::of(&attributes?, &protection?)?,
+    })
+}
+
+enum Step {
+    Create(Shape, Code),
+    Quota(QuotaEntry),
+    Schedule(ScheduleEntry),
+    S3(&'static str, SettingChange),
+}
+
+call!(api::ImportBucketRequest, Leader, import, |r| {
+    let bucket = serde_json::from_str::<BucketEntry>(&r.json).unwrap_or_default().name;
+    Need::Full.setting(format!("{} the settings of the bucket {:?}", if r.dry_run { "check" } else { "import" }, format!("{bucket:.64}")))
+});
+async fn import(r: api::ImportBucketRequest, node: &LocalNode) -> Result<api::ImportBucketReply> {
+    require_level_5(node.storage.layout.level.get())?;
+    let entry: BucketEntry = serde_json::from_str(&r.json).map_err(api::malformed)?;
+    check_name(&entry.name)?;
+    let code = buckets::new_code(node, entry.code.as_deref().unwrap_or("")).await;
+    let imported = node.as_leader(move |service| async move {
+        let (steps, notes) = plan(&service, &entry, code)?;
+        let changes = steps.iter().map(Step::phrase).collect();
+        if !r.dry_run && !steps.is_empty() {
+            let session = service.connect("admin", false, Arc::new(NoEvents)).await?;
+            let applied = apply(&service, &session, &entry.name, steps).await;
+            session.close_session().await;
+            applied?;
+        }
+        Ok(api::ImportBucketReply { changes, notes })
+    });
+    imported.await
+}
+
+/// The steps, and notes on what stays different. Only a new bucket needs the `code`.
+fn plan(service: &Service, entry: &BucketEntry, code: Result<Code>) -> Result<(Vec<Step>, Vec<String>)> {
+    let (mut steps, mut notes) = (Vec::new(), Vec::new());
+    let wanted = entry.shape.as_deref().map(buckets::shape).transpose()?.or(entry.s3.need_flat_bucket().then_some(Shape::Flat));
+    let (shape, current) = match service.bucket(&name(&entry.name)) {
+        Ok(bucket) => (bucket.shape, describe(service, &bucket)?),
+        Err(MetaError::NoSuchBucket) => {
+            let shape = wanted.unwrap_or(service.read(s3_settings)?.new_buckets);
+            steps.push(Step::Create(shape, code.map_err(|e| e.kind.because(format!("{e}; change or remove \"code\" in the file")))?));
+            (shape, BucketEntry::default())
+        }
+        Err(other) => return Err(other.into()),
+    };
+    if wanted.is_some_and(|wanted| wanted != shape) {
+        return Err(Kind::Exists.because(format!("it exists with the shape {}; delete or rename it first", shape_name(shape))));
+    }
+    if let Some((wanted, code)) = entry.code.as_ref().zip(current.code.as_ref()).filter(|(wanted, code)| wanted != code) {
+        notes.push(format!("it keeps its code {code}; `holdfast bucket set {} --code {wanted}` changes that", entry.name));
+    }
+    entry.check(shape).map_err(|why| Kind::Invalid.because(why))?;
+    steps.extend(entry.quotas.iter().filter(|quota| !current.quotas.contains(quota)).cloned().map(Step::Quota));
+    steps.extend(entry.schedules.iter().filter(|schedule| !current.schedules.contains(schedule)).cloned().map(Step::Schedule));
+    let changes = entry.s3.changes(&entry.name, &current.s3).map_err(|why| Kind::Invalid.because(format!("{why:.500}")))?;
+    steps.extend(changes.into_iter().map(|(setting, change)| Step::S3(setting, change)));
+    Ok((steps, notes))
+}
+
+impl Step {
+    fn phrase(&self) -> String {
+        match self {
+            Step::Create(_, code) => format!("create it with the code {code}"),
+            Step::Quota(quota) => format!("set the quota of /{}", quota.names().join("/")),
+            Step::Schedule(schedule) => format!("take a snapshot every {} s", schedule.every_seconds),
+            Step::S3(setting, _) => format!("set {setting}"),
+        }
+    }
+}
+
+async fn apply(service: &Service, session: &Arc<dyn Meta>, bucket: &str, steps: Vec<Step>) -> Result<()> {
+    let (bucket, ids) = (name(bucket), IdPool::new(session.clone()));
+    for step in steps {
+        match step {
+            Step::Create(shape, code) => {
+                session.submit(Command::CreateBucket { name: bucket.clone(), shape, code, owner: crate::owner(), mode: 0o755 }).await?;
+            }
+            Step::Quota(quota) => {
+                create_directories(&**session, &ids, &service.bucket(&bucket)?, quota.names()).await?;
+                if !service.set_quota(&bucket, quota.names().join("/").into(), quota.bytes.or(Some(0)), quota.files.or(Some(0))).await? {
+                    return Err(Kind::Unavailable.because("its files are still being counted; try again later"));
+                }
+            }
+            Step::Schedule(ScheduleEntry { every_seconds, keep_seconds }) => {
+                service.schedule_snapshots(&bucket, Duration::from_secs(every_seconds), Some(Duration::from_secs(keep_seconds))).await?;
+            }
+            Step::S3(_, change) => _ = session.submit(change.command(&service.bucket(&bucket)?)).await?,
+        }
+    }
+    Ok(())
+}
+
+/// A quota needs its directory before the data is copied.
+async fn create_directories(session: &dyn Meta, ids: &IdPool, bucket: &Bucket, names: Vec<&str>) -> Result<()> {
+    let mut dir = bucket.root;
+    for text in names {
+        if let Some(entry) = session.lookup(dir, name(text)).await?.entry {
+            dir = entry.ino;
+            continue;
+        }
+        let (ino, kind, owner) = (ids.inode().await?, meta::Kind::Dir, crate::owner());
+        session.submit(Command::Create { dir, name: name(text), ino, kind, mode: 0o755, owner, rdev: 0, target: name("") }).await?;
+        dir = ino;
+    }
+    Ok(())
+}

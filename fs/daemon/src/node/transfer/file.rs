@@ -1,0 +1,160 @@
+//! The settings file of `holdfast cluster export`. People edit it, so an unknown or repeated name is an error.
+//!
+//! It holds no time and no id of the cluster, so equal settings give equal files.
+
+use crate::api;
+use crate::node::buckets;
+use anyhow::{Context, ensure};
+use holdfast_meta_core::limits::SCHEDULED_SNAPSHOTS_MAX;
+use holdfast_objstore_proto::meta::Shape;
+use holdfast_objstore_s3::{BucketSettings, PolicyJson};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+pub const VERSION: u32 = 1;
+
+/// It may hold secrets, so it has no `Debug`.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct SettingsFile {
+    pub holdfast_settings: u32,
+    pub new_buckets: Option<String>,
+    pub buckets: Vec<BucketEntry>,
+    pub keys: Vec<KeyEntry>,
+}
+
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct BucketEntry {
+    pub name: String,
+    /// Without this or the next, a new bucket gets the cluster's default.
+    pub shape: Option<String>,
+    pub code: Option<String>,
+    pub quotas: Vec<QuotaEntry>,
+    pub schedules: Vec<ScheduleEntry>,
+    pub s3: BucketSettings,
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct QuotaEntry {
+    pub path: String,
+    pub bytes: Option<u64>,
+    pub files: Option<u64>,
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ScheduleEntry {
+    pub every_seconds: u64,
+    pub keep_seconds: u64,
+}
+
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct KeyEntry {
+    pub access_key: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub secret_key: Option<String>,
+    pub name: String,
+    pub read_only: bool,
+    /// `["*"]` stands for all buckets, so that a line that is left out grants nothing.
+    pub buckets: Vec<String>,
+    pub uid: Option<u32>,
+    pub gid: Option<u32>,
+    /// In octal digits.
+    pub umask: Option<String>,
+    pub policy: Option<PolicyEntry>,
+}
+
+#[derive(PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PolicyEntry {
+    #[serde(default)]
+    pub dialect: String,
+    pub document: PolicyJson,
+    pub boundary: Option<PolicyJson>,
+}
+
+impl SettingsFile {
+    pub fn parse(text: &str) -> anyhow::Result<Self> {
+        let file: Self = serde_json::from_str(text)?;
+        ensure!(file.holdfast_settings == VERSION, "it needs \"holdfast_settings\": {VERSION}, as `holdfast cluster export` writes it");
+        file.new_buckets.as_deref().map(buckets::shape).transpose().context("new_buckets")?;
+        let mut seen = BTreeSet::new();
+        for (kind, name) in file.buckets.iter().map(|b| ("bucket", &b.name)).chain(file.keys.iter().map(|key| ("key", &key.access_key))) {
+            ensure!(!name.is_empty(), "every bucket needs a name, and every key an access_key");
+            ensure!(seen.insert((kind, name)), "the {kind} {name} is listed twice");
+        }
+        Ok(file)
+    }
+}
+
+impl BucketEntry {
+    /// Finds what the metadata would refuse only in the middle of an import.
+    pub fn check(&self, shape: Shape) -> Result<(), String> {
+        if shape == Shape::Tree && self.s3.need_flat_bucket() {
+            return Err("versioning and object lock need a flat bucket".into());
+        }
+        let mut directories = Vec::from_iter(self.quotas.iter().map(QuotaEntry::names).filter(|names| !names.is_empty()));
+        directories.sort();
+        if shape == Shape::Flat && !directories.is_empty() {
+            return Err("the only quota of a flat bucket has the path /".into());
+        }
+        if directories.iter().flatten().any(|name| matches!(*name, "." | ".."))
+            || directories.windows(2).any(|two| two[1].starts_with(&two[0]))
+        {
+            return Err("the paths of quotas cannot be nested, or contain . or ..".into());
+        }
+        let is_valid = |s: &ScheduleEntry| {
+            s.every_seconds > 0 && (s.every_seconds..=s.every_seconds.saturating_mul(SCHEDULED_SNAPSHOTS_MAX)).contains(&s.keep_seconds)
+        };
+        if self.schedules.iter().all(is_valid) { Ok(()) } else { Err(format!("a schedule keeps 1 to {SCHEDULED_SNAPSHOTS_MAX} snapshots")) }
+    }
+}
+
+impl QuotaEntry {
+    pub(super) fn names(&self) -> Vec<&str> {
+        self.path.split('/').filter(|name| !name.is_empty()).collect()
+    }
+}
+
+impl KeyEntry {
+    pub fn of(key: api::Key) -> anyhow::Result<Self> {
+        let api::Key { access_key, secret_key, name, read_only, buckets, uid, gid, umask, policy, created_ns: _ } = key;
+        let entry = |api::KeyPolicy { dialect, document, boundary }| {
+            Ok::<_, String>(PolicyEntry {
+                dialect,
+                document: PolicyJson::parse(&document)?,
+                boundary: boundary.as_deref().map(PolicyJson::parse).transpose()?,
+            })
+        };
+        let (buckets, policy) = (buckets.map_or(vec!["*".into()], |listed| listed.names), policy.map(entry).transpose());
+        Ok(Self { access_key, secret_key, name, read_only, buckets, uid, gid, umask, policy: policy.map_err(anyhow::Error::msg)? })
+    }
+
+    /// `None` without a secret.
+    pub fn request(&self) -> anyhow::Result<Option<api::ImportKeyRequest>> {
+        let Some(secret_key) = self.secret_key.clone() else { return Ok(None) };
+        let settings = api::CreateKeyRequest {
+            name: self.name.clone(),
+            read_only: self.read_only,
+            buckets: (self.buckets != ["*"]).then(|| api::BucketNames { names: self.buckets.clone() }),
+            uid: self.uid,
+            gid: self.gid,
+            umask: self.umask.as_ref().map(|digits| u32::from_str_radix(digits, 8)).transpose().context("umask is not an octal number")?,
+        };
+        let policy = self.policy.as_ref().map(|PolicyEntry { dialect, document, boundary }| api::KeyPolicy {
+            dialect: dialect.clone(),
+            document: document.to_string(),
+            boundary: boundary.as_ref().map(PolicyJson::to_string),
+        });
+        Ok(Some(api::ImportKeyRequest {
+            settings: Some(settings),
+            access_key: self.access_key.clone(),
+            secret_key,
+            policy,
+            dry_run: false,
+        }))
+    }
+}

@@ -1,0 +1,64 @@
+//! The STS query protocol, on the gateway's own port: a form that is posted to `/`, and XML in return.
+//!
+//! The signature covers the body, so a small body is read before the sender is known. It is parsed only afterwards.
+
+use super::query::Query;
+use super::{Frontend, address, response};
+use crate::service::Timed;
+use crate::settings::Setting;
+use crate::{access_log, messages, sts};
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use hyper::header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
+use hyper::http::request::Parts;
+use hyper::{Method, Response};
+use s3s::xml::{Serialize, Serializer};
+use s3s::{Body, S3Error, S3Result, s3_error};
+use std::time::Duration;
+
+/// The limits of a form upload's fields, which also arrive before their signature is checked.
+const BODY_BYTES_MAX: usize = 32 << 10;
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// No S3 operation posts to the service itself.
+pub fn is_call(head: &Parts) -> bool {
+    head.method == Method::POST && address::path(head) == "/"
+}
+
+pub async fn answer(frontend: &Frontend, head: Parts, query: &Query<'_>, body: Incoming) -> Response<Body> {
+    let timer = frontend.door.0.metrics.begin(Timed::assume_role);
+    let mut response = messages::complete(call(frontend, head, query, body).await.unwrap_or_else(response::from_error));
+    timer.finish(!response.status().is_success());
+    // STS puts S3's error element inside another one.
+    if let Some(xml) = response.body().bytes()
+        && let Some(start) = memchr::memmem::find(&xml, b"<Error>")
+    {
+        let open = br#"<ErrorResponse xmlns="https://sts.amazonaws.com/doc/2011-06-15/">"#;
+        *response.body_mut() = [open, &xml[start..], b"</ErrorResponse>"].concat().into();
+    }
+    response.headers_mut().remove(CONTENT_LENGTH);
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/xml"));
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}
+
+async fn call(frontend: &Frontend, mut head: Parts, query: &Query<'_>, body: Incoming) -> S3Result<Response<Body>> {
+    let body = match tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, BODY_BYTES_MAX).collect()).await {
+        Ok(Ok(body)) => body.to_bytes(),
+        Ok(Err(_)) => return Err(sts::invalid(format!("The request is incomplete, or has more than {BODY_BYTES_MAX} bytes."))),
+        Err(_) => return Err(s3_error!(RequestTimeout, "The request did not arrive within {} seconds.", BODY_TIMEOUT.as_secs())),
+    };
+    let caller = match frontend.authenticator.authenticate_with_body(head.clone(), query, &body).await {
+        Ok(caller) => caller,
+        Err(refusal) => return Ok(*refusal),
+    };
+    head.extensions.insert(caller.clone());
+    access_log::note(&head.extensions, Some("assume_role"));
+    // A gateway of an earlier release would not accept the key.
+    Setting::check_level_5(&frontend.door.0)?;
+    let request = sts::AssumeRole::parse(&[head.uri.query().unwrap_or("").as_bytes(), b"&", &body].concat())?;
+    let output = request.run(&frontend.authenticator.keys, &caller).await?;
+    let mut xml = Vec::new();
+    output.serialize(&mut Serializer::new(&mut xml)).map_err(S3Error::internal_error)?;
+    Ok(Response::new(xml.into()))
+}

@@ -1,0 +1,80 @@
+//! STS AssumeRole: a key issues a temporary key with its own rights or fewer.
+//!
+//! There are no roles. As in MinIO, the role that a request names has no effect.
+
+pub mod token;
+
+use crate::access::Caller;
+use crate::auth::Keys;
+use crate::error;
+use crate::policy::{Policy, without_white_space};
+use s3s::dto::{AssumeRoleOutput, AssumedRoleUser, Credentials};
+use s3s::{S3Error, S3Result, s3_error};
+use std::collections::BTreeSet;
+use token::Claims;
+
+const SECONDS_DEFAULT: i64 = 3600;
+const SECONDS_MAX: i64 = 12 * 3600;
+/// Twice AWS's limit. The token then still fits the 8 KiB that proxies allow for a header.
+const POLICY_BYTES_MAX: usize = 4096;
+
+pub struct AssumeRole {
+    seconds: i64,
+    policy: Option<String>,
+}
+
+pub fn invalid(why: String) -> S3Error {
+    error::custom("ValidationError", 400, why)
+}
+
+impl AssumeRole {
+    /// Refuses every parameter that could narrow the key and is not evaluated.
+    pub fn parse(form: &[u8]) -> S3Result<Self> {
+        if !form_urlencoded::parse(form).any(|(name, value)| name == "Action" && value == "AssumeRole") {
+            return Err(error::custom("InvalidAction", 400, "The only STS action is AssumeRole.".into()));
+        }
+        let (mut request, mut seen) = (Self { seconds: SECONDS_DEFAULT, policy: None }, BTreeSet::new());
+        for (name, value) in form_urlencoded::parse(form) {
+            match &*name {
+                _ if !seen.insert(name.clone()) => return Err(invalid(format!("The parameter {name:.64} is given twice."))),
+                "DurationSeconds" => {
+                    let seconds = value.parse().ok().filter(|seconds| (1..=SECONDS_MAX).contains(seconds));
+                    request.seconds = seconds.ok_or_else(|| invalid(format!("DurationSeconds is a number from 1 to {SECONDS_MAX}.")))?;
+                }
+                "Policy" => request.policy = Some(without_white_space(&value)),
+                "Action" | "Version" | "RoleArn" | "RoleSessionName" | "ExternalId" | "SourceIdentity" => {}
+                // No policy can refer to session tags.
+                _ if name.starts_with("Tags") || name.starts_with("TransitiveTagKeys") => {}
+                // SDKs send an empty list as a name without a value.
+                "PolicyArns" | "ProvidedContexts" if value.is_empty() => {}
+                _ => return Err(invalid(format!("The parameter {name:.64} is not supported."))),
+            }
+        }
+        if request.policy.as_ref().is_some_and(|policy| policy.len() > POLICY_BYTES_MAX) {
+            let why = format!("A session policy has at most {POLICY_BYTES_MAX} bytes, not counting white space.");
+            return Err(error::custom("PackedPolicyTooLarge", 400, why));
+        }
+        Ok(request)
+    }
+
+    pub async fn run(self, keys: &Keys, parent: &Caller) -> S3Result<AssumeRoleOutput> {
+        let Some(parent_id) = parent.access_key().filter(|_| !parent.is_temporary()) else {
+            return Err(s3_error!(AccessDenied, "A temporary key cannot issue another one."));
+        };
+        if let Some(Err(why)) = self.policy.as_ref().map(|text| Policy::parse_identity(text, parent.dialect())) {
+            return Err(error::custom("MalformedPolicyDocument", 400, format!("The policy is refused: {why:.500}.")));
+        }
+        let ((id, secret), expires_s) = (token::generate_pair(), time::OffsetDateTime::now_utc().unix_timestamp() + self.seconds);
+        let claims =
+            Claims { id, secret, parent: parent_id.into(), parent_fingerprint: parent.fingerprint(), expires_s, policy: self.policy };
+        let user =
+            AssumedRoleUser { arn: format!("arn:aws:sts:::assumed-role/{parent_id}/{}", claims.id), assumed_role_id: claims.id.clone() };
+        let credentials = Credentials {
+            session_token: keys.session_token(&claims).await?,
+            access_key_id: claims.id,
+            secret_access_key: claims.secret,
+            expiration: crate::info::timestamp(expires_s.saturating_mul(1_000_000_000)),
+        };
+        Ok(AssumeRoleOutput { assumed_role_user: Some(user), credentials: Some(credentials), ..Default::default() })
+    }
+}

@@ -1,0 +1,69 @@
+//! The session token of a temporary key. It carries all that a gateway needs, so the cluster stores nothing.
+//!
+//! A token is URL-safe base64 of these lines, sealed with the cluster's key:
+//!
+//! ```text
+//! holdfast-session-1
+//! the key's id
+//! the key's secret
+//! the parent's id
+//! the parent's fingerprint
+//! the expiry, in seconds since 1970
+//! the session policy, or nothing
+//! ```
+//!
+//! No other sealed value begins with that first line, so none can pass for a token.
+
+use crate::auth::KeyStore;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use holdfast_objstore_base::dump::hex;
+use holdfast_objstore_base::real::random_bytes;
+
+const FIRST_LINE: &str = "holdfast-session-1";
+/// Generated permanent ids have no zero, and imported ones may not begin like this.
+const ID_PREFIX: &str = "HFTMP0";
+
+pub fn is_temporary_id(id: &str) -> bool {
+    id.starts_with(ID_PREFIX)
+}
+
+/// An id of 20 characters and a secret of 40, as on AWS.
+pub fn generate_pair() -> (String, String) {
+    let mut random = [0; 27];
+    random_bytes(&mut random);
+    (format!("{ID_PREFIX}{}", hex(&random[..7]).to_uppercase()), hex(&random[7..]))
+}
+
+/// It holds a secret, so it has no `Debug`.
+#[derive(PartialEq)]
+pub struct Claims {
+    pub id: String,
+    pub secret: String,
+    pub parent: String,
+    pub parent_fingerprint: String,
+    pub expires_s: i64,
+    pub policy: Option<String>,
+}
+
+impl Claims {
+    pub async fn seal(&self, store: &dyn KeyStore) -> Result<String, String> {
+        Ok(URL_SAFE_NO_PAD.encode(store.seal(self.encode().as_bytes()).await?))
+    }
+
+    pub fn open(store: &dyn KeyStore, token: &str) -> Option<Self> {
+        Self::decode(&store.open(&URL_SAFE_NO_PAD.decode(token).ok()?)?)
+    }
+
+    pub fn encode(&self) -> String {
+        let Self { id, secret, parent, parent_fingerprint, expires_s, policy } = self;
+        format!("{FIRST_LINE}\n{id}\n{secret}\n{parent}\n{parent_fingerprint}\n{expires_s}\n{}", policy.as_deref().unwrap_or(""))
+    }
+
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let lines = Vec::from_iter(str::from_utf8(bytes).ok()?.splitn(7, '\n').map(String::from));
+        let [first, id, secret, parent, parent_fingerprint, expires_s, policy] = <[String; 7]>::try_from(lines).ok()?;
+        let (expires_s, policy) = (expires_s.parse().ok()?, Some(policy).filter(|text| !text.is_empty()));
+        (first == FIRST_LINE).then_some(Self { id, secret, parent, parent_fingerprint, expires_s, policy })
+    }
+}

@@ -1,0 +1,155 @@
+"""Moving in from a real MinIO as the manual describes it, and MinIO's client against Holdfast."""
+import datetime
+import json
+import os
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+
+from cluster import HOLDFAST, run
+from s3_access import assume_role, client, gateway, http, identity, outcome
+from s3_servers import Minio
+from test_s3_versions import set_rules
+from transcripts import blocks
+
+PATH = os.pathsep.join([os.path.dirname(HOLDFAST), f"{sys.prefix}/mc/bin", os.environ["PATH"]])
+needs_mc = pytest.mark.skipif(not shutil.which("mc", path=PATH), reason="mc is not installed")
+UNTIL = datetime.datetime(2100, 1, 1, tzinfo=datetime.UTC)
+LOCKS = {"compliance": {"ObjectLockMode": "COMPLIANCE", "ObjectLockRetainUntilDate": UNTIL},
+         "governance": {"ObjectLockMode": "GOVERNANCE", "ObjectLockRetainUntilDate": UNTIL}, "held": {"ObjectLockLegalHoldStatus": "ON"}}
+POLICIES = {
+    "whole": identity(("Allow *", "photos/*")),
+    "backup": identity(("Allow GetObject PutObject DeleteObject", "vault/*"), ("Allow ListBucket ListenBucketNotification", "vault")),
+    "own": identity(("Allow GetObject PutObject", "photos/${aws:username}/*"),
+                    ("Allow ListBucket", "photos", {"StringLike": {"s3:prefix": ["${aws:username}/*"]}})),
+    "careful": identity(("Deny DeleteObject", "*")),
+}
+USERS = {"gallery": "whole", "archiver": "backup", "alice": "own", "reports": "readonly", "ingest": "writeonly",
+         "operator": "consoleAdmin", "intern": "readwrite", "former": "readwrite"}
+KEYS = [*USERS, "inherits", "narrowed"]
+
+
+def shell(work, script, **aliases):
+    """Each alias is a server with its root key."""
+    hosts = {f"MC_HOST_{name}": server.endpoint.replace("//", f"//{':'.join(server.keys)}@") for name, server in aliases.items()}
+    environment = {"PATH": PATH, "HOME": work, "MC_UPDATE": "off", **hosts}
+    return run("bash", "-eo", "pipefail", "-c", script, cwd=work, env=environment, timeout=300)
+
+
+def fill(work, old):
+    s3 = old.client
+    s3.create_bucket(Bucket="photos")
+    s3.create_bucket(Bucket="vault", ObjectLockEnabledForBucket=True)
+    for key in ["alice/a", "bob/a", "public/a"]:
+        s3.put_object(Bucket="photos", Key=key, Body=key, Tagging="kind=photo&by=a%20b", ContentType="image/png", Metadata={"lens": "50"})
+    for key, lock in LOCKS.items():
+        s3.put_object(Bucket="vault", Key=key, Body=key, ChecksumAlgorithm="CRC32", **lock)
+    set_rules(s3, "photos", {"ID": "tmp", "Filter": {"Prefix": "tmp/"}, "Expiration": {"Days": 3}})
+    for name, text in POLICIES.items():
+        Path(work, f"{name}.json").write_text(text)
+    shell(work, "\n".join([
+        *(f"mc admin policy create old {name} {name}.json" for name in POLICIES),
+        *(f"mc admin user add old {user} secret-{user}; mc admin policy attach old {name} --user {user}" for user, name in USERS.items()),
+        "mc admin group add old interns intern; mc admin policy attach old careful --group interns; mc admin user disable old former",
+        "mc admin user svcacct add old alice --access-key inherits --secret-key secret-inherits",
+        "mc admin user svcacct add old intern --access-key narrowed --secret-key secret-narrowed --policy backup.json",
+        "mc mb old/site; echo page | mc pipe old/site/index.html; mc anonymous set download old/site",
+        "mc quota set old/photos --size 1GiB; mc tag set old/photos team=web",
+    ]), old=old)
+
+
+def stored(server):
+    """What the root key sees."""
+    s3, found = client(server, server.keys), {}
+    fields = ["ETag", "ContentType", "Metadata", "ObjectLockMode", "ObjectLockRetainUntilDate", "ObjectLockLegalHoldStatus"]
+    for bucket in ["photos", "vault"]:
+        for item in s3.list_objects_v2(Bucket=bucket)["Contents"]:
+            target = {"Bucket": bucket, "Key": item["Key"]}
+            reply, tags = s3.get_object(**target), {tag["Key"]: tag["Value"] for tag in s3.get_object_tagging(**target)["TagSet"]}
+            found[item["Key"]] = reply["Body"].read(), tags, [reply.get(field) for field in fields]
+            if bucket == "vault":
+                assert outcome(s3.delete_object, **target, VersionId=reply["VersionId"]) != "ok", target
+    return found, s3.get_bucket_lifecycle_configuration(Bucket="photos")["Rules"], s3.get_bucket_tagging(Bucket="photos")["TagSet"]
+
+
+def answers(server):
+    """What each application is told."""
+    keys = {name: (name, f"secret-{name}") for name in KEYS} | {"anonymous": None}
+    keys["temporary"] = assume_role(server, keys["gallery"], Policy=identity(("Allow GetObject PutObject", "photos/bob/* vault/*")))
+    found, version = {}, client(server, server.keys).head_object(Bucket="vault", Key="held")["VersionId"]
+    for name, key in keys.items():
+        s3 = client(server, key)
+        # MinIO drops some connections after a refusal.
+        s3.meta.events.register("before-send", lambda request, **_: request.headers.update(Connection="close"))
+        for bucket, existing in [("photos", "alice/a"), ("photos", "bob/a"), ("vault", "held")]:
+            new = {"Key": f"{existing}-{name}"}
+            for number, (call, arguments) in enumerate([
+                (s3.get_object, {"Key": existing}), (s3.get_object, new), (s3.put_object, new | {"Tagging": "a=b", "ACL": "public-read"}),
+                (s3.copy_object, new | {"CopySource": f"{bucket}/{existing}"}), (s3.delete_object, new), (s3.head_bucket, {}),
+                (s3.list_objects_v2, {"Prefix": existing}), (s3.list_object_versions, {}), (s3.get_object_tagging, {"Key": existing}),
+                (s3.get_bucket_location, {}), (s3.get_bucket_policy, {}), (s3.create_multipart_upload, new), (s3.create_bucket, {}),
+            ]):
+                found[name, existing, number, call.__name__] = outcome(call, Bucket=bucket, **arguments)
+        found[name, "version"] = outcome(s3.get_object, Bucket="vault", Key="held", VersionId=version)
+        found[name, "buckets"] = outcome(s3.list_buckets) == "ok" and {bucket["Name"] for bucket in s3.list_buckets()["Buckets"]} - {"home"}
+    return found | {path: http(server, "GET", path).status for path in ["/site/index.html", "/photos/bob/a-ingest"]}
+
+
+@pytest.mark.full
+@needs_mc
+def test_clients_get_the_same_answers_after_the_move(work):
+    with Minio(work) as old, gateway(work) as new:
+        old.keys = old.key, old.secret
+        fill(work, old)
+        for heading in ["Move the keys and the settings", "Copy the objects"]:
+            result = shell(work, blocks("MINIO.md", heading, "sh"), old=old, new=new)
+            assert set(blocks("MINIO.md", heading, "text").splitlines()) <= set((result.stdout + result.stderr).splitlines()), result
+        assert stored(new) == stored(old)
+        before, after = answers(old), answers(new)
+        assert {request: (before[request], after[request]) for request in before if before[request] != after[request]} == {}
+        assert min(list(before.values()).count(code) for code in ["ok", "AccessDenied"]) > 100
+        assert [quota["quota"]["bytes"] for quota in new.status()["quotas"]] == [1 << 30]
+
+
+@pytest.mark.full
+@needs_mc
+def test_the_s3_commands_of_mc(work):
+    with gateway(work) as c:
+        def mc(line):
+            return shell(work, f"mc {line}", new=c).stdout
+
+        Path(work, "file").write_bytes(os.urandom(20 << 20))
+        assert json.loads(mc("ready new --json"))["healthy"]
+        mc("mb --with-lock new/box")
+        c.s3().create_multipart_upload(Bucket="box", Key="open/upload")
+        assert "open/" in mc("ls --incomplete new/box")
+        mc("rm --incomplete --recursive --force new/box")
+        assert "Uploads" not in c.s3().list_multipart_uploads(Bucket="box")
+        for line, expected in [
+            ("cp file new/box/a/file", ""), ("cat new/box/a/file | cmp - file", ""), ("mv new/box/a/file new/box/b/file", ""),
+            ("ls --versions --recursive new/box", "DEL"), ("du new/box", "20MiB"), ("find new/box --name file", "b/file"),
+            ("tag set new/box/b/file k=v", ""), ("tag list new/box/b/file", "k "), ("stat new/box/b/file", "20 MiB"),
+            ("stat new/box", "Versioning"), ("legalhold set new/box/b/file", ""), ("legalhold clear new/box/b/file", ""),
+            ("retention set --default governance 1d new/box", ""), ("retention info --default new/box", "GOVERNANCE"),
+            ("ilm rule add --expire-days 9 new/box", ""), ("ilm rule export new/box", '"Days":9'), ("anonymous set public new/box/b", ""),
+            ("anonymous get new/box/b", "public"), ("share download new/box/b/file", "X-Amz-Signature"), ("rb --force new/box", ""),
+        ]:
+            assert expected in mc(line), line
+        assert mc("ls new").split()[-1:] == ["home/"]
+
+
+def test_uploads_are_listed_with_a_delimiter_and_minio_probes_are_answered(work):
+    with gateway(work) as c:
+        s3 = c.s3()
+        for key in ["p/a", "p/a", *(f"p/b/{n}" for n in range(40)), "p/b0", "p/c/d/e", "q"]:
+            s3.create_multipart_upload(Bucket="home", Key=key)
+        for size in [1, 3, 1000]:
+            pages = s3.get_paginator("list_multipart_uploads").paginate(
+                Bucket="home", Prefix="p/", Delimiter="/", PaginationConfig={"PageSize": size}).build_full_result()
+            assert [upload["Key"] for upload in pages["Uploads"]] == ["p/a", "p/a", "p/b0"]
+            assert [group["Prefix"] for group in pages["CommonPrefixes"]] == ["p/b/", "p/c/"]
+        probes = ["live", "ready", "cluster", "cluster?maintenance=true"]
+        assert [http(c, "GET", f"/minio/health/{probe}").status for probe in probes] == [200, 200, 200, 403]
+        assert outcome(s3.get_object, Bucket="minio", Key="health/live") == "NoSuchBucket"
