@@ -23,8 +23,8 @@ pub fn split(flags: &SuperviseFlags, background: bool) -> anyhow::Result<(Option
     let announce = |state: &str| {
         if let Some(Err(error)) = parent.take_if(|_| state == "READY=1").map(Parent::release) {
             tracing::warn!("{error:#}");
-            // SAFETY: the call takes no pointers. The supervisor passes the signal on.
-            unsafe { libc::raise(libc::SIGTERM) };
+            // The supervisor passes the signal on.
+            let _ = nix::sys::signal::raise(nix::sys::signal::SIGTERM);
         }
         crate::notify::send(state);
     };

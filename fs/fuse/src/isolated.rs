@@ -7,7 +7,7 @@
 use crate::dev::DevFd;
 use parking_lot::Mutex;
 use std::io;
-use std::os::fd::{AsRawFd, RawFd};
+use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, SyncSender};
 
@@ -44,10 +44,10 @@ impl Writer {
         let ((messages, received), (reply, results)) = (mpsc::sync_channel::<Vec<u8>>(1), mpsc::sync_channel(1));
         std::thread::Builder::new().name("fuse-notify".into()).spawn(move || {
             keep_only(device);
+            // SAFETY: a message comes only while its sender has the device open.
+            let device = unsafe { BorrowedFd::borrow_raw(device) };
             for message in received {
-                // SAFETY: the message is valid for reads of its length.
-                let written = unsafe { libc::write(device, message.as_ptr().cast(), message.len()) };
-                let _ = reply.send(if written < 0 { Err(io::Error::last_os_error()) } else { Ok(()) });
+                let _ = reply.send(nix::unistd::write(device, &message).map(drop).map_err(io::Error::from));
             }
         })?;
         Ok(Self { messages, results })

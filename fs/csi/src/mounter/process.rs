@@ -3,6 +3,8 @@
 use super::wire;
 use crate::Result;
 use holdfast_fs_daemon::admin::client::Client;
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -108,22 +110,21 @@ impl Mount {
     }
 
     pub async fn end(&self) {
-        self.signal(libc::SIGTERM);
+        self.signal(Signal::SIGTERM);
         if !self.wait_until(END_MAX, |progress| progress.has_ended).await {
             self.kill().await;
         }
     }
 
     async fn kill(&self) {
-        self.signal(libc::SIGKILL);
+        self.signal(Signal::SIGKILL);
         self.wait_until(ANSWER_MAX, |progress| progress.has_ended).await;
     }
 
-    fn signal(&self, signal: libc::c_int) {
+    fn signal(&self, signal: Signal) {
         // The group's number cannot be reused yet, because its leader is reaped only after the end is reported.
         if self.is_running() {
-            // SAFETY: the call takes no pointers.
-            unsafe { libc::killpg(self.group, signal) };
+            let _ = killpg(Pid::from_raw(self.group), signal);
         }
     }
 

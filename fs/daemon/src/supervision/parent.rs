@@ -5,6 +5,8 @@ use super::program::{Binary, Program, wait_readable};
 use super::request::{self, Request};
 use super::signals::Signals;
 use anyhow::Context;
+use nix::sys::signal::{SIGINT, SIGTERM, kill};
+use nix::unistd::Pid;
 use std::collections::BTreeMap;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixListener;
@@ -169,7 +171,9 @@ impl<A: FnMut(&str)> Parent<A> {
                     Some(FromChild::HandedOver) => deadline = Some(Instant::now() + self.timeout / 2),
                     _ => {}
                 }
-                message.into_iter().zip([descriptors]).for_each(|(message, descriptors)| self.hear(&mut run, message, descriptors));
+                if let Some(message) = message {
+                    self.hear(&mut run, message, descriptors);
+                }
                 continue;
             }
             // A thread that waits for a hung disk keeps the descriptors of a process that has ended.
@@ -183,14 +187,14 @@ impl<A: FnMut(&str)> Parent<A> {
                 let number = match signal.number {
                     _ if signal.reached_child => continue,
                     // The child may get its own, and a second interrupt would make it drop its data.
-                    libc::SIGINT if !std::mem::replace(&mut run.was_interrupted, true) => {
+                    SIGINT if !std::mem::replace(&mut run.was_interrupted, true) => {
                         std::thread::sleep(GROUP_SIGNAL_WAIT);
-                        libc::SIGTERM
+                        SIGTERM
                     }
                     number => number,
                 };
-                // SAFETY: the call takes no pointers, and the id is that of a child which has not been reaped.
-                unsafe { libc::kill(run.child.id() as i32, number) };
+                // The child has not been reaped, so the id is still its own.
+                let _ = kill(Pid::from_raw(run.child.id() as i32), number);
             }
             if let Some(request) = readable[2].then(|| Request::accept(&self.listener)).flatten() {
                 self.begin_restart(&run, request);

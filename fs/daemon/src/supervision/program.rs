@@ -3,6 +3,8 @@
 use super::channel::{Channel, FromChild, FromParent};
 use super::{CHANNEL_VARIABLE, CONFIG_VARIABLE, signals};
 use anyhow::{Context, bail, ensure};
+use nix::fcntl::{FcntlArg, FdFlag, fcntl};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
@@ -73,8 +75,8 @@ impl Program {
         // SAFETY: both calls are async-signal-safe.
         unsafe {
             command.pre_exec(move || {
-                signals::unblock_all();
-                libc::fcntl(number, libc::F_SETFD, 0);
+                signals::unblock_all()?;
+                fcntl(&theirs, FcntlArg::F_SETFD(FdFlag::empty()))?;
                 Ok(())
             })
         };
@@ -108,9 +110,9 @@ impl Program {
 
 /// Which of the descriptors can be read, or have ended, by the deadline.
 pub(super) fn wait_readable(descriptors: &[BorrowedFd<'_>], deadline: Option<Instant>) -> Vec<bool> {
-    let mut polled = Vec::from_iter(descriptors.iter().map(|fd| libc::pollfd { fd: fd.as_raw_fd(), events: libc::POLLIN, revents: 0 }));
+    let mut polled = Vec::from_iter(descriptors.iter().map(|fd| PollFd::new(*fd, PollFlags::POLLIN)));
     let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()).as_nanos().div_ceil(1_000_000));
-    // SAFETY: the array is valid for the call. After a failure nothing counts as readable, and the caller waits again.
-    unsafe { libc::poll(polled.as_mut_ptr(), polled.len() as libc::nfds_t, left.map_or(-1, |ms| ms.try_into().unwrap_or(i32::MAX))) };
-    polled.iter().map(|fd| fd.revents != 0).collect()
+    // After a failure nothing counts as readable, and the caller waits again.
+    let _ = poll(&mut polled, left.map_or(PollTimeout::NONE, |ms| ms.try_into().unwrap_or(PollTimeout::MAX)));
+    polled.iter().map(|fd| fd.any().unwrap_or(true)).collect()
 }

@@ -1,9 +1,12 @@
 //! `/dev/fuse`, opened.
 
 use crate::encode::Frame;
-use std::ffi::c_void;
+use nix::fcntl::{OFlag, open};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::stat::Mode;
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
+use std::time::Duration;
 
 /// The device's descriptor: a read takes one request, a write gives one reply or notification.
 #[derive(Debug)]
@@ -22,14 +25,8 @@ pub enum Wrote {
 impl DevFd {
     /// Opens the device. Reads of a `blocking` one wait for a request.
     pub fn open(blocking: bool) -> io::Result<Self> {
-        let flags = libc::O_RDWR | libc::O_CLOEXEC | if blocking { 0 } else { libc::O_NONBLOCK };
-        // SAFETY: a constant path; the result is checked.
-        let fd = unsafe { libc::open(c"/dev/fuse".as_ptr(), flags) };
-        if fd < 0 {
-            return Err(io::Error::last_os_error());
-        }
-        // SAFETY: `fd` was just opened and belongs to nobody else.
-        Ok(Self(unsafe { OwnedFd::from_raw_fd(fd) }))
+        let flags = OFlag::O_RDWR | OFlag::O_CLOEXEC | if blocking { OFlag::empty() } else { OFlag::O_NONBLOCK };
+        Ok(Self(open("/dev/fuse", flags, Mode::empty())?))
     }
 
     pub fn duplicate(&self) -> io::Result<OwnedFd> {
@@ -38,32 +35,32 @@ impl DevFd {
 
     /// Whether the mount has ended or its connection was aborted.
     pub fn is_disconnected(&self) -> bool {
-        self.has_event(libc::POLLERR)
+        self.has_event(PollFlags::POLLERR, PollTimeout::ZERO)
     }
 
     pub fn is_readable(&self) -> bool {
-        self.has_event(libc::POLLIN)
+        self.has_event(PollFlags::POLLIN, PollTimeout::ZERO)
     }
 
-    fn has_event(&self, event: i16) -> bool {
-        let mut poll = libc::pollfd { fd: self.0.as_raw_fd(), events: event, revents: 0 };
-        // SAFETY: one pollfd, valid for the call.
-        let ready = unsafe { libc::poll(&mut poll, 1, 0) };
-        ready == 1 && poll.revents & event != 0
+    /// It can return early.
+    pub fn wait_readable(&self, limit: Duration) {
+        self.has_event(PollFlags::POLLIN, limit.try_into().unwrap_or(PollTimeout::MAX));
+    }
+
+    fn has_event(&self, event: PollFlags, timeout: PollTimeout) -> bool {
+        let mut polled = [PollFd::new(self.as_fd(), event)];
+        poll(&mut polled, timeout) == Ok(1) && polled[0].revents().is_some_and(|events| events.contains(event))
     }
 
     /// Reads one request; `buf` must hold a header and the largest write.
     pub fn read(&self, buf: &mut [u8]) -> io::Result<usize> {
-        // SAFETY: `buf` is valid for writes of its length.
-        let n = unsafe { libc::read(self.0.as_raw_fd(), buf.as_mut_ptr().cast::<c_void>(), buf.len()) };
-        if n < 0 { Err(io::Error::last_os_error()) } else { Ok(n as usize) }
+        Ok(nix::unistd::read(self, buf)?)
     }
 
     /// Writes the runs of bytes as one message.
     pub fn write(&self, parts: &[io::IoSlice<'_>]) -> io::Result<()> {
-        // SAFETY: IoSlice has the layout of iovec, and the runs are valid for reads.
-        let n = unsafe { libc::writev(self.0.as_raw_fd(), parts.as_ptr().cast::<libc::iovec>(), parts.len() as i32) };
-        if n < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+        nix::sys::uio::writev(self, parts)?;
+        Ok(())
     }
 
     /// Sends a reply.
@@ -92,6 +89,12 @@ impl DevFd {
 impl From<OwnedFd> for DevFd {
     fn from(fd: OwnedFd) -> Self {
         Self(fd)
+    }
+}
+
+impl AsFd for DevFd {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
     }
 }
 

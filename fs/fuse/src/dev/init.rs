@@ -98,7 +98,6 @@ pub(crate) fn negotiate(fd: &DevFd, fs: &dyn Filesystem, o: &MountOptions) -> Re
 }
 
 fn read_within(fd: &DevFd, buf: &mut [u8], deadline: Instant) -> io::Result<usize> {
-    use std::os::fd::AsRawFd;
     loop {
         match fd.read(buf) {
             Err(e) if matches!(e.raw_os_error(), Some(libc::EAGAIN | libc::EINTR | libc::ENOENT)) => {}
@@ -108,9 +107,7 @@ fn read_within(fd: &DevFd, buf: &mut [u8], deadline: Instant) -> io::Result<usiz
         if left.is_zero() {
             return Err(io::Error::new(io::ErrorKind::TimedOut, "the kernel sent no INIT"));
         }
-        let mut p = libc::pollfd { fd: fd.as_raw_fd(), events: libc::POLLIN, revents: 0 };
-        // SAFETY: one pollfd, valid for the call; a failure only makes the loop read again.
-        unsafe { libc::poll(&mut p, 1, left.as_millis().min(1000) as i32) };
+        fd.wait_readable(left);
     }
 }
 

@@ -5,9 +5,10 @@
 
 use super::fd::DevFd;
 use futures::task::AtomicWaker;
+use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
 use parking_lot::Mutex;
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::task::Waker;
@@ -24,38 +25,31 @@ pub(super) struct Relay {
 }
 
 struct Seat {
-    epoll: OwnedFd,
+    epoll: Epoll,
     waker: AtomicWaker,
-}
-
-fn checked(result: i32) -> io::Result<i32> {
-    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }
 }
 
 impl Seat {
     fn new() -> io::Result<Self> {
-        // SAFETY: the call has no pointer, and the descriptor that it returns belongs to nobody else.
-        let epoll = unsafe { OwnedFd::from_raw_fd(checked(libc::epoll_create1(libc::EPOLL_CLOEXEC))?) };
+        let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
         Ok(Self { epoll, waker: AtomicWaker::new() })
     }
 
-    fn control(&self, operation: i32, fd: &DevFd) -> io::Result<()> {
-        let mut event = libc::epoll_event { events: libc::EPOLLIN as u32, u64: 0 };
-        // SAFETY: both descriptors are open, and `event` is valid for the call.
-        checked(unsafe { libc::epoll_ctl(self.epoll.as_raw_fd(), operation, fd.as_raw_fd(), &mut event) }).map(drop)
+    fn listen(&self, fd: &DevFd) -> nix::Result<()> {
+        self.epoll.add(fd, EpollEvent::new(EpollFlags::EPOLLIN, 0))
     }
 }
 
 impl Relay {
     pub fn new(fd: Arc<DevFd>, threads: usize) -> io::Result<Self> {
         let seats = (0..threads).map(|_| Seat::new()).collect::<io::Result<Vec<_>>>()?;
-        seats[HOME].control(libc::EPOLL_CTL_ADD, &fd)?;
+        seats[HOME].listen(&fd)?;
         Ok(Self { fd, seats, listener: AtomicUsize::new(HOME), passing: Mutex::new(()), closed: AtomicBool::new(false) })
     }
 
     /// A descriptor that is readable while `seat` listens and the device has a request, or has ended.
     pub fn signal(&self, seat: usize) -> io::Result<OwnedFd> {
-        self.seats[seat].epoll.try_clone()
+        self.seats[seat].epoll.0.try_clone()
     }
 
     pub fn threads(&self) -> usize {
@@ -81,9 +75,9 @@ impl Relay {
         // A successor that is awake can pass the role on before this call has ended.
         let _passing = self.passing.lock();
         // Removing a descriptor that is there cannot fail. Adding one fails only while the kernel is short of memory.
-        let _ = self.seats[from].control(libc::EPOLL_CTL_DEL, &self.fd);
+        let _ = self.seats[from].epoll.delete(&self.fd);
         self.listener.store(to, SeqCst);
-        while let Err(error) = self.seats[to].control(libc::EPOLL_CTL_ADD, &self.fd) {
+        while let Err(error) = self.seats[to].listen(&self.fd) {
             tracing::warn!(%error, "cannot watch /dev/fuse; trying again");
             std::thread::sleep(std::time::Duration::from_millis(100));
         }

@@ -1,17 +1,14 @@
-//! The scheduler calls. A thread id of 0 is the calling thread.
+//! The scheduler calls. A thread id of 0 is the calling thread. `nix` has no calls for the scheduling class.
 
+use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
+use nix::unistd::{Pid, gettid};
 use std::os::unix::fs::MetadataExt;
 
 const PARAMETERS: libc::sched_param = libc::sched_param { sched_priority: 0 };
 
 /// The cores that a thread of the normal class may use.
 #[derive(Clone, Copy)]
-pub(super) struct Placement(libc::cpu_set_t);
-
-fn empty_set() -> libc::cpu_set_t {
-    // SAFETY: the type is a plain bit mask.
-    unsafe { std::mem::zeroed() }
-}
+pub(super) struct Placement(CpuSet);
 
 fn class_of(thread: i32) -> i32 {
     // SAFETY: the call has no pointer.
@@ -23,9 +20,8 @@ fn set_class(thread: i32, class: i32) -> bool {
     unsafe { libc::sched_setscheduler(thread, class, &PARAMETERS) == 0 }
 }
 
-fn set_cores(thread: i32, cores: &libc::cpu_set_t) -> bool {
-    // SAFETY: `cores` has the size given.
-    unsafe { libc::sched_setaffinity(thread, size_of_val(cores), cores) == 0 }
+fn set_cores(thread: i32, cores: &CpuSet) -> bool {
+    sched_setaffinity(Pid::from_raw(thread), cores).is_ok()
 }
 
 impl Placement {
@@ -35,24 +31,22 @@ impl Placement {
 
     /// `None` if an administrator has given the thread another class.
     pub fn of(thread: i32) -> Option<Self> {
-        let mut cores = empty_set();
-        // SAFETY: `cores` has the size given.
-        let is_known = unsafe { libc::sched_getaffinity(thread, size_of_val(&cores), &mut cores) } == 0;
-        (is_known && class_of(thread) == libc::SCHED_OTHER).then_some(Self(cores))
+        let cores = sched_getaffinity(Pid::from_raw(thread)).ok()?;
+        (class_of(thread) == libc::SCHED_OTHER).then_some(Self(cores))
     }
 
     /// Whether `cpu` is one of several cores.
     pub fn has_choice_of(&self, cpu: u32) -> bool {
-        // SAFETY: the index is within the mask.
-        cpu < libc::CPU_SETSIZE as u32 && unsafe { libc::CPU_ISSET(cpu as usize, &self.0) && libc::CPU_COUNT(&self.0) > 1 }
+        let mut others = self.0;
+        self.0.is_set(cpu as usize) == Ok(true) && others.unset(cpu as usize).is_ok() && others != CpuSet::new()
     }
 
     /// Keeps the calling thread off `cpu`, which has passed [`Self::has_choice_of`].
     pub fn avoid(&self, cpu: u32) {
         let mut cores = self.0;
-        // SAFETY: the index is within the mask.
-        unsafe { libc::CPU_CLR(cpu as usize, &mut cores) };
-        set_cores(0, &cores);
+        if cores.unset(cpu as usize).is_ok() {
+            set_cores(0, &cores);
+        }
     }
 
     /// The cores come first, so that [`Self::restore_offspring`] finds every thread that has inherited one core.
@@ -71,10 +65,8 @@ impl Placement {
 
 /// `cpu` has passed [`Placement::has_choice_of`].
 pub(super) fn share_core(cpu: u32) {
-    let mut cores = empty_set();
-    // SAFETY: the index is within the mask.
-    unsafe { libc::CPU_SET(cpu as usize, &mut cores) };
-    if set_cores(0, &cores) {
+    let mut cores = CpuSet::new();
+    if cores.set(cpu as usize).is_ok() && set_cores(0, &cores) {
         set_class(0, libc::SCHED_IDLE);
     }
 }
@@ -86,8 +78,7 @@ pub(super) fn may_leave_idle_class() -> bool {
 }
 
 pub(super) fn own_thread() -> i32 {
-    // SAFETY: the call has no argument.
-    unsafe { libc::gettid() }
+    gettid().as_raw()
 }
 
 /// A number that changes with the number of this process's threads.
