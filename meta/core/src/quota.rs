@@ -199,12 +199,18 @@ pub(crate) fn check_move(tx: &Tx, from: (InodeId, &Inode), to: (InodeId, &Inode)
     if stays { Ok(()) } else { Err(MetaError::CrossesQuota.into()) }
 }
 
-/// The same for a new link.
-pub(crate) fn check_link(tx: &Tx, inode: &Inode, (ino, directory): (InodeId, &Inode)) -> Done<()> {
+/// The same for a new link, which `inode` includes. From format level 5 on, a file gets further names wherever it has one.
+pub(crate) fn check_link(tx: &Tx, file: InodeId, inode: &Inode, (ino, directory): (InodeId, &Inode)) -> Done<()> {
     let (own, wanted) = (project_of(tx, inode)?, enclosing(tx, ino, directory)?);
     // The count may not have reached a file of the tree yet.
-    let stays = own == wanted || (own.is_none() && account(tx, inode.bucket, wanted)?.is_some_and(|account| !account.is_counted));
-    if stays { Ok(()) } else { Err(MetaError::CrossesQuota.into()) }
+    let is_counting = own != wanted && account(tx, inode.bucket, wanted)?.is_some_and(|account| !account.is_counted);
+    if own == wanted || (own.is_none() && is_counting) {
+        return Ok(());
+    }
+    let names = links::names(tx, file, inode)?;
+    let has_uncounted_name = names.contains_key(&own) && names.values().sum::<u32>() + 1 < inode.nlink;
+    let has_name_there = names.contains_key(&wanted) || (has_uncounted_name && (wanted.is_none() || is_counting));
+    if has_name_there && format_level(tx)? >= FormatLevel::V5 { Ok(()) } else { Err(MetaError::CrossesQuota.into()) }
 }
 
 /// A directory has lost its name, and with it its quota.

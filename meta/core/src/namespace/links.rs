@@ -21,7 +21,7 @@ pub(crate) fn link(tx: &mut Tx, ctx: Ctx, parent: InodeId, name: &Name, ino: Ino
     if ctx.is_queued {
         quota::links::linked_unchecked(tx, ino, &inode, (parent, &dir))?;
     } else {
-        quota::check_link(tx, &inode, (parent, &dir))?;
+        quota::check_link(tx, ino, &inode, (parent, &dir))?;
     }
     dir::put(tx, ino, &inode);
     quota::walk::adopt(tx, ino, &dir)?;

@@ -13,7 +13,7 @@ use crate::{KvRead, StateError, dir, keys, level};
 use holdfast_objstore_proto::meta::{Kind, ProjectId};
 use holdfast_objstore_proto::{BucketId, InodeId};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Links {
@@ -65,6 +65,18 @@ pub(crate) fn linked_unchecked(tx: &mut Tx, ino: InodeId, inode: &Inode, (parent
         follow(tx, ino, inode, own, inode.nlink.saturating_sub(1))?;
     }
     Ok(())
+}
+
+/// The number of the file's names in each limited tree for which it has a row.
+pub(super) fn names(tx: &Tx, ino: InodeId, inode: &Inode) -> Result<BTreeMap<ProjectId, u32>, StateError> {
+    let mut names = BTreeMap::new();
+    for (key, value) in rows(tx, &prefix(ino), &keys::end_of(&prefix(ino)), usize::MAX)? {
+        let project = ProjectId(keys::tail_u64(&key).unwrap_or_default());
+        if account(tx, inode.bucket, project)?.is_some() {
+            names.insert(project, decode::<Links>(&value)?.names);
+        }
+    }
+    Ok(names)
 }
 
 /// Applies the changes of a transaction, before its usage is settled.

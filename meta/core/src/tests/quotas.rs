@@ -324,3 +324,26 @@ fn names_of_one_file_are_counted_once_while_the_walk_runs() {
         assert_eq!(w.used_below(top).unwrap().1, files, "{n}");
     }
 }
+
+#[test]
+fn a_file_gets_further_names_wherever_it_has_one() {
+    for level in [FormatLevel::V4, FormatLevel::V5] {
+        let mut w = World::at_level(level);
+        let root = w.tree.root;
+        let [a, b, c] = ["a", "b", "c"].map(|n| w.dir(root, n));
+        let file = w.file(a, "f");
+        let link = |dir, n| Command::Link { dir, name: name(n), ino: file };
+        w.attr_of(link(b, "f"));
+        w.attr_of(link(root, "f"));
+        ["a", "b", "c"].into_iter().for_each(|path| w.limit(path, 100, 0));
+        w.fails(link(c, "g"), MetaError::CrossesQuota);
+        if level == FormatLevel::V4 {
+            w.fails(link(b, "g"), MetaError::CrossesQuota);
+            continue;
+        }
+        assert_eq!([a, b, root].map(|dir| w.attr_of(link(dir, "g")).nlink), [4, 5, 6]);
+        w.remove("f");
+        w.remove("g");
+        w.fails(link(root, "h"), MetaError::CrossesQuota);
+    }
+}
