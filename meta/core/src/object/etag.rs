@@ -21,6 +21,11 @@ pub(crate) fn etag_of(ino: InodeId, inode: &Inode, info: Option<&ObjectInfo>) ->
     }
 }
 
+/// Whether [`etag_of`] made this ETag from an inode. That of an upload starts with 32 digits.
+pub(crate) fn is_derived(etag: &str) -> bool {
+    etag.find('-') == Some(16)
+}
+
 /// Headers that are true only of the uploaded bytes. The type and the rules for caching and download belong to the name.
 const CONTENT_HEADERS: [&str; 2] = ["content-encoding", "content-language"];
 

@@ -196,7 +196,12 @@ impl Diff {
         let view = self.view(kv, side);
         let mut xattrs: Xattrs = load(&view, &keys::xattrs(ino))?.unwrap_or_default();
         xattrs.0.retain(|name, _| !SetXattr::new(ino, name.clone(), None).is_hidden());
-        Ok((xattrs, object::info(&view, ino)?.map(|info| restore::copied_info(ino, inode, info))))
+        let mut info = object::info(&view, ino)?.map(|info| restore::copied_info(ino, inode, info));
+        // A copy may store the ETag that its source derives from the inode.
+        if inode.kind() == Kind::File {
+            info.get_or_insert_default().etag.take_if(|etag| object::is_derived(etag));
+        }
+        Ok((xattrs, info))
     }
 
     pub fn search_edits(&self, kv: &dyn KvRead) -> Result<EditSearch, StateError> {

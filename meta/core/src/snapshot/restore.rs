@@ -11,6 +11,7 @@ use crate::stripes::{self, Net};
 use crate::tx::Tx;
 use crate::{KvRead, StateError, chunk, dir, ids, keys, level, orphan, publish, quota, rules, versions, xattr};
 use bytes::Bytes;
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::{
     Bucket, CurrentExpiry, InodeFlags, Kind, MetaError, MetaResult, Name, ObjectInfo, Reply, RestoreStep, RestoredName, SetXattr, Shape,
     TimeNs, Versioning, Xattrs,
@@ -19,6 +20,8 @@ use holdfast_objstore_proto::{BucketId, InodeId};
 
 /// An inode of a snapshot, without its map.
 pub(crate) struct Source {
+    /// Its number in the live bucket.
+    pub ino: InodeId,
     pub inode: Inode,
     pub info: Option<Bytes>,
     pub xattrs: Xattrs,
@@ -26,7 +29,7 @@ pub(crate) struct Source {
 
 pub(crate) fn source(kv: &dyn KvRead, ino: InodeId) -> Done<Source> {
     of_inode(kv, ino, |kv, ino, numbers| match numbers.is_in_snapshot() {
-        true => Ok(Source { inode: dir::inode(kv, ino)?, info: kv.get(&keys::info(ino))?, xattrs: xattr::stored(kv, ino)? }),
+        true => Ok(Source { ino, inode: dir::inode(kv, ino)?, info: kv.get(&keys::info(ino))?, xattrs: xattr::stored(kv, ino)? }),
         false => invalid("the source of a restore must be in a snapshot"),
     })
 }
@@ -150,8 +153,12 @@ pub(crate) fn create(tx: &mut Tx, ctx: Ctx, ino: InodeId, parent: InodeId, sourc
         Body::Dir { explicit, .. } => (Body::dir(parent, *explicit, false), 0),
         other => (other.clone(), source.inode.size),
     };
-    if let Some(info) = &source.info {
-        tx.put(keys::info(ino), encode(&copied_info(ino, &source.inode, decode(info)?)));
+    let info: Option<ObjectInfo> = source.info.as_ref().map(|stored| decode(stored)).transpose()?;
+    if source.inode.kind() == Kind::File && level::format_level(tx)? >= FormatLevel::V5 {
+        // The ETag of a file that a mount wrote follows from its inode, so the copy has to store it.
+        tx.put(keys::info(ino), encode(&crate::object::with_etag(source.ino, &source.inode, info)));
+    } else if let Some(info) = info {
+        tx.put(keys::info(ino), encode(&copied_info(ino, &source.inode, info)));
     }
     if !source.xattrs.0.is_empty() {
         tx.put(keys::xattrs(ino), encode(&source.xattrs));
@@ -225,7 +232,7 @@ fn place(tx: &mut Tx, ctx: Ctx, at: &RestoredName, new: Option<(InodeId, &Inode)
 }
 
 fn attributes(tx: &mut Tx, ctx: Ctx, from: InodeId, ino: InodeId) -> Done<()> {
-    let (Source { inode: old, info, mut xattrs }, current) = (source(tx, from)?, unless_gone(dir::open(tx, ino))?);
+    let (Source { inode: old, info, mut xattrs, .. }, current) = (source(tx, from)?, unless_gone(dir::open(tx, ino))?);
     if !old.is_dir() || old.bucket != current.bucket {
         return invalid("a restore stays in its bucket");
     }

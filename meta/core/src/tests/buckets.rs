@@ -378,3 +378,23 @@ fn a_flat_bucket_becomes_a_tree_exactly_if_the_check_finds_nothing() {
         }
     }
 }
+
+#[test]
+fn a_cloned_file_keeps_its_etag_until_it_is_written() {
+    for level in [FormatLevel::V4, FormatLevel::V5] {
+        let mut w = World::at_level(level);
+        let etag = |w: &World, bucket| w.resolve(bucket, "f").unwrap().1.etag.unwrap();
+        let file = w.file(w.tree.root, "f");
+        w.write(file, 0, 100);
+        let (original, mut bucket) = (etag(&w, w.tree.id), w.tree.id);
+        for n in ["first", "second"] {
+            bucket = w.begin_clone(bucket, None, n).id;
+            w.finish_job(bucket);
+            assert_eq!(etag(&w, bucket) == original, level == FormatLevel::V5);
+        }
+        let copy = w.resolve(bucket, "f").unwrap().0.ino;
+        w.truncate(copy, 50);
+        w.truncate(file, 60);
+        assert!(etag(&w, bucket) != original && etag(&w, bucket) != etag(&w, w.tree.id));
+    }
+}
