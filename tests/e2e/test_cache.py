@@ -98,6 +98,26 @@ def without_stall(c, check):
     wait_for("a run without a stall of the disk", attempt, 240)
 
 
+def test_warming_fails_if_the_blocks_of_small_files_do_not_fit(network):
+    x = network.cached_mount("x", "--cache-size", "16M").start()
+    write(x, [20 * MIB], "large")
+    os.mkdir(x.path("small"))
+    # Each file shares 4 KiB with another block of the large one, as the members of a pack share theirs.
+    with open(x.path("large/0"), "rb") as source:
+        for n in range(320):
+            with open(x.path(f"small/{n}"), "wb") as file:
+                assert os.copy_file_range(source.fileno(), file.fileno(), 4096, n << 16) == 4096
+    x.sync()
+    result = run(HOLDFAST, "cache", "warm", x.path("small"), check=False)
+    assert result.returncode == 1 and "has not kept all" in result.stderr, result
+
+    def warm_a_part():
+        outputs = [run(HOLDFAST, "cache", "warm", *(x.path(f"small/{n}") for n in range(60))).stdout for _ in range(2)]
+        assert outputs[1].endswith("fetched 0 B\n")
+
+    without_stall(x, warm_a_part)
+
+
 def check_second_reads(c, data_requests, also_after_a_kill=True):
     digests = write(c, [100 * MIB, 90 * MIB + 17, *[100 << 10] * 25])
     assert sum(os.path.getsize(c.path(name)) for name in digests) >= 3 * 64 * MIB

@@ -181,11 +181,18 @@ impl DiskCache {
     pub fn renew_warming(&self, id: u64) {
         let (mut state, now) = (self.state.lock(), Instant::now());
         state.warming.retain(|_, end| now < *end);
+        if state.warming.is_empty() {
+            state.contents.iter_mut().for_each(|contents| contents.index.begin_warming());
+        }
         state.warming.insert(id, now + WARMING_LEASE);
     }
 
     pub fn end_warming(&self, id: u64) {
-        self.state.lock().warming.remove(&id);
+        let mut state = self.state.lock();
+        state.warming.remove(&id);
+        if !state.is_warming() {
+            state.contents.iter_mut().for_each(|contents| contents.index.end_warming());
+        }
     }
 
     /// Makes no disk call.
@@ -205,6 +212,7 @@ impl DiskCache {
             hit_bytes: metrics.hit_bytes.get(),
             miss_bytes: metrics.miss_bytes.get(),
             evicted_bytes: metrics.evicted_bytes.get(),
+            lost_warm_segments: state.contents.as_ref().map_or(0, |contents| contents.index.lost_warm_segments()),
             skipped_bytes: metrics.skipped_bytes.get(),
             damaged_reads: metrics.damaged_reads.get(),
             errors: metrics.errors.get(),

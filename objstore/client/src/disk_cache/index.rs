@@ -78,6 +78,9 @@ pub struct Index {
     newest_generation: u64,
     bytes: u64,
     evicted_bytes: u64,
+    /// When the oldest running warming began.
+    warming_since: Option<u64>,
+    lost_warm_segments: u64,
 }
 
 impl Index {
@@ -97,6 +100,8 @@ impl Index {
             newest_generation: 0,
             bytes: 0,
             evicted_bytes: 0,
+            warming_since: None,
+            lost_warm_segments: 0,
         }
     }
 
@@ -125,6 +130,19 @@ impl Index {
     /// The data bytes evicted since the last call.
     pub fn take_evicted_bytes(&mut self) -> u64 {
         std::mem::take(&mut self.evicted_bytes)
+    }
+
+    pub fn begin_warming(&mut self) {
+        self.warming_since = Some(self.now);
+    }
+
+    pub fn end_warming(&mut self) {
+        self.warming_since = None;
+    }
+
+    /// How many segments were given up during a warming that had used them.
+    pub fn lost_warm_segments(&self) -> u64 {
+        self.lost_warm_segments
     }
 
     /// Segments that are in use stay so.
@@ -296,6 +314,7 @@ impl Index {
     fn release(&mut self, number: u32) -> Segment {
         let segment = std::mem::take(&mut self.segments[number as usize]);
         self.order(segment.is_proven).remove(&(segment.used_at, number));
+        self.lost_warm_segments += u64::from(self.warming_since.is_some_and(|since| segment.used_at > since));
         for record in &segment.records {
             self.records.remove(&(record.key, record.first_block));
             self.bytes -= u64::from(record.bytes);

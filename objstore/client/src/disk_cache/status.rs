@@ -61,6 +61,8 @@ pub struct Status {
     pub hit_bytes: u64,
     pub miss_bytes: u64,
     pub evicted_bytes: u64,
+    /// Segments that were evicted or damaged during a warming that had used them.
+    pub lost_warm_segments: u64,
     pub skipped_bytes: u64,
     pub damaged_reads: u64,
     pub errors: u64,

@@ -50,7 +50,7 @@ pub async fn run(paths: Vec<PathBuf>, jobs: usize) -> anyhow::Result<()> {
     );
 
     let id = std::process::id().into();
-    client.call(CacheCommand::Warm(id)).await?;
+    let before = client.call(CacheCommand::Warm(id)).await?;
     // Data that was read ahead would be answered from memory, past the cache.
     client.call(api::DropCachesRequest {}).await?;
     let (done, mut progress, mut failures) = (Arc::new(AtomicU64::new(0)), Progress::new(bytes), 0);
@@ -73,6 +73,10 @@ pub async fn run(paths: Vec<PathBuf>, jobs: usize) -> anyhow::Result<()> {
     let after = client.call(CacheCommand::EndWarming(id)).await?;
     ensure!(failures == 0, "{} failed; the other files were read", counted(failures, "read", "reads"));
     ensure!(has_kept_all(&before, &after, bytes), "the cache has not kept all of the data; its state is {}", super::state(&after));
+    ensure!(
+        after.lost_warm_segments == before.lost_warm_segments,
+        "the cache has not kept all of the data, which it stores in blocks of 64 KiB; warm fewer files, or raise --cache-size"
+    );
     let fetched = after.miss_bytes.saturating_sub(before.miss_bytes);
     println!("warmed {} ({}), fetched {}", counted(files, "file", "files"), human(bytes), human(fetched));
     Ok(())
