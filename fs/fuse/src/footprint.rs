@@ -6,6 +6,8 @@ use bytes::Bytes;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Effect {
     Query,
+    /// What stat(2) and statfs(2) send.
+    Stat,
     Opendir,
     Change,
     Lock,
@@ -55,6 +57,7 @@ impl Footprint {
             Op::Lookup(o) => on(Effect::Query, o.parent),
             Op::Readdir(o) | Op::Readdirplus(o) => on(Effect::Query, o.ino),
             Op::Fsync(o) | Op::Fsyncdir(o) => on(Effect::Query, o.ino),
+            Op::Getattr(_) | Op::Statx(_) | Op::Statfs(_) => Self { effect: Effect::Stat, targets: [None, None] },
             // A read never waits: it may hold page locks that a recall needs.
             _ => Self { effect: Effect::Query, targets: [None, None] },
         }

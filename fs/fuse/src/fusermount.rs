@@ -33,6 +33,7 @@ pub(crate) fn mount(point: &Path, o: &MountOptions) -> io::Result<DevFd> {
         (o.default_permissions, ",default_permissions"),
     ];
     options.extend(switches.into_iter().filter_map(|(on, option)| on.then_some(option)));
+    options.push_str(&o.selinux_for_kernel());
     let (ours, theirs) = UnixStream::pair()?;
     run(&["-o", &options], point, OwnedFd::from(theirs).into())?;
     let device = receive_descriptor(&ours)?;

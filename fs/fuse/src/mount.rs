@@ -175,7 +175,8 @@ impl Adopted {
         filesystem.init(&connection.kernel);
         let restart = dev::Restart { follows_crash: waits.is_none(), waits: waits.unwrap_or_default(), ..Default::default() };
         let (fd, max_write, colocate) = (isolated.device.clone(), connection.max_write, options.colocate);
-        let live = Live::Dev(dev::Loop { fd, filesystem: filesystem.clone(), max_write, colocate, restart });
+        let host_point = options.for_containers.then(|| connection.path.clone());
+        let live = Live::Dev(dev::Loop { fd, filesystem: filesystem.clone(), max_write, colocate, restart, host_point });
         let guard = Guard { path: connection.path.clone(), device: connection.device.clone(), gone: AtomicBool::new(false) };
         let (guard, flags) = (Unmounter(Arc::new(guard)), connection.flags);
         Mounted { live, filesystem, notifier, guard, flags, connection: Some(connection), isolated: Some(isolated) }
@@ -230,7 +231,8 @@ fn mount_dev(o: &MountOptions, path: &Path, filesystem: Arc<dyn Filesystem>) -> 
     })?;
     let fd = Arc::new(fd);
     let notifier = Notifier::on(&fd).map_err(io)?;
-    let live = Live::Dev(dev::Loop { fd, filesystem: filesystem.clone(), max_write, colocate: o.colocate, restart: Default::default() });
+    let (restart, host_point) = (Default::default(), o.for_containers.then(|| path.into()));
+    let live = Live::Dev(dev::Loop { fd, filesystem: filesystem.clone(), max_write, colocate: o.colocate, restart, host_point });
     let connection = Some(Connection { path: path.into(), device: guard.0.device.clone(), kernel, flags, max_write });
     Ok(Mounted { live, filesystem, notifier, guard, flags, connection, isolated: None })
 }

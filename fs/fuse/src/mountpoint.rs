@@ -204,6 +204,7 @@ fn mount_directly(fd: RawFd, path: &Path, o: &MountOptions) -> Result<(), MountE
     if o.default_permissions {
         data.push_str(",default_permissions");
     }
+    data.push_str(&o.selinux_for_kernel());
     let device = fuseblk::device_for(o)?;
     let (source, fs_type) = match &device {
         Some(device) => {

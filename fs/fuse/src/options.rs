@@ -56,6 +56,10 @@ pub struct MountOptions {
     pub write_behind: bool,
     /// The serving thread may move to the core of a lone caller.
     pub colocate: bool,
+    /// Options such as `context="…"`, as the kernel takes them.
+    pub selinux: Vec<String>,
+    /// The mount is for containers. Programs outside of them, such as kubelet, get an error instead of waiting in an outage.
+    pub for_containers: bool,
 }
 
 /// One thread moves about 3 GB/s, so this many saturate several NVMe drives.
@@ -90,6 +94,8 @@ impl Default for MountOptions {
             threads: None,
             write_behind: true,
             colocate: true,
+            selinux: Vec::new(),
+            for_containers: false,
         }
     }
 }
@@ -98,6 +104,13 @@ impl MountOptions {
     /// The defaults, at `mountpoint`.
     pub fn at(mountpoint: impl Into<PathBuf>) -> Self {
         Self { mountpoint: mountpoint.into(), ..Self::default() }
+    }
+
+    /// The SELinux options, each after a comma. A kernel without an SELinux policy would refuse them, so it gets none.
+    pub(crate) fn selinux_for_kernel(&self) -> String {
+        let has = |file: &str, word: &str| std::fs::read_to_string(file).is_ok_and(|text| text.contains(word));
+        let is_enabled = || has("/proc/filesystems", "selinuxfs") && has("/proc/self/attr/current", ":");
+        self.selinux.iter().filter(|_| is_enabled()).flat_map(|option| [",", option.as_str()]).collect()
     }
 
     /// The threads that [`crate::Mounted::run_with`] should get, beside the one that awaits it.
@@ -112,7 +125,7 @@ impl MountOptions {
 /// Parses a comma-separated option string over the defaults. The error is a sentence for the user.
 pub fn parse_options(text: &str) -> Result<MountOptions, String> {
     let mut o = MountOptions::default();
-    for option in text.split(',').map(str::trim).filter(|s| !s.is_empty()) {
+    for option in split(text).into_iter().map(str::trim).filter(|s| !s.is_empty()) {
         let (key, value) = match option.split_once('=') {
             Some((k, v)) => (k, Some(v)),
             None => (option, None),
@@ -123,6 +136,20 @@ pub fn parse_options(text: &str) -> Result<MountOptions, String> {
         }
     }
     Ok(o)
+}
+
+/// An SELinux context in double quotes may contain commas.
+fn split(text: &str) -> Vec<&str> {
+    let (mut options, mut start) = (Vec::new(), 0);
+    for (comma, _) in text.match_indices(',') {
+        let option = &text[start..comma];
+        if option.split_once("context=\"").is_none_or(|(_, label)| label.contains('"')) {
+            options.push(option);
+            start = comma + 1;
+        }
+    }
+    options.push(&text[start..]);
+    options
 }
 
 fn set_flag(o: &mut MountOptions, key: &str) -> Result<(), String> {
@@ -146,6 +173,8 @@ fn set_flag(o: &mut MountOptions, key: &str) -> Result<(), String> {
         "nowrite_behind" => o.write_behind = false,
         "colocate" => o.colocate = true,
         "nocolocate" => o.colocate = false,
+        // Older releases ignore an option with this prefix, so the CSI driver can pass it to any of them.
+        "x-holdfast.containers" => o.for_containers = true,
         "nosnapdir" => o.snapdir = None,
         "snapdir" => o.snapdir = MountOptions::default().snapdir,
         "local_lock" => o.local_lock = true,
@@ -188,6 +217,13 @@ fn set_value(o: &mut MountOptions, key: &str, value: &str) -> Result<(), String>
             if o.threads > Some(64) {
                 return Err(format!("mount option 'threads' is from 1 to 64, not '{value}'"));
             }
+        }
+        "context" | "fscontext" | "defcontext" | "rootcontext" => {
+            let label = value.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(value);
+            if !(1..=512).contains(&label.len()) || !label.chars().all(|c| c.is_ascii_alphanumeric() || "_.:,-".contains(c)) {
+                return Err(format!("mount option '{key}' needs an SELinux context, not '{value}'"));
+            }
+            o.selinux.push(format!("{key}=\"{label}\""));
         }
         "user" | "comment" => {}
         x if x.starts_with("x-") => {}
@@ -234,7 +270,11 @@ mod tests {
         assert!(o.read_only && o.suid && o.dev && o.read_ahead == 4 << 20);
         assert_eq!(parse_options("subdir=/teams//./ml/").unwrap().subdir, ["teams", "ml"]);
         assert_eq!(parse_options("").unwrap(), MountOptions::default());
+        let o = parse_options(r#"context="u:r:t:s0:c1,c2",ro,rootcontext=u:r:t:s0"#).unwrap();
+        assert!(o.read_only && o.selinux == [r#"context="u:r:t:s0:c1,c2""#, r#"rootcontext="u:r:t:s0""#]);
         for bad in [
+            "context=",
+            "context=\"u:r:t,suid",
             "frobnicate",
             "ro=1",
             "binding=libfuse",

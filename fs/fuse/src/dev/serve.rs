@@ -55,6 +55,8 @@ pub(crate) struct Loop {
     pub filesystem: Arc<dyn Filesystem>,
     pub max_write: u32,
     pub colocate: bool,
+    /// The mount point, if the mount is for containers.
+    pub host_point: Option<std::path::PathBuf>,
     pub restart: Restart,
 }
 
@@ -88,7 +90,7 @@ impl Drop for DestroyReply<'_> {
 impl Loop {
     /// Serves until the mount is over. Must run inside a tokio runtime with I/O enabled.
     pub async fn run(self, helpers: &[Handle]) -> Result<(), LoopError> {
-        let Loop { fd, filesystem, max_write, colocate, restart } = self;
+        let Loop { fd, filesystem, max_write, colocate, restart, host_point } = self;
         let relay = Relay::new(fd, 1 + helpers.len()).map_err(LoopError::Watch)?;
         let requests = InFlight::new(relay, max_write, filesystem.metrics());
         restart.pauser.attach(&requests);
@@ -96,7 +98,7 @@ impl Loop {
         if restart.follows_crash {
             carried::ask_to_repeat(&requests.fd).map_err(LoopError::Read)?;
         }
-        watchdog::spawn(&requests, filesystem.request_timeout()).map_err(LoopError::Watch)?;
+        watchdog::spawn(&requests, filesystem.request_timeout(), host_point).map_err(LoopError::Watch)?;
         let signal = watch(&requests.relay, HOME)?;
         let mut helping = JoinSet::new();
         for (seat, runtime) in (HOME + 1..).zip(helpers) {

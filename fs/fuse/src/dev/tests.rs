@@ -81,7 +81,8 @@ fn against(fs: Arc<Keeper>, kernel: impl FnOnce(&DevFd) + Send + 'static) {
         assert_eq!(answer(&theirs), (1 << 40, 0));
     });
     let rt = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let served = Loop { fd: Arc::new(ours), filesystem: fs, max_write: 128 << 10, colocate: false, restart: Default::default() };
+    let served =
+        Loop { fd: Arc::new(ours), filesystem: fs, max_write: 128 << 10, colocate: false, restart: Default::default(), host_point: None };
     let ended = rt.block_on(async { tokio::time::timeout(Duration::from_secs(30), served.run(&[])).await });
     ended.expect("the loop ends").expect("in order");
     script.join().unwrap();
@@ -152,7 +153,14 @@ fn large_writes_go_round_the_threads_and_other_requests_return_to_the_data_threa
         .map(|name| tokio::runtime::Builder::new_multi_thread().worker_threads(1).thread_name(name).enable_all().build().unwrap());
     let handles = helpers.each_ref().map(|runtime| runtime.handle().clone());
     let ((ours, kernel), fs) = (pair(), Arc::new(Threads::default()));
-    let served = Loop { fd: Arc::new(ours), filesystem: fs.clone(), max_write: 128 << 10, colocate: false, restart: Default::default() };
+    let served = Loop {
+        fd: Arc::new(ours),
+        filesystem: fs.clone(),
+        max_write: 128 << 10,
+        colocate: false,
+        restart: Default::default(),
+        host_point: None,
+    };
     let home = holdfast_objstore_base::real::runtime::spawn_thread("home", move || async move { served.run(&handles).await }).unwrap();
     let write = |size: u32| {
         let w = WriteIn { fh: 0, offset: 0, size, write_flags: 0, lock_owner: 0, flags: 0, padding: 0 };
@@ -172,7 +180,14 @@ fn an_end_of_the_device_ends_the_loop_with_an_error() {
     let (ours, theirs) = pair();
     drop(theirs);
     let rt = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let served = Loop { fd: Arc::new(ours), filesystem: keeper(), max_write: 128 << 10, colocate: false, restart: Default::default() };
+    let served = Loop {
+        fd: Arc::new(ours),
+        filesystem: keeper(),
+        max_write: 128 << 10,
+        colocate: false,
+        restart: Default::default(),
+        host_point: None,
+    };
     let ended = rt.block_on(async { tokio::time::timeout(Duration::from_secs(30), served.run(&[])).await });
     assert!(ended.expect("the loop ends").is_err());
 }

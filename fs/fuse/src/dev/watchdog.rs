@@ -7,19 +7,26 @@
 use super::inflight::InFlight;
 use crate::filesystem::RequestTimeout;
 use crate::footprint::Effect;
+use holdfast_objstore_base::real::parse_mounts;
 use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_millis(250);
+/// kubelet calls stat(2) on a pod's `subPath` before it unmounts it, and goes on after EIO. It gets that after 5 s.
+const HOST_LOOKS_MAX: u32 = 20;
 
 /// The thread ends after `requests` is dropped.
-pub(super) fn spawn(requests: &Arc<InFlight>, timeout: Option<RequestTimeout>) -> io::Result<()> {
+pub(super) fn spawn(requests: &Arc<InFlight>, timeout: Option<RequestTimeout>, host_point: Option<PathBuf>) -> io::Result<()> {
     let requests = Arc::downgrade(requests);
-    std::thread::Builder::new().name("fuse-watchdog".into()).spawn(move || watch(&requests, timeout.as_ref())).map(drop)
+    std::thread::Builder::new()
+        .name("fuse-watchdog".into())
+        .spawn(move || watch(&requests, timeout.as_ref(), host_point.as_deref()))
+        .map(drop)
 }
 
-fn watch(requests: &Weak<InFlight>, timeout: Option<&RequestTimeout>) {
+fn watch(requests: &Weak<InFlight>, timeout: Option<&RequestTimeout>, host_point: Option<&Path>) {
     // The loop's turn at which a request was last seen unread.
     let mut unread_at = None;
     let (mut progress, mut idle) = (0, Duration::ZERO);
@@ -40,6 +47,10 @@ fn watch(requests: &Weak<InFlight>, timeout: Option<&RequestTimeout>) {
                 requests.abandon(unique, libc::EIO);
                 continue;
             }
+            if effect == Effect::Stat && looks == HOST_LOOKS_MAX && host_point.is_some_and(|point| is_outside_containers(thread, point)) {
+                requests.abandon(unique, libc::EIO);
+                continue;
+            }
             // Unlike `stat`, this file does not block while the thread executes a program from this mount.
             let Ok(status) = std::fs::read(format!("/proc/{thread}/task/{thread}/status")) else { continue };
             let status = String::from_utf8_lossy(&status);
@@ -49,6 +60,13 @@ fn watch(requests: &Weak<InFlight>, timeout: Option<&RequestTimeout>) {
             }
         }
     }
+}
+
+/// A container has the volume only at a path of its own.
+fn is_outside_containers(thread: u32, point: &Path) -> bool {
+    let table = std::fs::read(format!("/proc/{thread}/mountinfo")).unwrap_or_default();
+    let is_own = Path::new(&format!("/proc/self/task/{thread}")).exists();
+    !is_own && parse_mounts(&String::from_utf8_lossy(&table)).iter().any(|mount| mount.at == point)
 }
 
 /// The kernel turns every fatal signal that dumps no core into a pending SIGKILL.
