@@ -24,7 +24,8 @@ REPO = Path(__file__).resolve().parents[1]
 UID = 7400
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 AUTHORITIES = Path("/etc/ssl/certs/ca-certificates.crt")
-APPLETS = ["cat", "df", "ls", "mkdir", "mv", "rm", "sh", "sleep", "test", "wget"]
+# Includes every program that the scripts of the Helm chart run. Only some builds of BusyBox find an applet without its link.
+APPLETS = ["cat", "df", "ls", "mkdir", "mv", "rm", "sh", "sleep", "test", "timeout", "tr", "wget"]
 LICENCES = ["libc6", "libgcc-s1", "busybox", "busybox-static", "ca-certificates"]
 MEDIA = "application/vnd.oci.image"
 

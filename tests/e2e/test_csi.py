@@ -5,11 +5,15 @@ import json
 import os
 import re
 import signal
+import subprocess
 import sys
+import urllib.error
+import urllib.request
 from pathlib import Path
 
 import grpc
 import pytest
+from botocore.exceptions import ClientError
 
 from cluster import HOLDFAST, REPO, run, wait_for
 from k8s_tools import tool
@@ -17,6 +21,7 @@ from loopback import Site, address, cli
 
 pytestmark = [pytest.mark.full, pytest.mark.root]
 WRITER = {"mount": {}, "access_mode": {"mode": 5}}
+READER = {"mount": {}, "access_mode": {"mode": 3}}
 
 
 @pytest.fixture(scope="session")
@@ -28,12 +33,15 @@ def messages(tmp_path_factory):
 
 
 class Driver:
-    def __init__(self, site, messages, *mounter_flags):
+    def __init__(self, site, messages, *mounter_flags, keep_deleted="0"):
         self.work, self.pb = site.work, messages
         self.storage = site.node("a", "--init").start()
         token = site.token(self.storage, "create", "csi", "--admin", "--prefix", "k8s-")
         cluster, state = ["--cluster", address("a"), "--token-file", token], ["--state", self.work / "state", "--max-volumes", 2]
-        self.controller = site.process("controller", "csi", "controller", "--endpoint", f"unix://{self.work}/Controller", *cluster).start()
+        self.controller = site.process("controller", "csi", "controller", "--endpoint", f"unix://{self.work}/Controller", *cluster,
+                                       "--keep-deleted", keep_deleted).start()
+        self.mounts_token = site.token(self.storage, "create", "mounts", "--admin", "--prefix", "k8s-", "--mounts-only")
+        cluster = ["--cluster", address("a"), "--token-file", self.mounts_token]
         self.mounter = site.process("mounter", "csi", "mounter", *state, "--memory", "256M", *mounter_flags).start()
         self.node = site.process("node", "csi", "node", "--endpoint", self.work / "Node", "--node-id", "n1", *cluster, *state).start()
         site.callback(self.unmount_all)
@@ -52,7 +60,7 @@ class Driver:
         return getattr(self.pb, reply).FromString(data)
 
     def create(self, name, size=1 << 30, **fields):
-        fields |= {"name": name, "capacity_range": {"required_bytes": size}, "volume_capabilities": [WRITER]}
+        fields = {"name": name, "capacity_range": {"required_bytes": size}, "volume_capabilities": [WRITER]} | fields
         return self.call("CreateVolume", "CreateVolume", "OneVolume", **fields).volume
 
     def static(self, handle):
@@ -61,15 +69,15 @@ class Driver:
     def path(self, volume, name="staged"):
         return self.work / f"{volume.volume_id.replace('/', '-')}.{name}"
 
-    def stage(self, volume, flags=(), **fields):
+    def stage(self, volume, flags=(), access=WRITER, **fields):
         self.path(volume).mkdir(exist_ok=True)
         self.call("NodeStageVolume", "Stage", volume_id=volume.volume_id, staging_target_path=str(self.path(volume)),
-                  volume_capability=WRITER | {"mount": {"mount_flags": flags}}, volume_context=volume.volume_context, **fields)
+                  volume_capability=access | {"mount": {"mount_flags": flags}}, volume_context=volume.volume_context, **fields)
 
-    def publish(self, volume, pod="pod", group="", readonly=False, flags=()):
-        capability = WRITER | {"mount": {"volume_mount_group": group, "mount_flags": flags}}
+    def publish(self, volume, pod="pod", group="", readonly=False, flags=(), access=WRITER, **fields):
+        capability = access | {"mount": {"volume_mount_group": group, "mount_flags": flags}}
         self.call("NodePublishVolume", "Publish", volume_id=volume.volume_id, staging_target_path=str(self.path(volume)), readonly=readonly,
-                  target_path=str(self.path(volume, pod)), volume_capability=capability, volume_context=volume.volume_context)
+                  target_path=str(self.path(volume, pod)), volume_capability=capability, volume_context=volume.volume_context, **fields)
         return self.path(volume, pod)
 
     def mount(self, volume, **fields):
@@ -296,3 +304,117 @@ def test_an_outage_names_its_cause_and_keeps_unsynced_data(driver, parameters):
     os.kill(driver.storage.process.pid, signal.SIGCONT)
     driver.unmount(volume)
     assert (driver.mount(volume) / "file").read_text() == "written"
+
+
+def test_a_deleted_volume_is_closed_to_s3_and_can_be_brought_back_for_a_time(site, messages):
+    driver = Driver(site, messages, keep_deleted="1h")
+    volume, s3 = driver.create("claim"), driver.storage.s3()
+    s3.put_object(Bucket="k8s-claim", Key="file", Body=b"kept")
+    public = {"Effect": "Allow", "Principal": "*", "Action": "s3:*", "Resource": "arn:aws:s3:::k8s-claim/*"}
+    s3.put_bucket_policy(Bucket="k8s-claim", Policy=json.dumps({"Version": "2012-10-17", "Statement": [public]}))
+    snapshot = driver.call("CreateSnapshot", "CreateSnapshot", "OneSnapshot", source_volume_id=volume.volume_id, name="last").snapshot
+    driver.call("DeleteVolume", "Id", id=volume.volume_id)
+    driver.call("DeleteSnapshot", "Id", id=snapshot.snapshot_id)
+    assert not driver.call("ListSnapshots", "List", "Snapshots").entries and not driver.call("ListVolumes", "List", "Volumes").entries
+
+    cli(driver.storage, "fs", "create", "k8s-mine.deleted")
+    s3.put_object(Bucket="k8s-mine.deleted", Key="file", Body=b"")
+    assert [bucket["Name"] for bucket in s3.list_buckets()["Buckets"]] == ["home", "k8s-mine.deleted"]
+    for call in (s3.get_object, s3.put_object, s3.delete_object, lambda **old: s3.copy_object(Bucket="home", Key="f", CopySource=old)):
+        with pytest.raises(ClientError, match="deleted Kubernetes volume"):
+            call(Bucket="k8s-claim.deleted", Key="file")
+    anonymous = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with pytest.raises(urllib.error.HTTPError, match="403"):
+        anonymous.open(f"{s3.meta.endpoint_url}/k8s-claim.deleted/file")
+
+    cli(driver.storage, *re.search("`holdfast (.*)` brings it back", refusal(driver.stage, volume))[1].split())
+    assert (driver.mount(volume) / "file").read_bytes() == anonymous.open(f"{s3.meta.endpoint_url}/k8s-claim/file").read() == b"kept"
+    driver.unmount(volume)
+    driver.call("DeleteVolume", "Id", id=volume.volume_id)
+    driver.controller.stop()
+    driver.controller.args[-1] = "2s"
+    driver.controller.start()
+    driver.call("DeleteVolume", "Id", id=driver.create("next").volume_id)
+    wait_for("the purge", lambda: driver.buckets() == {"k8s-mine.deleted"})
+
+
+def test_the_token_of_a_node_plugin_only_obtains_mounts(driver, site):
+    def attempt(command):
+        return run(HOLDFAST, *command.split(), "--cluster", address("a"), "--token-file", driver.mounts_token, check=False, input="")
+
+    volume, name = driver.create("used"), f"csi:{'0' * 16}:{'0' * 32}:other"
+    driver.create("idle")
+    root = driver.mount(volume)
+    site.token(driver.storage, "create", "laptop", "--client", "--bucket", "k8s-idle")
+    for command in ["bucket delete k8s-idle --recursive --yes", "quota remove k8s-idle", "bucket rename k8s-idle k8s-new", "status",
+                    "bucket create k8s-new", "snapshot create k8s-idle s", "cluster token create lasting --client --bucket k8s-idle",
+                    f"cluster token create {name} --client --bucket home", f"cluster token create {name} --client"]:
+        assert "permission denied" in attempt(command).stderr, command
+    tokens = json.loads(cli(driver.storage, "cluster", "token", "list", "--json").stdout)
+    assert [attempt(f"cluster token revoke {token['id']} --yes").returncode for token in tokens] == [1] * 4
+    (root / "file").write_text("still mounted")
+    driver.unmount(volume)
+    wait_for("the revocation", lambda: driver.mount_scopes() == [])
+
+
+def test_a_new_pod_uses_the_new_token_of_a_static_volume(driver, site):
+    old, new = ({"token": site.token(driver.storage, "create", name, "--client", "--bucket", "home").read_text()} for name in "ab")
+    home = driver.static("home")
+    driver.storage.s3().put_object(Bucket="home", Key="file", Body=b"kept")
+    driver.mount(home, secrets=old)
+    cli(driver.storage, "cluster", "token", "revoke", "a")
+    wait_for("the end of the mount", lambda: "the mount has ended" in driver.mounter.output, 120)
+    assert "nodePublishSecretRef" in refusal(driver.publish, home, "new")
+    assert refusal(driver.publish, home, "new", secrets={"token": "oops"}).startswith("INVALID_ARGUMENT")
+    assert (driver.publish(home, "new", secrets=new) / "file").read_text() == "kept"
+
+
+def test_kubelet_can_remove_a_subpath_in_an_outage_while_containers_wait(driver):
+    volume, subpath = driver.create("parts"), driver.work / "subpath"
+    root = driver.mount(volume)
+    for directory in (root / "part", subpath):
+        directory.mkdir()
+    run("mount", "--bind", root / "part", subpath)
+    run(HOLDFAST, "admin", "sync", driver.path(volume))
+    script = 'umount -cil "$1"; echo ready; read go; stat --cached=never -c %F "$2"'
+    with subprocess.Popen(["unshare", "--mount", "sh", "-ec", script, "sh", driver.path(volume), subpath], text=True,
+                          stdin=subprocess.PIPE, stdout=subprocess.PIPE) as container:
+        assert container.stdout.readline() == "ready\n"
+        driver.storage.process.send_signal(signal.SIGSTOP)
+        try:
+            wait_for("kubelet's error", lambda: "Input/output error" in run("stat", subpath, check=False, timeout=60).stderr, 120)
+            print(file=container.stdin, flush=True)
+            assert [run("stat", subpath, check=False, timeout=60).returncode for _ in range(2)] == [1, 1]
+            run("umount", "-i", subpath, timeout=60)
+            driver.unpublish(volume)
+            assert container.poll() is None
+        finally:
+            driver.storage.process.send_signal(signal.SIGCONT)
+        assert container.stdout.read() == "directory\n"
+
+
+def test_a_volume_is_writable_if_any_of_its_access_modes_is(driver):
+    flags = ['context="system_u:object_r:container_file_t:s0:c1,c2"']
+    for name, modes in {"both": [READER, WRITER], "reader": [READER]}.items():
+        volume = driver.create(name, volume_capabilities=modes)
+        driver.stage(volume, flags, READER)
+        assert run("touch", driver.publish(volume, flags=flags, access=READER) / "file", check=False).returncode == (name == "reader")
+    assert "INVALID_ARGUMENT: the parameter outageTimeout" in refusal(driver.create, "bad", parameters={"outageTimeout": "soon"})
+
+
+def test_a_snapshot_keeps_its_size_and_no_clone_is_smaller_than_its_source(driver):
+    def take():
+        return driver.call("CreateSnapshot", "CreateSnapshot", "OneSnapshot", source_volume_id=volume.volume_id, name="small").snapshot
+
+    volume = driver.create("growing", 8 << 20)
+    snapshot = take()
+    driver.call("ControllerExpandVolume", "ExpandVolume", volume_id=volume.volume_id, capacity_range={"required_bytes": 64 << 20})
+    assert snapshot.size_bytes == 8 << 20 and take() == snapshot
+    assert [entry.snapshot for entry in driver.call("ListSnapshots", "List", "Snapshots").entries] == [snapshot]
+    for kind, source, size in [("snapshot", snapshot.snapshot_id, 8 << 20), ("volume", volume.volume_id, 64 << 20)]:
+        assert refusal(driver.create, kind, size - 1, volume_content_source={kind: {"id": source}}).startswith("OUT_OF_RANGE")
+        assert driver.create(kind, size, volume_content_source={kind: {"id": source}}).capacity_bytes == size
+    # Release 0.3.0 recorded no size.
+    cli(driver.storage, "snapshot", "create", "k8s-growing", "csi-old")
+    assert driver.call("ListSnapshots", "List", "Snapshots", snapshot_id="k8s-growing@csi-old").entries[0].snapshot.size_bytes == 0
+    driver.create("old", 8 << 20, volume_content_source={"snapshot": {"id": "k8s-growing@csi-old"}})

@@ -1,5 +1,6 @@
 """What Helm makes of the chart. tests/e2e/test_kubernetes.py installs it."""
 import os
+import shutil
 from pathlib import Path
 
 import pytest
@@ -28,6 +29,8 @@ def pods(objects):
 @pytest.mark.parametrize("values", [
     "storage.replicas=1", "storage.replicas=5,storage.antiAffinity=preferred", "storage.devices.count=2", EXTERNAL,
     "driver.snapshots=true,driver.cache.hostPath=/nvme,monitoring.podMonitor=true,monitoring.labels.release=prometheus",
+    "driver.mounter.resources.limits.memory=2147483648,storage.memory=1.5gb,driver.keepDeleted=0,image.repository=r:5000/a/b",
+    "storageClass.parameters.code=4+2,storageClass.parameters.outageTimeout=24h,storage.resources=null,storage.extraArgs={--code,2+1}",
 ])
 def test_the_chart_lints_and_only_the_node_plugin_is_privileged(values):
     helm("lint", "--strict", "--set", values)
@@ -41,6 +44,12 @@ def test_the_chart_lints_and_only_the_node_plugin_is_privileged(values):
 @pytest.mark.parametrize(("values", "named"), [
     ("storage.replicas=2", "replicas"), ("storage.replica=3", "replica"), ("storageClass.parameters.mode=770", "mode"),
     ("driver.prefix=K8S_", "prefix"), ("storage.enabled=false", "external."), ("storageClass.default=true", "storage.storageClassName"),
+    ("driver.mounter.resources.limits.memory=1Gi", "2048Mi"), ("driver.mounter.resources.limits.memory=2G", "2048Mi"),
+    ("driver.maxVolumes=65,driver.mounter.resources=null", "8320Mi"), ("driver.cache.hostPath=/c,driver.cache.size=100M", "cache.size"),
+    ("storage.resources.limits.memory=512Mi", "storage.resources"), ("storage.memory=32M", "64M"), ("storage.memory=much", "memory"),
+    ("storage.extraArgs={--s3=:80}", "sets itself"), ("storage.extraArgs={--code 2+1}", "--FLAG=VALUE"), ("image.tag=", "tag"),
+    ("image.repository=a/b:1", "repository"), ("storageClass.parameters.code=8+3", "11 OSDs"), ("driver.keepDeleted=7", "keepDeleted"),
+    ("storageClass.parameters.outageTimeout=1s", "3s to 24h"), (f"driver.kubeletDir=/{'k' * 67}", "socket"),
 ])
 def test_a_wrong_value_is_named(values, named):
     result = helm("template", "--set", values, check=False)
@@ -73,3 +82,45 @@ def test_values_reach_their_objects():
     assert objects["StorageClass", "holdfast"]["parameters"] == {"uid": "1000000", "mode": "0770"}
     assert objects["PrometheusRule", "holdfast-alerts"]["spec"] == yaml.safe_load(rules.read_text())
     assert yaml.safe_load((k8s_cluster.CHART / "Chart.yaml").read_text())["appVersion"] == run(HOLDFAST, "--version").stdout.split()[1]
+
+
+def test_the_chart_is_a_subchart_with_a_condition(tmp_path):
+    shutil.copytree(k8s_cluster.CHART, tmp_path / "charts/holdfast")
+    dependency = {"name": "holdfast", "version": "*", "condition": "holdfast.enabled"}
+    (tmp_path / "Chart.yaml").write_text(yaml.dump({"apiVersion": "v2", "name": "app", "version": "1.0.0", "dependencies": [dependency]}))
+    (tmp_path / "values.yaml").write_text("holdfast: {enabled: true, image: {tag: 20270101}}")
+    assert '"localhost/holdfast:20270101"' in run(tool("helm"), "template", tmp_path, env={"KUBECONFIG": "/dev/null"}).stdout
+
+
+def test_no_ordinary_pod_preempts_a_part_of_the_cluster():
+    lasting = [pod for name, pod in pods(render()).items() if name != "holdfast-members"]
+    assert [pod["priorityClassName"] for pod in lasting] == ["system-node-critical"] * 4
+    assert pods(render("--set", "storage.priorityClassName="))["holdfast"]["priorityClassName"] == ""
+
+
+@pytest.mark.parametrize(("values", "secrets"), [
+    ("image.tag=0.4.0", ["holdfast-driver", "holdfast-mounts"]), ("image.tag=0.3.0", ["holdfast-driver", "holdfast-driver"]),
+    (EXTERNAL, ["admin", "admin"]), (f"{EXTERNAL},external.mountsTokenSecret=mounts", ["admin", "mounts"]),
+])
+def test_the_node_plugins_have_a_secret_of_their_own_where_one_is_filled(values, secrets):
+    all_pods = pods(render("--set", values))
+    assert [all_pods[f"holdfast-{name}"]["volumes"][-1]["secret"]["secretName"] for name in ("controller", "node")] == secrets
+    assert any(flag in str(all_pods) for flag in ("--reserve", "--keep-deleted", "--mounts-secret")) == ("0.3.0" not in values)
+
+
+def test_the_stop_hook_waits_for_its_reservation_with_the_programs_of_the_image(tmp_path):
+    fakes = {"wget": "exit 0", "sleep": "exit 0",
+             "holdfast": f'echo "$*" >> {tmp_path}/calls; test $(/usr/bin/wc -l < {tmp_path}/calls) = 8'}
+    for name, script in fakes.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / name).chmod(0o755)
+    for applet in set(k8s_cluster.image.APPLETS) - set(fakes):
+        (tmp_path / applet).symlink_to(shutil.which(applet))
+    script = pods(render())["holdfast"]["containers"][0]["lifecycle"]["preStop"]["exec"]["command"][2].replace("/proc/1/fd/2", "/dev/null")
+    result = run("/bin/sh", "-c", script, env={"PATH": str(tmp_path), "POD": "a", "NODES": "a.invalid:7400,b.invalid:7400"})
+    assert (result.stderr, (tmp_path / "calls").read_text()) == ("", "cluster ok-to-stop a --reserve\n" * 8)
+
+
+def test_the_hook_of_a_rollback_refuses_fewer_replicas_than_members():
+    command = pods(render())["holdfast-members"]["containers"][0]["command"]
+    assert [run(*command, env=os.environ | {"NEEDED": needed}, check=False).returncode for needed in ("", "3", "4")] == [0, 0, 1]

@@ -134,6 +134,19 @@ def test_two_pods_without_root_share_a_claim_that_s3_also_reaches(k8s):
     assert shell(k8s, "grouped", "touch /v/new; stat -c %g /v/new /v/log").split() == ["2000", "0"]
 
 
+def test_an_urgent_pod_preempts_no_node(k8s):
+    uids, urgent = {each["metadata"]["uid"] for each in node_pods(k8s)}, pod("urgent", "shared")
+    urgent["spec"]["priorityClassName"] = "urgent"
+    # It would fit beside the driver, but not beside the nodes.
+    millicores = 1000 * int(k8s.get("node", "node")["status"]["allocatable"]["cpu"]) - 200
+    urgent["spec"]["containers"][0]["resources"] = {"requests": {"cpu": f"{millicores}m"}}
+    k8s.kubectl("create", "priorityclass", "urgent", "--value=1000")
+    k8s.apply(urgent)
+    k8s.until("the refusal", lambda: "preemption: 0/1 nodes" in k8s.kubectl("events", "--for=pod/urgent"))
+    k8s.kubectl("delete", "pod/urgent")
+    assert {each["metadata"]["uid"] for each in node_pods(k8s) if "deletionTimestamp" not in each["metadata"]} == uids
+
+
 def test_a_full_claim_gives_edquot_and_is_expanded(k8s):
     start(k8s, claim("small", "16Mi"), pod("filler", "small"))
     fill = "dd if=/dev/urandom of=/v/file bs=1M count=40 conv=fsync"
@@ -163,9 +176,11 @@ def test_a_snapshot_becomes_a_claim_and_deleting_claims_returns_the_space(k8s):
     k8s.kubectl("delete", "deployment/writers", "--wait=false")
     k8s.kubectl("delete", "pods", "-l", "test=pod")
     k8s.kubectl("delete", "pvc/shared", "pvc/small", "pvc/restored", "pvc/clone", "pvc/smaller", "volumesnapshot/monday")
+    k8s.until("the renames", lambda: sum(bucket["name"].endswith(".deleted") for bucket in ask(k8s, "fs list")) == 4)
+    k8s.run("helm", "upgrade", "holdfast", CHART, "--reuse-values", "--set", "driver.keepDeleted=5s")
     k8s.until("the deletions", lambda: [bucket["name"] for bucket in ask(k8s, "fs list")] == ["home"])
     k8s.until("the space", lambda: ask(k8s, "status")["space"]["usable_used"] < full - (30 << 20))
-    assert sorted(token["name"] for token in ask(k8s, "cluster token list")) == ["holdfast-driver", "holdfast-join"]
+    assert sorted(token["name"] for token in ask(k8s, "cluster token list")) == ["holdfast-driver", "holdfast-join", "holdfast-mounts"]
 
 
 def test_fio_runs_through_upgrades_kills_and_new_addresses(k8s):
@@ -245,7 +260,9 @@ def test_the_first_node_joins_again_after_losing_its_disk(k8s):
 
 
 def test_without_the_cluster_pods_are_deleted_and_new_ones_name_the_cause(k8s):
-    start(k8s, claim("busy"), claim("idle"), pod("stays", "busy"), pod("leaves", "busy"))
+    part = pod("part", "busy", "while sleep 1; do echo more >> /v/log; sync /v/log; done")
+    part["spec"]["containers"][0]["volumeMounts"][0]["subPath"] = "part"
+    start(k8s, claim("busy"), claim("idle"), pod("stays", "busy"), pod("leaves", "busy"), part)
     shell(k8s, "stays", "echo kept > /v/file; sync /v/file")
     k8s.wait("jsonpath={.status.phase}=Bound", "pvc/idle")
     k8s.kubectl("scale", "statefulset/holdfast", "--replicas=0")
@@ -257,7 +274,7 @@ def test_without_the_cluster_pods_are_deleted_and_new_ones_name_the_cause(k8s):
     for name in ("joins", "first"):
         k8s.until("the cause", lambda name=name: "holdfast-0.holdfast-nodes" in k8s.kubectl("events", f"--for=pod/{name}"))
         assert k8s.get("pod", name)["status"]["phase"] == "Pending"
-    k8s.kubectl("delete", "pod/stays", "pod/first")
+    k8s.kubectl("delete", "pod/stays", "pod/first", "pod/part")
     k8s.kubectl("scale", "statefulset/holdfast", "--replicas=3")
     k8s.wait("condition=Ready", "pod/joins")
     assert shell(k8s, "joins", "cat /v/file") == "kept\n"
@@ -277,7 +294,13 @@ def test_a_second_driver_uses_the_cluster_from_outside(k8s):
     start(k8s, claim("other", storage_class="other"), pod("other", "other"), pod("static", "home"))
     assert [each["code"] for each in ask(k8s, "fs list") if each["name"].startswith("other-")] == ["1+1"]
     assert "/home on /v type fuse.holdfast" in shell(k8s, "static", "mount") and list((k8s.work / "cache").glob("*/*"))
-    k8s.kubectl("delete", "pod/other", "pod/static")
+    token = shell(k8s, "holdfast-0", "holdfast cluster token create rotated --client --bucket home")
+    k8s.kubectl("patch", "secret/home-token", "-p", json.dumps({"stringData": {"token": token}}))
+    shell(k8s, "holdfast-0", "holdfast cluster token revoke home")
+    k8s.until("the end of the mount", lambda: "home: the mount has ended" in k8s.kubectl("logs", "daemonset/holdfast-mounter"))
+    start(k8s, pod("rotated", "home"))
+    shell(k8s, "rotated", "ls /v")
+    k8s.kubectl("delete", "pod/other", "pod/static", "pod/rotated")
     k8s.run("helm", "uninstall", "other")
 
 
@@ -294,6 +317,46 @@ def test_uninstalling_deletes_no_data(k8s):
     k8s.helm("install", "holdfast", CHART)
     start(k8s, pod("later", "busy"))
     assert shell(k8s, "later", "cat /v/file") == "kept\n" and secret(k8s, "holdfast-s3") == keys
+
+
+def test_a_copied_volume_with_two_access_modes_is_deleted_and_brought_back(k8s):
+    original = claim("original")
+    original["spec"]["accessModes"].insert(0, "ReadOnlyMany")
+    start(k8s, original, pod("author", "original"))
+    shell(k8s, "author", "echo kept > /v/file")
+    k8s.kubectl("delete", "pod/author")
+    name, second = k8s.get("pvc", "original")["spec"]["volumeName"], claim("copy")
+    copy = k8s.get("pv", name)
+    copy["metadata"] = {"name": "copy", "annotations": copy["metadata"]["annotations"]}
+    copy["spec"]["claimRef"], second["spec"]["volumeName"] = {"name": "copy", "namespace": "default"}, "copy"
+    k8s.apply(copy, second)
+    k8s.wait("jsonpath={.status.phase}=Bound", "pvc/copy")
+    k8s.kubectl("delete", "pvc/copy")
+    k8s.until("the deletion", lambda: not k8s.kubectl("get", "pv/copy", "--ignore-not-found"))
+    enter(k8s, blocks(PAGE, "Bring a deleted volume back", "sh").replace("NAME", f"k8s-{name}"))
+    start(k8s, pod("heir", "original"))
+    assert shell(k8s, "heir", "cat /v/file") == "kept\n"
+
+
+def test_a_rollback_to_fewer_replicas_than_members_is_refused(k8s):
+    for _ in range(2):
+        k8s.add_disk()
+    k8s.helm("upgrade", "holdfast", CHART, "--set", "storage.replicas=5")
+    k8s.rolled_out("statefulset/holdfast")
+    k8s.until("the members", lambda: secret(k8s, "holdfast-join")["replicas"] == "5")
+    shell(k8s, "later", "dd if=/dev/urandom of=/v/wide bs=1M count=16 conv=fsync")
+    assert "holdfast-members" in k8s.run("helm", "rollback", "holdfast", check=False)
+    assert "members need 5" in k8s.kubectl("logs", "job/holdfast-members") and k8s.get("statefulset", "holdfast")["spec"]["replicas"] == 5
+    k8s.run("helm", "rollback", "holdfast", "2")
+
+    # Without Helm, the reservation still lets only one of the two nodes go.
+    k8s.until("health", lambda: ask(k8s, "status")["health"] == "ok")
+    k8s.kubectl("scale", "statefulset/holdfast", "--replicas=3")
+    k8s.until("the first stop", lambda: len(node_pods(k8s)) < 5)
+    [last] = {each["metadata"]["name"] for each in node_pods(k8s)} - set(NODES)
+    k8s.until("repeated refusals", lambda: k8s.kubectl("logs", last).count("cannot stop now") >= 6)
+    shell(k8s, "later", "dd if=/v/wide of=/dev/null bs=1M iflag=direct")
+    k8s.kubectl("scale", "statefulset/holdfast", "--replicas=5")
 
 
 def test_one_node_runs_on_block_devices(k8s):

@@ -1,6 +1,7 @@
 """`holdfast cluster ok-to-stop`."""
 import json
 import re
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -8,8 +9,8 @@ from cluster import wait_for
 from loopback import Site, cli
 
 
-def answer(node, name):
-    result = cli(node, "cluster", "ok-to-stop", name, "--json", check=False)
+def answer(node, name, *flags):
+    result = cli(node, "cluster", "ok-to-stop", name, "--json", *flags, check=False)
     reply = json.loads(result.stdout)
     assert (result.returncode, bool(reply["reasons"])) == ((0, False) if reply["ok_to_stop"] else (1, True)), result
     return "; ".join(reply["reasons"])
@@ -35,3 +36,19 @@ def test_the_exit_code_says_whether_the_others_keep_every_bucket_available(work)
         assert answer(a, "c") == ""
         b.kill()
         wait_for("the lost quorum", lambda: "no leader answers" in cli(a, "cluster", "ok-to-stop", "a", check=False).stderr, 120)
+
+
+@pytest.mark.full
+def test_only_one_of_the_nodes_that_ask_together_may_stop(work):
+    with Site(work) as site, ThreadPoolExecutor(3) as pool:
+        nodes = dict(zip("abc", site.three_voters(), strict=True))
+        for name in nodes:
+            wait_for(f"{name} may stop", lambda name=name: not answer(nodes["a"], name))
+        answers = dict(pool.map(lambda name: (name, answer(nodes[name], name, "--reserve")), nodes))
+        [holder] = [name for name in nodes if not answers[name]]
+        other = min(set(nodes) - {holder})
+        assert "has reserved the next stop" in answer(nodes[other], other) and not answer(nodes[other], holder, "--reserve")
+        nodes[holder].stop()
+        assert answer(nodes[other], other, "--reserve")
+        nodes[holder].start()
+        wait_for("the next reservation", lambda: not answer(nodes[holder], other, "--reserve"))

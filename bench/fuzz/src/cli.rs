@@ -172,9 +172,10 @@ fn container_texts() -> Vec<Vec<u8>> {
 
 /// What the CSI driver and the default of `--memory` read.
 fn container_text(bytes: &[u8]) {
-    drop(parse::token_in_secret(bytes));
+    drop(parse::value_in_secret(bytes, "token"));
     let text = String::from_utf8_lossy(bytes);
-    let _ = (parse::grpc_timeout(&text), parse::snapshot_id(&text));
+    let _ = (parse::grpc_timeout(&text), parse::snapshot_id(&text), parse::replicas_for(&text, text.lines()));
+    let _ = (parse::sized_snapshot(&text), holdfast_objstore_proto::csi::is_mount_token_name(&text));
     let _ = holdfast_fs_daemon::settings::cgroup::memory_limit(&text, |_| Some(text.to_string()));
     assert!(parse::VolumeId::parse(&text).is_none_or(|id| !id.bucket.starts_with('-') && !id.path.contains(',')));
     let prefix = parse::prefix(&text).unwrap_or_else(|_| "k8s-".into());

@@ -1,14 +1,18 @@
-//! How the chart's pods get their tokens. Only a node can create them, so the leader's pod keeps them in two Kubernetes Secrets.
+//! How the chart's pods get their tokens. Only a node can create them, so the leader's pod keeps them in Kubernetes Secrets.
 //!
 //! A token in the join Secret also proves that the cluster exists. From then on, no pod founds another cluster.
+//! That Secret also says how many replicas the members need, so that the chart can refuse fewer.
 
 mod secrets;
 
+use crate::parse;
 use anyhow::{Context, ensure};
 use holdfast_fs_daemon::admin::client::Client;
 use holdfast_fs_daemon::api;
+use holdfast_fs_daemon::node::Status;
 use holdfast_fs_daemon::storage::files;
 use holdfast_objstore_base::clock::Clock;
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::real::RealClock;
 use holdfast_objstore_rpc::token::Token;
 use secrets::Secrets;
@@ -21,6 +25,8 @@ use tokio::time::{sleep, timeout};
 const LIFETIME: Duration = Duration::from_secs(90 * 86_400);
 /// A token is replaced when less than this remains. The former one stays valid while kubelet distributes the new one.
 const REMAINING_MIN: Duration = Duration::from_secs(60 * 86_400);
+/// kubelet updates a mounted Secret within about two minutes.
+const DISTRIBUTION_NS: u64 = 600_000_000_000;
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const ATTEMPT_MAX: Duration = Duration::from_secs(60);
@@ -28,10 +34,17 @@ const ATTEMPT_MAX: Duration = Duration::from_secs(60);
 pub struct Publisher {
     pub data: PathBuf,
     pub join_secret: String,
-    /// The Secret and the bucket prefix.
-    pub driver: Option<(String, String)>,
+    pub driver: Option<Driver>,
     /// The driver gets its first token once this many nodes have joined, because until then the default code protects less.
     pub nodes: usize,
+}
+
+pub struct Driver {
+    /// For the controller.
+    pub secret: String,
+    /// For the node plugins.
+    pub mounts_secret: Option<String>,
+    pub prefix: String,
 }
 
 impl Publisher {
@@ -46,38 +59,90 @@ impl Publisher {
 
     async fn publish(&self, secrets: &Secrets) -> anyhow::Result<()> {
         let mut client = Client::by_data(&self.data).await?;
-        let status = client.typed_status().await?;
+        let document = client.status().await?;
+        let status: Status = serde_json::from_value(document.clone())?;
         ensure!(status.leader.is_some(), "the cluster has no leader");
-        if status.leader != status.node {
-            return Ok(());
-        }
-        let lifetime_ms = api::milliseconds(LIFETIME);
-        if !is_fresh(&mut client, secrets.token(&self.join_secret).await?, &self.join_secret, None).await? {
-            let created = client.call(api::CreateNodeTokenRequest { name: self.join_secret.clone(), lifetime_ms }).await?;
+        let is_leader = status.leader == status.node;
+        if is_leader && fresh_token(&mut client, secrets, &self.join_secret, None).await?.is_none() {
+            let request = api::CreateNodeTokenRequest { name: self.join_secret.clone(), lifetime_ms: api::milliseconds(LIFETIME) };
+            let created = client.call(request).await?;
             store(&mut client, secrets, &self.join_secret, created).await?;
         }
-        let Some((secret, prefix)) = &self.driver else { return Ok(()) };
-        let present = secrets.token(secret).await?;
-        ensure!(present.is_some() || status.nodes.len() >= self.nodes, "{} of {} nodes have joined", status.nodes.len(), self.nodes);
-        if !is_fresh(&mut client, present, secret, Some(prefix)).await? {
-            let request =
-                api::CreateAdminTokenRequest { name: secret.clone(), prefix: Some(prefix.clone()), read_only: false, lifetime_ms };
-            let created = client.call(request).await?;
-            store(&mut client, secrets, secret, created).await?;
+        self.record_replicas(secrets, &status).await?;
+        let Some(driver) = &self.driver else { return Ok(()) };
+        let has_level_5 = document["format_level"].as_u64().context("the status lacks the format level")? >= u64::from(FormatLevel::V5.0);
+        if is_leader {
+            let (joined, has_token) = (status.nodes.len(), secrets.token(&driver.secret).await?.is_some());
+            ensure!(has_token || joined >= self.nodes, "{joined} of {} nodes have joined", self.nodes);
+            if has_level_5 {
+                driver.renew_for_mounts(&mut client, secrets).await?;
+            }
+            driver.renew_for_controller(&mut client, secrets).await?;
+        }
+        // Below level 5, the node plugins share the controller's token. They must not wait for a leader of this release to get it.
+        if let Some(secret) = driver.mounts_secret.as_ref().filter(|_| !has_level_5) {
+            let shared = secrets.token(&driver.secret).await?.context("the controller has no token yet")?;
+            if secrets.token(secret).await?.is_none_or(|present| is_leader && present != shared) {
+                secrets.set_token(secret, &String::from_utf8_lossy(&shared)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Every pod does this, so that a new member is recorded within seconds.
+    async fn record_replicas(&self, secrets: &Secrets, status: &Status) -> anyhow::Result<()> {
+        let own = status.nodes.iter().find(|node| Some(node.entry.id) == status.node).context("this node is not a member")?;
+        let needed = parse::replicas_for(&own.entry.host, status.nodes.iter().map(|node| node.entry.host.as_str())).to_string();
+        if secrets.get(&self.join_secret, "replicas").await?.as_deref() != Some(needed.as_bytes()) {
+            secrets.set(&self.join_secret, "replicas", &needed).await?;
         }
         Ok(())
     }
 }
 
-async fn is_fresh(client: &mut Client, text: Option<Vec<u8>>, secret: &str, prefix: Option<&String>) -> anyhow::Result<bool> {
-    let Some(token) = text.and_then(|text| Token::parse(text).ok()) else { return Ok(false) };
+impl Driver {
+    async fn renew_for_mounts(&self, client: &mut Client, secrets: &Secrets) -> anyhow::Result<()> {
+        let Some(secret) = &self.mounts_secret else { return Ok(()) };
+        if fresh_token(client, secrets, secret, Some(&self.prefix)).await?.is_some_and(|token| is_mounts_only(&token)) {
+            return Ok(());
+        }
+        let (name, prefix, lifetime_ms) = (secret.clone(), self.prefix.clone(), api::milliseconds(LIFETIME));
+        let created = client.call(api::CreateMountsOnlyTokenRequest { name, prefix, lifetime_ms }).await?;
+        store(client, secrets, secret, created).await
+    }
+
+    /// Every machine has seen the controller's tokens from before the node plugins had their own. Those are replaced and then revoked.
+    async fn renew_for_controller(&self, client: &mut Client, secrets: &Secrets) -> anyhow::Result<()> {
+        let tokens = client.call(api::ListTokensRequest {}).await?.tokens;
+        let of_plugins = tokens.iter().filter(|token| is_mounts_only(token) && Some(&token.name) == self.mounts_secret.as_ref());
+        let shared_below = of_plugins.map(|token| token.id).min().unwrap_or(0);
+        let present = fresh_token(client, secrets, &self.secret, Some(&self.prefix)).await?;
+        let Some(present) = present.filter(|token| token.id > shared_below) else {
+            let (name, prefix, lifetime_ms) = (self.secret.clone(), Some(self.prefix.clone()), api::milliseconds(LIFETIME));
+            let created = client.call(api::CreateAdminTokenRequest { name, prefix, read_only: false, lifetime_ms }).await?;
+            return store(client, secrets, &self.secret, created).await;
+        };
+        if RealClock.wall_ns() > present.created_ns + DISTRIBUTION_NS {
+            for token in tokens.iter().filter(|token| token.kind == "admin" && token.name == self.secret && token.id < shared_below) {
+                client.call(api::RevokeTokenRequest { id: token.id }).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn is_mounts_only(token: &api::Token) -> bool {
+    token.scope.as_ref().is_some_and(|scope| scope.mounts_only())
+}
+
+/// The Secret's token, unless it has to be replaced.
+async fn fresh_token(client: &mut Client, secrets: &Secrets, secret: &str, prefix: Option<&String>) -> anyhow::Result<Option<api::Token>> {
+    let Some(token) = secrets.token(secret).await?.and_then(|text| Token::parse(text).ok()) else { return Ok(None) };
     ensure!(format!("{:032x}", token.cluster) == client.cluster_id().await?, "the Secret {secret} belongs to another Holdfast cluster");
     let needed_until_ns = RealClock.wall_ns() + REMAINING_MIN.as_nanos() as u64;
-    let tokens = client.call(api::ListTokensRequest {}).await?.tokens;
-    Ok(tokens
-        .into_iter()
-        .find(|known| known.id == token.id.0)
-        .is_some_and(|known| known.expires_ns > Some(needed_until_ns) && known.scope.and_then(|scope| scope.prefix).as_ref() == prefix))
+    let known = client.call(api::ListTokensRequest {}).await?.tokens.into_iter().find(|known| known.id == token.id.0);
+    let has_prefix = |known: &api::Token| known.scope.as_ref().and_then(|scope| scope.prefix.as_ref()) == prefix;
+    Ok(known.filter(|known| known.expires_ns > Some(needed_until_ns) && has_prefix(known)))
 }
 
 /// A token that cannot be stored is revoked, so that retries do not fill the cluster with tokens.

@@ -1,6 +1,7 @@
 //! How a caller wants to use a volume.
 
 use crate::{Result, csi, parse};
+use std::collections::BTreeMap;
 use tonic::Status;
 
 const READER_MODES: [i32; 2] = [2, 3];
@@ -13,7 +14,8 @@ pub struct Access {
 }
 
 impl Access {
-    pub fn of(capability: Option<&csi::VolumeCapability>) -> Result<Access> {
+    /// kubelet passes only the first of a volume's access modes. The attribute [`parse::WRITABLE`] stands for the others.
+    pub fn of(capability: Option<&csi::VolumeCapability>, attributes: &BTreeMap<String, String>) -> Result<Access> {
         let capability = capability.ok_or_else(|| Status::invalid_argument("the volume capability is missing"))?;
         let Some(mount) = &capability.mount else {
             return Err(Status::invalid_argument("a Holdfast volume is a filesystem; use volumeMode Filesystem"));
@@ -25,7 +27,8 @@ impl Access {
             "" => None,
             text => Some(parse::owner_id(text).ok_or_else(|| Status::invalid_argument(format!("{text:?} is not a group id")))?),
         };
-        let is_read_only = READER_MODES.contains(&mode) || options.read_only || options.snapshot.is_some();
+        let is_writable = attributes.get(parse::WRITABLE).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
+        let is_read_only = (READER_MODES.contains(&mode) && !is_writable) || options.read_only || options.snapshot.is_some();
         Ok(Access { options: mount.mount_flags.clone(), is_read_only, group })
     }
 

@@ -7,8 +7,7 @@ use holdfast_fs_daemon::api;
 use std::path::PathBuf;
 use tonic::{Code, Status};
 
-/// Starts the name of every token that a node plugin creates.
-pub const MOUNT_TOKEN_PREFIX: &str = "csi:";
+pub use holdfast_objstore_proto::csi::MOUNT_TOKEN_PREFIX;
 
 pub struct Cluster {
     pub addresses: Vec<String>,

@@ -3,10 +3,11 @@
 //! It touches only buckets whose names start with its prefix, even if its token allows more. It deletes on the server, never through
 //! a mount, and never a directory of a shared bucket.
 
+mod deletion;
 mod snapshots;
 
 use crate::capability::Access;
-use crate::cluster::{Admin, MOUNT_TOKEN_PREFIX, without};
+use crate::cluster::{Admin, without};
 use crate::locks::Locks;
 use crate::parse::{self, DELETED_SUFFIX, Parameters, VolumeId};
 use crate::server::{self, Service, handle, required, waiting_for};
@@ -27,20 +28,31 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A listing's token is this, followed by the id of the last entry.
 const PAGE_TOKEN_PREFIX: &str = "after:";
 
+pub struct Options {
+    pub prefix: String,
+    /// How long a deleted volume can be brought back.
+    pub keep_deleted: Duration,
+    /// Whether a mount accepts this value of `--outage-timeout`.
+    pub check_outage_timeout: fn(&str) -> Result<(), String>,
+}
+
 struct Controller {
     plugin: Plugin,
     cluster: Cluster,
-    prefix: String,
+    options: Options,
     volumes: Locks,
     recent_snapshots: snapshots::Recent,
 }
 
 /// Serves until it is dropped.
-pub async fn serve(plugin: Plugin, cluster: Cluster, prefix: String, ready: impl FnOnce()) -> anyhow::Result<()> {
+pub async fn serve(plugin: Plugin, cluster: Cluster, options: Options, ready: impl FnOnce()) -> anyhow::Result<()> {
     let listener = server::listen(&plugin.socket).await?;
     ready();
-    let controller = Controller { plugin, cluster, prefix, volumes: Locks::default(), recent_snapshots: Default::default() };
-    server::serve(listener, Arc::new(controller)).await
+    let controller = Arc::new(Controller { plugin, cluster, options, volumes: Locks::default(), recent_snapshots: Default::default() });
+    tokio::select! {
+        ended = server::serve(listener, controller.clone()) => ended,
+        never = controller.purge_deleted_volumes() => match never {},
+    }
 }
 
 impl Service for Controller {
@@ -64,13 +76,20 @@ impl Service for Controller {
 
 impl Controller {
     async fn create_volume(&self, request: csi::CreateVolume) -> Result<csi::OneVolume> {
-        let name = parse::stored_name(&self.prefix, required("name", &request.name)?);
-        check_capabilities(&request.volume_capabilities)?;
+        let name = parse::stored_name(&self.options.prefix, required("name", &request.name)?);
+        let accesses = accesses_of(&request.volume_capabilities)?;
         if !request.mutable_parameters.is_empty() {
             return Err(Status::invalid_argument("the driver has no parameters for a VolumeAttributesClass"));
         }
         let mut parameters = Parameters::parse(&request.parameters).map_err(Status::invalid_argument)?;
         parameters.mode.get_or_insert(DEFAULT_MODE);
+        if let Some(Err(why)) = parameters.outage_timeout.as_deref().map(self.options.check_outage_timeout) {
+            return Err(Status::invalid_argument(format!("the parameter outageTimeout: {why}")));
+        }
+        let mut volume_context = parameters.attributes();
+        if accesses.iter().any(|access| access.is_read_only) && accesses.iter().any(|access| !access.is_read_only) {
+            volume_context.insert(parse::WRITABLE.into(), "true".into());
+        }
         let (range, source) = (request.capacity_range.unwrap_or_default(), request.volume_content_source);
         let size = wanted_size(&range)?;
 
@@ -97,32 +116,28 @@ impl Controller {
             None => set_size(&mut admin, &volume, size).await?,
         };
         tracing::info!("the volume {name} is ready");
-        let volume = csi::Volume {
-            capacity_bytes,
-            volume_id: parse::created_id(&name),
-            volume_context: parameters.attributes(),
-            content_source: source,
-        };
+        let volume = csi::Volume { capacity_bytes, volume_id: parse::created_id(&name), volume_context, content_source: source };
         Ok(csi::OneVolume { volume: Some(volume) })
     }
 
     /// The cluster continues the clone when the call ends, and the next call waits for the same job.
     async fn clone_volume(&self, admin: &mut Admin, source: &csi::ContentSource, name: &str, size: i64) -> Result<()> {
-        let (source, snapshot) = match (&source.snapshot, &source.volume) {
+        let (source, snapshot, size_min) = match (&source.snapshot, &source.volume) {
             (Some(csi::Id { id }), None) => {
                 let found = self.find_snapshot(admin, id).await?;
                 let (bucket, snapshot) = found.ok_or_else(|| Status::not_found(format!("there is no snapshot {id:?}")))?;
-                (bucket, Some(snapshot.name))
+                let size_min = parse::sized_snapshot(&snapshot.name).1.unwrap_or(0);
+                (bucket, Some(snapshot.name), size_min)
             }
             (None, Some(csi::Id { id })) => {
                 let bucket = admin.call(api::GetBucketRequest { name: self.whole_bucket(id)?.into() }).await?;
-                if let Some(used) = bucket.bytes.filter(|used| size > 0 && *used > size.unsigned_abs()) {
-                    return Err(Status::out_of_range(format!("the source holds {used} bytes, which is more than the requested size")));
-                }
-                (bucket.name, None)
+                (bucket.name.clone(), None, size_as_source(&bucket))
             }
             _ => return Err(Status::invalid_argument("the source must be either a snapshot or a volume")),
         };
+        if (1..size_min).contains(&size) {
+            return Err(Status::out_of_range(format!("the source has a size of {size_min} bytes, which is more than the requested size")));
+        }
         let started = admin.call(api::CloneBucketRequest { source, name: name.into(), snapshot, allow_keys: false }).await?;
         loop {
             let reply = admin.call(api::GetBucketJobRequest { bucket: name.into(), id: started.id }).await?;
@@ -134,29 +149,6 @@ impl Controller {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-    }
-
-    async fn delete_volume(&self, request: csi::Id) -> Result<csi::Empty> {
-        // The provisioner also calls this for a static volume with the policy Delete.
-        let id = required("volume id", &request.id)?;
-        let Some(name) = self.whole_bucket(id).ok().filter(|name| parse::created_id(name) == id) else {
-            tracing::info!("the driver has not created the volume {id:?}, so its data stays");
-            return Ok(csi::Empty {});
-        };
-        let _volume = self.volumes.lock(name).await;
-        let mut admin = self.cluster.connect().await?;
-        // This fails while the bucket is mounted, so no token that is in use gets revoked.
-        let Some(plan) = admin.find(api::PlanBucketDeletionRequest { name: name.into() }).await? else { return Ok(csi::Empty {}) };
-        revoke_mount_tokens(&mut admin, name).await?;
-        if plan.snapshots > 0 && snapshots::has_any_of_driver(&mut admin, name).await? {
-            let new_name = format!("{name}{DELETED_SUFFIX}");
-            admin.call(api::RenameBucketRequest { name: name.into(), new_name, allow_keys: false }).await?;
-            tracing::info!("the volume {name} is deleted; its bucket stays as {name}{DELETED_SUFFIX} until its snapshots are deleted");
-        } else {
-            admin.find(api::DeleteBucketRecursivelyRequest { name: name.into(), keep_keys: false }).await?;
-            tracing::info!("the volume {name} is deleted");
-        }
-        Ok(csi::Empty {})
     }
 
     /// It never shrinks a quota, so a late retry cannot undo a later expansion.
@@ -184,8 +176,8 @@ impl Controller {
         }
         let name = self.own_volume(&volume_id)?.bucket.into();
         self.cluster.connect().await?.call(api::GetBucketRequest { name }).await?;
-        Ok(match check_capabilities(&volume_capabilities) {
-            Ok(()) => csi::Validated { confirmed: Some(csi::Confirmed { volume_context, volume_capabilities }), message: String::new() },
+        Ok(match accesses_of(&volume_capabilities) {
+            Ok(_) => csi::Validated { confirmed: Some(csi::Confirmed { volume_context, volume_capabilities }), message: String::new() },
             Err(refusal) => csi::Validated { confirmed: None, message: refusal.message().into() },
         })
     }
@@ -205,8 +197,10 @@ impl Controller {
     }
 
     fn own_volume<'a>(&self, id: &'a str) -> Result<VolumeId<'a>> {
-        let volume = VolumeId::parse(id).filter(|id| id.bucket.starts_with(&self.prefix) && !id.bucket.ends_with(DELETED_SUFFIX));
-        volume.ok_or_else(|| Status::not_found(format!("{id:?} is not a volume of this driver, whose buckets start with {}", self.prefix)))
+        let volume = VolumeId::parse(id).filter(|id| id.bucket.starts_with(&self.options.prefix) && !id.bucket.ends_with(DELETED_SUFFIX));
+        volume.ok_or_else(|| {
+            Status::not_found(format!("{id:?} is not a volume of this driver, whose buckets start with {}", self.options.prefix))
+        })
     }
 
     fn whole_bucket<'a>(&self, id: &'a str) -> Result<&'a str> {
@@ -217,9 +211,10 @@ impl Controller {
     }
 }
 
-fn check_capabilities(capabilities: &[csi::VolumeCapability]) -> Result<()> {
-    Access::of(capabilities.first())?;
-    capabilities.iter().try_for_each(|capability| Access::of(Some(capability)).map(drop))
+fn accesses_of(capabilities: &[csi::VolumeCapability]) -> Result<Vec<Access>> {
+    let attributes = Default::default();
+    Access::of(capabilities.first(), &attributes)?;
+    capabilities.iter().map(|capability| Access::of(Some(capability), &attributes)).collect()
 }
 
 /// 0 for a volume without a quota.
@@ -235,6 +230,11 @@ fn bytes_limit(limits: Option<api::Limits>) -> Option<i64> {
     Some(i64::try_from(limits?.bytes?).unwrap_or(i64::MAX))
 }
 
+/// The quota, or the usage of a volume without one.
+fn size_as_source(bucket: &api::Bucket) -> i64 {
+    bytes_limit(bucket.quota).unwrap_or(i64::try_from(bucket.bytes.unwrap_or(0)).unwrap_or(i64::MAX))
+}
+
 async fn size_of(admin: &mut Admin, volume: &VolumeId<'_>) -> Result<Option<i64>> {
     let reply = admin.call(api::GetQuotaRequest { bucket: volume.bucket.into(), path: volume.path.into() }).await?;
     Ok(reply.quota.and_then(|quota| bytes_limit(quota.quota)))
@@ -248,17 +248,6 @@ async fn set_size(admin: &mut Admin, volume: &VolumeId<'_>, size: i64) -> Result
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(size)
-}
-
-/// Those that a node plugin has left behind, as when its machine was lost.
-async fn revoke_mount_tokens(admin: &mut Admin, bucket: &str) -> Result<()> {
-    for token in admin.call(api::ListTokensRequest {}).await?.tokens {
-        let buckets = token.scope.and_then(|scope| scope.buckets);
-        if token.name.starts_with(MOUNT_TOKEN_PREFIX) && buckets.is_some_and(|buckets| buckets.names == [bucket]) {
-            admin.call(api::RevokeTokenRequest { id: token.id }).await?;
-        }
-    }
-    Ok(())
 }
 
 /// A part of a listing, in the order of the ids.

@@ -16,6 +16,7 @@ use crate::server::{self, Service, handle, required, waiting_for};
 use crate::{Cluster, Plugin, Result, csi};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_rpc::token::Token;
 use prost::Message;
 use records::Records;
 use std::io;
@@ -33,6 +34,7 @@ const INACCESSIBLE: i32 = 2;
 /// Longer than an election, and than the lease of a dead client that has the root directory cached.
 const FILE_CALL_MAX: Duration = Duration::from_secs(30);
 const NOT_RUNNING: &str = "the mount's process has ended; delete the pod, so that the volume is mounted again";
+const OLD_SECRET: &str = "; without nodePublishSecretRef, a changed Secret applies only when this node's other pods of the volume are gone";
 
 pub struct Options {
     pub plugin: Plugin,
@@ -94,7 +96,7 @@ impl Node {
     async fn stage(&self, request: csi::Stage) -> Result<csi::Empty> {
         let id = required("volume id", &request.volume_id)?;
         let path = required("staging path", &request.staging_target_path)?;
-        let access = Access::of(request.volume_capability.as_ref())?;
+        let access = Access::of(request.volume_capability.as_ref(), &request.volume_context)?;
         let Parameters { outage_timeout, .. } = Parameters::parse(&request.volume_context).map_err(Status::invalid_argument)?;
         volume_of(id)?;
         let point = kernel::canonical(path).map_err(failed("cannot find", path))?.to_string_lossy().into_owned();
@@ -109,7 +111,7 @@ impl Node {
                 Some(staged)
                     if staged.point == point && staged.is_read_only == access.is_read_only && access.has_view_of(&staged.options) =>
                 {
-                    Ok(csi::Empty {})
+                    self.renew_own_token(&staged, own_token).map(|()| csi::Empty {})
                 }
                 _ => Err(Status::already_exists(format!("{id} is mounted on this node at another path, or with other access"))),
             };
@@ -125,6 +127,13 @@ impl Node {
         mounted.map(|()| csi::Empty {})
     }
 
+    /// The volume's next mount uses this token. A running mount keeps its own.
+    fn renew_own_token(&self, staged: &wire::Staged, token: Option<&String>) -> Result<()> {
+        let Some(token) = token.filter(|_| staged.has_own_token) else { return Ok(()) };
+        Token::parse(token).map_err(|error| Status::invalid_argument(format!("the volume's Secret: {error}")))?;
+        self.records.write_token(&staged.volume_id, token)
+    }
+
     /// The caller holds the volume's lock, and no mount of the volume runs.
     async fn mount(&self, mut staged: wire::Staged) -> Result<()> {
         let id = staged.volume_id.clone();
@@ -136,6 +145,7 @@ impl Node {
         }
         self.records.write(&staged)?;
         let wire::Staged { point, mut options, is_read_only, outage_timeout, .. } = staged;
+        options.push("x-holdfast.containers".into());
         options.extend(is_read_only.then(|| "ro".into()));
         options.extend((!path.is_empty()).then(|| format!("subdir={path}")));
         let source = format!("{}/{bucket}", self.options.cluster.addresses.join(","));
@@ -161,7 +171,7 @@ impl Node {
 
     async fn publish(&self, request: csi::Publish) -> Result<csi::Empty> {
         let (id, path) = (required("volume id", &request.volume_id)?, required("target path", &request.target_path)?);
-        let access = Access::of(request.volume_capability.as_ref())?;
+        let access = Access::of(request.volume_capability.as_ref(), &request.volume_context)?;
         let parameters = Parameters::parse(&request.volume_context).map_err(Status::invalid_argument)?;
         let target = kernel::canonical(path).map_err(failed("cannot find", path))?;
         let is_read_only = access.is_read_only || request.readonly;
@@ -176,11 +186,14 @@ impl Node {
                  give each PersistentVolume a volumeHandle of its own, such as BUCKET#LABEL"
             )));
         }
+        let own_token = request.secrets.get("token");
+        self.renew_own_token(&staged, own_token)?;
         let (point, is_writable) = (PathBuf::from(&staged.point), !staged.is_read_only);
         let state = self.mounter.inspect(id).await?;
         if !state.is_running {
             // kubelet does not stage again while other pods still have the dead mount.
-            self.mount(staged).await?;
+            let hint = if staged.has_own_token && own_token.is_none() { OLD_SECRET } else { "" };
+            self.mount(staged).await.map_err(|status| Status::new(status.code(), format!("{}{hint}", status.message())))?;
         }
         // kubelet repeats the call for running pods when it restarts.
         if kernel::is_bound(&point, &target).map_err(failed("cannot inspect", path))? {

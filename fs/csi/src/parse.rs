@@ -6,10 +6,10 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Ends the name of a deleted volume's bucket while its snapshots are still needed.
-pub const DELETED_SUFFIX: &str = ".deleted";
-/// Starts the names of the snapshots that the driver takes.
-pub const SNAPSHOT_PREFIX: &str = "csi-";
+pub use holdfast_objstore_proto::csi::{DELETED_SUFFIX, SNAPSHOT_PREFIX};
+
+/// An attribute of a volume that has a writing access mode after a reading one. Release 0.3.0 ignores keys with a slash.
+pub const WRITABLE: &str = "holdfast.csi/writable";
 /// Ends the id of each volume that the driver has created. A bucket has no other record of its creator.
 const CREATED_LABEL: &str = "#provisioned";
 /// A bucket's name has up to 63 characters, and the suffix must still fit.
@@ -46,6 +46,21 @@ pub fn created_id(bucket: &str) -> String {
 /// The bucket and the name in `BUCKET@NAME`.
 pub fn snapshot_id(id: &str) -> Option<(&str, &str)> {
     id.trim().split_once('@').filter(|(bucket, name)| is_bucket_name(bucket) && !name.is_empty())
+}
+
+/// The stored name and the volume's size in a snapshot's name, `csi-NAME_BYTES`. Those of users and of release 0.3.0 have no size.
+pub fn sized_snapshot(name: &str) -> (&str, Option<i64>) {
+    let parts = name.rsplit_once('_').filter(|_| name.starts_with(SNAPSHOT_PREFIX));
+    match parts.map(|(stem, size)| (stem, size.parse::<i64>())) {
+        Some((stem, Ok(size @ 0..))) => (stem, Some(size)),
+        _ => (name, None),
+    }
+}
+
+/// The number of replicas that a StatefulSet needs to run these hosts. `pod` is any of its pods.
+pub fn replicas_for<'a>(pod: &str, hosts: impl Iterator<Item = &'a str>) -> u32 {
+    let stem = pod.trim_end_matches(|c: char| c.is_ascii_digit());
+    hosts.filter_map(|host| host.strip_prefix(stem)?.parse::<u32>().ok()?.checked_add(1)).max().unwrap_or(0)
 }
 
 fn is_name_character(c: char) -> bool {
@@ -140,14 +155,14 @@ pub fn grpc_timeout(text: &str) -> Option<Duration> {
     unit.checked_mul(count.parse().ok()?)
 }
 
-/// The value of the key `token` in a Kubernetes Secret.
-pub fn token_in_secret(json: &[u8]) -> Result<Option<Vec<u8>>, &'static str> {
+/// The value of a key in a Kubernetes Secret.
+pub fn value_in_secret(json: &[u8], key: &str) -> Result<Option<Vec<u8>>, &'static str> {
     let secret: serde_json::Value = serde_json::from_slice(json).map_err(|_| "the reply is not JSON")?;
     if secret["kind"] != "Secret" {
         return Err("the reply is not a Secret");
     }
-    let encoded = secret["data"]["token"].as_str().filter(|text| !text.is_empty());
-    encoded.map(|text| base64::engine::general_purpose::STANDARD.decode(text).map_err(|_| "the token is not base64")).transpose()
+    let encoded = secret["data"][key].as_str().filter(|text| !text.is_empty());
+    encoded.map(|text| base64::engine::general_purpose::STANDARD.decode(text).map_err(|_| "the value is not base64")).transpose()
 }
 
 #[cfg(test)]
@@ -197,6 +212,7 @@ mod tests {
 
     #[test]
     fn only_a_secret_can_lack_a_token() {
+        let token_in_secret = |json: &[u8]| value_in_secret(json, "token");
         assert_eq!(token_in_secret(br#"{"kind":"Secret"}"#), Ok(None));
         assert_eq!(token_in_secret(br#"{"kind":"Secret","data":{"token":"YWI="}}"#), Ok(Some(b"ab".to_vec())));
         assert!(token_in_secret(br#"{"kind":"Status"}"#).is_err());

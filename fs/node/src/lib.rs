@@ -34,7 +34,7 @@ pub use history::History;
 pub use holdfast_meta_manager::{
     Admission, Change, ClusterStatus, Condition, Config, Error, Health, Join, Member, NewScopedToken, NodeStatus, OsdStatus, Outage,
     Result, Severity, Tolerance, Tolerances, Verdict, data_tolerance, find_node, for_terminal, founding_map, layout, stripes_at_risk,
-    verify_admin,
+    tokens_warning, verify_admin,
 };
 pub use holdfast_objstore_base::worker::Status as WorkerStatus;
 pub use holdfast_objstore_proto::meta::HOME;

@@ -8,6 +8,7 @@ mod admin;
 mod leader;
 mod scopes;
 mod serve;
+mod stop;
 mod upgrade;
 
 pub use admin::To;
@@ -85,6 +86,7 @@ pub struct Node {
     stored: Told<MapVersion>,
     leader: Mutex<Option<Arc<Leader>>>,
     stopping: Told<bool>,
+    stop_reservation: stop::Reservation,
     heartbeats_sent: Worker,
     maps_stored: Worker,
     tasks: Mutex<Vec<JoinHandle<()>>>,
@@ -141,6 +143,7 @@ impl Node {
             stored: Told::default(),
             leader: Mutex::default(),
             stopping: Told::default(),
+            stop_reservation: Default::default(),
             tasks: Mutex::default(),
             heartbeats_sent: Worker::new("heartbeat", "calls"),
             maps_stored: Worker::new("map-store", "maps"),

@@ -61,6 +61,17 @@ pub(crate) enum Call {
     },
     /// Asks the leader for the health of the nodes, the OSDs and the stored data. The reasons stay with the operator.
     Health,
+    /// Asks the receiver to obtain the permission to stop. Answers with `Obstacles`.
+    ReserveStop,
+    /// Asks whether the receiver has that permission.
+    StopClaim,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum StopClaim {
+    None,
+    Asking,
+    Held,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -82,6 +93,9 @@ impl Call {
             Call::Manager(manager::Request::CheckAdminToken { .. }) => Protocol::V3,
             Call::Manager(manager::Request::CreateToken { kind: TokenKind::Admin(_), .. }) => Protocol::V3,
             Call::Health => Protocol::V3,
+            Call::ReserveStop | Call::StopClaim => Protocol::V4,
+            Call::Manager(manager::Request::CreateToken { kind: TokenKind::MountsOnly(_), .. }) => Protocol::V4,
+            Call::Manager(manager::Request::Change(manager::Change::ReleaseMountToken(_))) => Protocol::V4,
             _ => Protocol::V1,
         }
     }
@@ -114,4 +128,5 @@ pub(crate) enum Reply {
     Permit(Permit),
     /// The name of a [`manager::Health`].
     Health(String),
+    StopClaim(StopClaim),
 }

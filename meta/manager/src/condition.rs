@@ -117,6 +117,8 @@ conditions! {
         "clock skew: the clock of {ahead} is {seconds} s ahead of the clock of {behind}; synchronise the clocks";
     Warning ScheduleOverdue(text: String) "{text}";
     Warning LimitOutgrown(text: String) "{text}";
+    Warning TokensNearlyFull(count: usize, listed: usize, limit: usize)
+        "{count} tokens name {listed} buckets, and the limit of each number is {limit}; revoke unused ones from `holdfast token list`";
     Warning StoreRefusesDeletes(text: String) "{text}";
     Warning CacheImpaired(dir: String, state: &'static str, why: String) "the cache in {dir} is {state}: {why}";
     Warning TestSwitch(variable: &'static str, effect: &'static str) "{variable} is set: {effect}";

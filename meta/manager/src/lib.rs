@@ -9,6 +9,7 @@ mod condition;
 mod liveness;
 mod manager;
 mod members;
+mod mount_tokens;
 mod policy;
 mod protocol;
 mod recovery;
@@ -33,5 +34,5 @@ pub use protocol::{
 pub use recovery::{knows_more, unconfirmed_refusal};
 pub use status::{ClusterStatus, NodeStatus, OsdStatus, Tolerance, Tolerances, data_tolerance, stripes_at_risk};
 pub use store::{MapObserver, MapStore};
-pub use tokens::verify_admin;
+pub use tokens::{tokens_warning, verify_admin};
 pub use wording::for_terminal;

@@ -96,6 +96,7 @@ impl Manager {
         };
         futures::join!(
             self.repeat("failure detection", detect),
+            self.expire_mount_tokens(),
             self.repeat("the choice of voters", || self.adjust_voters()),
             self.repeat("the redundancy check", recount),
             self.repeat("node removal", || self.continue_removals()),
@@ -178,6 +179,7 @@ impl Manager {
     async fn change(&self, change: Change) -> Result<String> {
         match change {
             Change::RevokeToken(id) => self.store.update(|map, secrets| tokens::revoke(map, secrets, id)).await,
+            Change::ReleaseMountToken(id) => self.release_mount_token(id).await,
             Change::SetCode(code) => self.set_code(code).await,
             Change::SetRebuildAfter(delay) => {
                 let set = self.store.update(|map, _| {

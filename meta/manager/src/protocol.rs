@@ -138,6 +138,8 @@ pub enum Change {
     ReleaseOsd(OsdId),
     /// Starts a removal, which is complete when the node has left the map. A live node is drained first.
     RemoveNode(NodeId),
+    /// Revokes the token of a Kubernetes mount, unless a session uses it. Needs protocol version 4.
+    ReleaseMountToken(TokenId),
 }
 
 /// How a node describes itself.

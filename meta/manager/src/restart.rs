@@ -1,6 +1,6 @@
 //! Whether the cluster keeps serving while one node is stopped.
 //!
-//! The answer holds for the moment in which it is given. It reserves nothing, so stop one node at a time.
+//! The answer holds for the moment in which it is given. `fs/node/src/node/stop.rs` builds the reservation on it.
 
 use crate::manager::Manager;
 use crate::members::label;

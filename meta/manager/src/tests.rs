@@ -164,6 +164,32 @@ fn tokens_expire_keep_their_kind_and_can_be_revoked() {
 }
 
 #[test]
+fn unused_tokens_of_mounts_expire_and_leave_a_reserve() {
+    let (mut map, mut secrets) = (Rig::new(&[]).map, Secrets::default());
+    let scoped = |name: &str| tokens::scoped_entry(Default::default(), name.into(), None, 0);
+    let of_mount = scoped(&format!("csi:{:016x}:{:032x}:worker", 1, 2));
+    map.tokens.extend([(TokenId(1), of_mount.clone()), (TokenId(2), of_mount.clone()), (TokenId(3), scoped("csi:mine"))]);
+    let first_expiry = |map: &ClusterMap| {
+        let mut unused = crate::mount_tokens::Unused::default();
+        (0..2000).map(|minute| (minute, unused.advance(map, &[TokenId(1)].into()))).find(|(_, expired)| !expired.is_empty()).unwrap()
+    };
+    assert_eq!((first_expiry(&map), tokens::tokens_warning(&map)), ((24 * 60, vec![TokenId(2)]), None));
+
+    map.tokens.extend((4..=4096).map(|id| (TokenId(id), of_mount.clone())));
+    map.next_token = 4097;
+    assert!(first_expiry(&map).0 == 10 && tokens::tokens_warning(&map).is_some());
+    let admin = tokens::entry(TokenKind::Admin(Default::default()), String::new(), Duration::MAX, 0);
+    let created = [of_mount, scoped("laptop"), admin].map(|token| {
+        let create = |_: &u32| {
+            let hash = Secret(map.next_token.to_le_bytes().repeat(4));
+            tokens::create(&mut map, &mut secrets, token.clone(), hash).is_ok()
+        };
+        (0..1000).take_while(create).count()
+    });
+    assert_eq!(created, [0, 128, 128]);
+}
+
+#[test]
 fn a_restored_backup_keeps_later_members_and_reuses_no_id() {
     let at = |epoch, hosts: &[&str]| ClusterMap { version: MapVersion { incarnation: 1, epoch }, ..Rig::new(hosts).map };
     let map = store::first_of_incarnation(Some(at(3, &[])), &at(9, &["b"]), 2, false);

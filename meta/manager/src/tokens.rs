@@ -1,7 +1,9 @@
 //! Node tokens, client tokens and admin tokens. The cluster stores only the hash of a token's secret.
 
+use crate::Condition;
 use crate::protocol::{Result, refused};
 use holdfast_objstore_proto::cluster::{ClusterMap, NodeState, Secret, Secrets, TokenEntry, TokenId, TokenKind};
+use holdfast_objstore_proto::csi::is_mount_token;
 use holdfast_objstore_proto::scope::Scope;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +13,13 @@ use subtle::ConstantTimeEq;
 const TOKENS_MAX: usize = 4096;
 const NAME_BYTES_MAX: usize = 128;
 const LISTED_BUCKETS_MAX: usize = 4096;
+/// Other client tokens may exceed both limits by this much when Kubernetes mounts have reached them, and node and admin tokens twice.
+const RESERVE: usize = 128;
 /// An expired token stays this long, so that its user is told that it expired.
 const EXPIRED_KEPT_NS: u64 = 24 * 3600 * 1_000_000_000;
 
 pub(crate) fn entry(kind: TokenKind, name: String, lifetime: Duration, now_ns: u64) -> TokenEntry {
-    let expires = matches!(kind, TokenKind::Node | TokenKind::Admin(_));
+    let expires = matches!(kind, TokenKind::Node | TokenKind::Admin(_) | TokenKind::MountsOnly(_));
     TokenEntry { expires_ns: expires.then(|| end_ns(lifetime, now_ns)), kind, name, created_ns: now_ns }
 }
 
@@ -49,18 +53,32 @@ pub(crate) fn create(map: &mut ClusterMap, secrets: &mut Secrets, token: TokenEn
     }
     map.tokens.retain(|_, old| old.expires_ns.is_none_or(|end| end.saturating_add(EXPIRED_KEPT_NS) > token.created_ns));
     secrets.token_hashes.retain(|id, _| map.tokens.contains_key(id));
-    if map.tokens.len() >= TOKENS_MAX {
-        return refused(format!("the cluster has {TOKENS_MAX} tokens already; revoke one first"));
+    let reserve = match token.kind {
+        _ if is_mount_token(&token) => 0,
+        TokenKind::Client | TokenKind::Scoped { .. } => RESERVE,
+        TokenKind::Node | TokenKind::Admin(_) | TokenKind::MountsOnly(_) => 2 * RESERVE,
+    };
+    if map.tokens.len() >= TOKENS_MAX + reserve {
+        return refused(format!("the cluster has {} tokens already; revoke one first", map.tokens.len()));
     }
-    let listed = map.tokens.values().chain([&token]).filter_map(|entry| Some(entry.scope()?.buckets.as_ref()?.len()));
-    if listed.sum::<usize>() > LISTED_BUCKETS_MAX {
-        return refused(format!("all tokens together can name {LISTED_BUCKETS_MAX} buckets; revoke one first"));
+    if map.tokens.values().chain([&token]).map(listed_buckets).sum::<usize>() > LISTED_BUCKETS_MAX + reserve {
+        return refused(format!("all tokens together can name {} buckets; revoke one first", LISTED_BUCKETS_MAX + reserve));
     }
     let id = TokenId(map.next_token);
     map.next_token += 1;
     map.tokens.insert(id, token);
     secrets.token_hashes.insert(id, hash);
     Ok(id)
+}
+
+fn listed_buckets(token: &TokenEntry) -> usize {
+    token.scope().and_then(|scope| scope.buckets.as_ref()).map_or(0, |buckets| buckets.len())
+}
+
+/// Set from three quarters of a limit on.
+pub fn tokens_warning(map: &ClusterMap) -> Option<Condition> {
+    let (count, listed) = (map.tokens.len(), map.tokens.values().map(listed_buckets).sum::<usize>());
+    (count >= TOKENS_MAX / 4 * 3 || listed >= LISTED_BUCKETS_MAX / 4 * 3).then_some(Condition::TokensNearlyFull(count, listed, TOKENS_MAX))
 }
 
 pub(crate) fn revoke(map: &mut ClusterMap, secrets: &mut Secrets, id: TokenId) -> Result<String> {

@@ -156,6 +156,8 @@ pub enum TokenKind {
     },
     /// A token for the administration API. Needs format level 4.
     Admin(AdminRights),
+    /// An admin token that can only obtain the tokens of mounts, for a Kubernetes node plugin. Needs format level 5.
+    MountsOnly(AdminRights),
 }
 
 /// The limits of an admin token. They never change.
@@ -194,7 +196,11 @@ impl TokenEntry {
     }
 
     pub fn admin_rights(&self) -> Option<&AdminRights> {
-        if let TokenKind::Admin(rights) = &self.kind { Some(rights) } else { None }
+        if let TokenKind::Admin(rights) | TokenKind::MountsOnly(rights) = &self.kind { Some(rights) } else { None }
+    }
+
+    pub fn is_mounts_only(&self) -> bool {
+        matches!(self.kind, TokenKind::MountsOnly(_))
     }
 
     /// Whether it is a scoped token that has expired.

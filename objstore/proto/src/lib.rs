@@ -6,6 +6,7 @@
 pub mod access;
 pub mod cluster;
 pub mod code;
+pub mod csi;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 pub mod gather;

@@ -14,6 +14,7 @@ mod auth;
 mod characters;
 mod conditions;
 mod cors;
+mod deleted_volume;
 mod deliver;
 mod directories;
 mod door;

@@ -13,6 +13,8 @@ spec:
     # Or a directory, such as home/teams/ml.
     volumeHandle: home
     nodeStageSecretRef: {name: home-token, namespace: default}
+    # kubelet reads this one for each new pod, so a new token applies while other pods still run.
+    nodePublishSecretRef: {name: home-token, namespace: default}
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim

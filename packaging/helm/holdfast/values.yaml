@@ -35,6 +35,8 @@ storage:
   # required, preferred or none. Holdfast assumes that its nodes fail independently.
   antiAffinity: required
   topologyKey: kubernetes.io/hostname
+  # Preemption disregards the disruption budget, so no ordinary pod may have a higher priority.
+  priorityClassName: system-node-critical
   nodeSelector: {}
   tolerations: []
   # How long a terminating node keeps serving while the cluster cannot do without it.
@@ -53,12 +55,16 @@ external:
   addresses: []
   # A Secret whose key "token" has an admin token that covers driver.prefix.
   tokenSecret: ""
+  # The same with a token that can only obtain mounts. If it is empty, every machine gets the admin token.
+  mountsTokenSecret: ""
 
 driver:
   enabled: true
   name: holdfast.csi
   # The start of the names of the volumes' buckets. Do not change it while volumes exist.
   prefix: k8s-
+  # How long a deleted volume can be brought back, such as 12h, or 0. It takes its space until then.
+  keepDeleted: 3d
   kubeletDir: /var/lib/kubelet
   # Volumes per machine. Each mount gets an equal share of half the mounter's memory limit, and of the cache.
   maxVolumes: 16
@@ -67,13 +73,15 @@ driver:
     hostPath: ""
     size: 100Gi
   mounter:
+    # Empty for image.tag at the installation. Upgrades then keep that tag.
+    imageTag: ""
     resources:
       requests: {cpu: 100m, memory: 512Mi}
       limits: {memory: 8Gi}
   # For each of the driver's other containers.
   resources:
     requests: {cpu: 10m, memory: 32Mi}
-  # These apply to the node plugin and the mounter.
+  # These apply to the node plugin and the mounter. The controller has the same priority.
   priorityClassName: system-node-critical
   nodeSelector: {kubernetes.io/os: linux}
   tolerations: [{operator: Exists}]
@@ -83,7 +91,7 @@ driver:
     provisioner: registry.k8s.io/sig-storage/csi-provisioner:v6.4.1
     resizer: registry.k8s.io/sig-storage/csi-resizer:v2.3.1
     snapshotter: registry.k8s.io/sig-storage/csi-snapshotter:v8.7.1
-    registrar: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.18.0
+    registrar: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.18.1
 
 # The VolumeSnapshotClass gets the same name and policy.
 storageClass:

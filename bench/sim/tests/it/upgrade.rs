@@ -180,3 +180,31 @@ fn a_node_may_not_stop_while_stripes_lack_the_shards_of_another() {
         restart(world, 3, Release::current()).await
     });
 }
+
+#[test]
+fn one_node_holds_the_permission_to_stop_through_a_failover_until_it_restarts() {
+    for seed in 1..=3 {
+        scenario(seed, 2, Code::new(4, 2), async |world, ledger| {
+            let mount = world.mount("new", "ledger").await?;
+            ledger.fill(&mount.vfs, 4).await?;
+            let reserve = async |host: usize| world.node(0).reserve_stop(NodeId(host as u64 + 1)).await.expect("it answers").join("; ");
+            let leader = world.leader().await?;
+            let (first, second) = ((leader + 1) % 3, (leader + 2) % 3);
+            let answers = tokio::join!(reserve(first), reserve(second));
+            assert!(answers.0.is_empty() != answers.1.is_empty(), "{answers:?}");
+            let (holder, other) = if answers.0.is_empty() { (first, second) } else { (second, first) };
+
+            restart(world, leader, Release::current()).await?;
+            world.await_redundancy().await?;
+            assert!(reserve(other).await.contains("has reserved") && obstacles(world, other as u64 + 1).await?.contains("has reserved"));
+            restart(world, holder, Release::current()).await?;
+            world.await_redundancy().await?;
+            assert_eq!(reserve(other).await, "");
+            if seed == 1 {
+                sleep(Duration::from_secs(300)).await;
+                assert_eq!(reserve(holder).await, "");
+            }
+            Ok(())
+        });
+    }
+}

@@ -188,6 +188,9 @@ pub enum Node {
     OkToStop {
         /// A host name, address or node number from `holdfast status`
         node: String,
+        /// Also refuse every other node until this one has stopped, for at most 5 minutes
+        #[arg(long)]
+        reserve: bool,
         /// Print the answer as JSON
         #[arg(long)]
         json: bool,

@@ -5,6 +5,7 @@ use clap::{Args, Subcommand};
 use holdfast_fs_csi::parse::prefix;
 use holdfast_objstore_base::units::parse_size;
 use std::path::PathBuf;
+use std::time::Duration;
 
 #[derive(Subcommand)]
 pub enum Csi {
@@ -16,6 +17,9 @@ pub enum Csi {
         /// The start of the names of the volumes' buckets. Other buckets are never changed
         #[arg(long, value_name = "TEXT", default_value = "k8s-", value_parser = prefix)]
         prefix: String,
+        /// How long a deleted volume can be brought back, or 0
+        #[arg(long, value_name = "DURATION", default_value = "3d", value_parser = keep_deleted)]
+        keep_deleted: Duration,
     },
     /// Mount volumes into the pods of this machine, through its mounter
     #[command(
@@ -61,6 +65,9 @@ pub enum Csi {
         /// The Secret for the driver's admin token
         #[arg(long, value_name = "NAME")]
         driver_secret: Option<String>,
+        /// The Secret for the token of the node plugins, which can only obtain mounts
+        #[arg(long, value_name = "NAME", requires = "driver_secret")]
+        mounts_secret: Option<String>,
         /// The driver's token covers the buckets whose names start with this
         #[arg(long, value_name = "TEXT", default_value = "k8s-", value_parser = prefix)]
         prefix: String,
@@ -113,6 +120,19 @@ pub struct MachineFlags {
     /// The number of volumes that this machine can mount at once
     #[arg(long, value_name = "N", default_value = "16", value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub max_volumes: u32,
+}
+
+/// `30` and `1M` have two readings, and the shorter one would purge data early.
+fn keep_deleted(text: &str) -> Result<Duration, String> {
+    match text.trim() {
+        "0" | "0s" | "0m" | "0h" | "0d" => Ok(Duration::ZERO),
+        text if text.ends_with(|c: char| c.is_ascii_digit() || c == 'M') => Err("give a unit, as in 30min, 12h, 3d or 1mo".into()),
+        text => super::duration::duration(text),
+    }
+}
+
+pub fn check_outage_timeout(text: &str) -> Result<(), String> {
+    super::outage_timeout(text).map(drop)
 }
 
 fn socket(text: &str) -> Result<PathBuf, String> {

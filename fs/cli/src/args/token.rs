@@ -101,6 +101,9 @@ pub struct NewToken {
     /// With --admin: allow only the buckets whose names start with this [default: the whole cluster]
     #[arg(long, alias = "bucket-prefix", value_name = "TEXT", requires = "admin", conflicts_with = "client", value_parser = prefix)]
     pub prefix: Option<String>,
+    /// With --prefix: allow only what a Kubernetes node plugin needs to mount those buckets
+    #[arg(long, requires = "prefix", conflicts_with_all = ["client", "read_only"])]
+    pub mounts_only: bool,
     /// Allow no changes
     #[arg(long, alias = "readonly", requires = "kind")]
     pub read_only: bool,

@@ -60,7 +60,7 @@ pub async fn run(command: Cluster) -> anyhow::Result<()> {
 pub async fn run_for_node(command: Node) -> anyhow::Result<()> {
     match command {
         Node::List { data, json } => list_nodes(data.connect().await?, json).await,
-        Node::OkToStop { node, json, of } => super::ok_to_stop::run(of.connect().await?, node, json).await,
+        Node::OkToStop { node, reserve, json, of } => super::ok_to_stop::run(of.connect().await?, node, reserve, json).await,
         Node::Remove { node, detach, removal, of } => remove(of.target()?, node, detach, removal).await,
     }
 }

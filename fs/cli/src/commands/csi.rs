@@ -1,6 +1,6 @@
 //! `holdfast csi …`: the processes of the Kubernetes driver.
 
-use crate::args::csi::{Csi, MachineFlags, PluginFlags};
+use crate::args::csi::{Csi, MachineFlags, PluginFlags, check_outage_timeout};
 use crate::foreground::say;
 use crate::signals::Signals;
 use holdfast_fs_csi::{Cluster, Plugin, bootstrap, controller, mounter, node};
@@ -13,9 +13,10 @@ const MOUNTER_MEMORY: u64 = 4 << 30;
 pub async fn run(command: Csi) -> anyhow::Result<()> {
     let (mut signals, ready) = (Signals::take()?, || say("ready"));
     match command {
-        Csi::Controller { plugin, prefix } => {
+        Csi::Controller { plugin, prefix, keep_deleted } => {
             let (plugin, cluster) = settings(plugin);
-            until_signal(signals, controller::serve(plugin, cluster, prefix, ready)).await
+            let options = controller::Options { prefix, keep_deleted, check_outage_timeout };
+            until_signal(signals, controller::serve(plugin, cluster, options, ready)).await
         }
         Csi::Node { plugin, node_id, machine: MachineFlags { state, max_volumes } } => {
             let (plugin, cluster) = settings(plugin);
@@ -27,8 +28,8 @@ pub async fn run(command: Csi) -> anyhow::Result<()> {
             let options = mounter::Options { state: absolute(state)?, memory, volumes_max: max_volumes, cache: cache_dir.zip(cache_size) };
             mounter::serve(options, ready, signals.any()).await
         }
-        Csi::PublishTokens { data, join_secret, driver_secret, prefix, nodes } => {
-            let driver = driver_secret.map(|secret| (secret, prefix));
+        Csi::PublishTokens { data, join_secret, driver_secret, mounts_secret, prefix, nodes } => {
+            let driver = driver_secret.map(|secret| bootstrap::Driver { secret, mounts_secret, prefix });
             until_signal(signals, bootstrap::Publisher { data, join_secret, driver, nodes }.run()).await
         }
         Csi::FetchToken { data, join_secret, output, may_found } => tokio::select! {

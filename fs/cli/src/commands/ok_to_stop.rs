@@ -15,7 +15,7 @@ const PROTOCOL_MIN: u16 = 2;
 const DETECTION_WAIT: Duration = Duration::from_secs(8);
 const LEADER_CHANGED: &str = "the leader changed; try again";
 
-pub async fn run(mut client: Client, name: String, as_json: bool) -> anyhow::Result<()> {
+pub async fn run(mut client: Client, name: String, reserve: bool, as_json: bool) -> anyhow::Result<()> {
     let status = client.typed_status().await?;
     let (id, obstacles) = if status.lacks_leader() {
         (None, vec![status.verdict.reasons.first().map_or("no leader answers".into(), String::clone)])
@@ -23,6 +23,7 @@ pub async fn run(mut client: Client, name: String, as_json: bool) -> anyhow::Res
         let id = client.call(api::FindNodeRequest { name: name.clone() }).await?.node;
         let protocol = status.nodes.iter().find(|node| node.entry.leader).and_then(|leader| leader.release.protocol);
         match protocol.is_some_and(|protocol| protocol.0 >= PROTOCOL_MIN) {
+            _ if reserve => (Some(id), client.call(api::ReserveStopRequest { node: id }).await?.obstacles),
             true => (Some(id), client.call(api::CheckStopRequest { node: id }).await?.obstacles),
             false => (Some(id), ask_older_leader(&mut client, &status, id).await?),
         }

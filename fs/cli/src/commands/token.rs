@@ -48,6 +48,8 @@ async fn create(mut client: Client, new: NewToken, yes: bool) -> anyhow::Result<
     let created = if new.client {
         let buckets = new.bucket.map(FromIterator::from_iter);
         client.call(api::CreateClientTokenRequest { name, buckets, read_only, lifetime_ms: lifetime.map(milliseconds) }).await?
+    } else if new.mounts_only {
+        client.call(api::CreateMountsOnlyTokenRequest { name, prefix: prefix.unwrap_or_default(), lifetime_ms }).await?
     } else if new.admin {
         client.call(api::CreateAdminTokenRequest { name, prefix, read_only, lifetime_ms }).await?
     } else {

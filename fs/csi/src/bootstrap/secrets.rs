@@ -32,14 +32,23 @@ impl Secrets {
         Ok(Secrets { host, port: port.parse().context("KUBERNETES_SERVICE_PORT is not a port")?, namespace: read_account("namespace")? })
     }
 
-    /// A missing Secret is an error.
     pub async fn token(&self, secret: &str) -> anyhow::Result<Option<Vec<u8>>> {
-        let reply = self.request(Method::GET, secret, String::new()).await;
-        reply.and_then(|json| parse::token_in_secret(&json).map_err(anyhow::Error::msg)).context(format!("cannot read the Secret {secret}"))
+        self.get(secret, "token").await
     }
 
     pub async fn set_token(&self, secret: &str, token: &str) -> anyhow::Result<()> {
-        let patch = serde_json::json!({ "stringData": { "token": token } }).to_string();
+        self.set(secret, "token", token).await
+    }
+
+    /// A missing Secret is an error.
+    pub async fn get(&self, secret: &str, key: &str) -> anyhow::Result<Option<Vec<u8>>> {
+        let reply = self.request(Method::GET, secret, String::new()).await;
+        let value = reply.and_then(|json| parse::value_in_secret(&json, key).map_err(anyhow::Error::msg));
+        value.context(format!("cannot read the Secret {secret}"))
+    }
+
+    pub async fn set(&self, secret: &str, key: &str, value: &str) -> anyhow::Result<()> {
+        let patch = serde_json::json!({ "stringData": { key: value } }).to_string();
         self.request(Method::PATCH, secret, patch).await.map(drop).context(format!("cannot change the Secret {secret}"))
     }
 

@@ -1,9 +1,9 @@
 //! CSI snapshots as snapshots of the volume's bucket. Their id is `BUCKET@NAME`.
 //!
-//! Kubernetes expects a snapshot to outlive its volume. Deleting such a volume therefore only renames its bucket, and the bucket is
-//! deleted with the last snapshot that the driver took.
+//! A snapshot outlives its volume, whose bucket then has another name. The snapshot's name ends in the size that the volume had.
 
-use super::{Controller, Page, bytes_limit};
+use super::deletion::MARKER;
+use super::{Controller, Page, size_as_source};
 use crate::cluster::{Admin, without};
 use crate::parse::{self, DELETED_SUFFIX, SNAPSHOT_PREFIX};
 use crate::server::required;
@@ -45,17 +45,19 @@ impl Controller {
         let _volume = self.volumes.lock(volume).await;
         let mut admin = self.cluster.connect().await?;
         if let Some(other) = self.recent_snapshots.other_volume_with(volume, &name)
-            && self.find_snapshot(&mut admin, &format!("{other}@{name}")).await?.is_some()
+            && named(&mut admin, &other, &name).await?.is_some()
         {
             return Err(Status::already_exists(format!("the volume {other} has a snapshot of this name")));
         }
         let bucket = admin.call(api::GetBucketRequest { name: volume.into() }).await?;
-        let created = admin.call(api::CreateSnapshotRequest { bucket: volume.into(), name: name.clone() }).await;
-        let snapshot = match without(Code::AlreadyExists, created)? {
-            Some(snapshot) => Some(snapshot),
-            None => list(&mut admin, volume).await?.into_iter().find(|snapshot| snapshot.name == name),
+        let snapshot = match named(&mut admin, volume, &name).await? {
+            Some(snapshot) => snapshot,
+            None => {
+                let request = api::CreateSnapshotRequest { bucket: volume.into(), name: format!("{name}_{}", size_as_source(&bucket)) };
+                let created = without(Code::AlreadyExists, admin.call(request).await)?;
+                created.ok_or_else(|| Status::aborted(format!("an earlier call has just created the snapshot {name}")))?
+            }
         };
-        let snapshot = snapshot.ok_or_else(|| Status::aborted(format!("the snapshot {name} was deleted meanwhile")))?;
         self.recent_snapshots.add(volume, &name);
         Ok(csi::OneSnapshot { snapshot: Some(describe(&bucket, &snapshot)) })
     }
@@ -70,9 +72,7 @@ impl Controller {
         }
         if admin.find(api::GetBucketRequest { name: deleted.clone() }).await?.is_some() {
             admin.find(api::DeleteSnapshotRequest { bucket: deleted.clone(), name: name.into() }).await?;
-            if !has_any_of_driver(&mut admin, &deleted).await? {
-                admin.find(api::DeleteBucketRecursivelyRequest { name: deleted, keep_keys: false }).await?;
-            }
+            self.purge_after_snapshot(&mut admin, &deleted).await?;
         }
         Ok(csi::Empty {})
     }
@@ -85,12 +85,12 @@ impl Controller {
             ("", volume) => self.whole_bucket(volume).map(buckets_of).map(Vec::from).unwrap_or_default(),
             (id, _) => self.own_snapshot(id).map(|(volume, _)| Vec::from(buckets_of(volume))).unwrap_or_default(),
         };
-        names.retain(|name| name.starts_with(&self.prefix));
+        names.retain(|name| name.starts_with(&self.options.prefix));
         let mut all = Vec::new();
         for name in names {
             let Some(bucket) = admin.find(api::GetBucketRequest { name }).await? else { continue };
             let snapshots = list(&mut admin, &bucket.name).await?;
-            all.extend(snapshots.iter().map(|snapshot| describe(&bucket, snapshot)));
+            all.extend(snapshots.iter().filter(|snapshot| snapshot.name != MARKER).map(|snapshot| describe(&bucket, snapshot)));
         }
         all.retain(|snapshot| request.snapshot_id.is_empty() || snapshot.snapshot_id == request.snapshot_id);
         let source = self.whole_bucket(&request.source_volume_id).map(parse::created_id).unwrap_or_default();
@@ -111,12 +111,13 @@ impl Controller {
     }
 
     fn own_snapshot<'a>(&self, id: &'a str) -> Option<(&'a str, &'a str)> {
-        parse::snapshot_id(id).filter(|(volume, _)| self.own_volume(volume).is_ok())
+        parse::snapshot_id(id).filter(|(volume, name)| self.own_volume(volume).is_ok() && *name != MARKER)
     }
 }
 
-pub(super) async fn has_any_of_driver(admin: &mut Admin, bucket: &str) -> Result<bool> {
-    Ok(list(admin, bucket).await?.iter().any(|snapshot| snapshot.name.starts_with(SNAPSHOT_PREFIX)))
+/// The snapshot with this stored name and any size.
+async fn named(admin: &mut Admin, bucket: &str, name: &str) -> Result<Option<api::Snapshot>> {
+    Ok(list(admin, bucket).await?.into_iter().find(|snapshot| parse::sized_snapshot(&snapshot.name).0 == name))
 }
 
 /// The bucket's name before and after the volume's deletion.
@@ -125,16 +126,16 @@ fn buckets_of(volume: &str) -> [String; 2] {
 }
 
 /// Empty if the bucket does not exist.
-async fn list(admin: &mut Admin, bucket: &str) -> Result<Vec<api::Snapshot>> {
+pub(super) async fn list(admin: &mut Admin, bucket: &str) -> Result<Vec<api::Snapshot>> {
     Ok(admin.find(api::ListSnapshotsRequest { bucket: bucket.into() }).await?.unwrap_or_default().snapshots)
 }
 
-/// Its size is the volume's, which Kubernetes takes as the least size of a claim that restores it.
+/// Kubernetes takes its size as the least size of a claim that restores it. 0 stands for an unknown size.
 fn describe(bucket: &api::Bucket, snapshot: &api::Snapshot) -> csi::Snapshot {
     let volume = bucket.name.trim_end_matches(DELETED_SUFFIX);
     let (seconds, nanos) = (snapshot.created_ns.div_euclid(SECOND_NS), snapshot.created_ns.rem_euclid(SECOND_NS) as i32);
     csi::Snapshot {
-        size_bytes: bytes_limit(bucket.quota).unwrap_or(0),
+        size_bytes: parse::sized_snapshot(&snapshot.name).1.unwrap_or(0),
         snapshot_id: format!("{volume}@{}", snapshot.name),
         source_volume_id: parse::created_id(volume),
         creation_time: Some(csi::Timestamp { seconds, nanos }),

@@ -46,7 +46,9 @@ impl Program {
             std::fs::remove_file(offered)?;
             return Ok(false);
         }
-        check(&offered).await.context("the new program does not run in the mounter's pod; drain the node and delete that pod")?;
+        check(&offered).await.context(
+            "the new program does not run in the mounter's pod; set driver.mounter.imageTag, drain the node and delete that pod",
+        )?;
         std::fs::rename(offered, installed)?;
         Ok(true)
     }

@@ -22,7 +22,13 @@ impl Node {
         let request = api::CreateClientTokenRequest { name, buckets: Some([bucket].into_iter().collect()), read_only, lifetime_ms: None };
         let mut admin = self.options.cluster.connect().await?;
         let created = async {
-            admin.call(api::GetBucketRequest { name: bucket.into() }).await?;
+            if admin.find(api::GetBucketRequest { name: bucket.into() }).await?.is_none() {
+                let deleted = format!("{bucket}{}", parse::DELETED_SUFFIX);
+                return Err(Status::not_found(match admin.find(api::GetBucketRequest { name: deleted.clone() }).await {
+                    Ok(Some(_)) => format!("the volume was deleted; `holdfast bucket rename {deleted} {bucket}` brings it back"),
+                    _ => format!("there is no bucket {bucket}"),
+                }));
+            }
             admin.call(request).await
         };
         let created = created.await;
@@ -52,6 +58,7 @@ impl Node {
 
     async fn sweep(&self) -> Result<()> {
         let (mut admin, prefix) = (self.options.cluster.connect().await?, self.token_prefix());
+        let mut outcome = Ok(());
         for token in admin.call(api::ListTokensRequest {}).await?.tokens {
             let Some((digest, node)) = token.name.strip_prefix(&prefix).and_then(|rest| rest.split_once(':')) else { continue };
             // Machines that were cloned from one disk image have the same instance.
@@ -59,10 +66,11 @@ impl Node {
                 && digest.bytes().all(|byte| byte.is_ascii_hexdigit())
                 && !self.may_use(digest, token.id).await?
             {
-                admin.call(api::RevokeTokenRequest { id: token.id }).await?;
+                // The session of a killed mount lasts until its lease ends, and must not delay the other tokens.
+                outcome = outcome.and(admin.call(api::RevokeTokenRequest { id: token.id }).await.map(drop));
             }
         }
-        Ok(())
+        outcome
     }
 
     /// The answer `false` is final, because each mount gets a new token.

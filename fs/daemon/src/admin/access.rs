@@ -12,7 +12,7 @@
 //! | A metadata backup | It holds secrets only sealed or hashed. It has the contents of small files, so it needs full rights |
 //! | An S3 key, whose buckets need not exist | It needs full rights |
 
-use crate::api::{Error, Kind};
+use crate::api::{self, Error, Kind, Rpc};
 use crate::node::call::Need;
 use holdfast_objstore_proto::cluster::{AdminRights, ClusterMap, TokenId};
 use std::net::IpAddr;
@@ -29,13 +29,28 @@ pub struct TokenHolder {
     pub id: TokenId,
     pub name: String,
     pub rights: AdminRights,
+    pub is_mounts_only: bool,
     pub address: IpAddr,
     /// At least as new as the check of the token. For a revocation, its scopes have the present names of their buckets.
     pub map: Arc<ClusterMap>,
 }
 
 impl Caller {
-    pub fn check(&self, need: &Need) -> Result<(), Error> {
+    /// `path` names the method.
+    pub fn check_call(&self, path: &str, need: &Need) -> Result<(), Error> {
+        let is_for_mounts = matches!(need, Need::MountBuckets(_) | Need::Revoke(_))
+            || [api::GetBucketRequest::PATH, api::ListTokensRequest::PATH].contains(&path);
+        if self.is_mounts_only() && !is_for_mounts {
+            return Err(Kind::Denied.because("permission denied: the token can only obtain mounts"));
+        }
+        self.check(need)
+    }
+
+    pub fn is_mounts_only(&self) -> bool {
+        matches!(self, Caller::Token(holder) if holder.is_mounts_only)
+    }
+
+    fn check(&self, need: &Need) -> Result<(), Error> {
         let Caller::Token(holder) = self else { return Ok(()) };
         holder.check(need).map_err(|why| Kind::Denied.because(why))
     }
@@ -50,7 +65,7 @@ impl TokenHolder {
         match need {
             Need::List => Ok(()),
             Need::ReadBuckets(names) => self.check_buckets(names),
-            Need::ChangeBuckets(names) => self.check_changes().and_then(|()| self.check_buckets(names)),
+            Need::ChangeBuckets(names) | Need::MountBuckets(names) => self.check_changes().and_then(|()| self.check_buckets(names)),
             // A repeated revocation changes nothing.
             Need::Revoke(id) if self.map.is_revoked(*id) => self.check_changes(),
             Need::Revoke(id) => match self.map.tokens.get(id).and_then(|token| token.scope()?.bucket_names()) {

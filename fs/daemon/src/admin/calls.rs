@@ -18,7 +18,7 @@ use holdfast_meta_client::MetaError;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_client::Objects;
 use holdfast_objstore_proto::access::Permissions;
-use holdfast_objstore_proto::cluster::TokenKind;
+use holdfast_objstore_proto::cluster::{TokenId, TokenKind};
 use holdfast_objstore_proto::meta::Command;
 use serde_json::json;
 use std::path::PathBuf;
@@ -162,6 +162,14 @@ async fn create_client_token(r: api::CreateClientTokenRequest, process: &Process
         return node.call(tokens::CreateScopedToken(r)).await;
     }
     node.member()?.create_token(TokenKind::Client, r.name, Default::default()).await
+}
+
+call!(api::RevokeTokenRequest, Process, revoke_token, |r| Need::Revoke(TokenId(r.id)).setting(format!("revoke the token {}", r.id)));
+/// A node plugin must not end the mounts of other machines.
+async fn revoke_token(r: api::RevokeTokenRequest, process: &Process) -> Result<api::Outcome> {
+    use holdfast_fs_node::Change::{ReleaseMountToken, RevokeToken};
+    let change = if process.caller.is_mounts_only() { ReleaseMountToken(TokenId(r.id)) } else { RevokeToken(TokenId(r.id)) };
+    Ok(api::Outcome { message: process.cluster()?.node.member()?.node.change(change).await? })
 }
 
 call!(

@@ -63,7 +63,7 @@ async fn answer(control: &Arc<Cluster>, strangers: &audit::Strangers, request: H
         } else {
             member.map()
         };
-        Ok::<_, Status>(TokenHolder { id: token.id, name: entry.name, rights, address, map })
+        Ok::<_, Status>(TokenHolder { id: token.id, is_mounts_only: entry.is_mounts_only(), name: entry.name, rights, address, map })
     };
     match holder.await {
         Ok(holder) => {

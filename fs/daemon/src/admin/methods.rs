@@ -72,7 +72,7 @@ fn admit<R: Call>(message: &[u8]) -> Result<(R, Policy)> {
 async fn answer<R: Call<Place: Route>>(process: &Process, message: Vec<u8>) -> Result<Vec<u8>> {
     let (request, Policy { need, change, .. }) = admit::<R>(&message)?;
     let (caller, name) = (&process.caller, R::PATH.trim_start_matches(api::SERVICE_PATH));
-    caller.check(&need).inspect_err(|_| audit::refused(caller, change.as_deref().unwrap_or(name)))?;
+    caller.check_call(R::PATH, &need).inspect_err(|_| audit::refused(caller, change.as_deref().unwrap_or(name)))?;
     let entry = change.map(|change| audit::Entry::begin(caller, change));
     let reply = R::Place::route(process, request).await;
     if let Some(entry) = entry {

@@ -115,7 +115,9 @@ pub enum Need {
     ReadBuckets(Vec<String>),
     /// The same, unless it is read-only.
     ChangeBuckets(Vec<String>),
-    /// Like `ChangeBuckets`, with the buckets of this client token.
+    /// The same, or a token that only obtains mounts.
+    MountBuckets(Vec<String>),
+    /// Like `MountBuckets`, with the buckets of this client token.
     Revoke(TokenId),
     /// Any token without a prefix.
     ReadCluster,

@@ -170,6 +170,7 @@ fn add_space(status: &mut Status, r: &LocalNode, meta: &MetaStatus, leading: Opt
     let metadata_full = leading.is_some_and(|leading| leading.service.tight());
     let (state, warnings) = fullness::judge(&r.mode.objects(), r.mode.code(), &codes, &status.osds, metadata_full);
     status.space = Space { raw, state, ..Space::usable(&r.mode.objects(), r.mode.code()) };
+    status.verdict.add("", r.mode.member().and_then(|member| holdfast_fs_node::tokens_warning(&member.map())));
     let outgrown = limits::stripes_warning(meta.stats.stripes, status.space.usable_free, status.space.usable_total);
     status
         .verdict

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// For requests that may read all metadata. The transport detects a dead peer much sooner.
-const SCAN_TIMEOUT: Duration = Duration::from_secs(3600);
+pub(super) const SCAN_TIMEOUT: Duration = Duration::from_secs(3600);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const REPORTS_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -25,7 +25,7 @@ pub enum To {
     Node(NodeId),
 }
 
-fn unexpected<T>() -> Result<T> {
+pub(super) fn unexpected<T>() -> Result<T> {
     Err(Error::Unavailable("a node sent a reply of the wrong type".into()))
 }
 
@@ -96,11 +96,6 @@ impl Node {
     /// Returns a sentence for the operator.
     pub async fn change(&self, change: Change) -> Result<String> {
         if let Answer::Changed(sentence) = self.ask(Request::Change(change)).await? { Ok(sentence) } else { unexpected() }
-    }
-
-    /// A sentence for each reason why `node` cannot stop now.
-    pub async fn obstacles_to_stopping(&self, node: NodeId) -> Result<Vec<String>> {
-        if let Answer::Obstacles(obstacles) = self.ask(Request::CheckStop(node)).await? { Ok(obstacles) } else { unexpected() }
     }
 
     pub(super) async fn ask(&self, request: Request) -> Result<Answer> {

@@ -111,6 +111,8 @@ impl Node {
             (_, Peer::Client(_) | Peer::Scoped(_)) => Err(Error::Refused("a client token cannot administer the cluster".into())),
             (Call::History(testimony), Peer::Node(from)) => Ok(Reply::History(self.testify(from, testimony).await)),
             (Call::Permit { token, question }, _) => self.permit(leader?, token, question).await.map(Reply::Permit),
+            (Call::ReserveStop, _) => Ok(Reply::Manager(manager::Answer::Obstacles(self.reserve_own_stop().await?))),
+            (Call::StopClaim, _) => Ok(Reply::StopClaim(self.stop_reservation.claim())),
             (Call::Reports, _) => Ok(Reply::Reports(self.machine.osds().into_iter().map(LocalOsd::report).collect())),
             (Call::Heartbeat(heartbeat), Peer::Node(from)) if leader.is_err() => {
                 self.hear_address(from, heartbeat.address).await;

@@ -6,6 +6,7 @@ use super::status::SessionStatus;
 use holdfast_meta_client::Traffic;
 use holdfast_meta_client::locks::Lock;
 use holdfast_meta_core::read::{self, PathSearch};
+use holdfast_objstore_proto::cluster::TokenId;
 use holdfast_objstore_proto::meta::{MetaError, MetaResult, Name};
 use holdfast_objstore_proto::{InodeId, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -100,6 +101,15 @@ impl Service {
             })
         };
         self.sessions().into_iter().filter_map(describe).collect()
+    }
+
+    /// Includes the sessions that have yet to reach this leader.
+    pub fn scoped_tokens_in_use(&self) -> std::collections::BTreeSet<TokenId> {
+        let token_of = |session: &Session| match session.lease.as_ref()?.peer() {
+            holdfast_objstore_rpc::Peer::Scoped(token) => Some(token),
+            _ => None,
+        };
+        self.all_sessions().values().filter_map(|session| token_of(session)).collect()
     }
 
     /// The bytes per second that the remote mounts have last reported. Nodes count their own mounts and gateways.

@@ -113,6 +113,7 @@ impl RulesCache {
         let early = OptionFuture::from(known.as_ref().map(|(root, _)| session.meta.xattrs(*root)));
         let (bucket, early) = join(door.bucket(&session, name), early).await;
         let bucket = bucket?;
+        crate::deleted_volume::refuse(&session, &bucket).await?;
         let known = known.filter(|(root, _)| *root == bucket.root);
         let attributes = match early.filter(|_| known.is_some()) {
             Some(attributes) => attributes,

@@ -154,6 +154,7 @@ pub async fn head(door: &Arc<Inner>, r: S3Request<HeadBucketInput>) -> S3Result<
 pub async fn list(door: &Arc<Inner>, r: S3Request<ListBucketsInput>) -> S3Result<S3Response<ListBucketsOutput>> {
     let session = door.session().await?;
     let all = Access::of(&r.extensions)?.visible_buckets(session.meta.buckets().await.map_err(error::meta)?)?;
+    let all = crate::deleted_volume::leave_out(&session, all).await?;
     let i = r.input;
     let prefix = i.prefix.as_deref().unwrap_or("");
     // The token is the name behind which the listing goes on.

@@ -18,8 +18,48 @@ namespace: {{ $root.Release.Namespace | quote }}
 labels: {{- include "holdfast.labels" . | nindent 2 }}
 {{- end -}}
 
+{{/* Helm would print a large number as 1e+06. */}}
+{{- define "holdfast.text" -}}
+{{ if kindIs "string" . }}{{ . }}{{ else }}{{ int64 . }}{{ end }}
+{{- end -}}
+
+{{/* The bytes of a Kubernetes quantity. */}}
+{{- define "holdfast.bytes" -}}
+{{- $unit := regexFind "[a-zA-Z]*$" (toString .) -}}
+{{- $units := dict "" 1 "m" 1e-3 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15 "Ki" 0x1p10 "Mi" 0x1p20 "Gi" 0x1p30 "Ti" 0x1p40 "Pi" 0x1p50 -}}
+{{- mulf (trimSuffix $unit (toString .)) (get $units $unit | required (printf "%v is not a quantity such as 8Gi" .)) | int64 -}}
+{{- end -}}
+
+{{/* The bytes of a size in Holdfast's flags, where every unit is a power of 1024. */}}
+{{- define "holdfast.flagBytes" -}}
+{{- $unit := regexFind "[KMGT]" (upper .) -}}
+{{- include "holdfast.bytes" (print (regexFind "[0-9.]+" .) $unit (and $unit "i")) -}}
+{{- end -}}
+
+{{/* Empty for an image of release 0.3, which lacks the flags of later releases. */}}
+{{- define "holdfast.hasNewFlags" -}}
+{{ if not (regexMatch "^v?0\\.3($|[^0-9])" (toString .Values.image.tag)) }}true{{ end }}
+{{- end -}}
+
+{{/*
+The mounter's image, and whether it sees the machine's processes. Helm 4 waits until every pod of a DaemonSet has the newest template,
+so working mounters keep both until driver.mounter.imageTag or the repository changes.
+*/}}
+{{- define "holdfast.mounter" -}}
+{{- $tag := .Values.driver.mounter.imageTag -}}
+{{- $mounter := dict "image" (printf "%s:%s" .Values.image.repository (include "holdfast.text" ($tag | default .Values.image.tag))) "hostPID" true -}}
+{{- $present := lookup "apps/v1" "DaemonSet" .Release.Namespace (printf "%s-mounter" (include "holdfast.name" .)) -}}
+{{- if and (not $tag) (dig "status" "numberReady" 0 $present) -}}
+{{- $pod := $present.spec.template.spec -}}
+{{- if hasPrefix (printf "%s:" .Values.image.repository) (first $pod.containers).image -}}
+{{- $mounter = dict "image" (first $pod.containers).image "hostPID" $pod.hostPID -}}
+{{- end -}}
+{{- end -}}
+{{ toJson $mounter }}
+{{- end -}}
+
 {{- define "holdfast.image" -}}
-image: {{ printf "%s:%s" .Values.image.repository (toString .Values.image.tag) | quote }}
+image: {{ printf "%s:%s" .Values.image.repository (include "holdfast.text" .Values.image.tag) | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- end -}}
 
@@ -49,15 +89,27 @@ securityContext:
 {{ .Values.s3.existingSecret | default (printf "%s-s3" (include "holdfast.name" .)) }}
 {{- end -}}
 
-{{/* Naming the key makes a pod wait until the token exists. */}}
+{{- define "holdfast.controllerSecret" -}}
+{{- if .Values.storage.enabled -}}
+{{ include "holdfast.name" . }}-driver
+{{- else -}}
+{{ required "storage.enabled=false needs external.tokenSecret" .Values.external.tokenSecret }}
+{{- end -}}
+{{- end -}}
+
+{{- define "holdfast.mountsSecret" -}}
+{{- if .Values.storage.enabled -}}
+{{ include "holdfast.name" . }}-{{ if include "holdfast.hasNewFlags" . }}mounts{{ else }}driver{{ end }}
+{{- else -}}
+{{ .Values.external.mountsTokenSecret | default (include "holdfast.controllerSecret" .) }}
+{{- end -}}
+{{- end -}}
+
+{{/* Takes the name of a Secret. Naming the key makes a pod wait until the token exists. */}}
 {{- define "holdfast.tokenVolume" -}}
 - name: token
   secret:
-    {{- if .Values.storage.enabled }}
-    secretName: {{ include "holdfast.name" . }}-driver
-    {{- else }}
-    secretName: {{ required "storage.enabled=false needs external.tokenSecret" .Values.external.tokenSecret | quote }}
-    {{- end }}
+    secretName: {{ quote . }}
     defaultMode: 0440
     items: [{key: token, path: token}]
 {{- end -}}

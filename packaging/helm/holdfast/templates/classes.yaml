@@ -29,8 +29,7 @@ mountOptions: {{ toJson . }}
 {{- with $class.parameters }}
 parameters:
   {{- range $key, $value := . }}
-  {{- /* Helm would print a large number as 1e+06. */}}
-  {{ $key }}: {{ if kindIs "string" $value }}{{ quote $value }}{{ else }}{{ int64 $value | quote }}{{ end }}
+  {{ $key }}: {{ include "holdfast.text" $value | quote }}
   {{- end }}
 {{- end }}
 {{- if include "holdfast.snapshots" . }}

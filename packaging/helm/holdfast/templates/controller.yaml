@@ -18,6 +18,7 @@ spec:
       serviceAccountName: {{ $name }}-controller
       enableServiceLinks: false
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+      priorityClassName: {{ .Values.driver.priorityClassName | quote }}
       nodeSelector: {kubernetes.io/os: linux}
       securityContext:
         runAsNonRoot: true
@@ -37,6 +38,9 @@ spec:
             - {{ printf "--cluster=%s" (include "holdfast.addresses" .) | quote }}
             - --token-file=/token/token
             - --prefix={{ .Values.driver.prefix }}
+            {{- if and (include "holdfast.hasNewFlags" .) (hasKey .Values.driver "keepDeleted") }}
+            - --keep-deleted={{ .Values.driver.keepDeleted }}
+            {{- end }}
           resources: {{ toJson .Values.driver.resources }}
           volumeMounts:
             - {name: socket, mountPath: /csi}
@@ -58,7 +62,7 @@ spec:
         {{- end }}
       volumes:
         - {name: socket, emptyDir: {}}
-        {{- include "holdfast.tokenVolume" . | nindent 8 }}
+        {{- include "holdfast.tokenVolume" (include "holdfast.controllerSecret" .) | nindent 8 }}
 ---
 apiVersion: v1
 kind: ServiceAccount

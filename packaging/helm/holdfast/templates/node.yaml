@@ -48,7 +48,7 @@ spec:
         - {name: plugins, hostPath: {path: {{ $kubelet }}/plugins, type: Directory}}
         - {name: pods, hostPath: {path: {{ $kubelet }}/pods, type: Directory}}
         - {name: registration, hostPath: {path: {{ $kubelet }}/plugins_registry, type: Directory}}
-        {{- include "holdfast.tokenVolume" . | nindent 8 }}
+        {{- include "holdfast.tokenVolume" (include "holdfast.mountsSecret" .) | nindent 8 }}
 ---
 # The part of the node plugin that runs the mounts.
 apiVersion: apps/v1
@@ -66,9 +66,15 @@ spec:
       {{- include "holdfast.onEveryMachine" . | nindent 6 }}
       # The mounts write their data while they stop.
       terminationGracePeriodSeconds: 120
+      {{- $mounter := include "holdfast.mounter" . | fromJson }}
+      {{- if $mounter.hostPID }}
+      # In an outage, a mount has to recognise the requests of kubelet and of killed programs.
+      hostPID: true
+      {{- end }}
       containers:
         - name: holdfast
-          {{- include "holdfast.image" . | nindent 10 }}
+          image: {{ quote $mounter.image }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
           securityContext: {privileged: true}
           args:
             - csi

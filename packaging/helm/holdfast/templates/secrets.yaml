@@ -1,7 +1,7 @@
 {{- if .Values.storage.enabled }}
 {{- $name := include "holdfast.name" . }}
-{{- /* The leader's pod fills these two. They stay after an uninstallation, like the claims that they belong to. */}}
-{{- range list "join" "driver" }}
+{{- /* The leader's pod fills these. They stay after an uninstallation, like the claims that they belong to. */}}
+{{- range list "join" "driver" "mounts" }}
 ---
 apiVersion: v1
 kind: Secret
@@ -32,7 +32,7 @@ metadata: {{- include "holdfast.metadata" (list . "storage") | nindent 2 }}
 rules:
   - apiGroups: [""]
     resources: [secrets]
-    resourceNames: [{{ $name }}-join, {{ $name }}-driver]
+    resourceNames: [{{ $name }}-join, {{ $name }}-driver, {{ $name }}-mounts]
     verbs: [get, patch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1

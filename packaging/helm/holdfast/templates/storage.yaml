@@ -27,6 +27,8 @@ spec:
       serviceAccountName: {{ $name }}-storage
       enableServiceLinks: false
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+      {{- /* helm upgrade --reuse-values supplies no default for a new value. */}}
+      priorityClassName: {{ dig "priorityClassName" "system-node-critical" $storage | quote }}
       nodeSelector: {{ toJson $storage.nodeSelector }}
       tolerations: {{ toJson $storage.tolerations }}
       terminationGracePeriodSeconds: {{ add $storage.stopWaitSeconds 120 }}
@@ -138,7 +140,7 @@ spec:
                     }
                     read -r start _ < /proc/uptime
                     failures=0
-                    until holdfast cluster ok-to-stop "$POD" 2> /proc/1/fd/2; do
+                    until holdfast cluster ok-to-stop "$POD" {{- if include "holdfast.hasNewFlags" . }} --reserve{{ end }} 2> /proc/1/fd/2; do
                       if a_peer_is_ready; then failures=0; else failures=$((failures + 1)); fi
                       read -r now _ < /proc/uptime
                       if test $failures -ge 5 || test $((${now%.*} - ${start%.*})) -ge {{ int $storage.stopWaitSeconds }}; then break; fi
@@ -167,6 +169,9 @@ spec:
             - --join-secret={{ $name }}-join
             {{- if .Values.driver.enabled }}
             - --driver-secret={{ $name }}-driver
+            {{- if include "holdfast.hasNewFlags" . }}
+            - --mounts-secret={{ $name }}-mounts
+            {{- end }}
             - --prefix={{ .Values.driver.prefix }}
             {{- end }}
           resources: {{ toJson .Values.driver.resources }}

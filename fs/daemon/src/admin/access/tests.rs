@@ -26,7 +26,14 @@ fn holder(prefix: Option<&str>, read_only: bool) -> Caller {
     let entries = kinds.map(|kind| TokenEntry { kind, name: String::new(), created_ns: 0, expires_ns: None });
     let map = ClusterMap { tokens: (1..).map(TokenId).zip(entries).collect(), next_token: 7, ..ClusterMap::empty(Code::new(1, 0)) };
     let rights = AdminRights { prefix: prefix.map(String::from), read_only };
-    Caller::Token(TokenHolder { id: TokenId(2), name: "test".into(), rights, address: [127, 0, 0, 1].into(), map: Arc::new(map) })
+    Caller::Token(TokenHolder {
+        id: TokenId(2),
+        name: "test".into(),
+        rights,
+        is_mounts_only: false,
+        address: [127, 0, 0, 1].into(),
+        map: Arc::new(map),
+    })
 }
 
 fn allows(caller: &Caller, mut request: impl Call) -> bool {
@@ -61,7 +68,10 @@ fn a_full_token_has_every_method_except_those_that_lead_to_the_ca_key() {
     let (all, full) = (methods_where(|_| true), holder(None, false));
     assert_eq!(all.len(), PUBLISHED.len());
     let allowed = methods_where(|policy| full.check(&policy.need).is_ok());
-    assert_eq!(Vec::from_iter(all.difference(&allowed).copied()), ["AddOsd", "CreateAdminToken", "CreateNodeToken"]);
+    assert_eq!(
+        Vec::from_iter(all.difference(&allowed).copied()),
+        ["AddOsd", "CreateAdminToken", "CreateMountsOnlyToken", "CreateNodeToken"]
+    );
     let elsewhere = api::ReplaceOsdRequest { osd: 1, path: Some("/x".into()), format: false };
     assert!(!allows(&full, elsewhere));
     assert!(!allows(&full, crate::node::status::GetClusterStatus {}));

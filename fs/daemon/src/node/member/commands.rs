@@ -40,6 +40,11 @@ async fn check_stop(r: api::CheckStopRequest, node: &LocalNode) -> Result<api::C
     Ok(api::CheckStopReply { obstacles: node.member()?.node.obstacles_to_stopping(NodeId(r.node)).await? })
 }
 
+call!(api::ReserveStopRequest, AnyNode, reserve_stop, |r| Need::Full.setting(format!("ask for the permission to stop node.{}", r.node)));
+async fn reserve_stop(r: api::ReserveStopRequest, node: &LocalNode) -> Result<api::CheckStopReply> {
+    Ok(api::CheckStopReply { obstacles: node.member()?.node.reserve_stop(NodeId(r.node)).await? })
+}
+
 call!(api::FindNodeRequest, AnyNode, find, |_| Need::ReadCluster.reading());
 async fn find(r: api::FindNodeRequest, node: &LocalNode) -> Result<api::FindNodeReply> {
     let own = &node.member()?.node;

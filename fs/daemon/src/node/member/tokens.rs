@@ -5,12 +5,13 @@ use crate::api::{self, Result};
 use crate::node::LocalNode;
 use crate::node::buckets::ListBucketNames;
 use crate::node::call::{AnyNode, Need, Policy, call};
-use holdfast_fs_node::{Change, NewScopedToken, To, verify_admin};
+use holdfast_fs_node::{NewScopedToken, To, verify_admin};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::real::RealClock;
 use holdfast_objstore_base::units::format_duration;
 use holdfast_objstore_proto::cluster::{self, AdminRights, ClusterMap, TokenEntry, TokenId, TokenKind};
+use holdfast_objstore_proto::csi::is_mount_token_name;
 use holdfast_objstore_rpc::token::{Kind, Secret, Token};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -52,6 +53,27 @@ async fn create_for_admin(r: api::CreateAdminTokenRequest, node: &LocalNode) -> 
     member.create_token(TokenKind::Admin(rights), r.name, lifetime(r.lifetime_ms)?).await
 }
 
+call!(
+    api::CreateMountsOnlyTokenRequest,
+    AnyNode,
+    create_for_mounts,
+    |r| {
+        let change =
+            format!("create the mounts-only token {:?} on {:?} for {}", r.name, r.prefix, format_duration(lifetime(r.lifetime_ms)?));
+        Need::Local("the new token could outlast this one").changing(change)
+    },
+    subject = subject
+);
+async fn create_for_mounts(r: api::CreateMountsOnlyTokenRequest, node: &LocalNode) -> Result<api::NewToken> {
+    let (member, rights) = (node.member()?, AdminRights { prefix: Some(r.prefix), read_only: false });
+    rights.validate().map_err(|why| api::Kind::Invalid.because(why))?;
+    member.node.report().await?;
+    if !member.node.client().level().allows(FormatLevel::V5) {
+        return Err("--mounts-only needs format level 5; run `holdfast admin upgrade` first".into());
+    }
+    member.create_token(TokenKind::MountsOnly(rights), r.name, lifetime(r.lifetime_ms)?).await
+}
+
 /// A client token that is scoped even if it has no limits.
 #[derive(serde::Serialize, serde::Deserialize)]
 pub(crate) struct CreateScopedToken(pub api::CreateClientTokenRequest);
@@ -68,15 +90,11 @@ async fn create_scoped(CreateScopedToken(r): CreateScopedToken, node: &LocalNode
 pub(crate) fn client_policy(r: &api::CreateClientTokenRequest) -> Result<Policy> {
     r.lifetime_ms.map(lifetime).transpose()?;
     let (need, reach) = match &r.buckets {
+        Some(api::BucketNames { names }) if is_mount_token_name(&r.name) => (Need::MountBuckets(names.clone()), format!("{names:?}")),
         Some(api::BucketNames { names }) => (Need::ChangeBuckets(names.clone()), format!("{names:?}")),
         None => (Need::Full, "all buckets".into()),
     };
     Ok(need.changing(format!("create the {} client token {:?} for {reach}", if r.read_only { "read-only" } else { "read-write" }, r.name)))
-}
-
-call!(api::RevokeTokenRequest, AnyNode, revoke, |r| Need::Revoke(TokenId(r.id)).setting(format!("revoke the token {}", r.id)));
-async fn revoke(r: api::RevokeTokenRequest, node: &LocalNode) -> Result<api::Outcome> {
-    super::commands::change(node, Change::RevokeToken(TokenId(r.id))).await
 }
 
 pub(crate) fn subject(reply: &api::NewToken) -> String {
@@ -132,7 +150,7 @@ fn kind_of(stored: &TokenKind) -> Kind {
     match stored {
         TokenKind::Node => Kind::Node,
         TokenKind::Client | TokenKind::Scoped { .. } => Kind::Client,
-        TokenKind::Admin(_) => Kind::Admin,
+        TokenKind::Admin(_) | TokenKind::MountsOnly(_) => Kind::Admin,
     }
 }
 
@@ -160,10 +178,12 @@ pub(crate) fn describe_scope(token: &TokenEntry) -> Option<api::Scope> {
         TokenKind::Node | TokenKind::Client => None,
         TokenKind::Scoped { scope, .. } => {
             let buckets = scope.bucket_names().map(FromIterator::from_iter);
-            Some(api::Scope { buckets, read_only: scope.read_only, summary: scope.to_string(), prefix: None })
+            Some(api::Scope { buckets, read_only: scope.read_only, summary: scope.to_string(), ..Default::default() })
         }
-        TokenKind::Admin(rights) => {
-            Some(api::Scope { buckets: None, read_only: rights.read_only, summary: rights.to_string(), prefix: rights.prefix.clone() })
+        TokenKind::Admin(rights) | TokenKind::MountsOnly(rights) => {
+            let mounts_only = token.is_mounts_only().then_some(true);
+            let summary = if token.is_mounts_only() { format!("mounts-only:{rights}") } else { rights.to_string() };
+            Some(api::Scope { buckets: None, read_only: rights.read_only, summary, prefix: rights.prefix.clone(), mounts_only })
         }
     }
 }
