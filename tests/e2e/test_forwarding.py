@@ -12,13 +12,13 @@ from loopback import Site, cli, status_when
 pytestmark = pytest.mark.full
 
 CHANGES = [
-    "bucket create kept --code 1+1", "bucket set kept --code 1+0 --yes", "snapshot create kept first", "snapshot create kept gone",
+    "bucket create kept --code 1+1", "bucket set kept --code 2+1 --yes", "snapshot create kept first", "snapshot create kept gone",
     "snapshot delete kept gone", "snapshot schedule kept --every 300d --keep 600d", "snapshot schedule kept --every 1y --keep 2y",
     "snapshot schedule kept --every 1y --remove", "snapshot restore kept first --dry-run", "snapshot restore kept first",
     "quota set kept --bytes 1G", "bucket clone kept copy --snapshot first", "bucket rename copy moved",
     "bucket delete moved --recursive --dry-run", "bucket delete moved --recursive", "bucket jobs", "key create gone", "key delete gone",
     "token create pod --client --bucket kept", "cluster set --repair-share 40", "meta backup {work}/first", "meta release --all",
-    "meta backup {work}/second --keep 1h", "dump {work}/second", "meta check", "meta confirm", "meta snapshot", "scrub --detach",
+    "meta backup {work}/second --keep 1h", "dump {work}/second", "meta check", "meta confirm", "scrub --detach",
 ]
 READS = [
     "bucket list", "bucket info kept", "snapshot list", "snapshot schedule kept", "snapshot diff kept first", "quota list", "key list",
@@ -50,6 +50,7 @@ def test_a_follower_and_a_leader_of_different_releases_give_the_same_answers(wor
         boto3.client("s3", "us-east-1", endpoint_url=follower.endpoint, **secrets).put_object(Bucket="kept", Key="new")
         for command in READS:
             wait_for(command, lambda command=command: (answer := ask(follower, command)) and answer == ask(leader, command))
+        assert "kept on one device" in cli(follower, "meta", "snapshot", check=False).stderr
         assert "already has a snapshot named first" in cli(follower, "snapshot", "create", "kept", "first", check=False).stderr
         cli(follower, "client", "evict", ask(follower, "client list")[-1]["session"], "--yes", "--now")
 
