@@ -254,7 +254,7 @@ class Lab:
         for node in others:
             node.join(first)
         if len(nodes) >= 3:
-            self.wait_voters(3)
+            self.wait_voters(5 if len(nodes) >= 5 else 3)
         first.cli("cluster", "set", "--code", code)
         if bucket:
             first.cli("fs", "create", bucket, "--code", code)

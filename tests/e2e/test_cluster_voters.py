@@ -49,9 +49,7 @@ def test_killing_all_hosts_at_once_loses_nothing_acknowledged(lab):
 @pytest.mark.full
 def test_five_voters_survive_the_loss_of_two(lab):
     a, *_ = lab.cluster("abcde", osds=1, code="2+3")
-    assert len(voters(a)) == 3
     assert a.cli("cluster", "voters", "4", "--yes", check=False).returncode != 0
-    a.cli("cluster", "voters", "5", "--yes")
     lab.wait_voters(5)
     objects = put_objects(a, "before")
     for _ in range(2):

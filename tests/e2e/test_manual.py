@@ -15,7 +15,7 @@ import pytest
 
 from cluster import AWS, HOLDFAST, Cluster, run, wait_for
 from compat import NEWEST_LEVEL, unpacked
-from loopback import Site, address, cli, status_when, voters
+from loopback import Site, status_when, voters
 from s3_access import create_key, key_command
 from test_devices import Loops
 from tiers import serial_devices
@@ -256,18 +256,10 @@ def test_starting_without_a_quorum(six_disks):
 def test_replacing_a_voter_and_recovering_from_a_lost_majority(work):
     with Site(work) as site:
         a, b, c = site.three_voters()
-        shutil.copy(site.token(a), site.work / "c/node.token")
-        old_id = c.status()["node"]
         c.kill()
-        status_when(a, lambda status: any(node["id"] == old_id and node["state"] == "down" for node in status["nodes"]))
-        script = blocks("METADATA-RECOVERY.md", "A voter's metadata is lost or damaged", "sh")
-        up, remove = script.replace("A:7400", address("a")).replace("C:7400", address("c")).replace("OLD_ID", str(old_id)).splitlines()
-        c = site.process("c", *up.split()[1:]).start(120)
-        # `cli` repeats a command that an election interrupts.
-        command, directory = remove.split(" --data ")
-        c.data = os.path.join(c.work, directory)
-        cli(c, *command.split()[1:])
-        status_when(a, lambda status: voters(status) == ["a", "b", "c"] and len(status["nodes"]) == 3)
+        shutil.rmtree(f"{c.data}/meta")
+        c.start(120)
+        status_when(a, lambda status: voters(status) == ["a", "b", "c"] and status["tolerance"]["metadata"]["hosts"] == 1)
 
         for node in (a, b, c):
             node.kill()

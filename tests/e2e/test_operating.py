@@ -97,6 +97,7 @@ def test_a_single_process_warns_of_a_bucket_that_no_disk_may_fail_under(site):
     c = site.adopt(Cluster(site.work, dirs=[site.work / f"disk{n}" for n in range(3)], mount=False, env=SEPARATE)).start()
     assert "with the code 2+0" in cli(c, "fs", "create", "scratch", "--code", "2+0").stdout
     assert c.status()["warnings"] == ["bucket scratch: the code 2+0 does not survive the loss of a disk, but 1+2 would"]
+    assert "`holdfast bucket set scratch --code 1+2`" in str(c.status()["conditions"])
 
 
 @pytest.mark.root

@@ -52,13 +52,14 @@ COMMANDS = [
         "key create --import {work}/credentials",
         "admin drop-caches", "scrub --detach", "admin upgrade", "client evict {session} --yes",
         "meta backup {work}/backup{n}", "meta release {hold}", "meta snapshot", "meta confirm",
+        "node maintenance {dead} --for 2h", "node maintenance {dead} --end", "node rebuild {spare}",
         "disk drain 0", "disk drain 0 --cancel", "disk remove 0", "disk replace 1", "node remove {spare}"]),
     *((row, NOBODY) for row in [
         "token create node{n}", "token create more{n} --admin",
         "token create less{n} --admin --prefix k8s-x --read-only --expires 1m"]),
 ]
 # The cluster may refuse these for its own reasons, such as a host that is down.
-MAY_BE_UNSAFE = ("node ok-to-stop", "cluster voters", "meta snapshot", "disk")
+MAY_BE_UNSAFE = ("node ok-to-stop", "node rebuild", "cluster voters", "meta snapshot", "disk")
 NEEDS_OWN_DISKS = {"up", "mount", "dump", "cluster recover", "admin sync", "admin restart", "disk add", "meta restore",
                    "cache warm", "cache status"}
 NEEDS_NO_CLUSTER = ("alias", "version", "bench", "csi", "generate", "token inspect")

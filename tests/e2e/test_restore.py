@@ -8,7 +8,7 @@ import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 
 import etcd_servers
-from cluster import Cluster, wait_for
+from cluster import Cluster, run, wait_for
 from loopback import Site, address, cli, start_together, status_when, voters
 from multihost import PATIENCE
 from s3_access import create_key
@@ -296,26 +296,20 @@ def back_up_objects(site, node):
 def test_a_backup_is_restored_after_every_voter_has_lost_its_metadata(site):
     a, b, c = site.three_voters()
     bodies = back_up_objects(site, a)
-    c.kill()
-    shutil.rmtree(f"{c.data}/meta")
-    assert "is missing or empty" in c.refusal(), "the running voters count on what it has forgotten"
-    for node in (a, b):
+    for node in (a, b, c):
         node.kill()
+    shutil.rmtree(f"{c.data}/meta")
     shutil.rmtree(f"{b.data}/meta")
     with open(f"{a.data}/meta/state.redb", "r+b") as database:
         database.write(bytes(MIB))
-    assert "admin meta restore" in c.refusal()
+    assert "admin meta restore" in a.refusal()
+    waited = run("timeout", "--preserve-status", "5", *c.command())
+    assert "admin meta restore" in waited.stderr and not os.path.exists(f"{c.data}/meta")
 
     restore_on(b, site.work / "backup")
-    assert "without their `meta` directories" in a.refusal()
-    os.rename(f"{a.data}/meta", site.work / "damaged")
     start_together(a, c)
     wait_for_three_voters(c)
     assert_bodies(c, bodies)
-
-    c.kill()
-    shutil.rmtree(f"{c.data}/meta")
-    assert "is missing or empty" in c.refusal(), "it has voted since the restore"
 
 
 @pytest.mark.full
@@ -336,9 +330,6 @@ def test_nodes_that_lost_the_disk_with_their_metadata_follow_a_restore(site):
     shutil.rmtree(f"{b.data}/meta")
 
     restore_on(b, site.work / "backup")
-    # The founder kept a copy of its log on the second disk.
-    assert "has metadata from before the restore" in a.refusal()
-    os.rename(f"{a.data}/meta", site.work / "former")
     for _ in range(2):
         start_together(a, c)
         wait_for_three_voters(c, osds_up=4)

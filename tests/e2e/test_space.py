@@ -524,6 +524,39 @@ def test_two_osds_start_on_a_filesystem_that_another_program_keeps_full(work, pa
             c.kill()
 
 
+def test_a_startup_that_cannot_open_the_metadata_on_a_full_filesystem_waits_for_space(pair):
+    c, device = pair
+    c.kill()
+    # The other program has won the race for everything that the metadata had reserved.
+    for reserve in ("ballast.*", "wal/*.room"):
+        for path in pathlib.Path(c.data, "meta").glob(reserve):
+            path.unlink()
+    with ThreadPoolExecutor(1) as pool:
+        with kept_full(device):
+            started = pool.submit(c.start, 120)
+            wait_for("the notice", lambda: "of free space in" in c.output or started.done())
+            assert not started.done(), c.output
+        started.result()
+    assert pathlib.Path(c.path("file")).read_bytes() == bytes([7]) * 100_000
+    write(c.path("new"), 100_000, 8)
+
+
+@pytest.mark.full
+def test_every_restart_serves_at_the_latest_when_another_program_stops_filling_the_filesystem(pair):
+    c, device = pair
+    for restart in range(6):
+        with ThreadPoolExecutor(1) as pool:
+            with kept_full(device):
+                c.kill()
+                c.lines = []
+                started = pool.submit(c.start, 120)
+                wait_for("the startup or its notice", lambda started=started: "of free space in" in c.output or started.done())
+            started.result()
+        wait_for("full health", lambda: (status := c.status())["health"] == "ok" and status["space"]["state"] == "ok")
+        assert pathlib.Path(c.path("file")).read_bytes() == bytes([7]) * 100_000
+        write(c.path(f"new-{restart}"), 100_000, 8)
+
+
 @pytest.mark.full
 def test_two_osds_and_the_metadata_start_on_a_filesystem_that_is_filled_before_each_restart(pair):
     c, device = pair

@@ -49,6 +49,8 @@ pub enum Bug {
     BlindFlush,
     /// A delayed drop removes a shard that was rebuilt meanwhile.
     UnfencedDrop,
+    /// A voter that has lost its log votes at once. Only a directed scenario exposes it, so it is not in [`Bug::ALL`].
+    ForgetfulVote,
 }
 
 impl Bug {

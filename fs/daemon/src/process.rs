@@ -1,9 +1,10 @@
-//! A `holdfast up` process from the main thread. [`up`] lists the steps of the startup, and `Process::stop` undoes them.
+//! A `holdfast up` process from the main thread. `run` lists the steps of the startup, and `Process::stop` undoes them.
 
 mod check;
 pub mod remote;
 mod restart;
 mod startup;
+mod waiting;
 
 pub use check::{check, usable_mount_point};
 
@@ -64,9 +65,23 @@ type Outcome = anyhow::Result<()>;
 
 /// Starts a process, serves until it is told to stop, and stops it. `confirm_format` is asked before block devices are formatted.
 pub fn up<F: Foreground>(
+    options: Options,
+    supervisor: Option<Arc<Supervisor>>,
+    confirm_format: impl FnOnce(&Layout) -> Outcome,
+) -> Outcome {
+    let mut opening = None;
+    match (run::<F>(options, supervisor, confirm_format, &mut opening), opening) {
+        (Err(error), Some(home)) => waiting::for_space::<F>(error, &home),
+        (outcome, _) => outcome,
+    }
+}
+
+/// `opening` is the directory with the metadata while existing storage is being opened.
+fn run<F: Foreground>(
     mut options: Options,
     supervisor: Option<Arc<Supervisor>>,
     confirm_format: impl FnOnce(&Layout) -> Outcome,
+    opening: &mut Option<PathBuf>,
 ) -> Outcome {
     // Nothing may touch an inherited mount before it is served.
     let inherited = mount::restart::inherited(supervisor.as_deref())?;
@@ -76,13 +91,17 @@ pub fn up<F: Foreground>(
     options.accept_stale &= !is_successor;
 
     // 1. Check everything that can be refused. Only the access log is written.
-    let disk = RealDisk::new();
     store::check_flags(&options)?;
     cache::check(options.cache.as_ref().filter(|_| inherited.is_empty()), options.mount.as_deref())?;
     options.backups.iter().try_for_each(|backups| crate::admin::backups::check(backups, options.mount.as_deref()))?;
     let to_mount = options.mount.as_ref().map(|point| mount::options(&options.options, point)).transpose()?;
     to_mount.iter().try_for_each(|mount| mount::check_timeout(mount, options.limits.timeout))?;
-    let (mut layout, mut store, etcd, mut candidate) = startup::examine(&options, to_mount.as_ref(), &disk)?;
+    let examined = waiting::until::<F, _>(|| {
+        let disk = RealDisk::new();
+        let found = startup::examine(&options, to_mount.as_ref(), &disk)?;
+        Ok(crate::storage::lost_replica::obstacle(&found.0, &disk)?.map_or(Ok((disk, found)), Err))
+    })?;
+    let Some((disk, (mut layout, mut store, etcd, mut candidate))) = examined else { return Ok(()) };
     let is_same = !layout.fresh && inherited.iter().all(|mount| mount.plan.cluster == layout.cluster);
     anyhow::ensure!(is_same || !is_successor, "the directories no longer hold the cluster that was running; nothing was changed");
     let metrics = monitor::bind(options.metrics)?;
@@ -100,6 +119,7 @@ pub fn up<F: Foreground>(
     // 3. Lock the directories, then format them or finish interrupted changes. A signal must not leave one half formatted.
     let mut foreground = runtime.block_on(async { F::take_signals() })?;
     let locks = startup::lock(&mut layout, &disk)?;
+    *opening = (!first).then(|| layout.home().to_path_buf());
     let cache =
         if inherited.is_empty() { cache::Plan::claim(options.cache.clone())? } else { options.cache.clone().map(cache::Plan::unclaimed) };
     etcd.iter().try_for_each(|plan| plan.claim(&layout, &disk))?;
@@ -117,6 +137,7 @@ pub fn up<F: Foreground>(
     let keys = startup::load_credentials(&layout, &disk)?;
     secrets::warn_if_ignored(&keys);
     if !first {
+        crate::storage::relocation::recover(&layout, &disk)?;
         crate::storage::lost_replica::replace(&mut layout, &disk)?;
         layout.mend(&disk)?;
         // Directories may have moved since the last run.
@@ -153,6 +174,7 @@ pub fn up<F: Foreground>(
         });
         let s3 = S3 { plan: s3, keys, metrics: Metrics::default(), gateway: None };
         let mut process = Process::new(data.await?, monitor, sealing, s3, supervisor.clone());
+        *opening = None;
         process.startup_report().iter().for_each(|line| foreground.say(line));
 
         // Whether a failure is one of a successor's startup.
@@ -242,7 +264,7 @@ impl Process {
         steps.push(self.data.stop().await);
 
         // 3. `node` keeps the directories locked until the admin socket is gone.
-        socket::remove(node.storage.layout.home());
+        socket::remove(node.storage.osds.layout().home());
         crate::all_of(steps)
     }
 
@@ -304,7 +326,8 @@ impl Process {
         let by_name = by_name.inspect_err(|e| tracing::warn!("admin commands will not reach this process if {home} is lost: {e}")).ok();
         self.monitor.attach(self.control.clone(), page::Source::Node(self.data.node.clone()));
         cluster_port::attach(&self.control);
-        self.tasks.spawn(server::serve(Some(listener), by_name, self.control.clone()));
+        self.tasks.spawn(server::serve(None, by_name, self.control.clone()));
+        self.tasks.spawn(serve_in_home(listener, self.control.clone()));
         Ok(())
     }
 
@@ -367,6 +390,25 @@ fn new_registry(disk: &RealDisk) -> Registry {
     tracing::info!("erasure codes use the kernel {kernel}");
     registry.sub_registry_with_prefix("holdfast_ec").register("kernel", "The GF(2^8) kernel in use", Info::new(vec![("kernel", kernel)]));
     registry
+}
+
+/// Serves the admin socket. It follows a member's metadata to another directory, because it would keep the former disk mounted.
+async fn serve_in_home(mut listener: tokio::net::UnixListener, control: Arc<control::Cluster>) -> Outcome {
+    let node = &control.node;
+    let mut home = node.storage.layout.home().to_path_buf();
+    loop {
+        let moved = async {
+            while node.mode.member().is_none() || node.storage.osds.layout().home() == home {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            ended = server::serve(Some(listener), None, control.clone()) => return ended,
+            () = moved => socket::remove(&home),
+        }
+        home = node.storage.osds.layout().home().to_path_buf();
+        listener = socket::bind(&home)?;
+    }
 }
 
 /// Gives up hung OSDs. It runs on the main thread, where no disk call holds it up.

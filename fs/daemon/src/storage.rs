@@ -16,6 +16,7 @@ pub(crate) mod mirrors;
 pub mod offline;
 mod open;
 pub(crate) mod osds;
+pub(crate) mod relocation;
 pub(crate) mod sealing;
 pub mod snapshots;
 pub(crate) mod store;
@@ -49,14 +50,14 @@ pub fn refuse(layout: &mut Layout, disk: &dyn Disk) -> anyhow::Result<()> {
             layout.found_home();
         }
     } else if layout.is_replicated() {
-        lost_replica::refuse(layout, disk)?;
+        lost_replica::examine(layout, disk)?;
     } else {
         refuse_metadata(layout, disk)?;
     }
     refuse_osds(layout, disk)
 }
 
-/// A replica that has forgotten its votes or its log must not return under the same node id.
+/// The advice for a node that has lost its identity.
 pub(crate) const REJOIN: &str = "run `holdfast cluster remove` for this node on another one, then join again with empty directories";
 
 fn refuse_metadata(layout: &mut Layout, disk: &dyn Disk) -> anyhow::Result<()> {
@@ -65,6 +66,9 @@ fn refuse_metadata(layout: &mut Layout, disk: &dyn Disk) -> anyhow::Result<()> {
             "{} is missing or empty: it keeps the cluster's metadata; bring it back and start again; nothing was changed",
             lost.display()
         );
+    }
+    if relocation::is_interrupted(layout, disk) {
+        return Ok(());
     }
     let unusable = |layout: &Layout| anyhow::Ok(layout::takes_no_writes(layout.home()) || superblock::is_lost(disk, &layout.meta_dir())?);
     if layout.lost_home().is_none() && mirrors::several(layout, disk) && unusable(layout)? {
@@ -176,7 +180,7 @@ pub fn give_up_state(layout: &Layout, disk: &RealDisk, covered: bool) -> String 
         };
     }
     if layout.is_replicated() {
-        return format!("; {REJOIN}");
+        return format!("; stop this node, move {} away, and start it while the other voters run", layout.meta_dir().display());
     }
     let dir = layout.meta_dir();
     let backup = format!("restore a backup: holdfast admin meta restore FILE --data {}", layout.home().display());
@@ -195,6 +199,24 @@ pub fn give_up_state(layout: &Layout, disk: &RealDisk, covered: bool) -> String 
 /// A start cannot go on with the state that it found and has set aside: the next one makes it anew.
 #[derive(Debug)]
 pub struct Again(String);
+
+/// A startup has failed on a full filesystem, which has free space now. The next one needs a fresh process.
+#[derive(Debug)]
+pub struct SpaceReturned;
+
+impl std::fmt::Display for SpaceReturned {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("the filesystem has free space again")
+    }
+}
+
+impl std::error::Error for SpaceReturned {}
+
+/// Whether an error comes from a full filesystem. openraft and redb pass on only the text of a disk error.
+pub(crate) fn tells_of_no_space(error: &str) -> bool {
+    let [full, over_quota] = [libc::ENOSPC, libc::EDQUOT].map(|errno| std::io::Error::from_raw_os_error(errno).to_string());
+    [full, over_quota, holdfast_objstore_osd::log::Error::Full.to_string()].iter().any(|text| error.contains(text))
+}
 
 impl std::fmt::Display for Again {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -244,6 +266,14 @@ async fn open_metadata<T>(
     let given_up = disk.clone();
     let deps = Deps { disk, dir: dir.clone(), cluster: Some(layout.cluster.to_be_bytes()), clock: Arc::new(RealClock), config, log };
     let opened = open(deps).await;
+    if let Err(e) = &opened {
+        let why = format!("cannot recover the metadata in {}: {e}", dir.display());
+        ensure!(!tells_of_no_space(&why), "{why}");
+        let is_damaged = e.is_state_damaged() || matches!(e, OpenError::Log(holdfast_meta_log::Error::Failed(_)));
+        if is_damaged && lost_replica::give_up(layout, &*given_up).await? {
+            return Err(Again(why).into());
+        }
+    }
     let covered = match &opened {
         Err(e) if e.is_state_damaged() => snapshots::reach(layout, &given_up, newest).await,
         _ => true,
@@ -252,7 +282,9 @@ async fn open_metadata<T>(
         let way = match &e {
             e if layout.backends.etcd.is_some() && e.is_state_damaged() => give_up_state(layout, &given_up, true),
             _ if layout.backends.etcd.is_some() => String::new(),
-            OpenError::Log(_) | OpenError::State(_) if layout.is_replicated() => format!("; {REJOIN}. {}", lost_replica::IF_ALL_ARE_LOST),
+            OpenError::Log(_) | OpenError::State(_) if layout.is_replicated() => {
+                format!("; {}. {}", lost_replica::RESTART, lost_replica::IF_MOST_ARE_LOST)
+            }
             // One that was just made anew would be no better the next time.
             e if e.is_state_damaged() && layout.lost_home().is_none() => give_up_state(layout, &given_up, covered),
             OpenError::Log(_) | OpenError::State(_) => {

@@ -32,9 +32,9 @@ pub use collector::Collector;
 pub use guard::Guard;
 pub use history::History;
 pub use holdfast_meta_manager::{
-    Admission, Change, ClusterStatus, Condition, Config, Error, Health, Join, Member, NewScopedToken, NodeStatus, OsdStatus, Outage,
-    Result, Severity, Tolerance, Tolerances, Verdict, data_tolerance, find_node, for_terminal, founding_map, layout, stripes_at_risk,
-    tokens_warning, verify_admin,
+    Admission, Change, ClusterStatus, Condition, Config, Error, Health, HostRebuild, Join, Member, NewScopedToken, NodeStatus, OsdStatus,
+    Outage, Result, Severity, Tolerance, Tolerances, Verdict, data_tolerance, find_node, for_terminal, founding_map, layout,
+    stripes_at_risk, tokens_warning, verify_admin,
 };
 pub use holdfast_objstore_base::worker::Status as WorkerStatus;
 pub use holdfast_objstore_proto::meta::HOME;
@@ -44,6 +44,6 @@ pub use machine::{LocalOsd, Machine};
 pub use node::{Leader, LevelStep, Node, NodeDeps, To};
 pub use packs::Packs;
 pub use reconcile::ServiceRanges;
-pub use rival::{has_restored_leader, refuse_beside_leader, running_voters};
+pub use rival::{has_other_leader, refuse_beside_leader, running_voters};
 pub use store::Store;
 pub use witness::{Refusal, Witness, WitnessFiles};

@@ -240,8 +240,15 @@ impl Node {
             sequence,
             address: self.address.clone(),
             osds: osds.into_iter().map(LocalOsd::report).collect(),
-            replica_failure: self.replica.as_ref().map_or_else(|| Some("the node runs without it".into()), |replica| replica.failure()),
+            replica_failure: self.replica_failure(),
         }
+    }
+
+    fn replica_failure(&self) -> Option<String> {
+        let Some(replica) = &self.replica else { return Some("the node runs without it".into()) };
+        // A node without a vote must remain a candidate: it catches up only once the leader adds it as a learner.
+        let is_voter = self.client.map().nodes.get(&self.id).is_some_and(|own| own.voter);
+        replica.failure().or_else(|| replica.absence().filter(|_| is_voter).map(String::from))
     }
 
     async fn participate(self: Arc<Self>, first_map: Arc<ClusterMap>) {

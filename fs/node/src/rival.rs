@@ -23,10 +23,14 @@ struct Answer {
     map: Arc<ClusterMap>,
 }
 
-async fn probe(network: &dyn Network, node: NodeId, address: String) -> Option<Answer> {
-    let request = Message::new(&Request { known: MapVersion::default(), call: Call::Probe }, Bytes::new()).ok()?;
+async fn call(network: &dyn Network, node: NodeId, address: String, call: Call) -> Option<Response> {
+    let request = Message::new(&Request { known: MapVersion::default(), call }, Bytes::new()).ok()?;
     let reply = network.channel(Target { address, node: Some(node) }, Service::Cluster).call(request, PROBE_WAIT).await.ok()?;
-    let Response { leads, map, .. } = reply.value().ok()?;
+    reply.value().ok()
+}
+
+async fn probe(network: &dyn Network, node: NodeId, address: String) -> Option<Answer> {
+    let Response { leads, map, .. } = call(network, node, address, Call::Probe).await?;
     Some(Answer { node, leads: leads.is_some(), map: map? })
 }
 
@@ -57,12 +61,17 @@ pub async fn running_voters(network: &dyn Network, own: NodeId, map: &ClusterMap
     survey(network, own, map).await.iter().filter(votes).map(|answer| label(&answer.map, answer.node)).collect()
 }
 
-/// Whether a node leads with metadata that was restored or recovered after `map`, and does not count on the vote of `own`.
-pub async fn has_restored_leader(network: &dyn Network, own: NodeId, map: &ClusterMap) -> bool {
-    let answers = survey(network, own, map).await;
-    let mut leaders = answers.iter().filter(|answer| answer.leads).map(|answer| &answer.map).peekable();
-    leaders.peek().is_some()
-        && leaders.all(|led| led.version.incarnation > map.version.incarnation && !led.nodes.get(&own).is_some_and(|node| node.voter))
+/// Whether another node leads with a quorum. `own` is not running, so that quorum does not need its replica.
+pub async fn has_other_leader(network: &dyn Network, own: NodeId, map: &ClusterMap) -> bool {
+    for leader in survey(network, own, map).await.iter().filter(|answer| answer.leads) {
+        let Some(entry) = leader.map.nodes.get(&leader.node) else { continue };
+        // A leader answers this only under its lease.
+        let status = call(network, leader.node, entry.address.clone(), Call::Manager(holdfast_meta_manager::Request::Status)).await;
+        if status.is_some_and(|response| response.reply.is_ok()) {
+            return true;
+        }
+    }
+    false
 }
 
 /// For a starting node whose restore is unconfirmed, before it serves anything. Fails with the explanation if an older leader still runs.

@@ -81,6 +81,7 @@ records! {
     ClusterMap => "cluster map",
     Secrets => "cluster secrets",
     UsableOsds => "usable OSDs",
+    holdfast_objstore_proto::outage::OutagePolicy => "outage policy",
     crate::AutomaticCodes => "automatic codes",
     Xattrs => "extended attributes",
     StoredKey => "access key",

@@ -165,6 +165,7 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
         | C::RaiseIncarnation { .. }
         | C::UpdateMap(_)
         | C::SetRepairShare(_)
+        | C::SetOutagePolicy(_)
         | C::RecordScan(_)
         | C::ChangeCodes(_)
         | C::SetUnconfirmed(_)

@@ -161,6 +161,10 @@ pub trait MetaLog: Send + Sync + 'static {
     }
     /// Tells this member where another one listens, after the known address has stopped answering.
     fn set_address(&self, _node: NodeId, _address: String) {}
+    /// Whether this member has lost its log and may not vote yet.
+    fn is_rejoining(&self) -> bool {
+        false
+    }
     /// Whether this member has learnt that the group was recovered from another node. Its log is then useless.
     fn is_superseded(&self) -> bool {
         false

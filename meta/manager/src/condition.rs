@@ -39,9 +39,13 @@ macro_rules! conditions {
 conditions! {
     Degraded NodeDown(node: String) "{node} is down";
     Degraded OsdUnreachable(osd: OsdId, host: String) "{osd} on {host} does not answer the leader";
-    Degraded OsdOutOfService(osd: OsdId, host: String, why: String) "{osd} on {host}: {why}";
-    Degraded OsdLost(osd: OsdId, why: String) "{osd} is lost: {why}";
-    Degraded UnusedOsdLost(osd: OsdId, why: String) "{osd} is lost, and no stored data needs it: {why}"
+    Degraded OsdOutOfService(osd: OsdId, host: String, why: String)
+        "{osd} on {host}: {why}; next step: reconnect its disk and restart, or run `holdfast disk replace {osd} NEW_DISK` there"
+        or "{osd} on {host}: {why}";
+    Degraded OsdLost(osd: OsdId, why: String)
+        "{osd} is lost: {why}; next step: reconnect its disk and restart, or run `holdfast disk replace {osd} NEW_DISK`"
+        or "{osd} is lost: {why}";
+    Degraded UnusedOsdLost(osd: OsdId, why: String) "{osd} is lost, and no stored data needs it: {why}; next step: `holdfast disk remove {osd}`, or replace it"
         or "{osd} is lost, and nothing that is stored needs it: {why}";
     Degraded OsdRebuilding(osd: OsdId, why: String) "{osd} is rebuilding: {why}" or "{osd} is not whole yet: {why}";
     Degraded OsdDamaged(osd: OsdId, why: String) "{osd} is damaged: {why}";
@@ -112,7 +116,9 @@ conditions! {
         "{dir} holds stale metadata that is not used (its state.redb may be deleted): the metadata is in {used} now"
         or "{dir} holds the metadata of a former time, which is stale and not used (its state.redb may be deleted): the metadata is in {used} now";
     Warning MetadataNotice(text: String) "{text}";
-    Warning WeakCode(subject: String, why: String) "{subject}: {why}";
+    Warning WeakCode(subject: String, why: String, remedy: String) "{subject}: {why}{remedy}" or "{subject}: {why}";
+    Warning NoMetadataBackup()
+        "no current backup of the metadata is known, and no file can be read without the metadata; start with --meta-backup-dir DIR";
     Warning ClockSkew(ahead: String, seconds: i64, behind: String)
         "clock skew: the clock of {ahead} is {seconds} s ahead of the clock of {behind}; synchronise the clocks";
     Warning ScheduleOverdue(text: String) "{text}";
@@ -122,6 +128,9 @@ conditions! {
     Warning StoreRefusesDeletes(text: String) "{text}";
     Warning CacheImpaired(dir: String, state: &'static str, why: String) "the cache in {dir} is {state}: {why}";
     Warning TestSwitch(variable: &'static str, effect: &'static str) "{variable} is set: {effect}";
+    Note NodeInMaintenance(node: String, left: String) "{node} is in maintenance for another {left}: its absence starts no rebuild";
+    Note NodeExpectedBack(node: String, left: String, id: u64)
+        "{node} is expected back, so stripes get at most one spare shard; the rest is rebuilt in {left}, or by `holdfast node rebuild {id}`";
     Note SharedDevice(osds: String, codes: String) "{osds} share one device: data stored in {codes} would be lost with it"
         or "{osds} lie on one device: what is stored in {codes} would be lost with it";
 }

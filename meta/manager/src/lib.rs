@@ -3,9 +3,11 @@
 //! A [`Manager`] lasts for one term. Every decision is a change of the cluster map, so the next leader continues any unfinished work.
 //! Every [`Request`] may be repeated. `fs/node` carries the requests over the network, and `objstore/repair` moves the shards.
 
+mod absence;
 mod census;
 mod codes;
 mod condition;
+mod host_rebuild;
 mod liveness;
 mod manager;
 mod members;
@@ -23,8 +25,10 @@ mod tokens;
 mod voters;
 mod wording;
 
+pub use absence::begin_outage_policy;
 pub use codes::{begin_automatic_codes, layout};
 pub use condition::{Condition, Severity, Verdict};
+pub use host_rebuild::HostRebuild;
 pub use manager::{Config, Deps, Manager};
 pub use members::{find_node, founding_map, label};
 pub use policy::{Health, Outage};

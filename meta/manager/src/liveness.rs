@@ -6,7 +6,8 @@ use crate::members::is_replaced;
 use crate::policy::Outage;
 use crate::protocol::{Heartbeat, OsdReport};
 use holdfast_objstore_proto::OsdId;
-use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, NodeState, OsdHealth, OsdState};
+use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, NodeState, OsdEntry, OsdHealth, OsdState};
+use holdfast_objstore_proto::outage::{Absence, OutagePolicy};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ pub(crate) struct Liveness {
     nodes: BTreeMap<NodeId, Contact>,
     /// How long each unavailable OSD has been so.
     outages: BTreeMap<OsdId, Duration>,
+    pub policy: OutagePolicy,
 }
 
 #[derive(Default)]
@@ -26,7 +28,7 @@ struct Contact {
 
 impl Liveness {
     pub fn new(down_after: Duration) -> Liveness {
-        Liveness { down_after, nodes: BTreeMap::new(), outages: BTreeMap::new() }
+        Liveness { down_after, nodes: BTreeMap::new(), outages: BTreeMap::new(), policy: OutagePolicy::default() }
     }
 
     pub fn record(&mut self, node: NodeId, heartbeat: Heartbeat) {
@@ -75,6 +77,25 @@ impl Liveness {
         self.nodes.get(&node)?.last.as_ref()?.osds.iter().find(|report| report.id == osd)
     }
 
+    pub fn absence(&self, node: NodeId) -> Absence {
+        self.policy.absences.get(&node).copied().unwrap_or_default()
+    }
+
+    /// The OSDs with no known fault but their node's silence. It includes the working ones, so repair knows of them before they are out.
+    pub fn expected_back(&self, map: &ClusterMap) -> BTreeSet<OsdId> {
+        let awaited: BTreeSet<NodeId> =
+            map.nodes.keys().copied().filter(|id| !self.absence(*id).given_up && !is_replaced(map, *id)).collect();
+        let has_failed = |id: OsdId, osd: &OsdEntry| match self.report(osd.node, id) {
+            Some(report) => report.failure.is_some(),
+            None => osd.health != OsdHealth::Up && map.nodes[&osd.node].state == NodeState::Up,
+        };
+        map.osds
+            .iter()
+            .filter(|(id, osd)| osd.state == OsdState::In && awaited.contains(&osd.node) && !has_failed(**id, osd))
+            .map(|(id, _)| *id)
+            .collect()
+    }
+
     pub fn apply(&self, map: &mut ClusterMap) {
         for (id, node) in &mut map.nodes {
             if let Some(heartbeat) = self.current(*id) {
@@ -86,7 +107,9 @@ impl Liveness {
         }
         let is_out = |id: &OsdId, node: NodeId| {
             let is_lost = is_replaced(map, node) || self.current(node).and(self.report(node, *id)).is_some_and(|report| report.lost);
-            let outage = if is_lost { Some(Outage::Permanent) } else { self.outages.get(id).copied().map(Outage::Missing) };
+            let absence = self.absence(node);
+            let missing = self.outages.get(id).copied().filter(|_| absence.maintenance_until_ns.is_none());
+            let outage = if is_lost || absence.given_up { Some(Outage::Permanent) } else { missing.map(Outage::Missing) };
             outage.is_some_and(|outage| outage.is_out(map))
         };
         let out: BTreeSet<OsdId> = map.osds.iter().filter(|(id, osd)| is_out(id, osd.node)).map(|(id, _)| *id).collect();

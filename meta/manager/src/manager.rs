@@ -9,6 +9,7 @@ use holdfast_objstore_base::worker::{self, Worker};
 use holdfast_objstore_client::Upkeep;
 use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, NodeState, OsdHealth, TokenId, TokenKind};
+use holdfast_objstore_proto::outage::OutagePolicy;
 use holdfast_objstore_proto::scope::{SCOPE_BUCKETS_MAX, Scope};
 use holdfast_objstore_repair::Repair;
 use parking_lot::Mutex;
@@ -42,6 +43,8 @@ pub struct Deps {
     pub unconfirmed: Arc<AtomicBool>,
     /// The number of disk failures that this node's metadata survives while it is the only voter.
     pub sole_tolerance: Box<dyn Fn() -> u32 + Send + Sync>,
+    /// As stored at the start of the term.
+    pub outage_policy: OutagePolicy,
     pub config: Config,
 }
 
@@ -59,12 +62,17 @@ pub struct Manager {
     pub(crate) released: Mutex<BTreeMap<OsdId, Instant>>,
     /// The next node id after this leader's skip for a recovery.
     pub(crate) skipped_to: Mutex<Option<u64>>,
+    /// Held from reading the outage policy to its commit.
+    pub(crate) updating_absences: tokio::sync::Mutex<()>,
     worker: Worker,
 }
 
 impl Manager {
     pub fn new(store: MapStore, deps: Deps) -> Manager {
-        let liveness = Mutex::new(Liveness::new(deps.config.down_after));
+        let mut liveness = Liveness::new(deps.config.down_after);
+        liveness.policy = deps.outage_policy.clone();
+        deps.repair.expect_back(liveness.expected_back(&store.map()));
+        let liveness = Mutex::new(liveness);
         let (census_asked_at, answering_since, removing, released, skipped_to) = Default::default();
         Manager {
             store,
@@ -75,6 +83,7 @@ impl Manager {
             removing,
             released,
             skipped_to,
+            updating_absences: Default::default(),
             worker: Worker::new("manager", "epochs"),
         }
     }
@@ -200,6 +209,8 @@ impl Manager {
             Change::DrainOsd(id, false) => self.cancel_drain(id).await,
             Change::RemoveOsd(id) => self.remove_osd(id).await,
             Change::ReleaseOsd(id) => self.release_osd(id).await,
+            Change::SetMaintenance(id, duration) => self.set_maintenance(id, duration).await,
+            Change::RebuildNode(id) => self.rebuild_node(id).await,
             Change::RemoveNode(id) => self.remove_node(id).await,
         }
     }
@@ -249,6 +260,7 @@ impl Manager {
             Ok(())
         });
         sync.await?;
+        self.update_absences(|_| {}).await?;
         self.adjust_home_code().await
     }
 

@@ -140,6 +140,10 @@ pub enum Change {
     RemoveNode(NodeId),
     /// Revokes the token of a Kubernetes mount, unless a session uses it. Needs protocol version 4.
     ReleaseMountToken(TokenId),
+    /// For this long, the node's absence starts no rebuild. Zero ends that. Needs format level 5.
+    SetMaintenance(NodeId, Duration),
+    /// Stops expecting a node back that is down. Needs format level 5.
+    RebuildNode(NodeId),
 }
 
 /// How a node describes itself.

@@ -146,6 +146,30 @@ fn a_vote_moves_after_a_long_absence_and_never_to_a_group_without_a_majority() {
 }
 
 #[test]
+fn only_a_new_cluster_goes_to_five_voters_and_a_spare_vote_delays_a_replacement() {
+    let (mut rig, five) = (Rig::new(&["b", "c", "d", "e", "f"]), [1, 2, 3, 4, 5]);
+    assert_eq!(rig.choose(&[1, 2, 3], 0), [1, 2, 3]);
+    rig.liveness.policy.five_voters = true;
+    assert_eq!((rig.choose(&[1, 2, 3], 0), rig.choose(&[1], 2), rig.choose(&[1], 3)), (five.to_vec(), five.to_vec(), vec![1]));
+    rig.pass(700, &[5]);
+    assert_eq!(rig.choose(&five, 0), five);
+    rig.pass(10, &[4, 5]);
+    assert_eq!(rig.choose(&five, 0), [1, 2, 3, 4, 6]);
+    rig.pass(700, &[4, 5, 6]);
+    assert_eq!((rig.choose(&five, 0), rig.choose(&[1, 2, 3], 0)), (five.to_vec(), vec![1, 2, 3]));
+}
+
+#[test]
+fn a_silent_node_is_expected_back_for_a_day_from_each_departure() {
+    let mut rig = Rig::new(&["b"]);
+    for (hour, silent, is_expected) in [(1, &[2][..], true), (24, &[2], true), (25, &[2], false), (26, &[], true), (27, &[2], true)] {
+        rig.pass(5, silent);
+        crate::absence::advance(&mut rig.liveness.policy, &rig.map, hour * 3_600_000_000_000);
+        assert_eq!(rig.liveness.expected_back(&rig.map).contains(&OsdId(1)), is_expected, "hour {hour}");
+    }
+}
+
+#[test]
 fn tokens_expire_keep_their_kind_and_can_be_revoked() {
     let (mut map, mut secrets) = (Rig::new(&[]).map, Secrets::default());
     for (kind, hash, id) in [(TokenKind::Node, 7, 1), (TokenKind::Node, 7, 1), (TokenKind::Client, 8, 2)] {

@@ -13,6 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const AUTOMATIC_VOTERS: usize = 3;
+const AUTOMATIC_VOTERS_MAX: usize = 5;
 /// How long `cluster voters` waits. The change continues afterwards.
 const CHANGE_WAIT: Duration = Duration::from_secs(120);
 
@@ -37,7 +38,12 @@ pub(crate) fn choose(
     sole_tolerance: u32,
 ) -> BTreeSet<NodeId> {
     let works = |id: NodeId| liveness.current(id).is_some_and(|heartbeat| heartbeat.replica_failure.is_none());
-    let overdue = |id: NodeId| liveness.is_silent(id) && liveness.silence(id) >= Duration::from_millis(map.rebuild_after_ms);
+    // A new voter copies the whole database. That can wait while another voter may still fail.
+    let has_spare = voters.iter().filter(|id| works(**id)).count() > voters.len() / 2 + 1;
+    let overdue = |id: NodeId| {
+        let (absence, is_late) = (liveness.absence(id), liveness.silence(id) >= Duration::from_millis(map.rebuild_after_ms));
+        liveness.is_silent(id) && (absence.given_up || (is_late && !has_spare && absence.maintenance_until_ns.is_none()))
+    };
     // A host can return as another node at another address.
     let has_stand_in = |id: NodeId| {
         let mut neighbours = map.nodes.iter().filter(|(_, node)| node.host_id == map.nodes[&id].host_id && node.roles.meta);
@@ -56,8 +62,13 @@ pub(crate) fn choose(
         ranked.push((rank, id, node.host_id));
     }
     ranked.sort();
-    // Three voters survive the loss of one disk.
-    let automatic = if voters.len() == 1 && sole_tolerance > 1 { 1 } else { AUTOMATIC_VOTERS };
+    // A failed voter does not shrink a group of five, and does not help to form one.
+    let counts = |rank: Rank| rank != Rank::Failed || voters.len() >= AUTOMATIC_VOTERS_MAX;
+    let eligible_hosts: BTreeSet<_> = ranked.iter().filter(|(rank, ..)| counts(*rank)).map(|(.., host)| *host).collect();
+    let group =
+        if liveness.policy.five_voters && eligible_hosts.len() >= AUTOMATIC_VOTERS_MAX { AUTOMATIC_VOTERS_MAX } else { AUTOMATIC_VOTERS };
+    // Three voters survive the loss of one disk, and five that of two.
+    let automatic = if voters.len() == 1 && sole_tolerance as usize > group / 2 { 1 } else { group };
     let wanted = map.voters_wanted.map_or(automatic, usize::from);
     let mut hosts = BTreeSet::new();
     let (mut chosen, others): (Vec<_>, Vec<_>) =

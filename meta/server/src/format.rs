@@ -54,6 +54,12 @@ pub async fn format_joining(disk: Arc<dyn Disk>, dir: &Path, cluster: ClusterId,
     Ok(superblock::write_ready(&*disk, dir, cluster)?)
 }
 
+/// Formats `dir` for a member that has lost its replica. It does not vote until it has everything that it may have acknowledged.
+pub async fn format_rejoining(disk: Arc<dyn Disk>, dir: &Path, cluster: ClusterId, log: raft::Config) -> Result<(), FormatError> {
+    create_empty(&disk, dir, begin(&*disk, dir, cluster)?, log).await?;
+    Ok(superblock::write_rejoining(&*disk, dir, cluster)?)
+}
+
 /// Empties a replica that has learnt of a forced recovery on another node, so that it can rejoin. The old state is set aside.
 /// The marker goes last, so the next start repeats an interrupted reset.
 pub(crate) async fn reset_if_superseded(disk: &Arc<dyn Disk>, dir: &Path, log: &raft::Config) -> Result<(), FormatError> {

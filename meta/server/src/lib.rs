@@ -23,7 +23,7 @@ mod twin;
 pub use config::Config;
 pub use dump::{Rows, dump_log, dump_root, dump_state, dump_superblock};
 pub use external::External;
-pub use format::{FormatError, format, format_joining};
+pub use format::{FormatError, format, format_joining, format_rejoining};
 pub use holdfast_meta_core::limits::SCHEDULED_SNAPSHOTS_MAX;
 pub use holdfast_meta_core::read::StripeUse;
 pub use metrics::Metrics;

@@ -4,7 +4,8 @@
 //!  0  8  magic "HFSTMETA"
 //!  8  4  version, little-endian (1)
 //! 12  4  condition, little-endian: 1 being formatted, 2 ready, 3 ready and from before (restored from an image, or with a log that may not
-//!        be the newest), not yet confirmed, 4 being rebuilt from a snapshot in the pool, 5 as 3, and 6 as 2, with an incarnation to raise
+//!        be the newest), not yet confirmed, 4 being rebuilt from a snapshot in the pool, 5 as 3, and 6 as 2, with an incarnation to raise,
+//!        7 ready, in place of a replica that was lost, and not yet allowed to vote
 //! 16 16  cluster id
 //! 32 28  zero
 //! 60  4  CRC-32C of bytes 0 to 59, little-endian
@@ -35,6 +36,8 @@ const RESTORED: u32 = 3;
 const REBUILDING: u32 = 4;
 const RESTORED_TO_RAISE: u32 = 5;
 const READY_TO_RAISE: u32 = 6;
+/// Releases before 0.4.0 refuse it, so none of them can vote with the incomplete log.
+const REJOINING: u32 = 7;
 
 /// The cluster a folder belongs to.
 pub type ClusterId = [u8; 16];
@@ -109,7 +112,7 @@ fn decode(bytes: &[u8]) -> Found {
     let cluster = b[16..32].try_into().expect("16 bytes");
     match (version, word(b, 12)) {
         (VERSION, FORMATTING) => Found::HalfFormatted(cluster),
-        (VERSION, READY | RESTORED | READY_TO_RAISE | RESTORED_TO_RAISE) => Found::Ready(cluster),
+        (VERSION, READY | RESTORED | REJOINING | READY_TO_RAISE | RESTORED_TO_RAISE) => Found::Ready(cluster),
         (VERSION, REBUILDING) => Found::HalfRebuilt(cluster),
         _ => damaged("unknown version or condition"),
     }
@@ -217,6 +220,16 @@ pub fn is_restored(disk: &dyn Disk, dir: &Path) -> Result<bool, DiskError> {
     Ok(condition(disk, dir)?.is_some_and(|c| matches!(c, RESTORED | RESTORED_TO_RAISE)))
 }
 
+/// Completes a replica that replaces a lost one.
+pub(crate) fn write_rejoining(disk: &dyn Disk, dir: &Path, cluster: ClusterId) -> Result<(), DiskError> {
+    disk.write_small(&dir.join(NAME), &encode(cluster, REJOINING), 0o600)
+}
+
+/// Whether the replica replaces a lost one and has not caught up yet.
+pub fn is_rejoining(disk: &dyn Disk, dir: &Path) -> Result<bool, DiskError> {
+    Ok(condition(disk, dir)? == Some(REJOINING))
+}
+
 /// Whether the incarnation is to be raised before anybody is served.
 pub(crate) fn is_to_raise(disk: &dyn Disk, dir: &Path) -> Result<bool, DiskError> {
     Ok(condition(disk, dir)?.is_some_and(|c| matches!(c, READY_TO_RAISE | RESTORED_TO_RAISE)))
@@ -243,7 +256,7 @@ pub fn confirm(disk: &dyn Disk, dir: &Path, cluster: ClusterId) -> Result<(), Di
 /// Samples for fuzzing.
 #[cfg(feature = "fuzzing")]
 pub(crate) fn samples() -> Vec<Vec<u8>> {
-    [FORMATTING, READY, RESTORED, REBUILDING, RESTORED_TO_RAISE, READY_TO_RAISE]
+    [FORMATTING, READY, REJOINING, RESTORED, REBUILDING, RESTORED_TO_RAISE, READY_TO_RAISE]
         .map(|condition| encode([7; 16], condition).to_vec())
         .to_vec()
 }

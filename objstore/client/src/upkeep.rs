@@ -55,6 +55,11 @@ pub struct ClientDemand {
     pub units: u64,
 }
 
+/// The last 5 % of an OSD. Repair leaves them to clients, and to stripes without redundancy.
+pub fn repair_reserve(space: &OsdSpace) -> u64 {
+    space.total / 20
+}
+
 /// Shards to make anew.
 #[derive(Debug, Clone)]
 pub struct Rebuild {

@@ -130,7 +130,8 @@ pub fn parts(layout: &Layout, disk: &RealDisk) -> anyhow::Result<HashMap<OsdId, 
         if disk.is_device(path) {
             // All of it is this OSD's, but for what its checkpoints take.
             let total = disk.space(path).map_or(0, |s| s.total);
-            parts.insert(*id, total - total / CHECKPOINT_PARTS);
+            let fitting = identity(disk, &path.join("log")).map_or(total, |root| segments_on_device(total, root.segment_bytes));
+            parts.insert(*id, fitting.min(total - total / CHECKPOINT_PARTS));
             continue;
         }
         let (dev, at) = filesystem(path)?;
@@ -156,6 +157,12 @@ pub fn parts(layout: &Layout, disk: &RealDisk) -> anyhow::Result<HashMap<OsdId, 
         }
     }
     Ok(parts)
+}
+
+/// The bytes of the segments that fit on a block device. It allocates whole MiB, so a segment of just over 4 MiB takes five.
+fn segments_on_device(total: u64, segment_bytes: u64) -> u64 {
+    let checkpoints = (total / 100).max(2 * MIB);
+    total.saturating_sub(checkpoints) / segment_bytes.next_multiple_of(MIB).max(MIB) * segment_bytes
 }
 
 /// Like [`parts`], for OSDs that are running. It omits those whose filesystem's free space changed during the measurement.
@@ -208,7 +215,7 @@ fn osds_bytes(space: DiskSpace, taken: u64, metadata: u64) -> u64 {
 /// Data folders that metadata may come to lie in. Those that have it at first may be lost, and then any other gets a copy of the log or the
 /// state itself, when its OSD has long taken what room there was.
 fn keepers(layout: &Layout) -> &[PathBuf] {
-    if layout.code.m == 0 { &layout.dirs[..1] } else { &layout.dirs }
+    if layout.code.m == 0 && layout.member.is_none() { &layout.dirs[..1] } else { &layout.dirs }
 }
 
 /// Bytes the files in a folder take now.

@@ -12,6 +12,7 @@ pub mod fuzzing;
 pub mod gather;
 pub mod ids;
 pub mod meta;
+pub mod outage;
 pub mod scan;
 pub mod scope;
 pub mod shard;

@@ -23,6 +23,7 @@ mod pace;
 mod pass;
 mod progress;
 mod queue;
+mod ration;
 mod rebalance;
 pub mod reconcile;
 mod records;

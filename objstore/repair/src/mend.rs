@@ -25,6 +25,8 @@ pub(crate) enum Outcome {
     Clean,
     Mended,
     Widened,
+    /// It has gained a shard, and gets the next one after the stripes in more danger.
+    Improved,
     /// Its record changed meanwhile: look again.
     Again,
     Stuck(Stuck),
@@ -102,7 +104,7 @@ impl Shared {
         let has_too_few = (seen.good | seen.down).count_ones() < u32::from(stripe.code.k);
         self.queue.note_unreadable(job.id, outcome == Outcome::Stuck(Stuck::Lost) || (has_too_few && matches!(outcome, Outcome::Stuck(_))));
         // Now it is certain that the record named them all the time.
-        if matches!(outcome, Outcome::Mended | Outcome::Widened) && !self.records.may_be_old() {
+        if matches!(outcome, Outcome::Mended | Outcome::Widened | Outcome::Improved) && !self.records.may_be_old() {
             self.harms.missing(&stripe, seen.absent & !stripe.missing);
         }
         outcome
@@ -147,10 +149,15 @@ impl Shared {
         // One that would be lost with others of its stripe moves where a device has fewer of them.
         let moving = leaving | self.objects.crowded(stripe) & seen.good;
         // A shard whose OSD is out of service for now comes back with it; one that will not is made elsewhere.
-        let shards = seen.absent | seen.corrupt | seen.down & leaving | seen.good & moving;
+        let deferred = self.deferred(stripe, &standing, seen.absent | seen.corrupt);
+        let lost = seen.down & leaving & !deferred;
+        let postponed = self.postponed(stripe, lost);
+        let shards = seen.absent | seen.corrupt | lost & !postponed | seen.good & moving;
         let arrived = stripe.missing & seen.good;
         if shards == 0 && arrived == 0 {
-            return if seen.down != 0 { Outcome::Stuck(Stuck::Waiting) } else { narrow.map_or(Outcome::Clean, Outcome::Stuck) };
+            // A scan finds deferred shards again. Retrying would read every header of the stripe for as long as the host is away.
+            let waits = seen.down & (!deferred | stripe.missing | job.suspect) != 0;
+            return if waits { Outcome::Stuck(Stuck::Waiting) } else { narrow.map_or(Outcome::Clean, Outcome::Stuck) };
         }
         let mut made = stripe.clone();
         if shards != 0 {
@@ -173,6 +180,7 @@ impl Shared {
         match self.commit(stripe, &Arc::new(new)).await {
             // One that found no home is tried again when there is one.
             Outcome::Mended if unmade != 0 || shares_osd => Outcome::Stuck(Stuck::Waiting),
+            Outcome::Mended if postponed != 0 => Outcome::Improved,
             Outcome::Mended => narrow.map_or(Outcome::Mended, Outcome::Stuck),
             outcome => outcome,
         }
@@ -198,7 +206,7 @@ impl Shared {
                 self.moved.fetch_add(old.osds.iter().any(|osd| !new.osds.contains(osd)) as u64, Ordering::Relaxed);
                 self.bury(unnamed(old, Some(new)));
                 // The move freed an OSD, which may be a better place for another shard.
-                if old.osds != new.osds && self.objects.crowded(new) != 0 {
+                if old.osds != new.osds && self.objects.crowded(new) & !shards_down(new, &self.objects.standing()) != 0 {
                     self.queue.push(Job::of(new, 0));
                 }
                 Outcome::Mended

@@ -9,7 +9,7 @@ use crate::config::Config;
 use crate::graves::Graves;
 use crate::harm::{Harm, Harms};
 use crate::membership::Membership;
-use crate::mend::Outcome;
+use crate::mend::{Outcome, shards_down};
 use crate::metrics::Metrics;
 use crate::pace::Pace;
 use crate::progress::{Progress, Rate, eta_s};
@@ -70,6 +70,8 @@ pub(crate) struct Shared {
     /// Stripes with a swap that may still commit. None of their shards may be dropped.
     pub in_doubt: Mutex<BTreeSet<StripeId>>,
     pub membership: Membership,
+    /// See [`Repair::expect_back`].
+    pub expected_back: Mutex<BTreeSet<OsdId>>,
     pub rebalance: Mutex<Rebalance>,
     tasks: AtomicU64,
     pub workers: Workers,
@@ -118,6 +120,7 @@ impl Repair {
             graves: Graves::default(),
             in_doubt: Mutex::default(),
             membership: Membership::default(),
+            expected_back: Mutex::default(),
             rebalance: Mutex::default(),
             workers: Workers {
                 repair: Worker::new("repair", "stripes"),
@@ -227,6 +230,15 @@ impl Repair {
     /// Makes each further census count these OSDs as unavailable, although they answer.
     pub fn discount(&self, osds: BTreeSet<OsdId>) {
         *self.shared.walks.discounted.lock() = osds;
+    }
+
+    /// Names the OSDs that would probably return from an outage. While one is out, its stripes are rebuilt only up to one spare shard.
+    pub fn expect_back(&self, osds: BTreeSet<OsdId>) {
+        let before = std::mem::replace(&mut *self.shared.expected_back.lock(), osds.clone());
+        let is_given_up = |osd: &OsdId| before.contains(osd) && !osds.contains(osd);
+        if before != osds && self.shared.objects.standing().iter().any(|s| !s.up && is_given_up(&s.osd)) {
+            self.shared.look_at_all();
+        }
     }
 
     /// Shards of another incarnation of the metadata that nothing refers to. They are kept.
@@ -468,14 +480,25 @@ impl Shared {
         Ok(())
     }
 
+    /// Queues a stripe at its new rank. While a pass runs, stripes in more danger may be unknown, so a later pass does it.
+    fn requeue(&self, id: StripeId) {
+        match self.records.stripe(id) {
+            Ok(None) => {}
+            Ok(Some(stripe)) if !self.walks.state().under_way => {
+                self.queue.push(Job::of(&stripe, 0).without(shards_down(&stripe, &self.objects.standing())));
+            }
+            Ok(Some(_)) | Err(_) => self.walks.ask(),
+        }
+    }
+
     async fn one(&self, mut job: Job, held: Held) {
         let turn = self.pace.admit(self.work_of(&job)).await;
         let outcome = self.mend(&mut job).await;
         drop(turn);
-        let bytes = job.bytes;
+        let (id, bytes) = (job.id, job.bytes);
         match outcome {
             Outcome::Clean => {}
-            Outcome::Mended | Outcome::Widened => {
+            Outcome::Mended | Outcome::Widened | Outcome::Improved => {
                 self.metrics.stripes.inc();
                 self.metrics.bytes.inc_by(bytes);
                 self.metrics.reencoded.inc_by((outcome == Outcome::Widened) as u64);
@@ -487,6 +510,9 @@ impl Shared {
             Outcome::Stuck(why) => self.queue.stuck(job, why),
         }
         drop(held);
+        if outcome == Outcome::Improved {
+            self.requeue(id);
+        }
         // A stripe that is looked at again and again without I/O must not hold the thread.
         tokio::task::yield_now().await;
     }

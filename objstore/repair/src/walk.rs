@@ -435,8 +435,9 @@ impl Shared {
 
     /// Whether the record alone shows that a shard is missing, or that another OSD should have one.
     pub(crate) fn is_misplaced(&self, stripe: &StripeMeta, standing: &[Standing]) -> bool {
-        let leaves = shards_on(stripe, standing, |osd| osd.is_none_or(|osd| osd.leaving)) != 0;
+        let deferred = self.deferred(stripe, standing, 0);
+        let leaves = shards_on(stripe, standing, |osd| osd.is_none_or(|osd| osd.leaving)) & !deferred != 0;
         let other = |s: &Standing| s.up && !s.leaving && !stripe.osds.contains(&s.osd);
-        stripe.missing != 0 || (leaves && standing.iter().any(other)) || self.objects.crowded(stripe) != 0
+        stripe.missing != 0 || (leaves && standing.iter().any(other)) || self.objects.crowded(stripe) & !deferred != 0
     }
 }

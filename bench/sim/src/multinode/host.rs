@@ -157,7 +157,7 @@ impl Host {
         let planted = match world.bug {
             Some(Bug::BlindFlush) => Some(planted::Bug::BlindFlush),
             Some(Bug::UnfencedDrop) => Some(planted::Bug::UnfencedDrop),
-            Some(Bug::RenumberedRetry) | None => None,
+            Some(Bug::RenumberedRetry | Bug::ForgetfulVote) | None => None,
         };
         if let Some(bug) = planted {
             let services: Vec<Arc<dyn ShardService>> = hardware.osds().into_iter().map(|osd| osd.service).collect();
@@ -175,6 +175,16 @@ impl Host {
         (config.state.staged_bytes_max, config.state.held_bytes_max) = (64 << 10, log.held_bytes_max());
         let (disk, cluster) = (Arc::new(self.meta_disk.clone()), Some(CLUSTER.to_be_bytes()));
         Replica::open(meta::Deps { disk, dir: META_DIR.into(), cluster, clock: world.clock(), config, log }).await.map_err(stuck)
+    }
+
+    /// What a startup does once the disk with the metadata is empty.
+    pub async fn lose_metadata(&mut self, world: &World) -> Result<(), Broken> {
+        (self.meta_disk, self.files) = (SimDisk::new(world.draw()), Arc::default());
+        let (disk, dir, log) = (Arc::new(self.meta_disk.clone()), Path::new(META_DIR), self.log_config(world));
+        if world.bug == Some(Bug::ForgetfulVote) {
+            return meta::format_joining(disk, dir, CLUSTER.to_be_bytes(), log).await.map_err(stuck);
+        }
+        meta::format_rejoining(disk, dir, CLUSTER.to_be_bytes(), log).await.map_err(stuck)
     }
 
     /// The offline step of `cluster recover`.

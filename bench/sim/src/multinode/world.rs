@@ -202,6 +202,16 @@ impl World {
         self.hosts.borrow_mut().entry(host).and_modify(|machine| machine.cut_power(self));
     }
 
+    /// Stops a host and empties the disk with its metadata. Its OSDs stay.
+    pub async fn lose_metadata(&self, host: usize) -> Result<(), Broken> {
+        self.power_off(host);
+        self.trace.note(format_args!("h{host} loses its metadata"));
+        let mut machine = self.host(host);
+        Box::pin(machine.lose_metadata(self)).await?;
+        self.hosts.borrow_mut().insert(host, machine);
+        Ok(())
+    }
+
     /// Copies the disks of a running or a stopped host.
     pub fn copy(&self, host: usize) -> HostCopy {
         self.trace.note(format_args!("h{host} is copied"));

@@ -1,5 +1,7 @@
 //! The simulator's runs in CI, and the tests of the simulator itself.
 
+mod absences;
+mod lost_logs;
 mod membership;
 mod multinode;
 mod planted;

@@ -105,7 +105,7 @@ pub enum Cluster {
         /// The erasure code of new buckets. `holdfast fs set` changes that of an existing bucket
         #[arg(long, value_name = "K+M")]
         code: Option<Code>,
-        /// How long a host may be down before its shards are rebuilt elsewhere, such as 10m
+        /// How long a host may be down before its stripes get a spare shard elsewhere, such as 10m
         #[arg(long, value_name = "DURATION", value_parser = duration)]
         rebuild_after: Option<Duration>,
         /// The part of a device's time that repair takes while clients saturate it, from 1% to 100% [default: 30%]
@@ -194,6 +194,28 @@ pub enum Node {
         /// Print the answer as JSON
         #[arg(long)]
         json: bool,
+        #[command(flatten)]
+        of: Of,
+    },
+    /// Announce that a node will be away, so that its absence starts no rebuild
+    #[command(after_help = "Example:\n  holdfast node maintenance c --for 2h --data ./data")]
+    Maintenance {
+        /// A host name, address or node number from `holdfast status`
+        node: String,
+        /// How long the maintenance lasts, at most 7d
+        #[arg(long = "for", value_name = "DURATION", default_value = "4h", value_parser = duration)]
+        lasts: Duration,
+        /// End the maintenance now
+        #[arg(long, conflicts_with = "lasts")]
+        end: bool,
+        #[command(flatten)]
+        of: Of,
+    },
+    /// Rebuild all shards of a node that is down, without waiting a day for it. The node stays a member
+    #[command(after_help = "Example:\n  holdfast node rebuild c --data ./data")]
+    Rebuild {
+        /// A host name, address or node number from `holdfast status`
+        node: String,
         #[command(flatten)]
         of: Of,
     },

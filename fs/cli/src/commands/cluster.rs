@@ -61,6 +61,19 @@ pub async fn run_for_node(command: Node) -> anyhow::Result<()> {
     match command {
         Node::List { data, json } => list_nodes(data.connect().await?, json).await,
         Node::OkToStop { node, reserve, json, of } => super::ok_to_stop::run(of.connect().await?, node, reserve, json).await,
+        Node::Maintenance { node, lasts, end, of } => {
+            let mut client = of.connect().await?;
+            let node = client.call(api::FindNodeRequest { name: node }).await?.node;
+            let duration_ms = if end { 0 } else { api::milliseconds(lasts) };
+            println!("{}", client.call(api::SetMaintenanceRequest { node, duration_ms }).await?.message);
+            Ok(())
+        }
+        Node::Rebuild { node, of } => {
+            let mut client = of.connect().await?;
+            let node = client.call(api::FindNodeRequest { name: node }).await?.node;
+            println!("{}", client.call(api::RebuildNodeRequest { node }).await?.message);
+            Ok(())
+        }
         Node::Remove { node, detach, removal, of } => remove(of.target()?, node, detach, removal).await,
     }
 }

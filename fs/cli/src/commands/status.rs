@@ -81,6 +81,11 @@ fn space_lines(Document { space, more: s, .. }: &Document) -> Lines {
     let mut lines = Vec::from_iter(
         (space.usable_total > 0 || !code.is_empty()).then(|| ("space", format!("{used} used of {total}, {free} free for data{code}"))),
     );
+    // On small or unequal disks, the size alone would promise too much.
+    let unusable = space.usable_total.saturating_sub(space.usable_used + space.usable_free);
+    if unusable > space.usable_total / 10 {
+        lines.push(("", format!("the other {} are reserves, or free on too few OSDs", human(unusable))));
+    }
     if space.unreachable_osds > 0 {
         lines.push(("", format!("this includes the last known space of {} unreachable OSDs", space.unreachable_osds)));
     }
@@ -118,6 +123,10 @@ fn cluster_lines(status @ Document { more: s, .. }: &Document) -> Lines {
         let hosts = if has_hosts { format!("{} of the hosts, or ", survives.hosts) } else { String::new() };
         lines.push((kind, format!("failures tolerated: {hosts}{} of the disks", survives.disks)));
     }
+    if status.nodes.iter().any(|node| Some(node.entry.id) == status.node && node.entry.voter) {
+        lines.push(("", format!("this node's copy is in {}", status.metadata.path.display())));
+    }
+    lines.extend(status.host_rebuild.as_ref().map(|rebuild| ("rebuild", rebuild.to_string())));
     lines.extend(space_lines(status));
     if let Some(etcd) = &status.etcd {
         let (address, state) = (text(&etcd["address"]), if etcd["outage"].is_null() { "up" } else { "unavailable" });

@@ -21,7 +21,12 @@ pub fn run(args: Up) -> anyhow::Result<()> {
         Err(e) if e.is::<storage::Again>() && std::env::var_os(AGAIN).is_none() => {
             tracing::error!("{e:#}");
             supervisor.iter().for_each(|link| link.keep_across_exec());
-            Err(once_again())
+            Err(once_again(&[(AGAIN, "1")]))
+        }
+        Err(e) if e.is::<storage::SpaceReturned>() => {
+            tracing::info!("{e}");
+            supervisor.iter().for_each(|link| link.keep_across_exec());
+            Err(once_again(&[]))
         }
         ended => ended,
     }
@@ -36,10 +41,10 @@ pub fn check(args: Up, arguments: &[std::ffi::OsString]) -> anyhow::Result<()> {
 }
 
 /// Starts the same program in this process, with nothing left of this run; returns only when that fails.
-fn once_again() -> anyhow::Error {
+fn once_again(variables: &[(&str, &str)]) -> anyhow::Error {
     let mut args = std::env::args_os();
     let mut program = std::process::Command::new("/proc/self/exe");
-    program.arg0(args.next().unwrap_or_default()).args(args).env(AGAIN, "1");
+    program.arg0(args.next().unwrap_or_default()).args(args).envs(variables.iter().copied());
     anyhow::Error::from(program.exec()).context("the automatic restart failed; start holdfast again")
 }
 

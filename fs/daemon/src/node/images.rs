@@ -199,10 +199,20 @@ async fn check(_: api::CheckMetadataRequest, node: &LocalNode) -> Result<api::Ch
     Ok(api::CheckMetadataReply { applied, complaints: said, inodes: Some(log.stats.inodes), stripes: Some(log.stats.stripes) })
 }
 
+const SURVEY_WAIT: Duration = Duration::from_secs(10);
+
 // What cannot be read whole, as far as repair and the OSDs know.
 call!(api::ListUnreadableRequest, Leader, unreadable, |_| Need::ReadCluster.reading());
 async fn unreadable(_: api::ListUnreadableRequest, node: &LocalNode) -> Result<api::ListUnreadableReply> {
-    let (export, repair) = (export(node).await?, node.mode.leading()?.repair.clone());
+    let repair = node.mode.leading()?.repair.clone();
+    // Until the survey ends, an OSD that is in service may lack shards unnoticed.
+    let surveyed = async {
+        while repair.is_surveying() {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    let is_surveyed = tokio::time::timeout(SURVEY_WAIT, surveyed).await.is_ok();
+    let export = export(node).await?;
     let looked = tokio::task::spawn_blocking(move || export.unreadable(&|stripe| !repair.is_readable(stripe), UNREADABLE_MAX)).await;
     let (found, all) = looked?.map_err(|e| e.to_string())?;
     let shown = |u: Unreadable| {
@@ -212,6 +222,9 @@ async fn unreadable(_: api::ListUnreadableRequest, node: &LocalNode) -> Result<a
     // Snapshots of the metadata are made anew by themselves.
     let (own, found): (Vec<_>, Vec<_>) = found.into_iter().partition(|u| u.bucket.starts_with(b"."));
     let all = all.saturating_sub(own.len() as u64);
+    if all == 0 && !is_surveyed {
+        return Err(Kind::Unavailable.because("no unreadable file is known yet, but repair is still checking the OSDs; try again later"));
+    }
     Ok(api::ListUnreadableReply { total: all, names: found.into_iter().map(shown).collect() })
 }
 

@@ -6,6 +6,7 @@
 mod candidate;
 mod commands;
 pub(crate) mod grpc;
+mod home;
 mod machine;
 mod osds;
 mod recovery;
@@ -224,7 +225,9 @@ impl Mode for Member {
         self.machine.node.get_or_init(|| Arc::downgrade(node));
     }
     fn run<'a>(&'a self, local: &'a OsdManager) -> BoxFuture<'a, ()> {
-        Box::pin(osds::track_cluster(local, self))
+        Box::pin(async move {
+            futures::future::join(osds::track_cluster(local, self), home::watch(self)).await;
+        })
     }
 
     fn stop(&self) -> BoxFuture<'_, anyhow::Result<()>> {
@@ -253,6 +256,9 @@ impl Reporter for Member {
                 true => verdict = Verdict { health: Health::named(&health), reasons, ..verdict }.completed(),
                 false => verdict.add("", conditions),
             }
+            let own_term = self.node.leader();
+            verdict.add("", own_term.iter().flat_map(|leader| leader.manager.absence_notes()));
+            let host_rebuild = own_term.and_then(|leader| leader.manager.host_rebuild());
             let settings = json!({ "code": self.code().to_string(), "rebuild_after_ms": self.map().rebuild_after_ms });
             let (term, rebalance) = leading.map(|leading| (leading.service.term(), leading.repair.rebalance())).unzip();
             let node = |entry| document::Node { entry, clock_offset_ms: None, release: Default::default() };
@@ -264,6 +270,7 @@ impl Reporter for Member {
                 // The message between nodes has the same fields.
                 osds: serde_json::from_value(json!(osds)).unwrap_or_default(),
                 tolerance: Some(tolerance),
+                host_rebuild,
                 more: json!({ "epoch": epoch, "settings": settings, "rebalance": rebalance }),
                 ..Default::default()
             }

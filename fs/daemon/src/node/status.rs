@@ -32,6 +32,9 @@ pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node that takes longer to accept a connection is shown without its release.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A cluster with less data is probably a trial, and is not warned that it has no metadata backup.
+const BACKUP_WARNING_BYTES: u64 = 1 << 30;
+
 /// The released switches for tests that lose data.
 const DANGEROUS_SWITCHES: [(&str, &str); 2] = [
     ("HOLDFAST_UNSAFE_SKIP_FLUSH", "with the value 1 nothing is flushed, and a power cut loses acknowledged data"),
@@ -148,6 +151,8 @@ pub async fn cluster_wide(r: &LocalNode) -> Status {
     if let Some(leading) = &leading {
         status.verdict.add("", leading.collector.as_ref().and_then(|collector| collector.warning()).map(Condition::StoreRefusesDeletes));
         super::protection::add_status(&mut status, leading.service.protection());
+        let lacks_backup = status.backups.is_some_and(|backups| backups.count == 0) && r.storage.layout.backends.etcd.is_none();
+        status.verdict.add("", (lacks_backup && meta.stats.bytes >= BACKUP_WARNING_BYTES).then_some(Condition::NoMetadataBackup()));
         status.more["usage"] = buckets.iter().map(api::Bucket::usage_entry).collect();
         encryption::add_status(&mut status, r, &leading.service).await;
         status.quotas = Some(quota::fullest(&leading.service));
@@ -171,6 +176,14 @@ fn add_space(status: &mut Status, r: &LocalNode, meta: &MetaStatus, leading: Opt
     let (state, warnings) = fullness::judge(&r.mode.objects(), r.mode.code(), &codes, &status.osds, metadata_full);
     status.space = Space { raw, state, ..Space::usable(&r.mode.objects(), r.mode.code()) };
     status.verdict.add("", r.mode.member().and_then(|member| holdfast_fs_node::tokens_warning(&member.map())));
+    // The census also knows the shards of the OSDs that are lost or still being filled.
+    if let Some(census) = leading.and_then(|leading| leading.repair.census()).filter(|census| census.degraded > 0)
+        && let Some(code) = r.mode.code().narrowed(status.osds.len())
+    {
+        let space = &mut status.space;
+        space.usable_used = space.usable_used.max(census.bytes.values().sum::<u64>() / code.n() as u64 * u64::from(code.k));
+        space.usable_total = space.usable_total.max(space.usable_used);
+    }
     let outgrown = limits::stripes_warning(meta.stats.stripes, status.space.usable_free, status.space.usable_total);
     status
         .verdict

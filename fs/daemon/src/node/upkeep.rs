@@ -127,6 +127,18 @@ pub async fn watch(node: &LocalNode) {
     }
 }
 
+/// Asks for a light scrub whenever an OSD's identity records had to be restored. Whatever destroyed them may have hit shards too.
+pub async fn scrub_after_damage(node: &LocalNode) {
+    let mut known = 0;
+    loop {
+        tokio::time::sleep(WATCH_EVERY).await;
+        let restored: usize = node.storage.osds.list().iter().map(|osd| osd.mended()).sum();
+        if restored <= known || node.call(crate::api::StartScrubRequest { deep: false }).await.is_ok() {
+            known = restored;
+        }
+    }
+}
+
 /// Once the metadata's state is known to be damaged, has the next start make it anew.
 pub fn look_at_state(node: &LocalNode) {
     if let Some(service) = node.mode.metadata()

@@ -1,68 +1,121 @@
-//! A voter whose metadata is gone.
+//! A member whose replica of the metadata is gone or damaged.
 //!
-//! It has forgotten its votes and its log, so it must not return to the group that knew them. A restore or a recovery on another node
-//! begins a new group, which it can enter empty. It then keeps its OSDs, which the restored metadata needs.
+//! It gets an empty replica, which votes only once it has caught up (`meta/log`), and it keeps its OSDs. That happens only while another
+//! node leads. Otherwise a disk that is mounted late on every host would cost all replicas. What remains of the old one is never deleted.
 
-use super::{REJOIN, files, format_metadata};
-use anyhow::ensure;
+use super::{files, mirrors, random_u128, relocation};
+use anyhow::{Context, bail, ensure};
+use holdfast_meta_log::raft;
 use holdfast_meta_server::superblock::{self, Found};
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::real::{self, RealDisk};
-use holdfast_objstore_host::layout::{Layout, State};
+use holdfast_objstore_host::layout::{self, Layout, State};
+use holdfast_objstore_host::room;
 use holdfast_objstore_rpc::tls::TlsNetwork;
+use std::path::Path;
+use std::sync::Arc;
 
-pub(super) const IF_ALL_ARE_LOST: &str = "If no voter has its metadata, keep the data directories: run `holdfast admin meta restore` on one \
-                                          node and start it, then start the others without their `meta` directories";
+pub(crate) const RESTART: &str = "restart this node while the other voters run, and it copies the metadata from them";
+pub(super) const IF_MOST_ARE_LOST: &str = "If most voters have lost their metadata, keep all directories and run `holdfast cluster recover` \
+    on one that has it, or else `holdfast admin meta restore`";
+
+fn has_replica(layout: &Layout) -> bool {
+    layout.is_replicated() && layout.has_metadata() && layout.backends.etcd.is_none()
+}
 
 fn is_lost(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<bool> {
-    let has_replica = layout.is_replicated() && layout.has_metadata() && layout.backends.etcd.is_none();
-    Ok(has_replica && (layout.lost_home().is_some() || superblock::inspect(disk, &layout.meta_dir())? == Found::Nothing))
+    if !has_replica(layout) {
+        return Ok(false);
+    }
+    if layout.lost_home().is_some() {
+        return Ok(true);
+    }
+    if relocation::is_interrupted(layout, disk) {
+        return Ok(false);
+    }
+    let dir = layout.meta_dir();
+    match superblock::inspect(disk, &dir)? {
+        Found::Ready(cluster) if cluster == layout.cluster.to_be_bytes() => Ok(!superblock::has_state(disk, &dir)),
+        found @ (Found::Ready(_) | Found::Newer { .. }) => bail!("{} {}; nothing was changed", dir.display(), found.fault()),
+        Found::Nothing | Found::HalfFormatted(_) | Found::HalfRebuilt(_) | Found::Foreign(_) | Found::Damaged(_) => Ok(true),
+    }
 }
 
-/// Refuses a node without its metadata, unless a restored node leads the cluster. Changes nothing. Blocks.
-pub(super) fn refuse(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<()> {
-    if !is_lost(layout, disk)? {
-        return Ok(());
+/// Chooses another directory if the replica's filesystem has failed. Writes nothing.
+pub(super) fn examine(layout: &mut Layout, disk: &dyn Disk) -> anyhow::Result<()> {
+    if layout.lost_home().is_none() && layout::takes_no_writes(layout.home()) {
+        layout.lose_home(disk)?;
     }
-    let dir = layout.lost_home().unwrap_or(layout.home()).join("meta");
+    is_lost(layout, disk).map(drop)
+}
+
+/// Why the startup has to wait, if it does. Fails if no other voter could end the wait. Blocks.
+pub fn obstacle(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<Option<String>> {
+    if layout.fresh || !is_lost(layout, disk)? || real::runtime::block_on(has_other_leader(layout, disk))?? {
+        return Ok(None);
+    }
+    let lost = format!("{} is missing or empty, or damaged", layout.lost_home().unwrap_or(layout.home()).join("meta").display());
+    let has_other_voters =
+        files::load_map(layout, disk).is_some_and(|map| map.nodes.iter().any(|(id, node)| node.voter && *id != layout.node()));
     ensure!(
-        has_restored_leader(layout, disk)?,
-        "{} is missing or empty; bring it back, or {REJOIN}. {IF_ALL_ARE_LOST}; nothing was changed",
-        dir.display()
+        has_other_voters,
+        "{lost}, and no other voter is known; bring it back, or run `holdfast admin meta restore`; nothing was changed"
     );
-    // The founder of a cluster can have copies of its former log there.
-    for other in layout.present_dirs(disk).into_iter().map(|dir| dir.join("meta")) {
-        ensure!(
-            superblock::inspect(disk, &other)? == Found::Nothing,
-            "{} has metadata from before the restore; move it out of the data directory and start again; nothing was changed",
-            other.display()
-        );
-    }
-    Ok(())
+    Ok(Some(format!(
+        "waiting for a leader to copy the metadata from: {lost}. Bring it back, or start the other voters. {IF_MOST_ARE_LOST}"
+    )))
 }
 
-fn has_restored_leader(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<bool> {
+async fn has_other_leader(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<bool> {
     let Some(map) = files::load_map(layout, disk) else { return Ok(false) };
-    let identity = files::load_identity(layout, disk)?.identity;
-    real::runtime::block_on(async {
-        let network = TlsNetwork::at_level(&identity, layout.level.clone())?;
-        let found = holdfast_fs_node::has_restored_leader(&*network, layout.node(), &map).await;
-        network.shutdown();
-        Ok(found)
-    })?
+    let network = TlsNetwork::at_level(&files::load_identity(layout, disk)?.identity, layout.level.clone())?;
+    let found = holdfast_fs_node::has_other_leader(&*network, layout.node(), &map).await;
+    network.shutdown();
+    Ok(found)
 }
 
-/// Gives such a node an empty replica for the restored leader to fill. The directories must be locked. Blocks.
+/// Replaces a lost replica by an empty one. There was no [`obstacle`], and the directories are locked. Blocks.
 pub fn replace(layout: &mut Layout, disk: &RealDisk) -> anyhow::Result<()> {
     if !is_lost(layout, disk)? {
         return Ok(());
     }
-    refuse(layout, disk)?;
+    // Before the directory becomes the home: it may hold an older replica, which must never vote.
+    set_aside(disk, layout.home())?;
     if layout.lost_home().is_some() {
-        // First, so that the lost directory does not count if it returns.
         layout.found_home();
         layout.write(disk, State::Ready)?;
     }
-    tracing::warn!("this node has no metadata, and copies it from the node that was restored or recovered");
-    format_metadata(layout, disk)
+    let dir = layout.meta_dir();
+    tracing::warn!("this node has lost its metadata and copies it from the leader into {}; it does not vote until then", dir.display());
+    let log = raft::Config {
+        node: layout.node().0,
+        mirrors: mirrors::config(layout, disk, false),
+        ..room::log(layout, disk, random_u128(), true)?
+    };
+    Ok(real::runtime::block_on(holdfast_meta_server::format_rejoining(Arc::new(disk.clone()), &dir, layout.cluster.to_be_bytes(), log))??)
+}
+
+/// Sets a replica aside that cannot be opened, if another node leads. Returns whether the next startup replaces it.
+pub(super) async fn give_up(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<bool> {
+    if !has_replica(layout) || !has_other_leader(layout, disk).await? {
+        return Ok(false);
+    }
+    // An incomplete replica has nothing of its own. If even that cannot be opened, further ones would only fill the disk.
+    if superblock::is_rejoining(disk, &layout.meta_dir())? {
+        return Ok(false);
+    }
+    set_aside(disk, layout.home()).map(|()| true)
+}
+
+/// Renames the directory `meta` of a data directory, unless it is missing or empty.
+pub(super) fn set_aside(disk: &dyn Disk, data: &Path) -> anyhow::Result<()> {
+    let dir = data.join("meta");
+    if superblock::inspect(disk, &dir)? == Found::Nothing {
+        return Ok(());
+    }
+    let aside =
+        (0u32..).map(|number| data.join(format!("meta.before.{number}"))).find(|path| !disk.exists(path)).expect("numbers do not end");
+    disk.rename(&dir, &aside).with_context(|| format!("cannot set {} aside; move its contents away", dir.display()))?;
+    tracing::warn!("{} holds former metadata; delete it once the health is ok", aside.display());
+    Ok(disk.sync_dir(data)?)
 }

@@ -9,7 +9,6 @@ use holdfast_meta_log::{Devices, Mirror};
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_host::device;
 use holdfast_objstore_host::layout::{self, Layout, LogEnd, Standing};
-use holdfast_objstore_proto::cluster::NodeId;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
@@ -97,8 +96,8 @@ fn present(layout: &Layout, disk: &dyn Disk, lost: &[Place]) -> Vec<Place> {
 fn kept(layout: &Layout) -> Vec<Place> {
     let stays = |index: &usize| {
         let osd = layout.places.iter().any(|p| p.dir == *index && p.life.state != Standing::Draining);
-        // A node that joined never mirrors its log.
-        layout.node() == NodeId::FOUNDER && (osd || layout.is_on_devices()) || layout.dirs[*index] == layout.home()
+        // Other voters replace the mirrors.
+        !layout.is_replicated() && (osd || layout.is_on_devices()) || layout.dirs[*index] == layout.home()
     };
     (0..layout.dirs.len()).filter(stays).map(|i| i as Place).collect()
 }
@@ -106,7 +105,11 @@ fn kept(layout: &Layout) -> Vec<Place> {
 /// Folders that have left the cluster, or are only being taken in: they may say of the log what was so without the others.
 fn left(layout: &Layout) -> Vec<Place> {
     let is_in = |dir: usize| layout.is_on_devices() || layout.places.iter().any(|p| p.dir == dir && p.life.state != Standing::Forming);
-    (0..layout.dirs.len()).filter(|dir| layout.dirs[*dir] != layout.home() && !is_in(*dir)).map(|dir| dir as Place).collect()
+    // A disk that returns can hold the log of a replica that was replaced meanwhile.
+    (0..layout.dirs.len())
+        .filter(|dir| layout.dirs[*dir] != layout.home() && (layout.is_replicated() || !is_in(*dir)))
+        .map(|dir| dir as Place)
+        .collect()
 }
 
 /// Of folders the first one on each device.

@@ -126,6 +126,10 @@ impl Node {
             manager::begin_automatic_codes(service, known.code).await?;
         }
         service.confirm().await?;
+        if known.version.epoch == 0 && !known.nodes.is_empty() {
+            manager::begin_outage_policy(service).await?;
+        }
+        let outage_policy = service.outage_policy()?;
         let (clock, unconfirmed, listed, machine) =
             (self.client_deps.clock.clone(), self.machine.unconfirmed(), osds.clone(), self.machine.clone());
         if replica.is_unconfirmed_in_state().map_err(|e| Error::Unavailable(e.to_string()))? {
@@ -157,6 +161,7 @@ impl Node {
             clock,
             unconfirmed,
             sole_tolerance: Box::new(move || machine.metadata_disk_tolerance()),
+            outage_policy,
             config: self.config.clone(),
         };
         Ok(Leader { background, manager: Manager::new(maps, deps), joins: Default::default() })

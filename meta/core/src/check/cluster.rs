@@ -20,6 +20,7 @@ pub(super) fn check(report: &mut Report) {
     report.all::<S3Settings>(keys::S3_SETTINGS);
     report.all::<crate::AutomaticCodes>(keys::AUTOMATIC_CODES);
     report.all::<u8>(keys::REPAIR_SHARE);
+    report.all::<holdfast_objstore_proto::outage::OutagePolicy>(keys::OUTAGE_POLICY);
     let buckets: BTreeMap<_, _> = report.all::<BucketRecord>(keys::BUCKET).into_iter().collect();
     for (id, row) in report.all::<Reencoding>(keys::REENCODING) {
         report.expect(buckets.get(&id).is_some_and(|bucket| bucket.code == row.code), || {

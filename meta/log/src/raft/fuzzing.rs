@@ -120,6 +120,7 @@ fn messages() -> Vec<Vec<u8>> {
         Request::Heartbeat,
         Request::Release { successor: Some(2) },
         Request::PreVote { last: Some(id(4)) },
+        Request::Barrier,
         Request::Vote { last: None },
         Request::Append { previous: Some(id(4)), committed: Some(id(3)), entries },
         Request::Image { transfer: 1, step: Step::Chunk { number: 2 } },

@@ -12,6 +12,7 @@
 //! | `heartbeat`, `election` | the leader's and the follower's timers |
 //! | `transfer` | sending and receiving images |
 //! | `membership` | changing the members |
+//! | `rejoin` | returning after the loss of the log |
 //! | `upkeep` | following openraft, trimming the log, watching the local disk |
 
 mod election;
@@ -19,6 +20,7 @@ mod handler;
 mod heartbeat;
 mod membership;
 pub(super) mod peers;
+mod rejoin;
 pub(super) mod transfer;
 mod upkeep;
 pub(super) mod view;
@@ -51,12 +53,14 @@ pub struct Group {
     pub heartbeats: Handle,
     /// Whether the state machine's device is out of space. Called ten times a second on the runtime that opens the log.
     pub state_tight: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// The log replaces one that this member has lost. It must be set at every startup until [`MetaLog::is_rejoining`] is false.
+    pub rejoining: bool,
 }
 
 impl Group {
     /// Runs everything on the current runtime.
     pub fn new(network: Arc<dyn Network>) -> Self {
-        Self { network, heartbeats: Handle::current(), state_tight: Arc::new(|| false) }
+        Self { network, heartbeats: Handle::current(), state_tight: Arc::new(|| false), rejoining: false }
     }
 }
 
@@ -85,7 +89,7 @@ struct Local {
 struct GroupLog(Arc<Local>);
 
 pub(super) fn start(log: Arc<RaftLog>, peers: Arc<Peers>, home: PathBuf, config: &Config) -> Arc<dyn MetaLog> {
-    let Group { network, heartbeats, .. } = peers.group.clone();
+    let Group { network, heartbeats, rejoining, .. } = peers.group.clone();
     let appends = Semaphore::new(APPENDS_MAX);
     let local = Arc::new(Local {
         log,
@@ -101,6 +105,9 @@ pub(super) fn start(log: Arc<RaftLog>, peers: Arc<Peers>, home: PathBuf, config:
     local.spawn(&local.runtime, local.clone().watch_storage());
     local.spawn(&heartbeats, local.clone().send_heartbeats());
     local.spawn(&heartbeats, local.clone().run_elections(config.id as u64 ^ config.node.rotate_left(32)));
+    if rejoining {
+        local.spawn(&heartbeats, local.clone().rejoin());
+    }
     let watched = local.clone();
     heartbeats.spawn(async move {
         watched.log.ended().await;
@@ -239,6 +246,10 @@ impl MetaLog for GroupLog {
 
     fn set_address(&self, node: NodeId, address: String) {
         self.0.peers.update(|view, _| view.set_address(node.0, address));
+    }
+
+    fn is_rejoining(&self) -> bool {
+        self.0.peers.read(|view, _| view.rejoin.is_some())
     }
 
     fn is_superseded(&self) -> bool {

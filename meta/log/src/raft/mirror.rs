@@ -23,7 +23,7 @@ pub(crate) mod set;
 pub(crate) mod start;
 
 pub use folders::Folder;
-pub use set::Place;
+pub use set::{Place, reassign};
 pub use start::undecided;
 use std::path::PathBuf;
 use std::sync::Arc;

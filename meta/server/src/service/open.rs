@@ -108,6 +108,11 @@ impl Service {
             Found::Ready(id) if cluster.is_none_or(|c| c == id) => id,
             other => return Err(OpenError::Refused(format!("{} {}", dir.display(), other.fault()))),
         };
+        let rejoining = superblock::is_rejoining(&*disk, &dir)?;
+        if rejoining && (log.group.is_none() || log.mirrors.accept_stale) {
+            let advice = "start the node with --listen and without --accept-stale";
+            return Err(OpenError::Refused(format!("{} is still being copied from the other voters; {advice}", dir.display())));
+        }
         crate::format::reset_if_superseded(&disk, &dir, &log).await.map_err(|e| OpenError::Refused(e.to_string()))?;
         let ballast = Ballast::open(disk.clone(), &dir, config.ballast_bytes).await?;
         let file = disk.open(&superblock::state_path(&dir), Open::Existing)?;
@@ -134,6 +139,7 @@ impl Service {
         log.mirrors.on_doubt = Some(OnDoubt(Arc::new(doubted)));
         let kept = twin.clone().map_or(Kept::Ballast(ballast.clone()), Kept::Twin);
         if let Some(group) = &mut log.group {
+            group.rejoining = rejoining;
             let (kept, runtime) = (kept.clone(), Handle::current());
             group.state_tight = Arc::new(move || kept.is_tight(&runtime));
         }

@@ -64,6 +64,10 @@ impl Service {
         self.read(holdfast_meta_core::repair_share)
     }
 
+    pub fn outage_policy(&self) -> MetaResult<holdfast_objstore_proto::outage::OutagePolicy> {
+        self.read(holdfast_meta_core::outage_policy)
+    }
+
     /// In order, from the span that starts at `from`, at most `max`.
     pub fn span_summaries(&self, from: StripeId, max: usize) -> MetaResult<Vec<SpanSummary>> {
         self.read(|kv| holdfast_meta_core::span_summaries(kv, from, max))

@@ -2,7 +2,7 @@
 
 use super::core::{Kept, state_error};
 use super::open::Startup;
-use super::storage::Storage;
+use super::storage::{Relocation, Storage};
 use super::{Deps, OpenError, Service, Status, remote};
 use crate::Metrics;
 use holdfast_meta_core::{KvRead, StateError};
@@ -13,12 +13,17 @@ use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::meta::{MetaError, MetaResult};
 use holdfast_objstore_rpc::Network;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
 /// Between checks of the state's health and of the number of voters.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const RESTART_PAUSE: Duration = Duration::from_millis(20);
+
+/// The sender is used once the storage is open again.
+type Move = (Relocation, oneshot::Sender<()>);
 
 #[derive(Clone)]
 pub(super) enum Role {
@@ -48,6 +53,7 @@ fn change_role(role: &Told<Role>, next: Role) {
 pub struct Replica {
     storage: Arc<Storage>,
     role: Arc<Told<Role>>,
+    moves: mpsc::Sender<Move>,
     task: JoinHandle<()>,
 }
 
@@ -57,8 +63,9 @@ impl Replica {
         Box::pin(async move {
             let (storage, startup) = Storage::open(deps).await?;
             let (storage, role) = (Arc::new(storage), Arc::new(Told::new(Role::Following)));
-            let task = tokio::spawn(run(storage.clone(), role.clone(), startup));
-            Ok(Arc::new(Self { storage, role, task }))
+            let (moves, requested) = mpsc::channel(1);
+            let task = tokio::spawn(run(storage.clone(), role.clone(), startup, requested));
+            Ok(Arc::new(Self { storage, role, moves, task }))
         })
     }
 
@@ -121,6 +128,29 @@ impl Replica {
         self.local().core.state.check().err().map(|e| e.reason).or_else(|| self.log().leadership().stopped)
     }
 
+    /// Why this member cannot vote for the time being.
+    pub fn absence(&self) -> Option<&'static str> {
+        if self.storage.replacing.try_read().is_err() {
+            return Some("it is being moved or replaced, and votes again afterwards");
+        }
+        self.storage.rejoining.load(Ordering::Acquire).then_some("it was lost, and votes again once it is copied from the leader")
+    }
+
+    /// Stops this member for good, because its files are gone.
+    pub fn fail(&self, why: String) {
+        self.local().core.state.fail(&StateError::new(why));
+    }
+
+    /// Closes the storage, runs `relocation` on a thread that may block, and opens the storage where that says.
+    /// To the other members this is a restart. It continues if the caller is dropped.
+    pub async fn relocate(&self, relocation: Relocation) -> Result<(), OpenError> {
+        let (reopened, done) = oneshot::channel();
+        if self.moves.send((relocation, reopened)).await.is_ok() && done.await.is_ok() {
+            return Ok(());
+        }
+        Err(OpenError::Refused(self.failure().unwrap_or_else(|| "the metadata has stopped".into())))
+    }
+
     /// Whether recovered metadata awaits confirmation according to the replicated state, and not to this member's superblock.
     pub fn is_unconfirmed_in_state(&self) -> Result<bool, OpenError> {
         Ok(self.read_local(holdfast_meta_core::is_unconfirmed)? && !self.storage.is_restored()?)
@@ -157,8 +187,8 @@ impl Drop for Replica {
     }
 }
 
-async fn run(storage: Arc<Storage>, role: Arc<Told<Role>>, startup: Startup) {
-    let result = serve_storage(&storage, &role, startup).await;
+async fn run(storage: Arc<Storage>, role: Arc<Told<Role>>, startup: Startup, moves: mpsc::Receiver<Move>) {
+    let result = serve_storage(&storage, &role, startup, moves).await;
     let local = storage.local();
     if let Err(error) = &result {
         let cause = if let OpenError::State(cause) = error { cause.clone() } else { StateError::new(error.to_string()) };
@@ -172,22 +202,41 @@ async fn run(storage: Arc<Storage>, role: Arc<Told<Role>>, startup: Startup) {
 }
 
 /// Returns when the log stops or the state fails.
-async fn serve_storage(storage: &Storage, role: &Told<Role>, mut startup: Startup) -> Result<(), OpenError> {
+async fn serve_storage(
+    storage: &Storage,
+    role: &Told<Role>,
+    mut startup: Startup,
+    mut moves: mpsc::Receiver<Move>,
+) -> Result<(), OpenError> {
     loop {
         let local = storage.local();
         let superseded = async {
             while !storage.is_superseded() {
+                // On a full disk this is tried again.
+                if let Err(error) = storage.finish_rejoining() {
+                    tracing::debug!(%error, "the replica is not yet recorded as complete");
+                }
                 tokio::time::sleep(CHECK_INTERVAL).await;
             }
         };
-        tokio::select! {
+        let requested = tokio::select! {
             biased;
             result = lead_terms(&local, role, startup) => return result,
             result = watch_storage(&local) => return result,
-            () = superseded => change_role(role, Role::Following),
-        }
+            () = superseded => None,
+            Some(requested) = moves.recv() => Some(requested),
+        };
+        let (leader, (relocation, reopened)) = (role.get().service(), requested.unzip());
+        change_role(role, Role::Following);
         let _replacing = storage.replacing.write().await;
-        startup = Box::pin(storage.replace()).await?;
+        if let Some(service) = leader.filter(|_| relocation.is_some()) {
+            local.core.log.hand_over().await;
+            service.core.stop_work().await;
+        }
+        startup = Box::pin(storage.reopen(relocation)).await?;
+        if let Some(reopened) = reopened {
+            let _ = reopened.send(());
+        }
     }
 }
 

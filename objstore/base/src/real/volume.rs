@@ -270,6 +270,10 @@ impl Volume {
         self.raw.0.check()?;
         let file = &self.raw.0.file;
         let look = || -> std::io::Result<(bool, bool)> {
+            // All other calls give their own offset.
+            if std::io::Seek::seek(&mut &*file, std::io::SeekFrom::End(0))? < self.header.bytes {
+                return Err(std::io::Error::from_raw_os_error(libc::ENODATA));
+            }
             let _one = self.commits.lock();
             let header = read_blocks(file, 0, BLOCK).is_ok_and(|block| Header::decode(&block) == Ok(self.header));
             if !header {

@@ -9,7 +9,7 @@ use super::read::Faults;
 use super::slot::{Slot, Slots};
 use super::{Cluster, decode::Have};
 use crate::remote::Role;
-use crate::upkeep::Rebuild;
+use crate::upkeep::{Rebuild, repair_reserve};
 use crate::{Error, Result, ShardFault};
 use bytes::Bytes;
 use holdfast_objstore_base::checksum::crc32c;
@@ -28,6 +28,13 @@ const HOMES_MAX: usize = 3;
 /// Data bytes of the stripes that one process rebuilds or re-encodes at once.
 pub(super) const MEMORY_BYTES: usize = 32 << 20;
 
+/// Whether a shard may go into the [`repair_reserve`] of an OSD that did not have it before.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reserve {
+    Keep,
+    Use,
+}
+
 impl Cluster {
     /// Waits until repair may read this stripe into memory.
     pub(super) async fn reserve_memory(&self, stripe: &StripeMeta) -> SemaphorePermit<'_> {
@@ -44,7 +51,9 @@ impl Cluster {
         let homes_for = |record: &StripeMeta, shard: usize| {
             // Repair prefers a crowded host to a missing shard. A move can wait, and a writer (task 0) can narrow the code.
             let has_choice = r.task == 0 || r.readable >> shard & 1 == 1;
-            let mut homes = self.homes_for(record, shard, if has_choice { self.slots().host_max(record.code) } else { usize::MAX });
+            let reserve = if r.task == 0 { Reserve::Use } else { self.reserve_for(record) };
+            let mut homes =
+                self.homes_for(record, shard, if has_choice { self.slots().host_max(record.code) } else { usize::MAX }, reserve);
             homes.retain(|home| only.is_none_or(|only| home.osd == only));
             homes
         };
@@ -192,10 +201,10 @@ impl Cluster {
 
     /// OSDs that may become the home of a shard, best first: on the device with fewest of the others its own, then those without a shard of
     /// the stripe.
-    pub(super) fn homes_for(&self, stripe: &StripeMeta, shard: usize, host_max: usize) -> SmallVec<[Arc<Slot>; 8]> {
+    pub(super) fn homes_for(&self, stripe: &StripeMeta, shard: usize, host_max: usize, reserve: Reserve) -> SmallVec<[Arc<Slot>; 8]> {
         let slots = self.slots();
         let others = placement::without((0..stripe.osds.len()).map(|i| slots.site_of(stripe, i)), shard);
-        let free = self.free_for(stripe, &slots);
+        let free = self.free_for(stripe, &slots, reserve);
         let candidates: SmallVec<[Candidate; 16]> = free.iter().map(|s| candidate(s, s.service.space().free)).collect();
         let ranked = placement::place_one(stripe.id, &others, &candidates);
         let mut homes: SmallVec<[Arc<Slot>; 8]> = ranked.iter().filter_map(|osd| slots.get(*osd).cloned()).collect();
@@ -209,8 +218,18 @@ impl Cluster {
     }
 
     /// OSDs that have no shard of a stripe and could take one.
-    pub(crate) fn free_for<'a>(&self, stripe: &StripeMeta, slots: &'a Slots) -> SmallVec<[&'a Arc<Slot>; 16]> {
-        slots.list.iter().filter(|s| !stripe.osds.contains(&s.osd) && self.takes(s, stripe, |space| space.free)).collect()
+    pub(crate) fn free_for<'a>(&self, stripe: &StripeMeta, slots: &'a Slots, reserve: Reserve) -> SmallVec<[&'a Arc<Slot>; 16]> {
+        let free = |space: OsdSpace| if reserve == Reserve::Use { space.free } else { space.free.saturating_sub(repair_reserve(&space)) };
+        slots.list.iter().filter(|s| !stripe.osds.contains(&s.osd) && self.takes(s, stripe, free)).collect()
+    }
+
+    /// Only a stripe that has lost all of its redundancy may use the reserve.
+    pub(super) fn reserve_for(&self, stripe: &StripeMeta) -> Reserve {
+        let (slots, absent) = (self.slots(), stripe.missing | placement::doubled(&stripe.osds));
+        let is_intact =
+            |(shard, osd): &(usize, &OsdId)| absent >> shard & 1 == 0 && slots.get(**osd).is_some_and(|s| s.failure().is_none());
+        let intact = stripe.osds.iter().enumerate().filter(is_intact).count();
+        if stripe.code.m > 0 && intact <= usize::from(stripe.code.k) { Reserve::Use } else { Reserve::Keep }
     }
 
     fn takes(&self, slot: &Slot, stripe: &StripeMeta, free: impl Fn(OsdSpace) -> u64) -> bool {
@@ -227,7 +246,8 @@ impl Cluster {
             return doubled;
         }
         let slots = self.slots();
-        if !slots.crowded || stripe.is_bare() {
+        // Without parity, every further host or disk is one more that the stripe cannot do without.
+        if !slots.crowded || stripe.is_bare() || stripe.code.m == 0 {
             return 0;
         }
         let shards: SmallVec<[Site; 6]> = (0..stripe.osds.len()).map(|i| slots.site_of(stripe, i)).collect();
@@ -235,7 +255,7 @@ impl Cluster {
         if shards.iter().enumerate().all(|(at, site)| shards[..at].iter().all(|other| other.host != site.host)) {
             return 0;
         }
-        let free: SmallVec<[Site; 16]> = self.free_for(stripe, &slots).iter().map(|s| s.site).collect();
+        let free: SmallVec<[Site; 16]> = self.free_for(stripe, &slots, Reserve::Keep).iter().map(|s| s.site).collect();
         placement::crowded(&shards, &free)
     }
 

@@ -22,6 +22,7 @@ impl Cluster {
         let mut spaces: SmallVec<[(HostId, OsdSpace); 16]> =
             self.slots().list.iter().filter(|s| counts(s) && !s.leaving()).map(|s| (s.site.host, s.service.space())).collect();
         spaces.sort_unstable_by_key(|(host, _)| *host);
+        let (stored, is_complete) = (self.stored_bytes(code, counts), spaces.len() == self.slots().list.len());
         let Some(code) = code.narrowed(spaces.len()) else { return UsableSpace::default() };
         let protected = Hosts::of(spaces.iter().map(|(host, _)| *host)).protect(code);
         let usable = |of: fn(&OsdSpace) -> u64| {
@@ -29,8 +30,19 @@ impl Cluster {
             code.k as u64 * if protected { cap_by_hosts(by_osds, &spaces, of, code) } else { by_osds }
         };
         let (total, free) = (usable(|s| s.total), usable(|s| s.free));
-        let live = spaces.iter().map(|(_, s)| s.live).sum::<u64>() / code.n() as u64 * code.k as u64;
-        UsableSpace { total, used: live.min(total.saturating_sub(free)), free, free_own: usable(|s| s.free_own) }
+        // Without some OSDs, new stripes may be narrower than the stored ones. That lowers the free space, and not the usage.
+        let used = if is_complete { stored.min(total.saturating_sub(free)) } else { stored };
+        UsableSpace { total: total.max(used + free), used, free, free_own: usable(|s| s.free_own) }
+    }
+
+    /// The data bytes, if all stripes have the code `wanted`. It extrapolates from the OSDs whose usage `is_known`.
+    fn stored_bytes(&self, wanted: Code, is_known: impl Fn(&Slot) -> bool) -> u64 {
+        let slots = self.slots();
+        let Some(code) = wanted.narrowed(slots.list.len()) else { return 0 };
+        // The shards of a lost OSD would count twice once they are rebuilt.
+        let counted = slots.list.iter().filter(|s| is_known(s) && !(s.leaving() && s.failure().is_some()));
+        let (osds, live) = counted.fold((0, 0), |(osds, live), s| (osds + 1, live + s.service.space().live));
+        live / code.n().min(osds).max(1) as u64 * u64::from(code.k)
     }
 }
 

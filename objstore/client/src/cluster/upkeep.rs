@@ -61,7 +61,7 @@ impl Upkeep for Cluster {
     }
 
     fn takes_shard(&self, stripe: &StripeMeta) -> bool {
-        !self.free_for(stripe, &self.slots()).is_empty()
+        !self.free_for(stripe, &self.slots(), self.reserve_for(stripe)).is_empty()
     }
 
     fn holdings(&self, osd: OsdId, after: Option<ShardKey>, max: usize) -> BoxFuture<'_, Result<Vec<ShardKey>>> {
@@ -112,7 +112,9 @@ impl Upkeep for Cluster {
 
     fn likely_homes(&self, stripe: &StripeMeta, shards: u64) -> Vec<OsdId> {
         let wanted = (0..stripe.osds.len()).filter(|shard| shards >> shard & 1 == 1);
-        wanted.filter_map(|shard| self.homes_for(stripe, shard, usize::MAX).first().map(|home| home.osd)).collect()
+        wanted
+            .filter_map(|shard| self.homes_for(stripe, shard, usize::MAX, self.reserve_for(stripe)).first().map(|home| home.osd))
+            .collect()
     }
 
     fn likely_homes_in(&self, stripe: &StripeMeta, code: Code) -> Vec<OsdId> {

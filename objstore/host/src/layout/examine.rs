@@ -32,6 +32,7 @@ pub fn examine(disk: &dyn Disk, dirs: &[PathBuf], osds: Option<u16>, code: Optio
             ),
             // What is there of one that cannot be read says nothing.
             None if read(disk, dir).is_err_and(|e| is_of_device(&e)) => {}
+            None if files.iter().flatten().any(|known| known.dirs.contains(dir)) && was_emptied(disk, dir) => {}
             None => refuse_foreign(disk, dir)?,
         }
     }
@@ -54,6 +55,12 @@ fn is_left_over(dir: &Path, name: &str) -> bool {
 /// Whether a folder has a cluster file and nothing else: it was taken in by a change that a crash cut short, and nobody relies on it.
 pub fn is_only_named(disk: &dyn Disk, dir: &Path) -> anyhow::Result<bool> {
     Ok(disk.list(dir)?.iter().all(|n| n == FILE || is_left_over(dir, n)))
+}
+
+/// Whether a known data directory holds only the small files that a running process has written since it lost its contents.
+pub fn was_emptied(disk: &dyn Disk, dir: &Path) -> bool {
+    const REWRITTEN: [&str; 5] = ["history", "cluster.map", "scrub.json", "node.identity", "credentials"];
+    disk.list(dir).is_ok_and(|names| names.iter().all(|name| REWRITTEN.contains(&name.trim_end_matches(".tmp")) || is_left_over(dir, name)))
 }
 
 pub fn refuse_foreign(disk: &dyn Disk, dir: &Path) -> anyhow::Result<()> {

@@ -179,6 +179,8 @@ pub enum Command {
     Bucket(super::BucketChange),
     /// Needs format level 5. Sent by the service. Replies `Done`.
     S3(crate::access::S3Change),
+    /// Needs format level 5. Sent by the service. Replies `Done`.
+    SetOutagePolicy(Box<crate::outage::OutagePolicy>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -94,7 +94,8 @@ impl Loads {
 
     /// Chooses a shard and its new OSD, and counts the move as done. `allowed` judges the resulting record.
     pub fn take_move(&mut self, stripe: &StripeMeta, allowed: impl Fn(&StripeMeta) -> bool) -> Option<(usize, OsdId)> {
-        if stripe.missing != 0 || stripe.is_bare() {
+        // Spreading data without parity would make its files depend on every disk and host.
+        if stripe.missing != 0 || stripe.is_bare() || stripe.code.m == 0 {
             return None;
         }
         let (bytes, slack) = (stored_bytes(stripe) as f64, self.mean() * SLACK);

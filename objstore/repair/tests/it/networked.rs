@@ -5,6 +5,7 @@ pub mod membership;
 mod outages;
 mod pacing;
 mod protocol;
+mod rationing;
 mod reencoding;
 mod wide;
 

@@ -4,6 +4,7 @@ use crate::api::{self, Result};
 use crate::node::LocalNode;
 use crate::node::call::{AnyNode, Need, call};
 use holdfast_fs_node::{Change, find_node};
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::units::format_duration;
 use holdfast_objstore_proto::cluster::NodeId;
 use std::time::Duration;
@@ -43,6 +44,26 @@ async fn check_stop(r: api::CheckStopRequest, node: &LocalNode) -> Result<api::C
 call!(api::ReserveStopRequest, AnyNode, reserve_stop, |r| Need::Full.setting(format!("ask for the permission to stop node.{}", r.node)));
 async fn reserve_stop(r: api::ReserveStopRequest, node: &LocalNode) -> Result<api::CheckStopReply> {
     Ok(api::CheckStopReply { obstacles: node.member()?.node.reserve_stop(NodeId(r.node)).await? })
+}
+
+call!(api::SetMaintenanceRequest, AnyNode, set_maintenance, |r| {
+    Need::Full.setting(format!("set the maintenance of node.{} to {}", r.node, format_duration(Duration::from_millis(r.duration_ms))))
+});
+async fn set_maintenance(r: api::SetMaintenanceRequest, node: &LocalNode) -> Result<api::Outcome> {
+    change_absence(node, Change::SetMaintenance(NodeId(r.node), Duration::from_millis(r.duration_ms))).await
+}
+
+call!(api::RebuildNodeRequest, AnyNode, rebuild, |r| Need::Full.setting(format!("rebuild the shards of node.{}", r.node)));
+async fn rebuild(r: api::RebuildNodeRequest, node: &LocalNode) -> Result<api::Outcome> {
+    change_absence(node, Change::RebuildNode(NodeId(r.node))).await
+}
+
+/// An older leader cannot decode these changes.
+async fn change_absence(node: &LocalNode, absence: Change) -> Result<api::Outcome> {
+    if !node.member()?.node.client().level().allows(FormatLevel::V5) {
+        return Err(holdfast_fs_node::Error::Refused("this needs format level 5: run `holdfast admin upgrade`".into()).into());
+    }
+    change(node, absence).await
 }
 
 call!(api::FindNodeRequest, AnyNode, find, |_| Need::ReadCluster.reading());

@@ -2,7 +2,7 @@
 
 use super::fullness::Fullness;
 use crate::api;
-use holdfast_fs_node::{NodeStatus, Tolerances, Verdict, WorkerStatus};
+use holdfast_fs_node::{HostRebuild, NodeStatus, Tolerances, Verdict, WorkerStatus};
 use holdfast_objstore_proto::cluster::{NodeId, Term};
 use holdfast_objstore_repair::{Progress, ScrubStatus};
 use holdfast_objstore_rpc::{Protocol, Version};
@@ -24,6 +24,8 @@ pub struct Status {
     pub nodes: Vec<Node>,
     pub osds: Vec<Osd>,
     pub tolerance: Option<Tolerances>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host_rebuild: Option<HostRebuild>,
     pub space: Space,
     pub repair: Progress,
     pub scrub: ScrubStatus,

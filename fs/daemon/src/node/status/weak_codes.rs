@@ -27,13 +27,18 @@ pub fn warn(buckets: &mut [Bucket], mode: &dyn Mode) -> Vec<Condition> {
             bucket.warning = Some(why.clone());
         }
         if !names.is_empty() {
-            warnings.push(Condition::WeakCode(subject(&names), why.clone()));
+            let name = if let [only] = &names[..] { only.as_str() } else { "BUCKET" };
+            let remedy = format!("; `holdfast bucket set {name} --code {}` re-encodes the data", default_code(&layout.0));
+            warnings.push(Condition::WeakCode(subject(&names), why.clone(), remedy));
         }
         if code == mode.code() && mode.member().is_some() {
-            warnings
-                .push(Condition::WeakCode("the default for new buckets".into(), why + "; change it with `holdfast cluster set --code`"));
+            warnings.push(Condition::WeakCode(
+                "the default for new buckets".into(),
+                why + "; change it with `holdfast cluster set --code`",
+                String::new(),
+            ));
         } else if code == mode.code() && names.is_empty() {
-            warnings.push(Condition::WeakCode("the metadata and new buckets".into(), why));
+            warnings.push(Condition::WeakCode("the metadata and new buckets".into(), why, String::new()));
         }
     }
     warnings

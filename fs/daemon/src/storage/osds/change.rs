@@ -248,7 +248,9 @@ impl OsdManager {
                 if let Some((osd, _)) = layout.osds.iter().find(|(_, path)| path == dir) {
                     bail!("{} is the directory of {osd}, which is in this cluster already; nothing was changed", dir.display());
                 }
-                layout::refuse_foreign(disk, dir)?;
+                if !(layout.dirs.iter().any(|d| d == dir) && layout::was_emptied(disk, dir)) {
+                    layout::refuse_foreign(disk, dir)?;
+                }
                 // The place of one that was removed, with a new disk in it.
                 if layout.dirs.iter().any(|d| d == dir) {
                     return Ok((None, path));
@@ -384,7 +386,12 @@ impl OsdHost for OsdManager {
     }
 
     fn on_created(&self, layout: &Layout, folder: &Path) {
-        for secrets in [layout.credentials(), layout.home().join(files::SEALING)] {
+        // The parent of a block device is no data directory.
+        if layout.is_on_devices() {
+            return;
+        }
+        // With these, the node can start from this directory alone.
+        for secrets in ["credentials", files::SEALING, files::IDENTITY, files::MAP].map(|name| layout.home().join(name)) {
             if let Err(e) = credentials::spread(self.osds.disk(), &secrets, &[folder]) {
                 tracing::warn!("{} has no copy of the credentials: {e:#}", folder.display());
             }
@@ -424,7 +431,7 @@ impl OsdSet {
     }
 
     /// Lets go of folders that have neither an OSD nor the metadata's state any more: their filesystems may be unmounted.
-    fn release_idle(&self) {
+    pub(in crate::storage) fn release_idle(&self) {
         let layout = self.layout();
         layout.dirs.iter().enumerate().filter(|(index, _)| layout.is_idle(*index)).for_each(|(_, dir)| self.locks.release(dir));
     }

@@ -25,6 +25,7 @@ const RARE_LOOKS: u64 = 8;
 const PROGRESS_LOOKS: u64 = 15;
 /// Below this much free space on an OSD, the host is measured at every look, so that freed space is soon usable.
 const SHORT_BYTES: u64 = 256 << 20;
+const DEVICE_FAILED: &str = "its device has shrunk, or can be neither read nor written";
 const WHY: &str = "its folder or files of it are gone, or another is in its place; put it back and start anew, or replace the OSD";
 
 /// Takes them out of service, as long as the cluster runs. On the data thread.
@@ -46,8 +47,8 @@ pub async fn watch(manager: Weak<OsdManager>) {
         let mut looking = under_way.take().unwrap_or_else(|| {
             tokio::task::spawn_blocking(move || {
                 let rare = look.is_multiple_of(RARE_LOOKS);
-                now.osds.mend(rare);
-                let gone = now.osds.out_of_place(rare);
+                let mut gone: Vec<_> = now.osds.mend(rare).into_iter().map(|state| (state, DEVICE_FAILED)).collect();
+                gone.extend(now.osds.out_of_place(rare).into_iter().map(|state| (state, WHY)));
                 // What is at a place that is another's by now is not looked at.
                 let is_short = now.osds.list().iter().any(|osd| osd.failure().is_none() && osd.space().free < SHORT_BYTES);
                 if (rare || is_short) && gone.is_empty() {
@@ -65,10 +66,10 @@ pub async fn watch(manager: Weak<OsdManager>) {
             Ok(Ok((gone, metas))) => {
                 worker.advance(1);
                 *on.metas_gone.lock() = metas;
-                for state in gone {
-                    tracing::error!("{} is out of service: {WHY} ({})", state.id, state.path.display());
-                    worker.fail(format!("{} is out of service: {WHY}", state.id));
-                    steps::stop(&state, WHY).await;
+                for (state, why) in gone {
+                    tracing::error!("{} is out of service: {why} ({})", state.id, state.path.display());
+                    worker.fail(format!("{} is out of service: {why}", state.id));
+                    steps::stop(&state, why).await;
                 }
             }
         }
@@ -113,10 +114,16 @@ impl OsdSet {
     }
 
     /// Writes anew what OSDs in service have lost beside their segments, while it is still known: a start would not find them. Blocks.
-    fn mend(&self, devices: bool) {
+    /// Returns the OSDs whose block device has failed, which no request reveals on an idle cluster.
+    fn mend(&self, devices: bool) -> Vec<Arc<OsdState>> {
+        let mut failed = Vec::new();
         for state in self.list() {
             let Some(osd) = state.osd.as_ref().filter(|_| state.failure().is_none()) else { continue };
             let on_device = if devices { self.disk.mend_device(&state.path) } else { Ok(false) };
+            if on_device.as_ref().is_err_and(|e| e.is_of_device()) {
+                failed.push(state.clone());
+                continue;
+            }
             let on_device = on_device.map(|was| was.then_some("the device header"));
             let mended = on_device.map_err(log::Error::from).and_then(|was| Ok(was.or(osd.mend(&*self.disk, &state.path)?)));
             match mended {
@@ -128,6 +135,7 @@ impl OsdSet {
                 Err(e) => tracing::warn!("{}: {} cannot be checked: {e}", state.id, state.path.display()),
             }
         }
+        failed
     }
 
     /// Folders for the metadata of a cluster on block devices that are not there. Blocks.

@@ -52,6 +52,10 @@ impl Local {
                 Ok(if granted { Reply::Yes } else { Reply::No })
             }
             Request::Vote { last } => self.vote(term, last).await,
+            Request::Barrier => Ok(self.commit_barrier(term).await),
+            Request::Append { .. } | Request::Image { .. } if !self.peers.read(|view, _| view.follows(term)) => {
+                Err(Error::Unreachable("this node has lost its log and waits for the leader's barrier".into()))
+            }
             Request::Append { previous, committed, entries } => self.append(term, previous, committed, entries).await,
             Request::Image { transfer, step } => {
                 let local = self.clone();

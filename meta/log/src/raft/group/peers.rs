@@ -1,6 +1,7 @@
 //! The view that a member's tasks share, and its channels to the other members. No lock here is held across I/O.
 
 use super::Group;
+use super::rejoin::Rejoin;
 use super::view::View;
 use super::wire::{Envelope, Reply, Request};
 use crate::Leadership;
@@ -52,11 +53,13 @@ pub struct Peers {
 
 impl Peers {
     pub fn new(config: &Config, group: Group, clock: Arc<dyn Clock>, vote: Term, members: Membership) -> Arc<Self> {
+        let mut view = View::new(config.node, config.address.clone(), vote, members, clock.boot_ns());
+        view.rejoin = group.rejoining.then_some(Rejoin::AwaitingBarrier);
         Arc::new(Self {
             node: config.node,
             address: config.address.clone(),
             group,
-            view: Mutex::new(View::new(config.node, config.address.clone(), vote, members, clock.boot_ns())),
+            view: Mutex::new(view),
             clock,
             leadership: Told::default(),
             updated: Notify::new(),

@@ -4,6 +4,7 @@
 //! the shorter [`LEASE_NS`] after sending it. While a quorum is bound, no other leader can be elected. A restarted member has
 //! forgotten its promise, so it makes a new one at startup.
 
+use super::rejoin::Rejoin;
 use super::wire::{Condition, Reply};
 use crate::Leadership;
 use crate::raft::types::{Membership, generation};
@@ -43,6 +44,10 @@ pub struct View {
     pub tight: bool,
     pub ticks_without_progress: u32,
     pub superseded: bool,
+    /// Set until a member that has lost its log may vote.
+    pub rejoin: Option<Rejoin>,
+    /// The term of the last heartbeat, while the member awaits its barrier.
+    pub heard_from: Option<Term>,
     pub stopping: bool,
     pub stopped: Option<String>,
 }
@@ -123,7 +128,8 @@ impl View {
     }
 
     pub fn own_condition(&self) -> Condition {
-        Condition { tight: self.tight, stalled: self.ticks_without_progress >= STALLED_TICKS }
+        // A leader neither promotes a stalled member nor hands over to it.
+        Condition { tight: self.tight, stalled: self.ticks_without_progress >= STALLED_TICKS || self.rejoin.is_some() }
     }
 
     /// On a leader, the condition of a member that is bound by a promise.
@@ -188,7 +194,20 @@ impl View {
         admitted
     }
 
+    /// Whether the leader of `term` may send entries and images.
+    pub fn follows(&self, term: Term) -> bool {
+        match self.rejoin {
+            None => true,
+            Some(Rejoin::AwaitingBarrier) => false,
+            Some(Rejoin::CatchingUp(first)) => term >= first,
+        }
+    }
+
     pub fn heartbeat(&mut self, term: Term, now: u64) -> Reply {
+        if self.rejoin == Some(Rejoin::AwaitingBarrier) {
+            self.heard_from = Some(term);
+            return Reply::No;
+        }
         if term < self.highest {
             return Reply::Higher(self.highest);
         }
@@ -214,7 +233,7 @@ impl View {
     }
 
     pub fn may_vote(&self, now: u64) -> bool {
-        self.lead.is_none() && now >= self.startup_promise_ns && self.promise.is_none_or(|(_, until)| now >= until)
+        self.rejoin.is_none() && self.lead.is_none() && now >= self.startup_promise_ns && self.promise.is_none_or(|(_, until)| now >= until)
     }
 
     pub fn may_campaign(&self, now: u64) -> bool {
@@ -258,6 +277,14 @@ mod tests {
         let mut view = follower();
         view.release(TERM, Some(2), 1);
         assert!(!view.may_vote(PROMISE_NS - 1) && view.may_vote(PROMISE_NS));
+    }
+
+    #[test]
+    fn a_rejoining_member_joins_no_quorum_before_its_barrier_and_follows_no_earlier_leader() {
+        let mut view = View { rejoin: Some(Rejoin::AwaitingBarrier), ..follower() };
+        assert_eq!((view.heartbeat(TERM, 0), view.follows(TERM), view.may_vote(u64::MAX)), (Reply::No, false, false));
+        view.rejoin = Some(Rejoin::CatchingUp(TERM));
+        assert!(view.follows(TERM) && !view.follows(Term { number: 4, leader: 3 }) && !view.may_vote(u64::MAX));
     }
 
     #[test]

@@ -15,6 +15,7 @@ pub const NUMBER_MAX: u64 = u64::MAX - (1 << 40);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope {
     /// The term that the sender leads or campaigns for. In a pre-vote, the greatest term that it knows.
+    /// In a request for a barrier, the term that the receiver leads.
     pub term: Term,
     /// The sender's current address.
     pub address: String,
@@ -29,6 +30,7 @@ pub enum Request {
     Vote { last: Option<StoredId> },
     Append { previous: Option<StoredId>, committed: Option<StoredId>, entries: Vec<StoredEntry> },
     Image { transfer: u64, step: Step },
+    Barrier,
 }
 
 /// A step of an image transfer.
@@ -52,6 +54,8 @@ pub enum Reply {
     /// The receiver knows this later term.
     Higher(Term),
     Promised(Condition),
+    /// The barrier that was asked for.
+    Committed(StoredId),
 }
 
 /// The state of a member's storage.
@@ -74,7 +78,7 @@ impl Envelope {
         if this.address.len() > ADDRESS_BYTES_MAX || this.term.number > NUMBER_MAX {
             return Err("the address or the term is out of range".into());
         }
-        if this.term.leader != sender && !matches!(this.request, Request::PreVote { .. }) {
+        if this.term.leader != sender && !matches!(this.request, Request::PreVote { .. } | Request::Barrier) {
             return Err(format!("node {sender} sent a request in the name of node {}", this.term.leader));
         }
         if let Request::Append { previous, committed, entries } = &this.request {

@@ -250,6 +250,17 @@ pub fn write(disk: &dyn Disk, folder: &Folder, what: &Super) -> Result<(), Strin
     there()
 }
 
+/// Gives the only copy of a closed log, which now lies in `dir`, another place. Blocks.
+pub fn reassign(disk: &dyn Disk, dir: &Path, place: Place) -> Result<(), String> {
+    let Seen::Here(stored) = read(disk, dir) else { return Err(format!("{} is unreadable", dir.join(FILE).display())) };
+    if stored.set.stores().len() > 1 {
+        return Err("the metadata log still has copies on other disks".into());
+    }
+    let promised = stored.promised.max(stored.set.epoch.start) + 1;
+    let set = Set { epoch: Epoch { start: promised, change: 1 }, known: vec![place], before: Vec::new(), members: vec![place] };
+    write(disk, &Folder { dir: dir.into(), mark: None, present: true }, &Super { log: stored.log, promised, set })
+}
+
 /// How long a device may take to end with an earlier one.
 const EARLIER_WAIT: Duration = Duration::from_millis(100);
 /// How long one that becomes known is waited for.

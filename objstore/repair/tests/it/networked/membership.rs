@@ -91,16 +91,15 @@ async fn the_data_of_a_single_host_spreads_when_the_cluster_grows() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn stripes_without_parity_are_rebalanced_too() {
-    let mut lab = Lab::new(&[1]).await;
-    *lab.map.code.lock() = Some(Code::new(1, 0));
-    let written = lab.write(60, Code::new(1, 0), 100).await;
-    lab.publish(written).await;
-    let repair = lab.repair().await;
+async fn stripes_without_parity_stay_in_place_when_the_cluster_grows() {
+    let mut lab = Lab::new(&[2]).await;
+    *lab.map.code.lock() = Some(Code::new(2, 0));
+    let written = [lab.write(30, Code::new(2, 0), 100).await, lab.write(4, Code::new(2, 0), CODED).await].concat();
+    let before = lab.publish(written).await;
+    let _repair = lab.repair().await;
     lab.add_host(2).await;
     pass(15).await;
-    assert_even(&lab);
-    assert_eq!(repair.rebalance().moved_shards, 40);
+    assert_eq!(lab.records(), before);
     lab.read(&lab.records()).await;
 }
 

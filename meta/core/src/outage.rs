@@ -1,0 +1,21 @@
+//! The row with the leader's [`OutagePolicy`].
+
+use crate::fail::{Done, invalid};
+use crate::record::{encode, load};
+use crate::tx::Tx;
+use crate::{KvRead, StateError, format_level, keys};
+use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_proto::meta::Reply;
+use holdfast_objstore_proto::outage::OutagePolicy;
+
+pub fn outage_policy(kv: &dyn KvRead) -> Result<OutagePolicy, StateError> {
+    Ok(load(kv, &[keys::OUTAGE_POLICY])?.unwrap_or_default())
+}
+
+pub(crate) fn set(tx: &mut Tx, policy: &OutagePolicy) -> Done<Reply> {
+    if format_level(tx)? < FormatLevel::V5 {
+        return invalid("this needs format level 5: run holdfast admin upgrade");
+    }
+    tx.put(vec![keys::OUTAGE_POLICY], encode(policy));
+    Ok(Reply::Done)
+}
