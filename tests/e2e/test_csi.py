@@ -18,6 +18,7 @@ from botocore.exceptions import ClientError
 from cluster import HOLDFAST, REPO, run, wait_for
 from k8s_tools import tool
 from loopback import Site, address, cli
+from losses import Program
 
 pytestmark = [pytest.mark.full, pytest.mark.root]
 WRITER = {"mount": {}, "access_mode": {"mode": 5}}
@@ -265,6 +266,20 @@ def test_a_new_pod_gets_a_new_mount_after_the_mounter_has_ended(driver):
     assert (driver.publish(volume, "new") / "file").read_text() == "kept"
     driver.unpublish(volume)
     assert not old.exists()
+
+
+def test_a_volume_is_mounted_afresh_after_a_loss(driver):
+    volume = driver.create("losing")
+    root, read_only = driver.mount(volume), driver.publish(volume, "reader", readonly=True)
+    pid = json.loads(run(HOLDFAST, "status", driver.path(volume), "--json").stdout)["pid"]
+    with Program(root) as container:
+        container.do("fd = os.open('file', os.O_RDWR | os.O_CREAT); os.write(fd, b'synced'); os.fsync(fd)")
+        container.do(f"os.write(fd, b' and lost'); os.kill({pid}, 9)")
+        wait_for("the new mount", lambda: "containers get the new mount" in driver.mounter.output, 120)
+        assert container("os.mkdir('x')") == "ENOTCONN"
+    assert {(path / "file").read_text() for path in (root, read_only, driver.publish(volume, "later"))} == {"synced"}
+    assert [bool(os.statvfs(path).f_flag & os.ST_RDONLY) for path in (root, read_only)] == [False, True]
+    driver.unmount(volume)
 
 
 def test_a_mount_survives_a_crash_and_takes_over_the_program_of_a_new_plugin(driver):

@@ -25,6 +25,7 @@ LOAD = f"""touch /tmp/synced /tmp/failed; n=0
 until test -e /tmp/stop; do
   n=$((n + 1))
   if fio {JOB} --filename=/v/$n --fsync=8 --end_fsync=1 2>> /tmp/errors; then echo $n >> /tmp/synced; else echo $n >> /tmp/failed; fi
+  while test -e /tmp/pause; do touch /tmp/paused; sleep 1; done
   sleep 1
 done
 touch /tmp/stopped; sleep 9999"""
@@ -212,8 +213,10 @@ def test_fio_runs_through_upgrades_kills_and_new_addresses(k8s):
     progress()
     assert rounds("failed") == [], shell(k8s, "fio", "cat /tmp/errors")
 
-    # Only a killed mount, or one that misses its lease, may lose writes that were not synced.
+    # A crash between two rounds loses nothing, so the mount continues. One that misses its lease may lose writes that were not synced.
+    shell(k8s, "fio", "touch /tmp/pause; until test -e /tmp/paused; do sleep 1; done; sync /v")
     os.kill(server, signal.SIGKILL)
+    shell(k8s, "fio", "rm /tmp/pause")
     progress()
     addresses = {each["status"]["podIP"] for each in node_pods(k8s)}
     k8s.kubectl("delete", "pods", *NODES, "--grace-period=1")

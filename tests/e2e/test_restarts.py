@@ -17,6 +17,7 @@ from restart_load import Load
 from tiers import full
 
 pytestmark = pytest.mark.root
+CONTINUE = ["--on-loss", "continue"]
 
 
 class Supervised:
@@ -173,7 +174,7 @@ def test_planned_restarts_cause_no_error(request, kind):
 
 @pytest.mark.parametrize("kind", [full("local"), "remote", full("member")])
 def test_crashes_lose_nothing_silently(request, kind):
-    with supervised(request, kind) as served, Load(served.point, served.other, crashes=True) as load:
+    with supervised(request, kind, *CONTINUE) as served, Load(served.point, served.other, crashes=True) as load:
         for _ in range(3):
             served.crash()
             load.progress()
@@ -187,7 +188,7 @@ def test_crashes_lose_nothing_silently(request, kind):
 @pytest.mark.parametrize(("kind", "options"), [("remote", "syncfs"), ("local", "nosyncfs")])
 def test_a_hundred_restarts_under_load(request, work, kind, options, crashes):
     sync_method = "syncfs" if options == "syncfs" else "fsync"
-    with supervised(request, kind, "-o", options) as served, contextlib.ExitStack() as stack:
+    with supervised(request, kind, "-o", options, *CONTINUE) as served, contextlib.ExitStack() as stack:
         commit = stack.enter_context(postgresql(served.point, Path(work, "sockets"), crashes, sync_method))
         # fio stops at its first error. The load's own writer verifies its blocks through crashes.
         stack.enter_context(contextlib.nullcontext() if crashes else fio(served.point))
@@ -245,7 +246,7 @@ print(*(outcome(os.fsync, fd) for fd in (dirty, dirty, clean, clean)), os.pread(
 
 
 def test_a_loss_is_reported_once_also_after_further_restarts(work):
-    with local(work) as served:
+    with local(work, *CONTINUE) as served:
         program = python(LOSING_PROGRAM, served.point, served.status()["pid"], int(signal.SIGKILL))
         program.stdout.readline()
         wait_for("the next process", lambda: served.counts() == (0, 1))
@@ -257,7 +258,7 @@ def test_a_loss_is_reported_once_also_after_further_restarts(work):
 @pytest.mark.full
 def test_a_lock_that_outlives_its_lease_fails_its_descriptor(lab):
     (node,) = lab.cluster(hosts="a", code="1+1", options=["--lease", "3s"])
-    host = lab.mount("x", options=["--supervise"])
+    host = lab.mount("x", options=["--supervise", *CONTINUE])
     served = Supervised(host.mnt, host.mnt, host.run, host.process)
     pid = served.status()["pid"]
     program = python(LOSING_PROGRAM, served.point, pid, int(signal.SIGSTOP))

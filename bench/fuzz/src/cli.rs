@@ -170,13 +170,14 @@ fn container_texts() -> Vec<Vec<u8>> {
     ["home/a/b", "k8s-a@csi-b", "code=4+2\nmode=0770\nuid=7", "119999m", "4:memory:/a\n0::/b", secret].map(Vec::from).into()
 }
 
-/// What the CSI driver and the default of `--memory` read.
+/// What the CSI driver, `--after-loss` and the default of `--memory` read.
 fn container_text(bytes: &[u8]) {
     drop(parse::value_in_secret(bytes, "token"));
     let text = String::from_utf8_lossy(bytes);
     let _ = (parse::grpc_timeout(&text), parse::snapshot_id(&text), parse::replicas_for(&text, text.lines()));
     let _ = (parse::sized_snapshot(&text), holdfast_objstore_proto::csi::is_mount_token_name(&text));
     let _ = holdfast_fs_daemon::settings::cgroup::memory_limit(&text, |_| Some(text.to_string()));
+    let _ = text.parse::<holdfast_fs_daemon::settings::AfterLoss>();
     assert!(parse::VolumeId::parse(&text).is_none_or(|id| !id.bucket.starts_with('-') && !id.path.contains(',')));
     let prefix = parse::prefix(&text).unwrap_or_else(|_| "k8s-".into());
     let bucket = parse::stored_name(&prefix, &text) + parse::DELETED_SUFFIX;

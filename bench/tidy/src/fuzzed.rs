@@ -94,6 +94,7 @@ const FUZZED: &[(&str, &[&str])] = &[
     ("fs/daemon/src/node/released.rs", &["admin_request"]),
     ("fs/daemon/src/api/method.rs", &["admin_request"]),
     ("fs/daemon/src/settings/cgroup.rs", &["container_text"]),
+    ("fs/daemon/src/settings/loss.rs", &["container_text"]),
     ("fs/csi/src/parse.rs", &["container_text"]),
     ("fs/cli/src/args/duration.rs", &["config_file"]),
     ("fs/cli/src/args/settings.rs", &["config_file"]),

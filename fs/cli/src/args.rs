@@ -386,6 +386,8 @@ pub enum Admin {
         mount: PathBuf,
     },
     /// Replace the process behind a mount with the binary that is installed now. Programs on the mount see only a pause
+    ///
+    /// A mount that has stopped after a loss is mounted afresh.
     #[command(after_help = "Example:\n  holdfast admin restart ./mnt")]
     Restart(Restart),
     /// Empty Holdfast's read caches in memory. The disk cache and the kernel's page cache are not affected

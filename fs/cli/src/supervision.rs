@@ -32,6 +32,12 @@ pub fn split(flags: &SuperviseFlags, background: bool) -> anyhow::Result<(Option
     std::process::exit(status.inspect_err(|why| _ = background.then(|| tracing::error!("{why:#}")))?)
 }
 
+/// Tells the supervisor that this process could take over, and exits.
+pub fn pass_trial() -> anyhow::Result<()> {
+    Supervisor::connect(crate::args::config_text())?;
+    anyhow::bail!("the supervisor expected this process to serve; do not redirect its standard error in a wrapper")
+}
+
 pub async fn restart(args: Restart) -> anyhow::Result<()> {
     let socket = match (args.pid, args.path) {
         (Some(pid), _) => supervision::socket_of(pid),

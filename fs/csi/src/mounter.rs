@@ -7,6 +7,7 @@
 mod client;
 mod process;
 mod program;
+mod remount;
 
 #[allow(clippy::all, missing_docs)]
 pub(crate) mod wire {

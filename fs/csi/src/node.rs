@@ -3,7 +3,7 @@
 //! A pod never gets anything but a Holdfast mount that reaches its cluster. Unpublishing needs neither the cluster nor the mounter, and
 //! never looks into a mount. No directory is removed recursively.
 
-mod kernel;
+pub(crate) mod kernel;
 mod records;
 mod root;
 mod tokens;

@@ -26,6 +26,7 @@ pub(crate) struct Backend {
     pub store: Option<Arc<holdfast_objstore_external::S3Store>>,
     pub fuse: holdfast_fs_fuse::Metrics,
     pub supervisor: Option<Arc<crate::supervision::Supervisor>>,
+    pub recovery: Arc<mount::stopped::Recovery>,
 }
 
 impl Backend {

@@ -6,7 +6,7 @@ mod restart;
 mod startup;
 mod waiting;
 
-pub use check::{check, usable_mount_point};
+pub use check::{check, check_restart, usable_mount_point};
 
 use crate::admin::control::Control;
 use crate::admin::monitor::{self, Monitor};
@@ -19,7 +19,7 @@ use crate::node::keys::Keyring;
 use crate::node::member::Member;
 use crate::node::single;
 use crate::node::{LocalNode, Mode};
-use crate::settings::{Options, Shares, secrets};
+use crate::settings::{LossOptions, Options, Shares, secrets};
 use crate::storage::{LogOptions, Storage, cache, etcd, sealing, store};
 use crate::supervision::Supervisor;
 use anyhow::{Context, bail};
@@ -84,7 +84,7 @@ fn run<F: Foreground>(
     opening: &mut Option<PathBuf>,
 ) -> Outcome {
     // Nothing may touch an inherited mount before it is served.
-    let inherited = mount::restart::inherited(supervisor.as_deref())?;
+    let inherited = mount::restart::inherited(supervisor.as_deref(), options.loss)?;
     options.mount.take_if(|_| inherited.iter().any(|mount| mount.plan.id == 0));
     let is_successor = supervisor.as_ref().is_some_and(|link| link.history.has_served);
     // That consent was for one startup.
@@ -93,19 +93,27 @@ fn run<F: Foreground>(
     // 1. Check everything that can be refused. Only the access log is written.
     store::check_flags(&options)?;
     cache::check(options.cache.as_ref().filter(|_| inherited.is_empty()), options.mount.as_deref())?;
-    options.backups.iter().try_for_each(|backups| crate::admin::backups::check(backups, options.mount.as_deref()))?;
+    // A successor goes on without files that its predecessor could do without. `status` reports them.
+    options
+        .backups
+        .iter()
+        .filter(|_| !is_successor)
+        .try_for_each(|backups| crate::admin::backups::check(backups, options.mount.as_deref()))?;
     let to_mount = options.mount.as_ref().map(|point| mount::options(&options.options, point)).transpose()?;
     to_mount.iter().try_for_each(|mount| mount::check_timeout(mount, options.limits.timeout))?;
     let examined = waiting::until::<F, _>(|| {
         let disk = RealDisk::new();
-        let found = startup::examine(&options, to_mount.as_ref(), &disk)?;
+        let found = match startup::examine(&options, to_mount.as_ref(), &disk) {
+            Err(why) if inherited.iter().any(|mount| mount.legacy.follows_crash()) => return Ok(Err(format!("cannot start yet: {why:#}"))),
+            found => found?,
+        };
         Ok(crate::storage::lost_replica::obstacle(&found.0, &disk)?.map_or(Ok((disk, found)), Err))
     })?;
     let Some((disk, (mut layout, mut store, etcd, mut candidate))) = examined else { return Ok(()) };
     let is_same = !layout.fresh && inherited.iter().all(|mount| mount.plan.cluster == layout.cluster);
     anyhow::ensure!(is_same || !is_successor, "the directories no longer hold the cluster that was running; nothing was changed");
     let metrics = monitor::bind(options.metrics)?;
-    let s3 = options.s3.map(|address| gateway::Plan::new(address, &options.gateway, options.mount.as_deref())).transpose()?;
+    let s3 = options.s3.map(|address| gateway::Plan::new(address, &options.gateway, options.mount.as_deref(), is_successor)).transpose()?;
     let first = layout.fresh;
     let preset_keys = if first { secrets::root_key()? } else { None };
     if first && layout.is_on_devices() {
@@ -173,7 +181,7 @@ fn run<F: Foreground>(
             Ok(LocalNode::start(storage, mode, late, registry))
         });
         let s3 = S3 { plan: s3, keys, metrics: Metrics::default(), gateway: None };
-        let mut process = Process::new(data.await?, monitor, sealing, s3, supervisor.clone());
+        let mut process = Process::new(data.await?, monitor, sealing, s3, supervisor.clone(), options.loss);
         *opening = None;
         process.startup_report().iter().for_each(|line| foreground.say(line));
 
@@ -268,7 +276,14 @@ impl Process {
         crate::all_of(steps)
     }
 
-    fn new(data: Data, monitor: Arc<Monitor>, sealing: Option<SealingKey>, s3: S3, supervisor: Option<Arc<Supervisor>>) -> Process {
+    fn new(
+        data: Data,
+        monitor: Arc<Monitor>,
+        sealing: Option<SealingKey>,
+        s3: S3,
+        supervisor: Option<Arc<Supervisor>>,
+        loss: LossOptions,
+    ) -> Process {
         let node = data.node.clone();
         let LocalNode { storage, mode, .. } = &*node;
         let backend = Backend {
@@ -282,6 +297,7 @@ impl Process {
             store: storage.store.clone(),
             fuse: Default::default(),
             supervisor,
+            recovery: mount::stopped::Recovery::new(loss),
         };
         backend.register_latencies(node.registry.lock().sub_registry_with_prefix("holdfast"));
         let mounts = Mounts::new(backend, storage.osds.clone(), storage.layout.home());
@@ -355,12 +371,17 @@ impl Process {
     /// Completes when the process has nothing left to serve, or has failed.
     async fn ended(&mut self) -> Outcome {
         let (node, control) = (&self.data.node, &self.control);
+        let Backend { recovery, supervisor, .. } = &control.mounts.backend;
         let unmounted = async {
             if let Some(mount) = &mut self.mount {
-                mount.ended().await?;
+                let ended = mount.ended().await;
                 let has_other_users = node.mode.member().is_some() || control.mounts.has_added();
-                let Some(rest) = control.s3_url.get().map(|_| "S3").or(has_other_users.then_some("the cluster")) else { return Ok(()) };
-                tracing::warn!("the filesystem was unmounted externally; {rest} is served until this process is stopped");
+                let Some(rest) = control.s3_url.get().map(|_| "S3").or(has_other_users.then_some("the cluster")) else { return ended };
+                match ended {
+                    Ok(()) => tracing::warn!("the filesystem was unmounted externally; {rest} is served until this process is stopped"),
+                    Err(why) if why.is::<mount::Aborted>() => recovery.mount_failed(supervisor.as_deref(), why.to_string()),
+                    Err(why) => return Err(why),
+                }
             }
             pending().await
         };
@@ -375,6 +396,7 @@ impl Process {
             why = node.storage.witness.refused() => bail!("{why}"),
             why = etcd::log_stopped(&node.storage.layout, node.mode.metadata()) => bail!("{why}"),
             outcome = unmounted => outcome,
+            why = recovery.exit_due() => bail!("{why}"),
             () = removed => Ok(()),
             () = self.data.died() => bail!("the data thread ended"),
         }

@@ -2,6 +2,7 @@
 
 pub mod cgroup;
 mod etcd;
+mod loss;
 mod outage;
 pub(crate) mod pem;
 pub mod secrets;
@@ -10,6 +11,7 @@ pub use etcd::EtcdOptions;
 pub use holdfast_objstore_client::disk_cache::SIZE_MIN as CACHE_SIZE_MIN;
 pub use holdfast_objstore_external::{Location, parse_endpoint};
 pub use holdfast_objstore_s3::Network;
+pub use loss::{AfterLoss, LossOptions};
 pub use outage::Limits;
 
 use holdfast_objstore_proto::Code;
@@ -38,6 +40,7 @@ pub struct Options {
     pub store: StoreOptions,
     pub etcd: EtcdOptions,
     pub limits: Limits,
+    pub loss: LossOptions,
     pub backups: Option<BackupOptions>,
     pub cache: Option<CacheOptions>,
 }

@@ -12,12 +12,14 @@ mod request;
 mod signals;
 
 pub use channel::{History, is_message};
-pub use link::{Kept, Supervisor};
+pub use link::{Kept, Supervisor, is_child, is_trial};
 pub(crate) use memory::SharedMemory;
 pub use parent::supervise;
 pub use request::{is_listening, request_restart, socket_of};
 
 /// Names the child's end of the channel.
 const CHANNEL_VARIABLE: &str = "HOLDFAST_SUPERVISOR_FD";
+/// Whether the child only checks that it could take over: `1` or `0`.
+const TRIAL_VARIABLE: &str = "HOLDFAST_SUPERVISOR_TRIAL";
 /// Replaces the contents of the file that `--config` names. A mistake in that file must not keep the proven binary from starting.
 pub const CONFIG_VARIABLE: &str = "HOLDFAST_SUPERVISOR_CONFIG";

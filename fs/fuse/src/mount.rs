@@ -18,7 +18,12 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 use tokio::sync::oneshot;
+
+/// A forced unmount ends the connection first, and has removed the mount after this many looks.
+const UNMOUNT_LOOKS: u32 = 20;
+const UNMOUNT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Why serving ended early.
 #[derive(Debug, thiserror::Error)]
@@ -71,6 +76,19 @@ impl Drop for Guard {
 pub struct Unmounter(Arc<Guard>);
 
 impl Unmounter {
+    /// Call it after the connection has ended. Whether a dead mount remains, as after `umount -f` of a mount in use. Blocks.
+    pub fn is_left_dead(&self) -> bool {
+        let Guard { path, device, .. } = &*self.0;
+        for _ in 0..UNMOUNT_LOOKS {
+            if device_at(path) != *device {
+                return false;
+            }
+            std::thread::sleep(UNMOUNT_PAUSE);
+        }
+        // A new mount at the path can have the same number.
+        mountpoint::statfs_errno(path) == libc::ENOTCONN
+    }
+
     /// Leaves the mount in place whatever becomes of this process.
     pub fn disarm(&self) {
         self.0.gone.store(true, Ordering::Release);
@@ -131,6 +149,16 @@ pub struct Connection {
 }
 
 impl Connection {
+    /// False after an unmount, also a lazy one.
+    pub fn is_mounted(&self) -> bool {
+        device_at(&self.path) == self.device
+    }
+
+    /// Gives all programs an error, and leaves the dead mount in place. It needs root.
+    pub fn abort(&self) -> io::Result<()> {
+        if self.is_mounted() { mountpoint::abort_in_place(&self.path) } else { Err(io::ErrorKind::NotFound.into()) }
+    }
+
     /// Only such a kernel can repeat the requests that a crashed process had read.
     pub fn survives_crash(&self) -> bool {
         self.kernel.flags & crate::flags::HAS_RESEND != 0
@@ -147,12 +175,23 @@ pub struct Adopted {
     connection: Connection,
     isolated: Arc<Isolated>,
     notifier: Notifier,
+    stand_in: Option<dev::StandIn>,
 }
 
 impl Adopted {
     pub fn new(device: OwnedFd, connection: Connection) -> io::Result<Self> {
         let isolated = Arc::new(Isolated::new(Arc::new(device.into())));
-        Ok(Self { connection, notifier: Notifier::through(&isolated)?, isolated })
+        Ok(Self { connection, notifier: Notifier::through(&isolated)?, isolated, stand_in: None })
+    }
+
+    /// Call it if the other process has crashed. Killed programs can then exit before the mount is served.
+    pub fn after_crash(mut self) -> io::Result<Self> {
+        self.stand_in = Some(dev::StandIn::start(self.isolated.device.clone(), self.connection.max_write)?);
+        Ok(self)
+    }
+
+    pub fn connection(&self) -> &Connection {
+        &self.connection
     }
 
     pub fn notifier(&self) -> Notifier {
@@ -169,11 +208,11 @@ impl Adopted {
         move |node, is_dir| device.upgrade().iter().for_each(|device| crate::notify::inval_directly(device, node, is_dir))
     }
 
-    /// `waits` are those of [`Pauser::seal`], or `None` after a crash.
-    pub fn resume(self, options: &MountOptions, filesystem: Arc<dyn Filesystem>, waits: Option<Vec<bytes::Bytes>>) -> Mounted {
-        let Adopted { connection, isolated, notifier } = self;
+    /// `waits` are those of [`Pauser::seal`].
+    pub fn resume(self, options: &MountOptions, filesystem: Arc<dyn Filesystem>, waits: Vec<bytes::Bytes>) -> Mounted {
+        let Adopted { connection, isolated, notifier, stand_in } = self;
         filesystem.init(&connection.kernel);
-        let restart = dev::Restart { follows_crash: waits.is_none(), waits: waits.unwrap_or_default(), ..Default::default() };
+        let restart = dev::Restart { stand_in, waits, ..Default::default() };
         let (fd, max_write, colocate) = (isolated.device.clone(), connection.max_write, options.colocate);
         let host_point = options.for_containers.then(|| connection.path.clone());
         let live = Live::Dev(dev::Loop { fd, filesystem: filesystem.clone(), max_write, colocate, restart, host_point });

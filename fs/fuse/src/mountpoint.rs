@@ -79,7 +79,7 @@ fn canonical(path: &Path) -> io::Result<PathBuf> {
 
 /// `statfs`, given up on after a while: a live mount whose daemon hangs would never answer. Not `stat`: that is answered from the
 /// kernel's cache for a while after the daemon died.
-fn statfs_errno(path: &Path) -> i32 {
+pub(crate) fn statfs_errno(path: &Path) -> i32 {
     let (tx, rx) = mpsc::channel();
     let Ok(path) = CString::new(path.as_os_str().as_bytes()) else { return 0 };
     let asked = std::thread::Builder::new().name("fuse-statfs".into()).spawn(move || {
@@ -257,6 +257,16 @@ pub(crate) fn unmount(path: &Path) -> io::Result<Unmounted> {
 /// Ends the connection at once and takes the mount out of the tree; waits for nobody.
 pub(crate) fn abort(path: &Path) -> io::Result<()> {
     umount2(path, libc::MNT_FORCE | libc::MNT_DETACH)
+}
+
+/// Ends the connection, and leaves the dead mount in the tree. A forced unmount does that to a mount that is in use. It needs root.
+pub(crate) fn abort_in_place(path: &Path) -> io::Result<()> {
+    use nix::fcntl::OFlag;
+    let _in_use = nix::fcntl::open(path, OFlag::O_PATH | OFlag::O_CLOEXEC, nix::sys::stat::Mode::empty())?;
+    match nix::mount::umount2(path, nix::mount::MntFlags::MNT_FORCE) {
+        Ok(()) | Err(nix::Error::EBUSY) => Ok(()),
+        Err(errno) => Err(errno.into()),
+    }
 }
 
 /// Writes the kernel's read-ahead for the mount, which INIT can only lower.

@@ -13,6 +13,25 @@ pub enum Binding {
     Fuser,
 }
 
+/// What a mount does once it has lost changes or locks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum OnLoss {
+    Stop,
+    Continue,
+}
+
+impl std::str::FromStr for OnLoss {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text.trim().to_ascii_lowercase().as_str() {
+            "stop" => Ok(Self::Stop),
+            "continue" => Ok(Self::Continue),
+            _ => Err("write stop or continue"),
+        }
+    }
+}
+
 /// How and where to mount.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
@@ -60,6 +79,8 @@ pub struct MountOptions {
     pub selinux: Vec<String>,
     /// The mount is for containers. Programs outside of them, such as kubelet, get an error instead of waiting in an outage.
     pub for_containers: bool,
+    /// Replaces the process's `--on-loss`.
+    pub on_loss: Option<OnLoss>,
 }
 
 /// One thread moves about 3 GB/s, so this many saturate several NVMe drives.
@@ -96,6 +117,7 @@ impl Default for MountOptions {
             colocate: true,
             selinux: Vec::new(),
             for_containers: false,
+            on_loss: None,
         }
     }
 }
@@ -209,6 +231,7 @@ fn set_value(o: &mut MountOptions, key: &str, value: &str) -> Result<(), String>
         }
         "snapdir" => o.snapdir = Some(value.into()),
         "snapshot" => o.snapshot = Some(value.into()),
+        "on_loss" | "on-loss" => o.on_loss = Some(value.parse().map_err(|why| format!("mount option '{key}': {why}"))?),
         "subdir" => o.subdir = subdir(value)?,
         "read_ahead" => o.read_ahead = size(key, value)?,
         "max_background" => o.max_background = count(key, value)?,
@@ -282,6 +305,7 @@ mod tests {
             "max_write=2M",
             "max_write=130000",
             "threads=0",
+            "on_loss=ignore",
             "snapdir=",
             "snapdir=a/b",
             "snapshot=",

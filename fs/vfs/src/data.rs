@@ -7,6 +7,7 @@ pub(crate) mod batch;
 mod behind;
 pub(crate) mod budget;
 mod close;
+mod directory_losses;
 pub(crate) mod errors;
 mod extent;
 mod forgotten;
@@ -76,6 +77,7 @@ pub(crate) struct MountData {
     /// Losses of files that the kernel has forgotten, of which nobody has heard.
     unheard: Mutex<Unheard>,
     losses: Losses,
+    directory_losses: Mutex<directory_losses::DirectoryLosses>,
     lingering: Semaphore,
     /// The progress at which `sync_all` gave up. Later steps of the stop do not wait for the same outage again.
     gave_up_at: Mutex<Option<u64>>,
@@ -98,6 +100,7 @@ impl MountData {
             early: Default::default(),
             throttle: Default::default(),
             unheard: Mutex::default(),
+            directory_losses: Mutex::default(),
             losses: Losses::new(group.metrics.vfs_write_errors.clone(), config.ledger.clone()),
             lingering: Semaphore::new(forgotten::LINGERING_MAX),
             gave_up_at: Mutex::default(),

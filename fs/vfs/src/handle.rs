@@ -26,6 +26,8 @@ pub struct Handle {
     paged: AtomicBool,
     /// The kernel may not know it, and would then never release it. Its next use proves otherwise.
     in_doubt: AtomicBool,
+    /// See [`Self::skip_errors`].
+    has_skipped: AtomicBool,
     habit: Mutex<Habit>,
     /// Fair. It keeps the parts of a direct append in order, which the kernel can send together.
     pub append_turn: tokio::sync::Mutex<()>,
@@ -67,6 +69,7 @@ impl Handle {
             cached: AtomicBool::new(false),
             paged: AtomicBool::new(false),
             in_doubt: AtomicBool::new(false),
+            has_skipped: AtomicBool::new(false),
             habit: Mutex::default(),
             append_turn: Default::default(),
             traffic: Default::default(),
@@ -143,6 +146,22 @@ impl Handle {
         let mut seen = *self.seen.lock();
         self.inode.state.lock().errors.check(&mut seen)?;
         if self.lost.load(Ordering::Acquire) { Err(Error::Stale) } else { Ok(()) }
+    }
+
+    /// The errors up to `seq` concern an earlier program.
+    pub fn skip_errors(&self, seq: u64) {
+        *self.seen.lock() = seq;
+        self.note.update(|state| (seq << SEEN_SHIFT) | (state % (1 << SEEN_SHIFT)));
+        self.has_skipped.store(true, Ordering::Release);
+    }
+
+    /// For fsync. A handle that has moved no data can only ask for the changes of others, so it reports what it has skipped.
+    pub fn check_skipped(&self) -> Result<()> {
+        if !self.has_skipped.swap(false, Ordering::AcqRel) || self.traffic.get() != Default::default() {
+            return Ok(());
+        }
+        let errors = &mut self.inode.state.lock().errors;
+        errors.check(&mut 0)
     }
 
     pub fn set_cached(&self) {

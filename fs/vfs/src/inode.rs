@@ -40,8 +40,8 @@ pub struct State {
     pub(crate) node: Note,
     /// In the ledger from before a change is acknowledged until the inode is seen to be clean.
     unsynced: Note,
-    /// Some of those changes were written through a handle that updates the file.
-    has_unsynced_updates: bool,
+    /// The boot time of the latest of those changes that came through a handle that updates the file, or 0.
+    updated_ns: u64,
     pub opens: u32,
     /// Handles that can write.
     pub writers: u32,
@@ -92,23 +92,23 @@ impl State {
 
     pub fn note_unsynced(&mut self, ledger: &Ledger, ino: InodeId) {
         if !self.unsynced.is_kept() {
-            self.unsynced = ledger.note(|| Record::Unsynced { has_updates: false, ino });
+            self.unsynced = ledger.note(|| Record::Unsynced { updated_ns: 0, ino });
         }
     }
 
     /// Call it after [`Self::note_unsynced`].
-    pub(crate) fn note_update(&mut self) {
-        self.has_unsynced_updates = true;
-        self.unsynced.set(1);
+    pub(crate) fn note_update(&mut self, now_ns: u64) {
+        self.updated_ns = now_ns.max(1);
+        self.unsynced.set(self.updated_ns);
     }
 
-    pub(crate) fn has_unsynced_updates(&self) -> bool {
-        self.has_unsynced_updates
+    pub(crate) fn updated_ns(&self) -> u64 {
+        self.updated_ns
     }
 
     pub fn note_if_synced(&mut self) {
-        if (self.unsynced.is_kept() || self.has_unsynced_updates) && self.is_clean() {
-            (self.unsynced, self.has_unsynced_updates) = (Note::default(), false);
+        if (self.unsynced.is_kept() || self.updated_ns > 0) && self.is_clean() {
+            (self.unsynced, self.updated_ns) = (Note::default(), 0);
         }
     }
 

@@ -52,10 +52,12 @@ struct Slots {
 }
 
 /// The first word of a slot. The tag of a free slot is 0.
+///
+/// A tag whose low byte is 0 marks an optional record, which a reader may skip. Release 0.3.0 takes it for a free slot.
 #[derive(Clone, Copy)]
 struct Header {
     class: u8,
-    tag: u8,
+    tag: u16,
     fields: u8,
     name_bytes: u16,
 }
@@ -66,11 +68,13 @@ impl Header {
     }
 
     fn to_word(self) -> u64 {
-        u64::from(self.class) | u64::from(self.tag) << 8 | u64::from(self.fields) << 16 | u64::from(self.name_bytes) << 24
+        let [low, high] = self.tag.to_le_bytes().map(u64::from);
+        u64::from(self.class) | low << 8 | u64::from(self.fields) << 16 | u64::from(self.name_bytes) << 24 | high << 40
     }
 
     fn from_word(word: u64) -> Self {
-        Self { class: word as u8, tag: (word >> 8) as u8, fields: (word >> 16) as u8, name_bytes: (word >> 24) as u16 }
+        let tag = u16::from_le_bytes([(word >> 8) as u8, (word >> 40) as u8]);
+        Self { class: word as u8, tag, fields: (word >> 16) as u8, name_bytes: (word >> 24) as u16 }
     }
 
     fn words(self) -> usize {
@@ -211,7 +215,11 @@ pub fn read(words: &[AtomicU64]) -> Result<Vec<Record>, Unusable> {
             let name_at = at + 1 + usize::from(header.fields);
             let fields: smallvec::SmallVec<[u64; 8]> = (at + 1..name_at).map(word).collect();
             let name = (name_at..).flat_map(|at| word(at).to_le_bytes()).take(header.name_bytes.into()).collect();
-            records.push(Record::decode(header.tag, &fields, name).ok_or(Unusable::Damaged)?);
+            match Record::decode(header.tag, &fields, name) {
+                Some(record) => records.push(record),
+                None if header.tag as u8 == 0 => {}
+                None => return Err(Unusable::Damaged),
+            }
         }
         at += 1 << header.class;
     }
@@ -256,7 +264,7 @@ mod tests {
     fn an_incomplete_or_newer_ledger_is_refused() {
         let memory = memory(8);
         let ledger = Ledger::new(memory.clone());
-        let _notes: Vec<_> = (0..4).map(|ino| ledger.note(|| Record::Unsynced { has_updates: false, ino: InodeId(ino) })).collect();
+        let _notes: Vec<_> = (0..4).map(|ino| ledger.note(|| Record::Unsynced { updated_ns: 0, ino: InodeId(ino) })).collect();
         assert_eq!(read(&memory), Err(Unusable::Overflow));
         memory[VERSION_AT].store(VERSION + 1, Ordering::Relaxed);
         assert_eq!(read(&memory), Err(Unusable::Version(VERSION + 1)));

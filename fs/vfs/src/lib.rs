@@ -36,6 +36,7 @@ mod handle;
 mod inode;
 mod kernel;
 pub mod ledger;
+mod loss;
 pub mod metrics;
 mod namespace;
 mod resident;
@@ -46,6 +47,7 @@ pub mod types;
 mod vfs;
 
 pub use group::MountGroup;
+pub use loss::{Cause, Loss};
 pub use metrics::Metrics;
 pub use namespace::flat::FlatView;
 pub use restart::Legacy;

@@ -65,6 +65,8 @@ pub(crate) struct InodeNames {
     queued: u64,
     /// The same for the entry that creates it.
     creation: u64,
+    /// The last entry that changes one of its names. It is valid while `queued` is not 0.
+    naming: u64,
     /// `attr_changes` when the dirty data was last given a place in the queue.
     queued_writes: u64,
     /// This mount created the inode, and no other client has looked at it.
@@ -83,6 +85,11 @@ pub(crate) struct InodeNames {
 }
 
 impl InodeNames {
+    /// The queue entry that makes its names durable, or 0.
+    pub fn naming(&self) -> u64 {
+        self.naming.min(self.queued)
+    }
+
     pub fn queued(&self) -> u64 {
         self.queued
     }

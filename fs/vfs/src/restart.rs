@@ -7,6 +7,7 @@ use crate::error::from_meta;
 use crate::handle::Handle;
 use crate::inode::Inode;
 use crate::ledger::{Note, Record};
+use crate::loss::{Cause, Loss};
 use crate::session::Session;
 use crate::types::{HandleId, Result};
 use crate::vfs::Vfs;
@@ -19,6 +20,7 @@ use holdfast_objstore_proto::meta::Kind;
 use holdfast_objstore_proto::{InodeId, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Each may occupy a notifier thread.
@@ -37,13 +39,21 @@ pub struct Legacy {
     names: BTreeMap<InodeId, Vec<Bytes>>,
     /// The inode, the flags and the state.
     handles: BTreeMap<u64, (InodeId, i32, u64)>,
-    /// With whether the changes include updates.
-    unsynced: BTreeMap<InodeId, bool>,
+    /// With the time of the latest update, or 0.
+    unsynced: BTreeMap<InodeId, u64>,
+    directory_losses: BTreeSet<(InodeId, u64)>,
+    reported: Vec<(InodeId, u32)>,
     errors: BTreeMap<InodeId, u64>,
     locks: Vec<Lock>,
     lock_users: Vec<(LockOwner, HandleId)>,
     held: BTreeMap<InodeId, Use>,
     pub(crate) prefixes: Vec<Record>,
+    /// The handle, the cookie and the key.
+    pub(crate) listed: Vec<(HandleId, u64, Bytes)>,
+    /// The nodes of the cluster.
+    pub addresses: BTreeSet<String>,
+    /// Set if the mount had stopped.
+    pub loss: Option<Loss>,
     /// `None` after a crash. Otherwise the requests that wait for locks.
     pub waiting: Option<Vec<Bytes>>,
 }
@@ -60,7 +70,10 @@ impl Legacy {
                 Record::Node { lookups, ino, kind } => legacy.nodes.push((ino, kind, lookups)),
                 Record::Name { dir, name } => legacy.names.entry(dir).or_default().push(name),
                 Record::Handle { state, id, ino, flags } => _ = legacy.handles.insert(id, (ino, flags, state)),
-                Record::Unsynced { has_updates, ino } => *legacy.unsynced.entry(ino).or_default() |= has_updates,
+                Record::Unsynced { updated_ns, ino } => {
+                    let latest = legacy.unsynced.entry(ino).or_default();
+                    *latest = updated_ns.max(*latest);
+                }
                 Record::Errors { state, ino } => _ = legacy.errors.insert(ino, state),
                 Record::Lock(lock) => legacy.locks.push(lock),
                 Record::LockUser { handle, owner } => legacy.lock_users.push((owner, HandleId(handle))),
@@ -68,9 +81,22 @@ impl Legacy {
                 Record::Held { writes, ino } => _ = legacy.held.insert(ino, if writes { Use::Write } else { Use::Read }),
                 Record::Waiting(request) => waiting.push(request),
                 Record::Sealed => is_sealed = true,
+                Record::Stopped(loss) => legacy.loss = Some(loss),
+                Record::Listed { handle, cookie, key } => legacy.listed.push((HandleId(handle), cookie, key)),
+                Record::Address(address) => _ = legacy.addresses.insert(String::from_utf8_lossy(&address).into()),
+                Record::DirectoryLoss { at_ns, dir } => _ = legacy.directory_losses.insert((dir, at_ns)),
+                Record::Reported { dir, thread } => legacy.reported.push((dir, thread)),
             }
         }
         Self { waiting: is_sealed.then_some(waiting), ..legacy }
+    }
+
+    pub fn follows_crash(&self) -> bool {
+        self.waiting.is_none()
+    }
+
+    pub fn has_unsynced(&self) -> bool {
+        !self.unsynced.is_empty()
     }
 }
 
@@ -81,9 +107,17 @@ impl Vfs {
     /// `rival` is the session of a process that ended in the middle of this step. It may have what the predecessor had.
     pub async fn take_over(self: &Arc<Self>, legacy: &Legacy, rival: Option<SessionId>) -> Result<()> {
         let s = self.current_session();
+        let cause = if legacy.follows_crash() { Cause::Crash } else { Cause::Eviction };
+        self.stop.follows_crash.store(legacy.follows_crash(), Ordering::Release);
+        match &legacy.loss {
+            Some(loss) => self.stop_with(loss.clone()),
+            None => self.stop_if_lost(cause, &Vec::from_iter(legacy.unsynced.keys().copied()), &[]),
+        }
         self.adopt_nodes(&legacy.nodes);
         let open = self.adopt_handles(legacy);
-        self.adopt_losses(legacy);
+        // This process was started as soon as the previous one had ended.
+        let own = self.notify.lineage(std::process::id()).await;
+        self.adopt_losses(legacy, own.first().map_or_else(|| self.clock.boot_ns(), |task| task.started_ns));
         let dirs = legacy.names.iter().filter_map(|(dir, names)| self.adopt_names(*dir, names));
         let cached: Vec<_> =
             open.into_iter().inspect(|inode| self.adopt_open_file(inode, legacy.held.get(&inode.ino).copied())).chain(dirs).collect();
@@ -97,8 +131,11 @@ impl Vfs {
             Kind::Dir => Some((inode.ino, Use::Read)),
             _ => legacy.held.get(&inode.ino).map(|using| (inode.ino, *using)),
         };
-        let inodes = cached.iter().filter_map(claim).take(INODES_MAX).collect();
-        let takeover = Takeover { predecessor: legacy.session, locks: legacy.locks.clone(), inodes };
+        let inodes = cached.iter().filter(|_| !self.is_stopped()).filter_map(claim).take(INODES_MAX).collect();
+        let detached = self.detached_owners(legacy);
+        let (mut lost, kept): (Vec<Lock>, Vec<Lock>) =
+            legacy.locks.iter().partition(|lock| self.is_stopped() || detached.contains(&lock.owner));
+        let takeover = Takeover { predecessor: legacy.session, locks: kept.clone(), inodes };
         let taken = match (s.meta.take_over(takeover.clone()).await, rival) {
             (Err(MetaError::Stale), Some(predecessor)) => s.meta.take_over(Takeover { predecessor, ..takeover }).await,
             (taken, _) => taken,
@@ -113,20 +150,32 @@ impl Vfs {
         }
         drop(granting);
         self.is_taking_over.tell(|is| *is = false);
-        self.adopt_locks(&legacy.locks, &legacy.lock_users, taken.is_ok());
+        if taken.is_err() {
+            lost.extend(&kept);
+        }
+        self.fail_holders(&lost, &legacy.lock_users);
         match &taken {
-            Ok(_) => {}
+            Ok(_) => self.adopt_locks(&kept, &legacy.lock_users),
             Err(MetaError::Stale | MetaError::NeedsUpgrade | MetaError::NotPermitted) => {
                 tracing::warn!(locks = legacy.locks.len(), "the previous session could not be taken over, so its locks are lost");
+                self.stop_if_lost(cause, &[], &Vec::from_iter(lost.iter().map(|lock| lock.owner.ino)));
                 cached.iter().for_each(|inode| inode.state.lock().kernel.session_ended(s.generation));
             }
             Err(error) => return Err(from_meta(error.clone())),
         }
         let dropped = self.runtime.spawn(self.clone().drop_all_inherited(s.clone(), cached));
-        if taken.is_err() {
+        if taken.is_err() && !self.is_stopped() {
             let _ = tokio::time::timeout(CACHES_GO, dropped).await;
         }
         Ok(())
+    }
+
+    /// The owners whose locks end with the lost changes. `session::lost_locks` gives the reason.
+    fn detached_owners(&self, legacy: &Legacy) -> BTreeSet<LockOwner> {
+        let attached = self.attached_owners(&legacy.locks, &legacy.lock_users);
+        let has_lost_updates = legacy.unsynced.values().any(|updated_ns| *updated_ns > 0);
+        let has_lost_pages = attached.iter().any(|owner| legacy.unsynced.contains_key(&owner.ino));
+        if has_lost_updates || has_lost_pages { attached } else { BTreeSet::new() }
     }
 
     /// Returns the open files.
@@ -153,16 +202,23 @@ impl Vfs {
         inode
     }
 
-    fn adopt_losses(&self, legacy: &Legacy) {
+    fn adopt_losses(&self, legacy: &Legacy, ended_ns: u64) {
         for &ino in BTreeSet::from_iter(legacy.errors.keys().chain(legacy.unsynced.keys())) {
-            let errors = self.adopt_errors(ino, legacy.errors.get(&ino).copied().unwrap_or(0), legacy.unsynced.get(&ino).copied());
+            let errors =
+                self.adopt_errors(ino, legacy.errors.get(&ino).copied().unwrap_or(0), legacy.unsynced.get(&ino).copied(), ended_ns);
             match self.load_inode(ino, None) {
                 Some(inode) => inode.state.lock().errors = errors,
                 None if errors.is_pending() => self.data.keep_unheard(ino, errors),
                 None => {}
             }
         }
-        if !legacy.unsynced.is_empty() {
+        legacy.directory_losses.iter().for_each(|&(dir, at_ns)| self.directory_lost(dir, at_ns));
+        legacy.reported.iter().for_each(|&(dir, thread)| _ = self.mark_reported(dir, thread));
+        // The ledger lacks the kind of an inode that the kernel has forgotten.
+        let dirs = legacy.unsynced.keys().filter(|ino| self.cached_inode(**ino).is_none_or(|inode| inode.kind == Kind::Dir));
+        dirs.for_each(|dir| self.directory_lost(*dir, self.clock.boot_ns()));
+        if legacy.has_unsynced() {
+            self.remember_holders(&legacy.locks);
             tracing::warn!(inodes = legacy.unsynced.len(), "changes that were not synced were lost with the previous process");
         }
     }
@@ -175,6 +231,7 @@ impl Vfs {
         };
         // A directory's lock may be held for long, and must not delay other inodes.
         let _ = futures::future::join(all(dirs, None), all(files, Some(DROPS_AT_ONCE))).await;
+        self.stop.follows_crash.store(false, Ordering::Release);
     }
 
     async fn drop_one(self: Arc<Self>, s: Arc<Session>, inode: Arc<Inode>) {
@@ -207,7 +264,7 @@ impl Vfs {
 
     /// Whether the successor would lose nothing. The answer lasts only while no operation runs.
     pub fn is_ready_to_seal(&self) -> bool {
-        !self.has_unsynced() && !self.current_session().is_over() && !self.is_lease_lapsed()
+        self.is_stopped() || !self.has_unsynced() && !self.current_session().is_over() && !self.is_lease_lapsed()
     }
 
     /// Writes back like a sync, but leaves all errors to be reported by the files.

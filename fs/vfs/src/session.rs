@@ -9,6 +9,7 @@ mod glimpse;
 mod lapse;
 pub(crate) mod lease;
 pub mod locks;
+mod lost_locks;
 mod noted_locks;
 mod pin;
 pub(crate) mod recall;
@@ -47,14 +48,15 @@ pub(crate) struct Sessions {
     changes: AtomicU64,
     pins: Mutex<pin::Pins>,
     locks: locks::MountLocks,
+    lost_locks: lost_locks::LostLocks,
     /// The ledger's record of the mount, with the id of `current`.
     note: Note,
 }
 
 impl Sessions {
     pub fn new(service: Arc<dyn MetaService>, first: Arc<Session>, note: Note) -> Self {
-        let (session_changed, refused, recent, changes, pins, locks) = Default::default();
-        Self { service, current: Mutex::new(first), session_changed, refused, recent, changes, pins, locks, note }
+        let (session_changed, refused, recent, changes, pins, locks, lost_locks) = Default::default();
+        Self { service, current: Mutex::new(first), session_changed, refused, recent, changes, pins, locks, lost_locks, note }
     }
 }
 
@@ -174,7 +176,7 @@ impl Vfs {
     /// The session in force; waits for it while its lease is lapsed or the mount reconnects.
     pub(crate) async fn session(&self) -> Result<Arc<Session>> {
         let s = self.current_session();
-        if !s.is_over() && s.meta.lease_left() != Some(Duration::ZERO) {
+        if !s.is_over() && s.meta.lease_left() != Some(Duration::ZERO) && !self.is_stopped() {
             return Ok(s);
         }
         Box::pin(self.next_usable_session()).await
@@ -184,13 +186,16 @@ impl Vfs {
         loop {
             let changed = self.sessions.session_changed.notified();
             let s = self.current_session();
+            if self.is_stopped() {
+                return Err(Error::Io);
+            }
             if !s.is_over() {
                 match s.meta.lease_renewed().await {
                     Ok(()) => return Ok(s),
                     Err(_) => self.evicted(s.generation),
                 }
             }
-            if self.sessions.refused.load(Ordering::Acquire) {
+            if self.sessions.refused.load(Ordering::Acquire) || self.is_stopped() {
                 return Err(Error::Io);
             }
             if tokio::time::timeout(WAIT, changed).await.is_err() && (self.is_stopping() || s.meta.ends_in_outage()) {

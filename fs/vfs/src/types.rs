@@ -306,6 +306,11 @@ pub enum Seek {
 
 /// Takes things out of the kernel's caches. Implemented by the binding, on a thread of its own that serves no request.
 pub trait KernelNotify: Send + Sync + 'static {
+    /// The thread, its process and that process's ancestors. Empty if the thread cannot be observed.
+    fn lineage(&self, _thread: u32) -> BoxFuture<'static, Vec<Task>> {
+        Box::pin(std::future::ready(Vec::new()))
+    }
+
     /// FUSE_NOTIFY_INVAL_INODE. `offset < 0`: attributes only. Otherwise also pages of `[offset, offset + len)`, `len` 0: to the end;
     /// dirty mapped pages come back as WRITEs before it completes.
     fn inval_inode(&self, node: NodeId, offset: i64, len: i64) -> BoxFuture<'static, ()>;
@@ -422,6 +427,10 @@ pub struct Config {
     pub snapshot: Option<Bytes>,
     /// The mount has a scoped token. It hands its garbage to the leader, and asks for write delegations only to write.
     pub is_scoped: bool,
+    /// The mount stops if a crash of its previous process has lost changes or locks.
+    pub stops_after_crash: bool,
+    /// The same for an eviction.
+    pub stops_after_eviction: bool,
     /// Where the mount records what its next process needs.
     pub ledger: crate::ledger::Ledger,
     /// What the previous process has left. [`Vfs::take_over`](crate::Vfs::take_over) must follow.
@@ -455,8 +464,20 @@ impl Default for Config {
             subdir: Vec::new(),
             snapshot: None,
             is_scoped: false,
+            stops_after_crash: false,
+            stops_after_eviction: false,
             ledger: Default::default(),
             legacy: None,
         }
     }
+}
+
+/// A thread or a process.
+#[derive(Debug, Clone, Copy)]
+pub struct Task {
+    pub id: u32,
+    /// Boot time, rounded down.
+    pub started_ns: u64,
+    /// Its memory does not come from the next task of the lineage.
+    pub begins_program: bool,
 }

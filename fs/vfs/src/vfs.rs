@@ -54,6 +54,7 @@ pub struct Vfs {
     pub(crate) namespace: MountNames,
     pub(crate) kernel: MountKernel,
     pub(crate) sessions: Sessions,
+    pub(crate) stop: crate::loss::Stop,
     next_handle: AtomicU64,
     stopping: AtomicBool,
     metrics: Arc<Metrics>,
@@ -111,6 +112,7 @@ impl Vfs {
             namespace: MountNames::new(budget.bytes_max()),
             kernel: MountKernel::default(),
             sessions: Sessions::new(service, session, config.ledger.note(|| record)),
+            stop: Default::default(),
             next_handle: AtomicU64::new(1 + earlier * HANDLES_PER_PROCESS),
             stopping: AtomicBool::new(false),
             metrics: group.metrics.clone(),
@@ -132,6 +134,10 @@ impl Vfs {
 
     pub fn bucket(&self) -> &Bucket {
         &self.bucket
+    }
+
+    pub fn ledger(&self) -> &crate::ledger::Ledger {
+        &self.config.ledger
     }
 
     /// Drains the mount and ends its session. The kernel must be gone, or quiet.

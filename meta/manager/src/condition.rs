@@ -88,6 +88,7 @@ conditions! {
         "the metadata may be stale (restored from a backup or an older log): unreferenced data is kept until `holdfast admin meta confirm`"
         or "the metadata is from before (a backup, or a log that may not be the newest): nothing is deleted that it does not know until `holdfast admin meta confirm`";
     Degraded BackendUnavailable(text: String) "{text}";
+    Degraded MountStopped(text: String) "{text}";
     Failed BackendOverdue(text: String) "{text}";
 
     Warning Full(mib: u64) "full: {mib} MiB are free for data, writes are refused; deletes and reads still work"

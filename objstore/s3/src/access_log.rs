@@ -46,8 +46,13 @@ struct Batch {
 
 impl AccessLog {
     pub fn open(path: &Path) -> io::Result<Self> {
+        open_file(path)?;
+        Self::start(path)
+    }
+
+    /// Like [`Self::open`], for a file that may become writable only later.
+    pub fn start(path: &Path) -> io::Result<Self> {
         let (path, log) = (std::path::absolute(path)?, Self(Arc::default()));
-        open_file(&path)?;
         let batch = Arc::downgrade(&log.0);
         std::thread::Builder::new().name("s3-log".into()).spawn(move || write_batches(&path, &batch))?;
         Ok(log)

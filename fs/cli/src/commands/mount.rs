@@ -10,8 +10,8 @@ use holdfast_fs_daemon::admin::client::Client;
 use holdfast_fs_daemon::frontends::mount::added::{Added, MountCommand, NewMount, mount_namespace};
 use holdfast_fs_daemon::process::Foreground;
 use holdfast_fs_daemon::process::remote::{self, Connection, Options};
-use holdfast_fs_daemon::settings::Limits;
-use holdfast_fs_daemon::supervision::Supervisor;
+use holdfast_fs_daemon::settings::{AfterLoss, Limits};
+use holdfast_fs_daemon::supervision::{self, Supervisor};
 use std::path::{Path, absolute};
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,6 +31,8 @@ pub fn run(args: Mount) -> anyhow::Result<()> {
     let Some((source, token_file)) = remote else {
         ensure!(store == Default::default(), "the --store flags are for remote mounts; this one uses the settings of `holdfast up`");
         ensure!(cache.is_none(), "--cache-dir is for remote mounts; this one uses the cache of `holdfast up`");
+        ensure!(args.supervision.after_loss == AfterLoss::Wait, "--after-loss is for remote mounts; this one follows `holdfast up`");
+        options.extend(args.supervision.on_loss.map(|action| format!("on_loss={action:?}")));
         if args.check {
             return crate::alone(check_local(Path::new(&source), &bucket, &options, &point));
         }
@@ -42,13 +44,37 @@ pub fn run(args: Mount) -> anyhow::Result<()> {
     crate::allocator::fit_to_budget(memory);
     // A background process leaves its working directory.
     store.credentials = store.credentials.map(absolute).transpose()?;
-    let limits = Limits::new(outage_timeout, &store);
-    let options =
-        Options { nodes: source.nodes, bucket: source.bucket, point, token_file, options, memory, metrics, store, limits, cache, label };
+    let (limits, loss) = (Limits::new(outage_timeout, &store), args.supervision.loss()?);
+    let options = Options {
+        nodes: source.nodes,
+        bucket: source.bucket,
+        point,
+        token_file,
+        options,
+        memory,
+        metrics,
+        store,
+        limits,
+        loss,
+        cache,
+        label,
+    };
     if args.check {
         return crate::alone(remote::check(options));
     }
-    crate::log::redirect(log_file.as_deref(), background)?;
+    if supervision::is_trial() {
+        crate::log::redirect(log_file.as_deref(), background)?;
+        crate::alone(remote::check_restart(options))?;
+        return crate::supervision::pass_trial();
+    }
+    match crate::log::redirect(log_file.as_deref(), background) {
+        // The supervisor could open the file, and its loss must not end the mount.
+        Err(why) if supervision::is_child() => {
+            crate::log::redirect(None, background)?;
+            tracing::warn!("{why:#}");
+        }
+        opened => opened?,
+    }
     let (supervisor, parent) = crate::supervision::split(&args.supervision, background)?;
     crate::alone(serve_remote(options, supervisor, parent))
 }

@@ -6,13 +6,17 @@ use crate::args::{Network, Up};
 use crate::prompt::{self, Asking};
 use crate::signals::Signals;
 use holdfast_fs_daemon::settings::{Limits, NetworkOptions, Options};
-use holdfast_fs_daemon::{process, storage};
+use holdfast_fs_daemon::{process, storage, supervision};
 use std::os::unix::process::CommandExt;
 
 /// Set in the environment of a start that follows one that had to give up the metadata's state: there is no third.
 const AGAIN: &str = "HOLDFAST_STARTED_AGAIN";
 
 pub fn run(args: Up) -> anyhow::Result<()> {
+    if supervision::is_trial() {
+        process::check_restart(&options(args, Asking::Never)?)?;
+        return crate::supervision::pass_trial();
+    }
     let (supervisor, _) = crate::supervision::split(&args.supervision, false)?;
     raise_open_files();
     crate::allocator::fit_to_budget(args.memory);
@@ -70,6 +74,7 @@ fn options(mut args: Up, asking: Asking) -> anyhow::Result<Options> {
         metrics,
         network,
         limits: Limits::new(args.outage_timeout, &store),
+        loss: args.supervision.loss()?,
         store,
         etcd: etcd.options(),
         backups: args.backups.options(asking)?,

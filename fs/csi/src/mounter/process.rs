@@ -1,8 +1,9 @@
 //! The processes of one `holdfast mount`. They form a process group, and count as running while any of them has the log's pipe open.
 
-use super::wire;
+use super::{remount, wire};
 use crate::Result;
 use holdfast_fs_daemon::admin::client::Client;
+use holdfast_fs_daemon::frontends::mount::stopped::NOTICE;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use std::io;
@@ -14,7 +15,7 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::unix::pipe;
 use tokio::process::{Child, Command};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -54,7 +55,7 @@ impl Mount {
         let child = command.spawn()?;
         let group = child.id().and_then(|id| id.try_into().ok()).ok_or_else(|| io::Error::other("the process has no id"))?;
         let (report, progress) = watch::channel(Progress::default());
-        tokio::spawn(relay_log(request.volume_id.clone(), child, log, report));
+        tokio::spawn(relay_log(request.volume_id.clone(), request.point.clone().into(), child, log, report));
         let (volume_id, point) = (request.volume_id.clone(), PathBuf::from(&request.point));
         Ok(Arc::new(Mount { volume_id, point, share, is_outdated: AtomicBool::new(false), group, progress }))
     }
@@ -84,6 +85,7 @@ impl Mount {
             loop {
                 let status = async { Client::by_mount_socket(&self.point).await?.status().await };
                 match status.await {
+                    Ok(status) if !status["stopped_mounts"][0].is_null() => problem = "the mount has stopped after a loss",
                     Ok(status) if status["connected"] == true => return,
                     Ok(_) => problem = "the mount cannot reach the cluster's leader",
                     Err(_) => {}
@@ -134,12 +136,17 @@ impl Mount {
     }
 }
 
-async fn relay_log(volume_id: String, mut child: Child, log: pipe::Receiver, report: watch::Sender<Progress>) {
+async fn relay_log(volume_id: String, point: PathBuf, mut child: Child, log: pipe::Receiver, report: watch::Sender<Progress>) {
     let (mut lines, mut has_error) = (BufReader::new(log).split(b'\n'), false);
+    let stopped = Arc::new(Notify::new());
+    let remounting = tokio::spawn(remount::after_each_stop(volume_id.clone(), point, stopped.clone()));
     while let Ok(Some(line)) = lines.next_segment().await {
         let line = String::from_utf8_lossy(&line);
         // Nobody may be reading.
         let _ = io::Write::write_all(&mut io::stderr(), format!("{volume_id}: {line}\n").as_bytes());
+        if line.contains(NOTICE) {
+            stopped.notify_one();
+        }
         let error = line.strip_prefix("holdfast: ").or(line.strip_prefix("error: "));
         report.send_modify(|progress| {
             progress.is_ready |= line == "ready";
@@ -149,6 +156,7 @@ async fn relay_log(volume_id: String, mut child: Child, log: pipe::Receiver, rep
         });
         has_error |= error.is_some();
     }
+    remounting.abort();
     report.send_modify(|progress| progress.has_ended = true);
     if let Ok(status) = child.wait().await {
         tracing::info!("{volume_id}: the mount has ended ({status})");

@@ -51,6 +51,7 @@ impl Control for Cluster {
                 let point = mounts.iter().find(|mount| bucket["name"] == mount.bucket).map(|mount| mount.point.display().to_string());
                 merge(bucket, json!({ "mount": point }));
             }
+            crate::frontends::mount::stopped::add_status(&mut document, &mounts);
             document
         })
     }

@@ -15,7 +15,7 @@ use holdfast_objstore_client::Objects;
 use holdfast_objstore_host::credentials::REGION;
 use holdfast_objstore_s3::{AccessLog, Config, Door, Keys, Metrics, ServerOptions, bind};
 use std::net::{SocketAddr, TcpListener};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use tokio::sync::oneshot;
@@ -48,13 +48,21 @@ pub(crate) fn check_files(options: &GatewayOptions, mount: Option<&Path>) -> any
     options.tls.clone().map(|(certificate, key)| tls::Tls::load(certificate, key)).transpose()
 }
 
+pub(crate) fn open_access_log(path: &Path) -> anyhow::Result<AccessLog> {
+    AccessLog::open(path).with_context(|| format!("cannot open --access-log {}", path.display()))
+}
+
 impl Plan {
-    pub fn new(address: SocketAddr, options: &GatewayOptions, mount: Option<&Path>) -> anyhow::Result<Plan> {
-        let tls = check_files(options, mount)?;
+    /// A successor starts although its files are unusable, and uses them once they are repaired.
+    pub fn new(address: SocketAddr, options: &GatewayOptions, mount: Option<&Path>, is_successor: bool) -> anyhow::Result<Plan> {
+        let tls = match check_files(options, mount) {
+            Err(_) if is_successor => options.tls.clone().map(|(certificate, key)| tls::Tls::awaiting(certificate, key)).transpose()?,
+            checked => checked?,
+        };
         let socket = TcpListener::bind(address).with_context(|| format!("cannot serve S3 on {address}"))?;
         let url = format!("{}://{}", if tls.is_some() { "https" } else { "http" }, socket.local_addr()?);
-        let open = |path: &PathBuf| AccessLog::open(path).with_context(|| format!("cannot open --access-log {}", path.display()));
-        Ok(Plan { url, options: options.clone(), socket, tls, access_log: options.access_log.as_ref().map(open).transpose()? })
+        let open = |path: &Path| if is_successor { Ok(AccessLog::start(path)?) } else { open_access_log(path) };
+        Ok(Plan { url, options: options.clone(), socket, tls, access_log: options.access_log.as_deref().map(open).transpose()? })
     }
 
     pub fn register_metrics(&self, registry: &mut prometheus_client::registry::Registry) {

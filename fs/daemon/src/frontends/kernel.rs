@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use holdfast_fs_fuse::{Notifier, Notify, NotifyError, Refresher};
-use holdfast_fs_vfs::{KernelNotify, NodeId, Refreshed};
+use holdfast_fs_vfs::{KernelNotify, NodeId, Refreshed, Task};
 use holdfast_objstore_base::BoxFuture;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -76,6 +76,10 @@ impl KernelNotify for Kernel {
     fn look_up_in_root(&self, name: Bytes) -> BoxFuture<'static, ()> {
         let looked = self.0.get().map(|(_, refresher)| refresher.look_up(&name));
         Box::pin(async move { _ = futures::future::OptionFuture::from(looked).await })
+    }
+
+    fn lineage(&self, thread: u32) -> BoxFuture<'static, Vec<Task>> {
+        Box::pin(async move { tokio::task::spawn_blocking(move || holdfast_fs_fuse::lineage(thread)).await.unwrap_or_default() })
     }
 
     fn is_refresher(&self, thread: u32) -> bool {

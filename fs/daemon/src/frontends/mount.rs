@@ -3,14 +3,17 @@
 pub mod added;
 mod code;
 pub(crate) mod restart;
+pub mod stopped;
 
 use super::Backend;
 use super::kernel::Kernel;
+use crate::settings::AfterLoss;
 use crate::supervision::SharedMemory;
 use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
 use holdfast_fs_fuse::{
-    Binding, Filesystem, FlatAdapter, LoopError, MountOptions, Mounted, Pauser, RunError, Unmounted, Unmounter, VfsAdapter, WindDown,
+    Binding, Filesystem, FlatAdapter, LoopError, MountOptions, Mounted, OnLoss, Pauser, RunError, Unmounted, Unmounter, VfsAdapter,
+    WindDown,
 };
 use holdfast_fs_node::Client;
 use holdfast_fs_vfs::ledger::Ledger;
@@ -18,7 +21,7 @@ use holdfast_fs_vfs::{Config, Error as VfsError, FlatView, Legacy, Vfs};
 use holdfast_objstore_base::real::{RealClock, RealDisk};
 use holdfast_objstore_host::layout::Layout;
 use holdfast_objstore_proto::meta::Shape;
-use restart::Keeping;
+use restart::{Inherited, Keeping};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -36,6 +39,18 @@ const DETACHED_MAX: Duration = Duration::from_secs(5);
 /// A mount with nothing to write stops after this long without a leader. Its session expires by itself.
 const LEADERLESS_MAX: Duration = Duration::from_secs(10);
 const UNAVAILABLE: &str = "the cluster is unavailable";
+
+/// The kernel has ended the connection, and the mount is still in place.
+#[derive(Debug)]
+pub(crate) struct Aborted(PathBuf);
+
+impl std::fmt::Display for Aborted {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} was aborted while in use, as by `umount -f`, and gives errors until it is mounted again", self.0.display())
+    }
+}
+
+impl std::error::Error for Aborted {}
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Plan {
@@ -61,6 +76,8 @@ pub(crate) async fn sync(mut mounts: Vec<Mount>, point: String) -> Result<(), St
     if mounts.is_empty() {
         return Err(if point.is_empty() { "this process has no mount".into() } else { format!("{point} is not a mount of this process") });
     }
+    // The CSI mounter syncs all mounts of a process before it ends them, and a stopped one has nothing to wait for.
+    mounts.retain(|mount| !point.is_empty() || !mount.vfs.is_stopped());
     futures::future::join_all(mounts.into_iter().map(Mount::sync)).await.into_iter().collect()
 }
 
@@ -112,7 +129,7 @@ impl Mount {
     /// How often this mount has discarded data after `write` had accepted it. `None` if it never has.
     pub fn dropped_writes(&self) -> Option<Value> {
         let errors = self.vfs.dropped_writes();
-        (errors > 0).then(
+        (errors > 0 && !self.vfs.is_stopped()).then(
             || json!({ "mount": self.point.display().to_string(), "errors": errors, "unreadable_files": self.vfs.unreadable_files() }),
         )
     }
@@ -125,7 +142,11 @@ impl Mount {
     }
 
     async fn sync(self) -> Result<(), String> {
-        let drained = self.runtime.spawn(async move { self.vfs.syncfs().await }).await;
+        let vfs = self.vfs.clone();
+        let drained = self.runtime.spawn(async move { vfs.syncfs().await }).await;
+        if let Some(loss) = self.vfs.loss() {
+            return Err(stopped::describe(&self, &loss));
+        }
         drained.map_err(|e| format!("the data thread ended: {e}"))?.map_err(|e| format!("some data could not be written: {e}"))
     }
 }
@@ -137,7 +158,8 @@ pub(crate) struct Server {
     unmounter: Arc<Unmounter>,
     cluster: Option<Arc<Client>>,
     /// `None` once the task has ended.
-    task: Option<JoinHandle<Result<(), RunError>>>,
+    task: Option<JoinHandle<anyhow::Result<()>>>,
+    after_loss: AfterLoss,
     /// The sync at unmount has failed. The process goes on, and reports this when the mount is stopped.
     lost_writes: Option<LoopError>,
 }
@@ -161,7 +183,10 @@ impl Opened {
         let (snapdir, subdir) = (options.snapdir.clone().map(Bytes::from), options.subdir.iter().cloned().map(Bytes::from).collect());
         let is_kept = backend.supervisor.is_some() && options.binding == Binding::Dev;
         let ledger = is_kept.then(SharedMemory::create).transpose().context("cannot create the handover state")?.map(Arc::new);
+        let on_loss = options.on_loss.or(backend.recovery.options.on_loss);
         let config = Config {
+            stops_after_crash: on_loss != Some(OnLoss::Continue),
+            stops_after_eviction: on_loss == Some(OnLoss::Stop),
             dirsync: options.dirsync,
             write_behind: options.write_behind,
             snapdir,
@@ -196,7 +221,7 @@ impl Opened {
     async fn filesystem(&self, backend: &Backend, legacy: Option<&Legacy>) -> anyhow::Result<(Arc<dyn Filesystem>, WindDown)> {
         let files = VfsAdapter::new(self.vfs.clone()).with_metrics(backend.fuse.clone());
         let wind_down = files.wind_down();
-        if self.vfs.bucket().shape == Shape::Tree {
+        if self.vfs.bucket().shape == Shape::Tree || self.vfs.is_stopped() {
             return Ok((Arc::new(files), wind_down));
         }
         let view = FlatView::new(self.vfs.clone()).await?;
@@ -208,16 +233,30 @@ impl Opened {
 impl Server {
     /// Mounts the bucket and serves it on the data thread.
     pub async fn start(plan: Plan, backend: &Backend) -> anyhow::Result<Server> {
-        backend.data.spawn(Self::open(plan, backend.clone())).await.context("the data thread ended")?
+        backend.data.spawn(Self::open(plan, None, backend.clone())).await.context("the data thread ended")?
     }
 
-    async fn open(plan: Plan, backend: Backend) -> anyhow::Result<Server> {
+    /// Mounts afresh in the place of a stopped mount.
+    pub async fn replace(stopped: Inherited, backend: &Backend) -> anyhow::Result<Server> {
+        let mut plan = stopped.plan.clone();
+        plan.options.automount_link = None;
+        backend.data.spawn(Self::open(plan, Some(stopped), backend.clone())).await.context("the data thread ended")?
+    }
+
+    async fn open(plan: Plan, replaced: Option<Inherited>, backend: Backend) -> anyhow::Result<Server> {
         let opened = Opened::connect(plan, &backend, None).await?;
         let (filesystem, wind_down) = opened.filesystem(&backend, None).await?;
         let helpers = backend.helpers.first(opened.plan.options.helper_threads()).await?;
         // This thread may already serve other mounts.
-        let wanted = opened.plan.options.clone();
-        let mut mounted = tokio::task::spawn_blocking(move || holdfast_fs_fuse::mount(&wanted, filesystem)).await??;
+        let (wanted, supervisor) = (opened.plan.options.clone(), backend.supervisor.clone());
+        let mounting = tokio::task::spawn_blocking(move || {
+            // As late as possible, because programs see the directory below the mount in between.
+            if let Some((replaced, supervisor)) = replaced.zip(supervisor) {
+                replaced.abandon(&supervisor);
+            }
+            holdfast_fs_fuse::mount(&wanted, filesystem)
+        });
+        let mut mounted = mounting.await??;
         let kept = restart::keep(&opened, &mut mounted, &backend)?;
         opened.kernel.attach(mounted.notifier(), mounted.refresher());
         Ok(Self::serve(opened, mounted, wind_down, helpers, kept, &backend))
@@ -250,15 +289,21 @@ impl Server {
             (options.mountpoint, Handle::current(), Arc::new(mounted.unmounter()), kept.as_ref().map(|kept| kept.pauser.clone()));
         let mount =
             Mount { point, canonical_point, bucket, view, vfs, binding, transport, runtime, unmounter: Arc::downgrade(&unmounter), pauser };
+        let (addresses, stop) =
+            (restart::note_addresses(mount.vfs.clone(), cluster.clone()), stopped::watch(mount.clone(), backend.clone()));
+        let mut beside = tokio::task::JoinSet::new();
+        beside.spawn(futures::future::join3(code_updates, addresses, stop));
+        let served = run_until_unmounted(mounted, helpers, mount.clone());
         let run = async move {
             let _until_the_end = kept;
             tokio::select! {
                 biased;
-                ended = mounted.run_with(helpers) => ended,
-                never = code_updates => match never {},
+                ended = served => ended,
+                _ = beside.join_next() => bail!("a task of the mount has ended"),
             }
         };
-        Server { mount, wind_down, unmounter, cluster, task: Some(tokio::spawn(run)), lost_writes: None }
+        let after_loss = backend.recovery.options.after_loss;
+        Server { mount, wind_down, unmounter, cluster, task: Some(tokio::spawn(run)), after_loss, lost_writes: None }
     }
 
     /// Completes once, when the mount is gone. An unmount from outside gives `Ok`. Cancel-safe.
@@ -266,13 +311,15 @@ impl Server {
         let Some(task) = &mut self.task else { return std::future::pending().await };
         let outcome = task.await;
         self.task = None;
-        match outcome.context("the mount's loop panicked")? {
-            Err(RunError::Loop(lost @ LoopError::Sync(_))) => {
+        let Err(error) = outcome.context("the mount's loop panicked")? else { return Ok(()) };
+        match error.downcast::<RunError>() {
+            Ok(RunError::Loop(lost @ LoopError::Sync(_))) => {
                 tracing::error!("unmounting {}: {lost}", self.mount.point.display());
                 self.lost_writes = Some(lost);
                 Ok(())
             }
-            outcome => outcome.context("the mount failed"),
+            Ok(error) => Err(error).context("the mount failed"),
+            Err(aborted) => Err(aborted),
         }
     }
 
@@ -300,6 +347,13 @@ impl Server {
 
     async fn unmount(&mut self) -> anyhow::Result<()> {
         let Some(task) = self.task.as_ref().map(JoinHandle::abort_handle) else { return Ok(()) };
+        if self.mount.vfs.is_stopped() && self.after_loss == AfterLoss::Exit {
+            // The dead mount keeps programs out of the directory below it, until the next process replaces it.
+            self.unmounter.disarm();
+            task.abort();
+            self.task = None;
+            return Ok(());
+        }
         // What can be written is written before users lose the mount.
         let mut drained = self.mount.vfs.sync_all().await.inspect_err(|e| tracing::warn!("draining the mount: {e}"));
         if matches!(self.unmounter.unmount().await?, Unmounted::Detached) {
@@ -331,6 +385,24 @@ impl Server {
             return self.lost_writes.take().map_or(Ok(()), |lost| Err(lost.into()));
         }
         bail!("the mount could not be drained because {why}; writes that were not synced may be lost")
+    }
+}
+
+/// The error is a [`RunError`] or [`Aborted`].
+async fn run_until_unmounted(mounted: Mounted, helpers: Vec<Handle>, mount: Mount) -> anyhow::Result<()> {
+    let unmounter = mounted.unmounter();
+    mounted.run_with(helpers).await.inspect_err(|_| mount.vfs.set_unmounted())?;
+    loop {
+        let unmounter = unmounter.clone();
+        match tokio::task::spawn_blocking(move || unmounter.is_left_dead()).await? {
+            false => {
+                mount.vfs.set_unmounted();
+                return Ok(());
+            }
+            // On a kernel that cannot repeat requests, a stopped mount has no connection.
+            true if mount.vfs.is_stopped() => {}
+            true => bail!(Aborted(mount.point)),
+        }
     }
 }
 

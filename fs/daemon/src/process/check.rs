@@ -11,13 +11,8 @@ use std::path::{Path, PathBuf};
 
 /// Writes nothing. Returns a sentence on what a startup would find.
 pub fn check(options: &Options) -> anyhow::Result<String> {
-    store::check_flags(options)?;
     cache::check(options.cache.as_ref(), options.mount.as_deref())?;
-    let to_mount = options.mount.as_ref().map(|point| mount::options(&options.options, point)).transpose()?;
-    to_mount.iter().try_for_each(|mount| mount::check_timeout(mount, options.limits.timeout))?;
-    options.backups.iter().try_for_each(|backups| crate::admin::backups::check(backups, options.mount.as_deref()))?;
-    gateway::check_files(&options.gateway, options.mount.as_deref())?;
-    options.etcd.client()?;
+    check_flags_and_files(options)?;
     // The running process has the ports, the mount point and the devices.
     if let Some(dir) = options.dirs.iter().chain(&options.meta).find(|dir| lock::is_held(dir)) {
         return Ok(format!(
@@ -43,6 +38,22 @@ pub fn check(options: &Options) -> anyhow::Result<String> {
     };
     let devices = if layout.is_on_devices() { ", and format the devices" } else { "" };
     Ok(format!("the settings are valid; a startup would {outcome}{devices}"))
+}
+
+/// The trial before a planned restart. It runs beside the serving process, which has the directories and the ports.
+pub fn check_restart(options: &Options) -> anyhow::Result<()> {
+    check_flags_and_files(options)?;
+    options.gateway.access_log.as_deref().map(gateway::open_access_log).transpose()?;
+    store::Plan::open(&options.store, None, options.memory, options.limits).map(drop)
+}
+
+fn check_flags_and_files(options: &Options) -> anyhow::Result<()> {
+    store::check_flags(options)?;
+    let to_mount = options.mount.as_ref().map(|point| mount::options(&options.options, point)).transpose()?;
+    to_mount.iter().try_for_each(|mount| mount::check_timeout(mount, options.limits.timeout))?;
+    options.backups.iter().try_for_each(|backups| crate::admin::backups::check(backups, options.mount.as_deref()))?;
+    gateway::check_files(&options.gateway, options.mount.as_deref())?;
+    options.etcd.client().map(drop)
 }
 
 /// The canonical mount point, or `None` if it has the mount that a crash has left. Mounting replaces that one.

@@ -8,11 +8,11 @@ use crate::admin::slow;
 use crate::admin::{page, server};
 use crate::frontends::Backend;
 use crate::frontends::mount::restart::{self, Inherited};
-use crate::frontends::mount::{self, Mount};
+use crate::frontends::mount::{self, Mount, stopped};
 use crate::node::rates::History;
 use crate::node::status::document::Space;
 use crate::node::{join, status};
-use crate::settings::{CacheOptions, Limits, Shares, StoreOptions};
+use crate::settings::{CacheOptions, Limits, LossOptions, Shares, StoreOptions};
 use crate::storage::{self, cache, store};
 use crate::supervision::Supervisor;
 use crate::thread::{Helpers, Thread};
@@ -40,6 +40,8 @@ use std::time::Duration;
 const DRAIN_BEFORE_EXPIRY_NS: u64 = 30_000_000_000;
 /// Before the drain, writes are synchronous for this many times its length. A fast writer's backlog is stored meanwhile.
 const SYNCED_PER_DRAIN: u64 = 2;
+/// For a node to accept a connection in the trial before a restart.
+const CONNECT_MAX: Duration = Duration::from_secs(3);
 
 pub struct Options {
     /// At least one address.
@@ -53,6 +55,7 @@ pub struct Options {
     pub metrics: Option<SocketAddr>,
     pub store: StoreOptions,
     pub limits: Limits,
+    pub loss: LossOptions,
     pub cache: Option<CacheOptions>,
     /// Replaces the source in the mount table.
     pub label: Option<String>,
@@ -65,6 +68,19 @@ pub async fn check(options: Options) -> anyhow::Result<()> {
     cache::check(options.cache.as_ref(), Some(&options.point))?;
     super::usable_mount_point(&options.point)?;
     join::enroll(&options.nodes, &token, None).await.map(drop).context("cannot mount")
+}
+
+/// The trial before a planned restart. It runs beside the serving process.
+pub async fn check_restart(options: Options) -> anyhow::Result<()> {
+    mount::check_timeout(&mount::options(&options.options, &options.point)?, options.limits.timeout)?;
+    store::check_files(&options.store)?;
+    // Release 0.3.0, whose status lacks this field, hands over in an outage and passes on no addresses.
+    let status = async { crate::admin::client::Client::by_data(&options.point).await?.status().await };
+    let Some(status) = status.await.ok().filter(|status| status["stopped_mounts"].is_null()) else { return Ok(()) };
+    let connections = futures::future::select_ok(options.nodes.iter().map(|node| Box::pin(tokio::net::TcpStream::connect(node))));
+    let is_reachable = matches!(tokio::time::timeout(CONNECT_MAX, connections).await, Ok(Ok(_)));
+    ensure!(is_reachable && status["connected"] == true, "the cluster does not answer at {}", options.nodes.join(","));
+    Ok(())
 }
 
 /// An authenticated client that has not mounted yet.
@@ -85,21 +101,42 @@ pub struct Connection {
 
 impl Connection {
     pub async fn open(options: Options, supervisor: Option<Arc<Supervisor>>) -> anyhow::Result<Connection> {
-        let Options { nodes, bucket, point, token_file, options, memory, metrics, store, limits, cache, label } = options;
-        let (inherited, mut options) = (restart::inherited(supervisor.as_deref())?.pop(), mount::options(&options, &point)?);
+        let Options { mut nodes, loss, bucket, point, token_file, options, memory, metrics, store, limits, cache, label } = options;
+        let (inherited, mut options) = (restart::inherited(supervisor.as_deref(), loss)?.pop(), mount::options(&options, &point)?);
         let bucket = inherited.as_ref().map_or(bucket, |mount| mount.plan.bucket.clone());
         let token = match inherited.as_ref().and_then(|mount| mount.plan.token.as_ref()) {
             Some(token) => Token::parse(token)?,
             None => join::read_token(token_file.as_deref(), Kind::Client)?.context("a remote mount needs --token-file")?,
         };
         if inherited.is_none() {
-            holdfast_fs_fuse::check_mountpoint(&options)?;
+            // That check clears a dead mount away, which must keep programs out of the directory until the cluster answers.
+            if !matches!(super::usable_mount_point(&point), Ok(None)) {
+                holdfast_fs_fuse::check_mountpoint(&options)?;
+            }
             cache::check(cache.as_ref(), Some(&point))?;
         }
         let cache = if inherited.is_none() { cache::Plan::claim(cache)? } else { cache.map(cache::Plan::unclaimed) };
         let monitor = Monitor::start(monitor::bind(metrics)?)?;
-        let (identity, _, address) = join::enroll(&nodes, &token, None).await.context("cannot mount")?;
-        let store = tokio::task::spawn_blocking(move || store::open_for_mount(store, address, token.cluster, memory, limits)).await??;
+        for address in inherited.iter().flat_map(|mount| &mount.legacy.addresses) {
+            if !nodes.contains(address) {
+                nodes.push(address.clone());
+            }
+        }
+        let reach_backends = async || {
+            let (identity, _, address) = join::enroll(&nodes, &token, None).await.context("cannot mount")?;
+            let (store, cluster) = (store.clone(), token.cluster);
+            anyhow::Ok((
+                identity,
+                tokio::task::spawn_blocking(move || store::open_for_mount(store, address, cluster, memory, limits)).await??,
+            ))
+        };
+        let (identity, store) = loop {
+            match reach_backends().await {
+                Err(why) if inherited.iter().any(|mount| mount.legacy.follows_crash()) => tracing::warn!("{why:#}; trying again"),
+                reached => break reached?,
+            }
+            tokio::time::sleep(super::restart::RETRY_PAUSE).await;
+        };
         let (network, shares, mut registry) = (TlsNetwork::new(&identity)?, Shares::of(memory), Registry::with_prefix("holdfast"));
         network.start_threads(holdfast_objstore_base::real::runtime::other_cores()).await?;
         network.metrics().register(&mut registry);
@@ -153,6 +190,7 @@ impl Connection {
             store,
             fuse: Default::default(),
             supervisor,
+            recovery: stopped::Recovery::new(loss),
         };
         backend.register_latencies(&mut registry);
         Ok(Connection {
@@ -173,6 +211,7 @@ impl Connection {
     pub async fn mount(self) -> anyhow::Result<RemoteMount> {
         let Connection { plan, inherited, backend, client, cluster, memory, mut registry, monitor, data, token, token_id } = self;
         let server = match inherited {
+            Some(stopped) if stopped.is_replaced => mount::Server::replace(stopped, &backend).await?,
             Some(inherited) => restart::resume(vec![inherited], &backend).await?.remove(0).1,
             None => mount::Server::start(plan, &backend).await?,
         };
@@ -256,7 +295,11 @@ impl RemoteMount {
                 outcome = self.ended() => return outcome,
                 () = supervisor.restart_requested() => {}
             }
-            match restart::seal(vec![self.server.mount.clone()], &self.backend).await {
+            let sealed = async {
+                restart::check_backends(&self.backend).await?;
+                restart::seal(vec![self.server.mount.clone()], &self.backend).await
+            };
+            match sealed.await {
                 Ok(()) => {
                     supervisor.handed_over();
                     std::process::exit(0)
@@ -272,6 +315,7 @@ impl RemoteMount {
         let (token, wind_down) = (format!("token {}{label}", self.token_id.0), self.server.wind_down.clone());
         tokio::select! {
             outcome = self.server.ended() => outcome,
+            why = self.backend.recovery.exit_due() => bail!("{why}"),
             why = self.client.expelled() => bail!("{why} ({token})"),
             () = wind_down_before_expiry(self.token.as_ref(), wind_down) => {
                 bail!("this client's token is about to expire ({token}); create another with holdfast cluster token --client")
@@ -328,12 +372,14 @@ impl Control for MountControl {
                 "token": map.tokens.get(&self.token_id).map(|token| json!({ "id": self.token_id, "name": token.name, "expires_ns": token.expires_ns })),
             });
             status::merge(&mut document, fields);
+            stopped::add_status(&mut document, std::slice::from_ref(&self.mount));
             document
         })
     }
 
     fn failure(&self) -> Option<String> {
-        None
+        // Anybody may read this, so it names no files.
+        self.mount.vfs.is_stopped().then(|| format!("the mount {}", stopped::NOTICE))
     }
 
     fn has_leader(&self) -> bool {

@@ -12,6 +12,10 @@ const CLOSE_MAX: Duration = Duration::from_secs(5);
 /// S3 requests get this long to finish before a restart. The mounts serve meanwhile.
 const GATEWAY_DRAIN_MAX: Duration = Duration::from_secs(60);
 
+/// Between two attempts of a successor to reach its backends after a crash. It holds the requests of its mounts, so it does not exit.
+/// The supervisor ends it at `--restart-timeout`.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
 impl Process {
     pub(super) async fn resume_mounts(&mut self, inherited: Vec<Inherited>) -> Outcome {
         if inherited.is_empty() {
@@ -21,7 +25,13 @@ impl Process {
             let control = self.control.clone();
             Box::new(|point| Box::pin(server::serve_mount(point, control)))
         };
+        let (stopped, inherited): (Vec<_>, Vec<_>) = inherited.into_iter().partition(|mount| mount.is_replaced);
         self.mount = self.control.mounts.resume(inherited, serve_admin).await?;
+        for mount in stopped {
+            if let Some(first) = self.control.mounts.replace(mount, serve_admin).await? {
+                self.mount = Some(first);
+            }
+        }
         self.keep_orphans(false);
         Ok(())
     }
@@ -54,6 +64,9 @@ impl Process {
     }
 
     async fn hand_over(&mut self) -> Outcome {
+        if !self.control.mounts.list().is_empty() {
+            restart::check_backends(&self.control.mounts.backend).await?;
+        }
         // An S3 request can need a recall, which a paused mount may not finish.
         let _ = timeout(GATEWAY_DRAIN_MAX, self.s3.stop(&self.data.node)).await;
         let mounts = self.control.mounts.clone();

@@ -147,6 +147,12 @@ pub(crate) fn open_for_mount(
     Plan::open(&options, region, memory, limits)?.map(|plan| plan.require(cluster).map(|()| plan.store)).transpose()
 }
 
+/// Reads the files that the flags name.
+pub(crate) fn check_files(options: &StoreOptions) -> anyhow::Result<()> {
+    options.key_file.iter().chain(&options.old_key_file).try_for_each(|path| read_key(path).map(drop))?;
+    options.credentials.iter().try_for_each(|path| read_credentials(path).map(drop))
+}
+
 /// The error never shows the file's content.
 fn read_key(path: &Path) -> anyhow::Result<WrappingKey> {
     let (mut bytes, context) = (Vec::new(), || format!("cannot use the key file {}", path.display()));

@@ -1,7 +1,7 @@
 //! The supervisor, as its child sees it.
 
-use super::CHANNEL_VARIABLE;
 use super::channel::{Channel, Entry, FromChild, FromParent, History};
+use super::{CHANNEL_VARIABLE, TRIAL_VARIABLE};
 use anyhow::{Context, bail, ensure};
 use holdfast_fs_fuse::Connection;
 use holdfast_fs_vfs::ledger;
@@ -9,6 +9,7 @@ use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::os::fd::{BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Notify;
@@ -32,6 +33,23 @@ pub struct Kept {
     pub description: String,
     pub device: OwnedFd,
     pub ledger: OwnedFd,
+}
+
+/// Whether a supervisor has started this process.
+pub fn is_child() -> bool {
+    std::env::var_os(CHANNEL_VARIABLE).is_some()
+}
+
+/// Whether this process only shows that it could take over. It refuses the restart by failing before [`Supervisor::connect`].
+pub fn is_trial() -> bool {
+    if let Some(value) = std::env::var_os(TRIAL_VARIABLE) {
+        return value == "1";
+    }
+    // The supervisor of release 0.3.0 does not say so. It gives only a trial a pipe of its own for errors.
+    let pipe_of =
+        |process: u32| std::fs::metadata(format!("/proc/{process}/fd/2")).map(|file| file.file_type().is_fifo().then(|| file.ino()));
+    is_child()
+        && matches!((pipe_of(std::process::id()), pipe_of(std::os::unix::process::parent_id())), (Ok(own @ Some(_)), Ok(its)) if own != its)
 }
 
 impl Supervisor {
@@ -106,7 +124,8 @@ impl Supervisor {
         descriptors: [BorrowedFd<'_>; 2],
     ) -> anyhow::Result<()> {
         let Connection { path, device, .. } = connection.clone();
-        let entry = Entry { id, path, device, survives_crash: connection.survives_crash(), lease, description };
+        // After a crash, the next process decides whether the mount goes or stays as a stopped one.
+        let entry = Entry { id, path, device, survives_crash: true, lease, description };
         let sent = self.channel.send(&FromChild::Keep(entry), &descriptors);
         if self.status().is_some() { sent.context("cannot give the mount to the supervisor") } else { Ok(()) }
     }

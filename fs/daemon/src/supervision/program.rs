@@ -1,7 +1,7 @@
 //! Starts the supervisor's own command line again, with the binary that ran last or with the one that is installed now.
 
 use super::channel::{Channel, FromChild, FromParent};
-use super::{CHANNEL_VARIABLE, CONFIG_VARIABLE, signals};
+use super::{CHANNEL_VARIABLE, CONFIG_VARIABLE, TRIAL_VARIABLE, signals};
 use anyhow::{Context, bail, ensure};
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -68,7 +68,7 @@ impl Program {
             Binary::Installed => self.installed.clone(),
         });
         command.arg0(arguments.next().unwrap_or_default()).args(arguments);
-        command.env(CHANNEL_VARIABLE, number.to_string()).env_remove("NOTIFY_SOCKET").env_remove(CONFIG_VARIABLE);
+        command.env(CHANNEL_VARIABLE, number.to_string()).env(TRIAL_VARIABLE, "0").env_remove("NOTIFY_SOCKET").env_remove(CONFIG_VARIABLE);
         command.envs(self.config.iter().filter(|_| binary == Binary::Proven).map(|text| (CONFIG_VARIABLE, text)));
         let has_left = |directory: &&PathBuf| std::env::current_dir().is_ok_and(|now| now != **directory) && directory.is_dir();
         self.directory.iter().filter(has_left).for_each(|directory| _ = command.current_dir(directory));
@@ -87,7 +87,7 @@ impl Program {
     /// Checks that the installed binary accepts the command line and reads handover state of this version.
     pub fn try_installed(&self, version: u64, limit: Duration) -> anyhow::Result<()> {
         let (name, quietly) = (self.installed.display(), |command: &mut Command| {
-            command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
+            command.env(TRIAL_VARIABLE, "1").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
         });
         let (mut child, channel) = self.start(Binary::Installed, quietly).with_context(|| format!("cannot run {name}"))?;
         let is_readable = wait_readable(&[channel.0.as_fd()], Some(Instant::now() + limit))[0];
@@ -98,7 +98,12 @@ impl Program {
         if let Some(stderr) = child.stderr.take().filter(|stderr| wait_readable(&[stderr.as_fd()], Some(Instant::now()))[0]) {
             let mut bytes = [0; ERROR_BYTES_MAX as usize];
             let len = stderr.take(ERROR_BYTES_MAX).read(&mut bytes).unwrap_or(0);
-            error = String::from_utf8_lossy(&bytes[..len]).lines().next().map_or(String::new(), |line| format!(": {line}"));
+            let text = String::from_utf8_lossy(&bytes[..len]);
+            error = text
+                .lines()
+                .find_map(|line| line.strip_prefix("holdfast: "))
+                .or(text.lines().next())
+                .map_or(String::new(), |line| format!(": {line}"));
         }
         let _ = child.wait();
         ensure!(is_readable, "{name} did not start within {} s{error}", limit.as_secs());

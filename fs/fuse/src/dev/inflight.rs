@@ -236,9 +236,10 @@ impl InFlight {
 
     // ---- restarts ----
 
-    /// Takes a request that the previous process has read.
-    pub fn carry(&self, request: Request) {
-        self.put_back(self.register(Got::Request(Ok(request))));
+    /// Takes a request that was read before the loop began.
+    pub fn carry(&self, got: Got) {
+        self.intake.lock().backlog.push_back(self.register(got));
+        self.has_backlog.store(true, Ordering::SeqCst);
     }
 
     /// Hold it from before a request leaves the table until its reply is written.

@@ -17,6 +17,7 @@ mod pending;
 mod recv;
 mod relay;
 mod serve;
+mod stand_in;
 #[cfg(test)]
 mod tests;
 mod watchdog;
@@ -27,3 +28,4 @@ pub use pause::Pauser;
 pub(crate) use pause::Restart;
 pub(crate) use serve::Loop;
 pub use serve::LoopError;
+pub(crate) use stand_in::StandIn;

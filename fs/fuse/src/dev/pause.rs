@@ -10,7 +10,8 @@ pub(crate) struct Restart {
     pub pauser: Pauser,
     /// From the previous process's [`Pauser::seal`].
     pub waits: Vec<Bytes>,
-    pub follows_crash: bool,
+    /// Set after a crash.
+    pub stand_in: Option<super::StandIn>,
 }
 
 /// Use it on the data thread, which then is between two batches of requests.

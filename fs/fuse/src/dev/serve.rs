@@ -94,9 +94,12 @@ impl Loop {
         let relay = Relay::new(fd, 1 + helpers.len()).map_err(LoopError::Watch)?;
         let requests = InFlight::new(relay, max_write, filesystem.metrics());
         restart.pauser.attach(&requests);
-        restart.waits.iter().rev().filter_map(|wait| carried::decode(wait)).for_each(|request| requests.carry(request));
-        if restart.follows_crash {
-            carried::ask_to_repeat(&requests.fd).map_err(LoopError::Read)?;
+        restart.waits.iter().filter_map(|wait| carried::decode(wait)).for_each(|request| requests.carry(Got::Request(Ok(request))));
+        if let Some(stand_in) = restart.stand_in {
+            match stand_in.finish() {
+                Some(held) => held.into_iter().for_each(|got| requests.carry(got)),
+                None => carried::ask_to_repeat(&requests.fd).map_err(LoopError::Read)?,
+            }
         }
         watchdog::spawn(&requests, filesystem.request_timeout(), host_point).map_err(LoopError::Watch)?;
         let signal = watch(&requests.relay, HOME)?;

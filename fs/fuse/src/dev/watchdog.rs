@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-const INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const INTERVAL: Duration = Duration::from_millis(250);
 /// kubelet calls stat(2) on a pod's `subPath` before it unmounts it, and goes on after EIO. It gets that after 5 s.
 const HOST_LOOKS_MAX: u32 = 20;
 
@@ -51,11 +51,7 @@ fn watch(requests: &Weak<InFlight>, timeout: Option<&RequestTimeout>, host_point
                 requests.abandon(unique, libc::EIO);
                 continue;
             }
-            // Unlike `stat`, this file does not block while the thread executes a program from this mount.
-            let Ok(status) = std::fs::read(format!("/proc/{thread}/task/{thread}/status")) else { continue };
-            let status = String::from_utf8_lossy(&status);
-            // An exiting thread has given up its memory before it closes its files.
-            if is_killed(&status) || (effect == Effect::Close && !status.contains("\nVmSize:")) {
+            if is_caller_ending(thread, effect) {
                 requests.abandon(unique, libc::EINTR);
             }
         }
@@ -67,6 +63,15 @@ fn is_outside_containers(thread: u32, point: &Path) -> bool {
     let table = std::fs::read(format!("/proc/{thread}/mountinfo")).unwrap_or_default();
     let is_own = Path::new(&format!("/proc/self/task/{thread}")).exists();
     !is_own && parse_mounts(&String::from_utf8_lossy(&table)).iter().any(|mount| mount.at == point)
+}
+
+/// Whether the thread waits for its request only in order to exit.
+pub(super) fn is_caller_ending(thread: u32, effect: Effect) -> bool {
+    // Unlike `stat`, this file does not block while the thread executes a program from this mount.
+    let Ok(status) = std::fs::read(format!("/proc/{thread}/task/{thread}/status")) else { return false };
+    let status = String::from_utf8_lossy(&status);
+    // An exiting thread has given up its memory before it closes its files.
+    is_killed(&status) || (effect == Effect::Close && !status.contains("\nVmSize:"))
 }
 
 /// The kernel turns every fatal signal that dumps no core into a pending SIGKILL.

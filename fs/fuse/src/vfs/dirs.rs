@@ -1,8 +1,8 @@
 //! Directories of a vfs.
 
-use super::{VfsAdapter, empty, later, node};
+use super::{VfsAdapter, caller, empty, later, node};
 use crate::dirbuf::{DirBuffer, DirPlusBuffer, Dirent};
-use crate::filesystem::Answer;
+use crate::filesystem::{Answer, Context};
 use crate::op::{Op, Readdir};
 use crate::reply::Reply;
 use holdfast_fs_vfs::DirItem;
@@ -14,12 +14,12 @@ fn bare(item: &DirItem) -> Dirent<'_> {
 }
 
 impl VfsAdapter {
-    pub(super) fn on_dir(&self, op: Op) -> Answer<'_> {
+    pub(super) fn on_dir(&self, c: Context, op: Op) -> Answer<'_> {
         let vfs = &*self.vfs;
         match op {
             Op::Readdir(o) => self.readdir(o),
             Op::Readdirplus(o) => self.readdirplus(o),
-            Op::Fsyncdir(o) => later(async move { empty(vfs.fsyncdir(node(o.ino)).await) }),
+            Op::Fsyncdir(o) => later(async move { empty(vfs.fsyncdir_for(caller(c), node(o.ino)).await) }),
             // After this answer to OPENDIR, the kernel opens directories by itself and caches their listings.
             _ => Answer::Ready(Reply::Err(libc::ENOSYS)),
         }

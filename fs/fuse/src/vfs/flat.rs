@@ -63,6 +63,7 @@ impl FlatAdapter {
     fn dispatch(&self, context: Context, op: Op) -> Answer<'_> {
         let view = &self.view;
         match op {
+            _ if self.files.vfs.is_stopped() => self.files.dispatch(context, op),
             Op::Lookup(o) => later(async move {
                 reply(view.lookup(node(o.parent), o.name).await, |e| {
                     Reply::Entry(Entry { generation: view.generation(e.attr.node), ..entry(&e) })

@@ -114,11 +114,14 @@ impl Filesystem for VfsAdapter {
     }
 
     fn destroy(&self) {
-        self.vfs.set_unmounted();
+        // A stopped mount can stay in place without a connection. Its owner watches for the unmount.
+        if !self.vfs.is_stopped() {
+            self.vfs.set_unmounted();
+        }
     }
 
     fn outage(&self) -> Option<BoxFuture<'_, Result<(), i32>>> {
-        let is_lapsed = self.vfs.is_leased() && self.vfs.is_lease_lapsed();
+        let is_lapsed = self.vfs.is_leased() && self.vfs.is_lease_lapsed() && !self.vfs.is_stopped();
         if is_lapsed { Some(Box::pin(async { self.vfs.wait_for_lease().await.map_err(errno) })) } else { None }
     }
 
@@ -157,7 +160,7 @@ impl VfsAdapter {
             Op::Write(o) => self.write(o),
             Op::Syncfs => later(async move { empty(self.vfs.syncfs_for(c.uid).await) }),
             Op::Fsync(_) | Op::Flush(_) | Op::Open(_) | Op::Release(_) | Op::Lseek(_) => self.on_file(c, op),
-            Op::Opendir(_) | Op::Readdir(_) | Op::Readdirplus(_) | Op::Releasedir(_) | Op::Fsyncdir(_) => self.on_dir(op),
+            Op::Opendir(_) | Op::Readdir(_) | Op::Readdirplus(_) | Op::Releasedir(_) | Op::Fsyncdir(_) => self.on_dir(c, op),
             other => self.on_name(c, other),
         }
     }
@@ -201,6 +204,7 @@ impl VfsAdapter {
             Op::Fsync(o) => later(async move { empty(vfs.fsync(handle(o.handle), o.datasync).await) }),
             Op::Flush(o) => later(async move {
                 let flushed = vfs.flush(handle(o.handle)).await;
+                vfs.closed_by(handle(o.handle), o.lock_owner.0);
                 vfs.close_locks(node(o.ino), o.lock_owner.0).await;
                 vfs.announce_close(node(o.ino), handle(o.handle)).await;
                 empty(flushed)

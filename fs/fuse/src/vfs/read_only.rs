@@ -1,4 +1,5 @@
 //! Refuses changes: below the directory of snapshots, in a mounted snapshot, and on a mount that is about to lose its access.
+//! A mount that has stopped after a loss refuses everything, with the error of a mount whose process has died.
 
 use super::{VfsAdapter, node};
 use crate::footprint::Footprint;
@@ -40,6 +41,9 @@ impl WindDown {
 impl VfsAdapter {
     /// The errno for an operation that would change what is read-only. A remount can clear the kernel's own flag.
     pub(super) fn refusal(&self, op: &Op) -> Option<i32> {
+        if self.vfs.is_stopped() && !matches!(op, Op::Release(_)) {
+            return Some(libc::ENOTCONN);
+        }
         let is_fixed = |id: NodeId| node(id).is_in_snapshots() || self.vfs.mounted_snapshot().is_some() || self.wind_down.refuses_changes();
         let is_change = match op {
             Op::Open(o) => is_fixed(o.ino) && (o.flags & libc::O_ACCMODE != libc::O_RDONLY || o.flags & libc::O_TRUNC != 0),

@@ -6,7 +6,7 @@
 use crate::data::unreadable::Reads;
 use crate::inode::Inode;
 use crate::ledger::{Ledger, Note, Record};
-use crate::types::{Error, Result};
+use crate::types::{Error, HandleId, Result};
 use crate::vfs::Vfs;
 use holdfast_objstore_proto::InodeId;
 use prometheus_client::metrics::counter::Counter;
@@ -24,6 +24,10 @@ pub struct ErrorLog {
     /// Whoever drained the mount has heard of it.
     drained: bool,
     reads: Reads,
+    /// The boot time of the latest update that was lost, or else of the crash or eviction. 0 if there was none.
+    pub(crate) lost_ns: u64,
+    /// The read-only handles that may read although reads are refused.
+    pub(super) exempt: Vec<HandleId>,
     note: Note,
 }
 
@@ -33,6 +37,7 @@ impl ErrorLog {
         self.last = Some(error);
         self.unseen = true;
         self.drained = false;
+        self.exempt.clear();
         self.note.set(self.state());
     }
 
@@ -163,15 +168,16 @@ impl Vfs {
         self.data.losses.own.get()
     }
 
-    /// The log that the previous process has left with `state`. `lost` is set if it had uncommitted changes, and true if they include updates.
-    pub(crate) fn adopt_errors(&self, ino: InodeId, state: u64, lost: Option<bool>) -> ErrorLog {
-        let reads = if state & 4 != 0 || lost == Some(true) { Reads::Refused } else { Reads::Allowed };
+    /// The log that the previous process has left with `state`. `lost` is set if it had uncommitted changes, to the time of the last update.
+    pub(crate) fn adopt_errors(&self, ino: InodeId, state: u64, lost: Option<u64>, ended_ns: u64) -> ErrorLog {
+        let reads = if state & 4 != 0 || lost > Some(0) { Reads::Refused } else { Reads::Allowed };
         let mut errors = ErrorLog { seq: state >> 3, drained: state & 2 != 0, unseen: state & 1 != 0, reads, ..ErrorLog::default() };
+        errors.lost_ns = lost.filter(|ns| *ns > 1).unwrap_or(ended_ns);
         errors.keep_in(&self.config.ledger, ino);
         if lost.is_some() {
             errors.record(Error::Io);
         }
-        if lost.is_some() || reads == Reads::Refused {
+        if errors.is_pending() {
             self.data.losses.count();
         }
         errors
@@ -182,6 +188,7 @@ impl Vfs {
         if inode.state.lock().data.lost_with.replace(generation) != Some(generation) {
             self.data.losses.count();
         }
+        self.stop_for_mapped_page(inode.ino);
         Error::Io
     }
 

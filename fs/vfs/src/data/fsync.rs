@@ -1,6 +1,6 @@
 //! fsync, fdatasync, fsyncdir.
 
-use crate::types::{HandleId, NodeId, Result};
+use crate::types::{Caller, HandleId, NodeId, Result};
 use crate::vfs::Vfs;
 
 impl Vfs {
@@ -13,7 +13,13 @@ impl Vfs {
         let synced = self.sync_for(&handle).await;
         // A handle that has lost its lock fails anyway, so its error says nothing about the data.
         handle.check_lock()?;
-        synced.and(handle.inode.report_lost_updates(id))
+        synced.and(handle.inode.report_lost_updates(id)).and(handle.check_skipped())
+    }
+
+    /// [`Vfs::fsyncdir`] for a request of the kernel. It reports a loss to each program that may have made the changes.
+    pub async fn fsyncdir_for(&self, caller: Caller, node: NodeId) -> Result<()> {
+        let synced = self.fsyncdir(node).await;
+        synced.and(self.report_directory_loss(self.ino_of(node), caller.pid).await)
     }
 
     /// Commits all queued changes. Reports once if changes in this directory were lost.

@@ -169,7 +169,7 @@ impl Vfs {
     fn touch_for(&self, write: &Admitted<'_>, st: &mut State) {
         self.touch(write.inode, st);
         if write.handle.is_some_and(Handle::updates) {
-            st.note_update();
+            st.note_update(self.clock.boot_ns());
         }
     }
 

@@ -144,7 +144,8 @@ impl Vfs {
 
     /// [`Vfs::open`] for a request of the kernel. Page faults and sendfile(2) use the kernel's size without asking for it.
     pub async fn open_for(&self, caller: Caller, node: NodeId, flags: OpenFlags) -> Result<OpenReply> {
-        let (inode, opened) = (self.inode(node)?, self.open(node, flags).await?);
+        let (inode, mut opened) = (self.inode(node)?, self.open(node, flags).await?);
+        self.admit_later_program(caller.pid, &inode, &mut opened).await;
         self.refresh(&inode, Outdated::SIZE, Waiter { thread: caller.pid, has_descriptor: false }).await;
         Ok(opened)
     }

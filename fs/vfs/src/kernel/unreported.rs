@@ -10,6 +10,7 @@ impl Vfs {
     /// An error of `node` reached no program. If it reported lost data, the handles must hear of that loss again.
     pub fn failure_unreported(&self, node: NodeId) {
         let Ok(inode) = self.inode(node) else { return };
+        self.mark_unreported(inode.ino);
         let errors = &mut inode.state.lock().errors;
         if errors.seq > 0 {
             errors.record(errors.last());

@@ -1,5 +1,6 @@
 //! The kinds of record. The first field of each is the one that [`Note::set`](super::Note::set) changes.
 
+use crate::loss::{Cause, Loss};
 use bytes::Bytes;
 use holdfast_meta_client::locks::{Lock, LockClass, LockMode, LockOwner};
 use holdfast_objstore_proto::meta::Kind;
@@ -32,9 +33,10 @@ pub enum Record {
         ino: InodeId,
         flags: i32,
     },
-    /// The inode has accepted changes that are not committed. `has_updates`: their loss makes the file unreadable.
+    /// The inode has accepted changes that are not committed. `updated_ns` is the boot time of the latest update among them,
+    /// or 0 without one. Release 0.3.0 writes 1 for any time.
     Unsynced {
-        has_updates: bool,
+        updated_ns: u64,
         ino: InodeId,
     },
     /// The inode has had write errors.
@@ -65,6 +67,26 @@ pub enum Record {
     Waiting(Bytes),
     /// The process stopped in order. It has answered every request that it read, except the waiting ones.
     Sealed,
+    /// The mount has stopped. A release that does not know this record must not continue it.
+    Stopped(Loss),
+    /// Optional. An open listing of a flat bucket has offered the entry with this cookie and key.
+    Listed {
+        handle: u64,
+        cookie: u64,
+        key: Bytes,
+    },
+    /// Optional. The address of a node of the cluster.
+    Address(Bytes),
+    /// Optional. The directory lost changes before this boot time.
+    DirectoryLoss {
+        at_ns: u64,
+        dir: InodeId,
+    },
+    /// Optional. The thread has received that loss.
+    Reported {
+        dir: InodeId,
+        thread: u32,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -78,6 +100,7 @@ pub enum Unusable {
 }
 
 const CLASSES: [LockClass; 2] = [LockClass::Record, LockClass::Flock];
+const CAUSES: [Cause; 2] = [Cause::Crash, Cause::Eviction];
 const MODES: [LockMode; 3] = [LockMode::Unlocked, LockMode::Shared, LockMode::Exclusive];
 
 fn index<T: PartialEq>(all: &[T], value: T) -> u64 {
@@ -90,13 +113,13 @@ fn owner(ino: u64, class: u64, id: u64) -> Option<LockOwner> {
 
 impl Record {
     /// The tag, the fields and the name.
-    pub(super) fn encode(&self) -> (u8, SmallVec<[u64; 7]>, &[u8]) {
+    pub(super) fn encode(&self) -> (u16, SmallVec<[u64; 7]>, &[u8]) {
         match self {
             Self::Mount { session, bucket_root, root, processes } => (1, smallvec![session.0, bucket_root.0, root.0, *processes], &[]),
             Self::Node { lookups, ino, kind } => (2, smallvec![*lookups, ino.0, kind.mode_bits().into()], &[]),
             Self::Name { dir, name } => (3, smallvec![dir.0], name),
             Self::Handle { state, id, ino, flags } => (4, smallvec![*state, *id, ino.0, *flags as u64], &[]),
-            Self::Unsynced { has_updates, ino } => (5, smallvec![(*has_updates).into(), ino.0], &[]),
+            Self::Unsynced { updated_ns, ino } => (5, smallvec![*updated_ns, ino.0], &[]),
             Self::Errors { state, ino } => (6, smallvec![*state, ino.0], &[]),
             Self::Lock(Lock { owner, start, end, mode, pid }) => {
                 (7, smallvec![owner.ino.0, index(&CLASSES, owner.class), owner.id, *start, *end, index(&MODES, *mode), (*pid).into()], &[])
@@ -106,10 +129,15 @@ impl Record {
             Self::Held { ino, writes } => (10, smallvec![(*writes).into(), ino.0], &[]),
             Self::Waiting(request) => (11, smallvec![0], request),
             Self::Sealed => (12, smallvec![0], &[]),
+            Self::Stopped(Loss { cause, inodes, locks, names }) => (13, smallvec![index(&CAUSES, *cause), *inodes, *locks], names),
+            Self::Listed { handle, cookie, key } => (0x100, smallvec![*handle, *cookie], key),
+            Self::Address(address) => (0x200, smallvec![0], address),
+            Self::DirectoryLoss { at_ns, dir } => (0x300, smallvec![*at_ns, dir.0], &[]),
+            Self::Reported { dir, thread } => (0x400, smallvec![dir.0, (*thread).into()], &[]),
         }
     }
 
-    pub(super) fn decode(tag: u8, fields: &[u64], name: Bytes) -> Option<Self> {
+    pub(super) fn decode(tag: u16, fields: &[u64], name: Bytes) -> Option<Self> {
         Some(match (tag, fields) {
             (1, &[session, bucket_root, root, processes]) => {
                 Self::Mount { session: SessionId(session), bucket_root: InodeId(bucket_root), root: InodeId(root), processes }
@@ -117,7 +145,7 @@ impl Record {
             (2, &[lookups, ino, mode]) => Self::Node { lookups, ino: InodeId(ino), kind: Kind::from_mode(mode as u32)? },
             (3, &[dir]) => Self::Name { dir: InodeId(dir), name },
             (4, &[state, id, ino, flags]) => Self::Handle { state, id, ino: InodeId(ino), flags: flags as i32 },
-            (5, &[has_updates, ino]) => Self::Unsynced { has_updates: has_updates != 0, ino: InodeId(ino) },
+            (5, &[updated_ns, ino]) => Self::Unsynced { updated_ns, ino: InodeId(ino) },
             (6, &[state, ino]) => Self::Errors { state, ino: InodeId(ino) },
             (7, &[ino, class, id, start, end, mode, pid]) => {
                 let lock = Lock { owner: owner(ino, class, id)?, start, end, mode: *MODES.get(mode as usize)?, pid: pid as u32 };
@@ -128,6 +156,11 @@ impl Record {
             (10, &[writes, ino]) => Self::Held { ino: InodeId(ino), writes: writes != 0 },
             (11, _) => Self::Waiting(name),
             (12, _) => Self::Sealed,
+            (13, &[cause, inodes, locks]) => Self::Stopped(Loss { cause: *CAUSES.get(cause as usize)?, inodes, locks, names: name }),
+            (0x100, &[handle, cookie]) => Self::Listed { handle, cookie, key: name },
+            (0x200, _) => Self::Address(name),
+            (0x300, &[at_ns, dir]) => Self::DirectoryLoss { at_ns, dir: InodeId(dir) },
+            (0x400, &[dir, thread]) => Self::Reported { dir: InodeId(dir), thread: thread as u32 },
             _ => return None,
         })
     }
@@ -141,12 +174,17 @@ impl Record {
             Self::Node { lookups: 4, ino, kind: Kind::Dir },
             Self::Name { dir: ino, name: name.clone() },
             Self::Handle { state: 1 << 40, id: 9, ino, flags: i32::MIN | libc::O_RDWR },
-            Self::Unsynced { has_updates: true, ino },
+            Self::Unsynced { updated_ns: 77, ino },
             Self::Errors { state: 3, ino },
             Self::Lock(Lock { owner, start: 5, end: 6, mode: LockMode::Shared, pid: 8 }),
             Self::LockUser { handle: 9, owner },
             Self::Prefix { lookups: 1, node: 1 << 50, snapshot: 0, btime: -1, keys: name.clone() },
             Self::Held { ino, writes: true },
+            Self::Stopped(Loss { cause: Cause::Eviction, inodes: 3, locks: 1, names: name.clone() }),
+            Self::Listed { handle: 9, cookie: 22, key: name.clone() },
+            Self::Address(name.clone()),
+            Self::DirectoryLoss { at_ns: 5, dir: ino },
+            Self::Reported { dir: ino, thread: 8 },
             Self::Waiting(name),
             Self::Sealed,
         ]

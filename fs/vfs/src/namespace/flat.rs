@@ -16,7 +16,7 @@ use holdfast_meta_client::MetaError;
 use holdfast_objstore_proto::meta::{Kind, ListItem, ListPage, ListQuery, SnapshotTag, TimeNs};
 use holdfast_objstore_proto::{BucketId, InodeId};
 use parking_lot::Mutex;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -77,9 +77,16 @@ struct Cursor {
     passed: u64,
     after: Option<Bytes>,
     ended: bool,
+    /// The keys of the last reply and of the entry before it, by cookie. The kernel continues after any of them, also in the next process.
+    offered: BTreeMap<u64, (Bytes, Note)>,
 }
 
 impl Cursor {
+    fn note_offer(&mut self, vfs: &Vfs, handle: HandleId, cookie: u64, key: Bytes) {
+        let note = vfs.config.ledger.note(|| Record::Listed { handle: handle.0, cookie, key: key.clone() });
+        self.offered.insert(cookie, (key, note));
+    }
+
     fn push(&mut self, node: NodeId, name: Bytes, kind: Kind) {
         self.window.push_back(DirItem { node, name, kind, next: self.passed + self.window.len() as u64 + 1, entry: None });
     }
@@ -111,8 +118,13 @@ impl FlatView {
         Ok(Self { vfs, root, directories, cursors: Mutex::default() })
     }
 
-    /// Restores the directories that the kernel knows from the previous process.
+    /// Restores the directories and listings that the kernel knows from the previous process.
     pub fn adopt(&self, legacy: &crate::Legacy) {
+        let mut cursors = HashMap::<HandleId, Cursor>::new();
+        for (handle, cookie, key) in legacy.listed.iter().cloned() {
+            cursors.entry(handle).or_default().note_offer(&self.vfs, handle, cookie, key);
+        }
+        self.cursors.lock().extend(cursors.into_iter().map(|(handle, cursor)| (handle, Arc::new(cursor.into()))));
         for record in legacy.prefixes.iter().cloned() {
             let Record::Prefix { lookups, node, snapshot, btime, keys } = record else { continue };
             let prefix = Prefix { snapshot: snapshot.checked_sub(1).map(|tag| SnapshotTag(tag as u32)), keys };
@@ -247,6 +259,13 @@ impl FlatView {
         }
         let (prefix, cursor) = (self.prefix(node)?, self.cursors.lock().entry(handle).or_default().clone());
         let mut cursor = cursor.lock().await;
+        cursor.offered.retain(|cookie, _| *cookie == after);
+        if cursor.passed == 0
+            && cursor.window.is_empty()
+            && let Some(key) = cursor.offered.get(&after).map(|(key, _)| key.clone())
+        {
+            (cursor.passed, cursor.after) = (after, Some(key));
+        }
         if after == 0 || after < cursor.passed || (cursor.passed == 0 && cursor.window.is_empty()) {
             *cursor = Cursor::default();
             cursor.push(node, ".".into(), Kind::Dir);
@@ -257,7 +276,13 @@ impl FlatView {
                 cursor.passed += 1;
             }
             if cursor.ended || !cursor.window.is_empty() {
-                let _ = cursor.window.iter().all(fill);
+                let count = cursor.window.iter().take_while(|item| fill(item)).count();
+                if self.vfs.config.ledger.is_kept() {
+                    for item in Vec::from_iter(cursor.window.range(..count).filter(|item| item.next > FIRST_COOKIE).cloned()) {
+                        let key = [&prefix.keys[..], &item.name[..]].concat();
+                        cursor.note_offer(&self.vfs, handle, item.next, if item.kind == Kind::Dir { with_slash(&key) } else { key.into() });
+                    }
+                }
                 return Ok(());
             }
             self.read_page(&prefix, &mut cursor).await?;

@@ -156,6 +156,7 @@ impl Vfs {
     /// Appends an entry. The caller has applied it to the `locked` inodes.
     pub(crate) fn enqueue(&self, s: &Arc<Session>, step: Option<Step>, locked: &mut [(&Arc<Inode>, &mut State)]) {
         let inodes = locked.iter().map(|(inode, _)| Arc::clone(inode)).collect();
+        let changes_names = step.as_ref().is_some_and(|step| step.change.changes_names());
         let entry = Entry { step, inodes, writes: locked[0].1.data.attr_changes(), queued_at: self.boot_time() };
         let mut waiting = s.queue.waiting.lock();
         if !waiting.entries.back_mut().is_some_and(|last| last.absorb(&entry)) {
@@ -168,6 +169,9 @@ impl Vfs {
         for (inode, st) in locked {
             st.note_unsynced(&self.config.ledger, inode.ino);
             (st.namespace.queued, st.namespace.changed_at) = (waiting.last, self.next_change());
+            if changes_names {
+                st.namespace.naming = waiting.last;
+            }
         }
         self.metrics().vfs_queued.inc();
         if waiting.entries.len() == BATCH_STEPS_MAX {

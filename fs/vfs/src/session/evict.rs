@@ -28,6 +28,7 @@ impl Vfs {
             // The mount belongs to the next process.
             return;
         }
+        self.stop_for_eviction(&old);
         self.lose_locks(&old);
         self.metrics().vfs_evictions.inc();
         failpoint::reached("vfs.evicted");
@@ -39,8 +40,14 @@ impl Vfs {
             let lost = !inode.state.lock().is_clean();
             if lost {
                 self.record_error(&old, &inode, Error::Io);
+                if inode.kind == Kind::Dir {
+                    self.directory_lost(inode.ino, self.clock.boot_ns());
+                }
             }
             let mut st = inode.state.lock();
+            if lost && st.updated_ns() == 0 {
+                st.errors.lost_ns = self.clock.boot_ns();
+            }
             self.bury(st.discard());
             st.note_if_synced();
             st.lease.reset();

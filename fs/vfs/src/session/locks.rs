@@ -25,6 +25,9 @@ use std::time::Duration;
 /// During an outage, a close goes on after this time. Its changes stay queued.
 const CLOSE_WAIT_MAX: Duration = Duration::from_secs(1);
 
+/// How often a waiting request looks whether a program has noticed the loss of its lock.
+const UNAWARE_POLL: Duration = Duration::from_millis(50);
+
 /// A request for the bytes `start..=end`.
 #[derive(Debug, Clone, Copy)]
 pub struct LockArgs {
@@ -127,8 +130,9 @@ impl Vfs {
     }
 
     fn lock_of(&self, a: &LockArgs) -> Result<Lock> {
+        let handle = self.handle(a.handle).inspect_err(|_| self.sessions.lost_locks.noticed(a.handle))?;
         let id = if a.class == LockClass::Flock { a.handle.0 } else { a.owner };
-        let owner = LockOwner { ino: self.handle(a.handle)?.inode.ino, class: a.class, id };
+        let owner = LockOwner { ino: handle.inode.ino, class: a.class, id };
         Some(Lock { owner, start: a.start, end: a.end, mode: a.mode, pid: a.pid }).filter(Lock::is_valid).ok_or(Error::Invalid)
     }
 
@@ -167,11 +171,30 @@ impl Vfs {
         }
         let mut outcome = LockOutcome::Applied;
         if lock.mode != LockMode::Unlocked {
+            let handle = self.handle(a.handle)?;
+            if self.sessions.lost_locks.has_unaware_holder(lock.owner.ino) {
+                if !a.wait {
+                    return Ok(Some(LockReply::WouldBlock));
+                }
+                let is_interrupted = unless(interrupt, tokio::time::sleep(UNAWARE_POLL)).await.is_none();
+                return Ok(is_interrupted.then_some(LockReply::Interrupted));
+            }
+            if self.config.ledger.is_kept() {
+                // The lock outlives a crash, so the file's name must too. Another program would otherwise lock a new file at that path.
+                let naming = handle.inode.state.lock().namespace.naming();
+                s.queue.commit_through(naming).await?;
+                s.queue.commit_directory_renames().await?;
+            }
+            let is_first = a.class == LockClass::Record && !locks.table().lock().exceeds(s.id, unlock_all(lock.owner));
             self.add_lock_user(lock.owner, a.handle);
             let raise = LockChange::Raise(self.bucket.id, lock);
             outcome = locks.change(raise).await.map_err(|e| self.meta_error(s, e))?;
             if outcome == LockOutcome::Applied {
                 self.note_lock(s, raise);
+                if is_first && handle.updates() {
+                    // Without a lock, the program could not rely on the contents.
+                    handle.inode.end_refusal();
+                }
             }
         }
         if outcome == LockOutcome::Applied {
@@ -231,16 +254,15 @@ impl Vfs {
         locks.change(lower).await.map(|_| self.note_lock(s, lower))
     }
 
-    /// Restores the locks of the previous process. Unless the session `has_them`, each handle that held one fails from now on.
-    pub(crate) fn adopt_locks(&self, locks: &[Lock], users: &[(LockOwner, HandleId)], has_them: bool) {
-        if has_them {
-            users.iter().for_each(|(owner, handle)| self.add_lock_user(*owner, *handle));
-            locks.iter().for_each(|lock| self.note_lock(&self.current_session(), LockChange::Raise(self.bucket.id, *lock)));
-            return;
-        }
+    /// Restores the locks that the session has taken over. Call it after [`Self::fail_holders`].
+    pub(crate) fn adopt_locks(&self, locks: &[Lock], users: &[(LockOwner, HandleId)]) {
+        let has_failed = |id: &HandleId| self.handles.get(&id.0).is_some_and(|handle| handle.check_lock().is_err());
         let owners = BTreeSet::from_iter(locks.iter().map(|lock| lock.owner));
-        let handles = users.iter().filter(|(owner, _)| owners.contains(owner)).filter_map(|(_, id)| self.handles.get(&id.0));
-        handles.for_each(|handle| handle.lose_lock());
+        users
+            .iter()
+            .filter(|(owner, id)| owners.contains(owner) || !has_failed(id))
+            .for_each(|(owner, id)| self.add_lock_user(*owner, *id));
+        locks.iter().for_each(|lock| self.note_lock(&self.current_session(), LockChange::Raise(self.bucket.id, *lock)));
     }
 
     /// Each close(2): ends the record locks of the closing process on this file.
@@ -292,6 +314,7 @@ impl Vfs {
 
     /// Ends the locks that an open file owns.
     pub(crate) fn release_locks(&self, ino: InodeId, handle: HandleId) {
+        self.sessions.lost_locks.noticed(handle);
         if !self.sessions.locks.in_use.load(Ordering::Acquire) {
             return;
         }
@@ -314,12 +337,9 @@ impl Vfs {
 
     /// After an eviction: a handle that held a lock fails from now on.
     pub(crate) fn lose_locks(&self, evicted: &Session) {
-        let Ok(locks) = service(evicted) else { return };
-        for (owner, handles) in self.sessions.locks.edit_users(std::mem::take) {
-            if locks.table().lock().exceeds(evicted.id, unlock_all(owner)) {
-                handles.keys().filter_map(|id| self.handles.get(&id.0)).for_each(|handle| handle.lose_lock());
-            }
-        }
+        let (lost, users) = (evicted.held_locks(), self.sessions.locks.edit_users(std::mem::take));
+        self.fail_holders(&lost, &Vec::from_iter(users.iter().flat_map(|(owner, handles)| handles.keys().map(|id| (*owner, *id)))));
+        self.remember_holders(&lost);
         *self.sessions.locks.noted.lock() = NotedLocks::default();
     }
 }

@@ -88,6 +88,8 @@ spec:
           resources: {{ toJson $driver.mounter.resources }}
           volumeMounts:
             - {name: plugins, mountPath: {{ $kubelet }}/plugins, mountPropagation: Bidirectional}
+            # A mount that has stopped after a loss is replaced here.
+            - {name: pods, mountPath: {{ $kubelet }}/pods, mountPropagation: Bidirectional}
             # A mount sets its read-ahead here, and the container's /sys can be read-only.
             - {name: read-ahead, mountPath: /sys/devices/virtual/bdi}
             {{- if $driver.cache.hostPath }}
@@ -95,6 +97,7 @@ spec:
             {{- end }}
       volumes:
         - {name: plugins, hostPath: {path: {{ $kubelet }}/plugins, type: Directory}}
+        - {name: pods, hostPath: {path: {{ $kubelet }}/pods, type: Directory}}
         - {name: read-ahead, hostPath: {path: /sys/devices/virtual/bdi, type: Directory}}
         {{- with $driver.cache.hostPath }}
         - {name: cache, hostPath: {path: {{ quote . }}, type: DirectoryOrCreate}}

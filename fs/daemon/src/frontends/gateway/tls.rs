@@ -28,9 +28,18 @@ impl Tls {
     pub fn load(certificate: PathBuf, key: PathBuf) -> anyhow::Result<Tls> {
         let files = Files { certificate, key };
         let contents = files.read()?;
-        let (first, expiry_s) = (files.certified_key(&contents)?, Gauge::default());
-        let served = Arc::new(Served(RwLock::new(first.clone()), expiry_s.clone()));
-        served.replace(first);
+        let served = Served::default();
+        served.replace(files.certified_key(&contents)?);
+        Self::serve(files, contents, served)
+    }
+
+    /// Refuses connections until the files are valid.
+    pub fn awaiting(certificate: PathBuf, key: PathBuf) -> anyhow::Result<Tls> {
+        Self::serve(Files { certificate, key }, Contents::default(), Served::default())
+    }
+
+    fn serve(files: Files, contents: Contents, served: Served) -> anyhow::Result<Tls> {
+        let (expiry_s, served) = (served.1.clone(), Arc::new(served));
         let watched = Arc::downgrade(&served);
         let worker = Worker::new("s3-tls", "checks");
         let running = worker.enter();
@@ -51,19 +60,19 @@ fn not_after(certificate: &CertificateDer<'_>) -> Option<i64> {
     }
 }
 
-#[derive(Debug)]
-struct Served(RwLock<Arc<CertifiedKey>>, Gauge);
+#[derive(Debug, Default)]
+struct Served(RwLock<Option<Arc<CertifiedKey>>>, Gauge);
 
 impl Served {
     fn replace(&self, new: Arc<CertifiedKey>) {
         self.1.set(new.cert.first().and_then(not_after).unwrap_or(0));
-        *self.0.write() = new;
+        *self.0.write() = Some(new);
     }
 }
 
 impl ResolvesServerCert for Served {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.0.read().clone())
+        self.0.read().clone()
     }
 }
 
@@ -72,7 +81,7 @@ struct Files {
     key: PathBuf,
 }
 
-#[derive(PartialEq)]
+#[derive(Default, PartialEq)]
 struct Contents {
     certificate: Vec<u8>,
     key: Vec<u8>,
@@ -112,7 +121,8 @@ impl Files {
             std::thread::sleep(RELOAD_INTERVAL);
             let Some(served) = served.upgrade() else { return };
             let problem = self.reload(&mut loaded, &served).err().map(|e| format!("{e:#}"));
-            match problem.as_ref().map(|why| format!("the previous TLS certificate stays in use: {why}")) {
+            let effect = if served.0.read().is_some() { "the previous TLS certificate stays in use" } else { "S3 refuses connections" };
+            match problem.as_ref().map(|why| format!("{effect}: {why}")) {
                 Some(error) if problem != reported => worker.warn(error),
                 Some(error) => worker.fail(error),
                 None => worker.advance(1),

@@ -114,8 +114,25 @@ impl Mounts {
         inherited: Vec<Inherited>,
         serve_admin: impl Fn() -> ServeAdmin,
     ) -> anyhow::Result<Option<Server>> {
-        let (mut admission, mut first) = (self.admission.lock().await, None);
-        for (id, server) in restart::resume(inherited, &self.backend).await? {
+        let mut admission = self.admission.lock().await;
+        Ok(self.enter(restart::resume(inherited, &self.backend).await?, &mut admission, serve_admin))
+    }
+
+    /// Mounts a stopped mount afresh. Returns it if it is that of `--mount`.
+    pub async fn replace(self: &Arc<Self>, stopped: Inherited, serve_admin: impl Fn() -> ServeAdmin) -> anyhow::Result<Option<Server>> {
+        let mut admission = self.admission.lock().await;
+        let (id, server) = (stopped.plan.id, Server::replace(stopped, &self.backend).await?);
+        Ok(self.enter(vec![(id, server)], &mut admission, serve_admin))
+    }
+
+    fn enter(
+        self: &Arc<Self>,
+        servers: Vec<(u64, Server)>,
+        admission: &mut Admission,
+        serve_admin: impl Fn() -> ServeAdmin,
+    ) -> Option<Server> {
+        let mut first = None;
+        for (id, server) in servers {
             if id == 0 {
                 self.first.get_or_init(|| server.mount.clone());
                 first = Some(server);
@@ -124,7 +141,7 @@ impl Mounts {
                 self.watch(id, server, serve_admin());
             }
         }
-        Ok(first)
+        first
     }
 
     /// No mount is added while the result lives.

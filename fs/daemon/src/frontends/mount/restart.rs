@@ -2,15 +2,19 @@
 
 use super::{Mount, Opened, Plan, Server};
 use crate::frontends::Backend;
+use crate::settings::LossOptions;
 use crate::supervision::{Kept, SharedMemory, Supervisor};
 use anyhow::{Context, bail, ensure};
-use holdfast_fs_fuse::{Adopted, Connection, Mounted, Pauser};
-use holdfast_fs_vfs::Legacy;
-use holdfast_fs_vfs::ledger::{self, Memory};
+use holdfast_fs_fuse::{Adopted, Connection, Mounted, OnLoss, Pauser};
+use holdfast_fs_node::Client;
+use holdfast_fs_vfs::ledger::{self, Memory, Record};
+use holdfast_fs_vfs::{Legacy, Vfs};
+use holdfast_meta_client::NoEvents;
 use holdfast_objstore_base::level::FormatLevel;
 use serde::{Deserialize, Serialize};
+use std::convert::Infallible;
 use std::mem::ManuallyDrop;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -21,21 +25,47 @@ const REST_MAX: Duration = Duration::from_secs(30);
 const PAUSE_FIRST: Duration = Duration::from_millis(50);
 const BETWEEN_PAUSES: Duration = Duration::from_millis(10);
 const POLL: Duration = Duration::from_millis(1);
+/// Longer than an election.
+const SESSION_MAX: Duration = Duration::from_secs(10);
 
 /// The supervisor keeps it as JSON. Later releases read it, so a new field needs a default.
 #[derive(Serialize, Deserialize)]
 struct Description {
     plan: Plan,
     connection: Connection,
+    /// The planned restarts before the process that wrote this.
+    #[serde(default)]
+    restarts: u64,
 }
 
 /// A mount of the previous process.
 pub(crate) struct Inherited {
     pub plan: Plan,
-    connection: Connection,
-    device: OwnedFd,
-    legacy: Arc<Legacy>,
+    adopted: Adopted,
+    pub legacy: Arc<Legacy>,
     ledger: SharedMemory,
+    /// The mount has stopped, and this is the planned restart that mounts it afresh.
+    pub is_replaced: bool,
+}
+
+impl Inherited {
+    /// Gives its programs an error, and unmounts it. Blocks.
+    pub(super) fn abandon(self, supervisor: &Supervisor) {
+        let Connection { path, device, .. } = self.adopted.connection().clone();
+        supervisor.release(self.plan.id);
+        drop(self);
+        holdfast_fs_fuse::abandon(&path, device);
+    }
+
+    /// After a crash on a kernel that cannot repeat requests. Only a mount that has to stop stays, without its connection.
+    fn end_connection(self, supervisor: &Supervisor, loss: LossOptions) -> Option<Self> {
+        let stops = self.legacy.has_unsynced() && self.plan.options.on_loss.or(loss.on_loss) != Some(OnLoss::Continue);
+        if (stops || self.legacy.loss.is_some()) && self.adopted.connection().abort().is_ok() {
+            return Some(self);
+        }
+        self.abandon(supervisor);
+        None
+    }
 }
 
 /// The supervisor keeps the mount for as long as this lives.
@@ -65,22 +95,66 @@ pub(super) fn keep(opened: &Opened, mounted: &mut Mounted, backend: &Backend) ->
     if !connection.survives_crash() {
         tracing::warn!("{point} survives planned restarts but no crash, because this kernel lacks FUSE_HAS_RESEND (Linux 6.9)");
     }
-    let description = serde_json::to_string(&Description { plan: opened.plan.clone(), connection: connection.clone() })?;
+    let description = serde_json::to_string(&Description {
+        plan: opened.plan.clone(),
+        connection: connection.clone(),
+        restarts: supervisor.history.restarts,
+    })?;
     // A node may need longer than its lease to start, with any binary.
     let lease = opened.vfs.lease_left().filter(|_| opened.plan.token.is_some());
     supervisor.keep(id, &connection, lease, description, [device.as_fd(), ledger.descriptor()])?;
     Ok(Some(Keeping { supervisor, id, pauser }))
 }
 
-pub(crate) fn inherited(supervisor: Option<&Supervisor>) -> anyhow::Result<Vec<Inherited>> {
-    let read = |Kept { description, device, ledger, .. }| {
+/// Keeps the nodes' addresses in the ledger, because those of the command line may be down at the next startup. Runs until dropped.
+pub(super) async fn note_addresses(vfs: Arc<Vfs>, cluster: Option<Arc<Client>>) -> Infallible {
+    let Some(cluster) = cluster.filter(|_| vfs.ledger().is_kept()) else { return std::future::pending().await };
+    let mut _notes;
+    loop {
+        let map = cluster.map();
+        let targets = map.nodes.values().filter(|node| node.roles.meta);
+        _notes = Vec::from_iter(targets.map(|node| vfs.ledger().note(|| Record::Address(node.address.clone().into()))));
+        cluster.map_after(map.version).await;
+    }
+}
+
+pub(crate) fn inherited(supervisor: Option<&Supervisor>, loss: LossOptions) -> anyhow::Result<Vec<Inherited>> {
+    let Some(supervisor) = supervisor else { return Ok(Vec::new()) };
+    let mut mounts = Vec::new();
+    for Kept { description, device, ledger, .. } in supervisor.take_inherited() {
         // An error of the parser could quote the token.
-        let Ok(Description { plan, connection }) = serde_json::from_str(&description) else { bail!("a mount's description is unreadable") };
+        let Ok(Description { plan, connection, restarts }) = serde_json::from_str(&description) else {
+            bail!("a mount's description is unreadable")
+        };
         let ledger = SharedMemory::open(ledger)?;
-        let records = ledger::read(ledger.words()).with_context(|| connection.path.display().to_string())?;
-        Ok(Inherited { plan, connection, device, legacy: Arc::new(Legacy::new(records)), ledger })
-    };
-    supervisor.map_or_else(Vec::new, Supervisor::take_inherited).into_iter().map(read).collect()
+        let legacy = Arc::new(Legacy::new(ledger::read(ledger.words()).with_context(|| connection.path.display().to_string())?));
+        let is_replaced = legacy.loss.is_some() && supervisor.history.restarts > restarts && connection.is_mounted();
+        let mount = Inherited { plan, adopted: Adopted::new(device, connection)?, legacy, ledger, is_replaced };
+        mounts.extend(match mount.legacy.follows_crash() {
+            false => Some(mount),
+            true if mount.adopted.connection().survives_crash() => Some(Inherited { adopted: mount.adopted.after_crash()?, ..mount }),
+            true => mount.end_connection(supervisor, loss),
+        });
+    }
+    Ok(mounts)
+}
+
+/// Refuses a planned restart while the next process could not start. Cached state lets this one serve through an outage.
+pub(crate) async fn check_backends(backend: &Backend) -> anyhow::Result<()> {
+    let meta = backend.meta.clone();
+    let session = backend.data.spawn(timeout(SESSION_MAX, async move {
+        meta.connect("restart", false, Arc::new(NoEvents)).await?.close_session().await;
+        anyhow::Ok(())
+    }));
+    // A restart is the remedy for the failed metadata of a single process.
+    let is_available = session.await?.is_ok_and(|opened| opened.is_ok() || backend.cluster.is_none());
+    ensure!(is_available, "the cluster opens no session now, so the next process could not start; see `holdfast status`");
+    if let Some(store) = &backend.store
+        && let Some(outage) = store.probe().await
+    {
+        bail!("the store is unavailable, so the next process could not start: {}", outage.why);
+    }
+    Ok(())
 }
 
 /// Returns the servers with the ids of their plans. No mount serves before all have their locks again.
@@ -92,11 +166,11 @@ pub(crate) async fn resume(inherited: Vec<Inherited>, backend: &Backend) -> anyh
 async fn resume_on_data_thread(inherited: Vec<Inherited>, backend: Backend) -> anyhow::Result<Vec<(u64, Server)>> {
     // Dropping one of these would close its session or end its mount.
     let (mut connected, mut prepared) = (Vec::new(), Vec::new());
-    for Inherited { plan, connection, device, legacy, ledger } in inherited {
+    for Inherited { plan, adopted, legacy, ledger, .. } in inherited {
         let opened = Opened::connect(plan, &backend, Some(legacy.clone())).await?;
         let helpers = backend.helpers.first(opened.plan.options.helper_threads()).await?;
         let rival = ledger::note_successor(ledger.words(), opened.vfs.session_id());
-        connected.push((ManuallyDrop::new(opened), Adopted::new(device, connection)?, legacy, rival, helpers));
+        connected.push((ManuallyDrop::new(opened), adopted, legacy, rival, helpers));
     }
     for (opened, adopted, legacy, rival, helpers) in connected {
         opened.kernel.adopt(&adopted);
@@ -106,7 +180,7 @@ async fn resume_on_data_thread(inherited: Vec<Inherited>, backend: Backend) -> a
             .await
             .with_context(|| format!("cannot take over {}", opened.plan.options.mountpoint.display()))?;
         let (filesystem, wind_down) = opened.filesystem(&backend, Some(&legacy)).await?;
-        let mut mounted = ManuallyDrop::new(adopted.resume(&opened.plan.options, filesystem, legacy.waiting.clone()));
+        let mut mounted = ManuallyDrop::new(adopted.resume(&opened.plan.options, filesystem, legacy.waiting.clone().unwrap_or_default()));
         let unserved = opened.vfs.note_unserved(&legacy);
         let kept = ManuallyDrop::new(keep(&opened, &mut mounted, &backend)?);
         prepared.push((opened, mounted, wind_down, helpers, kept, ManuallyDrop::new(unserved)));

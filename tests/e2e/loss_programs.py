@@ -1,0 +1,43 @@
+"""The programs of `test_loss_programs.py`. Each prints what it was promised, and exits with `STOPPED` at an error of the filesystem."""
+import contextlib
+import itertools
+import os
+import sqlite3
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+STOPPED = 3
+COPIERS = ['cp -a "$0" "$1"', 'rsync -a "$0/" "$1"', 'mkdir "$1" && tar -cC "$0" . | tar -xC "$1"', 'cp -a "$0" "$0.$$" && mv "$0.$$" "$1"']
+
+
+def commit_rows(run, path, journal, synchronous):
+    """Prints the number of its rows, and the number of those that are durable."""
+    db = sqlite3.connect(path, isolation_level=None, timeout=60)
+    db.executescript(f"pragma journal_mode={journal}; pragma synchronous={synchronous}; pragma wal_autocheckpoint=40")
+    db.execute("create table if not exists t (run, n, filler, primary key (run, n))")
+    durable = 0
+    for n in itertools.count(1):
+        db.execute("insert into t values (?, ?, randomblob(500))", (run, n))
+        if synchronous == "extra" or n % 3 == 0 and db.execute("pragma wal_checkpoint(full)").fetchall()[0][0] == 0:
+            durable = n
+        print(n, durable, flush=True)
+        time.sleep(0.7)
+
+
+def copy_trees(run, source, target):
+    """Prints each copy, and whether it was synced."""
+    for n in itertools.count(int(run)):
+        copy, syncs = f"{target}/{run}.{n}", n % 3 > 0
+        subprocess.run(["sh", "-c", COPIERS[n % len(COPIERS)], source, copy], check=True)
+        if syncs:
+            subprocess.run(["sync", *(copy / path.relative_to(source) for path in Path(source).rglob("*")), copy, target], check=True)
+        print(copy, int(syncs), flush=True)
+        time.sleep(0.7)
+
+
+if __name__ == "__main__":
+    with contextlib.suppress(sqlite3.OperationalError, subprocess.CalledProcessError):
+        globals()[sys.argv[1]](*sys.argv[2:])
+    os._exit(STOPPED)
