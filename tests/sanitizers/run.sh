@@ -1,9 +1,8 @@
 #!/bin/bash
 # Runs the tests of the crates with unsafe code or shared state under sanitizers: tests/sanitizers/run.sh [address|thread|both, default both] [CRATE...]
 #
-# Needs a nightly toolchain. With its rust-src component the standard library is built with the sanitizer too; without it only our code and
-# the crates it uses are, which is where our unsafe code is. tests/sanitizers/tsan.supp names what the thread sanitizer then cannot see (the standard
-# library's own locks), and nothing of ours.
+# Each sanitizer must first report the bug in planted/. The crate name `planted` runs only that check.
+# The thread sanitizer needs the standard library's source (`scripts/deps.sh .venv sanitizers`), because it cannot see precompiled locks.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 which=${1:-both}
@@ -14,25 +13,34 @@ crates=("$@")
 [ ${#crates[@]} -gt 0 ] || crates=(holdfast-objstore-base holdfast-objstore-ec holdfast-fs-fuse holdfast-meta-server holdfast-objstore-s3
     holdfast-fs-vfs holdfast-objstore-client holdfast-objstore-osd)
 case $which in address | thread | both) ;; *) echo "usage: $0 [address|thread|both] [CRATE...]" >&2; exit 2 ;; esac
-cargo +nightly --version >/dev/null 2>&1 || { echo "there is no nightly toolchain: rustup toolchain install nightly" >&2; exit 1; }
-target=$(rustc +nightly -vV | sed -n 's/^host: //p')
-std=()
-[ ! -d "$(rustc +nightly --print sysroot)/lib/rustlib/src" ] || std=(-Zbuild-std)
+# Stable Rust ships the sanitizers, but their flags are unstable.
+export RUSTC_BOOTSTRAP=1 RUSTC_WORKSPACE_WRAPPER= CARGO_INCREMENTAL=0
+export ASAN_OPTIONS=detect_leaks=${HOLDFAST_LEAKS:-0}:detect_stack_use_after_return=1 TSAN_OPTIONS=halt_on_error=1
+library=$(rustc --print sysroot)/lib/rustlib/src/rust/library
+if [ ! -d "$library" ]; then
+    library=${VENV:-$PWD/.venv}/rust-src-$(rustc -V | cut -d' ' -f2)/lib/rustlib/src/rust/library
+    # Cargo has no other setting for a source outside the toolchain.
+    export __CARGO_TESTS_ONLY_SRC_ROOT=$library
+fi
 
 sanitize() {
-    local kind=$1 flags="-Zsanitizer=$1"
-    # A standard library that was not built with it is another ABI to the compiler; see above.
-    [ "$kind" != thread ] || [ ${#std[@]} -gt 0 ] || flags="$flags -Cunsafe-allow-abi-mismatch=sanitizer"
-    echo "--- $kind sanitizer: ${crates[*]}"
     # Build scripts and macros run on the host and are left as they are: that is what --target is for.
-    CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-target}/sanitize-$kind \
-        RUSTFLAGS="$flags" RUSTDOCFLAGS="$flags" \
-        ASAN_OPTIONS=detect_leaks=${HOLDFAST_LEAKS:-0}:detect_stack_use_after_return=1 \
-        TSAN_OPTIONS="halt_on_error=1:suppressions=$PWD/tests/sanitizers/tsan.supp" \
-        cargo +nightly test --locked "${std[@]}" --target "$target" --lib --tests "${crates[@]/#/-p}"
+    local kind=$1 options=(--locked --target host-tuple --target-dir "${CARGO_TARGET_DIR:-target}/sanitize-$1") report
+    if [ "$kind" = thread ]; then
+        [ -d "$library" ] || { echo "skipped: the thread sanitizer needs rust-src"; return; }
+        options+=(-Zbuild-std)
+    fi
+    export RUSTFLAGS=-Zsanitizer=$kind
+    echo "--- $kind sanitizer: ${crates[*]}"
+    local planted=(cargo run "${options[@]}" --manifest-path tests/sanitizers/planted/Cargo.toml)
+    "${planted[@]}" correct
+    if report=$("${planted[@]}" "$kind" 2>&1) || [[ $report != *"SUMMARY: ${kind^}Sanitizer"* ]]; then
+        echo "the $kind sanitizer missed its planted bug: $report" >&2
+        exit 1
+    fi
+    [ "${crates[*]}" = planted ] || cargo test "${options[@]}" --no-fail-fast --lib --tests "${crates[@]/#/-p}"
 }
 
-case $which in
-    both) sanitize address && sanitize thread ;;
-    *) sanitize "$which" ;;
-esac
+for kind in ${which/both/address thread}; do
+    sanitize "$kind"
+done
