@@ -9,6 +9,7 @@ use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::sim::Rng;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::scan::HeldSpan;
+use holdfast_objstore_proto::shard::OsdProfile;
 use holdfast_objstore_proto::shard::{Error, OsdSpace, Result, ShardHead, ShardKey, ShardPut, ShardRead, ShardService, Stamp};
 use holdfast_objstore_proto::{DeviceId, OsdId, StripeId, StripeRange};
 use parking_lot::Mutex;
@@ -185,6 +186,10 @@ impl ShardService for Link {
     fn domain(&self) -> u64 {
         self.inner.domain()
     }
+    fn profile(&self) -> OsdProfile {
+        self.inner.profile()
+    }
+
     fn device(&self) -> DeviceId {
         self.inner.device()
     }

@@ -4,7 +4,9 @@ use bytes::Bytes;
 use holdfast_meta_server::{PackStore, PackWrite, Room, StripeReaper};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_client::{Cluster, Objects, StripeWrite};
-use holdfast_objstore_proto::shard::Hint;
+use holdfast_objstore_proto::gather::Part;
+use holdfast_objstore_proto::shard::{Hint, StripeBuild};
+use holdfast_objstore_proto::stripe::StripeSizes;
 use holdfast_objstore_proto::{Code, StripeId, StripeMeta};
 use std::ops::Range;
 use std::sync::Arc;
@@ -37,6 +39,26 @@ impl PackStore for Packs {
 
     fn neighbours(&self, stripes: Vec<StripeId>) -> BoxFuture<'_, Vec<Option<u64>>> {
         self.objects.neighbours(stripes)
+    }
+
+    fn assemble<'a>(&'a self, parts: &'a [Part]) -> BoxFuture<'a, Result<Bytes, Vec<usize>>> {
+        Box::pin(self.objects.assemble(parts))
+    }
+
+    fn builders(&self) -> usize {
+        self.objects.builder_count()
+    }
+
+    fn build(&self, build: StripeBuild) -> BoxFuture<'_, Option<Arc<StripeMeta>>> {
+        Box::pin(self.objects.build_elsewhere(build))
+    }
+
+    fn origin<'a>(&'a self, stripe: &'a StripeMeta) -> BoxFuture<'a, Option<Hint>> {
+        Box::pin(self.objects.origin(stripe))
+    }
+
+    fn stripe_sizes(&self, code: Option<Code>) -> Option<StripeSizes> {
+        self.objects.stripe_sizes(code.unwrap_or(self.code))
     }
 
     fn requests(&self) -> u64 {

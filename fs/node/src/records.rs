@@ -48,6 +48,10 @@ impl Records for ServiceRecords {
         let command = Command::ChangeCodes(CodeChange::Reencoded(BucketId(done.bucket), done.since));
         Box::pin(async move { self.0.propose(command).await.map(drop).map_err(|e| e.to_string()) })
     }
+    fn shortenings(&self) -> u64 {
+        self.0.shortenings()
+    }
+
     fn repair_share(&self) -> Result<Option<u8>, String> {
         self.0.repair_share().map_err(|e| e.to_string())
     }

@@ -15,18 +15,21 @@ mod fragments;
 mod fsync;
 mod full;
 mod garbage;
+mod gather;
 mod inline;
 mod map;
 mod neighbours;
 mod outage;
 mod pages;
 mod pending;
+mod pressure;
 pub(crate) mod publish;
 mod range;
 mod read;
 mod readahead;
 mod route;
 mod seek;
+pub(crate) mod shared;
 mod shorten;
 pub(crate) mod sync;
 mod throttle;
@@ -69,7 +72,7 @@ pub(crate) struct MountData {
     neighbours: Mutex<neighbours::Neighbours>,
     /// Bytes kept with maps.
     inlined: inline::Keeper,
-    slow_readers: readahead::SlowReaders,
+    gathering: gather::Gathering,
     garbage: Mutex<garbage::Garbage>,
     allowance: full::Allowance,
     early: full::EarlyPublishes,
@@ -94,7 +97,7 @@ impl MountData {
             maps: Mutex::default(),
             neighbours: Mutex::default(),
             inlined: Default::default(),
-            slow_readers: Default::default(),
+            gathering: Default::default(),
             garbage: Mutex::default(),
             allowance: Default::default(),
             early: Default::default(),
@@ -155,8 +158,12 @@ pub(crate) struct FileData {
     lost_with: Option<u64>,
     /// Boot time of the oldest change since the last writeback of everything, ns.
     unpublished_since: Option<u64>,
+    /// Boot time of the oldest write that may still be in `pages`, ns.
+    dirty_since: u64,
     /// Boot time of the first close since the last background sync that left unpublished changes, ns.
     closed_at: Option<u64>,
+    /// The next background sync must write everything.
+    is_due_for_close: bool,
     /// Was emptied, and what it is to hold instead has not been written back.
     emptied: bool,
     /// In the table of inodes that have unpublished changes.

@@ -62,8 +62,8 @@ impl Vfs {
     }
 
     /// Starts writing the dirty data of all mounts, because their budget is tight.
-    pub(crate) fn press(&self) {
-        self.group.members().iter().for_each(|vfs| vfs.press_own());
+    pub(crate) fn press(&self, everything: bool) {
+        self.group.members().iter().for_each(|vfs| vfs.press_own(everything));
     }
 
     /// Writes the buffered data of all mounts to the devices.

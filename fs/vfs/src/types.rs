@@ -407,8 +407,7 @@ pub struct Config {
     pub delete_grace: Duration,
     /// Read-ahead of one handle, at most.
     pub readahead_bytes_max: u64,
-    /// The same for all readers together that wait for slow devices, if that is more.
-    pub slow_readahead_bytes_max: u64,
+
     /// Extents of committed maps kept in memory over all inodes (about 128 bytes each).
     pub map_extents_max: usize,
     /// Bytes kept with those maps because no OSD has them yet.
@@ -454,7 +453,7 @@ impl Default for Config {
             keeps_data_in_outage: true,
             delete_grace: Duration::from_secs(2),
             readahead_bytes_max: 16 << 20,
-            slow_readahead_bytes_max: 0,
+
             map_extents_max: 256 << 10,
             inline_cache_bytes_max: 4 << 20,
             batch_writeback: false,

@@ -141,6 +141,7 @@ families! {
     ACCESS_KEY "access-key" [Name] of::<StoredKey>;
     KEY_POLICY "key-policy" [Name] of::<KeyPolicy>;
     S3_SETTINGS "s3-settings" [] of::<S3Settings>;
+    REPACKING "repacking" [] of::<crate::Repacking>;
     REPAIR_SHARE "repair-share" [] of::<u8>;
     PROTECTION "protection-totals" [] of::<crate::snapshot::Totals>;
     SNAPSHOT "snapshot" [U32("bucket"), U64("inverted")] of::<Snapshot>;

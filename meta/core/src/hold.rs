@@ -21,6 +21,7 @@ use bytes::Bytes;
 use holdfast_objstore_proto::meta::{HoldChange, Home, MetaError, Reply, TimeNs};
 use holdfast_objstore_proto::{BucketId, StripeId, StripeMeta};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -147,6 +148,16 @@ impl BackupHold {
 /// Whether the stripe's shards must stay. Moving its bytes elsewhere would then free nothing.
 pub(crate) fn is_covered(kv: &(impl KvRead + ?Sized), stripe: StripeId) -> Result<bool, StateError> {
     newest(kv, u64::MAX, |_| true)?.map_or(Ok(false), |hold| hold.covers(kv, stripe))
+}
+
+/// The stripes from `first` to `last` whose shards a hold keeps.
+pub(crate) fn kept_between(kv: &(impl KvRead + ?Sized), first: StripeId, last: StripeId) -> Result<BTreeSet<StripeId>, StateError> {
+    let mut kept = BTreeSet::new();
+    for hold in holds(kv)?.into_iter().filter(|hold| hold.bytes > 0) {
+        let found = rows(kv, &kept_key(hold.id, first), &keys::end_of(&kept_key(hold.id, last)), usize::MAX)?;
+        kept.extend(found.iter().filter_map(|(key, _)| key.last_chunk().copied().map(StripeId::from_bytes)));
+    }
+    Ok(kept)
 }
 
 /// No hold covers this stripe id or a later one. `None` without holds, and while one is not sealed.

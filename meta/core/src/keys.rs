@@ -32,6 +32,7 @@ pub(crate) const STAGED: u8 = 0x48;
 pub(crate) const PACKED: u8 = 0x49;
 pub(crate) const SPARSE: u8 = 0x4a;
 pub(crate) const SMALL: u8 = 0x4b;
+pub(crate) const REPACKING: u8 = 0x4c;
 pub(crate) const SESSION: u8 = 0x50;
 pub(crate) const REPLY: u8 = 0x51;
 pub(crate) const BLOCK: u8 = 0x52;
@@ -112,6 +113,7 @@ pub(crate) const FAMILIES: &[u8] = &[
     PACKED,
     SPARSE,
     SMALL,
+    REPACKING,
     SESSION,
     REPLY,
     BLOCK,
@@ -299,7 +301,7 @@ pub(crate) fn parse_packed(key: &[u8]) -> Option<(StripeId, u32)> {
 pub(crate) fn sparse(pack: StripeId) -> Vec<u8> {
     key(SPARSE, &[&pack.to_bytes()])
 }
-/// A small stripe, or pack, in whole copies of a bucket whose code would take less room.
+/// A stripe or pack whose size does not suit its bucket's code.
 pub(crate) fn small(bucket: BucketId, id: StripeId) -> Vec<u8> {
     key(SMALL, &[&bucket.0.to_be_bytes(), &id.to_bytes()])
 }

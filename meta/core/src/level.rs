@@ -45,6 +45,7 @@ fn readable(level: FormatLevel) -> Result<FormatLevel, StateError> {
 pub(crate) fn raise(tx: &mut Tx, level: FormatLevel) -> Done<Reply> {
     if level > format_level(tx)? {
         tx.put(keys::header(), header(readable(level)?));
+        crate::repack::list_again(tx)?;
     }
     Ok(Reply::Done)
 }

@@ -5,16 +5,21 @@
 //! without members it is retired like any stripe. What is staged is listed by log index.
 //! What it leaves out: the staged bytes themselves; [`crate::Effects`] tells their keeper what to do.
 
+mod shared;
+
+pub(crate) use shared::claim_member;
+
 use crate::apply::Ctx;
 use crate::fail::{Done, broken, invalid};
 use crate::limits::{INLINE_BYTES_MAX, PACK_MEMBERS_MAX};
-use crate::record::{Packed, Small, StripeRecord, encode, load};
+use crate::record::{Packed, StripeRecord, encode, load};
 use crate::stripes::{self, retire};
 use crate::tx::Tx;
-use crate::{KvRead, bucket, hold, keys};
+use crate::{KvRead, hold, keys, repack};
 use bytes::Bytes;
-use holdfast_objstore_proto::meta::{Home, Inline, Pack, PackMember, Reply};
-use holdfast_objstore_proto::stripe::COPIES_BYTES_MAX;
+use holdfast_objstore_proto::meta::{Home, Inline, Pack, PackMember, Reply, SPLIT_PARTS_MAX};
+use holdfast_objstore_proto::stripe::{COPIES_BYTES_MAX, full_stripe_bytes};
+
 use holdfast_objstore_proto::{BucketId, StripeId, StripeMeta};
 use std::sync::Arc;
 
@@ -43,20 +48,12 @@ pub(crate) fn enter(tx: &mut Tx, ctx: Ctx, owner: BucketId, meta: &StripeMeta) -
     if meta.missing != 0 {
         tx.put(keys::missing(meta.id), Bytes::new());
     }
-    if meta.code.k == 1 && meta.len <= COPIES_BYTES_MAX && bucket::code(tx, owner)?.is_some_and(|c| c.k > 1) {
-        tx.delta.small += 1;
-        tx.put(keys::small(owner, meta.id), encode(&Small { since: ctx.now }));
-    }
-    Ok(())
+    repack::list_new(tx, ctx, owner, meta)
 }
 
 /// Its shards are no longer needed. Returns whether a backup hold keeps them.
 fn give_up_shards(tx: &mut Tx, ctx: Ctx, owner: BucketId, meta: &Arc<StripeMeta>) -> Done<bool> {
-    let small = keys::small(owner, meta.id);
-    if meta.len <= COPIES_BYTES_MAX && tx.get(&small)?.is_some() {
-        tx.delta.small -= 1;
-        tx.delete(small);
-    }
+    repack::unlist(tx, owner, meta.id)?;
     if hold::keep(tx, meta)? { Ok(true) } else { drop_shards(tx, ctx, meta.clone()).map(|()| false) }
 }
 
@@ -88,28 +85,47 @@ pub(crate) fn leave(tx: &mut Tx, ctx: Ctx, record: &StripeRecord) -> Done<()> {
             unstage(tx, index, record.meta.id, record.meta.len);
             Ok(())
         }
-        Home::Packed { pack, at } => {
+        Home::Packed { .. } | Home::Split { .. } => {
             if record.has_shards() {
                 hold::store_kept(tx, record.bucket, record.meta.clone());
             }
-            leave_pack(tx, ctx, pack, at, record.meta.len)
+            record.home.packs(record.meta.len).try_for_each(|(pack, range)| leave_pack(tx, ctx, pack, range.start, range.len() as u32))
         }
     }
 }
 
 fn is_sparse(live: u64, len: u32) -> bool {
-    live * 2 < len as u64
+    live > 0 && live * 2 < len as u64
 }
 
 fn leave_pack(tx: &mut Tx, ctx: Ctx, pack: StripeId, at: u32, len: u32) -> Done<()> {
     tx.delta.packed -= 1;
     tx.delta.packed_bytes -= len as i64;
     tx.delete(keys::packed(pack, at));
-    let key = keys::stripe(pack);
-    let mut record: StripeRecord = load(tx, &key)?.ok_or_else(|| broken(format!("{pack} has members and no record")))?;
-    let was_sparse = is_sparse(record.live, record.meta.len);
-    record.live = record.live.checked_sub(len as u64).ok_or_else(|| broken(format!("live bytes of {pack} fell below zero")))?;
-    let sparse = record.live > 0 && is_sparse(record.live, record.meta.len);
+    let record: StripeRecord = load(tx, &keys::stripe(pack))?.ok_or_else(|| broken(format!("{pack} has members and no record")))?;
+    let live = record.live.checked_sub(len as u64).ok_or_else(|| broken(format!("live bytes of {pack} fell below zero")))?;
+    store_pack(tx, ctx, record, live)
+}
+
+/// The record of a new pack. [`store_pack`] must follow.
+fn open_pack(tx: &mut Tx, ctx: Ctx, bucket: BucketId, meta: Arc<StripeMeta>) -> Done<StripeRecord> {
+    tx.delta.packs += 1;
+    tx.delta.pack_bytes += meta.len as i64;
+    enter(tx, ctx, bucket, &meta)?;
+    Ok(StripeRecord { meta, live: 0, bucket, home: Home::Shards })
+}
+
+fn list_member(tx: &mut Tx, pack: StripeId, at: u32, member: Packed) {
+    tx.delta.packed += 1;
+    tx.delta.packed_bytes += member.len as i64;
+    tx.put(keys::packed(pack, at), encode(&member));
+}
+
+/// Stores a pack whose members now have `live` bytes, or gives it up if they have none.
+fn store_pack(tx: &mut Tx, ctx: Ctx, mut record: StripeRecord, live: u64) -> Done<()> {
+    let (pack, key) = (record.meta.id, keys::stripe(record.meta.id));
+    let (was_sparse, sparse) = (is_sparse(record.live, record.meta.len), is_sparse(live, record.meta.len));
+    record.live = live;
     match (was_sparse, sparse) {
         (false, true) => {
             tx.delta.sparse += 1;
@@ -154,12 +170,10 @@ pub(crate) fn pack(tx: &mut Tx, ctx: Ctx, p: &Pack) -> Done<Reply> {
     let claimed = stripes::claim(tx, ctx, p.bucket, std::slice::from_ref(&p.stripe), &[])?;
     let (mut live, mut moved) = (0u64, 0);
     for m in &p.members {
-        if !move_member(tx, ctx, p.bucket, id, m)? {
+        if !move_member(tx, ctx, p.bucket, m, Home::Packed { pack: id, at: m.at })? {
             continue;
         }
-        tx.delta.packed += 1;
-        tx.delta.packed_bytes += m.len as i64;
-        tx.put(keys::packed(id, m.at), encode(&Packed { stripe: m.stripe, len: m.len }));
+        list_member(tx, id, m.at, Packed { stripe: m.stripe, len: m.len });
         live += m.len as u64;
         moved += 1;
     }
@@ -168,21 +182,41 @@ pub(crate) fn pack(tx: &mut Tx, ctx: Ctx, p: &Pack) -> Done<Reply> {
             retire(tx, ctx, claim.meta);
             continue;
         }
-        tx.delta.packs += 1;
-        tx.delta.pack_bytes += claim.meta.len as i64;
-        enter(tx, ctx, p.bucket, &claim.meta)?;
-        if is_sparse(live, claim.meta.len) {
-            tx.delta.sparse += 1;
-            tx.effects.sparse = true;
-            tx.put(keys::sparse(id), Bytes::new());
+        let record = open_pack(tx, ctx, p.bucket, claim.meta)?;
+        let is_too_long = crate::bucket::code(tx, p.bucket)?.is_some_and(|code| record.meta.len > full_stripe_bytes(code));
+        if moved as usize > repack::MEMBERS_ENOUGH && record.meta.len > COPIES_BYTES_MAX && !is_too_long {
+            repack::unlist(tx, p.bucket, id)?;
         }
-        tx.put(keys::stripe(id), encode(&StripeRecord { meta: claim.meta, live, bucket: p.bucket, home: Home::Shards }));
+        store_pack(tx, ctx, record, live)?;
     }
     Ok(Reply::Packed { moved })
 }
 
+/// The same for one stripe that was copied into several `parts`.
+pub(crate) fn split(tx: &mut Tx, ctx: Ctx, owner: BucketId, stripe: StripeId, from: Home, parts: &[Arc<StripeMeta>]) -> Done<Reply> {
+    if !(2..=SPLIT_PARTS_MAX).contains(&parts.len()) {
+        return invalid(format!("a stripe is split into 2 to {SPLIT_PARTS_MAX} parts"));
+    }
+    let claimed = stripes::claim(tx, ctx, owner, parts, &[])?;
+    let (home, len) = (Home::Split { first: parts[0].id, part_bytes: parts[0].len }, parts.iter().map(|part| part.len).sum());
+    if !home.packs(len).eq(parts.iter().map(|part| (part.id, 0..part.len))) {
+        return invalid("the parts of a stripe have consecutive ids, and only the last is shorter");
+    }
+    let is_moved = move_member(tx, ctx, owner, &PackMember { stripe, len, at: 0, from }, home)?;
+    for part in claimed.into_values().map(|claim| claim.meta) {
+        if is_moved {
+            list_member(tx, part.id, 0, Packed { stripe, len: part.len });
+            let record = open_pack(tx, ctx, owner, part.clone())?;
+            store_pack(tx, ctx, record, part.len.into())?;
+        } else {
+            retire(tx, ctx, part);
+        }
+    }
+    Ok(Reply::Packed { moved: is_moved.into() })
+}
+
 /// Whether the member was still there, and moved.
-fn move_member(tx: &mut Tx, ctx: Ctx, owner: BucketId, pack: StripeId, m: &PackMember) -> Done<bool> {
+fn move_member(tx: &mut Tx, ctx: Ctx, owner: BucketId, m: &PackMember, to: Home) -> Done<bool> {
     let key = keys::stripe(m.stripe);
     let Some(mut record) = load::<StripeRecord>(tx, &key)? else { return Ok(false) };
     // Only what has shards can be a pack itself.
@@ -202,7 +236,7 @@ fn move_member(tx: &mut Tx, ctx: Ctx, owner: BucketId, pack: StripeId, m: &PackM
     } else {
         leave(tx, ctx, &record)?;
     }
-    record.home = Home::Packed { pack, at: m.at };
+    record.home = to;
     tx.put(key, encode(&record));
     Ok(true)
 }

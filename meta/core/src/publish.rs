@@ -10,6 +10,7 @@ use crate::tx::Tx;
 use crate::{KvRead, StateError, chunk, dir, keys, map, object, orphan};
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Command, MetaError, Publish, Reply};
+use std::borrow::Cow;
 
 const SUID: u32 = 0o4000;
 const SGID: u32 = 0o2000;
@@ -45,11 +46,14 @@ pub(crate) fn publish(tx: &mut Tx, ctx: Ctx, p: &Publish) -> Done<Reply> {
     if size > FILE_BYTES_MAX {
         return Err(MetaError::FileTooLarge.into());
     }
-    let claimed = stripes::claim(tx, ctx, inode.bucket, &p.stripes, &p.inline)?;
-    stripes::check_extents(&p.extents, size, &claimed)?;
+    let (claimed, extents) = match crate::packs::claim_member(tx, ctx, inode.bucket, p)? {
+        Some((claimed, extent)) => (claimed, Cow::from(vec![extent])),
+        None => (stripes::claim(tx, ctx, inode.bucket, &p.stripes, &p.inline)?, Cow::from(&p.extents)),
+    };
+    stripes::check_extents(&extents, size, &claimed)?;
 
     let mut net = Net::default();
-    let chunks = map::by_chunk(p.extents.iter().copied());
+    let chunks = map::by_chunk(extents.iter().copied());
     for (&n, pieces) in &chunks {
         chunk::write(tx, p.ino, &inode, n, pieces, p.number, &mut net)?;
     }

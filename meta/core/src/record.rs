@@ -63,6 +63,7 @@ records! {
     holdfast_objstore_proto::scan::Balance => "balance",
     Packed => "packed stripe",
     Small => "small stripe",
+    crate::Repacking => "repacking",
     Session => "session",
     SessionLease => "session lease",
     Reply => "reply",
@@ -178,7 +179,7 @@ pub struct Stats {
     pub packed_bytes: u64,
     /// Packs that are less than half live and wait to be rewritten.
     pub sparse: u64,
-    /// Small stripes in whole copies that the packer will gather.
+    /// Stripes that are listed for the packer because of their size.
     pub small: u64,
     /// Data bytes of stripes with shards of their own, packs apart, that nothing refers to any more.
     pub dead: u64,

@@ -55,6 +55,7 @@ pub(crate) fn begin(tx: &mut Tx, index: u64, id: BucketId, code: Code) -> Done<(
     crate::codes::stop_following(tx, &record.name)?;
     tx.put(keys::bucket(id), encode(&record));
     tx.put(keys::reencoding(id), encode(&Reencoding { code, pending: Some(index) }));
+    crate::repack::list_again(tx)?;
     Ok(())
 }
 
@@ -86,6 +87,7 @@ pub(crate) fn bucket_deleted(tx: &mut Tx, index: u64, id: BucketId) -> Done<()> 
             && (is_changed || was_changed)
         {
             tx.put(keys::reencoding(clone), encode(&Reencoding { code, pending: Some(index) }));
+            crate::repack::list_again(tx)?;
         }
     }
     Ok(())

@@ -7,15 +7,16 @@ use crate::apply::Ctx;
 use crate::cluster::UsableOsds;
 use crate::fail::{Done, broken, invalid, refused};
 use crate::limits::EXTENTS_MAX;
-use crate::record::{Retired, StripeRecord, encode, load};
+use crate::record::{Piece, Retired, StripeRecord, encode, load};
 use crate::tx::Tx;
 use crate::{KvRead, StateError, bucket, ids, keys, packs, snapshot};
 use bytes::Bytes;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::{Extent, Home, Inline, Reply};
-use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
+use holdfast_objstore_proto::stripe::{STRIPE_BYTES_MAX, is_possible};
 use holdfast_objstore_proto::{BucketId, StripeId, StripeMeta};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// New stripes of one command, claimed from its session's ranges.
@@ -27,6 +28,8 @@ pub(crate) struct Claim {
     pub bucket: BucketId,
     /// Its bytes, when they came with the command.
     pub data: Option<Bytes>,
+    /// Its place, when it came as a member of a pack.
+    pub packed: Option<Home>,
 }
 
 /// Change of live bytes by stripe, gathered over a command.
@@ -58,23 +61,24 @@ pub(crate) fn claim(tx: &mut Tx, ctx: Ctx, bucket: BucketId, stripes: &[Arc<Stri
         check_form(tx, s)?;
         take(tx, ctx, s.id)?;
         let meta = usable.as_ref().map_or_else(|| Ok(s.clone()), |usable| usable.admit(s))?;
-        claimed.insert(s.id, Claim { meta, bucket, data: None });
+        claimed.insert(s.id, Claim { meta, bucket, data: None, packed: None });
     }
     for i in inline {
         take(tx, ctx, i.stripe)?;
         let meta = Arc::new(StripeMeta::bare(i.stripe, i.data.len() as u32));
-        claimed.insert(i.stripe, Claim { meta, bucket, data: Some(i.data.clone()) });
+        claimed.insert(i.stripe, Claim { meta, bucket, data: Some(i.data.clone()), packed: None });
     }
     Ok(claimed)
 }
 
-fn take(tx: &mut Tx, ctx: Ctx, id: StripeId) -> Done<()> {
+pub(crate) fn take(tx: &mut Tx, ctx: Ctx, id: StripeId) -> Done<()> {
     if ids::take_stripe(tx, ctx.session, id)? { Ok(()) } else { refused(format!("{id} is not an unused id of this session")) }
 }
 
 fn check_form(tx: &Tx, s: &StripeMeta) -> Done<()> {
     let has_its_shards = bucket::is_code(tx, s.code)? && s.osds.len() == s.code.n() && s.missing & !s.code.all_shards() == 0;
-    let fits = s.len >= 1 && s.len <= STRIPE_BYTES_MAX && has_its_shards;
+    let is_permitted = s.len <= STRIPE_BYTES_MAX || !s.is_external() && crate::format_level(tx)? >= FormatLevel::V5;
+    let fits = has_its_shards && is_possible(s.code, s.len) && is_permitted;
     if fits { Ok(()) } else { refused(format!("the record of {} contradicts itself", s.id)) }
 }
 
@@ -157,9 +161,10 @@ fn store(tx: &mut Tx, ctx: Ctx, net: &Net, saved: &Net, mut claimed: Claimed) ->
 /// A new stripe is in use.
 fn begin(tx: &mut Tx, ctx: Ctx, new: &Claim, live: u64) -> Done<()> {
     let id = new.meta.id;
-    let home = match &new.data {
-        Some(data) => packs::stage(tx, ctx, id, data.clone()),
-        None => {
+    let home = match (&new.data, new.packed) {
+        (Some(data), _) => packs::stage(tx, ctx, id, data.clone()),
+        (None, Some(home)) => home,
+        (None, None) => {
             packs::enter(tx, ctx, new.bucket, &new.meta)?;
             Home::Shards
         }
@@ -237,11 +242,35 @@ pub(crate) fn swap(tx: &mut Tx, ctx: Ctx, old: &StripeMeta, new: &Arc<StripeMeta
     Ok(Reply::Swapped { swapped: true })
 }
 
-/// Where the bytes of a stripe that a map refers to are found: in which stripe, from which byte of it, and whether they are staged.
+/// Where the bytes of a stripe are found.
 pub(crate) struct Found {
-    pub meta: Arc<StripeMeta>,
-    pub shift: u32,
-    pub staged: bool,
+    pub record: StripeRecord,
+    /// The packs that hold it, each with its range there. Empty if it has shards of its own or is staged.
+    pub packs: Vec<(Arc<StripeMeta>, Range<u32>)>,
+}
+
+impl Found {
+    pub fn is_staged(&self) -> bool {
+        matches!(self.record.home, Home::Staged { .. })
+    }
+
+    /// The stripes to read for all of its bytes, in order.
+    pub fn stored_in(&self) -> impl Iterator<Item = (&Arc<StripeMeta>, Range<u32>)> {
+        let own = self.packs.is_empty().then_some((&self.record.meta, 0..self.record.meta.len));
+        self.packs.iter().map(|(pack, range)| (pack, range.clone())).chain(own)
+    }
+
+    /// Cuts a piece of it where its packs end. Each part comes with the stripe to read, and its offset there.
+    pub fn locate(&self, piece: Piece) -> impl Iterator<Item = (Piece, &Arc<StripeMeta>, u32)> {
+        let mut end = 0u32;
+        self.stored_in().filter_map(move |(stripe, range)| {
+            let start = end;
+            end += range.len() as u32;
+            let (from, to) = (piece.at.max(start), (piece.at + piece.len).min(end));
+            let part = || Piece { start: piece.start + (from - piece.at), len: to - from, stripe: piece.stripe, at: from };
+            (from < to).then(|| (part(), stripe, range.start + (from - start)))
+        })
+    }
 }
 
 pub(crate) fn find(kv: &(impl KvRead + ?Sized), id: StripeId) -> Result<Found, StateError> {
@@ -250,9 +279,6 @@ pub(crate) fn find(kv: &(impl KvRead + ?Sized), id: StripeId) -> Result<Found, S
         record.ok_or_else(|| broken(format!("a map refers to {id}, which has no record")))
     };
     let record = load(id)?;
-    match record.home {
-        Home::Shards => Ok(Found { meta: record.meta, shift: 0, staged: false }),
-        Home::Staged { .. } => Ok(Found { meta: record.meta, shift: 0, staged: true }),
-        Home::Packed { pack, at } => Ok(Found { meta: load(pack)?.meta, shift: at, staged: false }),
-    }
+    let packs = record.home.packs(record.meta.len).map(|(pack, range)| Ok((load(pack)?.meta, range))).collect::<Result<_, StateError>>()?;
+    Ok(Found { record, packs })
 }

@@ -157,6 +157,7 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
         | C::DiscardStripes { .. }
         | C::SwapStripe { .. }
         | C::Pack(_)
+        | C::Repack(_)
         | C::Relocate(_)
         | C::CreateAccessKey(_)
         | C::DeleteAccessKey { .. }

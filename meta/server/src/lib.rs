@@ -30,8 +30,8 @@ pub use metrics::Metrics;
 pub use service::{
     BucketJob, ClientStatus, CodeUse, CompactionConfig, DeletionPlan, Deps, DiffPage, Difference, DifferenceKind, ListedKeys, Location,
     LockStatus, NoStripes, OpenError, OsdUse, OverdueSchedule, PackStore, PackWrite, PathInfo, Protection, Quota, RecallStatus, Release,
-    Replica, RestoreAction, RestoreCounts, RestorePlan, Room, Service, SessionStatus, SnapshotRestore, SnapshotStatus, SnapshotStore,
-    Snapshots, Status, StripeReaper,
+    RepackStatus, Replica, RestoreAction, RestoreCounts, RestorePlan, Room, Service, SessionStatus, SnapshotRestore, SnapshotStatus,
+    SnapshotStore, Snapshots, Status, StripeReaper,
 };
 pub use state::StateConfig;
 pub use twin::{Copies, Moved};

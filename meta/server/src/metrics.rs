@@ -66,6 +66,8 @@ pub struct Metrics {
     pub packs_rewritten: Counter,
     /// Cold small stripes gathered into packs.
     pub stripes_gathered: Counter,
+    /// Bytes copied into larger or fuller packs, or into the parts of a split stripe.
+    pub repacked_bytes: Counter,
     /// Bytes copied out of worn stripes.
     pub worn_copied_bytes: Counter,
     /// Passes over all maps for worn stripes that came to their end.
@@ -130,6 +132,11 @@ impl Metrics {
         r.register("drained_bytes", "inline bytes packed", self.drained_bytes.clone());
         r.register("packs_written", "packs committed", self.packs_written.clone());
         r.register("packs_rewritten", "packs that took the place of packs less than half live", self.packs_rewritten.clone());
+        r.register(
+            "repacked_bytes",
+            "bytes copied to give stripes a suitable size, or to free the space of deleted files",
+            self.repacked_bytes.clone(),
+        );
         r.register("stripes_gathered", "cold small stripes gathered into packs", self.stripes_gathered.clone());
         r.register("worn_copied_bytes", "bytes copied out of partly overwritten stripes", self.worn_copied_bytes.clone());
         r.register("worn_passes", "passes that rewrote partly overwritten stripes", self.worn_passes.clone());

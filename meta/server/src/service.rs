@@ -53,7 +53,8 @@ pub use replica::Replica;
 pub use restore::{RestoreAction, RestoreCounts, RestorePlan, SnapshotRestore};
 pub use status::{SessionStatus, Status};
 pub use work::{
-    CompactionConfig, NoStripes, OverdueSchedule, PackStore, PackWrite, Room, SnapshotStatus, SnapshotStore, Snapshots, StripeReaper,
+    CompactionConfig, NoStripes, OverdueSchedule, PackStore, PackWrite, RepackStatus, Room, SnapshotStatus, SnapshotStore, Snapshots,
+    StripeReaper,
 };
 
 use self::core::Core;

@@ -5,6 +5,7 @@
 //! for shards that came too late for their write.
 //! What it leaves out: when to repair (it reports to a [`RepairSink`], and does what [`crate::Upkeep`] asks), fencing, reconciling.
 
+mod build;
 mod cache;
 mod config;
 mod confirm;
@@ -33,8 +34,10 @@ mod rebuild;
 mod recent;
 mod reencode;
 mod salvage;
+mod sizes;
 mod slot;
 mod space;
+mod stream;
 mod upkeep;
 mod write;
 
@@ -42,6 +45,7 @@ pub use config::Config;
 pub use hosts::writable_code;
 pub use quorum::write_quorum;
 pub use slot::HANGS;
+pub use stream::Stream;
 
 use crate::disk_cache::DiskCache;
 use crate::remote::Role;
@@ -50,13 +54,14 @@ use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::budget::{Budget, Charge};
 use holdfast_objstore_proto::shard::ShardService;
+use holdfast_objstore_proto::stripe::StripeSizes;
 use holdfast_objstore_proto::{Code, OsdId, StripeId, StripeMeta};
 use parking_lot::RwLock;
 use slot::{Slot, Slots};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 pub struct Cluster {
@@ -88,8 +93,14 @@ pub struct Cluster {
     role: Option<Role>,
     /// Unavailable OSDs are no longer waited for.
     closed: AtomicBool,
-    /// One permit per data byte of the stripes that repair has in this process's memory.
-    repair_memory: Semaphore,
+    /// The data of the stripes that repair and repacking have in this process's memory.
+    repair_memory: Budget,
+    /// The source shards of large degraded reads.
+    decode_memory: Budget,
+    /// The size of the budget.
+    memory_bytes: u64,
+    profile: sizes::RecentProfile,
+    streams: stream::Streams,
 }
 
 impl Cluster {
@@ -112,6 +123,7 @@ impl Cluster {
         role: Option<Role>,
     ) -> Arc<Cluster> {
         let slots = RwLock::new(Arc::new(Slots::new(osds, None)));
+        let memory_bytes = budget.bytes_max();
         let cache = cache::Cache::new(budget, config.cache_bytes);
         Arc::new_cyclic(|me| Cluster {
             me: me.clone(),
@@ -137,7 +149,11 @@ impl Cluster {
             readers: readers::Readers::default(),
             role,
             closed: AtomicBool::new(false),
-            repair_memory: Semaphore::new(rebuild::MEMORY_BYTES),
+            repair_memory: Budget::new((memory_bytes / 4).max(rebuild::MEMORY_BYTES)),
+            decode_memory: Budget::new(memory_bytes / 4),
+            memory_bytes,
+            profile: Default::default(),
+            streams: Default::default(),
         })
     }
 
@@ -255,6 +271,18 @@ impl Objects for Cluster {
             return Box::pin(std::future::ready(Ok(())));
         }
         Box::pin(self.delete_stripes(stripes))
+    }
+
+    fn stream(&self) -> Option<Stream> {
+        self.begin_stream()
+    }
+
+    fn stripe_sizes(&self, code: Code) -> Option<StripeSizes> {
+        self.sizes(code)
+    }
+
+    fn has_hard_disks(&self) -> bool {
+        self.profile().is_hard_disk
     }
 
     fn drop_caches(&self) {

@@ -20,7 +20,7 @@ mod returning;
 mod upkeep;
 mod watched;
 
-pub use cluster::{Cluster, Config, HANGS, writable_code, write_quorum};
+pub use cluster::{Cluster, Config, HANGS, Stream, writable_code, write_quorum};
 pub use demand::DEMAND_UNIT;
 pub use down::DownOsd;
 #[cfg(feature = "testing")]

@@ -1,8 +1,10 @@
 //! The seam: what `fs/vfs`, `objstore/s3` and background work ask of the object cluster.
 
+use crate::Stream;
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::shard::Hint;
+use holdfast_objstore_proto::stripe::StripeSizes;
 use holdfast_objstore_proto::{Code, OsdId, SessionEpoch, SessionId, StripeId, StripeMeta};
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,7 +16,8 @@ pub struct StripeWrite {
     pub id: StripeId,
     /// The bucket's code. Small stripes become whole copies, and fewer live OSDs a narrower code; the answer names it.
     pub code: Code,
-    /// The data in order, 1 byte to `STRIPE_BYTES_MAX` in all. One block-aligned piece is written without a copy.
+    /// The data in order, from 1 byte to the larger of `STRIPE_BYTES_MAX` and [`Objects::stripe_sizes`].
+    /// A shard that lies within one block-aligned piece is written without a copy.
     pub data: Vec<Bytes>,
     pub session: SessionId,
     pub epoch: SessionEpoch,
@@ -53,6 +56,9 @@ pub enum Error {
     /// The session's stripe range is retired.
     #[error("{stripe} belongs to a retired range")]
     Fenced { stripe: StripeId },
+    /// The OSDs that take shards now cannot hold this large stripe. Write its data in stripes of `STRIPE_BYTES_MAX`, with new ids.
+    #[error("the stripe is too long for the OSDs in service")]
+    TooLong,
 }
 
 fn unavailable(up: usize, need: usize) -> String {
@@ -92,6 +98,20 @@ pub trait Objects: Send + Sync + 'static {
 
     /// Begins to read `range` into the cache, if the budget has room; never waits, never fails.
     fn prefetch(&self, stripe: &Arc<StripeMeta>, range: Range<u32>);
+
+    /// Read-ahead in whole shards, for one sequential reader. `None` if there are no shards, or no memory for them.
+    fn stream(&self) -> Option<Stream> {
+        None
+    }
+
+    /// How much to gather into a stripe. `None`: the format level or the store has neither large nor shared stripes.
+    fn stripe_sizes(&self, _: Code) -> Option<StripeSizes> {
+        None
+    }
+
+    fn has_hard_disks(&self) -> bool {
+        false
+    }
 
     /// Whether a local disk has answered all recent reads, so that a long read-ahead would hide no latency.
     fn reads_locally(&self) -> bool {

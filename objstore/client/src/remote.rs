@@ -94,6 +94,7 @@ impl RemoteCluster {
     /// Starts without OSDs. Probes run on the calling runtime.
     pub fn new(network: Arc<dyn Network>, role: Role, budget: Budget, config: Config) -> Arc<Self> {
         let reports = Arc::new(Reports::default());
+        let config = Config { level: network.level().clone(), ..config };
         let objects = Cluster::with_role(Vec::new(), budget, config, reports.clone(), Some(role));
         objects.fetch_on(network.threads());
         Arc::new(Self {

@@ -9,6 +9,7 @@ use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::scan::HeldSpan;
+use holdfast_objstore_proto::shard::OsdProfile;
 use holdfast_objstore_proto::shard::{
     Error, FlushToken, OsdRun, OsdSpace, Result, ShardBlocks, ShardHead, ShardKey, ShardPut, ShardRead, ShardService, Stamp,
 };
@@ -296,6 +297,10 @@ impl ShardService for Watched {
     fn domain(&self) -> u64 {
         self.inner.domain()
     }
+    fn profile(&self) -> OsdProfile {
+        self.inner.profile()
+    }
+
     fn device(&self) -> DeviceId {
         self.inner.device()
     }

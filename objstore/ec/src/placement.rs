@@ -86,6 +86,14 @@ pub fn take_turns(id: StripeId, code: Code, homes: &mut [OsdId]) {
     homes.rotate_left(((start + id.counter % n * u64::from(code.k)) % n) as usize);
 }
 
+/// The same by the position in a file, for a stripe that follows `shards_before` data shards. The ids of files that are written together
+/// interleave, so they do not give one file's stripes their turns.
+pub fn follow_file(file: u64, shards_before: u64, homes: &mut [OsdId]) {
+    let n = homes.len().max(1) as u64;
+    homes.sort_unstable();
+    homes.rotate_left(((file % n + shards_before) % n) as usize);
+}
+
 /// A candidate's position in the order of choice.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Turn {

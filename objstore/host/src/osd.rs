@@ -7,6 +7,7 @@ use anyhow::{Context, bail};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::level::CurrentLevel;
+use holdfast_objstore_base::real::is_hard_disk;
 use holdfast_objstore_base::real::{RealClock, RealDisk};
 use holdfast_objstore_osd::log;
 use holdfast_objstore_osd::service::superblock::{LOG_DIR, Superblock};
@@ -64,8 +65,14 @@ impl From<OpenError> for Unopened {
 /// Opens one OSD.
 pub async fn open_one(id: OsdId, path: &Path, life: &Life, with: Opening) -> Result<Opened, Unopened> {
     let allocation = if with.disk.is_device(path) { log::Allocation::Whole } else { log::Allocation::OnDemand(with.level) };
-    let config =
-        Config { capacity_bytes: with.part, cache_bytes: with.cache_bytes, device: Some(with.device), allocation, ..Config::default() };
+    let config = Config {
+        capacity_bytes: with.part,
+        cache_bytes: with.cache_bytes,
+        device: Some(with.device),
+        allocation,
+        is_hard_disk: is_hard_disk(path),
+        ..Config::default()
+    };
     open_configured(with.cluster, id, path, life, &(with.disk as Arc<dyn Disk>), config).await
 }
 
@@ -185,7 +192,7 @@ pub fn form(cluster: u128, id: OsdId, path: &Path, log_id: u128, part: u64, disk
         wipe(path)?;
     }
     let mut options = FormatOptions::new(cluster, id, log_id, RealClock.wall_ns());
-    options.segment_bytes = room::segment_bytes(part);
+    options.segment_bytes = room::segment_bytes_at(path, part);
     Ok(Osd::format(disk, path, options)?)
 }
 

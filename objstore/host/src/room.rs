@@ -45,9 +45,18 @@ const STATE_PARTS: u64 = 50;
 
 /// Bytes of a segment of an OSD that has `part` bytes.
 pub fn segment_bytes(part: u64) -> u64 {
+    segment_bytes_within(part, UNITS_MAX)
+}
+
+/// The same for the device of `path`. Starting a segment costs a hard disk about ten seeks, so it gets fewer and larger ones.
+pub fn segment_bytes_at(path: &Path, part: u64) -> u64 {
+    segment_bytes_within(part, if holdfast_objstore_base::real::is_hard_disk(path) { 16 * UNITS_MAX } else { UNITS_MAX })
+}
+
+fn segment_bytes_within(part: u64, units_max: u64) -> u64 {
     let units_of = |segments: u64| part / segments / (UNIT_BLOCKS * BLOCK);
     let good = units_of(SEGMENTS_PER_DEVICE / 2).min(UNITS_GOOD);
-    let units = units_of(SEGMENTS_PER_DEVICE).max(good).clamp(1, UNITS_MAX).max(units_of(SEGMENTS_MAX) + 1);
+    let units = units_of(SEGMENTS_PER_DEVICE).max(good).clamp(1, units_max).max(units_of(SEGMENTS_MAX) + 1);
     (units * UNIT_BLOCKS + FRAME_BLOCKS) * BLOCK
 }
 

@@ -28,6 +28,7 @@ mod replay;
 pub(crate) mod snapshot;
 pub mod superblock;
 mod term;
+mod turns;
 
 #[cfg(test)]
 mod tests;

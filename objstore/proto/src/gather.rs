@@ -6,6 +6,8 @@
 use crate::StripeMeta;
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
+use holdfast_objstore_base::buf::AlignedBuf;
+use serde::{Deserialize, Serialize};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -64,6 +66,46 @@ where
     }
 }
 
+/// A range of an existing stripe, and its offset in a new one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Part {
+    pub from: Arc<StripeMeta>,
+    pub bytes: Range<u32>,
+    pub at: u32,
+}
+
+impl Part {
+    pub fn end(&self) -> u32 {
+        self.at.saturating_add(self.bytes.len() as u32)
+    }
+}
+
+/// Reads `parts`, which are in order, into one buffer with zeroes between them. The error lists the positions of the unreadable parts.
+pub async fn assemble<'a, E, F>(parts: &'a [Part], read: impl Fn(&'a Arc<StripeMeta>, Range<u32>) -> F) -> Result<Bytes, Vec<usize>>
+where
+    F: Future<Output = Result<Vec<Bytes>, E>>,
+{
+    /// About this much is in memory beside the buffer.
+    const BATCH_BYTES: u32 = 4 << 20;
+    const DEPTH: usize = 8;
+    let mut buffer = AlignedBuf::zeroed(parts.last().map_or(0, Part::end) as usize);
+    let (mut unreadable, mut done) = (Vec::new(), 0);
+    while let Some(first) = parts.get(done) {
+        let wanted: Vec<_> =
+            parts[done..].iter().take_while(|part| part.at - first.at < BATCH_BYTES).map(|part| (&part.from, part.bytes.clone())).collect();
+        for result in gather(&wanted, DEPTH, &read).await {
+            unreadable.extend(result.is_err().then_some(done));
+            let mut at = parts[done].at as usize;
+            for piece in result.unwrap_or_default() {
+                buffer[at..at + piece.len()].copy_from_slice(&piece);
+                at += piece.len();
+            }
+            done += 1;
+        }
+    }
+    if unreadable.is_empty() { Ok(buffer.freeze()) } else { Err(unreadable) }
+}
+
 fn merge<'a>(sorted: impl Iterator<Item = Request<'a>>) -> Vec<Request<'a>> {
     let mut merged: Vec<Request<'a>> = Vec::new();
     let mut padding_left = PADDING_BYTES_MAX;
@@ -83,7 +125,7 @@ fn merge<'a>(sorted: impl Iterator<Item = Request<'a>>) -> Vec<Request<'a>> {
 }
 
 /// `len` bytes after the first `skip` bytes of the concatenated buffers.
-fn slice(buffers: &[Bytes], mut skip: usize, mut len: usize) -> Vec<Bytes> {
+pub fn slice(buffers: &[Bytes], mut skip: usize, mut len: usize) -> Vec<Bytes> {
     let mut out = Vec::with_capacity(1);
     for buffer in buffers {
         let start = skip.min(buffer.len());

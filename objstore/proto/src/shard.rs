@@ -116,6 +116,38 @@ pub struct OsdSpace {
     pub debt: u64,
 }
 
+/// The properties of an OSD that decide the size of its shards and the way they are read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OsdProfile {
+    /// The most payload that one segment of its log holds.
+    pub segment_bytes: u64,
+    pub is_hard_disk: bool,
+}
+
+impl Default for OsdProfile {
+    /// What the smallest OSD of every release offers.
+    fn default() -> Self {
+        Self { segment_bytes: crate::stripe::STRIPE_BYTES_MAX.into(), is_hard_disk: false }
+    }
+}
+
+impl OsdProfile {
+    pub fn shard_bytes_max(self) -> u32 {
+        self.segment_bytes.min(crate::stripe::SHARD_BYTES_MAX.into()) as u32
+    }
+}
+
+/// A new stripe that a storage node builds from ranges of other stripes.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct StripeBuild {
+    pub id: StripeId,
+    pub code: Code,
+    pub session: SessionId,
+    pub epoch: SessionEpoch,
+    pub hint: Hint,
+    pub parts: Vec<crate::gather::Part>,
+}
+
 /// Orders what metadata says of one range: an OSD that has seen a higher one refuses a lower.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Stamp {
@@ -214,6 +246,16 @@ pub trait ShardService: Send + Sync + 'static {
         let _ = rebuild;
         Box::pin(std::future::ready(Ok(false)))
     }
+    /// Has the OSD's node build, write and flush a stripe. After `None`, shards of it may exist, so its id must not be used again.
+    fn build(&self, build: StripeBuild) -> BoxFuture<'_, Option<Arc<StripeMeta>>> {
+        let _ = build;
+        Box::pin(std::future::ready(None))
+    }
+
+    fn profile(&self) -> OsdProfile {
+        OsdProfile::default()
+    }
+
     /// `None` for a local OSD.
     fn remote(&self) -> Option<RemoteState> {
         None

@@ -5,7 +5,7 @@
 
 use crate::records::{BucketCode, Failure};
 use crate::repair::Shared;
-use holdfast_objstore_proto::stripe::{STRIPE_BYTES_MAX, code_for, shard_bytes};
+use holdfast_objstore_proto::stripe::{STRIPE_BYTES_MAX, code_for, full_stripe_bytes, shard_bytes};
 use holdfast_objstore_proto::{Code, StripeMeta};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -56,7 +56,8 @@ impl Shared {
     }
 
     pub(crate) fn new_code_in(&self, stripe: &StripeMeta, bucket: BucketCode) -> Option<Code> {
-        if !differs(stripe, bucket) {
+        // The packer splits a stripe that is too long for the code.
+        if !differs(stripe, bucket) || stripe.len > full_stripe_bytes(bucket.code) {
             return None;
         }
         if bucket.is_changed {
@@ -87,6 +88,10 @@ impl Shared {
         } else {
             Some(Obstacle::Space)
         }
+    }
+
+    pub(crate) fn reencoding_progress(&self) -> u64 {
+        self.metrics.reencoded.get() + self.records.shortenings()
     }
 
     pub(crate) fn reencoding_obstacle(&self) -> Option<Obstacle> {

@@ -41,7 +41,7 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             queue_max: 65_536,
-            in_flight_bytes: 32 << 20,
+            in_flight_bytes: 128 << 20,
             share: 0.3,
             grace: Duration::from_secs(2),
             retry: Duration::from_secs(30),

@@ -19,6 +19,8 @@ use tokio::time::Instant;
 
 /// Shard bytes in flight on one OSD. It is halved while the device has clients, because their requests queue behind these.
 const WINDOW_BYTES: u64 = 8 << 20;
+/// A job reads and writes in turn, so a device needs several of them even if their shards are large.
+const WINDOW_SHARDS: u64 = 4;
 /// A small shard still costs a seek.
 const SHARD_BYTES_MIN: u64 = 256 << 10;
 /// After this wait, the first job in line keeps later ones off its OSDs. Otherwise narrow jobs could starve a wide one.
@@ -217,7 +219,7 @@ impl State {
             return false;
         }
         for osd in &waiter.work.osds {
-            let mut window = WINDOW_BYTES;
+            let mut window = WINDOW_BYTES.max(WINDOW_SHARDS * waiter.work.shard_bytes);
             // The smaller window also leaves urgent jobs a way past the others.
             if yields && let Some(device) = self.sites.get(osd).and_then(|site| self.devices.get_mut(site)) {
                 if !device.is_open(now) {

@@ -90,7 +90,7 @@ pub(crate) struct Pass<'a> {
 
 impl<'a> Pass<'a> {
     pub async fn run(shared: &'a Shared) {
-        let (passed_over, reencoded) = (shared.queue.passed_over(), shared.metrics.reencoded.get());
+        let (passed_over, reencoded) = (shared.queue.passed_over(), shared.reencoding_progress());
         let (total, reencodings) = (shared.records.count(), shared.records.reencodings());
         let mut pass = Pass::begin(shared, total);
         shared.forget_obstacles();

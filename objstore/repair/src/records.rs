@@ -49,6 +49,11 @@ pub trait Records: Send + Sync + 'static {
     /// `None` if the bucket was deleted.
     fn code(&self, bucket: u32) -> Result<Option<BucketCode>, Failure>;
     fn reencodings(&self) -> Result<Vec<Reencoding>, Failure>;
+    /// It grows when the packer has replaced stripes that were too long to be re-encoded.
+    fn shortenings(&self) -> u64 {
+        0
+    }
+
     /// Records that a scan found every stripe of the bucket in its code. No effect if `since` has changed.
     fn finish_reencoding(&self, done: Reencoding) -> BoxFuture<'_, Result<(), Failure>>;
     /// The operator's choice of repair's share, in percent.

@@ -292,7 +292,7 @@ impl Shared {
 
     /// Whether all stripes that the last walk found in a former code may have been rewritten. Another walk then confirms it.
     pub(crate) fn may_have_reencoded(&self) -> bool {
-        self.walks.state().reencoded.is_some_and(|before| before != self.metrics.reencoded.get()) && self.is_idle()
+        self.walks.state().reencoded.is_some_and(|before| before != self.reencoding_progress()) && self.is_idle()
     }
 
     /// Whether a changed bucket waits for a walk: for late writers, or for space or OSDs.

@@ -19,6 +19,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 const STEP_BYTES_MAX: u64 = 1 << 20;
 /// Steps of one body that are being read or sent.
 const STEPS_MAX: u32 = 4;
+/// Each look ahead reads the map.
+const READ_AHEAD_EVERY: u64 = 2 << 20;
 /// A body up to this size is read whole before the reply begins, if there is memory for it.
 const WHOLE_BYTES_MAX: u64 = 256 << 10;
 
@@ -94,15 +96,20 @@ pub async fn deliver(door: &Inner, session: &Session, attr: &Attr, range: Range<
 
 async fn send_steps(version: Version, transfer: Transfer, range: Range<u64>, send: mpsc::UnboundedSender<S3Result<Bytes>>) {
     let (transfer, slots) = (&transfer, &Arc::new(Semaphore::new(STEPS_MAX as usize)));
-    let steps = stream::unfold(range, |rest| async move {
+    let (version, start) = (&version, range.start);
+    let ahead = if range.end - range.start > STEP_BYTES_MAX { version.stream() } else { None };
+    let steps = stream::unfold((range, ahead), |(rest, mut ahead)| async move {
         if rest.is_empty() {
             return None;
         }
         let step = Step::reserve(rest.clone(), transfer, slots).await;
+        if let Some(ahead) = ahead.as_mut().filter(|_| rest.start == start || rest.start.is_multiple_of(READ_AHEAD_EVERY)) {
+            version.read_ahead(ahead, &rest).await;
+        }
         let rest = step.range.end..rest.end;
-        Some((step, rest))
+        Some((step, (rest, ahead)))
     });
-    let mut reads = steps.map(|step| step.read(&version)).buffered(STEPS_MAX as usize).boxed();
+    let mut reads = steps.map(|step| step.read(version)).buffered(STEPS_MAX as usize).boxed();
     while let Some(read) = reads.next().await {
         match read {
             Ok(pieces) => {

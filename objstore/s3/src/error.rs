@@ -58,7 +58,7 @@ pub fn objects(e: ObjectsError) -> S3Error {
     match &e {
         ObjectsError::Full => no_space(),
         // Stripe ids are fenced when the gateway's session is evicted. The next request gets a new session.
-        ObjectsError::Unavailable { .. } | ObjectsError::Fenced { .. } => {
+        ObjectsError::Unavailable { .. } | ObjectsError::Fenced { .. } | ObjectsError::TooLong => {
             S3Error::with_message(S3ErrorCode::ServiceUnavailable, e.to_string())
         }
         ObjectsError::Lost { .. } | ObjectsError::Gone { .. } => {

@@ -3,6 +3,7 @@
 //! What always holds: no more than [`WRITES_MAX`] stripes of a body are in memory besides the one being filled; what
 //! `ingest` returns is durable on its write quorum. When memory is short, a stripe's buffer grows as its bytes arrive, so a slow
 //! client holds little more than it has sent. A stripe whose buffer cannot grow is cut short and written.
+//! While memory is plentiful, whole chunks are gathered into a large stripe.
 //! A small body is written nowhere: it travels in the commit.
 //! What it leaves out: the commit that makes it reachable.
 
@@ -131,7 +132,11 @@ struct Writer<'a> {
     size: u64,
     filling: Option<Filling>,
     expected: Option<u64>,
-    writing: VecDeque<JoinHandle<S3Result<()>>>,
+    /// Complete buffers of the next stripe.
+    gathered: Vec<(Bytes, Option<Arc<Charge>>)>,
+    /// Bytes that were sent on their way.
+    sent: u64,
+    writing: VecDeque<JoinHandle<S3Result<Vec<Extent>>>>,
     extents: Vec<Extent>,
     stripes: Arc<Stripes>,
     inline: Vec<Inline>,
@@ -167,6 +172,7 @@ impl Writer<'_> {
         }
         let (room, charge) = if self.extents.len() >= SHORT_STRIPES_MAX {
             // Only whole stripes from here on. The wait cannot deadlock: this upload holds no buffer, and downloads leave half the budget.
+            self.send().await?;
             (limit, Some(self.door.budget.charge(limit).await))
         } else {
             let room = if self.transfer.can_spare(limit) { limit } else { limit.min(self.transfer.share()) };
@@ -182,6 +188,9 @@ impl Writer<'_> {
     async fn try_charge(&mut self, bytes: u64) -> S3Result<Option<Charge>> {
         loop {
             let charge = self.door.budget.try_charge(bytes);
+            if charge.is_none() && self.writing.is_empty() {
+                self.send().await?;
+            }
             if charge.is_some() || self.writing.is_empty() && !self.md5.settle().await {
                 return Ok(charge);
             }
@@ -214,11 +223,15 @@ impl Writer<'_> {
 
     /// Whether memory of the budget waits for the client.
     fn holds(&self) -> bool {
-        self.filling.as_ref().is_some_and(|f| f.charge.is_some())
+        !self.gathered.is_empty() || self.filling.as_ref().is_some_and(|f| f.charge.is_some())
     }
 
     /// Cuts the stripe short when memory is short and its buffer has exceeded the fair share for too long.
     async fn make_way(&mut self) -> S3Result<()> {
+        let is_stalled = self.filling.as_ref().is_none_or(|f| f.since.elapsed() >= FILL_TIME);
+        if !self.gathered.is_empty() && is_stalled && !self.transfer.can_spare(0) {
+            self.send().await?;
+        }
         let slow = self.filling.as_ref().is_some_and(|f| f.buf.len() as u64 > self.transfer.share() && f.since.elapsed() >= FILL_TIME);
         if !slow || self.extents.len() >= SHORT_STRIPES_MAX || self.transfer.can_spare(0) {
             return Ok(());
@@ -226,23 +239,44 @@ impl Writer<'_> {
         self.cut().await
     }
 
-    /// Sends the stripe being filled on its way.
+    /// Ends the buffer being filled, and sends its stripe on its way unless another chunk can join it.
     async fn cut(&mut self) -> S3Result<()> {
         let Some(Filling { mut buf, fill, charge, .. }) = self.filling.take() else { return Ok(()) };
         buf.set_len(fill);
         let (data, charge) = (buf.freeze(), charge.map(Arc::new));
         self.md5.update(Bytes::from_owner(Charged { data: data.clone(), _charge: charge.clone() }), self.door.hashers.get()).await;
+        self.gathered.push((data, charge));
+        let left = self.expected.map_or(CHUNK_BYTES, |all| (all - self.size).min(CHUNK_BYTES));
+        if fill as u64 == CHUNK_BYTES && left > 0 && self.size - self.sent + left <= self.stripe_bytes() {
+            return Ok(());
+        }
+        self.send().await
+    }
+
+    /// Uploads fill their stripes at different times, so on average each holds half of this.
+    fn stripe_bytes(&self) -> u64 {
+        let memory = (4 * self.transfer.share()).min(self.door.budget.bytes_max() / 2);
+        self.door.objects.stripe_sizes(self.bucket.code).map_or(0, |sizes| memory.min(sizes.now.into()))
+    }
+
+    /// Sends the complete buffers on their way.
+    async fn send(&mut self) -> S3Result<()> {
+        let (data, charges): (Vec<Bytes>, Vec<_>) = std::mem::take(&mut self.gathered).into_iter().unzip();
+        let fill: usize = data.iter().map(Bytes::len).sum();
+        if data.is_empty() {
+            return Ok(());
+        }
         while self.writing.len() >= WRITES_MAX {
             self.reap().await?;
         }
         let id = self.session.ids.stripe().await.map_err(error::meta)?;
         let (session, epoch) = self.session.meta.session();
-        let offset = self.size - fill as u64;
-        self.extents.push(Extent { offset, len: fill as u32, stripe: id, stripe_offset: 0 });
+        let offset = self.sent;
+        self.sent += fill as u64;
         let write = StripeWrite {
             id,
             code: self.bucket.code,
-            data: vec![data],
+            data,
             session,
             epoch,
             hint: Hint { bucket: self.bucket.id.0, inode: self.ino, chunk: (offset / CHUNK_BYTES) as u32 },
@@ -250,24 +284,25 @@ impl Writer<'_> {
             frees: false,
         };
         self.door.metrics.stripes.inc();
-        let (door, wanted, stripes) = (self.door.clone(), self.wanted.watch(), self.stripes.clone());
-        let is_charged = charge.is_some();
+        let (session, wanted, stripes) = (self.session.clone(), self.wanted.watch(), self.stripes.clone());
+        let is_charged = charges.iter().all(Option::is_some);
         // Whoever goes away meanwhile leaves a stripe to delete.
         let work = async move {
-            let write = door.write(write, &wanted);
+            let write = stripes.write(&session, write, offset, &wanted);
             let written = if fill > BLOCKING_BYTES_MAX { exec::background(write).await } else { write.await };
-            drop(charge);
-            stripes.landed(written?);
-            Ok(())
+            drop(charges);
+            written
         };
         if self.expected == Some(self.size) && self.writing.is_empty() {
             // The whole body in one stripe: nothing to overlap with, so no task.
-            return Detach::new(&Handle::current(), work).await;
+            self.extents.extend(Detach::new(&Handle::current(), work).await?);
+            return Ok(());
         }
         if !is_charged {
             // The base allowance covers one buffer, so the next stripe begins after this one is written.
             let _slot = self.transfer.uncharged_write_slot().await;
-            return Detach::new(&Handle::current(), work).await;
+            self.extents.extend(Detach::new(&Handle::current(), work).await?);
+            return Ok(());
         }
         self.writing.push_back(tokio::spawn(request::inherit(work)));
         Ok(())
@@ -275,14 +310,14 @@ impl Writer<'_> {
 
     async fn reap(&mut self) -> S3Result<()> {
         if let Some(task) = self.writing.pop_front() {
-            task.await.map_err(|e| S3Error::with_source(S3ErrorCode::InternalError, Box::new(e)))??;
+            self.extents.extend(task.await.map_err(|e| S3Error::with_source(S3ErrorCode::InternalError, Box::new(e)))??);
         }
         Ok(())
     }
 
     /// Whether all there is of the body is little enough to travel in the commit.
     fn is_small(&self) -> bool {
-        self.extents.is_empty() && self.size > 0 && self.size <= INLINE_BYTES_MAX as u64
+        self.sent == 0 && self.size > 0 && self.size <= INLINE_BYTES_MAX as u64
     }
 
     async fn finish(&mut self) -> S3Result<()> {
@@ -299,9 +334,11 @@ impl Writer<'_> {
             return Ok(());
         }
         self.cut().await?;
+        self.send().await?;
         while !self.writing.is_empty() {
             self.reap().await?;
         }
+        self.extents.sort_by_key(|extent| extent.offset);
         Ok(())
     }
 }
@@ -330,6 +367,8 @@ pub async fn ingest(
         size: 0,
         filling: None,
         expected,
+        gathered: Vec::new(),
+        sent: 0,
         writing: VecDeque::new(),
         extents: Vec::new(),
         stripes: Arc::new(Stripes::new(door.clone())),

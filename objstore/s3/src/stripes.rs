@@ -8,11 +8,13 @@ use crate::door::{Inner, Session};
 use crate::error;
 use holdfast_meta_client::MetaResult;
 use holdfast_objstore_base::failpoint;
-use holdfast_objstore_proto::StripeMeta;
-use holdfast_objstore_proto::meta::{Command, Reply};
+use holdfast_objstore_client::{Error, StripeWrite};
+use holdfast_objstore_proto::meta::{CHUNK_BYTES, Command, Extent, Reply};
+use holdfast_objstore_proto::shard::Hint;
+use holdfast_objstore_proto::{StripeId, StripeMeta};
 use parking_lot::Mutex;
 use s3s::S3Result;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 /// See the module. Shared with the tasks that write them: the last one to drop it deletes.
 pub struct Stripes {
@@ -25,9 +27,33 @@ impl Stripes {
         Self { door, written: Mutex::default() }
     }
 
-    /// Takes a stripe that was written.
-    pub fn landed(&self, stripe: Arc<StripeMeta>) {
-        self.written.lock().push(stripe);
+    /// Writes the data at `offset` of a body, and returns its extents. No piece may cross a chunk. If the OSDs cannot take all of it as one
+    /// stripe, each piece becomes a stripe.
+    pub async fn write(&self, session: &Session, write: StripeWrite, mut offset: u64, wanted: &Weak<()>) -> S3Result<Vec<Extent>> {
+        let whole = match self.door.write(write.clone(), wanted).await {
+            Err(Error::TooLong) => None,
+            written => Some(self.landed(written)?),
+        };
+        let (start, mut extents) = (offset, Vec::new());
+        for piece in &write.data {
+            let (stripe, stripe_offset) = match whole {
+                Some(stripe) => (stripe, (offset - start) as u32),
+                None => {
+                    let (id, hint) =
+                        (session.ids.stripe().await.map_err(error::meta)?, Hint { chunk: (offset / CHUNK_BYTES) as u32, ..write.hint });
+                    (self.landed(self.door.write(StripeWrite { id, hint, data: vec![piece.clone()], ..write }, wanted).await)?, 0)
+                }
+            };
+            extents.push(Extent { offset, len: piece.len() as u32, stripe, stripe_offset });
+            offset += piece.len() as u64;
+        }
+        Ok(extents)
+    }
+
+    fn landed(&self, written: Result<Arc<StripeMeta>, Error>) -> S3Result<StripeId> {
+        let stripe = written.map_err(error::objects)?;
+        self.written.lock().push(stripe.clone());
+        Ok(stripe.id)
     }
 
     /// Makes all of them stable.

@@ -6,7 +6,7 @@ use crate::error;
 use crate::transfers::{BASE_BYTES, DownloadCharge, Transfer};
 use bytes::Bytes;
 use holdfast_meta_client::Meta;
-use holdfast_objstore_client::{Error as ObjectsError, Objects};
+use holdfast_objstore_client::{Error as ObjectsError, Objects, Stream};
 use holdfast_objstore_proto::meta::{Attr, CHUNK_BYTES, MappedExtent};
 use holdfast_objstore_proto::{InodeId, StripeMeta};
 use s3s::{S3Error, S3ErrorCode, S3Result};
@@ -108,6 +108,28 @@ impl Version {
         }
         map.retain(overlaps);
         Ok(Some(map))
+    }
+
+    /// Read-ahead for a long download. The steps alone would read one shard, and so one device, at a time.
+    pub fn stream(&self) -> Option<Stream> {
+        self.objects.stream().filter(|stream| stream.spans_devices() || self.objects.has_hard_disks())
+    }
+
+    /// Fetches ahead of the start of `rest`. Stripes are immutable, so the map of a newer version only wastes a read.
+    pub async fn read_ahead(&self, stream: &mut Stream, rest: &Range<u64>) {
+        /// Fragments are read by the steps.
+        const EXTENT_BYTES_MIN: u32 = 64 << 10;
+        let wanted = stream.advance(rest.start);
+        let range = wanted.start..wanted.end.min(rest.end);
+        if range.is_empty() {
+            return;
+        }
+        let map = self.meta.extents(self.ino, chunks(&range)).await.unwrap_or_default();
+        let stored = map.iter().filter(|extent| extent.len >= EXTENT_BYTES_MIN && extent.offset < range.end).map(|extent| {
+            let len = (range.end - extent.offset).min(extent.len.into()) as u32;
+            (extent.offset, &extent.stripe, extent.stripe_offset..extent.stripe_offset + len)
+        });
+        stream.fetch(wanted, stored);
     }
 
     /// The bytes of `range`, in pieces. Holes read as zeroes.

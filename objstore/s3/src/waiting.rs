@@ -45,13 +45,13 @@ impl Inner {
     }
 
     /// Writes a stripe whose data is in memory of the budget.
-    pub async fn write(&self, write: StripeWrite, wanted: &Weak<()>) -> S3Result<Arc<StripeMeta>> {
+    pub async fn write(&self, write: StripeWrite, wanted: &Weak<()>) -> Result<Arc<StripeMeta>, Error> {
         self.yield_to_mounts(write.code, write.data.iter().map(|piece| piece.len() as u64).sum()).await;
         let deadline = Instant::now() + self.config.unavailable_wait;
         loop {
             match self.objects.write(write.clone()).await {
                 Err(Error::Unavailable { .. }) if Instant::now() < deadline && self.may_wait(wanted) => sleep(LOOK_AGAIN).await,
-                done => return done.map_err(error::objects),
+                done => return done,
             }
         }
     }

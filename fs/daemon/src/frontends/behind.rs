@@ -5,7 +5,9 @@
 
 use holdfast_fs_vfs::MountGroup;
 use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_client::Stream;
 use holdfast_objstore_client::{Cluster, Error, Objects, Result, StripeWrite, UsableSpace};
+use holdfast_objstore_proto::stripe::StripeSizes;
 use holdfast_objstore_proto::{Code, OsdId, StripeId, StripeMeta};
 use std::ops::Range;
 use std::sync::Arc;
@@ -58,6 +60,18 @@ impl Objects for BehindMount {
     fn delete(&self, stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, Result<()>> {
         self.objects.delete(stripes)
     }
+    fn stream(&self) -> Option<Stream> {
+        self.objects.stream()
+    }
+
+    fn stripe_sizes(&self, code: Code) -> Option<StripeSizes> {
+        self.objects.stripe_sizes(code)
+    }
+
+    fn has_hard_disks(&self) -> bool {
+        self.objects.has_hard_disks()
+    }
+
     fn drop_caches(&self) {
         self.objects.drop_caches()
     }

@@ -205,9 +205,6 @@ pub(crate) fn objects_config(
     }
 }
 
-/// Enough for eight slow devices, and less than the client fetches at once.
-const SLOW_WINDOW_BYTES_MAX: u64 = 64 << 20;
-
 pub(crate) fn vfs_config(store: Option<&Arc<S3Store>>, shares: Shares, limits: Limits) -> holdfast_fs_vfs::Config {
     let mut config = holdfast_fs_vfs::Config {
         unavailable_wait: limits.for_requests(),
@@ -222,7 +219,7 @@ pub(crate) fn vfs_config(store: Option<&Arc<S3Store>>, shares: Shares, limits: L
         config.unavailable_wait = Duration::ZERO;
     }
     config.readahead_bytes_max = config.readahead_bytes_max.min(shares.cache_bytes() / 2);
-    config.slow_readahead_bytes_max = SLOW_WINDOW_BYTES_MAX.min(shares.cache_bytes() / 2);
+
     config
 }
 

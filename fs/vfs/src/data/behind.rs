@@ -15,9 +15,23 @@ pub struct Behind {
     /// Bytes, and the nanoseconds that their writer has waited.
     sample: (u64, u64),
     is_slow: bool,
+    /// The end of the last write.
+    next: u64,
+    is_stream: bool,
 }
 
 impl Behind {
+    pub fn is_slow(&self) -> bool {
+        self.is_slow
+    }
+
+    /// Notes a write, and returns whether it continues a stream. Concurrent writes of a stream arrive slightly out of order.
+    pub fn continues_stream(&mut self, offset: u64, len: u64) -> bool {
+        self.is_stream = offset == self.next || self.is_stream && offset.abs_diff(self.next) <= LONG_WINDOW as u64 * len;
+        self.next = offset.saturating_add(len);
+        self.is_stream
+    }
+
     pub fn window(&self) -> usize {
         if self.is_slow { LONG_WINDOW } else { WINDOW }
     }

@@ -4,6 +4,8 @@
 //! What it leaves out: read caches, which the object cluster's client charges itself.
 
 use holdfast_objstore_base::budget::{Budget, Charge};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 /// Half of the whole, so that whoever reads or encodes always finds room beside dirty data.
@@ -13,6 +15,35 @@ const SHARE: u64 = 2;
 pub struct DirtyBudget {
     whole: Budget,
     dirty: Budget,
+    /// The parity and the copies of the large stripes in flight.
+    pub encoding: Budget,
+    /// Dirty bytes on their way to the devices.
+    pub departing: Gauge,
+    /// Writers that wait for the budget.
+    pub waiters: Gauge,
+}
+
+#[derive(Clone, Default)]
+pub struct Gauge(Arc<AtomicU64>);
+
+/// Counts in its gauge until it is dropped.
+pub struct Counted(Gauge, u64);
+
+impl Gauge {
+    pub fn get(&self) -> u64 {
+        self.0.load(SeqCst)
+    }
+
+    pub fn count(&self, amount: u64) -> Counted {
+        self.0.fetch_add(amount, SeqCst);
+        Counted(self.clone(), amount)
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.0.0.fetch_sub(self.1, SeqCst);
+    }
 }
 
 /// Bytes charged to both the dirty share and the whole.
@@ -24,7 +55,7 @@ pub struct DirtyCharge {
 impl DirtyBudget {
     pub fn new(whole: Budget) -> Self {
         let dirty = Budget::new(whole.bytes_max() / SHARE);
-        Self { whole, dirty }
+        Self { encoding: Budget::new(dirty.bytes_max() / 4), whole, dirty, departing: Gauge::default(), waiters: Gauge::default() }
     }
 
     pub fn bytes_max(&self) -> u64 {

@@ -18,6 +18,7 @@ impl State {
     /// Whether a close asks for a sync now. A file without a name would not survive a crash anyway.
     pub(crate) fn take_due_close(&mut self, now: u64) -> bool {
         let due = self.data.closed_at.take_if(|at| now.saturating_sub(*at) >= CLOSE_DELAY_NS).is_some();
+        self.data.is_due_for_close |= due;
         due && self.attr.as_ref().is_some_and(|a| a.nlink > 0)
     }
 }
@@ -64,6 +65,8 @@ impl Vfs {
         let is_queued = st.is_data_queued();
         if !(is_queued || is_queueing && !st.is_nameless() && self.queue_data(&s, inode, &mut st)) {
             st.note_close(self.clock.boot_ns());
+        } else if !is_queued {
+            self.hurry_full_batch(&s, &st);
         }
     }
 }

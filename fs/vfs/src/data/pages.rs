@@ -13,6 +13,8 @@ use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+/// Adjacent runs in one stripe. It bounds the search for them.
+pub const JOINED_RUNS_MAX: usize = 64;
 /// Runs that reach this grow to their whole chunk at once: by then the file is being streamed, and every doubling is a copy.
 const STREAM_BYTES: u64 = 1 << 20;
 
@@ -52,6 +54,8 @@ pub struct Pages {
     bytes: u64,
     /// Where the last run that filled its chunk ended: a write that goes on there is a stream.
     filled_to: u64,
+    /// The size of the stripes that adjacent runs are gathered into. The last write has set it.
+    pub stripe_bytes: u32,
 }
 
 fn chunk_end(offset: u64) -> u64 {
@@ -166,19 +170,53 @@ impl Pages {
         Frozen { offset: start, data: run.buf.freeze(), charge: run.charge }
     }
 
-    /// Takes the runs within `range` that have reached the end of their chunk as part of a stream.
+    /// Takes the runs within `range` that have reached the end of their chunk as part of a stream, once their stripe is full.
     pub fn take_filled(&mut self, range: Range<u64>) -> Vec<Frozen> {
         let touched = self.runs.range(range.start.saturating_sub(CHUNK_BYTES)..range.end);
         let full: SmallVec<[u64; 2]> = touched
-            .filter(|(o, r)| **o + r.buf.len() as u64 == chunk_end(**o) && r.buf.len() as u64 >= STREAM_BYTES)
+            .filter(|(o, r)| {
+                **o + r.buf.len() as u64 == chunk_end(**o) && chunk_end(**o) > range.start && r.buf.len() as u64 >= STREAM_BYTES
+            })
             .map(|(o, _)| *o)
             .collect();
-        full.into_iter()
-            .map(|o| {
-                self.filled_to = chunk_end(o);
-                self.take(o)
-            })
-            .collect()
+        let mut taken = Vec::new();
+        for last in full {
+            self.filled_to = chunk_end(last);
+            let start = self.start_of_stream(self.filled_to);
+            if self.filled_to - start + CHUNK_BYTES > self.stripe_bytes.into() {
+                taken.extend(self.take_overlapping(start..self.filled_to));
+            }
+        }
+        taken
+    }
+
+    /// Where the adjacent runs begin that end at `end`, as far as they fit into a stripe.
+    fn start_of_stream(&self, end: u64) -> u64 {
+        let mut start = end;
+        for (&offset, run) in self.runs.range(..end).rev().take(JOINED_RUNS_MAX) {
+            if offset + run.buf.len() as u64 != start || end - offset > CHUNK_BYTES.max(self.stripe_bytes.into()) {
+                break;
+            }
+            start = offset;
+        }
+        start
+    }
+
+    /// Whether all runs belong to the stripe that a stream is filling.
+    pub fn is_filling_stripe(&self) -> bool {
+        let Some((first, (last, run))) = self.runs.keys().next().zip(self.runs.last_key_value()) else { return false };
+        u64::from(self.stripe_bytes) > CHUNK_BYTES && self.filled_to > 0 && *first == self.start_of_stream(last + run.buf.len() as u64)
+    }
+
+    /// Takes what can best be written now: the whole chunks of a stream, or else everything.
+    pub fn take_ripe(&mut self) -> Vec<Frozen> {
+        let chunks = if self.is_filling_stripe() { self.take_overlapping(0..self.filled_to) } else { Vec::new() };
+        if chunks.is_empty() { self.take_all() } else { chunks }
+    }
+
+    /// The length of the only run, if there is exactly one.
+    pub fn only_run(&self) -> Option<usize> {
+        self.runs.values().next().filter(|_| self.runs.len() == 1).map(|run| run.buf.len())
     }
 
     /// Takes the runs that overlap `range`, whole.

@@ -127,13 +127,13 @@ impl Unpublished {
         Some(f)
     }
 
-    /// The devices have `stripe`, which holds these flights (number, bytes) one after the other: their live bytes become pending extents. They count
+    /// The devices have `stripes`, which together hold these flights (number, bytes) one after the other: their live bytes become pending extents. They count
     /// as one landing, so one Publish brings them all. Returns the end of the last live byte.
     /// `inline`: the stripe's bytes, when they are to travel in the Publish instead.
     pub fn land_all(
         &mut self,
         flights: impl IntoIterator<Item = (u64, u32)>,
-        stripe: Arc<StripeMeta>,
+        stripes: &[Arc<StripeMeta>],
         inline: Option<Inlined>,
     ) -> Option<u64> {
         self.landed += 1;
@@ -147,7 +147,7 @@ impl Unpublished {
                 for live in &f.live {
                     let (from, to) = (live.start.max(piece.offset), live.end.min(piece.range().end));
                     if from < to {
-                        self.lay(from..to, piece, &stripe, &inline);
+                        self.lay(from..to, piece, stripes, &inline);
                         end = end.max(Some(to));
                     }
                 }
@@ -158,8 +158,10 @@ impl Unpublished {
                 }
             }
         }
-        if !self.refs.contains_key(&stripe.id) {
-            self.die(stripe);
+        for stripe in stripes {
+            if !self.refs.contains_key(&stripe.id) {
+                self.die(stripe.clone());
+            }
         }
         end
     }
@@ -187,18 +189,14 @@ impl Unpublished {
         Some(bytes)
     }
 
-    /// Inserts one live range as extents that do not cross chunks.
-    fn lay(&mut self, range: Range<u64>, piece: &Piece, stripe: &Arc<StripeMeta>, inline: &Option<Inlined>) {
+    /// Inserts one live range as extents that cross neither chunks nor stripes. All stripes but the last have the same length.
+    fn lay(&mut self, range: Range<u64>, piece: &Piece, stripes: &[Arc<StripeMeta>], inline: &Option<Inlined>) {
         let mut at = range.start;
         while at < range.end {
-            let stop = range.end.min((at / CHUNK_BYTES + 1) * CHUNK_BYTES);
-            let place = Place {
-                len: (stop - at) as u32,
-                stripe: stripe.clone(),
-                stripe_offset: piece.stripe_offset + (at - piece.offset) as u32,
-                inline: inline.clone(),
-                born: self.landed,
-            };
+            let within = piece.stripe_offset + (at - piece.offset) as u32;
+            let (stripe, stripe_offset) = (&stripes[(within / stripes[0].len) as usize], within % stripes[0].len);
+            let stop = range.end.min((at / CHUNK_BYTES + 1) * CHUNK_BYTES).min(at + u64::from(stripe.len - stripe_offset));
+            let place = Place { len: (stop - at) as u32, stripe: stripe.clone(), stripe_offset, inline: inline.clone(), born: self.landed };
             *self.refs.entry(stripe.id).or_default() += place.len;
             let (pending, mut gone) = (&mut self.pending, SmallVec::<[Place; 2]>::new());
             pending.insert(at, place, |p| gone.push(p));
@@ -335,7 +333,7 @@ mod tests {
 
     impl Unpublished {
         fn land(&mut self, seq: u64, stripe: Arc<StripeMeta>, inline: Option<Inlined>) -> Option<u64> {
-            self.land_all([(seq, stripe.len)], stripe, inline)
+            self.land_all([(seq, stripe.len)], &[stripe], inline)
         }
     }
 

@@ -7,6 +7,7 @@ use crate::data::extent::Place;
 use crate::data::inline::Inlined;
 use crate::data::shorten::range_of;
 use crate::inode::Inode;
+use crate::inode::State;
 use crate::session::{Session, unexpected};
 use crate::types::{Error, Result};
 use crate::vfs::Vfs;
@@ -48,6 +49,16 @@ impl Snapshot {
         let (number, size) = (committed.number + 1, committed.size.max(extents.last().map_or(0, |last| range_of(last).end)));
         let (stripes, stable, attr_changes) = Default::default();
         Self { extents, stripes, stable, inline, number, size, attr_changes, mtime: now, ctime: now, clear_suid, fresh: true }
+    }
+
+    /// Of all of a file's changes, whose data is one extent of a shared stripe.
+    pub(super) fn of_member(st: &State, extent: Extent) -> Option<Self> {
+        let own = st.attr.as_ref()?;
+        Some(Self {
+            attr_changes: Some(st.data.attr_changes),
+            ctime: own.ctime,
+            ..Self::of_write(own, vec![extent], Vec::new(), own.mtime, st.data.clear_suid)
+        })
     }
 
     pub fn to_publish(&self, ino: InodeId, stripes: Vec<Arc<StripeMeta>>) -> Publish {

@@ -43,8 +43,9 @@ pub(crate) enum Layers {
 
 /// Stripe reads in flight for one request.
 const READ_DEPTH: usize = 256;
-/// What a slow device should have queued. A hard disk reads this much in 50 ms, which other requests may have to wait.
-const READAHEAD_BYTES_PER_SHARD: u64 = 8 << 20;
+
+/// A stream waits for its map, so it reads this much more of it at a time.
+const STREAM_MAP_BYTES: u64 = 32 << 20;
 /// The window over a disk cache. That of an S3 store would outgrow the processor's cache and the spare buffers.
 const LOCAL_READAHEAD_BYTES_MAX: u64 = 16 << 20;
 
@@ -133,12 +134,42 @@ impl Vfs {
         }
     }
 
-    fn advise(&self, handle: &Handle, range: &Range<u64>) -> Advice {
-        let long = || (READAHEAD_BYTES_PER_SHARD * self.code().n() as u64).min(self.config.slow_readahead_bytes_max);
-        let usual = self.config.readahead_bytes_max.min(if self.objects.reads_locally() { LOCAL_READAHEAD_BYTES_MAX } else { u64::MAX });
+    /// Also returns whether the handle has a stream. Its range to prefetch then goes to [`Vfs::feed_stream`].
+    fn advise(&self, handle: &Handle, range: &Range<u64>) -> (Advice, bool) {
+        let is_local = self.objects.reads_locally();
+        let window_max = self.config.readahead_bytes_max.min(if is_local { LOCAL_READAHEAD_BYTES_MAX } else { u64::MAX });
         let mut readahead = handle.readahead.lock();
-        let window_max = readahead.window_max(usual, long);
-        readahead.read(range.start, range.end - range.start, window_max)
+        let advice = readahead.read(range.start, range.end - range.start, window_max);
+        if is_local {
+            readahead.stream = None;
+        } else if readahead.stream.is_none() && readahead.is_stream(|| self.objects.has_hard_disks()) {
+            readahead.stream = self.objects.stream();
+        }
+        match &mut readahead.stream {
+            Some(stream) => (Advice { prefetch: stream.advance(range.start), ..advice }, true),
+            None => (advice, false),
+        }
+    }
+
+    fn feed_stream(&self, handle: &Handle, range: Range<u64>, sources: Sources) {
+        let (mut stored, mut offset) = (Vec::new(), range.start);
+        if is_fragmented(&sources) {
+            self.prefetch_sources(sources.clone());
+        } else {
+            for source in &sources {
+                offset += match source {
+                    Source::Memory(data) => data.len() as u64,
+                    Source::Hole(len) => *len,
+                    Source::Stripe(stripe, bytes) => {
+                        stored.push((offset, stripe, bytes.clone()));
+                        bytes.len() as u64
+                    }
+                };
+            }
+        }
+        if let Some(stream) = &mut handle.readahead.lock().stream {
+            self.metrics().vfs_prefetched.inc_by(stream.fetch(range, stored));
+        }
     }
 
     /// `None`: the grant went away, begin again.
@@ -154,7 +185,7 @@ impl Vfs {
             st.kept_meanwhile(&range);
             Reading(inode)
         };
-        let ahead = self.advise(handle, &range);
+        let (ahead, is_stream) = self.advise(handle, &range);
         if range.start == 0 {
             self.read_neighbours_ahead(inode.ino);
         }
@@ -163,7 +194,13 @@ impl Vfs {
             self.metrics().vfs_readahead_hits.inc();
         }
         let mut rest_of_call = None;
-        if ahead.prefetch.contains(&range.start) {
+        if is_stream {
+            // This read may lie in the first shard, so it must find that fetch.
+            let mapped = ahead.prefetch.start..ahead.prefetch.end.saturating_add(STREAM_MAP_BYTES);
+            if let Ok(Some(sources)) = Box::pin(self.layers(inode, &ahead.prefetch, &mapped)).await {
+                self.feed_stream(handle, ahead.prefetch, sources);
+            }
+        } else if ahead.prefetch.contains(&range.start) {
             // A network hides its latency when it has all parts at once. A local device would only deliver the first part later.
             match self.leased || self.config.batch_writeback {
                 true => Box::pin(self.prefetch(inode, ahead.prefetch)).await,
@@ -203,7 +240,7 @@ impl Vfs {
             }
         };
         if let Some(began_ns) = began_ns {
-            handle.readahead.lock().waited(range.end - range.start, self.clock.boot_ns().saturating_sub(began_ns), &self.data.slow_readers);
+            handle.readahead.lock().waited(range.end - range.start, self.clock.boot_ns().saturating_sub(began_ns));
         }
         if let Some(rest) = rest_of_call {
             Box::pin(self.prefetch(inode, rest)).await;
@@ -326,7 +363,7 @@ impl Vfs {
         let s = self.session().await?;
         let range = range.start.min(FILE_BYTES_MAX)..range.end.min(FILE_BYTES_MAX);
         // Stripes are immutable, so reading them ahead needs no grant.
-        let ahead = self.advise(handle, &range).prefetch;
+        let (Advice { prefetch: ahead, .. }, is_stream) = self.advise(handle, &range);
         let chunks = chunks_of(&(range.start..ahead.end.clamp(range.end, FILE_BYTES_MAX)));
         let (mut failed, mut wait) = (Vec::new(), ReadWait::default());
         loop {
@@ -335,7 +372,11 @@ impl Vfs {
             if range.is_empty() {
                 return Ok(Vec::new());
             }
-            self.prefetch_sources(committed(&extents, ahead.clone()));
+            if is_stream {
+                self.feed_stream(handle, ahead.clone(), committed(&extents, ahead.clone()));
+            } else {
+                self.prefetch_sources(committed(&extents, ahead.clone()));
+            }
             match self.fetch(committed(&extents, range)).await {
                 Ok(data) => return Ok(data),
                 Err(objects::Error::Gone { stripe } | objects::Error::Lost { stripe, .. }) if may_have_moved(&mut failed, stripe) => {}

@@ -5,11 +5,11 @@
 //! The kernel sends a direct read of several MiB as requests of 1 MiB, one after the other. When a reader's last two runs of requests had
 //! the same length, the first request of its next run therefore asks for the whole run.
 //!
-//! A stripe is read from only some of its devices, so a short window leaves devices idle by chance. A reader that mostly waits for slow
-//! devices therefore gets a longer one. With fast devices a long window would only push the data out of the processor's cache.
+//! A long run of reads on hard disks, or one that mostly waits for other slow devices, becomes a [`Stream`] with a longer window.
+//! With fast devices a long window would only push the data out of the processor's cache.
 
+use holdfast_objstore_client::Stream;
 use std::ops::Range;
-use std::sync::Arc;
 
 const WINDOW_MIN: u64 = 512 << 10;
 const REFILL_BYTES: u64 = 4 << 20;
@@ -39,8 +39,11 @@ pub struct Readahead {
     reported: Option<u32>,
     /// Bytes that were read from the window since the last verdict, and the time that took.
     sample: (u64, u64),
-    /// Held while the reader waits for slow devices.
-    slow: Option<Arc<()>>,
+    is_slow: bool,
+    /// Bytes of the current run of reads.
+    run_bytes: u64,
+    /// It replaces the window.
+    pub stream: Option<Stream>,
 }
 
 /// What follows from a read.
@@ -54,27 +57,21 @@ pub struct Advice {
     pub prefetch: Range<u64>,
 }
 
-/// The readers of a mount that wait for slow devices. They share one long window.
-#[derive(Debug, Default)]
-pub struct SlowReaders(Arc<()>);
-
 impl Readahead {
     /// Records how long a read within the window took.
-    pub fn waited(&mut self, bytes: u64, ns: u64, readers: &SlowReaders) {
+    pub fn waited(&mut self, bytes: u64, ns: u64) {
         self.sample = (self.sample.0 + bytes, self.sample.1 + ns);
         if self.sample.0 >= SAMPLE_BYTES {
             let (bytes, ns) = std::mem::take(&mut self.sample);
             let is_slow = ns > bytes * SLOW_NS_PER_BYTE;
             // A long window delivers in bursts, so one quick sample proves nothing. The next run of reads starts anew.
-            if is_slow && self.slow.is_none() {
-                self.slow = Some(readers.0.clone());
-            }
+            self.is_slow |= is_slow;
         }
     }
 
-    /// This reader's share of `long`, if it waits for slow devices and that is more than `usual`.
-    pub fn window_max(&self, usual: u64, long: impl FnOnce() -> u64) -> u64 {
-        self.slow.as_ref().map_or(0, |readers| long() / (Arc::strong_count(readers) as u64 - 1).max(1)).max(usual)
+    /// Whether whole shards are worth reading. A reader that starts a file with this much rarely stops, unlike one in its middle.
+    pub fn is_stream(&self, has_hard_disks: impl FnOnce() -> bool) -> bool {
+        self.is_slow || self.run_bytes >= if self.start == 0 { WINDOW_MIN } else { SAMPLE_BYTES } && has_hard_disks()
     }
 
     /// Whether this run of reads has not reported the fragments of `chunk` yet.
@@ -94,6 +91,7 @@ impl Readahead {
         }
         let hit = end <= self.ahead;
         self.streak += 1;
+        self.run_bytes += len;
         let is_sequential = offset == self.next && self.streak >= 2 || hit;
         self.next = self.next.max(end);
         if self.streak < 2 || hit && self.window == 0 {
@@ -138,15 +136,17 @@ mod tests {
     }
 
     #[test]
-    fn only_readers_that_wait_for_slow_devices_share_the_long_window() {
-        let (readers, [mut fast, mut first, mut second]) = (SlowReaders::default(), <[Readahead; 3]>::default());
-        fast.waited(SAMPLE_BYTES, SAMPLE_BYTES / 2, &readers);
-        first.waited(SAMPLE_BYTES, SAMPLE_BYTES * 4, &readers);
-        assert_eq!((fast.window_max(16, || 48), first.window_max(16, || 48)), (16, 48));
-        second.waited(SAMPLE_BYTES, SAMPLE_BYTES * 4, &readers);
-        assert_eq!((first.window_max(16, || 48), first.window_max(32, || 48)), (24, 32));
-        second.read(1 << 30, 4096, 16);
-        assert_eq!((first.window_max(16, || 48), second.window_max(16, || 48)), (48, 16));
+    fn only_long_runs_on_hard_disks_and_readers_that_wait_are_streams() {
+        let [mut fast, mut slow] = <[Readahead; 2]>::default();
+        fast.waited(SAMPLE_BYTES, SAMPLE_BYTES / 2);
+        slow.waited(SAMPLE_BYTES, SAMPLE_BYTES * 4);
+        assert!(slow.is_stream(|| false) && !fast.is_stream(|| true));
+        fast.read(0, 1 << 20, 16);
+        assert!(fast.is_stream(|| true) && !fast.is_stream(|| false));
+        for mib in 1000..1004 {
+            slow.read(mib << 20, 1 << 20, 16);
+            assert!(!slow.is_stream(|| true));
+        }
     }
 
     #[test]

@@ -31,6 +31,8 @@ pub(super) struct Conditions {
     pub is_tight: bool,
     /// The mount option, unless another client waits for the file.
     pub may_write_behind: bool,
+    /// It continues a stream to devices that gain more from large stripes than a copy costs.
+    pub gathers: bool,
 }
 
 pub(super) fn choose(write: &WriteArgs, durability: Durability, now: Conditions) -> Route {
@@ -41,7 +43,13 @@ pub(super) fn choose(write: &WriteArgs, durability: Durability, now: Conditions)
         () if write.from_cache => Route::Buffered,
         () if now.is_tight => Route::Direct,
         () if !write.direct => Route::Buffered,
-        () if is_large && durability == Durability::Later && now.may_write_behind => Route::Behind,
+        () if is_large && durability == Durability::Later && now.may_write_behind => {
+            if now.gathers {
+                Route::Buffered
+            } else {
+                Route::Behind
+            }
+        }
         () => Route::Direct,
     }
 }
@@ -58,10 +66,12 @@ mod tests {
 
     #[test]
     fn only_a_large_direct_write_that_nothing_else_depends_on_is_answered_early() {
-        let (large, usual) = (direct(1 << 20), Conditions { is_delegated: true, is_tight: false, may_write_behind: true });
+        let (large, usual) = (direct(1 << 20), Conditions { is_delegated: true, is_tight: false, may_write_behind: true, gathers: false });
         assert_eq!(choose(&large, Durability::Later, usual), Route::Behind);
         assert_eq!(choose(&direct(64 << 10), Durability::Later, usual), Route::Direct);
         assert_eq!(choose(&large, Durability::Now, usual), Route::Direct);
+        assert_eq!(choose(&large, Durability::Later, Conditions { gathers: true, ..usual }), Route::Buffered);
+        assert_eq!(choose(&large, Durability::Now, Conditions { gathers: true, ..usual }), Route::Direct);
         assert_eq!(choose(&large, Durability::Later, Conditions { is_tight: true, ..usual }), Route::Direct);
         assert_eq!(choose(&large, Durability::Later, Conditions { may_write_behind: false, ..usual }), Route::Direct);
         assert_eq!(choose(&large, Durability::Later, Conditions { is_delegated: false, ..usual }), Route::Through);

@@ -47,8 +47,9 @@ impl Vfs {
         self.data.allowance.renew();
         if self.leased && self.dirty_bytes() > 0 && self.is_tight(0) {
             // The space credit has shrunk.
-            self.press();
+            self.press(true);
         }
+        self.press_for_waiters();
         self.forget_pressable();
         let meta = self.current_session().meta.clone();
         if let Some(me) = self.me.upgrade().filter(|_| meta.delegations().crowded) {

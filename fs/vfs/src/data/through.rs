@@ -35,7 +35,7 @@ impl Vfs {
             let part = data.slice(from..data.len().min(from + STRIPE_BYTES_MAX as usize));
             from += part.len();
             let chunk = (offset.unwrap_or(0) / CHUNK_BYTES) as u32;
-            written.stripes.push(self.put_stripe(&s, inode, vec![part], chunk).await?);
+            written.stripes.extend(self.put_stripes(&s, inode, vec![part], chunk).await?);
         }
         let (stripes, lost) = self.stabilise(&s, written.stripes.clone()).await;
         if lost {

@@ -19,6 +19,9 @@ use std::sync::Arc;
 /// The highest offset a file can have data at: chunk numbers are 32 bits, and `off_t` is signed.
 pub(crate) const FILE_BYTES_MAX: u64 = (u32::MAX as u64) * CHUNK_BYTES;
 
+/// Large stripes that one file may have in memory. A stripe needs all of its disks, so one must be able to fall behind for a few seeks.
+const STREAM_STRIPES: u64 = 6;
+
 /// A write that has passed the checks that precede its route.
 struct Admitted<'a> {
     args: &'a WriteArgs,
@@ -143,7 +146,8 @@ impl Vfs {
             self.yield_to_other_mounts(len).await;
         }
         let may_write_behind = self.config.write_behind && inode.state.lock().lease.may_cache();
-        let is_taken = match route::choose(args, write.durability, Conditions { is_delegated, is_tight, may_write_behind }) {
+        let gathers = args.direct && args.data.len() > BATCHED_WRITE_BYTES_MAX && self.gathers(write);
+        let is_taken = match route::choose(args, write.durability, Conditions { is_delegated, is_tight, may_write_behind, gathers }) {
             Route::Through => {
                 let is_written = Box::pin(self.write_through(inode, write.offset, &args.data, args.kill_suidgid)).await?;
                 if is_written && (write.is_paged() || args.from_cache) {
@@ -164,6 +168,13 @@ impl Vfs {
             tokio::task::yield_now().await;
         }
         Ok(is_taken)
+    }
+
+    fn gathers(&self, write: &Admitted<'_>) -> bool {
+        let Some(mut behind) = write.handle.map(|handle| handle.behind.lock()) else { return false };
+        behind.continues_stream(write.args.offset, write.len)
+            && (behind.is_slow() || self.objects.has_hard_disks())
+            && self.stripe_bytes().is_some()
     }
 
     fn touch_for(&self, write: &Admitted<'_>, st: &mut State) {
@@ -225,6 +236,7 @@ impl Vfs {
         let (inode, a) = (write.inode, write.args);
         let mut charge = None;
         let mut charged = 0;
+        let stripe_bytes = self.stripe_bytes().unwrap_or(0);
         loop {
             if !a.from_cache {
                 self.bound_dirty(inode).await;
@@ -236,6 +248,8 @@ impl Vfs {
                 let plan = st.data.pages.plan(at, a.data.len());
                 if plan.charge_bytes <= charged {
                     let end = at + a.data.len() as u64;
+                    let was_clean = st.data.pages.is_empty();
+                    st.data.pages.stripe_bytes = stripe_bytes;
                     let copied = st.data.pages.apply(plan, &a.data, charge.take());
                     self.metrics().vfs_copied.inc_by(copied);
                     st.wrote(end, self.now(), a.kill_suidgid);
@@ -245,6 +259,11 @@ impl Vfs {
                     self.touch_for(write, st);
                     self.pressable(inode, st);
                     let filled = st.data.pages.take_filled(at..end);
+                    if was_clean
+                        || !filled.is_empty() && st.data.pages.overlaps(0..at).chain(st.data.pages.overlaps(end..u64::MAX)).next().is_none()
+                    {
+                        st.data.dirty_since = self.clock.boot_ns();
+                    }
                     let departed = st.depart_runs(inode, filled);
                     drop(guard);
                     if !departed.is_empty() {
@@ -261,7 +280,8 @@ impl Vfs {
                 Some(c) => Some(c),
                 None => {
                     self.metrics().vfs_budget_waits.inc();
-                    self.press();
+                    let _waiting = self.data.budget.waiters.count(1);
+                    self.press(false);
                     Some(self.data.budget.charge(need, || self.objects.drop_caches()).await)
                 }
             };
@@ -315,14 +335,22 @@ impl Vfs {
     /// Waits while one inode has too much unwritten, so that its recall stays short.
     async fn bound_dirty(&self, inode: &Arc<Inode>) {
         let max = self.config.inode_dirty_bytes_max;
-        let over = |st: &State| st.data.pages.bytes() + st.data.unpublished.buffered_bytes > max;
+        let limit = |st: &State| {
+            if st.data.pages.stripe_bytes > STRIPE_BYTES_MAX {
+                max.max(STREAM_STRIPES * u64::from(st.data.pages.stripe_bytes))
+            } else {
+                max
+            }
+        };
+        let over = |st: &State| st.data.pages.bytes() + st.data.unpublished.buffered_bytes > limit(st);
         let departed = {
             let mut st = inode.state.lock();
             if !over(&st) {
                 return;
             }
-            // A stream's last chunk stays whole. The flights alone bring the inode below its limit.
-            let is_stream = self.config.batch_writeback && st.data.pages.bytes() <= CHUNK_BYTES.min(max);
+            // A stream's last stripe stays whole. The flights alone bring the inode below its limit.
+            let is_stream = self.config.batch_writeback && st.data.pages.bytes() <= CHUNK_BYTES.min(max)
+                || st.data.pages.stripe_bytes > 0 && st.data.pages.bytes() <= limit(&st) / 2;
             let runs = if is_stream { Vec::new() } else { st.data.pages.take_all() };
             st.depart_runs(inode, runs)
         };

@@ -4,11 +4,13 @@
 //! nothing here charges the budget.
 //! What it leaves out: making stripes stable and reachable (publish).
 
-use crate::data::budget::DirtyCharge;
+use crate::data::budget::{Counted, DirtyCharge};
 use crate::data::errors::Losses;
+use crate::data::garbage::Unnamed;
+use crate::data::gather;
 use crate::data::outage::RETRY;
 use crate::data::pages::Frozen;
-use crate::data::pending::{Piece, whole};
+use crate::data::pending::Piece;
 use crate::error;
 use crate::inode::{Inode, State};
 use crate::session::Session;
@@ -17,12 +19,14 @@ use crate::vfs::Vfs;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
 use holdfast_meta_client::MetaError;
+use holdfast_objstore_base::budget::Charge;
 use holdfast_objstore_base::{exec, failpoint, request};
 use holdfast_objstore_client as objects;
 use holdfast_objstore_client::StripeWrite;
+use holdfast_objstore_proto::gather::slice;
 use holdfast_objstore_proto::meta::CHUNK_BYTES;
 use holdfast_objstore_proto::shard::Hint;
-use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
+use holdfast_objstore_proto::stripe::{STRIPE_BYTES_MAX, shard_bytes};
 use holdfast_objstore_proto::{InodeId, StripeMeta};
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
@@ -42,43 +46,54 @@ const TELL_EVERY: Duration = Duration::from_secs(2);
 /// A stripe that has departed and is to be written. Dropped before it landed, wherever that is, its flight ends as failed: nobody waits for it for
 /// ever, and lost data that a write has acknowledged is an error of the handles. Not to be dropped under the inode's lock.
 pub(crate) struct Departed {
-    inode: Arc<Inode>,
+    pub(super) inode: Arc<Inode>,
     seq: u64,
     landed: bool,
     /// The loss is to be recorded.
     buffered: bool,
     /// Data of the stripe, in order.
-    data: SmallVec<[Bytes; 1]>,
+    pub(super) data: SmallVec<[Bytes; 1]>,
     chunk: u32,
     /// It is to travel in the Publish: there is nothing to write.
     pub inline: bool,
     /// Counts the loss, once the flight has started.
     losses: Option<Losses>,
+    _departing: Option<Counted>,
 }
 
 impl State {
     /// Puts dirty runs in the air, packed into stripes.
     pub(crate) fn depart_runs(&mut self, inode: &Arc<Inode>, runs: Vec<Frozen>) -> Vec<Departed> {
         let mut out = Vec::new();
-        let mut pack: (SmallVec<[Piece; 1]>, Vec<DirtyCharge>, u32) = Default::default();
-        for run in runs {
-            let len = run.data.len();
+        let (mut small, mut small_bytes) = (Vec::new(), 0);
+        for adjacent in gather::join(runs, self.data.pages.stripe_bytes) {
+            let len: usize = adjacent.iter().map(|run| run.data.len()).sum();
             if len >= OWN_STRIPE_BYTES {
-                out.push(self.depart(inode, whole(run.offset, run.data), run.charge.into_iter().collect(), true));
+                out.push(self.depart_together(inode, adjacent));
                 continue;
             }
-            if pack.2 as usize + len > STRIPE_BYTES_MAX as usize || pack.0.len() == PACK_RUNS_MAX {
-                let (pieces, charges, _) = std::mem::take(&mut pack);
-                out.push(self.depart(inode, pieces, charges, true));
+            if small_bytes + len > STRIPE_BYTES_MAX as usize || small.len() + adjacent.len() > PACK_RUNS_MAX {
+                out.push(self.depart_together(inode, std::mem::take(&mut small)));
+                small_bytes = 0;
             }
-            pack.0.push(Piece { offset: run.offset, data: run.data, stripe_offset: pack.2 });
-            pack.1.extend(run.charge);
-            pack.2 += len as u32;
+            small.extend(adjacent);
+            small_bytes += len;
         }
-        if !pack.0.is_empty() {
-            out.push(self.depart(inode, pack.0, pack.1, true));
+        if !small.is_empty() {
+            out.push(self.depart_together(inode, small));
         }
         out
+    }
+
+    pub(super) fn depart_together(&mut self, inode: &Arc<Inode>, runs: Vec<Frozen>) -> Departed {
+        let (mut pieces, mut charges, mut stripe_offset) = (SmallVec::new(), Vec::new(), 0);
+        for Frozen { offset, data, charge } in runs {
+            let len = data.len() as u32;
+            pieces.push(Piece { offset, data, stripe_offset });
+            charges.extend(charge);
+            stripe_offset += len;
+        }
+        self.depart(inode, pieces, charges, true)
     }
 
     pub(crate) fn depart(
@@ -91,11 +106,24 @@ impl State {
         let data = pieces.iter().map(|p| p.data.clone()).collect();
         let chunk = (pieces[0].offset / CHUNK_BYTES) as u32;
         let seq = self.data.unpublished.depart(pieces, charges, buffered);
-        Departed { inode: inode.clone(), seq, landed: false, buffered, data, chunk, inline: false, losses: None }
+        Departed { inode: inode.clone(), seq, landed: false, buffered, data, chunk, inline: false, losses: None, _departing: None }
     }
 }
 
 impl Departed {
+    /// From now on its bytes count as departing, and its loss is recorded.
+    pub(super) fn start(&mut self, vfs: &Vfs) {
+        self.losses = Some(vfs.data.losses.clone());
+        self._departing = Some(vfs.data.budget.departing.count(self.bytes() as u64));
+    }
+
+    /// Ends a flight whose bytes the committed map has.
+    pub(super) fn end_as_committed(&mut self, st: &mut State) {
+        self.landed = true;
+        st.data.unpublished.fail(self.seq);
+        st.data.map.forget();
+    }
+
     pub(crate) fn bytes(&self) -> usize {
         self.data.iter().map(Bytes::len).sum()
     }
@@ -164,8 +192,27 @@ impl Vfs {
         }
     }
 
-    /// Writes one stripe; waits while too few OSDs are in service.
-    pub(crate) async fn put_stripe(&self, s: &Session, inode: &Inode, data: Vec<Bytes>, chunk: u32) -> Result<Arc<StripeMeta>> {
+    /// Writes one stripe, or several of equal length if the OSDs in service cannot hold it.
+    pub(crate) async fn put_stripes(
+        &self,
+        s: &Session,
+        inode: &Inode,
+        data: Vec<Bytes>,
+        chunk: u32,
+    ) -> Result<SmallVec<[Arc<StripeMeta>; 1]>> {
+        if let Some(stripe) = self.put_stripe(s, inode, &data, chunk).await? {
+            return Ok([stripe].into());
+        }
+        let (len, mut written) = (data.iter().map(Bytes::len).sum(), Unnamed { vfs: self, stripes: Vec::new() });
+        for (chunk, start) in (chunk..).zip((0..len).step_by(STRIPE_BYTES_MAX as usize)) {
+            let part = slice(&data, start, STRIPE_BYTES_MAX as usize);
+            written.stripes.push(self.put_stripe(s, inode, &part, chunk).await?.ok_or(Error::Io)?);
+        }
+        Ok(written.named().into())
+    }
+
+    /// Writes one stripe; waits while too few OSDs are in service. `None`: it is too long for them.
+    pub(super) async fn put_stripe(&self, s: &Session, inode: &Inode, data: &[Bytes], chunk: u32) -> Result<Option<Arc<StripeMeta>>> {
         let next_deadline = || self.clock.boot_ns().saturating_add(self.config.unavailable_wait.as_nanos() as u64);
         let mut deadline = next_deadline();
         let hint = Hint { bucket: self.bucket.id.0, inode: inode.ino, chunk };
@@ -181,7 +228,7 @@ impl Vfs {
             let write = StripeWrite {
                 id,
                 code: self.code(),
-                data: data.clone(),
+                data: data.to_vec(),
                 session: s.id,
                 epoch: s.epoch,
                 hint,
@@ -191,8 +238,9 @@ impl Vfs {
             match self.telling(s, inode.ino, self.objects.write(write)).await {
                 Ok(meta) => {
                     self.metrics().vfs_stripes_written.inc();
-                    return Ok(meta);
+                    return Ok(Some(meta));
                 }
+                Err(objects::Error::TooLong) => return Ok(None),
                 Err(objects::Error::Unavailable { .. })
                     if !s.is_over() && (self.write_outlasts_outage() || self.clock.boot_ns() < deadline) =>
                 {
@@ -220,19 +268,19 @@ impl Vfs {
     pub(crate) async fn fly(&self, s: &Session, flights: &mut [Departed], landed: impl FnOnce(&mut State, Option<u64>)) -> Result<()> {
         let (inode, chunk, is_inline) = (flights[0].inode.clone(), flights[0].chunk, flights[0].inline);
         let data: Vec<Bytes> = flights.iter().flat_map(|d| d.data.iter().cloned()).collect();
-        let (stripe, inline) = match is_inline {
-            true => self.inline_stripe(s, &data).await.map(|(stripe, data)| (stripe, Some(data)))?,
-            false => (self.put_stripe(s, &inode, data, chunk).await?, None),
+        let (stripes, inline) = match is_inline {
+            true => self.inline_stripe(s, &data).await.map(|(stripe, data)| (SmallVec::from([stripe]), Some(data)))?,
+            false => (self.put_stripes(s, &inode, data, chunk).await?, None),
         };
         let mut st = inode.state.lock();
         if !self.is_current(s) {
             drop(st);
-            self.bury(vec![stripe]);
+            self.bury(stripes.into_vec());
             return Err(Error::Io);
         }
         flights.iter_mut().for_each(|d| d.landed = true);
-        let len = stripe.len;
-        let end = st.data.unpublished.land_all(flights.iter().map(|d| (d.seq, d.bytes() as u32)), stripe, inline);
+        let len = stripes.iter().map(|stripe| stripe.len).sum();
+        let end = st.data.unpublished.land_all(flights.iter().map(|d| (d.seq, d.bytes() as u32)), &stripes, inline);
         landed(&mut st, end);
         let recalled = !st.lease.may_cache();
         let is_overwrite = end.is_some_and(|end| end <= st.data.committed_size);
@@ -249,9 +297,23 @@ impl Vfs {
 
     /// Flies buffered data: what fails is dropped, and recorded for the handles.
     async fn fly_buffered(&self, s: &Session, d: &mut Departed) {
-        d.losses = Some(self.data.losses.clone());
+        d.start(self);
         let _permit = self.telling(s, d.inode.ino, self.data.flights.acquire()).await;
+        let _encoding = self.reserve_encoding(s, d.inode.ino, &d.data).await;
         self.fly_answered(s, d).await;
+        d._departing = None;
+        self.press_for_waiters();
+    }
+
+    /// Waits for the memory that a large stripe needs beside its data: its parity, and a copy unless each shard lies within a piece.
+    pub(super) async fn reserve_encoding(&self, s: &Session, ino: InodeId, data: &[Bytes]) -> Option<Charge> {
+        let (len, code) = (data.iter().map(Bytes::len).sum::<usize>() as u32, self.code());
+        if len <= STRIPE_BYTES_MAX {
+            return None;
+        }
+        let shard = shard_bytes(code, len) as usize;
+        let shards = if data.iter().all(|piece| piece.len().is_multiple_of(shard)) { code.m.into() } else { code.n() };
+        Some(self.telling(s, ino, self.data.budget.encoding.charge((shards * shard) as u64)).await)
     }
 
     /// The same without waiting for a turn.
@@ -293,6 +355,7 @@ impl Vfs {
     pub(crate) fn launch(&self, s: &Arc<Session>, departed: Vec<Departed>) {
         for mut d in departed {
             let Some(me) = self.me.upgrade() else { return };
+            d.start(self);
             let s = s.clone();
             exec::spawn_nearby(&self.runtime, request::inherit(exec::background(async move { me.fly_buffered(&s, &mut d).await })));
         }
@@ -360,21 +423,6 @@ impl Vfs {
         self.fly_all(s, departed).await;
         for (file, mark) in marks {
             file.until(|st| st.data.unpublished.landed_before(mark).then_some(())).await;
-        }
-    }
-
-    /// Starts writing everything dirty, because the budget is tight. Costs what has become dirty since the last time.
-    pub(crate) fn press_own(&self) {
-        let s = self.current_session();
-        let dirty = std::mem::take(&mut *self.data.pressable.lock());
-        for inode in dirty {
-            let departed = {
-                let mut st = inode.state.lock();
-                st.data.pressable = false;
-                let runs = st.data.pages.take_all();
-                st.depart_runs(&inode, runs)
-            };
-            self.launch(&s, departed);
         }
     }
 
@@ -481,12 +529,30 @@ impl Vfs {
         self.bury(inode.state.lock().data.unpublished.take_dead());
     }
 
+    /// Publishes a stream without the stripe that it has just begun, which is not due yet. Returns false for any other file.
+    async fn publish_full_stripes(&self, inode: &Arc<Inode>) -> bool {
+        let mark = {
+            let mut st = inode.state.lock();
+            let is_young = self.clock.boot_ns().saturating_sub(st.data.dirty_since) < self.config.dirty_age.as_nanos() as u64 / 2;
+            if std::mem::take(&mut st.data.is_due_for_close) || !is_young || st.writers == 0 || !st.data.pages.is_filling_stripe() {
+                return false;
+            }
+            st.data.unpublished_since = Some(st.data.dirty_since);
+            st.data.unpublished.mark()
+        };
+        inode.until(|st| st.data.unpublished.landed_before(mark).then_some(())).await;
+        self.publish_pending(inode).await;
+        true
+    }
+
     /// The clockwork's sync, one at a time per inode; also deletes superseded stripes.
     pub(crate) async fn sync_in_background(&self, inode: &Arc<Inode>) {
         if std::mem::replace(&mut inode.state.lock().data.syncing, true) {
             return;
         }
-        let _ = self.sync_inode(inode).await;
+        if !self.publish_full_stripes(inode).await {
+            let _ = self.sync_inode(inode).await;
+        }
         let forgotten = {
             let mut st = inode.state.lock();
             st.data.syncing = false;

@@ -1,9 +1,11 @@
 //! Commits the front of the queue: writes the files' data, flushes it once, and submits the batch.
 //!
-//! Small files travel inside the batch. A file whose data meets any error takes the single-file path of `publish` afterwards,
+//! Small files travel inside the batch, or share stripes.
+//! A file whose data meets any error takes the single-file path of `publish` afterwards,
 //! which retries it or reports the loss. Its name is committed in either case.
 
 use crate::data::publish::Snapshot;
+use crate::data::shared::Shared;
 use crate::inode::Inode;
 use crate::namespace::queue::Entry;
 use crate::session::Session;
@@ -33,14 +35,13 @@ impl Vfs {
             let st = inode.state.lock();
             !st.is_nameless() || st.namespace.queued > last
         });
-        self.write_files(s, &dirty).await;
-
-        let mut order = Vec::with_capacity(files.len());
-        for file in files.values() {
-            order.push(file.order.lock().await);
-        }
-        let mut snapshots: Snapshots = dirty.values().filter_map(|file| Some((file.ino, self.snapshot_now(s, file)?))).collect();
+        let in_order =
+            entries.iter().filter(|entry| entry.step.is_none()).filter_map(|entry| dirty.get(&entry.inodes[0].ino).cloned()).collect();
+        let mut shared = Box::pin(self.write_shared(s, in_order)).await;
+        let (unshared, order) = self.write_and_lock(s, &dirty, &files, &mut shared).await;
+        let mut snapshots: Snapshots = unshared.values().filter_map(|file| Some((file.ino, self.snapshot_now(s, file)?))).collect();
         let mut publishes = self.flush_files(s, &dirty, &mut snapshots).await;
+        publishes.extend(shared.publishes().map(|publish| (publish.ino, Step { at: self.now(), change: Change::Publish(publish) })));
         let mut steps = Vec::with_capacity(entries.len());
         for entry in entries {
             steps.extend(match entry.step {
@@ -49,8 +50,10 @@ impl Vfs {
             });
         }
         for steps in split(steps) {
-            self.submit_batch(s, steps, &inodes, &mut snapshots).await?;
+            self.submit_batch(s, steps, &inodes, &mut snapshots, &mut shared).await?;
         }
+        let refused = Box::pin(self.finish_shared(s, shared)).await;
+        snapshots.extend(refused.iter().filter_map(|file| Some((file.ino, self.snapshot_now(s, file)?))));
         join_all(snapshots.into_iter().map(|(ino, snapshot)| self.publish_one(s, &inodes[&ino], snapshot))).await;
         dirty.values().for_each(|file| file.state.lock().data.end_publish());
         drop(order);
@@ -58,6 +61,31 @@ impl Vfs {
         inodes.values().for_each(|inode| self.dequeued(s, inode, last, dirty.contains_key(&inode.ino)));
         self.forget_pressable();
         Ok(())
+    }
+
+    /// Writes the `dirty` files that share no stripe, and locks the order of all `files`. Returns the former, and the locks.
+    async fn write_and_lock<'a>(
+        &self,
+        s: &Arc<Session>,
+        dirty: &Inodes,
+        files: &'a Inodes,
+        shared: &mut Shared,
+    ) -> (Inodes, Vec<tokio::sync::MutexGuard<'a, ()>>) {
+        loop {
+            let mut unshared = dirty.clone();
+            unshared.retain(|ino, _| !shared.contains(*ino));
+            self.write_files(s, &unshared).await;
+            let mut order = Vec::with_capacity(files.len());
+            for file in files.values() {
+                order.push(file.order.lock().await);
+            }
+            let excluded = shared.prepare();
+            if excluded.is_empty() {
+                return (unshared, order);
+            }
+            drop(order);
+            self.fly_all(s, excluded).await;
+        }
     }
 
     /// Returns the Publish of every file whose data is complete and durable.
@@ -77,7 +105,14 @@ impl Vfs {
     }
 
     /// Removes the snapshots that it has published.
-    async fn submit_batch(&self, s: &Session, steps: Vec<Step>, inodes: &Inodes, snapshots: &mut Snapshots) -> MetaResult<()> {
+    async fn submit_batch(
+        &self,
+        s: &Session,
+        steps: Vec<Step>,
+        inodes: &Inodes,
+        snapshots: &mut Snapshots,
+        shared: &mut Shared,
+    ) -> MetaResult<()> {
         let summary: Vec<_> =
             steps.iter().map(|step| (step.change.subject(), step.change.created(), step.change.changes_names())).collect();
         self.metrics().vfs_batches.inc();
@@ -92,7 +127,7 @@ impl Vfs {
                 Outcome::Done => created.iter().for_each(|ino| inodes[ino].state.lock().namespace.creation = 0),
                 Outcome::Published { mapped, change } => {
                     let own = inodes[&ino].state.lock().attr.clone();
-                    if let (Some(snapshot), Some(own)) = (snapshots.remove(&ino), own) {
+                    if let (Some(snapshot), Some(own)) = (snapshots.remove(&ino).or_else(|| shared.published(ino)), own) {
                         self.published_in_batch(s, &inodes[&ino], snapshot, Attr { mapped, change, ..own });
                     }
                 }

@@ -55,6 +55,21 @@ pub(crate) fn clones(kv: &dyn KvRead) -> Result<Vec<BucketId>, StateError> {
     Ok(clones)
 }
 
+/// For each of these stripes, the clones that took it.
+pub(crate) fn clones_of_each(kv: &dyn KvRead, stripes: &[StripeId]) -> Result<Vec<Vec<BucketId>>, StateError> {
+    let mut found = vec![Vec::new(); stripes.len()];
+    let Some((first, last)) = stripes.iter().min().zip(stripes.iter().max()) else { return Ok(found) };
+    for clone in clones(kv)? {
+        if rows(kv, &keys::shared_stripe(clone, *first), &keys::end_of(&keys::shared_stripe(clone, *last)), 1)?.is_empty() {
+            continue;
+        }
+        for (stripe, takers) in stripes.iter().zip(&mut found) {
+            takers.extend(kv.get(&keys::shared_stripe(clone, *stripe))?.map(|_| clone));
+        }
+    }
+    Ok(found)
+}
+
 /// The code with the most parity among the clones that took the stripe.
 pub(crate) fn code_of_clones(kv: &dyn KvRead, stripe: StripeId) -> Result<Option<Code>, StateError> {
     let mut codes = Vec::new();

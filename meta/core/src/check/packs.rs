@@ -4,6 +4,7 @@ use super::Report;
 use super::data::{Live, Stripes};
 use crate::keys;
 use crate::record::{Packed, Small, Stats};
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::StripeId;
 use holdfast_objstore_proto::meta::Home;
 use holdfast_objstore_proto::stripe::COPIES_BYTES_MAX;
@@ -15,7 +16,7 @@ pub(super) fn check(r: &mut Report, stripes: &Stripes, live: &mut Live, stats: &
     for (id, s) in stripes {
         let len = s.meta.len as u64;
         // The check of the holds makes sure that one keeps it.
-        let is_kept = s.has_shards() && matches!(s.home, Home::Packed { .. });
+        let is_kept = s.has_shards() && matches!(s.home, Home::Packed { .. } | Home::Split { .. });
         if is_kept {
             (stats.stripes, stats.bytes, stats.live) = (stats.stripes + 1, stats.bytes + len, stats.live + len);
         }
@@ -29,10 +30,14 @@ pub(super) fn check(r: &mut Report, stripes: &Stripes, live: &mut Live, stats: &
                 (stats.staged, stats.staged_bytes) = (stats.staged + 1, stats.staged_bytes + len);
                 r.kv.get(&keys::staged(index, *id)).map(|v| v.is_some())
             }
-            Home::Packed { pack, at } => {
-                (stats.packed, stats.packed_bytes) = (stats.packed + 1, stats.packed_bytes + len);
-                r.kv.get(&keys::packed(pack, at)).map(|v| v.is_some())
-            }
+            Home::Packed { .. } | Home::Split { .. } => s
+                .home
+                .packs(s.meta.len)
+                .try_fold(0, |listed, (pack, range)| {
+                    (stats.packed, stats.packed_bytes) = (stats.packed + 1, stats.packed_bytes + range.len() as u64);
+                    r.kv.get(&keys::packed(pack, range.start)).map(|row| listed + row.map_or(0, |_| range.len() as u64))
+                })
+                .map(|listed| listed == len),
         };
         match listed {
             Ok(listed) => r.expect(listed, || format!("{id} is not listed where it is kept")),
@@ -55,7 +60,9 @@ pub(super) fn check(r: &mut Report, stripes: &Stripes, live: &mut Live, stats: &
             continue;
         };
         let end = at as u64 + member.len as u64;
-        let fits = stripes.get(&member.stripe).is_some_and(|s| s.home == Home::Packed { pack, at } && s.meta.len == member.len);
+        let fits = stripes
+            .get(&member.stripe)
+            .is_some_and(|s| s.home.packs(s.meta.len).any(|place| place == (pack, at..at.saturating_add(member.len))));
         r.expect(fits, || format!("{pack} lists {}, which is elsewhere", member.stripe));
         let holds = stripes.get(&pack).is_some_and(|p| p.home == Home::Shards && end <= p.meta.len as u64);
         r.expect(holds && last.is_none_or(|(p, end)| p != pack || end <= at as u64), || format!("{pack} cannot hold {}", member.stripe));
@@ -84,11 +91,15 @@ fn waiting(r: &mut Report, stripes: &Stripes, live: &Live, packs: &BTreeSet<Stri
     let sparse: BTreeSet<StripeId> = packs.iter().filter(|p| is_sparse(p)).copied().collect();
     r.expect(listed == sparse, || "the list of packs less than half live is another".into());
     stats.sparse = listed.len() as u64;
+    r.all::<crate::Repacking>(keys::REPACKING);
+    let lists_any_size = crate::format_level(r.kv).is_ok_and(|level| level >= FormatLevel::V5);
     for (key, _) in r.all::<Small>(keys::SMALL) {
         stats.small += 1;
         let full = [&[keys::SMALL][..], &key].concat();
         let fits = keys::parse_small(&full).is_some_and(|(bucket, id)| {
-            stripes.get(&id).is_some_and(|s| s.home == Home::Shards && s.bucket == bucket && s.meta.len <= COPIES_BYTES_MAX)
+            stripes
+                .get(&id)
+                .is_some_and(|s| s.home == Home::Shards && s.bucket == bucket && (s.meta.len <= COPIES_BYTES_MAX || lists_any_size))
         });
         r.expect(fits, || format!("key {key:02x?} lists a stripe that is not small"));
     }

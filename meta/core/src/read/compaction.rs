@@ -5,16 +5,16 @@
 //! Bytes that a snapshot or a backup hold would keep are copied only from stripes that the current files have mostly left.
 
 use super::WornRun;
-use crate::fail::{Done, broken, split};
+use crate::fail::{Done, split};
 use crate::limits::RUNS_MAX;
-use crate::record::{Body, Chunk, Inode, Piece, StripeRecord, decode, load};
+use crate::record::{Body, Chunk, Inode, Piece, decode, load};
 use crate::snapshot::space::{self, Sharing};
+use crate::stripes::{self, Found};
 use crate::{KvRead, StateError, bucket, chunk, hold, keys};
-use holdfast_objstore_proto::meta::{CHUNK_BYTES, Home, MetaResult, Run};
-use holdfast_objstore_proto::{BucketId, Code, InodeId, StripeId, StripeMeta};
+use holdfast_objstore_proto::meta::{CHUNK_BYTES, MetaResult, Run};
+use holdfast_objstore_proto::{BucketId, Code, InodeId, StripeId};
 use std::collections::hash_map::{Entry, HashMap};
 use std::ops::ControlFlow;
-use std::sync::Arc;
 
 /// An extent of this size reads at full speed. At either end of a chunk it stays in place, so appends do not recopy the chunk.
 const LARGE_EXTENT_BYTES: u32 = 256 << 10;
@@ -45,11 +45,10 @@ pub struct CompactionPlan {
 
 /// Where a stripe's bytes are, and how much of the stripe is live.
 struct Source {
-    stored_in: Arc<StripeMeta>,
-    shift: u32,
+    found: Found,
     len: u64,
     live: u64,
-    /// A backup keeps all of `stored_in`, whatever is copied out of it.
+    /// A backup keeps all of its shards, whatever is copied out of it.
     has_hold: bool,
 }
 
@@ -111,29 +110,28 @@ fn candidates(kv: &dyn KvRead, id: ChunkId, pieces: &[Piece], sharing: Option<Sh
         if is_mostly_live && (source.has_hold || sharing.as_ref().map_or(Ok(false), |sharing| sharing.is_shared(piece))?) {
             continue;
         }
-        let offset = u64::from(id.index) * CHUNK_BYTES + u64::from(piece.start);
-        let run = Run { ino: id.ino, offset, len: piece.len, from: piece.stripe, from_at: piece.at, at: 0 };
-        found.push(Candidate {
-            run: WornRun { run, read: (source.stored_in.clone(), source.shift + piece.at) },
-            dead_bytes: u64::from(piece.len) * (source.len - source.live) / source.live.max(1),
-        });
+        for (piece, stored_in, at) in source.found.locate(*piece) {
+            let offset = u64::from(id.index) * CHUNK_BYTES + u64::from(piece.start);
+            let run = Run { ino: id.ino, offset, len: piece.len, from: piece.stripe, from_at: piece.at, at: 0 };
+            found.push(Candidate {
+                run: WornRun { run, read: (stored_in.clone(), at) },
+                dead_bytes: u64::from(piece.len) * (source.len - source.live) / source.live.max(1),
+            });
+        }
     }
     Ok(found)
 }
 
 fn movable_source(kv: &dyn KvRead, id: StripeId, has_snapshots: bool) -> Result<Option<Source>, StateError> {
-    let record =
-        |id| load::<StripeRecord>(kv, &keys::stripe(id))?.ok_or_else(|| broken(format!("a map refers to {id}, which has no record")));
-    let stripe = record(id)?;
+    let found = stripes::find(kv, id)?;
+    let stripe = &found.record;
     let held = if has_snapshots { space::held(kv, id)? } else { 0 };
     let (len, live) = (u64::from(stripe.meta.len), stripe.live.saturating_sub(held));
-    let (stored_in, shift) = match stripe.home {
-        _ if live > len => return Ok(None),
-        Home::Staged { .. } => return Ok(None),
-        Home::Shards => (stripe.meta, 0),
-        Home::Packed { pack, at } => (record(pack)?.meta, at),
-    };
-    Ok(Some(Source { has_hold: hold::is_covered(kv, stored_in.id)?, stored_in, shift, len, live }))
+    if live > len || found.is_staged() {
+        return Ok(None);
+    }
+    let has_hold = hold::is_covered(kv, found.packs.first().map_or(id, |(pack, _)| pack.id))?;
+    Ok(Some(Source { has_hold, found, len, live }))
 }
 
 /// The erasure code of the bucket that holds `ino`, if both still exist.

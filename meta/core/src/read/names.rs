@@ -117,7 +117,7 @@ fn extents_in(kv: &dyn KvRead, ino: InodeId, chunks: Range<u32>, staged: Staged)
             Some((id, at)) if *id == p.stripe => at,
             _ => &known.insert((p.stripe, stripes::find(kv, p.stripe)?)).1,
         };
-        let inline = match at.staged {
+        let inline = match at.is_staged() {
             true => match staged(p.stripe).ok_or_else(|| broken(format!("the bytes of {} are staged and not there", p.stripe)))? {
                 StagedBytes::Kept(bytes) => Some(bytes),
                 // A stripe without shards and without bytes: whoever reads it fails, and others of the map are read.
@@ -125,14 +125,15 @@ fn extents_in(kv: &dyn KvRead, ino: InodeId, chunks: Range<u32>, staged: Staged)
             },
             false => None,
         };
-        mapped.push(MappedExtent {
-            offset: n as u64 * CHUNK_BYTES + p.start as u64,
-            len: p.len,
-            stripe: at.meta.clone(),
-            // A member lies within its pack, whose length is 32 bits.
-            stripe_offset: at.shift.saturating_add(p.at),
-            inline,
-        });
+        let mut located = 0;
+        for (part, stripe, stripe_offset) in at.locate(p) {
+            let offset = n as u64 * CHUNK_BYTES + part.start as u64;
+            mapped.push(MappedExtent { offset, len: part.len, stripe: stripe.clone(), stripe_offset, inline: inline.clone() });
+            located += part.len;
+        }
+        if located != p.len {
+            return Err(broken(format!("a map refers to bytes beyond the end of {}", p.stripe)).into());
+        }
     }
     Ok(mapped)
 }

@@ -3,12 +3,15 @@
 //! What always holds: all of one answer belong to one bucket; an answer costs no more than its bounds, however much waits.
 
 use crate::fail::broken;
+use crate::kv::rows;
 use crate::limits::PACK_MEMBERS_MAX;
 use crate::record::{Packed, Small, StripeRecord, decode, load};
 use crate::{KvRead, StateError, bucket, keys};
 use holdfast_objstore_proto::meta::{Home, MetaResult, TimeNs};
+use holdfast_objstore_proto::stripe::{COPIES_BYTES_MAX, STRIPE_BYTES_MAX};
 use holdfast_objstore_proto::{BucketId, Code, StripeId, StripeMeta};
-use std::ops::ControlFlow;
+use std::collections::BTreeMap;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 const DAY_NS: TimeNs = 86_400 * 1_000_000_000;
@@ -26,6 +29,16 @@ pub struct Place {
     pub from: Home,
     /// Where its bytes are read: from byte `at` of this stripe. `None`: they are staged.
     pub read: Option<(Arc<StripeMeta>, u32)>,
+    /// Of a split stripe: the parts after the first.
+    pub further_parts: Vec<Arc<StripeMeta>>,
+}
+
+impl Place {
+    /// The stripes that hold its bytes, in order, each with the range to read.
+    pub fn sources(&self) -> impl Iterator<Item = (&Arc<StripeMeta>, Range<u32>)> {
+        let first = self.read.iter().map(|(stripe, at)| (stripe, *at..stripe.len.min(at + self.len)));
+        first.chain(self.further_parts.iter().map(|part| (part, 0..part.len)))
+    }
 }
 
 /// Stripes of one bucket for one pack.
@@ -72,11 +85,12 @@ impl<'a> Gathering<'a> {
         let fresh = || Gathered { bucket: record.bucket, code: None, places: Vec::new(), bytes: 0, last: self.last };
         let found = self.found.get_or_insert_with(fresh);
         let len = record.meta.len;
-        let room = found.places.len() < self.bounds.members_max && found.bytes + len as u64 <= self.bounds.bytes_max;
+        let fits = found.bytes + len as u64 <= self.bounds.bytes_max || found.places.is_empty() && len > STRIPE_BYTES_MAX;
+        let room = found.places.len() < self.bounds.members_max && fits;
         let takes = found.bucket == record.bucket && room;
         if takes {
             found.bytes += len as u64;
-            found.places.push(Place { stripe: id, len, from: record.home, read });
+            found.places.push(Place { stripe: id, len, from: record.home, read, further_parts: Vec::new() });
         }
         self.over |= found.bucket == record.bucket && !room;
         takes
@@ -95,9 +109,26 @@ impl<'a> Gathering<'a> {
         let meta = record.meta;
         for (at, member) in members(self.kv, pack)? {
             let record = self.record(member.stripe)?;
-            all &= self.take(member.stripe, &record, Some((meta.clone(), at)));
+            all &= match record.home {
+                Home::Split { .. } => self.take_split(member.stripe)?,
+                _ => self.take(member.stripe, &record, Some((meta.clone(), at))),
+            };
         }
         Ok(all)
+    }
+
+    /// Each part of a split stripe leads here, and the first takes all of it.
+    fn take_split(&mut self, id: StripeId) -> Result<bool, StateError> {
+        if self.found.iter().flat_map(|found| &found.places).any(|place| place.stripe == id) {
+            return Ok(true);
+        }
+        let whole = crate::stripes::find(self.kv, id)?;
+        let mut parts = whole.packs.into_iter().map(|(part, _)| part);
+        let is_taken = self.take(id, &whole.record, parts.next().map(|first| (first, 0)));
+        if is_taken && let Some(place) = self.found.as_mut().and_then(|found| found.places.last_mut()) {
+            place.further_parts = parts.collect();
+        }
+        Ok(is_taken)
     }
 
     fn finish(self) -> Result<MetaResult<Option<Gathered>>, StateError> {
@@ -223,7 +254,58 @@ pub fn gather_sparse(kv: &dyn KvRead, after: Option<StripeId>, bounds: PackBound
     g.finish()
 }
 
-/// Small stripes of one bucket that were published at or before `until`, of those listed behind `after`; of a small pack its members.
+/// The members of whole packs behind `after` that are less than `below` thousandths live, and where to go on. Packs that a backup holds
+/// stay, because rewriting them frees nothing.
+pub fn gather_thin(
+    kv: &dyn KvRead,
+    mut after: Option<StripeId>,
+    below: u64,
+    bounds: PackBounds,
+) -> Result<MetaResult<(Option<Gathered>, Option<StripeId>)>, StateError> {
+    const PACKS_MAX: usize = 256;
+    let mut g = Gathering::new(kv, bounds);
+    for _ in 0..PACKS_MAX {
+        let from = after.map_or_else(|| keys::family(keys::PACKED), |pack| keys::end_of(&keys::packed_all(pack)));
+        let Some((key, _)) = rows(kv, &from, &[keys::PACKED + 1], 1)?.pop() else {
+            after = None;
+            break;
+        };
+        let (pack, _) = keys::parse_packed(&key).ok_or_else(other_form)?;
+        let record = g.record(pack)?;
+        if record.live * 1000 < u64::from(record.meta.len) * below && !crate::hold::is_covered(kv, pack)? {
+            let (count, bytes) = g.found.as_ref().map_or((0, 0), |found| (found.places.len(), found.bytes));
+            if !g.take_members(pack)?
+                && let Some(found) = g.found.as_mut().filter(|_| count > 0)
+            {
+                found.places.truncate(count);
+                found.bytes = bytes;
+                break;
+            }
+        }
+        after = Some(pack);
+    }
+    Ok(g.finish()?.map(|found| (found, after)))
+}
+
+/// Divides stripes by the clones that share them. A clone's token can read all of a pack, and a clone can decide its code.
+pub fn separate_clones(kv: &dyn KvRead, found: &Gathered) -> Result<MetaResult<Vec<Gathered>>, StateError> {
+    let ids: Vec<_> = found.places.iter().map(|place| place.stripe).collect();
+    let mut by_clones: BTreeMap<_, Vec<Place>> = BTreeMap::new();
+    for (place, clones) in found.places.iter().zip(bucket::shared::clones_of_each(kv, &ids)?) {
+        by_clones.entry(clones).or_default().push(place.clone());
+    }
+    let (mut groups, mut keepers) = (Vec::new(), bucket::shared::Keepers::default());
+    for places in by_clones.into_values() {
+        let code = match crate::target_code(kv, keepers.of(kv, places[0].stripe, found.bucket)?)? {
+            Some((code, _)) => Some(code),
+            None => bucket::shared::code_of_clones(kv, places[0].stripe)?,
+        };
+        groups.push(Gathered { code, bytes: places.iter().map(|place| u64::from(place.len)).sum(), places, ..*found });
+    }
+    Ok(Ok(groups))
+}
+
+/// Listed stripes of one bucket that were published at or before `until`, of those listed behind `after`; of a small pack its members.
 pub fn gather_small(
     kv: &dyn KvRead,
     bucket: BucketId,
@@ -261,17 +343,22 @@ fn gather_small_except(
         let mut held = 0;
         visit_to(kv, &from, &end, |k, v| {
             let (_, id) = keys::parse_small(k).ok_or_else(other_form)?;
-            g.last = id;
+            let before = std::mem::replace(&mut g.last, id);
             // A stripe that was stamped by a clock far ahead would otherwise never get old.
             if !(1..=DAY_NS).contains(&decode::<Small>(v)?.since.saturating_sub(until)) {
                 let record = g.record(id)?;
-                if !members(kv, id)?.is_empty() {
-                    g.take_members(id)?;
-                } else if is_held(id)? {
+                let is_pack = !members(kv, id)?.is_empty();
+                if (!is_pack || record.meta.len > COPIES_BYTES_MAX) && is_held(id)? {
                     held += 1;
+                } else if is_pack {
+                    g.take_members(id)?;
                 } else {
                     g.take(id, &record, Some((record.meta.clone(), 0)));
                 }
+            }
+            // The next gathering begins with what did not fit.
+            if g.over && before != StripeId::default() {
+                g.last = before;
             }
             Ok(goes_on(g.is_full() || held == HELD_MAX))
         })?;

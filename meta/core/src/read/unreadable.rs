@@ -121,9 +121,8 @@ fn stripes(kv: &dyn KvRead, lost: &dyn Fn(&StripeMeta) -> bool) -> Result<BTreeS
     })?;
     let mut packed = Vec::new();
     if !found.is_empty() {
-        each(kv, keys::STRIPE, |_, s: StripeRecord| match s.home {
-            Home::Packed { pack, .. } if found.contains(&pack) => packed.push(s.meta.id),
-            _ => {}
+        each(kv, keys::STRIPE, |_, s: StripeRecord| {
+            packed.extend(s.home.packs(s.meta.len).any(|(pack, _)| found.contains(&pack)).then_some(s.meta.id));
         })?;
     }
     found.extend(packed);

@@ -12,6 +12,7 @@ use crate::limits::RUNS_MAX;
 use crate::read::packs::members;
 use crate::record::{Body, Inode, Piece, StripeRecord, decode, load};
 use crate::snapshot::space::{self, Sharing};
+use crate::stripes::{self, Found};
 use crate::{KvRead, StateError, bucket, chunk, hold, keys, snapshot};
 use holdfast_objstore_proto::meta::{CHUNK_BYTES, Home, MetaResult, Run};
 use holdfast_objstore_proto::{BucketId, Code, InodeId, StripeId, StripeMeta};
@@ -155,9 +156,10 @@ pub fn lives(kv: &dyn KvRead, after: Option<StripeId>, looks_max: usize) -> Resu
         let mut is_pinned = is_held(*id)?;
         for (_, member) in &members {
             is_pinned |= is_held(member.stripe)?;
-            let member: StripeRecord =
+            let whole: StripeRecord =
                 load(kv, &keys::stripe(member.stripe))?.ok_or_else(|| broken(format!("{id} has a member without a record")))?;
-            live += member.live.min(member.meta.len as u64);
+            // A part of a split stripe counts with its share.
+            live += (whole.live.min(whole.meta.len.into()) * u64::from(member.len)).div_ceil(whole.meta.len.max(1).into());
         }
         let live = if is_pinned { live.max(record.meta.len.into()) } else { live };
         let has_hold = totals.holds > 0 && hold::is_covered(kv, *id)?;
@@ -197,12 +199,8 @@ impl Worn {
     }
 }
 
-/// What one stripe id comes to.
-#[derive(Clone)]
-struct Known {
-    /// `None`: it is not chosen, or staged.
-    read: Option<(Arc<StripeMeta>, u32)>,
-}
+/// `None`: the stripe is not chosen, or staged.
+type Known = Option<Arc<Found>>;
 
 struct Pass<'a> {
     kv: &'a dyn KvRead,
@@ -214,21 +212,13 @@ struct Pass<'a> {
 }
 
 impl Pass<'_> {
-    fn record(&self, id: StripeId) -> Result<StripeRecord, StateError> {
-        load(self.kv, &keys::stripe(id))?.ok_or_else(|| broken(format!("a map refers to {id}, which has no record")))
-    }
-
     fn know(&mut self, id: StripeId) -> Result<Known, StateError> {
         if let Some(known) = self.known.get(&id) {
             return Ok(known.clone());
         }
-        let record = self.record(id)?;
-        let read = match record.home {
-            Home::Shards if self.victims.contains(&id) => Some((record.meta.clone(), 0)),
-            Home::Packed { pack, at } if self.victims.contains(&pack) => Some((self.record(pack)?.meta, at)),
-            _ => None,
-        };
-        let known = Known { read };
+        let found = stripes::find(self.kv, id)?;
+        let is_chosen = !found.is_staged() && found.stored_in().any(|(stripe, _)| self.victims.contains(&stripe.id));
+        let known = is_chosen.then(|| Arc::new(found));
         self.known.insert(id, known.clone());
         Ok(known)
     }
@@ -252,8 +242,7 @@ impl Pass<'_> {
                 return Ok(Some(here));
             }
             self.looked += 1;
-            let known = self.know(p.stripe)?;
-            let Some((meta, shift)) = known.read else { continue };
+            let Some(found) = self.know(p.stripe)? else { continue };
             if sharing.map_or(Ok(false), |sharing| sharing.is_shared(p))? {
                 continue;
             }
@@ -267,9 +256,12 @@ impl Pass<'_> {
             let skip = here.start - p.start;
             let len = (p.len - skip).min((self.bounds.bytes_max - self.worn.bytes) as u32);
             let at = p.at + skip;
+            let Some((Piece { len, .. }, stored_in, read_at)) = found.locate(Piece { start: here.start, len, at, ..*p }).next() else {
+                continue;
+            };
             let offset = chunk as u64 * CHUNK_BYTES + here.start as u64;
             let run = Run { ino, offset, len, from: p.stripe, from_at: at, at: 0 };
-            self.worn.runs.push(WornRun { run, read: (meta, shift + at) });
+            self.worn.runs.push(WornRun { run, read: (stored_in.clone(), read_at) });
             self.worn.bytes += len as u64;
             if skip + len < p.len {
                 return Ok(Some(Cursor { start: here.start + len, ..here }));

@@ -13,6 +13,7 @@ mod orphans;
 mod packs;
 mod relief;
 mod relocation;
+mod repacking;
 pub(super) mod retention;
 pub(super) mod scheduler;
 mod snapshots;
@@ -26,6 +27,7 @@ mod writer;
 
 pub use compaction::CompactionConfig;
 pub use packs::{PackStore, PackWrite, Room};
+pub use repacking::RepackStatus;
 pub use scheduler::OverdueSchedule;
 pub use snapshots::{SnapshotStatus, SnapshotStore, Snapshots};
 pub use stripes::{NoStripes, StripeReaper};
@@ -75,6 +77,7 @@ pub(crate) struct Work {
     pub stripes: Signal,
     pub compaction: compaction::Compaction,
     pub trimming: trimming::Trimming,
+    repacking: repacking::Shared,
     pub retention: retention::Retention,
     /// Existing files may have to be counted.
     pub counting: Signal,

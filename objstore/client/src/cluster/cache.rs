@@ -159,7 +159,7 @@ impl Cache {
         Self { state: Mutex::default(), budget, bytes_max, ceded: AtomicU64::new(0), taken: Arc::default(), entries: AtomicUsize::new(0) }
     }
 
-    fn limit(&self) -> u64 {
+    pub fn limit(&self) -> u64 {
         self.bytes_max.saturating_sub(self.ceded.load(Ordering::Relaxed))
     }
 
@@ -241,6 +241,14 @@ impl Cache {
         }
         self.entries.store(state.entries(), Ordering::Release);
         (begun, refused)
+    }
+
+    /// Takes memory for another purpose, if entries can be evicted for it.
+    pub fn lend(&self, bytes: u64) -> Option<Room> {
+        let mut state = self.state.lock();
+        let room = self.room(&mut state, bytes);
+        self.entries.store(state.entries(), Ordering::Release);
+        room
     }
 
     /// Takes room for `bytes`, evicting what is here as far as it must.

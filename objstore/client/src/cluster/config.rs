@@ -1,6 +1,7 @@
 //! Limits and times of the cluster client.
 
 use crate::external::External;
+use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,6 +33,8 @@ pub struct Config {
     pub external: Option<Arc<dyn External>>,
     /// False with a scoped token, whose lists the OSDs refuse.
     pub may_list: bool,
+    /// Large stripes need format level 5.
+    pub level: CurrentLevel,
 }
 
 impl Config {
@@ -66,6 +69,7 @@ impl Default for Config {
             owed_max: 8,
             external: None,
             may_list: true,
+            level: CurrentLevel::new(FormatLevel::NEWEST),
         }
     }
 }

@@ -14,6 +14,7 @@ use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_ec as ec;
 use holdfast_objstore_ec::layout::Piece;
 use holdfast_objstore_proto::StripeMeta;
+use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use smallvec::{SmallVec, smallvec};
 use std::ops::Range;
 
@@ -45,6 +46,8 @@ impl Cluster {
         let mut decoded: Vec<Bytes> = vec![Bytes::new(); want.len()];
         for group in groups(want) {
             let shards: SmallVec<[usize; 4]> = group.pieces.iter().map(|at| want[*at].shard).collect();
+            let source_bytes = (usize::from(stripe.code.k).saturating_sub(have.len()) * group.blocks.len()) as u64;
+            let _memory = if source_bytes > STRIPE_BYTES_MAX.into() { Some(self.decode_memory.charge(source_bytes).await) } else { None };
             let found = self.decode_blocks(stripe, &shards, group.blocks.clone(), have, avoid, faults).await?;
             let run = group.blocks.len();
             for (nth, at) in group.pieces.iter().enumerate() {

@@ -4,6 +4,7 @@
 //! to rebuild, the leader rebuilds itself. Only that path decides that a stripe is lost.
 
 use super::Cluster;
+use super::build::Reserved;
 use super::read::Faults;
 use super::rebuild::flush_shard;
 use super::slot::Slot;
@@ -11,7 +12,6 @@ use crate::Rebuild;
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_proto::shard::{ShardPut, ShardRebuild};
-use tokio::sync::SemaphorePermit;
 
 impl Cluster {
     /// On the leader. Whether the shard is durable on `home` and was read back there.
@@ -23,8 +23,8 @@ impl Cluster {
     }
 
     /// On the receiving node. The permit covers the shard's memory until it is stored.
-    pub(crate) async fn make_shard(&self, r: &ShardRebuild) -> Option<(ShardPut, SemaphorePermit<'_>)> {
-        let (shard, memory) = (r.head.key.shard, self.reserve_memory(&r.stripe).await);
+    pub(crate) async fn make_shard(&self, r: &ShardRebuild) -> Option<(ShardPut, Reserved)> {
+        let (shard, memory) = (r.head.key.shard, self.reserve_memory(r.stripe.len).await);
         let rebuild =
             Rebuild { stripe: r.stripe.clone(), shards: 1 << shard, readable: u64::from(r.readable) << shard, task: r.head.epoch.0 };
         let mut faults = Faults::new();

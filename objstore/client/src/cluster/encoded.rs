@@ -1,6 +1,6 @@
 //! A stripe's data made into shards with their checksums.
 //!
-//! What always holds: one block-aligned piece of data is never copied, but for the last shard's zero-padded tail; parity is computed
+//! What always holds: a shard that lies within one block-aligned piece of data is never copied; parity is computed
 //! straight from the caller's buffer; every block is checksummed once, and copies of a shard share bytes and checksums.
 //! What it leaves out: where the shards go.
 
@@ -10,6 +10,7 @@ use holdfast_objstore_base::buf::AlignedBuf;
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_ec as ec;
+use holdfast_objstore_proto::gather::slice;
 use holdfast_objstore_proto::stripe::shard_bytes;
 use holdfast_objstore_proto::{Code, Codec};
 use smallvec::SmallVec;
@@ -50,34 +51,21 @@ pub(crate) fn encode(code: Code, data: &[Bytes], len: u32, metrics: &Metrics) ->
 
 /// The k data shards of `bytes` each.
 fn split(data: &[Bytes], len: usize, k: usize, bytes: usize, metrics: &Metrics) -> SmallVec<[Bytes; 16]> {
-    let whole = match data {
-        [one] if (one.as_ptr() as usize).is_multiple_of(BLOCK) => one.clone(),
+    debug_assert_eq!(len, data.iter().map(Bytes::len).sum::<usize>());
+    let mut zeroes: Option<Bytes> = None;
+    let shard = |i: usize| match &slice(data, i * bytes, bytes)[..] {
+        [] => zeroes.get_or_insert_with(|| AlignedBuf::zeroed(bytes).freeze()).clone(),
+        [whole] if whole.len() == bytes && (whole.as_ptr() as usize).is_multiple_of(BLOCK) => whole.clone(),
         pieces => {
-            let mut all = AlignedBuf::for_overwrite(k * bytes);
-            let mut at = 0;
+            let (mut joined, mut at) = (AlignedBuf::for_overwrite(bytes), 0);
             for piece in pieces {
-                all[at..at + piece.len()].copy_from_slice(piece);
+                joined[at..at + piece.len()].copy_from_slice(piece);
                 at += piece.len();
             }
-            all[at..].fill(0);
-            metrics.copied_bytes.inc_by(len as u64);
-            all.freeze()
+            joined[at..].fill(0);
+            metrics.copied_bytes.inc_by(at as u64);
+            joined.freeze()
         }
-    };
-    let mut zeroes: Option<Bytes> = None;
-    let shard = |i: usize| {
-        let (start, end) = (i * bytes, (i + 1) * bytes);
-        if end <= whole.len() {
-            return whole.slice(start..end);
-        }
-        if start < whole.len() {
-            let mut tail = AlignedBuf::zeroed(bytes);
-            let held = &whole[start..];
-            tail[..held.len()].copy_from_slice(held);
-            metrics.copied_bytes.inc_by(held.len() as u64);
-            return tail.freeze();
-        }
-        zeroes.get_or_insert_with(|| AlignedBuf::zeroed(bytes).freeze()).clone()
     };
     (0..k).map(shard).collect()
 }
@@ -91,7 +79,8 @@ fn code_shards(
     metrics: &Metrics,
 ) -> SmallVec<[(Bytes, Arc<[u32]>); 6]> {
     let (k, m) = (code.k as usize, code.m as usize);
-    let mut parity = AlignedBuf::for_overwrite(m * bytes);
+    // A buffer for each shard has the size of the data's buffers, so that they can be reused for each other.
+    let mut parity: SmallVec<[AlignedBuf; 4]> = (0..m).map(|_| AlignedBuf::for_overwrite(bytes)).collect();
     let mut tables: SmallVec<[Vec<u32>; 16]> = (0..code.n()).map(|_| Vec::with_capacity(bytes / BLOCK)).collect();
     // The wide codec has a cost per call that outweighs the cache.
     let step = if codec == Codec::Gf8Cauchy { COLUMN } else { bytes };
@@ -104,15 +93,14 @@ fn code_shards(
         if m == 0 {
             continue;
         }
-        let mut to: SmallVec<[&mut [u8]; 8]> = parity.chunks_exact_mut(bytes).map(|p| &mut p[column.clone()]).collect();
+        let mut to: SmallVec<[&mut [u8]; 8]> = parity.iter_mut().map(|p| &mut p[column.clone()]).collect();
         ec::encode(codec, code, &from, &mut to);
         for (table, shard) in tables[k..].iter_mut().zip(&to) {
             table.extend(shard.chunks(BLOCK).map(crc32c));
         }
     }
     metrics.parity_bytes.inc_by((m * bytes) as u64);
-    let parity = parity.freeze();
-    let parity = (0..m).map(|i| parity.slice(i * bytes..(i + 1) * bytes));
+    let parity = parity.into_iter().map(AlignedBuf::freeze);
     data.into_iter().chain(parity).zip(tables).map(|(shard, table)| (shard, table.into())).collect()
 }
 

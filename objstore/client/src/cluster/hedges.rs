@@ -24,8 +24,10 @@ impl Allowance {
         let _ = self.spent.fetch_update(Relaxed, Relaxed, |spent| spent.checked_sub(1));
     }
 
-    pub fn spend(&self) {
-        let _ = self.spent.fetch_update(Relaxed, Relaxed, |spent| (spent < SAVED_MAX * READS_PER_HEDGE).then_some(spent + READS_PER_HEDGE));
+    /// A repeat counts once for each MiB that it reads of a shard.
+    pub fn spend(&self, bytes: u32) {
+        let cost = READS_PER_HEDGE * bytes.div_ceil(1 << 20).max(1);
+        let _ = self.spent.fetch_update(Relaxed, Relaxed, |spent| (spent < SAVED_MAX * READS_PER_HEDGE).then_some(spent + cost));
     }
 
     pub fn is_spent(&self) -> bool {
@@ -42,7 +44,7 @@ mod tests {
         let allowance = Allowance::default();
         let quick = (0..100 * READS_PER_HEDGE).filter(|_| {
             allowance.earn();
-            (!allowance.is_spent()).then(|| allowance.spend()).is_some()
+            (!allowance.is_spent()).then(|| allowance.spend(4096)).is_some()
         });
         assert_eq!(quick.count() as u32, SAVED_MAX + 99);
     }

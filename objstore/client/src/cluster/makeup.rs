@@ -10,6 +10,7 @@ use super::slot::Slots;
 use crate::{Error, Rebuild, Result};
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_proto::shard::ShardKey;
+use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use holdfast_objstore_proto::{OsdId, StripeMeta};
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -37,6 +38,7 @@ impl Cluster {
     /// A stripe with its quorum stable, in place of one that is below it because it lacks `missing`: those shards made anew on other OSDs,
     /// or, where there are too few, all of it in a narrower code. `None`: neither can be had.
     pub(crate) async fn make_up(&self, stripe: &Arc<StripeMeta>, missing: u64, slots: &Slots) -> Option<Arc<StripeMeta>> {
+        let _memory = if stripe.len > STRIPE_BYTES_MAX { Some(self.reserve_memory(stripe.len).await) } else { None };
         let mut made = stripe.clone();
         let lacks = self.make_again(&mut made, missing, missing).await;
         if below(&made, lacks, slots).is_none() {

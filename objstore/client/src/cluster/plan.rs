@@ -8,8 +8,9 @@ use super::hosts::Hosts;
 use super::put::Round;
 use super::slot::{Slot, Slots};
 use crate::{Error, Result};
-use holdfast_objstore_ec::placement::{Candidate, Site, place, take_turns, without};
-use holdfast_objstore_proto::shard::OsdSpace;
+use holdfast_objstore_ec::placement::{Candidate, Site, follow_file, place, take_turns, without};
+use holdfast_objstore_proto::meta::CHUNK_BYTES;
+use holdfast_objstore_proto::shard::{Hint, OsdSpace};
 use holdfast_objstore_proto::stripe::shard_bytes;
 use holdfast_objstore_proto::{Code, OsdId, StripeId, shard};
 use smallvec::SmallVec;
@@ -23,6 +24,8 @@ pub(crate) const RECORD_OVERHEAD: u64 = 12 << 10;
 pub(crate) struct Known {
     /// It may take the room that is kept for the cluster's own copies.
     pub own: bool,
+    /// The place of a large stripe in its file.
+    pub origin: Option<Hint>,
     /// OSDs that refused a shard; `true`: for want of room.
     pub refused: SmallVec<[(OsdId, bool); 4]>,
     /// Keys (home, shard) that are held there, and the code that made the shard: in any other the digest differs.
@@ -87,7 +90,12 @@ impl Cluster {
         let (code, open) = self.fit(known_slots, takes_part, wanted, len, known)?;
         let candidates: SmallVec<[Candidate; 16]> = open.iter().map(|(s, free)| candidate(s, *free)).collect();
         let mut homes = place(id, code, &candidates);
-        take_turns(id, code, &mut homes);
+        match known.origin {
+            Some(Hint { inode, chunk, .. }) => {
+                follow_file(inode.0, u64::from(chunk) * CHUNK_BYTES / u64::from(shard_bytes(code, len)), &mut homes)
+            }
+            None => take_turns(id, code, &mut homes),
+        }
         let mut spares: SmallVec<[(Arc<Slot>, u64); 16]> = open.into_iter().filter(|(s, _)| !homes.contains(&s.osd)).collect();
         spares.sort_by_key(|(_, free)| *free);
         let mut spares: SmallVec<[OsdId; 16]> = spares.into_iter().map(|(s, _)| s.osd).collect();
@@ -121,6 +129,7 @@ impl Cluster {
             match fits {
                 // OSDs that are away cost parity where they must; those that are only full never do.
                 Some(fits) if with_room.is_some_and(|all| fits.m < all.m) => return Err(Error::Full),
+                Some(fits) if fits == code && !self.holds_shards(code, len) => return Err(Error::TooLong),
                 Some(fits) if fits == code => return Ok((code, open)),
                 Some(fits) => code = fits,
                 None if with_room.is_some() && full > 0 => return Err(Error::Full),

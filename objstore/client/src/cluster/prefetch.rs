@@ -5,13 +5,15 @@
 //! runtime lets its waiters go.
 
 use super::Cluster;
-use super::cache::{Fetched, Part, Room, UNIT};
+use super::cache::{Begun, Fetched, Part, Room, UNIT};
+use super::read::Faults;
 use crate::Result;
 use crate::remote::BULK_BYTES_MIN;
 use bytes::Bytes;
 use futures::future::join_all;
 use holdfast_objstore_base::exec;
 use holdfast_objstore_base::told::Told;
+use holdfast_objstore_ec::layout::pieces;
 use holdfast_objstore_proto::{StripeId, StripeMeta};
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -56,6 +58,12 @@ struct Ending {
     fetched: Option<Arc<Fetched>>,
 }
 
+impl Ending {
+    fn succeed(&mut self, fetched: Arc<Fetched>) {
+        self.fetched = Some(fetched);
+    }
+}
+
 impl Drop for Ending {
     fn drop(&mut self) {
         self.cluster.cache.end(self.stripe, &self.fetch, self.fetched.as_ref());
@@ -71,21 +79,50 @@ impl Cluster {
 
     pub(crate) fn begin_fetches(&self, stripe: &Arc<StripeMeta>, range: Range<u32>) {
         let range = range.start / UNIT * UNIT..range.end.min(stripe.len).next_multiple_of(UNIT).min(stripe.len);
-        let (Ok(runtime), Some(me)) = (Handle::try_current(), self.me.upgrade()) else { return };
-        if range.is_empty() || self.config.cache_bytes == 0 {
-            return;
+        if !range.is_empty() && self.config.cache_bytes > 0 && Handle::try_current().is_ok() {
+            let (begun, _) = self.reserve_fetches(stripe, range, self.config.fetch_bytes_max.max(UNIT));
+            self.fetch_each(stripe, begun);
         }
-        let run_max = self.config.fetch_bytes_max.max(UNIT);
+    }
+
+    /// Makes cache entries for what is absent of `range`. Also returns whether all of it found room.
+    pub(super) fn reserve_fetches(&self, stripe: &StripeMeta, range: Range<u32>, run_max: u32) -> (Vec<Begun>, bool) {
         let (begun, refused) = self.cache.begin(stripe.id, range, run_max, self.config.prefetches_max);
         self.metrics.prefetches.inc_by(begun.len() as u64);
         self.metrics.prefetches_refused.inc_by(refused);
-        let is_stream = self.cache.bytes() >= STREAM_BYTES_MIN;
+        (begun, refused == 0)
+    }
+
+    pub(super) fn fetch_each(&self, stripe: &Arc<StripeMeta>, begun: Vec<Begun>) {
+        let Some(me) = self.me.upgrade() else { return };
         for (fetch, run, room) in begun {
             let ending = Ending { cluster: me.clone(), stripe: stripe.id, fetch, fetched: None };
-            // Beside a lone request, the fetch would otherwise block the thread and delay that request's reply.
-            let elsewhere = (run.len() >= BULK_BYTES_MIN && is_stream).then(|| self.fetchers.next()).flatten();
-            elsewhere.unwrap_or(&runtime).spawn(exec::background(fetch_run(ending, stripe.clone(), run, room)));
+            self.spawn_fetch(run.len(), fetch_run(ending, stripe.clone(), run, room));
         }
+    }
+
+    /// Fetches runs of different shards in one read, so that they serve each other's decoding. It bypasses the disk cache.
+    pub(super) fn fetch_together(&self, stripe: &Arc<StripeMeta>, begun: Vec<Begun>) {
+        let wanted: Vec<_> = begun.iter().flat_map(|(_, run, _)| pieces(stripe, run.clone())).collect();
+        if wanted.len() != begun.len() || !wanted.is_sorted_by(|a, b| a.shard < b.shard) {
+            return self.fetch_each(stripe, begun);
+        }
+        let (Some(me), stripe) = (self.me.upgrade().filter(|_| !begun.is_empty()), stripe.clone()) else { return };
+        let ending = |fetch| Ending { cluster: me.clone(), stripe: stripe.id, fetch, fetched: None };
+        let entries: Vec<_> = begun.into_iter().map(|(fetch, run, room)| (ending(fetch), run, room)).collect();
+        self.spawn_fetch(wanted.iter().map(|piece| piece.len as usize).sum(), async move {
+            let mut faults = Faults::new();
+            let read = me.read_pieces(&stripe, &wanted, &mut faults).await;
+            for ((mut ending, run, room), data) in entries.into_iter().zip(me.after_faults(&stripe, faults, read).unwrap_or_default()) {
+                ending.succeed(Fetched::new(run, vec![data], room));
+            }
+        });
+    }
+
+    fn spawn_fetch(&self, bytes: usize, fetch: impl Future<Output = ()> + Send + 'static) {
+        // Beside a lone request, the fetch would otherwise block the thread and delay that request's reply.
+        let elsewhere = (bytes >= BULK_BYTES_MIN && self.cache.bytes() >= STREAM_BYTES_MIN).then(|| self.fetchers.next()).flatten();
+        elsewhere.unwrap_or(&Handle::current()).spawn(exec::background(fetch));
     }
 
     /// Reads what the cache has from there, and the rest from OSDs.

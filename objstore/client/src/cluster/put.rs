@@ -232,6 +232,10 @@ impl Cluster {
 
     /// How long to wait for the slowest before the quorum is enough.
     pub(crate) fn hedge(&self, times: &super::recent::Recent) -> Duration {
+        // The queue of a hard disk varies widely, and a repair would cost every disk of the stripe a seek.
+        if self.profile().is_hard_disk {
+            return self.config.hedge_max * 2;
+        }
         // Until enough is known, generous: a shard left out costs a repair.
         let usual = times.p99().unwrap_or(self.config.hedge_max / 4);
         usual.clamp(self.config.hedge_min, self.config.hedge_max)

@@ -84,7 +84,7 @@ impl Cluster {
     }
 
     /// Reports what was found, and names the error.
-    fn after_faults(&self, stripe: &Arc<StripeMeta>, faults: Faults, answer: Option<Vec<Bytes>>) -> Result<Vec<Bytes>> {
+    pub(super) fn after_faults(&self, stripe: &Arc<StripeMeta>, faults: Faults, answer: Option<Vec<Bytes>>) -> Result<Vec<Bytes>> {
         let absent = faults.iter().filter(|(_, f)| *f == ShardFault::NotFound).count();
         let unlike_absent = faults.iter().any(|(_, f)| matches!(f, ShardFault::Corrupt | ShardFault::OtherDigest));
         // A stripe within its strength lacks no more than `m`; a reader that is overtaken by a deletion may have had up to k - 1 of the others.
@@ -151,6 +151,10 @@ impl Cluster {
         if self.one_domain() {
             return None;
         }
+        // A repeat costs K seeks, so it is only for a disk that has stopped.
+        if self.profile().is_hard_disk && self.slots().list.iter().all(|slot| !slot.is_silent() && !slot.hangs()) {
+            return Some(self.config.hedge_max * 2);
+        }
         let usual = self.get_times.p99().map_or(Duration::ZERO, |p99| p99 * 4);
         // A device that hangs holds up many reads, and none of them should wait longer for that.
         let is_patient =
@@ -216,7 +220,7 @@ impl Cluster {
     }
 
     /// Pieces of a coded stripe, in order; those that cannot be had are decoded.
-    async fn read_pieces(&self, stripe: &StripeMeta, pieces: &[Piece], faults: &mut Faults) -> Option<Vec<Bytes>> {
+    pub(super) async fn read_pieces(&self, stripe: &StripeMeta, pieces: &[Piece], faults: &mut Faults) -> Option<Vec<Bytes>> {
         let bad = faults.iter().fold(0u64, |bits, (s, _)| bits | 1 << s) | stripe.missing;
         let mut run = Run { pieces, got: pieces.iter().map(|_| None).collect(), faults };
         let ask = |at: usize| {
@@ -236,7 +240,7 @@ impl Cluster {
                 () = &mut slow => {
                     failpoint::reached("client.read_pieces_hedged");
                     self.metrics.read_hedges.inc();
-                    self.read_hedges.spend();
+                    self.read_hedges.spend(run.late().map(|at| pieces[at].len).max().unwrap_or(0));
                     let late = run.late().filter_map(|at| self.slot(*stripe.osds.get(pieces[at].shard)?));
                     late.for_each(|slot| slot.read_was_overtaken());
                     break;

@@ -21,12 +21,11 @@ use holdfast_objstore_proto::shard::{self, FlushToken, Hint, OsdSpace, ShardHead
 use holdfast_objstore_proto::{OsdId, SessionEpoch, SessionId, StripeMeta};
 use smallvec::SmallVec;
 use std::sync::Arc;
-use tokio::sync::SemaphorePermit;
 
 /// Homes tried for one shard.
 const HOMES_MAX: usize = 3;
-/// Data bytes of the stripes that one process rebuilds or re-encodes at once.
-pub(super) const MEMORY_BYTES: usize = 32 << 20;
+/// Data bytes of the stripes that one process rebuilds or re-encodes at once, however small its budget.
+pub(super) const MEMORY_BYTES: u64 = 32 << 20;
 
 /// Whether a shard may go into the [`repair_reserve`] of an OSD that did not have it before.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -36,11 +35,6 @@ pub(crate) enum Reserve {
 }
 
 impl Cluster {
-    /// Waits until repair may read this stripe into memory.
-    pub(super) async fn reserve_memory(&self, stripe: &StripeMeta) -> SemaphorePermit<'_> {
-        self.repair_memory.acquire_many(stripe.len.min(MEMORY_BYTES as u32)).await.expect("the semaphore is never closed")
-    }
-
     pub(crate) async fn rebuild_shards(&self, r: Rebuild) -> Result<Arc<StripeMeta>> {
         self.rebuild_on(r, None).await
     }
@@ -96,7 +90,7 @@ impl Cluster {
             }
         }
         // A writer does not wait behind repair.
-        let _memory = if r.task == 0 { None } else { Some(self.reserve_memory(stripe).await) };
+        let _memory = if r.task == 0 { None } else { Some(self.reserve_memory(stripe.len).await) };
         let mut faults = Faults::new();
         let bytes = match self.shards_of(&r, &wanted, &mut faults).await {
             Err(_) if made > 0 => return Ok(Arc::new(record)),
@@ -187,7 +181,7 @@ impl Cluster {
         }
     }
 
-    async fn any_head(&self, stripe: &StripeMeta) -> Option<ShardHead> {
+    pub(super) async fn any_head(&self, stripe: &StripeMeta) -> Option<ShardHead> {
         for (shard, osd) in stripe.osds.iter().enumerate() {
             let Some(slot) = self.slot(*osd).filter(|s| s.failure().is_none() && !s.hangs()) else { continue };
             if let Ok(head) = slot.service.head(ShardKey { stripe: stripe.id, shard: shard as u8 }).await

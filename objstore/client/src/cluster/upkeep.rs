@@ -34,7 +34,7 @@ impl Upkeep for Cluster {
 
     fn reencode(&self, stripe: Arc<StripeMeta>, code: Code, task: u64) -> BoxFuture<'_, Result<Arc<StripeMeta>>> {
         Box::pin(maintenance(async move {
-            let _memory = self.reserve_memory(&stripe).await;
+            let _memory = self.reserve_memory(stripe.len).await;
             self.reencode_stripe(stripe, code, task).await
         }))
     }
@@ -50,7 +50,7 @@ impl Upkeep for Cluster {
             let room = shard_bytes(fits, len) as u64 + super::plan::RECORD_OVERHEAD;
             let takes = |s: &&Arc<super::Slot>| s.failure().is_none() && !s.leaving() && !s.hangs() && s.service.space().free >= room;
             match wanted.narrowed(slots.list.iter().filter(takes).count())? {
-                same if same == fits => return Some(fits),
+                same if same == fits => return self.holds_shards(fits, len).then_some(fits),
                 narrower => fits = narrower,
             }
         }

@@ -15,7 +15,7 @@ use crate::{Error, Result, StripeWrite};
 use bytes::Bytes;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_proto::shard::ShardKey;
-use holdfast_objstore_proto::stripe::{COPIES_BYTES_MAX, STRIPE_BYTES_MAX};
+use holdfast_objstore_proto::stripe::{COPIES_BYTES_MAX, LARGE_STRIPE_BYTES_MAX, STRIPE_BYTES_MAX};
 use holdfast_objstore_proto::{OsdId, StripeMeta};
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -62,6 +62,10 @@ impl Cluster {
         let (mut wait_until, mut full) = (None, FullWait::new(self.metrics.deletes.get()));
         loop {
             match self.write_rounds(write, left).await {
+                // Smaller shards may still fit.
+                Err(Error::Full) if !write.background && write.data.iter().map(Bytes::len).sum::<usize>() > STRIPE_BYTES_MAX as usize => {
+                    return Err(Error::TooLong);
+                }
                 Err(Error::Full) if self.room_may_come(write, &mut full).await => {}
                 Err(Error::Unavailable { .. }) if !self.config.unavailable_wait.is_zero() => {
                     let now = Instant::now();
@@ -78,14 +82,18 @@ impl Cluster {
 
     async fn write_rounds(&self, write: &StripeWrite, left: &mut Left) -> Result<Arc<StripeMeta>> {
         let len: usize = write.data.iter().map(Bytes::len).sum();
-        assert!(len > 0 && len <= STRIPE_BYTES_MAX as usize, "a stripe has 1 to {STRIPE_BYTES_MAX} bytes, not {len}");
+        assert!(len > 0 && len <= LARGE_STRIPE_BYTES_MAX as usize, "a stripe has 1 to {LARGE_STRIPE_BYTES_MAX} bytes, not {len}");
         let len = len as u32;
         let wanted = if len <= COPIES_BYTES_MAX { write.code.copies() } else { write.code };
-        let mut known = Known { own: write.frees, ..Known::default() };
+        let origin = Some(write.hint).filter(|hint| len > STRIPE_BYTES_MAX && hint.inode.0 != 0);
+        let mut known = Known { own: write.frees, origin, ..Known::default() };
         let mut shards: Option<encoded::Encoded> = None;
         let mut last = Error::Unavailable { up: 0, need: write_quorum(wanted) };
         for round in 0..ROUNDS_MAX {
             let plan = self.plan(write.id, wanted, len, &known)?;
+            if !self.may_write(plan.code, len) {
+                return Err(Error::TooLong);
+            }
             if round > 0 {
                 failpoint::reached("client.write_round");
                 self.metrics.write_rounds.inc();

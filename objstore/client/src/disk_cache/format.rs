@@ -19,7 +19,7 @@ use holdfast_objstore_base::buf::AlignedBuf;
 use holdfast_objstore_base::checksum::crc32c_parts;
 use holdfast_objstore_base::rng::Rng;
 use holdfast_objstore_base::units::BLOCK;
-use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
+use holdfast_objstore_proto::stripe::{LARGE_STRIPE_BYTES_MAX, STRIPE_BYTES_MAX};
 use holdfast_objstore_proto::{StripeId, StripeMeta};
 use std::ops::Range;
 use std::sync::Arc;
@@ -105,7 +105,10 @@ impl Record {
 
     fn is_possible(&self) -> bool {
         let end = u64::from(self.first_block) * u64::from(BLOCK_BYTES) + u64::from(self.bytes);
-        self.bytes > 0 && end <= STRIPE_BYTES_MAX.into() && self.page < SEGMENT_PAGES && self.end_page() <= SEGMENT_PAGES
+        (1..=STRIPE_BYTES_MAX).contains(&self.bytes)
+            && end <= LARGE_STRIPE_BYTES_MAX.into()
+            && self.page < SEGMENT_PAGES
+            && self.end_page() <= SEGMENT_PAGES
     }
 }
 

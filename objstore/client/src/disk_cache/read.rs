@@ -10,6 +10,7 @@ use holdfast_objstore_base::buf::AlignedBuf;
 use holdfast_objstore_base::disk::{DiskError, File};
 use holdfast_objstore_base::{BoxFuture, exec};
 use holdfast_objstore_proto::StripeMeta;
+use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use smallvec::{SmallVec, smallvec};
 use std::ops::Range;
 use std::pin::pin;
@@ -103,7 +104,11 @@ impl DiskCache {
         let whole_blocks = format::bytes_of(&format::blocks_of(&range), stripe.len);
         match fetch(whole_blocks.clone()).await {
             Ok(data) => {
-                self.enqueue(stripe, whole_blocks.clone(), &data, reason).await;
+                // The smallest queue holds no more than this.
+                for start in whole_blocks.clone().step_by(STRIPE_BYTES_MAX as usize) {
+                    let part = start..whole_blocks.end.min(start + STRIPE_BYTES_MAX);
+                    self.enqueue(stripe, part.clone(), &slice(&data, whole_blocks.start, &part), reason).await;
+                }
                 Ok(slice(&data, whole_blocks.start, &range))
             }
             // The damage may lie outside the bytes that were asked for.

@@ -7,12 +7,13 @@ use super::Role;
 use super::channels::{Channels, Lane};
 use super::reports::Reports;
 use super::server::NOT_OPEN;
-use super::wire::{ProbeReply, Request, Status};
+use super::wire::{ProbeReply, Profiles, Request, Status};
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::OsdId;
+use holdfast_objstore_proto::shard::OsdProfile;
 use holdfast_objstore_rpc::{Channel, Error, Message, Network, Service, Target};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -49,6 +50,7 @@ struct State {
     /// How often the node, or one of its OSDs, has become available.
     returns: u64,
     osds: BTreeMap<OsdId, Status>,
+    profiles: Profiles,
     channels: Channels,
 }
 
@@ -76,6 +78,10 @@ impl Link {
 
     pub fn is_at_level_4(&self) -> bool {
         self.network.level().allows(FormatLevel::V4)
+    }
+
+    pub fn profile(&self, osd: OsdId) -> OsdProfile {
+        self.state.lock().profiles.iter().find(|(id, _)| *id == osd).map(|(_, profile)| *profile).unwrap_or_default()
     }
 
     pub fn returns(&self) -> u64 {
@@ -133,9 +139,10 @@ impl Link {
         self.reach.tell(|reach| if *reach == Reach::Closed { Reach::Closed } else { std::mem::replace(reach, new) })
     }
 
-    fn probe_replied(&self, reply: ProbeReply) {
+    fn probe_replied(&self, (reply, profiles): (ProbeReply, Profiles)) {
         {
             let mut state = self.state.lock();
+            state.profiles = profiles;
             state.silent_ticks = 0;
             state.osds.retain(|osd, _| reply.osds.iter().any(|(open, _)| open == osd));
         }
@@ -186,7 +193,8 @@ async fn probe(weak: &Weak<Link>, channel: &dyn Channel) -> Option<()> {
     let (reports, returns) = (if link.reach.get() == Reach::Up { link.reports.take() } else { Vec::new() }, link.returns());
     let request = Message::new(&Request::Probe { term: link.role.term(), reports: reports.clone() }, Bytes::new()).ok()?;
     drop(link);
-    let reply = channel.call(request, PROBE_TIMEOUT).await.and_then(|reply| reply.value());
+    let reply =
+        channel.call(request, PROBE_TIMEOUT).await.and_then(|reply| reply.value().or_else(|_| Ok((reply.value()?, Profiles::new()))));
     let link = weak.upgrade()?;
     match reply {
         Ok(reply) => link.probe_replied(reply),

@@ -103,6 +103,7 @@ impl Limits {
             | Op::Fence(_)
             | Op::Retire { .. }
             | Op::Rebuild(_)
+            | Op::Build(_)
             | Op::GetBlocks { .. }
             | Op::Fetch { .. } => Err(Error::Refused("a scoped token may only read, write and flush shards".into())),
         }

@@ -3,7 +3,7 @@
 use super::gate::Gate;
 use super::reports::Reports;
 use super::scope::{Limits, ScopeSource, Scopes};
-use super::wire::{Answer, CallReply, Op, ProbeReply, Report, Request, Status};
+use super::wire::{Answer, CallReply, Op, ProbeReply, Profiles, Report, Request, Status};
 use crate::demand::maintenance;
 use crate::{Cluster, DownOsd};
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_proto::cluster::{NodeId, Term};
-use holdfast_objstore_proto::shard::{self, FlushToken, ShardBlocks, ShardKey, ShardPut, ShardRebuild, ShardService};
+use holdfast_objstore_proto::shard::{self, FlushToken, ShardBlocks, ShardKey, ShardPut, ShardRebuild, ShardService, StripeBuild};
 use holdfast_objstore_rpc::{Error, Handler, Message, Peer};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -25,6 +25,7 @@ pub(super) const NOT_OPEN: &str = "its node has not opened it";
 const PACE_MAX: Duration = Duration::from_secs(3);
 /// Shorter than the caller's timeout, for the same reason.
 const REBUILD_MAX: Duration = Duration::from_secs(7);
+const BUILD_MAX: Duration = Duration::from_secs(30);
 /// Probes of scoped tokens whose reports are being checked. Further reports are dropped.
 const REPORT_CHECKS_MAX: usize = 64;
 
@@ -97,6 +98,11 @@ impl ShardServer {
         execute(osd, gate, term, Op::Put { head: put.head, crcs: put.crcs, background: put.background }, put.data).await
     }
 
+    async fn build(&self, build: StripeBuild) -> Answer {
+        let Some(cluster) = self.sources.get().and_then(Weak::upgrade) else { return Answer::Declined };
+        tokio::time::timeout(BUILD_MAX, cluster.build_here(build)).await.ok().flatten().map_or(Answer::Declined, Answer::Built)
+    }
+
     async fn serve(&self, peer: Peer, message: Message) -> Result<Message, Error> {
         let request: Request = message.value().map_err(|e| Error::Refused(e.to_string()))?;
         let (Request::Probe { term, .. } | Request::Call { term, .. }) = request;
@@ -107,7 +113,8 @@ impl ShardServer {
         let (id, op) = match request {
             Request::Probe { reports, .. } => {
                 self.accept_reports(limits, reports);
-                return Message::new(&self.probe(term), Bytes::new());
+                let profiles: Profiles = (self.osds)().iter().map(|osd| (osd.osd(), osd.profile())).collect();
+                return Message::new(&(self.probe(term), profiles), Bytes::new());
             }
             Request::Call { osd, op, .. } => (osd, op),
         };
@@ -125,6 +132,7 @@ impl ShardServer {
         let executed = match (op, limits) {
             (op, Some(limits)) => Box::pin(limits.execute(&*osd, &gate, op, message.body)).await?,
             (Op::Rebuild(rebuild), None) => Box::pin(self.rebuild(&*osd, &gate, term, rebuild)).await,
+            (Op::Build(build), None) => Ok((Box::pin(self.build(*build)).await, Bytes::new())),
             (op, None) => execute(&*osd, &gate, term, op, message.body).await,
         };
         let (result, body) = match executed {
@@ -185,7 +193,7 @@ pub(super) async fn execute(
             let ShardBlocks { head, data, crcs } = osd.get_blocks(key, offset, len).await?;
             return Ok((Answer::Blocks { head, crcs }, data));
         }
-        Op::Rebuild(_) => unreachable!("a rebuild is executed as a put"),
+        Op::Rebuild(_) | Op::Build(_) => unreachable!("rebuilds and builds are executed as puts"),
         Op::Look(key) => Answer::Head(osd.look(key).await?),
         Op::Verify(key) => Answer::Head(osd.verify(key).await?),
         Op::List { after, limit } => Answer::Keys(osd.list(after, limit as usize).await?),

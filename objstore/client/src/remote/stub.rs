@@ -12,10 +12,12 @@ use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_base::latency::Latencies;
+use holdfast_objstore_proto::StripeMeta;
 use holdfast_objstore_proto::cluster::HostId;
 use holdfast_objstore_proto::scan::HeldSpan;
 use holdfast_objstore_proto::shard::{
-    Error, FlushToken, OsdSpace, RemoteState, Result, ShardHead, ShardKey, ShardPut, ShardRead, ShardRebuild, ShardService, Stamp, Timed,
+    Error, FlushToken, OsdProfile, OsdSpace, RemoteState, Result, ShardHead, ShardKey, ShardPut, ShardRead, ShardRebuild, ShardService,
+    Stamp, StripeBuild, Timed,
 };
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use holdfast_objstore_proto::{DeviceId, OsdId, StripeId, StripeRange};
@@ -62,7 +64,11 @@ impl RemoteOsd {
         let bytes =
             if let Op::Get { len, .. } | Op::GetBlocks { len, .. } | Op::Fetch { len, .. } = op { len as usize } else { body.len() };
         // A node gives up a rebuild before the second timeout, so a slow one is not started twice.
-        let first_attempt = matches!(op, Op::Rebuild(_)).into();
+        let first_attempt = match op {
+            Op::Rebuild(_) => 1,
+            Op::Build(_) => TIMEOUTS_S.len() - 1,
+            _ => 0,
+        };
         let lane = if bytes >= BULK_BYTES_MIN { Lane::Bulk } else { Lane::Small };
         let request = Message::new(&Request::Call { term: self.link.role.term(), osd: self.osd, op }, body).map_err(|e| self.down(e))?;
         let (reply, body) = tokio::select! {
@@ -145,6 +151,16 @@ impl ShardService for RemoteOsd {
 
     fn rebuild(&self, rebuild: ShardRebuild) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move { Ok(self.link.is_at_level_3() && matches!(self.ask(Op::Rebuild(rebuild)).await?, Answer::Done)) })
+    }
+
+    fn build(&self, build: StripeBuild) -> BoxFuture<'_, Option<Arc<StripeMeta>>> {
+        Box::pin(
+            async move { if let Ok(Answer::Built(stripe)) = self.ask(Op::Build(Box::new(build))).await { Some(stripe) } else { None } },
+        )
+    }
+
+    fn profile(&self) -> OsdProfile {
+        self.link.profile(self.osd)
     }
 
     /// Covers only the puts since the OSD's last startup. Writers use `flush_shards`.

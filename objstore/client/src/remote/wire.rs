@@ -5,8 +5,10 @@ use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::scan::HeldSpan;
-use holdfast_objstore_proto::shard::{self, FlushToken, OsdRun, OsdSpace, ShardHead, ShardKey, ShardRebuild, Stamp, TASK_SESSION};
-use holdfast_objstore_proto::stripe::{STRIPE_BYTES_MAX, shard_bytes};
+use holdfast_objstore_proto::shard::{
+    self, FlushToken, OsdProfile, OsdRun, OsdSpace, ShardHead, ShardKey, ShardRebuild, Stamp, StripeBuild, TASK_SESSION,
+};
+use holdfast_objstore_proto::stripe::{STRIPE_BYTES_MAX, is_possible, shard_bytes};
 use holdfast_objstore_proto::{Code, Codec, OsdId, StripeId, StripeMeta, StripeRange};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -76,6 +78,8 @@ pub enum Op {
         offset: u32,
         len: u32,
     },
+    /// The answer is `Built` or `Declined`. Needs format level 5.
+    Build(Box<StripeBuild>),
 }
 
 /// A shard's version is valid until the next put or drop of that shard, and only within one run of the OSD.
@@ -105,6 +109,7 @@ pub enum Answer {
         head: ShardHead,
         crcs: Vec<u32>,
     },
+    Built(Arc<StripeMeta>),
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -119,6 +124,9 @@ pub struct ProbeReply {
     /// Empty unless the leader asked.
     pub reports: Vec<Report>,
 }
+
+/// Follows the [`ProbeReply`] in its message. Releases before 0.4.0 neither send nor read it.
+pub type Profiles = Vec<(OsdId, OsdProfile)>;
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Status {
@@ -151,7 +159,7 @@ impl Op {
     pub(super) fn needs_leader(&self) -> bool {
         match self {
             Op::Put { head, .. } => head.session == TASK_SESSION,
-            op => matches!(op, Op::Versions(_) | Op::Drop(_) | Op::Fence(_) | Op::Retire { .. } | Op::Rebuild(_)),
+            op => matches!(op, Op::Versions(_) | Op::Drop(_) | Op::Fence(_) | Op::Retire { .. } | Op::Rebuild(_) | Op::Build(_)),
         }
     }
 
@@ -164,6 +172,7 @@ impl Op {
         let items = match self {
             Op::Put { head, crcs, .. } => return validate_put(head, crcs, body),
             Op::Rebuild(rebuild) => return validate_rebuild(rebuild),
+            Op::Build(build) => return validate_build(build),
             Op::Fence(ranges) if !ranges.iter().all(is_range) => return Err("a stripe range overflows"),
             Op::Retire { range, .. } if !is_range(range) => return Err("a stripe range overflows"),
             Op::Pace { bytes } if *bytes > STRIPE_BYTES_MAX => return Err("the size exceeds a stripe"),
@@ -208,5 +217,18 @@ fn validate_rebuild(ShardRebuild { stripe, head, .. }: &ShardRebuild) -> Result<
 }
 
 fn is_shard(code: Code, stripe_len: u32, shard: u8) -> bool {
-    code.k >= 1 && code.n() <= Code::SHARDS_MAX && (shard as usize) < code.n() && (1..=STRIPE_BYTES_MAX).contains(&stripe_len)
+    code.n() <= Code::SHARDS_MAX && (shard as usize) < code.n() && is_possible(code, stripe_len)
+}
+
+fn validate_build(StripeBuild { code, parts, .. }: &StripeBuild) -> Result<(), &'static str> {
+    let mut end = 0;
+    for part in parts {
+        let from = &part.from;
+        let is_record = is_shard(from.code, from.len, 0) && from.osds.len() == from.code.n() && from.codec == Codec::for_code(from.code);
+        if !is_record || part.bytes.is_empty() || part.bytes.end > from.len || part.at < end {
+            return Err("a part leaves its stripe or overlaps another");
+        }
+        end = part.end();
+    }
+    if is_shard(*code, end, 0) { Ok(()) } else { Err("the code cannot have a stripe of this length") }
 }

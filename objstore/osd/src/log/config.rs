@@ -31,6 +31,8 @@ pub struct Config {
     pub wait_for_space: bool,
     /// The owner flushes after each append. A record that follows only stable ones is then written and flushed in one call.
     pub write_through: bool,
+    /// Zeroes ahead of the appends would then cost seeks.
+    pub is_hard_disk: bool,
 }
 
 /// How segment files get their blocks.
@@ -85,6 +87,7 @@ impl Config {
             allocation: Allocation::default(),
             wait_for_space: false,
             write_through: false,
+            is_hard_disk: false,
         }
     }
 

@@ -277,7 +277,7 @@ impl State {
             if self.active.as_ref().is_some_and(|a| self.zeroes.are_in_the_way(a.segment.life(), a.next_block + blocks)) {
                 return Ok(Taken::Wait);
             }
-            self.zeroes.note_record(blocks, need);
+            self.zeroes.note_record(blocks, need, self.in_flight.is_empty());
             return Ok(Taken::Place(self.place(shared, blocks), None));
         }
         // The last ones that are ready are for records that make room, until it is known that there will be others.

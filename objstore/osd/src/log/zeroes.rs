@@ -2,7 +2,7 @@
 //!
 //! A write to an unwritten extent ends with a change of the file's block map, in a kernel worker. For a small record that takes longer
 //! than the transfer, and with a journal the next flush also commits it. One large write of zeroes pays that once for many records.
-//! It doubles their bytes, so it starts only after a run of small records.
+//! It doubles their bytes, so it starts only after a run of small records that arrived one at a time. Only then does a caller wait for each.
 //!
 //! What always holds: no record takes its place in a range that is being zeroed, and nothing before the log's end is zeroed.
 //! The writer of the zeroes holds `State::preparing`, so its segment is neither trimmed nor reused meanwhile.
@@ -33,8 +33,8 @@ pub(super) struct Zeroes {
 }
 
 impl Zeroes {
-    pub fn note_record(&mut self, blocks: u32, need: Need) {
-        if blocks > SMALL_BLOCKS_MAX {
+    pub fn note_record(&mut self, blocks: u32, need: Need, is_alone: bool) {
+        if blocks > SMALL_BLOCKS_MAX || !is_alone {
             self.streak = 0;
         } else if need == Need::Ordinary {
             self.streak = self.streak.saturating_add(1);
@@ -50,7 +50,10 @@ impl Zeroes {
 impl State {
     /// The blocks to zero now.
     pub fn zeroes_due(&self, config: &Config) -> Option<(&Arc<Segment>, Range<u32>)> {
-        let active = self.active.as_ref().filter(|_| self.zeroes.streak >= STREAK_MIN && config.is_sparse() && !self.is_host_short())?;
+        let active = self
+            .active
+            .as_ref()
+            .filter(|_| self.zeroes.streak >= STREAK_MIN && config.is_sparse() && !config.is_hard_disk && !self.is_host_short())?;
         let backing = &active.segment.backing;
         let start = backing.written().max(active.next_block + GAP_BLOCKS);
         let end = backing.reserved().min(start + STEP_BLOCKS);

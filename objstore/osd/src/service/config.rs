@@ -41,6 +41,7 @@ pub struct Config {
     pub allocation: Allocation,
     /// The device it lies on, where who opens it knows. `None`: files that share a flush share a device.
     pub device: Option<DeviceId>,
+    pub is_hard_disk: bool,
 }
 
 impl Default for Config {
@@ -53,6 +54,7 @@ impl Default for Config {
             blocking: Blocking::Pool,
             allocation: Allocation::default(),
             device: None,
+            is_hard_disk: false,
         }
     }
 }

@@ -5,6 +5,7 @@
 
 use super::osd::{Inner, Osd};
 use super::snapshot;
+use super::turns::LARGE_BYTES;
 use crate::log::{self, Location, Trim};
 use futures::future::join_all;
 use holdfast_objstore_base::{exec, failpoint};
@@ -33,6 +34,8 @@ pub(super) struct Due {
     pub bytes: u64,
     /// Bytes of that checkpoint.
     pub stored: u64,
+    /// The part of `bytes` that lies in records of more than [`LARGE_BYTES`], beyond that size.
+    pub streamed: u64,
     /// Bytes appended since the start by others than cleaning: while it stays, nothing was written and nothing has died.
     pub changes: u64,
     /// `changes` at the last tick.
@@ -62,6 +65,7 @@ impl Due {
     /// By cleaning.
     pub fn copied(&mut self, at: &Location) {
         self.bytes += at.stored_bytes();
+        self.streamed += at.stored_bytes().saturating_sub(LARGE_BYTES);
         if at.position.life > self.life {
             self.life = at.position.life;
             self.new_segment = true;
@@ -83,11 +87,16 @@ impl Due {
 }
 
 impl Inner {
+    /// On a hard disk a checkpoint costs several seeks, and the time of a recovery follows the number of records more than their size.
+    fn is_checkpoint_due(&self, due: &Due) -> bool {
+        due.checkpoint(self.config.checkpoint_bytes + if self.config.is_hard_disk { due.streamed } else { 0 })
+    }
+
     /// Begins the housekeeper when there is something for it.
     pub(super) fn housekeep(self: &Arc<Self>) {
         {
             let mut st = self.state.lock();
-            let due = st.keeping.checkpoint(self.config.checkpoint_bytes) || st.keeping.something_died || st.keeping.new_segment;
+            let due = self.is_checkpoint_due(&st.keeping) || st.keeping.something_died || st.keeping.new_segment;
             if !due && !st.keeping.idle && !st.keeping.has_pool {
                 return;
             }
@@ -156,7 +165,7 @@ impl Inner {
             let mut st = self.state.lock();
             st.keeping.something_died = false;
             st.keeping.new_segment = false;
-            st.keeping.checkpoint(self.config.checkpoint_bytes)
+            self.is_checkpoint_due(&st.keeping)
         };
         if due {
             self.checkpoint().await?;
@@ -226,7 +235,10 @@ impl Inner {
 
     /// Stores the index. False when the slot could not be written: the one before stays, and a start reads more.
     async fn checkpoint(self: &Arc<Self>) -> log::Result<bool> {
-        self.state.lock().keeping.bytes = 0;
+        {
+            let keeping = &mut self.state.lock().keeping;
+            (keeping.bytes, keeping.streamed) = (0, 0);
+        }
         // What is indexed from here on may or may not get into the pieces; it is behind the mark and will be read again.
         let mark = self.log.mark();
         let content = {

@@ -118,6 +118,7 @@ impl Osd {
         };
         let inner = Inner {
             superblock,
+            turns: config.is_hard_disk.then(Arc::default),
             config,
             maintenance: holdfast_objstore_base::exec::maintenance_runtime().unwrap_or_else(|| log.runtime().clone()),
             cleaner: holdfast_objstore_base::worker::Worker::new("cleaner", "bytes").enter(),
@@ -169,6 +170,7 @@ fn log_config(disk: &dyn Disk, log_dir: &Path, segment_bytes: u64, config: &Conf
         allocation: config.allocation.clone(),
         wait_for_space: false,
         write_through: false,
+        is_hard_disk: config.is_hard_disk,
     })
 }
 

@@ -4,10 +4,12 @@ use super::config::Config;
 use super::index::{BYTES_PER_SHARD, Index, Key};
 use super::metrics::Metrics;
 use super::superblock::Superblock;
+use super::turns::{Direction, Turns};
 use crate::log::{self, Log};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::scan::HeldSpan;
+use holdfast_objstore_proto::shard::OsdProfile;
 use holdfast_objstore_proto::shard::{
     Error, OsdRun, OsdSpace, Result, ShardBlocks, ShardHead, ShardKey, ShardPut, ShardRead, ShardService, Stamp, Timed,
 };
@@ -27,6 +29,8 @@ pub(super) struct Inner {
     pub superblock: Superblock,
     pub config: Config,
     pub log: Log,
+    /// `Some` on a hard disk.
+    pub turns: Option<Arc<Turns>>,
     /// Where the housekeeper runs.
     pub maintenance: tokio::runtime::Handle,
     pub cleaner: holdfast_objstore_base::worker::Running,
@@ -183,6 +187,7 @@ impl ShardService for Osd {
         self.timed(Timed::Flush, async {
             self.0.alive()?;
             self.0.metrics.flushes.inc();
+            let _turn = self.0.turn(Direction::Write, 0).await;
             self.0.log.flush().await.map(|_| ()).map_err(|e| self.0.refused(e))
         })
     }
@@ -277,6 +282,12 @@ impl ShardService for Osd {
 
     fn domain(&self) -> u64 {
         self.0.log.domain().0
+    }
+
+    fn profile(&self) -> OsdProfile {
+        /// More than the header of the largest record.
+        const HEADER_BYTES: u64 = 16 << 10;
+        OsdProfile { segment_bytes: self.0.log.segment_room() - HEADER_BYTES, is_hard_disk: self.0.config.is_hard_disk }
     }
 
     fn device(&self) -> DeviceId {

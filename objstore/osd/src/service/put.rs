@@ -3,6 +3,7 @@
 use super::index::{Entry, Key};
 use super::osd::{Inner, wait_for};
 use super::record::{KIND_SHARD, encode_shard};
+use super::turns::Direction;
 use crate::log::{Append, Appended, Need};
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_base::units::BLOCK;
@@ -73,6 +74,7 @@ impl Inner {
                 }
             }
         };
+        let _turn = self.turn(Direction::Write, put.data.len() as u32).await;
         let need = if put.background { Need::Background } else { Need::Ordinary };
         let (meta, crcs) = (encode_shard(&put.head), Some(put.crcs.clone()));
         let append = Append { kind: KIND_SHARD, meta, payload: put.data.clone(), crcs, need };

@@ -181,6 +181,8 @@ pub enum Command {
     S3(crate::access::S3Change),
     /// Needs format level 5. Sent by the service. Replies `Done`.
     SetOutagePolicy(Box<crate::outage::OutagePolicy>),
+    /// Needs format level 5. Sent by the packer.
+    Repack(super::RepackChange),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -199,6 +201,9 @@ pub struct Publish {
     /// In order of writing: a later one lies over an earlier one. Only stripes in `stripes` and `inline`.
     pub extents: Vec<Extent>,
     /// Records of the new stripes, all durable on their write quorum, ids from the session's ranges.
+    ///
+    /// From format level 5, files can share a stripe. Each then sends the shared stripe, a bare record with a new id, and one extent on the
+    /// shared stripe. That stripe becomes a pack, and the extent's bytes become its member with the new id.
     pub stripes: Vec<Arc<StripeMeta>>,
     /// New stripes whose bytes are here; they are durable with the command.
     pub inline: Vec<Inline>,

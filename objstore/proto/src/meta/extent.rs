@@ -50,6 +50,39 @@ pub enum Home {
     Staged { index: u64 },
     /// From byte `at` of another stripe's data.
     Packed { pack: StripeId, at: u32 },
+    /// In consecutive stripes from `first` on, each a pack with only this member. All but the last have `part_bytes`. Format level 5.
+    Split { first: StripeId, part_bytes: u32 },
+}
+
+impl Home {
+    /// The packs that hold a stripe of `len` bytes, in order, each with the range that it takes there.
+    pub fn packs(self, len: u32) -> impl Iterator<Item = (StripeId, std::ops::Range<u32>)> {
+        let (first, at, step, len) = match self {
+            Home::Packed { pack, at } => (pack, at, len, len),
+            Home::Split { first, part_bytes } => (first, 0, part_bytes, len),
+            Home::Shards | Home::Staged { .. } => (StripeId::default(), 0, 0, 0),
+        };
+        let starts = (0..len).step_by(step.max(1) as usize).take(SPLIT_PARTS_MAX);
+        (0..).zip(starts).map(move |(n, start)| {
+            (StripeId { counter: first.counter.wrapping_add(n), ..first }, at..at.saturating_add(step.min(len - start)))
+        })
+    }
+}
+
+/// The largest stripe in parts that every code accepts.
+pub const SPLIT_PARTS_MAX: usize = 16;
+
+/// A step of repacking, or an operator's choice about it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RepackChange {
+    /// Moves a stripe that is too long for its bucket's code into `parts`, if it is still at `from`. Replies `Packed`.
+    Split { bucket: BucketId, stripe: StripeId, from: Home, parts: Vec<Arc<StripeMeta>> },
+    /// Examines the next page of existing stripes, and lists those of an unsuitable size. Replies `Done`.
+    List,
+    /// Takes stripes off that list, because the devices gain nothing from larger ones. Replies `Done`.
+    Unlist { bucket: BucketId, stripes: Vec<StripeId> },
+    /// Replies `Done`.
+    SetPaused(bool),
 }
 
 /// Stripes that were copied into a new one, a pack, and shall be found there.

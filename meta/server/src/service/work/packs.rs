@@ -2,33 +2,32 @@
 //! rewritten (`worn`).
 //!
 //! What always holds: a pack is durable before it is committed, and the commit moves only stripes that are still where they were copied
-//! from, so a crash or a change at any moment leaves each stripe in one place. Staged bytes go in the order of the log. One pack
-//! is under way at a time. Other packs are made one by one, and what is staged has its turn between them.
+//! from, so a crash or a change at any moment leaves each stripe in one place. Staged bytes go in the order of the log. Other packs
+//! are made in steps (`repacking`), and what is staged has its turn between them.
 //! What it leaves out: deleting what packs took the place of (`stripes`); staged bytes that cannot be packed for long (`relief`); extents,
 //! which never change.
 
 use super::super::core::Core;
-use super::worn::{PLENTY_PARTS, Worn};
+use super::repacking::{self, Repacker};
+use super::worn::Worn;
 use super::writer::Writer;
 use bytes::Bytes;
-use futures::future::join_all;
-use holdfast_meta_core::read::{self, Gathered, PackBounds, Place};
+use holdfast_objstore_proto::gather::{self, Part};
+use holdfast_objstore_proto::shard::{Hint, StripeBuild};
+
+use holdfast_meta_core::read::{self, Gathered, PackBounds};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_proto::meta::{Command, Home, MetaError, MetaResult, Pack, PackMember, Reply};
-use holdfast_objstore_proto::stripe::{COPIES_BYTES_MAX, STRIPE_BYTES_MAX};
+use holdfast_objstore_proto::stripe::{STRIPE_BYTES_MAX, StripeSizes};
 use holdfast_objstore_proto::{BucketId, Code, SessionEpoch, SessionId, StripeId, StripeMeta};
 use std::ops::Range;
 use std::sync::Arc;
 use tokio::time::Instant;
 
 /// One pack: a stripe's worth of bytes, and no more members than one command moves without keeping others waiting.
-const BOUNDS: PackBounds = PackBounds { bytes_max: STRIPE_BYTES_MAX as u64, members_max: 512 };
-/// Packs gathered from one bucket before the next bucket has its turn.
-const TURNS_MAX: usize = 64;
-/// Stripes read at a time for a pack.
-const READS_AT_ONCE: usize = 8;
+pub(super) const BOUNDS: PackBounds = PackBounds { bytes_max: STRIPE_BYTES_MAX as u64, members_max: 512 };
 
 /// A pack to be written.
 #[derive(Debug, Clone)]
@@ -63,6 +62,31 @@ pub trait PackStore: Send + Sync + 'static {
     fn find(&self, _: StripeId) -> BoxFuture<'_, Option<StripeMeta>> {
         Box::pin(std::future::ready(None))
     }
+    /// [`gather::assemble`], within the store's memory for background work.
+    fn assemble<'a>(&'a self, parts: &'a [Part]) -> BoxFuture<'a, Result<Bytes, Vec<usize>>> {
+        Box::pin(gather::assemble(parts, |stripe, range| self.read(stripe, range)))
+    }
+
+    /// The number of storage nodes that can build stripes.
+    fn builders(&self) -> usize {
+        0
+    }
+
+    /// Has one of them build a durable stripe. After `None`, its id must not be used again.
+    fn build(&self, _: StripeBuild) -> BoxFuture<'_, Option<Arc<StripeMeta>>> {
+        Box::pin(std::future::ready(None))
+    }
+
+    /// The file and the chunk for which a stripe was written.
+    fn origin<'a>(&'a self, _: &'a StripeMeta) -> BoxFuture<'a, Option<Hint>> {
+        Box::pin(std::future::ready(None))
+    }
+
+    /// For a bucket's code, or the cluster's. `None` without large stripes.
+    fn stripe_sizes(&self, _: Option<Code>) -> Option<StripeSizes> {
+        None
+    }
+
     /// What can be written now, and in all.
     fn room(&self) -> Room;
     /// The same for stripes in the given code.
@@ -101,26 +125,15 @@ pub(super) struct Packer {
     pub(super) store: Arc<dyn PackStore>,
     pub(super) worn: Worn,
     writer: Option<Writer>,
-    /// When cold stripes are looked for next.
-    cold_at: Instant,
-    /// The bucket where looking for them ended in a failure.
-    cold_from: Option<BucketId>,
+    pub(super) repacker: Repacker,
     /// Half-dead packs up to here were looked at, and could not all be read.
     sparse_after: Option<StripeId>,
     /// Half-dead packs that the last pass over all of them left, for they could not be read.
-    sparse_left: i64,
+    pub(super) sparse_left: i64,
     /// When all that was staged was taken up last.
     drained_at: Instant,
     /// The last round failed.
     failed: bool,
-}
-
-/// What a pack is made of, for the counters.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
-    Staged,
-    Sparse,
-    Small,
 }
 
 pub(super) async fn run(core: Arc<Core>, store: Arc<dyn PackStore>) {
@@ -151,19 +164,8 @@ pub(super) async fn run(core: Arc<Core>, store: Arc<dyn PackStore>) {
 impl Packer {
     pub(super) fn new(core: Arc<Core>, store: Arc<dyn PackStore>) -> Self {
         let now = Instant::now();
-        let (cold_at, worn) = (now + core.config.pack_cold, Worn::default());
-        Self {
-            core,
-            store,
-            worn,
-            writer: None,
-            cold_at,
-            cold_from: None,
-            sparse_after: None,
-            sparse_left: 0,
-            drained_at: now,
-            failed: false,
-        }
+        let (repacker, worn) = (Repacker::new(now + core.config.pack_cold), Worn::default());
+        Self { core, store, worn, writer: None, repacker, sparse_after: None, sparse_left: 0, drained_at: now, failed: false }
     }
 
     /// Waits until there is a reason for a round.
@@ -179,10 +181,10 @@ impl Packer {
                     () = self.core.state.packable() => {}
                     () = self.core.work.worn.notified() => {}
                     () = tokio::time::sleep(config.worn_look) => {}
-                    () = tokio::time::sleep_until(self.cold_at) => return,
+                    () = tokio::time::sleep_until(self.repacker.due) => return,
                 }
                 let now = self.core.state.staged_now();
-                if now.stripes == 0 && (self.is_sparse() || self.worn_below().is_some()) {
+                if now.stripes == 0 && (self.is_sparse() || self.is_repacking_wanted() || self.worn_below().is_some()) {
                     return;
                 }
                 continue;
@@ -223,10 +225,13 @@ impl Packer {
                 later => break later.map(drop),
             }
         };
-        self.rewrite_worn().await?;
-        if Instant::now() >= self.cold_at {
-            self.gather_cold().await?;
+        // Moving members is cheaper than rewriting maps, so it comes first.
+        let thinned = self.rewrite_thin_packs().await;
+        if !matches!(thinned, Ok(true)) {
+            self.rewrite_worn().await?;
         }
+        self.repack_step().await?;
+        thinned?;
         repacked?;
         drained?;
         self.failed = false;
@@ -238,7 +243,7 @@ impl Packer {
         let newest = self.core.state.staged_now().newest;
         self.drained_at = Instant::now();
         while let Some(found) = self.staged_until(newest)? {
-            self.pack(found, Kind::Staged).await?;
+            self.pack_staged(found).await?;
         }
         Ok(())
     }
@@ -262,8 +267,8 @@ impl Packer {
 
     /// Rewrites half-dead packs into one; whether there may be more to do. What cannot be read keeps nothing behind it from its turn.
     async fn sparse(&mut self) -> Result<bool, Fault> {
-        let after = self.sparse_after;
-        let Some(found) = self.core.view(|kv| read::gather_sparse(kv, after, BOUNDS))? else {
+        let (after, bounds) = (self.sparse_after, repacking::window(self.store.stripe_sizes(None), 2));
+        let Some(found) = self.core.view(|kv| read::gather_sparse(kv, after, bounds))? else {
             if after.is_some() {
                 self.sparse_after = None;
                 self.sparse_left = self.core.view(|kv| read::stats(kv))?.sparse as i64;
@@ -271,7 +276,7 @@ impl Packer {
             return Ok(false);
         };
         let last = found.last;
-        if !self.pack(found, Kind::Sparse).await? {
+        if !self.rewrite_packs(&found).await? {
             self.sparse_after = Some(last);
         }
         Ok(true)
@@ -283,103 +288,40 @@ impl Packer {
         Ok(found.filter(|f| f.places.first().is_some_and(|p| matches!(p.from, Home::Staged { index } if index <= newest))))
     }
 
-    /// Cold small stripes, where there are enough of them for a coded pack. When it fails it goes on at the bucket where it was.
-    async fn gather_cold(&mut self) -> Result<(), Fault> {
-        let cold = i64::try_from(self.core.config.pack_cold.as_nanos()).unwrap_or(i64::MAX);
-        let until = i64::try_from(self.core.clock.wall_ns()).unwrap_or(i64::MAX).saturating_sub(cold);
-        for bucket in self.core.view(|kv| read::small_buckets(kv))? {
-            // A root names the stripes of a snapshot: they stay what they are.
-            if self.cold_from.is_some_and(|from| bucket < from) || self.core.is_system(bucket)? {
-                continue;
-            }
-            self.cold_from = Some(bucket);
-            let mut after = None;
-            for _ in 0..TURNS_MAX {
-                let room = self.store.room();
-                let gather = if room.free < room.total / PLENTY_PARTS { read::gather_small_unheld } else { read::gather_small };
-                let Some(found) = self.core.view(|kv| gather(kv, bucket, until, after, BOUNDS))? else { break };
-                if found.bytes <= COPIES_BYTES_MAX as u64 {
-                    break;
-                }
-                let last = found.last;
-                if !self.pack(found, Kind::Small).await? {
-                    after = Some(last);
-                }
-                self.drain_if_due().await?;
-            }
-        }
-        self.cold_from = None;
-        // Repair may have mended what could not be read.
-        self.sparse_left = 0;
-        self.cold_at = Instant::now() + self.core.config.pack_cold;
-        Ok(())
-    }
-
-    /// Copies and commits one pack; whether every stripe that was gathered could be read, or is gone by now.
-    async fn pack(&mut self, found: Gathered, kind: Kind) -> Result<bool, Fault> {
-        let gathered = found.places.len();
-        let mut copied = Vec::with_capacity(gathered);
-        let mut whole = true;
-        let mut places = found.places.into_iter();
-        loop {
-            let some: Vec<Place> = places.by_ref().take(READS_AT_ONCE).collect();
-            if some.is_empty() {
-                break;
-            }
-            let reads: Vec<_> = some.iter().map(|place| self.bytes_of(place)).collect();
-            let read = join_all(reads).await;
-            for (place, data) in some.into_iter().zip(read) {
-                match data {
-                    Some(data) => copied.push((place, data)),
-                    // Staged bytes that went meanwhile are nobody's loss; what cannot be read is left to repair.
-                    None => whole &= place.read.is_none(),
-                }
-            }
-        }
-        if !whole {
-            self.core.metrics.packs_unreadable.inc();
-        }
-        if copied.is_empty() {
-            return Ok(whole);
-        }
+    /// Copies staged bytes into one pack and commits it. Those that went meanwhile are nobody's loss.
+    async fn pack_staged(&mut self, mut found: Gathered) -> Result<(), Fault> {
         // Whole blocks first, so that they lie on blocks of the pack.
-        copied.sort_by_key(|(place, _)| !place.len.is_multiple_of(BLOCK as u32));
-        let (mut members, mut data, mut at) = (Vec::with_capacity(copied.len()), Vec::with_capacity(copied.len()), 0);
-        for (place, bytes) in copied {
+        found.places.sort_by_key(|place| !place.len.is_multiple_of(BLOCK as u32));
+        let (mut members, mut data, mut at) = (Vec::new(), Vec::new(), 0);
+        for place in found.places {
+            let Some(bytes) = self.core.state.staged(place.stripe) else { continue };
             members.push(PackMember { stripe: place.stripe, len: place.len, at, from: place.from });
-            data.extend(bytes);
+            data.push(bytes);
             at += place.len;
+        }
+        if members.is_empty() {
+            return Ok(());
         }
         let core = self.core.clone();
         let writer = self.writer().await?;
         let id = writer.stripe(&core).await?;
-        let (session, epoch) = (writer.id, writer.epoch);
-        let write = PackWrite { id, bucket: found.bucket, code: found.code, data, session, epoch, frees: kind != Kind::Staged };
+        let write = PackWrite { id, bucket: found.bucket, code: found.code, data, session: writer.id, epoch: writer.epoch, frees: false };
         let stripe = self.store.write(write).await.map_err(Fault::Later)?;
-        let pack = Pack { bucket: found.bucket, stripe, members };
-        let Reply::Packed { moved } = self.writer().await?.run(&core, Command::Pack(pack)).await? else {
+        self.commit_move(Command::Pack(Pack { bucket: found.bucket, stripe, members })).await?;
+        core.metrics.drained_bytes.inc_by(at.into());
+        tokio::task::yield_now().await;
+        Ok(())
+    }
+
+    /// Commits a pack or a split. Returns the number of stripes that moved.
+    pub(super) async fn commit_move(&mut self, command: Command) -> Result<u32, Fault> {
+        let core = self.core.clone();
+        let Reply::Packed { moved } = self.writer().await?.run(&core, command).await? else {
             return Err(Fault::Later("Pack answered something else".into()));
         };
         core.work.stripes.notify();
         core.metrics.packs_written.inc();
-        match kind {
-            Kind::Staged => drop(core.metrics.drained_bytes.inc_by(at as u64)),
-            Kind::Sparse => drop(core.metrics.packs_rewritten.inc()),
-            Kind::Small => drop(core.metrics.stripes_gathered.inc_by(moved as u64)),
-        }
-        tokio::task::yield_now().await;
-        Ok(whole)
-    }
-
-    async fn bytes_of(&self, place: &Place) -> Option<Vec<Bytes>> {
-        let Some((stripe, at)) = &place.read else { return Some(vec![self.core.state.staged(place.stripe)?]) };
-        match self.store.read(stripe, *at..*at + place.len).await {
-            Ok(data) => Some(data),
-            Err(why) => {
-                tracing::debug!(stripe = %place.stripe, error = %why, "not packed");
-                None
-            }
-        }
+        Ok(moved)
     }
 
     pub(super) async fn writer(&mut self) -> MetaResult<&mut Writer> {

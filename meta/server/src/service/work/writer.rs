@@ -46,7 +46,13 @@ impl Writer {
     }
 
     pub async fn stripe(&mut self, core: &Core) -> MetaResult<StripeId> {
-        if self.ids.is_none_or(|r| r.count == 0) {
+        self.stripes(core, 1).await
+    }
+
+    /// The first of `count` consecutive ids.
+    pub async fn stripes(&mut self, core: &Core, count: u64) -> MetaResult<StripeId> {
+        assert!(count <= IDS.into());
+        if self.ids.is_none_or(|r| r.count < count) {
             match self.run(core, Command::GrantStripes { count: IDS }).await? {
                 Reply::Stripes(range) => self.ids = Some(range),
                 other => return Err(MetaError::Failed(format!("GrantStripes answered {other:?}"))),
@@ -54,8 +60,8 @@ impl Writer {
         }
         let range = self.ids.as_mut().expect("just granted");
         let id = range.first;
-        range.first.counter += 1;
-        range.count -= 1;
+        range.first.counter += count;
+        range.count -= count;
         Ok(id)
     }
 

@@ -1,0 +1,180 @@
+//! Small new files of one batch share stripes, so that each lies on one disk.
+//!
+//! A file's bytes stay in their flight until the batch has published them. They never become pending extents, so no other Publish
+//! names a shared stripe, and an overwrite cannot delete it. After any failure, the flight is written as a stripe of its own.
+
+use super::publish::Snapshot;
+use super::writeback::Departed;
+use crate::inode::{Inode, State};
+use crate::session::Session;
+use crate::vfs::Vfs;
+use bytes::Bytes;
+use futures::stream::{self, StreamExt};
+use holdfast_objstore_base::exec;
+use holdfast_objstore_base::units::BLOCK;
+use holdfast_objstore_proto::meta::{Command, Extent, Publish};
+use holdfast_objstore_proto::stripe::{INLINE_BYTES_MAX, member_start};
+use holdfast_objstore_proto::{InodeId, StripeId, StripeMeta};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// Each Publish visits the earlier members of its stripe.
+const MEMBERS_MAX: usize = 256;
+/// A batch starts once its files have this many stripes of data, so the devices work while further files are written.
+const BATCH_STRIPES: u64 = 4;
+static PADDING: [u8; BLOCK] = [0; BLOCK];
+
+struct Member {
+    flight: Departed,
+    /// The file's count of changes when its bytes departed.
+    changes: u64,
+    offset: u64,
+    /// In the shared stripe.
+    at: u32,
+    /// Once they are written: the shared stripe, and the member's own id.
+    ids: Option<(StripeId, StripeId)>,
+}
+
+/// The files of a batch that share stripes.
+#[derive(Default)]
+pub(crate) struct Shared {
+    members: BTreeMap<InodeId, Member>,
+    /// Durable, and not named by a successful Publish so far.
+    unused: BTreeMap<StripeId, Arc<StripeMeta>>,
+    snapshots: BTreeMap<InodeId, Snapshot>,
+}
+
+impl State {
+    /// Nothing but its batch can publish a file that is being created.
+    pub(super) fn may_share_stripe(&self) -> bool {
+        let data = &self.data;
+        let is_small = data.pages.only_run().is_some_and(|len| len > INLINE_BYTES_MAX && len <= data.pages.stripe_bytes as usize / 2);
+        let is_unwritten = data.unpublished.mark() == 0 && !data.dropped_data;
+        is_small && is_unwritten && self.namespace.is_being_created()
+    }
+}
+
+impl Shared {
+    pub fn contains(&self, ino: InodeId) -> bool {
+        self.members.contains_key(&ino)
+    }
+
+    /// Prepares each file's Publish. Call it with the files' `order` held. Returns the flights of the files that cannot take part,
+    /// because they have changed or their stripe has failed.
+    pub fn prepare(&mut self) -> Vec<Departed> {
+        self.snapshots.clear();
+        let excluded = self.members.extract_if(.., |ino, member| {
+            let st = member.flight.inode.state.lock();
+            let is_unchanged =
+                st.data.attr_changes == member.changes && st.data.unpublished.mark() == 1 && st.data.unpublished.in_flight() == 1;
+            let stripe = member.ids.map(|(stripe, _)| stripe).filter(|stripe| is_unchanged && self.unused.contains_key(stripe));
+            let extent = |stripe| Extent { offset: member.offset, len: member.flight.bytes() as u32, stripe, stripe_offset: member.at };
+            let Some(snapshot) = stripe.and_then(|stripe| Snapshot::of_member(&st, extent(stripe))) else { return true };
+            self.snapshots.insert(*ino, snapshot);
+            false
+        });
+        excluded.map(|(_, member)| member.flight).collect()
+    }
+
+    pub fn publishes(&self) -> impl Iterator<Item = Publish> {
+        self.members.iter().map(|(ino, member)| {
+            let (stripe, id) = member.ids.expect("prepared members are written");
+            self.snapshots[ino]
+                .to_publish(*ino, vec![self.unused[&stripe].clone(), StripeMeta::bare(id, member.flight.bytes() as u32).into()])
+        })
+    }
+
+    /// Ends the flight of a file that the batch has published, and returns what was published.
+    pub fn published(&mut self, ino: InodeId) -> Option<Snapshot> {
+        let mut member = self.members.remove(&ino)?;
+        let inode = member.flight.inode.clone();
+        member.flight.end_as_committed(&mut inode.state.lock());
+        self.unused.remove(&member.ids?.0);
+        self.snapshots.remove(&ino)
+    }
+}
+
+impl Vfs {
+    /// Call it when a closed file's data has been queued.
+    pub(super) fn hurry_full_batch(&self, s: &Session, st: &State) {
+        let Some(len) = st.data.pages.only_run().filter(|_| st.may_share_stripe()) else { return };
+        let enough = (BATCH_STRIPES * u64::from(st.data.pages.stripe_bytes)).min(self.data.budget.bytes_max() / 4);
+        if self.data.gathering.closed_bytes.fetch_add(len as u64, Relaxed) + len as u64 >= enough {
+            self.data.gathering.closed_bytes.store(0, Relaxed);
+            s.queue.hurry(st.namespace.queued());
+        }
+    }
+
+    /// Writes and flushes shared stripes for those `files` that can have one. The files are in the order of their Publishes.
+    pub(crate) async fn write_shared(&self, s: &Session, mut files: Vec<Arc<Inode>>) -> Shared {
+        self.data.gathering.closed_bytes.store(0, Relaxed);
+        files.retain(|file| file.state.lock().may_share_stripe());
+        let Some(stripe_bytes) = self.stripe_bytes().filter(|_| files.iter().any(|file| file.ino != files[0].ino)) else {
+            return Shared::default();
+        };
+        let writes: Vec<_> = self.depart_members(s, &files, stripe_bytes).into_iter().map(|group| self.write_members(s, group)).collect();
+        let written: Vec<_> = exec::background(stream::iter(writes).buffered(self.config.stripes_in_flight_max).collect()).await;
+        let (stripes, groups): (Vec<_>, Vec<_>) = written.into_iter().unzip();
+        let mut stripes: Vec<_> = stripes.into_iter().flatten().collect();
+        let unused: BTreeMap<_, _> = self.stabilise(s, stripes.clone()).await.0.into_iter().map(|stripe| (stripe.id, stripe)).collect();
+        stripes.retain(|stripe| !unused.contains_key(&stripe.id));
+        self.bury(stripes);
+        Shared {
+            members: groups.into_iter().flatten().map(|member| (member.flight.inode.ino, member)).collect(),
+            unused,
+            snapshots: BTreeMap::new(),
+        }
+    }
+
+    /// The members of each stripe.
+    fn depart_members(&self, s: &Session, files: &[Arc<Inode>], stripe_bytes: u32) -> Vec<Vec<Member>> {
+        let (mut groups, mut end) = (Vec::<Vec<Member>>::new(), 0);
+        for file in files {
+            let mut st = file.state.lock();
+            if !self.is_current(s) || !st.may_share_stripe() {
+                continue;
+            }
+            let runs = st.data.pages.take_all();
+            let (offset, len) = (runs[0].offset, runs[0].data.len() as u32);
+            st.data.unpublished_since = None;
+            let mut flight = st.depart_together(file, runs);
+            flight.start(self);
+            let mut at = member_start(end, len);
+            if at + len > stripe_bytes || groups.last().is_none_or(|group| group.len() == MEMBERS_MAX) {
+                groups.push(Vec::new());
+                at = 0;
+            }
+            groups.last_mut().expect("one was pushed").push(Member { flight, changes: st.data.attr_changes, offset, at, ids: None });
+            end = at + len;
+        }
+        groups
+    }
+
+    async fn write_members(&self, s: &Session, mut members: Vec<Member>) -> (Option<Arc<StripeMeta>>, Vec<Member>) {
+        let (mut data, mut end) = (Vec::new(), 0);
+        for member in &members {
+            data.extend([Bytes::from_static(&PADDING[..member.at as usize - end]), member.flight.data[0].clone()]);
+            end = member.at as usize + member.flight.bytes();
+        }
+        let first = members[0].flight.inode.clone();
+        let _encoding = self.reserve_encoding(s, first.ino, &data).await;
+        let Ok(Some(stripe)) = self.put_stripe(s, &first, &data, 0).await else { return (None, members) };
+        for member in &mut members {
+            member.ids = s.ids.stripe().await.ok().map(|id| (stripe.id, id));
+        }
+        (Some(stripe), members)
+    }
+
+    /// After the batch: gives up the stripes that it has not used, and writes the files whose Publish was refused. Returns those files.
+    pub(crate) async fn finish_shared(&self, s: &Arc<Session>, shared: Shared) -> Vec<Arc<Inode>> {
+        if !shared.unused.is_empty() {
+            // The leader checks that they are unpublished. After a failure, they go when the session ends.
+            let _ = self.submit_raw(s, Command::DiscardStripes { stripes: shared.unused.into_values().collect() }).await;
+        }
+        let (files, flights) = shared.members.into_values().map(|member| (member.flight.inode.clone(), member.flight)).unzip();
+        self.fly_all(s, flights).await;
+        self.press_for_waiters();
+        files
+    }
+}

@@ -1,0 +1,263 @@
+//! Repacking: gives quiet stripes the size that suits their code. docs/dev/rfcs/0011-large-stripes.md has the design.
+//!
+//! A pass goes through each bucket's listed stripes, one window at a time. It runs as steps of the packer, so staged data has its turn
+//! in between. Members keep their ids, so no map, snapshot or clone changes. The list is in the metadata, and a new leader continues.
+
+mod copy;
+mod pace;
+mod plan;
+mod thin;
+
+use super::packs::{BOUNDS, Fault, Packer};
+use super::worn::{PLENTY_PARTS, is_short};
+use super::writer::Writer;
+use futures::future::join_all;
+use holdfast_meta_core::limits::PACK_MEMBERS_MAX;
+use holdfast_meta_core::read::{self, Gathered, PackBounds};
+use holdfast_meta_core::{Repacking, repacking, target_code};
+use holdfast_objstore_proto::meta::{Command, Home, MetaResult, RepackChange, TimeNs};
+use holdfast_objstore_proto::stripe::StripeSizes;
+use holdfast_objstore_proto::{BucketId, StripeId};
+use parking_lot::Mutex;
+use plan::{Job, Purpose};
+use std::collections::{BTreeMap, VecDeque};
+use tokio::time::Instant;
+
+/// The stripes of this many writers that ran together can be sorted back into a full pack each.
+const WINDOW_STRIPES: u64 = 16;
+const BUILDS_AT_ONCE_MAX: usize = 8;
+const HEADER_READS_AT_ONCE: usize = 8;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct RepackStatus {
+    pub is_paused: bool,
+    /// Existing stripes are still being examined, so `listed_stripes` may grow.
+    pub is_listing: bool,
+    /// A pass is under way, or was requested.
+    pub is_running: bool,
+    /// Including those that are too young, or too few for a pack.
+    pub listed_stripes: u64,
+    /// Under this leader.
+    pub copied_bytes: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Shared(Mutex<Progress>);
+
+#[derive(Default)]
+struct Progress {
+    is_requested: bool,
+    is_running: bool,
+    /// Passes that have shortened stripes for a changed code.
+    shortenings: u64,
+}
+
+pub(super) struct Repacker {
+    /// The time of the next step.
+    pub due: Instant,
+    pass: Option<Pass>,
+    thin: thin::Thin,
+}
+
+#[derive(Default)]
+struct Pass {
+    /// Stripes that were published later wait for the next pass.
+    until: TimeNs,
+    /// `None` until the listing is complete.
+    buckets: Option<VecDeque<BucketId>>,
+    after: Option<StripeId>,
+    /// The end of the window in hand, until one of its stripes has left the list. The next window then begins behind it.
+    fruitless_to: Option<StripeId>,
+    jobs: VecDeque<Job>,
+    has_shortened: bool,
+    /// `None` for a pass that an operator has requested.
+    pace: Option<pace::Pace>,
+}
+
+impl Repacker {
+    pub fn new(due: Instant) -> Self {
+        Self { due, pass: None, thin: thin::Thin::default() }
+    }
+}
+
+/// Enough for this many full stripes.
+pub(super) fn window(sizes: Option<StripeSizes>, stripes: u64) -> PackBounds {
+    sizes.map_or(BOUNDS, |sizes| PackBounds { bytes_max: stripes * BOUNDS.bytes_max.max(sizes.full.into()), members_max: PACK_MEMBERS_MAX })
+}
+
+impl Packer {
+    /// `None` while repacking must wait. A copy frees nothing until a restore is confirmed.
+    fn repacking(&self) -> MetaResult<Option<Repacking>> {
+        let state = self.core.view(|kv| repacking(kv).map(Ok))?;
+        Ok((!state.is_paused && !self.core.is_unconfirmed()?).then_some(state))
+    }
+
+    /// Whether there is work before [`Repacker::due`].
+    pub(super) fn is_repacking_wanted(&self) -> bool {
+        self.has_thin_packs() || self.repacking().ok().flatten().is_some_and(|state| self.must_begin_pass(state))
+    }
+
+    fn must_begin_pass(&self, state: Repacking) -> bool {
+        let is_listing = self.repacker.pass.as_ref().is_some_and(|pass| pass.buckets.is_none());
+        self.core.work.repacking.0.lock().is_requested || state.listing_from.is_some() && !is_listing
+    }
+
+    /// Does one step if one is due.
+    pub(super) async fn repack_step(&mut self) -> Result<(), Fault> {
+        let began = Instant::now();
+        let Some(state) = self.repacking()? else {
+            self.repacker.due = self.repacker.due.max(began + self.core.config.worn_look);
+            return Ok(());
+        };
+        if self.must_begin_pass(state) {
+            self.repacker.pass = None;
+        } else if began < self.repacker.due {
+            return Ok(());
+        }
+        let mut pass = self.repacker.pass.take().unwrap_or_else(|| self.begin_pass());
+        let pause = pass.pace.as_mut().and_then(|pace| pace.pause(self.store.requests()));
+        let has_more = if pause.is_some() { Ok(true) } else { self.advance(&mut pass, state).await };
+        if let Ok(false) = has_more {
+            self.end_repacking(&pass);
+            return Ok(());
+        }
+        pass.pace.iter_mut().for_each(|pace| pace.worked(began.elapsed()));
+        (self.repacker.pass, self.repacker.due) = (Some(pass), Instant::now() + pause.unwrap_or_default());
+        has_more.map(drop)
+    }
+
+    fn begin_pass(&self) -> Pass {
+        let mut progress = self.core.work.repacking.0.lock();
+        let is_requested = std::mem::take(&mut progress.is_requested);
+        progress.is_running = true;
+        let age = if is_requested { 0 } else { i64::try_from(self.core.config.pack_cold.as_nanos()).unwrap_or(i64::MAX) };
+        let until = i64::try_from(self.core.clock.wall_ns()).unwrap_or(i64::MAX).saturating_sub(age);
+        Pass { until, pace: (!is_requested).then(pace::Pace::default), ..Pass::default() }
+    }
+
+    fn end_repacking(&mut self, pass: &Pass) {
+        let mut progress = self.core.work.repacking.0.lock();
+        progress.is_running = false;
+        progress.shortenings += u64::from(pass.has_shortened);
+        // Repair may have restored what could not be read, and backup holds may have ended.
+        self.sparse_left = 0;
+        self.repacker.thin.end_rest();
+        self.repacker.due = Instant::now() + self.core.config.pack_cold;
+    }
+
+    /// Returns false at the end of the pass.
+    async fn advance(&mut self, pass: &mut Pass, state: Repacking) -> Result<bool, Fault> {
+        if state.listing_from.is_some() {
+            self.change_list(RepackChange::List).await?;
+        } else if pass.jobs.is_empty() {
+            return self.plan_window(pass).await;
+        } else {
+            let count = self.store.builders().clamp(1, BUILDS_AT_ONCE_MAX).min(pass.jobs.len());
+            let jobs: Vec<_> = pass.jobs.drain(..count).collect();
+            let shortens = jobs.iter().any(|job| job.purpose == Purpose::Shorten);
+            if self.copy_all(jobs).await?.moved > 0 {
+                pass.fruitless_to = None;
+                pass.has_shortened |= shortens;
+            }
+        }
+        Ok(true)
+    }
+
+    async fn change_list(&mut self, change: RepackChange) -> MetaResult<()> {
+        let core = self.core.clone();
+        self.writer().await?.run(&core, Command::Repack(change)).await.map(drop)
+    }
+
+    async fn plan_window(&mut self, pass: &mut Pass) -> Result<bool, Fault> {
+        let buckets = match &mut pass.buckets {
+            Some(buckets) => buckets,
+            none => none.insert(self.core.view(|kv| read::small_buckets(kv))?.into()),
+        };
+        let Some(&bucket) = buckets.front() else { return Ok(false) };
+        pass.after = pass.fruitless_to.take().or(pass.after);
+        let Some(found) = self.next_window(bucket, pass.until, pass.after)? else {
+            buckets.pop_front();
+            pass.after = None;
+            return Ok(true);
+        };
+        pass.fruitless_to = Some(found.last);
+        for group in self.core.view(|kv| read::separate_clones(kv, &found))? {
+            let sizes = self.store.stripe_sizes(group.code);
+            let plan::Sorted { too_long, mut too_short, large_enough } = plan::sort(group, sizes);
+            if !large_enough.is_empty() {
+                self.change_list(RepackChange::Unlist { bucket, stripes: large_enough }).await?;
+            }
+            // The new code may take more space, and clients need the rest.
+            if !is_short(&self.store.room()) {
+                pass.jobs.extend(plan::cut(too_long, sizes, Purpose::Shorten));
+            }
+            if plan::is_worth_joining(&too_short.places) {
+                self.sort_by_file(&mut too_short).await;
+            }
+            pass.jobs.extend(plan::cut(too_short, sizes, Purpose::Join).into_iter().filter_map(plan::worthwhile_part));
+        }
+        Ok(true)
+    }
+
+    fn next_window(&self, bucket: BucketId, until: TimeNs, after: Option<StripeId>) -> MetaResult<Option<Gathered>> {
+        let code = self.core.view(|kv| target_code(kv, bucket).map(Ok))?.map(|(code, _)| code);
+        let (sizes, room) = (self.store.stripe_sizes(code), self.store.room());
+        // A root names the stripes of a metadata image, so they must not move. A narrowed pack would have to be written again.
+        if self.core.is_system(bucket)? || code.is_some() && sizes.is_some_and(|sizes| sizes.is_narrowed) {
+            return Ok(None);
+        }
+        let gather = if room.free < room.total / PLENTY_PARTS { read::gather_small_unheld } else { read::gather_small };
+        self.core.view(|kv| gather(kv, bucket, until, after, window(sizes, WINDOW_STRIPES)))
+    }
+
+    /// Only a shard's header names its file. Stripes without one, and members of packs, keep their order.
+    async fn sort_by_file(&self, group: &mut Gathered) {
+        let own: Vec<_> =
+            group.places.iter().filter(|place| place.from == Home::Shards).filter_map(|place| Some(place.read.clone()?.0)).collect();
+        let mut origins = BTreeMap::new();
+        for batch in own.chunks(HEADER_READS_AT_ONCE) {
+            let reads: Vec<_> = batch.iter().map(|stripe| self.store.origin(stripe)).collect();
+            let hints = join_all(reads).await;
+            for (stripe, hint) in batch.iter().zip(hints) {
+                origins.extend(hint.filter(|hint| hint.inode.0 != 0).map(|hint| (stripe.id, (hint.inode, hint.chunk))));
+            }
+        }
+        group.places.sort_by_key(|place| origins.get(&place.stripe));
+    }
+}
+
+impl crate::Service {
+    pub fn repack_status(&self) -> MetaResult<RepackStatus> {
+        let (state, stats) = (self.core.view(|kv| repacking(kv).map(Ok))?, self.core.view(|kv| read::stats(kv))?);
+        let (progress, is_listing) = (self.core.work.repacking.0.lock(), state.listing_from.is_some());
+        Ok(RepackStatus {
+            is_paused: state.is_paused,
+            is_listing,
+            is_running: progress.is_running || progress.is_requested || is_listing,
+            listed_stripes: stats.small,
+            copied_bytes: self.core.metrics.repacked_bytes.get(),
+        })
+    }
+
+    /// Starts a pass that also takes young stripes, and does not yield to clients.
+    pub fn repack_now(&self) {
+        self.core.work.repacking.0.lock().is_requested = true;
+        self.core.work.worn.notify();
+    }
+
+    /// Durable on return. Needs format level 5.
+    pub async fn set_repacking_paused(&self, is_paused: bool) -> MetaResult<()> {
+        if self.format_level()? < holdfast_objstore_base::level::FormatLevel::V5 {
+            return Err(holdfast_objstore_proto::meta::MetaError::NeedsUpgrade);
+        }
+        let mut writer = Writer::open(&self.core, "packer").await?;
+        let result = writer.run(&self.core, Command::Repack(RepackChange::SetPaused(is_paused))).await;
+        writer.close(&self.core).await;
+        result.map(drop)
+    }
+
+    /// It grows when stripes that were too long for their bucket's code have been replaced.
+    pub fn shortenings(&self) -> u64 {
+        self.core.work.repacking.0.lock().shortenings
+    }
+}

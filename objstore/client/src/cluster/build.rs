@@ -1,0 +1,91 @@
+//! Builds packs on storage nodes, so that their data does not cross the leader.
+//!
+//! The node writes as a client, under the session of the leader's packer. The stripe is unreachable until the leader commits it, and
+//! garbage once that session ends. A lost, late or repeated request is therefore harmless.
+
+use super::cache::Room;
+use super::{Cluster, Slot};
+use crate::demand::maintenance;
+use crate::{Objects, StripeWrite};
+use bytes::Bytes;
+use holdfast_objstore_base::budget::Charge;
+use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_proto::StripeMeta;
+use holdfast_objstore_proto::gather::{Part, assemble};
+use holdfast_objstore_proto::shard::{Hint, StripeBuild};
+use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
+use std::sync::Arc;
+
+/// The memory for one stripe of background work.
+pub(crate) struct Reserved {
+    _charge: Charge,
+    _cache: Option<Room>,
+}
+
+struct Assembled {
+    data: Bytes,
+    _memory: Reserved,
+}
+
+impl AsRef<[u8]> for Assembled {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
+}
+
+impl Cluster {
+    /// [`assemble`] for background work. Drop the bytes before a flush, which may need their memory to narrow the stripe.
+    pub async fn assemble(&self, parts: &[Part]) -> Result<Bytes, Vec<usize>> {
+        let memory = self.reserve_memory(parts.last().map_or(0, Part::end)).await;
+        let data = maintenance(assemble(parts, |stripe, range| self.read_bypassing_disk_cache(stripe, range))).await?;
+        Ok(Bytes::from_owner(Assembled { data, _memory: memory }))
+    }
+
+    /// Waits until background work may hold a stripe of `len` bytes. A large one displaces read-ahead.
+    pub(crate) async fn reserve_memory(&self, len: u32) -> Reserved {
+        let charge = self.repair_memory.charge(len.into()).await;
+        Reserved { _charge: charge, _cache: if len > STRIPE_BYTES_MAX { self.cache.lend(len.into()) } else { None } }
+    }
+
+    /// One OSD of each host that can build stripes.
+    fn builders(&self) -> Vec<Arc<Slot>> {
+        let mut usable = self.slots().list.clone();
+        usable.retain(|slot| {
+            self.is_networked() && self.config.level.allows(FormatLevel::V5) && slot.failure().is_none() && !slot.leaving() && !slot.hangs()
+        });
+        usable.sort_by_key(|slot| slot.site.host);
+        usable.dedup_by_key(|slot| slot.site.host);
+        usable
+    }
+
+    pub fn builder_count(&self) -> usize {
+        self.builders().len()
+    }
+
+    /// On the leader. Consecutive ids go to different hosts. The stripe is durable on return.
+    pub async fn build_elsewhere(&self, build: StripeBuild) -> Option<Arc<StripeMeta>> {
+        let (builders, id, len) = (self.builders(), build.id, build.parts.last()?.end());
+        let builder = &builders[(id.counter as usize).checked_rem(builders.len())?];
+        builder.service.build(build).await.filter(|stripe| (stripe.id, stripe.len) == (id, len))
+    }
+
+    /// On the storage node.
+    pub(crate) async fn build_here(&self, build: StripeBuild) -> Option<Arc<StripeMeta>> {
+        let StripeBuild { id, code, session, epoch, hint, parts } = build;
+        let len = parts.last()?.end();
+        // This node may have less memory than the leader.
+        if len > self.sizes(code)?.full {
+            return None;
+        }
+        let data = self.assemble(&parts).await.ok()?;
+        let written =
+            self.write(StripeWrite { id, code, data: vec![data], session, epoch, hint, background: false, frees: false }).await.ok()?;
+
+        self.flush(vec![written]).await.ok()?.pop()
+    }
+
+    /// The file and the chunk for which the stripe was written.
+    pub async fn origin(&self, stripe: &StripeMeta) -> Option<Hint> {
+        maintenance(self.any_head(stripe)).await.map(|head| head.hint)
+    }
+}
