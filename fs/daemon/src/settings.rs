@@ -113,6 +113,16 @@ impl Shares {
         self.files / 2
     }
 
+    /// The extent maps of the mounts.
+    pub fn map_bytes(&self) -> u64 {
+        self.memory / 16
+    }
+
+    /// The record headers of the OSDs, without what they borrow from the read cache.
+    pub fn header_bytes(&self) -> u64 {
+        self.memory / 16
+    }
+
     pub fn of(memory: u64) -> Self {
         Self { memory, files: memory / 2, bodies: memory / 8, metadata: memory / 8 }
     }

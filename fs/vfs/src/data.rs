@@ -40,6 +40,7 @@ pub(crate) mod write;
 mod writeback;
 
 pub(crate) use behind::Behind;
+pub(crate) use map::CachedMaps;
 pub(crate) use readahead::Readahead;
 
 use crate::group::MountGroup;
@@ -49,11 +50,11 @@ use crate::vfs::Vfs;
 use budget::DirtyBudget;
 use errors::{ErrorLog, Losses, Unheard};
 use holdfast_objstore_proto::{Code, InodeId, StripeMeta};
-use map::{LoadedMaps, MapCache};
+use map::MapCache;
 use pages::Pages;
 use parking_lot::Mutex;
 use pending::Unpublished;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
@@ -68,7 +69,7 @@ pub(crate) struct MountData {
     pressable: Mutex<Vec<Arc<Inode>>>,
     /// Stripes in flight from buffered writes.
     flights: Semaphore,
-    maps: Mutex<LoadedMaps>,
+    files_with_inline: Mutex<BTreeSet<InodeId>>,
     neighbours: Mutex<neighbours::Neighbours>,
     /// Bytes kept with maps.
     inlined: inline::Keeper,
@@ -94,7 +95,7 @@ impl MountData {
             active: Mutex::default(),
             pressable: Mutex::default(),
             flights: Semaphore::new(config.stripes_in_flight_max),
-            maps: Mutex::default(),
+            files_with_inline: Mutex::default(),
             neighbours: Mutex::default(),
             inlined: Default::default(),
             gathering: Default::default(),

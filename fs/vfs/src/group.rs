@@ -1,5 +1,6 @@
-//! The mounts of one process. They share one allowance for dirty data and one set of metrics.
+//! The mounts of one process. They share one allowance for dirty data, one for extent maps, and one set of metrics.
 
+use crate::data::CachedMaps;
 use crate::data::budget::DirtyBudget;
 use crate::metrics::Metrics;
 use crate::vfs::Vfs;
@@ -12,6 +13,7 @@ use std::sync::{Arc, Weak};
 
 pub struct MountGroup {
     pub(crate) budget: DirtyBudget,
+    pub(crate) maps: CachedMaps,
     pub metrics: Arc<Metrics>,
     members: Mutex<Vec<Member>>,
 }
@@ -31,7 +33,7 @@ impl fmt::Debug for MountGroup {
 
 impl MountGroup {
     pub fn new(budget: Budget) -> Arc<Self> {
-        Arc::new(Self { budget: DirtyBudget::new(budget), metrics: Arc::default(), members: Mutex::default() })
+        Arc::new(Self { budget: DirtyBudget::new(budget), maps: CachedMaps::default(), metrics: Arc::default(), members: Mutex::default() })
     }
 
     pub(crate) fn join(&self, vfs: &Arc<Vfs>) {

@@ -407,9 +407,8 @@ pub struct Config {
     pub delete_grace: Duration,
     /// Read-ahead of one handle, at most.
     pub readahead_bytes_max: u64,
-
-    /// Extents of committed maps kept in memory over all inodes (about 128 bytes each).
-    pub map_extents_max: usize,
+    /// Memory for the committed extent maps of all mounts of the process.
+    pub map_cache_bytes: usize,
     /// Bytes kept with those maps because no OSD has them yet.
     pub inline_cache_bytes_max: usize,
     /// The store charges per request, so write-back hands it few, large batches.
@@ -453,8 +452,7 @@ impl Default for Config {
             keeps_data_in_outage: true,
             delete_grace: Duration::from_secs(2),
             readahead_bytes_max: 16 << 20,
-
-            map_extents_max: 256 << 10,
+            map_cache_bytes: 64 << 20,
             inline_cache_bytes_max: 4 << 20,
             batch_writeback: false,
             write_behind: true,

@@ -14,6 +14,7 @@
 //! **Races.** Every grant carries a stamp that grows; a recall carries the stamp it takes away. A reply whose grant's stamp is not above the
 //! newest recall the session has seen for that inode grants nothing.
 
+use crate::MapPart;
 use crate::takeover::{Inherited, Takeover};
 use crate::{Delegations, DirPage, DirQuery, Glimpsed, SpaceCredit};
 use bytes::Bytes;
@@ -172,6 +173,10 @@ pub trait Meta: Send + Sync + 'static {
     /// The map together with the file's size at that moment, for readers without a grant. The default is not atomic and suits only tests.
     fn size_and_extents(&self, ino: InodeId, chunks: Range<u32>) -> BoxFuture<'_, MetaResult<(u64, Vec<MappedExtent>)>> {
         Box::pin(async move { Ok((self.getattr(ino).await?.0.size, self.extents(ino, chunks).await?)) })
+    }
+    /// The map of at least `range`. For a short range, the cost does not depend on the fragments elsewhere in its chunk.
+    fn map_part(&self, ino: InodeId, range: Range<u64>) -> BoxFuture<'_, MetaResult<MapPart>> {
+        Box::pin(MapPart::of_chunks(self, ino, range))
     }
 
     /// The first chunk from `from` on that anything is mapped in, as [`Meta::extents`] would say.

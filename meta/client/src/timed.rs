@@ -33,7 +33,7 @@ impl Timed {
             Call::Getattr(_) | Call::Stat(_) => Self::Getattr,
             Call::Acquire(..) => Self::Acquire,
             Call::Readdir { .. } | Call::DirPage(_) => Self::Readdir,
-            Call::Extents { .. } | Call::NextChunk { .. } => Self::Extents,
+            Call::Extents { .. } | Call::MapPart { .. } | Call::NextChunk { .. } => Self::Extents,
             Call::Resolve { .. } | Call::Version { .. } => Self::Resolve,
             Call::List { .. } => Self::List,
             _ => return None,

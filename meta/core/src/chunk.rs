@@ -254,6 +254,32 @@ pub(crate) fn next(kv: &(impl KvRead + ?Sized), ino: InodeId, inode: &Inode, fro
     found
 }
 
+/// The live pieces of at least `bytes` of a chunk, and the bytes that they describe. It reads only the rows of those bytes.
+pub(crate) fn read_part(
+    kv: &dyn KvRead,
+    ino: InodeId,
+    inode: &Inode,
+    chunk: u32,
+    bytes: Range<u32>,
+) -> Result<(Range<u32>, Vec<Piece>), StateError> {
+    /// The stripe records of this many pieces cost less than another request.
+    const FEW: usize = 8;
+    let pieces = match head(kv, ino, chunk)?.filter(|head| !inode.dead(chunk, born(head))) {
+        None => return Ok((0..CHUNK, Vec::new())),
+        Some(Chunk::Whole { pieces, .. }) if pieces.len() <= FEW => return Ok((0..CHUNK, sound(pieces, 0, CHUNK)?)),
+        Some(Chunk::Whole { pieces, .. }) => sound(pieces, 0, CHUNK)?,
+        Some(Chunk::Split { .. }) => {
+            let mut pieces = Vec::new();
+            for n in bytes.start / BLOCK..bytes.end.div_ceil(BLOCK) {
+                block(kv, ino, chunk, n as u8)?.into_iter().for_each(|piece| map::append(&mut pieces, piece));
+            }
+            pieces
+        }
+    };
+    let pieces: Vec<_> = pieces.into_iter().filter(|piece| piece.start < bytes.end && bytes.start < piece.end()).collect();
+    Ok((pieces.iter().fold(bytes, |all, piece| all.start.min(piece.start)..all.end.max(piece.end())), pieces))
+}
+
 /// The live maps of `chunks`, in file order.
 pub(crate) fn read(
     kv: &(impl KvRead + ?Sized),

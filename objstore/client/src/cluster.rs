@@ -171,6 +171,10 @@ impl Cluster {
         self.cache.cede(bytes);
     }
 
+    pub fn cached_bytes(&self) -> u64 {
+        self.cache.bytes()
+    }
+
     /// Changes the set of OSDs while the cluster runs: those that were in it before stay as they are, with what they owe. Calls under way end
     /// with the OSDs they began with.
     pub fn set_osds(&self, osds: Vec<Arc<dyn ShardService>>) {

@@ -21,9 +21,19 @@ fn index_excess(shares: Shares, index_bytes: u64) -> (u64, u64) {
     (from_cache, excess - from_cache)
 }
 
-/// Makes the read cache as much smaller as the indexes need. Call it every few seconds.
-pub(super) fn charge_indexes(node: &LocalNode) {
-    node.mode.objects().cede_cache(index_excess(node.storage.shares, index_bytes(node)).0);
+/// What the record headers may borrow from the read cache, which keeps a quarter and room to double.
+fn header_loan(shares: Shares, for_indexes: u64, cached: u64) -> u64 {
+    shares.cache_bytes().saturating_sub(for_indexes + (shares.cache_bytes() / 4).max(2 * cached))
+}
+
+/// Divides the read cache's memory between the indexes, read-ahead and record headers, in that order. Call it every few seconds.
+pub(super) fn divide_cache(node: &LocalNode) {
+    let (shares, objects, states) = (node.storage.shares, node.mode.objects(), node.storage.osds.list());
+    let for_indexes = index_excess(shares, index_bytes(node)).0;
+    let for_headers = shares.header_bytes() + header_loan(shares, for_indexes, objects.cached_bytes());
+    let used: u64 =
+        states.iter().filter_map(|state| state.osd.as_ref()).map(|osd| osd.limit_header_cache(for_headers / states.len() as u64)).sum();
+    objects.cede_cache(for_indexes + used.saturating_sub(shares.header_bytes()));
 }
 
 pub(super) fn memory_warning(node: &LocalNode) -> Option<String> {
@@ -54,6 +64,12 @@ mod tests {
         assert_eq!(index_warning(shares, 320 << 20), None);
         assert!(index_warning(shares, 400 << 20).is_some_and(|warning| warning.ends_with("--memory 2G or more")));
         assert_eq!(index_warning(Shares::of(2 << 30), 400 << 20), None);
+    }
+
+    #[test]
+    fn headers_borrow_only_what_read_ahead_and_the_indexes_leave() {
+        let loan = |(indexes, cached): (u64, u64)| header_loan(Shares::of(1 << 30), indexes << 20, cached << 20) >> 20;
+        assert_eq!([(0, 0), (0, 64), (0, 128), (100, 0), (192, 0)].map(loan), [192, 128, 0, 92, 0]);
     }
 
     #[test]

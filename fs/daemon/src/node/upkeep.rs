@@ -90,7 +90,7 @@ pub async fn watch(node: &LocalNode) {
         tokio::time::sleep(WATCH_EVERY).await;
         worker.advance(1);
         look_at_state(node);
-        super::limits::charge_indexes(node);
+        super::limits::divide_cache(node);
         let hang = hanging(osds);
         if std::mem::replace(&mut hung, hang).iter().any(|osd| !hung.contains(osd)) {
             // It answers again, or is given up: what was written without it can have all its shards.

@@ -209,6 +209,7 @@ pub(crate) fn vfs_config(store: Option<&Arc<S3Store>>, shares: Shares, limits: L
     let mut config = holdfast_fs_vfs::Config {
         unavailable_wait: limits.for_requests(),
         outage_timeout: limits.timeout,
+        map_cache_bytes: shares.map_bytes() as usize,
         keeps_data_in_outage: !limits.store_drops_data,
         ..Default::default()
     };

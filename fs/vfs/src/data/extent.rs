@@ -1,4 +1,4 @@
-//! An interval map from file bytes to stripe bytes: what is written and unpublished, and what is cached of the committed map.
+//! An interval map from file bytes to stripe bytes: what is written and unpublished.
 //!
 //! What always holds: entries never overlap and are never empty; a later insert lies over what was there.
 

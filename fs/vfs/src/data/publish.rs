@@ -4,7 +4,7 @@
 //! size is published only as far as the data before it is written.
 
 use crate::data::extent::Place;
-use crate::data::inline::Inlined;
+
 use crate::data::shorten::range_of;
 use crate::inode::Inode;
 use crate::inode::State;
@@ -21,9 +21,6 @@ use std::sync::Arc;
 
 /// Tries when the number turns out to be another's.
 const NUMBER_TRIES: usize = 3;
-
-/// A file that takes this many writes without a read no longer has its cached map kept up to date.
-const UNREAD_EXTENTS_MAX: usize = 8192;
 
 /// What one Publish will say.
 pub(crate) struct Snapshot {
@@ -278,33 +275,20 @@ impl Vfs {
     }
 
     fn published(&self, s: &Session, inode: &Inode, attr: &Attr, stripes: &[Arc<StripeMeta>], changes: Option<u64>, cleared: bool) {
-        let mut st = inode.state.lock();
+        let mut guard = inode.state.lock();
         if !self.is_current(s) {
             return;
         }
-        let st = &mut *st;
+        let st = &mut *guard;
         let stable: HashMap<StripeId, &Arc<StripeMeta>> = stripes.iter().map(|m| (m.id, m)).collect();
         let map = &mut st.data.map;
         map.epoch += 1;
-        let mut kept: HashMap<StripeId, Inlined> = HashMap::new();
         st.data.unpublished.end_publish(|offset, p| match (&p.inline, stable.get(&p.stripe.id)) {
-            (Some(data), _) => {
-                let inlined = kept.entry(p.stripe.id).or_insert_with(|| self.data.inlined.keep(data.data.clone())).clone();
-                map.lay(offset, Place { inline: Some(inlined), ..p });
-            }
-            (None, Some(&stripe)) => map.lay(offset, Place { stripe: stripe.clone(), ..p }),
+            (Some(_), _) => map.lay(offset, p, &self.data.inlined),
+            (None, Some(&stripe)) => map.lay(offset, Place { stripe: stripe.clone(), ..p }, &self.data.inlined),
             (None, None) => {}
         });
-        // Those that no place shows would count otherwise.
-        drop(kept);
-        if self.data.inlined.bytes() > self.config.inline_cache_bytes_max {
-            // Read again when it is needed, from where it is by then.
-            map.forget_inline();
-        }
-        // The cache counts extents when it loads them, not as overwrites split them, so their growth is bounded here.
-        if map.unread > UNREAD_EXTENTS_MAX || map.tree.len() > 2 * self.config.map_extents_max {
-            map.forget();
-        }
+        self.note_inline(inode.ino, map);
         // What was overwritten while the Publish was on its way is not in the pending tree any more, but it is in metadata's map, under a
         // pending extent. The cache may lack it; the pending extent hides that until its own Publish lies over it.
         st.data.attr_published = st.data.attr_published.max(changes.unwrap_or(0));
@@ -313,6 +297,8 @@ impl Vfs {
         }
         st.absorb_published(attr);
         inode.changed.notify_waiters();
+        drop(guard);
+        self.bound_maps();
     }
 
     /// What the Publish named is lost.

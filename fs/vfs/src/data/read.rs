@@ -4,7 +4,7 @@
 //! lock; what the devices no longer hold makes the map be read again, until it leads to the same failure twice.
 
 use super::fragments::{is_fragmented, worth_prefetching};
-use super::map::{LoadedChunk, chunks_of};
+use super::map::chunks_of;
 use super::write::FILE_BYTES_MAX;
 use crate::data::outage::ReadWait;
 use crate::data::readahead::Advice;
@@ -15,6 +15,7 @@ use crate::session::acquire::Mode;
 use crate::types::{Error, ReadArgs, Result};
 use crate::vfs::Vfs;
 use bytes::Bytes;
+use holdfast_meta_client::MapPart;
 use holdfast_meta_client::Use;
 use holdfast_objstore_base::{exec, failpoint};
 use holdfast_objstore_client as objects;
@@ -181,7 +182,7 @@ impl Vfs {
                 return Ok(None);
             }
             st.data.reading += 1;
-            st.data.map.unread = 0;
+
             st.kept_meanwhile(&range);
             Reading(inode)
         };
@@ -253,17 +254,17 @@ impl Vfs {
     /// Looks through the layers, reading the map of `wanted` (at least `range`) where it is not known. `None`: the grant went away.
     pub(crate) async fn layers(&self, inode: &Arc<Inode>, range: &Range<u64>, wanted: &Range<u64>) -> Result<Option<Sources>> {
         loop {
-            let chunks = {
+            let missing = {
                 let st = inode.state.lock();
                 if !st.lease.is_held() {
                     return Ok(None);
                 }
                 match st.layers(range.clone()) {
                     Layers::Ready(sources) => return Ok(Some(sources)),
-                    Layers::MapNeeded => chunks_of(&(wanted.start..wanted.end.min(st.size().max(range.end)))),
+                    Layers::MapNeeded => wanted.start..wanted.end.min(st.size()),
                 }
             };
-            self.load_map(inode, chunks).await?;
+            self.load_map(inode, missing).await?;
         }
     }
 
@@ -302,72 +303,17 @@ impl Vfs {
         }
     }
 
-    /// Reads the map of `chunks` into the cache, unless what it is based on changes meanwhile.
-    async fn load_map(&self, inode: &Arc<Inode>, chunks: Range<u32>) -> Result<()> {
-        let s = self.session().await?;
-        let epoch = inode.state.lock().data.map.epoch;
-        self.metrics().vfs_map_reads.inc();
-        let extents = s.meta.extents(inode.ino, chunks.clone()).await.map_err(|e| self.meta_error(&s, e))?;
-        let loading;
-        {
-            let mut st = inode.state.lock();
-            if st.data.map.epoch != epoch || !st.lease.is_held() || !self.is_current(&s) {
-                return Ok(());
-            }
-            loading = {
-                let mut maps = self.data.maps.lock();
-                maps.loadings += 1;
-                maps.loadings
-            };
-            st.data.map.load(chunks.clone(), &extents, loading, &self.data.inlined);
-        }
-        self.bound_maps(inode, chunks, &extents, loading);
-        Ok(())
-    }
-
-    /// Forgets the chunks loaded longest ago, beyond the limits; never those just loaded.
-    fn bound_maps(&self, inode: &Arc<Inode>, chunks: Range<u32>, extents: &[MappedExtent], loading: u64) {
-        {
-            let mut maps = self.data.maps.lock();
-            // An empty chunk takes room too.
-            let each = extents.len().div_ceil(chunks.len().max(1)) + 1;
-            for chunk in chunks {
-                maps.queue.push_back(LoadedChunk { ino: inode.ino, chunk, extents: each, loading });
-                maps.extents += each;
-            }
-        }
-        loop {
-            let old = {
-                let mut maps = self.data.maps.lock();
-                // Looked at each time: what a chunk gives back is known when it is gone.
-                let over = maps.extents > self.config.map_extents_max || self.data.inlined.bytes() > self.config.inline_cache_bytes_max;
-                if !over || maps.queue.front().is_none_or(|c| c.loading == loading) {
-                    return;
-                }
-                let old = maps.queue.pop_front().expect("just seen");
-                maps.extents -= old.extents;
-                old
-            };
-            if let Some(inode) = self.cached_inode(old.ino) {
-                let mut st = inode.state.lock();
-                // It may have been loaded again since.
-                if st.data.map.chunks.get(&old.chunk) == Some(&old.loading) {
-                    st.data.map.forget_chunk(old.chunk);
-                }
-            }
-        }
-    }
-
     /// Without a grant: from committed state, nothing kept.
     async fn read_through(&self, handle: &Handle, range: Range<u64>) -> Result<Vec<Bytes>> {
         let s = self.session().await?;
         let range = range.start.min(FILE_BYTES_MAX)..range.end.min(FILE_BYTES_MAX);
         // Stripes are immutable, so reading them ahead needs no grant.
         let (Advice { prefetch: ahead, .. }, is_stream) = self.advise(handle, &range);
-        let chunks = chunks_of(&(range.start..ahead.end.clamp(range.end, FILE_BYTES_MAX)));
+        let wanted = range.start..ahead.end.clamp(range.end, FILE_BYTES_MAX);
         let (mut failed, mut wait) = (Vec::new(), ReadWait::default());
         loop {
-            let (size, extents) = s.meta.size_and_extents(handle.inode.ino, chunks.clone()).await.map_err(|e| self.meta_error(&s, e))?;
+            let MapPart { file_size: size, extents, .. } =
+                s.meta.map_part(handle.inode.ino, wanted.clone()).await.map_err(|e| self.meta_error(&s, e))?;
             let range = range.start..range.end.min(size);
             if range.is_empty() {
                 return Ok(Vec::new());
@@ -457,13 +403,10 @@ impl State {
         // A truncation under way: metadata's map may still have what is beyond it.
         // A file whose creation is queued has no map yet.
         let end = if self.namespace.is_being_created() { 0 } else { self.data.truncating.unwrap_or(u64::MAX) };
-        for left in &cover.left {
-            let left = left.start..left.end.min(end);
-            if !left.is_empty() && chunks_of(&left).any(|c| !self.data.map.chunks.contains_key(&c)) {
-                return Layers::MapNeeded;
-            }
+        if !cover.left.iter().all(|left| self.data.map.knows(left.start..left.end.min(end))) {
+            return Layers::MapNeeded;
         }
-        cover.lay(|r| self.data.map.tree.overlaps(r.start..r.end.min(end).max(r.start)).map(placed));
+        cover.lay(|r| self.data.map.overlaps(r.start..r.end.min(end).max(r.start)).map(placed));
         Layers::Ready(cover.finish())
     }
 }

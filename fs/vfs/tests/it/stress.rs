@@ -68,7 +68,7 @@ async fn writers_on_two_mounts_read_what_they_wrote_while_others_look() {
         inode_dirty_bytes_max: 32 << 10,
         pending_extents_max: 8,
         publish_extents_max: 4,
-        map_extents_max: 20,
+        map_cache_bytes: 3000,
         ..Config::default()
     };
     let (a, b) = (rig.mount_with(1 << 20, config()).await, rig.mount_with(1 << 20, config()).await);

@@ -2,11 +2,13 @@
 
 use super::session::{OnDrop, Session, timed_out};
 use super::wire::{Answer, BATCH_MAX, Call, UPLOADS_MAX};
+use crate::MapPart;
 use crate::takeover::{Inherited, Takeover};
 use crate::{Delegations, DirPage, DirQuery, Grant, Looked, Meta, MetaError, MetaResult, SpaceCredit, Use};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::detach::Detach;
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::{
     Attr, Bucket, CHUNK_BYTES, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Protection, QuotaTarget, QuotaView,
     Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
@@ -106,6 +108,20 @@ impl Meta for Remote {
                 }
                 offset = page.end;
             }
+        })
+    }
+
+    fn map_part(&self, ino: InodeId, range: Range<u64>) -> BoxFuture<'_, MetaResult<MapPart>> {
+        Box::pin(async move {
+            if MapPart::within_chunk(&range).is_some() && self.0.level.allows(FormatLevel::V5) {
+                let (start, page) =
+                    call!(self.0, Call::MapPart { ino, range: range.clone() }, Answer::MapPart(start, page) => (start, page)).await?;
+                // A page of very many fragments ends early.
+                if start <= range.start && range.end <= page.end && page.end - start <= CHUNK_BYTES {
+                    return Ok(MapPart { file_size: page.file_size, range: start..page.end, extents: page.decode()? });
+                }
+            }
+            MapPart::of_chunks(self, ino, range).await
         })
     }
 

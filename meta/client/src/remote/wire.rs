@@ -221,6 +221,7 @@ pub enum Call {
     ListVersions { bucket: BucketId, query: VersionQuery },
     Quota { bucket: BucketId, target: QuotaTarget },
     TakeOver(Takeover),
+    MapPart { ino: InodeId, range: std::ops::Range<u64> },
 }
 
 impl Call {
@@ -263,6 +264,8 @@ pub enum Answer {
     Versions(VersionPage),
     Quota(QuotaView),
     Inherited(Inherited),
+    /// With the offset at which the page starts.
+    MapPart(u64, ExtentPage),
 }
 
 /// Part of an extent map. Each stripe record and its inline bytes are sent once.

@@ -2,12 +2,14 @@
 
 use crate::fail::{Done, broken, invalid, split};
 use crate::limits::{KEY_BYTES_MAX, NAME_BYTES_MAX};
+use crate::record::Piece;
 use crate::record::{Body, CookieRecord, Inode, decode};
 use crate::snapshot::reads::{List, Numbers, attr, of_inode};
 use crate::{KvRead, StateError, chunk, dir, keys, stripes};
 use bytes::Bytes;
 use holdfast_objstore_proto::meta::{Attr, CHUNK_BYTES, DirEntry, Entry, MappedExtent, MetaError, MetaResult, SnapshotTag};
 use holdfast_objstore_proto::{InodeId, StripeId};
+use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 
 /// One name in a directory; `None`: not there. `NotDir`, `Stale`, `NameTooLong`.
@@ -98,6 +100,19 @@ pub fn extents(kv: &dyn KvRead, ino: InodeId, chunks: Range<u32>, staged: Staged
     split(of_inode(kv, ino, |kv, ino, _| extents_in(kv, ino, chunks, staged)))
 }
 
+/// The file's size, a range of it, and the map of that range.
+type MapPart = (u64, Range<u64>, Vec<MappedExtent>);
+
+/// The map of at least `bytes` of one chunk.
+pub fn map_part(kv: &dyn KvRead, ino: InodeId, chunk: u32, bytes: Range<u32>, staged: Staged) -> Result<MetaResult<MapPart>, StateError> {
+    split(of_inode(kv, ino, |kv, ino, _| {
+        let (inode, base) = (dir::inode(kv, ino)?, u64::from(chunk) * CHUNK_BYTES);
+        let (bytes, pieces) = chunk::read_part(kv, ino, &inode, chunk, bytes)?;
+        let extents = locate(kv, pieces.into_iter().map(|piece| (chunk, piece)).collect(), staged)?;
+        Ok((inode.size, base + u64::from(bytes.start)..base + u64::from(bytes.end), extents))
+    }))
+}
+
 /// The first chunk from `from` on that anything is mapped in.
 pub fn next_chunk(kv: &dyn KvRead, ino: InodeId, from: u32) -> Result<MetaResult<Option<u32>>, StateError> {
     split(of_inode(kv, ino, |kv, ino, _| Ok(chunk::next(kv, ino, &dir::inode(kv, ino)?, from)?)))
@@ -110,12 +125,17 @@ fn extents_in(kv: &dyn KvRead, ino: InodeId, chunks: Range<u32>, staged: Staged)
         found.extend(pieces.into_iter().map(|p| (n, p)));
         Ok(())
     })?;
+    locate(kv, found, staged)
+}
+
+/// Adds the stripe records to pieces, each of which comes with its chunk.
+fn locate(kv: &dyn KvRead, found: Vec<(u32, Piece)>, staged: Staged) -> Done<Vec<MappedExtent>> {
     let mut mapped: Vec<MappedExtent> = Vec::with_capacity(found.len());
-    let mut known: Option<(StripeId, stripes::Found)> = None;
+    let mut known = BTreeMap::new();
     for (n, p) in found {
-        let at = match &known {
-            Some((id, at)) if *id == p.stripe => at,
-            _ => &known.insert((p.stripe, stripes::find(kv, p.stripe)?)).1,
+        let at = match known.get(&p.stripe) {
+            Some(at) => at,
+            None => known.entry(p.stripe).or_insert(stripes::find(kv, p.stripe)?),
         };
         let inline = match at.is_staged() {
             true => match staged(p.stripe).ok_or_else(|| broken(format!("the bytes of {} are staged and not there", p.stripe)))? {

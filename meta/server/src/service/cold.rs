@@ -14,6 +14,7 @@ pub(super) enum Rows<'a> {
     Entry(InodeId, &'a Name),
     Directory { dir: InodeId, after: u64, max: usize },
     Extents { ino: InodeId, from: u32, to: u32 },
+    MapPart { ino: InodeId, chunk: u32, bytes: &'a std::ops::Range<u32> },
     Object(BucketId, &'a Name),
     Version(BucketId, &'a Name, Option<VersionId>),
     Listing(BucketId, &'a ListQuery),
@@ -35,6 +36,10 @@ impl Rows<'_> {
             }
             Rows::Directory { dir, after, max } => unused(move |kv| read::readdir(kv, dir, after, max)),
             Rows::Extents { ino, from, to } => unused(move |kv| read::extents(kv, ino, from..to, &|id| kv.staged(id))),
+            Rows::MapPart { ino, chunk, bytes } => {
+                let bytes = bytes.clone();
+                unused(move |kv| read::map_part(kv, ino, chunk, bytes, &|id| kv.staged(id)))
+            }
             Rows::Object(bucket, key) => {
                 let key = key.clone();
                 unused(move |kv| read::resolve(kv, bucket, &key))

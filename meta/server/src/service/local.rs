@@ -5,6 +5,7 @@ use super::core::{Core, state_error};
 use super::session::Session;
 use bytes::Bytes;
 use futures::FutureExt;
+use holdfast_meta_client::MapPart;
 use holdfast_meta_client::takeover::{Inherited, Takeover};
 use holdfast_meta_client::timed::{Timed, is_failure};
 use holdfast_meta_client::{Delegations, DirPage, DirQuery, Grant, Looked, Meta, Use};
@@ -91,6 +92,10 @@ impl Meta for Local {
     }
     fn size_and_extents(&self, ino: InodeId, chunks: Range<u32>) -> BoxFuture<'_, MetaResult<(u64, Vec<MappedExtent>)>> {
         self.timed(Timed::Extents, async move { self.core.extents(&self.session, ino, chunks).await })
+    }
+    fn map_part(&self, ino: InodeId, range: Range<u64>) -> BoxFuture<'_, MetaResult<MapPart>> {
+        let Some((chunk, bytes)) = MapPart::within_chunk(&range) else { return Box::pin(MapPart::of_chunks(self, ino, range)) };
+        self.timed(Timed::Extents, async move { self.core.map_part(&self.session, ino, chunk, bytes).await })
     }
     fn next_chunk(&self, ino: InodeId, from: u32) -> BoxFuture<'_, MetaResult<Option<u32>>> {
         self.timed(Timed::Extents, async move { self.core.next_chunk(&self.session, ino, from).await })

@@ -11,6 +11,7 @@ use super::grants::{Blocked, Grants};
 use super::session::Session;
 use super::work::is_system_name;
 use crate::state::Layers;
+use holdfast_meta_client::MapPart;
 use holdfast_meta_client::remote::wire::BATCH_MAX;
 use holdfast_meta_client::{DirPage, DirQuery, Grant, Looked, Use};
 use holdfast_meta_core::lease::{Ask, Asker, Using};
@@ -199,6 +200,16 @@ impl Core {
         })
         .await
         .inspect(|(_, map)| self.work.compaction.map_was_read(ino, &chunks, map, self.config.compaction.fragments_min))
+    }
+
+    pub(crate) async fn map_part(self: &Arc<Self>, session: &Session, ino: InodeId, chunk: u32, bytes: Range<u32>) -> MetaResult<MapPart> {
+        self.look(session, Subject::Inode(ino), Rows::MapPart { ino, chunk, bytes: &bytes }, |kv, grants, now| {
+            let part = read::map_part(kv, ino, chunk, bytes.clone(), &|id| kv.staged(id))?;
+            Ok(part.map(|(file_size, range, extents)| {
+                grants.lock().look_through(ino, session.id, now).map(|_| MapPart { file_size, range, extents })
+            }))
+        })
+        .await
     }
 
     pub(crate) async fn next_chunk(self: &Arc<Self>, session: &Session, ino: InodeId, from: u32) -> MetaResult<Option<u32>> {

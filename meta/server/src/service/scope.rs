@@ -176,6 +176,7 @@ impl Check<'_> {
             Call::Lookup { dir: ino, .. }
             | Call::Readdir { dir: ino, .. }
             | Call::Extents { ino, .. }
+            | Call::MapPart { ino, .. }
             | Call::NextChunk { ino, .. }
             | Call::Getattr(ino)
             | Call::Stat(ino)

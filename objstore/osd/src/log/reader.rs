@@ -86,6 +86,12 @@ impl Log {
         Ok(head)
     }
 
+    /// Returns the bytes that the cache holds afterwards.
+    pub fn limit_header_cache(&self, bytes: u64) -> u64 {
+        self.0.heads.set_capacity(bytes.max(1));
+        self.0.heads.weight()
+    }
+
     fn cached(&self, at: &Location) -> Option<Arc<Head>> {
         self.0.heads.get(&at.position).filter(|h| h.location == *at)
     }

@@ -126,6 +126,11 @@ impl Osd {
     pub fn index_bytes(&self) -> u64 {
         self.shards() as u64 * BYTES_PER_SHARD
     }
+
+    /// Sets the memory for record headers, and returns how much of it is in use.
+    pub fn limit_header_cache(&self, bytes: u64) -> u64 {
+        self.0.log.limit_header_cache(bytes)
+    }
     /// Shards held.
     pub fn shards(&self) -> usize {
         self.0.state.lock().index.shards.len()

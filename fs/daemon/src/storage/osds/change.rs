@@ -283,7 +283,7 @@ impl OsdManager {
     async fn open_there(&self, layout: &Layout, place: &OsdPlace, path: &Path) -> anyhow::Result<Opened> {
         let (set, id) = (&self.osds, OsdId(place.id));
         let part = room::parts(layout, &set.disk)?.get(&id).copied();
-        let cache_bytes = set.shares.memory / 16 / layout.osds.len() as u64;
+        let cache_bytes = set.shares.header_bytes() / layout.osds.len() as u64;
         let with = Opening {
             cluster: layout.cluster,
             disk: set.disk.clone(),

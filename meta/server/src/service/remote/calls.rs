@@ -3,6 +3,7 @@
 use super::Lease;
 use crate::service::core::Core;
 use crate::service::session::Session;
+use holdfast_meta_client::MapPart;
 use holdfast_meta_client::remote::wire::{Answer, BATCH_MAX, Call, ExtentPage, PAGE_BYTES, Sequence, UPLOADS_MAX, WriteLimits};
 use holdfast_meta_core::read;
 use holdfast_objstore_proto::meta::{CHUNK_BYTES, ListItem, ListPage, MetaError, MetaResult, Reply};
@@ -49,6 +50,12 @@ impl Core {
                 let end = end_chunk.clamp(first, first.saturating_add(PAGE_CHUNKS));
                 let (size, map) = self.extents(s, ino, first..end).await?;
                 Ok(Answer::Extents(ExtentPage::new(size, map, offset..u64::from(end) * CHUNK_BYTES)))
+            }
+            Call::MapPart { ino, range } => {
+                let (chunk, bytes) =
+                    MapPart::within_chunk(&range).ok_or_else(|| MetaError::Invalid("not a short range within a chunk".into()))?;
+                let part = self.map_part(s, ino, chunk, bytes).await?;
+                Ok(Answer::MapPart(part.range.start, ExtentPage::new(part.file_size, part.extents, part.range)))
             }
             Call::NextChunk { ino, from } => self.next_chunk(s, ino, from).await.map(Answer::NextChunk),
             Call::Bucket(name) => self.bucket(&name).map(Answer::Bucket),

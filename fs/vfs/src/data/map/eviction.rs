@@ -1,0 +1,142 @@
+//! Loads extent maps, and bounds the memory that the mounts of a process spend on them.
+//!
+//! Chunks leave in the order in which they came, but one that was read since its last turn gets another round.
+
+use super::MapCache;
+use crate::inode::Inode;
+use crate::types::Result;
+use crate::vfs::Vfs;
+use holdfast_objstore_proto::InodeId;
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
+
+/// While the cache has room, a miss loads this much of the map around it. In a full cache, that would only evict as much.
+const WARMING_BYTES: u64 = 256 << 10;
+/// Files that may have inline bytes in their maps.
+const INLINE_FILES_MAX: usize = 4096;
+/// Bounds the time that one call spends on chunks that stay.
+const SPARED_MAX: usize = 64;
+
+#[derive(Default)]
+pub(crate) struct CachedMaps {
+    /// It may be locked under an inode's lock. It also has entries of chunks that were forgotten since.
+    order: Mutex<VecDeque<Queued>>,
+    tickets: AtomicU64,
+    totals: Arc<Totals>,
+}
+
+struct Queued {
+    mount: Weak<Vfs>,
+    ino: InodeId,
+    chunk: u32,
+    ticket: u64,
+}
+
+#[derive(Default)]
+struct Totals {
+    chunks: AtomicUsize,
+    bytes: AtomicUsize,
+}
+
+/// One file's part of the totals.
+pub(super) struct Usage {
+    totals: Arc<Totals>,
+    chunks: usize,
+    bytes: usize,
+}
+
+impl Usage {
+    pub fn set(&mut self, chunks: usize, bytes: usize) {
+        let bytes = bytes + 2 * chunks * size_of::<Queued>();
+        self.totals.chunks.fetch_add(chunks.wrapping_sub(self.chunks), Relaxed);
+        self.totals.bytes.fetch_add(bytes.wrapping_sub(self.bytes), Relaxed);
+        (self.chunks, self.bytes) = (chunks, bytes);
+    }
+}
+
+impl Drop for Usage {
+    fn drop(&mut self) {
+        self.set(0, 0);
+    }
+}
+
+impl CachedMaps {
+    pub(super) fn usage(&self) -> Usage {
+        Usage { totals: self.totals.clone(), chunks: 0, bytes: 0 }
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.totals.bytes.load(Relaxed)
+    }
+
+    fn evict_to(&self, bytes_max: usize) {
+        let mut spared = 0;
+        loop {
+            let (is_full, mut order) = (self.bytes() > bytes_max, self.order.lock());
+            let is_mostly_stale = order.len() > 2 * self.totals.chunks.load(Relaxed) && spared < SPARED_MAX;
+            let Some(oldest) = order.pop_front_if(|_| is_full || is_mostly_stale) else { return };
+            drop(order);
+            let Some(inode) = oldest.mount.upgrade().and_then(|mount| mount.cached_inode(oldest.ino)) else { continue };
+            let map = &mut inode.state.lock().data.map;
+            let Some(chunk) = map.chunk(oldest.chunk).filter(|chunk| chunk.ticket == oldest.ticket) else { continue };
+            if !is_full || spared < SPARED_MAX && chunk.was_read.take() {
+                spared += 1;
+                self.order.lock().push_back(oldest);
+            } else {
+                map.forget_chunk(oldest.chunk);
+            }
+        }
+    }
+}
+
+impl Vfs {
+    /// Reads at least `range` of the map into the cache, unless the map changes meanwhile.
+    pub(in crate::data) async fn load_map(&self, inode: &Arc<Inode>, range: Range<u64>) -> Result<()> {
+        let (s, maps) = (self.session().await?, &self.group.maps);
+        let epoch = inode.state.lock().data.map.epoch;
+        let unit = if maps.bytes() < self.config.map_cache_bytes / 4 * 3 { WARMING_BYTES } else { 1 };
+        let range = range.start / unit * unit..range.end.next_multiple_of(unit);
+        self.metrics().vfs_map_reads.inc();
+        let part = s.meta.map_part(inode.ino, range).await.map_err(|e| self.meta_error(&s, e))?;
+        // Before the part is added, so that it cannot be evicted before its reader has seen it.
+        self.bound_maps();
+        let mut st = inode.state.lock();
+        if st.data.map.epoch == epoch && st.lease.is_held() && self.is_current(&s) {
+            st.data.map.load(part, maps, &self.data.inlined, |chunk| {
+                let ticket = maps.tickets.fetch_add(1, Relaxed);
+                maps.order.lock().push_back(Queued { mount: self.me.clone(), ino: inode.ino, chunk, ticket });
+                ticket
+            });
+            self.note_inline(inode.ino, &st.data.map);
+        }
+        Ok(())
+    }
+
+    /// Call it when extents were added to a map.
+    pub(in crate::data) fn note_inline(&self, ino: InodeId, map: &MapCache) {
+        if map.has_inline() {
+            self.data.files_with_inline.lock().insert(ino);
+        }
+    }
+
+    /// Call it without an inode's lock.
+    pub(in crate::data) fn bound_maps(&self) {
+        let files = {
+            let mut files = self.data.files_with_inline.lock();
+            let is_full = self.data.inlined.bytes() > self.config.inline_cache_bytes_max || files.len() > INLINE_FILES_MAX;
+            is_full.then(|| std::mem::take(&mut *files))
+        };
+        for inode in files.into_iter().flatten().filter_map(|ino| self.cached_inode(ino)) {
+            inode.state.lock().data.map.forget_inline();
+        }
+        self.group.maps.evict_to(self.config.map_cache_bytes);
+    }
+
+    /// The memory of the cached extent maps of all mounts of the process.
+    pub fn map_cache_bytes(&self) -> usize {
+        self.group.maps.bytes()
+    }
+}
