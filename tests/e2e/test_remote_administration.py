@@ -50,6 +50,7 @@ COMMANDS = [
         "cluster set --code 2+1", "cluster set --rebuild-after {n}h", "cluster set --repair-share {n}", "cluster voters 3",
         "cluster export --with-secrets", "cluster import {work}/settings.json", "cluster set --new-buckets tree --disks-encrypted",
         "key create --import {work}/credentials",
+        "admin repack --resume", "admin repack",
         "admin drop-caches", "scrub --detach", "admin upgrade", "client evict {session} --yes",
         "meta backup {work}/backup{n}", "meta release {hold}", "meta snapshot", "meta confirm",
         "node maintenance {dead} --for 2h", "node maintenance {dead} --end", "node rebuild {spare}",

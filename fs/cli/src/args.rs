@@ -396,6 +396,20 @@ pub enum Admin {
         #[command(flatten)]
         data: DataDir,
     },
+    /// Copy small stripes into large ones now, or pause that background work
+    #[command(
+        after_help = "Example:\n  holdfast admin repack --data ./data\n\nWithout a flag, it repacks at full speed and waits for the end. Interrupting the command leaves the work running."
+    )]
+    Repack {
+        /// Stop repacking until --resume, also across restarts
+        #[arg(long, conflicts_with = "resume")]
+        pause: bool,
+        /// Continue in the background
+        #[arg(long)]
+        resume: bool,
+        #[command(flatten)]
+        data: DataDir,
+    },
     /// List files and objects with damage beyond repair
     #[command(
         after_help = "Example:\n  holdfast admin unreadable --data ./data\n\nOnly damage already found is listed, so run `holdfast admin scrub --deep` first. Exits with 1 if any file is listed."

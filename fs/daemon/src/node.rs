@@ -20,6 +20,7 @@ mod protection;
 pub mod quota;
 pub(crate) mod rates;
 pub mod released;
+mod repacking;
 pub(crate) mod s3_settings;
 mod sessions;
 pub(crate) mod setting;

@@ -18,6 +18,8 @@ pub async fn run(command: Admin) -> anyhow::Result<()> {
         }
         Admin::Restart(a) => crate::supervision::restart(a).await?,
         Admin::DropCaches { data } => data.connect().await?.call(api::DropCachesRequest {}).await.map(drop)?,
+        Admin::Repack { pause: false, resume: false, data } => super::repack::run(data.connect().await?).await?,
+        Admin::Repack { resume, data, .. } => super::repack::pause(data.connect().await?, resume).await?,
         Admin::Unreadable { data, json } => super::unreadable::run(data.connect().await?, json).await?,
         Admin::Upgrade { data } => super::upgrade::run(data.target()?).await?,
         Admin::Metrics { data } => {

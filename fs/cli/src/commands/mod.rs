@@ -17,6 +17,7 @@ pub mod mount;
 mod ok_to_stop;
 pub mod osd;
 pub mod quota;
+mod repack;
 mod restore_losses;
 pub mod scrub;
 pub mod sessions;

@@ -130,6 +130,9 @@ pub async fn cluster_wide(r: &LocalNode) -> Status {
     let reencodings = leading.as_ref().and_then(|leading| leading.service.pending_reencodings().ok()).unwrap_or_default();
     if !reencodings.is_empty() {
         let state = match repair.and_then(|repair| repair.reencoding_obstacle()) {
+            None if leading.as_ref().is_some_and(|leading| leading.service.repack_status().is_ok_and(|repacking| repacking.is_paused)) => {
+                "is in progress, but large stripes may wait for `holdfast admin repack --resume`".into()
+            }
             None => "is in progress".into(),
             Some(Obstacle::Space) => "waits for 5 % of free space, with some on every OSD that the new code needs".into(),
             Some(Obstacle::Osds(code)) => format!("waits for the {} OSDs that the code {code} needs", code.n()),
@@ -156,6 +159,7 @@ pub async fn cluster_wide(r: &LocalNode) -> Status {
         status.more["usage"] = buckets.iter().map(api::Bucket::usage_entry).collect();
         encryption::add_status(&mut status, r, &leading.service).await;
         status.quotas = Some(quota::fullest(&leading.service));
+        status.more["repack"] = leading.service.repack_status().map(super::repacking::describe).unwrap_or_default();
         status.jobs = leading.service.bucket_jobs().unwrap_or_default().iter().map(buckets::describe_job).collect();
     }
     status.verdict.add("", weak_codes::warn(&mut buckets, &*r.mode));

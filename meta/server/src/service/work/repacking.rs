@@ -15,7 +15,8 @@ use futures::future::join_all;
 use holdfast_meta_core::limits::PACK_MEMBERS_MAX;
 use holdfast_meta_core::read::{self, Gathered, PackBounds};
 use holdfast_meta_core::{Repacking, repacking, target_code};
-use holdfast_objstore_proto::meta::{Command, Home, MetaResult, RepackChange, TimeNs};
+use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_proto::meta::{Command, Home, MetaError, MetaResult, RepackChange, TimeNs};
 use holdfast_objstore_proto::stripe::StripeSizes;
 use holdfast_objstore_proto::{BucketId, StripeId};
 use parking_lot::Mutex;
@@ -31,6 +32,8 @@ const HEADER_READS_AT_ONCE: usize = 8;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RepackStatus {
     pub is_paused: bool,
+    /// The last step has failed, or a restore is not confirmed.
+    pub is_blocked: bool,
     /// Existing stripes are still being examined, so `listed_stripes` may grow.
     pub is_listing: bool,
     /// A pass is under way, or was requested.
@@ -47,6 +50,7 @@ pub(super) struct Shared(Mutex<Progress>);
 #[derive(Default)]
 struct Progress {
     is_requested: bool,
+    has_failed: bool,
     is_running: bool,
     /// Passes that have shortened stripes for a changed code.
     shortenings: u64,
@@ -117,6 +121,7 @@ impl Packer {
         let mut pass = self.repacker.pass.take().unwrap_or_else(|| self.begin_pass());
         let pause = pass.pace.as_mut().and_then(|pace| pace.pause(self.store.requests()));
         let has_more = if pause.is_some() { Ok(true) } else { self.advance(&mut pass, state).await };
+        self.core.work.repacking.0.lock().has_failed = has_more.is_err();
         if let Ok(false) = has_more {
             self.end_repacking(&pass);
             return Ok(());
@@ -229,9 +234,11 @@ impl Packer {
 impl crate::Service {
     pub fn repack_status(&self) -> MetaResult<RepackStatus> {
         let (state, stats) = (self.core.view(|kv| repacking(kv).map(Ok))?, self.core.view(|kv| read::stats(kv))?);
+        let is_unconfirmed = self.core.is_unconfirmed()?;
         let (progress, is_listing) = (self.core.work.repacking.0.lock(), state.listing_from.is_some());
         Ok(RepackStatus {
             is_paused: state.is_paused,
+            is_blocked: progress.has_failed || is_unconfirmed,
             is_listing,
             is_running: progress.is_running || progress.is_requested || is_listing,
             listed_stripes: stats.small,
@@ -240,16 +247,20 @@ impl crate::Service {
     }
 
     /// Starts a pass that also takes young stripes, and does not yield to clients.
-    pub fn repack_now(&self) {
+    pub fn repack_now(&self) -> MetaResult<()> {
+        self.require_large_stripes()?;
         self.core.work.repacking.0.lock().is_requested = true;
         self.core.work.worn.notify();
+        Ok(())
+    }
+
+    fn require_large_stripes(&self) -> MetaResult<()> {
+        if self.format_level()? < FormatLevel::V5 { Err(MetaError::NeedsUpgrade) } else { Ok(()) }
     }
 
     /// Durable on return. Needs format level 5.
     pub async fn set_repacking_paused(&self, is_paused: bool) -> MetaResult<()> {
-        if self.format_level()? < holdfast_objstore_base::level::FormatLevel::V5 {
-            return Err(holdfast_objstore_proto::meta::MetaError::NeedsUpgrade);
-        }
+        self.require_large_stripes()?;
         let mut writer = Writer::open(&self.core, "packer").await?;
         let result = writer.run(&self.core, Command::Repack(RepackChange::SetPaused(is_paused))).await;
         writer.close(&self.core).await;

@@ -1,0 +1,30 @@
+//! The calls of `holdfast admin repack`, and repacking's part of `status`.
+
+use super::call::{Metadata, Need, call};
+use crate::api::{self, Result};
+use holdfast_meta_server::{RepackStatus, Service};
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+call!(api::StartRepackingRequest, Metadata, start, |_| Need::Full.setting("start repacking"));
+async fn start(_: api::StartRepackingRequest, service: &Arc<Service>) -> Result<api::Done> {
+    service.repack_now()?;
+    Ok(api::Done {})
+}
+
+call!(api::PauseRepackingRequest, Metadata, pause, |r| Need::Full.setting(if r.resume { "resume repacking" } else { "pause repacking" }));
+async fn pause(r: api::PauseRepackingRequest, service: &Arc<Service>) -> Result<api::Done> {
+    service.set_repacking_paused(!r.resume).await?;
+    Ok(api::Done {})
+}
+
+pub(super) fn describe(status: RepackStatus) -> Value {
+    let state = match status {
+        RepackStatus { is_paused: true, .. } => "paused",
+        RepackStatus { is_blocked: true, is_running: true, .. } => "waiting",
+        RepackStatus { is_listing: true, .. } => "listing",
+        RepackStatus { is_running: true, .. } => "copying",
+        _ => "idle",
+    };
+    json!({ "state": state, "listed_stripes": status.listed_stripes, "copied_bytes": status.copied_bytes })
+}
