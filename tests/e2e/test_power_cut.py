@@ -27,12 +27,12 @@ KINDS = ("file", "put", "create", "rename")
 class RecordingDisk:
     """An ext4 on a disk that remembers every write and flush; with `device`, only on its beginning, and the rest is a device of its own."""
 
-    def __init__(self, work, device=False):
+    def __init__(self, work, device=False, size=SIZE):
         self.dir, self.back, self.log = (os.path.join(work, n) for n in ("fd", "back", "log"))
         self.point = os.path.join(work, "disk")
         os.mkdir(self.dir)
         os.mkdir(self.point)
-        self.server = subprocess.Popen([FAULTDISK, "serve", self.dir, self.back, SIZE, f"log={self.log}"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        self.server = subprocess.Popen([FAULTDISK, "serve", self.dir, self.back, size, f"log={self.log}"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         wait_for("the recording disk", lambda: os.path.exists(os.path.join(self.dir, "ctl")))
         self.loop, self.device = attach(os.path.join(self.dir, "disk"), device)
         run("mkfs.ext4", "-q", "-F", self.loop)

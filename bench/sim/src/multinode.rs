@@ -4,6 +4,7 @@
 
 mod faults;
 mod host;
+pub mod large_stripes;
 mod ledger;
 mod logs;
 pub mod quotas;

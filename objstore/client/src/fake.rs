@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_proto::shard::ShardKey;
-use holdfast_objstore_proto::stripe::{COPIES_BYTES_MAX, STRIPE_BYTES_MAX};
+use holdfast_objstore_proto::stripe::{COPIES_BYTES_MAX, STRIPE_BYTES_MAX, StripeSizes};
 use holdfast_objstore_proto::{Code, Codec, OsdId, StripeId, StripeMeta, StripeRange};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
@@ -64,6 +64,7 @@ struct State {
     up: usize,
     bytes_max: u64,
     live: u64,
+    stripe_bytes: Option<u32>,
 }
 
 /// Counts of a point's gate: calls parked at it and whether it is shut.
@@ -112,6 +113,7 @@ impl Fake {
             osds: 6,
             up: 6,
             bytes_max: 1 << 40,
+            stripe_bytes: None,
             live: 0,
         };
         Arc::new(Fake { state: Mutex::new(state), gates: std::array::from_fn(|_| watch::Sender::new(Gate::default())) })
@@ -169,6 +171,11 @@ impl Fake {
         self.state.lock().bytes_max = bytes;
     }
 
+    /// Offers large and shared stripes of this size, on hard disks.
+    pub fn set_stripe_bytes(&self, bytes: u32) {
+        self.state.lock().stripe_bytes = Some(bytes);
+    }
+
     /// A power cut: what no answered flush named is gone.
     pub fn crash(&self) {
         let mut s = self.state.lock();
@@ -206,7 +213,8 @@ impl Fake {
 
     fn store(&self, write: StripeWrite) -> Result<Arc<StripeMeta>> {
         let len: usize = write.data.iter().map(Bytes::len).sum();
-        assert!(len > 0 && len <= STRIPE_BYTES_MAX as usize, "a stripe has 1 to {STRIPE_BYTES_MAX} bytes, not {len}");
+        let bytes_max = self.state.lock().stripe_bytes.unwrap_or(0).max(STRIPE_BYTES_MAX);
+        assert!(len > 0 && len <= bytes_max as usize, "a stripe has 1 to {bytes_max} bytes, not {len}");
         let mut data = BytesMut::with_capacity(len);
         write.data.iter().for_each(|d| data.extend_from_slice(d));
         let data = data.freeze();
@@ -307,6 +315,14 @@ impl Objects for Fake {
             }
             Ok(())
         })
+    }
+
+    fn stripe_sizes(&self, _: Code) -> Option<StripeSizes> {
+        self.state.lock().stripe_bytes.map(|full| StripeSizes { full, now: full, is_narrowed: false, on_hard_disks: true })
+    }
+
+    fn has_hard_disks(&self) -> bool {
+        self.state.lock().stripe_bytes.is_some()
     }
 
     fn drop_caches(&self) {}

@@ -10,7 +10,7 @@ use holdfast_fs_node::{
 use holdfast_meta_log::{Blocking, raft};
 use holdfast_meta_server::{self as meta, Replica, superblock};
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_base::budget::Budget;
+
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::sim::SimDisk;
 use holdfast_objstore_client::remote::{ShardServer, planted};
@@ -29,10 +29,6 @@ pub const CLUSTER: u128 = 0x52;
 const META_DIR: &str = "/meta";
 const OSD_DIR: &str = "/osd";
 pub const BUDGET_BYTES: u64 = 32 << 20;
-
-pub fn objects_config() -> holdfast_objstore_client::Config {
-    holdfast_objstore_client::Config { cache_bytes: 1 << 20, ..holdfast_objstore_client::Config::networked() }
-}
 
 /// Everything but `process` survives a power cut.
 #[derive(Clone)]
@@ -87,10 +83,11 @@ impl Host {
 
     pub async fn add_osd(&mut self, world: &World, id: OsdId) -> Result<(), Broken> {
         let disk = SimDisk::new(world.draw());
-        let options = FormatOptions { segment_bytes: 512 << 10, ..FormatOptions::new(CLUSTER, id, world.draw().into(), 1) };
+        let segment_bytes = if world.has_large_stripes.get() { 17 << 20 } else { 512 << 10 };
+        let options = FormatOptions { segment_bytes, ..FormatOptions::new(CLUSTER, id, world.draw().into(), 1) };
         Osd::format(&disk, Path::new(OSD_DIR), options).map_err(stuck)?;
         if let Some((_, hardware)) = &self.process {
-            let osd = open_osd(id, &disk).await?;
+            let osd = open_osd(world, id, &disk).await?;
             hardware.osds.lock().push(osd);
         }
         self.osd_disks.push((id, disk));
@@ -109,7 +106,7 @@ impl Host {
     pub async fn boot(&mut self, world: &World) -> Result<(), Broken> {
         let mut osds = Vec::new();
         for (id, disk) in &self.osd_disks {
-            osds.push(open_osd(*id, disk).await?);
+            osds.push(open_osd(world, *id, disk).await?);
         }
         let network = world.network.endpoint(&self.member.address, Peer::Node(self.id));
         let (history, refusal) = self.files.0.lock().clone();
@@ -147,8 +144,8 @@ impl Host {
             witness,
             network: network.clone(),
             clock: world.clock(),
-            budget: Budget::new(BUDGET_BYTES),
-            objects: objects_config(),
+            budget: world.budget(),
+            objects: world.objects_config(),
             control: tokio::runtime::Handle::current(),
             config: holdfast_fs_node::Config::default(),
             seed: world.draw(),
@@ -232,9 +229,10 @@ impl Host {
     }
 }
 
-async fn open_osd(id: OsdId, disk: &SimDisk) -> Result<Arc<Osd>, Broken> {
+async fn open_osd(world: &World, id: OsdId, disk: &SimDisk) -> Result<Arc<Osd>, Broken> {
     let config = osd::Config {
         capacity_bytes: Some(256 << 20),
+        is_hard_disk: world.has_large_stripes.get(),
         cache_bytes: 64 << 10,
         blocking: Blocking::Here,
         device: Some(DeviceId(id.0.into())),

@@ -1,6 +1,6 @@
 //! The hosts and the network of one run, with an operator's actions. Hosts are numbered from 0.
 
-use super::host::{BUDGET_BYTES, CLUSTER, Host, objects_config};
+use super::host::{BUDGET_BYTES, CLUSTER, Host};
 use super::{Broken, Bug, ledger, logs, stuck};
 use crate::Failure;
 use crate::clock::SimClock;
@@ -43,6 +43,8 @@ pub struct World {
     pub(super) bug: Option<Bug>,
     /// The cluster is founded without a chosen code.
     pub automatic_code: Cell<bool>,
+    /// Hosts have hard disks, and segments and memory for stripes of 8 MiB.
+    pub(super) has_large_stripes: Cell<bool>,
     rng: RefCell<Rng>,
     faults: Cell<Faults>,
     hosts: RefCell<BTreeMap<usize, Host>>,
@@ -71,6 +73,7 @@ pub fn simulate<T>(seed: u64, bug: Option<Bug>, keep: bool, scenario: impl Async
             trace: trace.clone(),
             bug,
             automatic_code: Cell::default(),
+            has_large_stripes: Cell::default(),
             rng: Rng::new(!seed).into(),
             faults: Cell::default(),
             hosts: RefCell::default(),
@@ -95,6 +98,15 @@ impl World {
 
     fn member(host: usize, roles: Roles) -> Member {
         Member { host: format!("h{host}"), address: World::address(host), roles }
+    }
+
+    pub(super) fn budget(&self) -> Budget {
+        Budget::new(if self.has_large_stripes.get() { 2 * BUDGET_BYTES } else { BUDGET_BYTES })
+    }
+
+    pub(super) fn objects_config(&self) -> holdfast_objstore_client::Config {
+        let cache_bytes = if self.has_large_stripes.get() { BUDGET_BYTES } else { 1 << 20 };
+        holdfast_objstore_client::Config { cache_bytes, ..holdfast_objstore_client::Config::networked() }
     }
 
     pub(super) fn draw(&self) -> u64 {
@@ -324,8 +336,8 @@ impl World {
             seeds: (0..self.host_count()).map(World::address).collect(),
             network: self.network.endpoint(address, peer),
             clock: self.clock(),
-            budget: Budget::new(BUDGET_BYTES),
-            objects: holdfast_objstore_client::Config { may_list: !matches!(peer, Peer::Scoped(_)), ..objects_config() },
+            budget: self.budget(),
+            objects: holdfast_objstore_client::Config { may_list: !matches!(peer, Peer::Scoped(_)), ..self.objects_config() },
             seed: self.draw(),
         }
     }

@@ -1,6 +1,7 @@
 //! The simulator's runs in CI, and the tests of the simulator itself.
 
 mod absences;
+mod large_stripes;
 mod lost_logs;
 mod membership;
 mod multinode;

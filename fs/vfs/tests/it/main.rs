@@ -11,6 +11,8 @@ mod evict;
 mod files;
 mod inline;
 mod kernel;
+mod large_stripes;
+mod maps;
 mod model;
 mod names;
 mod peers;

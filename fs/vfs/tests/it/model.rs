@@ -524,6 +524,9 @@ pub fn inline_room(seed: u64) -> usize {
 
 async fn run(seed: u64, steps: usize, foreign: bool) {
     let rig = Arc::new(Rig::with_inline_room(inline_room(seed)).await);
+    if seed % 2 == 1 {
+        rig.fake.set_stripe_bytes(16 << 20);
+    }
     let m = mount(&rig).await;
     let mut run = Run::new(rig, m, ROOT, seed, foreign);
     run.steps(0..steps).await;

@@ -206,6 +206,12 @@ fn at_once() -> Config {
     Config { delete_grace: Duration::ZERO, ..Config::default() }
 }
 
+pub fn noise(seed: u64, len: usize) -> Vec<u8> {
+    let mut data = vec![0; len];
+    holdfast_objstore_base::rng::Rng::new(seed).fill(&mut data);
+    data
+}
+
 pub fn name(s: &str) -> Bytes {
     Bytes::copy_from_slice(s.as_bytes())
 }

@@ -118,7 +118,7 @@ impl Packer {
         } else if began < self.repacker.due {
             return Ok(());
         }
-        let mut pass = self.repacker.pass.take().unwrap_or_else(|| self.begin_pass());
+        let mut pass = self.repacker.pass.take().unwrap_or_else(|| self.begin_repacking());
         let pause = pass.pace.as_mut().and_then(|pace| pace.pause(self.store.requests()));
         let has_more = if pause.is_some() { Ok(true) } else { self.advance(&mut pass, state).await };
         self.core.work.repacking.0.lock().has_failed = has_more.is_err();
@@ -131,7 +131,7 @@ impl Packer {
         has_more.map(drop)
     }
 
-    fn begin_pass(&self) -> Pass {
+    fn begin_repacking(&self) -> Pass {
         let mut progress = self.core.work.repacking.0.lock();
         let is_requested = std::mem::take(&mut progress.is_requested);
         progress.is_running = true;
