@@ -78,3 +78,27 @@ def test_the_layouts_job_stays_within_the_limits_of_its_devices(work):
     assert all(list(rates) == ["one", "hosts"] and min(rates.values()) > 0 for rates in report["per_s"].values()), report
     # Four of the six devices take data. The margin is for the emulator's burst.
     assert max(report["per_s"]["write-1m"].values()) < 4 * 20 * 1.1, report
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("system, jobs", [("one", 11), ("hosts", 12), ("plain", 10)])
+def test_every_job_on_hard_disks_reaches_the_disks(work, system, jobs):
+    rows = job("harddisks", work, "--systems", system, "--mib", 12, "--streams", 3, "--photos", 16)[system]
+    assert len(rows) == jobs and all(row["device_mib"] >= 2 and row["mib_per_seek"] > 0 for row in rows.values()), rows
+    assert all(row["device_mib"] >= 12 for name, row in rows.items() if name.startswith(("read-many", "download"))), rows
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("setup", ["4+2", "remote"])
+def test_the_largefile_job_reads_from_the_devices(work, setup):
+    rows = job("largefile", work, "--setup", setup, "--mib", 8, "--seconds", 1, "--mixes", 1)
+    assert list(rows)[-3:] == ["large/read-after-writes", "large/read-later", "large/mix-1"]
+    assert all(row["iops"] > 0 and row["device_kib"] > 0 and row["disk_mib"] >= 16 for row in rows.values()), rows
+
+
+@pytest.mark.full
+@pytest.mark.skipif(not os.path.isdir("/usr/lib/postgresql"), reason="PostgreSQL is not installed")
+def test_the_pgbench_job_runs_both_scripts(work):
+    os.chmod(work, 0o755)
+    rows = job("pgbench", work, "--systems", "plain,holdfast", "--scale", 1, "--seconds", 1, "--clients", 2)["systems"]
+    assert len(rows) == 2 and all(row["database_mib"] >= 15 and min(row.values()) > 0 for row in rows.values()), rows

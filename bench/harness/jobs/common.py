@@ -88,12 +88,17 @@ def memory_mib(cluster: Cluster, field: str = "VmHWM") -> int:
     return int(Path(f"/proc/{cluster.process.pid}/status").read_text().partition(f"{field}:")[2].split()[0]) >> 10
 
 
-def fio(file: str | Path, size: int, *options: str) -> Report:
-    """Runs one job with direct I/O, and returns the statistics of its reads or writes. `$jobnum` in `file` numbers the workers."""
+def fio_job(file: str | Path, size: int, *options: str) -> Report:
+    """Runs one job with direct I/O, and returns its report. `$jobnum` in `file` numbers the workers."""
     common = "--output-format=json --name=job --direct=1 --ioengine=libaio --fallocate=none --group_reporting".split()
     name = f"--filename_format={file}" if "$jobnum" in str(file) else "--filename=" + str(file).replace(":", "\\:")
     output = run("fio", *common, name, f"--size={size}", *options, timeout=LIMIT_SECONDS).stdout
-    job = json.loads(output)["jobs"][0]
+    return json.loads(output)["jobs"][0]
+
+
+def fio(file: str | Path, size: int, *options: str) -> Report:
+    """The statistics of the job's writes, or else of its reads."""
+    job = fio_job(file, size, *options)
     return job["write"] if job["write"]["total_ios"] else job["read"]
 
 

@@ -2,9 +2,11 @@
 
 import contextlib
 import os
+import struct
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
+from typing import NamedTuple
 
 from cluster import HOLDFAST, filesystem, run
 
@@ -30,22 +32,64 @@ def memory_disks(work: Path, count: int) -> Iterator[list[Path]]:
         yield [Path(stack.enter_context(filesystem(memory, DISK_MIB, f"disk{number}", MKFS))) for number in range(count)]
 
 
+class Device(NamedTuple):
+    path: Path
+    backing: Path
+
+    def counters(self) -> dict[str, int]:
+        """Only a device that seeks has them. bench/harness/src/emulator.rs writes the file."""
+        values = struct.unpack("<4Q", (self.backing / "counters").read_bytes())
+        return dict(zip(["seeks", "flushes", "bytes", "busy_us"], values, strict=True))
+
+
+@contextlib.contextmanager
+def emulated_device(home: Path, limits: str, mib: int, touched_mib: int, mkfs: list[str] | None = None) -> Iterator[Device]:
+    """A device that `bench ceiling --volume LIMITS` would emulate."""
+    with contextlib.ExitStack() as stack:
+        memory = Path(stack.enter_context(tempfile.TemporaryDirectory(dir="/dev/shm")))
+        # In a virtual machine, touching memory for the first time can be slower than the device.
+        run("dd", "if=/dev/zero", f"of={memory}/disk", "bs=1M", f"count={touched_mib}", timeout=600)
+        os.truncate(memory / "disk", mib << 20)
+        if mkfs:
+            run(*mkfs, memory / "disk")
+        stack.enter_context(server(home, os.path.abspath(HOLDFAST), "bench", "serve", f"--volume={limits}", memory, "mnt"))
+        device = Device(Path(run("losetup", "--find", "--show", "--direct-io=on", home / "mnt/disk").stdout.strip()), memory)
+        stack.callback(run, "losetup", "--detach", device.path)
+        if (memory / "counters").exists():
+            stack.enter_context(queue_setting(device, "rotational", "1"))
+        yield device
+
+
+@contextlib.contextmanager
+def queue_setting(device: Device, name: str, value: str) -> Iterator[None]:
+    """A loop device would keep the setting for its next user."""
+    setting = Path("/sys/block", device.path.name, "queue", name)
+    before = setting.read_text().split("[")[-1].split("]")[0]
+    setting.write_text(value)
+    try:
+        yield
+    finally:
+        setting.write_text(before)
+
+
+@contextlib.contextmanager
+def mounted(device: Device, point: Path, *flags: str) -> Iterator[Path]:
+    point.mkdir()
+    run("mount", "-t", "ext4", *flags, device.path, point)
+    try:
+        yield point
+    finally:
+        run("umount", "--lazy", point)
+
+
 @contextlib.contextmanager
 def emulated_disks(work: Path, count: int, limits: str, mib: int) -> Iterator[list[Path]]:
-    """Yields the mount points of ext4 filesystems, each on a device that `bench ceiling --volume LIMITS` would emulate."""
+    """Yields the mount points of ext4 filesystems, each on an emulated device."""
     with contextlib.ExitStack() as stack:
         points = [work / f"disk{number}" for number in range(count)]
         for point in points:
-            memory, home = stack.enter_context(tempfile.TemporaryDirectory(dir="/dev/shm")), point.with_suffix(".server")
-            # In a virtual machine, touching memory for the first time can be slower than the device.
-            run("dd", "if=/dev/zero", f"of={memory}/disk", "bs=1M", f"count={mib}", timeout=600)
-            run(*JOURNALED_MKFS, f"{memory}/disk")
-            stack.enter_context(server(home, os.path.abspath(HOLDFAST), "bench", "serve", f"--volume={limits}", memory, "mnt"))
-            device = run("losetup", "--find", "--show", "--direct-io=on", home / "mnt/disk").stdout.strip()
-            stack.callback(run, "losetup", "--detach", device)
-            point.mkdir()
-            run("mount", "-t", "ext4", device, point)
-            stack.callback(run, "umount", "--lazy", point)
+            device = stack.enter_context(emulated_device(point.with_suffix(".server"), limits, mib, mib, JOURNALED_MKFS))
+            stack.enter_context(mounted(device, point))
         yield points
 
 
@@ -59,3 +103,12 @@ def traffic(disk: Path) -> dict[str, float]:
 def allocated_bytes(directory: Path) -> int:
     """The space of the files below `directory`. Their owner may delete them meanwhile."""
     return int(run("du", "-sxB1", directory, check=False).stdout.split()[0])
+
+
+def evict(directory: Path) -> None:
+    """Removes the files below `directory` from the page cache. Their owner may delete them meanwhile."""
+    for path in directory.rglob("*"):
+        with contextlib.suppress(IsADirectoryError, FileNotFoundError), path.open("rb") as file:
+            # Dirty pages cannot be evicted.
+            os.fdatasync(file)
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)

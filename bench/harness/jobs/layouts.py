@@ -45,11 +45,12 @@ def one(home: Path, disks: list[Path]) -> Iterator[str]:
 
 
 @contextlib.contextmanager
-def hosts(home: Path, disks: list[Path]) -> Iterator[str]:
-    binary, token = os.path.abspath(HOLDFAST), home / "token"
+def three_nodes(home: Path, binary: str, data: Path, arguments: list[list[str]], code: str) -> Iterator[tuple[list[str], list[int]]]:
+    """Runs a node for each list of arguments. `data` belongs to the first. Yields the command of a mount, and the process ids."""
+    token, pids = home / "token", []
 
     def admin(*words: str) -> str:
-        return str(run(binary, *words, "--data", disks[0]).stdout)
+        return str(run(binary, *words, "--data", data).stdout)
 
     token.touch(0o600)
     with contextlib.ExitStack() as stack:
@@ -57,12 +58,18 @@ def hosts(home: Path, disks: list[Path]) -> Iterator[str]:
         for number, address in enumerate(addresses):
             join = ["--join", addresses[0], "--token-file", str(token)] if number else ["--init"]
             flags = ["--host", f"host{number}", "--listen", address, *join]
-            stack.enter_context(peers.server(home / f"node{number}", binary, "up", *disks[2 * number : 2 * number + 2], *flags))
+            pids.append(stack.enter_context(peers.server(home / f"node{number}", binary, "up", *arguments[number], *flags)))
             token.write_text(admin("cluster", "token"))
         wait_for("three voters", lambda: sum(node["voter"] for node in json.loads(admin("status", "--json"))["nodes"]) == 3, 120)
-        admin("bucket", "create", "bench", "--code", "4+2")
+        admin("bucket", "create", "bench", "--code", code)
         token.write_text(admin("cluster", "token", "--client"))
-        stack.enter_context(peers.server(home / "client", binary, "mount", f"{','.join(addresses)}/bench", "mnt", "--token-file", token))
+        yield [binary, "mount", f"{','.join(addresses)}/bench", "mnt", "--token-file", str(token)], pids
+
+
+@contextlib.contextmanager
+def hosts(home: Path, disks: list[Path]) -> Iterator[str]:
+    pairs = [[str(disk) for disk in disks[first : first + 2]] for first in range(0, DISKS, 2)]
+    with three_nodes(home, os.path.abspath(HOLDFAST), disks[0], pairs, "4+2") as (mount, _), peers.server(home / "client", *mount):
         yield "Holdfast runs as three nodes at 4+2 and a remote mount."
 
 

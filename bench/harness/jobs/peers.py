@@ -29,8 +29,8 @@ def program(name: str) -> str:
 
 @contextlib.contextmanager
 def server(home: Path, *command: str | Path, ready: str = "ready\n") -> Iterator[int]:
-    """Runs a command in the new directory `home`, with the mount point `home/mnt`. Yields its process id once it prints `ready`."""
-    (home / "mnt").mkdir(parents=True)
+    """Runs a command in the directory `home`, with the mount point `home/mnt`. Yields its process id once it prints `ready`."""
+    (home / "mnt").mkdir(parents=True, exist_ok=True)
     log = home / "log"
     with log.open("w") as output:
         guarded = ["setpriv", "--pdeathsig", "TERM", *command]
@@ -70,11 +70,11 @@ def juicefs(home: Path) -> Iterator[str]:
 
 
 @contextlib.contextmanager
-def coded_juicefs(home: Path, disks: list[Path]) -> Iterator[str]:
+def coded_juicefs(home: Path, disks: list[Path], *flags: str) -> Iterator[str]:
     """The same on MinIO with six disks."""
     with CodedMinio(home, disks) as minio:
         storage = ["--storage", "minio", "--bucket", f"{minio.endpoint}/{BUCKET}", "--access-key", minio.key, "--secret-key", minio.secret]
-        with juicefs_on(home, *storage) as name:
+        with juicefs_on(home, *storage, cache=["--cache-size", "0", *flags]) as name:
             yield f"{name} uses Redis with a synced log, and MinIO at 4+2, with no disk cache."
 
 

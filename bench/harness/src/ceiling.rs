@@ -26,6 +26,7 @@ use crate::volume::Volume;
 use anyhow::ensure;
 use devices::Borrowed;
 use holdfast_objstore_base::real::device::{facts, is_block_device};
+use holdfast_objstore_base::units::GIB;
 use rows::{is_raw, raw_name};
 use std::collections::HashSet;
 use std::os::unix::fs::MetadataExt;
@@ -78,6 +79,7 @@ pub fn ceiling(common: Common, options: CeilingOptions) -> anyhow::Result<()> {
         buffers: Buffers::allocate(&options.jobs),
         options: options.fio,
         work: &work.path,
+        emulated: Vec::new(),
         disks: Vec::new(),
     };
     let run = Run { session: &mut session, ladder, peers, pids: &options.pids };
@@ -91,7 +93,23 @@ pub fn ceiling(common: Common, options: CeilingOptions) -> anyhow::Result<()> {
         Subject::Volume { layout, .. } => layout.rows(cells, &options.jobs, &mut session),
         _ => cells.into_iter().map(|cell| rows::finish(cell, 1, &mut session)).collect(),
     };
+    if options.jobs.iter().any(|job| job.unit == "IOPS" && !matches!(job.kind, Kind::User(_)))
+        && let Some(note) = small_file_note(session.environment.file_bytes, session.environment.budget_bytes.unwrap_or(GIB))
+    {
+        session.note(&note);
+    }
     session.finish(Benchmark::Ceiling, rows)
+}
+
+fn small_file_note(file_bytes: u64, budget_bytes: u64) -> Option<String> {
+    let enough_gib = budget_bytes.saturating_mul(4).div_ceil(GIB).max(4);
+    (file_bytes / GIB < enough_gib).then(|| {
+        format!(
+            "A file of {} MiB is too small to say much about random I/O, because its extent map and checksums stay in memory. \
+             For a database or a disk image, set --size to its real size, and to at least {enough_gib}G.",
+            file_bytes >> 20
+        )
+    })
 }
 
 fn peers(session: &mut Session, options: &CeilingOptions) -> anyhow::Result<Vec<Target>> {
@@ -202,6 +220,12 @@ impl Run<'_> {
         let create = |_| Volume::create(dir, layout.limits, wanted, available, &self.session.common);
         let volumes = (0..count).map(create).collect::<anyhow::Result<Vec<_>>>()?;
         layout.describe(self.session);
+        if layout.limits.seeks() {
+            self.ladder.emulated = volumes.iter().map(|volume| volume.backing.clone()).collect();
+            if !volumes.iter().all(Volume::is_rotational) {
+                self.session.note("The devices could not be marked as rotational, so Holdfast may not treat them as hard disks.");
+            }
+        }
         let smallest = volumes.iter().map(|volume| volume.bytes).min().unwrap_or(0);
         let mut cells = self.plan(smallest.min(cluster.file_bytes_max(smallest * count)), 2)?;
         self.raw_devices(&mut cells, std::slice::from_ref(&volumes[0].device))?;
@@ -241,5 +265,17 @@ impl Run<'_> {
         self.ladder.climb(self.session, &mut cells, &targets)?;
         self.session.progress.label("cleaning up".into());
         Ok(cells)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_is_too_small_below_four_gibibytes_or_four_times_the_memory() {
+        assert!(small_file_note(384 << 20, 64 << 20).unwrap().ends_with("at least 4G."));
+        assert_eq!(small_file_note(4 * GIB, GIB), None);
+        assert!(small_file_note(10 * GIB, 8 * GIB).unwrap().ends_with("at least 32G."));
     }
 }

@@ -16,6 +16,8 @@ pub struct Sample {
     pub written_bytes: u64,
     pub device_bytes: Option<u64>,
     pub settled_bytes: Option<u64>,
+    /// Of emulated hard disks, including their flushes.
+    pub seeks: Option<u64>,
     pub latency_us: BTreeMap<String, Latency>,
     pub timeline: Option<Timeline>,
     pub client_cpu_us: Option<f64>,
@@ -67,6 +69,7 @@ impl Series {
             timelines: self.rounds().iter().filter_map(|sample| sample.timeline.clone()).collect(),
             device_bytes_per_byte: per_byte(|sample| sample.device_bytes),
             settled_bytes_per_byte: per_byte(|sample| sample.settled_bytes),
+            bytes_per_seek: self.median(|sample| Some((sample.device_bytes? / sample.seeks?.max(1)) as f64)),
             client_cpu_us_per_op: self.median(|sample| Some(sample.client_cpu_us? / sample.ops as f64)),
             server_cpu_us_per_op: self.median(|sample| Some(sample.pressure.as_ref()?.daemon_us? / sample.ops as f64)),
         }
@@ -129,13 +132,22 @@ mod tests {
         for (target, value) in [("a", 1000.0), ("b", 600.0), ("b", 300.0), ("a", 500.0), ("a", 1000.0), ("b", 600.0)] {
             let pressure =
                 Pressure { busy: None, load: 1.0, waiting_percent: None, daemon_us: Some(900.0), ours_us: 0.0, flagged: value < 600.0 };
-            let sample = Sample { value, ops: 30, bytes: 400, device_bytes: Some(604), pressure: Some(pressure), ..Sample::default() };
+            let sample = Sample {
+                value,
+                ops: 30,
+                bytes: 400,
+                device_bytes: Some(604),
+                seeks: Some(4),
+                pressure: Some(pressure),
+                ..Sample::default()
+            };
             cell.samples(target).as_mut().unwrap().push(sample);
         }
         let row = cell.finish();
         let b = &row.columns[1];
         assert_eq!(b.stats, Some(Stats { median: 600.0, min: 300.0, max: 600.0 }));
         assert_eq!([b.percent, b.server_cpu_us_per_op, b.device_bytes_per_byte], [60.0, 30.0, 1.51].map(Some));
+        assert_eq!(b.bytes_per_seek, Some(151.0));
         assert_eq!(row.flagged_rounds, [2]);
     }
 }

@@ -55,6 +55,7 @@ pub fn compare(common: Common, options: CompareOptions) -> anyhow::Result<()> {
             buffers: Buffers::allocate(&options.jobs),
             options: FioOptions { file_bytes, ..options.fio },
             work: &work.path,
+            emulated: Vec::new(),
             disks: dirs.into(),
         };
         timed = Some((ladder.plan(&mut session, targets.len())?, ladder));

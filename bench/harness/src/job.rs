@@ -20,6 +20,10 @@ pub enum Kind {
     FirstWrite,
     /// Runs once, for `--sustain`.
     Sustained,
+    /// Creates its files in each round.
+    NewFiles,
+    /// Runs once for `--runtime`, straight after overwrites that last for `--sustain`.
+    Updated,
     /// Runs as written. Jobs with the same number come from one file and share a directory.
     User(usize),
 }
@@ -64,6 +68,10 @@ static EMBEDDED: &[(&str, Kind, &str)] = embed![
     "seq-read-x4": Timed,
     "seq-write": OnePass,
     "seq-write-x4": OnePass,
+    "seq-read-x12": Timed,
+    "seq-write-x12": NewFiles,
+    "small-files-read": Timed,
+    "small-files-write": NewFiles,
     "seq-write-fdatasync": Timed,
     "randwrite-qd1": Timed,
     "randwrite-qd1-fdatasync": Timed,
@@ -72,6 +80,8 @@ static EMBEDDED: &[(&str, Kind, &str)] = embed![
     "mixed-70-30": Timed,
     "sustained-randwrite": Sustained,
     "aged-read": Timed,
+    "updated-randread": Updated,
+    "updated-mixed-70-30": Updated,
 ];
 
 /// The jobs built into this program.
@@ -164,9 +174,14 @@ impl Job {
         }
     }
 
-    /// A quick run leaves out the parallel streams, unless they are named.
+    /// A quick run leaves out the parallel streams, the small files and the updated file, unless they are named.
     pub fn is_quick(&self) -> bool {
-        !self.name.ends_with("-x4")
+        self.kind != Kind::Updated && (self.unit == "IOPS" || self.file_prefix().is_none())
+    }
+
+    /// What precedes the worker's number in the names of a built-in job's files, unless it uses the common file.
+    pub(crate) fn file_prefix(&self) -> Option<&str> {
+        self.measured[0].get("filename_format")?.split('$').next().filter(|_| !matches!(self.kind, Kind::User(_)))
     }
 
     pub(crate) fn row(&self) -> Row {
@@ -186,9 +201,9 @@ mod tests {
         for (job, (name, kind, text)) in embedded().iter().zip(EMBEDDED) {
             assert_eq!(job.name, *name);
             assert_eq!(comment(text, "durability=").unwrap().parse(), Ok(job.durability), "{name}");
-            assert_eq!(job.setup.is_empty(), *kind == Kind::FirstWrite, "{name}");
+            assert_eq!(job.setup.is_empty(), matches!(kind, Kind::FirstWrite | Kind::NewFiles), "{name}");
             assert_eq!((job.reads, job.writes), (!name.contains("write"), !name.contains("read")), "{name}");
-            assert_eq!(job.measured[0].is_on("end_fsync"), matches!(kind, Kind::FirstWrite | Kind::OnePass), "{name}");
+            assert_eq!(job.measured[0].is_on("end_fsync"), matches!(kind, Kind::FirstWrite | Kind::OnePass | Kind::NewFiles), "{name}");
             assert!(!job.claim.is_empty() && (job.depth == 32 || !name.contains("qd32")), "{name}");
         }
     }

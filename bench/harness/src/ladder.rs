@@ -5,6 +5,7 @@
 use crate::buffer::Buffers;
 use crate::cell::{Cell, Sample, rotation};
 use crate::drive::transferred_bytes;
+use crate::emulator;
 use crate::fio::{Call, Fio};
 use crate::job::{Job, Kind, count};
 use crate::jobfile::Section;
@@ -15,7 +16,7 @@ use crate::session::Session;
 use crate::target::Target;
 use anyhow::{Context, ensure};
 use holdfast_objstore_base::real::device::is_block_device;
-use holdfast_objstore_base::units::MIB;
+use holdfast_objstore_base::units::{MIB, parse_size};
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -48,6 +49,8 @@ pub struct Ladder<'a> {
     pub work: &'a Path,
     /// Paths on the disks whose traffic is counted.
     pub disks: Vec<PathBuf>,
+    /// The directories that hold the counters of emulated disks.
+    pub emulated: Vec<PathBuf>,
 }
 
 impl Ladder<'_> {
@@ -66,7 +69,8 @@ impl Ladder<'_> {
             let seconds = match job.kind {
                 Kind::Timed => runtime.as_secs_f64(),
                 Kind::Sustained => sustain.as_secs_f64(),
-                Kind::OnePass => file_bytes as f64 / TYPICAL_BYTES_PER_SECOND,
+                Kind::Updated => (sustain + runtime).as_secs_f64(),
+                Kind::OnePass | Kind::NewFiles => file_bytes as f64 / TYPICAL_BYTES_PER_SECOND,
                 Kind::FirstWrite => {
                     ensure!(file_bytes / MIB >= rounds.into(), "{} needs a --size of at least 1M per round", job.name);
                     file_bytes as f64 / f64::from(rounds) / TYPICAL_BYTES_PER_SECOND
@@ -102,7 +106,7 @@ impl Ladder<'_> {
     pub fn climb(&self, session: &mut Session, cells: &mut [Cell], targets: &[Target]) -> anyhow::Result<()> {
         let mut prepared: Vec<HashSet<Prepared>> = targets.iter().map(|_| HashSet::new()).collect();
         let mut is_degraded = false;
-        for (job, cell) in self.jobs.iter().zip(cells) {
+        for (index, (job, cell)) in self.jobs.iter().zip(cells).enumerate() {
             let loses_host = job.is_degraded && !std::mem::replace(&mut is_degraded, true);
             for (target, prepared) in targets.iter().zip(&mut prepared) {
                 if loses_host {
@@ -123,6 +127,11 @@ impl Ladder<'_> {
                 if matches!(job.kind, Kind::FirstWrite | Kind::Sustained) && cell.samples(&target.name).is_some() {
                     prepared.insert(Prepared::by(&job.measured[0]));
                 }
+                // The space is planned for three sets of files at a time.
+                let later = &self.jobs[index + 1..];
+                if !later.is_empty() && later.iter().all(|other| other.file_prefix() != job.file_prefix()) {
+                    session.step(cell, &target.name, |session| self.remove_files(session, job, target).map(|()| None))?;
+                }
             }
         }
         Ok(())
@@ -132,6 +141,7 @@ impl Ladder<'_> {
         let (mut sections, mut states) = (job.setup.clone(), Vec::new());
         if !matches!(job.kind, Kind::User(_)) {
             sections.retain(|section| !prepared.contains(&Prepared::by(section)));
+            sections.retain(|section| job.kind != Kind::Updated || Prepared::by(section) != Prepared::Aged);
             states.extend(sections.iter().map(Prepared::by));
             sections.iter_mut().for_each(|section| self.resize(section, self.options.sustain));
         } else if job.reads && sections.is_empty() {
@@ -144,6 +154,24 @@ impl Ladder<'_> {
             target.settle(self.options.settle, session)?;
         }
         Ok(())
+    }
+
+    fn remove_files(&self, session: &mut Session, job: &Job, target: &Target) -> anyhow::Result<()> {
+        let Some(prefix) = job.file_prefix().filter(|_| target.path.is_dir()) else { return Ok(()) };
+        for entry in std::fs::read_dir(&target.path)?.collect::<Result<Vec<_>, _>>()? {
+            if entry.file_name().to_string_lossy().strip_prefix(prefix).is_some_and(|rest| rest.starts_with(char::is_numeric)) {
+                std::fs::remove_file(entry.path())?;
+            }
+        }
+        target.settle(self.options.settle, session).map(drop)
+    }
+
+    /// Overwrites the file at random. It does not wait for compaction, which a busy database never does either.
+    fn update(&self, job: &Job, target: &Target, stop: &Stop) -> anyhow::Result<()> {
+        let mut sections = job.setup.clone();
+        sections.retain(|section| Prepared::by(section) == Prepared::Aged);
+        sections.iter_mut().for_each(|section| self.resize(section, self.options.sustain));
+        self.call(job, target, sections, stop, |call| self.fio.run(call, &[])).map(drop).context("updating the file")
     }
 
     fn runtime(&self, job: &Job) -> Duration {
@@ -161,8 +189,8 @@ impl Ladder<'_> {
                     section.set("offset", offset(round));
                     section.set("size", offset(round + 1) - offset(round));
                 }
-                Kind::OnePass => self.resize(section, Duration::ZERO),
-                Kind::Timed | Kind::Sustained => {
+                Kind::OnePass | Kind::NewFiles => self.resize(section, Duration::ZERO),
+                Kind::Timed | Kind::Sustained | Kind::Updated => {
                     self.resize(section, self.runtime(job));
                     section.set("time_based", u8::from(!job.reads));
                 }
@@ -177,9 +205,15 @@ impl Ladder<'_> {
             (Kind::User(_), Some(section)) => (u64::from(count(section, "runtime")) * 20).max(200),
             _ => (self.runtime(job).as_millis() as u64 / 50).max(100),
         };
+        match job.kind {
+            Kind::NewFiles => self.remove_files(session, job, target)?,
+            Kind::Updated => self.update(job, target, &session.common.stop)?,
+            _ => {}
+        }
         if job.reads {
             target.drop_caches()?;
         }
+        let seeks_before = emulator::seeks(&self.emulated);
         let before = transferred_bytes(&self.disks);
         let transferred = || transferred_bytes(&self.disks)?.checked_sub(before?);
         let run = |call: &Call<'_>| {
@@ -188,6 +222,7 @@ impl Ladder<'_> {
         };
         let mut sample = self.call(job, target, sections, &session.common.stop, run)?;
         sample.device_bytes = transferred();
+        sample.seeks = emulator::seeks(&self.emulated).and_then(|seeks| seeks.checked_sub(seeks_before?));
         // A reader can start compaction too. While a host is down, deletions do not end.
         if !job.is_degraded && target.settle(self.options.settle, session)? && job.writes {
             sample.settled_bytes = transferred();
@@ -197,7 +232,14 @@ impl Ladder<'_> {
 
     /// Gives a built-in section the size and duration of this run.
     fn resize(&self, section: &mut Section, runtime: Duration) {
-        section.set("size", (self.options.file_bytes / MIB / u64::from(count(section, "numjobs"))).max(1) * MIB);
+        let mut bytes = (self.options.file_bytes / MIB / u64::from(count(section, "numjobs"))).max(1) * MIB;
+        if let Some(each) = section.get("filesize").and_then(|size| parse_size(size).ok()) {
+            // The number of files never grows, because the passthrough holds a descriptor for each.
+            let files = (bytes / each).clamp(1, count(section, "nrfiles").into());
+            section.set("nrfiles", files);
+            bytes = files * each;
+        }
+        section.set("size", bytes);
         if section.is_on("runtime") {
             section.set("runtime", format!("{}ms", runtime.as_millis()));
         }
@@ -227,7 +269,7 @@ impl Ladder<'_> {
 }
 
 fn rounds(job: &Job, session: &Session) -> u32 {
-    if job.kind == Kind::Sustained { 1 } else { session.common.rounds }
+    if matches!(job.kind, Kind::Sustained | Kind::Updated) { 1 } else { session.common.rounds }
 }
 
 /// A section that only writes the data that a user's `section` reads.

@@ -13,6 +13,7 @@ mod daemon;
 mod date;
 mod draw;
 mod drive;
+mod emulator;
 mod fio;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
@@ -40,8 +41,9 @@ mod volume;
 pub use ceiling::{CeilingOptions, Layout, Subject, ceiling};
 pub use compare::{CompareOptions, compare};
 pub use draw::{Rendered, render, render_beside};
+pub use emulator::Emulator;
 pub use job::{Job, degraded_jobs, select_jobs};
-pub use limits::{Limits, Pacer, short_time};
+pub use limits::{Access, Limits, short_time};
 pub use meta::{MetaOptions, meta};
 pub use options::{ClusterOptions, Common, FioOptions, Named};
 pub use process::Stop;

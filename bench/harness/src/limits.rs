@@ -1,6 +1,7 @@
 //! The speed of an emulated device, and the times at which its requests complete.
 
 use holdfast_objstore_base::units::{KIB, MIB, parse_size};
+use std::collections::VecDeque;
 use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, Instant};
@@ -13,6 +14,8 @@ const BURST: Duration = Duration::from_millis(5);
 /// A hard disk reaches a place this near without a seek: it is about one track.
 const NEAR_BYTES: u64 = MIB;
 const DELAY_MAX: Duration = Duration::from_secs(1);
+/// A disk that reorders serves its oldest request once that has waited for this many seek times.
+const STARVED_SEEKS: u32 = 60;
 
 /// A general-purpose cloud volume at its base rate, a hard disk of 7,200 rpm, and an NVMe drive without power-loss protection.
 const PROFILES: [(&str, &str); 3] = [
@@ -31,11 +34,21 @@ pub struct Limits {
     seek: Option<Duration>,
     /// The time of a flush that follows writes. The device does nothing else meanwhile.
     flush: Option<Duration>,
+    /// The device serves the nearest of this many waiting requests. It passes over a gap at its streaming rate, and seeks to go back.
+    queue: Option<u8>,
 }
 
 impl Limits {
     pub fn latency(&self) -> Duration {
         self.latency.unwrap_or(LATENCY)
+    }
+
+    pub fn seeks(&self) -> bool {
+        self.seek.is_some_and(|seek| !seek.is_zero())
+    }
+
+    pub fn reorders(&self) -> bool {
+        self.seeks() && self.queue.is_some()
     }
 
     fn set(&mut self, part: &str) -> Option<()> {
@@ -49,6 +62,7 @@ impl Limits {
             "latency" => self.latency = Some(short_time(value).ok()?),
             "seek" => self.seek = Some(short_time(value).ok()?),
             "flush" => self.flush = Some(short_time(value).ok()?),
+            "queue" => self.queue = Some(value.parse().ok().filter(|depth| *depth >= 1)?),
             _ => return None,
         }
         Some(())
@@ -74,9 +88,12 @@ impl FromStr for Limits {
             limits.set(part).ok_or_else(|| {
                 format!(
                     "cannot use '{part}'; write cloud, hdd, nvme, or limits such as iops=1014,bps=254M, with at least 10 IOPS and 1M. \
-                     latency, seek and flush take times such as 0.7ms"
+                     latency, seek and flush take times such as 0.7ms, and queue 1 to 255 requests"
                 )
             })?;
+        }
+        if limits.queue.is_some() && !limits.seeks() {
+            return Err("queue needs a seek time, as in hdd,queue=32".into());
         }
         Ok(limits)
     }
@@ -87,45 +104,100 @@ impl fmt::Display for Limits {
         let rates = [self.iops.map(|iops| format!("iops={iops}")), self.bps.map(|bps| format!("bps={}M", bps as f64 / MIB as f64))];
         let times = [("latency", self.latency), ("seek", self.seek), ("flush", self.flush)];
         let times = times.map(|(key, time)| time.map(|time| format!("{key}={}ms", time.as_micros() as f64 / 1e3)));
-        f.write_str(&rates.into_iter().chain(times).flatten().collect::<Vec<_>>().join(","))
+        f.write_str(
+            &rates
+                .into_iter()
+                .chain(times)
+                .chain([self.queue.map(|depth| format!("queue={depth}"))])
+                .flatten()
+                .collect::<Vec<_>>()
+                .join(","),
+        )
     }
 }
 
-/// Computes when the requests of a device complete. It serves them in the order of arrival.
+#[derive(Debug, Clone, Copy)]
+pub enum Access {
+    Read { offset: u64, bytes: u64 },
+    Write { offset: u64, bytes: u64 },
+    Flush,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Counters {
+    pub seeks: u64,
+    /// Only those that took time.
+    pub flushes: u64,
+    pub bytes: u64,
+    pub busy_us: u64,
+}
+
+/// Computes when the requests of a device complete.
 pub struct Pacer {
     limits: Limits,
     busy_until: Instant,
     /// The end of the last request.
     position: u64,
     has_unflushed: bool,
+    pub counters: Counters,
+}
+
+fn time_for(amount: f64, per_second: Option<u64>) -> Duration {
+    Duration::from_secs_f64(per_second.map_or(0.0, |limit| amount / limit as f64))
 }
 
 impl Pacer {
     pub fn new(limits: Limits, now: Instant) -> Pacer {
-        Pacer { limits, busy_until: now, position: 0, has_unflushed: false }
+        Pacer { limits, busy_until: now, position: 0, has_unflushed: false, counters: Counters::default() }
     }
 
-    pub fn read(&mut self, offset: u64, bytes: usize, now: Instant) -> Instant {
-        let seconds = |amount: f64, limit: Option<u64>| limit.map_or(0.0, |limit| amount / limit as f64);
-        let cost = seconds((bytes as f64 / IO_BYTES as f64).max(1.0), self.limits.iops).max(seconds(bytes as f64, self.limits.bps));
-        let is_far = std::mem::replace(&mut self.position, offset + bytes as u64).abs_diff(offset) > NEAR_BYTES;
-        self.busy_until = match self.limits.seek.filter(|_| is_far) {
-            Some(seek) => self.busy_until.max(now) + seek,
-            None => self.busy_until.max(now.checked_sub(BURST).unwrap_or(now)),
-        } + Duration::from_secs_f64(cost);
-        self.busy_until.max(now + self.limits.latency())
+    /// Serves a request after all earlier ones, and returns its end.
+    pub fn serve(&mut self, access: Access, arrived: Instant) -> Instant {
+        let positioning = self.positioning(access);
+        let (Access::Read { offset, bytes } | Access::Write { offset, bytes }) = access else {
+            self.has_unflushed = false;
+            if !positioning.is_zero() {
+                self.counters.flushes += 1;
+                self.occupy(arrived, positioning);
+            }
+            return self.busy_until;
+        };
+        self.position = offset + bytes;
+        self.has_unflushed |= matches!(access, Access::Write { .. });
+        self.counters.seeks += u64::from(Some(positioning) == self.limits.seek);
+        self.counters.bytes += bytes;
+        let transfer = time_for((bytes as f64 / IO_BYTES as f64).max(1.0), self.limits.iops).max(time_for(bytes as f64, self.limits.bps));
+        let credit = if positioning.is_zero() && !self.limits.reorders() { BURST } else { Duration::ZERO };
+        self.occupy(arrived.checked_sub(credit).unwrap_or(arrived), positioning + transfer);
+        self.busy_until.max(arrived + self.limits.latency())
     }
 
-    pub fn write(&mut self, offset: u64, bytes: usize, now: Instant) -> Instant {
-        self.has_unflushed = true;
-        self.read(offset, bytes, now)
+    /// Serves one of the `waiting` requests, which are in the order of their arrival.
+    pub fn serve_nearest<T>(&mut self, waiting: &mut VecDeque<(Access, Instant, T)>) -> Option<(Instant, T)> {
+        let oldest = waiting.front()?.1;
+        let is_starved = self.busy_until >= oldest + STARVED_SEEKS * self.limits.seek.unwrap_or_default();
+        let depth = if is_starved { 1 } else { self.limits.queue.map_or(1, usize::from) };
+        let nearest = (0..waiting.len().min(depth)).min_by_key(|at| self.positioning(waiting[*at].0))?;
+        let (access, _, waiter) = waiting.remove(nearest)?;
+        // The disk has had work since the oldest arrived, however late the emulator's thread woke.
+        Some((self.serve(access, oldest), waiter))
     }
 
-    pub fn flush(&mut self, now: Instant) -> Instant {
-        if let Some(flush) = self.limits.flush.filter(|_| std::mem::take(&mut self.has_unflushed)) {
-            self.busy_until = self.busy_until.max(now) + flush;
+    /// The time before the transfer, or that of a flush.
+    fn positioning(&self, access: Access) -> Duration {
+        let (Access::Read { offset, .. } | Access::Write { offset, .. }) = access else {
+            return self.limits.flush.filter(|_| self.has_unflushed).unwrap_or_default();
+        };
+        let seek = self.limits.seek.unwrap_or_default();
+        if self.limits.reorders() && self.limits.bps.is_some() {
+            return offset.checked_sub(self.position).map_or(seek, |gap| time_for(gap as f64, self.limits.bps).min(seek));
         }
-        self.busy_until
+        if offset.abs_diff(self.position) > NEAR_BYTES { seek } else { Duration::ZERO }
+    }
+
+    fn occupy(&mut self, earliest: Instant, time: Duration) {
+        self.busy_until = self.busy_until.max(earliest) + time;
+        self.counters.busy_us += time.as_micros() as u64;
     }
 }
 
@@ -138,7 +210,20 @@ mod tests {
         for text in ["iops=1014,bps=254M", "BPS = 254 MiB/s, IOPS = 1014"] {
             assert_eq!(text.parse::<Limits>().unwrap().to_string(), "iops=1014,bps=254M");
         }
-        for text in ["", "iops=1,014", "bps=254", "iops=0", "speed=1", "ssd", "seek=8", "flush=2s", "flush=-1ms", "flush=nanms"] {
+        for text in [
+            "",
+            "iops=1,014",
+            "bps=254",
+            "iops=0",
+            "speed=1",
+            "ssd",
+            "seek=8",
+            "flush=2s",
+            "flush=-1ms",
+            "flush=nanms",
+            "queue=32",
+            "hdd,queue=0",
+        ] {
             assert!(text.parse::<Limits>().is_err(), "{text}");
         }
     }
@@ -157,7 +242,7 @@ mod tests {
         for (limits, bytes, ms) in [("iops=1000", 4096, 100), ("iops=1000,bps=1G", 1 << 20, 400), ("iops=1000,bps=100M", 1 << 20, 1000)] {
             let start = Instant::now();
             let (mut pacer, later) = (Pacer::new(limits.parse().unwrap(), start), start + Duration::from_secs(60));
-            let ends: Vec<Instant> = (0..100).map(|_| pacer.read(0, bytes, later)).collect();
+            let ends: Vec<Instant> = (0..100).map(|_| pacer.serve(Access::Read { offset: 0, bytes }, later)).collect();
             assert!(ends[0] >= later + LATENCY);
             assert_eq!(ends[99] - later, Duration::from_millis(ms) - BURST);
         }
@@ -168,13 +253,30 @@ mod tests {
         let now = Instant::now();
         let mut pacer = Pacer::new("bps=1000M,seek=8ms,flush=3ms".parse().unwrap(), now);
         let ends = [
-            pacer.read(0, 1 << 20, now),
-            pacer.flush(now),
-            pacer.write(MIB, 1 << 20, now),
-            pacer.read(100 * MIB, 1 << 20, now),
-            pacer.flush(now),
-            pacer.flush(now),
+            pacer.serve(Access::Read { offset: 0, bytes: MIB }, now),
+            pacer.serve(Access::Flush, now),
+            pacer.serve(Access::Write { offset: MIB, bytes: MIB }, now),
+            pacer.serve(Access::Read { offset: 100 * MIB, bytes: MIB }, now),
+            pacer.serve(Access::Flush, now),
+            pacer.serve(Access::Flush, now),
         ];
         assert_eq!(ends.map(|end| (end - now).as_millis()), [1, 1, 2, 11, 14, 14]);
+        assert_eq!((pacer.counters.seeks, pacer.counters.flushes, pacer.counters.bytes), (1, 1, 3 * MIB));
+    }
+
+    /// The offsets of reads in MiB, in the order of service and each with its end in ms.
+    fn reordered(limits: &str, offsets: impl IntoIterator<Item = u64>) -> Vec<(u64, u128)> {
+        let now = Instant::now();
+        let mut pacer = Pacer::new(limits.parse::<Limits>().unwrap().to_string().parse().unwrap(), now);
+        let mut waiting = offsets.into_iter().map(|mib| (Access::Read { offset: mib * MIB, bytes: MIB }, now, mib)).collect();
+        std::iter::from_fn(|| pacer.serve_nearest(&mut waiting)).map(|(end, mib)| (mib, (end - now).as_millis())).collect()
+    }
+
+    #[test]
+    fn a_queue_serves_the_nearest_request_and_starves_none() {
+        let offsets = [100, 0, 101, 3, 99];
+        assert_eq!(reordered("bps=1000M,seek=8ms,queue=32", offsets), [(0, 1), (3, 4), (100, 13), (101, 14), (99, 23)]);
+        assert_eq!(reordered("bps=1000M,seek=8ms,queue=1", offsets), [(100, 9), (0, 18), (101, 27), (3, 36), (99, 45)]);
+        assert_eq!(reordered("bps=1000M,seek=8ms,queue=32", [9000].into_iter().chain(0..1000))[480], (9000, 489));
     }
 }

@@ -165,6 +165,8 @@ pub struct Column {
     pub timelines: Vec<Timeline>,
     pub device_bytes_per_byte: Option<f64>,
     pub settled_bytes_per_byte: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bytes_per_seek: Option<f64>,
     pub client_cpu_us_per_op: Option<f64>,
     pub server_cpu_us_per_op: Option<f64>,
 }

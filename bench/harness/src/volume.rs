@@ -18,6 +18,9 @@ const MEMORY: &str = "/dev/shm";
 pub struct Volume {
     pub device: PathBuf,
     pub bytes: u64,
+    /// The directory with its bytes and its counters.
+    pub backing: PathBuf,
+    rotational: Option<Rotational>,
     // Fields drop in order: the filesystem, the loop device, its server, and the server's directories.
     filesystem: Scratch,
     _attached: File,
@@ -25,7 +28,32 @@ pub struct Volume {
     _scratch: [Scratch; 2],
 }
 
+/// Makes a loop device appear as a hard disk. The flag can outlive the device's use, so it is restored.
+struct Rotational {
+    flag: PathBuf,
+    before: Vec<u8>,
+}
+
+impl Rotational {
+    fn mark(device: &Path) -> Option<Rotational> {
+        let flag = Path::new("/sys/block").join(device.file_name()?).join("queue/rotational");
+        let before = std::fs::read(&flag).ok()?;
+        std::fs::write(&flag, "1").ok()?;
+        Some(Rotational { flag, before })
+    }
+}
+
+impl Drop for Rotational {
+    fn drop(&mut self) {
+        let _ = std::fs::write(&self.flag, &self.before);
+    }
+}
+
 impl Volume {
+    pub fn is_rotational(&self) -> bool {
+        self.rotational.is_some()
+    }
+
     /// The most bytes that each of `count` volumes can have.
     pub fn memory_for_each(count: u64) -> anyhow::Result<u64> {
         let available = crate::machine::free_bytes(Path::new(MEMORY))?.min(crate::machine::memory_bytes() / 2);
@@ -57,7 +85,9 @@ impl Volume {
         let attached = File::open(&device);
         // The kernel defers the detach until the last close, so the device goes away with its last user.
         run("losetup --detach", &[&device])?;
-        Ok(Volume { device, bytes, filesystem, _attached: attached?, _server: server, _scratch: [served, memory] })
+        let (attached, backing) = (attached?, memory.path.clone());
+        let rotational = if limits.seeks() { Rotational::mark(&device) } else { None };
+        Ok(Volume { device, bytes, backing, rotational, filesystem, _attached: attached, _server: server, _scratch: [served, memory] })
     }
 
     /// Formats the volume with ext4 and returns its mount point.

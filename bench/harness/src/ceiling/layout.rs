@@ -33,10 +33,11 @@ impl Layout {
     pub(super) fn describe(&self, session: &mut Session) {
         session.setting("volume", self.limits);
         session.environment.filesystem = "ext4".into();
-        session.note(
-            "The emulated devices serve requests in order. They have no cache, no garbage collection and no outliers in latency, \
-             and the emulation uses the same cores as the cluster.",
-        );
+        let order = if self.limits.reorders() { "the nearest request first" } else { "requests in order" };
+        session.note(&format!(
+            "The emulated devices serve {order}. They have no cache, no garbage collection and no outliers in latency, \
+             and the emulation uses the same cores as the cluster."
+        ));
         if self.volumes > 1 {
             session.setting("volumes", self.volumes);
             session.note("The devices are alike, so only the first was measured. One small request at a time can use only one of them.");

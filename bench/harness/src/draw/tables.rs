@@ -111,6 +111,7 @@ pub fn details(row: &Row) -> Table {
             vec![column.name.clone(), with_range(&column.stats), calls, means, latency(|l| l.p50), latency(|l| l.p99), latency(|l| l.p999)];
         let costs = [column.device_bytes_per_byte, column.settled_bytes_per_byte, column.client_cpu_us_per_op, column.server_cpu_us_per_op];
         line.extend(costs.map(|cost| optional(cost, "")));
+        line.push(optional(column.bytes_per_seek.map(|bytes| bytes / 1024.0), ""));
         line
     };
     let head = [
@@ -125,6 +126,7 @@ pub fn details(row: &Row) -> Table {
         "settled B/B",
         "client CPU µs/op",
         "server CPU µs/op",
+        "KiB per seek",
     ];
     Table::new(&head, row.columns.iter().map(line), 1, 2)
 }

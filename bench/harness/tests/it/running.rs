@@ -30,13 +30,24 @@ fn measure(jobs: &[&str], targets: &[&str]) -> (Vec<Row>, Vec<String>, Vec<Strin
     std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
     let jobs: Vec<_> = embedded().into_iter().filter(|job| jobs.contains(&job.name.as_str())).collect();
     let targets: Vec<_> = targets.iter().map(|name| Target::at(name, &work.join(name))).collect();
+    let common_file = targets[0].path.join("holdfast-fio.dat");
+    std::fs::create_dir(&targets[0].path).unwrap();
+    std::fs::write(&common_file, "").unwrap();
     let [runtime, sustain, settle] = [1, 9, 0].map(Duration::from_secs);
     let options = FioOptions { file_bytes: 64 << 20, runtime, sustain, settle };
-    let ladder =
-        Ladder { fio: &Fio::find(&program).unwrap(), jobs: &jobs, buffers: Buffers::allocate(&jobs), options, work, disks: Vec::new() };
+    let ladder = Ladder {
+        fio: &Fio::find(&program).unwrap(),
+        jobs: &jobs,
+        buffers: Buffers::allocate(&jobs),
+        options,
+        work,
+        emulated: Vec::new(),
+        disks: Vec::new(),
+    };
     let mut session = Session::start(Common { rounds: 2, ..Common::default() }).unwrap();
     let mut cells = ladder.plan(&mut session, targets.len()).unwrap();
     ladder.climb(&mut session, &mut cells, &targets).unwrap();
+    assert!(common_file.exists());
     let calls = std::fs::read_to_string(work.join("calls")).unwrap().lines().map(String::from).collect();
     (cells.into_iter().map(|cell| cell.finish()).collect(), calls, session.failures)
 }
@@ -79,19 +90,33 @@ fn a_sequential_overwrite_makes_one_whole_pass() {
 }
 
 #[test]
-fn fio_runs_parallel_streams_on_four_files() {
+fn removing_the_files_of_32_workers_keeps_the_common_file() {
+    assert!(measure(&["randwrite-qd32-fdatasync", "mixed-70-30"], &["a"]).2.is_empty());
+}
+
+#[test]
+fn each_target_is_measured_straight_after_its_own_updates() {
+    let (_, calls, _) = measure(&["updated-randread"], &["a", "b"]);
+    let steps: Vec<_> = calls.iter().map(|call| call.split_inclusive(']').next().unwrap()).collect();
+    assert_eq!(steps, ["a [prepare]", "b [prepare]", "a [update]", "a [updated-randread]", "b [update]", "b [updated-randread]"]);
+    assert!(!calls[0].contains("update") && calls[2].contains("runtime=9000ms") && calls[3].contains("runtime=1000ms"));
+}
+
+#[test]
+fn fio_runs_parallel_streams_and_small_files_and_only_the_last_set_stays() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let (work, fio) = (dir.path(), Fio::find(Path::new("fio")).unwrap());
-    let jobs: Vec<_> = embedded().into_iter().filter(|job| !job.is_quick()).collect();
+    let jobs: Vec<_> = embedded().into_iter().filter(|job| !job.is_quick() && job.unit == "MiB/s").collect();
     let options = FioOptions { file_bytes: 8 << 20, runtime: Duration::from_secs(60), sustain: Duration::ZERO, settle: Duration::ZERO };
-    let ladder = Ladder { fio: &fio, jobs: &jobs, buffers: Buffers::allocate(&jobs), options, work, disks: Vec::new() };
+    let ladder =
+        Ladder { fio: &fio, jobs: &jobs, buffers: Buffers::allocate(&jobs), options, work, emulated: Vec::new(), disks: Vec::new() };
     let mut session = Session::start(Common { rounds: 1, ..Common::default() }).unwrap();
     let mut cells = ladder.plan(&mut session, 1).unwrap();
     ladder.climb(&mut session, &mut cells, &[Target::at("a", &work.join("a"))]).unwrap();
     assert!(session.failures.is_empty(), "{:?}", session.failures);
-    assert_eq!((cells.len(), std::fs::read_dir(work.join("a")).unwrap().count()), (2, 4));
-    for cell in cells {
-        assert_eq!(cell.series[0].rounds()[0].bytes, 8 << 20);
+    assert_eq!((cells.len(), std::fs::read_dir(work.join("a")).unwrap().count()), (6, 48));
+    for (cell, kib) in cells.into_iter().zip([8 << 10, 8 << 10, 12 << 10, 12 << 10, 48 * 300, 48 * 300]) {
+        assert_eq!(cell.series[0].rounds()[0].bytes, kib << 10, "{}", cell.row.job);
         let row = cell.finish();
         assert!(row.columns[0].latency_us.values().next().unwrap().mean.unwrap() > 0.0);
         let noted = session.environment.notes.iter().any(|note| note.contains("no contiguous buffer"));

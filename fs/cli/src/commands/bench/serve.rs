@@ -4,12 +4,12 @@
 
 use crate::args::bench::Serve;
 use crate::signals::Signals;
-use holdfast_bench_harness::{Limits, Pacer};
+use holdfast_bench_harness::{Access, Emulator, Limits};
 use holdfast_fs_fuse::passthrough::Passthrough;
 use holdfast_fs_fuse::{Answer, Binding, Context, Filesystem, Forget, MountOptions, Op, Reply, flags, mount};
 use holdfast_objstore_base::real::runtime::spawn_thread;
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
-use std::time::Instant;
+use std::path::Path;
+use std::sync::Arc;
 use tokio::sync::oneshot;
 
 pub async fn run(args: Serve) -> anyhow::Result<()> {
@@ -19,9 +19,9 @@ pub async fn run(args: Serve) -> anyhow::Result<()> {
         let binding = if args.fuser { Binding::Fuser } else { Binding::Dev };
         let options =
             MountOptions { fsname: "holdfast-pass".into(), binding, allow_other: args.volume.is_some(), ..MountOptions::at(&args.mount) };
-        let passthrough = Passthrough::new(args.backing)?;
+        let passthrough = Passthrough::new(args.backing.clone())?;
         let filesystem: Arc<dyn Filesystem> = match args.volume {
-            Some(limits) => Arc::new(Throttled::new(passthrough, limits)),
+            Some(limits) => Arc::new(Throttled::new(passthrough, limits, &args.backing)?),
             None => Arc::new(passthrough),
         };
         let mount = mount(&options, filesystem)?;
@@ -41,12 +41,11 @@ pub async fn run(args: Serve) -> anyhow::Result<()> {
 /// Delays the replies of a passthrough.
 struct Throttled {
     inner: Passthrough,
-    pacer: Mutex<Pacer>,
-    timer: mpsc::Sender<(Instant, oneshot::Sender<()>)>,
+    emulator: Emulator<oneshot::Sender<()>>,
 }
 
 impl Throttled {
-    fn new(inner: Passthrough, limits: Limits) -> Throttled {
+    fn new(inner: Passthrough, limits: Limits, backing: &Path) -> std::io::Result<Throttled> {
         // A device does not wait for a CPU, so this thread and the timer get real-time priority where that is permitted.
         // SAFETY: zero is valid for every field of the parameter, which outlives the call.
         unsafe {
@@ -54,36 +53,26 @@ impl Throttled {
             parameter.sched_priority = 20;
             libc::sched_setscheduler(0, libc::SCHED_FIFO, &parameter);
         }
-        // Requests complete in order. tokio's timers are too coarse for them.
-        let (timer, queue) = mpsc::channel::<(Instant, oneshot::Sender<()>)>();
-        std::thread::spawn(move || {
-            for (due, waiter) in queue {
-                std::thread::sleep(due.saturating_duration_since(Instant::now()));
-                let _ = waiter.send(());
-            }
-        });
-        Throttled { inner, pacer: Mutex::new(Pacer::new(limits, Instant::now())), timer }
+        Ok(Throttled { inner, emulator: Emulator::start(limits, backing)? })
     }
 }
 
 impl Filesystem for Throttled {
     fn handle(&self, context: Context, mut op: Op) -> Answer<'_> {
-        let pacer = || self.pacer.lock().unwrap_or_else(PoisonError::into_inner);
-        let now = Instant::now();
-        let due = match &mut op {
-            Op::Read(read) => pacer().read(read.offset, read.size as usize, now),
-            Op::Write(write) => pacer().write(write.offset, write.data.len(), now),
-            Op::Fsync(_) => pacer().flush(now),
+        let access = match &mut op {
+            Op::Read(read) => Some(Access::Read { offset: read.offset, bytes: read.size.into() }),
+            Op::Write(write) => Some(Access::Write { offset: write.offset, bytes: write.data.len() as u64 }),
+            Op::Fsync(_) => Some(Access::Flush),
             Op::Open(open) => {
                 // tmpfs refuses O_DIRECT before Linux 6.6.
                 open.flags &= !libc::O_DIRECT;
-                now
+                None
             }
-            _ => now,
+            _ => None,
         };
-        let delay = (due > now).then(|| {
+        let delay = access.map(|access| {
             let (waiter, delay) = oneshot::channel();
-            let _ = self.timer.send((due, waiter));
+            self.emulator.submit(access, waiter);
             delay
         });
         let answer = self.inner.handle(context, op);

@@ -1,0 +1,275 @@
+"""Streams and whole small files on six emulated hard disks, in percent of their limit. It prints a table on standard error.
+
+one      one Holdfast process on the block devices
+dirs     the same on ext4
+hosts    a remote mount of three Holdfast nodes, with two block devices each
+juicefs  JuiceFS on MinIO at 4+2; it needs `scripts/bench-deps.sh .venv`
+plain    files spread over the disks' ext4, with 8 MiB of read-ahead and no redundancy
+
+A disk moves 180 MB/s, seeks in 8 ms and serves the nearest of 32 requests. Metadata lies in DIR. HOLDFAST emulates the disks.
+The limit is the streaming rate of all six disks, less the parity and one seek for each file that is read.
+Each read job starts with empty caches, and runs after the job that writes its files. `mib_per_seek` counts a flush as a seek.
+"""
+
+import argparse
+import configparser
+import contextlib
+import http.client
+import mmap
+import os
+import random
+import signal
+import tempfile
+import time
+from collections.abc import Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import boto3
+from botocore.config import Config
+
+from cluster import HOLDFAST, drop_kernel_caches, run
+
+from . import peers
+from .common import LIMIT_SECONDS, MIB, Report, erasure_code, listed, matching, positive, regex, shards
+from .disks import JOURNALED_MKFS, Device, emulated_device, evict, mounted, queue_setting
+from .layouts import DISKS, three_nodes
+from .setups import build
+from .table import Table
+
+SYSTEMS = ["one", "dirs", "hosts", "juicefs", "plain"]
+DISK_MIB = 16 << 10
+BYTES_PER_SECOND = 180_000_000
+SEEK_SECONDS = 0.008
+PHOTO_BYTES = 300_000
+PHOTO_THREADS = 32
+# In running order, each with the job that writes its files. The lost host does not return.
+JOBS = {
+    "write": None,
+    "read": "write",
+    "write-many": None,
+    "read-many": "write-many",
+    "download-many": "write-many",
+    "read-in-turn": "write-many",
+    "mixed": "write-many",
+    "direct-write-many": None,
+    "read-direct-in-turn": "direct-write-many",
+    "write-photos": None,
+    "read-photos": "write-photos",
+    "read-many-degraded": "write-many",
+}
+ONLY_ON = {"download-many": ["one", "dirs", "hosts"], "read-many-degraded": ["hosts"]}
+
+
+class System:
+    """One system on new disks. It runs until `stack` closes."""
+
+    def __init__(self, name: str, home: Path, args: argparse.Namespace, stack: contextlib.ExitStack) -> None:
+        self.name, self.home, self.args, self.stack = name, home, args, stack
+        self.dirs: list[Path] = []
+        self.command: list[str] = []
+        self.node_pids: list[int] = []
+        self.devices = [self._add_disk(number) for number in range(DISKS)]
+        self.roots = self.dirs if name == "plain" else [home / "client/mnt"]
+        self.gateway = f"127.0.0.1:{peers.free_port(stack)}"
+        if name == "juicefs":
+            stack.enter_context(peers.coded_juicefs(home, self.dirs, "--buffer-size", "1024"))
+        elif name != "plain":
+            self._prepare_holdfast()
+        self.client = stack.enter_context(contextlib.ExitStack())
+        self.empty_caches()
+
+    def _add_disk(self, number: int) -> Device:
+        seek, enter = SEEK_SECONDS * self.args.slow, self.stack.enter_context
+        limits = f"bps={BYTES_PER_SECOND // self.args.slow},latency=0,seek={seek}s,flush={seek}s,queue=32"
+        # With one flex group, files start at the front, where the memory has been touched.
+        mkfs = None if self.name in ("one", "hosts") else [*JOURNALED_MKFS, "-G", "4096", "-N", "65536"]
+        device = enter(emulated_device(self.home / f"device{number}", limits, DISK_MIB, min(self.args.mib, DISK_MIB), mkfs))
+        enter(queue_setting(device, "scheduler", "mq-deadline"))
+        enter(queue_setting(device, "read_ahead_kb", "8192"))
+        if mkfs:
+            self.dirs.append(enter(mounted(device, self.home / f"disk{number}", "-o", "noatime")) / "data")
+            self.dirs[-1].mkdir()
+        return device
+
+    def _prepare_holdfast(self) -> None:
+        binary, code, data = self.args.build.binary, self.args.code, self.home / "meta0"
+        places = [str(place) for place in self.dirs or [device.path for device in self.devices]]
+        if self.name == "hosts":
+            nodes = [[*places[2 * node : 2 * node + 2], f"--meta={self.home}/meta{node}", "--format-devices"] for node in range(3)]
+            nodes[0] += ["--s3", self.gateway]
+            self.command, self.node_pids = self.stack.enter_context(three_nodes(self.home, binary, data, nodes, code))
+        else:
+            self.command = [binary, "up", *places, f"--meta={data}", "--code", code, "--s3", self.gateway, "--mount", "mnt"]
+            self.command += [] if self.dirs else ["--format-devices"]
+        self.command += [f"-o{option}" for option in self.args.build.options]
+
+    def empty_caches(self) -> None:
+        if self.command:
+            self.client.close()
+            self.client.enter_context(peers.server(self.home / "client", *self.command))
+            return
+        if self.name == "juicefs":
+            drop_kernel_caches(self.roots[0])
+        for directory in self.dirs:
+            run("sync", "--file-system", directory)
+            evict(directory)
+
+    def signed_paths(self, keys: Iterable[str]) -> list[str]:
+        credentials, endpoint = configparser.ConfigParser(), f"http://{self.gateway}"
+        credentials.read(self.home / "meta0/credentials")
+        secrets = {name: credentials["default"][name] for name in ("aws_access_key_id", "aws_secret_access_key")}
+        config = Config(signature_version="s3v4", s3={"addressing_style": "path"}, defaults_mode="standard")
+        s3 = boto3.client("s3", endpoint_url=endpoint, region_name="us-east-1", config=config, **secrets)
+        bucket = "bench" if self.name == "hosts" else "home"
+        return [s3.generate_presigned_url("get_object", {"Bucket": bucket, "Key": key}).removeprefix(endpoint) for key in keys]
+
+    def counters(self) -> dict[str, int]:
+        each = [device.counters() for device in self.devices]
+        return {name: sum(counters[name] for counters in each) for name in each[0]}
+
+    def settle(self) -> None:
+        """Waits up to 20 s for a second in which the disks are idle 95 % of the time."""
+        for _ in range(20):
+            before = self.counters()["busy_us"]
+            time.sleep(1)
+            if self.counters()["busy_us"] - before < DISKS * 50_000:
+                return
+
+
+def together(operation: Callable[[int], float], items: Iterable[int], threads: int) -> float:
+    with ThreadPoolExecutor(threads) as pool:
+        return sum(pool.map(operation, items))
+
+
+class Load:
+    """Each operation returns the least time that it needs from one disk."""
+
+    def __init__(self, system: System, args: argparse.Namespace) -> None:
+        self.system, self.args = system, args
+        self.rate, self.seek = BYTES_PER_SECOND / args.slow, SEEK_SECONDS * args.slow
+        self.overhead = {"plain": 1, "juicefs": 1.5}.get(system.name, shards(args.code) / int(args.code.partition("+")[0]))
+        self.sizes = {"one": args.mib * MIB, "photo": PHOTO_BYTES}
+        self.sizes |= {name: max(args.mib // args.streams // parts, 1) * MIB for name, parts in [("many", 1), ("mixed", 1), ("direct", 2)]}
+        # Direct writes need an aligned buffer.
+        self.noise = mmap.mmap(-1, MIB)
+        self.noise.write(os.urandom(MIB))
+        self.urls = system.signed_paths(f"many{number}" for number in range(args.streams)) if system.command else []
+
+    def run(self, job: str) -> float:
+        streams, photos = self.args.streams, self.args.photos
+        concurrent: dict[str, Callable[[int], float]] = {
+            "write-many": lambda n: self.write("many", n),
+            "read-many": lambda n: self.stagger(n) + self.read("many", n),
+            "download-many": lambda n: self.stagger(n) + self.download(n),
+            "mixed": lambda n: self.read("many", n) if n < streams // 2 else self.write("mixed", n),
+            "direct-write-many": lambda n: self.write("direct", n, os.O_DIRECT),
+        }
+        others: dict[str, Callable[[], float]] = {
+            "write": lambda: self.write("one", 0),
+            "read": lambda: self.read("one", 0),
+            "read-in-turn": lambda: sum(self.read("many", n) for n in range(0, streams, 3)),
+            "read-direct-in-turn": lambda: sum(self.read("direct", n) for n in range(0, streams, 3)),
+            "write-photos": self.write_photos,
+            "read-photos": lambda: together(
+                lambda n: self.read("photo", n), random.Random(0).sample(range(photos), (photos + 1) // 2), PHOTO_THREADS
+            ),
+        }
+        return others[job]() if job in others else together(concurrent[job.removesuffix("-degraded")], range(streams), streams)
+
+    def stagger(self, number: int) -> float:
+        """Readers in lockstep would follow the order in which their files were written."""
+        time.sleep(random.Random(number).random() * self.args.slow / 6)
+        return 0
+
+    def path(self, name: str, number: int) -> Path:
+        return self.system.roots[number % len(self.system.roots)] / f"{name}{number}"
+
+    def write(self, name: str, number: int, flags: int = 0) -> float:
+        with open(os.open(self.path(name, number), os.O_CREAT | os.O_WRONLY | flags, 0o644), "wb", 0) as file:
+            written = sum(file.write(self.noise) for _ in range(self.sizes[name] // MIB))
+            os.fsync(file)
+        return written * self.overhead / self.rate
+
+    def write_photos(self) -> float:
+        def sync(number: int) -> float:
+            with self.path("photo", number).open("rb") as file:
+                os.fsync(file)
+            return PHOTO_BYTES * self.overhead / self.rate
+
+        for number in range(self.args.photos):
+            self.path("photo", number).write_bytes(self.noise[:PHOTO_BYTES])
+        return together(sync, range(self.args.photos), PHOTO_THREADS)
+
+    def read(self, name: str, number: int) -> float:
+        with self.path(name, number).open("rb", 0) as file:
+            return self.consume(file.readinto, self.sizes[name])
+
+    def download(self, number: int) -> float:
+        with contextlib.closing(http.client.HTTPConnection(self.system.gateway, timeout=LIMIT_SECONDS)) as connection:
+            connection.request("GET", self.urls[number])
+            response = connection.getresponse()
+            if response.status != 200:
+                raise RuntimeError(f"a download failed: {response.read()!r}")
+            return self.consume(response.readinto, self.sizes["many"])
+
+    def consume(self, read_into: Callable[[bytearray], int | None], expected: int) -> float:
+        buffer, total = bytearray(MIB), 0
+        while count := read_into(buffer):
+            total += count
+        if total != expected:
+            raise RuntimeError(f"read {total} bytes instead of {expected}")
+        return total / self.rate + self.seek
+
+
+def observe(system: System, load: Load, job: str) -> dict[str, float]:
+    if JOBS[job]:
+        system.empty_caches()
+    if job.endswith("-degraded"):
+        os.kill(system.node_pids[-1], signal.SIGKILL)
+        # A commit waits for the election, if that node was the leader.
+        with load.path("marker", 0).open("wb") as marker:
+            os.fsync(marker)
+    system.settle()
+    before, start = system.counters(), time.monotonic()
+    least = load.run(job)
+    seconds = time.monotonic() - start
+    used = {name: value - before[name] for name, value in system.counters().items()}
+    return {
+        "percent": round(100 * least / DISKS / seconds, 1),
+        "seconds": round(seconds, 2),
+        "busy_percent": round(used["busy_us"] / 1e4 / DISKS / seconds),
+        "seeks": used["seeks"],
+        "flushes": used["flushes"],
+        "device_mib": round(used["bytes"] / MIB, 1),
+        "mib_per_seek": round(used["bytes"] / MIB / max(used["seeks"] + used["flushes"], 1), 2),
+    }
+
+
+def flags(parser: argparse.ArgumentParser) -> None:
+    system = matching("|".join(SYSTEMS), f"one of {', '.join(SYSTEMS)}")
+    parser.add_argument("--systems", type=listed(system), default="one", help="default: %(default)s")
+    parser.add_argument("--binary", dest="build", metavar="FILE[,OPTION...]", type=build, default=HOLDFAST, help="the binary to measure")
+    parser.add_argument("--jobs", metavar="REGEX", type=regex, default="", help=f"selects among {', '.join(JOBS)}")
+    parser.add_argument("--slow", type=positive, default=1, help="slows the disks by this factor; `hosts` needs 3 on two cores")
+    parser.add_argument("--mib", type=positive, default=1536, help="size of a job; each disk takes as much memory (default: %(default)s)")
+    parser.add_argument("--streams", type=positive, default=12, help="default: %(default)s")
+    parser.add_argument("--photos", type=positive, default=1200, help="files of 300 kB (default: %(default)s)")
+    parser.add_argument("--code", type=erasure_code, default="4+2", help="Holdfast's code (default: %(default)s)")
+
+
+def measure(work: Path, args: argparse.Namespace) -> Report:
+    table = Table(28, ["percent", "seconds", "busy_percent", "seeks", "flushes", "device_mib", "mib_per_seek"], [])
+    report: Report = {name: {} for name in args.systems}
+    for name in args.systems:
+        wanted = [job for job in JOBS if args.jobs.search(job) and name in ONLY_ON.get(job, SYSTEMS)]
+        if not wanted:
+            raise SystemExit(f"--jobs selects no job of {name}")
+        with tempfile.TemporaryDirectory(dir=work) as home, contextlib.ExitStack() as stack:
+            system = System(name, Path(home), args, stack)
+            load = Load(system, args)
+            for job in JOBS:
+                if job in wanted or job in map(JOBS.get, wanted):
+                    report[name][job] = observe(system, load, job)
+                    table.add(f"{name}/{job}", report[name][job])
+    return report

@@ -1,0 +1,102 @@
+"""PostgreSQL's pgbench on Holdfast and its peers, one after the other. It prints a table on standard error.
+
+plain     the filesystem of DIR
+holdfast  one process, with all OSDs in DIR
+juicefs   Redis and one unflushed copy in DIR; it needs `scripts/bench-deps.sh .venv`
+
+Each system loads a new database, runs the TPC-B-like script and then only selects. PostgreSQL has default settings and runs as `nobody`.
+Before each run it restarts, and the files leave the page cache. A database that is smaller than the memory returns there during the run.
+"""
+
+import argparse
+import contextlib
+import os
+import re
+import shutil
+import tempfile
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+from cluster import run
+
+from . import peers
+from .common import LIMIT_SECONDS, MIB, Holdfast, Report, erasure_code, listed, matching, positive
+from .disks import evict
+from .table import Table
+
+SYSTEMS = ["plain", "holdfast", "juicefs"]
+USER = "nobody"
+
+
+def flags(parser: argparse.ArgumentParser) -> None:
+    system = matching("|".join(SYSTEMS), f"one of {', '.join(SYSTEMS)}")
+    parser.add_argument("--systems", type=listed(system), default=",".join(SYSTEMS), help="default: %(default)s")
+    parser.add_argument("--scale", type=positive, default=350, help="about 15 MiB each (default: %(default)s)")
+    parser.add_argument("--clients", type=positive, default=16, help="default: %(default)s")
+    parser.add_argument("--seconds", type=positive, default=60, help="length of each run (default: %(default)s)")
+    parser.add_argument("--code", type=erasure_code, default="4+2", help="Holdfast's code (default: %(default)s)")
+
+
+class Postgres:
+    """A server that listens only on a socket in `sockets`."""
+
+    def __init__(self, data: Path, sockets: Path) -> None:
+        initdb = shutil.which("initdb") or max(Path("/usr/lib/postgresql").glob("*/bin/initdb"), default=None)
+        if not initdb:
+            raise SystemExit("PostgreSQL is missing: run `apt-get install postgresql`")
+        self.programs, self.sockets = Path(initdb).resolve().parent, sockets
+        self.env = {"PATH": os.environ["PATH"], "PGDATA": str(data), "PGHOST": str(sockets), "PGDATABASE": "postgres"}
+        for directory in (data, sockets):
+            directory.mkdir(0o700)
+            shutil.chown(directory, USER)
+        self.run("initdb", "--no-sync")
+
+    def run(self, program: str, *words: object) -> str:
+        return str(run(self.programs / program, *words, user=USER, cwd="/", env=self.env, timeout=LIMIT_SECONDS).stdout)
+
+    @contextlib.contextmanager
+    def running(self) -> Iterator[None]:
+        self.run("pg_ctl", "-t", LIMIT_SECONDS, "-l", self.sockets / "log", "-o", '-c listen_addresses= -k "$PGHOST"', "start")
+        try:
+            yield
+        finally:
+            self.run("pg_ctl", "-t", LIMIT_SECONDS, "stop")
+
+
+@contextlib.contextmanager
+def filesystem(name: str, home: Path, code: str) -> Iterator[Path]:
+    if name == "holdfast":
+        with Holdfast(home, code) as cluster:
+            yield Path(cluster.mnt)
+    elif name == "juicefs":
+        with peers.juicefs(home):
+            yield home / "client/mnt"
+    else:
+        yield home
+
+
+def rates(root: Path, home: Path, args: argparse.Namespace) -> dict[str, float]:
+    postgres, start = Postgres(root / "db", home / "sockets"), time.monotonic()
+    with postgres.running():
+        postgres.run("pgbench", "--initialize", "--quiet", "--scale", args.scale)
+        size = int(postgres.run("psql", "-XAtc", "select pg_database_size('postgres')"))
+    row = {"database_mib": size // MIB, "load_s": round(time.monotonic() - start, 1)}
+    for figure, script in [("update_tps", "tpcb-like"), ("select_tps", "select-only")]:
+        for directory in filter(Path.exists, [root / "db", home / "objects"]):
+            evict(directory)
+        with postgres.running():
+            output = postgres.run("pgbench", "--no-vacuum", "--builtin", script, "--client", args.clients, "--time", args.seconds)
+        row[figure] = round(float(re.findall(r"^tps = ([\d.]+)", output, re.MULTILINE)[-1]), 1)
+    return row
+
+
+def measure(work: Path, args: argparse.Namespace) -> Report:
+    table, systems = Table(10, ["database_mib", "load_s", "update_tps", "select_tps"], []), {}
+    work.chmod(0o711)
+    for name in args.systems:
+        with tempfile.TemporaryDirectory(dir=work) as home, filesystem(name, Path(home), args.code) as root:
+            os.chmod(home, 0o711)
+            systems[name] = rates(root, Path(home), args)
+        table.add(name, systems[name])
+    return {"scale": args.scale, "clients": args.clients, "seconds": args.seconds, "systems": systems}
