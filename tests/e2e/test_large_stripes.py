@@ -134,6 +134,19 @@ def test_a_pause_outlasts_a_restart_and_a_backup_outlasts_repacking(site):
     assert stripes(c.mnt) == before and not wrong_files(c.mnt)
 
 
+def test_metadata_has_a_directory_of_its_own_beside_data_directories(site):
+    meta, dirs = site.work / "ssd", [site.work / f"disk{n}" for n in range(3)]
+    c = site.adopt(Cluster(site.work, dirs=dirs, code="2+1", s3=False, options=["--meta", str(meta)])).start()
+    Path(c.path("file")).write_bytes(noise("file", MIB))
+    c.restart()
+    assert Path(c.path("file")).read_bytes() == noise("file", MIB)
+    assert c.status()["metadata"]["path"] == str(meta / "meta")
+    assert [Path(osd["path"]).parent for osd in c.status()["osds"]] == dirs
+    c.stop()
+    assert "cannot move it" in run(HOLDFAST, "up", *dirs, "--meta", site.work / "other", check=False).stderr
+    assert "pass --meta once" in run(HOLDFAST, "up", *dirs, "--meta", meta, "--meta", site.work / "other", check=False).stderr
+
+
 def test_scoped_mounts_with_disk_caches_read_through_repacking_and_a_smaller_k(site):
     a, _, c = site.three_voters()
 

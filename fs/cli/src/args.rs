@@ -172,12 +172,12 @@ pub enum Generate {
 )]
 pub struct Up {
     /// Data directories, created at the first startup. Each holds one OSD; a single directory can hold several (--osds). Metadata and
-    /// credentials are replicated across the directories. With --meta: block devices, needed only at the first startup, which formats
+    /// credentials are replicated across the directories. Or, with --meta, block devices, needed only at the first startup, which formats
     /// them
     #[arg(required_unless_present = "meta", value_name = "DIR|DEVICE")]
     pub dirs: Vec<PathBuf>,
-    /// Use block devices as OSDs and keep metadata and credentials in DIR. Repeat with directories on different disks to replicate
-    /// them: three survive the loss of any one. To replace a lost directory, pass a new one instead
+    /// Keep metadata and credentials in DIR, for example on an SSD. Block devices need it. With them, repeat it for directories on
+    /// different disks: three survive the loss of any one. To replace a lost directory, pass a new one instead
     #[arg(long, value_name = "DIR", conflicts_with = "osds")]
     pub meta: Vec<PathBuf>,
     /// Format the devices of a new cluster without asking. This destroys their contents. Devices with a filesystem or other

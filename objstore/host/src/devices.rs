@@ -32,7 +32,7 @@ pub fn meta_dirs(disk: &RealDisk, named: &[PathBuf], metas: &[PathBuf]) -> anyho
         (Some(d), []) => bail!("{} is a block device: pass --meta DIR for the metadata and the credentials", d.display()),
         (_, metas) => {
             if let Some(folder) = named.iter().find(|p| p.exists() && !device::is_block_device(p)) {
-                bail!("{} is not a block device; use --meta only with block devices", folder.display());
+                bail!("{} is not a block device; pass only block devices or only directories", folder.display());
             }
             metas.iter().map(|m| layout::absolute(m)).collect::<anyhow::Result<_>>().map(Some)
         }

@@ -6,6 +6,7 @@
 
 mod examine;
 mod file;
+mod separate_home;
 
 pub use examine::{
     absolute, check_osd_count, examine, is_in_use, is_only_named, refuse_foreign, takes_no_writes, was_emptied, with_lost_files,
@@ -14,6 +15,7 @@ pub use file::{
     Backends, ClusterFile, Life, LogEnd, Membership, OsdPlace, Standing, State, StoredLevel, decode, encode, has_lost_file, is_of_another,
     newest, read, read_at, told_by_osds,
 };
+pub use separate_home::{examine_with_home, has_separate_home};
 
 use super::mounts::is_away;
 use anyhow::{Context, ensure};

@@ -28,7 +28,14 @@ pub fn examine(
     let joins = args.network.as_ref().is_some_and(|network| !network.join.is_empty());
     // The cluster supplies the code of a node that joins.
     let code = args.code.filter(|_| !joins);
-    let mut layout = match devices::meta_dirs(disk, &args.dirs, &args.meta)? {
+    let has_separate_home = layout::has_separate_home(disk, &args.dirs, &args.meta);
+    let metas = if has_separate_home { None } else { devices::meta_dirs(disk, &args.dirs, &args.meta)? };
+    let mut layout = match metas {
+        None if has_separate_home => {
+            silent::pass_by(disk, &args.dirs);
+            refuse_foreign_owner(&args.dirs, disk)?;
+            layout::examine_with_home(disk, &args.dirs, &args.meta, code, random)?
+        }
         Some(metas) => {
             // Before its devices are found in use.
             metas.iter().try_for_each(|dir| refuse_held(disk, dir))?;
