@@ -29,20 +29,32 @@ pub(super) struct Streams(Mutex<Active>);
 #[derive(Default)]
 struct Active {
     last_number: u64,
-    read_at: BTreeMap<u64, Instant>,
+    /// When each stream has last read, and how far it had requested ahead of that.
+    streams: BTreeMap<u64, (Instant, u64)>,
+    ahead_bytes: u64,
     swept_at: Option<Instant>,
 }
 
-impl Streams {
-    /// Returns the number of active streams, which includes this one.
-    fn note_read(&self, number: u64) -> u64 {
-        let (mut active, now) = (self.0.lock(), Instant::now());
-        active.read_at.insert(number, now);
-        if active.swept_at.is_none_or(|at| now >= at + IDLE_AFTER) {
-            active.read_at.retain(|_, at| now < *at + IDLE_AFTER);
-            active.swept_at = Some(now);
+impl Active {
+    fn remove(&mut self, number: u64) {
+        self.ahead_bytes -= self.streams.remove(&number).map_or(0, |(_, ahead)| ahead);
+    }
+
+    fn note_read(&mut self, number: u64, ahead: u64) {
+        let now = Instant::now();
+        self.remove(number);
+        self.streams.insert(number, (now, ahead));
+        self.ahead_bytes += ahead;
+        if self.swept_at.is_none_or(|at| now >= at + IDLE_AFTER) {
+            self.ahead_bytes -= self.streams.extract_if(.., |_, (at, _)| now >= *at + IDLE_AFTER).map(|(_, (_, ahead))| ahead).sum::<u64>();
+            self.swept_at = Some(now);
         }
-        active.read_at.len() as u64
+    }
+
+    /// A stream gets as much as all streams together leave unused. One that starts later then finds room, and evicts nothing unread.
+    fn share(&self, bytes: u64) -> u64 {
+        let even = bytes / self.streams.len() as u64;
+        bytes.saturating_sub(self.ahead_bytes).clamp(even.min(2 * u64::from(FULL_SHARD_BYTES)), even)
     }
 }
 
@@ -64,7 +76,7 @@ impl std::fmt::Debug for Stream {
 
 impl Drop for Stream {
     fn drop(&mut self) {
-        self.cluster.streams.0.lock().read_at.remove(&self.number);
+        self.cluster.streams.0.lock().remove(self.number);
     }
 }
 
@@ -96,8 +108,12 @@ impl Stream {
     /// The reader is about to read at `position`. Returns the range whose map [`Stream::fetch`] needs, which may be empty.
     pub fn advance(&mut self, position: u64) -> Range<u64> {
         let cluster = &self.cluster;
-        // The rest of the cache holds the shards that the readers have begun.
-        let share = cluster.cache.limit() / 8 * 7 / cluster.streams.note_read(self.number);
+        let share = {
+            let mut active = cluster.streams.0.lock();
+            active.note_read(self.number, self.requested.saturating_sub(position));
+            // The rest of the cache holds the shards that the readers have begun.
+            active.share(cluster.cache.limit() / 8 * 7)
+        };
         let devices = if self.spans_devices() { cluster.slots().list.len() as u64 } else { 2 };
         let earned = FIRST_WINDOW_BYTES + GROWTH * position.saturating_sub(*self.start.get_or_insert(position));
         self.window = position..position.saturating_add(share.min(devices * BYTES_PER_DEVICE).min(earned));
@@ -132,6 +148,7 @@ impl Stream {
                 let rest = range.start + self.requested.saturating_sub(offset) as u32..range.end;
                 let Some(len) = self.fetch_unit(stripe, rest, limit.saturating_sub(self.requested)) else { return bytes };
                 self.requested += len;
+                self.cluster.streams.0.lock().note_read(self.number, self.requested.saturating_sub(self.window.start));
                 bytes += len;
             }
         }

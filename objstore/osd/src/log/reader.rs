@@ -3,6 +3,7 @@
 //! What always holds: bytes are answered only after their block's checksum, from a head whose own checksum ties it to log,
 //! life and place, agreed. A read touches the blocks asked for and, unless it is in the cache, the head.
 
+use super::Blocking;
 use super::format::Position;
 use super::format::head::Head;
 use super::segment::Segment;
@@ -16,6 +17,20 @@ use std::sync::Arc;
 
 /// Blocks not asked for that are read along rather than making two calls of one.
 const GAP_BLOCKS: u32 = 8;
+const STREAMED_BYTES_MIN: usize = 2 << 20;
+
+/// Faults a buffer in on another thread. The ring would do so for a whole window of read-ahead before any disk gets its request.
+async fn resident_buffer(bytes: usize) -> AlignedBuf {
+    // One at a time, so that the first reads start first.
+    static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let turn = TURN.lock().await;
+    let touch = move || {
+        let (mut buf, _turn) = (AlignedBuf::for_overwrite(bytes), turn);
+        buf.iter_mut().step_by(BLOCK).for_each(|byte| *byte = 0);
+        buf
+    };
+    tokio::task::spawn_blocking(touch).await.unwrap_or_else(|_| AlignedBuf::for_overwrite(bytes))
+}
 
 impl Log {
     /// Bytes `[offset, offset + len)` of the payload. Errors: `Corrupt`, `Gone`, `Io`; `Bug` beyond the payload.
@@ -105,7 +120,9 @@ impl Log {
         if block as u64 + count as u64 > segment.header.blocks as u64 {
             return Err(Error::Bug(format!("blocks {block}..{} of a segment of {}", block as u64 + count as u64, segment.header.blocks)));
         }
-        let buf = AlignedBuf::for_overwrite(count as usize * BLOCK);
+        let (bytes, config) = (count as usize * BLOCK, &self.0.config);
+        let is_streamed = config.is_hard_disk && config.blocking == Blocking::Pool && bytes >= STREAMED_BYTES_MIN;
+        let buf = if is_streamed { Box::pin(resident_buffer(bytes)).await } else { AlignedBuf::for_overwrite(bytes) };
         match segment.file.read_at(block as u64 * BLOCK as u64, buf).await {
             Ok(buf) => Ok(buf.freeze()),
             Err(e) => {
