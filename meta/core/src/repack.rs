@@ -93,7 +93,7 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, change: &RepackChange) -> Done<Reply
 }
 
 fn list_page(tx: &mut Tx) -> Done<()> {
-    let Some(from) = repacking(tx)?.listing_from else { return Ok(()) };
+    let Some(from) = repacking(tx)?.listing_from else { return list_again(tx) };
     let page = rows(tx, &keys::stripe(from), &[keys::STRIPE + 1], PAGE + 1)?;
     let records = page.iter().map(|(_, value)| decode(value)).collect::<Result<Vec<StripeRecord>, _>>()?;
     let (kept, mut keepers) = (hold::kept_between(tx, from, records.last().map_or(from, |last| last.meta.id))?, Keepers::default());

@@ -35,6 +35,9 @@ pub async fn run(mut client: Client) -> anyhow::Result<()> {
         waiting_polls = match status.more["repack"]["state"].as_str() {
             Some("idle") => {
                 println!("repacked {}", human(copied(&status).saturating_sub(copied(&started))));
+                if !status.verdict.reasons.is_empty() {
+                    eprintln!("the cluster is not healthy, and buckets that lack OSDs or space were skipped; see: holdfast status");
+                }
                 return Ok(());
             }
             Some("paused") => bail!(PAUSED),

@@ -74,6 +74,8 @@ struct Pass {
     fruitless_to: Option<StripeId>,
     jobs: VecDeque<Job>,
     has_shortened: bool,
+    /// Stripes may have left the list when the memory or the devices allowed only smaller ones.
+    lists_again: bool,
     /// `None` for a pass that an operator has requested.
     pace: Option<pace::Pace>,
 }
@@ -137,7 +139,7 @@ impl Packer {
         progress.is_running = true;
         let age = if is_requested { 0 } else { i64::try_from(self.core.config.pack_cold.as_nanos()).unwrap_or(i64::MAX) };
         let until = i64::try_from(self.core.clock.wall_ns()).unwrap_or(i64::MAX).saturating_sub(age);
-        Pass { until, pace: (!is_requested).then(pace::Pace::default), ..Pass::default() }
+        Pass { until, lists_again: is_requested, pace: (!is_requested).then(pace::Pace::default), ..Pass::default() }
     }
 
     fn end_repacking(&mut self, pass: &Pass) {
@@ -152,7 +154,7 @@ impl Packer {
 
     /// Returns false at the end of the pass.
     async fn advance(&mut self, pass: &mut Pass, state: Repacking) -> Result<bool, Fault> {
-        if state.listing_from.is_some() {
+        if std::mem::take(&mut pass.lists_again) || state.listing_from.is_some() {
             self.change_list(RepackChange::List).await?;
         } else if pass.jobs.is_empty() {
             return self.plan_window(pass).await;

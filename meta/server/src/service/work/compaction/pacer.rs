@@ -58,7 +58,9 @@ impl Pacer {
     pub fn pace(&mut self, now: Pressure) -> Pace {
         let budget = (now.coded * BUDGET_RATIO).max(self.budget_min).min((now.free + now.waste) / 2.0).max(1.0);
         let begin = |allowance| Some(Sweep { chunks: now.chunks, done: 0, allowance, written_before: now.written });
-        self.sweep = match self.sweep.take() {
+        // A sweep of a small file says nothing about the large one that is written next, whose budget is still unused.
+        let is_outgrown = |sweep: &Sweep| now.chunks > 4 * sweep.chunks && now.waste < budget / 2.0;
+        self.sweep = match self.sweep.take().filter(|sweep| !is_outgrown(sweep)) {
             _ if now.chunks == 0 || now.waste < budget / 8.0 => None,
             None if now.waste >= budget / 2.0 => begin(budget / 2.0),
             Some(sweep) if sweep.done >= sweep.chunks => begin(budget),
