@@ -18,7 +18,10 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("meta/etcd", &["objstore-base", "objstore-proto", "meta-log"]),
     ("meta/client", &["objstore-base", "objstore-proto", "objstore-rpc", "meta-core"]),
     ("meta/server", &["objstore-base", "objstore-proto", "objstore-rpc", "meta-core", "meta-log", "meta-client"]),
-    ("meta/manager", &["objstore-base", "objstore-proto", "objstore-client", "objstore-repair", "meta-core", "meta-log", "meta-server"]),
+    (
+        "meta/manager",
+        &["objstore-base", "objstore-proto", "objstore-ec", "objstore-client", "objstore-repair", "meta-core", "meta-log", "meta-server"],
+    ),
     (
         "fs/node",
         &[

@@ -17,6 +17,7 @@ mod protocol;
 mod recovery;
 mod removal;
 mod restart;
+mod risk;
 mod status;
 mod store;
 #[cfg(test)]
@@ -36,7 +37,8 @@ pub use protocol::{
     Admission, Answer, Change, Error, Heartbeat, Join, Member, NewScopedToken, OsdReport, Request, Result, is_twin_refusal, twin_refusal,
 };
 pub use recovery::{knows_more, unconfirmed_refusal};
-pub use status::{ClusterStatus, NodeStatus, OsdStatus, Tolerance, Tolerances, data_tolerance, stripes_at_risk};
+pub use risk::{Evidence, HostOsd, data_risks};
+pub use status::{ClusterStatus, NodeStatus, OsdStatus, Tolerance, Tolerances, data_tolerance};
 pub use store::{MapObserver, MapStore};
 pub use tokens::{tokens_warning, verify_admin};
 pub use wording::for_terminal;

@@ -6,11 +6,12 @@ use crate::manager::Manager;
 use crate::members::{is_replaced, label};
 use crate::policy::Health;
 use crate::protocol::OsdReport;
+use crate::risk::{Evidence, data_risks};
 use holdfast_objstore_client::{Site, tolerance};
 use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, NodeState, OsdEntry, OsdHealth, OsdState};
 pub use holdfast_objstore_proto::scan::Tolerance;
 use holdfast_objstore_proto::{Code, DeviceId, OsdId};
-use holdfast_objstore_repair::{Census, Progress};
+use holdfast_objstore_repair::Census;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -86,17 +87,6 @@ pub fn data_tolerance<'a>(codes: impl IntoIterator<Item = &'a Code>, writable: &
     let of_new =
         codes.into_iter().map(|code| tolerance(*code, writable)).map(|of| Tolerance { hosts: of.hosts as u32, disks: of.disks as u32 });
     of_new.chain(stored).reduce(Tolerance::weakest).unwrap_or_default()
-}
-
-/// The stripes that repair has to rebuild, cannot place or cannot read. The census has found `unreadable` ones too.
-pub fn stripes_at_risk(repair: &Progress, unreadable: u64) -> impl Iterator<Item = Condition> {
-    let unreadable = unreadable.max(repair.unreadable as u64);
-    let counted = [
-        (repair.queued > 0).then_some(Condition::StripesInRepair(repair.queued)),
-        (repair.waiting > 0).then_some(Condition::StripesWithoutTarget(repair.waiting)),
-        (unreadable > 0).then_some(Condition::StripesUnreadable(unreadable)),
-    ];
-    counted.into_iter().flatten()
 }
 
 pub(crate) fn list<T: Display>(items: impl IntoIterator<Item = T>) -> String {
@@ -242,20 +232,12 @@ impl Manager {
     }
 
     fn describe_data(&self, status: &mut ClusterStatus, map: &ClusterMap, osds: &Availability, census: Option<&Census>) {
-        let (codes, writable, repair) = (self.codes_in_use(map), osds.writable().len(), self.deps.repair.progress());
+        let codes = self.codes_in_use(map);
         let is_external = self.deps.objects.standing().iter().any(|standing| standing.osd == OsdId::EXTERNAL);
-        for code in codes.iter().filter(|code| code.n() > writable && !is_external) {
-            status.add(Condition::TooFewOsds(*code, code.n(), writable));
-        }
-        if census.is_none() || repair.state == "walking" {
-            status.add(Condition::RedundancyUnchecked());
-        }
-        stripes_at_risk(&repair, census.map_or(0, |census| census.unreadable)).for_each(|condition| status.add(condition));
+        let evidence = Evidence::Cluster { codes: &codes, writable: if is_external { usize::MAX } else { osds.writable().len() } };
+        data_risks(evidence, &self.deps.repair.progress(), census).into_iter().for_each(|condition| status.add(condition));
         // Until the census is complete, nothing is promised.
         if let Some(census) = census {
-            if census.degraded > 0 {
-                status.add(Condition::StripesDegraded(census.degraded));
-            }
             status.tolerance.data = data_tolerance(&codes, &osds.writable(), census.tolerance);
         }
     }

@@ -1,4 +1,4 @@
-//! The status of a single process, which judges its data itself.
+//! The status of a single process, which has no manager to collect it.
 
 use super::Single;
 use crate::node::health::{STANDS, conditions};
@@ -7,17 +7,15 @@ use crate::node::status::{Reporter, health_of, losses};
 use crate::node::{LocalNode, Mode};
 use crate::storage::mirrors;
 use crate::storage::osds::{OsdAuthority, OsdState};
-use holdfast_fs_node::{Background, Condition, Tolerance, Tolerances, WorkerStatus, data_tolerance, stripes_at_risk};
+use holdfast_fs_node::{Background, Condition, Evidence, HostOsd, Tolerance, Tolerances, WorkerStatus, data_risks, data_tolerance};
 use holdfast_meta_server::Status;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_client::Site;
-use holdfast_objstore_ec::placement::lost_at_most;
 use holdfast_objstore_host::device;
 use holdfast_objstore_proto::meta::Bucket;
 use holdfast_objstore_proto::shard::OsdSpace;
 use holdfast_objstore_proto::{Code, DeviceId, OsdId};
 use holdfast_objstore_repair::Harm;
-use std::time::Duration;
 
 fn local_losses(single: &Single) -> Vec<(OsdId, Condition)> {
     losses(&single.osds, single, |osd| single.background.repair.may_name(osd))
@@ -68,25 +66,10 @@ fn redundancy(single: &Single, buckets: &[(Bucket, bool)]) -> Vec<Condition> {
         let unknown = || DeviceId(u64::MAX - all.iter().position(|o| place(o) == place(osd)).unwrap_or(0) as u64);
         osd.device().or_else(|| beside().find_map(|o| o.device())).unwrap_or_else(unknown)
     };
-    let without = |code: Code, out: &dyn Fn(&OsdId) -> bool| {
-        lost_at_most(code, &all.iter().map(|o| (device(o), out(&o.id))).collect::<Vec<_>>()) > code.m as usize
-    };
-    let fails = |code: Code| without(code, &|osd| lost.contains(osd));
-    let mut found = Vec::from_iter(losses.into_iter().map(|(_, loss)| loss));
-    found.extend(fails(single.code()).then(|| Condition::DefaultCodeExceeded(single.code())));
-    for (b, _) in buckets.iter().filter(|(b, used)| *used && fails(b.code)) {
-        found.push(Condition::BucketCodeExceeded(String::from_utf8_lossy(&b.name).into(), b.code, lost.len()));
-    }
-    let hang: Vec<(OsdId, Duration)> =
-        all.iter().filter_map(|o| Some((o.id, o.slow().filter(|s| *s >= STANDS && o.failure().is_none())?))).collect();
-    let out = |osd: &OsdId| lost.contains(osd) || hang.iter().any(|h| h.0 == *osd);
-    if let Some(longest) = hang.iter().map(|h| h.1).max().filter(|_| without(single.code(), &out)) {
-        let names = Vec::from_iter(hang.iter().map(|h| h.0.to_string())).join(" ");
-        found.push(Condition::OsdsHang(names, longest.as_secs(), single.code()));
-    }
-    found.extend((missing_stripes > 0).then_some(Condition::StripesIncomplete(missing_stripes)));
-    found.extend(stripes_at_risk(&single.background.repair.progress(), census.map_or(0, |census| census.unreachable)));
-    found
+    let hangs = |osd: &OsdState| osd.slow().filter(|took| *took >= STANDS && osd.failure().is_none());
+    let osds = Vec::from_iter(all.iter().map(|o| HostOsd { id: o.id, device: device(o), is_lost: lost.contains(&o.id), hangs: hangs(o) }));
+    let evidence = Evidence::Host { code: single.code(), buckets, osds: &osds, incomplete_stripes: missing_stripes };
+    losses.into_iter().map(|(_, loss)| loss).chain(data_risks(evidence, &single.background.repair.progress(), census.as_deref())).collect()
 }
 
 fn local_osds(r: &Single, meta: &Status, healthy: bool) -> document::Status {
