@@ -22,7 +22,7 @@ pub const SCRIPT: &str = include_str!("page/status.js");
 pub const STYLE: &str = include_str!("page/status.css");
 pub const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:";
 
-const HIDDEN: &str = "[path]";
+const HIDDEN: &str = "(path hidden)";
 
 /// Without a leader the page lists no clients. The leader measures for half a second.
 const CLIENTS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -68,6 +68,18 @@ fn paths_with_spaces<'a>(osds: &'a [Osd], dirs: &'a [PathBuf]) -> Vec<&'a str> {
     paths
 }
 
+/// Replaces the path of an OSD with words, unless it is only the start of a longer path.
+fn with_disk_names(sentence: &str, osds: &[Osd]) -> String {
+    let mut padded = format!(" {sentence} ");
+    for Osd { id, path, .. } in osds.iter().filter(|osd| !osd.path.is_empty() && sentence.split([' ', ':']).any(|word| word == osd.id)) {
+        let name = if sentence.starts_with(&format!("{id} ")) { "its disk".into() } else { format!("the disk of {id}") };
+        for end in [' ', ':', ','] {
+            padded = padded.replace(&format!(" {path}{end}"), &format!(" {name}{end}"));
+        }
+    }
+    padded.trim().into()
+}
+
 /// Hides the `known` paths and every word that has a slash, which also covers URLs.
 fn without_paths(sentence: &str, known: &[&str]) -> String {
     let sentence = known.iter().fold(sentence.to_string(), |sentence, path| sentence.replace(path, "/"));
@@ -95,7 +107,7 @@ fn document(json: &Value, dirs: &[PathBuf], clients: Vec<api::Client>, rates: Ra
     let known = paths_with_spaces(&status.osds, dirs);
     let sentences = |severities: &[Severity]| {
         let wanted = status.verdict.conditions.iter().filter(|found| severities.contains(&found.severity));
-        Value::from_iter(wanted.map(|found| without_paths(&found.text, &known)))
+        Value::from_iter(wanted.map(|found| without_paths(&with_disk_names(&found.text, &status.osds), &known)))
     };
     let node = |Node { entry, release, .. }: &Node| {
         json!({ "id": entry.id, "host": entry.host, "state": entry.state, "voter": entry.voter, "leader": entry.leader,
@@ -148,7 +160,7 @@ mod tests {
         });
         let client = api::Client { token_name: Some("private".into()), ..Default::default() };
         let shown = document(&status, &["/mnt/a private device".into()], vec![client], Rates::of([])).unwrap();
-        assert_eq!(shown["reasons"], json!(["osd.1 is lost: [path]: no such file", "[path], which keeps it, hangs"]));
+        assert_eq!(shown["reasons"], json!(["osd.1 is lost: its disk: no such file", "(path hidden), which keeps it, hangs"]));
         assert!(!shown.to_string().contains("private"), "{shown}");
     }
 }

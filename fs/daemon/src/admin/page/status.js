@@ -40,6 +40,9 @@ function bar(part, whole, warns) {
   return element("div", warns && part > 0.9 * whole ? "bar full" : "bar", fill);
 }
 
+// As in df, space that is reserved or that other programs use counts on neither side.
+const usage = (used, free) => bar(used, used + free, true);
+
 function table(head, rows) {
   const row = (tag, cells) => element("tr", "", ...cells.map((cell) => element(tag, "", cell ?? "–")));
   return rows.length ? [element("table", "", row("th", head), ...rows.map((cells) => row("td", cells)))] : null;
@@ -165,7 +168,7 @@ function draw({ process, reasons, warnings, space, tolerance, nodes, osds, bucke
   const stale = space.unreachable_osds ? `, with the last known space of ${space.unreachable_osds} unreachable OSDs` : "";
   card("capacity", [
     element("p", "figure", `${bytes(free)} free`),
-    bar(total - free, total, true),
+    usage(used, free),
     element("p", "muted", `${bytes(used)} used of ${bytes(total)}${stale}`),
   ]);
   document.getElementById("capacity").className = tolerance ? "card third" : "card wide";
@@ -184,7 +187,7 @@ function draw({ process, reasons, warnings, space, tolerance, nodes, osds, bucke
   const ofBuckets = buckets.map((b) => [b.name, b.code, b.shape, ...usage(b)]);
   const ofDirectories = rest.directory_quotas.map((q) => [element("span", "muted", `a directory in ${q.bucket}`), "", "", ...usage(q)]);
   card("buckets", table(["Name", "Code", "Shape", "Used", "Files", "Quota", "Fill"], [...ofBuckets, ...ofDirectories]));
-  const fill = (o) => (o.total ? [bytes(o.used), bytes(o.free), bar(o.total - o.free, o.total, true)] : [null, null, ""]);
+  const fill = (o) => (o.total ? [bytes(o.used), bytes(o.free), usage(o.used, o.free)] : [null, null, ""]);
   card("osds", table(["OSD", "Host", "State", "Used", "Free", "Fill"], osds.map((o) => [o.id, o.host, state(o.state), ...fill(o)])));
   document.getElementById("osds").className = nodes.length ? "card half" : "card wide";
 }
