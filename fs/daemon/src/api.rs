@@ -45,6 +45,11 @@ pub fn directory(path: &[u8]) -> Result<Vec<u8>> {
     Ok(names.join(&b'/'))
 }
 
+/// The value of a field that starts with `raw_`.
+pub(crate) fn raw(path: &[u8]) -> Option<Vec<u8>> {
+    str::from_utf8(path).is_err().then(|| path.into())
+}
+
 pub(crate) fn code(text: &str) -> Result<Code> {
     text.parse().map_err(|why: String| Kind::Invalid.because(why))
 }

@@ -12,7 +12,7 @@ pub async fn run(mut client: Client, as_json: bool) -> anyhow::Result<()> {
     if as_json {
         print_json(&found)?;
     } else {
-        for api::UnreadableFile { bucket, path, unreadable_bytes, size, upload } in names {
+        for api::UnreadableFile { bucket, path, unreadable_bytes, size, upload, .. } in names {
             let upload = if *upload { " (an upload that was not completed)" } else { "" };
             println!("{:>10} of {:>10}  {bucket}/{}{upload}", human(*unreadable_bytes), human(*size), path.escape_debug());
         }

@@ -287,9 +287,10 @@ async fn diff(request: api::DiffSnapshotsRequest, service: &Service) -> Result<a
             DifferenceKind::Added => ("added", None),
             DifferenceKind::Removed => ("removed", None),
             DifferenceKind::Modified => ("modified", None),
-            DifferenceKind::Renamed(from) => ("renamed", Some(text(from))),
+            DifferenceKind::Renamed(from) => ("renamed", Some(&from[..])),
         };
-        api::Difference { change: change.into(), path: text(path), directory: *is_dir, from }
+        let (raw_path, raw_from) = (api::raw(path), from.and_then(api::raw));
+        api::Difference { change: change.into(), path: text(path), directory: *is_dir, from: from.map(text), raw_path, raw_from }
     };
     Ok(api::DiffSnapshotsReply { differences: page.differences.iter().map(describe).collect(), next: page.next.map(Vec::from) })
 }

@@ -217,7 +217,7 @@ async fn unreadable(_: api::ListUnreadableRequest, node: &LocalNode) -> Result<a
     let (found, all) = looked?.map_err(|e| e.to_string())?;
     let shown = |u: Unreadable| {
         let (bucket, path) = (String::from_utf8_lossy(&u.bucket).into_owned(), String::from_utf8_lossy(&u.path).into_owned());
-        api::UnreadableFile { bucket, path, unreadable_bytes: u.bytes, size: u.size, upload: u.upload }
+        api::UnreadableFile { bucket, path, unreadable_bytes: u.bytes, size: u.size, upload: u.upload, raw_path: api::raw(&u.path) }
     };
     // Snapshots of the metadata are made anew by themselves.
     let (own, found): (Vec<_>, Vec<_>) = found.into_iter().partition(|u| u.bucket.starts_with(b"."));

@@ -39,7 +39,7 @@ async fn describe(request: api::GetPathInfoRequest, node: &LocalNode) -> api::Re
     let opener = |session: SessionId, path: &[u8]| {
         let client = clients.iter().find(|client| client.session.id == session)?;
         let api::Client { session, kind, host, address, .. } = sessions::describe(node, client);
-        Some(api::Opener { session, kind, host, address, path: text(path) })
+        Some(api::Opener { session, kind, host, address, path: text(path), raw_path: api::raw(path) })
     };
     let kind = match info.attr.as_ref().map(|attr| attr.kind) {
         None | Some(Kind::Dir) => "directory",
@@ -56,6 +56,7 @@ async fn describe(request: api::GetPathInfoRequest, node: &LocalNode) -> api::Re
         bucket: request.bucket.clone(),
         snapshot: request.snapshot.clone(),
         path: text(&request.path),
+        raw_path: api::raw(&request.path),
         kind: kind.into(),
         bytes: info.bytes,
         files: info.files,

@@ -101,8 +101,11 @@ async fn list(r: api::ListSnapshotsRequest, service: &Service) -> Result<api::Li
 }
 
 fn describe_quotas(quotas: &[(Bytes, Limits)]) -> Vec<api::DirectoryQuota> {
-    let shown = |path| format!("/{}", String::from_utf8_lossy(path));
-    quotas.iter().map(|(path, limits)| api::DirectoryQuota { path: shown(path), quota: Some((*limits).into()) }).collect()
+    let describe = |(path, limits): &(Bytes, Limits)| {
+        let path = [&b"/"[..], path].concat();
+        api::DirectoryQuota { path: String::from_utf8_lossy(&path).into(), quota: Some((*limits).into()), raw_path: api::raw(&path) }
+    };
+    quotas.iter().map(describe).collect()
 }
 
 call!(api::PlanRestoreRequest, Metadata, plan_restore, |r| Need::read(&r.bucket).reading());
@@ -115,7 +118,7 @@ async fn plan_restore(r: api::PlanRestoreRequest, service: &Arc<Service>) -> Res
             RestoreAction::Replace => "replace",
             RestoreAction::Remove => "remove",
         };
-        api::PlannedChange { action: action.into(), path: String::from_utf8_lossy(path).into() }
+        api::PlannedChange { action: action.into(), path: String::from_utf8_lossy(path).into(), raw_path: api::raw(path) }
     };
     Ok(api::PlanRestoreReply {
         restored: plan.counts.restored,

@@ -94,6 +94,7 @@ async fn locks(_: api::ListLocksRequest, node: &LocalNode) -> Result<api::ListLo
             inode: ino.0,
             bucket,
             path,
+            raw_path: place.path.as_deref().and_then(api::raw),
             ..Default::default()
         }
     };
@@ -108,8 +109,9 @@ async fn locks(_: api::ListLocksRequest, node: &LocalNode) -> Result<api::ListLo
         ..subject(entry.session, lock.owner.ino)
     });
     let recalls = recalls.iter().map(|recall| {
-        let api::Lock { session, host, address, token, token_name, scope, inode, bucket, path, .. } = subject(recall.session, recall.ino);
-        api::Recall { session, host, address, token, token_name, scope, inode, bucket, path, age_ms: milliseconds(recall.age) }
+        let api::Lock { session, host, address, token, token_name, scope, inode, bucket, path, raw_path, .. } =
+            subject(recall.session, recall.ino);
+        api::Recall { session, host, address, token, token_name, scope, inode, bucket, path, raw_path, age_ms: milliseconds(recall.age) }
     });
     Ok(api::ListLocksReply { locks: locks.collect(), recalls: recalls.collect(), omitted: omitted as u64 })
 }
