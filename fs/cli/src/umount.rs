@@ -6,6 +6,7 @@
 use anyhow::{Context, anyhow};
 use clap::Parser;
 use holdfast_fs_daemon::admin::client::Client;
+use holdfast_fs_daemon::admin::on_mount::MountEntry;
 use holdfast_objstore_base::real::mounts;
 use nix::errno::Errno;
 use std::os::unix::process::CommandExt;
@@ -113,12 +114,13 @@ impl Helper {
     }
 }
 
-/// Fails for a bind mount that has outlived its original, because the process knows only its own mount point.
+/// A process before release 0.4.0 knows only its own mount point, and not a bind mount that has outlived it.
 async fn connect(dir: &Path) -> anyhow::Result<(Client, String)> {
     let (mut client, point) = Client::by_mount(dir).await?;
     let status = client.status().await?;
     let mut served = status["mounts"].as_array().into_iter().flatten().filter_map(|mount| std::fs::canonicalize(mount.as_str()?).ok());
-    anyhow::ensure!(served.any(|mount| mount == Path::new(&point)), "the process serves no mount at that path");
+    let is_known = MountEntry::over(dir).is_some_and(|mount| mount.view(&status).is_ok());
+    anyhow::ensure!(is_known || served.any(|mount| mount == Path::new(&point)), "the process serves no mount at that path");
     Ok((client, point))
 }
 

@@ -48,7 +48,10 @@ async fn drop_caches(_: api::DropCachesRequest, process: &Process) -> Result<api
 rpc!("/holdfast.admin.v1.Admin/Sync", protobuf SyncRequest => protobuf ());
 call!(SyncRequest, Process, sync, |_| Need::OWN_MACHINE.reading());
 async fn sync(r: SyncRequest, process: &Process) -> Result<()> {
-    Ok(mount::sync(process.control.mounts(), r.mount).await?)
+    let mounts = process.control.mounts();
+    let same = mounts.iter().rfind(|mount| r.device.is_some() && mount.view.device == r.device && mount.vfs.is_mounted());
+    let point = same.map_or(r.mount, |mount| mount.view.point.clone());
+    Ok(mount::sync(mounts, point).await?)
 }
 
 rpc!("/holdfast.cluster.v1.Cache/Run", json CacheCommand => json cache::Status);

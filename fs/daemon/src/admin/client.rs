@@ -4,13 +4,13 @@ mod remote;
 
 use super::activity::Activity;
 use super::{backups, methods, socket};
-use crate::frontends::mount::SOURCE_PREFIX;
+use crate::frontends::mount::{SOURCE_PREFIX, table_entry};
 use crate::node::Status;
 use crate::node::released::{self, NOT_A_NODE, SyncRequest};
 use crate::{api, unary};
 use anyhow::{Context, anyhow};
 use holdfast_objstore_base::disk::DiskError;
-use holdfast_objstore_base::real::{RealDisk, mounts};
+use holdfast_objstore_base::real::{MountLine, RealDisk, mounts};
 use holdfast_objstore_host::{layout, lock, silent};
 use remote::Remote;
 use serde_json::Value;
@@ -76,15 +76,18 @@ impl Client {
         }
     }
 
-    /// By a mount point.
+    /// By a mount point or a bind mount. Also returns the path for [`Client::sync`].
     pub async fn by_mount(mount: &Path) -> anyhow::Result<(Client, String)> {
         let point = std::fs::canonicalize(mount).with_context(|| format!("{} does not exist", mount.display()))?;
-        let home = mount_source(&point)?.with_context(|| format!("{} is not a Holdfast mount", mount.display()))?;
+        let entry = table_entry(&point).with_context(|| format!("{} is not a Holdfast mount", mount.display()))?;
+        let home = mount_source(&entry)?;
+        let point = original_point(&entry).unwrap_or(point);
+        let by_name =
+            || socket::connect_by_name(&socket::mount_name(&point)).or_else(|_| socket::connect_by_name(&socket::device_name(&entry)));
         let text = point.to_str().with_context(|| format!("{} is not UTF-8", point.display()))?.to_string();
         // The source of a remote mount is an address.
         if home.is_relative() {
-            let stream = socket::connect_by_name(&socket::mount_name(&point));
-            let stream = stream
+            let stream = by_name()
                 .with_context(|| format!("cannot reach the process that serves {text}; run this as its user, in its network namespace"))?;
             return Ok((Client::over(stream).await?, text));
         }
@@ -92,7 +95,7 @@ impl Client {
             Ok(stream) => Ok((Client::over(stream).await?, text)),
             Err(e) if e.kind() == io::ErrorKind::PermissionDenied => Err(unreached(&home, e)),
             // The source in /etc/fstab can be any data directory.
-            Err(_) if let Ok(stream) = socket::connect_by_name(&socket::mount_name(&point)) => Ok((Client::over(stream).await?, text)),
+            Err(_) if let Ok(stream) = by_name() => Ok((Client::over(stream).await?, text)),
             Err(e) => match Client::that_mounts(&text).await {
                 Some(client) => Ok((client, text)),
                 None => Err(unreached(&home, e)),
@@ -167,7 +170,7 @@ impl Client {
     }
 
     pub async fn sync(&mut self, mount: String) -> anyhow::Result<()> {
-        self.call(SyncRequest { mount }).await
+        self.call(SyncRequest { device: table_entry(mount.as_ref()).map(|entry| entry.device), mount }).await
     }
 
     pub async fn activity(&mut self) -> anyhow::Result<Activity> {
@@ -232,14 +235,18 @@ pub fn data_directory(path: &Path) -> PathBuf {
 
 /// The source of the mount that `path` lies on.
 fn mount_behind(path: &Path) -> Option<PathBuf> {
-    mount_source(&super::on_mount::point_of(path)?).ok()?
+    mount_source(&table_entry(&super::on_mount::point_of(path)?)?).ok()
 }
 
-/// The first data folder behind a mount point, from the kernel's mount table.
-fn mount_source(point: &Path) -> anyhow::Result<Option<PathBuf>> {
-    let table = mounts().context("cannot read the mount table")?;
-    // The last mount on a point is the one that shows.
-    let Some(mount) = table.iter().rfind(|m| m.at == point).filter(|m| holdfast_fs_fuse::is_holdfast(m)) else { return Ok(None) };
+/// The first data folder behind a mount, or the addresses of a remote one.
+fn mount_source(mount: &MountLine) -> anyhow::Result<PathBuf> {
     let source = holdfast_fs_fuse::fsname_of(mount).with_context(|| format!("cannot read {}", mount.source.display()))?;
-    Ok(source.to_str().map(|s| s.strip_prefix(SOURCE_PREFIX).unwrap_or(s).into()))
+    let source = source.to_string_lossy();
+    Ok(source.strip_prefix(SOURCE_PREFIX).unwrap_or(&source).into())
+}
+
+/// A bind mount has the device of its original, which comes earlier in the table. `None` if another mount hides the original.
+fn original_point(mount: &MountLine) -> Option<PathBuf> {
+    let first = mounts().ok()?.into_iter().find(|other| other.device == mount.device)?;
+    table_entry(&first.at).filter(|shown| shown.device == mount.device).map(|shown| shown.at)
 }

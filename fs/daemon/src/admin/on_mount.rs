@@ -53,22 +53,26 @@ impl MountEntry {
 
     /// The status of the process that serves the mount. A bind mount leads there through the mount that it was made of.
     pub async fn status(&self) -> anyhow::Result<Value> {
-        let mut failure = anyhow!("{} is no longer mounted", self.0.at.display());
-        for mount in mounts().context("cannot read the mount table")?.iter().filter(|mount| mount.device == self.0.device) {
-            match Client::by_mount(&mount.at).await {
-                Ok((mut client, _)) => return client.status().await,
-                Err(error) => failure = error,
-            }
-        }
-        Err(failure)
+        Client::by_mount(&self.0.at).await?.0.status().await
     }
 
-    /// The view among those of `status`. It fails for a bind mount, which may show any directory.
+    /// What this mount shows, by the views in `status`. A bind mount may show any directory of its original.
     pub fn view(&self, status: &Value) -> anyhow::Result<MountView> {
         let point = self.0.at.display();
         let views: Vec<MountView> =
             serde_json::from_value(status["mount_views"].clone()).map_err(|_| anyhow!("an older release serves {point}"))?;
-        views.into_iter().find(|view| Path::new(&view.point) == self.0.at).with_context(|| format!("{point} is a bind mount"))
+        let is_same =
+            |view: &MountView| view.device.as_ref().map_or(Path::new(&view.point) == self.0.at, |device| *device == self.0.device);
+        let mut view =
+            views.into_iter().find(is_same).with_context(|| format!("{point} is a bind mount that its process does not know"))?;
+        let root = self.0.root.to_str().filter(|root| !root.ends_with("//deleted") && !root.contains(char::REPLACEMENT_CHARACTER));
+        let root = root.with_context(|| format!("{point} shows a directory that was deleted, or whose name is not UTF-8"))?;
+        let mut names = root.split('/').filter(|name| !name.is_empty()).map(String::from).peekable();
+        if names.peek().is_some() && view.snapdir.take().as_ref() == names.peek() {
+            view.snapshot = Some(names.nth(1).with_context(|| format!("{point} shows the directory of snapshots"))?);
+        }
+        view.subdir.extend(names);
+        Ok(MountView { point: point.to_string(), ..view })
     }
 }
 

@@ -5,6 +5,7 @@ use super::control::Control;
 use super::methods::{self, Process};
 use super::socket;
 use crate::api::{self, Rpc};
+use crate::frontends::mount::table_entry;
 use crate::node::released;
 use crate::unary::{self, HttpRequest, HttpResponse};
 use futures::future::ready;
@@ -40,9 +41,14 @@ async fn run(process: &Process, path: &str, message: &[u8]) -> api::Result<Vec<u
     row.reply_on_socket(&(methods::find(row.method)?.answer)(process, message).await?)
 }
 
-/// Serves the socket named after a canonical mount point. An earlier mount there may keep the name while it drains.
+/// Serves the sockets named after a canonical mount point and its device. An earlier mount may keep a name while it drains.
 pub fn serve_mount(point: &Path, control: Arc<dyn Control>) -> impl Future<Output = anyhow::Result<()>> + use<> {
-    let name = socket::mount_name(point);
+    let names = [Some(socket::mount_name(point)), table_entry(point).as_ref().map(socket::device_name)];
+    let servers = Vec::from_iter(names.into_iter().flatten().map(|name| serve_name(name, control.clone())));
+    async move { futures::future::try_join_all(servers).await.map(drop) }
+}
+
+fn serve_name(name: String, control: Arc<dyn Control>) -> impl Future<Output = anyhow::Result<()>> {
     let mut listener =
         socket::bind_by_name(&name).inspect_err(|e| tracing::warn!("`holdfast admin sync` cannot reach this mount yet: {e}"));
     async move {

@@ -52,6 +52,11 @@ pub fn mount_name(point: &Path) -> String {
     format!("mount.{:08x}", crc32c(point.as_os_str().as_encoded_bytes()))
 }
 
+/// Another name of that process, which a bind mount leads to even if the original mount point is gone or hidden.
+pub fn device_name(mount: &holdfast_objstore_base::real::MountLine) -> String {
+    format!("device.{}.{:08x}", mount.device, crc32c(mount.source.as_os_str().as_encoded_bytes()))
+}
+
 pub fn bind_by_name(name: &str) -> io::Result<UnixListener> {
     let address = std::os::unix::net::SocketAddr::from_abstract_name(format!("{PREFIX}{name}"))?;
     let listener = std::os::unix::net::UnixListener::bind_addr(&address)?;

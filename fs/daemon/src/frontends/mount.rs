@@ -93,6 +93,14 @@ pub struct MountView {
     pub snapdir: Option<String>,
     /// The snapshot that is mounted instead of the bucket.
     pub snapshot: Option<String>,
+    /// `major:minor`, which all bind mounts of the mount share. Releases before 0.4.0 do not report it.
+    pub device: Option<String>,
+}
+
+/// The Holdfast mount that shows on a canonical path. It reads only the mount table, so a hung mount does not block it.
+pub(crate) fn table_entry(point: &Path) -> Option<holdfast_objstore_base::real::MountLine> {
+    // The last mount on a point is the one that shows.
+    holdfast_objstore_base::real::mounts().ok()?.into_iter().rfind(|mount| mount.at == point).filter(holdfast_fs_fuse::is_holdfast)
 }
 
 /// What other threads may use of a mount.
@@ -280,6 +288,7 @@ impl Server {
         let snapdir = options.snapdir.filter(|_| options.subdir.is_empty() && options.snapshot.is_none());
         let view = MountView {
             point: mounted.path().display().to_string(),
+            device: table_entry(mounted.path()).map(|entry| entry.device),
             bucket: bucket.clone(),
             subdir: options.subdir,
             snapdir,

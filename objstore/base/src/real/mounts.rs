@@ -12,6 +12,8 @@ use std::path::{Path, PathBuf};
 pub struct MountLine {
     /// `major:minor` of the filesystem's device, the name of its bdi.
     pub device: String,
+    /// The directory of the filesystem that the mount shows. It is `/` unless this is a bind mount.
+    pub root: PathBuf,
     /// Where it is mounted.
     pub at: PathBuf,
     pub fs_type: String,
@@ -44,11 +46,11 @@ pub fn parse_mounts(mountinfo: &str) -> Vec<MountLine> {
         let (left, right) = l.split_once(" - ")?;
         let mut left = left.split(' ').skip(2);
         let device = left.next()?.to_string();
-        let at = unescape(left.nth(1)?);
+        let (root, at) = (unescape(left.next()?), unescape(left.next()?));
         let mut right = right.split(' ');
         let fs_type = right.next()?.to_string();
         let source = unescape(right.next()?);
-        Some(MountLine { device, at, fs_type, source, super_options: right.next().unwrap_or_default().to_string() })
+        Some(MountLine { device, root, at, fs_type, source, super_options: right.next().unwrap_or_default().to_string() })
     };
     mountinfo.lines().filter_map(line).collect()
 }
@@ -84,6 +86,7 @@ mod tests {
         assert_eq!(m.len(), 2);
         let want = MountLine {
             device: "0:52".into(),
+            root: "/".into(),
             at: "/mnt/a b".into(),
             fs_type: "fuse.holdfast".into(),
             source: "holdfast:/d\\".into(),
