@@ -1,12 +1,14 @@
 """The commands that an operator guesses, the released spellings, and the ways to name a cluster."""
+import datetime
 import json
 import os
 import re
+import textwrap
 
 import pytest
 
 import interface
-from cluster import HOLDFAST, REPO, run
+from cluster import HOLDFAST, REPO, run, wait_for
 from loopback import Site, address, cli
 
 
@@ -72,3 +74,70 @@ def test_an_alias_stands_for_the_nodes_and_the_token(site):
     assert "home" in holdfast("bucket list", HOLDFAST_CLUSTER="prod", **home).stdout
     holdfast("alias remove prod", **home)
     assert json.loads(holdfast("alias list --json", **home).stdout) == []
+
+
+def test_conflicting_variables_warn_and_a_deletion_names_its_cluster(site):
+    other = site.process("other", "up", "data", "--s3", "0").start()
+    remote = {"HOLDFAST_CLUSTER": address("a"), "HOLDFAST_TOKEN_FILE": str(site.admin)}
+    assert "HOLDFAST" not in holdfast("bucket create doomed", HOLDFAST_DATA=site.a.data, **remote).stderr
+    said = holdfast("bucket delete doomed --recursive", HOLDFAST_DATA=other.data, **remote).stderr
+    assert f"HOLDFAST_DATA={other.data} is ignored" in said and f"cluster: {address('a')} (from HOLDFAST_CLUSTER)" in said
+    said = holdfast(f"admin osd add {site.work}/disk --dry-run", HOLDFAST_DATA=other.data, **remote).stderr
+    assert "HOLDFAST_CLUSTER is ignored" in said and f"cluster: {other.data} (from HOLDFAST_DATA)" in said
+    assert holdfast(f"bucket list --data {other.data}", HOLDFAST_DATA=other.data, **remote).stderr == ""
+
+
+@pytest.mark.parametrize("kind,flags", [("node", []), ("client", ["--client"]), ("admin", ["--admin"])])
+def test_a_new_token_says_its_kind(site, kind, flags):
+    said = cli(site.a, "cluster", "token", "create", "laptop", *flags).stderr
+    assert f"created the {kind} token" in said and ("full control" in said) == (kind == "node")
+
+
+def test_a_token_file_may_have_other_text(site):
+    def inspect(text):
+        (site.work / "edited").write_text(text)
+        return holdfast(f"cluster token inspect {site.work}/edited", check=False)
+
+    made = cli(site.a, "cluster", "token", "--admin")
+    token, former = made.stdout.strip(), site.admin.read_text()
+    wrapped, expected = textwrap.fill(token, 72), inspect(token).stdout
+    for text in [made.stdout + made.stderr, made.stderr + made.stdout, f"# {former}{token} # the new one\r\n", f"{wrapped}\n{made.stderr}",
+                 f"# ops\n{wrapped}", f'export HOLDFAST_TOKEN="{token}"', f"$ cat holdfast-admin-1\n{token}"]:
+        assert expected and inspect(text).stdout == expected
+    for text, why in [(former + token, "several tokens"), (f"{token[:-5]}\n{made.stderr}", "damaged"), (f"# {token}", "empty")]:
+        assert why in inspect(text).stderr
+
+
+def test_an_admin_token_warns_before_it_expires(site):
+    file = site.work / "brief"
+
+    def warned():
+        result = holdfast(f"status --json --cluster {address('a')} --token-file {file}", check=False)
+        if result.returncode:
+            file.write_text(cli(site.a, "cluster", "token", "--admin", "--expires", "4s").stdout)
+        return "expires at" in result.stderr and "AdminTokenExpiring" in result.stdout
+
+    wait_for("both warnings", warned, 30)
+    assert holdfast(f"status --cluster {address('a')} --token-file {site.admin}").stderr == ""
+
+
+def test_urls_pipes_dates_and_never_are_accepted(site):
+    assert "home" in holdfast(f"bucket list --cluster https://{address('a')}/ --token-file -", input=site.admin.read_text()).stdout
+    year = datetime.date.today().year + 2
+    for text, hour in [("", 0), (" 18:00", 18), ("T18:00:00+02:00", 16)]:
+        site.token(site.a, "--client", "--expires", f"{year}-06-30{text}")
+        end_ns = json.loads(cli(site.a, "token", "list", "--json").stdout)[-1]["expires_ns"]
+        assert end_ns // (3600 * 10**9) == datetime.datetime(year, 6, 30, hour, tzinfo=datetime.UTC).timestamp() // 3600
+    for text in ["2020-01-01", f"{year}-02-30", "never"]:
+        assert cli(site.a, "token", "create", "--admin", "--expires", text, check=False).returncode == 2
+    holdfast(f"up {site.work}/unused --outage-timeout never --check")
+
+
+def test_a_supervised_mount_keeps_a_piped_token_through_a_restart(site):
+    token = site.token(site.a, "--client", "--expires", "never")
+    flags = ["--token-file", "-", "--supervise", "--outage-timeout", "never"]
+    mount = site.process("m", "mount", f"https://{address('a')}/home", "mnt", *flags, mount=True)
+    command = mount.command()
+    mount.command = lambda: ["sh", "-c", 'exec "$@" < "$0"', str(token), *command]
+    assert "restarted" in holdfast(f"admin restart {mount.start().mnt}").stdout
+    mount.stop()

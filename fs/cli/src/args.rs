@@ -28,7 +28,7 @@ pub use bucket::Info;
 pub use cache::Cache;
 pub use cluster::{Cluster, Network, Node};
 pub use config::{config_text, key_of, with_config};
-pub use data_dir::{DataDir, Of, Target};
+pub use data_dir::{DataDir, Of, Target, announce_cluster, local};
 pub use help::{UsageError, parse};
 pub use key::Key;
 pub use mount::Mount;
@@ -217,8 +217,8 @@ pub struct Up {
     pub metrics: Option<SocketAddr>,
     /// Fail a call with EIO or 503 after it has waited this long for OSDs, a leader, etcd or the store, from 3s to 24h. Mounts keep
     /// their written data [default: no limit on a mount, 30s for S3]
-    #[arg(long, value_name = "DURATION", value_parser = outage_timeout)]
-    pub outage_timeout: Option<std::time::Duration>,
+    #[arg(long, value_name = "DURATION", value_parser = outage_limit)]
+    pub outage_timeout: Option<Limit>,
     /// Read flags from a TOML file, with `dirs` for the directories. The command line takes precedence
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
@@ -250,6 +250,17 @@ fn default_memory() -> &'static str {
         Some(budget) if budget < 1 << 30 => format!("{}M", budget.max(MEMORY_MIN) >> 20),
         _ => "1G".into(),
     })
+}
+
+/// `None` is no limit.
+type Limit = Option<std::time::Duration>;
+
+fn outage_limit(text: &str) -> Result<Limit, String> {
+    if means_never(text) { Ok(None) } else { outage_timeout(text).map(Some).map_err(|why| format!("{why}, or write never")) }
+}
+
+fn means_never(text: &str) -> bool {
+    ["never", "none", "off", "infinite", "infinity", "unlimited"].iter().any(|word| text.trim().eq_ignore_ascii_case(word))
 }
 
 fn outage_timeout(text: &str) -> Result<std::time::Duration, String> {

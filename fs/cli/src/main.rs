@@ -18,6 +18,7 @@ mod table;
 mod umount;
 
 use args::{Cli, Cluster, Command};
+use holdfast_fs_daemon::node::{PIPED_TOKEN, read_any_token};
 use std::process::ExitCode;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
@@ -54,6 +55,7 @@ fn main() -> ExitCode {
 }
 
 fn run(cli: Cli, arguments: &[std::ffi::OsString]) -> anyhow::Result<()> {
+    keep_piped_token(arguments)?;
     let leaves_work_behind = matches!(
         cli.command,
         Command::Up(_)
@@ -99,6 +101,16 @@ fn run(cli: Cli, arguments: &[std::ffi::OsString]) -> anyhow::Result<()> {
             Ok(())
         }
     }
+}
+
+/// Standard input can be read only once.
+fn keep_piped_token(arguments: &[std::ffi::OsString]) -> anyhow::Result<()> {
+    let is_piped = arguments.windows(2).any(|pair| pair == ["--token-file", "-"] || pair[1] == "--token-file=-");
+    if is_piped && let Some((token, _)) = read_any_token(Some("-".as_ref()))? {
+        // SAFETY: no other thread is there yet.
+        unsafe { std::env::set_var(PIPED_TOKEN, token.encode()) };
+    }
+    Ok(())
 }
 
 /// Runs a client command on a runtime of its own.

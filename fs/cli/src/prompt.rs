@@ -44,6 +44,7 @@ pub fn said_yes(paths: &[&Path]) -> anyhow::Result<bool> {
 
 /// Asks before `action`, unless `--yes` was given.
 pub fn confirm(action: &str, yes: bool) -> anyhow::Result<()> {
+    crate::args::announce_cluster(!yes && is_interactive());
     if yes {
         return Ok(());
     }

@@ -23,6 +23,8 @@ pub const PROTO: &str = include_str!("../proto/administration.proto");
 pub(crate) const SERVICE_PATH: &str = "/holdfast.api.v1.Administration/";
 /// Response metadata: the call has not run, so the caller may repeat it.
 pub(crate) const NOT_STARTED: &str = "holdfast-not-started";
+/// Response metadata: a sentence about the caller's token, which expires soon.
+pub(crate) const WARNING: &str = "holdfast-warning";
 /// Request metadata: the caller accepts the status of a node that has no leader.
 pub(crate) const WITHOUT_LEADER: &str = "holdfast-without-leader";
 

@@ -43,7 +43,7 @@ use holdfast_objstore_host::opening::Late;
 use holdfast_objstore_proto::Code;
 use holdfast_objstore_proto::meta::Command;
 use images::Images;
-pub use join::read_any_token;
+pub use join::{PIPED_TOKEN, read_any_token};
 use member::Member;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;

@@ -45,9 +45,17 @@ pub fn no_such_method() -> HttpResponse {
 }
 
 pub async fn call(channel: Channel, path: &'static str, request: tonic::Request<Vec<u8>>) -> Result<Bytes, Status> {
+    Ok(call_with_metadata(channel, path, request).await?.into_inner())
+}
+
+pub async fn call_with_metadata(
+    channel: Channel,
+    path: &'static str,
+    request: tonic::Request<Vec<u8>>,
+) -> Result<tonic::Response<Bytes>, Status> {
     let mut client = tonic::client::Grpc::new(channel).max_decoding_message_size(REPLY_BYTES_MAX);
     client.ready().await.map_err(|e| Status::from_error(e.into()))?;
-    Ok(client.unary(request, http::uri::PathAndQuery::from_static(path), Verbatim).await?.into_inner())
+    client.unary(request, http::uri::PathAndQuery::from_static(path), Verbatim).await
 }
 
 /// Whether the connection failed. A status that the server sent has no cause on this side.

@@ -120,6 +120,8 @@ conditions! {
     Warning WeakCode(subject: String, why: String, remedy: String) "{subject}: {why}{remedy}" or "{subject}: {why}";
     Warning NoMetadataBackup()
         "no current backup of the metadata is known, and no file can be read without the metadata; start with --meta-backup-dir DIR";
+    Warning AdminTokenExpiring(id: u64, time: String)
+        "the admin token {id} expires at {time}; replace it with `holdfast token create --admin` on a node, then revoke it";
     Warning ClockSkew(ahead: String, seconds: i64, behind: String)
         "clock skew: the clock of {ahead} is {seconds} s ahead of the clock of {behind}; synchronise the clocks";
     Warning ScheduleOverdue(text: String) "{text}";

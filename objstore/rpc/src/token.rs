@@ -14,6 +14,8 @@ use subtle::ConstantTimeEq;
 const VERSION: u8 = 1;
 /// A token has about 700 characters. The rest allows for UTF-16 and white space.
 const TEXT_BYTES_MAX: usize = 64 << 10;
+/// Every token is longer, even without its certificate.
+const NAME_BYTES_MAX: usize = 80;
 
 /// Why a text is not a token. No message quotes the text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -24,6 +26,8 @@ pub enum Error {
     NotAToken,
     #[error("the token is incomplete or damaged; copy it again")]
     Damaged,
+    #[error("there are several tokens; keep one, and put # before the others")]
+    Several,
     #[error("the token has format version {0}, which this version of Holdfast cannot read")]
     Version(u8),
 }
@@ -110,11 +114,37 @@ impl Token {
         format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
     }
 
-    /// Accepts UTF-8 and UTF-16. Ignores a byte order mark, enclosing quotes and all white space.
+    /// Accepts UTF-8 and UTF-16. Ignores a byte order mark, enclosing quotes, white space, `#` comments and other text around the token.
     pub fn parse(text: impl AsRef<[u8]>) -> Result<Self, Error> {
         let text = normalize(text.as_ref())?;
-        let strip = |kind: Kind| Some((kind, text.strip_prefix(kind.prefix())?));
-        let (kind, encoded) = [Kind::Node, Kind::Client, Kind::Admin].into_iter().find_map(strip).ok_or(Error::NotAToken)?;
+        let lines = Vec::from_iter(text.split(['\n', '\r']).filter_map(|line| line.split('#').next()).map(str::trim));
+        let error = match Self::decode(&lines.concat().replace(char::is_whitespace, "")) {
+            Ok(token) => return Ok(token),
+            Err(error) => error,
+        };
+        let mut candidates: Vec<(&str, &[&str])> = Vec::new();
+        for (index, line) in lines.iter().enumerate() {
+            let words = line.split(|c| !is_token_character(c)).filter(|word| split_kind(word).is_some());
+            candidates.extend(words.map(|word| (word, &lines[index + 1..])));
+        }
+        match candidates[..] {
+            [] => Err(error),
+            // An editor or a mail program may have wrapped the line.
+            [(word, following)] => Self::decode(word).or_else(|_| {
+                let rest: String = following.iter().copied().take_while(|line| line.chars().all(is_token_character)).collect();
+                Self::decode(&format!("{word}{rest}"))
+            }),
+            // A short word with a token's prefix is a name, such as that of the token or its file.
+            _ => match Vec::from_iter(candidates.iter().filter(|(word, _)| word.len() > NAME_BYTES_MAX))[..] {
+                [(word, _)] => Self::decode(word),
+                _ => Err(Error::Several),
+            },
+        }
+    }
+
+    fn decode(text: &str) -> Result<Self, Error> {
+        let text = text.trim_matches(['"', '\'']);
+        let (kind, encoded) = split_kind(text).ok_or(if text.is_empty() { Error::Empty } else { Error::NotAToken })?;
         let bytes = URL_SAFE_NO_PAD.decode(encoded).map_err(|_| Error::Damaged)?;
         let (fields, _) = bytes.split_last_chunk::<4>().filter(|(fields, sum)| checksum(kind, fields) == **sum).ok_or(Error::Damaged)?;
         let (&version, rest) = fields.split_first().ok_or(Error::Damaged)?;
@@ -148,9 +178,14 @@ fn normalize(bytes: &[u8]) -> Result<String, Error> {
         [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
         _ => String::from_utf8_lossy(bytes).into_owned(),
     };
-    text.retain(|c| !c.is_whitespace() && c != '\u{feff}');
-    match text.trim_matches(['"', '\'']) {
-        "" => Err(Error::Empty),
-        text => Ok(text.into()),
-    }
+    text.retain(|c| c != '\u{feff}');
+    Ok(text)
+}
+
+fn is_token_character(c: char) -> bool {
+    c.is_ascii_alphanumeric() || c == '-' || c == '_'
+}
+
+fn split_kind(text: &str) -> Option<(Kind, &str)> {
+    [Kind::Node, Kind::Client, Kind::Admin].into_iter().find_map(|kind| Some((kind, text.strip_prefix(kind.prefix())?)))
 }

@@ -66,7 +66,7 @@ fn listen_address(text: &str) -> Result<SocketAddr, String> {
 /// The port has no default, because a default could differ from the port of `--listen`.
 fn advertised_address(text: &str) -> Result<String, String> {
     let address = node_address(text)?;
-    if address == text.trim() { Ok(address) } else { Err(format!("add the port, for example {address}")) }
+    if text.trim().trim_end_matches('/').ends_with(&address) { Ok(address) } else { Err(format!("add the port, for example {address}")) }
 }
 
 fn lease(text: &str) -> Result<Duration, String> {

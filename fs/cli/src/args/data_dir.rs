@@ -5,8 +5,12 @@
 use super::UsageError;
 use super::settings::node_address;
 use clap::Args;
-use holdfast_fs_daemon::admin::client::Client;
+use holdfast_fs_daemon::admin::client::{Client, data_directory};
+use holdfast_objstore_base::real::RealDisk;
+use holdfast_objstore_host::{layout, silent};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+use std::time::Duration;
 
 /// The environment variable that supplies `--data`.
 pub const DATA_VARIABLE: &str = "HOLDFAST_DATA";
@@ -63,7 +67,7 @@ struct RemoteFlags {
     /// Administer the cluster over the network, through these nodes or by a name from `holdfast alias` [default: $HOLDFAST_CLUSTER]
     #[arg(long, value_name = "HOST[:PORT],...", value_parser = addresses)]
     cluster: Option<Addresses>,
-    /// The admin token for --cluster [default: $HOLDFAST_TOKEN, or the file $HOLDFAST_TOKEN_FILE]
+    /// The admin token for --cluster, or - for standard input [default: $HOLDFAST_TOKEN, or the file $HOLDFAST_TOKEN_FILE]
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
 }
@@ -81,12 +85,44 @@ pub enum Target {
     Remote { addresses: Addresses, token_file: Option<PathBuf> },
 }
 
+/// The cluster of this process's one command.
+static SELECTED: OnceLock<Selected> = OnceLock::new();
+
+struct Selected {
+    place: String,
+    /// The variable that has named it, if no argument has.
+    variable: Option<&'static str>,
+}
+
+/// Names the cluster before a destructive step. A script that names it in its arguments is not told.
+pub fn announce_cluster(asks: bool) {
+    match SELECTED.get() {
+        Some(Selected { place, variable: Some(variable) }) => eprintln!("cluster: {place} (from {variable})"),
+        Some(Selected { place, .. }) if asks => eprintln!("cluster: {place}"),
+        _ => {}
+    }
+}
+
+/// The id of the cluster behind a data directory or a local mount. A device that hangs must not delay a remote command for long.
+fn cluster_of(dir: &Path) -> Option<String> {
+    let read = |disk: &RealDisk, dir: &Path| layout::read(disk, &data_directory(dir)).ok().flatten();
+    Some(silent::ask(&RealDisk::new(), &[dir.into()], Duration::from_secs(3), read).pop()?.1?.cluster)
+}
+
 impl Target {
     pub async fn connect(&self) -> anyhow::Result<Client> {
-        match self {
-            Target::Local(dir) => Client::by_data(dir).await,
-            Target::Remote { addresses, token_file } => Client::by_addresses(addresses.all.clone(), token_file.as_deref()).await,
+        let mut client = match self {
+            Target::Local(dir) => Client::by_data(dir).await?,
+            Target::Remote { addresses, token_file } => Client::by_addresses(addresses.all.clone(), token_file.as_deref()).await?,
+        };
+        if let Some(dir) = variable(DATA_VARIABLE).map(PathBuf::from)
+            && SELECTED.get().is_some_and(|selected| selected.variable == Some(CLUSTER_VARIABLE))
+            && cluster_of(&dir) != Some(client.cluster_id().await?)
+        {
+            let dir = dir.display();
+            eprintln!("warning: {CLUSTER_VARIABLE} selects the cluster at {self}, so {DATA_VARIABLE}={dir} is ignored; unset one of them");
         }
+        Ok(client)
     }
 
     pub fn dir(&self) -> Option<&Path> {
@@ -138,13 +174,31 @@ impl OfMount {
 
 impl LocalDir {
     pub fn path(self) -> PathBuf {
-        self.dir.or(self.data).or_else(|| variable(DATA_VARIABLE).map(PathBuf::from)).unwrap_or_default()
+        local(self.dir.or(self.data).or_else(|| variable(DATA_VARIABLE).map(PathBuf::from)).unwrap_or_default())
     }
 }
 
+/// Selects the cluster of a command that works only on a data directory.
+pub fn local(dir: PathBuf) -> PathBuf {
+    let is_default = variable(DATA_VARIABLE).is_some_and(|default| default == dir);
+    if is_default && variable(CLUSTER_VARIABLE).is_some() {
+        eprintln!("warning: this command works on the directory {}, so {CLUSTER_VARIABLE} is ignored", dir.display());
+    }
+    SELECTED.get_or_init(|| Selected { place: dir.display().to_string(), variable: is_default.then_some(DATA_VARIABLE) });
+    dir
+}
+
 impl RemoteFlags {
-    /// Arguments come first, then `HOLDFAST_CLUSTER`, then `HOLDFAST_DATA`.
     fn select(&self, dir: Option<PathBuf>) -> anyhow::Result<Target> {
+        let is_typed = dir.is_some() || self.cluster.is_some();
+        let target = self.choose(dir)?;
+        let variable = (!is_typed).then_some(if target.dir().is_some() { DATA_VARIABLE } else { CLUSTER_VARIABLE });
+        SELECTED.get_or_init(|| Selected { place: target.to_string(), variable });
+        Ok(target)
+    }
+
+    /// Arguments come first, then `HOLDFAST_CLUSTER`, then `HOLDFAST_DATA`.
+    fn choose(&self, dir: Option<PathBuf>) -> anyhow::Result<Target> {
         let remote = |typed: Addresses| {
             let (of_alias, token_file) = super::alias::find(&typed.text)?.unzip();
             Ok(Target::Remote { addresses: of_alias.unwrap_or(typed), token_file: self.token_file.clone().or(token_file) })

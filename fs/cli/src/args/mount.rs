@@ -1,7 +1,7 @@
 //! The arguments of `holdfast mount`.
 
 use super::settings::{Source, source};
-use super::{address, default_memory, memory, outage_timeout};
+use super::{Limit, address, default_memory, memory, outage_limit};
 use clap::Args;
 use holdfast_fs_daemon::settings::secrets::has_token;
 use std::net::SocketAddr;
@@ -57,9 +57,9 @@ pub struct Mount {
     pub log_file: Option<PathBuf>,
     /// Fail a call with EIO after it has waited this long for OSDs, a leader, etcd or the store, from 3s to 24h. The mount keeps its
     /// written data [default: no limit]
-    #[arg(long, value_name = "DURATION", value_parser = outage_timeout)]
+    #[arg(long, value_name = "DURATION", value_parser = outage_limit)]
     #[arg(requires = token_argument(), conflicts_with = "bucket", help_heading = "Remote mount")]
-    pub outage_timeout: Option<std::time::Duration>,
+    pub outage_timeout: Option<Limit>,
     #[command(flatten)]
     pub store: super::store::StoreFlags,
     #[command(flatten)]

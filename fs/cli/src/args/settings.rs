@@ -18,9 +18,15 @@ pub fn domain(text: &str) -> Result<String, String> {
     name.map(|name| name.to_ascii_lowercase()).ok_or_else(|| "write a DNS name without a scheme or port, such as s3.example.com".into())
 }
 
+/// The cluster port speaks TLS, so people write its address as a URL.
+fn without_schemes(text: &str) -> String {
+    ["https://", "HTTPS://", "grpcs://"].iter().fold(text.into(), |text: String, scheme| text.replace(scheme, ""))
+}
+
 /// Returns `HOST:PORT`. Names are resolved at each connection, not here.
 pub fn node_address(text: &str) -> Result<String, String> {
-    let text = text.trim();
+    let text = without_schemes(text);
+    let text = text.trim().trim_end_matches('/');
     let invalid = || format!("'{text}' is not a node's address; write HOST:PORT, for example 10.0.0.1:{DEFAULT_PORT}");
     let (host, port) = match text.rsplit_once(':').filter(|_| text.parse::<Ipv6Addr>().is_err() && !text.ends_with(']')) {
         Some((host, port)) => (host, port.parse::<u16>().ok().filter(|port| *port != 0).ok_or_else(invalid)?),
@@ -46,6 +52,7 @@ pub struct Source {
 }
 
 pub fn source(text: &str) -> Result<Source, String> {
+    let text = without_schemes(text);
     let parts = text.trim().trim_end_matches('/').split_once('/').filter(|(nodes, path)| !nodes.starts_with('.') && !path.starts_with('/'));
     let (nodes, path) = parts.ok_or("write node addresses, a slash and one bucket, for example a:7400,b:7400/shared")?;
     let (bucket, subdir) = path.split_once('/').map_or((path, None), |(bucket, subdir)| (bucket, Some(subdir.into())));

@@ -43,7 +43,7 @@ pub async fn run(command: AdminMeta) -> anyhow::Result<()> {
         }
         // Its work blocks, and brings its own runtime.
         AdminMeta::Restore { file, data, yes, dry_run } => {
-            tokio::task::spawn_blocking(move || restore(&file, &data_directory(&data), yes, dry_run)).await?
+            tokio::task::spawn_blocking(move || restore(&file, &data_directory(&crate::args::local(data)), yes, dry_run)).await?
         }
     }
 }

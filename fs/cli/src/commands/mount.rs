@@ -44,7 +44,7 @@ pub fn run(args: Mount) -> anyhow::Result<()> {
     crate::allocator::fit_to_budget(memory);
     // A background process leaves its working directory.
     store.credentials = store.credentials.map(absolute).transpose()?;
-    let (limits, loss) = (Limits::new(outage_timeout, &store), args.supervision.loss()?);
+    let (limits, loss) = (Limits::new(outage_timeout.flatten(), &store), args.supervision.loss()?);
     let options = Options {
         nodes: source.nodes,
         bucket: source.bucket,

@@ -1,8 +1,8 @@
 //! `holdfast cluster token …`: creates, lists, revokes and inspects tokens.
 
-use crate::args::Removal;
 use crate::args::duration::in_words;
 use crate::args::token::{NewToken, Token, TokenCommand};
+use crate::args::{Removal, UsageError};
 use crate::prompt::Asking;
 use crate::table::{or_dash, print_json, render};
 use anyhow::{Context, bail};
@@ -42,7 +42,8 @@ pub async fn run_released(Token { command, new, list: lists, json, revoke: revok
 
 async fn create(mut client: Client, new: NewToken, yes: bool) -> anyhow::Result<()> {
     let NewToken { prefix, read_only, .. } = new;
-    let chosen = new.expires.map(|expires| Asking::only_if(!yes).duration("--expires", expires)).transpose()?;
+    anyhow::ensure!(new.client || new.expires != Some(None), UsageError("only a client token can last for ever; the longest time is 10y"));
+    let chosen = new.expires.flatten().map(|expires| Asking::only_if(!yes).duration("--expires", expires)).transpose()?;
     let (name, lifetime) = (new.name.unwrap_or_default(), chosen.or(new.admin.then_some(ADMIN_TOKEN_LIFETIME)));
     let lifetime_ms = milliseconds(lifetime.unwrap_or(NODE_TOKEN_LIFETIME));
     let created = if new.client {
@@ -59,6 +60,12 @@ async fn create(mut client: Client, new: NewToken, yes: bool) -> anyhow::Result<
         tracing::warn!("other users may be able to read the token: {e}");
     }
     println!("{}", created.token);
+    let (kind, rights) = match (new.client, new.admin) {
+        (true, _) => ("client", "it can mount"),
+        (_, true) => ("admin", "it works with --cluster"),
+        _ => ("node", "it joins nodes, which gain full control of the cluster; for a mount, pass --client instead"),
+    };
+    eprintln!("created the {kind} token {}: {rights}", created.id);
     if let Some(lifetime) = lifetime {
         eprintln!("the token expires in {}", in_words(lifetime));
     }

@@ -73,7 +73,7 @@ fn options(mut args: Up, asking: Asking) -> anyhow::Result<Options> {
         accept_stale,
         metrics,
         network,
-        limits: Limits::new(args.outage_timeout, &store),
+        limits: Limits::new(args.outage_timeout.flatten(), &store),
         loss: args.supervision.loss()?,
         store,
         etcd: etcd.options(),

@@ -13,6 +13,7 @@ impl Removal {
     /// Whether to go on with `action`. `losses` gives a line for each consequence, and runs only if somebody will read them.
     /// A terminal is not asked if there is none.
     pub async fn permits(self, action: &str, losses: impl AsyncFnOnce() -> anyhow::Result<Vec<String>>) -> anyhow::Result<bool> {
+        crate::args::announce_cluster(self.may_ask());
         if !self.dry_run && !self.may_ask() {
             return Ok(true);
         }

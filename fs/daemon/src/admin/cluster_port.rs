@@ -9,6 +9,7 @@ use super::{audit, methods, server};
 use crate::api::{self, Rpc};
 use crate::node::member::Member;
 use crate::node::member::grpc::Peer;
+use crate::node::member::tokens::expiry_warning;
 use crate::unary::{self, HttpRequest, HttpResponse};
 use holdfast_objstore_proto::cluster::TokenEntry;
 use holdfast_objstore_rpc::token::Token;
@@ -17,6 +18,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tonic::Status;
+use tonic::codegen::http::HeaderValue;
 
 /// A node that is cut off may still believe in its leader. The caller then tries another node.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -63,12 +65,18 @@ async fn answer(control: &Arc<Cluster>, strangers: &audit::Strangers, request: H
         } else {
             member.map()
         };
-        Ok::<_, Status>(TokenHolder { id: token.id, is_mounts_only: entry.is_mounts_only(), name: entry.name, rights, address, map })
+        let warning = expiry_warning(token.id, &entry).and_then(|warning| HeaderValue::try_from(warning.to_string()).ok());
+        let is_mounts_only = entry.is_mounts_only();
+        Ok::<_, Status>((TokenHolder { id: token.id, is_mounts_only, name: entry.name, rights, address, map }, warning))
     };
     match holder.await {
-        Ok(holder) => {
+        Ok((holder, warning)) => {
             peer.keep_connected();
-            server::answer(methods::Process { control: control.clone(), caller: Caller::Token(holder) }, request).await
+            let mut response = server::answer(methods::Process { control: control.clone(), caller: Caller::Token(holder) }, request).await;
+            if let Some(warning) = warning {
+                response.headers_mut().insert(api::WARNING, warning);
+            }
+            response
         }
         Err(status) => {
             if status.code() == tonic::Code::Unauthenticated {

@@ -88,11 +88,18 @@ enum Failure {
     Refused(String),
 }
 
+/// The variable that keeps the token of `--token-file -` for later reads, also by the children of a supervisor.
+pub const PIPED_TOKEN: &str = "HOLDFAST_PIPED_TOKEN";
+
 fn read_token_file(path: &Path) -> anyhow::Result<Vec<u8>> {
     // An error about the path would print the secret.
     ensure!(Token::parse(path.as_os_str().as_encoded_bytes()).is_err(), "--token-file takes the name of a file, not the token itself");
     let (mut text, name) = (Vec::new(), path.display());
-    let read = std::fs::File::open(path).and_then(|file| file.take(TOKEN_BYTES_MAX).read_to_end(&mut text));
+    let read = match std::env::var(PIPED_TOKEN) {
+        _ if path != Path::new("-") => std::fs::File::open(path).and_then(|file| file.take(TOKEN_BYTES_MAX).read_to_end(&mut text)),
+        Ok(token) => return Ok(token.into()),
+        Err(_) => std::io::stdin().take(TOKEN_BYTES_MAX).read_to_end(&mut text),
+    };
     read.with_context(|| format!("cannot read the token file {name}"))?;
     Ok(text)
 }

@@ -51,6 +51,9 @@ use std::time::Duration;
 /// The limit on closing the replica. Everything acknowledged is already in its log.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// More would bury the other warnings of the status. `token list` shows all.
+const EXPIRY_WARNINGS_MAX: usize = 10;
+
 pub(crate) struct Plan {
     candidate: Candidate,
     pub file: NodeFile,
@@ -259,6 +262,8 @@ impl Reporter for Member {
             let own_term = self.node.leader();
             verdict.add("", own_term.iter().flat_map(|leader| leader.manager.absence_notes()));
             let host_rebuild = own_term.and_then(|leader| leader.manager.host_rebuild());
+            verdict
+                .add("", self.map().tokens.iter().filter_map(|(id, token)| tokens::expiry_warning(*id, token)).take(EXPIRY_WARNINGS_MAX));
             let settings = json!({ "code": self.code().to_string(), "rebuild_after_ms": self.map().rebuild_after_ms });
             let (term, rebalance) = leading.map(|leading| (leading.service.term(), leading.repair.rebalance())).unzip();
             let node = |entry| document::Node { entry, clock_offset_ms: None, release: Default::default() };

@@ -34,6 +34,7 @@ pub struct Remote {
     current: usize,
     /// With the time of its last use.
     connection: Option<(Channel, Instant)>,
+    has_warned: bool,
 }
 
 impl Remote {
@@ -42,7 +43,7 @@ impl Remote {
         let hint =
             "--cluster needs --token-file or HOLDFAST_TOKEN_FILE; create a token on a node with `holdfast cluster token create --admin`";
         let token = join::read_token(token_file, Kind::Admin)?.context(hint)?;
-        let mut remote = Remote { addresses, token, current: 0, connection: None };
+        let mut remote = Remote { addresses, token, current: 0, connection: None, has_warned: false };
         remote.channel().await.map_err(|why| anyhow!("cannot reach the cluster: {why}"))?;
         Ok(remote)
     }
@@ -59,10 +60,14 @@ impl Remote {
             let request = self.request(message.clone(), failures >= self.addresses.len())?;
             let why = match self.channel().await {
                 Err(why) => why,
-                Ok(channel) => match unary::call(channel.clone(), path, request).await {
+                Ok(channel) => match unary::call_with_metadata(channel.clone(), path, request).await {
                     Ok(reply) => {
                         self.connection = Some((channel, Instant::now()));
-                        return Ok(reply);
+                        if let Some(warning) = reply.metadata().get(api::WARNING).filter(|_| !self.has_warned) {
+                            tracing::warn!("{}", warning.to_str().unwrap_or_default());
+                            self.has_warned = true;
+                        }
+                        return Ok(reply.into_inner());
                     }
                     Err(status) => self.reason_to_retry(status, is_repeatable)?,
                 },

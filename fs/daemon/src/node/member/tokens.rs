@@ -5,7 +5,7 @@ use crate::api::{self, Result};
 use crate::node::LocalNode;
 use crate::node::buckets::ListBucketNames;
 use crate::node::call::{AnyNode, Need, Policy, call};
-use holdfast_fs_node::{NewScopedToken, To, verify_admin};
+use holdfast_fs_node::{Condition, NewScopedToken, To, verify_admin};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::real::RealClock;
@@ -144,6 +144,15 @@ impl Member {
         let identity = &self.machine.file.lock().identity;
         api::NewToken { id: id.0, token: Token { kind, cluster: identity.cluster, ca: identity.ca.clone(), id, secret }.encode() }
     }
+}
+
+/// Two weeks outlast a holiday. A token with a short life warns in its second half.
+const EXPIRY_NOTICE_NS: u64 = 14 * 86_400 * 1_000_000_000;
+
+pub(crate) fn expiry_warning(id: TokenId, token: &TokenEntry) -> Option<Condition> {
+    let end = token.admin_rights().and(token.expires_ns)?;
+    let notice = EXPIRY_NOTICE_NS.min(end.saturating_sub(token.created_ns) / 2);
+    (end - notice..end).contains(&RealClock.wall_ns()).then(|| Condition::AdminTokenExpiring(id.0, holdfast_objstore_base::date::iso(end)))
 }
 
 fn kind_of(stored: &TokenKind) -> Kind {
