@@ -115,7 +115,7 @@ pub enum Command {
     Meta(AdminMeta),
     /// Check stored shards, repair damage and delete unreferenced shards
     #[command(
-        after_help = "Example:\n  holdfast admin scrub --deep --data ./data\n\nA light scrub checks every shard header; a deep scrub checks every block. Interrupting the command leaves the scrub running. Exits with 1 if any damage is beyond repair."
+        after_help = "Example:\n  holdfast scrub --deep --data ./data\n\nA light scrub checks every shard header; a deep scrub checks every block. Interrupting the command leaves the scrub running. Exits with 1 if any damage is beyond repair."
     )]
     Scrub {
         /// Read every block and verify its checksum
@@ -309,7 +309,9 @@ pub struct Status {
 #[derive(Subcommand)]
 pub enum Fs {
     /// Create a bucket that can be mounted as well as served over S3
-    #[command(after_help = "Examples:\n  holdfast fs create scratch --code 2+1 --data ./data\n  holdfast fs create logs --data ./data")]
+    #[command(
+        after_help = "Examples:\n  holdfast bucket create scratch --code 2+1 --data ./data\n  holdfast bucket create logs --data ./data"
+    )]
     Create {
         /// Bucket name: 3 to 63 lower-case letters, digits, dots and hyphens
         name: String,
@@ -320,7 +322,7 @@ pub enum Fs {
         of: Of,
     },
     /// Change a bucket's erasure code. Its data is re-encoded in the background
-    #[command(after_help = "Example:\n  holdfast fs set home --code 4+2 --data ./data")]
+    #[command(after_help = "Example:\n  holdfast bucket set home --code 4+2 --data ./data")]
     Set {
         /// Bucket name
         name: String,
@@ -334,7 +336,7 @@ pub enum Fs {
         of: Of,
     },
     /// List all buckets with their codes, usage and quotas
-    #[command(after_help = "Example:\n  holdfast fs list --data ./data")]
+    #[command(after_help = "Example:\n  holdfast bucket list --data ./data")]
     List {
         #[command(flatten)]
         data: DataDir,
@@ -366,7 +368,7 @@ pub enum Fs {
     },
     /// Delete an empty bucket, or a bucket with all its contents
     #[command(
-        after_help = "Examples:\n  holdfast fs delete scratch --data ./data\n  holdfast bucket delete staging --recursive --data ./data"
+        after_help = "Examples:\n  holdfast bucket delete scratch --data ./data\n  holdfast bucket delete staging --recursive --data ./data"
     )]
     Delete {
         /// Bucket name
@@ -423,7 +425,7 @@ pub enum Admin {
     },
     /// List files and objects with damage beyond repair
     #[command(
-        after_help = "Example:\n  holdfast admin unreadable --data ./data\n\nOnly damage already found is listed, so run `holdfast admin scrub --deep` first. Exits with 1 if any file is listed."
+        after_help = "Example:\n  holdfast admin unreadable --data ./data\n\nOnly damage already found is listed, so run `holdfast scrub --deep` first. Exits with 1 if any file is listed."
     )]
     Unreadable {
         #[command(flatten)]
@@ -451,7 +453,7 @@ pub enum Admin {
 #[derive(Subcommand)]
 pub enum Clients {
     /// List the mounts and gateways with their hosts and rates
-    #[command(after_help = "Example:\n  holdfast admin clients --data ./data")]
+    #[command(after_help = "Example:\n  holdfast client list --data ./data")]
     List {
         #[command(flatten)]
         data: DataDir,
@@ -460,7 +462,7 @@ pub enum Clients {
         json: bool,
     },
     /// List the holders and waiters of file locks, and the recalls that are unanswered after a second
-    #[command(after_help = "Example:\n  holdfast admin locks --data ./data")]
+    #[command(after_help = "Example:\n  holdfast client locks --data ./data")]
     Locks {
         #[command(flatten)]
         data: DataDir,
@@ -475,11 +477,9 @@ pub enum Clients {
 #[derive(Subcommand)]
 pub enum AdminOsd {
     /// Rebuild an OSD from the others. Without NEWDIR, this erases its current contents
-    #[command(
-        after_help = "Examples:\n  holdfast admin osd replace 2 --data ./data\n  holdfast admin osd replace 2 /mnt/newdisk --data ./data"
-    )]
+    #[command(after_help = "Examples:\n  holdfast disk replace 2 --data ./data\n  holdfast disk replace 2 /mnt/newdisk --data ./data")]
     Replace {
-        /// An OSD from `holdfast admin osd list`, as 4 or osd.4
+        /// An OSD from `holdfast disk list`, as 4 or osd.4
         #[arg(value_name = "N", value_parser = observe::osd_number)]
         osd: u16,
         /// An empty or missing directory, or a data directory of this cluster. In a cluster on block devices: a device, which is
@@ -496,7 +496,7 @@ pub enum AdminOsd {
         of: Of,
     },
     /// Add an OSD in a directory or on a block device. A device is formatted, which destroys its contents
-    #[command(after_help = "Example:\n  holdfast admin osd add /mnt/disk7 --data ./data")]
+    #[command(after_help = "Example:\n  holdfast disk add /mnt/disk7 --data ./data")]
     Add {
         /// An empty or missing directory, or a data directory of this cluster. In a cluster on block devices: a device
         #[arg(value_name = "NEWDIR|DEVICE")]
@@ -513,9 +513,9 @@ pub enum AdminOsd {
         data: PathBuf,
     },
     /// Move all shards off an OSD, so that it can be removed
-    #[command(after_help = "Example:\n  holdfast admin osd drain 2 --data ./data")]
+    #[command(after_help = "Example:\n  holdfast disk drain 2 --data ./data")]
     Drain {
-        /// An OSD from `holdfast admin osd list`, as 4 or osd.4
+        /// An OSD from `holdfast disk list`, as 4 or osd.4
         #[arg(value_name = "N", value_parser = observe::osd_number)]
         osd: u16,
         /// Stop draining and return the OSD to service
@@ -525,9 +525,9 @@ pub enum AdminOsd {
         of: Of,
     },
     /// Permanently remove a drained OSD from the cluster
-    #[command(after_help = "Example:\n  holdfast admin osd remove 2 --data ./data")]
+    #[command(after_help = "Example:\n  holdfast disk remove 2 --data ./data")]
     Remove {
-        /// An OSD from `holdfast admin osd list`, as 4 or osd.4
+        /// An OSD from `holdfast disk list`, as 4 or osd.4
         #[arg(value_name = "N", value_parser = observe::osd_number)]
         osd: u16,
         #[command(flatten)]
@@ -536,7 +536,7 @@ pub enum AdminOsd {
         of: Of,
     },
     /// List OSDs with their states
-    #[command(after_help = "Example:\n  holdfast admin osd list --data ./data")]
+    #[command(after_help = "Example:\n  holdfast disk list --data ./data")]
     List {
         #[command(flatten)]
         data: DataDir,
@@ -549,7 +549,7 @@ pub enum AdminOsd {
 #[derive(Subcommand)]
 pub enum AdminMeta {
     /// Back up the metadata of a running cluster. The cluster holds the data that the backup refers to, but the file does not contain it
-    #[command(after_help = "Example:\n  holdfast admin meta backup /backup/holdfast.meta --data ./data")]
+    #[command(after_help = "Example:\n  holdfast meta backup /backup/holdfast.meta --data ./data")]
     Backup {
         /// Backup file, or - for standard output. An existing file is overwritten once the new backup is complete
         file: PathBuf,
@@ -562,7 +562,7 @@ pub enum AdminMeta {
         of: Of,
     },
     /// List the backups whose data the cluster holds
-    #[command(after_help = "Example:\n  holdfast admin meta holds --data ./data")]
+    #[command(after_help = "Example:\n  holdfast meta holds --data ./data")]
     Holds {
         #[command(flatten)]
         data: DataDir,
@@ -571,9 +571,9 @@ pub enum AdminMeta {
         json: bool,
     },
     /// Stop holding the data of backups. Their files then restore only what has not changed or moved since
-    #[command(after_help = "Example:\n  holdfast admin meta release 12 --data ./data")]
+    #[command(after_help = "Example:\n  holdfast meta release 12 --data ./data")]
     Release {
-        /// Ids from `holdfast admin meta holds`
+        /// Ids from `holdfast meta holds`
         #[arg(value_name = "ID", required_unless_present = "all")]
         ids: Vec<u64>,
         /// Release every hold
@@ -586,7 +586,7 @@ pub enum AdminMeta {
     },
     /// Store a metadata snapshot on the OSDs, from which startup can rebuild a lost database
     #[command(
-        after_help = "Example:\n  holdfast admin meta snapshot --data ./data\n\nHoldfast also takes snapshots automatically as the metadata changes."
+        after_help = "Example:\n  holdfast meta snapshot --data ./data\n\nHoldfast also takes snapshots automatically as the metadata changes."
     )]
     Snapshot {
         #[command(flatten)]
@@ -594,10 +594,10 @@ pub enum AdminMeta {
     },
     /// Replace the metadata of a stopped cluster with a backup. This discards all changes since the backup
     #[command(
-        after_help = "Example:\n  holdfast admin meta restore /backup/holdfast.meta --data ./data\n\nThe command refuses while another voter runs. It reports what will be lost, lists the keys, tokens, policies and ACLs that return, and asks for confirmation. Only another backup can undo a restore. The previous database is kept as meta/state.redb.before.N."
+        after_help = "Example:\n  holdfast meta restore /backup/holdfast.meta --data ./data\n\nThe command refuses while another voter runs. It reports what will be lost, lists the keys, tokens, policies and ACLs that return, and asks for confirmation. Only another backup can undo a restore. The previous database is kept as meta/state.redb.before.N."
     )]
     Restore {
-        /// A file written by `holdfast admin meta backup`
+        /// A file written by `holdfast meta backup`
         file: PathBuf,
         /// Any data directory or mount point of the cluster
         #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]
@@ -610,7 +610,7 @@ pub enum AdminMeta {
         dry_run: bool,
     },
     /// Check the metadata of a running or stopped cluster. Exits with 1 if it is inconsistent
-    #[command(after_help = "Example:\n  holdfast admin meta check --data ./data")]
+    #[command(after_help = "Example:\n  holdfast meta check --data ./data")]
     Check {
         #[command(flatten)]
         data: DataDir,
@@ -620,7 +620,7 @@ pub enum AdminMeta {
     },
     /// Allow permanent deletion of data that the metadata does not reference, after a restore, `cluster recover` or
     /// --accept-stale
-    #[command(after_help = "Example:\n  holdfast admin meta confirm --data ./data")]
+    #[command(after_help = "Example:\n  holdfast meta confirm --data ./data")]
     Confirm {
         /// Confirm even if some data was not found. Only the OSDs that `holdfast status` lists can still bring it back
         #[arg(long)]

@@ -20,9 +20,9 @@ const NAME_BYTES_MAX: usize = 80;
 /// Why a text is not a token. No message quotes the text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    #[error("the token is empty; create one with `holdfast cluster token`")]
+    #[error("the token is empty; create one with `holdfast token create`")]
     Empty,
-    #[error("this is not a Holdfast token; create one with `holdfast cluster token`")]
+    #[error("this is not a Holdfast token; create one with `holdfast token create`")]
     NotAToken,
     #[error("the token is incomplete or damaged; copy it again")]
     Damaged,

@@ -24,7 +24,7 @@ pub struct Network {
     /// Join the cluster of these nodes, separated by commas. The default port is 7400
     #[arg(long, value_name = "HOST[:PORT]", requires = "listen", value_delimiter = ',', value_parser = node_address)]
     pub join: Vec<String>,
-    /// The output of `holdfast cluster token`. A member does not read it [default: $HOLDFAST_TOKEN, or the file $HOLDFAST_TOKEN_FILE]
+    /// The output of `holdfast token create`. A member does not read it [default: $HOLDFAST_TOKEN, or the file $HOLDFAST_TOKEN_FILE]
     #[arg(long, value_name = "FILE", requires = "listen")]
     pub token_file: Option<PathBuf>,
     /// The address at which others reach this node [default: the --listen address]
@@ -102,7 +102,7 @@ pub enum Cluster {
         override_usage = "holdfast cluster set [--code <K+M>] [--rebuild-after <DURATION>]\n           [--repair-share <PERCENT>] [--new-buckets <SHAPE>] [--disks-encrypted] [DIR]"
     )]
     Set {
-        /// The erasure code of new buckets. `holdfast fs set` changes that of an existing bucket
+        /// The erasure code of new buckets. `holdfast bucket set` changes that of an existing bucket
         #[arg(long, value_name = "K+M")]
         code: Option<Code>,
         /// How long a host may be down before its stripes get a spare shard elsewhere, such as 10m
@@ -182,9 +182,7 @@ pub enum Node {
         json: bool,
     },
     /// Tell whether the cluster keeps serving reads and writes while a node restarts
-    #[command(
-        after_help = "Example:\n  holdfast cluster ok-to-stop c --data ./data\n\nThe exit status is 0 only if the node can stop now."
-    )]
+    #[command(after_help = "Example:\n  holdfast node ok-to-stop c --data ./data\n\nThe exit status is 0 only if the node can stop now.")]
     OkToStop {
         /// A host name, address or node number from `holdfast status`
         node: String,
@@ -220,7 +218,7 @@ pub enum Node {
         of: Of,
     },
     /// Move the data off a node, or rebuild the data of a dead one, and remove the node permanently
-    #[command(after_help = "Example:\n  holdfast cluster remove c --data ./data\n\nInterrupting the command leaves the removal running.")]
+    #[command(after_help = "Example:\n  holdfast node remove c --data ./data\n\nInterrupting the command leaves the removal running.")]
     Remove {
         /// A host name, address or node number from `holdfast status`
         node: String,

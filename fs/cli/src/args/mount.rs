@@ -40,7 +40,7 @@ pub struct Mount {
     /// Check the settings and print them, without mounting
     #[arg(long)]
     pub check: bool,
-    /// The output of `holdfast cluster token --client` [default: $HOLDFAST_TOKEN, or the file $HOLDFAST_TOKEN_FILE]
+    /// The output of `holdfast token create --client` [default: $HOLDFAST_TOKEN, or the file $HOLDFAST_TOKEN_FILE]
     #[arg(long, value_name = "FILE", help_heading = "Remote mount")]
     pub token_file: Option<PathBuf>,
     /// Memory for dirty data, read-ahead and caches, at least 64M. The default is at most half of the cgroup's memory limit

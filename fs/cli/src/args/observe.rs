@@ -1,4 +1,4 @@
-//! The arguments of `holdfast top` and `holdfast admin evict`, and the names of OSDs and sessions.
+//! The arguments of `holdfast top` and `holdfast client evict`, and the names of OSDs and sessions.
 
 use super::Of;
 use super::data_dir::DataDir;
@@ -23,9 +23,9 @@ pub struct Top {
 }
 
 #[derive(Args)]
-#[command(after_help = "Example:\n  holdfast admin evict session.7 --data ./data")]
+#[command(after_help = "Example:\n  holdfast client evict session.7 --data ./data")]
 pub struct Evict {
-    /// A session from `holdfast admin clients`, as 7 or session.7
+    /// A session from `holdfast client list`, as 7 or session.7
     #[arg(value_parser = |text: &str| numbered::<u64>("session", text))]
     pub session: u64,
     /// Release its locks and delegations before its lease ends. Use this only if its process is stopped or its machine is down

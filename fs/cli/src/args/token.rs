@@ -15,7 +15,7 @@ use time::format_description::well_known::Rfc3339;
     args_conflicts_with_subcommands = true,
     subcommand_negates_reqs = true,
     override_usage = "holdfast cluster token <COMMAND>\n       holdfast cluster token [OPTIONS] <DIR>",
-    after_help = "Examples:\n  holdfast cluster token create --data ./data > node.token\n  holdfast cluster token list --data ./data\n\nWithout a subcommand, it creates a token, unless --list or --revoke is given."
+    after_help = "Examples:\n  holdfast token create --data ./data > node.token\n  holdfast token list --data ./data\n\nWithout a subcommand, it creates a token, unless --list or --revoke is given."
 )]
 pub struct Token {
     #[command(subcommand)]
@@ -45,7 +45,7 @@ pub struct Token {
 pub enum TokenCommand {
     /// Create a token that admits a node, a mount (--client) or an administrator (--admin). It is shown only once
     #[command(
-        after_help = "Examples:\n  holdfast cluster token create --data ./data > node.token\n  holdfast cluster token create laptop --client --data ./data > laptop.token\n  holdfast cluster token create reader --client --bucket shared --read-only \\\n    --expires 30d --data ./data > reader.token\n  holdfast cluster token create csi --admin --prefix k8s- \\\n    --data ./data > csi.token"
+        after_help = "Examples:\n  holdfast token create --data ./data > node.token\n  holdfast token create laptop --client --data ./data > laptop.token\n  holdfast token create reader --client --bucket shared --read-only \\\n    --expires 30d --data ./data > reader.token\n  holdfast token create csi --admin --prefix k8s- \\\n    --data ./data > csi.token"
     )]
     Create {
         /// A label for `list` and `revoke`, and for the audit log
@@ -60,7 +60,7 @@ pub enum TokenCommand {
         of: Of,
     },
     /// List the tokens, without their secrets
-    #[command(alias = "ls", after_help = "Example:\n  holdfast cluster token list --data ./data")]
+    #[command(alias = "ls", after_help = "Example:\n  holdfast token list --data ./data")]
     List {
         #[command(flatten)]
         data: DataDir,
@@ -69,7 +69,7 @@ pub enum TokenCommand {
         json: bool,
     },
     /// Revoke a token. Mounts that use it lose access and their unwritten data
-    #[command(aliases = ["delete", "rm"], after_help = "Example:\n  holdfast cluster token revoke laptop --data ./data")]
+    #[command(aliases = ["delete", "rm"], after_help = "Example:\n  holdfast token revoke laptop --data ./data")]
     Revoke {
         /// An id or a name from `list`
         token: String,
@@ -79,7 +79,7 @@ pub enum TokenCommand {
         of: Of,
     },
     /// Print what another program needs to connect with a token: the server name and the CA certificate. No cluster is asked
-    #[command(after_help = "Example:\n  holdfast cluster token inspect admin.token --json")]
+    #[command(after_help = "Example:\n  holdfast token inspect admin.token --json")]
     Inspect {
         /// The token's file [default: $HOLDFAST_TOKEN, or the file $HOLDFAST_TOKEN_FILE]
         file: Option<PathBuf>,

@@ -95,7 +95,7 @@ async fn set_code(mut client: Client, name: String, code: Code, yes: bool) -> an
 }
 
 fn report_created(name: &str, bucket: Option<Bucket>) {
-    let Some(bucket) = bucket else { return println!("created the bucket {name}; holdfast fs list shows its code") };
+    let Some(bucket) = bucket else { return println!("created the bucket {name}; holdfast bucket list shows its code") };
     println!("created the bucket {name} with the code {}", bucket.code);
     if let Some(warning) = bucket.warning {
         eprintln!("warning: {warning}");

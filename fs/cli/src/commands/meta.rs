@@ -160,7 +160,7 @@ async fn release(mut ids: Vec<u64>, all: bool, removal: Removal, mut client: Cli
 fn release_losses(holds: &[api::BackupHold], ids: &[u64]) -> anyhow::Result<Vec<String>> {
     let loss = |id: &u64| {
         let hold = holds.iter().find(|hold| hold.id == *id);
-        let hold = hold.with_context(|| format!("there is no hold {id}; see `holdfast admin meta holds`"))?;
+        let hold = hold.with_context(|| format!("there is no hold {id}; see `holdfast meta holds`"))?;
         let (taken, held) = (time(hold.created_ns), human(hold.held_bytes));
         Ok(format!("hold {id} ({held}) ends: the backup of {taken} then restores only what has not changed or moved since"))
     };

@@ -74,7 +74,7 @@ fn losses(change: Change, dir: Option<&Path>, status: &Status) -> anyhow::Result
     if let Change::Replace(osd) | Change::Remove(osd) = change {
         let name = format!("osd.{osd}");
         let found = status.osds.iter().find(|found| found.id == name);
-        let Osd { state, path, .. } = found.with_context(|| format!("there is no {name}; see `holdfast admin osd list`"))?;
+        let Osd { state, path, .. } = found.with_context(|| format!("there is no {name}; see `holdfast disk list`"))?;
         let fate = match (change, dir) {
             (Change::Remove(_), _) => "leaves the cluster for good",
             (_, None) => "is erased and rebuilt from the other OSDs",

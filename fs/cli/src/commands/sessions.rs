@@ -1,4 +1,4 @@
-//! `holdfast admin clients`, `admin locks` and `admin evict`.
+//! `holdfast client list`, `admin locks` and `admin evict`.
 
 use crate::args::{Clients, Evict};
 use crate::output::human;
@@ -106,7 +106,7 @@ async fn evict(Evict { session, now, yes, dry_run, json: as_json, of }: Evict) -
     let (mut process, name) = (of.connect().await?, format!("session.{session}"));
     let clients = process.call(api::ListClientsRequest {}).await?.clients;
     let client = clients.iter().find(|client| client.session == name);
-    let client = client.with_context(|| format!("there is no {name}; `holdfast admin clients` lists the sessions"))?;
+    let client = client.with_context(|| format!("there is no {name}; `holdfast client list` lists the sessions"))?;
     let consequences = consequences(client, now);
     for line in consequences.iter().map(|line| printable(line)) {
         if as_json { eprintln!("{line}") } else { println!("{line}") }

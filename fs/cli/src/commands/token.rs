@@ -103,7 +103,7 @@ async fn revoke(mut client: Client, wanted: &str, removal: Removal) -> anyhow::R
     let id = find(&tokens, wanted.trim())?;
     let losses = async || {
         let token = tokens.iter().find(|token| token.id == id);
-        let token = token.with_context(|| format!("there is no token {id}; see `holdfast cluster token list`"))?;
+        let token = token.with_context(|| format!("there is no token {id}; see `holdfast token list`"))?;
         let name = if token.name.is_empty() { String::new() } else { format!(" ({})", token.name) };
         let effect = match token.kind.as_str() {
             "node" => "admits no more nodes",
@@ -126,8 +126,8 @@ fn find(tokens: &[api::Token], wanted: &str) -> anyhow::Result<u64> {
     match Vec::from_iter(tokens.iter().filter(|token| !wanted.is_empty() && token.name == wanted))[..] {
         [token] => Ok(token.id),
         // The argument is not repeated, because it may be the token itself.
-        [] => bail!("no token has this id or name; see `holdfast cluster token list`"),
-        ref several => bail!("{} tokens are named {wanted}; give an id from `holdfast cluster token list`", several.len()),
+        [] => bail!("no token has this id or name; see `holdfast token list`"),
+        ref several => bail!("{} tokens are named {wanted}; give an id from `holdfast token list`", several.len()),
     }
 }
 

@@ -225,7 +225,7 @@ fn describe(bucket: &Bucket, is_used: bool, leader: Option<&Service>) -> api::Bu
 fn mounted_where(service: &Service, bucket: &str) -> String {
     let mounts = service.clients().into_iter().filter(|client| client.bucket.as_ref().is_some_and(|mounted| mounted == bucket));
     let sessions = Vec::from_iter(mounts.take(3).map(|client| client.session.id.to_string()));
-    if sessions.is_empty() { String::new() } else { format!(" (see {} in `holdfast admin clients`)", sessions.join(", ")) }
+    if sessions.is_empty() { String::new() } else { format!(" (see {} in `holdfast client list`)", sessions.join(", ")) }
 }
 
 call!(api::PlanBucketDeletionRequest, Metadata, plan_deletion, |r| Need::read(&r.name).reading());

@@ -158,7 +158,7 @@ async fn release(r: api::ReleaseHoldRequest, node: &LocalNode) -> Result<api::Do
 
 async fn change_hold(node: &LocalNode, change: HoldChange) -> Result<api::Done> {
     match node.with_service(|service| async move { service.change_hold(change).await }).await? {
-        Err(MetaError::NotFound) => Err(Kind::NotFound.because("this hold does not exist or has ended; see `holdfast admin meta holds`")),
+        Err(MetaError::NotFound) => Err(Kind::NotFound.because("this hold does not exist or has ended; see `holdfast meta holds`")),
         changed => Ok(changed.map(|()| api::Done {})?),
     }
 }

@@ -119,11 +119,11 @@ pub fn read_token(path: Option<&Path>, kind: Kind) -> anyhow::Result<Option<Toke
     match (token.kind, kind) {
         (Kind::Admin, Kind::Node | Kind::Client) => bail!("{name}: an admin token can neither join a node nor mount"),
         (Kind::Node | Kind::Client, Kind::Admin) => {
-            bail!("{name}: only an admin token can administer the cluster; create one with `holdfast cluster token create --admin`")
+            bail!("{name}: only an admin token can administer the cluster; create one with `holdfast token create --admin`")
         }
-        (Kind::Client, Kind::Node) => bail!("{name}: a client token cannot join a node; create a node token with `holdfast cluster token`"),
+        (Kind::Client, Kind::Node) => bail!("{name}: a client token cannot join a node; create a node token with `holdfast token create`"),
         (Kind::Node, Kind::Client) => {
-            bail!("{name}: a node token cannot mount; create a client token with `holdfast cluster token --client`")
+            bail!("{name}: a node token cannot mount; create a client token with `holdfast token create --client`")
         }
         _ => Ok(Some(token)),
     }

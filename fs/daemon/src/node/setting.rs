@@ -60,7 +60,7 @@ async fn change_code(ChangeCode { bucket, code, confirmed }: ChangeCode, r: &Loc
         anyhow::Ok(())
     });
     change.await??;
-    let mut said = format!("the bucket {bucket} has the code {code}; its data is re-encoded in the background (see holdfast fs list)");
+    let mut said = format!("the bucket {bucket} has the code {code}; its data is re-encoded in the background (see holdfast bucket list)");
     if is_clone {
         said += "\nthe bucket is a clone: data that it shares with its source keeps the source's code while the source exists";
     }

@@ -40,8 +40,7 @@ pub struct Remote {
 impl Remote {
     /// Fails at once if no address answers.
     pub async fn connect(addresses: Vec<String>, token_file: Option<&Path>) -> anyhow::Result<Remote> {
-        let hint =
-            "--cluster needs --token-file or HOLDFAST_TOKEN_FILE; create a token on a node with `holdfast cluster token create --admin`";
+        let hint = "--cluster needs --token-file or HOLDFAST_TOKEN_FILE; create a token on a node with `holdfast token create --admin`";
         let token = join::read_token(token_file, Kind::Admin)?.context(hint)?;
         let mut remote = Remote { addresses, token, current: 0, connection: None, has_warned: false };
         remote.channel().await.map_err(|why| anyhow!("cannot reach the cluster: {why}"))?;

@@ -180,7 +180,7 @@ fn check_newcomer(options: &NetworkOptions, layout: &Layout, roles: Roles) -> an
     if !options.join.is_empty() {
         ensure!(layout.fresh, "{home} holds a cluster of its own, and only empty directories can join; nothing was changed");
         let token = join::read_token(options.token_file.as_deref(), Kind::Node)?;
-        return token.context("--join needs --token-file; create a token on a member with `holdfast cluster token`").map(Some);
+        return token.context("--join needs --token-file; create a token on a member with `holdfast token create`").map(Some);
     }
     if layout.fresh && !options.init {
         bail!("{home} is empty; add --join ADDRESS --token-file FILE to join a cluster, or --init to found a new one; nothing was changed");

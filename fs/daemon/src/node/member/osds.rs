@@ -85,7 +85,7 @@ async fn route_change(local: &dyn OsdHost, member: &Member, change: Change) -> a
         }
         Change::Replace(id, dir, format) => {
             let map = member.node.current_map().await?;
-            let owner = map.osds.get(&id).with_context(|| format!("there is no {id}; see `holdfast admin osd list`"))?.node;
+            let owner = map.osds.get(&id).with_context(|| format!("there is no {id}; see `holdfast disk list`"))?.node;
             ensure!(owner != member.node.id(), "{id} was never created; remove it and add another");
             if let Some(node) = map.nodes.get(&owner).filter(|_| dir.is_some()) {
                 bail!("{id} is on the host {}; run this command there, because it names a path; nothing was changed", node.host);
