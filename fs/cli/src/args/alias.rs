@@ -69,7 +69,7 @@ fn read(path: &Path) -> anyhow::Result<(Addresses, PathBuf)> {
     for (key, values) in parse_config(&decode(&bytes)).map_err(|why| anyhow!(why))? {
         match (key.to_ascii_lowercase().replace('_', "-").as_str(), &values[..]) {
             ("cluster", _) => nodes = Some(addresses(&values.join(",")).map_err(|why| anyhow!(why))?),
-            ("token-file", [file]) => token_file = Some(path.with_file_name(file)),
+            ("token-file", [file]) if !file.is_empty() => token_file = Some(path.with_file_name(file)),
             _ => bail!("cannot use '{key}'; the settings are cluster and one token-file"),
         }
     }
