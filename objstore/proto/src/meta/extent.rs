@@ -77,7 +77,7 @@ pub const SPLIT_PARTS_MAX: usize = 16;
 pub enum RepackChange {
     /// Moves a stripe that is too long for its bucket's code into `parts`, if it is still at `from`. Replies `Packed`.
     Split { bucket: BucketId, stripe: StripeId, from: Home, parts: Vec<Arc<StripeMeta>> },
-    /// Examines the next page of existing stripes, and lists those of an unsuitable size. Replies `Done`.
+    /// Examines the next page of existing stripes, and lists those of an unsuitable size. Without a pass, it begins one. Replies `Done`.
     List,
     /// Takes stripes off that list, because the devices gain nothing from larger ones. Replies `Done`.
     Unlist { bucket: BucketId, stripes: Vec<StripeId> },
