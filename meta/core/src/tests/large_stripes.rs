@@ -26,7 +26,7 @@ fn level_4_refuses_the_new_forms_and_the_upgrade_lists_its_stripes() {
     w.fails_like(shared, REFUSED);
     let old = w.publish(f, &Vec::from_iter((0..600).map(|n| (n << 20, MIB))));
     w.attr_of(Command::Publish(old));
-    w.serve(Command::RaiseFormatLevel { level: FormatLevel::V5 });
+    w.serve(Command::RaiseFormatLevel { level: FormatLevel::V5.0 });
     let mut listed = vec![w.stats().small];
     while repacking(&w.kv).unwrap().listing_from.is_some() {
         w.run(Command::Repack(RepackChange::List));
