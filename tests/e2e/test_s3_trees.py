@@ -6,9 +6,10 @@ from pathlib import Path
 import pytest
 
 from backends import BACKENDS, running
-from cluster import wait_for
+from cluster import Cluster, run, wait_for
 from loopback import Site
 from s3_access import client, command, create_key, gateway
+from test_restarts import Supervised
 from test_s3_versions import SHORT_DAY, set_rules
 
 
@@ -90,3 +91,21 @@ def test_rules_expire_the_files_of_a_tree_unless_they_are_open(work, is_remote):
         for reply in [s3.head_object(Bucket="home", Key="month/copied"), s3.put_object(Bucket="home", Key="month/put")]:
             assert reply["Expiration"].endswith('rule-id="slow"')
         command(node, "admin", "meta", "check")
+
+
+@pytest.mark.root
+def test_an_open_file_does_not_expire_while_its_mount_restarts(work):
+    c = Cluster(work, osds=1, options=["--supervise", "--on-loss", "continue"], env=SHORT_DAY)
+    try:
+        served = Supervised(c.start().mnt, c.mnt, run, c.process)
+        set_rules(c.s3(), "home", {"Expiration": {"Days": 1}})
+        with open(c.path("log"), "a") as log:
+            os.fsync(log.fileno())
+            Path(c.path("closed")).touch()
+            wait_for("the closed file to expire", lambda: "closed" not in os.listdir(c.mnt))
+            for replace in [served.restart, served.crash] * 2:
+                replace()
+                assert os.listdir(c.mnt) == ["log"]
+        wait_for("the log to expire", lambda: not os.listdir(c.mnt))
+    finally:
+        c.destroy()

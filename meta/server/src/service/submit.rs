@@ -184,6 +184,10 @@ impl Core {
             && let Some(due) = self.view_applied(|kv| holdfast_meta_core::read::due_files(kv, step, super::work::retention::now(self)))?
         {
             step.versions.clear();
+            // While the mounts pass from one process to the next, the service does not know which files are open.
+            if self.work.orphans.kept.load(std::sync::atomic::Ordering::SeqCst) {
+                return Ok(claims);
+            }
             for (key, number) in due {
                 if let Ok(claim) = self.claim_root(InodeId(number)) {
                     claims.push(claim);

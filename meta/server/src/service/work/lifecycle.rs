@@ -98,7 +98,8 @@ impl Expirer {
         let due = self.core.view(|kv| read::due_passes(kv, self.now(), self.day_ns).map(Ok))?;
         self.core.work.lifecycle.buckets_due.store(due.len() as u64, Ordering::Relaxed);
         let is_confirmed = self.core.work.unconfirmed.get().is_some() && !self.core.is_unconfirmed()?;
-        if due.is_empty() || !is_confirmed {
+        // A pass before the mounts have taken over would skip every file of a tree until the next day.
+        if due.is_empty() || !is_confirmed || self.core.work.orphans.kept.load(Ordering::SeqCst) {
             self.session = None;
             return Ok(Some(POLL.min(self.core.config.lifecycle_day / 20)));
         }
