@@ -53,6 +53,8 @@ def fill(work, old):
         *(f"mc admin policy create old {name} {name}.json" for name in POLICIES),
         *(f"mc admin user add old {user} secret-{user}; mc admin policy attach old {name} --user {user}" for user, name in USERS.items()),
         "mc admin group add old interns intern; mc admin policy attach old careful --group interns; mc admin user disable old former",
+        "mc admin user add old barred secret-barred; mc admin policy attach old readwrite --user barred",
+        "mc admin group add old leavers barred; mc admin group disable old leavers",
         "mc admin user svcacct add old alice --access-key inherits --secret-key secret-inherits",
         "mc admin user svcacct add old intern --access-key narrowed --secret-key secret-narrowed --policy backup.json",
         "mc mb old/site; echo page | mc pipe old/site/index.html; mc anonymous set download old/site",
@@ -107,6 +109,8 @@ def test_clients_get_the_same_answers_after_the_move(work):
             result = shell(work, blocks("MINIO.md", heading, "sh"), old=old, new=new)
             assert set(blocks("MINIO.md", heading, "text").splitlines()) <= set((result.stdout + result.stderr).splitlines()), result
         assert stored(new) == stored(old)
+        barred = [outcome(client(server, ("barred", "secret-barred")).list_objects_v2, Bucket="photos") for server in (old, new)]
+        assert barred == ["AccessDenied", "InvalidAccessKeyId"]
         before, after = answers(old), answers(new)
         assert {request: (before[request], after[request]) for request in before if before[request] != after[request]} == {}
         assert min(list(before.values()).count(code) for code in ["ok", "AccessDenied"]) > 100

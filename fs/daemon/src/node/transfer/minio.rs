@@ -85,13 +85,14 @@ fn keys(files: &Files, notes: &mut Vec<String>) -> anyhow::Result<Vec<KeyEntry>>
     let mut keys = Vec::new();
     for (id, account) in users.iter().chain(&access_keys) {
         let user = account.parent.as_ref().unwrap_or(id);
-        if let Some(why) = obstacle(account, users.get(user)) {
+        let own_groups = Vec::from_iter(groups.iter().filter(|(_, group)| group.members.iter().flatten().any(|member| member == user)));
+        // MinIO denies everything to a member of a disabled group, also what the member's own policy allows.
+        let by_group = own_groups.iter().any(|(_, group)| !is_enabled(&group.status)).then_some("its user is in a disabled group");
+        if let Some(why) = obstacle(account, users.get(user)).or(by_group) {
             notes.push(format!("key {id} stays behind, because {why}"));
             continue;
         }
-        let own_groups =
-            groups.iter().filter(|(_, group)| is_enabled(&group.status) && group.members.iter().flatten().any(|member| member == user));
-        let mappings = of_users.get(user).into_iter().chain(own_groups.filter_map(|(group, _)| of_groups.get(group)));
+        let mappings = of_users.get(user).into_iter().chain(own_groups.into_iter().filter_map(|(group, _)| of_groups.get(group)));
         let mut granted = Vec::new();
         for name in BTreeSet::from_iter(mappings.flat_map(|mapping| mapping.policy.split_terminator(',')).map(str::trim)) {
             granted.extend(statements(policies.get(name).with_context(|| format!("the policy {name} of {user} is not in policies.json"))?));
