@@ -113,6 +113,8 @@ def test_the_dialect_decides_how_far_a_policy_reaches(shared):
         assert [outcome(s3.list_objects_v2, Bucket="locked"), outcome(s3.get_object, Bucket="locked", Key="absent"),
                 outcome(s3.put_object, **target, Tagging="a=b"),
                 outcome(s3.delete_object, **target, VersionId=version, BypassGovernanceRetention=True)] == expected
+        s3 = client(shared, policy_key(shared, ("Allow *", "*"), ("Deny GetObjectVersion", "*"), flags=["--dialect", dialect]))
+        assert outcome(s3.get_object, **target) == {"aws": "ok", "minio": NO}[dialect]
     s3 = client(shared, policy_key(shared, ("Allow CreateBucket", "own-*")))
     options = [{"ACL": "public-read"}, {"ObjectLockEnabledForBucket": True}, {}]
     assert [outcome(s3.create_bucket, Bucket="own-1", **option) for option in options] == [NO, NO, "ok"]

@@ -179,6 +179,9 @@ fn actions(Negatable { listed, negated }: Negatable<Json>, holder: Holder<'_>) -
         named = named.iter().chain(matching.iter()).collect();
     }
     let covers_versions = holder == Holder::Key(Dialect::Minio);
+    if covers_versions && named.contains(Action::GetObjectVersion) {
+        named = named.iter().chain([Action::GetObject]).collect();
+    }
     let is_named = |action: Action| named.contains(action) || covers_versions && named.contains(action.without_version());
     Ok(Action::all().filter(|action| is_named(*action) != negated).collect())
 }
