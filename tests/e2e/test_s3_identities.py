@@ -80,6 +80,8 @@ def test_a_key_keeps_its_id_and_secret_and_bad_ones_change_nothing(shared):
     assert imported(shared, key).returncode == imported(shared, key).returncode == 0
     for version in ["s3", "s3v4"]:
         assert outcome(client(shared, key, signature_version=version).head_bucket, Bucket="home") == "ok"
+    namesake = create_key(shared, key[0])
+    assert namesake[0] not in key_command(shared, "delete", key[0], "--dry-run").stdout
     before, file = key_command(shared, "list").stdout, Path(shared.work, "bad.json")
     for other, flags, message in [((key[0], "another secret"), [], "exists"), (key, ["--read-only"], "exists"), (shared.keys, [], "root"),
                                   (key[::-1], [], "access key id"), (("new", "short"), [], "too short")]:

@@ -94,7 +94,9 @@ fn note_missing_buckets(named: &[String], existing: &[api::Bucket]) {
 }
 
 fn losses(keys: &[api::Key], wanted: &str) -> anyhow::Result<Vec<String>> {
-    let named = keys.iter().filter(|key| key.access_key == wanted.trim() || key.name == wanted.trim());
+    // An id goes before a name. The access keys of a MinIO user have that user's id as their name.
+    let is_id = keys.iter().any(|key| key.access_key == wanted.trim());
+    let named = keys.iter().filter(|key| key.access_key == wanted.trim() || !is_id && key.name == wanted.trim());
     let lines = Vec::from_iter(named.map(|key| format!("the key {} and its presigned URLs stop working for good", key.access_key)));
     ensure!(!lines.is_empty(), "there is no key {wanted}; see `holdfast key list`");
     Ok(lines)
