@@ -117,6 +117,21 @@ fn a_prefix_token_creates_and_revokes_only_client_tokens_of_its_buckets() {
 }
 
 #[test]
+fn a_mounts_only_token_has_only_the_methods_of_a_node_plugin() {
+    let Caller::Token(token) = holder(Some("web-"), false) else { unreachable!() };
+    let (caller, messages) = (Caller::Token(TokenHolder { is_mounts_only: true, ..token }), messages());
+    let mut allowed = BTreeSet::new();
+    for method in PUBLISHED {
+        let mut policies = messages.iter().filter_map(|message| (method.policy)(message).ok());
+        if policies.any(|policy| caller.check_call(method.path, &policy.need).is_ok()) {
+            allowed.insert(&method.path[api::SERVICE_PATH.len()..]);
+        }
+    }
+    // No message has the name of a mount's token, which CreateClientToken needs.
+    assert_eq!(Vec::from_iter(allowed), ["GetBucket", "ListTokens", "RevokeToken"]);
+}
+
+#[test]
 fn a_prefix_token_moves_no_data_across_its_border() {
     let caller = holder(Some("k8s-"), false);
     for (from, to, is_allowed) in [("k8s-a", "k8s-b", true), ("web-a", "k8s-b", false), ("k8s-a", "web-b", false)] {
