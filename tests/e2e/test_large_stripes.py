@@ -147,6 +147,15 @@ def test_metadata_has_a_directory_of_its_own_beside_data_directories(site):
     assert "pass --meta once" in run(HOLDFAST, "up", *dirs, "--meta", meta, "--meta", site.work / "other", check=False).stderr
 
 
+def test_a_node_keeps_its_metadata_in_the_directory_of_its_own(site):
+    a = site.node("a", "--init", "--meta", "ssd")
+    for _ in range(2):
+        a.start()
+        status = status_when(a, lambda status: any(worker["name"] == "metadata-disk" and worker["done"] for worker in status["workers"]))
+        assert status["metadata"]["path"] == f"{a.work}/ssd/meta"
+        a.stop()
+
+
 def test_scoped_mounts_with_disk_caches_read_through_repacking_and_a_smaller_k(site):
     a, _, c = site.three_voters()
 

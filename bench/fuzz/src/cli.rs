@@ -54,6 +54,7 @@ fn files() -> Vec<Vec<u8>> {
         epoch: 3,
         next_osd: 2,
         home: 1,
+        separate_home: false,
         member: None,
         metadata_log: Some(layout::LogEnd { start: 9, record: 4711, closed: true, log: format!("{:032x}", 5) }),
     };

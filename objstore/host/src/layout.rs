@@ -51,6 +51,8 @@ pub struct Layout {
     home: usize,
     /// … and which did: that one is lost, and the state is to be rebuilt.
     lost_home: Option<usize>,
+    /// See [`ClusterFile::separate_home`].
+    separate_home: bool,
     /// The epoch of a cluster file that OSDs on block devices know, where it is above this one's: the folder is of a former time.
     pub passed: Option<u64>,
     /// Which of `dirs` are new folders for the metadata of a known cluster on block devices.
@@ -119,6 +121,7 @@ impl Layout {
             epoch: file.epoch,
             next_osd: file.next_osd,
             home: file.home,
+            separate_home: file.separate_home,
             metadata_log: file.metadata_log,
             member: file.member,
             backends: file.backends,
@@ -279,6 +282,7 @@ impl Layout {
             epoch: self.epoch,
             next_osd: self.next_osd,
             home,
+            separate_home: self.separate_home,
             metadata_log: self.metadata_log.clone(),
             member: self.member,
             backends: self.backends.clone(),
@@ -299,6 +303,11 @@ impl Layout {
     /// Whether the OSDs lie on block devices; then all folders are there for the metadata.
     pub fn is_on_devices(&self) -> bool {
         self.places.iter().any(|p| p.device.is_some())
+    }
+
+    /// Whether the metadata is in a directory that was given as `--meta`, and so needs no OSD beside it.
+    pub fn is_home_dedicated(&self) -> bool {
+        self.is_on_devices() || self.separate_home && self.home == 0
     }
 
     /// Whether a folder has neither an OSD nor metadata any more: it may be taken away at any moment.
@@ -387,6 +396,7 @@ pub fn finish(fresh: bool, cluster: u128, code: Code, dirs: Vec<PathBuf>, places
         next_osd: 0,
         home: 0,
         lost_home: None,
+        separate_home: false,
         passed: None,
         new_metas: Vec::new(),
         level: CurrentLevel::new(level),

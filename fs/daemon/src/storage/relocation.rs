@@ -22,7 +22,7 @@ pub fn destination(osds: &OsdSet) -> Option<usize> {
     let layout = osds.layout();
     let is_home_staying =
         layout.places.iter().any(|place| layout.dirs[place.dir] == layout.home() && place.life.state != Standing::Draining);
-    if is_home_staying || layout.is_on_devices() {
+    if is_home_staying || layout.is_home_dedicated() {
         return None;
     }
     let staying = osds.list().into_iter().filter(|osd| osd.failure().is_none() && !osd.leaving());

@@ -32,6 +32,9 @@ pub struct ClusterFile {
     /// Which of `dirs` keeps the state of the metadata: the first, until that was lost.
     #[serde(default)]
     pub home: usize,
+    /// The first of `dirs` was given as `--meta` beside data directories.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub separate_home: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metadata_log: Option<LogEnd>,
     /// Absent at level 1, until an upgrade begins.

@@ -32,9 +32,12 @@ pub fn examine_with_home(
             "this cluster keeps its metadata in {}, and --meta cannot move it; nothing was changed",
             layout.home().display()
         );
+        if layout.home() != home {
+            tracing::warn!("--meta {} is not used: the metadata is in {}", home.display(), layout.home().display());
+        }
         return Ok(layout);
     }
     let Layout { code, mut places, .. } = examine(disk, named, None, code, random)?;
     places.iter_mut().for_each(|place| place.dir += 1);
-    Ok(finish(true, random, code, layout.dirs, places))
+    Ok(Layout { separate_home: true, ..finish(true, random, code, layout.dirs, places) })
 }
