@@ -156,6 +156,17 @@ def test_a_node_keeps_its_metadata_in_the_directory_of_its_own(site):
         a.stop()
 
 
+def test_a_startup_from_an_outdated_directory_keeps_the_osds_that_were_added_since(site):
+    dirs = [site.work / f"disk{n}" for n in range(4)]
+    c = site.adopt(Cluster(site.work, osds=None, dirs=dirs[:3], code="2+1", mount=False, s3=False)).start()
+    outdated = (dirs[1] / "holdfast.json").read_bytes()
+    cli(c, "admin", "osd", "add", dirs[3])
+    c.stop()
+    (dirs[1] / "holdfast.json").write_bytes(outdated)
+    c.dirs = [str(dirs[1])]
+    assert len(c.start().status()["osds"]) == 4
+
+
 def test_scoped_mounts_with_disk_caches_read_through_repacking_and_a_smaller_k(site):
     a, _, c = site.three_voters()
 

@@ -238,6 +238,15 @@ fn known_layout(
         );
     }
     let ordered = order(disk, &dirs, files, &known)?;
+    // The named directories may have been away while OSDs were added. Their file must not overwrite a newer one.
+    for (index, dir) in ordered.iter().enumerate().filter(|(_, dir)| !dirs.contains(dir)) {
+        let is_newer = |f: ClusterFile| f.cluster == known.cluster && f.node() == known.node() && f.index == index && f.epoch > known.epoch;
+        if read_if_it_can(disk, dir)?.is_some_and(is_newer) {
+            let mut named = dirs.clone();
+            named.push(dir.clone());
+            return examine(disk, &named, None, code, 0);
+        }
+    }
     // Once OSDs were added or removed, the number is that of the first start.
     if let Some(n) = osds
         && known.epoch == 0
