@@ -88,8 +88,11 @@ spec:
           resources: {{ toJson $driver.mounter.resources }}
           volumeMounts:
             - {name: plugins, mountPath: {{ $kubelet }}/plugins, mountPropagation: Bidirectional}
+            {{- /* Only a mounter of release 0.3.0 lacks hostPID, and its template must not change. */}}
+            {{- if $mounter.hostPID }}
             # A mount that has stopped after a loss is replaced here.
             - {name: pods, mountPath: {{ $kubelet }}/pods, mountPropagation: Bidirectional}
+            {{- end }}
             # A mount sets its read-ahead here, and the container's /sys can be read-only.
             - {name: read-ahead, mountPath: /sys/devices/virtual/bdi}
             {{- if $driver.cache.hostPath }}
@@ -97,7 +100,9 @@ spec:
             {{- end }}
       volumes:
         - {name: plugins, hostPath: {path: {{ $kubelet }}/plugins, type: Directory}}
+        {{- if $mounter.hostPID }}
         - {name: pods, hostPath: {path: {{ $kubelet }}/pods, type: Directory}}
+        {{- end }}
         - {name: read-ahead, hostPath: {path: /sys/devices/virtual/bdi, type: Directory}}
         {{- with $driver.cache.hostPath }}
         - {name: cache, hostPath: {path: {{ quote . }}, type: DirectoryOrCreate}}
