@@ -106,7 +106,7 @@ class Rig(Site):
     def evict(self, program=None, after="pass"):
         def sessions():
             clients = json.loads(cli(self.storage, "admin", "clients", "--json").stdout)
-            return [each["session"] for each in clients if each["kind"] == "mount"]
+            return [int(each["session"].removeprefix("session.")) for each in clients if each["kind"] == "mount"]
 
         old = max(sessions())
         if program:
