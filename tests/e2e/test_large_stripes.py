@@ -115,6 +115,18 @@ def test_a_small_read_of_a_large_stripe_reads_one_block_or_k(site):
     assert costs == {1, 4}
 
 
+def test_overwriting_whole_chunks_frees_their_large_stripe(site):
+    c = site.adopt(Cluster(site.work, code="4+2", s3=False, options=["--memory", "1G"])).start()
+    old, new = noise("old", 16 * MIB), noise("new", 4 * MIB)
+    with open(c.path("file"), "wb", buffering=0) as file:
+        for data in (old, new):
+            os.pwrite(file.fileno(), data, 0)
+            os.fsync(file.fileno())
+    wait_for("the old stripe to go", lambda: sum(osd["live"] for osd in c.status()["osds"]) < 25 * MIB)
+    c.restart()
+    assert Path(c.path("file")).read_bytes() == new + old[len(new):]
+
+
 def test_a_pause_outlasts_a_restart_and_a_backup_outlasts_repacking(site):
     c, backup = site.adopt(Cluster(site.work, code="4+2", s3=False)).start(), site.work / "backup"
     write_mixed(c.mnt)

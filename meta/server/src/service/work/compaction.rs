@@ -305,6 +305,12 @@ impl Compactor {
         relocation.commit(core, &*self.store, writer, plan.bucket, plan.code).await?;
         // One write and one flush.
         self.own_requests += 2;
+        if plan.runs.iter().any(|run| u64::from(run.read.0.len) > CHUNK_BYTES) {
+            // A large stripe is freed only when its other chunks have left it too.
+            for index in [id.index.saturating_sub(1), id.index.saturating_add(1)] {
+                core.work.compaction.backlog.lock().push(ChunkId { index, ..id }, Charge::default(), Instant::now());
+            }
+        }
         core.metrics.compacted_chunks.inc();
         core.metrics.compacted_bytes.inc_by(bytes);
         core.work.stripes.notify();

@@ -60,6 +60,16 @@ impl PartialWrites {
                 _ => chunks.push((id, charge)),
             }
         }
+        // A whole chunk within the file may have left a large stripe, which its neighbours still use.
+        for run in publish.extents.chunk_by(|a, b| a.offset.saturating_add(a.len.into()) == b.offset) {
+            let (first, last) = (&run[0], &run[run.len() - 1]);
+            if run.iter().map(|extent| u64::from(extent.len)).sum::<u64>() >= CHUNK_BYTES
+                && last.offset.saturating_add(last.len.into()) < publish.size
+            {
+                let around = [(first.offset / CHUNK_BYTES).saturating_sub(1), last.offset / CHUNK_BYTES + 1];
+                chunks.extend(around.map(|index| (ChunkId { ino: publish.ino, index: index as u32 }, Charge::default())));
+            }
+        }
         PartialWrites(chunks)
     }
 }
