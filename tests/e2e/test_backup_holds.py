@@ -109,7 +109,8 @@ def test_shards_on_a_disk_that_was_added_after_the_backup_outlast_a_forced_confi
     try:
         for n in range(12):
             pathlib.Path(c.path(f"file{n}")).write_bytes(os.urandom(MIB))
-        c.sync()
+            # Each file gets its own stripe, so that some lie on every OSD.
+            c.sync()
         meta(c, "backup", backup)
         wanted = contents(c.mnt)
         admin(c, "osd", "add", added)

@@ -100,13 +100,14 @@ def without_stall(c, check):
 
 def test_warming_fails_if_the_blocks_of_small_files_do_not_fit(network):
     x = network.cached_mount("x", "--cache-size", "16M").start()
-    write(x, [20 * MIB], "large")
+    write(x, [21 * MIB], "large")
     os.mkdir(x.path("small"))
     # Each file shares 4 KiB with another block of the large one, as the members of a pack share theirs.
     with open(x.path("large/0"), "rb") as source:
         for n in range(320):
             with open(x.path(f"small/{n}"), "wb") as file:
-                assert os.copy_file_range(source.fileno(), file.fileno(), 4096, n << 16) == 4096
+                assert os.copy_file_range(source.fileno(), file.fileno(), 256 << 10, n << 16) == 256 << 10
+                file.truncate(4096)
     x.sync()
     result = run(HOLDFAST, "cache", "warm", x.path("small"), check=False)
     assert result.returncode == 1 and "has not kept all" in result.stderr, result

@@ -3,6 +3,7 @@ import hashlib
 import json
 
 from cluster import run, wait_for
+from test_large_stripes import stripes
 
 MIB = 1 << 20
 SIZE = 16 * MIB
@@ -20,7 +21,7 @@ def overwrite(cluster, *options):
 def compacted(cluster):
     status = cluster.status()
     idle = status["debt"]["compaction_chunks"] == status["debt"]["deleting"] == 0
-    return idle and status["debt"]["worn_bytes"] == status["metadata"]["packs"]["small_stripes"] == 0
+    return idle and status["debt"]["worn_bytes"] == 0 and list(stripes(cluster.path("f"))) == ["4+2"]
 
 
 def test_random_writes_share_stripes_and_are_compacted_behind_a_cached_map(cluster):

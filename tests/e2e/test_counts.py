@@ -178,5 +178,5 @@ def test_a_sequential_write_makes_whole_stripes(counted):
     kept, OPS = OPS, 2
     d = cost(c, step)
     OPS = kept
-    assert d["holdfast_objects_writes_total"] == 4, "16 MiB in stripes of 4"
+    assert d["holdfast_objects_writes_total"] == 4 // int(c.code[0]), "16 MiB in shards of 4"
     assert 16 << 20 <= d["holdfast_vfs_copied_bytes_total"] <= 18 << 20, "one copy, out of the request, and a little where a run grows"

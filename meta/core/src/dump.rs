@@ -116,6 +116,7 @@ families! {
     PACKED "packed-stripe" [Stripe, U32("at")] of::<record::Packed>;
     SPARSE "sparse-pack" [Stripe] empty;
     SMALL "small-stripe" [U32("bucket"), Stripe] of::<record::Small>;
+    REPACKING "repacking" [] of::<crate::Repacking>;
     SESSION "session" [U64("session")] of::<Session>;
     REPLY "reply" [U64("session"), U64("seq")] of::<Reply>;
     BLOCK "id-block" [Block] of::<record::Block>;
@@ -141,7 +142,6 @@ families! {
     ACCESS_KEY "access-key" [Name] of::<StoredKey>;
     KEY_POLICY "key-policy" [Name] of::<KeyPolicy>;
     S3_SETTINGS "s3-settings" [] of::<S3Settings>;
-    REPACKING "repacking" [] of::<crate::Repacking>;
     REPAIR_SHARE "repair-share" [] of::<u8>;
     PROTECTION "protection-totals" [] of::<crate::snapshot::Totals>;
     SNAPSHOT "snapshot" [U32("bucket"), U64("inverted")] of::<Snapshot>;

@@ -99,7 +99,7 @@ pub enum Cluster {
     /// Change cluster-wide settings. Without flags, print them
     #[command(after_help = "Example:\n  holdfast cluster set --code 4+2 --data ./data")]
     #[command(
-        override_usage = "holdfast cluster set [--code <K+M>] [--rebuild-after <DURATION>]\n           [--repair-share <PERCENT>] [--new-buckets <SHAPE>] [--disks-encrypted] [DIR]"
+        override_usage = "holdfast cluster set [--code <K+M>] [--rebuild-after <DURATION>]\n           [--repair-share <PERCENT>] [--new-buckets <SHAPE>]\n           [--disks-encrypted] [DIR]"
     )]
     Set {
         /// The erasure code of new buckets. `holdfast bucket set` changes that of an existing bucket

@@ -89,7 +89,10 @@ fn a_hold_keeps_old_shards_through_packing_and_compaction() {
     w.scatter(large, 0, 64, 12288, 16384);
     let pack = w.pack_of(&read::gather_staged(&w.kv, BOUNDS).unwrap().unwrap().unwrap());
     w.run(Command::Pack(pack));
-    let gathered = read::gather_small(&w.kv, w.tree.id, w.now, None, BOUNDS).unwrap().unwrap().unwrap();
+    let mut gathered = read::gather_small(&w.kv, w.tree.id, w.now, None, BOUNDS).unwrap().unwrap().unwrap();
+    // The stripes of the large file are left to compaction.
+    gathered.places.retain(|place| place.len == 100);
+    gathered.bytes = 200;
     let (before, id) = (w.with_shards(), w.hold());
     let pack = w.pack_of(&gathered);
     assert_eq!((gathered.places.len(), w.run(Command::Pack(pack))), (2, Reply::Packed { moved: 2 }));

@@ -114,7 +114,8 @@ fn copies_by_reference_share_one_move() {
 
 #[test]
 fn cold_small_stripes_are_gathered_and_their_copies_retired() {
-    let mut w = World::new();
+    // Level 5 also lists coded stripes.
+    let mut w = World::at_level(holdfast_objstore_base::level::FormatLevel::V4);
     let f = w.file(w.tree.root, "f");
     let olds: Vec<_> = (0..3).map(|n| w.write(f, n << 20, 60 << 10)).collect();
     w.write(f, 8 << 20, 65 << 10);

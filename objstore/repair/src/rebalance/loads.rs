@@ -153,7 +153,9 @@ mod tests {
 
     #[test]
     fn shares_follow_capacity_and_ignore_the_drift_of_a_shared_filesystem() {
-        let stripe = StripeMeta { osds: [OsdId(0)].into_iter().collect(), ..StripeMeta::bare(StripeId::default(), 4096) };
+        // One shard stands for each stripe. Without parity, none would move.
+        let code = holdfast_objstore_proto::Code::new(1, 1);
+        let stripe = StripeMeta { code, osds: [OsdId(0)].into_iter().collect(), ..StripeMeta::bare(StripeId::default(), 4096) };
         let (mut stripes, mut weights) = (vec![stripe; 400], Weights::default());
         let mut pass = |osds: Vec<Usage>| {
             weights.update(&osds);

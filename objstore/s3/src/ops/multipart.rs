@@ -239,7 +239,7 @@ pub async fn uploads(door: &Arc<Inner>, r: S3Request<ListMultipartUploadsInput>)
         next_upload_id_marker,
         uploads: Some(uploads),
         common_prefixes: Some(common_prefixes),
-        delimiter: text(i.delimiter),
+        delimiter: text(i.delimiter.filter(|d| !d.is_empty())),
         encoding_type: i.encoding_type,
         ..Default::default()
     }))

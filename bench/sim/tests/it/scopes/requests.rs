@@ -9,8 +9,9 @@ use holdfast_meta_client::{DirQuery, Use};
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_client::remote::wire::{Op, Versions};
 use holdfast_objstore_proto::cluster::{ClusterMap, MapUpdate, NodeId};
+use holdfast_objstore_proto::gather::Part;
 use holdfast_objstore_proto::meta::*;
-use holdfast_objstore_proto::shard::{FlushToken, Hint, OsdRun, ShardHead, ShardKey, ShardRebuild, Stamp};
+use holdfast_objstore_proto::shard::{FlushToken, Hint, OsdRun, ShardHead, ShardKey, ShardRebuild, Stamp, StripeBuild};
 use holdfast_objstore_proto::{
     BucketId, Code, Codec, InodeId, OsdId, SessionEpoch, SessionId, StripeId, StripeMeta, StripeRange, UploadId,
 };
@@ -244,6 +245,14 @@ pub fn shard_ops(stripe: &Arc<StripeMeta>, target: &Target, home: &Target) -> Ve
         Op::Retire { range, live: Vec::new(), stamp: Stamp::default() },
         Op::Rebuild(ShardRebuild { stripe: stripe.clone(), head, readable: true, background: false }),
         Op::Fetch { key, offset: 0, len: 4096 },
+        Op::Build(Box::new(StripeBuild {
+            id: home.unused.1,
+            code: stripe.code,
+            session: head.session,
+            epoch: head.epoch,
+            hint: head.hint,
+            parts: vec![Part { from: stripe.clone(), bytes: 0..1, at: 0 }],
+        })),
     ];
     // A held shard, a free place of a published stripe, another session's id and one that is not granted yet.
     let future = StripeId { counter: 1 << 40, ..stripe.id };

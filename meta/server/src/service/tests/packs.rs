@@ -388,7 +388,8 @@ async fn cold_small_stripes_are_gathered_into_a_coded_pack() {
     time.advance(60_000_000_000);
     until("they are one pack and their copies are gone", || {
         let s = service.status().stats;
-        (s.small, s.packs, s.packed, s.retired) == (0, 1, 3, 0)
+        // The pack is short, and so it is listed itself.
+        (s.small, s.packs, s.packed, s.retired) == (1, 1, 3, 0)
     })
     .await;
     for (f, name) in files {
