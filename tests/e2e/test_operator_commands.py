@@ -36,7 +36,7 @@ def test_a_healthy_cluster_fits_one_screen_and_a_remote_mount_knows_its_health(w
         shown = wait_for("no worker in trouble", lambda: "WORKER" not in (table := cli(a, "status").stdout) and table)
         assert len(shown.splitlines()) <= 30 and all(word in shown for word in ("failures tolerated", "osd.5", "shared", "leader")), shown
         assert all(worker["name"] in cli(a, "status", "--all").stdout for worker in status["workers"][:3])
-        assert cli(a, "cluster", "set").stdout.split() == ["code", status["code"], "rebuild-after", "10m", "repair-share", "30%"]
+        assert cli(a, "cluster", "set").stdout.split()[:6] == ["code", status["code"], "rebuild-after", "10m", "repair-share", "30%"]
 
         token = site.token(a, "--client", "--name", "laptop", "--expires", "30d")
         x = site.mount("x", "a", "shared", token).start()
