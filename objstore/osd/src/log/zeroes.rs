@@ -16,8 +16,8 @@ use holdfast_objstore_base::{disk, exec};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// A record of up to 32 KiB and its head. The block map's share of a longer write is small.
-const SMALL_BLOCKS_MAX: u32 = 9;
+/// A database page of up to 16 KiB and its head. A longer record is often a batch of writes, although it arrives alone.
+const SMALL_BLOCKS_MAX: u32 = 5;
 const STREAK_MIN: u32 = 16;
 /// Blocks per write of zeroes. The next one starts when half of them are left.
 const STEP_BLOCKS: u32 = 256;
