@@ -113,7 +113,8 @@ def test_warming_fails_if_the_blocks_of_small_files_do_not_fit(network):
     assert result.returncode == 1 and "has not kept all" in result.stderr, result
 
     def warm_a_part():
-        outputs = [run(HOLDFAST, "cache", "warm", *(x.path(f"small/{n}") for n in range(60))).stdout for _ in range(2)]
+        # The last files, because the mount reads ahead into those that follow.
+        outputs = [run(HOLDFAST, "cache", "warm", *(x.path(f"small/{n}") for n in range(260, 320))).stdout for _ in range(2)]
         assert outputs[1].endswith("fetched 0 B\n")
 
     without_stall(x, warm_a_part)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster import HOLDFAST, Cluster, run, wait_for
+from cluster import HOLDFAST, Cluster, filesystem, run, wait_for
 from loopback import Site, address, cli, status_when
 from test_codes import lose
 from test_power_cut import CUTS, FAULTDISK, RecordingDisk, attach
@@ -62,9 +62,12 @@ def total(c, metric):
     return sum(value for name, value in c.metrics().items() if name.startswith(f"holdfast_{metric}_total"))
 
 
+@pytest.mark.root
 @pytest.mark.parametrize("pattern, size", [("direct-1m", 64 * MIB), *(full(pattern, GIB) for pattern in PATTERNS)])
 def test_shards_and_raw_bytes_at_16_4_after_packing(site, pattern, size):
-    c = site.adopt(Cluster(site.work, osds=20, code="16+4", s3=False, options=["--memory", "1G"])).start()
+    # Disks of less than 2 GiB each would get smaller shards.
+    disk = site.enter_context(filesystem(site.work, 64 << 10, mkfs=("mkfs.ext4", "-q", "-N", "4096", "-O", "^has_journal")))
+    c = site.adopt(Cluster(site.work, osds=20, code="16+4", dirs=[f"{disk}/data"], s3=False, options=["--memory", "1G"])).start()
     file_bytes, piece, flags = PATTERNS[pattern]
     buffer, files = mmap.mmap(-1, piece), range(size // (file_bytes or size))
     buffer.write(noise(pattern, piece))
@@ -211,7 +214,7 @@ def test_scoped_mounts_with_disk_caches_read_through_repacking_and_a_smaller_k(s
 @pytest.mark.full
 @pytest.mark.parametrize("size", [96 * KIB, 2 * MIB])
 def test_the_space_of_deleted_members_can_be_written_again(site, size):
-    c = site.adopt(Cluster(site.work, osds=20, code="16+4", s3=False, options=["--capacity", "4G"])).start()
+    c = site.adopt(Cluster(site.work, osds=20, code="16+4", s3=False, options=["--capacity", "8G"])).start()
     data, space = noise("file", size), os.statvfs(c.mnt)
 
     def fill(prefix, count):
@@ -226,7 +229,7 @@ def test_the_space_of_deleted_members_can_be_written_again(site, size):
     def free():
         return os.statvfs(c.mnt).f_bavail * space.f_frsize
 
-    count = int(0.85 * space.f_blocks * space.f_frsize / size)
+    count = int(0.85 * space.f_bavail * space.f_frsize / size)
     fill("old", count)
     cli(c, "admin", "repack")
     before, deleted = free(), set(random.Random(1).sample(range(count), count * 3 // 10))

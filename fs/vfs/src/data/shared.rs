@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// Each Publish visits the earlier members of its stripe.
-const MEMBERS_MAX: usize = 256;
+const MEMBERS_MAX: usize = 512;
 /// A batch starts once its files have this many stripes of data, so the devices work while further files are written.
 const BATCH_STRIPES: u64 = 4;
 static PADDING: [u8; BLOCK] = [0; BLOCK];

@@ -66,7 +66,10 @@ impl Cluster {
 /// Limits are rounded to powers of two, so that shards end on the borders of chunks.
 fn stripe_bytes(code: Code, profile: OsdProfile, limit: u64) -> u32 {
     let round = |bytes: u64| 1u64 << bytes.max(1).ilog2();
-    let suitable = round(profile.segment_bytes / SHARDS_PER_SEGMENT_MIN).saturating_mul(code.k.into()).min(round(limit));
+    let shard = round(profile.segment_bytes / SHARDS_PER_SEGMENT_MIN);
+    // Segments have room for one header per MiB. Only seven of eight smaller shards would fit.
+    let shard = if shard < 1 << 20 { shard / 2 } else { shard };
+    let suitable = shard.saturating_mul(code.k.into()).min(round(limit));
     let bytes = suitable.min(narrowable_bytes(code, profile.shard_bytes_max()).into()) as u32;
     bytes.max(STRIPE_BYTES_MAX.min(profile.shard_bytes_max()))
 }
@@ -81,6 +84,6 @@ mod tests {
             stripe_bytes(Code::new(k, k / 4 + 1), OsdProfile { segment_bytes: segment << 20, is_hard_disk: false }, limit << 20) >> 20
         };
         assert_eq!([mib(4, 64, 64), mib(4, 16, 64), mib(4, 4, 64)], [16, 8, 4]);
-        assert_eq!([mib(16, 64, 512), mib(16, 64, 48), mib(16, 64, 0)], [64, 32, 4]);
+        assert_eq!([mib(16, 64, 512), mib(16, 64, 48), mib(16, 64, 0), mib(16, 4, 64)], [64, 32, 4, 4]);
     }
 }

@@ -11,7 +11,7 @@ pub fn has_separate_home(disk: &RealDisk, named: &[PathBuf], metas: &[PathBuf]) 
     let known = metas.iter().find_map(|meta| read(disk, &absolute(meta).ok()?).ok()?);
     let is_directory = |path: &PathBuf| path.is_dir() || !path.starts_with("/dev") && !path.exists();
     match known {
-        Some(file) => !file.osds.is_empty() && file.osds.iter().all(|osd| osd.device.is_none()),
+        Some(file) => file.separate_home,
         None => !metas.is_empty() && !named.is_empty() && named.iter().all(is_directory),
     }
 }

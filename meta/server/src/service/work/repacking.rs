@@ -51,9 +51,17 @@ pub(super) struct Shared(Mutex<Progress>);
 struct Progress {
     is_requested: bool,
     has_failed: bool,
+    is_thinning: bool,
     is_running: bool,
     /// Passes that have shortened stripes for a changed code.
     shortenings: u64,
+}
+
+impl Shared {
+    /// Whether the space of deleted members is being freed. Writers then wait instead of failing.
+    pub fn is_thinning(&self) -> bool {
+        self.0.lock().is_thinning
+    }
 }
 
 pub(super) struct Repacker {

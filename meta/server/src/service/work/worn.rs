@@ -111,7 +111,7 @@ impl Core {
             return 0;
         }
         let dead = self.view(|kv| read::stats(kv)).map_or(0, |s| worth(&s));
-        if self.work.worn_rest.holds(dead, WORN_MAX) { 0 } else { dead }
+        if self.work.worn_rest.holds(dead, WORN_MAX) && !self.work.repacking.is_thinning() { 0 } else { dead }
     }
 }
 

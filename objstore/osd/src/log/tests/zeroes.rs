@@ -39,6 +39,11 @@ async fn zeroes_never_cover_a_record_whenever_the_power_fails() {
     for seed in 0..8 {
         let ((disk, log), mut rng, mut flushed) = (fresh(seed).await, Rng::new(seed), Vec::new());
         for round in 0..10 + rng.below(20) {
+            // Only lone records start the zeroes.
+            for meta in (0..17).map(|n| format!("lone {round}.{n}")) {
+                let place = put(&log, &meta, 4096).await;
+                flushed.push(((meta, 4096), place));
+            }
             // A deep queue and a large record overtake the zeroes that are in flight.
             let size = |n| if n == 24 && round % 2 == 1 { 600 << 10 } else { 4096 };
             let records: Vec<_> = (0..25).map(|n| (format!("{round}.{n}"), size(n))).collect();

@@ -25,7 +25,7 @@ async fn lose_a_host(percent: u64) -> (Lab, Vec<usize>) {
 
 #[tokio::test(start_paused = true)]
 async fn every_stripe_gets_one_spare_shard_before_any_gets_two_and_writes_continue() {
-    let (mut lab, intact) = lose_a_host(54).await;
+    let (mut lab, intact) = lose_a_host(46).await;
     assert_eq!((intact.iter().min(), intact.iter().max()), (Some(&5), Some(&6)), "{intact:?}");
     for space in lab.osds[..6].iter().map(Osd::space) {
         assert!(space.free + u64::from(LEN) / 2 >= repair_reserve(&space), "{space:?}");

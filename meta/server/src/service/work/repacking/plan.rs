@@ -35,8 +35,11 @@ pub(super) struct Sorted {
 }
 
 /// A hard disk gains from every doubling of its shards. Other devices gain nothing above a quarter of a full shard, and wear with each copy.
+/// A wide code has so many shards that their index entries matter on every device.
 fn is_large_enough(len: u32, sizes: StripeSizes) -> bool {
-    len > COPIES_BYTES_MAX && if sizes.on_hard_disks { len > sizes.full / 2 } else { len >= sizes.full / 4 }
+    const NARROW_BYTES_MAX: u32 = 16 << 20;
+    len > COPIES_BYTES_MAX
+        && if sizes.on_hard_disks || sizes.full > NARROW_BYTES_MAX { len > sizes.full / 2 } else { len >= sizes.full / 4 }
 }
 
 pub(super) fn sort(group: Gathered, sizes: Option<StripeSizes>) -> Sorted {

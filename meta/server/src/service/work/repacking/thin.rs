@@ -44,6 +44,14 @@ impl Packer {
 
     /// Rewrites packs for about as long as staged data may wait. Returns whether more is to be done.
     pub(in super::super) async fn rewrite_thin_packs(&mut self) -> Result<bool, Fault> {
+        let is_due = self.has_thin_packs();
+        self.core.work.repacking.0.lock().is_thinning = is_due;
+        let has_more = self.sweep_thin_packs().await;
+        self.core.work.repacking.0.lock().is_thinning = matches!(has_more, Ok(true));
+        has_more
+    }
+
+    async fn sweep_thin_packs(&mut self) -> Result<bool, Fault> {
         let until = Instant::now() + self.core.config.pack_delay;
         while self.has_thin_packs() {
             if Instant::now() >= until {
