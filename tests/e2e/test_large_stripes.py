@@ -235,8 +235,7 @@ def test_the_space_of_deleted_members_can_be_written_again(site, size):
     before, deleted = free(), set(random.Random(1).sample(range(count), count * 3 // 10))
     for n in deleted:
         os.unlink(c.path(f"old{n}"))
-    wait_for("four fifths of the space", lambda: free() >= before + 0.8 * len(deleted) * size, 200)
-    fill("new", len(deleted))
+    fill("new", int(before / size + 0.8 * len(deleted)))
     c.restart()
     assert all(Path(c.path(f"old{n}")).read_bytes() == data for n in range(0, count, 7) if n not in deleted)
 
