@@ -144,7 +144,9 @@ def test_a_1_mib_direct_write(counted):
     c, copies, fd = counted
     page = mmap.mmap(-1, 1 << 20)
     page.write(os.urandom(1 << 20))
-    d = cost(c, lambda n: os.pwrite(fd, page, (n % 8) << 20), finished="holdfast_objects_writes_total")
+    # Backwards on a new descriptor, because a stream is gathered whenever the disk is slow.
+    with open(os.open(c.path("file"), os.O_WRONLY | os.O_DIRECT), "wb") as file:
+        d = cost(c, lambda n: os.pwrite(file.fileno(), page, (3 - n % 4) << 21), finished="holdfast_objects_writes_total")
     assert d["holdfast_objects_writes_total"] == 1
     assert d["holdfast_vfs_copied_bytes_total"] == 0 and d["holdfast_objects_copied_bytes_total"] == 0, "from the kernel's reply to the devices without a copy"
     assert d["holdfast_objects_puts_total"] == (1 if copies == 1 else 6)

@@ -51,12 +51,18 @@ def load(node, stored):
         working.result()
 
 
+def leave_to_repair(node):
+    """Repacking would give some of the short stripes the new code first."""
+    cli(node, "admin", "repack", "--pause")
+
+
 def is_finished(status):
     return status["health"] == "ok" and not any(bucket.get("reencoding") for bucket in status["buckets"])
 
 
 def test_a_bucket_goes_from_1_0_to_4_2_under_load_and_through_a_crash(site):
     c = site.adopt(Cluster(site.work, mount=False)).start()
+    leave_to_repair(c)
     cli(c, "fs", "set", "home", "--code", "1+0", "--yes")
     stored, s3 = list(range(300)), c.s3()
     for number in stored:
@@ -93,6 +99,7 @@ def test_a_backup_from_before_the_change_still_restores(site):
     c, backup = site.adopt(Cluster(site.work, mount=False)).start(), site.work / "backup"
     fill(c, "home")
     cli(c, "admin", "meta", "backup", backup)
+    leave_to_repair(c)
     cli(c, "fs", "set", "home", "--code", "2+3")
     wait_for("the re-encoding", lambda: is_finished(c.status()))
     wait_for("the old shards to go", lambda: c.metrics()["holdfast_repair_dropped_shards_total"] >= 12)
@@ -110,6 +117,7 @@ def test_a_grown_cluster_spreads_its_old_data(site):
     site.grow(a)
     b = site.joiner("d", site.token(a)).start()
     assert "70 %" in cli(b, "cluster", "set", "--repair-share", "70").stdout
+    leave_to_repair(b)
     cli(b, "fs", "set", "home", "--code", "2+1")
     repair = status_when(b, is_finished)["repair"]
     assert (repair["reencoded_stripes"], repair["share_percent"]) == (20, 70)

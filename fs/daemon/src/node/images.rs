@@ -204,6 +204,19 @@ const SURVEY_WAIT: Duration = Duration::from_secs(10);
 // What cannot be read whole, as far as repair and the OSDs know.
 call!(api::ListUnreadableRequest, Leader, unreadable, |_| Need::ReadCluster.reading());
 async fn unreadable(_: api::ListUnreadableRequest, node: &LocalNode) -> Result<api::ListUnreadableReply> {
+    /// Longer than repair takes to notice an OSD that has come into service.
+    const NOTICE_WAIT: Duration = Duration::from_secs(2);
+    let reply = list_unreadable(node).await?;
+    let is_any_down = holdfast_objstore_client::Objects::osds(&*node.mode.objects()).iter().any(|(_, failure)| failure.is_some());
+    if reply.total > 0 || !is_any_down {
+        return Ok(reply);
+    }
+    // An empty replacement that has just come into service counts as complete until its survey begins.
+    tokio::time::sleep(NOTICE_WAIT).await;
+    list_unreadable(node).await
+}
+
+async fn list_unreadable(node: &LocalNode) -> Result<api::ListUnreadableReply> {
     let repair = node.mode.leading()?.repair.clone();
     // Until the survey ends, an OSD that is in service may lack shards unnoticed.
     let surveyed = async {
