@@ -136,6 +136,7 @@ def test_a_restore_after_a_change_of_code_and_two_lost_osds_regains_full_redunda
     s3 = c.s3()
     for number in numbers:
         put(s3, number)
+    cli(c, "admin", "repack", "--pause")
     meta(c, "backup", site.work / "backup")
     cli(c, "fs", "set", "home", "--code", "4+2")
     wait_for("the re-encoding", lambda: is_finished(c.status()))
