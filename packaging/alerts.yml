@@ -1,4 +1,4 @@
-# Prometheus alert rules. docs/INSTALL.md shows how to collect the metrics. Give each cluster a job of its own.
+# Prometheus alert rules. docs/deploy/install.md shows how to collect the metrics. Give each cluster a job of its own.
 groups:
   - name: holdfast
     rules:
@@ -9,7 +9,7 @@ groups:
           severity: critical
         annotations:
           summary: "Holdfast reports no metrics"
-          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/INSTALL.md#running-as-a-service
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/deploy/install.md#running-as-a-service
 
       - alert: HoldfastFailed
         expr: holdfast_health == 2
@@ -18,7 +18,7 @@ groups:
           severity: critical
         annotations:
           summary: "Holdfast has lost too many OSDs, or its metadata has failed"
-          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/MONITORING.md#health
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/operate/monitor.md#health
 
       - alert: HoldfastDegraded
         expr: holdfast_health == 1
@@ -27,7 +27,7 @@ groups:
           severity: warning
         annotations:
           summary: "Holdfast has reduced redundancy"
-          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/MONITORING.md#health
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/operate/monitor.md#health
 
       - alert: HoldfastOsdDown
         expr: holdfast_osd_up == 0
@@ -36,7 +36,7 @@ groups:
           severity: warning
         annotations:
           summary: "OSD {{ $labels.osd }} is out of service"
-          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/DISKS.md#a-disk-has-failed
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/recover/a-disk.md#replace-the-disk
 
       - alert: HoldfastDataUnreadable
         expr: holdfast_repair_lost_stripes > 0
@@ -45,7 +45,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $value }} stripes are beyond repair"
-          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/REPAIR.md#files-are-unreadable
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/recover/by-symptom.md#files-are-unreadable
 
       - alert: HoldfastRepairBlocked
         expr: holdfast_repair_waiting_stripes > 0
@@ -54,7 +54,7 @@ groups:
           severity: warning
         annotations:
           summary: "No OSD can take the missing shards of {{ $value }} stripes"
-          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/REPAIR.md#automatic-repair
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/operate/maintain.md#automatic-repair
 
       - alert: HoldfastNearlyFull
         expr: holdfast_space_usable_free_bytes / holdfast_space_usable_bytes < 0.1
@@ -63,7 +63,7 @@ groups:
           severity: warning
         annotations:
           summary: "Holdfast has less than 10 % free space"
-          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/SPACE.md#the-cluster-is-full
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/operate/grow-and-shrink.md#the-cluster-is-full
 
       - alert: HoldfastQuotaNearlyFull
         expr: >-
@@ -74,7 +74,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.bucket }}{{ $labels.path }} uses {{ $value | humanizePercentage }} of its quota"
-          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/QUOTAS.md#at-the-limit
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/use/buckets.md#at-the-limit
 
       - alert: HoldfastNoLeader
         expr: holdfast_cluster_has_leader == 0
@@ -83,7 +83,7 @@ groups:
           severity: critical
         annotations:
           summary: "The node reaches no metadata leader"
-          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/NODES.md#voters
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/operate/grow-and-shrink.md#voters
 
       - alert: HoldfastVoterDown
         expr: max by (job) (holdfast_cluster_voters - holdfast_cluster_voters_up) > 0
@@ -92,7 +92,7 @@ groups:
           severity: warning
         annotations:
           summary: "Voters that do not answer: {{ $value }}"
-          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/NODES.md#voters
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/operate/grow-and-shrink.md#voters
 
       - alert: HoldfastClockSkew
         expr: max by (job) (holdfast_cluster_clock_skew_seconds) > 2
@@ -101,7 +101,7 @@ groups:
           severity: warning
         annotations:
           summary: "The nodes' clocks differ by {{ $value | humanizeDuration }}"
-          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/MONITORING.md#warnings-and-notes
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/reference/status.md#warnings-and-notes
 
       - alert: HoldfastBackupOld
         expr: time() - max by (job) (max_over_time(holdfast_meta_backup_timestamp_seconds[3d])) > 2 * 86400
@@ -110,7 +110,7 @@ groups:
           severity: warning
         annotations:
           summary: "The metadata has no recent backup"
-          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/BACKUP.md#back-up-the-metadata
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/operate/back-up.md#back-up-the-metadata
 
       - alert: HoldfastSnapshotOverdue
         expr: max by (job) (holdfast_snapshot_schedules_overdue) > 0
@@ -119,7 +119,7 @@ groups:
           severity: warning
         annotations:
           summary: "Snapshot schedules that take no snapshots: {{ $value }}"
-          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/SNAPSHOTS.md#an-overdue-schedule
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/use/snapshots.md#an-overdue-schedule
 
       - alert: HoldfastCertificateExpires
         expr: holdfast_s3_certificate_expiry_timestamp_seconds - time() < 7 * 86400
@@ -128,4 +128,4 @@ groups:
           severity: warning
         annotations:
           summary: "The gateway's certificate expires within a week"
-          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/S3-ACCESS.md#https
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/secure/tls-and-proxies.md#https

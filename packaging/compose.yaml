@@ -1,4 +1,4 @@
-# Three nodes on one machine. docs/CONTAINERS.md describes this file.
+# Three nodes on one machine. docs/deploy/containers.md describes this file.
 name: holdfast
 
 x-node: &node

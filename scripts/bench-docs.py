@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Generates the tables of docs/PERFORMANCE.md and docs/dev/TARGETS.md, docs/charts and the README's headlines from bench/results."""
+"""Generates the tables of docs/reference/performance.md and docs/dev/TARGETS.md, docs/charts and the README's headlines from bench/results."""
 
 import argparse
 import json
@@ -418,7 +418,7 @@ def generate(root: Path) -> dict[Path, str]:
         readme = [image.replace("](", "](docs/"), "\n".join(remarks), *readme]
     wanted = tomllib.loads((results / "targets.toml").read_text())
     pages = {
-        root / "docs/PERFORMANCE.md": [*manual, "## Losses and ties", losses_and_ties(public)],
+        root / "docs/reference/performance.md": [*manual, "## Losses and ties", losses_and_ties(public)],
         root / "docs/dev/TARGETS.md": targets_page([part for part in parts if not isinstance(part, Layouts)], wanted),
         root / "README.md": readme,
     }

@@ -76,13 +76,13 @@ def commands_page(all_helps: list[Help]) -> str:
     rows = [[f"[`{' '.join(own.command[1:])}`](#{'-'.join(own.command)})", " ".join(own.text.split("\n\n")[0].split())] for own in leaves]
     sections = [f"## {' '.join(own.command)}\n\n```text\n{re.sub(r' +$', '', own.text, flags=re.M)}```" for own in leaves]
     return page(
-        "Commands", "[Command line](../COMMAND-LINE.md) has the shared conventions.", table(["Command", "Purpose"], rows), *sections
+        "Commands", "[Command line](command-line.md) has the shared conventions.", table(["Command", "Purpose"], rows), *sections
     )
 
 
 def settings_page(all_helps: list[Help], work: Path) -> str:
     (work / "unknown.toml").write_text("unknown = 1\n")
-    blocks = ["These are the keys of a [configuration file](../COMMAND-LINE.md#configuration-file). The flag `--KEY` has the same effect."]
+    blocks = ["These are the keys of a [configuration file](command-line.md#configuration-file). The flag `--KEY` has the same effect."]
     for own in (own for own in all_helps if own.command[1:] in (["up"], ["mount"])):
         refusal = holdfast(own.command[1], "--config", work / "unknown.toml", check=False).stderr
         keys = refusal.partition("the settings are ")[2].strip().split(", ")
@@ -141,7 +141,7 @@ def metrics_page(exported: str) -> str:
     sections = [f"## {title}\n\n{table(head, sorted(rows.values()))}" for title, rows in groups.items() if rows]
     return page(
         "Metrics",
-        "A process exports the metrics of the parts that it runs. [Monitoring](../MONITORING.md#metrics) names the main ones.",
+        "A process exports the metrics of the parts that it runs. [Monitoring](../operate/monitor.md#metrics) names the main ones.",
         *sections,
     )
 

@@ -57,7 +57,7 @@ for service, command in [("Keys", {"delete": "k"}), ("Cluster", {"unknown": 1})]
 def test_the_manuals_channel_reaches_the_released_services(work):
     if not importlib.util.find_spec("grpc_tools"):
         pytest.skip("grpcio-tools is not installed")
-    channel = re.search(r'^channel = grpc.insecure_channel\("unix:.*', (REPO / "docs/REMOTE-ADMINISTRATION.md").read_text(), re.M)[0]
+    channel = re.search(r'^channel = grpc.insecure_channel\("unix:.*', (REPO / "docs/reference/admin-api.md").read_text(), re.M)[0]
     with Site(work) as site:
         node = site.node("a", "--init").start()
         outputs = ["--python_out=.", "--grpc_python_out=."]

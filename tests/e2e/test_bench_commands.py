@@ -254,7 +254,7 @@ def test_the_published_tables_match_the_committed_results():
 
 
 def copy_docs(work):
-    for name in ("README.md", "docs/PERFORMANCE.md", "docs/dev/TARGETS.md", "bench/results/targets.toml"):
+    for name in ("README.md", "docs/reference/performance.md", "docs/dev/TARGETS.md", "bench/results/targets.toml"):
         Path(work, name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(REPO / name, Path(work, name))
     return [sys.executable, REPO / "scripts/bench-docs.py", "--root", work]
@@ -280,7 +280,7 @@ def test_the_headlines_show_targets_misses_and_losses(work):
     targets = Path(work, "docs/dev/TARGETS.md").read_text()
     assert "| untar | 1.2× the time of pass | ≤ 1.5× | yes |" in targets and "| find | 4× the time of ext4 | ≤ 1.2× | **no** |" in targets
     assert "meets 1 of 2" in targets and "| JuiceFS | 1 | 1 | 1 | 0.9× | 0.5×: find |" in readme
-    page = Path(work, "docs/PERFORMANCE.md").read_text()
+    page = Path(work, "docs/reference/performance.md").read_text()
     assert "| find | JuiceFS | 0.5× | slower |" in page and "| stat | JuiceFS | 0.9× | tie |" in page and "| untar | JuiceFS" not in page
     labels = [label.text for label in ElementTree.parse(Path(work, "docs/charts/metadata.svg")).findall(".//{*}text")]
     assert {"ext4", "Holdfast 4+2", "JuiceFS", "untar (ms)", "0", "12", "50"} <= set(labels)
@@ -293,7 +293,7 @@ def test_the_measuring_script_feeds_the_generator(work):
     for parts in (["mount", "hosts", "--jobs", "seq-write", "--baseline", f"same={HOLDFAST}"], ["meta"]):
         run(sys.executable, REPO / "scripts/bench-all.py", work, *parts, *flags, timeout=250)
     run(*generate)
-    page = Path(work, "docs/PERFORMANCE.md").read_text()
+    page = Path(work, "docs/reference/performance.md").read_text()
     assert "| raw | pass | Holdfast 1+0 | Holdfast 4+2 |" in page and "## Three hosts" in page
     assert "| pass | Holdfast 4+2 | Holdfast remote |" in page and "baseline" not in page
     targets = Path(work, "docs/dev/TARGETS.md").read_text()

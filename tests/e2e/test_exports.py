@@ -1,4 +1,4 @@
-"""Follows docs/EXPORTS.md. The server and its client have network namespaces, and share private copies of the system's directories."""
+"""Follows docs/use/smb-and-nfs.md. The server and its client have network namespaces, and share private copies of the system's directories."""
 import os
 import sys
 from pathlib import Path
@@ -12,7 +12,7 @@ from transcripts import blocks, replay
 
 pytestmark = [pytest.mark.full, pytest.mark.root]
 
-PAGE = "EXPORTS.md"
+PAGE = "use/smb-and-nfs.md"
 # scripts/deps.sh unpacks the packages here.
 PACKAGES = Path(sys.prefix, "exports")
 PASSWORD = "only-for-this-test"

@@ -285,7 +285,7 @@ def test_a_slow_device_is_named_and_keeps_nobody_waiting_for_ever(work, disks):
         wait_for("status names the device", lambda: named(c, "slow", "failed"))
         writer.join(90)
         assert not writer.is_alive()
-        assert SLOW_OSD.fullmatch(blocks("MONITORING.md", "Find out why a program hangs", "text").strip())
+        assert SLOW_OSD.fullmatch(blocks("operate/monitor.md", "Find out why a program hangs", "text").strip())
         wait_for("the log line that the manual shows", lambda: SLOW_OSD.search(c.output))
         check(c, "before", "slow")
         disks[1].order("lat-us 0")

@@ -93,7 +93,7 @@ def test_the_default_command_serves_s3_as_another_user_with_preset_keys(lab, bun
 
 
 def test_the_container_of_the_manual_prints_its_generated_keys(lab, bundle, cleanup):
-    start, show_keys = blocks("CONTAINERS.md", "One container", "sh").splitlines()
+    start, show_keys = blocks("deploy/containers.md", "One container", "sh").splitlines()
     assert start.endswith(" localhost/holdfast")
     node = Container(lab, "one", bundle, cleanup, re.findall(r" -v (\S+)", start), {}).start()
     assert "aws_secret_access_key = " in node.execute(*show_keys.removeprefix("docker exec holdfast ").split())

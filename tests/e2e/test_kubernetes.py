@@ -16,7 +16,7 @@ from transcripts import blocks, replay
 
 pytestmark = [pytest.mark.full, pytest.mark.root, pytest.mark.timeout(2400)]
 CHART, BUSYBOX, FIO = k8s_cluster.CHART, k8s_cluster.BUSYBOX, "localhost/fio:local"
-PAGE = "KUBERNETES.md"
+PAGE = "deploy/kubernetes.md"
 NODES = ["holdfast-0", "holdfast-1", "holdfast-2"]
 WORKLOADS = ["statefulset/holdfast", "deployment/holdfast-controller", "daemonset/holdfast-node"]
 # Each round writes and verifies a file of its own, and syncs it. Its name enters `synced` only after that.

@@ -106,7 +106,7 @@ def six_disks(work):
     for directory in ["backup", *(f"mnt/disk{n}" for n in range(1, 9))]:
         os.makedirs(f"{work}/{directory}")
     try:
-        reader.follow("ONE-HOST.md", "Directories")
+        reader.follow("deploy/one-host.md", "Directories")
         reader.kept_file().write_bytes(CONTENT)
         reader.sync()
         yield reader
@@ -126,8 +126,8 @@ def test_the_start_here_example_of_help(work):
 def test_getting_started(work):
     reader = Reader(work, "data", "mnt")
     try:
-        reader.follow("GETTING-STARTED.md", "Start a cluster")
-        output = reader.follow("GETTING-STARTED.md", "Use the mount and S3").splitlines()
+        reader.follow("start/quick-start.md", "Start a cluster")
+        output = reader.follow("start/quick-start.md", "Use the mount and S3").splitlines()
         assert "hello" in output and "health     ok" in output
         reader.stop()
     finally:
@@ -137,13 +137,13 @@ def test_getting_started(work):
 def test_snapshots_and_quotas(work):
     reader = Reader(work, "data", "mnt")
     try:
-        reader.follow("GETTING-STARTED.md", "Start a cluster")
-        reader.follow("QUOTAS.md", "Set a quota")
-        reader.follow("QUOTAS.md", "Change or remove a quota")
+        reader.follow("start/quick-start.md", "Start a cluster")
+        reader.follow("use/buckets.md", "Set a quota")
+        reader.follow("use/buckets.md", "Change or remove a quota")
         assert "teams/ml" not in reader.shell("holdfast quota list --data ./data")
         for heading in ["Take a snapshot", "Get a deleted file back", "See what has changed", "Restore a directory or a bucket",
                         "Take snapshots on a schedule", "Space", "Backing up a snapshot"]:
-            reader.follow("SNAPSHOTS.md", heading)
+            reader.follow("use/snapshots.md", heading)
         assert "./project/notes.txt" in reader.shell("tar -tf home.tar")
         names = os.listdir(reader.path(".snapshots"))
         assert "before-upgrade" not in names and any(name.startswith("before-restore-") for name in names)
@@ -156,24 +156,26 @@ def test_snapshots_and_quotas(work):
 def test_buckets(work):
     reader = Reader(work, "data", "mnt")
     try:
-        reader.follow("GETTING-STARTED.md", "Start a cluster")
-        for heading in ["Clone a bucket", "Rename a bucket", "Delete a bucket", "Watch a clone or a deletion",
-                        "Find out where a file is stored"]:
-            reader.follow("BUCKETS.md", heading)
-        assert [bucket["name"] for bucket in reader.status()["buckets"]] == ["home"]
+        reader.follow("start/quick-start.md", "Start a cluster")
+        for heading in ["Clone a bucket", "Rename a bucket", "Delete a bucket", "Watch a clone or a deletion"]:
+            reader.follow("use/buckets.md", heading)
+        reader.follow("operate/monitor.md", "Find out where a file is stored")
+        assert "2+1" in reader.follow("use/buckets.md", "Create a bucket")
+        reader.follow("use/buckets.md", "Change the code")
+        assert {bucket["name"]: bucket["code"] for bucket in reader.status()["buckets"]} == {"home": "4+2", "scratch": "4+2"}
     finally:
         reader.destroy()
 
 
 def test_replacing_and_retiring_disks(six_disks):
-    assert "scratch" in six_disks.follow("ONE-HOST.md", "Erasure codes and buckets")
     six_disks.stop()
     six_disks.lose_disk(3)
     assert six_disks.start().status()["health"] == "degraded"
-    for heading in ["A disk has failed", "Rebuilding an OSD in place", "Retiring a working disk"]:
-        six_disks.follow("DISKS.md", heading)
+    for page, heading in [("recover/a-disk.md", "Replace the disk"), ("recover/a-disk.md", "Rebuilding an OSD in place"),
+                          ("operate/grow-and-shrink.md", "Retiring a working disk")]:
+        six_disks.follow(page, heading)
         six_disks.wait_until_healthy()
-    six_disks.follow("REPAIR.md", "Scrub")
+    six_disks.follow("operate/maintain.md", "Scrub")
     assert six_disks.restart().kept_file().read_bytes() == CONTENT
 
 
@@ -186,11 +188,11 @@ def test_forming_a_cluster_on_block_devices_and_replacing_one(work):
         for letter in "bcdefgh":
             os.symlink(loops.add(128), f"{work}/dev/sd{letter}")
         try:
-            assert "Type yes" in reader.follow("ONE-HOST.md", "Block devices")
+            assert "Type yes" in reader.follow("deploy/one-host.md", "Block devices")
             reader.kept_file().write_bytes(CONTENT)
             reader.sync()
             reader.wait_until_healthy()
-            reader.follow("DISKS.md", "Block devices")
+            reader.follow("recover/a-disk.md", "Block devices")
             reader.wait_until_healthy()
             reader.stop()
             reader.enter("holdfast up --meta /mnt/meta2/holdfast --mount /srv/files")
@@ -205,10 +207,10 @@ def test_upgrading(work):
         reader = Reader(cluster.work, "data", "mnt")
         (cluster.root / "backup").mkdir()
         cluster.start()
-        reader.follow("UPGRADING.md", "Install the new release")
+        reader.follow("operate/upgrade.md", "Install the new release")
         assert (cluster.root / "backup/holdfast.meta").stat().st_size > 0
         cluster.restart().assert_level(4)
-        reader.follow("UPGRADING.md", "Raise the format level")
+        reader.follow("operate/upgrade.md", "Raise the format level")
         cluster.assert_level(NEWEST_LEVEL)
         cluster.dataset.verify(cluster)
 
@@ -216,7 +218,7 @@ def test_upgrading(work):
 def test_restoring_a_backup(six_disks):
     deleted, _ = create_key(six_disks, "contractor")
     for heading in ["Back up the metadata", "Back up the keys", "Check the metadata"]:
-        six_disks.follow("BACKUP.md", heading, figures_vary=True)
+        six_disks.follow("operate/back-up.md", heading, figures_vary=True)
     for name in ("credentials", "sealing.key"):
         copy = pathlib.Path(six_disks.work, "backup", name)
         assert copy.read_bytes() == pathlib.Path(six_disks.data, name).read_bytes() and copy.stat().st_mode & 0o077 == 0
@@ -224,11 +226,11 @@ def test_restoring_a_backup(six_disks):
     six_disks.sync()
     key_command(six_disks, "delete", deleted)
     six_disks.stop()
-    output = six_disks.follow("METADATA-RECOVERY.md", "Restoring a backup", figures_vary=True)
+    output = six_disks.follow("recover/the-metadata.md", "Restoring a backup", figures_vary=True)
     assert f"  S3 key {deleted} contractor: read-write, all buckets\n" in output
-    six_disks.expect("METADATA-RECOVERY.md", "Removed rights return", output)
-    assert f"deleted the key {deleted}" in six_disks.enter(blocks("METADATA-RECOVERY.md", "Removed rights return", "sh"))
-    six_disks.follow("METADATA-RECOVERY.md", "Checking and confirming")
+    six_disks.expect("recover/the-metadata.md", "Removed rights return", output)
+    assert f"deleted the key {deleted}" in six_disks.enter(blocks("recover/the-metadata.md", "Removed rights return", "sh"))
+    six_disks.follow("recover/the-metadata.md", "Checking and confirming")
     assert os.listdir(six_disks.mnt) == ["kept"]
     assert six_disks.kept_file().read_bytes() == CONTENT
 
@@ -237,7 +239,7 @@ def test_restoring_a_backup(six_disks):
 def test_losing_the_disk_with_the_database(six_disks):
     six_disks.stop()
     six_disks.lose_disk(1)
-    six_disks.expect("METADATA-RECOVERY.md", "The disk with the database is lost", six_disks.start().output)
+    six_disks.expect("recover/the-metadata.md", "The disk with the database is lost", six_disks.start().output)
     assert six_disks.kept_file().read_bytes() == CONTENT
 
 
@@ -247,8 +249,8 @@ def test_starting_without_a_quorum(six_disks):
     for number in range(3, 7):
         shutil.rmtree(f"{six_disks.work}/mnt/disk{number}/holdfast/meta")
     assert "--accept-stale" in run(*six_disks.command(), env=six_disks.env, check=False, timeout=60).stderr
-    six_disks.follow("METADATA-RECOVERY.md", "Startup asks for --accept-stale")
-    six_disks.follow("METADATA-RECOVERY.md", "Checking and confirming")
+    six_disks.follow("recover/the-metadata.md", "Startup asks for --accept-stale")
+    six_disks.follow("recover/the-metadata.md", "Checking and confirming")
     assert six_disks.kept_file().read_bytes() == CONTENT
 
 
@@ -263,5 +265,5 @@ def test_replacing_a_voter_and_recovering_from_a_lost_majority(work):
 
         for node in (a, b, c):
             node.kill()
-        Reader(a.work, "data", "mnt").follow("METADATA-RECOVERY.md", "A majority of the voters is lost")
+        Reader(a.work, "data", "mnt").follow("recover/the-metadata.md", "A majority of the voters is lost")
         status_when(a.start(120), lambda status: voters(status) == ["a"])

@@ -49,7 +49,7 @@ class Terminal:
 
 
 class Hosts(Site):
-    """The machines of CLUSTER.md, each with a directory and a loopback address."""
+    """The machines of reference/cluster.md, each with a directory and a loopback address."""
 
     def __init__(self, work):
         super().__init__(work)
@@ -67,7 +67,7 @@ class Hosts(Site):
         return self.running[host].start(120).output + "\n"
 
     def form_cluster(self):
-        output = replay("CLUSTER.md", "Form the cluster", self)
+        output = replay("reference/cluster.md", "Form the cluster", self)
         assert all(f"{SUBNET}{n}:7400" in output for n in (1, 2, 3))
         return status_when(self.running["c"], lambda status: all(kind["hosts"] == 1 for kind in status["tolerance"].values()))
 
@@ -82,7 +82,7 @@ class Hosts(Site):
 def getting_started(work):
     reader = Reader(work, "data", "mnt")
     try:
-        reader.follow("GETTING-STARTED.md", "Start a cluster")
+        reader.follow("start/quick-start.md", "Start a cluster")
         yield reader
     finally:
         reader.destroy()
@@ -115,12 +115,12 @@ def test_forming_and_monitoring_several_hosts(work):
         with subprocess.Popen([sys.executable, "-c", BUILD, x.path("build.log")], env={}) as build:
             try:
                 for heading in ["Check the cluster", "Check a remote mount", "See what is busy", "Find out why a program hangs", "Metrics"]:
-                    replay("MONITORING.md", heading, hosts, repeat_seconds=90, blur=hosts.blur)
+                    replay("operate/monitor.md", heading, hosts, repeat_seconds=90, blur=hosts.blur)
             finally:
                 build.kill()
 
-        assert "laptop" in Reader(hosts.work / "b", "data", "mnt").shell(blocks("NODES.md", "Tokens", "sh"))
-        assert "can stop" in Reader(hosts.work / "a", "data", "mnt").shell(blocks("UPGRADING.md", "Several hosts", "sh"))
+        assert "laptop" in Reader(hosts.work / "b", "data", "mnt").shell(blocks("secure/tokens.md", "Create a token", "sh"))
+        assert "can stop" in Reader(hosts.work / "a", "data", "mnt").shell(blocks("operate/upgrade.md", "Several hosts", "sh"))
 
 
 @pytest.mark.full
@@ -135,10 +135,10 @@ def test_restoring_a_backup_on_several_hosts(work):
         for host in "xcba":
             hosts.running[host].stop()
 
-        replay("METADATA-RECOVERY.md", "Restoring a backup on several hosts", hosts)
+        replay("recover/the-metadata.md", "Restoring a backup on several hosts", hosts)
         a = hosts.running["a"]
         status_when(a, lambda status: voters(status) == ["a", "b", "c"] and [osd["state"] for osd in status["osds"]] == ["up"] * 6)
-        checks = blocks("METADATA-RECOVERY.md", "Checking and confirming", "sh").replace("/mnt/disk1/holdfast", "./data")
+        checks = blocks("recover/the-metadata.md", "Checking and confirming", "sh").replace("/mnt/disk1/holdfast", "./data")
         assert "confirmed: " in Reader(a.work, "data", "mnt").shell(checks)
         s3 = hosts.running["c"].s3()
         assert [entry["Key"] for entry in s3.list_objects_v2(Bucket="shared")["Contents"]] == ["kept"]
@@ -150,12 +150,12 @@ def test_restarting_a_mount(work):
     with Hosts(work) as hosts:
         hosts("a", "holdfast up ./data --osds 3 --listen 10.0.0.1:7400 --init")
         hosts("a", "holdfast fs create shared --data ./data && holdfast cluster token --client --data ./data > client.token")
-        replay("RESTARTS.md", "Start a supervised mount", hosts)
+        replay("use/mount.md", "Start a supervised mount", hosts)
         x = hosts.running["x"]
         try:
             with open(x.path("open"), "wb", buffering=0) as file:
                 file.write(b"before")
-                assert "1 planned, 0 after a crash" in replay("RESTARTS.md", "Upgrading", hosts)
+                assert "1 planned, 0 after a crash" in replay("use/mount.md", "Upgrading", hosts)
                 file.write(b" and after")
             assert Path(x.path("open")).read_bytes() == b"before and after"
         finally:
@@ -166,7 +166,7 @@ def test_restarting_a_mount(work):
 def test_remote_administration(work):
     with Hosts(work) as hosts:
         hosts("a", "holdfast up ./data --osds 6 --code 4+2 --listen 10.0.0.1:7400 --init")
-        page = "REMOTE-ADMINISTRATION.md"
+        page = "secure/tokens.md"
         for heading in ["Running commands from another machine", "Limiting a token", "Expiry and revocation"]:
             replay(page, heading, hosts)
         variables = blocks(page, "Running commands from another machine", "sh").replace("10.0.0.", SUBNET)
@@ -184,14 +184,15 @@ def test_the_examples_of_the_command_line_page(work):
     with getting_started(work) as reader:
         os.mkdir(reader.path("docs"))
         cli(reader, "snapshot", "create", "home", "monday")
-        for heading in ["Durations", "Paths in a bucket", "Commands that remove data"]:
-            replay("COMMAND-LINE.md", heading, Terminal(reader))
+        for heading in ["Durations", "Paths in a bucket"]:
+            replay("reference/command-line.md", heading, Terminal(reader))
+        replay("reference/destructive-commands.md", "Commands that remove data", Terminal(reader))
 
 
 def test_a_team_gets_a_limited_bucket(work):
     with getting_started(work) as reader:
-        Path(work, "keep.json").write_text(blocks("QUOTAS.md", "Give a team a limited bucket", "json"))
-        assert "home" not in replay("QUOTAS.md", "Give a team a limited bucket", Terminal(reader))
+        Path(work, "keep.json").write_text(blocks("use/buckets.md", "Give a team a limited bucket", "json"))
+        assert "home" not in replay("use/buckets.md", "Give a team a limited bucket", Terminal(reader))
         team = client(reader, key_in(f"{work}/design.credentials"))
         assert [outcome(call, Bucket="design") for call in (team.delete_bucket_policy, team.delete_bucket)] == ["AccessDenied"] * 2
         assert [outcome(team.put_object, Bucket=name, Key="a", Body=CONTENT) for name in ("design", "home")] == ["ok", "AccessDenied"]
@@ -201,7 +202,7 @@ def test_a_team_gets_a_limited_bucket(work):
 
 @pytest.mark.full
 def test_bucket_policies(work):
-    page, heading = "S3-POLICIES.md", "Give a key one prefix"
+    page, heading = "secure/keys-and-policies.md", "Give a key one prefix"
     with getting_started(work) as reader:
         terminal = Terminal(reader)
 

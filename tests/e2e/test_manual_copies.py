@@ -56,16 +56,16 @@ def check_tree(root):
 def test_files_are_imported_backed_up_and_restored_into_a_new_cluster(work):
     make_tree(Path(work, "mnt/old"))
     with empty_cluster(work) as reader:
-        reader.follow("IMPORTING.md", "From a filesystem")
+        reader.follow("use/move-in.md", "From a filesystem")
         reader.kill()
         reader.start()
         check_tree(Path(reader.mnt))
-        assert reader.follow("IMPORTING.md", "Verify the files") == ""
-        reader.follow("BACKUP.md", "Back up files")
+        assert reader.follow("use/move-in.md", "Verify the files") == ""
+        reader.follow("operate/back-up.md", "Back up files")
         Path(reader.path("link")).write_bytes(CONTENT[::-1])
-        assert "dir/file" in reader.follow("IMPORTING.md", "Verify the files")
+        assert "dir/file" in reader.follow("use/move-in.md", "Verify the files")
     with empty_cluster(work) as reader:
-        reader.follow("BACKUP.md", "Restore files")
+        reader.follow("recover/the-whole-cluster.md", "Restore files")
         check_tree(Path(reader.mnt))
 
 
@@ -74,8 +74,8 @@ def test_files_are_imported_backed_up_and_restored_into_a_new_cluster(work):
 def test_the_backup_of_a_mount_that_is_down_fails_and_deletes_nothing(work, fault):
     with empty_cluster(work) as reader:
         make_tree(Path(reader.mnt))
-        reader.follow("BACKUP.md", "Back up files")
-        script = reader.localize(blocks("BACKUP.md", "Back up files", "sh"))
+        reader.follow("operate/back-up.md", "Back up files")
+        script = reader.localize(blocks("operate/back-up.md", "Back up files", "sh"))
         if fault == "stopped":
             reader.stop()
         elif fault == "killed":
@@ -94,7 +94,7 @@ def test_the_backup_of_a_mount_that_is_down_fails_and_deletes_nothing(work, faul
 def test_objects_are_imported_and_backed_up(work):
     keys = ["a", "a/b", "caf\u00e9 1.txt"]
     with gateway(f"{work}/other") as other, empty_cluster(work) as reader:
-        config = reader.localize(blocks("IMPORTING.md", "From another S3 service", "ini")).replace("https://s3.example.com", other.endpoint)
+        config = reader.localize(blocks("use/move-in.md", "From another S3 service", "ini")).replace("https://s3.example.com", other.endpoint)
         for name, cluster in [("OTHER", other), ("HOLDFAST", reader)]:
             config = config.replace(f"{name}_KEY", cluster.keys[0]).replace(f"{name}_SECRET", cluster.keys[1])
         assert config.count("endpoint = http://127.0.0.1:") == config.count("endpoint = ") == 2
@@ -103,8 +103,8 @@ def test_objects_are_imported_and_backed_up(work):
         source.create_bucket(Bucket="photos")
         for key in keys:
             source.put_object(Bucket="photos", Key=key, Body=key.encode(), ContentType="image/png", Metadata={"camera": "x1"})
-        reader.follow("IMPORTING.md", "From another S3 service")
-        reader.follow("BACKUP.md", "Back up objects")
+        reader.follow("use/move-in.md", "From another S3 service")
+        reader.follow("operate/back-up.md", "Back up objects")
         for client, bucket in [(target, "photos"), (source, "photos-backup")]:
             for key in keys:
                 copy = client.get_object(Bucket=bucket, Key=key)

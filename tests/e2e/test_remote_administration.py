@@ -305,7 +305,7 @@ def test_a_client_generated_for_python_creates_a_bucket_and_a_snapshot(site, a):
     (site.work / "connection.json").write_text(run(HOLDFAST, "cluster", "token", "inspect", token, "--json").stdout)
 
     # gRPC's threads do not survive the forks of later tests, so the manual's example and these checks run in a process of their own.
-    example = re.search(r"```python\n(.*?)```", (REPO / "docs/REMOTE-ADMINISTRATION.md").read_text(), re.S)[1]
+    example = re.search(r"```python\n(.*?)```", (REPO / "docs/reference/admin-api.md").read_text(), re.S)[1]
     checks = """
 def code(method, request, metadata=auth):
     try:

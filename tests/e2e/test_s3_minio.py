@@ -106,8 +106,8 @@ def test_clients_get_the_same_answers_after_the_move(work):
         old.keys = old.key, old.secret
         fill(work, old)
         for heading in ["Move the keys and the settings", "Copy the objects"]:
-            result = shell(work, blocks("MINIO.md", heading, "sh"), old=old, new=new)
-            assert set(blocks("MINIO.md", heading, "text").splitlines()) <= set((result.stdout + result.stderr).splitlines()), result
+            result = shell(work, blocks("use/move-in-from-minio.md", heading, "sh"), old=old, new=new)
+            assert set(blocks("use/move-in-from-minio.md", heading, "text").splitlines()) <= set((result.stdout + result.stderr).splitlines()), result
         assert stored(new) == stored(old)
         barred = [outcome(client(server, ("barred", "secret-barred")).list_objects_v2, Bucket="photos") for server in (old, new)]
         assert barred == ["AccessDenied", "InvalidAccessKeyId"]

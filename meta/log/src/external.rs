@@ -32,7 +32,7 @@ pub struct SnapshotStripe {
     pub crc32c: u32,
 }
 
-/// `docs/ETCD.md` describes the fields.
+/// `docs/reference/etcd.md` describes the fields.
 #[derive(Debug, Clone, Serialize)]
 pub struct ExternalStatus {
     pub address: String,

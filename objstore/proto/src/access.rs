@@ -46,7 +46,7 @@ pub struct KeyPolicy {
     pub boundary: Option<String>,
 }
 
-/// AWS and MinIO read the same policy differently. `docs/S3-POLICIES.md` lists the differences.
+/// AWS and MinIO read the same policy differently. `docs/reference/s3-access.md` lists the differences.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Dialect {

@@ -1,4 +1,4 @@
-# docs/KUBERNETES.md explains these values.
+# docs/deploy/kubernetes.md explains these values.
 
 # `make image` builds this image. Push it to your registry, and name it here.
 image:

@@ -1,4 +1,4 @@
-//! The sizes of `docs/PLANNING.md` that a running cluster can outgrow: the memory of the OSD indexes, and the number of stripes.
+//! The supported sizes that a running cluster can outgrow: the memory of the OSD indexes, and the number of stripes.
 //!
 //! An index cannot shrink, and refusing writes would not free it. It therefore takes memory from the read cache, and then `status` warns.
 
