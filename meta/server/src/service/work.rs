@@ -11,6 +11,7 @@ mod external;
 mod lifecycle;
 mod orphans;
 mod packs;
+mod recovery_root;
 mod relief;
 mod relocation;
 mod repacking;
