@@ -2,7 +2,7 @@
 //!
 //! What always holds: those that were written are deleted when this is dropped, whatever ended the request: a checksum that is wrong, a refused
 //! commit, a client that went away. From the moment a command that names them is on its way only its refusal deletes them.
-//! What it leaves out: a write that was itself dropped half way leaves shards without a record; reconciliation finds those.
+//! A write that failed or was dropped has no record. Its id is given up, so that repair deletes the shards that it left.
 
 use crate::door::{Inner, Session};
 use crate::error;
@@ -11,7 +11,7 @@ use holdfast_objstore_base::failpoint;
 use holdfast_objstore_client::{Error, StripeWrite};
 use holdfast_objstore_proto::meta::{CHUNK_BYTES, Command, Extent, Reply};
 use holdfast_objstore_proto::shard::Hint;
-use holdfast_objstore_proto::{StripeId, StripeMeta};
+use holdfast_objstore_proto::{Code, StripeId, StripeMeta};
 use parking_lot::Mutex;
 use s3s::S3Result;
 use std::sync::{Arc, Weak};
@@ -20,16 +20,19 @@ use std::sync::{Arc, Weak};
 pub struct Stripes {
     door: Arc<Inner>,
     written: Mutex<Vec<Arc<StripeMeta>>>,
+    /// The writes that have begun and not succeeded.
+    unfinished: Mutex<Vec<(StripeId, Code)>>,
 }
 
 impl Stripes {
     pub fn new(door: Arc<Inner>) -> Self {
-        Self { door, written: Mutex::default() }
+        Self { door, written: Mutex::default(), unfinished: Mutex::default() }
     }
 
     /// Writes the data at `offset` of a body, and returns its extents. No piece may cross a chunk. If the OSDs cannot take all of it as one
     /// stripe, each piece becomes a stripe.
     pub async fn write(&self, session: &Session, write: StripeWrite, mut offset: u64, wanted: &Weak<()>) -> S3Result<Vec<Extent>> {
+        self.unfinished.lock().push((write.id, write.code));
         let whole = match self.door.write(write.clone(), wanted).await {
             Err(Error::TooLong) => None,
             written => Some(self.landed(written)?),
@@ -41,6 +44,7 @@ impl Stripes {
                 None => {
                     let (id, hint) =
                         (session.ids.stripe().await.map_err(error::meta)?, Hint { chunk: (offset / CHUNK_BYTES) as u32, ..write.hint });
+                    self.unfinished.lock().push((id, write.code));
                     (self.landed(self.door.write(StripeWrite { id, hint, data: vec![piece.clone()], ..write }, wanted).await)?, 0)
                 }
             };
@@ -52,6 +56,7 @@ impl Stripes {
 
     fn landed(&self, written: Result<Arc<StripeMeta>, Error>) -> S3Result<StripeId> {
         let stripe = written.map_err(error::objects)?;
+        self.unfinished.lock().retain(|(id, _)| *id != stripe.id);
         self.written.lock().push(stripe.clone());
         Ok(stripe.id)
     }
@@ -82,6 +87,12 @@ impl Drop for Stripes {
     fn drop(&mut self) {
         let stripes = std::mem::take(self.written.get_mut());
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        let unfinished = self.unfinished.get_mut();
+        // Like large stripes, this needs format level 5 and OSDs.
+        if unfinished.first().is_some_and(|(_, code)| self.door.objects.stripe_sizes(*code).is_some()) {
+            let (door, bare) = (self.door.clone(), Vec::from_iter(unfinished.iter().map(|(id, _)| Arc::new(StripeMeta::bare(*id, 0)))));
+            runtime.spawn(async move { discard(&door, &bare).await });
+        }
         if stripes.is_empty() {
             return;
         }
@@ -97,9 +108,9 @@ impl Drop for Stripes {
     }
 }
 
-/// Hands external stripes to the leader's collector, once their uploads have ended. After a failure, they go when the session ends.
+/// Hands stripes to the leader, external ones once their uploads have ended. After a failure, they go when the session ends.
 async fn discard(door: &Inner, stripes: &[Arc<StripeMeta>]) {
-    while door.objects.flush(stripes.to_vec()).await.is_err() {
+    while stripes[0].is_external() && door.objects.flush(stripes.to_vec()).await.is_err() {
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     }
     let Ok(session) = door.session().await else { return };

@@ -1,11 +1,11 @@
 //! Stripes that no map refers to and no Publish will name: deleted in the background.
 //!
 //! What always holds: only a stripe that was never named, or whose naming was refused for good, comes here; its readers have a while to finish.
-//! What it leaves out: shards of writes that were dropped half way, and what does not fit here: reconciliation finds those.
+//! What it leaves out: what does not fit here: reconciliation finds that.
 
 use crate::vfs::Vfs;
-use holdfast_objstore_proto::StripeMeta;
 use holdfast_objstore_proto::meta::Command;
+use holdfast_objstore_proto::{StripeId, StripeMeta};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -39,7 +39,29 @@ impl Drop for Unnamed<'_> {
     }
 }
 
+/// A write that has not succeeded. If it is dropped, its id is given up.
+pub(crate) struct Attempt<'a> {
+    pub vfs: &'a Vfs,
+    pub id: Option<StripeId>,
+}
+
+impl Drop for Attempt<'_> {
+    fn drop(&mut self) {
+        if let Some(id) = self.id {
+            self.vfs.give_up(&[id]);
+        }
+    }
+}
+
 impl Vfs {
+    /// Tells the leader that these ids will never be published. Until then it must keep any shard that has one.
+    fn give_up(&self, ids: &[StripeId]) {
+        // Like large stripes, this needs format level 5 and OSDs.
+        if self.stripe_bytes().is_some() && !self.is_stopping() {
+            self.delete_later(ids.iter().map(|id| Arc::new(StripeMeta::bare(*id, 0))).collect());
+        }
+    }
+
     /// Deletes stripes after the grace. Never blocks.
     pub(crate) fn bury(&self, mut stripes: Vec<Arc<StripeMeta>>) {
         // What never had shards leaves none.
@@ -96,14 +118,25 @@ impl Vfs {
                 batch.extend(stripes);
             }
         }
+        let given_up: Vec<_> = batch.extract_if(.., |stripe| stripe.is_bare()).collect();
+        self.delete_now(batch).await;
+        if !self.is_stopping() {
+            self.discard(given_up).await;
+        }
+    }
+
+    async fn delete_now(&self, batch: Vec<Arc<StripeMeta>>) {
         if batch.is_empty() {
             return;
         }
         if batch[0].is_external() || self.config.is_scoped {
             return self.discard(batch).await;
         }
-        if let Err(e) = self.objects.delete(batch).await {
-            tracing::warn!(error = %e, "superseded stripes are not deleted");
+        let ids: Vec<_> = batch.iter().map(|stripe| stripe.id).collect();
+        let deleted = self.objects.delete(batch).await.inspect_err(|e| tracing::warn!(error = %e, "superseded stripes are not deleted"));
+        // An OSD that has missed the delete returns with its shards.
+        if deleted.is_err() || self.objects.expects_return() {
+            self.give_up(&ids);
         }
     }
 }

@@ -6,7 +6,7 @@
 
 use crate::data::budget::{Counted, DirtyCharge};
 use crate::data::errors::Losses;
-use crate::data::garbage::Unnamed;
+use crate::data::garbage::{Attempt, Unnamed};
 use crate::data::gather;
 use crate::data::outage::RETRY;
 use crate::data::pages::Frozen;
@@ -235,8 +235,10 @@ impl Vfs {
                 background: false,
                 frees: false,
             };
+            let mut attempt = Attempt { vfs: self, id: Some(id) };
             match self.telling(s, inode.ino, self.objects.write(write)).await {
                 Ok(meta) => {
+                    attempt.id.take();
                     self.metrics().vfs_stripes_written.inc();
                     return Ok(Some(meta));
                 }
