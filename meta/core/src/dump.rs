@@ -110,8 +110,11 @@ families! {
     STRIPE "stripe" [Stripe] of::<StripeRecord>;
     RETIRED "retired-stripe" [Stripe] of::<Retired>;
     MISSING "missing-shards" [Stripe] empty;
+    WORN "worn-stripe" [Stripe] of::<crate::worn::Listed>;
+    SHARDED "sharded-stripes" [Stripe] of::<crate::sharded::Sharded>;
     SPAN "span-summary" [Stripe] of::<holdfast_objstore_proto::scan::SpanSummary>;
     BALANCE "balance" [] of::<holdfast_objstore_proto::scan::Balance>;
+    COMPACTION_CURSOR "compaction-cursor" [] of::<holdfast_objstore_proto::scan::CompactionCursor>;
     STAGED "staged-stripe" [U64("index"), Stripe] empty;
     PACKED "packed-stripe" [Stripe, U32("at")] of::<record::Packed>;
     SPARSE "sparse-pack" [Stripe] empty;

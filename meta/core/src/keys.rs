@@ -26,8 +26,11 @@ pub(crate) const COOKIE: u8 = 0x31;
 pub(crate) const STRIPE: u8 = 0x40;
 pub(crate) const RETIRED: u8 = 0x41;
 pub(crate) const MISSING: u8 = 0x42;
+pub(crate) const WORN: u8 = 0x43;
+pub(crate) const SHARDED: u8 = 0x44;
 pub(crate) const SPAN: u8 = 0x45;
 pub(crate) const BALANCE: u8 = 0x46;
+pub(crate) const COMPACTION_CURSOR: u8 = 0x47;
 pub(crate) const STAGED: u8 = 0x48;
 pub(crate) const PACKED: u8 = 0x49;
 pub(crate) const SPARSE: u8 = 0x4a;
@@ -107,8 +110,11 @@ pub(crate) const FAMILIES: &[u8] = &[
     STRIPE,
     RETIRED,
     MISSING,
+    WORN,
+    SHARDED,
     SPAN,
     BALANCE,
+    COMPACTION_CURSOR,
     STAGED,
     PACKED,
     SPARSE,

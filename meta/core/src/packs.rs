@@ -54,6 +54,7 @@ pub(crate) fn enter(tx: &mut Tx, ctx: Ctx, owner: BucketId, meta: &StripeMeta) -
 /// Its shards are no longer needed. Returns whether a backup hold keeps them.
 fn give_up_shards(tx: &mut Tx, ctx: Ctx, owner: BucketId, meta: &Arc<StripeMeta>) -> Done<bool> {
     repack::unlist(tx, owner, meta.id)?;
+    crate::worn::unlist(tx, meta)?;
     if hold::keep(tx, meta)? { Ok(true) } else { drop_shards(tx, ctx, meta.clone()).map(|()| false) }
 }
 

@@ -64,6 +64,9 @@ records! {
     Packed => "packed stripe",
     Small => "small stripe",
     crate::Repacking => "repacking",
+    crate::worn::Listed => "worn stripe",
+    crate::sharded::Sharded => "sharded stripes",
+    holdfast_objstore_proto::scan::CompactionCursor => "compaction cursor",
     Session => "session",
     SessionLease => "session lease",
     Reply => "reply",
@@ -183,9 +186,25 @@ pub struct Stats {
     pub small: u64,
     /// Data bytes of stripes with shards of their own, packs apart, that nothing refers to any more.
     pub dead: u64,
+    /// The part of `small` that only format level 5 lists. At zero, the record ends before this field.
+    #[serde(skip_serializing_if = "is_default", deserialize_with = "default_if_absent")]
+    pub misfits: u64,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+fn default_if_absent<'de, D: serde::Deserializer<'de>, T: Default + Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
+    Ok(T::deserialize(deserializer).unwrap_or_default())
 }
 
 impl Stats {
+    /// Small stripes that are stored as copies, and wait for a coded pack.
+    pub fn small_copies(&self) -> u64 {
+        self.small.saturating_sub(self.misfits)
+    }
+
     /// Data bytes at the OSDs that nothing refers to, in stripes and packs that are partly alive.
     pub fn dead_bytes(&self) -> u64 {
         let whole = self.dead + self.pack_bytes.saturating_sub(self.packed_bytes);
@@ -298,6 +317,9 @@ pub(crate) struct Packed {
 pub(crate) struct Small {
     /// When it was published.
     pub since: TimeNs,
+    /// See [`Stats::misfits`].
+    #[serde(skip_serializing_if = "is_default", deserialize_with = "default_if_absent")]
+    pub is_misfit: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

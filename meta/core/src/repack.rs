@@ -57,21 +57,27 @@ fn is_misfit(stripe: &StripeMeta, code: Code) -> bool {
 /// Lists a stripe that has just come into use, if its size calls for that.
 pub(crate) fn list_new(tx: &mut Tx, ctx: Ctx, owner: BucketId, stripe: &StripeMeta) -> Done<()> {
     let Some(code) = bucket::code(tx, owner)? else { return Ok(()) };
-    let is_in_copies = stripe.code.k == 1 && stripe.len <= COPIES_BYTES_MAX && code.k > 1;
-    if is_in_copies || is_misfit(stripe, code) && format_level(tx)? >= FormatLevel::V5 {
-        list(tx, owner, stripe.id, ctx.now);
+    if is_in_copies(stripe, code) || is_misfit(stripe, code) && format_level(tx)? >= FormatLevel::V5 {
+        list(tx, owner, stripe, code, ctx.now);
     }
     Ok(())
 }
 
-fn list(tx: &mut Tx, owner: BucketId, id: StripeId, since: TimeNs) {
+fn is_in_copies(stripe: &StripeMeta, code: Code) -> bool {
+    stripe.code.k == 1 && stripe.len <= COPIES_BYTES_MAX && code.k > 1
+}
+
+fn list(tx: &mut Tx, owner: BucketId, stripe: &StripeMeta, code: Code, since: TimeNs) {
+    let is_misfit = !is_in_copies(stripe, code);
     tx.delta.small += 1;
-    tx.put(keys::small(owner, id), encode(&Small { since }));
+    tx.delta.misfits += i64::from(is_misfit);
+    tx.put(keys::small(owner, stripe.id), encode(&Small { since, is_misfit }));
 }
 
 pub(crate) fn unlist(tx: &mut Tx, owner: BucketId, id: StripeId) -> Done<()> {
     let key = keys::small(owner, id);
-    if tx.get(&key)?.is_some() {
+    if let Some(small) = load::<Small>(tx, &key)? {
+        tx.delta.misfits -= i64::from(small.is_misfit);
         tx.delta.small -= 1;
         tx.delete(key);
     }
@@ -99,10 +105,10 @@ fn list_page(tx: &mut Tx) -> Done<()> {
     let (kept, mut keepers) = (hold::kept_between(tx, from, records.last().map_or(from, |last| last.meta.id))?, Keepers::default());
     for record in records.iter().take(PAGE).filter(|record| record.home == Home::Shards && !kept.contains(&record.meta.id)) {
         let keeper = keepers.of(tx, record.meta.id, record.bucket)?;
-        if bucket::code(tx, keeper)?.is_some_and(|code| is_misfit(&record.meta, code)) {
+        if let Some(code) = bucket::code(tx, keeper)?.filter(|code| is_misfit(&record.meta, *code)) {
             // Its age is unknown, so it is due at once.
             unlist(tx, record.bucket, record.meta.id)?;
-            list(tx, record.bucket, record.meta.id, 0);
+            list(tx, record.bucket, &record.meta, code, 0);
         }
     }
     update(tx, |state| state.listing_from = records.get(PAGE).map(|next| next.meta.id))

@@ -2,13 +2,15 @@
 //!
 //! A summary always matches the records of its span. Removing a stripe updates it. Adding or moving one deletes it, and so does
 //! removing a witness. The next scan then reads the span. There are no rows below format level 3.
+//! From level 5, packing a stripe deletes the summary too, so that the next scan has the span [listed](crate::sharded).
 
 use crate::fail::{Done, broken, invalid};
 use crate::record::{StripeRecord, decode, encode, load};
 use crate::tx::Tx;
-use crate::{KvRead, StateError, keys};
-use holdfast_objstore_proto::meta::Reply;
-use holdfast_objstore_proto::scan::{Balance, ScanResult, SpanSummary, first_of, last_of, stripe_digest};
+use crate::{KvRead, StateError, format_level, keys, sharded};
+use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_proto::meta::{MetaError, Reply};
+use holdfast_objstore_proto::scan::{Balance, CompactionCursor, ScanResult, SpanSummary, first_of, stripe_digest};
 use holdfast_objstore_proto::{StripeId, StripeMeta};
 use std::sync::Arc;
 
@@ -25,6 +27,10 @@ pub fn balance(kv: &dyn KvRead) -> Result<Option<Balance>, StateError> {
     load(kv, &[keys::BALANCE])
 }
 
+pub fn compaction_cursor(kv: &dyn KvRead) -> Result<CompactionCursor, StateError> {
+    Ok(load(kv, &[keys::COMPACTION_CURSOR])?.unwrap_or_default())
+}
+
 pub(crate) fn record(tx: &mut Tx, result: &ScanResult) -> Done<Reply> {
     crate::level::require_level_3(tx)?;
     match result {
@@ -35,21 +41,23 @@ pub(crate) fn record(tx: &mut Tx, result: &ScanResult) -> Done<Reply> {
             }
         }
         ScanResult::Balance(balance) => tx.put(vec![keys::BALANCE], encode(balance)),
+        _ if format_level(tx)? < FormatLevel::V5 => return Err(MetaError::NeedsUpgrade.into()),
+        ScanResult::Sharded(span) => sharded::list(tx, *span)?,
+        ScanResult::Compaction(cursor) => tx.put(vec![keys::COMPACTION_CURSOR], encode(cursor)),
     }
     Ok(Reply::Done)
 }
 
 /// Reads the whole span.
 pub(crate) fn matches_records(kv: &dyn KvRead, summary: &SpanSummary) -> Result<bool, StateError> {
-    let (from, mut to) = (keys::stripe(summary.first), keys::stripe(last_of(summary.first)));
-    to.push(0);
     let (mut digest, mut stripes, mut witnesses, mut missing) = (0u64, 0, 0, 0);
-    for (_, value) in crate::kv::rows(kv, &from, &to, usize::MAX)? {
-        let meta = decode::<StripeRecord>(&value)?.meta;
+    for StripeRecord { meta, .. } in sharded::rest_of_span(kv, summary.first, usize::MAX)? {
         digest = digest.wrapping_add(stripe_digest(&meta));
         stripes += u32::from(!meta.is_bare());
-        witnesses += summary.witnesses.iter().filter(|id| **id == meta.id).count();
         missing |= meta.missing;
+    }
+    for id in summary.witnesses {
+        witnesses += usize::from(first_of(id) == summary.first && kv.get(&keys::stripe(id))?.is_some());
     }
     Ok((digest, stripes, witnesses, missing) == (summary.digest, summary.stripes, 2, 0))
 }
@@ -74,7 +82,8 @@ pub(crate) fn update_summaries(tx: &mut Tx) -> Result<(), StateError> {
         if old == new {
             continue;
         }
-        if summary.witnesses.contains(&id) || new.is_some_and(|new| !new.is_bare()) {
+        let is_replaced = old.is_some() && new.is_some() && format_level(&*tx)? >= FormatLevel::V5;
+        if is_replaced || summary.witnesses.contains(&id) || new.is_some_and(|new| !new.is_bare()) {
             tx.delete(key(first));
         } else if let Some(old) = old.filter(|old| !old.is_bare()) {
             summary.digest = summary.digest.wrapping_sub(stripe_digest(&old));

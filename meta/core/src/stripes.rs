@@ -9,7 +9,7 @@ use crate::fail::{Done, broken, invalid, refused};
 use crate::limits::EXTENTS_MAX;
 use crate::record::{Piece, Retired, StripeRecord, encode, load};
 use crate::tx::Tx;
-use crate::{KvRead, StateError, bucket, ids, keys, packs, snapshot};
+use crate::{KvRead, StateError, bucket, ids, keys, packs, snapshot, worn};
 use bytes::Bytes;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::{Extent, Home, Inline, Reply};
@@ -145,6 +145,7 @@ fn store(tx: &mut Tx, ctx: Ctx, net: &Net, saved: &Net, mut claimed: Claimed) ->
             tx.delta.dead += if record.live > 0 { record.dead() } else { 0 } - before;
         }
         if record.live > 0 {
+            worn::list_if_worn(tx, &record, live_before)?;
             tx.put(key, encode(&record));
         } else {
             tx.delete(key);
@@ -172,6 +173,7 @@ fn begin(tx: &mut Tx, ctx: Ctx, new: &Claim, live: u64) -> Done<()> {
     let record = StripeRecord { meta: new.meta.clone(), live, bucket: new.bucket, home };
     if home == Home::Shards {
         tx.delta.dead += record.dead();
+        worn::list_if_worn(tx, &record, u64::MAX)?;
     }
     tx.put(keys::stripe(id), encode(&record));
     Ok(())
@@ -191,6 +193,11 @@ pub(crate) fn discard(tx: &mut Tx, ctx: Ctx, stripes: &[Arc<StripeMeta>]) -> Don
     }
     let next = crate::read::next_stripe(tx)?;
     for stripe in stripes {
+        // A failed write has no record. Once its id is spent, repair deletes the shards that it left.
+        if stripe.is_bare() && crate::format_level(tx)? >= FormatLevel::V5 {
+            ids::take_stripe(tx, ctx.session, stripe.id)?;
+            continue;
+        }
         check_form(tx, stripe)?;
         // Reconciliation deletes the shards of ended sessions.
         if !ids::take_stripe(tx, ctx.session, stripe.id)? && !stripe.is_external() {

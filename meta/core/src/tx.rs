@@ -55,6 +55,7 @@ pub(crate) struct Delta {
     pub sparse: i64,
     pub small: i64,
     pub dead: i64,
+    pub misfits: i64,
 }
 
 impl<'a> Tx<'a> {
@@ -68,6 +69,9 @@ impl<'a> Tx<'a> {
     }
     pub fn has_written(&self, families: Range<u8>) -> bool {
         self.writes.range(RowKey::new(&[families.start])..RowKey::new(&[families.end])).next().is_some()
+    }
+    pub fn first_written(&self, family: u8) -> Option<&[u8]> {
+        self.writes.range(RowKey::new(&[family])..RowKey::new(&[family + 1])).next().map(|(key, _)| key.as_slice())
     }
     /// The written keys of some families, and whether each row exists now.
     pub fn written(&self, families: Range<u8>) -> Vec<(RowKey, bool)> {
@@ -97,6 +101,7 @@ impl<'a> Tx<'a> {
     /// Puts everything; answers what it means for inline bytes.
     pub fn commit(mut self) -> Result<Effects, StateError> {
         snapshot::finish(&mut self)?;
+        crate::sharded::drop_outdated(&mut self)?;
         crate::scans::update_summaries(&mut self)?;
         if let Some((_, changed)) = self.totals.filter(|(stored, changed)| stored != changed) {
             self.kv.put(&[keys::PROTECTION], encode(&changed));
@@ -120,6 +125,7 @@ impl<'a> Tx<'a> {
                 sparse: add(old.sparse, d.sparse)?,
                 small: add(old.small, d.small)?,
                 dead: add(old.dead, d.dead)?,
+                misfits: add(old.misfits, d.misfits)?,
             };
             self.kv.put(&keys::stats(), encode(&new));
         }

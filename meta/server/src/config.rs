@@ -42,6 +42,8 @@ pub struct Config {
     pub pack_cold: Duration,
     /// How often it is looked whether worn stripes are to be rewritten, when nobody asks.
     pub worn_look: Duration,
+    /// From this many stripe records, rewriting starts with the listed stripes. Only a search of all records can choose whole segments.
+    pub worn_list_records_min: u64,
     pub compaction: CompactionConfig,
     /// The day of lifecycle rules: 24 hours, or less in tests. It does not affect object lock.
     pub lifecycle_day: Duration,
@@ -102,6 +104,7 @@ impl Default for Config {
             pack_delay: Duration::from_secs(5),
             pack_cold: Duration::from_secs(600),
             worn_look: Duration::from_secs(1),
+            worn_list_records_min: 65_536,
             compaction: CompactionConfig::default(),
             lifecycle_day: Duration::from_secs(86_400),
             ballast_bytes: 0,

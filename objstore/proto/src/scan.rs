@@ -5,7 +5,7 @@
 
 use crate::cluster::HostId;
 use crate::shard::ShardKey;
-use crate::{DeviceId, OsdId, StripeId, StripeMeta};
+use crate::{DeviceId, InodeId, OsdId, StripeId, StripeMeta};
 use serde::{Deserialize, Serialize};
 
 pub const SPAN_IDS: u64 = 4096;
@@ -73,6 +73,13 @@ pub struct SpanSummary {
     pub witnesses: [StripeId; 2],
 }
 
+/// The chunk that the search for fragmented chunks has reached.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CompactionCursor {
+    pub ino: InodeId,
+    pub index: u32,
+}
+
 /// The usage at which rebalancing found nothing to move.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Balance {
@@ -85,6 +92,10 @@ pub enum ScanResult {
     /// Has no effect if the span's records have changed since the scan read them.
     Span(SpanSummary),
     Balance(Balance),
+    /// Lists the stripes of this span that have shards, so that scans need not read its packed ones. Needs format level 5.
+    Sharded(StripeId),
+    /// Needs format level 5.
+    Compaction(CompactionCursor),
 }
 
 /// How many more hosts, or else disks, may fail in the worst case.

@@ -93,8 +93,9 @@ fn waiting(r: &mut Report, stripes: &Stripes, live: &Live, packs: &BTreeSet<Stri
     stats.sparse = listed.len() as u64;
     r.all::<crate::Repacking>(keys::REPACKING);
     let lists_any_size = crate::format_level(r.kv).is_ok_and(|level| level >= FormatLevel::V5);
-    for (key, _) in r.all::<Small>(keys::SMALL) {
+    for (key, small) in r.all::<Small>(keys::SMALL) {
         stats.small += 1;
+        stats.misfits += u64::from(small.is_misfit);
         let full = [&[keys::SMALL][..], &key].concat();
         let fits = keys::parse_small(&full).is_some_and(|(bucket, id)| {
             stripes

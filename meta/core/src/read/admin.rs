@@ -84,10 +84,11 @@ pub fn stripes(kv: &dyn KvRead, after: Option<StripeId>, max: usize) -> Result<M
 }
 
 /// The same, each with its [`stripe_keeper`].
+/// Bare ones may be left out.
 pub fn stripes_with_buckets(kv: &dyn KvRead, after: Option<StripeId>, max: usize) -> Result<Vec<(Arc<StripeMeta>, BucketId)>, StateError> {
-    let found = page(kv, keys::STRIPE, after.map(keys::stripe), max)?;
     let mut keepers = Keepers::default();
-    found.iter().map(|(_, v)| decode::<StripeRecord>(v).and_then(|r| Ok((r.meta.clone(), keepers.of(kv, r.meta.id, r.bucket)?)))).collect()
+    let with_keeper = |record: StripeRecord| keepers.of(kv, record.meta.id, record.bucket).map(|keeper| (record.meta, keeper));
+    crate::sharded::records(kv, after, max)?.into_iter().map(with_keeper).collect()
 }
 
 /// The bucket whose code a stripe should have. That is the one that it was published in, or a clone that has outlived it.

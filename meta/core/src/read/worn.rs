@@ -13,7 +13,7 @@ use crate::read::packs::members;
 use crate::record::{Body, Inode, Piece, StripeRecord, decode, load};
 use crate::snapshot::space::{self, Sharing};
 use crate::stripes::{self, Found};
-use crate::{KvRead, StateError, bucket, chunk, hold, keys, snapshot};
+use crate::{KvRead, StateError, bucket, chunk, hold, keys, snapshot, worn};
 use holdfast_objstore_proto::meta::{CHUNK_BYTES, Home, MetaResult, Run};
 use holdfast_objstore_proto::{BucketId, Code, InodeId, StripeId, StripeMeta};
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap};
@@ -142,10 +142,39 @@ pub fn lives(kv: &dyn KvRead, after: Option<StripeId>, looks_max: usize) -> Resu
         if looked >= looks_max || failed.is_err() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
     failed?;
+    lives_of(kv, &page, looks_max)
+}
+
+/// The same for only the stripes that are listed as partly overwritten.
+pub fn listed_lives(
+    kv: &dyn KvRead,
+    after: Option<StripeId>,
+    looks_max: usize,
+) -> Result<MetaResult<(Vec<Life>, Option<StripeId>)>, StateError> {
+    let from = after.map_or_else(|| keys::family(keys::WORN), |id| keys::end_of(&worn::key(id)));
+    let mut page = Vec::new();
+    for (row, _) in crate::kv::rows(kv, &from, &[keys::WORN + 1], looks_max)? {
+        let id = keys::parse_stripe(&row).ok_or_else(|| broken("a stripe's key has another form"))?;
+        page.extend(load::<StripeRecord>(kv, &keys::stripe(id))?.map(|record| (id, record)));
+    }
+    lives_of(kv, &page, looks_max)
+}
+
+/// The files with which these stripes are listed.
+pub fn listed_files(kv: &dyn KvRead, stripes: &[StripeId]) -> Result<Vec<InodeId>, StateError> {
+    stripes.iter().filter_map(|id| load::<worn::Listed>(kv, &worn::key(*id)).transpose()).map(|listed| Ok(listed?.file)).collect()
+}
+
+fn lives_of(
+    kv: &dyn KvRead,
+    page: &[(StripeId, StripeRecord)],
+    looks_max: usize,
+) -> Result<MetaResult<(Vec<Life>, Option<StripeId>)>, StateError> {
+    let mut looked = page.len();
     let (mut lives, mut last) = (Vec::new(), None);
     let totals = snapshot::totals(kv)?;
     let is_held = |id: StripeId| Ok::<_, StateError>(totals.snapshots > 0 && space::held(kv, id)? > 0);
-    for (id, record) in &page {
+    for (id, record) in page {
         last = Some(*id);
         if record.home != Home::Shards {
             continue;
@@ -288,6 +317,17 @@ pub fn gather_worn(
     bounds: WornBounds,
     victims: &BTreeSet<StripeId>,
 ) -> Result<MetaResult<Worn>, StateError> {
+    gather_worn_in(kv, from, bounds, victims, None)
+}
+
+/// The same in only the given `files`, if any.
+pub fn gather_worn_in(
+    kv: &dyn KvRead,
+    from: Cursor,
+    bounds: WornBounds,
+    victims: &BTreeSet<StripeId>,
+    files: Option<&BTreeSet<InodeId>>,
+) -> Result<MetaResult<Worn>, StateError> {
     let bounds = WornBounds { runs_max: bounds.runs_max.clamp(1, RUNS_MAX), bytes_max: bounds.bytes_max.max(1), ..bounds };
     let mut pass = Pass { kv, bounds, victims, known: HashMap::new(), worn: Worn::none(), looked: 0 };
     let (mut at, mut inode): (Cursor, Option<(InodeId, Option<Inode>)>) = (from, None);
@@ -296,6 +336,12 @@ pub fn gather_worn(
         if pass.is_full() || pass.looked >= bounds.pieces_max {
             pass.worn.next = Some(Cursor { ino, chunk: n, start: if (ino, n) == (at.ino, at.chunk) { at.start } else { 0 } });
             break;
+        }
+        if let Some(files) = files.filter(|files| !files.contains(&ino)) {
+            let Some(&ino) = files.range(ino..).next() else { break };
+            at = Cursor { ino, chunk: 0, start: 0 };
+            pass.looked += 1;
+            continue;
         }
         let start = if (ino, n) == (at.ino, at.chunk) { at.start } else { 0 };
         if inode.as_ref().is_none_or(|(i, _)| *i != ino) {

@@ -25,7 +25,8 @@ fn records_are_the_bytes_the_format_page_draws() {
     assert_eq!(hex(&encode(&bare)), "01 01 00 bc 05 00 01 00 ac 02 00 00 00 05 02 01 09");
     assert_eq!(hex(&encode(&StripeRecord { home: Home::Packed { pack: id, at: 7 }, ..bare })).split_at(45).1, "02 01 00 bc 05 07");
     assert_eq!(hex(&encode(&Packed { stripe: id, len: 300 })), "01 01 00 bc 05 ac 02");
-    assert_eq!(hex(&encode(&Small { since: 10 })), "01 14");
+    assert_eq!(hex(&encode(&Small { since: 10, is_misfit: false })), "01 14");
+    assert_eq!(hex(&encode(&Small { since: 10, is_misfit: true })), "01 14 01");
     let inode = Inode {
         bucket: BucketId(1),
         mode: 0o644,

@@ -44,7 +44,7 @@ impl Service {
         self.core.view(|kv| read::buckets(kv))
     }
 
-    /// As [`Service::stripes`], each with its [`Service::stripe_keeper`].
+    /// As [`Service::stripes`], each with its [`Service::stripe_keeper`]. Bare ones may be left out.
     pub fn stripes_with_buckets(&self, after: Option<StripeId>, max: usize) -> MetaResult<Vec<(Arc<StripeMeta>, BucketId)>> {
         self.read(|kv| read::stripes_with_buckets(kv, after, max))
     }

@@ -10,6 +10,7 @@
 //! | little free space | none | the low-space pass (`worn`) picks the stripes that free the most |
 
 mod backlog;
+mod cursor;
 mod pacer;
 
 pub(crate) use backlog::PartialWrites;
@@ -175,6 +176,7 @@ struct Compactor {
     paused_until: Instant,
     /// Where the scan for fragmented chunks continues.
     scan: Option<ChunkId>,
+    cursor: cursor::StoredCursor,
 }
 
 pub(super) async fn run(core: Arc<Core>, store: Arc<dyn PackStore>) {
@@ -188,6 +190,7 @@ pub(super) async fn run(core: Arc<Core>, store: Arc<dyn PackStore>) {
         own_requests: 0,
         paused_until: now,
         scan: Some(ChunkId::default()),
+        cursor: Default::default(),
     };
     let (worker, mut pause) = (&core.work.workers.compactor, config.idle_after);
     loop {
@@ -243,7 +246,7 @@ impl Compactor {
                 self.pacer.chunk_done(started.elapsed());
                 true
             }
-            None => self.scan_step()?,
+            None => self.scan_step().await?,
         };
         self.paused_until = Instant::now() + (started.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX);
         Ok(if worked { Duration::ZERO } else { poll })
@@ -318,7 +321,7 @@ impl Compactor {
     }
 
     /// Queues fragmented chunks that the backlog does not know. Returns whether there was anything to scan.
-    fn scan_step(&mut self) -> Result<bool, Fault> {
+    async fn scan_step(&mut self) -> Result<bool, Fault> {
         let backlog = &self.core.work.compaction.backlog;
         let wanted = {
             let backlog = backlog.lock();
@@ -327,11 +330,15 @@ impl Compactor {
         if !wanted || worn::is_short(&self.store.room()) {
             return Ok(false);
         }
+        if let Some(at) = self.cursor.resume(&self.core)? {
+            (self.scan, backlog.lock().needs_scan) = (Some(at), true);
+        }
         let from = *self.scan.get_or_insert_with(|| {
             backlog.lock().needs_scan = false;
             ChunkId::default()
         });
         let (found, next) = self.core.view(|kv| read::fragmented_chunks(kv, from, self.core.config.compaction.fragments_min, SCAN_ROWS))?;
+        self.cursor.advance(&self.core, next).await?;
         self.scan = next;
         let (mut backlog, now) = (backlog.lock(), Instant::now());
         found.into_iter().for_each(|id| backlog.push(id, Charge::default(), now));

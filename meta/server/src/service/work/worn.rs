@@ -11,10 +11,12 @@ use super::super::core::Core;
 use super::packs::{Fault, Packer, Room};
 use super::relocation::Relocation;
 use holdfast_meta_core::read::{self, Cursor, Segments, Stats, Victims, WornBounds, WornRun};
+use holdfast_meta_core::{KvRead, StateError};
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_base::units::BLOCK;
-use holdfast_objstore_proto::StripeId;
+use holdfast_objstore_proto::meta::MetaResult;
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
+use holdfast_objstore_proto::{InodeId, StripeId};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -49,6 +51,8 @@ pub(super) struct Worn {
     pass: Option<Pass>,
     /// Of a new stripe, at most.
     bytes_max: u64,
+    /// The last pass over listed stripes moved nothing, so the next one searches all records.
+    is_list_spent: bool,
 }
 
 /// After a pass that gave nothing: the least that was dead since, and how much alive its stripes might be. Only more is a reason to begin anew.
@@ -69,6 +73,7 @@ impl Rest {
 }
 
 /// Over all maps, for the stripes that were chosen.
+#[derive(Default)]
 struct Pass {
     cursor: Cursor,
     /// How much alive they might be.
@@ -78,7 +83,13 @@ struct Pass {
     left: u64,
     /// Runs moved.
     moved: u64,
+    /// The victims come from the list.
+    is_listed: bool,
+    /// Only these maps are read. All others follow if these have nothing to move.
+    files: Option<BTreeSet<InodeId>>,
 }
+
+type Lives = fn(&dyn KvRead, Option<StripeId>, usize) -> Result<MetaResult<(Vec<read::Life>, Option<StripeId>)>, StateError>;
 
 /// A stripe that is looked at.
 struct Seen<'a> {
@@ -90,7 +101,7 @@ struct Seen<'a> {
 
 impl Default for Worn {
     fn default() -> Self {
-        Self { pass: None, bytes_max: STRIPE_BYTES_MAX as u64 }
+        Self { pass: None, is_list_spent: false, bytes_max: STRIPE_BYTES_MAX as u64 }
     }
 }
 
@@ -150,6 +161,14 @@ impl Packer {
             }
             match (&mut self.worn.pass, next) {
                 (Some(pass), Some(next)) if pass.left > 0 => pass.cursor = next,
+                (Some(pass), None) if pass.left > 0 && pass.files.is_some() => {
+                    // Writers may have overwritten the rest meanwhile. That needs no search.
+                    if pass.moved > 0 {
+                        self.end_pass();
+                    } else {
+                        (pass.cursor, pass.files) = (Cursor::default(), None);
+                    }
+                }
                 _ => self.end_pass(),
             }
             self.drain_if_due().await?;
@@ -162,8 +181,11 @@ impl Packer {
     async fn begin_pass(&self, below: u32) -> Result<Pass, Fault> {
         let room = self.store.room();
         let live_max = (room.own.saturating_sub(room.free / 2) / 4 * 3).max(STRIPE_BYTES_MAX as u64);
+        if let Some(pass) = self.begin_listed_pass(live_max, below).await? {
+            return Ok(pass);
+        }
         let (mut stripes, mut segments) = (Victims::new(live_max, below), Segments::default());
-        self.look_at_stripes(|Seen { life, segment, stays }| {
+        self.look_at_stripes(read::lives, |Seen { life, segment, stays }| {
             if !stays {
                 stripes.look(life);
             }
@@ -173,25 +195,45 @@ impl Packer {
         .await?;
         let worn = segments.worn(live_max, below);
         if worn.is_empty() {
-            return Ok(Pass { cursor: Cursor::default(), below, victims: stripes.ids(), left: stripes.live(), moved: 0 });
+            return Ok(Pass { below, victims: stripes.ids(), left: stripes.live(), ..Pass::default() });
         }
         failpoint::reached("meta.worn_segments");
         let (mut victims, mut left) = (BTreeSet::new(), 0);
-        self.look_at_stripes(|Seen { life, segment, stays }| {
+        self.look_at_stripes(read::lives, |Seen { life, segment, stays }| {
             if !stays && segment.is_some_and(|s| worn.contains(&s)) {
                 victims.insert(life.id);
                 left += life.live;
             }
         })
         .await?;
-        Ok(Pass { cursor: Cursor::default(), below, victims, left, moved: 0 })
+        Ok(Pass { below, victims, left, ..Pass::default() })
+    }
+
+    async fn begin_listed_pass(&self, live_max: u64, below: u32) -> Result<Option<Pass>, Fault> {
+        let stats = self.core.view(|kv| read::stats(kv))?;
+        if self.worn.is_list_spent || stats.stripes + stats.packed < self.core.config.worn_list_records_min {
+            return Ok(None);
+        }
+        let mut stripes = Victims::new(live_max, below);
+        self.look_at_stripes(read::listed_lives, |Seen { life, stays, .. }| {
+            if !stays {
+                stripes.look(life);
+            }
+        })
+        .await?;
+        let (victims, mut files) = (stripes.ids(), BTreeSet::new());
+        let ids = Vec::from_iter(victims.iter().copied());
+        for page in ids.chunks(STRIPES) {
+            files.extend(self.core.view(|kv| read::listed_files(kv, page).map(Ok))?);
+        }
+        Ok((!ids.is_empty()).then(|| Pass { below, victims, left: stripes.live(), is_listed: true, files: Some(files), ..Pass::default() }))
     }
 
     /// Shows every stripe with what lives of it and where it lies.
-    async fn look_at_stripes(&self, mut look: impl FnMut(Seen)) -> Result<(), Fault> {
+    async fn look_at_stripes(&self, read_page: Lives, mut look: impl FnMut(Seen)) -> Result<(), Fault> {
         let mut after = None;
         loop {
-            let (mut lives, next) = self.core.view(|kv| read::lives(kv, after, STRIPES))?;
+            let (mut lives, next) = self.core.view(|kv| read_page(kv, after, STRIPES))?;
             let room = self.store.room();
             for life in lives.iter_mut().filter(|life| life.has_hold && room.free < room.total / PLENTY_PARTS) {
                 life.live = life.live.max(life.len.into());
@@ -213,7 +255,8 @@ impl Packer {
         let Some(pass) = self.worn.pass.take() else { return };
         self.core.metrics.worn_passes.inc();
         let dead = self.core.view(|kv| read::stats(kv)).map_or(u64::MAX / 2, |s| s.dead_bytes());
-        *self.core.work.worn_rest.0.lock() = (pass.moved == 0).then_some((dead, pass.below));
+        self.worn.is_list_spent = pass.is_listed && pass.moved == 0;
+        *self.core.work.worn_rest.0.lock() = (pass.moved == 0 && !pass.is_listed).then_some((dead, pass.below));
     }
 
     /// Runs for one new stripe, as many as fit, of what they are, and where to go on.
@@ -223,7 +266,7 @@ impl Packer {
         let mut first: Option<read::Worn> = None;
         for _ in 0..LOOKS_MAX {
             let bounds = WornBounds { bytes_max: self.worn.bytes_max - bytes, runs_max: RUNS - runs.len(), pieces_max: PIECES };
-            let mut found = self.core.view(|kv| read::gather_worn(kv, cursor, bounds, &pass.victims))?;
+            let mut found = self.core.view(|kv| read::gather_worn_in(kv, cursor, bounds, &pass.victims, pass.files.as_ref()))?;
             // Where little is worn each look is a long one.
             tokio::task::yield_now().await;
             let next = found.next;

@@ -1,0 +1,42 @@
+//! Stores the position of a long search for fragmented chunks, so that a new leader continues there and then wraps around.
+
+use super::super::super::core::Core;
+use holdfast_meta_core::read::ChunkId;
+use holdfast_meta_core::{compaction_cursor, format_level};
+use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_proto::meta::{Command, MetaResult};
+use holdfast_objstore_proto::scan::{CompactionCursor, ScanResult};
+
+/// Steps between two commits. A search of fewer than 65,536 map records stores nothing.
+const STEPS: u32 = 64;
+
+#[derive(Default)]
+pub(super) struct StoredCursor {
+    /// `None` until it has been read.
+    stored: Option<ChunkId>,
+    steps: u32,
+}
+
+impl StoredCursor {
+    /// The first call returns the position of an unfinished search.
+    pub fn resume(&mut self, core: &Core) -> MetaResult<Option<ChunkId>> {
+        if self.stored.is_some() {
+            return Ok(None);
+        }
+        let CompactionCursor { ino, index } = core.view(|kv| compaction_cursor(kv).map(Ok))?;
+        self.stored = Some(ChunkId { ino, index });
+        Ok(self.stored.filter(|at| *at != ChunkId::default()))
+    }
+
+    /// Call it after each step. `next` is `None` at the end.
+    pub async fn advance(&mut self, core: &Core, next: Option<ChunkId>) -> MetaResult<()> {
+        self.steps = if next.is_some() { (self.steps + 1) % STEPS } else { 0 };
+        let at = next.unwrap_or_default();
+        if self.steps == 0 && self.stored != Some(at) && core.view(|kv| format_level(kv).map(Ok))? >= FormatLevel::V5 {
+            let cursor = CompactionCursor { ino: at.ino, index: at.index };
+            core.propose_own(Command::RecordScan(Box::new(ScanResult::Compaction(cursor)))).await?;
+            self.stored = Some(at);
+        }
+        Ok(())
+    }
+}
