@@ -64,6 +64,9 @@ impl Records for ServiceRecords {
     fn keeps_scans(&self) -> bool {
         self.0.format_level().is_ok_and(|level| level >= FormatLevel::V3)
     }
+    fn lists_sharded(&self) -> bool {
+        self.0.format_level().is_ok_and(|level| level >= FormatLevel::V5)
+    }
     fn summaries(&self, from: StripeId, max: usize) -> Result<Vec<SpanSummary>, String> {
         self.0.span_summaries(from, max).map_err(|e| e.to_string())
     }

@@ -82,7 +82,7 @@ impl Manager {
     pub(crate) async fn next_stripes(&self, after: &mut Option<StripeId>) -> Result<Option<Vec<Arc<StripeMeta>>>> {
         tokio::task::yield_now().await;
         self.store.confirm().await?;
-        let mut page = self.store.service.stripes(*after, PAGE)?;
+        let mut page: Vec<_> = self.store.service.stripes_with_buckets(*after, PAGE)?.into_iter().map(|(stripe, _)| stripe).collect();
         let Some(last) = page.last() else { return Ok(None) };
         *after = Some(last.id);
         page.retain(|stripe| !stripe.is_bare() && !stripe.is_external());

@@ -107,6 +107,8 @@ conditions! {
     Warning CorruptShards(osd: String, count: u64)
         "{osd} had {count} corrupt or unreadable shards since startup; replace the device if this continues"
         or "{osd} had {count} shards that were corrupt or could not be read since the start; replace the device if it goes on";
+    Warning SlowDisk(osd: String, times: u32) "{osd} is {times} times slower than the other disks, and new data avoids it; replace the disk if this continues";
+    Warning DefectiveDisk(osd: String) "{osd} has many read errors, so its shards move to other disks where possible; replace the disk";
     Warning MissingShards(osd: String, count: u64)
         "{osd} was missing {count} shards that it had stored: it is a stale copy, or its device loses flushed writes"
         or "{osd} did not have {count} shards that it had stored: a copy of a former time was put there, or the device loses what it was told to keep";

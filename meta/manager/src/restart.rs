@@ -69,6 +69,19 @@ impl Manager {
         (!names.is_empty()).then(|| format!("{} OSDs would be left, and writes would wait in these buckets: {names}", available.len()))
     }
 
+    /// Whether the census shows that every stripe survives the loss of a host, and nothing can have changed that since.
+    fn census_tolerates_any_host(&self, map: &ClusterMap) -> Result<bool> {
+        let (osds, repair, service) = (self.availability(map), &self.deps.repair, &self.store.service);
+        let stored = self.census_for(&osds).filter(|census| !census.is_provisional).and_then(|census| census.tolerance);
+        let is_unchanged =
+            repair.progress().settled() && service.stripes_missing(None, 1)?.is_empty() && service.pending_reencodings()?.is_empty();
+        // With two hosts, a writer that reaches only one puts every shard there.
+        let hosts: BTreeSet<_> =
+            map.osds.values().filter(|osd| !osd.is_leaving()).filter_map(|osd| Some(map.nodes.get(&osd.node)?.host_id)).collect();
+        let protects_new = hosts.len() > 2 && osds.tolerance(&self.codes_in_use(map)).hosts > 0;
+        Ok(stored.is_some_and(|stored| stored.hosts > 0) && is_unchanged && protects_new)
+    }
+
     async fn read_obstacle(&self, map: &ClusterMap, stopping: &[OsdId], mut staying: BTreeSet<OsdId>) -> Result<Option<String>> {
         // Until the walk ends, an OSD may lack shards that the records still name.
         if self.deps.repair.progress().state == "walking" || self.deps.repair.is_surveying() {
@@ -77,6 +90,9 @@ impl Manager {
         let is_whole = |id: &OsdId| {
             map.osds.get(id).is_some_and(|osd| self.liveness.lock().report(osd.node, *id).is_some_and(|report| report.damage.is_none()))
         };
+        if staying.iter().all(is_whole) && self.census_tolerates_any_host(map)? {
+            return Ok(None);
+        }
         staying.retain(is_whole);
         let (mut after, mut unreadable, mut codes) = (None, 0u64, BTreeSet::new());
         while let Some(page) = self.next_stripes(&mut after).await? {

@@ -20,6 +20,7 @@ mod flush;
 mod headroom;
 mod hedges;
 mod hosts;
+mod impaired;
 mod late;
 mod makeup;
 mod outage;
@@ -37,6 +38,7 @@ mod salvage;
 mod sizes;
 mod slot;
 mod space;
+mod spread;
 mod stream;
 mod upkeep;
 mod write;
@@ -95,6 +97,7 @@ pub struct Cluster {
     closed: AtomicBool,
     /// The data of the stripes that repair and repacking have in this process's memory.
     repair_memory: Budget,
+    delegation: delegate::Delegation,
     /// The source shards of large degraded reads.
     decode_memory: Budget,
     /// The size of the budget.
@@ -150,6 +153,7 @@ impl Cluster {
             role,
             closed: AtomicBool::new(false),
             repair_memory: Budget::new((memory_bytes / 4).max(rebuild::MEMORY_BYTES)),
+            delegation: Default::default(),
             decode_memory: Budget::new(memory_bytes / 4),
             memory_bytes,
             profile: Default::default(),

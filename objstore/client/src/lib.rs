@@ -31,5 +31,5 @@ pub use metrics::Metrics;
 pub use objects::*;
 pub use repair::{CountingSink, RepairSink, ShardFault};
 pub use returning::Returning;
-pub use upkeep::{ClientDemand, Examined, Rebuild, Standing, Upkeep, Usage, repair_reserve};
+pub use upkeep::{ClientDemand, Examined, Impairment, Rebuild, Standing, Upkeep, Usage, repair_reserve};
 pub use watched::Watched;

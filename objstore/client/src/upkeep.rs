@@ -46,6 +46,15 @@ pub struct Usage {
     pub space: OsdSpace,
 }
 
+/// Why an OSD in service gets a new shard only if no other OSD spreads the stripe as well.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Impairment {
+    /// Its device takes this many times as long as its peers.
+    Slow { times: u32 },
+    /// Part of its device is unreadable. Repair moves its shards away.
+    Defects,
+}
+
 /// How much clients have used one OSD.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClientDemand {
@@ -77,6 +86,11 @@ pub trait Upkeep: Objects {
     /// Looks at every shard of a stripe, from the device: at its head, and for those in `whole` (bits) at every byte.
     fn examine<'a>(&'a self, stripe: &'a Arc<StripeMeta>, whole: u64) -> BoxFuture<'a, Examined>;
 
+    /// Verifies only `shards` (bits). Any other may count as good without a read, if its OSD is in service.
+    fn examine_only<'a>(&'a self, stripe: &'a Arc<StripeMeta>, shards: u64) -> BoxFuture<'a, Examined> {
+        self.examine(stripe, shards)
+    }
+
     /// Makes shards anew from the others: on their home where it takes new shards and no other device has fewer of the stripe's, else on an OSD
     /// that has none of the stripe. They are
     /// stable and were read again when this returns. Answers the record that is true now: those made are no longer missing; one that
@@ -92,6 +106,16 @@ pub trait Upkeep: Objects {
 
     /// Shards that would be lost with others of their stripe, and that [`Upkeep::rebuild`] would put where fewer are, as bits.
     fn crowded(&self, stripe: &StripeMeta) -> u64;
+
+    /// [`Upkeep::crowded`] for each stripe, with one look at the OSDs.
+    fn crowded_each(&self, stripes: &[Arc<StripeMeta>]) -> Vec<u64> {
+        stripes.iter().map(|stripe| self.crowded(stripe)).collect()
+    }
+
+    /// In order.
+    fn impaired(&self) -> Vec<(OsdId, Impairment)> {
+        Vec::new()
+    }
 
     /// Whether an OSD that has no shard of the stripe could take one now.
     fn takes_shard(&self, stripe: &StripeMeta) -> bool;
@@ -131,6 +155,11 @@ pub trait Upkeep: Objects {
     fn likely_homes(&self, stripe: &StripeMeta, shards: u64) -> Vec<OsdId> {
         let _ = (stripe, shards);
         Vec::new()
+    }
+
+    /// The OSDs that a decode would read while the shards in `gone` (bits) are unavailable.
+    fn likely_sources(&self, stripe: &StripeMeta, gone: u64) -> Vec<OsdId> {
+        stripe.osds.iter().enumerate().filter(|(shard, _)| gone >> shard & 1 == 0).map(|(_, osd)| *osd).collect()
     }
 
     /// The OSDs that [`Upkeep::reencode`] would probably write to.

@@ -13,6 +13,7 @@ mod drop;
 mod dump;
 mod fence;
 mod get;
+mod health;
 mod housekeeping;
 mod index;
 mod inspect;

@@ -82,6 +82,28 @@ pub struct ShardRebuild {
     pub background: bool,
 }
 
+/// One of the shards that a repair makes. A node decodes once for all concurrent requests that differ only in `shard`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ShardDecode {
+    pub stripe: Arc<StripeMeta>,
+    /// All shards that the repair makes, as bits.
+    pub shards: u64,
+    /// Those of them that can be copied instead of decoded.
+    pub readable: u64,
+    pub task: u64,
+    pub shard: u8,
+}
+
+/// A shard that the node of its new OSD obtains and stores.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ShardPull {
+    pub decode: ShardDecode,
+    /// An OSD of the node that decodes. `None`: the receiving node reads the sources itself.
+    pub decoder: Option<OsdId>,
+    /// As in [`ShardPut`].
+    pub background: bool,
+}
+
 /// What an OSD answers to a read: bytes whose checksums were verified on the OSD.
 #[derive(Debug, Clone)]
 pub struct ShardRead {
@@ -122,12 +144,22 @@ pub struct OsdProfile {
     /// The most payload that one segment of its log holds.
     pub segment_bytes: u64,
     pub is_hard_disk: bool,
+    pub health: DeviceHealth,
+}
+
+/// What an OSD has observed of its device.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeviceHealth {
+    /// The recent busy time per request, in microseconds. A large transfer counts as several requests. 0 if it is unknown.
+    pub service_us: u32,
+    /// Many reads have failed, but other parts of the device are readable.
+    pub has_defects: bool,
 }
 
 impl Default for OsdProfile {
     /// What the smallest OSD of every release offers.
     fn default() -> Self {
-        Self { segment_bytes: crate::stripe::STRIPE_BYTES_MAX.into(), is_hard_disk: false }
+        Self { segment_bytes: crate::stripe::STRIPE_BYTES_MAX.into(), is_hard_disk: false, health: DeviceHealth::default() }
     }
 }
 
@@ -245,6 +277,16 @@ pub trait ShardService: Send + Sync + 'static {
     fn rebuild(&self, rebuild: ShardRebuild) -> BoxFuture<'_, Result<bool>> {
         let _ = rebuild;
         Box::pin(std::future::ready(Ok(false)))
+    }
+    /// The same with a choice of the node that decodes. Needs format level 5.
+    fn pull(&self, pull: ShardPull) -> BoxFuture<'_, Result<bool>> {
+        let _ = pull;
+        Box::pin(std::future::ready(Ok(false)))
+    }
+    /// Has the OSD's node make a shard and return it. It stores nothing, and may be repeated. Needs format level 5.
+    fn decode(&self, decode: ShardDecode) -> BoxFuture<'_, Option<ShardRead>> {
+        let _ = decode;
+        Box::pin(std::future::ready(None))
     }
     /// Has the OSD's node build, write and flush a stripe. After `None`, shards of it may exist, so its id must not be used again.
     fn build(&self, build: StripeBuild) -> BoxFuture<'_, Option<Arc<StripeMeta>>> {

@@ -2,6 +2,7 @@
 //!
 //! The layout alone says too little: stripes may predate a host or still refer to a removed OSD.
 
+use crate::by_osd::ByOsd;
 use crate::repair::Shared;
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_client::{Standing, Upkeep};
@@ -18,7 +19,7 @@ pub struct Census {
     /// Those of them that it counts as unavailable although they were in service.
     pub discounted: BTreeSet<OsdId>,
     /// The sites of the others that were in service.
-    serving: BTreeMap<OsdId, (HostId, DeviceId)>,
+    serving: ByOsd<(HostId, DeviceId)>,
     /// The tolerance of the weakest stripe. `None` without stripes.
     pub tolerance: Option<Tolerance>,
     /// Stripes that lack a shard, and those among them that lack too many to be read.
@@ -32,6 +33,8 @@ pub struct Census {
     pub(crate) repaired: u64,
     /// For each OSD that a stripe refers to, the bytes of those shards.
     pub bytes: BTreeMap<OsdId, u64>,
+    /// The same while the pass runs.
+    counted_bytes: ByOsd<u64>,
     /// It counts absent shards that repair has not examined yet.
     pub is_provisional: bool,
 }
@@ -62,15 +65,20 @@ impl Census {
         let is_reachable = |(shard, osd): &(usize, &OsdId)| stripe.missing >> shard & 1 == 0 && self.serving.contains_key(*osd);
         self.unreachable += u64::from(sites.len() < needed && stripe.osds.iter().enumerate().filter(is_reachable).count() < needed);
         let own = Some(Tolerance::of(&sites, needed));
-        self.add(own, stripe.osds.iter().map(|osd| (*osd, stored_bytes(stripe))));
+        let bytes = stored_bytes(stripe);
+        self.add(own, stripe.osds.iter().map(|osd| (*osd, bytes)));
         own
     }
 
     pub(crate) fn add(&mut self, tolerance: Option<Tolerance>, bytes: impl IntoIterator<Item = (OsdId, u64)>) {
         self.tolerance = self.tolerance.into_iter().chain(tolerance).reduce(Tolerance::weakest);
         for (osd, bytes) in bytes {
-            *self.bytes.entry(osd).or_default() += bytes;
+            *self.counted_bytes.entry(osd).get_or_insert(0) += bytes;
         }
+    }
+
+    pub(crate) fn finish(&mut self) {
+        self.bytes = self.counted_bytes.iter().map(|(osd, bytes)| (osd, *bytes)).collect();
     }
 
     pub fn refers_to(&self, osd: OsdId) -> bool {

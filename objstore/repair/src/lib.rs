@@ -9,6 +9,7 @@
 //! [`reconcile`], which fences what ended sessions may still send and drops what they left.
 //! What it leaves out: which OSDs there are and what becomes of them (the operator, through `fs/daemon`), and the arithmetic.
 
+mod by_osd;
 mod census;
 mod codes;
 mod config;

@@ -73,7 +73,8 @@ impl Shared {
             match (self.may_be_published(id), self.records.stripe(id)) {
                 (true, _) | (_, Err(_)) => self.membership.expect(id),
                 (_, Ok(Some(stripe)))
-                    if !stripe.is_bare() && (self.is_misplaced(&stripe, &standing) || self.new_code(&stripe).is_some()) =>
+                    if !stripe.is_bare()
+                        && (self.is_misplaced(&stripe, &standing, self.objects.crowded(&stripe)) || self.new_code(&stripe).is_some()) =>
                 {
                     self.queue.push(Job::of(&stripe, 0));
                 }

@@ -1,4 +1,4 @@
-//! Putting one stripe right: look at every shard, make what lacks, commit, give back what is no longer named.
+//! Putting one stripe right: look at the suspect shards, make what lacks, commit, give back what is no longer named.
 //!
 //! What always holds: the caller has the stripe in hand. What is written is committed by compare-and-swap against the record that was looked
 //! at; when that fails, what was written is given back and the stripe is looked at anew. What the old record named is given back only
@@ -41,7 +41,9 @@ pub(crate) fn unnamed(of: &StripeMeta, by: Option<&StripeMeta>) -> Vec<(OsdId, S
 
 /// The shards, as bits, whose OSD matches. `standing` is in order. An OSD that was removed is given as `None`.
 pub(crate) fn shards_on(stripe: &StripeMeta, standing: &[Standing], matches: impl Fn(Option<&Standing>) -> bool) -> u64 {
-    let of = |osd: &OsdId| standing.binary_search_by_key(osd, |s| s.osd).ok().map(|at| &standing[at]);
+    // Until an OSD is removed, the id is the position.
+    let search = |osd: &OsdId| standing.binary_search_by_key(osd, |s| s.osd).ok().map(|at| &standing[at]);
+    let of = |osd: &OsdId| standing.get(usize::from(osd.0)).filter(|s| s.osd == *osd).or_else(|| search(osd));
     stripe.osds.iter().enumerate().filter(|(_, osd)| matches(of(osd))).fold(0, |bits, (shard, _)| bits | 1 << shard)
 }
 
@@ -60,11 +62,17 @@ impl Shared {
         let gone = (job.suspect | stripe.missing | down) & stripe.code.all_shards();
         // A shard on an OSD that is expected back is not rebuilt.
         work.osds = self.objects.likely_homes(&stripe, gone & (!down | leaving));
-        if !work.osds.is_empty() && gone.count_ones() >= u32::from(stripe.code.m) {
-            work.priority = Priority::Urgent;
+        if !work.osds.is_empty() {
+            work.priority = match stripe.code.m.saturating_sub(gone.count_ones() as u8) {
+                0 => Priority::Urgent,
+                spare => Priority::Degraded { spare },
+            };
+            work.osds.extend(self.objects.likely_sources(&stripe, gone));
         }
-        work.osds.extend(self.objects.likely_homes(&stripe, (leaving | self.objects.crowded(&stripe)) & !gone));
-        work.osds.extend(stripe.osds.iter().enumerate().filter(|(shard, _)| down >> shard & 1 == 0).map(|(_, osd)| *osd));
+        let moving = (leaving | self.objects.crowded(&stripe)) & !gone;
+        work.osds.extend(self.objects.likely_homes(&stripe, moving));
+        let read_in_place = moving | gone & !down;
+        work.osds.extend(stripe.osds.iter().enumerate().filter(|(shard, _)| read_in_place >> shard & 1 == 1).map(|(_, osd)| *osd));
         work.shard_bytes = stripe.shard_bytes().into();
         if let Some(code) = self.new_code(&stripe) {
             let homes = self.objects.likely_homes_in(&stripe, code);
@@ -72,6 +80,7 @@ impl Shared {
                 work.priority = Priority::Urgent;
             }
             work.osds.extend(homes);
+            work.osds.extend(self.objects.likely_sources(&stripe, gone));
             work.shard_bytes = work.shard_bytes.max(shard_bytes(code, stripe.len).into());
         }
         work
@@ -93,14 +102,23 @@ impl Shared {
         if job.suspect | stripe.missing == 0 && self.has_nowhere_to_go(&stripe) && !self.may_have_moved(&stripe) {
             return Outcome::Stuck(Stuck::Waiting);
         }
-        // A damaged one may have a head that is whole.
-        let seen = self.objects.examine(&stripe, job.suspect | stripe.missing).await;
-        if Box::pin(self.relocate(&stripe, seen)).await {
-            return Outcome::Again;
-        }
-        self.harms.corrupt(&stripe, seen.corrupt & !job.suspect);
-        job.found(&stripe, seen.good, seen.corrupt | seen.absent);
-        let outcome = self.put_right(job, &stripe, seen).await;
+        let (seen, outcome) = match self.mend_known_faults(job, &stripe).await {
+            Some(done) => done,
+            None => {
+                // A damaged one may have a head that is whole.
+                let seen = self.objects.examine(&stripe, job.suspect | stripe.missing).await;
+                if Box::pin(self.relocate(&stripe, seen)).await {
+                    return Outcome::Again;
+                }
+                self.harms.corrupt(&stripe, seen.corrupt & !job.suspect);
+                job.found(&stripe, seen.good, seen.corrupt | seen.absent);
+                let outcome = self.put_right(job, &stripe, seen).await.unwrap_or_else(|error| match error {
+                    Error::Lost { why, .. } => self.lost(job, &why),
+                    error => self.failed(job, &error.to_string()),
+                });
+                (seen, outcome)
+            }
+        };
         let has_too_few = (seen.good | seen.down).count_ones() < u32::from(stripe.code.k);
         self.queue.note_unreadable(job.id, outcome == Outcome::Stuck(Stuck::Lost) || (has_too_few && matches!(outcome, Outcome::Stuck(_))));
         // Now it is certain that the record named them all the time.
@@ -108,6 +126,21 @@ impl Shared {
             self.harms.missing(&stripe, seen.absent & !stripe.missing);
         }
         outcome
+    }
+
+    /// Trusts the shards that nobody suspects, because a read of a source verifies it anyway.
+    /// `None` if every shard must be examined. The record is unchanged then.
+    async fn mend_known_faults(&self, job: &mut Job, stripe: &Arc<StripeMeta>) -> Option<(Examined, Outcome)> {
+        let suspects = job.suspect | stripe.missing;
+        if suspects.count_ones() > u32::from(stripe.code.m) || self.records.may_be_old() || self.new_code(stripe).is_some() {
+            return None;
+        }
+        let seen = self.objects.examine_only(stripe, suspects).await;
+        if seen.corrupt != 0 || seen.good.count_ones() < u32::from(stripe.code.k) {
+            return None;
+        }
+        job.found(stripe, seen.good, seen.absent);
+        Some((seen, Box::pin(self.put_right(job, stripe, seen)).await.ok()?))
     }
 
     /// Swaps the record for itself. Commands apply in order, so once this swap has a result, the earlier one cannot commit any more.
@@ -132,14 +165,15 @@ impl Shared {
         stripe.osds.iter().any(leaves) && !self.objects.takes_shard(stripe) && self.new_code(stripe).is_none()
     }
 
-    async fn put_right(&self, job: &Job, stripe: &Arc<StripeMeta>, seen: Examined) -> Outcome {
+    /// An error means that no shard could be rebuilt.
+    async fn put_right(&self, job: &Job, stripe: &Arc<StripeMeta>, seen: Examined) -> Result<Outcome, Error> {
         let mut narrow = None;
         if let Some(code) = self.new_code(stripe) {
             match self.widen(stripe, code).await {
                 // A change of code that has run out of space resumes by itself.
                 Outcome::Stuck(_) if self.new_code(stripe).is_none() && self.reencoding_obstacle().is_some() => {}
                 Outcome::Stuck(_) => narrow = Some(if code.m > stripe.code.m { Stuck::Waiting } else { Stuck::Narrow }),
-                outcome => return outcome,
+                outcome => return Ok(outcome),
             }
         }
         let standing = self.objects.standing();
@@ -155,9 +189,9 @@ impl Shared {
         let shards = seen.absent | seen.corrupt | lost & !postponed | seen.good & moving;
         let arrived = stripe.missing & seen.good;
         if shards == 0 && arrived == 0 {
-            // A scan finds deferred shards again. Retrying would read every header of the stripe for as long as the host is away.
+            // A scan finds deferred shards again.
             let waits = seen.down & (!deferred | stripe.missing | job.suspect) != 0;
-            return if waits { Outcome::Stuck(Stuck::Waiting) } else { narrow.map_or(Outcome::Clean, Outcome::Stuck) };
+            return Ok(if waits { Outcome::Stuck(Stuck::Waiting) } else { narrow.map_or(Outcome::Clean, Outcome::Stuck) });
         }
         let mut made = stripe.clone();
         if shards != 0 {
@@ -166,10 +200,9 @@ impl Shared {
             let rebuild = Rebuild { stripe: without, shards, readable: seen.good & moving, task: self.task() };
             made = match self.objects.rebuild(rebuild).await {
                 Ok(made) => made,
-                Err(Error::Lost { why, .. }) => return self.lost(job, &why),
                 // What has arrived meanwhile counts, whether the others can move or not.
                 Err(Error::Unavailable { .. }) if arrived != 0 => stripe.clone(),
-                Err(e) => return self.failed(job, &e.to_string()),
+                Err(e) => return Err(e),
             };
         }
         let mut new = (*made).clone();
@@ -177,13 +210,13 @@ impl Shared {
         let kept = (0..new.osds.len()).filter(|i| shards >> i & 1 == 1 && new.osds[*i] == stripe.osds[*i]).fold(0, |bits, i| bits | 1 << i);
         let unmade = new.missing & shards | kept & (leaving | seen.down);
         let shares_osd = (1..new.osds.len()).any(|shard| new.osds[..shard].contains(&new.osds[shard]));
-        match self.commit(stripe, &Arc::new(new)).await {
+        Ok(match self.commit(stripe, &Arc::new(new)).await {
             // One that found no home is tried again when there is one.
             Outcome::Mended if unmade != 0 || shares_osd => Outcome::Stuck(Stuck::Waiting),
             Outcome::Mended if postponed != 0 => Outcome::Improved,
             Outcome::Mended => narrow.map_or(Outcome::Mended, Outcome::Stuck),
             outcome => outcome,
-        }
+        })
     }
 
     async fn widen(&self, stripe: &Arc<StripeMeta>, code: Code) -> Outcome {

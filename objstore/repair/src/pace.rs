@@ -23,6 +23,9 @@ const WINDOW_BYTES: u64 = 8 << 20;
 const WINDOW_SHARDS: u64 = 4;
 /// A small shard still costs a seek.
 const SHARD_BYTES_MIN: u64 = 256 << 10;
+/// A larger stripe counts with this size. Its node holds it only while it decodes, within a limit of its own, and the job then waits for
+/// a write, a flush, a read and a commit. Two jobs of 64 MiB per host would leave the network idle.
+const COUNTED_BYTES_MAX: u64 = 16 << 20;
 /// After this wait, the first job in line keeps later ones off its OSDs. Otherwise narrow jobs could starve a wide one.
 const RESERVE_AFTER: Duration = Duration::from_secs(10);
 /// The longest pause of a scan.
@@ -33,6 +36,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 pub(crate) enum Priority {
     /// The stripe has no redundancy left. The job does not yield to clients.
     Urgent,
+    /// The stripe lacks a shard, and can lose this many more.
+    Degraded {
+        spare: u8,
+    },
     Normal,
     Low,
 }
@@ -105,7 +112,7 @@ impl Pace {
         work.osds.sort_unstable();
         work.osds.dedup();
         work.shard_bytes = work.shard_bytes.max(SHARD_BYTES_MIN);
-        work.bytes = work.bytes.max(1);
+        work.bytes = work.bytes.clamp(1, COUNTED_BYTES_MAX);
         let mut next_slice = self.tick();
         let (start, mut started) = oneshot::channel();
         {

@@ -4,13 +4,14 @@
 
 use crate::census::Census;
 use crate::membership::Member;
+use crate::mend::{shards_down, shards_on};
 use crate::queue::Job;
 use crate::records::{Failure, Reencoding};
 use crate::repair::Shared;
 use crate::spans::{Step, Tally};
 use crate::walk::{Page, Scan};
-use holdfast_objstore_client::{Site, tolerance};
-use holdfast_objstore_proto::scan::{ScanResult, Tolerance, first_of, last_of};
+use holdfast_objstore_client::{Site, Standing, tolerance};
+use holdfast_objstore_proto::scan::{ScanResult, SpanSummary, Tolerance, first_of, last_of};
 use holdfast_objstore_proto::shard::ShardKey;
 use holdfast_objstore_proto::{Code, OsdId, StripeId};
 use std::collections::BTreeMap;
@@ -84,6 +85,9 @@ pub(crate) struct Pass<'a> {
     stranded: usize,
     seen: u64,
     found_bytes: u64,
+    unqueued_bytes: u64,
+    /// The span that it has reached.
+    position: StripeId,
     worked: Duration,
     pages: u32,
 }
@@ -96,9 +100,14 @@ impl<'a> Pass<'a> {
         shared.forget_obstacles();
         // Summaries cover neither a change of a bucket's code nor an OSD that must not be counted.
         let may_skip = reencodings.as_ref().is_ok_and(Vec::is_empty) && pass.census.discounted.is_empty();
-        if pass.cover(may_skip).await.is_err() {
+        if shared.walks.state().is_survey {
+            shared.rerank().await;
+        }
+        if pass.cover_all(may_skip).await.is_err() {
+            shared.walks.state.lock().resume_at = Some(pass.position);
             return;
         }
+        pass.census.finish();
         if pass.has_deferred {
             return shared.walks.await_outage(pass.backlog.is_some()).await;
         }
@@ -114,6 +123,7 @@ impl<'a> Pass<'a> {
             unconfirmed.append(&mut pass.unconfirmed);
         }
         *shared.walks.census.lock() = Some(Arc::new(pass.census));
+        let goal_bytes = pass.backlog.map(|_| shared.metrics.bytes.get() + shared.queue.counts().queued_bytes + pass.unqueued_bytes);
         let (now, rest) = (Instant::now(), pass.worked * REST_FACTOR);
         let mut s = shared.walks.state.lock();
         let is_stalled = is_reencoding && s.reencoded == Some(reencoded);
@@ -125,6 +135,7 @@ impl<'a> Pass<'a> {
         if !pass.is_quiet {
             (s.ended, s.passed_over) = (s.begun, passed_over);
         }
+        (s.goal_bytes, s.unqueued_bytes) = (goal_bytes.unwrap_or(0), 0);
         s.again |= pass.backlog.is_some();
     }
 
@@ -142,7 +153,7 @@ impl<'a> Pass<'a> {
         let recording = (may_record && !has_just_recorded).then_some(Recording { layout: layout.digest, members });
         (s.moved, s.next_stripe) = (shared.moved.load(Ordering::Relaxed), next);
         if !s.is_quiet {
-            (s.seen, s.total, s.found_bytes) = (0, total, 0);
+            (s.seen, s.total, s.found_bytes, s.unqueued_bytes) = (0, total, 0, 0);
         }
         Pass {
             shared,
@@ -160,15 +171,27 @@ impl<'a> Pass<'a> {
             stranded: 0,
             seen: 0,
             found_bytes: 0,
+            unqueued_bytes: 0,
+            position: s.resume_at.take().unwrap_or_default(),
             worked: Duration::ZERO,
             pages: 0,
         }
     }
 
-    /// Covers all stripe ids, and reads those that no summary accounts for.
-    async fn cover(&mut self, may_skip: bool) -> Result<(), Interrupted> {
-        let (mut next, mut after, mut is_unknown) = (may_skip.then(StripeId::default), None, false);
-        while let Some(from) = next {
+    /// Covers all stripe ids, from the position round to it.
+    async fn cover_all(&mut self, may_skip: bool) -> Result<(), Interrupted> {
+        let start = self.position;
+        self.cover(start, None, may_skip).await?;
+        let Some(end) = ShardKey::before(start) else { return Ok(()) };
+        self.scan.rewind();
+        self.cover(StripeId::default(), Some(end.stripe), may_skip).await
+    }
+
+    /// Covers the spans from `start` up to the id `end`, and reads those that no summary accounts for.
+    async fn cover(&mut self, start: StripeId, end: Option<StripeId>, may_skip: bool) -> Result<(), Interrupted> {
+        let (mut next, mut after, mut is_unknown) = (may_skip.then_some(start), ShardKey::before(start).map(|key| key.stripe), false);
+        let is_past = |id: StripeId| end.is_some_and(|end| id > end);
+        while let Some(from) = next.filter(|from| !is_past(*from)) {
             let begun = Instant::now();
             let steps;
             (steps, next) = match self.shared.plan(from).await {
@@ -185,6 +208,7 @@ impl<'a> Pass<'a> {
                         is_unknown = true;
                         continue;
                     }
+                    Step::Verified(SpanSummary { first, .. }, _) | Step::Deferred(first) if is_past(first) => break,
                     Step::Verified(summary, bytes) => {
                         self.census.add(summary.tolerance, bytes);
                         self.seen += u64::from(summary.stripes);
@@ -207,7 +231,7 @@ impl<'a> Pass<'a> {
                 self.pause(took).await?;
             }
         }
-        self.read(after, None).await
+        if end.is_some() && after == end { Ok(()) } else { self.read(after, end).await }
     }
 
     fn may_have_records(&self, after: Option<StripeId>, until: StripeId) -> bool {
@@ -228,6 +252,7 @@ impl<'a> Pass<'a> {
                     continue;
                 }
             };
+            self.position = page.stripes.first().map_or(self.position, |stripe| first_of(stripe.id));
             let mut complete = self.count(&mut page);
             let took = begun.elapsed();
             self.queue(page.lacking).await?;
@@ -263,15 +288,14 @@ impl<'a> Pass<'a> {
             let suspects = known | absent.unwrap_or(0);
             self.census.is_provisional |= suspects != known;
             let tolerance = self.census.count(stripe, suspects);
-            let standing = |osd: &OsdId| self.census.osds.binary_search_by_key(osd, |s| s.osd).ok().map(|at| self.census.osds[at]);
-            let is_available = stripe.osds.iter().all(|osd| standing(osd).is_some_and(|s| s.up));
-            let is_staying = stripe.osds.iter().all(|osd| standing(osd).is_some_and(|s| !s.leaving));
+            let is_available = shards_down(stripe, &self.census.osds) == 0;
             let is_unreported = absent.is_none() && known == 0;
             self.stranded += usize::from(is_unreported && !is_available);
             let is_well_spread = tolerance.is_none_or(|own| self.possible.is_well_spread(stripe.code, own));
             self.census.weak += u64::from(!is_well_spread);
             if let Some(recording) = &self.recording {
                 complete.extend(self.tally.take_if(|tally| tally.summary.first != first_of(stripe.id)));
+                let is_staying = shards_on(stripe, &self.census.osds, |osd| osd.is_none_or(|osd| osd.leaving)) == 0;
                 let is_well_placed = is_staying && is_well_spread;
                 let is_sound = is_unreported && is_available && is_well_placed && !page.in_other_code.contains(&stripe.id);
                 self.tally.get_or_insert_with(|| Tally::starting_with(stripe.id, recording.layout)).add(stripe, tolerance, is_sound);
@@ -289,14 +313,14 @@ impl<'a> Pass<'a> {
         self.found_bytes += page.lacking.iter().map(|job| job.bytes).sum::<u64>();
         if !self.is_quiet {
             let mut s = shared.walks.state.lock();
-            (s.seen, s.found_bytes) = (self.seen, self.found_bytes);
+            (s.seen, s.found_bytes, s.unqueued_bytes) = (self.seen, self.found_bytes, self.unqueued_bytes);
         }
         complete
     }
 
     async fn queue(&mut self, jobs: Vec<Job>) -> Result<(), Interrupted> {
         for job in jobs {
-            let spare = job.spare();
+            let (spare, bytes) = (job.spare(), job.bytes);
             if Some(spare) <= self.waits_for {
                 tokio::select! {
                     biased;
@@ -304,16 +328,21 @@ impl<'a> Pass<'a> {
                     () = self.shared.walks.survey_asked() => return Err(Interrupted),
                 }
             } else if !self.shared.queue.push(job) {
+                self.unqueued_bytes += bytes;
                 self.backlog = Some(self.backlog.map_or(spare, |fewest| fewest.min(spare)));
             }
         }
         Ok(())
     }
 
-    /// Stores the summary of a sound span, unless the metadata has it. After a failure, this pass stores no more.
+    /// Stores the summary of a sound span, unless the metadata has it. A span of mostly bare records also gets a list of the others.
     async fn record(&mut self, Tally { summary, records, is_sound }: Tally) {
         let shared = self.shared;
         self.recording.take_if(|recording| recording.members != shared.members());
+        let is_mostly_bare = records - summary.stripes >= summary.stripes.max(SUMMARISED_RECORDS_MIN);
+        if is_mostly_bare && self.recording.is_some() && shared.records.lists_sharded() {
+            self.store(ScanResult::Sharded(summary.first)).await;
+        }
         if !is_sound || records < SUMMARISED_RECORDS_MIN || self.recording.is_none() {
             return;
         }
@@ -321,9 +350,14 @@ impl<'a> Pass<'a> {
         if stored.iter().any(|stored| (stored.first, stored.layout) == (summary.first, summary.layout)) {
             return;
         }
-        shared.walks.state.lock().recorded_at = Some(Instant::now());
-        if !matches!(timeout(RECORD_TIMEOUT, shared.records.record_scan(ScanResult::Span(summary))).await, Ok(Ok(()))) {
-            tracing::debug!("the summaries from {} on are left to a later scan", summary.first);
+        self.store(ScanResult::Span(summary)).await;
+    }
+
+    /// After a failure, this pass stores no more.
+    async fn store(&mut self, result: ScanResult) {
+        self.shared.walks.state.lock().recorded_at = Some(Instant::now());
+        if !matches!(timeout(RECORD_TIMEOUT, self.shared.records.record_scan(result)).await, Ok(Ok(()))) {
+            tracing::debug!("the summaries from {} on are left to a later scan", self.position);
             self.recording = None;
         }
     }
@@ -356,9 +390,12 @@ impl<'a> Pass<'a> {
     }
 
     /// A quiet pass yields to any other. A pass that could skip nothing because of an outage yields to the survey after that outage.
+    /// Any pass yields to the survey after a further failure.
     fn check_interrupted(&self) -> Result<(), Interrupted> {
         let s = self.shared.walks.state();
         let outage_is_over = || self.began_in_outage && s.survey_asked && self.shared.layout().down.is_empty();
-        if (self.is_quiet && s.again) || outage_is_over() { Err(Interrupted) } else { Ok(()) }
+        let has_failed = |now: &Standing| !now.up && self.census.osds.iter().any(|then| then.osd == now.osd && then.up);
+        let is_outdated = s.survey_asked && self.shared.objects.standing().iter().any(has_failed);
+        if (self.is_quiet && s.again) || outage_is_over() || is_outdated { Err(Interrupted) } else { Ok(()) }
     }
 }

@@ -42,7 +42,7 @@ pub struct Progress {
     pub walk_total: u64,
     /// Data bytes a second, lately.
     pub rate_bytes_s: u64,
-    /// Until the queue is empty at that rate. `None`: not known.
+    /// Until all repairs are done at that rate, including those that are not queued yet. `None`: not known.
     pub eta_s: Option<u64>,
     /// The part of a saturated device's time that repair takes.
     pub share_percent: u8,
@@ -63,12 +63,11 @@ impl Progress {
 }
 
 /// Seconds until `queued` bytes are done at this many a second, with those that the walk will still find: they lie as dense as what it found so far.
-pub(crate) fn eta_s(queued: u64, walk: &WalkState, rate: u64) -> Option<u64> {
-    let ahead = match walk.seen {
-        0 => 0,
-        seen => walk.found_bytes.saturating_mul(walk.total.saturating_sub(seen)) / seen,
-    };
-    (queued + ahead).checked_div(rate)
+/// A walk that follows another meets the repaired stripes first, so the count of that other one is a lower bound.
+pub(crate) fn eta_s(queued: u64, repaired: u64, walk: &WalkState, rate: u64) -> Option<u64> {
+    let ahead =
+        (u128::from(walk.found_bytes) * u128::from(walk.total.saturating_sub(walk.seen))).checked_div(walk.seen.into()).unwrap_or(0);
+    (queued + walk.unqueued_bytes + ahead as u64).max(walk.goal_bytes.saturating_sub(repaired)).checked_div(rate)
 }
 
 /// Bytes done lately.
@@ -105,10 +104,14 @@ mod tests {
     #[test]
     fn the_end_is_told_from_what_waits_and_what_the_walk_will_find() {
         let walk = |seen, found_bytes| WalkState { seen, total: 400, found_bytes, ..WalkState::default() };
-        assert_eq!(eta_s(6000, &walk(0, 0), 100), Some(60));
-        assert_eq!(eta_s(6000, &walk(100, 1000), 100), Some(90), "three quarters are ahead");
-        assert_eq!(eta_s(6000, &walk(400, 9000), 100), Some(60));
-        assert_eq!(eta_s(6000, &walk(100, 1000), 0), None);
+        assert_eq!(eta_s(6000, 0, &walk(0, 0), 100), Some(60));
+        assert_eq!(eta_s(6000, 0, &walk(100, 1000), 100), Some(90), "three quarters are ahead");
+        assert_eq!(eta_s(6000, 0, &walk(400, 9000), 100), Some(60));
+        assert_eq!(eta_s(6000, 0, &walk(100, 1000), 0), None);
+        let petabyte =
+            WalkState { seen: 1 << 23, total: 1 << 24, found_bytes: 100 << 40, unqueued_bytes: 96 << 40, ..WalkState::default() };
+        assert_eq!(eta_s(4 << 40, 0, &petabyte, 1 << 40), Some(200));
+        assert_eq!(eta_s(6000, 10_000, &WalkState { goal_bytes: 50_000, ..walk(100, 0) }, 100), Some(400));
     }
 
     #[tokio::test(start_paused = true)]

@@ -199,6 +199,21 @@ impl Queue {
         }
     }
 
+    pub fn queued_ids(&self) -> Vec<StripeId> {
+        self.inner.lock().jobs.keys().copied().collect()
+    }
+
+    /// Counts the shards in `down` (bits) against a stripe, if it is still queued.
+    pub fn weaken(&self, id: StripeId, down: u64) {
+        let q = &mut *self.inner.lock();
+        if let Some(job) = q.jobs.get_mut(&id) {
+            q.order.remove(job);
+            job.gone |= down;
+            q.order.insert(job);
+        }
+        self.wake.notify_one();
+    }
+
     /// Whether a stripe is queued or being repaired.
     pub fn is_busy(&self) -> bool {
         let q = self.inner.lock();

@@ -88,7 +88,11 @@ impl Shared {
     }
 
     fn staying(&self) -> Vec<Usage> {
-        self.objects.usage().into_iter().filter(|u| !u.leaving).collect()
+        let impaired = self.objects.impaired();
+        let mut staying: Vec<Usage> = self.objects.usage().into_iter().filter(|u| !u.leaving).collect();
+        // An impaired OSD is no target.
+        staying.iter_mut().filter(|u| impaired.iter().any(|(osd, _)| *osd == u.osd)).for_each(|u| u.space.free = 0);
+        staying
     }
 
     fn show(&self, state: &'static str, loads: &Loads) {

@@ -31,7 +31,7 @@ pub trait Records: Send + Sync + 'static {
     fn stripe(&self, id: StripeId) -> Result<Option<Arc<StripeMeta>>, Failure>;
     /// Number of the bucket that it was published in.
     fn bucket(&self, id: StripeId) -> Result<Option<u32>, Failure>;
-    /// Records in order of their ids, after `after`, at most `max`, each with the number of its bucket.
+    /// Records in order of their ids, after `after`, at most `max`, each with the number of its bucket. Bare ones may be left out.
     fn stripes(&self, after: Option<StripeId>, max: usize) -> Result<Vec<(Arc<StripeMeta>, u32)>, Failure>;
     /// The records alone, of stripes that were published with shards missing.
     fn missing(&self, after: Option<StripeId>, max: usize) -> Result<Vec<Arc<StripeMeta>>, Failure>;
@@ -64,6 +64,10 @@ pub trait Records: Send + Sync + 'static {
     fn next_stripe(&self) -> Result<StripeId, Failure>;
     /// Whether the format level allows [`Records::record_scan`].
     fn keeps_scans(&self) -> bool;
+    /// Whether it also allows [`ScanResult::Sharded`].
+    fn lists_sharded(&self) -> bool {
+        false
+    }
     /// In order, from the span that starts at `from`, at most `max`. Each matches the present records of its span.
     fn summaries(&self, from: StripeId, max: usize) -> Result<Vec<SpanSummary>, Failure>;
     fn balance(&self) -> Result<Option<Balance>, Failure>;

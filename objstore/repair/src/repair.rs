@@ -23,7 +23,7 @@ use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::exec;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_base::worker::{self, Worker};
-use holdfast_objstore_client::{RepairSink, ShardFault, Upkeep};
+use holdfast_objstore_client::{Impairment, RepairSink, ShardFault, Upkeep};
 use holdfast_objstore_proto::scan::Tolerance;
 use holdfast_objstore_proto::shard::ShardKey;
 use holdfast_objstore_proto::{OsdId, StripeId, StripeMeta};
@@ -31,6 +31,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// Stripes beyond repair that are remembered over restarts, at most; the others are found again by a read or a scrub.
@@ -63,6 +64,8 @@ pub(crate) struct Shared {
     pub walks: Walks,
     pub scrub: Scrub,
     pub stop: Told<bool>,
+    /// Rung when the stripes that wait for their devices may have another rank.
+    reranked: Notify,
     /// Stripes that repair has moved off an OSD.
     pub moved: AtomicU64,
     pub harms: Harms,
@@ -115,6 +118,7 @@ impl Repair {
             fitted: Fitted::default(),
             walks: Walks::default(),
             stop: Told::new(false),
+            reranked: Notify::new(),
             moved: AtomicU64::default(),
             harms: Harms::default(),
             graves: Graves::default(),
@@ -143,7 +147,10 @@ impl Repair {
         let (workers, runtime) = (&self.shared.workers, tokio::runtime::Handle::current());
         workers.repair.spawn(&runtime, exec::background(self.shared.clone().work()));
         workers.cleanup.spawn(&runtime, exec::background(self.shared.clone().bury_on()));
-        workers.walk.spawn(&runtime, exec::background(self.shared.clone().walk_on()));
+        // A pass over a large table computes for a minute, which must not delay requests.
+        workers
+            .walk
+            .spawn(&exec::maintenance_runtime().unwrap_or_else(|| runtime.clone()), exec::background(self.shared.clone().walk_on()));
         workers.scrub.spawn(&runtime, exec::background(self.shared.clone().scrub_on()));
         if self.shared.config.networked {
             let shared = self.shared.clone();
@@ -336,7 +343,8 @@ impl Repair {
         let s = &self.shared;
         // What was deleted since is lost to nobody.
         s.queue.forget_lost(LOST_LOOKED_AT, |id| matches!(s.records.stripe(id), Ok(None)));
-        let (counts, walk) = (s.queue.counts(), s.walks.state());
+        // In this order, because a pass on another thread queues its stripes before it ends.
+        let (walk, counts) = (s.walks.state(), s.queue.counts());
         let rate = s.rate.bytes_s();
         let state = match (counts.queued + counts.in_hand, walk.under_way, counts.narrow + counts.waiting + counts.lost + walk.stranded) {
             (1.., ..) => "repairing",
@@ -359,7 +367,7 @@ impl Repair {
             walked: walk.seen,
             walk_total: walk.total,
             rate_bytes_s: rate,
-            eta_s: eta_s(counts.queued_bytes, &walk, rate).filter(|_| state == "repairing"),
+            eta_s: eta_s(counts.queued_bytes, s.metrics.bytes.get(), &walk, rate).filter(|_| state == "repairing"),
             share_percent: (s.pace.share() * 100.0).round() as u8,
         }
     }
@@ -373,6 +381,25 @@ impl Shared {
         self.walks.serve(&self.objects.standing());
         self.queue.retry(true);
         self.walks.ask_survey();
+    }
+
+    /// Ranks all waiting stripes by the OSDs that are available now. A pass might reach them only at its end.
+    pub async fn rerank(&self) {
+        self.reranked.notify_waiters();
+        let standing = self.objects.standing();
+        for ids in self.queue.queued_ids().chunks(self.config.page) {
+            for id in ids {
+                if let Ok(Some(stripe)) = self.records.stripe(*id) {
+                    self.queue.weaken(*id, shards_down(&stripe, &standing));
+                }
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// The OSDs that are drained because of read errors.
+    pub fn defective(&self) -> Vec<OsdId> {
+        self.objects.impaired().into_iter().filter(|(_, why)| *why == Impairment::Defects).map(|(osd, _)| osd).collect()
     }
 
     /// Whether no scan or repair is running or queued.
@@ -396,6 +423,7 @@ impl Shared {
         let mut retry = Instant::now() + self.config.retry;
         let mut retries = 0u64;
         let mut look = Instant::now();
+        let mut defective = self.defective();
         loop {
             // Stripes that wait for clients must not keep an urgent one out.
             while running.len() < taken_max || (running.len() < 2 * taken_max && self.queue.is_next_urgent()) {
@@ -427,6 +455,9 @@ impl Shared {
                     look = Instant::now() + self.config.missing_every;
                     taken_max = TAKEN_MIN + TAKEN_PER_OSD * self.objects.standing().len();
                     self.reload_share();
+                    if std::mem::replace(&mut defective, self.defective()) != defective {
+                        self.walks.ask();
+                    }
                     if let Err(why) = self.queue_missing() {
                         self.workers.repair.fail(&why);
                         tracing::debug!("stripes with missing shards are looked up later: {why}");
@@ -492,7 +523,14 @@ impl Shared {
     }
 
     async fn one(&self, mut job: Job, held: Held) {
-        let turn = self.pace.admit(self.work_of(&job)).await;
+        let turn = loop {
+            let reranked = self.reranked.notified();
+            tokio::select! {
+                biased;
+                turn = self.pace.admit(self.work_of(&job)) => break turn,
+                () = reranked => {}
+            }
+        };
         let outcome = self.mend(&mut job).await;
         drop(turn);
         let (id, bytes) = (job.id, job.bytes);

@@ -61,6 +61,8 @@ impl Shared {
             layout.digest = [usage.osd, host, disk].into_iter().fold(layout.digest, |hash, osd| mix(hash, osd.0.into()));
             layout.down.extend((!usage.responsive).then_some(usage.site));
         }
+        // No summary may hide a stripe that has to leave one of these.
+        layout.digest = self.defective().into_iter().fold(layout.digest, |hash, osd| mix(hash, osd.0.into()));
         layout
     }
 

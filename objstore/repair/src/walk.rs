@@ -5,8 +5,10 @@
 //!
 //! The first pass after a change of OSDs is a *survey*. It never waits for space in the queue, so it soon finds the stripes in most danger.
 //! Further passes feed what it had to pass over to the queue, one number of spare shards at a time. The next survey interrupts them.
+//! A further failure interrupts any pass. The next one starts where that one stopped and wraps around, so no part of the table starves.
 //! A *quiet* pass serves the census, reconciliation or rebalancing while nothing is in doubt. `status` does not show it.
 
+use crate::by_osd::ByOsd;
 use crate::census::Census;
 use crate::codes::differs;
 use crate::cursor::{Cursor, KEYS};
@@ -99,6 +101,12 @@ pub(crate) struct WalkState {
     pub total: u64,
     /// Data bytes of the stripes it queued.
     pub found_bytes: u64,
+    /// The part of them for which the queue had no space.
+    pub unqueued_bytes: u64,
+    /// The count of repaired bytes at which the backlog of the last walk is done.
+    pub goal_bytes: u64,
+    /// The span at which the next pass starts, if the last one was interrupted.
+    pub resume_at: Option<StripeId>,
     /// Stripes with a shard on an unavailable OSD that the last walk could not queue, because no repair is possible yet.
     /// They are only counted, so their number is not limited by the queue.
     pub stranded: usize,
@@ -168,9 +176,10 @@ impl Walks {
     }
 
     pub fn ask_survey(&self) {
-        self.state.lock().survey_asked = true;
+        let mut s = self.state.lock();
+        (s.survey_asked, s.under_way, s.again) = (true, true, true);
         self.survey.notify_one();
-        self.ask();
+        self.asked.notify_one();
     }
 
     pub async fn survey_asked(&self) {
@@ -219,6 +228,11 @@ impl Scan {
         Scan { is_patient, ..Scan::default() }
     }
 
+    /// The next page may start before the last one.
+    pub fn rewind(&mut self) {
+        self.cursors.clear();
+    }
+
     /// The next page starts after `stripe`.
     pub fn skip_past(&mut self, stripe: StripeId) {
         self.cursors.values_mut().for_each(|cursor| cursor.skip_past(stripe));
@@ -237,7 +251,7 @@ struct Bounds<'a> {
 
 /// How one OSD differs from a page of records.
 struct Difference {
-    absent: BTreeSet<ShardKey>,
+    absent: Vec<ShardKey>,
     unconfirmed: u64,
     cursor: Cursor,
 }
@@ -317,28 +331,30 @@ impl Shared {
         let standing = self.objects.standing();
         // Listing an external store costs money, and it has a collector of its own.
         let listed = standing.iter().filter(|s| s.up && s.osd != OsdId::EXTERNAL);
-        let mut named: BTreeMap<OsdId, BTreeSet<ShardKey>> = listed.map(|s| (s.osd, BTreeSet::new())).collect();
+        let mut named: ByOsd<Vec<ShardKey>> = listed.map(|s| (s.osd, Vec::new())).collect();
         for stripe in &stripes {
             for (shard, osd) in (0..).zip(&stripe.osds) {
                 if let Some(keys) = named.get_mut(osd) {
-                    keys.insert(ShardKey { stripe: stripe.id, shard });
+                    keys.push(ShardKey { stripe: stripe.id, shard });
                 }
             }
         }
         // After an error the page is read again, with new cursors.
         let (mut before, mut cursors) = (std::mem::take(&mut scan.cursors), BTreeMap::new());
-        let compared: Vec<_> = named.iter().map(|(osd, named)| self.against(*osd, before.remove(osd), bounds, named)).collect();
+        let compared: Vec<_> = named.iter().map(|(osd, named)| self.against(osd, before.remove(&osd), bounds, named)).collect();
         let (mut lacking, mut unconfirmed) = (BTreeMap::<StripeId, u64>::new(), Vec::new());
-        for (osd, difference) in named.keys().zip(join_all(compared).await) {
+        let differences = join_all(compared).await;
+        for ((osd, _), difference) in named.iter().zip(differences) {
             let Difference { absent, unconfirmed: kept, cursor } = difference?;
             for key in absent {
                 *lacking.entry(key.stripe).or_default() |= 1 << key.shard;
             }
-            unconfirmed.push((*osd, kept));
-            cursors.insert(*osd, cursor);
+            unconfirmed.push((osd, kept));
+            cursors.insert(osd, cursor);
         }
         let (mut jobs, mut in_other_code) = (Vec::new(), BTreeSet::new());
-        for (stripe, bucket) in stripes.iter().zip(buckets).filter(|(stripe, _)| !stripe.is_bare()) {
+        let crowded = self.objects.crowded_each(&stripes);
+        for ((stripe, bucket), crowded) in stripes.iter().zip(buckets).zip(crowded).filter(|((stripe, _), _)| !stripe.is_bare()) {
             let code = match scan.codes.entry(bucket) {
                 Entry::Occupied(known) => *known.get(),
                 Entry::Vacant(unknown) => *unknown.insert(self.bucket_code(bucket)?),
@@ -347,7 +363,9 @@ impl Shared {
             scan.mixed.extend(other_code.map(|_| bucket));
             in_other_code.extend(other_code.map(|_| stripe.id));
             let lacks = lacking.get(&stripe.id).copied().unwrap_or(0);
-            if lacks != 0 || self.is_misplaced(stripe, &standing) || other_code.is_some_and(|code| self.new_code_in(stripe, code).is_some())
+            if lacks != 0
+                || self.is_misplaced(stripe, &standing, crowded)
+                || other_code.is_some_and(|code| self.new_code_in(stripe, code).is_some())
             {
                 jobs.push(Job::of(stripe, lacks).without(shards_down(stripe, &standing)));
             }
@@ -356,21 +374,25 @@ impl Shared {
         Ok(Page { last, lacking: jobs, stripes, in_other_code, unconfirmed })
     }
 
-    /// Compares what the OSD holds between the two stripes with `named`, and drops the rest. `cursor` is where the page before ended.
+    /// Compares what the OSD holds between the two stripes with the sorted `named`, and drops the rest. `cursor` is where the page before ended.
     async fn against(
         &self,
         osd: OsdId,
         mut cursor: Option<Cursor>,
         Bounds { after, last, is_patient, turn }: Bounds<'_>,
-        named: &BTreeSet<ShardKey>,
+        named: &[ShardKey],
     ) -> Result<Difference, String> {
         loop {
             let is_fresh = cursor.is_none();
             let mut at = cursor.take().unwrap_or_else(|| Cursor::after(after.map(|stripe| ShardKey { stripe, shard: u8::MAX })));
-            let (mut absent, mut extra, mut unconfirmed) = (named.clone(), Vec::new(), 0);
+            let (mut absent, mut extra, mut unconfirmed) = (Vec::new(), Vec::new(), 0);
+            let mut expected = named.iter().copied().peekable();
             loop {
                 while let Some(key) = at.take(last) {
-                    if !absent.remove(&key) {
+                    while let Some(passed) = expected.next_if(|next| *next < key) {
+                        absent.push(passed);
+                    }
+                    if expected.next_if_eq(&key).is_none() {
                         extra.push(key);
                     }
                 }
@@ -385,6 +407,7 @@ impl Shared {
                 at.extend(self.objects.holdings(osd, at.listed, KEYS).await.map_err(|e| format!("{osd}: {e}"))?);
                 tokio::task::yield_now().await;
             }
+            absent.extend(expected);
             // Keys that were listed before the records were read do not prove that a shard is absent.
             if is_fresh || absent.is_empty() {
                 let _turn = turn.lock().await;
@@ -434,10 +457,11 @@ impl Shared {
     }
 
     /// Whether the record alone shows that a shard is missing, or that another OSD should have one.
-    pub(crate) fn is_misplaced(&self, stripe: &StripeMeta, standing: &[Standing]) -> bool {
-        let deferred = self.deferred(stripe, standing, 0);
-        let leaves = shards_on(stripe, standing, |osd| osd.is_none_or(|osd| osd.leaving)) & !deferred != 0;
+    pub(crate) fn is_misplaced(&self, stripe: &StripeMeta, standing: &[Standing], crowded: u64) -> bool {
+        let leaving = shards_on(stripe, standing, |osd| osd.is_none_or(|osd| osd.leaving));
+        let deferred = if leaving == 0 { 0 } else { self.deferred(stripe, standing, 0) };
+        let leaves = leaving & !deferred != 0;
         let other = |s: &Standing| s.up && !s.leaving && !stripe.osds.contains(&s.osd);
-        stripe.missing != 0 || (leaves && standing.iter().any(other)) || self.objects.crowded(stripe) & !deferred != 0
+        stripe.missing != 0 || (leaves && standing.iter().any(other)) || crowded & !deferred != 0
     }
 }

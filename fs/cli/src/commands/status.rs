@@ -274,7 +274,7 @@ pub fn repair_line(Document { repair: r, .. }: &Document) -> String {
     let parts = [
         (r.state == "walking", format!(", {} of about {} stripes checked", r.walked, r.walk_total)),
         (r.queued > 0, format!(", {} stripes ({}) to go, {}/s", r.queued, human(r.queued_bytes), human(r.rate_bytes_s))),
-        (r.eta_s.is_some(), format!(", about {} s", r.eta_s.unwrap_or(0))),
+        (r.eta_s.is_some(), format!(", ends in about {}", crate::output::span(r.eta_s.unwrap_or(0)))),
         (r.narrow > 0, format!(", {} stripes are in a narrower code until there is free space", r.narrow)),
         (r.waiting > 0, format!(", {} wait for an OSD", r.waiting)),
         (r.lost > 0, format!(", {} cannot be repaired (see: holdfast admin unreadable)", r.lost)),

@@ -52,7 +52,8 @@ fn gauges(r: &LocalNode, status: &Status) -> Registry {
     register("debt_deleting", "Unreachable stripes and inodes that await deletion", debt.deleting);
     register("debt_compaction_chunks", "Chunks that compaction has yet to examine or rewrite", debt.compaction_chunks);
     register("debt_packs_dead_bytes", "Bytes that are dead in packs of small files", dead_in_packs);
-    register("debt_small_stripes", "Small stripes that will be gathered into packs", meta.stats.small);
+    register("debt_small_stripes", "Small stripes that will be gathered into packs", meta.stats.small_copies());
+    register("debt_repack_stripes", "Other stripes that are listed for repacking", meta.stats.misfits);
     if status.node.is_some() {
         let count = |is: fn(&holdfast_fs_node::NodeStatus) -> bool| status.nodes.iter().filter(|node| is(&node.entry)).count() as u64;
         register("cluster_has_leader", "Whether this node reaches a leader", status.leader.is_some().into());

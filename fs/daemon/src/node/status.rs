@@ -21,6 +21,7 @@ use holdfast_fs_node::{Background, Condition, Health, To, Verdict, WorkerStatus}
 use holdfast_meta_log::Mirror;
 use holdfast_meta_server::{SessionStatus, Status as MetaStatus};
 use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_client::{Impairment, Upkeep};
 use holdfast_objstore_proto::{Code, OsdId};
 use holdfast_objstore_repair::{Harm, Obstacle, Progress};
 use serde_json::{Value, json};
@@ -153,6 +154,7 @@ pub async fn cluster_wide(r: &LocalNode) -> Status {
     let mut buckets = buckets::describe_all(&meta, leading.as_ref().map(|leading| &*leading.service));
     if let Some(leading) = &leading {
         status.verdict.add("", leading.collector.as_ref().and_then(|collector| collector.warning()).map(Condition::StoreRefusesDeletes));
+        add_impaired_disks(&mut status, leading);
         super::protection::add_status(&mut status, leading.service.protection());
         let lacks_backup = status.backups.is_some_and(|backups| backups.count == 0) && r.storage.layout.backends.etcd.is_none();
         status.verdict.add("", (lacks_backup && meta.stats.bytes >= BACKUP_WARNING_BYTES).then_some(Condition::NoMetadataBackup()));
@@ -169,6 +171,18 @@ pub async fn cluster_wide(r: &LocalNode) -> Status {
         clocks::add_status(&mut status, member).await;
     }
     status
+}
+
+fn add_impaired_disks(status: &mut Status, leading: &Background) {
+    for (id, impairment) in leading.packs.objects.impaired() {
+        let Some(osd) = status.osds.iter().find(|osd| osd.id == id.to_string()) else { continue };
+        let name = format!("{id} in {}{}", osd.host.as_ref().map_or(String::new(), |host| format!("{host}:")), osd.path);
+        let condition = match impairment {
+            Impairment::Slow { times } => Condition::SlowDisk(name, times),
+            Impairment::Defects => Condition::DefectiveDisk(name),
+        };
+        status.verdict.add("", [condition]);
+    }
 }
 
 fn add_space(status: &mut Status, r: &LocalNode, meta: &MetaStatus, leading: Option<&Background>) {
@@ -225,9 +239,14 @@ fn metadata(meta: &MetaStatus) -> Metadata {
     let more = json!({
         "staged": s.staged, "held_log_bytes": meta.held_bytes, "packs": s.packs, "pack_bytes": s.pack_bytes,
         "packed": s.packed, "packed_bytes": s.packed_bytes, "sparse_packs": s.sparse, "dead_in_stripes": s.dead,
+        "repack_stripes": s.misfits,
     });
-    let packs =
-        Packs { staged_bytes: s.staged_bytes, dead_bytes: s.pack_bytes.saturating_sub(s.packed_bytes), small_stripes: s.small, more };
+    let packs = Packs {
+        staged_bytes: s.staged_bytes,
+        dead_bytes: s.pack_bytes.saturating_sub(s.packed_bytes),
+        small_stripes: s.small_copies(),
+        more,
+    };
     let more = json!({
         "inodes": s.inodes, "stripes": s.stripes, "orphans_queued": meta.orphans_queued, "checkpoints": meta.checkpoints,
         "recalls": meta.recalls, "evictions": meta.evictions, "snapshot": meta.snapshot.as_ref().map(snapshots::shown),

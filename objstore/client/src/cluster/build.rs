@@ -18,8 +18,16 @@ use std::sync::Arc;
 
 /// The memory for one stripe of background work.
 pub(crate) struct Reserved {
-    _charge: Charge,
-    _cache: Option<Room>,
+    charge: Charge,
+    cache: Option<Room>,
+}
+
+impl Reserved {
+    /// Returns all but `bytes`.
+    pub(super) fn shrink(&mut self, bytes: u64) {
+        drop(self.charge.split(self.charge.bytes().saturating_sub(bytes)));
+        self.cache = None;
+    }
 }
 
 struct Assembled {
@@ -44,11 +52,11 @@ impl Cluster {
     /// Waits until background work may hold a stripe of `len` bytes. A large one displaces read-ahead.
     pub(crate) async fn reserve_memory(&self, len: u32) -> Reserved {
         let charge = self.repair_memory.charge(len.into()).await;
-        Reserved { _charge: charge, _cache: if len > STRIPE_BYTES_MAX { self.cache.lend(len.into()) } else { None } }
+        Reserved { charge, cache: if len > STRIPE_BYTES_MAX { self.cache.lend(len.into()) } else { None } }
     }
 
     /// One OSD of each host that can build stripes.
-    fn builders(&self) -> Vec<Arc<Slot>> {
+    pub(super) fn builders(&self) -> Vec<Arc<Slot>> {
         let mut usable = self.slots().list.clone();
         usable.retain(|slot| {
             self.is_networked() && self.config.level.allows(FormatLevel::V5) && slot.failure().is_none() && !slot.leaving() && !slot.hangs()
@@ -86,6 +94,6 @@ impl Cluster {
 
     /// The file and the chunk for which the stripe was written.
     pub async fn origin(&self, stripe: &StripeMeta) -> Option<Hint> {
-        maintenance(self.any_head(stripe)).await.map(|head| head.hint)
+        maintenance(self.any_head(stripe, 0)).await.map(|head| head.hint)
     }
 }

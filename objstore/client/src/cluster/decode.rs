@@ -6,6 +6,7 @@
 
 use super::Cluster;
 use super::read::{Faults, note, until_slow};
+use crate::demand::is_maintenance;
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_objstore_base::buf::AlignedBuf;
@@ -17,6 +18,7 @@ use holdfast_objstore_proto::StripeMeta;
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use smallvec::{SmallVec, smallvec};
 use std::ops::Range;
+use std::time::Duration;
 
 /// A piece that was read.
 pub(crate) struct Have {
@@ -86,7 +88,9 @@ impl Cluster {
             async move { (shard, self.get(stripe, shard, at, len as u32).await) }
         };
         let mut asked: FuturesUnordered<_> = order.by_ref().take(k.saturating_sub(found)).map(ask).collect();
-        let slow = until_slow(self.read_hedge());
+        // No client waits for background work, so it reads more than K shards only for a device that has stopped.
+        let patience = if is_maintenance() { self.config.hedge_max * 2 } else { Duration::ZERO };
+        let slow = until_slow(self.read_hedge().map(|hedge| hedge.max(patience)));
         tokio::pin!(slow);
         let mut hedged = false;
         while found < k {

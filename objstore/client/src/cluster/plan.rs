@@ -90,6 +90,7 @@ impl Cluster {
         let (code, open) = self.fit(known_slots, takes_part, wanted, len, known)?;
         let candidates: SmallVec<[Candidate; 16]> = open.iter().map(|(s, free)| candidate(s, *free)).collect();
         let mut homes = place(id, code, &candidates);
+        super::impaired::replace(id, &mut homes, &candidates, known_slots);
         match known.origin {
             Some(Hint { inode, chunk, .. }) => {
                 follow_file(inode.0, u64::from(chunk) * CHUNK_BYTES / u64::from(shard_bytes(code, len)), &mut homes)

@@ -171,7 +171,7 @@ impl Cluster {
         let mut order: SmallVec<[u8; 8]> = (0..n).map(|i| ((first + i) % n) as u8).collect();
         let rank = |shard: u8| {
             let slot = stripe.osds.get(shard as usize).and_then(|osd| self.slot(*osd));
-            let busy = slot.is_none_or(|s| s.owed() > 0);
+            let busy = slot.is_none_or(|s| s.owed() > 0 || s.impairment().is_some());
             (stripe.missing >> shard & 1, busy)
         };
         if stripe.missing != 0 || !self.one_domain() {

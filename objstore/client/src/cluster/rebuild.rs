@@ -4,6 +4,7 @@
 //! on its home and was read back from there. It goes to its own home where that takes new shards and no other device has fewer of the
 //! stripe's, else to an OSD that no shard of the stripe is on, so that homes stay distinct.
 
+use super::build::Reserved;
 use super::plan::{RECORD_OVERHEAD, candidate};
 use super::read::Faults;
 use super::slot::{Slot, Slots};
@@ -12,12 +13,13 @@ use crate::remote::Role;
 use crate::upkeep::{Rebuild, repair_reserve};
 use crate::{Error, Result, ShardFault};
 use bytes::Bytes;
+use futures::future::OptionFuture;
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_ec::layout::Piece;
 use holdfast_objstore_ec::placement::{self, Candidate, Site};
-use holdfast_objstore_proto::shard::{self, FlushToken, Hint, OsdSpace, ShardHead, ShardKey, ShardPut, ShardRebuild, TASK_SESSION};
+use holdfast_objstore_proto::shard::{self, FlushToken, Hint, OsdSpace, ShardHead, ShardKey, ShardPut, ShardRead, TASK_SESSION};
 use holdfast_objstore_proto::{OsdId, SessionEpoch, SessionId, StripeMeta};
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -32,6 +34,12 @@ pub(super) const MEMORY_BYTES: u64 = 32 << 20;
 pub(crate) enum Reserve {
     Keep,
     Use,
+}
+
+/// New shards with their headers, and the memory that they take.
+pub(super) struct Made {
+    pub shards: Vec<ShardRead>,
+    _memory: Option<Reserved>,
 }
 
 impl Cluster {
@@ -62,44 +70,34 @@ impl Cluster {
                 need: stripe.code.n(),
             });
         }
-        let author = self.author(stripe, r.task).await;
-        let head_of = |shard: usize, (session, epoch, hint): (SessionId, SessionEpoch, Hint)| ShardHead {
-            key: ShardKey { stripe: stripe.id, shard: shard as u8 },
-            codec: stripe.codec,
-            code: stripe.code,
-            stripe_len: stripe.len,
-            digest: stripe.digest,
-            session,
-            epoch,
-            hint,
-        };
         let mut made = 0;
-        if let (Ok(author), Some(Role::Leader(_)), 1..) = (&author, self.role, r.task) {
-            for shard in wanted.clone() {
-                let Some(home) = homes_for(&record, shard).into_iter().next() else { continue };
-                let (readable, background) = (r.readable >> shard & 1 == 1, home.osd == stripe.osds[shard]);
-                if self.delegate(&home, ShardRebuild { stripe: stripe.clone(), head: head_of(shard, *author), readable, background }).await
-                {
-                    self.note_rebuilt(&mut record, shard, home.osd);
-                    wanted.retain(|other| *other != shard);
-                    made += 1;
+        if let (Some(Role::Leader(_)), 1..) = (self.role, r.task) {
+            let (mut planned, mut homes) = (record.clone(), Vec::new());
+            for &shard in &wanted {
+                // An OSD that another shard is to leave is not free until that move has succeeded.
+                let is_free = |home: &Arc<Slot>| home.osd == stripe.osds[shard] || !stripe.osds.contains(&home.osd);
+                if let Some(home) = homes_for(&planned, shard).into_iter().next().filter(is_free) {
+                    planned.osds[shard] = home.osd;
+                    planned.missing &= !(1 << shard);
+                    homes.push((shard, home));
                 }
+            }
+            for (shard, home) in self.delegate(&r, &homes).await {
+                self.note_rebuilt(&mut record, shard, home);
+                wanted.retain(|other| *other != shard);
+                made += 1;
             }
             if made > 0 && wanted.iter().all(|shard| homes_for(&record, *shard).is_empty()) {
                 return Ok(Arc::new(record));
             }
         }
-        // A writer does not wait behind repair.
-        let _memory = if r.task == 0 { None } else { Some(self.reserve_memory(stripe.len).await) };
         let mut faults = Faults::new();
-        let bytes = match self.shards_of(&r, &wanted, &mut faults).await {
+        let Made { shards, _memory } = match self.make_shards(&r, &wanted, &mut faults).await {
             Err(_) if made > 0 => return Ok(Arc::new(record)),
-            bytes => bytes?,
+            shards => shards?,
         };
-        let author = author?;
-        for (shard, data) in wanted.into_iter().zip(bytes) {
-            let (head, crcs) = (head_of(shard, author), data.chunks(BLOCK).map(crc32c).collect());
-            let mut put = ShardPut { head, data, crcs, background: false };
+        for (shard, read) in wanted.into_iter().zip(shards) {
+            let mut put = put_of(read, false);
             for home in homes_for(&record, shard).into_iter().take(HOMES_MAX) {
                 // It had room for it before, if perhaps in another order: what is kept back there makes up for that.
                 put.background = home.osd == stripe.osds[shard];
@@ -139,13 +137,44 @@ impl Cluster {
         record.missing &= !(1 << shard);
     }
 
-    /// All bytes of each wanted shard: as they stand where they can be read, else decoded.
-    pub(super) async fn shards_of(&self, r: &Rebuild, wanted: &[usize], faults: &mut Faults) -> Result<Vec<Bytes>> {
-        let (stripe, len) = (&r.stripe, r.stripe.shard_bytes());
+    /// The wanted shards, in their order.
+    pub(super) async fn make_shards(&self, r: &Rebuild, wanted: &[usize], faults: &mut Faults) -> Result<Made> {
+        let (stripe, made_bytes) = (&r.stripe, r.stripe.shard_bytes() * wanted.len() as u32);
+        // A writer does not wait behind repair.
+        let reserve = |bytes: u32| OptionFuture::from((r.task != 0).then(|| self.reserve_memory(bytes)));
+        let mut copied = None;
+        if wanted.iter().all(|shard| r.readable >> shard & 1 == 1) {
+            let memory = reserve(made_bytes).await;
+            copied = self.read_in_place(r, wanted).await.into_iter().collect::<Option<Vec<Bytes>>>().map(|bytes| (bytes, memory));
+        }
+        let unread = if copied.is_some() { !r.readable } else { r.shards };
+        let (bytes, memory) = match copied {
+            Some(copied) => copied,
+            None => {
+                let mut memory = reserve(stripe.len).await;
+                let bytes = self.shards_of(r, wanted, faults).await?;
+                memory.iter_mut().for_each(|memory| memory.shrink(made_bytes.into()));
+                (bytes, memory)
+            }
+        };
+        let author = self.author(stripe, r.task, unread).await?;
+        let shards = wanted.iter().zip(bytes).map(|(shard, data)| ShardRead { head: head_of(stripe, *shard, author), data }).collect();
+        Ok(Made { shards, _memory: memory })
+    }
+
+    /// `None` for each wanted shard that has no readable copy.
+    async fn read_in_place(&self, r: &Rebuild, wanted: &[usize]) -> Vec<Option<Bytes>> {
         let mut bytes: Vec<Option<Bytes>> = vec![None; wanted.len()];
         for (at, shard) in wanted.iter().enumerate().filter(|(_, s)| r.readable >> **s & 1 == 1) {
-            bytes[at] = self.get(stripe, *shard as u8, 0, len).await.ok();
+            bytes[at] = self.get(&r.stripe, *shard as u8, 0, r.stripe.shard_bytes()).await.ok();
         }
+        bytes
+    }
+
+    /// All bytes of each wanted shard: as they stand where they can be read, else decoded.
+    async fn shards_of(&self, r: &Rebuild, wanted: &[usize], faults: &mut Faults) -> Result<Vec<Bytes>> {
+        let (stripe, len) = (&r.stripe, r.stripe.shard_bytes());
+        let mut bytes = self.read_in_place(r, wanted).await;
         let absent: SmallVec<[usize; 4]> = (0..wanted.len()).filter(|at| bytes[*at].is_none()).collect();
         if !absent.is_empty() {
             let have: SmallVec<[Have; 4]> = wanted
@@ -173,18 +202,23 @@ impl Cluster {
     }
 
     /// The session, epoch and hint for new shards of a stripe. A client may not write as a task, so it keeps the stripe's session.
-    pub(crate) async fn author(&self, stripe: &StripeMeta, task: u64) -> Result<(SessionId, SessionEpoch, Hint)> {
-        match (self.any_head(stripe).await, self.role) {
+    pub(crate) async fn author(&self, stripe: &StripeMeta, task: u64, unread: u64) -> Result<(SessionId, SessionEpoch, Hint)> {
+        match (self.any_head(stripe, unread).await, self.role) {
             (Some(head), Some(Role::Client)) => Ok((head.session, head.epoch, head.hint)),
             (None, Some(_)) => Err(Error::Unavailable { up: 0, need: 1 }),
             (head, _) => Ok((TASK_SESSION, SessionEpoch(task), head.map(|head| head.hint).unwrap_or_default())),
         }
     }
 
-    pub(super) async fn any_head(&self, stripe: &StripeMeta) -> Option<ShardHead> {
-        for (shard, osd) in stripe.osds.iter().enumerate() {
-            let Some(slot) = self.slot(*osd).filter(|s| s.failure().is_none() && !s.hangs()) else { continue };
-            if let Ok(head) = slot.service.head(ShardKey { stripe: stripe.id, shard: shard as u8 }).await
+    /// It asks the shards in `unread` (bits) last. An OSD has the header of a shard that was just read in its cache.
+    pub(super) async fn any_head(&self, stripe: &StripeMeta, unread: u64) -> Option<ShardHead> {
+        let mut order = self.preference(stripe, 0);
+        order.sort_by_key(|shard| unread >> shard & 1);
+        for shard in order {
+            let Some(slot) = self.slot(*stripe.osds.get(usize::from(shard))?).filter(|s| s.failure().is_none() && !s.hangs()) else {
+                continue;
+            };
+            if let Ok(head) = slot.service.head(ShardKey { stripe: stripe.id, shard }).await
                 && head.digest == stripe.digest
             {
                 return Some(head);
@@ -208,13 +242,16 @@ impl Cluster {
             homes.insert(at, own.clone());
         }
         homes.retain(|home| home.site.sharing(&others).host < host_max);
+        if homes.first().is_some_and(|home| home.impairment().is_some()) {
+            homes.sort_by_cached_key(|home| (home.site.sharing(&others), home.has_defects(), home.impairment().is_some()));
+        }
         homes
     }
 
     /// OSDs that have no shard of a stripe and could take one.
     pub(crate) fn free_for<'a>(&self, stripe: &StripeMeta, slots: &'a Slots, reserve: Reserve) -> SmallVec<[&'a Arc<Slot>; 16]> {
         let free = |space: OsdSpace| if reserve == Reserve::Use { space.free } else { space.free.saturating_sub(repair_reserve(&space)) };
-        slots.list.iter().filter(|s| !stripe.osds.contains(&s.osd) && self.takes(s, stripe, free)).collect()
+        slots.list.iter().filter(|s| !stripe.osds.contains(&s.osd) && !s.has_defects() && self.takes(s, stripe, free)).collect()
     }
 
     /// Only a stripe that has lost all of its redundancy may use the reserve.
@@ -245,12 +282,19 @@ impl Cluster {
             return 0;
         }
         let shards: SmallVec<[Site; 6]> = (0..stripe.osds.len()).map(|i| slots.site_of(stripe, i)).collect();
-        // The usual stripe on many hosts needs no look at the other OSDs.
-        if shards.iter().enumerate().all(|(at, site)| shards[..at].iter().all(|other| other.host != site.host)) {
-            return 0;
-        }
         let free: SmallVec<[Site; 16]> = self.free_for(stripe, &slots, Reserve::Keep).iter().map(|s| s.site).collect();
         placement::crowded(&shards, &free)
+    }
+
+    /// A shard, as a bit, that can leave a device with defects without a loss of fault tolerance. Any other follows after its move.
+    pub(super) fn rescuable_shard(&self, stripe: &StripeMeta, slots: &Slots) -> u64 {
+        let can_leave = |shard: &usize| {
+            let best = || self.homes_for(stripe, *shard, slots.host_max(stripe.code), Reserve::Keep).into_iter().next();
+            let others = placement::without((0..stripe.osds.len()).map(|i| slots.site_of(stripe, i)), *shard);
+            let own = slots.get(stripe.osds[*shard]).filter(|own| own.has_defects());
+            own.is_some_and(|own| best().is_some_and(|to| to.osd != own.osd && to.site.sharing(&others) <= own.site.sharing(&others)))
+        };
+        (0..stripe.osds.len()).find(can_leave).map_or(0, |shard| 1 << shard)
     }
 
     /// Puts a shard on its home, makes it stable, and reads it back from the device.
@@ -283,6 +327,15 @@ impl Cluster {
             }
         }
     }
+}
+
+pub(super) fn head_of(stripe: &StripeMeta, shard: usize, (session, epoch, hint): (SessionId, SessionEpoch, Hint)) -> ShardHead {
+    let key = ShardKey { stripe: stripe.id, shard: shard as u8 };
+    ShardHead { key, codec: stripe.codec, code: stripe.code, stripe_len: stripe.len, digest: stripe.digest, session, epoch, hint }
+}
+
+pub(super) fn put_of(ShardRead { head, data }: ShardRead, background: bool) -> ShardPut {
+    ShardPut { head, crcs: data.chunks(BLOCK).map(crc32c).collect(), data, background }
 }
 
 /// Makes one shard durable. `NotFound` means that its OSD lost it before the flush.

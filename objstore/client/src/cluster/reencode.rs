@@ -20,7 +20,7 @@ impl Cluster {
     /// The same, without OSDs that are known to refuse it. Keys that turn out to hold another encoding are added to `known`.
     pub(crate) async fn reencode_with(&self, stripe: Arc<StripeMeta>, code: Code, task: u64, known: &mut Known) -> Result<Arc<StripeMeta>> {
         let data = self.read_osds(&stripe, 0..stripe.len).await?;
-        let (session, epoch, hint) = self.author(&stripe, task).await?;
+        let (session, epoch, hint) = self.author(&stripe, task, 0).await?;
         known.held.extend(stripe.osds.iter().enumerate().map(|(shard, osd)| (*osd, shard as u8, None)));
         let plan = self.plan(stripe.id, code, stripe.len, known)?;
         let mut homes = plan.homes;

@@ -28,9 +28,11 @@ impl Cluster {
         if let Some((_, profile)) = recent.filter(|(at, _)| now < *at + PROFILE_AGE_MAX) {
             return profile;
         }
+        self.judge_devices();
         let weaker = |a: OsdProfile, b: OsdProfile| OsdProfile {
             segment_bytes: a.segment_bytes.min(b.segment_bytes),
             is_hard_disk: a.is_hard_disk || b.is_hard_disk,
+            ..OsdProfile::default()
         };
         let found = self.slots().list.iter().filter(|slot| slot.failure().is_none()).map(|slot| slot.service.profile()).reduce(weaker);
         *self.profile.0.lock() = found.map(|profile| (now, profile));
@@ -81,7 +83,7 @@ mod tests {
     #[test]
     fn small_devices_and_small_budgets_give_smaller_stripes() {
         let mib = |k, segment: u64, limit: u64| {
-            stripe_bytes(Code::new(k, k / 4 + 1), OsdProfile { segment_bytes: segment << 20, is_hard_disk: false }, limit << 20) >> 20
+            stripe_bytes(Code::new(k, k / 4 + 1), OsdProfile { segment_bytes: segment << 20, ..OsdProfile::default() }, limit << 20) >> 20
         };
         assert_eq!([mib(4, 64, 64), mib(4, 16, 64), mib(4, 4, 64)], [16, 8, 4]);
         assert_eq!([mib(16, 64, 512), mib(16, 64, 48), mib(16, 64, 0), mib(16, 4, 64)], [64, 32, 4, 4]);

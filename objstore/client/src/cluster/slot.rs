@@ -6,6 +6,7 @@
 //! only for what it acknowledged itself.
 
 use super::hosts::Hosts;
+use crate::Impairment;
 use crate::demand::Demand;
 use holdfast_objstore_ec::placement::Site;
 use holdfast_objstore_proto::cluster::HostId;
@@ -30,6 +31,7 @@ pub(crate) struct Slot {
     /// Reads that were too slow since it last answered one.
     overtaken: AtomicU32,
     leaving: AtomicBool,
+    impairment: Mutex<Option<Impairment>>,
     /// Of one that came in the place of another: the writings it acknowledged.
     acked: Option<Mutex<Acked>>,
 }
@@ -140,6 +142,7 @@ impl Slot {
             owed: AtomicU32::new(0),
             overtaken: AtomicU32::new(0),
             leaving: AtomicBool::new(false),
+            impairment: Mutex::default(),
             acked,
         })
     }
@@ -169,6 +172,19 @@ impl Slot {
 
     pub fn set_leaving(&self, leaving: bool) {
         self.leaving.store(leaving, Ordering::Relaxed);
+    }
+
+    /// As of the last `Cluster::judge_devices`.
+    pub fn impairment(&self) -> Option<Impairment> {
+        *self.impairment.lock()
+    }
+
+    pub fn set_impairment(&self, impairment: Option<Impairment>) {
+        *self.impairment.lock() = impairment;
+    }
+
+    pub fn has_defects(&self) -> bool {
+        self.impairment() == Some(Impairment::Defects)
     }
 
     /// Why it is out of service, if it is.

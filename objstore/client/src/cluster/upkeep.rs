@@ -3,9 +3,10 @@
 use super::Cluster;
 use super::plan::Known;
 use super::rebuild::flush_shard;
+use super::spread::Spread;
 use crate::demand::maintenance;
 use crate::remote::Role;
-use crate::upkeep::{ClientDemand, Examined, Rebuild, Standing, Upkeep, Usage};
+use crate::upkeep::{ClientDemand, Examined, Impairment, Rebuild, Standing, Upkeep, Usage};
 use crate::{Error, Result, Site};
 use futures::future::join_all;
 use holdfast_objstore_base::BoxFuture;
@@ -21,7 +22,11 @@ impl Upkeep for Cluster {
         if let Some(store) = self.external() {
             return Box::pin(super::external::examine(&**store, stripe, whole));
         }
-        Box::pin(self.examine_shards(stripe, whole))
+        Box::pin(self.examine_shards(stripe, whole, 0))
+    }
+
+    fn examine_only<'a>(&'a self, stripe: &'a Arc<StripeMeta>, shards: u64) -> BoxFuture<'a, Examined> {
+        if self.external().is_some() { self.examine(stripe, shards) } else { Box::pin(self.examine_shards(stripe, shards, !shards)) }
     }
 
     fn rebuild(&self, rebuild: Rebuild) -> BoxFuture<'_, Result<Arc<StripeMeta>>> {
@@ -34,7 +39,8 @@ impl Upkeep for Cluster {
 
     fn reencode(&self, stripe: Arc<StripeMeta>, code: Code, task: u64) -> BoxFuture<'_, Result<Arc<StripeMeta>>> {
         Box::pin(maintenance(async move {
-            let _memory = self.reserve_memory(stripe.len).await;
+            // Other shard borders need a copy of the data.
+            let _memory = self.reserve_memory(2 * stripe.len).await;
             self.reencode_stripe(stripe, code, task).await
         }))
     }
@@ -57,7 +63,17 @@ impl Upkeep for Cluster {
     }
 
     fn crowded(&self, stripe: &StripeMeta) -> u64 {
-        self.crowded_shards(stripe)
+        Spread::of(self).crowded(stripe)
+    }
+
+    fn crowded_each(&self, stripes: &[Arc<StripeMeta>]) -> Vec<u64> {
+        let mut spread = Spread::of(self);
+        stripes.iter().map(|stripe| spread.crowded(stripe)).collect()
+    }
+
+    fn impaired(&self) -> Vec<(OsdId, Impairment)> {
+        self.judge_devices();
+        self.slots().list.iter().filter_map(|slot| Some((slot.osd, slot.impairment()?))).collect()
     }
 
     fn takes_shard(&self, stripe: &StripeMeta) -> bool {
@@ -117,6 +133,11 @@ impl Upkeep for Cluster {
             .collect()
     }
 
+    fn likely_sources(&self, stripe: &StripeMeta, gone: u64) -> Vec<OsdId> {
+        let sources = self.preference(stripe, 0).into_iter().filter(|shard| gone >> shard & 1 == 0);
+        sources.filter_map(|shard| stripe.osds.get(usize::from(shard)).copied()).take(stripe.code.k.into()).collect()
+    }
+
     fn likely_homes_in(&self, stripe: &StripeMeta, code: Code) -> Vec<OsdId> {
         let plan = self.plan(stripe.id, code, stripe.len, &Known::default());
         plan.map_or(Vec::new(), |plan| plan.homes.iter().map(|home| home.osd).collect())
@@ -139,8 +160,10 @@ impl Upkeep for Cluster {
 }
 
 impl Cluster {
-    async fn examine_shards(&self, stripe: &Arc<StripeMeta>, whole: u64) -> Examined {
-        let looks = (0..stripe.code.n() as u8).map(|shard| async move {
+    async fn examine_shards(&self, stripe: &Arc<StripeMeta>, whole: u64, trusted: u64) -> Examined {
+        let is_up = |shard: &usize| self.slot(stripe.osds[*shard]).is_some_and(|slot| slot.failure().is_none());
+        let good = trusted & (0..stripe.osds.len()).filter(is_up).fold(0, |bits, shard| bits | 1u64 << shard);
+        let looks = (0..stripe.code.n() as u8).filter(|shard| good >> shard & 1 == 0).map(|shard| async move {
             let slot = stripe.osds.get(shard as usize).and_then(|osd| self.slot(*osd));
             let Some(slot) = slot.filter(|s| s.failure().is_none()) else { return (shard, None) };
             let key = ShardKey { stripe: stripe.id, shard };
@@ -152,7 +175,7 @@ impl Cluster {
             };
             (shard, Some(answer))
         });
-        let mut seen = Examined::default();
+        let mut seen = Examined { good, ..Examined::default() };
         for (shard, answer) in join_all(looks).await {
             let bit = 1 << shard;
             match answer {

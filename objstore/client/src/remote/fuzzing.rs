@@ -9,7 +9,7 @@ use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_base::fuzzing::Target;
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_proto::cluster::Term;
-use holdfast_objstore_proto::shard::{Error, FlushToken, Hint, OsdRun, ShardHead, ShardKey, Stamp};
+use holdfast_objstore_proto::shard::{Error, FlushToken, Hint, OsdRun, ShardDecode, ShardHead, ShardKey, ShardPull, Stamp};
 use holdfast_objstore_proto::{Code, Codec, OsdId, SessionEpoch, SessionId, StripeId, StripeMeta, StripeRange};
 use holdfast_objstore_rpc::Message;
 use serde::Serialize;
@@ -41,6 +41,8 @@ fn message(head: &[u8]) -> Message {
 
 fn requests() -> Vec<Vec<u8>> {
     let (term, range) = (Some(Term { number: 3, leader: 1 }), StripeRange { first: KEY.stripe, count: 8 });
+    let stripe = Arc::new(StripeMeta { osds: [OsdId(1)].into_iter().collect(), ..StripeMeta::bare(KEY.stripe, 100) });
+    let decode = ShardDecode { stripe, shards: 1, readable: 1, task: 2, shard: 0 };
     let ops = [
         Op::Put { head: head(), crcs: [crc32c(BODY)].into(), background: false },
         Op::Flush(vec![FlushToken { key: KEY, digest: 3 }]),
@@ -57,6 +59,8 @@ fn requests() -> Vec<Vec<u8>> {
             readable: true,
             background: false,
         }),
+        Op::Decode(decode.clone()),
+        Op::Pull(ShardPull { decode, decoder: Some(OsdId(2)), background: false }),
         Op::Retire { range, live: vec![KEY.stripe], stamp: Stamp::default() },
     ];
     let calls = ops.into_iter().map(|op| Request::Call { term, osd: OsdId(1), op });

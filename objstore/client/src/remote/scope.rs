@@ -104,6 +104,8 @@ impl Limits {
             | Op::Retire { .. }
             | Op::Rebuild(_)
             | Op::Build(_)
+            | Op::Pull(_)
+            | Op::Decode(_)
             | Op::GetBlocks { .. }
             | Op::Fetch { .. } => Err(Error::Refused("a scoped token may only read, write and flush shards".into())),
         }

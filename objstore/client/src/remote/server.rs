@@ -11,7 +11,9 @@ use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_proto::cluster::{NodeId, Term};
-use holdfast_objstore_proto::shard::{self, FlushToken, ShardBlocks, ShardKey, ShardPut, ShardRebuild, ShardService, StripeBuild};
+use holdfast_objstore_proto::shard::{
+    self, FlushToken, ShardBlocks, ShardDecode, ShardKey, ShardPull, ShardPut, ShardRead, ShardRebuild, ShardService, StripeBuild,
+};
 use holdfast_objstore_rpc::{Error, Handler, Message, Peer};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -89,13 +91,24 @@ impl ShardServer {
     }
 
     /// Makes the shard and stores it as a put of the leader would. Declines on any failure to make it: the leader then tries itself.
-    async fn rebuild(&self, osd: &dyn ShardService, gate: &Gate, term: Option<Term>, r: ShardRebuild) -> shard::Result<(Answer, Bytes)> {
+    async fn pull(
+        &self,
+        osd: &dyn ShardService,
+        gate: &Gate,
+        term: Option<Term>,
+        pull: ShardPull,
+        limit: Duration,
+    ) -> shard::Result<(Answer, Bytes)> {
         let declined = Ok((Answer::Declined, Bytes::new()));
         let Some(cluster) = self.sources.get().and_then(Weak::upgrade).filter(|_| osd.failure().is_none()) else { return declined };
-        let Ok(Some((put, _memory))) = tokio::time::timeout(REBUILD_MAX, maintenance(cluster.make_shard(&r))).await else {
-            return declined;
-        };
+        let Ok(Some(put)) = tokio::time::timeout(limit, maintenance(cluster.pull_shard(pull))).await else { return declined };
         execute(osd, gate, term, Op::Put { head: put.head, crcs: put.crcs, background: put.background }, put.data).await
+    }
+
+    async fn decode(&self, decode: ShardDecode) -> Option<(Answer, Bytes)> {
+        let cluster = self.sources.get()?.upgrade()?;
+        let ShardRead { head, data } = tokio::time::timeout(BUILD_MAX, maintenance(cluster.decode_shard(&decode))).await.ok()??;
+        Some((Answer::Data { head, crc: crc32c(&data) }, data))
     }
 
     async fn build(&self, build: StripeBuild) -> Answer {
@@ -121,9 +134,12 @@ impl ShardServer {
         if term.is_none() && op.needs_leader() {
             return Err(Error::Refused("only the leader may fence, retire, drop or write as a task".into()));
         }
+        if matches!(op, Op::Decode(_)) && !matches!(peer, Peer::Node(_)) {
+            return Err(Error::Refused("only a node may have shards decoded".into()));
+        }
         op.validate(&message.body).map_err(|why| Error::Refused(format!("invalid shard request: {why}")))?;
         // A paced writer waits for cleaning, and does not use the device meanwhile.
-        let is_demand = term.is_none() && !matches!(op, Op::Pace { .. } | Op::Fetch { .. });
+        let is_demand = term.is_none() && !matches!(op, Op::Pace { .. } | Op::Fetch { .. } | Op::Decode(_));
         let (begun, received) = (Instant::now(), message.body.len());
         let (osd, gate): (Arc<dyn ShardService>, Arc<Gate>) = match (self.osds)().into_iter().find(|osd| osd.osd() == id) {
             Some(osd) => (osd, self.gates.lock().entry(id).or_default().clone()),
@@ -131,7 +147,9 @@ impl ShardServer {
         };
         let executed = match (op, limits) {
             (op, Some(limits)) => Box::pin(limits.execute(&*osd, &gate, op, message.body)).await?,
-            (Op::Rebuild(rebuild), None) => Box::pin(self.rebuild(&*osd, &gate, term, rebuild)).await,
+            (Op::Rebuild(rebuild), None) => Box::pin(self.pull(&*osd, &gate, term, as_pull(rebuild), REBUILD_MAX)).await,
+            (Op::Pull(pull), None) => Box::pin(self.pull(&*osd, &gate, term, pull, BUILD_MAX)).await,
+            (Op::Decode(decode), None) => Ok(Box::pin(self.decode(decode)).await.unwrap_or((Answer::Declined, Bytes::new()))),
             (Op::Build(build), None) => Ok((Box::pin(self.build(*build)).await, Bytes::new())),
             (op, None) => execute(&*osd, &gate, term, op, message.body).await,
         };
@@ -166,6 +184,12 @@ impl Handler for ShardServer {
     }
 }
 
+fn as_pull(ShardRebuild { stripe, head, readable, background }: ShardRebuild) -> ShardPull {
+    let shard = head.key.shard;
+    let decode = ShardDecode { stripe, shards: 1 << shard, readable: u64::from(readable) << shard, task: head.epoch.0, shard };
+    ShardPull { decode, decoder: None, background }
+}
+
 pub(super) async fn execute(
     osd: &dyn ShardService,
     gate: &Gate,
@@ -193,7 +217,7 @@ pub(super) async fn execute(
             let ShardBlocks { head, data, crcs } = osd.get_blocks(key, offset, len).await?;
             return Ok((Answer::Blocks { head, crcs }, data));
         }
-        Op::Rebuild(_) | Op::Build(_) => unreachable!("rebuilds and builds are executed as puts"),
+        Op::Rebuild(_) | Op::Build(_) | Op::Pull(_) | Op::Decode(_) => unreachable!("the node executes these, not one OSD"),
         Op::Look(key) => Answer::Head(osd.look(key).await?),
         Op::Verify(key) => Answer::Head(osd.verify(key).await?),
         Op::List { after, limit } => Answer::Keys(osd.list(after, limit as usize).await?),

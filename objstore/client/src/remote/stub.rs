@@ -16,8 +16,8 @@ use holdfast_objstore_proto::StripeMeta;
 use holdfast_objstore_proto::cluster::HostId;
 use holdfast_objstore_proto::scan::HeldSpan;
 use holdfast_objstore_proto::shard::{
-    Error, FlushToken, OsdProfile, OsdSpace, RemoteState, Result, ShardHead, ShardKey, ShardPut, ShardRead, ShardRebuild, ShardService,
-    Stamp, StripeBuild, Timed,
+    Error, FlushToken, OsdProfile, OsdSpace, RemoteState, Result, ShardDecode, ShardHead, ShardKey, ShardPull, ShardPut, ShardRead,
+    ShardRebuild, ShardService, Stamp, StripeBuild, Timed,
 };
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use holdfast_objstore_proto::{DeviceId, OsdId, StripeId, StripeRange};
@@ -61,11 +61,16 @@ impl RemoteOsd {
     }
 
     async fn exchange(&self, op: Op, body: Bytes) -> Result<(Answer, Bytes)> {
-        let bytes =
-            if let Op::Get { len, .. } | Op::GetBlocks { len, .. } | Op::Fetch { len, .. } = op { len as usize } else { body.len() };
+        let bytes = match &op {
+            Op::Get { len, .. } | Op::GetBlocks { len, .. } | Op::Fetch { len, .. } => *len as usize,
+            Op::Decode(decode) => decode.stripe.shard_bytes() as usize,
+            _ => body.len(),
+        };
         // A node gives up a rebuild before the second timeout, so a slow one is not started twice.
         let first_attempt = match op {
             Op::Rebuild(_) => 1,
+            // A repeated request joins the running decode.
+            Op::Pull(_) => 1,
             Op::Build(_) => TIMEOUTS_S.len() - 1,
             _ => 0,
         };
@@ -151,6 +156,17 @@ impl ShardService for RemoteOsd {
 
     fn rebuild(&self, rebuild: ShardRebuild) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move { Ok(self.link.is_at_level_3() && matches!(self.ask(Op::Rebuild(rebuild)).await?, Answer::Done)) })
+    }
+
+    fn pull(&self, pull: ShardPull) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move { Ok(matches!(self.ask(Op::Pull(pull)).await?, Answer::Done)) })
+    }
+
+    fn decode(&self, decode: ShardDecode) -> BoxFuture<'_, Option<ShardRead>> {
+        Box::pin(async move {
+            let (Answer::Data { head, .. }, data) = self.call(Op::Decode(decode), Bytes::new()).await.ok()? else { return None };
+            Some(ShardRead { head, data })
+        })
     }
 
     fn build(&self, build: StripeBuild) -> BoxFuture<'_, Option<Arc<StripeMeta>>> {

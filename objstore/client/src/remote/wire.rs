@@ -6,7 +6,8 @@ use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::scan::HeldSpan;
 use holdfast_objstore_proto::shard::{
-    self, FlushToken, OsdProfile, OsdRun, OsdSpace, ShardHead, ShardKey, ShardRebuild, Stamp, StripeBuild, TASK_SESSION,
+    self, FlushToken, OsdProfile, OsdRun, OsdSpace, ShardDecode, ShardHead, ShardKey, ShardPull, ShardRebuild, Stamp, StripeBuild,
+    TASK_SESSION,
 };
 use holdfast_objstore_proto::stripe::{STRIPE_BYTES_MAX, is_possible, shard_bytes};
 use holdfast_objstore_proto::{Code, Codec, OsdId, StripeId, StripeMeta, StripeRange};
@@ -80,6 +81,10 @@ pub enum Op {
     },
     /// The answer is `Built` or `Declined`. Needs format level 5.
     Build(Box<StripeBuild>),
+    /// A `Rebuild` whose bytes another node may decode. Needs format level 5.
+    Pull(ShardPull),
+    /// Only a node may ask. The answer is `Data` or `Declined`. Needs format level 5.
+    Decode(ShardDecode),
 }
 
 /// A shard's version is valid until the next put or drop of that shard, and only within one run of the OSD.
@@ -159,7 +164,9 @@ impl Op {
     pub(super) fn needs_leader(&self) -> bool {
         match self {
             Op::Put { head, .. } => head.session == TASK_SESSION,
-            op => matches!(op, Op::Versions(_) | Op::Drop(_) | Op::Fence(_) | Op::Retire { .. } | Op::Rebuild(_) | Op::Build(_)),
+            op => {
+                matches!(op, Op::Versions(_) | Op::Drop(_) | Op::Fence(_) | Op::Retire { .. } | Op::Rebuild(_) | Op::Build(_) | Op::Pull(_))
+            }
         }
     }
 
@@ -172,6 +179,7 @@ impl Op {
         let items = match self {
             Op::Put { head, crcs, .. } => return validate_put(head, crcs, body),
             Op::Rebuild(rebuild) => return validate_rebuild(rebuild),
+            Op::Pull(ShardPull { decode, .. }) | Op::Decode(decode) => return validate_decode(decode),
             Op::Build(build) => return validate_build(build),
             Op::Fence(ranges) if !ranges.iter().all(is_range) => return Err("a stripe range overflows"),
             Op::Retire { range, .. } if !is_range(range) => return Err("a stripe range overflows"),
@@ -213,6 +221,16 @@ fn validate_rebuild(ShardRebuild { stripe, head, .. }: &ShardRebuild) -> Result<
         Ok(())
     } else {
         Err("the record does not match the header")
+    }
+}
+
+fn validate_decode(ShardDecode { stripe, shards, readable, shard, .. }: &ShardDecode) -> Result<(), &'static str> {
+    let is_record =
+        is_shard(stripe.code, stripe.len, *shard) && stripe.osds.len() == stripe.code.n() && stripe.codec == Codec::for_code(stripe.code);
+    if is_record && shards >> shard & 1 == 1 && shards & !stripe.code.all_shards() == 0 && readable & !shards == 0 {
+        Ok(())
+    } else {
+        Err("the shards do not match the record")
     }
 }
 

@@ -47,7 +47,7 @@ impl Inner {
                 }
                 // Deleted and its segment retired since the look-up: look again.
                 Err(log::Error::Gone(_)) if self.moved(key, entry) => {}
-                Err(e) => return Err(self.unreadable(key, e)),
+                Err(e) => return Err(self.read_failed(key, e).await),
             }
         }
     }
@@ -70,7 +70,7 @@ impl Inner {
                     return self.check(key, &head);
                 }
                 Err(log::Error::Gone(_)) if self.moved(key, entry) => {}
-                Err(e) => return Err(self.unreadable(key, e)),
+                Err(e) => return Err(self.read_failed(key, e).await),
             }
         }
     }

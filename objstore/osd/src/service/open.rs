@@ -127,6 +127,7 @@ impl Osd {
             state: Mutex::new(state),
             metrics,
             read_errors: AtomicU32::new(0),
+            health: Default::default(),
             housekeeper: Semaphore::new(1),
             pressing: AtomicU32::new(0),
             eased: Notify::new(),

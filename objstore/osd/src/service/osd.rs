@@ -39,6 +39,7 @@ pub(super) struct Inner {
     pub metrics: Metrics,
     /// Failed reads since the last good one.
     pub read_errors: AtomicU32,
+    pub health: super::health::Health,
     /// One housekeeper at a time.
     pub housekeeper: Semaphore,
     /// Who waits for the housekeeper to end: it gives way to nobody meanwhile.
@@ -292,7 +293,11 @@ impl ShardService for Osd {
     fn profile(&self) -> OsdProfile {
         /// More than the header of the largest record.
         const HEADER_BYTES: u64 = 16 << 10;
-        OsdProfile { segment_bytes: self.0.log.segment_room() - HEADER_BYTES, is_hard_disk: self.0.config.is_hard_disk }
+        OsdProfile {
+            segment_bytes: self.0.log.segment_room() - HEADER_BYTES,
+            is_hard_disk: self.0.config.is_hard_disk,
+            health: self.0.health.report(),
+        }
     }
 
     fn device(&self) -> DeviceId {

@@ -4,6 +4,7 @@
 //! own two queues and gives the drive only a few. Reads and writes take turns in runs. Small requests skip the queues, and at most
 //! [`OVERTAKING_BYTES`] of later transfers start before one of them has ended.
 
+use super::health::Busy;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -110,9 +111,13 @@ impl Drop for Turn {
 }
 
 impl super::osd::Inner {
-    /// `None` at once on any other device than a hard disk.
-    pub(super) async fn turn(&self, direction: Direction, bytes: u32) -> Option<Turn> {
-        Some(self.turns.as_ref()?.take(direction, bytes.into()).await)
+    /// Only a hard disk has turns. A read of a header alone is not measured, because the cache may answer it.
+    pub(super) async fn turn(&self, direction: Direction, bytes: u32) -> (Option<Turn>, Option<Busy<'_>>) {
+        let turn = match &self.turns {
+            Some(turns) => Some(turns.take(direction, bytes.into()).await),
+            None => None,
+        };
+        (turn, (bytes > 0 || direction == Direction::Write).then(|| self.health.begin(bytes.into())))
     }
 }
 

@@ -12,8 +12,8 @@ const AVERAGE_OVER: Duration = Duration::from_secs(2);
 /// Background work ignores clients that need less of the device's time, and is down to its share where they need more than the second.
 const LOAD_LIGHT: f64 = 0.1;
 const LOAD_FULL: f64 = 0.7;
-/// One slow step must not stop the work for long.
-const DEBT_MAX_S: f64 = 1.0;
+/// One slow step must not stop the work for long. A large stripe can take seconds on busy hard disks.
+const DEBT_MAX_S: f64 = 2.0;
 
 pub(super) struct Device {
     /// The demand counter at the last slices.

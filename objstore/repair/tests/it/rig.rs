@@ -127,6 +127,7 @@ impl Records for Map {
         match result {
             ScanResult::Span(summary) => _ = self.summaries.lock().insert(summary.first, summary),
             ScanResult::Balance(balance) => *self.balance.lock() = Some(balance),
+            other => unreachable!("{other:?}"),
         }
         Box::pin(async { Ok(()) })
     }

@@ -11,7 +11,9 @@ use holdfast_objstore_client::remote::wire::{Op, Versions};
 use holdfast_objstore_proto::cluster::{ClusterMap, MapUpdate, NodeId};
 use holdfast_objstore_proto::gather::Part;
 use holdfast_objstore_proto::meta::*;
-use holdfast_objstore_proto::shard::{FlushToken, Hint, OsdRun, ShardHead, ShardKey, ShardRebuild, Stamp, StripeBuild};
+use holdfast_objstore_proto::shard::{
+    FlushToken, Hint, OsdRun, ShardDecode, ShardHead, ShardKey, ShardPull, ShardRebuild, Stamp, StripeBuild,
+};
 use holdfast_objstore_proto::{
     BucketId, Code, Codec, InodeId, OsdId, SessionEpoch, SessionId, StripeId, StripeMeta, StripeRange, UploadId,
 };
@@ -228,6 +230,7 @@ pub fn shard_ops(stripe: &Arc<StripeMeta>, target: &Target, home: &Target) -> Ve
         epoch,
         hint: Hint::default(),
     };
+    let decode = ShardDecode { stripe: stripe.clone(), shards: 1, readable: 1, task: 1, shard: 0 };
     let mut ops = vec![
         Op::Flush(vec![FlushToken { key, digest: stripe.digest }]),
         Op::Get { key, offset: 0, len: 4096 },
@@ -244,6 +247,8 @@ pub fn shard_ops(stripe: &Arc<StripeMeta>, target: &Target, home: &Target) -> Ve
         Op::Fence(vec![range]),
         Op::Retire { range, live: Vec::new(), stamp: Stamp::default() },
         Op::Rebuild(ShardRebuild { stripe: stripe.clone(), head, readable: true, background: false }),
+        Op::Decode(decode.clone()),
+        Op::Pull(ShardPull { decode, decoder: None, background: false }),
         Op::Fetch { key, offset: 0, len: 4096 },
         Op::Build(Box::new(StripeBuild {
             id: home.unused.1,

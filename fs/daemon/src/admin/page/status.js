@@ -90,7 +90,8 @@ function logarithmic(largest) {
 }
 
 function repair(r) {
-  const eta = r.eta_s === null ? "" : `, about ${r.eta_s < 120 ? `${r.eta_s} s` : `${Math.round(r.eta_s / 60)} min`}`;
+  const [unit, seconds] = r.eta_s < 120 ? ["s", 1] : r.eta_s < 7200 ? ["min", 60] : ["h", 3600];
+  const eta = r.eta_s === null ? "" : `, about ${Math.round(r.eta_s / seconds)} ${unit}`;
   return [
     element("p", "figure", r.state),
     r.state === "walking" && bar(r.walked, r.walk_total),

@@ -119,6 +119,20 @@ async fn a_read_error_is_one_bad_shard_and_many_in_a_row_a_lost_device() {
 }
 
 #[tokio::test]
+async fn a_defect_leaves_the_rest_of_the_device_in_service() {
+    let disk = rig();
+    let osd = open_with(&disk, Config { read_errors_max: 3, ..config() }).await.0;
+    put(&osd, 1, 1).await;
+    put(&osd, 2, 1).await;
+    for failures in 1..10 {
+        disk.fail_read(1);
+        assert!(matches!(osd.get(key(1), 0, 4096).await, Err(Error::Corrupt { .. })));
+        assert_eq!(osd.profile().health.has_defects, failures >= 3);
+    }
+    assert!(osd.failure().is_none() && has(&osd, 2, 1).await);
+}
+
+#[tokio::test]
 async fn a_device_that_fills_up_is_full_and_not_lost() {
     let disk = rig();
     let osd = open(&disk).await;
