@@ -1,9 +1,95 @@
-//! The arguments of `holdfast bucket clone` and `rename`, and of `holdfast info`.
+//! The arguments of `holdfast bucket` and `holdfast info`.
 
-use super::data_dir::{Of, OfMount};
-use super::snapshot::{bucket, name};
-use clap::Args;
+use super::Removal;
+use super::data_dir::{DataDir, Of, OfMount};
+use super::snapshot::{OfBucket, bucket, name};
+use clap::{Args, Subcommand};
+use holdfast_objstore_proto::Code;
 use std::path::PathBuf;
+
+#[derive(Subcommand)]
+pub enum Fs {
+    /// Create a bucket that can be mounted as well as served over S3
+    #[command(
+        after_help = "Examples:\n  holdfast bucket create scratch --code 2+1 --data ./data\n  holdfast bucket create logs --data ./data"
+    )]
+    Create {
+        /// Bucket name: 3 to 63 lower-case letters, digits, dots and hyphens
+        name: String,
+        /// Erasure code: K data and M parity shards [default: the cluster's code]
+        #[arg(long, value_name = "K+M")]
+        code: Option<Code>,
+        #[command(flatten)]
+        of: Of,
+    },
+    /// Change a bucket's erasure code. Its data is re-encoded in the background
+    #[command(after_help = "Example:\n  holdfast bucket set home --code 4+2 --data ./data")]
+    Set {
+        /// Bucket name
+        name: String,
+        /// Erasure code: K data and M parity shards
+        #[arg(long, value_name = "K+M")]
+        code: Code,
+        /// Do not ask for confirmation if the data would survive fewer failures, or may not fit
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        of: Of,
+    },
+    /// List all buckets with their codes, usage and quotas
+    #[command(after_help = "Example:\n  holdfast bucket list --data ./data")]
+    List {
+        #[command(flatten)]
+        data: DataDir,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Show the code, usage and quota of one bucket
+    #[command(after_help = "Example:\n  holdfast bucket info home --data ./data")]
+    Info {
+        #[command(flatten)]
+        of: OfBucket,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Make a writable copy of a bucket or of a snapshot, without copying file data
+    Clone(CloneBucket),
+    /// Give a bucket another name. It must not be mounted
+    Rename(RenameBucket),
+    /// List the running clones and recursive deletions
+    #[command(after_help = "Example:\n  holdfast bucket jobs --data ./data")]
+    Jobs {
+        #[command(flatten)]
+        data: DataDir,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Delete an empty bucket, or a bucket with all its contents
+    #[command(
+        after_help = "Examples:\n  holdfast bucket delete scratch --data ./data\n  holdfast bucket delete staging --recursive --data ./data"
+    )]
+    Delete {
+        /// Bucket name
+        #[arg(value_parser = bucket)]
+        name: String,
+        /// Also delete its files, object versions and snapshots, and take its name out of S3 keys
+        #[arg(long, short)]
+        recursive: bool,
+        /// Let the S3 keys that list the bucket reach a later one of the same name
+        #[arg(long, requires = "recursive")]
+        keep_keys: bool,
+        /// Return when the cluster has started the deletion
+        #[arg(long, requires = "recursive")]
+        no_wait: bool,
+        #[command(flatten)]
+        removal: Removal,
+        #[command(flatten)]
+        of: Of,
+    },
+}
 
 #[derive(Args)]
 #[command(after_help = "Example:\n  holdfast bucket clone home staging --snapshot nightly --data ./data")]

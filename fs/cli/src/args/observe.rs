@@ -1,10 +1,49 @@
-//! The arguments of `holdfast top` and `holdfast client evict`, and the names of OSDs and sessions.
+//! The arguments of `holdfast status`, `top` and `client`, and the names of OSDs and sessions.
 
 use super::Of;
 use super::data_dir::DataDir;
 use super::duration::duration;
-use clap::Args;
+use clap::{Args, Subcommand};
 use std::time::Duration;
+
+#[derive(Args)]
+#[command(
+    after_help = "Examples:\n  holdfast status ./data\n  holdfast status ./mnt/docs --all\n  holdfast status --data ./data --json\n  holdfast status --cluster 10.0.0.1,10.0.0.2 --token-file admin.token"
+)]
+pub struct Status {
+    #[command(flatten)]
+    pub data: DataDir,
+    /// Also show every worker and session, the backlogs and the raw space
+    #[arg(long, short, alias = "verbose", short_alias = 'v')]
+    pub all: bool,
+    /// Print JSON
+    #[arg(long)]
+    pub json: bool,
+}
+
+#[derive(Subcommand)]
+pub enum Clients {
+    /// List the mounts and gateways with their hosts and rates
+    #[command(after_help = "Example:\n  holdfast client list --data ./data")]
+    List {
+        #[command(flatten)]
+        data: DataDir,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// List the holders and waiters of file locks, and the recalls that are unanswered after a second
+    #[command(after_help = "Example:\n  holdfast client locks --data ./data")]
+    Locks {
+        #[command(flatten)]
+        data: DataDir,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// End a client's session and free its locks. This discards its writes that were not synced
+    Evict(Evict),
+}
 
 #[derive(Args)]
 #[command(after_help = "Examples:\n  holdfast top ./mnt\n  holdfast top ./data --count 3 > activity.txt\n\nPress q to quit.")]

@@ -1,0 +1,77 @@
+//! The arguments of `holdfast disk`.
+
+use super::{DATA_VARIABLE, DataDir, Of, Removal, observe};
+use clap::Subcommand;
+use std::path::PathBuf;
+
+#[derive(Subcommand)]
+pub enum AdminOsd {
+    /// Rebuild an OSD from the others. Without NEWDIR, this erases its current contents
+    #[command(after_help = "Examples:\n  holdfast disk replace 2 --data ./data\n  holdfast disk replace 2 /mnt/newdisk --data ./data")]
+    Replace {
+        /// An OSD from `holdfast disk list`, as 4 or osd.4
+        #[arg(value_name = "N", value_parser = observe::osd_number)]
+        osd: u16,
+        /// An empty or missing directory, or a data directory of this cluster. In a cluster on block devices: a device, which is
+        /// formatted [default: erase and reuse the current location]
+        #[arg(value_name = "NEWDIR|DEVICE")]
+        dir: Option<PathBuf>,
+        /// Erase the OSD or format the device without asking. A device with a filesystem or other recognised content is still refused
+        #[arg(long, visible_alias = "yes")]
+        format_devices: bool,
+        /// Only report what would be erased
+        #[arg(long)]
+        dry_run: bool,
+        #[command(flatten)]
+        of: Of,
+    },
+    /// Add an OSD in a directory or on a block device. A device is formatted, which destroys its contents
+    #[command(after_help = "Example:\n  holdfast disk add /mnt/disk7 --data ./data")]
+    Add {
+        /// An empty or missing directory, or a data directory of this cluster. In a cluster on block devices: a device
+        #[arg(value_name = "NEWDIR|DEVICE")]
+        dir: PathBuf,
+        /// Format the device without asking. This destroys its contents. A device with a filesystem or other recognised content is still
+        /// refused
+        #[arg(long, visible_alias = "yes")]
+        format_devices: bool,
+        /// Only report what would be erased
+        #[arg(long)]
+        dry_run: bool,
+        /// Any data directory or mount point of the cluster
+        #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]
+        data: PathBuf,
+    },
+    /// Move all shards off an OSD, so that it can be removed
+    #[command(after_help = "Example:\n  holdfast disk drain 2 --data ./data")]
+    Drain {
+        /// An OSD from `holdfast disk list`, as 4 or osd.4
+        #[arg(value_name = "N", value_parser = observe::osd_number)]
+        osd: u16,
+        /// Stop draining and return the OSD to service
+        #[arg(long)]
+        cancel: bool,
+        #[command(flatten)]
+        of: Of,
+    },
+    /// Permanently remove a drained OSD from the cluster
+    #[command(after_help = "Example:\n  holdfast disk remove 2 --data ./data")]
+    Remove {
+        /// An OSD from `holdfast disk list`, as 4 or osd.4
+        #[arg(value_name = "N", value_parser = observe::osd_number)]
+        osd: u16,
+        #[command(flatten)]
+        removal: Removal,
+        #[command(flatten)]
+        of: Of,
+    },
+    /// List OSDs with their states
+    #[command(after_help = "Example:\n  holdfast disk list --data ./data")]
+    List {
+        #[command(flatten)]
+        data: DataDir,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+}
