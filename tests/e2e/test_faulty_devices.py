@@ -138,6 +138,37 @@ def test_a_device_that_fails_every_read_is_named_and_survived(work, disks):
         c.destroy()
 
 
+@pytest.mark.full
+def test_a_device_that_stays_slow_is_named_and_gets_no_writes(work, disks):
+    c = start(work, disks)
+    try:
+        def write(name):
+            with open(c.path(name), "wb", buffering=0) as f:
+                f.write(bytes(100_000))
+                os.fsync(f)
+
+        def slow():
+            write(f"f{time.monotonic_ns()}")
+            check(c, "before")
+            return [found["text"] for found in c.status()["conditions"] if found["code"] == "SlowDisk"]
+
+        def live():
+            return next(o["live"] for o in c.status()["osds"] if o["id"] == BAD)
+
+        fill(c, "before")
+        disks[1].order("lat-us 400000")
+        wait_for("status to name the device", slow, 180)
+        assert [text.split()[0] for text in slow()] == [BAD]
+        until_healthy(c)
+        before = live()
+        for n in range(40):
+            write(f"after{n}")
+        # Its share would be 1.6 MB. A late shard of an earlier write may still arrive.
+        assert live() - before < 300_000
+    finally:
+        c.destroy()
+
+
 @pytest.mark.parametrize("fault, code", [("eio write 1", "2+1"), full("eio flush 1", "2+1"), ("eio flush 1", "2+2"), ("hang", "2+1")])
 @serial_devices
 def test_a_device_that_fails_or_hangs_is_named_and_survived(work, disks, fault, code):

@@ -15,6 +15,7 @@ import argparse
 import configparser
 import contextlib
 import http.client
+import json
 import mmap
 import os
 import random
@@ -56,9 +57,11 @@ JOBS = {
     "read-direct-in-turn": "direct-write-many",
     "write-photos": None,
     "read-photos": "write-photos",
+    "read-many-rebuilding": "write-many",
     "read-many-degraded": "write-many",
 }
 ONLY_ON = {"download-many": ["one", "dirs", "hosts"], "read-many-degraded": ["hosts"]}
+ONLY_ON["read-many-rebuilding"] = ["dirs"]
 
 
 class System:
@@ -175,7 +178,7 @@ class Load:
                 lambda n: self.read("photo", n), random.Random(0).sample(range(photos), (photos + 1) // 2), PHOTO_THREADS
             ),
         }
-        return others[job]() if job in others else together(concurrent[job.removesuffix("-degraded")], range(streams), streams)
+        return others[job]() if job in others else together(concurrent[job.removesuffix("-degraded").removesuffix("-rebuilding")], range(streams), streams)
 
     def stagger(self, number: int) -> float:
         """Readers in lockstep would follow the order in which their files were written."""
@@ -222,6 +225,12 @@ class Load:
         return total / self.rate + self.seek
 
 
+def rebuild_progress(system: System) -> dict[str, float]:
+    """The readers' rate is that beside a rebuild only if stripes are still queued at their end."""
+    repair = json.loads(run(system.args.build.binary, "status", "--json", "--data", system.home / "meta0", check=False).stdout)["repair"]
+    return {"repaired_stripes": repair["repaired_stripes"], "queued_stripes": repair["queued"]}
+
+
 def observe(system: System, load: Load, job: str) -> dict[str, float]:
     if JOBS[job]:
         system.empty_caches()
@@ -231,11 +240,13 @@ def observe(system: System, load: Load, job: str) -> dict[str, float]:
         with load.path("marker", 0).open("wb") as marker:
             os.fsync(marker)
     system.settle()
+    if job.endswith("-rebuilding"):
+        run(system.args.build.binary, "admin", "osd", "replace", "1", "--data", system.home / "meta0")
     before, start = system.counters(), time.monotonic()
     least = load.run(job)
     seconds = time.monotonic() - start
     used = {name: value - before[name] for name, value in system.counters().items()}
-    return {
+    return (rebuild_progress(system) if job.endswith("-rebuilding") else {}) | {
         "percent": round(100 * least / DISKS / seconds, 1),
         "seconds": round(seconds, 2),
         "busy_percent": round(used["busy_us"] / 1e4 / DISKS / seconds),

@@ -130,3 +130,21 @@ async fn members_survive_a_failure_of_their_stripe_and_changes_while_it_is_writt
         }
     }
 }
+
+#[tokio::test]
+async fn a_live_mount_gives_up_the_id_of_a_failed_write() {
+    let rig = rig().await;
+    let m = rig.mount_with(64 << 20, Config { delete_grace: std::time::Duration::ZERO, ..Config::default() }).await;
+    let f = m.file("f").await;
+    rig.fake.fail_next(Point::Write, Error::TooLong);
+    m.put(f, 0, noise(1, PHOTO)).await;
+    soon(m.fsync(f.1, false)).await.unwrap();
+    let stored = rig.fake.stripes()[0].id;
+    let failed = holdfast_objstore_proto::StripeId { counter: stored.counter - 1, ..stored };
+    soon(async {
+        while rig.service.stripes_live(&[failed, stored]).unwrap() != [false, true] {
+            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+        }
+    })
+    .await;
+}

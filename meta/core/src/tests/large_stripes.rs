@@ -33,6 +33,9 @@ fn level_4_refuses_the_new_forms_and_the_upgrade_lists_its_stripes() {
         listed.push(w.stats().small);
     }
     assert_eq!(listed, [0, 512, 600]);
+    w.write(f, 0, MIB + 1);
+    w.write(f, 700 << 20, 4096);
+    assert_eq!((w.stats().small_copies(), w.stats().misfits), (1, 600));
 }
 
 #[test]

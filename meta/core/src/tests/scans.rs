@@ -72,3 +72,27 @@ fn a_summary_needs_level_3_and_the_service() {
     w.fails(Command::RecordScan(Box::new(ScanResult::Span(summary))), MetaError::NotPermitted);
     assert_eq!(stored(&w), None);
 }
+
+#[test]
+fn a_listed_span_is_scanned_without_its_bare_records_until_it_gets_another_stripe() {
+    let mut w = World::new();
+    let file = w.file(w.tree.root, "f");
+    let bare = Vec::from_iter((0..5).map(|n| w.write_inline(file, n * 8192, 100)));
+    let scan = |w: &World| {
+        let next = |after: Option<StripeId>| read::stripes_with_buckets(&w.kv, after, 1).unwrap().pop().map(|(stripe, _)| stripe.id);
+        Vec::from_iter(std::iter::successors(next(None), |id| next(Some(*id))))
+    };
+    let list = |w: &mut World| w.serve(Command::RecordScan(Box::new(ScanResult::Sharded(first_of(bare[0])))));
+    list(&mut w);
+    assert_eq!(read::stripes_with_buckets(&w.kv, None, 9).unwrap().len(), 1);
+    let sharded = [w.write(file, 1 << 20, 1 << 20), w.write(file, 2 << 20, 1 << 20)];
+    assert_eq!(scan(&w), [&bare[..], &sharded].concat());
+    list(&mut w);
+    let old = records(&w).pop().unwrap();
+    w.serve(Command::SwapStripe { new: Arc::new(StripeMeta { osds: [OsdId(4)].into_iter().collect(), ..(*old).clone() }), old });
+    assert_eq!(scan(&w), sharded, "a move keeps the list");
+    w.truncate(file, 0);
+    w.reap_all(16);
+    assert_eq!(crate::kv::rows(&w.kv, &[crate::keys::SHARDED], &[crate::keys::SHARDED + 1], 1).unwrap().len(), 0);
+    assert_eq!(list(&mut World::at_level(FormatLevel::V4)), Reply::Error(MetaError::NeedsUpgrade));
+}

@@ -166,3 +166,22 @@ fn runs_that_contradict_themselves_are_refused() {
     }
     assert_eq!(w.run(of(vec![run])), Reply::Packed { moved: 1 });
 }
+
+#[test]
+fn an_overwrite_lists_its_stripe_and_file_until_the_stripe_ends() {
+    let mut w = World::new();
+    let [other, file] = ["a", "b"].map(|name| w.file(w.tree.root, name));
+    (0..20).for_each(|chunk| _ = w.write(other, chunk << 22, 1 << 20));
+    let old = w.write(file, 0, 1 << 20);
+    let listed = |w: &World| Vec::from_iter(read::listed_lives(&w.kv, None, 9).unwrap().unwrap().0.iter().map(|life| life.id));
+    w.write(file, 0, 4096);
+    assert_eq!(listed(&w), []);
+    w.write(file, 0, 700 << 10);
+    assert_eq!((listed(&w), read::listed_files(&w.kv, &[old]).unwrap()), (vec![old], vec![file]));
+    let few = WornBounds { pieces_max: 5, ..ALL };
+    let found = read::gather_worn_in(&w.kv, Cursor::default(), few, &[old].into(), Some(&[file].into())).unwrap().unwrap();
+    assert_eq!((found.bytes, found.next), (324 << 10, None));
+    let relocate = w.relocate_of(&found);
+    w.run(Command::Relocate(relocate));
+    assert_eq!(read::listed_files(&w.kv, &[old]).unwrap(), []);
+}

@@ -7,7 +7,7 @@ use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::buf::is_aligned;
 use holdfast_objstore_base::checksum::block_crcs;
 use holdfast_objstore_base::units::BLOCK;
-use holdfast_objstore_proto::shard::{Error, OsdSpace, Result, ShardHead, ShardKey, ShardPut, ShardRead, ShardService};
+use holdfast_objstore_proto::shard::{Error, OsdProfile, OsdSpace, Result, ShardHead, ShardKey, ShardPut, ShardRead, ShardService};
 use holdfast_objstore_proto::{OsdId, StripeId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashSet, VecDeque};
@@ -34,6 +34,7 @@ pub struct State {
     pub rotten: HashSet<(ShardKey, u32)>,
     /// What is written cannot be read back.
     pub garbles: bool,
+    pub profile: OsdProfile,
     pub put_takes: Duration,
     pub get_takes: Duration,
     pub flush_takes: Duration,
@@ -90,6 +91,10 @@ impl MemOsd {
 }
 
 impl ShardService for MemOsd {
+    fn profile(&self) -> OsdProfile {
+        self.state.lock().profile
+    }
+
     fn osd(&self) -> OsdId {
         self.id
     }

@@ -142,3 +142,22 @@ async fn an_osd_takes_the_place_of_another_while_the_cluster_runs() {
     let fresh = rig.cluster.write(stripe(7, CODE, 300_000)).await.unwrap();
     assert!(fresh.osds.contains(&lost) && fresh.missing == 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_device_is_no_source_and_gets_shards_only_if_the_code_needs_it() {
+    let rig = Rig::new(7, Domains::Each);
+    let meta = written(&rig, 300_000).await;
+    let slow = meta.osds[0];
+    rig.osds.iter().for_each(|osd| osd.state.lock().profile.health.service_us = if osd.osd() == slow { 80_000 } else { 8_000 });
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    // Any write refreshes the profiles for the following ones.
+    written(&rig, 200_000).await;
+    for len in 100_000..100_020 {
+        assert!(!written(&rig, len).await.osds.contains(&slow));
+    }
+    rig.home(&meta, 3).state.lock().down = true;
+    rig.cluster.rebuild(rebuild(&meta, 0b1000, 0)).await.unwrap();
+    assert_eq!(rig.home(&meta, 0).state.lock().gets, 0);
+    assert_eq!(written(&rig, 400_000).await.code, CODE);
+    assert_eq!(rig.cluster.impaired(), [(slow, holdfast_objstore_client::Impairment::Slow { times: 10 })]);
+}

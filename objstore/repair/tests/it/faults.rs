@@ -173,3 +173,24 @@ async fn what_is_beyond_repair_is_known_after_a_restart_until_it_is_gone() {
     rig.repair.stop().await;
     assert!(rig.kept.0.lock().as_ref().unwrap().lost.is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_device_with_a_defect_is_drained_if_there_is_another() {
+    for osds in [6, 7] {
+        let mut rig = Rig::new(osds).await;
+        let ids = rig.fill(12, 100_000).await;
+        rig.repair.start();
+        rig.settled().await;
+        let meta = rig.record(ids[0]);
+        for _ in 0..osd_config().read_errors_max {
+            rig.devices[usize::from(meta.osds[0].0)].disk.fail_read(1);
+            assert!(rig.osd_of(&meta, 0).verify(Rig::key(&meta, 0)).await.is_err());
+        }
+        tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+        rig.fill(3, 100_000).await;
+        assert_eq!(rig.cluster.impaired(), [(meta.osds[0], holdfast_objstore_client::Impairment::Defects)]);
+        assert_eq!((rig.osd_of(&meta, 0).shards(), rig.repair.progress().state), (if osds == 7 { 0 } else { 15 }, "idle"));
+        rig.all_whole().await;
+        rig.repair.stop().await;
+    }
+}

@@ -1,5 +1,6 @@
 //! Hosts with real OSDs on a simulated network, with one client and one leader.
 
+mod costs;
 mod distribution;
 pub mod membership;
 mod outages;

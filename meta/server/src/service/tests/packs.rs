@@ -618,6 +618,29 @@ async fn of_worn_stripes_those_of_the_deadest_segment_are_rewritten_together() {
     service.shutdown().await.expect("stops");
 }
 
+#[tokio::test]
+async fn a_large_table_rewrites_its_listed_stripes_and_then_searches_for_the_others() {
+    const KIB: usize = 1 << 10;
+    let service = Service::in_memory_with(Config { worn_list_records_min: 0, ..without_compaction() }, Arc::new(clock()));
+    let store = Arc::new(Store::default());
+    store.room.store(1 << 30, Ordering::SeqCst);
+    store.serve(&service);
+    let a = Client::mount(&service, "a").await;
+    let f = a.file(home(&a).await, "f").await;
+    // Only the first is long enough to be listed.
+    for (chunk, kib) in (0..).zip([4096, 1000, 1000, 1000, 1000, 1000]) {
+        a.lay(&store, f, chunk << 22, vec![1; kib * KIB]).await;
+        a.lay(&store, f, chunk << 22, vec![2; (kib - 100) * KIB]).await;
+    }
+    let want = a.bytes(f, &store).await.expect("reads");
+    store.room.store(22 << 20, Ordering::SeqCst);
+    service.hurry_returning();
+    until("both passes have ended", || service.metrics().worn_passes.get() == 2).await;
+    assert_eq!((service.status().stats.dead, service.metrics().worn_copied_bytes.get()), (0, 600 << 10));
+    assert!(a.bytes(f, &store).await.expect("reads") == want);
+    service.shutdown().await.expect("stops");
+}
+
 /// Leaves partly overwritten stripes to the low-space pass.
 fn without_compaction() -> Config {
     let mut config = quick();

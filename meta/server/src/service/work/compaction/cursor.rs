@@ -40,3 +40,25 @@ impl StoredCursor {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Config, Service};
+    use holdfast_objstore_base::clock::ManualClock;
+    use holdfast_objstore_proto::InodeId;
+    use std::sync::Arc;
+
+    #[tokio::test]
+    async fn the_next_leader_continues_only_an_unfinished_search() {
+        let service = Service::in_memory_with(Config::default(), Arc::new(ManualClock::default()));
+        let (core, mut cursor, chunk) = (&service.core, StoredCursor::default(), |index| Some(ChunkId { ino: InodeId(7), index }));
+        assert_eq!(cursor.resume(core), Ok(None));
+        for index in 1..2 * STEPS {
+            cursor.advance(core, chunk(index)).await.unwrap();
+        }
+        assert_eq!((cursor.resume(core), StoredCursor::default().resume(core)), (Ok(None), Ok(chunk(STEPS))));
+        cursor.advance(core, None).await.unwrap();
+        assert_eq!(StoredCursor::default().resume(core), Ok(None));
+    }
+}
