@@ -38,6 +38,11 @@ def copy_trees(run, source, target):
 
 
 if __name__ == "__main__":
-    with contextlib.suppress(sqlite3.OperationalError, subprocess.CalledProcessError):
-        globals()[sys.argv[1]](*sys.argv[2:])
+    try:
+        with contextlib.suppress(sqlite3.OperationalError, subprocess.CalledProcessError):
+            globals()[sys.argv[1]](*sys.argv[2:])
+    except sqlite3.DatabaseError as error:
+        # SQLite gives this code for EIO from a read. The test checks the database for real damage after each fault.
+        if error.sqlite_errorcode != sqlite3.SQLITE_CORRUPT:
+            raise
     os._exit(STOPPED)

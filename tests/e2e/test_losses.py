@@ -83,7 +83,7 @@ def test_a_lost_lock_or_mapped_page_stops_a_mount_that_can_then_be_unmounted(rig
     assert program("os.mkdir('x')") == "ENOTCONN"
     program.communicate()
     (rig.work / "umount.fuse.holdfast").symlink_to(HOLDFAST)
-    run(rig.work / "umount.fuse.holdfast", rig.point)
+    assert "stopped after a loss" in run(rig.work / "umount.fuse.holdfast", rig.point).stderr
     rig.server.process.wait(60)
 
 
@@ -152,6 +152,16 @@ def test_sqlite_opens_a_database_that_lost_updates(rig, flags, fate):
         rig.restart()
     program = rig.program() if fate == "killed" else program.do("db.close()")
     assert program(f"{connect}; {COMMIT.format(1)}; db.execute('pragma wal_checkpoint'); {COUNT}") in ("21", "26")
+
+
+@pytest.mark.full
+def test_sqlite_calls_a_refused_read_malformed_and_finds_the_database_whole_afterwards(rig):
+    program, connect = rig.serve("remote").program(), CONNECT.format("full")
+    program.do(f"{connect}; db.execute('create table t (n)'); {COMMIT.format(20)}; db.close(); {connect}")
+    rig.evict(program, "db.execute('begin'); db.execute('select * from sqlite_master').fetchall()")
+    assert program(COUNT) == "database disk image is malformed"
+    program.do(f"db.close(); {connect}; [[result]] = db.execute('pragma integrity_check')")
+    assert program(COUNT) == "20"
 
 
 @pytest.mark.full

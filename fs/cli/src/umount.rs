@@ -3,10 +3,11 @@
 //! The kernel does not tell a plain FUSE mount that it is about to be unmounted. The helper makes its data durable first, and leaves it
 //! mounted if that fails.
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, bail};
 use clap::Parser;
 use holdfast_fs_daemon::admin::client::Client;
 use holdfast_fs_daemon::admin::on_mount::MountEntry;
+use holdfast_fs_daemon::frontends::mount::stopped::NOTICE;
 use holdfast_objstore_base::real::mounts;
 use nix::errno::Errno;
 use std::os::unix::process::CommandExt;
@@ -67,8 +68,12 @@ impl Helper {
         let dir = self.dir.display();
         let mut server = if self.lazy || self.force { None } else { self.server().await };
         if let Some((client, point)) = &mut server {
-            let synced = client.sync(point.clone()).await;
-            synced.map_err(|e| anyhow!("{dir} stays mounted: {e:#}; repeat the command, or unmount without waiting: umount -l {dir}"))?;
+            match client.sync(point.clone()).await.map_err(|e| format!("{e:#}")) {
+                Ok(()) => {}
+                // A stopped mount has nothing left to write.
+                Err(e) if e.contains(NOTICE) => eprintln!("umount.holdfast: {dir} {NOTICE}; its log names the files"),
+                Err(e) => bail!("{dir} stays mounted: {e}; repeat the command, or unmount without waiting: umount -l {dir}"),
+            }
         }
         let code = self.unmount()?;
         if let Some((mut client, point)) = server.filter(|_| code == 0) {
