@@ -5,6 +5,12 @@ Run it as root with .venv/bin/python, after `make deps build` and `scripts/bench
 A part that fails does not stop the others, and --resume measures only the parts that are left.
 scripts/bench-docs.py turns the results into the tables of the manual.
 
+The README leads with these three. Each runs the job of that name on raw storage, Holdfast and JuiceFS:
+
+harddisks  many streams and small files on six emulated hard disks; it needs 9 GiB of memory
+updated    a file of 10 GiB, before and after random updates; it needs 30 GiB in DIR
+sharing    two mounts that write to one file or directory
+
 mount   1+0, 4+2, JuiceFS and SeaweedFS, in turns with a raw file and a FUSE passthrough
 ram     one stream and four streams at 1+0 and 4+2, with the OSDs in /dev/shm
 volume  1+0 on an emulated volume of 254 MiB/s and 1,014 IOPS
@@ -29,11 +35,14 @@ import traceback
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
+from types import ModuleType
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "bench/harness"))
 
-from jobs.common import Holdfast
+from jobs import harddisks, sharing, updated
+from jobs.common import Holdfast, Report
 from jobs.peers import Clusters, CodedMinio, juicefs, program, remote_mount, seaweedfs
+from jobs.results import Rounds, results
 
 # Importing `jobs` has put tests/e2e on the path.
 from cluster import HOLDFAST, REPO, run, wait_for
@@ -46,6 +55,9 @@ PRESETS = ["full", "short", "tiny"]
 SETTLE = {"settle": "600s 600s 100ms"}
 FIO = {"rounds": "5 3 1", "size": "4G 384M 4M", "runtime": "5s 600ms 100ms", "sustain": "60s 6s 300ms"} | SETTLE
 FLAGS = {
+    "harddisks": {"rounds": "3 2 1", "mib": "1536 1536 12", "photos": "1200 1200 16"},
+    "updated": {"rounds": "3 2 1", "mib": "10240 10240 8", "runtime": "5s 3s 100ms", "sustain": "30s 30s 300ms"},
+    "sharing": {"rounds": "3 3 1", "size": "4G 2G 2M", "runtime": "5s 2s 100ms", "settle": "60s 10s 100ms"},
     "mount": FIO,
     "ram": FIO | {"size": "512M 384M 4M"},
     "volume": FIO | {"size": "1G 768M 4M", "runtime": "5s 1s 100ms"},
@@ -63,6 +75,15 @@ SHORT_MOUNT_JOBS = (
     "first-write,seq-read,buffered-read-4k,randread-qd1,randread-qd32,randread-128k,randread-2m,seq-read-x4,seq-write,seq-write-x4,"
     "randwrite-qd1,randwrite-qd1-fdatasync,randwrite-qd32,randwrite-qd32-fdatasync,sustained-randwrite,aged-read"
 )
+HARD_DISK_COLUMNS = {"plain": "ext4", "one": "Holdfast", "juicefs": "JuiceFS"}
+HARD_DISK_JOBS = {
+    "write-many": "twelve writers",
+    "direct-write-many": "twelve direct writers",
+    "read-many": "twelve readers",
+    "read-in-turn": "one reader of those files",
+    "mixed": "six readers and six writers",
+    "read-photos": "whole files of 300 kB, read at random",
+}
 FILESYSTEMS = {"JuiceFS": juicefs, "SeaweedFS": seaweedfs}
 
 
@@ -74,9 +95,12 @@ class Part:
     servers: contextlib.ExitStack
     notes: list[str] = field(default_factory=list)
 
-    def flags(self) -> list[str]:
+    def settings(self) -> dict[str, str]:
         preset = PRESETS.index(self.args.preset)
-        flags = [f"--{flag}={getattr(self.args, flag) or values.split()[preset]}" for flag, values in FLAGS[self.name].items()]
+        return {flag: getattr(self.args, flag) or values.split()[preset] for flag, values in FLAGS[self.name].items()}
+
+    def flags(self) -> list[str]:
+        flags = [f"--{flag}={value}" for flag, value in self.settings().items()]
         jobs = SHORT_MOUNT_JOBS if (self.name, self.args.preset) == ("mount", "short") else JOBS.get(self.name, "")
         return flags + [f"--job={job}" for job in (self.args.jobs or jobs).split(",") if job]
 
@@ -90,15 +114,46 @@ class Part:
                 child.terminate()
                 child.wait()
         if report.exists():
-            results = json.loads(report.read_text().replace(str(self.work), "DIR"))
-            results["environment"]["notes"] += self.notes
-            if any(column["name"].startswith("baseline") for row in results["rows"] for column in row["columns"]):
-                results["environment"]["notes"].append(f"baseline is {self.args.baseline_name}.")
-            rows = ",\n".join(json.dumps(row, separators=(",", ":")) for row in results.pop("rows"))
-            # One line per row keeps the committed files short.
-            (self.args.out / f"{self.name}.json").write_text(f'{json.dumps(results, indent=1)[:-2]},\n "rows": [\n{rows}\n]}}\n')
+            self.save(json.loads(report.read_text().replace(str(self.work), "DIR")))
         if child.returncode:
             raise RuntimeError(f"holdfast bench exited with {child.returncode}")
+
+    def save(self, report: Report) -> None:
+        report["environment"]["notes"] += self.notes
+        if any(column["name"].startswith("baseline") for row in report["rows"] for column in row["columns"]):
+            report["environment"]["notes"].append(f"baseline is {self.args.baseline_name}.")
+        rows = ",\n".join(json.dumps(row, separators=(",", ":")) for row in report.pop("rows"))
+        # One line per row keeps the committed files short.
+        (self.args.out / f"{self.name}.json").write_text(f'{json.dumps(report, indent=1)[:-2]},\n "rows": [\n{rows}\n]}}\n')
+
+    def job(self, module: ModuleType, columns: dict[str, str], settings: dict[str, str]) -> Report:
+        """Runs a job of bench/harness/jobs. `columns` names the column of each of its systems."""
+        parser = argparse.ArgumentParser(self.name)
+        module.flags(parser)
+        systems = ",".join(system for system, column in columns.items() if column not in self.args.without)
+        flags = [f"--{flag}={value}" for flag, value in settings.items()]
+        return module.measure(self.work, parser.parse_args([f"--systems={systems}", *flags]))
+
+    def harddisks(self) -> None:
+        settings = self.settings() | {"jobs": f"^({'|'.join(HARD_DISK_JOBS)})$"}
+        reports = [self.job(harddisks, HARD_DISK_COLUMNS, settings) for _ in range(int(settings.pop("rounds")))]
+        rounds: Rounds = {
+            HARD_DISK_COLUMNS[system]: {job: [report[system][job]["percent"] for report in reports] for job in HARD_DISK_JOBS}
+            for system in reports[0]
+        }
+        notes = [
+            "Six emulated disks move 180 MB/s each, seek in 8 ms and reorder 32 requests. Metadata is on a faster disk.",
+            "raw is their streaming rate, less the parity and one seek per file. ext4 is plain files on them, without redundancy.",
+            f"Holdfast is one process at 4+2. The twelve buffered streams move {int(settings['mib']):,} MiB.",
+            *(["JuiceFS uses Redis with a synced log, and MinIO at 4+2, with no disk cache."] if "JuiceFS" in rounds else []),
+        ]
+        self.save(results({job: (title, "% of raw") for job, title in HARD_DISK_JOBS.items()}, rounds, notes))
+
+    def updated(self) -> None:
+        self.save(self.job(updated, sharing.COLUMNS, self.settings()))
+
+    def sharing(self) -> None:
+        self.save(self.job(sharing, sharing.COLUMNS, self.settings()))
 
     def builds(self, own: str) -> dict[str, str]:
         """The binary of each Holdfast column."""
@@ -184,9 +239,9 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--preset", choices=PRESETS, default="full", help="sizes and durations; tiny only checks the setup (default: full)")
     parser.add_argument("--out", type=Path, default=REPO / "bench/results", help="default: bench/results")
     for flag in sorted({flag for flags in FLAGS.values() for flag in flags}):
-        parser.add_argument(f"--{flag}", help="replaces the preset's value for `holdfast bench`")
+        parser.add_argument(f"--{flag}", help="replaces the preset's value")
     parser.add_argument("--resume", action="store_true", help="keep the parts that were completed with the same binaries and options")
-    parser.add_argument("--jobs", help="the jobs to run, separated by commas")
+    parser.add_argument("--jobs", help="the jobs to run, separated by commas; the first three parts always run all")
     optional = ["4+2", "baseline-1+0", "baseline-4+2", *FILESYSTEMS, "remote"]
     parser.add_argument("--without", choices=optional, action="append", default=[], help="leave out a column")
     parser.add_argument("--baseline", metavar="[NAME=]BINARY", help="an earlier holdfast binary, and its description in the results")

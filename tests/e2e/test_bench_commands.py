@@ -249,6 +249,26 @@ def test_compare_catches_a_planted_extra_flush(work, place):
     assert "FAIL" in Path(work, "report/report.md").read_text()
 
 
+def test_sharing_runs_on_any_directories_and_refuses_unrelated_ones(work, place):
+    Path(work, "alias").symlink_to(place)
+    flags = ["--quick", "--rounds", 1, "--runtime", "20ms", "--size", "2M"]
+    environment, rows = bench(work, "sharing", f"disk={place}", place, f"{work}/alias", *flags)
+    assert len(rows) == 11 and (rows["one-directory"]["depth"], rows["growing-file-followed"]["depth"]) == (4, 1)
+    assert all(list(row["columns"]) == ["disk", "mounts"] and row["columns"]["mounts"]["stats"] for row in rows.values())
+    assert any(note.startswith("one-directory relative to own-directory: ") for note in environment["notes"])
+    assert "at least two mounts" in refusal("sharing", place)
+    assert "does not show the files of" in refusal("sharing", f"other={work}", place, work)
+    assert "is not a directory" in refusal("sharing", place, place / "mine")
+    assert "there is no job nope" in refusal("sharing", place, place, "--job", "nope")
+
+
+@pytest.mark.full
+def test_the_sharing_job_verifies_eight_distant_mounts(work):
+    flags = "--mounts 8 --round-trip 1ms --rounds 1 --runtime 300ms --size 32M --settle 0".split()
+    rows = json.loads(run(sys.executable, REPO / "bench/harness/jobs", "sharing", work, *flags, timeout=500).stdout)["rows"]
+    assert [row["depth"] for row in rows] == [16] * 7 + [1] * 4 and all(row["columns"][0]["stats"] for row in rows)
+
+
 def test_the_published_tables_match_the_committed_results():
     run(sys.executable, REPO / "scripts/bench-docs.py", "--check")
 
@@ -298,6 +318,33 @@ def test_the_measuring_script_feeds_the_generator(work):
     assert "| pass | Holdfast 4+2 | Holdfast remote |" in page and "baseline" not in page
     targets = Path(work, "docs/dev/TARGETS.md").read_text()
     assert "baseline is same." in targets and "× the median" in targets
+
+
+@pytest.mark.full
+def test_one_run_fills_the_leading_workloads(work):
+    generate = copy_docs(work)
+    flags = ["--preset", "tiny", "--without", "JuiceFS", "--out", f"{work}/bench/results"]
+    run(sys.executable, REPO / "scripts/bench-all.py", work, "harddisks", "updated", "sharing", *flags, timeout=550)
+    run(*generate)
+    for name in ("README.md", "docs/reference/performance.md"):
+        page = Path(work, name).read_text()
+        assert page.count("| Unit | raw | Holdfast |\n") == 2 and "| Unit | ext4 | Holdfast |\n" in page and "a file of 8 MiB" in page
+
+
+def test_a_leading_workload_shows_its_losses(work):
+    def row(job, rate):
+        rates = {"raw": 90, "Holdfast": rate, "JuiceFS": 20}
+        columns = [{"name": name, "stats": dict.fromkeys(["median", "min", "max"], value)} for name, value in rates.items()]
+        return {"job": job, "title": job, "unit": "IOPS", "columns": columns}
+
+    generate = copy_docs(work)
+    environment = {"date": "2026-01-01", "rounds": 1, "file_bytes": 0, "settings": {}, "notes": []}
+    rows = [row("randread-qd32", 40), row("update", 10), row("updated-randread", 21), row("updated-read", 60), row("other", 5)]
+    Path(work, "bench/results/updated.json").write_text(json.dumps({"environment": environment, "rows": rows}))
+    run(*generate)
+    readme = Path(work, "README.md").read_text()
+    assert "| update | IOPS | 90 | 10 | 20 | 0.5×, slower |" in readme and "slower than JuiceFS in 2 of this workload's 5 jobs" in readme
+    assert "| A large file | other | JuiceFS | 0.25× | slower |" in Path(work, "docs/reference/performance.md").read_text()
 
 
 @pytest.mark.full

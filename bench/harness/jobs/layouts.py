@@ -45,7 +45,9 @@ def one(home: Path, disks: list[Path]) -> Iterator[str]:
 
 
 @contextlib.contextmanager
-def three_nodes(home: Path, binary: str, data: Path, arguments: list[list[str]], code: str) -> Iterator[tuple[list[str], list[int]]]:
+def three_nodes(
+    home: Path, binary: str, data: Path, arguments: list[list[str]], code: str, round_trip: str | None = None
+) -> Iterator[tuple[list[str], list[int]]]:
     """Runs a node for each list of arguments. `data` belongs to the first. Yields the command of a mount, and the process ids."""
     token, pids = home / "token", []
 
@@ -58,6 +60,9 @@ def three_nodes(home: Path, binary: str, data: Path, arguments: list[list[str]],
         for number, address in enumerate(addresses):
             join = ["--join", addresses[0], "--token-file", str(token)] if number else ["--init"]
             flags = ["--host", f"host{number}", "--listen", address, *join]
+            if round_trip:
+                addresses[number] = stack.enter_context(peers.delayed(home / f"relay{number}", address, round_trip))
+                flags += ["--advertise", addresses[number]]
             pids.append(stack.enter_context(peers.server(home / f"node{number}", binary, "up", *arguments[number], *flags)))
             token.write_text(admin("cluster", "token"))
         wait_for("three voters", lambda: sum(node["voter"] for node in json.loads(admin("status", "--json"))["nodes"]) == 3, 120)

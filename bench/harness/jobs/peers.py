@@ -51,21 +51,23 @@ def server(home: Path, *command: str | Path, ready: str = "ready\n") -> Iterator
 
 
 @contextlib.contextmanager
-def juicefs_on(home: Path, *storage: str, cache: Sequence[str] = ("--cache-size", "0")) -> Iterator[str]:
-    """Mounts JuiceFS on `home/client/mnt`, with these storage and cache flags. Yields its name and version."""
+def juicefs_on(home: Path, *storage: str, cache: Sequence[str] = ("--cache-size", "0"), others: Sequence[Path] = ()) -> Iterator[str]:
+    """Mounts JuiceFS on `mnt` in `home/client` and in `others`, with these storage and cache flags. Yields its name and version."""
     command, address = [program("juicefs"), "--no-agent"], f"unix://{home}/redis/socket"
     redis = [program("redis-server"), *"--port 0 --unixsocket socket --appendonly yes --appendfsync always --save".split(), ""]
     with server(home / "redis", *redis, ready="eady to accept connections"):
         run(*command, "format", *storage, "--trash-days", "0", address, "bench")
         flags = [*"--no-usage-report --no-syslog --backup-meta 0 --metrics 127.0.0.1:0".split(), *cache]
-        with server(home / "client", *command, "mount", *flags, address, home / "client/mnt", ready="is ready at"):
+        with contextlib.ExitStack() as mounts:
+            for client in (home / "client", *others):
+                mounts.enter_context(server(client, *command, "mount", *flags, address, client / "mnt", ready="is ready at"))
             yield f"JuiceFS {run(*command, 'version').stdout.split()[2].partition('+')[0]}"
 
 
 @contextlib.contextmanager
-def juicefs(home: Path) -> Iterator[str]:
+def juicefs(home: Path, others: Sequence[Path] = ()) -> Iterator[str]:
     """Mounts JuiceFS on `home/client/mnt`, with its objects in `home/objects`. Yields a description."""
-    with juicefs_on(home, "--storage", "file", "--bucket", f"{home}/objects/") as name:
+    with juicefs_on(home, "--storage", "file", "--bucket", f"{home}/objects/", others=others) as name:
         yield f"{name} uses Redis with a synced log, and one copy in local files that it does not flush, with no disk cache."
 
 
@@ -202,6 +204,13 @@ def relay(port: int, delay: float) -> Iterator[int]:
             yield listener.getsockname()[1]
         finally:
             listener.shutdown(socket.SHUT_RDWR)
+
+
+@contextlib.contextmanager
+def delayed(home: Path, address: str, added: str) -> Iterator[str]:
+    """Yields an address that leads to a loopback address, with `added` on each round trip. Unlike `relay`, it keeps up with bulk data."""
+    with server(home, os.path.abspath(HOLDFAST), "bench", "relay", address.rpartition(":")[2], added):
+        yield (home / "log").read_text().split()[-2]
 
 
 def round_trip(delay: float) -> float:

@@ -4,6 +4,7 @@
 
 mod devices;
 mod layout;
+mod limit;
 mod rows;
 
 pub use layout::Layout;
@@ -91,7 +92,7 @@ pub fn ceiling(common: Common, options: CeilingOptions) -> anyhow::Result<()> {
     };
     let rows = match &options.subject {
         Subject::Volume { layout, .. } => layout.rows(cells, &options.jobs, &mut session),
-        _ => cells.into_iter().map(|cell| rows::finish(cell, 1, &mut session)).collect(),
+        _ => cells.into_iter().map(|cell| rows::finish(cell, 1, limit::Wait::Unknown, &mut session)).collect(),
     };
     if options.jobs.iter().any(|job| job.unit == "IOPS" && !matches!(job.kind, Kind::User(_)))
         && let Some(note) = small_file_note(session.environment.file_bytes, session.environment.budget_bytes.unwrap_or(GIB))

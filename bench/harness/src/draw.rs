@@ -56,11 +56,12 @@ pub fn write(results: &Results, out: &Path) -> anyhow::Result<()> {
 /// What the environment says, label and text, in the order it is shown.
 fn facts(e: &Environment) -> Vec<(&'static str, String)> {
     let list = |parts: &[&str]| parts.iter().copied().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(", ");
-    let options: Vec<String> = e.settings.iter().map(|(flag, value)| format!("{flag}: {value}")).collect();
+    let options: Vec<String> =
+        e.settings.iter().map(|(flag, value)| format!("{flag}: {}", if value == "0ns" { "0" } else { value })).collect();
     let mut facts = vec![
         ("Command", e.command.clone()),
         ("Code", e.code.clone()),
-        ("Transport, binding", list(&[&e.transport, &e.binding])),
+        ("FUSE binding", e.binding.clone()),
         ("File", if e.file_bytes > 0 { size(e.file_bytes) } else { String::new() }),
         ("Rounds", e.rounds.to_string()),
         ("Options", if options.is_empty() { format!("runtime: {}s", e.round_seconds) } else { options.join("; ") }),
@@ -89,12 +90,16 @@ fn title(results: &Results) -> &'static str {
         Benchmark::S3 => "S3 benchmark",
         Benchmark::Meta => "Metadata benchmark",
         Benchmark::Compare => "Comparison of two builds",
+        Benchmark::Sharing => "Mounts that write together",
     }
 }
 
-fn legend(results: &Results) -> [&'static str; 4] {
-    let targets = match results.benchmark {
-        Benchmark::Ceiling => "raw is the disk without Holdfast. pass is a FUSE passthrough to that disk. mount is Holdfast.",
+/// Explains the names of the targets, before a report uses them.
+fn introduction(results: &Results) -> &'static str {
+    match results.benchmark {
+        Benchmark::Ceiling => {
+            "raw is the disk without Holdfast. pass is a FUSE passthrough to that disk, which shows the cost of FUSE alone. mount is Holdfast."
+        }
         Benchmark::S3 => {
             "Each target is an endpoint. Except in get-4m-cold, GETs repeat over a set of objects, so a cache may answer them."
         }
@@ -102,9 +107,12 @@ fn legend(results: &Results) -> [&'static str; 4] {
         Benchmark::Compare => {
             "base and head are the two binaries. A work counter shows its lowest round, because background work only adds."
         }
-    };
+        Benchmark::Sharing => "Each target is a filesystem with several mounts. Another mount verified what each writer wrote.",
+    }
+}
+
+fn legend() -> [&'static str; 3] {
     [
-        targets,
         "Figures are medians of the rounds, with the lowest and highest round. A percentage is speed relative to the first target.",
         "Device B/B is the bytes that the benchmark's disks read and wrote per user byte. Settled B/B includes later background work.",
         "With device-written durability, a write counts when the devices have it. With fdatasync, it counts when they have flushed it. \

@@ -1,4 +1,4 @@
-//! The `holdfast bench` commands: [`ceiling`], [`s3`], [`meta`] and [`compare`].
+//! The `holdfast bench` commands: [`ceiling`], [`s3`], [`meta`], [`sharing`] and [`compare`].
 //!
 //! Each command runs the same work on several targets in turns, and writes `results.json`. Reports are drawn from that file alone.
 //! The harness controls Holdfast only through its command line, so it also works with binaries of other versions.
@@ -34,6 +34,7 @@ mod relay;
 mod results;
 mod s3;
 mod session;
+mod sharing;
 mod target;
 mod tree;
 mod volume;
@@ -47,8 +48,10 @@ pub use limits::{Access, Limits, short_time};
 pub use meta::{MetaOptions, meta};
 pub use options::{ClusterOptions, Common, FioOptions, Named};
 pub use process::Stop;
+pub use relay::start as start_relay;
 pub use results::{Buffer, Durability, Environment, Results, Row, Stats};
 pub use s3::{Address, Endpoint, Keys, S3Options, s3};
+pub use sharing::{SharingOptions, sharing};
 
 #[doc(hidden)]
 pub mod for_tests {

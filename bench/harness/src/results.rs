@@ -26,6 +26,7 @@ pub enum Benchmark {
     S3,
     Meta,
     Compare,
+    Sharing,
 }
 
 /// Where and how it was measured.
@@ -124,6 +125,8 @@ pub struct Row {
     pub fio_options: Vec<String>,
     /// fio's I/O buffer on all targets. `None` for other benchmarks, and in results that predate the field.
     pub buffer: Option<Buffer>,
+    /// What most likely kept the mount from going faster. Only `bench ceiling` sets it.
+    pub limited_by: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -140,6 +143,11 @@ pub const MILLISECONDS: &str = "ms";
 pub const PER_OPERATION: &str = "per op";
 
 impl Row {
+    /// The job in words, or else its name.
+    pub fn label(&self) -> &str {
+        if self.title.is_empty() { &self.job } else { &self.title }
+    }
+
     pub fn lower_is_better(&self) -> bool {
         [MILLISECONDS, PER_OPERATION].contains(&self.unit.as_str())
     }

@@ -1,5 +1,6 @@
 //! A cluster on emulated devices: what the report says about the emulation, and about the limit of each job.
 
+use super::limit::Wait;
 use super::rows;
 use crate::cell::Cell;
 use crate::hosts::HOSTS;
@@ -10,12 +11,6 @@ use crate::session::Session;
 use anyhow::ensure;
 use std::collections::BTreeMap;
 use std::time::Duration;
-
-/// From this use of all cores, a job lacks CPU time. fio's startup counts as idle, so full use reads as less than 1.
-const BUSY_MIN: f64 = 0.75;
-/// From this percentage of raw, the devices are the limit.
-const SATURATED_PERCENT: f64 = 85.0;
-const CPU: &str = "Limited by the CPU";
 
 pub struct Layout {
     pub limits: Limits,
@@ -50,34 +45,19 @@ impl Layout {
     }
 
     pub(super) fn rows(&self, cells: Vec<Cell>, jobs: &[Job], session: &mut Session) -> Vec<Row> {
-        let (mut rows, mut limited) = (Vec::new(), BTreeMap::<&str, Vec<&str>>::new());
+        let is_network_slower = self.round_trip.is_some_and(|round_trip| round_trip > self.limits.latency());
+        let wait = if is_network_slower { Wait::Network } else { Wait::Devices };
+        let (mut rows, mut limited) = (Vec::new(), BTreeMap::<String, Vec<&str>>::new());
         for (cell, job) in cells.into_iter().zip(jobs) {
-            let mount = cell.series.iter().find(|series| series.name == "mount");
-            let busy = mount.and_then(|series| series.median(|sample| sample.pressure.as_ref()?.busy));
-            let is_disturbed =
-                mount.and_then(|series| series.median(|sample| Some(u8::from(sample.pressure.as_ref()?.flagged).into()))) > Some(0.5);
             let in_service = if job.is_degraded { self.volumes - self.volumes / HOSTS } else { self.volumes };
-            let row = rows::finish(cell, in_service, session);
-            if let Some(percent) = row.percent {
-                let limit = self.limit(percent, busy.unwrap_or(0.0), job.depth);
-                let limit = if is_disturbed && limit == CPU { "Limited by the CPU, which other processes also used" } else { limit };
-                limited.entry(limit).or_default().push(&job.name);
+            let row = rows::finish(cell, in_service, wait, session);
+            if let Some(limit) = &row.limited_by {
+                limited.entry(limit.clone()).or_default().push(&job.name);
             }
             rows.push(row);
         }
-        limited.iter().for_each(|(limit, jobs)| session.note(&format!("{limit}: {}.", jobs.join(", "))));
+        limited.iter().for_each(|(limit, jobs)| session.note(&format!("Limited by {limit}: {}.", jobs.join(", "))));
         rows
-    }
-
-    /// Small writes can exceed raw by far, because several share a device write. Their percentage then says nothing about the devices.
-    fn limit(&self, percent: f64, busy: f64, depth: u32) -> &'static str {
-        let is_network_slower = self.round_trip.is_some_and(|round_trip| round_trip > self.limits.latency());
-        match () {
-            () if (SATURATED_PERCENT..120.0).contains(&percent) => "Limited by the devices",
-            () if busy >= BUSY_MIN => CPU,
-            () if is_network_slower && depth == 1 => "Limited by waiting for the network",
-            () => "Limited by waiting for device requests",
-        }
     }
 }
 
@@ -86,11 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_is_the_devices_the_cpu_or_the_longer_wait() {
-        let layout = |round_trip| Layout::new(Limits::default(), 6, round_trip).unwrap();
-        let (local, far) = (layout(None), layout(Some(Duration::from_millis(1))));
-        let limits = [far.limit(95.0, 0.9, 1), far.limit(900.0, 0.9, 32), far.limit(10.0, 0.2, 1), local.limit(10.0, 0.2, 1)];
-        assert_eq!(limits.map(|limit| limit.rsplit(' ').next().unwrap()), ["devices", "CPU", "network", "requests"]);
+    fn three_hosts_need_a_multiple_of_three_devices() {
         assert!(Layout::new(Limits::default(), 4, Some(Duration::ZERO)).is_err());
     }
 }

@@ -1,5 +1,6 @@
 //! Computes the ceiling of a job and the mount's share of it.
 
+use super::limit::{Usage, Wait};
 use crate::cell::{Cell, Sample, Series};
 use crate::results::{Durability, Row, tenth};
 use crate::session::Session;
@@ -28,7 +29,7 @@ fn combine(devices: &[Series], alike: usize, code: &str) -> Option<(f64, Vec<Sam
 }
 
 /// Each measured device stands for `alike` devices.
-pub fn finish(mut cell: Cell, alike: usize, session: &mut Session) -> Row {
+pub fn finish(mut cell: Cell, alike: usize, wait: Wait, session: &mut Session) -> Row {
     let measured = cell.series.iter().take_while(|series| is_raw(&series.name)).count();
     let devices = measured * alike;
     if devices > 1 {
@@ -44,6 +45,7 @@ pub fn finish(mut cell: Cell, alike: usize, session: &mut Session) -> Row {
         session.note("The filesystem is in memory, so no write is durable and there are no percentages.");
     }
     let comparable = !in_memory && !session.environment.other_device;
+    let usage = Usage::of(&cell);
     let mut row = cell.finish();
     for column in &mut row.columns {
         let on_one_of_several = devices > 1 && (is_raw(&column.name) || column.name == "pass");
@@ -53,7 +55,7 @@ pub fn finish(mut cell: Cell, alike: usize, session: &mut Session) -> Row {
     if pass.percent.is_some_and(|percent| percent > 120.0) {
         session.note("pass beat raw by over 20 % in some jobs. There, raw is not the limit of the disk, so compare the mount with pass.");
     }
-    Row {
+    let row = Row {
         durability: row.durability.on(&session.environment.filesystem),
         raw: raw.stats,
         pass: pass.stats,
@@ -62,7 +64,9 @@ pub fn finish(mut cell: Cell, alike: usize, session: &mut Session) -> Row {
         percent_of_pass: row.speed(mount.stats, pass.stats).filter(|_| comparable && devices == 1),
         cpu_us_per_op: mount.client_cpu_us_per_op.zip(mount.server_cpu_us_per_op).map(|(client, server)| tenth(client + server)),
         ..row
-    }
+    };
+    let parity = parity_share(&session.environment.code).unwrap_or(0.0);
+    Row { limited_by: usage.and_then(|usage| usage.limit(&row, parity, wait)).map(String::from), ..row }
 }
 
 #[cfg(test)]
@@ -76,7 +80,7 @@ mod tests {
         for (name, value) in targets {
             *cell.samples(name) = value.map(|value| vec![Sample { value, bytes: 100, written_bytes, ..Sample::default() }]);
         }
-        finish(cell, 1, &mut session)
+        finish(cell, 1, Wait::Unknown, &mut session)
     }
 
     #[test]

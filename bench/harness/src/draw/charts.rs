@@ -1,9 +1,9 @@
-//! The SVG charts of one job. A target has the same colour in both.
+//! The overview of a ceiling, and the SVG charts of one job. A target has the same colour in both of those.
 
 use super::html::escape;
-use super::number;
 use super::tables::figure;
-use crate::results::{Row, Timeline};
+use super::{median, number};
+use crate::results::{Results, Row, Timeline};
 
 const COLOURS: [&str; 8] = ["#8b95a3", "#4f93d6", "#12a075", "#e08a1e", "#c264b0", "#d4553f", "#8a7be0", "#a39a25"];
 const WIDTH: f64 = 500.0;
@@ -18,6 +18,25 @@ fn svg(label: &str, height: f64, body: &str) -> String {
 
 fn text(x: f64, y: f64, anchor: &str, text: &str) -> String {
     format!("<text x=\"{x:.1}\" y=\"{y:.1}\" text-anchor=\"{anchor}\">{}</text>\n", escape(text))
+}
+
+/// A bar for the mount's share of raw in each job that has one. It is HTML, so that long job names wrap.
+pub fn overview(results: &Results) -> String {
+    let line = |row: &Row| {
+        let percent = row.percent?;
+        let pass = row.column("pass").and_then(|pass| pass.percent);
+        let mark = pass.map(|pass| format!("<i style=\"left:{:.1}%\"></i>", pass.min(100.0))).unwrap_or_default();
+        let bar = format!("<span class=\"track\"><span style=\"width:{:.1}%\"></span>{mark}</span>", percent.min(100.0));
+        let rate = format!("<span><strong>{} %</strong> · {} {}</span>", number(percent), median(&row.mount), escape(&row.unit));
+        let limit = row.limited_by.as_ref().map(|limit| format!("limited by {}", escape(limit))).unwrap_or_default();
+        Some(format!("<div><span>{}</span>{bar}{rate}<span>{limit}</span></div>\n", escape(row.label())))
+    };
+    let lines: String = results.rows.iter().filter_map(line).collect();
+    if lines.is_empty() {
+        return lines;
+    }
+    let caption = "A full bar is the speed of raw, or more. A mark shows pass. Limits are inferred from the rates and the use of the CPU.";
+    format!("<h2>Holdfast's share of the raw speed</h2>\n<p>{caption}</p>\n<div class=\"overview\">\n{lines}</div>\n")
 }
 
 /// A bar for each target's median, with the range of the rounds.

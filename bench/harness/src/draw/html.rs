@@ -1,25 +1,28 @@
 //! `report.html`: one file, charts as inline SVG, readable in light and dark.
 
 use super::tables::{Table, conditions, detailed, details, headlines, summary};
-use super::{charts, facts, legend, title};
-use crate::results::Results;
+use super::{charts, facts, introduction, legend, title};
+use crate::results::{Results, Row};
 
 const STYLE: &str = include_str!("report.css");
 
 pub fn html(results: &Results) -> String {
     let mut out = String::from("<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n");
     out += "<meta name=\"viewport\" content=\"width=device-width,initial-scale=1\">\n";
-    out += &format!("<title>{0}</title>\n<style>\n{STYLE}</style>\n<h1>{0}</h1>\n<h2>Summary</h2>\n", title(results));
+    out += &format!("<title>{0}</title>\n<style>\n{STYLE}</style>\n<h1>{0}</h1>\n", title(results));
+    out += &element("p", introduction(results));
     out.extend(headlines(results).iter().map(|line| format!("<p class=\"headline\">{}</p>\n", escape(line))));
-    out += &table(&summary(results));
+    out += &charts::overview(results);
+    out += "<h2>Summary</h2>\n";
+    out += &table(&summary(results, Row::label));
     out += "<ul>\n";
     out.extend(results.environment.notes.iter().map(|note| element("li", note)));
     out += "</ul>\n<h2>Setup</h2>\n<dl>\n";
     out.extend(facts(&results.environment).iter().flat_map(|(label, text)| [element("dt", label), element("dd", text)]));
     out += "</dl>\n";
-    out.extend(legend(results).map(|line| element("p", line)));
+    out.extend(legend().map(|line| element("p", line)));
     for row in detailed(results) {
-        out.extend([element("h2", &row.job), element("p", &conditions(row))]);
+        out.extend([element("h2", row.label()), element("p", &conditions(row))]);
         out.extend(row.fio_options.iter().map(|line| format!("<p>fio: <code>{}</code></p>\n", escape(line))));
         out += &format!("<div class=\"charts\">\n{}{}</div>\n{}", charts::bars(row), charts::timeline(row), table(&details(row)));
     }

@@ -1,19 +1,19 @@
 //! `report.md`.
 
 use super::tables::{Table, conditions, detailed, details, headlines, summary};
-use super::{facts, legend, title};
-use crate::results::Results;
+use super::{facts, introduction, legend, title};
+use crate::results::{Results, Row};
 
 pub fn markdown(results: &Results) -> String {
-    let mut blocks = vec![format!("# {}", title(results)), "## Summary".into()];
+    let mut blocks = vec![format!("# {}", title(results)), introduction(results).into(), "## Summary".into()];
     blocks.extend(headlines(results).iter().map(|line| escape(line)));
-    blocks.push(table(&summary(results)));
+    blocks.push(table(&summary(results, Row::label)));
     blocks.extend(results.environment.notes.iter().map(|note| format!("- {}", escape(note))));
     let setup: Vec<String> = facts(&results.environment).iter().map(|(label, text)| format!("- **{label}**: {}", escape(text))).collect();
     blocks.extend(["## Setup".into(), setup.join("\n")]);
-    blocks.extend(legend(results).map(String::from));
+    blocks.extend(legend().map(String::from));
     for row in detailed(results) {
-        blocks.extend([format!("## {}", escape(&row.job)), escape(&conditions(row))]);
+        blocks.extend([format!("## {}", escape(row.label())), escape(&conditions(row))]);
         blocks.extend(row.fio_options.iter().map(|line| format!("fio: {}", escape(line))));
         blocks.push(table(&details(row)));
     }

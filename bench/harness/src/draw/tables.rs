@@ -69,13 +69,12 @@ fn outcomes(results: &Results) -> Vec<String> {
     }
     let targets = targets(results);
     let sentence = |name: &&str| {
-        let mut jobs: Vec<(f64, &str)> =
-            results.rows.iter().filter_map(|row| Some((row.column(name)?.percent?, row.job.as_str()))).collect();
+        let mut jobs: Vec<(f64, &str)> = results.rows.iter().filter_map(|row| Some((row.column(name)?.percent?, row.label()))).collect();
         jobs.sort_by(|a, b| a.0.total_cmp(&b.0));
         let median = number(median_of(&jobs.iter().map(|job| job.0).collect::<Vec<_>>())?);
         let range = match jobs[..] {
             [(low, worst), .., (high, best)] => {
-                format!(" in the median job. Worst: {worst}, {} %. Best: {best}, {} %", number(low), number(high))
+                format!(" in the median job. Worst: {} % ({worst}). Best: {} % ({best})", number(low), number(high))
             }
             _ => String::new(),
         };
@@ -89,16 +88,18 @@ pub fn figure(column: &Column) -> String {
     median(&column.stats) + &column.percent.map(|percent| format!(" ({} %)", number(percent))).unwrap_or_default()
 }
 
-pub fn summary(results: &Results) -> Table {
+/// `name` gives the first cell of each line.
+pub fn summary(results: &Results, name: fn(&Row) -> &str) -> Table {
     let targets = targets(results);
     let line = |row: &Row| {
-        let mut line = vec![row.job.clone(), row.unit.clone()];
+        let mut line = vec![name(row).to_string(), row.unit.clone()];
         line.extend(targets.iter().map(|name| row.column(name).map_or("–".into(), figure)));
         line.push(optional(row.percent_of_pass, " %"));
         line.push(row.regressed.map_or("–", |regressed| if regressed { "FAIL" } else { "ok" }).into());
+        line.push(row.limited_by.clone().unwrap_or_default());
         line
     };
-    let head = [&["job", "unit"], &targets[..], &["mount / pass", "verdict"]].concat();
+    let head = [&["job", "unit"], &targets[..], &["mount / pass", "verdict", "limited by"]].concat();
     Table::new(&head, results.rows.iter().map(line), 2, 2 + targets.len())
 }
 
@@ -133,7 +134,7 @@ pub fn details(row: &Row) -> Table {
 
 pub fn conditions(row: &Row) -> String {
     let parts = [
-        Some(row.title.clone()).filter(|title| !title.is_empty()),
+        (row.label() != row.job).then(|| format!("job {}", row.job)),
         (!row.engine.is_empty()).then(|| format!("{}, depth {}, durability {}", row.engine, row.depth, row.durability)),
         row.buffer.as_ref().map(|buffer| if buffer.contiguous { "contiguous buffer" } else { "fio's own buffer" }.into()),
         row.cpu_us_per_op.map(|us| format!("{} CPU µs/op on the mount", number(us))),

@@ -5,7 +5,7 @@ use crate::results::Results;
 
 /// The headlines, one aligned line per job, then the notes.
 pub fn terminal(results: &Results) -> String {
-    let Table { lines, labels } = summary(results);
+    let Table { lines, labels } = summary(results, |row| &row.job);
     let width = |column: usize| lines.iter().map(|line| line[column].chars().count()).max().unwrap_or(0);
     let widths: Vec<usize> = (0..lines[0].len()).map(width).collect();
     let mut text: String = headlines(results).into_iter().map(|line| line + "\n").collect();

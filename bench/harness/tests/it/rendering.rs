@@ -71,3 +71,15 @@ fn the_limit_of_the_code_is_shown_only_where_it_applies() {
     assert_eq!(limit(headlines(|results| results.environment.code = "1+0".into())), None);
     assert_eq!(limit(headlines(|results| results.environment.other_device = true)), None);
 }
+
+#[test]
+fn a_ceiling_opens_with_a_chart_that_names_each_job_and_its_limit() {
+    let mut results: Results = serde_json::from_str(RESULTS).unwrap();
+    results.rows[0].title = "large <reads>".into();
+    results.rows[0].limited_by = Some("the CPU".into());
+    results.environment.settings.insert("settle".into(), "0ns".into());
+    let rendered = render(&serde_json::to_string(&results).unwrap()).unwrap();
+    let parts = ["raw is the disk", "<div><span>large &lt;reads&gt;</span>", "limited by the CPU", "<table>", "settle: 0<"];
+    assert!(parts.map(|part| rendered.html.find(part).unwrap()).is_sorted());
+    assert!(rendered.markdown.lines().any(|line| line.starts_with("| large") && line.ends_with("| the CPU |")));
+}

@@ -19,6 +19,8 @@ pub enum Bench {
     S3(Box<S3>),
     /// Measure create, stat, untar, find, git status and remove in any directory
     Meta(Box<Meta>),
+    /// Measure several mounts that write to one file or directory, and verify what they wrote
+    Sharing(Box<Sharing>),
     /// Compare two holdfast binaries, and fail if any result of HEAD is below 85 % of BASE
     Compare(Box<Compare>),
     /// Regenerate report.md and report.html from results.json
@@ -30,6 +32,13 @@ pub enum Bench {
     /// Serve a passthrough or an emulated volume for another benchmark command
     #[command(hide = true)]
     Serve(Serve),
+    /// Print a loopback address that leads to a loopback port with a delay, for another benchmark
+    #[command(hide = true)]
+    Relay {
+        port: u16,
+        #[arg(value_parser = holdfast_bench_harness::short_time)]
+        round_trip: Duration,
+    },
 }
 
 #[derive(Args)]
@@ -207,6 +216,36 @@ pub struct Meta {
 }
 
 #[derive(Args)]
+#[command(after_help = "Examples:
+  holdfast bench sharing /mnt/a /mnt/b --out report/
+  holdfast bench sharing disk=/var/tmp holdfast=/mnt/a holdfast=/mnt/b nfs=/mnt/c nfs=/mnt/d")]
+pub struct Sharing {
+    /// One directory, through two or more mounts. Its files are not touched. To compare filesystems, give the mounts of each a name
+    #[arg(value_name = "[NAME=]DIR", required = true, value_parser = mount)]
+    pub mounts: Vec<Named<PathBuf>>,
+    #[command(flatten)]
+    pub run: Run,
+    /// Run only this job, such as one-file-regions-1m or one-directory; can be repeated
+    #[arg(long = "job", value_name = "NAME")]
+    pub jobs: Vec<String>,
+    /// Writers on each mount
+    #[arg(long, value_name = "N", default_value_t = 2, value_parser = value_parser!(u8).range(1..=64))]
+    pub workers: u8,
+    /// Length of one turn [default: 5s]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub runtime: Option<Duration>,
+    /// The most that one turn writes [default: 4G]
+    #[arg(long, value_name = "SIZE", value_parser = file_size)]
+    pub size: Option<u64>,
+    /// A local data directory of the filesystem's server, so that --settle waits for that server too
+    #[arg(long, value_name = "[NAME=]DIR", value_parser = mount)]
+    pub server_data: Vec<Named<PathBuf>>,
+    /// Longest wait for background work after a turn, or 0 [default: 10m]
+    #[arg(long, value_name = "DURATION", value_parser = duration_or_zero)]
+    pub settle: Option<Duration>,
+}
+
+#[derive(Args)]
 #[command(after_help = "Example:\n  holdfast bench compare /usr/bin/holdfast target/release/holdfast")]
 pub struct Compare {
     /// The reference binary
@@ -249,6 +288,12 @@ fn duration_or_zero(text: &str) -> Result<Duration, String> {
 fn named<T: FromStr<Err: Display>>(text: &str) -> Result<Named<T>, String> {
     let (name, value) = text.split_once('=').filter(|(name, _)| !name.contains('/')).unwrap_or(("", text));
     Ok(Named { name: name.trim().into(), value: value.parse().map_err(|error: T::Err| error.to_string())? })
+}
+
+/// Directories without a name form the column `mounts`.
+fn mount(text: &str) -> Result<Named<PathBuf>, String> {
+    let Named { name, value } = named(text)?;
+    Ok(Named { name: if name.is_empty() { "mounts".into() } else { name }, value })
 }
 
 fn peer(text: &str) -> Result<Named<PathBuf>, String> {

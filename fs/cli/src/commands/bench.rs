@@ -3,7 +3,7 @@
 mod endpoints;
 mod serve;
 
-use crate::args::bench::{Bench, Ceiling, Compare, Fio, Meta, Run, S3, Temporary};
+use crate::args::bench::{Bench, Ceiling, Compare, Fio, Meta, Run, S3, Sharing, Temporary};
 use anyhow::{Context, ensure};
 use holdfast_bench_harness::{self as harness, Stop, Subject};
 use holdfast_fs_daemon::admin::client::Client;
@@ -11,7 +11,8 @@ use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_base::units::{GIB, MIB};
 use holdfast_objstore_host::{credentials, devices};
 use holdfast_objstore_proto::Code;
-use std::io::Read;
+use std::io::{Read, Write};
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
@@ -24,9 +25,11 @@ pub fn run(command: Bench) -> anyhow::Result<()> {
         Bench::Ceiling(args) => ceiling(*args),
         Bench::S3(args) => s3(*args),
         Bench::Meta(args) => meta(*args),
+        Bench::Sharing(args) => sharing(*args),
         Bench::Compare(args) => compare(*args),
         Bench::Render { results } => harness::render_beside(&results),
         Bench::Serve(args) => crate::alone(serve::run(args)),
+        Bench::Relay { port, round_trip } => relay(port, round_trip),
     }
 }
 
@@ -163,6 +166,28 @@ fn meta(args: Meta) -> anyhow::Result<()> {
         settle: args.run.settle(args.settle),
     };
     harness::meta(args.run.start()?, options)
+}
+
+fn sharing(args: Sharing) -> anyhow::Result<()> {
+    let options = harness::SharingOptions {
+        mounts: args.mounts,
+        server_data: args.server_data,
+        jobs: args.jobs,
+        workers_per_mount: args.workers.into(),
+        runtime: args.run.runtime(args.runtime),
+        turn_bytes_max: args.run.choose(args.size, 4 * GIB, 256 * MIB),
+        settle: args.run.settle(args.settle),
+    };
+    harness::sharing(args.run.start()?, options)
+}
+
+/// Runs until a signal ends the process.
+fn relay(port: u16, round_trip: Duration) -> anyhow::Result<()> {
+    let address = harness::start_relay((Ipv4Addr::LOCALHOST, port).into(), round_trip)?;
+    writeln!(std::io::stdout(), "{address}\nready")?;
+    loop {
+        std::thread::park();
+    }
 }
 
 fn compare(args: Compare) -> anyhow::Result<()> {

@@ -1,0 +1,36 @@
+"""Puts the rounds of a job into the form of results.json that scripts/bench-docs.py reads."""
+
+import os
+import platform
+import statistics
+import time
+
+from cluster import HOLDFAST, run
+
+from .common import Report
+
+# The figure of each round, by column and job.
+Rounds = dict[str, dict[str, list[float]]]
+
+
+def results(jobs: dict[str, tuple[str, str]], rounds: Rounds, notes: list[str], file_bytes: int = 0, **settings: str) -> Report:
+    """`jobs` has the title and the unit of each job."""
+
+    def column(name: str, job: str) -> Report:
+        values = [round(value, 1) for value in rounds[name][job]]
+        return {"name": name, "stats": {"median": statistics.median(values), "min": min(values), "max": max(values)}}
+
+    environment = {
+        "date": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
+        "commit": run(HOLDFAST, "--version").stdout.partition("(")[2].partition(")")[0],
+        "kernel": platform.release(),
+        "cores": os.cpu_count(),
+        "rounds": max(len(values) for by_job in rounds.values() for values in by_job.values()),
+        "file_bytes": file_bytes,
+        "settings": settings,
+        "notes": notes,
+    }
+    rows = [
+        {"job": job, "title": title, "unit": unit, "columns": [column(name, job) for name in rounds]} for job, (title, unit) in jobs.items()
+    ]
+    return {"environment": environment, "rows": rows}
