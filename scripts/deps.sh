@@ -3,20 +3,22 @@
 #   build        gcc and protoc
 #   toolchain    build, plus clippy and rustfmt
 #   image        what `make image` copies into the image, and strip
+#   book         mdBook
 #   quickstart   the default: what the quickstart and the scripts use
 #   test         quickstart, plus what `make test` uses
 #   kubernetes   what `make k8s-demo` uses
 #   sanitizers   the source of Rust's standard library
 # The long suites use these sets. Each includes `test`.
-#   clients            Chromium, Prometheus, runc, Docker Compose, OpenTofu, Samba, Ganesha and more S3 clients
+#   clients            Chromium, Prometheus, runc, Docker Compose, OpenTofu, Samba, Ganesha, mdBook and more S3 clients
 #   minio              MinIO
+#   mpi                MPICH
 #   kernel             QEMU
 #   kubernetes-tests   the set `kubernetes`, if this user can install it
-#   full               all four
+#   full               all of them
 set -euo pipefail
 venv=${1:-}
 set=${2:-quickstart}
-sets='build|toolchain|image|quickstart|kubernetes|test|sanitizers|clients|minio|kernel|kubernetes-tests|full'
+sets='build|toolchain|image|book|quickstart|kubernetes|test|sanitizers|clients|minio|mpi|kernel|kubernetes-tests|full'
 [[ -n $venv && $set =~ ^($sets)$ ]] || { echo "usage: $0 VENV [$sets]" >&2; exit 2; }
 
 # wants SET...: whether one of these sets, or `full`, was asked for.
@@ -95,6 +97,11 @@ unpack_tree() {
   extract "$venv/$1" $packages
 }
 
+if wants book clients; then
+  conda_install mdbook mdbook mdbook
+  [ "$set" != book ] || exit 0
+fi
+
 need gcc gcc libc6-dev
 need protoc protobuf-compiler libprotobuf-dev
 # Debian ships the standard .proto files apart from the compiler.
@@ -161,7 +168,12 @@ if wants clients; then
   need npm npm
   need jq jq
   need unzip unzip
+  need systemd-sysusers systemd-standalone-sysusers
   need dpkg-shlibdeps dpkg-dev
+fi
+if wants mpi; then
+  need mpiexec.mpich mpich
+  [ -e "/usr/include/$(uname -m)-linux-gnu/mpich/mpi.h" ] || missing+=(libmpich-dev)
 fi
 if wants kernel; then
   need qemu-system-x86_64 qemu-system-x86

@@ -49,6 +49,8 @@ LONG = [
     Suite("store", e2e("store"), tools=("minio",)),
     Suite("clients-s3", e2e("s3"), tools=("clients", "minio")),
     Suite("clients-tools", e2e("exports prometheus status_page package image config snapshot"), workers=2, tools=("clients",)),
+    Suite("clients-manual", e2e("book services"), workers=1, tools=("clients",)),
+    Suite("clients-mpi", e2e("mpi"), workers=1, tools=("mpi",)),
     Suite("benchmarks", e2e("bench cluster_scripts protection_costs"), workers=2),
     Suite("kubernetes-driver", e2e("csi helm"), workers=2, tools=("kubernetes-tests",)),
     Suite("kubernetes-demo", e2e("kubernetes.py::test_the_demo"), workers=1, tools=("kubernetes-tests",)),

@@ -394,7 +394,8 @@ def test_the_manual(network, work):
     reader.follow("use/mount.md", "Warm the cache")
     x.drop_caches()
     assert len(Path(x.path("datasets/imagenet/0")).read_bytes()) == 4 * MIB
-    reader.expect("use/mount.md", "Check the cache", reader.enter(blocks("use/mount.md", "Check the cache", "sh")).replace(f"{work}/nvme", "/nvme"))
+    shown = reader.enter(blocks("use/mount.md", "Check the cache", "sh"))
+    reader.expect("use/mount.md", "Check the cache", shown.replace(f"{work}/nvme", "/nvme"))
     x.stop()
 
     Path(work, "mount.toml").write_text(blocks("use/mount.md", "Turn the cache on", "toml"))

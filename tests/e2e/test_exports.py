@@ -1,4 +1,4 @@
-"""Follows docs/use/smb-and-nfs.md. The server and its client have network namespaces, and share private copies of the system's directories."""
+"""Follows docs/use/smb-and-nfs.md. The server and its client have network namespaces, and share private copies of system directories."""
 import os
 import sys
 from pathlib import Path

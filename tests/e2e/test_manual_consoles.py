@@ -233,3 +233,15 @@ def test_bucket_policies(work):
         assert [http(reader, "GET", f"/home/{key}").status for key in ("public/a", "alice/hello.txt")] == [200, 403]
         reader.enter("export AWS_SHARED_CREDENTIALS_FILE=./data/credentials\n" + blocks(page, "Public access block", "sh"))
         assert http(reader, "GET", "/home/public/a").status == 403
+
+
+@pytest.mark.full
+def test_versions_locks_and_rules(work):
+    with getting_started(work) as reader:
+        headings = ["Clients", "Keep versions", "Lock objects", "Expire objects"]
+        reader.enter("".join(blocks("use/s3.md", heading, "sh") for heading in headings))
+        s3 = reader.s3()
+        version = s3.put_object(Bucket="records", Key="a", Body=b"a")["VersionId"]
+        assert outcome(s3.delete_object, Bucket="records", Key="a", VersionId=version) == "AccessDenied"
+        [rule] = s3.get_bucket_lifecycle_configuration(Bucket="records")["Rules"]
+        assert rule["NoncurrentVersionExpiration"] == {"NoncurrentDays": 90}

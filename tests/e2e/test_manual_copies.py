@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from cluster import HOLDFAST, REPO, run
-from s3_access import gateway
+from s3_access import client, create_key, gateway
 from test_manual import CONTENT, Reader
 from transcripts import blocks
 
@@ -25,6 +25,14 @@ def empty_cluster(work):
     finally:
         reader.destroy()
         shutil.rmtree(reader.data, ignore_errors=True)
+
+
+def configure_rclone(reader, other):
+    config = reader.localize(blocks("use/move-in.md", "From another S3 service", "ini")).replace("https://s3.example.com", other.endpoint)
+    for name, cluster in [("OTHER", other), ("HOLDFAST", reader)]:
+        config = config.replace(f"{name}_KEY", cluster.keys[0]).replace(f"{name}_SECRET", cluster.keys[1])
+    assert config.count("endpoint = http://127.0.0.1:") == config.count("endpoint = ") == 2
+    Path(reader.work, "rclone.conf").write_text(config)
 
 
 def make_tree(root):
@@ -94,21 +102,55 @@ def test_the_backup_of_a_mount_that_is_down_fails_and_deletes_nothing(work, faul
 def test_objects_are_imported_and_backed_up(work):
     keys = ["a", "a/b", "caf\u00e9 1.txt"]
     with gateway(f"{work}/other") as other, empty_cluster(work) as reader:
-        config = reader.localize(blocks("use/move-in.md", "From another S3 service", "ini")).replace("https://s3.example.com", other.endpoint)
-        for name, cluster in [("OTHER", other), ("HOLDFAST", reader)]:
-            config = config.replace(f"{name}_KEY", cluster.keys[0]).replace(f"{name}_SECRET", cluster.keys[1])
-        assert config.count("endpoint = http://127.0.0.1:") == config.count("endpoint = ") == 2
-        Path(work, "rclone.conf").write_text(config)
+        configure_rclone(reader, other)
         source, target = other.s3(), reader.s3()
         source.create_bucket(Bucket="photos")
         for key in keys:
             source.put_object(Bucket="photos", Key=key, Body=key.encode(), ContentType="image/png", Metadata={"camera": "x1"})
         reader.follow("use/move-in.md", "From another S3 service")
         reader.follow("operate/back-up.md", "Back up objects")
-        for client, bucket in [(target, "photos"), (source, "photos-backup")]:
+        for s3, bucket in [(target, "photos"), (source, "photos-backup")]:
             for key in keys:
-                copy = client.get_object(Bucket=bucket, Key=key)
+                copy = s3.get_object(Bucket=bucket, Key=key)
                 assert (copy["Body"].read(), copy["ContentType"], copy["Metadata"]["camera"]) == (key.encode(), "image/png", "x1")
+
+
+@pytest.mark.full
+@pytest.mark.root
+def test_a_lost_cluster_is_rebuilt_from_its_backups(work):
+    page = "recover/the-whole-cluster.md"
+    reader = Reader(work, "mnt/disk1/holdfast", "srv/files", RCLONE_CONFIG=f"{work}/rclone.conf")
+    reader.enter("mkdir -p /mnt/disk{1..6}")
+    with gateway(f"{work}/other") as other, contextlib.ExitStack() as stack:
+        stack.callback(reader.destroy)
+        reader.follow("deploy/one-host.md", "Directories")
+        make_tree(Path(reader.mnt))
+        reader.enter("holdfast quota set home --path dir/empty --files 7 --data /mnt/disk1/holdfast")
+        key, s3 = create_key(reader, "app"), reader.s3()
+        s3.create_bucket(Bucket="photos")
+        s3.put_bucket_versioning(Bucket="photos", VersioningConfiguration={"Status": "Enabled"})
+        for body in (b"older", CONTENT):
+            s3.put_object(Bucket="photos", Key="a", Body=body)
+        configure_rclone(reader, other)
+        for heading in ["Back up files", "Back up objects", "Back up the settings"]:
+            reader.follow("operate/back-up.md", heading)
+        assert Path(work, "backup/settings.json").stat().st_mode & 0o077 == 0
+        reader.stop()
+        for number in range(1, 7):
+            reader.lose_disk(number)
+
+        reader.follow(page, "Start an empty cluster")
+        assert os.listdir(reader.mnt) == []
+        reader.follow(page, "Restore the settings")
+        assert "dir" not in reader.follow(page, "Restore files")
+        configure_rclone(reader, other)
+        reader.follow(page, "Restore objects")
+        check_tree(Path(reader.mnt))
+        assert "/dir/empty" in reader.enter("holdfast quota list --data /mnt/disk1/holdfast")
+        app = client(reader, key)
+        assert app.get_object(Bucket="photos", Key="a")["Body"].read() == CONTENT
+        assert app.get_bucket_versioning(Bucket="photos")["Status"] == "Enabled"
+        assert len(app.list_object_versions(Bucket="photos")["Versions"]) == 1
 
 
 def test_the_generated_references_match_the_binary():

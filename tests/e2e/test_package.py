@@ -84,6 +84,8 @@ def test_the_packaged_service_mounts_serves_s3_and_writes_a_report(packages, wor
     assert (prefix / "share/holdfast/fio-jobs/seq-read.fio").is_file() and (prefix / "lib/systemd/system/holdfast-node.service").is_file()
     runbooks = re.findall(r"file://(.*)#", (prefix / "share/holdfast/alerts.yml").read_text())
     assert runbooks and all(os.path.isfile(work + page) for page in runbooks)
+    for page in (prefix / "share/doc/holdfast").rglob("*.md"):
+        assert [link for link in re.findall(r"\]\(([^):#]+)[#)]", page.read_text()) if not (page.parent / link).is_file()] == [], page
     service = Service(work, prefix)
     try:
         service.start().s3().put_object(Bucket="home", Key="hello", Body=b"packaged")

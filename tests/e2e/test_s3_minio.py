@@ -107,7 +107,8 @@ def test_clients_get_the_same_answers_after_the_move(work):
         fill(work, old)
         for heading in ["Move the keys and the settings", "Copy the objects"]:
             result = shell(work, blocks("use/move-in-from-minio.md", heading, "sh"), old=old, new=new)
-            assert set(blocks("use/move-in-from-minio.md", heading, "text").splitlines()) <= set((result.stdout + result.stderr).splitlines()), result
+            shown = blocks("use/move-in-from-minio.md", heading, "text")
+            assert set(shown.splitlines()) <= set((result.stdout + result.stderr).splitlines()), result
         assert stored(new) == stored(old)
         barred = [outcome(client(server, ("barred", "secret-barred")).list_objects_v2, Bucket="photos") for server in (old, new)]
         assert barred == ["AccessDenied", "InvalidAccessKeyId"]

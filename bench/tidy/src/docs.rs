@@ -1,7 +1,7 @@
 //! Documents that must stay true.
 
 use crate::tree::{files, read, root};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// The README, the changelog and the pages under docs/, except formats and design records.
 fn manual() -> Vec<PathBuf> {
@@ -17,15 +17,41 @@ fn anchor(heading: &str) -> String {
 
 #[test]
 fn links_lead_to_existing_pages_and_headings() {
-    for page in manual() {
+    for page in files("docs", ".md").into_iter().chain(["README.md".into(), "CHANGELOG.md".into()]) {
         let text = read(&page);
         for link in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()).filter(|link| !link.contains("://")) {
             let (file, fragment) = link.split_once('#').unwrap_or((link, ""));
             let target = if file.is_empty() { page.clone() } else { page.with_file_name(file) };
-            assert!(root().join(&target).exists(), "{page:?} links to {link}: no such file");
+            assert!(root().join(&target).is_file(), "{page:?} links to {link}: no such file");
+            let real = |path: &Path| root().join(path).canonicalize().unwrap();
+            let is_shipped = real(&target).starts_with(real(Path::new("docs"))) || target == Path::new("CHANGELOG.md");
+            assert!(is_shipped, "{page:?} links to {link}, which the book or the package lacks");
             let found = fragment.is_empty() || read(&target).lines().any(|line| line.starts_with('#') && anchor(line) == fragment);
             assert!(found, "{page:?} links to {link}: no such heading");
         }
+    }
+}
+
+#[test]
+fn the_book_lists_every_page() {
+    let summary = read("docs/SUMMARY.md");
+    for page in files("docs", ".md").iter().filter(|page| page.parent() != Some(Path::new("docs"))) {
+        let link = format!("]({})", page.strip_prefix("docs").unwrap().display());
+        assert!(summary.contains(&link), "docs/SUMMARY.md lacks {page:?}");
+    }
+}
+
+/// Alerts, units, man pages and examples of released packages name these, and operators have copied them.
+#[test]
+fn the_pages_that_releases_name_lead_somewhere() {
+    let named = "BACKUP#back-up-the-metadata CLUSTER CONTAINERS DISKS#a-disk-has-failed INSTALL#running-as-a-service KUBERNETES \
+        MONITORING#health MONITORING#warnings-and-notes MOUNT NODES#voters OPERATIONS QUOTAS#at-the-limit REMOTE-ADMINISTRATION \
+        REPAIR#automatic-repair REPAIR#files-are-unreadable S3-ACCESS#https SNAPSHOTS#an-overdue-schedule SPACE#the-cluster-is-full";
+    for name in named.split_whitespace() {
+        let (page, fragment) = name.split_once('#').unwrap_or((name, ""));
+        let text = read(format!("docs/{page}.md"));
+        let mut section = text.lines().skip_while(|line| !fragment.is_empty() && anchor(line) != fragment);
+        assert!(section.any(|line| line.contains("](")), "{name} leads nowhere");
     }
 }
 
