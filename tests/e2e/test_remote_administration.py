@@ -54,6 +54,7 @@ COMMANDS = [
         "admin drop-caches", "scrub --detach", "admin upgrade", "client evict {session} --yes",
         "meta backup {work}/backup{n}", "meta release {hold}", "meta snapshot", "meta confirm",
         "node maintenance {dead} --for 2h", "node maintenance {dead} --end", "node rebuild {spare}",
+        "disk set 0 --class auto", "bucket set k8s-data --class any",
         "disk drain 0", "disk drain 0 --cancel", "disk remove 0", "disk replace 1", "node remove {spare}"]),
     *((row, NOBODY) for row in [
         "token create node{n}", "token create more{n} --admin",

@@ -26,6 +26,7 @@ mod sessions;
 pub(crate) mod setting;
 pub(crate) mod single;
 pub(crate) mod status;
+pub(crate) mod topology;
 pub mod transfer;
 mod upkeep;
 

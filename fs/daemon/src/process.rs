@@ -452,6 +452,9 @@ async fn meet_leader(layout: &Layout, member: &Member, local_keys: &Credentials)
         if !layout.is_replicated() {
             ensure_home(&*member.meta(), member.code(), crate::owner()).await.map_err(|e| Error::Unavailable(e.to_string()))?;
         }
+        if member.node.client().level().allows(holdfast_objstore_base::level::FormatLevel::V5) {
+            crate::node::topology::announce_zone(member).await;
+        }
         member.publish_edited_keys(local_keys).await?;
         member.current_keys().await
     };

@@ -70,6 +70,7 @@ pub struct NetworkOptions {
     pub token_file: Option<PathBuf>,
     pub advertise: Option<String>,
     pub host: Option<String>,
+    pub zone: Option<String>,
     pub roles: Option<Roles>,
     pub lease: Option<Duration>,
 }

@@ -6,7 +6,9 @@ use holdfast_meta_server::Service;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::worker::Worker;
 use holdfast_objstore_proto::Code;
+use holdfast_objstore_proto::meta::{Command, MetaResult, Reply};
 use holdfast_objstore_proto::shard::ShardService;
+use holdfast_objstore_proto::topology::TopologyChange;
 use holdfast_objstore_repair::{Config, Reconciler, Repair, ScrubStore, reconcile};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -63,11 +65,23 @@ impl Background {
         }
         service.pack_stripes(packs.clone());
         store.reclaim_from(&service);
+        let keepers = Arc::downgrade(&service);
+        store.objects.find_buckets_with(move |stripe| keepers.upgrade()?.stripe_keeper(stripe).ok()?);
         let records = Arc::new(ServiceRecords(service.clone(), unconfirmed.clone()));
         let repair = Repair::new(store.objects.clone(), records, clock, scrubs, config);
         store.report_to(&repair.sink());
         let reconciler = Reconciler::new(Arc::new(ServiceRanges(service.clone())), repair.clone());
         Background { service, packs, repair, reconciler, collector, guard, osds, unconfirmed, locating: Mutex::default() }
+    }
+
+    /// Commits a zone or a class, and starts to move the stored data. Not cancel-safe.
+    pub async fn change_topology(&self, change: TopologyChange) -> MetaResult<()> {
+        if let Reply::Error(error) = self.service.propose(Command::ChangeTopology(change)).await? {
+            return Err(error);
+        }
+        self.packs.objects.set_topology(self.service.topology().await?);
+        self.repair.look_at_all();
+        Ok(())
     }
 
     /// Makes every OSD in service refuse the late writes of ended sessions.

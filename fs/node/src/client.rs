@@ -78,7 +78,7 @@ impl Client {
                 meta.set_targets(meta_targets(&map));
             }
         };
-        let link = Arc::new(Link::new(network, seeds, map, Arc::new(observer)).with_witness(witness));
+        let link = Arc::new(Link::new(network, seeds, map, Arc::new(observer)).with_witness(witness).with_objects(osds.objects()));
         let follower = link.clone();
         Arc::new(Client { link, osds, meta, following: control.spawn(async move { follower.follow().await }) })
     }

@@ -39,6 +39,10 @@ fn body(bytes: &[u8]) {
     if let Some(level) = crate::wire::decode_level(bytes) {
         assert!(bytes.starts_with(&crate::wire::encode_level(level)));
     }
+    if let Some(topology) = crate::wire::decode_topology(bytes) {
+        let zones = topology.zone_ids();
+        assert!(topology.zones.iter().all(|(host, name)| topology.zones[&zones.of(*host)] == *name));
+    }
     let sent = match message.value() {
         Ok(Request { call: Call::History(Testimony::Show(history) | Testimony::Store(history)), .. }) => Some(history),
         _ => History::decode(bytes),

@@ -33,8 +33,8 @@ pub use guard::Guard;
 pub use history::History;
 pub use holdfast_meta_manager::{
     Admission, Change, ClusterStatus, Condition, Config, Error, Evidence, Health, HostOsd, HostRebuild, Join, Member, NewScopedToken,
-    NodeStatus, OsdStatus, Outage, Result, Severity, Tolerance, Tolerances, Verdict, data_risks, data_tolerance, find_node, for_terminal,
-    founding_map, layout, tokens_warning, verify_admin,
+    NodeStatus, OsdStatus, Outage, Result, Severity, Tolerance, Tolerances, Verdict, ZoneTolerance, data_risks, data_tolerance, find_node,
+    for_terminal, founding_map, layout, survival_of_new, tokens_warning, verify_admin,
 };
 pub use holdfast_objstore_base::worker::Status as WorkerStatus;
 pub use holdfast_objstore_proto::meta::HOME;

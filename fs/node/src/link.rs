@@ -6,13 +6,17 @@
 //! While its leader answers, a link ignores nodes with a later incarnation. A restore on one node then cannot take over a running cluster.
 //! A node's link also ignores a restore after which its own cluster went on, so that an outage does not bring an abandoned restore back.
 
-use crate::wire::{Call, NODE_REMOVED, Reply, Request, Response, TOKEN_EXPIRED, TOKEN_REVOKED, Testimony, WATCH_WAIT, decode_level};
+use crate::wire::{
+    Call, NODE_REMOVED, Reply, Request, Response, TOKEN_EXPIRED, TOKEN_REVOKED, Testimony, WATCH_WAIT, decode_level, decode_topology,
+    encode_known_topology,
+};
 use crate::{History, Witness};
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_meta_log::raft::generation;
 use holdfast_meta_manager::{Error, MapObserver, Result};
 use holdfast_objstore_base::told::Told;
+use holdfast_objstore_client::{Cluster, Upkeep};
 use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, NodeId, Term};
 use holdfast_objstore_rpc::{self as rpc, Channel, Message, Network, Protocol, Release, Service, Target};
 use parking_lot::Mutex;
@@ -49,6 +53,8 @@ pub(crate) struct Link {
     /// Addresses of nodes that the map may not have yet. They are probed only while no leader is known.
     announced: Mutex<BTreeMap<NodeId, String>>,
     observer: MapObserver,
+    /// Holds the newest topology that the link has received.
+    objects: Option<Arc<Cluster>>,
     channels: Mutex<BTreeMap<Target, Arc<dyn Channel>>>,
     /// Keeps the observer's calls in order.
     adopting: Mutex<()>,
@@ -74,6 +80,7 @@ impl Link {
             seeds,
             announced: Mutex::default(),
             observer,
+            objects: None,
             channels: Mutex::default(),
             adopting: Mutex::default(),
             map: Told::new(map),
@@ -90,6 +97,10 @@ impl Link {
     /// For a node, whose witness knows when the cluster last committed.
     pub fn with_witness(self, witness: Option<Arc<Witness>>) -> Link {
         Link { witness, ..self }
+    }
+
+    pub fn with_objects(self, objects: Arc<Cluster>) -> Link {
+        Link { objects: Some(objects), ..self }
     }
 
     /// Takes `map` if it is newer. The observer sees it before anyone else does.
@@ -232,7 +243,8 @@ impl Link {
                 )));
             }
         }
-        let request = Message::new(&Request { known: self.map.get().version, call }, Bytes::new())?;
+        let body = self.objects.as_ref().map_or_else(Bytes::new, |objects| encode_known_topology(objects.topology().version));
+        let request = Message::new(&Request { known: self.map.get().version, call }, body)?;
         let response = channel.call(request, timeout).await;
         if let Err(rpc::Error::Refused(why)) = &response
             && let Some(reason) = [NODE_REMOVED, TOKEN_REVOKED, TOKEN_EXPIRED].into_iter().find(|reason| why.contains(reason))
@@ -246,6 +258,13 @@ impl Link {
         }
         if let Some(level) = decode_level(&response.body) {
             self.network.level().raise(level);
+        }
+        // Before the map, whose arrival lets a new client write.
+        let incarnation = map.as_ref().map_or_else(|| self.map.get().version, |map| map.version).incarnation;
+        if let Some(objects) = &self.objects
+            && let Some(topology) = decode_topology(&response.body).filter(|topology| topology.version.incarnation == incarnation)
+        {
+            objects.set_topology(Arc::new(topology));
         }
         if let Some(map) = map {
             self.adopt(map);

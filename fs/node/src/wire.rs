@@ -1,6 +1,7 @@
 //! The messages of `Service::Cluster`, in postcard encoding. Variants are only appended.
 //!
 //! From format level 3 on, the body of a response is the level as a little-endian u32.
+//! From level 5 on, the topology follows it, if that is newer than the version in the body of the request.
 
 use crate::{History, LevelStep};
 use bytes::Bytes;
@@ -8,7 +9,8 @@ use holdfast_meta_manager::{self as manager, Heartbeat, OsdReport};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, Term, TokenId, TokenKind};
 use holdfast_objstore_proto::scope::{Permit, Question};
-use holdfast_objstore_rpc::Protocol;
+use holdfast_objstore_proto::topology::Topology;
+use holdfast_objstore_rpc::{Message, Protocol};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
@@ -103,6 +105,30 @@ impl Call {
 
 pub(crate) fn encode_level(level: FormatLevel) -> Bytes {
     if level >= FormatLevel::V3 { Bytes::copy_from_slice(&level.0.to_le_bytes()) } else { Bytes::new() }
+}
+
+/// The body of a request. It is empty until the sender has received a topology.
+pub(crate) fn encode_known_topology(version: MapVersion) -> Bytes {
+    if version == MapVersion::default() { Bytes::new() } else { encode(&version) }
+}
+
+pub(crate) fn response_body(level: FormatLevel, topology: &Topology, request_body: &[u8]) -> Bytes {
+    if level < FormatLevel::V5 || topology.version <= decode::<MapVersion>(request_body).unwrap_or_default() {
+        return encode_level(level);
+    }
+    [encode_level(level), encode(topology)].concat().into()
+}
+
+pub(crate) fn decode_topology(body: &[u8]) -> Option<Topology> {
+    decode(body.get(size_of::<u32>()..)?)
+}
+
+fn encode(value: &impl Serialize) -> Bytes {
+    Message::new(value, Bytes::new()).map(|message| message.head).unwrap_or_default()
+}
+
+fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    Message { head: Bytes::copy_from_slice(bytes), body: Bytes::new() }.value().ok()
 }
 
 pub(crate) fn decode_level(body: &[u8]) -> Option<FormatLevel> {

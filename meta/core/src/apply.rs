@@ -148,6 +148,7 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         C::S3(change) => crate::s3_settings::change(tx, change),
         C::DeleteAccessKey { id } => crate::access_keys::delete(tx, id),
         C::RaiseFormatLevel { level } => crate::level::raise(tx, FormatLevel(*level)),
+        C::ChangeTopology(change) => crate::topology::change(tx, change),
         C::SetOutagePolicy(policy) => crate::outage::set(tx, policy),
         C::SetRepairShare(percent) => crate::repair_share::set(tx, *percent),
         C::RecordScan(result) => crate::scans::record(tx, result),

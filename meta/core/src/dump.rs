@@ -139,6 +139,7 @@ families! {
     CLUSTER_MAP "cluster-map" [] of::<ClusterMap>;
     CLUSTER_SECRETS "cluster-secrets" [] of::<Secrets>;
     USABLE_OSDS "usable-osds" [] of::<UsableOsds>;
+    TOPOLOGY "topology" [] of::<holdfast_objstore_proto::topology::Topology>;
     OUTAGE_POLICY "outage-policy" [] of::<holdfast_objstore_proto::outage::OutagePolicy>;
     AUTOMATIC_CODES "automatic-codes" [] of::<crate::AutomaticCodes>;
     UNCONFIRMED "unconfirmed" [] empty;

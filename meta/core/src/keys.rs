@@ -55,6 +55,7 @@ pub(crate) const TRUSTED_TIME: u8 = 0x6d;
 pub(crate) const CLUSTER_MAP: u8 = 0x70;
 pub(crate) const CLUSTER_SECRETS: u8 = 0x71;
 pub(crate) const USABLE_OSDS: u8 = 0x72;
+pub(crate) const TOPOLOGY: u8 = 0x74;
 pub(crate) const OUTAGE_POLICY: u8 = 0x75;
 pub(crate) const AUTOMATIC_CODES: u8 = 0x76;
 pub(crate) const UNCONFIRMED: u8 = 0x77;
@@ -139,6 +140,7 @@ pub(crate) const FAMILIES: &[u8] = &[
     CLUSTER_MAP,
     CLUSTER_SECRETS,
     USABLE_OSDS,
+    TOPOLOGY,
     OUTAGE_POLICY,
     AUTOMATIC_CODES,
     UNCONFIRMED,

@@ -61,7 +61,8 @@ pub mod read;
 pub mod rights;
 pub mod rules;
 pub mod snapshot;
-pub mod touch;
+pub mod topology;
+mod touch;
 
 #[cfg(test)]
 mod tests;
@@ -85,6 +86,7 @@ pub use row_key::RowKey;
 pub use s3_settings::{gateway_xattrs, s3_settings};
 pub use scans::{balance, compaction_cursor, span_summaries};
 pub use session::{SERVICE_EPOCH, SERVICE_SESSION, leased_sessions, stored_reply};
+pub use topology::topology;
 pub use touch::{Touch, TouchKind, touches};
 pub use trace::{Traversal, traced};
 pub use tx::Effects;

@@ -167,6 +167,7 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
         | C::UpdateMap(_)
         | C::SetRepairShare(_)
         | C::SetOutagePolicy(_)
+        | C::ChangeTopology(_)
         | C::RecordScan(_)
         | C::ChangeCodes(_)
         | C::SetUnconfirmed(_)

@@ -55,6 +55,9 @@ impl Manager {
         let progress = Some((self.store.log.applied(), backlog));
         if let Some(last) = repair.census().filter(|last| !last.is_provisional) {
             let may_improve = || {
+                if self.deps.objects.topology().is_in_use() {
+                    return last.weak > 0;
+                }
                 let possible = osds.tolerance(&self.codes_in_use(&map));
                 last.tolerance.is_some_and(|stored| stored.weakest(possible) != possible)
             };

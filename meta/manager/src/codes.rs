@@ -5,6 +5,7 @@
 use crate::manager::Manager;
 use crate::members::is_replaced;
 use crate::protocol::{Error, Result};
+use crate::zones::by_zone;
 use holdfast_meta_core::{automatic_codes, changeable_home_code, format_level};
 use holdfast_meta_server::Service;
 use holdfast_objstore_base::level::FormatLevel;
@@ -12,6 +13,7 @@ use holdfast_objstore_client::{Site, default_code};
 use holdfast_objstore_proto::Code;
 use holdfast_objstore_proto::cluster::{ClusterMap, OsdState};
 use holdfast_objstore_proto::meta::{CodeChange, Command, HOME};
+use holdfast_objstore_proto::topology::Topology;
 use std::collections::BTreeSet;
 
 /// The sites of the OSDs that the cluster is meant to have, whether they are up or not.
@@ -30,8 +32,8 @@ pub async fn begin_automatic_codes(service: &Service, code: Code) -> Result<()> 
 }
 
 /// `None` without OSDs, as on an S3 store.
-fn code_for(map: &ClusterMap) -> Option<Code> {
-    Some(layout(map)).filter(|sites| !sites.is_empty()).map(|sites| default_code(&sites))
+fn code_for(map: &ClusterMap, topology: &Topology) -> Option<Code> {
+    Some(layout(map)).filter(|sites| !sites.is_empty()).map(|sites| default_code(&by_zone(&sites, topology).unwrap_or(sites)))
 }
 
 impl Manager {
@@ -42,14 +44,14 @@ impl Manager {
     /// Part of a map update.
     pub(crate) fn adjust_default_code(&self, map: &mut ClusterMap) -> Result<()> {
         if self.is_default_automatic()? {
-            map.code = code_for(map).unwrap_or(map.code);
+            map.code = code_for(map, &self.deps.objects.topology()).unwrap_or(map.code);
         }
         Ok(())
     }
 
     pub(crate) async fn adjust_home_code(&self) -> Result<()> {
         let Some(current) = self.store.service.read(changeable_home_code)? else { return Ok(()) };
-        let Some(code) = code_for(&self.store.map()).filter(|code| *code != current) else { return Ok(()) };
+        let Some(code) = code_for(&self.store.map(), &self.deps.objects.topology()).filter(|code| *code != current) else { return Ok(()) };
         self.store.service.propose(Command::ChangeCodes(CodeChange::Home(code))).await?;
         // Mounts read their bucket's code again with each new map.
         self.store.renew().await

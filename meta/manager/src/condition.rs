@@ -120,6 +120,12 @@ conditions! {
         or "{dir} holds the metadata of a former time, which is stale and not used (its state.redb may be deleted): the metadata is in {used} now";
     Warning MetadataNotice(text: String) "{text}";
     Warning WeakCode(subject: String, why: String, remedy: String) "{subject}: {why}{remedy}" or "{subject}: {why}";
+    Warning CodeLosesZone(code: Code, better: Code)
+        "buckets with the code {code} do not survive the loss of a zone; `holdfast bucket set BUCKET --code {better}` re-encodes their data";
+    Warning HostsWithoutZone(hosts: String) "the loss of a zone may not be survived, because these hosts have no --zone: {hosts}";
+    Warning ZoneNeedsUpgrade(zone: String) "--zone {zone} has no effect until `holdfast admin upgrade`";
+    Warning StripesOutsideClass(count: u64)
+        "{count} stripes have shards outside their bucket's device class; they move when enough OSDs of that class are up and have free space";
     Warning NoMetadataBackup()
         "no current backup of the metadata is known, and no file can be read without the metadata; start with --meta-backup-dir DIR";
     Warning AdminTokenExpiring(id: u64, time: String)

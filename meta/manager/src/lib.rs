@@ -25,6 +25,7 @@ mod tests;
 mod tokens;
 mod voters;
 mod wording;
+mod zones;
 
 pub use absence::begin_outage_policy;
 pub use codes::{begin_automatic_codes, layout};
@@ -42,3 +43,4 @@ pub use status::{ClusterStatus, NodeStatus, OsdStatus, Tolerance, Tolerances, da
 pub use store::{MapObserver, MapStore};
 pub use tokens::{tokens_warning, verify_admin};
 pub use wording::for_terminal;
+pub use zones::{ZoneTolerance, survival_of_new};

@@ -8,7 +8,7 @@ use crate::policy::Health;
 use crate::protocol::OsdReport;
 use crate::risk::{Evidence, data_risks};
 use holdfast_objstore_client::{Site, tolerance};
-use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, NodeState, OsdEntry, OsdHealth, OsdState};
+use holdfast_objstore_proto::cluster::{ClusterMap, HostId, NodeId, NodeState, OsdEntry, OsdHealth, OsdState};
 pub use holdfast_objstore_proto::scan::Tolerance;
 use holdfast_objstore_proto::{Code, DeviceId, OsdId};
 use holdfast_objstore_repair::Census;
@@ -31,6 +31,9 @@ pub struct ClusterStatus {
     /// What `reasons` says. Only the node that has found them has them.
     #[serde(skip)]
     pub conditions: Vec<Condition>,
+    /// Only the leader has it, and only in a cluster with zones.
+    #[serde(skip)]
+    pub zone_tolerance: Option<crate::ZoneTolerance>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -200,7 +203,8 @@ impl Manager {
         let mut status = ClusterStatus::of_nodes(&map, Some(NodeId(self.store.service.term().leader)));
         self.describe_osds(&mut status, &map, &osds, census.as_deref());
         self.describe_data(&mut status, &map, &osds, census.as_deref());
-        self.describe_metadata(&mut status, &map);
+        let replicas = self.describe_metadata(&mut status, &map);
+        self.describe_zones(&mut status, &map, &osds, census.as_deref(), replicas);
         status
     }
 
@@ -242,7 +246,8 @@ impl Manager {
         }
     }
 
-    fn describe_metadata(&self, status: &mut ClusterStatus, map: &ClusterMap) {
+    /// Returns the hosts of the working replicas, and how many replicas the metadata needs.
+    fn describe_metadata(&self, status: &mut ClusterStatus, map: &ClusterMap) -> (Vec<HostId>, usize) {
         let (mut working, external) = (Vec::new(), self.store.log.external().is_some());
         for (id, node) in map.nodes.iter().filter(|(_, node)| node.roles.meta && node.state == NodeState::Up) {
             match self.liveness.lock().current(*id).and_then(|heartbeat| heartbeat.replica_failure.as_ref()) {
@@ -268,5 +273,6 @@ impl Manager {
         if self.deps.unconfirmed.load(Ordering::Acquire) {
             status.add(Condition::RecoveryUnconfirmed());
         }
+        (working.into_iter().map(|(host, _)| host).collect(), if external { 1 } else { voters.len() / 2 + 1 })
     }
 }

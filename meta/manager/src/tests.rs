@@ -42,7 +42,7 @@ impl Rig {
 
     fn choose(&self, current: &[u64], sole_tolerance: u32) -> Vec<u64> {
         let current = current.iter().copied().map(NodeId).collect();
-        voters::choose(&self.map, &self.liveness, &current, NodeId(1), sole_tolerance).iter().map(|id| id.0).collect()
+        voters::choose(&self.map, &self.liveness, &Default::default(), &current, NodeId(1), sole_tolerance).iter().map(|id| id.0).collect()
     }
 }
 
@@ -254,4 +254,21 @@ fn status_without_a_leader_shows_which_nodes_answer() {
     assert!(status.health == "failed" && status.reasons[0].contains("1 of 3 voters"), "{status:?}");
     assert_eq!(status.nodes.iter().map(|node| &node.state).collect::<Vec<_>>(), ["up", "down", "down"]);
     assert_eq!(status.osds.iter().map(|osd| &osd.state).collect::<Vec<_>>(), ["up", "down", "down"]);
+}
+
+#[test]
+fn voters_spread_over_zones() {
+    let mut rig = Rig::new(&["b", "c", "d", "e", "f"]);
+    let mut choose = |zones: &str, five_voters: bool, current: &[u64]| -> Vec<u64> {
+        rig.liveness.policy.five_voters = five_voters;
+        let zones = rig.map.nodes.values().map(|node| node.host_id).zip(zones.chars().map(String::from)).collect();
+        let zones = holdfast_objstore_proto::topology::Topology { zones, ..Default::default() }.zone_ids();
+        let current = current.iter().copied().map(NodeId).collect();
+        voters::choose(&rig.map, &rig.liveness, &zones, &current, NodeId(1), 0).iter().map(|id| id.0).collect()
+    };
+    assert_eq!(choose("xxyyzz", false, &[1, 2, 3]), [1, 3, 5]);
+    assert_eq!(choose("xxyyzz", false, &[1, 4, 6]), [1, 4, 6]);
+    assert_eq!(choose("xxxyyz", true, &[1, 2, 3, 4, 5]), [1, 2, 4, 5, 6]);
+    assert_eq!(choose("xxxxyz", true, &[1, 2, 3, 4, 5]), [1, 5, 6], "five voters would have a majority in x");
+    assert_eq!(choose("xxxxxx", true, &[1, 2, 3, 4, 5]), [1, 2, 3, 4, 5]);
 }

@@ -4,11 +4,13 @@ use crate::liveness::Liveness;
 use crate::manager::{Manager, TICK};
 use crate::members::is_replaced;
 use crate::protocol::{Error, Result, refused};
+use crate::zones::ZONES_MIN;
 use holdfast_meta_core::format_level;
 use holdfast_meta_log::{Member, MemberChange};
 use holdfast_objstore_base::level::FormatLevel;
-use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, NodeState};
-use std::collections::BTreeSet;
+use holdfast_objstore_proto::cluster::{ClusterMap, HostId, NodeId, NodeState};
+use holdfast_objstore_proto::topology::Zones;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -33,6 +35,7 @@ enum Rank {
 pub(crate) fn choose(
     map: &ClusterMap,
     liveness: &Liveness,
+    zones: &Zones,
     voters: &BTreeSet<NodeId>,
     leader: NodeId,
     sole_tolerance: u32,
@@ -65,20 +68,33 @@ pub(crate) fn choose(
     // A failed voter does not shrink a group of five, and does not help to form one.
     let counts = |rank: Rank| rank != Rank::Failed || voters.len() >= AUTOMATIC_VOTERS_MAX;
     let eligible_hosts: BTreeSet<_> = ranked.iter().filter(|(rank, ..)| counts(*rank)).map(|(.., host)| *host).collect();
-    let group =
-        if liveness.policy.five_voters && eligible_hosts.len() >= AUTOMATIC_VOTERS_MAX { AUTOMATIC_VOTERS_MAX } else { AUTOMATIC_VOTERS };
+    let group = if liveness.policy.five_voters && suits_five(&eligible_hosts, zones) { AUTOMATIC_VOTERS_MAX } else { AUTOMATIC_VOTERS };
     // Three voters survive the loss of one disk, and five that of two.
     let automatic = if voters.len() == 1 && sole_tolerance as usize > group / 2 { 1 } else { group };
     let wanted = map.voters_wanted.map_or(automatic, usize::from);
     let mut hosts = BTreeSet::new();
     let (mut chosen, others): (Vec<_>, Vec<_>) =
         ranked.into_iter().partition(|(rank, _, host)| *rank != Rank::Failed && hosts.insert(*host));
+    // Each zone gets a voter before any zone gets another.
+    let (mut counts, mut turns) = (BTreeMap::new(), BTreeMap::new());
+    for (_, id, host) in &chosen {
+        turns.insert(*id, *counts.entry(zones.of(*host)).and_modify(|count| *count += 1).or_insert(0usize));
+    }
+    chosen.sort_by_key(|(_, id, _)| turns[id]);
     // Only the operator's choice puts a new voter on a host that has one.
     chosen.extend(others.into_iter().filter(|(rank, ..)| *rank != Rank::Candidate || map.voters_wanted.is_some()));
     // Two voters stop when either fails, so a sole voter waits for two more.
     chosen.truncate(if voters.len() == 1 && chosen.len() < AUTOMATIC_VOTERS { 1 } else { wanted });
     let working = chosen.iter().filter(|(rank, ..)| !matches!(rank, Rank::Absent | Rank::Failed)).count();
     if working > chosen.len() / 2 { chosen.into_iter().map(|(_, id, _)| id).collect() } else { voters.clone() }
+}
+
+/// Whether these hosts can hold five voters, which survive the loss of a zone if three voters would.
+fn suits_five(hosts: &BTreeSet<HostId>, zones: &Zones) -> bool {
+    let mut sizes = BTreeMap::<_, usize>::new();
+    hosts.iter().for_each(|host| *sizes.entry(zones.of(*host)).or_default() += 1);
+    let zone_max = if sizes.len() >= ZONES_MIN { AUTOMATIC_VOTERS_MAX / 2 } else { usize::MAX };
+    sizes.into_values().map(|size| size.min(zone_max)).sum::<usize>() >= AUTOMATIC_VOTERS_MAX
 }
 
 /// The next change on the way from `members` to the voters `chosen`.
@@ -104,7 +120,7 @@ impl Manager {
     /// The voters that the cluster should have in place of `voters`.
     pub(crate) fn chosen_voters(&self, map: &ClusterMap, voters: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let (leader, sole_tolerance) = (NodeId(self.store.service.term().leader), (self.deps.sole_tolerance)());
-        choose(map, &self.liveness.lock(), voters, leader, sole_tolerance)
+        choose(map, &self.liveness.lock(), &self.deps.objects.topology().zone_ids(), voters, leader, sole_tolerance)
     }
 
     pub(crate) async fn adjust_voters(&self) -> Result<()> {

@@ -40,6 +40,7 @@ mod slot;
 mod space;
 mod spread;
 mod stream;
+mod topology;
 mod upkeep;
 mod write;
 
@@ -103,6 +104,7 @@ pub struct Cluster {
     /// The size of the budget.
     memory_bytes: u64,
     profile: sizes::RecentProfile,
+    placing: topology::Placing,
     streams: stream::Streams,
 }
 
@@ -157,6 +159,7 @@ impl Cluster {
             decode_memory: Budget::new(memory_bytes / 4),
             memory_bytes,
             profile: Default::default(),
+            placing: Default::default(),
             streams: Default::default(),
         })
     }
@@ -184,12 +187,14 @@ impl Cluster {
     pub fn set_osds(&self, osds: Vec<Arc<dyn ShardService>>) {
         let mut slots = self.slots.write();
         *slots = Arc::new(Slots::new(osds, Some(&slots)));
+        self.placing.label(&slots);
     }
 
     /// An OSD that is to be left gets no new shards, and repair moves those it has elsewhere.
     pub fn set_leaving(&self, osd: OsdId, leaving: bool) {
         if let Some(slot) = self.slot(osd) {
             slot.set_leaving(leaving);
+            self.placing.forget_rules();
         }
     }
 

@@ -25,11 +25,11 @@ pub use demand::DEMAND_UNIT;
 pub use down::DownOsd;
 #[cfg(feature = "testing")]
 pub use fake::Fake;
-pub use holdfast_objstore_ec::placement::Site;
+pub use holdfast_objstore_ec::placement::{Site, Survival};
 pub use holdfast_objstore_ec::tolerance::{Tolerance, default_code, tolerance};
 pub use metrics::Metrics;
 pub use objects::*;
 pub use repair::{CountingSink, RepairSink, ShardFault};
 pub use returning::Returning;
-pub use upkeep::{ClientDemand, Examined, Impairment, Rebuild, Standing, Upkeep, Usage, repair_reserve};
+pub use upkeep::{ClientDemand, Examined, Impairment, MoveFilter, Outlook, Placed, Rebuild, Standing, Upkeep, Usage, repair_reserve};
 pub use watched::Watched;

@@ -3,10 +3,11 @@
 //! What always holds: nothing here changes a stripe's record; it answers the record that is true now, and the caller commits it by
 //! compare-and-swap or gives back what was written ([`Upkeep::discard`]). A provider whose store keeps its own redundancy has no such seam.
 
-use crate::{Error, Objects, Result, Site};
+use crate::{Error, Objects, Result, Site, Survival};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::scan::HeldSpan;
 use holdfast_objstore_proto::shard::{OsdSpace, ShardKey};
+use holdfast_objstore_proto::topology::{DeviceClass, Topology};
 use holdfast_objstore_proto::{Code, OsdId, StripeId, StripeMeta};
 use std::sync::Arc;
 
@@ -53,6 +54,26 @@ pub enum Impairment {
     Slow { times: u32 },
     /// Part of its device is unreadable. Repair moves its shards away.
     Defects,
+}
+
+/// How a stored stripe meets the zones and its bucket's device class.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Placed {
+    /// It is complete, and no stripe of its code and class could be placed better.
+    pub is_best: bool,
+    pub is_outside_class: bool,
+    /// The zone failures that its intact shards survive.
+    pub zones: u32,
+}
+
+/// Whether a stripe is placed no worse with this shard on this OSD.
+pub type MoveFilter = Box<dyn Fn(usize, OsdId) -> bool + Send>;
+
+/// How a new stripe would be placed if no OSD were full.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Outlook {
+    pub survives: Survival,
+    pub shards_outside_class: usize,
 }
 
 /// How much clients have used one OSD.
@@ -171,6 +192,30 @@ pub trait Upkeep: Objects {
     /// Every OSD, in order. Empty for a provider that does not measure demand.
     fn demand(&self) -> Vec<ClientDemand> {
         Vec::new()
+    }
+
+    fn topology(&self) -> Arc<Topology> {
+        Arc::default()
+    }
+
+    /// `None` while it is unknown.
+    fn osd_class(&self, _: OsdId) -> Option<DeviceClass> {
+        None
+    }
+
+    /// `None` if no zone or class concerns the stripe.
+    fn harmless_moves(&self, _: &StripeMeta) -> Option<MoveFilter> {
+        None
+    }
+
+    /// `None` if no zone or class concerns the stripe. `intact` has a bit for each shard that can be read.
+    fn placed(&self, _: &StripeMeta, _intact: u64) -> Option<Placed> {
+        None
+    }
+
+    /// On those of the staying OSDs that `counts` accepts.
+    fn outlook(&self, _: Code, _: Option<DeviceClass>, _counts: &dyn Fn(OsdId) -> bool) -> Outlook {
+        Outlook::default()
     }
 
     /// Grows with every call that a user makes: while it stands still, nobody needs the devices.

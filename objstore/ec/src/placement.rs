@@ -6,6 +6,10 @@
 //! only stripes that name it are placed differently, but for order.
 //! What it leaves out: when old stripes are looked at again. A stripe's record names its OSDs; [`place`] is asked once, when it is written.
 
+mod rule;
+
+pub use rule::{Cost, Position, Rule, Survival};
+
 use holdfast_objstore_proto::cluster::HostId;
 use holdfast_objstore_proto::{Code, DeviceId, OsdId, StripeId};
 use smallvec::SmallVec;

@@ -17,6 +17,7 @@ pub mod scan;
 pub mod scope;
 pub mod shard;
 pub mod stripe;
+pub mod topology;
 
 pub use code::{Code, Codec};
 pub use ids::*;

@@ -108,23 +108,25 @@ pub struct Tolerance {
 impl Tolerance {
     /// The tolerance of a stripe or a Raft group that needs `needed` of the parts at `sites`.
     pub fn of(sites: &[(HostId, DeviceId)], needed: usize) -> Tolerance {
-        fn survived<D: Ord>(mut domains: Vec<D>, needed: usize) -> u32 {
-            domains.sort_unstable();
-            let mut sizes: Vec<usize> = domains.chunk_by(|a, b| a == b).map(<[D]>::len).collect();
-            sizes.sort_unstable();
-            let (mut left, mut failures) = (domains.len(), 0);
-            while let Some(largest) = sizes.pop().filter(|largest| left - largest >= needed) {
-                left -= largest;
-                failures += 1;
-            }
-            failures
-        }
         Tolerance { hosts: survived(sites.iter().map(|site| site.0).collect(), needed), disks: survived(sites.to_vec(), needed) }
     }
 
     pub fn weakest(self, other: Tolerance) -> Tolerance {
         Tolerance { hosts: self.hosts.min(other.hosts), disks: self.disks.min(other.disks) }
     }
+}
+
+/// How many failure domains may be lost while `needed` parts are left. `domains` has the domain of each part.
+pub fn survived<D: Ord>(mut domains: Vec<D>, needed: usize) -> u32 {
+    domains.sort_unstable();
+    let mut sizes: Vec<usize> = domains.chunk_by(|a, b| a == b).map(<[D]>::len).collect();
+    sizes.sort_unstable();
+    let (mut left, mut failures) = (domains.len(), 0);
+    while let Some(largest) = sizes.pop().filter(|largest| left - largest >= needed) {
+        left -= largest;
+        failures += 1;
+    }
+    failures
 }
 
 #[cfg(test)]

@@ -6,11 +6,14 @@ use crate::by_osd::ByOsd;
 use crate::repair::Shared;
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_client::{Standing, Upkeep};
-use holdfast_objstore_proto::cluster::HostId;
+use holdfast_objstore_proto::cluster::{HostId, MapVersion};
 use holdfast_objstore_proto::scan::Tolerance;
 use holdfast_objstore_proto::{DeviceId, OsdId, StripeMeta};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::Instant;
+
+/// The least time between two passes that only look for stripes outside their class.
+const CLASS_CHECK_PAUSE: std::time::Duration = std::time::Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 pub struct Census {
@@ -28,7 +31,13 @@ pub struct Census {
     /// The unreadable stripes that would stay so even if every suspect shard were intact.
     pub unreachable: u64,
     /// Stripes that survive fewer failures than their code could on these OSDs.
-    pub(crate) weak: u64,
+    pub weak: u64,
+    /// The version of the topology when the pass began.
+    pub topology: MapVersion,
+    /// The zone failures that the weakest stripe survives, of those that the pass has read.
+    pub zones: Option<u32>,
+    /// Stripes with a shard outside their bucket's device class.
+    pub outside_class: u64,
     /// Repair's count of repaired stripes when the pass began.
     pub(crate) repaired: u64,
     /// For each OSD that a stripe refers to, the bytes of those shards.
@@ -49,7 +58,19 @@ impl Census {
         let osds = objects.standing();
         let is_up = |osd: OsdId| !discounted.contains(&osd) && osds.iter().any(|standing| standing.osd == osd && standing.up);
         let serving = objects.usage().iter().filter(|u| is_up(u.osd)).map(|u| (u.osd, (u.site.host, u.site.device))).collect();
-        Census { osds, discounted, serving, ..Census::default() }
+        Census { osds, discounted, serving, topology: objects.topology().version, ..Census::default() }
+    }
+
+    /// Returns whether the stripe is placed as well as possible. `None` if no zone or class concerns it.
+    pub(crate) fn count_placement(&mut self, objects: &dyn Upkeep, stripe: &StripeMeta, suspects: u64) -> Option<bool> {
+        if self.topology.epoch == 0 {
+            return None;
+        }
+        let serving = stripe.osds.iter().enumerate().filter(|(_, osd)| self.serving.contains_key(*osd));
+        let placed = objects.placed(stripe, serving.fold(0u64, |bits, (shard, _)| bits | 1 << shard) & !(stripe.missing | suspects))?;
+        self.zones = Some(self.zones.map_or(placed.zones, |others| others.min(placed.zones)));
+        self.outside_class += u64::from(placed.is_outside_class);
+        Some(placed.is_best && !placed.is_outside_class)
     }
 
     /// Returns the stripe's own tolerance, if OSDs hold it. `suspects` has a bit for each shard that is known to be absent or corrupt.
@@ -87,6 +108,17 @@ impl Census {
 }
 
 impl Shared {
+    /// Writers leave a bucket's class while it is full, or before they learn of it. No change of the OSDs reveals that, or the end of it.
+    pub(crate) fn is_class_check_due(&self) -> bool {
+        if self.objects.topology().buckets.is_empty() {
+            return false;
+        }
+        let has_strays = self.walks.census.lock().as_ref().is_some_and(|census| census.outside_class > 0);
+        let walk = self.walks.state();
+        let has_rested = walk.recount_at <= Some(Instant::now()) && walk.ended_at.is_some_and(|at| at.elapsed() >= CLASS_CHECK_PAUSE);
+        has_rested && self.is_idle() && !walk.is_quiet && (has_strays || walk.total != self.records.count())
+    }
+
     pub(crate) fn is_current(&self, census: &Census) -> bool {
         !census.is_provisional && census.repaired == self.metrics.stripes.get()
     }

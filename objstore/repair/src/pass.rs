@@ -291,7 +291,10 @@ impl<'a> Pass<'a> {
             let is_available = shards_down(stripe, &self.census.osds) == 0;
             let is_unreported = absent.is_none() && known == 0;
             self.stranded += usize::from(is_unreported && !is_available);
-            let is_well_spread = tolerance.is_none_or(|own| self.possible.is_well_spread(stripe.code, own));
+            let is_well_spread = match self.census.count_placement(&*shared.objects, stripe, suspects) {
+                Some(is_best) => is_best,
+                None => tolerance.is_none_or(|own| self.possible.is_well_spread(stripe.code, own)),
+            };
             self.census.weak += u64::from(!is_well_spread);
             if let Some(recording) = &self.recording {
                 complete.extend(self.tally.take_if(|tally| tally.summary.first != first_of(stripe.id)));

@@ -134,7 +134,9 @@ impl Shared {
             }
             let mut moves = Vec::new();
             for stripe in &page {
-                if let Some((shard, to)) = loads.take_move(stripe, |after| self.objects.crowded(after) == 0) {
+                if let Some((shard, to)) =
+                    loads.take_move(stripe, self.objects.harmless_moves(stripe), |after| self.objects.crowded(after) == 0)
+                {
                     moves.push(self.move_shard(stripe, shard, to));
                     self.show("moving", &loads);
                 }

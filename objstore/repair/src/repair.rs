@@ -464,7 +464,7 @@ impl Shared {
                     }
                     if self.may_have_emptied() || self.may_have_reencoded() || self.may_resume_reencoding() {
                         self.walks.ask();
-                    } else if !self.config.networked && self.is_census_outdated() {
+                    } else if (!self.config.networked && self.is_census_outdated()) || self.is_class_check_due() {
                         self.walks.ask_quiet();
                     }
                 }

@@ -55,10 +55,17 @@ struct Holdings {
 impl Shared {
     pub(crate) fn layout(&self) -> Layout {
         let (mut layout, mut hosts, mut disks) = (Layout { digest: RULES_VERSION, down: Vec::new() }, BTreeMap::new(), BTreeMap::new());
+        let topology = self.objects.topology();
+        if topology.version.epoch > 0 {
+            layout.digest = mix(layout.digest, topology.version.epoch);
+        }
         for usage in self.objects.usage().into_iter().filter(|usage| !usage.leaving) {
             let host = *hosts.entry(usage.site.host).or_insert(usage.osd);
             let disk = *disks.entry((usage.site.host, usage.site.device)).or_insert(usage.osd);
             layout.digest = [usage.osd, host, disk].into_iter().fold(layout.digest, |hash, osd| mix(hash, osd.0.into()));
+            if !topology.buckets.is_empty() {
+                layout.digest = mix(layout.digest, self.objects.osd_class(usage.osd).map_or(u64::MAX, |class| class as u64));
+            }
             layout.down.extend((!usage.responsive).then_some(usage.site));
         }
         // No summary may hide a stripe that has to leave one of these.

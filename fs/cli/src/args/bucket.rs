@@ -22,14 +22,19 @@ pub enum Fs {
         #[command(flatten)]
         of: Of,
     },
-    /// Change a bucket's erasure code. Its data is re-encoded in the background
-    #[command(after_help = "Example:\n  holdfast bucket set home --code 4+2 --data ./data")]
+    /// Change a bucket's erasure code or device class. Its data follows in the background
+    #[command(
+        after_help = "Example:\n  holdfast bucket set home --code 4+2 --data ./data\n  holdfast bucket set hot --class ssd --data ./data"
+    )]
     Set {
         /// Bucket name
         name: String,
         /// Erasure code: K data and M parity shards
-        #[arg(long, value_name = "K+M")]
-        code: Code,
+        #[arg(long, value_name = "K+M", required_unless_present = "class")]
+        code: Option<Code>,
+        /// Keep the data on OSDs of this class
+        #[arg(long, value_name = "CLASS", ignore_case = true, value_parser = ["hdd", "ssd", "nvme", "any"])]
+        class: Option<String>,
         /// Do not ask for confirmation if the data would survive fewer failures, or may not fit
         #[arg(long)]
         yes: bool,

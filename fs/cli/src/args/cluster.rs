@@ -33,6 +33,9 @@ pub struct Network {
     /// The failure domain. Nodes with one name are assumed to fail together [default for a new node: the hostname]
     #[arg(long, value_name = "NAME", requires = "listen", value_parser = host_name)]
     pub host: Option<String>,
+    /// This host's rack or availability zone. Data and voters are spread over zones. `none` removes it [default: the last one given]
+    #[arg(long, value_name = "NAME", requires = "listen", value_parser = holdfast_objstore_proto::topology::zone_name)]
+    pub zone: Option<String>,
     /// What this node stores, separated by commas. `gateway` alone stores nothing [default for a new node: meta,osd]
     #[arg(long, value_name = "ROLES", requires = "listen", value_delimiter = ',', value_parser = role)]
     roles: Vec<Role>,

@@ -42,6 +42,18 @@ pub enum AdminOsd {
         #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]
         data: PathBuf,
     },
+    /// Set the device class of OSDs, in place of the detected one
+    #[command(after_help = "Example:\n  holdfast disk set 4 5 --class hdd --data ./data")]
+    Set {
+        /// OSDs from `holdfast disk list`, as 4 or osd.4
+        #[arg(value_name = "N", required = true, value_delimiter = ',', value_parser = observe::osd_number)]
+        osds: Vec<u16>,
+        /// `auto` returns to the detected class
+        #[arg(long, value_name = "CLASS", ignore_case = true, value_parser = ["hdd", "ssd", "nvme", "auto"])]
+        class: String,
+        #[command(flatten)]
+        of: Of,
+    },
     /// Move all shards off an OSD, so that it can be removed
     #[command(after_help = "Example:\n  holdfast disk drain 2 --data ./data")]
     Drain {

@@ -21,7 +21,17 @@ pub async fn run(command: Fs) -> anyhow::Result<()> {
             report_created(&name, find(&mut client, &name).await.ok());
             Ok(())
         }
-        Fs::Set { name, code, yes, of } => set_code(of.connect().await?, name, code, yes).await,
+        Fs::Set { name, code, class, yes, of } => {
+            let mut client = of.connect().await?;
+            // The class must be able to hold the new code.
+            if let Some(code) = code {
+                set_code(&mut client, name.clone(), code, yes).await?;
+            }
+            match class {
+                Some(class) => set_class(&mut client, name, class, yes).await,
+                None => Ok(()),
+            }
+        }
         Fs::Clone(CloneBucket { source, name, snapshot, shape, allow_keys, no_wait, of }) => {
             jobs::clone(of.connect().await?, api::CloneBucketRequest { source, name, snapshot, allow_keys }, shape, no_wait).await
         }
@@ -79,7 +89,19 @@ fn deletion_losses(Bucket { name, bytes, .. }: &Bucket) -> anyhow::Result<Vec<St
     )])
 }
 
-async fn set_code(mut client: Client, name: String, code: Code, yes: bool) -> anyhow::Result<()> {
+async fn set_class(client: &mut Client, name: String, class: String, yes: bool) -> anyhow::Result<()> {
+    let set = |confirmed| api::SetBucketClassRequest { name: name.clone(), device_class: class.clone(), confirmed };
+    let mut reply = client.call(set(false)).await?;
+    if !reply.risks.is_empty() {
+        reply.risks.iter().for_each(|risk| println!("{risk}"));
+        prompt::confirm("change the class", yes)?;
+        reply = client.call(set(true)).await?;
+    }
+    println!("{}", reply.message);
+    Ok(())
+}
+
+async fn set_code(client: &mut Client, name: String, code: Code, yes: bool) -> anyhow::Result<()> {
     let set = |confirmed| api::SetBucketCodeRequest { name: name.clone(), code: code.to_string(), confirmed };
     let mut reply = client.call(set(false)).await?;
     if !reply.risks.is_empty() {
@@ -88,7 +110,7 @@ async fn set_code(mut client: Client, name: String, code: Code, yes: bool) -> an
         reply = client.call(set(true)).await?;
     }
     println!("{}", reply.message);
-    if let Ok(Bucket { warning: Some(warning), .. }) = find(&mut client, &name).await {
+    if let Ok(Bucket { warning: Some(warning), .. }) = find(client, &name).await {
         eprintln!("warning: {warning}");
     }
     Ok(())
@@ -107,7 +129,8 @@ pub fn table(buckets: Vec<Bucket>) -> String {
     let row = |b: Bucket| {
         let (used, files) = (or_dash(b.bytes.map(crate::output::human)), or_dash(b.files));
         let note = if b.reencoding == Some(true) { " (re-encoding)" } else { "" };
-        vec![b.name, b.code, b.shape, or_dash(b.mount) + note, used, files, super::quota::limits(b.quota)]
+        let class = b.device_class.map_or(String::new(), |class| format!("/{class}"));
+        vec![b.name, b.code + class.as_str(), b.shape, or_dash(b.mount) + note, used, files, super::quota::limits(b.quota)]
     };
     render(&["BUCKET", "CODE", "SHAPE", "MOUNT", ">USED", ">FILES", "QUOTA"], buckets.into_iter().map(row))
 }

@@ -28,6 +28,13 @@ pub async fn run(command: AdminOsd) -> anyhow::Result<()> {
             change(Target::Local(crate::args::local(data)), Change::Add, Some(&dir), Removal { dry_run, yes }).await
         }
         AdminOsd::Remove { osd, removal, of } => change(of.target()?, Change::Remove(osd), None, removal).await,
+        AdminOsd::Set { osds, class, of } => {
+            let mut client = of.connect().await?;
+            for osd in osds {
+                println!("{}", client.call(api::SetOsdClassRequest { osd: osd.into(), device_class: class.clone() }).await?.message);
+            }
+            Ok(())
+        }
         AdminOsd::Drain { osd, cancel, of } => {
             println!("{}", of.connect().await?.call(api::DrainOsdRequest { osd: osd.into(), cancel }).await?.message);
             Ok(())

@@ -117,11 +117,15 @@ fn mount_lines(status @ Document { more: s, .. }: &Document) -> Lines {
 fn cluster_lines(status @ Document { more: s, .. }: &Document) -> Lines {
     let (mut lines, has_hosts) = (Lines::new(), !status.nodes.is_empty());
     // An external backend has its own redundancy.
-    let data = status.tolerance.filter(|_| s["store"].is_null()).map(|of| ("data", of.data));
-    let metadata = status.tolerance.filter(|_| has_hosts || status.etcd.is_none()).map(|of| ("metadata", of.metadata));
-    for (kind, survives) in data.into_iter().chain(metadata) {
+    let data = status.tolerance.filter(|_| s["store"].is_null()).map(|of| ("data", of.data, status.zone_tolerance.map(|of| of.data)));
+    let metadata = status
+        .tolerance
+        .filter(|_| has_hosts || status.etcd.is_none())
+        .map(|of| ("metadata", of.metadata, status.zone_tolerance.map(|of| of.metadata)));
+    for (kind, survives, zones) in data.into_iter().chain(metadata) {
+        let zones = zones.map_or(String::new(), |zones| format!("{zones} of the zones, or "));
         let hosts = if has_hosts { format!("{} of the hosts, or ", survives.hosts) } else { String::new() };
-        lines.push((kind, format!("failures tolerated: {hosts}{} of the disks", survives.disks)));
+        lines.push((kind, format!("failures tolerated: {zones}{hosts}{} of the disks", survives.disks)));
     }
     if status.nodes.iter().any(|node| Some(node.entry.id) == status.node && node.entry.voter) {
         lines.push(("", format!("this node's copy is in {}", status.metadata.path.display())));
@@ -221,7 +225,9 @@ fn worker_table(workers: &[WorkerStatus], all: bool) -> String {
 }
 
 pub fn node_table(status: &Document) -> String {
+    let has_zones = status.nodes.iter().any(|node| node.zone.is_some());
     let rows = status.nodes.iter().map(|node| {
+        let zone = has_zones.then(|| crate::table::or_dash(node.zone.clone()));
         let (release, node) = (version(node.release.release.as_deref(), node.release.commit.as_deref()), node.entry.clone());
         let vote = if node.leader {
             "leader"
@@ -230,9 +236,13 @@ pub fn node_table(status: &Document) -> String {
         } else {
             "-"
         };
-        vec![node.id.0.to_string(), node.host, node.address, node.state, vote.into(), node.roles.join(","), release]
+        [node.id.0.to_string(), node.host, node.address, node.state, vote.into(), node.roles.join(","), release]
+            .into_iter()
+            .chain(zone)
+            .collect()
     });
-    section(&["NODE", "HOST", "ADDRESS", "STATE", "VOTE", "ROLES", "RELEASE"], rows.collect())
+    let head = ["NODE", "HOST", "ADDRESS", "STATE", "VOTE", "ROLES", "RELEASE"].into_iter().chain(has_zones.then_some("ZONE"));
+    section(&Vec::from_iter(head), rows.collect())
 }
 
 /// A blank line and a table, or nothing without rows.
@@ -257,11 +267,14 @@ fn format_line(status: &Value, all: bool) -> Option<String> {
 
 /// A line for each OSD, and why it is not simply up.
 pub fn osd_table(osds: &[Osd]) -> String {
-    let mut out = format!("{:<8} {:<10} {:>10} {:>10}  PATH\n", "OSD", "STATE", "USED", "FREE");
-    for Osd { id, state, space, free, host, path, why, .. } in osds {
+    let has_classes = osds.iter().any(|osd| osd.device_class.as_ref().is_some_and(|class| class != "ssd"));
+    let class_cell = |text: &str| if has_classes { format!("{text:<7}") } else { String::new() };
+    let mut out = format!("{:<8} {:<10} {:>10} {:>10}  {}PATH\n", "OSD", "STATE", "USED", "FREE", class_cell("CLASS"));
+    for Osd { id, state, space, free, host, path, why, device_class, .. } in osds {
+        let class = class_cell(device_class.as_deref().unwrap_or("-"));
         let (used, free) = (human(space.allocated.unwrap_or(space.used)), human(*free));
         out += &format!(
-            "{id:<8} {state:<10} {used:>10} {free:>10}  {}{path}\n",
+            "{id:<8} {state:<10} {used:>10} {free:>10}  {class}{}{path}\n",
             host.as_ref().map_or(String::new(), |host| format!("{host}:"))
         );
         out.extend(why.iter().map(|why| format!("         {why}\n")));

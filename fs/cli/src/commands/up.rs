@@ -56,8 +56,8 @@ fn options(mut args: Up, asking: Asking) -> anyhow::Result<Options> {
     let cache = args.cache.options(&mut args.options)?;
     let Up { dirs, meta, osds, code, mount, bucket, options, s3, memory, capacity, accept_stale, metrics, network, store, etcd, .. } = args;
     let (roles, store) = (network.roles(), store.options());
-    let Network { listen, init, join, token_file, advertise, host, lease, .. } = network;
-    let network = listen.map(|listen| NetworkOptions { listen, init, join, token_file, advertise, host, roles, lease });
+    let Network { listen, init, join, token_file, advertise, host, zone, lease, .. } = network;
+    let network = listen.map(|listen| NetworkOptions { listen, init, join, token_file, advertise, host, zone, roles, lease });
     Ok(Options {
         dirs,
         meta,

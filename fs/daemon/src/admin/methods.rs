@@ -9,7 +9,7 @@ use crate::node::call::{Call, Metadata, Need, On, Place, Policy};
 use crate::node::forward::Answerer;
 use crate::node::keys::table;
 use crate::node::released::{NOT_A_NODE, SyncRequest, UNKNOWN_REQUEST};
-use crate::node::{LocalNode, buckets, member, osds, rates, s3_settings, setting, status};
+use crate::node::{LocalNode, buckets, member, osds, rates, s3_settings, setting, status, topology};
 use crate::storage::cache::CacheCommand;
 use holdfast_objstore_base::BoxFuture;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ macro_rules! methods {
 pub static PUBLISHED: &[Method] = api::with_requests!(methods);
 pub static UNPUBLISHED: &[Method] = methods! {
     SyncRequest, MountCommand, CacheCommand, member::tokens::CreateScopedToken,
-    buckets::DescribeBucket, buckets::DescribeBuckets, buckets::ListBucketNames, setting::ChangeCode,
+    buckets::DescribeBucket, buckets::DescribeBuckets, buckets::ListBucketNames, setting::ChangeCode, topology::SetZone,
     osds::ReplaceOwnOsd, osds::ScanOsd, rates::GetRates, status::GetClusterStatus, status::clocks::GetClock,
     table::GetStoredKey, table::ListStoredKeys, table::StoreKey, table::DeleteStoredKey,
     table::GetKeyRows, table::StoreKeyWithPolicy, s3_settings::IsBucketConfigured, status::encryption::ProbeDisks,

@@ -184,7 +184,8 @@ async fn get(r: DescribeBucket, node: &LocalNode) -> Result<api::Bucket> {
         let bucket = service.bucket(&name(&r.name)).map_err(|e| explain(e, &service, &r.name, &[]))?;
         let is_used = service.read(|kv| read::getattr(kv, bucket.root))?.is_ok_and(|root| root.size > 0);
         let reencoding = service.read(|kv| is_reencoding(kv, bucket.id))?.then_some(true);
-        Ok(api::Bucket { reencoding, warning: weakness(bucket.code, &layout), ..describe(&bucket, is_used, Some(&service)) })
+        let device_class = service.topology().await?.buckets.get(&bucket.id).map(ToString::to_string);
+        Ok(api::Bucket { reencoding, device_class, warning: weakness(bucket.code, &layout), ..describe(&bucket, is_used, Some(&service)) })
     });
     described.await
 }
@@ -201,7 +202,9 @@ pub(crate) async fn list(_: DescribeBuckets, node: &LocalNode) -> Result<api::Li
 
 pub(super) fn describe_all(meta: &holdfast_meta_server::Status, leader: Option<&Service>) -> Vec<api::Bucket> {
     let reencodings = leader.and_then(|service| service.pending_reencodings().ok()).unwrap_or_default();
+    let classes = leader.and_then(|service| service.read(holdfast_meta_core::topology).ok()).unwrap_or_default().buckets;
     Vec::from_iter(meta.buckets.iter().map(|(bucket, is_used)| api::Bucket {
+        device_class: classes.get(&bucket.id).map(ToString::to_string),
         reencoding: reencodings.binary_search_by_key(&bucket.id, |(id, _)| *id).is_ok().then_some(true),
         ..describe(bucket, *is_used, leader)
     }))

@@ -72,6 +72,8 @@ pub(crate) struct Member {
     pub node: Arc<Node>,
     pub replica: Option<Arc<Replica>>,
     pub host: String,
+    /// The value of `--zone`.
+    pub zone: Option<String>,
     /// Set once the process can answer the administration API.
     pub api: Arc<OnceLock<grpc::ApiHandler>>,
     address: String,
@@ -147,7 +149,7 @@ impl Member {
         let (join, api) =
             (join::server::JoinService { node: node.clone(), level, sealing: sealing.clone(), backends, store }, Arc::default());
         control.handle.spawn(grpc::serve(streams, join, Arc::clone(&api)));
-        Ok(Member { node, replica, host, api, address, sealing, machine, network, _threads: [control, meta] })
+        Ok(Member { node, replica, host, zone: options.zone, api, address, sealing, machine, network, _threads: [control, meta] })
     }
 
     pub fn map(&self) -> Arc<ClusterMap> {
@@ -229,7 +231,7 @@ impl Mode for Member {
     }
     fn run<'a>(&'a self, local: &'a OsdManager) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            futures::future::join(osds::track_cluster(local, self), home::watch(self)).await;
+            futures::future::join3(osds::track_cluster(local, self), home::watch(self), super::topology::announce_zone(self)).await;
         })
     }
 
@@ -249,7 +251,8 @@ impl Reporter for Member {
     }
     fn topology<'a>(&'a self, _: &'a Status, leading: Option<&'a Background>, _: bool) -> BoxFuture<'a, document::Status> {
         Box::pin(async move {
-            let ClusterStatus { health, reasons, epoch, leader, nodes, osds, tolerance, mut conditions, .. } = self.node.status().await;
+            let ClusterStatus { health, reasons, epoch, leader, nodes, osds, zone_tolerance, tolerance, mut conditions, .. } =
+                self.node.status().await;
             if let Some(Condition::NoLeader(advice)) = conditions.first_mut().filter(|_| self.machine.osds.layout().backends.etcd.is_some())
             {
                 *advice = etcd::LEADER_NEEDS.into();
@@ -266,7 +269,7 @@ impl Reporter for Member {
                 .add("", self.map().tokens.iter().filter_map(|(id, token)| tokens::expiry_warning(*id, token)).take(EXPIRY_WARNINGS_MAX));
             let settings = json!({ "code": self.code().to_string(), "rebuild_after_ms": self.map().rebuild_after_ms });
             let (term, rebalance) = leading.map(|leading| (leading.service.term(), leading.repair.rebalance())).unzip();
-            let node = |entry| document::Node { entry, clock_offset_ms: None, release: Default::default() };
+            let node = |entry| document::Node { entry, zone: None, clock_offset_ms: None, release: Default::default() };
             document::Status {
                 verdict,
                 leader,
@@ -275,6 +278,7 @@ impl Reporter for Member {
                 // The message between nodes has the same fields.
                 osds: serde_json::from_value(json!(osds)).unwrap_or_default(),
                 tolerance: Some(tolerance),
+                zone_tolerance,
                 host_rebuild,
                 more: json!({ "epoch": epoch, "settings": settings, "rebalance": rebalance }),
                 ..Default::default()

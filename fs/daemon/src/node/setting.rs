@@ -44,7 +44,8 @@ async fn change_code(ChangeCode { bucket, code, confirmed }: ChangeCode, r: &Loc
     let found = service.all_buckets()?.into_iter().find(|found| found.name == bucket && !bucket.starts_with('.'));
     let Bucket { id, code: before, .. } = found.ok_or_else(|| Kind::NotFound.because(format!("there is no bucket {bucket}")))?;
     let space = Space { stored: service.status().stats.bytes, free: osds.iter().map(|osd| osd.space.free).sum() };
-    let risks = risks(before, code, &r.mode.sites().0, space);
+    let mut risks = risks(before, code, &r.mode.sites().0, space);
+    risks.extend(super::topology::risks_of_code(&*leading.packs.objects, id, before, code));
     if !confirmed && !risks.is_empty() {
         return Ok(api::SetBucketCodeReply { risks, message: String::new() });
     }
@@ -85,8 +86,7 @@ fn risks(before: Code, after: Code, sites: &[Site], space: Space) -> Vec<String>
     let (old, new) = (tolerance(before, sites), tolerance(after, sites));
     let survived = [("hosts", old.hosts, new.hosts), ("disks", old.disks, new.disks), ("OSDs", before.m.into(), after.m.into())];
     let weaker = survived.into_iter().filter(|(_, old, new)| new < old);
-    let mut risks: Vec<String> =
-        weaker.map(|(what, old, new)| format!("the number of lost {what} that the data survives would fall from {old} to {new}")).collect();
+    let mut risks: Vec<String> = weaker.map(weakening).collect();
     let overhead = |code: Code| code.n() as f64 / f64::from(code.k);
     if space.stored as f64 * (overhead(after) - overhead(before)) > space.free as f64 * 0.9 {
         risks.push(format!(
@@ -95,6 +95,10 @@ fn risks(before: Code, after: Code, sites: &[Site], space: Space) -> Vec<String>
         ));
     }
     risks
+}
+
+pub(super) fn weakening<N: std::fmt::Display>((what, old, new): (&str, N, N)) -> String {
+    format!("the number of lost {what} that the data survives would fall from {old} to {new}")
 }
 
 async fn propose(service: &Service, command: Command) -> anyhow::Result<()> {

@@ -40,6 +40,7 @@ pub async fn open(storage: &mut Storage, log: &LogOptions, registry: &mut Regist
     };
     let (scrubs, unconfirmed, clock) = (upkeep::scrub_file(osds.clone()), storage.unconfirmed.clone(), Arc::new(RealClock));
     let deps = BackgroundDeps { service, code, clock, scrubs, unconfirmed, guard, osds: Arc::new(move || osds.services()) };
+    store.objects.set_topology(deps.service.topology().await?);
     let background = Background::new(&store, deps);
     background.service.make_snapshots(background.packs.clone(), storage.roots.clone(), code);
     background.fence_osds().await;

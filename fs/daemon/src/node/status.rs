@@ -143,6 +143,7 @@ pub async fn cluster_wide(r: &LocalNode) -> Status {
     }
     let mut status = r.mode.topology(&meta, leading.as_deref(), health_of(&own) == Health::Ok).await;
     add_space(&mut status, r, &meta, leading.as_deref());
+    super::topology::add_status(&mut status, r, leading.as_deref());
     status.repair = repair.map_or(Progress { state: "unknown", ..Progress::default() }, |repair| repair.progress());
     (status.scrub, status.workers) = (repair.map(|repair| repair.scrub_status()).unwrap_or_default(), r.mode.workers());
     let debt = Debt::of(r, &meta);
@@ -211,6 +212,7 @@ fn add_space(status: &mut Status, r: &LocalNode, meta: &MetaStatus, leading: Opt
 /// Adds `reasons` and the warnings about this process, on a node with the name of its host.
 fn add_own_conditions(status: &mut Status, r: &LocalNode, meta: &MetaStatus, reasons: Vec<Condition>) {
     let mut own = [reasons, r.osds.stale()].concat();
+    own.extend(super::topology::unused_zone(r));
     // These stay after the shards have been repaired.
     for osd in r.storage.osds.list().into_iter().filter(|osd| osd.failure().is_none() && !osd.rebuilding()) {
         let (harm, name) = (r.mode.harm(osd.id), format!("{} in {}", osd.id, osd.path.display()));

@@ -13,6 +13,7 @@ use holdfast_objstore_base::exec;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_client::remote::{RemoteCluster, Role};
 use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, Term};
+use holdfast_objstore_proto::topology::TopologyChange;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -25,6 +26,12 @@ pub struct Leader {
 }
 
 impl Leader {
+    /// Like [`Background::change_topology`]. A new version of the map then wakes the processes that watch the leader.
+    pub async fn change_topology(&self, change: TopologyChange) -> Result<()> {
+        self.background.change_topology(change).await?;
+        self.manager.announce_codes().await
+    }
+
     pub fn workers(&self) -> Vec<WorkerStatus> {
         self.background.workers().into_iter().chain(self.manager.worker()).collect()
     }
@@ -129,6 +136,7 @@ impl Node {
         if known.version.epoch == 0 && !known.nodes.is_empty() {
             manager::begin_outage_policy(service).await?;
         }
+        osds.objects().set_topology(service.topology().await?);
         let outage_policy = service.outage_policy()?;
         let (clock, unconfirmed, listed, machine) =
             (self.client_deps.clock.clone(), self.machine.unconfirmed(), osds.clone(), self.machine.clone());

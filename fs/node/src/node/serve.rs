@@ -3,10 +3,11 @@
 use super::Node;
 use super::upgrade::known_level;
 use crate::link::OTHER_HISTORY;
-use crate::wire::{Call, NODE_REMOVED, Reply, Request, Response, TOKEN_EXPIRED, TOKEN_REVOKED, Testimony, WATCH_WAIT, encode_level};
+use crate::wire::{Call, NODE_REMOVED, Reply, Request, Response, TOKEN_EXPIRED, TOKEN_REVOKED, Testimony, WATCH_WAIT, response_body};
 use crate::{History, LocalOsd};
 use holdfast_meta_manager::{self as manager, Error, Result};
 use holdfast_objstore_base::{BoxFuture, exec};
+use holdfast_objstore_client::Upkeep;
 use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, NodeId};
 use holdfast_objstore_rpc::{self as rpc, Access, Authorizer, Handler, Message, Peer};
 use std::sync::{Arc, Weak};
@@ -56,7 +57,8 @@ impl Handler for Server {
             let reply = node.reply(peer, known, call).await;
             let leads = node.leader().map(|leader| leader.background.service.term());
             let map = Some(node.client.map()).filter(|map| map.version > known).map(|map| map_for(peer, map));
-            Message::new(&Response { leads, map, reply }, encode_level(node.client.level().get()))
+            let objects = node.leader().map_or_else(|| node.client.objects(), |leader| leader.background.packs.objects.clone());
+            Message::new(&Response { leads, map, reply }, response_body(node.client.level().get(), &objects.topology(), &request.body))
         })
     }
 }

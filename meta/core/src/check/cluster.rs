@@ -21,6 +21,7 @@ pub(super) fn check(report: &mut Report) {
     report.all::<crate::AutomaticCodes>(keys::AUTOMATIC_CODES);
     report.all::<u8>(keys::REPAIR_SHARE);
     report.all::<holdfast_objstore_proto::outage::OutagePolicy>(keys::OUTAGE_POLICY);
+    report.all::<holdfast_objstore_proto::topology::Topology>(keys::TOPOLOGY);
     let buckets: BTreeMap<_, _> = report.all::<BucketRecord>(keys::BUCKET).into_iter().collect();
     for (id, row) in report.all::<Reencoding>(keys::REENCODING) {
         report.expect(buckets.get(&id).is_some_and(|bucket| bucket.code == row.code), || {

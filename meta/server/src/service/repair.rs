@@ -68,6 +68,19 @@ impl Service {
         self.read(holdfast_meta_core::outage_policy)
     }
 
+    /// Waits for the read lease, so it fails only when the term is over.
+    pub async fn topology(&self) -> MetaResult<Arc<holdfast_objstore_proto::topology::Topology>> {
+        loop {
+            match self.read(holdfast_meta_core::topology) {
+                Err(holdfast_objstore_proto::meta::MetaError::NotLeader) if !self.is_deposed() => {
+                    let _ = self.confirm().await;
+                    tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+                }
+                read => return read.map(Arc::new),
+            }
+        }
+    }
+
     /// In order, from the span that starts at `from`, at most `max`.
     pub fn span_summaries(&self, from: StripeId, max: usize) -> MetaResult<Vec<SpanSummary>> {
         self.read(|kv| holdfast_meta_core::span_summaries(kv, from, max))

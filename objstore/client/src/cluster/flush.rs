@@ -267,6 +267,9 @@ fn unstable(stripe: &StripeMeta, missing: u64, stable: &[OsdId]) -> u64 {
 /// What a stripe that lacks `missing` has and needs, if that is not enough to answer for it.
 pub(super) fn below(stripe: &StripeMeta, missing: u64, slots: &Slots) -> Option<Below> {
     let there = !missing & stripe.code.all_shards();
-    let (up, need) = (there.count_ones() as usize, quorum::needed(stripe.code, there, |shard| slots.site_of(stripe, shard)));
+    let (up, need) = (
+        there.count_ones() as usize,
+        quorum::needed_in_zones(stripe.code, there, |shard| (slots.zone_of(stripe, shard), slots.site_of(stripe, shard))),
+    );
     (up < need).then_some(Below { missing, up, need })
 }

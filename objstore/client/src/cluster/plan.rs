@@ -7,11 +7,13 @@ use super::Cluster;
 use super::hosts::Hosts;
 use super::put::Round;
 use super::slot::{Slot, Slots};
+use super::topology::Policy;
 use crate::{Error, Result};
 use holdfast_objstore_ec::placement::{Candidate, Site, follow_file, place, take_turns, without};
 use holdfast_objstore_proto::meta::CHUNK_BYTES;
 use holdfast_objstore_proto::shard::{Hint, OsdSpace};
 use holdfast_objstore_proto::stripe::shard_bytes;
+use holdfast_objstore_proto::topology::DeviceClass;
 use holdfast_objstore_proto::{Code, OsdId, StripeId, shard};
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -24,6 +26,8 @@ pub(crate) const RECORD_OVERHEAD: u64 = 12 << 10;
 pub(crate) struct Known {
     /// It may take the room that is kept for the cluster's own copies.
     pub own: bool,
+    /// The class of its bucket.
+    pub class: Option<DeviceClass>,
     /// The place of a large stripe in its file.
     pub origin: Option<Hint>,
     /// OSDs that refused a shard; `true`: for want of room.
@@ -59,6 +63,7 @@ pub(crate) struct Plan {
     pub spares: SmallVec<[Arc<Slot>; 6]>,
     /// A spare must not bring its host above this many shards.
     pub host_max: usize,
+    pub policy: Option<Policy>,
 }
 
 impl Cluster {
@@ -89,7 +94,12 @@ impl Cluster {
     ) -> Result<Plan> {
         let (code, open) = self.fit(known_slots, takes_part, wanted, len, known)?;
         let candidates: SmallVec<[Candidate; 16]> = open.iter().map(|(s, free)| candidate(s, *free)).collect();
-        let mut homes = place(id, code, &candidates);
+        let slot = |osd: &OsdId| known_slots.get(*osd).expect("placement answers candidates").clone();
+        let policy = self.policy(code, known.class);
+        let mut homes = match policy {
+            Some(policy) => policy.rule.place(id, &candidates, |osd| policy.position(&slot(&osd))),
+            None => place(id, code, &candidates),
+        };
         super::impaired::replace(id, &mut homes, &candidates, known_slots);
         match known.origin {
             Some(Hint { inode, chunk, .. }) => {
@@ -102,10 +112,13 @@ impl Cluster {
         let mut spares: SmallVec<[OsdId; 16]> = spares.into_iter().map(|(s, _)| s.osd).collect();
         let held: SmallVec<[(OsdId, u8); 8]> =
             known.held.iter().filter(|(_, _, by)| *by != Some(code)).map(|(osd, shard, _)| (*osd, *shard)).collect();
-        let slot = |osd: &OsdId| known_slots.get(*osd).expect("placement answers candidates").clone();
         let host_max = known_slots.host_max(code);
+        if policy.is_some() {
+            // Another order of the same homes keeps their zones and classes, so it comes before any spare.
+            avoid(&mut homes, &mut SmallVec::new(), &held, host_max, |osd| slot(&osd).site);
+        }
         avoid(&mut homes, &mut spares, &held, host_max, |osd| slot(&osd).site);
-        Ok(Plan { code, homes: homes.iter().map(slot).collect(), spares: spares.iter().map(slot).collect(), host_max })
+        Ok(Plan { code, homes: homes.iter().map(slot).collect(), spares: spares.iter().map(slot).collect(), host_max, policy })
     }
 
     /// The widest code that fits, and the OSDs that can take its shards.
@@ -118,6 +131,7 @@ impl Cluster {
         known: &Known,
     ) -> Result<(Code, Open)> {
         let (mut code, mut open, hosts) = (wanted, Open::new(), slots.hosts());
+        let zones = slots.zones();
         loop {
             // A narrower code has larger shards, which fewer OSDs may have room for; so until it settles.
             let room = shard_bytes(code, len) as u64 + RECORD_OVERHEAD;
@@ -125,6 +139,11 @@ impl Cluster {
             let with_room = wanted.narrowed(open.len() + full);
             let fits = wanted.narrowed(open.len()).and_then(|fits| match &hosts {
                 Some(hosts) => hosts.narrow(fits, &Hosts::of(open.iter().map(|(s, _)| s.site.host)), full > 0),
+                None => Some(fits),
+            });
+            let fits = fits.and_then(|fits| match &zones {
+                // While the metadata has a leader, the last zone goes on alone.
+                Some(zones) => zones.narrow(fits, &Hosts::of(open.iter().map(|(s, _)| s.zone())), full > 0).or((full == 0).then_some(fits)),
                 None => Some(fits),
             });
             match fits {

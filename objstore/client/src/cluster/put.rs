@@ -31,6 +31,7 @@ pub(crate) struct Round {
     pub refused: SmallVec<[(Arc<Slot>, u8, shard::Error); 2]>,
     spares: SmallVec<[Arc<Slot>; 6]>,
     host_max: usize,
+    policy: Option<super::topology::Policy>,
 }
 
 impl Round {
@@ -50,6 +51,11 @@ impl Round {
 
     /// Takes the roomiest spare of those whose host and device have fewest of the other shards.
     fn spare_for(&mut self, at: usize) -> Option<Arc<Slot>> {
+        if let Some(cost) = self.policy.map(|policy| policy.instead_of(&self.homes, at)) {
+            let costs = self.spares.iter().enumerate().rev().filter_map(|(spare, slot)| Some((spare, cost(slot)?)));
+            let (best, _) = costs.min_by_key(|(_, cost)| *cost)?;
+            return Some(self.spares.remove(best));
+        }
         let others = without(self.homes.iter().map(|home| home.site), at);
         let sharing = |spare: &usize| self.spares[*spare].site.sharing(&others);
         let best = (0..self.spares.len()).rev().min_by_key(sharing).filter(|best| sharing(best).host < self.host_max)?;
@@ -58,7 +64,7 @@ impl Round {
 
     /// How many acknowledged shards it takes to be done: no more than there are, when it is.
     pub fn needed(&self, code: Code) -> usize {
-        quorum::needed(code, self.acked, |shard| self.homes[shard].site)
+        quorum::needed_in_zones(code, self.acked, |shard| (self.homes[shard].zone(), self.homes[shard].site))
     }
 
     /// A shard is nowhere because its last home is full.
@@ -94,7 +100,14 @@ async fn put_on(slot: Arc<Slot>, put: ShardPut) -> Answer {
 impl Cluster {
     /// Puts all shards of `encoded` as planned.
     pub(crate) async fn put_all(&self, write: &StripeWrite, encoded: &Encoded, plan: Plan) -> Round {
-        let mut round = Round { acked: 0, homes: plan.homes, refused: SmallVec::new(), spares: plan.spares, host_max: plan.host_max };
+        let mut round = Round {
+            acked: 0,
+            homes: plan.homes,
+            refused: SmallVec::new(),
+            spares: plan.spares,
+            host_max: plan.host_max,
+            policy: plan.policy,
+        };
         let one_domain = self.one_domain() || round.homes.iter().all(|s| s.domain == round.homes[0].domain);
         if one_domain && encoded.code.n() == 1 {
             // A set of futures would only cost.

@@ -1,9 +1,10 @@
 //! How many shards of a stripe must be there before a write or a flush may be answered.
 //!
-//! What always holds: what is answered can be read without any one device or host, where the code and its placement allow that at all.
+//! What always holds: what is answered can be read without any one device, host or zone, where the code and its placement allow that at all.
 
 use holdfast_objstore_ec::placement::Site;
 use holdfast_objstore_proto::Code;
+use holdfast_objstore_proto::topology::ZoneId;
 use smallvec::SmallVec;
 
 /// Shards that must be acknowledged before a write of `code` may be answered: one more than reading needs, so that any one
@@ -25,6 +26,12 @@ pub(crate) fn needed(code: Code, there: u64, site: impl Fn(usize) -> Site) -> us
     if enough(|a, b| a == b) && enough(|a, b| a.host == b.host) { quorum } else { count + 1 }
 }
 
+/// Like [`needed`], and the shards must also survive the loss of a zone.
+pub(crate) fn needed_in_zones(code: Code, there: u64, at: impl Fn(usize) -> (ZoneId, Site)) -> usize {
+    let whole_zone = |shard| Site { host: at(shard).0, device: Default::default() };
+    needed(code, there, |shard| at(shard).1).max(needed(code, there, whole_zone))
+}
+
 /// Whether these shards can be read without any one group of sites that fail `together`.
 fn stands(code: Code, shards: u64, sites: &[Site], together: fn(&Site, &Site) -> bool) -> bool {
     let is = |shard: &usize| shards >> shard & 1 == 1;
@@ -37,6 +44,12 @@ mod tests {
     use super::*;
     use holdfast_objstore_proto::DeviceId;
     use holdfast_objstore_proto::cluster::HostId;
+
+    #[test]
+    fn the_quorum_survives_a_zone_with_several_hosts() {
+        let at = |shard: usize| (HostId(shard as u32 / 2), Site { host: HostId(shard as u32), device: DeviceId(0) });
+        assert_eq!((needed(Code::new(4, 2), 0b011111, |shard| at(shard).1), needed_in_zones(Code::new(4, 2), 0b011111, at)), (5, 6));
+    }
 
     #[test]
     fn the_quorum_survives_a_host_with_several_disks() {

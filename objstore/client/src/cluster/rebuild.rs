@@ -242,6 +242,11 @@ impl Cluster {
             homes.insert(at, own.clone());
         }
         homes.retain(|home| home.site.sharing(&others).host < host_max);
+        if let Some(cost) = self.policy_of(stripe).map(|policy| policy.instead_of_stored(stripe, &slots, shard)) {
+            // Only a lost shard, which has no limit, may go where the stripe survives less.
+            homes.retain(|home| host_max == usize::MAX || cost(home).is_some());
+            homes.sort_by_cached_key(|home| cost(home).ok_or(()));
+        }
         if homes.first().is_some_and(|home| home.impairment().is_some()) {
             homes.sort_by_cached_key(|home| (home.site.sharing(&others), home.has_defects(), home.impairment().is_some()));
         }
@@ -277,6 +282,10 @@ impl Cluster {
             return doubled;
         }
         let slots = self.slots();
+        if let Some(policy) = self.policy_of(stripe) {
+            let free = || self.free_for(stripe, &slots, Reserve::Keep).iter().map(|slot| policy.position(slot)).collect();
+            return policy.misplaced(stripe, &slots, free);
+        }
         // Without parity, every further host or disk is one more that the stripe cannot do without.
         if !slots.crowded || stripe.is_bare() || stripe.code.m == 0 {
             return 0;

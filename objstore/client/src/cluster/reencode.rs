@@ -21,6 +21,7 @@ impl Cluster {
     pub(crate) async fn reencode_with(&self, stripe: Arc<StripeMeta>, code: Code, task: u64, known: &mut Known) -> Result<Arc<StripeMeta>> {
         let data = self.read_osds(&stripe, 0..stripe.len).await?;
         let (session, epoch, hint) = self.author(&stripe, task, 0).await?;
+        known.class = self.stripe_class(&stripe);
         known.held.extend(stripe.osds.iter().enumerate().map(|(shard, osd)| (*osd, shard as u8, None)));
         let plan = self.plan(stripe.id, code, stripe.len, known)?;
         let mut homes = plan.homes;

@@ -6,6 +6,7 @@
 //! only for what it acknowledged itself.
 
 use super::hosts::Hosts;
+use super::topology::Labels;
 use crate::Impairment;
 use crate::demand::Demand;
 use holdfast_objstore_ec::placement::Site;
@@ -22,6 +23,7 @@ pub(crate) struct Slot {
     pub osd: OsdId,
     /// What it is lost with.
     pub site: Site,
+    pub labels: Labels,
     pub domain: u64,
     pub service: Arc<dyn ShardService>,
     /// The calls of this process's clients. The node of a remote OSD counts those of all processes.
@@ -136,6 +138,7 @@ impl Slot {
         Arc::new(Slot {
             osd,
             site,
+            labels: Labels::new(site.host),
             domain,
             service,
             demand: Demand::default(),

@@ -19,8 +19,10 @@ impl Cluster {
     pub(crate) fn usable_space(&self, code: Code) -> UsableSpace {
         // An unreachable OSD keeps its last known space, so that an outage does not look like a full cluster.
         let counts = |s: &Slot| if self.is_networked() { s.service.space().total > 0 } else { s.failure().is_none() };
+        let by_zone = self.slots().zones().is_some_and(|zones| zones.protect(code));
+        let domain = |s: &Slot| if by_zone { s.zone() } else { s.site.host };
         let mut spaces: SmallVec<[(HostId, OsdSpace); 16]> =
-            self.slots().list.iter().filter(|s| counts(s) && !s.leaving()).map(|s| (s.site.host, s.service.space())).collect();
+            self.slots().list.iter().filter(|s| counts(s) && !s.leaving()).map(|s| (domain(s), s.service.space())).collect();
         spaces.sort_unstable_by_key(|(host, _)| *host);
         let (stored, is_complete) = (self.stored_bytes(code, counts), spaces.len() == self.slots().list.len());
         let Some(code) = code.narrowed(spaces.len()) else { return UsableSpace::default() };

@@ -6,7 +6,7 @@ use super::rebuild::flush_shard;
 use super::spread::Spread;
 use crate::demand::maintenance;
 use crate::remote::Role;
-use crate::upkeep::{ClientDemand, Examined, Impairment, Rebuild, Standing, Upkeep, Usage};
+use crate::upkeep::{ClientDemand, Examined, Impairment, MoveFilter, Outlook, Placed, Rebuild, Standing, Upkeep, Usage};
 use crate::{Error, Result, Site};
 use futures::future::join_all;
 use holdfast_objstore_base::BoxFuture;
@@ -14,6 +14,7 @@ use holdfast_objstore_proto::cluster::HostId;
 use holdfast_objstore_proto::scan::HeldSpan;
 use holdfast_objstore_proto::shard::{self, ShardKey};
 use holdfast_objstore_proto::stripe::{COPIES_BYTES_MAX, shard_bytes};
+use holdfast_objstore_proto::topology::{DeviceClass, Topology};
 use holdfast_objstore_proto::{Code, DeviceId, OsdId, StripeId, StripeMeta};
 use std::sync::Arc;
 
@@ -139,7 +140,7 @@ impl Upkeep for Cluster {
     }
 
     fn likely_homes_in(&self, stripe: &StripeMeta, code: Code) -> Vec<OsdId> {
-        let plan = self.plan(stripe.id, code, stripe.len, &Known::default());
+        let plan = self.plan(stripe.id, code, stripe.len, &Known { class: self.stripe_class(stripe), ..Known::default() });
         plan.map_or(Vec::new(), |plan| plan.homes.iter().map(|home| home.osd).collect())
     }
 
@@ -150,6 +151,26 @@ impl Upkeep for Cluster {
         }
         let units = |slot: &super::Slot| slot.service.remote().map_or_else(|| slot.demand.units(), |remote| remote.activity);
         self.slots().list.iter().map(|slot| ClientDemand { osd: slot.osd, site: slot.site, units: units(slot) }).collect()
+    }
+
+    fn topology(&self) -> Arc<Topology> {
+        self.current_topology()
+    }
+
+    fn osd_class(&self, osd: OsdId) -> Option<DeviceClass> {
+        self.slot(osd)?.class()
+    }
+
+    fn harmless_moves(&self, stripe: &StripeMeta) -> Option<MoveFilter> {
+        Some(self.policy_of(stripe)?.harmless_moves(stripe, self.slots()))
+    }
+
+    fn placed(&self, stripe: &StripeMeta, intact: u64) -> Option<Placed> {
+        self.judge_placement(stripe, intact)
+    }
+
+    fn outlook(&self, code: Code, class: Option<DeviceClass>, counts: &dyn Fn(OsdId) -> bool) -> Outlook {
+        self.outlook_on(code, class, counts)
     }
 
     fn activity(&self) -> u64 {

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_proto::shard::ShardKey;
 use holdfast_objstore_proto::stripe::{COPIES_BYTES_MAX, LARGE_STRIPE_BYTES_MAX, STRIPE_BYTES_MAX};
-use holdfast_objstore_proto::{OsdId, StripeMeta};
+use holdfast_objstore_proto::{BucketId, OsdId, StripeMeta};
 use smallvec::SmallVec;
 use std::sync::Arc;
 use std::time::Duration;
@@ -86,7 +86,7 @@ impl Cluster {
         let len = len as u32;
         let wanted = if len <= COPIES_BYTES_MAX { write.code.copies() } else { write.code };
         let origin = Some(write.hint).filter(|hint| len > STRIPE_BYTES_MAX && hint.inode.0 != 0);
-        let mut known = Known { own: write.frees, origin, ..Known::default() };
+        let mut known = Known { own: write.frees, class: self.bucket_class(BucketId(write.hint.bucket)), origin, ..Known::default() };
         let mut shards: Option<encoded::Encoded> = None;
         let mut last = Error::Unavailable { up: 0, need: write_quorum(wanted) };
         for round in 0..ROUNDS_MAX {

@@ -5,6 +5,7 @@ mod hosts;
 mod kernels;
 mod reference;
 mod roundtrip;
+mod zones;
 
 pub const CODES: [(u8, u8); 8] = [(1, 0), (1, 1), (1, 2), (2, 1), (2, 2), (4, 2), (8, 3), (16, 4)];
 

@@ -183,6 +183,8 @@ pub enum Command {
     SetOutagePolicy(Box<crate::outage::OutagePolicy>),
     /// Needs format level 5. Sent by the packer.
     Repack(super::RepackChange),
+    /// Needs format level 5. Sent by the service. Replies `Done`.
+    ChangeTopology(crate::topology::TopologyChange),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

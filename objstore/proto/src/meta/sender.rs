@@ -53,7 +53,7 @@ impl Command {
             C::Snapshot(_) | C::Hold(_) | C::Quota(_) | C::ReportClock { .. } => (Service, L::V3),
             C::S3(_) | C::Bucket(super::BucketChange::CloneAsTree { .. }) => (Service, L::V5),
             C::Bucket(_) => (Service, L::V4),
-            C::SetOutagePolicy(_) => (Service, L::V5),
+            C::SetOutagePolicy(_) | C::ChangeTopology(_) => (Service, L::V5),
         }
     }
 }

@@ -4,7 +4,7 @@
 //! A move never puts a shard beside more shards of its stripe, so fault tolerance takes precedence over balance.
 
 use crate::census::stored_bytes;
-use holdfast_objstore_client::{Site, Usage};
+use holdfast_objstore_client::{MoveFilter, Site, Usage};
 use holdfast_objstore_proto::{OsdId, StripeMeta};
 use std::collections::BTreeMap;
 
@@ -93,7 +93,12 @@ impl Loads {
     }
 
     /// Chooses a shard and its new OSD, and counts the move as done. `allowed` judges the resulting record.
-    pub fn take_move(&mut self, stripe: &StripeMeta, allowed: impl Fn(&StripeMeta) -> bool) -> Option<(usize, OsdId)> {
+    pub fn take_move(
+        &mut self,
+        stripe: &StripeMeta,
+        filter: Option<MoveFilter>,
+        allowed: impl Fn(&StripeMeta) -> bool,
+    ) -> Option<(usize, OsdId)> {
         // Spreading data without parity would make its files depend on every disk and host.
         if stripe.missing != 0 || stripe.is_bare() || stripe.code.m == 0 {
             return None;
@@ -106,6 +111,7 @@ impl Loads {
             let before = others.remove(shard).sharing(&others);
             let evens = |to: &Load| from.with(0.0) - to.with(0.0) > slack && from.with(-bytes) >= to.with(bytes) && to.free > 2.0 * bytes;
             let targets = self.0.iter().filter(|(osd, to)| evens(to) && !stripe.osds.contains(osd) && to.site.sharing(&others) <= before);
+            let targets = targets.filter(|(osd, _)| filter.as_ref().is_none_or(|is_harmless| is_harmless(shard, **osd)));
             let gains = targets.map(|(osd, to)| (from.with(0.0) - to.with(0.0), shard, *osd));
             moves.extend(gains.max_by(|a, b| a.0.total_cmp(&b.0)));
         }
@@ -161,7 +167,7 @@ mod tests {
             weights.update(&osds);
             let mut loads = Loads::new(&osds, &weights, |u| stripes.iter().filter(|s| s.osds[0] == u.osd).map(stored_bytes).sum());
             for stripe in &mut stripes {
-                if let Some((shard, to)) = loads.take_move(stripe, |_| true) {
+                if let Some((shard, to)) = loads.take_move(stripe, None, |_| true) {
                     stripe.osds[shard] = to;
                 }
             }

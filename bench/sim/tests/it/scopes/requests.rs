@@ -138,6 +138,7 @@ pub fn commands(target: &Target, home: &Target, own: InodeId) -> Vec<(Right, Com
         C::SetRepairShare(1),
         C::S3(holdfast_objstore_proto::access::S3Change::DisksEncrypted(true)),
         C::SetOutagePolicy(Box::default()),
+        C::ChangeTopology(holdfast_objstore_proto::topology::TopologyChange::BucketClass(bucket, None)),
         C::Bucket(BucketChange::Delete { bucket, locks_checked_at: 0, keep_keys: false }),
         C::Quota(QuotaChange::Set { bucket, path: Name::new(), bytes: Some(1), files: None }),
         C::Protect { bucket, change: ProtectionChange::EnableVersioning },

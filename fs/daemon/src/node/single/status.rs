@@ -7,7 +7,9 @@ use crate::node::status::{Reporter, health_of, losses};
 use crate::node::{LocalNode, Mode};
 use crate::storage::mirrors;
 use crate::storage::osds::{OsdAuthority, OsdState};
-use holdfast_fs_node::{Background, Condition, Evidence, HostOsd, Tolerance, Tolerances, WorkerStatus, data_risks, data_tolerance};
+use holdfast_fs_node::{
+    Background, Condition, Evidence, HostOsd, Tolerance, Tolerances, WorkerStatus, data_risks, data_tolerance, survival_of_new,
+};
 use holdfast_meta_server::Status;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_client::Site;
@@ -82,6 +84,8 @@ fn local_osds(r: &Single, meta: &Status, healthy: bool) -> document::Status {
     let sites: Vec<Site> = taking.iter().map(|&(_, device)| Site { host: Default::default(), device }).collect();
     // The layout says nothing about stripes that lack shards.
     let data = if healthy { data_tolerance(&codes, &sites, r.background.repair.stored_tolerance()).disks } else { 0 };
+    let in_classes = survival_of_new(&*r.objects(), &meta.buckets, r.code(), &|osd| taking.iter().any(|(id, _)| *id == osd));
+    let data = in_classes.map_or(data, |survives| data.min(survives.disks));
     let metadata = if meta.snapshot.is_some() { mirrors::disk_tolerance(&meta.mirrors, r.code().m) } else { 0 };
     let [data, metadata] = [data, metadata].map(|disks| Tolerance { hosts: 0, disks });
     let mut status = document::Status { osds, tolerance: Some(Tolerances { data, metadata }), ..Default::default() };

@@ -2,7 +2,7 @@
 
 use super::fullness::Fullness;
 use crate::api;
-use holdfast_fs_node::{HostRebuild, NodeStatus, Tolerances, Verdict, WorkerStatus};
+use holdfast_fs_node::{HostRebuild, NodeStatus, Tolerances, Verdict, WorkerStatus, ZoneTolerance};
 use holdfast_objstore_proto::cluster::{NodeId, Term};
 use holdfast_objstore_repair::{Progress, ScrubStatus};
 use holdfast_objstore_rpc::{Protocol, Version};
@@ -24,6 +24,8 @@ pub struct Status {
     pub nodes: Vec<Node>,
     pub osds: Vec<Osd>,
     pub tolerance: Option<Tolerances>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub zone_tolerance: Option<ZoneTolerance>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host_rebuild: Option<HostRebuild>,
     pub space: Space,
@@ -61,6 +63,7 @@ impl Status {
 pub struct Node {
     #[serde(flatten)]
     pub entry: NodeStatus,
+    pub zone: Option<String>,
     pub clock_offset_ms: Option<i64>,
     #[serde(flatten)]
     pub release: Release,
@@ -170,6 +173,7 @@ pub struct Osd {
     pub free: u64,
     pub debt: u64,
     pub domain: Option<u64>,
+    pub device_class: Option<String>,
     pub corrupt_met: u64,
     pub missing_met: u64,
 }

@@ -1,0 +1,93 @@
+//! Zones and device classes. They are stored from format level 5 on, and guide only the choice of OSDs.
+//!
+//! No read depends on them. A writer with an old copy stores a valid stripe, which repair moves later.
+
+use crate::cluster::{HostId, MapVersion};
+use crate::{BucketId, OsdId};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+
+/// Every process receives the whole topology after each change.
+pub const CLASSED_BUCKETS_MAX: usize = 16_384;
+/// The length of a Kubernetes label's value.
+const ZONE_BYTES_MAX: usize = 63;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Topology {
+    /// The metadata's incarnation, and the number of changes.
+    pub version: MapVersion,
+    pub zones: BTreeMap<HostId, String>,
+    /// Only the classes that an operator has set. The other OSDs have the class that their node detects.
+    pub osds: BTreeMap<OsdId, DeviceClass>,
+    pub buckets: BTreeMap<BucketId, DeviceClass>,
+}
+
+/// `None` removes the entry.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TopologyChange {
+    Zone(HostId, Option<String>),
+    OsdClass(OsdId, Option<DeviceClass>),
+    BucketClass(BucketId, Option<DeviceClass>),
+}
+
+impl Topology {
+    /// Whether it changes the placement of any stripe.
+    pub fn is_in_use(&self) -> bool {
+        !self.zones.is_empty() || !self.buckets.is_empty()
+    }
+
+    pub fn zone_ids(&self) -> Zones {
+        let mut first = BTreeMap::new();
+        Zones(self.zones.iter().map(|(host, name)| (*host, *first.entry(name).or_insert(*host))).collect())
+    }
+}
+
+/// A zone has the id of its first host, so the code that protects against the loss of a host also works on zones.
+pub type ZoneId = HostId;
+
+#[derive(Debug, Clone, Default)]
+pub struct Zones(BTreeMap<HostId, ZoneId>);
+
+impl Zones {
+    /// A host without a zone is a zone of its own.
+    pub fn of(&self, host: HostId) -> ZoneId {
+        self.0.get(&host).copied().unwrap_or(host)
+    }
+}
+
+/// The stored form of a zone's name. Two spellings of one name must not count as two failure domains.
+pub fn zone_name(text: &str) -> Result<String, String> {
+    let name = text.trim().to_ascii_lowercase();
+    if (1..=ZONE_BYTES_MAX).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)) {
+        return Ok(name);
+    }
+    Err(format!("a zone's name has 1 to {ZONE_BYTES_MAX} letters, digits, hyphens, underscores and dots, such as rack1"))
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum DeviceClass {
+    Hdd,
+    Ssd,
+    /// Never detected. It lets an operator separate two kinds of SSDs.
+    Nvme,
+}
+
+impl fmt::Display for DeviceClass {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            DeviceClass::Hdd => "hdd",
+            DeviceClass::Ssd => "ssd",
+            DeviceClass::Nvme => "nvme",
+        })
+    }
+}
+
+impl FromStr for DeviceClass {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        let mut classes = [DeviceClass::Hdd, DeviceClass::Ssd, DeviceClass::Nvme].into_iter();
+        classes.find(|class| text.trim().eq_ignore_ascii_case(&class.to_string())).ok_or("a device class is hdd, ssd or nvme".into())
+    }
+}
