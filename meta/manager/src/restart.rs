@@ -84,7 +84,7 @@ impl Manager {
 
     async fn read_obstacle(&self, map: &ClusterMap, stopping: &[OsdId], mut staying: BTreeSet<OsdId>) -> Result<Option<String>> {
         // Until the walk ends, an OSD may lack shards that the records still name.
-        if self.deps.repair.progress().state == "walking" || self.deps.repair.is_surveying() {
+        if self.deps.repair.progress().state == "walking" || self.deps.repair.finished_survey().is_none() {
             return Ok(Some("repair is still looking for missing shards".into()));
         }
         let is_whole = |id: &OsdId| {

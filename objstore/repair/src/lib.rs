@@ -37,6 +37,7 @@ pub use census::Census;
 pub use codes::Obstacle;
 pub use config::Config;
 pub use harm::Harm;
+pub use membership::Survey;
 pub use metrics::Metrics;
 pub use progress::Progress;
 pub use rebalance::Rebalance;

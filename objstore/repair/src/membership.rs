@@ -21,8 +21,17 @@ const EXPECTED_PER_LOOK: usize = 1024;
 /// An OSD, its site, whether it responds, whether it is leaving, and how often it has returned.
 pub(crate) type Member = (OsdId, Site, bool, bool, u64);
 
+/// Identifies a survey. See [`crate::Repair::finished_survey`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Survey {
+    number: u64,
+    members: Vec<Member>,
+}
+
 #[derive(Default)]
 pub(crate) struct Membership {
+    /// The last survey that was asked for.
+    survey: Mutex<Survey>,
     /// Degraded stripes that were unpublished at the last look.
     expected: Mutex<VecDeque<StripeId>>,
 }
@@ -41,6 +50,22 @@ impl Shared {
     /// What of the OSDs starts a scan when it changes.
     pub(crate) fn members(&self) -> Vec<Member> {
         self.objects.usage().iter().map(|u| (u.osd, u.site, u.responsive, u.leaving, u.returns)).collect()
+    }
+
+    pub(crate) fn ask_survey(&self) {
+        let members = self.members();
+        let mut survey = self.membership.survey.lock();
+        *survey = Survey { number: survey.number + 1, members };
+        self.walks.ask_survey();
+    }
+
+    /// The survey of the present OSDs, which may still run. It starts one if their last change has not been noticed yet.
+    pub(crate) fn current_survey(&self) -> Survey {
+        let members = self.members();
+        if self.membership.survey.lock().members != members {
+            self.look_at_all();
+        }
+        self.membership.survey.lock().clone()
     }
 
     /// `known` is from before the first scan.

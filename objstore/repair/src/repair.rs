@@ -8,7 +8,7 @@ use crate::codes::{Fitted, Obstacle};
 use crate::config::Config;
 use crate::graves::Graves;
 use crate::harm::{Harm, Harms};
-use crate::membership::Membership;
+use crate::membership::{Membership, Survey};
 use crate::mend::{Outcome, shards_down};
 use crate::metrics::Metrics;
 use crate::pace::Pace;
@@ -315,6 +315,13 @@ impl Repair {
         walk.survey_asked || walk.is_survey
     }
 
+    /// `None` until the present OSDs have been surveyed. Before that, an OSD in service may lack shards unnoticed.
+    /// Equal results before and after a search show that no OSD changed during it.
+    pub fn finished_survey(&self) -> Option<Survey> {
+        let survey = self.shared.current_survey();
+        (!self.is_surveying()).then_some(survey)
+    }
+
     /// This moment, for [`Repair::looked_since`].
     pub fn now(&self) -> Begun {
         Begun(self.shared.walks.state().begun)
@@ -380,7 +387,7 @@ impl Shared {
     pub fn look_at_all(&self) {
         self.walks.serve(&self.objects.standing());
         self.queue.retry(true);
-        self.walks.ask_survey();
+        self.ask_survey();
     }
 
     /// Ranks all waiting stripes by the OSDs that are available now. A pass might reach them only at its end.

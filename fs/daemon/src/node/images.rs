@@ -204,27 +204,27 @@ const SURVEY_WAIT: Duration = Duration::from_secs(10);
 // What cannot be read whole, as far as repair and the OSDs know.
 call!(api::ListUnreadableRequest, Leader, unreadable, |_| Need::ReadCluster.reading());
 async fn unreadable(_: api::ListUnreadableRequest, node: &LocalNode) -> Result<api::ListUnreadableReply> {
-    /// Longer than repair takes to notice an OSD that has come into service.
-    const NOTICE_WAIT: Duration = Duration::from_secs(2);
-    let reply = list_unreadable(node).await?;
-    let is_any_down = holdfast_objstore_client::Objects::osds(&*node.mode.objects()).iter().any(|(_, failure)| failure.is_some());
-    if reply.total > 0 || !is_any_down {
-        return Ok(reply);
+    let repair = node.mode.leading()?.repair.clone();
+    let deadline = tokio::time::Instant::now() + SURVEY_WAIT;
+    loop {
+        let (survey, is_late) = (repair.finished_survey(), tokio::time::Instant::now() >= deadline);
+        if survey.is_some() || is_late {
+            let reply = list_unreadable(node, repair.clone()).await?;
+            let is_complete = survey.is_some() && survey == repair.finished_survey();
+            if is_complete || (is_late && reply.total > 0) {
+                return Ok(reply);
+            }
+        }
+        if is_late {
+            return Err(
+                Kind::Unavailable.because("no unreadable file is known yet, but repair is still checking the OSDs; try again later")
+            );
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    // An empty replacement that has just come into service counts as complete until its survey begins.
-    tokio::time::sleep(NOTICE_WAIT).await;
-    list_unreadable(node).await
 }
 
-async fn list_unreadable(node: &LocalNode) -> Result<api::ListUnreadableReply> {
-    let repair = node.mode.leading()?.repair.clone();
-    // Until the survey ends, an OSD that is in service may lack shards unnoticed.
-    let surveyed = async {
-        while repair.is_surveying() {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    let is_surveyed = tokio::time::timeout(SURVEY_WAIT, surveyed).await.is_ok();
+async fn list_unreadable(node: &LocalNode, repair: Arc<Repair>) -> Result<api::ListUnreadableReply> {
     let export = export(node).await?;
     let looked = tokio::task::spawn_blocking(move || export.unreadable(&|stripe| !repair.is_readable(stripe), UNREADABLE_MAX)).await;
     let (found, all) = looked?.map_err(|e| e.to_string())?;
@@ -235,9 +235,6 @@ async fn list_unreadable(node: &LocalNode) -> Result<api::ListUnreadableReply> {
     // Snapshots of the metadata are made anew by themselves.
     let (own, found): (Vec<_>, Vec<_>) = found.into_iter().partition(|u| u.bucket.starts_with(b"."));
     let all = all.saturating_sub(own.len() as u64);
-    if all == 0 && !is_surveyed {
-        return Err(Kind::Unavailable.because("no unreadable file is known yet, but repair is still checking the OSDs; try again later"));
-    }
     Ok(api::ListUnreadableReply { total: all, names: found.into_iter().map(shown).collect() })
 }
 

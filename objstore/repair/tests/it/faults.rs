@@ -32,6 +32,23 @@ async fn a_failed_flush_takes_the_osd_out_of_service_and_its_shards_are_made_els
 }
 
 #[tokio::test]
+async fn an_empty_replacement_ends_the_survey_before_repair_is_told() {
+    let mut rig = Rig::new(6).await;
+    let id = rig.fill(1, 200_000).await[0];
+    rig.devices[..3].iter_mut().for_each(|device| device.osd = None);
+    rig.changed();
+    rig.repair.start();
+    rig.until("the first survey", || rig.repair.finished_survey().is_some()).await;
+    let first = rig.repair.finished_survey();
+    rig.replace_unnoticed(0).await;
+    assert_eq!(rig.repair.finished_survey(), None);
+    rig.until("the second survey", || rig.repair.finished_survey().is_some()).await;
+    assert_ne!(rig.repair.finished_survey(), first);
+    assert!(!rig.repair.is_readable(&rig.record(id)));
+    rig.repair.stop().await;
+}
+
+#[tokio::test]
 async fn a_failed_read_is_answered_from_others_and_repaired() {
     let mut rig = Rig::new(6).await;
     let id = rig.fill(1, 200_000).await[0];

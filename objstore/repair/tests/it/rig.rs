@@ -298,12 +298,18 @@ impl Rig {
 
     /// An empty OSD in the place of another.
     pub async fn replace(&mut self, id: u16) {
+        self.replace_unnoticed(id).await;
+        self.repair.look_at_all();
+    }
+
+    /// The same, without telling repair.
+    pub async fn replace_unnoticed(&mut self, id: u16) {
         let device = &mut self.devices[id as usize];
         let dir = PathBuf::from(format!("/new/osd.{id}"));
         format(&device.disk, &dir, id, 900 + id as u128);
         device.osd = Some(open(&device.disk, &dir).await);
         device.dir = dir;
-        self.changed();
+        self.cluster.set_osds(self.devices.iter().enumerate().map(|(id, d)| d.service(id)).collect());
     }
 
     /// A restart of repair, as a process would begin it.
