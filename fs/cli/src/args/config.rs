@@ -19,6 +19,9 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// A command line, extended by the settings of its configuration file.
 pub fn with_config(mut arguments: Vec<OsString>) -> anyhow::Result<Vec<OsString>> {
+    if !arguments.iter().any(|word| word.as_encoded_bytes().starts_with(b"--config")) {
+        return Ok(arguments);
+    }
     // Required arguments may be in the file. The final parse reports every other mistake.
     let mut cli = Cli::command().ignore_errors(true);
     if let Ok(matches) = cli.try_get_matches_from_mut(&arguments)
