@@ -48,6 +48,7 @@ pub use join::{PIPED_TOKEN, read_any_token};
 use member::Member;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
+pub use repacking::Repacking;
 use status::Reporter;
 pub use status::document::{Osd, Session, Status};
 use std::sync::{Arc, OnceLock};

@@ -4,8 +4,7 @@ use crate::output::human;
 use anyhow::{bail, ensure};
 use holdfast_fs_daemon::admin::client::Client;
 use holdfast_fs_daemon::api;
-use holdfast_fs_daemon::node::Status;
-use serde_json::Value;
+use holdfast_fs_daemon::node::{Repacking, Status};
 use std::time::Duration;
 
 const POLL: Duration = Duration::from_millis(200);
@@ -20,10 +19,10 @@ pub async fn pause(mut client: Client, resume: bool) -> anyhow::Result<()> {
 }
 
 pub async fn run(mut client: Client) -> anyhow::Result<()> {
-    let copied = |status: &Status| status.more["repack"]["copied_bytes"].as_u64().unwrap_or(0);
+    let copied = |status: &Status| status.repack.as_ref().map_or(0, |repack| repack.copied_bytes);
     let started = client.typed_status().await?;
     ensure!(started.more["store"].is_null(), "this cluster keeps its data in an S3 store, which has no shards to enlarge");
-    ensure!(started.more["repack"]["state"] != "paused", PAUSED);
+    ensure!(started.repack.as_ref().is_none_or(|repack| repack.state != "paused"), PAUSED);
     client.call(api::StartRepackingRequest {}).await?;
     let mut waiting_polls = 0;
     loop {
@@ -32,7 +31,7 @@ pub async fn run(mut client: Client) -> anyhow::Result<()> {
             eprintln!("the leader changed; continuing there");
             return Box::pin(run(client)).await;
         }
-        waiting_polls = match status.more["repack"]["state"].as_str() {
+        waiting_polls = match status.repack.as_ref().map(|repack| repack.state.as_str()) {
             Some("idle") => {
                 println!("repacked {}", human(copied(&status).saturating_sub(copied(&started))));
                 if !status.verdict.reasons.is_empty() {
@@ -50,7 +49,6 @@ pub async fn run(mut client: Client) -> anyhow::Result<()> {
 }
 
 /// The line of `status`, unless repacking is idle.
-pub fn progress(repack: &Value) -> Option<String> {
-    let state = repack["state"].as_str().filter(|state| *state != "idle")?;
-    Some(format!("{state}, {} copied, {} stripes to examine", human(repack["copied_bytes"].as_u64()?), repack["listed_stripes"]))
+pub fn progress(Repacking { state, listed_stripes, copied_bytes }: &Repacking) -> Option<String> {
+    (state != "idle").then(|| format!("{state}, {} copied, {listed_stripes} stripes to examine", human(*copied_bytes)))
 }

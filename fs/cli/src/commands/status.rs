@@ -147,7 +147,7 @@ fn cluster_lines(status @ Document { more: s, .. }: &Document) -> Lines {
         lines.push((if number == 0 { "encryption" } else { "" }, format!("{host}{} is {state}", disk.path)));
     }
     lines.extend([("repair", repair_line(status)), ("scrub", scrub_line(status))]);
-    lines.extend(super::repack::progress(&s["repack"]).map(|line| ("repack", line)));
+    lines.extend(status.repack.as_ref().and_then(super::repack::progress).map(|line| ("repack", line)));
     if let Some(state) = s["rebalance"]["state"].as_str().filter(|state| *state != "idle") {
         let bytes = |field: &str| size(&s["rebalance"][field]);
         lines.push(("rebalance", format!("{state}, {} moved, {} to go", bytes("moved_bytes"), bytes("remaining_bytes"))));

@@ -275,8 +275,7 @@ impl Reporter for Member {
                 leader,
                 term: Some(term),
                 nodes: nodes.into_iter().map(node).collect(),
-                // The message between nodes has the same fields.
-                osds: serde_json::from_value(json!(osds)).unwrap_or_default(),
+                osds: osds.into_iter().map(Into::into).collect(),
                 tolerance: Some(tolerance),
                 zone_tolerance,
                 host_rebuild,

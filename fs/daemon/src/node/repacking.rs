@@ -3,7 +3,7 @@
 use super::call::{Metadata, Need, call};
 use crate::api::{self, Result};
 use holdfast_meta_server::{RepackStatus, Service};
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 call!(api::StartRepackingRequest, Metadata, start, |_| Need::Full.setting("start repacking"));
@@ -18,7 +18,14 @@ async fn pause(r: api::PauseRepackingRequest, service: &Arc<Service>) -> Result<
     Ok(api::Done {})
 }
 
-pub(super) fn describe(status: RepackStatus) -> Value {
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Repacking {
+    pub state: String,
+    pub listed_stripes: u64,
+    pub copied_bytes: u64,
+}
+
+pub(super) fn describe(status: RepackStatus) -> Repacking {
     let state = match status {
         RepackStatus { is_paused: true, .. } => "paused",
         RepackStatus { is_blocked: true, is_running: true, .. } => "waiting",
@@ -26,5 +33,5 @@ pub(super) fn describe(status: RepackStatus) -> Value {
         RepackStatus { is_running: true, .. } => "copying",
         _ => "idle",
     };
-    json!({ "state": state, "listed_stripes": status.listed_stripes, "copied_bytes": status.copied_bytes })
+    Repacking { state: state.into(), listed_stripes: status.listed_stripes, copied_bytes: status.copied_bytes }
 }

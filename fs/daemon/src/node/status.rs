@@ -162,7 +162,7 @@ pub async fn cluster_wide(r: &LocalNode) -> Status {
         status.more["usage"] = buckets.iter().map(api::Bucket::usage_entry).collect();
         encryption::add_status(&mut status, r, &leading.service).await;
         status.quotas = Some(quota::fullest(&leading.service));
-        status.more["repack"] = leading.service.repack_status().map(super::repacking::describe).unwrap_or_default();
+        status.repack = leading.service.repack_status().map(super::repacking::describe).ok();
         status.jobs = leading.service.bucket_jobs().unwrap_or_default().iter().map(buckets::describe_job).collect();
     }
     status.verdict.add("", weak_codes::warn(&mut buckets, &*r.mode));

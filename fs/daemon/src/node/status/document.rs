@@ -2,7 +2,8 @@
 
 use super::fullness::Fullness;
 use crate::api;
-use holdfast_fs_node::{HostRebuild, NodeStatus, Tolerances, Verdict, WorkerStatus, ZoneTolerance};
+use crate::node::Repacking;
+use holdfast_fs_node::{HostRebuild, NodeStatus, OsdStatus, Tolerances, Verdict, WorkerStatus, ZoneTolerance};
 use holdfast_objstore_proto::cluster::{NodeId, Term};
 use holdfast_objstore_repair::{Progress, ScrubStatus};
 use holdfast_objstore_rpc::{Protocol, Version};
@@ -31,6 +32,8 @@ pub struct Status {
     pub space: Space,
     pub repair: Progress,
     pub scrub: ScrubStatus,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub repack: Option<Repacking>,
     pub workers: Vec<WorkerStatus>,
     pub sessions: Vec<Session>,
     pub metadata: Metadata,
@@ -176,6 +179,16 @@ pub struct Osd {
     pub device_class: Option<String>,
     pub corrupt_met: u64,
     pub missing_met: u64,
+}
+
+impl From<OsdStatus> for Osd {
+    fn from(osd: OsdStatus) -> Self {
+        let OsdStatus { id, node, host, path, state, why, used, live, free, total, debt, allocated, domain, corrupt_met, missing_met } =
+            osd;
+        let (node, host, domain) = (Some(node), Some(host), Some(domain));
+        let space = RawSpace { total, used, live, allocated: Some(allocated) };
+        Self { id, node, host, path, state, why, space, free, debt, domain, corrupt_met, missing_met, ..Self::default() }
+    }
 }
 
 /// Bytes with their parity, on one OSD or on all.
