@@ -3,6 +3,7 @@
 mod access_keys;
 mod buckets;
 mod cluster;
+mod damage;
 mod data;
 mod formats;
 mod holds;

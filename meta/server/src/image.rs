@@ -16,6 +16,7 @@ mod recover;
 mod restore;
 mod root;
 mod roots;
+mod scratch;
 mod snapshot;
 pub(crate) mod stream;
 

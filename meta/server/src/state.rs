@@ -38,7 +38,7 @@ pub(crate) use machine::encode_reply;
 pub(crate) use machine::{decode, decode_reply, encode_request};
 pub(crate) use overlay::Overlay;
 pub(crate) use staging::{Staged, inline_of};
-pub(crate) use store::{Mark, Snapshot, Store};
+pub(crate) use store::{Mark, Prefetch, Snapshot, Store};
 
 use crate::image::Root;
 use crate::metrics::Metrics;

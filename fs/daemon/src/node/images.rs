@@ -192,7 +192,8 @@ call!(api::CheckMetadataRequest, Leader, check, |_| Need::ReadCluster.reading())
 async fn check(_: api::CheckMetadataRequest, node: &LocalNode) -> Result<api::CheckMetadataReply> {
     let export = export(node).await?;
     let applied = export.head().applied;
-    let complaints = tokio::task::spawn_blocking(move || export.check()).await?;
+    let dir = node.storage.osds.layout().meta_dir();
+    let complaints = tokio::task::spawn_blocking(move || export.check(&RealDisk::new(), &dir)).await?.map_err(|e| e.to_string())?;
     let log = node.mode.metadata_status();
     let mut said = complaints;
     said.extend(log.failed);

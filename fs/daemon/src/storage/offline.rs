@@ -103,7 +103,7 @@ pub fn check_stopped(data: &Path) -> anyhow::Result<CheckMetadataReply> {
     let disk: Arc<dyn Disk> = Arc::new(disk);
     let (dir, cluster) = (layout.meta_dir(), layout.cluster.to_be_bytes());
     let (applied, complaints) = match layout.backends.etcd {
-        Some(_) => real::runtime::block_on(image::check_database(&*disk, &dir, cluster, log.log.blocking))?,
+        Some(_) => real::runtime::block_on(image::check_database(&disk, &dir, cluster, log.log.blocking))?,
         None => real::runtime::block_on(image::check_folder(&disk, &dir, cluster, &log))?,
     };
     Ok(CheckMetadataReply { applied, complaints, ..Default::default() })

@@ -27,9 +27,10 @@ pub(super) fn check(r: &mut Report) {
     for (id, _) in is_hidden.iter().filter(|(id, is_hidden)| **is_hidden && !jobs.contains_key(id)) {
         r.say(format!("{id} is hidden and has no job"));
     }
-    let mut walked: BTreeSet<BucketId> = r.all::<Frame>(keys::JOB_FRAME).iter().map(|(key, _)| bucket_of(key)).collect();
-    walked.extend(r.all::<Link>(keys::CLONE_LINK).iter().map(|(key, _)| bucket_of(key)));
+    let (mut walked, mut clones) = (BTreeSet::new(), BTreeSet::new());
+    r.each(keys::JOB_FRAME, |_, key, _: Frame| _ = walked.insert(bucket_of(key)));
+    r.each(keys::CLONE_LINK, |_, key, _: Link| _ = walked.insert(bucket_of(key)));
     r.expect(walked.iter().all(|id| jobs.contains_key(id)), || "a job that has ended still has rows".into());
-    let clones: BTreeSet<BucketId> = r.raw(keys::SHARED_STRIPE).iter().map(|(key, _)| bucket_of(key)).collect();
+    r.each_raw(keys::SHARED_STRIPE, |_, key, _| _ = clones.insert(bucket_of(key)));
     r.expect(clones.iter().all(|id| jobs.contains_key(id) || is_hidden.contains_key(id)), || "a deleted clone still lists stripes".into());
 }

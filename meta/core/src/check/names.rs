@@ -1,32 +1,58 @@
-//! Checks inodes, names in both orders, links, buckets and object records against each other.
+//! Checks buckets, the way from each directory to its root, and names in both orders.
 
-use super::{Report, number};
+use super::cursor::Cursor;
+use super::inodes::{Claim, Claims};
+use super::sort::{Sorted, Sorter};
+use super::{Report, number, pair};
 use crate::keys;
-use crate::record::{Body, BucketRecord, CookieRecord, Dentry, Inode, Orphan};
-use holdfast_objstore_proto::meta::{Kind, ObjectInfo, Shape};
+use crate::record::{Body, BucketRecord, CookieRecord, Dentry, Inode};
+use bytes::Bytes;
+use holdfast_objstore_proto::meta::{Kind, Shape};
 use holdfast_objstore_proto::{BucketId, InodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(super) type Inodes = BTreeMap<InodeId, Inode>;
+/// Directories that are remembered as lying below a root. They take about 1 MiB.
+const ATTACHED_MAX: usize = if cfg!(test) { 64 } else { 1 << 16 };
 
-pub(super) fn check(r: &mut Report) -> Inodes {
-    let inodes: Inodes = r.all::<Inode>(keys::INODE).into_iter().map(|(k, v)| (InodeId(number(&k, 0)), v)).collect();
-    let roots = buckets(r, &inodes);
-    let names = dentries(r, &inodes);
-    cookies(r, &inodes, &names);
-    let noncurrent = super::versions::check(r, &inodes);
-    links(r, &inodes, &roots, &names, &noncurrent);
-    orphans(r, &inodes);
-    for (k, _) in r.all::<ObjectInfo>(keys::INFO) {
-        let ino = InodeId(number(&k, 0));
-        r.expect(inodes.get(&ino).is_some_and(|i| matches!(i.kind(), Kind::File | Kind::Dir)), || {
-            format!("{ino} has an object record and is no file or directory")
-        });
-    }
-    inodes
+pub(super) struct Roots {
+    roots: BTreeSet<InodeId>,
+    attached: BTreeSet<InodeId>,
 }
 
-fn buckets(r: &mut Report, inodes: &Inodes) -> BTreeSet<InodeId> {
+impl Roots {
+    pub fn check(r: &mut Report) -> Self {
+        Self { roots: buckets(r), attached: BTreeSet::new() }
+    }
+
+    pub fn contains(&self, ino: InodeId) -> bool {
+        self.roots.contains(&ino)
+    }
+
+    /// Whether the parents of `dir` lead to a root. Brent's algorithm finds a cycle.
+    pub fn is_above(&mut self, r: &mut Report, mut dir: InodeId) -> bool {
+        let (mut path, mut landmark, mut steps) = (Vec::new(), dir, 0_u64);
+        while !self.contains(dir) && !self.attached.contains(&dir) {
+            if path.len() < ATTACHED_MAX {
+                path.push(dir);
+            }
+            match r.inode(dir).map(|inode| inode.body) {
+                Some(Body::Dir { parent, .. }) if parent != landmark => dir = parent,
+                _ => return false,
+            }
+            steps += 1;
+            if steps.is_power_of_two() {
+                landmark = dir;
+            }
+        }
+        if self.attached.len() + path.len() > ATTACHED_MAX {
+            self.attached.clear();
+        }
+        self.attached.extend(path);
+        true
+    }
+}
+
+fn buckets(r: &mut Report) -> BTreeSet<InodeId> {
     let named: BTreeMap<Vec<u8>, BucketId> = r.all::<BucketId>(keys::BUCKET_NAME).into_iter().collect();
     let mut roots = BTreeSet::new();
     let mut count = 0;
@@ -34,9 +60,9 @@ fn buckets(r: &mut Report, inodes: &Inodes) -> BTreeSet<InodeId> {
         count += 1;
         let id = BucketId(key.try_into().map_or(0, u32::from_be_bytes));
         r.expect(named.get(&b.name[..]) == Some(&id), || format!("{id} is not under its name"));
-        let root = inodes.get(&b.root);
+        let root = r.inode(b.root);
         let flat = b.shape == Shape::Flat;
-        let fits = |i: &Inode| i.bucket == id && matches!(i.body, Body::Dir { parent, flat: f, .. } if parent == b.root && f == flat);
+        let fits = |i: Inode| i.bucket == id && matches!(i.body, Body::Dir { parent, flat: f, .. } if parent == b.root && f == flat);
         r.expect(root.is_some_and(fits), || format!("{} is not a root for {id}", b.root));
         roots.insert(b.root);
     }
@@ -44,123 +70,63 @@ fn buckets(r: &mut Report, inodes: &Inodes) -> BTreeSet<InodeId> {
     roots
 }
 
-/// (directory, name without the slash) → dentry.
-type Names = BTreeMap<(InodeId, Vec<u8>), Dentry>;
-
-fn dentries(r: &mut Report, inodes: &Inodes) -> Names {
-    let mut names = Names::new();
-    for (key, d) in r.all::<Dentry>(keys::DENTRY) {
-        let (dir, name) = (InodeId(number(&key, 0)), key.get(8..).unwrap_or_default());
-        let show = || format!("name {:?} in {dir}", String::from_utf8_lossy(name));
-        let bare = if d.kind == Kind::Dir { name.strip_suffix(b"/") } else { Some(name) };
-        let flat = match inodes.get(&dir).map(|i| &i.body) {
-            Some(Body::Dir { flat, .. }) => *flat,
-            _ => {
-                r.say(format!("{}: there is no such directory", show()));
-                continue;
-            }
-        };
-        let Some(bare) = bare else {
-            r.say(format!("{}: a directory's key does not end in a slash", show()));
+/// Checks each name against its directory, and claims its inode.
+pub(super) fn dentries<'a>(r: &mut Report<'a>, claims: &mut Claims) -> Cookies<'a> {
+    let (mut rows, mut expected) = (Cursor::new(keys::DENTRY), Sorter::new(r.space));
+    while let Some(first) = rows.next_if(r, |_| true) {
+        let dir = InodeId(number(&first.0, 0));
+        let Some(Inode { bucket, project, body: Body::Dir { flat, .. }, .. }) = r.inode(dir).filter(|_| first.0.len() >= 8) else {
+            r.say(format!("{}: there is no such directory", show(&first.0)));
             continue;
         };
-        r.expect(flat || crate::rules::check_name(bare).is_ok(), || format!("{}: it cannot be a name", show()));
-        r.expect(inodes.get(&d.ino).is_some_and(|i| i.kind() == d.kind), || {
-            format!("{}: {} is not there, or of another kind", show(), d.ino)
+        let (mut first, mut names, mut subdirectories) = (Some(first), 0, 0);
+        while let Some((key, value)) = first.take().or_else(|| rows.row_of(r, &dir.0.to_be_bytes())) {
+            let Some(Dentry { ino, cookie, kind }) = r.decode(keys::DENTRY, &key, &value) else { continue };
+            let Some(name) = (if kind == Kind::Dir { key[8..].strip_suffix(b"/") } else { Some(&key[8..]) }) else {
+                r.say(format!("{}: a directory's key does not end in a slash", show(&key)));
+                continue;
+            };
+            r.expect(flat || crate::rules::check_name(name).is_ok(), || format!("{}: it cannot be a name", show(&key)));
+            if kind == Kind::Dir {
+                subdirectories += 1;
+                let other = r.get::<Dentry>(&keys::dentry(dir, name));
+                r.expect(other.is_none_or(|other| other.kind == Kind::Dir), || format!("{}: it is there twice", show(&key)));
+            }
+            names += 1;
+            claims.push(ino.0, &Claim::Name { dir, kind, bucket, project });
+            expected.push(pair(dir.0, cookie), &CookieRecord { ino, kind, name: Bytes::copy_from_slice(name) });
+        }
+        claims.push(dir.0, &Claim::Entries { names, subdirectories });
+    }
+    Cookies { rows: Cursor::new(keys::COOKIE), expected: expected.sorted() }
+}
+
+fn show(key: &[u8]) -> String {
+    format!("name {:?} in {}", String::from_utf8_lossy(key.get(8..).unwrap_or_default()), InodeId(number(key, 0)))
+}
+
+pub(super) struct Cookies<'a> {
+    pub rows: Cursor,
+    /// The rows that the names call for.
+    expected: Sorted<'a, CookieRecord>,
+}
+
+impl Cookies<'_> {
+    /// Call it for every inode, in order.
+    pub fn check(&mut self, r: &mut Report, dir: InodeId, inode: &Inode, names: u64) {
+        let Body::Dir { next_cookie, .. } = inode.body else { return };
+        let mut count = 0;
+        while let Some((key, found)) = self.rows.record_of::<CookieRecord>(r, &dir.0.to_be_bytes()) {
+            let cookie = number(&key, 8);
+            count += 1;
+            // A name without a cookie shows in the counts.
+            let expected = self.expected.next_of(pair(dir.0, cookie), |_, _| {});
+            r.expect(expected == Some(found), || format!("cookie {cookie} in {dir} and its name disagree"));
+            r.expect((3..next_cookie).contains(&cookie), || format!("cookie {cookie} in {dir} was never given"));
+        }
+        let size = inode.size;
+        r.expect(names == count && names == size, || {
+            format!("{dir} says it has {size} entries; there are {names} names and {count} cookies")
         });
-        r.expect(names.insert((dir, bare.to_vec()), d).is_none(), || format!("{}: it is there twice", show()));
     }
-    names
-}
-
-fn cookies(r: &mut Report, inodes: &Inodes, names: &Names) {
-    let mut per_dir: BTreeMap<InodeId, u64> = BTreeMap::new();
-    for (key, c) in r.all::<CookieRecord>(keys::COOKIE) {
-        let (dir, cookie) = (InodeId(number(&key, 0)), number(&key, 8));
-        *per_dir.entry(dir).or_default() += 1;
-        let same = names.get(&(dir, c.name.to_vec())).is_some_and(|d| (d.ino, d.kind, d.cookie) == (c.ino, c.kind, cookie));
-        r.expect(same, || format!("cookie {cookie} in {dir} and its name disagree"));
-        let next = match inodes.get(&dir).map(|i| &i.body) {
-            Some(Body::Dir { next_cookie, .. }) => *next_cookie,
-            _ => 0,
-        };
-        r.expect((3..next).contains(&cookie), || format!("cookie {cookie} in {dir} was never given"));
-    }
-    let mut names_in: BTreeMap<InodeId, u64> = BTreeMap::new();
-    for (dir, _) in names.keys() {
-        *names_in.entry(*dir).or_default() += 1;
-    }
-    for (ino, inode) in inodes.iter().filter(|(_, i)| i.is_dir()) {
-        let n = names_in.get(ino).copied().unwrap_or(0);
-        let c = per_dir.get(ino).copied().unwrap_or(0);
-        r.expect(n == c && n == inode.size, || format!("{ino} says it has {} entries; there are {n} names and {c} cookies", inode.size));
-    }
-}
-
-fn links(r: &mut Report, inodes: &Inodes, roots: &BTreeSet<InodeId>, names: &Names, noncurrent: &[InodeId]) {
-    let mut links: BTreeMap<InodeId, u32> = noncurrent.iter().map(|ino| (*ino, 1)).collect();
-    let mut children: BTreeMap<InodeId, u32> = BTreeMap::new();
-    for ((dir, name), d) in names {
-        *links.entry(d.ino).or_default() += 1;
-        if d.kind == Kind::Dir {
-            *children.entry(*dir).or_default() += 1;
-            let parent = inodes.get(&d.ino).map(|i| &i.body);
-            r.expect(matches!(parent, Some(Body::Dir { parent, .. }) if parent == dir), || {
-                format!("{} is {:?} in {dir}, but has another parent", d.ino, String::from_utf8_lossy(name))
-            });
-        }
-        let of = |ino| inodes.get(ino).map(|i: &Inode| i.bucket);
-        r.expect(of(dir) == of(&d.ino), || format!("{} is not in the bucket of {dir}, where it has a name", d.ino));
-    }
-    for (ino, inode) in inodes {
-        let found = links.get(ino).copied().unwrap_or(0);
-        let want = match inode.kind() {
-            Kind::Dir if found == 0 && !roots.contains(ino) => 0,
-            Kind::Dir => 2 + children.get(ino).copied().unwrap_or(0),
-            _ => found,
-        };
-        r.expect(inode.nlink == want, || format!("{ino} says it has {} links, it has {want}", inode.nlink));
-        let most = if roots.contains(ino) { 0 } else { 1 };
-        r.expect(!inode.is_dir() || found <= most, || format!("directory {ino} has {found} names"));
-        if inode.is_dir() && inode.nlink > 0 {
-            r.expect(reaches_root(inodes, roots, *ino), || format!("directory {ino} is below no root"));
-        }
-    }
-}
-
-fn reaches_root(inodes: &Inodes, roots: &BTreeSet<InodeId>, mut ino: InodeId) -> bool {
-    for _ in 0..=inodes.len() {
-        if roots.contains(&ino) {
-            return true;
-        }
-        match inodes.get(&ino).map(|i| &i.body) {
-            Some(Body::Dir { parent, .. }) => ino = *parent,
-            _ => return false,
-        }
-    }
-    false
-}
-
-fn orphans(r: &mut Report, inodes: &Inodes) {
-    let mut nameless = BTreeSet::new();
-    let mut tails = BTreeMap::new();
-    for (key, o) in r.all::<Orphan>(keys::ORPHAN) {
-        let id = InodeId(number(&key, 0));
-        match o {
-            Orphan::Inode => drop(nameless.insert(id)),
-            Orphan::Tail { of } => drop(tails.insert(of, id)),
-            Orphan::Parts { .. } => {}
-        }
-    }
-    for (ino, inode) in inodes {
-        let listed = nameless.remove(ino);
-        r.expect(listed == (inode.nlink == 0), || format!("{ino} has {} links, and listed as an orphan is {listed}", inode.nlink));
-        if let Body::File { cuts, tail, .. } = &inode.body {
-            let listed = tails.remove(ino);
-            r.expect(listed == *tail && tail.is_some() != cuts.is_empty(), || format!("the tail of {ino} is not listed as it should be"));
-            let in_order = cuts.windows(2).all(|w| w[0].to <= w[1].from && w[0].number < w[1].number);
-            r.expect(in_order && cuts.iter().all(|c| c.from < c.to), || format!("the cuts of {ino} are out of order"));
-        }
-    }
-    r.expect(nameless.is_empty() && tails.is_empty(), || "the orphan list names inodes that are not there".into());
 }

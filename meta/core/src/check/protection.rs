@@ -1,36 +1,61 @@
 //! Checks snapshots and backup holds, and adds their stripe references.
 
-use super::data::{Live, Stripes, refer};
+use super::stripes::{Claim, Claimed, Claims, Referrer};
 use super::{Report, number};
 use crate::hold::{BackupHold, Late};
+use crate::record::StripeRecord;
 use crate::snapshot::space::{Held, only_in_snapshots};
 use crate::snapshot::{self, Expiry, Schedule, Snapshot, Totals, saved};
 use crate::{KvRead, keys};
-use holdfast_objstore_proto::StripeId;
 use holdfast_objstore_proto::meta::Home;
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(super) fn check(r: &mut Report, stripes: &Stripes, live: &mut Live) {
-    let stored = match snapshot::totals(r.kv) {
-        Ok(stored) => stored,
-        Err(e) => return r.say(e.to_string()),
-    };
-    let numbers = snapshots(r);
-    let held = saved_rows(r, stripes, &numbers);
-    let mut counted = Totals { snapshots: numbers.len() as u64, snapshot_bytes: 0, ..stored };
-    for (id, bytes) in &held {
-        *live.entry(*id).or_default() += bytes;
-        counted.snapshot_bytes += stripes.get(id).map_or(0, |stripe| only_in_snapshots(stripe.meta.len, stripe.live, *bytes));
-    }
-    let recorded: Live = r.all::<Held>(keys::HELD).into_iter().map(|(key, held)| (stripe_id(&key), held.0)).collect();
-    r.expect(recorded == held, || "the stripe references of snapshots and their saved rows disagree".into());
-    holds(r, stripes, live, &mut counted);
-    let is_numbered = numbers.last().is_none_or(|last| *last <= stored.last_snapshot);
-    r.expect(stored == counted && is_numbered, || format!("the totals of snapshots and holds say {stored:?}, counted are {counted:?}"));
+pub(super) struct Protection {
+    stored: Totals,
+    counted: Totals,
+    /// The bytes that each hold keeps, as stored and as counted.
+    stored_holds: BTreeMap<u64, u64>,
+    counted_holds: BTreeMap<u64, u64>,
 }
 
-fn stripe_id(key: &[u8]) -> StripeId {
-    key.last_chunk().map(|id| StripeId::from_bytes(*id)).unwrap_or_default()
+impl Protection {
+    pub fn claim(r: &mut Report, claims: &mut Claims) -> Self {
+        let (stored, numbers) = (r.ok(snapshot::totals(r.kv)).unwrap_or_default(), snapshots(r));
+        r.expect(numbers.last().is_none_or(|last| *last <= stored.last_snapshot), || "a snapshot's number was never given".into());
+        saved_rows(r, claims, &numbers);
+        r.each(keys::HELD, |r, key, held: Held| claims.push_key(r, key, Claim::Held(held.0)));
+        r.each_raw(keys::KEPT, |r, key, _| claims.push_key(r, key.get(8..).unwrap_or_default(), Claim::Kept { hold: number(key, 0) }));
+        let late_stripes = r.each(keys::LATE, |r, key, _: Late| claims.push_key(r, key, Claim::Late));
+        let mut stored_holds = BTreeMap::new();
+        let holds = r.each(keys::HOLD, |_, _, hold: BackupHold| _ = stored_holds.insert(hold.id, hold.bytes));
+        let counted = Totals { snapshots: numbers.len() as u64, snapshot_bytes: 0, holds, hold_bytes: 0, late_stripes, ..stored };
+        Self { stored, counted, counted_holds: stored_holds.keys().map(|id| (*id, 0)).collect(), stored_holds }
+    }
+
+    /// Returns the bytes that are live only because of a hold.
+    pub fn check_stripe(&mut self, r: &mut Report, stripe: &StripeRecord, claimed: &Claimed) -> u64 {
+        let (id, len) = (stripe.meta.id, u64::from(stripe.meta.len));
+        r.expect(claimed.held == claimed.saved, || format!("the references of snapshots to {id} and their saved rows disagree"));
+        self.counted.snapshot_bytes += claimed.saved.map_or(0, |bytes| only_in_snapshots(stripe.meta.len, stripe.live, bytes));
+        let is_packed = stripe.has_shards() && stripe.home != Home::Shards;
+        let Some(hold) = claimed.keeper else {
+            r.expect(!is_packed, || format!("{id} is packed, and has shards that no backup hold keeps"));
+            return 0;
+        };
+        r.expect(is_packed || claimed.referenced.is_none(), || format!("a backup hold keeps {id}, which is in use"));
+        match self.counted_holds.get_mut(&hold) {
+            Some(bytes) => *bytes += len,
+            None => r.say(format!("{id} is kept by hold {hold}, which does not exist")),
+        }
+        self.counted.hold_bytes += len;
+        if is_packed { 0 } else { len }
+    }
+
+    pub fn finish(self, r: &mut Report) {
+        let Self { stored, counted, stored_holds, counted_holds } = self;
+        r.expect(stored_holds == counted_holds, || "the backup holds and the stripes that they keep disagree".into());
+        r.expect(stored == counted, || format!("the totals of snapshots and holds say {stored:?}, counted are {counted:?}"));
+    }
 }
 
 fn has_row(kv: &dyn KvRead, key: &[u8]) -> bool {
@@ -59,42 +84,19 @@ fn snapshots(r: &mut Report) -> BTreeSet<u64> {
     listed.values().chain(deleted.iter().map(|(_, snapshot)| snapshot)).map(|snapshot| snapshot.number).collect()
 }
 
-/// The stripe references of all saved rows.
-fn saved_rows(r: &mut Report, stripes: &Stripes, numbers: &BTreeSet<u64>) -> Live {
-    let (mut held, rows) = (Live::new(), r.raw(keys::SAVED));
-    let indexed = r.raw(keys::SAVED_BY).len();
-    r.expect(indexed == rows.len(), || format!("snapshots list {indexed} rows and have saved {}", rows.len()));
-    for (key, value) in rows {
-        let found = saved::original(&keys::key(keys::SAVED, &[&key]))
-            .and_then(|(key, number)| Ok((if value.is_empty() { Vec::new() } else { saved::pieces(&key, &value)? }, key, number)));
-        match found {
-            Ok((pieces, key, number)) => {
-                let who = format!("row {key:02x?} of snapshot {number}");
-                r.expect(numbers.contains(&number) && has_row(r.kv, &saved::index_key(number, &key)), || format!("{who} is not listed"));
-                pieces.iter().for_each(|piece| refer(r, stripes, &mut held, piece.stripe, piece.at, piece.len, &who));
+/// Claims the stripe references of all saved rows.
+fn saved_rows(r: &mut Report, claims: &mut Claims, numbers: &BTreeSet<u64>) {
+    let rows = r.each_raw(keys::SAVED, |r, key, value| {
+        let Some((key, number)) = r.ok(saved::original(&keys::key(keys::SAVED, &[key]))) else { return };
+        // The index of each snapshot is in the same order as the saved rows.
+        let is_listed = numbers.contains(&number) && r.has(&saved::index_key(number, &key));
+        r.expect(is_listed, || format!("row {key:02x?} of snapshot {number} is not listed"));
+        if !value.is_empty() {
+            for piece in r.ok(saved::pieces(&key, value)).unwrap_or_default() {
+                claims.push(piece.stripe, Claim::Reference { by: Referrer::Snapshot(number), at: piece.at, len: piece.len });
             }
-            Err(e) => r.say(e.to_string()),
         }
-    }
-    held
-}
-
-fn holds(r: &mut Report, stripes: &Stripes, live: &mut Live, counted: &mut Totals) {
-    let holds = r.all::<BackupHold>(keys::HOLD);
-    let mut bytes: BTreeMap<u64, u64> = holds.iter().map(|(_, hold)| (hold.id, 0)).collect();
-    let with_shards = |key: &[u8]| stripes.get(&stripe_id(key)).filter(|stripe| stripe.has_shards());
-    let mut packed: BTreeSet<StripeId> =
-        stripes.iter().filter(|(_, stripe)| stripe.has_shards() && stripe.home != Home::Shards).map(|(id, _)| *id).collect();
-    for (key, _) in r.raw(keys::KEPT) {
-        let (id, len) = (stripe_id(&key), with_shards(&key).map_or(0, |stripe| u64::from(stripe.meta.len)));
-        let is_valid = len > 0 && (packed.remove(&id) || live.insert(id, len).is_none());
-        r.expect(is_valid, || format!("a backup hold keeps {id}, which is missing or in use"));
-        *bytes.entry(number(&key, 0)).or_default() += len;
-    }
-    r.expect(packed.is_empty(), || "a packed stripe has shards that no backup hold keeps".into());
-    let stored: BTreeMap<u64, u64> = holds.iter().map(|(_, hold)| (hold.id, hold.bytes)).collect();
-    r.expect(stored == bytes, || "the backup holds and the stripes that they keep disagree".into());
-    let late = r.all::<Late>(keys::LATE);
-    r.expect(late.iter().all(|(key, _)| with_shards(key).is_some()), || "a stripe that is exempt from backup holds is missing".into());
-    (counted.holds, counted.hold_bytes, counted.late_stripes) = (holds.len() as u64, bytes.values().sum(), late.len() as u64);
+    });
+    let indexed = r.each_raw(keys::SAVED_BY, |_, _, _| {});
+    r.expect(indexed == rows, || format!("snapshots list {indexed} rows and have saved {rows}"));
 }

@@ -6,24 +6,23 @@ use crate::record::{Block, BucketRecord, Counters, Session, load};
 use crate::session::SERVICE_SESSION;
 use holdfast_objstore_proto::SessionId;
 use holdfast_objstore_proto::meta::SessionLease;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 pub(super) fn check(r: &mut Report) {
     let sessions: BTreeMap<SessionId, Session> =
         r.all::<Session>(keys::SESSION).into_iter().map(|(k, v)| (SessionId(number(&k, 0)), v)).collect();
-    for (key, _) in r.raw(keys::REPLY) {
-        let (session, seq) = (SessionId(number(&key, 0)), number(&key, 8));
+    r.each_raw(keys::REPLY, |r, key, _| {
+        let (session, seq) = (SessionId(number(key, 0)), number(key, 8));
         r.expect(sessions.get(&session).is_some_and(|s| seq > s.trimmed), || format!("reply {seq} of {session} should be forgotten"));
-    }
+    });
     for (key, _) in r.all::<SessionLease>(keys::LEASE) {
         let session = SessionId(number(&key, 0));
         r.expect(sessions.contains_key(&session), || format!("{session} has ended but still has a lease"));
     }
-    let owned: BTreeSet<Vec<u8>> = r.raw(keys::OWNED).into_iter().map(|(k, _)| k).collect();
+    let owned = r.each_raw(keys::OWNED, |_, _, _| {});
     let mut held: BTreeMap<(SessionId, bool), u32> = BTreeMap::new();
-    let blocks = r.all::<Block>(keys::BLOCK);
-    for (key, b) in &blocks {
-        let listed = owned.contains(&[&b.session.0.to_be_bytes()[..], key].concat());
+    let blocks = r.each(keys::BLOCK, |r, key, b: Block| {
+        let listed = r.has(&keys::key(keys::OWNED, &[&b.session.0.to_be_bytes(), key]));
         r.expect(listed, || format!("id block {key:02x?} is not on the list of {}", b.session));
         r.expect(sessions.contains_key(&b.session), || format!("id block {key:02x?} belongs to {}, which is over", b.session));
         let used: u32 = b.used.iter().map(|b| b.count_ones()).sum();
@@ -32,8 +31,8 @@ pub(super) fn check(r: &mut Report) {
             Some(id) => *held.entry((b.session, matches!(id, BlockId::Stripes { .. }))).or_default() += 1,
             None => r.say(format!("id block {key:02x?} has a key of another form")),
         }
-    }
-    r.expect(owned.len() == blocks.len(), || "id blocks and their lists disagree".into());
+    });
+    r.expect(owned == blocks, || "id blocks and their lists disagree".into());
     for (id, s) in &sessions {
         let count = |stripes| held.get(&(*id, stripes)).copied().unwrap_or(0);
         let found = (count(true), count(false));

@@ -1,12 +1,11 @@
 //! Recounts the usage of every bucket and directory quota, and checks that the inodes of a limited tree carry a project id.
 
-use super::names::Inodes;
-use super::{Report, number};
+use super::{Report, Rules, number};
 use crate::keys;
 use crate::quota::links::{self, Links, Sweep};
 use crate::quota::walk::Walk;
 use crate::quota::{self, Account, Paths, QuotaPath};
-use crate::record::{BucketRecord, Dentry, UploadRecord};
+use crate::record::{BucketRecord, Inode, UploadRecord};
 use crate::usage::Charge;
 use crate::usage::census::{self, Census};
 use crate::usage::uploads::{UploadUsage, sum_parts};
@@ -14,25 +13,107 @@ use holdfast_objstore_proto::meta::{ProjectId, Usage};
 use holdfast_objstore_proto::{BucketId, InodeId, UploadId};
 use std::collections::{BTreeMap, BTreeSet};
 
-type Accounts = BTreeMap<(BucketId, ProjectId), Account>;
+type AccountId = (BucketId, ProjectId);
+type Accounts = BTreeMap<AccountId, Account>;
 
-pub(super) fn check(r: &mut Report, inodes: &Inodes) {
-    let accounts: Accounts = match quota::accounts(r.kv, None) {
-        Ok(all) => all.into_iter().map(|(bucket, project, account)| ((bucket, project), account)).collect(),
-        Err(e) => return r.say(e.to_string()),
-    };
-    rows(r, inodes, &accounts);
-    recount(r, inodes, &accounts);
-    r.all::<Links>(keys::QUOTA_LINKS);
-    r.all::<Sweep>(keys::QUOTA_SWEEP);
+pub(super) struct Recount {
+    rules: Rules,
+    accounts: Accounts,
+    sums: BTreeMap<AccountId, Usage>,
+    counted_below: u64,
+    is_sweeping: bool,
 }
 
-fn rows(r: &mut Report, inodes: &Inodes, accounts: &Accounts) {
+impl Recount {
+    pub fn new(r: &mut Report, rules: Rules) -> Self {
+        let all = r.ok(quota::accounts(r.kv, None)).unwrap_or_default();
+        let accounts = all.into_iter().map(|(bucket, project, account)| ((bucket, project), account)).collect();
+        let (counted_below, is_sweeping) = (census::counted_below(r.kv).unwrap_or(0), links::is_sweeping(r.kv).unwrap_or(false));
+        Self { rules, accounts, sums: BTreeMap::new(), counted_below, is_sweeping }
+    }
+
+    pub fn add(&mut self, ino: InodeId, inode: &Inode) {
+        if let Some(charge) = Charge::of(inode) {
+            self.charge(Some(ino), charge);
+        }
+    }
+
+    fn charge(&mut self, ino: Option<InodeId>, charge: Charge) {
+        for project in charge.projects() {
+            let Some(account) = self.accounts.get(&(charge.bucket, project)) else { continue };
+            let is_in_census = project.is_none() && !account.is_counted;
+            if ino.is_none_or(|ino| ino != account.root && !(is_in_census && ino.0 >= self.counted_below)) {
+                charge.apply_to(self.sums.entry((charge.bucket, project)).or_default(), u64::wrapping_add);
+            }
+        }
+    }
+
+    /// The directory quota, if its tree is checked.
+    fn quota(&self, id: AccountId) -> Option<&Account> {
+        self.accounts.get(&id).filter(|_| self.rules == Rules::All && !id.1.is_none())
+    }
+
+    /// Every name in a limited tree is counted. A file with several names may belong to another quota.
+    pub fn check_name(&self, r: &mut Report, dir: InodeId, of_dir: AccountId, ino: InodeId, inode: &Inode) {
+        let is_uncounted = self.quota(of_dir).is_some() && self.quota((inode.bucket, inode.project)).is_none();
+        if is_uncounted && !self.is_sweeping && !r.has(&keys::quota_walk(of_dir.0, of_dir.1, dir)) {
+            self.complain(r, of_dir, ino, "has a name in its directory and is not counted");
+        }
+    }
+
+    /// For an inode without a name in a directory of its own project.
+    pub fn check_outside(&self, r: &mut Report, ino: InodeId, inode: &Inode) {
+        let own = (inode.bucket, inode.project);
+        if inode.nlink > 0 && self.quota(own).is_some_and(|account| account.is_counted && account.root != ino) {
+            self.complain(r, own, ino, "is counted and has no name in its directory");
+        }
+    }
+
+    fn complain(&self, r: &mut Report, (bucket, project): AccountId, ino: InodeId, what: &str) {
+        let path = Paths::default().of(r.kv, bucket, project, self.accounts[&(bucket, project)].root).unwrap_or_default();
+        r.say(format!("the quota on {path} in {bucket} is wrong: {ino} {what}; remove the quota and set it again"));
+    }
+
+    /// Call it after every inode was added.
+    pub fn finish(mut self, r: &mut Report) {
+        rows(r, &self.accounts);
+        self.add_uploads(r);
+        for ((bucket, project), Account { usage, .. }) in &self.accounts {
+            let counted = Usage { limits: usage.limits, ..self.sums.get(&(*bucket, *project)).copied().unwrap_or_default() };
+            r.expect(*usage == counted, || format!("the usage of {project} in {bucket} is {usage:?}, but a recount gives {counted:?}"));
+        }
+        r.count::<Links>(keys::QUOTA_LINKS);
+        r.count::<Sweep>(keys::QUOTA_SWEEP);
+        if self.rules == Rules::All {
+            r.count::<Walk>(keys::QUOTA_WALK);
+        }
+    }
+
+    fn add_uploads(&mut self, r: &mut Report) {
+        let mut charged = 0;
+        r.each(keys::UPLOAD, |r, key, upload: UploadRecord| {
+            let id = UploadId(number(key, 0));
+            let is_sound = match r.get::<UploadUsage>(&keys::upload_usage(id)) {
+                Some(sum) => {
+                    charged += 1;
+                    self.charge(None, sum.charge(upload.bucket));
+                    sum_parts(r.kv, id).is_ok_and(|(_, bytes)| bytes == sum.bytes)
+                }
+                None => self.accounts.get(&(upload.bucket, ProjectId::NONE)).is_none_or(|account| !account.is_counted),
+            };
+            r.expect(is_sound, || format!("the usage of upload {} disagrees with its parts", id.0));
+        });
+        let sums = r.count::<UploadUsage>(keys::UPLOAD_USAGE);
+        r.expect(sums == charged, || "an upload that has ended still has usage".into());
+    }
+}
+
+fn rows(r: &mut Report, accounts: &Accounts) {
     let roots: BTreeSet<InodeId> = r.all::<BucketRecord>(keys::BUCKET).into_iter().map(|(_, bucket)| bucket.root).collect();
     let has_census = !r.all::<Census>(keys::CENSUS).is_empty();
     let paths: BTreeSet<Vec<u8>> = r.all::<QuotaPath>(keys::QUOTA_PATH).into_iter().map(|(key, _)| key).collect();
     for (&(bucket, project), account) in accounts {
-        let root = inodes.get(&account.root).filter(|root| root.is_dir() && root.nlink > 0);
+        let root = r.inode(account.root).filter(|root| root.is_dir() && root.nlink > 0);
         let is_sound = root.is_some_and(|root| (root.bucket, root.project) == (bucket, project))
             && match project.is_none() {
                 true => {
@@ -45,71 +126,4 @@ fn rows(r: &mut Report, inodes: &Inodes, accounts: &Accounts) {
     }
     let projects = accounts.keys().filter(|(_, project)| !project.is_none()).count();
     r.expect(paths.len() == projects, || format!("{projects} directory quotas have {} paths", paths.len()));
-}
-
-fn recount(r: &mut Report, inodes: &Inodes, accounts: &Accounts) {
-    let counted_below = census::counted_below(r.kv).unwrap_or(0);
-    let mut charges = uploads(r, accounts);
-    charges.extend(inodes.iter().filter_map(|(ino, inode)| Some((Some(*ino), Charge::of(inode)?))));
-    let mut sums = BTreeMap::<(BucketId, ProjectId), Usage>::new();
-    for (ino, charge) in charges {
-        for project in charge.projects() {
-            let Some(account) = accounts.get(&(charge.bucket, project)) else { continue };
-            let is_in_census = project.is_none() && !account.is_counted;
-            if ino.is_none_or(|ino| ino != account.root && !(is_in_census && ino.0 >= counted_below)) {
-                charge.apply_to(sums.entry((charge.bucket, project)).or_default(), u64::wrapping_add);
-            }
-        }
-    }
-    for ((bucket, project), Account { usage, .. }) in accounts {
-        let counted = Usage { limits: usage.limits, ..sums.get(&(*bucket, *project)).copied().unwrap_or_default() };
-        r.expect(*usage == counted, || format!("the usage of {project} in {bucket} is {usage:?}, but a recount gives {counted:?}"));
-    }
-}
-
-fn uploads(r: &mut Report, accounts: &Accounts) -> Vec<(Option<InodeId>, Charge)> {
-    let mut sums: BTreeMap<Vec<u8>, UploadUsage> = r.all::<UploadUsage>(keys::UPLOAD_USAGE).into_iter().collect();
-    let mut charges = Vec::new();
-    for (key, upload) in r.all::<UploadRecord>(keys::UPLOAD) {
-        let (id, sum) = (UploadId(number(&key, 0)), sums.remove(&key));
-        let is_sound = match sum {
-            Some(sum) => sum_parts(r.kv, id).is_ok_and(|(_, bytes)| bytes == sum.bytes),
-            None => accounts.get(&(upload.bucket, ProjectId::NONE)).is_none_or(|account| !account.is_counted),
-        };
-        r.expect(is_sound, || format!("the usage of upload {} disagrees with its parts", id.0));
-        charges.extend(sum.map(|sum| (None, sum.charge(upload.bucket))));
-    }
-    r.expect(sums.is_empty(), || "an upload that has ended still has usage".into());
-    charges
-}
-
-/// Every name in a limited tree is counted, and every counted inode has a name in its tree. A file with several names may belong to
-/// another quota.
-pub(super) fn check_trees(r: &mut Report, inodes: &Inodes) {
-    let all = quota::accounts(r.kv, None).unwrap_or_default().into_iter();
-    let accounts: Accounts = all.filter(|row| !row.1.is_none()).map(|(bucket, project, account)| ((bucket, project), account)).collect();
-    if accounts.is_empty() {
-        return;
-    }
-    let walks: BTreeSet<Vec<u8>> = r.all::<Walk>(keys::QUOTA_WALK).into_iter().map(|(key, _)| key).collect();
-    let project = |ino: InodeId| inodes.get(&ino).map(|inode| (inode.bucket, inode.project)).filter(|id| accounts.contains_key(id));
-    let (is_sweeping, mut inside, mut wrong) = (links::is_sweeping(r.kv).unwrap_or(false), BTreeSet::new(), Vec::new());
-    for (key, entry) in r.all::<Dentry>(keys::DENTRY) {
-        let dir = InodeId(number(&key, 0));
-        let Some(wanted) = project(dir) else { continue };
-        match project(entry.ino) {
-            Some(own) => inside.extend((own == wanted).then_some(entry.ino)),
-            None if is_sweeping || walks.contains(&keys::quota_walk(wanted.0, wanted.1, dir)[1..]) => {}
-            None => wrong.push((wanted, entry.ino, "has a name in its directory and is not counted")),
-        }
-    }
-    for ino in inodes.iter().filter(|(ino, inode)| inode.nlink > 0 && !inside.contains(ino)).map(|(ino, _)| *ino) {
-        let own = project(ino).filter(|own| accounts[own].is_counted && accounts[own].root != ino);
-        wrong.extend(own.map(|own| (own, ino, "is counted and has no name in its directory")));
-    }
-    let mut paths = Paths::default();
-    for ((bucket, project), ino, what) in wrong {
-        let path = paths.of(r.kv, bucket, project, accounts[&(bucket, project)].root).unwrap_or_default();
-        r.say(format!("the quota on {path} in {bucket} is wrong: {ino} {what}; remove the quota and set it again"));
-    }
 }

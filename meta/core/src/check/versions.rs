@@ -1,57 +1,63 @@
 //! Checks object versions against their buckets, directory entries and inodes.
 
-use super::names::Inodes;
-use super::{Report, number};
+use super::cursor::Cursor;
+use super::inodes::{Claim, Claims};
+use super::sort::Sorter;
+use super::{Report, number, pair};
 use crate::record::BucketRecord;
 use crate::versions::trusted_time::TrustedTime;
 use crate::versions::{Head, Settings, Version};
 use crate::{dir, keys};
-use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_proto::meta::{InodeFlags, Lifecycle, ObjectLock, Pass, Shape, Versioning};
-use std::collections::{BTreeMap, BTreeSet};
+use holdfast_objstore_proto::meta::{Lifecycle, ObjectLock, Pass, Shape, Versioning};
+use holdfast_objstore_proto::{BucketId, InodeId};
+use std::collections::BTreeMap;
 
 fn bucket_of(key: &[u8]) -> u32 {
     key.first_chunk().map_or(0, |id| u32::from_be_bytes(*id))
 }
 
-/// Returns the inodes of noncurrent versions. Each has a link without a directory entry.
-pub(super) fn check(r: &mut Report, inodes: &Inodes) -> Vec<InodeId> {
-    let buckets = settings(r);
-    let mut older: BTreeMap<(u32, u64), Vec<Version>> = BTreeMap::new();
-    for (key, version) in r.all::<Version>(keys::VERSION) {
-        r.expect(key.len() == 20 && !number(&key, 12) == version.sequence, || format!("version {key:02x?} is under another key"));
-        older.entry((bucket_of(&key), number(&key, 4))).or_default().push(version);
-    }
-    let (mut noncurrent, mut recorded) = (Vec::new(), BTreeSet::new());
-    for (row, head) in r.all::<Head>(keys::VERSION_HEAD) {
-        let (id, key) = (bucket_of(&row), row.get(4..).unwrap_or_default());
-        let complaint = |what: &str| format!("the versions of {:?} in bucket {id} {what}", String::from_utf8_lossy(key));
-        let Some((root, settings)) = buckets.get(&id).filter(|(_, settings)| settings.is_versioned()) else {
-            r.say(complaint("are in no bucket with versioning"));
-            continue;
+fn complaint(row: &[u8], what: &str) -> String {
+    format!("the versions of {:?} in bucket {} {what}", String::from_utf8_lossy(row.get(4..).unwrap_or_default()), bucket_of(row))
+}
+
+pub(super) fn check(r: &mut Report, claims: &mut Claims) {
+    let (buckets, mut heads) = (settings(r), Sorter::new(r.space));
+    r.each(keys::VERSION_HEAD, |r, row, head: Head| {
+        let Some((root, _)) = buckets.get(&bucket_of(row)).filter(|(_, settings)| settings.is_versioned()) else {
+            return r.say(complaint(row, "are in no bucket with versioning"));
         };
-        let entry = dir::find(r.kv, *root, key).ok().flatten().map(|entry| entry.ino);
-        r.expect(entry == head.current.ino, || complaint("disagree with the directory entry"));
-        let older = older.remove(&(id, head.number)).unwrap_or_default();
-        let is_ordered = head.current.superseded.is_none()
-            && (1..=settings.last_sequence).contains(&head.number)
-            && head.current.sequence <= settings.last_sequence
-            && older.iter().all(|version| version.sequence < head.current.sequence && version.superseded.is_some());
-        r.expect(is_ordered, || complaint("are out of order"));
-        let all = || older.iter().chain([&head.current]);
-        r.expect(head.null.is_none_or(|null| all().any(|version| version.sequence == null)), || complaint("lack their null version"));
-        r.expect(settings.has_lock || all().all(|version| version.lock == ObjectLock::default()), || complaint("cannot have locks"));
-        for ino in all().filter_map(|version| version.ino) {
-            let is_own = inodes.get(&ino).is_some_and(|inode| inode.bucket.0 == id) && recorded.insert(ino);
-            r.expect(is_own, || complaint(&format!("name {ino}, which is missing or not theirs")));
+        let entry = dir::find(r.kv, *root, row.get(4..).unwrap_or_default()).ok().flatten().map(|entry| entry.ino);
+        r.expect(entry == head.current.ino, || complaint(row, "disagree with the directory entry"));
+        heads.push(pair(bucket_of(row).into(), head.number), &(row.to_vec(), head));
+    });
+    let mut older = Cursor::new(keys::VERSION);
+    heads.sorted().finish(|_, (row, head)| check_key(r, &row, &head, &buckets[&bucket_of(&row)].1, &mut older, claims));
+    older.finish(r);
+}
+
+fn check_key(r: &mut Report, row: &[u8], head: &Head, settings: &Settings, older: &mut Cursor, claims: &mut Claims) {
+    let bucket = BucketId(bucket_of(row));
+    let (mut has_null, mut has_lock) = (false, false);
+    let mut add = |version: &Version, is_current| {
+        has_null |= head.null == Some(version.sequence);
+        has_lock |= version.lock != ObjectLock::default();
+        if let Some(ino) = version.ino {
+            claims.push(ino.0, &Claim::Version { bucket, is_current });
         }
-        noncurrent.extend(older.iter().filter_map(|version| version.ino));
+    };
+    add(&head.current, true);
+    let mut is_ordered = head.current.superseded.is_none()
+        && (1..=settings.last_sequence).contains(&head.number)
+        && head.current.sequence <= settings.last_sequence;
+    let prefix = keys::versions(bucket, head.number);
+    while let Some((key, version)) = older.record_of::<Version>(r, &prefix[1..]) {
+        r.expect(key.len() == 20 && !number(&key, 12) == version.sequence, || format!("version {key:02x?} is under another key"));
+        is_ordered &= version.sequence < head.current.sequence && version.superseded.is_some();
+        add(&version, false);
     }
-    r.expect(older.is_empty(), || "there are versions without a key".into());
-    for (ino, inode) in inodes {
-        r.expect(inode.flags.intersects(InodeFlags::VERSION) == recorded.contains(ino), || format!("the version flag of {ino} is wrong"));
-    }
-    noncurrent
+    r.expect(is_ordered, || complaint(row, "are out of order"));
+    r.expect(head.null.is_none() || has_null, || complaint(row, "lack their null version"));
+    r.expect(settings.has_lock || !has_lock, || complaint(row, "cannot have locks"));
 }
 
 /// The root and the settings of each bucket that has settings.

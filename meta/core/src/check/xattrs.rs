@@ -1,24 +1,20 @@
 //! Checks extended attributes against their inodes' flags.
 
-use super::names::Inodes;
-use super::{Report, number};
-use crate::keys;
+use super::Report;
+use super::cursor::Cursor;
+use crate::record::Inode;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{InodeFlags, Xattrs};
-use std::collections::BTreeMap;
 
-pub(super) fn check(r: &mut Report, inodes: &Inodes) {
-    let mut expected = BTreeMap::new();
-    for (key, xattrs) in r.all::<Xattrs>(keys::XATTRS) {
-        let ino = InodeId(number(&key, 0));
-        let is_valid = inodes.get(&ino).is_some_and(|inode| xattrs.validate(inode.kind()).is_ok());
-        r.expect(is_valid, || format!("the extended attributes of {ino} are invalid or have no inode"));
-        expected.insert(ino, xattrs.flags());
+/// Call it for every inode, in order.
+pub(super) fn check(r: &mut Report, rows: &mut Cursor, ino: InodeId, inode: &Inode) {
+    let mut expected = InodeFlags::default();
+    while let Some((_, xattrs)) = rows.record_of::<Xattrs>(r, &ino.0.to_be_bytes()) {
+        r.expect(xattrs.validate(inode.kind()).is_ok(), || format!("the extended attributes of {ino} are invalid"));
+        expected = xattrs.flags();
     }
-    for (ino, inode) in inodes {
-        let flags = if inode.nlink == 0 { inode.flags.without(InodeFlags::UNNAMED) } else { inode.flags };
-        r.expect(flags.without(InodeFlags::VERSION) == expected.remove(ino).unwrap_or_default(), || {
-            format!("the flags of {ino} do not match its links and extended attributes")
-        });
-    }
+    let flags = if inode.nlink == 0 { inode.flags.without(InodeFlags::UNNAMED) } else { inode.flags };
+    r.expect(flags.without(InodeFlags::VERSION) == expected, || {
+        format!("the flags of {ino} do not match its links and extended attributes")
+    });
 }

@@ -297,7 +297,8 @@ fn the_check_reports_a_file_that_level_3_left_in_a_quota() {
     w.checked = false;
     w.run(Command::Unlink { dir: d, name: name("f") });
     assert!(matches!(&check(&w.kv)[..], [complaint] if complaint.contains("the quota on /d") && complaint.contains("has no name")));
-    assert_eq!(crate::check_structure(&w.kv), [""; 0], "a backup of this state can be restored");
+    let structure = check::check_with(&w.kv, check::Rules::Structure, &super::damage::MemScratch::default());
+    assert_eq!(structure.unwrap(), [""; 0], "a backup of this state can be restored");
     w.checked = true;
     w.limit("d", 0, 0);
     w.limit("d", 0, 9);

@@ -91,6 +91,9 @@ impl World {
         if self.checked {
             let complaints = check(&self.kv);
             assert!(complaints.is_empty(), "after {command:?} → {reply:?}:\n{}", complaints.join("\n"));
+            if self.index % 64 == 20 {
+                super::damage::assert_a_lost_row_is_found(&mut self.kv, self.index);
+            }
         }
         reply
     }

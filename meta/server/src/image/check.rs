@@ -48,7 +48,7 @@ pub async fn check_folder(disk: &Arc<dyn Disk>, dir: &Path, cluster: ClusterId, 
     if !disk.exists(&path) {
         return (0, complaints);
     }
-    let (applied, more) = check_database(&**disk, dir, cluster, log.log.blocking).await;
+    let (applied, more) = check_database(disk, dir, cluster, log.log.blocking).await;
     complaints.extend(more);
     if let Some((index, _)) = found.log.filter(|(index, _)| *index < applied) {
         complaints.push(format!("the metadata log ends at command {index}, and the state holds command {applied}"));
@@ -57,8 +57,14 @@ pub async fn check_folder(disk: &Arc<dyn Disk>, dir: &Path, cluster: ClusterId, 
 }
 
 /// Like [`check_folder`], without the log.
-pub async fn check_database(disk: &dyn Disk, dir: &Path, cluster: ClusterId, blocking: holdfast_meta_log::Blocking) -> (u64, Vec<String>) {
+pub async fn check_database(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    cluster: ClusterId,
+    blocking: holdfast_meta_log::Blocking,
+) -> (u64, Vec<String>) {
     let opened = disk.open(&superblock::state_path(dir), Open::Existing);
+    let (disk, dir) = (disk.clone(), dir.to_path_buf());
     let read = move || -> Result<(u64, Vec<String>), StateError> {
         let file = opened.map_err(|e| StateError::new(e.to_string()))?;
         if file.len().map_err(|e| StateError::new(e.to_string()))? == 0 {
@@ -68,7 +74,7 @@ pub async fn check_database(disk: &dyn Disk, dir: &Path, cluster: ClusterId, blo
         let store = Store::open(file, CACHE_BYTES, blocking)?;
         let Some((mark, rows)) = store.image()? else { return Ok((0, Vec::new())) };
         let head = Head { cluster, applied: mark.applied, wall_ns: 0, behind: None, tail: mark.tail };
-        Ok((head.applied, Export::new(head, rows, Vec::new()).check()))
+        Ok((head.applied, Export::new(head, rows, Vec::new()).check(&*disk, &dir)?))
     };
     // Not on this thread, which may have a ring to poll.
     let checked = match blocking {

@@ -3,13 +3,19 @@
 //! What always holds: every block is of the same commit; writers go on meanwhile.
 
 use super::format::{Block, Head, staged_key};
-use crate::state::{Snapshot, mark_plain_thread};
+use super::scratch::ScratchFile;
+use crate::state::{Prefetch, Snapshot, mark_plain_thread};
 use bytes::Bytes;
+use holdfast_meta_core::check::{Rules, check_with};
 use holdfast_meta_core::read::{self, Unreadable};
-use holdfast_meta_core::{KvRead, StateError, check};
+use holdfast_meta_core::{KvRead, StateError};
+use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_proto::StripeMeta;
 use holdfast_objstore_proto::meta::Inline;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
+use std::path::Path;
 
 /// Rows of about so many bytes go into one block: few enough to hold in memory, enough to be worth a call.
 const BLOCK_BYTES: usize = 1 << 20;
@@ -22,6 +28,7 @@ pub struct Export {
     staged: std::vec::IntoIter<Inline>,
     /// The key to go on at.
     from: Vec<u8>,
+    prefetch: Prefetch,
     has_rows: bool,
     number: u64,
     counted: u64,
@@ -30,7 +37,17 @@ pub struct Export {
 
 impl Export {
     pub(crate) fn new(head: Head, rows: Snapshot, staged: Vec<Inline>) -> Self {
-        Self { head, rows, staged: staged.into_iter(), from: Vec::new(), has_rows: true, number: 0, counted: 0, ended: false }
+        Self {
+            head,
+            rows,
+            staged: staged.into_iter(),
+            from: Vec::new(),
+            prefetch: Prefetch::default(),
+            has_rows: true,
+            number: 0,
+            counted: 0,
+            ended: false,
+        }
     }
 
     /// Only the head and the inline bytes.
@@ -64,6 +81,7 @@ impl Export {
             if !self.has_rows || block.bytes() >= BLOCK_BYTES {
                 break;
             }
+            self.prefetch.reach(&self.rows, key, &[0xff])?;
             block.push(key, range.value());
             self.counted += 1;
             self.from.clear();
@@ -81,41 +99,63 @@ impl Export {
         Ok(Some(block.encode(self.number - 1)))
     }
 
-    /// Reads all of it and says where it contradicts itself, a sentence each.
-    pub fn check(&self) -> Vec<String> {
-        mark_plain_thread();
-        check(&Rows(&self.rows))
+    /// Reads all of it and says where it contradicts itself, a sentence each. A large state needs temporary space in `dir`.
+    pub fn check(&self, disk: &dyn Disk, dir: &Path) -> Result<Vec<String>, StateError> {
+        check_rows(&self.rows, Rules::All, disk, dir)
     }
 
     /// What a restore to this wall-clock time would lose.
     pub fn changes_since(&self, wall_ns: u64) -> Result<read::Changes, StateError> {
         mark_plain_thread();
-        read::changes_since(&Rows(&self.rows), i64::try_from(wall_ns).unwrap_or(i64::MAX))
+        read::changes_since(&Rows::new(&self.rows), i64::try_from(wall_ns).unwrap_or(i64::MAX))
     }
 
     /// See [`read::unreadable`].
     pub fn unreadable(&self, lost: &dyn Fn(&StripeMeta) -> bool, max: usize) -> Result<(Vec<Unreadable>, u64), StateError> {
         mark_plain_thread();
-        read::unreadable(&Rows(&self.rows), lost, max)
+        read::unreadable(&Rows::new(&self.rows), lost, max)
     }
 }
 
+/// Blocks.
+pub(super) fn check_rows(rows: &Snapshot, rules: Rules, disk: &dyn Disk, dir: &Path) -> Result<Vec<String>, StateError> {
+    mark_plain_thread();
+    let checked = check_with(&Rows::new(rows), rules, &ScratchFile::new(disk, dir));
+    checked.map_err(|e| StateError::new(format!("the check cannot use its temporary file in {}: {e}", dir.display())))
+}
+
 /// A snapshot, for those who read keys.
-pub(crate) struct Rows<'a>(pub &'a Snapshot);
+pub(crate) struct Rows<'a> {
+    rows: &'a Snapshot,
+    /// The scans of whole families, by their end. They may continue page by page.
+    scans: RefCell<BTreeMap<u8, Prefetch>>,
+}
+
+impl<'a> Rows<'a> {
+    pub(crate) fn new(rows: &'a Snapshot) -> Self {
+        Self { rows, scans: RefCell::default() }
+    }
+}
 
 impl KvRead for Rows<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
-        self.0.get(key)
+        self.rows.get(key)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>) -> Result<(), StateError> {
         if from >= to {
             return Ok(());
         }
-        let mut range = self.0.range(from, to)?;
+        if let ([_], [end]) = (from, to) {
+            self.scans.borrow_mut().remove(end);
+        }
+        let mut range = self.rows.range(from, to)?;
         while let Some(key) = range.key() {
             if visit(key, range.value()).is_break() {
                 break;
+            }
+            if let [end] = to {
+                self.scans.borrow_mut().entry(*end).or_default().reach(self.rows, key, to)?;
             }
             range.advance()?;
         }

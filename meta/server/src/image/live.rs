@@ -4,7 +4,7 @@
 //! in the new commit. The rows read so far therefore always equal one commit, up to the cursor.
 
 use super::format::Block;
-use crate::state::{Checkpoint, Feed, Overrun, State, mark_plain_thread};
+use crate::state::{Checkpoint, Feed, Overrun, Prefetch, State, mark_plain_thread};
 use holdfast_meta_core::StateError;
 
 /// Above the key of every row.
@@ -25,6 +25,7 @@ pub(crate) struct Live {
     /// The commit that is being read.
     pub(super) at: Checkpoint,
     cursor: Vec<u8>,
+    prefetch: Prefetch,
     /// The first key among the changes of `at` that is not read yet.
     unread_change: Option<Vec<u8>>,
     /// Checkpoints after this command are left out.
@@ -45,7 +46,7 @@ fn push(block: &mut Block, bytes_max: usize, key: &[u8], value: Option<&[u8]>) -
 impl Live {
     pub(crate) fn new(state: &State) -> Self {
         let (at, feed) = state.subscribe();
-        Self { feed, at, cursor: Vec::new(), unread_change: None, up_to: u64::MAX }
+        Self { feed, at, cursor: Vec::new(), prefetch: Prefetch::default(), unread_change: None, up_to: u64::MAX }
     }
 
     /// The next rows, or `None` if everything up to the newest checkpoint is read. Blocks the thread.
@@ -79,7 +80,8 @@ impl Live {
             return Ok(());
         };
         let mut range = rows.range(&self.cursor, END)?;
-        while range.key().is_some_and(|key| push(block, bytes_max, key, Some(range.value()))) {
+        while let Some(key) = range.key().filter(|key| push(block, bytes_max, key, Some(range.value()))) {
+            self.prefetch.reach(rows, key, END)?;
             range.advance()?;
         }
         self.cursor = range.key().unwrap_or(END).to_vec();

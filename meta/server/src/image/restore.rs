@@ -5,12 +5,14 @@
 //! nothing that the state does not know is deleted.
 //! What it leaves out: asking the operator, and the data (what was deleted since the image is gone).
 
+use super::export::check_rows;
 use super::format::{Reader, staged_stripe};
 use crate::metrics::Metrics;
 use crate::state::{Overlay, State, StateConfig, Store, encode_request};
 use crate::superblock::{self, ClusterId, Found};
-use holdfast_meta_core::{SERVICE_EPOCH, SERVICE_SESSION, StateError, check_structure, hold, raise_incarnation};
-use holdfast_meta_log::{Error as LogError, raft};
+use holdfast_meta_core::check::Rules;
+use holdfast_meta_core::{SERVICE_EPOCH, SERVICE_SESSION, StateError, hold, raise_incarnation};
+use holdfast_meta_log::{Blocking, Error as LogError, raft};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::disk::{Disk, DiskError, Open};
 use holdfast_objstore_proto::meta::{Command, Inline, Request};
@@ -20,6 +22,8 @@ use std::sync::Arc;
 
 /// Rows are committed in batches of about so many bytes.
 const BATCH_BYTES: usize = 16 << 20;
+/// Rows are written and checked in key order, so a larger page cache gains nothing.
+const CACHE_BYTES: usize = 16 << 20;
 /// Inline bytes are logged again in commands of about so many.
 const PIECE_BYTES: usize = 1 << 20;
 /// Incarnations count seconds from here at least (2020-01-01): two restores of one image never use the same.
@@ -134,7 +138,7 @@ pub async fn restore<R: Read>(
     let file = disk.open(&path, Open::CreateNew)?;
     disk.sync_dir(dir)?;
     let config = StateConfig::default();
-    let store = Store::open(file, config.cache_bytes, log.log.blocking)?;
+    let store = Store::open(file, CACHE_BYTES, log.log.blocking)?;
     let mark = crate::state::Mark { applied: head.applied, tail: head.tail };
     let mut batch = Overlay::default();
     let mut staged = Vec::new();
@@ -149,11 +153,9 @@ pub async fn restore<R: Read>(
     }
     store.fold(&batch, &mark, |_| std::future::ready(())).await?;
     progress(image.rows());
+    drop(batch);
+    check(&store, disk.clone(), dir.to_path_buf()).await?;
     let state = State::open(store, config, Metrics::default())?;
-    let complaints = state.view(|kv| Ok(check_structure(kv)))?;
-    if let Some(first) = complaints.into_iter().next() {
-        return Err(RestoreError::Unsound(first));
-    }
     let incarnation =
         state.update(|kv| raise_incarnation(kv, incarnation_at(clock.wall_ns().max(head.wall_ns)).max(above.saturating_add(1))))?;
     state.checkpoint().await?;
@@ -171,4 +173,14 @@ pub async fn restore<R: Read>(
     state.close().await?;
     superblock::write_restored(&*disk, dir, cluster)?;
     Ok(Restored { rows: image.rows(), applied: head.applied, incarnation })
+}
+
+async fn check(store: &Store, disk: Arc<dyn Disk>, dir: PathBuf) -> Result<(), RestoreError> {
+    let rows = store.snapshot()?.ok_or_else(|| RestoreError::Unsound("it has no rows".into()))?;
+    let check = move || check_rows(&rows, Rules::Structure, &*disk, &dir);
+    let complaints = match store.blocking() {
+        Blocking::Here => check()?,
+        Blocking::Pool => tokio::task::spawn_blocking(check).await.map_err(|e| StateError::new(e.to_string()))??,
+    };
+    complaints.into_iter().next().map_or(Ok(()), |first| Err(RestoreError::Unsound(first)))
 }

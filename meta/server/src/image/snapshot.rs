@@ -5,7 +5,7 @@
 
 use super::format::{Block, Head};
 use super::live::{Fault, Live, OVERRUN};
-use crate::state::{Mark, Snapshot, mark_plain_thread};
+use crate::state::{Mark, Prefetch, Snapshot, mark_plain_thread};
 use holdfast_meta_core::StateError;
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 
@@ -24,7 +24,7 @@ pub(crate) struct Parts {
 
 enum What {
     /// All rows from a key on.
-    All(Snapshot, Vec<u8>),
+    All(Snapshot, Vec<u8>, Prefetch),
     Changed(Snapshot, std::iter::Peekable<std::vec::IntoIter<Vec<u8>>>),
     Live(Live),
     Nothing,
@@ -74,7 +74,7 @@ fn too_large(key: &[u8]) -> StateError {
 impl Parts {
     /// Of all rows.
     pub(crate) fn all(head: Head, rows: Snapshot) -> Self {
-        Self { head, what: What::All(rows, Vec::new()), made: 0 }
+        Self { head, what: What::All(rows, Vec::new(), Prefetch::default()), made: 0 }
     }
 
     /// Of the rows of these keys, as they are in the commit.
@@ -103,7 +103,7 @@ impl Parts {
         let mut part = Part { bytes: self.head.encode(), block: Block::default(), number: 0 };
         let empty = part.bytes.len();
         match &mut self.what {
-            What::All(rows, from) => {
+            What::All(rows, from, prefetch) => {
                 let mut range = rows.range(from, &[0xff])?;
                 let mut more = false;
                 while let Some(key) = range.key() {
@@ -112,6 +112,7 @@ impl Parts {
                         *from = key.to_vec();
                         break;
                     }
+                    prefetch.reach(rows, key, &[0xff])?;
                     part.push(key, Some(range.value()));
                     range.advance()?;
                 }

@@ -4,6 +4,9 @@
 //! What it leaves out: what rows mean; when to commit.
 
 mod incoming;
+mod prefetch;
+
+pub(crate) use prefetch::Prefetch;
 
 use super::backend::FileBackend;
 use super::coalesce::Coalescing;
@@ -52,6 +55,7 @@ pub(crate) struct Store {
 pub(crate) struct Snapshot {
     rows: Guarded<ReadOnlyTable<&'static [u8], &'static [u8]>>,
     recent: RecentRows,
+    allows_threads: bool,
 }
 
 type Row = (redb::AccessGuard<'static, &'static [u8]>, redb::AccessGuard<'static, &'static [u8]>);
@@ -161,11 +165,15 @@ impl Store {
             let read = self.db.begin_read().map_err(|e| error("read the state", e))?;
             let Some(mark) = mark_in(&read)? else { return Ok(None) };
             match read.open_table(ROWS) {
-                Ok(rows) => Ok(Some((mark, Snapshot { rows: Guarded::new(rows), recent: RecentRows::default() }))),
+                Ok(rows) => Ok(Some((mark, self.view_of(rows)))),
                 Err(redb::TableError::TableDoesNotExist(_)) => Ok(None),
                 Err(e) => Err(error("read the state", e)),
             }
         })
+    }
+
+    fn view_of(&self, rows: ReadOnlyTable<&'static [u8], &'static [u8]>) -> Snapshot {
+        Snapshot { rows: Guarded::new(rows), recent: RecentRows::default(), allows_threads: matches!(self.blocking, Blocking::Pool) }
     }
 
     fn read_mark(&self) -> Result<Option<Mark>, StateError> {
@@ -178,7 +186,7 @@ impl Store {
         guard(|| {
             let read = self.db.begin_read().map_err(|e| error("read the state", e))?;
             match read.open_table(ROWS) {
-                Ok(rows) => Ok(Some(Snapshot { rows: Guarded::new(rows), recent: RecentRows::default() })),
+                Ok(rows) => Ok(Some(self.view_of(rows))),
                 Err(redb::TableError::TableDoesNotExist(_)) => Ok(None),
                 Err(e) => Err(error("read the state", e)),
             }

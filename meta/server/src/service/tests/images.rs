@@ -6,6 +6,7 @@ use crate::superblock::{self, Found, inspect};
 use crate::{Deps, Service, StateConfig, format};
 use holdfast_meta_log::raft;
 use holdfast_objstore_base::disk::Disk;
+use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_base::sim::SimDisk;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Command, Kind, Name};
@@ -63,7 +64,7 @@ async fn whole(mut export: Export) -> Vec<u8> {
         while let Some(more) = export.next_block().expect("reads") {
             bytes.extend(more);
         }
-        assert!(export.check().is_empty(), "a sound state");
+        assert!(export.check(&RealDisk::new(), &std::env::temp_dir()).unwrap().is_empty(), "a sound state");
         bytes
     })
     .await
