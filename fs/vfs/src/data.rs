@@ -49,12 +49,14 @@ use crate::types::{Config, Result};
 use crate::vfs::Vfs;
 use budget::DirtyBudget;
 use errors::{ErrorLog, Losses, Unheard};
+use holdfast_objstore_proto::meta::TimeNs;
 use holdfast_objstore_proto::{Code, InodeId, StripeMeta};
 use map::MapCache;
 use pages::Pages;
 use parking_lot::Mutex;
 use pending::Unpublished;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
@@ -177,8 +179,14 @@ pub(crate) struct FileData {
     publishing: bool,
     /// The last Publish could not name all that had landed: writers wait until one does, so that those who sync come to an end.
     cut: bool,
-    /// A write-through Publish is in flight. Attributes that come with a grant meanwhile may lack it.
-    publishing_through: bool,
+    /// Write-through commands in flight. Attributes that come with a grant meanwhile may lack them.
+    publishing_through: u32,
+    /// The time of the latest write. It outlasts the delegation.
+    wrote_at: TimeNs,
+    /// The number of the latest Publish that was prepared under the current delegation or share.
+    last_number: u64,
+    /// The bytes that a peek is committing. A change of them ends the watch.
+    watched: Option<Range<u64>>,
     /// Reads being served.
     reading: u32,
 }
@@ -201,7 +209,32 @@ impl FileData {
     }
 
     pub fn is_publishing_through(&self) -> bool {
-        self.publishing_through
+        self.publishing_through > 0
+    }
+
+    pub fn wrote_at(&self) -> TimeNs {
+        self.wrote_at
+    }
+
+    pub fn last_number(&self) -> u64 {
+        self.last_number
+    }
+
+    pub fn begin_share(&mut self, committed_size: u64) {
+        self.committed_size = committed_size;
+    }
+
+    pub fn watch(&mut self, bytes: Range<u64>) {
+        self.watched = Some(bytes);
+    }
+
+    /// Whether the bytes are unchanged since [`Self::watch`].
+    pub fn end_watch(&mut self, bytes: &Range<u64>) -> bool {
+        self.watched.take().as_ref() == Some(bytes)
+    }
+
+    pub fn will_change(&mut self, bytes: Range<u64>) {
+        self.watched.take_if(|watched| bytes.start < watched.end && watched.start < bytes.end);
     }
 
     /// Bytes that the committed map does not count yet.
@@ -224,7 +257,7 @@ impl FileData {
         self.pages = Pages::default();
         self.map.forget();
         (self.attr_published, self.resized_to, self.clear_suid) = (self.attr_changes, 0, false);
-        (self.truncating, self.unpublished_since) = (None, None);
+        (self.truncating, self.unpublished_since, self.last_number) = (None, None, 0);
         self.unpublished.clear()
     }
 }

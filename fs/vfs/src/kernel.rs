@@ -58,6 +58,8 @@ pub(crate) struct KernelCache {
     is_inherited: bool,
     /// See [`Vfs::note_held`].
     held: crate::ledger::Note,
+    /// On a shared mount: a read or write has gone through the page cache.
+    had_pages: bool,
 }
 
 impl KernelCache {
@@ -98,7 +100,16 @@ impl KernelCache {
     // ---- pages ----
 
     pub fn note_fill(&mut self, range: &Range<u64>) {
+        self.had_pages = true;
         self.invalidations.note_fill(range);
+    }
+
+    pub fn note_paged_write(&mut self) {
+        self.had_pages = true;
+    }
+
+    pub fn may_have_pages(&self) -> bool {
+        self.had_pages || self.is_inherited
     }
 
     /// What the kernel may have cached since a recall began, or since the previous call.

@@ -3,6 +3,7 @@
 //! [`MountNames`] and [`InodeNames`] are private to this folder. Other folders use their methods.
 
 mod attr;
+mod claimed;
 mod commit;
 mod delegated;
 mod dir;
@@ -118,6 +119,10 @@ impl InodeNames {
     /// Another client has looked at the inode.
     pub fn share(&mut self) {
         self.private = false;
+    }
+
+    pub fn has_quota(&self) -> bool {
+        self.quota != quota::Scope::Unlimited
     }
 
     pub fn set_quota(&mut self, scope: quota::Scope) {

@@ -11,8 +11,10 @@ pub(crate) mod lease;
 pub mod locks;
 mod lost_locks;
 mod noted_locks;
+mod peek;
 mod pin;
 pub(crate) mod recall;
+pub(crate) mod share;
 
 use crate::error;
 use crate::ledger::Note;
@@ -20,6 +22,7 @@ use crate::namespace::queue::Queue;
 use crate::types::{Error, Result};
 use crate::vfs::Vfs;
 use holdfast_meta_client::MetaService;
+use holdfast_meta_client::Wanted;
 use holdfast_meta_client::ids::IdPool;
 use holdfast_meta_client::{Glimpsed, Meta, MetaError, Recall, SessionEvents, Traffic};
 use holdfast_objstore_base::BoxFuture;
@@ -72,9 +75,18 @@ pub(crate) struct SessionHold {
     own_change: Option<Box<Attr>>,
     /// The session that knows the file to be open.
     pinned: Option<Weak<Session>>,
+    /// The latest attributes came without a grant, so another mount may be writing.
+    is_contended: bool,
+    /// Until this boot time, a peek leaves a directory delegated.
+    busy_until_ns: u64,
+    sharing: Option<Box<share::Sharing>>,
 }
 
 impl SessionHold {
+    pub fn is_contended(&self) -> bool {
+        self.is_contended
+    }
+
     pub fn admits_readers(&self) -> bool {
         self.gate.is_none()
     }
@@ -141,6 +153,13 @@ impl SessionEvents for Events {
     fn glimpse(&self, ino: InodeId, stamp: u64) -> BoxFuture<'static, Glimpsed> {
         match self.vfs() {
             Some((vfs, generation)) => Box::pin(vfs.glimpse(generation, ino, stamp)),
+            None => Box::pin(std::future::ready(Glimpsed::Returned)),
+        }
+    }
+
+    fn peek(&self, ino: InodeId, stamp: u64, wanted: Wanted) -> BoxFuture<'static, Glimpsed> {
+        match self.vfs() {
+            Some((vfs, generation)) => Box::pin(vfs.peek(generation, ino, stamp, wanted)),
             None => Box::pin(std::future::ready(Glimpsed::Returned)),
         }
     }

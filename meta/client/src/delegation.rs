@@ -1,11 +1,13 @@
 //! The messages that only caching sessions use: glimpses, directory pages and the leader's limits on delegations.
 
 use crate::Grant;
-pub use holdfast_meta_core::lease::CREATOR_STAMP;
 use holdfast_meta_core::lease::Using;
+pub use holdfast_meta_core::lease::{ByteRanges, CREATOR_STAMP, Claim};
 use holdfast_objstore_proto::InodeId;
+use holdfast_objstore_proto::meta::Kind;
 use holdfast_objstore_proto::meta::{Attr, DirEntry, TimeNs};
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 
 /// A writer's answer to a glimpse. In each case, the changes that it had queued for the inode are committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,20 +18,33 @@ pub enum Glimpsed {
     Shared,
     /// It has returned the delegation, as after a recall.
     Returned,
+    /// Answers a peek: it has committed what was wanted, and keeps its write delegation or its share.
+    /// Publishes up to `number` leave the wanted bytes as they are.
+    Busy { size: u64, mapped: u64, mode: u32, mtime: TimeNs, ctime: TimeNs, number: u64 },
 }
 
 impl Glimpsed {
     pub fn keeps(self) -> Option<Using> {
         match self {
-            Self::Writing { .. } => Some(Using::Write),
+            Self::Writing { .. } | Self::Busy { .. } => Some(Using::Write),
             Self::Shared => Some(Using::Read),
             Self::Returned => None,
         }
     }
 
+    /// Adds the writes of one share of a file to what is known of the others.
+    pub fn merge(self, known: Attr) -> Attr {
+        let own = self.overlay(known.clone());
+        let (mtime, ctime) = if own.ctime > known.ctime { (own.mtime, own.ctime) } else { (known.mtime, known.ctime) };
+        Attr { size: known.size.max(own.size), mapped: known.mapped.max(own.mapped), mtime, ctime, ..known }
+    }
+
     pub fn overlay(self, committed: Attr) -> Attr {
         match self {
-            Self::Writing { size, mapped, mode, mtime, ctime } => Attr { size, mapped, mode, mtime, ctime, ..committed },
+            Self::Busy { .. } if committed.kind == Kind::Dir => committed,
+            Self::Writing { size, mapped, mode, mtime, ctime } | Self::Busy { size, mapped, mode, mtime, ctime, .. } => {
+                Attr { size, mapped, mode, mtime, ctime, ..committed }
+            }
             Self::Shared | Self::Returned => committed,
         }
     }
@@ -63,4 +78,27 @@ pub struct Delegations {
     pub may_queue: bool,
     /// Mounts should return delegations that they do not use.
     pub crowded: bool,
+}
+
+/// What a peek needs committed, beside the holder's queued changes of the inode.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Wanted {
+    NoData,
+    /// The range, as far as it lies within the file. Other shares have extended the file to `size_min`.
+    Bytes {
+        range: Range<u64>,
+        size_min: u64,
+    },
+    AllData,
+}
+
+/// The answer to a [`Claim`].
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Claimed {
+    /// The stamp of the share, or `Through` for a refusal.
+    pub grant: Grant,
+    /// Committed. For a granted name, `mtime` is the time that its creation gives the directory.
+    pub attr: Attr,
+    /// The claimed bytes around those that were asked for.
+    pub range: Range<u64>,
 }

@@ -16,7 +16,7 @@ pub mod timed;
 mod traffic;
 
 pub use credit::SpaceCredit;
-pub use delegation::{CREATOR_STAMP, Delegations, DirPage, DirQuery, Glimpsed};
+pub use delegation::{ByteRanges, CREATOR_STAMP, Claim, Claimed, Delegations, DirPage, DirQuery, Glimpsed, Wanted};
 pub use holdfast_meta_core::{limits, rules};
 pub use holdfast_objstore_proto::meta::{MetaError, MetaResult};
 pub use map_part::MapPart;

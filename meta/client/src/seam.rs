@@ -16,6 +16,7 @@
 
 use crate::MapPart;
 use crate::takeover::{Inherited, Takeover};
+use crate::{Claim, Claimed, Wanted};
 use crate::{Delegations, DirPage, DirQuery, Glimpsed, SpaceCredit};
 use bytes::Bytes;
 use holdfast_meta_core::lease::Using;
@@ -60,6 +61,8 @@ pub enum Use {
     Map,
     /// A request for `Read` that also ends the hold-down, by a scoped token that may not write. Needs format level 3.
     MapRead,
+    /// What a granted [`Claim`] holds. It is only reclaimed, never acquired. Needs format level 5.
+    Share,
 }
 
 impl Use {
@@ -68,6 +71,7 @@ impl Use {
         match self {
             Use::Read | Use::MapRead => Use::Read,
             Use::Write | Use::Map => Use::Write,
+            Use::Share => Use::Share,
         }
     }
 }
@@ -77,6 +81,7 @@ impl From<Use> for Using {
         match using {
             Use::Read | Use::MapRead => Using::Read,
             Use::Write | Use::Map => Using::Write,
+            Use::Share => Using::Share,
         }
     }
 }
@@ -102,6 +107,13 @@ pub trait SessionEvents: Send + Sync + 'static {
             recall.await;
             Glimpsed::Returned
         })
+    }
+    /// Like a glimpse, but a holder in the middle of its work may keep everything. Needs format level 5.
+    fn peek(&self, ino: InodeId, stamp: u64, wanted: Wanted) -> BoxFuture<'static, Glimpsed> {
+        if wanted == Wanted::NoData {
+            return self.glimpse(ino, stamp);
+        }
+        Box::pin(futures::FutureExt::map(self.recall(Recall { ino, stamp, name: None }), |()| Glimpsed::Returned))
     }
     /// The session is over: drop dirty data, EIO once per handle, drop caches.
     fn evicted(&self);
@@ -179,6 +191,10 @@ pub trait Meta: Send + Sync + 'static {
         Box::pin(MapPart::of_chunks(self, ino, range))
     }
 
+    /// The map for a read without a grant. It is current within `range`, and may go on to `ahead` with committed extents.
+    fn read_map(&self, ino: InodeId, range: Range<u64>, ahead: u64) -> BoxFuture<'_, MetaResult<MapPart>> {
+        self.map_part(ino, range.start..ahead)
+    }
     /// The first chunk from `from` on that anything is mapped in, as [`Meta::extents`] would say.
     fn next_chunk(&self, ino: InodeId, from: u32) -> BoxFuture<'_, MetaResult<Option<u32>>>;
 
@@ -248,6 +264,18 @@ pub trait Meta: Send + Sync + 'static {
 
     /// Asks for a delegation on an inode or directory, waiting for foreign uses in progress to end. Idempotent; `Use::Write` upgrades.
     fn acquire(&self, ino: InodeId, using: Use) -> BoxFuture<'_, MetaResult<(Attr, Grant)>>;
+    /// Whether the format level has claims, [`Meta::flush`] and [`Command::Write`]. Cheap.
+    fn has_shares(&self) -> bool {
+        false
+    }
+    /// Asks for a part of an inode whose write delegation was refused.
+    fn claim(&self, _ino: InodeId, _claim: Claim) -> BoxFuture<'_, MetaResult<Claimed>> {
+        Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
+    }
+    /// Makes the inode's writers commit what they have acknowledged so far.
+    fn flush(&self, _ino: InodeId) -> BoxFuture<'_, MetaResult<()>> {
+        Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
+    }
     /// Cheap.
     fn delegations(&self) -> Delegations {
         Delegations::default()

@@ -103,6 +103,7 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         C::SetAttr { ino, change } => namespace::set_attr(tx, ctx, *ino, change),
         C::Truncate { ino, number, size, mtime } => truncate::truncate(tx, ctx, *ino, *number, *size, *mtime),
         C::Publish(p) => publish::publish(tx, ctx, p),
+        C::Write(mode, p) => publish::write(tx, ctx, *mode, p),
         C::SetXattr(change) => crate::xattr::set(tx, ctx, change),
         C::ChangeRange(change) => crate::range::change(tx, ctx, change),
         C::CreateUnnamed { dir, ino, mode, owner } => namespace::create_unnamed(tx, ctx, *dir, *ino, *mode, *owner),

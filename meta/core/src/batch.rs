@@ -2,8 +2,9 @@
 
 use crate::apply::{Ctx, attempt};
 use crate::limits::REAP_ORPHANS_MAX;
+use crate::record::{Inode, load};
 use crate::tx::{Effects, Tx};
-use crate::{Kv, StateError, format_level};
+use crate::{Kv, StateError, dir, format_level, keys};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{BATCH_STEPS_MAX, Change, Command, MetaError, Outcome, Reply, Step};
@@ -17,7 +18,17 @@ pub(crate) fn apply<'a>(kv: &'a mut dyn Kv, ctx: Ctx, steps: &[Step]) -> Result<
     for step in steps {
         // A Publish carries its own timestamps, and the age of its stripes follows the leader's clock.
         let is_publish = matches!(step.change, Change::Publish(_));
-        let (reply, tx) = attempt(kv, if is_publish { ctx } else { Ctx { now: step.at, ..ctx } }, &step.change.clone().into())?;
+        let shared_dir = match step.change {
+            Change::CreateClaimed { dir, dir_time, .. } => load::<Inode>(&*kv, &keys::inode(dir))?.map(|before| (dir, before, dir_time)),
+            _ => None,
+        };
+        let (reply, mut tx) = attempt(kv, if is_publish { ctx } else { Ctx { now: step.at, ..ctx } }, &step.change.clone().into())?;
+        if let (Some((ino, before, time)), Reply::Attr(_)) = (shared_dir, &reply)
+            && let Some(mut after) = load::<Inode>(&tx, &keys::inode(ino))?
+        {
+            (after.mtime, after.ctime) = if time > before.ctime { (time, time) } else { (before.mtime, before.ctime) };
+            dir::put(&mut tx, ino, &after);
+        }
         commit_into(tx, &mut all)?;
         let stop = matches!(reply, Reply::Error(_)) && step.change.changes_names();
         outcomes.push(match reply {

@@ -1,15 +1,20 @@
 //! The table of delegations. [`Row`] decides each request; the table adds stamps, limits and the hold-down.
 //!
-//! An inode has one writer or any number of readers. Nobody is granted an inode while a change of it is under way.
+//! An inode has one writer, any number of readers, or any number of shares.
+//! Nobody is granted an inode while a change of it is under way.
 //! The stamps of an inode grow, and one stamp names one unbroken hold. A session never waits for a callback to itself.
 //! The caller supplies the time, runs the callbacks and wakes the requests that wait.
 
+mod ranges;
 mod row;
+mod shares;
 
+pub use ranges::ByteRanges;
 pub use row::{Answer, Ask, Asker, Hold, Row, Using};
+pub use shares::{Claim, Part, Shares};
 
 use holdfast_objstore_proto::cluster::TokenId;
-use holdfast_objstore_proto::meta::{MetaError, MetaResult, SnapshotTag, Step};
+use holdfast_objstore_proto::meta::{Change, MetaError, MetaResult, SnapshotTag, Step};
 use holdfast_objstore_proto::{InodeId, SessionId};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -61,13 +66,20 @@ struct Past {
 
 /// Inodes with a recent recall that are remembered at most; older ones go first.
 const PAST_MAX: usize = 4096;
+/// Shares tolerate this many times more recalls, because each writer can meet its neighbours once.
+const SHARE_RECALLS_FACTOR: u32 = 4;
 
 /// All rows.
 pub struct Table {
     rows: HashMap<InodeId, Row>,
-    past: HashMap<InodeId, Past>,
+    /// The flag tells recalls of shares from the others.
+    past: HashMap<(InodeId, bool), Past>,
+    /// The claimed ranges and names of all rows.
+    parts: usize,
     held: HashMap<SessionId, HashSet<InodeId>>,
     held_all: usize,
+    /// The rows that have shares.
+    shared: HashSet<InodeId>,
     /// The sessions of scoped tokens. Their reclaims may be false.
     tokens: HashMap<SessionId, TokenId>,
     /// Holds per scoped token, and under `None` those of all other sessions.
@@ -79,7 +91,7 @@ pub struct Table {
 impl Table {
     pub fn new(limits: Limits) -> Self {
         let (rows, past, held, tokens, held_by_token) = Default::default();
-        Self { rows, past, held, held_all: 0, tokens, held_by_token, stamp: CREATOR_STAMP, limits }
+        Self { rows, past, parts: 0, held, held_all: 0, shared: HashSet::new(), tokens, held_by_token, stamp: CREATOR_STAMP, limits }
     }
 
     /// Records that a session belongs to a scoped token. Call it before the session holds anything.
@@ -91,7 +103,9 @@ impl Table {
     /// A scoped session's hold proves that only to itself.
     pub fn is_settled(&self, ino: InodeId, using: Using, asker: Option<SessionId>) -> bool {
         let is_trusted = |session| Some(session) == asker || !self.tokens.contains_key(&session);
-        self.rows.get(&ino).is_some_and(|row| row.holds.iter().any(|hold| hold.using >= using && is_trusted(hold.session)))
+        self.rows
+            .get(&ino)
+            .is_some_and(|row| !row.is_shared() && row.holds.iter().any(|hold| hold.using >= using && is_trusted(hold.session)))
     }
 
     pub fn row(&self, ino: InodeId) -> Row {
@@ -135,21 +149,44 @@ impl Table {
         // Lookups and listings leave the last eighth to open files and writers. A walk of a large tree must not make creates synchronous.
         let reserve = if matches!(ask, Ask::Look | Ask::Glimpse) { self.limits.grants_max / 8 } else { 0 };
         let has_room = self.held_all + reserve < self.limits.grants_max;
-        let new_stamp = (!is_list && has_room && !self.held_down(ino, now_ns)).then_some(self.stamp + 1);
-        let answer = self.change_hold(ino, asker.session, |row| row.ask(asker, ask, new_stamp));
-        match answer {
-            Answer::Granted { stamp } => self.stamp = self.stamp.max(stamp),
-            Answer::Recall(_) => self.note_recall(ino, now_ns),
+        let new_stamp = (!is_list && has_room && !self.held_down((ino, false), now_ns)).then_some(self.stamp + 1);
+        self.decide(ino, asker.session, now_ns, |row| row.ask(asker, ask, new_stamp))
+    }
+
+    /// See [`Row::claim`].
+    pub fn claim(&mut self, ino: InodeId, session: SessionId, claim: &Claim, now_ns: u64) -> Answer {
+        let has_room = self.held_all + self.parts < self.limits.grants_max;
+        let new_stamp = (has_room && !self.held_down((ino, true), now_ns)).then_some(self.stamp + 1);
+        self.decide(ino, session, now_ns, |row| row.claim(session, claim, new_stamp, now_ns))
+    }
+
+    /// Runs a decision of the row about a request of `session`.
+    pub fn decide(&mut self, ino: InodeId, session: SessionId, now_ns: u64, decision: impl FnOnce(&mut Row) -> Answer) -> Answer {
+        let answer = self.change_hold(ino, session, decision);
+        match &answer {
+            Answer::Granted { stamp } => self.stamp = self.stamp.max(*stamp),
+            Answer::Recall(holds) => self.note_recall((ino, holds[0].using == Using::Share), now_ns),
             _ => {}
         }
         answer
+    }
+
+    /// The inodes that have shares, or were recalled so often that they are held down, with the sessions that hold them.
+    pub fn contended(&self, now_ns: u64) -> BTreeMap<InodeId, Vec<SessionId>> {
+        let held_down = self.past.keys().filter(|key| self.held_down(**key, now_ns)).map(|(ino, _)| ino);
+        let holders = |ino: &InodeId| self.row(*ino).holds.iter().map(|hold| hold.session).collect();
+        self.shared.iter().chain(held_down).map(|ino| (*ino, holders(ino))).collect()
     }
 
     /// Checks that `session` is the writer of what a batch changes, and makes it the writer of the new inodes.
     pub fn admit_batch(&mut self, session: SessionId, steps: &[Step]) -> MetaResult<()> {
         for step in steps {
             let subject = step.change.subject();
-            if self.rows.get(&subject).and_then(Row::writer) != Some(session) {
+            let is_permitted = match &step.change {
+                Change::CreateClaimed { name, .. } => self.change(subject, |row| row.admit_create(session, name)),
+                _ => self.rows.get(&subject).and_then(Row::writer) == Some(session),
+            };
+            if !is_permitted {
                 return Err(MetaError::Invalid(format!("a batch changes {subject} without a write delegation")));
             }
             if let Some(ino) = step.change.created() {
@@ -180,7 +217,7 @@ impl Table {
     /// Sets [`Hold::lagging`]. A writer needs no mark, unless it may be about to become a reader.
     pub fn mark_lagging(&mut self, ino: InodeId, session: SessionId) {
         for hold in self.rows.get_mut(&ino).into_iter().flat_map(|row| &mut row.holds) {
-            hold.lagging |= hold.session == session && (hold.using == Using::Read || hold.called);
+            hold.lagging |= hold.session == session && (hold.using == Using::Read || hold.using == Using::Write && hold.called);
         }
     }
 
@@ -191,7 +228,7 @@ impl Table {
 
     /// The holder gives it back.
     pub fn release(&mut self, ino: InodeId, session: SessionId) {
-        self.change_hold(ino, session, |row| row.holds.retain(|hold| hold.session != session));
+        self.change_hold(ino, session, |row| row.remove(session));
     }
 
     /// The session is over. Returns what it held, in order.
@@ -264,10 +301,17 @@ impl Table {
         }
     }
 
-    /// Changes a row and forgets it when it says nothing.
-    fn change<T>(&mut self, ino: InodeId, change: impl FnOnce(&mut Row) -> T) -> T {
+    /// Changes a row and forgets it when it says nothing. Only the table itself may add or remove holds.
+    pub fn change<T>(&mut self, ino: InodeId, change: impl FnOnce(&mut Row) -> T) -> T {
         let row = self.rows.entry(ino).or_default();
+        let (parts, was_shared) = (row.parts(), row.is_shared());
         let result = change(row);
+        self.parts = self.parts + row.parts() - parts;
+        match (was_shared, row.is_shared()) {
+            (false, true) => _ = self.shared.insert(ino),
+            (true, false) => _ = self.shared.remove(&ino),
+            _ => {}
+        }
         if *row == Row::default() {
             self.rows.remove(&ino);
         }
@@ -276,16 +320,16 @@ impl Table {
 
     /// Forgets the inode's recent recalls, so that it can be granted again.
     pub fn end_hold_down(&mut self, ino: InodeId) {
-        self.past.remove(&ino);
+        self.past.remove(&(ino, false));
     }
 
-    fn held_down(&self, ino: InodeId, now_ns: u64) -> bool {
-        self.past.get(&ino).is_some_and(|p| now_ns < p.down_until_ns)
+    fn held_down(&self, key: (InodeId, bool), now_ns: u64) -> bool {
+        self.past.get(&key).is_some_and(|p| now_ns < p.down_until_ns)
     }
 
-    fn note_recall(&mut self, ino: InodeId, now_ns: u64) {
+    fn note_recall(&mut self, key @ (_, of_shares): (InodeId, bool), now_ns: u64) {
         let limits = self.limits;
-        if self.past.len() >= PAST_MAX && !self.past.contains_key(&ino) {
+        if self.past.len() >= PAST_MAX && !self.past.contains_key(&key) {
             let live = |p: &Past| now_ns < p.down_until_ns.max(p.since_ns + limits.hold_down_window_ns);
             self.past.retain(|_, p| live(p));
             if self.past.len() >= PAST_MAX {
@@ -293,12 +337,12 @@ impl Table {
                 return;
             }
         }
-        let past = self.past.entry(ino).or_insert(Past { since_ns: now_ns, recalls: 0, down_until_ns: 0 });
+        let past = self.past.entry(key).or_insert(Past { since_ns: now_ns, recalls: 0, down_until_ns: 0 });
         if now_ns.saturating_sub(past.since_ns) >= limits.hold_down_window_ns {
             *past = Past { since_ns: now_ns, recalls: 0, down_until_ns: past.down_until_ns };
         }
         past.recalls += 1;
-        if past.recalls >= limits.hold_down_recalls {
+        if past.recalls >= limits.hold_down_recalls.saturating_mul(if of_shares { SHARE_RECALLS_FACTOR } else { 1 }) {
             past.down_until_ns = now_ns + limits.hold_down_ns;
             past.recalls = 0;
             past.since_ns = now_ns;

@@ -9,7 +9,7 @@ use crate::stripes::{self, Net};
 use crate::tx::Tx;
 use crate::{KvRead, StateError, chunk, dir, keys, map, object, orphan};
 use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_proto::meta::{Command, MetaError, Publish, Reply};
+use holdfast_objstore_proto::meta::{Command, MetaError, Publish, Reply, WriteMode};
 use std::borrow::Cow;
 
 const SUID: u32 = 0o4000;
@@ -77,6 +77,18 @@ pub(crate) fn publish(tx: &mut Tx, ctx: Ctx, p: &Publish) -> Done<Reply> {
     dir::put(tx, p.ino, &inode);
     object::data_changed(tx, p.ino)?;
     Ok(Reply::Attr(inode.attr(p.ino)))
+}
+
+pub(crate) fn write(tx: &mut Tx, ctx: Ctx, mode: WriteMode, write: &Publish) -> Done<Reply> {
+    let inode = file_to_change(tx, write.ino)?;
+    let mut numbered = Publish { number: inode.number + 1, ..write.clone() };
+    match mode {
+        // Another mount may have committed a later write first.
+        WriteMode::Claimed if write.ctime < inode.ctime => numbered.mtime = inode.mtime,
+        WriteMode::Append => numbered = numbered.shifted(inode.size),
+        WriteMode::Claimed | WriteMode::At => {}
+    }
+    publish(tx, ctx, &numbered)
 }
 
 /// A Publish or Truncate that failed uses up its number all the same, so that those behind it are not refused for a gap.

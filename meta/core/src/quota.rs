@@ -19,6 +19,7 @@ use crate::tx::Tx;
 use crate::usage::{census, put_account};
 use crate::{KvRead, StateError, bucket, dir, format_level, ids, keys, level, object};
 use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_proto::meta::WriteMode;
 use holdfast_objstore_proto::meta::{Command, Kind, Limits, MetaError, Name, ProjectId, QuotaChange, Reply, Shape, Versioning};
 use holdfast_objstore_proto::{BucketId, InodeId};
 use serde::{Deserialize, Serialize};
@@ -32,6 +33,7 @@ pub(crate) struct QuotaPath(pub Name);
 pub(crate) fn may_refuse(command: &Command) -> bool {
     use Command as C;
     matches!(command, C::Create { .. } | C::CreateUnnamed { .. } | C::ChangeRange(_) | C::PutObject(_) | C::PutObjectWithUmask(..))
+        || matches!(command, C::Write(WriteMode::At | WriteMode::Append, _))
         || matches!(command, C::PutPart { .. } | C::CompleteUpload { .. } | C::CompleteUploadWithUmask { .. })
 }
 

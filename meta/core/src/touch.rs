@@ -7,6 +7,7 @@ use crate::fail::{Done, Fail};
 use crate::record::{BucketRecord, UploadRecord, load};
 use crate::versions::{History, Settings, Version};
 use crate::{KvRead, StateError, bucket, dir, keys, object};
+use holdfast_objstore_proto::meta::WriteMode;
 use holdfast_objstore_proto::meta::{Command, Kind, Name, RangeContent, RestoreStep, Shape, VersionChange, VersionId, Versioning};
 use holdfast_objstore_proto::{BucketId, InodeId};
 
@@ -66,7 +67,9 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
             out.extend(dir::find(kv, *to_dir, to)?.map(|d| change(d.ino)));
         }
         C::SetAttr { ino, .. } | C::Truncate { ino, .. } => out.push(change(*ino)),
-        C::Publish(p) => out.push(change(p.ino)),
+        // Its session has claimed the bytes, and nobody caches a shared file.
+        C::Write(WriteMode::Claimed, _) => {}
+        C::Publish(p) | C::Write(_, p) => out.push(change(p.ino)),
         C::SetXattr(set) => out.extend((!set.is_hidden()).then(|| change(set.ino))),
         C::ChangeRange(range) => {
             out.push(change(range.ino));

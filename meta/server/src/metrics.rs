@@ -28,6 +28,7 @@ pub struct Metrics {
     pub recalls: Counter,
     /// Writers asked for their changes without a recall.
     pub glimpses: Counter,
+    pub claims: Counter,
     /// Sessions ended against their will.
     pub evictions: Counter,
     /// Folds of the overlay into the durable state.
@@ -109,6 +110,7 @@ impl Metrics {
         r.register("grants_held", "delegations held now", self.grants_held.clone());
         r.register("recalls", "delegations recalled", self.recalls.clone());
         r.register("glimpses", "writers asked for their changes without a recall", self.glimpses.clone());
+        r.register("claims", "ranges and names granted to mounts that write together", self.claims.clone());
         r.register("evictions", "sessions evicted", self.evictions.clone());
         r.register("checkpoints", "checkpoints of the metadata database", self.checkpoints.clone());
         r.register("checkpoint_bytes", "bytes of changes in checkpoints", self.checkpoint_bytes.clone());

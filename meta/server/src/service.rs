@@ -33,6 +33,7 @@ mod replica;
 mod restore;
 mod scope;
 mod session;
+mod shares;
 mod status;
 mod storage;
 mod submit;

@@ -14,7 +14,7 @@ impl State {
 
     /// Takes what a Publish determines. The other attributes may have queued changes.
     pub fn absorb_published(&mut self, attr: &Attr) {
-        let Some(own) = &mut self.attr else { return };
+        let Some(own) = self.attr.as_mut().or_else(|| self.session.shared_attr_mut()) else { return };
         (own.number, own.mapped, own.flags, own.change) = (attr.number, attr.mapped, attr.flags, own.change.max(attr.change));
         (self.data.committed_size, self.data.resized_to) = (attr.size, 0);
         // The Publish was already sent when a loss cut its extents here.
@@ -56,7 +56,10 @@ impl State {
 
     /// A write has changed the data up to `end`.
     pub fn wrote(&mut self, end: u64, now: TimeNs, kill_suidgid: bool) {
-        if let Some(a) = &mut self.attr {
+        self.data.wrote_at = now;
+        // The latest time wins among shares, so a slow clock must still advance it.
+        let now = self.shared_attr().map_or(now, |shared| now.max(shared.ctime.saturating_add(1)));
+        if let Some(a) = self.attr.as_mut().or_else(|| self.session.shared_attr_mut()) {
             a.size = a.size.max(end);
             a.mtime = now;
             a.ctime = now;
@@ -70,6 +73,7 @@ impl State {
 
     /// Sets a size that cuts no committed data. The next Publish carries it.
     pub fn resize(&mut self, size: u64, now: TimeNs) {
+        self.data.will_change(size..u64::MAX);
         self.data.pages.truncate(size);
         self.data.unpublished.truncate(size);
         self.attr.iter_mut().for_each(|attr| attr.size = size);

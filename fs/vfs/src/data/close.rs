@@ -19,7 +19,7 @@ impl State {
     pub(crate) fn take_due_close(&mut self, now: u64) -> bool {
         let due = self.data.closed_at.take_if(|at| now.saturating_sub(*at) >= CLOSE_DELAY_NS).is_some();
         self.data.is_due_for_close |= due;
-        due && self.attr.as_ref().is_some_and(|a| a.nlink > 0)
+        due && self.written_attr().is_some_and(|a| a.nlink > 0)
     }
 }
 

@@ -11,6 +11,7 @@ impl Vfs {
         let handle = self.handle(id)?;
         handle.synced();
         let synced = self.sync_for(&handle).await;
+        let synced = synced.and(self.flush_other_writers(&handle.inode).await);
         // A handle that has lost its lock fails anyway, so its error says nothing about the data.
         handle.check_lock()?;
         synced.and(handle.inode.report_lost_updates(id)).and(handle.check_skipped())
@@ -27,6 +28,7 @@ impl Vfs {
         self.metrics().vfs_ops.inc();
         let dir = self.inode(node)?;
         let drained = self.session().await?.queue.drain().await;
+        let drained = drained.and(self.flush_other_writers(&dir).await);
         let errors = &mut dir.state.lock().errors;
         errors.check(&mut errors.at_open()).and(drained)
     }

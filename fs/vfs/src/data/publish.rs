@@ -4,6 +4,7 @@
 //! size is published only as far as the data before it is written.
 
 use crate::data::extent::Place;
+use holdfast_objstore_proto::meta::WriteMode;
 
 use crate::data::shorten::range_of;
 use crate::inode::Inode;
@@ -118,7 +119,7 @@ impl Vfs {
         if !self.is_current(s) {
             return Ok(None);
         }
-        let Some(attr) = &st.attr else {
+        let Some(attr) = st.written_attr().cloned() else {
             if st.data.unpublished.pending.is_empty() {
                 return Ok(None);
             }
@@ -149,6 +150,7 @@ impl Vfs {
             *landed = unpublished.landed;
         }
         st.data.shortened = None;
+        st.data.last_number = attr.number + 1;
         let fresh = st.data.unpublished.unnamed();
         st.data.unpublished.begin_publish(born);
         let mut extents = Vec::with_capacity(st.data.unpublished.pending.len());
@@ -207,9 +209,12 @@ impl Vfs {
             if st.data.dropped_data { st.data.committed_size.max(end) } else { snap.size }
         };
         let is_shortened = size < std::mem::replace(&mut snap.size, size);
+        let is_share = inode.state.lock().lease.share().is_some();
         for attempt in 0.. {
+            let publish = snap.to_publish(inode.ino, stripes.clone());
+            let command = if is_share { Command::Write(WriteMode::Claimed, publish) } else { Command::Publish(publish) };
             self.metrics().vfs_publishes.inc();
-            match self.submit_raw(s, Command::Publish(snap.to_publish(inode.ino, stripes.clone()))).await {
+            match self.submit_raw(s, command).await {
                 Ok(Reply::Attr(attr)) => {
                     self.metrics().vfs_extents_published.inc_by(snap.extents.len() as u64);
                     self.published(s, inode, &attr, &stripes, snap.attr_changes, snap.clear_suid);
@@ -222,7 +227,7 @@ impl Vfs {
                     self.unpublishable(inode, None);
                     return Err(unexpected(other));
                 }
-                Err(MetaError::PublishRefused(why)) if attempt < NUMBER_TRIES => {
+                Err(MetaError::PublishRefused(why)) if attempt < NUMBER_TRIES && !is_share => {
                     tracing::warn!(inode = %inode.ino, snap.number, why, "publish refused");
                     let (attr, _) = s.meta.getattr(inode.ino).await.map_err(|e| self.meta_error(s, e))?;
                     snap.number = attr.number + 1;
@@ -318,7 +323,15 @@ impl Vfs {
 
 /// Whether a Publish that was answered so is known not to be applied, now or later.
 pub(crate) fn refused(e: &MetaError) -> bool {
-    matches!(e, MetaError::PublishRefused(_) | MetaError::NoSpace | MetaError::Stale | MetaError::FileTooLarge | MetaError::Invalid(_))
+    matches!(
+        e,
+        MetaError::PublishRefused(_)
+            | MetaError::NoSpace
+            | MetaError::Stale
+            | MetaError::FileTooLarge
+            | MetaError::Invalid(_)
+            | MetaError::QuotaExceeded
+    )
 }
 
 /// The last landing a Publish takes, so that it names at most `max` extents, unless one landing alone brings more.

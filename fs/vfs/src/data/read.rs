@@ -313,7 +313,7 @@ impl Vfs {
         let (mut failed, mut wait) = (Vec::new(), ReadWait::default());
         loop {
             let MapPart { file_size: size, extents, .. } =
-                s.meta.map_part(handle.inode.ino, wanted.clone()).await.map_err(|e| self.meta_error(&s, e))?;
+                s.meta.read_map(handle.inode.ino, range.clone(), wanted.end).await.map_err(|e| self.meta_error(&s, e))?;
             let range = range.start..range.end.min(size);
             if range.is_empty() {
                 return Ok(Vec::new());

@@ -26,9 +26,10 @@ impl Vfs {
         loop {
             let size = match self.hold(&inode, Use::Read).await? {
                 // Shared: all of it counts as data, which is always allowed.
-                Mode::Through(attr) if seek == Seek::Data && offset < attr.size => return Ok(offset),
-                Mode::Through(attr) if offset < attr.size => return Ok(attr.size),
-                Mode::Through(_) => return Err(Error::NoSuchOffset),
+                Mode::Through(_) => {
+                    let size = self.current_attr(&inode).await?.size;
+                    return (offset < size).then_some(if seek == Seek::Data { offset } else { size }).ok_or(Error::NoSuchOffset);
+                }
                 Mode::Held => inode.state.lock().size(),
             };
             if offset >= size || (at >= size && seek == Seek::Data) {
@@ -77,6 +78,10 @@ impl Vfs {
 }
 
 impl State {
+    pub(crate) fn has_unpublished(&self, bytes: &std::ops::Range<u64>) -> bool {
+        !bytes.is_empty() && self.first_unpublished(bytes.start).is_some_and(|first| first < bytes.end)
+    }
+
     /// Where the first bytes from `at` on begin that metadata does not know of.
     fn first_unpublished(&self, at: u64) -> Option<u64> {
         let all = at..u64::MAX;

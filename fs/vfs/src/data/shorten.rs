@@ -12,7 +12,7 @@ impl State {
     pub(crate) fn shorten(&mut self, lost: impl IntoIterator<Item = Range<u64>>) -> Option<u64> {
         let committed = self.data.truncating.unwrap_or(self.data.committed_size);
         let end = lost.into_iter().filter(|range| range.end > committed).map(|range| range.start.max(committed)).min()?;
-        let attr = self.attr.as_mut()?;
+        let attr = self.attr.as_mut().or_else(|| self.session.shared_attr_mut())?;
         attr.size = attr.size.min(end);
         self.data.pages.truncate(end);
         self.data.unpublished.truncate(end);

@@ -1,7 +1,7 @@
 //! Writes without a delegation. Each is durable and published before it is answered.
 
 use super::garbage::Unnamed;
-use super::publish::{Snapshot, refused};
+use super::publish::refused;
 use super::write::FILE_BYTES_MAX;
 use crate::inode::Inode;
 use crate::session::unexpected;
@@ -10,11 +10,11 @@ use crate::vfs::Vfs;
 use bytes::Bytes;
 use holdfast_meta_client::{MetaError, Use};
 use holdfast_objstore_proto::StripeMeta;
-use holdfast_objstore_proto::meta::{CHUNK_BYTES, Command, Extent, Inline, Reply};
+use holdfast_objstore_proto::meta::{ANY_NUMBER, CHUNK_BYTES, Command, Extent, Inline, Publish, Reply, WriteMode};
 use holdfast_objstore_proto::stripe::{INLINE_BYTES_MAX, STRIPE_BYTES_MAX};
 use std::sync::Arc;
 
-/// Tries to publish a write against others who publish to the same file.
+/// Tries to publish a write against others who publish to the same file, below format level 5.
 const THROUGH_TRIES: usize = 1000;
 
 impl Vfs {
@@ -41,34 +41,43 @@ impl Vfs {
         if lost {
             return Err(Error::Io);
         }
-        let _order = inode.order.lock().await;
+        let (len, is_one_command) = (data.len() as u64, s.meta.has_shares());
+        let _order = if is_one_command { None } else { Some(inode.order.lock().await) };
+        let publish = |number, at: u64| {
+            let (extents, now) = (extents_over(at, bare.iter().chain(&stripes)), self.now());
+            let (stripes, inline) = (stripes.clone(), inline.clone());
+            Publish { ino: inode.ino, number, extents, stripes, inline, size: at + len, mtime: now, ctime: now, clear_suid: kill_suidgid }
+        };
         for _ in 0..THROUGH_TRIES {
-            let granting = self.granting();
-            let (attr, grant) = s.meta.getattr(inode.ino).await.map_err(|e| self.meta_error(&s, e))?;
-            if self.granted(&s, &granting, inode, &attr, grant, Use::Read) {
-                return Ok(false);
-            }
-            let at = offset.unwrap_or(attr.size);
-            let end = at.saturating_add(data.len() as u64);
-            if end > FILE_BYTES_MAX {
-                return Err(Error::FileTooLarge);
-            }
-            let extents = extents_over(at, bare.iter().chain(&stripes));
-            let publish =
-                Snapshot::of_write(&attr, extents, inline.clone(), self.now(), kill_suidgid).to_publish(inode.ino, stripes.clone());
+            let command = match offset {
+                Some(at) if is_one_command => Command::Write(WriteMode::At, publish(ANY_NUMBER, at)),
+                None if is_one_command => Command::Write(WriteMode::Append, publish(ANY_NUMBER, 0)),
+                _ => {
+                    let granting = self.granting();
+                    let (attr, grant) = s.meta.getattr(inode.ino).await.map_err(|e| self.meta_error(&s, e))?;
+                    self.granted(&s, &granting, inode, &attr, grant, Use::Read);
+                    let publish = publish(attr.number + 1, offset.unwrap_or(attr.size));
+                    if publish.size > FILE_BYTES_MAX {
+                        return Err(Error::FileTooLarge);
+                    }
+                    Command::Publish(Publish { size: publish.size.max(attr.size), ..publish })
+                }
+            };
+            let Some(_publishing) = PublishingThrough::begin(inode) else { return Ok(false) };
             self.metrics().vfs_publishes.inc();
             written.named();
-            let _publishing = PublishingThrough::begin(inode);
-            let answer = self.submit_raw(&s, Command::Publish(publish)).await;
+
+            let answer = self.submit_raw(&s, command).await;
             if answer.as_ref().is_err_and(refused) {
                 written.stripes = stripes.clone();
             }
             match answer {
                 Ok(Reply::Attr(attr)) => {
+                    let end = offset.map_or(attr.size, |at| at + len);
                     self.learned(&s, inode, &attr);
                     let mut st = inode.state.lock();
                     st.data.map.forget();
-                    st.kept_meanwhile(&(at..end));
+                    st.kept_meanwhile(&(end - len..end));
                     if st.lease.is_held() && self.is_current(&s) {
                         // A grant that came since may have been written under; that is no reason to hide this.
                         if let Some(own) = st.attr.as_mut().filter(|own| own.change <= attr.change) {
@@ -78,7 +87,7 @@ impl Vfs {
                     return Ok(true);
                 }
                 Ok(other) => return Err(unexpected(other)),
-                Err(MetaError::PublishRefused(_)) => tokio::task::yield_now().await,
+                Err(MetaError::PublishRefused(_)) if !is_one_command => tokio::task::yield_now().await,
                 Err(e) => return Err(self.meta_error(&s, e)),
             }
         }
@@ -91,15 +100,20 @@ impl Vfs {
 struct PublishingThrough<'a>(&'a Inode);
 
 impl<'a> PublishingThrough<'a> {
-    fn begin(inode: &'a Inode) -> Self {
-        inode.state.lock().data.publishing_through = true;
-        Self(inode)
+    /// `None` if the inode is held.
+    fn begin(inode: &'a Inode) -> Option<Self> {
+        let mut st = inode.state.lock();
+        if st.lease.is_held() {
+            return None;
+        }
+        st.data.publishing_through += 1;
+        Some(Self(inode))
     }
 }
 
 impl Drop for PublishingThrough<'_> {
     fn drop(&mut self) {
-        self.0.state.lock().data.publishing_through = false;
+        self.0.state.lock().data.publishing_through -= 1;
         self.0.changed.notify_waiters();
     }
 }

@@ -10,6 +10,7 @@ use crate::session::acquire::Mode;
 use crate::types::{Error, Result};
 use crate::vfs::Vfs;
 use holdfast_meta_client::{MetaError, Use};
+use holdfast_objstore_proto::meta::ANY_NUMBER;
 use holdfast_objstore_proto::meta::{AttrChange, Command, Reply, TimeNs};
 use std::sync::Arc;
 
@@ -94,7 +95,8 @@ impl Vfs {
                     if self.granted(&s, &granting, inode, &attr, grant, Use::Read) && matches!(mode, Mode::Through(_)) {
                         return Ok(None);
                     }
-                    attr.number + 1
+                    // Writes that need no number would otherwise win every time.
+                    if s.meta.has_shares() { ANY_NUMBER } else { attr.number + 1 }
                 }
             };
             match self.submit_raw(&s, Command::Truncate { ino: inode.ino, number: next, size, mtime: now }).await {

@@ -9,11 +9,13 @@ use super::route::{self, Conditions, Durability, Route};
 use crate::handle::Handle;
 use crate::inode::{Inode, State};
 use crate::session::acquire::Mode;
+use crate::session::share::RangeClaim;
 use crate::types::{Error, Result, WriteArgs};
 use crate::vfs::Vfs;
 use holdfast_meta_client::Use;
 use holdfast_objstore_proto::meta::CHUNK_BYTES;
 use holdfast_objstore_proto::stripe::{INLINE_BYTES_MAX, STRIPE_BYTES_MAX};
+use std::ops::Range;
 use std::sync::Arc;
 
 /// The highest offset a file can have data at: chunk numbers are 32 bits, and `off_t` is signed.
@@ -44,9 +46,23 @@ impl Admitted<'_> {
         !self.args.direct && self.handle.is_some_and(Handle::is_paged)
     }
 
+    fn range(&self) -> Option<Range<u64>> {
+        self.offset.map(|at| at..at + self.len)
+    }
+
+    /// The kernel has no pages under a share.
+    fn may_use_share(&self) -> bool {
+        self.handle.is_some() && !self.is_paged()
+    }
+
+    fn may_buffer(&self, st: &State) -> bool {
+        let is_delegated = st.lease.may_buffer() && !st.data.is_publishing_through();
+        is_delegated || self.may_use_share() && self.range().is_some_and(|range| st.has_claimed(&range))
+    }
+
     /// The offset at which it starts, or `None` if it must begin again. Ask in the critical section that takes the data.
     fn start(&self, st: &State) -> Result<Option<u64>> {
-        if !st.lease.may_buffer() || st.errors.seq != self.errors {
+        if !self.may_buffer(st) || st.errors.seq != self.errors {
             return Ok(None);
         }
         let at = self.offset.unwrap_or_else(|| st.append_offset());
@@ -123,21 +139,37 @@ impl Vfs {
         evicted.map_or(Ok(()), |generation| Err(self.refuse_mapped_page(write.inode, generation)))
     }
 
+    /// Also returns whether the write may stay on this mount. `None`: begin again.
+    async fn hold_for_write(&self, write: &Admitted<'_>) -> Result<Option<(Mode, bool)>> {
+        if let Some(attr) = self.recent_refusal(write.inode).filter(|_| write.may_use_share()) {
+            return Ok(Some((Mode::Through(attr), false)));
+        }
+        let mode = match self.hold(write.inode, Use::Write).await? {
+            Mode::Through(_) if write.is_paged() && self.is_shared() => Box::pin(self.hold_for_page(write.inode, false)).await?,
+            Mode::Through(attr) if write.may_use_share() && self.is_shared() => {
+                return Ok(match Box::pin(self.claim_range(write.inode, write.range(), &attr)).await? {
+                    RangeClaim::Granted => Some((Mode::Through(attr), true)),
+                    RangeClaim::Refused => Some((Mode::Through(attr), false)),
+                    RangeClaim::Ended => None,
+                });
+            }
+            mode => mode,
+        };
+        let is_held = matches!(mode, Mode::Held);
+        Ok(Some((mode, is_held)))
+    }
+
     /// False: the delegation or the count of errors has changed, begin again.
     async fn try_write(&self, write: &mut Admitted<'_>) -> Result<bool> {
         let Admitted { args, inode, len, .. } = *write;
         self.check_session(write)?;
-        let mode = match self.hold(inode, Use::Write).await? {
-            Mode::Through(_) if write.is_paged() && self.is_shared() => Box::pin(self.hold_for_page(inode, false)).await?,
-            mode => mode,
-        };
+        let Some((mode, is_delegated)) = self.hold_for_write(write).await? else { return Ok(false) };
         // A page of a mapping lies within the file.
         let end = if args.from_cache { Some(0) } else { write.offset.map(|at| at + len) };
         let _reserved = self.reserve_growth(inode, &mode, end, len).await?;
         self.await_write_lease(write.handle).await?;
         self.check_session(write)?;
 
-        let is_delegated = matches!(mode, Mode::Held);
         let is_tight = is_delegated && !args.from_cache && self.is_tight(len);
         if is_tight {
             self.write_back_buffered().await;
@@ -145,7 +177,7 @@ impl Vfs {
         if is_tight || !is_delegated {
             self.yield_to_other_mounts(len).await;
         }
-        let may_write_behind = self.config.write_behind && inode.state.lock().lease.may_cache();
+        let may_write_behind = self.config.write_behind && !inode.state.lock().lease.is_recalled();
         let gathers = args.direct && args.data.len() > BATCHED_WRITE_BYTES_MAX && self.gathers(write);
         let is_taken = match route::choose(args, write.durability, Conditions { is_delegated, is_tight, may_write_behind, gathers }) {
             Route::Through => {
@@ -179,6 +211,12 @@ impl Vfs {
 
     fn touch_for(&self, write: &Admitted<'_>, st: &mut State) {
         self.touch(write.inode, st);
+        if let Some(range) = write.range() {
+            st.data.will_change(range);
+        }
+        if !write.may_use_share() {
+            st.kernel.note_paged_write();
+        }
         if write.handle.is_some_and(Handle::updates) {
             st.note_update(self.clock.boot_ns());
         }
@@ -303,7 +341,7 @@ impl Vfs {
             let (departed, below) = {
                 let mut guard = inode.state.lock();
                 let st = &mut *guard;
-                if !st.lease.may_buffer() || st.errors.seq != errors {
+                if !write.may_buffer(st) || st.errors.seq != errors {
                     return if from == 0 { Ok(false) } else { Err(Error::Io) };
                 }
                 let start = *at.get_or_insert_with(|| offset.unwrap_or_else(|| st.append_offset()));

@@ -284,7 +284,7 @@ impl Vfs {
         let len = stripes.iter().map(|stripe| stripe.len).sum();
         let end = st.data.unpublished.land_all(flights.iter().map(|d| (d.seq, d.bytes() as u32)), &stripes, inline);
         landed(&mut st, end);
-        let recalled = !st.lease.may_cache();
+        let recalled = !st.lease.may_cache() && st.lease.usable_share().is_none();
         let is_overwrite = end.is_some_and(|end| end <= st.data.committed_size);
         drop(st);
         if !is_inline {

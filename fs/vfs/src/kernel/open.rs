@@ -47,12 +47,15 @@ impl Vfs {
             if flags & libc::O_TRUNC != 0 {
                 self.truncate(inode, 0, kill_suidgid).await?;
             }
+            // Pages need a delegation, so a reader with pages would take the file from its writer again and again.
+            let is_contended = inode.state.lock().session.is_contended();
+            let follows_writer = is_contended && !writes && self.is_shared() && s.meta.has_shares() && !s.meta.delegations().crowded;
             let mode = self.hold(inode, if writes { Use::Write } else { Use::Read }).await?;
             let handle = self.handle(id)?;
             // Without a lease, the kernel does not revalidate before a read. It could then show a page that a peer has overwritten.
             let has_peer = self.has_local_peer();
             let mut st = inode.state.lock();
-            let shared = matches!(mode, Mode::Through(_)) || !st.lease.may_cache();
+            let shared = follows_writer || matches!(mode, Mode::Through(_)) || !st.lease.may_cache();
             // Without FOPEN_DIRECT_IO, O_DIRECT takes the kernel's generic direct path, which keeps the page cache coherent.
             let uncached = self.kernel().coherent_direct_io && (shared || flags & libc::O_DIRECT != 0);
             // The page cache shows a write before we have it, and splits an append at page borders. Other mounts would notice both.

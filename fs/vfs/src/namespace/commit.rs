@@ -171,7 +171,7 @@ fn keep_later_writes(mut step: Step, subject: &Inode, writes: u64) -> Step {
 /// An upper bound on a step's encoded size.
 fn encoded_bytes(step: &Step) -> usize {
     640 + match &step.change {
-        Change::Create { target, .. } => target.len(),
+        Change::Create { target, .. } | Change::CreateClaimed { target, .. } => target.len(),
         Change::Publish(publish) => {
             let stripes: usize = publish.stripes.iter().map(|stripe| 64 + 3 * stripe.osds.len()).sum();
             40 * publish.extents.len() + stripes + publish.inline.iter().map(|inline| 32 + inline.data.len()).sum::<usize>()

@@ -14,6 +14,7 @@ use crate::vfs::Vfs;
 use bytes::Bytes;
 use holdfast_meta_client::rules::{self, New, Renaming};
 use holdfast_meta_client::{CREATOR_STAMP, Grant, MetaResult, Use};
+use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Amount, Attr, AttrChange, Change, InodeFlags, Kind, RenameMode, Step, TimeNs};
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -72,10 +73,23 @@ impl Drop for Changing<'_> {
 
 impl Vfs {
     /// Orders a synchronous command after all queued changes. Call it before taking [`Inode::order`], which the queue needs.
-    pub(crate) async fn begin_change<'a>(&'a self, s: &Session, inodes: &[&'a Inode]) -> Result<Changing<'a>> {
+    pub(crate) async fn begin_change<'a>(&'a self, s: &Arc<Session>, inodes: &[&'a Inode]) -> Result<Changing<'a>> {
         inodes.iter().for_each(|inode| inode.state.lock().namespace.changing += 1);
         let changing = Changing { vfs: self, inodes: inodes.into() };
         s.queue.drain().await?;
+        for file in inodes.iter().filter(|inode| inode.kind == Kind::File) {
+            let share = {
+                let mut st = file.state.lock();
+                st.data.will_change(0..u64::MAX);
+                st.lease.share()
+            };
+            // The command would wait for the share's recall, and that for the inode's order.
+            if let Some(stamp) = share
+                && let Some(file) = self.cached_inode(file.ino)
+            {
+                Box::pin(self.return_share(s, &file, stamp)).await;
+            }
+        }
         // A file's attributes are updated from the reply. The others are fetched again.
         inodes.iter().filter(|inode| inode.kind != Kind::File).for_each(|inode| inode.state.lock().attr = None);
         Ok(changing)
@@ -92,7 +106,10 @@ impl Vfs {
             return Ok(false);
         }
         s.queue.wait_for_room().await?;
-        if inode.until(|st| (!st.lease.is_glimpsed()).then(|| !st.may_queue(s) && !st.lease.is_recalled())).await {
+        if inode
+            .until(|st| (!st.lease.is_glimpsed()).then(|| !st.may_queue(s) && !st.lease.is_recalled() && st.lease.share().is_none()))
+            .await
+        {
             self.request(s, inode, Use::Write).await?;
         }
         self.await_lease().await?;
@@ -122,7 +139,7 @@ impl Vfs {
     pub(crate) async fn queue_create(&self, s: &Arc<Session>, dir: &Arc<Inode>, create: &Change) -> Result<Option<(Arc<Inode>, Attr)>> {
         let &Change::Create { ref name, ino, kind, mode, owner, rdev, ref target, .. } = create else { return Ok(None) };
         if !self.delegate_vacancy(s, dir, name).await? {
-            return Ok(None);
+            return Box::pin(self.queue_claimed_create(s, dir, create)).await;
         }
         let Some(_reserved) = self.reserve(dir, Amount::ONE_FILE).await? else { return Ok(None) };
         let (inode, now) = (self.looked_up(ino, kind), self.now());
@@ -135,20 +152,24 @@ impl Vfs {
             return Ok(None);
         };
         attr.flags = dir_attr.flags.inherited(kind);
-        st.lease.grant(Grant::Excl { stamp: CREATOR_STAMP }, Use::Write);
-        (st.attr, st.namespace.private) = (Some(attr.clone()), true);
-        st.kernel.created(attr.size);
-        st.namespace.quota = parent.namespace.quota;
-        match kind {
-            Kind::Dir => self.entries_of(&mut st).start_empty(dir.ino),
-            Kind::Symlink => st.namespace.target = Some((target.clone(), self.resident.charge(target.len()))),
-            _ => {}
-        }
+        self.hold_created(&mut st, &attr, target, (dir.ino, parent.namespace.quota));
         parent.attr = Some(dir_attr);
         self.entries_of(&mut parent).change(name, Slot::Present(ino));
         self.enqueue(s, Some(Step { at: now, change: create.clone() }), &mut [(dir, &mut parent), (&inode, &mut st)]);
         st.namespace.creation = st.namespace.queued;
         Ok(Some((inode.clone(), attr)))
+    }
+
+    pub(super) fn hold_created(&self, st: &mut State, attr: &Attr, target: &Bytes, (parent, quota): (InodeId, Scope)) {
+        st.lease.grant(Grant::Excl { stamp: CREATOR_STAMP }, Use::Write);
+        (st.attr, st.namespace.private) = (Some(attr.clone()), true);
+        st.kernel.created(attr.size);
+        st.namespace.quota = quota;
+        match attr.kind {
+            Kind::Dir => self.entries_of(st).start_empty(parent),
+            Kind::Symlink => st.namespace.target = Some((target.clone(), self.resident.charge(target.len()))),
+            _ => {}
+        }
     }
 
     pub(crate) async fn queue_link(&self, s: &Arc<Session>, dir: &Arc<Inode>, name: &Bytes, inode: &Arc<Inode>) -> Result<Option<Attr>> {

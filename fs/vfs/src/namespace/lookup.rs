@@ -100,7 +100,11 @@ impl Vfs {
                 Err(MetaError::Stale) => {}
                 Err(e) => return Err(self.meta_error(s, e)),
             },
-            Slot::Unknown => {}
+            Slot::Unknown => {
+                if let Some(found) = self.find_claimed(dir, name) {
+                    return Ok((Some(found), Grant::Through));
+                }
+            }
         }
         let looked = s.meta.lookup(dir.ino, name.clone()).await.map_err(|e| self.meta_error(s, e))?;
         let found = looked.entry.map(|entry| self.found(s, &granting, entry.attr, looked.grant));

@@ -66,6 +66,7 @@ impl Vfs {
         if !self.is_current(s) {
             return false;
         }
+        st.session.is_contended = grant == Grant::Through && !st.lease.is_held();
         if inode.kind != Kind::File {
             self.accept_grant(s, inode, &mut st, grant, using);
             if st.attr.is_none() {
@@ -102,6 +103,7 @@ impl Vfs {
         }
         let is_new = st.lease.grant(grant, using) == Granted::New;
         if is_new {
+            debug_assert_eq!(st.lease.share(), None, "the service recalls a share before any grant");
             self.bury(st.discard());
         }
         self.note_held(inode, st);
@@ -152,8 +154,15 @@ impl Vfs {
     pub(crate) async fn hold_any(&self, inode: &Inode, using: Use) -> Result<Mode> {
         self.await_lease().await?;
         let is_settled = |st: &State| st.lease.standing(using.held()) != Standing::No || (st.lease.is_held() && st.lease.is_recalled());
-        let mode = if is_settled(&inode.state.lock()) { Mode::Held } else { self.request(&*self.session().await?, inode, using).await? };
-        inode.until(|st| (!self.leased || !st.data.is_publishing_through() || !st.lease.is_held()).then_some(())).await;
+        let known = match &*inode.state.lock() {
+            st if is_settled(st) => Some(Mode::Held),
+            st => st.shared_attr().filter(|_| matches!(using, Use::Read | Use::Write)).cloned().map(Mode::Through),
+        };
+        let mode = match known {
+            Some(mode) => mode,
+            None => self.request(&*self.session().await?, inode, using).await?,
+        };
+        inode.until(|st| (!st.data.is_publishing_through() || !st.lease.is_held()).then_some(())).await;
         Ok(mode)
     }
 

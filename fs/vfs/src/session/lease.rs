@@ -8,6 +8,8 @@ use holdfast_meta_client::{Grant, Use};
 
 #[cfg(test)]
 mod model;
+#[cfg(test)]
+mod share_model;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Held {
@@ -28,6 +30,8 @@ pub struct Lease {
     glimpsed: bool,
     /// Unanswered requests for the write delegation.
     acquiring: u32,
+    /// The stamp of a share. It excludes `held`, and is ending once `recalled` has reached it.
+    share: Option<u64>,
 }
 
 /// What an operation may do.
@@ -165,6 +169,45 @@ impl Lease {
         }
     }
 
+    /// The share, also while it is ending.
+    pub fn share(&self) -> Option<u64> {
+        self.share
+    }
+
+    /// The share under which changes may be buffered.
+    pub fn usable_share(&self) -> Option<u64> {
+        self.share.filter(|stamp| *stamp > self.recalled)
+    }
+
+    pub fn was_recalled(&self) -> bool {
+        self.recalled > 0
+    }
+
+    /// Records the answer to a claim.
+    pub fn grant_share(&mut self, grant: Grant) -> Granted {
+        match (grant, self.share) {
+            (Grant::Excl { stamp }, None) if stamp > self.recalled && self.held.is_none() => {
+                self.share = Some(stamp);
+                Granted::New
+            }
+            (Grant::Excl { stamp }, Some(_)) if self.usable_share() == Some(stamp) => Granted::Already,
+            _ => Granted::No,
+        }
+    }
+
+    /// Returns the share that a recall of `stamp` ends.
+    pub fn recall_share(&mut self, stamp: u64) -> Option<u64> {
+        let share = self.share.filter(|share| *share <= stamp)?;
+        self.seen_recall(stamp);
+        Some(share)
+    }
+
+    /// Everything under the share is committed.
+    pub fn end_share(&mut self) {
+        debug_assert_eq!(self.usable_share(), None);
+        self.share = None;
+    }
+
     /// Begins a recall; false when it takes nothing that is held.
     pub fn recall(&mut self, stamp: u64) -> bool {
         match self.held {
@@ -189,7 +232,7 @@ impl Lease {
 
     /// Gives the grant back of our own accord; answers its stamp if there was one.
     pub fn release(&mut self) -> Option<u64> {
-        let stamp = self.held.take().map(|held| held.stamp).max(self.declined.take())?;
+        let stamp = self.held.take().map(|held| held.stamp).max(self.declined.take()).max(self.share.take())?;
         self.recalled = self.recalled.max(stamp);
         Some(stamp)
     }

@@ -136,7 +136,15 @@ impl Vfs {
         }
         self.sessions.recent.lock().note(recall.ino, recall.stamp);
         let Some(inode) = self.inodes.get(&recall.ino).map(|i| i.clone()) else { return done() };
-        if !inode.state.lock().lease.recall(recall.stamp) {
+        let (share, is_held) = {
+            let lease = &mut inode.state.lock().lease;
+            (lease.recall_share(recall.stamp), lease.recall(recall.stamp))
+        };
+        if let Some(stamp) = share {
+            self.metrics().vfs_recalls.inc();
+            return Box::pin(async move { self.yield_share(&session, &inode, stamp, false).await });
+        }
+        if !is_held {
             return done();
         }
         self.metrics().vfs_recalls.inc();

@@ -4,6 +4,7 @@ use super::session::{OnDrop, Session, timed_out};
 use super::wire::{Answer, BATCH_MAX, Call, UPLOADS_MAX};
 use crate::MapPart;
 use crate::takeover::{Inherited, Takeover};
+use crate::{Claim, Claimed};
 use crate::{Delegations, DirPage, DirQuery, Grant, Looked, Meta, MetaError, MetaResult, SpaceCredit, Use};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
@@ -123,6 +124,31 @@ impl Meta for Remote {
             }
             MapPart::of_chunks(self, ino, range).await
         })
+    }
+
+    fn read_map(&self, ino: InodeId, range: Range<u64>, ahead: u64) -> BoxFuture<'_, MetaResult<MapPart>> {
+        Box::pin(async move {
+            if self.has_shares() {
+                let request = Call::ReadMap { ino, range: range.clone(), ahead };
+                let (start, page) = call!(self.0, request, Answer::MapPart(start, page) => (start, page)).await?;
+                if start <= range.start && range.end <= page.end {
+                    return Ok(MapPart { file_size: page.file_size, range: start..page.end, extents: page.decode()? });
+                }
+            }
+            self.map_part(ino, range.start..ahead).await
+        })
+    }
+
+    fn has_shares(&self) -> bool {
+        self.0.level.allows(FormatLevel::V5)
+    }
+
+    fn claim(&self, ino: InodeId, claim: Claim) -> BoxFuture<'_, MetaResult<Claimed>> {
+        call!(self.0, Call::Claim(ino, claim), Answer::Claimed(claimed) => claimed)
+    }
+
+    fn flush(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<()>> {
+        call!(self.0, Call::Flush(ino), Answer::Flushed => ())
     }
 
     fn next_chunk(&self, ino: InodeId, from: u32) -> BoxFuture<'_, MetaResult<Option<u32>>> {

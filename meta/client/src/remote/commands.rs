@@ -4,6 +4,7 @@ use super::wire::Sequence;
 use holdfast_meta_core::limits::REPLIES_MAX;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::Command;
+use holdfast_objstore_proto::meta::WriteMode;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
@@ -21,7 +22,10 @@ impl Commands {
     /// The command's number, or `None` while the leader's reply table has no room for it.
     pub fn number(&mut self, command: &Command) -> Option<u64> {
         // Half of the table is kept for answering recalls. Otherwise two mounts with full windows could wait for each other.
-        let answers_recall = matches!(command, Command::Publish(_) | Command::Batch(_) | Command::GrantStripes { .. });
+        let answers_recall = matches!(
+            command,
+            Command::Publish(_) | Command::Write(WriteMode::Claimed, _) | Command::Batch(_) | Command::GrantStripes { .. }
+        );
         if self.last - self.acked() >= if answers_recall { REPLIES_MAX } else { REPLIES_MAX / 2 } {
             return None;
         }
@@ -52,7 +56,7 @@ fn changed_inodes(command: &Command) -> Option<[InodeId; 2]> {
         Command::SetAttr { ino, .. } | Command::Truncate { ino, .. } => Some([*ino; 2]),
         Command::SetXattr(change) => Some([change.ino; 2]),
         Command::ChangeRange(change) => Some([change.ino; 2]),
-        Command::Publish(publish) => Some([publish.ino; 2]),
+        Command::Publish(publish) | Command::Write(_, publish) => Some([publish.ino; 2]),
         _ => None,
     }
 }

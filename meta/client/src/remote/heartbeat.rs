@@ -7,6 +7,7 @@ use super::route::Leader;
 use super::session::{Link, RESEND_PAUSE, Session, TIMEOUT_MIN};
 use super::wire::{Callback, LeaseRequest, Notice, POLL_WAIT, Recalls, Renewal, Tenure, Update};
 use crate::{Glimpsed, MetaError, MetaResult, Recall};
+use futures::future::BoxFuture;
 use holdfast_objstore_proto::InodeId;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -140,7 +141,10 @@ impl Session {
                 after = number;
                 match callback {
                     Callback::Recall(recall) => self.answer_recall(recall),
-                    Callback::Glimpse { ino, stamp } => self.answer_glimpse(leader.tenure, ino, stamp),
+                    Callback::Glimpse { ino, stamp } => self.answer_glimpse(leader.tenure, ino, stamp, self.events.glimpse(ino, stamp)),
+                    Callback::Peek { ino, stamp, wanted } => {
+                        self.answer_glimpse(leader.tenure, ino, stamp, self.events.peek(ino, stamp, wanted))
+                    }
                 }
             }
         }
@@ -157,8 +161,8 @@ impl Session {
         }
     }
 
-    fn answer_glimpse(self: &Arc<Self>, tenure: Tenure, ino: InodeId, stamp: u64) {
-        let (session, answer) = (self.clone(), self.events.glimpse(ino, stamp));
+    fn answer_glimpse(self: &Arc<Self>, tenure: Tenure, ino: InodeId, stamp: u64, answer: BoxFuture<'static, Glimpsed>) {
+        let session = self.clone();
         self.runtime.spawn(async move {
             let answer = answer.await;
             let mut state = session.state.lock();

@@ -4,6 +4,7 @@
 
 use crate::locks::{Conflict, Lock, LockChange, LockOutcome, LockTest};
 use crate::takeover::{Inherited, Takeover};
+use crate::{Claim, Claimed, Wanted};
 use crate::{Delegations, DirPage, DirQuery, Glimpsed, Grant, Looked, MetaError, MetaResult, Recall, SpaceCredit, Traffic, Use};
 use bytes::Bytes;
 use holdfast_objstore_base::level::FormatLevel;
@@ -95,6 +96,7 @@ pub type Recalls = Vec<(u64, Callback)>;
 pub enum Callback {
     Recall(Recall),
     Glimpse { ino: InodeId, stamp: u64 },
+    Peek { ino: InodeId, stamp: u64, wanted: Wanted },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -222,6 +224,9 @@ pub enum Call {
     Quota { bucket: BucketId, target: QuotaTarget },
     TakeOver(Takeover),
     MapPart { ino: InodeId, range: std::ops::Range<u64> },
+    Claim(InodeId, Claim),
+    ReadMap { ino: InodeId, range: std::ops::Range<u64>, ahead: u64 },
+    Flush(InodeId),
 }
 
 impl Call {
@@ -230,6 +235,7 @@ impl Call {
         match self {
             Self::Submit(command) => command.level(),
             Self::Protection(_) | Self::Version { .. } | Self::ListVersions { .. } | Self::Quota { .. } => FormatLevel::V3,
+            Self::Claim(..) | Self::ReadMap { .. } | Self::Flush(_) => FormatLevel::V5,
             _ => FormatLevel::V2,
         }
     }
@@ -266,6 +272,8 @@ pub enum Answer {
     Inherited(Inherited),
     /// With the offset at which the page starts.
     MapPart(u64, ExtentPage),
+    Claimed(Claimed),
+    Flushed,
 }
 
 /// Part of an extent map. Each stripe record and its inline bytes are sent once.

@@ -1,7 +1,9 @@
 //! The delegations of one inode, and the decision about each request for it.
 
+use super::shares::{Part, Shares};
 use holdfast_objstore_proto::SessionId;
 use smallvec::SmallVec;
+use std::sync::Arc;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Using {
@@ -9,6 +11,8 @@ pub enum Using {
     Read,
     /// The only holder. It may have changes that are not committed.
     Write,
+    /// One of several holders. It caches nothing, and may have uncommitted changes of what it has claimed.
+    Share,
 }
 
 /// One session's delegation.
@@ -21,15 +25,17 @@ pub struct Hold {
     pub lagging: bool,
     /// A recall or a glimpse is unanswered.
     pub called: bool,
+    /// At the last callback, the writer was in the middle of its work. Readers then leave it the inode.
+    pub busy: bool,
 }
 
 impl Hold {
     pub fn new(session: SessionId, using: Using, stamp: u64) -> Self {
-        Self { session, using, stamp, lagging: false, called: false }
+        Self { session, using, stamp, lagging: false, called: false, busy: false }
     }
 
     pub fn conflicts_with(&self, other: &Hold) -> bool {
-        other.session == self.session || other.using.max(self.using) == Using::Write
+        other.session == self.session || other.using != self.using || self.using == Using::Write
     }
 }
 
@@ -43,6 +49,9 @@ pub struct Row {
     pub proposed: u32,
     /// Unfinished commands whose key leads through this directory.
     pub traversals: u32,
+    /// Those of `proposed` that concern more than some bytes or names.
+    pub proposed_whole: u32,
+    pub shares: Option<Arc<Shares>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,17 +99,24 @@ impl Row {
         self.holds.iter().find(|hold| hold.using == Using::Write).map(|hold| hold.session)
     }
 
+    pub fn has_busy_writer(&self, besides: SessionId) -> bool {
+        self.holds.iter().any(|hold| hold.busy && hold.using == Using::Write && !hold.lagging && hold.session != besides)
+    }
+
     pub fn has_callbacks(&self) -> bool {
         self.holds.iter().any(|hold| hold.called)
     }
 
     /// Whether `from` must ask a holder before it reads the committed state.
     pub fn hides(&self, from: SessionId) -> bool {
-        self.hold(from).is_none() && self.holds.iter().any(|hold| hold.using == Using::Write || hold.lagging)
+        self.is_shared() || self.hold(from).is_none() && self.holds.iter().any(|hold| hold.using == Using::Write || hold.lagging)
     }
 
     /// Decides a request and records the result. `new_stamp` is `None` while no new delegation may be granted.
     pub fn ask(&mut self, asker: Asker, ask: Ask, new_stamp: Option<u64>) -> Answer {
+        if self.is_shared() {
+            return if matches!(ask, Ask::Acquire(_) | Ask::Delegate) { Answer::Through } else { self.vacate(Part::All) };
+        }
         let (own, new_stamp) = (self.hold(asker.session).copied(), new_stamp.filter(|_| asker.caching));
         // The holder's answer to a callback may depend on this request, so it must not wait.
         if ask != Ask::Change && own.is_some_and(|own| own.called) {
@@ -131,7 +147,7 @@ impl Row {
         Answer::Granted { stamp }
     }
 
-    fn call_others(&mut self, asker: SessionId, ask: Ask) -> Answer {
+    pub(super) fn call_others(&mut self, asker: SessionId, ask: Ask) -> Answer {
         let mut called = Vec::new();
         for hold in self.holds.iter_mut().filter(|hold| hold.session != asker && !hold.called) {
             hold.called = true;
@@ -149,8 +165,9 @@ impl Row {
     pub fn answered(&mut self, session: SessionId, stamp: u64, keeps: Option<Using>) {
         let Some(at) = self.holds.iter().position(|hold| (hold.session, hold.stamp) == (session, stamp)) else { return };
         match keeps {
+            Some(_) if self.is_shared() => self.holds[at].called = false,
             Some(using) => self.holds[at] = Hold { using: using.min(self.holds[at].using), called: false, ..self.holds[at] },
-            None => _ = self.holds.remove(at),
+            None => self.remove(session),
         }
     }
 

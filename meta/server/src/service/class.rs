@@ -25,7 +25,7 @@ impl Class {
             C::Create { .. } | C::Link { .. } | C::CreateBucket { .. } | C::CreateUpload { .. } => by_inode(Nothing).growing(true),
             C::Truncate { .. } | C::DeleteBucket { .. } | C::AbortUpload { .. } => by_inode(Orphans),
             // A Publish is never refused for space: its number must be used up, and its data has met the limits of the OSDs.
-            C::Publish(_) | C::DiscardStripes { .. } => by_inode(Stripes),
+            C::Publish(_) | C::Write(..) | C::DiscardStripes { .. } => by_inode(Stripes),
             C::PutPart { .. } => by_inode(Stripes).growing(true),
             C::PutObject(_) => by_path(Stripes).growing(true),
             C::CompleteUpload { .. } => by_path(Orphans).growing(true),

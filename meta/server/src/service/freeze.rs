@@ -66,7 +66,8 @@ impl Core {
     async fn writers(&self, bucket: BucketId, elsewhere: &mut HashSet<InodeId>) -> MetaResult<Vec<InodeId>> {
         self.check_term()?;
         self.state.check().map_err(super::core::state_error)?;
-        let mut writers = self.grants.lock().table().inodes(|ino, row| row.writer().is_some() && !elsewhere.contains(&ino));
+        let mut writers =
+            self.grants.lock().table().inodes(|ino, row| (row.writer().is_some() || row.is_shared()) && !elsewhere.contains(&ino));
         for page in writers.chunks(PAGE) {
             self.view_applied(|kv| {
                 for ino in page {

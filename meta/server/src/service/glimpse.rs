@@ -9,18 +9,23 @@ use super::grace::Subject;
 use super::grants::{Blocked, Grants};
 use super::session::Session;
 use crate::state::Layers;
-use holdfast_meta_client::{Glimpsed, Grant};
+use holdfast_meta_client::{Glimpsed, Grant, Wanted};
 use holdfast_meta_core::StateError;
-use holdfast_meta_core::lease::{Ask, Asker};
+use holdfast_meta_core::lease::{Ask, Asker, Hold, Part, Row, Using};
 use holdfast_objstore_proto::meta::{Attr, Kind, MetaResult};
 use holdfast_objstore_proto::{InodeId, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Callbacks that one read waits for at a time.
 const CALLBACKS_MAX: usize = 64;
 /// A listing stops recalling new files after this many rounds. By then only concurrent changes bring more of them onto its page.
 const ROUNDS_MAX: usize = 4;
+/// A read of data recalls after this many peeks that a newer write has overtaken.
+const PEEKS_MAX: usize = 3;
+/// The cookie of `..`.
+const LISTING_START: u64 = 2;
 
 /// What a read has learned in earlier attempts.
 #[derive(Default)]
@@ -33,6 +38,13 @@ struct Progress {
     /// The newest stamp of each file when it was first in the way.
     files: BTreeMap<InodeId, Option<u64>>,
     rounds: usize,
+    /// The latest answer of each hold, by its stamp.
+    peeks: BTreeMap<(InodeId, u64), Glimpsed>,
+    /// The newest share of each inode when the read first met it. Later shares have only concurrent changes.
+    last_shares: BTreeMap<InodeId, u64>,
+    /// For a read of data: the size before the bytes were asked for, and the stamp of each hold that has answered for them.
+    size_min: Option<u64>,
+    data_peeks: Vec<u64>,
 }
 
 /// One attempt at a read. Its result is discarded if any inode was blocked.
@@ -40,16 +52,127 @@ pub(super) struct Attempt<'a> {
     grants: &'a Grants,
     asker: Asker,
     now_ns: u64,
+    may_peek: bool,
     progress: &'a mut Progress,
     blocked: Vec<(InodeId, Blocked)>,
 }
 
 impl Attempt<'_> {
-    /// The read needs the names or attributes of `ino`.
-    pub fn glimpse(&mut self, ino: InodeId) {
-        if !self.progress.answers.contains_key(&ino) {
-            self.ask(ino, Ask::Glimpse);
+    fn inspect<T>(&self, ino: InodeId, look: impl FnOnce(&Row) -> T) -> T {
+        look(&self.grants.lock().table().row(ino))
+    }
+
+    /// Asks the writer, or the shares that have `part`. With `None`, a writer must give up a directory.
+    fn glimpse(&mut self, ino: InodeId, part: Part<'_>, wanted: Option<Wanted>) {
+        let mut rows = self.grants.lock();
+        if !rows.hides(ino, self.asker.session) {
+            return;
         }
+        if !rows.table().row(ino).is_shared() {
+            if !self.progress.answers.contains_key(&ino) && self.blocked.len() < CALLBACKS_MAX {
+                let asked = rows.ask(ino, Asker { caching: false, ..self.asker }, Ask::Glimpse, self.now_ns);
+                self.block(ino, asked.err(), wanted.filter(|_| self.may_peek));
+            }
+            return;
+        }
+        let newest = rows.table().row(ino).holds.iter().map(|hold| hold.stamp).max().unwrap_or(0);
+        let last = *self.progress.last_shares.entry(ino).or_insert(newest);
+        let owners = rows.table().row(ino).owners(part);
+        for hold in owners {
+            if hold.stamp <= last && !self.progress.peeks.contains_key(&(ino, hold.stamp)) {
+                let blocked = rows.decide(ino, self.asker.session, self.now_ns, |row| row.peek(hold));
+                self.block(ino, blocked, wanted.clone().or(Some(Wanted::NoData)));
+            }
+        }
+    }
+
+    fn block(&mut self, ino: InodeId, mut blocked: Option<Blocked>, peek: Option<Wanted>) {
+        if let Some(Blocked::Glimpse { wanted, .. }) = &mut blocked {
+            *wanted = peek;
+        }
+        self.blocked.extend(blocked.map(|blocked| (ino, blocked)));
+    }
+
+    pub fn names(&mut self, dir: InodeId, part: Part<'_>) {
+        self.glimpse(dir, part, Some(Wanted::NoData));
+    }
+
+    /// POSIX leaves it open whether a listing shows changes after its start, so only its first page disturbs busy writers.
+    pub fn listing(&mut self, dir: InodeId, after: u64) {
+        if after <= LISTING_START || !self.inspect(dir, |row| row.is_shared() || row.has_busy_writer(self.asker.session)) {
+            self.names(dir, Part::All);
+        }
+    }
+
+    /// Call it before [`Self::attr`]. The claims of a directory tell its attributes without a callback.
+    pub fn attributes(&mut self, kv: &Layers, committed: &Attr) -> Result<(), StateError> {
+        if committed.kind == Kind::Dir && self.inspect(committed.ino, |row| row.is_shared() && !row.has_unknown_claims()) {
+            return super::shares::settle_names(kv, &mut self.grants.lock(), committed.ino);
+        }
+        self.glimpse(committed.ino, Part::All, Some(Wanted::NoData));
+        Ok(())
+    }
+
+    pub fn flush(&mut self, ino: InodeId) {
+        self.glimpse(ino, Part::All, Some(Wanted::AllData));
+    }
+
+    /// Committed attributes with what the remaining holders have reported. A hold that has ended has committed everything.
+    fn newest(&self, row: &Row, committed: Attr) -> Attr {
+        if committed.kind == Kind::Dir {
+            return row.with_claimed_names(committed);
+        }
+        row.holds.iter().fold(committed, |attr, hold| match (self.progress.peeks.get(&(attr.ino, hold.stamp)), hold.using) {
+            (Some(answer), Using::Share) => answer.merge(attr),
+            (Some(answer), Using::Write) => answer.overlay(attr),
+            _ => attr,
+        })
+    }
+
+    /// The read needs these bytes of a file. Returns the size that belongs to them.
+    ///
+    /// The size is learnt before the bytes. Otherwise a later write could extend the file over bytes that are still buffered.
+    pub fn data(&mut self, committed: &Attr, range: &Range<u64>) -> u64 {
+        let (ino, session) = (committed.ino, self.asker.session);
+        let (is_shared, is_busy) = self.inspect(ino, |row| (row.is_shared(), row.has_busy_writer(session)));
+        if !is_shared && !is_busy {
+            self.ask(ino, Ask::Look);
+            return committed.size;
+        }
+        if is_shared && self.progress.size_min.is_none() && range.end > committed.size {
+            self.glimpse(ino, Part::All, Some(Wanted::NoData));
+        }
+        if self.is_blocked() {
+            return 0;
+        }
+        let mut rows = self.grants.lock();
+        let (size_max, owners, confirmed) = {
+            let row = rows.table().row(ino);
+            let owners = row.owners(Part::Bytes(range));
+            let confirmed = owners.first().and_then(|hold| self.confirmed_size(&row, hold, committed));
+            (self.newest(&row, committed.clone()).size, owners, confirmed)
+        };
+        let size_min = *self.progress.size_min.get_or_insert(size_max);
+        let blocked = match (&owners[..], confirmed) {
+            // Without an owner, all of the range is committed.
+            ([], _) => return size_max,
+            ([_], Some(size)) => return size.max(size_min).min(size_max),
+            ([hold], None) if self.progress.data_peeks.len() < PEEKS_MAX => rows.decide(ino, session, self.now_ns, |row| row.peek(*hold)),
+            _ => rows.decide(ino, session, self.now_ns, |row| row.vacate(Part::Bytes(range))),
+        };
+        if let Some(Blocked::Glimpse { hold, .. }) = &blocked {
+            self.progress.peeks.remove(&(ino, hold.stamp));
+            self.progress.data_peeks.push(hold.stamp);
+        }
+        self.block(ino, blocked, Some(Wanted::Bytes { range: range.clone(), size_min }));
+        0
+    }
+
+    /// The size in the holder's answer about the bytes. A later Publish voids the answer, because it may carry only part of a write.
+    fn confirmed_size(&self, row: &Row, hold: &Hold, committed: &Attr) -> Option<u64> {
+        let &Glimpsed::Busy { size, number, .. } = self.progress.peeks.get(&(committed.ino, hold.stamp))? else { return None };
+        let published = row.write_number(hold.session).unwrap_or(committed.number);
+        (self.progress.data_peeks.contains(&hold.stamp) && published <= number).then_some(size)
     }
 
     /// The read passes through `dir` and wants no delegation on it.
@@ -57,7 +180,7 @@ impl Attempt<'_> {
         let writer = self.grants.lock().table().row(dir).writer();
         if writer.is_none_or(|writer| !self.progress.drained.contains(&writer)) {
             self.progress.path.extend(writer.map(|writer| (dir, writer)));
-            self.glimpse(dir);
+            self.glimpse(dir, Part::All, None);
         }
     }
 
@@ -70,7 +193,8 @@ impl Attempt<'_> {
         let Progress { files, rounds, .. } = &mut *self.progress;
         if row.hides(self.asker.session) && (*rounds < ROUNDS_MAX || files.contains_key(&attr.ino)) {
             let stamp = row.holds.iter().map(|hold| hold.stamp).max();
-            if stamp <= *files.entry(attr.ino).or_insert(stamp) {
+            let oldest = if row.is_shared() { row.holds.iter().map(|hold| hold.stamp).min() } else { stamp };
+            if oldest <= *files.entry(attr.ino).or_insert(stamp) {
                 self.ask(attr.ino, Ask::Look);
             }
         }
@@ -98,6 +222,9 @@ impl Attempt<'_> {
     /// The current attributes of a glimpsed inode.
     pub fn attr(&self, committed: Attr) -> (Attr, Grant) {
         match (self.try_grant(committed.ino), self.progress.answers.get(&committed.ino)) {
+            (None, _) if self.inspect(committed.ino, Row::is_shared) => {
+                (self.inspect(committed.ino, |row| self.newest(row, committed)), Grant::Through)
+            }
             (None, Some(answer)) => (answer.overlay(committed), Grant::Through),
             (grant, _) => (committed, grant.unwrap_or(Grant::Through)),
         }
@@ -124,8 +251,14 @@ impl Core {
             let files_before = progress.files.len();
             let try_read = || {
                 self.admits(session)?;
-                let mut attempt =
-                    Attempt { grants: &self.grants, asker, now_ns: self.now_ns(), progress: &mut progress, blocked: Vec::new() };
+                let mut attempt = Attempt {
+                    grants: &self.grants,
+                    asker,
+                    now_ns: self.now_ns(),
+                    may_peek: self.has_shares(),
+                    progress: &mut progress,
+                    blocked: Vec::new(),
+                };
                 let result = self.view(|kv| read(kv, &mut attempt));
                 // The callbacks must start even if a page was missing.
                 if attempt.is_blocked() { Ok(Err(attempt.blocked)) } else { result.map(Ok) }
@@ -135,10 +268,16 @@ impl Core {
                 Ok(Ok(found)) => break Ok(found),
                 Err(e) => break Err(e),
             };
+            let glimpsed = |(_, blocked): &(InodeId, Blocked)| if let Blocked::Glimpse { hold, .. } = blocked { Some(*hold) } else { None };
+            let holds = Vec::from_iter(blocked.iter().map(glimpsed));
             let (inos, waits): (Vec<_>, Vec<_>) = blocked.into_iter().map(|(ino, blocked)| (ino, self.begin(blocked))).unzip();
             let answered = self.wait_for_holder(session, futures::future::join_all(waits)).await?;
             progress.rounds += usize::from(progress.files.len() > files_before && inos.iter().all(|ino| progress.files.contains_key(ino)));
-            for (ino, answer) in inos.into_iter().zip(answered) {
+            for ((ino, hold), answer) in inos.into_iter().zip(holds).zip(answered) {
+                progress.peeks.extend(hold.zip(answer).map(|(hold, answer)| ((ino, hold.stamp), answer)));
+                if hold.is_some_and(|hold| hold.using == Using::Share) {
+                    continue;
+                }
                 progress.answers.extend(answer.map(|answer| (ino, answer)));
                 progress.drained.extend(progress.path.get(&ino).filter(|_| answer == Some(Glimpsed::Shared)));
             }

@@ -5,9 +5,9 @@
 //! What it leaves out: running recalls (`recall`).
 
 use crate::metrics::Metrics;
-use holdfast_meta_client::Grant;
+use holdfast_meta_client::{Grant, Wanted};
 use holdfast_meta_core::Traversal;
-use holdfast_meta_core::lease::{Answer, Ask, Asker, Hold, Limits, Table, Using};
+use holdfast_meta_core::lease::{Answer, Ask, Asker, Claim, Hold, Limits, Part, Row, Table, Using};
 use holdfast_objstore_proto::cluster::TokenId;
 use holdfast_objstore_proto::meta::{MetaResult, Name, Step};
 use holdfast_objstore_proto::{BucketId, InodeId, SessionId};
@@ -30,6 +30,8 @@ pub(crate) enum Blocked {
     Glimpse {
         ino: InodeId,
         hold: Hold,
+        /// Set for a peek.
+        wanted: Option<Wanted>,
         waiting: Waiting,
     },
     Wait(Waiting),
@@ -46,6 +48,10 @@ pub(crate) struct Plan {
     pub reads: BTreeSet<InodeId>,
     /// The path of a command that names a key.
     pub path: Traversal,
+    /// Those of `changes` that change in more than `names` or `bytes`. They can have no shares meanwhile.
+    pub whole: BTreeSet<InodeId>,
+    /// What a positioned write changes of its file.
+    pub bytes: Option<std::ops::Range<u64>>,
 }
 
 impl Plan {
@@ -62,6 +68,7 @@ pub(crate) struct Marked {
     /// In ascending order.
     pub inos: Vec<InodeId>,
     names: Vec<(InodeId, Name)>,
+    whole: BTreeSet<InodeId>,
 }
 
 pub(crate) struct Rows {
@@ -142,8 +149,37 @@ impl Rows {
     }
 
     fn ask_for(&mut self, ino: InodeId, asker: Asker, ask: Ask, name: Option<Name>, now_ns: u64) -> Result<Grant, Blocked> {
+        self.carry_out(ino, name, |table| table.ask(ino, asker, ask, now_ns))
+    }
+
+    pub(crate) fn claim(&mut self, ino: InodeId, session: SessionId, claim: &Claim, now_ns: u64) -> Result<Grant, Blocked> {
+        if let Claim::Name { name, .. } = claim
+            && self.names.contains(&(ino, name.clone()))
+        {
+            return Ok(Grant::Through);
+        }
+        self.carry_out(ino, None, |table| table.claim(ino, session, claim, now_ns))
+    }
+
+    /// For a decision that grants nothing.
+    pub(crate) fn decide(
+        &mut self,
+        ino: InodeId,
+        session: SessionId,
+        now_ns: u64,
+        decision: impl FnOnce(&mut Row) -> Answer,
+    ) -> Option<Blocked> {
+        self.carry_out(ino, None, |table| table.decide(ino, session, now_ns, decision)).err()
+    }
+
+    /// For a change that adds and removes no hold.
+    pub(crate) fn change<T>(&mut self, ino: InodeId, change: impl FnOnce(&mut Row) -> T) -> T {
+        self.table.change(ino, change)
+    }
+
+    fn carry_out(&mut self, ino: InodeId, name: Option<Name>, decide: impl FnOnce(&mut Table) -> Answer) -> Result<Grant, Blocked> {
         let before = self.table.held();
-        match self.table.ask(ino, asker, ask, now_ns) {
+        match decide(&mut self.table) {
             Answer::Granted { stamp } => {
                 if self.table.held() > before {
                     self.metrics.grants.inc();
@@ -152,7 +188,7 @@ impl Rows {
                 Ok(Grant::Excl { stamp })
             }
             Answer::Through => Ok(Grant::Through),
-            Answer::Glimpse(hold) => Err(Blocked::Glimpse { ino, hold, waiting: self.wait(ino) }),
+            Answer::Glimpse(hold) => Err(Blocked::Glimpse { ino, hold, wanted: None, waiting: self.wait(ino) }),
             Answer::Recall(holds) => Err(Blocked::Recall { ino, holds, name, waiting: self.wait(ino) }),
             Answer::Wait => Err(Blocked::Wait(self.wait(ino))),
         }
@@ -186,13 +222,20 @@ impl Rows {
         self.table.change_proposed(&inos);
         let names: Vec<_> = plan.names.iter().cloned().collect();
         self.names.extend(names.iter().cloned());
-        Ok(Marked { inos, names })
+        plan.whole.iter().for_each(|ino| self.table.change(*ino, |row| row.proposed_whole += 1));
+        Ok(Marked { inos, names, whole: plan.whole.clone() })
     }
 
     /// The first thing that keeps the change from going on, in ascending inode order.
     fn blocked(&mut self, plan: &Plan, asker: Asker, now_ns: u64) -> Option<Blocked> {
         for ino in &plan.changes {
-            if let Err(b) = self.ask_for(*ino, asker, Ask::Change, plan.only_name(*ino), now_ns) {
+            if !plan.whole.contains(ino) && self.table.row(*ino).is_shared() {
+                let names = plan.names.iter().filter(|(dir, _)| dir == ino).map(|(_, name)| Part::Name(name));
+                let mut parts = names.chain(plan.bytes.as_ref().map(Part::Bytes));
+                if let Some(blocked) = parts.find_map(|part| self.decide(*ino, asker.session, now_ns, |row| row.vacate(part))) {
+                    return Some(blocked);
+                }
+            } else if let Err(b) = self.ask_for(*ino, asker, Ask::Change, plan.only_name(*ino), now_ns) {
                 return Some(b);
             }
         }
@@ -220,6 +263,7 @@ impl Rows {
     /// A change is applied (or the log has failed).
     pub(crate) fn applied(&mut self, marked: &Marked) {
         self.table.change_applied(&marked.inos);
+        marked.whole.iter().for_each(|ino| self.table.change(*ino, |row| row.proposed_whole -= 1));
         for n in &marked.names {
             self.names.remove(n);
         }

@@ -8,6 +8,7 @@ use futures::FutureExt;
 use holdfast_meta_client::MapPart;
 use holdfast_meta_client::takeover::{Inherited, Takeover};
 use holdfast_meta_client::timed::{Timed, is_failure};
+use holdfast_meta_client::{Claim, Claimed};
 use holdfast_meta_client::{Delegations, DirPage, DirQuery, Grant, Looked, Meta, Use};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::detach::Detach;
@@ -97,6 +98,22 @@ impl Meta for Local {
         let Some((chunk, bytes)) = MapPart::within_chunk(&range) else { return Box::pin(MapPart::of_chunks(self, ino, range)) };
         self.timed(Timed::Extents, async move { self.core.map_part(&self.session, ino, chunk, bytes).await })
     }
+    fn read_map(&self, ino: InodeId, range: Range<u64>, ahead: u64) -> BoxFuture<'_, MetaResult<MapPart>> {
+        self.timed(Timed::Extents, self.core.read_map(&self.session, ino, range, ahead))
+    }
+
+    fn has_shares(&self) -> bool {
+        self.core.has_shares()
+    }
+
+    fn claim(&self, ino: InodeId, claim: Claim) -> BoxFuture<'_, MetaResult<Claimed>> {
+        self.timed(Timed::Acquire, self.core.claim(&self.session, ino, claim))
+    }
+
+    fn flush(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<()>> {
+        Box::pin(self.core.flush_writers(&self.session, ino))
+    }
+
     fn next_chunk(&self, ino: InodeId, from: u32) -> BoxFuture<'_, MetaResult<Option<u32>>> {
         self.timed(Timed::Extents, async move { self.core.next_chunk(&self.session, ino, from).await })
     }

@@ -14,6 +14,7 @@ use crate::state::Layers;
 use holdfast_meta_client::MapPart;
 use holdfast_meta_client::remote::wire::BATCH_MAX;
 use holdfast_meta_client::{DirPage, DirQuery, Grant, Looked, Use};
+use holdfast_meta_core::lease::Part;
 use holdfast_meta_core::lease::{Ask, Asker, Using};
 use holdfast_meta_core::{StateError, quota, read, traced};
 use holdfast_objstore_proto::meta::{
@@ -43,7 +44,7 @@ fn asker(session: &Session) -> Asker {
 
 impl Core {
     /// Looks until nothing is in the way.
-    async fn look<T>(
+    pub(super) async fn look<T>(
         self: &Arc<Self>,
         session: &Session,
         subject: Subject<'_>,
@@ -101,12 +102,15 @@ impl Core {
 
     pub(crate) async fn lookup(self: &Arc<Self>, session: &Session, dir: InodeId, name: &Name) -> MetaResult<Looked> {
         self.read_past_writers(session, Subject::Directory(dir), Rows::Entry(dir, name), |kv, attempt| {
-            attempt.glimpse(dir);
-            Ok(read::lookup(kv, dir, name)?.map(|entry| {
+            attempt.names(dir, Part::Name(name));
+            let found = read::lookup(kv, dir, name)?;
+            if let Ok(Some(entry)) = &found {
+                attempt.attributes(kv, &entry.attr)?;
+            }
+            Ok(found.map(|entry| {
                 let Some(Entry { ino, attr }) = entry else {
                     return Looked { entry: None, dir_grant: attempt.grant(dir), grant: Grant::Through };
                 };
-                attempt.glimpse(ino);
                 let (attr, grant) = attempt.attr(attr);
                 Looked { entry: Some(Entry { ino, attr }), dir_grant: attempt.grant(dir), grant }
             }))
@@ -116,10 +120,11 @@ impl Core {
 
     pub(crate) async fn stat(self: &Arc<Self>, session: &Session, ino: InodeId) -> MetaResult<(Attr, Grant)> {
         self.read_past_writers(session, Subject::Inode(ino), Rows::Inode(ino), |kv, attempt| {
-            Ok(read::getattr(kv, ino)?.map(|attr| {
-                attempt.glimpse(ino);
-                attempt.attr(attr)
-            }))
+            let found = read::getattr(kv, ino)?;
+            if let Ok(attr) = &found {
+                attempt.attributes(kv, attr)?;
+            }
+            Ok(found.map(|attr| attempt.attr(attr)))
         })
         .await
     }
@@ -127,7 +132,7 @@ impl Core {
     pub(crate) async fn dir_page(self: &Arc<Self>, session: &Session, query: DirQuery) -> MetaResult<DirPage> {
         let (dir, max) = (query.dir, query.entries_max.clamp(1, BATCH_MAX));
         self.read_past_writers(session, Subject::Directory(dir), Rows::Directory { dir, after: query.after, max }, |kv, attempt| {
-            attempt.glimpse(dir);
+            attempt.listing(dir, query.after);
             let found = read::readdir(kv, dir, query.after, max)?;
             Ok(read::parent(kv, dir)?.and_then(|parent| {
                 let (entries, attrs): (Vec<_>, Vec<_>) = found?.into_iter().unzip();
@@ -152,6 +157,16 @@ impl Core {
 
     pub(crate) async fn acquire(self: &Arc<Self>, session: &Session, ino: InodeId, wanted: Use) -> MetaResult<(Attr, Grant)> {
         let (using, mut tries) = (Using::from(wanted), 0);
+        if using == Using::Share {
+            return Err(MetaError::Invalid("a share needs a claim".into()));
+        }
+        let may_be_busy = || {
+            let row = self.grants.lock().table().row(ino);
+            row.writer().is_some_and(|writer| writer != session.id) && !row.has_busy_writer(session.id)
+        };
+        if wanted == Use::Read && self.has_shares() && may_be_busy() {
+            Box::pin(self.stat(session, ino)).await?;
+        }
         let subject = if using == Using::Write { Subject::Exclusive(ino) } else { Subject::Inode(ino) };
         self.look(session, subject, Rows::Inode(ino), |kv, grants, now| {
             if matches!(wanted, Use::Map | Use::MapRead) {
@@ -171,6 +186,12 @@ impl Core {
             Ok(found.map(|attr| {
                 let ask = if (using, attr.kind) == (Using::Write, Kind::Dir) { Ask::Delegate } else { Ask::Acquire(using) };
                 let mut rows = grants.lock();
+                if wanted == Use::Read && rows.table().row(ino).has_busy_writer(session.id) {
+                    return Ok((attr, Grant::Through));
+                }
+                if matches!(wanted, Use::Map | Use::MapRead) && rows.table().row(ino).is_shared() {
+                    rows.look_through(ino, session.id, now)?;
+                }
                 let is_frozen = using == Using::Write && rows.frozen.contains(&attr.bucket);
                 let grant = match is_frozen && rows.table().row(ino).writer() != Some(session.id) {
                     true => self.refuse_writer(&mut rows, session.id, &attr, now)?,
@@ -258,7 +279,7 @@ impl Core {
     ) -> MetaResult<(Vec<(DirEntry, Attr)>, Grant)> {
         let max = entries_max.min(PAGE_MAX);
         self.read_past_writers(session, Subject::Directory(dir), Rows::Directory { dir, after, max }, |kv, attempt| {
-            attempt.glimpse(dir);
+            attempt.names(dir, Part::All);
             Ok(read::readdir(kv, dir, after, max)?.map(|page| {
                 page.iter().for_each(|(_, attr)| attempt.object(attr));
                 (page, attempt.grant(dir))

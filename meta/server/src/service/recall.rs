@@ -38,9 +38,11 @@ impl Core {
                 }
                 (waiting, None)
             }
-            Blocked::Glimpse { ino, hold, waiting } => {
+            Blocked::Glimpse { ino, hold, wanted, waiting } => {
+                let stamp = hold.stamp;
+                let callback = wanted.map_or(Callback::Glimpse { ino, stamp }, |wanted| Callback::Peek { ino, stamp, wanted });
                 self.metrics.glimpses.inc();
-                (waiting, Some(self.call_back(ino, hold, Callback::Glimpse { ino, stamp: hold.stamp })))
+                (waiting, Some(self.call_back(ino, hold, callback)))
             }
         };
         async move {
@@ -57,7 +59,12 @@ impl Core {
                 Some(session) => core.ask_holder(session, ino, hold.stamp, callback).await?,
                 None => Glimpsed::Returned,
             };
-            core.grants.lock().answered(ino, hold.session, hold.stamp, answer.keeps());
+            let mut rows = core.grants.lock();
+            rows.change(ino, |row| {
+                let answering = row.holds.iter_mut().filter(|known| (known.session, known.stamp) == (hold.session, hold.stamp));
+                answering.for_each(|known| known.busy = matches!(answer, Glimpsed::Busy { .. }));
+            });
+            rows.answered(ino, hold.session, hold.stamp, answer.keeps());
             Some(answer)
         })
     }
@@ -69,6 +76,7 @@ impl Core {
         let answer = match callback {
             Callback::Recall(recall) => session.events.recall(recall).map(|()| Glimpsed::Returned).boxed(),
             Callback::Glimpse { .. } => session.events.glimpse(ino, stamp),
+            Callback::Peek { wanted, .. } => session.events.peek(ino, stamp, wanted),
         };
         let answer = tokio::select! {
             biased;

@@ -31,7 +31,7 @@ impl From<Use> for Need {
     fn from(using: Use) -> Self {
         match using {
             Use::Read | Use::MapRead => Need::Read,
-            Use::Write | Use::Map => Need::Write,
+            Use::Write | Use::Map | Use::Share => Need::Write,
         }
     }
 }
@@ -134,7 +134,9 @@ impl Check<'_> {
 
     fn change(&self, change: &Change) -> Verdict {
         match change {
-            Change::Create { dir, ino, .. } | Change::Link { dir, ino, .. } => self.writes(&[*dir, *ino]),
+            Change::Create { dir, ino, .. } | Change::CreateClaimed { dir, ino, .. } | Change::Link { dir, ino, .. } => {
+                self.writes(&[*dir, *ino])
+            }
             Change::Unlink { dir, .. } | Change::Rmdir { dir, .. } | Change::Rename { dir, .. } => self.writes(&[*dir]),
             Change::SetAttr { ino, .. } => self.writes(&[*ino]),
             Change::Publish(publish) => self.publish(publish),
@@ -153,7 +155,7 @@ impl Check<'_> {
             C::SetAttr { ino, .. } | C::Truncate { ino, .. } => self.writes(&[*ino]),
             // Hidden attributes hold the S3 settings of a bucket, such as its policy.
             C::SetXattr(change) => require(!change.is_hidden()).and_then(|()| self.writes(&[change.ino])),
-            C::Publish(publish) => self.publish(publish),
+            C::Publish(publish) | C::Write(_, publish) => self.publish(publish),
             C::DiscardStripes { stripes } => self.stripes(stripes),
             C::ChangeRange(change) => self.writes(&[change.ino]).and_then(|()| match change.content {
                 RangeContent::Unchanged | RangeContent::Hole => Ok(()),
@@ -177,12 +179,15 @@ impl Check<'_> {
             | Call::Readdir { dir: ino, .. }
             | Call::Extents { ino, .. }
             | Call::MapPart { ino, .. }
+            | Call::ReadMap { ino, .. }
+            | Call::Flush(ino)
             | Call::NextChunk { ino, .. }
             | Call::Getattr(ino)
             | Call::Stat(ino)
             | Call::Readlink(ino)
             | Call::Parent(ino)
             | Call::Xattrs(ino) => self.inode(*ino, Need::Read),
+            Call::Claim(ino, _) => self.inode(*ino, Need::Write),
             Call::DirPage(query) => self.inode(query.dir, Need::Read),
             Call::Acquire(ino, using) => self.inode(*ino, (*using).into()),
             Call::TestLock(test) => self.bucket(test.bucket).and_then(|()| self.inode(test.lock.owner.ino, Need::Read)),

@@ -19,7 +19,9 @@ use holdfast_meta_core::lease::{Ask, Asker};
 use holdfast_meta_core::{Touch, TouchKind, format_level, touches, traced};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::InodeId;
+use holdfast_objstore_proto::meta::{Change, WriteMode};
 use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult, Reply, Request};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Folds touches into a plan: what is changed need not be asked for reading too.
@@ -28,7 +30,10 @@ fn plan(touches: Vec<Touch>) -> Plan {
     for t in touches {
         match t.kind {
             TouchKind::Read => drop(plan.reads.insert(t.ino)),
-            TouchKind::ChangeFile => drop(plan.changes.insert(t.ino)),
+            TouchKind::ChangeFile => {
+                plan.changes.insert(t.ino);
+                plan.whole.insert(t.ino);
+            }
             TouchKind::ChangeDir { name } => {
                 plan.changes.insert(t.ino);
                 plan.names.insert((t.ino, name));
@@ -144,7 +149,10 @@ impl Core {
             None => session.next_number().await,
         };
         let is_bulk = is_bulk_write(&command);
-        let partial_writes: Vec<_> =
+        let claimed_names = command.steps().iter().filter(|step| matches!(step.change, Change::CreateClaimed { .. }));
+        let shared_dirs = BTreeSet::from_iter(claimed_names.map(|step| step.change.subject()));
+        let append = if let Command::Write(WriteMode::Append, append) = &command { Some(Box::new(append.clone())) } else { None };
+        let mut partial_writes: Vec<_> =
             command.publishes().map(|publish| PartialWrites::of(publish, self.config.compaction.fragments_min)).collect();
         let Number { seq, acked } = number;
         let watch = class.by_path.then(|| self.state.watch(session.id, seq));
@@ -154,6 +162,13 @@ impl Core {
         let missed = watch.map_or_else(Vec::new, |w| missed(w.touched(), &marked.marked));
         drop(marked);
         let reply = reply?;
+        for dir in shared_dirs {
+            self.view_applied(|kv| super::shares::settle_names(kv, &mut self.grants.lock(), dir).map(Ok))?;
+        }
+        if let (Some(append), Reply::Attr(attr)) = (append, &reply) {
+            let offset = attr.size.saturating_sub(append.size);
+            partial_writes = vec![PartialWrites::of(&append.shifted(offset), self.config.compaction.fragments_min)];
+        }
         self.work.after(&reply, class.leaves);
         if unmounted.is_some() {
             // A deleted clone leaves a job behind.
@@ -223,7 +238,17 @@ impl Core {
         self.view_applied(|kv| {
             let (touched, path) =
                 if class.by_path { traced(kv, |kv| touches(kv, command))? } else { (touches(kv, command)?, Default::default()) };
-            let (plan, mut rows) = (Plan { path, ..plan(touched) }, self.grants.lock());
+            let (mut plan, mut rows) = (Plan { path, ..plan(touched) }, self.grants.lock());
+            match command {
+                Command::Write(WriteMode::At, write) => {
+                    plan.whole.clear();
+                    plan.bytes = Some(write.extents.iter().map(|extent| extent.offset).min().unwrap_or(0)..write.size);
+                }
+                Command::Write(WriteMode::Claimed, write) if !rows.change(write.ino, |row| row.admit_write(session.id, write.number)) => {
+                    return Ok(Err(MetaError::Invalid(format!("a write to {} without a share", write.ino))));
+                }
+                _ => {}
+            }
             rows.set_traversal(&mut pending.path, plan.path.dirs.iter().copied().collect());
             Ok(rows.admit_batch(session.id, command.steps()).map(|()| rows.admit(&plan, session.id, &mut pending.inos, now)))
         })

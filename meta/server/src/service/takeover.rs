@@ -86,7 +86,8 @@ impl Core {
     /// Leaves out a delegation that conflicts with another session's, and an inode that is gone.
     fn pass_delegations(&self, from: SessionId, heir: &Session, wanted: Vec<(InodeId, u64, Using)>) -> MetaResult<Inherited> {
         let mut inherited = Vec::new();
-        for (ino, stamp, using) in wanted {
+        // A share keeps nothing in the kernel, and its changes ended with the process.
+        for (ino, stamp, using) in wanted.into_iter().filter(|(_, _, using)| *using != Using::Share) {
             inherited.extend(self.view_applied(|kv| {
                 let Ok(mut attr) = read::getattr(kv, ino)? else { return Ok(Ok(None)) };
                 if using == Using::Write && quota::is_limited(kv, attr.bucket)? {

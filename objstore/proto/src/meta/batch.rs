@@ -17,13 +17,52 @@ pub struct Step {
 /// The commands that a batch can carry. A separate type keeps batches from nesting, which bounds the decoder's stack.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Change {
-    Create { dir: InodeId, name: Name, ino: InodeId, kind: Kind, mode: u32, owner: Owner, rdev: u32, target: Name },
-    Link { dir: InodeId, name: Name, ino: InodeId },
-    Unlink { dir: InodeId, name: Name },
-    Rmdir { dir: InodeId, name: Name },
-    Rename { dir: InodeId, from: Name, to: Name },
-    SetAttr { ino: InodeId, change: AttrChange },
+    Create {
+        dir: InodeId,
+        name: Name,
+        ino: InodeId,
+        kind: Kind,
+        mode: u32,
+        owner: Owner,
+        rdev: u32,
+        target: Name,
+    },
+    Link {
+        dir: InodeId,
+        name: Name,
+        ino: InodeId,
+    },
+    Unlink {
+        dir: InodeId,
+        name: Name,
+    },
+    Rmdir {
+        dir: InodeId,
+        name: Name,
+    },
+    Rename {
+        dir: InodeId,
+        from: Name,
+        to: Name,
+    },
+    SetAttr {
+        ino: InodeId,
+        change: AttrChange,
+    },
     Publish(Publish),
+    /// A Create under a claim of its name. Mounts commit these in any order, so the directory's times only advance to `dir_time`.
+    /// Needs format level 5.
+    CreateClaimed {
+        dir: InodeId,
+        name: Name,
+        ino: InodeId,
+        kind: Kind,
+        mode: u32,
+        owner: Owner,
+        rdev: u32,
+        target: Name,
+        dir_time: TimeNs,
+    },
 }
 
 impl Change {
@@ -31,6 +70,7 @@ impl Change {
     pub fn subject(&self) -> InodeId {
         match self {
             Self::Create { dir, .. }
+            | Self::CreateClaimed { dir, .. }
             | Self::Link { dir, .. }
             | Self::Unlink { dir, .. }
             | Self::Rmdir { dir, .. }
@@ -40,7 +80,7 @@ impl Change {
     }
 
     pub fn created(&self) -> Option<InodeId> {
-        if let Self::Create { ino, .. } = self { Some(*ino) } else { None }
+        if let Self::Create { ino, .. } | Self::CreateClaimed { ino, .. } = self { Some(*ino) } else { None }
     }
 
     /// Later steps may depend on a change of names, so its failure ends the batch.
@@ -52,7 +92,8 @@ impl Change {
 impl From<Change> for Command {
     fn from(change: Change) -> Self {
         match change {
-            Change::Create { dir, name, ino, kind, mode, owner, rdev, target } => {
+            Change::Create { dir, name, ino, kind, mode, owner, rdev, target }
+            | Change::CreateClaimed { dir, name, ino, kind, mode, owner, rdev, target, .. } => {
                 Self::Create { dir, name, ino, kind, mode, owner, rdev, target }
             }
             Change::Link { dir, name, ino } => Self::Link { dir, name, ino },
@@ -73,7 +114,7 @@ impl Command {
 
     /// The command's own Publish, or those of its steps.
     pub fn publishes(&self) -> impl Iterator<Item = &Publish> {
-        let own = if let Self::Publish(publish) = self { Some(publish) } else { None };
+        let own = if let Self::Publish(publish) | Self::Write(_, publish) = self { Some(publish) } else { None };
         self.steps().iter().filter_map(|step| if let Change::Publish(publish) = &step.change { Some(publish) } else { None }).chain(own)
     }
 }

@@ -185,6 +185,8 @@ pub enum Command {
     Repack(super::RepackChange),
     /// Needs format level 5. Sent by the service. Replies `Done`.
     ChangeTopology(crate::topology::TopologyChange),
+    /// A Publish that applies whatever the inode's number is, and never shortens the file. Needs format level 5. Replies `Attr`.
+    Write(WriteMode, Publish),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -344,4 +346,25 @@ pub enum Reply {
     Expired {
         count: u32,
     },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WriteMode {
+    /// Buffered writes to ranges that the session has claimed. The number grows with each such command of a share.
+    Claimed,
+    /// One write whose caller waits.
+    At,
+    /// The same, with offsets and size counted from the end of the file.
+    Append,
+}
+
+/// From format level 5, a Truncate with this number applies whatever the inode's number is.
+pub const ANY_NUMBER: u64 = 0;
+
+impl Publish {
+    /// The same data, `bytes` further into the file.
+    pub fn shifted(mut self, bytes: u64) -> Self {
+        self.extents.iter_mut().for_each(|extent| extent.offset = extent.offset.saturating_add(bytes));
+        Self { size: self.size.saturating_add(bytes), ..self }
+    }
 }

@@ -30,6 +30,8 @@ impl Command {
         use {Command as C, FormatLevel as L};
         match self {
             C::DiscardStripes { stripes } if !stripes.iter().all(|stripe| stripe.is_external()) => (Mount, L::V3),
+            C::Write(..) | C::Truncate { number: super::ANY_NUMBER, .. } => (Mount, L::V5),
+            C::Batch(steps) if steps.iter().any(|step| matches!(step.change, super::Change::CreateClaimed { .. })) => (Mount, L::V5),
             C::GrantStripes { .. } | C::GrantInodes { .. } | C::DiscardStripes { .. } | C::Publish(_) => (Mount, L::V1),
             C::Create { .. } | C::Link { .. } | C::Unlink { .. } | C::Rmdir { .. } | C::Rename { .. } => (Mount, L::V1),
             C::SetAttr { .. } | C::Truncate { .. } => (Mount, L::V1),

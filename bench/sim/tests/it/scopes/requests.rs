@@ -2,6 +2,7 @@
 
 use super::{CODE, Target};
 use bytes::Bytes;
+use holdfast_meta_client::Claim;
 use holdfast_meta_client::locks::{Lock, LockClass, LockMode, LockOwner, LockTest};
 use holdfast_meta_client::remote::wire::Call;
 use holdfast_meta_client::takeover::Takeover;
@@ -10,6 +11,7 @@ use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_client::remote::wire::{Op, Versions};
 use holdfast_objstore_proto::cluster::{ClusterMap, MapUpdate, NodeId};
 use holdfast_objstore_proto::gather::Part;
+use holdfast_objstore_proto::meta::WriteMode;
 use holdfast_objstore_proto::meta::*;
 use holdfast_objstore_proto::shard::{
     FlushToken, Hint, OsdRun, ShardDecode, ShardHead, ShardKey, ShardPull, ShardRebuild, Stamp, StripeBuild,
@@ -56,6 +58,17 @@ fn changes(dir: InodeId, file: InodeId, own: InodeId) -> Vec<Change> {
         Change::Rename { dir, from: KEY, to: NEW },
         Change::SetAttr { ino: file, change: AttrChange { mode: Some(0), ..AttrChange::default() } },
         Change::Publish(publish(file, Vec::new())),
+        Change::CreateClaimed {
+            dir,
+            name: NEW,
+            ino: own,
+            kind: Kind::File,
+            mode: 0o644,
+            owner: OWNER,
+            rdev: 0,
+            target: Name::new(),
+            dir_time: 1,
+        },
     ]
 }
 
@@ -81,6 +94,8 @@ pub fn commands(target: &Target, home: &Target, own: InodeId) -> Vec<(Right, Com
         C::SetXattr(SetXattr::new(ino, "user.a", Some(NEW))),
         C::CreateUnnamed { dir, ino: own, mode: 0o644, owner },
         range(ino, RangeContent::Hole),
+        C::Write(WriteMode::At, publish(ino, Vec::new())),
+        C::Write(WriteMode::Claimed, publish(ino, Vec::new())),
     ];
     writes.extend(changes(dir, ino, own).into_iter().flat_map(|change| both_forms(change, home)));
     writes.extend(changes(here, ino, ino).into_iter().take(2).flat_map(|change| both_forms(change, home)));
@@ -182,6 +197,8 @@ fn reads(bucket: BucketId, dir: InodeId, ino: InodeId) -> Vec<Call> {
         Call::Parent(dir),
         Call::Extents { ino, offset: 0, end_chunk: 1 },
         Call::MapPart { ino, range: 0..4096 },
+        Call::ReadMap { ino, range: 0..4096, ahead: 0 },
+        Call::Flush(ino),
         Call::NextChunk { ino, from: 0 },
         Call::Xattrs(ino),
         Call::Resolve { bucket, key: KEY },
@@ -210,6 +227,7 @@ pub fn calls(target: &Target) -> Vec<(Right, Call)> {
         (Right::Never, Call::TakeOver(Takeover { predecessor: target.writer, locks: vec![lock(ino)], inodes: vec![(ino, Use::Write)] })),
         (Right::Write, Call::Acquire(ino, Use::Write)),
         (Right::Write, Call::Acquire(ino, Use::Map)),
+        (Right::Write, Call::Claim(ino, Claim::Bytes { range: 0..1, ahead: 0 })),
         (Right::Never, Call::StripesLive(vec![target.stripes[0].id])),
         (Right::Never, Call::Getattr(target.unused.0)),
     ];

@@ -57,6 +57,12 @@ impl Core {
                 let part = self.map_part(s, ino, chunk, bytes).await?;
                 Ok(Answer::MapPart(part.range.start, ExtentPage::new(part.file_size, part.extents, part.range)))
             }
+            Call::ReadMap { ino, range, ahead } => {
+                let part = self.read_map(s, ino, range, ahead).await?;
+                Ok(Answer::MapPart(part.range.start, ExtentPage::new(part.file_size, part.extents, part.range)))
+            }
+            Call::Claim(ino, claim) => self.claim(s, ino, claim).await.map(Answer::Claimed),
+            Call::Flush(ino) => self.flush_writers(s, ino).await.map(|()| Answer::Flushed),
             Call::NextChunk { ino, from } => self.next_chunk(s, ino, from).await.map(Answer::NextChunk),
             Call::Bucket(name) => self.bucket(&name).map(Answer::Bucket),
             Call::TestLock(test) => self.test_lock(s, test).await.map(Answer::LockConflict),

@@ -1,5 +1,6 @@
 //! The recalls that a remote session has not answered. The session fetches them by long poll, and a lost reply is fetched again.
 
+use holdfast_meta_client::Wanted;
 use holdfast_meta_client::remote::wire::{BATCH_MAX, Callback, Recalls};
 use holdfast_meta_client::{Glimpsed, Recall, SessionEvents};
 use holdfast_objstore_base::BoxFuture;
@@ -62,6 +63,11 @@ impl SessionEvents for RecallQueue {
 
     fn glimpse(&self, ino: InodeId, stamp: u64) -> BoxFuture<'static, Glimpsed> {
         let answered = self.push((ino, stamp), Callback::Glimpse { ino, stamp });
+        Box::pin(async { answered.await.unwrap_or(Glimpsed::Returned) })
+    }
+
+    fn peek(&self, ino: InodeId, stamp: u64, wanted: Wanted) -> BoxFuture<'static, Glimpsed> {
+        let answered = self.push((ino, stamp), Callback::Peek { ino, stamp, wanted });
         Box::pin(async { answered.await.unwrap_or(Glimpsed::Returned) })
     }
 

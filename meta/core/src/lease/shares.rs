@@ -1,0 +1,279 @@
+//! Shares: several sessions change one inode, each in the bytes or under the names that it has claimed.
+//!
+//! A row with a share has no other kind of hold. No two claims overlap. A share that was reclaimed after a failover has unknown
+//! claims, so it conflicts with everything. A share is foreign to every request, also to those of its own session.
+//! `docs/dev/SHARES.md` describes the protocol.
+
+use super::{Answer, Ask, ByteRanges, Hold, Row, Using};
+use holdfast_objstore_proto::meta::{Attr, Name, TimeNs};
+use holdfast_objstore_proto::{InodeId, SessionId};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+/// A share with this many ranges or uncommitted names is recalled. It exceeds a mount's queue of changes.
+const PARTS_MAX: usize = 8192;
+/// A share that has been the only one for this long is recalled, so that its session can get the whole inode.
+const ALONE_NS: u64 = 1_000_000_000;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Claim {
+    /// Also asks for up to `ahead` bytes behind the range, as far as they are free.
+    Bytes { range: Range<u64>, ahead: u64 },
+    /// The session is about to give this unused name to the new inode `ino`.
+    Name { name: Name, ino: InodeId, is_dir: bool },
+}
+
+/// What a request needs of a shared inode.
+#[derive(Debug, Clone, Copy)]
+pub enum Part<'a> {
+    All,
+    Bytes(&'a Range<u64>),
+    Name(&'a Name),
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub struct Shares {
+    claims: BTreeMap<SessionId, Claims>,
+    /// All shares are being recalled, so none may begin or grow.
+    is_closing: bool,
+    /// The boot time at which a claim last met a second share.
+    contended_ns: u64,
+    /// A directory's mtime once all claimed names are committed.
+    changed: TimeNs,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+struct Claims {
+    bytes: ByteRanges,
+    /// Of the latest write that went to the log.
+    number: u64,
+    /// The new inode, and whether it is a directory.
+    names: BTreeMap<Name, (InodeId, bool)>,
+    subdirectories: u32,
+    /// The names of the batch that is in the log.
+    committing: BTreeSet<Name>,
+}
+
+impl Claims {
+    fn count(&self) -> usize {
+        self.bytes.count() + self.names.len()
+    }
+
+    fn meet(&self, part: Part<'_>) -> bool {
+        match part {
+            Part::All => true,
+            Part::Bytes(range) => self.bytes.overlaps(range),
+            Part::Name(name) => self.names.contains_key(name),
+        }
+    }
+}
+
+impl Row {
+    pub fn is_shared(&self) -> bool {
+        self.holds.first().is_some_and(|hold| hold.using == Using::Share)
+    }
+
+    fn claims(&self, session: SessionId) -> Option<&Claims> {
+        self.shares.as_ref()?.claims.get(&session)
+    }
+
+    fn all_claims(&self) -> impl Iterator<Item = (&SessionId, &Claims)> {
+        self.shares.iter().flat_map(|shares| &shares.claims)
+    }
+
+    fn shares_mut(&mut self) -> &mut Shares {
+        Arc::make_mut(self.shares.get_or_insert_default())
+    }
+
+    fn is_closing(&self) -> bool {
+        self.shares.as_ref().is_some_and(|shares| shares.is_closing)
+    }
+
+    pub(super) fn parts(&self) -> usize {
+        self.all_claims().map(|(_, claims)| claims.count()).sum()
+    }
+
+    pub fn has_unknown_claims(&self) -> bool {
+        self.is_shared() && self.holds.iter().any(|hold| self.claims(hold.session).is_none())
+    }
+
+    /// The holds that may have uncommitted changes of `part`.
+    pub fn owners(&self, part: Part<'_>) -> Vec<Hold> {
+        let writers = self.holds.iter().filter(|hold| hold.using != Using::Read);
+        writers.filter(|hold| self.claims(hold.session).is_none_or(|claims| claims.meet(part))).copied().collect()
+    }
+
+    fn recall(&mut self, holds: &[Hold]) -> Answer {
+        let mut called = Vec::new();
+        for hold in self.holds.iter_mut().filter(|hold| !hold.called && holds.contains(hold)) {
+            hold.called = true;
+            called.push(*hold);
+        }
+        if called.is_empty() { Answer::Wait } else { Answer::Recall(called) }
+    }
+
+    /// `Through` once no share has a claim on `part`.
+    pub fn vacate(&mut self, part: Part<'_>) -> Answer {
+        let owners = self.owners(part);
+        if owners.is_empty() {
+            return Answer::Through;
+        }
+        if matches!(part, Part::All) && self.is_shared() {
+            self.shares_mut().is_closing = true;
+        }
+        self.recall(&owners)
+    }
+
+    /// Starts a callback that lets the holder keep its hold, unless that could starve a recall.
+    pub fn peek(&mut self, hold: Hold) -> Answer {
+        let may_keep = self.pending == 0 && !hold.lagging && !self.is_closing() && !self.has_unknown_claims();
+        match self.recall(&[hold]) {
+            Answer::Recall(holds) if may_keep => Answer::Glimpse(holds[0]),
+            other => other,
+        }
+    }
+
+    /// Decides a claim and records the result. `new_stamp` is `None` while no claim may be granted.
+    /// The caller has checked that a claimed name is unused, and that no command in the log uses it.
+    pub fn claim(&mut self, session: SessionId, claim: &Claim, new_stamp: Option<u64>, now_ns: u64) -> Answer {
+        let own = self.hold(session).copied();
+        if own.is_some_and(|own| own.using != Using::Share) {
+            return Answer::Through;
+        }
+        if self.has_unknown_claims() {
+            return self.vacate(Part::All);
+        }
+        let is_refused = match (self.claims(session), &self.shares) {
+            (Some(claims), Some(shares)) => {
+                claims.count() >= PARTS_MAX || self.holds.len() == 1 && now_ns >= shares.contended_ns + ALONE_NS
+            }
+            _ => self.pending + self.proposed_whole + self.traversals > 0,
+        };
+        let Some(new_stamp) = new_stamp.filter(|_| !is_refused && !self.is_closing()) else {
+            // The answer to a callback may wait for this claim.
+            return own.filter(|own| !own.called).map_or(Answer::Through, |own| self.recall(&[own]));
+        };
+        if !self.is_shared() && !self.holds.is_empty() {
+            return self.call_others(session, Ask::Change);
+        }
+        if let Some(conflict) = self.conflict(session, claim) {
+            return conflict;
+        }
+        if own.is_none() {
+            self.holds.push(Hold::new(session, Using::Share, new_stamp));
+        }
+        if own.is_none() || self.holds.len() > 1 {
+            self.shares_mut().contended_ns = now_ns;
+        }
+        self.record(session, claim);
+        Answer::Granted { stamp: own.map_or(new_stamp, |own| own.stamp) }
+    }
+
+    fn conflict(&mut self, session: SessionId, claim: &Claim) -> Option<Answer> {
+        match claim {
+            Claim::Bytes { range, .. } => {
+                let mut rivals = self.owners(Part::Bytes(range));
+                rivals.retain(|rival| rival.session != session);
+                (!rivals.is_empty()).then(|| self.recall(&rivals))
+            }
+            Claim::Name { name, ino, is_dir } => {
+                let (owner, claimed) = self.all_claims().find_map(|(owner, claims)| Some((*owner, *claims.names.get(name)?)))?;
+                let is_resent = owner == session && claimed == (*ino, *is_dir);
+                (!is_resent).then_some(Answer::Through)
+            }
+        }
+    }
+
+    fn record(&mut self, session: SessionId, claim: &Claim) {
+        match claim {
+            Claim::Bytes { range, ahead } => {
+                let others = self.all_claims().filter(|(owner, _)| **owner != session);
+                let end =
+                    others.filter_map(|(_, claims)| claims.bytes.next_start(range.end)).fold(range.end.saturating_add(*ahead), u64::min);
+                self.shares_mut().claims.entry(session).or_default().bytes.insert(range.start..end);
+            }
+            Claim::Name { name, ino, is_dir } => {
+                let claims = self.shares_mut().claims.entry(session).or_default();
+                let is_new = claims.names.insert(Name::copy_from_slice(name), (*ino, *is_dir)).is_none();
+                claims.subdirectories += u32::from(is_new && *is_dir);
+            }
+        }
+    }
+
+    pub fn claimed_range(&self, session: SessionId, offset: u64) -> Option<Range<u64>> {
+        self.claims(session)?.bytes.reaching(offset)
+    }
+
+    /// The number of the latest write of a share that may be committed.
+    pub fn write_number(&self, session: SessionId) -> Option<u64> {
+        self.claims(session).map(|claims| claims.number)
+    }
+
+    fn has_share(&self, session: SessionId) -> bool {
+        self.hold(session).is_some_and(|hold| hold.using == Using::Share)
+    }
+
+    /// False if the session may not commit buffered writes.
+    pub fn admit_write(&mut self, session: SessionId, number: u64) -> bool {
+        if self.has_share(session)
+            && let Some(claims) = self.shares_mut().claims.get_mut(&session)
+        {
+            claims.number = claims.number.max(number);
+        }
+        self.has_share(session)
+    }
+
+    /// False if the session may not commit a queued create of this name.
+    pub fn admit_create(&mut self, session: SessionId, name: &Name) -> bool {
+        if !self.has_share(session) {
+            return false;
+        }
+        let Some(claims) = self.shares_mut().claims.get_mut(&session) else { return true };
+        let Some((name, _)) = claims.names.get_key_value(name) else { return false };
+        claims.committing.insert(name.clone());
+        true
+    }
+
+    /// Ends the claims of the batches that are applied. A batch applies as a whole, so one name tells.
+    pub fn settle_names<E>(&mut self, mut exists: impl FnMut(&Name) -> Result<bool, E>) -> Result<(), E> {
+        for claims in self.shares.iter_mut().flat_map(|shares| Arc::make_mut(shares).claims.values_mut()) {
+            if claims.committing.first().map_or(Ok(false), &mut exists)? {
+                for name in std::mem::take(&mut claims.committing) {
+                    claims.subdirectories -= claims.names.remove(&name).map_or(0, |(_, is_dir)| is_dir.into());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The directory's times after a granted claim of a name. They differ from all earlier ones.
+    pub fn advance_time(&mut self, committed: &Attr, now: TimeNs) -> TimeNs {
+        let shares = self.shares_mut();
+        shares.changed = now.max(shares.changed.max(committed.ctime).saturating_add(1));
+        shares.changed
+    }
+
+    /// A directory's attributes with the claimed names. Call [`Self::settle_names`] on the same state first.
+    pub fn with_claimed_names(&self, mut dir: Attr) -> Attr {
+        for (_, claims) in self.all_claims() {
+            dir.size += claims.names.len() as u64;
+            dir.nlink += claims.subdirectories;
+        }
+        if let Some(shares) = self.shares.as_ref().filter(|shares| shares.changed > dir.ctime) {
+            (dir.mtime, dir.ctime) = (shares.changed, shares.changed);
+        }
+        dir
+    }
+
+    /// Removes a session's hold with its claims.
+    pub fn remove(&mut self, session: SessionId) {
+        self.holds.retain(|hold| hold.session != session);
+        if self.is_shared() {
+            self.shares_mut().claims.remove(&session);
+        } else {
+            self.shares = None;
+        }
+    }
+}
