@@ -3,7 +3,7 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 
 # Repetitions in the default suite. A file that names one of these variables runs again in its long suite, with its own larger default.
-SHORT_RUNS = {"HOLDFAST_SIM_SEEDS": "100", "HOLDFAST_KILL_ROUNDS": "3", "HOLDFAST_CUTS": "6"}
+SHORT_RUNS = {"HOLDFAST_SIM_SEEDS": "40", "HOLDFAST_KILL_ROUNDS": "3", "HOLDFAST_CUTS": "4", "HOLDFAST_FUZZ_INPUTS": "1000"}
 
 
 @dataclass(frozen=True)
@@ -35,9 +35,9 @@ LONG = [
     Suite("faults-disks", e2e("devices faulty_devices lost_osds metadata_copies power_cut crash.py host_environments")),
     Suite("faults-repair", e2e("repair reencoding scan disk_reports")),
     Suite("faults-lost-disks", e2e("lost_disks")),
-    Suite("faults-nodes", e2e("nodes cluster_voters ok_to_stop operating remote_administration")),
+    Suite("faults-nodes", e2e("nodes multihost_data cluster_voters ok_to_stop operating remote_administration")),
     Suite("faults-failover", e2e("failover outages clocks locks delegations mounting"), workers=2),
-    Suite("faults-recovery", e2e("restore stale_metadata snapshot_restores manual")),
+    Suite("faults-recovery", e2e("restore backup_holds stale_metadata snapshot_restores manual")),
     Suite("faults-restarts-local", e2e("restarts.py::*local"), workers=2),
     Suite("faults-restarts-remote", e2e("restarts"), workers=2),
     Suite("faults-losses", e2e("losses"), workers=2),
@@ -45,6 +45,7 @@ LONG = [
     Suite("faults-programs-evicted", e2e("loss_programs"), workers=2),
     Suite("space", e2e("space footprint memory quotas"), workers=2),
     Suite("mounts", e2e("cache several_mounts model main_job latency kernel_counts"), workers=2),
+    Suite("stripes", e2e("large_stripes codes compaction"), workers=2),
     Suite("etcd", e2e("etcd")),
     Suite("store", e2e("store"), tools=("minio",)),
     Suite("clients-s3", e2e("s3"), tools=("clients", "minio")),

@@ -94,6 +94,11 @@ def wait_for(what, condition, seconds=60):
     raise AssertionError(f"not within {seconds} s: {what}")
 
 
+def copy_sparse(source, target):
+    """Copies a directory without its sockets. Unlike a plain copytree, it does not write out the unused space of segments."""
+    shutil.copytree(source, target, ignore=shutil.ignore_patterns("*.sock"), copy_function=lambda *paths: run("cp", "-p", "--sparse=always", *paths))
+
+
 def delete_folder(path):
     """`rm -rf`, also under a process that still makes and deletes files in it: then it takes another round."""
     for _ in range(100):

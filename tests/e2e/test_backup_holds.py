@@ -133,6 +133,7 @@ def test_shards_on_a_disk_that_was_added_after_the_backup_outlast_a_forced_confi
         c.destroy()
 
 
+@pytest.mark.full
 def test_a_restore_on_a_node_that_missed_a_join_finds_the_shards_on_the_new_node(lab):
     a = lab.node("a", osds=1).init("--code", "1+0")
     spare = lab.node("spare", osds=0, options=["--roles", "meta"]).join(a)
@@ -156,6 +157,7 @@ def test_a_restore_on_a_node_that_missed_a_join_finds_the_shards_on_the_new_node
     assert {key: spare.s3().get_object(Bucket="home", Key=key)["Body"].read() for key in wanted} == wanted
 
 
+@pytest.mark.full
 def test_the_lost_stripes_of_an_older_hold_do_not_block_a_confirmation(lab):
     a, backup = lab.node("a", osds=1).init(), f"{lab.work}/backup"
     a.s3().put_object(Bucket="home", Key="old", Body=os.urandom(4 * MIB))

@@ -134,7 +134,8 @@ def test_a_volume_limits_the_rate_and_every_read_reaches_it(work, place):
 
 
 @serial_devices
-@pytest.mark.parametrize("flags", [full([]), ["--hosts", "3", "--round-trip", "1ms", "--degraded"]])
+@pytest.mark.parametrize("flags", [[], ["--hosts", "3", "--round-trip", "1ms", "--degraded"]])
+@pytest.mark.full
 def test_several_volumes_count_together_on_one_host_and_on_three(work, place, flags):
     layout = "--quick --volume cloud,bps=40M --volumes 3 --code 2+1 --size 8M --rounds 1 --job seq-read".split()
     environment, rows = bench(work, "ceiling", place, *layout, *flags)

@@ -98,6 +98,7 @@ def without_stall(c, check):
     wait_for("a run without a stall of the disk", attempt, 240)
 
 
+@pytest.mark.full
 def test_warming_fails_if_the_blocks_of_small_files_do_not_fit(network):
     x = network.cached_mount("x", "--cache-size", "16M").start()
     write(x, [21 * MIB], "large")
@@ -176,7 +177,8 @@ def test_a_supervised_mount_gets_its_cache_back_and_restarts_without_it(network)
     assert verify(x, digests)["objects_gets"] > 0 and "belongs to user 1234" in cache(x)["why"]
 
 
-@pytest.mark.parametrize("sizes", [[20 * MIB] * 4, full([256 << 10] * 320)])
+@pytest.mark.parametrize("sizes", [[20 * MIB] * 4, [256 << 10] * 320])
+@pytest.mark.full
 def test_a_loop_over_more_than_the_cache_gets_most_hits(network, sizes):
     x = network.cached_mount("x", "--cache-size", "64M").start()
     digests = write(x, sizes)

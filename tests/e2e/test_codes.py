@@ -54,6 +54,7 @@ def lose(c, osd):
     delete_folder(os.path.join(c.data, f"osd.{osd}"))
 
 
+@pytest.mark.full
 def test_each_code_that_six_osds_carry(work):
     c = Cluster(work, options=["--bucket", "b21"], mount=False)
     options, c.options = c.options, []

@@ -2,6 +2,8 @@
 import hashlib
 import json
 
+import pytest
+
 from cluster import run, wait_for
 from test_large_stripes import stripes
 
@@ -38,6 +40,7 @@ def test_random_writes_share_stripes_and_are_compacted_behind_a_cached_map(clust
     assert overwrite(cluster, "--verify_only")["read"]["io_bytes"] == SIZE
 
 
+@pytest.mark.full
 def test_fragments_left_by_a_crash_are_compacted_after_the_restart(cluster):
     fio(cluster, "--rw=write", "--bs=1m")
     overwrite(cluster, "--do_verify=0")

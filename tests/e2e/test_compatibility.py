@@ -18,7 +18,8 @@ from tiers import full
 pytestmark = pytest.mark.root
 
 
-@pytest.mark.parametrize("name", [*SHAPES, *SHAPES_2, "nodes", "protected", "cloned",
+@pytest.mark.parametrize("name", [*(name if name in ("killed", "devices", "queued") else full(name) for name in SHAPES | SHAPES_2),
+                                  "nodes", "protected", "cloned",
                                   *map(full, ["nodes3", "nodes4", "external", "reencoding", "encrypted", "cached"])])
 def test_a_released_cluster_works_before_and_after_the_upgrade(work, name):
     level = level_of(name)
@@ -54,7 +55,7 @@ def test_a_released_cluster_is_upgraded_before_its_first_startup(work, name):
         c.dataset.verify(c)
 
 
-@pytest.mark.parametrize("upgraded", [False, True])
+@pytest.mark.parametrize("upgraded", [full(False), True])
 @pytest.mark.parametrize("name, released", [("backup", 1), ("backup2", 2)])
 def test_restoring_a_released_backup_keeps_the_level_of_the_cluster(work, name, released, upgraded):
     level = NEWEST_LEVEL if upgraded else released

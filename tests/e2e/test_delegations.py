@@ -132,6 +132,7 @@ def test_three_local_mounts_are_linearizable(mounts, mode):
     linearizable.check(mounts, mode, 60)
 
 
+@pytest.mark.full
 def test_mappings_on_remote_mounts_keep_each_others_stores(lab):
     lab.cluster()
     mounts = [lab.mount(name).mnt for name in "xy"]
@@ -148,6 +149,14 @@ def test_three_remote_mounts_are_linearizable_through_a_failover(lab):
     assert not leader.running
 
 
+def test_unpacking_small_files_shares_commits(cluster):
+    tar, before = archive(Path(cluster.work, "small.tar"), 1000), cluster.metrics()
+    run("tar", "-C", cluster.mnt, "-xf", tar)
+    cluster.sync()
+    assert cluster.metrics()["holdfast_meta_commands_total"] - before["holdfast_meta_commands_total"] <= 200
+
+
+@pytest.mark.full
 def test_unpacking_10000_small_files_takes_at_most_200_commits(cluster):
     tar, before = archive(Path(cluster.work, "large.tar"), 10_000), cluster.metrics()
     started = time.monotonic()

@@ -134,6 +134,7 @@ def test_the_fragments_of_one_read_reach_the_device_together(work):
     assert counts["read_kib"] >= 1024 and counts["calls.io_uring_enter"] < 250, counts
 
 
+@pytest.mark.full
 def test_idle_serving_threads_neither_wake_nor_poll(work):
     def idle_counts(threads):
         with new_cluster(work, "1+0", f"threads={threads}") as cluster, cluster.probe("sleeps", "polls") as probe:

@@ -35,7 +35,7 @@ def fill(c):
 
 def check(c, may_fail=False):
     """Right bytes through both doors. Answers how many reads failed with an error (only allowed when said so)."""
-    failed = 0
+    failed, s3 = 0, c.s3()
     for i, (name, size) in enumerate(SIZES.items()):
         want = content(i, size)
         for path in (name, f"s3/{name}"):
@@ -47,7 +47,7 @@ def check(c, may_fail=False):
                 assert may_fail and e.errno == errno.EIO, f"{path}: {e}"
                 failed += 1
             try:
-                got = c.s3().get_object(Bucket="home", Key=path)["Body"].read()
+                got = s3.get_object(Bucket="home", Key=path)["Body"].read()
             except (BotoCoreError, ClientError) as e:
                 assert may_fail, f"{path}: {e}"
                 failed += 1
@@ -71,9 +71,10 @@ def overwrite(c, osd, rng):
     """Every segment of an OSD becomes random bytes, in place, under the running process."""
     found = segments(c, osd)
     assert found, f"osd.{osd} has no segments"
+    garbage = memoryview(rng.randbytes(2 << 20))
     for p in found:
         for n in range(os.path.getsize(p) >> 20):
-            write_directly(p, n << 20, rng.randbytes(1 << 20))
+            write_directly(p, n << 20, garbage[rng.randrange(1 << 20):][:1 << 20])
 
 
 def errors(c):

@@ -37,12 +37,13 @@ def manifest(root):
     return out
 
 
-@pytest.fixture(scope="module")
-def source(module_work):
+@pytest.fixture(params=[("fs", 1), full((".", 3))], ids=["part", "whole"])
+def source(request, work, shared):
     """A source tree: this repository's own files, several times over, with links, modes and an empty file."""
-    src = pathlib.Path(module_work, "source")
-    files = run("git", "-C", REPO, "ls-files", "-z").stdout.split("\0")
-    for n in range(3):
+    src, (part, copies) = pathlib.Path(work, "source"), request.param
+    shutil.rmtree(shared.path("tree"), ignore_errors=True)
+    files = run("git", "-C", REPO, "ls-files", "-z", part).stdout.split("\0")
+    for n in range(copies):
         for f in filter(None, files):
             if os.path.isfile(REPO / f):
                 to = src / str(n) / f

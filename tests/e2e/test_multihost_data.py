@@ -4,6 +4,8 @@ import os
 import random
 from pathlib import Path
 
+import pytest
+
 from cluster import wait_for
 from multihost import PATIENCE
 
@@ -75,6 +77,7 @@ def test_a_host_killed_under_load_catches_up(lab):
     assert load.verify(gateways=[victim]) >= 8
 
 
+@pytest.mark.full
 def test_after_a_wiped_host_is_replaced_another_can_be_lost(lab):
     a, b, c = lab.cluster()
     mount = lab.mount("x")

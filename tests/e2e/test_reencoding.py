@@ -60,6 +60,7 @@ def is_finished(status):
     return status["health"] == "ok" and not any(bucket.get("reencoding") for bucket in status["buckets"])
 
 
+@pytest.mark.full
 def test_a_bucket_goes_from_1_0_to_4_2_under_load_and_through_a_crash(site):
     c = site.adopt(Cluster(site.work, mount=False)).start()
     leave_to_repair(c)

@@ -1,14 +1,13 @@
 """What must be refused: one sentence, a non-zero exit, nothing harmed."""
 import json
 import os
-import shutil
 import socket
 import subprocess
 import threading
 
 import pytest
 
-from cluster import HOLDFAST, Cluster, delete_folder, run
+from cluster import HOLDFAST, Cluster, copy_sparse, delete_folder, run
 
 
 def tree(root):
@@ -44,7 +43,7 @@ def stopped(tmp_path_factory, module_work):
 
 def copy(stopped, work):
     to = os.path.join(work, "copy")
-    shutil.copytree(stopped.data, to, ignore=shutil.ignore_patterns("*.sock"))
+    copy_sparse(stopped.data, to)
     return to
 
 
@@ -116,7 +115,7 @@ def test_an_osd_of_another_cluster(stopped, work):
     other.start()
     other.stop()
     delete_folder(os.path.join(d, "osd.2"))
-    shutil.copytree(os.path.join(other.data, "osd.2"), os.path.join(d, "osd.2"))
+    copy_sparse(os.path.join(other.data, "osd.2"), os.path.join(d, "osd.2"))
     refused("up", d, says="another cluster")
 
 

@@ -5,13 +5,12 @@ import json
 import mmap
 import os
 import random
-import shutil
 import subprocess
 import threading
 
 import pytest
 
-from cluster import HOLDFAST, Cluster, delete_folder, filesystem, run, wait_for, write_directly
+from cluster import HOLDFAST, Cluster, copy_sparse, delete_folder, filesystem, run, wait_for, write_directly
 
 SECONDS = 90
 
@@ -270,7 +269,7 @@ def test_a_scrub_fails_if_missing_osds_leave_a_file_unreadable(work):
 def put_back(c, n, copy):
     """A copy of a former time in the place of an OSD."""
     delete_folder(os.path.join(c.data, f"osd.{n}"))
-    shutil.copytree(copy, os.path.join(c.data, f"osd.{n}"))
+    copy_sparse(copy, os.path.join(c.data, f"osd.{n}"))
 
 
 def test_a_stale_copy_of_an_osd_is_told_and_not_believed(work):
@@ -279,7 +278,7 @@ def test_a_stale_copy_of_an_osd_is_told_and_not_believed(work):
         fill(c, "a")
         c.stop()
         copy = os.path.join(work, "copy")
-        shutil.copytree(os.path.join(c.data, "osd.3"), copy)
+        copy_sparse(os.path.join(c.data, "osd.3"), copy)
         c.start()
         fill(c, "b")
         c.stop()
@@ -312,7 +311,7 @@ def test_a_copy_taken_while_it_ran_is_told_by_its_last_record(work):
         fill(c, "a")
         c.sync()
         copy = os.path.join(work, "copy")
-        shutil.copytree(os.path.join(c.data, "osd.3"), copy)
+        copy_sparse(os.path.join(c.data, "osd.3"), copy)
         fill(c, "b")
         c.stop()
         put_back(c, 3, copy)
@@ -333,7 +332,7 @@ def test_an_osd_that_went_back_within_one_run_is_named_and_filled_again(work):
         fill(c, "a")
         c.sync()
         copy = os.path.join(work, "copy")
-        shutil.copytree(os.path.join(c.data, "osd.3"), copy)
+        copy_sparse(os.path.join(c.data, "osd.3"), copy)
         fill(c, "b")
         c.sync()
         c.kill()

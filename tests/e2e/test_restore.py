@@ -15,7 +15,6 @@ from s3_access import create_key
 from test_cluster_voters import assert_objects, put_objects
 from test_codes import content, lose
 from test_reencoding import SIZE, is_finished, put, verify
-from tiers import full
 
 MIB = 1 << 20
 
@@ -58,7 +57,8 @@ def test_restore_and_recover_refuse_while_another_voter_runs(site):
     assert voters(status_when(c)) == ["a", "b", "c"]
 
 
-@pytest.mark.parametrize("command", ["restore", full("recover")])
+@pytest.mark.parametrize("command", ["restore", "recover"])
+@pytest.mark.full
 def test_an_abandoned_restore_does_not_take_over_after_an_outage(site, command):
     a, b, c = site.three_voters()
     meta(a, "backup", site.work / "backup")
@@ -159,6 +159,7 @@ def test_a_restore_after_a_change_of_code_and_two_lost_osds_regains_full_redunda
     verify(c.start().s3(), numbers)
 
 
+@pytest.mark.full
 def test_a_second_restore_finds_what_was_deleted_after_the_first(site):
     c = single(site, osds=2, code="1+0")
     c.s3().put_object(Bucket="home", Key="old", Body=content("old", 4 * MIB))

@@ -10,7 +10,7 @@ from testrunner import releases, suites
 
 from cluster import REPO, run, wait_for
 
-SEEDS = next(iter(suites.SHORT_RUNS))
+SEEDS, FEW_SEEDS = next(iter(suites.SHORT_RUNS.items()))
 # Each test appends its name to target/ran. Files in target/ make tests fail or wait, without changing the tree.
 PYTHON = """
 import os, pathlib, subprocess, time, pytest
@@ -116,7 +116,7 @@ def w(work):
 def test_failed_tests_run_again_and_a_pass_on_the_same_tree_is_flaky(w):
     w.write("target/fail-python")
     w.write("target/fail-rust")
-    assert w.run("", 1, (4, 2, 1)) == ["100", "short", "test_first", "test_second", "test_skips"]
+    assert w.run("", 1, (4, 2, 1)) == [FEW_SEEDS, "short", "test_first", "test_second", "test_skips"]
     assert all(text in w.output for text in ["planted in Python", "planted in Rust", "SKIPPED 1: no such device"])
     assert w.run("--failed fs", 0, (1, 0, 0)) == ["short"]
     assert "FLAKY fs/vfs/src::short" in w.output and "planted in Rust" in w.output
@@ -142,7 +142,7 @@ def test_an_interrupted_run_cleans_up_and_resumes_until_the_tree_changes(w):
     assert w.run("--resume", 0, (6, 0, 1)) == ["test_second", "test_skips"] and "FLAKY" not in w.output
     w.write("an-edit")
     assert w.run("--only units --resume --any-tree", 0, (2, 0, 0)) == []
-    assert w.run("--only units --resume", 0, (2, 0, 0)) == ["100", "short"]
+    assert w.run("--only units --resume", 0, (2, 0, 0)) == [FEW_SEEDS, "short"]
 
 
 @pytest.mark.full

@@ -15,7 +15,7 @@ from s3_access import Authority, client, create_key, gateway, http, key_command,
 from test_s3_keys import READS, allowed_operations
 from test_s3_operations import IMPLEMENTED, UNCONFIGURED
 from test_s3_settings import tagging, upload_in_parts
-from tiers import IS_ROOT
+from tiers import IS_ROOT, full
 
 NO = "AccessDenied"
 NUMBERS = itertools.count()
@@ -121,10 +121,10 @@ def test_every_operation_with_every_kind_of_key_under_a_policy(shared, root, gue
 
 
 @pytest.mark.parametrize("shared", [LOCAL], indirect=True)
-@pytest.mark.parametrize("effect", ["Allow", pytest.param("Deny", marks=pytest.mark.full)])
-def test_each_action_governs_its_own_operations(shared, root, guest, member, effect):
+@pytest.mark.parametrize("effect, stride", [("Allow", 10), full("Allow", 1), full("Deny", 1)])
+def test_each_action_governs_its_own_operations(shared, root, guest, member, effect, stride):
     needs = {name: set(ACTIONS.get(name, name).split()) for name in (IMPLEMENTED | {"PostObject"}) - WITHOUT_POLICY}
-    for actions in sorted({" ".join(sorted(actions)) for actions in needs.values()}):
+    for actions in sorted({" ".join(sorted(actions)) for actions in needs.values()})[::stride]:
         key, named = guest if effect == "Allow" else member, set(actions.split())
         found = guarded(shared, root, key, statement(effect, key, actions, "guarded", "guarded/*"), only=needs)
         if effect == "Allow":

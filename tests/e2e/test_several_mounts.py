@@ -28,7 +28,7 @@ def remote(module_work):
         yield [lab.mount(name).mnt for name in "xyz"]
 
 
-@pytest.mark.parametrize("rounds", [200, full(600)])
+@pytest.mark.parametrize("rounds", [80, full(600)])
 @pytest.mark.parametrize("name", several_mounts.CHECKS)
 @pytest.mark.parametrize("kind", ["local", "remote"])
 def test_mounts_agree(request, module_work, kind, name, rounds):

@@ -86,6 +86,7 @@ fn a_kept_snapshot_collects_no_rows_for_files_that_came_and_went() {
 }
 
 #[test]
+#[ignore = "full: ten days of load"]
 fn space_and_rows_level_off_under_hourly_backups_a_schedule_and_steady_load() {
     const FILE_BYTES: u64 = 2 * CHUNK_BYTES;
     let (mut w, mut rng) = (World::new(), Rng::new(1));
