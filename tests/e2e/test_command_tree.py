@@ -117,7 +117,7 @@ def test_an_admin_token_warns_before_it_expires(site):
             file.write_text(cli(site.a, "cluster", "token", "--admin", "--expires", "4s").stdout)
         return "expires at" in result.stderr and "AdminTokenExpiring" in result.stdout
 
-    wait_for("both warnings", warned, 30)
+    wait_for("both warnings", warned)
     assert holdfast(f"status --cluster {address('a')} --token-file {site.admin}").stderr == ""
 
 

@@ -340,4 +340,4 @@ def test_a_buffer_that_changes_during_a_direct_write_leaves_every_block_readable
         data = f.read()
     assert len(data) == 32 * mib and 0 not in data
     assert len(set(data[::4096])) > 1, "the buffer never changed"
-    assert m.status()["health"] == "ok"
+    assert m.responsive_status()["health"] == "ok"

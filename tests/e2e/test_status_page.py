@@ -52,7 +52,7 @@ def test_the_page_and_status_show_the_same_use_of_a_disk(work):
             [osd] = json.load(get(f"{url}/status.json"))["osds"]
             return re.search(rf"^osd.0 +up +{osd['used'] / (1 << 20):.1f} MiB", run(HOLDFAST, "status", "--data", c.data).stdout, re.M)
 
-        wait_for("one figure", agree, 10)
+        wait_for("one figure", agree)
     finally:
         c.destroy()
 
