@@ -91,7 +91,7 @@ class Build:
     def compile(self, arguments: list[str]) -> None:
         path, messages, errors = self.logs / "build.log", self.logs / "build.json", []
         with path.open("a") as log, messages.open("w") as output:
-            status = self.processes.call([CARGO, *arguments, *OPTIONS, "--message-format=json"], stdout=output, stderr=log)
+            status, _ = self.processes.call([CARGO, *arguments, *OPTIONS, "--message-format=json"], stdout=output, stderr=log)
         for message in map(json.loads, messages.read_text().splitlines()):
             if executable := message.get("executable"):
                 if message["profile"]["test"]:

@@ -29,6 +29,8 @@ class Result:
     seconds: float
     # The reason for a skip, or the file with the output of the failure.
     detail: str
+    # A shared cluster counts for the test after which it stops.
+    cpu_seconds: float = 0.0
 
 
 def tree_hash() -> str:
@@ -75,7 +77,7 @@ class Recorder:
     def __init__(self, run: str, tree: str, suite: str) -> None:
         self.run, self.tree, self.suite, self.earlier = run, tree, suite, read()
 
-    def record(self, name: str, outcome: str, seconds: float, detail: str = "") -> None:
+    def record(self, name: str, outcome: str, seconds: float, cpu_seconds: float, detail: str = "") -> None:
         earlier = self.earlier.get((self.suite, name))
         if outcome == "failed":
             path = LOGS / self.run / f"failure-{hashlib.sha256(name.encode()).hexdigest()[:8]}.log"
@@ -84,5 +86,6 @@ class Recorder:
             detail = str(path.relative_to(REPO))
         elif outcome == "passed" and earlier and (earlier.tree, earlier.outcome) == (self.tree, "failed"):
             outcome, detail = "flaky", earlier.detail
+        result = Result(self.run, self.tree, self.suite, name, outcome, round(seconds, 2), detail, round(cpu_seconds, 2))
         with JOURNAL.open("a") as journal:
-            journal.write(json.dumps(asdict(Result(self.run, self.tree, self.suite, name, outcome, round(seconds, 2), detail))) + "\n")
+            journal.write(json.dumps(asdict(result)) + "\n")

@@ -3,6 +3,7 @@ import contextlib
 import os
 import signal
 import subprocess
+import threading
 import time
 from collections.abc import Sequence
 from pathlib import Path
@@ -30,24 +31,27 @@ class Processes:
                 with contextlib.suppress(ProcessLookupError):
                     os.killpg(group, signal.SIGINT)
 
-    def call(self, command: Sequence[str], timeout: float | None = None, **options: Any) -> int:
-        """Returns the exit status. A process that exceeds the timeout is killed with its children."""
+    def call(self, command: Sequence[str], timeout: float | None = None, **options: Any) -> tuple[int, float]:
+        """Returns the exit status and the CPU seconds. A process that exceeds the timeout is killed with its children."""
         if self.interrupted_at:
             raise Interrupted
         with subprocess.Popen(command, stdin=subprocess.DEVNULL, process_group=0, **options) as process:
             self.groups.add(process.pid)
+            limit = 0 if self.interrupted_at else timeout or threading.TIMEOUT_MAX
+            killer = threading.Timer(limit, os.killpg, (process.pid, signal.SIGKILL))
+            killer.start()
             try:
-                process.wait(0 if self.interrupted_at else timeout)
-            except subprocess.TimeoutExpired:
-                os.killpg(process.pid, signal.SIGKILL)
+                _, status, usage = os.wait4(process.pid, 0)
+                process.returncode = os.waitstatus_to_exitcode(status)
             finally:
+                killer.cancel()
                 self.groups.remove(process.pid)
         if self.interrupted_at:
             raise Interrupted
-        return process.returncode
+        return process.returncode, usage.ru_utime + usage.ru_stime
 
     def check(self, log: Path, command: Sequence[str], accepted: Sequence[int] = (0,), **options: Any) -> None:
         with log.open("w") as output:
-            status = self.call(command, stdout=output, stderr=output, **options)
+            status, _ = self.call(command, stdout=output, stderr=output, **options)
         if status not in accepted:
             raise StageFailed(f"{log.read_text(errors='replace')[-20_000:]}\nexit status {status}; see {log}")

@@ -2,7 +2,9 @@
 import functools
 import inspect
 import json
+import os
 from collections import defaultdict
+from collections.abc import Generator
 from pathlib import Path
 from types import CodeType
 from typing import Any
@@ -11,6 +13,8 @@ import pytest
 
 from . import REPO, suites
 from .journal import Recorder
+
+CPU_BEFORE = pytest.StashKey[float]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -69,6 +73,20 @@ def pytest_collection_finish(session: Any) -> None:
     session.config.option.list_to.write_text(json.dumps(tests))
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_setup(item: pytest.Item) -> Generator[None, None, None]:
+    item.stash[CPU_BEFORE] = sum(os.times()[:4])
+    return (yield)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(item: pytest.Item) -> Generator[None, None, None]:
+    try:
+        return (yield)
+    finally:
+        item.user_properties.append(("cpu_seconds", sum(os.times()[:4]) - item.stash[CPU_BEFORE]))
+
+
 class Reports:
     """Joins the setup, the call and the teardown of a test into one result."""
 
@@ -87,4 +105,5 @@ class Reports:
             outcome, detail = "failed", "\n".join([*failures, *(f"-- {title}\n{text}" for title, text in report.sections)])
         elif skips := [phase.longrepr for phase in phases if phase.skipped]:
             outcome, detail = "skipped", skips[0][2].removeprefix("Skipped: ") if isinstance(skips[0], tuple) else "expected to fail"
-        self.recorder.record(name_of(report.nodeid), outcome, sum(phase.duration for phase in phases), detail)
+        cpu_seconds = dict(phases[-1].user_properties).get("cpu_seconds", 0.0)
+        self.recorder.record(name_of(report.nodeid), outcome, sum(phase.duration for phase in phases), cpu_seconds, detail)

@@ -20,10 +20,10 @@ def print_report(results: list[Result], problems: dict[str, str], summaries: lis
             print(f"\n{path.read_text()}")
     for stage, output in problems.items():
         print(f"\n==== {stage}\n{output}")
-    durations = [f"{r.seconds:7.1f} s  {r.suite}  {r.name}\n" for r in sorted(results, key=lambda r: -r.seconds)]
+    durations = [f"{r.seconds:7.1f} s {r.cpu_seconds:6.1f} s  {r.suite}  {r.name}\n" for r in sorted(results, key=lambda r: -r.seconds)]
     (logs / "durations.txt").write_text("".join(durations))
     if durations:
-        print(f"\nSlowest tests (wall time):\n{''.join(durations[:20])}")
+        print(f"\nSlowest tests (wall time, CPU time):\n{''.join(durations[:20])}")
     for reason, count in Counter(r.detail for r in results if r.outcome == "skipped").most_common():
         print(f"SKIPPED {count}: {reason}")
     for result in notable:

@@ -153,18 +153,18 @@ class Run:
         command = ["nice", "-n", "15", *test.command] if is_low else test.command
         limit, started = 600 if recorder.suite == DEFAULT.name and not is_low else 3600, time.monotonic()
         with self.stage(test.name), tempfile.TemporaryFile("w+", errors="replace") as log:
-            status = self.processes.call(command, limit, cwd=test.directory, env=env, stdout=log, stderr=log)
+            status, cpu = self.processes.call(command, limit, cwd=test.directory, env=env, stdout=log, stderr=log)
             log.seek(0)
             output, seconds = log.read(), time.monotonic() - started
             if status != 0:
                 self.say(f"FAILED {test.name}")
                 ending = f"killed after {limit} s" if seconds >= limit else f"exit status {status}"
-                recorder.record(test.name, "failed", seconds, output + ending)
+                recorder.record(test.name, "failed", seconds, cpu, output + ending)
             elif skip := re.search(r"(?:^|\.\.\. )skipped: ([^:\n]+)", output, re.MULTILINE | re.IGNORECASE):
                 # Rust's test harness cannot skip at run time. Such a test prints its reason and returns.
-                recorder.record(test.name, "skipped", seconds, skip[1])
+                recorder.record(test.name, "skipped", seconds, cpu, skip[1])
             else:
-                recorder.record(test.name, "passed", seconds)
+                recorder.record(test.name, "passed", seconds, cpu)
 
     def run_pytest(self, tests: list[Test], workers: int, recorder: Recorder, env: dict[str, str]) -> None:
         """A test that exceeds its timeout ends its worker. xdist can hang after replacing one, so a new session runs the other tests."""
