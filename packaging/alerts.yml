@@ -103,6 +103,15 @@ groups:
           summary: "The nodes' clocks differ by {{ $value | humanizeDuration }}"
           runbook_url: file://@PREFIX@/share/doc/holdfast/docs/reference/status.md#warnings-and-notes
 
+      - alert: HoldfastScrubOverdue
+        expr: max by (job) (holdfast_repair_unverified_age_seconds) > 60 * 86400
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Some data has not been verified for 60 days"
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/operate/maintain.md#scrub
+
       - alert: HoldfastBackupOld
         expr: time() - max by (job) (max_over_time(holdfast_meta_backup_timestamp_seconds[3d])) > 2 * 86400
         for: 1d

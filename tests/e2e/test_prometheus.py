@@ -30,6 +30,7 @@ CASES = {
     "NoLeader": ({"cluster_has_leader": 1}, {"cluster_has_leader": 0}),
     "VoterDown": ({"cluster_voters": 3, "cluster_voters_up": 3}, {"cluster_voters_up": 2}),
     "ClockSkew": ({"cluster_clock_skew_seconds": 0.5}, {"cluster_clock_skew_seconds": 3}),
+    "ScrubOverdue": ({"repair_unverified_age_seconds": 45 * DAY}, {"repair_unverified_age_seconds": 61 * DAY}),
     "BackupOld": ({"meta_backup_timestamp_seconds": 3 * DAY}, {"meta_backup_timestamp_seconds": 0}),
     "SnapshotOverdue": ({"snapshot_schedules_overdue": 0}, {"snapshot_schedules_overdue": 1}),
     "CertificateExpires": ({"s3_certificate_expiry_timestamp_seconds": 12 * DAY}, {"s3_certificate_expiry_timestamp_seconds": 10 * DAY}),

@@ -9,12 +9,15 @@ plain    files spread over the disks' ext4, with 8 MiB of read-ahead and no redu
 A disk moves 180 MB/s, seeks in 8 ms and serves the nearest of 32 requests. Metadata lies in DIR. HOLDFAST emulates the disks.
 The limit is the streaming rate of all six disks, less the parity and one seek for each file that is read.
 Each read job starts with empty caches, and runs after the job that writes its files. `mib_per_seek` counts a flush as a seek.
+A job beside a scrub or a rebuild also reports `kept_percent` of the rate of read-many, the `background_mib` that were verified or
+repaired meanwhile, and whether that work `outlasted` the readers. The rebuild fills a replaced disk, so those readers also decode.
 """
 
 import argparse
 import configparser
 import contextlib
 import http.client
+import json
 import json
 import mmap
 import os
@@ -29,7 +32,7 @@ from pathlib import Path
 import boto3
 from botocore.config import Config
 
-from cluster import HOLDFAST, drop_kernel_caches, run
+from cluster import HOLDFAST, drop_kernel_caches, run, wait_for
 
 from . import peers
 from .common import LIMIT_SECONDS, MIB, Report, erasure_code, listed, matching, positive, regex, shards
@@ -58,9 +61,14 @@ JOBS = {
     "write-photos": None,
     "read-photos": "write-photos",
     "read-many-rebuilding": "write-many",
+    "scrub": "write-many",
+    "read-many-beside-scrub": "write-many",
+    "read-many-beside-rebuild": "write-many",
     "read-many-degraded": "write-many",
 }
-ONLY_ON = {"download-many": ["one", "dirs", "hosts"], "read-many-degraded": ["hosts"]}
+# The command that starts the background work of a job.
+BESIDE = {"read-many-beside-scrub": ["scrub", "--deep", "--detach"], "read-many-beside-rebuild": ["disk", "replace", "1"]}
+ONLY_ON = {job: ["one", "dirs", "hosts"] for job in ["download-many", "scrub", *BESIDE]} | {"read-many-degraded": ["hosts"]}
 ONLY_ON["read-many-rebuilding"] = ["dirs"]
 
 
@@ -127,6 +135,18 @@ class System:
         bucket = "bench" if self.name == "hosts" else "home"
         return [s3.generate_presigned_url("get_object", {"Bucket": bucket, "Key": key}).removeprefix(endpoint) for key in keys]
 
+    def admin(self, *words: str) -> str:
+        return str(run(self.args.build.binary, *words, "--data", self.home / "meta0", timeout=LIMIT_SECONDS).stdout)
+
+    def status(self) -> Report:
+        return dict(json.loads(self.admin("status", "--json")))
+
+    def background(self) -> tuple[bool, int]:
+        """Whether a scrub or a rebuild is in progress, and the bytes of the running scrub and of all repairs."""
+        status = self.status()
+        scrub, repair = status["scrub"]["running"], status["repair"]
+        return bool(scrub) or repair["state"] != "idle", repair["repaired_bytes"] + (scrub["bytes"] if scrub else 0)
+
     def counters(self) -> dict[str, int]:
         each = [device.counters() for device in self.devices]
         return {name: sum(counters[name] for counters in each) for name in each[0]}
@@ -174,11 +194,22 @@ class Load:
             "read-in-turn": lambda: sum(self.read("many", n) for n in range(0, streams, 3)),
             "read-direct-in-turn": lambda: sum(self.read("direct", n) for n in range(0, streams, 3)),
             "write-photos": self.write_photos,
+            "scrub": self.scrub,
             "read-photos": lambda: together(
                 lambda n: self.read("photo", n), random.Random(0).sample(range(photos), (photos + 1) // 2), PHOTO_THREADS
             ),
         }
-        return others[job]() if job in others else together(concurrent[job.removesuffix("-degraded").removesuffix("-rebuilding")], range(streams), streams)
+        return (
+            others[job]()
+            if job in others
+            else together(
+                concurrent["read-many" if job.startswith("read-many") else job.removesuffix("-rebuilding")], range(streams), streams
+            )
+        )
+
+    def scrub(self) -> float:
+        self.system.admin("scrub", "--deep")
+        return float(self.system.status()["scrub"]["deep"]["bytes"] / self.rate)
 
     def stagger(self, number: int) -> float:
         """Readers in lockstep would follow the order in which their files were written."""
@@ -242,6 +273,9 @@ def observe(system: System, load: Load, job: str) -> dict[str, float]:
     system.settle()
     if job.endswith("-rebuilding"):
         run(system.args.build.binary, "admin", "osd", "replace", "1", "--data", system.home / "meta0")
+    if job in BESIDE:
+        system.admin(*BESIDE[job])
+        _, bytes_before = system.background()
     before, start = system.counters(), time.monotonic()
     least = load.run(job)
     seconds = time.monotonic() - start
@@ -270,17 +304,20 @@ def flags(parser: argparse.ArgumentParser) -> None:
 
 
 def measure(work: Path, args: argparse.Namespace) -> Report:
-    table = Table(28, ["percent", "seconds", "busy_percent", "seeks", "flushes", "device_mib", "mib_per_seek"], [])
+    table = Table(32, ["percent", "seconds", "busy_percent", "seeks", "flushes", "device_mib", "mib_per_seek"], [])
     report: Report = {name: {} for name in args.systems}
     for name in args.systems:
         wanted = [job for job in JOBS if args.jobs.search(job) and name in ONLY_ON.get(job, SYSTEMS)]
         if not wanted:
             raise SystemExit(f"--jobs selects no job of {name}")
+        wanted += ["read-many"] if BESIDE.keys() & wanted else []
         with tempfile.TemporaryDirectory(dir=work) as home, contextlib.ExitStack() as stack:
             system = System(name, Path(home), args, stack)
             load = Load(system, args)
             for job in JOBS:
                 if job in wanted or job in map(JOBS.get, wanted):
                     report[name][job] = observe(system, load, job)
+                    if job in BESIDE:
+                        report[name][job]["kept_percent"] = round(100 * report[name][job]["percent"] / report[name]["read-many"]["percent"])
                     table.add(f"{name}/{job}", report[name][job])
     return report

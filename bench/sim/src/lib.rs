@@ -18,6 +18,7 @@ pub mod history;
 pub mod multinode;
 mod network;
 mod operator;
+pub mod petabyte;
 pub mod plan;
 pub mod planted;
 mod recorder;

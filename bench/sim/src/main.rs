@@ -1,7 +1,9 @@
 //! Runs seeds from the command line: one with its trace, or many for as long as asked.
 
 use holdfast_bench_sim::coverage::Coverage;
+use holdfast_bench_sim::petabyte::Model;
 use holdfast_bench_sim::{Bug, Failure, Plan, Report, multinode, run};
+use holdfast_objstore_proto::OsdId;
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,6 +13,7 @@ const HELP: &str = "\
 Simulates the whole cluster by seed and checks every promise.
 
 usage: holdfast-bench-sim [--multinode] [--seed N] [--trace] | [--from N] [--seeds COUNT] [--for SECONDS] [--bug NAME]
+       holdfast-bench-sim --petabyte PART SIZE
 
   --multinode     several hosts on a faulty network, instead of one process
   --seed N        one seed; prints what it did
@@ -19,6 +22,8 @@ usage: holdfast-bench-sim [--multinode] [--seed N] [--trace] | [--from N] [--see
   --seeds COUNT   how many (default 500, or no end with --for)
   --for SECONDS   goes on until this much time has passed
   --bug NAME      plants a bug (ack-before-flush, …): a check of the checkers
+  --petabyte      runs one part of the model of 1 PiB, and prints JSON: `startup` of SIZE disks, or
+                  `scrub`, `rebuild` or `rebuild-beside-slow-disk` with a sample of SIZE stripes
 
 example: cargo run -p holdfast-bench-sim -- --seed 123 --trace
 ";
@@ -72,6 +77,27 @@ fn parse() -> Result<Options, String> {
         None => {}
     }
     Ok(o)
+}
+
+fn petabyte(args: &[String]) -> ExitCode {
+    let model = Model::PETABYTE;
+    let figures = match (args.first().map(String::as_str), args.get(1).and_then(|size| size.parse::<u64>().ok()), args.len()) {
+        (Some("startup"), Some(disks @ 1..=96), 2) => model.startup(disks as u16),
+        (Some("scrub"), Some(sample @ 1..), 2) => model.scrub(sample),
+        (Some("rebuild"), Some(sample @ 1..), 2) => model.rebuild(sample, None),
+        (Some("rebuild-beside-slow-disk"), Some(sample @ 1..), 2) => model.rebuild(sample, Some(OsdId(40))),
+        _ => Err(anyhow::anyhow!("--petabyte needs a part and its size\n\n{HELP}")),
+    };
+    match figures {
+        Ok(figures) => {
+            println!("{{{}}}", Vec::from_iter(figures.iter().map(|(name, value)| format!("\"{name}\": {value:.2}"))).join(", "));
+            ExitCode::SUCCESS
+        }
+        Err(e) => {
+            eprintln!("{e:#}");
+            ExitCode::FAILURE
+        }
+    }
 }
 
 fn one(seed: u64, o: &Options) -> ExitCode {
@@ -131,6 +157,9 @@ fn many(o: &Options) -> ExitCode {
 }
 
 fn main() -> ExitCode {
+    if std::env::args().nth(1).as_deref() == Some("--petabyte") {
+        return petabyte(&Vec::from_iter(std::env::args().skip(2)));
+    }
     if std::env::args().any(|a| a == "--help" || a == "-h") {
         print!("{HELP}");
         return ExitCode::SUCCESS;

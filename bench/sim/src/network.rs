@@ -9,6 +9,7 @@ use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::sim::Rng;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::scan::HeldSpan;
+use holdfast_objstore_proto::scrub::{ScrubStep, Scrubbed};
 use holdfast_objstore_proto::shard::OsdProfile;
 use holdfast_objstore_proto::shard::{Error, OsdSpace, Result, ShardHead, ShardKey, ShardPut, ShardRead, ShardService, Stamp};
 use holdfast_objstore_proto::{DeviceId, OsdId, StripeId, StripeRange};
@@ -138,6 +139,9 @@ impl ShardService for Link {
     }
     fn look(&self, key: ShardKey) -> BoxFuture<'_, Result<ShardHead>> {
         self.call(move || self.inner.look(key))
+    }
+    fn scrub(&self, step: ScrubStep) -> BoxFuture<'_, Result<Scrubbed>> {
+        self.call(move || self.inner.scrub(step))
     }
     fn verify(&self, key: ShardKey) -> BoxFuture<'_, Result<ShardHead>> {
         self.call(move || self.inner.verify(key))

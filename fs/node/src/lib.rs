@@ -44,6 +44,7 @@ pub use machine::{LocalOsd, Machine};
 pub use node::{Leader, LevelStep, Node, NodeDeps, To};
 pub use packs::Packs;
 pub use reconcile::ServiceRanges;
+pub use records::ServiceRecords;
 pub use rival::{has_other_leader, refuse_beside_leader, running_voters};
 pub use store::Store;
 pub use witness::{Refusal, Witness, WitnessFiles};

@@ -5,13 +5,14 @@ use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::{CodeChange, Command};
 use holdfast_objstore_proto::scan::{Balance, ScanResult, SpanSummary};
+use holdfast_objstore_proto::scrub::ScrubRecord;
 use holdfast_objstore_proto::{BucketId, StripeId, StripeMeta};
 use holdfast_objstore_repair::{BucketCode, Records, Reencoding};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The flag is set while restored metadata is unconfirmed.
-pub(crate) struct ServiceRecords(pub Arc<Service>, pub Arc<AtomicBool>);
+pub struct ServiceRecords(pub Arc<Service>, pub Arc<AtomicBool>);
 
 impl Records for ServiceRecords {
     fn stripe(&self, id: StripeId) -> Result<Option<Arc<StripeMeta>>, String> {
@@ -72,6 +73,12 @@ impl Records for ServiceRecords {
     }
     fn balance(&self) -> Result<Option<Balance>, String> {
         self.0.balance().map_err(|e| e.to_string())
+    }
+    fn keeps_scrubs(&self) -> bool {
+        self.0.format_level().is_ok_and(|level| level >= FormatLevel::V5)
+    }
+    fn scrubs(&self) -> Result<Option<ScrubRecord>, String> {
+        self.0.scrubs().map_err(|e| e.to_string())
     }
     fn record_scan(&self, result: ScanResult) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move { self.0.propose(Command::RecordScan(Box::new(result))).await.map(drop).map_err(|e| e.to_string()) })

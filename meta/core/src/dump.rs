@@ -120,6 +120,7 @@ families! {
     SPARSE "sparse-pack" [Stripe] empty;
     SMALL "small-stripe" [U32("bucket"), Stripe] of::<record::Small>;
     REPACKING "repacking" [] of::<crate::Repacking>;
+    SCRUBS "scrubs" [] of::<holdfast_objstore_proto::scrub::ScrubRecord>;
     SESSION "session" [U64("session")] of::<Session>;
     REPLY "reply" [U64("session"), U64("seq")] of::<Reply>;
     BLOCK "id-block" [Block] of::<record::Block>;

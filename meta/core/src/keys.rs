@@ -36,6 +36,7 @@ pub(crate) const PACKED: u8 = 0x49;
 pub(crate) const SPARSE: u8 = 0x4a;
 pub(crate) const SMALL: u8 = 0x4b;
 pub(crate) const REPACKING: u8 = 0x4c;
+pub(crate) const SCRUBS: u8 = 0x4d;
 pub(crate) const SESSION: u8 = 0x50;
 pub(crate) const REPLY: u8 = 0x51;
 pub(crate) const BLOCK: u8 = 0x52;
@@ -121,6 +122,7 @@ pub(crate) const FAMILIES: &[u8] = &[
     SPARSE,
     SMALL,
     REPACKING,
+    SCRUBS,
     SESSION,
     REPLY,
     BLOCK,

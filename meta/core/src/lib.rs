@@ -84,7 +84,7 @@ pub use repack::{Repacking, repacking};
 pub use repair_share::repair_share;
 pub use row_key::RowKey;
 pub use s3_settings::{gateway_xattrs, s3_settings};
-pub use scans::{balance, compaction_cursor, span_summaries};
+pub use scans::{balance, compaction_cursor, scrubs, span_summaries};
 pub use session::{SERVICE_EPOCH, SERVICE_SESSION, leased_sessions, stored_reply};
 pub use topology::topology;
 pub use touch::{Touch, TouchKind, touches};

@@ -61,6 +61,7 @@ records! {
     Retired => "retired stripe",
     holdfast_objstore_proto::scan::SpanSummary => "span summary",
     holdfast_objstore_proto::scan::Balance => "balance",
+    holdfast_objstore_proto::scrub::ScrubRecord => "scrubs",
     Packed => "packed stripe",
     Small => "small stripe",
     crate::Repacking => "repacking",

@@ -11,6 +11,7 @@ use crate::{KvRead, StateError, format_level, keys, sharded};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::{MetaError, Reply};
 use holdfast_objstore_proto::scan::{Balance, CompactionCursor, ScanResult, SpanSummary, first_of, stripe_digest};
+use holdfast_objstore_proto::scrub::ScrubRecord;
 use holdfast_objstore_proto::{StripeId, StripeMeta};
 use std::sync::Arc;
 
@@ -31,6 +32,10 @@ pub fn compaction_cursor(kv: &dyn KvRead) -> Result<CompactionCursor, StateError
     Ok(load(kv, &[keys::COMPACTION_CURSOR])?.unwrap_or_default())
 }
 
+pub fn scrubs(kv: &dyn KvRead) -> Result<Option<ScrubRecord>, StateError> {
+    load(kv, &[keys::SCRUBS])
+}
+
 pub(crate) fn record(tx: &mut Tx, result: &ScanResult) -> Done<Reply> {
     crate::level::require_level_3(tx)?;
     match result {
@@ -44,6 +49,7 @@ pub(crate) fn record(tx: &mut Tx, result: &ScanResult) -> Done<Reply> {
         _ if format_level(tx)? < FormatLevel::V5 => return Err(MetaError::NeedsUpgrade.into()),
         ScanResult::Sharded(span) => sharded::list(tx, *span)?,
         ScanResult::Compaction(cursor) => tx.put(vec![keys::COMPACTION_CURSOR], encode(cursor)),
+        ScanResult::Scrubs(scrubs) => tx.put(vec![keys::SCRUBS], encode(&**scrubs)),
     }
     Ok(Reply::Done)
 }

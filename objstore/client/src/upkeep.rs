@@ -6,6 +6,7 @@
 use crate::{Error, Objects, Result, Site, Survival};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::scan::HeldSpan;
+use holdfast_objstore_proto::scrub::{ScrubStep, Scrubbed};
 use holdfast_objstore_proto::shard::{OsdSpace, ShardKey};
 use holdfast_objstore_proto::topology::{DeviceClass, Topology};
 use holdfast_objstore_proto::{Code, OsdId, StripeId, StripeMeta};
@@ -148,6 +149,12 @@ pub trait Upkeep: Objects {
     fn held_spans(&self, osd: OsdId, from: StripeId, max: usize) -> BoxFuture<'_, Result<Option<Vec<HeldSpan>>>> {
         let _ = (osd, from, max);
         Box::pin(std::future::ready(Ok(None)))
+    }
+
+    /// One step of an OSD's scrub of its own device. Needs format level 5.
+    fn scrub(&self, osd: OsdId, step: ScrubStep) -> BoxFuture<'_, Result<Scrubbed>> {
+        let _ = (osd, step);
+        Box::pin(std::future::ready(Err(Error::Unavailable { up: 0, need: 1 })))
     }
 
     /// Forgets single shards that no record names, durably, where their OSD is in service.

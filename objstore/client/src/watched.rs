@@ -9,6 +9,7 @@ use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::scan::HeldSpan;
+use holdfast_objstore_proto::scrub::{ScrubStep, Scrubbed};
 use holdfast_objstore_proto::shard::OsdProfile;
 use holdfast_objstore_proto::shard::{
     Error, FlushToken, OsdRun, OsdSpace, Result, ShardBlocks, ShardHead, ShardKey, ShardPut, ShardRead, ShardService, Stamp,
@@ -234,6 +235,9 @@ impl ShardService for Watched {
     }
     fn look(&self, key: ShardKey) -> BoxFuture<'_, Result<ShardHead>> {
         self.watch(self.inner.look(key))
+    }
+    fn scrub(&self, step: ScrubStep) -> BoxFuture<'_, Result<Scrubbed>> {
+        self.watch(self.inner.scrub(step))
     }
     fn verify(&self, key: ShardKey) -> BoxFuture<'_, Result<ShardHead>> {
         self.watch(self.inner.verify(key))

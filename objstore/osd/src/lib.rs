@@ -3,7 +3,7 @@
 //! What it is: [`log`], a generic log of records (also the metadata write-ahead log), and [`service`], the shard protocol
 //! over one: index, space, deletes, checkpoints, cleaning.
 //! What always holds: see the two modules.
-//! What it leaves out: scrub, and the lock of a folder against a second process.
+//! What it leaves out: the lock of a folder against a second process.
 
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;

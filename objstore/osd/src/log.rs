@@ -33,12 +33,12 @@ mod zeroes;
 mod tests;
 
 pub use allocation::Trim;
-pub use checkpoint::{Content, Mark};
+pub use checkpoint::{Content, Mark, SlotReader};
 pub use config::{Allocation, Blocking, Config, OnCorruption};
 pub use dump::{Describe, dump, identity};
 pub use error::{Error, Fault, Recovery, Result, Torn};
 pub use format::head::{Head, KIND_MAX, META_BYTES_MAX, META_BYTES_ONE_BLOCK, PAYLOAD_BYTES_MAX};
 pub use format::{Location, Position};
-pub use open::{Recovered, Visitor};
+pub use open::{Loaded, Recovered, Visitor};
 pub use state::{Counters, Log, SegmentInfo, Space};
 pub use writer::{Append, Appended, Need};

@@ -4,7 +4,7 @@
 //! deletion was flushed never comes back. Nothing is answered whose checksums, key and digest were not verified. The index
 //! is in memory, about 45 bytes a shard, rebuilt from the newest checkpoint and the records behind it.
 //! Segments that are partly dead are cleaned ([`clean`]), in the background while there is room and before a put is refused.
-//! What it leaves out: scrub, and the folder's lock.
+//! What it leaves out: the folder's lock.
 
 mod clean;
 mod config;
@@ -26,6 +26,8 @@ mod put;
 mod reclaim;
 pub mod record;
 mod replay;
+mod scrub;
+mod shard_map;
 pub(crate) mod snapshot;
 pub mod superblock;
 mod term;

@@ -15,6 +15,7 @@ pub mod meta;
 pub mod outage;
 pub mod scan;
 pub mod scope;
+pub mod scrub;
 pub mod shard;
 pub mod stripe;
 pub mod topology;

@@ -96,6 +96,8 @@ pub enum ScanResult {
     Sharded(StripeId),
     /// Needs format level 5.
     Compaction(CompactionCursor),
+    /// Needs format level 5.
+    Scrubs(Box<crate::scrub::ScrubRecord>),
 }
 
 /// How many more hosts, or else disks, may fail in the worst case.

@@ -1,6 +1,7 @@
 //! The shard protocol: what a client asks of one OSD. An OSD knows no files and no erasure code, and talks to no other.
 
 use crate::cluster::{HostId, Term};
+use crate::scrub::{ScrubStep, Scrubbed};
 use crate::stripe::shard_bytes;
 use crate::{Code, Codec, DeviceId, InodeId, OsdId, SessionEpoch, SessionId, StripeId, StripeMeta, StripeRange};
 use bytes::Bytes;
@@ -328,6 +329,12 @@ pub trait ShardService: Send + Sync + 'static {
             self.get(key, 0, shard_bytes(head.code, head.stripe_len)).await?;
             Ok(head)
         })
+    }
+    /// One step of a scrub. It takes about half a second at most, and changes nothing. Cancel-safe. Needs format level 5.
+    fn scrub(&self, step: ScrubStep) -> BoxFuture<'_, Result<Scrubbed>> {
+        let _ = step;
+        let why = self.failure().unwrap_or_else(|| "it cannot scrub its device".into());
+        Box::pin(std::future::ready(Err(Error::Down { osd: self.osd(), why })))
     }
     /// Refuses from now on every put of a stripe in `ranges`, which no session may publish any more; puts of [`TASK_SESSION`] are let
     /// through. Stable when it returns; may be repeated. By default nothing is refused.

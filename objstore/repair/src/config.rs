@@ -48,7 +48,7 @@ impl Default for Config {
             missing_every: Duration::from_secs(2),
             page: 256,
             light_every: Duration::from_secs(24 * 3600),
-            deep_every: Duration::from_secs(7 * 24 * 3600),
+            deep_every: Duration::from_secs(30 * 24 * 3600),
             outage_grace: Duration::ZERO,
             large_table_stripes: 4096,
             networked: false,

@@ -5,7 +5,7 @@
 //! Queues are bounded; what does not fit is found again by the next walk. Clients keep their share of the devices.
 //!
 //! The parts: [`queue`](Repair) (fewest survivors first), the worker that empties it, *walks* that hold what OSDs hold against what
-//! records name (after a start, a loss, a replacement), *scrubs*, which are walks that also read what they meet, and
+//! records name (after a start, a loss, a replacement), *scrubs*, which also have the shards read, and
 //! [`reconcile`], which fences what ended sessions may still send and drops what they left.
 //! What it leaves out: which OSDs there are and what becomes of them (the operator, through `fs/daemon`), and the arithmetic.
 
@@ -37,6 +37,7 @@ pub use census::Census;
 pub use codes::Obstacle;
 pub use config::Config;
 pub use harm::Harm;
+pub use holdfast_objstore_proto::scrub::Depth;
 pub use membership::Survey;
 pub use metrics::Metrics;
 pub use progress::Progress;
@@ -44,5 +45,5 @@ pub use rebalance::Rebalance;
 pub use reconcile::Reconciler;
 pub use records::{BucketCode, Ranges, Records, Reencoding};
 pub use repair::Repair;
-pub use scrub::{Depth, ScrubState, ScrubStatus, ScrubStore};
+pub use scrub::{ScrubState, ScrubStatus, ScrubStore};
 pub use walk::{Begun, Ticket};

@@ -26,6 +26,7 @@ pub struct Metrics {
     pub queued: Gauge,
     pub waiting: Gauge,
     pub lost: Gauge,
+    pub unverified_age: Gauge,
 }
 
 impl Metrics {
@@ -45,6 +46,11 @@ impl Metrics {
         r.register("scrubbed_shards", "Shards a scrub looked at", self.scrubbed_shards.clone());
         r.register("scrubbed_bytes", "Bytes a deep scrub verified", self.scrubbed_bytes.clone());
         r.register("scrub_faults", "Shards a scrub found missing or corrupt", self.scrub_faults.clone());
+        r.register(
+            "unverified_age_seconds",
+            "Upper bound on the time since any shard was written or verified",
+            self.unverified_age.clone(),
+        );
         r.register("rebalanced_shards", "Shards moved to even out usage", self.rebalanced_shards.clone());
         r.register("rebalanced_bytes", "Bytes moved to even out usage", self.rebalanced_bytes.clone());
         r.register("queued_stripes", "Stripes that wait for repair", self.queued.clone());

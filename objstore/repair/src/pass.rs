@@ -275,6 +275,7 @@ impl<'a> Pass<'a> {
     /// Counts a page, and leaves in it the jobs that are to be queued. Returns the spans that ended in it.
     fn count(&mut self, page: &mut Page) -> Vec<Tally> {
         let shared = self.shared;
+        shared.count_absent(page);
         if self.is_quiet {
             // A stripe that was deleted or moved since the page was read must not show in `status`.
             let is_unchanged =

@@ -2,6 +2,7 @@
 
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::scan::{Balance, ScanResult, SpanSummary};
+use holdfast_objstore_proto::scrub::ScrubRecord;
 use holdfast_objstore_proto::shard::Stamp;
 use holdfast_objstore_proto::{Code, StripeId, StripeMeta, StripeRange};
 use std::sync::Arc;
@@ -71,6 +72,9 @@ pub trait Records: Send + Sync + 'static {
     /// In order, from the span that starts at `from`, at most `max`. Each matches the present records of its span.
     fn summaries(&self, from: StripeId, max: usize) -> Result<Vec<SpanSummary>, Failure>;
     fn balance(&self) -> Result<Option<Balance>, Failure>;
+    /// Whether the format level allows [`ScanResult::Scrubs`], and lets OSDs scrub their own devices.
+    fn keeps_scrubs(&self) -> bool;
+    fn scrubs(&self) -> Result<Option<ScrubRecord>, Failure>;
     /// Durable on return. Idempotent and cancel-safe.
     fn record_scan(&self, result: ScanResult) -> BoxFuture<'_, Result<(), Failure>>;
     /// Compare-and-swap: `new` becomes the record if it is still `old`. Durable on return.

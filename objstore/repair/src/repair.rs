@@ -16,7 +16,7 @@ use crate::progress::{Progress, Rate, eta_s};
 use crate::queue::{Held, Job, Queue};
 use crate::rebalance::Rebalance;
 use crate::records::Records;
-use crate::scrub::{Depth, Scrub, ScrubStatus, ScrubStore};
+use crate::scrub::{Scrub, ScrubStatus, ScrubStore};
 use crate::walk::{Begun, Ticket, Walks};
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_objstore_base::clock::Clock;
@@ -25,6 +25,7 @@ use holdfast_objstore_base::told::Told;
 use holdfast_objstore_base::worker::{self, Worker};
 use holdfast_objstore_client::{Impairment, RepairSink, ShardFault, Upkeep};
 use holdfast_objstore_proto::scan::Tolerance;
+use holdfast_objstore_proto::scrub::Depth;
 use holdfast_objstore_proto::shard::ShardKey;
 use holdfast_objstore_proto::{OsdId, StripeId, StripeMeta};
 use parking_lot::Mutex;
@@ -94,7 +95,7 @@ pub struct Repair {
 }
 
 impl Repair {
-    /// `clock` dates scrubs and numbers tasks; `store` keeps how far a scrub is.
+    /// `clock` dates scrubs and numbers tasks; `store` keeps their progress below format level 5.
     pub fn new(
         objects: Arc<dyn Upkeep>,
         records: Arc<dyn Records>,
@@ -107,7 +108,7 @@ impl Repair {
             queue: Queue::new(config.queue_max),
             pace: Pace::new(objects.clone(), config.share, config.in_flight_bytes, metrics.pauses.clone()),
             scrub_pace: Pace::new(objects.clone(), config.share * SCRUB_PART, config.in_flight_bytes, metrics.pauses.clone()),
-            scrub: Scrub::new(clock.clone(), store),
+            scrub: Scrub::new(clock.clone(), store, &*records),
             // Grows from run to run, so that a task of a former one is never taken for one of this.
             tasks: AtomicU64::new(clock.wall_ns()),
             objects,
@@ -141,17 +142,16 @@ impl Repair {
     pub fn start(&self) {
         let members = self.shared.members();
         self.shared.reload_share();
-        self.shared.look_at_lost();
+        self.shared.queue_known_damage();
         self.shared.walks.state.lock().grace_end = None;
         self.shared.look_at_all();
         let (workers, runtime) = (&self.shared.workers, tokio::runtime::Handle::current());
         workers.repair.spawn(&runtime, exec::background(self.shared.clone().work()));
         workers.cleanup.spawn(&runtime, exec::background(self.shared.clone().bury_on()));
         // A pass over a large table computes for a minute, which must not delay requests.
-        workers
-            .walk
-            .spawn(&exec::maintenance_runtime().unwrap_or_else(|| runtime.clone()), exec::background(self.shared.clone().walk_on()));
-        workers.scrub.spawn(&runtime, exec::background(self.shared.clone().scrub_on()));
+        let maintenance = exec::maintenance_runtime().unwrap_or_else(|| runtime.clone());
+        workers.walk.spawn(&maintenance, exec::background(self.shared.clone().walk_on()));
+        workers.scrub.spawn(&maintenance, exec::background(self.shared.clone().scrub_on()));
         if self.shared.config.networked {
             let shared = self.shared.clone();
             let rebalance = async move {
@@ -185,6 +185,7 @@ impl Repair {
     pub async fn stop(&self) {
         // Before what is in hand is dropped: it would be missing from the list.
         self.shared.keep_lost();
+        self.shared.note_repaired_damage();
         self.shared.stop.tell(|s| *s = true);
         let Workers { repair, cleanup, walk, scrub, rebalance } = &self.shared.workers;
         for worker in [repair, cleanup, walk, scrub, rebalance] {
@@ -269,7 +270,7 @@ impl Repair {
     }
 
     pub fn scrub_status(&self) -> ScrubStatus {
-        self.shared.scrub.status()
+        self.shared.scrub_status()
     }
 
     pub fn metrics(&self) -> &Metrics {
@@ -282,6 +283,7 @@ impl Repair {
         m.queued.set((counts.queued + counts.in_hand) as i64);
         m.waiting.set((counts.waiting + self.shared.walks.state().stranded) as i64);
         m.lost.set(counts.lost as i64);
+        m.unverified_age.set(self.scrub_status().unverified_age_s.unwrap_or(0) as i64);
     }
 
     /// Stripes with a suspect shard on this OSD that are not repaired yet.
@@ -487,18 +489,9 @@ impl Shared {
         }
     }
 
-    /// What was beyond repair before this start is looked at whole: only reading it tells.
-    fn look_at_lost(&self) {
-        for id in self.scrub.lost() {
-            if let Ok(Some(stripe)) = self.records.stripe(id) {
-                self.queue.push(Job::of(&stripe, stripe.code.all_shards()));
-            }
-        }
-    }
-
     fn keep_lost(&self) {
         if let Some(lost) = self.queue.lost(LOST_KEPT) {
-            self.scrub.keep_lost(lost);
+            self.scrub.set_lost(lost);
         }
     }
 

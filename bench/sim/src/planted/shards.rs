@@ -3,6 +3,7 @@
 use super::Bug;
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_proto::scrub::{ScrubStep, Scrubbed};
 use holdfast_objstore_proto::shard::{OsdSpace, Result, ShardHead, ShardKey, ShardPut, ShardRead, ShardService, Stamp};
 use holdfast_objstore_proto::{OsdId, StripeId, StripeRange};
 use parking_lot::Mutex;
@@ -72,6 +73,9 @@ impl ShardService for Shards {
     }
     fn look(&self, key: ShardKey) -> BoxFuture<'_, Result<ShardHead>> {
         self.inner.look(key)
+    }
+    fn scrub(&self, step: ScrubStep) -> BoxFuture<'_, Result<Scrubbed>> {
+        self.inner.scrub(step)
     }
     fn verify(&self, key: ShardKey) -> BoxFuture<'_, Result<ShardHead>> {
         self.inner.verify(key)

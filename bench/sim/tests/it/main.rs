@@ -5,6 +5,7 @@ mod large_stripes;
 mod lost_logs;
 mod membership;
 mod multinode;
+mod petabyte;
 mod planted;
 mod quotas;
 mod recoveries;

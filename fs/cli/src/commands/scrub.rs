@@ -19,17 +19,25 @@ pub async fn run(deep: bool, detach: bool, mut client: Client) -> anyhow::Result
         return Ok(());
     }
     let kind = if deep { "deep" } else { "light" };
-    let mut shown = String::new();
+    let (mut shown, mut term, mut started_ns) = (String::new(), started.term, None);
     loop {
         let status = client.typed_status().await?;
-        if status.term.is_some() && status.term != started.term {
-            // A scrub belongs to the leader that runs it.
-            eprintln!("the leader changed; starting the scrub again");
-            return Box::pin(run(deep, detach, client)).await;
+        let running = status.scrub.state.running.as_ref().map(|running| running.started_ns);
+        if status.term.is_some() && status.term != term && status.repair.state != "unknown" {
+            // Below format level 5, a new leader knows nothing of this scrub.
+            if started_ns.is_none() || started_ns != running.or(last(&status).map(|done| done.started_ns)) {
+                eprintln!("the leader changed; starting the scrub again");
+                return Box::pin(run(deep, detach, client)).await;
+            }
+            term = status.term;
         }
+        started_ns = running.filter(|_| !status.scrub.asked).or(started_ns);
         let is_idle = !status.scrub.asked && status.scrub.state.running.is_none();
         if let Some(done) = last(&status).filter(|done| is_idle && last(&started).is_none_or(|before| before.ended_ns != done.ended_ns)) {
             println!("{kind} scrub: {} stripes, {} read, {} faults", done.stripes, human(done.bytes), done.faults);
+            for osd in status.scrub.pending_osds.iter().filter(|_| deep) {
+                eprintln!("{osd} is unavailable; it continues this scrub when it returns");
+            }
             if done.faults > 0 {
                 repaired(&mut client).await?;
             }

@@ -146,7 +146,7 @@ fn cluster_lines(status @ Document { more: s, .. }: &Document) -> Lines {
         let state = disk.mechanism.as_ref().map_or("only declared".into(), |mechanism| format!("verified ({mechanism})"));
         lines.push((if number == 0 { "encryption" } else { "" }, format!("{host}{} is {state}", disk.path)));
     }
-    lines.extend([("repair", repair_line(status)), ("scrub", scrub_line(status))]);
+    lines.extend([("repair", repair_line(status)), ("scrub", scrub_line(status) + &unverified(status))]);
     lines.extend(status.repack.as_ref().and_then(super::repack::progress).map(|line| ("repack", line)));
     if let Some(state) = s["rebalance"]["state"].as_str().filter(|state| *state != "idle") {
         let bytes = |field: &str| size(&s["rebalance"][field]);
@@ -294,6 +294,10 @@ pub fn repair_line(Document { repair: r, .. }: &Document) -> String {
         (r.repaired_stripes > 0, format!("; repaired since startup: {} stripes ({})", r.repaired_stripes, human(r.repaired_bytes))),
     ];
     parts.into_iter().filter(|(applies, _)| *applies).fold(r.state.into(), |line: String, (_, part)| line + &part)
+}
+
+fn unverified(status: &Document) -> String {
+    status.scrub.unverified_age_s.map(|age| format!("; oldest unverified data: {}", span(age))).unwrap_or_default()
 }
 
 /// The scrub that runs, or the last that ended.

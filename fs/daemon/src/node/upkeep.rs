@@ -16,7 +16,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The file beside the metadata's state that keeps how far a scrub is.
+/// The file beside the metadata's state that keeps how far a scrub is, below format level 5.
 const SCRUB_FILE: &str = "scrub.json";
 /// Between two looks whether an OSD has failed.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
@@ -127,13 +127,13 @@ pub async fn watch(node: &LocalNode) {
     }
 }
 
-/// Asks for a light scrub whenever an OSD's identity records had to be restored. Whatever destroyed them may have hit shards too.
+/// Asks for a deep scrub whenever an OSD's identity records had to be restored. Whatever destroyed them may have hit shards too.
 pub async fn scrub_after_damage(node: &LocalNode) {
     let mut known = 0;
     loop {
         tokio::time::sleep(WATCH_EVERY).await;
         let restored: usize = node.storage.osds.list().iter().map(|osd| osd.mended()).sum();
-        if restored <= known || node.call(crate::api::StartScrubRequest { deep: false }).await.is_ok() {
+        if restored <= known || node.call(crate::api::StartScrubRequest { deep: true }).await.is_ok() {
             known = restored;
         }
     }

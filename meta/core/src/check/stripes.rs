@@ -116,6 +116,7 @@ pub(super) fn check(r: &mut Report, mut claims: Claims, inodes: u64) {
     claims.finish(|id, claim| missing(r, id, &claim));
     protection.finish(r);
     r.count::<Balance>(keys::BALANCE);
+    r.count::<holdfast_objstore_proto::scrub::ScrubRecord>(keys::SCRUBS);
     r.each(keys::SPAN, |r, key, summary: SpanSummary| {
         let matches = key == summary.first.to_bytes() && crate::scans::matches_records(r.kv, &summary).unwrap_or(false);
         r.expect(matches, || format!("the summary of the span at {} contradicts its stripes", summary.first));

@@ -91,6 +91,10 @@ impl Service {
         self.read(holdfast_meta_core::balance)
     }
 
+    pub fn scrubs(&self) -> MetaResult<Option<holdfast_objstore_proto::scrub::ScrubRecord>> {
+        self.read(holdfast_meta_core::scrubs)
+    }
+
     /// How many stripes something refers to.
     pub fn stripe_count(&self) -> u64 {
         self.core.view(|kv| read::stats(kv)).map_or(0, |s| s.stripes)

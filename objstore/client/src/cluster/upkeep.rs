@@ -12,6 +12,7 @@ use futures::future::join_all;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::cluster::HostId;
 use holdfast_objstore_proto::scan::HeldSpan;
+use holdfast_objstore_proto::scrub::{ScrubStep, Scrubbed};
 use holdfast_objstore_proto::shard::{self, ShardKey};
 use holdfast_objstore_proto::stripe::{COPIES_BYTES_MAX, shard_bytes};
 use holdfast_objstore_proto::topology::{DeviceClass, Topology};
@@ -92,6 +93,13 @@ impl Upkeep for Cluster {
         Box::pin(async move {
             let unavailable = || Error::Unavailable { up: 0, need: 1 };
             self.slot(osd).ok_or_else(unavailable)?.service.spans(from, max).await.map_err(|_| unavailable())
+        })
+    }
+
+    fn scrub(&self, osd: OsdId, step: ScrubStep) -> BoxFuture<'_, Result<Scrubbed>> {
+        Box::pin(async move {
+            let unavailable = || Error::Unavailable { up: 0, need: 1 };
+            self.slot(osd).ok_or_else(unavailable)?.service.scrub(step).await.map_err(|_| unavailable())
         })
     }
 

@@ -50,6 +50,7 @@ fn requests() -> Vec<Vec<u8>> {
         Op::List { after: Some(KEY), limit: 10 },
         Op::Drop(Versions { run: OsdRun { log_id: 4, epoch: 2 }, shards: vec![(KEY, 1)] }),
         Op::Fence(vec![range]),
+        Op::Scrub(holdfast_objstore_proto::scrub::ScrubStep::Read(None)),
         Op::Spans { from: KEY.stripe, limit: 10 },
         Op::Fetch { key: KEY, offset: 0, len: 100 },
         Op::GetBlocks { key: KEY, offset: 0, len: BLOCK as u32 },

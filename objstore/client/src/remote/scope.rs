@@ -96,6 +96,7 @@ impl Limits {
             }
             Op::List { .. }
             | Op::Spans { .. }
+            | Op::Scrub(_)
             | Op::Segments(_)
             | Op::Delete(_)
             | Op::Versions(_)

@@ -222,6 +222,7 @@ pub(super) async fn execute(
         Op::Verify(key) => Answer::Head(osd.verify(key).await?),
         Op::List { after, limit } => Answer::Keys(osd.list(after, limit as usize).await?),
         Op::Spans { from, limit } => osd.spans(from, limit as usize).await?.map_or(Answer::Declined, Answer::Spans),
+        Op::Scrub(step) => Answer::Scrubbed(Box::new(osd.scrub(step).await?)),
         Op::Segments(stripes) => Answer::Segments(osd.segments(stripes).await?),
         Op::Pace { bytes } => {
             let _ = tokio::time::timeout(PACE_MAX, osd.pace(bytes.into())).await;

@@ -15,6 +15,7 @@ use holdfast_objstore_base::latency::Latencies;
 use holdfast_objstore_proto::StripeMeta;
 use holdfast_objstore_proto::cluster::HostId;
 use holdfast_objstore_proto::scan::HeldSpan;
+use holdfast_objstore_proto::scrub::{ScrubStep, Scrubbed};
 use holdfast_objstore_proto::shard::{
     Error, FlushToken, OsdProfile, OsdSpace, RemoteState, Result, ShardDecode, ShardHead, ShardKey, ShardPull, ShardPut, ShardRead,
     ShardRebuild, ShardService, Stamp, StripeBuild, Timed,
@@ -224,6 +225,13 @@ impl ShardService for RemoteOsd {
 
     fn look(&self, key: ShardKey) -> BoxFuture<'_, Result<ShardHead>> {
         Box::pin(self.header(Op::Look(key)))
+    }
+
+    fn scrub(&self, step: ScrubStep) -> BoxFuture<'_, Result<Scrubbed>> {
+        Box::pin(async move {
+            let Answer::Scrubbed(done) = self.ask(Op::Scrub(step)).await? else { return self.unexpected() };
+            Ok(*done)
+        })
     }
 
     fn verify(&self, key: ShardKey) -> BoxFuture<'_, Result<ShardHead>> {

@@ -5,6 +5,7 @@ use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::scan::HeldSpan;
+use holdfast_objstore_proto::scrub::{ScrubStep, Scrubbed};
 use holdfast_objstore_proto::shard::{
     self, FlushToken, OsdProfile, OsdRun, OsdSpace, ShardDecode, ShardHead, ShardKey, ShardPull, ShardRebuild, Stamp, StripeBuild,
     TASK_SESSION,
@@ -85,6 +86,8 @@ pub enum Op {
     Pull(ShardPull),
     /// Only a node may ask. The answer is `Data` or `Declined`. Needs format level 5.
     Decode(ShardDecode),
+    /// Needs format level 5.
+    Scrub(ScrubStep),
 }
 
 /// A shard's version is valid until the next put or drop of that shard, and only within one run of the OSD.
@@ -115,6 +118,7 @@ pub enum Answer {
         crcs: Vec<u32>,
     },
     Built(Arc<StripeMeta>),
+    Scrubbed(Box<Scrubbed>),
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -185,7 +189,7 @@ impl Op {
             Op::Retire { range, .. } if !is_range(range) => return Err("a stripe range overflows"),
             Op::Pace { bytes } if *bytes > STRIPE_BYTES_MAX => return Err("the size exceeds a stripe"),
             Op::GetBlocks { offset, len, .. } if !is_whole_blocks(*offset, *len) => return Err("the range is not whole blocks"),
-            Op::GetBlocks { .. } => 0,
+            Op::GetBlocks { .. } | Op::Scrub(_) => 0,
             Op::Flush(tokens) => tokens.len(),
             Op::List { limit, .. } | Op::Spans { limit, .. } => *limit as usize,
             Op::Segments(stripes) | Op::Delete(stripes) => stripes.len(),

@@ -10,16 +10,19 @@ use super::state::{Checkpoints, Log};
 use super::{Error, Result};
 use bytes::Bytes;
 use holdfast_objstore_base::buf::AlignedBuf;
-use holdfast_objstore_base::checksum::{Crc32cSuffix, crc32c};
-use holdfast_objstore_base::disk::{Disk, DiskError, Open};
+use holdfast_objstore_base::checksum::Crc32cSuffix;
+use holdfast_objstore_base::disk::{Disk, File, Open};
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_base::units::{BLOCK, MIB, block_up};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// Bytes of a checkpoint written at once.
 pub const PIECE_BYTES: usize = 64 << 10;
+/// A hard disk seeks to the slot and back for each piece.
+const HARD_DISK_PIECE_BYTES: usize = 4 << 20;
 
 /// A place in the log that everything before has completed, `then`s included.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -76,7 +79,7 @@ impl Log {
         self.checkpoint_in_pieces(mark, bytes, |_| std::future::ready(())).await
     }
 
-    /// The same, giving way to others: `pause` is told how long a piece of [`PIECE_BYTES`] took, and waited for before the next.
+    /// The same, giving way to others: `pause` is told how long a piece took, and waited for before the next.
     /// Only about one piece is in memory at a time.
     pub async fn checkpoint_in_pieces<P: Future<Output = ()>>(
         &self,
@@ -103,14 +106,15 @@ impl Log {
                 Ok(file)
             })
             .await?;
+        let piece_bytes = if shared.config.is_hard_disk { HARD_DISK_PIECE_BYTES } else { PIECE_BYTES };
         let (mut buffer, mut has_more, mut content_bytes) = (Vec::new(), true, 0);
         let (mut first_block, mut crc) = (Vec::new(), Crc32cSuffix::default());
         loop {
             let begun = Instant::now();
-            while has_more && buffer.len() < PIECE_BYTES {
+            while has_more && buffer.len() < piece_bytes {
                 has_more = content.append_to(&mut buffer);
             }
-            let len = buffer.len().min(PIECE_BYTES);
+            let len = buffer.len().min(piece_bytes);
             let needed = slot_bytes(content_bytes + len as u64)?;
             if needed > length {
                 let file = file.clone();
@@ -156,47 +160,62 @@ impl Log {
     }
 }
 
-/// A slot as a start finds it.
-pub(super) struct Slot {
-    pub header: CheckpointHeader,
-    pub content: Bytes,
+/// Reads the content of a slot whose header is valid.
+pub struct SlotReader {
+    pub(super) header: CheckpointHeader,
+    file: Arc<dyn File>,
+    read_bytes: u64,
+    crc: Crc32cSuffix,
 }
 
-/// Reads one slot; `Err(Bad)` when it holds no checkpoint of this log.
-pub(super) async fn load(disk: &dyn Disk, dir: &Path, log_id: u128, slot: u64) -> Result<std::result::Result<Slot, Bad>> {
-    let path = slot_path(dir, slot);
-    if !disk.exists(&path) {
-        return Ok(Err(Bad::Blank));
+impl SlotReader {
+    /// `Err(Bad)` when the slot holds no checkpoint of this log.
+    pub(super) async fn open(disk: &dyn Disk, dir: &Path, log_id: u128, slot: u64) -> Result<std::result::Result<Self, Bad>> {
+        let path = slot_path(dir, slot);
+        if !disk.exists(&path) {
+            return Ok(Err(Bad::Blank));
+        }
+        let file = disk.open(&path, Open::Existing)?;
+        let length = file.len()?;
+        if length < BLOCK as u64 {
+            return Ok(Err(Bad::Short));
+        }
+        let header = read(&*file, 0, BLOCK as u64).await.and_then(|block| CheckpointHeader::decode(&block));
+        Ok(match header {
+            Ok(h) if h.log_id != log_id || h.generation % 2 != slot => Err(Bad::Bounds("identity")),
+            Ok(h) if BLOCK as u64 + block_up(h.content_bytes) > length => Err(Bad::Short),
+            header => header.map(|header| Self { header, file, read_bytes: 0, crc: Crc32cSuffix::default() }),
+        })
     }
-    let file = disk.open(&path, Open::Existing)?;
-    let length = file.len()?;
-    if length < BLOCK as u64 {
-        return Ok(Err(Bad::Short));
+
+    /// The pieces are unverified until this has returned `Ok(None)`.
+    pub async fn next_piece(&mut self) -> std::result::Result<Option<Bytes>, Bad> {
+        let len = (self.header.content_bytes - self.read_bytes).min(MIB);
+        if len == 0 {
+            return if self.crc.after(&[]) == self.header.content_crc { Ok(None) } else { Err(Bad::Checksum) };
+        }
+        let piece = read(&*self.file, BLOCK as u64 + self.read_bytes, len).await?;
+        self.crc.update(&piece);
+        self.read_bytes += len;
+        Ok(Some(piece))
     }
-    let read = |offset: u64, len: usize| file.read_at(offset, AlignedBuf::zeroed(len));
-    // A slot that cannot be read is as good as a torn one: the other may do.
-    let unreadable = |e: DiskError| Ok(Err(Bad::Unreadable(e.to_string())));
-    let block = match read(0, BLOCK).await {
-        Ok(b) => b,
-        Err(e) => return unreadable(e),
-    };
-    let header = match CheckpointHeader::decode(&block) {
-        Ok(h) if h.log_id != log_id || h.generation % 2 != slot => return Ok(Err(Bad::Bounds("identity"))),
-        Ok(h) if BLOCK as u64 + block_up(h.content_bytes) > length => return Ok(Err(Bad::Short)),
-        Ok(h) => h,
-        Err(bad) => return Ok(Err(bad)),
-    };
-    let mut content = Vec::with_capacity(header.content_bytes as usize);
-    while (content.len() as u64) < header.content_bytes {
-        let rest = header.content_bytes - content.len() as u64;
-        let run = match read(BLOCK as u64 + content.len() as u64, block_up(rest.min(MIB)) as usize).await {
-            Ok(run) => run,
-            Err(e) => return unreadable(e),
-        };
-        content.extend_from_slice(&run[..rest.min(MIB) as usize]);
+
+    pub(super) async fn read_all(&mut self) -> std::result::Result<Bytes, Bad> {
+        let mut content = Vec::with_capacity(self.header.content_bytes as usize);
+        while let Some(piece) = self.next_piece().await? {
+            content.extend_from_slice(&piece);
+        }
+        Ok(content.into())
     }
-    if crc32c(&content) != header.content_crc {
-        return Ok(Err(Bad::Checksum));
+
+    pub(super) async fn verify(&mut self) -> std::result::Result<(), Bad> {
+        while self.next_piece().await?.is_some() {}
+        Ok(())
     }
-    Ok(Ok(Slot { header, content: content.into() }))
+}
+
+/// An unreadable slot counts as torn, because the other may do.
+async fn read(file: &dyn File, offset: u64, len: u64) -> std::result::Result<Bytes, Bad> {
+    let read = file.read_at(offset, AlignedBuf::for_overwrite(block_up(len) as usize)).await;
+    Ok(read.map_err(|e| Bad::Unreadable(e.to_string()))?.freeze().slice(..len as usize))
 }

@@ -110,21 +110,24 @@ async fn root(disk: &dyn Disk, dir: &Path, names: &[String], sink: &mut Sink<'_>
 async fn checkpoints(disk: &dyn Disk, dir: &Path, root: &Root, owner: &dyn Describe, sink: &mut Sink<'_>) -> io::Result<Option<Mark>> {
     let mut slots = Vec::new();
     for slot in 0..2 {
-        let loaded = checkpoint::load(disk, dir, root.log_id, slot).await;
-        slots.push((checkpoint::slot_path(dir, slot), loaded.unwrap_or_else(|e| Err(Bad::Unreadable(e.to_string())))));
+        let loaded = match checkpoint::SlotReader::open(disk, dir, root.log_id, slot).await {
+            Ok(Ok(mut reader)) => reader.read_all().await.map(|content| (reader.header, content)),
+            Ok(Err(bad)) => Err(bad),
+            Err(e) => Err(Bad::Unreadable(e.to_string())),
+        };
+        slots.push((checkpoint::slot_path(dir, slot), loaded));
     }
     let any = slots.iter().any(|s| s.1.is_ok());
     let mut newest: Option<(u64, Mark)> = None;
     for (path, loaded) in slots {
         let line = Line::new("checkpoint", &path).at(0);
         match loaded {
-            Ok(slot) => {
-                let h = slot.header;
+            Ok((h, content)) => {
                 if newest.is_none_or(|n| h.generation > n.0) {
                     newest = Some((h.generation, Mark { position: h.position, seq: h.seq }));
                 }
                 let line = line.with("generation", h.generation).with("from_seq", h.seq).show("from", h.position);
-                owner.checkpoint(line.with("bytes", h.content_bytes), &slot.content, sink)?;
+                owner.checkpoint(line.with("bytes", h.content_bytes), &content, sink)?;
             }
             Err(Bad::Blank) if any || !root.checkpointed => {}
             // The other slot is the one before it: what a crash while this was written leaves.

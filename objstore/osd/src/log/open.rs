@@ -4,7 +4,7 @@
 //! was behind it is out of service, before the log answers its first append.
 
 use super::allocation::Backing;
-use super::checkpoint::{self, Slot};
+use super::checkpoint::SlotReader;
 use super::config::{Config, OnCorruption};
 use super::error::{Fault, Recovery, Torn};
 use super::format::head::{Head, KIND_MAX, KIND_SEAL};
@@ -17,9 +17,10 @@ use super::segment::{self, ROOT_FILE, Segment};
 use super::state::{Active, Checkpoints, Counters, HeadWeight, InService, Shared, State};
 use super::{Error, Log, Mark, Result};
 use bytes::Bytes;
+use futures::stream::{FuturesOrdered, StreamExt};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::buf::AlignedBuf;
-use holdfast_objstore_base::disk::Disk;
+use holdfast_objstore_base::disk::{Disk, File};
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_base::units::BLOCK;
 use parking_lot::Mutex;
@@ -33,9 +34,19 @@ pub trait Visitor: Send {
     /// At most once and before any record: the newest checkpoint. Records from `from_seq` on follow; some of them may be in
     /// the checkpoint already, so applying one again must change nothing. An error ends the start with [`Error::Refused`].
     fn checkpoint(&mut self, from_seq: u64, bytes: Bytes) -> std::result::Result<(), String>;
+    /// Reads a slot to its end and takes it as [`Visitor::checkpoint`] does. A damaged slot must have no effect, because the older one follows.
+    fn load<'a>(&'a mut self, from_seq: u64, slot: &'a mut SlotReader) -> BoxFuture<'a, Loaded> {
+        Box::pin(async move {
+            let bytes = slot.read_all().await?;
+            Ok(self.checkpoint(from_seq, bytes))
+        })
+    }
     /// Every record that counts, in order of sequence numbers.
     fn record(&mut self, record: Recovered<'_>) -> std::result::Result<(), String>;
 }
+
+/// The outer error is damage of the slot. The inner one is the owner's refusal of an intact slot.
+pub type Loaded = std::result::Result<std::result::Result<(), String>, Bad>;
 
 /// A record found at a start; its payload can be read once the log is open.
 #[derive(Debug, Clone, Copy)]
@@ -49,6 +60,8 @@ pub struct Recovered<'a> {
 
 /// Lives left out after a segment was lost: more than one run of a log can give.
 const LIVES_SKIPPED: u32 = 1 << 20;
+/// Segment headers that are read at once. This fills the queue of a SATA drive, which then chooses the fastest order.
+const HEADERS_IN_FLIGHT: usize = 32;
 
 /// The segment files of a folder, by what their headers say.
 #[derive(Default)]
@@ -102,14 +115,7 @@ impl Log {
             }
         }
         let mut recovery = Recovery { faults: std::mem::take(&mut found.faults), ..Default::default() };
-        let (checkpoints, newest) = load_checkpoints(&*disk, dir, &root, &mut recovery).await?;
-        let from = match newest {
-            Some(slot) => {
-                visitor.checkpoint(slot.header.seq, slot.content).map_err(Error::Refused)?;
-                Some(Mark { position: slot.header.position, seq: slot.header.seq })
-            }
-            None => None,
-        };
+        let (checkpoints, from) = load_checkpoints(&*disk, dir, &root, visitor, &mut recovery).await?;
         let tail = judge_all(&found, root.log_id, blocks, from, visitor, &mut recovery).await?;
         if config.on_corruption == OnCorruption::Refuse
             && let Some(fault) = recovery.faults.first()
@@ -156,6 +162,7 @@ pub(super) async fn find_segments(disk: &dyn Disk, dir: &Path, root: &Root, bloc
             found.raw.push_back(number);
         }
     }
+    let mut unread = VecDeque::new();
     for number in numbers {
         let opened = segment::open_existing(disk, dir, number).and_then(|file| Ok((file.len()?, file)));
         let (len, file) = match opened {
@@ -178,11 +185,23 @@ pub(super) async fn find_segments(disk: &dyn Disk, dir: &Path, root: &Root, bloc
             }
             continue;
         }
-        let mut is = identify(&*file, root.log_id, number, blocks).await;
-        if matches!(is, Err(Bad::Unreadable(_))) {
-            // It would be given up for good: a device that failed for a moment does not decide that.
-            is = identify(&*file, root.log_id, number, blocks).await;
+        unread.push_back((number, len, file));
+    }
+    let mut reads = FuturesOrdered::new();
+    loop {
+        while reads.len() < HEADERS_IN_FLIGHT
+            && let Some((number, len, file)) = unread.pop_front()
+        {
+            reads.push_back(async move {
+                let mut is = identify(&*file, root.log_id, number, blocks).await;
+                if matches!(is, Err(Bad::Unreadable(_))) {
+                    // It would be given up for good: a device that failed for a moment does not decide that.
+                    is = identify(&*file, root.log_id, number, blocks).await;
+                }
+                (number, len, file, is)
+            });
         }
+        let Some((number, len, file, is)) = reads.next().await else { break };
         match is {
             Ok(None) => found.raw.push_back(number),
             Ok(Some((header, torn))) => {
@@ -212,13 +231,8 @@ pub(super) async fn find_segments(disk: &dyn Disk, dir: &Path, root: &Root, bloc
 }
 
 /// What a segment is, from its two header slots and, where a slot is damaged (`true`), its first record. `None`: never in service.
-pub(super) async fn identify(
-    file: &dyn holdfast_objstore_base::disk::File,
-    log_id: u128,
-    number: u32,
-    blocks: u32,
-) -> std::result::Result<Option<(Header, bool)>, Bad> {
-    let mut window = Window::new(file, blocks);
+pub(super) async fn identify(file: &dyn File, log_id: u128, number: u32, blocks: u32) -> std::result::Result<Option<(Header, bool)>, Bad> {
+    let mut window = Window::new(file, DATA_START);
     let mut slots = Vec::with_capacity(2);
     for slot in 0..2 {
         slots.push(match window.get(slot, 1).await {
@@ -236,6 +250,7 @@ pub(super) async fn identify(
     }
     failpoint::reached("osd.log.header_torn");
     // The first record proves a life that no readable header tells of.
+    let mut window = Window::new(file, blocks);
     let first = match window.get(DATA_START, 1).await.and_then(|b| Head::claimed_position(&b)) {
         Ok(claimed) => window.head(log_id, Position { life: claimed.life, block: DATA_START }).await.ok(),
         Err(_) => None,
@@ -253,31 +268,46 @@ pub(super) async fn identify(
     Ok(Some((header, true)))
 }
 
-async fn load_checkpoints(disk: &dyn Disk, dir: &Path, root: &Root, recovery: &mut Recovery) -> Result<(Checkpoints, Option<Slot>)> {
-    let mut slots = Vec::new();
-    let mut why = None;
+/// Gives the newest intact checkpoint to the visitor, and returns its mark.
+async fn load_checkpoints(
+    disk: &dyn Disk,
+    dir: &Path,
+    root: &Root,
+    visitor: &mut dyn Visitor,
+    recovery: &mut Recovery,
+) -> Result<(Checkpoints, Option<Mark>)> {
+    let (mut slots, mut why) = (Vec::new(), None);
     for slot in 0..2 {
-        match checkpoint::load(disk, dir, root.log_id, slot).await? {
+        match SlotReader::open(disk, dir, root.log_id, slot).await? {
             Ok(found) => slots.push(found),
             Err(Bad::Newer(found)) => return Err(Error::NewerFormat { found, known: VERSION }),
             Err(Bad::Blank) => {}
-            Err(bad) => {
-                failpoint::reached("osd.log.checkpoint_torn");
-                why = Some(bad);
-            }
+            Err(bad) => why = Some(bad),
         }
     }
     slots.sort_by_key(|s| s.header.generation);
-    let newest = slots.pop();
-    let older = slots.pop();
+    let mut intact = Vec::new();
+    while let Some(mut slot) = slots.pop() {
+        // The older slot is verified too, because it decides which segments may be retired.
+        let loaded = if intact.is_empty() { visitor.load(slot.header.seq, &mut slot).await } else { slot.verify().await.map(Ok) };
+        match loaded {
+            Ok(Ok(())) => intact.push(slot.header),
+            Ok(Err(refusal)) => return Err(Error::Refused(refusal)),
+            Err(bad) => why = Some(bad),
+        }
+    }
+    if why.is_some() {
+        failpoint::reached("osd.log.checkpoint_torn");
+    }
+    let (newest, older) = (intact.first(), intact.get(1));
     if newest.is_none() && root.checkpointed {
         failpoint::reached("osd.log.checkpoint_lost");
         let why = why.map_or("both slots are blank".to_string(), |b| b.to_string());
         recovery.faults.push(Fault::Checkpoint { why });
     }
-    let generation = newest.as_ref().map_or(0, |s| s.header.generation);
-    let known = Checkpoints { generation, newest: newest.as_ref().map(|s| s.header.position), older: older.map(|s| s.header.position) };
-    Ok((known, newest))
+    let generation = newest.map_or(0, |h| h.generation);
+    let known = Checkpoints { generation, newest: newest.map(|h| h.position), older: older.map(|h| h.position) };
+    Ok((known, newest.map(|h| Mark { position: h.position, seq: h.seq })))
 }
 
 /// What the judging leaves to be done.

@@ -101,6 +101,19 @@ impl Log {
         Ok(head)
     }
 
+    /// Blocks of one segment, unverified and past the cache.
+    pub async fn read_run(&self, start: Position, blocks: u32) -> Result<Bytes> {
+        let segment = self.segment_of(start)?;
+        self.read_blocks(&segment, start.block, blocks).await
+    }
+
+    /// The header of the record that `bytes` begin with, if it and every block are intact. Nothing is cached or counted.
+    pub fn intact_record(&self, bytes: &[u8], at: &Location) -> Option<Head> {
+        let head = Head::decode(bytes, self.0.id, at.position).ok().filter(|head| head.location == *at)?;
+        let payload = bytes.get(at.head_blocks as usize * BLOCK..)?.get(..at.payload_bytes as usize)?;
+        payload.chunks(BLOCK).map(crc32c).eq(head.crcs.iter().copied()).then_some(head)
+    }
+
     /// Returns the bytes that the cache holds afterwards.
     pub fn limit_header_cache(&self, bytes: u64) -> u64 {
         self.0.heads.set_capacity(bytes.max(1));

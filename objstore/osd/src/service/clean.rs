@@ -343,7 +343,7 @@ impl Inner {
     }
 
     /// The live shards of some segments, by place.
-    async fn shards_of(&self, lives: &BTreeSet<u32>) -> Vec<(Key, Entry)> {
+    pub(super) async fn shards_of(&self, lives: &BTreeSet<u32>) -> Vec<(Key, Entry)> {
         let groups: BTreeSet<Key> = {
             let st = self.state.lock();
             lives.iter().filter_map(|life| st.index.groups.get(life)).flatten().copied().collect()

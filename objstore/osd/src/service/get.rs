@@ -75,7 +75,7 @@ impl Inner {
         }
     }
 
-    fn moved(&self, key: ShardKey, entry: Entry) -> bool {
+    pub(super) fn moved(&self, key: ShardKey, entry: Entry) -> bool {
         self.state.lock().index.shards.get(&Key::from(key)) != Some(&entry)
     }
 

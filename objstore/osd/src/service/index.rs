@@ -9,6 +9,7 @@
 //!
 //! Memory: 29 bytes of key and place in a B-tree filled to about two thirds: some 45 bytes a shard.
 
+use super::shard_map::ShardMap;
 use crate::log::format::head::head_blocks;
 use crate::log::{Location, Position};
 use crate::service::record::SHARD_META_BYTES;
@@ -108,7 +109,7 @@ impl Life {
 
 #[derive(Debug, Default)]
 pub(super) struct Index {
-    pub shards: BTreeMap<Key, Entry>,
+    pub shards: ShardMap,
     pub lives: BTreeMap<u32, Life>,
     pub live_bytes: u64,
     /// Refused ranges, by first id.
@@ -257,12 +258,25 @@ impl Index {
 
     /// After a recovery: keeps what lies in segments in service, and counts it.
     pub fn settle(&mut self, in_service: &BTreeSet<u32>) {
-        self.shards.retain(|_, e| in_service.contains(&e.position.life));
+        if self.lives.iter().any(|(life, l)| l.live_bytes > 0 && !in_service.contains(life)) {
+            self.shards.retain(|e| in_service.contains(&e.position.life));
+            self.recount();
+        }
+        self.groups.retain(|life, _| in_service.contains(life));
         self.lives.retain(|life, _| in_service.contains(life));
         for life in self.lives.values_mut() {
             life.targets.retain(|t| in_service.contains(t));
         }
-        self.recount();
+    }
+
+    /// Adds the next shards of a checkpoint.
+    pub fn load(&mut self, shards: BTreeMap<Key, Entry>) {
+        if shards.keys().next().copied() > self.shards.last_key() {
+            self.count(shards.iter());
+            self.shards.append(shards);
+        } else {
+            shards.into_iter().for_each(|(key, entry)| _ = self.insert(key, entry));
+        }
     }
 
     /// Counts live bytes anew.
@@ -271,8 +285,14 @@ impl Index {
         self.lives.values_mut().for_each(|l| l.live_bytes = 0);
         self.groups.clear();
         self.spans.clear();
+        let shards = std::mem::take(&mut self.shards);
+        self.count(shards.iter());
+        self.shards = shards;
+    }
+
+    fn count<'a>(&mut self, shards: impl Iterator<Item = (&'a Key, &'a Entry)>) {
         let mut previous = None;
-        for (key, entry) in &self.shards {
+        for (key, entry) in shards {
             add_to_span(&mut self.spans, *key, *entry);
             let (life, group) = (entry.position.life, key.group());
             if previous.replace((life, group)) != Some((life, group)) {

@@ -92,9 +92,9 @@ impl Osd {
             return Err(OpenError::Damaged(name, "its log is another OSD's".into()));
         }
         let log_config = log_config(&*disk, &log_dir, root.segment_bytes, &config)?;
-        let mut replay = Replay::default();
+        let mut replay = Replay::new(config.blocking);
         let (log, recovery) = Log::open(disk, &log_dir, log_config, &mut replay).await.map_err(|e| refused(&name, e))?;
-        let Replay { mut index, bytes, unknown } = replay;
+        let Replay { mut index, bytes, unknown, checkpoint_bytes, .. } = replay;
         index.settle(&log.segments().iter().map(|s| s.life).collect());
         if unknown > 0 {
             tracing::warn!(osd = %superblock.osd, records = unknown, "records that are none of an OSD's");
@@ -114,7 +114,7 @@ impl Osd {
             corrupt: HashSet::new(),
             failure: None,
             stamp: Default::default(),
-            keeping: Due { bytes, something_died: true, ..Due::default() },
+            keeping: Due { bytes, stored: checkpoint_bytes, something_died: true, ..Due::default() },
         };
         let inner = Inner {
             superblock,
@@ -125,6 +125,7 @@ impl Osd {
             indexer: holdfast_objstore_base::worker::Worker::new("osd-index", "checkpoints").enter(),
             log,
             state: Mutex::new(state),
+            unscrubbed: Mutex::default(),
             metrics,
             read_errors: AtomicU32::new(0),
             health: Default::default(),

@@ -9,6 +9,7 @@ use crate::log::{self, Log};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::scan::HeldSpan;
+use holdfast_objstore_proto::scrub::{ScrubStep, Scrubbed};
 use holdfast_objstore_proto::shard::OsdProfile;
 use holdfast_objstore_proto::shard::{
     Error, OsdRun, OsdSpace, Result, ShardBlocks, ShardHead, ShardKey, ShardPut, ShardRead, ShardService, Stamp, Timed,
@@ -36,6 +37,7 @@ pub(super) struct Inner {
     pub cleaner: holdfast_objstore_base::worker::Running,
     pub indexer: holdfast_objstore_base::worker::Running,
     pub state: Mutex<State>,
+    pub unscrubbed: Mutex<Option<super::scrub::Remainder>>,
     pub metrics: Metrics,
     /// Failed reads since the last good one.
     pub read_errors: AtomicU32,
@@ -224,6 +226,10 @@ impl ShardService for Osd {
 
     fn look(&self, key: ShardKey) -> BoxFuture<'_, Result<ShardHead>> {
         Box::pin(self.0.fresh(key, false))
+    }
+
+    fn scrub(&self, step: ScrubStep) -> BoxFuture<'_, Result<Scrubbed>> {
+        Box::pin(holdfast_objstore_base::exec::background(self.0.scrub(step)))
     }
 
     fn verify(&self, key: ShardKey) -> BoxFuture<'_, Result<ShardHead>> {

@@ -51,7 +51,7 @@ pub(super) struct Writer {
 impl Writer {
     /// Begins right after the log's mark was taken.
     pub fn new(index: &Index) -> Self {
-        let last = index.shards.last_key_value().map(|(key, _)| *key);
+        let last = index.shards.last_key();
         Self { out: vec![0; HEADER], shards: 0, after: None, last, header: [0; HEADER], fences: index.fences.clone() }
     }
 
@@ -134,8 +134,55 @@ fn split<'a>(rest: &mut &'a [u8], n: usize) -> Result<&'a [u8], Bad> {
 }
 
 pub(super) fn decode(bytes: &[u8]) -> Result<Index, Bad> {
-    let mut rest = bytes;
-    let mut f = Fields(split(&mut rest, HEADER)?);
+    Reader::default().read(bytes)?.finish()
+}
+
+/// Builds an index from consecutive pieces of its checkpoint, which may end anywhere.
+#[derive(Default)]
+pub(super) struct Reader {
+    index: Index,
+    header: Option<Header>,
+    /// An incomplete header or shard, or everything after the shards.
+    undecoded: Vec<u8>,
+}
+
+#[derive(Clone, Copy)]
+struct Header {
+    version: u32,
+    /// Those that are still to come.
+    shards: u64,
+    segments: u64,
+    fences: u64,
+}
+
+impl Reader {
+    pub fn read(mut self, piece: &[u8]) -> Result<Self, Bad> {
+        self.undecoded.extend_from_slice(piece);
+        let mut rest = &self.undecoded[..];
+        if self.header.is_none() && rest.len() >= HEADER {
+            self.header = Some(decode_header(split(&mut rest, HEADER)?)?);
+        }
+        if let Some(header) = &mut self.header {
+            let count = header.shards.min((rest.len() / SHARD) as u64);
+            header.shards -= count;
+            let shards = split(&mut rest, count as usize * SHARD)?.chunks_exact(SHARD).map(|raw| {
+                let mut f = Fields(raw);
+                (Key(f.take()), Entry { position: Position { life: f.u32(), block: f.u32() }, payload_blocks: f.u16() })
+            });
+            self.index.load(shards.collect());
+        }
+        let decoded = self.undecoded.len() - rest.len();
+        self.undecoded.drain(..decoded);
+        Ok(self)
+    }
+
+    pub fn finish(self) -> Result<Index, Bad> {
+        decode_end(self.index, self.header.filter(|header| header.shards == 0).ok_or(Bad::Short)?, &self.undecoded)
+    }
+}
+
+fn decode_header(raw: &[u8]) -> Result<Header, Bad> {
+    let mut f = Fields(raw);
     if f.take::<8>() != MAGIC {
         return Err(Bad::Foreign);
     }
@@ -144,21 +191,19 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Index, Bad> {
         return Err(Bad::Newer(version));
     }
     f.u32();
-    let (shards, segments, fences) = (f.u64(), f.u64(), f.u64());
-    let mut index = Index::default();
-    let shard_bytes = usize::try_from(shards).ok().and_then(|n| n.checked_mul(SHARD)).ok_or(Bad::Short)?;
-    let sorted = split(&mut rest, shard_bytes)?.chunks_exact(SHARD).map(|raw| {
-        let mut f = Fields(raw);
-        (Key(f.take()), Entry { position: Position { life: f.u32(), block: f.u32() }, payload_blocks: f.u16() })
-    });
-    index.shards = sorted.collect();
+    Ok(Header { version, shards: f.u64(), segments: f.u64(), fences: f.u64() })
+}
+
+/// Adds what follows the shards.
+fn decode_end(mut index: Index, Header { version, segments, fences, .. }: Header, mut rest: &[u8]) -> Result<Index, Bad> {
     for _ in 0..segments {
         let mut f = Fields(split(&mut rest, SEGMENT)?);
         let (life, fence) = (f.u32(), f.u8() != 0);
         let last = Position { life: f.u32(), block: f.u32() };
         let targets = split(&mut rest, (f.u32() as usize).checked_mul(4).ok_or(Bad::Short)?)?;
         let targets = targets.chunks_exact(4).map(|c| Fields(c).u32()).collect();
-        index.lives.insert(life, Life { live_bytes: 0, targets, last: Some(last), fence });
+        let live_bytes = index.lives.get(&life).map_or(0, |life| life.live_bytes);
+        index.lives.insert(life, Life { live_bytes, targets, last: Some(last), fence });
     }
     for _ in 0..fences {
         let mut f = Fields(split(&mut rest, FENCE)?);
@@ -171,7 +216,6 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Index, Bad> {
     if !rest.is_empty() {
         return Err(Bad::Bounds("length"));
     }
-    index.recount();
     Ok(index)
 }
 
@@ -182,7 +226,7 @@ pub(super) fn dump(line: Line, content: &[u8], sink: &mut Sink<'_>) -> io::Resul
         Err(bad) => return sink(line.bad(bad)),
     };
     let part = |kind| line.part(kind);
-    for (key, e) in &index.shards {
+    for (key, e) in index.shards.iter() {
         let key = ShardKey::from(*key);
         sink(
             part("index-shard").show("stripe", key.stripe).with("shard", key.shard).show("at", e.position).with("blocks", e.payload_blocks),
@@ -226,7 +270,9 @@ pub(crate) fn samples() -> Vec<Vec<u8>> {
 /// An index that decodes comes back whole from its own encoding.
 #[cfg(feature = "fuzzing")]
 pub(crate) fn fuzz(bytes: &[u8]) {
-    let Ok(index) = decode(bytes) else { return };
+    let in_pieces = bytes.chunks(61).try_fold(Reader::default(), Reader::read).and_then(Reader::finish);
+    let Ok(index) = decode(bytes) else { return assert!(in_pieces.is_err()) };
+    assert!(in_pieces.is_ok_and(|other| other.shards.len() == index.shards.len()));
     let mut writer = Writer::new(&index);
     while writer.piece(&index, 3) {}
     let again = decode(&writer.finish(&index)).expect("what was encoded decodes");
@@ -268,6 +314,10 @@ mod tests {
         let mut back = decode(&bytes).unwrap();
         back.settle(&BTreeSet::from([1, 2, 3, 9]));
         assert_eq!((&back.shards, &back.lives, back.live_bytes, &back.fences), (&i.shards, &i.lives, i.live_bytes, &i.fences));
+        for size in [1, 26, 27, 41, 1000] {
+            let back = bytes.chunks(size).try_fold(Reader::default(), Reader::read).and_then(Reader::finish).unwrap();
+            assert_eq!((&back.shards, &back.lives, &back.spans, &back.groups), (&i.shards, &i.lives, &i.spans, &i.groups));
+        }
         for n in 0..bytes.len() {
             assert!(decode(&bytes[..n]).is_err(), "cut at {n}");
         }

@@ -7,6 +7,7 @@ mod faults;
 mod footprint;
 mod model;
 mod protocol;
+mod scrubbing;
 mod terms;
 
 use super::*;

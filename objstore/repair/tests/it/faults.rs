@@ -188,7 +188,7 @@ async fn what_is_beyond_repair_is_known_after_a_restart_until_it_is_gone() {
     assert_eq!(rig.repair.progress().lost, 0, "it goes with its files, and not when repair tries again");
     rig.until("forgotten", || rig.repair.progress().settled()).await;
     rig.repair.stop().await;
-    assert!(rig.kept.0.lock().as_ref().unwrap().lost.is_empty());
+    assert!(rig.map.scrubs.lock().as_ref().unwrap().lost.is_empty());
 }
 
 #[tokio::test(start_paused = true)]

@@ -10,6 +10,7 @@ use holdfast_objstore_client::conformance::{expect, stripe};
 use holdfast_objstore_client::{Cluster, Config as ClientConfig, DownOsd, Error, Objects, Upkeep};
 use holdfast_objstore_osd::{Config as OsdConfig, FormatOptions, Osd};
 use holdfast_objstore_proto::scan::{Balance, ScanResult, SpanSummary, first_of};
+use holdfast_objstore_proto::scrub::ScrubRecord;
 use holdfast_objstore_proto::shard::{Hint, ShardKey, ShardService};
 use holdfast_objstore_proto::{Code, DeviceId, OsdId, StripeId, StripeMeta};
 use holdfast_objstore_repair::{BucketCode, Config, Records, Reencoding, Repair, ScrubState, ScrubStore};
@@ -53,6 +54,9 @@ pub struct Map {
     pub keeps_scans: AtomicBool,
     pub summaries: Mutex<BTreeMap<StripeId, SpanSummary>>,
     pub balance: Mutex<Option<Balance>>,
+    /// Scrubs then go by stripe, and keep their progress in [`Kept`].
+    pub is_below_level_5: AtomicBool,
+    pub scrubs: Mutex<Option<ScrubRecord>>,
 }
 
 impl Map {
@@ -122,11 +126,18 @@ impl Records for Map {
     fn balance(&self) -> Result<Option<Balance>, String> {
         Ok(self.balance.lock().clone())
     }
+    fn keeps_scrubs(&self) -> bool {
+        !self.is_below_level_5.load(Ordering::Relaxed)
+    }
+    fn scrubs(&self) -> Result<Option<ScrubRecord>, String> {
+        Ok(self.scrubs.lock().clone())
+    }
     fn record_scan(&self, result: ScanResult) -> BoxFuture<'_, Result<(), String>> {
-        assert!(self.keeps_scans());
+        assert!(if matches!(result, ScanResult::Scrubs(_)) { self.keeps_scrubs() } else { self.keeps_scans() });
         match result {
             ScanResult::Span(summary) => _ = self.summaries.lock().insert(summary.first, summary),
             ScanResult::Balance(balance) => *self.balance.lock() = Some(balance),
+            ScanResult::Scrubs(scrubs) => *self.scrubs.lock() = Some(*scrubs),
             other => unreachable!("{other:?}"),
         }
         Box::pin(async { Ok(()) })

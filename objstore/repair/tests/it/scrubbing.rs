@@ -1,16 +1,45 @@
 //! Scrubs find what nobody read, go on over restarts, and fall due.
 
 use crate::rig::Rig;
+use holdfast_objstore_base::checksum::block_crcs;
 use holdfast_objstore_client::Objects;
 use holdfast_objstore_proto::OsdId;
-use holdfast_objstore_proto::shard::ShardService;
+use holdfast_objstore_proto::shard::{ShardHead, ShardPut, ShardService};
 use holdfast_objstore_repair::{Depth, Harm};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-#[tokio::test]
-async fn a_deep_scrub_finds_bit_rot_and_it_is_repaired() {
+const DAY_S: u64 = 24 * 3600;
+
+async fn started(stripes: u64) -> Rig {
     let mut rig = Rig::new(6).await;
+    rig.fill(stripes, 100_000).await;
+    rig.repair.start();
+    rig.settled().await;
+    rig
+}
+
+/// Returns the number of faults.
+async fn scrub(rig: &Rig, depth: Depth) -> u64 {
+    rig.repair.scrub(depth);
+    rig.until("scrubbed", || !rig.repair.scrub_status().asked && rig.repair.scrub_status().state.running.is_none()).await;
+    rig.repair.scrub_status().state.light.unwrap().faults
+}
+
+fn device_reads(rig: &Rig) -> u64 {
+    rig.devices.iter().map(|device| device.disk.metrics().reads()).sum()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deep_scrub_finds_bit_rot_and_it_is_repaired() {
+    for is_below_level_5 in [false, true] {
+        let rig = Rig::new(6).await;
+        rig.map.is_below_level_5.store(is_below_level_5, Ordering::Relaxed);
+        rot_is_repaired(rig).await;
+    }
+}
+
+async fn rot_is_repaired(mut rig: Rig) {
     rig.fill(25, 100_000).await;
     rig.repair.start();
     rig.settled().await;
@@ -29,7 +58,7 @@ async fn a_deep_scrub_finds_bit_rot_and_it_is_repaired() {
     rig.repair.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_light_scrub_finds_absent_shards_and_reads_no_blocks() {
     let mut rig = Rig::new(6).await;
     let ids = rig.fill(20, 100_000).await;
@@ -43,7 +72,9 @@ async fn a_light_scrub_finds_absent_shards_and_reads_no_blocks() {
     rig.until("scrubbed", || rig.repair.scrub_status().state.light.is_some()).await;
     rig.settled().await;
     let ended = rig.repair.scrub_status().state.light.unwrap();
-    assert_eq!((ended.stripes, ended.bytes), (20, 0));
+    assert_eq!((ended.stripes, ended.bytes, ended.faults), (20, 0, 5));
+    let before = device_reads(&rig);
+    assert_eq!((scrub(&rig, Depth::Light).await, device_reads(&rig)), (0, before));
     let missing = (0..6).map(|id| rig.repair.harm(OsdId(id)).missing).sum::<u64>();
     assert_eq!(missing, 5, "an OSD that lost what it had acknowledged is named though it is repaired");
     rig.all_whole().await;
@@ -83,6 +114,7 @@ async fn nothing_is_deleted_while_the_records_may_be_old() {
 #[tokio::test(start_paused = true)]
 async fn a_scrub_goes_on_where_it_stopped() {
     let mut rig = Rig::new(6).await;
+    rig.map.is_below_level_5.store(true, Ordering::Relaxed);
     rig.fill(40, 100_000).await;
     rig.throttle(Duration::from_millis(20));
     rig.repair.start();
@@ -93,6 +125,8 @@ async fn a_scrub_goes_on_where_it_stopped() {
     rig.restart_repair().await;
     let kept = rig.repair.scrub_status().state.running.expect("it was half way");
     assert!(kept.stripes >= 7 && kept.after.is_some(), "{kept:?}");
+    // It keeps its method when the level is raised.
+    rig.map.is_below_level_5.store(false, Ordering::Relaxed);
     rig.repair.start();
     rig.until("scrubbed", || rig.repair.scrub_status().state.deep.is_some()).await;
     assert_eq!(rig.repair.scrub_status().state.deep.unwrap().stripes, 40, "each stripe once");
@@ -111,7 +145,7 @@ async fn scrubs_fall_due() {
     tokio::time::advance(Duration::from_secs(61)).await;
     rig.until("a light one", || rig.repair.scrub_status().state.light.is_some()).await;
     assert!(rig.repair.scrub_status().state.deep.is_none());
-    rig.clock.advance(6 * day.as_nanos() as u64 + 1);
+    rig.clock.advance(29 * day.as_nanos() as u64 + 1);
     tokio::time::advance(Duration::from_secs(61)).await;
     rig.until("a deep one", || rig.repair.scrub_status().state.deep.is_some()).await;
     rig.repair.stop().await;
@@ -140,4 +174,91 @@ async fn a_scrub_ends_however_much_is_written_meanwhile_and_what_is_deleted_unde
     assert!(ended.stripes <= 40 && ended.faults == 0, "{ended:?}");
     rig.settled().await;
     rig.repair.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_leader_continues_the_pass_of_each_osd() {
+    let mut rig = started(70).await;
+    rig.throttle(Duration::from_millis(100));
+    let before = device_reads(&rig);
+    rig.repair.scrub(Depth::Deep);
+    rig.until("one segment", || rig.repair.scrub_status().state.running.is_some_and(|running| running.bytes > 0)).await;
+    rig.kept = Default::default();
+    rig.restart_repair().await;
+    assert_eq!(rig.repair.scrub_status().pending_osds.len(), 6);
+    rig.repair.start();
+    rig.until("scrubbed", || rig.repair.scrub_status().state.deep.is_some()).await;
+    assert_eq!(rig.repair.scrub_status().state.deep.unwrap().bytes, 70 * 6 * 7 * 4096);
+    assert_eq!(device_reads(&rig) - before, 6 * 3, "two reads for the first segment, and one for the second");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_intact_shard_of_another_encoding_is_found() {
+    let rig = started(3).await;
+    let meta = rig.map.stripes.lock().values().next().unwrap().clone();
+    let (osd, key) = (rig.osd_of(&meta, 2), Rig::key(&meta, 2));
+    let read = osd.get(key, 0, meta.shard_bytes()).await.unwrap();
+    osd.drop_shards(vec![key]).await.unwrap();
+    let (head, crcs) = (ShardHead { digest: !meta.digest, ..read.head }, block_crcs(&read.data).into());
+    osd.put(ShardPut { head, data: read.data, crcs, background: false }).await.unwrap();
+    assert_eq!(scrub(&rig, Depth::Deep).await, 1);
+    rig.settled().await;
+    rig.all_whole().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_light_scrub_repairs_damage_whose_report_was_lost() {
+    let rig = started(1).await;
+    let meta = rig.map.stripes.lock().values().next().unwrap().clone();
+    rig.rot(meta.osds[0].0.into(), 1);
+    rig.osd_of(&meta, 0).verify(Rig::key(&meta, 0)).await.unwrap_err();
+    assert_eq!(scrub(&rig, Depth::Light).await, 1);
+    rig.settled().await;
+    rig.all_whole().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_read_blames_only_the_shard_that_fails_again() {
+    let rig = started(10).await;
+    rig.devices[1].disk.fail_reads(1, 2);
+    assert_eq!(scrub(&rig, Depth::Deep).await, 1);
+    assert_eq!(rig.repair.harm(OsdId(1)).corrupt, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn damage_that_was_found_is_repaired_by_the_next_leader() {
+    let mut rig = started(1).await;
+    rig.throttle(Duration::from_millis(100));
+    rig.rot(3, 1);
+    rig.repair.scrub(Depth::Deep);
+    rig.until("found", || rig.repair.metrics().scrub_faults.get() == 1).await;
+    rig.repair.stop().await;
+    assert_eq!(rig.repair.progress().repaired_stripes, 0);
+    // As if the cursor had passed the damage.
+    rig.map.scrubs.lock().as_mut().unwrap().passes.clear();
+    rig.restart_repair().await;
+    rig.repair.start();
+    rig.settled().await;
+    rig.all_whole().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn data_stays_unverified_until_its_osd_returns_and_catches_up() {
+    let mut rig = started(4).await;
+    rig.rot(2, 1);
+    let away = rig.devices[2].osd.take();
+    rig.changed();
+    rig.clock.advance(3 * DAY_S * 1_000_000_000);
+    assert_eq!(scrub(&rig, Depth::Deep).await, 0);
+    let status = rig.repair.scrub_status();
+    assert_eq!((status.unverified_age_s, status.pending_osds), (Some(3 * DAY_S), vec![OsdId(2)]));
+    rig.repair.measure();
+    assert_eq!(rig.repair.metrics().unverified_age.get() as u64, 3 * DAY_S);
+    rig.devices[2].osd = away;
+    rig.changed();
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    rig.until("caught up", || rig.repair.scrub_status().unverified_age_s == Some(0)).await;
+    assert_eq!(rig.repair.scrub_status().state.deep.unwrap().faults, 4);
+    rig.settled().await;
+    rig.all_whole().await;
 }

@@ -4,6 +4,7 @@ use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_osd::Osd;
 use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::scan::HeldSpan;
+use holdfast_objstore_proto::scrub::{ScrubStep, Scrubbed};
 use holdfast_objstore_proto::shard::{OsdRun, OsdSpace, Result, ShardHead, ShardKey, ShardPut, ShardRead, ShardService};
 use holdfast_objstore_proto::{OsdId, StripeId};
 use std::sync::Arc;
@@ -37,6 +38,9 @@ impl ShardService for Throttled {
     }
     fn get(&self, key: ShardKey, offset: u32, len: u32) -> BoxFuture<'_, Result<ShardRead>> {
         if len == 0 { self.osd.get(key, 0, 0) } else { self.slowly(self.osd.get(key, offset, len)) }
+    }
+    fn scrub(&self, step: ScrubStep) -> BoxFuture<'_, Result<Scrubbed>> {
+        self.slowly(self.osd.scrub(step))
     }
     fn verify(&self, key: ShardKey) -> BoxFuture<'_, Result<ShardHead>> {
         self.slowly(self.osd.verify(key))

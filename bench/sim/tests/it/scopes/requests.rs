@@ -257,6 +257,7 @@ pub fn shard_ops(stripe: &Arc<StripeMeta>, target: &Target, home: &Target) -> Ve
         Op::Look(key),
         Op::Verify(key),
         Op::List { after: None, limit: 10 },
+        Op::Scrub(holdfast_objstore_proto::scrub::ScrubStep::Read(None)),
         Op::Spans { from: stripe.id, limit: 10 },
         Op::Segments(vec![stripe.id]),
         Op::Pace { bytes: 1 },

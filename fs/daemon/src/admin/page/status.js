@@ -48,10 +48,11 @@ function table(head, rows) {
   return rows.length ? [element("table", "", row("th", head), ...rows.map((cells) => row("td", cells)))] : null;
 }
 
-function ago(nowNs, thenNs) {
-  const seconds = Math.max(0, (nowNs - thenNs) / 1e9);
+const ago = (nowNs, thenNs) => `${span(Math.max(0, (nowNs - thenNs) / 1e9))} ago`;
+
+function span(seconds) {
   const [size, unit] = seconds < 120 ? [1, "s"] : seconds < 7200 ? [60, "min"] : seconds < 172800 ? [3600, "h"] : [86400, "days"];
-  return `${Math.floor(seconds / size)} ${unit} ago`;
+  return `${Math.floor(seconds / size)} ${unit}`;
 }
 
 // `scale` maps the largest value to the grid lines, from the bottom up, and to a function from a value to a height between 0 and 1.
@@ -134,6 +135,8 @@ function drawProtection({ snapshots, backups, scrub, now_ns: now }) {
   card("scrub", snapshots && [
     element("p", "figure", ended.length ? ago(now, scrub[ended[0]].ended_ns) : "none yet"),
     ...ended.map(result),
+    scrub.unverified_age_s != null &&
+      element("p", scrub.unverified_age_s > 60 * 86400 ? "warn" : "muted", `Oldest unverified data: ${span(scrub.unverified_age_s)}`),
     scrub.running && bar(scrub.running.stripes, scrub.total),
     scrub.running && element("p", "muted", `A ${scrub.running.depth} scrub is running`),
   ]);

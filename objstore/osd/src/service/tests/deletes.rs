@@ -154,7 +154,7 @@ async fn verifying_reads_the_device_whatever_is_cached() {
     let osd = open(&disk).await;
     put(&osd, 1, 2).await;
     assert!(osd.look(key(1)).await.is_ok() && osd.verify(key(1)).await.is_ok());
-    let life = osd.0.state.lock().index.shards.values().next().unwrap().position;
+    let life = osd.0.state.lock().index.shards.iter().next().unwrap().1.position;
     let number = osd.0.log.segments().iter().find(|s| s.life == life.life).unwrap().number;
     let at = life.block as u64 * 4096;
     disk.corrupt(&segment_path(number), at..at + 64, 5);

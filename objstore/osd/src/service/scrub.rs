@@ -1,0 +1,144 @@
+//! Verifies the OSD's shards in device order, one short step per call.
+//!
+//! A pass follows the index, so a destroyed header hides none of the records behind it. It covers every shard that stays in its place
+//! while it runs. The cleaner verifies those that it moves. A step changes nothing: the caller examines the suspects, and stores the cursor.
+
+use super::index::{Entry, Key};
+use super::osd::Inner;
+use super::record::{KIND_COPY, KIND_SHARD, decode_shard};
+use super::turns::Direction;
+use crate::log::{Head, Position};
+use futures::stream::{FuturesOrdered, StreamExt};
+use holdfast_objstore_base::units::BLOCK;
+use holdfast_objstore_proto::scrub::{ScrubCursor, ScrubStep, Scrubbed};
+use holdfast_objstore_proto::shard::{Result, ShardKey};
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+use tokio::time::Instant;
+
+const MIB_BLOCKS: u32 = (1 << 20) / BLOCK as u32;
+/// A read takes whole records until it has this length. A hard disk that also serves clients pays a seek for each.
+const HARD_DISK_RUN_BLOCKS: u32 = 8 * MIB_BLOCKS;
+const RUN_BLOCKS: u32 = MIB_BLOCKS;
+/// Reading this much dead space takes less time than a seek.
+const GAP_BLOCKS: u32 = MIB_BLOCKS;
+/// The device reads one run while the other is verified.
+const RUNS_IN_FLIGHT: usize = 2;
+/// A step starts no further read beyond any of these limits, or once a client has used the OSD.
+const STEP_TIME: Duration = Duration::from_millis(400);
+const STEP_BLOCKS: u32 = 128 * MIB_BLOCKS;
+const STEP_SHARDS: usize = 2048;
+
+/// The unread shards of one segment, by position. It is kept between steps, because finding them searches the index.
+pub(super) struct Remainder {
+    pub cursor: ScrubCursor,
+    shards: VecDeque<(Key, Entry)>,
+}
+
+/// One read.
+struct Run {
+    start: Position,
+    blocks: u32,
+    shards: Vec<(Key, Entry)>,
+}
+
+impl Remainder {
+    fn next_run(&mut self, blocks_min: u32) -> Option<Run> {
+        let first = self.shards.front()?.1.position;
+        let end = &mut self.cursor.block;
+        if first.block.checked_sub(*end).is_none_or(|gap| gap > GAP_BLOCKS) {
+            *end = first.block;
+        }
+        let mut run = Run { start: Position { block: *end, ..first }, blocks: 0, shards: Vec::new() };
+        while run.blocks < blocks_min
+            && let Some((key, entry)) = self.shards.pop_front_if(|(_, entry)| entry.position.block <= *end + GAP_BLOCKS)
+        {
+            *end = (*end).max(entry.position.block + entry.location().blocks());
+            run.blocks = *end - run.start.block;
+            run.shards.push((key, entry));
+        }
+        Some(run)
+    }
+}
+
+impl Inner {
+    pub(super) async fn scrub(&self, step: ScrubStep) -> Result<Scrubbed> {
+        self.alive()?;
+        let ScrubStep::Read(cursor) = step else { return Ok(Scrubbed { suspects: self.known_damage(), ..Scrubbed::default() }) };
+        let Some(mut rest) = self.remainder(cursor).await else { return Ok(Scrubbed::default()) };
+        let run_blocks = if self.config.is_hard_disk { HARD_DISK_RUN_BLOCKS } else { RUN_BLOCKS };
+        let calls = || self.metrics.gets.get() + self.metrics.puts.get();
+        let (begun, calls_before) = (Instant::now(), calls());
+        let (mut done, mut reads, mut blocks, mut is_over) = (Scrubbed::default(), FuturesOrdered::new(), 0, false);
+        loop {
+            while !is_over
+                && reads.len() < RUNS_IN_FLIGHT
+                && let Some(run) = rest.next_run(run_blocks)
+            {
+                blocks += run.blocks;
+                reads.push_back(self.verify_run(run));
+            }
+            let Some(Scrubbed { intact, suspects, .. }) = reads.next().await else { break };
+            done.intact.extend(intact);
+            done.suspects.extend(suspects);
+            let is_long = begun.elapsed() >= STEP_TIME || blocks >= STEP_BLOCKS || done.intact.len() >= STEP_SHARDS;
+            is_over = is_long || calls() != calls_before || !done.suspects.is_empty();
+        }
+        if rest.shards.is_empty() {
+            done.next = Some(ScrubCursor { segment: rest.cursor.segment + 1, block: 0, ..rest.cursor });
+        } else {
+            done.next = Some(rest.cursor);
+            *self.unscrubbed.lock() = Some(rest);
+        }
+        Ok(done)
+    }
+
+    fn known_damage(&self) -> Vec<ShardKey> {
+        let st = self.state.lock();
+        let mut keys: Vec<ShardKey> = st.corrupt.iter().filter(|key| st.index.shards.contains_key(key)).map(|key| (*key).into()).collect();
+        keys.sort_unstable();
+        keys
+    }
+
+    /// `None` if no segment is left. A segment that was reused since the pass began has a generation beyond `until`.
+    pub(super) async fn remainder(&self, cursor: Option<ScrubCursor>) -> Option<Remainder> {
+        let kept = self.unscrubbed.lock().take().filter(|kept| Some(kept.cursor) == cursor);
+        if kept.is_some() {
+            return kept;
+        }
+        let (log, end) = ((self.superblock.log_id >> 64 ^ self.superblock.log_id) as u64, self.log.mark().position);
+        let from =
+            cursor.filter(|cursor| cursor.log == log).unwrap_or(ScrubCursor { log, until: (end.life, end.block), segment: 0, block: 0 });
+        let until = Position { life: from.until.0, block: from.until.1 };
+        let later = self.log.segments().into_iter().filter(|segment| segment.number >= from.segment && segment.life <= until.life);
+        let segment = later.min_by_key(|segment| segment.number)?;
+        let cursor = if segment.number == from.segment { from } else { ScrubCursor { segment: segment.number, block: 0, ..from } };
+        let mut shards = self.shards_of(&BTreeSet::from([segment.life])).await;
+        shards.retain(|(_, entry)| entry.position.block >= cursor.block && entry.position < until);
+        Some(Remainder { cursor, shards: shards.into() })
+    }
+
+    async fn verify_run(&self, run: Run) -> Scrubbed {
+        let turn = self.turn(Direction::Read, run.blocks * BLOCK as u32).await;
+        let bytes = self.log.read_run(run.start, run.blocks).await.ok();
+        drop(turn);
+        let mut done = Scrubbed::default();
+        for (key, entry) in run.shards {
+            let (key, offset) = (ShardKey::from(key), (entry.position.block - run.start.block) as usize * BLOCK);
+            let record = bytes.as_ref().and_then(|bytes| self.log.intact_record(&bytes[offset..], &entry.location()));
+            match record.and_then(|record| digest_of(key, &record)) {
+                Some(digest) => done.intact.push((key, digest)),
+                // Its segment may have been reused during the read.
+                None if self.moved(key, entry) => {}
+                None => done.suspects.push(key),
+            }
+        }
+        done
+    }
+}
+
+/// `None` if the record is not this shard.
+fn digest_of(key: ShardKey, record: &Head) -> Option<u64> {
+    let shard = decode_shard(&record.meta).ok()?;
+    (matches!(record.kind, KIND_SHARD | KIND_COPY) && shard.key == key).then_some(shard.digest)
+}
