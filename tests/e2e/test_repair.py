@@ -237,7 +237,7 @@ def test_bit_rot_is_found_by_a_deep_scrub_and_repaired(work):
         rot(c, 0, 2)
         rot(c, 5, 3)
         check(c, "a")
-        assert "scrub" in run(HOLDFAST, "status", "--data", c.data).stdout
+        assert "oldest unverified data" in run(HOLDFAST, "status", "--data", c.data).stdout
         # Five at once are more than the code carries, and the command does not pass over it.
         for n in (0, 1, 2, 4, 5):
             rot(c, n, 10 + n)

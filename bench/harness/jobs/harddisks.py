@@ -18,7 +18,6 @@ import configparser
 import contextlib
 import http.client
 import json
-import json
 import mmap
 import os
 import random
@@ -60,16 +59,14 @@ JOBS = {
     "read-direct-in-turn": "direct-write-many",
     "write-photos": None,
     "read-photos": "write-photos",
-    "read-many-rebuilding": "write-many",
     "scrub": "write-many",
-    "read-many-beside-scrub": "write-many",
-    "read-many-beside-rebuild": "write-many",
+    "read-many-scrubbing": "write-many",
+    "read-many-rebuilding": "write-many",
     "read-many-degraded": "write-many",
 }
 # The command that starts the background work of a job.
-BESIDE = {"read-many-beside-scrub": ["scrub", "--deep", "--detach"], "read-many-beside-rebuild": ["disk", "replace", "1"]}
+BESIDE = {"read-many-scrubbing": ["scrub", "--deep", "--detach"], "read-many-rebuilding": ["disk", "replace", "1", "--yes"]}
 ONLY_ON = {job: ["one", "dirs", "hosts"] for job in ["download-many", "scrub", *BESIDE]} | {"read-many-degraded": ["hosts"]}
-ONLY_ON["read-many-rebuilding"] = ["dirs"]
 
 
 class System:
@@ -202,9 +199,7 @@ class Load:
         return (
             others[job]()
             if job in others
-            else together(
-                concurrent["read-many" if job.startswith("read-many") else job.removesuffix("-rebuilding")], range(streams), streams
-            )
+            else together(concurrent["read-many" if job.startswith("read-many") else job], range(streams), streams)
         )
 
     def scrub(self) -> float:
@@ -256,12 +251,6 @@ class Load:
         return total / self.rate + self.seek
 
 
-def rebuild_progress(system: System) -> dict[str, float]:
-    """The readers' rate is that beside a rebuild only if stripes are still queued at their end."""
-    repair = json.loads(run(system.args.build.binary, "status", "--json", "--data", system.home / "meta0", check=False).stdout)["repair"]
-    return {"repaired_stripes": repair["repaired_stripes"], "queued_stripes": repair["queued"]}
-
-
 def observe(system: System, load: Load, job: str) -> dict[str, float]:
     if JOBS[job]:
         system.empty_caches()
@@ -271,8 +260,6 @@ def observe(system: System, load: Load, job: str) -> dict[str, float]:
         with load.path("marker", 0).open("wb") as marker:
             os.fsync(marker)
     system.settle()
-    if job.endswith("-rebuilding"):
-        run(system.args.build.binary, "admin", "osd", "replace", "1", "--data", system.home / "meta0")
     if job in BESIDE:
         system.admin(*BESIDE[job])
         _, bytes_before = system.background()
@@ -280,7 +267,12 @@ def observe(system: System, load: Load, job: str) -> dict[str, float]:
     least = load.run(job)
     seconds = time.monotonic() - start
     used = {name: value - before[name] for name, value in system.counters().items()}
-    return (rebuild_progress(system) if job.endswith("-rebuilding") else {}) | {
+    beside: dict[str, float] = {}
+    if job in BESIDE:
+        outlasted, bytes_after = system.background()
+        beside = {"background_mib": round(max(bytes_after - bytes_before, 0) / MIB), "outlasted": outlasted}
+        wait_for("the background work", lambda: not system.background()[0], LIMIT_SECONDS)
+    return beside | {
         "percent": round(100 * least / DISKS / seconds, 1),
         "seconds": round(seconds, 2),
         "busy_percent": round(used["busy_us"] / 1e4 / DISKS / seconds),

@@ -2,6 +2,7 @@
 
 use holdfast_bench_sim::multinode::{Ledger, simulate};
 use holdfast_objstore_proto::{Code, StripeId};
+use holdfast_objstore_repair::Depth;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -38,6 +39,31 @@ fn a_new_leader_skips_summarised_spans_and_still_repairs_a_host_that_lost_data()
         world.start_copy(follower, &before).await?;
         world.await_redundancy().await?;
         ledger.verify(world).await
+    });
+    result.unwrap_or_else(|failure| panic!("{}\n{}: {}", failure.trace.join("\n"), failure.promise, failure.why));
+}
+
+#[test]
+fn a_new_leader_knows_the_last_scrub_and_lets_an_absent_host_catch_up() {
+    let result = simulate(2, None, true, async |world| {
+        world.build(3, 2, Code::new(4, 2)).await?;
+        Ledger::default().fill(&world.mount("writer", "ledger").await?.vfs, 8).await?;
+        let repair = |node| world.node(node).leader().expect("it leads").background.repair.clone();
+        let first = world.leader().await?;
+        repair(first).scrub(Depth::Deep);
+        let ended = world.wait_for("a deep scrub", || repair(first).scrub_status().state.deep).await?;
+        assert!(ended.bytes > 0 && ended.faults == 0, "{ended:?}");
+
+        world.power_off(first);
+        sleep(Duration::from_secs(20)).await;
+        let next = repair(world.leader().await?);
+        assert_eq!(next.scrub_status().state.deep.as_ref(), Some(&ended));
+        next.scrub(Depth::Deep);
+        world.wait_for("another", || next.scrub_status().state.deep.filter(|deep| *deep != ended)).await?;
+        assert_eq!(next.scrub_status().pending_osds.len(), 2);
+        world.power_on(first).await?;
+        sleep(Duration::from_secs(60)).await;
+        world.wait_for("the host's part", || next.scrub_status().pending_osds.is_empty().then_some(())).await
     });
     result.unwrap_or_else(|failure| panic!("{}\n{}: {}", failure.trace.join("\n"), failure.promise, failure.why));
 }
