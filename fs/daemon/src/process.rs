@@ -1,6 +1,7 @@
 //! A `holdfast up` process from the main thread. `run` lists the steps of the startup, and `Process::stop` undoes them.
 
 mod check;
+mod recovery;
 pub mod remote;
 mod restart;
 mod startup;
@@ -89,6 +90,7 @@ fn run<F: Foreground>(
     let is_successor = supervisor.as_ref().is_some_and(|link| link.history.has_served);
     // That consent was for one startup.
     options.accept_stale &= !is_successor;
+    options.recover &= !is_successor;
 
     // 1. Check everything that can be refused. Only the access log is written.
     store::check_flags(&options)?;
@@ -101,6 +103,8 @@ fn run<F: Foreground>(
         .try_for_each(|backups| crate::admin::backups::check(backups, options.mount.as_deref()))?;
     let to_mount = options.mount.as_ref().map(|point| mount::options(&options.options, point)).transpose()?;
     to_mount.iter().try_for_each(|mount| mount::check_timeout(mount, options.limits.timeout))?;
+    // `--recover` fills an empty directory, which the remaining steps open like any other.
+    let recovery_report = recovery::Plan::examine(&options)?.map(recovery::Plan::run).transpose()?;
     let examined = waiting::until::<F, _>(|| {
         let disk = RealDisk::new();
         let found = match startup::examine(&options, to_mount.as_ref(), &disk) {
@@ -159,6 +163,7 @@ fn run<F: Foreground>(
     let stored = member.as_ref().and_then(|plan| plan.stored(&layout));
     let external = etcd.map(|plan| plan.finish(&layout, &keys, sealing.clone(), stored)).transpose()?;
     let sealing = member.as_ref().map(|plan| plan.file.sealing.clone()).or(sealing);
+    recovery_report.iter().flatten().for_each(|line| foreground.say(line));
     if first {
         foreground.say(&format!("credentials: {} (profile default)", layout.credentials().display()));
         foreground.say(&startup::layout_line(&layout));
@@ -167,7 +172,8 @@ fn run<F: Foreground>(
     runtime.block_on(async {
         // 5. On the data thread, open the OSDs, then the metadata, then start the background work.
         let (monitor, main) = (Monitor::start(metrics)?, Handle::current());
-        let (shares, limits, accept_stale) = (Shares::of(options.memory), options.limits, options.accept_stale);
+        let shares = Shares { database_cache: options.meta_cache, ..Shares::of(options.memory) };
+        let (limits, accept_stale) = (options.limits, options.accept_stale);
         // The sessions of a member outlive its process, and keep their files themselves.
         let keeps_orphans = !inherited.is_empty() && member.is_none();
         let data = Data::start(async move || {

@@ -33,6 +33,8 @@ pub struct Options {
     pub gateway: GatewayOptions,
     pub memory: u64,
     pub capacity: Option<u64>,
+    pub meta_cache: Option<u64>,
+    pub recover: bool,
     pub accept_stale: bool,
     pub metrics: Option<SocketAddr>,
     /// `None` without `--listen`.
@@ -107,6 +109,8 @@ pub(crate) struct Shares {
     pub bodies: u64,
     /// Tables and caches of the metadata service.
     pub metadata: u64,
+    /// `--meta-cache`. It lies outside `memory`.
+    pub database_cache: Option<u64>,
 }
 
 impl Shares {
@@ -125,6 +129,6 @@ impl Shares {
     }
 
     pub fn of(memory: u64) -> Self {
-        Self { memory, files: memory / 2, bodies: memory / 8, metadata: memory / 8 }
+        Self { memory, files: memory / 2, bodies: memory / 8, metadata: memory / 8, database_cache: None }
     }
 }

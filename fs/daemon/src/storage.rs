@@ -16,6 +16,7 @@ pub(crate) mod mirrors;
 pub mod offline;
 mod open;
 pub(crate) mod osds;
+pub(crate) mod recovery;
 pub(crate) mod relocation;
 pub(crate) mod sealing;
 pub mod snapshots;
@@ -258,6 +259,7 @@ async fn open_metadata<T>(
         config.snapshots = Some(Snapshots { roots, void: Vec::new(), every_bytes: log.checkpoint_bytes / 2 });
         config.copies = Some(Copies { dirs: mirrors::metadata_dirs(layout, &*disk), count: layout.code.m as usize, moved });
     }
+    config.state.cache_bytes = shares.database_cache.map_or(config.state.cache_bytes, |bytes| bytes as usize);
     config.level = layout.level.clone();
     config.lifecycle_day = lifecycle_day_for_tests()?.unwrap_or(config.lifecycle_day);
     config.ballast_bytes = room::ballast_bytes(layout, &*disk)?;

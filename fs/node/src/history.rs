@@ -91,6 +91,11 @@ impl History {
         bytes.into()
     }
 
+    /// The highest incarnation in a stored history.
+    pub fn incarnation_in(bytes: &[u8]) -> Option<u32> {
+        History::decode(bytes)?.runs.iter().map(|run| run.incarnation).max()
+    }
+
     pub(crate) fn decode(bytes: &[u8]) -> Option<History> {
         let (content, _) = bytes.split_last_chunk().filter(|(content, sum)| crc32c(content) == u32::from_le_bytes(**sum))?;
         Message { head: Bytes::copy_from_slice(content.strip_prefix(MAGIC)?), body: Bytes::new() }.value().ok()

@@ -127,6 +127,14 @@ pub fn restored_value(key: &[u8], value: Bytes) -> Bytes {
     hold_in_row(key, &value).filter(|hold| hold.end.is_none()).map_or(value, |hold| encode(&BackupHold { is_complete: true, ..hold }))
 }
 
+/// The same for a recovery root. The holds of earlier roots may have ended since it was captured, and their data may be gone.
+pub fn recovered_value(key: &[u8], value: Bytes) -> Bytes {
+    match hold_in_row(key, &value).filter(|hold| hold.is_for_recovery() && hold.is_complete) {
+        Some(earlier) => encode(&BackupHold { is_released: true, ..earlier }),
+        None => restored_value(key, value),
+    }
+}
+
 /// The newest hold up to `id` that `wanted` accepts.
 fn newest(kv: &(impl KvRead + ?Sized), id: u64, wanted: fn(&BackupHold) -> bool) -> Result<Option<BackupHold>, StateError> {
     let mut found = Ok(None);
@@ -138,6 +146,11 @@ fn newest(kv: &(impl KvRead + ?Sized), id: u64, wanted: fn(&BackupHold) -> bool)
 }
 
 impl BackupHold {
+    /// The hold of a recovery root has no end in time. A later root releases it.
+    pub fn is_for_recovery(&self) -> bool {
+        self.expires == TimeNs::MAX
+    }
+
     /// If a hold covers a stripe that is in use, every newer hold does too.
     fn covers(&self, kv: &(impl KvRead + ?Sized), stripe: StripeId) -> Result<bool, StateError> {
         let Some(end) = self.end else { return Ok(true) };

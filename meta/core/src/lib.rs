@@ -70,7 +70,7 @@ mod tests;
 pub use access_keys::{access_key, access_key_in_row, access_keys, access_keys_for, key_policy};
 pub use apply::{apply, apply_with};
 pub use check::check;
-pub use cluster::{cluster_map, cluster_secrets};
+pub use cluster::{cluster_map, cluster_secrets, is_membership_row};
 pub use codes::{AutomaticCodes, automatic_codes, changeable_home_code};
 pub use incarnation::{incarnation, is_unconfirmed, raise_incarnation};
 pub use initialise::{initialise, initialise_at};

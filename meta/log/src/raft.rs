@@ -30,7 +30,7 @@ mod window;
 pub use config::Config;
 pub use dump::{DescribeCommand, Span, describe_tail, dump, dump_mirrors};
 pub use group::{Group, superseded_marker};
-pub use startup::members_of_tail;
+pub use startup::{members_of_tail, sole_member_tail};
 pub use types::generation;
 
 use crate::{Devices, Error, Kept, MetaLog, Mirror, Result, StateMachine};

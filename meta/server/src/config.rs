@@ -1,12 +1,14 @@
 //! What an operator may choose of the metadata service, with the bounds everything has.
 
 use crate::External;
+use crate::image::RecoveryStore;
 use crate::service::{CompactionConfig, Snapshots};
 use crate::state::{COALESCED_BYTES_MAX, StateConfig};
 use crate::superblock::ClusterId;
 use crate::twin::Copies;
 use holdfast_meta_core::lease::Limits;
 use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
+use std::sync::Arc;
 use std::time::Duration;
 
 #[derive(Debug, Clone)]
@@ -59,6 +61,8 @@ pub struct Config {
     pub copies: Option<Copies>,
     /// Replaces the embedded Raft log.
     pub external: Option<External>,
+    /// Set if file data is on an S3 store.
+    pub recovery_store: Option<Arc<dyn RecoveryStore>>,
     /// The cluster that snapshots are of.
     pub cluster: ClusterId,
     /// Startup raises the metadata to at least this level. From then on the service keeps this value equal to the stored level.
@@ -113,6 +117,7 @@ impl Default for Config {
             snapshot_stripes_max: 3200,
             copies: None,
             external: None,
+            recovery_store: None,
             cluster: ClusterId::default(),
             level: CurrentLevel::new(FormatLevel::NEWEST),
         }

@@ -18,6 +18,7 @@ mod root;
 mod roots;
 mod scratch;
 mod snapshot;
+pub(crate) mod stored;
 pub(crate) mod stream;
 
 pub use cache::restore_cache;
@@ -40,3 +41,4 @@ pub use root::{Piece, Root};
 pub(crate) use root::{fuzz as fuzz_root, samples as root_samples};
 pub use roots::{ROOT_FILE, read_roots, roots_needed};
 pub(crate) use snapshot::Parts;
+pub use stored::{ImageId, RecoveryRoot, RecoveryStore};

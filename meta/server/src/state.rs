@@ -134,6 +134,8 @@ pub(crate) struct State {
     packable: Notify,
     /// What a snapshot in the pool covers.
     cover: Cover,
+    /// The rows that changed since the last recovery root. It keeps no log.
+    recovery_cover: Cover,
     /// Told of every fold that ended.
     folded: Notify,
     /// Held while an image is captured or installed.
@@ -190,6 +192,7 @@ impl State {
             heavy: Notify::new(),
             packable: Notify::new(),
             cover: Cover::default(),
+            recovery_cover: Cover::default(),
             folded: Notify::new(),
             replacing: Default::default(),
             loads: cold::Loads::default(),
@@ -308,6 +311,7 @@ impl State {
         let begun = Instant::now();
         tracing::debug!(bytes = job.overlay.bytes(), "a checkpoint begins");
         self.cover.folding(&job.overlay, job.mark.applied);
+        self.recovery_cover.folding(&job.overlay, job.mark.applied);
         on.begin();
         store.fold(&job.overlay, &job.mark, |took| on.between_pieces(store.pace(), took)).await?;
         let snapshot = store.snapshot()?.map(Arc::new);
@@ -392,6 +396,10 @@ impl State {
 
     pub(crate) fn cover(&self) -> &Cover {
         &self.cover
+    }
+
+    pub(crate) fn recovery_cover(&self) -> &Cover {
+        &self.recovery_cover
     }
 
     /// Somebody wants a snapshot now.

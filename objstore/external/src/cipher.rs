@@ -58,6 +58,10 @@ impl DataKey {
         Cipher::derive(&self.0, &[b"holdfast store object", &object.first.to_bytes(), &object.tag.to_le_bytes()])
     }
 
+    pub fn recovery_cipher(&self, name: &str) -> Cipher {
+        Cipher::derive(&self.0, &[b"holdfast store recovery", name.as_bytes()])
+    }
+
     /// For the copies of a stripe in disk caches. A key per stripe keeps the number of random nonces per key small.
     pub fn cache_cipher(&self, stripe: StripeId) -> Cipher {
         Cipher::derive(&self.0, &[b"holdfast disk cache", &stripe.to_bytes()])

@@ -4,7 +4,7 @@ use crate::bucket::region_in;
 use crate::cipher::DataKey;
 use crate::format::{Decoder, Format, Stripe};
 use crate::identity::Marker;
-use crate::{Location, WrappingKey, parse_endpoint};
+use crate::{Location, WrappingKey, parse_endpoint, recovery};
 use holdfast_objstore_base::fuzzing::Target;
 use holdfast_objstore_client::external::{Locator, ObjectId};
 use holdfast_objstore_proto::StripeId;
@@ -24,6 +24,9 @@ fn objects() -> Vec<Vec<u8>> {
 
 fn object(bytes: &[u8]) {
     for format in [Format::Plain, Format::Encrypted(DataKey::generate())] {
+        assert!(recovery::open(&format, "a", bytes.to_vec()).is_none() || !format.is_encrypted());
+        let sealed = recovery::seal(&format, "a", bytes.to_vec());
+        assert_eq!(["a", "b"].map(|name| recovery::open(&format, name, sealed.clone())), [Some(bytes.to_vec()), None]);
         let (header, body) = bytes.split_at(bytes.len().min(format.header_bytes() as usize));
         assert!(format.decode_header(OBJECT, header).is_none() || !format.is_encrypted());
         let mut decoder = Decoder::new(&format, &Locator { object: OBJECT, offset: 0 }.record(OBJECT.first, 5), 1..4);

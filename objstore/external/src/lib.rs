@@ -14,6 +14,7 @@ mod identity;
 mod location;
 mod metrics;
 mod progress;
+mod recovery;
 mod retry;
 mod socket;
 mod store;

@@ -6,7 +6,7 @@ use crate::format::{Decoder, Format};
 use crate::identity::{self, MARKER_BYTES_MAX, Marker};
 use crate::retry::{Health, UNAVAILABLE};
 use crate::uploads::Uploads;
-use crate::{Config, Metrics, Outage, Refusal, history};
+use crate::{Config, Metrics, Outage, Refusal, history, recovery};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::budget::Budget;
@@ -189,6 +189,63 @@ impl S3Store {
         let mut task = JoinSet::new();
         task.spawn_on(work, &self.threads.handle);
         Box::pin(async move { task.join_next().await.and_then(|joined| joined.ok()).unwrap_or(Err(UNAVAILABLE)) })
+    }
+}
+
+/// The objects of [`recovery`]. During an outage these calls wait up to the store's timeout.
+impl S3Store {
+    pub async fn put_recovery_object(&self, name: String, bytes: Vec<u8>) -> std::result::Result<(), String> {
+        let (requests, uploads) = (self.requests.clone(), self.uploads.clone());
+        let put = self.run(async move {
+            let Requests { bucket, format, .. } = &*requests;
+            let (key, bytes) = (recovery::key(&bucket.location, &name), Bytes::from(recovery::seal(format, &name, bytes)));
+            uploads.health.call(bytes.len() as u64, |progress| bucket.put(&key, vec![bytes.clone()], PutMode::Always, progress)).await
+        });
+        put.await.map_err(|error| self.explain(error))
+    }
+
+    pub async fn recovery_object(&self, name: String) -> std::result::Result<Vec<u8>, String> {
+        let requests = self.requests.clone();
+        let get = self.run(async move {
+            let Requests { bucket, format, reads, .. } = &*requests;
+            let key = recovery::key(&bucket.location, &name);
+            // The second request tells damage in transit from a damaged object.
+            for _ in 0..2 {
+                let sealed = reads.call(0, |progress| bucket.get_start(&key, recovery::BYTES_MAX, progress)).await?;
+                if let Some(bytes) = sealed.and_then(|sealed| recovery::open(format, &name, sealed)) {
+                    return Ok(Ok(bytes));
+                }
+            }
+            Ok(Err(format!("the object {key} is missing or damaged")))
+        });
+        get.await.map_err(|error| self.explain(error))?
+    }
+
+    pub async fn recovery_objects(&self) -> std::result::Result<Vec<String>, String> {
+        let requests = self.requests.clone();
+        let list = self.run(async move {
+            let Requests { bucket, lists, .. } = &*requests;
+            let (prefix, mut names, mut token) = (recovery::key(&bucket.location, ""), Vec::new(), None::<String>);
+            loop {
+                let (keys, next) = lists.call(0, |progress| bucket.list(&prefix, None, token.clone(), progress)).await?;
+                names.extend(keys.iter().filter_map(|key| key.strip_prefix(&prefix)).map(String::from));
+                token = next;
+                if token.is_none() {
+                    return Ok(names);
+                }
+            }
+        });
+        list.await.map_err(|error| self.explain(error))
+    }
+
+    /// Gives up after a few seconds, because nothing waits for it.
+    pub async fn delete_recovery_object(&self, name: String) -> std::result::Result<(), String> {
+        let (bucket, key) = (self.requests.bucket.clone(), recovery::key(&self.config.location, &name));
+        self.run_briefly(async move { identity::brief(&bucket, |progress| bucket.delete(&key, progress)).await }).await
+    }
+
+    fn explain(&self, error: Error) -> String {
+        self.outage().map_or_else(|| error.to_string(), |outage| outage.why)
     }
 }
 

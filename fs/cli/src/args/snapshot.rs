@@ -117,10 +117,11 @@ pub struct BackupFlags {
     /// Write metadata backups to this directory on a schedule, and delete the expired ones. Only the leader writes them
     #[arg(long, value_name = "DIR")]
     meta_backup_dir: Option<PathBuf>,
-    /// The interval between those backups [default: 1h]
+    /// The interval between those backups. It grows to four times the duration of a slow backup [default: 1h]
     #[arg(long, value_name = "DURATION", value_parser = interval, requires = "meta_backup_dir")]
     meta_backup_every: Option<Period>,
-    /// How long each is kept and holds its data, even on a full cluster [default: 7d, but the data is given up when space is short]
+    /// How long each is kept and holds its data, even on a full cluster [default: all for a day and one per day for 7d, but
+    /// the data is given up when space is short]
     #[arg(long, value_name = "DURATION", value_parser = interval, requires = "meta_backup_dir")]
     meta_backup_keep: Option<Period>,
 }

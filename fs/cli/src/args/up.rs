@@ -1,6 +1,6 @@
 //! The arguments of `holdfast up`.
 
-use super::values::{Limit, address, default_memory, memory, outage_limit};
+use super::values::{Limit, address, database_cache, default_memory, memory, outage_limit};
 use super::{Network, SuperviseFlags, cache, etcd, s3, snapshot, store};
 use clap::Args;
 use holdfast_objstore_base::units::parse_size;
@@ -48,12 +48,19 @@ pub struct Up {
     /// default is at most half of the cgroup's memory limit
     #[arg(long, value_name = "SIZE", default_value = default_memory(), value_parser = memory)]
     pub memory: u64,
+    /// The page cache of the metadata database, in addition to --memory and at least 4M. Give it 2% of the database's size or more
+    /// [default: a share of --memory]
+    #[arg(long, value_name = "SIZE", value_parser = database_cache)]
+    pub meta_cache: Option<u64>,
     /// Limit the disk space of all directory OSDs together, parity included and metadata excluded [default: the free space]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     pub capacity: Option<u64>,
     /// Start without a metadata quorum, or from a stale copy of the metadata. Changes that it missed are permanently lost
     #[arg(long)]
     pub accept_stale: bool,
+    /// Rebuild a lost cluster in an empty directory from --store alone, as of the last round of its replicas. Stop the old process first
+    #[arg(long, requires = "store")]
+    pub recover: bool,
     /// Serve a status page, /metrics, /healthz and /readyz over plain HTTP, without authentication. A port alone listens on 127.0.0.1
     #[arg(long, value_name = "[ADDRESS:]PORT", value_parser = address)]
     pub metrics: Option<SocketAddr>,

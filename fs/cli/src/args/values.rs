@@ -53,3 +53,7 @@ pub fn memory(text: &str) -> Result<u64, String> {
     }
     Ok(bytes)
 }
+
+pub fn database_cache(text: &str) -> Result<u64, String> {
+    Some(parse_size(text)?).filter(|bytes| *bytes >= 4 << 20).ok_or_else(|| format!("{text} is too small: give at least 4M"))
+}

@@ -70,6 +70,8 @@ fn options(mut args: Up, asking: Asking) -> anyhow::Result<Options> {
         gateway: args.gateway.options(asking)?,
         memory,
         capacity,
+        meta_cache: args.meta_cache,
+        recover: args.recover,
         accept_stale,
         metrics,
         network,

@@ -2,6 +2,8 @@
 //!
 //! A file appears under its name only when it is complete and durable. Only then does its hold count as a usable backup.
 
+mod schedule;
+
 use super::methods;
 use super::on_mount::refuse_backup_into;
 use crate::api;
@@ -20,6 +22,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// How often the schedule checks the age of the newest file, and the pause after a failure.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -156,7 +159,10 @@ pub(crate) async fn run_schedule(node: Arc<LocalNode>, options: BackupOptions) -
             let round = move || drop(done.send(runtime.block_on(back_up_if_due(&node, &options))));
             let started = std::thread::Builder::new().name("backup".into()).spawn(round);
             match result.await.unwrap_or_else(|_| Err(anyhow!("its thread ended: {:?}", started.err()))) {
-                Ok(made) => worker.advance(made.into()),
+                Ok(rest) => {
+                    worker.advance(rest.is_some().into());
+                    tokio::time::sleep(rest.unwrap_or_default()).await;
+                }
                 Err(error) => {
                     tracing::warn!("the scheduled metadata backup failed: {error:#}");
                     worker.fail(format!("{error:#}"));
@@ -167,8 +173,8 @@ pub(crate) async fn run_schedule(node: Arc<LocalNode>, options: BackupOptions) -
     }
 }
 
-/// Returns whether a backup was made.
-async fn back_up_if_due(node: &LocalNode, options: &BackupOptions) -> anyhow::Result<bool> {
+/// If it makes a backup, it returns the pause that must follow.
+async fn back_up_if_due(node: &LocalNode, options: &BackupOptions) -> anyhow::Result<Option<Duration>> {
     let (prefix, now) = (format!("holdfast-{:08x}-", node.storage.layout.cluster >> 96), RealClock.wall_ns());
     let name_at = |ago: Duration| format!("{prefix}{}{SUFFIX}", date::compact(now.saturating_sub(ago.as_nanos() as u64)));
     let (newest, keep) = (name_at(Duration::ZERO), options.keep.unwrap_or(DEFAULT_KEEP));
@@ -181,20 +187,24 @@ async fn back_up_if_due(node: &LocalNode, options: &BackupOptions) -> anyhow::Re
     names.retain(|name| name.len() == newest.len() && name.ends_with(SUFFIX) && *name <= newest);
     names.sort_unstable_by(|a, b| b.cmp(a));
     if names.first().is_some_and(|last| *last > name_at(options.every)) {
-        return Ok(false);
+        return Ok(None);
     }
     // A mount of this cluster can appear there at any time.
     refuse_backup_into(&options.dir, &format!("{:032x}", node.storage.layout.cluster)).await?;
     let file = options.dir.join(&newest);
+    let started = Instant::now();
     write(&file, options.keep, &mut &*node, |_| {}).await?;
+    let took = started.elapsed();
     copy_cluster_file(node.storage.osds.layout().home(), &file)?;
     let trusted = node.with_service(|service| async move { service.confirm().await.and_then(|()| service.expiry_time()) }).await??;
-    let expired = name_at(keep.saturating_add(Duration::from_nanos(now.saturating_sub(trusted))));
-    // The count protects the files from an outage, and from a wrong clock that lasts.
-    let count = keep.as_secs().div_ceil(options.every.as_secs().max(1)) as usize;
-    for old in names.iter().skip(count.saturating_sub(1)).filter(|name| **name <= expired) {
+    let untrusted = Duration::from_nanos(now.saturating_sub(trusted));
+    for old in schedule::outdated(options, took, &names, |age| name_at(age.saturating_add(untrusted))) {
         std::fs::remove_file(options.dir.join(old))?;
         drop(std::fs::remove_file(cluster_file(&options.dir.join(old))));
     }
-    Ok(true)
+    let rest = schedule::rest(options, took);
+    if !rest.is_zero() && took + rest > options.every {
+        tracing::info!("the metadata backup took {} s, so the next one starts in {} s", took.as_secs(), rest.as_secs());
+    }
+    Ok(Some(rest))
 }

@@ -1,6 +1,6 @@
 //! `holdfast up --check`: the refusals of a startup, without the startup.
 
-use super::startup;
+use super::{recovery, startup};
 use crate::frontends::{gateway, mount};
 use crate::settings::{Options, secrets};
 use crate::storage::{cache, store};
@@ -19,6 +19,9 @@ pub fn check(options: &Options) -> anyhow::Result<String> {
             "a process is running in {}, so only the flags and their files were checked, not the directories, addresses or tokens",
             dir.display()
         ));
+    }
+    if let Some(plan) = recovery::Plan::examine(options)? {
+        return Ok(format!("a startup would recover {}", plan.describe()));
     }
     // With the mount, this would detach a dead one. Programs would then write into the directory below it.
     let disk = RealDisk::new();

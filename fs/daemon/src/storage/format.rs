@@ -16,11 +16,23 @@ pub fn format(
     keys: &Credentials,
     finish: impl FnOnce(&Layout) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
+    format_with(layout, disk, keys, |layout| {
+        devices::format(layout, disk)?;
+        storage::format(layout, disk)?;
+        finish(layout)
+    })
+}
+
+/// `fill` writes everything but the cluster file and the credentials.
+pub fn format_with(
+    layout: &mut Layout,
+    disk: &RealDisk,
+    keys: &Credentials,
+    fill: impl FnOnce(&Layout) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     layout.write(disk, State::Formatting)?;
-    devices::format(layout, disk)?;
-    storage::format(layout, disk)?;
+    fill(layout)?;
     credentials::store(disk, &layout.credentials(), keys)?;
-    finish(layout)?;
     for dir in &layout.dirs {
         disk.sync_dir(dir)?;
         if let Some(parent) = dir.parent() {

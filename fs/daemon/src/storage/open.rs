@@ -2,7 +2,7 @@
 
 use super::osds::OsdSet;
 use super::snapshots;
-use super::{mirrors, store, witness};
+use super::{mirrors, recovery, store, witness};
 use crate::settings::{Limits, Shares};
 use anyhow::bail;
 use holdfast_fs_node::osds::Roots;
@@ -114,7 +114,9 @@ impl Storage {
             self.accept_rollback(log)?;
         }
         let (external, holder_wait_max) = (log.external.clone(), self.limits.for_requests());
+        let objects = self.store.clone().map(|store| recovery::Objects { store, local: Some(self.osds.clone()) });
         let open = async |mut deps: Deps| {
+            deps.config.recovery_store = objects.map(|objects| Arc::new(objects) as _);
             deps.config.external = external;
             deps.config.keeps_orphans = log.keeps_orphans;
             deps.config.holder_wait_max = Some(holder_wait_max);

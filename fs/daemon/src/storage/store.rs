@@ -93,7 +93,7 @@ impl Plan {
             Some(_) if layout.fresh && joins => Ok(()),
             Some(owner) if layout.fresh && owner != layout.cluster => bail!(
                 "{} belongs to another cluster ({owner:032x}), whose metadata is not in {}; use that cluster's data directory, --join it, \
-                 or choose an empty prefix; nothing was changed",
+                 or choose an empty prefix. If it held replicas and is lost, add --recover; nothing was changed",
                 name(self.store.config()),
                 layout.home().display()
             ),

@@ -27,6 +27,13 @@ pub fn members_of_tail(tail: &[u8]) -> Result<Vec<NodeId>> {
     Ok(tail.members.nodes.iter().map(|(id, _)| NodeId(*id)).collect())
 }
 
+/// The tail with which a single process continues a state from another log, whose last command has `index`.
+pub fn sole_member_tail(node: u64, index: u64, now_ns: i64) -> bytes::Bytes {
+    let applied = record::StoredId { term: 1, leader: node, index };
+    let members = record::StoredMembers { configs: vec![vec![node]], nodes: vec![(node, String::new())] };
+    record::encode(&Tail { applied, members_id: Some(applied), members, now_ns }).into()
+}
+
 pub fn applied_members(tail: Option<&Tail>) -> Result<Membership> {
     tail.map_or(Ok(Membership::default()), |tail| tail.members.to_membership().map_err(Error::Failed))
 }

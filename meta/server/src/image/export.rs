@@ -2,9 +2,10 @@
 //!
 //! What always holds: every block is of the same commit; writers go on meanwhile.
 
+use super::Parts;
 use super::format::{Block, Head, staged_key};
 use super::scratch::ScratchFile;
-use crate::state::{Prefetch, Snapshot, mark_plain_thread};
+use crate::state::{Change, Prefetch, Snapshot, mark_plain_thread};
 use bytes::Bytes;
 use holdfast_meta_core::check::{Rules, check_with};
 use holdfast_meta_core::read::{self, Unreadable};
@@ -53,6 +54,23 @@ impl Export {
     /// Only the head and the inline bytes.
     pub(super) fn without_rows(self) -> Self {
         Self { has_rows: false, ..self }
+    }
+
+    /// The rows as parts that follow command `behind`, and a whole image with only the inline bytes.
+    pub(crate) fn into_parts(self, behind: u64, change: Change) -> (Parts, Vec<u8>) {
+        let (mut inline, mut blocks) = (self.head.encode(), 0);
+        for Inline { stripe, data } in self.staged {
+            let mut block = Block::default();
+            block.push(&staged_key(stripe), &data);
+            inline.extend(block.encode(blocks));
+            blocks += 1;
+        }
+        inline.extend(Block::default().encode(blocks));
+        let head = Head { behind: Some(behind), ..self.head };
+        match change {
+            Change::All => (Parts::all(head, self.rows), inline),
+            Change::Rows(keys) => (Parts::changed(head, self.rows, keys), inline),
+        }
     }
 
     pub fn head(&self) -> &Head {

@@ -6,10 +6,11 @@
 //! What it leaves out: asking the operator, and the data (what was deleted since the image is gone).
 
 use super::export::check_rows;
-use super::format::{Reader, staged_stripe};
+use super::format::{Head, Reader, staged_stripe};
 use crate::metrics::Metrics;
-use crate::state::{Overlay, State, StateConfig, Store, encode_request};
+use crate::state::{Mark, Overlay, State, StateConfig, Store, encode_request};
 use crate::superblock::{self, ClusterId, Found};
+use bytes::Bytes;
 use holdfast_meta_core::check::Rules;
 use holdfast_meta_core::{SERVICE_EPOCH, SERVICE_SESSION, StateError, hold, raise_incarnation};
 use holdfast_meta_log::{Blocking, Error as LogError, raft};
@@ -117,10 +118,10 @@ pub async fn restore<R: Read>(
     dir: &Path,
     cluster: ClusterId,
     above: u32,
-    mut image: Reader<R>,
+    image: Reader<R>,
     clock: Arc<dyn Clock>,
     log: raft::Config,
-    mut progress: impl FnMut(u64),
+    progress: impl FnMut(u64),
 ) -> Result<Restored, RestoreError> {
     let head = image.head().clone();
     if head.cluster != cluster {
@@ -129,50 +130,86 @@ pub async fn restore<R: Read>(
     if head.behind.is_some() {
         return Err(RestoreError::Image(std::io::Error::other("it is a part of a snapshot, not a backup")));
     }
-    disk.create_dir_all(dir)?;
-    superblock::write_begun(&*disk, dir, cluster)?;
-    let path = superblock::state_path(dir);
-    if disk.exists(&path) {
-        superblock::set_state_aside(&*disk, dir)?;
-    }
-    let file = disk.open(&path, Open::CreateNew)?;
-    disk.sync_dir(dir)?;
-    let config = StateConfig::default();
-    let store = Store::open(file, CACHE_BYTES, log.log.blocking)?;
-    let mark = crate::state::Mark { applied: head.applied, tail: head.tail };
-    let mut batch = Overlay::default();
-    let mut staged = Vec::new();
-    while image.block(|key, value| match staged_stripe(key) {
-        Some(stripe) => staged.extend(value.map(|data| Inline { stripe, data })),
-        None => batch.set(key, value.map(|value| hold::restored_value(key, value))),
-    })? {
-        if batch.bytes() >= BATCH_BYTES {
-            store.fold(&std::mem::take(&mut batch), &mark, |_| std::future::ready(())).await?;
-            progress(image.rows());
+    let mut restoring = Restoring::begin(disk, dir, head, log)?;
+    restoring.load(image, |key, value| Some(hold::restored_value(key, value)), progress).await?;
+    restoring.finish(above, clock).await
+}
+
+/// A new database that is being filled.
+pub(super) struct Restoring<'a> {
+    disk: Arc<dyn Disk>,
+    dir: &'a Path,
+    head: Head,
+    log: raft::Config,
+    store: Store,
+    batch: Overlay,
+    staged: Vec<Inline>,
+    rows: u64,
+}
+
+impl<'a> Restoring<'a> {
+    pub fn begin(disk: Arc<dyn Disk>, dir: &'a Path, head: Head, log: raft::Config) -> Result<Self, RestoreError> {
+        disk.create_dir_all(dir)?;
+        superblock::write_begun(&*disk, dir, head.cluster)?;
+        let path = superblock::state_path(dir);
+        if disk.exists(&path) {
+            superblock::set_state_aside(&*disk, dir)?;
         }
+        let file = disk.open(&path, Open::CreateNew)?;
+        disk.sync_dir(dir)?;
+        let store = Store::open(file, CACHE_BYTES, log.log.blocking)?;
+        Ok(Self { disk, dir, head, log, store, batch: Overlay::default(), staged: Vec::new(), rows: 0 })
     }
-    store.fold(&batch, &mark, |_| std::future::ready(())).await?;
-    progress(image.rows());
-    drop(batch);
-    check(&store, disk.clone(), dir.to_path_buf()).await?;
-    let state = State::open(store, config, Metrics::default())?;
-    let incarnation =
-        state.update(|kv| raise_incarnation(kv, incarnation_at(clock.wall_ns().max(head.wall_ns)).max(above.saturating_add(1))))?;
-    state.checkpoint().await?;
-    let wal = superblock::wal_path(dir);
-    let mut log = raft::Config { create: true, group: None, ..log };
-    log.mirrors.behind_state = true;
-    let log = raft::open(disk.clone(), vec![wal], log, clock, state.clone()).await?;
-    // Small writes that no pack has go into the new log, where the state looks for them.
-    for piece in pieces(staged) {
-        let command = Command::Restage { inline: piece };
-        let request = Request { session: SERVICE_SESSION, epoch: SERVICE_EPOCH, seq: 0, acked: 0, command };
-        log.propose(encode_request(&request).map_err(StateError::new)?).await?;
+
+    /// `convert` gives the value under which a row is restored, if it is.
+    pub async fn load(
+        &mut self,
+        mut image: Reader<impl Read>,
+        convert: fn(&[u8], Bytes) -> Option<Bytes>,
+        mut progress: impl FnMut(u64),
+    ) -> Result<(), RestoreError> {
+        while image.block(|key, value| match staged_stripe(key) {
+            Some(stripe) => self.staged.extend(value.map(|data| Inline { stripe, data })),
+            None => self.batch.set(key, value.and_then(|value| convert(key, value))),
+        })? {
+            if self.batch.bytes() >= BATCH_BYTES {
+                self.commit().await?;
+                progress(self.rows + image.rows());
+            }
+        }
+        self.rows += image.rows();
+        progress(self.rows);
+        Ok(())
     }
-    log.shutdown().await;
-    state.close().await?;
-    superblock::write_restored(&*disk, dir, cluster)?;
-    Ok(Restored { rows: image.rows(), applied: head.applied, incarnation })
+
+    async fn commit(&mut self) -> Result<(), StateError> {
+        let mark = Mark { applied: self.head.applied, tail: self.head.tail.clone() };
+        self.store.fold(&std::mem::take(&mut self.batch), &mark, |_| std::future::ready(())).await
+    }
+
+    pub async fn finish(mut self, above: u32, clock: Arc<dyn Clock>) -> Result<Restored, RestoreError> {
+        self.commit().await?;
+        let Self { disk, dir, head, log, store, staged, rows, .. } = self;
+        check(&store, disk.clone(), dir.to_path_buf()).await?;
+        let state = State::open(store, StateConfig::default(), Metrics::default())?;
+        let incarnation =
+            state.update(|kv| raise_incarnation(kv, incarnation_at(clock.wall_ns().max(head.wall_ns)).max(above.saturating_add(1))))?;
+        state.checkpoint().await?;
+        let wal = superblock::wal_path(dir);
+        let mut log = raft::Config { create: true, group: None, ..log };
+        log.mirrors.behind_state = true;
+        let log = raft::open(disk.clone(), vec![wal], log, clock, state.clone()).await?;
+        // Small writes that no pack has go into the new log, where the state looks for them.
+        for piece in pieces(staged) {
+            let command = Command::Restage { inline: piece };
+            let request = Request { session: SERVICE_SESSION, epoch: SERVICE_EPOCH, seq: 0, acked: 0, command };
+            log.propose(encode_request(&request).map_err(StateError::new)?).await?;
+        }
+        log.shutdown().await;
+        state.close().await?;
+        superblock::write_restored(&*disk, dir, head.cluster)?;
+        Ok(Restored { rows, applied: head.applied, incarnation })
+    }
 }
 
 async fn check(store: &Store, disk: Arc<dyn Disk>, dir: PathBuf) -> Result<(), RestoreError> {

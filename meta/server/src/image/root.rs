@@ -189,12 +189,13 @@ pub(crate) fn samples() -> Vec<Vec<u8>> {
     let root = |pieces| Root { cluster: [7; 16], number: 5, incarnation: 1, unconfirmed: false, pieces };
     let all = [root(vec![piece(9, 3)]), Root { unconfirmed: true, ..root(vec![piece(9, 2), piece(12, 1), piece(13, 0)]) }];
     let runs = Piece { applied: 9, bytes: 4000, stripes: [1, 2, 3, 7].map(|n| (id(n), Piece::UNRECORDED)).into() };
-    all.iter().chain([&root(vec![runs])]).map(Root::encode).collect()
+    all.iter().chain([&root(vec![runs])]).map(Root::encode).chain([super::stored::sample()]).collect()
 }
 
 /// The bytes as they are, and with a right checksum and length.
 #[cfg(feature = "fuzzing")]
 pub(crate) fn fuzz(bytes: &[u8]) {
+    super::stored::fuzz(bytes);
     let mut sealed = bytes.to_vec();
     sealed.resize(sealed.len().max(HEAD + PIECE + 4), 0);
     let (len, end) = (sealed.len() as u32, sealed.len() - 4);

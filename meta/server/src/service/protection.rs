@@ -94,7 +94,11 @@ impl Service {
         if keep.is_zero() || (gives_way && self.core.check_level_3().is_err()) {
             return Ok((self.export(cluster).await?, None));
         }
-        let Some(id) = hold_step(gives_way, self.begin_hold(keep, gives_way)).await? else {
+        let begin = async {
+            let only_one = self.core.work.retention.capturing.lock().await;
+            self.core.begin_hold(keep, gives_way).await.map(|id| (id, only_one))
+        };
+        let Some((id, _only_one)) = hold_step(gives_way, begin).await? else {
             return Ok((self.export(cluster).await?, None));
         };
         let export = self.export(cluster).await;
@@ -107,18 +111,6 @@ impl Service {
         }
         let holds = self.core.view_applied(|kv| hold::holds(kv).map(Ok))?;
         Ok((export?, holds.into_iter().find(|hold| hold.id == id && !hold.is_released)))
-    }
-
-    async fn begin_hold(&self, keep: Duration, gives_way: bool) -> MetaResult<u64> {
-        self.confirm().await?;
-        // The caller of an unsealed hold has failed.
-        for unsealed in self.holds()?.into_iter().filter(|hold| hold.end.is_none()) {
-            self.change_hold(HoldChange::Seal { id: unsealed.id }).await?;
-        }
-        match self.core.protect(Command::Hold(HoldChange::Begin { keep_ns: nanos(keep), gives_way })).await? {
-            Reply::Hold(id) => Ok(id),
-            other => Err(MetaError::Failed(format!("a hold was answered with {other:?}"))),
-        }
     }
 
     /// `NotFound` if the hold has ended.
@@ -197,6 +189,19 @@ impl Service {
 }
 
 impl Core {
+    /// The caller locks `capturing` until it has sealed the hold.
+    pub(super) async fn begin_hold(&self, keep: Duration, gives_way: bool) -> MetaResult<u64> {
+        self.confirm().await?;
+        // The caller of an unsealed hold has failed.
+        for unsealed in self.view_applied(|kv| hold::holds(kv).map(Ok))?.into_iter().filter(|hold| hold.end.is_none()) {
+            self.protect(Command::Hold(HoldChange::Seal { id: unsealed.id })).await?;
+        }
+        match self.protect(Command::Hold(HoldChange::Begin { keep_ns: nanos(keep), gives_way })).await? {
+            Reply::Hold(id) => Ok(id),
+            other => Err(MetaError::Failed(format!("a hold was answered with {other:?}"))),
+        }
+    }
+
     /// A log below level 3 must never contain these commands.
     pub(super) fn check_level_3(&self) -> MetaResult<()> {
         if self.view_applied(|kv| format_level(kv).map(Ok))? < FormatLevel::V3 { Err(MetaError::NeedsUpgrade) } else { Ok(()) }
@@ -206,7 +211,7 @@ impl Core {
         Ok(self.view_applied(|kv| format_level(kv).map(Ok))? >= FormatLevel::V4)
     }
 
-    async fn protect(&self, command: Command) -> MetaResult<Reply> {
+    pub(super) async fn protect(&self, command: Command) -> MetaResult<Reply> {
         self.check_level_3()?;
         let had_time = self.view_applied(|kv| read::trusted_time(kv).map(Ok))?.is_some();
         let reply = self.propose_own(command).await;

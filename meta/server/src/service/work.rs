@@ -79,6 +79,7 @@ pub(crate) struct Work {
     pub compaction: compaction::Compaction,
     pub trimming: trimming::Trimming,
     repacking: repacking::Shared,
+    recovery_chain: tokio::sync::Mutex<recovery_root::Chain>,
     pub retention: retention::Retention,
     /// Existing files may have to be counted.
     pub counting: Signal,

@@ -33,6 +33,8 @@ const GAVE_WAY: &str = "a metadata backup no longer holds its data, because the 
 pub(crate) struct Retention {
     pub schedules: Signal,
     pub failures: Failures,
+    /// Held from the beginning of a hold until its seal.
+    pub capturing: tokio::sync::Mutex<()>,
     purge: Signal,
     purging: AtomicBool,
     can_give_way: AtomicBool,
