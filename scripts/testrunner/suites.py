@@ -36,6 +36,7 @@ LONG = [
     Suite("faults-repair", e2e("repair reencoding scan disk_reports")),
     Suite("faults-lost-disks", e2e("lost_disks")),
     Suite("faults-nodes", e2e("nodes multihost_data cluster_voters ok_to_stop operating remote_administration")),
+    Suite("faults-zones", e2e("zones"), workers=2),
     Suite("faults-failover", e2e("failover outages clocks locks delegations mounting"), workers=2),
     Suite("faults-recovery", e2e("restore backup_holds stale_metadata snapshot_restores manual")),
     Suite("faults-restarts-local", e2e("restarts.py::*local"), workers=2),

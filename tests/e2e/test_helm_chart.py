@@ -124,3 +124,22 @@ def test_the_stop_hook_waits_for_its_reservation_with_the_programs_of_the_image(
 def test_the_hook_of_a_rollback_refuses_fewer_replicas_than_members():
     command = pods(render())["holdfast-members"]["containers"][0]["command"]
     assert [run(*command, env=os.environ | {"NEEDED": needed}, check=False).returncode for needed in ("", "3", "4")] == [0, 0, 1]
+
+
+@pytest.mark.parametrize(("zone", "flags"), [("eu-1a", ["--zone=eu-1a"]), ("", [])])
+def test_a_node_takes_the_zone_of_its_machine(tmp_path, zone, flags):
+    objects = render("--set", "storage.zoneLabel=example.com/rack")
+    pod = pods(objects)["holdfast"]
+    assert pod["topologySpreadConstraints"][0]["topologyKey"] == "example.com/rack"
+    assert objects["ClusterRole", "default-holdfast-zones"]["rules"] == [{"apiGroups": [""], "resources": ["nodes"], "verbs": ["get"]}]
+    arguments = [each.replace("$(MACHINE)", "worker-1.example") for each in pod["initContainers"][1]["args"]]
+    assert "--label=example.com/rack" in arguments
+    assert "only in a Kubernetes pod" in run("env", "-u", "KUBERNETES_SERVICE_HOST", HOLDFAST, *arguments, check=False).stderr
+    (tmp_path / "zone").write_text(zone)
+    script = pod["containers"][0]["command"][2].replace("/tokens/", f"{tmp_path}/").replace("exec holdfast", "echo")
+    assert run("sh", "-c", script).stdout.split() == ["up", "--init", *flags]
+
+
+@pytest.mark.parametrize("values", ["storage.zoneLabel=", "image.tag=0.3.0"])
+def test_the_chart_can_ignore_zones(values):
+    assert "zone" not in str(render("--set", values))

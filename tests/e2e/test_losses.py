@@ -332,3 +332,43 @@ def test_a_mount_of_the_previous_release_restarts_into_the_new_rule(rig, kind, c
     install(HOLDFAST)
     rig.restart()
     assert (rig.point / "f").read_text() == "xxx"
+
+
+@pytest.mark.parametrize(("flags", "report"), [([], "EIO"), full(CONTINUE, "ok")])
+def test_a_program_hears_that_an_eviction_lost_its_closed_files(rig, flags, report):
+    author, other = rig.serve("remote", *flags).program(), rig.program().do("Path('synced').write_text('data'); sync('synced')")
+    author.do("fd = os.open('file', os.O_WRONLY | os.O_CREAT); os.fsync(fd)")
+    rig.evict(author, "os.write(fd, b'lost'); os.close(fd)")
+    report = report if (rig.point / "file").stat().st_size == 0 else "ok"
+    assert [other("os.mkdir('a')"), author("os.mkdir('b')"), author("os.mkdir('c')")] == ["ok", report, "ok"]
+
+
+@pytest.mark.full
+def test_a_move_through_an_eviction_fails_or_loses_nothing(rig):
+    rig.serve("remote")
+    failures = 0
+    for name in map(str, range(6)):
+        source, target = rig.work / name, rig.point / name
+        source.mkdir()
+        for n in range(300):
+            (source / str(n)).write_text("data")
+        rig.admin("sync", check=False)
+        # Its output is a small pipe, so it waits between two files, where only the loss can make it fail.
+        with subprocess.Popen(["stdbuf", "-oL", "mv", "-v", source, rig.point], stdout=subprocess.PIPE, pipesize=4096, bufsize=0) as move:
+            waits = f"while 'pipe_w' not in Path('/proc/{move.pid}/wchan').read_text(): pass"
+            rig.evict(rig.program(), f"os.read(os.open('/proc/{move.pid}/fd/1', os.O_RDONLY), 4096); exec({waits!r})")
+            move.communicate()
+        failures += move.returncode != 0
+        assert [path.read_text() for path in (source if move.returncode else target).iterdir()] == ["data"] * 300
+    print(f"{failures} of 6 moves failed")
+
+
+def test_a_dead_mount_stays_until_up_can_replace_it(rig):
+    server = rig.serve("local", supervise=False).server
+    server.process.kill()
+    server.process.wait()
+    # This startup passes every check of the mount point, and ends just before it would mount.
+    assert "no bucket absent" in run(*server.command(), "--bucket", "absent", check=False).stderr
+    assert "not connected" in run("touch", rig.point / "below", check=False).stderr
+    server.start()
+    (rig.point / "above").touch()

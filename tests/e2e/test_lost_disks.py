@@ -11,6 +11,7 @@ import pytest
 
 from cluster import delete_folder, filesystem, run, wait_for
 from loopback import Site, address, cli, start_together, status_when, voters
+from test_devices import Loops
 from tiers import full
 
 DISKS = [host + disk for host in "abc" for disk in "12"]
@@ -152,6 +153,76 @@ def test_disks_that_are_mounted_late_cost_no_metadata(hosts):
     assert [Path(node.status()["metadata"]["path"]).parent.name for node in (a, b, c)] == ["2", "1", "1"]
     b.kill()
     hosts.assert_readable(a)
+
+
+@pytest.mark.full
+def test_a_replaced_disk_that_returns_alone_does_not_vote(hosts):
+    a, b, c = hosts.form()
+    b.kill()
+    hosts.path("b1").rename(hosts.path("bx"))
+    b.data = str(hosts.path("b2"))
+    b.start(120)
+    wait_for("the copy", lambda: "can vote again" in b.output, 120)
+    # Only a and the new replica of b have this change.
+    c.kill()
+    cli(a, "bucket", "create", "later")
+    a.kill()
+    b.kill()
+    hosts.path("b2").rename(hosts.path("by"))
+    hosts.path("bx").rename(hosts.path("b1"))
+    b.data = str(hosts.path("b1"))
+    with ThreadPoolExecutor(1) as pool:
+        started = pool.submit(start_together, b, c)
+        wait_for("b to give up its vote, or a leader", lambda: "must not vote" in b.output or started.done(), 120)
+        assert not started.done(), "b and c have elected a leader that lacks a committed change"
+        a.start(120)
+        started.result()
+    status_when(a, lambda status: status["osds"][2]["state"] in ("up", "damaged") and "was replaced" in str(status["reasons"]))
+    b.kill()
+    b.start(120)
+    hosts.replace("b2")
+    hosts.await_health()
+    a.kill()
+    status_when(b, lambda status: "later" in [bucket["name"] for bucket in status["buckets"]])
+    hosts.assert_readable(b)
+
+
+@pytest.mark.full
+def test_all_nodes_restart_without_their_second_disk(hosts):
+    nodes = hosts.form()
+    for name, node in hosts.nodes.items():
+        node.kill()
+        hosts.path(f"{name}2").rename(hosts.path(f"{name}x"))
+    a, b, _ = nodes
+    start_together(a, b)
+    cli(b, "bucket", "create", "later")
+
+
+@pytest.mark.root
+def test_a_node_on_block_devices_outlives_its_only_metadata_directory(work):
+    with contextlib.closing(Loops(work)) as loops, Hosts(work) as hosts:
+        devices, in_directories = [loops.add(), loops.add()], hosts.host
+
+        def host(name, *flags):
+            node = in_directories(name, *flags)
+            if name == "b":
+                node.args[1:3] = [*devices, "--meta", "1", "--format-devices"]
+            return node
+
+        hosts.host = host
+        a, b, _ = hosts.form()
+        b.stop()
+        hosts.path("b1").rename(hosts.path("bx"))
+        b.start(120)
+        hosts.await_health()
+        assert [osd["path"] for osd in a.status()["osds"][2:4]] == devices and len(a.status()["nodes"]) == 3
+        a.kill()
+        hosts.assert_readable(b)
+
+        b.kill()
+        delete_folder(hosts.path("b1"))
+        hosts.path("bx").rename(hosts.path("b1"))
+        assert "is stale" in b.refusal()
 
 
 @pytest.mark.parametrize("name", ["a", full("b")])

@@ -173,6 +173,7 @@ fn container_texts() -> Vec<Vec<u8>> {
 
 /// What the CSI driver, `--after-loss` and the default of `--memory` read.
 fn container_text(bytes: &[u8]) {
+    drop(parse::label_of_node(bytes, "zone"));
     drop(parse::value_in_secret(bytes, "token"));
     let text = String::from_utf8_lossy(bytes);
     let _ = (parse::grpc_timeout(&text), parse::snapshot_id(&text), parse::replicas_for(&text, text.lines()));

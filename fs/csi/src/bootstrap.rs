@@ -177,6 +177,18 @@ pub async fn fetch_join_token(secret: &str, file: &Path, data: &Path, may_found:
     }
 }
 
+/// Writes the machine's `label` to `file`, which is empty without that label. A member keeps its last zone instead of waiting.
+pub async fn fetch_zone(machine: &str, label: &str, file: &Path, data: &Path) -> anyhow::Result<()> {
+    let (api, mut complaints) = (Secrets::of_this_pod()?, Complaints::default());
+    loop {
+        let zone = complaints.note(api.label(machine, label).await);
+        if zone.is_some() || files::is_member(data) {
+            return write_token(file, zone.flatten().unwrap_or_default().as_bytes());
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
 fn write_token(file: &Path, token: &[u8]) -> anyhow::Result<()> {
     let opened = std::fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(file);
     opened.and_then(|mut file| file.write_all(token)).with_context(|| format!("cannot write {}", file.display()))

@@ -155,6 +155,15 @@ pub fn grpc_timeout(text: &str) -> Option<Duration> {
     unit.checked_mul(count.parse().ok()?)
 }
 
+/// The value of a label of a Kubernetes Node.
+pub fn label_of_node(json: &[u8], label: &str) -> Result<Option<String>, &'static str> {
+    let node: serde_json::Value = serde_json::from_slice(json).map_err(|_| "the reply is not JSON")?;
+    if node["kind"] != "Node" {
+        return Err("the reply is not a Node");
+    }
+    Ok(node["metadata"]["labels"][label].as_str().filter(|value| !value.is_empty()).map(String::from))
+}
+
 /// The value of a key in a Kubernetes Secret.
 pub fn value_in_secret(json: &[u8], key: &str) -> Result<Option<Vec<u8>>, &'static str> {
     let secret: serde_json::Value = serde_json::from_slice(json).map_err(|_| "the reply is not JSON")?;
@@ -171,6 +180,13 @@ mod tests {
 
     fn parameters(pairs: &[(&str, &str)]) -> Result<Parameters, String> {
         Parameters::parse(&pairs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect())
+    }
+
+    #[test]
+    fn a_node_without_the_label_has_no_zone() {
+        let node = br#"{"kind": "Node", "metadata": {"labels": {"zone": "eu-1a", "empty": ""}}}"#;
+        assert_eq!(["zone", "empty", "absent"].map(|label| label_of_node(node, label)), [Ok(Some("eu-1a".into())), Ok(None), Ok(None)]);
+        assert!(label_of_node(br#"{"kind": "Status"}"#, "zone").is_err());
     }
 
     #[test]

@@ -106,6 +106,11 @@ fn run<F: Foreground>(
     // `--recover` fills an empty directory, which the remaining steps open like any other.
     let recovery_report = recovery::Plan::examine(&options)?.map(recovery::Plan::run).transpose()?;
     let examined = waiting::until::<F, _>(|| {
+        if let Some((homeless, network)) = startup::homeless(&options)
+            && let Err(why) = homeless.restore(&network.join)?
+        {
+            return Ok(Err(why));
+        }
         let disk = RealDisk::new();
         let found = match startup::examine(&options, to_mount.as_ref(), &disk) {
             Err(why) if inherited.iter().any(|mount| mount.legacy.follows_crash()) => return Ok(Err(format!("cannot start yet: {why:#}"))),

@@ -109,39 +109,50 @@ pub(crate) fn prepare_for(options: &MountOptions) -> Result<PathBuf, MountError>
 
 /// Checks that `path` can be mounted on, and clears away a mount of ours whose daemon died. The canonical path.
 pub(crate) fn prepare(path: &Path) -> Result<PathBuf, MountError> {
-    let io = |error: io::Error| match error.kind() {
+    loop {
+        let (real, is_dead) = examine(path)?;
+        if !is_dead {
+            return Ok(real);
+        }
+        umount2(&real, libc::MNT_DETACH).map_err(|error| path_error(path, error))?;
+        tracing::warn!(mountpoint = %real.display(), "cleared away a mount whose daemon had died");
+    }
+}
+
+fn path_error(path: &Path, error: io::Error) -> MountError {
+    match error.kind() {
         io::ErrorKind::NotFound => MountError::Missing(path.into()),
         io::ErrorKind::NotADirectory => MountError::NotDirectory(path.into()),
         io::ErrorKind::PermissionDenied => MountError::NotPermitted(path.into()),
         _ => MountError::Io { path: path.into(), error },
-    };
+    }
+}
+
+/// The canonical path of a usable mount point, and whether a dead Holdfast mount is on it.
+fn examine(path: &Path) -> Result<(PathBuf, bool), MountError> {
+    let io = |error| path_error(path, error);
     let real = canonical(path).map_err(io)?;
-    while let Some(there) = mounted_at(&real).map_err(io)? {
+    if let Some(there) = mounted_at(&real).map_err(io)? {
         // Only FUSE mounts die, and statfs(2) would trigger an automount.
-        if !there.fs_type.starts_with("fuse") || statfs_errno(&real) != libc::ENOTCONN {
-            if may_cover(&there) {
-                break;
-            }
+        if there.fs_type.starts_with("fuse") && statfs_errno(&real) == libc::ENOTCONN {
+            return if is_holdfast(&there) { Ok((real, true)) } else { Err(MountError::Dead(real)) };
+        }
+        if !may_cover(&there) {
             return Err(MountError::Busy(real));
         }
-        if !is_holdfast(&there) {
-            return Err(MountError::Dead(real));
-        }
-        umount2(&real, libc::MNT_DETACH).map_err(io)?;
-        tracing::warn!(mountpoint = %real.display(), "cleared away a mount whose daemon had died");
     }
     if !std::fs::metadata(&real).map_err(io)?.is_dir() {
         return Err(MountError::NotDirectory(real));
     }
-    Ok(real)
+    Ok((real, false))
 }
 
 /// Whether a mount can be tried: what [`crate::mount`] would refuse before it asks the kernel is refused here. A mount of ours
-/// whose daemon died is cleared away.
-pub fn check_mountpoint(options: &MountOptions) -> Result<(), MountError> {
-    let real = prepare_for(options)?;
+/// whose daemon died stays, and keeps programs out of the directory below it. Returns the canonical path.
+pub fn check_mountpoint(options: &MountOptions) -> Result<PathBuf, MountError> {
+    let real = if options.automount_link.is_some() { options.mountpoint.clone() } else { examine(&options.mountpoint)?.0 };
     fuseblk::device_for(options)?;
-    crate::mount::open_device(&real, false).map(drop)
+    crate::mount::open_device(&real, false).map(|_| real)
 }
 
 fn cstring(bytes: &[u8]) -> io::Result<CString> {

@@ -23,14 +23,14 @@ struct Answer {
     map: Arc<ClusterMap>,
 }
 
-async fn call(network: &dyn Network, node: NodeId, address: String, call: Call) -> Option<Response> {
+async fn call(network: &dyn Network, node: Option<NodeId>, address: String, call: Call) -> Option<Response> {
     let request = Message::new(&Request { known: MapVersion::default(), call }, Bytes::new()).ok()?;
-    let reply = network.channel(Target { address, node: Some(node) }, Service::Cluster).call(request, PROBE_WAIT).await.ok()?;
+    let reply = network.channel(Target { address, node }, Service::Cluster).call(request, PROBE_WAIT).await.ok()?;
     reply.value().ok()
 }
 
 async fn probe(network: &dyn Network, node: NodeId, address: String) -> Option<Answer> {
-    let Response { leads, map, .. } = call(network, node, address, Call::Probe).await?;
+    let Response { leads, map, .. } = call(network, Some(node), address, Call::Probe).await?;
     Some(Answer { node, leads: leads.is_some(), map: map? })
 }
 
@@ -66,12 +66,19 @@ pub async fn has_other_leader(network: &dyn Network, own: NodeId, map: &ClusterM
     for leader in survey(network, own, map).await.iter().filter(|answer| answer.leads) {
         let Some(entry) = leader.map.nodes.get(&leader.node) else { continue };
         // A leader answers this only under its lease.
-        let status = call(network, leader.node, entry.address.clone(), Call::Manager(holdfast_meta_manager::Request::Status)).await;
+        let status = call(network, Some(leader.node), entry.address.clone(), Call::Manager(holdfast_meta_manager::Request::Status)).await;
         if status.is_some_and(|response| response.reply.is_ok()) {
             return true;
         }
     }
     false
+}
+
+/// For a node that has lost its map: the newest one at these addresses, provided that [`has_other_leader`] holds.
+pub async fn map_under_other_leader(network: &dyn Network, own: NodeId, addresses: Vec<String>) -> Option<ClusterMap> {
+    let answers = futures::future::join_all(addresses.into_iter().map(|address| call(network, None, address, Call::Probe))).await;
+    let map = answers.into_iter().filter_map(|answer| answer?.map).max_by_key(|map| map.version)?;
+    has_other_leader(network, own, &map).await.then(|| ClusterMap::clone(&map))
 }
 
 /// For a starting node whose restore is unconfirmed, before it serves anything. Fails with the explanation if an older leader still runs.

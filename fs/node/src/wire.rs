@@ -67,6 +67,8 @@ pub(crate) enum Call {
     ReserveStop,
     /// Asks whether the receiver has that permission.
     StopClaim,
+    /// Answers `Done` once the receiver has stored a map that is as new as the sender's.
+    StoreMap,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,6 +97,7 @@ impl Call {
             Call::Manager(manager::Request::CheckAdminToken { .. }) => Protocol::V3,
             Call::Manager(manager::Request::CreateToken { kind: TokenKind::Admin(_), .. }) => Protocol::V3,
             Call::Health => Protocol::V3,
+            Call::StoreMap | Call::Manager(manager::Request::ReplaceReplica) => Protocol::V4,
             Call::ReserveStop | Call::StopClaim => Protocol::V4,
             Call::Manager(manager::Request::CreateToken { kind: TokenKind::MountsOnly(_), .. }) => Protocol::V4,
             Call::Manager(manager::Request::Change(manager::Change::ReleaseMountToken(_))) => Protocol::V4,

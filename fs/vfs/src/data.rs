@@ -3,6 +3,7 @@
 //! [`MountData`] and [`FileData`] are private to this folder. Other folders use their methods.
 
 mod attrs;
+mod authors;
 pub(crate) mod batch;
 mod behind;
 pub(crate) mod budget;
@@ -83,6 +84,7 @@ pub(crate) struct MountData {
     /// Losses of files that the kernel has forgotten, of which nobody has heard.
     unheard: Mutex<Unheard>,
     losses: Losses,
+    authors: authors::Authors,
     directory_losses: Mutex<directory_losses::DirectoryLosses>,
     lingering: Semaphore,
     /// The progress at which `sync_all` gave up. Later steps of the stop do not wait for the same outage again.
@@ -106,6 +108,7 @@ impl MountData {
             early: Default::default(),
             throttle: Default::default(),
             unheard: Mutex::default(),
+            authors: Default::default(),
             directory_losses: Mutex::default(),
             losses: Losses::new(group.metrics.vfs_write_errors.clone(), config.ledger.clone()),
             lingering: Semaphore::new(forgotten::LINGERING_MAX),

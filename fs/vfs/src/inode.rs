@@ -42,6 +42,8 @@ pub struct State {
     unsynced: Note,
     /// The boot time of the latest of those changes that came through a handle that updates the file, or 0.
     updated_ns: u64,
+    /// The last thread that closed or created it with unsynced changes.
+    pub(crate) author: Option<u32>,
     pub opens: u32,
     /// Handles that can write.
     pub writers: u32,
@@ -106,7 +108,16 @@ impl State {
         self.updated_ns
     }
 
+    pub(crate) fn set_author(&mut self, thread: u32) {
+        if !self.is_clean() {
+            self.author = Some(thread);
+        }
+    }
+
     pub fn note_if_synced(&mut self) {
+        if self.author.is_some() && self.is_clean() && !self.errors.is_unseen() {
+            self.author = None;
+        }
         if (self.unsynced.is_kept() || self.updated_ns > 0) && self.is_clean() {
             (self.unsynced, self.updated_ns) = (Note::default(), 0);
         }

@@ -429,6 +429,8 @@ pub struct Config {
     pub stops_after_crash: bool,
     /// The same for an eviction.
     pub stops_after_eviction: bool,
+    /// After an eviction, a thread that had closed a lost file gets an error from its next change.
+    pub reports_to_authors: bool,
     /// Where the mount records what its next process needs.
     pub ledger: crate::ledger::Ledger,
     /// What the previous process has left. [`Vfs::take_over`](crate::Vfs::take_over) must follow.
@@ -463,6 +465,7 @@ impl Default for Config {
             is_scoped: false,
             stops_after_crash: false,
             stops_after_eviction: false,
+            reports_to_authors: false,
             ledger: Default::default(),
             legacy: None,
         }

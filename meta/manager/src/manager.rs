@@ -164,6 +164,13 @@ impl Manager {
             }
             Request::Change(change) => self.change(change).await.map(Answer::Changed),
             Request::CheckStop(node) => self.obstacles_to_stopping(node).await.map(Answer::Obstacles),
+            Request::ReplaceReplica => {
+                let replace = store.update(|map, _| {
+                    map.replace_replica(from);
+                    Ok(Answer::Done)
+                });
+                replace.await
+            }
             Request::AddLostMembers(lost) => {
                 let add = store.update(|map, _| {
                     recovery::add_lost_members(map, &lost);

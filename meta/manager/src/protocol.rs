@@ -93,6 +93,8 @@ pub enum Request {
         token: TokenId,
         hash: Secret,
     },
+    /// The sender will start an empty replica. Answers `Done` once the map says so. Needs protocol version 4.
+    ReplaceReplica,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -85,6 +85,7 @@ pub struct NodeEntry {
     /// A copy of the Raft membership, which it may trail.
     pub voter: bool,
     /// Identifies the join request, so that a repeated request finds this entry.
+    /// Nothing needs that once the node has run, so [`ClusterMap::replace_replica`] reuses the field. The map's encoding cannot grow.
     pub join_key: [u8; 32],
 }
 
@@ -209,6 +210,9 @@ impl TokenEntry {
     }
 }
 
+/// Begins a `join_key` that holds a map version instead of a hash.
+const REPLACED: &[u8; 20] = b"replica replaced at ";
+
 impl ClusterMap {
     /// A map without members, older than every committed map.
     pub fn empty(code: Code) -> ClusterMap {
@@ -240,6 +244,21 @@ impl ClusterMap {
     /// `None` unless this copy of the map has the token as scoped and valid.
     pub fn scope_of(&self, token: TokenId) -> Option<&Arc<Scope>> {
         self.tokens.get(&token).filter(|entry| !entry.has_expired())?.scope()
+    }
+
+    /// Records that the node's replicas from before the next version of the map must never vote again.
+    pub fn replace_replica(&mut self, node: NodeId) {
+        let key = [&REPLACED[..], &self.version.incarnation.to_le_bytes(), &(self.version.epoch + 1).to_le_bytes()].concat();
+        self.nodes.entry(node).and_modify(|entry| entry.join_key.copy_from_slice(&key));
+    }
+
+    /// Whether the replica that the node began at the version `began` was replaced. A recovery may choose any replica, so it ends this.
+    pub fn has_replaced(&self, node: NodeId, began: MapVersion) -> bool {
+        let replaced_at = || {
+            let (incarnation, epoch) = self.nodes.get(&node)?.join_key.strip_prefix(REPLACED)?.split_first_chunk()?;
+            Some(MapVersion { incarnation: u32::from_le_bytes(*incarnation), epoch: u64::from_le_bytes(epoch.try_into().ok()?) })
+        };
+        replaced_at().is_some_and(|at| at.incarnation == self.version.incarnation && began < at)
     }
 
     pub fn osds_of(&self, node: NodeId) -> Vec<OsdId> {

@@ -35,6 +35,8 @@ storage:
   # required, preferred or none. Holdfast assumes that its nodes fail independently.
   antiAffinity: required
   topologyKey: kubernetes.io/hostname
+  # The label of the machines that names their zone. Pods, data and voters are spread over zones. Empty to ignore zones.
+  zoneLabel: topology.kubernetes.io/zone
   # Preemption disregards the disruption budget, so no ordinary pod may have a higher priority.
   priorityClassName: system-node-critical
   nodeSelector: {}

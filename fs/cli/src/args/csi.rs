@@ -94,6 +94,25 @@ pub enum Csi {
         #[arg(long)]
         may_found: bool,
     },
+    /// Before a node's pod starts: write the zone of its machine to a file
+    #[command(
+        override_usage = "holdfast csi fetch-zone [OPTIONS] --data <DIR>\n         --machine <NAME> --output <FILE>",
+        after_help = "Example:\n  holdfast csi fetch-zone --data /data --machine worker-1 --output zone"
+    )]
+    FetchZone {
+        /// The node's data directory. A member does not wait for the Kubernetes API
+        #[arg(long, value_name = "DIR")]
+        data: PathBuf,
+        /// The name of the Kubernetes node
+        #[arg(long, value_name = "NAME", value_parser = super::settings::host_name)]
+        machine: String,
+        /// The label that names the zone
+        #[arg(long, value_name = "KEY", default_value = "topology.kubernetes.io/zone")]
+        label: String,
+        /// The file to write. It is empty if the zone is unknown
+        #[arg(long, value_name = "FILE")]
+        output: PathBuf,
+    },
 }
 
 #[derive(Args)]

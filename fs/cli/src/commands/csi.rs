@@ -32,6 +32,10 @@ pub async fn run(command: Csi) -> anyhow::Result<()> {
             let driver = driver_secret.map(|secret| bootstrap::Driver { secret, mounts_secret, prefix });
             until_signal(signals, bootstrap::Publisher { data, join_secret, driver, nodes }.run()).await
         }
+        Csi::FetchZone { data, machine, label, output } => tokio::select! {
+            fetched = bootstrap::fetch_zone(&machine, &label, &output, &data) => fetched,
+            () = signals.any() => anyhow::bail!("interrupted before the zone was read"),
+        },
         Csi::FetchToken { data, join_secret, output, may_found } => tokio::select! {
             fetched = bootstrap::fetch_join_token(&join_secret, &output, &data, may_found) => fetched,
             // Success without a file would let the pod found a cluster.

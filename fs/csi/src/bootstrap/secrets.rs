@@ -1,4 +1,4 @@
-//! Reads and changes Secrets in the pod's namespace, with its service account. These two requests do not justify a Kubernetes client.
+//! Reads and changes Secrets in the pod's namespace, and reads its machine's labels. These few requests do not justify a Kubernetes client.
 
 use crate::parse;
 use anyhow::{Context, anyhow, ensure};
@@ -52,11 +52,22 @@ impl Secrets {
         self.request(Method::PATCH, secret, patch).await.map(drop).context(format!("cannot change the Secret {secret}"))
     }
 
+    pub async fn label(&self, machine: &str, label: &str) -> anyhow::Result<Option<String>> {
+        let reply = self.request_path(Method::GET, format!("/api/v1/nodes/{machine}"), String::new()).await;
+        reply
+            .and_then(|json| parse::label_of_node(&json, label).map_err(anyhow::Error::msg))
+            .context(format!("cannot read the Node {machine}"))
+    }
+
     async fn request(&self, method: Method, secret: &str, body: String) -> anyhow::Result<Bytes> {
+        self.request_path(method, format!("/api/v1/namespaces/{}/secrets/{secret}", self.namespace), body).await
+    }
+
+    async fn request_path(&self, method: Method, path: String, body: String) -> anyhow::Result<Bytes> {
         let host = if self.host.contains(':') { format!("[{}]", self.host) } else { self.host.clone() };
         let request = Request::builder()
             .method(method)
-            .uri(format!("/api/v1/namespaces/{}/secrets/{secret}", self.namespace))
+            .uri(path)
             .header(HOST, format!("{host}:{}", self.port))
             // kubelet renews the file.
             .header(AUTHORIZATION, format!("Bearer {}", read_account("token")?))

@@ -195,6 +195,7 @@ impl Opened {
         let config = Config {
             stops_after_crash: on_loss != Some(OnLoss::Continue),
             stops_after_eviction: on_loss == Some(OnLoss::Stop),
+            reports_to_authors: on_loss.is_none(),
             dirsync: options.dirsync,
             write_behind: options.write_behind,
             snapdir,

@@ -22,10 +22,10 @@ use super::{LocalNode, Mode, join};
 use crate::api;
 use crate::storage::files::{self, NodeFile};
 use crate::storage::osds::{OsdManager, OsdSet};
-use crate::storage::{LogOptions, Storage, etcd, random_u128, store};
+use crate::storage::{LogOptions, Storage, etcd, lost_replica, random_u128, store};
 use crate::thread::Thread;
 use anyhow::Context;
-use holdfast_fs_node::{Background, ClusterStatus, Condition, Health, Node, NodeDeps, Verdict, WorkerStatus};
+use holdfast_fs_node::{Background, ClusterStatus, Condition, Health, Node, NodeDeps, ReplicaGate, Verdict, WorkerStatus};
 use holdfast_meta_client::MetaService;
 use holdfast_meta_log::raft::Group;
 use holdfast_meta_server::{Deps, OpenError, Replica, Status};
@@ -110,9 +110,12 @@ impl Member {
         if storage.layout.lost_home().is_some() {
             rebuild_metadata(storage, log, &network, &map, &address).await?;
         }
+        let in_doubt = lost_replica::version_in_doubt(&storage.layout, storage.osds.disk())?.filter(|_| !log.accept_stale);
+        let gate = ReplicaGate::default();
+        let raft: Arc<dyn Network> = if in_doubt.is_some() { gate.around(network.clone()) } else { network.clone() };
         let open = async |mut deps: Deps| {
             (deps.log.node, deps.log.address) = (id.0, address.clone());
-            deps.log.group = Some(Group { heartbeats: control.handle.clone(), ..Group::new(network.clone()) });
+            deps.log.group = Some(Group { heartbeats: control.handle.clone(), ..Group::new(raft.clone()) });
             deps.config.session_lease = options.lease.unwrap_or(deps.config.session_lease);
             meta.handle.spawn(Replica::open(deps)).await.map_err(|e| OpenError::Refused(e.to_string()))?
         };
@@ -142,6 +145,16 @@ impl Member {
             config: holdfast_fs_node::Config::default(),
             seed: random_u128() as u64,
         });
+        if let (Some(version), Some(replica)) = (in_doubt, replica.clone()) {
+            let (client, dir) = (node.client().clone(), storage.layout.meta_dir());
+            control.handle.spawn(async move {
+                if !gate.open_if_current(&client, id, version).await {
+                    let why = format!("{} was replaced while its disk was away, so it must not vote", dir.display());
+                    tracing::error!("{why}; {}", lost_replica::RESTART);
+                    replica.fail(why);
+                }
+            });
+        }
         storage.read_snapshots_from(log, node.client().objects());
         network.set_authorizer(node.authorizer());
         let (backends, store) = (storage.layout.backends.clone(), storage.store.as_deref().map(store::Address::of));
@@ -231,7 +244,13 @@ impl Mode for Member {
     }
     fn run<'a>(&'a self, local: &'a OsdManager) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            futures::future::join3(osds::track_cluster(local, self), home::watch(self), super::topology::announce_zone(self)).await;
+            futures::future::join4(
+                osds::track_cluster(local, self),
+                home::watch(self),
+                home::copy_identity(self),
+                super::topology::announce_zone(self),
+            )
+            .await;
         })
     }
 

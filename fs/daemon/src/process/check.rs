@@ -23,7 +23,9 @@ pub fn check(options: &Options) -> anyhow::Result<String> {
     if let Some(plan) = recovery::Plan::examine(options)? {
         return Ok(format!("a startup would recover {}", plan.describe()));
     }
-    // With the mount, this would detach a dead one. Programs would then write into the directory below it.
+    if startup::homeless(options).is_some() {
+        return Ok("the --meta directory is missing or empty; a startup would restore it from the devices and the other nodes".into());
+    }
     let disk = RealDisk::new();
     let (layout, _, etcd, _) = startup::examine(options, None, &disk)?;
     if let Some(point) = options.mount.as_deref().map(usable_mount_point).transpose()?.flatten() {

@@ -109,10 +109,7 @@ impl Connection {
             None => join::read_token(token_file.as_deref(), Kind::Client)?.context("a remote mount needs --token-file")?,
         };
         if inherited.is_none() {
-            // That check clears a dead mount away, which must keep programs out of the directory until the cluster answers.
-            if !matches!(super::usable_mount_point(&point), Ok(None)) {
-                holdfast_fs_fuse::check_mountpoint(&options)?;
-            }
+            holdfast_fs_fuse::check_mountpoint(&options)?;
             cache::check(cache.as_ref(), Some(&point))?;
         }
         let cache = if inherited.is_none() { cache::Plan::claim(cache)? } else { cache.map(cache::Plan::unclaimed) };

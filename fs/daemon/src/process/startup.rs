@@ -2,7 +2,8 @@
 
 use crate::frontends::mount::keep_apart;
 use crate::node::member::Candidate;
-use crate::settings::Options;
+use crate::settings::{NetworkOptions, Options};
+use crate::storage::device_identity::Homeless;
 use crate::storage::{self, backends, etcd, format, sealing, store};
 use anyhow::{Context, bail, ensure};
 use holdfast_fs_fuse::MountOptions;
@@ -15,6 +16,12 @@ use holdfast_objstore_proto::meta::Owner;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+/// A node on block devices that has lost all of its directories. Writes nothing.
+pub fn homeless(args: &Options) -> Option<(Homeless, &NetworkOptions)> {
+    let network = args.network.as_ref()?;
+    Some((Homeless::find(&args.dirs, &args.meta)?, network))
+}
 
 /// Checks the directories and the backends against the flags. Writes nothing.
 pub fn examine(
@@ -59,6 +66,15 @@ pub fn examine(
     store.iter().try_for_each(|store| store.check(&layout, joins))?;
     storage::refuse(&mut layout, disk)?;
     ensure!(
+        layout.passed.is_none()
+            || args.accept_stale
+            || !layout.is_replicated()
+            || !layout.level.allows(holdfast_objstore_base::level::FormatLevel::V5),
+        "{} is stale: its OSDs belong to newer metadata. Bring back the newer directory, or move this one's contents away and {}; nothing was changed",
+        layout.home().display(),
+        storage::lost_replica::RESTART
+    );
+    ensure!(
         layout.passed.is_none() || args.accept_stale,
         "{} is stale: its OSDs belong to newer metadata. Bring back the newer directory, or start with --accept-stale, which \
          loses all later changes; nothing was changed",
@@ -70,8 +86,7 @@ pub fn examine(
         room::refuse_small(&layout, disk)?;
     }
     if let Some(m) = mount {
-        holdfast_fs_fuse::check_mountpoint(m)?;
-        keep_apart(&m.mountpoint.canonicalize().context("cannot resolve the mount point")?, &layout, disk)?;
+        keep_apart(&holdfast_fs_fuse::check_mountpoint(m)?, &layout, disk)?;
         if layout.fresh && !joins && recovered.is_none() && args.bucket.as_bytes() != holdfast_fs_node::HOME {
             bail!(
                 "there is no bucket {} to mount in a new cluster; start without --bucket and create it with `holdfast fs create`",

@@ -8,9 +8,11 @@ use anyhow::{Context, bail, ensure};
 use holdfast_meta_log::raft;
 use holdfast_meta_server::superblock::{self, Found};
 use holdfast_objstore_base::disk::Disk;
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::real::{self, RealDisk};
 use holdfast_objstore_host::layout::{self, Layout, State};
 use holdfast_objstore_host::room;
+use holdfast_objstore_proto::cluster::MapVersion;
 use holdfast_objstore_rpc::tls::TlsNetwork;
 use std::path::Path;
 use std::sync::Arc;
@@ -18,6 +20,24 @@ use std::sync::Arc;
 pub(crate) const RESTART: &str = "restart this node while the other voters run, and it copies the metadata from them";
 pub(super) const IF_MOST_ARE_LOST: &str = "If most voters have lost their metadata, keep all directories and run `holdfast cluster recover` \
     on one that has it, or else `holdfast admin meta restore`";
+
+/// Beside the directory `meta` of a replica that has replaced another: the version of the map that announced it.
+pub(super) const VERSION: &str = "replica.version";
+
+/// `None` for a replica that the operator has chosen in a restore or a recovery.
+fn version(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<Option<MapVersion>> {
+    let is_chosen = superblock::is_restored(disk, &layout.meta_dir())?;
+    Ok((!is_chosen).then(|| files::read(disk, &layout.home().join(VERSION)).unwrap_or_default()))
+}
+
+/// The replica's version, if a directory is absent that may hold a replacement for it.
+pub fn version_in_doubt(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<Option<MapVersion>> {
+    if has_replica(layout) && layout.present_dirs(disk).len() < layout.dirs.len() { version(layout, disk) } else { Ok(None) }
+}
+
+fn was_replaced(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<bool> {
+    Ok(version(layout, disk)?.zip(files::load_map(layout, disk)).is_some_and(|(began, map)| map.has_replaced(layout.node(), began)))
+}
 
 fn has_replica(layout: &Layout) -> bool {
     layout.is_replicated() && layout.has_metadata() && layout.backends.etcd.is_none()
@@ -35,7 +55,9 @@ fn is_lost(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<bool> {
     }
     let dir = layout.meta_dir();
     match superblock::inspect(disk, &dir)? {
-        Found::Ready(cluster) if cluster == layout.cluster.to_be_bytes() => Ok(!superblock::has_state(disk, &dir)),
+        Found::Ready(cluster) if cluster == layout.cluster.to_be_bytes() => {
+            Ok(!superblock::has_state(disk, &dir) || was_replaced(layout, disk)?)
+        }
         found @ (Found::Ready(_) | Found::Newer { .. }) => bail!("{} {}; nothing was changed", dir.display(), found.fault()),
         Found::Nothing | Found::HalfFormatted(_) | Found::HalfRebuilt(_) | Found::Foreign(_) | Found::Damaged(_) => Ok(true),
     }
@@ -54,7 +76,7 @@ pub fn obstacle(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<Option<Strin
     if layout.fresh || !is_lost(layout, disk)? || real::runtime::block_on(has_other_leader(layout, disk))?? {
         return Ok(None);
     }
-    let lost = format!("{} is missing or empty, or damaged", layout.lost_home().unwrap_or(layout.home()).join("meta").display());
+    let lost = format!("{} is missing or empty, damaged or outdated", layout.lost_home().unwrap_or(layout.home()).join("meta").display());
     let has_other_voters =
         files::load_map(layout, disk).is_some_and(|map| map.nodes.iter().any(|(id, node)| node.voter && *id != layout.node()));
     ensure!(
@@ -74,13 +96,25 @@ async fn has_other_leader(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<bo
     Ok(found)
 }
 
+async fn announce(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<MapVersion> {
+    let map = files::load_map(layout, disk).context("this node has no cluster map")?;
+    let network = TlsNetwork::at_level(&files::load_identity(layout, disk)?.identity, layout.level.clone())?;
+    let announced = holdfast_fs_node::announce_replacement(network.clone(), layout.node(), map).await;
+    network.shutdown();
+    announced.with_context(|| format!("cannot tell the other voters that this node has lost its metadata; {RESTART}"))
+}
+
 /// Replaces a lost replica by an empty one. There was no [`obstacle`], and the directories are locked. Blocks.
 pub fn replace(layout: &mut Layout, disk: &RealDisk) -> anyhow::Result<()> {
     if !is_lost(layout, disk)? {
         return Ok(());
     }
+    let announced = if layout.level.allows(FormatLevel::V5) { Some(real::runtime::block_on(announce(layout, disk))??) } else { None };
     // Before the directory becomes the home: it may hold an older replica, which must never vote.
     set_aside(disk, layout.home())?;
+    if let Some(version) = announced {
+        disk.write_small(&layout.home().join(VERSION), &files::encode(&version)?, 0o600)?;
+    }
     if layout.lost_home().is_some() {
         layout.found_home();
         layout.write(disk, State::Ready)?;

@@ -54,7 +54,7 @@ pub fn transfer(osds: &OsdSet, to: usize) -> anyhow::Result<()> {
     if layout.backends.etcd.is_none() {
         mirror::reassign(disk, &target.join(INCOMING).join("wal"), to as Place).map_err(anyhow::Error::msg)?;
     }
-    for name in ["credentials", files::IDENTITY, files::MAP, witness::HISTORY] {
+    for name in ["credentials", files::IDENTITY, files::MAP, witness::HISTORY, lost_replica::VERSION] {
         credentials::spread(disk, &layout.home().join(name), &[target])?;
     }
     disk.sync_dir(target)?;

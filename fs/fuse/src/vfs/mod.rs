@@ -201,9 +201,11 @@ impl VfsAdapter {
     fn on_file(&self, c: Context, op: Op) -> Answer<'_> {
         let vfs = &*self.vfs;
         match op {
-            Op::Fsync(o) => later(async move { empty(vfs.fsync(handle(o.handle), o.datasync).await) }),
+            Op::Fsync(o) => later(async move {
+                empty(vfs.fsync(handle(o.handle), o.datasync).await.inspect_err(|error| vfs.author_has_heard(c.pid, *error)))
+            }),
             Op::Flush(o) => later(async move {
-                let flushed = vfs.flush(handle(o.handle)).await;
+                let flushed = vfs.flush_for(c.pid, handle(o.handle)).await;
                 vfs.closed_by(handle(o.handle), o.lock_owner.0);
                 vfs.close_locks(node(o.ino), o.lock_owner.0).await;
                 vfs.announce_close(node(o.ino), handle(o.handle)).await;
@@ -262,17 +264,29 @@ impl VfsAdapter {
             Op::Removexattr(o) => later(async move { empty(self.removexattr(caller, o).await) }),
             Op::Fallocate(o) => later(async move { empty(self.fallocate(caller, o).await) }),
             Op::CopyFileRange(o) => later(async move { reply(self.copy_file_range(caller, o).await, Reply::Written) }),
-            Op::Create(o) => later(async move { reply(self.create(caller, o).await, translate::created) }),
+            Op::Create(o) => later(async move { reply(vfs.authored(c.pid, self.create(caller, o), |_| None).await, translate::created) }),
             Op::Tmpfile(o) => later(async move { reply(self.tmpfile(caller, o).await, translate::created) }),
-            Op::Mknod(o) => later(async move { reply(self.mknod(caller, o).await, |e| Reply::Entry(entry(&e))) }),
-            Op::Mkdir(o) => later(async move { reply(self.mkdir(caller, o).await, |e| Reply::Entry(entry(&e))) }),
-            Op::Symlink(o) => {
-                later(async move { reply(vfs.symlink(caller, node(o.parent), o.name, o.target).await, |e| Reply::Entry(entry(&e))) })
+            Op::Mknod(o) => {
+                later(
+                    async move { reply(vfs.authored(c.pid, self.mknod(caller, o), |e| Some(e.attr.node)).await, |e| Reply::Entry(entry(&e))) },
+                )
             }
+            Op::Mkdir(o) => {
+                later(
+                    async move { reply(vfs.authored(c.pid, self.mkdir(caller, o), |e| Some(e.attr.node)).await, |e| Reply::Entry(entry(&e))) },
+                )
+            }
+            Op::Symlink(o) => later(async move {
+                reply(vfs.authored(c.pid, vfs.symlink(caller, node(o.parent), o.name, o.target), |e| Some(e.attr.node)).await, |e| {
+                    Reply::Entry(entry(&e))
+                })
+            }),
             Op::Readlink(o) => later(async move { reply(vfs.readlink(node(o.ino)).await, Reply::data) }),
-            Op::Link(o) => {
-                later(async move { reply(vfs.link(node(o.ino), node(o.new_parent), o.new_name).await, |e| Reply::Entry(entry(&e))) })
-            }
+            Op::Link(o) => later(async move {
+                reply(vfs.authored(c.pid, vfs.link(node(o.ino), node(o.new_parent), o.new_name), |e| Some(e.attr.node)).await, |e| {
+                    Reply::Entry(entry(&e))
+                })
+            }),
             Op::Unlink(o) => later(async move { empty(vfs.unlink(node(o.parent), o.name).await) }),
             Op::Rmdir(o) => later(async move { empty(vfs.rmdir(node(o.parent), o.name).await) }),
             Op::Rename(o) => later(async move {
@@ -283,7 +297,9 @@ impl VfsAdapter {
                     new_name: o.new_name,
                     flags: o.flags & !libc::RENAME_WHITEOUT,
                 };
-                empty(if args.flags == o.flags { vfs.rename(args).await } else { vfs.rename_with_whiteout(caller, args).await })
+                let is_plain = args.flags == o.flags;
+                let rename = async { if is_plain { vfs.rename(args).await } else { vfs.rename_with_whiteout(caller, args).await } };
+                empty(vfs.authored(c.pid, rename, |()| None).await)
             }),
             Op::Statfs(o) => later(async move { Reply::Statfs(translate::statfs(&vfs.statfs_at(node(o.ino)).await)) }),
             _ => Answer::Ready(Reply::Err(libc::ENOSYS)),

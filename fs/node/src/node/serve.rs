@@ -114,6 +114,10 @@ impl Node {
             (Call::History(testimony), Peer::Node(from)) => Ok(Reply::History(self.testify(from, testimony).await)),
             (Call::Permit { token, question }, _) => self.permit(leader?, token, question).await.map(Reply::Permit),
             (Call::ReserveStop, _) => Ok(Reply::Manager(manager::Answer::Obstacles(self.reserve_own_stop().await?))),
+            (Call::StoreMap, _) => {
+                let stored = tokio::time::timeout(WATCH_WAIT, self.stored.until(|stored| (*stored >= known).then_some(Reply::Done))).await;
+                stored.map_err(|_| Error::Unavailable("the map is not stored yet".into()))
+            }
             (Call::StopClaim, _) => Ok(Reply::StopClaim(self.stop_reservation.claim())),
             (Call::Reports, _) => Ok(Reply::Reports(self.machine.osds().into_iter().map(LocalOsd::report).collect())),
             (Call::Heartbeat(heartbeat), Peer::Node(from)) if leader.is_err() => {

@@ -20,7 +20,9 @@ impl Vfs {
     /// [`Vfs::fsyncdir`] for a request of the kernel. It reports a loss to each program that may have made the changes.
     pub async fn fsyncdir_for(&self, caller: Caller, node: NodeId) -> Result<()> {
         let synced = self.fsyncdir(node).await;
-        synced.and(self.report_directory_loss(self.ino_of(node), caller.pid).await)
+        synced
+            .and(self.report_directory_loss(self.ino_of(node), caller.pid).await)
+            .inspect_err(|error| self.author_has_heard(caller.pid, *error))
     }
 
     /// Commits all queued changes. Reports once if changes in this directory were lost.

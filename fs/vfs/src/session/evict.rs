@@ -45,6 +45,10 @@ impl Vfs {
                 }
             }
             let mut st = inode.state.lock();
+            // A write-back may have met the end of the session first.
+            if let Some(thread) = st.author.take().filter(|_| lost || st.errors.is_unseen()) {
+                self.author_has_lost(thread);
+            }
             if lost && st.updated_ns() == 0 {
                 st.errors.lost_ns = self.clock.boot_ns();
             }

@@ -17,6 +17,7 @@
 {{- end }}
 {{- $own := list "--host" "--advertise" "--listen" "--s3" "--metrics" "--init" "--token-file" }}
 {{- $own = concat $own (compact (list (and $storage.memory "--memory") (ternary "--osds" "--format-devices" (not $storage.devices.count)))) }}
+{{- $own = concat $own (compact (list (and $storage.zoneLabel "--zone"))) }}
 {{- range $storage.extraArgs }}
 {{- if has (regexFind "^[^= ]*" .) $own }}
 {{- fail (printf "storage.extraArgs has %s, which the chart sets itself" .) }}

@@ -2,6 +2,7 @@
 {{- $name := include "holdfast.name" . }}
 {{- $storage := .Values.storage }}
 {{- $devices := until (int $storage.devices.count) }}
+{{- $zoneLabel := and (include "holdfast.hasNewFlags" .) $storage.zoneLabel }}
 {{- $isRedundant := gt (int $storage.replicas) 1 }}
 {{- if and .Values.driver.enabled .Values.storageClass.create .Values.storageClass.default (not $storage.storageClassName) }}
 {{- fail "storageClass.default needs storage.storageClassName, because the nodes cannot store their data on Holdfast" }}
@@ -42,6 +43,11 @@ spec:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution: [{weight: 100, podAffinityTerm: {{ toJson $term }}}]
       {{- end }}
+      {{- with $zoneLabel }}
+      # DoNotSchedule would keep the pods off all machines without the label.
+      topologySpreadConstraints:
+        - {maxSkew: 1, topologyKey: {{ quote . }}, whenUnsatisfiable: ScheduleAnyway, labelSelector: {{ toJson $term.labelSelector }}}
+      {{- end }}
       securityContext:
         runAsNonRoot: true
         runAsUser: 7400
@@ -66,6 +72,15 @@ spec:
           env: [{name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}]
           resources: {{ toJson .Values.driver.resources }}
           volumeMounts: [{name: tokens, mountPath: /tokens}, {name: data, mountPath: /data}]
+        {{- if $zoneLabel }}
+        - name: fetch-zone
+          {{- include "holdfast.image" . | nindent 10 }}
+          {{- include "holdfast.unprivileged" . | nindent 10 }}
+          args: [csi, fetch-zone, --data=/data/node, --machine=$(MACHINE), --label={{ $zoneLabel }}, --output=/tokens/zone]
+          env: [{name: MACHINE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}]
+          resources: {{ toJson .Values.driver.resources }}
+          volumeMounts: [{name: tokens, mountPath: /tokens}, {name: data, mountPath: /data}]
+        {{- end }}
       containers:
         - name: holdfast
           {{- include "holdfast.image" . | nindent 10 }}
@@ -80,6 +95,12 @@ spec:
               elif ! test -e /tokens/node.token; then
                 set -- "$@" --init
               fi
+              {{- if $zoneLabel }}
+              if test -s /tokens/zone; then
+                read -r zone < /tokens/zone
+                set -- "$@" "--zone=$zone"
+              fi
+              {{- end }}
               exec holdfast up "$@"
             - holdfast
           args:
@@ -197,6 +218,24 @@ spec:
         storageClassName: {{ quote . }}
         {{- end }}
     {{- end }}
+{{- if $zoneLabel }}
+{{- $role := printf "%s-%s-zones" .Release.Namespace $name }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: {{ $role }}
+  labels: {{- include "holdfast.labels" (list . "storage") | nindent 4 }}
+rules: [{apiGroups: [""], resources: [nodes], verbs: [get]}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: {{ $role }}
+  labels: {{- include "holdfast.labels" (list . "storage") | nindent 4 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $role }}}
+subjects: [{kind: ServiceAccount, name: {{ $name }}-storage, namespace: {{ .Release.Namespace | quote }}}]
+{{- end }}
 {{- if $isRedundant }}
 ---
 apiVersion: policy/v1

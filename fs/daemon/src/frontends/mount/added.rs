@@ -5,7 +5,7 @@ use super::restart::{self, Inherited};
 use super::{Mount, Plan, Server};
 use crate::frontends::Backend;
 use crate::storage::osds::OsdSet;
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use holdfast_fs_fuse::MountOptions;
 use holdfast_fs_vfs::MountGroup;
 use holdfast_objstore_base::BoxFuture;
@@ -212,11 +212,7 @@ async fn add(mounts: Arc<Mounts>, new: NewMount, serve_admin: ServeAdmin) -> any
 
 /// Returns the options with a canonical mount point. Blocks.
 fn check_point(mounts: &Mounts, mut options: MountOptions) -> anyhow::Result<MountOptions> {
-    holdfast_fs_fuse::check_mountpoint(&options)?;
-    let point = match options.automount_link {
-        Some(_) => options.mountpoint.clone(),
-        None => options.mountpoint.canonicalize().context("cannot resolve the mount point")?,
-    };
+    let point = holdfast_fs_fuse::check_mountpoint(&options)?;
     super::keep_apart(&point, &mounts.osds.layout(), mounts.osds.disk())?;
     // The data thread would wait for itself when it aborts a mount below another.
     for other in mounts.list().into_iter().map(|mount| mount.canonical_point).filter(|other| *other != point) {

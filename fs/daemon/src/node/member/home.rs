@@ -1,9 +1,10 @@
 //! Watches the directory with a member's replica. The replica leaves a disk that is being retired, and stops if its files are gone.
 
 use super::Member;
-use crate::storage::{mirrors, relocation};
+use crate::storage::{device_identity, mirrors, relocation};
 use anyhow::ensure;
 use holdfast_meta_server::superblock::{self, Found};
+use holdfast_objstore_base::level::FormatLevel;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
@@ -30,6 +31,28 @@ pub async fn watch(member: &Member) {
                 next_move = Instant::now() + PAUSE_MIN.max(begun.elapsed() * PAUSE_FACTOR);
             }
         }
+    }
+}
+
+/// Keeps the node's identity on its block devices. Runs until it is dropped.
+pub async fn copy_identity(member: &Member) {
+    let (osds, mut stored) = (&member.machine.osds, None);
+    while osds.layout().is_on_devices() {
+        let devices =
+            Vec::from_iter(osds.list().iter().filter(|osd| osd.was_open() && osd.failure().is_none()).map(|osd| osd.path.clone()));
+        let (layout, file, mut pause) = (osds.layout(), member.machine.file.lock().clone(), POLL_INTERVAL);
+        // The epoch changes when a device is formatted again.
+        let wanted = device_identity::encode(file, &member.map()).ok().map(|bytes| (bytes, devices, layout.epoch));
+        if let Some((bytes, devices, _)) = wanted.clone().filter(|_| wanted != stored && layout.level.allows(FormatLevel::V5)) {
+            let set = osds.clone();
+            if spawn_blocking(move || device_identity::store(set.disk(), &devices, bytes)).await.unwrap_or(false) {
+                stored = wanted;
+            } else {
+                tracing::warn!("a device has no current copy of this node's identity");
+                pause = PAUSE_MIN;
+            }
+        }
+        tokio::time::sleep(pause).await;
     }
 }
 
