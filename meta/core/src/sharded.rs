@@ -65,6 +65,18 @@ pub(crate) fn list(tx: &mut Tx, span: StripeId) -> Result<(), StateError> {
     Ok(())
 }
 
+/// Whether the row with this key, without its family, names every stripe of its span that has shards.
+pub(crate) fn is_complete(kv: &dyn KvRead, key: &[u8], listed: &Sharded) -> Result<bool, StateError> {
+    let Ok(first) = key.try_into().map(StripeId::from_bytes) else { return Ok(false) };
+    let mut is_complete =
+        first == first_of(first) && listed.0.is_sorted_by(|a, b| a < b) && listed.0.iter().all(|at| u64::from(*at) < SPAN_IDS);
+    for (_, value) in rows(kv, &keys::stripe(first), &key_after(last_of(first)), usize::MAX)? {
+        let record: StripeRecord = decode(&value)?;
+        is_complete &= !record.has_shards() || listed.contains(record.meta.id);
+    }
+    Ok(is_complete)
+}
+
 fn is_empty(kv: &dyn KvRead, span: StripeId) -> Result<bool, StateError> {
     Ok(rows(kv, &keys::stripe(first_of(span)), &key_after(last_of(span)), 1)?.is_empty())
 }

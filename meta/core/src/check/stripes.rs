@@ -117,6 +117,12 @@ pub(super) fn check(r: &mut Report, mut claims: Claims, inodes: u64) {
     protection.finish(r);
     r.count::<Balance>(keys::BALANCE);
     r.count::<holdfast_objstore_proto::scrub::ScrubRecord>(keys::SCRUBS);
+    r.count::<holdfast_objstore_proto::scan::CompactionCursor>(keys::COMPACTION_CURSOR);
+    r.count::<crate::worn::Listed>(keys::WORN);
+    r.each(keys::SHARDED, |r, key, listed: crate::sharded::Sharded| {
+        let is_complete = crate::sharded::is_complete(r.kv, key, &listed).unwrap_or(false);
+        r.expect(is_complete, || format!("the list of the span {key:02x?} lacks a stripe with shards"));
+    });
     r.each(keys::SPAN, |r, key, summary: SpanSummary| {
         let matches = key == summary.first.to_bytes() && crate::scans::matches_records(r.kv, &summary).unwrap_or(false);
         r.expect(matches, || format!("the summary of the span at {} contradicts its stripes", summary.first));

@@ -1,9 +1,10 @@
 //! Finds the devices that are slow or have defects, and keeps new shards off them.
 //!
-//! Fault tolerance comes first: an impaired OSD is passed over only for one that spreads the stripe as well.
+//! Fault tolerance comes first: an impaired OSD is passed over only for one that places the stripe as well, zones and classes included.
 
 use super::Cluster;
-use super::slot::Slots;
+use super::slot::{Slot, Slots};
+use super::topology::Policy;
 use crate::Impairment;
 use holdfast_objstore_ec::placement::{Candidate, place_one, without};
 use holdfast_objstore_proto::shard::OsdProfile;
@@ -43,7 +44,7 @@ fn judge(profiles: &[OsdProfile]) -> Vec<Option<Impairment>> {
 }
 
 /// Replaces the impaired `homes` of a new stripe with other `candidates`.
-pub(super) fn replace(id: StripeId, homes: &mut [OsdId], candidates: &[Candidate], slots: &Slots) {
+pub(super) fn replace(id: StripeId, homes: &mut [OsdId], candidates: &[Candidate], slots: &Slots, policy: Option<Policy>) {
     if candidates.len() == homes.len() {
         return;
     }
@@ -53,9 +54,10 @@ pub(super) fn replace(id: StripeId, homes: &mut [OsdId], candidates: &[Candidate
             continue;
         }
         let others = without(homes.iter().map(|osd| slot(*osd).site), shard);
-        let sharing = slot(homes[shard]).site.sharing(&others);
-        let is_as_good =
-            |c: &Candidate| !homes.contains(&c.osd) && slot(c.osd).impairment().is_none() && c.site.sharing(&others) <= sharing;
+        let cost = policy.map(|policy| policy.instead_of(&Vec::from_iter(homes.iter().map(|osd| slot(*osd).clone())), shard));
+        let rank = |home: &Slot| (cost.as_ref().map(|cost| cost(home).ok_or(())), home.site.sharing(&others));
+        let present = rank(slot(homes[shard]));
+        let is_as_good = |c: &Candidate| !homes.contains(&c.osd) && slot(c.osd).impairment().is_none() && rank(slot(c.osd)) <= present;
         let spares: Vec<Candidate> = candidates.iter().copied().filter(is_as_good).collect();
         if let Some(spare) = place_one(id, &others, &spares).first() {
             homes[shard] = *spare;

@@ -100,7 +100,7 @@ impl Cluster {
             Some(policy) => policy.rule.place(id, &candidates, |osd| policy.position(&slot(&osd))),
             None => place(id, code, &candidates),
         };
-        super::impaired::replace(id, &mut homes, &candidates, known_slots);
+        super::impaired::replace(id, &mut homes, &candidates, known_slots, policy);
         match known.origin {
             Some(Hint { inode, chunk, .. }) => {
                 follow_file(inode.0, u64::from(chunk) * CHUNK_BYTES / u64::from(shard_bytes(code, len)), &mut homes)

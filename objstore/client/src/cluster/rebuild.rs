@@ -245,9 +245,8 @@ impl Cluster {
         if let Some(cost) = self.policy_of(stripe).map(|policy| policy.instead_of_stored(stripe, &slots, shard)) {
             // Only a lost shard, which has no limit, may go where the stripe survives less.
             homes.retain(|home| host_max == usize::MAX || cost(home).is_some());
-            homes.sort_by_cached_key(|home| cost(home).ok_or(()));
-        }
-        if homes.first().is_some_and(|home| home.impairment().is_some()) {
+            homes.sort_by_cached_key(|home| (cost(home).ok_or(()), home.has_defects(), home.impairment().is_some()));
+        } else if homes.first().is_some_and(|home| home.impairment().is_some()) {
             homes.sort_by_cached_key(|home| (home.site.sharing(&others), home.has_defects(), home.impairment().is_some()));
         }
         homes
@@ -298,10 +297,12 @@ impl Cluster {
     /// A shard, as a bit, that can leave a device with defects without a loss of fault tolerance. Any other follows after its move.
     pub(super) fn rescuable_shard(&self, stripe: &StripeMeta, slots: &Slots) -> u64 {
         let can_leave = |shard: &usize| {
-            let best = || self.homes_for(stripe, *shard, slots.host_max(stripe.code), Reserve::Keep).into_iter().next();
+            let Some(own) = slots.get(stripe.osds[*shard]).filter(|own| own.has_defects()) else { return false };
+            let best = self.homes_for(stripe, *shard, slots.host_max(stripe.code), Reserve::Keep).into_iter().next();
             let others = placement::without((0..stripe.osds.len()).map(|i| slots.site_of(stripe, i)), *shard);
-            let own = slots.get(stripe.osds[*shard]).filter(|own| own.has_defects());
-            own.is_some_and(|own| best().is_some_and(|to| to.osd != own.osd && to.site.sharing(&others) <= own.site.sharing(&others)))
+            let cost = self.policy_of(stripe).map(|policy| policy.instead_of_stored(stripe, slots, *shard));
+            let rank = |home: &Slot| (cost.as_ref().map(|cost| cost(home).ok_or(())), home.site.sharing(&others));
+            best.is_some_and(|to| to.osd != own.osd && rank(&to) <= rank(own))
         };
         (0..stripe.osds.len()).find(can_leave).map_or(0, |shard| 1 << shard)
     }

@@ -1,6 +1,7 @@
 //! Decides from a stripe's counts per host that no shard has a better place. A scan asks this for every record.
 //!
 //! The counts only ever prove that nothing should move. Every other stripe gets the full search.
+//! They know neither zones nor classes. A stripe that those concern has the shortcut of its [`super::topology::Policy`].
 
 use super::Cluster;
 use super::slot::Slots;
@@ -14,6 +15,7 @@ pub(super) struct Spread<'a> {
     cluster: &'a Cluster,
     slots: Arc<Slots>,
     counts: Counts,
+    has_zones: bool,
     defective: Vec<OsdId>,
 }
 
@@ -22,12 +24,13 @@ impl<'a> Spread<'a> {
         let slots = cluster.slots();
         let counts = Counts::new(slots.list.iter().map(|slot| (slot.osd, slot.site, !slot.leaving() && slot.failure().is_none())));
         let defective = slots.list.iter().filter(|slot| slot.has_defects()).map(|slot| slot.osd).collect();
-        Spread { cluster, slots, counts, defective }
+        Spread { cluster, slots, counts, has_zones: !cluster.current_topology().zones.is_empty(), defective }
     }
 
     /// The shards that should move, as bits.
     pub fn crowded(&mut self, stripe: &StripeMeta) -> u64 {
-        let crowded = if self.counts.is_even(&stripe.osds) { 0 } else { self.cluster.crowded_shards(stripe) };
+        let is_even = !self.has_zones && self.counts.is_even(&stripe.osds) && self.cluster.stripe_class(stripe).is_none();
+        let crowded = if is_even { 0 } else { self.cluster.crowded_shards(stripe) };
         let is_endangered = crowded == 0 && self.defective.iter().any(|osd| stripe.osds.contains(osd));
         if is_endangered { self.cluster.rescuable_shard(stripe, &self.slots) } else { crowded }
     }
