@@ -12,6 +12,8 @@ mod format;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 pub mod image;
+#[cfg(any(test, feature = "testing"))]
+pub mod many_files;
 mod metrics;
 mod service;
 mod state;

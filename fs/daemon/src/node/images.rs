@@ -12,11 +12,14 @@ use holdfast_fs_node::locate_shards;
 use holdfast_meta_client::MetaError;
 use holdfast_meta_server::image::{Export, Unreadable};
 use holdfast_meta_server::superblock;
+use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_proto::meta::HoldChange;
 use holdfast_objstore_repair::Repair;
 use parking_lot::Mutex;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -32,6 +35,9 @@ const COMPLETION_WAIT: Duration = Duration::from_secs(600);
 
 /// A larger block of a backup is sent in pieces, so that each fits a message between nodes.
 const PIECE_BYTES_MAX: usize = 4 << 20;
+
+/// A backup is never abandoned for less growth of the database than this.
+const GROWTH_BYTES_MIN: u64 = 1 << 30;
 
 /// Names in one answer of `unreadable`.
 const UNREADABLE_MAX: usize = 10_000;
@@ -79,7 +85,7 @@ async fn begin(r: api::BeginBackupRequest, node: &LocalNode) -> Result<api::Begi
     let (head, start) = (export.head().clone(), export.start());
     let id = head.wall_ns;
     *images.open.lock() = Some(Open { id, export: Some((export, Vec::new())), pieces: 0, hold: guard });
-    tokio::spawn(let_go(images.clone(), id));
+    tokio::spawn(let_go(images.clone(), id, node.storage.osds.layout().meta_dir()));
     Ok(api::BeginBackupReply { id, applied: head.applied, wall_ns: head.wall_ns, hold, expires_ns, data: start })
 }
 
@@ -118,14 +124,30 @@ async fn more(r: api::ReadBackupRequest, node: &LocalNode) -> Result<api::ReadBa
     }
 }
 
+/// The bytes that the database occupies, and the free bytes of its device. `None` if the device does not answer.
+async fn database_space(dir: &Path) -> Option<(u64, u64)> {
+    let dir = dir.to_path_buf();
+    let ask = move || Some((std::fs::metadata(superblock::state_path(&dir)).ok()?.blocks() * 512, RealDisk::new().space(&dir).ok()?.free));
+    tokio::time::timeout(IDLE, tokio::task::spawn_blocking(ask)).await.ok()?.ok()?
+}
+
 /// Drops a backup whose client went away, which releases its hold.
-async fn let_go(images: Arc<Images>, id: u64) {
-    let mut seen = None;
+///
+/// The database reuses no freed page during a backup. One that has thereby taken three quarters of the free space is dropped too.
+async fn let_go(images: Arc<Images>, id: u64, dir: PathBuf) {
+    let (mut seen, at_start) = (None, database_space(&dir).await);
     loop {
         tokio::time::sleep(IDLE).await;
+        let fills_device = match (at_start, database_space(&dir).await) {
+            (Some((before, _)), Some((now, free))) => now.saturating_sub(before) > GROWTH_BYTES_MIN.max(free.saturating_mul(3)),
+            _ => false,
+        };
         let mut open = images.open.lock();
         match open.as_ref().filter(|o| o.id == id) {
-            Some(o) if seen == Some(o.pieces) => {
+            Some(o) if seen == Some(o.pieces) || fills_device => {
+                if fills_device {
+                    tracing::warn!("a metadata backup was abandoned, because the database would fill {} before it ends", dir.display());
+                }
                 *open = None;
                 return;
             }

@@ -20,6 +20,7 @@ mod locks;
 mod machine;
 mod packs;
 mod protection;
+mod recovery;
 mod remote;
 mod restart;
 mod rig;

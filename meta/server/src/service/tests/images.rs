@@ -16,7 +16,7 @@ use std::sync::Arc;
 const CLUSTER: [u8; 16] = [9; 16];
 const DIR: &str = "meta";
 
-fn log_config(seed: u128) -> raft::Config {
+pub(super) fn log_config(seed: u128) -> raft::Config {
     let mut c = raft::Config::new(seed, false);
     c.log.segment_bytes = 256 << 10;
     c.checkpoint_bytes = 128 << 10;
