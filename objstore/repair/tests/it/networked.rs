@@ -9,6 +9,7 @@ mod protocol;
 mod rationing;
 mod reencoding;
 mod wide;
+mod zones;
 
 use crate::rig::{BUCKET, CODE, Kept, Map};
 use crate::throttled::Throttled;
