@@ -1,11 +1,13 @@
 //! `holdfast top`: samples a process at intervals, and shows the differences.
 
+mod contended;
 mod frame;
 mod names;
 mod screen;
 
 use crate::args::Top;
 use crate::signals::Signals;
+use contended::Contended;
 use frame::Frame;
 use holdfast_fs_daemon::admin::client::Client;
 use holdfast_fs_daemon::api;
@@ -36,14 +38,16 @@ pub async fn run(args: Top) -> anyhow::Result<()> {
 async fn watch(mut process: Client, args: &Top, show: impl Fn(&Frame) -> std::io::Result<()>) -> anyhow::Result<()> {
     let place = args.data.target()?.to_string();
     let mut before = process.activity().await?;
+    let mut contended = Contended::default();
     for _ in 0..args.count.unwrap_or(u64::MAX) {
         let next = Instant::now() + args.interval;
         // The leader measures for half a second. A remote mount, or a node without a leader, shows no clients.
         let clients = timeout_at(next + args.interval / 2, process.call(api::ListClientsRequest {})).await;
         let clients = clients.ok().and_then(Result::ok).unwrap_or_default().clients;
+        let contended = if clients.is_empty() { Vec::new() } else { contended.rows(&mut process).await };
         sleep_until(next).await;
         let now = process.activity().await?;
-        show(&Frame::new(&place, &before, &now, &clients))?;
+        show(&Frame::new(&place, &before, &now, &clients, contended))?;
         before = now;
     }
     Ok(())

@@ -15,6 +15,8 @@ use std::time::Duration;
 
 /// The limit on each of the listed holders, waiters and recalls.
 const ROWS_MAX: usize = 1000;
+/// More than any screen shows.
+const CONTENDED_MAX: usize = 100;
 const RECALL_OVERDUE: Duration = Duration::from_secs(1);
 const EVICTION_WAIT: Duration = Duration::from_secs(2);
 
@@ -114,4 +116,26 @@ async fn locks(_: api::ListLocksRequest, node: &LocalNode) -> Result<api::ListLo
         api::Recall { session, host, address, token, token_name, scope, inode, bucket, path, raw_path, age_ms: milliseconds(recall.age) }
     });
     Ok(api::ListLocksReply { locks: locks.collect(), recalls: recalls.collect(), omitted: omitted as u64 })
+}
+
+call!(api::ListContendedRequest, Leader, contended, |_| Need::ReadCluster.reading());
+async fn contended(r: api::ListContendedRequest, node: &LocalNode) -> Result<api::ListContendedReply> {
+    let service = node.mode.leading()?.service.clone();
+    let mut contended = Vec::from_iter(service.contended());
+    contended.sort_by_key(|(_, sessions)| std::cmp::Reverse(sessions.len()));
+    contended.truncate(CONTENDED_MAX);
+    let wanted = BTreeSet::from_iter(contended.iter().map(|(ino, _)| *ino).filter(|ino| r.locate.contains(&ino.0)));
+    let places = tokio::task::spawn_blocking(move || service.locate(&wanted)).await;
+    let mut places = places?.map_err(|e| format!("cannot read the metadata: {e}"))?;
+    let inodes = contended.into_iter().map(|(ino, sessions)| {
+        let place = places.remove(&ino).unwrap_or_default();
+        api::Contended {
+            inode: ino.0,
+            sessions: sessions.iter().map(SessionId::to_string).collect(),
+            bucket: place.bucket.as_deref().map(text),
+            path: place.path.as_deref().map(text),
+            raw_path: place.path.as_deref().and_then(api::raw),
+        }
+    });
+    Ok(api::ListContendedReply { inodes: inodes.collect() })
 }

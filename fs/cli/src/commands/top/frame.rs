@@ -1,5 +1,6 @@
 //! One update of `holdfast top`, as text.
 
+use super::contended::Contended;
 use super::names;
 use crate::commands::cache::hit_rate;
 use crate::commands::sessions::{host, rate};
@@ -23,6 +24,7 @@ pub struct Frame {
     operations: Vec<(Layer, Vec<String>)>,
     files: Rows,
     clients: Rows,
+    contended: Rows,
 }
 
 fn duration(us: u64) -> String {
@@ -43,7 +45,7 @@ fn per_second(bytes: u64, seconds: f64) -> String {
 }
 
 impl Frame {
-    pub fn new(place: &str, before: &Activity, now: &Activity, clients: &[api::Client]) -> Frame {
+    pub fn new(place: &str, before: &Activity, now: &Activity, clients: &[api::Client], contended: Rows) -> Frame {
         let seconds = now.at_ms.saturating_sub(before.at_ms).max(1) as f64 / 1000.0;
         let read = now.cache_read_bytes.saturating_sub(before.cache_read_bytes);
         let hits = (100 * now.cache_hit_bytes.saturating_sub(before.cache_hit_bytes)).checked_div(read);
@@ -59,10 +61,11 @@ impl Frame {
             operations: operations(before, now, seconds),
             files: files(before, now, seconds),
             clients: client_rows(clients),
+            contended,
         }
     }
 
-    /// With at most `operations` rows of operations, and `others` rows of files and of clients.
+    /// With at most `operations` rows of operations, and `others` rows in each further table.
     pub fn render(&self, operations: usize, others: usize) -> String {
         let mut shown = Vec::from_iter(self.operations.iter().take(operations).cloned());
         shown.sort_by_key(|(layer, _)| *layer);
@@ -70,7 +73,7 @@ impl Frame {
         let mut tables = vec![self.summary.clone(), render(&head, shown.into_iter().map(|(_, row)| row))];
         let file_head = [">READ", ">WRITTEN", "PROGRAM", "FILE"];
         let client_head = [">READ", ">WRITTEN", ">CALLS/S", "SESSION", "KIND", "HOST", "BUCKET"];
-        for (head, rows) in [(&file_head[..], &self.files), (&client_head[..], &self.clients)] {
+        for (head, rows) in [(&file_head[..], &self.files), (&client_head[..], &self.clients), (&Contended::HEAD[..], &self.contended)] {
             tables.extend((!rows.is_empty()).then(|| render(head, rows.iter().take(others).cloned())));
         }
         tables.join("\n")
