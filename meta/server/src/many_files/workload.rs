@@ -1,12 +1,13 @@
 //! The commands that a mount, the packer and the reapers commit for small files. Each file has six rows.
 
 use super::Result;
-use crate::state::State;
+use crate::state::{State, decode_reply, encode_request};
 use bytes::Bytes;
 use futures::executor::block_on;
 use holdfast_meta_core::limits::{REAP_CHUNKS_MAX, REAP_ORPHANS_MAX};
-use holdfast_meta_core::{SERVICE_EPOCH, SERVICE_SESSION, apply, read};
+use holdfast_meta_core::{SERVICE_EPOCH, SERVICE_SESSION, read};
 use holdfast_meta_log::raft::sole_member_tail;
+use holdfast_meta_log::{Entry, StateMachine};
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::{
@@ -157,10 +158,9 @@ impl Workload {
     fn apply(&mut self, state: &State, (session, epoch): (SessionId, SessionEpoch), seq: u64, command: Command) -> Result<Reply> {
         self.index += 1;
         block_on(state.room())?;
-        let reply = state.update(|layers| {
-            (layers.mark.applied, layers.mark.tail) = (self.index, sole_member_tail(NODE, self.index, NOW_NS));
-            apply(layers, self.index, NOW_NS, &Request { session, epoch, seq, acked: seq.saturating_sub(1), command })
-        })?;
+        let command = encode_request(&Request { session, epoch, seq, acked: seq.saturating_sub(1), command })?;
+        let replies = state.apply(&[Entry { index: self.index, now_ns: NOW_NS, command }], sole_member_tail(NODE, self.index, NOW_NS))?;
+        let reply = decode_reply(&replies[0])?;
         if let Reply::Error(error) = reply { Err(error.into()) } else { Ok(reply) }
     }
 }
