@@ -4,8 +4,8 @@ use super::{Broken, Bug, World, stuck};
 use crate::upkeep::Forgetful;
 use bytes::Bytes;
 use holdfast_fs_node::{
-    Admission, History, LevelStep, LocalOsd, Machine, Member, Node, NodeDeps, Refusal, Witness, WitnessFiles, announce,
-    refuse_beside_leader,
+    Admission, History, LevelStep, LocalOsd, Machine, Member, Node, NodeDeps, Refusal, ReplicaGate, Witness, WitnessFiles, announce,
+    announce_replacement, refuse_beside_leader,
 };
 use holdfast_meta_log::{Blocking, raft};
 use holdfast_meta_server::{self as meta, Replica, superblock};
@@ -15,7 +15,7 @@ use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::sim::SimDisk;
 use holdfast_objstore_client::remote::{ShardServer, planted};
 use holdfast_objstore_osd::{self as osd, FormatOptions, Osd};
-use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, Secrets};
+use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, NodeId, Secrets};
 use holdfast_objstore_proto::shard::ShardService;
 use holdfast_objstore_proto::{DeviceId, OsdId};
 use holdfast_objstore_repair::ScrubStore;
@@ -38,6 +38,8 @@ pub struct Host {
     pub seeds: Vec<String>,
     pub osd_disks: Vec<(OsdId, SimDisk)>,
     meta_disk: SimDisk,
+    /// Set for a host that lacks a disk which may hold a later replica: the version of its own replica.
+    pub replica_in_doubt: Option<MapVersion>,
     map: Arc<ClusterMap>,
     files: Arc<Files>,
     pub process: Option<(Arc<Node>, Arc<Hardware>)>,
@@ -65,6 +67,7 @@ impl Host {
             seeds: Vec::new(),
             osd_disks: Vec::new(),
             meta_disk,
+            replica_in_doubt: None,
             map: Arc::new(admission.map),
             files: Arc::default(),
             process: None,
@@ -112,7 +115,9 @@ impl Host {
         let (history, refusal) = self.files.0.lock().clone();
         let witness = Witness::new(self.files.clone(), history, refusal);
         announce(network.clone(), self.id, &self.member.address, ClusterMap::clone(&self.map), &witness).await.map_err(stuck)?;
-        let replica = if self.member.roles.meta { Some(self.open_replica(world, network.clone()).await?) } else { None };
+        let gate = ReplicaGate::default();
+        let raft: Arc<dyn Network> = if self.replica_in_doubt.is_some() { gate.around(network.clone()) } else { network.clone() };
+        let replica = if self.member.roles.meta { Some(self.open_replica(world, raft).await?) } else { None };
         let unconfirmed = replica.is_some() && superblock::is_restored(&self.meta_disk, Path::new(META_DIR)).map_err(stuck)?;
         if let Some(replica) = replica.as_ref().filter(|_| unconfirmed)
             && let Err(why) = refuse_beside_leader(&*network, self.id, &self.map, replica, &witness).await
@@ -151,6 +156,10 @@ impl Host {
             seed: world.draw(),
         });
         network.set_authorizer(node.authorizer());
+        if let Some(version) = self.replica_in_doubt {
+            let node = node.clone();
+            tokio::spawn(async move { gate.open_if_current(node.client(), node.id(), version).await });
+        }
         let planted = match world.bug {
             Some(Bug::BlindFlush) => Some(planted::Bug::BlindFlush),
             Some(Bug::UnfencedDrop) => Some(planted::Bug::UnfencedDrop),
@@ -182,6 +191,14 @@ impl Host {
             return meta::format_joining(disk, dir, CLUSTER.to_be_bytes(), log).await.map_err(stuck);
         }
         meta::format_rejoining(disk, dir, CLUSTER.to_be_bytes(), log).await.map_err(stuck)
+    }
+
+    /// The step of a startup that comes before it opens an empty replica. It needs a leader.
+    pub async fn announce_replacement(&mut self, world: &World) -> Result<(), Broken> {
+        let network = world.network.endpoint(&self.member.address, Peer::Node(self.id));
+        self.replica_in_doubt = Some(announce_replacement(network, self.id, ClusterMap::clone(&self.map)).await.map_err(stuck)?);
+        world.network.crash(&self.member.address);
+        Ok(())
     }
 
     /// The offline step of `cluster recover`.

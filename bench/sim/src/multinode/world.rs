@@ -224,6 +224,20 @@ impl World {
         Ok(())
     }
 
+    /// Restarts a host with an empty replica on another disk. Returns the host as it would be with only the former disk.
+    pub async fn replace_metadata(&self, host: usize) -> Result<HostCopy, Broken> {
+        self.power_off(host);
+        let mut former = self.copy(host);
+        former.0.replica_in_doubt.get_or_insert_default();
+        self.lose_metadata(host).await?;
+        let mut machine = self.host(host);
+        if self.bug != Some(Bug::ForgetfulVote) {
+            Box::pin(machine.announce_replacement(self)).await?;
+        }
+        self.hosts.borrow_mut().insert(host, machine);
+        self.power_on(host).await.map(|()| former)
+    }
+
     /// Copies the disks of a running or a stopped host.
     pub fn copy(&self, host: usize) -> HostCopy {
         self.trace.note(format_args!("h{host} is copied"));

@@ -61,6 +61,47 @@ fn a_voter_that_votes_at_once_is_caught() {
     assert_eq!(forget_a_commit(1, 3, Some(Bug::ForgetfulVote)).unwrap_err().why, "a leader lacks committed files");
 }
 
+/// A bare majority commits files. One of it returns with the disk that it had before, and meets only the voters that lack the files.
+fn return_with_a_replaced_disk(seed: u64, hosts: usize, bug: Option<Bug>) -> Result<(), Failure> {
+    simulate(seed, bug, false, async |world| {
+        world.build(hosts, 1, Code::new(1, 2)).await?;
+        await_voters(world, hosts).await?;
+        let (informed, behind, replaced) = (0..hosts / 2 + 1, hosts / 2 + 1..hosts, seed as usize % 2);
+        let former = world.replace_metadata(replaced).await?;
+        world.node(replaced).ready().await.unwrap();
+        await_voters(world, hosts).await?;
+        let (ledger, mount) = (Ledger::default(), world.mount("writer", "ledger").await?);
+        behind.clone().for_each(|host| world.power_off(host));
+        ledger.fill(&mount.vfs, 4).await?;
+        informed.clone().for_each(|host| world.power_off(host));
+        let latest = world.copy(replaced);
+        world.start_copy(replaced, &former).await?;
+        for host in behind.clone() {
+            world.power_on(host).await?;
+        }
+        sleep(Duration::from_secs(15)).await;
+        if behind.chain([replaced]).any(|host| world.node(host).leader().is_some()) {
+            return Err(("durability", "a leader lacks committed files".into()));
+        }
+        // With its latest disk, the host completes the same majority.
+        world.power_off(replaced);
+        world.start_copy(replaced, &latest).await?;
+        world.leader().await?;
+        for host in informed.filter(|host| *host != replaced) {
+            world.power_on(host).await?;
+        }
+        ledger.verify(world).await
+    })
+}
+
+#[test]
+fn a_replaced_disk_that_returns_does_not_vote() {
+    for (seed, hosts) in [(0, 3), (1, 5)] {
+        return_with_a_replaced_disk(seed, hosts, None).unwrap();
+    }
+    assert_eq!(return_with_a_replaced_disk(1, 3, Some(Bug::ForgetfulVote)).unwrap_err().why, "a leader lacks committed files");
+}
+
 #[test]
 fn a_voter_that_has_its_barrier_but_not_the_entries_does_not_vote() {
     let result = simulate(1, None, false, async |world| {
@@ -117,6 +158,7 @@ fn every_voter_can_lose_its_log_in_turn() {
 fn more_lost_logs() {
     for seed in 3..12 {
         lose_logs_in_turn(seed);
+        return_with_a_replaced_disk(seed, if seed < 7 { 3 } else { 5 }, None).unwrap();
         forget_a_commit(seed, if seed < 7 { 3 } else { 5 }, None).unwrap();
     }
 }
