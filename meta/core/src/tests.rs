@@ -18,6 +18,7 @@ mod namespace;
 mod objects;
 mod packs;
 mod posix;
+mod previous_check;
 mod quotas;
 mod reencoding;
 pub(crate) mod rng;
