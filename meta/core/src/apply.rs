@@ -80,7 +80,7 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         C::OpenSession { .. } => return Err(MetaError::NotPermitted.into()),
         _ if ctx.session == NOBODY => return Err(MetaError::Evicted.into()),
         _ if command.sender() == Sender::Service && !service => return Err(MetaError::NotPermitted.into()),
-        _ => {}
+        _ => crate::replication::check_command(tx, command)?,
     }
     match command {
         C::OpenSession { .. } | C::OpenLeasedSession { .. } | C::Batch(_) | C::ReapOrphans { .. } => Err(MetaError::NotPermitted.into()),
@@ -142,6 +142,7 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         C::SwapStripe { old, new } => stripes::swap(tx, ctx, old, new),
         C::Pack(p) => packs::pack(tx, ctx, p),
         C::Repack(change) => crate::repack::change(tx, ctx, change),
+C::Replication(bucket, change) => crate::replication::change(tx, ctx, *bucket, change),
         C::Relocate(r) => relocate::relocate(tx, ctx, r),
         C::Restage { inline } => packs::restage(tx, ctx, inline),
         C::RaiseIncarnation { at_least } => incarnation::raise(tx, *at_least),

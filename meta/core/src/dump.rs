@@ -105,6 +105,8 @@ families! {
     CHUNK "chunk" [U64("inode"), U32("chunk"), Maybe, U8("block")] chunk;
     ORPHAN "orphan" [U64("inode")] of::<Orphan>;
     XATTRS "xattrs" [U64("inode")] xattrs;
+    ORIGIN "origin" [U64("inode")] of::<holdfast_objstore_proto::replication::FileId>;
+    SOURCE_SETTINGS "source-settings" [U64("inode")] of::<holdfast_objstore_proto::replication::BucketSettings>;
     DENTRY "name" [U64("dir"), Name] of::<Dentry>;
     COOKIE "cookie" [U64("dir"), U64("cookie")] of::<CookieRecord>;
     STRIPE "stripe" [Stripe] of::<StripeRecord>;
@@ -171,6 +173,12 @@ families! {
     CENSUS "census" [] of::<crate::usage::census::Census>;
     QUOTA_LINKS "quota-links" [U64("inode"), U64("project")] of::<crate::quota::links::Links>;
     QUOTA_SWEEP "quota-sweep" [] of::<crate::quota::links::Sweep>;
+    SITE "site" [U32("bucket")] of::<crate::replication::Site>;
+    REPLICA "replica" [U32("bucket")] of::<crate::replication::Replica>;
+    ROUND "replica-round" [U32("bucket")] of::<crate::replication::Round>;
+    POINT "point" [U32("bucket"), U64("snapshot")] of::<crate::replication::Point>;
+    PINS "point-pins" [U32("bucket"), U64("token")] of::<crate::replication::Pins>;
+    LOCAL_FILE "local-file" [U32("bucket"), U64("site"), U64("origin")] of::<crate::replication::files::LocalFile>;
 }
 
 /// Adds to `line` the family of a row, what its key and its value say, and what is wrong with them.

@@ -21,6 +21,8 @@ pub(crate) const INFO: u8 = 0x21;
 pub(crate) const CHUNK: u8 = 0x22;
 pub(crate) const ORPHAN: u8 = 0x23;
 pub(crate) const XATTRS: u8 = 0x24;
+pub(crate) const ORIGIN: u8 = 0x2a;
+pub(crate) const SOURCE_SETTINGS: u8 = 0x2b;
 pub(crate) const DENTRY: u8 = 0x30;
 pub(crate) const COOKIE: u8 = 0x31;
 pub(crate) const STRIPE: u8 = 0x40;
@@ -89,6 +91,12 @@ pub(crate) const QUOTA_LINKS: u8 = 0xb5;
 pub(crate) const QUOTA_SWEEP: u8 = 0xb6;
 /// Occurs only inside the keys of saved rows.
 pub(crate) const ENDED_QUOTA: u8 = 0xb7;
+pub(crate) const SITE: u8 = 0xd0;
+pub(crate) const REPLICA: u8 = 0xd1;
+pub(crate) const ROUND: u8 = 0xd2;
+pub(crate) const POINT: u8 = 0xd3;
+pub(crate) const PINS: u8 = 0xd4;
+pub(crate) const LOCAL_FILE: u8 = 0xd5;
 
 /// Every family there is.
 pub(crate) const FAMILIES: &[u8] = &[
@@ -107,6 +115,8 @@ pub(crate) const FAMILIES: &[u8] = &[
     CHUNK,
     ORPHAN,
     XATTRS,
+    ORIGIN,
+    SOURCE_SETTINGS,
     DENTRY,
     COOKIE,
     STRIPE,
@@ -173,6 +183,12 @@ pub(crate) const FAMILIES: &[u8] = &[
     CENSUS,
     QUOTA_LINKS,
     QUOTA_SWEEP,
+    SITE,
+    REPLICA,
+    ROUND,
+    POINT,
+    PINS,
+    LOCAL_FILE,
 ];
 
 pub(crate) fn key(family: u8, parts: &[&[u8]]) -> Vec<u8> {

@@ -58,6 +58,7 @@ pub mod lease;
 pub mod limits;
 pub mod quota;
 pub mod read;
+pub mod replication;
 pub mod rights;
 pub mod rules;
 pub mod snapshot;

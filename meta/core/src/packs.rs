@@ -7,7 +7,7 @@
 
 mod shared;
 
-pub(crate) use shared::claim_member;
+pub(crate) use shared::{claim_member, claim_members};
 
 use crate::apply::Ctx;
 use crate::fail::{Done, broken, invalid};

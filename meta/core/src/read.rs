@@ -40,6 +40,7 @@ pub use paths::PathSearch;
 pub use ranges::{closed_ranges, held_in, incarnation};
 pub use unreadable::{Unreadable, unreadable};
 pub use uses::{StripeUse, next_stripe, stripe_uses};
+pub(crate) use versions::Keys;
 pub use versions::{list_versions, protection, version};
 pub use worn::{
     Cursor, Life, Segments, Victims, Worn, WornBounds, WornRun, gather_worn, gather_worn_in, listed_files, listed_lives, lives,

@@ -112,6 +112,14 @@ records! {
     crate::quota::walk::Walk => "quota walk",
     crate::usage::uploads::UploadUsage => "upload usage",
     crate::usage::census::Census => "census",
+    holdfast_objstore_proto::replication::FileId => "origin",
+    holdfast_objstore_proto::replication::BucketSettings => "source settings",
+    crate::replication::Site => "site",
+    crate::replication::Replica => "replica",
+    crate::replication::Round => "replica round",
+    crate::replication::Point => "point",
+    crate::replication::Pins => "point pins",
+    crate::replication::files::LocalFile => "local file",
 }
 
 pub(crate) fn encode<T: Record>(value: &T) -> Bytes {

@@ -106,7 +106,7 @@ fn previous(kv: &(impl KvRead + ?Sized), bucket: BucketId, before: u64) -> Resul
 }
 
 /// The numbers from `since` on under which rows of the bucket can be saved, which includes deleted snapshots.
-fn numbers_since(kv: &dyn KvRead, bucket: BucketId, since: u64) -> Result<Vec<u64>, StateError> {
+pub(crate) fn numbers_since(kv: &dyn KvRead, bucket: BucketId, since: u64) -> Result<Vec<u64>, StateError> {
     let listed = crate::kv::rows(kv, &key(bucket, u64::MAX), &keys::end_of(&key(bucket, since)), usize::MAX)?;
     let deleted = crate::kv::rows(kv, &deleted_key(since), &[keys::SNAPSHOT_DELETED + 1], usize::MAX)?;
     let all = listed.iter().chain(&deleted).map(|(_, value)| decode::<Snapshot>(value)).collect::<Result<Vec<_>, _>>()?;
@@ -160,8 +160,8 @@ fn create_scheduled(tx: &mut Tx, ctx: Ctx, bucket: BucketId, name: &Name, (every
     bucket::by_id(tx, bucket)?;
     rules::check_name(name)?;
     let schedule = schedule::taken(tx, bucket, every_ns, interval)?;
-    // A corrected clock can repeat an interval.
-    if by_name(tx, bucket, name)?.is_some() {
+    // A corrected clock can repeat an interval. The schedules of a replica rest until it is promoted.
+    if by_name(tx, bucket, name)?.is_some() || crate::replication::shown(tx, bucket)?.is_some() {
         return Ok(());
     }
     // The oldest snapshot expires only after this one exists, so the limit would stop the schedule for good.
@@ -174,7 +174,22 @@ pub(crate) fn create_for_clone(tx: &mut Tx, ctx: Ctx, bucket: BucketId, name: &N
     create(tx, ctx, bucket, name, None, SNAPSHOTS_RESTORING_MAX)
 }
 
+/// The usual limit must stop neither replication nor a promotion.
+pub(crate) fn create_point(tx: &mut Tx, ctx: Ctx, bucket: BucketId, name: &Name) -> Done<Snapshot> {
+insert(tx, ctx, bucket, name, None, SNAPSHOTS_RESTORING_MAX)
+}
+
+/// Leaves the deletion to the scheduler, which waits for the snapshot's readers.
+pub(crate) fn expire_when_unused(tx: &mut Tx, snapshot: Snapshot) -> Result<(), StateError> {
+expiry::set(tx, snapshot, 0)
+}
+
 fn create(tx: &mut Tx, ctx: Ctx, bucket: BucketId, name: &Name, every_ns: Option<TimeNs>, limit: u64) -> Done<Snapshot> {
+crate::replication::check_writable(tx, bucket)?;
+insert(tx, ctx, bucket, name, every_ns, limit)
+}
+
+fn insert(tx: &mut Tx, ctx: Ctx, bucket: BucketId, name: &Name, every_ns: Option<TimeNs>, limit: u64) -> Done<Snapshot> {
     bucket::by_id(tx, bucket)?;
     rules::check_name(name)?;
     if by_name(tx, bucket, name)?.is_some() {
@@ -204,12 +219,14 @@ fn delete(tx: &mut Tx, bucket: BucketId, name: &Name) -> Done<()> {
         let clone = String::from_utf8_lossy(&clone.name);
         return invalid(format!("the bucket {clone} is being cloned from this snapshot; delete the snapshot when the clone is complete"));
     }
+if let Some(why) = crate::replication::points::why_kept(tx, &snapshot)? { return invalid(why); }
     remove(tx, &snapshot)
 }
 
 pub(crate) fn remove(tx: &mut Tx, snapshot: &Snapshot) -> Done<()> {
     keys_of(snapshot).into_iter().for_each(|key| tx.delete(key));
     tx.put(deleted_key(snapshot.number), encode(snapshot));
+crate::replication::points::snapshot_removed(tx, snapshot)?;
     Ok(expiry::remove(tx, snapshot)?)
 }
 

@@ -178,6 +178,7 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
         | C::Hold(_)
         | C::Quota(_)
         | C::Bucket(_)
+        | C::Replication(..)
         | C::RaiseFormatLevel { .. } => {}
     }
     Ok(())

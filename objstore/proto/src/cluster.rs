@@ -159,6 +159,8 @@ pub enum TokenKind {
     Admin(AdminRights),
     /// An admin token that can only obtain the tokens of mounts, for a Kubernetes node plugin. Needs format level 5.
     MountsOnly(AdminRights),
+    /// An admin token that can only pull the buckets with these names to another cluster. Needs format level 5.
+    Replica(Vec<String>),
 }
 
 /// The limits of an admin token. They never change.
@@ -197,7 +199,13 @@ impl TokenEntry {
     }
 
     pub fn admin_rights(&self) -> Option<&AdminRights> {
-        if let TokenKind::Admin(rights) | TokenKind::MountsOnly(rights) = &self.kind { Some(rights) } else { None }
+        static READ_ONLY: AdminRights = AdminRights { prefix: None, read_only: true };
+match &self.kind { TokenKind::Admin(rights) | TokenKind::MountsOnly(rights) => Some(rights), TokenKind::Replica(_) => Some(&READ_ONLY), TokenKind::Node | TokenKind::Client | TokenKind::Scoped { .. } => None, }
+}
+
+/// The buckets of a replica token, which allows nothing else.
+pub fn replicated_buckets(&self) -> Option<&[String]> {
+if let TokenKind::Replica(buckets) = &self.kind { Some(buckets) } else { None }
     }
 
     pub fn is_mounts_only(&self) -> bool {

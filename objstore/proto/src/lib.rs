@@ -13,6 +13,7 @@ pub mod gather;
 pub mod ids;
 pub mod meta;
 pub mod outage;
+pub mod replication;
 pub mod scan;
 pub mod scope;
 pub mod scrub;

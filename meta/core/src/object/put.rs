@@ -6,6 +6,8 @@ use crate::fail::{Done, broken, invalid};
 use crate::limits::{COPY_BYTES_MAX, EXTENTS_MAX, FILE_BYTES_MAX};
 use crate::record::{Body, BucketRecord, Inode, encode};
 use crate::rules;
+use crate::snapshot::reads::of_inode;
+use holdfast_objstore_base::level::FormatLevel;
 use crate::stripes::{self, Claimed, Net};
 use crate::tx::Tx;
 use crate::{bucket, chunk, dir, ids, keys, map, publish, versions, xattr};
@@ -50,7 +52,10 @@ pub(crate) fn put(tx: &mut Tx, ctx: Ctx, p: &PutObject) -> Done<Reply> {
             if !p.extents.is_empty() || !p.stripes.is_empty() || !p.inline.is_empty() {
                 return invalid("a copy brings no data of its own");
             }
-            copied(tx, source, change)?
+            match crate::format_level(tx)? >= FormatLevel::V5 {
+// An object of a replica lies in a snapshot.
+true => of_inode(tx, source, |kv, source, _| copied(kv, source, change))?,
+false => copied(tx, source, change)?, }
         }
         None => {
             stripes::check_extents(&p.extents, p.size, &claimed)?;
@@ -65,8 +70,8 @@ pub(crate) fn put(tx: &mut Tx, ctx: Ctx, p: &PutObject) -> Done<Reply> {
 const CHUNKS_AT_ONCE: usize = 16;
 
 /// Size and extents of a copy's source.
-fn copied(tx: &Tx, source: InodeId, change: u64) -> Done<(u64, Vec<Extent>)> {
-    let inode = publish::file(tx, source)?;
+fn copied(kv: &dyn crate::KvRead, source: InodeId, change: u64) -> Done<(u64, Vec<Extent>)> {
+    let inode = publish::file(kv, source)?;
     if inode.change != change {
         return Err(MetaError::Retry("the source of the copy changed".into()).into());
     }
@@ -77,7 +82,7 @@ fn copied(tx: &Tx, source: InodeId, change: u64) -> Done<(u64, Vec<Extent>)> {
     // What a truncation killed beyond the end may be far more.
     let end = inode.size.div_ceil(CHUNK_BYTES) as u32;
     for from in (0..end).step_by(CHUNKS_AT_ONCE) {
-        chunk::read(tx, source, &inode, from..end.min(from + CHUNKS_AT_ONCE as u32), &mut |n, pieces| {
+        chunk::read(kv, source, &inode, from..end.min(from + CHUNKS_AT_ONCE as u32), &mut |n, pieces| {
             let base = n as u64 * CHUNK_BYTES;
             extents.extend(pieces.iter().map(|p| Extent {
                 offset: base + p.start as u64,

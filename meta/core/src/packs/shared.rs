@@ -8,7 +8,7 @@ use crate::apply::Ctx;
 use crate::fail::{Done, refused};
 use crate::limits::PACK_MEMBERS_MAX;
 use crate::record::{Packed, StripeRecord, decode, load};
-use crate::stripes::{self, Claim, Claimed};
+use crate::stripes::{self, Claim, Claimed, Net};
 use crate::tx::Tx;
 use crate::{KvRead, format_level, keys};
 use holdfast_objstore_base::level::FormatLevel;
@@ -16,6 +16,7 @@ use holdfast_objstore_proto::meta::{Extent, Home, Publish};
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use holdfast_objstore_proto::{BucketId, StripeId, StripeMeta};
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 /// The new member, and the extent as it refers to that member. `None` for a Publish of stripes of its own.
 pub(crate) fn claim_member(tx: &mut Tx, ctx: Ctx, bucket: BucketId, publish: &Publish) -> Done<Option<(Claimed, Extent)>> {
@@ -42,6 +43,24 @@ pub(crate) fn claim_member(tx: &mut Tx, ctx: Ctx, bucket: BucketId, publish: &Pu
     store_pack(tx, ctx, record, live)?;
     let claim = Claim { meta: member.clone(), bucket, data: None, packed: Some(Home::Packed { pack: pack.id, at }) };
     Ok(Some((Claimed::from([(member.id, claim)]), Extent { stripe: member.id, stripe_offset: 0, ..*extent })))
+}
+
+/// A new pack that consists of `members`, each an id and a length. Those to which `net` adds no reference are left out.
+pub(crate) fn claim_members(tx: &mut Tx, ctx: Ctx, bucket: BucketId, pack: &Arc<StripeMeta>, members: &[(StripeId, u32)], net: &Net) -> Done<Claimed> {
+let meta = stripes::claim(tx, ctx, bucket, std::slice::from_ref(pack), &[])?[&pack.id].meta.clone();
+let record = open_pack(tx, ctx, bucket, meta)?;
+let (mut claimed, mut at, mut live) = (Claimed::new(), 0, 0);
+for &(stripe, len) in members {
+if len > 0 && net.has_gained(stripe) {
+stripes::take(tx, ctx, stripe)?;
+list_member(tx, pack.id, at, Packed { stripe, len });
+let (meta, packed) = (Arc::new(StripeMeta::bare(stripe, len)), Some(Home::Packed { pack: pack.id, at }));
+claimed.insert(stripe, Claim { meta, bucket, data: None, packed });
+live += u64::from(len);
+}
+at += len;
+}
+store_pack(tx, ctx, record, live).map(|()| claimed)
 }
 
 /// Whether the stripe is a pack with room for another member, and all of its members end at or before `at`.

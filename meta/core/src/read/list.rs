@@ -19,7 +19,7 @@ use std::ops::ControlFlow;
 
 /// One page of keys. `NoSuchBucket`. Objects have their ETag filled in.
 pub fn list(kv: &dyn KvRead, bucket: BucketId, query: &ListQuery) -> Result<MetaResult<ListPage>, StateError> {
-    let Some(tag) = SnapshotTag::of_bucket(bucket) else { return split(list_in(kv, bucket, query)) };
+    let Some(tag) = SnapshotTag::of_bucket(crate::replication::readable(kv, bucket)?) else { return split(list_in(kv, bucket, query)) };
     split(View::open(kv, tag).map(View::with_gaps).and_then(|view| {
         let mut page = list_in(&view, view.bucket, query)?;
         for item in &mut page.items {

@@ -2,6 +2,7 @@
 
 use crate::fail::{Done, invalid, split};
 use crate::object::{attr_of, etag_of, info, with_etag};
+use crate::snapshot::reads::of_bucket;
 use crate::versions::{History, Settings, lifecycle, object_of};
 use crate::{KvRead, StateError, bucket, dir, keys};
 use bytes::Bytes;
@@ -27,13 +28,15 @@ fn flat_root(kv: &dyn KvRead, bucket: BucketId) -> Done<InodeId> {
 
 /// A version, or with `None` the current one. A tree has only those. `NotFound`, `NoSuchVersion`, `DeleteMarker`, `NoSuchBucket`.
 pub fn version(kv: &dyn KvRead, bucket: BucketId, key: &Name, wanted: Option<VersionId>) -> Result<MetaResult<StoredObject>, StateError> {
-    split(bucket::by_id(kv, bucket).and_then(|record| {
+    split(of_bucket(kv, bucket, |kv, bucket, numbers| {
+        let record = bucket::by_id(kv, bucket)?;
         let (root, settings) = (record.root, Settings::of(kv, bucket)?);
         if record.shape == Shape::Tree {
             if wanted.is_some() {
                 return invalid("a tree bucket has no versions");
             }
             let (attr, info) = super::objects::object_at(kv, &record, key)?;
+let attr = numbers.attr(attr);
             return Ok(StoredObject {
                 version: None,
                 lock: None,
@@ -44,7 +47,7 @@ pub fn version(kv: &dyn KvRead, bucket: BucketId, key: &Name, wanted: Option<Ver
         }
         let (id, version, ino) = object_of(History::load(kv, bucket, root, key)?.find(kv, wanted)?, wanted, &settings)?;
         let inode = dir::inode(kv, ino)?;
-        let (attr, info) = (attr_of(ino, &inode), with_etag(ino, &inode, info(kv, ino)?));
+        let (attr, info) = (numbers.attr(attr_of(ino, &inode)), with_etag(ino, &inode, info(kv, ino)?));
         let expiry = if version.superseded.is_none() { lifecycle::expiry(kv, &settings, key, &attr, &info)? } else { None };
         let (version, lock) = (settings.is_versioned().then_some(id), settings.has_lock.then_some(version.lock));
         Ok(StoredObject { version, attr, info, lock, expiry })
@@ -52,7 +55,7 @@ pub fn version(kv: &dyn KvRead, bucket: BucketId, key: &Name, wanted: Option<Ver
 }
 
 /// The keys of a flat bucket that have any version. It merges the directory entries with the heads.
-pub(super) struct Keys<'a> {
+pub(crate) struct Keys<'a> {
     kv: &'a dyn KvRead,
     /// The start of each kind of row, and the key that its last scan found.
     sources: [(Vec<u8>, Option<Option<Name>>); 2],
@@ -85,7 +88,7 @@ pub(super) fn successor(key: &[u8]) -> Vec<u8> {
 
 /// One page of the versions in a flat bucket. `NoSuchBucket`.
 pub fn list_versions(kv: &dyn KvRead, bucket: BucketId, query: &VersionQuery) -> Result<MetaResult<VersionPage>, StateError> {
-    split(list_in(kv, bucket, query))
+    split(of_bucket(kv, bucket, |kv, bucket, _| list_in(kv, bucket, query)))
 }
 
 fn list_in(kv: &dyn KvRead, bucket: BucketId, query: &VersionQuery) -> Done<VersionPage> {

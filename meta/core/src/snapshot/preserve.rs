@@ -24,6 +24,9 @@ struct Owners(BTreeMap<InodeId, Targets>);
 
 impl Owners {
     fn target(&mut self, tx: &Tx, key: &[u8]) -> Result<Option<u64>, StateError> {
+if let Some(bucket) = saved::versions_bucket(key) {
+return crate::replication::Site::of(tx.before(), bucket)?.map_or(Ok(None), |_| super::newest(tx.before(), bucket));
+}
         let Some(ino) = saved::owner(key) else { return Ok(None) };
         let targets = match self.0.entry(ino) {
             Entry::Occupied(known) => *known.get(),
@@ -64,12 +67,12 @@ pub(crate) fn preserve_maps(tx: &mut Tx) -> Result<Net, StateError> {
 
 /// Saves the other changed rows, and forgets rows that were created and deleted after the newest snapshot.
 pub(crate) fn finish(tx: &mut Tx) -> Result<(), StateError> {
-    let families = keys::INODE..keys::COOKIE + 1;
-    if !tx.has_written(families.clone()) || tx.totals()?.snapshots == 0 {
+    let (families, versions) = (keys::INODE..keys::COOKIE + 1, keys::VERSION_HEAD..keys::VERSION + 1);
+    if !(tx.has_written(families.clone()) || tx.has_written(versions.clone())) || tx.totals()?.snapshots == 0 {
         return Ok(());
     }
     let mut owners = Owners::default();
-    for (key, exists) in tx.written(families) {
+    for (key, exists) in tx.written(families).into_iter().chain(tx.written(versions)) {
         let is_map = key[0] == keys::CHUNK;
         if is_map && exists {
             continue;

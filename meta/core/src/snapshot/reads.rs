@@ -38,9 +38,9 @@ pub(crate) fn of_inode<T>(kv: &dyn KvRead, ino: InodeId, read: impl FnOnce(&dyn 
     }
 }
 
-/// The same for a bucket.
+/// The same for a bucket. A replica is read at its newest point.
 pub(crate) fn of_bucket<T>(kv: &dyn KvRead, bucket: BucketId, read: impl FnOnce(&dyn KvRead, BucketId, Numbers) -> Done<T>) -> Done<T> {
-    let Some(tag) = SnapshotTag::of_bucket(bucket) else { return read(kv, bucket, Numbers(None)) };
+    let Some(tag) = SnapshotTag::of_bucket(crate::replication::readable(kv, bucket)?) else { return read(kv, bucket, Numbers(None)) };
     let view = View::open(kv, tag)?;
     read(&view, view.bucket, Numbers(Some(tag)))
 }

@@ -5,6 +5,7 @@
 //! SAVED_BY  snapshot u64 · key                                                       →  empty
 //! ```
 //! Escaping writes a zero byte as `00 ff`, so versions sort by the original key and then by snapshot.
+//! Version rows have their bucket, a u32, in place of the inode. Only buckets that take part in replication save them.
 
 use crate::fail::broken;
 use crate::kv::rows;
@@ -12,11 +13,9 @@ use crate::record::{Chunk, Inode, Piece, Pieces, decode};
 use crate::tx::Tx;
 use crate::{KvRead, StateError, keys};
 use bytes::Bytes;
-use holdfast_objstore_proto::InodeId;
+use holdfast_objstore_proto::{BucketId, InodeId};
 use std::ops::{ControlFlow, Range};
 
-/// The family and the inode.
-const PREFIX_BYTES: usize = 9;
 const TERMINATOR: [u8; 2] = [0, 0];
 
 pub(crate) struct Version {
@@ -29,13 +28,24 @@ pub(crate) struct Version {
 pub(crate) fn owner(key: &[u8]) -> Option<InodeId> {
     let (family, rest) = key.split_first()?;
     let is_covered =
-        matches!(*family, keys::INODE | keys::INFO | keys::CHUNK | keys::XATTRS | keys::DENTRY | keys::COOKIE | keys::ENDED_QUOTA);
+        matches!(*family, keys::INODE | keys::INFO | keys::CHUNK | keys::XATTRS | keys::DENTRY | keys::COOKIE | keys::ENDED_QUOTA | keys::ORIGIN | keys::SOURCE_SETTINGS);
     rest.first_chunk().filter(|_| is_covered).map(|ino| InodeId(u64::from_be_bytes(*ino)))
 }
 
+/// The bucket of a version row.
+pub(super) fn versions_bucket(key: &[u8]) -> Option<BucketId> {
+let (family, rest) = key.split_first()?;
+rest.first_chunk().filter(|_| matches!(*family, keys::VERSION_HEAD | keys::VERSION)).map(|id| BucketId(u32::from_be_bytes(*id)))
+}
+
+pub(super) fn is_covered(key: &[u8]) -> bool { owner(key).is_some() || versions_bucket(key).is_some() }
+
+/// The family, and the inode or the bucket.
+fn prefix_bytes(key: &[u8]) -> usize { if matches!(key.first(), Some(&(keys::VERSION_HEAD | keys::VERSION))) { 5 } else { 9 } }
+
 /// Sorts before all versions of `key` and of later keys.
 pub(super) fn bound(key: &[u8]) -> Vec<u8> {
-    let (prefix, rest) = key.split_at(key.len().min(PREFIX_BYTES));
+    let (prefix, rest) = key.split_at(key.len().min(prefix_bytes(key)));
     let mut out = Vec::with_capacity(key.len() + 16);
     out.push(keys::SAVED);
     out.extend_from_slice(prefix);
@@ -56,7 +66,7 @@ fn version_key(key: &[u8], snapshot: u64) -> Vec<u8> {
 pub(crate) fn original(saved: &[u8]) -> Result<(Vec<u8>, u64), StateError> {
     let split = || {
         let (body, snapshot) = saved.get(1..)?.split_last_chunk()?;
-        let (prefix, rest) = body.strip_suffix(&TERMINATOR)?.split_at_checked(PREFIX_BYTES)?;
+        let (prefix, rest) = body.strip_suffix(&TERMINATOR)?.split_at_checked(prefix_bytes(body))?;
         let (mut key, mut rest) = (prefix.to_vec(), rest.iter());
         while let Some(byte) = rest.next() {
             key.push(*byte);
@@ -74,7 +84,7 @@ pub(crate) fn index_key(snapshot: u64, key: &[u8]) -> Vec<u8> {
 }
 
 /// At most `max` keys from `from` on that have a version under exactly this snapshot.
-pub(super) fn keys_under(kv: &(impl KvRead + ?Sized), snapshot: u64, from: &[u8], max: usize) -> Result<Vec<Vec<u8>>, StateError> {
+pub(crate) fn keys_under(kv: &(impl KvRead + ?Sized), snapshot: u64, from: &[u8], max: usize) -> Result<Vec<Vec<u8>>, StateError> {
     let found = rows(kv, &index_key(snapshot, from), &index_key(snapshot + 1, &[]), max)?;
     Ok(found.into_iter().map(|(mut key, _)| key.split_off(key.len().min(9))).collect())
 }

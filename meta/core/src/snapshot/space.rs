@@ -114,7 +114,7 @@ fn map_of(view: &View, ino: InodeId, chunk: u32) -> Result<Vec<Piece>, StateErro
     load::<Inode>(view, &keys::inode(ino))?.map_or(Ok(Vec::new()), |inode| map_in(view, ino, &inode, chunk))
 }
 
-pub(super) fn map_in(view: &View, ino: InodeId, inode: &Inode, chunk: u32) -> Result<Vec<Piece>, StateError> {
+pub(crate) fn map_in(view: &dyn KvRead, ino: InodeId, inode: &Inode, chunk: u32) -> Result<Vec<Piece>, StateError> {
     let mut map = Vec::new();
     chunk::read(view, ino, inode, chunk..chunk.saturating_add(1), &mut |_, pieces| {
         map = pieces;
@@ -124,7 +124,7 @@ pub(super) fn map_in(view: &View, ino: InodeId, inode: &Inode, chunk: u32) -> Re
 }
 
 /// The parts of `own` that `other` does not map to the same bytes.
-fn without(own: &[Piece], other: &[Piece]) -> Vec<Piece> {
+pub(crate) fn without(own: &[Piece], other: &[Piece]) -> Vec<Piece> {
     let mut rest = Vec::new();
     for piece in own {
         let part = |start: u32, end: u32| Piece { start, len: end - start, stripe: piece.stripe, at: piece.at + (start - piece.start) };

@@ -52,7 +52,7 @@ impl<'a> View<'a> {
 
 impl KvRead for View<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
-        if saved::owner(key).is_none() {
+        if !saved::is_covered(key) {
             return self.kv.get(key);
         }
         match saved::row_at(self.kv, key, self.number)? {
@@ -64,9 +64,9 @@ impl KvRead for View<'_> {
         }
     }
 
-    /// The range must lie within the rows of one inode, or outside the families that snapshots cover.
+    /// The range must lie within the rows of one inode or the version rows of one bucket, or outside the families that snapshots cover.
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>) -> Result<(), StateError> {
-        if saved::owner(from).is_none() {
+        if !saved::is_covered(from) {
             return self.kv.scan(from, to, visit);
         }
         let end = self.end_of_rows(from)?;

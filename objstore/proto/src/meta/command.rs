@@ -187,6 +187,8 @@ pub enum Command {
     ChangeTopology(crate::topology::TopologyChange),
     /// A Publish that applies whatever the inode's number is, and never shortens the file. Needs format level 5. Replies `Attr`.
     Write(WriteMode, Publish),
+    /// Needs format level 5. Sent by the service, or by its worker that pulls from other clusters.
+    Replication(BucketId, Box<crate::replication::ReplicationChange>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -46,7 +46,7 @@ impl Command {
 
             C::OpenSession { .. } | C::CloseSession | C::Pack(_) | C::Relocate(_) => (ServiceForSession, L::V1),
             C::OpenLeasedSession { .. } => (ServiceForSession, L::V2),
-            C::Repack(_) => (ServiceForSession, L::V5),
+            C::Repack(_) | C::Replication(..) => (ServiceForSession, L::V5),
 
             C::Evict { .. } | C::ReapOrphan { .. } | C::ForgetStripes { .. } | C::SwapStripe { .. } => (Service, L::V1),
             C::Restage { .. } | C::RaiseIncarnation { .. } => (Service, L::V1),

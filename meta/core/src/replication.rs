@@ -1,0 +1,100 @@
+//! Replication between clusters: the rows and rules of both ends. `docs/dev/rfcs/0012-replication.md` describes the design.
+//!
+//! A *point* is a snapshot with an id that both clusters know. A *round* turns the working tree of a replica from one point into the
+//! next. Clients read only the newest complete point, and no record from a source can change a point or break the state.
+
+mod changes;
+mod excess;
+pub(crate) mod files;
+mod guard;
+mod holding;
+mod objects;
+pub(crate) mod points;
+mod receive;
+mod replica;
+mod round;
+mod survey;
+
+pub use changes::{ChunkDifference, Comparison, Page};
+pub use excess::excess;
+pub use files::{local_inode, was_received_in};
+pub(crate) use guard::{check_command, check_writable, readable};
+pub use points::{Pins, Point, Role, all_pins, expired, find_point, newest_points, pins, point, transient_points};
+pub(crate) use replica::bucket_deleted;
+pub use replica::{Replica, Summary, check_config, own_settings, received_settings, replica, replicas};
+pub use round::{Goal, Round, Stage, Traffic, round};
+pub use survey::{SurveyItem, survey};
+
+use crate::apply::Ctx;
+use crate::fail::Done;
+use crate::record::{encode, load};
+use crate::tx::Tx;
+use crate::{KvRead, StateError, bucket, format_level, keys};
+use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_proto::BucketId;
+use holdfast_objstore_proto::meta::{MetaError, Reply};
+use holdfast_objstore_proto::replication::ReplicationChange;
+use serde::{Deserialize, Serialize};
+
+/// A bucket has this row from its first point on. Its snapshots then also save version rows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Site {
+    /// Part of the id of each file that this copy creates.
+    pub id: u64,
+    /// The number of the snapshot that clients read, while the bucket is a replica.
+    pub shown: Option<u64>,
+}
+
+fn bucket_key(family: u8, bucket: BucketId) -> Vec<u8> {
+    keys::key(family, &[&bucket.0.to_be_bytes()])
+}
+
+impl Site {
+    pub fn of(kv: &(impl KvRead + ?Sized), bucket: BucketId) -> Result<Option<Site>, StateError> {
+        load(kv, &bucket_key(keys::SITE, bucket))
+    }
+
+    /// The id of a source follows from its bucket, so that files keep their ids when older metadata is restored.
+    fn or_default(kv: &dyn KvRead, bucket: BucketId) -> Done<Site> {
+        let record = bucket::by_id(kv, bucket)?;
+        Ok(Site::of(kv, bucket)?.unwrap_or(Site { id: record.created.unsigned_abs(), shown: None }))
+    }
+
+    fn store(&self, tx: &mut Tx, bucket: BucketId) {
+        tx.put(bucket_key(keys::SITE, bucket), encode(self));
+    }
+}
+
+/// The point that clients read. `None` unless the bucket is a replica.
+pub fn shown(kv: &dyn KvRead, bucket: BucketId) -> Result<Option<Point>, StateError> {
+    Site::of(kv, bucket)?.and_then(|site| site.shown).map_or(Ok(None), |number| point(kv, bucket, number))
+}
+
+pub(crate) fn change(tx: &mut Tx, ctx: Ctx, bucket: BucketId, change: &ReplicationChange) -> Done<Reply> {
+    use ReplicationChange as C;
+    if format_level(tx)? < FormatLevel::V5 {
+        return Err(MetaError::NeedsUpgrade.into());
+    }
+    bucket::by_id(tx, bucket)?;
+    match change {
+        C::Pin { token, base, point, is_forced } => points::pin(tx, ctx, bucket, *token, *base, *point, *is_forced),
+        C::Unpin { token, keep } => points::unpin(tx, ctx, bucket, *token, *keep),
+        C::Attach { config, point, attributes } => replica::attach(tx, ctx, bucket, config, *point, attributes),
+        C::Demote { config, point, settings } => replica::demote(tx, ctx, bucket, config, *point, settings),
+        C::Configure(config) => {
+            check_config(config)?;
+            replica::update(tx, bucket, |replica| replica.config = config.clone())
+        }
+        C::RequestRound { is_resync } => replica::update(tx, bucket, |replica| replica.request_round(*is_resync)),
+        C::RequestVerification { is_deep } => replica::update(tx, bucket, |replica| replica.request_verification(*is_deep)),
+        C::ReleaseHeld => replica::release_held(tx, bucket),
+        C::Begin { offer, asked } => round::begin(tx, ctx, bucket, offer, *asked),
+        C::RollBack { to } => round::roll_back(tx, ctx, bucket, *to),
+        C::Receive(page) => receive::page(tx, ctx, bucket, page),
+        C::Advance => round::advance(tx, ctx, bucket),
+        C::Confirm(asked) => replica::update(tx, bucket, |replica| replica.confirm(*asked)),
+        C::Verified(progress) => replica::update(tx, bucket, |replica| replica.record_verification(progress)),
+        C::Promote { at, settings } => replica::promote(tx, ctx, bucket, *at, settings.as_ref()),
+    }?;
+    Ok(Reply::Done)
+}

@@ -1,0 +1,107 @@
+//! Maps the ids that records use to local inodes, in both directions.
+//!
+//! An inode that was created here needs no row. A received one has an origin row, which snapshots save, and a row under its id.
+//! Both go when the inode is freed.
+
+use super::Site;
+use crate::fail::{Done, split};
+use crate::record::{Body, Inode, encode, load};
+use crate::tx::Tx;
+use crate::{KvRead, StateError, bucket, keys, object, xattr};
+use holdfast_objstore_proto::meta::{Kind, MetaResult, Name, XATTR_HIDDEN_PREFIX};
+use holdfast_objstore_proto::replication::{FileId, FileState};
+use holdfast_objstore_proto::{BucketId, InodeId};
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LocalFile {
+    pub ino: InodeId,
+    /// The last round that has received the whole file.
+    round: u64,
+}
+
+pub(crate) fn origin_key(ino: InodeId) -> Vec<u8> {
+    keys::key(keys::ORIGIN, &[&ino.0.to_be_bytes()])
+}
+
+pub(crate) fn local_key(bucket: BucketId, id: FileId) -> Vec<u8> {
+    keys::key(keys::LOCAL_FILE, &[&bucket.0.to_be_bytes(), &id.site.to_be_bytes(), &id.ino.0.to_be_bytes()])
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Files {
+    pub bucket: BucketId,
+    pub root: InodeId,
+    pub site: u64,
+}
+
+impl Files {
+    pub fn of(kv: &dyn KvRead, bucket: BucketId) -> Done<Files> {
+        Ok(Files { bucket, root: bucket::by_id(kv, bucket)?.root, site: Site::or_default(kv, bucket)?.id })
+    }
+
+    pub fn id(&self, kv: &dyn KvRead, ino: InodeId) -> Result<FileId, StateError> {
+        if ino == self.root {
+            return Ok(FileId::ROOT);
+        }
+        Ok(load(kv, &origin_key(ino))?.unwrap_or(FileId { site: self.site, ino }))
+    }
+
+    /// Finds only inodes of this bucket that have a name.
+    pub fn find(&self, kv: &dyn KvRead, id: FileId) -> Result<Option<(InodeId, Inode)>, StateError> {
+        let ino = match load::<LocalFile>(kv, &local_key(self.bucket, id))? {
+            _ if id == FileId::ROOT => self.root,
+            Some(local) => local.ino,
+            None if id.site == self.site && self.id(kv, id.ino)? == id => id.ino,
+            None => return Ok(None),
+        };
+        let inode = load::<Inode>(kv, &keys::inode(ino))?;
+        Ok(inode.filter(|inode| inode.bucket == self.bucket && inode.nlink > 0).map(|inode| (ino, inode)))
+    }
+
+    pub fn bind(&self, tx: &mut Tx, id: FileId, ino: InodeId, round: u64) {
+        tx.put(origin_key(ino), encode(&id));
+        tx.put(local_key(self.bucket, id), encode(&LocalFile { ino, round }));
+    }
+
+    pub fn state(&self, kv: &dyn KvRead, ino: InodeId, inode: &Inode) -> Done<FileState> {
+        let (kind, mut xattrs) = (inode.kind(), xattr::stored(kv, ino)?);
+        xattrs.0.retain(|name, _| !name.starts_with(XATTR_HIDDEN_PREFIX));
+        let stored = object::info(kv, ino)?;
+        Ok(FileState {
+            id: self.id(kv, ino)?,
+            kind,
+            mode: inode.mode,
+            uid: inode.uid,
+            gid: inode.gid,
+            rdev: inode.rdev,
+            size: if kind == Kind::File { inode.size } else { 0 },
+            times: [inode.atime, inode.mtime, inode.ctime, inode.btime],
+            target: if let Body::Symlink { target } = &inode.body { target.clone() } else { Name::new() },
+            is_explicit: object::is_explicit(inode),
+            has_links: kind != Kind::Dir && inode.nlink > 1,
+            xattrs,
+            // The ETag of a file that a mount wrote follows from its inode number, so a copy has to store it.
+            info: (kind == Kind::File || stored.is_some()).then(|| object::with_etag(ino, inode, stored)),
+        })
+    }
+}
+
+/// The inode with this id in the working tree.
+pub fn local_inode(kv: &dyn KvRead, bucket: BucketId, id: FileId) -> Result<MetaResult<Option<InodeId>>, StateError> {
+    split(Files::of(kv, bucket).and_then(|files| Ok(files.find(kv, id)?.map(|(ino, _)| ino))))
+}
+
+/// Whether this round has already met the file under another name.
+pub fn was_received_in(kv: &dyn KvRead, bucket: BucketId, id: FileId, round: u64) -> Result<bool, StateError> {
+    Ok(load::<LocalFile>(kv, &local_key(bucket, id))?.is_some_and(|local| local.round == round))
+}
+
+pub(crate) fn inode_freed(tx: &mut Tx, bucket: BucketId, ino: InodeId) -> Result<(), StateError> {
+    let Some(id) = load::<FileId>(tx, &origin_key(ino))? else { return Ok(()) };
+    tx.delete(origin_key(ino));
+    if load::<LocalFile>(tx, &local_key(bucket, id))?.is_some_and(|local| local.ino == ino) {
+        tx.delete(local_key(bucket, id));
+    }
+    Ok(())
+}

@@ -1,0 +1,114 @@
+//! Objects and their versions in the working tree of a flat replica.
+//!
+//! The locks that bind are those of the newest complete point. An unfinished round can therefore always be rolled back.
+
+use super::Goal;
+use super::receive::Receiver;
+use crate::fail::{Done, invalid};
+use crate::limits::KEY_BYTES_MAX;
+use crate::record::{Body, Inode};
+use crate::snapshot::view::View;
+use crate::tx::Tx;
+use crate::versions::{History, Settings, Version, lock};
+use crate::{KvRead, dir};
+use holdfast_objstore_proto::meta::{Governance, Kind, Name, ObjectLock, TimeNs};
+use holdfast_objstore_proto::replication::{FileId, VersionState};
+
+/// The year 2189. Sequence numbers follow the clock, and later sums with them must not overflow.
+const TIME_MAX: TimeNs = TimeNs::MAX / 4 * 3;
+
+fn check_version(new: &VersionState, settings: &Settings) -> Done<()> {
+    let is_valid = new.sequence <= TIME_MAX.unsigned_abs()
+        && new.superseded.iter().chain([&new.created]).all(|time| (0..=TIME_MAX).contains(time))
+        && if new.sequence == 0 { new.is_null && new.object.is_some() } else { settings.is_versioned() }
+        && (new.lock == ObjectLock::default() || settings.has_lock && new.object.is_some())
+        && new.object.as_ref().is_none_or(|object| object.kind == Kind::File);
+    if is_valid { Ok(()) } else { invalid("the bucket cannot have such a version") }
+}
+
+impl Receiver {
+    pub fn put_version(&mut self, tx: &mut Tx, new: &VersionState) -> Done<()> {
+        let mut settings = Settings::of(tx, self.files.bucket)?;
+        check_version(new, &settings)?;
+        self.change_history(tx, &new.key, |this, tx, history| {
+            this.check_lock(tx, &new.key, new.sequence, Some(new))?;
+            let mut kept = None;
+            match history.at(tx, new.sequence)? {
+                Some(old) if this.object_id(tx, &old)? == new.object.as_ref().map(|object| object.id) => kept = old.ino,
+                Some(old) => this.discard(tx, history, old)?,
+                None => {}
+            }
+            let ino = match (&new.object, kept) {
+                (None, _) => None,
+                (Some(object), Some(ino)) => {
+                    this.files.bind(tx, object.id, ino, this.round.number);
+                    this.update(tx, object)?;
+                    Some(ino)
+                }
+                (Some(_), None) if !new.is_whole => return invalid("it refers to an object that the replica does not have"),
+                (Some(object), None) => {
+                    let (ino, inode) = this.new_file(tx, object)?;
+                    dir::put(tx, ino, &inode);
+                    Some(ino)
+                }
+            };
+            let version = Version { sequence: new.sequence, ino, created: new.created, superseded: new.superseded, lock: new.lock };
+            history.insert(tx, &mut settings, version, new.is_null, this.ctx.now)
+        })
+    }
+
+    pub fn remove_version(&mut self, tx: &mut Tx, key: &Name, sequence: u64) -> Done<()> {
+        self.change_history(tx, key, |this, tx, history| {
+            let Some(old) = history.at(tx, sequence)? else { return Ok(()) };
+            this.check_lock(tx, key, sequence, None)?;
+            this.discard(tx, history, old)
+        })
+    }
+
+    /// The root keeps its times.
+    fn change_history(&mut self, tx: &mut Tx, key: &Name, change: impl FnOnce(&mut Self, &mut Tx, &mut History) -> Done<()>) -> Done<()> {
+        let root = self.files.root;
+        let Inode { mtime, ctime, body: Body::Dir { flat: true, .. }, .. } = dir::open(tx, root)? else {
+            return invalid("a tree bucket has no versions");
+        };
+        if !(1..=KEY_BYTES_MAX).contains(&key.len()) {
+            return invalid("it is not a key");
+        }
+        let mut history = History::load(tx, self.files.bucket, root, key)?;
+        change(self, tx, &mut history)?;
+        let changed = dir::open(tx, root)?;
+        dir::put(tx, root, &Inode { mtime, ctime, ..changed });
+        Ok(())
+    }
+
+    fn object_id(&self, kv: &dyn KvRead, version: &Version) -> Done<Option<FileId>> {
+        Ok(version.ino.map(|ino| self.files.id(kv, ino)).transpose()?)
+    }
+
+    /// The caller has checked the lock.
+    fn discard(&mut self, tx: &mut Tx, history: &mut History, version: Version) -> Done<()> {
+        if let Some(ino) = version.ino {
+            self.count_loss(1, dir::inode(tx, ino)?.mapped);
+        }
+        history.remove(tx, &Version { lock: ObjectLock::default(), ..version }, Governance::Respect, self.ctx.now)
+    }
+
+    /// A source may have lifted a legal hold or bypassed governance between two points, so only compliance retention binds its records.
+    fn check_lock(&self, tx: &Tx, key: &Name, sequence: u64, new: Option<&VersionState>) -> Done<()> {
+        if !Settings::of(tx, self.files.bucket)?.has_lock {
+            return Ok(());
+        }
+        let shown = View::of(tx.before(), &self.shown.snapshot);
+        let Some(old) = History::load(&shown, self.files.bucket, self.files.root, key)?.at(&shown, sequence)? else { return Ok(()) };
+        let (mut binding, governance) = match self.round.goal {
+            Goal::Pull { .. } => (ObjectLock { legal_hold: None, ..old.lock }, Governance::Bypass),
+            Goal::RollBack { .. } => (old.lock, Governance::Respect),
+        };
+        let id = self.object_id(&shown, &old)?;
+        if let Some(new) = new.filter(|new| new.object.as_ref().map(|object| object.id) == id) {
+            binding.legal_hold.take_if(|_| new.lock.legal_hold == Some(true));
+            binding.retention.take_if(|old| new.lock.retention.is_some_and(|new| new.mode == old.mode && new.until_ms >= old.until_ms));
+        }
+        lock::check_removal(tx, &binding, governance, self.ctx.now)
+    }
+}
