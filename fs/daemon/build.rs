@@ -26,6 +26,7 @@ fn main() -> std::io::Result<()> {
     for field in BULK_DATA {
         config.field_attribute(format!(".{API}.{field}"), "#[serde(skip)]");
     }
+    config.bytes([format!(".{API}.ReplicateReply.message")]);
     config.compile_protos(&["proto/administration.proto", "proto/admin.proto"], &["proto"])
 }
 

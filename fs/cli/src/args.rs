@@ -19,6 +19,7 @@ mod mount;
 mod observe;
 pub mod quota;
 mod removal;
+pub mod replica;
 mod s3;
 mod settings;
 pub mod snapshot;
@@ -87,6 +88,9 @@ pub enum Command {
     /// Take, schedule, restore and delete snapshots of a bucket
     #[command(subcommand, after_help = "Example:\n  holdfast snapshot create home before-upgrade --data ./data")]
     Snapshot(snapshot::Snapshot),
+    /// Keep a copy of a bucket from another cluster, and switch to it
+    #[command(subcommand, after_help = "Example:\n  holdfast replica status --data ./copy")]
+    Replica(Box<replica::Replica>),
     /// Limit the bytes and files of a bucket or directory
     #[command(subcommand, after_help = "Example:\n  holdfast quota set home --bytes 100G --files 500000 --data ./data")]
     Quota(quota::Quota),

@@ -21,6 +21,7 @@ pub mod quota;
 pub(crate) mod rates;
 pub mod released;
 mod repacking;
+pub(crate) mod replicas;
 pub(crate) mod s3_settings;
 mod sessions;
 pub(crate) mod setting;

@@ -353,6 +353,7 @@ impl Process {
         let by_name = by_name.inspect_err(|e| tracing::warn!("admin commands will not reach this process if {home} is lost: {e}")).ok();
         self.monitor.attach(self.control.clone(), page::Source::Node(self.data.node.clone()));
         cluster_port::attach(&self.control);
+        crate::admin::replication::attach(&self.control);
         self.tasks.spawn(server::serve(None, by_name, self.control.clone()));
         self.tasks.spawn(serve_in_home(listener, self.control.clone()));
         Ok(())

@@ -99,7 +99,7 @@ impl Call {
             Call::Health => Protocol::V3,
             Call::StoreMap | Call::Manager(manager::Request::ReplaceReplica) => Protocol::V4,
             Call::ReserveStop | Call::StopClaim => Protocol::V4,
-            Call::Manager(manager::Request::CreateToken { kind: TokenKind::MountsOnly(_), .. }) => Protocol::V4,
+            Call::Manager(manager::Request::CreateToken { kind: TokenKind::MountsOnly(_) | TokenKind::Replica(_), .. }) => Protocol::V4,
             Call::Manager(manager::Request::Change(manager::Change::ReleaseMountToken(_))) => Protocol::V4,
             _ => Protocol::V1,
         }

@@ -142,7 +142,7 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         C::SwapStripe { old, new } => stripes::swap(tx, ctx, old, new),
         C::Pack(p) => packs::pack(tx, ctx, p),
         C::Repack(change) => crate::repack::change(tx, ctx, change),
-C::Replication(bucket, change) => crate::replication::change(tx, ctx, *bucket, change),
+        C::Replication(bucket, change) => crate::replication::change(tx, ctx, *bucket, change),
         C::Relocate(r) => relocate::relocate(tx, ctx, r),
         C::Restage { inline } => packs::restage(tx, ctx, inline),
         C::RaiseIncarnation { at_least } => incarnation::raise(tx, *at_least),

@@ -18,6 +18,7 @@ mod jobs;
 mod names;
 mod packs;
 mod protection;
+mod replication;
 mod sessions;
 mod sort;
 mod stripes;
@@ -70,6 +71,7 @@ fn run(kv: &dyn KvRead, rules: Rules, space: &Space) -> Vec<String> {
     stripes::check(&mut report, stripe_claims, inodes);
     usage.finish(&mut report);
     jobs::check(&mut report);
+    replication::check(&mut report);
     sessions::check(&mut report);
     cluster::check(&mut report);
     report.other_rows();

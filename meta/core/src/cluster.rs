@@ -57,7 +57,9 @@ pub(crate) fn update(tx: &mut Tx, update: &MapUpdate) -> Done<Reply> {
     if update.map.tokens.values().any(|token| token.admin_rights().is_some()) && format_level(tx)? < FormatLevel::V4 {
         return invalid("admin tokens need format level 4: run holdfast admin upgrade");
     }
-    if update.map.tokens.values().any(|token| token.is_mounts_only() || token.replicated_buckets().is_some()) && format_level(tx)? < FormatLevel::V5 {
+    if update.map.tokens.values().any(|token| token.is_mounts_only() || token.replicated_buckets().is_some())
+        && format_level(tx)? < FormatLevel::V5
+    {
         return invalid("tokens that only obtain mounts need format level 5: run holdfast admin upgrade");
     }
     update.map.validate().or_else(invalid)?;

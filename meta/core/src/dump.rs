@@ -65,6 +65,13 @@ fn header(line: Line, bytes: &[u8]) -> Line {
     }
 }
 
+fn source_settings(line: Line, bytes: &[u8]) -> Line {
+    match decode::<holdfast_objstore_proto::replication::BucketSettings>(bytes) {
+        Ok(mut settings) => line.with("attributes", Vec::from_iter(std::mem::take(&mut settings.attributes.0))).with("value", settings),
+        Err(e) => line.bad(e.reason),
+    }
+}
+
 fn xattrs(line: Line, bytes: &[u8]) -> Line {
     match decode::<Xattrs>(bytes) {
         // As pairs, because a name need not be text.
@@ -106,7 +113,7 @@ families! {
     ORPHAN "orphan" [U64("inode")] of::<Orphan>;
     XATTRS "xattrs" [U64("inode")] xattrs;
     ORIGIN "origin" [U64("inode")] of::<holdfast_objstore_proto::replication::FileId>;
-    SOURCE_SETTINGS "source-settings" [U64("inode")] of::<holdfast_objstore_proto::replication::BucketSettings>;
+    SOURCE_SETTINGS "source-settings" [U64("inode")] source_settings;
     DENTRY "name" [U64("dir"), Name] of::<Dentry>;
     COOKIE "cookie" [U64("dir"), U64("cookie")] of::<CookieRecord>;
     STRIPE "stripe" [Stripe] of::<StripeRecord>;

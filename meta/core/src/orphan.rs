@@ -117,7 +117,7 @@ fn reap_inode(tx: &mut Tx, ctx: Ctx, ino: InodeId, mut left: Allowance) -> Done<
             tx.delete(key);
         }
     }
-crate::replication::files::inode_freed(tx, inode.bucket, ino)?;
+    crate::replication::files::inode_freed(tx, inode.bucket, ino)?;
     tx.delete(keys::inode(ino));
     tx.ledger.note(ino, inode.stored, None);
     tx.delete(keys::orphan(ino));

@@ -71,7 +71,7 @@ fn set(tx: &mut Tx, bucket: BucketId, path: &Name, (bytes, files): (Option<u64>,
         put_account(tx, bucket, ProjectId::NONE, &whole);
         return Ok(());
     }
-crate::replication::check_writable(tx, bucket)?;
+    crate::replication::check_writable(tx, bucket)?;
     let mut top = dir::open(tx, ino)?;
     if let Some(mut own) = account(tx, bucket, top.project)?.filter(|account| account.root == ino) {
         own.usage.limits = changed(own.usage.limits);
@@ -134,8 +134,10 @@ fn mark_counted(tx: &mut Tx, bucket: BucketId, project: ProjectId) -> Done<()> {
 }
 
 pub(crate) fn remove_directory_quotas(tx: &mut Tx, bucket: BucketId) -> Done<()> {
-for (_, project, _) in accounts(tx, Some(bucket))?.into_iter().filter(|(_, project, _)| !project.is_none()) { remove(tx, bucket, project)?; }
-Ok(links::begin_sweep(tx)?)
+    for (_, project, _) in accounts(tx, Some(bucket))?.into_iter().filter(|(_, project, _)| !project.is_none()) {
+        remove(tx, bucket, project)?;
+    }
+    Ok(links::begin_sweep(tx)?)
 }
 
 fn remove(tx: &mut Tx, bucket: BucketId, project: ProjectId) -> Done<()> {

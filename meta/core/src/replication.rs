@@ -83,7 +83,7 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, bucket: BucketId, change: &Replicati
         C::Demote { config, point, settings } => replica::demote(tx, ctx, bucket, config, *point, settings),
         C::Configure(config) => {
             check_config(config)?;
-            replica::update(tx, bucket, |replica| replica.config = config.clone())
+            replica::update(tx, bucket, |replica| replica.configure(config))
         }
         C::RequestRound { is_resync } => replica::update(tx, bucket, |replica| replica.request_round(*is_resync)),
         C::RequestVerification { is_deep } => replica::update(tx, bucket, |replica| replica.request_verification(*is_deep)),

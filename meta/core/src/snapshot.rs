@@ -176,17 +176,17 @@ pub(crate) fn create_for_clone(tx: &mut Tx, ctx: Ctx, bucket: BucketId, name: &N
 
 /// The usual limit must stop neither replication nor a promotion.
 pub(crate) fn create_point(tx: &mut Tx, ctx: Ctx, bucket: BucketId, name: &Name) -> Done<Snapshot> {
-insert(tx, ctx, bucket, name, None, SNAPSHOTS_RESTORING_MAX)
+    insert(tx, ctx, bucket, name, None, SNAPSHOTS_RESTORING_MAX)
 }
 
 /// Leaves the deletion to the scheduler, which waits for the snapshot's readers.
 pub(crate) fn expire_when_unused(tx: &mut Tx, snapshot: Snapshot) -> Result<(), StateError> {
-expiry::set(tx, snapshot, 0)
+    expiry::set(tx, snapshot, 0)
 }
 
 fn create(tx: &mut Tx, ctx: Ctx, bucket: BucketId, name: &Name, every_ns: Option<TimeNs>, limit: u64) -> Done<Snapshot> {
-crate::replication::check_writable(tx, bucket)?;
-insert(tx, ctx, bucket, name, every_ns, limit)
+    crate::replication::check_writable(tx, bucket)?;
+    insert(tx, ctx, bucket, name, every_ns, limit)
 }
 
 fn insert(tx: &mut Tx, ctx: Ctx, bucket: BucketId, name: &Name, every_ns: Option<TimeNs>, limit: u64) -> Done<Snapshot> {
@@ -219,14 +219,16 @@ fn delete(tx: &mut Tx, bucket: BucketId, name: &Name) -> Done<()> {
         let clone = String::from_utf8_lossy(&clone.name);
         return invalid(format!("the bucket {clone} is being cloned from this snapshot; delete the snapshot when the clone is complete"));
     }
-if let Some(why) = crate::replication::points::why_kept(tx, &snapshot)? { return invalid(why); }
+    if let Some(why) = crate::replication::points::why_kept(tx, &snapshot)? {
+        return invalid(why);
+    }
     remove(tx, &snapshot)
 }
 
 pub(crate) fn remove(tx: &mut Tx, snapshot: &Snapshot) -> Done<()> {
     keys_of(snapshot).into_iter().for_each(|key| tx.delete(key));
     tx.put(deleted_key(snapshot.number), encode(snapshot));
-crate::replication::points::snapshot_removed(tx, snapshot)?;
+    crate::replication::points::snapshot_removed(tx, snapshot)?;
     Ok(expiry::remove(tx, snapshot)?)
 }
 

@@ -43,7 +43,9 @@ impl Net {
     pub fn sub(&mut self, id: StripeId, len: u32) {
         *self.0.entry(id).or_default() -= len as i64;
     }
-pub fn has_gained(&self, id: StripeId) -> bool { self.0.get(&id).is_some_and(|change| *change > 0) }
+    pub fn has_gained(&self, id: StripeId) -> bool {
+        self.0.get(&id).is_some_and(|change| *change > 0)
+    }
 
     /// Bytes mapped more (or fewer) in all.
     pub fn total(&self) -> i64 {

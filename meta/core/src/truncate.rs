@@ -28,7 +28,7 @@ pub(crate) fn truncate(tx: &mut Tx, ctx: Ctx, ino: InodeId, number: u64, size: u
     }
     let mut net = Net::default();
     if size < inode.size {
-shrink(tx, ino, &mut inode, number, size, &mut net)?;
+        shrink(tx, ino, &mut inode, number, size, &mut net)?;
         inode.mapped = orphan::mapped_after(&inode, &net)?;
         stripes::settle(tx, ctx, &net, Default::default())?;
     }
@@ -44,27 +44,29 @@ shrink(tx, ino, &mut inode, number, size, &mut net)?;
 
 /// Unmaps what lies beyond `size`. The caller sets the size and the mapped bytes, settles the stripes and stores the inode.
 pub(crate) fn shrink(tx: &mut Tx, ino: InodeId, inode: &mut Inode, number: u64, size: u64, net: &mut Net) -> Done<()> {
-if size >= inode.size { return Ok(()); }
-        let (mut from, rest) = ((size / CHUNK as u64) as u32, (size % CHUNK as u64) as u32);
-        if rest > 0 {
-            chunk::cut(tx, ino, inode, from, rest..CHUNK, net)?;
-            from += 1;
+    if size >= inode.size {
+        return Ok(());
+    }
+    let (mut from, rest) = ((size / CHUNK as u64) as u32, (size % CHUNK as u64) as u32);
+    if rest > 0 {
+        chunk::cut(tx, ino, inode, from, rest..CHUNK, net)?;
+        from += 1;
+    }
+    let old_end = inode.size.div_ceil(CHUNK as u64) as u32;
+    let to = inode.cuts().last().map_or(old_end, |c| c.to.max(old_end));
+    let mut now = Allowance { chunks: CUT_CHUNKS_NOW, bytes: FREED_BYTES };
+    let left = if from < to { chunk::free(tx, ino, from..to, &mut now, None, net)? } else { None };
+    if let Body::File { cuts, .. } = &mut inode.body {
+        cuts.retain(|c| c.from < from);
+        if let Some(last) = cuts.last_mut() {
+            last.to = last.to.min(from);
         }
-        let old_end = inode.size.div_ceil(CHUNK as u64) as u32;
-        let to = inode.cuts().last().map_or(old_end, |c| c.to.max(old_end));
-        let mut now = Allowance { chunks: CUT_CHUNKS_NOW, bytes: FREED_BYTES };
-        let left = if from < to { chunk::free(tx, ino, from..to, &mut now, None, net)? } else { None };
-        if let Body::File { cuts, .. } = &mut inode.body {
-            cuts.retain(|c| c.from < from);
-            if let Some(last) = cuts.last_mut() {
-                last.to = last.to.min(from);
-            }
-            if let Some(from) = left {
-                cuts.push(Cut { from, to, number });
-            }
+        if let Some(from) = left {
+            cuts.push(Cut { from, to, number });
         }
-        if inode.cuts().len() > CUTS_MAX {
-            orphan::reap_a_cut(tx, ino, inode, net)?;
-        }
-        orphan::keep_tail(tx, ino, inode)
+    }
+    if inode.cuts().len() > CUTS_MAX {
+        orphan::reap_a_cut(tx, ino, inode, net)?;
+    }
+    orphan::keep_tail(tx, ino, inode)
 }

@@ -133,6 +133,13 @@ conditions! {
     Warning ClockSkew(ahead: String, seconds: i64, behind: String)
         "clock skew: the clock of {ahead} is {seconds} s ahead of the clock of {behind}; synchronise the clocks";
     Warning ScheduleOverdue(text: String) "{text}";
+    Warning ReplicaFailing(bucket: String) "the replica {bucket} has stopped; `holdfast replica status {bucket}` says why";
+    Warning ReplicaBehind(bucket: String, minutes: i64) "the replica {bucket} may lack the changes of the last {minutes} min";
+    Warning ReplicaPointHeld(bucket: String, point: String)
+        "much of the source of {bucket} was removed or rewritten after {point}; that point stays until `holdfast replica release {bucket}`";
+    Warning ReplicaDiffers(bucket: String, count: u64)
+        "the replica {bucket} differed from its source in {count} items; run `holdfast replica verify {bucket} --deep`";
+    Warning ReplicaUnverified(bucket: String) "the verification of the replica {bucket} is overdue";
     Warning LimitOutgrown(text: String) "{text}";
     Warning TokensNearlyFull(count: usize, listed: usize, limit: usize)
         "{count} tokens name {listed} buckets, and the limit of each number is {limit}; revoke unused ones from `holdfast token list`";

@@ -19,7 +19,7 @@ const RESERVE: usize = 128;
 const EXPIRED_KEPT_NS: u64 = 24 * 3600 * 1_000_000_000;
 
 pub(crate) fn entry(kind: TokenKind, name: String, lifetime: Duration, now_ns: u64) -> TokenEntry {
-    let expires = matches!(kind, TokenKind::Node | TokenKind::Admin(_) | TokenKind::MountsOnly(_));
+    let expires = matches!(kind, TokenKind::Node | TokenKind::Admin(_) | TokenKind::MountsOnly(_) | TokenKind::Replica(_));
     TokenEntry { expires_ns: expires.then(|| end_ns(lifetime, now_ns)), kind, name, created_ns: now_ns }
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn create(map: &mut ClusterMap, secrets: &mut Secrets, token: TokenEn
     let reserve = match token.kind {
         _ if is_mount_token(&token) => 0,
         TokenKind::Client | TokenKind::Scoped { .. } => RESERVE,
-        TokenKind::Node | TokenKind::Admin(_) | TokenKind::MountsOnly(_) => 2 * RESERVE,
+        TokenKind::Node | TokenKind::Admin(_) | TokenKind::MountsOnly(_) | TokenKind::Replica(_) => 2 * RESERVE,
     };
     if map.tokens.len() >= TOKENS_MAX + reserve {
         return refused(format!("the cluster has {} tokens already; revoke one first", map.tokens.len()));
@@ -73,6 +73,7 @@ pub(crate) fn create(map: &mut ClusterMap, secrets: &mut Secrets, token: TokenEn
 
 fn listed_buckets(token: &TokenEntry) -> usize {
     token.scope().and_then(|scope| scope.buckets.as_ref()).map_or(0, |buckets| buckets.len())
+        + token.replicated_buckets().map_or(0, <[_]>::len)
 }
 
 /// Set from three quarters of a limit on.

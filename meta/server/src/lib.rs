@@ -35,5 +35,6 @@ pub use service::{
     RepackStatus, Replica, RestoreAction, RestoreCounts, RestorePlan, Room, Service, SessionStatus, SnapshotRestore, SnapshotStatus,
     SnapshotStore, Snapshots, Status, StripeReaper,
 };
+pub use service::{Promotion, ReplicaStatus, Source, Sources, replication_wire};
 pub use state::StateConfig;
 pub use twin::{Copies, Moved};

@@ -88,6 +88,7 @@ pub struct Metrics {
     pub scheduled_snapshots: Counter,
     pub purge_steps: Counter,
     pub bucket_job_steps: Counter,
+    pub replica_received_bytes: Counter,
     pub count_steps: Counter,
     /// Snapshots of the state made in the pool.
     pub snapshots: Counter,
@@ -150,6 +151,11 @@ impl Metrics {
         r.register("restaged_bytes", "inline bytes written to the log again", self.restaged_bytes.clone());
         r.register("scheduled_snapshots", "bucket snapshots taken by schedules", self.scheduled_snapshots.clone());
         r.register("purge_steps", "commands that freed deleted snapshots and released backup holds", self.purge_steps.clone());
+        r.register(
+            "replica_received_bytes",
+            "bytes that the rounds of replicas exchanged with their sources",
+            self.replica_received_bytes.clone(),
+        );
         r.register("bucket_job_steps", "commands that advanced clones and recursive deletions of buckets", self.bucket_job_steps.clone());
         r.register("count_steps", "commands that counted the usage of existing files", self.count_steps.clone());
         r.register("snapshots", "metadata snapshots stored", self.snapshots.clone());

@@ -200,12 +200,16 @@ impl TokenEntry {
 
     pub fn admin_rights(&self) -> Option<&AdminRights> {
         static READ_ONLY: AdminRights = AdminRights { prefix: None, read_only: true };
-match &self.kind { TokenKind::Admin(rights) | TokenKind::MountsOnly(rights) => Some(rights), TokenKind::Replica(_) => Some(&READ_ONLY), TokenKind::Node | TokenKind::Client | TokenKind::Scoped { .. } => None, }
-}
+        match &self.kind {
+            TokenKind::Admin(rights) | TokenKind::MountsOnly(rights) => Some(rights),
+            TokenKind::Replica(_) => Some(&READ_ONLY),
+            TokenKind::Node | TokenKind::Client | TokenKind::Scoped { .. } => None,
+        }
+    }
 
-/// The buckets of a replica token, which allows nothing else.
-pub fn replicated_buckets(&self) -> Option<&[String]> {
-if let TokenKind::Replica(buckets) = &self.kind { Some(buckets) } else { None }
+    /// The buckets of a replica token, which allows nothing else.
+    pub fn replicated_buckets(&self) -> Option<&[String]> {
+        if let TokenKind::Replica(buckets) = &self.kind { Some(buckets) } else { None }
     }
 
     pub fn is_mounts_only(&self) -> bool {

@@ -13,9 +13,12 @@ use std::sync::Arc;
 /// Records in one page and one command. A page's stripe and its members then fit into one block of ids.
 pub const PAGE_RECORDS_MAX: usize = 510;
 
+/// In the directory of a replica's snapshots, this name finds the newest complete point. No snapshot can have it.
+pub const NEWEST_POINT: &[u8] = b"/";
+
 /// Names one state of a bucket in every cluster that has it. It is random, so restored metadata cannot repeat it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PointId(pub u128);
+pub struct PointId(pub u64, pub u64);
 
 /// Names one inode in every copy of a bucket: the copy that created it, and its number there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -74,20 +77,45 @@ pub struct KeyPosition {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Record {
     /// The inode stays until the round ends, because it may get another name.
-    Unlink { dir: FileId, name: Name },
+    Unlink {
+        dir: FileId,
+        name: Name,
+    },
     /// A further name for an inode of the base.
-    Link { dir: FileId, name: Name, file: FileId },
+    Link {
+        dir: FileId,
+        name: Name,
+        file: FileId,
+    },
     /// A name for an inode that the base lacks. All of its chunks or entries follow.
-    Create { dir: FileId, name: Name, state: Box<FileState> },
+    Create {
+        dir: FileId,
+        name: Name,
+        state: Box<FileState>,
+    },
     Update(Box<FileState>),
     /// This chunk may differ. `source` is the sender's own number of the inode.
-    Chunk { file: FileId, source: InodeId, chunk: u32, is_whole: bool },
+    Chunk {
+        file: FileId,
+        source: InodeId,
+        chunk: u32,
+        is_whole: bool,
+    },
     /// These chunks have no data.
-    Holes { file: FileId, chunks: Range<u32> },
+    Holes {
+        file: FileId,
+        chunks: Range<u32>,
+    },
     Version(Box<VersionState>),
-    RemoveVersion { key: Name, sequence: u64 },
+    RemoveVersion {
+        key: Name,
+        sequence: u64,
+    },
     /// This range has only the versions that the page lists. Only a round without a base has such records.
-    OnlyListed { from: KeyPosition, to: Option<KeyPosition> },
+    OnlyListed {
+        from: KeyPosition,
+        to: Option<KeyPosition>,
+    },
 }
 
 /// Byte ranges of one chunk, each list in ascending order. The holes apply first.
@@ -204,22 +232,47 @@ pub struct Verification {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicationChange {
     /// Makes `base` and a point of the present state the token's only pins. An unchanged bucket gets no new point unless `is_forced`.
-    Pin { token: u64, base: Option<u64>, point: PointId, is_forced: bool },
+    Pin {
+        token: u64,
+        base: Option<u64>,
+        point: PointId,
+        is_forced: bool,
+    },
     /// Drops the token's other pins.
-    Unpin { token: u64, keep: Option<PointId> },
+    Unpin {
+        token: u64,
+        keep: Option<PointId>,
+    },
     /// Makes an empty bucket a replica. `attributes` become hidden attributes of its root.
-    Attach { config: ReplicaConfig, point: PointId, attributes: Xattrs },
+    Attach {
+        config: ReplicaConfig,
+        point: PointId,
+        attributes: Xattrs,
+    },
     /// Makes any bucket a replica, and keeps its present state as a point.
-    Demote { config: ReplicaConfig, point: PointId, settings: BucketSettings },
+    Demote {
+        config: ReplicaConfig,
+        point: PointId,
+        settings: BucketSettings,
+    },
     Configure(ReplicaConfig),
-    RequestRound { is_resync: bool },
-    RequestVerification { is_deep: bool },
+    RequestRound {
+        is_resync: bool,
+    },
+    RequestVerification {
+        is_deep: bool,
+    },
     /// Lets the points expire that destructive rounds have left.
     ReleaseHeld,
     /// Starts a round. The working tree must equal the offer's base.
-    Begin { offer: Offer, asked: Asked },
+    Begin {
+        offer: Offer,
+        asked: Asked,
+    },
     /// Replaces any round by one that returns the working tree to the point with this snapshot number.
-    RollBack { to: u64 },
+    RollBack {
+        to: u64,
+    },
     Receive(ReceivedPage),
     /// One bounded step before the first page or after the last. The last step completes the round.
     Advance,
@@ -227,5 +280,8 @@ pub enum ReplicationChange {
     Confirm(Asked),
     Verified(Verification),
     /// Allows writes. The working tree must equal the point with this snapshot number.
-    Promote { at: u64, settings: Option<BucketSettings> },
+    Promote {
+        at: u64,
+        settings: Option<BucketSettings>,
+    },
 }

@@ -1,5 +1,7 @@
 //! A bucket's public access block.
 
+use crate::settings::Setting;
+use holdfast_objstore_proto::meta::Xattrs;
 use s3s::dto::PublicAccessBlockConfiguration;
 
 /// The flags are stored as a list of these words.
@@ -36,4 +38,10 @@ impl PublicAccessBlock {
             restrict_public_buckets: Some(self.restrict_policy),
         }
     }
+}
+
+/// The settings of a new replica, with which the ACLs of received objects allow nothing.
+pub fn private_attributes() -> Xattrs {
+    let [_, ignore_acls, ..] = WORDS;
+    Xattrs([(Setting::PublicAccessBlock.attribute().into(), ignore_acls.into())].into())
 }

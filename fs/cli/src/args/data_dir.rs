@@ -51,6 +51,20 @@ pub struct OfMount {
     remote: RemoteFlags,
 }
 
+// For commands whose --token-file belongs to another cluster.
+#[derive(Args)]
+pub struct OfTarget {
+    /// Any data directory or mount point of the cluster [default: $HOLDFAST_DATA]
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["cluster", "admin_token_file"])]
+    data: Option<PathBuf>,
+    /// Administer the cluster over the network, through these nodes or by a name from `holdfast alias` [default: $HOLDFAST_CLUSTER]
+    #[arg(long, value_name = "HOST[:PORT],...", value_parser = addresses)]
+    cluster: Option<Addresses>,
+    /// The admin token for --cluster [default: $HOLDFAST_TOKEN, or the file $HOLDFAST_TOKEN_FILE]
+    #[arg(long, value_name = "FILE")]
+    admin_token_file: Option<PathBuf>,
+}
+
 // For commands that need a node's own disks.
 #[derive(Args)]
 pub struct LocalDir {
@@ -146,6 +160,13 @@ impl Of {
 
     pub async fn connect(&self) -> anyhow::Result<Client> {
         self.target()?.connect().await
+    }
+}
+
+impl OfTarget {
+    pub async fn connect(&self) -> anyhow::Result<Client> {
+        let remote = RemoteFlags { cluster: self.cluster.clone(), token_file: self.admin_token_file.clone() };
+        remote.select(self.data.clone())?.connect().await
     }
 }
 

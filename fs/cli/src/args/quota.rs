@@ -57,7 +57,7 @@ fn is_unlimited(text: &str) -> bool {
     matches!(text.trim().to_ascii_lowercase().as_str(), "none" | "unlimited" | "off" | "0")
 }
 
-fn bytes(text: &str) -> Result<u64, String> {
+pub(super) fn bytes(text: &str) -> Result<u64, String> {
     if is_unlimited(text) {
         return Ok(0);
     }

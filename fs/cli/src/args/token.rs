@@ -90,17 +90,20 @@ pub enum TokenCommand {
 }
 
 #[derive(Args)]
-#[command(group = ArgGroup::new("kind"))]
+#[command(group = ArgGroup::new("kind"), group = ArgGroup::new("of_buckets"))]
 pub struct NewToken {
     /// Create a token for `holdfast mount`. It cannot join or administer
-    #[arg(long, group = "kind")]
+    #[arg(long, groups = ["kind", "of_buckets"])]
     pub client: bool,
     /// Create a token for --cluster and the administration API. It cannot join or mount
     #[arg(long, group = "kind")]
     pub admin: bool,
-    /// With --client: allow only this bucket, which must exist. Repeat the flag or use commas for several [default: all buckets]
+    /// Create a token with which another cluster copies the buckets of --bucket. It can do nothing else
+    #[arg(long, groups = ["kind", "of_buckets"], requires = "bucket", conflicts_with_all = ["prefix", "mounts_only"])]
+    pub replica: bool,
+    /// With --client or --replica: allow only this bucket, which must exist. Repeat the flag or use commas for several [default: all buckets]
     #[arg(long, alias = "buckets", value_name = "NAME", value_delimiter = ',', value_parser = bucket_name)]
-    #[arg(requires = "client", conflicts_with = "admin")]
+    #[arg(requires = "of_buckets", conflicts_with = "admin")]
     pub bucket: Option<Vec<String>>,
     /// With --admin: allow only the buckets whose names start with this [default: the whole cluster]
     #[arg(long, alias = "bucket-prefix", value_name = "TEXT", requires = "admin", conflicts_with = "client", value_parser = prefix)]
@@ -111,7 +114,7 @@ pub struct NewToken {
     /// Allow no changes
     #[arg(long, alias = "readonly", requires = "kind")]
     pub read_only: bool,
-    /// How long the token is valid, or until when in UTC. A client token's mounts end then [default: 1h; with --admin, 90d; with --client, until revoked]
+    /// How long the token is valid, or until when in UTC. A client token's mounts end then [default: 1h; with --admin, 90d; with --replica, 10y; with --client, until revoked]
     #[arg(long, value_name = "DURATION|DATE", value_parser = expiry)]
     pub expires: Option<Expiry>,
     /// The token's label

@@ -18,6 +18,7 @@ mod ok_to_stop;
 pub mod osd;
 pub mod quota;
 mod repack;
+pub mod replica;
 mod restore_losses;
 pub mod scrub;
 pub mod sessions;

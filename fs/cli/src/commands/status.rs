@@ -53,6 +53,9 @@ fn table(json: &Value, all: bool) -> anyhow::Result<String> {
         out += &format!("\n{}", osd_table(&status.osds));
     }
     out += &format!("\n{}", super::fs::table(Bucket::all_in(s)));
+    if !status.replicas.is_empty() {
+        out += &format!("\n{}", super::replica::table(&status.replicas));
+    }
     if !status.jobs.is_empty() {
         out += &format!("\n{}", super::fs::jobs::table(&status.jobs));
     }

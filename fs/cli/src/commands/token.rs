@@ -20,6 +20,8 @@ use std::time::Duration;
 
 const NODE_TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
 const ADMIN_TOKEN_LIFETIME: Duration = Duration::from_secs(90 * 86_400);
+/// An expiry would stop the copy, so the default is the longest lifetime.
+const REPLICA_TOKEN_LIFETIME: Duration = Duration::from_secs(3650 * 86_400);
 const DAY_NS: u64 = 86_400_000_000_000;
 
 pub async fn run(command: TokenCommand) -> anyhow::Result<()> {
@@ -44,11 +46,16 @@ async fn create(mut client: Client, new: NewToken, yes: bool) -> anyhow::Result<
     let NewToken { prefix, read_only, .. } = new;
     anyhow::ensure!(new.client || new.expires != Some(None), UsageError("only a client token can last for ever; the longest time is 10y"));
     let chosen = new.expires.flatten().map(|expires| Asking::only_if(!yes).duration("--expires", expires)).transpose()?;
-    let (name, lifetime) = (new.name.unwrap_or_default(), chosen.or(new.admin.then_some(ADMIN_TOKEN_LIFETIME)));
+    let (name, lifetime) = (
+        new.name.unwrap_or_default(),
+        chosen.or(new.admin.then_some(ADMIN_TOKEN_LIFETIME)).or(new.replica.then_some(REPLICA_TOKEN_LIFETIME)),
+    );
     let lifetime_ms = milliseconds(lifetime.unwrap_or(NODE_TOKEN_LIFETIME));
     let created = if new.client {
         let buckets = new.bucket.map(FromIterator::from_iter);
         client.call(api::CreateClientTokenRequest { name, buckets, read_only, lifetime_ms: lifetime.map(milliseconds) }).await?
+    } else if new.replica {
+        client.call(api::CreateReplicaTokenRequest { name, buckets: new.bucket.unwrap_or_default(), lifetime_ms }).await?
     } else if new.mounts_only {
         client.call(api::CreateMountsOnlyTokenRequest { name, prefix: prefix.unwrap_or_default(), lifetime_ms }).await?
     } else if new.admin {
@@ -61,6 +68,7 @@ async fn create(mut client: Client, new: NewToken, yes: bool) -> anyhow::Result<
     }
     println!("{}", created.token);
     let (kind, rights) = match (new.client, new.admin) {
+        _ if new.replica => ("replica", "another cluster can copy its buckets"),
         (true, _) => ("client", "it can mount"),
         (_, true) => ("admin", "it works with --cluster"),
         _ => ("node", "it joins nodes, which gain full control of the cluster; for a mount, pass --client instead"),
@@ -106,6 +114,7 @@ async fn revoke(mut client: Client, wanted: &str, removal: Removal) -> anyhow::R
         let token = token.with_context(|| format!("there is no token {id}; see `holdfast token list`"))?;
         let name = if token.name.is_empty() { String::new() } else { format!(" ({})", token.name) };
         let effect = match token.kind.as_str() {
+            "replica" => "stops its replicas, which then need a resync, and frees the snapshots that they pin",
             "node" => "admits no more nodes",
             "admin" => "can no longer administer the cluster; the client tokens and keys that it created stay valid",
             _ => "ends its mounts, which lose their unwritten data",

@@ -30,6 +30,8 @@ pub struct TokenHolder {
     pub name: String,
     pub rights: AdminRights,
     pub is_mounts_only: bool,
+    /// The buckets of a replica token, which allows nothing else.
+    pub replicated: Option<Vec<String>>,
     pub address: IpAddr,
     /// At least as new as the check of the token. For a revocation, its scopes have the present names of their buckets.
     pub map: Arc<ClusterMap>,
@@ -63,6 +65,11 @@ impl Caller {
 impl TokenHolder {
     fn check(&self, need: &Need) -> Result<(), String> {
         match need {
+            Need::Replicate(bucket) if self.replicated.as_ref().is_some_and(|buckets| buckets.contains(bucket)) => Ok(()),
+            Need::Replicate(bucket) => {
+                Err(format!("permission denied: this needs a token from `holdfast token create --replica --bucket {bucket}`"))
+            }
+            _ if self.replicated.is_some() => Err("permission denied: the token can only replicate its buckets".into()),
             Need::List => Ok(()),
             Need::ReadBuckets(names) => self.check_buckets(names),
             Need::ChangeBuckets(names) | Need::MountBuckets(names) => self.check_changes().and_then(|()| self.check_buckets(names)),

@@ -1,6 +1,6 @@
 //! The client of the administration API. It reaches a local process through a data directory or a mount point, or any node with a token.
 
-mod remote;
+pub(super) mod remote;
 
 use super::activity::Activity;
 use super::{backups, methods, socket};

@@ -66,8 +66,8 @@ async fn answer(control: &Arc<Cluster>, strangers: &audit::Strangers, request: H
             member.map()
         };
         let warning = expiry_warning(token.id, &entry).and_then(|warning| HeaderValue::try_from(warning.to_string()).ok());
-        let is_mounts_only = entry.is_mounts_only();
-        Ok::<_, Status>((TokenHolder { id: token.id, is_mounts_only, name: entry.name, rights, address, map }, warning))
+        let (is_mounts_only, replicated) = (entry.is_mounts_only(), entry.replicated_buckets().map(Vec::from));
+        Ok::<_, Status>((TokenHolder { id: token.id, is_mounts_only, replicated, name: entry.name, rights, address, map }, warning))
     };
     match holder.await {
         Ok((holder, warning)) => {

@@ -9,7 +9,7 @@ use crate::node::call::{Call, Metadata, Need, On, Place, Policy};
 use crate::node::forward::Answerer;
 use crate::node::keys::table;
 use crate::node::released::{NOT_A_NODE, SyncRequest, UNKNOWN_REQUEST};
-use crate::node::{LocalNode, buckets, member, osds, rates, s3_settings, setting, status, topology};
+use crate::node::{LocalNode, buckets, member, osds, rates, replicas, s3_settings, setting, status, topology};
 use crate::storage::cache::CacheCommand;
 use holdfast_objstore_base::BoxFuture;
 use std::sync::Arc;

@@ -13,6 +13,7 @@ use std::sync::atomic::Ordering;
 pub fn text(r: &LocalNode, status: &Status) -> String {
     let mut current = gauges(r, status);
     quota::register_metrics(&mut current, Bucket::all_in(&status.more), status.quotas.as_deref().unwrap_or_default());
+    crate::node::replicas::register_metrics(&mut current, &status.replicas);
     if let Ok(leading) = r.mode.leading() {
         leading.repair.measure();
         leading.repair.metrics().register(&mut current);

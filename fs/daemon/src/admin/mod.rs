@@ -15,6 +15,7 @@ pub(crate) mod metrics;
 pub(crate) mod monitor;
 pub mod on_mount;
 pub(crate) mod page;
+pub(crate) mod replication;
 pub(crate) mod server;
 pub(crate) mod slow;
 pub mod socket;

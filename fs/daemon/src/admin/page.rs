@@ -120,6 +120,10 @@ fn document(json: &Value, dirs: &[PathBuf], clients: Vec<api::Client>, rates: Ra
     let bucket =
         |b: api::Bucket| json!({ "name": b.name, "code": b.code, "shape": b.shape, "bytes": b.bytes, "files": b.files, "quota": b.quota });
     let quota = |q: &api::Quota| json!({ "bucket": q.bucket, "bytes": q.bytes, "files": q.files, "quota": q.quota });
+    let replica = |r: &api::Replica| {
+        let verified_ns = r.verified.as_ref().and_then(|verified| verified.ended_ns);
+        json!({ "bucket": r.bucket, "state": r.state, "synced_ns": r.synced_ns, "verified_ns": verified_ns })
+    };
     Ok(json!({
         "process": Process::deserialize(json)?,
         "reasons": sentences(&[Severity::Ok, Severity::Degraded, Severity::Failed]),
@@ -133,6 +137,7 @@ fn document(json: &Value, dirs: &[PathBuf], clients: Vec<api::Client>, rates: Ra
         "directory_quotas": Value::from_iter(status.quotas.iter().flatten().filter(|q| q.path != "/").take(ROWS_MAX).map(quota)),
         "snapshots": status.snapshots,
         "backups": status.backups,
+        "replicas": Value::from_iter(status.replicas.iter().map(replica)),
         "scrub": status.scrub,
         "clients": busiest_clients(clients),
         "rates": rates,

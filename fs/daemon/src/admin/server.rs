@@ -27,9 +27,10 @@ pub(super) async fn answer(process: Process, request: HttpRequest) -> HttpRespon
     }
     // The released services have one status code for all errors.
     let status = |e: api::Error| if path.starts_with(api::SERVICE_PATH) { e.into() } else { tonic::Status::failed_precondition(e.message) };
-    // Imports carry policies and lifecycle rules.
-    let is_import = [api::ImportKeyRequest::PATH, api::ImportBucketRequest::PATH].contains(&request.uri().path());
-    let bytes_max = if is_import { 1 << 20 } else { unary::REQUEST_BYTES_MAX };
+    // Imports carry policies and lifecycle rules, and a replica sends the digests of a page.
+    let is_large =
+        [api::ImportKeyRequest::PATH, api::ImportBucketRequest::PATH, api::ReplicateRequest::PATH].contains(&request.uri().path());
+    let bytes_max = if is_large { 1 << 20 } else { unary::REQUEST_BYTES_MAX };
     unary::answer_up_to(bytes_max, request, |message| Box::pin(async move { run(process, path, &message).await.map_err(status) })).await
 }
 

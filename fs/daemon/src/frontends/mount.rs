@@ -223,7 +223,7 @@ impl Opened {
             other => anyhow!("cannot open the bucket {bucket}: {other}"),
         })?;
         options.fsname = label.clone().unwrap_or_else(|| format!("{SOURCE_PREFIX}{source}"));
-        options.read_only |= options.snapshot.is_some() || vfs.bucket().shape == Shape::Flat;
+        options.read_only |= vfs.mounted_snapshot().is_some() || vfs.bucket().shape == Shape::Flat;
         Ok(Self { plan, vfs, kernel, ledger })
     }
 

@@ -119,6 +119,8 @@ pub enum Need {
     MountBuckets(Vec<String>),
     /// Like `MountBuckets`, with the buckets of this client token.
     Revoke(TokenId),
+    /// A replica token that names this bucket.
+    Replicate(String),
     /// Any token without a prefix.
     ReadCluster,
     /// A token without limits.

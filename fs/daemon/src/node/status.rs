@@ -161,6 +161,7 @@ pub async fn cluster_wide(r: &LocalNode) -> Status {
         status.verdict.add("", (lacks_backup && meta.stats.bytes >= BACKUP_WARNING_BYTES).then_some(Condition::NoMetadataBackup()));
         status.more["usage"] = buckets.iter().map(api::Bucket::usage_entry).collect();
         encryption::add_status(&mut status, r, &leading.service).await;
+        super::replicas::add_status(&mut status, &leading.service);
         status.quotas = Some(quota::fullest(&leading.service));
         status.repack = leading.service.repack_status().map(super::repacking::describe).ok();
         status.jobs = leading.service.bucket_jobs().unwrap_or_default().iter().map(buckets::describe_job).collect();

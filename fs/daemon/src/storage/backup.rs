@@ -68,6 +68,7 @@ impl Backup {
                     TokenKind::Client => "mounts all buckets".into(),
                     TokenKind::Scoped { scope, .. } => format!("mounts {scope}"),
                     TokenKind::MountsOnly(rights) => format!("obtains mounts of {rights}"),
+                    TokenKind::Replica(buckets) => format!("replicates {}", buckets.join(",")),
                     TokenKind::Admin(rights) => format!("administers {rights}"),
                 };
                 lines.push(format!("token {}: {scope}", format!("{} {}", id.0, token.name).trim_end()));

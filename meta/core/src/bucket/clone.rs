@@ -7,10 +7,10 @@ use super::{CLONING, shared};
 use crate::apply::Ctx;
 use crate::chunk::FREED_BYTES;
 use crate::fail::{Done, broken, invalid};
-use crate::replication::{self, Role};
 use crate::kv::rows;
 use crate::limits::RANGE_EXTENTS_MAX;
 use crate::record::{BucketRecord, CookieRecord, Inode, decode, encode, load};
+use crate::replication::{self, Role};
 use crate::snapshot::restore::{self, Source};
 use crate::snapshot::view::View;
 use crate::snapshot::{self, Snapshot};
@@ -72,8 +72,9 @@ pub(super) fn begin(
         CloneFrom::Snapshot(name) => (snapshot::by_name(tx, source, name)?.ok_or(MetaError::NotFound)?, false),
         CloneFrom::Now { snapshot } => (snapshot::create_for_clone(tx, ctx, source, snapshot)?, true),
     };
-if replication::point(tx, source, snapshot.number)?.is_some_and(|point| matches!(point.role, Role::Empty | Role::Scratch)) {
-return invalid("this snapshot is not a complete point of the replica"); }
+    if replication::point(tx, source, snapshot.number)?.is_some_and(|point| matches!(point.role, Role::Empty | Role::Scratch)) {
+        return invalid("this snapshot is not a complete point of the replica");
+    }
     let Source { inode: old, xattrs, .. } = private(restore::source(tx, snapshot.tag().inode(record.root))?)?;
     let (hidden, owner) = ([CLONING, name].concat().into(), Owner { uid: old.uid, gid: old.gid });
     let new = bucket::insert(tx, ctx, &hidden, shape.unwrap_or(record.shape), record.code, owner, old.mode)?;

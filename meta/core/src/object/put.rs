@@ -7,10 +7,10 @@ use crate::limits::{COPY_BYTES_MAX, EXTENTS_MAX, FILE_BYTES_MAX};
 use crate::record::{Body, BucketRecord, Inode, encode};
 use crate::rules;
 use crate::snapshot::reads::of_inode;
-use holdfast_objstore_base::level::FormatLevel;
 use crate::stripes::{self, Claimed, Net};
 use crate::tx::Tx;
 use crate::{bucket, chunk, dir, ids, keys, map, publish, versions, xattr};
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::access::DEFAULT_UMASK;
 use holdfast_objstore_proto::meta::{CHUNK_BYTES, Condition, Extent, Kind, MetaError, Name, ObjectInfo, Owner, PutObject, Reply};
 use holdfast_objstore_proto::{BucketId, InodeId};
@@ -53,9 +53,10 @@ pub(crate) fn put(tx: &mut Tx, ctx: Ctx, p: &PutObject) -> Done<Reply> {
                 return invalid("a copy brings no data of its own");
             }
             match crate::format_level(tx)? >= FormatLevel::V5 {
-// An object of a replica lies in a snapshot.
-true => of_inode(tx, source, |kv, source, _| copied(kv, source, change))?,
-false => copied(tx, source, change)?, }
+                // An object of a replica lies in a snapshot.
+                true => of_inode(tx, source, |kv, source, _| copied(kv, source, change))?,
+                false => copied(tx, source, change)?,
+            }
         }
         None => {
             stripes::check_extents(&p.extents, p.size, &claimed)?;

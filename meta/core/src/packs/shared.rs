@@ -46,21 +46,28 @@ pub(crate) fn claim_member(tx: &mut Tx, ctx: Ctx, bucket: BucketId, publish: &Pu
 }
 
 /// A new pack that consists of `members`, each an id and a length. Those to which `net` adds no reference are left out.
-pub(crate) fn claim_members(tx: &mut Tx, ctx: Ctx, bucket: BucketId, pack: &Arc<StripeMeta>, members: &[(StripeId, u32)], net: &Net) -> Done<Claimed> {
-let meta = stripes::claim(tx, ctx, bucket, std::slice::from_ref(pack), &[])?[&pack.id].meta.clone();
-let record = open_pack(tx, ctx, bucket, meta)?;
-let (mut claimed, mut at, mut live) = (Claimed::new(), 0, 0);
-for &(stripe, len) in members {
-if len > 0 && net.has_gained(stripe) {
-stripes::take(tx, ctx, stripe)?;
-list_member(tx, pack.id, at, Packed { stripe, len });
-let (meta, packed) = (Arc::new(StripeMeta::bare(stripe, len)), Some(Home::Packed { pack: pack.id, at }));
-claimed.insert(stripe, Claim { meta, bucket, data: None, packed });
-live += u64::from(len);
-}
-at += len;
-}
-store_pack(tx, ctx, record, live).map(|()| claimed)
+pub(crate) fn claim_members(
+    tx: &mut Tx,
+    ctx: Ctx,
+    bucket: BucketId,
+    pack: &Arc<StripeMeta>,
+    members: &[(StripeId, u32)],
+    net: &Net,
+) -> Done<Claimed> {
+    let meta = stripes::claim(tx, ctx, bucket, std::slice::from_ref(pack), &[])?[&pack.id].meta.clone();
+    let record = open_pack(tx, ctx, bucket, meta)?;
+    let (mut claimed, mut at, mut live) = (Claimed::new(), 0, 0);
+    for &(stripe, len) in members {
+        if len > 0 && net.has_gained(stripe) {
+            stripes::take(tx, ctx, stripe)?;
+            list_member(tx, pack.id, at, Packed { stripe, len });
+            let (meta, packed) = (Arc::new(StripeMeta::bare(stripe, len)), Some(Home::Packed { pack: pack.id, at }));
+            claimed.insert(stripe, Claim { meta, bucket, data: None, packed });
+            live += u64::from(len);
+        }
+        at += len;
+    }
+    store_pack(tx, ctx, record, live).map(|()| claimed)
 }
 
 /// Whether the stripe is a pack with room for another member, and all of its members end at or before `at`.

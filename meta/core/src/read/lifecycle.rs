@@ -25,7 +25,9 @@ pub fn due_passes(kv: &dyn KvRead, now: TimeNs, day_ns: TimeNs) -> Result<Vec<(B
     for (id, settings) in rows {
         let bucket = BucketId(id.map_err(|_| broken("the key of a bucket's settings has another form"))?);
         let Some(revision) = settings?.lifecycle else { continue };
-if crate::replication::shown(kv, bucket)?.is_some() { continue; }
+        if crate::replication::shown(kv, bucket)?.is_some() {
+            continue;
+        }
         match load::<Pass>(kv, &keys::lifecycle_pass(bucket))? {
             Some(pass) if pass.cursor != PassCursor::Done => due.push((bucket, pass)),
             Some(pass) if pass.began.div_euclid(period) == now.div_euclid(period) => {}

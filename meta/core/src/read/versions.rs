@@ -36,7 +36,7 @@ pub fn version(kv: &dyn KvRead, bucket: BucketId, key: &Name, wanted: Option<Ver
                 return invalid("a tree bucket has no versions");
             }
             let (attr, info) = super::objects::object_at(kv, &record, key)?;
-let attr = numbers.attr(attr);
+            let attr = numbers.attr(attr);
             return Ok(StoredObject {
                 version: None,
                 lock: None,

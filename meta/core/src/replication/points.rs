@@ -183,8 +183,8 @@ pub(super) fn unpin(tx: &mut Tx, ctx: Ctx, bucket: BucketId, token: u64, keep: O
 
 /// The site that had pinned this point is the source now, and will not ask again.
 pub(super) fn unpin_holders_of(tx: &mut Tx, ctx: Ctx, bucket: BucketId, number: u64) -> Done<()> {
-    let holders = all_pins(tx, Some(bucket))?.into_iter().filter(|pins| pins.has(number));
-    holders.into_iter().try_for_each(|pins| unpin(tx, ctx, bucket, pins.token, None))
+    let mut holders = all_pins(tx, Some(bucket))?.into_iter().filter(|pins| pins.has(number));
+    holders.try_for_each(|pins| unpin(tx, ctx, bucket, pins.token, None))
 }
 
 fn replace_pins(tx: &mut Tx, ctx: Ctx, new: Pins) -> Done<()> {

@@ -90,7 +90,9 @@ fn check_state(state: &FileState) -> Done<()> {
     let fits = |info: &ObjectInfo| {
         let pairs = info.headers.iter().chain(&info.checksums).map(|(name, value)| name.len() + value.len() + 1).sum::<usize>();
         let parts = info.parts.iter().fold(0, |sum: u64, part| sum.saturating_add(*part));
-        pairs + info.etag.as_ref().map_or(0, String::len) <= 2 * INFO_BYTES_MAX && info.parts.len() <= PARTS_MAX.into() && parts <= state.size
+        pairs + info.etag.as_ref().map_or(0, String::len) <= 2 * INFO_BYTES_MAX
+            && info.parts.len() <= PARTS_MAX.into()
+            && parts <= state.size
     };
     let is_valid = state.mode <= 0o7777
         && state.size <= if state.kind == Kind::File { FILE_BYTES_MAX } else { 0 }
@@ -281,7 +283,9 @@ impl Receiver {
     fn punch(&mut self, tx: &mut Tx, file: FileId, chunks: Range<u32>) -> Done<()> {
         let (ino, mut inode) = self.known(tx, file)?;
         if chunk::next(tx, ino, &inode, chunks.start)?.is_some_and(|next| next < chunks.end) {
-            self.change_data(tx, ino, &mut inode, 0, |tx, _, net| chunk::free(tx, ino, chunks, &mut Allowance::all(), None, net).map(drop))?;
+            self.change_data(tx, ino, &mut inode, 0, |tx, _, net| {
+                chunk::free(tx, ino, chunks, &mut Allowance::all(), None, net).map(drop)
+            })?;
             dir::put(tx, ino, &inode);
         }
         Ok(())

@@ -37,6 +37,8 @@ pub struct Replica {
     pub rounds: u64,
     /// Rounds that operators have asked for.
     pub requests: u64,
+    /// The last of them that a pause has cancelled.
+    pub(super) cancelled: u64,
     pub needs_resync: bool,
     /// The replica has everything that the source had then.
     pub synced: Option<Asked>,
@@ -63,7 +65,14 @@ impl Replica {
     }
 
     pub fn has_request(&self) -> bool {
-        self.requests > self.synced.map_or(0, |asked| asked.request)
+        self.requests > self.synced.map_or(0, |asked| asked.request).max(self.cancelled)
+    }
+
+    pub(super) fn configure(&mut self, config: &ReplicaConfig) {
+        if config.is_paused && !self.config.is_paused {
+            (self.cancelled, self.verifying) = (self.requests, None);
+        }
+        self.config = config.clone();
     }
 
     pub(super) fn request_round(&mut self, is_resync: bool) {
@@ -143,7 +152,7 @@ pub(super) fn attach(tx: &mut Tx, ctx: Ctx, bucket: BucketId, config: &ReplicaCo
     }
     set_hidden_attributes(tx, record.root, attributes)?;
     // Two buckets can be created in the same nanosecond, so a target takes a random id.
-    let site = Site::of(tx, bucket)?.map_or(id.0 as u64, |site| site.id);
+    let site = Site::of(tx, bucket)?.map_or(id.0, |site| site.id);
     become_replica(tx, ctx, bucket, config, site, id, Role::Empty)
 }
 
@@ -157,7 +166,11 @@ pub(super) fn demote(tx: &mut Tx, ctx: Ctx, bucket: BucketId, config: &ReplicaCo
 }
 
 fn check_primary(tx: &Tx, bucket: BucketId) -> Done<()> {
-    if super::shown(tx, bucket)?.is_some() { invalid("the bucket is a replica already; `holdfast replica set` changes its source") } else { Ok(()) }
+    if super::shown(tx, bucket)?.is_some() {
+        invalid("the bucket is a replica already; `holdfast replica set` changes its source")
+    } else {
+        Ok(())
+    }
 }
 
 fn become_replica(tx: &mut Tx, ctx: Ctx, bucket: BucketId, config: &ReplicaConfig, site: u64, id: PointId, role: Role) -> Done<()> {

@@ -23,9 +23,17 @@ const HELD_MAX: usize = 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Goal {
-    Pull { point: PointId, base: Option<PointId>, contents: Option<Amount>, asked: Asked },
+    Pull {
+        point: PointId,
+        base: Option<PointId>,
+        contents: Option<Amount>,
+        asked: Asked,
+    },
     /// Both are snapshot numbers.
-    RollBack { from: u64, to: u64 },
+    RollBack {
+        from: u64,
+        to: u64,
+    },
 }
 
 /// The numbers are the next cookies: in the holding directory, and in the directory that is being emptied.
@@ -43,7 +51,7 @@ pub enum Stage {
 pub struct Traffic {
     pub records: u64,
     pub data_bytes: u64,
-    /// The source's replies, with their data.
+    /// Requests and replies, with the data.
     pub wire_bytes: u64,
 }
 
@@ -128,7 +136,7 @@ pub(super) fn roll_back(tx: &mut Tx, ctx: Ctx, bucket: BucketId, to: u64) -> Don
     if let Some(Goal::RollBack { from, .. }) = round(tx, bucket)?.map(|round| round.goal) {
         remove_point(tx, bucket, from)?;
     }
-    let from = points::take(tx, ctx, bucket, PointId(0), Role::Scratch, ctx.now)?.snapshot.number;
+    let from = points::take(tx, ctx, bucket, PointId(0, 0), Role::Scratch, ctx.now)?.snapshot.number;
     start(tx, Replica { base: to, ..replica }, Goal::RollBack { from, to }, Stage::Records(Bytes::new()));
     Ok(())
 }

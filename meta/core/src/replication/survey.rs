@@ -120,7 +120,8 @@ impl Walk<'_> {
         };
         let (inode, stored) = (dir::inode(self.view, ino)?, object::info(self.view, ino)?);
         let info = (inode.kind() == Kind::File || stored.is_some()).then(|| object::with_etag(ino, &inode, stored));
-        let xattrs = Vec::from_iter(xattr::stored(self.view, ino)?.0.into_iter().filter(|(name, _)| !name.starts_with(XATTR_HIDDEN_PREFIX)));
+        let xattrs =
+            Vec::from_iter(xattr::stored(self.view, ino)?.0.into_iter().filter(|(name, _)| !name.starts_with(XATTR_HIDDEN_PREFIX)));
         let target = if let Body::Symlink { target } = &inode.body { Some(target) } else { None };
         // Names with the same id are links of one inode.
         let identity = (self.files.id(self.view, ino)?, inode.kind(), inode.nlink, inode.size, inode.rdev);

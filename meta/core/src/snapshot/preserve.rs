@@ -24,9 +24,9 @@ struct Owners(BTreeMap<InodeId, Targets>);
 
 impl Owners {
     fn target(&mut self, tx: &Tx, key: &[u8]) -> Result<Option<u64>, StateError> {
-if let Some(bucket) = saved::versions_bucket(key) {
-return crate::replication::Site::of(tx.before(), bucket)?.map_or(Ok(None), |_| super::newest(tx.before(), bucket));
-}
+        if let Some(bucket) = saved::versions_bucket(key) {
+            return crate::replication::Site::of(tx.before(), bucket)?.map_or(Ok(None), |_| super::newest(tx.before(), bucket));
+        }
         let Some(ino) = saved::owner(key) else { return Ok(None) };
         let targets = match self.0.entry(ino) {
             Entry::Occupied(known) => *known.get(),

@@ -55,9 +55,9 @@ fn drop_marker(tx: &mut Tx, key: &[u8], older: Range<u64>) -> Result<(), StateEr
 
 /// The snapshot that takes over a saved row.
 fn heir(tx: &Tx, deleted: &Snapshot, previous: Option<u64>, key: &[u8], has_value: bool) -> Result<Option<u64>, StateError> {
-if let Some(previous) = previous.filter(|_| saved::versions_bucket(key).is_some()) {
-return Ok((!saved::has_version(tx, key, previous..deleted.number)?).then_some(previous));
-}
+    if let Some(previous) = previous.filter(|_| saved::versions_bucket(key).is_some()) {
+        return Ok((!saved::has_version(tx, key, previous..deleted.number)?).then_some(previous));
+    }
     let Some((previous, ino)) = previous.zip(saved::owner(key)) else { return Ok(None) };
     let heir = if key[0] == keys::INODE { Some(previous) } else { saved::last_seen(tx, ino, previous)? };
     let Some(heir) = heir else { return Ok(None) };

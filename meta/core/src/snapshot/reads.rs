@@ -6,6 +6,7 @@ use crate::fail::{Done, invalid};
 use crate::record::{Body, Inode};
 use crate::{KvRead, dir};
 use holdfast_objstore_proto::meta::{Attr, DirEntry, Entry, Kind, MetaError, SnapshotTag};
+use holdfast_objstore_proto::replication::NEWEST_POINT;
 use holdfast_objstore_proto::{BucketId, InodeId};
 
 /// Cookies of the list count down from here, because its rows are in descending order.
@@ -87,7 +88,11 @@ impl<'a> List<'a> {
     }
 
     pub fn lookup(&self, name: &[u8]) -> Done<Option<Entry>> {
-        let root = by_name(self.kv, self.inode.bucket, name)?.map(|snapshot| self.root_of(&snapshot)).transpose()?;
+        let snapshot = match name {
+            NEWEST_POINT => crate::replication::shown(self.kv, self.inode.bucket)?.map(|point| point.snapshot),
+            _ => by_name(self.kv, self.inode.bucket, name)?,
+        };
+        let root = snapshot.map(|snapshot| self.root_of(&snapshot)).transpose()?;
         Ok(root.map(|attr| Entry { ino: attr.ino, attr }))
     }
 

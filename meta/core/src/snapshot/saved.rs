@@ -27,21 +27,35 @@ pub(crate) struct Version {
 /// The inode that a row belongs to, if snapshots cover its family.
 pub(crate) fn owner(key: &[u8]) -> Option<InodeId> {
     let (family, rest) = key.split_first()?;
-    let is_covered =
-        matches!(*family, keys::INODE | keys::INFO | keys::CHUNK | keys::XATTRS | keys::DENTRY | keys::COOKIE | keys::ENDED_QUOTA | keys::ORIGIN | keys::SOURCE_SETTINGS);
+    let is_covered = matches!(
+        *family,
+        keys::INODE
+            | keys::INFO
+            | keys::CHUNK
+            | keys::XATTRS
+            | keys::DENTRY
+            | keys::COOKIE
+            | keys::ENDED_QUOTA
+            | keys::ORIGIN
+            | keys::SOURCE_SETTINGS
+    );
     rest.first_chunk().filter(|_| is_covered).map(|ino| InodeId(u64::from_be_bytes(*ino)))
 }
 
 /// The bucket of a version row.
 pub(super) fn versions_bucket(key: &[u8]) -> Option<BucketId> {
-let (family, rest) = key.split_first()?;
-rest.first_chunk().filter(|_| matches!(*family, keys::VERSION_HEAD | keys::VERSION)).map(|id| BucketId(u32::from_be_bytes(*id)))
+    let (family, rest) = key.split_first()?;
+    rest.first_chunk().filter(|_| matches!(*family, keys::VERSION_HEAD | keys::VERSION)).map(|id| BucketId(u32::from_be_bytes(*id)))
 }
 
-pub(super) fn is_covered(key: &[u8]) -> bool { owner(key).is_some() || versions_bucket(key).is_some() }
+pub(super) fn is_covered(key: &[u8]) -> bool {
+    owner(key).is_some() || versions_bucket(key).is_some()
+}
 
 /// The family, and the inode or the bucket.
-fn prefix_bytes(key: &[u8]) -> usize { if matches!(key.first(), Some(&(keys::VERSION_HEAD | keys::VERSION))) { 5 } else { 9 } }
+fn prefix_bytes(key: &[u8]) -> usize {
+    if matches!(key.first(), Some(&(keys::VERSION_HEAD | keys::VERSION))) { 5 } else { 9 }
+}
 
 /// Sorts before all versions of `key` and of later keys.
 pub(super) fn bound(key: &[u8]) -> Vec<u8> {

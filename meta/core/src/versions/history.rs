@@ -163,32 +163,34 @@ impl History {
         Ok((head.id(&current), replaced.and_then(|null| null.ino)))
     }
 
-/// Adds or replaces a version that another cluster has numbered. A replaced one must have the same inode.
-pub fn insert(&mut self, tx: &mut Tx, settings: &mut Settings, version: Version, is_null: bool, now: TimeNs) -> Done<()> {
-let current = Version { superseded: None, ..version };
-let mut head = self.head.unwrap_or(Head { number: 0, current, null: None });
-if head.number == 0 && version.sequence == 0 && version.lock == ObjectLock::default() {
-self.head = Some(Head { number: 0, current, null: Some(0) });
-return self.store_entry(tx, now);
-}
-// As in `set_lock`, every change raises the bucket's number.
-settings.last_sequence = settings.last_sequence.max(version.sequence);
-let number = settings.next_sequence(tx, self.bucket, now)?;
-if head.number == 0 { head.number = number; }
-for ino in version.ino.into_iter().chain(head.current.ino) {
-let mut inode = dir::inode(tx, ino)?;
-inode.flags = inode.flags.with(InodeFlags::VERSION);
-dir::put(tx, ino, &inode);
-}
-let older = if version.sequence < head.current.sequence { version } else { std::mem::replace(&mut head.current, current) };
-if older.sequence < head.current.sequence {
-let superseded = older.superseded.or(Some(head.current.created));
-tx.put(keys::version(self.bucket, head.number, older.sequence), encode(&Version { superseded, ..older }));
-}
-head.null = if is_null { Some(version.sequence) } else { head.null.filter(|null| *null != version.sequence) };
-self.head = Some(head);
-self.store(tx, now)
-}
+    /// Adds or replaces a version that another cluster has numbered. A replaced one must have the same inode.
+    pub fn insert(&mut self, tx: &mut Tx, settings: &mut Settings, version: Version, is_null: bool, now: TimeNs) -> Done<()> {
+        let current = Version { superseded: None, ..version };
+        let mut head = self.head.unwrap_or(Head { number: 0, current, null: None });
+        if head.number == 0 && version.sequence == 0 && version.lock == ObjectLock::default() {
+            self.head = Some(Head { number: 0, current, null: Some(0) });
+            return self.store_entry(tx, now);
+        }
+        // As in `set_lock`, every change raises the bucket's number.
+        settings.last_sequence = settings.last_sequence.max(version.sequence);
+        let number = settings.next_sequence(tx, self.bucket, now)?;
+        if head.number == 0 {
+            head.number = number;
+        }
+        for ino in version.ino.into_iter().chain(head.current.ino) {
+            let mut inode = dir::inode(tx, ino)?;
+            inode.flags = inode.flags.with(InodeFlags::VERSION);
+            dir::put(tx, ino, &inode);
+        }
+        let older = if version.sequence < head.current.sequence { version } else { std::mem::replace(&mut head.current, current) };
+        if older.sequence < head.current.sequence {
+            let superseded = older.superseded.or(Some(head.current.created));
+            tx.put(keys::version(self.bucket, head.number, older.sequence), encode(&Version { superseded, ..older }));
+        }
+        head.null = if is_null { Some(version.sequence) } else { head.null.filter(|null| *null != version.sequence) };
+        self.head = Some(head);
+        self.store(tx, now)
+    }
 
     /// Removes a version for good, unless it is locked. The next older one takes the place of a current version.
     pub fn remove(&mut self, tx: &mut Tx, version: &Version, governance: Governance, now: TimeNs) -> Done<()> {
@@ -237,10 +239,10 @@ self.store(tx, now)
         if let Some(head) = &self.head {
             tx.put(keys::version_head(self.bucket, &self.key), encode(head));
         }
-self.store_entry(tx, now)
-}
+        self.store_entry(tx, now)
+    }
 
-fn store_entry(&self, tx: &mut Tx, now: TimeNs) -> Done<()> {
+    fn store_entry(&self, tx: &mut Tx, now: TimeNs) -> Done<()> {
         let mut root = dir::open(tx, self.root)?;
         match (dir::find(tx, self.root, &self.key)?, self.head.and_then(|head| head.current.ino)) {
             (Some(entry), Some(ino)) if entry.ino != ino => dir::replace(tx, self.root, &mut root, &self.key, entry, ino, Kind::File, now)?,

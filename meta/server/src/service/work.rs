@@ -15,6 +15,7 @@ mod recovery_root;
 mod relief;
 mod relocation;
 mod repacking;
+pub(super) mod replication;
 pub(super) mod retention;
 pub(super) mod scheduler;
 mod snapshots;
@@ -85,6 +86,7 @@ pub(crate) struct Work {
     pub counting: Signal,
     pub lifecycle: lifecycle::Lifecycle,
     pub buckets: buckets::Buckets,
+    replication: replication::Replication,
     /// Set while restored metadata is unconfirmed.
     unconfirmed: OnceLock<Arc<AtomicBool>>,
     packing: AtomicBool,
@@ -111,6 +113,7 @@ struct Workers {
     purger: Worker,
     usage: Worker,
     buckets: Worker,
+    replicator: Worker,
     lifecycle: Worker,
     reaper: Worker,
     compactor: Worker,
@@ -127,6 +130,7 @@ impl Default for Workers {
             purger: Worker::new("purger", "steps"),
             usage: Worker::new("usage", "steps"),
             buckets: Worker::new("buckets", "steps"),
+            replicator: Worker::new("replicator", "turns"),
             lifecycle: Worker::new("lifecycle", "objects"),
             reaper: Worker::new("reaper", "stripes"),
             compactor: Worker::new("compactor", "chunks"),
@@ -218,6 +222,7 @@ impl crate::Service {
             workers.purger.report(counts.purge_steps.get(), None),
             workers.usage.report(counts.count_steps.get(), None),
             workers.buckets.report(counts.bucket_job_steps.get(), None),
+            workers.replicator.status().filter(|_| core.work.replication.has_replicas()),
             workers.lifecycle.report(counts.lifecycle_expired.get(), Some(self.lifecycle_backlog())),
             workers.reaper.report(counts.stripes_deleted.get(), Some(stats.retired)),
             workers.compactor.report(counts.compacted_chunks.get(), Some(self.compaction_backlog())),
@@ -258,6 +263,7 @@ impl Core {
         self.work.packing.store(true, Ordering::Relaxed);
         self.credits.lock().attach(&store);
         self.work.retention.attach(&store);
+        self.work.replication.attach(&store);
         let packing = Packing(self.clone());
         // Work that copies file data must not delay the threads that serve requests.
         let maintenance = exec::maintenance_runtime().unwrap_or_else(|| self.runtime.clone());
@@ -286,9 +292,9 @@ impl Core {
     /// Ends background work; none is left when it returns.
     pub(crate) async fn stop_work(&self) {
         self.work.request_stop();
-        let Workers { orphans, scheduler, purger, usage, buckets, lifecycle, reaper, compactor, packer, restager, images } =
+        let Workers { orphans, scheduler, purger, usage, buckets, replicator, lifecycle, reaper, compactor, packer, restager, images } =
             &self.work.workers;
-        for worker in [orphans, scheduler, purger, usage, buckets, lifecycle, reaper, compactor, packer, restager, images] {
+        for worker in [orphans, scheduler, purger, usage, buckets, replicator, lifecycle, reaper, compactor, packer, restager, images] {
             worker.join().await;
         }
     }

@@ -137,6 +137,7 @@ pub fn commands(target: &Target, home: &Target, own: InodeId) -> Vec<(Right, Com
         C::ForgetStripes { stripes: vec![stripe().id] },
         C::SwapStripe { old: stripe(), new: stripe() },
         C::Pack(Pack { bucket, stripe: stripe(), members: Vec::new() }),
+        C::Replication(bucket, Box::new(holdfast_objstore_proto::replication::ReplicationChange::ReleaseHeld)),
         C::Repack(holdfast_objstore_proto::meta::RepackChange::SetPaused(true)),
         C::Relocate(Relocate { bucket, stripe: stripe(), runs: Vec::new() }),
         C::Restage { inline: Vec::new() },

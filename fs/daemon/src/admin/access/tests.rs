@@ -31,6 +31,7 @@ fn holder(prefix: Option<&str>, read_only: bool) -> Caller {
         name: "test".into(),
         rights,
         is_mounts_only: false,
+        replicated: None,
         address: [127, 0, 0, 1].into(),
         map: Arc::new(map),
     })
@@ -70,7 +71,7 @@ fn a_full_token_has_every_method_except_those_that_lead_to_the_ca_key() {
     let allowed = methods_where(|policy| full.check(&policy.need).is_ok());
     assert_eq!(
         Vec::from_iter(all.difference(&allowed).copied()),
-        ["AddOsd", "CreateAdminToken", "CreateMountsOnlyToken", "CreateNodeToken"]
+        ["AddOsd", "CreateAdminToken", "CreateMountsOnlyToken", "CreateNodeToken", "Replicate"]
     );
     let elsewhere = api::ReplaceOsdRequest { osd: 1, path: Some("/x".into()), format: false };
     assert!(!allows(&full, elsewhere));
@@ -84,7 +85,7 @@ fn a_read_only_token_has_only_methods_that_read_and_every_other_method_is_logged
     let reader = holder(None, true);
     assert_eq!(methods_where(|policy| reader.check(&policy.need).is_ok()), reading);
     let unlogged = methods_where(|policy| policy.change.is_none());
-    assert_eq!(Vec::from_iter(unlogged.difference(&reading).copied()), ["ReadBackup"]);
+    assert_eq!(Vec::from_iter(unlogged.difference(&reading).copied()), ["ReadBackup", "Replicate"]);
 }
 
 #[test]
@@ -146,4 +147,12 @@ fn a_name_cannot_forge_a_line_of_the_audit_log() {
     let mut request = api::CreateSnapshotRequest { bucket: "a\naudit: x".into(), name: "\"\u{1b}[2J".into() };
     let change = request.admit().unwrap().change.unwrap();
     assert_eq!(change, r#"create the snapshot "\"\u{1b}[2J" of "a\naudit: x""#);
+}
+
+#[test]
+fn a_replica_token_only_replicates_its_buckets() {
+    let Caller::Token(token) = holder(None, true) else { unreachable!() };
+    let caller = Caller::Token(TokenHolder { replicated: Some(vec!["web-a".into()]), ..token });
+    assert_eq!(Vec::from_iter(methods_where(|policy| caller.check(&policy.need).is_ok())), ["Replicate"]);
+    assert!(!allows(&caller, api::ReplicateRequest { bucket: "web-ab".into(), message: Vec::new() }));
 }

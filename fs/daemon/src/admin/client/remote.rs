@@ -38,11 +38,15 @@ pub struct Remote {
 }
 
 impl Remote {
+    pub fn new(addresses: Vec<String>, token: Token) -> Remote {
+        Remote { addresses, token, current: 0, connection: None, has_warned: false }
+    }
+
     /// Fails at once if no address answers.
     pub async fn connect(addresses: Vec<String>, token_file: Option<&Path>) -> anyhow::Result<Remote> {
         let hint = "--cluster needs --token-file or HOLDFAST_TOKEN_FILE; create a token on a node with `holdfast token create --admin`";
         let token = join::read_token(token_file, Kind::Admin)?.context(hint)?;
-        let mut remote = Remote { addresses, token, current: 0, connection: None, has_warned: false };
+        let mut remote = Remote::new(addresses, token);
         remote.channel().await.map_err(|why| anyhow!("cannot reach the cluster: {why}"))?;
         Ok(remote)
     }
@@ -79,7 +83,7 @@ impl Remote {
         }
     }
 
-    fn request(&self, message: Vec<u8>, accepts_no_leader: bool) -> anyhow::Result<tonic::Request<Vec<u8>>> {
+    pub fn request(&self, message: Vec<u8>, accepts_no_leader: bool) -> anyhow::Result<tonic::Request<Vec<u8>>> {
         let mut request = tonic::Request::new(message);
         let mut bearer = MetadataValue::try_from(format!("Bearer {}", self.token.encode()))?;
         bearer.set_sensitive(true);
@@ -103,7 +107,7 @@ impl Remote {
     }
 
     /// The open connection, or a new one to the first address that answers. The error has the reason of each address.
-    async fn channel(&mut self) -> Result<Channel, String> {
+    pub async fn channel(&mut self) -> Result<Channel, String> {
         if let Some((channel, _)) = &self.connection {
             return Ok(channel.clone());
         }

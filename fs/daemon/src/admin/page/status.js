@@ -185,6 +185,9 @@ function draw({ process, reasons, warnings, space, tolerance, nodes, osds, bucke
   chart("latency", `Latency, 99th percentile${where}`, rest.rates, ["FUSE", "S3", "Metadata", "OSDs"], duration, logarithmic);
   drawProtection(rest);
   drawClients(rest.clients);
+  const since = (ns) => (ns ? ago(rest.now_ns, ns) : "never");
+  const replica = (r) => [r.bucket, r.state === "stopped" ? state(r.state) : r.state, since(r.synced_ns), since(r.verified_ns)];
+  card("replicas", table(["Bucket", "State", "Up to date", "Verified"], rest.replicas.map(replica)));
 
   const vote = (node) => (node.leader ? "leader" : node.voter ? "voter" : null);
   card("nodes", table(["Node", "Host", "State", "Vote", "Release"], nodes.map((n) => [n.id, n.host, state(n.state), vote(n), n.release])));

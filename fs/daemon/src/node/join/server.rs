@@ -65,7 +65,7 @@ impl JoinService {
             (Some(admission), _) => Peer::Node(admission.node),
             (None, Some(TokenKind::Client)) => Peer::Client(token),
             (None, Some(TokenKind::Scoped { .. })) => Peer::Scoped(token),
-            (None, Some(TokenKind::Node | TokenKind::Admin(_) | TokenKind::MountsOnly(_)) | None) => {
+            (None, Some(TokenKind::Node | TokenKind::Admin(_) | TokenKind::MountsOnly(_) | TokenKind::Replica(_)) | None) => {
                 anyhow::bail!("the token is unknown to this cluster or was revoked")
             }
         };

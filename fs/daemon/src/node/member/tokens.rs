@@ -3,8 +3,9 @@
 use super::Member;
 use crate::api::{self, Result};
 use crate::node::LocalNode;
-use crate::node::buckets::ListBucketNames;
+use crate::node::buckets::{DescribeBucket, ListBucketNames};
 use crate::node::call::{AnyNode, Need, Policy, call};
+use crate::node::s3_settings::require_level_5;
 use holdfast_fs_node::{Condition, NewScopedToken, To, verify_admin};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::level::FormatLevel;
@@ -12,6 +13,7 @@ use holdfast_objstore_base::real::RealClock;
 use holdfast_objstore_base::units::format_duration;
 use holdfast_objstore_proto::cluster::{self, AdminRights, ClusterMap, TokenEntry, TokenId, TokenKind};
 use holdfast_objstore_proto::csi::is_mount_token_name;
+use holdfast_objstore_proto::scope::SCOPE_BUCKETS_MAX;
 use holdfast_objstore_rpc::token::{Kind, Secret, Token};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -72,6 +74,27 @@ async fn create_for_mounts(r: api::CreateMountsOnlyTokenRequest, node: &LocalNod
         return Err("--mounts-only needs format level 5; run `holdfast admin upgrade` first".into());
     }
     member.create_token(TokenKind::MountsOnly(rights), r.name, lifetime(r.lifetime_ms)?).await
+}
+
+call!(
+    api::CreateReplicaTokenRequest,
+    AnyNode,
+    create_for_replica,
+    |r| {
+        let lifetime = format_duration(lifetime(r.lifetime_ms)?);
+        Need::Full.changing(format!("create the replica token {:?} on {:?} for {lifetime}", r.name, r.buckets))
+    },
+    subject = subject
+);
+async fn create_for_replica(r: api::CreateReplicaTokenRequest, node: &LocalNode) -> Result<api::NewToken> {
+    let member = node.member()?;
+    api::require((1..=SCOPE_BUCKETS_MAX).contains(&r.buckets.len()), "a replica token names 1 to 64 buckets")?;
+    member.node.report().await?;
+    require_level_5(member.node.client().level().get())?;
+    for name in r.buckets.clone() {
+        node.call(DescribeBucket { name }).await?;
+    }
+    member.create_token(TokenKind::Replica(r.buckets), r.name, lifetime(r.lifetime_ms)?).await
 }
 
 /// A client token that is scoped even if it has no limits.
@@ -159,7 +182,7 @@ fn kind_of(stored: &TokenKind) -> Kind {
     match stored {
         TokenKind::Node => Kind::Node,
         TokenKind::Client | TokenKind::Scoped { .. } => Kind::Client,
-        TokenKind::Admin(_) | TokenKind::MountsOnly(_) => Kind::Admin,
+        TokenKind::Admin(_) | TokenKind::MountsOnly(_) | TokenKind::Replica(_) => Kind::Admin,
     }
 }
 
@@ -168,7 +191,7 @@ async fn list(_: api::ListTokensRequest, node: &LocalNode) -> Result<api::ListTo
     let map = node.member()?.map_with_present_names().await?;
     let describe = |(id, token): (&TokenId, &TokenEntry)| api::Token {
         id: id.0,
-        kind: kind_of(&token.kind).name().into(),
+        kind: if token.replicated_buckets().is_some() { "replica" } else { kind_of(&token.kind).name() }.into(),
         name: token.name.clone(),
         created_ns: token.created_ns,
         expires_ns: token.expires_ns,
@@ -188,6 +211,9 @@ pub(crate) fn describe_scope(token: &TokenEntry) -> Option<api::Scope> {
         TokenKind::Scoped { scope, .. } => {
             let buckets = scope.bucket_names().map(FromIterator::from_iter);
             Some(api::Scope { buckets, read_only: scope.read_only, summary: scope.to_string(), ..Default::default() })
+        }
+        TokenKind::Replica(buckets) => {
+            Some(api::Scope { read_only: true, summary: format!("replica:{}", buckets.join(",")), ..Default::default() })
         }
         TokenKind::Admin(rights) | TokenKind::MountsOnly(rights) => {
             let mounts_only = token.is_mounts_only().then_some(true);

@@ -48,6 +48,8 @@ pub struct Status {
     pub backups: Option<BackupTotals>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub jobs: Vec<api::BucketJob>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub replicas: Vec<api::Replica>,
     /// Empty unless the operator has declared the disks encrypted.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub encryption: Vec<DiskEncryption>,

@@ -1,0 +1,155 @@
+//! The network between a replica and its source, and the replica calls that need the caller's token or the sealing key.
+
+use super::access::Caller;
+use super::client::remote::Remote;
+use super::control::Cluster;
+use super::methods::Process;
+use crate::api::{self, Kind, Result, Rpc};
+use crate::node::call::{Metadata, Need, Place, call};
+use crate::node::keys::Keyring;
+use crate::node::replicas::{AttachReplica, ConfigureReplica, Demote, Options, ServeReplica};
+use crate::unary;
+use bytes::Bytes;
+use holdfast_meta_server::{Source, Sources};
+use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::real::random_bytes;
+use holdfast_objstore_proto::cluster::Secret;
+use holdfast_objstore_proto::replication::{PointId, ReplicaConfig};
+use holdfast_objstore_rpc::token::Token;
+use holdfast_objstore_s3::KeyStore;
+use prost::Message;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tonic::transport::Channel;
+
+/// How soon a new leader starts to replicate.
+const LEADER_POLL: Duration = Duration::from_secs(1);
+const ADDRESSES_MAX: usize = 32;
+
+/// Gives each metadata service that leads in this process its way to other clusters. Connections run on the calling thread.
+pub fn attach(control: &Arc<Cluster>) {
+    let control = Arc::downgrade(control);
+    tokio::spawn(async move {
+        while control.upgrade().map(|control| start_worker(&control)).is_some() {
+            tokio::time::sleep(LEADER_POLL).await;
+        }
+    });
+}
+
+fn start_worker(control: &Cluster) {
+    if let Ok(leading) = control.node.mode.leading() {
+        leading.service.replicate_from(Arc::new(Network { keyring: Arc::downgrade(&control.keyring), runtime: Handle::current() }));
+    }
+}
+
+struct Network {
+    keyring: Weak<Keyring>,
+    runtime: Handle,
+}
+
+fn random() -> u64 {
+    let mut bytes = [0; 8];
+    random_bytes(&mut bytes);
+    u64::from_le_bytes(bytes)
+}
+
+impl Sources for Network {
+    fn connect<'a>(&'a self, config: &'a ReplicaConfig) -> BoxFuture<'a, Result<Arc<dyn Source>, String>> {
+        Box::pin(async move {
+            let text = self.keyring.upgrade().and_then(|keyring| keyring.open(&config.sealed_token.0));
+            let token = text.and_then(|text| Token::parse(text).ok());
+            let token = token.ok_or("its token was sealed with a key that is lost; run `holdfast replica set --token-file`")?;
+            // A node that answers may still be cut off from its leader, so the attempts start at different ones.
+            let (mut addresses, bucket) = (config.addresses.clone(), config.source_bucket.clone());
+            addresses.rotate_left(random() as usize % config.addresses.len().max(1));
+            let connected = self.runtime.spawn(async move {
+                let mut remote = Remote::new(addresses, token);
+                Ok(Arc::new(Connection { channel: remote.channel().await?, remote, bucket }) as Arc<dyn Source>)
+            });
+            connected.await.map_err(|_| "the node is stopping")?
+        })
+    }
+
+    fn new_point(&self) -> PointId {
+        PointId(random(), random())
+    }
+}
+
+struct Connection {
+    remote: Remote,
+    channel: Channel,
+    bucket: String,
+}
+
+impl Source for Connection {
+    fn call(&self, message: Vec<u8>) -> BoxFuture<'_, Result<Bytes, String>> {
+        Box::pin(async move {
+            let message = api::ReplicateRequest { bucket: self.bucket.clone(), message }.encode_to_vec();
+            let request = self.remote.request(message, false).map_err(|error| error.to_string())?;
+            match unary::call(self.channel.clone(), api::ReplicateRequest::PATH, request).await {
+                Ok(reply) => api::ReplicateReply::decode(reply).map(|reply| reply.message).map_err(|error| error.to_string()),
+                Err(status) if unary::is_disconnect(&status) => Err("the connection was lost".into()),
+                Err(status) => Err(status.message().into()),
+            }
+        })
+    }
+}
+
+call!(api::ReplicateRequest, Process, replicate, |r| Need::Replicate(r.bucket.clone()).reading());
+async fn replicate(r: api::ReplicateRequest, process: &Process) -> Result<api::ReplicateReply> {
+    let Caller::Token(holder) = &process.caller else { return Err(Kind::Denied.because("replication needs a replica token")) };
+    let (node, request) = (&process.cluster()?.node, ServeReplica { token: holder.id.0, bucket: r.bucket, message: r.message.into() });
+    // Forwarding copies the data twice, even to this node.
+    if node.mode.leading().is_ok() { Metadata::run_on(node, request).await } else { node.call(request).await }
+}
+
+/// For the audit log.
+fn without_token(options: &Option<api::ReplicaOptions>) -> serde_json::Value {
+    let options = options.clone().unwrap_or_default();
+    serde_json::json!(api::ReplicaOptions { token: options.token.as_ref().map(|_| "(secret)".into()), ..options })
+}
+
+/// `bucket` is the replica's name.
+async fn sealed(options: Option<api::ReplicaOptions>, bucket: &str, cluster: &Cluster) -> Result<Options> {
+    start_worker(cluster);
+    let mut given = options.unwrap_or_default();
+    api::require(given.addresses.len() <= ADDRESSES_MAX, "name at most 32 nodes of the source")?;
+    let Some(text) = given.token.take() else { return Ok(Options { given, sealed_token: None }) };
+    let token = Token::parse(&text).map_err(|error| Kind::Invalid.because(error.to_string()))?;
+    let is_itself = token.cluster == cluster.node.storage.layout.cluster && given.source_bucket.as_deref() == Some(bucket);
+    api::require(!is_itself, "a bucket cannot be its own source; the token must come from the other cluster")?;
+    Ok(Options { given, sealed_token: Some(Secret(cluster.keyring.seal(token.encode().as_bytes()).await?)) })
+}
+
+fn require_source(options: &Option<api::ReplicaOptions>) -> Result<()> {
+    let is_named = options.as_ref().is_some_and(|o| !o.addresses.is_empty() && o.source_bucket.is_some() && o.token.is_some());
+    api::require(is_named, "a replica needs the addresses, the bucket and a token of its source")
+}
+
+// These three make the leader connect to addresses of the caller's choice, so they need full rights.
+call!(api::CreateReplicaRequest, Process, create, |r| {
+    Need::Full.changing(format!("create the replica {:?} with {}", r.bucket, without_token(&r.options)))
+});
+async fn create(r: api::CreateReplicaRequest, process: &Process) -> Result<api::Replica> {
+    require_source(&r.options)?;
+    let options = sealed(r.options, &r.bucket, process.cluster()?).await?;
+    process.cluster()?.node.call(AttachReplica { bucket: r.bucket, code: r.code, options }).await
+}
+
+call!(api::DemoteBucketRequest, Process, demote, |r| {
+    Need::Full.changing(format!("demote the bucket {:?} with {}", r.bucket, without_token(&r.options)))
+});
+async fn demote(r: api::DemoteBucketRequest, process: &Process) -> Result<api::DemoteBucketReply> {
+    require_source(&r.options)?;
+    let options = sealed(r.options, &r.bucket, process.cluster()?).await?;
+    process.cluster()?.node.call(Demote { bucket: r.bucket, options }).await
+}
+
+call!(api::SetReplicaRequest, Process, set, |r| {
+    Need::Full.setting(format!("change the replica {:?} to {}", r.bucket, without_token(&r.options)))
+});
+async fn set(r: api::SetReplicaRequest, process: &Process) -> Result<api::Replica> {
+    let options = sealed(r.options, &r.bucket, process.cluster()?).await?;
+    process.cluster()?.node.call(ConfigureReplica { bucket: r.bucket, options }).await
+}

@@ -1,0 +1,247 @@
+//! Replication between clusters: the source's answers, and the worker that pulls into replicas.
+//!
+//! Replicas take bounded turns, and all their progress is in the state. A turn can therefore be dropped at any moment.
+//! The network is behind [`Sources`], so the simulation runs the same code as the daemon.
+
+mod data;
+mod operator;
+mod pull;
+mod source;
+mod turn;
+mod verify;
+pub mod wire;
+
+pub use operator::{Promotion, ReplicaStatus};
+
+use super::super::core::Core;
+use super::retention::now;
+use super::{PackStore, Signal};
+use bytes::Bytes;
+use futures::stream::{FuturesUnordered, StreamExt};
+use holdfast_meta_core::replication::{self, Replica};
+use holdfast_meta_core::{cluster_map, format_level};
+use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::told::Told;
+use holdfast_objstore_base::{BoxFuture, exec};
+use holdfast_objstore_proto::BucketId;
+use holdfast_objstore_proto::cluster::TokenId;
+use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult, SnapshotTag};
+use holdfast_objstore_proto::replication::{PointId, ReplicaConfig, ReplicationChange};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+use tokio::time::Instant;
+use turn::Turn;
+
+/// Replicas that work at once. Each has a few pages of data in memory.
+const TURNS_MAX: usize = 4;
+/// How often the worker looks for due rounds, while the cluster takes part in replication.
+const POLL: Duration = Duration::from_secs(1);
+/// How often it looks for expired points and revoked tokens.
+const UPKEEP: Duration = Duration::from_secs(5);
+/// The pause after a failure doubles from one second up to this.
+const RETRY_MAX: Duration = Duration::from_secs(60);
+
+/// The way to other clusters.
+pub trait Sources: Send + Sync + 'static {
+    fn connect<'a>(&'a self, config: &'a ReplicaConfig) -> BoxFuture<'a, Result<Arc<dyn Source>, String>>;
+
+    /// An id that no cluster has used.
+    fn new_point(&self) -> PointId;
+}
+
+/// A connection to one bucket of another cluster.
+pub trait Source: Send + Sync + 'static {
+    /// Returns what [`Service::serve_replica`](crate::Service::serve_replica) answers there. Calls may overlap, repeat and be dropped.
+    fn call(&self, request: Vec<u8>) -> BoxFuture<'_, Result<Bytes, String>>;
+}
+
+#[derive(Default)]
+pub(crate) struct Replication {
+    changed: Signal,
+    store: OnceLock<Weak<dyn PackStore>>,
+    sources: OnceLock<Arc<dyn Sources>>,
+    slots: Mutex<BTreeMap<BucketId, Arc<Slot>>>,
+}
+
+/// What the leader knows about one replica beside its rows.
+#[derive(Default)]
+struct Slot {
+    /// Held for a turn, or by an operator's command.
+    lock: tokio::sync::Mutex<()>,
+    /// The commands that wait for the lock. They end a running turn.
+    waiting: Told<usize>,
+    state: Mutex<SlotState>,
+}
+
+#[derive(Default)]
+struct SlotState {
+    is_running: bool,
+    last_turn: Option<Instant>,
+    failure: Option<String>,
+    pause: Duration,
+}
+
+impl Replication {
+    pub(super) fn attach(&self, store: &Arc<dyn PackStore>) {
+        self.store.get_or_init(|| Arc::downgrade(store));
+    }
+
+    pub(super) fn has_replicas(&self) -> bool {
+        !self.slots.lock().is_empty()
+    }
+
+    fn store(&self) -> MetaResult<Arc<dyn PackStore>> {
+        self.store.get().and_then(Weak::upgrade).ok_or_else(starting)
+    }
+
+    fn sources(&self) -> MetaResult<&dyn Sources> {
+        self.sources.get().map(|sources| &**sources).ok_or_else(starting)
+    }
+
+    fn slot(&self, bucket: BucketId) -> Arc<Slot> {
+        self.slots.lock().entry(bucket).or_default().clone()
+    }
+}
+
+fn starting() -> MetaError {
+    MetaError::Retry("the leader is still starting".into())
+}
+
+/// Stops a turn with this sentence.
+fn stopped<T>(why: impl Into<String>) -> MetaResult<T> {
+    Err(MetaError::Invalid(why.into()))
+}
+
+fn sentence(error: MetaError) -> String {
+    match error {
+        MetaError::Invalid(why) => why,
+        MetaError::NoSpace => "this cluster is full".into(),
+        other => other.to_string(),
+    }
+}
+
+impl crate::Service {
+    /// Starts the worker that pulls into replicas, and frees the pins of revoked tokens. Only the first call has an effect.
+    pub fn replicate_from(&self, sources: Arc<dyn Sources>) {
+        if self.core.work.replication.sources.set(sources).is_ok() {
+            self.core.work.workers.replicator.spawn(&self.core.runtime, exec::background(run(self.core.clone())));
+        }
+    }
+}
+
+impl Core {
+    async fn change_replication(self: &Arc<Self>, bucket: BucketId, change: ReplicationChange) -> MetaResult<()> {
+        // A log below level 5 must never contain the command.
+        if self.view_applied(|kv| format_level(kv).map(Ok))? < FormatLevel::V5 {
+            return Err(MetaError::NeedsUpgrade);
+        }
+        let before = self.view_applied(|kv| replication::transient_points(kv, bucket).map(Ok))?;
+        self.propose_own(Command::Replication(bucket, Box::new(change))).await?;
+        for number in before {
+            if self.view_applied(|kv| replication::point(kv, bucket, number).map(Ok))?.is_none() {
+                self.recall_snapshot(SnapshotTag::of_number(number));
+                self.work.retention.changed();
+            }
+        }
+        Ok(())
+    }
+
+    fn replica(&self, bucket: BucketId) -> MetaResult<Replica> {
+        let found = self.view_applied(|kv| replication::replica(kv, bucket).map(Ok))?;
+        found.filter(|replica| !replica.is_promoted).map_or_else(|| stopped("the bucket is not a replica"), Ok)
+    }
+}
+
+async fn run(core: Arc<Core>) {
+    let (work, mut turns) = (&core.work, FuturesUnordered::new());
+    let dispatch = async {
+        loop {
+            let due = due_replicas(&core).unwrap_or_default();
+            let concurrent = (turns.len() + due.len()).min(TURNS_MAX);
+            for (bucket, slot) in due.into_iter().take(TURNS_MAX - turns.len()) {
+                slot.state.lock().is_running = true;
+                turns.push(take_turn(&core, bucket, slot, concurrent));
+            }
+            tokio::select! {
+                biased;
+                Some(()) = turns.next() => tokio::task::yield_now().await,
+                () = work.replication.changed.notified() => {}
+                () = tokio::time::sleep(POLL), if work.replication.has_replicas() => {}
+            }
+        }
+    };
+    let upkeep = async {
+        loop {
+            tokio::time::sleep(UPKEEP).await;
+            if let Err(error) = free_points(&core).await {
+                tracing::debug!(%error, "the expiry of points is postponed");
+            }
+        }
+    };
+    work.or_stop(futures::future::join(dispatch, upkeep)).await;
+}
+
+/// The replica that has waited longest comes first.
+fn due_replicas(core: &Core) -> MetaResult<Vec<(BucketId, Arc<Slot>)>> {
+    let (mut replicas, mut due) = (core.view_applied(|kv| replication::replicas(kv).map(Ok))?, Vec::new());
+    replicas.retain(|replica| !replica.is_promoted);
+    let exists = |bucket: &BucketId| replicas.binary_search_by_key(bucket, |replica| replica.bucket).is_ok();
+    core.work.replication.slots.lock().retain(|bucket, slot| exists(bucket) || Arc::strong_count(slot) > 1);
+    for replica in &replicas {
+        let slot = core.work.replication.slot(replica.bucket);
+        let SlotState { is_running, last_turn, pause, .. } = *slot.state.lock();
+        let is_free = !is_running && slot.waiting.get() == 0 && last_turn.is_none_or(|at| at.elapsed() >= pause);
+        if is_free && (turn::needs_round(core, replica)? || verify::is_due(core, replica)) {
+            due.push((replica.bucket, slot));
+        }
+    }
+    due.sort_by_key(|(_, slot)| slot.state.lock().last_turn);
+    Ok(due)
+}
+
+async fn take_turn(core: &Arc<Core>, bucket: BucketId, slot: Arc<Slot>, concurrent: usize) {
+    let (_exclusive, worker) = (slot.lock.lock().await, &core.work.workers.replicator);
+    let turn = Turn::new(core.clone(), bucket, concurrent);
+    let outcome = tokio::select! {
+        biased;
+        () = slot.waiting.until(|waiting| (*waiting > 0).then_some(())) => Ok(()),
+        outcome = turn.run() => outcome,
+    };
+    turn.close().await;
+    let (failure, mut state) = (outcome.err().map(sentence), slot.state.lock());
+    match &failure {
+        None => worker.advance(1),
+        Some(why) if failure != state.failure => {
+            worker.fail(why);
+            tracing::warn!(%bucket, error = ?why, "a replica cannot go on; trying again later");
+        }
+        Some(_) => {}
+    }
+    let pause = if failure.is_some() { (2 * state.pause).clamp(POLL, RETRY_MAX) } else { Duration::ZERO };
+    *state = SlotState { is_running: false, last_turn: Some(Instant::now()), failure, pause };
+}
+
+/// Restored metadata may lack newer holds and tokens, so nothing expires until it is confirmed.
+async fn free_points(core: &Arc<Core>) -> MetaResult<()> {
+    let (pins, replicas) = core.view_applied(|kv| Ok(Ok((replication::all_pins(kv, None)?, replication::replicas(kv)?))))?;
+    if (pins.is_empty() && replicas.is_empty()) || core.is_unconfirmed()? {
+        return Ok(());
+    }
+    let map = core.view_applied(|kv| cluster_map(kv).map(Ok))?;
+    for pins in pins.iter().filter(|pins| map.as_ref().is_some_and(|map| map.is_revoked(TokenId(pins.token)))) {
+        core.change_replication(pins.bucket, ReplicationChange::Unpin { token: pins.token, keep: None }).await?;
+    }
+    // An operator who has paused a replica may be looking for a good point.
+    for replica in replicas.iter().filter(|replica| replica.is_promoted || !replica.config.is_paused) {
+        let Some(bucket) = core.view_applied(|kv| holdfast_meta_core::read::bucket_by_id(kv, replica.bucket).map(Ok))? else { continue };
+        for point in core.view_applied(|kv| replication::expired(kv, replica, now(core)).map(Ok))? {
+            let is_mounted = !core.opens.holders(point.tag().inode(bucket.root)).is_empty();
+            if !is_mounted && !core.is_in_use(&point)? {
+                core.delete_snapshot(&point).await?;
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,194 @@
+//! The operator's commands for replicas.
+
+use super::super::super::core::Core;
+use super::turn::Turn;
+use super::wire::{Reply, Request, ask, malformed};
+use super::{Slot, Source, stopped};
+use crate::Service;
+use bytes::Bytes;
+use holdfast_meta_core::replication::{self, Goal, Pins, Point, Replica, Role, Round};
+use holdfast_meta_core::{KvRead, StateError, read};
+use holdfast_objstore_base::detach::Detach;
+use holdfast_objstore_proto::BucketId;
+use holdfast_objstore_proto::meta::{Bucket, MetaError, MetaResult, Name, Shape, TimeNs, XATTR_BUCKET_POLICY, Xattrs};
+use holdfast_objstore_proto::replication::{BucketSettings, ReplicaConfig, ReplicationChange};
+use std::sync::Arc;
+use std::time::Duration;
+
+#[derive(Debug, Clone)]
+pub struct ReplicaStatus {
+    pub bucket: Name,
+    pub replica: Replica,
+    pub round: Option<Round>,
+    /// The points that stay because a destructive round has followed them.
+    pub held: Vec<Name>,
+    /// Why the last turn failed. The leader keeps trying.
+    pub failure: Option<String>,
+}
+
+#[derive(Debug, Clone)]
+pub struct Promotion {
+    pub point: Name,
+    /// The source's changes after this time may be missing.
+    pub as_of: TimeNs,
+    pub warnings: Vec<String>,
+}
+
+/// Turns a policy for a bucket with the second argument as its name into one for the replica.
+type Rewrite<'a> = &'a (dyn Fn(&[u8], &[u8]) -> Result<Bytes, String> + Sync);
+
+/// Keeps the worker away from a replica.
+struct Waiting<'a>(&'a Core, Arc<Slot>);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        let mut state = self.1.state.lock();
+        (state.failure, state.pause) = (None, Duration::ZERO);
+        drop(state);
+        self.1.waiting.tell(|waiting| *waiting -= 1);
+        self.0.work.replication.changed.notify();
+    }
+}
+
+impl Core {
+    pub(super) async fn connect_source(&self, config: &ReplicaConfig) -> MetaResult<Arc<dyn Source>> {
+        self.work.replication.sources()?.connect(config).await.or_else(|why| stopped(format!("cannot reach the source: {why}")))
+    }
+
+    /// Ends the replica's turn first. The next one starts at once, so any failure in the status is newer than `work`.
+    async fn between_turns<T>(&self, bucket: BucketId, work: impl Future<Output = T>) -> T {
+        let waiting = Waiting(self, self.work.replication.slot(bucket));
+        waiting.1.waiting.tell(|waiting| *waiting += 1);
+        let _exclusive = waiting.1.lock.lock().await;
+        work.await
+    }
+
+    /// `BucketInUse` if the bucket is mounted, because that mount would show the working tree.
+    async fn make_replica(self: Arc<Self>, bucket: Bucket, change: ReplicationChange) -> MetaResult<()> {
+        let _frozen = self.freeze(bucket.id).await?;
+        let _unmounted = self.claim_root(bucket.root)?;
+        self.between_turns(bucket.id, self.change_replication(bucket.id, change)).await?;
+        // That worker reports the passing of time, by which points expire.
+        self.work.lifecycle.changed.notify();
+        self.work.counting.notify();
+        Ok(())
+    }
+}
+
+impl Service {
+    /// Checks the configuration, and that the source accepts its token.
+    pub async fn source_shape(&self, config: &ReplicaConfig) -> MetaResult<Shape> {
+        replication::check_config(config)?;
+        let answer = ask(&*self.core.connect_source(config).await?, &Request::Describe).await?;
+        if let Reply::Described(shape) = answer.reply { Ok(shape) } else { malformed() }
+    }
+
+    /// Makes an empty bucket a replica. `attributes` replace its S3 settings.
+    pub async fn attach_replica(&self, bucket: &Name, config: ReplicaConfig, attributes: Xattrs) -> MetaResult<()> {
+        let change = ReplicationChange::Attach { config, point: self.core.work.replication.sources()?.new_point(), attributes };
+        Detach::begin(&self.core.runtime, self.core.clone().make_replica(self.core.bucket(bucket)?, change)).await
+    }
+
+    /// Stops writes, and returns the name of the snapshot that keeps the present state.
+    pub async fn demote(&self, bucket: &Name, config: ReplicaConfig) -> MetaResult<Name> {
+        let (bucket, point) = (self.core.bucket(bucket)?, self.core.work.replication.sources()?.new_point());
+        let (id, change) = (bucket.id, ReplicationChange::Demote { config, point, settings: self.portable_settings(&bucket)? });
+        Detach::begin(&self.core.runtime, self.core.clone().make_replica(bucket, change)).await?;
+        Ok(self.read(|kv| replication::find_point(kv, id, 0, &[point]))?.ok_or(MetaError::NotFound)?.snapshot.name)
+    }
+
+    /// Commits what `change` makes of the replica's row.
+    pub async fn change_replica(&self, bucket: &Name, change: impl FnOnce(Replica) -> ReplicationChange) -> MetaResult<ReplicaStatus> {
+        let id = self.core.bucket(bucket)?.id;
+        let changed = async {
+            self.core.change_replication(id, change(self.replica_status(bucket)?.replica)).await?;
+            Ok(ReplicaStatus { failure: None, ..self.replica_status(bucket)? })
+        };
+        self.core.between_turns(id, changed).await
+    }
+
+    /// Returns the working tree to a complete point, and allows writes. It needs no source. After an error the bucket is still a replica.
+    /// The source's settings take effect only with `settings`.
+    pub async fn promote(&self, name: &Name, at: Option<&Name>, settings: Option<Rewrite<'_>>) -> MetaResult<Promotion> {
+        let turn = Turn::new(self.core.clone(), self.core.bucket(name)?.id, 1);
+        let promoted = self.core.between_turns(turn.bucket, promote(&turn, at, settings)).await;
+        turn.close().await;
+        let (mut promotion, settings) = promoted?;
+        self.core.work.lifecycle.changed.notify();
+        for (path, limits) in settings.unwrap_or_default().quotas {
+            let why = match self.set_quota(name, path.clone(), limits.bytes.or(Some(0)), limits.files.or(Some(0))).await {
+                Ok(true) => continue,
+                Ok(false) => "the bucket is still being counted".into(),
+                Err(error) => error.to_string(),
+            };
+            promotion.warnings.push(format!("the quota of /{} was not set: {why}", String::from_utf8_lossy(&path)));
+        }
+        Ok(promotion)
+    }
+
+    pub fn replica_status(&self, bucket: &Name) -> MetaResult<ReplicaStatus> {
+        let id = self.core.bucket(bucket)?.id;
+        let status = self.read(|kv| replication::replica(kv, id)?.map(|replica| self.describe_replica(kv, replica)).transpose())?;
+        status.map_or_else(|| stopped("the bucket is not a replica"), Ok)
+    }
+
+    /// Includes promoted ones.
+    pub fn replica_statuses(&self) -> MetaResult<Vec<ReplicaStatus>> {
+        self.read(|kv| replication::replicas(kv)?.into_iter().map(|replica| self.describe_replica(kv, replica)).collect())
+    }
+
+    /// The points that this cluster keeps for others, each with its bucket and its token.
+    pub fn pinned_points(&self) -> MetaResult<Vec<(Name, u64, Point)>> {
+        self.read(|kv| {
+            let mut pinned = Vec::new();
+            for Pins { bucket, token, points } in replication::all_pins(kv, None)? {
+                for (_, number) in points {
+                    let found = read::bucket_by_id(kv, bucket)?.zip(replication::point(kv, bucket, number)?);
+                    pinned.extend(found.map(|(bucket, point)| (bucket.name, token, point)));
+                }
+            }
+            Ok(pinned)
+        })
+    }
+
+    fn describe_replica(&self, kv: &dyn KvRead, replica: Replica) -> Result<ReplicaStatus, StateError> {
+        let (id, mut held) = (replica.bucket, Vec::new());
+        for number in &replica.held {
+            held.extend(replication::point(kv, id, *number)?.map(|point| point.snapshot.name));
+        }
+        let bucket = read::bucket_by_id(kv, id)?.map(|bucket| bucket.name).unwrap_or_default();
+        let failure = self.core.work.replication.slots.lock().get(&id).and_then(|slot| slot.state.lock().failure.clone());
+        Ok(ReplicaStatus { bucket, replica, round: replication::round(kv, id)?, held, failure })
+    }
+}
+
+async fn promote(turn: &Turn, at: Option<&Name>, rewrite: Option<Rewrite<'_>>) -> MetaResult<(Promotion, Option<BucketSettings>)> {
+    let core = &turn.core;
+    // The interrupted turn may have left a command in the log. This one comes after it.
+    turn.change(ReplicationChange::Configure(core.replica(turn.bucket)?.config)).await?;
+    let (replica, shown) = (core.replica(turn.bucket)?, turn.shown()?);
+    let point = match at {
+        Some(name) => turn.point(core.snapshot_named(turn.bucket, name)?.number).or_else(|_| stopped("that snapshot is not a point"))?,
+        None => shown.clone(),
+    };
+    if point.role == Role::Empty {
+        return stopped("the replica has no complete point yet");
+    }
+    let mut settings = rewrite.map(|_| core.view(|kv| replication::received_settings(kv, &point.snapshot))).transpose()?;
+    if let Some((settings, rewrite)) = settings.as_mut().zip(rewrite)
+        && let Some(policy) = settings.attributes.0.get_mut(XATTR_BUCKET_POLICY)
+    {
+        *policy = rewrite(policy, &settings.name).map_err(MetaError::Invalid)?;
+    }
+    let to = point.snapshot.number;
+    if replica.base != to || turn.round()?.is_some_and(|round| matches!(round.goal, Goal::Pull { .. })) {
+        turn.change(ReplicationChange::RollBack { to }).await?;
+    }
+    while let Some(round) = turn.round()? {
+        turn.local_step(&round).await?;
+    }
+    turn.change(ReplicationChange::Promote { at: to, settings: settings.clone() }).await?;
+    let synced = replica.unconfirmed.map(|summary| summary.asked).or(replica.synced).filter(|_| point == shown);
+    let as_of = synced.map_or(point.snapshot.created, |asked| asked.at);
+    Ok((Promotion { point: point.snapshot.name, as_of, warnings: Vec::new() }, settings))
+}

@@ -1,0 +1,177 @@
+//! Pulls the pages of a round. The data of several pages is fetched and written at once, and the pages are committed in order.
+
+use super::super::super::core::Core;
+use super::super::PackWrite;
+use super::data::{self, Ranges};
+use super::turn::{TURN, Turn};
+use super::wire::{Answer, Points, Reply, Request, Wanted, ask, digest, malformed};
+use super::{Source, stopped};
+use bytes::Bytes;
+use holdfast_meta_core::read;
+use holdfast_meta_core::replication::{self, Comparison, Point, Replica, Role};
+use holdfast_objstore_base::exec;
+use holdfast_objstore_proto::meta::{MetaError, MetaResult};
+use holdfast_objstore_proto::replication::{Content, FileId, PAGE_RECORDS_MAX, ReceivedPage, Record};
+use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
+use holdfast_objstore_proto::{InodeId, SessionEpoch, SessionId, StripeId};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+/// Pages that wait behind the one that is being committed, for all replicas together. An interruption resends at most these and that one.
+const PAGES_AHEAD: usize = 5;
+
+/// A task that fetches and stores the data of one page. Dropping the set ends it.
+type Fetching = JoinSet<MetaResult<ReceivedPage>>;
+
+impl Turn {
+    /// Returns at the end of the records or of the turn. `Stale` if the source no longer has the points.
+    pub async fn pull(&self, replica: &Replica, round: u64, points: Points, cursor: Bytes) -> MetaResult<()> {
+        let limit = replica.config.bytes_per_second;
+        let (pages, mut fetched) = mpsc::channel::<Fetching>(if limit > 0 { 1 } else { (PAGES_AHEAD / self.concurrent).max(1) });
+        let commit = async {
+            let mut paid_until = tokio::time::Instant::now();
+            while let Some(mut fetching) = fetched.recv().await {
+                let page = fetching.join_next().await.and_then(Result::ok).ok_or(MetaError::NotLeader)??;
+                if !self.core.may_grow() {
+                    return Err(MetaError::NoSpace);
+                }
+                self.core.metrics.replica_received_bytes.inc_by(page.wire_bytes);
+                if limit > 0 {
+                    paid_until =
+                        (paid_until + Duration::from_secs_f64(page.wire_bytes as f64 / limit as f64)).max(tokio::time::Instant::now());
+                    tokio::time::sleep_until(paid_until).await;
+                }
+                self.commit(page).await?;
+                self.core.work.replication.slot(self.bucket).state.lock().failure = None;
+            }
+            Ok(())
+        };
+        // The pages that have arrived are committed even if the next request fails.
+        let list = async { Ok(self.list(round, points, cursor, pages).await) };
+        futures::future::try_join(list, commit).await?.0
+    }
+
+    async fn list(&self, round: u64, points: Points, cursor: Bytes, pages: mpsc::Sender<Fetching>) -> MetaResult<()> {
+        let (source, shown, mut links, mut next) = (self.source().await?, self.shown()?, Links::default(), Some(cursor));
+        let runtime = exec::maintenance_runtime().unwrap_or_else(|| self.core.runtime.clone());
+        while let Some(cursor) = next {
+            let Answer { reply: Reply::Changes(page), wire_bytes, .. } = ask(&*source, &Request::Changes(points, cursor.clone())).await?
+            else {
+                return malformed();
+            };
+            if page.records.len() > PAGE_RECORDS_MAX || page.next == Some(cursor) {
+                return malformed();
+            }
+            next = page.next.clone().filter(|_| self.started.elapsed() < TURN);
+            let records = links.without_repeats(self, round, page.records)?;
+            let chunks = records.iter().filter(|record| matches!(record, Record::Chunk { .. })).count() as u64;
+            let page = ReceivedPage { round, records, next: page.next, wire_bytes, ..Default::default() };
+            let (Ok(place), mut fetching) = (pages.reserve().await, Fetching::new()) else { break };
+            if chunks == 0 {
+                fetching.spawn(std::future::ready(Ok(page)));
+            } else {
+                let ids = self.stripe_ids(chunks + u64::from(chunks > 1)).await?;
+                let fetch = Fetch { core: self.core.clone(), source: source.clone(), shown: shown.clone(), points, ids };
+                fetching.spawn_on(exec::background(fetch.run(page)), &runtime);
+            }
+            place.send(fetching);
+        }
+        Ok(())
+    }
+}
+
+/// The source keeps no state, so it lists the chunks of a new file again under each of its names.
+#[derive(Default)]
+struct Links {
+    /// The files of the pages that may not be committed yet.
+    recent: VecDeque<FileId>,
+    repeated: Option<FileId>,
+}
+
+impl Links {
+    fn without_repeats(&mut self, turn: &Turn, round: u64, records: Vec<Record>) -> MetaResult<Vec<Record>> {
+        let mut kept = Vec::with_capacity(records.len());
+        for record in records {
+            match &record {
+                Record::Create { state, .. } if state.has_links => {
+                    let is_stored = turn.core.view_applied(|kv| replication::was_received_in(kv, turn.bucket, state.id, round).map(Ok))?;
+                    self.repeated = (is_stored || self.recent.contains(&state.id)).then_some(state.id);
+                    self.recent.push_front(state.id);
+                    self.recent.truncate((PAGES_AHEAD + 2) * PAGE_RECORDS_MAX);
+                }
+                Record::Chunk { file, .. } if self.repeated == Some(*file) => continue,
+                _ => {}
+            }
+            kept.push(record);
+        }
+        Ok(kept)
+    }
+}
+
+struct Fetch {
+    core: Arc<Core>,
+    source: Arc<dyn Source>,
+    shown: Point,
+    points: Points,
+    ids: (StripeId, SessionId, SessionEpoch),
+}
+
+impl Fetch {
+    async fn run(self, mut page: ReceivedPage) -> MetaResult<ReceivedPage> {
+        let (wanted, own) = self.wanted(&page.records).await?;
+        let Answer { reply: Reply::Read(patches), data, wire_bytes } = ask(&*self.source, &Request::Read(self.points, wanted)).await?
+        else {
+            return malformed();
+        };
+        if patches.len() != own.len() || data.len() > STRIPE_BYTES_MAX as usize {
+            return malformed();
+        }
+        for (patch, own) in patches.into_iter().zip(own) {
+            page.contents.push(patch.map(Content::Patch).or(own.map(Content::Shared)).map_or_else(malformed, Ok)?);
+        }
+        page.wire_bytes += wire_bytes;
+        if data.is_empty() {
+            return Ok(page);
+        }
+        let (store, bucket, (id, session, epoch)) = (self.core.work.replication.store()?, self.shown.snapshot.bucket, self.ids);
+        let code = self.core.view_applied(|kv| Ok(read::bucket_by_id(kv, bucket)?.ok_or(MetaError::NoSuchBucket)))?.code;
+        // Background writes may use the space that is kept from users, which a replica must leave to compaction.
+        let room = store.room_for(code);
+        if room.total > 0 && room.free < data.len() as u64 {
+            return Err(MetaError::NoSpace);
+        }
+        let written = store.write(PackWrite { id, bucket, code: Some(code), data: vec![data], session, epoch, frees: false }).await;
+        Ok(ReceivedPage { stripe: Some(written.or_else(|why| stopped(format!("the data cannot be stored: {why}")))?), ..page })
+    }
+
+    /// For a chunk that comes whole, the newest point may have the same data already. The second list has its inode there.
+    async fn wanted(&self, records: &[Record]) -> MetaResult<(Vec<Wanted>, Vec<Option<InodeId>>)> {
+        let (whole, tag) = (Comparison { base: None, point: self.shown.snapshot.clone() }, self.shown.snapshot.tag());
+        let (mut wanted, mut reads, mut bytes) = (Vec::new(), Vec::new(), 0);
+        for record in records {
+            let Record::Chunk { file, source, chunk, is_whole } = *record else { continue };
+            let mut read = Ranges { ino: InodeId(0), chunk, ranges: Vec::new() };
+            // Equal chunks add up to one stripe at most.
+            if is_whole
+                && self.shown.role != Role::Empty
+                && bytes <= 2 * STRIPE_BYTES_MAX
+                && let Some(ino) = self.core.view(|kv| replication::local_inode(kv, whole.point.bucket, file))?
+                && let Ok(own) = self.core.view(|kv| whole.chunk(kv, ino, chunk).map(Ok))?
+            {
+                bytes += own.data_bytes_max();
+                read = Ranges { ino: tag.inode(ino), chunk, ranges: own.added };
+            }
+            wanted.push(Wanted { ino: source, chunk, digest: None });
+            reads.push(read);
+        }
+        let (results, mut own) = (data::read(&self.core, &reads).await?, Vec::new());
+        for ((wanted, read), data) in wanted.iter_mut().zip(reads).zip(results) {
+            wanted.digest = data.ok().filter(|data| !data.is_empty()).map(|data| digest(&read.ranges, &data));
+            own.push(wanted.digest.map(|_| read.ino));
+        }
+        Ok((wanted, own))
+    }
+}

@@ -1,0 +1,174 @@
+//! Answers a target. Each call is bounded, and reads only the points that the caller's token has pinned.
+
+use super::super::super::core::Core;
+use super::data::{self, Ranges, WHOLE_CHUNK};
+use super::wire::{Begin, Points, Reply, Request, Wanted, digest};
+use super::{stopped, verify};
+use crate::Service;
+use bytes::Bytes;
+use holdfast_meta_core::replication::{self, ChunkDifference, Comparison};
+use holdfast_meta_core::snapshot::Snapshot;
+use holdfast_objstore_base::detach::Detach;
+use holdfast_objstore_base::units::BLOCK;
+use holdfast_objstore_proto::BucketId;
+use holdfast_objstore_proto::gather::slice;
+use holdfast_objstore_proto::meta::{Bucket, MetaError, MetaResult, Name};
+use holdfast_objstore_proto::replication::{BucketSettings, Offer, PAGE_RECORDS_MAX, Patch, PointId, ReplicationChange};
+use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
+use std::ops::Range;
+
+/// The bases that a target may name.
+pub(super) const BASES_MAX: usize = 256;
+
+impl Service {
+    /// Answers one request of a target. The caller has checked that `token` may replicate the bucket.
+    pub async fn serve_replica(&self, token: u64, bucket: &Name, request: &[u8]) -> MetaResult<Vec<u8>> {
+        let (core, bucket, mut data) = (&self.core, self.core.bucket(bucket)?, Vec::new());
+        let reply = match Request::decode(request)? {
+            Request::Describe => Reply::Described(bucket.shape),
+            Request::Begin(begin) => self.offer(token, &bucket, begin).await?,
+            Request::Changes(points, cursor) => match pinned(core, bucket.id, token, points)? {
+                Some(comparison) => Reply::Changes(core.view(|kv| comparison.page(kv, &cursor))?),
+                None => Reply::UnknownPoint,
+            },
+            Request::Read(points, wanted) => match pinned(core, bucket.id, token, points)? {
+                Some(comparison) => Reply::Read(read(core, &comparison, &wanted, &mut data).await?),
+                None => Reply::UnknownPoint,
+            },
+            Request::Release(point) => {
+                core.change_replication(bucket.id, ReplicationChange::Unpin { token, keep: Some(point) }).await?;
+                Reply::Released
+            }
+            Request::Survey { point, after, is_deep } => match pinned(core, bucket.id, token, Points { base: None, point })? {
+                Some(Comparison { point, .. }) => {
+                    let items = verify::digests(core, &point, after.as_ref(), is_deep).await?.into_iter();
+                    Reply::Survey(items.map(|(position, digest)| Ok((position, digest?))).collect::<MetaResult<_>>()?)
+                }
+                None => Reply::UnknownPoint,
+            },
+        };
+        Ok(reply.encode(&data))
+    }
+
+    async fn offer(&self, token: u64, bucket: &Bucket, begin: Begin) -> MetaResult<Reply> {
+        let (core, id) = (self.core.clone(), bucket.id);
+        if begin.needs_primary && self.read(|kv| replication::shown(kv, id))?.is_some() {
+            return Ok(Reply::NotPrimary);
+        }
+        let base = self.read(|kv| replication::find_point(kv, id, token, &begin.bases[..begin.bases.len().min(BASES_MAX)]))?;
+        if base.is_none() && !begin.bases.is_empty() {
+            return Ok(Reply::UnknownPoint);
+        }
+        let are_known = |settings: &BucketSettings| begin.settings == Some(digest(settings, &[]));
+        let is_forced = !are_known(&self.portable_settings(bucket)?);
+        let pin = ReplicationChange::Pin { token, base: base.as_ref().map(|base| base.snapshot.number), point: begin.point, is_forced };
+        // Detached, because the bucket must stay frozen until the command has an outcome.
+        let pinning = async move {
+            let _frozen = core.freeze(id).await?;
+            core.change_replication(id, pin).await
+        };
+        Detach::begin(&self.core.runtime, pinning).await?;
+        let offered = self.read(|kv| replication::pins(kv, id, token))?.points.pop().ok_or(MetaError::NotFound)?;
+        let point = self.read(|kv| replication::point(kv, id, offered.1))?.ok_or(MetaError::NotFound)?;
+        // Read after the point, so that they allow every version and lock in it.
+        let settings = Some(self.portable_settings(bucket)?).filter(|settings| !are_known(settings));
+        Ok(Reply::Offer(Box::new(Offer { point: point.id, base: base.map(|base| base.id), contents: point.contents, settings })))
+    }
+
+    /// A replica passes on the settings that it has received.
+    pub(super) fn portable_settings(&self, bucket: &Bucket) -> MetaResult<BucketSettings> {
+        if let Some(shown) = self.read(|kv| replication::shown(kv, bucket.id))? {
+            return self.core.view(|kv| replication::received_settings(kv, &shown.snapshot));
+        }
+        let quotas = self.quotas(Some(&bucket.name), usize::MAX)?.into_iter();
+        let quotas = quotas.map(|quota| (Name::from(quota.path.trim_start_matches('/').to_string()), quota.usage.limits)).collect();
+        Ok(BucketSettings { quotas, ..self.core.view(|kv| replication::own_settings(kv, bucket.id))? })
+    }
+}
+
+fn pinned(core: &Core, bucket: BucketId, token: u64, points: Points) -> MetaResult<Option<Comparison>> {
+    let pins = core.view(|kv| replication::pins(kv, bucket, token).map(Ok))?;
+    let find = |wanted: PointId| -> MetaResult<Option<Snapshot>> {
+        let Some((_, number)) = pins.points.iter().find(|(id, _)| *id == wanted) else { return Ok(None) };
+        Ok(core.view(|kv| replication::point(kv, bucket, *number).map(Ok))?.map(|point| point.snapshot))
+    };
+    Ok(match (points.base.map(find).transpose()?, find(points.point)?) {
+        (Some(None), _) | (_, None) => None,
+        (base, Some(point)) => Some(Comparison { base: base.flatten(), point }),
+    })
+}
+
+/// Appends the data of the patches to `sent`. Small files are read together, because they share stripes.
+async fn read(core: &Core, comparison: &Comparison, wanted: &[Wanted], sent: &mut Vec<Bytes>) -> MetaResult<Vec<Option<Patch>>> {
+    let (mut patches, mut group, mut group_bytes) = (Vec::new(), Vec::new(), 0);
+    for (index, chunk) in wanted.iter().enumerate() {
+        if index >= PAGE_RECORDS_MAX || patches.iter().flatten().map(Patch::data_bytes).sum::<u64>() > STRIPE_BYTES_MAX.into() {
+            return stopped("the request asks for more than one page");
+        }
+        let difference = core.view(|kv| comparison.chunk(kv, chunk.ino, chunk.chunk))?;
+        group_bytes += difference.data_bytes_max();
+        group.push((chunk, difference));
+        if group_bytes >= STRIPE_BYTES_MAX || index + 1 == wanted.len() {
+            patches.extend(read_group(core, comparison, std::mem::take(&mut group), sent).await?);
+            group_bytes = 0;
+        }
+    }
+    Ok(patches)
+}
+
+async fn read_group(
+    core: &Core,
+    comparison: &Comparison,
+    group: Vec<(&Wanted, ChunkDifference)>,
+    sent: &mut Vec<Bytes>,
+) -> MetaResult<Vec<Option<Patch>>> {
+    let (new, old) = (comparison.point.tag(), comparison.base.as_ref().unwrap_or(&comparison.point).tag());
+    let mut reads = Vec::new();
+    for (wanted, ChunkDifference { added, moved, .. }) in &group {
+        let sides = [(new, added), (new, moved), (old, moved)];
+        reads.extend(sides.map(|(tag, ranges)| Ranges { ino: tag.inode(wanted.ino), chunk: wanted.chunk, ranges: ranges.clone() }));
+    }
+    let (results, mut patches) = (data::read(core, &reads).await?, Vec::new());
+    for ((wanted, difference), [added, moved, former]) in group.into_iter().zip(results.as_chunks().0.iter().cloned()) {
+        let added = added?;
+        if difference.is_whole && wanted.digest.is_some_and(|known| known == digest(&difference.added, &added)) {
+            patches.push(None);
+            continue;
+        }
+        // An unreadable base only costs bytes.
+        let mut runs = changed_blocks(&difference.moved, &moved?.concat(), &former.unwrap_or_default().concat());
+        let mut at = 0;
+        for range in difference.added {
+            let bytes = slice(&added, at, range.len());
+            at += range.len();
+            runs.push((range, bytes));
+        }
+        runs.sort_by_key(|(range, _)| range.start);
+        let mut patch = Patch { holes: if difference.is_whole { vec![WHOLE_CHUNK] } else { difference.removed }, data: Vec::new() };
+        for (range, bytes) in runs {
+            let start = patch.data.pop_if(|last| last.end == range.start).map_or(range.start, |last| last.start);
+            patch.data.push(start..range.end);
+            sent.extend(bytes);
+        }
+        patches.push(Some(patch));
+    }
+    Ok(patches)
+}
+
+/// The parts of `ranges`, one per block, in which `new` differs from `old`. Both hold the bytes of those ranges.
+fn changed_blocks(ranges: &[Range<u32>], new: &[u8], old: &[u8]) -> Vec<(Range<u32>, Vec<Bytes>)> {
+    let (mut runs, mut at) = (Vec::new(), 0);
+    for range in ranges {
+        let mut start = range.start;
+        while start < range.end {
+            let end = range.end.min((start + 1).next_multiple_of(BLOCK as u32));
+            let bytes = at..at + (end - start) as usize;
+            if new.get(bytes.clone()) != old.get(bytes.clone()) {
+                // A copy, so that a few changed blocks do not keep whole chunks in memory.
+                runs.push((start..end, vec![Bytes::copy_from_slice(&new[bytes.clone()])]));
+            }
+            (start, at) = (end, bytes.end);
+        }
+    }
+    runs
+}
