@@ -9,6 +9,7 @@ mod ledger;
 mod logs;
 pub mod quotas;
 pub mod recoveries;
+pub mod replication;
 pub mod restores;
 pub mod snapshots;
 pub mod versions;

@@ -1,5 +1,7 @@
 //! The state's decoders and commands from anyone, for fuzzing.
 
+mod replication;
+
 use crate::kv::MemKv;
 use crate::record::ROUND_TRIPS;
 use crate::{apply, check, dump, initialise_at, read};
@@ -17,9 +19,11 @@ pub const TARGETS: &[Target] = &[
     Target { name: "state_row", samples: rows, body: row },
     Target { name: "state_damaged", samples: rows, body: damaged },
     Target { name: "meta_apply", samples: commands, body: run },
+    Target { name: "replica_records", samples: replication::samples, body: replication::run },
 ];
 
 /// A state with something of every kind in it, and the commands that made it after the session was opened.
+#[derive(Clone)]
 struct World {
     kv: MemKv,
     index: u64,

@@ -3,10 +3,12 @@
 mod sessions;
 
 use crate::state::{decode, encode_reply, encode_request};
-use crate::{image, superblock};
+use crate::{image, replication_wire as wire, superblock};
 use bytes::Bytes;
+use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_base::fuzzing::Target;
 use holdfast_objstore_proto::meta::{Command, MetaError, ObjectInfo, Reply, Request};
+use holdfast_objstore_proto::replication::{Patch, PointId, Position};
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId};
 
 pub const TARGETS: &[Target] = &[
@@ -17,6 +19,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "meta_image", samples: image::samples, body: image::fuzz },
     Target { name: "meta_snapshot_root", samples: image::root_samples, body: image::fuzz_root },
     Target { name: "meta_superblock", samples: superblock::samples, body: superblock::fuzz },
+    Target { name: "replica_message", samples: replica_messages, body: replica_message },
 ];
 
 fn requests() -> Vec<Vec<u8>> {
@@ -46,5 +49,26 @@ fn reply(bytes: &[u8]) {
     if let Ok(reply) = decode::<Reply>(bytes) {
         let again = encode_reply(&reply).expect("what was decoded encodes");
         assert_eq!(decode::<Reply>(&again), Ok(reply));
+    }
+}
+
+fn replica_messages() -> Vec<Vec<u8>> {
+    let (point, position) = (PointId(1, 2), Position { path: vec!["a/".into(), "b".into()], version: 3, chunk: Some(4) });
+    let wanted = wire::Wanted { ino: InodeId(5), chunk: 6, digest: Some([7; 32]) };
+    vec![
+        wire::encode(&wire::Request::Begin(wire::Begin { point, bases: vec![point], settings: None, needs_primary: true })),
+        wire::encode(&wire::Request::Read(wire::Points { base: None, point }, vec![wanted])),
+        wire::encode(&wire::Reply::Read(vec![None, Some(Patch { holes: vec![0..1, 2..3], data: vec![4..5, 6..7] })])),
+        wire::encode(&wire::Reply::Survey(vec![(position, [8; 32])])),
+    ]
+}
+
+/// The input is a request, or a reply without its checksum.
+fn replica_message(bytes: &[u8]) {
+    if let Ok(request) = wire::Request::decode(bytes) {
+        assert_eq!(wire::Request::decode(&wire::encode(&request)), Ok(request));
+    }
+    if let Ok((reply, data)) = wire::Reply::decode(&[bytes, &crc32c(bytes).to_le_bytes()].concat().into()) {
+        assert_eq!(wire::Reply::decode(&reply.encode(std::slice::from_ref(&data)).into()), Ok((reply, data)));
     }
 }

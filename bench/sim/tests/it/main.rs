@@ -10,6 +10,7 @@ mod planted;
 mod quotas;
 mod recoveries;
 mod replay;
+mod replication;
 mod restarts;
 mod scans;
 mod scopes;

@@ -22,6 +22,7 @@ mod packs;
 mod protection;
 mod recovery;
 mod remote;
+mod replication;
 mod restart;
 mod rig;
 mod snapshots;

@@ -85,7 +85,7 @@ impl StripeReaper for To {
 }
 
 impl Store {
-    fn get(&self, id: StripeId, range: Range<u32>) -> Option<Bytes> {
+    pub fn get(&self, id: StripeId, range: Range<u32>) -> Option<Bytes> {
         Some(self.stripes.lock().get(&id)?.slice(range.start as usize..range.end as usize))
     }
     pub fn serve(self: &Arc<Self>, service: &Service) {
