@@ -130,6 +130,42 @@ groups:
           summary: "Snapshot schedules that take no snapshots: {{ $value }}"
           runbook_url: file://@PREFIX@/share/doc/holdfast/docs/use/snapshots.md#an-overdue-schedule
 
+      - alert: HoldfastReplicaBehind
+        expr: max by (job, bucket) (holdfast_replica_lag_seconds - 2 * holdfast_replica_interval_seconds) > 900
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The replica {{ $labels.bucket }} is behind its source"
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/operate/second-site.md#a-replica-has-stopped
+
+      - alert: HoldfastReplicaPointHeld
+        expr: max by (job, bucket) (holdfast_replica_held_points) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Much of the source of {{ $labels.bucket }} was removed or rewritten"
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/operate/second-site.md#a-point-is-held
+
+      - alert: HoldfastReplicaDiffers
+        expr: max by (job, bucket) (holdfast_replica_differences) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The replica {{ $labels.bucket }} differed from its source"
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/operate/second-site.md#verify-it
+
+      - alert: HoldfastReplicaUnverified
+        expr: max by (job, bucket) (holdfast_replica_verification_age_seconds - 2 * (holdfast_replica_verification_interval_seconds > 0)) > 900
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The verification of the replica {{ $labels.bucket }} is overdue"
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/operate/second-site.md#verify-it
+
       - alert: HoldfastCertificateExpires
         expr: holdfast_s3_certificate_expiry_timestamp_seconds - time() < 7 * 86400
         for: 10m

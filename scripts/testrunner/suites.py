@@ -47,6 +47,7 @@ LONG = [
     Suite("space", e2e("space footprint memory quotas"), workers=2),
     Suite("mounts", e2e("cache several_mounts model main_job latency kernel_counts"), workers=2),
     Suite("stripes", e2e("large_stripes codes compaction"), workers=2),
+    Suite("replicas", e2e("replicas"), workers=2),
     Suite("etcd", e2e("etcd")),
     Suite("store", e2e("store"), tools=("minio",)),
     Suite("clients-s3", e2e("s3"), tools=("clients", "minio")),

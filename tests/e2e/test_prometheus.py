@@ -33,6 +33,11 @@ CASES = {
     "ScrubOverdue": ({"repair_unverified_age_seconds": 45 * DAY}, {"repair_unverified_age_seconds": 61 * DAY}),
     "BackupOld": ({"meta_backup_timestamp_seconds": 3 * DAY}, {"meta_backup_timestamp_seconds": 0}),
     "SnapshotOverdue": ({"snapshot_schedules_overdue": 0}, {"snapshot_schedules_overdue": 1}),
+    "ReplicaBehind": ({"replica_lag_seconds": 1400, "replica_interval_seconds": 300}, {"replica_lag_seconds": 1600}),
+    "ReplicaPointHeld": ({"replica_held_points": 0}, {"replica_held_points": 1}),
+    "ReplicaDiffers": ({"replica_differences": 0}, {"replica_differences": 1}),
+    "ReplicaUnverified": ({"replica_verification_age_seconds": 61 * DAY, "replica_verification_interval_seconds": 0},
+                          {"replica_verification_interval_seconds": 30 * DAY}),
     "CertificateExpires": ({"s3_certificate_expiry_timestamp_seconds": 12 * DAY}, {"s3_certificate_expiry_timestamp_seconds": 10 * DAY}),
 }
 
@@ -80,7 +85,8 @@ def test_every_query_evaluates_against_a_scraped_cluster(lab):
 
     panels = json.loads((REPO / "packaging/dashboard.json").read_text())["panels"]
     queries = {target["expr"].replace("$job", "holdfast").replace("$__rate_interval", "1m") for p in panels for target in p["targets"]}
-    queries |= {"count(up == 1) == 4", *re.findall(r"holdfast_\w+", RULES.read_text())}
+    # This cluster has no replica. test_replicas.py looks for those metrics.
+    queries |= {"count(up == 1) == 4", *re.findall(r"holdfast_(?!replica_)\w+", RULES.read_text())}
 
     def all_have_values():
         a.s3().put_object(Bucket="shared", Key="object", Body=bytes(1 << 20))

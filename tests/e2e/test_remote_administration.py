@@ -56,12 +56,17 @@ COMMANDS = [
         "node maintenance {dead} --for 2h", "node maintenance {dead} --end", "node rebuild {spare}",
         "disk set 0 --class auto", "bucket set k8s-data --class any",
         "disk drain 0", "disk drain 0 --cancel", "disk remove 0", "disk replace 1", "node remove {spare}"]),
+    ("replica status", ANY),
+    *((f"replica {verb} k8s-data", CHANGES_PREFIX) for verb in ["sync", "verify", "promote"]),
+    *((f"replica {verb} web-data", ONLY_FULL) for verb in ["sync", "pause", "resume", "set", "release"]),
+    *((f"replica {verb} k8s-data --from {address('z')}/home --token-file {{work}}/1.token", ONLY_FULL) for verb in ["create", "demote"]),
+    ("token create site{n} --replica --bucket k8s-data", ONLY_FULL),
     *((row, NOBODY) for row in [
         "token create node{n}", "token create more{n} --admin",
         "token create less{n} --admin --prefix k8s-x --read-only --expires 1m"]),
 ]
 # The cluster may refuse these for its own reasons, such as a host that is down.
-MAY_BE_UNSAFE = ("node ok-to-stop", "node rebuild", "cluster voters", "meta snapshot", "disk")
+MAY_BE_UNSAFE = ("node ok-to-stop", "node rebuild", "cluster voters", "meta snapshot", "replica", "disk")
 NEEDS_OWN_DISKS = {"up", "mount", "dump", "cluster recover", "admin sync", "admin restart", "disk add", "meta restore",
                    "cache warm", "cache status"}
 NEEDS_NO_CLUSTER = ("alias", "version", "bench", "csi", "generate", "token inspect")
@@ -79,7 +84,8 @@ def a(site):
 
 
 def remote(token, *args, hosts="a", check=True):
-    return run(HOLDFAST, *args, "--cluster", ",".join(map(address, hosts)), "--token-file", token, check=check, input="")
+    flag = "--admin-token-file" if args[0] == "replica" and args[1] in ("create", "set", "demote") else "--token-file"
+    return run(HOLDFAST, *args, "--cluster", ",".join(map(address, hosts)), flag, token, check=check, input="")
 
 
 def as_json(result):

@@ -44,11 +44,13 @@ pub async fn run(command: Replica) -> anyhow::Result<()> {
         Replica::Verify { of, deep, json } => verify(of, deep, json).await?,
         Replica::Release { of, removal } => {
             let mut client = of.cluster.connect().await?;
-            let held = client.call(api::GetReplicaRequest { bucket: of.bucket.clone() }).await?.held_points;
-            let losses = async || Ok(held.iter().map(|point| format!("{point} is deleted once it is older than the retention")).collect());
+            let losses = async || {
+                let held = client.call(api::GetReplicaRequest { bucket: of.bucket.clone() }).await?.held_points;
+                Ok(held.iter().map(|point| format!("{point} is deleted once it is older than the retention")).collect())
+            };
             if removal.permits("release", losses).await? {
-                client.call(api::ReleaseHeldPointsRequest { bucket: of.bucket }).await?;
-                println!("released {}", counted(held.len() as u64, "point"));
+                client.call(api::ReleaseHeldPointsRequest { bucket: of.bucket.clone() }).await?;
+                println!("no point of {} is held any more", of.bucket);
             }
         }
         Replica::Promote { of, at, with_settings, json } => {

@@ -33,11 +33,8 @@ pub static PUBLISHED: &[Method] = api::with_requests!(methods);
 pub static UNPUBLISHED: &[Method] = methods! {
     SyncRequest, MountCommand, CacheCommand, member::tokens::CreateScopedToken,
     buckets::DescribeBucket, buckets::DescribeBuckets, buckets::ListBucketNames, setting::ChangeCode, topology::SetZone,
-    osds::ReplaceOwnOsd, osds::ScanOsd,
- replicas::AttachReplica,
- replicas::ConfigureReplica,
- replicas::Demote,
- replicas::ServeReplica, rates::GetRates, status::GetClusterStatus, status::clocks::GetClock,
+    osds::ReplaceOwnOsd, osds::ScanOsd, rates::GetRates, status::GetClusterStatus, status::clocks::GetClock,
+    replicas::AttachReplica, replicas::ConfigureReplica, replicas::Demote, replicas::ServeReplica,
     table::GetStoredKey, table::ListStoredKeys, table::StoreKey, table::DeleteStoredKey,
     table::GetKeyRows, table::StoreKeyWithPolicy, s3_settings::IsBucketConfigured, status::encryption::ProbeDisks,
 };
