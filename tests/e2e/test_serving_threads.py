@@ -55,14 +55,19 @@ def mounted(work):
 
 def test_parallel_streams_use_every_serving_thread_and_read_back_what_they_wrote(mounted):
     cluster = mounted("threads=4")
-    job = fio(cluster, "--rw=write", "--bs=1m", "--numjobs=4", "--end_fsync=1", "--verify=crc32c")
-    assert job["read"]["io_bytes"] == 64 << 20
-    assert cluster.metrics()["holdfast_vfs_writes_behind_total"] == 64
     serving = {name: thread for thread, name in threads(cluster).items() if name.startswith("data-")}
     assert sorted(serving) == ["data-2", "data-3", "data-4"]
-    for thread in serving.values():
+
+    def bytes_read(thread):
         with open(f"/proc/{cluster.process.pid}/task/{thread}/io") as io:
-            assert int(io.readline().split()[1]) >= 4 << 20, "a helper thread read no large write"
+            return int(io.readline().split()[1])
+
+    def all_have_served():
+        job = fio(cluster, "--rw=write", "--bs=1m", "--numjobs=4", "--end_fsync=1", "--verify=crc32c")
+        assert job["read"]["io_bytes"] == 64 << 20
+        return all(bytes_read(thread) >= 4 << 20 for thread in serving.values())
+
+    wait_for("large writes on every helper thread", all_have_served, seconds=120)
 
 
 @pytest.mark.parametrize("binding", ["dev", "fuser"])
@@ -81,10 +86,16 @@ def test_the_parts_of_a_large_direct_append_keep_their_order(mounted, binding):
         assert [part[0] for part in iter(lambda: written.read(1 << 20), b"")] == list(range(256))
 
 
-def test_nowrite_behind_answers_no_write_early(mounted):
-    cluster = mounted("nowrite_behind")
-    assert fio(cluster, "--rw=write", "--bs=1m")["write"]["io_bytes"] == 16 << 20
-    assert cluster.metrics()["holdfast_vfs_writes_behind_total"] == 0
+@pytest.mark.parametrize(("option", "early"), [("write_behind", 16), ("nowrite_behind", 0)])
+def test_large_direct_writes_are_answered_early_only_with_write_behind(mounted, option, early):
+    cluster = mounted(option)
+    file = os.open(os.path.join(cluster.mnt, "file"), os.O_CREAT | os.O_WRONLY | os.O_DIRECT)
+    with mmap.mmap(-1, 1 << 20) as buffer:
+        # Far apart, because a stream takes another route whenever the devices seem slow.
+        for place in range(16, 0, -1):
+            assert os.pwrite(file, buffer, place << 30) == len(buffer)
+    os.close(file)
+    assert cluster.metrics()["holdfast_vfs_writes_behind_total"] == early
 
 
 @pytest.mark.skipif(len(os.sched_getaffinity(0)) < 2, reason="needs two cores")

@@ -22,7 +22,11 @@ impl Shared {
     pub async fn create_next(self: &Arc<Self>) -> Result<Arc<Segment>> {
         let numbers = {
             let st = self.state.lock();
-            let wanted = if self.config.is_sparse() { 4 * st.segments.len() as u32 } else { 1 };
+            let wanted = match (self.config.is_sparse(), self.config.is_hard_disk) {
+                (true, true) => BATCH_MAX,
+                (true, false) => 4 * st.segments.len() as u32,
+                (false, _) => 1,
+            };
             st.files..st.files + wanted.min(st.segments_max.saturating_sub(st.files)).clamp(1, BATCH_MAX)
         };
         self.create(numbers).await
@@ -33,10 +37,29 @@ impl Shared {
         self.create(number..number + 1).await
     }
 
+    /// Takes up a file that the start found without a header. If an earlier run has made it ready, that needs no write.
+    pub async fn take_blank(self: &Arc<Self>, number: u32) -> Result<Arc<Segment>> {
+        let (is_counted, sparse) = (number < self.state.lock().files, self.config.is_sparse());
+        let ready = self.blocking(move |s| {
+            let file = segment::open_existing(&*s.disk, &s.dir, number)?;
+            let is_blank = if sparse { file.allocated()? == 0 } else { matches!(s.config.allocation, Allocation::Whole) };
+            Ok((is_counted && is_blank && file.len()? == s.config.segment_bytes).then_some(file))
+        });
+        let Ok(Some(file)) = ready.await else { return self.recreate(number).await };
+        self.state.lock().raw.retain(|raw| *raw != number);
+        Ok(self.blank_segment(number, file, sparse))
+    }
+
+    fn blank_segment(&self, number: u32, file: Arc<dyn File>, sparse: bool) -> Arc<Segment> {
+        let blocks = self.config.segment_blocks();
+        let header = Header { log_id: self.id, number, life: 0, state: HeaderState::Free, blocks, generation: 0, seq_floor: 0 };
+        Arc::new(Segment { header, file, backing: Backing::new(if sparse { 0 } else { blocks }, sparse) })
+    }
+
     /// Returns the first segment. The others join the released ones.
     async fn create(self: &Arc<Self>, numbers: Range<u32>) -> Result<Arc<Segment>> {
         let (new, start, end) = (numbers.start >= self.state.lock().files, numbers.start, numbers.end);
-        let (sparse, blocks) = (self.config.is_sparse(), self.config.segment_blocks());
+        let sparse = self.config.is_sparse();
         let files: Vec<_> = self.blocking(move |s| numbers.map(|n| Ok((n, s.size_file(n, new, sparse)?))).collect()).await?;
         let mut segments = Vec::new();
         for (number, (file, needs_zeroes)) in files {
@@ -52,8 +75,7 @@ impl Shared {
                 }
                 return Err(e.into());
             }
-            let header = Header { log_id: self.id, number, life: 0, state: HeaderState::Free, blocks, generation: 0, seq_floor: 0 };
-            segments.push(Arc::new(Segment { header, file, backing: Backing::new(if sparse { 0 } else { blocks }, sparse) }));
+            segments.push(self.blank_segment(number, file, sparse));
         }
         let first = segments.remove(0);
         self.blocking(move |s| {

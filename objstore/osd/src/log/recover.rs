@@ -25,7 +25,7 @@
 //!
 //! | found in the two slots                                          | decision                                                    |
 //! |-----------------------------------------------------------------|-------------------------------------------------------------|
-//! | both blank, no record behind                                    | half made: filled with zeroes anew before use               |
+//! | both blank, no record behind                                    | never used: made anew unless it is ready                    |
 //! | one valid                                                       | it counts; where the other is damaged both are written anew |
 //! | one valid, one torn, first record of a later life than it says  | that life is in service: the torn slot said so              |
 //! | none valid, first record whole                                  | that record's life is in service                            |

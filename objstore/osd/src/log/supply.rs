@@ -242,7 +242,7 @@ impl Shared {
         };
         let segment = match (released, raw) {
             (Some(segment), _) => segment,
-            (None, Some(number)) => self.recreate(number).await?,
+            (None, Some(number)) => self.take_blank(number).await?,
             (None, None) => self.create_next().await?,
         };
         self.reserve(&segment, blocks).await.inspect_err(|_| self.state.lock().released.push_front(segment.clone()))?;

@@ -57,3 +57,17 @@ async fn zeroes_never_cover_a_record_whenever_the_power_fails() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_start_does_not_zero_the_segments_that_were_ready_on_a_block_device() {
+    let (disk, config) = (rig(), Config { allocation: Allocation::Whole, segments_ahead: 1, ..config() });
+    let (log, ..) = open_with(&disk, config.clone()).await.unwrap();
+    log.0.wait_for(|st| (!st.free.is_empty()).then_some(())).await;
+    let ready = log.0.state.lock().free[0].header.number;
+    let _ = log.close().await;
+    write_block(&disk, ready, BLOCKS - 2, b"stale").await;
+
+    let (log, ..) = open_with(&disk, config).await.unwrap();
+    log.0.wait_for(|st| st.raw.is_empty().then_some(())).await;
+    assert!(read_block(&disk, ready, BLOCKS - 2).await.starts_with(b"stale"));
+}
