@@ -17,6 +17,7 @@ mod unreadable;
 mod uses;
 mod versions;
 mod worn;
+mod writes;
 
 pub use crate::record::Stats;
 pub use crate::versions::trusted_time::{CLOCK_REPORT_NS, Jump, TrustedTime, for_expiry, trusted_time};
@@ -45,3 +46,4 @@ pub use versions::{list_versions, protection, version};
 pub use worn::{
     Cursor, Life, Segments, Victims, Worn, WornBounds, WornRun, gather_worn, gather_worn_in, listed_files, listed_lives, lives,
 };
+pub use writes::rows_of_writes;

@@ -18,6 +18,7 @@ mod layers;
 mod machine;
 mod overlay;
 mod pace;
+mod preload;
 mod read_ahead;
 mod recent;
 mod staging;
@@ -37,6 +38,7 @@ pub(crate) use layers::Layers;
 pub(crate) use machine::encode_reply;
 pub(crate) use machine::{decode, decode_reply, encode_request};
 pub(crate) use overlay::Overlay;
+pub(crate) use preload::Preloaded;
 pub(crate) use staging::{Staged, inline_of};
 pub(crate) use store::{Mark, Prefetch, Snapshot, Store};
 

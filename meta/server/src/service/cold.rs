@@ -1,10 +1,16 @@
 //! Which rows each request reads, so that another thread can load them when they are not cached.
 
 use super::core::Core;
+use crate::state::Preloaded;
 use crate::state::Unlocked;
+use holdfast_meta_core::KvRead;
 use holdfast_meta_core::{read, touches};
 use holdfast_objstore_proto::meta::{Command, ListQuery, MetaResult, Name, VersionId, VersionQuery};
 use holdfast_objstore_proto::{BucketId, InodeId};
+
+/// A Publish of this many extents comes from random writes. Fewer rows cost less than the threads that would read them.
+const PRELOAD_EXTENTS_MIN: usize = 128;
+const PRELOAD_THREADS: usize = 4;
 
 /// A request that reads more than it names here is still correct, but blocks on the other rows.
 #[derive(Clone, Copy)]
@@ -65,6 +71,18 @@ impl Rows<'_> {
 }
 
 impl Core {
+    /// Keeps the rows that the command's scattered writes replace in memory. Publishes of one file are serial, so the wait reorders none.
+    pub(super) async fn preload_writes(&self, command: &Command) -> Option<Preloaded> {
+        let mut reads = Vec::new();
+        for publish in command.publishes().filter(|publish| publish.extents.len() >= PRELOAD_EXTENTS_MIN) {
+            for part in publish.extents.chunks(publish.extents.len().div_ceil(PRELOAD_THREADS)) {
+                let (ino, part) = (publish.ino, part.to_vec());
+                reads.push(move |kv: &dyn KvRead| drop(read::rows_of_writes(kv, ino, &part)));
+            }
+        }
+        if reads.is_empty() { None } else { Box::pin(self.state.preload(&self.runtime, reads)).await }
+    }
+
     /// Runs `read` at once if its pages are cached, and otherwise again after `rows` are loaded. It must be safe to repeat after an error.
     pub(super) async fn when_cached<T>(&self, rows: Rows<'_>, mut read: impl FnMut() -> MetaResult<T>) -> MetaResult<T> {
         if let Some(result) = self.state.if_cached(&mut read) {

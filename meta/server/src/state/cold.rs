@@ -133,10 +133,13 @@ impl Unlocked {
     pub(crate) fn staged(&self, id: StripeId) -> Option<StagedBytes> {
         self.0.layers.read().staged(id)
     }
-}
 
-impl KvRead for Unlocked {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
+    /// `read` gets the row from the database if no overlay has it.
+    pub(super) fn get_with(
+        &self,
+        key: &[u8],
+        read: impl FnOnce(&Arc<super::Snapshot>) -> Result<Option<Bytes>, StateError>,
+    ) -> Result<Option<Bytes>, StateError> {
         self.0.loads.rows_read.fetch_add(1, Ordering::Relaxed);
         let durable = {
             let layers = self.0.layers.read();
@@ -145,7 +148,13 @@ impl KvRead for Unlocked {
             }
             layers.durable.clone()
         };
-        durable.map_or(Ok(None), |rows| rows.get(key)).inspect_err(|e| self.0.fail(e))
+        durable.as_ref().map_or(Ok(None), read).inspect_err(|e| self.0.fail(e))
+    }
+}
+
+impl KvRead for Unlocked {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
+        self.get_with(key, |rows| rows.get(key))
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>) -> Result<(), StateError> {

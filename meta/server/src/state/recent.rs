@@ -6,26 +6,43 @@
 use bytes::Bytes;
 use holdfast_meta_core::RowKey;
 use holdfast_objstore_base::checksum::crc32c;
-use parking_lot::Mutex;
-use std::sync::OnceLock;
+use parking_lot::{Mutex, RwLock};
+use std::collections::HashMap;
+use std::sync::{Arc, OnceLock, Weak};
 
 const SLOTS: usize = 1024;
 /// Of a key and its value. With [`SLOTS`] it bounds the memory to about 600 KiB.
 const ROW_BYTES_MAX: usize = 512;
 
+pub(super) type KeptRows = Mutex<HashMap<Box<[u8]>, Option<Bytes>>>;
 type Slot = Mutex<Option<(RowKey, Option<Bytes>)>>;
 
 /// Each key has one slot, and a later key with the same slot replaces it.
 #[derive(Default)]
-pub(super) struct RecentRows(OnceLock<Box<[Slot]>>);
+pub(super) struct RecentRows {
+    slots: OnceLock<Box<[Slot]>>,
+    /// The rows that were preloaded for commands on their way.
+    kept: RwLock<Vec<Weak<KeptRows>>>,
+}
 
 impl RecentRows {
+    /// Rows that answer reads for as long as the caller holds them.
+    pub(super) fn keep(&self) -> Arc<KeptRows> {
+        let (rows, mut kept) = (Arc::default(), self.kept.write());
+        kept.retain(|rows| rows.strong_count() > 0);
+        kept.push(Arc::downgrade(&rows));
+        rows
+    }
+
     /// The remembered result for `key`, or that of `read`. No lock is held during `read`, which may block or unwind.
     pub(super) fn get_or_read<E>(&self, key: &[u8], read: impl FnOnce() -> Result<Option<Bytes>, E>) -> Result<Option<Bytes>, E> {
-        let slots = self.0.get_or_init(|| std::iter::repeat_with(Slot::default).take(SLOTS).collect());
+        let slots = self.slots.get_or_init(|| std::iter::repeat_with(Slot::default).take(SLOTS).collect());
         let slot = &slots[crc32c(key) as usize % SLOTS];
         if let Some((_, value)) = slot.lock().as_ref().filter(|(known, _)| known.as_slice() == key) {
             return Ok(value.clone());
+        }
+        if let Some(value) = self.kept.read().iter().find_map(|rows| rows.upgrade()?.lock().get(key).cloned()) {
+            return Ok(value);
         }
         let value = read()?;
         if key.len() + value.as_ref().map_or(0, Bytes::len) <= ROW_BYTES_MAX {

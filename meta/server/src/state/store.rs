@@ -54,7 +54,7 @@ pub(crate) struct Store {
 /// A consistent view of the durable layer.
 pub(crate) struct Snapshot {
     rows: Guarded<ReadOnlyTable<&'static [u8], &'static [u8]>>,
-    recent: RecentRows,
+    pub(super) recent: RecentRows,
     allows_threads: bool,
 }
 

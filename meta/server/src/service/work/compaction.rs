@@ -286,6 +286,9 @@ impl Compactor {
     /// Compacts one chunk if that is worth it. Returns false if the chunk needs another turn.
     async fn compact(&mut self, id: ChunkId, fragments_min: usize) -> Result<bool, Fault> {
         let core = &self.core;
+        // A page that is read under the state's lock delays the next command, and with it every request.
+        let rows = move |kv: &dyn holdfast_meta_core::KvRead| drop(read::plan_compaction(kv, id, fragments_min));
+        let _preloaded = core.state.preload(&core.runtime, vec![rows]).await;
         let Some(plan) = core.view(|kv| read::plan_compaction(kv, id, fragments_min))? else { return Ok(true) };
         // Snapshot roots refer to their stripes directly, so those must not move.
         if core.is_system(plan.bucket)? {
