@@ -77,7 +77,7 @@ def test_a_recovered_replica_has_its_point_and_its_keys_and_goes_on(site):
     cli(new, "meta", "confirm")
     source.replicate(new)
     assert contents(new.restart()) == source.states[-1] and "--recover has no effect" in new.output
-    assert len(json.loads(cli(new, "meta", "holds", "--json"))["holds"]) == 2
+    assert len(json.loads(cli(new, "meta", "holds", "--json"))) == 2
 
 
 @pytest.mark.full

@@ -23,20 +23,6 @@ pub fn cluster_secrets(kv: &dyn KvRead) -> Result<Option<Secrets>, StateError> {
     load(kv, &[keys::CLUSTER_SECRETS])
 }
 
-/// Whether the row describes the nodes of a networked cluster, so that a single process must not inherit it.
-pub fn is_membership_row(key: &[u8]) -> bool {
-    matches!(
-        key,
-        [keys::CLUSTER_MAP
-            | keys::CLUSTER_SECRETS
-            | keys::USABLE_OSDS
-            | keys::AUTOMATIC_CODES
-            | keys::UNCONFIRMED
-            | keys::OUTAGE_POLICY
-            | keys::TOPOLOGY]
-    )
-}
-
 pub(crate) fn update(tx: &mut Tx, update: &MapUpdate) -> Done<Reply> {
     if format_level(tx)? < FormatLevel::V2 {
         return invalid("a cluster of several hosts needs format level 2: run holdfast admin upgrade");

@@ -127,14 +127,6 @@ pub fn restored_value(key: &[u8], value: Bytes) -> Bytes {
     hold_in_row(key, &value).filter(|hold| hold.end.is_none()).map_or(value, |hold| encode(&BackupHold { is_complete: true, ..hold }))
 }
 
-/// The same for a recovery root. The holds of earlier roots may have ended since it was captured, and their data may be gone.
-pub fn recovered_value(key: &[u8], value: Bytes) -> Bytes {
-    match hold_in_row(key, &value).filter(|hold| hold.is_for_recovery() && hold.is_complete) {
-        Some(earlier) => encode(&BackupHold { is_released: true, ..earlier }),
-        None => restored_value(key, value),
-    }
-}
-
 /// The newest hold up to `id` that `wanted` accepts.
 fn newest(kv: &(impl KvRead + ?Sized), id: u64, wanted: fn(&BackupHold) -> bool) -> Result<Option<BackupHold>, StateError> {
     let mut found = Ok(None);

@@ -80,7 +80,7 @@ impl Replica {
         self.needs_resync |= is_resync;
     }
 
-    pub(super) fn confirm(&mut self, asked: Asked) {
+    pub(crate) fn confirm(&mut self, asked: Asked) {
         self.synced = Some(asked);
         self.last = self.unconfirmed.take().or(self.last.take());
     }

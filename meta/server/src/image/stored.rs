@@ -7,7 +7,7 @@ use super::format::{Head, Reader};
 use super::restore::{RestoreError, Restored, Restoring};
 use crate::superblock::ClusterId;
 use futures::{StreamExt, TryStreamExt, stream};
-use holdfast_meta_core::{hold, is_membership_row};
+use holdfast_meta_core::recovered_value;
 use holdfast_meta_log::raft;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::clock::Clock;
@@ -129,7 +129,7 @@ impl RecoveryRoot {
             if part.head().cluster != self.cluster {
                 return Err(RestoreError::OtherCluster);
             }
-            restoring.load(part, |key, value| (!is_membership_row(key)).then(|| hold::recovered_value(key, value)), |_| {}).await?;
+            restoring.load(part, recovered_value, |_| {}).await?;
         }
         restoring.finish(above, clock).await
     }
