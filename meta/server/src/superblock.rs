@@ -145,7 +145,7 @@ pub fn set_state_aside(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
 }
 
 /// Where the durable state lies in a folder.
-pub(crate) fn state_path(dir: &Path) -> PathBuf {
+pub fn state_path(dir: &Path) -> PathBuf {
     dir.join("state.redb")
 }
 
