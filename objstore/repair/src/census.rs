@@ -66,7 +66,7 @@ impl Census {
         if self.topology.epoch == 0 {
             return None;
         }
-        let serving = stripe.osds.iter().enumerate().filter(|(_, osd)| self.serving.contains_key(*osd));
+        let serving = stripe.osds.iter().enumerate().filter(|(_, osd)| self.serving.contains_key(osd));
         let placed = objects.placed(stripe, serving.fold(0u64, |bits, (shard, _)| bits | 1 << shard) & !(stripe.missing | suspects))?;
         self.zones = Some(self.zones.map_or(placed.zones, |others| others.min(placed.zones)));
         self.outside_class += u64::from(placed.is_outside_class);
@@ -83,7 +83,7 @@ impl Census {
         let needed = usize::from(stripe.code.k);
         self.degraded += u64::from(sites.len() < stripe.osds.len());
         self.unreadable += u64::from(sites.len() < needed);
-        let is_reachable = |(shard, osd): &(usize, &OsdId)| stripe.missing >> shard & 1 == 0 && self.serving.contains_key(*osd);
+        let is_reachable = |(shard, osd): &(usize, &OsdId)| stripe.missing >> shard & 1 == 0 && self.serving.contains_key(osd);
         self.unreachable += u64::from(sites.len() < needed && stripe.osds.iter().enumerate().filter(is_reachable).count() < needed);
         let own = Some(Tolerance::of(&sites, needed));
         let bytes = stored_bytes(stripe);
