@@ -182,3 +182,19 @@ async fn a_failed_load_stops_the_service_as_damaged() {
     assert!(matches!(client.meta.lookup(root, n(name(300))).await, Err(MetaError::Failed(_))));
     assert!(service.core.state.check().is_err_and(|e| e.is_damage()));
 }
+
+#[tokio::test]
+async fn the_rows_of_scattered_writes_are_not_read_by_the_serving_thread() {
+    let (disk, _, files) = filled().await;
+    let (service, _) = open(&disk);
+    Client::mount(&service, "first").await.write_stripes(files[0], 4000, 4096).await;
+    service.shutdown().await.unwrap();
+    let (service, file) = open_cold(&disk.kill()).await;
+    let client = Client::mount(&service, "second").await;
+    file.take_blocking_reads();
+    client.write_stripes(files[0], 4000, 4096).await;
+    let all = file.readers.lock().len();
+    let blocking = file.take_blocking_reads();
+    assert!(all > 50 && blocking < all / 3, "{blocking} of {all} reads");
+    service.shutdown().await.unwrap();
+}
