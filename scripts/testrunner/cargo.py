@@ -16,7 +16,7 @@ OPTIONS = ["--locked", "--profile=ci"]
 FEATURE_PACKAGES = ["holdfast", "faultdisk", "holdfast-bench-features"]
 # clippy-driver is rustc plus the lints. Compiling with it saves a second pass over the workspace and its dependencies.
 # Lints are capped so that the tests still run; the final report fails on any warning.
-WITH_CLIPPY = {"RUSTC_WORKSPACE_WRAPPER": "clippy-driver", "CLIPPY_ARGS": "--cap-lints=warn"}
+WITH_CLIPPY = {"RUSTC_WORKSPACE_WRAPPER": str(REPO / "scripts/testrunner/rustc.sh"), "CLIPPY_ARGS": "--cap-lints=warn"}
 EVERYTHING = ["build", "--keep-going", "--workspace", "--bins", "--examples", "--tests"]
 # An example enables the features of dev-dependencies, as a test does.
 PROGRAMS = ["build", "--keep-going", "--workspace", "--bin=holdfast", "--bin=faultdisk", "--example=sdk_client"]
