@@ -103,7 +103,7 @@ unpack_tree() {
 }
 
 if wants book clients; then
-  conda_install mdbook mdbook mdbook
+  conda_install mdbook mdbook mdbook=0.5.2
   [ "$set" != book ] || exit 0
 fi
 
