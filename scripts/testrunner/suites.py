@@ -45,7 +45,7 @@ LONG = [
     Suite("faults-programs-crashed", e2e("loss_programs.py::*-crash-"), workers=2),
     Suite("faults-programs-evicted", e2e("loss_programs"), workers=2),
     Suite("space", e2e("space footprint memory quotas"), workers=2),
-    Suite("mounts", e2e("cache several_mounts model main_job latency kernel_counts"), workers=2),
+    Suite("mounts", e2e("cache several_mounts shares model main_job latency kernel_counts"), workers=2),
     Suite("stripes", e2e("large_stripes codes compaction"), workers=2),
     Suite("replicas", e2e("replicas"), workers=2),
     Suite("etcd", e2e("etcd")),

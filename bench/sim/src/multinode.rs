@@ -39,6 +39,10 @@ pub type Broken = (&'static str, String);
 
 /// Calls per client during each fault.
 const CALLS: u64 = 20;
+/// The same for mounts that contend. Their calls must last until the fault strikes.
+const CONTENDED_CALLS: u64 = 120;
+/// In the seeds from here on, the mounts write one file and one directory together.
+pub const FIRST_CONTENDED_SEED: u64 = 1_000_000;
 /// The longest that one host's fault may delay a write. A leader that loses its majority but not its clients takes longest.
 const STALL_MAX: Duration = Duration::from_secs(6);
 
@@ -66,6 +70,7 @@ struct Plan {
     osds_per_host: u16,
     code: Code,
     lossy: bool,
+    is_contended: bool,
     faults: [Fault; 2],
 }
 
@@ -78,7 +83,7 @@ impl Plan {
         let layouts = [(3, 2, Code::new(4, 2)), (3, 2, Code::new(2, 1)), (4, 1, Code::new(2, 1)), (3, 1, Code::new(1, 1))];
         let layout = if !faults.contains(&Fault::DelayedDrops) && rng.coin() { 0 } else { 1 + rng.below(3) as usize };
         let (hosts, osds_per_host, code) = layouts[layout];
-        Plan { hosts, osds_per_host, code, lossy: seed.is_multiple_of(2), faults }
+        Plan { hosts, osds_per_host, code, lossy: seed.is_multiple_of(2), is_contended: seed >= FIRST_CONTENDED_SEED, faults }
     }
 }
 
@@ -133,7 +138,12 @@ async fn exercise(world: &World, plan: &Plan, ledger: &Ledger, coverage: &Arc<Mu
     for fault in plan.faults {
         let mut calls = tokio::task::JoinSet::new();
         for (number, mount) in mounts.iter().enumerate() {
-            calls.spawn(Mount::new(number, mount.vfs.clone(), recorder.clone(), rng.next_u64()).await.map_err(stuck)?.run(CALLS));
+            let client = Mount::new(number, mount.vfs.clone(), recorder.clone(), rng.next_u64()).await.map_err(stuck)?;
+            if plan.is_contended {
+                calls.spawn(client.contend(CONTENDED_CALLS));
+            } else {
+                calls.spawn(client.run(CALLS));
+            }
         }
         let backend = clients::Backend { meta: s3.meta(), objects: s3.objects(), code: plan.code, budget_bytes: host::BUDGET_BYTES };
         let mut gateway = Gateway::new(mounts.len(), backend, recorder.clone(), coverage.clone(), rng.next_u64()).await.map_err(stuck)?;
@@ -163,6 +173,10 @@ async fn exercise(world: &World, plan: &Plan, ledger: &Ledger, coverage: &Arc<Mu
     }
     let evicted: Vec<usize> = (0..mounts.len()).filter(|n| mounts[*n].vfs.metrics().vfs_evictions.get() > 0).collect();
     coverage.lock().add("mounts evicted", evicted.len() as u64);
+    for mount in &mounts {
+        coverage.lock().add("ranges claimed", mount.vfs.metrics().vfs_claimed_ranges.get());
+        coverage.lock().add("names claimed", mount.vfs.metrics().vfs_claimed_names.get());
+    }
     let events = recorder.take();
     let calm = !plan.lossy && plan.faults.iter().all(|fault| fault.is_transparent());
     if calm {

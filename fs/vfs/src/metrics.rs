@@ -74,6 +74,10 @@ metrics! {
     vfs_evictions,
     /// Changes and closed files queued under write delegations.
     vfs_queued,
+    /// Byte ranges claimed in files that other mounts write too.
+    vfs_claimed_ranges,
+    /// Names claimed in directories that other mounts change too.
+    vfs_claimed_names,
     /// Batches of queued changes submitted.
     vfs_batches,
 }

@@ -59,6 +59,38 @@ impl Mount {
         }
     }
 
+    /// Works without long pauses on the file at the first path and on the other names, so that the mounts get shares of both.
+    pub async fn contend(mut self, calls: u64) {
+        for call in 0..calls {
+            // The gateway may have replaced or deleted the file.
+            if call.is_multiple_of(20) {
+                self.create(0).await;
+                self.look(0, true).await;
+            }
+            let (Some(&file), path) = (self.open.last(), any_path(&mut self.rng).max(1)) else { continue };
+            let (own, direct) = ((self.rng.below(8) as u32 * 2 + self.number as u32) * 4, self.rng.below(4) == 0);
+            match self.rng.below(100) {
+                0..40 => self.write_cells(file, own..own + 4, false, direct).await,
+                40..55 => self.read_cells(file, own ^ 4, 4).await,
+                55..60 => self.stat(file).await,
+                60..63 => self.fsync(file).await,
+                63..65 => self.write(file).await,
+                65..67 => self.read(file).await,
+                67 => self.truncate(file).await,
+                68..75 => self.look(path, false).await,
+                75..87 => self.unlink(path).await,
+                _ => {
+                    self.create(path).await;
+                    if self.open.last().is_some_and(|new| new.handle != file.handle) {
+                        self.close(self.open.len() - 1).await;
+                    }
+                }
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(self.rng.below(50))).await;
+        }
+        self.run(0).await;
+    }
+
     async fn one(&mut self) {
         let (path, other) = (any_path(&mut self.rng), any_path(&mut self.rng));
         let which = self.rng.below(100);
@@ -212,6 +244,10 @@ impl Mount {
 
     async fn read(&mut self, file: Open) {
         let (at, cells) = self.range();
+        self.read_cells(file, at, cells).await;
+    }
+
+    async fn read_cells(&self, file: Open, at: u32, cells: u32) {
         let call = self.recorder.call(self.number, Op::Read { ino: ino_of(file.node), at, cells });
         let args = ReadArgs { node: file.node, handle: file.handle, offset: u64::from(at) * CELL as u64, len: cells * CELL as u32 };
         let result = match self.vfs.read(args).await {

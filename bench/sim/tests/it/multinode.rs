@@ -1,7 +1,7 @@
 //! Seeds of the multi-node simulation, their replay, and its planted bugs.
 
 use holdfast_bench_sim::coverage::Coverage;
-use holdfast_bench_sim::multinode::{Bug, run};
+use holdfast_bench_sim::multinode::{Bug, FIRST_CONTENDED_SEED, run};
 use std::ops::Range;
 
 /// One seed for each kind of fault.
@@ -26,6 +26,27 @@ fn every_guarantee_holds_under_each_kind_of_fault() {
 #[ignore = "full: more seeds"]
 fn every_guarantee_holds_on_more_seeds() {
     passes(DEFAULT_SEEDS.end..28);
+}
+
+fn passes_contended(seeds: Range<u64>) {
+    let mut coverage = Coverage::default();
+    for seed in seeds {
+        coverage.join(&run(FIRST_CONTENDED_SEED + seed, None, false).unwrap_or_else(|failure| panic!("{failure}")).coverage);
+    }
+    let claims = ["ranges claimed", "names claimed"].map(|event| coverage.of(event));
+    println!("claims of ranges and names: {claims:?}");
+    assert!(!claims.contains(&0));
+}
+
+#[test]
+fn every_guarantee_holds_with_ranges_and_names_contended() {
+    passes_contended(1..2);
+}
+
+#[test]
+#[ignore = "full: each kind of fault on each kind of network"]
+fn every_guarantee_holds_with_ranges_and_names_contended_on_more_seeds() {
+    passes_contended(2..16);
 }
 
 #[test]

@@ -156,7 +156,10 @@ impl Vfs {
         }
         let share = st.share_mut().expect("it lives as long as its stamp");
         (share.claimed_at, share.attr.size) = (now, share.attr.size.max(attr.size));
-        if !range.is_empty() {
+        if range.is_empty() {
+            self.metrics().vfs_claimed_names.inc();
+        } else {
+            self.metrics().vfs_claimed_ranges.inc();
             share.ranges.insert(range);
         }
         Ok(Some((stamp, attr)))

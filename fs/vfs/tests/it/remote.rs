@@ -1,6 +1,7 @@
 //! Remote mounts of a real metadata replica on the simulated network. Time is simulated.
 
 mod locks;
+mod shares;
 
 use crate::rig::*;
 use bytes::Bytes;
