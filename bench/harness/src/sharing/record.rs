@@ -1,7 +1,5 @@
 //! The bytes that a writer stores. Every sector names its writer and its record, so a lost or misplaced write cannot verify.
 
-use sha2::{Digest, Sha256};
-
 const SECTOR_BYTES: usize = 512;
 
 pub struct Records {
@@ -11,8 +9,17 @@ pub struct Records {
 impl Records {
     /// The contents do not compress, and differ for each `writer`.
     pub fn new(writer: usize, bytes: usize) -> Records {
-        let noise = (0..bytes).flat_map(|block| Sha256::digest(format!("{writer}.{block}")));
-        Records { buffer: noise.take(bytes).collect() }
+        let mut state = (writer as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let mut buffer = Vec::with_capacity(bytes + 8);
+        while buffer.len() < bytes {
+            // Marsaglia's xorshift64.
+            state ^= state << 13;
+            state ^= state >> 7;
+            state ^= state << 17;
+            buffer.extend_from_slice(&state.to_le_bytes());
+        }
+        buffer.truncate(bytes);
+        Records { buffer }
     }
 
     pub fn get(&mut self, index: u64) -> &[u8] {
