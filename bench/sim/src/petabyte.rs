@@ -1,7 +1,7 @@
 //! A model of 1 PiB on hard disks: the shipped OSD, shard protocol, repair and metadata service, on modelled devices in virtual time.
 //!
 //! Startup opens one host at its full size. Scrubs and rebuilds run on all hosts with a sample of the stripes, and their times are scaled
-//! to the full number. Processors and metadata commits take no virtual time, and there are no clients.
+//! to the full number. Processors and metadata commits take no virtual time.
 
 mod aged;
 mod cluster;
@@ -9,7 +9,7 @@ mod disk;
 mod links;
 mod placement;
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use cluster::Cluster;
 use disk::Counts;
 use futures::future::try_join_all;
@@ -82,6 +82,19 @@ impl Model {
         })
     }
 
+    /// Twelve readers of random shards, alone and then beside a deep scrub. All stripes are stored, so the model must be small.
+    pub fn readers_beside_scrub(self) -> anyhow::Result<Figures> {
+        in_virtual_time(async {
+            let (cluster, time) = (Cluster::start(self).await?, Duration::from_secs(8));
+            let alone = cluster.reads_per_second(12, time / 4).await?;
+            cluster.repair.scrub(Depth::Deep);
+            let beside = cluster.reads_per_second(12, time).await?;
+            let Some(running) = cluster.repair.scrub_status().state.running else { bail!("the scrub has ended before the readers") };
+            let limit = time.as_secs_f64() * disk::BYTES_PER_SECOND * cluster.disks.len() as f64;
+            Ok(Figures::from([("kept_percent", 100.0 * beside / alone), ("percent_of_disk_rate", 100.0 * running.bytes as f64 / limit)]))
+        })
+    }
+
     /// Rebuilds the last disk of a cluster with `sample` stripes. The disk `slow` takes ten times as long for every request.
     pub fn rebuild(self, sample: u64, slow: Option<OsdId>) -> anyhow::Result<Figures> {
         in_virtual_time(async {
@@ -90,6 +103,7 @@ impl Model {
             let lost = cluster.placement.shards_on(failed);
             ensure!(lost > 0, "the sample has no shard on {failed}");
             slow.inspect(|osd| cluster.disks[usize::from(osd.0)].slow_down(SLOW_FACTOR));
+            cluster.measure_disks().await?;
             cluster.fail(failed).await;
             let seconds = until(|| cluster.repair.metrics().stripes.get() >= lost && !cluster.names(failed)).await?;
             let (counts, received) = (Counts::of(&cluster.disks), cluster.links.received_bytes());

@@ -14,13 +14,14 @@ use holdfast_meta_client::{MetaService, NoEvents};
 use holdfast_meta_log::{Blocking, raft};
 use holdfast_meta_server::{Deps, Service};
 use holdfast_objstore_base::budget::Budget;
-use holdfast_objstore_base::sim::{Options, SimDisk};
+use holdfast_objstore_base::sim::{Options, Rng, SimDisk};
 use holdfast_objstore_client::Config as ObjectsConfig;
 use holdfast_objstore_client::remote::{OsdLocation, RemoteCluster, Role, ShardServer};
 use holdfast_objstore_osd::Osd;
 use holdfast_objstore_proto::cluster::{HostId, NodeId, Term};
 use holdfast_objstore_proto::meta::{CHUNK_BYTES, Command, Extent, Kind, Owner, Publish, Reply};
 use holdfast_objstore_proto::shard::ShardService;
+use holdfast_objstore_proto::stripe::FULL_SHARD_BYTES;
 use holdfast_objstore_proto::{DeviceId, OsdId};
 use holdfast_objstore_repair::{Config, Repair, reconcile};
 use holdfast_objstore_rpc::sim::SimNetwork;
@@ -79,6 +80,31 @@ impl Cluster {
         until(|| cluster.repair.progress().settled()).await?;
         Counts::of(&cluster.disks);
         Ok(cluster)
+    }
+
+    /// Reads lightly for a minute, so that each OSD knows its speed. Learning it is a small part of a rebuild, but most of a sample.
+    pub async fn measure_disks(&self) -> anyhow::Result<()> {
+        for _ in 0..60 {
+            let used = self.osds.iter().filter(|osd| osd.shards() > 0);
+            try_join_all(used.map(|osd| osd.get(self.placement.nth_key(osd.osd(), 0), 0, 4096))).await?;
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        Counts::of(&self.disks);
+        Ok(())
+    }
+
+    pub async fn reads_per_second(&self, readers: u64, time: Duration) -> anyhow::Result<f64> {
+        let (osds, begun) = (&self.views[0].services(), tokio::time::Instant::now());
+        let read = |seed| async move {
+            let (mut rng, mut reads) = (Rng::new(seed), 0.0);
+            while begun.elapsed() < time {
+                let osd = &osds[rng.below(osds.len() as u64) as usize];
+                osd.get(self.placement.nth_key(osd.osd(), rng.below(self.placement.shards_on(osd.osd()))), 0, FULL_SHARD_BYTES).await?;
+                reads += 1.0;
+            }
+            anyhow::Ok(reads)
+        };
+        Ok(try_join_all((0..readers).map(read)).await?.into_iter().sum::<f64>() / begun.elapsed().as_secs_f64())
     }
 
     /// Stops an OSD, and marks it out once the probes have noticed.

@@ -31,3 +31,10 @@ fn a_rebuild_takes_at_most_k_plus_two_reads_per_shard() {
     let figures = SMALL.rebuild(32, None).unwrap();
     assert!(figures["shards"] >= 23.0 && (5.0..=6.0).contains(&figures["reads_per_shard"]), "{figures:?}");
 }
+
+#[test]
+fn twelve_readers_keep_most_of_their_rate_beside_a_scrub() {
+    let figures = Model { hosts: 2, disks_per_host: 1, code: Code::new(1, 1), stripes: 500 }.readers_beside_scrub().unwrap();
+    println!("{figures:?}");
+    assert!(figures["kept_percent"] >= 70.0 && figures["percent_of_disk_rate"] >= 2.0, "{figures:?}");
+}

@@ -130,6 +130,8 @@ async fn a_busy_disk_does_not_slow_the_repair_of_others() {
 #[tokio::test(start_paused = true)]
 async fn a_scrub_is_paced_in_the_same_way() {
     let (lab, repair, _, read) = three_disks().await;
+    // A scrub by device would end in two calls here. The petabyte model has disks that charge for its bytes.
+    lab.map.is_below_level_5.store(true, Ordering::Relaxed);
     let scrub = async |load| {
         let (clients, before) = (Clients::start(&lab, &read, load), repair.metrics().scrubbed_shards.get());
         let (_, alone) = clients.beside(pass(3)).await;
