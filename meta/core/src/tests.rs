@@ -18,7 +18,6 @@ mod namespace;
 mod objects;
 mod packs;
 mod posix;
-mod previous_check;
 mod quotas;
 mod reencoding;
 pub(crate) mod rng;

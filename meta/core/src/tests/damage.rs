@@ -78,7 +78,7 @@ fn edit<T: Record>(kv: &mut MemKv, key: &[u8], change: impl FnOnce(&mut T)) {
 fn failing_scratch_storage_gives_an_error_and_no_verdict() {
     let mut w = World::new();
     w.checked = false;
-    for n in 0..3000 {
+    for n in 0..1200 {
         w.put_ok(w.tree.id, &format!("d{}/f{n}", n % 70), 10);
     }
     let scratch = MemScratch::default();

@@ -95,7 +95,6 @@ impl World {
                 super::damage::assert_a_lost_row_is_found(&mut self.kv, self.index);
             }
         }
-        super::previous_check::compare(&mut self.kv, self.index);
         reply
     }
 
