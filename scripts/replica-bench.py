@@ -111,7 +111,8 @@ class Sites:
         before, taken = self.received_bytes(), seconds(lambda: self.replicate(*flags))
         sent = self.received_bytes() - before
         peaks = [int(re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[0]) >> 10 for pid in self.pids]
-        print(json.dumps(result | {"replica_s": taken, "wire_bytes": sent, "mbit_s": round(sent * 8e-6 / taken, 1), "peak_mib": peaks}), flush=True)
+        result |= {"replica_s": taken, "wire_bytes": sent, "mbit_s": round(sent * 8e-6 / taken, 1), "peak_mib": peaks}
+        print(json.dumps(result), flush=True)
 
 
 def fill(path: Path, mib: int) -> None:

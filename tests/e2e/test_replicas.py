@@ -161,7 +161,8 @@ def test_versions_and_locks_travel_and_settings_wait_for_the_promotion(site, a, 
     source.create_bucket(Bucket="vault", ObjectLockEnabledForBucket=True)
     until = datetime.datetime.now(datetime.UTC).replace(microsecond=0) + datetime.timedelta(days=1)
     lock = {"ObjectLockMode": "COMPLIANCE", "ObjectLockRetainUntilDate": until, "ContentType": "a/b", "Metadata": {"c": "d"}}
-    locked = {"Bucket": "copy", "Key": "k", "VersionId": source.put_object(Bucket="vault", Key="k", Body=b"1", Tagging="e=f", **lock)["VersionId"]}
+    version = source.put_object(Bucket="vault", Key="k", Body=b"1", Tagging="e=f", **lock)["VersionId"]
+    locked = {"Bucket": "copy", "Key": "k", "VersionId": version}
     source.put_object(Bucket="vault", Key="by-acl", Body=b"2", ACL="public-read")
     source.put_object(Bucket="vault", Key="by-policy", Body=b"3")
     follow(site, a, b, bucket="vault")
@@ -212,8 +213,8 @@ def test_tokens_refusals_and_monitoring(site, a, b):
     assert "revoked" in refusal(b, "replica", "sync", "copy")
     assert {"ReplicaFailing", "ReplicaPointHeld"} <= {condition["code"] for condition in b.status()["conditions"]}
     assert json.loads(b.get("/status.json")[1])["replicas"][0]["state"] == "stopped"
-    metrics = b.metrics()
-    alerted = {name: metrics[name + '{bucket="copy"}'] for name in re.findall(r"holdfast_replica_\w+", (REPO / "packaging/alerts.yml").read_text())}
+    metrics, rules = b.metrics(), (REPO / "packaging/alerts.yml").read_text()
+    alerted = {name: metrics[name + '{bucket="copy"}'] for name in re.findall(r"holdfast_replica_\w+", rules)}
     assert alerted["holdfast_replica_held_points"] == 1
     wait_for("the pins to go", lambda: not points(a, "home"))
 
@@ -273,8 +274,7 @@ def test_fifty_kills_lose_no_committed_page(site, a, b):
 @pytest.mark.full
 @pytest.mark.parametrize("backend", ["etcd", "store"])
 def test_a_target_with_an_external_backend(site, a, backend):
-    (site.work / "target").mkdir()
-    with backends.running(backend, site.work / "target", mount=False) as target:
+    with backends.running(backend, site.work, mount=False) as target:
         follow(site, a, target)
         for size in [10, 9 * MIB]:
             a.s3().put_object(Bucket="home", Key=f"dir/{size}", Body=os.urandom(size))
@@ -338,7 +338,8 @@ def test_sqlite_starts_from_every_point(site, a, b, journal):
     with mounted(a, "home") as live:
         (live / "db").mkdir()
         with contextlib.closing(sqlite3.connect(live / "db/bank")) as db, db:
-            db.executescript(f"pragma journal_mode = {journal}; create table accounts (id primary key, sum, fill); create table history (n)")
+            db.execute(f"pragma journal_mode = {journal}").fetchall()
+            db.executescript("create table accounts (id primary key, sum, fill); create table history (n)")
             db.executemany("insert into accounts values (?, 0, randomblob(900))", [(n,) for n in range(500)])
         for copy in copies_of_points(site, a, b, running(sys.executable, "-c", TRANSFERS, live / "db/bank")):
             with contextlib.closing(sqlite3.connect(copy / "bank")) as db:

@@ -35,6 +35,8 @@ pub struct Point {
     pub id: PointId,
     pub snapshot: Snapshot,
     pub role: Role,
+    /// It has everything that the bucket or its source had at this time.
+    pub as_of: TimeNs,
     pub contents: Option<Amount>,
     /// When a newer point took its place. Retention counts from then, so a long quiet time uses none of it.
     pub superseded: Option<TimeNs>,
@@ -126,7 +128,7 @@ pub(super) fn take(tx: &mut Tx, ctx: Ctx, bucket: BucketId, id: PointId, role: R
         name = format!("{name}-{}", tx.totals()?.last_snapshot + 1);
     }
     let snapshot = snapshot::create_point(tx, ctx, bucket, &name.into())?;
-    let point = Point { id, snapshot, role, contents: contents(tx, bucket)?, superseded: None };
+    let point = Point { id, snapshot, role, as_of: time, contents: contents(tx, bucket)?, superseded: None };
     store(tx, &point);
     Ok(point)
 }

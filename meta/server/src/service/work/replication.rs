@@ -138,7 +138,12 @@ impl Core {
             return Err(MetaError::NeedsUpgrade);
         }
         let before = self.view_applied(|kv| replication::transient_points(kv, bucket).map(Ok))?;
+        let unpins = matches!(change, ReplicationChange::Pin { .. } | ReplicationChange::Unpin { .. });
         self.propose_own(Command::Replication(bucket, Box::new(change))).await?;
+        if unpins {
+            // The scheduler deletes a point that a clone is still reading.
+            self.work.retention.schedules.notify();
+        }
         for number in before {
             if self.view_applied(|kv| replication::point(kv, bucket, number).map(Ok))?.is_none() {
                 self.recall_snapshot(SnapshotTag::of_number(number));

@@ -189,6 +189,6 @@ async fn promote(turn: &Turn, at: Option<&Name>, rewrite: Option<Rewrite<'_>>) -
     }
     turn.change(ReplicationChange::Promote { at: to, settings: settings.clone() }).await?;
     let synced = replica.unconfirmed.map(|summary| summary.asked).or(replica.synced).filter(|_| point == shown);
-    let as_of = synced.map_or(point.snapshot.created, |asked| asked.at);
+    let as_of = synced.map_or(point.as_of, |asked| asked.at);
     Ok((Promotion { point: point.snapshot.name, as_of, warnings: Vec::new() }, settings))
 }
