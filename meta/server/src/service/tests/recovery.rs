@@ -140,7 +140,7 @@ async fn a_root_uploads_what_changed_and_a_replaced_process_deletes_nothing() {
         service.core.publish_recovery_root().await.unwrap();
     }
     let bytes: Vec<u64> = store.newest().await.images.iter().map(|image| image.bytes).collect();
-    assert!(matches!(bytes[..], [100_000.., ..2000, ..2000]), "{bytes:?}");
+    assert!(matches!(bytes[..], [(100_000..), 0..2000, 0..2000]), "{bytes:?}");
 
     let (_, successor) = recover(&store).await;
     successor.core.publish_recovery_root().await.unwrap();
