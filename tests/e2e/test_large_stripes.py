@@ -94,16 +94,12 @@ def test_a_small_read_of_a_large_stripe_reads_one_block_or_k(site):
     c.s3().put_object(Bucket="home", Key="object", Body=data)
     assert stripes(c.path("object")) == {"4+2": 1}
 
-    def blocks_read_once(offset):
+    def blocks_read(offset):
         before, block = total(c, "osd_get_bytes"), mmap.mmap(-1, 4 * KIB)
         with open(os.open(c.path("object"), os.O_RDONLY | os.O_DIRECT), "rb") as file:
             os.preadv(file.fileno(), [block], offset)
         assert block[:] == data[offset:offset + 4 * KIB]
         return (total(c, "osd_get_bytes") - before) / (4 * KIB)
-
-    def blocks_read(offset):
-        """The least of three places in one shard, because a read that the disk delays is hedged."""
-        return min(blocks_read_once(offset + n * MIB) for n in (2, 0, 1))
 
     offsets = range(MIB, len(data), 4 * MIB)
     assert set(map(blocks_read, offsets)) == {1}
