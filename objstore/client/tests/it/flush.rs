@@ -10,7 +10,7 @@ use tokio::time::Instant;
 const CODE: Code = Code::new(4, 2);
 const LARGE: u32 = 400_000;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_flush_asks_each_osd_of_its_stripes_once() {
     let rig = Rig::new(9, Domains::One);
     let a = rig.cluster.write(stripe(1, CODE, LARGE)).await.unwrap();
@@ -24,7 +24,7 @@ async fn a_flush_asks_each_osd_of_its_stripes_once() {
     assert_eq!((rig.cluster.metrics().flushes(), rig.cluster.metrics().domain_flushes()), (1, 1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_failed_flush_leaves_its_shards_missing_and_the_stripe_narrower_where_they_are_needed() {
     let _reached = holdfast_objstore_base::failpoint::must_reach(&["client.flush_narrowed", "client.flush_below_quorum"]);
     for domains in [Domains::One, Domains::Each] {
@@ -57,7 +57,7 @@ async fn a_failed_flush_leaves_its_shards_missing_and_the_stripe_narrower_where_
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_shard_that_did_not_become_stable_is_made_elsewhere() {
     let _reached = holdfast_objstore_base::failpoint::must_reach(&["client.flush_made_elsewhere"]);
     let code = Code::new(2, 1);
@@ -74,7 +74,7 @@ async fn a_shard_that_did_not_become_stable_is_made_elsewhere() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn of_copies_two_must_be_stable() {
     let rig = Rig::new(3, Domains::Each);
     let meta = rig.cluster.write(stripe(1, CODE, 4096)).await.unwrap();
@@ -102,7 +102,7 @@ async fn a_slow_domain_is_left_behind_when_every_stripe_has_its_quorum() {
     assert_eq!(flushed[0].missing, 1 << 3);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_delete_is_flushed_and_skips_osds_out_of_service() {
     let rig = Rig::new(6, Domains::One);
     let meta = rig.cluster.write(stripe(1, CODE, LARGE)).await.unwrap();
@@ -121,7 +121,7 @@ async fn a_delete_is_flushed_and_skips_osds_out_of_service() {
     assert!(rig.osds.iter().all(|osd| osd.state.lock().shards.is_empty()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_delete_that_an_osd_in_service_refuses_fails_and_may_be_repeated() {
     let _reached = holdfast_objstore_base::failpoint::must_reach(&["client.delete_refused"]);
     let rig = Rig::new(6, Domains::One);

@@ -40,7 +40,7 @@ fn patterns(n: usize, most: u32) -> impl Iterator<Item = u32> {
     (0..1u32 << n).filter(move |bits| bits.count_ones() <= most)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_loss_within_the_codes_strength_reads() {
     for domains in [Domains::One, Domains::Each] {
         let each = matches!(domains, Domains::Each);
@@ -62,7 +62,7 @@ async fn every_loss_within_the_codes_strength_reads() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn beyond_the_codes_strength_reads_say_lost_or_are_right() {
     let _reached = holdfast_objstore_base::failpoint::must_reach(&["client.get_other_digest", "client.get_corrupt", "client.read_lost"]);
     for len in [5_000u32, 300_000] {
@@ -90,7 +90,7 @@ async fn beyond_the_codes_strength_reads_say_lost_or_are_right() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_rest_of_a_lost_stripe_still_reads() {
     let rig = Rig::new(6, Domains::One);
     let meta = written(&rig, 400_000).await;
@@ -102,7 +102,7 @@ async fn the_rest_of_a_lost_stripe_still_reads() {
     assert!(matches!(rig.cluster.read(&meta, s - 1..s).await, Err(Error::Lost { .. })));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn shards_that_hurt_are_reported_once_per_read() {
     let rig = Rig::new(6, Domains::One);
     let meta = written(&rig, 400_000).await;
@@ -117,7 +117,7 @@ async fn shards_that_hurt_are_reported_once_per_read() {
     assert_eq!((m.degraded_reads(), m.shards_not_found(), m.shards_corrupt()), (1, 1, 1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stripe_is_gone_when_no_osd_in_service_has_it() {
     let rig = Rig::new(6, Domains::Each);
     for len in [5_000, 300_000] {
@@ -131,7 +131,7 @@ async fn a_stripe_is_gone_when_no_osd_in_service_has_it() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_whole_read_with_one_osd_down_fetches_each_byte_once() {
     let rig = Rig::new(6, Domains::One);
     let len = 4 << 20;
@@ -142,7 +142,7 @@ async fn a_whole_read_with_one_osd_down_fetches_each_byte_once() {
     assert_eq!(rig.cluster.metrics().decoded_bytes(), 1 << 20);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_small_degraded_read_fetches_one_block_of_k_shards() {
     let rig = Rig::new(6, Domains::One);
     let meta = written(&rig, 4 << 20).await;
@@ -153,7 +153,7 @@ async fn a_small_degraded_read_fetches_one_block_of_k_shards() {
     assert_eq!(rig.cluster.metrics().decoded_bytes(), 4096);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_shard_the_record_calls_missing_is_used_when_it_is_needed() {
     let rig = Rig::new(6, Domains::One);
     let meta = written(&rig, 300_000).await;
@@ -165,7 +165,7 @@ async fn a_shard_the_record_calls_missing_is_used_when_it_is_needed() {
     expect(&*rig.cluster, &meta, 0..300_000).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn wide_codes_lose_as_many_as_they_may() {
     let code = Code::new(16, 4);
     let rig = Rig::new(20, Domains::One);
@@ -186,7 +186,7 @@ async fn wide_codes_lose_as_many_as_they_may() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn without_parity_one_loss_is_said_and_the_rest_reads() {
     let rig = Rig::new(6, Domains::Each);
     let meta = rig.cluster.write(stripe(1, Code::new(5, 0), 400_000)).await.unwrap();
@@ -197,7 +197,7 @@ async fn without_parity_one_loss_is_said_and_the_rest_reads() {
     expect(&*rig.cluster, &meta, 3 * s..400_000).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_read_overtaken_by_a_deletion_says_that_the_stripe_is_gone() {
     let rig = Rig::new(6, Domains::Each);
     let meta = written(&rig, 300_000).await;
@@ -217,7 +217,7 @@ fn rotten_all_over(rig: &Rig, meta: &StripeMeta, lost: Option<u32>) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn shards_that_are_damaged_at_different_blocks_make_up_for_each_other() {
     let _reached = holdfast_objstore_base::failpoint::must_reach(&["client.read_in_parts", "client.rebuilt_in_parts"]);
     let rig = Rig::new(6, Domains::One);
@@ -235,7 +235,7 @@ async fn shards_that_are_damaged_at_different_blocks_make_up_for_each_other() {
     assert_eq!(rig.cluster.examine(&meta, u64::MAX).await.good, 0b111111);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn of_a_stripe_that_lost_one_block_the_rest_reads_and_it_is_said_soon() {
     let rig = Rig::new(6, Domains::One);
     let meta = written(&rig, 400_000).await;

@@ -19,7 +19,7 @@ fn rebuild(stripe: &Arc<StripeMeta>, shards: u64, readable: u64) -> Rebuild {
     Rebuild { stripe: stripe.clone(), shards, readable, task: 9 }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_corrupt_shard_is_replaced_in_its_place() {
     let rig = Rig::new(6, Domains::One);
     let meta = written(&rig, 300_000).await;
@@ -33,7 +33,7 @@ async fn a_corrupt_shard_is_replaced_in_its_place() {
     assert!(rig.home(&meta, 2).state.lock().stable.contains(&Rig::key(&meta, 2)));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn another_writing_of_a_shard_makes_room_for_the_right_one() {
     let _reached = holdfast_objstore_base::failpoint::must_reach(&["client.rebuild_made_room"]);
     let rig = Rig::new(6, Domains::One);
@@ -44,7 +44,7 @@ async fn another_writing_of_a_shard_makes_room_for_the_right_one() {
     assert_eq!(rig.cluster.examine(&meta, u64::MAX).await.good, 0b111111);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_an_osd_had_has_room_there_again_also_in_another_order() {
     let rig = Rig::new(7, Domains::Each);
     let meta = written(&rig, 300_000).await;
@@ -70,7 +70,7 @@ async fn a_shard_that_came_after_the_flush_counts_once_it_is_stable() {
     assert_eq!(rig.cluster.examine(&meta, 0).await.down, meta.missing);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_shard_of_a_lost_osd_goes_where_no_other_shard_is() {
     let rig = Rig::new(8, Domains::Each);
     let meta = written(&rig, 300_000).await;
@@ -84,7 +84,7 @@ async fn a_shard_of_a_lost_osd_goes_where_no_other_shard_is() {
     expect(&*rig.cluster, &made, 0..300_000).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_shard_counts_only_once_it_was_read_back() {
     let rig = Rig::new(8, Domains::Each);
     let meta = written(&rig, 300_000).await;
@@ -100,7 +100,7 @@ async fn a_shard_counts_only_once_it_was_read_back() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn without_an_osd_to_go_to_nothing_is_made() {
     let rig = Rig::new(6, Domains::Each);
     let meta = written(&rig, 300_000).await;
@@ -110,7 +110,7 @@ async fn without_an_osd_to_go_to_nothing_is_made() {
     assert_eq!(rig.gets().0, 0, "nothing was read for it");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_osd_that_is_left_gets_nothing_new_and_its_shards_are_copied_away() {
     let rig = Rig::new(7, Domains::One);
     let meta = written(&rig, 4 << 20).await;
@@ -127,7 +127,7 @@ async fn an_osd_that_is_left_gets_nothing_new_and_its_shards_are_copied_away() {
     expect(&*rig.cluster, &made, 0..4 << 20).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_osd_takes_the_place_of_another_while_the_cluster_runs() {
     let rig = Rig::new(6, Domains::Each);
     let meta = written(&rig, 300_000).await;

@@ -17,14 +17,14 @@ fn down(osd: u16) -> shard::Error {
     shard::Error::Down { osd: OsdId(osd), why: "the test says so".into() }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn quorums_let_any_one_device_be_lost() {
     for (code, want) in [((4, 2), 5), ((5, 0), 5), ((1, 0), 1), ((1, 1), 2), ((1, 2), 2), ((4, 1), 5), ((2, 2), 3)] {
         assert_eq!(write_quorum(Code::new(code.0, code.1)), want);
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_small_write_is_three_puts_and_a_full_one_copies_nothing() {
     for hands in 0..3 {
         let rig = Rig::new(6, Domains::One);
@@ -38,7 +38,7 @@ async fn a_small_write_is_three_puts_and_a_full_one_copies_nothing() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_refused_shard_goes_to_a_spare() {
     for domains in [Domains::One, Domains::Each] {
         for hands in [0, 2] {
@@ -57,7 +57,7 @@ async fn a_refused_shard_goes_to_a_spare() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn without_spares_one_failed_put_is_named_missing() {
     for domains in [Domains::One, Domains::Each] {
         let rig = Rig::new(6, domains);
@@ -70,7 +70,7 @@ async fn without_spares_one_failed_put_is_named_missing() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn below_the_quorum_the_write_goes_on_narrower_with_its_own_digest() {
     for hands in [0, 2] {
         let rig = Rig::new(6, Domains::One);
@@ -97,7 +97,7 @@ async fn below_the_quorum_the_write_goes_on_narrower_with_its_own_digest() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_write_retried_in_another_code_finds_homes() {
     let rig = Rig::new(6, Domains::One);
     // The first attempt put shards everywhere, then its answer was lost; now two OSDs are away.
@@ -109,7 +109,7 @@ async fn a_write_retried_in_another_code_finds_homes() {
     expect(&*rig.cluster, &meta, 0..LARGE).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn codes_narrow_with_the_osds_in_service() {
     let want = [None, None, Some((1, 1)), Some((1, 2)), Some((2, 2)), Some((2, 2)), Some((4, 2))];
     for (up, want) in want.into_iter().enumerate() {
@@ -130,7 +130,7 @@ async fn codes_narrow_with_the_osds_in_service() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn full_osds_are_left_out_and_at_last_the_write_is_refused() {
     let rig = Rig::new(7, Domains::One);
     rig.osds[0].state.lock().free = 8192;
@@ -150,7 +150,7 @@ async fn full_osds_are_left_out_and_at_last_the_write_is_refused() {
     assert!(matches!(rig.cluster.write(stripe(5, CODE, 1)).await, Err(Error::Unavailable { up: 0, .. })));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn what_the_cluster_rewrites_has_room_where_users_have_none() {
     let rig = Rig::new(6, Domains::One);
     rig.osds.iter().for_each(|osd| (osd.state.lock().free, osd.state.lock().kept) = (0, 1 << 20));
@@ -161,7 +161,7 @@ async fn what_the_cluster_rewrites_has_room_where_users_have_none() {
     assert_eq!((meta.code, meta.missing), (CODE, 0));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_osd_that_turns_out_to_be_full_costs_no_parity() {
     for domains in [Domains::One, Domains::Each] {
         let rig = Rig::new(6, domains);
@@ -182,7 +182,7 @@ async fn an_osd_that_turns_out_to_be_full_costs_no_parity() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_fenced_write_stops() {
     let _reached = holdfast_objstore_base::failpoint::must_reach(&["client.write_fenced"]);
     for domains in [Domains::One, Domains::Each] {
@@ -293,7 +293,7 @@ async fn a_write_waits_for_osds_as_long_as_it_is_told() {
     assert!(begun.elapsed() >= back && begun.elapsed() < back * 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lost_osds_keep_their_place() {
     let rig = Rig::new(6, Domains::One);
     let meta = rig.cluster.write(stripe(1, CODE, LARGE)).await.unwrap();
