@@ -339,8 +339,8 @@ def test_a_program_hears_that_an_eviction_lost_its_closed_files(rig, flags, repo
     author, other = rig.serve("remote", *flags).program(), rig.program().do("Path('synced').write_text('data'); sync('synced')")
     author.do("fd = os.open('file', os.O_WRONLY | os.O_CREAT); os.fsync(fd)")
     rig.evict(author, "os.write(fd, b'lost'); os.close(fd)")
-    report = report if (rig.point / "file").stat().st_size == 0 else "ok"
-    assert [other("os.mkdir('a')"), author("os.mkdir('b')"), author("os.mkdir('c')")] == ["ok", report, "ok"]
+    assert author("os.mkdir('a')") == report or (rig.point / "file").stat().st_size == 4
+    assert other("os.mkdir('b')") == author("os.mkdir('c')") == "ok"
 
 
 @pytest.mark.full

@@ -198,6 +198,7 @@ def test_all_nodes_restart_without_their_second_disk(hosts):
     cli(b, "bucket", "create", "later")
 
 
+@pytest.mark.full
 @pytest.mark.root
 def test_a_node_on_block_devices_outlives_its_only_metadata_directory(work):
     with contextlib.closing(Loops(work)) as loops, Hosts(work) as hosts:

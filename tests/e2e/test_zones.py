@@ -1,6 +1,9 @@
 """Zones and device classes decide where shards and voters go."""
+import http.server
 import json
 import os
+import ssl
+import threading
 from pathlib import Path
 
 import pytest
@@ -59,7 +62,7 @@ def test_six_hosts_lose_a_zone_with_no_failed_request(lab, fault, osds):
 @pytest.mark.full
 def test_stored_data_and_voters_move_when_hosts_get_zones(lab):
     a, b, *_, f = nodes = lab.cluster(ZONES, osds=1, code="2+1")
-    a.cli("cluster", "voters", "3")
+    a.cli("cluster", "voters", "3", "--yes")
     bodies = put(a, "shared", "old", [200_000] * 30)
     assert "zone_tolerance" not in a.status()
     for node in nodes:
@@ -135,3 +138,33 @@ def test_a_bucket_keeps_its_data_in_its_class(work, hosts):
             await_class(node, "hdd")
         cli(node, "admin", "drop-caches")
         assert_stored(node, "home", bodies)
+
+
+class NodesApi(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(200 if (self.path, self.headers["Authorization"]) == ("/api/v1/nodes/worker-1", "Bearer test") else 403)
+        body = json.dumps({"kind": "Node", "metadata": {"labels": {"topology.kubernetes.io/zone": "eu-1a"}}}).encode()
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+
+@pytest.mark.full
+@pytest.mark.root
+@pytest.mark.parametrize(("flags", "zone"), [([], "eu-1a"), (["--label", "rack"], "")])
+def test_a_pod_reads_the_zone_of_its_machine(tmp_path, flags, zone):
+    account = tmp_path / "secrets/kubernetes.io/serviceaccount"
+    account.mkdir(parents=True)
+    for name in ("token", "namespace"):
+        (account / name).write_text("test")
+    run("openssl", "req", "-x509", "-newkey", "ed25519", "-nodes", "-subj", "/CN=api", "-addext", "subjectAltName=IP:127.0.0.1",
+        "-addext", "basicConstraints=CA:FALSE", "-keyout", tmp_path / "key", "-out", account / "ca.crt")
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(account / "ca.crt", tmp_path / "key")
+    with http.server.HTTPServer(("127.0.0.1", 0), NodesApi) as server:
+        server.socket = tls.wrap_socket(server.socket, server_side=True)
+        threading.Thread(target=server.handle_request, daemon=True).start()
+        pod = ["unshare", "--mount", "sh", "-c", 'mount --no-mtab --bind "$0" /var/run && exec timeout 30 "$@"', tmp_path]
+        run(*pod, HOLDFAST, "csi", "fetch-zone", "--data", tmp_path, "--machine", "worker-1", "--output", tmp_path / "zone", *flags,
+            env=os.environ | {"KUBERNETES_SERVICE_HOST": "127.0.0.1", "KUBERNETES_SERVICE_PORT": str(server.server_port)})
+    assert (tmp_path / "zone").read_text() == zone
