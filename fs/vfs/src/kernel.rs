@@ -58,7 +58,7 @@ pub(crate) struct KernelCache {
     is_inherited: bool,
     /// See [`Vfs::note_held`].
     held: crate::ledger::Note,
-    /// On a shared mount: a read or write has gone through the page cache.
+    /// A read or write has gone through the page cache.
     had_pages: bool,
 }
 

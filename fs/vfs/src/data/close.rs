@@ -38,6 +38,11 @@ impl Vfs {
             let synced = self.sync_with_path(&handle.inode).await;
             return handle.check_at_close().and(synced);
         }
+        if handle.inode.state.lock().share().is_some() {
+            // The queue cannot carry a share's data, and no later change may survive a crash without it.
+            let synced = self.sync_inode(&handle.inode).await;
+            handle.check_at_close().and(synced)?;
+        }
         let s = self.current_session();
         // If the session ends, the handle reports its own loss below.
         let _ = s.queue.wait_for_room().await;

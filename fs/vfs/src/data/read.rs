@@ -111,7 +111,7 @@ impl Vfs {
                     mode => mode,
                 }
             };
-            if fills_shared_cache {
+            if fills_cache {
                 inode.state.lock().kernel.note_fill(&range);
             }
             let data = match mode {
@@ -130,6 +130,8 @@ impl Vfs {
                 },
             };
             inode.check_readable(a.handle).await?;
+            // An eviction during the read may have taken the lock that protected these bytes.
+            handle.check_lock()?;
             self.count_read(&handle, data.iter().map(|d| d.len() as u64).sum());
             return Ok(data);
         }

@@ -161,7 +161,15 @@ impl Vfs {
         };
         // An append must not extend the file first, so it always has to fit a window.
         let growth = end.map_or(len.min(WINDOW_BYTES_MIN), |end| end.saturating_sub(size));
-        if let Some(reservation) = self.reserve(inode, Amount::of_bytes(growth)).await? {
+        let mut reserved = self.reserve(inode, Amount::of_bytes(growth)).await;
+        if matches!((&reserved, mode, end), (Err(Error::QuotaExceeded), Mode::Through(_), Some(_))) {
+            // Another mount may have extended the file.
+            let rest = (size + growth).saturating_sub(Box::pin(self.current_attr(inode)).await?.size);
+            if rest < growth {
+                reserved = self.reserve(inode, Amount::of_bytes(rest)).await;
+            }
+        }
+        if let Some(reservation) = reserved? {
             return Ok(reservation);
         }
         let (len, content) = (size + growth, RangeContent::Unchanged);

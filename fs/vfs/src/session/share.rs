@@ -10,7 +10,7 @@ use crate::namespace::quota::Scope;
 use crate::types::Result;
 use crate::vfs::Vfs;
 use bytes::Bytes;
-use holdfast_meta_client::{ByteRanges, Claim, Claimed};
+use holdfast_meta_client::{ByteRanges, Claim, Claimed, Use};
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Attr, InodeFlags, Kind};
 use std::collections::{BTreeSet, HashMap};
@@ -25,6 +25,8 @@ const FILE_IDLE: Duration = Duration::from_secs(2);
 const DIRECTORY_IDLE: Duration = Duration::from_millis(250);
 /// After a refusal, writes go through for this long without asking again.
 const REFUSAL: Duration = Duration::from_millis(100);
+/// An fsync recalls the other writers after this long. A resent request starts its peeks again, so slow writers could starve it.
+const FLUSH_WAIT: Duration = Duration::from_secs(3);
 /// A sequential writer claims as much again as it has, once it has this much. Each recall quadruples the threshold.
 const RUN_BYTES_MIN: u64 = 256 << 10;
 const BACKOFFS_MAX: u32 = 4;
@@ -210,7 +212,16 @@ impl Vfs {
             return Ok(());
         }
         let s = self.session().await?;
-        if s.meta.has_shares() { s.meta.flush(inode.ino).await.map_err(|e| self.meta_error(&s, e)) } else { Ok(()) }
+        if !s.meta.has_shares() {
+            return Ok(());
+        }
+        if let Ok(flushed) = tokio::time::timeout(FLUSH_WAIT, s.meta.flush(inode.ino)).await {
+            return flushed.map_err(|e| self.meta_error(&s, e));
+        }
+        let granting = self.granting();
+        let (attr, grant) = s.meta.getattr(inode.ino).await.map_err(|e| self.meta_error(&s, e))?;
+        self.granted(&s, &granting, inode, &attr, grant, Use::Read);
+        Ok(())
     }
 }
 

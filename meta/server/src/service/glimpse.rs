@@ -45,6 +45,7 @@ struct Progress {
     /// For a read of data: the size before the bytes were asked for, and the stamp of each hold that has answered for them.
     size_min: Option<u64>,
     data_peeks: Vec<u64>,
+    has_recalled_owners: bool,
 }
 
 /// One attempt at a read. Its result is discarded if any inode was blocked.
@@ -158,7 +159,11 @@ impl Attempt<'_> {
             ([], _) => return size_max,
             ([_], Some(size)) => return size.max(size_min).min(size_max),
             ([hold], None) if self.progress.data_peeks.len() < PEEKS_MAX => rows.decide(ino, session, self.now_ns, |row| row.peek(*hold)),
-            _ => rows.decide(ino, session, self.now_ns, |row| row.vacate(Part::Bytes(range))),
+            _ => {
+                // One owner can claim again while the others still commit. Only a recall of all shares prevents that.
+                let is_repeated = std::mem::replace(&mut self.progress.has_recalled_owners, true) && owners.iter().any(|hold| !hold.called);
+                rows.decide(ino, session, self.now_ns, |row| row.vacate(if is_repeated { Part::All } else { Part::Bytes(range) }))
+            }
         };
         if let Some(Blocked::Glimpse { hold, .. }) = &blocked {
             self.progress.peeks.remove(&(ino, hold.stamp));

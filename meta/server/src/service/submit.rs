@@ -15,7 +15,7 @@ use super::session::{Number, Session};
 use super::work::{PartialWrites, is_bulk_write, is_system_name};
 use crate::state::inline_of;
 use holdfast_meta_client::Delegations;
-use holdfast_meta_core::lease::{Ask, Asker};
+use holdfast_meta_core::lease::{Ask, Asker, Using};
 use holdfast_meta_core::{Touch, TouchKind, format_level, touches, traced};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::InodeId;
@@ -23,6 +23,11 @@ use holdfast_objstore_proto::meta::{Change, WriteMode};
 use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult, Reply, Request};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// A remote command that may be waiting for its own session's share is refused after this long, and the mount sends it again.
+/// Its number would otherwise keep the session's window of commands full, and the share could never be committed.
+const OWN_SHARE_WAIT: Duration = Duration::from_secs(5);
 
 /// Folds touches into a plan: what is changed need not be asked for reading too.
 fn plan(touches: Vec<Touch>) -> Plan {
@@ -55,6 +60,7 @@ struct Pending<'a> {
     inos: Vec<InodeId>,
     /// The directories on its path stay marked until the command is answered.
     path: Vec<InodeId>,
+    meets_own_share: bool,
 }
 
 impl Drop for Pending<'_> {
@@ -123,7 +129,7 @@ impl Core {
         let _preloaded = self.preload_writes(&command).await;
         let unmounted = self.claim_deleted_root(&command)?;
         let _arriving = self.state.arriving(inline_of(&command));
-        let mut pending = Pending { core: &self, inos: Vec::new(), path: Vec::new() };
+        let mut pending = Pending { core: &self, inos: Vec::new(), path: Vec::new(), meets_own_share: false };
         let marked = loop {
             self.admits(&session)?;
             self.state.room().await.map_err(state_error)?;
@@ -134,6 +140,10 @@ impl Core {
                 Ok(marked) => {
                     session.moved(&marked.inos);
                     break Proposed { core: &self, marked };
+                }
+                Err(blocked) if number.is_some() && pending.meets_own_share => {
+                    let waited = tokio::time::timeout(OWN_SHARE_WAIT, self.unblock(blocked)).await;
+                    waited.map_err(|_| MetaError::Retry("the mount is still writing back its share".into()))?;
                 }
                 Err(blocked) => self.limit_holder_wait(&session, self.unblock(blocked)).await?,
             }
@@ -250,6 +260,8 @@ impl Core {
                 }
                 _ => {}
             }
+            let has_share = |ino: &InodeId| rows.table().row(*ino).hold(session.id).is_some_and(|hold| hold.using == Using::Share);
+            pending.meets_own_share = plan.changes.iter().chain(&plan.reads).any(has_share);
             rows.set_traversal(&mut pending.path, plan.path.dirs.iter().copied().collect());
             Ok(rows.admit_batch(session.id, command.steps()).map(|()| rows.admit(&plan, session.id, &mut pending.inos, now)))
         })

@@ -123,3 +123,15 @@ async fn a_closed_file_is_not_locked_although_its_release_comes_later() {
         assert_eq!(join(lock(&b, attempt(g)), release).await.0, Ok(Done));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_read_that_outlasts_its_lock_fails() {
+    let c = Cluster::new(1).await;
+    let a = c.mount("a").await;
+    let f = a.file("f").await;
+    let args = LockArgs { handle: f.1, class: LockClass::Record, owner: 1, start: 0, end: 9, mode: Shared, pid: 1, wait: false };
+    assert_eq!(a.set_lock(args, pending()).await, Ok(Done));
+    c.net.isolate("a");
+    sleep(2 * LEASE).await;
+    assert_eq!(join(a.try_get(f, 0, 9), async { c.net.heal() }).await.0, Err(Error::Io));
+}

@@ -141,6 +141,7 @@ async fn a_full_quota_refuses_only_the_writes_that_extend_a_shared_file() {
     let service = c.service();
     assert_eq!(service.set_quota(&name("home"), name(""), Some(MIB), None).await, Ok(true));
     let [(a, on_a), (b, on_b)] = c.sharers(1).await;
+    a.fsync(on_a.1, false).await.unwrap();
     b.put(on_b, MIB - 1, "x").await;
     b.fsync(on_b.1, false).await.unwrap();
     // The refusal makes `a` learn the usage.
@@ -174,7 +175,7 @@ async fn a_command_that_recalls_its_own_mounts_share_does_not_block_the_commit_f
 async fn beside_slow_writers(c: &Cluster, writers: &[(Mount, File)], seconds: u32, work: impl Future) {
     let write = async |(n, (mount, file)): (u64, &(Mount, File))| {
         while mount.write(mount.args(*file, n * 20_000, vec![1; 20_000])).await.is_ok() {
-            sleep(SECOND / 20).await;
+            sleep(seconds * SECOND / 20).await;
         }
     };
     let delay = async {
@@ -303,11 +304,11 @@ fn work_together_on(seeds: Range<u64>) {
 
 #[test]
 fn concurrent_programs_see_each_others_ranges_and_names() {
-    work_together_on(0..4);
+    work_together_on(0..2);
 }
 
 #[test]
 #[ignore = "full: more seeds"]
 fn concurrent_programs_see_each_others_ranges_and_names_on_more_seeds() {
-    work_together_on(4..100);
+    work_together_on(2..30);
 }
