@@ -11,8 +11,9 @@ boot() {
     mount -t overlay overlay -o "lowerdir=/$name,upperdir=$own/upper/$name,workdir=$own/scratch/$name" "/$name"
   done
   for name in /run /srv /mnt /mnt/disk1 /mnt/disk2; do new_disk $name; done
-  # apt would spend seconds on the lists of remote packages.
+  # apt would spend seconds on the lists of remote packages, and on the index of man pages.
   new_disk /var/lib/apt/lists
+  new_disk /var/lib/man-db
   hostname "$1"
   echo ready
   sleep infinity & wait

@@ -64,7 +64,9 @@ class Machines:
 
 
 def test_three_hosts_are_installed_and_outlive_a_disk_and_a_host(lab):
-    run(REPO / "packaging/build.sh", HOLDFAST, lab.work, timeout=400)
+    # Compressing a test build with its symbols would take most of the time.
+    run("strip", "-o", binary := f"{lab.work}/holdfast", HOLDFAST)
+    run("env", "GZIP=-1", "DPKG_DEB_COMPRESSOR_LEVEL=0", REPO / "packaging/build.sh", binary, lab.work, timeout=400)
     machines = Machines(lab, next(Path(lab.work).glob("*.deb")))
     for name in "abcxd":
         machines.add(name)
