@@ -160,7 +160,8 @@ def test_sqlite_calls_a_refused_read_malformed_and_finds_the_database_whole_afte
     program.do(f"{connect}; db.execute('create table t (n)'); {COMMIT.format(20)}; db.close(); {connect}")
     rig.evict(program, "db.execute('begin'); db.execute('select * from sqlite_master').fetchall()")
     assert program(COUNT) == "database disk image is malformed"
-    program.do(f"db.close(); {connect}; [[result]] = db.execute('pragma integrity_check')")
+    program.communicate()
+    program = rig.program().do(f"{connect}; [[result]] = db.execute('pragma integrity_check')")
     assert program(COUNT) == "20"
 
 
