@@ -70,7 +70,7 @@ def test_a_recovered_replica_has_its_point_and_its_keys_and_goes_on(site):
     assert "--recover" in refusal(old)
     stored = b"".join(objects(site.server, site.prefix).values())
     assert b"telltale" not in stored and keys[1].encode() not in stored
-    assert "would recover" in run(*new.command(), "--check").stdout and not os.path.exists(new.data)
+    assert "would recover" in run(*new.command(), "--check").stderr and not os.path.exists(new.data)
 
     new.start()
     assert (new.keys, point(new)) == (keys, reported) and contents(new) == source.states[-1]
