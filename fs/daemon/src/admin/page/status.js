@@ -143,7 +143,7 @@ function drawProtection({ snapshots, backups, scrub, now_ns: now }) {
 }
 
 // The cells for the usage and the quota of a bucket or a directory. The bar shows the limit that is nearer.
-function usage({ bytes: used, files, quota }) {
+function usageCells({ bytes: used, files, quota }) {
   const limits = [quota?.bytes && bytes(quota.bytes), quota?.files && counted(quota.files, "file")].filter(Boolean);
   const fill = Math.max(quota?.bytes ? used / quota.bytes : 0, quota?.files ? files / quota.files : 0);
   return [used === null ? null : bytes(used), files, limits.join(", ") || null, limits.length ? bar(fill, 1, true) : ""];
@@ -191,8 +191,8 @@ function draw({ process, reasons, warnings, space, tolerance, nodes, osds, bucke
 
   const vote = (node) => (node.leader ? "leader" : node.voter ? "voter" : null);
   card("nodes", table(["Node", "Host", "State", "Vote", "Release"], nodes.map((n) => [n.id, n.host, state(n.state), vote(n), n.release])));
-  const ofBuckets = buckets.map((b) => [b.name, b.code, b.shape, ...usage(b)]);
-  const ofDirectories = rest.directory_quotas.map((q) => [element("span", "muted", `a directory in ${q.bucket}`), "", "", ...usage(q)]);
+  const ofBuckets = buckets.map((b) => [b.name, b.code, b.shape, ...usageCells(b)]);
+  const ofDirectories = rest.directory_quotas.map((q) => [element("span", "muted", `a directory in ${q.bucket}`), "", "", ...usageCells(q)]);
   card("buckets", table(["Name", "Code", "Shape", "Used", "Files", "Quota", "Fill"], [...ofBuckets, ...ofDirectories]));
   const fill = (o) => (o.total ? [bytes(o.used), bytes(o.free), usage(o.used, o.free)] : [null, null, ""]);
   card("osds", table(["OSD", "Host", "State", "Used", "Free", "Fill"], osds.map((o) => [o.id, o.host, state(o.state), ...fill(o)])));
