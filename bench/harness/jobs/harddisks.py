@@ -67,6 +67,8 @@ JOBS = {
 # The command that starts the background work of a job.
 BESIDE = {"read-many-scrubbing": ["scrub", "--deep", "--detach"], "read-many-rebuilding": ["disk", "replace", "1", "--yes"]}
 ONLY_ON = {job: ["one", "dirs", "hosts"] for job in ["download-many", "scrub", *BESIDE]} | {"read-many-degraded": ["hosts"]}
+# A block device in service cannot be replaced by itself.
+ONLY_ON["read-many-rebuilding"] = ["dirs"]
 
 
 class System:
