@@ -81,7 +81,7 @@ def test_the_layouts_job_stays_within_the_limits_of_its_devices(work):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("system, jobs", [("one", 14), ("hosts", 15), ("plain", 10)])
+@pytest.mark.parametrize("system, jobs", [("one", 13), ("dirs", 14), ("hosts", 14), ("plain", 10)])
 def test_every_job_on_hard_disks_reaches_the_disks(work, system, jobs):
     rows = job("harddisks", work, "--systems", system, "--mib", 12, "--streams", 3, "--photos", 16)[system]
     assert len(rows) == jobs and all(row["device_mib"] >= 2 and row["mib_per_seek"] > 0 for row in rows.values()), rows
