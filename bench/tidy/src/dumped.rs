@@ -38,7 +38,7 @@ fn told() -> BTreeSet<String> {
 fn every_format_that_is_drawn_is_told_of_by_a_dump() {
     let told = told();
     let mut drawn = BTreeSet::new();
-    for page in files("docs/dev/formats", ".md") {
+    for page in files("docs/dev/formats", ".md").into_iter().filter(|page| !page.ends_with("README.md")) {
         let name = page.file_stem().map(|s| s.to_string_lossy().into_owned()).unwrap_or_default();
         let text = read(&page);
         let Some(list) = text.lines().find_map(|l| l.strip_prefix("In a dump: ")) else {
