@@ -11,8 +11,8 @@ import pytest
 
 import shared_writes
 from cluster import HOLDFAST, run, wait_for
+from loopback import status_when
 from losses import Rig
-from multihost import Lab
 from tiers import full
 
 pytestmark = pytest.mark.root
@@ -30,9 +30,13 @@ def local(shared):
 
 @pytest.fixture(scope="module")
 def remote(module_work):
-    with Lab(module_work) as lab:
-        lab.cluster(hosts="a", code="1+1")
-        yield [lab.mount(name).mnt for name in "xyz"]
+    with Rig(module_work) as rig:
+        yield three_mounts(rig, rig.node("a", "--init", "--osds", 1).start())
+
+
+def three_mounts(rig, node):
+    token = rig.token(node, "--client")
+    return [rig.mount(name, "a", "home", token).start().mnt for name in "xyz"]
 
 
 def new_directory(mounts):
@@ -65,11 +69,14 @@ def test_contended_parts_are_linearizable(request, module_work, what, kind, oper
 
 @pytest.mark.full
 @pytest.mark.parametrize("what", ["ranges", "names"])
-def test_contended_parts_are_linearizable_through_a_failover(lab, what):
-    lab.cluster()
-    mounts, leader = [lab.mount(name).mnt for name in "xyz"], lab.leader()
-    until_claimed(mounts, what, lambda: getattr(shared_writes, what)(new_directory(mounts), 100, leader.process.kill))
-    assert not leader.running
+def test_contended_parts_are_linearizable_through_a_failover(work, what):
+    with Rig(work) as rig:
+        nodes = dict(zip("abc", rig.three_voters(), strict=True))
+        mounts = three_mounts(rig, nodes["a"])
+        status = status_when(nodes["a"], lambda status: status["health"] == "ok" and status["tolerance"]["data"]["hosts"])
+        leader = next(nodes[node["host"]].process for node in status["nodes"] if node["leader"])
+        until_claimed(mounts, what, lambda: getattr(shared_writes, what)(new_directory(mounts), 100, leader.kill))
+        assert leader.poll() is not None
 
 
 @pytest.mark.parametrize(("kind", "operations"), [("local", 400), full("local", 5000), full("remote", 5000)])
