@@ -28,9 +28,9 @@ def local(shared):
     return [shared.mnt, *others]
 
 
-@pytest.fixture(scope="module")
-def remote(module_work):
-    with Rig(module_work) as rig:
+@pytest.fixture
+def remote(work):
+    with Rig(work) as rig:
         yield three_mounts(rig, rig.node("a", "--init", "--osds", 1).start())
 
 
