@@ -171,11 +171,13 @@ fn container_texts() -> Vec<Vec<u8>> {
     ["home/a/b", "k8s-a@csi-b", "code=4+2\nmode=0770\nuid=7", "119999m", "4:memory:/a\n0::/b", secret].map(Vec::from).into()
 }
 
-/// What the CSI driver, `--after-loss` and the default of `--memory` read.
+/// What the CSI driver, `--zone`, `--class`, `--after-loss` and the default of `--memory` read.
 fn container_text(bytes: &[u8]) {
     drop(parse::label_of_node(bytes, "zone"));
     drop(parse::value_in_secret(bytes, "token"));
     let text = String::from_utf8_lossy(bytes);
+    drop(holdfast_objstore_proto::topology::zone_name(&text));
+    drop(text.parse::<holdfast_objstore_proto::topology::DeviceClass>());
     let _ = (parse::grpc_timeout(&text), parse::snapshot_id(&text), parse::replicas_for(&text, text.lines()));
     let _ = (parse::sized_snapshot(&text), holdfast_objstore_proto::csi::is_mount_token_name(&text));
     let _ = holdfast_fs_daemon::settings::cgroup::memory_limit(&text, |_| Some(text.to_string()));
