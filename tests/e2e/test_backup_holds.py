@@ -234,3 +234,21 @@ def test_scheduled_backups_are_pruned_and_their_holds_expire(work):
     backups = sorted(directory.glob("holdfast-*.meta"))
     assert 2 <= len(backups) <= 4 and (directory / "mine.meta").exists()
     run(HOLDFAST, "dump", backups[-1])
+
+
+@pytest.mark.full
+def test_a_check_and_a_restore_sort_in_a_temporary_file(work):
+    """The names exceed the 2 MiB that the check sorts in memory."""
+    c, backup, names = Cluster(work, osds=1, s3=False).start(), f"{work}/backup", {f"{n:0255}" for n in range(8000)}
+    try:
+        for name in names:
+            os.mknod(c.path(name))
+        c.sync()
+        assert "sound" in meta(c, "check").stdout
+        meta(c, "backup", backup)
+        c.stop()
+        meta(c, "restore", backup, "--yes")
+        assert not list(pathlib.Path(c.data).rglob("check-*"))
+        assert set(os.listdir(c.start().mnt)) == names
+    finally:
+        c.destroy()

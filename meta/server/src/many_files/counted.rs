@@ -26,6 +26,10 @@ impl Counted {
         Self { file, opener: thread::current().id(), reads, of_other_threads, in_flight, in_flight_sum }
     }
 
+    pub fn reset(&self) {
+        [&self.reads, &self.of_other_threads, &self.in_flight_sum].into_iter().for_each(|count| count.store(0, Relaxed));
+    }
+
     pub fn reads(&self) -> u64 {
         self.reads.load(Relaxed)
     }
