@@ -38,7 +38,8 @@ fn every_decoder_bears_changed_encodings() {
         let samples = (t.samples)();
         assert!(!samples.is_empty(), "{} has no sample", t.name);
         // Targets that run a whole state machine get fewer.
-        let inputs = if t.name.starts_with("meta_apply") || t.name == "state_damaged" { inputs / 4 } else { inputs };
+        let inputs =
+            if t.name.starts_with("meta_apply") || ["state_damaged", "replica_records"].contains(&t.name) { inputs / 4 } else { inputs };
         let start = std::time::Instant::now();
         samples.iter().for_each(|s| try_one(t, s, "a sample"));
         let mut rng = Rng::new(1);

@@ -106,18 +106,18 @@ async fn exercise(world: &World, seed: u64) -> Result<usize, Broken> {
     service.change_replica(&copy, |_| ReplicationChange::RequestRound { is_resync: false }).await.map_err(stuck)?;
     world.wait_for("the last round", || service.replica_status(&copy).ok().filter(|status| !status.replica.has_request())).await?;
     service.promote(&copy, None, None).await.map_err(stuck)?;
-    let (reader, points) = (world.mount("reader", COPY).await?.vfs, service.snapshots(&copy).map_err(stuck)?);
-    if Some(&read(&reader, ROOT).await.map_err(stuck)?) != history.last() {
+    let (reader, points) = (world.mount("reader", COPY).await?, service.snapshots(&copy).map_err(stuck)?);
+    if Some(&read(&reader.vfs, ROOT).await.map_err(stuck)?) != history.last() {
         return Err(("replication", "the promoted copy lacks the last state".into()));
     }
     for point in points.iter().map(|point| String::from_utf8_lossy(&point.name)) {
         let root =
-            super::snapshots::find(&reader, &[".snapshots", &point]).await.map_err(stuck)?.ok_or_else(|| stuck("a point is gone"))?;
-        let state = read(&reader, root).await.map_err(stuck)?;
+            super::snapshots::find(&reader.vfs, &[".snapshots", &point]).await.map_err(stuck)?.ok_or_else(|| stuck("a point is gone"))?;
+        let state = read(&reader.vfs, root).await.map_err(stuck)?;
         let at = history.iter().rposition(|known| *known == state);
         history.truncate(1 + at.ok_or_else(|| ("replication", format!("{point} shows no state that precedes the next point")))?);
     }
-    reader.shutdown().await.map_err(stuck)?;
+    reader.vfs.shutdown().await.map_err(stuck)?;
     quotas::check_metadata(world).await.map(|()| points.len())
 }
 

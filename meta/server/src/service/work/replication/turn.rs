@@ -110,8 +110,11 @@ impl Turn {
             settings: (!replica.is_demoted && !bases.is_empty()).then(|| digest(&settings, &[])),
             needs_primary: replica.is_demoted,
         };
+        let source = self.source().await?;
+        // A replaced leader must not move the pins of its successor.
+        core.may_read()?;
         let asked = Asked { at: now(core), request: replica.requests };
-        let offer = match ask(&*self.source().await?, &Request::Begin(begin)).await.map(|answer| answer.reply) {
+        let offer = match ask(&*source, &Request::Begin(begin)).await.map(|answer| answer.reply) {
             Ok(Reply::Offer(offer)) => *offer,
             Ok(Reply::NotPrimary) => return stopped("the source is a replica too; promote one of the two"),
             Ok(_) => return malformed(),
