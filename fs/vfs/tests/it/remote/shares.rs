@@ -4,7 +4,6 @@ use super::{Cluster, LEASE, SECOND, open};
 use crate::rig::*;
 use futures::future::{join, join_all};
 use holdfast_fs_vfs::{Error, HandleId, NodeId, ROOT, WriteArgs};
-use holdfast_meta_client::limits::REPLIES_MAX;
 use holdfast_meta_server::Service;
 use holdfast_objstore_base::rng::Rng;
 use holdfast_objstore_client::fake::Point;
@@ -152,23 +151,17 @@ async fn a_full_quota_refuses_only_the_writes_that_extend_a_shared_file() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "full: thousands of commands"]
-async fn a_command_that_recalls_its_own_mounts_share_does_not_block_the_commit_for_ever() {
+async fn a_command_that_recalls_its_own_mounts_slow_share_is_repeated_until_it_succeeds() {
     let c = Cluster::new(1).await;
-    let [(a, on_a), _b] = c.sharers(MIB).await;
-    let other = a.file("other").await;
+    let [(a, on_a), (b, on_b)] = c.sharers(MIB).await;
     a.put(on_a, 0, vec![1; 100_000]).await;
     let slow_disks = c.fake.hold(Point::Write);
-    let fill_the_window = async {
-        for size in 1..REPLIES_MAX + 9 {
-            a.resize(other.0, size).await;
-            if timeout(5 * SECOND, a.fsync(other.1, false)).await.is_err() {
-                break;
-            }
-        }
+    let delay = async {
+        sleep(12 * SECOND).await;
         drop(slow_disks);
     };
-    assert_eq!(timeout(20 * LEASE, join(a.unlink(ROOT, name("f")), fill_the_window)).await, Ok((Ok(()), ())));
+    assert_eq!(timeout(2 * LEASE, join(a.unlink(ROOT, name("f")), delay)).await, Ok((Ok(()), ())));
+    assert_eq!(b.get(on_b, 99_999, 2).await, [1, 0]);
 }
 
 /// Each mount rewrites its own bytes without a pause, on disks that take `seconds` for a write. `work` must end all the same.
