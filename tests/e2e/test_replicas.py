@@ -81,6 +81,10 @@ def test_the_manual_survives_the_loss_of_the_first_site_and_fails_back(site):
             output = run("bash", "-ec", command.replace("holdfast", HOLDFAST, 1), cwd=site.work, input="").stdout
             assert not missing(shown, output), (command, output)
 
+    def leave_upload(host):
+        s3, where = nodes[host].s3(), {"Bucket": "home", "Key": "unfinished"}
+        s3.upload_part(**where, UploadId=s3.create_multipart_upload(**where)["UploadId"], PartNumber=1, Body=b"part")
+
     def put(host, name):
         return outcome(client(nodes[host], key).put_object, Bucket="home", Key=name, Body=os.urandom(100_000))
 
@@ -90,6 +94,7 @@ def test_the_manual_survives_the_loss_of_the_first_site_and_fails_back(site):
     key = create_key(nodes["a"], "app", "--bucket", "home")
     assert put("a", "reports/first") == "ok"
     before = seen("a")
+    leave_upload("a")
     read("Create a replica")
     read("Verify it")
     nodes["a"].kill()
@@ -101,6 +106,7 @@ def test_the_manual_survives_the_loss_of_the_first_site_and_fails_back(site):
     read("Fail back")
     assert put("b", "just before the switch") == "ok"
     before = seen("b")
+    leave_upload("b")
     read("Switch over")
     assert seen("a") == before and (put("a", "third"), put("b", "refused")) == ("ok", "InvalidBucketState")
     assert replica(nodes["b"], "sync", name="home")["last_round"]["data_bytes"] == 100_000

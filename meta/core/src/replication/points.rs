@@ -16,6 +16,9 @@ use holdfast_objstore_proto::replication::PointId;
 use serde::{Deserialize, Serialize};
 use std::ops::ControlFlow;
 
+/// A point of a bucket with more unfinished uploads has no totals, so that its command stays short.
+const UPLOADS_MAX: usize = 4096;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {
     /// Taken for a target. It goes with its last pin.
@@ -108,10 +111,11 @@ pub fn transient_points(kv: &dyn KvRead, bucket: BucketId) -> Result<Vec<u64>, S
     Ok(numbers)
 }
 
-/// The files and bytes that have a name.
+/// The files and bytes that have a name. The account also counts the parts of unfinished uploads, which rounds do not copy.
 pub(super) fn contents(kv: &dyn KvRead, bucket: BucketId) -> Result<Option<Amount>, StateError> {
     let account = usage::account(kv, bucket, ProjectId::NONE)?.filter(|account| account.is_counted);
-    Ok(account.map(|account| account.usage.used.zip(account.usage.unlinked, u64::wrapping_sub)))
+    let Some((account, parts)) = account.zip(usage::uploads::open_bytes(kv, bucket, UPLOADS_MAX)?) else { return Ok(None) };
+    Ok(Some(account.usage.used.zip(account.usage.unlinked, u64::wrapping_sub).zip(Amount::of_bytes(parts), u64::wrapping_sub)))
 }
 
 /// The point includes what this transaction has written. `time` goes into its name.

@@ -2,6 +2,7 @@
 
 use super::{Charge, account};
 use crate::fail::Done;
+use crate::kv::rows;
 use crate::record::{Part, decode, encode, load};
 use crate::tx::Tx;
 use crate::{KvRead, StateError, keys, quota};
@@ -39,6 +40,20 @@ pub(crate) fn sum_parts(kv: &(impl KvRead + ?Sized), id: UploadId) -> Result<(us
         ControlFlow::Continue(())
     })?;
     sum
+}
+
+/// What the open uploads of a bucket add to its account. `None` if there are more than `max`.
+pub(crate) fn open_bytes(kv: &dyn KvRead, bucket: BucketId, max: usize) -> Result<Option<u64>, StateError> {
+    let from = keys::upload_keys(bucket, b"");
+    let open = rows(kv, &from, &keys::end_of(&from), max + 1)?;
+    if open.len() > max {
+        return Ok(None);
+    }
+    let mut bytes = 0u64;
+    for id in open.iter().filter_map(|(key, _)| keys::tail_u64(key)) {
+        bytes = bytes.wrapping_add(load::<UploadUsage>(kv, &keys::upload_usage(UploadId(id)))?.map_or(0, |usage| usage.bytes));
+    }
+    Ok(Some(bytes))
 }
 
 /// Starts to count an upload, if its bucket has an account. Returns the number of parts that it read.
