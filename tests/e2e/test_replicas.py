@@ -97,6 +97,8 @@ def test_the_manual_survives_the_loss_of_the_first_site_and_fails_back(site):
     leave_upload("a")
     read("Create a replica")
     read("Verify it")
+    cli(nodes["b"], "bucket", "clone", "home", "drill")
+    assert list(objects(nodes["b"].s3(), "drill")) == list(before)
     nodes["a"].kill()
     shutil.rmtree(nodes["a"].data)
     read("The first site is lost")

@@ -84,6 +84,9 @@ impl Service {
             (Shape::Flat, Shape::Tree) if self.format_level()? < FormatLevel::V5 => return Err(MetaError::NeedsUpgrade),
             _ => source_shape != shape,
         };
+        // The present state of a replica is its newest point.
+        let shown = self.read(|kv| holdfast_meta_core::replication::shown(kv, source))?;
+        let snapshot = snapshot.or(shown.map(|point| point.snapshot.name));
         let is_same = |job: &Job| match &job.task {
             job::Task::Clone(running) if running.snapshot.bucket == source => {
                 snapshot.as_ref() == Some(&running.snapshot.name).filter(|_| !running.is_temporary)
