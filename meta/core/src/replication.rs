@@ -19,7 +19,7 @@ pub use changes::{ChunkDifference, Comparison, Page};
 pub use excess::excess;
 pub use files::{local_inode, was_received_in};
 pub(crate) use guard::{check_command, check_writable, readable};
-pub use points::{Pins, Point, Role, all_pins, expired, find_point, newest_points, pins, point, transient_points};
+pub use points::{Pins, Point, Role, all_pins, expired, find_point, newest_points, pins, point, point_expiry, transient_points};
 pub(crate) use replica::bucket_deleted;
 pub use replica::{Replica, Summary, check_config, own_settings, received_settings, replica, replicas};
 pub use round::{Goal, Round, Stage, Traffic, round};

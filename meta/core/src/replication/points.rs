@@ -239,7 +239,21 @@ pub(crate) fn snapshot_removed(tx: &mut Tx, snapshot: &Snapshot) -> Result<(), S
     Ok(())
 }
 
-/// The received points whose retention has ended. A daily point is one that was the newest at midnight, UTC.
+/// A daily point is one that was the newest at midnight, UTC.
+fn retention_end(point: &Point, replica: &Replica) -> Option<TimeNs> {
+    let (superseded, config) = (point.superseded?, &replica.config);
+    let is_daily = point.snapshot.created.div_euclid(DAY_NS) != superseded.div_euclid(DAY_NS);
+    Some(superseded.saturating_add(if is_daily { config.keep_ns.max(config.keep_daily_ns) } else { config.keep_ns }))
+}
+
+/// When the retention of a received point ends. `None` for the newest point, a held one, and any other snapshot.
+pub fn point_expiry(kv: &dyn KvRead, snapshot: &Snapshot) -> Result<Option<TimeNs>, StateError> {
+    let Some(point) = point(kv, snapshot.bucket, snapshot.number)? else { return Ok(None) };
+    let replica = super::replica(kv, snapshot.bucket)?.filter(|replica| !replica.held.contains(&snapshot.number));
+    Ok(replica.and_then(|replica| retention_end(&point, &replica)))
+}
+
+/// The received points whose retention has ended.
 pub fn expired(kv: &dyn KvRead, replica: &Replica, now: TimeNs) -> Result<Vec<Snapshot>, StateError> {
     let (time, config, mut old) = (trusted_time::for_expiry(kv, now)?, &replica.config, Vec::new());
     kv.scan(&key(replica.bucket, 0), &key(replica.bucket, u64::MAX), &mut |_, value| {
@@ -252,11 +266,9 @@ pub fn expired(kv: &dyn KvRead, replica: &Replica, now: TimeNs) -> Result<Vec<Sn
     })?;
     let mut due = Vec::new();
     for point in old {
-        let Point { snapshot, superseded: Some(superseded), .. } = point? else { continue };
-        let is_daily = snapshot.created.div_euclid(DAY_NS) != superseded.div_euclid(DAY_NS);
-        let keep_ns = if is_daily { config.keep_ns.max(config.keep_daily_ns) } else { config.keep_ns };
-        if time.saturating_sub(superseded) >= keep_ns && why_kept(kv, &snapshot)?.is_none() {
-            due.push(snapshot);
+        let point = point?;
+        if retention_end(&point, replica).is_some_and(|end| time >= end) && why_kept(kv, &point.snapshot)?.is_none() {
+            due.push(point.snapshot);
         }
     }
     Ok(due)

@@ -193,6 +193,9 @@ pub(super) fn promote(tx: &mut Tx, ctx: Ctx, bucket: BucketId, at: u64, settings
         return Err(MetaError::Retry("a round of the replica has begun meanwhile".into()).into());
     }
     Site { shown: None, ..Site::or_default(tx, bucket)? }.store(tx, bucket);
+    // The retention of an earlier point may have ended during a pause.
+    let chosen = points::existing(tx, bucket, at)?;
+    points::store(tx, &points::Point { superseded: None, ..chosen });
     replica.config.sealed_token = Default::default();
     Replica { is_promoted: true, is_demoted: false, verifying: None, ..replica }.store(tx);
     if let Some(settings) = settings {

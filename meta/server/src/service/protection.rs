@@ -7,7 +7,7 @@ use crate::image::Export;
 use crate::superblock::ClusterId;
 use holdfast_meta_core::hold::{self, BackupHold};
 use holdfast_meta_core::snapshot::{self, Schedule, Snapshot, Totals};
-use holdfast_meta_core::{format_level, read};
+use holdfast_meta_core::{format_level, read, replication};
 use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::{Command, HoldChange, MetaError, MetaResult, Name, Reply, SnapshotChange, TimeNs};
@@ -55,9 +55,10 @@ impl Service {
         self.read(|kv| snapshot::list(kv, bucket, u64::MAX, usize::MAX))
     }
 
-    /// When a snapshot that a restore has taken is deleted.
+    /// When a snapshot that a restore has taken, or a point of a replica, is deleted.
     pub fn snapshot_expiry(&self, snapshot: &Snapshot) -> MetaResult<Option<TimeNs>> {
-        self.read(|kv| snapshot::expiry_of(kv, snapshot))
+        let of_point = self.read(|kv| replication::point_expiry(kv, snapshot))?;
+        Ok(self.read(|kv| snapshot::expiry_of(kv, snapshot))?.or(of_point))
     }
 
     /// The data bytes that deleting only this snapshot would free. It reads the rows that changed before the next snapshot.

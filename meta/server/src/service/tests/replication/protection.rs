@@ -59,6 +59,20 @@ async fn an_emptied_source_with_a_wrong_clock_ends_no_point() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_superseded_point_shows_its_expiry_and_stays_if_it_is_promoted() {
+    let (source, target) = pair(Shape::Tree, 0).await;
+    for name in ["first", "second"] {
+        source.file(name, 100).await;
+        target.sync().await;
+    }
+    let points = target.service.snapshots(&n("home")).unwrap();
+    let expires = |index: usize| target.service.snapshot_expiry(&points[index]).unwrap().is_some();
+    assert_eq!((expires(0), expires(1)), (false, true));
+    target.service.promote(&n("home"), Some(&points[1].name), None).await.unwrap();
+    assert_eq!((expires(0), expires(1)), (false, false));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_bad_record_stops_the_round_and_changes_no_point() {
     let (source, target) = pair(Shape::Tree, 0).await;
     source.file("old", 100).await;
