@@ -164,6 +164,30 @@ async fn a_command_that_recalls_its_own_mounts_slow_share_is_repeated_until_it_s
     assert_eq!(b.get(on_b, 99_999, 2).await, [1, 0]);
 }
 
+#[tokio::test(start_paused = true)]
+#[ignore = "full: thousands of commands"]
+async fn a_command_that_waits_for_its_own_mounts_share_does_not_keep_the_window_full() {
+    let c = Cluster::new(1).await;
+    let (a, b) = (c.mount("a").await, c.mount("b").await);
+    let (on_a, on_b) = (a.file("f").await, open(&b, "f").await);
+    // Nothing packs inline data here, so it would fill the log.
+    for _ in 0..4 {
+        a.put(on_a, 0, vec![1; 100_000]).await;
+        b.put(on_b, MIB, vec![1; 100_000]).await;
+    }
+    assert!(a.metrics().vfs_claimed_ranges.get() > 0);
+    let other = a.file("other").await;
+    let slow_disks = c.fake.hold(Point::Write);
+    let fill_the_window = async {
+        for size in 1..holdfast_meta_client::limits::REPLIES_MAX + 9 {
+            a.resize(other.0, size).await;
+            a.fsync(other.1, false).await.unwrap();
+        }
+        drop(slow_disks);
+    };
+    assert_eq!(timeout(20 * LEASE, join(a.unlink(ROOT, name("f")), fill_the_window)).await, Ok((Ok(()), ())));
+}
+
 /// Each mount rewrites its own bytes without a pause, on disks that take `seconds` for a write. `work` must end all the same.
 async fn beside_slow_writers(c: &Cluster, writers: &[(Mount, File)], seconds: u32, work: impl Future) {
     let write = async |(n, (mount, file)): (u64, &(Mount, File))| {
