@@ -21,14 +21,17 @@ struct Scene {
 impl Scene {
     fn new(source: &[u8]) -> Scene {
         let mut world = super::filled().clone();
-        let source = read::bucket(&world.kv, source).unwrap().unwrap();
+        let source = read::bucket(&world.kv, source).expect("a sound state").expect("it exists");
         let pin = ReplicationChange::Pin { token: 1, base: None, point: PointId(1, 1), is_forced: true };
         world.request(Command::Replication(source.id, Box::new(pin)));
         let (shape, owner) = (source.shape, Owner { uid: 0, gid: 0 });
         let create = Command::CreateBucket { name: "copy".into(), shape, code: source.code, owner, mode: 0o755 };
         let Reply::Bucket(replica) = world.request(create) else { unreachable!("a bucket") };
-        let source = Comparison { base: None, point: replication::newest_points(&world.kv, source.id, 1).unwrap().remove(0).snapshot };
-        let records = source.page(&world.kv, &[]).unwrap().unwrap().records;
+        let source = Comparison {
+            base: None,
+            point: replication::newest_points(&world.kv, source.id, 1).expect("a sound state").remove(0).snapshot,
+        };
+        let records = source.page(&world.kv, &[]).expect("a sound state").expect("it exists").records;
         let chunks = records.iter().filter(|record| matches!(record, Record::Chunk { .. })).count();
         let patch = Patch { holes: vec![0..1, 5..50], data: vec![0..10, 20..30] };
         let mut scene = Scene { world, source, replica: replica.id, first_page: (records, vec![patch; chunks]) };
@@ -52,7 +55,7 @@ impl Scene {
     /// Returns whether the page was accepted.
     fn complete(&mut self, (records, patches): Input) -> bool {
         while self.change(ReplicationChange::Advance) {}
-        let round = replication::round(&self.world.kv, self.replica).unwrap().expect("a round").number;
+        let round = replication::round(&self.world.kv, self.replica).expect("a sound state").expect("a round").number;
         let Reply::Stripes(ids) = self.world.request(Command::GrantStripes { count: 512 }) else { unreachable!("ids") };
         let stripe = stripe(ids.first, patches.iter().map(Patch::data_bytes).sum::<u64>() as u32);
         let _ = replication::excess(&self.world.kv, self.replica, &records).expect("a sound state");
@@ -63,8 +66,13 @@ impl Scene {
     }
 
     fn describe(&self, tag: SnapshotTag) -> Vec<(Position, Vec<u8>)> {
-        let point = crate::snapshot::by_tag(&self.world.kv, tag).unwrap().expect("the point stays");
-        survey(&self.world.kv, &point, None, u64::MAX).unwrap().unwrap().into_iter().map(|item| (item.position, item.description)).collect()
+        let point = crate::snapshot::by_tag(&self.world.kv, tag).expect("a sound state").expect("the point stays");
+        survey(&self.world.kv, &point, None, u64::MAX)
+            .expect("a sound state")
+            .expect("it exists")
+            .into_iter()
+            .map(|item| (item.position, item.description))
+            .collect()
     }
 }
 
@@ -106,7 +114,7 @@ pub(super) fn run(bytes: &[u8]) {
     let _ = source.page(&world.kv, bytes).expect("a sound state");
     let Ok(input) = postcard::from_bytes::<Input>(bytes) else { return };
     let mut scene = Scene { world: world.clone(), source: source.clone(), replica: *replica, first_page: Input::default() };
-    let point = replication::shown(&world.kv, *replica).unwrap().expect("a replica").snapshot.tag();
+    let point = replication::shown(&world.kv, *replica).expect("a sound state").expect("a replica").snapshot.tag();
     if scene.complete(input) {
         assert_eq!(check(&scene.world.kv), Vec::<String>::new());
     }
