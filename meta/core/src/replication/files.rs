@@ -44,7 +44,12 @@ impl Files {
         if ino == self.root {
             return Ok(FileId::ROOT);
         }
-        Ok(load(kv, &origin_key(ino))?.unwrap_or(FileId { site: self.site, ino }))
+        if let Some(id) = load::<FileId>(kv, &origin_key(ino))? {
+            return Ok(id);
+        }
+        // Restored metadata can repeat the number of a file that comes back from a replica. The birth time tells the two apart.
+        let born = load::<Inode>(kv, &keys::inode(ino))?.map_or(0, |inode| inode.btime);
+        Ok(FileId { site: self.site.wrapping_add_signed(born), ino })
     }
 
     /// Finds only inodes of this bucket that have a name.
@@ -52,7 +57,7 @@ impl Files {
         let ino = match load::<LocalFile>(kv, &local_key(self.bucket, id))? {
             _ if id == FileId::ROOT => self.root,
             Some(local) => local.ino,
-            None if id.site == self.site && self.id(kv, id.ino)? == id => id.ino,
+            None if self.id(kv, id.ino)? == id => id.ino,
             None => return Ok(None),
         };
         let inode = load::<Inode>(kv, &keys::inode(ino))?;

@@ -173,6 +173,10 @@ impl Receiver {
         if inode.kind() != state.kind {
             return invalid("an inode cannot change its type");
         }
+        // The id of an inode that was created here follows from its birth time.
+        if state.times[3] != inode.btime && ino != self.files.root {
+            self.files.bind(tx, state.id, ino, self.round.number);
+        }
         if state.kind == Kind::File && state.size != inode.size {
             self.change_data(tx, ino, &mut inode, 0, |tx, inode, net| truncate::shrink(tx, ino, inode, inode.number, state.size, net))?;
         }

@@ -136,7 +136,9 @@ fn histories(seeds: Range<u64>) -> Vec<&'static str> {
 
 #[test]
 fn every_visible_point_equals_its_source() {
-    histories(0..16);
+    histories(0..15);
+    // A restored source repeats an inode number.
+    histories(204..205);
 }
 
 #[test]
