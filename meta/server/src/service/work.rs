@@ -215,7 +215,7 @@ impl crate::Service {
         let (core, workers, counts) = (&self.core, &self.core.work.workers, &self.core.metrics);
         let stats = core.state.view(|kv| holdfast_meta_core::read::stats(kv)).ok().and_then(Result::ok).unwrap_or_default();
         // That worker ends at once where no images are stored.
-        let stores_images = core.config.snapshots.is_some() || core.log.external().is_some();
+        let stores_images = core.config.snapshots.is_some() && !core.has_several_voters() || core.log.external().is_some();
         let reports = [
             workers.orphans.report(counts.orphans_reaped.get(), Some(core.work.orphans.queued() as u64)),
             workers.scheduler.report(counts.scheduled_snapshots.get(), None),

@@ -123,6 +123,11 @@ impl Service {
             };
             promotion.warnings.push(format!("the quota of /{} was not set: {why}", String::from_utf8_lossy(&path)));
         }
+        if self.core.config.recovery_store.is_some() {
+            promotion
+                .warnings
+                .push("`up --recover` will not restore changes made from now on; back up the metadata with --meta-backup-dir".into());
+        }
         Ok(promotion)
     }
 
