@@ -9,6 +9,7 @@ import signal
 import pytest
 
 from cluster import HOLDFAST, REPO, Cluster, run
+from loopback import Site, address, cli
 from s3_access import Authority
 
 
@@ -35,6 +36,11 @@ def test_alerts_use_existing_metrics_and_link_to_existing_sections(work):
         exported = {name.partition("{")[0] for name in cluster.metrics()}
     finally:
         cluster.destroy()
+    with Site(work) as site:
+        token = site.token(site.node("a", "--init", "--osds", 1).start(), "create", "copy", "--replica", "--bucket", "home")
+        target = site.process("b", "up", "data", "--osds", 1, "--s3", "0").start()
+        cli(target, "replica", "create", "copy", "--from", f"{address('a')}/home", "--token-file", token)
+        exported |= {name.partition("{")[0] for name in target.metrics()}
     alerts = (REPO / "packaging/alerts.yml").read_text().split("- alert:")[1:]
     assert alerts
     for alert in alerts:

@@ -1,6 +1,6 @@
 //! Reads the rows that a Publish will need, so that they are at hand when it is applied.
 
-use crate::record::{Inode, load};
+use crate::record::{Inode, StripeRecord, load};
 use crate::{KvRead, StateError, chunk, keys};
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{CHUNK_BYTES, Extent};
@@ -15,8 +15,13 @@ pub fn rows_of_writes(kv: &dyn KvRead, ino: InodeId, extents: &[Extent]) -> Resu
         // A write at the border of a block also looks at the next block.
         let with_neighbours = start.saturating_sub(1)..end.saturating_add(1).min(CHUNK_BYTES as u32);
         for piece in chunk::read_part(kv, ino, &inode, index, with_neighbours)?.1 {
-            if piece.start < end && start < piece.end() {
-                kv.get(&keys::stripe(piece.stripe))?;
+            let is_overwritten = piece.start < end && start < piece.end();
+            if is_overwritten
+                && let Some(record) = load::<StripeRecord>(kv, &keys::stripe(piece.stripe))?
+                && record.live <= piece.len.into()
+            {
+                // The stripe ends, and leaves the list of short ones.
+                kv.get(&keys::small(record.bucket, piece.stripe))?;
             }
         }
     }

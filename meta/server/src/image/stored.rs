@@ -135,7 +135,7 @@ impl RecoveryRoot {
     }
 }
 
-#[cfg(feature = "fuzzing")]
+#[cfg(any(test, feature = "fuzzing"))]
 pub(super) fn sample() -> Vec<u8> {
     let id = ImageId { incarnation: 1, applied: 9 };
     let images = vec![Image { id, parts: 2, bytes: 5000 }];

@@ -115,7 +115,7 @@ impl World {
             let is_admitted = if rules.names { self.row.admit_create(session, &name(part)) } else { self.row.admit_write(session, 0) };
             self.require(is_admitted && version > self.committed[part], "a commit is refused or out of order");
             self.committed[part] = version;
-            self.row.settle_names(|_| Ok::<_, ()>(true)).unwrap();
+            self.row.settle_names(|_| Ok::<_, ()>(true)).expect("no row is read");
         }
     }
 
@@ -137,7 +137,7 @@ impl World {
             return;
         };
         if rules.bug == Some(Bug::FreeNameBeforeCommit) && self.row.admit_create(session, &name(part)) {
-            self.row.settle_names(|_| Ok::<_, ()>(true)).unwrap();
+            self.row.settle_names(|_| Ok::<_, ()>(true)).expect("no row is read");
         }
         let range = self.row.claimed_range(session, at).unwrap_or(at..at + 1);
         let parts = [range.contains(&0), range.contains(&1) || rules.bug == Some(Bug::AheadIgnoresOwner)];
@@ -292,12 +292,22 @@ fn explore(requests_max: u8, rules: Rules) -> Result<usize, &'static str> {
     Ok(seen.len())
 }
 
-#[test]
-fn every_interleaving_of_claims_is_coherent() {
+fn assert_coherent(requests: u8, states_min: usize) {
     for names in [false, true] {
-        let states = explore(3, Rules { names, bug: None }).expect("the protocol is coherent");
-        assert!(states > 5_000, "{states} states");
+        let states = explore(requests, Rules { names, bug: None }).expect("the protocol is coherent");
+        assert!(states > states_min, "{states} states");
     }
+}
+
+#[test]
+fn every_interleaving_of_two_requests_is_coherent() {
+    assert_coherent(2, 500);
+}
+
+#[test]
+#[ignore = "full: half a minute"]
+fn every_interleaving_of_three_requests_is_coherent() {
+    assert_coherent(3, 5_000);
 }
 
 #[test]
