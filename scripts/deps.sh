@@ -39,18 +39,13 @@ apt_install() {
   return 1
 }
 
-# Distributions build Python with profile-guided optimisation. pyenv and similar tools do not.
-fastest_python() {
-  /usr/bin/python3 -c 'import ensurepip, sys; assert sys.version_info >= (3, 11); print(sys.executable)' 2>/dev/null || echo python3
-}
-
 # pip_install STAMP REQUIREMENT...
 pip_install() {
   local stamp=$venv/$1
   shift
   [ "$(cat "$stamp" 2>/dev/null)" != "$*" ] || return 0
   echo "installing into $venv: $*"
-  [ -x "$venv/bin/pip" ] || "$(fastest_python)" -m venv "$venv"
+  [ -x "$venv/bin/pip" ] || python3 -m venv "$venv"
   "$venv/bin/pip" install -q --disable-pip-version-check --no-compile "$@"
   echo "$*" > "$stamp"
 }
