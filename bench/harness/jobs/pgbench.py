@@ -4,7 +4,8 @@ plain     the filesystem of DIR
 holdfast  one process, with all OSDs in DIR
 juicefs   Redis and one unflushed copy in DIR; it needs `scripts/bench-deps.sh .venv`
 
-Each system loads a new database, runs the TPC-B-like script and then only selects. PostgreSQL has default settings and runs as `nobody`.
+The database is loaded once, in DIR. Each system gets a copy, runs the TPC-B-like script and then only selects.
+PostgreSQL has default settings and runs as `nobody`.
 Before each run it restarts, and the files leave the page cache. A database that is smaller than the memory returns there during the run.
 """
 
@@ -47,17 +48,13 @@ class Postgres:
             raise SystemExit("PostgreSQL is missing: run `apt-get install postgresql`")
         self.programs, self.sockets = Path(initdb).resolve().parent, sockets
         self.env = {"PATH": os.environ["PATH"], "PGDATA": str(data), "PGHOST": str(sockets), "PGDATABASE": "postgres"}
-        for directory in (data, sockets):
-            directory.mkdir(0o700)
-            shutil.chown(directory, USER)
-        self.run("initdb", "--no-sync")
 
     def run(self, program: str, *words: object) -> str:
         return str(run(self.programs / program, *words, user=USER, cwd="/", env=self.env, timeout=LIMIT_SECONDS).stdout)
 
     @contextlib.contextmanager
-    def running(self) -> Iterator[None]:
-        self.run("pg_ctl", "-t", LIMIT_SECONDS, "-l", self.sockets / "log", "-o", '-c listen_addresses= -k "$PGHOST"', "start")
+    def running(self, settings: str = "") -> Iterator[None]:
+        self.run("pg_ctl", "-t", LIMIT_SECONDS, "-l", self.sockets / "log", "-o", f'-c listen_addresses= -k "$PGHOST" {settings}', "start")
         try:
             yield
         finally:
@@ -76,12 +73,27 @@ def filesystem(name: str, home: Path, code: str) -> Iterator[Path]:
         yield home
 
 
-def rates(root: Path, home: Path, args: argparse.Namespace) -> dict[str, float]:
-    postgres, start = Postgres(root / "db", home / "sockets"), time.monotonic()
-    with postgres.running():
-        postgres.run("pgbench", "--initialize", "--quiet", "--scale", args.scale)
+def load(work: Path, scale: int) -> int:
+    """Creates the database `work/loaded`, and returns its size."""
+    data, sockets = work / "loaded", work / "sockets"
+    for directory in (data, sockets):
+        directory.mkdir(0o700)
+        shutil.chown(directory, USER)
+    postgres = Postgres(data, sockets)
+    postgres.run("initdb", "--no-sync")
+    with postgres.running("-c fsync=off -c maintenance_work_mem=1GB"):
+        postgres.run("pgbench", "--initialize", "--quiet", "--scale", scale)
         size = int(postgres.run("psql", "-XAtc", "select pg_database_size('postgres')"))
-    row = {"database_mib": size // MIB, "load_s": round(time.monotonic() - start, 1)}
+    # Its write-back would slow the first system.
+    run("sync", *data.rglob("*"), timeout=LIMIT_SECONDS)
+    return size
+
+
+def rates(work: Path, root: Path, home: Path, args: argparse.Namespace) -> dict[str, float]:
+    postgres, start = Postgres(root / "db", work / "sockets"), time.monotonic()
+    run("cp", "-r", "--preserve=mode,ownership", "--sparse=never", "--reflink=never", work / "loaded", root / "db", timeout=LIMIT_SECONDS)
+    evict(root / "db")
+    row = {"copy_s": round(time.monotonic() - start, 2)}
     for figure, script in [("update_tps", "tpcb-like"), ("select_tps", "select-only")]:
         for directory in filter(Path.exists, [root / "db", home / "objects"]):
             evict(directory)
@@ -92,11 +104,12 @@ def rates(root: Path, home: Path, args: argparse.Namespace) -> dict[str, float]:
 
 
 def measure(work: Path, args: argparse.Namespace) -> Report:
-    table, systems = Table(10, ["database_mib", "load_s", "update_tps", "select_tps"], []), {}
+    table, systems = Table(10, ["database_mib", "copy_s", "update_tps", "select_tps"], []), {}
     work.chmod(0o711)
+    size: dict[str, float] = {"database_mib": load(work, args.scale) // MIB}
     for name in args.systems:
         with tempfile.TemporaryDirectory(dir=work) as home, filesystem(name, Path(home), args.code) as root:
             os.chmod(home, 0o711)
-            systems[name] = rates(root, Path(home), args)
+            systems[name] = size | rates(work, root, Path(home), args)
         table.add(name, systems[name])
     return {"scale": args.scale, "clients": args.clients, "seconds": args.seconds, "systems": systems}
