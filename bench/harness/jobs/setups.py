@@ -86,12 +86,18 @@ class Servers:
 
 
 @contextlib.contextmanager
-def serving(work: Path, setup: str, build: Build, disks: Sequence[Path] = ()) -> Iterator[Servers]:
-    """Runs a new cluster in `work`. One process can instead have an OSD on each of `disks`."""
+def serving(
+    work: Path, setup: str, build: Build, disks: Sequence[Path] = (), mount_flags: Sequence[str] = (), node_flags: Sequence[str] = ()
+) -> Iterator[Servers]:
+    """Runs a new cluster in `work`. One process can instead have an OSD on each of `disks`.
+
+    The process that serves the mount gets `mount_flags`, and any others get `node_flags`.
+    """
     flags = ["-o", ",".join(build.options)] if build.options else []
+    flags += mount_flags
     with contextlib.ExitStack() as stack:
         if setup in NETWORKED:
-            yield start_hosts(stack.enter_context(Lab(work)), setup, build.binary, flags)
+            yield start_hosts(stack.enter_context(Lab(work)), setup, build.binary, flags, node_flags)
             return
         if setup == "member":
             flags += ["--init", "--listen", f"127.0.0.1:{stack.enter_context(reserve_port()).getsockname()[1]}"]
@@ -99,9 +105,9 @@ def serving(work: Path, setup: str, build: Build, disks: Sequence[Path] = ()) ->
         yield Servers([stack.enter_context(OneProcess(work, code, *flags, binary=build.binary, dirs=dirs))])
 
 
-def start_hosts(lab: Lab, setup: str, binary: str, flags: list[str]) -> Servers:
+def start_hosts(lab: Lab, setup: str, binary: str, flags: list[str], node_flags: Sequence[str] = ()) -> Servers:
     lab.binary = binary
-    nodes = lab.cluster(*NETWORKED[setup])
+    nodes = lab.cluster(*NETWORKED[setup], options=node_flags)
     wait_for("a healthy cluster", lambda: nodes[0].status()["health"] == "ok", PATIENCE)
     mount = RemoteMount(lab, "client", "shared", nodes[0].token("--client"), nodes, flags).start()
     return Servers([mount, *nodes])
