@@ -97,6 +97,13 @@ def test_the_largefile_job_reads_from_the_devices(work, setup):
 
 
 @pytest.mark.full
+def test_the_cliffs_job_compares_a_rate_for_each_limit(work):
+    rows = job("cliffs", work, "--shrink", 100)
+    assert len({name.partition("/")[0] for name, row in rows.items() if row.get("percent")}) == 8, rows
+    assert rows["headers/device_reads"]["beyond_limit"] > 1, rows
+
+
+@pytest.mark.full
 @pytest.mark.skipif(not os.path.isdir("/usr/lib/postgresql"), reason="PostgreSQL is not installed")
 def test_the_pgbench_job_runs_both_scripts(work):
     os.chmod(work, 0o755)

@@ -14,7 +14,7 @@ from pathlib import Path
 
 # Each is a module with `flags(parser)` and `measure(work, args)`.
 JOBS = "files rebuild hosts voter store cache sustained overwrite checkpoints snapshots quotas restarts counts datapath layouts".split()
-JOBS += ["harddisks", "largefile", "petabyte", "pgbench", "updated", "sharing"]
+JOBS += ["cliffs", "harddisks", "largefile", "petabyte", "pgbench", "updated", "sharing"]
 
 
 def main() -> None:

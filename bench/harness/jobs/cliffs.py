@@ -1,0 +1,194 @@
+"""Rates at about half of a cache's limit and at ten times the limit. It prints a table on standard error.
+
+A small --memory or --meta-cache scales each limit of docs/dev/LIMITS.md down. Every size gets a new cluster.
+
+inodes       files in directories of 1,000. Below the limit, the kernel answers a repeated stat by itself
+names        files in one directory. They also exceed the limit on inodes
+database     files, with an empty kernel cache
+delegations  files on a remote mount that has memory for all of them
+writers      buffered sequential writers
+readers      direct sequential readers
+headers      lone 4 KiB reads, of which 0 or 100 % find neither their record header nor their map cached.
+             Ten times that cache would need 150 GiB, so the job restarts the process and reads each shard once
+transfers    S3 clients with objects of 4 MiB
+"""
+
+import argparse
+import json
+import mmap
+import os
+import random
+import statistics
+import tempfile
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from cluster import run
+
+from .common import LIMIT_SECONDS, MIB, Holdfast, Report, counter, fio, listed, matching, positive
+from .files import Files, forget_files, seconds
+from .setups import Build, Servers, serving
+from .table import Table
+
+Figures = dict[str, float]
+
+# The large database cache keeps that limit out of the other measurements.
+SMALL_TABLES = ["--memory", "64M", "--meta-cache", "256M"]
+# With less, the buffers would not hold a few full stripes.
+SMALL_BUFFERS = ["--memory", "256M"]
+STREAM = ["--bs=1m", "--ioengine=psync", "--thread"]
+WRITE = [*STREAM, "--rw=write", "--direct=0", "--end_fsync=1"]
+DATA_MIB = 2400
+SHARD_BYTES = 4 * MIB
+STATS = 20_000
+
+
+def create(servers: Servers, files: Files) -> Figures:
+    server = servers.processes[0]
+    elapsed = seconds(files.create) + seconds(lambda: server.run(server.binary, "admin", "sync", servers.mount, timeout=LIMIT_SECONDS))
+    return {"creates_per_s": files.count / elapsed}
+
+
+def stat_rate(files: Files, numbers: Sequence[int]) -> float:
+    return len(numbers) / seconds(lambda: files.each(os.stat, numbers))
+
+
+def use_files(servers: Servers, count: int, shrink: int) -> Figures:
+    files = Files(str(servers.mount), count // shrink, 1000)
+    figures = create(servers, files)
+    figures["walked_per_s"] = files.count / seconds(lambda: files.walk(files.count, stat=True))
+    return figures | {"stats_per_s": stat_rate(files, random.choices(range(files.count), k=STATS // shrink))}
+
+
+def inodes(home: Path, count: int, shrink: int) -> Figures:
+    with serving(home, "1+0", Build(), mount_flags=SMALL_TABLES) as servers:
+        return use_files(servers, count, shrink)
+
+
+def delegations(home: Path, count: int, shrink: int) -> Figures:
+    with serving(home, "remote", Build(), mount_flags=["--memory", "2G"], node_flags=SMALL_TABLES) as servers:
+        return use_files(servers, count, shrink)
+
+
+def names(home: Path, count: int, shrink: int) -> Figures:
+    with serving(home, "1+0", Build(), mount_flags=SMALL_TABLES) as servers:
+        files = Files(str(servers.mount), count // shrink)
+        figures = create(servers, files)
+        for figure in ("listed_per_s", "listed_again_per_s"):
+            figures[figure] = files.count / seconds(lambda: files.walk(files.count, stat=False))
+        return figures
+
+
+def database(home: Path, count: int, shrink: int) -> Figures:
+    with Holdfast(home, "1+0", "--meta-cache", "4M") as cluster:
+        files = Files(cluster.mnt, count // shrink, 1000)
+        figures = create(Servers([cluster]), files)
+        # Until a checkpoint, the rows are in memory outside the cache.
+        cluster.restart()
+        numbers = random.sample(range(files.count), min(files.count, STATS))
+        warming, measured = numbers[::2], numbers[1::2]
+        files.each(os.stat, warming)
+        forget_files(cluster)
+        before = counter(cluster, "meta_cold_reads")
+        figures["stats_per_s"] = stat_rate(files, measured)
+        return figures | {"misses_per_stat": (counter(cluster, "meta_cold_reads") - before) / len(measured)}
+
+
+def stream_bytes(streams: int, shrink: int) -> int:
+    return max(DATA_MIB // shrink // streams, 1) * MIB
+
+
+def writers(home: Path, count: int, shrink: int) -> Figures:
+    with Holdfast(home, "4+2", *SMALL_BUFFERS) as cluster:
+        done = fio(cluster.path("file$jobnum"), stream_bytes(count, shrink), *WRITE, f"--numjobs={count}")
+        stripes = counter(cluster, "vfs_stripes_written")
+        return {"mib_per_s": done["bw_bytes"] / MIB, "mib_per_stripe": done["io_bytes"] / MIB / max(stripes, 1)}
+
+
+def readers(home: Path, count: int, shrink: int) -> Figures:
+    with Holdfast(home, "4+2", *SMALL_BUFFERS) as cluster:
+        file, size = cluster.path("file"), stream_bytes(count, shrink)
+        fio(file, size * count, *WRITE)
+        cluster.drop_caches()
+        before = counter(cluster, "disk_read_bytes")
+        done = fio(file, size, *STREAM, "--rw=read", f"--numjobs={count}", f"--offset_increment={size}")
+        return {"mib_per_s": done["bw_bytes"] / MIB, "amplification": (counter(cluster, "disk_read_bytes") - before) / done["io_bytes"]}
+
+
+def read_each_shard(cluster: Holdfast, size: int) -> Figures:
+    offsets = [start + random.randrange(0, SHARD_BYTES, 4096) for start in range(0, size - SHARD_BYTES + 1, SHARD_BYTES)]
+    random.shuffle(offsets)
+    before = counter(cluster, "disk_reads")
+    with mmap.mmap(-1, 4096) as buffer, open(os.open(cluster.path("file"), os.O_RDONLY | os.O_DIRECT), "rb", 0) as file:
+        start = time.monotonic()
+        for offset in offsets:
+            os.preadv(file.fileno(), [buffer], offset)
+        elapsed = time.monotonic() - start
+    return {"reads_per_s": len(offsets) / elapsed, "device_reads": (counter(cluster, "disk_reads") - before) / len(offsets)}
+
+
+def headers(home: Path, uncached_percent: int, shrink: int) -> Figures:
+    with Holdfast(home, "4+2") as cluster:
+        size, rounds = stream_bytes(1, shrink), []
+        fio(cluster.path("file"), size, *WRITE)
+        for _ in range(5):
+            cluster.restart()
+            if not uncached_percent:
+                read_each_shard(cluster, size)
+            rounds.append(read_each_shard(cluster, size))
+        return {figure: statistics.median(row[figure] for row in rounds) for figure in rounds[0]}
+
+
+def transfers(home: Path, count: int, shrink: int) -> Figures:
+    with Holdfast(home, "4+2", *SMALL_BUFFERS, s3=True) as cluster:
+        target = [f"{cluster.endpoint}/home", "--credentials", f"{cluster.data}/credentials", "--out", str(home / "report")]
+        jobs = "--job put-4m --job get-4m --rounds 1 --unsigned-payload --keep".split()
+        sizes = f"--clients {count} --runtime {max(4 // shrink, 1)}s --objects {4000 // shrink}".split()
+        run(cluster.binary, "bench", "s3", *target, *jobs, *sizes, env=cluster.s3_env, timeout=LIMIT_SECONDS)
+    rows = json.loads((home / "report/results.json").read_text())["rows"]
+    return {f"{row['job'].removesuffix('-4m')}s_per_s": row["columns"][0]["stats"]["median"] for row in rows}
+
+
+class Cliff(NamedTuple):
+    figures: Callable[[Path, int, int], Figures]
+    below: int
+    beyond: int
+
+
+CLIFFS = {
+    "inodes": Cliff(inodes, 4000, 80_000),
+    "names": Cliff(names, 7000, 190_000),
+    "database": Cliff(database, 5000, 100_000),
+    "delegations": Cliff(delegations, 6000, 125_000),
+    "writers": Cliff(writers, 2, 30),
+    "readers": Cliff(readers, 2, 40),
+    "headers": Cliff(headers, 0, 100),
+    "transfers": Cliff(transfers, 4, 80),
+}
+
+
+def flags(parser: argparse.ArgumentParser) -> None:
+    limit = matching("|".join(CLIFFS), f"one of {', '.join(CLIFFS)}")
+    parser.add_argument("--limits", type=listed(limit), default=",".join(CLIFFS), help="default: %(default)s")
+    parser.add_argument("--shrink", type=positive, choices=[1, 10, 100], default=1, help="divides the files and bytes, for a smoke test")
+
+
+def measure(work: Path, args: argparse.Namespace) -> Report:
+    def figures_at(cliff: Cliff, size: int) -> Figures:
+        with tempfile.TemporaryDirectory(dir=work) as home:
+            return cliff.figures(Path(home), size, args.shrink)
+
+    report: Report = {}
+    table = Table(28, ["below_limit", "beyond_limit", "percent"], [])
+    for name in args.limits:
+        cliff = CLIFFS[name]
+        below, beyond = figures_at(cliff, cliff.below), figures_at(cliff, cliff.beyond)
+        for figure in below:
+            row = {"below_limit": round(below[figure], 2), "beyond_limit": round(beyond[figure], 2)}
+            if figure.endswith("_per_s"):
+                row["percent"] = round(100 * beyond[figure] / below[figure], 1)
+            report[f"{name}/{figure}"] = row
+            table.add(f"{name}/{figure}", row, f"at {cliff.below} and {cliff.beyond}" if args.shrink == 1 else "")
+    return report
