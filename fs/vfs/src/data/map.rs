@@ -4,15 +4,17 @@
 //! Spans name their stripe by its slot in a table of the file, so a stripe's record is held once.
 
 mod eviction;
+mod loads;
 mod stripes;
 
 pub(crate) use eviction::CachedMaps;
 
-use super::extent::Place;
+use super::extent::{ExtentTree, Place};
 use super::inline::{Inlined, Keeper};
 use eviction::Usage;
 use holdfast_meta_client::MapPart;
 use holdfast_objstore_proto::meta::CHUNK_BYTES;
+use loads::Loads;
 use smallvec::SmallVec;
 use std::cell::Cell;
 use std::collections::{BTreeSet, HashMap};
@@ -137,6 +139,7 @@ impl Known {
 #[derive(Default)]
 pub struct MapCache {
     known: Option<Box<Known>>,
+    loads: Loads,
     /// Raised by whatever makes a map read under way stale.
     pub epoch: u64,
 }
@@ -161,8 +164,8 @@ impl MapCache {
         self.change(|known| known.remove(index));
     }
 
-    /// `enqueue` gives each new chunk its ticket.
-    fn load(&mut self, part: MapPart, maps: &CachedMaps, keeper: &Keeper, mut enqueue: impl FnMut(u32) -> u64) {
+    /// `published` has the extents that may be newer than `part`. `enqueue` gives each new chunk its ticket.
+    fn load(&mut self, part: MapPart, published: &ExtentTree, maps: &CachedMaps, keeper: &Keeper, mut enqueue: impl FnMut(u32) -> u64) {
         let (chunks, stripes, inline) = Default::default();
         self.known.get_or_insert_with(|| Box::new(Known { chunks, stripes, spans: 0, inline, usage: maps.usage() }));
         self.change(|known| {
@@ -176,11 +179,14 @@ impl MapCache {
                     }
                 });
             }
-            known.set_all(part.range, HOLE);
+            known.set_all(part.range.clone(), HOLE);
             for e in part.extents {
                 let place =
                     Place { len: e.len, stripe: e.stripe, stripe_offset: e.stripe_offset, inline: e.inline.map(Inlined::sent), born: 0 };
                 known.lay(e.offset, place, keeper);
+            }
+            for (offset, place) in published.overlaps(part.range) {
+                known.lay(offset, place, keeper);
             }
         });
     }
@@ -202,8 +208,9 @@ impl MapCache {
         });
     }
 
-    /// Records a published extent, if its chunk is cached.
+    /// Records a published extent, if its chunk is cached or being loaded.
     pub fn lay(&mut self, offset: u64, place: Place, keeper: &Keeper) {
+        self.loads.note_published(offset, &place);
         self.change(|known| known.lay(offset, place, keeper));
     }
 
@@ -266,7 +273,7 @@ mod tests {
     }
 
     fn load_hole(map: &mut MapCache, maps: &CachedMaps, range: Range<u64>) {
-        map.load(MapPart { file_size: 0, range, extents: Vec::new() }, maps, &Keeper::default(), |_| 0);
+        map.load(MapPart { file_size: 0, range, extents: Vec::new() }, &ExtentTree::default(), maps, &Keeper::default(), |_| 0);
     }
 
     #[test]
@@ -311,6 +318,21 @@ mod tests {
         }
         map.forget();
         assert_eq!((maps.bytes(), keeper.bytes()), (0, 0));
+    }
+
+    #[test]
+    fn a_late_reply_does_not_hide_what_was_published_meanwhile() {
+        const BORDER: u64 = CHUNK_BYTES;
+        let (maps, keeper, mut map) = (CachedMaps::default(), Keeper::default(), MapCache::default());
+        load_hole(&mut map, &maps, chunk_range(1));
+        let load = map.loads.begin(&(0..10));
+        for (stripe, offset, len) in [(1, 100, 20), (2, 90, 20), (3, BORDER - 10, 20), (4, BORDER, 10)] {
+            map.lay(offset, place(stripe, 0, len, false), &keeper);
+        }
+        let published = map.loads.end(load);
+        map.load(MapPart { file_size: 0, range: chunk_range(0), extents: Vec::new() }, &published, &maps, &keeper, |_| 0);
+        let found = Vec::from_iter(map.overlaps(0..2 * BORDER).map(|(at, p)| (p.stripe.id.counter, at, p.len, p.stripe_offset)));
+        assert_eq!(found, [(2, 90, 20, 0), (1, 110, 10, 10), (3, BORDER - 10, 10, 0), (4, BORDER, 10, 0)]);
     }
 
     #[test]

@@ -93,19 +93,27 @@ impl CachedMaps {
 }
 
 impl Vfs {
-    /// Reads at least `range` of the map into the cache, unless the map changes meanwhile.
+    /// Reads at least `range` of the map into the cache, unless the map is invalidated meanwhile.
     pub(in crate::data) async fn load_map(&self, inode: &Arc<Inode>, range: Range<u64>) -> Result<()> {
         let (s, maps) = (self.session().await?, &self.group.maps);
-        let epoch = inode.state.lock().data.map.epoch;
         let unit = if maps.bytes() < self.config.map_cache_bytes / 4 * 3 { WARMING_BYTES } else { 1 };
         let range = range.start / unit * unit..range.end.next_multiple_of(unit);
+        let (epoch, load) = {
+            let mut st = inode.state.lock();
+            // A map that was read between two delegations would lack the later writes of other mounts.
+            if !st.lease.is_held() {
+                return Ok(());
+            }
+            (st.data.map.epoch, st.data.map.loads.begin(&range))
+        };
         self.metrics().vfs_map_reads.inc();
         let part = s.meta.map_part(inode.ino, range).await.map_err(|e| self.meta_error(&s, e))?;
         // Before the part is added, so that it cannot be evicted before its reader has seen it.
         self.bound_maps();
         let mut st = inode.state.lock();
+        let published = st.data.map.loads.end(load);
         if st.data.map.epoch == epoch && st.lease.is_held() && self.is_current(&s) {
-            st.data.map.load(part, maps, &self.data.inlined, |chunk| {
+            st.data.map.load(part, &published, maps, &self.data.inlined, |chunk| {
                 let ticket = maps.tickets.fetch_add(1, Relaxed);
                 maps.order.lock().push_back(Queued { mount: self.me.clone(), ino: inode.ino, chunk, ticket });
                 ticket

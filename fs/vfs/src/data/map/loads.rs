@@ -1,0 +1,53 @@
+//! The map requests of one file that are in flight.
+//!
+//! A reply may lack the extents that the mount published meanwhile, so they are laid over it. If the reader asked again instead, a writer
+//! that syncs in a loop would starve it.
+
+use super::{chunk_range, chunks_of};
+use crate::data::extent::{ExtentTree, Place};
+use parking_lot::Mutex;
+use std::ops::Range;
+use std::sync::{Arc, Weak};
+
+pub(super) struct Load {
+    /// The whole chunks of the request, because a reply can cover more than was asked for.
+    range: Range<u64>,
+    published: Mutex<ExtentTree>,
+}
+
+/// The entry of a cancelled request stays until another request begins or ends.
+#[derive(Default)]
+pub(super) struct Loads(Vec<Weak<Load>>);
+
+impl Loads {
+    pub fn begin(&mut self, range: &Range<u64>) -> Arc<Load> {
+        let chunks = chunks_of(range);
+        let load = Arc::new(Load { range: chunk_range(chunks.start).start..chunk_range(chunks.end).start, published: Mutex::default() });
+        self.prune();
+        self.0.push(Arc::downgrade(&load));
+        load
+    }
+
+    pub fn note_published(&self, offset: u64, place: &Place) {
+        for load in self.0.iter().filter_map(Weak::upgrade) {
+            if offset < load.range.end && load.range.start < offset + u64::from(place.len) {
+                load.published.lock().insert(offset, place.clone(), drop);
+            }
+        }
+    }
+
+    /// Returns the extents that were published since the request began. They are current only within its chunks.
+    pub fn end(&mut self, load: Arc<Load>) -> ExtentTree {
+        let published = std::mem::take(&mut *load.published.lock());
+        drop(load);
+        self.prune();
+        published
+    }
+
+    fn prune(&mut self) {
+        self.0.retain(|load| load.strong_count() > 0);
+        if self.0.is_empty() {
+            self.0.shrink_to_fit();
+        }
+    }
+}
