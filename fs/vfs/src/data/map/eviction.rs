@@ -100,10 +100,6 @@ impl Vfs {
         let range = range.start / unit * unit..range.end.next_multiple_of(unit);
         let (epoch, load) = {
             let mut st = inode.state.lock();
-            // A map that was read between two delegations would lack the later writes of other mounts.
-            if !st.lease.is_held() {
-                return Ok(());
-            }
             (st.data.map.epoch, st.data.map.loads.begin(&range))
         };
         self.metrics().vfs_map_reads.inc();
