@@ -571,7 +571,7 @@ impl RepairSink for Shared {
             self.harms.corrupt(&stripe, 1 << shard & !self.queue.suspects_of(stripe.id));
         }
         // An absent shard may belong to a stripe that is being deleted: the worker looks at its record first.
-        self.queue.push(Job::of(&stripe, 1 << shard));
+        self.queue.push(Job::of(&stripe, 1 << shard).without(shards_down(&stripe, &self.objects.standing())));
     }
     fn superseded(&self, shards: Vec<(OsdId, ShardKey)>) {
         self.bury(shards);

@@ -144,7 +144,7 @@ impl Shared {
         let wrong = seen.corrupt | seen.absent;
         if wrong != 0 && self.is_unchanged(stripe) {
             let reported = self.queue.suspects_of(stripe.id);
-            self.queue.push_in_time(Job::of(stripe, wrong)).await;
+            self.queue.push_in_time(Job::of(stripe, wrong).without(seen.down)).await;
             self.harms.corrupt(stripe, seen.corrupt & self.count_faults(stripe, wrong) & !reported);
         } else if seen.corrupt != 0 {
             self.queue.push_in_time(Job::of(stripe, seen.corrupt)).await;

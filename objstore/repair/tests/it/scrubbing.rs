@@ -1,11 +1,11 @@
 //! Scrubs find what nobody read, go on over restarts, and fall due.
 
-use crate::rig::Rig;
+use crate::rig::{Rig, quick};
 use holdfast_objstore_base::checksum::block_crcs;
-use holdfast_objstore_client::Objects;
+use holdfast_objstore_client::{Objects, ShardFault};
 use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_proto::shard::{ShardHead, ShardPut, ShardService};
-use holdfast_objstore_repair::{Depth, Harm};
+use holdfast_objstore_repair::{Config, Depth, Harm};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -261,4 +261,16 @@ async fn data_stays_unverified_until_its_osd_returns_and_catches_up() {
     assert_eq!(rig.repair.scrub_status().state.deep.unwrap().faults, 4);
     rig.settled().await;
     rig.all_whole().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn damage_beside_a_failed_disk_enters_a_queue_that_is_full_of_safer_stripes() {
+    let mut rig = Rig::with(6, Config { queue_max: 1, ..quick() }).await;
+    let ids = rig.fill(2, 100_000).await;
+    let (safer, weaker) = (rig.record(ids[0]), rig.record(ids[1]));
+    rig.repair.sink().report(safer, 0, ShardFault::Corrupt);
+    rig.devices[usize::from(weaker.osds[1].0)].osd = None;
+    rig.changed();
+    rig.repair.sink().report(weaker, 0, ShardFault::Corrupt);
+    assert_eq!((rig.repair.progress().queued, rig.repair.suspects_of(ids[1])), (2, 1));
 }
