@@ -82,10 +82,19 @@ impl Shared {
                 biased;
                 () = self.scrub.asked() => continue,
                 () = self.scrub_by_device(running.depth), if is_by_device => {}
+                () = self.repeat_light_checks(), if is_by_device && running.depth == Depth::Deep => {}
                 () = self.scrub_by_stripe(running.depth, running.after), if !is_by_device => {}
             }
             let now = self.scrub.clock.wall_ns();
             self.save_scrubs(|record| state::finish(record, now, stripes)).await;
+        }
+    }
+
+    /// Runs beside a deep scrub, which can take weeks on busy disks. The faults count for that scrub.
+    async fn repeat_light_checks(&self) {
+        loop {
+            sleep(self.config.light_every).await;
+            self.scrub_by_device(Depth::Light).await;
         }
     }
 

@@ -274,3 +274,19 @@ async fn damage_beside_a_failed_disk_enters_a_queue_that_is_full_of_safer_stripe
     rig.repair.sink().report(weaker, 0, ShardFault::Corrupt);
     assert_eq!((rig.repair.progress().queued, rig.repair.suspects_of(ids[1])), (2, 1));
 }
+
+#[tokio::test(start_paused = true)]
+async fn light_checks_continue_during_a_long_deep_scrub() {
+    let mut rig = Rig::with(6, Config { light_every: Duration::from_secs(4), ..quick() }).await;
+    let id = rig.fill(1, 100_000).await[0];
+    rig.throttle(Duration::from_secs(20));
+    rig.repair.start();
+    rig.settled().await;
+    rig.repair.scrub(Depth::Deep);
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let meta = rig.record(id);
+    rig.osd_of(&meta, 3).drop_shards(vec![Rig::key(&meta, 3)]).await.unwrap();
+    rig.until("found", || rig.repair.metrics().scrub_faults.get() > 0).await;
+    let running = rig.repair.scrub_status().state.running.unwrap();
+    assert_eq!((running.depth, running.faults), (Depth::Deep, 1));
+}
