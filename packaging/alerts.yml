@@ -38,6 +38,15 @@ groups:
           summary: "OSD {{ $labels.osd }} is out of service"
           runbook_url: file://@PREFIX@/share/doc/holdfast/docs/recover/a-disk.md#replace-the-disk
 
+      - alert: HoldfastDiskFailing
+        expr: max by (job) (avg_over_time(holdfast_repair_impaired_osds[30m])) > 0.5
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A disk is slow or partly unreadable; holdfast status names it"
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/operate/maintain.md#slow-and-failing-disks
+
       - alert: HoldfastDataUnreadable
         expr: holdfast_repair_lost_stripes > 0
         for: 1m

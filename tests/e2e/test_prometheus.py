@@ -22,6 +22,7 @@ CASES = {
     "Failed": ({"health": 1}, {"health": 2}),
     "Degraded": ({"health": 0}, {"health": 1}),
     "OsdDown": ({"osd_up": 1}, {"osd_up": 0}),
+    "DiskFailing": ({"repair_impaired_osds": 0}, {"repair_impaired_osds": 1}),
     "DataUnreadable": ({"repair_lost_stripes": 0}, {"repair_lost_stripes": 1}),
     "RepairBlocked": ({"repair_waiting_stripes": 0}, {"repair_waiting_stripes": 1}),
     "NearlyFull": ({"space_usable_bytes": 100, "space_usable_free_bytes": 11}, {"space_usable_free_bytes": 9}),

@@ -27,6 +27,7 @@ pub struct Metrics {
     pub waiting: Gauge,
     pub lost: Gauge,
     pub unverified_age: Gauge,
+    pub impaired_osds: Gauge,
 }
 
 impl Metrics {
@@ -55,6 +56,7 @@ impl Metrics {
         r.register("rebalanced_bytes", "Bytes moved to even out usage", self.rebalanced_bytes.clone());
         r.register("queued_stripes", "Stripes that wait for repair", self.queued.clone());
         r.register("waiting_stripes", "Stripes whose missing shards no OSD can take", self.waiting.clone());
+        r.register("impaired_osds", "OSDs in service whose disk is slow or partly unreadable", self.impaired_osds.clone());
         r.register("lost_stripes", "Stripes beyond repair", self.lost.clone());
     }
 }

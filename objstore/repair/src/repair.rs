@@ -283,6 +283,7 @@ impl Repair {
         m.queued.set((counts.queued + counts.in_hand) as i64);
         m.waiting.set((counts.waiting + self.shared.walks.state().stranded) as i64);
         m.lost.set(counts.lost as i64);
+        m.impaired_osds.set(self.shared.objects.impaired().len() as i64);
         m.unverified_age.set(self.scrub_status().unverified_age_s.unwrap_or(0) as i64);
     }
 

@@ -206,6 +206,8 @@ async fn a_device_with_a_defect_is_drained_if_there_is_another() {
         tokio::time::sleep(std::time::Duration::from_secs(2)).await;
         rig.fill(3, 100_000).await;
         assert_eq!(rig.cluster.impaired(), [(meta.osds[0], holdfast_objstore_client::Impairment::Defects)]);
+        rig.repair.measure();
+        assert_eq!(rig.repair.metrics().impaired_osds.get(), 1);
         assert_eq!((rig.osd_of(&meta, 0).shards(), rig.repair.progress().state), (if osds == 7 { 0 } else { 15 }, "idle"));
         rig.all_whole().await;
         rig.repair.stop().await;
