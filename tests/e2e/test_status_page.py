@@ -133,6 +133,7 @@ def test_markup_in_names_stays_text(work):
         c.destroy()
     status["nodes"][0]["host"] = status["osds"][0]["host"] = status["buckets"][0]["name"] = MARKUP
     status["reasons"] = [MARKUP]
+    status["nodes"][0]["zone"], status["zone_tolerance"] = "rack1", {"data": 1, "metadata": 0}
     client = dict.fromkeys(["session", "kind", "bucket", "calls_per_s", "read_bytes_per_s", "written_bytes_per_s"])
     status["clients"] = {"count": 1, "busiest": [client | {"host": MARKUP}]}
     status["repair"] |= {"state": "repairing", "queued": 9, "queued_bytes": 3 << 30, "repaired_bytes": 1 << 30, "eta_s": 300}
@@ -145,6 +146,7 @@ def test_markup_in_names_stays_text(work):
                 browser.wait_for_text(selector, MARKUP)
             assert browser.evaluate("document.images.length") == 0
             assert "3 GiB to go" in browser.text("#repair")
+            assert "(rack1)" in browser.text("#nodes") and "The data can lose 1 zone" in browser.text("#tolerance")
             browser.screenshot("markup")
         finally:
             server.shutdown()

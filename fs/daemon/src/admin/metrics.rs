@@ -63,6 +63,9 @@ fn gauges(r: &LocalNode, status: &Status) -> Registry {
         register("cluster_nodes_down", "Members that send no heartbeats", count(|node| node.state == "down"));
         register("cluster_voters", "Members that vote on metadata changes", count(|node| node.voter));
         register("cluster_voters_up", "Voters that send heartbeats", count(|node| node.voter && node.state != "down"));
+        let zones = status.zone_tolerance.unwrap_or_default();
+        register("cluster_zone_tolerance_data", "Further zones that the data can lose; 0 without zones", zones.data.into());
+        register("cluster_zone_tolerance_metadata", "Further zones that the metadata can lose; 0 without zones", zones.metadata.into());
         let offsets = status.nodes.iter().filter_map(|node| node.clock_offset_ms);
         let skew_ms = offsets.clone().max().zip(offsets.min()).map_or(0, |(ahead, behind)| ahead.saturating_sub(behind));
         let help = "The largest difference between the clocks of two nodes";

@@ -109,13 +109,14 @@ fn document(json: &Value, dirs: &[PathBuf], clients: Vec<api::Client>, rates: Ra
         let wanted = status.verdict.conditions.iter().filter(|found| severities.contains(&found.severity));
         Value::from_iter(wanted.map(|found| without_paths(&with_disk_names(&found.text, &status.osds), &known)))
     };
-    let node = |Node { entry, release, .. }: &Node| {
+    let node = |Node { entry, release, zone, .. }: &Node| {
         json!({ "id": entry.id, "host": entry.host, "state": entry.state, "voter": entry.voter, "leader": entry.leader,
-                "release": release.release })
+                "release": release.release, "zone": zone })
     };
-    let osd = |Osd { id, host, state, free, space, .. }: &Osd| {
+    let osd = |Osd { id, host, state, free, space, device_class, .. }: &Osd| {
         // The allocated bytes count as used, as in `holdfast status`. The status field `used` counts whole segments.
-        json!({ "id": id, "host": host, "state": state, "used": space.allocated, "free": free, "total": space.total })
+        json!({ "id": id, "host": host, "state": state, "used": space.allocated, "free": free, "total": space.total,
+                "device_class": device_class })
     };
     let bucket =
         |b: api::Bucket| json!({ "name": b.name, "code": b.code, "shape": b.shape, "bytes": b.bytes, "files": b.files, "quota": b.quota });
@@ -130,6 +131,7 @@ fn document(json: &Value, dirs: &[PathBuf], clients: Vec<api::Client>, rates: Ra
         "warnings": sentences(&[Severity::Warning]),
         "space": status.space,
         "tolerance": status.tolerance,
+        "zone_tolerance": status.zone_tolerance,
         "repair": status.repair,
         "nodes": Value::from_iter(status.nodes.iter().map(node)),
         "osds": Value::from_iter(status.osds.iter().map(osd)),
@@ -149,6 +151,18 @@ fn document(json: &Value, dirs: &[PathBuf], clients: Vec<api::Client>, rates: Ra
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_document_has_the_zone_tolerance_and_the_classes() {
+        let status = json!({
+            "health": "ok", "release": "0.4.0",
+            "zone_tolerance": { "data": 1, "metadata": 0 },
+            "osds": [{ "id": "osd.1", "device_class": "hdd" }],
+        });
+        let shown = document(&status, &[], Vec::new(), Rates::of([])).unwrap();
+        assert_eq!(shown["zone_tolerance"], status["zone_tolerance"]);
+        assert_eq!(shown["osds"][0]["device_class"], "hdd");
+    }
 
     #[test]
     fn the_document_has_no_path_even_with_spaces_in_it() {

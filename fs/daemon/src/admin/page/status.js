@@ -105,7 +105,7 @@ function repair(r) {
   ];
 }
 
-function drawTolerance(tolerance, hasHosts, hasDisks) {
+function drawTolerance(tolerance, zones, hasHosts, hasDisks) {
   const kinds = tolerance ? Object.entries(tolerance).filter(([name]) => hasDisks || name !== "data") : [];
   const tone = ({ hosts, disks }) => (disks === 0 ? "bad" : hasHosts && hosts === 0 ? "warn" : "good");
   const survives = ({ hosts, disks }) => (hasHosts ? `${counted(hosts, "host")} or ` : "") + counted(disks, "disk");
@@ -113,7 +113,8 @@ function drawTolerance(tolerance, hasHosts, hasDisks) {
   const worst = ["bad", "warn"].find((wanted) => kinds.some(([, of]) => tone(of) === wanted));
   const exposed = kinds.filter(([, of]) => tone(of) === worst).map(([name]) => name);
   const warning = worst && element("p", worst, `⚠ Losing one ${worst === "bad" ? "disk" : "host"} can make the ${exposed.join(" and ")} unavailable`);
-  card("tolerance", tolerance && [...kinds.map(row), warning]);
+  const zoneRow = ([name]) => zones && element("p", zones[name] ? "muted" : "warn", `The ${name} can lose ${counted(zones[name], "zone")}`);
+  card("tolerance", tolerance && [...kinds.map(row), ...kinds.map(zoneRow), warning]);
   document.getElementById("tolerance").classList.toggle("exposed", worst === "bad");
 }
 
@@ -176,7 +177,7 @@ function draw({ process, reasons, warnings, space, tolerance, nodes, osds, bucke
     element("p", "muted", `${bytes(used)} used of ${bytes(total)}${stale}`),
   ]);
   document.getElementById("capacity").className = tolerance ? "card third" : "card wide";
-  drawTolerance(tolerance, nodes.length > 0, osds.length > 0);
+  drawTolerance(tolerance, rest.zone_tolerance, nodes.length > 0, osds.length > 0);
   card("repair", rest.repair.state && repair(rest.repair));
 
   const [whose, where] = process.bucket ? ["this mount", ""] : ["the cluster", nodes.length > 1 ? " on the slowest host" : ""];
@@ -190,12 +191,15 @@ function draw({ process, reasons, warnings, space, tolerance, nodes, osds, bucke
   card("replicas", table(["Bucket", "State", "Up to date", "Verified"], rest.replicas.map(replica)));
 
   const vote = (node) => (node.leader ? "leader" : node.voter ? "voter" : null);
-  card("nodes", table(["Node", "Host", "State", "Vote", "Release"], nodes.map((n) => [n.id, n.host, state(n.state), vote(n), n.release])));
+  const place = (node) => (node.zone ? `${node.host} (${node.zone})` : node.host);
+  card("nodes", table(["Node", "Host", "State", "Vote", "Release"], nodes.map((n) => [n.id, place(n), state(n.state), vote(n), n.release])));
   const ofBuckets = buckets.map((b) => [b.name, b.code, b.shape, ...usageCells(b)]);
   const ofDirectories = rest.directory_quotas.map((q) => [element("span", "muted", `a directory in ${q.bucket}`), "", "", ...usageCells(q)]);
   card("buckets", table(["Name", "Code", "Shape", "Used", "Files", "Quota", "Fill"], [...ofBuckets, ...ofDirectories]));
   const fill = (o) => (o.total ? [bytes(o.used), bytes(o.free), usage(o.used, o.free)] : [null, null, ""]);
-  card("osds", table(["OSD", "Host", "State", "Used", "Free", "Fill"], osds.map((o) => [o.id, o.host, state(o.state), ...fill(o)])));
+  const hasClasses = osds.some((o) => o.device_class && o.device_class !== "ssd");
+  const label = (o) => (hasClasses && o.device_class ? `${o.id} (${o.device_class})` : o.id);
+  card("osds", table(["OSD", "Host", "State", "Used", "Free", "Fill"], osds.map((o) => [label(o), o.host, state(o.state), ...fill(o)])));
   document.getElementById("osds").className = nodes.length ? "card half" : "card wide";
 }
 
