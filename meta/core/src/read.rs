@@ -30,7 +30,9 @@ pub use changes::{Changes, changes_since};
 pub use compaction::{ChunkId, CompactionPlan, code_of, fragmented_chunks, plan_compaction};
 pub use lifecycle::{due_files, due_passes, plan_expiry};
 pub use list::list;
-pub use names::{Staged, StagedBytes, extents, getattr, lookup, map_part, next_chunk, parent, readdir, readlink};
+pub use names::{
+    Staged, StagedBytes, extents, getattr, inode_of_key, is_directory_row, lookup, map_part, next_chunk, parent, readdir, readlink,
+};
 pub use objects::{bucket, buckets, resolve, upload_parts, uploads};
 pub use owners::{InodeOwner, bucket_by_id, inode_owner, stripe_grant};
 pub use packs::{

@@ -32,7 +32,7 @@ const CACHE_BYTES_MIN: usize = 4 << 20;
 /// Opens the database with an empty cache for the duration of `work`.
 fn with_state<T>(path: &Path, config: &StateConfig, work: impl FnOnce(&State, &Counted) -> Result<T>) -> Result<T> {
     let file = Arc::new(Counted::new(RealDisk::new().open(path, if path.exists() { Open::Existing } else { Open::CreateNew })?));
-    let state = State::open(Store::open(file.clone(), config.cache_bytes, Blocking::Pool)?, config.clone(), Metrics::default())?;
+    let state = State::open(Store::open(file.clone(), config.page_cache_bytes(), Blocking::Pool)?, config.clone(), Metrics::default())?;
     state.hurry();
     // With debug assertions, redb reads every page when it opens.
     file.reset();

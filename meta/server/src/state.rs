@@ -9,6 +9,7 @@ mod backend;
 mod coalesce;
 mod cold;
 mod cover;
+mod directories;
 mod dump;
 mod feed;
 mod fold;
@@ -46,12 +47,14 @@ use crate::image::Root;
 use crate::metrics::Metrics;
 use crate::service::Snapshots;
 use bytes::Bytes;
+use directories::Directories;
 use fold::{Folder, Job, Work};
 use holdfast_meta_core::{StateError, format_level, incarnation, initialise_at};
 use holdfast_meta_log::Blocking;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
 use holdfast_objstore_base::told::Told;
+use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_proto::StripeId;
 use holdfast_objstore_proto::meta::Inline;
 use parking_lot::RwLock;
@@ -72,7 +75,7 @@ pub struct StateConfig {
     pub overlay_bytes: usize,
     /// New commands wait while overlays take this many bytes: a fold is behind.
     pub overlay_bytes_max: usize,
-    /// Pages of the durable file kept in memory.
+    /// Pages of the durable file and rows of directories kept in memory.
     pub cache_bytes: usize,
     /// Inline bytes that may wait to be packed, with what keeping them costs; past it writers are told that there is no room.
     pub staged_bytes_max: usize,
@@ -82,6 +85,15 @@ pub struct StateConfig {
 }
 
 impl StateConfig {
+    /// With a cache of 2 % of the database, a sixteenth holds one directory per 250 small files.
+    fn directory_cache_bytes(&self) -> usize {
+        self.cache_bytes / 16 / BLOCK * BLOCK
+    }
+
+    pub(crate) fn page_cache_bytes(&self) -> usize {
+        self.cache_bytes - self.directory_cache_bytes()
+    }
+
     /// Whether so much is staged that it is to be packed at once: a quarter of either bound.
     pub(crate) fn is_much(&self, now: &Staged) -> bool {
         now.memory_bytes() >= self.staged_bytes_max / 4 || now.held_bytes >= self.held_bytes_max / 4
@@ -180,6 +192,7 @@ impl State {
         metrics: Metrics,
     ) -> Self {
         layers.hidden = metrics.hidden_rows.clone();
+        layers.directories = Directories::new(config.directory_cache_bytes());
         Self {
             layers: RwLock::new(layers),
             store,

@@ -32,6 +32,19 @@ fn lookup_in(kv: &dyn KvRead, dir: InodeId, name: &[u8], numbers: Numbers) -> Do
     }
 }
 
+/// The inode whose own row has this key.
+#[inline]
+pub fn inode_of_key(key: &[u8]) -> Option<InodeId> {
+    let (family, number) = key.split_first()?;
+    let number: [u8; 8] = number.try_into().ok()?;
+    (*family == keys::INODE).then_some(InodeId(u64::from_be_bytes(number)))
+}
+
+/// Whether the row of an inode describes a directory.
+pub fn is_directory_row(value: &[u8]) -> bool {
+    decode::<Inode>(value).is_ok_and(|inode| inode.is_dir())
+}
+
 /// `Stale` when the inode is gone.
 pub fn getattr(kv: &dyn KvRead, ino: InodeId) -> Result<MetaResult<Attr>, StateError> {
     split(List::open(kv, ino).and_then(|list| match list {

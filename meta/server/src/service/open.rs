@@ -116,7 +116,7 @@ impl Service {
         crate::format::reset_if_superseded(&disk, &dir, &log).await.map_err(|e| OpenError::Refused(e.to_string()))?;
         let ballast = Ballast::open(disk.clone(), &dir, config.ballast_bytes).await?;
         let file = disk.open(&superblock::state_path(&dir), Open::Existing)?;
-        let (cache, blocking) = (config.state.cache_bytes, log.log.blocking);
+        let (cache, blocking) = (config.state.page_cache_bytes(), log.log.blocking);
         let (store, twin) = match config.copies.take().filter(|_| blocking == Blocking::Pool) {
             Some(copies) => {
                 let twin = Twin::open(disk.clone(), &dir, file, ballast.clone(), config.ballast_bytes, copies)?;

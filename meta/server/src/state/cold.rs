@@ -134,7 +134,7 @@ impl Unlocked {
         self.0.layers.read().staged(id)
     }
 
-    /// `read` gets the row from the database if no overlay has it.
+    /// `read` gets the row from the database if it is not in memory.
     pub(super) fn get_with(
         &self,
         key: &[u8],
@@ -143,8 +143,8 @@ impl Unlocked {
         self.0.loads.rows_read.fetch_add(1, Ordering::Relaxed);
         let durable = {
             let layers = self.0.layers.read();
-            if let Some(value) = layers.in_overlays(key) {
-                return Ok(value.clone());
+            if let Some(value) = layers.in_memory(key) {
+                return Ok(value);
             }
             layers.durable.clone()
         };

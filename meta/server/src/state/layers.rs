@@ -4,6 +4,7 @@
 //! nothing but deleted rows they step over the next time.
 //! What it leaves out: who may look when (`state`).
 
+use super::directories::Directories;
 use super::feed::Feed;
 use super::gaps::{self, Gaps};
 use super::overlay::{Overlay, Rows};
@@ -35,6 +36,7 @@ pub(crate) struct Layers {
     /// Raised by every batch, also one without commands (its tail changes).
     pub(super) generation: u64,
     gaps: Mutex<Gaps>,
+    pub(super) directories: Directories,
     /// Deleted rows that scans walked over.
     pub(super) hidden: Counter,
     /// The index of the last installed image.
@@ -158,8 +160,9 @@ impl Layers {
     }
 
     /// `None`: only the durable rows can tell. `Some(None)`: deleted.
-    pub(super) fn in_overlays(&self, key: &[u8]) -> Option<&Option<Bytes>> {
-        self.active.get(key).or_else(|| self.sealed.as_ref()?.get(key))
+    pub(crate) fn in_memory(&self, key: &[u8]) -> Option<Option<Bytes>> {
+        let changed = self.active.get(key).or_else(|| self.sealed.as_ref()?.get(key));
+        changed.cloned().or_else(|| self.directories.get(key).map(Some))
     }
 
     pub(super) fn overlay_bytes(&self) -> usize {
@@ -169,11 +172,11 @@ impl Layers {
 
 impl KvRead for Layers {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
-        if let Some(v) = self.in_overlays(key) {
-            return Ok(v.clone());
+        if let Some(v) = self.in_memory(key) {
+            return Ok(v);
         }
         match &self.durable {
-            Some(d) => d.get(key),
+            Some(d) => Ok(d.get(key)?.inspect(|value| self.directories.offer(key, value))),
             None => Ok(None),
         }
     }
@@ -197,10 +200,12 @@ fn skip(rows: &mut Peekable<Rows<'_>>, key: &[u8]) {
 
 impl Kv for Layers {
     fn put(&mut self, key: &[u8], value: Bytes) {
+        self.directories.remove(key);
         self.gaps.get_mut().fill(key);
         self.active.set(key, Some(value));
     }
     fn delete(&mut self, key: &[u8]) {
+        self.directories.remove(key);
         if self.sealed.is_none() && self.durable.is_none() {
             // With nothing below there is nothing to hide.
             self.active.forget(key);

@@ -2,6 +2,7 @@
 //!
 //! All access to the file goes through the checkpoint worker, so it is ordered with the checkpoints.
 
+use super::directories::Directories;
 use super::fold::{Folder, Work};
 use super::{Layers, Mark, Snapshot, State, Store};
 use crate::image::{Export, Head};
@@ -84,6 +85,7 @@ impl State {
             store.install_incoming(&mark)?;
             state.delete_retired(store)?;
             let mut fresh = Layers::load(store)?;
+            fresh.directories = Directories::new(state.config.directory_cache_bytes());
             let mut layers = state.layers.write();
             (fresh.generation, fresh.hidden) = (layers.generation, layers.hidden.clone());
             *layers = fresh;

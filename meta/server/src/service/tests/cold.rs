@@ -4,7 +4,7 @@ use super::rig::*;
 use crate::state::{State, Store};
 use crate::{Metrics, Service, StateConfig};
 use bytes::Bytes;
-use holdfast_meta_core::Kv;
+use holdfast_meta_core::{Kv, KvRead};
 use holdfast_meta_log::Blocking;
 use holdfast_meta_log::solo::Solo;
 use holdfast_objstore_base::BoxFuture;
@@ -196,5 +196,36 @@ async fn the_rows_of_scattered_writes_are_not_read_by_the_serving_thread() {
     let all = file.readers.lock().len();
     let blocking = file.take_blocking_reads();
     assert!(all > 50 && blocking < all / 3, "{blocking} of {all} reads");
+    service.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn the_row_of_a_directory_stays_in_memory_until_it_changes() {
+    let disk = SimDisk::new(1);
+    let (service, _) = open(&disk);
+    service.raise_format_level(config().level.get()).await.unwrap();
+    let client = Client::mount(&service, "a").await;
+    let root = home(&client).await;
+    let file = client.file(root, "file").await;
+    let state = &service.core.state;
+    state.hurry();
+    let key = |ino: InodeId| [&[0x20_u8][..], &ino.0.to_be_bytes()[..]].concat();
+    let read = |ino: InodeId| state.view(|layers| layers.get(&key(ino))).unwrap();
+    let spare = InodeId(1 << 30);
+    for (row, is_kept) in [(read(root), true), (read(file), false), (read(root), true), (None, false)] {
+        let changed = state.update(|layers| {
+            match &row {
+                Some(row) => layers.put(&key(spare), row.clone()),
+                None => layers.delete(&key(spare)),
+            }
+            Ok(())
+        });
+        changed.unwrap();
+        state.checkpoint().await.unwrap();
+        assert_eq!(read(spare), row);
+        state.update(|_| Ok(())).unwrap();
+        state.checkpoint().await.unwrap();
+        assert_eq!(state.view(|layers| Ok(layers.in_memory(&key(spare)))).unwrap(), is_kept.then_some(row));
+    }
     service.shutdown().await.unwrap();
 }
