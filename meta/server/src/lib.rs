@@ -12,7 +12,7 @@ mod format;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 pub mod image;
-#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
 pub mod many_files;
 mod metrics;
 mod service;

@@ -1,33 +1,34 @@
-//! A file that counts its reads.
+//! A file that counts its reads. It uses the kernel's cache and ignores flushes, which saves time and changes no count.
 
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::buf::AlignedBuf;
-use holdfast_objstore_base::disk::{DomainId, File, Result};
-use std::path::Path;
-use std::sync::Arc;
+use holdfast_objstore_base::disk::{DiskError, DomainId, File, Result};
+use std::future::ready;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread::{self, ThreadId};
 
 pub(super) struct Counted {
-    file: Arc<dyn File>,
+    file: std::fs::File,
+    path: PathBuf,
     opener: ThreadId,
     reads: AtomicU64,
     of_other_threads: AtomicU64,
-    in_flight: AtomicU64,
-    /// The sum of `in_flight` at the start of each read.
-    in_flight_sum: AtomicU64,
 }
 
 impl Counted {
-    pub fn new(file: Arc<dyn File>) -> Self {
-        let (reads, of_other_threads, in_flight, in_flight_sum) = Default::default();
-        Self { file, opener: thread::current().id(), reads, of_other_threads, in_flight, in_flight_sum }
+    pub fn open(path: &Path) -> io::Result<Self> {
+        let file = std::fs::File::options().read(true).write(true).create(true).truncate(false).open(path)?;
+        Ok(Self { file, path: path.into(), opener: thread::current().id(), reads: AtomicU64::new(0), of_other_threads: AtomicU64::new(0) })
     }
 
     pub fn reset(&self) {
-        [&self.reads, &self.of_other_threads, &self.in_flight_sum].into_iter().for_each(|count| count.store(0, Relaxed));
+        self.reads.store(0, Relaxed);
+        self.of_other_threads.store(0, Relaxed);
     }
 
     pub fn reads(&self) -> u64 {
@@ -38,41 +39,38 @@ impl Counted {
         self.of_other_threads.load(Relaxed)
     }
 
-    pub fn mean_in_flight(&self) -> f64 {
-        self.in_flight_sum.load(Relaxed) as f64 / self.reads() as f64
+    fn named<T>(&self, call: &'static str, result: io::Result<T>) -> Result<T> {
+        result.map_err(|error| DiskError::Io { call, path: self.path.clone(), errno: error.raw_os_error().unwrap_or(libc::EIO) })
     }
 }
 
 impl File for Counted {
-    fn read_at(&self, offset: u64, buf: AlignedBuf) -> BoxFuture<'_, Result<AlignedBuf>> {
+    fn read_at(&self, offset: u64, mut buf: AlignedBuf) -> BoxFuture<'_, Result<AlignedBuf>> {
         self.reads.fetch_add(1, Relaxed);
         self.of_other_threads.fetch_add((thread::current().id() != self.opener).into(), Relaxed);
-        self.in_flight_sum.fetch_add(self.in_flight.fetch_add(1, Relaxed) + 1, Relaxed);
-        Box::pin(async move {
-            let read = self.file.read_at(offset, buf).await;
-            self.in_flight.fetch_sub(1, Relaxed);
-            read
-        })
+        let read = self.named("read", self.file.read_exact_at(&mut buf, offset));
+        Box::pin(ready(read.map(|()| buf)))
     }
     fn path(&self) -> &Path {
-        self.file.path()
+        &self.path
     }
     fn len(&self) -> Result<u64> {
-        self.file.len()
+        Ok(self.named("stat", self.file.metadata())?.len())
     }
     fn set_len(&self, len: u64) -> Result<()> {
-        self.file.set_len(len)
+        self.named("truncate", self.file.set_len(len))
     }
     fn write_at(&self, offset: u64, parts: Vec<Bytes>) -> BoxFuture<'_, Result<()>> {
-        self.file.write_at(offset, parts)
+        let end = parts.iter().try_fold(offset, |at, part| self.file.write_all_at(part, at).map(|()| at + part.len() as u64));
+        Box::pin(ready(self.named("write", end).map(drop)))
     }
     fn flush(&self) -> BoxFuture<'_, Result<()>> {
-        self.file.flush()
+        Box::pin(ready(Ok(())))
     }
     fn flush_all(&self) -> BoxFuture<'_, Result<()>> {
-        self.file.flush_all()
+        self.flush()
     }
     fn domain(&self) -> DomainId {
-        self.file.domain()
+        DomainId(0)
     }
 }
