@@ -204,7 +204,8 @@ fn add_space(status: &mut Status, r: &LocalNode, meta: &MetaStatus, leading: Opt
         space.usable_used = space.usable_used.max(census.bytes.values().sum::<u64>() / code.n() as u64 * u64::from(code.k));
         space.usable_total = space.usable_total.max(space.usable_used);
     }
-    let outgrown = limits::stripes_warning(meta.stats.stripes, status.space.usable_free, status.space.usable_total);
+    let outgrown =
+        limits::stripes_warning(r.storage.layout.level.get(), meta.stats.stripes, status.space.usable_free, status.space.usable_total);
     status
         .verdict
         .add("", warnings.into_iter().chain(r.mode.member().and_then(fullness::of_metadata)).chain(outgrown.map(Condition::LimitOutgrown)));
