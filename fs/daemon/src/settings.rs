@@ -61,6 +61,8 @@ pub struct BackupOptions {
     pub dir: PathBuf,
     pub every: Duration,
     pub keep: Option<Duration>,
+    /// Of the backups older than a day, only one per day is kept.
+    pub thin: bool,
 }
 
 /// `--listen` and the flags that depend on it.

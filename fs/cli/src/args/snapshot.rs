@@ -120,10 +120,12 @@ pub struct BackupFlags {
     /// The interval between those backups. It grows to four times the duration of a slow backup [default: 1h]
     #[arg(long, value_name = "DURATION", value_parser = interval, requires = "meta_backup_dir")]
     meta_backup_every: Option<Period>,
-    /// How long each is kept and holds its data, even on a full cluster [default: all for a day and one per day for 7d, but
-    /// the data is given up when space is short]
+    /// How long each is kept and holds its data, even on a full cluster [default: 7d, but the data is given up when space is short]
     #[arg(long, value_name = "DURATION", value_parser = interval, requires = "meta_backup_dir")]
     meta_backup_keep: Option<Period>,
+    /// Keep only one backup per day after the first day
+    #[arg(long, requires = "meta_backup_dir")]
+    meta_backup_thin: bool,
 }
 
 impl BackupFlags {
@@ -134,7 +136,7 @@ impl BackupFlags {
             self.meta_backup_keep.map(|keep| asking.duration("--meta-backup-keep", keep.of_schedule(every, "backup"))).transpose()?;
         let kept = keep.map_or(String::new(), |keep| format!(" and kept for {}", in_words(keep)));
         eprintln!("a metadata backup is written every {}{kept}", in_words(every));
-        Ok(Some(BackupOptions { dir, every, keep }))
+        Ok(Some(BackupOptions { dir, every, keep, thin: self.meta_backup_thin }))
     }
 }
 

@@ -25,10 +25,10 @@ pub(super) fn outdated<'a>(
     name_at: impl Fn(Duration) -> String,
 ) -> Vec<&'a String> {
     let rest = rest(options, took);
-    let interval = if rest.is_zero() { options.every } else { options.every.max(took + rest) };
+    let interval = if rest.is_zero() || !options.thin { options.every } else { options.every.max(took + rest) };
     let count = |period: Duration, interval: Duration| period.as_secs().div_ceil(interval.as_secs().max(1)) as usize;
-    // An explicit period is a promise about each backup.
-    let (all_for, daily_for) = options.keep.map_or((DAY, DEFAULT_KEEP), |keep| (keep, keep));
+    let daily_for = options.keep.unwrap_or(DEFAULT_KEEP);
+    let all_for = if options.thin { daily_for.min(DAY) } else { daily_for };
     let (thinned, expired) = (name_at(all_for), name_at(daily_for));
     let recent = names.partition_point(|name| *name > thinned).max(count(all_for, interval).saturating_sub(1));
     let days = names.get(recent..).unwrap_or_default().chunk_by(|a, b| a.split('T').next() == b.split('T').next());
@@ -48,7 +48,11 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3600);
 
     fn hourly(keep: Option<Duration>) -> BackupOptions {
-        BackupOptions { dir: Default::default(), every: HOUR, keep }
+        BackupOptions { dir: Default::default(), every: HOUR, keep, thin: false }
+    }
+
+    fn thinned() -> BackupOptions {
+        BackupOptions { thin: true, ..hourly(None) }
     }
 
     /// The files that remain after backups at these hours.
@@ -64,22 +68,30 @@ mod tests {
     }
 
     #[test]
-    fn the_default_keeps_every_backup_for_a_day_and_one_per_day_for_a_week() {
-        let names = remaining(&hourly(None), Duration::ZERO, 0..20 * 24);
+    fn without_thinning_a_backup_goes_only_when_it_is_expired_and_a_whole_period_of_newer_ones_exists() {
+        for (keep, count) in [(None, 168), (Some(2 * DAY), 48)] {
+            assert_eq!(remaining(&hourly(keep), Duration::ZERO, 0..200).len(), count);
+            assert_eq!(remaining(&hourly(keep), Duration::ZERO, (0..200).chain([9000])).len(), count);
+            assert_eq!(remaining(&hourly(keep), 2 * HOUR, (0..1600).step_by(8)).len(), count);
+        }
+    }
+
+    #[test]
+    fn thinning_keeps_every_backup_for_a_day_and_one_per_day_for_a_week() {
+        let names = remaining(&thinned(), Duration::ZERO, 0..20 * 24);
         assert_eq!(names[23], "19700220T000000Z");
         assert_eq!(names[24..], [19, 18, 17, 16, 15, 14].map(|day| format!("197002{day}T230000Z")));
-        assert_eq!(remaining(&hourly(Some(7 * DAY)), Duration::ZERO, 0..20 * 24).len(), 168);
     }
 
     #[test]
     fn an_outage_of_a_year_deletes_only_one_backup() {
-        assert_eq!(remaining(&hourly(None), Duration::ZERO, (0..20 * 24).chain([9000])).len(), 30);
+        assert_eq!(remaining(&thinned(), Duration::ZERO, (0..20 * 24).chain([9000])).len(), 30);
     }
 
     #[test]
     fn slow_backups_are_rarer_and_still_expire() {
         assert_eq!([SLOW / 2, 2 * HOUR, 20 * HOUR].map(|took| rest(&hourly(None), took)), [Duration::ZERO, 6 * HOUR, DAY]);
         assert_eq!(rest(&hourly(Some(6 * HOUR)), 2 * HOUR), HOUR);
-        assert_eq!(remaining(&hourly(Some(7 * DAY)), 2 * HOUR, (0..20 * 24).step_by(8)).len(), 21);
+        assert_eq!(remaining(&thinned(), 2 * HOUR, (0..20 * 24).step_by(8)).len(), 9);
     }
 }
