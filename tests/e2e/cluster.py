@@ -9,12 +9,12 @@ import pathlib
 import shutil
 import signal
 import subprocess
-import threading
 import time
 
 import boto3
 from botocore.config import Config
 
+from process_output import Output
 from tiers import require_root
 
 REPO = pathlib.Path(__file__).resolve().parents[2]
@@ -120,7 +120,7 @@ class Cluster:
         self.with_s3 = s3
         self.env = {**os.environ, **(env or {})}
         self.process = None
-        self.lines = []
+        self._output = None
         self.endpoint = None
 
     def command(self):
@@ -139,9 +139,9 @@ class Cluster:
     def start(self, seconds=60):
         if self.mnt:
             require_root("mount")
-        self.lines = []
-        self.process = subprocess.Popen(self.command(), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env=self.env)
-        threading.Thread(target=self._pump, args=(self.process,), daemon=True).start()
+        self.forget_output()
+        self.process = subprocess.Popen(self.command(), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, env=self.env)
+        self._output = Output(self.process.stdout)
         wait_for("the line ready", lambda: "ready" in self.lines or self.process.poll() is not None, seconds)
         assert "ready" in self.lines, "it ended before it was ready:\n" + "\n".join(self.lines)
         for line in self.lines:
@@ -149,9 +149,14 @@ class Cluster:
                 self.endpoint = line[4:]
         return self
 
-    def _pump(self, process):
-        for line in process.stdout:
-            self.lines.append(line.rstrip("\n"))
+    def forget_output(self):
+        self._output = None
+
+    @property
+    def lines(self):
+        """Every line that was written between the last start and this call."""
+        output = self._output
+        return output.lines() if output else []
 
     @property
     def output(self):

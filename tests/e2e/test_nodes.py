@@ -158,7 +158,7 @@ def test_nodes_stop_without_a_quorum_and_restart_in_any_order(site):
     wait_for("c to notice", lambda: c.get("/readyz")[0] == 503)
     c.stop()
     with ThreadPoolExecutor() as pool:
-        c.lines = []
+        c.forget_output()
         starting = pool.submit(c.start, 180)
         wait_for("c to answer", lambda: "metrics: " in c.output and cli(c, "status", check=False).returncode == 0)
         status = c.status()

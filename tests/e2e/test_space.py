@@ -548,7 +548,7 @@ def test_every_restart_serves_at_the_latest_when_another_program_stops_filling_t
         with ThreadPoolExecutor(1) as pool:
             with kept_full(device):
                 c.kill()
-                c.lines = []
+                c.forget_output()
                 started = pool.submit(c.start, 120)
                 wait_for("the startup or its notice", lambda started=started: "of free space in" in c.output or started.done())
             started.result()
