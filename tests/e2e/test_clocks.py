@@ -20,7 +20,10 @@ class Clock:
         self.env = {"LD_PRELOAD": library, "SHIFTED_CLOCK": str(self.file)}
 
     def shift(self, seconds):
-        self.file.write_text(str(seconds))
+        # A process that read an empty file would see the true time.
+        staged = self.file.with_suffix(".new")
+        staged.write_text(str(seconds))
+        staged.replace(self.file)
 
 
 def put_is_stamped_now(c, key):

@@ -14,6 +14,7 @@ import pytest
 
 from cluster import HOLDFAST, run, wait_for
 from loopback import Site, cli, status_when
+from test_clocks import Clock
 
 BODY = bytes(range(256)) * 8192
 
@@ -111,8 +112,18 @@ def write_until_refused(path):
 
 
 def test_a_mount_ends_when_its_token_expires(site):
-    a = site.node("a", "--init").start()
-    x = mount(site, "x", "home", site.token(a, "--client", "--expires", "20s", "--name", "laptop")).start()
+    """A mount syncs each write in its token's last 90 s, and ends 30 s before the expiry."""
+    clock, a = Clock(site.work), site.node("a", "--init")
+    a.env |= clock.env
+    token = site.token(a.start(), "--client", "--expires", "600s", "--name", "laptop")
+    [listed] = json.loads(cli(a, "token", "list", "--json").stdout)
+    x, lagging = mount(site, "x", "home", token), mount(site, "lagging", "home", token).start()
+    x.env |= clock.env
+    x.start()
+
+    def leave(seconds):
+        clock.shift(round(listed["expires_ns"] / 1e9 - time.time()) - seconds)
+
     closed = []
     with ThreadPoolExecutor() as pool, pytest.raises(OSError):
         steady = pool.submit(write_until_refused, x.path("steady"))
@@ -121,12 +132,22 @@ def test_a_mount_ends_when_its_token_expires(site):
         while True:
             Path(x.path(f"dir/{len(closed)}")).write_text("closed")
             closed.append(f"dir/{len(closed)}")
+            if len(closed) == 10:
+                wait_for("a buffered write", lambda: os.path.exists(x.path("steady")) and os.path.getsize(x.path("steady")))
+                leave(89)
+                wait_for("synced writes", lambda: "expires soon" in x.output)
+            elif len(closed) == 20:
+                leave(29)
             time.sleep(0.1)
+    assert len(closed) >= 20
     assert x.process.wait(90) == 1 and x.mnt not in Path("/proc/self/mounts").read_text()
     assert a.s3().get_object(Bucket="home", Key=closed[-1])["Body"].read() == b"closed"
     assert a.s3().get_object(Bucket="home", Key="steady")["Body"].read() == BODY[:1000] * (steady.result() // 1000) != b""
     assert ", laptop)" in x.output and "lost" not in x.output and "unavailable" not in x.output
-    wait_for("the expiry", lambda: "expired" in cli(a, "cluster", "token", "--list").stdout)
+    leave(-1)
+    assert "expired" in cli(a, "cluster", "token", "--list").stdout
+    # The leader notices the expiry in the background, and then ends the mount whose clock was not shifted.
+    assert lagging.process.wait(90) == 1
     assert "about to expire" in x.output and "token has expired" in x.refusal()
     said = cli(a, "cluster", "token", "--client", "--expires", "6M").stderr
     assert "read as 6 minutes, not as 6 months" in said and "expires in 6 minutes" in said
