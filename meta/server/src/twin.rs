@@ -38,6 +38,8 @@ const REST: u32 = 4;
 const REST_BOUNDS: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(100));
 /// Between two looks whether there is something to do.
 const LOOK: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 1000 });
+/// How long a device may take to report its free space, or to delete a copy.
+const BRIEF_PATIENCE: Duration = Duration::from_secs(1);
 /// A folder that could not keep the copy is tried again after so long.
 const AGAIN: Duration = Duration::from_secs(60);
 
@@ -124,7 +126,7 @@ impl Side {
     fn has_room(&self, ballast_bytes: u64) -> bool {
         let (ballast, file) = (self.ballast.clone(), self.file.clone());
         let free = self.reads.call(move || ballast.room());
-        !self.ballast.spent() && free.wait(file.path(), Some(LOOK)).is_ok_and(|free| free > ballast_bytes)
+        !self.ballast.spent() && free.wait(file.path(), Some(BRIEF_PATIENCE)).is_ok_and(|free| free > ballast_bytes)
     }
 
     /// As [`Side::make`]; the answer goes where those of others go, with `mark`.
@@ -262,7 +264,7 @@ impl Twin {
             }
         });
         // It is void in any case, and the next start removes it.
-        let _ = gone.wait(&path, Some(LOOK));
+        let _ = gone.wait(&path, Some(BRIEF_PATIENCE));
     }
 
     fn change(&self, change: Change) -> Result<()> {

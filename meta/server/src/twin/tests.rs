@@ -108,9 +108,10 @@ impl Rig {
 
     /// Writes until there are all copies, and whole, and room is kept for them.
     fn settle(&mut self) {
-        let end = Instant::now() + Duration::from_secs(20);
+        let end = Instant::now() + Duration::from_secs(120);
         let ready = |c: &Copy| c.whole && !c.side.ballast.lacks(BALLAST);
-        while self.twin.all().1.iter().filter(|c| ready(c)).count() < self.twin.count {
+        // A ballast that still grows would consume the fault that a test injects next.
+        while self.twin.ballast().lacks(BALLAST) || self.twin.all().1.iter().filter(|c| ready(c)).count() < self.twin.count {
             assert!(Instant::now() < end, "the copies were not made");
             self.write().unwrap();
         }
