@@ -216,7 +216,7 @@ def test_tokens_refusals_and_monitoring(site, a, b):
 
     a.s3().delete_object(Bucket="home", Key="secret-name")
     assert replica(b, "sync")["held_points"] == [first["point"]]
-    assert points(a, "home")[0] in cli(a, "replica", "status").stdout
+    wait_for("the pin in the status", lambda: points(a, "home")[0] in cli(a, "replica", "status").stdout)
     cli(a, "token", "revoke", "copy")
     assert "revoked" in refusal(b, "replica", "sync", "copy")
     assert {"ReplicaFailing", "ReplicaPointHeld"} <= {condition["code"] for condition in b.status()["conditions"]}

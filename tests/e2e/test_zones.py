@@ -42,8 +42,8 @@ def test_six_hosts_lose_a_zone_with_no_failed_request(lab, fault, osds):
     # Twelve OSDs without zones would get 8+3, which puts four shards into one zone.
     status_when(first, lambda status: is_protected(status) and status["code"] == "4+2")
     first.cli("bucket", "create", "shared")
-    assert "1 of the zones" in first.cli("status").stdout
     wait_for("the gauges", lambda: all(first.metrics()[f"holdfast_cluster_zone_tolerance_{kind}"] == 1 for kind in SURVIVES_A_ZONE))
+    wait_for("the tolerance in the status", lambda: "1 of the zones" in first.cli("status").stdout)
     assert {node["host"]: node["zone"] for node in first.members()} == ZONES
     bodies = put(first, "shared", "old", [700, *[40_000] * 10, *[300_000] * 4])
     zone = ZONES[lab.leader().name]

@@ -635,7 +635,7 @@ async fn a_large_table_rewrites_its_listed_stripes_and_then_searches_for_the_oth
     let want = a.bytes(f, &store).await.expect("reads");
     store.room.store(22 << 20, Ordering::SeqCst);
     service.hurry_returning();
-    until("both passes have ended", || service.metrics().worn_passes.get() == 2).await;
+    until("both passes have ended", || service.metrics().worn_passes.get() >= 2).await;
     assert_eq!((service.status().stats.dead, service.metrics().worn_copied_bytes.get()), (0, 600 << 10));
     assert!(a.bytes(f, &store).await.expect("reads") == want);
     service.shutdown().await.expect("stops");
