@@ -368,10 +368,11 @@ def test_several_mounts_agree_while_their_caches_are_corrupted_truncated_and_rem
     rng, models = random.Random(rounds), {f"file{number}": bytearray() for number in range(3)}
 
     def has_met_everything():
-        logs = "".join(mount.output for mount in mounts)
+        if not any("is damaged" in mount.output for mount in mounts):
+            return False
         counts = [cache(mount) for mount in mounts]
-        return "is damaged" in logs and all(sum(count[field] for count in counts) >= least
-                                            for field, least in [("hit_bytes", 20 * MIB), ("damaged_reads", 1), ("errors", 2)])
+        return all(sum(count[field] for count in counts) >= least
+                   for field, least in [("hit_bytes", 20 * MIB), ("damaged_reads", 1), ("errors", 2)])
 
     with damaged_caches(mounts):
         run(sys.executable, several_mounts.__file__, "three_mounts_behave_like_one_local_file", rounds, *(mount.mnt for mount in mounts),

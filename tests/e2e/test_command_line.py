@@ -1,4 +1,5 @@
 """Help text, and arguments as people type them."""
+import functools
 import json
 import os
 import re
@@ -10,6 +11,7 @@ import pytest
 from cluster import HOLDFAST, Cluster, run
 
 
+@functools.cache
 def help_of(*command, columns=80):
     return run(HOLDFAST, *command, "--help", env={**os.environ, "COLUMNS": str(columns)}, stdin=subprocess.DEVNULL).stdout
 

@@ -191,6 +191,7 @@ def test_a_directory_that_is_recovered_from_etcd_takes_the_level_of_the_cluster(
             c.stop()
 
 
+@pytest.mark.full
 def test_released_flags_json_fields_and_metric_names_remain(work):
     released = set((FIXTURES / "interface.txt").read_text().splitlines())
     with attached(Path(work), "mirrored") as c:
@@ -201,5 +202,7 @@ def test_released_flags_json_fields_and_metric_names_remain(work):
 def test_flags_json_fields_and_metric_names_of_the_later_releases_remain(work, part):
     files = list(FIXTURES.parent.glob(f"level*/interface-{part}.txt"))
     assert len(files) == 1 + (part in interface.PARTS_2) + (part in interface.PARTS_3)
+    if part == "single":
+        files.append(FIXTURES / "interface.txt")
     released = {line for file in files for line in file.read_text().splitlines()}
     assert sorted(released - interface.observe_part(part, Path(work))) == []

@@ -1,6 +1,7 @@
 //! Documents that must stay true.
 
 use crate::tree::{files, read, root};
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
 /// The README, the changelog and the pages under docs/, except formats and design records.
@@ -83,16 +84,16 @@ fn every_promise_names_a_test_that_exists() {
             tests.push_str(&read(f));
         }
     }
+    let heads = tests.lines().filter_map(|line| line.split_once('(')?.0.rsplit_once(' '));
+    let defined: HashSet<&str> =
+        heads.filter(|(before, _)| before.ends_with("fn") || before.ends_with("def")).map(|(_, name)| name).collect();
     let mut named = 0;
     for promise in text.split("\n- ").skip(1) {
         let list = promise.split_once("<!-- tests:").and_then(|(_, rest)| rest.split_once("-->")).map_or("", |(list, _)| list.trim());
         assert!(!list.is_empty(), "a promise without a <!-- tests: NAME NAME --> comment: {promise}");
         for name in list.split_whitespace() {
             named += 1;
-            assert!(
-                tests.contains(&format!("fn {name}(")) || tests.contains(&format!("def {name}(")),
-                "a promise names a test that does not exist: {name}"
-            );
+            assert!(defined.contains(name), "a promise names a test that does not exist: {name}");
         }
     }
     assert!(named > 20, "the promises name only {named} tests");
