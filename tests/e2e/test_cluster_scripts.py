@@ -10,6 +10,7 @@ from cluster import HOLDFAST, REPO, run
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 
+@pytest.mark.full
 def test_the_demo_verifies_both_files_and_cleans_up(work):
     output = run(sys.executable, REPO / "scripts/cluster-demo.py", work, "--mib", 4, timeout=500).stdout
     assert output.count("4 MiB written without an error") == output.count("4 MiB verified") == 2, output

@@ -109,6 +109,7 @@ def test_each_code_that_six_osds_carry(work):
         c.destroy()
 
 
+@pytest.mark.full
 def test_wide_codes_on_twenty_osds(work):
     c = Cluster(work, osds=20)
     try:

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.root
 
 
 @pytest.mark.parametrize("name", [*(name if name in ("killed", "devices", "queued") else full(name) for name in SHAPES | SHAPES_2),
-                                  "nodes", "protected", "cloned",
+                                  "nodes", full("protected"), "cloned",
                                   *map(full, ["nodes3", "nodes4", "external", "reencoding", "encrypted", "cached"])])
 def test_a_released_cluster_works_before_and_after_the_upgrade(work, name):
     level = level_of(name)

@@ -182,6 +182,7 @@ def test_a_startup_from_an_outdated_directory_keeps_the_osds_that_were_added_sin
     assert len(c.start().status()["osds"]) == 4
 
 
+@pytest.mark.full
 def test_scoped_mounts_with_disk_caches_read_through_repacking_and_a_smaller_k(site):
     a, _, c = site.three_voters()
 

@@ -106,6 +106,7 @@ def test_a_quota_on_an_existing_directory(cluster):
     assert quotas(c) == {}
 
 
+@pytest.mark.full
 def test_three_mounts_and_a_gateway_share_a_quota_through_a_failover(lab):
     lab.cluster()
     mounts, leader, gateway, limit = [lab.mount(name) for name in "xyz"], lab.leader(), lab.followers()[0], 96 * MIB

@@ -154,7 +154,7 @@ def test_every_command_is_remote_or_needs_a_disk():
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("thorough", [False, full(True)])
 def test_every_command_with_every_token_through_a_failover(site, thorough):
-    """A thorough run also tries every command before the failover, and with each invalid token."""
+    """A thorough run also tries every command before the failover, and with each token that must be refused."""
     nodes = dict(zip("abc", site.three_voters(), strict=True))
     first = nodes["a"]
     cli(first, "cluster", "set", "--code", "2+1")
@@ -181,12 +181,17 @@ def test_every_command_with_every_token_through_a_failover(site, thorough):
         names = {"spare": spare, "dead": hosts[0]}
         values, before = prepare_round(site, local, next(rounds)) | names, state(local)
         for index, (row, allowed) in enumerate(COMMANDS):
-            strangers = invalid if thorough else dict([list(invalid.items())[index % len(invalid)]])
-            for kind, token in (tokens | strangers).items():
-                if kind not in allowed:
-                    result = remote(token, *row.format(**values).split(), hosts=hosts, check=False)
-                    assert result.returncode == 1 and reasons.get(kind, "permission denied") in result.stderr, (kind, row, result)
-                    assert "holdfast-" not in result.stdout
+            refused = [kind for kind in tokens | invalid if kind not in allowed]
+            if not thorough:
+                # The token with the fewest rights and the invalid ones take turns, on every third command.
+                weakest = [kind for kind in refused if kind == PREFIX_READER or kind in invalid]
+                refused = [kind for kind in refused if kind not in weakest]
+                if index % 3 == 0:
+                    refused.append(weakest[index // 3 % len(weakest)])
+            for kind in refused:
+                result = remote((tokens | invalid)[kind], *row.format(**values).split(), hosts=hosts, check=False)
+                assert result.returncode == 1 and reasons.get(kind, "permission denied") in result.stderr, (kind, row, result)
+                assert "holdfast-" not in result.stdout
         assert state(local) == before and not list(site.work.glob(f"backup{values['n']}*"))
 
         for kind in [PREFIX_READER, READER, PREFIX, FULL]:

@@ -163,7 +163,7 @@ def postgresql(directory, sockets, crashes, sync_method):
         print((sockets / "log").read_text()[-6000:])
 
 
-@pytest.mark.parametrize("kind", ["local", "remote", full("member")])
+@pytest.mark.parametrize("kind", [full("local"), "remote", full("member")])
 def test_planned_restarts_cause_no_error(request, kind):
     with supervised(request, kind) as served, Load(served.point, served.other, crashes=False) as load:
         for _ in range(3):

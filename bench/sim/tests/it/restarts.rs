@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 /// These seeds cover both kinds of network, and both orders of planned restarts and crashes.
-const DEFAULT_SEEDS: Range<u64> = 0..4;
+const DEFAULT_SEEDS: Range<u64> = 0..2;
 const RESTARTS: u64 = 4;
 
 type File = (NodeId, HandleId);

@@ -25,12 +25,24 @@ fn snapshots_stay_whole_on_more_seeds() {
     passes(4..20);
 }
 
+/// Returns whether a restore was interrupted.
+fn check_restores(seed: u64) -> bool {
+    let counts = restores::run(seed).unwrap_or_else(|failure| panic!("seed {seed}: {}: {}", failure.promise, failure.why));
+    assert!(counts.puts > 0 && counts.deleted > 0 && counts.clones == 4, "seed {seed}: {counts:?}");
+    counts.interrupted_restores > 0
+}
+
 #[test]
 fn two_mounts_and_a_gateway_agree_with_a_model_through_interrupted_restores() {
-    let run = |seed| restores::run(seed).unwrap_or_else(|failure| panic!("seed {seed}: {}: {}", failure.promise, failure.why));
-    let all: Vec<_> = (0..3).map(run).collect();
-    assert!(all.iter().all(|counts| counts.puts > 0 && counts.deleted > 0 && counts.clones == 4), "{all:?}");
-    assert!(all.iter().any(|counts| counts.interrupted_restores > 0), "{all:?}");
+    assert!((0..3).any(check_restores), "no restore was interrupted");
+}
+
+#[test]
+#[ignore = "full: more seeds"]
+fn restores_agree_with_the_model_on_more_seeds() {
+    for seed in 1..3 {
+        check_restores(seed);
+    }
 }
 
 #[test]

@@ -111,8 +111,9 @@ fn history(seed: u64) -> (usize, bool) {
 
 #[test]
 fn no_power_cut_loses_an_answered_command() {
-    let _reached = holdfast_objstore_base::failpoint::must_reach(&["wal.retire_failed", "wal.write_after_failure", "wal.failed"]);
-    let seeds: u64 = std::env::var("HOLDFAST_SEEDS").ok().and_then(|s| s.parse().ok()).unwrap_or(200);
+    let seeds: u64 = ["HOLDFAST_SEEDS", "HOLDFAST_SIM_SEEDS"].iter().find_map(|name| std::env::var(name).ok()?.parse().ok()).unwrap_or(200);
+    let _reached = (seeds >= 200)
+        .then(|| holdfast_objstore_base::failpoint::must_reach(&["wal.retire_failed", "wal.write_after_failure", "wal.failed"]));
     let first: u64 = std::env::var("HOLDFAST_SEED").ok().and_then(|s| s.parse().ok()).unwrap_or(0);
     let (mut answered, mut cuts) = (0, 0);
     for seed in first..first + seeds {

@@ -228,6 +228,13 @@ fn explore(requests_max: u8, bug: Option<Bug>) -> Result<usize, &'static str> {
 }
 
 #[test]
+fn every_interleaving_of_two_requests_for_delegations_is_coherent() {
+    let states = explore(2, None).expect("the protocol is coherent");
+    assert!(states > 100, "{states} states");
+}
+
+#[test]
+#[ignore = "full: three requests"]
 fn every_interleaving_of_delegations_is_coherent() {
     let states = explore(3, None).expect("the protocol is coherent");
     println!("{states} states");

@@ -111,10 +111,11 @@ async fn one_seed(seed: u64) {
 
 #[test]
 fn every_flushed_record_survives_any_crash_by_seed() {
-    let _reached = holdfast_objstore_base::failpoint::must_reach(&["osd.log.flush_failed"]);
+    let count: u64 = std::env::var("HOLDFAST_SIM_SEEDS").map_or(300, |count| count.parse().unwrap());
+    let _reached = (count >= 300).then(|| holdfast_objstore_base::failpoint::must_reach(&["osd.log.flush_failed"]));
     let (from, to) = match std::env::var("SEED") {
         Ok(s) => (s.parse().unwrap(), s.parse::<u64>().unwrap() + 1),
-        Err(_) => (0, 300),
+        Err(_) => (0, count),
     };
     for seed in from..to {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();

@@ -230,28 +230,33 @@ async fn slots_valid(disk: &SimDisk) -> bool {
 
 #[test]
 fn an_osd_is_what_the_reference_is_by_seed() {
-    let _reached = holdfast_objstore_base::failpoint::must_reach(&[
-        "osd.log.header_torn",
-        "osd.log.checkpoint_torn",
-        "osd.log.torn_payload",
-        "osd.log.behind_a_cut",
-        "osd.log.orphan_segment",
-        "osd.log.append_failed",
-        "osd.log.full",
-        "osd.log.retire_failed",
-        "osd.put_other_digest",
-        "osd.read_failed",
-        "osd.clean_unreadable",
-        "osd.checkpoint_failed",
-    ]);
+    let count: u64 = std::env::var("HOLDFAST_SIM_SEEDS").map_or(300, |count| count.parse().unwrap());
+    let is_long = count >= 300;
+    let _reached = is_long.then(|| {
+        holdfast_objstore_base::failpoint::must_reach(&[
+            "osd.log.header_torn",
+            "osd.log.checkpoint_torn",
+            "osd.log.torn_payload",
+            "osd.log.behind_a_cut",
+            "osd.log.orphan_segment",
+            "osd.log.append_failed",
+            "osd.log.full",
+            "osd.log.retire_failed",
+            "osd.put_other_digest",
+            "osd.read_failed",
+            "osd.clean_unreadable",
+            "osd.checkpoint_failed",
+        ])
+    });
     let (from, to) = match std::env::var("SEED") {
         Ok(s) => (s.parse().unwrap(), s.parse::<u64>().unwrap() + 1),
-        Err(_) => (0, 300),
+        Err(_) => (0, count),
     };
     let mut cleaned = 0;
     for seed in from..to {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         cleaned += runtime.block_on(one_seed(seed));
     }
-    assert!(to - from == 1 || cleaned > 300, "cleaning was hardly tried: {cleaned} segments");
+    let cleaned_min = if is_long { 300 } else { 0 };
+    assert!(to - from == 1 || cleaned > cleaned_min, "cleaning was hardly tried: {cleaned} segments");
 }

@@ -210,6 +210,13 @@ fn no_order_of_events_leaves_an_acknowledged_record_on_too_few_copies_or_gets_st
 }
 
 #[test]
+fn no_order_of_events_while_one_device_is_replaced_leaves_a_record_on_too_few_copies_or_gets_stuck() {
+    let states = explore(World { lates: 0, ..World::new(2, 2, 2, &[&[0, 2]], 1) });
+    assert!(states > 20, "{states} states");
+}
+
+#[test]
+#[ignore = "full: more sets of devices"]
 fn no_order_of_events_while_devices_come_and_go_leaves_a_record_on_too_few_copies_or_gets_stuck() {
     let mut states = 0;
     let cases: [(u16, u16, usize, &[&[Place]], u8); 6] = [
