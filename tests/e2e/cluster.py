@@ -81,6 +81,32 @@ def drop_kernel_caches(point):
                 os.posix_fadvise(int(fd), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
+def abort_mounts(prefix):
+    """Fails all requests of the Holdfast mounts whose path, with a final slash, starts with `prefix`. The dead mounts stay in place."""
+    mnt_force = 1
+    for line in os.fsdecode(pathlib.Path("/proc/self/mounts").read_bytes()).split("\n")[:-1]:
+        _, point, kind = line.split(" ")[:3]
+        point = point.replace("\\040", " ")
+        if f"{point}/".startswith(prefix) and kind.endswith(".holdfast"):
+            with contextlib.suppress(OSError):
+                in_use = os.open(point, os.O_PATH)
+                ctypes.CDLL(None).umount2(os.fsencode(point), mnt_force)
+                os.close(in_use)
+
+
+def kill_and_wait(process, mounts, seconds=30):
+    """Kills a process whose mounts are at or below the path `mounts`. A thread inside a notification may exit only after their abort."""
+    process.kill()
+    try:
+        process.wait(5)
+    except subprocess.TimeoutExpired:
+        if mounts:
+            # realpath would send a request to the mount itself.
+            parent, name = os.path.split(mounts)
+            abort_mounts(os.path.join(os.path.realpath(parent), name, ""))
+        process.wait(seconds)
+
+
 def wait_for(what, condition, seconds=60):
     end = time.monotonic() + seconds
     pause = 0.02
@@ -175,8 +201,7 @@ class Cluster:
 
     def kill(self):
         """kill -9, as a crash."""
-        self.process.kill()
-        self.process.wait(30)
+        kill_and_wait(self.process, self.mnt)
         self.process = None
         if self.mnt:
             subprocess.run(["umount", "-l", self.mnt], capture_output=True)
@@ -187,8 +212,7 @@ class Cluster:
             try:
                 self.process.wait(30)
             except subprocess.TimeoutExpired:
-                self.process.kill()
-                self.process.wait(30)
+                kill_and_wait(self.process, self.mnt)
             self.process = None
         if self.mnt and os.path.ismount(self.mnt):
             subprocess.run(["umount", "-l", self.mnt], capture_output=True)

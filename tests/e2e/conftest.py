@@ -14,7 +14,7 @@ import threading
 
 import pytest
 
-from cluster import Cluster
+from cluster import Cluster, abort_mounts
 from multihost import Lab
 from tiers import IS_ROOT
 
@@ -64,6 +64,7 @@ def rescue():
             os.kill(pid, signal.SIGKILL)
         except OSError:
             pass
+    abort_mounts(os.path.join(os.path.realpath(WHERE), PREFIX))
     with open("/proc/mounts") as f:
         left = [line.split()[1] for line in f if f"/{PREFIX}" in line]
     subprocess.run(["umount", "-l", *reversed(left)], capture_output=True)

@@ -20,7 +20,7 @@ import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from cluster import HOLDFAST, Cluster, drop_kernel_caches, run, wait_for
+from cluster import HOLDFAST, Cluster, drop_kernel_caches, kill_and_wait, run, wait_for
 from multihost_load import Load
 from netns import Namespace
 from tiers import require_root
@@ -75,8 +75,7 @@ class Host:
 
     def kill(self):
         if self.process:
-            self.process.kill()
-            self.process.wait(PATIENCE)
+            kill_and_wait(self.process, self.dir, PATIENCE)
         unmount_below(self.dir)
 
     def pause(self):

@@ -9,7 +9,7 @@ import threading
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-from cluster import Cluster, wait_for
+from cluster import Cluster, kill_and_wait, wait_for
 
 ROUNDS = int(os.environ.get("HOLDFAST_KILL_ROUNDS", "10"))
 BLOCK = 4096
@@ -174,7 +174,7 @@ def kill_rounds(c, rounds):
                 t.start()
             wait_for("the first fsync", lambda load=load: load[0].synced)
             putter.join(rng.uniform(0.3, 1.5))  # a time, not a synchronisation: the kill falls anywhere
-            c.process.kill()
+            kill_and_wait(c.process, c.mnt)
             for t in [*load, putter]:
                 t.join(60)
                 assert not t.is_alive()

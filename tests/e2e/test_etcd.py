@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from botocore.exceptions import ClientError
 
-from cluster import Cluster, run, wait_for
+from cluster import Cluster, kill_and_wait, run, wait_for
 from etcd_servers import PREFIX, LossyProxy, Site, check_files, cli, refusal, save_files, trim
 from test_crash import Writer
 
@@ -176,7 +176,7 @@ def test_losing_one_of_three_etcd_members_loses_nothing(site):
     etcd.members[0].process.send_signal(signal.SIGCONT)
     etcd.leader().kill()
     progress()
-    c.process.kill()
+    kill_and_wait(c.process, c.mnt)
     writer.join(60)
     c.kill()
     shutil.rmtree(f"{c.data}/meta")
