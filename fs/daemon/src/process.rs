@@ -91,6 +91,10 @@ fn run<F: Foreground>(
     // That consent was for one startup.
     options.accept_stale &= !is_successor;
     options.recover &= !is_successor;
+    // A killed process that hangs in its mount may still lock the directories.
+    if let Some(point) = options.mount.as_deref().filter(|_| !is_successor) {
+        holdfast_fs_fuse::abort_if_orphaned(point);
+    }
 
     // 1. Check everything that can be refused. Only the access log is written.
     store::check_flags(&options)?;

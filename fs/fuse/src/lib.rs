@@ -31,6 +31,7 @@ mod notify;
 pub mod null;
 pub mod op;
 mod options;
+mod orphan;
 pub mod passthrough;
 mod pool;
 mod refresh;
@@ -52,6 +53,7 @@ pub use mountpoint::{FS_TYPE, MountError, Unmounted, check_mountpoint, detach, i
 pub use notify::{Notifier, Notify, NotifyError, NotifyResult};
 pub use op::{Handle, NodeId, Op};
 pub use options::{Binding, MAX_WRITE_RANGE, MountOptions, OnLoss, parse_options};
+pub use orphan::abort_if_orphaned;
 pub use refresh::Refresher;
 pub use reply::{Attr, Entry, Opened, Reply};
 pub use vfs::{FlatAdapter, VfsAdapter, WindDown};

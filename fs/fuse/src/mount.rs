@@ -264,6 +264,7 @@ fn mount_dev(o: &MountOptions, path: &Path, filesystem: Arc<dyn Filesystem>) -> 
     let io = |error| MountError::Io { path: path.into(), error };
     let fd = mountpoint::mount(path, o)?;
     let guard = guard(path);
+    crate::orphan::mark(&fd, path);
     let Agreed { flags, max_write, kernel } = dev::negotiate(&fd, &*filesystem, o).map_err(|e| match e {
         InitError::Old(k) => MountError::OldKernel { major: k.major, minor: k.minor },
         InitError::Io(error) => io(error),
@@ -280,6 +281,7 @@ fn mount_fuser(o: &MountOptions, path: &Path, filesystem: Arc<dyn Filesystem>) -
     let io = |error| MountError::Io { path: path.into(), error };
     let fd = Arc::new(mountpoint::mount(path, o)?);
     let guard = guard(path);
+    crate::orphan::mark(&fd, path);
     let (session, flags) = fuser::Session::start(fd.clone(), filesystem.clone(), o).map_err(io)?;
     let notifier = Notifier::on(&fd).map_err(io)?;
     Ok(Mounted { live: Live::Fuser(session), filesystem, notifier, guard, flags, connection: None, isolated: None })

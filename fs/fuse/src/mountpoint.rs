@@ -62,16 +62,13 @@ pub(crate) fn mounted_at(path: &Path) -> io::Result<Option<MountLine>> {
 }
 
 /// The absolute path of a mount point without touching what may be mounted on it.
-fn canonical(path: &Path) -> io::Result<PathBuf> {
+pub(crate) fn canonical(path: &Path) -> io::Result<PathBuf> {
     match (path.parent(), path.file_name()) {
         (Some(parent), Some(name)) => {
             let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
             let whole = parent.canonicalize()?.join(name);
-            // A symbolic link is followed; a dead mount is not one, and cannot even be asked.
-            match whole.symlink_metadata() {
-                Ok(m) if m.file_type().is_symlink() => whole.canonicalize(),
-                _ => Ok(whole),
-            }
+            // A symbolic link is followed. Unlike lstat(2), readlink(2) sends no request to a mount that hangs.
+            if whole.read_link().is_ok() { whole.canonicalize() } else { Ok(whole) }
         }
         _ => path.canonicalize(),
     }
@@ -91,7 +88,7 @@ pub(crate) fn statfs_errno(path: &Path) -> i32 {
         let _ = tx.send(errno);
     });
     match asked {
-        Ok(_) => rx.recv_timeout(STAT_MAX).unwrap_or(0),
+        Ok(_) => rx.recv_timeout(STAT_MAX).unwrap_or(libc::ETIMEDOUT),
         Err(_) => 0,
     }
 }
@@ -132,6 +129,7 @@ fn path_error(path: &Path, error: io::Error) -> MountError {
 fn examine(path: &Path) -> Result<(PathBuf, bool), MountError> {
     let io = |error| path_error(path, error);
     let real = canonical(path).map_err(io)?;
+    crate::orphan::abort_if_orphaned(&real);
     if let Some(there) = mounted_at(&real).map_err(io)? {
         // Only FUSE mounts die, and statfs(2) would trigger an automount.
         if there.fs_type.starts_with("fuse") && statfs_errno(&real) == libc::ENOTCONN {

@@ -3,5 +3,6 @@
 mod files;
 mod life;
 mod notify;
+mod orphan;
 mod rig;
 mod vfs;

@@ -14,7 +14,7 @@ const LONG: Duration = Duration::from_secs(3600);
 
 /// One file `f` whose size and content are a number that others change behind the kernel's back.
 #[derive(Default)]
-struct One {
+pub struct One {
     value: AtomicU64,
     lookups: AtomicU64,
     getattrs: AtomicU64,
