@@ -21,6 +21,8 @@ use tokio::time::Instant;
 const WINDOW_BYTES: u64 = 8 << 20;
 /// A job reads and writes in turn, so a device needs several of them even if their shards are large.
 const WINDOW_SHARDS: u64 = 4;
+/// A hard disk serves this many full shards in 350 ms, well before a decode asks further sources.
+const WINDOW_SHARDS_MAX: u64 = 12;
 /// A small shard still costs a seek.
 const SHARD_BYTES_MIN: u64 = 256 << 10;
 /// A larger stripe counts with this size. Its node holds it only while it decodes, within a limit of its own, and the job then waits for
@@ -52,6 +54,20 @@ pub(crate) struct Work {
     pub shard_bytes: u64,
     /// The data bytes that it has in memory.
     pub bytes: u64,
+}
+
+impl Work {
+    /// The window of one of its OSDs. `device` is `None` if the job does not yield to clients.
+    ///
+    /// A job keeps its place until all its sources have crossed one link and the result is durable. The wider it is, the smaller the part
+    /// of that time in which one device works for it: an eighth at 16+4. Wide jobs therefore get more places, unless clients need the device.
+    fn window_bytes(&self, device: Option<&Device>) -> u64 {
+        let by_width = (self.osds.len() as u64 * 2 / 3).clamp(WINDOW_SHARDS, WINDOW_SHARDS_MAX);
+        let shards = if device.is_some_and(|device| device.duty < 1.0) { WINDOW_SHARDS } else { by_width };
+        let window = WINDOW_BYTES.max(shards * self.shard_bytes);
+        // The smaller window also leaves urgent jobs a way past the others.
+        if device.is_some_and(|device| device.load > 0.0) { window / 2 } else { window }
+    }
 }
 
 pub(crate) struct Pace {
@@ -226,16 +242,13 @@ impl State {
             return false;
         }
         for osd in &waiter.work.osds {
-            let mut window = WINDOW_BYTES.max(WINDOW_SHARDS * waiter.work.shard_bytes);
-            // The smaller window also leaves urgent jobs a way past the others.
+            let mut window = waiter.work.window_bytes(None);
             if yields && let Some(device) = self.sites.get(osd).and_then(|site| self.devices.get_mut(site)) {
                 if !device.is_open(now) {
                     waiter.has_yielded = true;
                     return false;
                 }
-                if device.load > 0.0 {
-                    window /= 2;
-                }
+                window = waiter.work.window_bytes(Some(&*device));
             }
             if self.windows.get(osd).is_some_and(|bytes| *bytes >= window) || (yields && self.reserved.contains(osd)) {
                 return false;
@@ -256,5 +269,23 @@ impl Drop for Turn {
         }
         state.bytes -= self.work.bytes;
         self.pace.dispatch(state, now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wide_jobs_get_a_larger_window_unless_clients_need_the_device() {
+        let shards = |width: u16, load: f64, duty: f64| {
+            let work = Work { priority: Priority::Normal, osds: (0..width).map(OsdId).collect(), shard_bytes: 4 << 20, bytes: 0 };
+            let mut device = Device::new(Instant::now());
+            (device.load, device.duty) = (load, duty);
+            work.window_bytes(Some(&device)).div_ceil(work.shard_bytes)
+        };
+        assert_eq!([5, 17, 37].map(|width| shards(width, 0.0, 1.0)), [4, 11, 12]);
+        assert_eq!([5, 17, 37].map(|width| shards(width, 0.05, 1.0)), [2, 6, 6]);
+        assert_eq!([5, 17, 37].map(|width| shards(width, 1.0, 0.3)), [2, 2, 2]);
     }
 }
