@@ -28,7 +28,8 @@ const SHARD_BYTES_MIN: u64 = 256 << 10;
 /// A larger stripe counts with this size. Its node holds it only while it decodes, within a limit of its own, and the job then waits for
 /// a write, a flush, a read and a commit. Two jobs of 64 MiB per host would leave the network idle.
 const COUNTED_BYTES_MAX: u64 = 16 << 20;
-/// After this wait, the first job in line keeps later ones off its OSDs. Otherwise narrow jobs could starve a wide one.
+/// A job that has been first in line for this long keeps later ones off its OSDs. Otherwise narrow jobs could starve a wide one.
+/// Its time further back does not count, because every job of a long rebuild waits longer than this.
 const RESERVE_AFTER: Duration = Duration::from_secs(10);
 /// The longest pause of a scan.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
@@ -93,7 +94,8 @@ struct State {
 
 struct Waiter {
     work: Work,
-    since: Instant,
+    /// When it became the first in line.
+    first_since: Option<Instant>,
     /// A device has had no credit for it.
     has_yielded: bool,
     start: oneshot::Sender<Turn>,
@@ -133,7 +135,7 @@ impl Pace {
         let (start, mut started) = oneshot::channel();
         {
             let (mut state, now) = (self.state.lock(), Instant::now());
-            let mut waiter = Waiter { work, since: now, has_yielded: false, start };
+            let mut waiter = Waiter { work, first_since: None, has_yielded: false, start };
             if state.may_start(&mut waiter, now) {
                 return self.start(&mut state, waiter.work, now);
             }
@@ -177,7 +179,7 @@ impl Pace {
     fn dispatch(self: &Arc<Self>, mut state: MutexGuard<'_, State>, now: Instant) {
         let (mut waiting, mut started) = (std::mem::take(&mut state.waiting), Vec::new());
         state.reserved.clear();
-        let mut ready = Vec::new();
+        let (mut ready, mut is_first) = (Vec::new(), true);
         for (place, waiter) in &mut waiting {
             if state.is_full() {
                 break;
@@ -186,8 +188,11 @@ impl Pace {
             } else if state.may_start(waiter, now) {
                 let work = Work { osds: std::mem::take(&mut waiter.work.osds), ..waiter.work };
                 ready.push((*place, Some(self.start(&mut state, work, now))));
-            } else if state.reserved.is_empty() && now - waiter.since >= RESERVE_AFTER {
-                state.reserved.clone_from(&waiter.work.osds);
+            } else if is_first {
+                is_first = false;
+                if now - *waiter.first_since.get_or_insert(now) >= RESERVE_AFTER {
+                    state.reserved.clone_from(&waiter.work.osds);
+                }
             }
         }
         for (place, turn) in ready {
