@@ -55,6 +55,10 @@ impl Health {
         Busy { health: self, bytes }
     }
 
+    pub fn in_flight(&self) -> usize {
+        self.0.lock().in_flight as usize
+    }
+
     pub fn report(&self) -> DeviceHealth {
         let state = self.0.lock();
         let is_recent = state.period_start.is_some_and(|at| at.elapsed() < AGE_MAX);

@@ -14,20 +14,43 @@ use holdfast_objstore_proto::scrub::{ScrubCursor, ScrubStep, Scrubbed};
 use holdfast_objstore_proto::shard::{Result, ShardKey};
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 const MIB_BLOCKS: u32 = (1 << 20) / BLOCK as u32;
-/// A read takes whole records until it has this length. A hard disk that also serves clients pays a seek for each.
-const HARD_DISK_RUN_BLOCKS: u32 = 8 * MIB_BLOCKS;
-const RUN_BLOCKS: u32 = MIB_BLOCKS;
 /// Reading this much dead space takes less time than a seek.
 const GAP_BLOCKS: u32 = MIB_BLOCKS;
-/// The device reads one run while the other is verified.
-const RUNS_IN_FLIGHT: usize = 2;
-/// A step starts no further read beyond any of these limits, or once a client has used the OSD.
-const STEP_TIME: Duration = Duration::from_millis(400);
-const STEP_BLOCKS: u32 = 128 * MIB_BLOCKS;
+/// This bounds the size of a step's answer.
 const STEP_SHARDS: usize = 2048;
+
+/// How a kind of device is read. Each read of a block device is submitted by its own kernel worker, so two that start together can swap.
+struct Limits {
+    /// A read takes whole records until it has this length.
+    run_blocks: u32,
+    runs_in_flight: usize,
+    /// The head start of a read over the next one, for each of its blocks.
+    lead_per_block: Duration,
+    /// A step starts no further read beyond these two limits, or once a client uses the OSD.
+    step_time: Duration,
+    step_blocks: u32,
+}
+
+/// The disk reads one run while the other is verified. It idles between steps, so they take half of a call's first timeout.
+/// The lead allows 512 MB/s, twice the rate of a fast disk.
+const HARD_DISK: Limits = Limits {
+    run_blocks: 8 * MIB_BLOCKS,
+    runs_in_flight: 2,
+    lead_per_block: Duration::from_micros(8),
+    step_time: Duration::from_secs(2),
+    step_blocks: 512 * MIB_BLOCKS,
+};
+/// Such a read ends too soon for a lead, so only one runs at a time. The order still matters, because a virtual disk may hide a hard disk.
+const OTHER_DEVICE: Limits = Limits {
+    run_blocks: MIB_BLOCKS,
+    runs_in_flight: 1,
+    lead_per_block: Duration::ZERO,
+    step_time: Duration::from_millis(400),
+    step_blocks: 128 * MIB_BLOCKS,
+};
 
 /// The unread shards of one segment, by position. It is kept between steps, because finding them searches the index.
 pub(super) struct Remainder {
@@ -66,23 +89,28 @@ impl Inner {
         self.alive()?;
         let ScrubStep::Read(cursor) = step else { return Ok(Scrubbed { suspects: self.known_damage(), ..Scrubbed::default() }) };
         let Some(mut rest) = self.remainder(cursor).await else { return Ok(Scrubbed::default()) };
-        let run_blocks = if self.config.is_hard_disk { HARD_DISK_RUN_BLOCKS } else { RUN_BLOCKS };
+        let limits = if self.config.is_hard_disk { HARD_DISK } else { OTHER_DEVICE };
         let calls = || self.metrics.gets.get() + self.metrics.puts.get();
         let (begun, calls_before) = (Instant::now(), calls());
         let (mut done, mut reads, mut blocks, mut is_over) = (Scrubbed::default(), FuturesOrdered::new(), 0, false);
+        let mut next_start = begun;
         loop {
             while !is_over
-                && reads.len() < RUNS_IN_FLIGHT
-                && let Some(run) = rest.next_run(run_blocks)
+                && reads.len() < limits.runs_in_flight
+                && let Some(run) = rest.next_run(limits.run_blocks)
             {
                 blocks += run.blocks;
-                reads.push_back(self.verify_run(run));
+                let start = next_start.max(Instant::now());
+                next_start = start + limits.lead_per_block * run.blocks;
+                reads.push_back(self.verify_run(run, start));
             }
             let Some(Scrubbed { intact, suspects, .. }) = reads.next().await else { break };
             done.intact.extend(intact);
             done.suspects.extend(suspects);
-            let is_long = begun.elapsed() >= STEP_TIME || blocks >= STEP_BLOCKS || done.intact.len() >= STEP_SHARDS;
-            is_over = is_long || calls() != calls_before || !done.suspects.is_empty();
+            let is_long = begun.elapsed() >= limits.step_time || blocks >= limits.step_blocks || done.intact.len() >= STEP_SHARDS;
+            // A drive that serves the nearest request first may not end a client's call while the scrub continues.
+            let has_clients = calls() != calls_before || self.health.in_flight() > reads.len();
+            is_over |= is_long || has_clients || !done.suspects.is_empty();
         }
         if rest.shards.is_empty() {
             done.next = Some(ScrubCursor { segment: rest.cursor.segment + 1, block: 0, ..rest.cursor });
@@ -118,7 +146,10 @@ impl Inner {
         Some(Remainder { cursor, shards: shards.into() })
     }
 
-    async fn verify_run(&self, run: Run) -> Scrubbed {
+    async fn verify_run(&self, run: Run, start: Instant) -> Scrubbed {
+        if start > Instant::now() {
+            sleep_until(start).await;
+        }
         let turn = self.turn(Direction::Read, run.blocks * BLOCK as u32).await;
         let bytes = self.log.read_run(run.start, run.blocks).await.ok();
         drop(turn);
