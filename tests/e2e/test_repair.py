@@ -233,6 +233,7 @@ def test_bit_rot_is_found_by_a_deep_scrub_and_repaired(work):
         assert " 0 faults" in said, said
         light = run(HOLDFAST, "admin", "scrub", "--data", c.data).stdout
         assert "light scrub:" in light and " 0 faults" in light
+        assert " 0 faults" in run(HOLDFAST, "scrub", "--quick", "--data", c.data).stdout
         # The two others may go now.
         rot(c, 0, 2)
         rot(c, 5, 3)

@@ -91,7 +91,9 @@ fn run(cli: Cli, arguments: &[std::ffi::OsString]) -> anyhow::Result<()> {
         Command::Disk(a) => alone(commands::osd::run(a)),
         Command::Node(a) => alone(commands::cluster::run_for_node(a)),
         Command::Meta(a) => alone(commands::meta::run(a)),
-        Command::Scrub { deep, detach, data } => alone(async { commands::scrub::run(deep, detach, data.connect().await?).await }),
+        Command::Scrub { deep, quick, detach, data } => {
+            alone(async { commands::scrub::run(deep, quick, detach, data.connect().await?).await })
+        }
         Command::Admin(a) => alone(commands::admin::run(a)),
         Command::Csi(a) => alone(commands::csi::run(a)),
         Command::Bench(a) => commands::bench::run(a),

@@ -264,6 +264,11 @@ impl Repair {
         self.shared.scrub.ask(depth);
     }
 
+    /// Begins a light scrub that also reads the header of every shard. It costs a seek per shard, so no schedule starts it.
+    pub fn scrub_headers(&self) {
+        self.shared.scrub.ask_for_headers();
+    }
+
     pub fn rebalance(&self) -> Rebalance {
         let m = &self.shared.metrics;
         Rebalance { moved_shards: m.rebalanced_shards.get(), moved_bytes: m.rebalanced_bytes.get(), ..*self.shared.rebalance.lock() }

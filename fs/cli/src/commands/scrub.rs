@@ -11,10 +11,10 @@ use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
-pub async fn run(deep: bool, detach: bool, mut client: Client) -> anyhow::Result<()> {
+pub async fn run(deep: bool, quick: bool, detach: bool, mut client: Client) -> anyhow::Result<()> {
     let started = client.typed_status().await?;
     let last = |status: &Status| if deep { status.scrub.state.deep.clone() } else { status.scrub.state.light.clone() };
-    client.call(api::StartScrubRequest { deep }).await?;
+    client.call(api::StartScrubRequest { deep, quick }).await?;
     if detach {
         return Ok(());
     }
@@ -27,7 +27,7 @@ pub async fn run(deep: bool, detach: bool, mut client: Client) -> anyhow::Result
             // Below format level 5, a new leader knows nothing of this scrub.
             if started_ns.is_none() || started_ns != running.or(last(&status).map(|done| done.started_ns)) {
                 eprintln!("the leader changed; starting the scrub again");
-                return Box::pin(run(deep, detach, client)).await;
+                return Box::pin(run(deep, quick, detach, client)).await;
             }
             term = status.term;
         }

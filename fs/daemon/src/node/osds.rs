@@ -47,7 +47,11 @@ call!(api::StartScrubRequest, Leader, scrub, |r| Need::Full.setting(if r.deep { 
 async fn scrub(r: api::StartScrubRequest, node: &LocalNode) -> Result<api::Done> {
     let leading = node.mode.leading()?;
     leading.collector.iter().for_each(|collector| collector.sweep_all());
-    leading.repair.scrub(if r.deep { Depth::Deep } else { Depth::Light });
+    match (r.deep, r.quick) {
+        (true, _) => leading.repair.scrub(Depth::Deep),
+        (false, true) => leading.repair.scrub(Depth::Light),
+        (false, false) => leading.repair.scrub_headers(),
+    }
     Ok(api::Done {})
 }
 

@@ -133,7 +133,7 @@ pub async fn scrub_after_damage(node: &LocalNode) {
     loop {
         tokio::time::sleep(WATCH_EVERY).await;
         let restored: usize = node.storage.osds.list().iter().map(|osd| osd.mended()).sum();
-        if restored <= known || node.call(crate::api::StartScrubRequest { deep: true }).await.is_ok() {
+        if restored <= known || node.call(crate::api::StartScrubRequest { deep: true, quick: false }).await.is_ok() {
             known = restored;
         }
     }

@@ -69,6 +69,8 @@ struct State {
     /// By the running or the last scrub, repaired or not.
     found: BTreeMap<StripeId, u64>,
     asked: Option<Depth>,
+    /// The light scrub that was asked for must read every header.
+    wants_headers: bool,
 }
 
 impl Scrub {
@@ -84,13 +86,20 @@ impl Scrub {
         });
         let saved = tokio::sync::Mutex::new(record.clone());
         let found = BTreeMap::from_iter(std::mem::take(&mut record.damaged));
-        let state = Mutex::new(State { record, unrepaired: found.clone(), found, asked: None });
+        let state = Mutex::new(State { record, unrepaired: found.clone(), found, asked: None, wants_headers: false });
         Scrub { clock, file, saved, scan: Mutex::default(), state, request: Notify::new() }
     }
 
     pub fn ask(&self, depth: Depth) {
         let mut state = self.state.lock();
         state.asked = state.asked.max(Some(depth));
+        self.request.notify_one();
+    }
+
+    pub fn ask_for_headers(&self) {
+        let mut state = self.state.lock();
+        state.asked = state.asked.max(Some(Depth::Light));
+        state.wants_headers = true;
         self.request.notify_one();
     }
 
@@ -170,12 +179,14 @@ impl Scrub {
     /// Begins what was asked for or is due. Returns the scrub that runs now, and whether it goes by device.
     pub(super) fn begin(&self, config: &Config, by_device: Option<&[OsdId]>) -> Option<(Running, bool)> {
         let (now, mut state) = (self.clock.wall_ns(), self.state.lock());
-        let State { record, found, asked, .. } = &mut *state;
+        let State { record, found, asked, wants_headers, .. } = &mut *state;
+        // A scrub must check at least as much as the one that it replaces.
+        let reads_headers = std::mem::take(wants_headers) || (record.running.is_some() && !record.is_by_device);
         let wanted = asked.take().or_else(|| due(record, config, now));
         // A deep scrub includes a light one.
         if let Some(depth) = wanted.filter(|wanted| record.running.as_ref().is_none_or(|running| running.depth <= *wanted)) {
             record.running = Some(Running { depth, started_ns: now, after: None, stripes: 0, bytes: 0, faults: 0 });
-            record.is_by_device = by_device.is_some();
+            record.is_by_device = by_device.is_some() && (depth == Depth::Deep || !reads_headers);
             found.clear();
             if depth == Depth::Deep {
                 let verified = |osd| record.passes.iter().find(|pass| pass.osd == osd).map_or(verified_ns(record), |pass| pass.verified_ns);

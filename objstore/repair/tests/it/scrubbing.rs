@@ -22,6 +22,10 @@ async fn started(stripes: u64) -> Rig {
 /// Returns the number of faults.
 async fn scrub(rig: &Rig, depth: Depth) -> u64 {
     rig.repair.scrub(depth);
+    faults_at_the_end(rig).await
+}
+
+async fn faults_at_the_end(rig: &Rig) -> u64 {
     rig.until("scrubbed", || !rig.repair.scrub_status().asked && rig.repair.scrub_status().state.running.is_none()).await;
     rig.repair.scrub_status().state.light.unwrap().faults
 }
@@ -289,4 +293,19 @@ async fn light_checks_continue_during_a_long_deep_scrub() {
     rig.until("found", || rig.repair.metrics().scrub_faults.get() > 0).await;
     let running = rig.repair.scrub_status().state.running.unwrap();
     assert_eq!((running.depth, running.faults), (Depth::Deep, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_scrub_of_the_headers_finds_damage_that_no_index_shows() {
+    let rig = started(4).await;
+    // The damage begins behind the first header.
+    rig.rot(1, 1);
+    assert_eq!(scrub(&rig, Depth::Light).await, 0);
+    rig.repair.scrub_headers();
+    assert!(faults_at_the_end(&rig).await >= 3);
+    rig.settled().await;
+    assert!(rig.repair.progress().repaired_stripes >= 3);
+    let before = device_reads(&rig);
+    scrub(&rig, Depth::Light).await;
+    assert_eq!(device_reads(&rig), before, "the next light scrub reads no header");
 }
