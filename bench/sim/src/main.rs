@@ -23,7 +23,8 @@ usage: holdfast-bench-sim [--multinode] [--seed N] [--trace] | [--from N] [--see
   --for SECONDS   goes on until this much time has passed
   --bug NAME      plants a bug (ack-before-flush, …): a check of the checkers
   --petabyte      runs one part of the model of 1 PiB, and prints JSON: `startup` of SIZE disks, or
-                  `scrub`, `rebuild` or `rebuild-beside-slow-disk` with a sample of SIZE stripes
+                  `scrub`, `rebuild` or `rebuild-beside-slow-disk` with a sample of SIZE stripes;
+                  `small-scrub` and `small-rebuild` use eight disks at 4+2
 
 example: cargo run -p holdfast-bench-sim -- --seed 123 --trace
 ";
@@ -86,6 +87,8 @@ fn petabyte(args: &[String]) -> ExitCode {
         (Some("scrub"), Some(sample @ 1..), 2) => model.scrub(sample),
         (Some("rebuild"), Some(sample @ 1..), 2) => model.rebuild(sample, None),
         (Some("rebuild-beside-slow-disk"), Some(sample @ 1..), 2) => model.rebuild(sample, Some(OsdId(40))),
+        (Some("small-scrub"), Some(stripes @ 1..), 2) => Model { stripes, ..Model::SMALL_CLUSTER }.scrub(stripes),
+        (Some("small-rebuild"), Some(stripes @ 1..), 2) => Model { stripes, ..Model::SMALL_CLUSTER }.rebuild(stripes, None),
         _ => Err(anyhow::anyhow!("--petabyte needs a part and its size\n\n{HELP}")),
     };
     match figures {

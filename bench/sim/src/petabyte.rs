@@ -38,6 +38,8 @@ pub struct Model {
 
 impl Model {
     pub const PETABYTE: Model = Model { hosts: 8, disks_per_host: 12, code: Code::new(16, 4), stripes: 1 << 24 };
+    /// The cluster that bench/harness/jobs/small_cluster.py runs with real processes.
+    pub const SMALL_CLUSTER: Model = Model { disks_per_host: 1, code: Code::new(4, 2), ..Model::PETABYTE };
 
     /// Opens the first `disks` disks together. The memory figures are those of the whole process, so run this first.
     pub fn startup(self, disks: u16) -> anyhow::Result<Figures> {
