@@ -166,3 +166,22 @@ def test_a_networked_target_is_recovered_as_the_first_node_of_a_cluster(site, lo
     cli(new, "meta", "confirm")
     source.replicate(new)
     assert contents(new.restart()) == source.states[-1]
+
+
+@pytest.mark.full
+def test_a_promotion_and_later_writes_are_recovered(site):
+    key = ["--store-key-file", key_file(site.work)]
+    first = site.process(*key, mount=False).start()
+    source = Source(site, first)
+    source.replicate(first)
+    assert "every minute" in json.loads(cli(first, "replica", "promote", "copy", "--json"))["warnings"][0]
+    lose(first, source)
+
+    second = site.process(*key, "--recover", name="second", mount=False).start()
+    cli(second, "meta", "confirm")
+    written = {"telltale": os.urandom(300_000), "later": b"small"}
+    for name, body in written.items():
+        second.s3().put_object(Bucket="copy", Key=name, Body=body)
+    second.stop()
+    shutil.rmtree(second.data)
+    assert contents(site.process(*key, "--recover", name="third", mount=False).start()) == source.states[-1] | written

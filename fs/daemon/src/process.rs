@@ -275,6 +275,7 @@ impl Process {
             steps.push(mount.stop().await);
         }
         cache::drain(&node.mode.objects()).await;
+        recovery::store_last_root(&node).await;
 
         // 5. Stop the background work, close the metadata, then the OSDs. Nothing is left to write, so no hung OSD is worth waiting for.
         let osds = node.storage.osds.clone();

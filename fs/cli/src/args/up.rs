@@ -58,7 +58,7 @@ pub struct Up {
     /// Start without a metadata quorum, or from a stale copy of the metadata. Changes that it missed are permanently lost
     #[arg(long)]
     pub accept_stale: bool,
-    /// Rebuild a lost cluster in an empty directory from --store alone, as of the last round of its replicas. Stop the old process first
+    /// Rebuild a lost cluster in an empty directory from --store alone, as of the last copy of metadata there. Stop the old process first
     #[arg(long, requires = "store")]
     pub recover: bool,
     /// Serve a status page, /metrics, /healthz and /readyz over plain HTTP, without authentication. A port alone listens on 127.0.0.1

@@ -1,8 +1,9 @@
 //! `up --recover`: turns an empty directory into that of a single process, from the newest recovery root. An ordinary startup follows.
 //!
-//! It writes nothing to the store. The directory counts as half formatted until it is complete.
+//! A recovery writes nothing to the store. The directory counts as half formatted until it is complete.
 
 use super::startup;
+use crate::node::LocalNode;
 use crate::settings::{Options, secrets};
 use crate::storage::recovery::{Objects, Secrets};
 use crate::storage::{self, files, format, offline, sealing, store};
@@ -18,6 +19,10 @@ use holdfast_objstore_client::external::External;
 use holdfast_objstore_host::layout::{self, Layout};
 use holdfast_objstore_host::{pattern, room};
 use std::sync::Arc;
+use std::time::Duration;
+
+/// An unreachable store delays a shutdown by this much. The local metadata is complete without the root.
+const LAST_ROOT_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(super) struct Plan {
     layout: Layout,
@@ -68,7 +73,7 @@ impl Plan {
     /// Returns the lines that tell the operator what happened. Blocks.
     pub fn run(self) -> anyhow::Result<Vec<String>> {
         tracing::info!("recovering {}", self.describe());
-        let mut report = vec![format!("recovered {}", self.describe())];
+        let mut report = vec![format!("recovered {}; later changes are lost", self.describe())];
         let (Plan { mut layout, objects, root }, disk) = (self, RealDisk::new());
         let Secrets { keys, sealing } = if root.secrets.is_empty() {
             report.push("the store is not encrypted, so it has no secrets: create the S3 keys again".into());
@@ -98,6 +103,21 @@ impl Plan {
         report.push(format!("unreferenced data is kept until you run `holdfast meta confirm --data {}`", home.display()));
         Ok(report)
     }
+}
+
+/// Renews the recovery root at a graceful shutdown, after the frontends have drained.
+pub(super) async fn store_last_root(node: &LocalNode) {
+    if node.storage.layout.backends.store.is_none() || node.mode.leading().is_err() {
+        return;
+    }
+    let renewal = node.with_service(|service| async move { service.renew_recovery_root().await });
+    let why = match tokio::time::timeout(LAST_ROOT_TIMEOUT, renewal).await {
+        Ok(Ok(Ok(()))) => return,
+        Ok(Ok(Err(error))) => error.to_string(),
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => "the store has not answered in time".into(),
+    };
+    tracing::warn!("the last changes of the metadata were not copied to the store: {why}");
 }
 
 fn newest(objects: &Objects) -> anyhow::Result<Option<ImageId>> {

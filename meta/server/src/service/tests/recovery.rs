@@ -3,16 +3,19 @@
 use super::rig::*;
 use crate::image::{ImageId, RecoveryRoot, RecoveryStore};
 use crate::testing::seeds;
-use crate::{Config, Deps, Service, StripeUse, format};
+use crate::{Config, Deps, Service, Source, Sources, StripeUse, format};
 use holdfast_meta_core::read;
 use holdfast_meta_log::{Blocking, raft};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
 use holdfast_objstore_base::sim::{Rng, SimDisk};
+use holdfast_objstore_proto::replication::{PointId, ReplicaConfig};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
 
 const CLUSTER: [u8; 16] = [9; 16];
 const DIR: &str = "meta";
@@ -148,4 +151,38 @@ async fn a_root_uploads_what_changed_and_a_replaced_process_deletes_nothing() {
     assert!(service.core.publish_recovery_root().await.is_err());
     assert!(names[0].ends_with("notes") && names.iter().all(|name| store.objects.lock().contains_key(name)));
     assert!(store.newest().await == newest);
+}
+
+struct NoSources;
+
+impl Sources for NoSources {
+    fn connect<'a>(&'a self, _: &'a ReplicaConfig) -> BoxFuture<'a, Result<Arc<dyn Source>, String>> {
+        Box::pin(std::future::pending())
+    }
+    fn new_point(&self) -> PointId {
+        PointId(1, 1)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_root_is_renewed_without_rounds_and_a_failure_is_in_the_status() {
+    let store = Arc::new(Store::default());
+    let (_, service) = create(&store).await;
+    service.renew_recovery_root().await.unwrap();
+    assert!(store.objects.lock().is_empty(), "a cluster without replicas copies no metadata");
+    service.core.publish_recovery_root().await.unwrap();
+    let client = Client::gateway(&service).await;
+    let file = client.file(home(&client).await, "later").await;
+    let stripe = client.write(file, 7).await.id;
+    service.replicate_from(Arc::new(NoSources));
+    for is_down in [true, false] {
+        *store.steps_left.lock() = is_down.then_some(0);
+        sleep(Duration::from_secs(80)).await;
+        assert_eq!(service.status().notes.iter().any(|note| note.contains("--recover")), is_down);
+    }
+    // Only the hold of the renewed root keeps the stripe now.
+    Client::gateway(&service).await.write(file, 8).await;
+    assert!(matches!(service.stripe_uses(&[stripe]).unwrap()[..], [StripeUse::Stored(_)]));
+    let (_, recovered) = recover(&store).await;
+    assert_eq!(recovered.read(|kv| read::getattr(kv, file)).unwrap().unwrap().size, 7);
 }

@@ -1,6 +1,7 @@
 //! The recovery root: a copy of the metadata in the S3 store, from which `up --recover` starts.
 //!
 //! A hold keeps a root's file data from before its rows are captured until the root is deleted. The newest two roots stay.
+//! A round writes the first root. From then on the leader renews it, because a promoted replica changes without rounds.
 //! Images are not stripes: the recovered metadata could not know those, and would collect the objects that it came from.
 
 use super::super::core::{Core, state_error};
@@ -13,6 +14,7 @@ use holdfast_meta_core::{format_level, incarnation};
 use holdfast_meta_log::Blocking;
 use holdfast_objstore_proto::meta::{Command, HoldChange, MetaError, MetaResult};
 use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 /// A chain starts anew at this length, so that one page of a listing usually has all objects.
 const IMAGES_MAX: usize = 512;
@@ -20,6 +22,12 @@ const IMAGES_MAX: usize = 512;
 const CHANGED_BYTES_MIN: u64 = 1 << 20;
 /// What `meta holds` shows in place of a file.
 const LABEL: &str = "(recovery root in the store)";
+/// The age at which a root is renewed. Each renewal costs a checkpoint and about eight requests.
+const RENEWAL: Duration = Duration::from_secs(60);
+/// The pause after a slow renewal, as a multiple of its duration, and its upper limit. The limit matters after an outage of the store.
+const PAUSE_FACTOR: u32 = 4;
+const PAUSE_MAX: Duration = Duration::from_secs(900);
+const OUTDATED: &str = "`up --recover` would lose recent changes";
 
 /// The roots of this term. Each term starts with an image of all rows.
 #[derive(Default)]
@@ -27,9 +35,50 @@ pub(crate) struct Chain {
     newest: Option<RecoveryRoot>,
     /// The store has acknowledged `newest`, and older roots are deleted.
     is_settled: bool,
+    uploaded: Option<Instant>,
+}
+
+impl crate::Service {
+    /// Brings the recovery root up to date, if the cluster has one. It is cancel-safe.
+    pub async fn renew_recovery_root(&self) -> MetaResult<()> {
+        self.core.renew_recovery_root().await
+    }
+}
+
+/// Returns only if there is no S3 store. The status has a warning while renewals fail.
+pub(super) async fn renew_regularly(core: &Core) {
+    if core.config.recovery_store.is_none() {
+        return;
+    }
+    let mut pause = RENEWAL;
+    loop {
+        sleep(pause).await;
+        let age = core.work.recovery_chain.lock().await.uploaded.map_or(RENEWAL, |at| at.elapsed());
+        let started = Instant::now();
+        let outcome = if age < RENEWAL { Ok(()) } else { core.renew_recovery_root().await };
+        pause = if age < RENEWAL { RENEWAL.saturating_sub(age) } else { (started.elapsed() * PAUSE_FACTOR).clamp(RENEWAL, PAUSE_MAX) };
+        core.notes.lock().retain(|note| !note.starts_with(OUTDATED));
+        if let Err(error) = outcome {
+            let note = format!("{OUTDATED}: {error}");
+            tracing::warn!("{note}");
+            core.notes.lock().push(note);
+        }
+    }
 }
 
 impl Core {
+    /// An operator ends the renewals by releasing the holds of the roots.
+    pub(super) async fn renew_recovery_root(&self) -> MetaResult<()> {
+        if self.config.recovery_store.is_none() || self.recovery_holds()?.is_empty() {
+            return Ok(());
+        }
+        // Restored metadata may be older than the roots that it would replace.
+        if self.is_unconfirmed()? {
+            return Err(store_error("the metadata awaits `holdfast meta confirm`"));
+        }
+        self.publish_recovery_root().await
+    }
+
     /// Returns once the S3 store and its key alone can recover every command that was applied before the call.
     /// It returns at once without an S3 store. It is cancel-safe, and may be repeated after an error.
     ///
@@ -42,7 +91,7 @@ impl Core {
         self.release_recovery_holds(|hold| !hold.is_complete).await?;
         let root = self.upload_image(store, chain.newest.as_ref()).await?;
         self.state.recovery_cover().taken(root.id.applied);
-        *chain = Chain { newest: Some(root), is_settled: false };
+        *chain = Chain { newest: Some(root), is_settled: false, uploaded: Some(Instant::now()) };
         self.settle_root(store, &mut chain).await
     }
 
@@ -126,15 +175,25 @@ impl Core {
     }
 
     async fn release_recovery_holds(&self, is_unused: impl Fn(&BackupHold) -> bool) -> MetaResult<()> {
-        for hold in self.view_applied(|kv| hold::holds(kv).map(Ok))? {
-            if hold.is_for_recovery() && !hold.is_released && is_unused(&hold) {
-                // A backup with a `--keep` of centuries also has no end.
-                if self.view_applied(|kv| hold::file_of(kv, hold.id).map(Ok))?.map_or(!hold.is_complete, |file| file == LABEL) {
-                    self.protect(Command::Hold(HoldChange::Release { id: hold.id })).await?;
-                }
+        for hold in self.recovery_holds()? {
+            if is_unused(&hold) {
+                self.protect(Command::Hold(HoldChange::Release { id: hold.id })).await?;
             }
         }
         Ok(())
+    }
+
+    fn recovery_holds(&self) -> MetaResult<Vec<BackupHold>> {
+        self.view_applied(|kv| {
+            let mut found = Vec::new();
+            for hold in hold::holds(kv)?.into_iter().filter(|hold| hold.is_for_recovery() && !hold.is_released) {
+                // A backup with a `--keep` of centuries also has no end.
+                if hold::file_of(kv, hold.id)?.map_or(!hold.is_complete, |file| file == LABEL) {
+                    found.push(hold);
+                }
+            }
+            Ok(Ok(found))
+        })
     }
 }
 

@@ -123,7 +123,8 @@ fn sentence(error: MetaError) -> String {
 }
 
 impl crate::Service {
-    /// Starts the worker that pulls into replicas, and frees the pins of revoked tokens. Only the first call has an effect.
+    /// Starts the worker that pulls into replicas, frees the pins of revoked tokens and renews the recovery root.
+    /// Only the first call has an effect.
     pub fn replicate_from(&self, sources: Arc<dyn Sources>) {
         if self.core.work.replication.sources.set(sources).is_ok() {
             self.core.work.workers.replicator.spawn(&self.core.runtime, exec::background(run(self.core.clone())));
@@ -185,7 +186,7 @@ async fn run(core: Arc<Core>) {
             }
         }
     };
-    work.or_stop(futures::future::join(dispatch, upkeep)).await;
+    work.or_stop(futures::future::join3(dispatch, upkeep, super::recovery_root::renew_regularly(&core))).await;
 }
 
 /// The replica that has waited longest comes first.

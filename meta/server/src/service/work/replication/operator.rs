@@ -15,6 +15,9 @@ use holdfast_objstore_proto::replication::{BucketSettings, ReplicaConfig, Replic
 use std::sync::Arc;
 use std::time::Duration;
 
+/// A promotion waits this long for its recovery root. The regular renewal then takes over.
+const ROOT_TIMEOUT: Duration = Duration::from_secs(20);
+
 #[derive(Debug, Clone)]
 pub struct ReplicaStatus {
     pub bucket: Name,
@@ -53,6 +56,19 @@ impl Drop for Waiting<'_> {
 impl Core {
     pub(super) async fn connect_source(&self, config: &ReplicaConfig) -> MetaResult<Arc<dyn Source>> {
         self.work.replication.sources()?.connect(config).await.or_else(|why| stopped(format!("cannot reach the source: {why}")))
+    }
+
+    /// Writes a recovery root, and returns what the operator must know about it. `None` without an S3 store.
+    async fn store_promotion(&self) -> Option<String> {
+        self.config.recovery_store.as_ref()?;
+        // The promotion may have interrupted the first round before its root.
+        let storing = async { if self.is_unconfirmed()? { self.renew_recovery_root().await } else { self.publish_recovery_root().await } };
+        let why = match tokio::time::timeout(ROOT_TIMEOUT, storing).await {
+            Ok(Ok(())) => return Some("the metadata is copied to the store every minute; `up --recover` loses later changes".into()),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "the upload takes longer".into(),
+        };
+        Some(format!("`up --recover` would lose this promotion and later changes until the metadata is copied to the store: {why}"))
     }
 
     /// Ends the replica's turn first. The next one starts at once, so any failure in the status is newer than `work`.
@@ -123,11 +139,7 @@ impl Service {
             };
             promotion.warnings.push(format!("the quota of /{} was not set: {why}", String::from_utf8_lossy(&path)));
         }
-        if self.core.config.recovery_store.is_some() {
-            promotion
-                .warnings
-                .push("`up --recover` will not restore changes made from now on; back up the metadata with --meta-backup-dir".into());
-        }
+        promotion.warnings.extend(self.core.store_promotion().await);
         Ok(promotion)
     }
 
