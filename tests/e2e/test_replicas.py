@@ -235,6 +235,24 @@ def test_tokens_refusals_and_monitoring(site, a, b):
 
 
 @pytest.mark.full
+@pytest.mark.parametrize("how", ["recreated", "renamed"])
+def test_a_token_does_not_cover_another_bucket_that_takes_the_name(site, a, b, how):
+    for bucket in ["work", "other"]:
+        cli(a, "bucket", "create", bucket)
+        a.s3().put_object(Bucket=bucket, Key=bucket, Body=b"1")
+    follow(site, a, b, bucket="work")
+    point, before = replica(b, "sync")["point"], objects(b.s3(), "copy")
+    cli(a, "bucket", "delete", "work", "--recursive", "--yes")
+    cli(a, "bucket", *(["create"] if how == "recreated" else ["rename", "other"]), "work")
+    assert "an earlier bucket named work" in refusal(b, "replica", "sync", "copy", "--resync")
+    assert objects(b.s3(), "copy") == before
+    cli(b, "replica", "set", "copy", "--token-file", site.token(a, "create", "new", "--replica", "--bucket", "work"))
+    replica(b, "sync")
+    cli(b, "bucket", "clone", "copy", "earlier", "--snapshot", point)
+    assert list(objects(b.s3(), "copy")) == ([] if how == "recreated" else ["other"]) and objects(b.s3(), "earlier") == before
+
+
+@pytest.mark.full
 def test_a_restored_source_stops_the_replica_until_a_resync(site, a, b):
     a.s3().put_object(Bucket="home", Key="old", Body=os.urandom(MIB))
     follow(site, a, b)

@@ -52,7 +52,8 @@ impl Source for Link {
         Box::pin(async move {
             sleep(Duration::from_millis(200)).await;
             let leader = self.leader.lock().upgrade().ok_or("no leader")?;
-            let reply = timeout(CALL_TIMEOUT, leader.serve_replica(World::CLIENT_TOKEN.0, &name(world::SHARED), &request)).await;
+            let bucket = leader.bucket(&name(world::SHARED)).map_err(|error| error.to_string())?;
+            let reply = timeout(CALL_TIMEOUT, leader.serve_replica(World::CLIENT_TOKEN.0, &bucket, &request)).await;
             reply.map_err(|_| "no answer")?.map(Bytes::from).map_err(|error| error.to_string())
         })
     }

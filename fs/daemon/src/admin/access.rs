@@ -15,6 +15,7 @@
 use crate::api::{self, Error, Kind, Rpc};
 use crate::node::call::Need;
 use holdfast_objstore_proto::cluster::{AdminRights, ClusterMap, TokenId};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::net::unix::UCred;
@@ -30,8 +31,8 @@ pub struct TokenHolder {
     pub name: String,
     pub rights: AdminRights,
     pub is_mounts_only: bool,
-    /// The buckets of a replica token, which allows nothing else.
-    pub replicated: Option<Vec<String>>,
+    /// The buckets of a replica token, which allows nothing else. The leader compares their ids.
+    pub replicated: Option<BTreeMap<String, u32>>,
     pub address: IpAddr,
     /// At least as new as the check of the token. For a revocation, its scopes have the present names of their buckets.
     pub map: Arc<ClusterMap>,
@@ -65,7 +66,7 @@ impl Caller {
 impl TokenHolder {
     fn check(&self, need: &Need) -> Result<(), String> {
         match need {
-            Need::Replicate(bucket) if self.replicated.as_ref().is_some_and(|buckets| buckets.contains(bucket)) => Ok(()),
+            Need::Replicate(bucket) if self.replicated.as_ref().is_some_and(|buckets| buckets.contains_key(bucket)) => Ok(()),
             Need::Replicate(bucket) => {
                 Err(format!("permission denied: this needs a token from `holdfast token create --replica --bucket {bucket}`"))
             }

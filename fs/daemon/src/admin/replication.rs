@@ -99,7 +99,9 @@ impl Source for Connection {
 call!(api::ReplicateRequest, Process, replicate, |r| Need::Replicate(r.bucket.clone()).reading());
 async fn replicate(r: api::ReplicateRequest, process: &Process) -> Result<api::ReplicateReply> {
     let Caller::Token(holder) = &process.caller else { return Err(Kind::Denied.because("replication needs a replica token")) };
-    let (node, request) = (&process.cluster()?.node, ServeReplica { token: holder.id.0, bucket: r.bucket, message: r.message.into() });
+    let allowed = holder.replicated.as_ref().and_then(|ids| ids.get(&r.bucket)).copied();
+    let request = ServeReplica { token: holder.id.0, bucket: r.bucket, allowed, message: r.message.into() };
+    let node = &process.cluster()?.node;
     // Forwarding copies the data twice, even to this node.
     if node.mode.leading().is_ok() { Metadata::run_on(node, request).await } else { node.call(request).await }
 }

@@ -191,9 +191,13 @@ async fn list(_: api::ListReplicasRequest, service: &Service) -> Result<api::Lis
     Ok(api::ListReplicasReply { replicas: service.replica_statuses()?.into_iter().map(describe).collect(), pins })
 }
 
-internal_call!(ServeReplica { token: u64, bucket: String, message: Bytes } => protobuf api::ReplicateReply, Metadata, serve);
+internal_call!(ServeReplica { token: u64, bucket: String, allowed: Option<u32>, message: Bytes } => protobuf api::ReplicateReply, Metadata, serve);
 async fn serve(r: ServeReplica, service: &Service) -> Result<api::ReplicateReply> {
-    let message = service.serve_replica(r.token, &name(&r.bucket), &r.message).await.map_err(about(service, &r.bucket))?;
+    let bucket = service.bucket(&name(&r.bucket)).map_err(about(service, &r.bucket))?;
+    if r.allowed != Some(bucket.id.0) {
+        return Err(Kind::Denied.because(format!("permission denied: the token is for an earlier bucket named {}", r.bucket)));
+    }
+    let message = service.serve_replica(r.token, &bucket, &r.message).await.map_err(about(service, &r.bucket))?;
     Ok(api::ReplicateReply { message: message.into() })
 }
 

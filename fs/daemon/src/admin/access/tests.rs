@@ -152,7 +152,7 @@ fn a_name_cannot_forge_a_line_of_the_audit_log() {
 #[test]
 fn a_replica_token_only_replicates_its_buckets() {
     let Caller::Token(token) = holder(None, true) else { unreachable!() };
-    let caller = Caller::Token(TokenHolder { replicated: Some(vec!["web-a".into()]), ..token });
+    let caller = Caller::Token(TokenHolder { replicated: Some([("web-a".to_owned(), 1)].into()), ..token });
     assert_eq!(Vec::from_iter(methods_where(|policy| caller.check(&policy.need).is_ok())), ["Replicate"]);
     assert!(!allows(&caller, api::ReplicateRequest { bucket: "web-ab".into(), message: Vec::new() }));
 }

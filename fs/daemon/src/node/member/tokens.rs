@@ -3,7 +3,7 @@
 use super::Member;
 use crate::api::{self, Result};
 use crate::node::LocalNode;
-use crate::node::buckets::{DescribeBucket, ListBucketNames};
+use crate::node::buckets::ListBucketNames;
 use crate::node::call::{AnyNode, Need, Policy, call};
 use crate::node::s3_settings::require_level_5;
 use holdfast_fs_node::{Condition, NewScopedToken, To, verify_admin};
@@ -15,7 +15,7 @@ use holdfast_objstore_proto::cluster::{self, AdminRights, ClusterMap, TokenEntry
 use holdfast_objstore_proto::csi::is_mount_token_name;
 use holdfast_objstore_proto::scope::SCOPE_BUCKETS_MAX;
 use holdfast_objstore_rpc::token::{Kind, Secret, Token};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -91,10 +91,22 @@ async fn create_for_replica(r: api::CreateReplicaTokenRequest, node: &LocalNode)
     api::require((1..=SCOPE_BUCKETS_MAX).contains(&r.buckets.len()), "a replica token names 1 to 64 buckets")?;
     member.node.report().await?;
     require_level_5(member.node.client().level().get())?;
-    for name in r.buckets.clone() {
-        node.call(DescribeBucket { name }).await?;
+    let existing: Vec<(u32, String)> = member.forward(To::Leader, ListBucketNames {}).await?;
+    let mut buckets = Vec::new();
+    for name in &r.buckets {
+        // The cluster's own buckets start with a dot.
+        let Some((id, _)) = existing.iter().find(|(_, known)| known == name && !name.starts_with('.')) else {
+            return Err(api::Kind::NotFound.because(format!("there is no bucket {name}")));
+        };
+        buckets.push(format!("{name}#{id}"));
     }
-    member.create_token(TokenKind::Replica(r.buckets), r.name, lifetime(r.lifetime_ms)?).await
+    member.create_token(TokenKind::Replica(buckets), r.name, lifetime(r.lifetime_ms)?).await
+}
+
+/// A replica token stores each bucket as `NAME#ID`, so that it does not cover another bucket that takes the name.
+pub(crate) fn replicated_ids(stored: &[String]) -> BTreeMap<String, u32> {
+    let parts = stored.iter().filter_map(|bucket| bucket.rsplit_once('#'));
+    parts.filter_map(|(name, id)| Some((name.to_owned(), id.parse().ok()?))).collect()
 }
 
 /// A client token that is scoped even if it has no limits.
@@ -213,7 +225,8 @@ pub(crate) fn describe_scope(token: &TokenEntry) -> Option<api::Scope> {
             Some(api::Scope { buckets, read_only: scope.read_only, summary: scope.to_string(), ..Default::default() })
         }
         TokenKind::Replica(buckets) => {
-            Some(api::Scope { read_only: true, summary: format!("replica:{}", buckets.join(",")), ..Default::default() })
+            let names = Vec::from_iter(replicated_ids(buckets).into_keys());
+            Some(api::Scope { read_only: true, summary: format!("replica:{}", names.join(",")), ..Default::default() })
         }
         TokenKind::Admin(rights) | TokenKind::MountsOnly(rights) => {
             let mounts_only = token.is_mounts_only().then_some(true);

@@ -78,7 +78,9 @@ impl Network {
 impl Source for Network {
     fn call(&self, request: Vec<u8>) -> BoxFuture<'_, Result<Bytes, String>> {
         Box::pin(async move {
-            let reply: Bytes = self.travel().await?.serve_replica(1, &n("home"), &request).await.map_err(|e| e.to_string())?.into();
+            let source = self.travel().await?;
+            let bucket = source.bucket(&n("home")).map_err(|e| e.to_string())?;
+            let reply: Bytes = source.serve_replica(1, &bucket, &request).await.map_err(|e| e.to_string())?.into();
             self.0.lock().bytes += (request.len() + reply.len()) as u64;
             self.travel().await?;
             let mut link = self.0.lock();

@@ -22,11 +22,11 @@ pub(super) const BASES_MAX: usize = 256;
 
 impl Service {
     /// Answers one request of a target. The caller has checked that `token` may replicate the bucket.
-    pub async fn serve_replica(&self, token: u64, bucket: &Name, request: &[u8]) -> MetaResult<Vec<u8>> {
-        let (core, bucket, mut data) = (&self.core, self.core.bucket(bucket)?, Vec::new());
+    pub async fn serve_replica(&self, token: u64, bucket: &Bucket, request: &[u8]) -> MetaResult<Vec<u8>> {
+        let (core, mut data) = (&self.core, Vec::new());
         let reply = match Request::decode(request)? {
             Request::Describe => Reply::Described(bucket.shape),
-            Request::Begin(begin) => self.offer(token, &bucket, begin).await?,
+            Request::Begin(begin) => self.offer(token, bucket, begin).await?,
             Request::Changes(points, cursor) => match pinned(core, bucket.id, token, points)? {
                 Some(comparison) => Reply::Changes(core.view(|kv| comparison.page(kv, &cursor))?),
                 None => Reply::UnknownPoint,
