@@ -20,8 +20,8 @@ pub use excess::excess;
 pub use files::{local_inode, was_received_in};
 pub(crate) use guard::{check_command, check_writable, readable};
 pub use points::{Pins, Point, Role, all_pins, expired, find_point, newest_points, pins, point, point_expiry, transient_points};
-pub(crate) use replica::bucket_deleted;
 pub use replica::{Replica, Summary, check_config, own_settings, received_settings, replica, replicas};
+pub(crate) use replica::{bucket_deleted, point_allowance};
 pub use round::{Goal, Round, Stage, Traffic, round};
 pub use survey::{SurveyItem, survey};
 
@@ -82,7 +82,7 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, bucket: BucketId, change: &Replicati
         C::Attach { config, point, attributes } => replica::attach(tx, ctx, bucket, config, *point, attributes),
         C::Demote { config, point, settings } => replica::demote(tx, ctx, bucket, config, *point, settings),
         C::Configure(config) => {
-            check_config(config)?;
+            replica::check_capacity(tx, bucket, config)?;
             replica::update(tx, bucket, |replica| replica.configure(config))
         }
         C::RequestRound { is_resync } => replica::update(tx, bucket, |replica| replica.request_round(*is_resync)),

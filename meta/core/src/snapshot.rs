@@ -196,7 +196,7 @@ fn insert(tx: &mut Tx, ctx: Ctx, bucket: BucketId, name: &Name, every_ns: Option
         return Err(MetaError::Exists.into());
     }
     let totals = *tx.totals()?;
-    if totals.snapshots >= limit {
+    if totals.snapshots >= limit && totals.snapshots - limit >= crate::replication::point_allowance(tx)? {
         return invalid(format!("the cluster already has {limit} snapshots"));
     }
     if ids::counters(tx)?.inode_block.saturating_mul(crate::limits::BLOCK_IDS) > SnapshotTag::INODES_MAX {

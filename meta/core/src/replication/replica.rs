@@ -16,8 +16,10 @@ use holdfast_objstore_proto::replication::{Asked, BucketSettings, PointId, Repli
 use holdfast_objstore_proto::{BucketId, InodeId};
 use serde::{Deserialize, Serialize};
 
-/// Enough for a point every five minutes for a month. Points count towards the cluster's snapshots.
-const POINTS_MAX: i64 = 10_000;
+/// Enough for a point every five minutes for a month.
+const POINTS_MAX: u64 = 10_000;
+/// For all replicas, on top of the limits on snapshots. The highest of those and this one together stay below the 2^18 tags.
+const CLUSTER_POINTS_MAX: u64 = 150_000;
 /// The worker and the status read every replica's row.
 const REPLICAS_MAX: usize = 1_000;
 const SECOND_NS: TimeNs = 1_000_000_000;
@@ -138,8 +140,28 @@ pub fn check_config(config: &ReplicaConfig) -> MetaResult<()> {
     if config.every_ns < SECOND_NS || config.keep_ns < SECOND_NS || config.keep_daily_ns < 0 || config.verify_every_ns < 0 {
         return Err(MetaError::Invalid("the interval and the retention must be at least one second".into()));
     }
-    if config.keep_ns / config.every_ns + config.keep_daily_ns / DAY_NS > POINTS_MAX {
+    if points_kept(config) > POINTS_MAX {
         return Err(MetaError::Invalid(format!("a replica keeps at most {POINTS_MAX} points; shorten --keep, and use --keep-daily")));
+    }
+    Ok(())
+}
+
+fn points_kept(config: &ReplicaConfig) -> u64 {
+    (config.keep_ns / config.every_ns.max(SECOND_NS) + config.keep_daily_ns / DAY_NS).unsigned_abs()
+}
+
+/// How far the replicas raise the cluster's limits on snapshots.
+pub(crate) fn point_allowance(kv: &dyn KvRead) -> Result<u64, StateError> {
+    Ok(replicas(kv)?.iter().map(|replica| points_kept(&replica.config)).sum::<u64>().min(CLUSTER_POINTS_MAX))
+}
+
+/// Refuses settings now that would stop all rounds once their points have accumulated.
+pub(super) fn check_capacity(kv: &dyn KvRead, bucket: BucketId, config: &ReplicaConfig) -> Done<()> {
+    check_config(config)?;
+    let others = replicas(kv)?.into_iter().filter(|other| other.bucket != bucket && !other.is_promoted);
+    let total = others.map(|other| points_kept(&other.config)).sum::<u64>() + points_kept(config);
+    if total > CLUSTER_POINTS_MAX {
+        return invalid(format!("all replicas would keep {total} points, and a cluster allows {CLUSTER_POINTS_MAX}; shorten --keep"));
     }
     Ok(())
 }
@@ -174,7 +196,7 @@ fn check_primary(tx: &Tx, bucket: BucketId) -> Done<()> {
 }
 
 fn become_replica(tx: &mut Tx, ctx: Ctx, bucket: BucketId, config: &ReplicaConfig, site: u64, id: PointId, role: Role) -> Done<()> {
-    check_config(config)?;
+    check_capacity(tx, bucket, config)?;
     let former = replica(tx, bucket)?;
     if former.is_none() && replicas(tx)?.len() >= REPLICAS_MAX {
         return invalid(format!("the cluster already has {REPLICAS_MAX} replicas"));

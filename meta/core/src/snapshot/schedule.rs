@@ -95,7 +95,7 @@ pub fn check_capacity(kv: &dyn KvRead, bucket: BucketId, every_ns: TimeNs, keep_
         let snapshot: Snapshot = decode(&value)?;
         others += u64::from(snapshot.every_ns.is_none_or(|every_ns| !counts.contains_key(&(snapshot.bucket, every_ns))));
     }
-    if others + wanted <= SNAPSHOTS_MAX {
+    if others + wanted <= SNAPSHOTS_MAX + crate::replication::point_allowance(kv)? {
         return Ok(Ok(()));
     }
     Ok(Err(MetaError::Invalid(format!(

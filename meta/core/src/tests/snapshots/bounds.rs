@@ -9,6 +9,7 @@ use crate::{check, hold, keys, read, snapshot};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::*;
+use holdfast_objstore_proto::replication::{PointId, ReplicaConfig, ReplicationChange};
 use std::cell::Cell;
 use std::ops::Range;
 
@@ -175,4 +176,21 @@ fn at_the_limit_a_schedule_keeps_rolling_and_a_restore_takes_its_snapshot() {
     assert_eq!(expiry.expires, w.now + HOUR);
     w.drop_snapshot(&expiry.snapshot);
     assert_eq!(snapshot::expiries(&w.kv, 9).unwrap(), []);
+}
+
+#[test]
+fn the_points_of_replicas_have_a_limit_of_their_own() {
+    let mut w = World::new();
+    w.checked = false;
+    for number in 1..=18 {
+        let bucket = w.bucket(&format!("copy-{number}"), Shape::Tree).id;
+        let config = ReplicaConfig { every_ns: 300 * SECOND, keep_ns: 30 * DAY_NS, ..Default::default() };
+        let attach = ReplicationChange::Attach { config, point: PointId(number, 1), attributes: Xattrs::default() };
+        match w.serve(Command::Replication(bucket, Box::new(attach))) {
+            Reply::Error(MetaError::Invalid(why)) => assert!(number == 18 && why.contains("155520 points"), "{why}"),
+            reply => assert!(number < 18 && reply == Reply::Done, "{reply:?}"),
+        }
+    }
+    (0..SNAPSHOTS_MAX).for_each(|n| _ = w.snapshot(&format!("s{n}")));
+    assert_eq!((w.totals().snapshots, w.schedule(HOUR, 2)), (SNAPSHOTS_MAX + 17, Reply::Done));
 }
