@@ -173,7 +173,7 @@ fn finish(tx: &mut Tx, ctx: Ctx, bucket: BucketId, round: &Round, previous: Poin
     let point = points::take(tx, ctx, bucket, id, Role::Received, asked.at)?;
     if let Some((expected, found)) = expected.zip(point.contents).filter(|(expected, found)| expected != found) {
         let [expected, found] = [expected, found].map(|amount| format!("{} files with {} bytes", amount.files, amount.bytes));
-        return invalid(format!("the source has {expected}, but its records add up to {found}"));
+        return invalid(format!("the source has {expected}, but its records add up to {found}; run `holdfast replica sync --resync`"));
     }
     let (mut replica, number) = (replica::active(tx, bucket)?, point.snapshot.number);
     let is_destructive = previous.contents.zip(point.contents).is_some_and(|(before, after)| round.is_destructive(before, after));
