@@ -18,6 +18,8 @@ pub type HttpResponse = http::Response<tonic::body::Body>;
 pub const REQUEST_BYTES_MAX: usize = 16 << 10;
 /// The largest reply is a piece of a backup from release 0.1.0, with one very large record.
 const REPLY_BYTES_MAX: usize = 80 << 20;
+/// The server writes each HTTP/2 frame separately. The default of 16 KiB would take 256 writes for one page of a replica.
+const FRAME_BYTES_MAX: u32 = 256 << 10;
 
 /// A message that holds one JSON document.
 #[derive(prost::Message)]
@@ -78,7 +80,7 @@ pub async fn channel(
         std::future::ready(stream.ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected)))
     });
     // The address is never dialled: the connector above is.
-    let mut endpoint = Endpoint::from_static("http://admin.holdfast");
+    let mut endpoint = Endpoint::from_static("http://admin.holdfast").max_frame_size(FRAME_BYTES_MAX);
     if let Some(patience) = patience {
         endpoint = endpoint.http2_keep_alive_interval(patience / 2).keep_alive_timeout(patience);
     }
