@@ -253,6 +253,20 @@ def test_a_token_does_not_cover_another_bucket_that_takes_the_name(site, a, b, h
 
 
 @pytest.mark.full
+def test_a_new_code_sends_no_data(site, b):
+    a = site.node("a", "--init", "--osds", 3, "--code", "2+1").start()
+    for size in [100, 100_000, 5 * MIB]:
+        a.s3().put_object(Bucket="home", Key=str(size), Body=os.urandom(size))
+    follow(site, a, b)
+    replica(b, "sync")
+    cli(a, "bucket", "set", "home", "--code", "1+2", "--yes")
+    status_when(a, lambda status: not any(bucket.get("reencoding") for bucket in status["buckets"]))
+    a.s3().put_object(Bucket="home", Key="one byte", Body=b"1")
+    assert replica(b, "sync")["last_round"]["data_bytes"] == 1
+    assert replica(b, "verify", "--deep")["differences"] == 0
+
+
+@pytest.mark.full
 def test_a_restored_source_stops_the_replica_until_a_resync(site, a, b):
     a.s3().put_object(Bucket="home", Key="old", Body=os.urandom(MIB))
     follow(site, a, b)

@@ -22,7 +22,7 @@ pub struct Store {
     writes: AtomicUsize,
     pub broken: AtomicBool,
     /// Writes hang.
-    hangs: AtomicBool,
+    pub hangs: AtomicBool,
     /// Stripes that are beyond reading.
     unreadable: Mutex<BTreeSet<StripeId>>,
     /// Bytes there are room for; it is only told.

@@ -6,10 +6,12 @@ use bytes::Bytes;
 use holdfast_meta_core::replication::Comparison;
 use holdfast_meta_core::{KvRead, StateError};
 use holdfast_objstore_base::sim::Rng;
+use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Command, Kind, ProtectionChange, Shape};
 use holdfast_objstore_proto::replication::{ReplicaConfig, ReplicationChange};
 use std::cell::Cell;
 use std::ops::ControlFlow;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -46,8 +48,8 @@ async fn rows_to_list(source: &Site) -> u64 {
     rows_read(source, |kv| assert_eq!(comparison.page(kv, &[]).unwrap().unwrap().next, None))
 }
 
-async fn few_changes_among(files: usize) {
-    let (source, target) = pair(Shape::Tree, 0).await;
+/// Returns the ten files that have data.
+async fn fill(source: &Site, files: usize) -> Vec<InodeId> {
     let (root, mut changed) = (source.bucket.root, Vec::new());
     let dir = source.make(root, "many", Kind::Dir).await.unwrap();
     for number in 0..files {
@@ -57,6 +59,12 @@ async fn few_changes_among(files: usize) {
             changed.push(file);
         }
     }
+    changed
+}
+
+async fn few_changes_among(files: usize) {
+    let (source, target) = pair(Shape::Tree, 0).await;
+    let (root, changed) = (source.bucket.root, fill(&source, files).await);
     target.sync().await;
     assert_eq!((target.sync().await.records, target.service.snapshots(&n("home")).unwrap().len()), (0, 1));
     for file in changed {
@@ -80,6 +88,50 @@ async fn a_round_costs_what_has_changed() {
 #[ignore = "full: 100,000 files"]
 async fn a_round_costs_what_has_changed_among_many_files() {
     few_changes_among(100_000).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "full: a million files"]
+async fn ten_changes_among_a_million_files_are_listed_from_few_rows() {
+    let source = Site::new(Shape::Tree, 0).await;
+    let changed = fill(&source, 1_000_000).await;
+    source.service.create_snapshot(&n("home"), n("base")).await.unwrap();
+    for file in changed {
+        source.write(file, 8192, vec![2; 4096]).await;
+    }
+    let rows = rows_to_list(&source).await;
+    assert!((10..2000).contains(&rows), "{rows} rows");
+}
+
+/// A hung store fills the window of pages, so each interruption loses as much as one can.
+#[tokio::test(start_paused = true)]
+#[ignore = "full: sends a gibibyte"]
+async fn fifty_interruptions_resend_a_bounded_window_each() {
+    let (source, target) = pair(Shape::Tree, 0).await;
+    source.file("large", 96 * MIB).await;
+    target.store.hangs.store(true, Ordering::SeqCst);
+    for _ in 0..50 {
+        let before = target.link.lock().bytes;
+        target.change(ReplicationChange::RequestRound { is_resync: false }).await;
+        sleep(Duration::from_secs(2)).await;
+        let lost_mib = (target.link.lock().bytes - before) >> 20;
+        assert!((4..=24).contains(&lost_mib), "{lost_mib} MiB");
+    }
+    target.store.hangs.store(false, Ordering::SeqCst);
+    target.sync().await;
+    assert_same(&target.image(), &source.image());
+}
+
+#[tokio::test(start_paused = true)]
+async fn packing_sends_no_data() {
+    let (source, target) = pair(Shape::Tree, 0).await;
+    source.store.broken.store(true, Ordering::SeqCst);
+    source.put(n("inline"), vec![1; 3000]).await.unwrap();
+    assert_eq!(target.sync().await.data_bytes, 3000);
+    assert!(source.service.status().stats.staged_bytes > 0);
+    source.store.broken.store(false, Ordering::SeqCst);
+    sleep(Duration::from_secs(120)).await;
+    assert_eq!((source.service.status().stats.staged_bytes, target.sync().await.data_bytes), (0, 0));
 }
 
 #[tokio::test(start_paused = true)]
