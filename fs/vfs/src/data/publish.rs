@@ -287,7 +287,6 @@ impl Vfs {
         let st = &mut *guard;
         let stable: HashMap<StripeId, &Arc<StripeMeta>> = stripes.iter().map(|m| (m.id, m)).collect();
         let map = &mut st.data.map;
-        map.epoch += 1;
         st.data.unpublished.end_publish(|offset, p| match (&p.inline, stable.get(&p.stripe.id)) {
             (Some(_), _) => map.lay(offset, p, &self.data.inlined),
             (None, Some(&stripe)) => map.lay(offset, Place { stripe: stripe.clone(), ..p }, &self.data.inlined),
