@@ -14,6 +14,7 @@ mod noted_locks;
 mod peek;
 mod pin;
 pub(crate) mod recall;
+mod series;
 pub(crate) mod share;
 
 use crate::error;

@@ -101,4 +101,6 @@ pub struct Claimed {
     pub attr: Attr,
     /// The claimed bytes around those that were asked for.
     pub range: Range<u64>,
+    /// The next name is unused, and is reserved until the share claims it or ends.
+    pub has_reserved_next: bool,
 }

@@ -21,8 +21,8 @@ const ALONE_NS: u64 = 1_000_000_000;
 pub enum Claim {
     /// Also asks for up to `ahead` bytes behind the range, as far as they are free.
     Bytes { range: Range<u64>, ahead: u64 },
-    /// The session is about to give this unused name to the new inode `ino`.
-    Name { name: Name, ino: InodeId, is_dir: bool },
+    /// The session is about to give this unused name to the new inode `ino`. It also asks to reserve `next`.
+    Name { name: Name, ino: InodeId, is_dir: bool, next: Option<Name> },
 }
 
 /// What a request needs of a shared inode.
@@ -52,20 +52,22 @@ struct Claims {
     /// The new inode, and whether it is a directory.
     names: BTreeMap<Name, (InodeId, bool)>,
     subdirectories: u32,
+    /// Unused names that only this share may claim. The directory does not show them.
+    reserved: BTreeSet<Name>,
     /// The names of the batch that is in the log.
     committing: BTreeSet<Name>,
 }
 
 impl Claims {
     fn count(&self) -> usize {
-        self.bytes.count() + self.names.len()
+        self.bytes.count() + self.names.len() + self.reserved.len()
     }
 
     fn meet(&self, part: Part<'_>) -> bool {
         match part {
             Part::All => true,
             Part::Bytes(range) => self.bytes.overlaps(range),
-            Part::Name(name) => self.names.contains_key(name),
+            Part::Name(name) => self.names.contains_key(name) || self.reserved.contains(name),
         }
     }
 }
@@ -178,7 +180,10 @@ impl Row {
                 rivals.retain(|rival| rival.session != session);
                 (!rivals.is_empty()).then(|| self.recall(&rivals))
             }
-            Claim::Name { name, ino, is_dir } => {
+            Claim::Name { name, ino, is_dir, .. } => {
+                if self.all_claims().any(|(owner, claims)| *owner != session && claims.reserved.contains(name)) {
+                    return Some(Answer::Through);
+                }
                 let (owner, claimed) = self.all_claims().find_map(|(owner, claims)| Some((*owner, *claims.names.get(name)?)))?;
                 let is_resent = owner == session && claimed == (*ino, *is_dir);
                 (!is_resent).then_some(Answer::Through)
@@ -194,12 +199,19 @@ impl Row {
                     others.filter_map(|(_, claims)| claims.bytes.next_start(range.end)).fold(range.end.saturating_add(*ahead), u64::min);
                 self.shares_mut().claims.entry(session).or_default().bytes.insert(range.start..end);
             }
-            Claim::Name { name, ino, is_dir } => {
+            Claim::Name { name, ino, is_dir, .. } => {
                 let claims = self.shares_mut().claims.entry(session).or_default();
+                claims.reserved.remove(name);
                 let is_new = claims.names.insert(Name::copy_from_slice(name), (*ino, *is_dir)).is_none();
                 claims.subdirectories += u32::from(is_new && *is_dir);
             }
         }
+    }
+
+    /// Reserves a name after a granted claim, unless a share has it. The caller has checked it as for a claim.
+    pub fn reserve(&mut self, session: SessionId, name: &Name) -> bool {
+        self.owners(Part::Name(name)).is_empty()
+            && self.shares_mut().claims.get_mut(&session).is_some_and(|claims| claims.reserved.insert(Name::copy_from_slice(name)))
     }
 
     pub fn claimed_range(&self, session: SessionId, offset: u64) -> Option<Range<u64>> {

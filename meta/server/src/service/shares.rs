@@ -10,7 +10,7 @@ use holdfast_meta_client::{Claim, Claimed, Grant, MapPart};
 use holdfast_meta_core::limits::{FILE_BYTES_MAX, LINKS_MAX};
 use holdfast_meta_core::{StateError, quota, read, rules};
 use holdfast_objstore_base::level::FormatLevel;
-use holdfast_objstore_proto::meta::{Attr, CHUNK_BYTES, InodeFlags, Kind, MetaError, MetaResult, SnapshotTag};
+use holdfast_objstore_proto::meta::{Attr, CHUNK_BYTES, InodeFlags, Kind, MetaError, MetaResult, Name, SnapshotTag};
 use holdfast_objstore_proto::{InodeId, SessionId};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -25,6 +25,10 @@ pub(super) fn settle_names(kv: &Layers, rows: &mut grants::Rows, dir: InodeId) -
     rows.change(dir, |row| row.settle_names(|name| Ok(matches!(read::lookup(kv, dir, name)?, Ok(Some(_))))))
 }
 
+fn is_unused(kv: &Layers, dir: InodeId, name: &Name) -> Result<bool, StateError> {
+    Ok(rules::check_name(name).is_ok() && matches!(read::lookup(kv, dir, name)?, Ok(None)))
+}
+
 /// Whether the commit of the claimed change is certain to succeed, and changes nothing that other shares rely on.
 fn is_claimable(kv: &Layers, attr: &Attr, claim: &Claim) -> Result<bool, StateError> {
     if SnapshotTag::of_inode(attr.ino).is_some() {
@@ -37,7 +41,7 @@ fn is_claimable(kv: &Layers, attr: &Attr, claim: &Claim) -> Result<bool, StateEr
         }
         Claim::Name { name, .. } => {
             let takes_names = attr.kind == Kind::Dir && (1..LINKS_MAX / 2).contains(&attr.nlink);
-            takes_names && rules::check_name(name).is_ok() && matches!(read::lookup(kv, attr.ino, name)?, Ok(None))
+            takes_names && is_unused(kv, attr.ino, name)?
         }
     })
 }
@@ -52,13 +56,17 @@ impl Core {
         let mut tries = if session.caching && self.has_shares() { CLAIM_TRIES } else { 0 };
         self.look(session, Subject::Directory(ino), cold, |kv, grants, now_ns| {
             let mut claimed = match read::getattr(kv, ino)? {
-                Ok(attr) => Claimed { grant: Grant::Through, attr, range: 0..0 },
+                Ok(attr) => Claimed { grant: Grant::Through, attr, range: 0..0, has_reserved_next: false },
                 Err(error) => return Ok(Err(error)),
             };
             if quota::is_limited(kv, claimed.attr.bucket)? {
                 claimed.attr.flags = claimed.attr.flags.with(InodeFlags::QUOTA);
             }
             let is_possible = tries > 0 && is_claimable(kv, &claimed.attr, &claim)?;
+            let next = match &claim {
+                Claim::Name { next: Some(next), .. } if is_possible && is_unused(kv, ino, next)? => Some(next),
+                _ => None,
+            };
             let mut rows = grants.lock();
             if !is_possible || rows.frozen.contains(&claimed.attr.bucket) {
                 return Ok(Ok(Ok(claimed)));
@@ -74,6 +82,7 @@ impl Core {
                 }
             };
             self.metrics.claims.inc();
+            claimed.has_reserved_next = next.is_some_and(|next| rows.reserve(ino, session.id, next));
             rows.change(ino, |row| match &claim {
                 Claim::Bytes { range, .. } => claimed.range = row.claimed_range(session.id, range.start).unwrap_or_default(),
                 Claim::Name { .. } => claimed.attr.mtime = row.advance_time(&claimed.attr, super::work::retention::now(self)),
