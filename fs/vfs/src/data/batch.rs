@@ -1,7 +1,10 @@
 //! Group commit for small direct writes: concurrent writes to one file share one stripe, and so one device write per OSD.
 //!
 //! The first write opens a batch and leads it. Others join until the leader gets one of the file's device slots. A lone write finds
-//! a free slot and never waits. Every write returns only when the devices have the whole stripe.
+//! a free slot. Every write returns only when the devices have the whole stripe.
+//!
+//! A short stripe is stored as copies. While compaction sweeps the file, each stored byte causes further copying, so a batch then waits
+//! briefly until it is long enough to be coded. It stops trying if the program has too few writes in flight.
 //!
 //! The stripe is immutable like any other, so fencing, repair and scrub treat it no differently. A batch never spans files,
 //! because one Publish must bring all extents of a stripe.
@@ -13,8 +16,10 @@ use crate::types::{Error, Result};
 use crate::vfs::Vfs;
 use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_base::exec;
+use holdfast_objstore_proto::stripe::COPIES_BYTES_MAX;
 use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
 
 /// Larger writes get a stripe of their own, which needs no copy.
@@ -25,16 +30,26 @@ const BATCH_WRITES_MAX: usize = 256;
 const SLOTS: usize = 2;
 /// Scheduler turns in which requests that the kernel is still delivering can join. At depth 32, one turn gives batches of 11 and three give 22.
 const LINGER_TURNS: usize = 3;
+const FILL_WAIT: Duration = Duration::from_millis(3);
+/// Each wait in vain doubles the number of batches that do not wait, up to this many.
+const SKIPS_MAX: u32 = 4096;
 
 /// One file's batching state.
 pub(crate) struct Batcher {
     open: Mutex<Weak<Mutex<Batch>>>,
     slots: Semaphore,
+    filling: Mutex<Filling>,
+}
+
+#[derive(Default)]
+struct Filling {
+    skips: u32,
+    skips_left: u32,
 }
 
 impl Default for Batcher {
     fn default() -> Self {
-        Self { open: Mutex::default(), slots: Semaphore::new(SLOTS) }
+        Self { open: Mutex::default(), slots: Semaphore::new(SLOTS), filling: Mutex::default() }
     }
 }
 
@@ -46,6 +61,8 @@ struct Batch {
     /// Empty once the leader has taken the batch.
     writes: Vec<Departed>,
     followers: Vec<oneshot::Sender<Result<()>>>,
+    /// Tells a waiting leader that the batch is long enough to be coded.
+    filled: Option<oneshot::Sender<()>>,
 }
 
 enum Role {
@@ -66,12 +83,35 @@ impl Batcher {
                 batch.kill_suidgid |= kill_suidgid;
                 batch.writes.push(write);
                 batch.followers.push(sender);
+                if batch.bytes > COPIES_BYTES_MAX as usize
+                    && let Some(leader) = batch.filled.take()
+                {
+                    let _ = leader.send(());
+                }
                 return Role::Follower(receiver);
             }
         }
-        let batch = Arc::new(Mutex::new(Batch { generation, bytes, kill_suidgid, writes: vec![write], followers: Vec::new() }));
+        let batch =
+            Arc::new(Mutex::new(Batch { generation, bytes, kill_suidgid, writes: vec![write], followers: Vec::new(), filled: None }));
         *open = Arc::downgrade(&batch);
         Role::Leader(batch)
+    }
+
+    async fn fill(&self, batch: &Mutex<Batch>) {
+        let filled = {
+            let (mut batch, mut filling) = (batch.lock(), self.filling.lock());
+            if batch.bytes > COPIES_BYTES_MAX as usize || filling.skips_left > 0 {
+                filling.skips_left = filling.skips_left.saturating_sub(1);
+                return;
+            }
+            let (sender, receiver) = oneshot::channel();
+            batch.filled = Some(sender);
+            receiver
+        };
+        let is_filled = tokio::time::timeout(FILL_WAIT, filled).await.is_ok();
+        let mut filling = self.filling.lock();
+        filling.skips = if is_filled { 0 } else { SKIPS_MAX.min(2 * filling.skips + 1) };
+        filling.skips_left = filling.skips;
     }
 }
 
@@ -92,6 +132,9 @@ impl Vfs {
 
     async fn lead(&self, s: &Session, inode: &Inode, batch: &Mutex<Batch>) -> Result<()> {
         let _slot = inode.batcher.slots.acquire().await;
+        if s.meta.write_rate_limit(inode.ino, COPIES_BYTES_MAX).is_some() {
+            inode.batcher.fill(batch).await;
+        }
         if exec::policy() == exec::Policy::Busy {
             for _ in 0..LINGER_TURNS {
                 tokio::task::yield_now().await;
@@ -108,5 +151,24 @@ impl Vfs {
             let _ = follower.send(result);
         }
         result
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::Instant;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lone_writer_soon_stops_waiting_for_company() {
+        let batch =
+            Mutex::new(Batch { generation: 0, bytes: 4096, kill_suidgid: false, writes: Vec::new(), followers: Vec::new(), filled: None });
+        let (batcher, mut waits) = (Batcher::default(), 0);
+        for _ in 0..10_000 {
+            let began = Instant::now();
+            batcher.fill(&batch).await;
+            waits += u32::from(began.elapsed() >= FILL_WAIT);
+        }
+        assert_eq!(waits, 13);
     }
 }
