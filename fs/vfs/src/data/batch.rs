@@ -28,8 +28,10 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 const BATCH_WRITES_MAX: usize = 256;
 /// Batches of one file at the devices. Two keep a device busy; more would only make batches smaller.
 const SLOTS: usize = 2;
-/// Scheduler turns in which requests that the kernel is still delivering can join. At depth 32, one turn gives batches of 11 and three give 22.
+/// Requests that the kernel is still delivering can join until none has come for this many scheduler turns.
 const LINGER_TURNS: usize = 3;
+/// From this length, record headers add at most an eighth at 4+2, and further writes do not extend the wait.
+const LINGER_BYTES_MAX: usize = 128 << 10;
 const FILL_WAIT: Duration = Duration::from_millis(3);
 /// Each wait in vain doubles the number of batches that do not wait, up to this many.
 const SKIPS_MAX: u32 = 4096;
@@ -115,6 +117,15 @@ impl Batcher {
     }
 }
 
+async fn linger(batch: &Mutex<Batch>) {
+    let mut quiet_turns = 0;
+    while quiet_turns < LINGER_TURNS {
+        let before = batch.lock().bytes;
+        tokio::task::yield_now().await;
+        quiet_turns = if (before + 1..LINGER_BYTES_MAX).contains(&batch.lock().bytes) { 0 } else { quiet_turns + 1 };
+    }
+}
+
 impl Vfs {
     /// Writes `write` to the devices together with its concurrent neighbours. The batch completes even if this future is dropped.
     pub(crate) async fn write_batched(&self, s: &Arc<Session>, inode: &Arc<Inode>, write: Departed, kill_suidgid: bool) -> Result<()> {
@@ -136,9 +147,7 @@ impl Vfs {
             inode.batcher.fill(batch).await;
         }
         if exec::policy() == exec::Policy::Busy {
-            for _ in 0..LINGER_TURNS {
-                tokio::task::yield_now().await;
-            }
+            linger(batch).await;
         }
         let (mut writes, followers, kill_suidgid) = {
             let mut batch = batch.lock();

@@ -250,7 +250,7 @@ impl Disk for RealDisk {
             grown_stable: AtomicU64::new(0),
             ring_only: self.shared.ring_only.clone(),
             on_filesystem: meta.is_file(),
-            takes_whole_records: super::split::takes_whole(device),
+            request_limit: super::split::RequestLimit::of(device),
         }))))
     }
 

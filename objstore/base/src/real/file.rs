@@ -50,8 +50,7 @@ pub(super) struct Handle {
     pub warmth: Warmth,
     /// Whether `RWF_DSYNC` is known to make a direct write stable: on block devices, and on ext4 with barriers.
     pub honours_dsync: bool,
-    /// See `split::takes_whole`.
-    pub takes_whole_records: bool,
+    pub request_limit: super::split::RequestLimit,
 }
 
 /// An open file.
@@ -231,7 +230,7 @@ impl RealFile {
         }
         h.metrics.reads.inc();
         h.metrics.read_bytes.inc_by(want as u64);
-        let (mut got, mut again, mut in_place) = (0, false, false);
+        let (mut got, mut again, mut in_place) = (0, h.request_limit.needs_worker(want), false);
         while got < want {
             let at = offset + got as u64;
             let result = match if in_place { Route::InPlace } else { route(h, want >= BULK_BYTES) } {
@@ -290,7 +289,7 @@ impl RealFile {
             h.len.fetch_max(end, Ordering::Relaxed);
         }
         let mut iov = Vectors(Vec::with_capacity(parts.len().min(sys::PARTS_MAX)));
-        let (mut done, mut again, mut in_place) = (0, false, false);
+        let (mut done, mut again, mut in_place) = (0, h.request_limit.needs_worker(want), false);
         while done < want {
             let at = offset + done as u64;
             sys::vectors(&parts, done, &mut iov.0);
@@ -431,7 +430,7 @@ impl File for RealFile {
     fn write_at(&self, offset: u64, mut parts: Vec<Bytes>) -> BoxFuture<'_, Result<()>> {
         // Only for a lone request: the block layer merges the halves again when it gets more requests at once.
         let is_alone = exec::policy() == Policy::Alone && !exec::is_side_by_side();
-        let may_split = is_alone && !self.0.takes_whole_records;
+        let may_split = is_alone && !self.0.request_limit.takes_whole();
         let Some((half, second)) = may_split.then(|| super::split::split_off_half(&mut parts)).flatten() else {
             return Box::pin(polled(parts.iter().map(Bytes::len).sum(), move || self.write(offset, parts, 0)));
         };

@@ -12,10 +12,25 @@ use bytes::Bytes;
 const TRANSFER_BYTES: usize = 1 << 20;
 const TINY_BYTES: usize = 64 << 10;
 
-/// Whether the device with this number takes such a write as one request. A limit just above 1 MiB is the kernel's default, and says
-/// nothing about the layers below it.
-pub(super) fn takes_whole(device: u64) -> bool {
-    super::sys::queue_setting(device, "max_sectors_kb").is_some_and(|kib| kib << 10 >= 2 * TRANSFER_BYTES)
+/// The longest request of a device, if the kernel tells it.
+#[derive(Clone, Copy)]
+pub(super) struct RequestLimit(Option<usize>);
+
+impl RequestLimit {
+    pub fn of(device: u64) -> Self {
+        Self(super::sys::queue_setting(device, "max_sectors_kb").map(|kib| kib << 10))
+    }
+
+    /// Whether the device takes such a write as one request. A limit just above 1 MiB is the kernel's default, and says nothing about the
+    /// layers below it.
+    pub fn takes_whole(self) -> bool {
+        self.0.is_some_and(|limit| limit >= 2 * TRANSFER_BYTES)
+    }
+
+    /// The kernel refuses to split a call that must not wait, and io_uring repeats it on a worker. A cgroup's limit charges both attempts.
+    pub fn needs_worker(self, bytes: usize) -> bool {
+        self.0.is_some_and(|limit| bytes > limit)
+    }
 }
 
 /// If `parts` should be two writes, keeps the first in `parts` and returns its length and the second.

@@ -192,7 +192,7 @@ impl Volume {
             ring_only: ring_only.clone(),
             on_filesystem: false,
             warmth: super::warmth::Warmth::never(),
-            takes_whole_records: super::split::takes_whole(device),
+            request_limit: super::split::RequestLimit::of(device),
         }));
         Volume { root: path.to_path_buf(), raw, header, state: Mutex::new(state), commits: Mutex::new(()) }
     }
