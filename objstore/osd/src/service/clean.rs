@@ -55,6 +55,8 @@ pub(super) struct Cleaning {
     futile: u32,
     /// … and which that was (`Due::changes`).
     futile_since: u64,
+    /// The most free space that a round has left since then. Exceeding it ends the row of futile rounds, which cannot go on for ever.
+    most_free: u64,
     /// Segments that could not be emptied, with what was alive in them then.
     stuck: BTreeMap<u32, u64>,
 }
@@ -200,6 +202,11 @@ impl Inner {
             return Ok(false);
         }
         self.metrics.segments_cleaned.inc_by(victims.len() as u64);
+        let free = self.log.space().cleaning_free;
+        let cleaning = &mut self.state.lock().cleaning;
+        if free > cleaning.most_free + room / 16 {
+            (cleaning.futile, cleaning.most_free) = (0, free);
+        }
         Ok(true)
     }
 
@@ -212,7 +219,7 @@ impl Inner {
     fn was_futile(&self, changes: u64) {
         let cleaning = &mut self.state.lock().cleaning;
         if cleaning.futile_since != changes {
-            (cleaning.futile, cleaning.futile_since) = (0, changes);
+            (cleaning.futile, cleaning.futile_since, cleaning.most_free) = (0, changes, 0);
         }
         cleaning.futile += 1;
     }
