@@ -11,6 +11,8 @@ use holdfast_objstore_proto::{BucketId, InodeId};
 /// A Publish of this many extents comes from random writes. Fewer rows cost less than the threads that would read them.
 const PRELOAD_EXTENTS_MIN: usize = 128;
 const PRELOAD_THREADS: usize = 4;
+/// One extent in this many is tried against the cache. If all of those hit, preloading would only repeat the work.
+const PRELOAD_SAMPLE: usize = 32;
 
 /// A request that reads more than it names here is still correct, but blocks on the other rows.
 #[derive(Clone, Copy)]
@@ -75,6 +77,10 @@ impl Core {
     pub(super) async fn preload_writes(&self, command: &Command) -> Option<Preloaded> {
         let mut reads = Vec::new();
         for publish in command.publishes().filter(|publish| publish.extents.len() >= PRELOAD_EXTENTS_MIN) {
+            let sample = Vec::from_iter(publish.extents.iter().step_by(PRELOAD_SAMPLE).cloned());
+            if self.state.if_cached(|| self.view(|kv| read::rows_of_writes(kv, publish.ino, &sample).map(Ok))).is_some() {
+                continue;
+            }
             for part in publish.extents.chunks(publish.extents.len().div_ceil(PRELOAD_THREADS)) {
                 let (ino, part) = (publish.ino, part.to_vec());
                 reads.push(move |kv: &dyn KvRead| drop(read::rows_of_writes(kv, ino, &part)));
