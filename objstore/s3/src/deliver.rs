@@ -19,6 +19,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 const STEP_BYTES_MAX: u64 = 1 << 20;
 /// Steps of one body that are being read or sent.
 const STEPS_MAX: u32 = 4;
+/// Shorter steps cost more CPU time than their overlap gains, so a smaller share is read as one step.
+const OVERLAPPED_BYTES_MIN: u64 = 256 << 10;
 /// Each look ahead reads the map.
 const READ_AHEAD_EVERY: u64 = 2 << 20;
 /// A body up to this size is read whole before the reply begins, if there is memory for it.
@@ -50,7 +52,7 @@ impl Step {
             transfer.try_charge_download(range.end - range.start).map(|charge| (range, Some(charge)))
         };
         let mut held = acquire(1).await;
-        let read_ahead = Some(transfer.share() / u64::from(STEPS_MAX)).filter(|bytes| *bytes > BASE_BYTES).and_then(charged);
+        let read_ahead = Some(transfer.share() / u64::from(STEPS_MAX)).filter(|bytes| *bytes >= OVERLAPPED_BYTES_MIN).and_then(charged);
         if read_ahead.is_none() {
             // Memory is short: go on with one step at a time.
             held.merge(acquire(STEPS_MAX - 1).await);
