@@ -20,6 +20,8 @@ const INODE_BYTES: usize = size_of::<Inode>() + 1024;
 const CACHE_BYTES_MIN: usize = 2 << 20;
 /// Inodes that one sweep examines. It exceeds what one operation can add.
 const SWEEP: usize = 1024;
+/// While the leader's table is crowded, a sweep follows this many new inodes. An inode leaves at its second examination.
+const LOADS_PER_SWEEP: usize = SWEEP / 8;
 /// Each may occupy a notifier thread.
 const RETURNS_AT_ONCE: usize = 8;
 /// Dormant inodes are stored in groups of consecutive numbers.
@@ -30,6 +32,8 @@ const LOOKUPS_MASK: u32 = (1 << 28) - 1;
 #[derive(Default)]
 pub(crate) struct Resident {
     bytes: Arc<AtomicUsize>,
+    /// Inodes that were loaded since the last look at the leader's table.
+    loads: AtomicUsize,
     /// Locked last.
     index: Mutex<Index>,
 }
@@ -140,6 +144,7 @@ impl Vfs {
                     index.dormant_notes.remove(&ino).unwrap_or_else(|| self.config.ledger.note(|| Record::Node { lookups, ino, kind }));
                 drop(index);
                 self.resident.bytes.fetch_add(INODE_BYTES, Ordering::Relaxed);
+                self.resident.loads.fetch_add(1, Ordering::Relaxed);
                 entry.insert(Arc::new(inode))
             }
         };
@@ -186,6 +191,11 @@ impl Vfs {
         {
             // A task, because a delegation must not be left half returned when the operation is cancelled.
             let _ = largest.spawn_sweep().await;
+        } else if self.resident.loads.load(Ordering::Relaxed) >= LOADS_PER_SWEEP {
+            self.resident.loads.store(0, Ordering::Relaxed);
+            if let Some(me) = self.me.upgrade().filter(|_| self.current_session().meta.delegations().crowded) {
+                let _ = me.spawn_sweep().await;
+            }
         }
     }
 

@@ -126,6 +126,19 @@ async fn changes_in_a_new_directory_need_no_request_until_the_batch() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_mount_returns_delegations_as_fast_as_it_creates_files() {
+    let rig = Rig::configured(|config| config.leases.grants_max = 2400).await;
+    let a = rig.mount_with(256 << 20, Config::default()).await;
+    for batch in 0..50 {
+        for n in 0..100 {
+            a.release(a.file(&format!("{batch}.{n}")).await.1);
+        }
+        a.fsyncdir(ROOT).await.unwrap();
+        assert!(rig.admin.delegations().may_queue, "the table is full after {batch} batches");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn s3_sees_queued_changes_at_once() {
     let c = Cluster::new(1).await;
     let (a, s3) = (c.mount("a").await, c.remote("s3").connect("s3", false, Arc::new(NoEvents)).await.unwrap());

@@ -112,11 +112,15 @@ impl Rig {
     }
 
     async fn start(inline_room: usize, hold_down_recalls: u32) -> Self {
+        Self::configured(|config| (config.leases.hold_down_recalls, config.state.staged_bytes_max) = (hold_down_recalls, inline_room)).await
+    }
+
+    pub async fn configured(change: impl FnOnce(&mut holdfast_meta_server::Config)) -> Self {
         let clock = ManualClock::default();
         // The tests choose the evictions.
         let mut config =
             holdfast_meta_server::Config { orphan_grace: Duration::ZERO, recall_timeout: 1000 * DEADLINE, ..Default::default() };
-        (config.leases.hold_down_recalls, config.state.staged_bytes_max) = (hold_down_recalls, inline_room);
+        change(&mut config);
         let service = Service::in_memory_with(config, Arc::new(clock.clone()));
         service.accept_inline();
         let admin = service.connect("admin", false, Arc::new(NoEvents)).await.unwrap();
