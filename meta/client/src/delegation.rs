@@ -97,7 +97,7 @@ pub enum Wanted {
 pub struct Claimed {
     /// The stamp of the share, or `Through` for a refusal.
     pub grant: Grant,
-    /// Committed. For a granted name, `mtime` is the time that its creation gives the directory.
+    /// Committed. For a granted name, they include all claimed names, and `mtime` is the time of this creation.
     pub attr: Attr,
     /// The claimed bytes around those that were asked for.
     pub range: Range<u64>,

@@ -71,6 +71,7 @@ impl Core {
             if !is_possible || rows.frozen.contains(&claimed.attr.bucket) {
                 return Ok(Ok(Ok(claimed)));
             }
+            settle_names(kv, &mut rows, ino)?;
             claimed.grant = match rows.claim(ino, session.id, &claim, now_ns) {
                 Ok(Grant::Through) => return Ok(Ok(Ok(claimed))),
                 Ok(grant) => grant,
@@ -85,7 +86,10 @@ impl Core {
             claimed.has_reserved_next = next.is_some_and(|next| rows.reserve(ino, session.id, next));
             rows.change(ino, |row| match &claim {
                 Claim::Bytes { range, .. } => claimed.range = row.claimed_range(session.id, range.start).unwrap_or_default(),
-                Claim::Name { .. } => claimed.attr.mtime = row.advance_time(&claimed.attr, super::work::retention::now(self)),
+                Claim::Name { .. } => {
+                    row.advance_time(&claimed.attr, super::work::retention::now(self));
+                    claimed.attr = row.with_claimed_names(claimed.attr.clone());
+                }
             });
             Ok(Ok(Ok(claimed)))
         })
