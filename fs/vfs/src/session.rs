@@ -12,7 +12,6 @@ pub mod locks;
 mod lost_locks;
 mod noted_locks;
 mod peek;
-pub(crate) mod piggyback;
 mod pin;
 pub(crate) mod recall;
 mod series;

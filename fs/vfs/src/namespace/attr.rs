@@ -5,10 +5,8 @@
 
 use crate::inode::{Inode, without_suid};
 use crate::session::acquire::Mode;
-use crate::session::piggyback::Request;
 use crate::types::{AttrReply, Caller, Error, HandleId, NodeId, Result, SetAttrArgs, SetTime};
 use crate::vfs::Vfs;
-use holdfast_meta_client::Grant;
 use holdfast_meta_client::Use;
 use holdfast_objstore_proto::meta::{Attr, AttrChange, Command, Kind, TimeNs};
 use std::sync::Arc;
@@ -42,13 +40,7 @@ impl Vfs {
             return Ok(own);
         }
         let granting = self.granting();
-        let (attr, grant) = match self.attr_of_next_claim(inode).await {
-            Some(attr) => (attr, Grant::Through),
-            None => {
-                let _request = Request::begin(inode);
-                s.meta.stat(inode.ino).await.map_err(|e| self.meta_error(&s, e))?
-            }
-        };
+        let (attr, grant) = s.meta.stat(inode.ino).await.map_err(|e| self.meta_error(&s, e))?;
         self.granted(&s, &granting, inode, &attr, grant, Use::Read);
         Ok(attr)
     }

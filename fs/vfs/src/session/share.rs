@@ -5,7 +5,6 @@
 
 use super::Session;
 use super::lease::Granted;
-use super::piggyback::{Piggyback, Request};
 use super::series::Series;
 use crate::inode::{Inode, State};
 use crate::namespace::quota::Scope;
@@ -48,8 +47,7 @@ pub(crate) struct Share {
     /// With this mount's writes. Other mounts can change only the size and the times.
     attr: Attr,
     ranges: ByteRanges,
-    pub claimed_at: Duration,
-    pub piggyback: Piggyback,
+    claimed_at: Duration,
     /// Recently queued creates. An entry holds while its inode is being created.
     pub names: HashMap<Bytes, InodeId>,
     pub series: Series,
@@ -145,8 +143,6 @@ impl Vfs {
     /// Returns the stamp of the share and the attributes of the answer, unless the claim is refused.
     pub(crate) async fn claim(&self, s: &Arc<Session>, inode: &Arc<Inode>, claim: Claim) -> Result<Option<(u64, Attr)>> {
         let _granting = self.granting();
-        let _request = Request::begin(inode);
-        let waiters = inode.state.lock().share_mut().map(|share| std::mem::take(&mut share.piggyback.waiters));
         let Claimed { grant, mut attr, range, has_reserved_next } =
             s.meta.claim(inode.ino, claim.clone()).await.map_err(|e| self.meta_error(s, e))?;
         let quota = if attr.flags.intersects(InodeFlags::QUOTA) { Scope::Unknown } else { Scope::Unlimited };
@@ -170,7 +166,6 @@ impl Vfs {
                 claimed_at: now,
                 names: HashMap::new(),
                 series: Series::default(),
-                piggyback: Piggyback::default(),
             });
             self.runtime.spawn(return_when_idle(self.me.clone(), s.clone(), inode.clone(), stamp));
         }
@@ -182,9 +177,6 @@ impl Vfs {
         } else {
             self.metrics().vfs_claimed_ranges.inc();
             share.ranges.insert(range);
-        }
-        for waiter in waiters.into_iter().flatten() {
-            let _ = waiter.send(attr.clone());
         }
         Ok(Some((stamp, attr)))
     }
