@@ -28,6 +28,9 @@ impl Records for ServiceRecords {
     fn missing(&self, after: Option<StripeId>, max: usize) -> Result<Vec<Arc<StripeMeta>>, String> {
         self.0.stripes_missing(after, max).map_err(|e| e.to_string())
     }
+    fn take_published(&self) -> Option<Vec<Arc<StripeMeta>>> {
+        self.0.take_published_stripes()
+    }
     fn live(&self, ids: &[StripeId]) -> Result<Vec<bool>, String> {
         self.0.stripes_live(ids).map_err(|e| e.to_string())
     }

@@ -70,5 +70,6 @@ fn commit_into(tx: Tx, all: &mut Effects) -> Result<(), StateError> {
     all.staged.extend(effects.staged);
     all.freed.extend(effects.freed);
     all.sparse |= effects.sparse;
+    all.published.extend(effects.published);
     Ok(())
 }

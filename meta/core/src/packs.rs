@@ -40,8 +40,9 @@ fn unstage(tx: &mut Tx, index: u64, id: StripeId, len: u32) {
 }
 
 /// A stripe with shards comes into use: it is counted, and listed for the packer if it is small.
-pub(crate) fn enter(tx: &mut Tx, ctx: Ctx, owner: BucketId, meta: &StripeMeta) -> Done<()> {
+pub(crate) fn enter(tx: &mut Tx, ctx: Ctx, owner: BucketId, meta: &Arc<StripeMeta>) -> Done<()> {
     hold::stripe_entered(tx, meta.id)?;
+    tx.effects.published.push(meta.clone());
     crate::reencoding::stripe_stored(tx, ctx.index, owner, meta)?;
     tx.delta.stripes += 1;
     tx.delta.bytes += meta.len as i64;

@@ -8,9 +8,10 @@ use crate::snapshot::{self, Totals};
 use crate::usage::Ledger;
 use crate::{Kv, KvRead, RowKey, StateError, keys};
 use bytes::Bytes;
-use holdfast_objstore_proto::{InodeId, StripeId};
+use holdfast_objstore_proto::{InodeId, StripeId, StripeMeta};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
 
 pub(crate) struct Tx<'a> {
     kv: &'a mut dyn Kv,
@@ -27,7 +28,7 @@ pub(crate) struct Tx<'a> {
     totals: Option<(Totals, Totals)>,
 }
 
-/// What a command means for the inline bytes that the service keeps beside the state.
+/// What a command means for that which the service keeps beside the state.
 #[derive(Debug, Default)]
 pub struct Effects {
     /// To be kept, as of this command's index.
@@ -36,6 +37,8 @@ pub struct Effects {
     pub freed: Vec<StripeId>,
     /// A pack fell below half live.
     pub sparse: bool,
+    /// The stripes with shards that came into use.
+    pub published: Vec<Arc<StripeMeta>>,
 }
 
 /// Changes of [`Stats`].

@@ -20,6 +20,7 @@ mod machine;
 mod overlay;
 mod pace;
 mod preload;
+mod published;
 mod read_ahead;
 mod recent;
 mod staging;
@@ -135,6 +136,7 @@ pub(crate) struct State {
     reached: Told<Reached>,
     failure: OnceLock<StateError>,
     watches: Watches,
+    pub(crate) published: published::Published,
     /// Bytes of both overlays.
     overlay_bytes: AtomicUsize,
     /// Inline bytes and what keeping them costs: staged, and in commands on their way.
@@ -200,6 +202,7 @@ impl State {
             reached: Told::new(reached),
             failure: OnceLock::new(),
             watches: Watches::default(),
+            published: Default::default(),
             overlay_bytes: AtomicUsize::new(0),
             staged_bytes: AtomicUsize::new(0),
             arriving_bytes: AtomicUsize::new(0),

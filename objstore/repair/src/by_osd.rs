@@ -2,7 +2,7 @@
 
 use holdfast_objstore_proto::OsdId;
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct ByOsd<T>(Vec<Option<T>>);
 
 impl<T> Default for ByOsd<T> {

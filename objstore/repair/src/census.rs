@@ -10,12 +10,13 @@ use holdfast_objstore_proto::cluster::{HostId, MapVersion};
 use holdfast_objstore_proto::scan::Tolerance;
 use holdfast_objstore_proto::{DeviceId, OsdId, StripeMeta};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use tokio::time::Instant;
 
 /// The least time between two passes that only look for stripes outside their class.
 const CLASS_CHECK_PAUSE: std::time::Duration = std::time::Duration::from_secs(30);
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Census {
     /// The OSDs when the pass began, in order.
     pub osds: Vec<Standing>,
@@ -108,6 +109,37 @@ impl Census {
 }
 
 impl Shared {
+    /// Lowers the census to the stripes that were published since the latest pass began. A writer may have placed them during an
+    /// outage, or from an old map. `next` is the empty census of a pass that begins now.
+    pub(crate) fn count_published(&self, next: Option<&Census>) {
+        if !self.config.networked {
+            return;
+        }
+        let mut counted = self.walks.published.lock();
+        let stripes = self.records.take_published();
+        if let Some(late) = &mut *counted {
+            if stripes.is_none() {
+                (late.tolerance, late.zones) = (Some(Tolerance::default()), Some(0));
+            }
+            // A missing shard has usually arrived by now. The repair queue reports those stripes.
+            for stripe in stripes.iter().flatten().filter(|stripe| stripe.missing == 0) {
+                late.count(stripe, 0);
+                late.count_placement(&*self.objects, stripe, 0);
+            }
+            if let Some(census) = self.walks.census.lock().as_mut().filter(|census| census.osds == late.osds) {
+                let tolerance = census.tolerance.into_iter().chain(late.tolerance).reduce(Tolerance::weakest);
+                let zones = census.zones.into_iter().chain(late.zones).min();
+                if (tolerance, zones) != (census.tolerance, census.zones) {
+                    let census = Arc::make_mut(census);
+                    (census.tolerance, census.zones, census.weak) = (tolerance, zones, census.weak + 1);
+                }
+            }
+        }
+        if next.is_some() {
+            *counted = next.cloned();
+        }
+    }
+
     /// Writers leave a bucket's class while it is full, or before they learn of it. No change of the OSDs reveals that, or the end of it.
     pub(crate) fn is_class_check_due(&self) -> bool {
         if self.objects.topology().buckets.is_empty() {

@@ -82,6 +82,7 @@ impl Shared {
                 self.walks.ask();
             }
             self.queue_expected();
+            self.count_published(None);
             sleep(LOOK_EVERY).await;
         }
     }

@@ -144,6 +144,7 @@ impl<'a> Pass<'a> {
         // In this order, so that a change after the first read is noticed before a summary is stored.
         let (members, layout, mut census) = (shared.members(), shared.layout(), Census::begin(&*shared.objects, discounted));
         census.repaired = shared.metrics.stripes.get();
+        shared.count_published(Some(&census));
         let possible = Possible::on(&members);
         let next = shared.records.next_stripe().ok();
         let may_record =

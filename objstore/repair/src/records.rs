@@ -36,6 +36,10 @@ pub trait Records: Send + Sync + 'static {
     fn stripes(&self, after: Option<StripeId>, max: usize) -> Result<Vec<(Arc<StripeMeta>, u32)>, Failure>;
     /// The records alone, of stripes that were published with shards missing.
     fn missing(&self, after: Option<StripeId>, max: usize) -> Result<Vec<Arc<StripeMeta>>, Failure>;
+    /// The stripes with shards that were published since the last call. `None` if they are not all known.
+    fn take_published(&self) -> Option<Vec<Arc<StripeMeta>>> {
+        Some(Vec::new())
+    }
     /// For each id: does something refer to it, does it wait for its deletion, or may a living session still publish it?
     fn live(&self, ids: &[StripeId]) -> Result<Vec<bool>, Failure>;
     /// Whether these records may be older than what the OSDs hold, as after a restore that no operator has confirmed: then nothing is dropped

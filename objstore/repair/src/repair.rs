@@ -221,6 +221,7 @@ impl Repair {
 
     /// The census of the last pass, if the same OSDs are in service now.
     pub fn census(&self) -> Option<Arc<Census>> {
+        self.shared.count_published(None);
         let census = self.shared.walks.census.lock().clone();
         census.filter(|census| census.osds == self.shared.objects.standing() && census.discounted == *self.shared.walks.discounted.lock())
     }

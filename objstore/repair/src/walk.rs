@@ -55,6 +55,8 @@ pub(crate) struct Walks {
     pub unnamed: Mutex<BTreeSet<OsdId>>,
     /// Of the last pass that ended.
     pub census: Mutex<Option<Arc<Census>>>,
+    /// Of the stripes that were published since the latest pass began.
+    pub published: Mutex<Option<Census>>,
     /// See [`crate::Repair::discount`].
     pub discounted: Mutex<BTreeSet<OsdId>>,
     /// For each OSD, the shards of another incarnation that nothing refers to and that are kept.

@@ -35,6 +35,11 @@ impl Service {
         self.core.view(|kv| read::missing(kv, after, max))
     }
 
+    /// The stripes with shards that were published since the last call. `None` if they are not all known.
+    pub fn take_published_stripes(&self) -> Option<Vec<Arc<StripeMeta>>> {
+        self.core.state.published.take()
+    }
+
     /// For each id: does something refer to it, or may a living session still publish it?
     pub fn stripes_live(&self, ids: &[StripeId]) -> MetaResult<Vec<bool>> {
         self.core.view(|kv| read::stripes_live(kv, ids))

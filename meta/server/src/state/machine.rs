@@ -59,11 +59,12 @@ impl StateMachine for State {
                 let request: Request =
                     decode(&e.command).map_err(|why| StateError::new(format!("command {} cannot be decoded: {why}", e.index)))?;
                 self.watches.look(layers, &request)?;
-                let (reply, effects) = holdfast_meta_core::apply_with(layers, e.index, e.now_ns, &request)?;
+                let (reply, mut effects) = holdfast_meta_core::apply_with(layers, e.index, e.now_ns, &request)?;
                 if matches!(request.command, Command::RaiseFormatLevel { .. }) {
                     self.publish_level(layers)?;
                 }
                 sparse |= effects.sparse;
+                self.published.add(&mut effects.published);
                 layers.staging.applied(e.index, e.command.len(), effects);
                 replies.push(encode(&reply).map_err(|why| StateError::new(format!("reply {} cannot be encoded: {why}", e.index)))?);
                 layers.mark.applied = e.index;

@@ -30,6 +30,7 @@ const SEGMENT: u64 = 2 << 20;
 #[derive(Default)]
 pub struct Map {
     pub stripes: Mutex<BTreeMap<StripeId, Arc<StripeMeta>>>,
+    pub published: Mutex<Vec<Arc<StripeMeta>>>,
     /// Ids that a living session may still publish.
     pub open: Mutex<BTreeSet<StripeId>>,
     /// The next swaps fail, having done nothing.
@@ -86,6 +87,9 @@ impl Records for Map {
     }
     fn missing(&self, after: Option<StripeId>, max: usize) -> Result<Vec<Arc<StripeMeta>>, String> {
         Ok(self.stripes.lock().values().filter(|s| s.missing != 0 && after.is_none_or(|a| s.id > a)).take(max).cloned().collect())
+    }
+    fn take_published(&self) -> Option<Vec<Arc<StripeMeta>>> {
+        Some(std::mem::take(&mut self.published.lock()))
     }
     fn live(&self, ids: &[StripeId]) -> Result<Vec<bool>, String> {
         let (stripes, open) = (self.stripes.lock(), self.open.lock());

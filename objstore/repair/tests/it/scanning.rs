@@ -303,3 +303,20 @@ async fn after_a_further_failure_a_scan_continues_in_its_span_and_wraps_around()
     assert_eq!((read() - interrupted, repair.suspects_of(first)), (total, 0b10));
     assert_eq!(repair.census().unwrap().bytes.values().sum::<u64>(), 3 * 8192 * total);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_weak_stripe_that_is_published_after_a_pass_lowers_the_tolerance_at_once() {
+    let mut site = Site::new(6, 0..10);
+    let repair = site.elect(Config::networked()).await;
+    let disks = || repair.census().unwrap().tolerance.unwrap().disks;
+    let sound = site.map.stripes.lock().values().next().unwrap().clone();
+    site.map.published.lock().push(sound.clone());
+    assert_eq!(disks(), 2);
+    let mut weak = (*sound).clone();
+    weak.osds[1] = weak.osds[0];
+    site.map.published.lock().push(Arc::new(weak));
+    assert_eq!(disks(), 1);
+    repair.scan_soon();
+    pass(5).await;
+    assert_eq!(disks(), 2, "the table no longer has that stripe");
+}
