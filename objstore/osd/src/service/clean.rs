@@ -170,8 +170,16 @@ impl Inner {
             let space = self.log.space();
             self.look_at_debt(&space);
             let urgent = pressed || space.segments_free <= marks.begin / 3;
-            if space.segments_free >= marks.end || !self.clean_some(urgent).await? {
+            if space.segments_free >= marks.end {
                 return Ok(());
+            }
+            let futile = self.futile_rounds();
+            if !self.clean_some(urgent).await? {
+                // A put is refused only when the emptiest segments win nothing either.
+                let may_win = self.futile_rounds() > futile && !self.is_futile();
+                if !(pressed && may_win) {
+                    return Ok(());
+                }
             }
             if pressed && self.log.space().segments_free > 0 {
                 // Who waited goes on; the rest is done in the background.
@@ -184,7 +192,12 @@ impl Inner {
     /// One round: chooses segments, empties them and gives them back. False: there is nothing to be won.
     pub(super) async fn clean_some(self: &Arc<Self>, urgent: bool) -> log::Result<bool> {
         let (space, room) = (self.log.space(), self.log.segment_room());
-        let victims = choose(self.candidates(), room, space.cleaning_free.min(4 * room), urgent);
+        let mut candidates = self.candidates();
+        if self.futile_rounds() > 0 {
+            // Old segments that are as full as their shards allow must not hide young ones with dead bytes.
+            candidates.iter_mut().for_each(|c| c.age = 1);
+        }
+        let victims = choose(candidates, room, space.cleaning_free.min(4 * room), urgent);
         let (victims, shards) = self.fitting(victims, &space).await;
         if victims.is_empty() {
             return Ok(false);
@@ -211,8 +224,12 @@ impl Inner {
     }
 
     fn is_futile(&self) -> bool {
+        self.futile_rounds() >= FUTILE_MAX
+    }
+
+    fn futile_rounds(&self) -> u32 {
         let st = self.state.lock();
-        st.cleaning.futile >= FUTILE_MAX && st.cleaning.futile_since == st.keeping.changes
+        if st.cleaning.futile_since == st.keeping.changes { st.cleaning.futile } else { 0 }
     }
 
     /// A round that began at these changes has won nothing.

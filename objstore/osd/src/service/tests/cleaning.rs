@@ -285,3 +285,19 @@ async fn a_full_device_is_not_copied_round_and_round() {
     settle(&osd).await;
     osd.put(shard(key(n), 0, blocks)).await.expect("what dies gives room again");
 }
+
+#[tokio::test]
+async fn a_put_is_refused_only_when_further_cleaning_wins_nothing() {
+    for seed in 0..8 {
+        let (osd, mut rng) = (open(&rig()).await, Rng::new(seed));
+        let mut next = fill(&osd, 3).await;
+        osd.delete((next / 2..next).filter(|_| rng.below(3) == 0).map(stripe).collect()).await.unwrap();
+        while osd.put(shard(key(next), 0, 3)).await.is_ok() {
+            next += 1;
+        }
+        for _ in 0..8 {
+            settle(&osd).await;
+            assert!(matches!(osd.put(shard(key(next), 0, 3)).await, Err(Error::Full { .. })), "seed {seed}");
+        }
+    }
+}
