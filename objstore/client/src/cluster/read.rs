@@ -129,6 +129,7 @@ impl Cluster {
             self.read_hedges.earn();
             slot.read_was_answered();
         }
+        slot.note_shard(matches!(answer, Err(shard::Error::NotFound { .. })));
         let (count, fault) = match answer {
             Ok(read) if read.head.digest != stripe.digest => (&self.metrics.shards_other_digest, ShardFault::OtherDigest),
             Ok(read) if read.data.len() == len as usize => return Ok(read.data),

@@ -32,6 +32,8 @@ pub(crate) struct Slot {
     owed: AtomicU32,
     /// Reads that were too slow since it last answered one.
     overtaken: AtomicU32,
+    /// Reads that must still find their shard before the OSD counts as complete again.
+    unproven: AtomicU32,
     leaving: AtomicBool,
     impairment: Mutex<Option<Impairment>>,
     /// Of one that came in the place of another: the writings it acknowledged.
@@ -43,6 +45,9 @@ pub const HANGS: Duration = Duration::from_secs(5);
 
 /// A saturated device answers some reads while others are slow. After this many without an answer, it has stopped.
 const OVERTAKEN_MAX: u32 = 32;
+
+/// See [`Slot::may_lack_shards`].
+const PROVING_READS: u32 = 64;
 
 /// Writings are remembered as long as so many others came after, at least: those that wait for a flush are fewer. One that is forgotten
 /// costs a repair that finds its shard in place.
@@ -124,6 +129,16 @@ impl Slots {
 }
 
 impl Slot {
+    /// Whether a recent read found no shard, as on a disk that is being rebuilt.
+    pub fn may_lack_shards(&self) -> bool {
+        self.unproven.load(Ordering::Relaxed) > 0
+    }
+
+    pub fn note_shard(&self, is_absent: bool) {
+        let next = |left: u32| if is_absent { Some(PROVING_READS) } else { left.checked_sub(1) };
+        let _ = self.unproven.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
+    }
+
     pub fn new(service: Arc<dyn ShardService>) -> Arc<Slot> {
         Self::with(service, None)
     }
@@ -144,6 +159,7 @@ impl Slot {
             demand: Demand::default(),
             owed: AtomicU32::new(0),
             overtaken: AtomicU32::new(0),
+            unproven: AtomicU32::new(0),
             leaving: AtomicBool::new(false),
             impairment: Mutex::default(),
             acked,

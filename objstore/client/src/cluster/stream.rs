@@ -88,10 +88,12 @@ impl Cluster {
         Some(Stream { cluster, number: active.last_number, start: None, requested: 0, window: 0..0 })
     }
 
-    /// The parts of `range` that must be decoded, as far as is known.
+    /// The parts of `range` that may have to be decoded.
     fn lost_runs(&self, stripe: &StripeMeta, range: Range<u32>) -> Vec<Range<u32>> {
-        let is_lost =
-            |shard: usize| stripe.missing >> shard & 1 == 1 || self.slot(stripe.osds[shard]).is_none_or(|slot| slot.failure().is_some());
+        let is_lost = |shard: usize| {
+            stripe.missing >> shard & 1 == 1
+                || self.slot(stripe.osds[shard]).is_none_or(|slot| slot.failure().is_some() || slot.may_lack_shards())
+        };
         let lost = pieces(stripe, range).into_iter().filter(|piece| stripe.code.k > 1 && is_lost(piece.shard));
         lost.map(|piece| (piece.shard as u32 * stripe.shard_bytes() + piece.offset, piece.len))
             .map(|(start, len)| start..start + len)

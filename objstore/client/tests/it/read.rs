@@ -157,3 +157,17 @@ async fn a_slow_piece_that_arrives_while_decoding_is_used() {
     rig.lose(&meta, 4);
     expect(&*rig.cluster, &meta, 0..160_000).await;
 }
+
+#[tokio::test]
+async fn a_stream_reads_each_byte_once_while_an_empty_osd_is_being_rebuilt() {
+    let config = holdfast_objstore_client::Config { fetch_bytes_max: 1 << 20, cache_bytes: 32 << 20, ..Default::default() };
+    let rig = Rig::with(6, Domains::Each, config);
+    let meta = rig.cluster.write(stripe(1, CODE, 4 << 20)).await.unwrap();
+    rig.lose(&meta, 1);
+    expect(&*rig.cluster, &meta, 1 << 20..(1 << 20) + 4096).await;
+    let (before, mut stream) = (rig.cluster.metrics().gets(), rig.cluster.stream().unwrap());
+    let mapped = stream.advance(0);
+    assert_eq!(stream.fetch(mapped, [(0, &meta, 0..meta.len)]), 4 << 20);
+    expect(&*rig.cluster, &meta, 0..meta.len).await;
+    assert_eq!(rig.cluster.metrics().gets() - before, 5, "four shards, and the absent one");
+}
