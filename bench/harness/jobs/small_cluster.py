@@ -56,7 +56,9 @@ def fill(lab: Lab, nodes: list[DeviceNode]) -> None:
         file.writelines([stripe] * STRIPES)
         file.flush()
         os.fsync(file)
-    wait_for("idle repair", lambda: first.status()["repair"]["state"] == "idle", WAIT_SECONDS)
+    # Rebalancing starts within a second of the write. Its reads must not count as those of the measured scrub.
+    first.cli("scrub", "--deep")
+    wait_for("idle repair", lambda: all(first.status()[work]["state"] == "idle" for work in ("repair", "rebalance")), WAIT_SECONDS)
 
 
 def lose(lost: DeviceNode, survivor: DeviceNode) -> None:
