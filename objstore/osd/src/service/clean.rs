@@ -244,7 +244,10 @@ impl Inner {
     /// What puts may still take, with what cleaning can win back of the segments in use.
     pub(super) fn free_after_cleaning(&self, space: &Space, live: u64) -> u64 {
         let segments = (space.used / self.log.segment_bytes()).min(space.segments_normal as u64) + space.segments_free as u64;
-        space.free.max(self.free_of(segments, live))
+        // Writers do not ask an OSD that reports no space. The last segment therefore counts while cleaning has one to win.
+        let may_win = space.used.saturating_sub(live) > self.log.segment_bytes() && space.segments_free == 0;
+        let last = if may_win { self.free_of(segments + 1, live).min(self.log.segment_room()) } else { 0 };
+        space.free.max(self.free_of(segments, live)).max(last)
     }
 
     /// The same for the cluster's own puts.
