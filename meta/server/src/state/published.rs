@@ -35,7 +35,8 @@ mod tests {
     fn a_list_is_complete_or_absent() {
         let published = Published::default();
         let taken = [1, STRIPES_MAX, 0, STRIPES_MAX + 1, 2].map(|count| {
-            published.add(&mut vec![Arc::new(StripeMeta::bare(Default::default(), 1)); count]);
+            let stripe = Arc::new(StripeMeta::bare(Default::default(), 1));
+            published.add(&mut vec![stripe; count]);
             published.take().map(|list| list.len())
         });
         assert_eq!(taken, [None, Some(STRIPES_MAX), Some(0), None, Some(2)]);
