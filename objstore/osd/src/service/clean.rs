@@ -57,6 +57,8 @@ pub(super) struct Cleaning {
     futile_since: u64,
     /// The most free space that a round has left since then. Exceeding it ends the row of futile rounds, which cannot go on for ever.
     most_free: u64,
+    /// `Due::changes` when cleaning last failed to make room for a put.
+    pub exhausted_at: Option<u64>,
     /// Segments that could not be emptied, with what was alive in them then.
     stuck: BTreeMap<u32, u64>,
 }
@@ -223,6 +225,11 @@ impl Inner {
         Ok(true)
     }
 
+    fn is_exhausted(&self) -> bool {
+        let st = self.state.lock();
+        st.cleaning.exhausted_at == Some(st.keeping.changes)
+    }
+
     fn is_futile(&self) -> bool {
         self.futile_rounds() >= FUTILE_MAX
     }
@@ -245,7 +252,7 @@ impl Inner {
     pub(super) fn free_after_cleaning(&self, space: &Space, live: u64) -> u64 {
         let segments = (space.used / self.log.segment_bytes()).min(space.segments_normal as u64) + space.segments_free as u64;
         // Writers do not ask an OSD that reports no space. The last segment therefore counts while cleaning has one to win.
-        let may_win = space.used.saturating_sub(live) > self.log.segment_bytes() && space.segments_free == 0;
+        let may_win = space.used.saturating_sub(live) > self.log.segment_bytes() && space.segments_free == 0 && !self.is_exhausted();
         let last = if may_win { self.free_of(segments + 1, live).min(self.log.segment_room()) } else { 0 };
         space.free.max(self.free_of(segments, live)).max(last)
     }

@@ -15,6 +15,8 @@ use tokio::sync::Notify;
 
 /// Attempts of a put that finds the log full, each after room was made; others may take that room first.
 const TRIES_MAX: usize = 64;
+/// Cleaning may empty many segments before the reserve is whole again. This many of them count as one attempt.
+const ROUNDS_PER_TRY: usize = 16;
 
 /// What stands in the way of a put.
 enum Found {
@@ -46,13 +48,19 @@ impl Inner {
         if put.data.is_empty() || !put.data.len().is_multiple_of(BLOCK) || put.crcs.len() != blocks || blocks > u16::MAX as usize {
             return Err(self.corrupt(key, format!("{} bytes with {} checksums are no shard", put.data.len(), put.crcs.len())));
         }
-        for _ in 0..TRIES_MAX {
-            match self.put_once(&put).await {
-                Err(Error::Full { .. }) if self.make_room(put.data.len() as u64).await => {}
-                other => return other,
+        let mut tries = 0;
+        loop {
+            let result = self.put_once(&put).await;
+            if !matches!(result, Err(Error::Full { .. })) || tries >= TRIES_MAX * ROUNDS_PER_TRY {
+                return result;
             }
+            if !self.make_room(put.data.len() as u64).await {
+                let mut st = self.state.lock();
+                st.cleaning.exhausted_at = Some(st.keeping.changes);
+                return result;
+            }
+            tries += if put.background || self.log.space().free >= put.data.len() as u64 { ROUNDS_PER_TRY } else { 1 };
         }
-        self.put_once(&put).await
     }
 
     async fn put_once(self: &Arc<Self>, put: &ShardPut) -> Result<()> {

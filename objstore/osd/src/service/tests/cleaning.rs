@@ -301,3 +301,16 @@ async fn a_put_is_refused_only_when_further_cleaning_wins_nothing() {
         }
     }
 }
+
+#[tokio::test]
+async fn an_osd_reports_space_while_cleaning_can_still_win_some() {
+    let osd = open(&rig()).await;
+    let mut next = fill(&osd, 2).await;
+    let ordinary = next;
+    while osd.put(ShardPut { background: true, ..shard(key(next), 0, 2) }).await.is_ok() {
+        next += 1;
+    }
+    osd.delete((0..next - ordinary + 3).map(|n| stripe(2 * n)).collect()).await.unwrap();
+    assert!(osd.space().free >= 3 * 4096, "{:?}", osd.space());
+    put(&osd, next, 2).await;
+}
