@@ -212,7 +212,7 @@ impl Inner {
         let won = (self.log.space().cleaning_free + others).saturating_sub(space.cleaning_free);
         if won < room / 16 {
             // Large shards do not fill a segment to its end: what looked dead was the rest that no shard fits in.
-            victims.iter().for_each(|c| self.stuck(c.life));
+
             self.was_futile(changes);
             return Ok(false);
         }
@@ -280,7 +280,7 @@ impl Inner {
         let st = &mut *st;
         let live = |life: u32| st.index.lives.get(&life).map_or(0, |l| l.live_bytes);
         // One that lost something since may have lost what could not be read.
-        st.cleaning.stuck.retain(|life, was| live(*life) == *was);
+        st.cleaning.stuck.retain(|life, was| *was > 0 && live(*life) == *was);
         let sealed = segments.iter().filter(|s| s.settled && !st.cleaning.stuck.contains_key(&s.life));
         sealed.map(|s| Candidate { life: s.life, live: live(s.life), age: newest - s.life }).filter(|c| c.live > 0).collect()
     }
