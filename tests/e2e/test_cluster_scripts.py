@@ -35,7 +35,7 @@ def test_a_released_script_runs_the_files_job(work):
 def test_the_rebuild_job_repairs_every_file_beside_each_load(work, hosts):
     rows = job("rebuild", work, "--mib", 8, "--size-kib", 1024, "--hosts", hosts)
     assert {row["load"]: row["client"]["per_s"] > 0 for row in rows} == {"idle": False, "trickle": True, "read": True, "write": True}
-    assert all(row["stripes"] >= 8 for row in rows), rows
+    assert all(row["data_mib"] >= 8 for row in rows), rows
 
 
 @pytest.mark.full

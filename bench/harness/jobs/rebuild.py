@@ -72,8 +72,8 @@ def rebuild(nodes: list[Any], mount: Any, files: Files, size: int, load: str) ->
         status = nodes[0].status()
         return status["health"] == "ok" and status["repair"]["state"] == "idle" and osd(status)["state"] == "up"
 
-    def repaired() -> float:
-        return sum(counter(node, "repair_stripes") for node in nodes)
+    def repaired(unit: str = "stripes") -> float:
+        return sum(counter(node, f"repair_{unit}") for node in nodes)
 
     def drop_caches() -> None:
         Background(nodes).wait()
@@ -87,7 +87,7 @@ def rebuild(nodes: list[Any], mount: Any, files: Files, size: int, load: str) ->
     with client(load, files, size) as alone:
         time.sleep(ALONE_SECONDS if LOADS[load] else 0)
     drop_caches()
-    shard_mib, before = osd(nodes[0].status())["live"] / MIB, repaired()
+    shard_mib, before, bytes_before = osd(nodes[0].status())["live"] / MIB, repaired(), repaired("bytes")
     with client(load, files, size) as beside:
         start = time.monotonic()
         nodes[0].run(HOLDFAST, "admin", "osd", "replace", "1", "--data", nodes[0].data)
@@ -95,6 +95,7 @@ def rebuild(nodes: list[Any], mount: Any, files: Files, size: int, load: str) ->
         wait_for("the rebuild", lambda: whole() and repaired() > before, LIMIT_SECONDS)
         seconds = time.monotonic() - start
     report = {"load": load, "seconds": round(seconds, 2), "stripes": int(repaired() - before), "shard_mib": round(shard_mib, 1)}
+    report["data_mib"] = round((repaired("bytes") - bytes_before) / MIB, 1)
     return report | {"shard_mib_s": round(shard_mib / seconds, 1), "client_alone": alone, "client": beside}
 
 
