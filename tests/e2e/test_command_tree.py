@@ -141,3 +141,11 @@ def test_a_supervised_mount_keeps_a_piped_token_through_a_restart(site):
     mount.command = lambda: ["sh", "-c", 'exec "$@" < "$0"', str(token), *command]
     assert "restarted" in holdfast(f"admin restart {mount.start().mnt}").stdout
     mount.stop()
+
+
+def test_a_stopped_node_without_a_vote_gets_fitting_advice(site):
+    spare = site.joiner("b", site.token(site.a), "--roles", "meta").start()
+    spare.stop()
+    listed, checked = (cli(spare, *line.split(), check=False) for line in ["bucket list", "meta check"])
+    assert "start this node as before" in listed.stderr
+    assert checked.returncode == 1 and checked.stdout == "" and "run the check on a voter" in checked.stderr

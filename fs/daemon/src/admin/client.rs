@@ -211,12 +211,14 @@ fn unreached(home: &Path, why: io::Error) -> anyhow::Error {
     let serves = lock::is_held(home);
     let on_devices = layout::read(&RealDisk::new(), home).is_ok_and(|f| f.is_some_and(|f| f.osds.iter().any(|o| o.device.is_some())));
     let meta = if on_devices { "--meta " } else { "" };
+    let is_member = crate::storage::files::is_member(home);
     let home = home.display();
     match why.kind() {
         io::ErrorKind::PermissionDenied => {
             anyhow!("only root and the user who runs the holdfast process of {home} may ask it; run this as that user")
         }
         _ if serves => anyhow!("the holdfast process of {home} is starting or stopping; try again in a moment"),
+        _ if is_member => anyhow!("no holdfast process serves {home}; start this node as before, or ask another one with --cluster"),
         _ => anyhow!("no holdfast process serves {home}; start it with: holdfast up {meta}{home}"),
     }
 }
