@@ -215,9 +215,14 @@ pub(super) fn promote(tx: &mut Tx, ctx: Ctx, bucket: BucketId, at: u64, settings
         return Err(MetaError::Retry("a round of the replica has begun meanwhile".into()).into());
     }
     Site { shown: None, ..Site::or_default(tx, bucket)? }.store(tx, bucket);
-    // The retention of an earlier point may have ended during a pause.
-    let chosen = points::existing(tx, bucket, at)?;
-    points::store(tx, &points::Point { superseded: None, ..chosen });
+    let mut kept = vec![points::existing(tx, bucket, at)?];
+    // A pause stops the expiry of points, and a promoted bucket cannot be resumed. The operator may still need any of them.
+    if replica.config.is_paused {
+        kept.extend(points::newest_points(tx, bucket, usize::MAX)?);
+    }
+    for point in kept {
+        points::store(tx, &points::Point { superseded: None, ..point });
+    }
     replica.config.sealed_token = Default::default();
     Replica { is_promoted: true, is_demoted: false, verifying: None, ..replica }.store(tx);
     if let Some(settings) = settings {

@@ -68,8 +68,29 @@ async fn a_superseded_point_shows_its_expiry_and_stays_if_it_is_promoted() {
     let points = target.service.snapshots(&n("home")).unwrap();
     let expires = |index: usize| target.service.snapshot_expiry(&points[index]).unwrap().is_some();
     assert_eq!((expires(0), expires(1)), (false, true));
+    target.change(ReplicationChange::Configure(ReplicaConfig { is_paused: false, ..on_request() })).await;
     target.service.promote(&n("home"), Some(&points[1].name), None).await.unwrap();
     assert_eq!((expires(0), expires(1)), (false, false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_promotion_keeps_the_points_that_a_pause_has_kept() {
+    for (is_paused, left) in [(true, 3), (false, 1)] {
+        let (source, target) = pair(Shape::Tree, 0).await;
+        for name in ["first", "second", "third"] {
+            source.file(name, 100).await;
+            target.sync().await;
+        }
+        target.change(ReplicationChange::Configure(ReplicaConfig { keep_ns: 60 * SECOND_NS, is_paused, ..on_request() })).await;
+        let promotion = target.service.promote(&n("home"), None, None).await.unwrap();
+        sleep(Duration::from_secs(120)).await;
+        let points = target.service.snapshots(&n("home")).unwrap();
+        assert_eq!((points.len(), promotion.warnings.len()), (left, usize::from(is_paused)));
+        for point in points {
+            target.service.delete_snapshot(&n("home"), &point.name).await.unwrap();
+        }
+        target.check();
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -207,5 +207,9 @@ async fn promote(turn: &Turn, at: Option<&Name>, rewrite: Option<Rewrite<'_>>) -
     turn.change(ReplicationChange::Promote { at: to, settings: settings.clone() }).await?;
     let synced = replica.unconfirmed.map(|summary| summary.asked).or(replica.synced).filter(|_| point == shown);
     let as_of = synced.map_or(point.as_of, |asked| asked.at);
-    Ok((Promotion { point: point.snapshot.name, as_of, warnings: Vec::new() }, settings))
+    let mut warnings = Vec::new();
+    if replica.config.is_paused {
+        warnings.push("the replica was paused, so its points stay until `holdfast snapshot delete` removes them".into());
+    }
+    Ok((Promotion { point: point.snapshot.name, as_of, warnings }, settings))
 }
