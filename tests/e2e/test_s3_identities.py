@@ -39,7 +39,7 @@ def upload_beside_an_object(s3):
     return s3.create_multipart_upload(Bucket="guarded", Key="kept")["UploadId"]
 
 
-@pytest.mark.parametrize("bucket", ["quota", "tree", "code", "policy", "plain"])
+@pytest.mark.parametrize("bucket", ["quota", "tree", "code", "class", "policy", "plain"])
 def test_a_bucket_key_cannot_shed_settings_by_creating_its_bucket_again(shared, bucket):
     root, key = shared.s3(), create_key(shared, "--bucket", bucket)
     if bucket == "tree":
@@ -50,6 +50,9 @@ def test_a_bucket_key_cannot_shed_settings_by_creating_its_bucket_again(shared, 
         command(shared, "quota", "set", bucket, "--bytes", "1M")
     elif bucket == "code":
         command(shared, "bucket", "set", bucket, "--code", "2+0", "--yes")
+    elif bucket == "class":
+        command(shared, "disk", "set", *(str(osd["id"]) for osd in shared.status()["osds"]), "--class", "nvme")
+        command(shared, "bucket", "set", bucket, "--class", "nvme")
     elif bucket == "policy":
         set_policy(root, bucket, deny(key, "PutBucketPolicy DeleteBucketPolicy", bucket))
     outcomes = [outcome(s3.delete_bucket, Bucket=bucket) for s3 in (client(shared, key), root)]

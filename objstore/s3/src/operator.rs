@@ -12,7 +12,7 @@ use s3s::{S3Error, S3Result, s3_error};
 /// Settings that no session can read. Each call asks the leader, needs format level 5, and fails with the reason.
 pub trait OperatorSettings: Send + Sync {
     fn new_bucket_shape(&self) -> BoxFuture<'_, Result<Shape, String>>;
-    /// Whether the operator has given the bucket a snapshot schedule, or changed its code.
+    /// Whether the operator has given the bucket a snapshot schedule or a device class, or changed its code.
     fn is_configured(&self, bucket: BucketId) -> BoxFuture<'_, Result<bool, String>>;
 }
 
@@ -44,7 +44,7 @@ pub(crate) async fn check_replaceable(door: &Inner, session: &Session, access: &
     } else if let Some(settings) = settings(door)
         && settings.is_configured(bucket.id).await.map_err(unavailable)?
     {
-        "has a snapshot schedule or a code of its own"
+        "has a snapshot schedule, a device class or a code of its own"
     } else {
         return Ok(());
     };

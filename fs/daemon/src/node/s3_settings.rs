@@ -37,7 +37,8 @@ async fn set(r: api::SetS3SettingsRequest, service: &Service) -> Result<api::S3S
 internal_call!(IsBucketConfigured { bucket: BucketId } => postcard bool, Metadata, is_configured);
 async fn is_configured(IsBucketConfigured { bucket }: IsBucketConfigured, service: &Service) -> Result<bool> {
     let has_schedule = service.read(|kv| snapshot::schedules(kv))?.iter().any(|schedule| schedule.bucket == bucket);
-    Ok(has_schedule || service.target_code(bucket)?.is_some_and(|(_, was_changed)| was_changed))
+    let has_class = service.read(holdfast_meta_core::topology)?.buckets.contains_key(&bucket);
+    Ok(has_schedule || has_class || service.target_code(bucket)?.is_some_and(|(_, was_changed)| was_changed))
 }
 
 impl OperatorSettings for LocalNode {
