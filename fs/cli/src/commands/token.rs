@@ -116,7 +116,7 @@ async fn revoke(mut client: Client, wanted: &str, removal: Removal) -> anyhow::R
         let effect = match token.kind.as_str() {
             "replica" => "stops its replicas, which then need a resync, and frees the snapshots that they pin",
             "node" => "admits no more nodes",
-            "admin" => "can no longer administer the cluster; the client tokens and keys that it created stay valid",
+            "admin" => "can no longer administer the cluster; the tokens and keys that it created stay valid",
             _ => "ends its mounts, which lose their unwritten data",
         };
         Ok(vec![format!("revoking the token {id}{name}: it {effect}")])
