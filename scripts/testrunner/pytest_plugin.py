@@ -1,5 +1,6 @@
 """Lists pytest's tests for the runner, runs those that the runner chose, and records their results."""
 import functools
+import gc
 import inspect
 import json
 import os
@@ -57,6 +58,8 @@ def runs_release(item: Any) -> bool:
 
 
 def pytest_collection_finish(session: Any) -> None:
+    # The modules and the collected tests live until the end, so the garbage collector need not visit them again.
+    gc.freeze()
     if not session.config.option.list_to:
         return
     repeats = functools.cache(lambda path: suites.repeats(path.read_text()))

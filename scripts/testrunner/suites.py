@@ -28,7 +28,8 @@ ROLLING = Suite("compatibility-rolling", e2e("rolling_upgrade.py::*nodes_"), wor
 BINARIES = Suite("compatibility-binaries", e2e("released_binary rolling_upgrade"))
 LONG = [
     Suite("simulation", ("bench/sim/*",)),
-    Suite("scale", ("objstore/*", "meta/*", "fs/*", "bench/*", "doctests")),
+    Suite("scale-clone", ("meta/server/*::a_clone_of_a_million_files_*",)),
+    Suite("scale-rest", ("objstore/*", "meta/*", "fs/*", "bench/*", "doctests")),
     Suite("compatibility-fixtures", e2e("compatibility upgrade")),
     ROLLING,
     BINARIES,
