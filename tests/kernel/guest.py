@@ -118,6 +118,8 @@ def restarts_cause_no_error(restarted: str, other: str) -> None:
         for _ in range(RESTARTS):
             subprocess.run(["holdfast", "admin", "restart", restarted], check=True)
             load.progress()
+    # Its descriptors would keep the mounts busy.
+    load.process.wait()
 
 
 def first_boot() -> None:
