@@ -3,6 +3,7 @@
 Each check takes the same directory on three mounts. test_several_mounts.py runs them on the host, and tests/kernel on Linux 6.1.
 """
 import contextlib
+import ctypes
 import errno
 import itertools
 import mmap
@@ -10,11 +11,13 @@ import os
 import random
 import select
 import sys
+import threading
 import time
 import traceback
 from pathlib import Path
 
 PAGE = 4096
+SYNC_FILE_RANGE_WRITE = 2
 OWNER, OTHER = 1001, 1002
 CHECKS = {}
 
@@ -94,6 +97,25 @@ def sent(fd, offset=0):
 def difference(found, expected):
     at = next((n for n, (a, b) in enumerate(zip(found, expected, strict=False)) if a != b), min(len(found), len(expected)))
     return f"{len(found)} bytes for {len(expected)}; at {at}: {found[at:at + 8].hex()} for {expected[at:at + 8].hex()}"
+
+
+@check
+def a_store_is_seen_while_its_page_is_written_back(directories, rounds):
+    (directories[0] / "mapped").write_bytes(bytes(PAGE))
+    start_writeback, whole = ctypes.CDLL(None).sync_file_range, ctypes.c_int64(0)
+    with (
+        descriptors(directories[1:2], "mapped", os.O_RDWR) as [writer],
+        descriptors(directories[2:], "mapped", os.O_RDONLY) as [reader],
+        mmap.mmap(writer, PAGE) as mapping,
+    ):
+        for version in range(rounds):
+            mapping[:8] = stored = b"%8d" % version
+            # The delay moves the write-back through the steps of the reader's recall.
+            flusher = threading.Timer(version % 10 * 0.002, start_writeback, [writer, whole, whole, SYNC_FILE_RANGE_WRITE])
+            flusher.start()
+            found = os.pread(reader, 8, 0)
+            flusher.join()
+            assert found == stored, (found, stored)
 
 
 @check

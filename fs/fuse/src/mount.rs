@@ -175,13 +175,16 @@ pub struct Adopted {
     connection: Connection,
     isolated: Arc<Isolated>,
     notifier: Notifier,
+    pauser: Pauser,
     stand_in: Option<dev::StandIn>,
 }
 
 impl Adopted {
     pub fn new(device: OwnedFd, connection: Connection) -> io::Result<Self> {
         let isolated = Arc::new(Isolated::new(Arc::new(device.into())));
-        Ok(Self { connection, notifier: Notifier::through(&isolated)?, isolated, stand_in: None })
+        let pauser = Pauser::default();
+        let notifier = Notifier::through(&isolated, dev::Writebacks::of(&pauser, &connection.kernel))?;
+        Ok(Self { connection, notifier, pauser, isolated, stand_in: None })
     }
 
     /// Call it if the other process has crashed. Killed programs can then exit before the mount is served.
@@ -210,9 +213,9 @@ impl Adopted {
 
     /// `waits` are those of [`Pauser::seal`].
     pub fn resume(self, options: &MountOptions, filesystem: Arc<dyn Filesystem>, waits: Vec<bytes::Bytes>) -> Mounted {
-        let Adopted { connection, isolated, notifier, stand_in } = self;
+        let Adopted { connection, isolated, notifier, pauser, stand_in } = self;
         filesystem.init(&connection.kernel);
-        let restart = dev::Restart { stand_in, waits, ..Default::default() };
+        let restart = dev::Restart { pauser, stand_in, waits };
         let (fd, max_write, colocate) = (isolated.device.clone(), connection.max_write, options.colocate);
         let host_point = options.for_containers.then(|| connection.path.clone());
         let live = Live::Dev(dev::Loop { fd, filesystem: filesystem.clone(), max_write, colocate, restart, host_point });
@@ -270,8 +273,8 @@ fn mount_dev(o: &MountOptions, path: &Path, filesystem: Arc<dyn Filesystem>) -> 
         InitError::Io(error) => io(error),
     })?;
     let fd = Arc::new(fd);
-    let notifier = Notifier::on(&fd).map_err(io)?;
-    let (restart, host_point) = (Default::default(), o.for_containers.then(|| path.into()));
+    let (restart, host_point) = (dev::Restart::default(), o.for_containers.then(|| path.into()));
+    let notifier = Notifier::on(&fd, dev::Writebacks::of(&restart.pauser, &kernel)).map_err(io)?;
     let live = Live::Dev(dev::Loop { fd, filesystem: filesystem.clone(), max_write, colocate: o.colocate, restart, host_point });
     let connection = Some(Connection { path: path.into(), device: guard.0.device.clone(), kernel, flags, max_write });
     Ok(Mounted { live, filesystem, notifier, guard, flags, connection, isolated: None })
@@ -283,7 +286,7 @@ fn mount_fuser(o: &MountOptions, path: &Path, filesystem: Arc<dyn Filesystem>) -
     let guard = guard(path);
     crate::orphan::mark(&fd, path);
     let (session, flags) = fuser::Session::start(fd.clone(), filesystem.clone(), o).map_err(io)?;
-    let notifier = Notifier::on(&fd).map_err(io)?;
+    let notifier = Notifier::on(&fd, dev::Writebacks::default()).map_err(io)?;
     Ok(Mounted { live: Live::Fuser(session), filesystem, notifier, guard, flags, connection: None, isolated: None })
 }
 
@@ -316,7 +319,8 @@ impl Mounted {
     pub fn share(&mut self) -> io::Result<Option<(OwnedFd, Connection, Pauser)>> {
         let (Live::Dev(served), Some(connection)) = (&self.live, &self.connection) else { return Ok(None) };
         if self.isolated.is_none() {
-            self.notifier = Notifier::through(self.isolated.insert(Arc::new(Isolated::new(served.fd.clone()))))?;
+            let writebacks = dev::Writebacks::of(&served.restart.pauser, &connection.kernel);
+            self.notifier = Notifier::through(self.isolated.insert(Arc::new(Isolated::new(served.fd.clone()))), writebacks)?;
         }
         Ok(Some((served.fd.duplicate()?, connection.clone(), served.restart.pauser.clone())))
     }

@@ -6,7 +6,7 @@
 //! thread that answers requests, and the writer holds no lock. Names are written in order.
 //! "Not cached" is success. What it leaves out: storing into and reading from the page cache.
 
-use crate::dev::DevFd;
+use crate::dev::{DevFd, Writebacks};
 use crate::isolated::Isolated;
 use crate::op::NodeId;
 use crate::wire::{InvalEntryOut, InvalInodeOut, OutHeader, notify};
@@ -115,9 +115,9 @@ impl<W: Fn(&Message) -> io::Result<()> + Send + Sync + 'static> Writers<W> {
 
 impl Notifier {
     /// Writes to `device` without keeping it open, so that the connection ends with its binding.
-    pub(crate) fn on(device: &Arc<DevFd>) -> io::Result<Self> {
+    pub(crate) fn on(device: &Arc<DevFd>, writebacks: Writebacks) -> io::Result<Self> {
         let device = Arc::downgrade(device);
-        Self::start(move |message| {
+        Self::start_with(writebacks, move |message| {
             let gone = || io::Error::from_raw_os_error(libc::ENODEV);
             let device = device.upgrade().ok_or_else(gone)?;
             // After an unmount, older kernels answer ENOENT and newer ones EINVAL. Both have other meanings on a live mount.
@@ -126,13 +126,23 @@ impl Notifier {
     }
 
     /// The same for a mount that can outlive this process.
-    pub(crate) fn through(writers: &Arc<Isolated>) -> io::Result<Self> {
+    pub(crate) fn through(writers: &Arc<Isolated>, writebacks: Writebacks) -> io::Result<Self> {
         let writers = Arc::downgrade(writers);
-        Self::start(move |message| {
+        Self::start_with(writebacks, move |message| {
             let gone = || io::Error::from_raw_os_error(libc::ENODEV);
             let writers = writers.upgrade().ok_or_else(gone)?;
             let write = |parts: &[io::IoSlice<'_>]| writers.write(parts.iter().flat_map(|part| part.iter().copied()).collect());
             with_bytes(message, write).map_err(|e| if writers.device.is_disconnected() { gone() } else { e })
+        })
+    }
+
+    fn start_with(writebacks: Writebacks, write: impl Fn(&Message) -> io::Result<()> + Clone + Send + Sync + 'static) -> io::Result<Self> {
+        Self::start(move |message| {
+            write(message)?;
+            if let Message::Inode { node, offset: 0.., .. } = message {
+                writebacks.wait(*node);
+            }
+            Ok(())
         })
     }
 

@@ -87,6 +87,8 @@ struct Open {
     looks: u32,
     started: Started,
     lock_wait: Option<Box<(Context, Setlk)>>,
+    /// The file whose mapped pages it carries.
+    writes_back: Option<NodeId>,
 }
 
 impl InFlight {
@@ -118,9 +120,21 @@ impl InFlight {
                 let started = self.metrics.begin_for(Timed::of(op), self.ids.of(context.unique));
                 let lock_wait =
                     if let Op::Setlk(lock @ Setlk { wait: true, .. }) = op { Some(Box::new((*context, lock.clone()))) } else { None };
+                let writes_back = match op {
+                    Op::Write(write) if write.cached => Some(write.ino),
+                    _ => None,
+                };
                 self.state.lock().open.insert(
                     context.unique,
-                    Open { thread: context.pid, footprint: Footprint::of(op), interrupted: false, looks: 0, started, lock_wait },
+                    Open {
+                        thread: context.pid,
+                        footprint: Footprint::of(op),
+                        interrupted: false,
+                        looks: 0,
+                        started,
+                        lock_wait,
+                        writes_back,
+                    },
                 );
             }
             Got::Request(Ok(Request { body: Body::Interrupt(unique), .. })) => {
@@ -234,6 +248,12 @@ impl InFlight {
         None
     }
 
+    /// Whether pages of a mapping of `node` are unanswered. It reads the requests that are still in the device.
+    pub fn may_have_writeback(&self, node: NodeId) -> bool {
+        let is_drained = self.read_backlog();
+        !is_drained || self.state.lock().open.values().any(|open| open.writes_back == Some(node))
+    }
+
     // ---- restarts ----
 
     /// Takes a request that was read before the loop began.
@@ -282,10 +302,11 @@ impl InFlight {
     }
 
     /// Reads in place of a loop that is blocked in a disk call. An exiting program waits for its FLUSH even while that is unread.
-    pub fn read_backlog(&self) {
+    /// Returns false if the backlog is full.
+    pub fn read_backlog(&self) -> bool {
         let mut intake = self.intake.lock();
         while intake.backlog.len() < BACKLOG_MAX && intake.backlog_bytes < BACKLOG_BYTES_MAX {
-            let got @ Got::Request(_) = self.read(&mut intake) else { break };
+            let got @ Got::Request(_) = self.read(&mut intake) else { return true };
             if let Got::Request(Ok(Request { body: Body::Op(_, Some(payload)), .. })) = &got {
                 intake.backlog_bytes += payload.len();
             }
@@ -293,6 +314,7 @@ impl InFlight {
             self.has_backlog.store(true, Ordering::SeqCst);
             self.relay.wake_listener();
         }
+        false
     }
 
     /// The number, thread and effect of each request that was already open at the previous call, and how many calls have seen it.

@@ -23,7 +23,7 @@ impl Pauser {
         self.0.get_or_init(|| Arc::downgrade(requests));
     }
 
-    fn requests(&self) -> Option<Arc<InFlight>> {
+    pub(super) fn requests(&self) -> Option<Arc<InFlight>> {
         self.0.get()?.upgrade()
     }
 
