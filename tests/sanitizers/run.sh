@@ -15,6 +15,8 @@ crates=("$@")
 case $which in address | thread | both) ;; *) echo "usage: $0 [address|thread|both] [CRATE...]" >&2; exit 2 ;; esac
 # Stable Rust ships the sanitizers, but their flags are unstable.
 export RUSTC_BOOTSTRAP=1 RUSTC_WORKSPACE_WRAPPER= CARGO_INCREMENTAL=0
+# Reports name functions. CARGO_PROFILE_CI_DEBUG=line-tables-only adds line numbers, and slows the build.
+export CARGO_PROFILE_CI_CODEGEN_UNITS=1
 export ASAN_OPTIONS=detect_leaks=${HOLDFAST_LEAKS:-0}:detect_stack_use_after_return=1 TSAN_OPTIONS=halt_on_error=1
 library=$(rustc --print sysroot)/lib/rustlib/src/rust/library
 if [ ! -d "$library" ]; then
@@ -38,7 +40,7 @@ sanitize() {
         echo "the $kind sanitizer missed its planted bug: $report" >&2
         exit 1
     fi
-    [ "${crates[*]}" = planted ] || cargo test "${options[@]}" --no-fail-fast --lib --tests "${crates[@]/#/-p}"
+    [ "${crates[*]}" = planted ] || cargo test "${options[@]}" --profile=ci --no-fail-fast --lib --tests "${crates[@]/#/-p}"
 }
 
 for kind in ${which/both/address thread}; do
