@@ -173,7 +173,7 @@ class Run:
         while names and "HOLDFAST" in env:
             plan = self.logs / f"pytest-{next(self.sessions)}-{suite}.json"
             plan.write_text(json.dumps({"recorder": [recorder.run, recorder.tree, suite], "tests": names}))
-            files = sorted({name.partition("::")[0] for name in names})
+            files = suites.files_in_order(names)
             options = [f"--plan={plan}", f"--numprocesses={min(workers, len(names))}", "--dist=loadgroup", "--max-worker-restart=0"]
             offset = journal.JOURNAL.stat().st_size
             with self.stage(f"pytest ({suite})"):

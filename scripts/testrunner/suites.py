@@ -67,6 +67,8 @@ LONG = [
     Suite("other", ("*",), workers=2),
 ]
 ALL = [DEFAULT, *LONG]
+# These files have tests that wait for long, and come late in the alphabet. At the end of a run, they would leave the cores idle.
+START_FIRST = e2e("snapshots space stale_metadata store unmount upgrade zones")
 
 
 def named(word: str) -> list[Suite]:
@@ -76,6 +78,11 @@ def named(word: str) -> list[Suite]:
 
 def matching(name: str) -> Suite:
     return next(suite for suite in LONG if any(fnmatchcase(name, pattern) for pattern in suite.patterns))
+
+
+def files_in_order(names: list[str]) -> list[str]:
+    files = {name.partition("::")[0] for name in names}
+    return sorted(files, key=lambda file: (not any(fnmatchcase(file, pattern) for pattern in START_FIRST), file))
 
 
 def repeats(source: str) -> bool:
