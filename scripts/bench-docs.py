@@ -78,6 +78,13 @@ def factor(speed: float) -> str:
     return f"{speed:.2g}×" if speed < 10 else f"{speed:.0f}×"
 
 
+def figure(stats: Json | None) -> str:
+    if not stats:
+        return "failed"
+    spread = f"<br><sub>{number(stats['min'])}–{number(stats['max'])}</sub>" if stats["min"] < stats["max"] else ""
+    return number(stats["median"]) + spread
+
+
 def rounds(count: int) -> str:
     return "one round" if count == 1 else f"{count} rounds"
 
@@ -167,9 +174,9 @@ class Part:
 
         def row(job: str) -> list[str]:
             title = self.rows[job]["title"]
-            medians = [number((self.cell(job, name)["stats"] or {}).get("median")) for name in self.public]
+            figures = [figure(self.cell(job, name)["stats"]) for name in self.public]
             verdicts = [next((f"{factor(c.speed)}, {c.verdict()}" for c in each if c.title == title), "–") for each in contests.values()]
-            return [title, self.rows[job]["unit"], *medians, *verdicts]
+            return [title, self.rows[job]["unit"], *figures, *verdicts]
 
         head = ["Job", "Unit", *self.public, *(f"Against {peer}" for peer in contests)]
         losses = [
@@ -179,13 +186,6 @@ class Part:
         return [table(head, [row(job) for job in WORKLOADS[self.name]]), "\n".join([self.provenance(), *losses])]
 
     def rates(self) -> str:
-        def figure(stats: Json | None) -> str:
-            if not stats:
-                return "failed"
-            return number(stats["median"]) + (
-                f"<br><sub>{number(stats['min'])}–{number(stats['max'])}</sub>" if stats["min"] < stats["max"] else ""
-            )
-
         rows = [[row["title"], row["unit"], *(figure(self.cell(job, n)["stats"]) for n in self.public)] for job, row in self.rows.items()]
         return table(["Job", "Unit", *map(self.full_label, self.public)], rows)
 
@@ -210,7 +210,7 @@ class Part:
 
         names = self.public if self.name == "s3" else self.own
         head = ["Job", *(f"{self.label(name)}: {title}" for name in names for title in ("p99 µs", "server CPU µs/op", "device B/B"))]
-        rows = [[job, *(figure for name in names for figure in figures(self.cell(job, name)))] for job in self.rows]
+        rows = [[job, *(text for name in names for text in figures(self.cell(job, name)))] for job in self.rows]
         used = [index for index in range(len(head)) if any(row[index] != "–" for row in rows)]
         return table([head[index] for index in used], [[row[index] for index in used] for row in rows])
 
@@ -286,7 +286,7 @@ class Disks:
         if not run or not (share := run.speed(job, "mount", "raw")):
             return None
         stats = run.cell(job, "mount")["stats"]
-        median, low, high = (100 * share * stats[figure] / stats["median"] for figure in ("median", "min", "max"))
+        median, low, high = (100 * share * stats[key] / stats["median"] for key in ("median", "min", "max"))
         return Bar(median, low, high, f"{median:.0f} % · {number(stats['median'])} MiB/s")
 
     def chart(self) -> str:
@@ -322,6 +322,8 @@ class Disks:
         return "\n".join(
             [
                 "Each job is one stream of 1 MiB direct requests at 4+2. The emulation of the disks runs on the same cores as the cluster.",
+                "The writer overwrites a file and waits for each request. The OSDs are directories on ext4.",
+                "These disks do not reorder requests, unlike those under [Hard disks](#hard-disks).",
                 *(f"Three hosts are measured through a remote mount, with {delay} added to each round trip." for delay in sorted(delays)),
                 *self.warnings(),
                 "",
@@ -471,7 +473,7 @@ def generate(root: Path) -> dict[Path, str]:
         image = "![The share of six disks' speed that Holdfast delivers, by kind of disk, on one host and on three](../charts/disks.svg)"
         charts[root / "docs/charts/disks.svg"] = disks.chart()
         manual = ["## By kind of disk", image, disks.rates(), disks.method(), *manual]
-        readme = [image.replace("](../", "](docs/"), *disks.warnings(), *readme]
+        readme = [image.replace("](../", "](docs/"), *readme]
     manual += ["## Losses and ties", losses_and_ties(workloads + public)]
     wanted = tomllib.loads((results / "targets.toml").read_text())
     pages = {
