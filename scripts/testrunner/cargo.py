@@ -17,11 +17,8 @@ FEATURE_PACKAGES = ["holdfast", "faultdisk", "holdfast-bench-features"]
 # clippy-driver is rustc plus the lints. Compiling with it saves a second pass over the workspace and its dependencies.
 # Lints are capped so that the tests still run; the final report fails on any warning.
 WITH_CLIPPY = {"RUSTC_WORKSPACE_WRAPPER": str(REPO / "scripts/testrunner/rustc.sh"), "CLIPPY_ARGS": "--cap-lints=warn"}
-# MALLOC_CONF makes the compiler's allocator keep its heap in huge pages, which avoids most page faults.
-CHEAP_COMPILER = {
-    "RUSTC_WRAPPER": str(REPO / "scripts/testrunner/few-passes.sh"),
-    "MALLOC_CONF": "thp:always,metadata_thp:always,dirty_decay_ms:-1",
-}
+# The compiler's allocator then keeps its heap in huge pages, which avoids most page faults.
+HUGE_PAGES = {"MALLOC_CONF": "thp:always,metadata_thp:always,dirty_decay_ms:-1"}
 EVERYTHING = ["build", "--keep-going", "--workspace", "--bins", "--examples", "--tests"]
 # An example enables the features of dev-dependencies, as a test does.
 PROGRAMS = ["build", "--keep-going", "--workspace", "--bin=holdfast", "--bin=faultdisk", "--example=sdk_client"]
@@ -97,7 +94,7 @@ class Build:
         path, messages, errors = self.logs / "build.log", self.logs / "build.json", []
         with path.open("a") as log, messages.open("w") as output:
             command = [CARGO, *arguments, *OPTIONS, "--message-format=json"]
-            status, _ = self.processes.call(command, env=CHEAP_COMPILER | os.environ, stdout=output, stderr=log)
+            status, _ = self.processes.call(command, env=HUGE_PAGES | os.environ, stdout=output, stderr=log)
         for message in map(json.loads, messages.read_text().splitlines()):
             if executable := message.get("executable"):
                 if message["profile"]["test"]:

@@ -12,4 +12,6 @@ case "$CARGO_PKG_NAME $* " in
   # These loop over the bytes of the data.
   "holdfast-objstore-base "* | "faultdisk "*) exec clippy-driver "$@" ;;
 esac
-exec "${0%/*}/few-passes.sh" clippy-driver "$@"
+# Inlining and keeping values in registers give most of the speed of opt-level 1.
+exec clippy-driver "$@" -C no-prepopulate-passes -C 'passes=cgscc(inline,function(sroa,early-cse,simplifycfg)),globaldce' \
+  -C llvm-args=-fast-isel -C llvm-args=-inline-threshold=60
