@@ -66,6 +66,17 @@ def descriptors(directories, name, flags):
             os.close(fd)
 
 
+@contextlib.contextmanager
+def running_first():
+    """On one core, the mounts then run only when this thread waits."""
+    with contextlib.suppress(PermissionError):
+        os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))
+    try:
+        yield
+    finally:
+        os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
+
+
 def errno_as(user, call, *arguments, **options):
     os.setegid(user)
     os.seteuid(user)
@@ -115,6 +126,31 @@ def a_store_is_seen_while_its_page_is_written_back(directories, rounds):
             flusher.start()
             found = os.pread(reader, 8, 0)
             flusher.join()
+            assert found == stored, (found, stored)
+
+
+@check
+def a_store_is_seen_while_its_page_queues_behind_others(directories, rounds):
+    size = 128 * PAGE
+    for name in ("mapped", "other"):
+        (directories[0] / name).write_bytes(bytes(size))
+    start_writeback, whole = ctypes.CDLL(None).sync_file_range, ctypes.c_int64(0)
+    with (
+        descriptors(directories[1:2], "mapped", os.O_RDWR) as [writer],
+        descriptors(directories[1:2], "other", os.O_RDWR) as [other],
+        descriptors(directories[2:], "mapped", os.O_RDONLY) as [reader],
+        mmap.mmap(writer, PAGE) as mapping,
+        mmap.mmap(other, size) as other_mapping,
+    ):
+        for version in range(rounds // 2):
+            # Pages with gaps between them take one request each.
+            for offset in range(0, size, 2 * PAGE):
+                other_mapping[offset] = version % 256
+            mapping[:8] = stored = b"%8d" % version
+            with running_first():
+                for fd in (other, writer):
+                    start_writeback(fd, whole, whole, SYNC_FILE_RANGE_WRITE)
+                found = os.pread(reader, 8, 0)
             assert found == stored, (found, stored)
 
 

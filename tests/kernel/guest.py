@@ -22,6 +22,8 @@ ADDRESS = "127.0.0.1:7400"
 # Shows where a check hangs.
 DUMP_STACKS = "sleep 120; for t in $(grep -l fuse /proc/[0-9]*/task/*/stack); do echo $t $(cat ${t%stack}comm); cat $t; done"
 RESTARTS = 5
+WRITEBACK_OPTIONS = ["max_background=2", "binding=fuser", "binding=fuser,max_background=2"]
+WRITEBACK_CHECKS = [name for name in several_mounts.CHECKS if name.startswith("a_store_is_seen")]
 ENCRYPTED = Path("/disk/encrypted")
 # Small objects travel in the metadata log, and large ones go to the OSDs.
 OBJECTS = {f"object{n}": str(n).encode() * (300_000 if n % 2 else 1000) for n in range(10)}
@@ -113,6 +115,21 @@ def check_several_mounts(kind: str) -> None:
     subprocess.run(["rm", "-r", str(data)], check=True)
 
 
+def check_writeback(options: str) -> None:
+    """The mount with the mapping has these options."""
+    data, points = Path("/disk/writeback"), [f"/writeback{n}" for n in range(3)]
+    for point in points:
+        os.makedirs(point, exist_ok=True)
+    server = Server(data, "--osds", "1", "--mount", points[1], "-o", options)
+    for point in points[::2]:
+        subprocess.run(["holdfast", "mount", str(data), point, "--background"], check=True)
+    for name in WRITEBACK_CHECKS:
+        report(f"{options}-{name}", several_mounts.run, name, points, 40)
+    server.process.terminate()
+    assert server.process.wait() == 0
+    subprocess.run(["rm", "-r", str(data)], check=True)
+
+
 def restarts_cause_no_error(restarted: str, other: str) -> None:
     with restart_load.Load(restarted, other, crashes=False) as load:
         for _ in range(RESTARTS):
@@ -140,5 +157,8 @@ if __name__ == "__main__":
         first_boot()
     elif sys.argv[1] == "second":
         report("get", get_objects)
+    elif sys.argv[1] == "writeback":
+        for options in WRITEBACK_OPTIONS:
+            report(options, check_writeback, options)
     else:
         report(sys.argv[1], check_several_mounts, sys.argv[1])

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from cluster import HOLDFAST
+from guest import WRITEBACK_CHECKS, WRITEBACK_OPTIONS
 from kernel_cases import CASES
 from machine import TOOLS, Machine, kernel_package
 from several_mounts import CHECKS
@@ -40,6 +41,11 @@ def mounts(request, machine):
     return request.param, machine.boot(request.param)
 
 
+@pytest.fixture(scope="module")
+def writeback(machine):
+    return machine.boot("writeback")
+
+
 def require(results, name):
     if results.get(name) != "ok":
         pytest.fail(results.get(name, f"the guest did not report {name}"), pytrace=False)
@@ -56,6 +62,13 @@ def test_several_mounts_on_linux_6_1(mounts, name):
     kind, results = mounts
     require(results, kind)
     require(results, f"{kind}-{name}")
+
+
+@pytest.mark.parametrize("name", WRITEBACK_CHECKS)
+@pytest.mark.parametrize("options", WRITEBACK_OPTIONS)
+def test_recalls_wait_for_writeback_on_linux_6_1(writeback, options, name):
+    require(writeback, options)
+    require(writeback, f"{options}-{name}")
 
 
 def test_planned_restarts_on_linux_6_1(mounts):

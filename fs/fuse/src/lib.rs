@@ -39,6 +39,7 @@ pub mod reply;
 mod utab;
 mod vfs;
 mod wire;
+mod writebacks;
 
 pub use automount::AutomountPoint;
 pub use delivery::reply_stored;

@@ -12,6 +12,7 @@ use crate::notify::Notifier;
 use crate::options::{Binding, MountOptions};
 use crate::refresh::Refresher;
 use crate::utab;
+use crate::writebacks::{self, Writebacks};
 use holdfast_objstore_base::BoxFuture;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -183,7 +184,7 @@ impl Adopted {
     pub fn new(device: OwnedFd, connection: Connection) -> io::Result<Self> {
         let isolated = Arc::new(Isolated::new(Arc::new(device.into())));
         let pauser = Pauser::default();
-        let notifier = Notifier::through(&isolated, dev::Writebacks::of(&pauser, &connection.kernel))?;
+        let notifier = Notifier::through(&isolated, Writebacks::of(pauser.clone(), &connection.kernel))?;
         Ok(Self { connection, notifier, pauser, isolated, stand_in: None })
     }
 
@@ -217,8 +218,9 @@ impl Adopted {
         filesystem.init(&connection.kernel);
         let restart = dev::Restart { pauser, stand_in, waits };
         let (fd, max_write, colocate) = (isolated.device.clone(), connection.max_write, options.colocate);
+        let slots = writebacks::slots(options.max_background);
         let host_point = options.for_containers.then(|| connection.path.clone());
-        let live = Live::Dev(dev::Loop { fd, filesystem: filesystem.clone(), max_write, colocate, restart, host_point });
+        let live = Live::Dev(dev::Loop { fd, filesystem: filesystem.clone(), max_write, slots, colocate, restart, host_point });
         let guard = Guard { path: connection.path.clone(), device: connection.device.clone(), gone: AtomicBool::new(false) };
         let (guard, flags) = (Unmounter(Arc::new(guard)), connection.flags);
         Mounted { live, filesystem, notifier, guard, flags, connection: Some(connection), isolated: Some(isolated) }
@@ -273,9 +275,10 @@ fn mount_dev(o: &MountOptions, path: &Path, filesystem: Arc<dyn Filesystem>) -> 
         InitError::Io(error) => io(error),
     })?;
     let fd = Arc::new(fd);
+    let slots = writebacks::slots(o.max_background);
     let (restart, host_point) = (dev::Restart::default(), o.for_containers.then(|| path.into()));
-    let notifier = Notifier::on(&fd, dev::Writebacks::of(&restart.pauser, &kernel)).map_err(io)?;
-    let live = Live::Dev(dev::Loop { fd, filesystem: filesystem.clone(), max_write, colocate: o.colocate, restart, host_point });
+    let notifier = Notifier::on(&fd, Writebacks::of(restart.pauser.clone(), &kernel)).map_err(io)?;
+    let live = Live::Dev(dev::Loop { fd, filesystem: filesystem.clone(), max_write, slots, colocate: o.colocate, restart, host_point });
     let connection = Some(Connection { path: path.into(), device: guard.0.device.clone(), kernel, flags, max_write });
     Ok(Mounted { live, filesystem, notifier, guard, flags, connection, isolated: None })
 }
@@ -285,8 +288,8 @@ fn mount_fuser(o: &MountOptions, path: &Path, filesystem: Arc<dyn Filesystem>) -
     let fd = Arc::new(mountpoint::mount(path, o)?);
     let guard = guard(path);
     crate::orphan::mark(&fd, path);
-    let (session, flags) = fuser::Session::start(fd.clone(), filesystem.clone(), o).map_err(io)?;
-    let notifier = Notifier::on(&fd, dev::Writebacks::default()).map_err(io)?;
+    let (session, flags, writebacks) = fuser::Session::start(fd.clone(), filesystem.clone(), o, Refresher::at(path)).map_err(io)?;
+    let notifier = Notifier::on(&fd, writebacks).map_err(io)?;
     Ok(Mounted { live: Live::Fuser(session), filesystem, notifier, guard, flags, connection: None, isolated: None })
 }
 
@@ -319,7 +322,7 @@ impl Mounted {
     pub fn share(&mut self) -> io::Result<Option<(OwnedFd, Connection, Pauser)>> {
         let (Live::Dev(served), Some(connection)) = (&self.live, &self.connection) else { return Ok(None) };
         if self.isolated.is_none() {
-            let writebacks = dev::Writebacks::of(&served.restart.pauser, &connection.kernel);
+            let writebacks = Writebacks::of(served.restart.pauser.clone(), &connection.kernel);
             self.notifier = Notifier::through(self.isolated.insert(Arc::new(Isolated::new(served.fd.clone()))), writebacks)?;
         }
         Ok(Some((served.fd.duplicate()?, connection.clone(), served.restart.pauser.clone())))

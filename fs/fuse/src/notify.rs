@@ -6,10 +6,11 @@
 //! thread that answers requests, and the writer holds no lock. Names are written in order.
 //! "Not cached" is success. What it leaves out: storing into and reading from the page cache.
 
-use crate::dev::{DevFd, Writebacks};
+use crate::dev::DevFd;
 use crate::isolated::Isolated;
 use crate::op::NodeId;
 use crate::wire::{InvalEntryOut, InvalInodeOut, OutHeader, notify};
+use crate::writebacks::Writebacks;
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use parking_lot::Mutex;
@@ -68,6 +69,7 @@ pub struct Notifier {
     inodes: mpsc::Sender<Queued>,
     /// Separate, because the holder of a directory's lock may be waiting for the invalidation of an inode.
     names: mpsc::Sender<Queued>,
+    writebacks: Writebacks,
 }
 
 /// The threads of one queue.
@@ -137,17 +139,34 @@ impl Notifier {
     }
 
     fn start_with(writebacks: Writebacks, write: impl Fn(&Message) -> io::Result<()> + Clone + Send + Sync + 'static) -> io::Result<Self> {
-        Self::start(move |message| {
+        let sent = writebacks.clone();
+        let notifier = Self::start(move |message| {
             write(message)?;
             if let Message::Inode { node, offset: 0.., .. } = message {
-                writebacks.wait(*node);
+                sent.wait_for_sent(*node);
             }
             Ok(())
+        })?;
+        Ok(Self { writebacks, ..notifier })
+    }
+
+    /// Completes when the filesystem has the mapped pages of `node` that the kernel was writing back during an invalidation.
+    pub fn written_back(&self, node: NodeId) -> BoxFuture<'static, ()> {
+        let writebacks = self.writebacks.clone();
+        Box::pin(async move {
+            if writebacks.can_be_late() {
+                // It fails only when the runtime shuts down.
+                let _ = tokio::task::spawn_blocking(move || writebacks.wait_for_all(node)).await;
+            }
         })
     }
 
     fn start(write: impl Fn(&Message) -> io::Result<()> + Clone + Send + Sync + 'static) -> io::Result<Self> {
-        Ok(Self { inodes: Writers::start(write.clone(), INODE_WRITERS_MAX)?, names: Writers::start(write, 1)? })
+        Ok(Self {
+            inodes: Writers::start(write.clone(), INODE_WRITERS_MAX)?,
+            names: Writers::start(write, 1)?,
+            writebacks: Writebacks::default(),
+        })
     }
 
     fn send(&self, message: Message) -> BoxFuture<'static, NotifyResult> {

@@ -69,15 +69,22 @@ impl Refresher {
         self.on_own_thread(move |mount| mount.look_up(&name).map_or(Refreshed::Unreachable, |_| Refreshed::Stored))
     }
 
+    /// Blocks while `work` sends requests through the mount's root. `work` must not log or wake a task.
+    pub(crate) fn with_root<T: Send>(&self, work: impl FnOnce(&File) -> T + Send) -> Option<T> {
+        let unshared = || {
+            let root = unshare_descriptors().then(|| self.0.open_if_is(&self.0.point, NodeId::ROOT))?.ok()?;
+            Some(self.0.as_own(|| work(&root)))
+        };
+        std::thread::scope(|scope| {
+            std::thread::Builder::new().name("fuse-refresh".into()).spawn_scoped(scope, unshared).ok()?.join().ok()?
+        })
+    }
+
     /// `work` must not log or wake a task.
     fn on_own_thread(&self, work: impl FnOnce(&Mount) -> Refreshed + Send + 'static) -> BoxFuture<'static, Refreshed> {
         let (mount, (sender, receiver)) = (self.0.clone(), oneshot::channel());
         let builder = || std::thread::Builder::new().name("fuse-refresh".into());
-        let unshared = move || {
-            // SAFETY: this closes descriptors only in a new table of the calling thread, which owns none and uses no other thread's.
-            let is_unshared = unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, libc::CLOSE_RANGE_UNSHARE) } == 0;
-            if is_unshared { work(&mount) } else { Refreshed::Unreachable }
-        };
+        let unshared = move || if unshare_descriptors() { work(&mount) } else { Refreshed::Unreachable };
         // Waking a task writes to a descriptor of the shared table, so a second thread reports the result.
         let started = builder().spawn(move || {
             let refreshed = builder().spawn(unshared).ok().and_then(|thread| thread.join().ok());
@@ -90,7 +97,22 @@ impl Refresher {
     }
 }
 
+/// Only a new thread may call it.
+fn unshare_descriptors() -> bool {
+    // SAFETY: this closes descriptors only in a new table of the calling thread, which owns none and uses no other thread's.
+    unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, libc::CLOSE_RANGE_UNSHARE) == 0 }
+}
+
 impl Mount {
+    /// Runs `work` as a thread that [`Refresher::owns`].
+    fn as_own<T>(&self, work: impl FnOnce() -> T) -> T {
+        let me = nix::unistd::gettid().as_raw() as u32;
+        self.threads.lock().push(me);
+        let result = work();
+        self.threads.lock().retain(|thread| *thread != me);
+        result
+    }
+
     fn look_up(&self, name: &Path) -> io::Result<File> {
         let root = self.open_if_is(&self.point, NodeId::ROOT)?;
         let path = Path::new(&format!("/proc/thread-self/fd/{}", root.as_raw_fd())).join(name);
@@ -98,11 +120,8 @@ impl Mount {
     }
 
     fn refresh(&self, node: NodeId, caller: u32) -> Refreshed {
-        let me = nix::unistd::gettid().as_raw() as u32;
-        self.threads.lock().push(me);
-        let refreshed = self.open_by_handle(node).or_else(|_| self.open_through(caller, node)).and_then(|inode| fetch_until_stored(&inode));
-        self.threads.lock().retain(|thread| *thread != me);
-        refreshed.unwrap_or(Refreshed::Unreachable)
+        let open = || self.open_by_handle(node).or_else(|_| self.open_through(caller, node));
+        self.as_own(|| fetch_until_stored(&open()?)).unwrap_or(Refreshed::Unreachable)
     }
 
     /// Needs CAP_DAC_READ_SEARCH. The mount point is opened each time, because an open descriptor would block its unmount.

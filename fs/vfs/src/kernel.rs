@@ -186,6 +186,17 @@ impl Vfs {
         self.kernel.features.get().copied().unwrap_or_default()
     }
 
+    /// Call it after an invalidation of pages. Every store to them has then arrived.
+    pub(crate) async fn mapped_pages_arrived(&self, inode: &Inode) {
+        let may_be_mapped = {
+            let st = inode.state.lock();
+            st.writers > 0 && st.kernel.may_have_pages()
+        };
+        if may_be_mapped {
+            self.notify.written_back(self.node_of(inode.ino)).await;
+        }
+    }
+
     /// Attributes for the kernel and how long it may keep them. `committed` counts where nothing is held.
     pub(crate) fn attr_of(&self, inode: &Inode, committed: &Attr) -> (FileAttr, Duration) {
         let (timeout, contended) = (self.kernel_timeout(), inode.kind == Kind::Dir || self.is_shared());

@@ -314,6 +314,10 @@ pub trait KernelNotify: Send + Sync + 'static {
     /// FUSE_NOTIFY_INVAL_INODE. `offset < 0`: attributes only. Otherwise also pages of `[offset, offset + len)`, `len` 0: to the end;
     /// dirty mapped pages come back as WRITEs before it completes.
     fn inval_inode(&self, node: NodeId, offset: i64, len: i64) -> BoxFuture<'static, ()>;
+    /// Completes when the mapped pages that the kernel was already writing back during [`Self::inval_inode`] have arrived too.
+    fn written_back(&self, _node: NodeId) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::ready(()))
+    }
     /// FUSE_NOTIFY_INVAL_ENTRY with FUSE_EXPIRE_ONLY. Takes the directory's lock in the kernel.
     fn inval_entry(&self, parent: NodeId, name: Bytes) -> BoxFuture<'static, ()>;
     /// Drops the attributes of many nodes, and the listings of those that are marked as directories. It waits for no request.

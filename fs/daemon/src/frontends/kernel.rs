@@ -62,6 +62,13 @@ impl KernelNotify for Kernel {
         Box::pin(async { _ = tokio::task::spawn_blocking(all).await })
     }
 
+    fn written_back(&self, node: NodeId) -> BoxFuture<'static, ()> {
+        match self.0.get() {
+            Some((notifier, _)) => notifier.written_back(holdfast_fs_fuse::NodeId(node.0)),
+            None => Box::pin(std::future::ready(())),
+        }
+    }
+
     fn reply_stored(&self, thread: u32, age: Duration) -> BoxFuture<'static, ()> {
         Box::pin(holdfast_fs_fuse::reply_stored(thread, age))
     }

@@ -16,6 +16,7 @@ use crate::footprint::{Effect, Footprint};
 use crate::metrics::{Metrics, Timed, is_failure};
 use crate::op::{Handle, NodeId, Op, Release, Releasedir, Setlk};
 use crate::reply::Reply;
+use crate::writebacks::{Background, Progress};
 use futures::FutureExt;
 use holdfast_objstore_base::latency::Started;
 use holdfast_objstore_base::request::RequestIds;
@@ -34,6 +35,7 @@ pub(super) struct InFlight {
     pub fd: Arc<DevFd>,
     pub ids: RequestIds,
     pub relay: Relay,
+    slots: usize,
     /// Held while the device is read, which copies the payload of a write. Locked before `state`.
     intake: Mutex<Intake>,
     state: Mutex<State>,
@@ -87,18 +89,18 @@ struct Open {
     looks: u32,
     started: Started,
     lock_wait: Option<Box<(Context, Setlk)>>,
-    /// The file whose mapped pages it carries.
-    writes_back: Option<NodeId>,
+    background: Option<Background>,
 }
 
 impl InFlight {
-    pub fn new(relay: Relay, max_write: u32, metrics: Metrics) -> Arc<Self> {
+    pub fn new(relay: Relay, max_write: u32, slots: usize, metrics: Metrics) -> Arc<Self> {
         let intake = Mutex::new(Intake { receiver: Receiver::new(max_write), backlog: VecDeque::new(), backlog_bytes: 0, turns: 0 });
         let (state, has_abandoned, has_backlog, is_paused, replying, changed) = Default::default();
         Arc::new(Self {
             fd: relay.fd.clone(),
             ids: RequestIds::random(),
             relay,
+            slots,
             intake,
             state,
             has_abandoned,
@@ -120,10 +122,6 @@ impl InFlight {
                 let started = self.metrics.begin_for(Timed::of(op), self.ids.of(context.unique));
                 let lock_wait =
                     if let Op::Setlk(lock @ Setlk { wait: true, .. }) = op { Some(Box::new((*context, lock.clone()))) } else { None };
-                let writes_back = match op {
-                    Op::Write(write) if write.cached => Some(write.ino),
-                    _ => None,
-                };
                 self.state.lock().open.insert(
                     context.unique,
                     Open {
@@ -133,7 +131,7 @@ impl InFlight {
                         looks: 0,
                         started,
                         lock_wait,
-                        writes_back,
+                        background: Background::of(op),
                     },
                 );
             }
@@ -248,10 +246,21 @@ impl InFlight {
         None
     }
 
-    /// Whether pages of a mapping of `node` are unanswered. It reads the requests that are still in the device.
-    pub fn may_have_writeback(&self, node: NodeId) -> bool {
-        let is_drained = self.read_backlog();
-        !is_drained || self.state.lock().open.values().any(|open| open.writes_back == Some(node))
+    /// It reads the requests that are still in the device. A reply can release a request that the kernel has held back, so the open
+    /// requests are listed first.
+    pub fn writeback_progress(&self, node: NodeId) -> Progress {
+        let mut intake = self.intake.lock();
+        let mut requests = Vec::from_iter(self.state.lock().open.values().filter_map(|open| open.background));
+        let is_hidden = self.replying.load(Ordering::SeqCst) > 0 || self.is_paused() && self.fd.is_readable();
+        let listed = intake.backlog.len();
+        if !self.fill_backlog(&mut intake) {
+            return Progress::Unanswered;
+        }
+        requests.extend(intake.backlog.range(listed..).filter_map(|got| match got {
+            Got::Request(Ok(Request { body: Body::Op(op, _), .. })) => Background::of(op),
+            _ => None,
+        }));
+        Progress::of(node, &requests, if is_hidden { 0 } else { self.slots })
     }
 
     // ---- restarts ----
@@ -304,9 +313,12 @@ impl InFlight {
     /// Reads in place of a loop that is blocked in a disk call. An exiting program waits for its FLUSH even while that is unread.
     /// Returns false if the backlog is full.
     pub fn read_backlog(&self) -> bool {
-        let mut intake = self.intake.lock();
+        self.fill_backlog(&mut self.intake.lock())
+    }
+
+    fn fill_backlog(&self, intake: &mut Intake) -> bool {
         while intake.backlog.len() < BACKLOG_MAX && intake.backlog_bytes < BACKLOG_BYTES_MAX {
-            let got @ Got::Request(_) = self.read(&mut intake) else { return true };
+            let got @ Got::Request(_) = self.read(intake) else { return true };
             if let Got::Request(Ok(Request { body: Body::Op(_, Some(payload)), .. })) = &got {
                 intake.backlog_bytes += payload.len();
             }

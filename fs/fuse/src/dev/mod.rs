@@ -21,7 +21,6 @@ mod stand_in;
 #[cfg(test)]
 mod tests;
 mod watchdog;
-mod writebacks;
 
 pub(crate) use fd::DevFd;
 pub(crate) use init::{Agreed, InitError, negotiate};
@@ -30,4 +29,3 @@ pub(crate) use pause::Restart;
 pub(crate) use serve::Loop;
 pub use serve::LoopError;
 pub(crate) use stand_in::StandIn;
-pub(crate) use writebacks::Writebacks;

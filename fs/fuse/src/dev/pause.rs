@@ -1,6 +1,8 @@
 //! Brings a mount to a point at which another process can continue it.
 
 use super::inflight::InFlight;
+use crate::op::NodeId;
+use crate::writebacks::{Progress, Requests};
 use bytes::Bytes;
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -23,7 +25,7 @@ impl Pauser {
         self.0.get_or_init(|| Arc::downgrade(requests));
     }
 
-    pub(super) fn requests(&self) -> Option<Arc<InFlight>> {
+    fn requests(&self) -> Option<Arc<InFlight>> {
         self.0.get()?.upgrade()
     }
 
@@ -40,5 +42,11 @@ impl Pauser {
     /// This process answers nothing from now on. Returns the waits for locks.
     pub fn seal(&self) -> Vec<Bytes> {
         self.requests().map_or_else(Vec::new, |requests| requests.seal())
+    }
+}
+
+impl Requests for Pauser {
+    fn progress(&self, node: NodeId) -> Progress {
+        self.requests().map_or(Progress::Done, |requests| requests.writeback_progress(node))
     }
 }

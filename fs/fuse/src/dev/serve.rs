@@ -54,6 +54,8 @@ pub(crate) struct Loop {
     pub fd: Arc<DevFd>,
     pub filesystem: Arc<dyn Filesystem>,
     pub max_write: u32,
+    /// See [`crate::writebacks::slots`].
+    pub slots: usize,
     pub colocate: bool,
     /// The mount point, if the mount is for containers.
     pub host_point: Option<std::path::PathBuf>,
@@ -90,9 +92,9 @@ impl Drop for DestroyReply<'_> {
 impl Loop {
     /// Serves until the mount is over. Must run inside a tokio runtime with I/O enabled.
     pub async fn run(self, helpers: &[Handle]) -> Result<(), LoopError> {
-        let Loop { fd, filesystem, max_write, colocate, restart, host_point } = self;
+        let Loop { fd, filesystem, max_write, slots, colocate, restart, host_point } = self;
         let relay = Relay::new(fd, 1 + helpers.len()).map_err(LoopError::Watch)?;
-        let requests = InFlight::new(relay, max_write, filesystem.metrics());
+        let requests = InFlight::new(relay, max_write, slots, filesystem.metrics());
         restart.pauser.attach(&requests);
         restart.waits.iter().filter_map(|wait| carried::decode(wait)).for_each(|request| requests.carry(Got::Request(Ok(request))));
         if let Some(stand_in) = restart.stand_in {

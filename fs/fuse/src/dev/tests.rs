@@ -9,6 +9,7 @@ use crate::filesystem::{Answer, Context, Filesystem, Forget};
 use crate::op::{NodeId, Op};
 use crate::reply::Reply;
 use crate::wire::{ForgetIn, InHeader, WriteIn, opcode};
+use crate::writebacks::Progress;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::io::IoSlice;
@@ -81,8 +82,15 @@ fn against(fs: Arc<Keeper>, kernel: impl FnOnce(&DevFd) + Send + 'static) {
         assert_eq!(answer(&theirs), (1 << 40, 0));
     });
     let rt = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let served =
-        Loop { fd: Arc::new(ours), filesystem: fs, max_write: 128 << 10, colocate: false, restart: Default::default(), host_point: None };
+    let served = Loop {
+        fd: Arc::new(ours),
+        filesystem: fs,
+        max_write: 128 << 10,
+        slots: 128,
+        colocate: false,
+        restart: Default::default(),
+        host_point: None,
+    };
     let ended = rt.block_on(async { tokio::time::timeout(Duration::from_secs(30), served.run(&[])).await });
     ended.expect("the loop ends").expect("in order");
     script.join().unwrap();
@@ -157,6 +165,7 @@ fn large_writes_go_round_the_threads_and_other_requests_return_to_the_data_threa
         fd: Arc::new(ours),
         filesystem: fs.clone(),
         max_write: 128 << 10,
+        slots: 128,
         colocate: false,
         restart: Default::default(),
         host_point: None,
@@ -184,6 +193,7 @@ fn an_end_of_the_device_ends_the_loop_with_an_error() {
         fd: Arc::new(ours),
         filesystem: keeper(),
         max_write: 128 << 10,
+        slots: 128,
         colocate: false,
         restart: Default::default(),
         host_point: None,
@@ -196,7 +206,7 @@ fn an_end_of_the_device_ends_the_loop_with_an_error() {
 async fn an_abandoned_write_ends_before_later_ones_start_and_an_unstarted_one_is_dropped() {
     let ((ours, kernel), fs) = (pair(), keeper());
     let metrics = crate::Metrics::default();
-    let requests = InFlight::new(super::relay::Relay::new(Arc::new(ours), 1).unwrap(), 128 << 10, metrics.clone());
+    let requests = InFlight::new(super::relay::Relay::new(Arc::new(ours), 1).unwrap(), 128 << 10, 128, metrics.clone());
     let write = |unique: u8| {
         let w = WriteIn { fh: 0, offset: 0, size: 1, write_flags: 0, lock_owner: 0, flags: 0, padding: 0 };
         send(&kernel, opcode::WRITE, unique.into(), &[w.as_bytes(), &[unique]]);
@@ -220,4 +230,24 @@ async fn an_abandoned_write_ends_before_later_ones_start_and_an_unstarted_one_is
     assert_eq!((fs.kept.lock().concat(), fs.forgotten.lock().clone()), (vec![1, 3], vec![4]));
     let timed = Vec::from_iter(metrics.table().snapshots().map(|(op, taken)| (op, taken.count(), taken.errors)));
     assert_eq!(timed, [("write", 3, 0)]);
+}
+
+#[test]
+fn write_back_is_done_only_when_the_kernel_can_hold_nothing_back() {
+    let ((ours, kernel), fs) = (pair(), keeper());
+    let requests = InFlight::new(super::relay::Relay::new(Arc::new(ours), 1).unwrap(), 128 << 10, 2, fs.metrics());
+    let write = |unique, write_flags| {
+        let write = WriteIn { fh: 1, offset: 0, size: 1, write_flags, lock_owner: 0, flags: 0, padding: 0 };
+        send(&kernel, opcode::WRITE, unique, &[write.as_bytes(), b"x"]);
+    };
+    let progress = || [9, 10].map(|node| requests.writeback_progress(NodeId(node)));
+    write(1, 0);
+    assert_eq!(progress(), [Progress::Done; 2]);
+    write(2, crate::flags::WRITE_CACHE);
+    assert_eq!(progress(), [Progress::Unanswered, Progress::Unknown]);
+    let replying = requests.replying();
+    requests.finish(&*fs, 2, Reply::Written(1));
+    assert_eq!(progress(), [Progress::Unknown; 2]);
+    drop(replying);
+    assert_eq!(progress(), [Progress::Done; 2]);
 }

@@ -8,6 +8,7 @@
 
 mod calls;
 mod replies;
+mod unanswered;
 
 use crate::dev::DevFd;
 use crate::filesystem::{Answer, Context, Filesystem, KernelInfo};
@@ -15,6 +16,8 @@ use crate::flags;
 use crate::metrics::{Metrics, Timed, is_failure};
 use crate::op::Op;
 use crate::options::MountOptions;
+use crate::refresh::Refresher;
+use crate::writebacks::{self, Writebacks};
 use ::fuser as lib;
 use holdfast_objstore_base::exec::InHand;
 use holdfast_objstore_base::request::{self, RequestIds};
@@ -24,13 +27,15 @@ use std::sync::{Arc, OnceLock};
 use std::task::{self, Waker};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
+use unanswered::Unanswered;
 
 /// What fuser calls.
 struct Adapter {
     filesystem: Arc<dyn Filesystem>,
     /// Set before fuser's threads start.
     runtime: Arc<OnceLock<Handle>>,
-    agreed: Arc<OnceLock<u64>>,
+    agreed: Arc<OnceLock<(u64, Writebacks)>>,
+    unanswered: Arc<Unanswered>,
     max_write: u32,
     max_background: u16,
     metrics: Metrics,
@@ -49,13 +54,18 @@ impl Adapter {
         let _ = config.add_capabilities(lib::InitFlags::from_bits_retain(want));
         let _ = config.set_max_write(self.max_write);
         let _ = config.set_max_background(self.max_background);
-        let _ = self.agreed.set(want);
+        let _ = self.agreed.set((want, Writebacks::of(self.unanswered.clone(), &kernel)));
     }
 
     /// Polls the operation here; lets a task end it if it has to wait.
     fn drive<R: Answered>(&self, request: &lib::Request, op: Op, reply: R) {
         let context = Context { uid: request.uid(), gid: request.gid(), pid: request.pid(), unique: request.unique().0 };
         let Some(runtime) = self.runtime.get() else { return reply.answer(crate::Reply::Err(libc::EIO)) };
+        if let Some(answer) = self.unanswered.answer_probe(context.pid, &op) {
+            return reply.answer(answer);
+        }
+        let is_tracked = self.agreed.get().is_some_and(|(_, writebacks)| writebacks.can_be_late());
+        let tracked = is_tracked.then(|| self.unanswered.track(context.unique, &op));
         let (filesystem, metrics) = (self.filesystem.clone(), self.metrics.clone());
         let mut work = Box::pin(request::scope(self.ids.of(context.unique), async move {
             let timer = metrics.start(Timed::of(&op));
@@ -65,6 +75,7 @@ impl Adapter {
             };
             timer.finish(is_failure(&answer));
             reply.answer(answer);
+            drop(tracked);
         }));
         let _inside = runtime.enter();
         let hand = InHand::new();
@@ -87,7 +98,13 @@ pub(crate) struct Session {
 
 impl Session {
     /// Agrees with the kernel over an opened and mounted (blocking) device. Also the flags agreed.
-    pub fn start(device: Arc<DevFd>, filesystem: Arc<dyn Filesystem>, o: &MountOptions) -> io::Result<(Self, u64)> {
+    pub fn start(
+        device: Arc<DevFd>,
+        filesystem: Arc<dyn Filesystem>,
+        o: &MountOptions,
+        prober: Refresher,
+    ) -> io::Result<(Self, u64, Writebacks)> {
+        let threads = usize::from(o.threads.unwrap_or(4));
         let (runtime, agreed) = (Arc::new(OnceLock::new()), Arc::new(OnceLock::new()));
         let adapter = Adapter {
             metrics: filesystem.metrics(),
@@ -95,14 +112,15 @@ impl Session {
             filesystem,
             runtime: runtime.clone(),
             agreed: agreed.clone(),
+            unanswered: Unanswered::new(prober, threads, writebacks::slots(o.max_background)),
             max_write: o.max_write,
             max_background: o.max_background,
         };
         let mut config = lib::Config::default();
-        config.n_threads = Some(usize::from(o.threads.unwrap_or(4)));
+        config.n_threads = Some(threads);
         let session = lib::Session::from_fd(adapter, device.duplicate()?, lib::SessionACL::All, config)?;
-        let flags = agreed.get().copied().unwrap_or(0);
-        Ok((Self { session, device, runtime }, flags))
+        let (flags, writebacks) = agreed.get().cloned().unwrap_or_default();
+        Ok((Self { session, device, runtime }, flags, writebacks))
     }
 
     /// Serves on fuser's threads until the mount is over.

@@ -74,6 +74,7 @@ impl Vfs {
             let node = self.node_of(ino);
             self.notify.inval_inode(node, 0, 0).await;
             let Some(inode) = self.inodes.get(&ino).map(|i| i.clone()) else { continue };
+            self.mapped_pages_arrived(&inode).await;
             inode.state.lock().kernel.pages_dropped(generation);
             if kind == Kind::Dir {
                 self.expire_names(&inode, None).await;

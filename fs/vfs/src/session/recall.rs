@@ -32,6 +32,8 @@ const RECENT_MAX: usize = 64 << 10;
 const OPEN_ROUNDS: usize = 2;
 /// How long an invalidation may wait for pages that those at the gate hold, before the gate opens for them.
 const GATE_WAIT: Duration = Duration::from_millis(200);
+/// Requests at the gate can fill the kernel's slots and so hold back mapped pages. Later rounds keep it shut, so that the recall ends.
+const ROUNDS_OPENED_FOR_WRITEBACK: usize = 4;
 
 impl RecentRecalls {
     pub(crate) fn note(&mut self, ino: InodeId, stamp: u64) {
@@ -193,6 +195,8 @@ impl Vfs {
         // It fails only if the file or the session is gone.
         let _ = self.telling(yielding.session, inode.ino, self.pin(yielding.session, inode)).await;
         self.beside_reads(yielding, self.notify.inval_inode(node, 0, 0)).await;
+        let mapped_pages = || self.telling(yielding.session, inode.ino, self.mapped_pages_arrived(inode));
+        mapped_pages().await;
         for round in 0.. {
             // From here on nothing new becomes dirty but what mappings have dirtied, so that there is little to write however slow the devices are. Not
             // before the invalidation: a writer at the gate may hold the lock of a page that the kernel is to drop.
@@ -230,6 +234,13 @@ impl Vfs {
                 // Its pages belong to readers or writers who wait at the gate: let them through, they count as a new round.
                 yielding.open();
                 self.beside_reads(yielding, inval).await;
+            }
+            let mut arrived = std::pin::pin!(mapped_pages());
+            if tokio::time::timeout(GATE_WAIT, &mut arrived).await.is_err() {
+                if round < ROUNDS_OPENED_FOR_WRITEBACK {
+                    yielding.open();
+                }
+                arrived.await;
             }
         }
         if !yielding.voluntary {
