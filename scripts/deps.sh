@@ -39,13 +39,18 @@ apt_install() {
   return 1
 }
 
+# Distributions build Python with profile-guided optimisation. By default, pyenv does not.
+fastest_python() {
+  /usr/bin/python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo /usr/bin/python3 || echo python3
+}
+
 # pip_install STAMP REQUIREMENT...
 pip_install() {
   local stamp=$venv/$1
   shift
   [ "$(cat "$stamp" 2>/dev/null)" != "$*" ] || return 0
   echo "installing into $venv: $*"
-  [ -x "$venv/bin/pip" ] || python3 -m venv "$venv"
+  [ -x "$venv/bin/pip" ] || "$(fastest_python)" -m venv "$venv"
   "$venv/bin/pip" install -q --disable-pip-version-check --no-compile "$@"
   echo "$*" > "$stamp"
 }
