@@ -53,7 +53,7 @@ pub fn stripe(counter: u64, code: Code, len: u32) -> StripeWrite {
 pub async fn expect(objects: &dyn Objects, meta: &Arc<StripeMeta>, range: Range<u32>) {
     let got = objects.read(meta, range.clone()).await.unwrap_or_else(|e| panic!("{} {range:?}: {e}", meta.id));
     assert!(got.iter().all(|b| !b.is_empty()), "no empty pieces");
-    let got: Vec<u8> = got.iter().flat_map(|b| b.iter().copied()).collect();
+    let got = got.concat();
     let want = content(meta.id, meta.len).slice(range.start as usize..range.end as usize);
     assert!(got == want[..], "{} {range:?} of {} bytes in {} reads wrong", meta.id, meta.len, meta.code);
 }
