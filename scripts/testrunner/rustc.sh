@@ -12,6 +12,14 @@ case "$CARGO_PKG_NAME $* " in
   # These loop over the bytes of the data.
   "holdfast-objstore-base "* | "faultdisk "*) exec clippy-driver "$@" ;;
 esac
+# LLVM gives a function with one caller a fixed bonus, which inlines whole call trees into huge functions. Costs and thresholds at 100
+# times their usual scale make that bonus small. No pass below needs the alias scopes that inlining would copy.
+inlining='-inline-instr-cost=500 -inline-call-penalty=2500 -inline-threshold=6000 -inlinehint-threshold=12000
+  -enable-noalias-to-md-conversion=false'
+# The code generator keeps its register allocator, and skips its other optimisations.
+backend='-fast-isel -enable-misched=false -disable-cgp -disable-lsr -disable-constant-hoisting -disable-peephole -disable-copyprop
+  -disable-machine-cse -disable-machine-licm -disable-postra-machine-licm -disable-machine-sink -disable-postra-machine-sink
+  -disable-branch-fold -disable-block-placement -disable-early-taildup -disable-tail-duplicate'
 # Inlining and keeping values in registers give most of the speed of opt-level 1.
 exec clippy-driver "$@" -C no-prepopulate-passes -C 'passes=cgscc(inline,function(sroa,early-cse,simplifycfg)),globaldce' \
-  -C llvm-args=-fast-isel -C llvm-args=-inline-threshold=60
+  -C "llvm-args=$inlining $backend"
