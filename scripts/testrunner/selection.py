@@ -53,7 +53,9 @@ class Selection:
         is_named = self.covers(target.name) or any(is_within(path, target.name) for path in self.paths)
         if self.only not in (None, "units") or not is_named:
             return False
-        return not self.suites or DEFAULT in self.suites or (suites.matching(target.name) in self.suites and target.has_long_tests())
+        if not self.suites or DEFAULT in self.suites:
+            return True
+        return any(suite in self.suites for suite in suites.of_target(target.name)) and target.has_long_tests()
 
     def pytest_paths(self) -> list[str]:
         has_tests = any(suite == DEFAULT or suite.patterns[0].startswith(("tests/", "*")) for suite in self.suites or suites.ALL)

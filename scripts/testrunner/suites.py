@@ -80,6 +80,12 @@ def matching(name: str) -> Suite:
     return next(suite for suite in LONG if any(fnmatchcase(name, pattern) for pattern in suite.patterns))
 
 
+def of_target(name: str) -> list[Suite]:
+    """The long suites that can have tests of a Rust target. A pattern with `::` takes single tests out of the target's own suite."""
+    singles = [suite for suite in LONG for pattern in suite.patterns if "::" in pattern and fnmatchcase(name, pattern.partition("::")[0])]
+    return [*singles, matching(name)]
+
+
 def files_in_order(names: list[str]) -> list[str]:
     files = {name.partition("::")[0] for name in names}
     return sorted(files, key=lambda file: (not any(fnmatchcase(file, pattern) for pattern in START_FIRST), file))

@@ -6,7 +6,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from testrunner import releases, suites
+from testrunner import cargo, releases, suites
+from testrunner.selection import Selection
 
 from cluster import REPO, run, wait_for
 
@@ -152,6 +153,18 @@ def test_paths_names_and_suites_select_tests(w):
     assert w.run("scale other", 0, (4, 0, 0)) == ["all", "long", "test_long"]
     assert w.run("fs/vfs/src::short fs/vfs/src::shrot", 1, (1, 0, 0)) == ["short"] and "No test matches fs/vfs/src::shrot" in w.output
     assert w.run("fs/vfs -k nothing", 1, (0, 0, 0)) == []
+
+
+def test_each_suite_of_rust_tests_builds_its_targets_when_it_runs_alone(monkeypatch):
+    monkeypatch.chdir(REPO)
+    targets = cargo.targets()
+
+    def built(suite):
+        return {target.name for target in targets if Selection(suites.named(suite), [], "", None).needs(target)}
+
+    assert built("scale-clone") == {"meta/server/src"}
+    assert built("scale-rest") > built("scale-clone")
+    assert "bench/sim/tests/it" in built("simulation") - built("scale-rest")
 
 
 @pytest.mark.full
