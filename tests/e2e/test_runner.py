@@ -191,6 +191,12 @@ def test_warnings_and_files_that_do_not_compile_fail_the_run(w):
     assert all(text in w.output for text in ["==== build", "==== collection", "missing_module", "==== clippy", "needless_return"])
 
 
+def test_clippy_lints_the_code_of_a_library(w):
+    w.write("fs/vfs/src/lib.rs", "/// Has no section on safety.\npub unsafe fn exported() {}\n")
+    w.run("--only lint", 1, (2, 0, 0))
+    assert "missing_safety_doc" in w.output
+
+
 @pytest.mark.full
 def test_each_release_is_built_once_from_its_own_sources(w):
     commits = []

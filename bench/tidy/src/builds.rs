@@ -67,6 +67,8 @@ fn every_test_is_compiled() {
     for manifest in FOLDERS.iter().flat_map(|folder| files(folder, "/Cargo.toml")) {
         let package = manifest.parent().unwrap();
         assert!(read("Cargo.toml").contains(&format!("{package:?},")), "{package:?} is not a member of the workspace");
+        let library = package.join("src/lib.rs");
+        assert!(test_roots(package, &read(&manifest)).contains(&library), "clippy never sees {library:?}, which has `test = false`");
         let found = uncompiled_tests(package, &read(&manifest));
         assert!(found.is_empty(), "the tests in {found:?} never run: a `mod` line is missing, or the target has `test = false`");
     }
