@@ -12,6 +12,7 @@ from .processes import Processes, StageFailed
 from .suites import Test
 
 OPTIONS = ["--locked", "--profile=ci"]
+OPTIMISED = ["--locked", "--profile=scale"]
 # Together these packages enable every feature of the workspace. bench/tidy checks it.
 FEATURE_PACKAGES = ["holdfast", "faultdisk", "holdfast-bench-features"]
 # clippy-driver is rustc plus the lints. Compiling with it saves a second pass over the workspace and its dependencies.
@@ -90,11 +91,21 @@ class Build:
         self.programs: dict[str, str] = {}
         self.test_executables: dict[Path, str] = {}
 
-    def compile(self, arguments: list[str]) -> None:
+    def optimised(self, tests: list[Test]) -> list[Test]:
+        """The same tests, in executables of the `scale` profile."""
+        rebuilt: dict[str, Test] = {}
+        for target in targets():
+            if any(test.name.startswith(f"{target.name}::") for test in tests):
+                self.compile(["test", "--no-run", target.flag, f"--package={target.package}"], is_optimised=True)
+                rebuilt |= {test.name: test for test in target.tests(self.test_executables[target.root])}
+        return [rebuilt.get(test.name, test) for test in tests]
+
+    def compile(self, arguments: list[str], is_optimised: bool = False) -> None:
+        options, overrides = (OPTIMISED, {"RUSTC_WORKSPACE_WRAPPER": ""}) if is_optimised else (OPTIONS, {})
         path, messages, errors = self.logs / "build.log", self.logs / "build.json", []
         with path.open("a") as log, messages.open("w") as output:
-            command = [CARGO, *arguments, *OPTIONS, "--message-format=json"]
-            status, _ = self.processes.call(command, env=HUGE_PAGES | os.environ, stdout=output, stderr=log)
+            command = [CARGO, *arguments, *options, "--message-format=json"]
+            status, _ = self.processes.call(command, env=HUGE_PAGES | os.environ | overrides, stdout=output, stderr=log)
         for message in map(json.loads, messages.read_text().splitlines()):
             if executable := message.get("executable"):
                 if message["profile"]["test"]:

@@ -100,7 +100,7 @@ class Run:
         """`passed` names the tests whose earlier results stand."""
         pending = unfinished(tests, passed)
         if pending and not self.processes.interrupted_at:
-            self.prepare(suite, pending)
+            pending = self.prepare(suite, pending)
             self.say(f"{suite.name}: running {len(pending)} of {len(tests)} tests")
         started = time.monotonic()
         self.attempt(suite, pending, alone=False)
@@ -124,7 +124,8 @@ class Run:
         results = (recorded.get((suite.name, test.name)) for test in tests)
         return [result for result in results if result and (result.run == self.logs.name or result.name in passed)]
 
-    def prepare(self, suite: Suite, tests: list[Test]) -> None:
+    def prepare(self, suite: Suite, tests: list[Test]) -> list[Test]:
+        """Returns the tests with their final commands."""
         for tools in suite.tools:
             self.install(tools)
         if self.installs and suite != DEFAULT:
@@ -132,6 +133,11 @@ class Run:
                 self.say(f"building release {commit}")
                 with self.stage(f"release {commit}"):
                     releases.build(commit, self.processes, self.logs / f"release-{commit}.log")
+        if suite.is_optimised:
+            self.say(f"{suite.name}: building with optimisation")
+            with self.stage("optimised build"):
+                return self.build.optimised(tests)
+        return tests
 
     def attempt(self, suite: Suite, tests: list[Test], alone: bool) -> None:
         recorder = Recorder(self.logs.name, self.tree, suite.name)

@@ -14,6 +14,8 @@ class Suite:
     workers: int = 3
     # Sets of scripts/deps.sh, besides `test`.
     tools: tuple[str, ...] = ()
+    # Its Rust tests are compiled again, with the `scale` profile.
+    is_optimised: bool = False
 
 
 def e2e(names: str) -> tuple[str, ...]:
@@ -28,7 +30,7 @@ ROLLING = Suite("compatibility-rolling", e2e("rolling_upgrade.py::*nodes_"), wor
 BINARIES = Suite("compatibility-binaries", e2e("released_binary rolling_upgrade"))
 LONG = [
     Suite("simulation", ("bench/sim/*",)),
-    Suite("scale-clone", ("meta/server/*::a_clone_of_a_million_files_*",)),
+    Suite("scale-clone", ("meta/server/*::a_clone_of_a_million_files_*",), is_optimised=True),
     Suite("scale-rest", ("objstore/*", "meta/*", "fs/*", "bench/*", "doctests")),
     Suite("compatibility-fixtures", e2e("compatibility upgrade")),
     ROLLING,

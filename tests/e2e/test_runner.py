@@ -168,6 +168,16 @@ def test_each_suite_of_rust_tests_builds_its_targets_when_it_runs_alone(monkeypa
 
 
 @pytest.mark.full
+def test_an_optimised_suite_runs_an_executable_of_its_own_profile(w):
+    w.write("Cargo.toml", FILES["Cargo.toml"] + '[profile.scale]\ninherits = "release"\n')
+    w.write("fs/vfs/src/seeds.rs", '#[test]\n#[ignore]\nfn path() { super::note(&std::env::args().next().unwrap()) }\n')
+    source = Path(suites.__file__).read_text()
+    w.write("scripts/testrunner/suites.py", source.replace("meta/server/*::a_clone_of_a_million_files_*", "fs/vfs/*::path"))
+    [executable] = w.run("scale-clone", 0, (1, 0, 0))
+    assert Path(executable).is_relative_to(w.root / "target/scale")
+
+
+@pytest.mark.full
 def test_a_retry_tells_flaky_tests_from_broken_ones(w):
     w.write("target/fail-python")
     w.write("target/fail-rust")
