@@ -243,6 +243,7 @@ def test_the_space_of_deleted_members_can_be_written_again(site, size):
 
 @pytest.mark.full
 @pytest.mark.root
+@pytest.mark.timeout(300 + 90 * CUTS)
 def test_power_cuts_while_large_stripes_are_written_repacked_and_split(site):
     def cluster(point):
         return site.adopt(Cluster(site.work, code="4+2", dirs=[f"{point}/data"], s3=False))
