@@ -2,6 +2,7 @@
 import json
 import os
 import shutil
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -120,3 +121,19 @@ def test_a_token_for_a_clone_outlasts_the_source_and_a_rename(work):
         with open(x.path("big"), "rb"):
             assert [opener["kind"] for opener in info(x.path("big"), "--data", a.data)["open"]] == ["mount"]
         assert "is mounted" in cli(a, "bucket", "rename", "crew", "other", check=False).stderr
+
+
+@pytest.mark.parametrize("words", ["rename other new", "delete other"])
+def test_a_command_waits_for_a_mount_that_is_ending(cluster, words):
+    point = Path(cluster.work, "other")
+    point.mkdir()
+    command(cluster, "bucket", "create", "other")
+    run(HOLDFAST, "mount", cluster.data, point, "--bucket", "other", "--background")
+    with ThreadPoolExecutor() as pool:
+        changed = pool.submit(command, cluster, "bucket", *words.split())
+        try:
+            wait_for("the audit line", lambda: f'{words.split()[0]} the bucket "other"' in cluster.output)
+        finally:
+            run("umount", point)
+        changed.result()
+    assert "other" not in [bucket["name"] for bucket in cluster.status()["buckets"]]

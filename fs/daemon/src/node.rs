@@ -29,6 +29,7 @@ pub(crate) mod single;
 pub(crate) mod status;
 pub(crate) mod topology;
 pub mod transfer;
+pub(crate) mod unmounted;
 mod upkeep;
 
 use crate::api;

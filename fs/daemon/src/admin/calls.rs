@@ -121,7 +121,8 @@ async fn delete_bucket(api::DeleteBucketRequest { name }: api::DeleteBucketReque
         }
         other => format!("the bucket {name} could not be deleted: {other}"),
     };
-    let deleted = process.cluster()?.node.run(Command::DeleteBucket { name: name.clone().into() }).await;
+    let cluster = process.cluster()?;
+    let deleted = crate::node::unmounted::retry(|| cluster.node.run(Command::DeleteBucket { name: name.clone().into() })).await;
     deleted.map(|()| api::Done {}).map_err(|error| Error::caused_by(&error, explain(&error)))
 }
 

@@ -4,7 +4,7 @@ use super::call::{AnyNode, Leader, Metadata, Need, Policy, call, internal_call};
 use super::keys::REVOCATION_WAIT;
 use super::keys::policy::check_none_gains;
 use super::status::weak_codes::{self, weakness};
-use super::{LocalNode, check_name};
+use super::{LocalNode, check_name, unmounted};
 use crate::api::{self, Error, Kind, Result};
 use bytes::Bytes;
 use holdfast_meta_client::MetaError;
@@ -106,6 +106,7 @@ async fn rename(r: api::RenameBucketRequest, node: &LocalNode) -> Result<api::Do
     check_name(&r.new_name)?;
     let has_leases = node.mode.member().is_some();
     let renamed = node.as_leader(move |service| async move {
+        unmounted::wait(&service, &r.name).await;
         if !r.allow_keys {
             check_none_gains(&service, &r.name, &r.new_name)?;
         }
@@ -129,6 +130,7 @@ call!(api::DeleteBucketRecursivelyRequest, Leader, delete, |r| {
 async fn delete(r: api::DeleteBucketRecursivelyRequest, node: &LocalNode) -> Result<api::StartedJob> {
     let has_leases = node.mode.member().is_some();
     let started = node.as_leader(move |service| async move {
+        unmounted::wait(&service, &r.name).await;
         let wait = key_lease(&service, &r.name, has_leases && !r.keep_keys)?;
         let job = service.delete_bucket(&name(&r.name), listed_keys(r.keep_keys)).await.map_err(|e| explain(e, &service, &r.name, &[]))?;
         tokio::time::sleep(wait).await;
@@ -233,6 +235,7 @@ fn mounted_where(service: &Service, bucket: &str) -> String {
 
 call!(api::PlanBucketDeletionRequest, Metadata, plan_deletion, |r| Need::read(&r.name).reading());
 async fn plan_deletion(r: api::PlanBucketDeletionRequest, service: &Service) -> Result<api::PlanBucketDeletionReply> {
+    unmounted::wait(service, &r.name).await;
     let plan = service.plan_deletion(&name(&r.name)).await.map_err(|e| explain(e, service, &r.name, &[]))?;
     Ok(api::PlanBucketDeletionReply {
         bytes: plan.contents.map(|contents| contents.bytes),
