@@ -22,8 +22,10 @@ impl FormatLevel {
     pub const V4: FormatLevel = FormatLevel(4);
     /// The formats and messages of release 0.4.0. No process of release 0.3.0 is connected.
     pub const V5: FormatLevel = FormatLevel(5);
+    /// The formats and messages of release 0.5.0. No process of release 0.4.0 is connected.
+    pub const V6: FormatLevel = FormatLevel(6);
     /// The level of new clusters, and the highest that this build reads.
-    pub const NEWEST: FormatLevel = FormatLevel::V5;
+    pub const NEWEST: FormatLevel = FormatLevel::V6;
 }
 
 impl fmt::Display for FormatLevel {

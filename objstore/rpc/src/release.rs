@@ -21,7 +21,9 @@ impl Protocol {
     pub const V3: Protocol = Protocol(3);
     /// The messages of release 0.4.0. Format level 5 guarantees this version.
     pub const V4: Protocol = Protocol(4);
-    pub const NEWEST: Protocol = Protocol::V4;
+    /// The messages of release 0.5.0. Format level 6 guarantees this version.
+    pub const V5: Protocol = Protocol(5);
+    pub const NEWEST: Protocol = Protocol::V5;
 }
 
 /// A build of Holdfast, as it introduces itself. A later release may append fields, which this one ignores.
