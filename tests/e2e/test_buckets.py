@@ -79,7 +79,7 @@ def test_diff_and_info_on_a_mount(work):
         Path(cluster.path("dir/big")).write_bytes(BODY)
         command(cluster, "snapshot", "create", "home", "first")
         Path(cluster.path("dir/odd\nname")).write_bytes(b"small")
-        assert command(cluster, "snapshot", "diff", "home", "first").stdout == "added     dir/odd?name\n"
+        assert command(cluster, "snapshot", "diff", "home", "first").stdout == "added     dir/odd\\nname\n"
         assert json.loads(command(cluster, "snapshot", "diff", "home", "first", "--json").stdout) == [
             {"change": "added", "path": "dir/odd\nname", "directory": False, "from": None}]
         assert "is mounted" in refusal(cluster, "bucket", "delete", "home", "--recursive")

@@ -119,7 +119,8 @@ def test_top_prints_plain_updates_into_a_pipe(shared):
             shown = run(HOLDFAST, "top", shared.mnt, "--count", "2", "--interval", "1s").stdout
             return all(re.search(row, shown, re.M) for row in rows) and shown
 
-        rows = [r"^FUSE +fsync +\d", r"^metadata ", r"KiB/s +python\S* +/.*/busy\?\[2J$", r"KiB/s +\d+ +session\.\d+ +mount +\S+ +home$"]
+        rows = [r"^FUSE +fsync +\d", r"^metadata ", r"KiB/s +python\S* +/.*/busy\\u\{1b}\[2J$",
+                r"KiB/s +\d+ +session\.\d+ +mount +\S+ +home$"]
         shown = wait_for("the writer to show", update)
     assert "\x1b" not in shown and shown.count("holdfast top: ") == 2
 

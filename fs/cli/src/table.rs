@@ -1,8 +1,28 @@
 //! Tables whose cells hold names that users chose.
 
-/// Replaces the characters with which a file name could move the cursor, forge a row or reorder the line.
+/// Escapes the characters with which a file name could move the cursor, forge a row, reorder the line or hide. It suits whole sentences.
 pub fn printable(text: &str) -> String {
-    text.replace(|c: char| c.is_control() || matches!(c, '\u{202A}'..='\u{202E}' | '\u{2066}'..='\u{2069}'), "?")
+    let mut shown = String::with_capacity(text.len());
+    for c in text.chars() {
+        let is_invisible =
+            matches!(c, '\u{200B}' | '\u{200E}' | '\u{200F}' | '\u{2028}'..='\u{202E}' | '\u{2066}'..='\u{2069}' | '\u{FEFF}');
+        if c.is_control() || is_invisible {
+            shown.extend(c.escape_default());
+        } else {
+            shown.push(c);
+        }
+    }
+    shown
+}
+
+/// Like [`printable`], but no two names look alike. It doubles each backslash, and writes each byte that is not UTF-8 as `\xNN`.
+pub fn escaped(name: impl AsRef<[u8]>) -> String {
+    let mut shown = String::new();
+    for chunk in name.as_ref().utf8_chunks() {
+        shown += &printable(&chunk.valid().replace('\\', "\\\\"));
+        shown.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    shown
 }
 
 /// The cell of a value that may be absent.
@@ -19,7 +39,7 @@ pub fn print_json(reply: &impl serde::Serialize) -> anyhow::Result<()> {
 /// A heading that starts with `>` aligns its column to the right.
 pub fn render(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut lines = vec![Vec::from_iter(head.iter().map(|title| title.trim_start_matches('>').to_string()))];
-    lines.extend(rows.into_iter().map(|row| row.iter().map(|cell| printable(cell)).collect()));
+    lines.extend(rows.into_iter().map(|row| row.iter().map(escaped).collect()));
     let widest = |column: usize| lines.iter().map(|cells| cells[column].chars().count()).max().unwrap_or(0);
     let widths = Vec::from_iter((0..head.len()).map(widest));
     let pad = |(column, cell): (usize, &String)| {
@@ -32,8 +52,14 @@ pub fn render(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> Str
 #[cfg(test)]
 mod tests {
     #[test]
-    fn columns_align_and_control_characters_are_replaced() {
+    fn columns_align_and_control_characters_are_escaped() {
         let rows = [vec!["7".into(), "a\n\x1b[2J".into()], vec!["1234".into(), "é".into()]];
-        assert_eq!(super::render(&[">N", "FILE"], rows), "   N  FILE\n   7  a??[2J\n1234  é\n");
+        assert_eq!(super::render(&[">N", "FILE"], rows), "   N  FILE\n   7  a\\n\\u{1b}[2J\n1234  é\n");
+    }
+
+    #[test]
+    fn different_names_are_shown_differently() {
+        let names: [&[u8]; 7] = [b"a\nb", b"a\tb", b"a?b", b"a\\nb", b"a\xffb", b"a\\xffb", "a\u{200B}b".as_bytes()];
+        assert_eq!(names.map(super::escaped), [r"a\nb", r"a\tb", "a?b", r"a\\nb", r"a\xffb", r"a\\xffb", r"a\u{200b}b"]);
     }
 }

@@ -4,7 +4,7 @@ use super::fs::jobs::counted;
 use crate::args::{Info, UsageError};
 use crate::bucket_path;
 use crate::output::human;
-use crate::table::{print_json, printable, render};
+use crate::table::{escaped, print_json, printable, render};
 use anyhow::{Context, ensure};
 use holdfast_fs_daemon::api::{self, Opener, OsdUse, PathInfo};
 use std::os::unix::ffi::OsStrExt;
@@ -44,7 +44,10 @@ fn split_bucket(path: &std::path::Path) -> Option<(String, &[u8])> {
 
 fn describe(info: &PathInfo) -> String {
     let snapshot = info.snapshot.as_ref().map_or(String::new(), |name| format!(" in the snapshot {name}"));
-    let mut lines = vec![("path", format!("{}:/{}{snapshot}", info.bucket, info.path)), ("size", size(info))];
+    let mut lines = vec![
+        ("path", format!("{}:/{}{snapshot}", info.bucket, escaped(info.raw_path.as_deref().unwrap_or(info.path.as_bytes())))),
+        ("size", size(info)),
+    ];
     let stripes = |code: &api::CodeUse| format!("{}: {} in {}", code.code, human(code.bytes), counted(code.stripes, "stripe", "stripes"));
     lines.extend(info.codes.iter().map(|code| ("code", stripes(code))));
     lines.extend(
@@ -52,7 +55,7 @@ fn describe(info: &PathInfo) -> String {
     );
     lines.extend((info.store_bytes > 0).then(|| ("store", format!("{} on the S3 store", human(info.store_bytes)))));
     lines.push(("health", health(info)));
-    let below = |opener: &Opener| if opener.path == info.path { String::new() } else { format!("/{} ", opener.path) };
+    let below = |opener: &Opener| if opener.path == info.path { String::new() } else { format!("/{} ", escaped(&opener.path)) };
     lines.extend(info.open.iter().map(|opener| ("open", format!("{}by {}", below(opener), who(opener)))));
     lines.extend(info.silent.iter().map(|opener| ("open", format!("perhaps by {}, which does not answer", who(opener)))));
     lines.extend((info.kind == "file" && info.open.is_empty() && info.silent.is_empty()).then(|| ("open", "by nobody".into())));

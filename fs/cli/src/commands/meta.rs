@@ -338,7 +338,7 @@ fn list_rights(action: &str, backup: &Backup, known: Option<ClusterMap>) {
     let rights = backup.rights(known.as_ref(), RealClock.wall_ns());
     if !rights.is_empty() {
         println!("{action} puts these rights in force, even those that were removed after the backup:");
-        rights.iter().for_each(|right| println!("  {}", right.replace(char::is_control, "?")));
+        rights.iter().for_each(|right| println!("  {}", crate::table::printable(right)));
         println!("remove the unwanted ones before clients can connect; for a key, run `holdfast key delete KEY`");
     }
     println!("{action} also undoes later changes of file owners, modes and ACLs, of Deny statements, object locks and quotas");

@@ -1,7 +1,7 @@
 //! The buckets and files that `admin meta restore` would lose.
 
 use crate::args::duration::counted;
-use crate::table::printable;
+use crate::table::escaped;
 use holdfast_fs_daemon::api::ListChangesReply;
 
 /// Buckets beyond this are only counted.
@@ -29,7 +29,7 @@ pub fn print(changes: anyhow::Result<ListChangesReply>, commands: u64, unexamine
         println!("  and {}", counted((buckets.len() - BUCKETS_MAX) as u64, "more bucket"));
     }
     for file in &examples {
-        println!("  {:<8} {}:{}", if file.is_new { "new" } else { "changed" }, file.bucket, printable(&file.path));
+        println!("  {:<8} {}:{}", if file.is_new { "new" } else { "changed" }, file.bucket, escaped(&file.path));
     }
     if let more @ 1.. = (new + changed).saturating_sub(examples.len() as u64) {
         println!("  and {}", counted(more, "more file"));

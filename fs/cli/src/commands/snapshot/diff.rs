@@ -1,6 +1,6 @@
 //! `holdfast snapshot diff`: one line for each path that differs.
 
-use crate::table::printable;
+use crate::table::escaped;
 use holdfast_fs_daemon::admin::client::Client;
 use holdfast_fs_daemon::api;
 
@@ -24,14 +24,9 @@ pub async fn run(mut client: Client, mut request: api::DiffSnapshotsRequest, jso
 
 fn line(difference: &api::Difference) -> String {
     let shown = |path: &str, raw: &Option<Vec<u8>>| {
-        let path = raw.as_deref().map_or(path.into(), escaped);
-        printable(if path.is_empty() { "." } else { &path }) + if difference.directory { "/" } else { "" }
+        let path = raw.as_deref().unwrap_or(path.as_bytes());
+        (if path.is_empty() { ".".to_string() } else { escaped(path) }) + if difference.directory { "/" } else { "" }
     };
     let from = difference.from.as_deref().map_or(String::new(), |from| shown(from, &difference.raw_from) + " -> ");
     format!("{:<9} {from}{}\n", difference.change, shown(&difference.path, &difference.raw_path))
-}
-
-/// Writes each byte that is not UTF-8 as `\xNN`.
-fn escaped(path: &[u8]) -> String {
-    path.utf8_chunks().map(|chunk| format!("{}{}", chunk.valid(), chunk.invalid().escape_ascii())).collect()
 }

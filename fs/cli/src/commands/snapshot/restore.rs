@@ -3,7 +3,7 @@
 use super::{print, time};
 use crate::args::Removal;
 use crate::args::snapshot::OfBucket;
-use crate::table::{print_json, printable};
+use crate::table::{escaped, print_json, printable};
 use anyhow::ensure;
 use holdfast_fs_daemon::api;
 
@@ -25,7 +25,7 @@ pub async fn run(of: &OfBucket, name: String, path: Vec<u8>, removal: Removal, j
         }
         Err(error) => Err(error),
     };
-    let what = if path.is_empty() { "all".into() } else { printable(&String::from_utf8_lossy(&path)) };
+    let what = if path.is_empty() { "all".into() } else { escaped(&path) };
     if !removal.permits(&format!("restore {what} of {}", of.bucket), losses).await? {
         return Ok(());
     }
@@ -43,7 +43,8 @@ fn quotas(applied: &[api::DirectoryQuota], ended: &[api::DirectoryQuota]) -> Vec
 
 fn describe(plan: &api::PlanRestoreReply, changes_max: usize) -> Vec<String> {
     let api::PlanRestoreReply { restored, replaced, removed, unchanged, .. } = *plan;
-    let mut lines = Vec::from_iter(plan.changes.iter().take(changes_max).map(|change| format!("{:<8} {}", change.action, change.path)));
+    let mut lines =
+        Vec::from_iter(plan.changes.iter().take(changes_max).map(|change| format!("{:<8} {}", change.action, escaped(&change.path))));
     let more = (restored + removed).saturating_sub(lines.len() as u64);
     lines.extend((more > 0).then(|| format!("and {more} more")));
     lines.extend(quotas(&plan.quotas, &plan.ended_quotas));
