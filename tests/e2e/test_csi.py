@@ -408,6 +408,37 @@ def test_kubelet_can_remove_a_subpath_in_an_outage_while_containers_wait(driver)
         assert container.stdout.read() == "directory\n"
 
 
+def test_publishing_waits_for_the_lease_of_a_dead_machine(driver, site):
+    volume = driver.create("moving")
+    dead = site.process("dead", "mount", f"{address('a')}/k8s-moving", "mnt", "--token-file", site.token(driver.storage, "--client"),
+                        mount=True).start()
+    Path(dead.mnt, "file").write_text("kept")
+    run(HOLDFAST, "admin", "sync", dead.mnt)
+    driver.stage(volume)
+    Path(dead.mnt, "unsynced").mkdir()
+    dead.kill()
+    assert (driver.publish(volume) / "file").read_text() == "kept"
+
+
+def test_only_a_copy_of_its_source_counts_as_a_restored_volume(driver):
+    first, second = driver.create("first"), driver.create("second")
+    root = driver.mount(first)
+    (root / "file").write_text("kept")
+    (driver.mount(second) / "other").touch()
+    snapshot = driver.call("CreateSnapshot", "CreateSnapshot", "OneSnapshot", source_volume_id=first.volume_id, name="monday").snapshot
+    sources = {"restored": {"snapshot": {"id": snapshot.snapshot_id}}, "cloned": {"volume": {"id": first.volume_id}}}
+    cli(driver.storage, "bucket", "create", "k8s-empty")
+    copies = {name: driver.create(name, volume_content_source=source) for name, source in sources.items()}
+    for later in ("a", "b"):
+        for name, source in sources.items():
+            assert driver.create(name, volume_content_source=source) == copies[name]
+            for taken in ("empty", "second"):
+                assert "is no copy of the requested source" in refusal(driver.create, taken, volume_content_source=source)
+        (root / later).touch()
+        run(HOLDFAST, "admin", "sync", root)
+        driver.controller.restart()
+
+
 def test_a_volume_is_writable_if_any_of_its_access_modes_is(driver):
     flags = ['context="system_u:object_r:container_file_t:s0:c1,c2"']
     for name, modes in {"both": [READER, WRITER], "reader": [READER]}.items():

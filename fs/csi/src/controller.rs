@@ -100,7 +100,8 @@ impl Controller {
             (Some(bucket), None) if parameters.code.is_some_and(|code| code.to_string() != bucket.code) => {
                 return Err(Status::already_exists(format!("the bucket {name} exists with the code {}", bucket.code)));
             }
-            (Some(_), _) => {}
+            (Some(_), None) => {}
+            (Some(bucket), Some(source)) => self.check_cloned(&mut admin, source, bucket).await?,
             (None, Some(source)) => self.clone_volume(&mut admin, source, &name, size).await?,
             (None, None) => {
                 let code = parameters.code.map(|code| code.to_string()).unwrap_or_default();
@@ -120,9 +121,9 @@ impl Controller {
         Ok(csi::OneVolume { volume: Some(volume) })
     }
 
-    /// The cluster continues the clone when the call ends, and the next call waits for the same job.
-    async fn clone_volume(&self, admin: &mut Admin, source: &csi::ContentSource, name: &str, size: i64) -> Result<()> {
-        let (source, snapshot, size_min) = match (&source.snapshot, &source.volume) {
+    /// The bucket, its snapshot, and the least size of a copy.
+    async fn find_source(&self, admin: &mut Admin, source: &csi::ContentSource) -> Result<(String, Option<String>, i64)> {
+        Ok(match (&source.snapshot, &source.volume) {
             (Some(csi::Id { id }), None) => {
                 let found = self.find_snapshot(admin, id).await?;
                 let (bucket, snapshot) = found.ok_or_else(|| Status::not_found(format!("there is no snapshot {id:?}")))?;
@@ -134,7 +135,28 @@ impl Controller {
                 (bucket.name.clone(), None, size_as_source(&bucket))
             }
             _ => return Err(Status::invalid_argument("the source must be either a snapshot or a volume")),
+        })
+    }
+
+    /// Refuses an existing bucket unless an earlier call has cloned it from `source`.
+    async fn check_cloned(&self, admin: &mut Admin, source: &csi::ContentSource, existing: &api::Bucket) -> Result<()> {
+        let (source, snapshot, _) = self.find_source(admin, source).await?;
+        let name = &existing.name;
+        let is_clone = match admin.call(api::CheckCloneRequest { source: source.clone(), name: name.clone(), snapshot }).await {
+            Ok(reply) => reply.is_clone,
+            Err(status) if matches!(status.code(), Code::NotFound | Code::Unavailable) => return Err(status),
+            // A release before 0.5.0 lacks the call.
+            Err(_) => !existing.empty || admin.call(api::GetBucketRequest { name: source }).await?.empty,
         };
+        if is_clone {
+            return Ok(());
+        }
+        Err(Status::already_exists(format!("the bucket {name} exists, and is no copy of the requested source; rename or delete it")))
+    }
+
+    /// The cluster continues the clone when the call ends, and the next call waits for the same job.
+    async fn clone_volume(&self, admin: &mut Admin, source: &csi::ContentSource, name: &str, size: i64) -> Result<()> {
+        let (source, snapshot, size_min) = self.find_source(admin, source).await?;
         if (1..size_min).contains(&size) {
             return Err(Status::out_of_range(format!("the source has a size of {size_min} bytes, which is more than the requested size")));
         }

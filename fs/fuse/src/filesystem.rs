@@ -101,6 +101,11 @@ pub trait Filesystem: Send + Sync + 'static {
         None
     }
 
+    /// Whether every request waits because the cluster cannot be reached. Must not block.
+    fn is_cut_off(&self) -> bool {
+        false
+    }
+
     /// Where the binding records its requests. Called once.
     fn metrics(&self) -> Metrics {
         Metrics::default()

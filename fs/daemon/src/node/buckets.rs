@@ -90,6 +90,29 @@ async fn start_clone(r: api::CloneBucketRequest, shape: Option<Shape>, service: 
     Ok(api::StartedJob { id: job.map_err(explain)?.0 })
 }
 
+call!(api::CheckCloneRequest, Metadata, check_clone, |r| Need::ReadBuckets(vec![r.source.clone(), r.name.clone()]).reading());
+/// No record names the source of a clone. But its root is born with the modification time of the source's root, and no other root is.
+async fn check_clone(r: api::CheckCloneRequest, service: &Service) -> Result<api::CheckCloneReply> {
+    let bucket = |name: &str| service.read(|kv| read::bucket(kv, name.as_bytes())).flatten().map_err(|e| explain(e, service, name, &[]));
+    let failed = |error| explain(error, service, &r.source, r.snapshot.as_slice());
+    let attr = |ino| service.read(|kv| read::getattr(kv, ino)).flatten().map_err(failed);
+    let source = bucket(&r.source)?;
+    let copy = attr(bucket(&r.name)?.root)?;
+    let is_clone = match &r.snapshot {
+        Some(name) => {
+            let found = service.read(|kv| holdfast_meta_core::snapshot::by_name(kv, source.id, name.as_bytes()));
+            let snapshot = found.and_then(|found| found.ok_or(MetaError::NotFound)).map_err(failed)?;
+            copy.mtime == attr(snapshot.tag().inode(source.root))?.mtime
+        }
+        None => {
+            let original = attr(source.root)?;
+            let may_have_been_its_time = copy.mtime < copy.btime && original.ctime > copy.btime;
+            copy.mtime == original.mtime || may_have_been_its_time
+        }
+    };
+    Ok(api::CheckCloneReply { is_clone })
+}
+
 call!(api::ListUnfitKeysRequest, Metadata, unfit_keys, |r| Need::read(&r.bucket).reading());
 async fn unfit_keys(r: api::ListUnfitKeysRequest, service: &Service) -> Result<api::ListUnfitKeysReply> {
     let unfit = service.unfit_keys(&name(&r.bucket), r.snapshot.as_deref().map(name).as_ref()).await;

@@ -103,7 +103,7 @@ impl Loop {
                 None => carried::ask_to_repeat(&requests.fd).map_err(LoopError::Read)?,
             }
         }
-        watchdog::spawn(&requests, filesystem.request_timeout(), host_point).map_err(LoopError::Watch)?;
+        watchdog::spawn(&requests, &filesystem, host_point).map_err(LoopError::Watch)?;
         let signal = watch(&requests.relay, HOME)?;
         let mut helping = JoinSet::new();
         for (seat, runtime) in (HOME + 1..).zip(helpers) {

@@ -5,7 +5,7 @@
 //! The thread also applies the filesystem's [`RequestTimeout`].
 
 use super::inflight::InFlight;
-use crate::filesystem::RequestTimeout;
+use crate::filesystem::{Filesystem, RequestTimeout};
 use crate::footprint::Effect;
 use holdfast_objstore_base::real::parse_mounts;
 use std::io;
@@ -14,19 +14,23 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 pub(super) const INTERVAL: Duration = Duration::from_millis(250);
-/// kubelet calls stat(2) on a pod's `subPath` before it unmounts it, and goes on after EIO. It gets that after 5 s.
-const HOST_LOOKS_MAX: u32 = 20;
+/// kubelet calls stat(2) on a pod's `subPath` before it unmounts it, and goes on after EIO. In an outage it gets that after 5 s.
+const HOST_LOOKS: u32 = 20;
+/// While the cluster answers, the call usually waits for the lease of a dead client, and succeeds afterwards. It then gets two minutes.
+const HOST_LOOKS_MAX: u32 = 24 * HOST_LOOKS;
 
 /// The thread ends after `requests` is dropped.
-pub(super) fn spawn(requests: &Arc<InFlight>, timeout: Option<RequestTimeout>, host_point: Option<PathBuf>) -> io::Result<()> {
+pub(super) fn spawn(requests: &Arc<InFlight>, filesystem: &Arc<dyn Filesystem>, host_point: Option<PathBuf>) -> io::Result<()> {
     let requests = Arc::downgrade(requests);
+    let timeout = filesystem.request_timeout();
+    let filesystem = Arc::downgrade(filesystem);
     std::thread::Builder::new()
         .name("fuse-watchdog".into())
-        .spawn(move || watch(&requests, timeout.as_ref(), host_point.as_deref()))
+        .spawn(move || watch(&requests, &filesystem, timeout.as_ref(), host_point.as_deref()))
         .map(drop)
 }
 
-fn watch(requests: &Weak<InFlight>, timeout: Option<&RequestTimeout>, host_point: Option<&Path>) {
+fn watch(requests: &Weak<InFlight>, filesystem: &Weak<dyn Filesystem>, timeout: Option<&RequestTimeout>, host_point: Option<&Path>) {
     // The loop's turn at which a request was last seen unread.
     let mut unread_at = None;
     let (mut progress, mut idle) = (0, Duration::ZERO);
@@ -47,7 +51,12 @@ fn watch(requests: &Weak<InFlight>, timeout: Option<&RequestTimeout>, host_point
                 requests.abandon(unique, libc::EIO);
                 continue;
             }
-            if effect == Effect::Stat && looks == HOST_LOOKS_MAX && host_point.is_some_and(|point| is_outside_containers(thread, point)) {
+            if let Some(point) = host_point
+                && effect == Effect::Stat
+                && looks.is_multiple_of(HOST_LOOKS)
+                && (looks >= HOST_LOOKS_MAX || filesystem.upgrade().is_some_and(|filesystem| filesystem.is_cut_off()))
+                && is_outside_containers(thread, point)
+            {
                 requests.abandon(unique, libc::EIO);
                 continue;
             }

@@ -38,6 +38,10 @@ impl Filesystem for FlatAdapter {
         repeat::across_sessions(&self.files.vfs, op, move |op| self.dispatch(context, op))
     }
 
+    fn is_cut_off(&self) -> bool {
+        self.files.is_cut_off()
+    }
+
     fn request_timeout(&self) -> Option<RequestTimeout> {
         self.files.request_timeout()
     }

@@ -137,6 +137,10 @@ impl Filesystem for VfsAdapter {
         self.vfs.failure_unreported(node(failed));
     }
 
+    fn is_cut_off(&self) -> bool {
+        self.vfs.is_lease_lapsed()
+    }
+
     fn request_timeout(&self) -> Option<RequestTimeout> {
         let metrics = self.vfs.metrics().clone();
         Some(RequestTimeout { limit: self.vfs.outage_timeout()?, progress: Box::new(move || metrics.write_progress()) })
