@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from cluster import HOLDFAST, REPO, run, wait_for
-from compat import RELEASE_4, require_release
+from compat import RELEASE_4, RELEASE_5, require_release
 from links import certificate
 from loopback import status_when
 from losses import Rig, paused
@@ -206,6 +206,29 @@ def test_a_file_that_lost_its_data_replaces_no_other_after_a_further_restart(rig
     assert program("os.rename('held', 'doc')") == "EIO" and (rig.point / "doc").read_text() == "good"
 
 
+@pytest.mark.parametrize(("kind", "fault", "flags"), [
+    ("local", "crash", []), full("remote", "crash", []), full("remote", "evict", ["--on-loss", "stop"]),
+])
+def test_a_fresh_mount_remembers_the_files_that_lost_writes(rig, kind, fault, flags):
+    program = rig.serve(kind, "--after-loss", "remount", *flags).program().do("Path('doc').write_text('good'); sync('doc')")
+    program.do("fds = [os.open(name, os.O_WRONLY | os.O_CREAT) for name in ('tmp', 'log', 'db', 'again')]; list(map(os.fsync, fds))")
+    getattr(rig, fault)(program, "[os.write(fd, b'lost') for fd in fds]; list(map(os.close, fds))")
+    wait_for("the second mount", lambda: rig.server.output.count(f"mounted {rig.point}") == 2)
+    rig.successor()
+    program.do(f"os.chdir('{rig.point}')")
+    assert program("os.rename('tmp', 'doc')") == "EIO"
+    assert "mounted afresh after a loss" in rig.admin("sync", check=False).stderr
+    rig.admin("sync")
+    rig.restart()
+    assert program("os.rename('tmp', 'doc')") == "EIO" and (rig.point / "doc").read_text() == "good"
+
+    append = "fd = os.open('{}', os.O_{}); os.write(fd, b'more'); os.fsync(fd)"
+    assert [program(append.format("log", "RDWR")) for _ in range(2)] == ["EIO", "ok"]
+    rig.program().do(append.format("db", "RDWR"))
+    program.do("Path('again').write_text('whole'); os.rename('again', 'doc')")
+    assert (rig.point / "doc").read_text() == "whole"
+
+
 @pytest.mark.parametrize("naming", ["pass", full("os.fsync(fd); os.rename('lock', 'renamed'); name = 'renamed'")])
 def test_the_lock_of_a_new_name_excludes_others_after_a_crash(rig, naming):
     first, second = rig.serve("local").program(), rig.program()
@@ -373,3 +396,20 @@ def test_a_dead_mount_stays_until_up_can_replace_it(rig):
     assert "not connected" in run("touch", rig.point / "below", check=False).stderr
     server.start()
     (rig.point / "above").touch()
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("commit", [RELEASE_5])
+def test_a_mount_that_stopped_under_the_previous_release_is_mounted_afresh_with_its_loss(rig, commit):
+    binary = rig.work / "holdfast"
+    binary.symlink_to(require_release(commit))
+    program = rig.serve("local", binary=binary).program().do("Path('doc').write_text('good'); sync('doc')")
+    assert rig.crash(program, LOSE)["stopped_mounts"]
+    binary.unlink()
+    binary.symlink_to(HOLDFAST)
+    rig.restart()
+    assert rig.program()("os.rename('held', 'doc')") == "EIO"
+    # The release skips the record of the loss.
+    binary.unlink()
+    binary.symlink_to(require_release(commit))
+    assert Path(f"/proc/{rig.restart()['pid']}/exe").samefile(binary) and (rig.point / "doc").read_text() == "good"

@@ -1,4 +1,4 @@
-"""Mounting where something else is mounted: a bind mount, a container's volume or an automount point."""
+"""Mounting where something else is mounted: a bind mount, a container's volume or an automount point. Points that move."""
 import ctypes
 import fcntl
 import os
@@ -9,7 +9,9 @@ from pathlib import Path
 import pytest
 
 from cluster import HOLDFAST, Cluster, run
+from losses import Rig
 from test_mounting import sandbox  # noqa: F401
+from tiers import full
 
 pytestmark = pytest.mark.root
 AUTOFS_IOC_READY, AUTOFS_IOC_CATATONIC = 0x9360, 0x9362
@@ -57,3 +59,34 @@ def test_a_data_directory_mounts_on_demand_at_an_automount_point(work):
         for fd in (control, requests, kernel_end):
             os.close(fd)
         run("umount", "-l", point)
+
+
+@pytest.mark.parametrize(("kind", "supervise"), [("local", False), full("remote", False), full("local", True), full("remote", True)])
+def test_a_mount_is_found_after_its_parent_directory_was_renamed(work, kind, supervise):
+    with Rig(work) as rig:
+        rig.serve(kind, supervise=supervise)
+        rig.point = rig.point.parent.rename(rig.work / "moved") / "mnt"
+        if supervise:
+            # A local cluster needs its data directory at the former path, to write and to restart.
+            Path(rig.server.work).mkdir()
+            Path(rig.server.data).symlink_to(rig.work / "moved/data")
+            (rig.point / "file").write_text("kept")
+        rig.admin("sync")
+        assert rig.status()["mounts"] == [str(rig.point)]
+        if supervise:
+            assert rig.restart()["mounts"] == [str(rig.point)] and (rig.point / "file").read_text() == "kept"
+        rig.server.process.terminate()
+        assert rig.server.process.wait(60) == 0 and f" {rig.point} " not in Path("/proc/mounts").read_text()
+
+
+def test_a_cache_lies_in_no_mount_of_its_process(work):
+    point = Path(work, "real")
+    point.mkdir()
+    Path(work, "link").symlink_to(point)
+    refused = run(HOLDFAST, "up", "data", "--mount", "link", "--cache-dir", "real/cache", "--check", cwd=work, check=False)
+    assert "it lies in the mount point" in refused.stderr
+    c = Cluster(work, osds=1, s3=False, options=["--cache-dir", point / "cache", "--cache-size", "16M"])
+    try:
+        assert "would lie in this mount" in run(HOLDFAST, "mount", c.start().data, "link", "--background", cwd=work, check=False).stderr
+    finally:
+        c.destroy()

@@ -10,6 +10,7 @@ use crate::isolated::Isolated;
 use crate::mountpoint::{self, MountError, Unmounted};
 use crate::notify::Notifier;
 use crate::options::{Binding, MountOptions};
+use crate::place::Place;
 use crate::refresh::Refresher;
 use crate::utab;
 use crate::writebacks::{self, Writebacks};
@@ -37,37 +38,32 @@ pub enum RunError {
 
 /// Takes the mount away when it goes, unless that has happened already.
 struct Guard {
-    path: PathBuf,
-    device: Option<String>,
+    place: Place,
     gone: AtomicBool,
 }
 
-fn device_at(path: &Path) -> Option<String> {
-    Some(mountpoint::mounted_at(path).ok()??.device)
-}
-
 impl Guard {
-    /// After `umount --lazy`, another filesystem may be at the path while this one is still served.
-    fn is_gone(&self) -> bool {
-        self.gone.load(Ordering::Acquire) || device_at(&self.path) != self.device
+    fn new(place: Place) -> Self {
+        Self { place, gone: AtomicBool::new(false) }
     }
 
-    fn abort(&self) {
-        match mountpoint::abort(&self.path) {
-            Ok(()) => tracing::warn!(mountpoint = %self.path.display(), "mount aborted: nobody serves it any more"),
-            Err(error) => tracing::error!(mountpoint = %self.path.display(), %error, "a mount that nobody serves could not be taken away"),
-        }
+    /// `None` if the mount is gone. After `umount --lazy`, another filesystem may be at the path while this one is still served.
+    fn point(&self) -> Option<PathBuf> {
+        if self.gone.load(Ordering::Acquire) { None } else { self.place.find() }
     }
 }
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        if !self.is_gone() {
-            self.abort();
+        if let Some(point) = self.point() {
+            match mountpoint::abort(&point) {
+                Ok(()) => tracing::warn!(mountpoint = %point.display(), "mount aborted: nobody serves it any more"),
+                Err(error) => tracing::error!(mountpoint = %point.display(), %error, "a mount that nobody serves could not be taken away"),
+            }
         }
-        if mountpoint::mounted_at(&self.path).is_ok_and(|next| !next.is_some_and(|next| mountpoint::is_holdfast(&next))) {
+        if mountpoint::mounted_at(&self.place.path).is_ok_and(|next| !next.is_some_and(|next| mountpoint::is_holdfast(&next))) {
             // A line that stays does no harm.
-            let _ = utab::remove(&self.path);
+            let _ = utab::remove(&self.place.path);
         }
     }
 }
@@ -79,15 +75,15 @@ pub struct Unmounter(Arc<Guard>);
 impl Unmounter {
     /// Call it after the connection has ended. Whether a dead mount remains, as after `umount -f` of a mount in use. Blocks.
     pub fn is_left_dead(&self) -> bool {
-        let Guard { path, device, .. } = &*self.0;
+        let place = &self.0.place;
         for _ in 0..UNMOUNT_LOOKS {
-            if device_at(path) != *device {
+            if place.find().is_none() {
                 return false;
             }
             std::thread::sleep(UNMOUNT_PAUSE);
         }
         // A new mount at the path can have the same number.
-        mountpoint::statfs_errno(path) == libc::ENOTCONN
+        place.find().is_some_and(|point| mountpoint::statfs_errno(&point) == libc::ENOTCONN)
     }
 
     /// Leaves the mount in place whatever becomes of this process.
@@ -109,12 +105,10 @@ impl Unmounter {
 
     /// The same, blocking. Never call it on the thread that serves the mount.
     pub fn unmount_blocking(&self) -> io::Result<Unmounted> {
-        if self.0.is_gone() {
-            return Ok(Unmounted::Absent);
-        }
-        let how = mountpoint::unmount(&self.0.path)?;
+        let Some(point) = self.0.point() else { return Ok(Unmounted::Absent) };
+        let how = mountpoint::unmount(&point)?;
         self.0.gone.store(true, Ordering::Release);
-        tracing::info!(mountpoint = %self.0.path.display(), ?how, "unmounted");
+        tracing::info!(mountpoint = %point.display(), ?how, "unmounted");
         Ok(how)
     }
 }
@@ -140,10 +134,8 @@ pub struct Mounted {
 /// What a process needs beside the device's descriptor to continue a mount. INIT comes only once.
 #[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
 pub struct Connection {
-    /// Canonical.
-    pub path: PathBuf,
-    /// The number in the mount table.
-    pub device: Option<String>,
+    #[serde(flatten)]
+    pub place: Place,
     kernel: KernelInfo,
     flags: u64,
     max_write: u32,
@@ -152,12 +144,12 @@ pub struct Connection {
 impl Connection {
     /// False after an unmount, also a lazy one.
     pub fn is_mounted(&self) -> bool {
-        device_at(&self.path) == self.device
+        self.place.find().is_some()
     }
 
     /// Gives all programs an error, and leaves the dead mount in place. It needs root.
     pub fn abort(&self) -> io::Result<()> {
-        if self.is_mounted() { mountpoint::abort_in_place(&self.path) } else { Err(io::ErrorKind::NotFound.into()) }
+        mountpoint::abort_in_place(&self.place.find().ok_or(io::ErrorKind::NotFound)?)
     }
 
     /// Only such a kernel can repeat the requests that a crashed process had read.
@@ -167,8 +159,8 @@ impl Connection {
 }
 
 /// Ends a mount that nobody will serve, unless another filesystem is at its path by now.
-pub fn abandon(path: &Path, device: Option<String>) {
-    drop(Guard { path: path.into(), device, gone: AtomicBool::new(false) });
+pub fn abandon(place: Place) {
+    drop(Guard::new(place));
 }
 
 /// A mount that another process has served. Dropping this leaves it in place.
@@ -182,6 +174,7 @@ pub struct Adopted {
 
 impl Adopted {
     pub fn new(device: OwnedFd, connection: Connection) -> io::Result<Self> {
+        let connection = Connection { place: connection.place.updated(), ..connection };
         let isolated = Arc::new(Isolated::new(Arc::new(device.into())));
         let pauser = Pauser::default();
         let notifier = Notifier::through(&isolated, Writebacks::of(pauser.clone(), &connection.kernel))?;
@@ -203,7 +196,7 @@ impl Adopted {
     }
 
     pub fn refresher(&self) -> Refresher {
-        Refresher::at(&self.connection.path)
+        Refresher::at(&self.connection.place)
     }
 
     /// A function that drops the attributes of a node, and with `true` its listing. It blocks briefly, and waits for no request.
@@ -219,9 +212,9 @@ impl Adopted {
         let restart = dev::Restart { pauser, stand_in, waits };
         let (fd, max_write, colocate) = (isolated.device.clone(), connection.max_write, options.colocate);
         let slots = writebacks::slots(options.max_background);
-        let host_point = options.for_containers.then(|| connection.path.clone());
+        let host_point = options.for_containers.then(|| connection.place.path.clone());
         let live = Live::Dev(dev::Loop { fd, filesystem: filesystem.clone(), max_write, slots, colocate, restart, host_point });
-        let guard = Guard { path: connection.path.clone(), device: connection.device.clone(), gone: AtomicBool::new(false) };
+        let guard = Guard::new(connection.place.clone());
         let (guard, flags) = (Unmounter(Arc::new(guard)), connection.flags);
         Mounted { live, filesystem, notifier, guard, flags, connection: Some(connection), isolated: Some(isolated) }
     }
@@ -229,7 +222,7 @@ impl Adopted {
 
 impl std::fmt::Debug for Mounted {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Mounted").field("path", &self.guard.0.path).field("transport", &self.transport()).finish_non_exhaustive()
+        f.debug_struct("Mounted").field("path", &self.path()).field("transport", &self.transport()).finish_non_exhaustive()
     }
 }
 
@@ -262,7 +255,7 @@ pub(crate) fn open_device(path: &Path, blocking: bool) -> Result<DevFd, MountErr
 }
 
 fn guard(path: &Path) -> Unmounter {
-    Unmounter(Arc::new(Guard { path: path.into(), device: device_at(path), gone: AtomicBool::new(false) }))
+    Unmounter(Arc::new(Guard::new(Place::of(path))))
 }
 
 fn mount_dev(o: &MountOptions, path: &Path, filesystem: Arc<dyn Filesystem>) -> Result<Mounted, MountError> {
@@ -279,7 +272,7 @@ fn mount_dev(o: &MountOptions, path: &Path, filesystem: Arc<dyn Filesystem>) -> 
     let (restart, host_point) = (dev::Restart::default(), o.for_containers.then(|| path.into()));
     let notifier = Notifier::on(&fd, Writebacks::of(restart.pauser.clone(), &kernel)).map_err(io)?;
     let live = Live::Dev(dev::Loop { fd, filesystem: filesystem.clone(), max_write, slots, colocate: o.colocate, restart, host_point });
-    let connection = Some(Connection { path: path.into(), device: guard.0.device.clone(), kernel, flags, max_write });
+    let connection = Some(Connection { place: guard.0.place.clone(), kernel, flags, max_write });
     Ok(Mounted { live, filesystem, notifier, guard, flags, connection, isolated: None })
 }
 
@@ -288,7 +281,8 @@ fn mount_fuser(o: &MountOptions, path: &Path, filesystem: Arc<dyn Filesystem>) -
     let fd = Arc::new(mountpoint::mount(path, o)?);
     let guard = guard(path);
     crate::orphan::mark(&fd, path);
-    let (session, flags, writebacks) = fuser::Session::start(fd.clone(), filesystem.clone(), o, Refresher::at(path)).map_err(io)?;
+    let (session, flags, writebacks) =
+        fuser::Session::start(fd.clone(), filesystem.clone(), o, Refresher::at(&guard.0.place)).map_err(io)?;
     let notifier = Notifier::on(&fd, writebacks).map_err(io)?;
     Ok(Mounted { live: Live::Fuser(session), filesystem, notifier, guard, flags, connection: None, isolated: None })
 }
@@ -335,12 +329,16 @@ impl Mounted {
 
     /// The canonical mount point.
     pub fn path(&self) -> &Path {
-        &self.guard.0.path
+        &self.place().path
+    }
+
+    pub fn place(&self) -> &Place {
+        &self.guard.0.place
     }
 
     /// Call it before the mount is handed to programs.
     pub fn refresher(&self) -> Refresher {
-        Refresher::at(&self.guard.0.path)
+        Refresher::at(self.place())
     }
 
     pub fn unmounter(&self) -> Unmounter {

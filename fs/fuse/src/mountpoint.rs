@@ -62,7 +62,7 @@ pub(crate) fn mounted_at(path: &Path) -> io::Result<Option<MountLine>> {
 }
 
 /// The absolute path of a mount point without touching what may be mounted on it.
-pub(crate) fn canonical(path: &Path) -> io::Result<PathBuf> {
+pub fn canonical(path: &Path) -> io::Result<PathBuf> {
     match (path.parent(), path.file_name()) {
         (Some(parent), Some(name)) => {
             let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };

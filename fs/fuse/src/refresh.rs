@@ -5,6 +5,7 @@
 //! would keep /dev/fuse open after the death of the process, and so wait for ever.
 
 use crate::op::NodeId;
+use crate::place::Place;
 use holdfast_fs_vfs::Refreshed;
 use holdfast_objstore_base::BoxFuture;
 use parking_lot::Mutex;
@@ -41,16 +42,16 @@ struct FileHandle {
 pub struct Refresher(Arc<Mount>);
 
 struct Mount {
-    point: PathBuf,
+    place: Place,
     device: Option<(u32, u32)>,
     threads: Mutex<Vec<u32>>,
 }
 
 impl Refresher {
-    /// `point` must have just been mounted. This sends no request.
-    pub(crate) fn at(point: &Path) -> Self {
-        let device = stored_at(point).ok().map(|root| device_of(&root));
-        Self(Arc::new(Mount { point: point.into(), device, threads: Mutex::default() }))
+    /// `place` must have its present path. This sends no request.
+    pub(crate) fn at(place: &Place) -> Self {
+        let device = stored_at(&place.path).ok().map(|root| device_of(&root));
+        Self(Arc::new(Mount { place: place.clone(), device, threads: Mutex::default() }))
     }
 
     /// Whether a request from `thread` is part of a refresh.
@@ -72,7 +73,7 @@ impl Refresher {
     /// Blocks while `work` sends requests through the mount's root. `work` must not log or wake a task.
     pub(crate) fn with_root<T: Send>(&self, work: impl FnOnce(&File) -> T + Send) -> Option<T> {
         let unshared = || {
-            let root = unshare_descriptors().then(|| self.0.open_if_is(&self.0.point, NodeId::ROOT))?.ok()?;
+            let root = unshare_descriptors().then(|| self.0.open_root())?.ok()?;
             Some(self.0.as_own(|| work(&root)))
         };
         std::thread::scope(|scope| {
@@ -113,8 +114,12 @@ impl Mount {
         result
     }
 
+    fn open_root(&self) -> io::Result<File> {
+        self.open_if_is(&self.place.path, NodeId::ROOT).or_else(|error| self.open_if_is(&self.place.find().ok_or(error)?, NodeId::ROOT))
+    }
+
     fn look_up(&self, name: &Path) -> io::Result<File> {
-        let root = self.open_if_is(&self.point, NodeId::ROOT)?;
+        let root = self.open_root()?;
         let path = Path::new(&format!("/proc/thread-self/fd/{}", root.as_raw_fd())).join(name);
         File::options().read(true).custom_flags(libc::O_PATH | libc::O_NOFOLLOW).open(path)
     }
@@ -126,7 +131,7 @@ impl Mount {
 
     /// Needs CAP_DAC_READ_SEARCH. The mount point is opened each time, because an open descriptor would block its unmount.
     fn open_by_handle(&self, node: NodeId) -> io::Result<File> {
-        let root = self.open_if_is(&self.point, NodeId::ROOT)?;
+        let root = self.open_root()?;
         if node == NodeId::ROOT {
             return Ok(root);
         }

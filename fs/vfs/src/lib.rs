@@ -33,6 +33,7 @@ mod data;
 mod error;
 mod group;
 mod handle;
+mod incomplete;
 mod inode;
 mod kernel;
 pub mod ledger;

@@ -44,6 +44,8 @@ pub struct Legacy {
     directory_losses: BTreeSet<(InodeId, u64)>,
     reported: Vec<(InodeId, u32)>,
     errors: BTreeMap<InodeId, u64>,
+    /// With the boot time before which each lost its writes.
+    pub(crate) incomplete: Vec<(InodeId, u64)>,
     locks: Vec<Lock>,
     lock_users: Vec<(LockOwner, HandleId)>,
     held: BTreeMap<InodeId, Use>,
@@ -86,6 +88,7 @@ impl Legacy {
                 Record::Address(address) => _ = legacy.addresses.insert(String::from_utf8_lossy(&address).into()),
                 Record::DirectoryLoss { at_ns, dir } => _ = legacy.directory_losses.insert((dir, at_ns)),
                 Record::Reported { dir, thread } => legacy.reported.push((dir, thread)),
+                Record::Incomplete { before_ns, ino } => legacy.incomplete.push((ino, before_ns)),
             }
         }
         Self { waiting: is_sealed.then_some(waiting), ..legacy }
@@ -97,6 +100,12 @@ impl Legacy {
 
     pub fn has_unsynced(&self) -> bool {
         !self.unsynced.is_empty()
+    }
+
+    /// The inodes that have lost changes which no descriptor has reported.
+    pub(crate) fn unreported(&self) -> impl Iterator<Item = InodeId> {
+        let unseen = self.errors.iter().filter(|(_, state)| **state & 1 != 0).map(|(ino, _)| ino);
+        unseen.chain(self.unsynced.keys()).copied()
     }
 }
 
@@ -116,8 +125,8 @@ impl Vfs {
         self.adopt_nodes(&legacy.nodes);
         let open = self.adopt_handles(legacy);
         // This process was started as soon as the previous one had ended.
-        let own = self.notify.lineage(std::process::id()).await;
-        self.adopt_losses(legacy, own.first().map_or_else(|| self.clock.boot_ns(), |task| task.started_ns));
+        self.adopt_losses(legacy, self.process_start_ns().await);
+        self.adopt_incomplete(legacy);
         let dirs = legacy.names.iter().filter_map(|(dir, names)| self.adopt_names(*dir, names));
         let cached: Vec<_> =
             open.into_iter().inspect(|inode| self.adopt_open_file(inode, legacy.held.get(&inode.ino).copied())).chain(dirs).collect();
@@ -168,6 +177,11 @@ impl Vfs {
             let _ = tokio::time::timeout(CACHES_GO, dropped).await;
         }
         Ok(())
+    }
+
+    pub(crate) async fn process_start_ns(&self) -> u64 {
+        let own = self.notify.lineage(std::process::id()).await;
+        own.first().map_or_else(|| self.clock.boot_ns(), |task| task.started_ns)
     }
 
     /// The owners whose locks end with the lost changes. `session::lost_locks` gives the reason.

@@ -48,7 +48,7 @@ async fn drop_caches(_: api::DropCachesRequest, process: &Process) -> Result<api
 rpc!("/holdfast.admin.v1.Admin/Sync", protobuf SyncRequest => protobuf ());
 call!(SyncRequest, Process, sync, |_| Need::OWN_MACHINE.reading());
 async fn sync(r: SyncRequest, process: &Process) -> Result<()> {
-    let mounts = process.control.mounts();
+    let mounts = Vec::from_iter(process.control.mounts().into_iter().map(Mount::located));
     let same = mounts.iter().rfind(|mount| r.device.is_some() && mount.view.device == r.device && mount.vfs.is_mounted());
     let point = same.map_or(r.mount, |mount| mount.view.point.clone());
     Ok(mount::sync(mounts, point).await?)
@@ -105,7 +105,7 @@ async fn get_bucket(r: api::GetBucketRequest, process: &Process) -> Result<api::
 
 fn with_mount(bucket: api::Bucket, process: &Process) -> api::Bucket {
     let mount = process.control.mounts().into_iter().find(|mount| mount.bucket == bucket.name && mount.vfs.is_mounted());
-    api::Bucket { mount: mount.map(|mount| mount.point.display().to_string()), ..bucket }
+    api::Bucket { mount: mount.map(|mount| mount.located().point.display().to_string()), ..bucket }
 }
 
 call!(api::DeleteBucketRequest, Process, delete_bucket, |r| Need::change(&r.name).changing(format!("delete the bucket {:?}", r.name)));
@@ -154,7 +154,7 @@ async fn replace_osd(r: api::ReplaceOsdRequest, process: &Process) -> Result<api
 
 async fn osd_place(path: String, process: &Process) -> Result<PathBuf> {
     api::require(path.starts_with('/'), "the path of an OSD must be absolute")?;
-    let mounts = Vec::from_iter(process.control.mounts().into_iter().map(|mount| mount.point));
+    let mounts = Vec::from_iter(process.control.mounts().into_iter().map(|mount| mount.located().point));
     Ok(tokio::task::spawn_blocking(move || settle(path.as_ref(), &mounts)).await??)
 }
 

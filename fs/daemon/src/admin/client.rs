@@ -34,7 +34,7 @@ impl Client {
     /// By any data directory of the cluster, or by any path on a mount.
     pub async fn by_data(dir: &Path) -> anyhow::Result<Client> {
         let point: PathBuf = std::path::absolute(dir)?.components().collect();
-        if let Ok(stream) = socket::connect_by_name(&socket::mount_name(&point)) {
+        if let Ok(stream) = connect_to_mount(&point, table_entry(&point).as_ref()) {
             return Client::over(stream).await;
         }
         // Reading inside a mount would block while its cluster is down.
@@ -82,8 +82,7 @@ impl Client {
         let entry = table_entry(&point).with_context(|| format!("{} is not a Holdfast mount", mount.display()))?;
         let home = mount_source(&entry)?;
         let point = original_point(&entry).unwrap_or(point);
-        let by_name =
-            || socket::connect_by_name(&socket::mount_name(&point)).or_else(|_| socket::connect_by_name(&socket::device_name(&entry)));
+        let by_name = || connect_to_mount(&point, Some(&entry));
         let text = point.to_str().with_context(|| format!("{} is not UTF-8", point.display()))?.to_string();
         // The source of a remote mount is an address.
         if home.is_relative() {
@@ -205,6 +204,12 @@ impl backups::Source for Client {
     async fn ask<R: api::Rpc>(&mut self, request: R) -> anyhow::Result<R::Reply> {
         self.call(request).await
     }
+}
+
+/// The device comes first, because a mount whose parent directory was renamed still has the socket that is named after its former path.
+fn connect_to_mount(point: &Path, entry: Option<&MountLine>) -> io::Result<UnixStream> {
+    let by_device = entry.and_then(|entry| socket::connect_by_name(&socket::device_name(entry)).ok());
+    by_device.map_or_else(|| socket::connect_by_name(&socket::mount_name(point)), Ok)
 }
 
 fn unreached(home: &Path, why: io::Error) -> anyhow::Error {

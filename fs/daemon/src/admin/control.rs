@@ -43,7 +43,7 @@ impl Control for Cluster {
     fn status(&self) -> BoxFuture<'_, Value> {
         Box::pin(async {
             let mut document = json!(status::document(&self.node).await);
-            let mounts: Vec<_> = self.mounts.list().into_iter().filter(|mount| mount.vfs.is_mounted()).collect();
+            let mounts: Vec<_> = self.mounts.list().into_iter().filter(|mount| mount.vfs.is_mounted()).map(Mount::located).collect();
             merge(&mut document, process_status(self.node.storage.layout.cluster, self.node.storage.shares.memory, &mounts));
             document["supervisor"] = json!(self.mounts.backend.supervisor.as_ref().and_then(|link| link.status()));
             merge(&mut document, json!({ "address": self.s3_url.get() }));

@@ -12,15 +12,16 @@ use crate::supervision::SharedMemory;
 use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
 use holdfast_fs_fuse::{
-    Binding, Filesystem, FlatAdapter, LoopError, MountOptions, Mounted, OnLoss, Pauser, RunError, Unmounted, Unmounter, VfsAdapter,
+    Binding, Filesystem, FlatAdapter, LoopError, MountOptions, Mounted, OnLoss, Pauser, Place, RunError, Unmounted, Unmounter, VfsAdapter,
     WindDown,
 };
 use holdfast_fs_node::Client;
 use holdfast_fs_vfs::ledger::Ledger;
-use holdfast_fs_vfs::{Config, Error as VfsError, FlatView, Legacy, Vfs};
+use holdfast_fs_vfs::{Config, Error as VfsError, FlatView, Legacy, Loss, Vfs};
 use holdfast_objstore_base::real::{RealClock, RealDisk};
 use holdfast_objstore_host::layout::Layout;
 use holdfast_objstore_proto::meta::Shape;
+use parking_lot::Mutex;
 use restart::{Inherited, Keeping};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -119,9 +120,28 @@ pub struct Mount {
     unmounter: Weak<Unmounter>,
     /// `None` unless a supervisor keeps the mount.
     pauser: Option<Pauser>,
+    place: Place,
+    /// The last mount point that [`Mount::located`] has found.
+    last_point: Arc<Mutex<PathBuf>>,
+    /// The loss of the mount that `--after-loss remount` has replaced with this one, until a sync has reported it.
+    unreported: Arc<Mutex<Option<Loss>>>,
 }
 
 impl Mount {
+    /// Updates the paths, in case a directory above the mount point was renamed. It reads the mount table.
+    pub(crate) fn located(mut self) -> Self {
+        if let Some(found) = self.place.find().filter(|_| self.vfs.is_mounted()) {
+            *self.last_point.lock() = found;
+        }
+        let point = self.last_point.lock().clone();
+        if point != self.canonical_point {
+            self.view.point = point.display().to_string();
+            self.point = point.clone();
+            self.canonical_point = point;
+        }
+        self
+    }
+
     pub fn startup_report(&self) -> Vec<String> {
         let mut lines = vec![format!("mount: {}", self.point.display())];
         if self.vfs.bucket().shape == Shape::Flat {
@@ -154,6 +174,9 @@ impl Mount {
         let drained = self.runtime.spawn(async move { vfs.syncfs().await }).await;
         if let Some(loss) = self.vfs.loss() {
             return Err(stopped::describe(&self, &loss));
+        }
+        if let Some(loss) = self.unreported.lock().take() {
+            return Err(stopped::describe_replaced(&self, &loss));
         }
         drained.map_err(|e| format!("the data thread ended: {e}"))?.map_err(|e| format!("some data could not be written: {e}"))
     }
@@ -249,11 +272,17 @@ impl Server {
     pub async fn replace(stopped: Inherited, backend: &Backend) -> anyhow::Result<Server> {
         let mut plan = stopped.plan.clone();
         plan.options.automount_link = None;
-        backend.data.spawn(Self::open(plan, Some(stopped), backend.clone())).await.context("the data thread ended")?
+        let loss = stopped.legacy.loss.clone();
+        let server = backend.data.spawn(Self::open(plan, Some(stopped), backend.clone())).await.context("the data thread ended")??;
+        *server.mount.unreported.lock() = loss.filter(|loss| loss.inodes > 0 && server.after_loss == AfterLoss::Remount);
+        Ok(server)
     }
 
     async fn open(plan: Plan, replaced: Option<Inherited>, backend: Backend) -> anyhow::Result<Server> {
         let opened = Opened::connect(plan, &backend, None).await?;
+        if let Some(stopped) = &replaced {
+            opened.vfs.inherit_losses(&stopped.legacy).await;
+        }
         let (filesystem, wind_down) = opened.filesystem(&backend, None).await?;
         let helpers = backend.helpers.first(opened.plan.options.helper_threads()).await?;
         // This thread may already serve other mounts.
@@ -297,8 +326,21 @@ impl Server {
         };
         let (point, runtime, unmounter, pauser) =
             (options.mountpoint, Handle::current(), Arc::new(mounted.unmounter()), kept.as_ref().map(|kept| kept.pauser.clone()));
-        let mount =
-            Mount { point, canonical_point, bucket, view, vfs, binding, transport, runtime, unmounter: Arc::downgrade(&unmounter), pauser };
+        let mount = Mount {
+            point,
+            canonical_point,
+            bucket,
+            view,
+            vfs,
+            binding,
+            transport,
+            runtime,
+            unmounter: Arc::downgrade(&unmounter),
+            pauser,
+            place: mounted.place().clone(),
+            last_point: Arc::new(Mutex::new(mounted.path().into())),
+            unreported: Arc::default(),
+        };
         let (addresses, stop) =
             (restart::note_addresses(mount.vfs.clone(), cluster.clone()), stopped::watch(mount.clone(), backend.clone()));
         let mut beside = tokio::task::JoinSet::new();

@@ -342,7 +342,8 @@ struct MountControl {
 
 impl Control for MountControl {
     fn status(&self) -> BoxFuture<'_, Value> {
-        let mut document = process_status(self.cluster, self.memory, std::slice::from_ref(&self.mount));
+        let mount = self.mount.clone().located();
+        let mut document = process_status(self.cluster, self.memory, std::slice::from_ref(&mount));
         status::merge(&mut document, json!({ "bucket": self.mount.bucket, "connected": self.has_leader() }));
         document["supervisor"] = json!(self.backend.supervisor.as_ref().and_then(|link| link.status()));
         document["format_level"] = self.client.level().get().0.into();
@@ -369,7 +370,7 @@ impl Control for MountControl {
                 "token": map.tokens.get(&self.token_id).map(|token| json!({ "id": self.token_id, "name": token.name, "expires_ns": token.expires_ns })),
             });
             status::merge(&mut document, fields);
-            stopped::add_status(&mut document, std::slice::from_ref(&self.mount));
+            stopped::add_status(&mut document, std::slice::from_ref(&mount));
             document
         })
     }

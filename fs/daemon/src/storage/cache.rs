@@ -66,9 +66,7 @@ pub(crate) fn check(options: Option<&CacheOptions>, mount: Option<&Path>) -> any
     let Some(CacheOptions { dir, .. }) = options.cloned() else { return Ok(()) };
     let (shown, mount) = (dir.display().to_string(), mount.map(std::path::absolute).transpose()?);
     let verdict = unless_hung(move || {
-        // The mount point may have a mount whose process is this one, so nothing looks inside it.
-        if let Some(point) = mount.filter(|point| dir.starts_with(point) || resolved(&dir.join(SUBDIRECTORY)).starts_with(resolved(point)))
-        {
+        if let Some(point) = mount.filter(|point| lies_in(&dir, point)) {
             bail!("it lies in the mount point {}", point.display());
         }
         let (existing, found) = dir.ancestors().find_map(|at| Some((at, at.metadata().ok()?))).context("it has no parent")?;
@@ -76,6 +74,13 @@ pub(crate) fn check(options: Option<&CacheOptions>, mount: Option<&Path>) -> any
         Ok(())
     });
     verdict.unwrap_or(Ok(())).with_context(|| format!("cannot use --cache-dir {shown}"))
+}
+
+/// Whether the files of a cache in `dir` would be on a mount at `point`. Blocks.
+pub(crate) fn lies_in(dir: &Path, point: &Path) -> bool {
+    let real = holdfast_fs_fuse::canonical(point).unwrap_or_else(|_| resolved(point));
+    // The mount point may have a mount whose process is this one, so the names are compared first.
+    dir.starts_with(point) || dir.starts_with(&real) || resolved(&dir.join(SUBDIRECTORY)).starts_with(real)
 }
 
 /// With the links in its parent resolved, as far as that exists.

@@ -2,12 +2,12 @@
 //!
 //! Each message is one JSON value. Add only variants and fields that an older reader may ignore.
 
+use holdfast_fs_fuse::Place;
 use nix::sys::socket::{self, AddressFamily, ControlMessage, ControlMessageOwned, MsgFlags, SockFlag, SockType};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
-use std::path::PathBuf;
 
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
 
@@ -49,9 +49,8 @@ pub(super) enum FromParent {
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Entry {
     pub id: u64,
-    pub path: PathBuf,
-    /// The number in the mount table.
-    pub device: Option<String>,
+    #[serde(flatten)]
+    pub place: Place,
     pub survives_crash: bool,
     /// The mount loses its locks if no process serves it for this long.
     pub lease: Option<std::time::Duration>,

@@ -123,9 +123,8 @@ impl Supervisor {
         description: String,
         descriptors: [BorrowedFd<'_>; 2],
     ) -> anyhow::Result<()> {
-        let Connection { path, device, .. } = connection.clone();
         // After a crash, the next process decides whether the mount goes or stays as a stopped one.
-        let entry = Entry { id, path, device, survives_crash: true, lease, description };
+        let entry = Entry { id, place: connection.place.clone(), survives_crash: true, lease, description };
         let sent = self.channel.send(&FromChild::Keep(entry), &descriptors);
         if self.status().is_some() { sent.context("cannot give the mount to the supervisor") } else { Ok(()) }
     }

@@ -142,7 +142,7 @@ impl<A: FnMut(&str)> Parent<A> {
     fn abandon(&mut self, chosen: impl Fn(&Entry) -> bool) {
         for (_, (entry, descriptors)) in self.mounts.extract_if(.., |_, (entry, _)| chosen(entry)) {
             drop(descriptors);
-            holdfast_fs_fuse::abandon(&entry.path, entry.device);
+            holdfast_fs_fuse::abandon(entry.place);
         }
     }
 
@@ -234,7 +234,7 @@ impl<A: FnMut(&str)> Parent<A> {
                 }
             }
             FromChild::Keep(entry) => {
-                self.program.avoid(&entry.path);
+                self.program.avoid(&entry.place.path);
                 self.mounts.insert(entry.id, (entry, descriptors));
             }
             FromChild::Release(id) => _ = self.mounts.remove(&id),

@@ -53,6 +53,7 @@ impl Vfs {
         if size == 0 {
             // No older contents remain.
             inode.state.lock().errors.set_reads(Reads::Allowed);
+            self.incomplete_emptied(inode);
         }
         if kill_suidgid && without_suid(had) != had {
             self.change_attr(inode, AttrChange { mode: Some(without_suid(had)), ctime: Some(now), ..Default::default() }).await?;

@@ -146,6 +146,7 @@ impl Vfs {
     pub async fn open_for(&self, caller: Caller, node: NodeId, flags: OpenFlags) -> Result<OpenReply> {
         let (inode, mut opened) = (self.inode(node)?, self.open(node, flags).await?);
         self.admit_later_program(caller.pid, &inode, &mut opened).await;
+        self.report_incomplete(caller.pid, &inode, opened.handle).await;
         self.refresh(&inode, Outdated::SIZE, Waiter { thread: caller.pid, has_descriptor: false }).await;
         Ok(opened)
     }

@@ -87,6 +87,11 @@ pub enum Record {
         dir: InodeId,
         thread: u32,
     },
+    /// Optional. The file lost writes with an earlier mount, before this boot time.
+    Incomplete {
+        before_ns: u64,
+        ino: InodeId,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -134,6 +139,7 @@ impl Record {
             Self::Address(address) => (0x200, smallvec![0], address),
             Self::DirectoryLoss { at_ns, dir } => (0x300, smallvec![*at_ns, dir.0], &[]),
             Self::Reported { dir, thread } => (0x400, smallvec![dir.0, (*thread).into()], &[]),
+            Self::Incomplete { before_ns, ino } => (0x500, smallvec![*before_ns, ino.0], &[]),
         }
     }
 
@@ -161,6 +167,7 @@ impl Record {
             (0x200, _) => Self::Address(name),
             (0x300, &[at_ns, dir]) => Self::DirectoryLoss { at_ns, dir: InodeId(dir) },
             (0x400, &[dir, thread]) => Self::Reported { dir: InodeId(dir), thread: thread as u32 },
+            (0x500, &[before_ns, ino]) => Self::Incomplete { before_ns, ino: InodeId(ino) },
             _ => return None,
         })
     }
@@ -185,6 +192,7 @@ impl Record {
             Self::Address(name.clone()),
             Self::DirectoryLoss { at_ns: 5, dir: ino },
             Self::Reported { dir: ino, thread: 8 },
+            Self::Incomplete { before_ns: 6, ino },
             Self::Waiting(name),
             Self::Sealed,
         ]

@@ -42,6 +42,9 @@ impl Vfs {
         };
         let (from, to) = (self.in_dir(a.parent)?, self.in_dir(a.new_parent)?);
         let s = self.session().await?;
+        if mode != RenameMode::NoReplace {
+            self.check_complete(&s, (&from.dir, &a.name), (&to.dir, &a.new_name)).await?;
+        }
         if mode == RenameMode::Replace {
             self.settle_replacement(&s, &from.dir, &to.dir, &a).await?;
         }

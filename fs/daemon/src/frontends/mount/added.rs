@@ -4,6 +4,7 @@
 use super::restart::{self, Inherited};
 use super::{Mount, Plan, Server};
 use crate::frontends::Backend;
+use crate::storage::cache;
 use crate::storage::osds::OsdSet;
 use anyhow::ensure;
 use holdfast_fs_fuse::MountOptions;
@@ -214,8 +215,12 @@ async fn add(mounts: Arc<Mounts>, new: NewMount, serve_admin: ServeAdmin) -> any
 fn check_point(mounts: &Mounts, mut options: MountOptions) -> anyhow::Result<MountOptions> {
     let point = holdfast_fs_fuse::check_mountpoint(&options)?;
     super::keep_apart(&point, &mounts.osds.layout(), mounts.osds.disk())?;
+    if let Some(cache) = mounts.backend.objects.disk_cache() {
+        let dir = PathBuf::from(cache.status().dir);
+        ensure!(!cache::lies_in(&dir, &point), "the disk cache in {} would lie in this mount; choose another mount point", dir.display());
+    }
     // The data thread would wait for itself when it aborts a mount below another.
-    for other in mounts.list().into_iter().map(|mount| mount.canonical_point).filter(|other| *other != point) {
+    for other in mounts.list().into_iter().map(|mount| mount.located().canonical_point).filter(|other| *other != point) {
         let is_nested = point.starts_with(&other) || other.starts_with(&point);
         ensure!(!is_nested, "{} and the mount {} contain each other; choose another mount point", point.display(), other.display());
     }

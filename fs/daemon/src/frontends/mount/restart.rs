@@ -51,10 +51,10 @@ pub(crate) struct Inherited {
 impl Inherited {
     /// Gives its programs an error, and unmounts it. Blocks.
     pub(super) fn abandon(self, supervisor: &Supervisor) {
-        let Connection { path, device, .. } = self.adopted.connection().clone();
+        let place = self.adopted.connection().place.clone();
         supervisor.release(self.plan.id);
         drop(self);
-        holdfast_fs_fuse::abandon(&path, device);
+        holdfast_fs_fuse::abandon(place);
     }
 
     /// After a crash on a kernel that cannot repeat requests. Only a mount that has to stop stays, without its connection.
@@ -123,11 +123,14 @@ pub(crate) fn inherited(supervisor: Option<&Supervisor>, loss: LossOptions) -> a
     let mut mounts = Vec::new();
     for Kept { description, device, ledger, .. } in supervisor.take_inherited() {
         // An error of the parser could quote the token.
-        let Ok(Description { plan, connection, restarts }) = serde_json::from_str(&description) else {
+        let Ok(Description { mut plan, connection, restarts }) = serde_json::from_str(&description) else {
             bail!("a mount's description is unreadable")
         };
         let ledger = SharedMemory::open(ledger)?;
-        let legacy = Arc::new(Legacy::new(ledger::read(ledger.words()).with_context(|| connection.path.display().to_string())?));
+        let legacy = Arc::new(Legacy::new(ledger::read(ledger.words()).with_context(|| connection.place.path.display().to_string())?));
+        if let Some(moved) = connection.place.find().filter(|point| *point != connection.place.path) {
+            plan.options.mountpoint = moved;
+        }
         let is_replaced = legacy.loss.is_some() && supervisor.history.restarts > restarts && connection.is_mounted();
         let mount = Inherited { plan, adopted: Adopted::new(device, connection)?, legacy, ledger, is_replaced };
         mounts.extend(match mount.legacy.follows_crash() {

@@ -66,15 +66,21 @@ pub(super) async fn watch(mount: Mount, backend: Backend) -> Infallible {
 }
 
 pub(crate) fn describe(mount: &Mount, loss: &Loss) -> String {
-    let (point, paths) = (mount.point.display(), loss.paths());
+    let point = mount.point.display();
+    let remedy = if mount.pauser.is_some() { format!("run `holdfast admin restart {point}`") } else { "mount it again".into() };
+    format!("{point} {NOTICE} in {}; stop its programs, then {remedy}", summary(loss))
+}
+
+pub(super) fn describe_replaced(mount: &Mount, loss: &Loss) -> String {
+    format!("{} was mounted afresh after a loss in {}", mount.point.display(), summary(loss))
+}
+
+fn summary(loss: &Loss) -> String {
+    let paths = loss.paths();
     let cause = if loss.cause == Cause::Crash { "a crash" } else { "an eviction" };
     let shown = Vec::from_iter(paths.iter().take(PATHS_SHOWN).map(|path| format!("{path:?}"))).join(", ");
     let among = if paths.is_empty() { String::new() } else { format!(", among them {shown}") };
-    let remedy = if mount.pauser.is_some() { format!("run `holdfast admin restart {point}`") } else { "mount it again".into() };
-    format!(
-        "{point} {NOTICE} in {cause} (locks: {}; files and directories with unsynced changes: {}{among}); stop its programs, then {remedy}",
-        loss.locks, loss.inodes
-    )
+    format!("{cause} (locks: {}; files and directories with unsynced changes: {}{among})", loss.locks, loss.inodes)
 }
 
 /// Adds `stopped_mounts` and their conditions to a complete status, and takes them out of `mounts`.
