@@ -17,6 +17,7 @@ from clones import ClonedDataset
 from cluster import HOLDFAST, REPO, Cluster, run
 from dataset import Dataset
 from protections import ProtectedDataset
+from repacked import RepackedDataset
 
 sys.path.append(str(REPO / "scripts"))
 
@@ -50,7 +51,10 @@ FIXTURES_3 = REPO / "tests/fixtures/level3"
 # The fourth release made this one, and two more in compat_backends.py.
 SHAPES_4: dict[str, dict[str, Any]] = {"cloned": {"dirs": ["data"], "osds": 3, "code": "2+1"}}
 FIXTURES_4 = REPO / "tests/fixtures/level4"
-DATASETS = {1: Dataset, 2: Dataset, 3: ProtectedDataset, 4: ClonedDataset}
+# The same for the fifth release.
+SHAPES_5: dict[str, dict[str, Any]] = {"repacked": {"dirs": ["data"], "osds": 6, "code": "4+2"}}
+FIXTURES_5 = REPO / "tests/fixtures/level5"
+DATASETS = {1: Dataset, 2: Dataset, 3: ProtectedDataset, 4: ClonedDataset, 5: RepackedDataset}
 EXTERNAL = {"dirs": ["data"], "osds": None}
 
 
@@ -67,7 +71,7 @@ class FixtureCluster(Cluster):
     """A cluster with the shape of a fixture. `binary` selects the release that serves it."""
 
     def __init__(self, root: Path, name: str) -> None:
-        shape = (SHAPES | SHAPES_2 | SHAPES_3 | SHAPES_4 | {"external": EXTERNAL})[name]
+        shape = (SHAPES | SHAPES_2 | SHAPES_3 | SHAPES_4 | SHAPES_5 | {"external": EXTERNAL})[name]
         super().__init__(root, **{**shape, "dirs": [root / d for d in shape["dirs"]]})
         self.root, self.binary, self.dataset = root, HOLDFAST, Dataset()
         self.backup = root / "metadata.backup"

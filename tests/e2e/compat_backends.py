@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from cluster import HOLDFAST, run
-from compat import SHAPES_2, SHAPES_3, SHAPES_4, FixtureCluster, attached, extract
+from compat import SHAPES_2, SHAPES_3, SHAPES_4, SHAPES_5, FixtureCluster, attached, extract
 from dataset import Dataset
 from etcd_servers import PREFIX, Site
 from multihost import Lab
@@ -19,6 +19,13 @@ from multihost import Lab
 NAMES_2 = [*SHAPES_2, "nodes", "external"]
 NAMES_3 = [*SHAPES_3, "nodes3", "encrypted"]
 NAMES_4 = [*SHAPES_4, "nodes4", "cached"]
+NAMES_5 = [*SHAPES_5, "nodes5", "vault"]
+# These are on etcd and an encrypted store.
+ENCRYPTED = ("encrypted", "cached", "vault")
+# The zones of `nodes5`.
+ZONES = ["east", "middle", "west"]
+# The replica in `vault`, and that of `home` at the second site of `nodes5`.
+REPLICA = "follower"
 # The admin tokens of `nodes4`, with their flags.
 ADMIN_TOKENS = {"admin": [], "reader": ["--read-only"], "prefix": ["--prefix", "k8s-"], "revoked": []}
 # The only file in the disk caches of `nodes4` and `cached`.
@@ -53,6 +60,10 @@ class ThreeNodes:
         first.cli("cluster", "set", "--code", "4+2")
         Path(first.token("--client")).rename(self.token)
         self.mount.start()
+
+    def second_site(self) -> Any:
+        """The only node of another cluster, stopped. Call it after `start`, and before any other host is added."""
+        return self.lab.node("d", osds=1)
 
     def start(self) -> None:
         for host in self.lab.hosts:
@@ -126,9 +137,9 @@ def external(root: Path) -> Iterator[FixtureCluster]:
 
 def shaped(root: Path, name: str) -> contextlib.AbstractContextManager[Any]:
     """The stopped cluster in `root`, with the shape of the named fixture."""
-    if name in ("nodes", "nodes3", "nodes4"):
+    if name in ("nodes", "nodes3", "nodes4", "nodes5"):
         return three_nodes(root)
-    return external(root) if name in ("external", "encrypted", "cached") else attached(root, name)
+    return external(root) if name in ("external", *ENCRYPTED) else attached(root, name)
 
 
 @contextlib.contextmanager

@@ -10,6 +10,7 @@ from typing import Any
 from cluster import HOLDFAST, run, wait_for
 from compat import FixtureCluster, attached
 from compat_backends import ThreeNodes, cache_flags, external, three_nodes
+from loopback import Site, address, cli
 from protections import TEN_YEARS, ProtectedDataset
 
 MOUNT_OPTIONS = (
@@ -19,9 +20,11 @@ MOUNT_OPTIONS = (
 MOUNT_OPTIONS_2 = "syncfs,nosyncfs,dirsync,local_lock,strictatime,nodiratime,async,acl,user_xattr,comment=x"
 MOUNT_OPTIONS_3 = "nosnapdir,snapdir,snapdir=.snapshots"
 MOUNT_OPTIONS_4 = "nowrite_behind,write_behind,nocolocate,colocate"
+MOUNT_OPTIONS_5 = "on_loss=continue,on-loss=stop,x-holdfast.containers"
 PARTS_2 = ("single", "nodes", "external")
 PARTS_3 = (*PARTS_2, "protection")
-PARTS = (*PARTS_3, "administration")
+PARTS_4 = (*PARTS_3, "administration")
+PARTS = (*PARTS_4, "replication")
 # Released commands that the help of their parent does not list.
 UNLISTED = {"": ["fs"], "admin": ["osd", "meta", "scrub", "clients", "locks", "evict"], "cluster": ["token", "ok-to-stop", "remove"]}
 JSON_TYPES = {dict: "object", list: "array", str: "string", bool: "boolean", int: "number", float: "number"}
@@ -174,7 +177,33 @@ def observe_administration(c: ThreeNodes) -> set[str]:
     return names
 
 
+def observe_replication(site: Site) -> set[str]:
+    """The interface that release 0.4.0 added: replicas, exports, imported keys, zones and the commands at the top level."""
+    source = site.node("a", "--init", "--osds", 1, "--zone", "east").start()
+    target = site.process("b", "up", "data", "--osds", 1, "--s3", "0", "--mount", "mnt", "-o", MOUNT_OPTIONS_5, mount=True)
+    site.callback(target.destroy)
+    target.start()
+    source.s3().put_object(Bucket="home", Key="file", Body=bytes(100_000))
+    token = site.token(source, "create", "site-b", "--replica", "--bucket", "home")
+    cli(source, "key", "create", "reports", "--bucket", "home", "--read-only")
+    cli(source, "quota", "set", "home", "--bytes", "1G")
+    export = site.work / "settings.json"
+    export.write_text(cli(source, "cluster", "export", "--with-secrets").stdout)
+    cli(target, "replica", "create", "copy", "--from", f"{address('a')}/home", "--token-file", token)
+    names = set(json_fields("cluster export $", json.loads(export.read_text())))
+    names |= observe_process("replica", run, target.data, "replica sync copy", "replica verify copy --deep", "replica status", "status")
+    names |= observe_process("source", run, source.data, "replica status", "status", "token list", "node list", "disk list", "client list",
+                             "bucket info home", "info home:/file")
+    for command in ("replica pause copy", "replica resume copy", "replica set copy --every 1h", "replica sync missing", "admin repack",
+                    "scrub --quick", "disk set 0 --class ssd", "cluster import {export} --dry-run", "cluster import {export}"):
+        names.add(f"replica: exit {command}: {cli(target, *command.format(export=export).split(), check=False).returncode}")
+    return names | observe_process("promoted", run, target.data, "replica promote copy", "snapshot list", "key list")
+
+
 def observe_part(part: str, root: Path) -> set[str]:
+    if part == "replication":
+        with Site(root) as site:
+            return observe_replication(site)
     if part == "administration":
         with three_nodes(root) as nodes:
             return observe_administration(nodes)

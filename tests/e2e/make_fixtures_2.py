@@ -1,16 +1,13 @@
 """Makes tests/fixtures/level2. Run it as root with HOLDFAST set to the second release's binary; see tests/fixtures/README.md."""
-import contextlib
 import sys
-import tempfile
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import interface
-from cluster import HOLDFAST, filesystem, run, wait_for
+from cluster import HOLDFAST, run, wait_for
 from compat import FIXTURES_2
-from compat_backends import NAMES_2, shaped
-from make_fixtures import pack
+from compat_backends import NAMES_2
+from making import make_archive, save_interface
 
 
 def fill(c: Any, name: str) -> None:
@@ -39,33 +36,14 @@ def fill(c: Any, name: str) -> None:
         assert "Batch" in run(HOLDFAST, "dump", Path(c.data, "meta")).stdout, "the log holds no queued changes"
 
 
-@contextlib.contextmanager
-def scratch() -> Iterator[Path]:
-    # The size of the filesystem decides the segment size.
-    with tempfile.TemporaryDirectory(prefix="holdfast-fixture.", dir="/var/tmp") as work, filesystem(work, 1024) as root:
-        yield Path(root)
-
-
-def observe(part: str) -> set[str]:
-    with scratch() as root:
-        return interface.observe_part(part, root)
-
-
 def main(names: list[str]) -> None:
     FIXTURES_2.mkdir(exist_ok=True)
     for name in names or [*NAMES_2, "interface"]:
         if name == "interface":
             for part in interface.PARTS_2:
-                # Some fields and labels depend on timing.
-                lines = sorted(observe(part) & observe(part))
-                (FIXTURES_2 / f"interface-{part}.txt").write_text("".join(f"{line}\n" for line in lines))
-            continue
-        with scratch() as root:
-            with shaped(root, name) as c:
-                fill(c, name)
-            for leftover in [*root.glob("*/run-*.log"), *root.glob("*/*.token")]:
-                leftover.unlink()
-            pack(root, c.dataset, FIXTURES_2 / f"{name}.tar.xz")
+                save_interface(FIXTURES_2, part)
+        else:
+            make_archive(FIXTURES_2, name, fill)
 
 
 if __name__ == "__main__":

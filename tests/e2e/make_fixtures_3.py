@@ -1,5 +1,4 @@
 """Makes tests/fixtures/level3. Run it as root with HOLDFAST set to the binary of release 0.2.1; see tests/fixtures/README.md."""
-import secrets
 import sys
 from pathlib import Path
 from typing import Any
@@ -7,9 +6,8 @@ from typing import Any
 import interface
 from cluster import wait_for
 from compat import FIXTURES_3
-from compat_backends import NAMES_3, shaped
-from make_fixtures import pack
-from make_fixtures_2 import scratch
+from compat_backends import NAMES_3
+from making import make_archive, populate_level_3, save_interface, settle
 from protections import TEN_YEARS, ProtectedDataset
 
 
@@ -33,19 +31,8 @@ def fill(c: Any, name: str) -> None:
         c.cli("fs", "set", "home", "--code", "2+1", "--yes")
         for number in range(40):
             c.dataset.write(c, f"stripes/{number}", 150_000)
-    if name == "encrypted":
-        # Encrypted objects do not compress.
-        c.dataset.populate_sparingly(c)
-        c.dataset.populate_level_3(c, size=3000)
-    else:
-        c.dataset.populate(c)
-        c.dataset.populate_level_2(c)
-        c.dataset.populate_level_3(c)
-    wait_for("small writes to be packed", lambda: c.status()["metadata"]["packs"]["staged"] == 0)
-    if name == "encrypted":
-        # The log is kept back to the previous snapshot.
-        c.admin("meta", "snapshot")
-        c.admin("meta", "snapshot")
+    populate_level_3(c, name)
+    settle(c, name)
     c.dataset.queue_changes(c)
     if name == "protected":
         c.dataset.back_up(c, c.backup)
@@ -55,28 +42,13 @@ def fill(c: Any, name: str) -> None:
     c.kill()
 
 
-def observe(part: str) -> set[str]:
-    with scratch() as root:
-        return interface.observe_part(part, root)
-
-
 def main(names: list[str]) -> None:
     FIXTURES_3.mkdir(exist_ok=True)
     for name in names or [*NAMES_3, *interface.PARTS_3]:
         if name in interface.PARTS_3:
-            # Some fields and labels depend on timing.
-            lines = sorted(observe(name) & observe(name))
-            (FIXTURES_3 / f"interface-{name}.txt").write_text("".join(f"{line}\n" for line in lines))
-            continue
-        with scratch() as root:
-            if name == "encrypted":
-                (root / "store.key").touch(0o600)
-                (root / "store.key").write_text(secrets.token_hex(32))
-            with shaped(root, name) as c:
-                fill(c, name)
-            for leftover in [*root.glob("*/run-*.log"), *root.glob("*/*.token")]:
-                leftover.unlink()
-            pack(root, c.dataset, FIXTURES_3 / f"{name}.tar.xz")
+            save_interface(FIXTURES_3, name)
+        else:
+            make_archive(FIXTURES_3, name, fill)
 
 
 if __name__ == "__main__":

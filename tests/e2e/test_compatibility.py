@@ -10,17 +10,18 @@ import pytest
 import definitions
 import interface
 from cluster import HOLDFAST, REPO, wait_for
-from compat import FIXTURES, FIXTURES_4, NEWEST_LEVEL, SHAPES, SHAPES_2, attached, level_of, unpacked
-from compat_backends import ADMIN_TOKENS, CACHED_FILE, cache_status, fixture
+from compat import FIXTURES, FIXTURES_4, FIXTURES_5, NEWEST_LEVEL, SHAPES, SHAPES_2, attached, extract, level_of, unpacked
+from compat_backends import ADMIN_TOKENS, CACHED_FILE, ENCRYPTED, REPLICA, ZONES, cache_status, fixture
 from dataset import digest
+from protections import LIFECYCLE, VERSIONED, ask
 from tiers import full
 
 pytestmark = pytest.mark.root
 
 
 @pytest.mark.parametrize("name", [*(name if name in ("killed", "devices", "queued") else full(name) for name in SHAPES | SHAPES_2),
-                                  "nodes", full("protected"), "cloned",
-                                  *map(full, ["nodes3", "nodes4", "external", "reencoding", "encrypted", "cached"])])
+                                  "nodes", full("protected"), full("cloned"), "repacked",
+                                  *map(full, ["nodes3", "nodes4", "nodes5", "external", "reencoding", *ENCRYPTED])])
 def test_a_released_cluster_works_before_and_after_the_upgrade(work, name):
     level = level_of(name)
     with fixture(work, name) as c:
@@ -42,7 +43,7 @@ def test_a_released_cluster_works_before_and_after_the_upgrade(work, name):
         assert c.status()["scrub"]["deep"]["faults"] == 0
 
 
-@pytest.mark.parametrize("name", ["killed", "queued", *map(full, ["clean", "multipart", "backup", "protected", "cloned"])])
+@pytest.mark.parametrize("name", ["killed", "queued", *map(full, ["clean", "multipart", "backup", "protected", "cloned", "repacked"])])
 def test_a_released_cluster_is_upgraded_before_its_first_startup(work, name):
     with unpacked(work, name) as c:
         c.admin("upgrade")
@@ -74,7 +75,7 @@ def test_restoring_a_released_backup_keeps_the_level_of_the_cluster(work, name, 
 
 
 @pytest.mark.parametrize("upgraded", [full(False), True])
-@pytest.mark.parametrize("name", ["protected", full("cloned")])
+@pytest.mark.parametrize("name", ["protected", full("cloned"), full("repacked")])
 def test_a_released_hold_keeps_the_data_of_its_backup(work, name, upgraded):
     with unpacked(work, name) as c:
         backed_up = copy.deepcopy(c.dataset)
@@ -162,8 +163,72 @@ def test_a_released_disk_cache_serves_its_data(work, name):
             c.stop()
 
 
-def test_released_grpc_definitions_and_chart_values_remain():
-    released = set((FIXTURES_4 / "definitions.txt").read_text().splitlines())
+def contents(s3, bucket):
+    keys = [entry["Key"] for entry in s3.list_objects_v2(Bucket=bucket)["Contents"] if not entry["Key"].endswith("/")]
+    return {key: digest(s3.get_object(Bucket=bucket, Key=key)["Body"].read()) for key in keys}
+
+
+def regular(files):
+    return {name: value for name, value in files.items() if name != "symlink"}
+
+
+@pytest.mark.full
+def test_a_released_replica_keeps_its_points_and_follows_its_source(work):
+    with fixture(work, "nodes5") as c:
+        c.start()
+        target = c.second_site().start()
+        assert sorted(node["zone"] for node in c.status()["nodes"]) == ZONES
+        assert contents(target.s3(), REPLICA) == regular(c.dataset.points[-1])
+        points = [point["name"] for point in ask(target, "snapshot", "list", REPLICA)]
+        for upgraded in (None, target, c):
+            if upgraded:
+                upgraded.cli("admin", "upgrade")
+            c.dataset.modify(c)
+            for name in (REPLICA, VERSIONED):
+                target.cli("replica", "sync", name)
+                target.cli("replica", "verify", name, "--deep")
+            assert contents(target.s3(), REPLICA) == regular(c.dataset.files)
+        for number, (point, files) in enumerate(zip(points[-2:], c.dataset.points, strict=True)):
+            target.cli("bucket", "clone", REPLICA, f"point-{number}", "--snapshot", point)
+            assert contents(target.s3(), f"point-{number}") == regular(files)
+        target.cli("replica", "promote", VERSIONED, "--with-settings")
+        c.dataset.verify_versions(target.s3())
+
+
+@pytest.mark.full
+def test_a_released_replica_is_recovered_from_its_store_alone(work):
+    with fixture(work, "vault") as c:
+        shutil.rmtree(c.data)
+        c.options = [*c.options[2:], "--recover"]
+        c.start()
+        c.admin("meta", "confirm")
+        for level in (5, NEWEST_LEVEL):
+            c.assert_level(level)
+            assert [contents(c.s3(), REPLICA)] == c.dataset.points
+            c.dataset.verify(c)
+            c.admin("upgrade")
+        c.stop()
+
+
+@pytest.mark.full
+def test_a_released_export_is_imported(work):
+    root, dataset = extract(work, "repacked")
+    with attached(Path(work), "repacked") as c:
+        c.start()
+        c.cli("cluster", "set", "--disks-encrypted")
+        c.cli("cluster", "import", root / "settings.json")
+        dataset.temporary_key = []
+        for key in ("large", "copy"):
+            dataset.put(c.s3(), key, 100)
+        dataset.write(c, "fragmented-small", 100)
+        dataset.verify_keys(c)
+        dataset.verify_policy(c.s3())
+        assert c.s3().get_bucket_lifecycle_configuration(Bucket=VERSIONED)["Rules"] == LIFECYCLE
+
+
+@pytest.mark.parametrize("directory", [FIXTURES_4, FIXTURES_5], ids=lambda directory: directory.name)
+def test_released_grpc_definitions_and_chart_values_remain(directory):
+    released = set((directory / "definitions.txt").read_text().splitlines())
     assert len(released) > 400 and sorted(released - definitions.observe(REPO)) == []
 
 
@@ -179,7 +244,7 @@ def test_released_metadata_is_rebuilt_from_its_mirrors_at_level_1(work):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("name", ["external", "encrypted", "cached"])
+@pytest.mark.parametrize("name", ["external", *ENCRYPTED])
 def test_a_directory_that_is_recovered_from_etcd_takes_the_level_of_the_cluster(work, name):
     with fixture(work, name) as c:
         for level in (level_of(name), NEWEST_LEVEL):
@@ -201,7 +266,7 @@ def test_released_flags_json_fields_and_metric_names_remain(work):
 @pytest.mark.parametrize("part", interface.PARTS)
 def test_flags_json_fields_and_metric_names_of_the_later_releases_remain(work, part):
     files = list(FIXTURES.parent.glob(f"level*/interface-{part}.txt"))
-    assert len(files) == 1 + (part in interface.PARTS_2) + (part in interface.PARTS_3)
+    assert len(files) == 1 + sum(part in parts for parts in (interface.PARTS_2, interface.PARTS_3, interface.PARTS_4))
     if part == "single":
         files.append(FIXTURES / "interface.txt")
     released = {line for file in files for line in file.read_text().splitlines()}

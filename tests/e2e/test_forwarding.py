@@ -6,7 +6,7 @@ import boto3
 import pytest
 
 from cluster import HOLDFAST, run, wait_for
-from compat import RELEASE_4, require_release
+from compat import RELEASE_4, RELEASE_5, require_release
 from loopback import Site, cli, status_when
 
 pytestmark = pytest.mark.full
@@ -32,11 +32,12 @@ def run_as(node, binary):
 
 
 @pytest.mark.parametrize("leader_is_old", [True, False])
-def test_a_follower_and_a_leader_of_different_releases_give_the_same_answers(work, leader_is_old):
+@pytest.mark.parametrize("commit", [RELEASE_4, RELEASE_5])
+def test_a_follower_and_a_leader_of_different_releases_give_the_same_answers(work, commit, leader_is_old):
     def ask(node, command):
         return json.loads(cli(node, *command.split(), "--json").stdout)
 
-    old = require_release(RELEASE_4)
+    old = require_release(commit)
     with Site(work) as site:
         leader = run_as(site.node("a", "--init", "--osds", 3, "--code", "1+1"), old)
         if not leader_is_old:

@@ -1,19 +1,20 @@
-"""The chart accepts the values of release 0.3.0."""
+"""The chart accepts the values of releases 0.3.0 and 0.4.0."""
 import shutil
 
 import pytest
 import yaml
 
 from cluster import run
-from compat import FIXTURES_4
+from compat import FIXTURES_4, FIXTURES_5
 from k8s_tools import k8s_cluster, tool
 
 pytestmark = pytest.mark.full
 
 
 @pytest.mark.parametrize("reused", [False, True])
-def test_the_chart_renders_with_the_released_values(tmp_path, reused):
-    chart, values = shutil.copytree(k8s_cluster.CHART, tmp_path / "holdfast"), FIXTURES_4 / "values.yaml"
+@pytest.mark.parametrize("directory", [FIXTURES_4, FIXTURES_5], ids=lambda directory: directory.name)
+def test_the_chart_renders_with_the_released_values(tmp_path, directory, reused):
+    chart, values = shutil.copytree(k8s_cluster.CHART, tmp_path / "holdfast"), directory / "values.yaml"
     if reused:
         # `helm upgrade --reuse-values` ignores the defaults of the new chart.
         shutil.copy(values, chart)

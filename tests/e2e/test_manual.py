@@ -203,13 +203,13 @@ def test_forming_a_cluster_on_block_devices_and_replacing_one(work):
 
 
 def test_upgrading(work):
-    with unpacked(work, "cloned") as cluster:
+    with unpacked(work, "repacked") as cluster:
         reader = Reader(cluster.work, "data", "mnt")
         (cluster.root / "backup").mkdir()
         cluster.start()
         reader.follow("operate/upgrade.md", "Install the new release")
         assert (cluster.root / "backup/holdfast.meta").stat().st_size > 0
-        cluster.restart().assert_level(4)
+        cluster.restart().assert_level(5)
         reader.follow("operate/upgrade.md", "Raise the format level")
         cluster.assert_level(NEWEST_LEVEL)
         cluster.dataset.verify(cluster)

@@ -1,4 +1,4 @@
-"""A supervised mount of release 0.3.0 restarts into this build while programs use it. Its supervisor keeps running the release."""
+"""A supervised mount of release 0.3.0 or 0.4.0 restarts into this build while programs use it. Its supervisor stays the release."""
 import contextlib
 import os
 from pathlib import Path
@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from cluster import HOLDFAST, run, wait_for
-from compat import NEWEST_LEVEL, RELEASE_4, require_release
+from compat import NEWEST_LEVEL, RELEASE_4, RELEASE_5, require_release
 from restart_load import Load
 from test_restarts import Supervised, local
 
@@ -43,8 +43,8 @@ def assert_runs(served, binary):
 
 
 @pytest.mark.parametrize("kind", ["local", "remote", "member"])
-@pytest.mark.parametrize("commit", [RELEASE_4])
-def test_a_released_mount_restarts_into_this_build_and_back_under_load(lab, kind, commit):
+@pytest.mark.parametrize(("commit", "level"), [(RELEASE_4, 4), (RELEASE_5, 5)], ids=[RELEASE_4, RELEASE_5])
+def test_a_released_mount_restarts_into_this_build_and_back_under_load(lab, kind, commit, level):
     old, installed = require_release(commit), Path(lab.work, "holdfast")
     install(installed, old)
     with mounted(lab, kind, installed) as (served, data, others):
@@ -55,7 +55,7 @@ def test_a_released_mount_restarts_into_this_build_and_back_under_load(lab, kind
                 process.restart()
                 assert_runs(process, binary)
                 load.progress()
-            assert f"from 4 to {NEWEST_LEVEL}" in run(HOLDFAST, "admin", "upgrade", "--data", data).stdout
+            assert f"from {level} to {NEWEST_LEVEL}" in run(HOLDFAST, "admin", "upgrade", "--data", data).stdout
             load.progress()
             served.restart()
             load.progress()
