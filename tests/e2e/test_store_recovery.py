@@ -65,6 +65,8 @@ def test_a_recovered_replica_has_its_point_and_its_keys_and_goes_on(site):
     assert "has no recovery root" in refusal(new) and not os.path.exists(new.data)
     source = Source(site, old)
     source.replicate(old)
+    assert "is still running" in refusal(new) and not os.path.exists(new.data)
+    source.replicate(old)
     keys, reported = old.keys, point(old)
     lose(old)
     assert "--recover" in refusal(old)

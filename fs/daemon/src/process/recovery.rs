@@ -11,6 +11,7 @@ use anyhow::{Context, Error, bail, ensure};
 use futures::executor::block_on;
 use holdfast_fs_node::History;
 use holdfast_meta_server::image::{ImageId, RecoveryRoot, RecoveryStore, RestoreError};
+use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::date;
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::level::FormatLevel;
@@ -19,10 +20,14 @@ use holdfast_objstore_client::external::External;
 use holdfast_objstore_host::layout::{self, Layout};
 use holdfast_objstore_host::{pattern, room};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// An unreachable store delays a shutdown by this much. The local metadata is complete without the root.
 const LAST_ROOT_TIMEOUT: Duration = Duration::from_secs(15);
+/// A running cluster rewrites the store's history about every five seconds.
+const SILENCE: Duration = Duration::from_secs(12);
+/// Below format level 6 it may be an older release, which only renews its root every minute while it is idle.
+const SILENCE_OF_OLDER_RELEASE: Duration = Duration::from_secs(75);
 
 pub(super) struct Plan {
     layout: Layout,
@@ -70,8 +75,31 @@ impl Plan {
         format!("the metadata of {} from {:?}", date::iso(self.root.wall_ns), self.objects)
     }
 
+    /// Refuses a store whose cluster is still running. That cluster would find the recovery in the store's history, and exit. Blocks.
+    fn require_silence(&self) -> anyhow::Result<()> {
+        let mut silence = SILENCE;
+        if FormatLevel(self.root.format_level) < FormatLevel::V6 {
+            let age = Duration::from_nanos(RealClock.wall_ns().saturating_sub(self.root.wall_ns));
+            silence = silence.max(SILENCE_OF_OLDER_RELEASE.saturating_sub(age));
+        }
+        tracing::info!("watching {:?} for {} s, to see that its cluster has stopped", self.objects, silence.as_secs());
+        let history = || block_on(self.objects.store.history()).map_err(Error::msg);
+        let first = history()?;
+        let started = Instant::now();
+        while started.elapsed() < silence {
+            std::thread::sleep(Duration::from_secs(1));
+            ensure!(
+                history()? == first && newest(&self.objects)? == Some(self.root.id),
+                "the cluster of {:?} is still running; stop all of its nodes first; nothing was changed",
+                self.objects
+            );
+        }
+        Ok(())
+    }
+
     /// Returns the lines that tell the operator what happened. Blocks.
     pub fn run(self) -> anyhow::Result<Vec<String>> {
+        self.require_silence()?;
         tracing::info!("recovering {}", self.describe());
         let mut report = vec![format!("recovered {}; later changes are lost", self.describe())];
         let (Plan { mut layout, objects, root }, disk) = (self, RealDisk::new());

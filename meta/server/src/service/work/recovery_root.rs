@@ -27,6 +27,8 @@ const RENEWAL: Duration = Duration::from_secs(60);
 /// The pause after a slow renewal, as a multiple of its duration, and its upper limit. The limit matters after an outage of the store.
 const PAUSE_FACTOR: u32 = 4;
 const PAUSE_MAX: Duration = Duration::from_secs(900);
+/// How often a cluster with a root commits a command. Its guard then rewrites the store's history, which `up --recover` watches.
+const HEARTBEAT: Duration = Duration::from_secs(4);
 const OUTDATED: &str = "`up --recover` would lose recent changes";
 
 /// The roots of this term. Each term starts with an image of all rows.
@@ -50,6 +52,21 @@ pub(super) async fn renew_regularly(core: &Core) {
     if core.config.recovery_store.is_none() {
         return;
     }
+    futures::future::join(renew(core), show_life(core)).await;
+}
+
+async fn show_life(core: &Core) {
+    loop {
+        sleep(HEARTBEAT).await;
+        if core.recovery_holds().is_ok_and(|holds| !holds.is_empty())
+            && let Err(error) = core.propose_own(Command::ForgetStripes { stripes: Vec::new() }).await
+        {
+            tracing::debug!(%error, "a heartbeat for the store is left out");
+        }
+    }
+}
+
+async fn renew(core: &Core) {
     let mut pause = RENEWAL;
     loop {
         sleep(pause).await;
