@@ -125,7 +125,8 @@ def test_a_lost_cluster_is_rebuilt_from_its_backups(work):
         stack.callback(reader.destroy)
         reader.follow("deploy/one-host.md", "Directories")
         make_tree(Path(reader.mnt))
-        reader.enter("holdfast quota set home --path dir/empty --files 7 --data /mnt/disk1/holdfast")
+        # `dir/file` has a hard link outside this quota.
+        reader.enter("holdfast quota set home --path dir --files 7 --data /mnt/disk1/holdfast")
         key, s3 = create_key(reader, "app"), reader.s3()
         s3.create_bucket(Bucket="photos")
         s3.put_bucket_versioning(Bucket="photos", VersioningConfiguration={"Status": "Enabled"})
@@ -145,8 +146,9 @@ def test_a_lost_cluster_is_rebuilt_from_its_backups(work):
         assert "dir" not in reader.follow(page, "Restore files")
         configure_rclone(reader, other)
         reader.follow(page, "Restore objects")
+        reader.follow(page, "Restore the quotas")
         check_tree(Path(reader.mnt))
-        assert "/dir/empty" in reader.enter("holdfast quota list --data /mnt/disk1/holdfast")
+        assert "/dir" in reader.enter("holdfast quota list --data /mnt/disk1/holdfast")
         app = client(reader, key)
         assert app.get_object(Bucket="photos", Key="a")["Body"].read() == CONTENT
         assert app.get_bucket_versioning(Bucket="photos")["Status"] == "Enabled"

@@ -72,12 +72,23 @@ def test_an_export_imported_into_a_new_cluster_exports_the_same(old, work, backe
         assert [quota["path"] for quota in json.loads(command(new, "quota", "list", "--json").stdout)] == ["/projects/a", "/"]
 
 
+def test_a_new_bucket_gets_the_default_code_if_its_own_does_not_fit_or_has_no_redundancy(work):
+    codes = {"wide": "4+2", "bare": "1+0", "mirrored": "1+1"}
+    text = json.dumps({"holdfast_settings": 1, "buckets": [{"name": name, "code": code} for name, code in codes.items()]})
+    with Site(work) as site:
+        new = site.process("b", "up", "data", "--osds", 3, "--code", "2+1").start()
+        notes = import_text(new, text).stderr
+        found = {bucket["name"]: bucket["code"] for bucket in json.loads(export(new))["buckets"]}
+    assert [found[name] for name in codes] == ["2+1", "2+1", "1+1"]
+    assert notes.count("default code 2+1") == 2
+
+
 def test_a_mistake_anywhere_in_the_file_changes_nothing(old, work):
     text = export(old, "--with-secrets")
     with gateway(work) as new:
         empty = export(new)
         for right, wrong, message in [
-            ('"read_only"', '"readonly"', "readonly"), ('"years": 2', '"years": 2, "years": 3', "duplicate"), ("1+0", "4+2", "code"),
+            ('"read_only"', '"readonly"', "readonly"), ('"years": 2', '"years": 2, "years": 3', "duplicate"), ("1+0", "4+x", "code"),
             ("s3:PutObject", "s3:PutObjects", "PutObjects"), ('"flat"', '"tree"', "flat bucket"),
             ('"Enabled"', '"Suspended"', "versioning"), ("<Days>7<", "<Days>0<", "Days"),
             ('"027"', '"9"', "umask"), ('"site"', '"vault"', "twice"), ("604800", "1", "schedule"),

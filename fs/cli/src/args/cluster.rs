@@ -141,6 +141,9 @@ pub enum Cluster {
         /// FILE is a directory with the unpacked output of `mc admin cluster iam export` and `bucket export`
         #[arg(long)]
         from_minio: bool,
+        /// Leave out the quotas. Import the file again after the data is copied, because a quota refuses hard links across its border
+        #[arg(long)]
+        without_quotas: bool,
         /// Check the file and list the changes, without making them
         #[arg(long)]
         dry_run: bool,

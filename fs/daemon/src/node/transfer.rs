@@ -62,7 +62,7 @@ async fn import(r: api::ImportBucketRequest, node: &LocalNode) -> Result<api::Im
     require_level_5(node.storage.layout.level.get())?;
     let entry: BucketEntry = serde_json::from_str(&r.json).map_err(api::malformed)?;
     check_name(&entry.name)?;
-    let code = buckets::new_code(node, entry.code.as_deref().unwrap_or("")).await;
+    let code = code_for(node, entry.code.as_deref()).await;
     let imported = node.as_leader(move |service| async move {
         let (steps, notes) = plan(&service, &entry, code)?;
         let changes = steps.iter().map(Step::phrase).collect();
@@ -77,6 +77,18 @@ async fn import(r: api::ImportBucketRequest, node: &LocalNode) -> Result<api::Im
     imported.await
 }
 
+/// The file may come from a cluster with other disks. The default replaces a code that does not fit here, or that has no redundancy.
+async fn code_for(node: &LocalNode, wanted: Option<&str>) -> Result<Code> {
+    let default = buckets::new_code(node, "").await;
+    let Some(wanted) = wanted.filter(|wanted| !wanted.is_empty()) else { return default };
+    api::code(wanted)?;
+    match (buckets::new_code(node, wanted).await, default) {
+        (Ok(code), Ok(default)) if code.m == 0 && default.m > 0 => Ok(default),
+        (Err(_), Ok(default)) => Ok(default),
+        (code, _) => code,
+    }
+}
+
 /// The steps, and notes on what stays different. Only a new bucket needs the `code`.
 fn plan(service: &Service, entry: &BucketEntry, code: Result<Code>) -> Result<(Vec<Step>, Vec<String>)> {
     let (mut steps, mut notes) = (Vec::new(), Vec::new());
@@ -85,7 +97,11 @@ fn plan(service: &Service, entry: &BucketEntry, code: Result<Code>) -> Result<(V
         Ok(bucket) => (bucket.shape, describe(service, &bucket)?),
         Err(MetaError::NoSuchBucket) => {
             let shape = wanted.unwrap_or(service.read(s3_settings)?.new_buckets);
-            steps.push(Step::Create(shape, code.map_err(|e| e.kind.because(format!("{e}; change or remove \"code\" in the file")))?));
+            let code = code.map_err(|e| e.kind.because(format!("{e}; change or remove \"code\" in the file")))?;
+            if let Some(wanted) = entry.code.as_deref().filter(|wanted| api::code(wanted).is_ok_and(|wanted| wanted != code)) {
+                notes.push(format!("it gets this cluster's default code {code} instead of {wanted}; `holdfast bucket set` changes that"));
+            }
+            steps.push(Step::Create(shape, code));
             (shape, BucketEntry::default())
         }
         Err(other) => return Err(other.into()),
