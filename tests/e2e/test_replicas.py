@@ -209,6 +209,7 @@ def test_tokens_refusals_and_monitoring(site, a, b):
         ("copy", "home", [], "is a replica already"),
         ("second", "home", ["--every", "1s"], "at most 10000 points"),
         ("second", "home", ["--keep", "30"], "needs a unit"),
+        ("second", "home", [], "another replica uses this token"),
     ]:
         assert why in refusal(b, "replica", "create", name, "--from", f"{address('a')}/{bucket}", "--token-file", token, *flags)
     assert "second" not in cli(b, "bucket", "list").stdout and token.read_text().strip() not in a.output + b.output
@@ -232,6 +233,44 @@ def test_tokens_refusals_and_monitoring(site, a, b):
     assert replica(b, "sync", "--resync")["state"] == "paused"
     replica(b, "promote", "--at", first["point"])
     assert list(objects(b.s3(), "copy")) == ["secret-name"]
+
+
+def test_a_change_of_role_discards_newer_writes_only_by_force(site, a):
+    def source(node, host):
+        return "--from", f"{address(host)}/home", "--token-file", site.token(node, "create", "peer", "--replica", "--bucket", "home")
+
+    b = start(site, "b")
+    from_a, from_b = source(a, "a"), source(b, "b")
+    cli(b, "replica", "create", "home", *from_a)
+    replica(b, "sync", name="home")
+    replica(b, "promote", name="home")
+    b.s3().put_object(Bucket="home", Key="newer", Body=os.urandom(8 * MIB))
+    assert "older primary" in refusal(b, "replica", "demote", "home", *from_a)
+    cli(a, "replica", "demote", "home", *from_b, "--limit", "64K")
+    cli(b, "replica", "demote", "home", *from_a)
+    assert "newer writes" in refusal(a, "replica", "promote", "home")
+    replica(a, "promote", "--force", name="home")
+    assert "older primary" in refusal(b, "replica", "sync", "home") and list(objects(b.s3(), "home")) == ["newer"]
+
+    replica(b, "promote", name="home")
+    snapshot = re.search(r"demoted-\S+", cli(b, "replica", "demote", "home", *from_a, "--force").stdout)[0]
+    replica(b, "sync", name="home")
+    cli(b, "bucket", "clone", "home", "kept", "--snapshot", snapshot)
+    assert (list(objects(b.s3(), "home")), list(objects(b.s3(), "kept"))) == ([], ["newer"])
+
+
+@pytest.mark.full
+def test_a_replica_that_a_deleted_file_had_filled_goes_on(site, a):
+    b = site.process("b", "up", "data", "--osds", 1, "--capacity", "400M", "--s3", "0").start()
+    s3 = a.s3()
+    follow(site, a, b, "--every", "1h")
+    replica(b, "sync")
+    s3.put_object(Bucket="home", Key="small", Body=os.urandom(5 * MIB))
+    s3.put_object(Bucket="home", Key="large", Body=os.urandom(MIB) * 450)
+    assert "full" in refusal(b, "replica", "sync", "copy")
+    s3.delete_object(Bucket="home", Key="large")
+    replica(b, "sync")
+    assert objects(b.s3(), "copy") == objects(s3, "home")
 
 
 @pytest.mark.full

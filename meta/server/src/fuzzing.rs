@@ -59,6 +59,14 @@ fn replica_messages() -> Vec<Vec<u8>> {
         wire::encode(&wire::Request::Begin(wire::Begin { point, bases: vec![point], settings: None, needs_primary: true })),
         wire::encode(&wire::Request::Read(wire::Points { base: None, point }, vec![wanted])),
         wire::encode(&wire::Reply::Read(vec![None, Some(Patch { holes: vec![0..1, 2..3], data: vec![4..5, 6..7] })])),
+        wire::encode(&wire::Request::Inspect(vec![point])),
+        wire::encode(&wire::Reply::Standing(wire::Standing {
+            role: wire::SiteRole::Demoted,
+            common: Some(point),
+            has_changed: true,
+            pinned: vec![point],
+            contents: None,
+        })),
         wire::encode(&wire::Reply::Survey(vec![(position, [8; 32])])),
     ]
 }

@@ -84,13 +84,22 @@ pub enum Replica {
         /// Also apply the source's policy, ACLs, CORS rules, lifecycle rules and quotas
         #[arg(long)]
         with_settings: bool,
+        /// Promote it even though the other site has newer writes that a round could still copy
+        #[arg(long)]
+        force: bool,
         /// Print JSON
         #[arg(long)]
         json: bool,
     },
     /// Stop writes to a bucket, and follow its promoted replica. Changes that the other site lacks stay in a snapshot
     #[command(after_help = "Example:\n  holdfast replica demote home --from 10.1.0.1/home \\\n    --token-file site-a.token --data ./data")]
-    Demote(Options),
+    Demote {
+        #[command(flatten)]
+        options: Options,
+        /// Follow the other site even if it is an older primary, which lacks this bucket's writes
+        #[arg(long)]
+        force: bool,
+    },
 }
 
 #[derive(Args)]

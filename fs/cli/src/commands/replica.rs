@@ -24,8 +24,8 @@ pub async fn run(command: Replica) -> anyhow::Result<()> {
             let replica = options.of.connect().await?.call(request).await?;
             println!("created the replica {} of {}\n{}", replica.bucket, replica.source, schedule(&replica));
         }
-        Replica::Demote(options) => {
-            let request = api::DemoteBucketRequest { bucket: options.bucket.clone(), options: Some(with_source(&options)?) };
+        Replica::Demote { options, force } => {
+            let request = api::DemoteBucketRequest { bucket: options.bucket.clone(), options: Some(with_source(&options)?), force };
             let snapshot = options.of.connect().await?.call(request).await?.snapshot;
             println!("{} is read-only, and follows the other site once that is promoted", options.bucket);
             println!("the snapshot {snapshot} keeps any changes that the other site does not get");
@@ -53,8 +53,8 @@ pub async fn run(command: Replica) -> anyhow::Result<()> {
                 println!("no point of {} is held any more", of.bucket);
             }
         }
-        Replica::Promote { of, at, with_settings, json } => {
-            let request = api::PromoteReplicaRequest { bucket: of.bucket.clone(), point: at, with_settings };
+        Replica::Promote { of, at, with_settings, force, json } => {
+            let request = api::PromoteReplicaRequest { bucket: of.bucket.clone(), point: at, with_settings, force };
             let reply = of.cluster.connect().await?.call(request).await?;
             reply.warnings.iter().for_each(|warning| eprintln!("warning: {}", printable(warning)));
             let age = span(reply.age_s.unsigned_abs());

@@ -34,7 +34,7 @@ pub static UNPUBLISHED: &[Method] = methods! {
     SyncRequest, MountCommand, CacheCommand, member::tokens::CreateScopedToken,
     buckets::DescribeBucket, buckets::DescribeBuckets, buckets::ListBucketNames, setting::ChangeCode, topology::SetZone,
     osds::ReplaceOwnOsd, osds::ScanOsd, rates::GetRates, status::GetClusterStatus, status::clocks::GetClock,
-    replicas::AttachReplica, replicas::ConfigureReplica, replicas::Demote, replicas::ServeReplica,
+    replicas::AttachReplica, replicas::ConfigureReplica, replicas::Demote, replicas::ForceDemotion, replicas::ServeReplica,
     table::GetStoredKey, table::ListStoredKeys, table::StoreKey, table::DeleteStoredKey,
     table::GetKeyRows, table::StoreKeyWithPolicy, s3_settings::IsBucketConfigured, status::encryption::ProbeDisks,
 };

@@ -7,7 +7,7 @@ use super::methods::Process;
 use crate::api::{self, Kind, Result, Rpc};
 use crate::node::call::{Metadata, Need, Place, call};
 use crate::node::keys::Keyring;
-use crate::node::replicas::{AttachReplica, ConfigureReplica, Demote, Options, ServeReplica};
+use crate::node::replicas::{AttachReplica, ConfigureReplica, Demote, ForceDemotion, Options, ServeReplica};
 use crate::unary;
 use bytes::Bytes;
 use holdfast_meta_server::{Source, Sources};
@@ -140,12 +140,18 @@ async fn create(r: api::CreateReplicaRequest, process: &Process) -> Result<api::
 }
 
 call!(api::DemoteBucketRequest, Process, demote, |r| {
-    Need::Full.changing(format!("demote the bucket {:?} with {}", r.bucket, without_token(&r.options)))
+    let force = if r.force { " by force" } else { "" };
+    Need::Full.changing(format!("demote the bucket {:?}{force} with {}", r.bucket, without_token(&r.options)))
 });
 async fn demote(r: api::DemoteBucketRequest, process: &Process) -> Result<api::DemoteBucketReply> {
     require_source(&r.options)?;
     let options = sealed(r.options, &r.bucket, process.cluster()?).await?;
-    process.cluster()?.node.call(Demote { bucket: r.bucket, options }).await
+    let node = &process.cluster()?.node;
+    if r.force {
+        node.call(ForceDemotion { bucket: r.bucket, options }).await
+    } else {
+        node.call(Demote { bucket: r.bucket, options }).await
+    }
 }
 
 call!(api::SetReplicaRequest, Process, set, |r| {

@@ -70,7 +70,7 @@ async fn check_source(service: &Service, bucket: &str, config: &ReplicaConfig) -
         Ok(own) if own.shape != shape => {
             Err(format!("{bucket} is a {} bucket, and the source is a {} bucket", shape_name(own.shape), shape_name(shape)).into())
         }
-        _ => Ok(shape),
+        _ => service.check_token(&name(bucket), config).await.map(|()| shape).map_err(about(service, bucket)),
     }
 }
 
@@ -100,11 +100,26 @@ async fn attach(AttachReplica { bucket, code, options }: AttachReplica, node: &L
 
 internal_call!(Demote { bucket: String, options: Options } => protobuf api::DemoteBucketReply, Metadata, demote);
 async fn demote(Demote { bucket, options }: Demote, service: &Service) -> Result<api::DemoteBucketReply> {
-    // A bucket that was a replica before keeps its retention.
-    let former = service.replica_status(&name(&bucket)).map_or_else(|_| defaults(), |status| status.replica.config);
-    let config = options.over(ReplicaConfig { is_paused: false, ..former });
-    check_source(service, &bucket, &config).await?;
+    let config = demoted_config(service, &bucket, options).await?;
+    service.check_demotion(&name(&bucket), &config).await.map_err(about(service, &bucket))?;
     Ok(api::DemoteBucketReply { snapshot: text(&service.demote(&name(&bucket), config).await.map_err(about(service, &bucket))?) })
+}
+
+internal_call!(ForceDemotion { bucket: String, options: Options } => protobuf api::DemoteBucketReply, Metadata, force_demotion);
+async fn force_demotion(ForceDemotion { bucket, options }: ForceDemotion, service: &Service) -> Result<api::DemoteBucketReply> {
+    let config = demoted_config(service, &bucket, options).await?;
+    let snapshot = service.demote(&name(&bucket), config).await.map_err(about(service, &bucket))?;
+    // Only a resync follows an older primary.
+    change(service, &bucket, ReplicationChange::RequestRound { is_resync: true }).await?;
+    Ok(api::DemoteBucketReply { snapshot: text(&snapshot) })
+}
+
+/// A bucket that was a replica before keeps its retention.
+async fn demoted_config(service: &Service, bucket: &str, options: Options) -> Result<ReplicaConfig> {
+    let former = service.replica_status(&name(bucket)).map_or_else(|_| defaults(), |status| status.replica.config);
+    let config = options.over(ReplicaConfig { is_paused: false, ..former });
+    check_source(service, bucket, &config).await?;
+    Ok(config)
 }
 
 internal_call!(ConfigureReplica { bucket: String, options: Options } => protobuf api::Replica, Metadata, configure);
@@ -148,7 +163,8 @@ call!(api::PromoteReplicaRequest, Metadata, promote, |r| {
     let at = r.point.as_ref().map_or(String::new(), |point| format!(" at {point:?}"));
     // The source's policy can grant access to anyone.
     let (need, with) = if r.with_settings { (Need::Full, " with its settings") } else { (Need::change(&r.bucket), "") };
-    need.changing(format!("promote the replica {:?}{at}{with}", r.bucket))
+    let force = if r.force { " by force" } else { "" };
+    need.changing(format!("promote the replica {:?}{at}{with}{force}", r.bucket))
 });
 async fn promote(r: api::PromoteReplicaRequest, service: &Service) -> Result<api::PromoteReplicaReply> {
     let rewrite = |policy: &[u8], source: &[u8]| match renamed_policy(&text(policy), &text(source), &r.bucket) {
@@ -156,9 +172,15 @@ async fn promote(r: api::PromoteReplicaRequest, service: &Service) -> Result<api
         Err(why) => Err(format!("the source's policy does not fit this bucket ({why}); promote it without --with-settings")),
     };
     let (bucket, at) = (name(&r.bucket), r.point.as_deref().map(name));
+    let is_chosen = r.force || at.is_some();
+    let warnings = if is_chosen { Vec::new() } else { service.check_promotion(&bucket).await.map_err(about(service, &r.bucket))? };
     let promoted = service.promote(&bucket, at.as_ref(), if r.with_settings { Some(&rewrite) } else { None }).await;
     let promoted = promoted.map_err(|error| explain(error, service, &r.bucket, r.point.as_slice()))?;
-    Ok(api::PromoteReplicaReply { point: text(&promoted.point), age_s: age_s(promoted.as_of), warnings: promoted.warnings })
+    Ok(api::PromoteReplicaReply {
+        point: text(&promoted.point),
+        age_s: age_s(promoted.as_of),
+        warnings: [promoted.warnings, warnings].concat(),
+    })
 }
 
 call!(api::GetReplicaRequest, Metadata, get, |r| Need::read(&r.bucket).reading());
@@ -205,7 +227,7 @@ fn age_s(time: TimeNs) -> i64 {
     (RealClock.wall_ns() as TimeNs).saturating_sub(time).max(0) / SECOND_NS
 }
 
-fn describe(ReplicaStatus { bucket, replica, round, held, failure }: ReplicaStatus) -> api::Replica {
+fn describe(ReplicaStatus { bucket, replica, round, held, as_of, failure }: ReplicaStatus) -> api::Replica {
     let (config, goal) = (&replica.config, round.as_ref().map(|round| round.goal));
     let state = match goal {
         _ if replica.is_promoted => "promoted",
@@ -233,7 +255,7 @@ fn describe(ReplicaStatus { bucket, replica, round, held, failure }: ReplicaStat
         point: replica.last.as_ref().map(|last| text(&last.point)),
         created_ns: replica.created,
         synced_ns: replica.synced.map(|synced| synced.at),
-        lag_s: age_s(replica.synced.map_or(replica.created, |synced| synced.at)),
+        lag_s: age_s(as_of),
         every_s: config.every_ns / SECOND_NS,
         keep_s: config.keep_ns / SECOND_NS,
         keep_daily_s: config.keep_daily_ns / SECOND_NS,

@@ -6,9 +6,13 @@
 mod chunks;
 mod flat;
 mod index;
+mod locks;
+mod loss;
 mod tree;
 
 pub use chunks::ChunkDifference;
+pub use locks::LockChange;
+pub use loss::{Loss, Measurement, sampled_holes};
 
 use super::files::Files;
 use crate::fail::{Done, invalid, split};

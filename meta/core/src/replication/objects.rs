@@ -2,15 +2,16 @@
 //!
 //! The locks that bind are those of the newest complete point. An unfinished round can therefore always be rolled back.
 
-use super::Goal;
 use super::receive::Receiver;
+use super::{Goal, replica};
 use crate::fail::{Done, invalid};
 use crate::limits::KEY_BYTES_MAX;
 use crate::record::{Body, Inode};
 use crate::snapshot::view::View;
 use crate::tx::Tx;
 use crate::versions::{History, Settings, Version, lock};
-use crate::{KvRead, dir};
+use crate::{KvRead, dir, format_level};
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::{Governance, Kind, Name, ObjectLock, TimeNs};
 use holdfast_objstore_proto::replication::{FileId, VersionState};
 
@@ -24,6 +25,13 @@ fn check_version(new: &VersionState, settings: &Settings) -> Done<()> {
         && (new.lock == ObjectLock::default() || settings.has_lock && new.object.is_some())
         && new.object.as_ref().is_none_or(|object| object.kind == Kind::File);
     if is_valid { Ok(()) } else { invalid("the bucket cannot have such a version") }
+}
+
+/// The parts of a version's old lock that its new lock does not continue.
+pub(super) fn uncovered(mut old: ObjectLock, new: ObjectLock) -> ObjectLock {
+    old.legal_hold.take_if(|_| new.legal_hold == Some(true));
+    old.retention.take_if(|old| new.retention.is_some_and(|new| new.mode == old.mode && new.until_ms >= old.until_ms));
+    old
 }
 
 impl Receiver {
@@ -94,20 +102,24 @@ impl Receiver {
     }
 
     /// A source may have lifted a legal hold or bypassed governance between two points, so only compliance retention binds its records.
+    /// From format level 6 on, the same applies to the rollback of a failback. The leader holds a point whose locked version vanishes.
     fn check_lock(&self, tx: &Tx, key: &Name, sequence: u64, new: Option<&VersionState>) -> Done<()> {
         if !Settings::of(tx, self.files.bucket)?.has_lock {
             return Ok(());
         }
         let shown = View::of(tx.before(), &self.shown.snapshot);
         let Some(old) = History::load(&shown, self.files.bucket, self.files.root, key)?.at(&shown, sequence)? else { return Ok(()) };
-        let (mut binding, governance) = match self.round.goal {
-            Goal::Pull { .. } => (ObjectLock { legal_hold: None, ..old.lock }, Governance::Bypass),
-            Goal::RollBack { .. } => (old.lock, Governance::Respect),
-        };
+        let has_level_6 = format_level(tx)? >= FormatLevel::V6;
+        let follows_source =
+            matches!(self.round.goal, Goal::Pull { .. }) || (has_level_6 && replica::active(tx, self.files.bucket)?.is_demoted);
+        let mut binding = old.lock;
+        let governance = if follows_source { Governance::Bypass } else { Governance::Respect };
+        binding.legal_hold.take_if(|_| follows_source);
+        // The trusted time lags after downtime. The point keeps the version, and expires only after the trusted time has passed `now`.
+        binding.retention.take_if(|retention| follows_source && has_level_6 && retention.until_ms <= self.ctx.now / 1_000_000);
         let id = self.object_id(&shown, &old)?;
         if let Some(new) = new.filter(|new| new.object.as_ref().map(|object| object.id) == id) {
-            binding.legal_hold.take_if(|_| new.lock.legal_hold == Some(true));
-            binding.retention.take_if(|old| new.lock.retention.is_some_and(|new| new.mode == old.mode && new.until_ms >= old.until_ms));
+            binding = uncovered(binding, new.lock);
         }
         lock::check_removal(tx, &binding, governance, self.ctx.now)
     }

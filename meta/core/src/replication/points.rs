@@ -112,7 +112,7 @@ pub fn transient_points(kv: &dyn KvRead, bucket: BucketId) -> Result<Vec<u64>, S
 }
 
 /// The files and bytes that have a name. The account also counts the parts of unfinished uploads, which rounds do not copy.
-pub(super) fn contents(kv: &dyn KvRead, bucket: BucketId) -> Result<Option<Amount>, StateError> {
+pub fn contents(kv: &dyn KvRead, bucket: BucketId) -> Result<Option<Amount>, StateError> {
     let account = usage::account(kv, bucket, ProjectId::NONE)?.filter(|account| account.is_counted);
     let Some((account, parts)) = account.zip(usage::uploads::open_bytes(kv, bucket, UPLOADS_MAX)?) else { return Ok(None) };
     Ok(Some(account.usage.used.zip(account.usage.unlinked, u64::wrapping_sub).zip(Amount::of_bytes(parts), u64::wrapping_sub)))
@@ -249,8 +249,21 @@ fn retention_end(point: &Point, replica: &Replica) -> Option<TimeNs> {
 /// When the retention of a received point ends. `None` for the newest point, a held one, and any other snapshot.
 pub fn point_expiry(kv: &dyn KvRead, snapshot: &Snapshot) -> Result<Option<TimeNs>, StateError> {
     let Some(point) = point(kv, snapshot.bucket, snapshot.number)? else { return Ok(None) };
-    let replica = super::replica(kv, snapshot.bucket)?.filter(|replica| !replica.held.contains(&snapshot.number));
-    Ok(replica.and_then(|replica| retention_end(&point, &replica)))
+    let Some(replica) = super::replica(kv, snapshot.bucket)? else { return Ok(None) };
+    let is_held =
+        replica.held.contains(&snapshot.number) || pins(kv, snapshot.bucket, super::hold_token(snapshot.number))?.has(snapshot.number);
+    Ok(if is_held || is_kept_by_promotion(kv, &point, &replica)? { None } else { retention_end(&point, &replica) })
+}
+
+/// A further replica supersedes the points that it moves past. That must not end those that a promotion has left to the operator:
+/// all of a paused replica, and after a promotion at an earlier point that one and the newest.
+fn is_kept_by_promotion(kv: &dyn KvRead, candidate: &Point, replica: &Replica) -> Result<bool, StateError> {
+    if !replica.is_promoted || replica.config.is_paused {
+        return Ok(replica.is_promoted);
+    }
+    let Some(newest) = replica.unconfirmed.as_ref().or(replica.last.as_ref()) else { return Ok(false) };
+    let was_at_newest = point(kv, replica.bucket, replica.base)?.is_some_and(|chosen| chosen.snapshot.name == newest.point);
+    Ok(!was_at_newest && (candidate.snapshot.number == replica.base || candidate.snapshot.name == newest.point))
 }
 
 /// The received points whose retention has ended.
@@ -267,7 +280,8 @@ pub fn expired(kv: &dyn KvRead, replica: &Replica, now: TimeNs) -> Result<Vec<Sn
     let mut due = Vec::new();
     for point in old {
         let point = point?;
-        if retention_end(&point, replica).is_some_and(|end| time >= end) && why_kept(kv, &point.snapshot)?.is_none() {
+        let has_ended = retention_end(&point, replica).is_some_and(|end| time >= end);
+        if has_ended && !is_kept_by_promotion(kv, &point, replica)? && why_kept(kv, &point.snapshot)?.is_none() {
             due.push(point.snapshot);
         }
     }

@@ -3,8 +3,9 @@
 //! Records come from another cluster and may be anything. One that breaks a rule fails the page, which then changes nothing.
 
 use super::files::Files;
+use super::quota::Quota;
 use super::round::outdated;
-use super::{Goal, Point, Round, Stage};
+use super::{Goal, Point, Round, Stage, replica};
 use crate::apply::Ctx;
 use crate::chunk::Allowance;
 use crate::fail::{Done, Fail, invalid};
@@ -49,7 +50,13 @@ pub(super) fn page(tx: &mut Tx, ctx: Ctx, bucket: BucketId, page: &ReceivedPage)
     };
     stripes::settle(tx, ctx, &net, claimed)?;
     // A rollback must work in a bucket that is over its quota.
-    usage::settle(tx, matches!(round.goal, Goal::Pull { .. }))?;
+    let is_pull = matches!(round.goal, Goal::Pull { .. });
+    let replica = replica::active(tx, bucket)?;
+    let limits_each_page = is_pull && Quota::of(tx, &replica)?.is_none();
+    usage::settle(tx, limits_each_page)?;
+    if is_pull && let Some(quota) = Quota::of(tx, &replica)? {
+        quota.check_working_tree()?;
+    }
     round.pages += 1;
     round.traffic.records += page.records.len() as u64;
     round.traffic.data_bytes += page.stripe.as_ref().map_or(0, |stripe| u64::from(stripe.len));

@@ -1,6 +1,7 @@
 //! The start, the stages and the end of a round. All progress is in one row, so any leader continues it.
 
 use super::points::{self, Point, Role};
+use super::quota::Quota;
 use super::receive::Receiver;
 use super::replica::{self, Replica, Summary};
 use super::{Site, bucket_key};
@@ -17,9 +18,9 @@ use holdfast_objstore_proto::{BucketId, InodeId};
 use serde::{Deserialize, Serialize};
 
 /// Ordinary work rewrites half of a small bucket, so a round must lose this much to count as destructive.
-const DESTRUCTIVE_MIN: Amount = Amount { files: 100, bytes: 64 << 20 };
+pub(super) const DESTRUCTIVE_MIN: Amount = Amount { files: 100, bytes: 64 << 20 };
 /// Later destructive rounds hold no further point. The earliest ones have the state before the damage.
-const HELD_MAX: usize = 16;
+pub const HELD_MAX: usize = 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Goal {
@@ -107,6 +108,7 @@ pub(super) fn begin(tx: &mut Tx, ctx: Ctx, bucket: BucketId, offer: &Offer, aske
     if offer.base.is_none() && !std::mem::take(&mut replica.needs_resync) && present.role != Role::Empty {
         return invalid("the source offers no base, and nobody has asked for a resync");
     }
+    Quota::of(tx, &replica)?.map_or(Ok(()), |quota| quota.check_result(offer.contents))?;
     if let Some(settings) = &offer.settings {
         follow_versioning(tx, ctx, bucket, settings)?;
         replica::store_settings(tx, bucket, settings)?;
@@ -176,6 +178,7 @@ fn finish(tx: &mut Tx, ctx: Ctx, bucket: BucketId, round: &Round, previous: Poin
         return invalid(format!("the source has {expected}, but its records add up to {found}; run `holdfast replica sync --resync`"));
     }
     let (mut replica, number) = (replica::active(tx, bucket)?, point.snapshot.number);
+    Quota::of(tx, &replica)?.map_or(Ok(()), |quota| quota.check_result(point.contents))?;
     let is_destructive = previous.contents.zip(point.contents).is_some_and(|(before, after)| round.is_destructive(before, after));
     match previous.role {
         Role::Empty => snapshot::remove(tx, &previous.snapshot)?,

@@ -256,6 +256,13 @@ impl Core {
         if self.work.retention.is_pinned(snapshot) {
             return Err(MetaError::Invalid("a restore or a diff is using this snapshot; delete it when that has ended".into()));
         }
+        let pins = self.view_applied(|kv| replication::all_pins(kv, Some(snapshot.bucket)).map(Ok))?;
+        let mut holds = pins.iter().filter(|pins| replication::held_by(pins.token).is_some());
+        if holds.any(|pins| pins.points.iter().any(|(_, number)| *number == snapshot.number)) {
+            return Err(MetaError::Invalid(
+                "this point is held, or is the newest beside a held one; run `holdfast replica release` first".into(),
+            ));
+        }
         self.protect(Command::Snapshot(SnapshotChange::Delete { bucket: snapshot.bucket, name: snapshot.name.clone() })).await?;
         self.recall_snapshot(snapshot.tag());
         Ok(())

@@ -99,6 +99,13 @@ impl Lister<'_> {
         Ok(Some(chunk + 1).filter(|next| *next < end))
     }
 
+    /// The next chunk from `from` on that may differ in a file that both sides have. Only the base's data is of interest.
+    pub(super) fn next_difference(&mut self, ino: InodeId, old: &Inode, new: &Inode, from: u32) -> Done<Option<(u32, ChunkDifference)>> {
+        let candidate = self.candidate(ino, Some(old), new, from)?;
+        let Some(chunk) = candidate.filter(|chunk| u64::from(*chunk) * CHUNK_BYTES < old.size) else { return Ok(None) };
+        Ok(Some((chunk, ChunkDifference::of(self.old.as_ref().zip(Some(old)), (&self.new, new), ino, chunk)?)))
+    }
+
     fn candidate(&mut self, ino: InodeId, old: Option<&Inode>, new: &Inode, from: u32) -> Result<Option<u32>, StateError> {
         let Some((base, old)) = self.old.as_ref().zip(old) else { return chunk::next(&self.new, ino, new, from) };
         // A large truncation kills chunks without changing their rows, until the reaper has freed them.

@@ -24,7 +24,7 @@ pub struct Store {
     /// Writes hang.
     pub hangs: AtomicBool,
     /// Stripes that are beyond reading.
-    unreadable: Mutex<BTreeSet<StripeId>>,
+    pub unreadable: Mutex<BTreeSet<StripeId>>,
     /// Bytes there are room for; it is only told.
     pub room: AtomicUsize,
     /// Where stripes lie, if that is known.

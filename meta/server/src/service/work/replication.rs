@@ -3,11 +3,14 @@
 //! Replicas take bounded turns, and all their progress is in the state. A turn can therefore be dropped at any moment.
 //! The network is behind [`Sources`], so the simulation runs the same code as the daemon.
 
+mod damage;
 mod data;
 mod operator;
 mod pull;
+mod roles;
 mod source;
 mod turn;
+mod unreadable;
 mod verify;
 pub mod wire;
 
@@ -23,12 +26,12 @@ use holdfast_meta_core::{cluster_map, format_level};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_base::{BoxFuture, exec};
-use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::cluster::TokenId;
-use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult, SnapshotTag};
-use holdfast_objstore_proto::replication::{PointId, ReplicaConfig, ReplicationChange};
+use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult, SnapshotTag, TimeNs};
+use holdfast_objstore_proto::replication::{PointId, Position, ReplicaConfig, ReplicationChange};
+use holdfast_objstore_proto::{BucketId, InodeId};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -42,6 +45,11 @@ const POLL: Duration = Duration::from_secs(1);
 const UPKEEP: Duration = Duration::from_secs(5);
 /// The pause after a failure doubles from one second up to this.
 const RETRY_MAX: Duration = Duration::from_secs(60);
+/// The unreadable files whose names a source remembers.
+const SEARCHES_KEPT: usize = 64;
+
+/// An inode with the number of its snapshot, and its name if that was found.
+type Search = ((u64, InodeId), Option<Position>);
 
 /// The way to other clusters.
 pub trait Sources: Send + Sync + 'static {
@@ -63,6 +71,7 @@ pub(crate) struct Replication {
     store: OnceLock<Weak<dyn PackStore>>,
     sources: OnceLock<Arc<dyn Sources>>,
     slots: Mutex<BTreeMap<BucketId, Arc<Slot>>>,
+    searched: Mutex<VecDeque<Search>>,
 }
 
 /// What the leader knows about one replica beside its rows.
@@ -73,6 +82,9 @@ struct Slot {
     /// The commands that wait for the lock. They end a running turn.
     waiting: Told<usize>,
     state: Mutex<SlotState>,
+    /// When the last round began. The data of a source that is itself a replica is older than that.
+    asked: Mutex<Option<TimeNs>>,
+    measured: Mutex<damage::Measured>,
 }
 
 #[derive(Default)]
@@ -229,6 +241,11 @@ async fn take_turn(core: &Arc<Core>, bucket: BucketId, slot: Arc<Slot>, concurre
     *state = SlotState { is_running: false, last_turn: Some(Instant::now()), failure, pause };
 }
 
+/// An operator who has paused a replica may be looking for a good point. An unconfirmed round may yet hold one.
+fn lets_points_expire(replica: &Replica) -> bool {
+    replica.is_promoted || (!replica.config.is_paused && replica.unconfirmed.is_none())
+}
+
 /// Restored metadata may lack newer holds and tokens, so nothing expires until it is confirmed.
 async fn free_points(core: &Arc<Core>) -> MetaResult<()> {
     let (pins, replicas) = core.view_applied(|kv| Ok(Ok((replication::all_pins(kv, None)?, replication::replicas(kv)?))))?;
@@ -239,10 +256,13 @@ async fn free_points(core: &Arc<Core>) -> MetaResult<()> {
     for pins in pins.iter().filter(|pins| map.as_ref().is_some_and(|map| map.is_revoked(TokenId(pins.token)))) {
         core.change_replication(pins.bucket, ReplicationChange::Unpin { token: pins.token, keep: None }).await?;
     }
-    // An operator who has paused a replica may be looking for a good point.
-    for replica in replicas.iter().filter(|replica| replica.is_promoted || !replica.config.is_paused) {
+    for replica in replicas.iter().filter(|replica| lets_points_expire(replica)) {
         let Some(bucket) = core.view_applied(|kv| holdfast_meta_core::read::bucket_by_id(kv, replica.bucket).map(Ok))? else { continue };
         for point in core.view_applied(|kv| replication::expired(kv, replica, now(core)).map(Ok))? {
+            // A round may have ended, or the operator may have stepped in, while the previous point was being deleted.
+            if !core.view_applied(|kv| replication::replica(kv, replica.bucket).map(Ok))?.as_ref().is_some_and(lets_points_expire) {
+                break;
+            }
             let is_mounted = !core.opens.holders(point.tag().inode(bucket.root)).is_empty();
             if !is_mounted && !core.is_in_use(&point)? {
                 core.delete_snapshot(&point).await?;

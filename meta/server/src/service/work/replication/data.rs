@@ -10,6 +10,8 @@ use holdfast_objstore_proto::meta::{CHUNK_BYTES, MappedExtent, MetaError, MetaRe
 use std::ops::Range;
 
 pub(super) const WHOLE_CHUNK: Range<u32> = 0..CHUNK_BYTES as u32;
+/// A target finds these words in the error of a source of any release.
+pub(super) const UNREADABLE: &str = "a file is unreadable";
 const READS_MAX: usize = 16;
 /// Compaction or packing can move the bytes between the lookup and the read.
 const ATTEMPTS: usize = 3;
@@ -60,10 +62,10 @@ async fn read_once(core: &Core, wanted: &[Ranges]) -> MetaResult<Vec<MetaResult<
     let mut results = gather(&slices, READS_MAX, |stripe, range| store.read(stripe, range)).await.into_iter();
     let mut take = |part: &MappedExtent| match &part.inline {
         _ if !part.stripe.is_bare() => {
-            results.next().expect("one result per slice").map_err(|why| MetaError::Invalid(format!("a file is unreadable: {why}")))
+            results.next().expect("one result per slice").map_err(|why| MetaError::Invalid(format!("{UNREADABLE}: {why}")))
         }
         Some(bytes) => Ok(vec![bytes.slice(part.stripe_offset as usize..(part.stripe_offset + part.len) as usize)]),
-        None => stopped("a file is unreadable: its inline data was lost"),
+        None => stopped(format!("{UNREADABLE}: its inline data was lost")),
     };
     let join = |parts: Vec<MetaResult<Vec<Bytes>>>| parts.into_iter().collect::<MetaResult<Vec<_>>>().map(|parts| parts.concat());
     Ok(maps.iter().map(|map| join(map.iter().map(&mut take).collect())).collect())

@@ -1,12 +1,13 @@
 //! The operator's commands for replicas.
 
 use super::super::super::core::Core;
+use super::super::retention::now;
 use super::turn::Turn;
 use super::wire::{Reply, Request, ask, malformed};
 use super::{Slot, Source, stopped};
 use crate::Service;
 use bytes::Bytes;
-use holdfast_meta_core::replication::{self, Goal, Pins, Point, Replica, Role, Round};
+use holdfast_meta_core::replication::{self, Goal, LockChange, Pins, Point, Replica, Role, Round};
 use holdfast_meta_core::{KvRead, StateError, read};
 use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_proto::BucketId;
@@ -25,6 +26,8 @@ pub struct ReplicaStatus {
     pub round: Option<Round>,
     /// The points that stay because a destructive round has followed them.
     pub held: Vec<Name>,
+    /// The bucket has everything that its source had at this time. Before the first round it is the time of the creation.
+    pub as_of: TimeNs,
     /// Why the last turn failed. The leader keeps trying.
     pub failure: Option<String>,
 }
@@ -117,20 +120,26 @@ impl Service {
     pub async fn change_replica(&self, bucket: &Name, change: impl FnOnce(Replica) -> ReplicationChange) -> MetaResult<ReplicaStatus> {
         let id = self.core.bucket(bucket)?.id;
         let changed = async {
-            self.core.change_replication(id, change(self.replica_status(bucket)?.replica)).await?;
+            let change = change(self.replica_status(bucket)?.replica);
+            if change == ReplicationChange::ReleaseHeld {
+                self.core.release_holds(id).await?;
+            }
+            self.core.change_replication(id, change).await?;
             Ok(ReplicaStatus { failure: None, ..self.replica_status(bucket)? })
         };
         self.core.between_turns(id, changed).await
     }
 
-    /// Returns the working tree to a complete point, and allows writes. It needs no source. After an error the bucket is still a replica.
+    /// Returns the working tree to a complete point, and allows writes. It needs no source. After an error the bucket is still a replica,
+    /// unless the error says otherwise.
     /// The source's settings take effect only with `settings`.
     pub async fn promote(&self, name: &Name, at: Option<&Name>, settings: Option<Rewrite<'_>>) -> MetaResult<Promotion> {
         let turn = Turn::new(self.core.clone(), self.core.bucket(name)?.id, 1);
         let promoted = self.core.between_turns(turn.bucket, promote(&turn, at, settings)).await;
         turn.close().await;
-        let (mut promotion, settings) = promoted?;
+        let Promoted { mut promotion, settings, needs_restore } = promoted?;
         self.core.work.lifecycle.changed.notify();
+        let restored = if needs_restore { self.restore_promoted(name, &mut promotion).await } else { Ok(()) };
         for (path, limits) in settings.unwrap_or_default().quotas {
             let why = match self.set_quota(name, path.clone(), limits.bytes.or(Some(0)), limits.files.or(Some(0))).await {
                 Ok(true) => continue,
@@ -140,7 +149,23 @@ impl Service {
             promotion.warnings.push(format!("the quota of /{} was not set: {why}", String::from_utf8_lossy(&path)));
         }
         promotion.warnings.extend(self.core.store_promotion().await);
-        Ok(promotion)
+        restored.map(|()| promotion)
+    }
+
+    /// Makes the versions of the promotion's point current, and keeps the newer ones.
+    async fn restore_promoted(&self, bucket: &Name, promotion: &mut Promotion) -> MetaResult<()> {
+        let point = String::from_utf8_lossy(&promotion.point).into_owned();
+        let restored = self.restore_snapshot(bucket, &promotion.point, &Name::new()).await;
+        let warnings = restored.and_then(|restore| restore.outcome.map(|_| restore.plan.warnings)).or_else(|error| {
+            let why = super::sentence(error);
+            stopped(format!("the bucket is promoted, but still has newer objects: {why}; run `holdfast snapshot restore` with {point}"))
+        })?;
+        promotion.warnings.extend(warnings);
+        promotion.warnings.push(format!(
+            "newer versions are locked, so they stay as noncurrent versions, and the objects of {point} have new version ids; \
+             that point is held until `holdfast replica release`"
+        ));
+        Ok(())
     }
 
     pub fn replica_status(&self, bucket: &Name) -> MetaResult<ReplicaStatus> {
@@ -158,7 +183,8 @@ impl Service {
     pub fn pinned_points(&self) -> MetaResult<Vec<(Name, u64, Point)>> {
         self.read(|kv| {
             let mut pinned = Vec::new();
-            for Pins { bucket, token, points } in replication::all_pins(kv, None)? {
+            let of_tokens = replication::all_pins(kv, None)?.into_iter().filter(|pins| replication::held_by(pins.token).is_none());
+            for Pins { bucket, token, points } in of_tokens {
                 for (_, number) in points {
                     let found = read::bucket_by_id(kv, bucket)?.zip(replication::point(kv, bucket, number)?);
                     pinned.extend(found.map(|(bucket, point)| (bucket.name, token, point)));
@@ -170,16 +196,30 @@ impl Service {
 
     fn describe_replica(&self, kv: &dyn KvRead, replica: Replica) -> Result<ReplicaStatus, StateError> {
         let (id, mut held) = (replica.bucket, Vec::new());
-        for number in &replica.held {
-            held.extend(replication::point(kv, id, *number)?.map(|point| point.snapshot.name));
+        for number in replication::held_points(kv, &replica)? {
+            held.extend(replication::point(kv, id, number)?.map(|point| point.snapshot.name));
         }
         let bucket = read::bucket_by_id(kv, id)?.map(|bucket| bucket.name).unwrap_or_default();
         let failure = self.core.work.replication.slots.lock().get(&id).and_then(|slot| slot.state.lock().failure.clone());
-        Ok(ReplicaStatus { bucket, replica, round: replication::round(kv, id)?, held, failure })
+        let as_of = as_of(kv, &replica)?;
+        Ok(ReplicaStatus { bucket, replica, round: replication::round(kv, id)?, held, as_of, failure })
     }
 }
 
-async fn promote(turn: &Turn, at: Option<&Name>, rewrite: Option<Rewrite<'_>>) -> MetaResult<(Promotion, Option<BucketSettings>)> {
+/// A demoted bucket that follows its source has nothing newer from there than their common point, which is its base.
+fn as_of(kv: &dyn KvRead, replica: &Replica) -> Result<TimeNs, StateError> {
+    let base = if replica.is_demoted { replication::point(kv, replica.bucket, replica.base)? } else { None };
+    Ok(base.map(|base| base.as_of).or(replica.synced.map(|synced| synced.at)).unwrap_or(replica.created))
+}
+
+struct Promoted {
+    promotion: Promotion,
+    settings: Option<BucketSettings>,
+    /// Locks have prevented the rollback, so the bucket is at its newest point.
+    needs_restore: bool,
+}
+
+async fn promote(turn: &Turn, at: Option<&Name>, rewrite: Option<Rewrite<'_>>) -> MetaResult<Promoted> {
     let core = &turn.core;
     // The interrupted turn may have left a command in the log. This one comes after it.
     turn.change(ReplicationChange::Configure(core.replica(turn.bucket)?.config)).await?;
@@ -197,7 +237,24 @@ async fn promote(turn: &Turn, at: Option<&Name>, rewrite: Option<Rewrite<'_>>) -
     {
         *policy = rewrite(policy, &settings.name).map_err(MetaError::Invalid)?;
     }
-    let to = point.snapshot.number;
+    let mut warnings = Vec::new();
+    if replica.unconfirmed.is_some()
+        && let Err(error) = turn.hold_before_damage(&replica).await
+    {
+        warnings.push(format!("the point before the last round is not held: {}", super::sentence(error)));
+    }
+    let as_of = match &replica.unconfirmed {
+        _ if point != shown => point.as_of,
+        Some(summary) => summary.asked.at,
+        None => core.view_applied(|kv| as_of(kv, &replica).map(Ok))?,
+    };
+    let time = core.view_applied(|kv| read::for_expiry(kv, now(core)).map(Ok))?;
+    let needs_restore = point != shown && turn.lock_change(&shown, &point, time).await? != LockChange::None;
+    if needs_restore {
+        // A restore does not bring back noncurrent versions.
+        turn.hold(point.snapshot.number).await?;
+    }
+    let to = if needs_restore { shown.snapshot.number } else { point.snapshot.number };
     if replica.base != to || turn.round()?.is_some_and(|round| matches!(round.goal, Goal::Pull { .. })) {
         turn.change(ReplicationChange::RollBack { to }).await?;
     }
@@ -205,11 +262,11 @@ async fn promote(turn: &Turn, at: Option<&Name>, rewrite: Option<Rewrite<'_>>) -
         turn.local_step(&round).await?;
     }
     turn.change(ReplicationChange::Promote { at: to, settings: settings.clone() }).await?;
-    let synced = replica.unconfirmed.map(|summary| summary.asked).or(replica.synced).filter(|_| point == shown);
-    let as_of = synced.map_or(point.as_of, |asked| asked.at);
-    let mut warnings = Vec::new();
+    if point.role == Role::Unsent {
+        warnings.push("this is the bucket's own state at its demotion; it has received nothing since".into());
+    }
     if replica.config.is_paused {
         warnings.push("the replica was paused, so its points stay until `holdfast snapshot delete` removes them".into());
     }
-    Ok((Promotion { point: point.snapshot.name, as_of, warnings }, settings))
+    Ok(Promoted { promotion: Promotion { point: point.snapshot.name, as_of, warnings }, settings, needs_restore })
 }

@@ -22,6 +22,7 @@ use tokio::task::JoinSet;
 
 /// Pages that wait behind the one that is being committed, for all replicas together. An interruption resends at most these and that one.
 const PAGES_AHEAD: usize = 5;
+pub(super) const NOT_STORED: &str = "the data cannot be stored";
 
 /// A task that fetches and stores the data of one page. Dropping the set ends it.
 type Fetching = JoinSet<MetaResult<ReceivedPage>>;
@@ -144,7 +145,7 @@ impl Fetch {
             return Err(MetaError::NoSpace);
         }
         let written = store.write(PackWrite { id, bucket, code: Some(code), data: vec![data], session, epoch, frees: false }).await;
-        Ok(ReceivedPage { stripe: Some(written.or_else(|why| stopped(format!("the data cannot be stored: {why}")))?), ..page })
+        Ok(ReceivedPage { stripe: Some(written.or_else(|why| stopped(format!("{NOT_STORED}: {why}")))?), ..page })
     }
 
     /// For a chunk that comes whole, the newest point may have the same data already. The second list has its inode there.

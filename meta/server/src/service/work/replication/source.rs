@@ -1,12 +1,13 @@
 //! Answers a target. Each call is bounded, and reads only the points that the caller's token has pinned.
 
 use super::super::super::core::Core;
+use super::super::retention::now;
 use super::data::{self, Ranges, WHOLE_CHUNK};
-use super::wire::{Begin, Points, Reply, Request, Wanted, digest};
-use super::{stopped, verify};
+use super::wire::{Begin, Points, Reply, Request, SiteRole, Standing, Wanted, digest};
+use super::{stopped, unreadable, verify};
 use crate::Service;
 use bytes::Bytes;
-use holdfast_meta_core::replication::{self, ChunkDifference, Comparison};
+use holdfast_meta_core::replication::{self, ChunkDifference, Comparison, Role};
 use holdfast_meta_core::snapshot::Snapshot;
 use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_base::units::BLOCK;
@@ -26,13 +27,22 @@ impl Service {
         let (core, mut data) = (&self.core, Vec::new());
         let reply = match Request::decode(request)? {
             Request::Describe => Reply::Described(bucket.shape),
-            Request::Begin(begin) => self.offer(token, bucket, begin).await?,
+            Request::Begin(begin) => {
+                // Read first, because a round that ends meanwhile makes the point younger.
+                let status = self.replica_status(&bucket.name).ok().filter(|status| !status.replica.is_promoted);
+                data.extend(status.map(|status| Bytes::copy_from_slice(&now(core).saturating_sub(status.as_of).to_le_bytes())));
+                self.offer(token, bucket, begin).await?
+            }
+            Request::Inspect(points) => Reply::Standing(self.standing(token, bucket.id, &points)?),
             Request::Changes(points, cursor) => match pinned(core, bucket.id, token, points)? {
                 Some(comparison) => Reply::Changes(core.view(|kv| comparison.page(kv, &cursor))?),
                 None => Reply::UnknownPoint,
             },
             Request::Read(points, wanted) => match pinned(core, bucket.id, token, points)? {
-                Some(comparison) => Reply::Read(read(core, &comparison, &wanted, &mut data).await?),
+                Some(comparison) => match read(core, &comparison, &wanted, &mut data).await {
+                    Err(MetaError::Stale) => return Ok(Reply::UnknownPoint.encode(&[])),
+                    patches => Reply::Read(patches?),
+                },
                 None => Reply::UnknownPoint,
             },
             Request::Release(point) => {
@@ -42,7 +52,11 @@ impl Service {
             Request::Survey { point, after, is_deep } => match pinned(core, bucket.id, token, Points { base: None, point })? {
                 Some(Comparison { point, .. }) => {
                     let items = verify::digests(core, &point, after.as_ref(), is_deep).await?.into_iter();
-                    Reply::Survey(items.map(|(position, digest)| Ok((position, digest?))).collect::<MetaResult<_>>()?)
+                    let named = items.map(|(position, digest)| match digest {
+                        Ok(digest) => Ok((position, digest)),
+                        Err(cause) => Err(unreadable::describe(Some(&position), cause)),
+                    });
+                    Reply::Survey(named.collect::<MetaResult<_>>()?)
                 }
                 None => Reply::UnknownPoint,
             },
@@ -73,6 +87,25 @@ impl Service {
         // Read after the point, so that they allow every version and lock in it.
         let settings = Some(self.portable_settings(bucket)?).filter(|settings| !are_known(settings));
         Ok(Reply::Offer(Box::new(Offer { point: point.id, base: base.map(|base| base.id), contents: point.contents, settings })))
+    }
+
+    fn standing(&self, token: u64, bucket: BucketId, points: &[PointId]) -> MetaResult<Standing> {
+        self.read(|kv| {
+            let shown = replication::shown(kv, bucket)?;
+            let common = replication::find_point(kv, bucket, token, &points[..points.len().min(BASES_MAX)])?;
+            let has_files = shown.as_ref().is_none_or(|shown| shown.role != Role::Empty);
+            Ok(Standing {
+                role: match replication::replica(kv, bucket)?.filter(|replica| !replica.is_promoted) {
+                    None => SiteRole::Primary,
+                    Some(replica) if replica.is_demoted => SiteRole::Demoted,
+                    Some(_) => SiteRole::Replica,
+                },
+                has_changed: common.as_ref().map_or(Ok(has_files), |common| replication::files_changed(kv, common, shown.as_ref()))?,
+                common: common.map(|common| common.id),
+                pinned: replication::pins(kv, bucket, token)?.points.iter().map(|(id, _)| *id).collect(),
+                contents: shown.map_or_else(|| replication::contents(kv, bucket), |shown| Ok(shown.contents))?,
+            })
+        })
     }
 
     /// A replica passes on the settings that it has received.
@@ -130,13 +163,18 @@ async fn read_group(
     }
     let (results, mut patches) = (data::read(core, &reads).await?, Vec::new());
     for ((wanted, difference), [added, moved, former]) in group.into_iter().zip(results.as_chunks().0.iter().cloned()) {
-        let added = added?;
+        let (added, moved) = match (added, moved) {
+            (Ok(added), Ok(moved)) => (added, moved),
+            (Err(cause), _) | (_, Err(cause)) => {
+                return Err(unreadable::explain(core, &comparison.point, wanted.ino, wanted.chunk, cause).await?);
+            }
+        };
         if difference.is_whole && wanted.digest.is_some_and(|known| known == digest(&difference.added, &added)) {
             patches.push(None);
             continue;
         }
         // An unreadable base only costs bytes.
-        let mut runs = changed_blocks(&difference.moved, &moved?.concat(), &former.unwrap_or_default().concat());
+        let mut runs = changed_blocks(&difference.moved, &moved.concat(), &former.unwrap_or_default().concat());
         let mut at = 0;
         for range in difference.added {
             let bytes = slice(&added, at, range.len());

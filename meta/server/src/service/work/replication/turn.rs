@@ -3,14 +3,18 @@
 use super::super::super::core::Core;
 use super::super::retention::now;
 use super::super::writer::Writer;
+use super::data::UNREADABLE;
+use super::pull::NOT_STORED;
+use super::roles::TOKEN_IN_USE;
 use super::source::BASES_MAX;
-use super::wire::{Begin, Points, Reply, Request, ask, digest, malformed};
+use super::wire::{Answer, Begin, Points, Reply, Request, SiteRole, ask, digest, inspect, malformed};
 use super::{Source, stopped, verify};
 use holdfast_meta_core::replication::{self, Comparison, Goal, Point, Replica, Role, Round, Stage};
-use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult};
-use holdfast_objstore_proto::replication::{Asked, Content, ReceivedPage, Record, ReplicationChange};
+use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult, TimeNs};
+use holdfast_objstore_proto::replication::{Asked, Content, PointId, ReceivedPage, Record, ReplicationChange};
+use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use holdfast_objstore_proto::{BucketId, SessionEpoch, SessionId, StripeId};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{MappedMutexGuard, Mutex, MutexGuard, OnceCell};
 use tokio::time::Instant;
@@ -19,6 +23,10 @@ use tokio::time::Instant;
 pub(super) const TURN: Duration = Duration::from_secs(60);
 const NO_COMMON_POINT: &str = "the source has no point in common with this replica: its bucket was recreated or restored, or the token \
                                was revoked; if the source is right, run `holdfast replica sync --resync`";
+const OLDER_PRIMARY: &str = "the source is an older primary, and lacks the writes since this bucket's promotion; promote this bucket \
+                             again and demote the source. If the source is right, run `holdfast replica sync --resync`";
+/// How long a round that has started again waits for the space of the abandoned one.
+const RECLAMATION: Duration = Duration::from_secs(15);
 
 pub(super) struct Turn {
     pub core: Arc<Core>,
@@ -28,18 +36,30 @@ pub(super) struct Turn {
     pub started: Instant,
     source: OnceCell<Arc<dyn Source>>,
     writer: Mutex<Option<Writer>>,
+    /// When the turn abandoned a round.
+    restarted: OnceLock<Instant>,
 }
 
 /// A paused replica still runs the rounds that an operator asks for.
 pub(super) fn needs_round(core: &Core, replica: &Replica) -> MetaResult<bool> {
-    let is_recent = replica.synced.is_some_and(|synced| (0..replica.config.every_ns).contains(&now(core).saturating_sub(synced.at)));
+    let asked = *core.work.replication.slot(replica.bucket).asked.lock();
+    let last = replica.synced.map(|synced| asked.unwrap_or(synced.at));
+    let is_recent = last.is_some_and(|at| (0..replica.config.every_ns).contains(&now(core).saturating_sub(at)));
     let is_under_way = core.view_applied(|kv| replication::round(kv, replica.bucket).map(Ok))?.is_some();
     Ok(replica.has_request() || replica.unconfirmed.is_some() || !replica.config.is_paused && (is_under_way || !is_recent))
 }
 
 impl Turn {
     pub fn new(core: Arc<Core>, bucket: BucketId, concurrent: usize) -> Turn {
-        Turn { core, bucket, concurrent, started: Instant::now(), source: OnceCell::new(), writer: Mutex::default() }
+        Turn {
+            core,
+            bucket,
+            concurrent,
+            started: Instant::now(),
+            source: OnceCell::new(),
+            writer: Mutex::default(),
+            restarted: OnceLock::new(),
+        }
     }
 
     pub async fn run(&self) -> MetaResult<()> {
@@ -56,9 +76,14 @@ impl Turn {
 
     /// Reconciliation deletes the stripes that the session has written and not committed.
     pub async fn close(self) {
-        if let Some(writer) = self.writer.into_inner() {
+        let writer = self.writer.lock().await.take();
+        if let Some(writer) = writer {
             writer.close(&self.core).await;
         }
+        self.reclaim();
+    }
+
+    fn reclaim(&self) {
         self.core.work.orphans.look_at_all();
         self.core.work.stripes.notify();
     }
@@ -67,6 +92,8 @@ impl Turn {
     async fn step(&self) -> MetaResult<bool> {
         let (replica, shown) = (self.core.replica(self.bucket)?, self.shown()?);
         if let Some(summary) = &replica.unconfirmed {
+            self.hold_before_damage(&replica).await?;
+            self.renew_holds().await?;
             // The source keeps the old base until a recovered replica would have the new point.
             self.core.publish_recovery_root().await?;
             // The next round releases it too.
@@ -80,18 +107,77 @@ impl Turn {
             // Any other rollback of a bucket that was not demoted belongs to a promotion that has failed.
             (Goal::RollBack { .. }, _) if !replica.is_demoted => self.change(abandon).await?,
             _ if replica.needs_resync => self.change(abandon).await?,
-            (Goal::Pull { point, base, .. }, Stage::Records(cursor)) => {
-                match self.pull(&replica, round.number, Points { base, point }, cursor.clone()).await {
-                    Err(MetaError::Stale) => {
-                        self.change(abandon).await?;
-                        return stopped("the source has lost the point that was being copied, so the round starts again");
-                    }
-                    pulled => pulled?,
+            (Goal::Pull { point, base, .. }, stage) => {
+                let outcome = match stage {
+                    Stage::Records(cursor) => self.pull(&replica, round.number, Points { base, point }, cursor.clone()).await,
+                    _ => self.local_step(&round).await,
+                };
+                if let Err(error) = outcome {
+                    self.handle_failure(&replica, &shown, error).await?;
                 }
             }
             _ => self.local_step(&round).await?,
         }
         Ok(false)
+    }
+
+    /// Abandons a round whose point is the obstacle. Any other round keeps its pages, and fails with `error`.
+    async fn handle_failure(&self, replica: &Replica, shown: &Point, error: MetaError) -> MetaResult<()> {
+        let Some(round @ Round { goal: Goal::Pull { base, .. }, .. }) = self.round()? else { return Err(error) };
+        if error == MetaError::NoSpace && self.restarted.get().is_some_and(|at| at.elapsed() < RECLAMATION) {
+            self.reclaim();
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            return Ok(());
+        }
+        if error != MetaError::Stale && !self.may_new_point_help(replica, shown, &round, &error).await.unwrap_or(false) {
+            return Err(error);
+        }
+        if base.is_none() && shown.role != Role::Empty {
+            self.change(ReplicationChange::RequestRound { is_resync: true }).await?;
+        }
+        self.change(ReplicationChange::RollBack { to: shown.snapshot.number }).await?;
+        *self.core.work.replication.slot(self.bucket).asked.lock() = None;
+        match self.restarted.set(Instant::now()) {
+            Ok(()) => Ok(()),
+            Err(_) if error == MetaError::Stale => {
+                stopped("the source has lost the point that was being copied, so the round starts again")
+            }
+            Err(_) => Err(error),
+        }
+    }
+
+    /// A new point costs the round's progress. It is taken if the source has shrunk enough, or has changed and an operator has asked.
+    async fn may_new_point_help(&self, replica: &Replica, shown: &Point, round: &Round, error: &MetaError) -> MetaResult<bool> {
+        let Goal::Pull { point, contents, asked, .. } = round.goal else { return Ok(false) };
+        let lacks_space = match error {
+            MetaError::NoSpace | MetaError::QuotaExceeded => true,
+            MetaError::Invalid(why) if why.starts_with(NOT_STORED) => true,
+            MetaError::Invalid(why) if why.contains(UNREADABLE) => false,
+            _ => return Ok(false),
+        };
+        let is_requested = replica.has_request() && replica.requests > asked.request;
+        let Some(source) = inspect(&*self.source().await?, vec![point]).await? else { return Ok(is_requested) };
+        let has_shrunk = contents.zip(source.contents).is_some_and(|(then, now)| {
+            let growth = now.bytes.saturating_sub(shown.contents.map_or(0, |contents| contents.bytes));
+            let may_fit = growth <= round.traffic.data_bytes + u64::from(STRIPE_BYTES_MAX);
+            may_fit && (now.bytes < then.bytes || (*error == MetaError::QuotaExceeded && now.files < then.files))
+        });
+        Ok(source.has_changed && (is_requested || (lacks_space && has_shrunk)))
+    }
+
+    /// The id for the source's next point. Until its first round begins, a replica marks the ids, and so recognises its own pins.
+    async fn next_point(&self, replica: &Replica, shown: &Point) -> MetaResult<PointId> {
+        let random = self.core.work.replication.sources()?.new_point();
+        if shown.role != Role::Empty || replica.rounds > 0 {
+            return Ok(random);
+        }
+        let mark = shown.id.0;
+        // A source that is a replica pins points with other ids.
+        let source = inspect(&*self.source().await?, Vec::new()).await?.filter(|source| source.role == SiteRole::Primary);
+        if source.is_some_and(|source| !source.pinned.is_empty() && source.pinned.iter().all(|pinned| pinned.1 != mark)) {
+            return stopped(TOKEN_IN_USE);
+        }
+        Ok(PointId(random.0, mark))
     }
 
     async fn begin(&self, replica: &Replica, shown: &Point) -> MetaResult<bool> {
@@ -105,7 +191,7 @@ impl Turn {
         };
         let settings = core.view_applied(|kv| replication::received_settings(kv, &shown.snapshot))?;
         let begin = Begin {
-            point: core.work.replication.sources()?.new_point(),
+            point: self.next_point(replica, shown).await?,
             bases: bases.iter().map(|base| base.id).collect(),
             settings: (!replica.is_demoted && !bases.is_empty()).then(|| digest(&settings, &[])),
             needs_primary: replica.is_demoted,
@@ -113,10 +199,12 @@ impl Turn {
         let source = self.source().await?;
         // A replaced leader must not move the pins of its successor.
         core.may_read()?;
-        let asked = Asked { at: now(core), request: replica.requests };
-        let offer = match ask(&*source, &Request::Begin(begin)).await.map(|answer| answer.reply) {
-            Ok(Reply::Offer(offer)) => *offer,
-            Ok(Reply::NotPrimary) => return stopped("the source is a replica too; promote one of the two"),
+        let started = now(core);
+        let (offer, age) = match ask(&*source, &Request::Begin(begin)).await {
+            Ok(Answer { reply: Reply::Offer(offer), data, .. }) => {
+                (*offer, data.first_chunk().map_or(0, |age| TimeNs::from_le_bytes(*age)))
+            }
+            Ok(Answer { reply: Reply::NotPrimary, .. }) => return stopped("the source is a replica too; promote one of the two"),
             Ok(_) => return malformed(),
             Err(MetaError::Stale) => return stopped(NO_COMMON_POINT),
             Err(error) => return Err(error),
@@ -125,11 +213,22 @@ impl Turn {
         if base.map(|base| base.id) != offer.base {
             return malformed();
         }
-        match base.map(|base| base.snapshot.number) {
-            Some(to) if to != replica.base => self.change(ReplicationChange::RollBack { to }).await.map(|()| false),
-            Some(_) if offer.point == shown.id => self.change(ReplicationChange::Confirm(asked)).await.map(|()| true),
-            _ => self.change(ReplicationChange::Begin { offer, asked }).await.map(|()| false),
+        if let Some(base) = base.filter(|base| replica.is_demoted && base.id != shown.id) {
+            if core.is_later_primary(base)? {
+                return stopped(OLDER_PRIMARY);
+            }
+            // The end of a failback drops every pin that covers its base.
+            self.renew_holds().await?;
         }
+        let asked = Asked { at: started - age.min(started).max(0), request: replica.requests };
+        let is_current = base.is_some() && offer.point == shown.id;
+        match base.map(|base| base.snapshot.number) {
+            Some(to) if to != replica.base => return self.change(ReplicationChange::RollBack { to }).await.map(|()| false),
+            _ if is_current => self.change(ReplicationChange::Confirm(asked)).await?,
+            _ => self.change(ReplicationChange::Begin { offer, asked }).await?,
+        }
+        *core.work.replication.slot(bucket).asked.lock() = Some(started);
+        Ok(is_current)
     }
 
     /// A step that needs no source. A rollback shares the data of its point, so it works in a full cluster.

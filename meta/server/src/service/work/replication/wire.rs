@@ -4,13 +4,16 @@
 //! request   postcard Request
 //! reply     postcard Reply · file data · CRC-32C of all that, u32 little-endian
 //! ```
+//!
+//! In place of file data, the `Offer` of a source that is a replica has the age of its point: nanoseconds, i64 little-endian.
+//! Release 0.4.0 ignores those bytes.
 
 use super::{Source, stopped};
 use bytes::Bytes;
 use holdfast_meta_core::replication::Page;
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_proto::meta::{MetaError, MetaResult, Shape};
+use holdfast_objstore_proto::meta::{Amount, MetaError, MetaResult, Shape};
 use holdfast_objstore_proto::replication::{Offer, Patch, PointId, Position};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -20,6 +23,8 @@ use std::time::Duration;
 const REPLY_BYTES_MAX: usize = 8 << 20;
 /// A source may wait for a dead mount, and a slow link needs minutes for the pages in flight.
 const CALL_TIMEOUT: Duration = Duration::from_secs(900);
+/// Every release refuses a request that it does not know with these words.
+const UNKNOWN_REQUEST: &str = "the request is malformed, or comes from a newer release";
 
 /// SHA-256.
 pub type Digest = [u8; 32];
@@ -37,6 +42,8 @@ pub enum Request {
         after: Option<Position>,
         is_deep: bool,
     },
+    /// Changes nothing. It names points of the target, newest first. Release 0.4.0 does not know it.
+    Inspect(Vec<PointId>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,6 +84,29 @@ pub enum Reply {
     /// The source has none of the bases, or the token has not pinned the points.
     UnknownPoint,
     NotPrimary,
+    Standing(Standing),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SiteRole {
+    Primary,
+    /// It shows its own state at the demotion.
+    Demoted,
+    Replica,
+}
+
+/// How the source relates to the target.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Standing {
+    pub role: SiteRole,
+    /// The first of the named points that the source has.
+    pub common: Option<PointId>,
+    /// Whether its files may differ from that point. Without one, it is false only for a replica before its first round.
+    pub has_changed: bool,
+    /// The points that the caller's token has pinned.
+    pub pinned: Vec<PointId>,
+    /// The totals that a new point would have.
+    pub contents: Option<Amount>,
 }
 
 pub fn encode(message: &impl Serialize) -> Vec<u8> {
@@ -89,7 +119,7 @@ pub(super) fn digest(description: &impl Serialize, data: &[Bytes]) -> Digest {
 
 impl Request {
     pub fn decode(bytes: &[u8]) -> MetaResult<Request> {
-        postcard::from_bytes(bytes).or_else(|_| stopped("the request is malformed, or comes from a newer release"))
+        postcard::from_bytes(bytes).or_else(|_| stopped(UNKNOWN_REQUEST))
     }
 }
 
@@ -130,5 +160,15 @@ pub(super) async fn ask(source: &dyn Source, request: &Request) -> MetaResult<An
     match Reply::decode(&bytes)? {
         (Reply::UnknownPoint, _) => Err(MetaError::Stale),
         (reply, data) => Ok(Answer { reply, data, wire_bytes: (sent + bytes.len()) as u64 }),
+    }
+}
+
+/// `None` if the source's release does not know the request.
+pub(super) async fn inspect(source: &dyn Source, points: Vec<PointId>) -> MetaResult<Option<Standing>> {
+    match ask(source, &Request::Inspect(points)).await.map(|answer| answer.reply) {
+        Ok(Reply::Standing(standing)) => Ok(Some(standing)),
+        Ok(_) => malformed(),
+        Err(MetaError::Invalid(why)) if why.contains(UNKNOWN_REQUEST) => Ok(None),
+        Err(error) => Err(error),
     }
 }
