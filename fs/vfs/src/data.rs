@@ -2,6 +2,7 @@
 //!
 //! [`MountData`] and [`FileData`] are private to this folder. Other folders use their methods.
 
+mod announce;
 mod attrs;
 mod authors;
 pub(crate) mod batch;
@@ -11,6 +12,7 @@ mod close;
 mod directory_losses;
 pub(crate) mod errors;
 mod extent;
+mod foreign_losses;
 mod forgotten;
 mod fragments;
 mod fsync;
@@ -20,6 +22,7 @@ mod gather;
 mod inline;
 mod map;
 mod neighbours;
+mod order;
 mod outage;
 mod pages;
 mod pending;
@@ -86,6 +89,9 @@ pub(crate) struct MountData {
     losses: Losses,
     authors: authors::Authors,
     directory_losses: Mutex<directory_losses::DirectoryLosses>,
+    foreign_losses: foreign_losses::ForeignLosses,
+    /// Counts the lists of the files being written.
+    lists: std::sync::atomic::AtomicU64,
     lingering: Semaphore,
     /// The progress at which `sync_all` gave up. Later steps of the stop do not wait for the same outage again.
     gave_up_at: Mutex<Option<u64>>,
@@ -111,6 +117,8 @@ impl MountData {
             authors: Default::default(),
             directory_losses: Mutex::default(),
             losses: Losses::new(group.metrics.vfs_write_errors.clone(), config.ledger.clone()),
+            foreign_losses: Default::default(),
+            lists: Default::default(),
             lingering: Semaphore::new(forgotten::LINGERING_MAX),
             gave_up_at: Mutex::default(),
         }
@@ -190,6 +198,10 @@ pub(crate) struct FileData {
     last_number: u64,
     /// The bytes that a peek is committing. A change of them ends the watch.
     watched: Option<Range<u64>>,
+    /// The kernel has written a mapping's pages back under the current delegation.
+    has_mapped_stores: bool,
+    /// While `MountData::lists` has this value, the leader counts the file as being written.
+    announced_in: u64,
     /// Reads being served.
     reading: u32,
 }
@@ -261,6 +273,7 @@ impl FileData {
         self.map.forget();
         (self.attr_published, self.resized_to, self.clear_suid) = (self.attr_changes, 0, false);
         (self.truncating, self.unpublished_since, self.last_number) = (None, None, 0);
+        self.has_mapped_stores = false;
         self.unpublished.clear()
     }
 }

@@ -20,6 +20,8 @@ pub struct Handle {
     lost: AtomicBool,
     /// It held a lock when the session was evicted.
     lost_lock: AtomicBool,
+    /// It has lost its lock because another mount has lost writes. Its mapping still works.
+    is_detached: AtomicBool,
     /// The kernel keeps pages of it.
     cached: AtomicBool,
     /// read(2) and write(2) go through those pages.
@@ -66,6 +68,7 @@ impl Handle {
             behind: Mutex::default(),
             lost: AtomicBool::new(false),
             lost_lock: AtomicBool::new(false),
+            is_detached: AtomicBool::new(false),
             cached: AtomicBool::new(false),
             paged: AtomicBool::new(false),
             in_doubt: AtomicBool::new(false),
@@ -197,6 +200,21 @@ impl Handle {
 
     pub fn lose_lock(&self) {
         self.mark(&self.lost_lock, LOST_LOCK);
+    }
+
+    pub fn detach(&self) {
+        self.is_detached.store(true, Ordering::Release);
+        self.lose_lock();
+    }
+
+    pub fn is_detached(&self) -> bool {
+        self.is_detached.load(Ordering::Acquire)
+    }
+
+    /// [`Self::check`], if the file's last error stands for writes of another mount.
+    pub fn check_foreign_loss(&self) -> Result<()> {
+        let is_foreign = self.inode.state.lock().errors.is_foreign();
+        if is_foreign { self.check() } else { Ok(()) }
     }
 
     pub fn check_lock(&self) -> Result<()> {

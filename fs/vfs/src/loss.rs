@@ -107,7 +107,7 @@ impl Vfs {
         let s = self.current_session();
         if self.is_stopped() && !was_stopped && !s.is_over() {
             self.evicted(s.generation);
-            self.runtime.spawn(async move { s.meta.close_session().await });
+            self.runtime.spawn(async move { s.meta.abandon_session().await });
         }
     }
 
@@ -119,7 +119,7 @@ impl Vfs {
         let changed = self.inodes.iter().filter(|inode| {
             let st = inode.state.lock();
             // A write-back may have met the end of the session first.
-            !st.is_clean() || st.errors.is_unseen()
+            !st.is_clean() || st.errors.is_unseen() && !st.errors.is_foreign()
         });
         let changed = Vec::from_iter(changed.map(|inode| inode.ino));
         self.stop_if_lost(Cause::Eviction, &changed, &Vec::from_iter(evicted.held_locks().iter().map(|lock| lock.owner.ino)));

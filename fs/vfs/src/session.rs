@@ -4,6 +4,8 @@
 //! What it leaves out: what an eviction does to inodes and handles (evict).
 
 pub(crate) mod acquire;
+mod detach;
+mod events;
 pub(crate) mod evict;
 mod glimpse;
 mod lapse;
@@ -17,22 +19,22 @@ pub(crate) mod recall;
 mod series;
 pub(crate) mod share;
 
+pub(crate) use events::Events;
+
 use crate::error;
 use crate::ledger::Note;
 use crate::namespace::queue::Queue;
 use crate::types::{Error, Result};
 use crate::vfs::Vfs;
 use holdfast_meta_client::MetaService;
-use holdfast_meta_client::Wanted;
 use holdfast_meta_client::ids::IdPool;
-use holdfast_meta_client::{Glimpsed, Meta, MetaError, Recall, SessionEvents, Traffic};
-use holdfast_objstore_base::BoxFuture;
+use holdfast_meta_client::{Meta, MetaError};
 use holdfast_objstore_proto::meta::{Attr, Command, Reply};
-use holdfast_objstore_proto::{InodeId, SessionEpoch, SessionId};
+use holdfast_objstore_proto::{SessionEpoch, SessionId};
 use parking_lot::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -123,67 +125,6 @@ impl Session {
         let is_first = !self.over.swap(true, Ordering::AcqRel);
         self.queue.close();
         is_first
-    }
-}
-
-/// Hands the service's calls to the mount. What arrives before the mount stands, or after it fell, concerns nothing that is held.
-#[derive(Default)]
-pub struct Events {
-    vfs: OnceLock<(Weak<Vfs>, u64)>,
-}
-
-impl Events {
-    pub fn attach(&self, vfs: Weak<Vfs>, generation: u64) {
-        let _ = self.vfs.set((vfs, generation));
-    }
-
-    fn vfs(&self) -> Option<(Arc<Vfs>, u64)> {
-        let (vfs, generation) = self.vfs.get()?;
-        Some((vfs.upgrade()?, *generation))
-    }
-}
-
-impl SessionEvents for Events {
-    fn recall(&self, recall: Recall) -> BoxFuture<'static, ()> {
-        match self.vfs() {
-            Some((vfs, generation)) => vfs.recall(generation, recall),
-            None => Box::pin(std::future::ready(())),
-        }
-    }
-
-    fn glimpse(&self, ino: InodeId, stamp: u64) -> BoxFuture<'static, Glimpsed> {
-        match self.vfs() {
-            Some((vfs, generation)) => Box::pin(vfs.glimpse(generation, ino, stamp)),
-            None => Box::pin(std::future::ready(Glimpsed::Returned)),
-        }
-    }
-
-    fn peek(&self, ino: InodeId, stamp: u64, wanted: Wanted) -> BoxFuture<'static, Glimpsed> {
-        match self.vfs() {
-            Some((vfs, generation)) => Box::pin(vfs.peek(generation, ino, stamp, wanted)),
-            None => Box::pin(std::future::ready(Glimpsed::Returned)),
-        }
-    }
-
-    fn evicted(&self) {
-        if let Some((vfs, generation)) = self.vfs() {
-            vfs.evicted(generation);
-        }
-    }
-
-    fn lease_lapsed(&self) {
-        if let Some((vfs, _)) = self.vfs() {
-            vfs.lease_lapsed();
-        }
-    }
-
-    fn traffic(&self) -> Traffic {
-        self.vfs().map(|(vfs, _)| vfs.traffic.get()).unwrap_or_default()
-    }
-
-    fn buffered_bytes(&self) -> u64 {
-        // Small files are stored as whole copies.
-        self.vfs().map_or(0, |(vfs, _)| vfs.dirty_bytes() * (u64::from(vfs.code().m) + 1))
     }
 }
 

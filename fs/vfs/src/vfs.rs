@@ -125,7 +125,10 @@ impl Vfs {
         group.join(&vfs);
         // The kernel never forgets the root.
         vfs.looked_up(vfs.root, Kind::Dir);
-        events.attach(Arc::downgrade(&vfs), 0);
+        if let Some(legacy) = &legacy {
+            vfs.own_session_ended(legacy.session);
+        }
+        events.attach(&vfs, &vfs.current_session());
         vfs.runtime.spawn(crate::data::sync::write_back_periodically(Arc::downgrade(&vfs)));
         Ok(vfs)
     }
@@ -148,8 +151,9 @@ impl Vfs {
         let synced = self.sync_all().await;
         self.delete_all_garbage().await;
         let session = self.current_session();
+        let has_lost_writes = self.has_unsynced();
         if session.end() {
-            session.meta.close_session().await;
+            if has_lost_writes { session.meta.abandon_session().await } else { session.meta.close_session().await }
         }
         synced
     }

@@ -4,10 +4,12 @@
 //! from every call, for ever.
 //! What it leaves out: POSIX (fs/vfs) and S3 (objstore/s3) rules about when to call what.
 
+mod appended;
 pub mod credit;
 mod delegation;
 pub mod ids;
 pub mod locks;
+pub mod losses;
 pub mod map_part;
 pub mod remote;
 mod seam;
@@ -15,6 +17,7 @@ pub mod takeover;
 pub mod timed;
 mod traffic;
 
+pub use appended::Appended;
 pub use credit::SpaceCredit;
 pub use delegation::{ByteRanges, CREATOR_STAMP, Claim, Claimed, Delegations, DirPage, DirQuery, Glimpsed, Wanted};
 pub use holdfast_meta_core::{limits, rules};

@@ -78,6 +78,9 @@ pub enum LockOutcome {
     Conflict,
     /// Other sessions may still reclaim locks, or the conflicting lock may be about to end. Try again after [`Locks::test`].
     Grace,
+    /// Applied, but a previous holder may have uncommitted changes. [`Locks::test`] of the same lock waits for them.
+    /// Only a client of protocol version 5 gets this outcome.
+    Handover,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -15,6 +15,7 @@
 //! newest recall the session has seen for that inode grants nothing.
 
 use crate::MapPart;
+use crate::losses::LostWrites;
 use crate::takeover::{Inherited, Takeover};
 use crate::{Claim, Claimed, Wanted};
 use crate::{Delegations, DirPage, DirQuery, Glimpsed, SpaceCredit};
@@ -115,6 +116,20 @@ pub trait SessionEvents: Send + Sync + 'static {
         }
         Box::pin(futures::FutureExt::map(self.recall(Recall { ino, stamp, name: None }), |()| Glimpsed::Returned))
     }
+    /// Another session has taken a lock that this one has released. Complete the future when all changes so far are committed.
+    fn commit_all(&self) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::ready(()))
+    }
+    /// Complete the future when the files' descriptors have the error. The ended session's locks and delegations stay until then.
+    fn writes_lost(&self, _loss: LostWrites) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::ready(()))
+    }
+    /// A descriptor on another mount has received the loss of each of these files.
+    fn losses_received(&self, _files: &[InodeId]) {}
+    /// The files that are open for writing or have uncommitted data. `None` if the client does not know.
+    fn files_being_written(&self) -> Option<Vec<InodeId>> {
+        None
+    }
     /// The session is over: drop dirty data, EIO once per handle, drop caches.
     fn evicted(&self);
     /// The lease ran out before it was renewed. Grants may not be used until it is renewed, but dirty data stays.
@@ -135,6 +150,17 @@ pub trait Meta: Send + Sync + 'static {
 
     /// Ends the session in order. Later calls answer `Evicted`.
     fn close_session(&self) -> BoxFuture<'_, ()>;
+
+    /// Ends a session that has dropped uncommitted writes. Other mounts learn of that as after an eviction.
+    fn abandon_session(&self) -> BoxFuture<'_, ()> {
+        self.close_session()
+    }
+    /// A descriptor has received the error of [`SessionEvents::writes_lost`], so other mounts need not keep it. Cheap.
+    fn loss_received(&self, _ino: InodeId) {}
+    /// Whether another remote mount of the bucket existed at the last heartbeat. Cheap.
+    fn has_peers(&self) -> bool {
+        false
+    }
 
     /// How much longer the session's grants are certain to hold. `None` for a session in the service's process, which has no lease.
     fn lease_left(&self) -> Option<Duration> {

@@ -29,6 +29,7 @@ pub struct Metrics {
     /// Writers asked for their changes without a recall.
     pub glimpses: Counter,
     pub claims: Counter,
+    pub handovers: Counter,
     /// Sessions ended against their will.
     pub evictions: Counter,
     /// Folds of the overlay into the durable state.
@@ -112,6 +113,7 @@ impl Metrics {
         r.register("recalls", "delegations recalled", self.recalls.clone());
         r.register("glimpses", "writers asked for their changes without a recall", self.glimpses.clone());
         r.register("claims", "ranges and names granted to mounts that write together", self.claims.clone());
+        r.register("lock_handovers", "mounts asked to commit because another has taken their lock", self.handovers.clone());
         r.register("evictions", "sessions evicted", self.evictions.clone());
         r.register("checkpoints", "checkpoints of the metadata database", self.checkpoints.clone());
         r.register("checkpoint_bytes", "bytes of changes in checkpoints", self.checkpoint_bytes.clone());

@@ -23,6 +23,8 @@ pub struct ErrorLog {
     unseen: bool,
     /// Whoever drained the mount has heard of it.
     drained: bool,
+    /// The last error stands for writes of another mount.
+    is_foreign: bool,
     reads: Reads,
     /// The boot time of the latest update that was lost, or else of the crash or eviction. 0 if there was none.
     pub(crate) lost_ns: u64,
@@ -37,8 +39,23 @@ impl ErrorLog {
         self.last = Some(error);
         self.unseen = true;
         self.drained = false;
+        self.is_foreign = false;
         self.exempt.clear();
         self.note.set(self.state());
+    }
+
+    /// Like [`Self::record`]. This mount has lost nothing, so a sync of the whole mount does not report it.
+    pub(crate) fn record_foreign(&mut self, error: Error, lost_ns: u64) {
+        let has_own_loss = self.is_pending() && !self.is_foreign;
+        self.record(error);
+        self.is_foreign = !has_own_loss;
+        self.drained = !has_own_loss;
+        self.lost_ns = self.lost_ns.max(lost_ns);
+        self.note.set(self.state());
+    }
+
+    pub(crate) fn is_foreign(&self) -> bool {
+        self.is_foreign
     }
 
     /// Call it before the first [`Self::record`].
@@ -154,6 +171,10 @@ impl Unheard {
 
     pub fn unreadable(&self) -> usize {
         self.files.values().filter(|errors| errors.reads == Reads::Refused).count()
+    }
+
+    pub fn contains(&self, ino: InodeId) -> bool {
+        self.files.contains_key(&ino)
     }
 
     /// The file is known again.

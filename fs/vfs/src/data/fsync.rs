@@ -14,7 +14,9 @@ impl Vfs {
         let synced = synced.and(self.flush_other_writers(&handle.inode).await);
         // A handle that has lost its lock fails anyway, so its error says nothing about the data.
         handle.check_lock()?;
-        synced.and(handle.inode.report_lost_updates(id)).and(handle.check_skipped())
+        // The other writer may have ended during the wait.
+        self.adopt_foreign_loss(&handle.inode);
+        synced.and(handle.check()).and(handle.inode.report_lost_updates(id)).and(handle.check_skipped())
     }
 
     /// [`Vfs::fsyncdir`] for a request of the kernel. It reports a loss to each program that may have made the changes.

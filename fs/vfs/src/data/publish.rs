@@ -210,6 +210,10 @@ impl Vfs {
         };
         let is_shortened = size < std::mem::replace(&mut snap.size, size);
         let is_share = inode.state.lock().lease.share().is_some();
+        if is_share {
+            // The queue cannot carry a share's data. If the session ends here, the command below fails.
+            let _ = self.telling(s, inode.ino, s.queue.drain()).await;
+        }
         for attempt in 0.. {
             let publish = snap.to_publish(inode.ino, stripes.clone());
             let command = if is_share { Command::Write(WriteMode::Claimed, publish) } else { Command::Publish(publish) };

@@ -88,7 +88,9 @@ impl Vfs {
     /// Like [`Vfs::read`], for a request that fills the kernel's page cache if `fills_cache`.
     pub async fn read_for(&self, a: ReadArgs, fills_cache: bool) -> Result<Vec<Bytes>> {
         self.metrics().vfs_ops.inc();
-        let handle = self.handle(a.handle)?;
+        // SQLite reads its mapped index before it asks for a lock. A failed fault would kill the program, which an error does not.
+        let faulting = if fills_cache { self.detached_handle(a.handle).filter(|handle| !handle.is_paged()) } else { None };
+        let handle = faulting.map_or_else(|| self.handle(a.handle), Ok)?;
         let fills_shared_cache = fills_cache && self.is_shared();
         if !handle.readable() {
             return Err(Error::BadHandle);
@@ -131,7 +133,9 @@ impl Vfs {
             };
             inode.check_readable(a.handle).await?;
             // An eviction during the read may have taken the lock that protected these bytes.
-            handle.check_lock()?;
+            if !(fills_cache && handle.is_detached() && !handle.is_paged()) {
+                handle.check_lock()?;
+            }
             self.count_read(&handle, data.iter().map(|d| d.len() as u64).sum());
             return Ok(data);
         }

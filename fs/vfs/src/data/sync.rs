@@ -17,7 +17,7 @@ const STALLED: Duration = Duration::from_secs(60);
 /// The interval at which a sync checks its progress.
 const STALL_CHECK: Duration = Duration::from_secs(1);
 /// Inodes written back at once by the clockwork and by `sync_all`.
-const SYNCS_AT_ONCE: usize = 16;
+pub(super) const SYNCS_AT_ONCE: usize = 16;
 
 /// Ends when the mount stops or is dropped.
 pub(crate) async fn write_back_periodically(vfs: Weak<Vfs>) {

@@ -41,6 +41,7 @@ impl Vfs {
         if lost {
             return Err(Error::Io);
         }
+        s.queue.drain().await?;
         let (len, is_one_command) = (data.len() as u64, s.meta.has_shares());
         let _order = if is_one_command { None } else { Some(inode.order.lock().await) };
         let publish = |number, at: u64| {

@@ -214,6 +214,7 @@ impl Vfs {
         if let Some(range) = write.range() {
             st.data.will_change(range);
         }
+        st.data.has_mapped_stores |= write.args.from_cache;
         if !write.may_use_share() {
             st.kernel.note_paged_write();
         }

@@ -552,8 +552,10 @@ impl Vfs {
         if std::mem::replace(&mut inode.state.lock().data.syncing, true) {
             return;
         }
-        if !self.publish_full_stripes(inode).await {
-            let _ = self.sync_inode(inode).await;
+        if !self.publish_full_stripes(inode).await
+            && let Ok(s) = self.session().await
+        {
+            let _ = self.sync_in_order(&s, inode).await;
         }
         let forgotten = {
             let mut st = inode.state.lock();

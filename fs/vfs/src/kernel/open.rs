@@ -41,11 +41,17 @@ impl Vfs {
         }
         let id = self.add_handle(Handle::new(inode.clone(), flags));
         let opened = async {
+            if writes {
+                self.adopt_foreign_loss(inode);
+                self.announce_writer(&s, inode).await?;
+            }
             if !self.defer_pin(inode) {
                 self.pin(&s, inode).await?;
             }
             if flags & libc::O_TRUNC != 0 {
                 self.truncate(inode, 0, kill_suidgid).await?;
+                // Nothing remains of the contents that may have had a hole.
+                let _ = self.handle(id)?.check_foreign_loss();
             }
             // Pages need a delegation, so a reader with pages would take the file from its writer again and again.
             let is_contended = inode.state.lock().session.is_contended();

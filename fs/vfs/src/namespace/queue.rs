@@ -210,7 +210,7 @@ async fn commit_until_empty(vfs: Weak<Vfs>, s: Arc<Session>) {
                 // The caches show changes that will never exist. Ending the session drops them and reports the loss.
                 tracing::warn!(%error, "queued changes could not be committed");
                 vfs.evicted(s.generation);
-                return s.meta.close_session().await;
+                return s.meta.abandon_session().await;
             }
         }
     }

@@ -8,7 +8,7 @@ use crate::session::Session;
 use crate::session::unexpected;
 use crate::types::{Caller, Error, RenameArgs, Result};
 use crate::vfs::Vfs;
-use holdfast_objstore_proto::meta::{Command, Owner, RenameMode, Reply};
+use holdfast_objstore_proto::meta::{Command, Kind, Owner, RenameMode, Reply};
 use std::sync::Arc;
 
 impl Vfs {
@@ -106,17 +106,24 @@ impl Vfs {
     }
 
     async fn settle_replacement(&self, s: &Session, from: &Inode, to: &Inode, a: &RenameArgs) -> Result<()> {
-        if !self.data.has_active_inodes() && self.dropped_writes() == 0 {
+        if !self.is_shared() && !self.data.has_active_inodes() && self.dropped_writes() == 0 {
             return Ok(());
         }
         let unpublished = |found: &Found<'_>| {
+            let may_have_other_writers = self.is_shared() && found.inode.kind == Kind::File;
+            let has_loss = self.has_foreign_loss(&found.inode);
             let st = found.inode.state.lock();
-            st.has_dirty_data() || st.errors.is_unseen()
+            has_loss || st.has_dirty_data() || st.errors.is_unseen() || may_have_other_writers && !st.lease.is_held()
         };
         let Some(moved) = self.find(s, from, &a.name).await?.0.filter(unpublished) else { return Ok(()) };
         match self.find(s, to, &a.new_name).await?.0 {
             Some(replaced) if replaced.inode.ino != moved.inode.ino => {
                 self.sync_inode(&moved.inode).await?;
+                self.flush_other_writers(&moved.inode).await?;
+                if self.has_foreign_loss(&moved.inode) {
+                    tracing::warn!(inode = %moved.inode.ino, "a file that may have lost writes replaces no other until it is synced");
+                    return Err(Error::Io);
+                }
                 // An eviction may have dropped the data after the file was closed. The old file must then stay.
                 let errors = &mut moved.inode.state.lock().errors;
                 let mut seen = errors.at_open();

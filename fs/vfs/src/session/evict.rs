@@ -28,6 +28,7 @@ impl Vfs {
             // The mount belongs to the next process.
             return;
         }
+        self.own_session_ended(old.id);
         self.stop_for_eviction(&old);
         self.lose_locks(&old);
         self.metrics().vfs_evictions.inc();
@@ -104,8 +105,9 @@ impl Vfs {
             match self.open_session(events.clone()).await {
                 Ok(meta) => {
                     self.sessions.refused.store(false, Ordering::Release);
-                    events.attach(self.me.clone(), generation);
-                    break Arc::new(Session::new(meta, generation));
+                    let session = Arc::new(Session::new(meta, generation));
+                    events.attach(&self, &session);
+                    break session;
                 }
                 Err(e) => {
                     tracing::warn!(error = %e, "cannot reconnect yet");

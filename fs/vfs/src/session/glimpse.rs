@@ -38,7 +38,7 @@ impl Vfs {
             // The service relies on one glimpse for all directories of this mount.
             Kind::Dir => s.queue.drain().await,
             _ if is_open => s.queue.commit_through(queued).await,
-            _ => self.sync_inode_in(s, inode).await,
+            _ => self.sync_for_successor(s, inode).await,
         };
         let mut st = inode.state.lock();
         inode.changed.notify_waiters();

@@ -42,6 +42,14 @@ pub struct LockArgs {
     pub wait: bool,
 }
 
+impl LockArgs {
+    fn lock_on(&self, ino: InodeId) -> Result<Lock> {
+        let id = if self.class == LockClass::Flock { self.handle.0 } else { self.owner };
+        let owner = LockOwner { ino, class: self.class, id };
+        Some(Lock { owner, start: self.start, end: self.end, mode: self.mode, pid: self.pid }).filter(Lock::is_valid).ok_or(Error::Invalid)
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LockReply {
     Done,
@@ -131,9 +139,7 @@ impl Vfs {
 
     fn lock_of(&self, a: &LockArgs) -> Result<Lock> {
         let handle = self.handle(a.handle).inspect_err(|_| self.sessions.lost_locks.noticed(a.handle))?;
-        let id = if a.class == LockClass::Flock { a.handle.0 } else { a.owner };
-        let owner = LockOwner { ino: handle.inode.ino, class: a.class, id };
-        Some(Lock { owner, start: a.start, end: a.end, mode: a.mode, pid: a.pid }).filter(Lock::is_valid).ok_or(Error::Invalid)
+        a.lock_on(handle.inode.ino)
     }
 
     /// A lock that conflicts with the request. Its pid is 0 if it belongs to another mount.
@@ -151,6 +157,11 @@ impl Vfs {
         let mut interrupt = pin!(interrupt);
         loop {
             let Some(s) = unless(interrupt.as_mut(), self.session()).await.transpose()? else { return Ok(LockReply::Interrupted) };
+            if a.mode == LockMode::Unlocked
+                && let Some(handle) = self.detached_handle(a.handle)
+            {
+                return self.unlock_detached(&s, a.lock_on(handle.inode.ino)?).await.map(|()| LockReply::Done);
+            }
             let reply = self.attempt_lock(&s, &a, self.lock_of(&a)?, interrupt.as_mut()).await;
             // After an eviction, a handle that held nothing goes on in the next session.
             if s.is_over() && reply != Ok(Some(LockReply::Interrupted)) {
@@ -189,7 +200,14 @@ impl Vfs {
             self.add_lock_user(lock.owner, a.handle);
             let raise = LockChange::Raise(self.bucket.id, lock);
             outcome = locks.change(raise).await.map_err(|e| self.meta_error(s, e))?;
+            if outcome == LockOutcome::Handover {
+                locks.test(LockTest { bucket: self.bucket.id, lock, wait: false }).await.map_err(|e| self.meta_error(s, e))?;
+                outcome = LockOutcome::Applied;
+            }
             if outcome == LockOutcome::Applied {
+                if let Err(error) = handle.check_granted(lock, is_first) {
+                    return self.unlock_detached(s, lock).await.and(Err(error));
+                }
                 self.note_lock(s, raise);
                 if is_first && handle.updates() {
                     // Without a lock, the program could not rely on the contents.
@@ -226,12 +244,21 @@ impl Vfs {
         unless(interrupt, free).await.unwrap_or(Ok(Some(LockReply::Interrupted))).map_err(|e| self.meta_error(s, e))
     }
 
-    async fn lower(&self, s: &Session, lock: Lock) -> Result<()> {
+    pub(super) async fn lower(&self, s: &Session, lock: Lock) -> Result<()> {
         let locks = service(s)?;
         if locks.table().lock().exceeds(s.id, lock) {
             self.change_noted(s, locks, LockChange::Lower(lock)).await.map_err(|e| self.meta_error(s, e))?;
         }
         Ok(())
+    }
+
+    /// The files on which an open handle has asked for a lock.
+    pub(crate) fn locked_files(&self) -> BTreeSet<InodeId> {
+        self.sessions.locks.users.lock().keys().map(|owner| owner.ino).collect()
+    }
+
+    pub(super) fn lock_users(&self) -> Vec<(LockOwner, HandleId)> {
+        self.sessions.locks.users.lock().iter().flat_map(|(owner, handles)| handles.keys().map(|id| (*owner, *id))).collect()
     }
 
     fn add_lock_user(&self, owner: LockOwner, handle: HandleId) {

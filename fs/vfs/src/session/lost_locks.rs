@@ -5,7 +5,7 @@
 //! trusted it would overwrite synced commits. Attached programs therefore lose their locks after a crash, as they do in an eviction.
 
 use crate::session::Session;
-use crate::types::HandleId;
+use crate::types::{Error, HandleId};
 use crate::vfs::Vfs;
 use holdfast_meta_client::locks::{Lock, LockClass, LockMode, LockOwner, OFFSET_MAX};
 use holdfast_objstore_proto::InodeId;
@@ -60,6 +60,23 @@ impl Vfs {
             handle.lose_lock();
             if attached.contains(owner) && writers.contains(owner) {
                 self.sessions.lost_locks.unaware.lock().insert(*id, owner.ino);
+            }
+        }
+        if self.is_shared() && !attached.is_disjoint(&writers) {
+            self.fail_next_updates();
+        }
+    }
+
+    /// A program has lost a lock in the middle of a change, and another mount may have that lock now. Its next write must fail.
+    /// That write goes to a file that it has not locked, such as SQLite's log, and a request does not name its lock owner.
+    fn fail_next_updates(&self) {
+        let updating = self.handles.iter().filter(|handle| handle.updates() && handle.check_lock().is_ok());
+        let files = BTreeMap::from_iter(updating.map(|handle| (handle.inode.ino, handle.inode.clone())));
+        for (ino, inode) in files {
+            let errors = &mut inode.state.lock().errors;
+            if !errors.is_unseen() {
+                errors.keep_in(&self.config.ledger, ino);
+                errors.record_foreign(Error::Io, self.clock.boot_ns());
             }
         }
     }

@@ -91,7 +91,7 @@ impl Vfs {
                 (size, bytes.clone(), st.has_unpublished(&bytes))
             };
             if is_dirty || *wanted == Wanted::AllData {
-                self.sync_inode_in(s, inode).await.ok()?;
+                self.sync_in_order(s, inode).await.ok()?;
             }
             let mut st = inode.state.lock();
             self.may_keep(s, &st, stamp).then_some(())?;

@@ -205,7 +205,7 @@ impl Vfs {
                 return;
             }
             // Errors are recorded for the handles; what could not be written is dropped, and then nothing is held.
-            let _ = self.sync_inode_in(yielding.session, inode).await;
+            let _ = self.sync_for_successor(yielding.session, inode).await;
             if gated {
                 if !yielding.shut(true) {
                     return;

@@ -11,7 +11,7 @@ use crate::namespace::quota::Scope;
 use crate::types::Result;
 use crate::vfs::Vfs;
 use bytes::Bytes;
-use holdfast_meta_client::{ByteRanges, Claim, Claimed, Use};
+use holdfast_meta_client::{ByteRanges, Claim, Claimed, MetaError, Use};
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Attr, InodeFlags, Kind};
 use std::collections::{BTreeSet, HashMap};
@@ -220,21 +220,27 @@ impl Vfs {
         }
     }
 
-    /// For fsync, which also covers what other mounts have written.
+    /// Commits what other mounts have written. They have nothing uncommitted while this mount holds a delegation.
     pub(crate) async fn flush_other_writers(&self, inode: &Inode) -> Result<()> {
-        if !self.is_shared() || !inode.state.lock().session.is_contended {
+        if !self.is_shared() {
             return Ok(());
         }
         let s = self.session().await?;
-        if !s.meta.has_shares() {
+        if inode.state.lock().lease.is_held() {
             return Ok(());
         }
-        if let Ok(flushed) = tokio::time::timeout(FLUSH_WAIT, s.meta.flush(inode.ino)).await {
+        if s.meta.has_shares()
+            && let Ok(flushed) = tokio::time::timeout(FLUSH_WAIT, s.meta.flush(inode.ino)).await
+        {
             return flushed.map_err(|e| self.meta_error(&s, e));
         }
         let granting = self.granting();
-        let (attr, grant) = s.meta.getattr(inode.ino).await.map_err(|e| self.meta_error(&s, e))?;
-        self.granted(&s, &granting, inode, &attr, grant, Use::Read);
+        match s.meta.getattr(inode.ino).await {
+            Ok((attr, grant)) => _ = self.granted(&s, &granting, inode, &attr, grant, Use::Read),
+            // A directory that has been removed has nothing to commit.
+            Err(MetaError::Stale) => {}
+            Err(error) => return Err(self.meta_error(&s, error)),
+        }
         Ok(())
     }
 }

@@ -1,6 +1,7 @@
 //! Remote mounts of a real metadata replica on the simulated network. Time is simulated.
 
 mod locks;
+mod losses;
 mod shares;
 
 use crate::rig::*;
@@ -155,6 +156,7 @@ async fn an_expired_mount_changes_nothing_reports_its_loss_once_and_goes_on() {
     a.put(f, 0, "stale data").await;
     c.net.isolate("a");
     let on_b = open(&b, "f").await;
+    assert_eq!(b.fsync(on_b.1, false).await, Err(Error::Io), "the next writer learns of the loss");
     b.put(on_b, 0, "new").await;
     let (late, ()) = join(a.write(a.args(f, 0, "late")), async { c.net.heal() }).await;
     assert_eq!((late, a.fsync(f.1, false).await, a.fsync(f.1, false).await), (Err(Error::Io), Err(Error::Io), Ok(())));

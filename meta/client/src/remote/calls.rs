@@ -25,7 +25,7 @@ pub(super) struct Remote(pub Arc<Session>);
 
 impl Drop for Remote {
     fn drop(&mut self) {
-        self.0.runtime.spawn(self.0.clone().close());
+        self.0.runtime.spawn(self.0.clone().close(false));
     }
 }
 
@@ -52,7 +52,20 @@ impl Meta for Remote {
     }
 
     fn close_session(&self) -> BoxFuture<'_, ()> {
-        Box::pin(Detach::new(&self.0.runtime, self.0.clone().close()))
+        Box::pin(Detach::new(&self.0.runtime, self.0.clone().close(false)))
+    }
+
+    fn abandon_session(&self) -> BoxFuture<'_, ()> {
+        Box::pin(Detach::new(&self.0.runtime, self.0.clone().close(true)))
+    }
+
+    fn loss_received(&self, ino: InodeId) {
+        self.0.state.lock().received_losses.push(ino);
+        self.0.beat.notify_one();
+    }
+
+    fn has_peers(&self) -> bool {
+        self.0.state.lock().has_peers
     }
 
     fn lookup(&self, dir: InodeId, name: Name) -> BoxFuture<'_, MetaResult<Looked>> {

@@ -5,18 +5,22 @@
 use super::discovery::Discovery;
 use super::route::Leader;
 use super::session::{Link, RESEND_PAUSE, Session, TIMEOUT_MIN};
-use super::wire::{Callback, LeaseRequest, Notice, POLL_WAIT, Recalls, Renewal, Tenure, Update};
-use crate::{Glimpsed, MetaError, MetaResult, Recall};
+use super::wire::{Callback, LeaseRequest, NO_INODE, Notice, POLL_WAIT, PeerNews, Recalls, Renewal, Tenure, Update, WriteUpdate};
+use crate::{Appended, Glimpsed, MetaError, MetaResult, Recall};
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use holdfast_objstore_proto::InodeId;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// The longest time between heartbeats. It bounds how late an idle session notices a new leader.
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// The other nodes are probed while a heartbeat is unanswered for longer than this.
 const SUSPECT_AFTER: Duration = Duration::from_millis(300);
+/// The shortest time between two lists of the files being written. Locks and notices can cause thousands of heartbeats a second.
+const FILES_INTERVAL_MIN: Duration = Duration::from_millis(500);
 
 impl Session {
     pub async fn run(self: Arc<Self>, discovery: Discovery, leader: Leader) {
@@ -78,13 +82,21 @@ impl Session {
     /// Returns the leader's successor.
     async fn send_updates(&self, discovery: &Discovery, leader: &Leader) -> MetaResult<Leader> {
         let mut number = 0;
+        let mut files_due = Instant::now();
         loop {
             number += 1;
             let buffered = self.events.buffered_bytes();
             let locks = self.lock_update(number);
+            let mut files = None;
+            if Instant::now() >= files_due {
+                files = self.events.files_being_written();
+                files_due = Instant::now() + FILES_INTERVAL_MIN;
+            }
             let update = {
                 let mut state = self.state.lock();
-                Update { number, notices: state.holdings.take_notices(), reserved_bytes: state.credit.own_bytes.max(buffered), locks }
+                let writes = Appended(WriteUpdate { files, received: std::mem::take(&mut state.received_losses) });
+                let reserved_bytes = state.credit.own_bytes.max(buffered);
+                Update { number, notices: state.holdings.take_notices(), reserved_bytes, locks, writes }
             };
             let successor = async {
                 tokio::time::sleep(SUSPECT_AFTER).await;
@@ -96,7 +108,7 @@ impl Session {
                 next = successor => return next,
             }
             if leader.is_relayed() {
-                *discovery.relayed_at.lock() = Some(tokio::time::Instant::now());
+                *discovery.relayed_at.lock() = Some(Instant::now());
             }
             let _ = tokio::time::timeout((self.lease() / 6).min(INTERVAL_MAX), self.beat.notified()).await;
         }
@@ -116,6 +128,7 @@ impl Session {
             let mut state = self.state.lock();
             (state.credit, state.limits) = (renewal.credit, renewal.limits);
         }
+        self.learn_about_peers(renewal.peers.0);
         // The leader counts from its receipt, which is later.
         self.lease_end_ns.tell(|end| *end = sent_ns + self.lease().as_nanos() as u64);
         self.confirm_locks(&renewal.locks);
@@ -123,6 +136,16 @@ impl Session {
             self.set_link(Link::Ready(leader.clone()));
         }
         Ok(())
+    }
+
+    fn learn_about_peers(&self, news: PeerNews) {
+        self.state.lock().has_peers = news.has_peers;
+        for loss in news.lost {
+            self.runtime.spawn(self.events.writes_lost(loss));
+        }
+        if !news.received.is_empty() {
+            self.events.losses_received(&news.received);
+        }
     }
 
     async fn receive_recalls(self: &Arc<Self>, leader: &Leader) -> Infallible {
@@ -145,6 +168,8 @@ impl Session {
                     Callback::Peek { ino, stamp, wanted } => {
                         self.answer_glimpse(leader.tenure, ino, stamp, self.events.peek(ino, stamp, wanted))
                     }
+                    Callback::CommitAll { ticket } => self.answer_ticket(leader.tenure, ticket, self.events.commit_all()),
+                    Callback::WritesLost { ticket, loss } => self.answer_ticket(leader.tenure, ticket, self.events.writes_lost(loss)),
                 }
             }
         }
@@ -159,6 +184,10 @@ impl Session {
                 session.notify(|holdings| holdings.end_recall(ino, stamp));
             });
         }
+    }
+
+    fn answer_ticket(self: &Arc<Self>, tenure: Tenure, ticket: u64, done: BoxFuture<'static, ()>) {
+        self.answer_glimpse(tenure, NO_INODE, ticket, done.map(|()| Glimpsed::Shared).boxed());
     }
 
     fn answer_glimpse(self: &Arc<Self>, tenure: Tenure, ino: InodeId, stamp: u64, answer: BoxFuture<'static, Glimpsed>) {

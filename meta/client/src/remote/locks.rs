@@ -46,7 +46,7 @@ impl Session {
         let mut unanswered = self.locks.unanswered.lock();
         for outcome in outcomes {
             let Some((change, answer)) = unanswered.pop_front() else { break };
-            if *outcome == LockOutcome::Applied {
+            if matches!(outcome, LockOutcome::Applied | LockOutcome::Handover) {
                 self.locks.table.lock().apply(self.opened.session, change);
             }
             let _ = answer.send(*outcome);

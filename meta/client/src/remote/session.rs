@@ -8,7 +8,7 @@ use super::wire::{Answer, Call, LeaseRequest, MetaReply, MetaRequest, Opened, Se
 use crate::locks::Locks;
 use crate::takeover::{Inherited, Takeover};
 use crate::timed::{Timed, is_failure};
-use crate::{CREATOR_STAMP, Grant, MetaError, MetaResult, SessionEvents, SpaceCredit, Use};
+use crate::{Appended, CREATOR_STAMP, Grant, MetaError, MetaResult, SessionEvents, SpaceCredit, Use};
 use bytes::Bytes;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::latency::Latencies;
@@ -48,6 +48,9 @@ pub(super) struct State {
     pub limits: WriteLimits,
     pub credit: SpaceCredit,
     pub throttled: BTreeSet<InodeId>,
+    pub has_peers: bool,
+    /// For the next update.
+    pub received_losses: Vec<InodeId>,
 }
 
 pub(super) struct Session {
@@ -277,7 +280,7 @@ impl Session {
         // The leader may not know the call. Without a close, the predecessor would block its files for a whole lease.
         let leader = self.leader().await?;
         let key = SessionKey { session: takeover.predecessor, ..self.key(&leader) };
-        let _ = leader.ask::<()>(&LeaseRequest::Close(key), TIMEOUT_MIN).await;
+        let _ = leader.ask::<()>(&LeaseRequest::Close(key, Appended(!takeover.lost.0.is_empty())), TIMEOUT_MIN).await;
         Err(MetaError::NeedsUpgrade)
     }
 
@@ -290,11 +293,12 @@ impl Session {
         self.set_link(Link::Ended);
     }
 
-    pub async fn close(self: Arc<Self>) {
+    pub async fn close(self: Arc<Self>, has_lost_writes: bool) {
         self.closing.store(true, Ordering::Release);
         let close = async {
             while let Ok(leader) = self.leader().await
-                && leader.ask::<()>(&LeaseRequest::Close(self.key(&leader)), TIMEOUT_MIN).await == Err(MetaError::NotLeader)
+                && leader.ask::<()>(&LeaseRequest::Close(self.key(&leader), Appended(has_lost_writes)), TIMEOUT_MIN).await
+                    == Err(MetaError::NotLeader)
             {
                 tokio::time::sleep(RESEND_PAUSE).await;
             }

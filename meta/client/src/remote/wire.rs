@@ -3,8 +3,9 @@
 //! Every reply is a `MetaResult`. `NotLeader` means "send it again, here or to the next leader", and says nothing about the outcome.
 
 use crate::locks::{Conflict, Lock, LockChange, LockOutcome, LockTest};
+use crate::losses::LostWrites;
 use crate::takeover::{Inherited, Takeover};
-use crate::{Claim, Claimed, Wanted};
+use crate::{Appended, Claim, Claimed, Wanted};
 use crate::{Delegations, DirPage, DirQuery, Glimpsed, Grant, Looked, MetaError, MetaResult, Recall, SpaceCredit, Traffic, Use};
 use bytes::Bytes;
 use holdfast_objstore_base::level::FormatLevel;
@@ -72,8 +73,8 @@ pub enum LeaseRequest {
     Update(SessionKey, Update),
     /// Replies [`Recalls`]: those with numbers above `after`.
     Poll { key: SessionKey, after: u64 },
-    /// Replies `()`.
-    Close(SessionKey),
+    /// Replies `()`. The flag says that the session has dropped uncommitted writes.
+    Close(SessionKey, Appended<bool>),
     /// From format level 3 on. Replies `()`, and does not renew the lease.
     Report(SessionKey, Report),
 }
@@ -97,6 +98,21 @@ pub enum Callback {
     Recall(Recall),
     Glimpse { ino: InodeId, stamp: u64 },
     Peek { ino: InodeId, stamp: u64, wanted: Wanted },
+    CommitAll { ticket: u64 },
+    WritesLost { ticket: u64, loss: LostWrites },
+}
+
+/// A callback that concerns no delegation is answered like a glimpse of this inode, with its ticket as the stamp.
+pub const NO_INODE: InodeId = InodeId(0);
+
+impl Callback {
+    /// The ticket of a callback that needs protocol version 5.
+    pub fn ticket(&self) -> Option<u64> {
+        match self {
+            Self::CommitAll { ticket } | Self::WritesLost { ticket, .. } => Some(*ticket),
+            Self::Recall(_) | Self::Glimpse { .. } | Self::Peek { .. } => None,
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -124,6 +140,15 @@ pub struct Update {
     /// Device bytes that the session may need now: its credit, or its buffered data if that is more.
     pub reserved_bytes: u64,
     pub locks: LockUpdate,
+    pub writes: Appended<WriteUpdate>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct WriteUpdate {
+    /// See [`SessionEvents::files_being_written`](crate::SessionEvents::files_being_written). It is sent about once a second.
+    pub files: Option<Vec<InodeId>>,
+    /// The files whose loss a descriptor has received since the last update.
+    pub received: Vec<InodeId>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -161,6 +186,17 @@ pub struct Renewal {
     pub limits: WriteLimits,
     /// One outcome for each lock change of the update.
     pub locks: Vec<LockOutcome>,
+    pub peers: Appended<PeerNews>,
+}
+
+/// What a mount learns about the other mounts of its bucket.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct PeerNews {
+    pub has_peers: bool,
+    /// In the first renewal of a new session: the losses that no descriptor has received.
+    pub lost: Vec<LostWrites>,
+    /// The files whose loss a descriptor has received since the last renewal.
+    pub received: Vec<InodeId>,
 }
 
 /// The leader's back-pressure. It travels on every successful reply.

@@ -4,9 +4,9 @@ use bytes::Bytes;
 use holdfast_meta_client::locks::{Lock, LockChange, LockClass, LockMode, LockOwner};
 use holdfast_meta_client::remote::wire::{
     Answer, Caching, Call, Callback, ExtentPage, LeaseRequest, LockUpdate, MetaReply, MetaRequest, Notice, Opened, Recalls, Relayed,
-    Renewal, Report, Sequence, SessionKey, SessionService, Update, WriteLimits,
+    Renewal, Report, Sequence, SessionKey, SessionService, Update, WriteLimits, WriteUpdate,
 };
-use holdfast_meta_client::{MetaResult, Recall, Use};
+use holdfast_meta_client::{Appended, MetaResult, Recall, Use};
 use holdfast_objstore_proto::cluster::TokenId;
 use holdfast_objstore_proto::meta::{Command, MappedExtent};
 use holdfast_objstore_proto::{InodeId, StripeId, StripeMeta};
@@ -33,11 +33,12 @@ pub fn requests() -> Vec<Vec<u8>> {
     let notices = vec![Notice::Reclaim { ino: INO, stamp: 4, using: Use::Write }, Notice::Open(INO), Notice::Reclaimed { stamp_max: 4 }];
     let lock = Lock::whole_file(LockOwner { ino: INO, class: LockClass::Record, id: 3 }, LockMode::Shared);
     let locks = LockUpdate { reclaimed: vec![lock], changes: vec![LockChange::Lower(lock), LockChange::Closing(lock.owner)] };
+    let writes = Appended(WriteUpdate { files: Some(vec![INO]), received: vec![INO] });
     let call = Arc::new(Call::Submit(Box::new(Command::Unlink { dir: INO, name: "file".into() })));
     let relayed = Relayed { service: SessionService::Meta, timeout_ms: 2000, origin: Some(Peer::Client(TokenId(1))) };
     vec![
         encode(&LeaseRequest::Open { client: "mount".into(), nonce: 7, caching: Caching::Bucket("home".into()) }),
-        encode(&LeaseRequest::Update(key, Update { number: 1, notices, reserved_bytes: 1 << 20, locks })),
+        encode(&LeaseRequest::Update(key, Update { number: 1, notices, reserved_bytes: 1 << 20, locks, writes })),
         encode(&LeaseRequest::Report(key, Report { host: "laptop".into(), rate: Default::default() })),
         encode(&MetaRequest { key, wait_ms: 1000, sequence: Some(Sequence { seq: 3, acked: 1, after: 2 }), call }),
         encode(&relayed),

@@ -3,7 +3,9 @@
 use super::diff::PagedDiff;
 use super::grace::Grace;
 use super::grants::Grants;
+use super::handover::Handovers;
 use super::locks::FileLocks;
+use super::losses::Losses;
 use super::opens::Opens;
 use super::remote::Credits;
 use super::session::Session;
@@ -40,6 +42,8 @@ pub(crate) struct Core {
     pub grants: Grants,
     pub opens: Opens,
     pub locks: FileLocks,
+    pub handovers: Handovers,
+    pub losses: Losses,
     pub sessions: Mutex<BTreeMap<SessionId, Arc<Session>>>,
     pub work: Work,
     pub snapshots: Arc<Known>,
@@ -122,6 +126,8 @@ impl Core {
             runtime: Handle::current(),
             opens: Opens::default(),
             locks: FileLocks::default(),
+            handovers: Handovers::default(),
+            losses: Losses::default(),
             sessions: Mutex::default(),
             work: Work::default(),
             snapshots: Arc::default(),

@@ -6,6 +6,7 @@
 
 use super::core::Core;
 use super::session::Session;
+use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_proto::meta::{Command, MetaError, Request};
 use std::sync::Arc;
@@ -19,10 +20,11 @@ impl Core {
         }
     }
 
-    pub(super) async fn evict(&self, session: &Arc<Session>) {
+    pub(super) async fn evict(self: &Arc<Self>, session: &Arc<Session>) {
         failpoint::reached("meta.evicted");
         tracing::warn!(session = %session.id, client = %session.client, "session evicted");
         self.metrics.evictions.inc();
+        session.writes.report(session.events.files_being_written());
         session.events.evicted();
         // A remote mount may use its grants until its lease ends. The wait precedes the commit, so that a new leader would repeat it.
         if let Some(lease) = session.lease.as_ref().filter(|_| session.caching) {
@@ -32,7 +34,22 @@ impl Core {
                 () = lease.expired() => {}
             }
         }
+        self.report_possible_loss(session).await;
         self.commit_end(session).await;
+    }
+
+    /// Ends a session that says it has dropped uncommitted writes. Cancel-safe.
+    pub(super) async fn abandon(self: &Arc<Self>, session: Arc<Session>) {
+        if !session.end() {
+            return;
+        }
+        let core = self.clone();
+        let end = async move {
+            session.writes.report(session.events.files_being_written());
+            core.report_possible_loss(&session).await;
+            core.commit_end(&session).await;
+        };
+        Detach::begin(&self.runtime, end).await;
     }
 
     async fn commit_end(&self, session: &Arc<Session>) {
@@ -64,6 +81,8 @@ impl Core {
         self.grants.lock().end_session(session.id);
         self.work.orphans.look_at(self.opens.end_session(session.id));
         self.locks.end_session(session.id);
+        self.handovers.end_session(session.id);
+        self.losses.remove_mount(session.id, session.cache_scope());
         // Its ranges are retired.
         self.work.ranges.notify();
         self.work.stripes.notify();

@@ -52,6 +52,14 @@ impl Meta for Local {
         self.core.unless_overdue(Detach::begin(&self.core.runtime, async move { core.close(&session).await }), || ())
     }
 
+    fn abandon_session(&self) -> BoxFuture<'_, ()> {
+        self.core.unless_overdue(self.core.abandon(self.session.clone()), || ())
+    }
+
+    fn loss_received(&self, ino: InodeId) {
+        self.core.losses_received(&self.session, &[ino]);
+    }
+
     fn take_over(&self, takeover: Takeover) -> BoxFuture<'_, MetaResult<Inherited>> {
         Box::pin(std::future::ready(self.core.take_over_locally(&self.session, &takeover)))
     }

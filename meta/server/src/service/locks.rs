@@ -1,5 +1,7 @@
 //! The leader's table of file locks. A waiter is told when to try again, so an interrupted wait leaves nothing to cancel.
 
+mod fence;
+
 use super::core::Core;
 use super::grace::Subject;
 use super::inspect::LockStatus;
@@ -8,9 +10,11 @@ use super::session::Session;
 use futures::FutureExt;
 use holdfast_meta_client::locks::{Conflict, Lock, LockChange, LockMode, LockOutcome, LockOwner, LockTable, LockTest, Locks, RANGES_MAX};
 use holdfast_meta_client::remote::wire::{BATCH_MAX, LockUpdate};
+use holdfast_meta_core::SERVICE_SESSION;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::meta::{MetaError, MetaResult};
-use holdfast_objstore_proto::{InodeId, SessionId};
+use holdfast_objstore_proto::{BucketId, InodeId, SessionId};
+use holdfast_objstore_rpc::{Caller, Protocol};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,6 +38,8 @@ pub(crate) struct FileLocks {
     waiters: Mutex<Waiters>,
     /// The end of [`CLOSE_WAIT`] for each owner that was closed lately. Locked after `table`.
     closing: Mutex<BTreeMap<(LockOwner, SessionId), Instant>>,
+    /// Locked after `table`.
+    fences: Mutex<BTreeMap<InodeId, fence::Fence>>,
 }
 
 /// A waiter that has not asked again for this long has given up.
@@ -158,6 +164,15 @@ impl FileLocks {
         table.raise(session.id, lock);
         Ok(LockOutcome::Applied)
     }
+
+    /// A fence shows as an exclusive lock of the service.
+    fn conflict(&self, session: &Session, lock: Lock) -> MetaResult<Option<Conflict>> {
+        let table = self.table_for(session, &lock)?;
+        if self.is_fenced(&table, session.id, lock) {
+            return Ok(Some((SERVICE_SESSION, Lock::whole_file(lock.owner, LockMode::Exclusive))));
+        }
+        Ok(table.conflicts(session.id, lock).next())
+    }
 }
 
 impl Core {
@@ -166,17 +181,31 @@ impl Core {
             LockChange::Raise(_, lock) if !self.permits_lock(session, &lock)? => Ok(LockOutcome::Conflict),
             LockChange::Raise(bucket, lock) => match self.pass_grace(None, Subject::Bucket(bucket)).now_or_never() {
                 // Deposing a leader also ends its grace period.
-                Some(Ok(())) if self.check_term().is_ok() => self.locks.raise(session, lock),
+                Some(Ok(())) if self.check_term().is_ok() => self.grant_lock(session, bucket, lock),
                 _ => Ok(LockOutcome::Grace),
             },
             LockChange::Lower(lock) => {
-                self.locks.table_for(session, &lock)?.apply(session.id, change);
+                let mut table = self.locks.table_for(session, &lock)?;
+                self.handovers.note_release(session, &table, lock);
+                table.apply(session.id, change);
+                drop(table);
                 self.locks.closing.lock().remove(&(lock.owner, session.id));
                 self.locks.lowered(&lock).notify_waiters();
                 Ok(LockOutcome::Applied)
             }
             LockChange::Closing(owner) => self.locks.note_close(session, owner).map(|()| LockOutcome::Applied),
         }
+    }
+
+    fn grant_lock(&self, session: &Session, bucket: BucketId, lock: Lock) -> MetaResult<LockOutcome> {
+        if self.locks.is_fenced(&*self.locks.table_for(session, &lock)?, session.id, lock) {
+            return Ok(LockOutcome::Grace);
+        }
+        let outcome = self.locks.raise(session, lock)?;
+        let is_handover = outcome == LockOutcome::Applied
+            && self.handovers.is_needed(session.id, bucket, lock)
+            && Caller::current().release.protocol() >= Protocol::V5;
+        Ok(if is_handover { LockOutcome::Handover } else { outcome })
     }
 
     fn reclaim_lock(self: &Arc<Self>, session: &Session, lock: Lock) -> bool {
@@ -200,11 +229,18 @@ impl Core {
         update.changes.iter().map(|change| self.change_lock(session, *change).ok()).collect()
     }
 
-    pub(super) async fn test_lock(&self, session: &Session, test: LockTest) -> MetaResult<Option<Conflict>> {
+    pub(super) async fn test_lock(self: &Arc<Self>, session: &Session, test: LockTest) -> MetaResult<Option<Conflict>> {
         let mut deadline = Instant::now() + WAIT;
         self.pass_grace(None, Subject::Bucket(test.bucket)).await?;
-        let closing_until = self.locks.closing_until(&*self.locks.table_for(session, &test.lock)?, session.id, test.lock);
-        let may_wait = test.wait || closing_until.is_some();
+        let (is_held, is_fenced, closing_until) = {
+            let table = self.locks.table_for(session, &test.lock)?;
+            let is_held = test.lock.mode != LockMode::Unlocked && table.covers(session.id, test.lock);
+            (is_held, self.locks.is_fenced(&table, session.id, test.lock), self.locks.closing_until(&table, session.id, test.lock))
+        };
+        if is_held {
+            self.await_handover(session, test.bucket, test.lock).await?;
+        }
+        let may_wait = test.wait || is_fenced || closing_until.is_some();
         if let Some(until) = closing_until.filter(|_| !test.wait) {
             deadline = until;
         }
@@ -214,7 +250,7 @@ impl Core {
                 self.may_read()?;
             }
             let lowered = self.locks.lowered(&test.lock).notified();
-            let conflict = self.locks.table_for(session, &test.lock)?.conflicts(session.id, test.lock).next();
+            let conflict = self.locks.conflict(session, test.lock)?;
             if test.wait {
                 self.locks.waiters.lock().note(session.id, test.lock, conflict.is_some());
             }

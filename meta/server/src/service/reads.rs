@@ -197,6 +197,9 @@ impl Core {
                     true => self.refuse_writer(&mut rows, session.id, &attr, now)?,
                     false => rows.ask(ino, asker, ask, now)?,
                 };
+                if using == Using::Write && attr.kind == Kind::File {
+                    session.writes.note([ino]);
+                }
                 Ok((attr, grant))
             }))
         })

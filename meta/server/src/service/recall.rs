@@ -9,7 +9,7 @@ use super::core::Core;
 use super::grants::Blocked;
 use super::session::Session;
 use futures::FutureExt;
-use holdfast_meta_client::remote::wire::Callback;
+use holdfast_meta_client::remote::wire::{Callback, NO_INODE};
 use holdfast_meta_client::{Glimpsed, Recall};
 use holdfast_meta_core::lease::Hold;
 use holdfast_objstore_base::BoxFuture;
@@ -69,6 +69,16 @@ impl Core {
         })
     }
 
+    /// Sends a callback that concerns no delegation. False if the session or this term has ended before the answer.
+    pub(super) async fn ask_mount(self: &Arc<Self>, session: Arc<Session>, callback: impl FnOnce(u64) -> Callback) -> bool {
+        let ticket = session.next_ticket();
+        tokio::select! {
+            biased;
+            () = session.ended() => false,
+            answer = self.ask_holder(session.clone(), NO_INODE, ticket, callback(ticket)) => answer.is_some(),
+        }
+    }
+
     /// Evicts a holder that does not answer. Its delegations end with its session.
     async fn ask_holder(self: &Arc<Self>, session: Arc<Session>, ino: InodeId, stamp: u64, callback: Callback) -> Option<Glimpsed> {
         let _timer = self.metrics.waits.start(crate::metrics::Wait::Recall);
@@ -77,6 +87,7 @@ impl Core {
             Callback::Recall(recall) => session.events.recall(recall).map(|()| Glimpsed::Returned).boxed(),
             Callback::Glimpse { .. } => session.events.glimpse(ino, stamp),
             Callback::Peek { wanted, .. } => session.events.peek(ino, stamp, wanted),
+            Callback::CommitAll { .. } | Callback::WritesLost { .. } => deliver(&session, stamp, callback),
         };
         let answer = tokio::select! {
             biased;
@@ -113,4 +124,13 @@ impl Core {
             deadline = moved.filter(|until| last.is_none_or(|last| wait < last) && *until > wait)?;
         }
     }
+}
+
+fn deliver(session: &Session, ticket: u64, callback: Callback) -> BoxFuture<'static, Glimpsed> {
+    let done = match (&session.lease, callback) {
+        (Some(lease), callback) => lease.recalls.push((NO_INODE, ticket), callback).map(drop).boxed(),
+        (None, Callback::WritesLost { loss, .. }) => session.events.writes_lost(loss),
+        (None, _) => session.events.commit_all(),
+    };
+    done.map(|()| Glimpsed::Shared).boxed()
 }

@@ -14,6 +14,7 @@ pub(super) use relay::Relay;
 use super::core::Core;
 use super::replica::Role;
 use bytes::Bytes;
+use holdfast_meta_client::Appended;
 use holdfast_meta_client::remote::wire::{LeaseRequest, MetaRequest, POLL_WAIT};
 use holdfast_meta_client::timed::{Timed, is_failure};
 use holdfast_objstore_base::BoxFuture;
@@ -82,9 +83,13 @@ async fn answer_lease(core: &Arc<Core>, peer: Peer, request: LeaseRequest) -> Me
             core.leased(peer, key)?.1.keep_report(report);
             success(())
         }
-        LeaseRequest::Close(key) => {
+        LeaseRequest::Close(key, Appended(has_lost_writes)) => {
             let (session, _) = core.leased(peer, key)?;
-            core.close(&session).await;
+            if has_lost_writes {
+                core.abandon(session).await;
+            } else {
+                core.close(&session).await;
+            }
             core.check_term().and_then(success)
         }
     }

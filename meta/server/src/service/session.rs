@@ -4,15 +4,17 @@
 //! [`WINDOW`] numbers lie between the oldest unanswered command and the newest.
 //! What it leaves out: grants (`grants`) and open files (`opens`).
 
+use super::losses::RecentWrites;
 use super::remote::Lease;
 use holdfast_meta_client::SessionEvents;
+use holdfast_objstore_proto::meta::CacheScope;
 use holdfast_objstore_proto::scope::Scope;
 use holdfast_objstore_proto::{InodeId, SessionEpoch, SessionId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 /// Commands of one session between its oldest unanswered and its newest; the state keeps replies for twice as many.
@@ -26,8 +28,11 @@ pub(crate) struct Session {
     pub events: Arc<dyn SessionEvents>,
     /// Present for a remote session.
     pub lease: Option<Arc<Lease>>,
+    pub writes: RecentWrites,
     /// Evicted or closed.
     over: AtomicBool,
+    ending: Notify,
+    tickets: AtomicU64,
     calls: AtomicU64,
     numbers: Mutex<Numbers>,
     /// Recalls under way, by inode and stamp.
@@ -63,7 +68,10 @@ impl Session {
             caching,
             events,
             lease: None,
+            writes: RecentWrites::default(),
             over: AtomicBool::new(false),
+            ending: Notify::new(),
+            tickets: AtomicU64::new(1),
             calls: AtomicU64::new(0),
             numbers: Mutex::default(),
             recalls: Mutex::default(),
@@ -81,7 +89,31 @@ impl Session {
 
     /// Ends it; whether this call did.
     pub(crate) fn end(&self) -> bool {
-        !self.over.swap(true, Ordering::AcqRel)
+        let is_first = !self.over.swap(true, Ordering::AcqRel);
+        self.ending.notify_waiters();
+        is_first
+    }
+
+    /// Completes when the session is over, which is before its end is committed.
+    pub(crate) async fn ended(&self) {
+        let ending = self.ending.notified();
+        if !self.is_over() {
+            ending.await;
+        }
+    }
+
+    /// The buckets in which it can cache and buffer.
+    pub(crate) fn cache_scope(&self) -> CacheScope {
+        match &self.lease {
+            Some(lease) => lease.cache_scope(),
+            None if self.caching => CacheScope::AllBuckets,
+            None => CacheScope::Nothing,
+        }
+    }
+
+    /// Numbers a callback that concerns no delegation.
+    pub(crate) fn next_ticket(&self) -> u64 {
+        self.tickets.fetch_add(1, Ordering::Relaxed)
     }
 
     pub(crate) fn recall_begins(&self, ino: InodeId, stamp: u64) {

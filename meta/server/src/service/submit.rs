@@ -159,6 +159,8 @@ impl Core {
             }
             None => session.next_number().await,
         };
+        let created = command.steps().iter().filter_map(|step| step.change.created());
+        session.writes.note(created.chain(command.publishes().map(|publish| publish.ino)));
         let is_bulk = is_bulk_write(&command);
         let claimed_names = command.steps().iter().filter(|step| matches!(step.change, Change::CreateClaimed { .. }));
         let shared_dirs = BTreeSet::from_iter(claimed_names.map(|step| step.change.subject()));

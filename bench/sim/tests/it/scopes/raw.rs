@@ -75,11 +75,11 @@ impl Raw {
     }
 
     pub async fn close(&self) {
-        self.lease(LeaseRequest::Close(self.key.get())).await;
+        self.lease(LeaseRequest::Close(self.key.get(), Default::default())).await;
     }
 
     pub async fn update(&self, notices: Vec<Notice>, locks: LockUpdate) -> MetaResult<Renewal> {
-        let update = Update { number: next(&self.updates), notices, reserved_bytes: 0, locks };
+        let update = Update { number: next(&self.updates), notices, reserved_bytes: 0, locks, writes: Default::default() };
         self.lease(LeaseRequest::Update(self.key.get(), update)).await.value().unwrap()
     }
 
@@ -113,12 +113,12 @@ impl Raw {
     /// Tries another client's session, the relay, a leader's term, Raft and the cluster service. `hidden` is outside the scope.
     pub async fn check_other_services(&self, token: TokenId, foreign: SessionId, hidden: InodeId) {
         let key = SessionKey { session: foreign, ..self.key.get() };
-        let update = Update { number: 1, notices: Vec::new(), reserved_bytes: 0, locks: LockUpdate::default() };
+        let update = Update { number: 1, notices: Vec::new(), reserved_bytes: 0, locks: LockUpdate::default(), writes: Default::default() };
         let report = holdfast_meta_client::remote::wire::Report { host: String::new(), rate: Default::default() };
         let requests = [
             LeaseRequest::Update(key, update),
             LeaseRequest::Poll { key, after: 0 },
-            LeaseRequest::Close(key),
+            LeaseRequest::Close(key, Default::default()),
             LeaseRequest::Report(key, report),
         ];
         for request in requests {

@@ -225,7 +225,15 @@ pub fn calls(target: &Target) -> Vec<(Right, Call)> {
     let mut all = vec![
         (Right::Session, Call::Submit(Box::new(Command::CloseSession))),
         (Right::Session, Call::Buckets),
-        (Right::Never, Call::TakeOver(Takeover { predecessor: target.writer, locks: vec![lock(ino)], inodes: vec![(ino, Use::Write)] })),
+        (
+            Right::Never,
+            Call::TakeOver(Takeover {
+                predecessor: target.writer,
+                locks: vec![lock(ino)],
+                inodes: vec![(ino, Use::Write)],
+                lost: Default::default(),
+            }),
+        ),
         (Right::Write, Call::Acquire(ino, Use::Write)),
         (Right::Write, Call::Acquire(ino, Use::Map)),
         (Right::Write, Call::Claim(ino, Claim::Bytes { range: 0..1, ahead: 0 })),

@@ -11,11 +11,11 @@ use std::future::pending;
 use std::pin::pin;
 use tokio::time::{sleep, timeout};
 
-fn byte(file: (NodeId, HandleId), owner: u64, at: u64, mode: LockMode) -> LockArgs {
+pub(super) fn byte(file: (NodeId, HandleId), owner: u64, at: u64, mode: LockMode) -> LockArgs {
     LockArgs { handle: file.1, class: LockClass::Record, owner, start: at, end: at, mode, pid: 7, wait: true }
 }
 
-async fn lock(mount: &Mount, args: LockArgs) -> Result<LockReply> {
+pub(super) async fn lock(mount: &Mount, args: LockArgs) -> Result<LockReply> {
     timeout(20 * LEASE, mount.set_lock(args, pending())).await.unwrap()
 }
 

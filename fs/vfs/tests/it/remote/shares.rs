@@ -15,15 +15,15 @@ use tokio::time::{sleep, timeout};
 
 const MIB: u64 = 1 << 20;
 
-type File = (NodeId, HandleId);
+pub(super) type File = (NodeId, HandleId);
 
 impl Cluster {
-    fn service(&self) -> Arc<Service> {
+    pub(super) fn service(&self) -> Arc<Service> {
         self.node.as_ref().unwrap().0.leader().unwrap()
     }
 
     /// Mounts named `0`, `1` and so on. Each has a share of the file `f`, with one byte at its multiple of `stride`.
-    async fn sharers<const N: usize>(&self, stride: u64) -> [(Mount, File); N] {
+    pub(super) async fn sharers<const N: usize>(&self, stride: u64) -> [(Mount, File); N] {
         let mut all = Vec::new();
         for n in 0..N {
             let mount = self.mount(&n.to_string()).await;
@@ -40,7 +40,7 @@ impl Cluster {
     }
 }
 
-async fn create(mount: &Mount, name: &str) {
+pub(super) async fn create(mount: &Mount, name: &str) {
     assert!(mount.find(ROOT, name).await.is_none());
     let file = mount.make(ROOT, name, libc::O_WRONLY | libc::O_EXCL).await;
     mount.put(file, 0, name.to_string()).await;
@@ -145,7 +145,7 @@ async fn a_marker_that_follows_a_close_does_not_outlive_the_data() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_eviction_loses_only_its_own_writes_since_any_mounts_fsync() {
+async fn an_eviction_loses_only_its_own_writes_since_any_mounts_fsync_and_every_writer_gets_an_error() {
     let c = Cluster::new(1).await;
     let [(a, on_a), (b, on_b)] = c.sharers(4).await;
     a.put(on_a, 0, "kept").await;
@@ -155,7 +155,8 @@ async fn an_eviction_loses_only_its_own_writes_since_any_mounts_fsync() {
     c.net.isolate("0");
     sleep(2 * LEASE).await;
     c.net.heal();
-    assert_eq!((a.fsync(on_a.1, false).await, b.fsync(on_b.1, false).await), (Err(Error::Io), Ok(())));
+    assert_eq!((a.fsync(on_a.1, false).await, b.fsync(on_b.1, false).await), (Err(Error::Io), Err(Error::Io)));
+    assert_eq!(b.fsync(on_b.1, false).await, Ok(()));
     assert_eq!(b.get(on_b, 0, 99).await, b"kept too");
 }
 

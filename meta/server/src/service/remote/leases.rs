@@ -9,11 +9,11 @@ use crate::service::Service;
 use crate::service::core::Core;
 use crate::service::session::Session;
 use crate::service::work::is_system_name;
-use holdfast_meta_client::Glimpsed;
 use holdfast_meta_client::locks::LockOutcome;
 use holdfast_meta_client::remote::wire::{
-    BATCH_MAX, Caching, Notice, Opened, REPORT_INTERVAL, Renewal, Report, SessionKey, Tenure, Update,
+    BATCH_MAX, Caching, Notice, Opened, PeerNews, REPORT_INTERVAL, Renewal, Report, SessionKey, Tenure, Update,
 };
+use holdfast_meta_client::{Appended, Glimpsed};
 use holdfast_meta_core::lease::Hold;
 use holdfast_meta_core::{incarnation, leased_sessions, read};
 use holdfast_objstore_base::level::FormatLevel;
@@ -58,6 +58,7 @@ struct Updates {
     stale: Vec<InodeId>,
     reclaimed: bool,
     locks: Vec<LockOutcome>,
+    peers: PeerNews,
 }
 
 impl Lease {
@@ -81,6 +82,10 @@ impl Lease {
     /// Treats the lease of an evicted session as expired.
     pub fn forfeit(&self) {
         self.silence.tell(|silence| *silence = 2 * (self.length() + TICK));
+    }
+
+    pub fn cache_scope(&self) -> CacheScope {
+        self.record.scope
     }
 
     pub fn bucket(&self) -> Option<BucketId> {
@@ -150,6 +155,10 @@ impl Core {
     fn register(&self, id: SessionId, epoch: SessionEpoch, client: &str, record: SessionLease, is_adopted: bool) -> u32 {
         if let SessionOwner::Scoped(token) = record.owner {
             self.grants.lock().add_scoped(id, token);
+        }
+        self.losses.add_mount(id, record.scope);
+        if is_adopted {
+            self.handovers.adopt(id, record.scope);
         }
         let mut sessions = self.sessions.lock();
         let session = sessions.entry(id).or_insert_with(|| {
@@ -256,12 +265,14 @@ impl Core {
                     return Err(MetaError::Evicted);
                 }
             }
+            updates.peers = self.exchange_write_news(session, lease, update);
         }
         lease.silence.tell(|silence| *silence = Duration::ZERO);
         let writes = session.caching && !session.scope().is_some_and(|scope| scope.read_only);
         let mut credits = self.credits.lock();
         let credit = if writes { credits.renew(session.id, update.reserved_bytes) } else { credits.for_gateway() };
-        Ok(Renewal { stale: updates.stale.clone(), credit, limits: self.write_limits(), locks: updates.locks.clone() })
+        let peers = Appended(updates.peers.clone());
+        Ok(Renewal { stale: updates.stale.clone(), credit, limits: self.write_limits(), locks: updates.locks.clone(), peers })
     }
 
     /// False if the session claims something that it cannot have.

@@ -1,16 +1,23 @@
 //! The recalls that a remote session has not answered. The session fetches them by long poll, and a lost reply is fetched again.
 
 use holdfast_meta_client::Wanted;
-use holdfast_meta_client::remote::wire::{BATCH_MAX, Callback, Recalls};
+use holdfast_meta_client::losses::FILES_MAX;
+use holdfast_meta_client::remote::wire::{BATCH_MAX, Callback, NO_INODE, Recalls};
 use holdfast_meta_client::{Glimpsed, Recall, SessionEvents};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::InodeId;
+use holdfast_objstore_rpc::{Caller, Protocol};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use tokio::sync::oneshot;
 
 #[derive(Default)]
-pub(crate) struct RecallQueue(Told<Queue>);
+pub(crate) struct RecallQueue {
+    queue: Told<Queue>,
+    /// For the next renewal.
+    received_losses: Mutex<Vec<InodeId>>,
+}
 
 #[derive(Default)]
 struct Queue {
@@ -27,21 +34,32 @@ impl RecallQueue {
             let recalls = queue.by_number.range(after.saturating_add(1)..).take(BATCH_MAX);
             Some(recalls.map(|(number, (recall, _))| (*number, recall.clone())).collect::<Recalls>()).filter(|all| !all.is_empty())
         };
-        self.0.until(newer).await
+        let mut recalls = self.queue.until(newer).await;
+        if Caller::current().release.protocol() < Protocol::V5 {
+            // An older mount could not decode these.
+            for (_, callback) in recalls.extract_if(.., |(_, callback)| callback.ticket().is_some()) {
+                self.answered(NO_INODE, callback.ticket().unwrap_or_default(), Glimpsed::Shared);
+            }
+        }
+        recalls
+    }
+
+    pub fn take_received_losses(&self) -> Vec<InodeId> {
+        std::mem::take(&mut self.received_losses.lock())
     }
 
     pub fn answered(&self, ino: InodeId, stamp: u64, answer: Glimpsed) {
         if let Some((_, waiter)) =
-            self.0.tell(|queue| queue.by_grant.remove(&(ino, stamp)).and_then(|number| queue.by_number.remove(&number)))
+            self.queue.tell(|queue| queue.by_grant.remove(&(ino, stamp)).and_then(|number| queue.by_number.remove(&number)))
         {
             let _ = waiter.send(answer);
         }
     }
 
     /// A delegation has at most one unanswered callback.
-    fn push(&self, grant: (InodeId, u64), callback: Callback) -> oneshot::Receiver<Glimpsed> {
+    pub fn push(&self, grant: (InodeId, u64), callback: Callback) -> oneshot::Receiver<Glimpsed> {
         let (pending, answered) = oneshot::channel();
-        self.0.tell(|queue| {
+        self.queue.tell(|queue| {
             queue.last += 1;
             queue.by_grant.insert(grant, queue.last);
             queue.by_number.insert(queue.last, (callback, pending));
@@ -51,7 +69,7 @@ impl RecallQueue {
 
     /// Only once the session's end is committed.
     pub fn clear(&self) {
-        self.0.tell(std::mem::take);
+        self.queue.tell(std::mem::take);
     }
 }
 
@@ -69,6 +87,12 @@ impl SessionEvents for RecallQueue {
     fn peek(&self, ino: InodeId, stamp: u64, wanted: Wanted) -> BoxFuture<'static, Glimpsed> {
         let answered = self.push((ino, stamp), Callback::Peek { ino, stamp, wanted });
         Box::pin(async { answered.await.unwrap_or(Glimpsed::Returned) })
+    }
+
+    fn losses_received(&self, files: &[InodeId]) {
+        let mut received = self.received_losses.lock();
+        let room = FILES_MAX - received.len();
+        received.extend(files.iter().take(room));
     }
 
     /// The session learns of its eviction from its next request.
