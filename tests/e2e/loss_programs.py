@@ -12,7 +12,7 @@ STOPPED = 3
 COPIERS = ['cp -a "$0" "$1"', 'rsync -a "$0/" "$1"', 'mkdir "$1" && tar -cC "$0" . | tar -xC "$1"', 'cp -a "$0" "$0.$$" && mv "$0.$$" "$1"']
 
 
-def commit_rows(run, path, journal, synchronous):
+def commit_rows(run, path, journal, synchronous, pause=0.7):
     """Prints the number of its rows, and the number of those that are durable."""
     db = sqlite3.connect(path, isolation_level=None, timeout=60)
     db.executescript(f"pragma journal_mode={journal}; pragma synchronous={synchronous}; pragma wal_autocheckpoint=40")
@@ -20,10 +20,10 @@ def commit_rows(run, path, journal, synchronous):
     durable = 0
     for n in itertools.count(1):
         db.execute("insert into t values (?, ?, randomblob(500))", (run, n))
-        if synchronous == "extra" or n % 3 == 0 and db.execute("pragma wal_checkpoint(full)").fetchall()[0][0] == 0:
+        if synchronous in ("extra", "full") or n % 3 == 0 and db.execute("pragma wal_checkpoint(full)").fetchall()[0][0] == 0:
             durable = n
         print(n, durable, flush=True)
-        time.sleep(0.7)
+        time.sleep(float(pause))
 
 
 def copy_trees(run, source, target):

@@ -254,7 +254,7 @@ impl Running {
             staged_bytes_max: 64 << 10,
             held_bytes_max: 1 << 20,
         };
-        let packs = Packs { objects: cluster.clone(), code: plan.code };
+        let packs = Packs::new(cluster.clone(), plan.code);
         let found = image::read_roots(&*disk, layout.osds.iter().map(|(_, path)| path.clone()), CLUSTER.to_be_bytes());
         let home = layout.dirs.iter().position(|dir| dir == layout.home()).unwrap_or(META_DEVICE);
         let several = plan.snapshots() && present(devices).count() > 1;

@@ -53,7 +53,7 @@ impl Background {
 
     pub(crate) fn with_config(store: &Store, deps: BackgroundDeps, mut config: Config) -> Background {
         let BackgroundDeps { service, code, clock, scrubs, unconfirmed, guard, osds } = deps;
-        let packs = Arc::new(Packs { objects: store.objects.clone(), code });
+        let packs = Arc::new(Packs::new(store.objects.clone(), code));
         let collector = Collector::new(service.clone(), packs.clone(), unconfirmed.clone(), guard.clone());
         service.allow_lifecycle(unconfirmed.clone());
         if let Some(collector) = &collector {
@@ -69,6 +69,7 @@ impl Background {
         store.objects.find_buckets_with(move |stripe| keepers.upgrade()?.stripe_keeper(stripe).ok()?);
         let records = Arc::new(ServiceRecords(service.clone(), unconfirmed.clone()));
         let repair = Repair::new(store.objects.clone(), records, clock, scrubs, config);
+        packs.pace.get_or_init(|| repair.copy_pace());
         store.report_to(&repair.sink());
         let reconciler = Reconciler::new(Arc::new(ServiceRanges(service.clone())), repair.clone());
         Background { service, packs, repair, reconciler, collector, guard, osds, unconfirmed, locating: Mutex::default() }

@@ -1,20 +1,31 @@
 //! The object store as the metadata service's packer, compactor and reaper use it.
 
 use bytes::Bytes;
-use holdfast_meta_server::{PackStore, PackWrite, Room, StripeReaper};
+use holdfast_meta_server::{PackStore, PackWrite, Redundancy, Room, StripeReaper, Turn};
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_client::{Cluster, Objects, StripeWrite};
+use holdfast_objstore_client::{Cluster, Objects, StripeWrite, Upkeep, Usage, maintenance};
 use holdfast_objstore_proto::gather::Part;
+use holdfast_objstore_proto::scan::{Tolerance, survived};
 use holdfast_objstore_proto::shard::{Hint, StripeBuild};
-use holdfast_objstore_proto::stripe::StripeSizes;
-use holdfast_objstore_proto::{Code, StripeId, StripeMeta};
+use holdfast_objstore_proto::stripe::{STRIPE_BYTES_MAX, StripeSizes};
+use holdfast_objstore_proto::{Code, OsdId, StripeId, StripeMeta};
+use holdfast_objstore_repair::CopyPace;
+use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 pub struct Packs {
     pub objects: Arc<Cluster>,
     /// For what is left of a bucket that is gone.
     pub code: Code,
+    /// Set once repair exists. Copies are not paced without it.
+    pub(crate) pace: OnceLock<CopyPace>,
+}
+
+impl Packs {
+    pub fn new(objects: Arc<Cluster>, code: Code) -> Packs {
+        Packs { objects, code, pace: OnceLock::new() }
+    }
 }
 
 impl PackStore for Packs {
@@ -27,6 +38,10 @@ impl PackStore for Packs {
             let stable = self.objects.flush(vec![stripe]).await.map_err(|e| e.to_string())?;
             stable.into_iter().next().ok_or_else(|| "a flush answered no stripe".to_string())
         })
+    }
+
+    fn write_copy(&self, write: PackWrite) -> BoxFuture<'_, Result<Arc<StripeMeta>, String>> {
+        Box::pin(maintenance(PackStore::write(self, write)))
     }
 
     fn read<'a>(&'a self, stripe: &'a Arc<StripeMeta>, range: Range<u32>) -> BoxFuture<'a, Result<Vec<Bytes>, String>> {
@@ -61,8 +76,29 @@ impl PackStore for Packs {
         self.objects.stripe_sizes(code.unwrap_or(self.code))
     }
 
-    fn requests(&self) -> u64 {
-        holdfast_objstore_client::Upkeep::activity(&*self.objects)
+    fn try_turn(&self, osds: Vec<OsdId>, bytes: u64) -> Option<Turn> {
+        self.pace.get().map_or_else(|| Some(Box::new(()) as Turn), |pace| pace.try_turn(osds, bytes))
+    }
+
+    fn background_share(&self) -> f64 {
+        self.pace.get().map_or(1.0, CopyPace::share)
+    }
+
+    fn unwritable_osds(&self) -> Vec<OsdId> {
+        let is_unwritable = |osd: &Usage| !osd.leaving && (!osd.responsive || osd.space.free < STRIPE_BYTES_MAX.into());
+        self.objects.usage().into_iter().filter(is_unwritable).map(|osd| osd.osd).collect()
+    }
+
+    fn redundancy(&self, stripes: &[&StripeMeta]) -> Vec<Redundancy> {
+        let sites = BTreeMap::from_iter(self.objects.usage().into_iter().map(|osd| (osd.osd, osd.site)));
+        let zones = Upkeep::topology(&*self.objects).zone_ids();
+        let of = |stripe: &&StripeMeta| {
+            let stored = stripe.osds.iter().enumerate().filter(|(shard, _)| stripe.missing >> shard & 1 == 0);
+            let sites = Vec::from_iter(stored.filter_map(|(_, osd)| sites.get(osd)).map(|site| (site.host, site.device)));
+            let Tolerance { hosts, disks } = Tolerance::of(&sites, stripe.code.k.into());
+            [survived(sites.iter().map(|(host, _)| zones.of(*host)).collect(), stripe.code.k.into()), hosts, disks]
+        };
+        stripes.iter().map(of).collect()
     }
 
     fn room(&self) -> Room {

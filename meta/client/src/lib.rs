@@ -4,7 +4,6 @@
 //! from every call, for ever.
 //! What it leaves out: POSIX (fs/vfs) and S3 (objstore/s3) rules about when to call what.
 
-mod appended;
 pub mod credit;
 mod delegation;
 pub mod ids;
@@ -17,11 +16,11 @@ pub mod takeover;
 pub mod timed;
 mod traffic;
 
-pub use appended::Appended;
 pub use credit::SpaceCredit;
 pub use delegation::{ByteRanges, CREATOR_STAMP, Claim, Claimed, Delegations, DirPage, DirQuery, Glimpsed, Wanted};
 pub use holdfast_meta_core::{limits, rules};
 pub use holdfast_objstore_proto::meta::{MetaError, MetaResult};
+pub use holdfast_objstore_rpc::Appended;
 pub use map_part::MapPart;
 pub use seam::*;
 pub use traffic::Traffic;

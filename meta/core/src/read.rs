@@ -36,8 +36,8 @@ pub use names::{
 pub use objects::{bucket, buckets, resolve, upload_parts, uploads};
 pub use owners::{InodeOwner, bucket_by_id, inode_owner, stripe_grant};
 pub use packs::{
-    Gathered, PackBounds, Place, gather_small, gather_small_unheld, gather_sparse, gather_staged, gather_staged_from, gather_thin,
-    separate_clones, small_buckets, staged,
+    Gathered, PackBounds, Place, costly_to_copy, gather_small, gather_small_unheld, gather_sparse, gather_staged, gather_staged_from,
+    gather_thin, separate_clones, small_buckets, staged,
 };
 pub use paths::PathSearch;
 pub use ranges::{closed_ranges, held_in, incarnation};
@@ -47,5 +47,6 @@ pub(crate) use versions::Keys;
 pub use versions::{list_versions, protection, version};
 pub use worn::{
     Cursor, Life, Segments, Victims, Worn, WornBounds, WornRun, gather_worn, gather_worn_in, listed_files, listed_lives, lives,
+    shared_bytes,
 };
 pub use writes::rows_of_writes;

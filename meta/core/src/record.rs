@@ -217,9 +217,13 @@ impl Stats {
 
     /// Data bytes at the OSDs that nothing refers to, in stripes and packs that are partly alive.
     pub fn dead_bytes(&self) -> u64 {
-        let whole = self.dead + self.pack_bytes.saturating_sub(self.packed_bytes);
         // What is dead within the members of packs is counted nowhere. What is shared counts as alive more than once, so this is the least.
-        whole.max(self.bytes.saturating_sub(self.live))
+        self.counted_dead_bytes().max(self.bytes.saturating_sub(self.live))
+    }
+
+    /// The same without those inside the members of packs.
+    pub fn counted_dead_bytes(&self) -> u64 {
+        self.dead + self.pack_bytes.saturating_sub(self.packed_bytes)
     }
 }
 

@@ -31,9 +31,9 @@ pub use holdfast_meta_core::read::StripeUse;
 pub use metrics::Metrics;
 pub use service::{
     BucketJob, ClientStatus, CodeUse, CompactionConfig, DeletionPlan, Deps, DiffPage, Difference, DifferenceKind, ListedKeys, Location,
-    LockStatus, NoStripes, OpenError, OsdUse, OverdueSchedule, PackStore, PackWrite, PathInfo, Protection, Quota, RecallStatus, Release,
-    RepackStatus, Replica, RestoreAction, RestoreCounts, RestorePlan, Room, Service, SessionStatus, SnapshotRestore, SnapshotStatus,
-    SnapshotStore, Snapshots, Status, StripeReaper,
+    LockStatus, NoStripes, OpenError, OsdUse, OverdueSchedule, PackStore, PackWrite, PathInfo, Protection, Quota, RecallStatus, Redundancy,
+    Release, RepackStatus, Replica, RestoreAction, RestoreCounts, RestorePlan, Room, Service, SessionStatus, SnapshotRestore,
+    SnapshotStatus, SnapshotStore, Snapshots, Status, StripeReaper, Turn,
 };
 pub use service::{Promotion, ReplicaStatus, Source, Sources, replication_wire};
 pub use state::StateConfig;

@@ -57,8 +57,8 @@ pub use restore::{RestoreAction, RestoreCounts, RestorePlan, SnapshotRestore};
 pub use status::{SessionStatus, Status};
 pub use work::replication::{Promotion, ReplicaStatus, Source, Sources, wire as replication_wire};
 pub use work::{
-    CompactionConfig, NoStripes, OverdueSchedule, PackStore, PackWrite, RepackStatus, Room, SnapshotStatus, SnapshotStore, Snapshots,
-    StripeReaper,
+    CompactionConfig, NoStripes, OverdueSchedule, PackStore, PackWrite, Redundancy, RepackStatus, Room, SnapshotStatus, SnapshotStore,
+    Snapshots, StripeReaper, Turn,
 };
 
 use self::core::Core;

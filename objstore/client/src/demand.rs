@@ -16,8 +16,8 @@ tokio::task_local! {
     static MAINTENANCE: ();
 }
 
-/// Runs `work` so that its reads do not count as client demand.
-pub(crate) fn maintenance<F: Future>(work: F) -> impl Future<Output = F::Output> {
+/// Runs `work` so that its calls do not count as client demand.
+pub fn maintenance<F: Future>(work: F) -> impl Future<Output = F::Output> {
     MAINTENANCE.scope((), work)
 }
 

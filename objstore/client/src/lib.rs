@@ -21,7 +21,7 @@ mod upkeep;
 mod watched;
 
 pub use cluster::{Cluster, Config, HANGS, Stream, writable_code, write_quorum};
-pub use demand::DEMAND_UNIT;
+pub use demand::{DEMAND_UNIT, maintenance};
 pub use down::DownOsd;
 #[cfg(feature = "testing")]
 pub use fake::Fake;

@@ -88,12 +88,15 @@ where
     /// About this much is in memory beside the buffer.
     const BATCH_BYTES: u32 = 4 << 20;
     const DEPTH: usize = 8;
+    /// A batch of this many parts has short ones, and the device's latency sets its speed.
+    const DEPTH_OF_SHORT_PARTS: usize = 64;
     let mut buffer = AlignedBuf::zeroed(parts.last().map_or(0, Part::end) as usize);
     let (mut unreadable, mut done) = (Vec::new(), 0);
     while let Some(first) = parts.get(done) {
         let wanted: Vec<_> =
             parts[done..].iter().take_while(|part| part.at - first.at < BATCH_BYTES).map(|part| (&part.from, part.bytes.clone())).collect();
-        for result in gather(&wanted, DEPTH, &read).await {
+        let depth = if wanted.len() >= DEPTH_OF_SHORT_PARTS { DEPTH_OF_SHORT_PARTS } else { DEPTH };
+        for result in gather(&wanted, depth, &read).await {
             unreadable.extend(result.is_err().then_some(done));
             let mut at = parts[done].at as usize;
             for piece in result.unwrap_or_default() {

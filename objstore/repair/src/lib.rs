@@ -40,6 +40,7 @@ pub use harm::Harm;
 pub use holdfast_objstore_proto::scrub::Depth;
 pub use membership::Survey;
 pub use metrics::Metrics;
+pub use pace::CopyPace;
 pub use progress::Progress;
 pub use rebalance::Rebalance;
 pub use reconcile::Reconciler;

@@ -58,6 +58,12 @@ pub(crate) struct Work {
 }
 
 impl Work {
+    fn normalized(mut self) -> Work {
+        self.osds.sort_unstable();
+        self.osds.dedup();
+        Work { shard_bytes: self.shard_bytes.max(SHARD_BYTES_MIN), bytes: self.bytes.clamp(1, COUNTED_BYTES_MAX), ..self }
+    }
+
     /// The window of one of its OSDs. `device` is `None` if the job does not yield to clients.
     ///
     /// A job keeps its place until all its sources have crossed one link and the result is durable. The wider it is, the smaller the part
@@ -126,11 +132,8 @@ impl Pace {
     }
 
     /// Waits until the job may start. Cancel-safe.
-    pub async fn admit(self: &Arc<Self>, mut work: Work) -> Turn {
-        work.osds.sort_unstable();
-        work.osds.dedup();
-        work.shard_bytes = work.shard_bytes.max(SHARD_BYTES_MIN);
-        work.bytes = work.bytes.clamp(1, COUNTED_BYTES_MAX);
+    pub async fn admit(self: &Arc<Self>, work: Work) -> Turn {
+        let work = work.normalized();
         let mut next_slice = self.tick();
         let (start, mut started) = oneshot::channel();
         {
@@ -154,13 +157,17 @@ impl Pace {
 
     /// Pauses after a step of a scan. A scan concerns every device, so it follows the busiest.
     pub async fn after(self: &Arc<Self>, took: Duration) {
-        self.tick();
-        let duty = self.state.lock().devices.values().map(|device| device.duty).fold(1.0, f64::min);
+        let duty = self.least_duty();
         if duty >= 1.0 {
             return tokio::task::yield_now().await;
         }
         self.pauses.inc();
         tokio::time::sleep(took.mul_f64((1.0 - duty) / duty.max(0.001)).min(PAUSE_MAX)).await;
+    }
+
+    fn least_duty(self: &Arc<Self>) -> f64 {
+        self.tick();
+        self.state.lock().devices.values().map(|device| device.duty).fold(1.0, f64::min)
     }
 
     /// Starts a slice if one is due. Returns the time of the next.
@@ -217,6 +224,25 @@ impl Pace {
         }
         state.bytes += work.bytes;
         Turn { pace: self.clone(), work, sites }
+    }
+}
+
+/// The device credit that the metadata service's copies share with repair.
+pub struct CopyPace(pub(crate) Arc<Pace>);
+
+impl CopyPace {
+    /// Never waits, because the packer must stay free for inline writes. Repair's waiting jobs have taken their turns before.
+    pub fn try_turn(&self, osds: Vec<OsdId>, bytes: u64) -> Option<Box<dyn Send + Sync>> {
+        let work = Work { priority: Priority::Low, shard_bytes: bytes / osds.len().max(1) as u64, osds, bytes }.normalized();
+        let mut waiter = Waiter { work, first_since: None, has_yielded: false, start: oneshot::channel().0 };
+        self.0.tick();
+        let (mut state, now) = (self.0.state.lock(), Instant::now());
+        state.may_start(&mut waiter, now).then(|| Box::new(self.0.start(&mut state, waiter.work, now)) as _)
+    }
+
+    /// The part of the busiest device's time that background work may take.
+    pub fn share(&self) -> f64 {
+        self.0.least_duty()
     }
 }
 

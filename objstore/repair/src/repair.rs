@@ -11,7 +11,7 @@ use crate::harm::{Harm, Harms};
 use crate::membership::{Membership, Survey};
 use crate::mend::{Outcome, shards_down};
 use crate::metrics::Metrics;
-use crate::pace::Pace;
+use crate::pace::{CopyPace, Pace};
 use crate::progress::{Progress, Rate, eta_s};
 use crate::queue::{Held, Job, Queue};
 use crate::rebalance::Rebalance;
@@ -95,6 +95,10 @@ pub struct Repair {
 }
 
 impl Repair {
+    pub fn copy_pace(&self) -> CopyPace {
+        CopyPace(self.shared.pace.clone())
+    }
+
     /// `clock` dates scrubs and numbers tasks; `store` keeps their progress below format level 5.
     pub fn new(
         objects: Arc<dyn Upkeep>,

@@ -4,6 +4,7 @@
 //! its caller gave up. Every protocol must be safe under all four.
 
 mod api;
+mod appended;
 mod dispatch;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
@@ -17,5 +18,6 @@ pub mod token;
 mod version;
 
 pub use api::{Access, Authorizer, Channel, Error, Handler, MESSAGE_BYTES_MAX, Message, Network, Peer, SIBLINGS_MAX, Service, Target};
+pub use appended::Appended;
 pub use release::{Caller, Protocol, Release};
 pub use version::Version;

@@ -85,7 +85,7 @@ impl Storage {
     /// Lets an external log rebuild the local database.
     pub fn read_snapshots_from(&self, log: &LogOptions, objects: Arc<Cluster>) {
         if let Some(log) = &log.external {
-            log.pool.tell(|pool| *pool = Some(Arc::new(Packs { objects, code: self.layout.code })));
+            log.pool.tell(|pool| *pool = Some(Arc::new(Packs::new(objects, self.layout.code))));
         }
     }
 
@@ -96,7 +96,7 @@ impl Storage {
         if let Some(why) = undecided(&**disk, &mirrors::config(layout, &**disk, false)).filter(|_| !log.accept_stale) {
             bail!("{why}");
         }
-        let rebuild = snapshots::rebuild(layout, disk, &Packs { objects, code: layout.code }, &snapshots::read(layout, &**disk)).await?;
+        let rebuild = snapshots::rebuild(layout, disk, &Packs::new(objects, layout.code), &snapshots::read(layout, &**disk)).await?;
         tracing::error!("{}; the database is rebuilt in {}", rebuild.lost, rebuild.dir.display());
         tracing::debug!("{}", rebuild.sentence());
         self.rebuilt = Some(rebuild);

@@ -10,7 +10,7 @@ use crate::{KvRead, StateError, bucket, keys};
 use holdfast_objstore_proto::meta::{Home, MetaResult, TimeNs};
 use holdfast_objstore_proto::stripe::{COPIES_BYTES_MAX, STRIPE_BYTES_MAX};
 use holdfast_objstore_proto::{BucketId, Code, StripeId, StripeMeta};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
@@ -366,6 +366,18 @@ fn gather_small_except(
         let Some(next) = next.filter(|next| *next > g.last) else { return g.finish() };
         from = keys::small(bucket, next);
     }
+}
+
+/// Those of the stripes that a backup would keep beside a copy. Short packs are exempt, because every drain makes one.
+pub fn costly_to_copy(kv: &dyn KvRead, stripes: &BTreeSet<StripeId>) -> Result<MetaResult<BTreeSet<StripeId>>, StateError> {
+    let mut held = BTreeSet::new();
+    for &id in stripes {
+        if crate::hold::is_covered(kv, id)? {
+            let is_short = load::<StripeRecord>(kv, &keys::stripe(id))?.is_some_and(|record| record.meta.len <= COPIES_BYTES_MAX);
+            held.extend((!is_short || members(kv, id)?.is_empty()).then_some(id));
+        }
+    }
+    Ok(Ok(held))
 }
 
 /// Buckets that have small stripes.

@@ -129,20 +129,20 @@ pub struct Life {
 /// What lives of the stripes behind `after`, in about `looks_max` records, and where to go on, `None` at the end. A pack counts by what lives of
 /// its members.
 pub fn lives(kv: &dyn KvRead, after: Option<StripeId>, looks_max: usize) -> Result<MetaResult<(Vec<Life>, Option<StripeId>)>, StateError> {
+    lives_of(kv, &records(kv, after, looks_max)?, looks_max)
+}
+
+fn records(kv: &dyn KvRead, after: Option<StripeId>, max: usize) -> Result<Vec<(StripeId, StripeRecord)>, StateError> {
     let from = after.map_or_else(|| keys::family(keys::STRIPE), |id| keys::end_of(&keys::stripe(id)));
-    let mut page: Vec<(StripeId, StripeRecord)> = Vec::new();
-    let (mut looked, mut failed) = (0, Ok(()));
-    kv.scan(&from, &keys::end_of(&keys::family(keys::STRIPE)), &mut |k, v| {
-        let found = keys::parse_stripe(k).ok_or_else(|| broken("a stripe's key has another form"));
-        match found.and_then(|id| Ok((id, decode(v)?))) {
-            Ok(found) => page.push(found),
-            Err(e) => failed = Err(e),
-        }
-        looked += 1;
-        if looked >= looks_max || failed.is_err() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    })?;
-    failed?;
-    lives_of(kv, &page, looks_max)
+    let rows = crate::kv::rows(kv, &from, &keys::end_of(&keys::family(keys::STRIPE)), max)?;
+    rows.iter().map(|(k, v)| Ok((keys::parse_stripe(k).ok_or_else(|| broken("a stripe's key has another form"))?, decode(v)?))).collect()
+}
+
+/// The live bytes beyond the length of their stripes in `max` records behind `after`, and where to continue.
+pub fn shared_bytes(kv: &dyn KvRead, after: Option<StripeId>, max: usize) -> Result<MetaResult<(u64, Option<StripeId>)>, StateError> {
+    let page = records(kv, after, max)?;
+    let shared = page.iter().map(|(_, record)| record.live.saturating_sub(record.meta.len.into())).sum();
+    Ok(Ok((shared, page.last().filter(|_| page.len() == max).map(|(id, _)| *id))))
 }
 
 /// The same for only the stripes that are listed as partly overwritten.
@@ -247,7 +247,8 @@ impl Pass<'_> {
         }
         let found = stripes::find(self.kv, id)?;
         let is_chosen = !found.is_staged() && found.stored_in().any(|(stripe, _)| self.victims.contains(&stripe.id));
-        let known = is_chosen.then(|| Arc::new(found));
+        // Each file would get a copy of its own. A shared member leaves its pack as a whole, once the pack is sparse or thin.
+        let known = (is_chosen && !is_shared(self.kv, &found)?).then(|| Arc::new(found));
         self.known.insert(id, known.clone());
         Ok(known)
     }
@@ -298,6 +299,12 @@ impl Pass<'_> {
         }
         Ok(None)
     }
+}
+
+/// Whether current files refer to more bytes of the stripe than it has.
+fn is_shared(kv: &dyn KvRead, found: &Found) -> Result<bool, StateError> {
+    let StripeRecord { meta, live, .. } = &found.record;
+    Ok(*live > meta.len.into() && live.saturating_sub(space::held(kv, meta.id)?) > meta.len.into())
 }
 
 /// The first chunk at or after a place.

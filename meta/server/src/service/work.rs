@@ -7,18 +7,20 @@
 mod buckets;
 mod compaction;
 mod counting;
+mod dead_bytes;
 mod external;
 mod lifecycle;
 mod orphans;
 mod packs;
 mod recovery_root;
 mod relief;
-mod relocation;
 mod repacking;
 pub(super) mod replication;
 pub(super) mod retention;
+mod rewriter;
 pub(super) mod scheduler;
 mod snapshots;
+mod store;
 mod stripes;
 #[cfg(feature = "testing")]
 mod testing;
@@ -28,10 +30,11 @@ mod worn;
 mod writer;
 
 pub use compaction::CompactionConfig;
-pub use packs::{PackStore, PackWrite, Room};
 pub use repacking::RepackStatus;
+pub use rewriter::Redundancy;
 pub use scheduler::OverdueSchedule;
 pub use snapshots::{SnapshotStatus, SnapshotStore, Snapshots};
+pub use store::{PackStore, PackWrite, Room, Turn};
 pub use stripes::{NoStripes, StripeReaper};
 
 pub(crate) use compaction::PartialWrites;
@@ -92,6 +95,7 @@ pub(crate) struct Work {
     packing: AtomicBool,
     /// While rewriting worn stripes gives nothing.
     worn_rest: worn::Rest,
+    sharing: dead_bytes::Sharing,
     /// A session ended: its ranges are closed.
     pub ranges: Signal,
     /// Space is short: what was retired is to be deleted now.

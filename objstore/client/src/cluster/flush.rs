@@ -36,12 +36,13 @@ type Domains = SmallVec<[(u64, SmallVec<[Arc<Slot>; 6]>); 6]>;
 
 async fn flush_domain(slots: SmallVec<[Arc<Slot>; 6]>) -> Flushed {
     let (begun, first) = (Instant::now(), slots.first().cloned());
+    let is_demand = !crate::demand::is_maintenance();
     let flushed: Flushed = match &first {
         Some(one) if slots.len() == 1 => one.service.flush().await.ok().map(|()| one.osd).into_iter().collect(),
         _ => flush_together(slots).await.iter().filter(|(_, r)| r.is_ok()).map(|(s, _)| s.osd).collect(),
     };
     // The device flushes once for all of them.
-    if let Some(first) = first {
+    if let Some(first) = first.filter(|_| is_demand) {
         first.demand.record(begun, 0);
     }
     flushed

@@ -88,9 +88,11 @@ type Answer = (u8, shard::Result<()>);
 
 async fn put_on(slot: Arc<Slot>, put: ShardPut) -> Answer {
     let (ShardKey { stripe, shard }, digest) = (put.head.key, put.head.digest);
-    let (begun, bytes) = (Instant::now(), put.data.len());
+    let (begun, bytes, is_demand) = (Instant::now(), put.data.len(), !crate::demand::is_maintenance());
     let result = slot.service.put(put).await;
-    slot.demand.record(begun, bytes);
+    if is_demand {
+        slot.demand.record(begun, bytes);
+    }
     if result.is_ok() {
         slot.acknowledged(stripe, digest);
     }

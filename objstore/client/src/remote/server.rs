@@ -14,7 +14,7 @@ use holdfast_objstore_proto::cluster::{NodeId, Term};
 use holdfast_objstore_proto::shard::{
     self, FlushToken, ShardBlocks, ShardDecode, ShardKey, ShardPull, ShardPut, ShardRead, ShardRebuild, ShardService, StripeBuild,
 };
-use holdfast_objstore_rpc::{Error, Handler, Message, Peer};
+use holdfast_objstore_rpc::{Appended, Error, Handler, Message, Peer};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
@@ -113,11 +113,11 @@ impl ShardServer {
 
     async fn build(&self, build: StripeBuild) -> Answer {
         let Some(cluster) = self.sources.get().and_then(Weak::upgrade) else { return Answer::Declined };
-        tokio::time::timeout(BUILD_MAX, cluster.build_here(build)).await.ok().flatten().map_or(Answer::Declined, Answer::Built)
+        tokio::time::timeout(BUILD_MAX, maintenance(cluster.build_here(build))).await.ok().flatten().map_or(Answer::Declined, Answer::Built)
     }
 
     async fn serve(&self, peer: Peer, message: Message) -> Result<Message, Error> {
-        let request: Request = message.value().map_err(|e| Error::Refused(e.to_string()))?;
+        let (request, Appended(is_maintenance)): (Request, Appended<bool>) = message.value().map_err(|e| Error::Refused(e.to_string()))?;
         let (Request::Probe { term, .. } | Request::Call { term, .. }) = request;
         if term.is_some_and(|term| peer != Peer::Node(NodeId(term.leader))) {
             return Err(Error::Refused("the sender is not the leader of the term that it names".into()));
@@ -139,7 +139,7 @@ impl ShardServer {
         }
         op.validate(&message.body).map_err(|why| Error::Refused(format!("invalid shard request: {why}")))?;
         // A paced writer waits for cleaning, and does not use the device meanwhile.
-        let is_demand = term.is_none() && !matches!(op, Op::Pace { .. } | Op::Fetch { .. } | Op::Decode(_));
+        let is_demand = term.is_none() && !is_maintenance && !matches!(op, Op::Pace { .. } | Op::Fetch { .. } | Op::Decode(_));
         let (begun, received) = (Instant::now(), message.body.len());
         let (osd, gate): (Arc<dyn ShardService>, Arc<Gate>) = match (self.osds)().into_iter().find(|osd| osd.osd() == id) {
             Some(osd) => (osd, self.gates.lock().entry(id).or_default().clone()),

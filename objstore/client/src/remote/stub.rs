@@ -76,7 +76,9 @@ impl RemoteOsd {
             _ => 0,
         };
         let lane = if bytes >= BULK_BYTES_MIN { Lane::Bulk } else { Lane::Small };
-        let request = Message::new(&Request::Call { term: self.link.role.term(), osd: self.osd, op }, body).map_err(|e| self.down(e))?;
+        // Releases before 0.5.0 ignore the flag, and count the call as client demand.
+        let request = (Request::Call { term: self.link.role.term(), osd: self.osd, op }, is_maintenance());
+        let request = Message::new(&request, body).map_err(|e| self.down(e))?;
         let (reply, body) = tokio::select! {
             biased;
             why = self.link.lost() => return Err(self.down(why)),

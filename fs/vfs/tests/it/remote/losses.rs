@@ -74,6 +74,7 @@ async fn fsync_of_a_directory_covers_the_names_that_another_mount_has_queued() {
 
 #[tokio::test(start_paused = true)]
 async fn an_fsync_that_waits_for_a_dead_writer_fails() {
+    let _reached = holdfast_objstore_base::failpoint::must_reach(&["vfs.foreign_loss"]);
     let c = Cluster::new(1).await;
     let [(a, on_a), (b, on_b)] = c.sharers(100).await;
     a.put(on_a, 0, "lost").await;
@@ -105,6 +106,7 @@ async fn a_file_with_a_lost_mounts_hole_replaces_nothing_until_a_descriptor_has_
 
 #[tokio::test(start_paused = true)]
 async fn only_the_files_that_a_lost_mount_was_writing_report_an_error() {
+    let _reached = holdfast_objstore_base::failpoint::must_reach(&["meta.loss_reported"]);
     let c = Cluster::new(1).await;
     let (a, b) = (c.mount("a").await, c.mount("b").await);
     create(&a, "finished").await;
@@ -140,6 +142,7 @@ async fn a_mount_that_stops_with_unsynced_data_is_reported_and_one_that_syncs_is
 
 #[tokio::test(start_paused = true)]
 async fn a_mount_that_dies_with_the_leader_fails_the_writers_of_shared_files_only() {
+    let _reached = holdfast_objstore_base::failpoint::must_reach(&["meta.loss_unknown"]);
     let mut c = Cluster::new(1).await;
     let [(a, on_a), (b, on_b)] = c.sharers(100).await;
     let own = b.file("own").await;
@@ -180,6 +183,7 @@ async fn an_index_entry_does_not_outlive_the_file_that_was_closed_before_it() {
 
 #[tokio::test(start_paused = true)]
 async fn a_lock_passes_to_another_mount_after_the_holders_changes_in_other_files() {
+    let _reached = holdfast_objstore_base::failpoint::must_reach(&["meta.lock_handover"]);
     for (class, restarts) in [(LockClass::Record, false), (LockClass::Flock, false), (LockClass::Record, true)] {
         let mut c = Cluster::new(1).await;
         let (a, b) = (c.mount("a").await, c.mount("b").await);
@@ -252,6 +256,7 @@ async fn a_mapped_page_passes_to_another_mount_after_the_writes_that_it_refers_t
 
 #[tokio::test(start_paused = true)]
 async fn no_program_attaches_to_a_lost_mounts_index_before_all_earlier_ones_have_detached() {
+    let _reached = holdfast_objstore_base::failpoint::must_reach(&["vfs.detached"]);
     const ATTACHED: u64 = 128;
     let c = Cluster::new(1).await;
     let (a, idle, busy) = (c.mount("a").await, c.mount("idle").await, c.mount("busy").await);

@@ -167,3 +167,29 @@ async fn compaction_waits_for_a_download_but_not_for_a_mount() {
     gateway.closed(scene.file);
     assert_eq!(scene.settle().await, [(0, 10_000)]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn compaction_waits_while_its_copy_would_be_less_safe() {
+    let _reached = holdfast_objstore_base::failpoint::must_reach(&["meta.copy_less_safe"]);
+    let mut s = Scene::new(quick()).await;
+    s.store.has_outage.store(true, Ordering::SeqCst);
+    s.fragments(0, 600).await;
+    s.fragments(4 * MIB, 600).await;
+    assert_eq!((s.settle().await.len(), s.store.writes.load(Ordering::SeqCst)), (1200, 1), "only the first copy is written");
+    s.store.has_outage.store(false, Ordering::SeqCst);
+    assert_eq!(s.settle().await.len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn compaction_waits_for_credit_and_inline_writes_do_not() {
+    let mut s = Scene::new(quick()).await;
+    s.store.lacks_credit.store(true, Ordering::SeqCst);
+    s.fragments(0, 600).await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    s.client.send(s.file, 60_000, b"inline").await.expect("sends");
+    s.model.extend(b"inline");
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_eq!((s.service.status().stats.staged, s.service.metrics().compacted_chunks.get()), (0, 0));
+    s.store.lacks_credit.store(false, Ordering::SeqCst);
+    assert_eq!(s.settle().await.len(), 2);
+}

@@ -74,10 +74,14 @@ async fn a_downgrade_whose_reply_was_lost_is_reclaimed_as_shared() {
         assert_eq!(old.core.test_lock(&session, LockTest { bucket: BUCKET, lock: lock(Shared), wait: true }).await, Ok(None));
         g.net.isolate("a");
         g.net.clear_intercept();
-        take(&b, Shared).await;
-        g.fail_over().await;
-        sleep(Duration::from_secs(3)).await;
-        g.net.rejoin("a");
+        // The call of `b` waits for the commit of `a`.
+        let outage = async {
+            sleep(Duration::from_millis(500)).await;
+            g.fail_over().await;
+            sleep(Duration::from_secs(3)).await;
+            g.net.rejoin("a");
+        };
+        join(take(&b, Shared), outage).await;
     };
     join(lower(&a, Shared), failover).await;
     for mount in [&a, &b] {

@@ -19,7 +19,7 @@ use std::time::Duration;
 #[derive(Default)]
 pub struct Store {
     stripes: Mutex<BTreeMap<StripeId, Bytes>>,
-    writes: AtomicUsize,
+    pub writes: AtomicUsize,
     pub broken: AtomicBool,
     /// Writes hang.
     pub hangs: AtomicBool,
@@ -29,6 +29,10 @@ pub struct Store {
     pub room: AtomicUsize,
     /// Where stripes lie, if that is known.
     segments: Mutex<BTreeMap<StripeId, u64>>,
+    /// A host is down, and the stripes that are written meanwhile survive no failure.
+    pub has_outage: AtomicBool,
+    unprotected: Mutex<BTreeSet<StripeId>>,
+    pub lacks_credit: AtomicBool,
 }
 
 /// The service's two ways to it.
@@ -48,6 +52,7 @@ impl PackStore for To {
             let data: Bytes = w.data.concat().into();
             let len = data.len() as u32;
             self.0.stripes.lock().insert(w.id, data);
+            self.0.unprotected.lock().extend(self.0.has_outage.load(Ordering::SeqCst).then_some(w.id));
             self.0.writes.fetch_add(1, Ordering::SeqCst);
             tokio::task::yield_now().await;
             Ok(Arc::new(stored(w.id, w.code.unwrap_or(Code::new(1, 0)), len)))
@@ -61,6 +66,18 @@ impl PackStore for To {
             }
             self.0.get(stripe.id, range).map(|d| vec![d]).ok_or_else(|| format!("{} is gone", stripe.id))
         })
+    }
+
+    fn try_turn(&self, _: Vec<OsdId>, _: u64) -> Option<crate::Turn> {
+        (!self.0.lacks_credit.load(Ordering::SeqCst)).then(|| Box::new(()) as _)
+    }
+
+    fn unwritable_osds(&self) -> Vec<OsdId> {
+        Vec::from_iter(self.0.has_outage.load(Ordering::SeqCst).then_some(OsdId(1)))
+    }
+
+    fn redundancy(&self, stripes: &[&StripeMeta]) -> Vec<crate::Redundancy> {
+        stripes.iter().map(|stripe| [0, u32::from(!self.0.unprotected.lock().contains(&stripe.id)), 1]).collect()
     }
 
     fn room(&self) -> Room {

@@ -5,7 +5,7 @@
 //! | situation | chunks | speed |
 //! |---|---|---|
 //! | no client load | those unwritten for [`CompactionConfig::idle_after`] | full |
-//! | client load | those unwritten for [`CompactionConfig::cold_after`] | a tenth of the time |
+//! | client load | those unwritten for [`CompactionConfig::cold_after`] | within the credit of each device |
 //! | overwrites fill the space budget | all in turn | set by the [`pacer`], which also throttles writers |
 //! | little free space | none | the low-space pass (`worn`) picks the stripes that free the most |
 
@@ -16,12 +16,12 @@ mod pacer;
 pub(crate) use backlog::PartialWrites;
 
 use super::super::core::Core;
-use super::packs::{Fault, PackStore};
-use super::relocation::Relocation;
+use super::rewriter::{CREDIT_POLL, Content, Fault, Job, Purpose, Rewriter};
+use super::store::PackStore;
 use super::worn;
-use super::writer::Writer;
 use backlog::{Backlog, Charge, Due, LARGE_WRITE_BYTES};
-use holdfast_meta_core::read::{self, ChunkId};
+use holdfast_meta_core::limits::RUNS_MAX;
+use holdfast_meta_core::read::{self, ChunkId, CompactionPlan};
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{CHUNK_BYTES, MappedExtent};
 use pacer::{Pace, Pacer, Pressure};
@@ -36,11 +36,6 @@ use tokio::time::Instant;
 /// Between checks while nothing is due, and the same during a sweep.
 const POLL: Duration = Duration::from_millis(200);
 const SWEEP_POLL: Duration = Duration::from_millis(10);
-/// Under client load, optional work pauses this many times as long as it ran.
-const PAUSE_FACTOR: u32 = 9;
-const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// Up to this many requests per `idle_after` do not count as load.
-const IDLE_REQUESTS_MAX: u64 = 32;
 /// Map records per step of the scan.
 const SCAN_ROWS: usize = 1024;
 /// Writers always keep this rate, in bytes per second.
@@ -52,7 +47,7 @@ pub struct CompactionConfig {
     pub fragments_min: usize,
     /// A chunk with this many is compacted for the size of its map. Overwrites leave enough dead bytes before they get there.
     pub fragments_max: usize,
-    /// The cluster is idle after this long without load.
+    /// Without client load, a chunk is compacted this long after its last write.
     pub idle_after: Duration,
     /// Under load, a chunk is compacted this long after its last write.
     pub cold_after: Duration,
@@ -78,8 +73,6 @@ pub(crate) struct Compaction {
     backlog: Mutex<Backlog>,
     /// A chunk has left the backlog and is being copied.
     copying: AtomicBool,
-    /// Publishes so far. Those with inline data are load that the store does not see.
-    publishes: AtomicU64,
     /// User bytes per second; 0 means no limit.
     write_rate: AtomicU64,
 }
@@ -87,7 +80,6 @@ pub(crate) struct Compaction {
 impl Compaction {
     /// Call after the Publish has been applied.
     pub fn published(&self, writes: PartialWrites) {
-        self.publishes.fetch_add(1, Relaxed);
         self.backlog.lock().record(writes, Instant::now());
     }
 
@@ -144,35 +136,14 @@ impl Compaction {
     }
 }
 
-/// Detects client load from a request counter.
-struct LoadDetector {
-    window_start: Instant,
-    requests_before: u64,
-    busy_until: Instant,
-}
-
-impl LoadDetector {
-    fn is_busy(&mut self, requests: u64, window: Duration, now: Instant) -> bool {
-        let loaded = requests.saturating_sub(self.requests_before) > IDLE_REQUESTS_MAX;
-        if loaded {
-            self.busy_until = now + window;
-        }
-        if loaded || now >= self.window_start + window {
-            (self.window_start, self.requests_before) = (now, requests);
-        }
-        now < self.busy_until
-    }
-}
-
 struct Compactor {
     core: Arc<Core>,
     store: Arc<dyn PackStore>,
-    writer: Option<Writer>,
+    rewriter: Rewriter,
     pacer: Pacer,
-    load: LoadDetector,
-    /// Our own requests to the store, which are no client load.
-    own_requests: u64,
-    /// Optional work waits until then while there is load.
+    /// The rewriter has refused chunks. A scan finds them again when it is no longer restricted.
+    has_refusals: bool,
+    /// Optional work waits until then.
     paused_until: Instant,
     /// Where the scan for fragmented chunks continues.
     scan: Option<ChunkId>,
@@ -183,11 +154,10 @@ pub(super) async fn run(core: Arc<Core>, store: Arc<dyn PackStore>) {
     let (config, now) = (&core.config.compaction, Instant::now());
     let mut compactor = Compactor {
         core: core.clone(),
+        rewriter: Rewriter::new(core.clone(), store.clone(), "compactor"),
         store,
-        writer: None,
         pacer: Pacer::new(config.budget_bytes_min),
-        load: LoadDetector { window_start: now, requests_before: 0, busy_until: now },
-        own_requests: 0,
+        has_refusals: false,
         paused_until: now,
         scan: Some(ChunkId::default()),
         cursor: Default::default(),
@@ -227,29 +197,25 @@ impl Compactor {
         let core = self.core.clone();
         let (shared, config) = (&core.work.compaction, &core.config.compaction);
         let started = Instant::now();
-        let requests = (self.store.requests() + shared.publishes.load(Relaxed)).saturating_sub(self.own_requests);
-        let busy = self.load.is_busy(requests, config.idle_after, started);
         let pace = self.pace()?;
-        let poll = if busy && pace.write_rate.is_some() { SWEEP_POLL } else { POLL };
-        let age = match busy {
+        let poll = if pace.write_rate.is_some() && shared.pending_chunks() > 0 { SWEEP_POLL } else { POLL };
+        let age = match self.store.background_share() < 1.0 {
             _ if pace.due => Duration::ZERO,
             true if started < self.paused_until => return Ok(poll.min(self.paused_until - started)),
             true => config.cold_after,
             false => config.idle_after,
         };
-        let worked = match shared.take(age) {
-            Some(due @ Due { id, has_reader }) => {
-                let fragments = if has_reader || pace.due { config.fragments_min } else { config.fragments_max };
-                let complete = if pace.due || !self.is_downloading(id.ino) { self.compact(id, fragments).await } else { Ok(false) };
-                shared.finish((!matches!(complete, Ok(true))).then_some(due));
-                complete?;
-                self.pacer.chunk_done(started.elapsed());
-                true
-            }
-            None => self.scan_step().await?,
+        let Some(due @ Due { id, has_reader }) = shared.take(age) else {
+            let has_scanned = self.scan_step().await?;
+            self.paused_until = Instant::now() + self.rewriter.pause_after(started.elapsed());
+            return Ok(if has_scanned { Duration::ZERO } else { poll });
         };
-        self.paused_until = Instant::now() + (started.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX);
-        Ok(if worked { Duration::ZERO } else { poll })
+        let fragments = if has_reader || pace.due { config.fragments_min } else { config.fragments_max };
+        let complete = if pace.due || !self.is_downloading(id.ino) { self.compact(id, fragments, !pace.due).await } else { Ok(false) };
+        shared.finish((!matches!(complete, Ok(true))).then_some(due));
+        complete?;
+        self.pacer.chunk_done(started.elapsed());
+        Ok(Duration::ZERO)
     }
 
     /// Whether an S3 download has the file open. Once a mount appends to the file, the download depends on the extent map that it
@@ -272,7 +238,7 @@ impl Compactor {
             let code = self.core.view(|kv| read::code_of(kv, next.ino))?;
             let overhead = code.map_or(1.0, |code| code.n() as f64 / f64::from(code.k));
             // Small writes waste space only as far as they have left dead bytes behind.
-            let dead = self.core.view(|kv| read::stats(kv))?.dead_bytes();
+            let dead = self.core.dead_bytes(&self.core.view(|kv| read::stats(kv))?);
             pressure.waste = dead.min(charge.user) as f64 * charge.amplification();
             pressure.coded = (chunks as u64 * CHUNK_BYTES) as f64 * overhead;
             pressure.free = self.store.room().free as f64 * overhead;
@@ -283,48 +249,61 @@ impl Compactor {
         Ok(pace)
     }
 
-    /// Compacts one chunk if that is worth it. Returns false if the chunk needs another turn.
-    async fn compact(&mut self, id: ChunkId, fragments_min: usize) -> Result<bool, Fault> {
-        let core = &self.core;
+    async fn plan(&self, id: ChunkId, fragments_min: usize) -> Result<Option<CompactionPlan>, Fault> {
         // A page that is read under the state's lock delays the next command, and with it every request.
         let rows = move |kv: &dyn holdfast_meta_core::KvRead| drop(read::plan_compaction(kv, id, fragments_min));
-        let _preloaded = core.state.preload(&core.runtime, vec![rows]).await;
-        let Some(plan) = core.view(|kv| read::plan_compaction(kv, id, fragments_min))? else { return Ok(true) };
-        // Snapshot roots refer to their stripes directly, so those must not move.
-        if core.is_system(plan.bucket)? {
-            return Ok(true);
+        let _preloaded = self.core.state.preload(&self.core.runtime, vec![rows]).await;
+        Ok(self.core.view(|kv| read::plan_compaction(kv, id, fragments_min))?)
+    }
+
+    /// Adds the following chunks while they fit a full stripe, which repacking need not copy again. Returns the last one.
+    async fn extend(&self, plan: &mut CompactionPlan, mut last: ChunkId, fragments_min: usize) -> Result<ChunkId, Fault> {
+        let sizes = self.store.stripe_sizes(plan.code).filter(|sizes| sizes.on_hard_disks && self.store.background_share() >= 1.0);
+        for _ in 1..sizes.map_or(0, |sizes| u64::from(sizes.now) / CHUNK_BYTES) {
+            let next = ChunkId { index: last.index.saturating_add(1), ..last };
+            let more = if next == last { None } else { self.plan(next, fragments_min).await? };
+            let Some(more) = more.filter(|more| !more.truncated && plan.runs.len() + more.runs.len() <= RUNS_MAX) else { break };
+            plan.runs.extend(more.runs);
+            last = next;
         }
-        if worn::is_short(&self.store.room()) {
-            core.work.compaction.backlog.lock().needs_scan = true;
-            return Ok(true);
-        }
-        let relocation = Relocation::read(&*self.store, &plan.runs).await;
-        self.own_requests += relocation.reads;
-        if relocation.runs.is_empty() {
-            return Ok(true);
-        }
-        let (bytes, all_readable) = (relocation.bytes(), relocation.runs.len() == plan.runs.len());
-        let writer = match &mut self.writer {
-            Some(writer) => writer,
-            none => none.insert(Writer::open(core, "compactor").await?),
+        Ok(last)
+    }
+
+    /// Compacts a chunk if that is worth it. Returns false if the chunk needs another turn.
+    async fn compact(&mut self, id: ChunkId, fragments_min: usize, is_optional: bool) -> Result<bool, Fault> {
+        let core = self.core.clone();
+        let Some(mut plan) = self.plan(id, fragments_min).await? else { return Ok(true) };
+        let last = if is_optional { self.extend(&mut plan, id, fragments_min).await? } else { id };
+        let has_large_source = plan.runs.iter().any(|run| u64::from(run.read.0.len) > CHUNK_BYTES);
+        let job = Job { bucket: plan.bucket, code: plan.code, purpose: Purpose::Compact, content: Content::Runs(plan.runs) };
+        let _turn = loop {
+            match (is_optional && !self.pace()?.due).then(|| self.rewriter.turn([&job])) {
+                Some(None) => tokio::time::sleep(CREDIT_POLL).await,
+                turn => break turn,
+            }
         };
-        relocation.commit(core, &*self.store, writer, plan.bucket, plan.code).await?;
-        // One write and one flush.
-        self.own_requests += 2;
-        if plan.runs.iter().any(|run| u64::from(run.read.0.len) > CHUNK_BYTES) {
+        let copied = self.rewriter.run(vec![job]).await?;
+        self.has_refusals |= copied.is_cut && self.rewriter.is_restricted()?;
+        if copied.jobs == 0 {
+            return Ok(true);
+        }
+        if has_large_source {
             // A large stripe is freed only when its other chunks have left it too.
-            for index in [id.index.saturating_sub(1), id.index.saturating_add(1)] {
+            for index in [id.index.saturating_sub(1), last.index.saturating_add(1)] {
                 core.work.compaction.backlog.lock().push(ChunkId { index, ..id }, Charge::default(), Instant::now());
             }
         }
-        core.metrics.compacted_chunks.inc();
-        core.metrics.compacted_bytes.inc_by(bytes);
-        core.work.stripes.notify();
-        Ok(!(plan.truncated && all_readable))
+        core.metrics.compacted_chunks.inc_by(u64::from(last.index - id.index) + 1);
+        core.metrics.compacted_bytes.inc_by(copied.bytes);
+        Ok(!plan.truncated || copied.unreadable > 0 || copied.is_cut)
     }
 
     /// Queues fragmented chunks that the backlog does not know. Returns whether there was anything to scan.
     async fn scan_step(&mut self) -> Result<bool, Fault> {
+        if self.has_refusals && !self.rewriter.is_restricted()? {
+            self.has_refusals = false;
+            self.core.work.compaction.rescan();
+        }
         let backlog = &self.core.work.compaction.backlog;
         let wanted = {
             let backlog = backlog.lock();
@@ -351,8 +330,6 @@ impl Compactor {
     /// Lifts the write limit and ends the session, which lets reconciliation collect a stripe that was written but not committed.
     async fn suspend(&mut self) {
         self.core.work.compaction.write_rate.store(0, Relaxed);
-        if let Some(writer) = self.writer.take() {
-            writer.close(&self.core).await;
-        }
+        self.rewriter.close().await;
     }
 }

@@ -9,122 +9,26 @@
 
 use super::super::core::Core;
 use super::repacking::{self, Repacker};
+use super::rewriter::{Content, Fault, Job, Purpose, Rewriter};
+use super::store::PackStore;
 use super::worn::Worn;
-use super::writer::Writer;
-use bytes::Bytes;
-use holdfast_objstore_proto::gather::{self, Part};
-use holdfast_objstore_proto::shard::{Hint, StripeBuild};
-
 use holdfast_meta_core::read::{self, Gathered, PackBounds};
-use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_base::units::BLOCK;
-use holdfast_objstore_proto::meta::{Command, Home, MetaError, MetaResult, Pack, PackMember, Reply};
-use holdfast_objstore_proto::stripe::{STRIPE_BYTES_MAX, StripeSizes};
-use holdfast_objstore_proto::{BucketId, Code, SessionEpoch, SessionId, StripeId, StripeMeta};
-use std::ops::Range;
+use holdfast_objstore_proto::StripeId;
+use holdfast_objstore_proto::meta::Home;
+use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use std::sync::Arc;
 use tokio::time::Instant;
 
 /// One pack: a stripe's worth of bytes, and no more members than one command moves without keeping others waiting.
 pub(super) const BOUNDS: PackBounds = PackBounds { bytes_max: STRIPE_BYTES_MAX as u64, members_max: 512 };
 
-/// A pack to be written.
-#[derive(Debug, Clone)]
-pub struct PackWrite {
-    pub id: StripeId,
-    pub bucket: BucketId,
-    /// The bucket's code; `None`: the bucket is gone, and the cluster's own will do.
-    pub code: Option<Code>,
-    pub data: Vec<Bytes>,
-    pub session: SessionId,
-    pub epoch: SessionEpoch,
-    /// More room comes back through it than it takes: it may have what is kept for that.
-    pub frees: bool,
-}
-
-/// Room of the object cluster for its own code, in bytes of users.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Room {
-    pub total: u64,
-    pub free: u64,
-    /// What the packer itself may still write: with what is kept from users.
-    pub own: u64,
-}
-
-/// The object cluster, as the packer uses it.
-pub trait PackStore: Send + Sync + 'static {
-    /// Writes a stripe; it is stable on its write quorum on return.
-    fn write(&self, write: PackWrite) -> BoxFuture<'_, Result<Arc<StripeMeta>, String>>;
-    /// Data bytes of a stripe, verified, in one or more pieces.
-    fn read<'a>(&'a self, stripe: &'a Arc<StripeMeta>, range: Range<u32>) -> BoxFuture<'a, Result<Vec<Bytes>, String>>;
-    /// A stripe's record, as the OSDs tell of it, for when the metadata that has it is lost. `None`: too few of its shards are left.
-    fn find(&self, _: StripeId) -> BoxFuture<'_, Option<StripeMeta>> {
-        Box::pin(std::future::ready(None))
-    }
-    /// [`gather::assemble`], within the store's memory for background work.
-    fn assemble<'a>(&'a self, parts: &'a [Part]) -> BoxFuture<'a, Result<Bytes, Vec<usize>>> {
-        Box::pin(gather::assemble(parts, |stripe, range| self.read(stripe, range)))
-    }
-
-    /// The number of storage nodes that can build stripes.
-    fn builders(&self) -> usize {
-        0
-    }
-
-    /// Has one of them build a durable stripe. After `None`, its id must not be used again.
-    fn build(&self, _: StripeBuild) -> BoxFuture<'_, Option<Arc<StripeMeta>>> {
-        Box::pin(std::future::ready(None))
-    }
-
-    /// The file and the chunk for which a stripe was written.
-    fn origin<'a>(&'a self, _: &'a StripeMeta) -> BoxFuture<'a, Option<Hint>> {
-        Box::pin(std::future::ready(None))
-    }
-
-    /// For a bucket's code, or the cluster's. `None` without large stripes.
-    fn stripe_sizes(&self, _: Option<Code>) -> Option<StripeSizes> {
-        None
-    }
-
-    /// What can be written now, and in all.
-    fn room(&self) -> Room;
-    /// The same for stripes in the given code.
-    fn room_for(&self, _: Code) -> Room {
-        self.room()
-    }
-    /// Reads, writes and flushes that the store has served, for anyone. Compaction detects client load with it.
-    fn requests(&self) -> u64 {
-        0
-    }
-    /// Which stripes lie together where room is shortest: those with the same number give it back when all of them have ended.
-    fn neighbours(&self, stripes: Vec<StripeId>) -> BoxFuture<'_, Vec<Option<u64>>> {
-        Box::pin(std::future::ready(vec![None; stripes.len()]))
-    }
-}
-
-/// Why a pack did not come about.
-pub(super) enum Fault {
-    /// The store, or the log, cannot do it now.
-    Later(String),
-    /// The service is over.
-    Over,
-}
-
-impl From<MetaError> for Fault {
-    fn from(e: MetaError) -> Self {
-        match e {
-            MetaError::Failed(_) => Fault::Over,
-            e => Fault::Later(e.to_string()),
-        }
-    }
-}
-
 pub(super) struct Packer {
     pub(super) core: Arc<Core>,
     pub(super) store: Arc<dyn PackStore>,
     pub(super) worn: Worn,
-    writer: Option<Writer>,
+    pub(super) rewriter: Rewriter,
     pub(super) repacker: Repacker,
     /// Half-dead packs up to here were looked at, and could not all be read.
     sparse_after: Option<StripeId>,
@@ -151,26 +55,28 @@ pub(super) async fn run(core: Arc<Core>, store: Arc<dyn PackStore>) {
                 worker.fail(&why);
                 tracing::warn!(error = %why, "small writes could not be packed; trying again later");
                 // Only of a session that is over nothing can be published any more.
-                packer.close().await;
+                packer.rewriter.close().await;
                 if !core.work.unless_stopped(tokio::time::sleep(worker.back_off())).await {
                     break;
                 }
             }
         }
     }
-    packer.close().await;
+    packer.rewriter.close().await;
 }
 
 impl Packer {
     pub(super) fn new(core: Arc<Core>, store: Arc<dyn PackStore>) -> Self {
         let now = Instant::now();
         let (repacker, worn) = (Repacker::new(now + core.config.pack_cold), Worn::default());
-        Self { core, store, worn, writer: None, repacker, sparse_after: None, sparse_left: 0, drained_at: now, failed: false }
+        let rewriter = Rewriter::new(core.clone(), store.clone(), "packer");
+        Self { core, store, worn, rewriter, repacker, sparse_after: None, sparse_left: 0, drained_at: now, failed: false }
     }
 
     /// Waits until there is a reason for a round.
-    async fn due(&self) {
-        let config = &self.core.config;
+    async fn due(&mut self) {
+        let core = self.core.clone();
+        let config = &core.config;
         let mut since = None;
         loop {
             let now = self.core.state.staged_now();
@@ -183,8 +89,11 @@ impl Packer {
                     () = tokio::time::sleep(config.worn_look) => {}
                     () = tokio::time::sleep_until(self.repacker.due) => return,
                 }
+                self.end_rests_if_due();
                 let now = self.core.state.staged_now();
-                if now.stripes == 0 && (self.is_sparse() || self.is_repacking_wanted() || self.worn_below().is_some()) {
+                let has_work =
+                    || self.is_sparse() || self.is_repacking_wanted() || self.worn_below().is_some() || self.core.is_survey_due();
+                if now.stripes == 0 && has_work() {
                     return;
                 }
                 continue;
@@ -206,7 +115,14 @@ impl Packer {
         }
     }
 
+    fn end_rests_if_due(&mut self) {
+        if self.core.work.worn_rest.take_ended() {
+            self.end_rests();
+        }
+    }
+
     pub(super) async fn round(&mut self) -> Result<(), Fault> {
+        self.end_rests_if_due();
         if std::mem::replace(&mut self.failed, true) {
             // A store that is full takes nothing until half-dead packs give back what is dead in them. The round tells what fails.
             while let Ok(true) = self.sparse().await {}
@@ -228,6 +144,7 @@ impl Packer {
         // Moving members is cheaper than rewriting maps, so it comes first.
         let thinned = self.rewrite_thin_packs().await;
         if !matches!(thinned, Ok(true)) {
+            self.survey_sharing().await?;
             self.rewrite_worn().await?;
         }
         self.repack_step().await?;
@@ -267,6 +184,9 @@ impl Packer {
 
     /// Rewrites half-dead packs into one; whether there may be more to do. What cannot be read keeps nothing behind it from its turn.
     async fn sparse(&mut self) -> Result<bool, Fault> {
+        if self.sparse_after.is_none() && self.sparse_left > 0 && self.core.view(|kv| read::stats(kv))?.sparse as i64 == self.sparse_left {
+            return Ok(false);
+        }
         let (after, bounds) = (self.sparse_after, repacking::window(self.store.stripe_sizes(None), 2));
         let Some(found) = self.core.view(|kv| read::gather_sparse(kv, after, bounds))? else {
             if after.is_some() {
@@ -292,48 +212,10 @@ impl Packer {
     async fn pack_staged(&mut self, mut found: Gathered) -> Result<(), Fault> {
         // Whole blocks first, so that they lie on blocks of the pack.
         found.places.sort_by_key(|place| !place.len.is_multiple_of(BLOCK as u32));
-        let (mut members, mut data, mut at) = (Vec::new(), Vec::new(), 0);
-        for place in found.places {
-            let Some(bytes) = self.core.state.staged(place.stripe) else { continue };
-            members.push(PackMember { stripe: place.stripe, len: place.len, at, from: place.from });
-            data.push(bytes);
-            at += place.len;
-        }
-        if members.is_empty() {
-            return Ok(());
-        }
-        let core = self.core.clone();
-        let writer = self.writer().await?;
-        let id = writer.stripe(&core).await?;
-        let write = PackWrite { id, bucket: found.bucket, code: found.code, data, session: writer.id, epoch: writer.epoch, frees: false };
-        let stripe = self.store.write(write).await.map_err(Fault::Later)?;
-        self.commit_move(Command::Pack(Pack { bucket: found.bucket, stripe, members })).await?;
-        core.metrics.drained_bytes.inc_by(at.into());
-        tokio::task::yield_now().await;
+        let staged =
+            found.places.into_iter().filter_map(|place| self.core.state.staged(place.stripe).map(|bytes| (place, bytes))).collect();
+        let job = Job { bucket: found.bucket, code: found.code, purpose: Purpose::Drain, content: Content::Staged(staged) };
+        self.core.metrics.drained_bytes.inc_by(self.rewriter.run(vec![job]).await?.bytes);
         Ok(())
-    }
-
-    /// Commits a pack or a split. Returns the number of stripes that moved.
-    pub(super) async fn commit_move(&mut self, command: Command) -> Result<u32, Fault> {
-        let core = self.core.clone();
-        let Reply::Packed { moved } = self.writer().await?.run(&core, command).await? else {
-            return Err(Fault::Later("Pack answered something else".into()));
-        };
-        core.work.stripes.notify();
-        core.metrics.packs_written.inc();
-        Ok(moved)
-    }
-
-    pub(super) async fn writer(&mut self) -> MetaResult<&mut Writer> {
-        if self.writer.as_ref().is_none_or(|w| w.over) {
-            self.writer = Some(Writer::open(&self.core, "packer").await?);
-        }
-        Ok(self.writer.as_mut().expect("just made"))
-    }
-
-    pub(super) async fn close(&mut self) {
-        if let Some(writer) = self.writer.take() {
-            writer.close(&self.core).await;
-        }
     }
 }

@@ -3,25 +3,23 @@
 //! A pass goes through each bucket's listed stripes, one window at a time. It runs as steps of the packer, so staged data has its turn
 //! in between. Members keep their ids, so no map, snapshot or clone changes. The list is in the metadata, and a new leader continues.
 
-mod copy;
-mod pace;
 mod plan;
 mod thin;
 
-use super::packs::{BOUNDS, Fault, Packer};
-use super::worn::{PLENTY_PARTS, is_short};
+use super::packs::{BOUNDS, Packer};
+use super::rewriter::{CREDIT_POLL, Copied, Fault, Job, Purpose, is_worth_joining};
 use super::writer::Writer;
 use futures::future::join_all;
 use holdfast_meta_core::limits::PACK_MEMBERS_MAX;
 use holdfast_meta_core::read::{self, Gathered, PackBounds};
-use holdfast_meta_core::{Repacking, repacking, target_code};
+use holdfast_meta_core::{Repacking, is_reencoding, repacking, target_code};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::{Command, Home, MetaError, MetaResult, RepackChange, TimeNs};
 use holdfast_objstore_proto::stripe::StripeSizes;
 use holdfast_objstore_proto::{BucketId, StripeId};
 use parking_lot::Mutex;
-use plan::{Job, Purpose};
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 use tokio::time::Instant;
 
 /// The stripes of this many writers that ran together can be sorted back into a full pack each.
@@ -84,8 +82,8 @@ struct Pass {
     has_shortened: bool,
     /// Stripes may have left the list when the memory or the devices allowed only smaller ones.
     lists_again: bool,
-    /// `None` for a pass that an operator has requested.
-    pace: Option<pace::Pace>,
+    /// A pass that an operator has requested does not yield to clients.
+    yields: bool,
 }
 
 impl Repacker {
@@ -129,16 +127,15 @@ impl Packer {
             return Ok(());
         }
         let mut pass = self.repacker.pass.take().unwrap_or_else(|| self.begin_repacking());
-        let pause = pass.pace.as_mut().and_then(|pace| pace.pause(self.store.requests()));
-        let has_more = if pause.is_some() { Ok(true) } else { self.advance(&mut pass, state).await };
-        self.core.work.repacking.0.lock().has_failed = has_more.is_err();
-        if let Ok(false) = has_more {
+        let pause = self.advance(&mut pass, state).await;
+        self.core.work.repacking.0.lock().has_failed = pause.is_err();
+        if let Ok(None) = pause {
             self.end_repacking(&pass);
             return Ok(());
         }
-        pass.pace.iter_mut().for_each(|pace| pace.worked(began.elapsed()));
-        (self.repacker.pass, self.repacker.due) = (Some(pass), Instant::now() + pause.unwrap_or_default());
-        has_more.map(drop)
+        (self.repacker.pass, self.repacker.due) = (Some(pass), Instant::now());
+        self.repacker.due += pause?.unwrap_or_default();
+        Ok(())
     }
 
     fn begin_repacking(&self) -> Pass {
@@ -147,40 +144,76 @@ impl Packer {
         progress.is_running = true;
         let age = if is_requested { 0 } else { i64::try_from(self.core.config.pack_cold.as_nanos()).unwrap_or(i64::MAX) };
         let until = i64::try_from(self.core.clock.wall_ns()).unwrap_or(i64::MAX).saturating_sub(age);
-        Pass { until, lists_again: is_requested, pace: (!is_requested).then(pace::Pace::default), ..Pass::default() }
+        Pass { until, lists_again: is_requested, yields: !is_requested, ..Pass::default() }
     }
 
     fn end_repacking(&mut self, pass: &Pass) {
+        // Repair may have restored what could not be read.
+        self.end_rests();
+        self.rewriter.note_outage();
         let mut progress = self.core.work.repacking.0.lock();
         progress.is_running = false;
         progress.shortenings += u64::from(pass.has_shortened);
-        // Repair may have restored what could not be read, and backup holds may have ended.
-        self.sparse_left = 0;
-        self.repacker.thin.end_rest();
         self.repacker.due = Instant::now() + self.core.config.pack_cold;
     }
 
-    /// Returns false at the end of the pass.
-    async fn advance(&mut self, pass: &mut Pass, state: Repacking) -> Result<bool, Fault> {
+    /// Lets the sparse and thin packs that had to stay be tried again.
+    pub(super) fn end_rests(&mut self) {
+        self.sparse_left = 0;
+        self.repacker.thin.end_rest();
+    }
+
+    /// Returns the pause before the next step, or `None` at the end of the pass.
+    async fn advance(&mut self, pass: &mut Pass, state: Repacking) -> Result<Option<Duration>, Fault> {
+        let began = Instant::now();
         if std::mem::take(&mut pass.lists_again) || state.listing_from.is_some() {
             self.change_list(RepackChange::List).await?;
-        } else if pass.jobs.is_empty() {
-            return self.plan_window(pass).await;
-        } else {
-            let count = self.store.builders().clamp(1, BUILDS_AT_ONCE_MAX).min(pass.jobs.len());
-            let jobs: Vec<_> = pass.jobs.drain(..count).collect();
-            let shortens = jobs.iter().any(|job| job.purpose == Purpose::Shorten);
-            if self.copy_all(jobs).await?.moved > 0 {
-                pass.fruitless_to = None;
-                pass.has_shortened |= shortens;
-            }
+        } else if !pass.jobs.is_empty() {
+            return self.run_next_jobs(pass).await.map(Some);
+        } else if !self.plan_window(pass).await? {
+            return Ok(None);
         }
-        Ok(true)
+        Ok(Some(if pass.yields { self.rewriter.pause_after(began.elapsed()) } else { Duration::ZERO }))
+    }
+
+    async fn run_next_jobs(&mut self, pass: &mut Pass) -> Result<Duration, Fault> {
+        let count = self.store.builders().clamp(1, BUILDS_AT_ONCE_MAX).min(pass.jobs.len());
+        let turn = pass.yields.then(|| self.rewriter.turn(pass.jobs.range(..count)));
+        if let Some(None) = turn {
+            return Ok(CREDIT_POLL);
+        }
+        let jobs: Vec<_> = pass.jobs.drain(..count).collect();
+        let shortens = jobs.iter().any(|job| job.purpose == Purpose::Shorten);
+        let moved = self.repack(jobs).await?.moved;
+        self.core.metrics.stripes_gathered.inc_by(moved.into());
+        if moved > 0 {
+            pass.fruitless_to = None;
+            pass.has_shortened |= shortens;
+        }
+        Ok(Duration::ZERO)
+    }
+
+    async fn repack(&mut self, jobs: Vec<Job>) -> Result<Copied, Fault> {
+        let copied = self.rewriter.run(jobs).await?;
+        self.core.metrics.packs_unreadable.inc_by(copied.unreadable);
+        self.core.metrics.repacked_bytes.inc_by(copied.bytes);
+        Ok(copied)
+    }
+
+    /// Moves the remaining members of packs into new ones. Returns whether none had to stay.
+    pub(super) async fn rewrite_packs(&mut self, found: &Gathered) -> Result<bool, Fault> {
+        let mut is_whole = true;
+        for group in self.core.view(|kv| read::separate_clones(kv, found))? {
+            let sizes = self.store.stripe_sizes(group.code);
+            let copied = self.repack(plan::cut(group, sizes, Purpose::Reclaim)).await?;
+            self.core.metrics.packs_rewritten.inc_by(copied.jobs);
+            is_whole &= copied.unreadable == 0 && !copied.is_cut;
+        }
+        Ok(is_whole)
     }
 
     async fn change_list(&mut self, change: RepackChange) -> MetaResult<()> {
-        let core = self.core.clone();
-        self.writer().await?.run(&core, Command::Repack(change)).await.map(drop)
+        self.rewriter.command(Command::Repack(change)).await.map(drop)
     }
 
     async fn plan_window(&mut self, pass: &mut Pass) -> Result<bool, Fault> {
@@ -202,26 +235,26 @@ impl Packer {
             if !large_enough.is_empty() {
                 self.change_list(RepackChange::Unlist { bucket, stripes: large_enough }).await?;
             }
-            // The new code may take more space, and clients need the rest.
-            if !is_short(&self.store.room()) {
-                pass.jobs.extend(plan::cut(too_long, sizes, Purpose::Shorten));
-            }
-            if plan::is_worth_joining(&too_short.places) {
+            pass.jobs.extend(plan::cut(too_long, sizes, Purpose::Shorten));
+            if is_worth_joining(&too_short.places) {
                 self.sort_by_file(&mut too_short).await;
             }
-            pass.jobs.extend(plan::cut(too_short, sizes, Purpose::Join).into_iter().filter_map(plan::worthwhile_part));
+            pass.jobs.extend(plan::cut(too_short, sizes, Purpose::Join));
         }
         Ok(true)
     }
 
     fn next_window(&self, bucket: BucketId, until: TimeNs, after: Option<StripeId>) -> MetaResult<Option<Gathered>> {
         let code = self.core.view(|kv| target_code(kv, bucket).map(Ok))?.map(|(code, _)| code);
-        let (sizes, room) = (self.store.stripe_sizes(code), self.store.room());
+        let sizes = self.store.stripe_sizes(code);
         // A root names the stripes of a metadata image, so they must not move. A narrowed pack would have to be written again.
         if self.core.is_system(bucket)? || code.is_some() && sizes.is_some_and(|sizes| sizes.is_narrowed) {
             return Ok(None);
         }
-        let gather = if room.free < room.total / PLENTY_PARTS { read::gather_small_unheld } else { read::gather_small };
+        // The rewriter decides for each job. This only avoids planning what it would refuse.
+        let purpose = if self.core.view(|kv| is_reencoding(kv, bucket).map(Ok))? { Purpose::Shorten } else { Purpose::Join };
+        let may_copy_held = self.rewriter.may_copy_held(purpose, sizes.map_or(BOUNDS.bytes_max, |sizes| sizes.now.into()))?;
+        let gather = if may_copy_held { read::gather_small } else { read::gather_small_unheld };
         self.core.view(|kv| gather(kv, bucket, until, after, window(sizes, WINDOW_STRIPES)))
     }
 

@@ -215,7 +215,7 @@ async fn end_holds(core: &Core, predecessors: u64) -> MetaResult<Option<Duration
     }
     let oldest = held.iter().rfind(|hold| hold.gives_way);
     // A hold also keeps partly overwritten stripes from being rewritten.
-    let helps = held.iter().any(|hold| hold.gives_way && hold.bytes > 0) || super::worn::worth(&stats) > 0;
+    let helps = held.iter().any(|hold| hold.gives_way && hold.bytes > 0) || core.worth(&stats) > 0;
     let helps = helps && !core.is_unconfirmed()?;
     retention.can_give_way.store(oldest.is_some() && helps, Ordering::Relaxed);
     let is_settled = held.len() == all.len() && retention.gave_way.lock().is_none_or(|at| at.elapsed() >= RETURN_WAIT);

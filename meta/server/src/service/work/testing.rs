@@ -43,7 +43,7 @@ impl Service {
     pub async fn pack_now(&self, store: Arc<dyn PackStore>) -> u64 {
         let (mut packer, before) = (Packer::new(self.core.clone(), store), self.core.metrics.packs_written.get());
         assert!(packer.round().await.is_ok(), "the packer's round failed");
-        packer.close().await;
+        packer.rewriter.close().await;
         self.core.metrics.packs_written.get() - before
     }
 

@@ -8,8 +8,10 @@
 //! out of the room that copies need (the OSDs').
 
 use super::super::core::Core;
-use super::packs::{Fault, Packer, Room};
-use super::relocation::Relocation;
+use super::dead_bytes::worth_min;
+use super::packs::Packer;
+use super::rewriter::{Content, Fault, Job, Purpose};
+use super::store::Room;
 use holdfast_meta_core::read::{self, Cursor, Segments, Stats, Victims, WornBounds, WornRun};
 use holdfast_meta_core::{KvRead, StateError};
 use holdfast_objstore_base::failpoint;
@@ -19,7 +21,7 @@ use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use holdfast_objstore_proto::{InodeId, StripeId};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Pieces of maps one look takes.
 const PIECES: usize = 4096;
@@ -39,12 +41,8 @@ const SHORT_PARTS: u64 = 12;
 const TIGHT_PARTS: u64 = 24;
 /// Also with less than this, in which users' writes may wait already.
 const TIGHT_BYTES: u64 = 16 << 20;
-/// Stripes that a backup holds are rewritten only while one part of this many is free, because their space returns late.
-pub(super) const PLENTY_PARTS: u64 = 4;
 /// Of a new stripe, when larger ones find no room.
 const COPY_BYTES_MIN: u64 = 256 << 10;
-/// Less than a part of this many of what is stored is not worth a pass.
-const WORTH_PARTS: u64 = 64;
 
 /// Where the pass under way is, and what came of the last one.
 pub(super) struct Worn {
@@ -57,11 +55,17 @@ pub(super) struct Worn {
 
 /// After a pass that gave nothing: the least that was dead since, and how much alive its stripes might be. Only more is a reason to begin anew.
 #[derive(Default)]
-pub(crate) struct Rest(Mutex<Option<(u64, u32)>>);
+pub(crate) struct Rest(Mutex<Option<(u64, u32)>>, AtomicBool);
 
 impl Rest {
     pub(super) fn end(&self) {
         *self.0.lock() = None;
+        self.1.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether a hold, a snapshot or an outage has ended since the last call.
+    pub(super) fn take_ended(&self) -> bool {
+        self.1.swap(false, Ordering::Relaxed)
     }
 
     fn holds(&self, dead: u64, below: u32) -> bool {
@@ -105,23 +109,22 @@ impl Default for Worn {
     }
 }
 
-/// What rewriting could give back, if it is worth a pass.
-pub(super) fn worth(s: &Stats) -> u64 {
-    let dead = s.dead_bytes();
-    if dead < (STRIPE_BYTES_MAX as u64).max(s.bytes / WORTH_PARTS) { 0 } else { dead }
-}
-
 pub(super) fn is_short(room: &Room) -> bool {
     room.free < (room.total / SHORT_PARTS).max(TIGHT_BYTES)
 }
 
 impl Core {
+    /// What rewriting could give back, if it is worth a pass.
+    pub(super) fn worth(&self, stats: &Stats) -> u64 {
+        Some(self.dead_bytes(stats)).filter(|dead| *dead >= worth_min(stats)).unwrap_or(0)
+    }
+
     /// Bytes that rewriting is about to give back while room is short.
     pub(crate) fn worn_bytes(&self) -> u64 {
         if !self.work.packs() || self.is_unconfirmed().unwrap_or(true) {
             return 0;
         }
-        let dead = self.view(|kv| read::stats(kv)).map_or(0, |s| worth(&s));
+        let dead = self.view(|kv| read::stats(kv)).map_or(0, |s| self.worth(&s));
         if self.work.worn_rest.holds(dead, WORN_MAX) && !self.work.repacking.is_thinning() { 0 } else { dead }
     }
 }
@@ -130,7 +133,7 @@ impl Packer {
     /// Below how many thousandths of life stripes are to be rewritten now; `None`: there is no need.
     pub(super) fn worn_below(&self) -> Option<u32> {
         let stats = self.core.view(|kv| read::stats(kv)).ok()?;
-        let dead = worth(&stats);
+        let dead = self.core.worth(&stats);
         let room = self.store.room();
         self.core.work.short.store(is_short(&room), Ordering::Relaxed);
         let below = match room {
@@ -234,8 +237,8 @@ impl Packer {
         let mut after = None;
         loop {
             let (mut lives, next) = self.core.view(|kv| read_page(kv, after, STRIPES))?;
-            let room = self.store.room();
-            for life in lives.iter_mut().filter(|life| life.has_hold && room.free < room.total / PLENTY_PARTS) {
+            let may_copy_held = self.rewriter.may_copy_held(Purpose::Reclaim, 0)?;
+            for life in lives.iter_mut().filter(|life| life.has_hold && !may_copy_held) {
                 life.live = life.live.max(life.len.into());
             }
             let segments = self.store.neighbours(lives.iter().map(|l| l.id).collect()).await;
@@ -254,7 +257,7 @@ impl Packer {
     fn end_pass(&mut self) {
         let Some(pass) = self.worn.pass.take() else { return };
         self.core.metrics.worn_passes.inc();
-        let dead = self.core.view(|kv| read::stats(kv)).map_or(u64::MAX / 2, |s| s.dead_bytes());
+        let dead = self.core.view(|kv| read::stats(kv)).map_or(u64::MAX / 2, |s| self.core.dead_bytes(&s));
         self.worn.is_list_spent = pass.is_listed && pass.moved == 0;
         *self.core.work.worn_rest.0.lock() = (pass.moved == 0 && !pass.is_listed).then_some((dead, pass.below));
     }
@@ -290,30 +293,21 @@ impl Packer {
     }
 
     /// Copies the runs into one new stripe and commits it.
-    async fn rewrite(&mut self, of: read::Worn, runs: Vec<WornRun>) -> Result<(), Fault> {
-        let all: u64 = runs.iter().map(|r| r.run.len as u64).sum();
-        let (core, store) = (self.core.clone(), self.store.clone());
-        let mut relocation = Relocation::read(&*store, &runs).await;
-        let (bytes, mut moved) = (relocation.bytes(), 0);
-        if bytes > 0 {
-            // Whole blocks first, so that they lie on blocks of the stripe.
-            relocation.runs.sort_by_key(|(run, _)| !run.len.is_multiple_of(BLOCK as u32));
-            let committed = relocation.commit(&core, &*store, self.writer().await?, of.bucket, of.code).await;
-            // A smaller one may find the room that this one does not.
-            let fits = if committed.is_ok() { self.worn.bytes_max * 2 } else { bytes / 2 };
-            self.worn.bytes_max = fits.clamp(COPY_BYTES_MIN, STRIPE_BYTES_MAX as u64);
-            moved = committed?;
-        }
+    async fn rewrite(&mut self, of: read::Worn, mut runs: Vec<WornRun>) -> Result<(), Fault> {
+        // Whole blocks first, so that they lie on blocks of the stripe.
+        runs.sort_by_key(|worn| !worn.run.len.is_multiple_of(BLOCK as u32));
+        let job = Job { bucket: of.bucket, code: of.code, purpose: Purpose::Reclaim, content: Content::Runs(runs) };
+        let bytes = job.bytes();
+        let copied = self.rewriter.run(vec![job]).await;
+        // A smaller one may find the room that this one does not.
+        let fits = if copied.is_ok() { self.worn.bytes_max * 2 } else { bytes / 2 };
+        self.worn.bytes_max = fits.clamp(COPY_BYTES_MIN, STRIPE_BYTES_MAX as u64);
+        let copied = copied?;
         if let Some(pass) = &mut self.worn.pass {
-            pass.left = pass.left.saturating_sub(all);
-            pass.moved += moved as u64;
+            pass.left = pass.left.saturating_sub(bytes);
+            pass.moved += u64::from(copied.moved);
         }
-        core.metrics.worn_copied_bytes.inc_by(bytes);
-        if is_short(&self.store.room()) {
-            core.work.hurry()
-        } else {
-            core.work.stripes.notify()
-        }
+        self.core.metrics.worn_copied_bytes.inc_by(copied.bytes);
         Ok(())
     }
 }

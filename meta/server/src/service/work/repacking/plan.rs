@@ -1,31 +1,11 @@
 //! Decides which stripes go into which pack. Pure: no I/O.
 
 use super::super::packs::BOUNDS;
+use super::super::rewriter::{Content, Job, Purpose, is_worth_joining};
 use holdfast_meta_core::read::{Gathered, Place};
 use holdfast_objstore_base::units::BLOCK;
+use holdfast_objstore_proto::StripeId;
 use holdfast_objstore_proto::stripe::{COPIES_BYTES_MAX, StripeSizes, full_stripe_bytes, member_start};
-use holdfast_objstore_proto::{BucketId, Code, StripeId};
-use std::collections::BTreeMap;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Purpose {
-    /// Short stripes become a longer one.
-    Join,
-    /// A stripe or a pack is too long for its bucket's new code.
-    Shorten,
-    /// The other members of their packs were deleted.
-    Reclaim,
-}
-
-/// One pack, or the split of one stripe.
-pub(super) struct Job {
-    pub bucket: BucketId,
-    pub code: Option<Code>,
-    pub purpose: Purpose,
-    pub places: Vec<Place>,
-    /// A single place that is longer than this is split.
-    pub bytes_max: u32,
-}
 
 pub(super) struct Sorted {
     pub too_long: Gathered,
@@ -63,86 +43,28 @@ pub(super) fn sort(group: Gathered, sizes: Option<StripeSizes>) -> Sorted {
 pub(super) fn cut(mut group: Gathered, sizes: Option<StripeSizes>, purpose: Purpose) -> Vec<Job> {
     let bytes_max = sizes.map_or(BOUNDS.bytes_max as u32, |sizes| sizes.now);
     group.places.sort_by_key(|place| place.len <= COPIES_BYTES_MAX && !place.len.is_multiple_of(BLOCK as u32));
-    let (mut jobs, mut end) = (Vec::<Job>::new(), 0);
+    let (mut packs, mut end) = (Vec::<Vec<Place>>::new(), 0);
     for place in group.places {
         end = member_start(end, place.len) + place.len;
-        match jobs.last_mut() {
-            Some(job) if end <= bytes_max => job.places.push(place),
+        match packs.last_mut() {
+            Some(pack) if end <= bytes_max => pack.push(place),
             _ => {
                 end = place.len;
-                jobs.push(Job {
-                    bucket: group.bucket,
-                    code: group.code,
-                    purpose,
-                    places: vec![place],
-                    bytes_max: bytes_max.max(BOUNDS.bytes_max as u32),
-                });
+                packs.push(vec![place]);
             }
         }
     }
-    jobs
-}
-
-/// The longest of the stripes that hold the places, with its length.
-fn longest_source(places: &[Place]) -> Option<(StripeId, u32)> {
-    let lengths: BTreeMap<_, _> = places.iter().flat_map(Place::sources).map(|(stripe, _)| (stripe.id, stripe.len)).collect();
-    lengths.into_iter().max_by_key(|(_, len)| *len)
-}
-
-/// Every copied byte must end up in a stripe that is half as long again. That bounds how often it is copied, and ends each pass.
-pub(super) fn is_worth_joining(places: &[Place]) -> bool {
-    let bytes: u64 = places.iter().map(|place| u64::from(place.len)).sum();
-    bytes > COPIES_BYTES_MAX.into()
-        && longest_source(places).is_some_and(|(_, len)| len <= COPIES_BYTES_MAX || 2 * bytes >= 3 * u64::from(len))
+    let (bucket, code, bytes_max) = (group.bucket, group.code, bytes_max.max(BOUNDS.bytes_max as u32));
+    let packs = packs.into_iter().filter_map(|pack| if purpose == Purpose::Join { worthwhile_part(pack, bytes_max) } else { Some(pack) });
+    packs.map(|places| Job { bucket, code, purpose, content: Content::Members { places, bytes_max } }).collect()
 }
 
 /// Leaves out the longest stripes until the rest is worth joining.
-pub(super) fn worthwhile_part(mut job: Job) -> Option<Job> {
-    while !is_worth_joining(&job.places) {
-        let (longest, _) = longest_source(&job.places).filter(|(_, len)| *len > COPIES_BYTES_MAX)?;
-        job.places.retain(|place| place.sources().all(|(stripe, _)| stripe.id != longest));
+fn worthwhile_part(mut places: Vec<Place>, bytes_max: u32) -> Option<Vec<Place>> {
+    while !is_worth_joining(&places) {
+        let sources = places.iter().flat_map(Place::sources).map(|(stripe, _)| (stripe.len, stripe.id));
+        let (_, longest) = sources.max().filter(|(len, _)| *len > COPIES_BYTES_MAX)?;
+        places.retain(|place| place.sources().all(|(stripe, _)| stripe.id != longest));
     }
-    (job.places[0].len <= job.bytes_max).then_some(job)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use holdfast_objstore_proto::StripeMeta;
-    use holdfast_objstore_proto::meta::Home;
-
-    const SIZES: StripeSizes = StripeSizes { full: 16 << 20, now: 16 << 20, is_narrowed: false, on_hard_disks: true };
-
-    fn group(kib: &[u32]) -> Gathered {
-        let place = |(counter, kib): (u64, &u32)| {
-            let (stripe, len) = (StripeId { counter, ..StripeId::default() }, kib << 10);
-            Place { stripe, len, from: Home::Shards, read: Some((StripeMeta::bare(stripe, len).into(), 0)), further_parts: Vec::new() }
-        };
-        Gathered {
-            bucket: BucketId(1),
-            code: Some(Code::new(4, 2)),
-            places: (0..).zip(kib).map(place).collect(),
-            bytes: 0,
-            last: StripeId::default(),
-        }
-    }
-
-    #[test]
-    fn only_hard_disks_have_shards_of_a_mebibyte_copied() {
-        let counts = |sizes| {
-            let sorted = sort(group(&[96, 4096, 8192, 12288, 65536]), Some(sizes));
-            (sorted.too_short.places.len(), sorted.large_enough.len(), sorted.too_long.places.len())
-        };
-        assert_eq!([counts(SIZES), counts(StripeSizes { on_hard_disks: false, ..SIZES })], [(3, 1, 1), (1, 3, 1)]);
-    }
-
-    #[test]
-    fn a_few_new_stripes_do_not_cause_a_copy_of_a_long_one() {
-        let packs = |kib: &[u32]| {
-            Vec::from_iter(cut(group(kib), Some(SIZES), Purpose::Join).into_iter().filter_map(worthwhile_part).map(|job| job.places.len()))
-        };
-        assert_eq!(packs(&[4096; 9]), [4, 4]);
-        assert_eq!(packs(&[6000, 100, 100]), [2]);
-        assert!(packs(&[6000, 100]).is_empty() && packs(&[16, 16]).is_empty());
-    }
+    (places[0].len <= bytes_max).then_some(places)
 }

@@ -3,7 +3,8 @@
 //! Such a pack is worth a copy only when its dead bytes matter beside the free space. The emptiest go first: each sweep over the packs
 //! has a higher threshold than the one before. Clients need this space, so it is neither paced nor paused.
 
-use super::super::packs::{Fault, Packer};
+use super::super::packs::Packer;
+use super::super::rewriter::Fault;
 use holdfast_meta_core::read;
 use holdfast_objstore_proto::StripeId;
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
