@@ -1,6 +1,7 @@
 """Trees for S3 users: from CreateBucket, from a flat bucket, and with lifecycle rules."""
 import json
 import os
+import time
 from pathlib import Path
 
 import pytest
@@ -9,6 +10,7 @@ from backends import BACKENDS, running
 from cluster import Cluster, run, wait_for
 from loopback import Site
 from s3_access import client, command, create_key, gateway
+from test_clocks import Clock
 from test_restarts import Supervised
 from test_s3_versions import SHORT_DAY, set_rules
 
@@ -109,3 +111,34 @@ def test_an_open_file_does_not_expire_while_its_mount_restarts(work):
         wait_for("the log to expire", lambda: not os.listdir(c.mnt))
     finally:
         c.destroy()
+
+
+@pytest.mark.root
+def test_rules_spare_new_files_of_a_slow_clock_moved_directories_and_the_root_of_a_mount(work):
+    clock = Clock(work)
+    clock.shift(-40 * 86400)
+    with Site(work) as site:
+        node = site.node("a", "--init")
+        node.env |= SHORT_DAY
+        s3, token = node.start().s3(), site.token(node, "--client")
+        for key in ["project/old", "short/mounted/last"]:
+            s3.put_object(Bucket="home", Key=key)
+        slow, part = (site.mount(name, "a", "home", token) for name in "xy")
+        slow.env |= clock.env
+        part.args += ("--subdir", "short/mounted")
+        top, below = Path(slow.start().mnt), Path(part.start().mnt)
+        (top / "month").mkdir()
+        (top / "month/new").write_text("new")
+        (top / "trash").mkdir()
+        set_rules(s3, "home", *({"ID": prefix, "Filter": {"Prefix": f"{prefix}/"}, "Expiration": {"Days": days}}
+                                for prefix, days in [("month", 3000), ("short", 3), ("trash", 3)]))
+        wait_for("the last file below the mount to expire", lambda: not os.listdir(below))
+        (below / "next").write_text("next")
+        assert s3.get_object(Bucket="home", Key="short/mounted/next")["Body"].read() == b"next"
+        assert (top / "month/new").read_text() == "new"
+
+        moved = time.time()
+        os.rename(top / "project", top / "trash/project")
+        wait_for("the moved file to expire", lambda: not os.listdir(top / "trash/project"))
+        assert time.time() >= moved + 3
+        command(node, "admin", "meta", "check")

@@ -93,6 +93,7 @@ impl Vfs {
             session.meta.close_session().await;
         }
         let root = root?;
+        crate::namespace::subdir::keep(&*session.meta, &bucket, root).await.map_err(crate::error::from_meta)?;
         let earlier = legacy.as_ref().map_or(0, |legacy| legacy.processes);
         let record = Record::Mount { session: session.id, bucket_root: bucket.root, root, processes: earlier + 1 };
         let vfs = Arc::new_cyclic(|me| Vfs {

@@ -3,6 +3,7 @@
 //! All answer `Err(StateError)` only when the state cannot be trusted; what a client may be told is in the inner result.
 
 mod admin;
+mod ages;
 mod changes;
 mod compaction;
 mod lifecycle;
@@ -26,6 +27,7 @@ pub use admin::{
     Orphans, SessionInfo, is_orphan, missing, orphans, retired, sessions, stats, stripe, stripe_bucket, stripe_keeper, stripes,
     stripes_live, stripes_with_buckets,
 };
+pub use ages::{arrivals, correct_change_times};
 pub use changes::{Changes, changes_since};
 pub use compaction::{ChunkId, CompactionPlan, code_of, fragmented_chunks, plan_compaction};
 pub use lifecycle::{due_files, due_passes, plan_expiry};
@@ -33,7 +35,7 @@ pub use list::list;
 pub use names::{
     Staged, StagedBytes, extents, getattr, inode_of_key, is_directory_row, lookup, map_part, next_chunk, parent, readdir, readlink,
 };
-pub use objects::{bucket, buckets, resolve, upload_parts, uploads};
+pub use objects::{bucket, buckets, keep_open_directories, resolve, upload_parts, uploads};
 pub use owners::{InodeOwner, bucket_by_id, inode_owner, stripe_grant};
 pub use packs::{
     Gathered, PackBounds, Place, costly_to_copy, gather_small, gather_small_unheld, gather_sparse, gather_staged, gather_staged_from,

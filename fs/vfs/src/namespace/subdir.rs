@@ -31,6 +31,18 @@ pub(crate) async fn find(meta: &dyn Meta, bucket: &Bucket, config: &Config) -> R
     Ok(dir)
 }
 
+/// Opens a mounted subdirectory for as long as the session lasts, so that it does not vanish with its last S3 key.
+pub(crate) async fn keep(meta: &dyn Meta, bucket: &Bucket, root: InodeId) -> MetaResult<()> {
+    if root == bucket.root || SnapshotTag::of_inode(root).is_some() {
+        return Ok(());
+    }
+    match meta.opened(root).await {
+        // Another mount has removed it.
+        Err(MetaError::Stale) => Ok(()),
+        opened => opened,
+    }
+}
+
 /// A replica is mounted at its newest point. The point does not expire while this session has its root open.
 async fn newest_point(meta: &dyn Meta, bucket: &Bucket) -> MetaResult<Option<InodeId>> {
     let list = SnapshotTag::LIST.inode(bucket.root);

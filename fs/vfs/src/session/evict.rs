@@ -88,6 +88,7 @@ impl Vfs {
         let meta = self.sessions.service.connect_mount(&self.config.client, self.bucket.name.clone(), events).await?;
         let opened = meta.opened(self.bucket.root).await.map_err(|e| if e == MetaError::Stale { MetaError::NoSuchBucket } else { e });
         let checked = if opened.is_ok() { check_name(&*meta, &self.bucket).await } else { opened };
+        let checked = if checked.is_ok() { crate::namespace::subdir::keep(&*meta, &self.bucket, self.root).await } else { checked };
         if let Err(error) = checked {
             meta.close_session().await;
             return Err(error);

@@ -1,14 +1,15 @@
 //! Plans the steps of a lifecycle pass. A pass visits the versions under the rules' prefixes, and then the unfinished uploads.
 
+use super::ages;
 use super::versions::{Keys, successor};
 use crate::fail::{Done, broken, split};
 use crate::limits::EXPIRE_ITEMS_MAX;
 use crate::record::{BucketRecord, decode, load};
 use crate::versions::lifecycle::Evaluator;
 use crate::versions::{History, Settings, trusted_time};
-use crate::{KvRead, StateError, bucket, keys};
-use holdfast_objstore_proto::BucketId;
+use crate::{KvRead, StateError, bucket, dir, keys, object};
 use holdfast_objstore_proto::meta::{DAY_NS, Expire, ListItem, ListQuery, MetaResult, Name, Pass, PassCursor, Shape, TimeNs};
+use holdfast_objstore_proto::{BucketId, InodeId};
 use std::ops::ControlFlow;
 
 /// The buckets whose pass is unfinished or due, each with the point to continue from.
@@ -76,7 +77,7 @@ pub fn due_files(kv: &dyn KvRead, step: &Expire, now: TimeNs) -> Result<MetaResu
         if Settings::of(kv, step.bucket)?.lifecycle == Some(step.pass.revision) {
             let evaluator = Evaluator::new(kv, step.bucket, now, step.day_ns)?;
             for (key, number) in &step.versions {
-                if evaluator.is_path_due(kv, &record, key, *number)? {
+                if evaluator.is_path_due(kv, &record, key, *number)? && is_due_at_path(kv, &evaluator, &record, key, InodeId(*number))? {
                     due.push((key.clone(), *number));
                 }
             }
@@ -88,15 +89,23 @@ pub fn due_files(kv: &dyn KvRead, step: &Expire, now: TimeNs) -> Result<MetaResu
 /// As in [`Expire::versions`].
 type Candidates = Vec<(Name, u64)>;
 
+/// Whether the file has also had its present path for long enough.
+fn is_due_at_path(kv: &dyn KvRead, evaluator: &Evaluator, tree: &BucketRecord, key: &Name, ino: InodeId) -> Done<bool> {
+    let attr = ages::at_path(kv, tree, key, &dir::inode(kv, ino)?.attr(ino), evaluator.now)?;
+    Ok(evaluator.is_file_due(key, &attr, &object::info(kv, ino)?.unwrap_or_default()))
+}
+
 fn scan_files(kv: &dyn KvRead, evaluator: &Evaluator, prefixes_done: u32, after: Option<Name>, step: &mut Expire) -> Done<PassCursor> {
     let mut prefixes = Vec::from_iter(evaluator.rules.iter().filter(|rule| rule.current.is_some()).map(|rule| &rule.filter.prefix));
     prefixes.sort();
     prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
     let Some(&prefix) = prefixes.get(prefixes_done as usize) else { return Ok(PassCursor::Uploads { after: None }) };
     let page = super::list(kv, step.bucket, &ListQuery { prefix: prefix.clone(), delimiter: None, after, keys_max: EXPIRE_ITEMS_MAX })??;
+    let tree = bucket::by_id(kv, step.bucket)?;
     for item in page.items {
         if let ListItem::Object { key, attr, info } = item
             && evaluator.is_file_due(&key, &attr, &info)
+            && is_due_at_path(kv, evaluator, &tree, &key, attr.ino)?
         {
             step.versions.push((key, attr.ino.0));
         }

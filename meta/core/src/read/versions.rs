@@ -36,14 +36,13 @@ pub fn version(kv: &dyn KvRead, bucket: BucketId, key: &Name, wanted: Option<Ver
                 return invalid("a tree bucket has no versions");
             }
             let (attr, info) = super::objects::object_at(kv, &record, key)?;
-            let attr = numbers.attr(attr);
-            return Ok(StoredObject {
-                version: None,
-                lock: None,
-                expiry: lifecycle::expiry(kv, &settings, key, &attr, &info)?,
-                attr,
-                info,
-            });
+            let expiry = if settings.lifecycle.is_some() {
+                let now = super::trusted_time(kv)?.map_or(attr.ctime, |trusted| trusted.time);
+                lifecycle::expiry(kv, &settings, key, &super::ages::at_path(kv, &record, key, &attr, now)?, &info)?
+            } else {
+                None
+            };
+            return Ok(StoredObject { version: None, lock: None, expiry, attr: numbers.attr(attr), info });
         }
         let (id, version, ino) = object_of(History::load(kv, bucket, root, key)?.find(kv, wanted)?, wanted, &settings)?;
         let inode = dir::inode(kv, ino)?;

@@ -60,7 +60,7 @@ fn matches(filter: &Filter, key: &[u8], subject: Option<&Subject>) -> bool {
 }
 
 /// As on AWS, a period ends at the next midnight UTC. The shortened days of tests have no midnight.
-fn after_days(since: TimeNs, days: u32, day_ns: TimeNs) -> TimeNs {
+pub(crate) fn after_days(since: TimeNs, days: u32, day_ns: TimeNs) -> TimeNs {
     let end = since.saturating_add(day_ns.saturating_mul(days.into()));
     if day_ns == DAY_NS { end.saturating_add((DAY_NS - end.rem_euclid(DAY_NS)) % DAY_NS) } else { end }
 }

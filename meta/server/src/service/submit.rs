@@ -14,13 +14,14 @@ use super::grants::{Blocked, Marked, Plan};
 use super::session::{Number, Session};
 use super::work::{PartialWrites, is_bulk_write, is_system_name};
 use crate::state::inline_of;
+use futures::future::join_all;
 use holdfast_meta_client::Delegations;
 use holdfast_meta_core::lease::{Ask, Asker, Using};
-use holdfast_meta_core::{Touch, TouchKind, format_level, touches, traced};
+use holdfast_meta_core::{Touch, TouchKind, format_level, read, touches, traced};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Change, WriteMode};
-use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult, Reply, Request};
+use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult, Reply, Request, TimeNs};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -149,6 +150,7 @@ impl Core {
             }
         };
         let _expiring = self.claim_expiring_files(&mut command)?;
+        let kept_dirs = self.guard_against_expiry(&mut command, &marked.marked.inos).await?;
         let number = match number {
             Some(number) => {
                 // A remote holder's cache is behind until the reply reaches it. Nobody else may see the change before that.
@@ -193,7 +195,7 @@ impl Core {
         for writes in partial_writes {
             self.work.compaction.published(writes);
         }
-        for ino in missed {
+        for ino in missed.into_iter().chain(kept_dirs) {
             self.take_back(&session, ino).await?;
         }
         Ok(reply)
@@ -201,7 +203,7 @@ impl Core {
 
     fn claim_deleted_root(&self, command: &Command) -> MetaResult<Option<ClaimedRoot<'_>>> {
         let Command::DeleteBucket { name } = command else { return Ok(None) };
-        self.view(|kv| Ok(holdfast_meta_core::read::bucket(kv, name)?.and_then(|bucket| self.claim_root(bucket.root).map(Some))))
+        self.view(|kv| Ok(read::bucket(kv, name)?.and_then(|bucket| self.claim_root(bucket.root).map(Some))))
     }
 
     /// Takes the open files out of a lifecycle step, and keeps the others from being opened. It must follow the recalls, because a
@@ -209,7 +211,7 @@ impl Core {
     fn claim_expiring_files(&self, command: &mut Command) -> MetaResult<Vec<ClaimedRoot<'_>>> {
         let mut claims = Vec::new();
         if let Command::Expire(step) = command
-            && let Some(due) = self.view_applied(|kv| holdfast_meta_core::read::due_files(kv, step, super::work::retention::now(self)))?
+            && let Some(due) = self.view_applied(|kv| read::due_files(kv, step, super::work::retention::now(self)))?
         {
             step.versions.clear();
             // While the mounts pass from one process to the next, the service does not know which files are open.
@@ -224,6 +226,24 @@ impl Core {
             }
         }
         Ok(claims)
+    }
+
+    /// Keeps `command` from making files look old to lifecycle rules, and from removing the root of a mount. What that takes is committed
+    /// first. Returns the directories whose attributes have changed.
+    async fn guard_against_expiry(&self, command: &mut Command, changed: &[InodeId]) -> MetaResult<Vec<InodeId>> {
+        let now = super::work::retention::now(self);
+        let day_ns = self.config.lifecycle_day.as_nanos() as TimeNs;
+        read::correct_change_times(command, now, day_ns);
+        let mut changes = self.view_applied(|kv| read::keep_open_directories(kv, command, &|ino| !self.opens.holders(ino).is_empty()))?;
+        let kept_dirs = changes.iter().map(|change| change.ino).collect();
+        changes.extend(self.view_applied(|kv| read::arrivals(kv, command, changed, now, day_ns))?);
+        if !changes.is_empty() {
+            let commits = Vec::from_iter(changes.into_iter().map(|change| self.propose_own(Command::SetXattr(change))));
+            // A directory that is gone or belongs to a replica makes the command itself fail.
+            let mut errors = join_all(commits).await.into_iter().filter_map(Result::err);
+            errors.find(|error| !matches!(error, MetaError::Stale | MetaError::NotPermitted)).map_or(Ok(()), Err)?;
+        }
+        Ok(kept_dirs)
     }
 
     /// Keeps a bucket's root from being opened while the claim lives. `BucketInUse` if somebody has it open.

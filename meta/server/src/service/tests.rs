@@ -16,6 +16,7 @@ mod inspect;
 mod large_images;
 mod level;
 mod life;
+mod lifecycle;
 mod locks;
 mod machine;
 mod packs;

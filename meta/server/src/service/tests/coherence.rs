@@ -211,11 +211,12 @@ async fn a_batch_needs_the_write_delegation_and_stops_at_a_failed_name() {
     let a = Client::mount(&service, "a").await;
     let root = home(&a).await;
     let (first, _) = (a.file(root, "first").await, a.file(root, "last").await);
+    let at = service.core.clock.wall_ns() as i64 - 5;
     let batch =
-        Command::Batch(["first", "absent", "last"].map(|name| Step { at: 5, change: Change::Unlink { dir: root, name: n(name) } }).into());
+        Command::Batch(["first", "absent", "last"].map(|name| Step { at, change: Change::Unlink { dir: root, name: n(name) } }).into());
     assert!(matches!(a.meta.submit(batch.clone()).await, Err(MetaError::Invalid(_))));
     a.meta.acquire(root, Use::Write).await.expect("acquires");
     assert_eq!(a.meta.submit(batch).await, Ok(Reply::Batch(vec![Outcome::Orphaned(first), Outcome::Failed(MetaError::NotFound)])));
     let (attr, _) = a.meta.getattr(root).await.expect("reads");
-    assert_eq!((attr.size, attr.mtime), (1, 5));
+    assert_eq!((attr.size, attr.mtime), (1, at));
 }
