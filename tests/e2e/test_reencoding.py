@@ -152,3 +152,20 @@ def test_a_36_4_bucket_survives_four_lost_osds_and_is_repaired(site):
         for osd in lost:
             cli(c, "admin", "osd", "replace", osd)
         wait_for("the repair", lambda: is_finished(c.status()), 120)
+
+
+def test_a_change_of_code_does_not_wait_for_a_backup_hold_and_names_it(site):
+    c = site.adopt(Cluster(site.work, mount=False, code="5+1")).start()
+    body = os.urandom(24 << 20)
+    c.s3().put_object(Bucket="home", Key="large", Body=body)
+    cli(c, "admin", "repack")
+    cli(c, "meta", "backup", site.work / "backup")
+    cli(c, "bucket", "set", "home", "--code", "2+2", "--yes")
+
+    def held(status):
+        return [warning for warning in status["warnings"] if "backup hold 1 keeps data in a former code" in warning]
+
+    wait_for("the change to end", lambda: is_finished(status := c.status()) and held(status))
+    cli(c, "meta", "release", 1)
+    wait_for("the warning to end", lambda: not held(c.status()))
+    assert c.s3().get_object(Bucket="home", Key="large")["Body"].read() == body

@@ -338,3 +338,15 @@ def test_nodes_that_lost_the_disk_with_their_metadata_follow_a_restore(site):
         assert_bodies(c, bodies)
         for each in (a, c):
             each.kill()
+
+
+def test_the_confirmation_frees_the_data_that_is_newer_than_the_backup(site):
+    c = single(site)
+    meta(c, "backup", site.work / "backup")
+    c.s3().put_object(Bucket="home", Key="newer", Body=os.urandom(4 * MIB))
+    c.stop()
+    meta(c, "restore", site.work / "backup", "--yes")
+    c.start()
+    wait_for("the scan", lambda: (swept := c.status()["reconcile"])["unconfirmed"] and not swept["running"])
+    meta(c, "confirm")
+    wait_for("the space to return", lambda: live_bytes(c) < MIB and not c.status()["reconcile"]["unconfirmed"])

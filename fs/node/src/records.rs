@@ -52,6 +52,9 @@ impl Records for ServiceRecords {
         let command = Command::ChangeCodes(CodeChange::Reencoded(BucketId(done.bucket), done.since));
         Box::pin(async move { self.0.propose(command).await.map(drop).map_err(|e| e.to_string()) })
     }
+    fn sole_holder(&self, id: StripeId) -> Result<Option<u64>, String> {
+        self.0.sole_holder(id).map_err(|e| e.to_string())
+    }
     fn shortenings(&self) -> u64 {
         self.0.shortenings()
     }

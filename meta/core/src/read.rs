@@ -43,7 +43,7 @@ pub use packs::{
 };
 pub use paths::PathSearch;
 pub use ranges::{closed_ranges, held_in, incarnation};
-pub use unreadable::{Unreadable, unreadable};
+pub use unreadable::{LostRanges, Unreadable, unreadable};
 pub use uses::{StripeUse, next_stripe, stripe_uses};
 pub(crate) use versions::Keys;
 pub use versions::{list_versions, protection, version};

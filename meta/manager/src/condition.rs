@@ -104,6 +104,8 @@ conditions! {
         or "the filesystem of the metadata is full: new files are refused until it has room";
     Warning ReplicasFull(hosts: String) "no free space for the metadata on {hosts}";
     Warning SpaceHeld(who: &'static str, mib: u64, how: &'static str) "{who} hold {mib} MiB, which {how} can free";
+    Warning HeldInFormerCode(hold: u64)
+        "backup hold {hold} keeps data in a former code until it ends; take a new backup, then run `holdfast meta release {hold}`";
     Warning CorruptShards(osd: String, count: u64)
         "{osd} had {count} corrupt or unreadable shards since startup; replace the device if this continues"
         or "{osd} had {count} shards that were corrupt or could not be read since the start; replace the device if it goes on";

@@ -10,6 +10,7 @@ use holdfast_objstore_proto::scrub::{ScrubStep, Scrubbed};
 use holdfast_objstore_proto::shard::{OsdSpace, ShardKey};
 use holdfast_objstore_proto::topology::{DeviceClass, Topology};
 use holdfast_objstore_proto::{Code, OsdId, StripeId, StripeMeta};
+use std::ops::Range;
 use std::sync::Arc;
 
 /// What an examination of a stripe found. Bit `i` is shard `i`; each is set in one of the four.
@@ -111,6 +112,11 @@ pub trait Upkeep: Objects {
     /// Verifies only `shards` (bits). Any other may count as good without a read, if its OSD is in service.
     fn examine_only<'a>(&'a self, stripe: &'a Arc<StripeMeta>, shards: u64) -> BoxFuture<'a, Examined> {
         self.examine(stripe, shards)
+    }
+
+    /// The ranges of one shard that cannot be read, in order. After many read errors, it includes ranges that it has not tried.
+    fn bad_ranges<'a>(&'a self, stripe: &'a StripeMeta, _shard: u8) -> BoxFuture<'a, Vec<Range<u32>>> {
+        Box::pin(std::future::ready(Vec::from_iter(std::iter::once(0..stripe.shard_bytes()))))
     }
 
     /// Makes shards anew from the others: on their home where it takes new shards and no other device has fewer of the stripe's, else on an OSD

@@ -6,7 +6,7 @@
 use crate::records::{BucketCode, Failure};
 use crate::repair::Shared;
 use holdfast_objstore_proto::stripe::{STRIPE_BYTES_MAX, code_for, full_stripe_bytes, shard_bytes};
-use holdfast_objstore_proto::{Code, StripeMeta};
+use holdfast_objstore_proto::{Code, StripeId, StripeMeta};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
@@ -19,6 +19,17 @@ pub(crate) struct Fitted {
     codes: Mutex<BTreeMap<Code, Option<Code>>>,
     /// For each changed bucket code: the last stripe that could not be rewritten in it.
     blocked: Mutex<BTreeMap<Code, StripeMeta>>,
+    /// Of the last pass that ended.
+    pub too_long: Mutex<TooLong>,
+}
+
+/// The stripes that a pass found too long to be rewritten in their bucket's code.
+#[derive(Default)]
+pub(crate) struct TooLong {
+    /// Some wait for the packer to split them.
+    pub any_in_use: bool,
+    /// For each backup hold, one stripe that only the hold needs. Nothing can rewrite it, so no change of code waits for it.
+    pub held: BTreeMap<u64, StripeId>,
 }
 
 /// Why a change of code does not proceed.
@@ -68,6 +79,17 @@ impl Shared {
         }
         let fits = self.objects.fitting(bucket.code, stripe.len).filter(|fits| improves(*fits, stripe.code))?;
         (!bucket.is_changed || self.records.may_be_old() || self.has_space(stripe, fits)).then_some(fits)
+    }
+
+    /// Whether a change to `code` must wait for a stripe that has another code.
+    pub(crate) fn awaits(&self, stripe: &StripeMeta, code: Code, too_long: &mut TooLong) -> Result<bool, Failure> {
+        if stripe.len <= full_stripe_bytes(code) {
+            return Ok(true);
+        }
+        let holder = self.records.sole_holder(stripe.id)?;
+        too_long.held.extend(holder.map(|hold| (hold, stripe.id)));
+        too_long.any_in_use |= holder.is_none();
+        Ok(holder.is_none())
     }
 
     fn has_space(&self, stripe: &StripeMeta, code: Code) -> bool {

@@ -14,6 +14,7 @@ mod census;
 mod codes;
 mod config;
 mod cursor;
+mod damage;
 mod graves;
 mod harm;
 pub mod locate;

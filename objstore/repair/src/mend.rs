@@ -91,7 +91,7 @@ impl Shared {
             Ok(Some(stripe)) if !stripe.osds.is_empty() => stripe,
             Ok(_) => {
                 self.in_doubt.lock().remove(&job.id);
-                self.queue.note_unreadable(job.id, false);
+                self.queue.note_unreadable(job.id, None);
                 return Outcome::Clean;
             }
             Err(why) => return self.failed(job, &why),
@@ -120,7 +120,8 @@ impl Shared {
             }
         };
         let has_too_few = (seen.good | seen.down).count_ones() < u32::from(stripe.code.k);
-        self.queue.note_unreadable(job.id, outcome == Outcome::Stuck(Stuck::Lost) || (has_too_few && matches!(outcome, Outcome::Stuck(_))));
+        let is_unreadable = outcome == Outcome::Stuck(Stuck::Lost) || (has_too_few && matches!(outcome, Outcome::Stuck(_)));
+        self.queue.note_unreadable(job.id, is_unreadable.then_some(seen.absent));
         // Now it is certain that the record named them all the time.
         if matches!(outcome, Outcome::Mended | Outcome::Widened | Outcome::Improved) && !self.records.may_be_old() {
             self.harms.missing(&stripe, seen.absent & !stripe.missing);

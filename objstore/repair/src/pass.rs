@@ -111,6 +111,7 @@ impl<'a> Pass<'a> {
         if pass.has_deferred {
             return shared.walks.await_outage(pass.backlog.is_some()).await;
         }
+        *shared.fitted.too_long.lock() = std::mem::take(&mut pass.scan.too_long);
         let is_reencoding = pass.finish_reencodings(reencodings.unwrap_or_default()).await;
         let standing = shared.objects.standing();
         let was_out = |osd: OsdId| pass.census.osds.iter().any(|s| s.osd == osd && !s.up);

@@ -66,8 +66,8 @@ struct Inner {
     /// Stripes in hand, with the job that is being done (none: someone only holds it) and what was asked meanwhile.
     held: BTreeMap<StripeId, (Option<Job>, Option<Job>)>,
     stuck: BTreeMap<StripeId, (Stuck, Job)>,
-    /// Stripes that had too few shards at their last repair. They stay here while they are retried.
-    unreadable: BTreeSet<StripeId>,
+    /// Stripes that had too few shards at their last repair, each with the absent ones as bits. They stay here while they are retried.
+    unreadable: BTreeMap<StripeId, u64>,
     /// Something did not fit: a walk must find it again.
     overflowed: bool,
     /// How often that was.
@@ -264,13 +264,18 @@ impl Queue {
         }
     }
 
-    pub fn note_unreadable(&self, id: StripeId, is_unreadable: bool) {
+    /// `absent` is `None` for a stripe that can be read.
+    pub fn note_unreadable(&self, id: StripeId, absent: Option<u64>) {
         let mut q = self.inner.lock();
-        if !is_unreadable {
-            q.unreadable.remove(&id);
-        } else if q.unreadable.len() < self.max {
-            q.unreadable.insert(id);
+        q.unreadable.remove(&id);
+        if let Some(absent) = absent.filter(|_| q.unreadable.len() < self.max) {
+            q.unreadable.insert(id, absent);
         }
+    }
+
+    /// The shards of an unreadable stripe that their OSDs did not hold at its last repair, as bits.
+    pub fn absent_of(&self, id: StripeId) -> u64 {
+        self.inner.lock().unreadable.get(&id).copied().unwrap_or(0)
     }
 
     /// Those that are beyond repair, at most `max`; `None` while others are still to be looked at.
@@ -282,7 +287,7 @@ impl Queue {
 
     /// Drops those that are beyond repair and `gone` by now, of at most `max`.
     pub fn forget_lost(&self, max: usize, gone: impl Fn(StripeId) -> bool) {
-        let lost: Vec<StripeId> = self.inner.lock().unreadable.iter().copied().take(max).collect();
+        let lost: Vec<StripeId> = self.inner.lock().unreadable.keys().copied().take(max).collect();
         // Not under the lock: whoever is asked may take a while.
         let gone: Vec<StripeId> = lost.into_iter().filter(|id| gone(*id)).collect();
         let mut q = self.inner.lock();

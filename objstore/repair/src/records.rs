@@ -54,6 +54,10 @@ pub trait Records: Send + Sync + 'static {
     /// `None` if the bucket was deleted.
     fn code(&self, bucket: u32) -> Result<Option<BucketCode>, Failure>;
     fn reencodings(&self) -> Result<Vec<Reencoding>, Failure>;
+    /// The backup hold that keeps the stripe's shards, if nothing else needs them.
+    fn sole_holder(&self, _: StripeId) -> Result<Option<u64>, Failure> {
+        Ok(None)
+    }
     /// It grows when the packer has replaced stripes that were too long to be re-encoded.
     fn shortenings(&self) -> u64 {
         0

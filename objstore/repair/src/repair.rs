@@ -30,6 +30,7 @@ use holdfast_objstore_proto::shard::ShardKey;
 use holdfast_objstore_proto::{OsdId, StripeId, StripeMeta};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Notify;
@@ -240,6 +241,17 @@ impl Repair {
         self.shared.reencoding_obstacle()
     }
 
+    /// Whether the last pass found stripes in use that the packer must split before they can have their bucket's code.
+    pub fn awaits_splits(&self) -> bool {
+        self.shared.fitted.too_long.lock().any_in_use
+    }
+
+    /// The backup holds that keep stripes in a former code of their bucket.
+    pub fn holds_with_former_code(&self) -> BTreeSet<u64> {
+        let samples = Vec::from_iter(self.shared.fitted.too_long.lock().held.values().copied());
+        samples.into_iter().filter_map(|stripe| self.shared.records.sole_holder(stripe).ok().flatten()).collect()
+    }
+
     /// Makes each further census count these OSDs as unavailable, although they answer.
     pub fn discount(&self, osds: BTreeSet<OsdId>) {
         *self.shared.walks.discounted.lock() = osds;
@@ -359,6 +371,11 @@ impl Repair {
         stripe.osds.iter().enumerate().filter(there).count() >= stripe.code.k as usize
     }
 
+    /// The data bytes that cannot be read, of a stripe that is not [readable](Repair::is_readable) as a whole. It reads the corrupt shards.
+    pub async fn lost_ranges(&self, stripe: &StripeMeta) -> Vec<Range<u32>> {
+        self.shared.lost_ranges(stripe).await
+    }
+
     pub fn progress(&self) -> Progress {
         let s = &self.shared;
         // What was deleted since is lost to nobody.
@@ -444,6 +461,7 @@ impl Shared {
         let mut retries = 0u64;
         let mut look = Instant::now();
         let mut defective = self.defective();
+        let mut may_be_old = self.records.may_be_old();
         loop {
             // Stripes that wait for clients must not keep an urgent one out.
             while running.len() < taken_max || (running.len() < 2 * taken_max && self.queue.is_next_urgent()) {
@@ -477,6 +495,10 @@ impl Shared {
                     self.reload_share();
                     if std::mem::replace(&mut defective, self.defective()) != defective {
                         self.walks.ask();
+                    }
+                    // Only a pass deletes the shards that restored metadata does not know, and only once it is confirmed.
+                    if std::mem::replace(&mut may_be_old, self.records.may_be_old()) && !may_be_old {
+                        self.walks.ask_quiet();
                     }
                     if let Err(why) = self.queue_missing() {
                         self.workers.repair.fail(&why);

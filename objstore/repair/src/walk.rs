@@ -10,7 +10,7 @@
 
 use crate::by_osd::ByOsd;
 use crate::census::Census;
-use crate::codes::differs;
+use crate::codes::{TooLong, differs};
 use crate::cursor::{Cursor, KEYS};
 use crate::mend::{shards_down, shards_on};
 use crate::pass::Pass;
@@ -221,6 +221,7 @@ pub(crate) struct Scan {
     codes: BTreeMap<u32, Option<BucketCode>>,
     /// The buckets with a stripe in another code.
     pub mixed: BTreeSet<u32>,
+    pub too_long: TooLong,
     /// It leaves the former shards of a stripe to their readers for the usual time.
     is_patient: bool,
 }
@@ -362,7 +363,11 @@ impl Shared {
                 Entry::Vacant(unknown) => *unknown.insert(self.bucket_code(bucket)?),
             };
             let other_code = code.filter(|code| differs(stripe, *code));
-            scan.mixed.extend(other_code.map(|_| bucket));
+            if let Some(target) = other_code
+                && self.awaits(stripe, target.code, &mut scan.too_long)?
+            {
+                scan.mixed.insert(bucket);
+            }
             in_other_code.extend(other_code.map(|_| stripe.id));
             let lacks = lacking.get(&stripe.id).copied().unwrap_or(0);
             if lacks != 0

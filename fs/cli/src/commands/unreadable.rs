@@ -19,10 +19,16 @@ pub async fn run(mut client: Client, as_json: bool) -> anyhow::Result<()> {
         if total > names.len() as u64 {
             println!("and {} more", total - names.len() as u64);
         }
+        if !found.at_risk.is_empty() {
+            println!("No file has lost bytes. These are intact, but lie in stripes that cannot be repaired; write them again:");
+        }
+        for api::UnreadableFile { bucket, path, .. } in &found.at_risk {
+            println!("  {bucket}/{}", path.escape_debug());
+        }
     }
     ensure!(
         total == 0,
-        "{total} files and objects have more lost or corrupt shards than their code tolerates; some may still be readable, so \
+        "{total} files and objects have more lost or corrupt shards than their code tolerates; their other bytes are readable, so \
          copy what you can"
     );
     Ok(())

@@ -15,9 +15,11 @@ use holdfast_meta_server::superblock;
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::real::RealDisk;
+use holdfast_objstore_proto::StripeMeta;
 use holdfast_objstore_proto::meta::HoldChange;
 use holdfast_objstore_repair::Repair;
 use parking_lot::Mutex;
+use std::cell::Cell;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -249,16 +251,38 @@ async fn unreadable(_: api::ListUnreadableRequest, node: &LocalNode) -> Result<a
 
 async fn list_unreadable(node: &LocalNode, repair: Arc<Repair>) -> Result<api::ListUnreadableReply> {
     let export = export(node).await?;
-    let looked = tokio::task::spawn_blocking(move || export.unreadable(&|stripe| !repair.is_readable(stripe), UNREADABLE_MAX)).await;
-    let (found, all) = looked?.map_err(|e| e.to_string())?;
-    let shown = |u: Unreadable| {
+    let data = node.data.clone();
+    let listed = tokio::task::spawn_blocking(move || {
+        let has_damage = Cell::new(false);
+        let whole = |stripe: &Arc<StripeMeta>| Vec::from_iter((!repair.is_readable(stripe)).then_some(0..stripe.len));
+        let lost = |stripe: &Arc<StripeMeta>| {
+            if repair.is_readable(stripe) {
+                return Vec::new();
+            }
+            has_damage.set(true);
+            let repair = repair.clone();
+            let damaged = stripe.clone();
+            futures::executor::block_on(data.spawn(async move { repair.lost_ranges(&damaged).await })).unwrap_or_else(|_| whole(stripe))
+        };
+        let (names, total) = shown(export.unreadable(&lost, UNREADABLE_MAX)?);
+        let mut at_risk = Vec::new();
+        if total == 0 && has_damage.get() {
+            at_risk = shown(export.unreadable(&whole, UNREADABLE_MAX)?).0;
+            at_risk.iter_mut().for_each(|file| file.unreadable_bytes = 0);
+        }
+        Ok::<_, holdfast_meta_core::StateError>(api::ListUnreadableReply { total, names, at_risk })
+    });
+    Ok(listed.await?.map_err(|e| e.to_string())?)
+}
+
+fn shown((found, all): (Vec<Unreadable>, u64)) -> (Vec<api::UnreadableFile>, u64) {
+    let show = |u: Unreadable| {
         let (bucket, path) = (String::from_utf8_lossy(&u.bucket).into_owned(), String::from_utf8_lossy(&u.path).into_owned());
         api::UnreadableFile { bucket, path, unreadable_bytes: u.bytes, size: u.size, upload: u.upload, raw_path: api::raw(&u.path) }
     };
     // Snapshots of the metadata are made anew by themselves.
     let (own, found): (Vec<_>, Vec<_>) = found.into_iter().partition(|u| u.bucket.starts_with(b"."));
-    let all = all.saturating_sub(own.len() as u64);
-    Ok(api::ListUnreadableReply { total: all, names: found.into_iter().map(shown).collect() })
+    (found.into_iter().map(show).collect(), all.saturating_sub(own.len() as u64))
 }
 
 call!(api::SnapshotMetadataRequest, Leader, snapshot, |_| Need::Full.setting("store a metadata snapshot"));

@@ -4,6 +4,7 @@ pub(crate) mod clocks;
 pub mod document;
 pub(crate) mod encryption;
 mod fullness;
+mod reencoding;
 pub(super) mod weak_codes;
 mod workers;
 
@@ -23,7 +24,7 @@ use holdfast_meta_server::{SessionStatus, Status as MetaStatus};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_client::{Impairment, Upkeep};
 use holdfast_objstore_proto::{Code, OsdId};
-use holdfast_objstore_repair::{Harm, Obstacle, Progress};
+use holdfast_objstore_repair::{Harm, Progress};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -128,19 +129,7 @@ pub async fn cluster_wide(r: &LocalNode) -> Status {
     let repair = leading.as_ref().map(|leading| &leading.repair);
     // Before the repair progress is read, so that "ok" is never paired with an earlier, unfinished repair.
     let mut own = conditions(r, &meta);
-    let reencodings = leading.as_ref().and_then(|leading| leading.service.pending_reencodings().ok()).unwrap_or_default();
-    if !reencodings.is_empty() {
-        let state = match repair.and_then(|repair| repair.reencoding_obstacle()) {
-            None if leading.as_ref().is_some_and(|leading| leading.service.repack_status().is_ok_and(|repacking| repacking.is_paused)) => {
-                "is in progress, but large stripes may wait for `holdfast admin repack --resume`".into()
-            }
-            None => "is in progress".into(),
-            Some(Obstacle::Space) => "waits for 5 % of free space, with some on every OSD that the new code needs".into(),
-            Some(Obstacle::Osds(code)) => format!("waits for the {} OSDs that the code {code} needs", code.n()),
-            Some(Obstacle::Unconfirmed) => "waits for `holdfast admin meta confirm`".into(),
-        };
-        own.push(Condition::Reencoding(reencodings.len(), state));
-    }
+    own.extend(leading.as_deref().map(reencoding::conditions).unwrap_or_default());
     let mut status = r.mode.topology(&meta, leading.as_deref(), health_of(&own) == Health::Ok).await;
     add_space(&mut status, r, &meta, leading.as_deref());
     super::topology::add_status(&mut status, r, leading.as_deref());

@@ -10,8 +10,9 @@ use crate::{KvRead, StateError, keys};
 use bytes::Bytes;
 use holdfast_objstore_proto::meta::{Home, Kind, Name};
 use holdfast_objstore_proto::{BucketId, InodeId, StripeId, StripeMeta, UploadId};
-use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::ops::ControlFlow;
+use std::collections::{BTreeMap, HashMap};
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
 
 /// Something with a name that cannot be read whole.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,11 +27,31 @@ pub struct Unreadable {
     pub upload: bool,
 }
 
-/// At most `max` of them, in order of bucket and path, and how many there are. `lost` says of a stripe with shards that it cannot be read.
+/// The data bytes of a stripe with shards that cannot be read, as disjoint ranges.
+pub type LostRanges<'a> = &'a dyn Fn(&Arc<StripeMeta>) -> Vec<Range<u32>>;
+
+/// The same for every stripe that has any, including the members of packs.
+#[derive(Default)]
+struct Lost(BTreeMap<StripeId, Vec<Range<u32>>>);
+
+impl Lost {
+    /// The lost parts of `range`.
+    fn within(&self, stripe: StripeId, range: Range<u32>) -> impl Iterator<Item = Range<u32>> {
+        let parts = self.0.get(&stripe).into_iter().flatten().map(move |lost| lost.start.max(range.start)..lost.end.min(range.end));
+        parts.filter(|part| !part.is_empty())
+    }
+
+    /// How many of the `len` bytes from `at` are lost.
+    fn bytes(&self, stripe: StripeId, at: u32, len: u32) -> u64 {
+        self.within(stripe, at..at.saturating_add(len)).map(|part| part.len() as u64).sum()
+    }
+}
+
+/// At most `max` of them, in order of bucket and path, and how many there are.
 /// A file with several names is there by each.
-pub fn unreadable(kv: &dyn KvRead, lost: &dyn Fn(&StripeMeta) -> bool, max: usize) -> Result<(Vec<Unreadable>, u64), StateError> {
+pub fn unreadable(kv: &dyn KvRead, lost: LostRanges, max: usize) -> Result<(Vec<Unreadable>, u64), StateError> {
     let (held, lost) = (kept::holds(kv, lost)?, stripes(kv, lost)?);
-    if lost.is_empty() && held.is_empty() {
+    if lost.0.is_empty() && held.is_empty() {
         return Ok((Vec::new(), 0));
     }
     let files = files(kv, &lost)?;
@@ -111,26 +132,31 @@ fn ino(key: &[u8]) -> InodeId {
     InodeId(key.get(1..9).and_then(|b| b.try_into().ok()).map_or(0, u64::from_be_bytes))
 }
 
-/// Those that are lost, with the small ones that lie in them.
-fn stripes(kv: &dyn KvRead, lost: &dyn Fn(&StripeMeta) -> bool) -> Result<BTreeSet<StripeId>, StateError> {
-    let mut found = BTreeSet::new();
+fn stripes(kv: &dyn KvRead, lost: LostRanges) -> Result<Lost, StateError> {
+    let mut found = Lost::default();
     each(kv, keys::STRIPE, |_, s: StripeRecord| {
-        if s.home == Home::Shards && lost(&s.meta) {
-            found.insert(s.meta.id);
+        if s.home == Home::Shards {
+            found.0.extend(Some((s.meta.id, lost(&s.meta))).filter(|(_, ranges)| !ranges.is_empty()));
         }
     })?;
-    let mut packed = Vec::new();
-    if !found.is_empty() {
+    let mut members = BTreeMap::<_, Vec<_>>::new();
+    if !found.0.is_empty() {
         each(kv, keys::STRIPE, |_, s: StripeRecord| {
-            packed.extend(s.home.packs(s.meta.len).any(|(pack, _)| found.contains(&pack)).then_some(s.meta.id));
+            let mut offset = 0;
+            for (pack, place) in s.home.packs(s.meta.len) {
+                for part in found.within(pack, place.clone()) {
+                    members.entry(s.meta.id).or_default().push(part.start - place.start + offset..part.end - place.start + offset);
+                }
+                offset += place.len() as u32;
+            }
         })?;
     }
-    found.extend(packed);
+    found.0.append(&mut members);
     Ok(found)
 }
 
 /// Files that refer to them: bytes of those, and the size.
-fn files(kv: &dyn KvRead, lost: &BTreeSet<StripeId>) -> Result<BTreeMap<InodeId, (u64, u64)>, StateError> {
+fn files(kv: &dyn KvRead, lost: &Lost) -> Result<BTreeMap<InodeId, (u64, u64)>, StateError> {
     // By chunk first: its head says whether a truncation has cut it off.
     let mut chunks: BTreeMap<(InodeId, u32), (u64, u64)> = BTreeMap::new();
     let mut wrong = None;
@@ -148,7 +174,7 @@ fn files(kv: &dyn KvRead, lost: &BTreeSet<StripeId>) -> Result<BTreeMap<InodeId,
         match pieces {
             Ok((born, pieces)) => {
                 head = born;
-                let bytes: u64 = pieces.iter().filter(|p: &&Piece| lost.contains(&p.stripe)).map(|p| p.len as u64).sum();
+                let bytes: u64 = pieces.iter().map(|p: &Piece| lost.bytes(p.stripe, p.at, p.len)).sum();
                 if bytes > 0 {
                     chunks.entry((ino, chunk)).or_insert((born, 0)).1 += bytes;
                 }
@@ -171,11 +197,11 @@ fn files(kv: &dyn KvRead, lost: &BTreeSet<StripeId>) -> Result<BTreeMap<InodeId,
     Ok(files)
 }
 
-fn uploads(kv: &dyn KvRead, lost: &BTreeSet<StripeId>) -> Result<Vec<Unreadable>, StateError> {
+fn uploads(kv: &dyn KvRead, lost: &Lost) -> Result<Vec<Unreadable>, StateError> {
     let mut parts: BTreeMap<UploadId, (u64, u64)> = BTreeMap::new();
     each(kv, keys::PART, |key, p: Part| {
         let sum = parts.entry(UploadId(ino(key).0)).or_default();
-        sum.0 += p.extents.iter().filter(|e| lost.contains(&e.stripe)).map(|e| e.len as u64).sum::<u64>();
+        sum.0 += p.extents.iter().map(|e| lost.bytes(e.stripe, e.stripe_offset, e.len)).sum::<u64>();
         sum.1 += p.size;
     })?;
     let mut buckets: HashMap<BucketId, Name> = HashMap::new();

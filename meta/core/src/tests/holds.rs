@@ -140,7 +140,7 @@ fn small_stripes_are_packed_while_holds_overlap_and_their_old_shards_go_with_the
     assert_eq!(read::held_in(&w.kv, StripeRange { first: stays.1, count: 1 }).unwrap().unwrap(), [stays.1]);
     assert_eq!(read::stripes_live(&w.kv, &[stays.1]).unwrap().unwrap(), [true]);
     assert_eq!(read::stripe_uses(&w.kv, &[stays.1]).unwrap().unwrap(), [read::StripeUse::Stored(new)]);
-    let (lost, _) = read::unreadable(&w.kv, &|stripe| stripe.id == stays.1, 10).unwrap();
+    let (lost, _) = read::unreadable(&w.kv, &|stripe| super::unreadable::whole_if(stripe.id == stays.1, stripe), 10).unwrap();
     assert_eq!(lost.iter().map(|lost| &lost.bucket[..]).collect::<Vec<_>>(), [b"(backup holds)"]);
 
     let keeper = |stripe, now| hold::overdue_keeper(&w.kv, stripe, now).unwrap().map(|hold| hold.id);
@@ -181,7 +181,7 @@ fn lost_data_is_traced_to_the_snapshot_or_the_hold_that_keeps_it() {
     w.write(file, 0, MIB);
     w.serve(Command::Snapshot(SnapshotChange::Create { bucket: w.tree.id, name: "s".into(), scheduled: None }));
     w.truncate(file, 0);
-    let (found, _) = read::unreadable(&w.kv, &|_| true, 10).unwrap();
+    let (found, _) = read::unreadable(&w.kv, &|stripe| super::unreadable::whole_if(true, stripe), 10).unwrap();
     let found: Vec<_> = found.into_iter().map(|lost| (String::from_utf8(lost.path).unwrap(), lost.bytes)).collect();
     assert_eq!(found, [(id.to_string(), 1 << 20), (".snapshots/s/f".to_string(), 1 << 20)]);
 }

@@ -2,12 +2,18 @@
 
 use super::world::World;
 use crate::read::{self, PackBounds};
-use holdfast_objstore_proto::StripeId;
 use holdfast_objstore_proto::meta::{Command, Kind, Shape};
+use holdfast_objstore_proto::{StripeId, StripeMeta};
+use std::ops::Range;
+use std::sync::Arc;
+
+pub(super) fn whole_if(is_lost: bool, stripe: &StripeMeta) -> Vec<Range<u32>> {
+    Vec::from_iter(is_lost.then_some(0..stripe.len))
+}
 
 /// (bucket/path, unreadable bytes, size) when these are lost.
 fn named(w: &World, lost: &[StripeId]) -> Vec<(String, u64, u64)> {
-    let (found, all) = read::unreadable(&w.kv, &|s| lost.contains(&s.id), 100).unwrap();
+    let (found, all) = read::unreadable(&w.kv, &|s| whole_if(lost.contains(&s.id), s), 100).unwrap();
     assert_eq!(found.len() as u64, all);
     let text = |b: &[u8]| String::from_utf8(b.to_vec()).unwrap();
     found.iter().map(|u| (format!("{}/{}", text(&u.bucket), text(&u.path)), u.bytes, u.size)).collect()
@@ -45,7 +51,7 @@ fn small_files_are_lost_with_the_pack_they_lie_in_and_objects_by_their_keys() {
     assert_eq!(named(&w, &[id]).iter().map(|n| (n.1, n.2)).collect::<Vec<_>>(), [(4096, 4096)]);
     let flat = w.bucket("flat", Shape::Flat);
     w.put_ok(flat.id, "x//y", 200_000);
-    let all = |_: &_| true;
+    let all = |stripe: &Arc<StripeMeta>| whole_if(true, stripe);
     let (found, _) = read::unreadable(&w.kv, &all, 100).unwrap();
     let object = found.iter().find(|u| &u.bucket[..] == b"flat").unwrap();
     assert_eq!((&object.path[..], object.bytes, object.size, object.upload), (&b"x//y"[..], 200_000, 200_000, false));
@@ -69,4 +75,34 @@ fn a_damaged_snapshot_names_its_files_by_their_paths_at_that_time() {
     let bucket = String::from_utf8(w.tree.name.to_vec()).unwrap();
     let expected = [("deleted", 200_000), ("old/deep", 100_000)].map(|(path, size)| (format!("{bucket}/.snapshots/s/{path}"), size, size));
     assert_eq!(named(&w, &lost), expected);
+}
+
+#[test]
+fn only_the_files_that_map_lost_bytes_are_listed() {
+    let mut w = World::new();
+    let root = w.tree.root;
+    for name in ["a", "b", "c", "d"] {
+        let file = w.file(root, name);
+        w.write_inline(file, 0, 4096);
+    }
+    let found = read::gather_staged(&w.kv, PackBounds { bytes_max: 4 << 20, members_max: 512 }).unwrap().unwrap().unwrap();
+    let pack = w.pack_of(&found);
+    let pack_id = pack.stripe.id;
+    w.run(Command::Pack(pack));
+    let large = w.file(root, "large");
+    let own = w.write(large, 0, 100_000);
+    w.write(large, 0, 20_000);
+    let listed = |w: &World, id: StripeId, lost: Range<u32>| {
+        let (found, _) = read::unreadable(&w.kv, &|stripe| Vec::from_iter((stripe.id == id).then(|| lost.clone())), 10).unwrap();
+        Vec::from_iter(found.into_iter().map(|file| (String::from_utf8(file.path).unwrap(), file.bytes)))
+    };
+    assert_eq!(listed(&w, pack_id, 8000..8200), [("b".into(), 192), ("c".into(), 8)]);
+    assert_eq!(listed(&w, own, 16_384..20_480), [("large".into(), 480)]);
+    assert_eq!(listed(&w, own, 0..4096), []);
+    w.snapshot("s");
+    for name in ["a", "b"] {
+        w.remove(name);
+    }
+    w.reap_all(100);
+    assert_eq!(listed(&w, pack_id, 4096..4100), [(".snapshots/s/b".into(), 4)]);
 }

@@ -188,7 +188,7 @@ fn a_damaged_old_version_is_reported_with_its_id() {
     let lost = put.stripes[0].id;
     let (id, _) = w.commit_version(put);
     w.put_version(bucket, "k");
-    let (found, count) = read::unreadable(&w.kv, &|stripe| stripe.id == lost, 10).unwrap();
+    let (found, count) = read::unreadable(&w.kv, &|stripe| super::unreadable::whole_if(stripe.id == lost, stripe), 10).unwrap();
     assert_eq!((count, &found[0].path[..]), (1, format!("k?versionId={id}").as_bytes()));
 }
 

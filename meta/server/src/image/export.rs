@@ -11,7 +11,6 @@ use holdfast_meta_core::check::{Rules, check_with};
 use holdfast_meta_core::read::{self, Unreadable};
 use holdfast_meta_core::{KvRead, StateError};
 use holdfast_objstore_base::disk::Disk;
-use holdfast_objstore_proto::StripeMeta;
 use holdfast_objstore_proto::meta::Inline;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -129,7 +128,7 @@ impl Export {
     }
 
     /// See [`read::unreadable`].
-    pub fn unreadable(&self, lost: &dyn Fn(&StripeMeta) -> bool, max: usize) -> Result<(Vec<Unreadable>, u64), StateError> {
+    pub fn unreadable(&self, lost: read::LostRanges, max: usize) -> Result<(Vec<Unreadable>, u64), StateError> {
         mark_plain_thread();
         read::unreadable(&Rows::new(&self.rows), lost, max)
     }

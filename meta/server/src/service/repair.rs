@@ -64,6 +64,12 @@ impl Service {
         self.read(holdfast_meta_core::pending_reencodings)
     }
 
+    /// The backup hold that keeps the stripe's shards, if nothing else needs them.
+    pub fn sole_holder(&self, id: StripeId) -> MetaResult<Option<u64>> {
+        // Every hold has expired at the end of time.
+        Ok(self.read(|kv| holdfast_meta_core::hold::overdue_keeper(kv, id, i64::MAX))?.map(|hold| hold.id))
+    }
+
     /// The operator's choice of repair's share, in percent.
     pub fn repair_share(&self) -> MetaResult<Option<u8>> {
         self.read(holdfast_meta_core::repair_share)

@@ -7,6 +7,7 @@
 use super::Cluster;
 use super::decode::Have;
 use super::read::Faults;
+use crate::ShardFault;
 use bytes::Bytes;
 use holdfast_objstore_base::buf::AlignedBuf;
 use holdfast_objstore_base::failpoint;
@@ -14,8 +15,12 @@ use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_ec::layout::Piece;
 use holdfast_objstore_proto::StripeMeta;
 use smallvec::SmallVec;
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
+
+/// Failed reads of one shard after which its bad ranges are narrowed no further. It is enough for about ten scattered blocks.
+const FAILED_READS_MAX: usize = 128;
 
 /// What is still to be had, the next range last.
 struct Parts(Vec<Range<u32>>);
@@ -52,6 +57,26 @@ impl Cluster {
         }
         failpoint::reached("client.read_in_parts");
         Some(bytes)
+    }
+
+    /// See [`crate::Upkeep::bad_ranges`]. The longest ranges are halved first, so the limit leaves them all equally coarse.
+    pub(super) async fn find_bad_ranges(&self, stripe: &StripeMeta, shard: u8) -> Vec<Range<u32>> {
+        let mut untried = VecDeque::from_iter(std::iter::once(0..stripe.shard_bytes()));
+        let mut bad = Vec::new();
+        let mut failures = 0;
+        while failures < FAILED_READS_MAX
+            && let Some(range) = untried.pop_front()
+        {
+            let Err(fault) = self.get(stripe, shard, range.start, range.len() as u32).await else { continue };
+            failures += 1;
+            match Parts::of(range.clone()).filter(|_| fault == ShardFault::Corrupt) {
+                Some(halves) => untried.extend(halves.0),
+                None => bad.push(range),
+            }
+        }
+        bad.extend(untried);
+        bad.sort_by_key(|range| range.start);
+        bad
     }
 
     /// All bytes of each of these shards, where they stand or decoded. `None`: some of them are lost. Faults of other shards are noted.

@@ -17,6 +17,7 @@ use holdfast_objstore_proto::shard::{self, ShardKey};
 use holdfast_objstore_proto::stripe::{COPIES_BYTES_MAX, shard_bytes};
 use holdfast_objstore_proto::topology::{DeviceClass, Topology};
 use holdfast_objstore_proto::{Code, DeviceId, OsdId, StripeId, StripeMeta};
+use std::ops::Range;
 use std::sync::Arc;
 
 impl Upkeep for Cluster {
@@ -29,6 +30,10 @@ impl Upkeep for Cluster {
 
     fn examine_only<'a>(&'a self, stripe: &'a Arc<StripeMeta>, shards: u64) -> BoxFuture<'a, Examined> {
         if self.external().is_some() { self.examine(stripe, shards) } else { Box::pin(self.examine_shards(stripe, shards, !shards)) }
+    }
+
+    fn bad_ranges<'a>(&'a self, stripe: &'a StripeMeta, shard: u8) -> BoxFuture<'a, Vec<Range<u32>>> {
+        Box::pin(maintenance(self.find_bad_ranges(stripe, shard)))
     }
 
     fn rebuild(&self, rebuild: Rebuild) -> BoxFuture<'_, Result<Arc<StripeMeta>>> {

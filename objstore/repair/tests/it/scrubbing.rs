@@ -108,7 +108,6 @@ async fn nothing_is_deleted_while_the_records_may_be_old() {
     rig.all_whole().await;
     // An operator confirms.
     rig.map.old.store(false, Ordering::Relaxed);
-    rig.repair.look_at_all();
     rig.until("dropped", || shards() == before / 2).await;
     assert!(rig.nothing_unnamed().await);
     rig.all_whole().await;

@@ -1,21 +1,21 @@
 //! The snapshots and backup holds that keep lost stripes. The cluster reports lost data until they are gone.
 
-use super::{Unreadable, each, ino};
+use super::{Lost, LostRanges, Unreadable, each, ino};
 use crate::kv::rows;
 use crate::record::{BucketRecord, Dentry, Inode, StripeRecord, decode, load};
 use crate::snapshot::view::View;
 use crate::snapshot::{Snapshot, saved};
 use crate::{KvRead, StateError, hold, keys};
 use holdfast_objstore_proto::meta::{Kind, Name};
-use holdfast_objstore_proto::{InodeId, StripeId, StripeMeta};
+use holdfast_objstore_proto::{InodeId, StripeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 /// Lists each damaged old version of a file under the newest snapshot that has it. Older snapshots can share that version.
-pub(super) fn snapshots(kv: &dyn KvRead, lost: &BTreeSet<StripeId>) -> Result<Vec<Unreadable>, StateError> {
+pub(super) fn snapshots(kv: &dyn KvRead, lost: &Lost) -> Result<Vec<Unreadable>, StateError> {
     let mut damaged = BTreeMap::<(u64, InodeId), u64>::new();
     each_saved(kv, keys::CHUNK, |key, number, value| {
-        let bytes: u64 = saved::pieces(key, value)?.iter().filter(|p| lost.contains(&p.stripe)).map(|p| u64::from(p.len)).sum();
+        let bytes: u64 = saved::pieces(key, value)?.iter().map(|p| lost.bytes(p.stripe, p.at, p.len)).sum();
         if bytes > 0 {
             *damaged.entry((number, ino(key))).or_default() += bytes;
         }
@@ -99,15 +99,14 @@ impl Names {
 }
 
 /// A hold belongs to no bucket. It is listed by its id, under a name that no bucket can have.
-pub(super) fn holds(kv: &dyn KvRead, is_lost: &dyn Fn(&StripeMeta) -> bool) -> Result<Vec<Unreadable>, StateError> {
+pub(super) fn holds(kv: &dyn KvRead, lost: LostRanges) -> Result<Vec<Unreadable>, StateError> {
     let mut found = Vec::new();
     for hold in hold::holds(kv)?.into_iter().filter(|hold| !hold.is_released) {
         let (prefix, mut bytes) = (keys::key(keys::KEPT, &[&hold.id.to_be_bytes()]), 0);
         for (key, _) in rows(kv, &prefix, &keys::end_of(&prefix), usize::MAX)? {
             if let Some(id) = key.last_chunk().map(|id| StripeId::from_bytes(*id)) {
-                bytes += load::<StripeRecord>(kv, &keys::stripe(id))?
-                    .filter(|record| is_lost(&record.meta))
-                    .map_or(0, |record| u64::from(record.meta.len));
+                let ranges = load::<StripeRecord>(kv, &keys::stripe(id))?.map(|record| lost(&record.meta));
+                bytes += ranges.iter().flatten().map(|range| range.len() as u64).sum::<u64>();
             }
         }
         if bytes > 0 {
