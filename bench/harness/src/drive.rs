@@ -86,6 +86,7 @@ fn kind(sys: &Path, rotational: &str) -> &'static str {
     match rotational {
         _ if on("virtio") => "virtual (virtio)",
         _ if on("vbd-") => "virtual (xen)",
+        _ if on("VMBUS") || on("MSFT1000") => "virtual (Hyper-V)",
         _ if on("loop") => "a file (loop)",
         "1" => "rotating",
         _ => "not rotating",
@@ -98,6 +99,7 @@ mod tests {
     fn a_virtual_disk_is_not_said_to_turn() {
         let kind = |sys: &str, rotational| super::kind(std::path::Path::new(sys), rotational);
         assert_eq!(kind("/sys/devices/pci0000:00/0000:00:02.0/virtio1/block/vda", "1"), "virtual (virtio)");
+        assert_eq!(kind("/sys/devices/LNXSYSTM:00/MSFT1000:00/host0/block/sda", "1"), "virtual (Hyper-V)");
         assert_eq!(kind("/sys/devices/virtual/block/loop3", "1"), "a file (loop)");
         assert_eq!(kind("/sys/devices/pci0000:00/ata1/host0/target0:0:0/0:0:0:0/block/sda", "1"), "rotating");
         assert_eq!(kind("/sys/devices/pci0000:00/nvme/nvme0/nvme0n1", "0"), "not rotating");

@@ -6,6 +6,7 @@ pub(crate) mod buckets;
 pub mod call;
 pub(crate) mod data;
 pub(crate) mod debt;
+mod directories;
 pub mod forward;
 pub(crate) mod health;
 mod hold_guard;

@@ -28,7 +28,7 @@ use holdfast_fs_node::{Error, ensure_home};
 use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_host::credentials::Credentials;
 use holdfast_objstore_host::layout::Layout;
-use holdfast_objstore_host::osd;
+use holdfast_objstore_host::{open_files, osd};
 use holdfast_objstore_proto::cluster::MapVersion;
 use holdfast_objstore_rpc::seal::SealingKey;
 use holdfast_objstore_s3::{Keys, Metrics};
@@ -97,6 +97,7 @@ fn run<F: Foreground>(
     }
 
     // 1. Check everything that can be refused. Only the access log is written.
+    open_files::require((options.dirs.len() + options.meta.len()) as u64)?;
     store::check_flags(&options)?;
     cache::check(options.cache.as_ref().filter(|_| inherited.is_empty()), options.mount.as_deref())?;
     // A successor goes on without files that its predecessor could do without. `status` reports them.
@@ -431,21 +432,25 @@ fn new_registry(disk: &RealDisk) -> Registry {
     registry
 }
 
-/// Serves the admin socket. It follows a member's metadata to another directory, because it would keep the former disk mounted.
+/// Serves the admin socket. It leaves a failed disk and follows a member's metadata, because it would keep the former disk mounted.
 async fn serve_in_home(mut listener: tokio::net::UnixListener, control: Arc<control::Cluster>) -> Outcome {
     let node = &control.node;
+    let osds = &node.storage.osds;
     let mut home = node.storage.layout.home().to_path_buf();
     loop {
-        let moved = async {
-            while node.mode.member().is_none() || node.storage.osds.layout().home() == home {
+        let left = async {
+            while !osds.watch.has_failed(&home) && (node.mode.member().is_none() || osds.layout().home() == home) {
                 sleep(POLL_INTERVAL).await;
             }
         };
         tokio::select! {
             ended = server::serve(Some(listener), None, control.clone()) => return ended,
-            () = moved => socket::remove(&home),
+            () = left => socket::remove(&home),
         }
-        home = node.storage.osds.layout().home().to_path_buf();
+        while osds.watch.has_failed(osds.layout().home()) {
+            sleep(POLL_INTERVAL).await;
+        }
+        home = osds.layout().home().to_path_buf();
         listener = socket::bind(&home)?;
     }
 }

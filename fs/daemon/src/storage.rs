@@ -147,7 +147,7 @@ pub fn format(layout: &Layout, disk: &RealDisk) -> anyhow::Result<()> {
     let now = RealClock.wall_ns();
     for (id, path) in &layout.osds {
         let mut options = FormatOptions::new(layout.cluster, *id, random_u128(), now);
-        options.segment_bytes = room::segment_bytes_at(path, parts.get(id).copied().unwrap_or(0));
+        options.segment_bytes = room::segment_bytes_at(path, parts.get(id).copied().unwrap_or(0), None);
         Osd::format(disk, path, options)?;
     }
     format_metadata(layout, disk)

@@ -3,8 +3,8 @@
 use crate::{Background, LevelStep};
 use bytes::Bytes;
 use holdfast_meta_manager::OsdReport;
-use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::{BoxFuture, disk};
 use holdfast_objstore_proto::cluster::{ClusterMap, Secret};
 use holdfast_objstore_proto::shard::{OsdSpace, ShardService};
 use holdfast_objstore_repair::ScrubStore;
@@ -22,6 +22,13 @@ pub trait Machine: Send + Sync + 'static {
     fn admin(&self, request: Bytes) -> BoxFuture<'_, Result<Bytes, String>>;
     /// The number of disk failures that this node's metadata survives while it is the only voter.
     fn metadata_disk_tolerance(&self) -> u32;
+
+    /// Reads from the disk with the metadata replica. Cancel-safe.
+    fn probe_metadata(&self) -> BoxFuture<'_, disk::Result<()>>;
+    /// What the operator does about a replica that has failed. It is appended to the cause.
+    fn replica_remedy(&self) -> String {
+        String::new()
+    }
 
     /// The sealed S3 keys that this node last saw.
     fn s3_keys(&self) -> Option<Secret> {

@@ -6,6 +6,7 @@
 mod addresses;
 mod admin;
 mod leader;
+mod probes;
 mod scopes;
 mod serve;
 mod stop;
@@ -248,7 +249,8 @@ impl Node {
         let Some(replica) = &self.replica else { return Some("the node runs without it".into()) };
         // A node without a vote must remain a candidate: it catches up only once the leader adds it as a learner.
         let is_voter = self.client.map().nodes.get(&self.id).is_some_and(|own| own.voter);
-        replica.failure().or_else(|| replica.absence().filter(|_| is_voter).map(String::from))
+        let failure = replica.failure().map(|why| why + &self.machine.replica_remedy());
+        failure.or_else(|| replica.absence().filter(|_| is_voter).map(String::from))
     }
 
     async fn participate(self: Arc<Self>, first_map: Arc<ClusterMap>) {

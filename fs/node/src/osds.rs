@@ -7,11 +7,13 @@ mod roots;
 mod single;
 pub mod steps;
 mod table;
+mod watch;
 
 pub use authority::OsdAuthority;
 pub use roots::Roots;
 pub use single::Single;
 pub use table::{ClusterFiles, OsdTable, Told};
+pub use watch::{Directories, DiskWatch, probe_directory};
 
 use holdfast_meta_log::raft::mirror::Place;
 use holdfast_objstore_base::BoxFuture;

@@ -69,6 +69,8 @@ pub(crate) enum Call {
     StopClaim,
     /// Answers `Done` once the receiver has stored a map that is as new as the sender's.
     StoreMap,
+    /// Has the receiver read from each of its disks. Answers with `Obstacles`, one for each disk in service that fails.
+    ProbeDisks,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -101,6 +103,7 @@ impl Call {
             Call::ReserveStop | Call::StopClaim => Protocol::V4,
             Call::Manager(manager::Request::CreateToken { kind: TokenKind::MountsOnly(_) | TokenKind::Replica(_), .. }) => Protocol::V4,
             Call::Manager(manager::Request::Change(manager::Change::ReleaseMountToken(_))) => Protocol::V4,
+            Call::ProbeDisks => Protocol::V5,
             _ => Protocol::V1,
         }
     }

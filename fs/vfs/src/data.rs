@@ -40,6 +40,7 @@ mod throttle;
 mod through;
 mod truncate;
 pub(crate) mod unreadable;
+mod waits;
 pub(crate) mod write;
 mod writeback;
 

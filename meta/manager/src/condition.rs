@@ -197,6 +197,22 @@ impl Verdict {
         }
     }
 
+    /// Takes the conditions that `node` has found while another node leads, and returns those that concern only itself.
+    ///
+    /// A failed replica only degrades such a cluster. It appears once and as the leader words it, even before the leader has heard of it.
+    pub fn merge_replica(&mut self, node: &str, mut own: Vec<Condition>) -> Vec<Condition> {
+        let failure = own.iter().find_map(|found| if let Condition::MetadataFailed(why) = found { Some(why.clone()) } else { None });
+        let Some(why) = failure else { return own };
+        own.retain(|found| {
+            !matches!(found, Condition::MetadataFailed(_) | Condition::LogCopyBehind(_) | Condition::MetadataDeviceHangs(..))
+        });
+        let subject = Condition::ReplicaStopped(node.into(), String::new()).to_string();
+        if !self.reasons.iter().any(|reason| reason.starts_with(&subject)) {
+            self.add("", [Condition::ReplicaStopped(node.into(), why)]);
+        }
+        own
+    }
+
     /// Lists the sentences that have come without their conditions, under the code `Other`.
     pub fn completed(mut self) -> Verdict {
         if self.conditions.is_empty() {
@@ -212,6 +228,17 @@ impl Verdict {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_failed_replica_under_another_leader_is_one_reason_for_degraded() {
+        let mut verdict = Verdict::default();
+        for _ in 0..2 {
+            let own = vec![Condition::LogCopyBehind("lost".into()), Condition::MetadataFailed("EIO".into()), Condition::MetadataFull()];
+            assert_eq!(verdict.merge_replica("node.2", own), [Condition::MetadataFull()]);
+            assert_eq!(verdict.health, Health::Degraded);
+            assert_eq!(verdict.reasons, ["the metadata of node.2 has stopped: EIO"]);
+        }
+    }
 
     #[test]
     fn json_keeps_the_released_sentence_and_only_reasons_change_the_health() {

@@ -540,7 +540,17 @@ impl File for Twin {
         &self.path
     }
     fn len(&self) -> Result<u64> {
-        self.all().0.file.len()
+        loop {
+            let first = self.all().0;
+            let error = match first.file.len() {
+                Ok(len) => return Ok(len),
+                Err(error) => error,
+            };
+            let _one = self.order.lock();
+            if !self.take_over(&first, &error) {
+                return Err(error);
+            }
+        }
     }
     fn set_len(&self, len: u64) -> Result<()> {
         self.change(Change::Len(len))

@@ -39,6 +39,18 @@ impl DiskError {
     pub fn is_too_many_files(&self) -> bool {
         matches!(self.errno(), libc::EMFILE | libc::ENFILE)
     }
+    /// The process or the machine lacks descriptors or memory. That says nothing about the device.
+    pub fn is_shortage(&self) -> bool {
+        self.is_too_many_files() || self.errno() == libc::ENOMEM
+    }
+    /// The filesystem accepts no more writes. It may still be readable.
+    pub fn is_read_only(&self) -> bool {
+        matches!(self, DiskError::Poisoned { .. }) || self.errno() == libc::EROFS
+    }
+    /// The device or its filesystem has failed the call.
+    pub fn is_disk_fault(&self) -> bool {
+        self.is_of_device() || self.is_damage() || self.is_read_only() || matches!(self.errno(), libc::ENODEV | libc::ENXIO)
+    }
     /// What the filesystem knew of the file is lost.
     pub fn is_damage(&self) -> bool {
         matches!(self.errno(), libc::EIO | libc::EUCLEAN | libc::EBADMSG | libc::ENODATA | libc::EILSEQ)
@@ -103,6 +115,23 @@ pub trait Disk: Send + Sync + 'static {
     /// Makes creations, removals and renames in a folder durable.
     fn sync_dir(&self, path: &Path) -> Result<()>;
     fn space(&self, path: &Path) -> Result<DiskSpace>;
+    /// Checks that an existing file can be opened for writing, and that its device delivers the first block. It changes nothing.
+    fn probe(&self, path: &Path) -> Result<()> {
+        self.open(path, Open::Existing).map(drop)
+    }
+}
+
+/// Probes files until one passes, so that a single bad sector does not condemn a disk. Missing files count only if all are missing. Blocks.
+pub fn probe_any(disk: &dyn Disk, paths: &[PathBuf]) -> Result<()> {
+    let mut outcome = Ok(());
+    for path in paths {
+        match disk.probe(path) {
+            Ok(()) => return Ok(()),
+            Err(error) if error.is_not_found() && outcome.is_err() => {}
+            Err(error) => outcome = Err(error),
+        }
+    }
+    outcome
 }
 
 /// An open file or device.

@@ -58,7 +58,8 @@ use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::budget::{Budget, Charge};
 use holdfast_objstore_proto::shard::ShardService;
 use holdfast_objstore_proto::stripe::StripeSizes;
-use holdfast_objstore_proto::{Code, OsdId, StripeId, StripeMeta};
+use holdfast_objstore_proto::topology::DeviceClass;
+use holdfast_objstore_proto::{BucketId, Code, OsdId, StripeId, StripeMeta};
 use parking_lot::RwLock;
 use slot::{Slot, Slots};
 use std::ops::Range;
@@ -74,7 +75,8 @@ pub struct Cluster {
     metrics: Metrics,
     write_times: Arc<recent::Recent>,
     flush_times: Arc<recent::Recent>,
-    get_times: recent::Recent,
+    /// Of other devices, and of hard disks.
+    get_times: [recent::Recent; 2],
     read_hedges: hedges::Allowance,
     late: Arc<late::Late>,
     cache: cache::Cache,
@@ -137,7 +139,7 @@ impl Cluster {
             metrics: Metrics::default(),
             write_times: Arc::new(recent::Recent::new()),
             flush_times: Arc::new(recent::Recent::new()),
-            get_times: recent::Recent::new(),
+            get_times: [recent::Recent::new(), recent::Recent::new()],
             read_hedges: hedges::Allowance::default(),
             late: Arc::new(late::Late::default()),
             cache,
@@ -294,8 +296,8 @@ impl Objects for Cluster {
         self.sizes(code)
     }
 
-    fn has_hard_disks(&self) -> bool {
-        self.profile().is_hard_disk
+    fn has_hard_disks(&self, bucket: Option<BucketId>) -> bool {
+        self.profile().is_hard_disk && bucket.and_then(|bucket| self.bucket_class(bucket)).is_none_or(|class| class == DeviceClass::Hdd)
     }
 
     fn drop_caches(&self) {

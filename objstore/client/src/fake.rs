@@ -11,7 +11,7 @@ use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_proto::shard::ShardKey;
 use holdfast_objstore_proto::stripe::{COPIES_BYTES_MAX, STRIPE_BYTES_MAX, StripeSizes};
-use holdfast_objstore_proto::{Code, Codec, OsdId, StripeId, StripeMeta, StripeRange};
+use holdfast_objstore_proto::{BucketId, Code, Codec, OsdId, StripeId, StripeMeta, StripeRange};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -321,7 +321,7 @@ impl Objects for Fake {
         self.state.lock().stripe_bytes.map(|full| StripeSizes { full, now: full, is_narrowed: false, on_hard_disks: true })
     }
 
-    fn has_hard_disks(&self) -> bool {
+    fn has_hard_disks(&self, _: Option<BucketId>) -> bool {
         self.state.lock().stripe_bytes.is_some()
     }
 

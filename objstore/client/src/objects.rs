@@ -5,7 +5,7 @@ use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::shard::Hint;
 use holdfast_objstore_proto::stripe::StripeSizes;
-use holdfast_objstore_proto::{Code, OsdId, SessionEpoch, SessionId, StripeId, StripeMeta};
+use holdfast_objstore_proto::{BucketId, Code, OsdId, SessionEpoch, SessionId, StripeId, StripeMeta};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -109,7 +109,8 @@ pub trait Objects: Send + Sync + 'static {
         None
     }
 
-    fn has_hard_disks(&self) -> bool {
+    /// Whether the data of a bucket may lie on hard disks. `None` stands for any bucket.
+    fn has_hard_disks(&self, _: Option<BucketId>) -> bool {
         false
     }
 

@@ -6,6 +6,7 @@
 
 use futures::FutureExt;
 use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::disk::DiskError;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::scan::HeldSpan;
@@ -238,6 +239,9 @@ impl ShardService for Watched {
     }
     fn scrub(&self, step: ScrubStep) -> BoxFuture<'_, Result<Scrubbed>> {
         self.watch(self.inner.scrub(step))
+    }
+    fn probe(&self) -> BoxFuture<'_, Result<Option<DiskError>>> {
+        self.watch(self.inner.probe())
     }
     fn verify(&self, key: ShardKey) -> BoxFuture<'_, Result<ShardHead>> {
         self.watch(self.inner.verify(key))

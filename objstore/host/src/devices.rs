@@ -231,6 +231,7 @@ fn find(disk: &RealDisk, named: &[PathBuf], mut places: Vec<OsdPlace>, cluster: 
                 Err(e @ (DeviceError::InUse(_) | DeviceError::Newer { .. } | DeviceError::Blocks { .. })) => {
                     bail!("{e}; nothing was changed")
                 }
+                Err(DeviceError::Io { path, error }) if is_ours(&error) => bail!("{}: {error}; nothing was changed", path.display()),
                 Err(e) => Err(e.to_string()),
             },
         };

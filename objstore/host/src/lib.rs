@@ -7,6 +7,7 @@ pub mod layout;
 pub mod lock;
 pub mod metas;
 pub mod mounts;
+pub mod open_files;
 pub mod opening;
 pub mod osd;
 pub mod pattern;

@@ -3,9 +3,9 @@
 //! What always holds: an OSD is opened once; one that comes late is taken in with what it has, unless another has its place by then.
 //! What it leaves out: taking it in (`fs/daemon`).
 
-use super::osd::{self, Opened, Opening, Unopened};
+use super::osd::{self, Opened, Opening, Resource, Unopened};
 use super::state::OsdState;
-use super::{device, room};
+use super::{device, open_files, room};
 use crate::layout::{Layout, OsdPlace, Standing};
 use crate::silent;
 use holdfast_objstore_base::disk::Disk;
@@ -15,7 +15,7 @@ use holdfast_objstore_proto::{DeviceId, OsdId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
@@ -45,12 +45,21 @@ pub async fn open(layout: &Layout, disk: Arc<RealDisk>, memory: u64) -> anyhow::
     let (tell, mut late) = mpsc::unbounded_channel();
     let (whole, waiting) = (Arc::new(layout.clone()), Arc::new(Mutex::new(BTreeMap::new())));
     let short_of_space = Arc::new(Notify::new());
+    // The first shortage of this process that an OSD has met. It ends the startup. Later it only delays that OSD.
+    let shortage = Arc::new(OnceLock::<String>::new());
     for (id, path) in layout.osds.clone() {
         let (layout, disk, tell, part) = (whole.clone(), disk.clone(), tell.clone(), parts.get(&id).copied());
         let (waiting, short_of_space) = (waiting.clone(), short_of_space.clone());
+        let shortage = shortage.clone();
         tokio::spawn(async move {
             let mut opened = open_one(&layout, disk.clone(), memory, id, &path, part).await;
-            while let Err(Unopened { why, lacks_space: true }) = &opened {
+            while let Err(Unopened { why, lacks: Some(resource) }) = &opened {
+                if *resource == Resource::OfProcess {
+                    shortage.get_or_init(|| {
+                        tracing::error!("{id} cannot be opened yet: {why}");
+                        format!("cannot open {id}, whose disk is not at fault: {why}")
+                    });
+                }
                 waiting.lock().insert(id, format!("{why}; it rejoins when its filesystem has free space"));
                 short_of_space.notify_one();
                 tokio::select! {
@@ -84,6 +93,10 @@ pub async fn open(layout: &Layout, disk: Arc<RealDisk>, memory: u64) -> anyhow::
         let Some((id, _, one)) = next else { break };
         opened.insert(id, one);
     }
+    if let Some(why) = shortage.get() {
+        anyhow::bail!("{why}");
+    }
+    open_files::require_for_metadata(layout, &*disk)?;
     // One that is lost now may come back, or be replaced, on another.
     let several = on_several || opened.values().any(Result::is_err) || !waiting.lock().is_empty();
     if several {

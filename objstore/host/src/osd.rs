@@ -2,7 +2,7 @@
 
 use crate::layout::{Layout, Life, Standing};
 use crate::mounts::is_away;
-use crate::room;
+use crate::{open_files, room};
 use anyhow::{Context, bail};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::disk::Disk;
@@ -13,6 +13,7 @@ use holdfast_objstore_osd::log;
 use holdfast_objstore_osd::service::superblock::{LOG_DIR, Superblock};
 use holdfast_objstore_osd::{Config, FormatOptions, Inspect, OpenError, Osd, inspect, restore_superblock};
 use holdfast_objstore_proto::shard::ShardService;
+use holdfast_objstore_proto::topology::DeviceClass;
 use holdfast_objstore_proto::{DeviceId, OsdId};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -45,20 +46,37 @@ pub struct Opening {
 pub struct Unopened {
     /// One sentence.
     pub why: String,
-    /// Its filesystem is full, so a later attempt may succeed.
-    pub lacks_space: bool,
+    /// What a later attempt may have, if the OSD itself is sound.
+    pub lacks: Option<Resource>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Resource {
+    /// Free space on its filesystem.
+    Space,
+    /// Descriptors or memory of this process.
+    OfProcess,
 }
 
 impl From<String> for Unopened {
     fn from(why: String) -> Self {
-        Unopened { why, lacks_space: false }
+        Unopened { why, lacks: None }
     }
 }
 
 impl From<OpenError> for Unopened {
     fn from(error: OpenError) -> Self {
-        let lacks_space = matches!(&error, OpenError::NoRoom(_)) || matches!(&error, OpenError::Io(e) if e.is_no_space());
-        Unopened { why: error.to_string(), lacks_space }
+        let lacks = match &error {
+            OpenError::NoRoom(_) => Some(Resource::Space),
+            OpenError::Io(e) if e.is_no_space() => Some(Resource::Space),
+            OpenError::Io(e) if e.is_shortage() => Some(Resource::OfProcess),
+            _ => None,
+        };
+        let why = match &error {
+            OpenError::Io(e) if e.is_too_many_files() => format!("{error}; {}", open_files::advice()),
+            _ => error.to_string(),
+        };
+        Unopened { why, lacks }
     }
 }
 
@@ -85,7 +103,7 @@ pub async fn open_configured(
     disk: &Arc<dyn Disk>,
     config: Config,
 ) -> Result<Opened, Unopened> {
-    let mut found = inspect(&**disk, path).map_err(|e| e.to_string())?;
+    let mut found = inspect(&**disk, path).map_err(OpenError::from)?;
     let damage = match &found {
         Inspect::Damaged(why) => Some(why.clone()),
         Inspect::NewerFormat(version) => Some(format!("it has format {version}")),
@@ -177,7 +195,7 @@ pub fn finish_forming(layout: &Layout, disk: &RealDisk) -> anyhow::Result<()> {
             _ => {
                 tracing::info!("osd.{}: completing the interrupted change in {}", place.id, path.display());
                 let part = room::parts(layout, disk)?.get(&OsdId(place.id)).copied().unwrap_or(0);
-                if let Err(e) = form(layout.cluster, OsdId(place.id), &path, log_id, part, disk) {
+                if let Err(e) = form(layout.cluster, OsdId(place.id), &path, log_id, part, None, disk) {
                     tracing::error!("osd.{}: {e:#}", place.id);
                 }
             }
@@ -186,13 +204,21 @@ pub fn finish_forming(layout: &Layout, disk: &RealDisk) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Makes an empty OSD in `path`, in place of what an OSD of this cluster left there.
-pub fn form(cluster: u128, id: OsdId, path: &Path, log_id: u128, part: u64, disk: &RealDisk) -> anyhow::Result<()> {
+/// Makes an empty OSD in `path`, in place of what an OSD of this cluster left there. `class` is the one that an operator has set.
+pub fn form(
+    cluster: u128,
+    id: OsdId,
+    path: &Path,
+    log_id: u128,
+    part: u64,
+    class: Option<DeviceClass>,
+    disk: &RealDisk,
+) -> anyhow::Result<()> {
     if refuse_used(cluster, path, disk)? != Inspect::Empty {
         wipe(path)?;
     }
     let mut options = FormatOptions::new(cluster, id, log_id, RealClock.wall_ns());
-    options.segment_bytes = room::segment_bytes_at(path, part);
+    options.segment_bytes = room::segment_bytes_at(path, part, class);
     Ok(Osd::format(disk, path, options)?)
 }
 

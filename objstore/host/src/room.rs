@@ -13,6 +13,7 @@ use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_base::units::MIB;
 use holdfast_objstore_osd::log::identity;
 use holdfast_objstore_proto::OsdId;
+use holdfast_objstore_proto::topology::DeviceClass;
 use std::collections::HashMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -49,8 +50,10 @@ pub fn segment_bytes(part: u64) -> u64 {
 }
 
 /// The same for the device of `path`. Starting a segment costs a hard disk about ten seeks, so it gets fewer and larger ones.
-pub fn segment_bytes_at(path: &Path, part: u64) -> u64 {
-    segment_bytes_within(part, if holdfast_objstore_base::real::is_hard_disk(path) { 16 * UNITS_MAX } else { UNITS_MAX })
+/// `class` overrides the detection.
+pub fn segment_bytes_at(path: &Path, part: u64, class: Option<DeviceClass>) -> u64 {
+    let is_hard_disk = class.map_or_else(|| holdfast_objstore_base::real::is_hard_disk(path), |class| class == DeviceClass::Hdd);
+    segment_bytes_within(part, if is_hard_disk { 16 * UNITS_MAX } else { UNITS_MAX })
 }
 
 fn segment_bytes_within(part: u64, units_max: u64) -> u64 {
@@ -236,6 +239,12 @@ fn files_bytes(dir: &Path) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_osd_of_the_class_hdd_is_formatted_with_larger_segments() {
+        let bytes = |class| segment_bytes_at(Path::new("/nowhere"), 1 << 40, Some(class));
+        assert!(bytes(DeviceClass::Hdd) > bytes(DeviceClass::Ssd));
+    }
 
     #[test]
     fn segments_hold_whole_numbers_of_the_largest_shards_and_many_fit_a_device() {

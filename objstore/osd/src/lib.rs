@@ -9,5 +9,7 @@
 pub mod fuzzing;
 pub mod log;
 pub mod service;
+mod tuning;
 
 pub use service::{Config, FormatOptions, Inspect, Metrics, OpenError, Osd, Start, dump, inspect, restore_superblock};
+pub use tuning::DeviceKind;

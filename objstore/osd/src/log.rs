@@ -19,6 +19,7 @@ mod flush;
 pub mod format;
 mod no_space;
 mod open;
+mod probe;
 mod reader;
 mod recover;
 mod retire;
@@ -33,6 +34,7 @@ mod zeroes;
 mod tests;
 
 pub use allocation::Trim;
+pub(crate) use checkpoint::PIECE_BYTES;
 pub use checkpoint::{Content, Mark, SlotReader};
 pub use config::{Allocation, Blocking, Config, OnCorruption};
 pub use dump::{Describe, dump, identity};

@@ -6,6 +6,7 @@ use crate::stripe::shard_bytes;
 use crate::{Code, Codec, DeviceId, InodeId, OsdId, SessionEpoch, SessionId, StripeId, StripeMeta, StripeRange};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::disk::DiskError;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
@@ -297,6 +298,11 @@ pub trait ShardService: Send + Sync + 'static {
 
     fn profile(&self) -> OsdProfile {
         OsdProfile::default()
+    }
+
+    /// Reads one block from the device of a local OSD, and returns what went wrong, if anything. The caller draws the conclusion. Cancel-safe.
+    fn probe(&self) -> BoxFuture<'_, Result<Option<DiskError>>> {
+        Box::pin(std::future::ready(Ok(None)))
     }
 
     /// `None` for a local OSD.

@@ -112,7 +112,7 @@ impl Version {
 
     /// Read-ahead for a long download. The steps alone would read one shard, and so one device, at a time.
     pub fn stream(&self) -> Option<Stream> {
-        self.objects.stream().filter(|stream| stream.spans_devices() || self.objects.has_hard_disks())
+        self.objects.stream().filter(|stream| stream.spans_devices() || self.objects.has_hard_disks(None))
     }
 
     /// Fetches ahead of the start of `rest`. Stripes are immutable, so the map of a newer version only wastes a read.

@@ -37,7 +37,7 @@ pub struct Host {
     pub member: Member,
     pub seeds: Vec<String>,
     pub osd_disks: Vec<(OsdId, SimDisk)>,
-    meta_disk: SimDisk,
+    pub meta_disk: SimDisk,
     /// Set for a host that lacks a disk which may hold a later replica: the version of its own replica.
     pub replica_in_doubt: Option<MapVersion>,
     map: Arc<ClusterMap>,
@@ -52,6 +52,7 @@ struct Files(Mutex<(History, Option<Refusal>)>);
 pub struct Hardware {
     id: NodeId,
     pub osds: Mutex<Vec<Arc<Osd>>>,
+    meta_disk: SimDisk,
     map: Mutex<Arc<ClusterMap>>,
     pub unconfirmed: Arc<AtomicBool>,
     pub level_steps: Mutex<Vec<(LevelStep, FormatLevel)>>,
@@ -132,6 +133,7 @@ impl Host {
         let hardware = Arc::new(Hardware {
             id: self.id,
             osds: osds.into(),
+            meta_disk: self.meta_disk.clone(),
             map: self.map.clone().into(),
             unconfirmed: Arc::new(unconfirmed.into()),
             level_steps: Mutex::default(),
@@ -299,6 +301,10 @@ impl Machine for Hardware {
     /// Replies with the node's id, so that a test sees where a request ran.
     fn admin(&self, _request: Bytes) -> BoxFuture<'_, Result<Bytes, String>> {
         Box::pin(async { Ok(self.id.to_string().into()) })
+    }
+
+    fn probe_metadata(&self) -> BoxFuture<'_, holdfast_objstore_base::disk::Result<()>> {
+        Box::pin(async { holdfast_fs_node::osds::probe_directory(&self.meta_disk, Path::new(META_DIR)) })
     }
 
     fn metadata_disk_tolerance(&self) -> u32 {

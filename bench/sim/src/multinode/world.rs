@@ -209,6 +209,16 @@ impl World {
         Ok(())
     }
 
+    /// The disk of the host's first OSD fails every call from now on. The host keeps running.
+    pub fn fail_osd_disk(&self, host: usize) {
+        self.host(host).osd_disks[0].1.cut_now();
+    }
+
+    /// The same for the disk with its metadata.
+    pub fn fail_metadata_disk(&self, host: usize) {
+        self.host(host).meta_disk.cut_now();
+    }
+
     pub fn power_off(&self, host: usize) {
         self.trace.note(format_args!("h{host} loses power"));
         self.hosts.borrow_mut().entry(host).and_modify(|machine| machine.cut_power(self));

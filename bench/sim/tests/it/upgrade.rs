@@ -168,6 +168,28 @@ fn a_node_may_stop_only_while_the_others_have_a_quorum_and_enough_shards() {
 }
 
 #[test]
+fn a_node_may_not_stop_while_an_idle_disk_of_another_is_dead() {
+    for (fail, subject) in [(World::fail_osd_disk as fn(&World, usize), "osd."), (World::fail_metadata_disk, "the metadata")] {
+        let result = simulate(1, None, false, async |world| {
+            world.build(3, 2, Code::new(4, 2)).await?;
+            let mount = world.mount("writer", "ledger").await?;
+            Ledger::default().fill(&mount.vfs, 4).await?;
+            world.await_redundancy().await?;
+            sleep(Duration::from_secs(60)).await;
+            let leader = world.leader().await?;
+            let hit = (leader + 1) % 3;
+            assert_eq!(obstacles(world, leader as u64 + 1).await?, "");
+            fail(world, hit);
+            let found = obstacles(world, leader as u64 + 1).await?;
+            assert!(found.contains(&format!("the disk of {subject}")) && found.contains(&format!("host h{hit}")), "{found}");
+            assert_eq!(obstacles(world, hit as u64 + 1).await?, "");
+            Ok(())
+        });
+        result.unwrap();
+    }
+}
+
+#[test]
 fn a_node_may_not_stop_while_stripes_lack_the_shards_of_another() {
     scenario(1, 1, Code::new(2, 1), async |world, ledger| {
         world.join(3, Roles { meta: false, osd: true }, 1).await?;

@@ -8,7 +8,7 @@ use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_client::Stream;
 use holdfast_objstore_client::{Cluster, Error, Objects, Result, StripeWrite, UsableSpace};
 use holdfast_objstore_proto::stripe::StripeSizes;
-use holdfast_objstore_proto::{Code, OsdId, StripeId, StripeMeta};
+use holdfast_objstore_proto::{BucketId, Code, OsdId, StripeId, StripeMeta};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,8 +68,8 @@ impl Objects for BehindMount {
         self.objects.stripe_sizes(code)
     }
 
-    fn has_hard_disks(&self) -> bool {
-        self.objects.has_hard_disks()
+    fn has_hard_disks(&self, bucket: Option<BucketId>) -> bool {
+        self.objects.has_hard_disks(bucket)
     }
 
     fn drop_caches(&self) {

@@ -26,9 +26,14 @@ pub fn conditions(r: &LocalNode, meta: &Status) -> Vec<Condition> {
     if let Some(log) = &meta.external {
         found.extend(log.outage.clone().map(if log.overdue { Condition::BackendOverdue } else { Condition::BackendUnavailable }));
     }
+    found.extend(meta.failed.as_ref().map(|why| Condition::MetadataFailed(format!("{why}{}", remedy(r)))));
+    found
+}
+
+/// What the operator does once the local metadata has failed. It starts with a separator, or is empty.
+pub fn remedy(r: &LocalNode) -> String {
+    let layout = r.storage.osds.layout();
     let restart =
         (layout.is_replicated() && layout.backends.etcd.is_none()).then(|| format!("; {}", crate::storage::lost_replica::RESTART));
-    let advice = r.way_out.get().cloned().or(restart).unwrap_or_default();
-    found.extend(meta.failed.as_ref().map(|why| Condition::MetadataFailed(format!("{why}{advice}"))));
-    found
+    r.way_out.get().cloned().or(restart).unwrap_or_default()
 }

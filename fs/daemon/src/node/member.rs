@@ -169,6 +169,12 @@ impl Member {
         self.node.client().map()
     }
 
+    /// How the status names this node.
+    pub fn label(&self) -> String {
+        let id = self.node.id();
+        self.map().nodes.get(&id).map_or_else(|| id.to_string(), |entry| holdfast_fs_node::label(id, entry))
+    }
+
     /// Makes `keys` the cluster's S3 keys if they come from an edit of the local `credentials` file.
     pub async fn publish_edited_keys(&self, keys: &Credentials) -> anyhow::Result<()> {
         if self.machine.file.lock().keys != *keys {

@@ -80,7 +80,11 @@ pub async fn document(r: &LocalNode) -> Status {
     let meta = r.mode.metadata_status();
     let mut status = match from_leader(r).await {
         Some(mut status) => {
-            add_own_conditions(&mut status, r, &meta, conditions(r, &meta));
+            let mut own = conditions(r, &meta);
+            if let Some(member) = r.mode.member() {
+                own = status.verdict.merge_replica(&member.label(), own);
+            }
+            add_own_conditions(&mut status, r, &meta, own);
             status
         }
         None => cluster_wide(r).await,
@@ -212,6 +216,7 @@ fn add_own_conditions(status: &mut Status, r: &LocalNode, meta: &MetaStatus, rea
         own.extend((osd.mended() > 0).then(|| Condition::IdentityRestored(name, osd.mended())));
     }
     own.extend(meta.notes.iter().cloned().map(Condition::MetadataNotice).chain(limits::memory_warning(r).map(Condition::LimitOutgrown)));
+    own.extend(holdfast_objstore_host::open_files::warning().map(Condition::LimitOutgrown));
     let is_set = |(variable, _): &(&str, &str)| std::env::var_os(variable).is_some();
     own.extend(DANGEROUS_SWITCHES.into_iter().filter(is_set).map(|(variable, effect)| Condition::TestSwitch(variable, effect)));
     status.verdict.add(&r.mode.member().map_or(String::new(), |member| format!("{}: ", member.host)), own);

@@ -5,7 +5,7 @@ use crate::storage;
 use crate::storage::osds::{OsdSet, OsdState, take_back};
 use holdfast_fs_node::Outage;
 use holdfast_objstore_base::disk::Disk;
-use holdfast_objstore_client::HANGS;
+use holdfast_objstore_client::{HANGS, Upkeep};
 use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_proto::cluster::ClusterMap;
 use holdfast_objstore_repair::{ScrubState, ScrubStore};
@@ -91,6 +91,7 @@ pub async fn watch(node: &LocalNode) {
         worker.advance(1);
         look_at_state(node);
         super::limits::divide_cache(node);
+        osds.apply_classes(node.mode.objects().topology());
         let hang = hanging(osds);
         if std::mem::replace(&mut hung, hang).iter().any(|osd| !hung.contains(osd)) {
             // It answers again, or is given up: what was written without it can have all its shards.

@@ -11,7 +11,8 @@ pub use holdfast_objstore_host::state::OsdState;
 
 use super::snapshots;
 use crate::settings::Shares;
-use holdfast_fs_node::osds::Roots;
+use holdfast_fs_node::osds::{DiskWatch, Roots};
+use holdfast_meta_log::Blocking;
 use holdfast_meta_log::raft::mirror::Place;
 use holdfast_meta_server::superblock;
 use holdfast_objstore_base::real::RealDisk;
@@ -21,7 +22,7 @@ use holdfast_objstore_host::opening::Late;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::ops::Deref;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Changes and watches the local OSDs while the process runs.
@@ -70,6 +71,7 @@ impl OsdManager {
 pub struct OsdSet {
     pub table: Arc<OsdTable>,
     pub(super) disk: Arc<RealDisk>,
+    pub watch: DiskWatch,
     /// Of the data folders.
     locks: Arc<Locks>,
     shares: Shares,
@@ -83,7 +85,14 @@ impl OsdSet {
     pub fn new(layout: Layout, states: Vec<OsdState>, disk: Arc<RealDisk>, locks: Arc<Locks>, shares: Shares) -> OsdSet {
         let late = Mutex::new(states.iter().filter(|s| s.is_late()).map(|s| s.path.clone()).collect());
         let files = Box::new(record::Files { disk: disk.clone(), writing: Arc::default() });
-        OsdSet { table: OsdTable::new(layout, states, files), disk, locks, shares, late, workers: Default::default() }
+        let table = OsdTable::new(layout, states, files);
+        let watch = DiskWatch::new(table.clone(), disk.clone(), Blocking::Pool);
+        OsdSet { table, watch, disk, locks, shares, late, workers: Default::default() }
+    }
+
+    /// Releases the lock of a data directory.
+    pub fn unlock(&self, dir: &Path) {
+        self.locks.release(dir);
     }
 
     pub fn disk(&self) -> &RealDisk {

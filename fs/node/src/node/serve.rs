@@ -90,7 +90,7 @@ impl Node {
         own
     }
 
-    async fn reply(&self, peer: Peer, known: MapVersion, call: Call) -> Result<Reply> {
+    async fn reply(self: &Arc<Self>, peer: Peer, known: MapVersion, call: Call) -> Result<Reply> {
         let leader = self.leader().ok_or(Error::NotLeader);
         match (call, peer) {
             (Call::Probe, _) => Ok(Reply::Done),
@@ -119,6 +119,7 @@ impl Node {
                 stored.map_err(|_| Error::Unavailable("the map is not stored yet".into()))
             }
             (Call::StopClaim, _) => Ok(Reply::StopClaim(self.stop_reservation.claim())),
+            (Call::ProbeDisks, _) => Ok(Reply::Manager(manager::Answer::Obstacles(self.probe_disks().await))),
             (Call::Reports, _) => Ok(Reply::Reports(self.machine.osds().into_iter().map(LocalOsd::report).collect())),
             (Call::Heartbeat(heartbeat), Peer::Node(from)) if leader.is_err() => {
                 self.hear_address(from, heartbeat.address).await;
@@ -127,10 +128,14 @@ impl Node {
             (Call::Heartbeat(heartbeat), Peer::Node(from)) => leader?.manager.heartbeat(from, heartbeat).map(|()| Reply::Done),
             (Call::Manager(request), Peer::Node(from)) => {
                 let leader = leader?;
+                let node = self.clone();
                 // The manager reads the metadata database, which can block.
                 let answer = self.data.spawn(exec::background(async move {
                     let _no_upgrade = if matches!(request, manager::Request::Join(_)) { Some(leader.joins.read().await) } else { None };
-                    leader.manager.handle(from, request).await
+                    match request {
+                        manager::Request::CheckStop(stopping) => node.lead_stop_check(&leader, from, stopping).await,
+                        request => leader.manager.handle(from, request).await,
+                    }
                 }));
                 answer.await.map_err(|e| Error::Unavailable(format!("the request was interrupted: {e}")))?.map(Reply::Manager)
             }

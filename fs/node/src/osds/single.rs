@@ -10,6 +10,7 @@ use holdfast_objstore_base::units::MIB;
 use holdfast_objstore_client::Cluster;
 use holdfast_objstore_host::osd::Opened;
 use holdfast_objstore_host::state::OsdState;
+use holdfast_objstore_proto::scan::Tolerance;
 use holdfast_objstore_proto::{Code, OsdId, StripeId, StripeMeta};
 use holdfast_objstore_repair::reconcile;
 use parking_lot::Mutex;
@@ -150,6 +151,22 @@ impl Single {
 
     pub fn stripes_long_incomplete(&self) -> usize {
         self.lacking.lock().values().filter(|since| since.elapsed() >= LATE).count()
+    }
+
+    /// What the weakest stripe survives while the cluster is not healthy. `None` without stripes.
+    ///
+    /// Nothing is promised until a census has counted the present OSDs. Stripes with holes may be newer than it, so they are counted here.
+    pub fn degraded_tolerance(&self) -> Option<Tolerance> {
+        let repair = &self.background.repair;
+        let nothing = Some(Tolerance::default());
+        let Some(census) = repair.census().filter(|_| repair.progress().unreadable == 0) else { return nothing };
+        let Ok(incomplete) = self.background.service.stripes_missing(None, LACKING_MAX) else { return nothing };
+        let site = |id: &OsdId| Some((Default::default(), self.osds.get(*id).filter(|osd| osd.failure().is_none())?.device()?));
+        let of_stripe = |stripe: &Arc<StripeMeta>| {
+            let intact = stripe.osds.iter().enumerate().filter(|(shard, _)| stripe.missing >> shard & 1 == 0);
+            Tolerance::of(&Vec::from_iter(intact.filter_map(|(_, osd)| site(osd))), stripe.code.k.into())
+        };
+        incomplete.iter().map(of_stripe).chain(census.tolerance).reduce(Tolerance::weakest)
     }
 
     fn cluster(&self) -> &Cluster {

@@ -9,6 +9,7 @@ use holdfast_objstore_host::layout::{Layout, Life, LogEnd, OsdPlace, Standing};
 use holdfast_objstore_host::state::{OsdState, PATIENCE};
 use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_proto::shard::ShardService;
+use holdfast_objstore_proto::topology::{DeviceClass, Topology};
 use parking_lot::Mutex;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -40,6 +41,8 @@ pub struct OsdTable {
     recording: Mutex<()>,
     /// A change of the layout was given up, which some folders may have or get yet.
     unsaved: AtomicBool,
+    /// The classes that an operator has set.
+    topology: Mutex<Arc<Topology>>,
 }
 
 struct Inner {
@@ -50,7 +53,14 @@ struct Inner {
 impl OsdTable {
     pub fn new(layout: Layout, states: Vec<OsdState>, files: Box<dyn ClusterFiles>) -> Arc<OsdTable> {
         let inner = Mutex::new(Inner { layout, states: states.into_iter().map(Arc::new).collect() });
-        Arc::new(OsdTable { files, inner, change: Default::default(), recording: Mutex::new(()), unsaved: AtomicBool::default() })
+        Arc::new(OsdTable {
+            files,
+            inner,
+            change: Default::default(),
+            recording: Mutex::new(()),
+            unsaved: AtomicBool::default(),
+            topology: Mutex::default(),
+        })
     }
 
     /// Takes the lock for a change that an operator has asked for.
@@ -74,6 +84,21 @@ impl OsdTable {
         inner.states.retain(|s| s.id != state.id);
         inner.states.push(Arc::new(state));
         inner.states.sort_by_key(|s| s.id);
+    }
+
+    /// Gives each open OSD the class that an operator has set, or else its detected one. Call it every few seconds.
+    pub fn apply_classes(&self, topology: Arc<Topology>) {
+        for state in self.list() {
+            if let Some(osd) = &state.osd {
+                osd.set_class(topology.osds.get(&state.id).copied());
+            }
+        }
+        *self.topology.lock() = topology;
+    }
+
+    /// The class that an operator has set for an OSD.
+    pub fn chosen_class(&self, id: OsdId) -> Option<DeviceClass> {
+        self.topology.lock().osds.get(&id).copied()
     }
 
     pub(super) fn forget(&self, id: OsdId) {

@@ -3,7 +3,7 @@
 //! A stripe needs all of its devices, so with a short window one device's seek or journal commit leaves the others idle.
 //! A writer that mostly waits therefore gets a longer one. With fast devices that would only push the data out of the processor's cache.
 
-use super::readahead::{SAMPLE_BYTES, SLOW_NS_PER_BYTE};
+use super::waits::Waits;
 
 /// Four keep a device busy while the next is copied and coded.
 const WINDOW: usize = 4;
@@ -12,9 +12,7 @@ const LONG_WINDOW: usize = 28;
 
 #[derive(Debug, Default)]
 pub struct Behind {
-    /// Bytes, and the nanoseconds that their writer has waited.
-    sample: (u64, u64),
-    is_slow: bool,
+    waits: Waits,
     /// The end of the last write.
     next: u64,
     is_stream: bool,
@@ -22,7 +20,7 @@ pub struct Behind {
 
 impl Behind {
     pub fn is_slow(&self) -> bool {
-        self.is_slow
+        self.waits.is_slow()
     }
 
     /// Notes a write, and returns whether it continues a stream. Concurrent writes of a stream arrive slightly out of order.
@@ -33,21 +31,18 @@ impl Behind {
     }
 
     pub fn window(&self) -> usize {
-        if self.is_slow { LONG_WINDOW } else { WINDOW }
+        if self.is_slow() { LONG_WINDOW } else { WINDOW }
     }
 
     pub fn waited(&mut self, bytes: u64, ns: u64) {
-        self.sample = (self.sample.0 + bytes, self.sample.1 + ns);
-        if self.sample.0 >= SAMPLE_BYTES {
-            let (bytes, ns) = std::mem::take(&mut self.sample);
-            self.is_slow |= ns > bytes * SLOW_NS_PER_BYTE;
-        }
+        self.waits.record(bytes, ns);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::data::waits::SAMPLE_BYTES;
 
     #[test]
     fn only_a_writer_that_waits_for_slow_devices_gets_the_long_window() {

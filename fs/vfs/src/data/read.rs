@@ -7,7 +7,7 @@ use super::fragments::{is_fragmented, worth_prefetching};
 use super::map::chunks_of;
 use super::write::FILE_BYTES_MAX;
 use crate::data::outage::ReadWait;
-use crate::data::readahead::Advice;
+use crate::data::readahead::{Advice, Fetch};
 use crate::error;
 use crate::handle::Handle;
 use crate::inode::{Inode, State};
@@ -47,8 +47,6 @@ const READ_DEPTH: usize = 256;
 
 /// A stream waits for its map, so it reads this much more of it at a time.
 const STREAM_MAP_BYTES: u64 = 32 << 20;
-/// The window over a disk cache. That of an S3 store would outgrow the processor's cache and the spare buffers.
-const LOCAL_READAHEAD_BYTES_MAX: u64 = 16 << 20;
 
 /// Whether a read that failed on `stripe` should reload the map and retry. Compaction may move the data any number of times, but each move
 /// leads to a new stripe: only a second failure on the same stripe is final.
@@ -141,21 +139,8 @@ impl Vfs {
         }
     }
 
-    /// Also returns whether the handle has a stream. Its range to prefetch then goes to [`Vfs::feed_stream`].
-    fn advise(&self, handle: &Handle, range: &Range<u64>) -> (Advice, bool) {
-        let is_local = self.objects.reads_locally();
-        let window_max = self.config.readahead_bytes_max.min(if is_local { LOCAL_READAHEAD_BYTES_MAX } else { u64::MAX });
-        let mut readahead = handle.readahead.lock();
-        let advice = readahead.read(range.start, range.end - range.start, window_max);
-        if is_local {
-            readahead.stream = None;
-        } else if readahead.stream.is_none() && readahead.is_stream(|| self.objects.has_hard_disks()) {
-            readahead.stream = self.objects.stream();
-        }
-        match &mut readahead.stream {
-            Some(stream) => (Advice { prefetch: stream.advance(range.start), ..advice }, true),
-            None => (advice, false),
-        }
+    fn advise(&self, handle: &Handle, range: &Range<u64>) -> (Advice, Fetch) {
+        handle.readahead.lock().plan(range, self.config.readahead_bytes_max, &*self.objects, self.bucket.id)
     }
 
     fn feed_stream(&self, handle: &Handle, range: Range<u64>, sources: Sources) {
@@ -192,7 +177,7 @@ impl Vfs {
             st.kept_meanwhile(&range);
             Reading(inode)
         };
-        let (ahead, is_stream) = self.advise(handle, &range);
+        let (ahead, fetch) = self.advise(handle, &range);
         if range.start == 0 {
             self.read_neighbours_ahead(inode.ino);
         }
@@ -201,19 +186,19 @@ impl Vfs {
             self.metrics().vfs_readahead_hits.inc();
         }
         let mut rest_of_call = None;
-        if is_stream {
+        if fetch == Fetch::Stream {
             // This read may lie in the first shard, so it must find that fetch.
             let mapped = ahead.prefetch.start..ahead.prefetch.end.saturating_add(STREAM_MAP_BYTES);
             if let Ok(Some(sources)) = Box::pin(self.layers(inode, &ahead.prefetch, &mapped)).await {
                 self.feed_stream(handle, ahead.prefetch, sources);
             }
-        } else if ahead.prefetch.contains(&range.start) {
+        } else if fetch == Fetch::RestOfCall {
             // A network hides its latency when it has all parts at once. A local device would only deliver the first part later.
             match self.leased || self.config.batch_writeback {
                 true => Box::pin(self.prefetch(inode, ahead.prefetch)).await,
                 false => rest_of_call = Some(range.end..ahead.prefetch.end),
             }
-        } else if !ahead.prefetch.is_empty()
+        } else if fetch == Fetch::Window
             && let Some(me) = self.me.upgrade()
         {
             // It begins when this read waits for its own bytes.
@@ -314,7 +299,7 @@ impl Vfs {
         let s = self.session().await?;
         let range = range.start.min(FILE_BYTES_MAX)..range.end.min(FILE_BYTES_MAX);
         // Stripes are immutable, so reading them ahead needs no grant.
-        let (Advice { prefetch: ahead, .. }, is_stream) = self.advise(handle, &range);
+        let (Advice { prefetch: ahead, .. }, fetch) = self.advise(handle, &range);
         let wanted = range.start..ahead.end.clamp(range.end, FILE_BYTES_MAX);
         let (mut failed, mut wait) = (Vec::new(), ReadWait::default());
         loop {
@@ -324,7 +309,7 @@ impl Vfs {
             if range.is_empty() {
                 return Ok(Vec::new());
             }
-            if is_stream {
+            if fetch == Fetch::Stream {
                 self.feed_stream(handle, ahead.clone(), committed(&extents, ahead.clone()));
             } else {
                 self.prefetch_sources(committed(&extents, ahead.clone()));

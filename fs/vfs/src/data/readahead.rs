@@ -8,7 +8,9 @@
 //! A long run of reads on hard disks, or one that mostly waits for other slow devices, becomes a [`Stream`] with a longer window.
 //! With fast devices a long window would only push the data out of the processor's cache.
 
-use holdfast_objstore_client::Stream;
+use super::waits::{SAMPLE_BYTES, Waits};
+use holdfast_objstore_client::{Objects, Stream};
+use holdfast_objstore_proto::BucketId;
 use std::ops::Range;
 
 const WINDOW_MIN: u64 = 512 << 10;
@@ -17,10 +19,8 @@ const REFILL_BYTES: u64 = 4 << 20;
 const SLACK: u64 = 2 << 20;
 /// The kernel cuts a call into requests of this size, less a page if the caller's buffer is not aligned.
 const PART_BYTES_MIN: u64 = (1 << 20) - 4096;
-/// The reader's waits are judged over this many bytes.
-pub(super) const SAMPLE_BYTES: u64 = 8 << 20;
-/// Devices that deliver less than about 1 GB/s count as slow.
-pub(super) const SLOW_NS_PER_BYTE: u64 = 1;
+/// The window over a disk cache. That of an S3 store would outgrow the processor's cache and the spare buffers.
+const LOCAL_READAHEAD_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Debug, Default)]
 pub struct Readahead {
@@ -37,13 +37,24 @@ pub struct Readahead {
     last_run: u64,
     /// The chunk whose fragments were reported last.
     reported: Option<u32>,
-    /// Bytes that were read from the window since the last verdict, and the time that took.
-    sample: (u64, u64),
-    is_slow: bool,
+    /// Of the reads within the window, in the current run.
+    waits: Waits,
     /// Bytes of the current run of reads.
     run_bytes: u64,
     /// It replaces the window.
     pub stream: Option<Stream>,
+}
+
+/// How the bytes ahead of a read are fetched.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fetch {
+    Nothing,
+    /// In whole shards, by the handle's [`Stream`].
+    Stream,
+    /// The read is the first part of a longer call, and the range is that call.
+    RestOfCall,
+    /// In the background.
+    Window,
 }
 
 /// What follows from a read.
@@ -58,20 +69,36 @@ pub struct Advice {
 }
 
 impl Readahead {
+    /// Notes a read of a file in `bucket`, and decides what is fetched ahead of it and how.
+    pub fn plan(&mut self, read: &Range<u64>, window_max: u64, objects: &dyn Objects, bucket: BucketId) -> (Advice, Fetch) {
+        let is_local = objects.reads_locally();
+        let window_max = if is_local { window_max.min(LOCAL_READAHEAD_BYTES_MAX) } else { window_max };
+        let mut advice = self.read(read.start, read.end - read.start, window_max);
+        if is_local {
+            self.stream = None;
+        } else if self.stream.is_none() && self.is_stream(|| objects.has_hard_disks(Some(bucket))) {
+            self.stream = objects.stream();
+        }
+        let fetch = match &mut self.stream {
+            Some(stream) => {
+                advice.prefetch = stream.advance(read.start);
+                Fetch::Stream
+            }
+            None if advice.prefetch.is_empty() => Fetch::Nothing,
+            None if advice.prefetch.contains(&read.start) => Fetch::RestOfCall,
+            None => Fetch::Window,
+        };
+        (advice, fetch)
+    }
+
     /// Records how long a read within the window took.
     pub fn waited(&mut self, bytes: u64, ns: u64) {
-        self.sample = (self.sample.0 + bytes, self.sample.1 + ns);
-        if self.sample.0 >= SAMPLE_BYTES {
-            let (bytes, ns) = std::mem::take(&mut self.sample);
-            let is_slow = ns > bytes * SLOW_NS_PER_BYTE;
-            // A long window delivers in bursts, so one quick sample proves nothing. The next run of reads starts anew.
-            self.is_slow |= is_slow;
-        }
+        self.waits.record(bytes, ns);
     }
 
     /// Whether whole shards are worth reading. A reader that starts a file with this much rarely stops, unlike one in its middle.
-    pub fn is_stream(&self, has_hard_disks: impl FnOnce() -> bool) -> bool {
-        self.is_slow || self.run_bytes >= if self.start == 0 { WINDOW_MIN } else { SAMPLE_BYTES } && has_hard_disks()
+    fn is_stream(&self, has_hard_disks: impl FnOnce() -> bool) -> bool {
+        self.waits.is_slow() || self.run_bytes >= if self.start == 0 { WINDOW_MIN } else { SAMPLE_BYTES } && has_hard_disks()
     }
 
     /// Whether this run of reads has not reported the fragments of `chunk` yet.
@@ -79,7 +106,7 @@ impl Readahead {
         self.reported.replace(chunk) != Some(chunk)
     }
 
-    pub fn read(&mut self, offset: u64, len: u64, window_max: u64) -> Advice {
+    fn read(&mut self, offset: u64, len: u64, window_max: u64) -> Advice {
         let end = offset + len;
         let near = offset <= self.next + SLACK && end + SLACK >= self.next;
         if !near || (offset == 0 && self.next > SLACK) {

@@ -205,7 +205,7 @@ impl Vfs {
     fn gathers(&self, write: &Admitted<'_>) -> bool {
         let Some(mut behind) = write.handle.map(|handle| handle.behind.lock()) else { return false };
         behind.continues_stream(write.args.offset, write.len)
-            && (behind.is_slow() || self.objects.has_hard_disks())
+            && (behind.is_slow() || self.objects.has_hard_disks(Some(self.bucket.id)))
             && self.stripe_bytes().is_some()
     }
 

@@ -9,9 +9,11 @@ use super::domain::shared_device;
 use super::file::{Handle, RealFile};
 use super::volume::{DeviceError, Volume};
 use super::warmth::Warmth;
+use crate::buf::AlignedBuf;
 use crate::disk::{Disk, DiskError, DiskSpace, File, Open, Result};
 use crate::flush::FlushGroup;
 use crate::metrics::Metrics;
+use crate::units::BLOCK;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use std::ffi::CString;
@@ -19,10 +21,10 @@ use std::fs::OpenOptions;
 use std::io::Write;
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Weak};
 
 /// Disk access through the kernel. One per process: flush domains are shared through it.
 #[derive(Clone, Default)]
@@ -35,6 +37,8 @@ struct Shared {
     domains: Mutex<HashMap<u64, Arc<FlushGroup>>>,
     /// By the path of a device, or of a folder that is passed by.
     devices: Mutex<BTreeMap<PathBuf, Attached>>,
+    /// The open files on filesystems. Entries of closed files go before the list grows.
+    files: Mutex<Vec<Weak<Handle>>>,
     metrics: Metrics,
     ring_only: Arc<AtomicBool>,
 }
@@ -164,6 +168,30 @@ impl RealDisk {
         self.shared.domains.lock().retain(|of, group| *of != dev || group.poisoned().is_none());
     }
 
+    /// Closes the open files below `dir`, so that its failed filesystem can be unmounted. Their owners get errors from then on. Blocks.
+    pub fn close_below(&self, dir: &Path) -> Result<()> {
+        let open: Vec<Arc<Handle>> = self.shared.files.lock().iter().filter_map(Weak::upgrade).collect();
+        // A descriptor of this kind refuses all I/O. It keeps each number taken, so that no owner ever reaches another file.
+        let refusing = OpenOptions::new().read(true).custom_flags(libc::O_PATH).open("/").map_err(|e| io("open", Path::new("/"), e))?;
+        for handle in open.iter().filter(|handle| handle.path.starts_with(dir)) {
+            // SAFETY: both descriptors are open, and `handle` still owns its number afterwards.
+            if unsafe { libc::dup3(refusing.as_raw_fd(), handle.file.as_raw_fd(), libc::O_CLOEXEC) } < 0 {
+                return Err(io("close", &handle.path, std::io::Error::last_os_error()));
+            }
+        }
+        Ok(())
+    }
+
+    fn register(&self, handle: &Arc<Handle>) {
+        let mut files = self.shared.files.lock();
+        if files.len() == files.capacity() {
+            files.retain(|file| file.strong_count() > 0);
+            let open = files.len();
+            files.reserve(open);
+        }
+        files.push(Arc::downgrade(handle));
+    }
+
     fn sync_parent(&self, path: &Path) -> Result<()> {
         match path.parent() {
             Some(p) if p.as_os_str().is_empty() => self.fsync_dir(Path::new(".")),
@@ -236,7 +264,7 @@ impl Disk for RealDisk {
         if len == 0 {
             super::sys::disable_copy_on_write(file.as_raw_fd());
         }
-        Ok(Arc::new(RealFile(Arc::new(Handle {
+        let handle = Arc::new(Handle {
             warmth: if direct { Warmth::of_direct(file.as_raw_fd()) } else { Warmth::never() },
             honours_dsync: shared.is_some(),
             file,
@@ -251,7 +279,27 @@ impl Disk for RealDisk {
             ring_only: self.shared.ring_only.clone(),
             on_filesystem: meta.is_file(),
             request_limit: super::split::RequestLimit::of(device),
-        }))))
+        });
+        self.register(&handle);
+        Ok(Arc::new(RealFile(handle)))
+    }
+
+    fn probe(&self, path: &Path) -> Result<()> {
+        if let Some((volume, _)) = self.volume("read", path)? {
+            return volume.probe();
+        }
+        let file = OpenOptions::new().read(true).write(true).open(path).map_err(|e| io("open", path, e))?;
+        // Each flag is refused where it is not available. A new access time would cost a hard disk a journal commit.
+        for flags in [libc::O_DIRECT | libc::O_NOATIME, libc::O_DIRECT, libc::O_NOATIME] {
+            // SAFETY: the call only sets flags of an open descriptor.
+            if unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETFL, flags) } == 0 {
+                break;
+            }
+        }
+        file.read_at(AlignedBuf::zeroed(BLOCK).padded_mut(), 0).map_err(|e| io("read", path, e))?;
+        let device = file.metadata().map_err(|e| io("stat", path, e))?.dev();
+        let poisoned = self.shared.domains.lock().get(&device).and_then(|group| group.poisoned());
+        poisoned.map_or(Ok(()), |why| Err(DiskError::Poisoned { path: path.into(), why }))
     }
 
     fn read_small(&self, path: &Path) -> Result<Option<Vec<u8>>> {

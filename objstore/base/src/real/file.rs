@@ -157,7 +157,9 @@ impl Handle {
 
     fn error(&self, call: &'static str, result: i32) -> DiskError {
         self.metrics.errors.inc();
-        DiskError::Io { call, path: self.path.clone(), errno: -result }
+        // Only `RealDisk::close_below` makes the descriptor unusable, and only on a failed disk.
+        let errno = if result == -libc::EBADF { libc::EIO } else { -result };
+        DiskError::Io { call, path: self.path.clone(), errno }
     }
 
     fn fallocate(&self, mode: i32, offset: u64, len: u64) -> Result<()> {

@@ -6,6 +6,9 @@
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+/// How the buses of virtio, Xen and Hyper-V begin in a sysfs path. Hyper-V has one name for each of its ACPI ids.
+const PARAVIRTUAL_BUSES: [&str; 4] = ["virtio", "vbd-", "VMBUS", "MSFT1000"];
+
 /// Whether `path` is a hard disk or lies on one. It need not exist yet. Blocks.
 pub fn is_hard_disk(path: &Path) -> bool {
     path.ancestors().find(|path| path.exists()).and_then(directory_in_sysfs).is_some_and(|device| rotates(&device))
@@ -23,7 +26,7 @@ fn rotates(device: &Path) -> bool {
         disk.pop();
     }
     let setting = |name: &str| std::fs::read_to_string(disk.join(name)).unwrap_or_default();
-    let is_paravirtual = disk.iter().any(|part| ["virtio", "vbd-", "VMBUS"].iter().any(|bus| part.to_string_lossy().starts_with(bus)));
+    let is_paravirtual = disk.iter().any(|part| PARAVIRTUAL_BUSES.iter().any(|bus| part.to_string_lossy().starts_with(bus)));
     if setting("queue/rotational").trim() != "1" || is_paravirtual {
         return false;
     }
@@ -55,5 +58,9 @@ mod tests {
         }
         let found = ["sda", "sda/sda1", "dm-0", "sdb", "virtio1/vda", "dm-1"].map(|name| rotates(&sysfs.path().join(name)));
         assert_eq!(found, [true, true, true, false, false, false]);
+        for disk in ["VMBUS:00/host0/block/sdc", "MSFT1000:00/host0/block/sdd"] {
+            file(&format!("{disk}/queue/rotational"), "1\n");
+            assert!(!rotates(&sysfs.path().join(disk)), "{disk}");
+        }
     }
 }

@@ -265,6 +265,14 @@ impl Volume {
         Ok(())
     }
 
+    /// Reads the header. If that sector is bad, a block in the middle of the device decides. Blocks.
+    pub fn probe(&self) -> Result<()> {
+        let file = &self.raw.0.file;
+        let middle = block_up(self.header.bytes / 2);
+        read_blocks(file, 0, BLOCK).or_else(|_| read_blocks(file, middle, BLOCK)).map_err(|e| io("read", &self.root, e))?;
+        self.raw.0.check()
+    }
+
     /// Writes anew what is damaged of the header and the directory on the device; answers whether anything was. Blocks.
     pub fn mend(&self) -> Result<bool> {
         self.raw.0.check()?;

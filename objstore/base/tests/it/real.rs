@@ -212,3 +212,28 @@ fn a_full_device_is_an_error_with_its_errno() {
     .expect("runs");
     assert!(disk.metrics().errors() >= 2);
 }
+
+#[test]
+fn closing_a_directory_leaves_no_descriptor_there_and_fails_only_its_files() {
+    let dir = tempfile::tempdir().expect("tempdir");
+    let failed = dir.path().canonicalize().expect("it exists").join("failed");
+    let disk = RealDisk::new();
+    disk.create_dir_all(&failed).expect("mkdir");
+    let is_open = || {
+        let descriptors = std::fs::read_dir("/proc/self/fd").expect("proc").flatten();
+        descriptors.filter_map(|fd| std::fs::read_link(fd.path()).ok()).any(|target| target.starts_with(&failed))
+    };
+    runtime::block_on(async {
+        let closed = ready(&disk, &failed, "f", 1).await;
+        let other = ready(&disk, dir.path(), "f", 1).await;
+        disk.probe(closed.path()).expect("a sound file passes");
+        assert!(disk.probe(&failed.join("absent")).is_err_and(|e| !e.is_disk_fault()) && is_open());
+        disk.close_below(&failed).expect("closes");
+        assert!(!is_open());
+        assert!(closed.write_at(0, vec![block(1)]).await.is_err_and(|e| e.is_of_device()));
+        assert!(closed.read_at(0, AlignedBuf::zeroed(BLOCK)).await.is_err_and(|e| e.is_of_device()));
+        other.write_at(0, vec![block(1)]).await.expect("writes");
+        other.flush().await.expect("flushes");
+    })
+    .expect("a runtime");
+}

@@ -81,7 +81,8 @@ impl Cluster {
         }
         self.metrics.osd_flushes.inc_by(flushes.len() as u64);
         let begun = Instant::now();
-        let mut check_at = begun + self.hedge(&self.flush_times);
+        let hedge = self.hedge(&self.flush_times, asked.keys().copied());
+        let mut check_at = begun + hedge.delay;
         loop {
             match tokio::time::timeout_at(check_at, flushes.next()).await {
                 Ok(None) => break,
@@ -106,7 +107,7 @@ impl Cluster {
                 }
             }
         }
-        self.flush_times.record(begun.elapsed());
+        hedge.record(begun.elapsed());
         replies
     }
 

@@ -90,7 +90,7 @@ impl Cluster {
         let mut asked: FuturesUnordered<_> = order.by_ref().take(k.saturating_sub(found)).map(ask).collect();
         // No client waits for background work, so it reads more than K shards only for a device that has stopped.
         let patience = if is_maintenance() { self.config.hedge_max * 2 } else { Duration::ZERO };
-        let slow = until_slow(self.read_hedge().map(|hedge| hedge.max(patience)));
+        let slow = until_slow(self.read_hedge(stripe).map(|hedge| hedge.max(patience)));
         tokio::pin!(slow);
         let mut hedged = false;
         while found < k {

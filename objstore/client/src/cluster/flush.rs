@@ -163,7 +163,8 @@ impl Cluster {
         let asked: SmallVec<[Arc<Slot>; 16]> = domains.iter().flat_map(|(_, s)| s.iter().cloned()).collect();
         let mut flushes: FuturesUnordered<_> =
             domains.into_iter().map(|(domain, slots)| async move { (domain, flush_domain(slots).await) }).collect();
-        let hedge = tokio::time::sleep(self.hedge(&self.flush_times));
+        let times = self.hedge(&self.flush_times, asked.iter().map(|slot| slot.osd));
+        let hedge = tokio::time::sleep(times.delay);
         let look = tokio::time::sleep(Duration::ZERO);
         tokio::pin!(hedge, look);
         let mut late = false;
@@ -176,7 +177,7 @@ impl Cluster {
             tokio::select! {
                 biased;
                 answer = flushes.next() => match answer {
-                    None => return self.flush_times.record(begun.elapsed()),
+                    None => return times.record(begun.elapsed()),
                     Some((domain, flushed)) => {
                         waiting.retain(|d| *d != domain);
                         stable.extend(flushed);
@@ -199,7 +200,6 @@ impl Cluster {
         let owed: Option<SmallVec<[Owed; 6]>> =
             asked.iter().filter(|s| waiting.contains(&s.domain)).map(|s| s.owe(self.config.owed_max)).collect();
         let Some(owed) = owed else { return };
-        let times = self.flush_times.clone();
         tokio::spawn(async move {
             while flushes.next().await.is_some() {}
             times.record(begun.elapsed());

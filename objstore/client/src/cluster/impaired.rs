@@ -14,6 +14,8 @@ use holdfast_objstore_proto::{OsdId, StripeId};
 const SLOW_TIMES_MIN: u32 = 5;
 /// A sound hard disk needs less, also one that is not recognised and stands among SSDs.
 const SLOW_SERVICE_US_MIN: u32 = 25_000;
+/// One bad shard must not condemn a disk.
+const TRIED_SHARDS_MAX: usize = 3;
 
 impl Cluster {
     /// Sets the impairment of each slot. The refresh of [`Cluster::profile`] calls it.
@@ -22,6 +24,18 @@ impl Cluster {
         let profiles: Vec<_> =
             slots.list.iter().map(|slot| if slot.failure().is_none() { slot.service.profile() } else { OsdProfile::default() }).collect();
         slots.list.iter().zip(judge(&profiles)).for_each(|(slot, impairment)| slot.set_impairment(impairment));
+    }
+
+    /// Whether an OSD in service fails to read any of its first few shards. This finds a dead disk on a node that cannot probe it.
+    pub async fn fails_reads(&self, osd: OsdId) -> bool {
+        let Some(slot) = self.slot(osd).filter(|slot| slot.failure().is_none()) else { return false };
+        let Ok(keys) = slot.service.list(None, TRIED_SHARDS_MAX).await else { return true };
+        for key in &keys {
+            if slot.service.look(*key).await.is_ok() {
+                return false;
+            }
+        }
+        !keys.is_empty()
     }
 }
 

@@ -6,6 +6,7 @@
 
 use super::encoded::Encoded;
 use super::plan::Plan;
+use super::recent::Recent;
 use super::slot::{Owed, Slot};
 use super::{Cluster, quorum};
 use crate::StripeWrite;
@@ -13,8 +14,8 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_objstore_base::exec;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_ec::placement::without;
-use holdfast_objstore_proto::Code;
 use holdfast_objstore_proto::shard::{self, ShardHead, ShardKey, ShardPut};
+use holdfast_objstore_proto::{Code, OsdId};
 use smallvec::SmallVec;
 use std::sync::Arc;
 use std::time::Duration;
@@ -154,7 +155,8 @@ impl Cluster {
         mut puts: FuturesUnordered<impl Future<Output = Answer> + Send + 'static>,
     ) {
         let begun = Instant::now();
-        let hedge = tokio::time::sleep(self.hedge(&self.write_times));
+        let times = self.hedge(&self.write_times, round.homes.iter().map(|home| home.osd));
+        let hedge = tokio::time::sleep(times.delay);
         let look = tokio::time::sleep(LOOK_EVERY);
         tokio::pin!(hedge, look);
         let mut again = FuturesUnordered::new();
@@ -164,7 +166,7 @@ impl Cluster {
                 biased;
                 answer = next_of(&mut puts, &mut again) => match answer {
                     None => {
-                        self.write_times.record(begun.elapsed());
+                        times.record(begun.elapsed());
                         return;
                     }
                     Some((shard, result)) => if let Some(spare) = self.answer(round, shard, result) {
@@ -189,7 +191,7 @@ impl Cluster {
         let owed: Option<SmallVec<[Owed; 2]>> = round.pending().map(|(_, home)| home.owe(self.config.owed_max)).collect();
         // Past the limit they are let go: an OSD finishes what was handed to it, nobody hears of it.
         let Some(owed) = owed else { return };
-        let (late, times, id, digest) = (self.late.clone(), self.write_times.clone(), write.id, encoded.digest);
+        let (late, id, digest) = (self.late.clone(), write.id, encoded.digest);
         tokio::spawn(async move {
             while let Some((shard, result)) = next_of(&mut puts, &mut again).await {
                 if result.is_ok() {
@@ -245,15 +247,30 @@ impl Cluster {
         ShardPut { head, data: data.clone(), crcs: crcs.clone(), background: write.background }
     }
 
-    /// How long to wait for the slowest before the quorum is enough.
-    pub(crate) fn hedge(&self, times: &super::recent::Recent) -> Duration {
+    /// How long to wait for the slowest of `osds` before the quorum is enough.
+    pub(super) fn hedge(&self, times: &Arc<Recent>, osds: impl IntoIterator<Item = OsdId>) -> Hedge {
         // The queue of a hard disk varies widely, and a repair would cost every disk of the stripe a seek.
-        if self.profile().is_hard_disk {
-            return self.config.hedge_max * 2;
+        if self.any_hard_disk(osds) {
+            return Hedge { delay: self.config.hedge_max * 2, times: None };
         }
         // Until enough is known, generous: a shard left out costs a repair.
         let usual = times.p99().unwrap_or(self.config.hedge_max / 4);
-        usual.clamp(self.config.hedge_min, self.config.hedge_max)
+        Hedge { delay: usual.clamp(self.config.hedge_min, self.config.hedge_max), times: Some(times.clone()) }
+    }
+}
+
+pub(super) struct Hedge {
+    pub delay: Duration,
+    /// `None` on hard disks, whose times must not delay the hedges of other devices.
+    times: Option<Arc<Recent>>,
+}
+
+impl Hedge {
+    /// Records how long the slowest OSD took.
+    pub fn record(&self, took: Duration) {
+        if let Some(times) = &self.times {
+            times.record(took);
+        }
     }
 }
 

@@ -125,7 +125,7 @@ impl Cluster {
             slot.demand.record(begun, len as usize);
         }
         if !self.one_domain() {
-            self.get_times.record(begun.elapsed());
+            self.get_times[usize::from(slot.is_hard_disk())].record(begun.elapsed());
             self.read_hedges.earn();
             slot.read_was_answered();
         }
@@ -148,15 +148,16 @@ impl Cluster {
     }
 
     /// When to ask others as well, or `None` where that could not help.
-    pub(crate) fn read_hedge(&self) -> Option<Duration> {
+    pub(crate) fn read_hedge(&self, stripe: &StripeMeta) -> Option<Duration> {
         if self.one_domain() {
             return None;
         }
+        let on_hard_disks = self.any_hard_disk(stripe.osds.iter().copied());
         // A repeat costs K seeks, so it is only for a disk that has stopped.
-        if self.profile().is_hard_disk && self.slots().list.iter().all(|slot| !slot.is_silent() && !slot.hangs()) {
+        if on_hard_disks && self.slots().list.iter().all(|slot| !slot.is_silent() && !slot.hangs()) {
             return Some(self.config.hedge_max * 2);
         }
-        let usual = self.get_times.p99().map_or(Duration::ZERO, |p99| p99 * 4);
+        let usual = self.get_times[usize::from(on_hard_disks)].p99().map_or(Duration::ZERO, |p99| p99 * 4);
         // A device that hangs holds up many reads, and none of them should wait longer for that.
         let is_patient =
             self.read_hedges.is_spent() && self.slots().list.iter().all(|slot| !slot.is_silent() && slot.service.waits() < 2 * PATIENT);
@@ -186,7 +187,7 @@ impl Cluster {
         let (offset, len) = (range.start, range.len() as u32);
         let mut order = self.preference(stripe, first_copy(stripe));
         order.retain(|s| !faults.iter().any(|(bad, _)| bad == s));
-        let Some(hedge) = self.read_hedge() else {
+        let Some(hedge) = self.read_hedge(stripe) else {
             for shard in order {
                 match self.get(stripe, shard, offset, len).await {
                     Ok(bytes) => return Some(bytes),
@@ -229,7 +230,7 @@ impl Cluster {
             async move { (at, self.get(stripe, p.shard as u8, p.offset, p.len).await) }
         };
         let mut asked: FuturesUnordered<_> = (0..pieces.len()).filter(|at| bad >> pieces[*at].shard & 1 == 0).map(ask).collect();
-        let slow = until_slow(self.read_hedge());
+        let slow = until_slow(self.read_hedge(stripe));
         tokio::pin!(slow);
         loop {
             tokio::select! {

@@ -1,10 +1,11 @@
 //! Chooses the size of stripes from the code, the devices, the memory and the free space. docs/dev/rfcs/0011-large-stripes.md has the reasons.
 
 use super::Cluster;
+use super::slot::Slot;
 use holdfast_objstore_base::level::FormatLevel;
-use holdfast_objstore_proto::Code;
 use holdfast_objstore_proto::shard::OsdProfile;
 use holdfast_objstore_proto::stripe::{STRIPE_BYTES_MAX, StripeSizes, narrowable_bytes, shard_bytes};
+use holdfast_objstore_proto::{Code, OsdId};
 use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -28,15 +29,27 @@ impl Cluster {
         if let Some((_, profile)) = recent.filter(|(at, _)| now < *at + PROFILE_AGE_MAX) {
             return profile;
         }
+        let slots = self.slots();
+        slots.list.iter().for_each(|slot| slot.refresh_class());
         self.judge_devices();
+        let own = |slot: &Slot| OsdProfile { is_hard_disk: slot.is_hard_disk(), ..slot.service.profile() };
         let weaker = |a: OsdProfile, b: OsdProfile| OsdProfile {
             segment_bytes: a.segment_bytes.min(b.segment_bytes),
             is_hard_disk: a.is_hard_disk || b.is_hard_disk,
             ..OsdProfile::default()
         };
-        let found = self.slots().list.iter().filter(|slot| slot.failure().is_none()).map(|slot| slot.service.profile()).reduce(weaker);
+        let found = slots.list.iter().filter(|slot| slot.failure().is_none()).map(|slot| own(slot)).reduce(weaker);
         *self.profile.0.lock() = found.map(|profile| (now, profile));
         found.unwrap_or_default()
+    }
+
+    /// Whether one of `osds` is a hard disk. A cluster without any looks none of them up.
+    pub(super) fn any_hard_disk(&self, osds: impl IntoIterator<Item = OsdId>) -> bool {
+        if !self.profile().is_hard_disk {
+            return false;
+        }
+        let slots = self.slots();
+        osds.into_iter().any(|osd| slots.get(osd).is_some_and(|slot| slot.is_hard_disk()))
     }
 
     pub(super) fn sizes(&self, code: Code) -> Option<StripeSizes> {

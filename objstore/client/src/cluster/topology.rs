@@ -12,7 +12,7 @@ use holdfast_objstore_proto::topology::{DeviceClass, Topology, ZoneId};
 use holdfast_objstore_proto::{BucketId, Code, OsdId, StripeId, StripeMeta};
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -52,11 +52,13 @@ pub(crate) struct Labels {
     zone: AtomicU32,
     chosen: Mutex<Option<DeviceClass>>,
     detected: Mutex<Option<DeviceClass>>,
+    /// The class as of the last refresh of the profile, for the paths that must not take a lock.
+    is_hard_disk: AtomicBool,
 }
 
 impl Labels {
     pub fn new(host: HostId) -> Labels {
-        Labels { zone: host.0.into(), chosen: Mutex::default(), detected: Mutex::default() }
+        Labels { zone: host.0.into(), chosen: Mutex::default(), detected: Mutex::default(), is_hard_disk: AtomicBool::new(false) }
     }
 }
 
@@ -73,6 +75,14 @@ impl Slot {
             *self.labels.detected.lock() = Some(detected);
         }
         chosen.or_else(|| *self.labels.detected.lock())
+    }
+
+    pub fn is_hard_disk(&self) -> bool {
+        self.labels.is_hard_disk.load(Ordering::Relaxed)
+    }
+
+    pub fn refresh_class(&self) {
+        self.labels.is_hard_disk.store(self.class() == Some(DeviceClass::Hdd), Ordering::Relaxed);
     }
 
     fn position(&self, wanted: Option<DeviceClass>) -> Position {

@@ -30,6 +30,8 @@ pub struct State {
     /// Errors for the next puts.
     pub fail_puts: VecDeque<Error>,
     pub corrupt: HashSet<ShardKey>,
+    /// Shards whose header the device does not deliver.
+    pub unreadable: HashSet<ShardKey>,
     /// Single blocks of shards, by number, that cannot be read.
     pub rotten: HashSet<(ShardKey, u32)>,
     /// What is written cannot be read back.
@@ -185,6 +187,13 @@ impl ShardService for MemOsd {
             let held = self.state.lock().shards.get(&key).map(|(head, _)| *head);
             held.ok_or(Error::NotFound { osd: self.id, key })
         })
+    }
+
+    fn look(&self, key: ShardKey) -> BoxFuture<'_, Result<ShardHead>> {
+        if self.state.lock().unreadable.contains(&key) {
+            return Box::pin(std::future::ready(Err(Error::Corrupt { osd: self.id, key, why: "the test says so".into() })));
+        }
+        self.head(key)
     }
 
     fn delete(&self, stripes: Vec<StripeId>) -> BoxFuture<'_, Result<()>> {

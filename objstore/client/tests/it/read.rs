@@ -3,7 +3,9 @@
 use crate::rig::{Domains, Rig};
 use holdfast_objstore_client::Objects;
 use holdfast_objstore_client::conformance::{expect, stripe};
-use holdfast_objstore_proto::{Code, StripeMeta};
+use holdfast_objstore_proto::cluster::MapVersion;
+use holdfast_objstore_proto::topology::{DeviceClass, Topology};
+use holdfast_objstore_proto::{BucketId, Code, OsdId, StripeMeta};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -48,6 +50,49 @@ async fn a_slow_shard_is_read_round_when_it_is_on_another_device() {
         assert!(rig.cluster.metrics().read_hedges() >= 1 || len == 4096);
         assert!(rig.reports.0.lock().is_empty(), "slow is not broken");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn hard_disks_delay_only_the_hedges_of_their_own_stripes() {
+    let rig = Rig::new(12, Domains::Each);
+    let [hot, cold, mixed] = [1, 2, 3].map(BucketId);
+    rig.cluster.set_topology(Arc::new(Topology {
+        version: MapVersion { incarnation: 1, epoch: 1 },
+        osds: (6..12).map(|osd| (OsdId(osd), DeviceClass::Hdd)).collect(),
+        buckets: [(hot, DeviceClass::Ssd), (cold, DeviceClass::Hdd)].into(),
+        ..Topology::default()
+    }));
+    rig.osds[6].state.lock().profile.is_hard_disk = true;
+    assert_eq!([hot, cold, mixed].map(|bucket| rig.cluster.has_hard_disks(Some(bucket))), [false, true, true]);
+    for (bucket, slow, is_patient) in [(cold, 7, true), (hot, 0, false)] {
+        let mut write = stripe(bucket.0.into(), CODE, 400_000);
+        write.hint.bucket = bucket.0;
+        rig.osds[slow].state.lock().put_takes = Duration::from_secs(3);
+        let begun = Instant::now();
+        let meta = rig.cluster.write(write).await.unwrap();
+        assert_eq!(begun.elapsed() > Duration::from_secs(1), is_patient, "the write took {:?}", begun.elapsed());
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        let meta = rig.cluster.flush(vec![meta]).await.unwrap().remove(0);
+        rig.home(&meta, 0).state.lock().get_takes = Duration::from_secs(3);
+        let begun = Instant::now();
+        expect(&*rig.cluster, &meta, 0..4096).await;
+        assert_eq!(begun.elapsed() > Duration::from_secs(1), is_patient, "the read took {:?}", begun.elapsed());
+    }
+}
+
+#[tokio::test]
+async fn an_osd_fails_reads_only_if_none_of_its_shards_can_be_read() {
+    let rig = Rig::new(6, Domains::Each);
+    assert!(!rig.cluster.fails_reads(OsdId(0)).await);
+    for counter in 1..3 {
+        rig.cluster.write(stripe(counter, CODE, 400_000)).await.unwrap();
+    }
+    let keys = Vec::from_iter(rig.osds[0].state.lock().shards.keys().copied());
+    for key in keys {
+        assert!(!rig.cluster.fails_reads(OsdId(0)).await);
+        rig.osds[0].state.lock().unreadable.insert(key);
+    }
+    assert!(rig.cluster.fails_reads(OsdId(0)).await);
 }
 
 #[tokio::test(start_paused = true)]

@@ -99,8 +99,7 @@ impl State {
 
     /// Blocks to reserve beyond the immediate need.
     pub fn window(&self, config: &Config) -> u32 {
-        // Each reservation can lie elsewhere on the disk.
-        let is_streaming = config.is_hard_disk && self.recent_blocks > WINDOW_MIN;
+        let is_streaming = config.kind.tuning().reserves_whole_segments && self.recent_blocks > WINDOW_MIN;
         let wanted = if self.is_host_short() || is_streaming || !config.is_sparse() { u32::MAX } else { self.recent_blocks };
         wanted.clamp(config.window_min(), config.segment_blocks())
     }

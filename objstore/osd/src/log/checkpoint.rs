@@ -19,10 +19,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Bytes of a checkpoint written at once.
+/// Bytes of a checkpoint written at once, except on a hard disk.
 pub const PIECE_BYTES: usize = 64 << 10;
-/// A hard disk seeks to the slot and back for each piece.
-const HARD_DISK_PIECE_BYTES: usize = 4 << 20;
 
 /// A place in the log that everything before has completed, `then`s included.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -106,7 +104,7 @@ impl Log {
                 Ok(file)
             })
             .await?;
-        let piece_bytes = if shared.config.is_hard_disk { HARD_DISK_PIECE_BYTES } else { PIECE_BYTES };
+        let piece_bytes = shared.config.kind.tuning().checkpoint_piece_bytes;
         let (mut buffer, mut has_more, mut content_bytes) = (Vec::new(), true, 0);
         let (mut first_block, mut crc) = (Vec::new(), Crc32cSuffix::default());
         loop {

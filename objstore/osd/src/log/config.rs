@@ -3,6 +3,7 @@
 use super::format::DATA_START;
 use super::writer::Need;
 use super::{Error, Result};
+use crate::DeviceKind;
 use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
 use holdfast_objstore_base::units::{BLOCK, MIB};
 
@@ -31,8 +32,7 @@ pub struct Config {
     pub wait_for_space: bool,
     /// The owner flushes after each append. A record that follows only stable ones is then written and flushed in one call.
     pub write_through: bool,
-    /// Zeroes ahead of the appends would then cost seeks.
-    pub is_hard_disk: bool,
+    pub kind: DeviceKind,
 }
 
 /// How segment files get their blocks.
@@ -87,7 +87,7 @@ impl Config {
             allocation: Allocation::default(),
             wait_for_space: false,
             write_through: false,
-            is_hard_disk: false,
+            kind: DeviceKind::default(),
         }
     }
 

@@ -22,7 +22,7 @@ impl Shared {
     pub async fn create_next(self: &Arc<Self>) -> Result<Arc<Segment>> {
         let numbers = {
             let st = self.state.lock();
-            let wanted = match (self.config.is_sparse(), self.config.is_hard_disk) {
+            let wanted = match (self.config.is_sparse(), self.config.kind.tuning().creates_full_batches) {
                 (true, true) => BATCH_MAX,
                 (true, false) => 4 * st.segments.len() as u32,
                 (false, _) => 1,

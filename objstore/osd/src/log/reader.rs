@@ -134,7 +134,7 @@ impl Log {
             return Err(Error::Bug(format!("blocks {block}..{} of a segment of {}", block as u64 + count as u64, segment.header.blocks)));
         }
         let (bytes, config) = (count as usize * BLOCK, &self.0.config);
-        let is_streamed = config.is_hard_disk && config.blocking == Blocking::Pool && bytes >= STREAMED_BYTES_MIN;
+        let is_streamed = bytes >= STREAMED_BYTES_MIN && config.kind.tuning().prefaults_reads && config.blocking == Blocking::Pool;
         let buf = if is_streamed { Box::pin(resident_buffer(bytes)).await } else { AlignedBuf::for_overwrite(bytes) };
         match segment.file.read_at(block as u64 * BLOCK as u64, buf).await {
             Ok(buf) => Ok(buf.freeze()),

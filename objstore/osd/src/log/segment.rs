@@ -74,7 +74,7 @@ pub(super) fn no_room(e: &Error) -> bool {
     match e {
         Error::Full => true,
         // Each segment is an open file, and those who have their segments go on.
-        Error::Io(e) => e.is_no_space() || e.is_too_many_files(),
+        Error::Io(e) => e.is_no_space() || e.is_shortage(),
         _ => false,
     }
 }

@@ -42,6 +42,8 @@ pub(super) struct Shared {
     pub turnstile: Semaphore,
     /// One checkpoint at a time.
     pub checkpointing: Semaphore,
+    /// One probe at a time.
+    pub probing: Arc<tokio::sync::Mutex<()>>,
     /// Held while the root file is composed and written, on a thread that may block.
     pub root_writes: Mutex<()>,
     pub heads: quick_cache::sync::Cache<Position, Arc<Head>, HeadWeight, BuildHasherDefault<PositionHash>>,
@@ -436,5 +438,17 @@ impl Log {
     pub async fn stop(&self, why: &str) {
         drop(self.0.end(why.into()));
         self.0.wait_for(|st| (st.tasks == 0 && st.writing == 0).then_some(())).await;
+    }
+
+    /// Drops the segments of a stopped log, so that its filesystem can be unmounted. Nothing can be read afterwards.
+    pub(crate) fn close_files(&self) {
+        use std::mem::take;
+        let mut st = self.0.state.lock();
+        assert!(st.failed.is_some(), "only a stopped log closes its files");
+        let in_service = (take(&mut st.segments), st.active.take(), take(&mut st.unflushed), st.extension.take());
+        let unused = (st.spare.take(), take(&mut st.free), take(&mut st.released));
+        // Closing a file can take time, so it happens outside the lock.
+        drop(st);
+        drop((in_service, unused));
     }
 }

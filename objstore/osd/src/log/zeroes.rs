@@ -50,10 +50,9 @@ impl Zeroes {
 impl State {
     /// The blocks to zero now.
     pub fn zeroes_due(&self, config: &Config) -> Option<(&Arc<Segment>, Range<u32>)> {
-        let active = self
-            .active
-            .as_ref()
-            .filter(|_| self.zeroes.streak >= STREAK_MIN && config.is_sparse() && !config.is_hard_disk && !self.is_host_short())?;
+        let active = self.active.as_ref().filter(|_| {
+            self.zeroes.streak >= STREAK_MIN && config.is_sparse() && config.kind.tuning().zeroes_ahead && !self.is_host_short()
+        })?;
         let backing = &active.segment.backing;
         let start = backing.written().max(active.next_block + GAP_BLOCKS);
         let end = backing.reserved().min(start + STEP_BLOCKS);

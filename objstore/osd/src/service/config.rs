@@ -41,6 +41,7 @@ pub struct Config {
     pub allocation: Allocation,
     /// The device it lies on, where who opens it knows. `None`: files that share a flush share a device.
     pub device: Option<DeviceId>,
+    /// As detected. [`super::Osd::set_class`] overrides it.
     pub is_hard_disk: bool,
 }
 

@@ -94,6 +94,7 @@ impl Inner {
                 failpoint::reached("osd.read_corrupt");
                 self.found_corrupt(key, e.to_string())
             }
+            log::Error::Io(e) if e.is_shortage() => self.down(e.to_string()),
             log::Error::Io(_) => {
                 failpoint::reached("osd.read_failed");
                 let failed = self.read_errors.fetch_add(1, Relaxed) + 1;

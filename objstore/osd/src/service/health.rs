@@ -87,7 +87,8 @@ impl Drop for Busy<'_> {
 impl Inner {
     /// As [`Inner::unreadable`], but a device that can still read other shards stays in service. Repair then drains it.
     pub(super) async fn read_failed(&self, key: ShardKey, error: log::Error) -> Error {
-        let is_last = matches!(error, log::Error::Io(_)) && self.read_errors.load(Relaxed) + 1 >= self.config.read_errors_max;
+        let is_last =
+            matches!(&error, log::Error::Io(e) if !e.is_shortage()) && self.read_errors.load(Relaxed) + 1 >= self.config.read_errors_max;
         if is_last && Box::pin(self.can_read_other_than(key.into())).await {
             self.read_errors.store(0, Relaxed);
             if !std::mem::replace(&mut self.health.0.lock().has_defects, true) {

@@ -87,9 +87,8 @@ impl Due {
 }
 
 impl Inner {
-    /// On a hard disk a checkpoint costs several seeks, and the time of a recovery follows the number of records more than their size.
     fn is_checkpoint_due(&self, due: &Due) -> bool {
-        due.checkpoint(self.config.checkpoint_bytes + if self.config.is_hard_disk { due.streamed } else { 0 })
+        due.checkpoint(self.config.checkpoint_bytes + if self.kind.tuning().spaces_checkpoints { due.streamed } else { 0 })
     }
 
     /// Begins the housekeeper when there is something for it.
@@ -362,7 +361,7 @@ impl Osd {
     }
 
     /// Takes it out of service at once and for good, whatever it has in hand; completes when nothing of it is being written any more, so
-    /// that its place may be given to another.
+    /// that its place may be given to another. Its files are closed by then.
     pub async fn stop(&self, why: &str) {
         let inner = &self.0;
         inner.state.lock().failure.get_or_insert(why.into());
@@ -370,6 +369,7 @@ impl Osd {
         // What cleaning or a checkpoint still had in hand ends with an error.
         drop(inner.housekeeper.acquire().await);
         inner.log.stop(why).await;
+        inner.log.close_files();
     }
 }
 

@@ -7,6 +7,7 @@ use super::metrics::Metrics;
 use super::osd::{Inner, Osd, State};
 use super::replay::Replay;
 use super::superblock::{FILE, LOG_DIR, Superblock};
+use crate::DeviceKind;
 use crate::log::{self, Log, OnCorruption, Recovery};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::disk::{Disk, DiskError, Open};
@@ -92,6 +93,7 @@ impl Osd {
             return Err(OpenError::Damaged(name, "its log is another OSD's".into()));
         }
         let log_config = log_config(&*disk, &log_dir, root.segment_bytes, &config)?;
+        let kind = log_config.kind.clone();
         let mut replay = Replay::new(config.blocking);
         let (log, recovery) = Log::open(disk, &log_dir, log_config, &mut replay).await.map_err(|e| refused(&name, e))?;
         let Replay { mut index, bytes, unknown, checkpoint_bytes, .. } = replay;
@@ -118,7 +120,8 @@ impl Osd {
         };
         let inner = Inner {
             superblock,
-            turns: config.is_hard_disk.then(Arc::default),
+            kind,
+            turns: Arc::default(),
             config,
             maintenance: holdfast_objstore_base::exec::maintenance_runtime().unwrap_or_else(|| log.runtime().clone()),
             cleaner: holdfast_objstore_base::worker::Worker::new("cleaner", "bytes").enter(),
@@ -172,7 +175,7 @@ fn log_config(disk: &dyn Disk, log_dir: &Path, segment_bytes: u64, config: &Conf
         allocation: config.allocation.clone(),
         wait_for_space: false,
         write_through: false,
-        is_hard_disk: config.is_hard_disk,
+        kind: DeviceKind::new(config.is_hard_disk),
     })
 }
 

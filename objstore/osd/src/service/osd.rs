@@ -5,8 +5,10 @@ use super::index::{BYTES_PER_SHARD, Index, Key};
 use super::metrics::Metrics;
 use super::superblock::Superblock;
 use super::turns::{Direction, Turns};
+use crate::DeviceKind;
 use crate::log::{self, Log};
 use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::disk::DiskError;
 use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::scan::HeldSpan;
 use holdfast_objstore_proto::scrub::{ScrubStep, Scrubbed};
@@ -14,6 +16,7 @@ use holdfast_objstore_proto::shard::OsdProfile;
 use holdfast_objstore_proto::shard::{
     Error, OsdRun, OsdSpace, Result, ShardBlocks, ShardHead, ShardKey, ShardPut, ShardRead, ShardService, Stamp, Timed,
 };
+use holdfast_objstore_proto::topology::DeviceClass;
 use holdfast_objstore_proto::{DeviceId, OsdId, StripeId, StripeRange};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -30,8 +33,8 @@ pub(super) struct Inner {
     pub superblock: Superblock,
     pub config: Config,
     pub log: Log,
-    /// `Some` on a hard disk.
-    pub turns: Option<Arc<Turns>>,
+    pub kind: DeviceKind,
+    pub turns: Arc<Turns>,
     /// Where the housekeeper runs.
     pub maintenance: tokio::runtime::Handle,
     pub cleaner: holdfast_objstore_base::worker::Running,
@@ -94,6 +97,13 @@ impl Osd {
     /// shows less than was seen before is a copy of a former time.
     pub fn reached(&self) -> (u64, u64) {
         (self.0.log.epoch(), self.0.log.durable_seq())
+    }
+    /// Applies the class that an operator has set. `None` returns to the detected one.
+    pub fn set_class(&self, class: Option<DeviceClass>) {
+        let is_hard_disk = class.map_or(self.0.config.is_hard_disk, |class| class == DeviceClass::Hdd);
+        if self.0.kind.set_hard_disk(is_hard_disk) {
+            tracing::info!("{} now uses the I/O settings for {}", self.0.id(), if is_hard_disk { "hard disks" } else { "SSDs" });
+        }
     }
     /// See [`crate::log::Log::look_for_room`].
     pub fn look_for_room(&self) {
@@ -301,9 +311,20 @@ impl ShardService for Osd {
         const HEADER_BYTES: u64 = 16 << 10;
         OsdProfile {
             segment_bytes: self.0.log.segment_room() - HEADER_BYTES,
-            is_hard_disk: self.0.config.is_hard_disk,
+            is_hard_disk: self.0.kind.is_hard_disk(),
             health: self.0.health.report(),
         }
+    }
+
+    fn probe(&self) -> BoxFuture<'_, Result<Option<DiskError>>> {
+        Box::pin(async move {
+            self.0.alive()?;
+            match self.0.log.probe().await {
+                Ok(()) => Ok(None),
+                Err(log::Error::Io(error)) => Ok(Some(error)),
+                Err(error) => Err(self.0.down(error.to_string())),
+            }
+        })
     }
 
     fn device(&self) -> DeviceId {

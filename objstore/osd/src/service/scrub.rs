@@ -13,7 +13,6 @@ use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_proto::scrub::{ScrubCursor, ScrubStep, Scrubbed};
 use holdfast_objstore_proto::shard::{Result, ShardKey};
 use std::collections::{BTreeSet, VecDeque};
-use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 const MIB_BLOCKS: u32 = (1 << 20) / BLOCK as u32;
@@ -21,36 +20,6 @@ const MIB_BLOCKS: u32 = (1 << 20) / BLOCK as u32;
 const GAP_BLOCKS: u32 = MIB_BLOCKS;
 /// This bounds the size of a step's answer.
 const STEP_SHARDS: usize = 2048;
-
-/// How a kind of device is read. Each read of a block device is submitted by its own kernel worker, so two that start together can swap.
-struct Limits {
-    /// A read takes whole records until it has this length.
-    run_blocks: u32,
-    runs_in_flight: usize,
-    /// The head start of a read over the next one, for each of its blocks.
-    lead_per_block: Duration,
-    /// A step starts no further read beyond these two limits, or once a client uses the OSD.
-    step_time: Duration,
-    step_blocks: u32,
-}
-
-/// The disk reads one run while the other is verified. It idles between steps, so they take half of a call's first timeout.
-/// The lead allows 512 MB/s, twice the rate of a fast disk.
-const HARD_DISK: Limits = Limits {
-    run_blocks: 8 * MIB_BLOCKS,
-    runs_in_flight: 2,
-    lead_per_block: Duration::from_micros(8),
-    step_time: Duration::from_secs(2),
-    step_blocks: 512 * MIB_BLOCKS,
-};
-/// Such a read ends too soon for a lead, so only one runs at a time. The order still matters, because a virtual disk may hide a hard disk.
-const OTHER_DEVICE: Limits = Limits {
-    run_blocks: MIB_BLOCKS,
-    runs_in_flight: 1,
-    lead_per_block: Duration::ZERO,
-    step_time: Duration::from_millis(400),
-    step_blocks: 128 * MIB_BLOCKS,
-};
 
 /// The unread shards of one segment, by position. It is kept between steps, because finding them searches the index.
 pub(super) struct Remainder {
@@ -89,7 +58,7 @@ impl Inner {
         self.alive()?;
         let ScrubStep::Read(cursor) = step else { return Ok(Scrubbed { suspects: self.known_damage(), ..Scrubbed::default() }) };
         let Some(mut rest) = self.remainder(cursor).await else { return Ok(Scrubbed::default()) };
-        let limits = if self.config.is_hard_disk { HARD_DISK } else { OTHER_DEVICE };
+        let limits = self.kind.tuning().scrub;
         let calls = || self.metrics.gets.get() + self.metrics.puts.get();
         let (begun, calls_before) = (Instant::now(), calls());
         let (mut done, mut reads, mut blocks, mut is_over) = (Scrubbed::default(), FuturesOrdered::new(), 0, false);

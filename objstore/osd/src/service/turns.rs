@@ -113,10 +113,7 @@ impl Drop for Turn {
 impl super::osd::Inner {
     /// Only a hard disk has turns. A read of a header alone is not measured, because the cache may answer it.
     pub(super) async fn turn(&self, direction: Direction, bytes: u32) -> (Option<Turn>, Option<Busy<'_>>) {
-        let turn = match &self.turns {
-            Some(turns) => Some(turns.take(direction, bytes.into()).await),
-            None => None,
-        };
+        let turn = if self.kind.tuning().takes_turns { Some(self.turns.take(direction, bytes.into()).await) } else { None };
         (turn, (bytes > 0 || direction == Direction::Write).then(|| self.health.begin(bytes.into())))
     }
 }

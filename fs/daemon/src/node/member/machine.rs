@@ -1,7 +1,7 @@
 //! The local storage as `fs/node` sees it.
 
 use crate::node::forward::Answerer;
-use crate::node::{LocalNode, upkeep};
+use crate::node::{LocalNode, health, upkeep};
 use crate::storage::files::{self, NodeFile};
 use crate::storage::osds::{OsdSet, OsdState};
 use crate::storage::{Storage, mirrors};
@@ -109,6 +109,14 @@ impl Machine for LocalMachine {
         let layout = self.osds.layout();
         let Some(replica) = self.mirrored.as_ref().filter(|_| !layout.is_replicated()) else { return 0 };
         mirrors::disk_tolerance(&replica.log().mirrors(), layout.code.m)
+    }
+
+    fn probe_metadata(&self) -> BoxFuture<'_, holdfast_objstore_base::disk::Result<()>> {
+        Box::pin(self.osds.watch.probe_home())
+    }
+
+    fn replica_remedy(&self) -> String {
+        self.node.get().and_then(Weak::upgrade).map(|node| health::remedy(&node)).unwrap_or_default()
     }
 
     fn s3_keys(&self) -> Option<Secret> {

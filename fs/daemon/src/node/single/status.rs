@@ -18,6 +18,7 @@ use holdfast_objstore_proto::meta::Bucket;
 use holdfast_objstore_proto::shard::OsdSpace;
 use holdfast_objstore_proto::{Code, DeviceId, OsdId};
 use holdfast_objstore_repair::Harm;
+use std::time::Duration;
 
 fn local_losses(single: &Single) -> Vec<(OsdId, Condition)> {
     losses(&single.osds, single, |osd| single.background.repair.may_name(osd))
@@ -68,10 +69,17 @@ fn redundancy(single: &Single, buckets: &[(Bucket, bool)]) -> Vec<Condition> {
         let unknown = || DeviceId(u64::MAX - all.iter().position(|o| place(o) == place(osd)).unwrap_or(0) as u64);
         osd.device().or_else(|| beside().find_map(|o| o.device())).unwrap_or_else(unknown)
     };
-    let hangs = |osd: &OsdState| osd.slow().filter(|took| *took >= STANDS && osd.failure().is_none());
     let osds = Vec::from_iter(all.iter().map(|o| HostOsd { id: o.id, device: device(o), is_lost: lost.contains(&o.id), hangs: hangs(o) }));
     let evidence = Evidence::Host { code: single.code(), buckets, osds: &osds, incomplete_stripes: missing_stripes };
-    losses.into_iter().map(|(_, loss)| loss).chain(data_risks(evidence, &single.background.repair.progress(), census.as_deref())).collect()
+    // Until the census ends, the tolerance is shown as zero.
+    let unchecked = (census.is_none() && !losses.is_empty()).then_some(Condition::RedundancyUnchecked());
+    let risks = data_risks(evidence, &single.background.repair.progress(), census.as_deref());
+    losses.into_iter().map(|(_, loss)| loss).chain(risks).chain(unchecked).collect()
+}
+
+/// How long an OSD in service has left a call unanswered, if that is long enough to report.
+fn hangs(osd: &OsdState) -> Option<Duration> {
+    osd.slow().filter(|took| *took >= STANDS && osd.failure().is_none())
 }
 
 fn local_osds(r: &Single, meta: &Status, healthy: bool) -> document::Status {
@@ -83,7 +91,9 @@ fn local_osds(r: &Single, meta: &Status, healthy: bool) -> document::Status {
     let osds = all.iter().map(|osd| local_osd(r, osd, settled)).collect();
     let sites: Vec<Site> = taking.iter().map(|&(_, device)| Site { host: Default::default(), device }).collect();
     // The layout says nothing about stripes that lack shards.
-    let data = if healthy { data_tolerance(&codes, &sites, r.background.repair.stored_tolerance()).disks } else { 0 };
+    let stored = if healthy { r.background.repair.stored_tolerance() } else { r.degraded_tolerance() };
+    let hung = all.iter().filter(|osd| hangs(osd).is_some()).count() as u32;
+    let data = data_tolerance(&codes, &sites, stored).disks.saturating_sub(hung);
     let in_classes = survival_of_new(&*r.objects(), &meta.buckets, r.code(), &|osd| taking.iter().any(|(id, _)| *id == osd));
     let data = in_classes.map_or(data, |survives| data.min(survives.disks));
     let metadata = if meta.snapshot.is_some() { mirrors::disk_tolerance(&meta.mirrors, r.code().m) } else { 0 };

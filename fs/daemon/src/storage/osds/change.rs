@@ -353,11 +353,12 @@ impl OsdHost for OsdManager {
         Box::pin(async move {
             self.format_device(place, path).await?;
             let (id, of, at, on) = (OsdId(place.id), layout.clone(), path.to_path_buf(), self.osds.disk.clone());
+            let class = self.osds.chosen_class(id);
             // What was there may be many files, and its device slow.
             let formed = tokio::task::spawn_blocking(move || {
                 on.give_another_try(&at);
                 let part = room::parts(&of, &on)?.get(&id).copied();
-                osd::form(of.cluster, id, &at, log_id, part.unwrap_or(0), &on)
+                osd::form(of.cluster, id, &at, log_id, part.unwrap_or(0), class, &on)
             });
             formed.await.context("making it was cut short")??;
             let opened = self.open_there(layout, place, path).await?;

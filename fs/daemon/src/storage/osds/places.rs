@@ -3,7 +3,7 @@
 //!
 //! What always holds: an OSD acknowledges nothing for long that the next start would not find: its files are open and take writes wherever they
 //! are, so nothing else would tell.
-//! What it leaves out: devices that fail or hang; their calls tell.
+//! What it leaves out: devices that fail or hang. `DiskWatch` probes them.
 
 use super::{OsdManager, OsdSet, OsdState};
 use holdfast_fs_node::osds::steps;
@@ -132,17 +132,19 @@ impl OsdSet {
                     tracing::warn!("{}: {what} was damaged or missing in {} and was rewritten", state.id, state.path.display());
                     state.mended.fetch_add(1, Ordering::Relaxed);
                 }
+                // The probes decide about the disk, and report it once.
+                Err(log::Error::Io(e)) if e.is_disk_fault() => tracing::debug!("{}: {e}", state.id),
                 Err(e) => tracing::warn!("{}: {} cannot be checked: {e}", state.id, state.path.display()),
             }
         }
         failed
     }
 
-    /// Folders for the metadata of a cluster on block devices that are not there. Blocks.
+    /// Folders for the metadata of a cluster on block devices that are not there or have failed. Blocks.
     pub fn metas_gone(&self) -> Vec<Place> {
         let layout = self.layout();
         let dirs = layout.dirs.iter().enumerate().filter(|_| !layout.is_replicated() && layout.is_on_devices() && layout.dirs.len() > 1);
-        dirs.filter(|(_, dir)| !self.disk.exists(&dir.join(FILE))).map(|(index, _)| index as Place).collect()
+        dirs.filter(|(_, dir)| self.watch.has_failed(dir) || !self.disk.exists(&dir.join(FILE))).map(|(index, _)| index as Place).collect()
     }
 
     /// Those in service that are not where they were opened, or (`whole`) whose segments are not all there. Blocks.

@@ -113,6 +113,7 @@ pub(super) fn assemble(
         changed: Notify::new(),
         turnstile: Semaphore::new(1),
         checkpointing: Semaphore::new(1),
+        probing: Arc::default(),
         root_writes: Mutex::new(()),
         heads,
         counters: Counters::default(),

@@ -3,6 +3,8 @@
 use super::*;
 use crate::log::Fault;
 
+const ENOMEM: i32 = 12;
+
 async fn three(blocks: usize) -> SimDisk {
     let disk = rig();
     let osd = open(&disk).await;
@@ -212,4 +214,48 @@ async fn what_a_folder_has_lost_beside_its_segments_is_written_anew_while_it_ser
     files.iter().for_each(|f| disk.remove(f).unwrap());
     assert_eq!(osd.mend(&disk, &dir()).unwrap(), None);
     assert!(!disk.exists(&files[0]));
+}
+
+#[tokio::test]
+async fn a_probe_finds_a_dead_device_but_not_one_bad_file_and_writes_nothing() {
+    let disk = rig();
+    let osd = open(&disk).await;
+    for n in 0..20 {
+        put(&osd, n, 2).await;
+    }
+    settle(&osd).await;
+    let steps = disk.steps();
+    assert!(osd.probe().await.unwrap().is_none());
+    disk.lose_file(&segment_path(0));
+    assert!(osd.probe().await.unwrap().is_none());
+    assert_eq!(disk.steps(), steps);
+    disk.cut_now();
+    assert!(osd.probe().await.unwrap().is_some_and(|error| error.is_disk_fault()));
+}
+
+#[tokio::test]
+async fn a_lack_of_memory_is_no_fault_of_the_device() {
+    let disk = rig();
+    let osd = open_with(&disk, Config { read_errors_max: 3, ..config() }).await.0;
+    put(&osd, 1, 1).await;
+    for _ in 0..5 {
+        let error = holdfast_objstore_base::disk::DiskError::Io { call: "read", path: segment_path(0), errno: ENOMEM };
+        assert!(matches!(osd.0.read_failed(key(1), error.into()).await, Error::Down { .. }));
+    }
+    assert!(osd.failure().is_none() && !osd.profile().health.has_defects);
+    osd.look(key(1)).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_class_of_an_operator_overrides_the_detected_one_until_it_is_removed() {
+    use super::super::turns::Direction;
+    use holdfast_objstore_proto::topology::DeviceClass::{Hdd, Nvme};
+    for is_detected in [false, true] {
+        let osd = open_with(&rig(), Config { is_hard_disk: is_detected, ..config() }).await.0;
+        for (class, is_hard_disk) in [(None, is_detected), (Some(Hdd), true), (Some(Nvme), false), (None, is_detected)] {
+            osd.set_class(class);
+            assert_eq!(osd.profile().is_hard_disk, is_hard_disk);
+            assert_eq!(osd.0.turn(Direction::Read, 1 << 20).await.0.is_some(), is_hard_disk);
+        }
+    }
 }

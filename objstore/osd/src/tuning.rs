@@ -1,0 +1,101 @@
+//! The I/O settings of each kind of device. An OSD's class selects one table, and may change while it runs.
+//!
+//! No setting affects what is stored. The size of segments also follows the class, but is fixed at formatting.
+
+use holdfast_objstore_base::units::BLOCK;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+const MIB_BLOCKS: u32 = (1 << 20) / BLOCK as u32;
+
+pub(crate) struct Tuning {
+    /// Large reads and writes wait in the OSD's queues, and reach the device in runs.
+    pub takes_turns: bool,
+    /// A stream of appends reserves its whole segment at once, because each reservation can lie elsewhere on the disk.
+    pub reserves_whole_segments: bool,
+    /// Even a small log creates a full batch of segment files, which share one journal commit.
+    pub creates_full_batches: bool,
+    /// Blocks ahead of small records are zeroed. That makes their flushes cheaper, but costs seeks.
+    pub zeroes_ahead: bool,
+    /// The buffers of large reads are faulted in on another thread.
+    pub prefaults_reads: bool,
+    /// The bytes of a checkpoint that are written at once. A hard disk seeks to the slot and back for each piece.
+    pub checkpoint_piece_bytes: usize,
+    /// Large records count less towards the next checkpoint. The time of a recovery follows their number more than their size.
+    pub spaces_checkpoints: bool,
+    pub scrub: ScrubLimits,
+}
+
+/// Each read of a block device is submitted by its own kernel worker, so two that start together can swap.
+#[derive(Clone, Copy)]
+pub(crate) struct ScrubLimits {
+    /// A read takes whole records until it has this length.
+    pub run_blocks: u32,
+    pub runs_in_flight: usize,
+    /// The head start of a read over the next one, for each of its blocks.
+    pub lead_per_block: Duration,
+    /// A step starts no further read beyond these two limits, or once a client uses the OSD.
+    pub step_time: Duration,
+    pub step_blocks: u32,
+}
+
+static HARD_DISK: Tuning = Tuning {
+    takes_turns: true,
+    reserves_whole_segments: true,
+    creates_full_batches: true,
+    zeroes_ahead: false,
+    prefaults_reads: true,
+    checkpoint_piece_bytes: 4 << 20,
+    spaces_checkpoints: true,
+    // The disk reads one run while the other is verified. It idles between steps, so they take half of a call's first timeout.
+    // The lead allows 512 MB/s, twice the rate of a fast disk.
+    scrub: ScrubLimits {
+        run_blocks: 8 * MIB_BLOCKS,
+        runs_in_flight: 2,
+        lead_per_block: Duration::from_micros(8),
+        step_time: Duration::from_secs(2),
+        step_blocks: 512 * MIB_BLOCKS,
+    },
+};
+
+static OTHER_DEVICE: Tuning = Tuning {
+    takes_turns: false,
+    reserves_whole_segments: false,
+    creates_full_batches: false,
+    zeroes_ahead: true,
+    prefaults_reads: false,
+    checkpoint_piece_bytes: crate::log::PIECE_BYTES,
+    spaces_checkpoints: false,
+    // Such a read ends too soon for a lead, so only one runs at a time. The order still matters, because a virtual disk may hide a hard disk.
+    scrub: ScrubLimits {
+        run_blocks: MIB_BLOCKS,
+        runs_in_flight: 1,
+        lead_per_block: Duration::ZERO,
+        step_time: Duration::from_millis(400),
+        step_blocks: 128 * MIB_BLOCKS,
+    },
+};
+
+/// Whether a device counts as a hard disk now. An OSD and its log share it.
+#[derive(Debug, Clone, Default)]
+pub struct DeviceKind(Arc<AtomicBool>);
+
+impl DeviceKind {
+    pub(crate) fn new(is_hard_disk: bool) -> DeviceKind {
+        DeviceKind(Arc::new(is_hard_disk.into()))
+    }
+
+    pub(crate) fn is_hard_disk(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether that is a change.
+    pub(crate) fn set_hard_disk(&self, is_hard_disk: bool) -> bool {
+        self.0.swap(is_hard_disk, Ordering::Relaxed) != is_hard_disk
+    }
+
+    pub(crate) fn tuning(&self) -> &'static Tuning {
+        if self.is_hard_disk() { &HARD_DISK } else { &OTHER_DEVICE }
+    }
+}
