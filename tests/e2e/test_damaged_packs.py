@@ -73,3 +73,16 @@ def test_only_the_files_with_lost_bytes_are_listed(damaged):
     c.sync()
     # While the damaged stripe remains, the operator learns which files keep it.
     wait_for("advice, or health", lambda: not (found := listed(c))["total"] and (found["at_risk"] or c.status()["health"] == "ok"))
+
+
+def test_the_intact_files_regain_their_redundancy(damaged):
+    c, files = damaged
+    lost = {entry["path"] for entry in listed(c)["names"]}
+    wait_for("the intact files to move", lambda: c.metrics()["holdfast_meta_packs_rewritten_total"] > 0)
+    for name in lost:
+        os.unlink(c.path(name))
+        del files[name]
+    wait_for("health", lambda: c.status()["health"] == "ok")
+    c.stop()
+    delete_folder(os.path.join(c.data, "osd.2"))
+    assert not failing(c.start(), files)

@@ -67,7 +67,7 @@ impl Background {
         store.reclaim_from(&service);
         let keepers = Arc::downgrade(&service);
         store.objects.find_buckets_with(move |stripe| keepers.upgrade()?.stripe_keeper(stripe).ok()?);
-        let records = Arc::new(ServiceRecords(service.clone(), unconfirmed.clone()));
+        let records = Arc::new(ServiceRecords(service.clone(), unconfirmed.clone(), Some(packs.clone())));
         let repair = Repair::new(store.objects.clone(), records, clock, scrubs, config);
         packs.pace.get_or_init(|| repair.copy_pace());
         store.report_to(&repair.sink());

@@ -1,6 +1,6 @@
 //! The metadata service as repair uses it.
 
-use holdfast_meta_server::Service;
+use holdfast_meta_server::{PackStore, Service};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::{CodeChange, Command};
@@ -8,11 +8,12 @@ use holdfast_objstore_proto::scan::{Balance, ScanResult, SpanSummary};
 use holdfast_objstore_proto::scrub::ScrubRecord;
 use holdfast_objstore_proto::{BucketId, StripeId, StripeMeta};
 use holdfast_objstore_repair::{BucketCode, Records, Reencoding};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The flag is set while restored metadata is unconfirmed.
-pub struct ServiceRecords(pub Arc<Service>, pub Arc<AtomicBool>);
+/// The flag is set while restored metadata is unconfirmed. Without a store, nothing is salvaged.
+pub struct ServiceRecords(pub Arc<Service>, pub Arc<AtomicBool>, pub Option<Arc<dyn PackStore>>);
 
 impl Records for ServiceRecords {
     fn stripe(&self, id: StripeId) -> Result<Option<Arc<StripeMeta>>, String> {
@@ -88,6 +89,12 @@ impl Records for ServiceRecords {
     }
     fn record_scan(&self, result: ScanResult) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move { self.0.propose(Command::RecordScan(Box::new(result))).await.map(drop).map_err(|e| e.to_string()) })
+    }
+    fn salvage(&self, id: StripeId, lost: Vec<Range<u32>>) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            let Some(store) = self.2.clone() else { return Ok(()) };
+            self.0.salvage(store, id, &lost).await.map_err(|e| e.to_string())
+        })
     }
     fn swap(&self, old: Arc<StripeMeta>, new: Arc<StripeMeta>) -> BoxFuture<'_, Result<bool, String>> {
         Box::pin(async move { self.0.swap_stripe(old, new).await.map_err(|e| e.to_string()) })

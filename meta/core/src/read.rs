@@ -38,8 +38,8 @@ pub use names::{
 pub use objects::{bucket, buckets, keep_open_directories, resolve, upload_parts, uploads};
 pub use owners::{InodeOwner, bucket_by_id, inode_owner, stripe_grant};
 pub use packs::{
-    Gathered, PackBounds, Place, costly_to_copy, gather_small, gather_small_unheld, gather_sparse, gather_staged, gather_staged_from,
-    gather_thin, separate_clones, small_buckets, staged,
+    Gathered, PackBounds, Place, costly_to_copy, gather_intact, gather_small, gather_small_unheld, gather_sparse, gather_staged,
+    gather_staged_from, gather_thin, separate_clones, small_buckets, staged,
 };
 pub use paths::PathSearch;
 pub use ranges::{closed_ranges, held_in, incarnation};

@@ -5,13 +5,25 @@
 use crate::mend::shards_down;
 use crate::repair::Shared;
 use holdfast_objstore_base::units::BLOCK;
+use holdfast_objstore_client::Examined;
 use holdfast_objstore_proto::StripeMeta;
 use std::ops::Range;
 
 impl Shared {
     /// It reads only the suspect shards that their OSDs may still hold.
     pub(crate) async fn lost_ranges(&self, stripe: &StripeMeta) -> Vec<Range<u32>> {
-        let suspects = self.queue.suspects_of(stripe.id);
+        self.lost_with(stripe, self.queue.suspects_of(stripe.id)).await
+    }
+
+    /// Has the intact files of a stripe that cannot be repaired moved. A failure waits for the stripe's next retry.
+    pub(crate) async fn salvage(&self, stripe: &StripeMeta, seen: Examined) {
+        let lost = self.lost_with(stripe, seen.corrupt | seen.absent).await;
+        if let Err(why) = self.records.salvage(stripe.id, lost).await {
+            self.workers.repair.fail(format_args!("the intact files in {} have not moved yet: {why}", stripe.id));
+        }
+    }
+
+    async fn lost_with(&self, stripe: &StripeMeta, suspects: u64) -> Vec<Range<u32>> {
         let gone = stripe.missing | shards_down(stripe, &self.objects.standing()) | self.queue.absent_of(stripe.id) & suspects;
         let mut bad = Vec::new();
         for shard in 0..stripe.code.n() {

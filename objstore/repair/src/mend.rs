@@ -122,6 +122,9 @@ impl Shared {
         let has_too_few = (seen.good | seen.down).count_ones() < u32::from(stripe.code.k);
         let is_unreadable = outcome == Outcome::Stuck(Stuck::Lost) || (has_too_few && matches!(outcome, Outcome::Stuck(_)));
         self.queue.note_unreadable(job.id, is_unreadable.then_some(seen.absent));
+        if outcome == Outcome::Stuck(Stuck::Lost) {
+            Box::pin(self.salvage(&stripe, seen)).await;
+        }
         // Now it is certain that the record named them all the time.
         if matches!(outcome, Outcome::Mended | Outcome::Widened | Outcome::Improved) && !self.records.may_be_old() {
             self.harms.missing(&stripe, seen.absent & !stripe.missing);

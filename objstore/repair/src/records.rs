@@ -5,6 +5,7 @@ use holdfast_objstore_proto::scan::{Balance, ScanResult, SpanSummary};
 use holdfast_objstore_proto::scrub::ScrubRecord;
 use holdfast_objstore_proto::shard::Stamp;
 use holdfast_objstore_proto::{Code, StripeId, StripeMeta, StripeRange};
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Why metadata did not answer: one sentence. It is asked again later.
@@ -85,6 +86,10 @@ pub trait Records: Send + Sync + 'static {
     fn scrubs(&self) -> Result<Option<ScrubRecord>, Failure>;
     /// Durable on return. Idempotent and cancel-safe.
     fn record_scan(&self, result: ScanResult) -> BoxFuture<'_, Result<(), Failure>>;
+    /// Moves the files that share a stripe and have no byte in `lost` to other stripes. Durable on return, and idempotent.
+    fn salvage(&self, _: StripeId, _lost: Vec<Range<u32>>) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
     /// Compare-and-swap: `new` becomes the record if it is still `old`. Durable on return.
     fn swap(&self, old: Arc<StripeMeta>, new: Arc<StripeMeta>) -> BoxFuture<'_, Result<bool, Failure>>;
 }

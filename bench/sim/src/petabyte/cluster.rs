@@ -68,7 +68,7 @@ impl Cluster {
         }
         let leader = view(network.endpoint("leader", Peer::Node(NodeId(1))), Role::Leader(Term { number: 1, leader: 1 }));
         views.push(leader.clone());
-        let records = Arc::new(ServiceRecords(service.clone(), Arc::default()));
+        let records = Arc::new(ServiceRecords(service.clone(), Arc::default(), None));
         let repair = Repair::new(leader.objects(), records, clock, Arc::new(Forgetful), Config::networked());
         leader.attach_repair(&repair.sink());
         let cluster = Cluster { placement, disks, links, repair, service, osds, views };

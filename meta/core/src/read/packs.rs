@@ -287,6 +287,20 @@ pub fn gather_thin(
     Ok(g.finish()?.map(|found| (found, after)))
 }
 
+/// The members of a pack that have no byte in its `lost` ranges. `None` if there are none, or the stripe is no pack.
+pub fn gather_intact(kv: &dyn KvRead, pack: StripeId, lost: &[Range<u32>]) -> Result<MetaResult<Option<Gathered>>, StateError> {
+    let mut g = Gathering::new(kv, PackBounds { bytes_max: u64::MAX, members_max: PACK_MEMBERS_MAX });
+    if kv.get(&keys::stripe(pack))?.is_some() {
+        g.take_members(pack)?;
+    }
+    if let Some(found) = &mut g.found {
+        let is_lost = |range: Range<u32>| lost.iter().any(|lost| lost.start < range.end && range.start < lost.end);
+        found.places.retain(|place| !place.sources().any(|(stripe, range)| stripe.id == pack && is_lost(range)));
+        found.bytes = found.places.iter().map(|place| u64::from(place.len)).sum();
+    }
+    g.finish()
+}
+
 /// Divides stripes by the clones that share them. A clone's token can read all of a pack, and a clone can decide its code.
 pub fn separate_clones(kv: &dyn KvRead, found: &Gathered) -> Result<MetaResult<Vec<Gathered>>, StateError> {
     let ids: Vec<_> = found.places.iter().map(|place| place.stripe).collect();

@@ -18,6 +18,7 @@ mod repacking;
 pub(super) mod replication;
 pub(super) mod retention;
 mod rewriter;
+mod salvage;
 pub(super) mod scheduler;
 mod snapshots;
 mod store;
