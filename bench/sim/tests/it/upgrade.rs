@@ -52,6 +52,8 @@ fn an_upgrade_waits_for_every_node_and_mount_and_then_reaches_them_all() {
     upgrade_from(&Release::second_networked(), "0.2.1 (2f2fba71)");
     let third = Release { oldest_protocol: Protocol::V1, newest_protocol: Protocol::V3, newest_level: 4, name: "0.3.0+40f9d604".into() };
     upgrade_from(&third, "0.3.0 (40f9d604)");
+    let fourth = Release { oldest_protocol: Protocol::V1, newest_protocol: Protocol::V4, newest_level: 5, name: "0.4.0+6709e4d5".into() };
+    upgrade_from(&fourth, "0.4.0 (6709e4d5)");
 }
 
 fn upgrade_from(release: &Release, name: &str) {
