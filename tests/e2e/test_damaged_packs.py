@@ -75,6 +75,7 @@ def test_only_the_files_with_lost_bytes_are_listed(damaged):
     wait_for("advice, or health", lambda: not (found := listed(c))["total"] and (found["at_risk"] or c.status()["health"] == "ok"))
 
 
+@pytest.mark.full
 def test_the_intact_files_regain_their_redundancy(damaged):
     c, files = damaged
     lost = {entry["path"] for entry in listed(c)["names"]}

@@ -196,7 +196,7 @@ impl Packer {
             return Ok(false);
         };
         let last = found.last;
-        if !self.rewrite_packs(&found).await? {
+        if !self.rewrite_packs(&found, Purpose::Reclaim).await? {
             self.sparse_after = Some(last);
         }
         Ok(true)

@@ -201,11 +201,11 @@ impl Packer {
     }
 
     /// Moves the remaining members of packs into new ones. Returns whether none had to stay.
-    pub(super) async fn rewrite_packs(&mut self, found: &Gathered) -> Result<bool, Fault> {
+    pub(super) async fn rewrite_packs(&mut self, found: &Gathered, purpose: Purpose) -> Result<bool, Fault> {
         let mut is_whole = true;
         for group in self.core.view(|kv| read::separate_clones(kv, found))? {
             let sizes = self.store.stripe_sizes(group.code);
-            let copied = self.repack(plan::cut(group, sizes, Purpose::Reclaim)).await?;
+            let copied = self.repack(plan::cut(group, sizes, purpose)).await?;
             self.core.metrics.packs_rewritten.inc_by(copied.jobs);
             is_whole &= copied.unreadable == 0 && !copied.is_cut;
         }

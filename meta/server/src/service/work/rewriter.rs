@@ -85,7 +85,7 @@ impl Rewriter {
 
     pub async fn run(&mut self, mut jobs: Vec<Job>) -> Result<Copied, Fault> {
         let (mut copied, mut bytes) = (Copied::default(), 0);
-        if jobs.iter().any(|job| job.purpose != Purpose::Drain) {
+        if jobs.iter().any(|job| !job.purpose.is_urgent()) {
             self.note_outage();
         }
         for job in &mut jobs {
@@ -159,7 +159,7 @@ impl Rewriter {
         let (mut stripes, writer) = (job.stripes(), self.writer().await?);
         let first = writer.stripes(&core, stripes.len().max(1) as u64).await?;
         let (bucket, code, session, epoch) = (job.bucket, job.code, writer.id, writer.epoch);
-        let frees = !matches!(job.purpose, Purpose::Drain | Purpose::Shorten);
+        let frees = !matches!(job.purpose, Purpose::Drain | Purpose::Shorten | Purpose::Salvage);
         let write = |number: usize, data: Vec<Bytes>| PackWrite {
             id: StripeId { counter: first.counter + number as u64, ..first },
             bucket,

@@ -2,7 +2,7 @@
 
 use super::PackStore;
 use super::packs::Packer;
-use super::rewriter::Fault;
+use super::rewriter::{Fault, Purpose};
 use holdfast_meta_core::read;
 use holdfast_objstore_proto::StripeId;
 use holdfast_objstore_proto::meta::{MetaError, MetaResult};
@@ -14,7 +14,7 @@ impl crate::Service {
     pub async fn salvage(&self, store: Arc<dyn PackStore>, pack: StripeId, lost: &[Range<u32>]) -> MetaResult<()> {
         let Some(found) = self.core.view(|kv| read::gather_intact(kv, pack, lost))? else { return Ok(()) };
         let mut packer = Packer::new(self.core.clone(), store);
-        let moved = packer.rewrite_packs(&found).await;
+        let moved = packer.rewrite_packs(&found, Purpose::Salvage).await;
         packer.rewriter.close().await;
         match moved {
             Ok(_) => Ok(()),

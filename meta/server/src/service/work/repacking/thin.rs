@@ -4,7 +4,7 @@
 //! has a higher threshold than the one before. Clients need this space, so it is neither paced nor paused.
 
 use super::super::packs::Packer;
-use super::super::rewriter::Fault;
+use super::super::rewriter::{Fault, Purpose};
 use holdfast_meta_core::read;
 use holdfast_objstore_proto::StripeId;
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
@@ -64,7 +64,7 @@ impl Packer {
             if let Some(found) = found
                 && !self.core.is_system(found.bucket)?
             {
-                self.rewrite_packs(&found).await?;
+                self.rewrite_packs(&found, Purpose::Reclaim).await?;
                 self.core.work.hurry();
             }
             self.repacker.thin.after = next;

@@ -22,6 +22,15 @@ pub(in super::super) enum Purpose {
     Compact,
     /// Live bytes leave stripes or packs that are partly dead.
     Reclaim,
+    /// Intact members leave a pack that cannot be repaired.
+    Salvage,
+}
+
+impl Purpose {
+    /// The data is at risk until such a job has run, so no limit applies to it.
+    pub(super) fn is_urgent(self) -> bool {
+        matches!(self, Self::Drain | Self::Salvage)
+    }
 }
 
 pub(in super::super) enum Content {

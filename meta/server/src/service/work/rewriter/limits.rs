@@ -63,7 +63,7 @@ impl Rewriter {
 
     /// Returns whether the job has lost anything. `earlier_bytes` are those of the jobs that run with it.
     pub(super) fn apply_limits(&self, job: &mut Job, earlier_bytes: u64) -> Result<bool, Fault> {
-        if job.purpose == Purpose::Drain {
+        if job.purpose.is_urgent() {
             return Ok(false);
         }
         // A root names the stripes of a metadata image. An unconfirmed restore keeps every old stripe.
@@ -97,7 +97,7 @@ impl Rewriter {
 
     /// Whether an outage has made the new stripes less safe than a source. Without one, they have what their code can give.
     pub(super) fn lowers_redundancy(&mut self, job: &Job, stripes: &[Arc<StripeMeta>]) -> bool {
-        if job.purpose == Purpose::Drain || !self.keeps_redundancy(job) {
+        if job.purpose.is_urgent() || !self.keeps_redundancy(job) {
             return false;
         }
         let is_incomplete = stripes.iter().any(|stripe| stripe.missing != 0);
