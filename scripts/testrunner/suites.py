@@ -55,6 +55,7 @@ LONG = [
     Suite("etcd", e2e("etcd")),
     Suite("store-recovery", e2e("store_recovery"), tools=("minio",)),
     Suite("store-operations", e2e("store"), tools=("minio",)),
+    Suite("clients-minio", e2e("s3_minio"), workers=2, tools=("clients", "minio")),
     Suite("clients-s3", e2e("s3"), tools=("clients", "minio")),
     Suite("clients-tools", e2e("exports prometheus status_page package image config snapshot"), workers=2, tools=("clients",)),
     Suite("clients-manual", e2e("book services"), workers=1, tools=("clients",)),

@@ -57,6 +57,10 @@ def test_aes256_follows_the_declaration_on_every_gateway(work):
         assert post_form(b, "home", s3.generate_presigned_post("home", "form", dict(field), [field])["fields"]).status == 204
         s3.delete_bucket_policy(Bucket="home")
         assert [outcome(set_default, s3=s3, algorithm=name) for name in ["AES256", "aws:kms"]] == ["ok", "NotImplemented"]
+        default = {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}
+        for rule, blocked, code in [(default, "SSE-C", "ok"), (default, "NONE", "ok"), ({}, "SSE-C", "ok"), ({}, "S3", "MalformedXML")]:
+            rules = [rule | {"BlockedEncryptionTypes": {"EncryptionType": [blocked]}}]
+            assert outcome(s3.put_bucket_encryption, Bucket="home", ServerSideEncryptionConfiguration={"Rules": rules}) == code
         assert "AES256" in str(s3.get_bucket_encryption(Bucket="home"))
         for options in [{"ServerSideEncryption": "aws:kms"}, {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": "k" * 32}]:
             assert outcome(s3.put_object, **TARGET, **options) == "NotImplemented"

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from cluster import HOLDFAST, run
-from s3_access import assume_role, client, gateway, http, identity, outcome
+from cluster import HOLDFAST, run, wait_for
+from s3_access import assume_role, client, command, gateway, http, identity, outcome
 from s3_servers import Minio
 from test_s3_versions import set_rules
 from transcripts import blocks
@@ -21,14 +21,15 @@ LOCKS = {"compliance": {"ObjectLockMode": "COMPLIANCE", "ObjectLockRetainUntilDa
          "governance": {"ObjectLockMode": "GOVERNANCE", "ObjectLockRetainUntilDate": UNTIL}, "held": {"ObjectLockLegalHoldStatus": "ON"}}
 POLICIES = {
     "whole": identity(("Allow *", "photos/*")),
-    "backup": identity(("Allow GetObject PutObject DeleteObject", "vault/*"), ("Allow ListBucket ListenBucketNotification", "vault")),
+    "backup": identity(("Allow GetObject PutObject DeleteObject", "vault/*"), ("Allow ListBucket ListenBucketNotification", "vault"),
+                       ("Allow HeadBucket DeleteBucketCors", "photos")),
     "own": identity(("Allow GetObject PutObject", "photos/${aws:username}/*"),
                     ("Allow ListBucket", "photos", {"StringLike": {"s3:prefix": ["${aws:username}/*"]}})),
     "careful": identity(("Deny DeleteObject", "*")),
 }
 USERS = {"gallery": "whole", "archiver": "backup", "alice": "own", "reports": "readonly", "ingest": "writeonly",
          "operator": "consoleAdmin", "intern": "readwrite", "former": "readwrite"}
-KEYS = [*USERS, "inherits", "narrowed"]
+KEYS = [*USERS, "inherits", "narrowed", "of-root"]
 
 
 def shell(work, script, **aliases):
@@ -36,6 +37,13 @@ def shell(work, script, **aliases):
     hosts = {f"MC_HOST_{name}": server.endpoint.replace("//", f"//{':'.join(server.keys)}@") for name, server in aliases.items()}
     environment = {"PATH": PATH, "HOME": work, "MC_UPDATE": "off", **hosts}
     return run("bash", "-eo", "pipefail", "-c", script, cwd=work, env=environment, timeout=300)
+
+
+def import_all(work, old, new):
+    """Exports everything anew, and imports it."""
+    shell(work, "rm -rf export old-*.zip; mc admin cluster iam export old; mc admin cluster bucket export old\n"
+                "for archive in old-*.zip; do unzip -q $archive -d export; done", old=old)
+    return command(new, "cluster", "import", "--from-minio", Path(work, "export"), "--minio-root-user", old.key)
 
 
 def fill(work, old):
@@ -57,6 +65,10 @@ def fill(work, old):
         "mc admin group add old leavers barred; mc admin group disable old leavers",
         "mc admin user svcacct add old alice --access-key inherits --secret-key secret-inherits",
         "mc admin user svcacct add old intern --access-key narrowed --secret-key secret-narrowed --policy backup.json",
+        f"mc admin user svcacct add old {old.key} --access-key of-root --secret-key secret-of-root",
+        "mc mb old/logs; mc version enable old/logs --exclude-folders; mc ilm rule add old/logs --noncurrent-expire-newer 3",
+        "mc ilm rule add old/logs --expire-days 9 --expire-all-object-versions; mc ilm rule add old/logs --expire-delete-marker",
+        "mc ilm rule add old/logs --expire-days 8 --prefix a/ --tags 'a=b&c=d' --size-gt 1KiB",
         "mc mb old/site; echo page | mc pipe old/site/index.html; mc anonymous set download old/site",
         "mc quota set old/photos --size 1GiB; mc tag set old/photos team=web",
     ]), old=old)
@@ -105,17 +117,57 @@ def test_clients_get_the_same_answers_after_the_move(work):
     with Minio(work) as old, gateway(work) as new:
         old.keys = old.key, old.secret
         fill(work, old)
-        for heading in ["Move the keys and the settings", "Copy the objects"]:
+        for heading in ["Move the keys and the settings", "Copy the objects", "Switch over"]:
             result = shell(work, blocks("use/move-in-from-minio.md", heading, "sh"), old=old, new=new)
             shown = blocks("use/move-in-from-minio.md", heading, "text")
             assert set(shown.splitlines()) <= set((result.stdout + result.stderr).splitlines()), result
         assert stored(new) == stored(old)
+        assert len(new.s3().get_bucket_lifecycle_configuration(Bucket="logs")["Rules"]) == 4
+        assert import_all(work, old, new).stdout == "nothing to change\n"
         barred = [outcome(client(server, ("barred", "secret-barred")).list_objects_v2, Bucket="photos") for server in (old, new)]
         assert barred == ["AccessDenied", "InvalidAccessKeyId"]
         before, after = answers(old), answers(new)
         assert {request: (before[request], after[request]) for request in before if before[request] != after[request]} == {}
         assert min(list(before.values()).count(code) for code in ["ok", "AccessDenied"]) > 100
         assert [quota["quota"]["bytes"] for quota in new.status()["quotas"]] == [1 << 30]
+
+
+@pytest.mark.full
+@needs_mc
+def test_the_last_pass_moves_changed_tags_and_locks(work):
+    with Minio(work) as old, gateway(work) as new:
+        old.keys, s3 = (old.key, old.secret), old.client
+        s3.create_bucket(Bucket="vault", ObjectLockEnabledForBucket=True)
+        soon = datetime.datetime.now(datetime.UTC) + datetime.timedelta(seconds=5)
+        locks = {"ended": LOCKS["compliance"] | {"ObjectLockRetainUntilDate": soon},
+                 "extended": LOCKS["compliance"], "released": LOCKS["held"]}
+        names = [*locks, "held", "retained", "new tags/é %20", "no tags", "rewritten", "removed", "same"]
+        for name in names:
+            s3.put_object(Bucket="vault", Key=name, Body="old", Tagging="a=b", ChecksumAlgorithm="CRC32", **locks.get(name, {}))
+        import_all(work, old, new)
+        wait_for("a retention to end", lambda: datetime.datetime.now(datetime.UTC) > soon)
+        shell(work, blocks("use/move-in-from-minio.md", "Copy the objects", "sh"), old=old, new=new)
+        for name, status in [("held", "ON"), ("released", "OFF")]:
+            s3.put_object_legal_hold(Bucket="vault", Key=name, LegalHold={"Status": status})
+        for name in ["extended", "retained"]:
+            s3.put_object_retention(Bucket="vault", Key=name, Retention={"Mode": "COMPLIANCE", "RetainUntilDate": UNTIL.replace(year=2101)})
+        s3.put_object_tagging(Bucket="vault", Key="new tags/é %20", Tagging={"TagSet": [{"Key": "a", "Value": "c"}]})
+        s3.delete_object_tagging(Bucket="vault", Key="no tags")
+        s3.put_object(Bucket="vault", Key="rewritten", Body="new", Tagging="a=b")
+        s3.delete_object(Bucket="vault", Key="removed")
+        result = shell(work, blocks("use/move-in-from-minio.md", "Switch over", "sh"), old=old, new=new)
+        assert "differs" not in result.stdout and not result.stderr, result
+
+        def described(s3, name):
+            reply = s3.get_object(Bucket="vault", Key=name)
+            until = name != "ended" and reply.get("ObjectLockRetainUntilDate")
+            tags = s3.get_object_tagging(Bucket="vault", Key=name)["TagSet"]
+            return reply["Body"].read(), tags, until, reply.get("ObjectLockLegalHoldStatus") == "ON"
+
+        assert outcome(new.s3().head_object, Bucket="vault", Key="removed") == "404"
+        for name in set(names) - {"removed"}:
+            assert described(new.s3(), name) == described(s3, name), name
+        assert len(new.s3().list_object_versions(Bucket="vault", Prefix="same")["Versions"]) == 1
 
 
 @pytest.mark.full

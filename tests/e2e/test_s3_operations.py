@@ -112,6 +112,16 @@ def test_a_write_that_is_not_understood_changes_nothing(shared, s3, method, quer
     assert read(s3, "kept") == b"kept"
 
 
+def test_a_read_of_an_unknown_subresource_gets_no_listing(shared, s3):
+    s3.put_object(Bucket="home", Key="kept", Body=b"kept")
+    for path, query, status in [
+        ("/home", {"events": ""}, 501), ("/home", {"events": "s3:ObjectCreated:*", "prefix": ""}, 501), ("/", {"events": "a"}, 501),
+        ("/home", {"replication-metrics": "2"}, 501), ("/home", {"future": ""}, 501), ("/home/kept", {"lambdaArn": "a"}, 501),
+        ("/home", {"prefix": "", "marker": "", "_": "17", "metadata": "true"}, 200), ("/", {"prefix": ""}, 200),
+    ]:
+        assert raw(shared, "GET", presign(shared, "GET", path, query))[0] == status, query
+
+
 def test_harmless_parameters_keep_working(shared):
     # The JavaScript SDK adds these to a presigned upload. The checksum is that of an empty body.
     options = {"x-id": "PutObject", "X-Amz-Content-Sha256": "UNSIGNED-PAYLOAD", "x-amz-checksum-crc32": "AAAAAA==",

@@ -199,7 +199,9 @@ fn settings_files() -> Vec<Vec<u8>> {
     let table = r#"{"app":{"status":"enabled","secretKey":"s","policy":"app","members":["app"],"Statement":[{"Action":["s3:*"]}]}}"#;
     let rules =
         "<LifecycleConfiguration><Rule><Status>Enabled</Status></Rule><ExpiryUpdatedAt>1</ExpiryUpdatedAt></LifecycleConfiguration>";
-    [file, table, rules].map(Into::into).into()
+    let policy = r#"{"Statement":[{"Effect":"Deny","Principal":{"AWS":["*"]},"Action":["s3:Get*"],"Resource":["arn:aws:s3:::box/${jwt:sub}"],
+        "Condition":{"StringLike":{"aws:Referer":["*"],"aws:username":["?"]}}}]}"#;
+    [file, table, rules, policy].map(Into::into).into()
 }
 
 /// The text as a settings file, and as the files of MinIO's exports.
@@ -208,7 +210,7 @@ fn settings_file(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes).into_owned();
     let converted = |directory: &str, names: &str| {
         let files = names.split(' ').map(|name| (name.into(), text.clone())).chain([("quota.json".into(), "{}".into())]);
-        minio::convert(&[(directory.into(), files.collect())].into()).map(|(file, _)| file)
+        minio::convert(&[(directory.into(), files.collect())].into(), None).map(|conversion| conversion.settings)
     };
     let keys = converted("iam-assets", "users.json svcaccts.json groups.json policies.json user_mappings.json group_mappings.json");
     let buckets = ["policy.json", "tagging.xml", "lifecycle.xml", "versioning.xml", "object-lock.xml"].map(|name| converted("box", name));

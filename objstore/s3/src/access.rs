@@ -12,7 +12,8 @@ pub(crate) use decision::{Access, authorize};
 use crate::auth::KeyRecord;
 use crate::door::Inner;
 use crate::http::chunked::hmac;
-use crate::policy::{Action, Policy, Sender, Verdict};
+use crate::policy::context::Context;
+use crate::policy::{Action, Policy, ResourceType, Sender, Verdict, minio};
 use holdfast_objstore_base::dump::hex;
 use holdfast_objstore_proto::access::{AccessKey, DEFAULT_UMASK, Dialect, Permissions};
 use holdfast_objstore_proto::meta::{Command, Owner};
@@ -90,6 +91,26 @@ impl Caller {
             Verdict::AllowsEveryone => Verdict::AllowsKey,
             other => other,
         }
+    }
+
+    /// What the key's own policies say about an action. `resource` is `bucket` or `bucket/key`.
+    fn evaluate(&self, action: Action, resource: &str, facts: &Context) -> Verdict {
+        let sender = self.sender();
+        if self.dialect() == Dialect::Aws {
+            return self.verdict(|policy| policy.evaluate(sender, action, resource, facts));
+        }
+        // MinIO looks for a Deny of `s3:DeleteObjectVersion`. A Deny that names another action which it never asks for counts too.
+        let is_denied = self.policies().any(|policy| match action {
+            Action::DeleteObjectVersion => policy.denies(sender, action, resource, facts),
+            _ => policy.denies_by_name(sender, action, resource, facts),
+        });
+        let bucket = resource.split('/').next().unwrap_or(resource);
+        let is_allowed = |needed: Action| {
+            let resource = if needed.resource_type() == ResourceType::Bucket { bucket } else { resource };
+            self.verdict(|policy| policy.evaluate(sender, needed, resource, facts)) == Verdict::AllowsKey
+        };
+        // The answer is never `Silent`, because in MinIO neither a bucket's policy nor an ACL gives a key anything.
+        if !is_denied && minio::permits(action, is_allowed) { Verdict::AllowsKey } else { Verdict::Denies }
     }
 
     /// Whether the key covers all buckets, and has no policy.

@@ -62,6 +62,7 @@ pub use door::{Config, Door, request};
 pub use metrics::Metrics;
 pub use network::Network;
 pub use operator::OperatorSettings;
+pub use policy::minio::translate as minio_policy;
 pub use policy::{Json as PolicyJson, identity, renamed_policy};
 pub use portable::{BucketSettings, SettingChange};
 pub use public_access::private_attributes;

@@ -77,12 +77,24 @@ pub fn parse_headers(headers: &HeaderMap) -> S3Result<ObjectLock> {
 
 /// The entry of a new object's record that asks the commit for a lock.
 pub fn for_new_object(door: &Inner, headers: &HeaderMap) -> S3Result<Option<(String, String)>> {
-    match parse_headers(headers)? {
+    let mut lock = parse_headers(headers)?;
+    if is_from_mc(headers) {
+        lock.retention.take_if(|retention| i128::from(retention.until_ms) * NS_PER_MS <= OffsetDateTime::now_utc().unix_timestamp_nanos());
+    }
+    match lock {
         lock if lock == ObjectLock::default() => Ok(None),
         // An older leader would store the entry and enforce nothing.
         _ if !door.config.level.allows(FormatLevel::V3) => Err(error::meta(MetaError::NeedsUpgrade)),
         lock => Ok(Some((LOCK_HEADER.into(), serde_json::to_string(&lock).map_err(S3Error::internal_error)?))),
     }
+}
+
+/// MinIO's client computes a new retention from a period. A date in the past is therefore no mistake, but that of an object which it copies.
+fn is_from_mc(headers: &HeaderMap) -> bool {
+    let agent = headers.get(hyper::header::USER_AGENT).and_then(|value| value.to_str().ok()).unwrap_or("");
+    // The last product is the name of the program's file, which distributions change.
+    let program = agent.rsplit(' ').next().unwrap_or("");
+    agent.contains(" minio-go/") && ["mc/", "mc.exe/", "mcli/", "minio-client/"].iter().any(|name| program.starts_with(name))
 }
 
 #[cfg(test)]

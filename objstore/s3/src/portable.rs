@@ -2,6 +2,8 @@
 //!
 //! An error is the reason, for the user.
 
+mod minio;
+
 use crate::acl::Acl;
 use crate::ownership::{self, Ownership};
 use crate::policy::{Json, Policy};
@@ -102,35 +104,8 @@ impl BucketSettings {
         })
     }
 
-    /// MinIO ignores ACLs, so an application may send public ones without meaning them. They must stay without effect.
-    pub fn like_minio() -> Self {
-        Self { public_access_block: Some(vec!["ignore-acls".into()]), ..Self::default() }
-    }
-
-    /// Takes one file of `mc admin cluster bucket export`. Returns false if it holds none of these settings.
-    pub fn add_minio_file(&mut self, name: &str, text: &str) -> Result<bool, String> {
-        match name {
-            "policy.json" => self.policy = Some(Json::parse(text)?),
-            "tagging.xml" => {
-                let tags = xml::<dto::Tagging>(text)?.tag_set.into_iter();
-                self.tags = Some(tags.map(|tag| (tag.key.unwrap_or_default(), tag.value.unwrap_or_default())).collect());
-            }
-            "lifecycle.xml" => {
-                let around_stamp = text.split_once("<ExpiryUpdatedAt>").zip(text.split_once("</ExpiryUpdatedAt>"));
-                let rules = around_stamp.map_or(text.into(), |((before, _), (_, after))| format!("{before}{after}"));
-                // MinIO keeps the file when its last rule is removed.
-                self.lifecycle = rules.contains("<Rule").then_some(rules);
-            }
-            "versioning.xml" if text.contains("<Exclude") => return Err("versioning cannot exclude prefixes or folders".into()),
-            "versioning.xml" => self.versioning = xml::<dto::VersioningConfiguration>(text)?.status.map(|status| status.as_str().into()),
-            "object-lock.xml" => {
-                let default = xml::<dto::ObjectLockConfiguration>(text)?.rule.and_then(|rule| rule.default_retention).unwrap_or_default();
-                self.object_lock =
-                    Some(ObjectLock { mode: default.mode.map(|mode| mode.as_str().into()), days: default.days, years: default.years });
-            }
-            _ => return Ok(false),
-        }
-        Ok(true)
+    pub fn has_policy(&self) -> bool {
+        self.policy.is_some()
     }
 
     pub fn need_flat_bucket(&self) -> bool {

@@ -90,7 +90,7 @@ operations! {
     put_bucket_acl: PutBucketAclInput => PutBucketAclOutput = ops::acl::put_bucket, bucket_acl;
     get_bucket_cors: GetBucketCorsInput => GetBucketCorsOutput = ops::cors::get, bucket(GetBucketCors);
     put_bucket_cors: PutBucketCorsInput => PutBucketCorsOutput = ops::cors::put, bucket(PutBucketCors);
-    delete_bucket_cors: DeleteBucketCorsInput => DeleteBucketCorsOutput = ops::cors::delete, bucket(PutBucketCors);
+    delete_bucket_cors: DeleteBucketCorsInput => DeleteBucketCorsOutput = ops::cors::delete, bucket(DeleteBucketCors);
 
     get_bucket_policy: GetBucketPolicyInput => GetBucketPolicyOutput = ops::policy::get, bucket(GetBucketPolicy);
     put_bucket_policy: PutBucketPolicyInput => PutBucketPolicyOutput = ops::policy::put, bucket(PutBucketPolicy);

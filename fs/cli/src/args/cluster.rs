@@ -133,7 +133,7 @@ pub enum Cluster {
         #[command(flatten)]
         data: DataDir,
     },
-    /// Create buckets and S3 keys with the settings of an export. It removes nothing
+    /// Create buckets and S3 keys with the settings of an export. It removes only keys that MinIO has revoked
     #[command(after_help = "Example:\n  holdfast cluster import settings.json --dry-run --data ./data")]
     Import {
         /// The output of `holdfast cluster export`, or - for standard input
@@ -144,6 +144,9 @@ pub enum Cluster {
         /// Leave out the quotas. Import the file again after the data is copied, because a quota refuses hard links across its border
         #[arg(long)]
         without_quotas: bool,
+        /// The name of MinIO's root user, whose access keys are then imported too
+        #[arg(long, value_name = "NAME", requires = "from_minio")]
+        minio_root_user: Option<String>,
         /// Check the file and list the changes, without making them
         #[arg(long)]
         dry_run: bool,

@@ -16,7 +16,7 @@ pub enum Key {
         name: Option<String>,
         #[command(flatten)]
         permissions: PermissionFlags,
-        /// Take the id and the secret from this AWS credentials file, or from standard input with -
+        /// Take the key from this AWS credentials file, or with its rights from the JSON of --json. - is standard input
         #[arg(long, value_name = "FILE")]
         import: Option<PathBuf>,
         /// Allow only what the identity policy in this JSON file allows

@@ -1,27 +1,31 @@
 //! `holdfast key …`: creates, lists and deletes S3 access keys.
 
+mod file;
+
 use super::token::make_output_private;
 use crate::args::Key;
 use crate::input;
 use crate::table::{or_dash, print_json};
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{anyhow, ensure};
 use holdfast_fs_daemon::api;
 use holdfast_fs_daemon::node::keys::policy;
-use holdfast_objstore_host::credentials::{self, Credentials, REGION};
+use holdfast_objstore_host::credentials::REGION;
 use std::path::Path;
 
 pub async fn run(command: Key) -> anyhow::Result<()> {
     match command {
         Key::Create { name, permissions, import, policy, dialect, json, of } => {
-            let pair = import.as_deref().map(read_pair).transpose()?;
             let policy = policy.map(|path| read_policy(&path, dialect.as_deref())).transpose()?;
-            let (mut client, settings) = (of.connect().await?, permissions.request(name.unwrap_or_default()));
-            let key = if pair.is_none() && policy.is_none() {
+            let settings = permissions.request(name.unwrap_or_default());
+            let mut request = api::ImportKeyRequest { settings: Some(settings.clone()), policy, ..Default::default() };
+            if let Some(path) = &import {
+                request = file::import_request(path, request)?;
+            }
+            let mut client = of.connect().await?;
+            let key = if import.is_none() && request.policy.is_none() {
                 client.call(settings).await?
             } else {
                 // A call of its own, because an older node would ignore new fields and create a key with all rights.
-                let (access_key, secret_key) = pair.map(|pair| (pair.access_key, pair.secret_key)).unwrap_or_default();
-                let request = api::ImportKeyRequest { settings: Some(settings), access_key, secret_key, policy, dry_run: false };
                 client.call(request).await?.key.unwrap_or_default()
             };
             if let Err(e) = make_output_private() {
@@ -53,29 +57,6 @@ pub async fn run(command: Key) -> anyhow::Result<()> {
         }
     }
     Ok(())
-}
-
-/// Reads an AWS credentials file, or the JSON of MinIO's console or of `key create --json`.
-fn read_pair(path: &Path) -> anyhow::Result<Credentials> {
-    let (text, unusable) = (input::read_lossy(path)?, || format!("{} has no usable key", path.display()));
-    if text.trim_start().starts_with('{') {
-        let json: serde_json::Value = serde_json::from_str(&text).with_context(unusable)?;
-        let field =
-            |names: [&str; 2]| names.iter().find_map(|name| json[name].as_str().filter(|value| !value.is_empty())).with_context(unusable);
-        return Ok(Credentials {
-            access_key: field(["accessKey", "access_key"])?.into(),
-            secret_key: field(["secretKey", "secret_key"])?.into(),
-        });
-    }
-    // A file's only profile counts whatever its name.
-    let text = match Vec::from_iter(text.split(['\n', '\r']).filter(|line| line.trim_start().starts_with('[')))[..] {
-        [only] => text
-            .split_inclusive(['\n', '\r'])
-            .map(|line| line.strip_prefix(only).map_or(line.into(), |end| format!("[default]{end}")))
-            .collect(),
-        _ => text.clone(),
-    };
-    credentials::parse(&text).with_context(unusable)
 }
 
 fn read_policy(path: &Path, dialect: Option<&str>) -> anyhow::Result<api::KeyPolicy> {

@@ -1,13 +1,16 @@
 //! `holdfast cluster export` and `import`.
 
+mod earlier;
+
 use super::token::make_output_private;
 use crate::input;
 use crate::table::printable;
-use anyhow::Context;
+use anyhow::{Context, bail};
+use earlier::Outdated;
 use holdfast_fs_daemon::admin::client::Client;
 use holdfast_fs_daemon::api;
-use holdfast_fs_daemon::node::transfer::file::{KeyEntry, SettingsFile, VERSION};
-use holdfast_fs_daemon::node::transfer::minio;
+use holdfast_fs_daemon::node::transfer::file::{BucketEntry, KeyEntry, SettingsFile, VERSION};
+use holdfast_fs_daemon::node::transfer::minio::{self, Conversion};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -29,19 +32,18 @@ pub async fn export(mut client: Client, with_secrets: bool) -> anyhow::Result<()
     Ok(())
 }
 
-pub fn read(path: &Path) -> anyhow::Result<SettingsFile> {
-    SettingsFile::parse(&input::read(path)?).with_context(|| format!("{} is not a valid settings file", path.display()))
+pub fn read(path: &Path) -> anyhow::Result<Conversion> {
+    let settings = SettingsFile::parse(&input::read(path)?).with_context(|| format!("{} is not a valid settings file", path.display()))?;
+    Ok(Conversion { settings, ..Conversion::default() })
 }
 
-pub fn read_minio(top: &Path) -> anyhow::Result<SettingsFile> {
+pub fn read_minio(top: &Path, root_user: Option<&str>) -> anyhow::Result<Conversion> {
     let mut directories = BTreeMap::new();
     for (name, directory) in entries(top)?.into_iter().filter(|(_, path)| path.is_dir()) {
         let files = entries(&directory)?.into_iter().map(|(name, path)| Ok((name, input::read(&path)?)));
         directories.insert(name, files.collect::<anyhow::Result<minio::Files>>()?);
     }
-    let (settings, notes) = minio::convert(&directories).with_context(|| format!("cannot import {}", top.display()))?;
-    notes.iter().for_each(|note| eprintln!("note: {}", printable(note)));
-    Ok(settings)
+    minio::convert(&directories, root_user).with_context(|| format!("cannot import {}", top.display()))
 }
 
 /// Leaves out hidden files, which editors and file managers add.
@@ -52,10 +54,16 @@ fn entries(directory: &Path) -> anyhow::Result<Vec<(String, PathBuf)>> {
     Ok(named.filter(|(name, _)| !name.starts_with('.')).collect())
 }
 
-pub async fn import(mut client: Client, settings: &SettingsFile, dry_run: bool) -> anyhow::Result<()> {
-    let mut report = Report::default();
-    report.pass(&mut client, settings, true).await.context("nothing was changed")?;
+pub async fn import(mut client: Client, mut given: Conversion, dry_run: bool) -> anyhow::Result<()> {
+    let outdated = earlier::find(&mut client, &mut given).await.context("nothing was changed")?;
+    let mut report = Report { changes: Vec::new(), notes: given.notes, obstacles: given.obstacles, dry_run: true };
+    let checked = report.pass(&mut client, &given.settings, &outdated).await;
     report.notes.iter().for_each(|note| eprintln!("note: {}", printable(note)));
+    report.obstacles.extend(checked.err().map(|e| format!("{e:#}")));
+    if let Some(last) = report.obstacles.pop() {
+        report.obstacles.iter().for_each(|obstacle| eprintln!("holdfast: {}", printable(obstacle)));
+        bail!("nothing was changed: {}", printable(&last));
+    }
     if report.changes.is_empty() {
         println!("nothing to change");
         return Ok(());
@@ -63,7 +71,7 @@ pub async fn import(mut client: Client, settings: &SettingsFile, dry_run: bool) 
     let mut outcome = Ok(());
     if !dry_run {
         report = Report::default();
-        outcome = report.pass(&mut client, settings, false).await;
+        outcome = report.pass(&mut client, &given.settings, &outdated).await;
     }
     report.changes.iter().for_each(|change| println!("{}", printable(change)));
     outcome.context("the import is incomplete; run it again to continue")?;
@@ -75,34 +83,71 @@ pub async fn import(mut client: Client, settings: &SettingsFile, dry_run: bool) 
 struct Report {
     changes: Vec<String>,
     notes: Vec<String>,
+    obstacles: Vec<String>,
+    dry_run: bool,
 }
 
 impl Report {
-    /// The keys come last, so that none works before the policies that restrict it.
-    async fn pass(&mut self, client: &mut Client, settings: &SettingsFile, dry_run: bool) -> anyhow::Result<()> {
+    /// Revocations come first. New keys come last, so that none works before the policies that restrict it.
+    async fn pass(&mut self, client: &mut Client, settings: &SettingsFile, outdated: &Outdated) -> anyhow::Result<()> {
+        for id in &outdated.revoked {
+            if !self.dry_run {
+                client.call(api::DeleteKeyRequest { key: id.clone() }).await.with_context(|| format!("key {id}"))?;
+            }
+            self.changes.push(format!("key {id}: delete it"));
+        }
         if let Some(shape) = &settings.new_buckets
             && !client.call(api::GetS3SettingsRequest {}).await?.new_buckets.eq_ignore_ascii_case(shape.trim())
         {
-            if !dry_run {
+            if !self.dry_run {
                 client.call(api::SetS3SettingsRequest { new_buckets: Some(shape.clone()), disks_encrypted: None }).await?;
             }
             self.changes.push(format!("cluster: set new-buckets to {shape}"));
         }
         for bucket in &settings.buckets {
-            let (subject, json) = (format!("bucket {}", bucket.name), serde_json::to_string(bucket)?);
-            let reply = client.call(api::ImportBucketRequest { json, dry_run }).await.context(subject.clone())?;
-            self.changes.extend(reply.changes.iter().map(|change| format!("{subject}: {change}")));
-            self.notes.extend(reply.notes.iter().map(|note| format!("{subject}: {note}")));
+            let result = self.bucket(client, bucket).await;
+            self.record(result.with_context(|| format!("bucket {}", bucket.name)))?;
         }
         for key in &settings.keys {
-            let subject = format!("key {}", key.access_key);
-            let Some(request) = key.request().context(subject.clone())? else {
-                self.notes.push(format!("{subject} is skipped, because the file lacks its secret; export with --with-secrets"));
-                continue;
-            };
-            if !client.call(api::ImportKeyRequest { dry_run, ..request }).await.context(subject.clone())?.existed {
-                self.changes.push(format!("{subject}: create it"));
-            }
+            let result = self.key(client, key, outdated.replaced.contains(&key.access_key)).await;
+            self.record(result.with_context(|| format!("key {}", key.access_key)))?;
+        }
+        Ok(())
+    }
+
+    /// A dry run goes on after an error, so that it finds all obstacles. It stops if the cluster does not answer.
+    fn record(&mut self, result: anyhow::Result<()>) -> anyhow::Result<()> {
+        let is_outage = |e: &anyhow::Error| e.downcast_ref::<api::Error>().is_some_and(|e| e.kind == api::Kind::Unavailable);
+        match result {
+            Err(e) if self.dry_run && !is_outage(&e) => self.obstacles.push(format!("{e:#}")),
+            other => other?,
+        }
+        Ok(())
+    }
+
+    async fn bucket(&mut self, client: &mut Client, bucket: &BucketEntry) -> anyhow::Result<()> {
+        let reply = client.call(api::ImportBucketRequest { json: serde_json::to_string(bucket)?, dry_run: self.dry_run }).await?;
+        self.changes.extend(reply.changes.iter().map(|change| format!("bucket {}: {change}", bucket.name)));
+        self.notes.extend(reply.notes.iter().map(|note| format!("bucket {}: {note}", bucket.name)));
+        Ok(())
+    }
+
+    async fn key(&mut self, client: &mut Client, key: &KeyEntry, is_replaced: bool) -> anyhow::Result<()> {
+        let id = &key.access_key;
+        let Some(mut request) = key.request()? else {
+            self.notes.push(format!("key {id} is skipped, because the file lacks its secret; export with --with-secrets"));
+            return Ok(());
+        };
+        request.dry_run = self.dry_run;
+        if is_replaced && self.dry_run {
+            // The id is still taken, so the check uses a generated one.
+            request.access_key.clear();
+            request.secret_key.clear();
+        } else if is_replaced {
+            client.call(api::DeleteKeyRequest { key: id.clone() }).await?;
+        }
+        if !client.call(request).await?.existed {
+            self.changes.push(format!("key {id}: {}", if is_replaced { "replace its policy" } else { "create it" }));
         }
         Ok(())
     }

@@ -112,6 +112,9 @@ fn plan(service: &Service, entry: &BucketEntry, code: Result<Code>) -> Result<(V
     if let Some((wanted, code)) = entry.code.as_ref().zip(current.code.as_ref()).filter(|(wanted, code)| wanted != code) {
         notes.push(format!("it keeps its code {code}; `holdfast bucket set {} --code {wanted}` changes that", entry.name));
     }
+    if current.s3.has_policy() && !entry.s3.has_policy() {
+        notes.push("it keeps its policy, although the import has none for it".into());
+    }
     entry.check(shape).map_err(|why| Kind::Invalid.because(why))?;
     steps.extend(entry.quotas.iter().filter(|quota| !current.quotas.contains(quota)).cloned().map(Step::Quota));
     steps.extend(entry.schedules.iter().filter(|schedule| !current.schedules.contains(schedule)).cloned().map(Step::Schedule));

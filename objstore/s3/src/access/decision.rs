@@ -1,5 +1,5 @@
 //! Decides a request. A Deny in any policy wins, and so does a boundary or a session policy without an Allow.
-//! Otherwise the key's own rights, an Allow or an ACL is enough.
+//! Otherwise the key's own rights, an Allow or an ACL is enough. A key with a policy from MinIO has only the rights of that policy.
 //!
 //! A refusal does not tell whether the bucket or the object exists.
 
@@ -12,7 +12,7 @@ use crate::acl::Acl;
 use crate::door::Inner;
 use crate::info::{UPLOAD_INITIATOR, upload_note};
 use crate::policy::context::{self, Context};
-use crate::policy::{Action, Policy, Verdict};
+use crate::policy::{Action, Policy, Verdict, minio};
 use crate::settings::Setting;
 use crate::tags::Tags;
 use crate::{error, ops, ownership, versioning};
@@ -212,7 +212,7 @@ impl Access {
             return Governance::Respect;
         }
         let (action, facts) = (Action::BypassGovernanceRetention, self.facts_of_entry(version, etag));
-        let by_identity = self.caller.verdict(|policy| policy.evaluate(self.caller.sender(), action, &self.resource(Some(key)), &facts));
+        let by_identity = self.caller.evaluate(action, &self.resource(Some(key)), &facts);
         let is_entitled = by_identity == Verdict::AllowsKey || self.caller.permissions().is_some_and(|p| p.buckets.is_none());
         let bypasses = is_entitled && self.grant(action, Some(key), &facts, false) != Grant::None;
         if bypasses { Governance::Bypass } else { Governance::Respect }
@@ -233,8 +233,12 @@ impl Access {
         let is_content = matches!(need.kind, Kind::Content);
         let (bucket, rules) = found.map_or_else(|| (Err(need.bucket.into()), Arc::default()), |(bucket, rules)| (Ok(bucket), rules));
         let mut access = Access { caller, bucket, rules, facts: Context::default(), action, is_content, subject: None, source: None };
+        let has_minio_conditions = access.has_minio_condition(|_| true);
         if access.has_policy() {
             access.facts = facts::of_request(access.policies(), extensions, headers, need);
+            if has_minio_conditions {
+                facts::minio::add_request(&mut access.facts, extensions, headers, need);
+            }
             // MinIO tells every reader that an object is missing.
             access.subject = need.key.filter(|_| !action.replaces_object() && access.caller.dialect() == Dialect::Aws).map(Into::into);
         }
@@ -252,6 +256,7 @@ impl Access {
         }
         match (need.kind, need.key) {
             (Kind::Batch, _) => access.check_possible(|other| other.without_version() == action)?,
+            (Kind::Unread, _) if has_minio_conditions => access.check_possible(|other| other == action.without_version())?,
             (Kind::Unread, _) if access.has_condition(facts::describes_object) => access.check_possible(|other| other == action)?,
             (Kind::Upload(upload), Some(key)) => Box::pin(access.check_upload(door, upload, key)).await?,
             (Kind::NewObject | Kind::NewUpload | Kind::Part { .. }, Some(key)) => access.check_write(headers, need, key)?,
@@ -288,7 +293,8 @@ impl Access {
 
     /// Refuses a caller who has none of the `wanted` actions, on any key and under any condition.
     fn check_possible(&self, wanted: impl Fn(Action) -> bool) -> S3Result<()> {
-        let verdict = self.ask_policies(|policy| policy.might_allow(self.caller.sender(), &wanted));
+        let ask = |policy: &Policy| policy.might_allow(self.caller.sender(), &wanted);
+        let verdict = self.rules.policy.as_ref().map_or(Verdict::Silent, ask).max(self.caller.verdict(ask));
         self.combine(self.action, verdict, self.bucket_acl_allows(self.action)).check()
     }
 
@@ -314,7 +320,8 @@ impl Access {
     /// Reads the object's record only if its tags or its ACL can change the result.
     async fn check_existing(&self, door: &Inner, need: &Need<'_>, key: &str) -> S3Result<()> {
         let untagged = self.grant(self.action, Some(key), &self.facts, self.bucket_acl_allows(self.action));
-        let uses_tags = self.has_condition(|key| key.starts_with(context::EXISTING_TAG)) && !self.action.replaces_object();
+        let uses_tags =
+            self.has_condition(|key| key.starts_with(context::EXISTING_TAG)) && !self.action.replaces_object() || self.minio_reads_tags();
         if !uses_tags && (untagged != Grant::None || !self.is_content) {
             untagged.check()?;
             return self.check_permanent_deletion(door, self.action, key, &self.facts).await;
@@ -341,11 +348,12 @@ impl Access {
     }
 
     fn verdict(&self, action: Action, key: Option<&str>, facts: &Context) -> Verdict {
-        self.ask_policies(|policy| policy.evaluate(self.caller.sender(), action, &self.resource(key), facts))
-    }
-
-    fn ask_policies(&self, ask: impl Fn(&Policy) -> Verdict) -> Verdict {
-        self.rules.policy.as_ref().map_or(Verdict::Silent, &ask).max(self.caller.verdict(&ask))
+        if !self.has_policy() {
+            return Verdict::Silent;
+        }
+        let resource = self.resource(key);
+        let by_bucket = self.rules.policy.as_ref().map(|policy| policy.evaluate(self.caller.sender(), action, &resource, facts));
+        by_bucket.unwrap_or(Verdict::Silent).max(self.caller.evaluate(action, &resource, facts))
     }
 
     /// For a request that has the effect of `action` without needing it. MinIO's policies do not reach that far.
@@ -412,10 +420,23 @@ impl Access {
         self.policies().any(|policy| policy.has_condition(&is_key))
     }
 
+    fn has_minio_condition(&self, is_key: impl Fn(&str) -> bool) -> bool {
+        self.caller.dialect() == Dialect::Minio && self.caller.policies().any(|policy| policy.has_condition(&is_key))
+    }
+
+    /// Whether MinIO's reading of a condition depends on the stored tags. It does not see those of a copy's source.
+    fn minio_reads_tags(&self) -> bool {
+        (self.is_content || matches!(self.action.without_version(), Action::GetObjectTagging | Action::DeleteObjectTagging))
+            && self.has_minio_condition(minio::is_about_tags)
+    }
+
     fn facts_with(&self, info: &ObjectInfo) -> S3Result<Cow<'_, Context>> {
         let mut facts = Cow::Borrowed(&self.facts);
         if self.has_condition(|key| key.starts_with(context::EXISTING_TAG)) {
             facts::add_existing_tags(facts.to_mut(), info)?;
+        }
+        if self.minio_reads_tags() {
+            facts::minio::add_tags(facts.to_mut(), Tags::from_stored(Setting::Tags.of_object(info))?.iter());
         }
         Ok(facts)
     }

@@ -1,5 +1,7 @@
 //! The values of condition keys in a request. A header counts only in operations that obey it.
 
+pub mod minio;
+
 use super::Caller;
 use super::need::{Kind, Need};
 use crate::acl::Acl;

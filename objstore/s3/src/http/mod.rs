@@ -146,12 +146,17 @@ impl Frontend {
                 let is_empty = body.is_end_stream();
                 let payload = payload::verified(&mut head, body, secret)?;
                 let charge = if is_empty { None } else { document::reserve(kind.limits, &head.headers, &self.documents).await? };
-                let document = document::read(kind.limits, &head.headers, payload, query.get("uploadId").is_none()).await?;
+                let mut document = document::read(kind.limits, &head.headers, payload, query.get("uploadId").is_none()).await?;
                 if query.get("lifecycle").is_some() {
                     crate::lifecycle::check_text(&document)?;
                 }
                 if query.get("retention").or(query.get("object-lock")).is_some() {
                     crate::lock::check_elements(&document)?;
+                }
+                if kind.operation == Timed::put_bucket_encryption
+                    && let Some(blocks) = crate::encryption::take_blocked_types(&mut document)?
+                {
+                    head.extensions.insert(blocks);
                 }
                 if kind.operation == Timed::create_bucket {
                     head.extensions.insert(Tags::of_new_bucket(&document)?);

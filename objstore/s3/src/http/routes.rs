@@ -72,16 +72,28 @@ const WRITES: &[(&str, Target, &[&str], BodyKind)] = &[
     ("POST", Target::Object, &["uploadId"], xml!(complete_multipart_upload, PutObject, PARTS)),
 ];
 
-/// Subresources that s3s does not know on reads. It answers 501 itself for those that it knows.
-const UNSUPPORTED_READS: &[(Target, &str)] = &[
-    (Target::Service, "max-directory-buckets"),
-    (Target::Bucket, "abac"),
-    (Target::Bucket, "metadataConfiguration"),
-    (Target::Bucket, "metadataInventoryTable"),
-    (Target::Bucket, "metadataJournalTable"),
-    (Target::Object, "annotation"),
-    (Target::Object, "encryption"),
-];
+/// The parameters that s3s knows in a read of a bucket. It answers 501 itself for the operations among them that are not implemented.
+const BUCKET_PARAMETERS: &str = "accelerate acl analytics cors encryption intelligent-tiering inventory lifecycle location logging \
+    metadataTable metrics notification object-lock ownershipControls policy policyStatus publicAccessBlock replication requestPayment \
+    session tagging uploads versioning versions website id list-type prefix delimiter marker max-keys max-uploads encoding-type \
+    continuation-token start-after fetch-owner key-marker version-id-marker upload-id-marker";
+const SERVICE_PARAMETERS: &str = "prefix continuation-token max-buckets bucket-region";
+/// Subresources of AWS and MinIO that have a value.
+const WITH_VALUE: &str = "events replication-metrics max-directory-buckets";
+/// Links to objects often carry parameters of their own, so only these select another operation.
+const OF_OBJECTS: &str = "annotation encryption lambdaArn renameObject restore select uploads";
+
+/// Whether a parameter of a read selects an operation that s3s would take for a listing or a download.
+fn is_unknown_subresource(target: Target, name: &str, value: &str) -> bool {
+    let is_in = |names: &str| names.split(' ').any(|listed| listed == name);
+    // A subresource is a name without a value. A cache buster has a value, or is a number.
+    let is_subresource = is_in(WITH_VALUE) || value.is_empty() && name.starts_with(|first: char| first.is_ascii_alphabetic());
+    match target {
+        Target::Service => is_subresource && !is_in(SERVICE_PARAMETERS),
+        Target::Bucket => is_subresource && !is_in(BUCKET_PARAMETERS),
+        Target::Object => is_in(OF_OBJECTS),
+    }
+}
 
 fn target(path: &str) -> Target {
     // s3s decodes the path before it splits it.
@@ -100,7 +112,7 @@ pub fn check(method: &Method, path: &str, query: &Query<'_>) -> S3Result<BodyKin
     let mut names: Vec<&str> = query.operation_parameters().filter(|name| !name.starts_with("x-") && !name.starts_with("X-")).collect();
     names.sort_unstable();
     let kind = if method == Method::GET || method == Method::HEAD {
-        names.iter().all(|name| !UNSUPPORTED_READS.contains(&(target, name))).then_some(BodyKind::None)
+        names.iter().all(|name| !is_unknown_subresource(target, name, query.get(name).unwrap_or(""))).then_some(BodyKind::None)
     } else {
         WRITES.iter().find(|write| (write.0, write.1, write.2) == (method.as_str(), target, &names[..])).map(|write| write.3)
     };

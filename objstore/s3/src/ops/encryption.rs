@@ -27,10 +27,11 @@ pub async fn get(_: &Inner, r: S3Request<GetBucketEncryptionInput>) -> S3Result<
 }
 
 pub async fn put(_: &Inner, r: S3Request<PutBucketEncryptionInput>) -> S3Result<S3Response<PutBucketEncryptionOutput>> {
-    let [ServerSideEncryptionRule { apply_server_side_encryption_by_default: Some(default), .. }] =
-        &r.input.server_side_encryption_configuration.rules[..]
-    else {
-        return Err(s3_error!(MalformedXML, "An encryption configuration has one rule, with ApplyServerSideEncryptionByDefault."));
+    let blocks_types = r.extensions.get::<encryption::BlocksTypes>().is_some();
+    let default = match &r.input.server_side_encryption_configuration.rules[..] {
+        [ServerSideEncryptionRule { apply_server_side_encryption_by_default: Some(default), .. }] => default,
+        [_] if blocks_types => return Ok(S3Response::new(Default::default())),
+        _ => return Err(s3_error!(MalformedXML, "An encryption configuration has one rule, with ApplyServerSideEncryptionByDefault.")),
     };
     encryption::check_algorithm(Access::of(&r.extensions)?, default.sse_algorithm.as_str())?;
     if default.kms_master_key_id.as_ref().is_some_and(|id| !id.is_empty()) {

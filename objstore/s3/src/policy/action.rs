@@ -26,7 +26,7 @@ actions! {
         ObjectOwnerOverrideToBucketOwner;
     Bucket:
         ListAllMyBuckets CreateBucket DeleteBucket ListBucket ListBucketVersions ListBucketMultipartUploads GetBucketLocation
-        GetBucketAcl PutBucketAcl GetBucketTagging PutBucketTagging GetBucketCors PutBucketCors
+        GetBucketAcl PutBucketAcl GetBucketTagging PutBucketTagging GetBucketCors PutBucketCors DeleteBucketCors
         GetBucketPolicy PutBucketPolicy DeleteBucketPolicy GetBucketPolicyStatus GetBucketPublicAccessBlock PutBucketPublicAccessBlock
         GetBucketVersioning PutBucketVersioning GetBucketObjectLockConfiguration PutBucketObjectLockConfiguration
         GetLifecycleConfiguration PutLifecycleConfiguration GetEncryptionConfiguration PutEncryptionConfiguration

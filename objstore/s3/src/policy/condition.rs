@@ -1,6 +1,7 @@
 //! One condition of a statement: an operator, a key and the values to compare with.
 
 use super::context::{self, Context, ValueType};
+use super::minio;
 use super::pattern::{Pattern, Syntax};
 use crate::network::Network;
 use std::borrow::Cow;
@@ -20,6 +21,8 @@ pub struct Condition {
     for_all: bool,
     /// The result if the request has no value.
     if_absent: bool,
+    /// As in MinIO, `?` matches one byte.
+    counts_bytes: bool,
     pub needs_level_4: bool,
 }
 
@@ -75,10 +78,37 @@ impl Condition {
         };
         let needs_level_4 = context::LEVEL_4_KEYS.contains(&key.as_str())
             || base.starts_with("Date") && values.iter().any(|value| rfc_3339_seconds(value.trim()).is_none());
-        Ok(Condition { key, test, negated, for_all, if_absent: if_exists || for_all, needs_level_4 })
+        Ok(Condition { key, test, negated, for_all, if_absent: if_exists || for_all, counts_bytes: false, needs_level_4 })
     }
 
-    /// `None` if a value of the request is too long.
+    /// The same condition as MinIO evaluates it, on MinIO's values of the request.
+    pub fn parse_as_minio(operator: &str, name: &str, values: &[String]) -> Result<Condition, String> {
+        let mut condition = Self::parse(operator, name, values, true)?;
+        let if_exists = operator.ends_with("IfExists");
+        match &mut condition.test {
+            // MinIO has no such operators.
+            Test::Text(_) if if_exists => return Ok(condition),
+            Test::Text(patterns) => {
+                if condition.key == context::COPY_SOURCE {
+                    let syntax = Syntax { wildcards: operator.ends_with("Like"), variables: true, ignore_case: operator.ends_with("Case") };
+                    *patterns = values.iter().map(|value| Pattern::parse(value, syntax)).collect::<Result<_, _>>()?;
+                }
+                // MinIO negates the result for all values, instead of the test of each.
+                condition.for_all = operator.starts_with("ForAllValues:") != condition.negated;
+                condition.if_absent = condition.for_all;
+            }
+            // MinIO cannot read seconds as a date.
+            Test::Order(..) if condition.key == context::EPOCH_TIME && operator.contains("Date") => {
+                condition.test = Test::Bool(Vec::new());
+                condition.negated = false;
+            }
+            Test::Order(..) => condition.if_absent = if_exists,
+            Test::Bool(_) | Test::Address(_) | Test::Null(_) => {}
+        }
+        Ok(Condition { key: minio::key_of(name), counts_bytes: true, ..condition })
+    }
+
+    /// `None` if a value of the request cannot be compared.
     pub fn holds(&self, context: &Context) -> Option<bool> {
         let mut values = context.values(&self.key).peekable();
         let is_absent = values.peek().is_none();
@@ -88,7 +118,8 @@ impl Condition {
         if is_absent {
             return Some(self.if_absent);
         }
-        if context.values(&self.key).any(|value| value.len() > VALUE_BYTES_MAX) {
+        let depends_on_bytes = |value: &str| self.counts_bytes && self.patterns().iter().any(|pattern| pattern.depends_on_bytes(value));
+        if context.values(&self.key).any(|value| value.len() > VALUE_BYTES_MAX || depends_on_bytes(value)) {
             return None;
         }
         let passes = |value: &str| self.test.matches(value, context) != self.negated;

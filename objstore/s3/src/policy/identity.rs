@@ -20,7 +20,21 @@ pub fn read_file(text: &str, dialect: Option<Dialect>) -> Result<KeyPolicy, Stri
 }
 
 pub fn check(policy: &KeyPolicy) -> Result<(), String> {
-    statements(policy).map(drop)
+    let texts = [Some(&policy.document), policy.boundary.as_ref()];
+    let mut variables = texts.into_iter().flatten().flat_map(|text| text.split("${").skip(1));
+    statements(policy)?;
+    if policy.dialect == Dialect::Minio && variables.any(|rest| !rest.starts_with("aws:username}") && !rest.starts_with("aws:userid}")) {
+        return Err("MinIO reads a variable differently, unless it is written ${aws:username} or ${aws:userid}".into());
+    }
+    Ok(())
+}
+
+/// Whether two policies differ at most in the order of their lists.
+pub fn are_equal(a: &KeyPolicy, b: &KeyPolicy) -> bool {
+    let sorted = |text: &str| Json::parse(text).map(Json::sorted);
+    a.dialect == b.dialect
+        && sorted(&a.document) == sorted(&b.document)
+        && a.boundary.as_deref().map(sorted) == b.boundary.as_deref().map(sorted)
 }
 
 /// Whether the policy is read as on AWS, but names actions on a bucket with only `BUCKET/*`, as MinIO permits.

@@ -30,6 +30,18 @@ impl Json {
             .map_err(|e| format!("it is not valid JSON: {e}"))
     }
 
+    /// Sorts every list, and removes its repeated items. Neither changes what a policy means.
+    pub fn sorted(self) -> Json {
+        match self {
+            Json::Text(_) => self,
+            Json::List(items) => {
+                let by_text: BTreeMap<_, _> = items.into_iter().map(Json::sorted).map(|item| (item.to_string(), item)).collect();
+                Json::List(by_text.into_values().collect())
+            }
+            Json::Object(members) => Json::Object(members.into_iter().map(|(name, value)| (name, value.sorted())).collect()),
+        }
+    }
+
     /// A single value counts as a list of one.
     pub fn into_list(self) -> Vec<Json> {
         match self {

@@ -7,12 +7,13 @@ mod condition;
 pub mod context;
 pub mod identity;
 mod json;
+pub mod minio;
 mod parse;
 mod pattern;
 #[cfg(test)]
 mod tests;
 
-pub use action::Action;
+pub use action::{Action, ResourceType};
 pub use condition::seconds;
 pub use json::{Json, without_white_space};
 pub use parse::{renamed_policy, stored_text};
@@ -39,11 +40,12 @@ struct Statement {
     actions: Actions,
     /// A Deny with Action, not NotAction. It also closes other ways to the effect of its actions.
     denies_by_name: bool,
-    /// As in MinIO, a pattern for `bucket/` also stands for the bucket itself.
-    slash_covers_bucket: bool,
+    dialect: Dialect,
     /// Patterns for `bucket` or `bucket/key`.
     resources: Negatable<Vec<Pattern>>,
     conditions: Vec<Condition>,
+    /// In that dialect, the same conditions as MinIO reads them. An Allow needs both readings, and a Deny either.
+    minio_conditions: Vec<Condition>,
 }
 
 /// An element such as Resource, or NotResource if negated.
@@ -85,9 +87,10 @@ impl Policy {
             principals: Negatable { listed: vec![Principal::Everyone], negated: false },
             actions: Action::all().collect(),
             denies_by_name: true,
-            slash_covers_bucket: false,
+            dialect: Dialect::Aws,
             resources: Negatable { listed: Vec::new(), negated: true },
             conditions: Vec::new(),
+            minio_conditions: Vec::new(),
         };
         Policy { statements: vec![statement], dialect: Dialect::Aws, needs_level_4: false }
     }
@@ -101,6 +104,11 @@ impl Policy {
     pub fn denies_by_name(&self, sender: Sender<'_>, action: Action, resource: &str, context: &Context) -> bool {
         let mut naming = self.statements.iter().filter(|statement| statement.denies_by_name && statement.actions.contains(action));
         naming.any(|statement| statement.evaluate(sender, action, resource, context) == Verdict::Denies)
+    }
+
+    /// Whether any Deny applies.
+    pub fn denies(&self, sender: Sender<'_>, action: Action, resource: &str, context: &Context) -> bool {
+        self.evaluate(sender, action, resource, context) == Verdict::Denies
     }
 
     /// The strongest Allow for the sender and one of the `wanted` actions, on any resource and under any condition.
@@ -133,16 +141,27 @@ impl Statement {
         // Unlike on AWS, `?versionId=null` is no way around a Deny of the plain action.
         let has_action = self.actions.contains(action) || self.denies_by_name && self.actions.contains(action.without_version());
         let effect = if has_action { self.effect_on(sender) } else { Verdict::Silent };
-        if effect == Verdict::Silent || self.lists(resource, context) == self.resources.negated {
+        if effect == Verdict::Silent || !self.covers(resource, context) {
             return Verdict::Silent;
         }
         // A condition that cannot be decided counts against the request.
-        if self.conditions.iter().all(|condition| condition.holds(context).unwrap_or(self.denies)) { effect } else { Verdict::Silent }
+        let hold = |conditions: &[Condition]| conditions.iter().all(|condition| condition.holds(context).unwrap_or(self.denies));
+        let applies = match self.dialect {
+            Dialect::Aws => hold(&self.conditions),
+            Dialect::Minio if self.denies => hold(&self.conditions) || hold(&self.minio_conditions),
+            Dialect::Minio => hold(&self.conditions) && hold(&self.minio_conditions),
+        };
+        if applies { effect } else { Verdict::Silent }
     }
 
-    fn lists(&self, resource: &str, context: &Context) -> bool {
-        let is_listed = |resource: &str| self.resources.listed.iter().any(|pattern| pattern.matches(resource, context));
-        is_listed(resource) || self.slash_covers_bucket && !resource.contains('/') && is_listed(&format!("{resource}/"))
+    /// A pattern that cannot be decided counts against the request.
+    fn covers(&self, resource: &str, context: &Context) -> bool {
+        let Negatable { listed, negated } = &self.resources;
+        let is_listed = listed.iter().any(|pattern| match self.dialect {
+            Dialect::Aws => pattern.matches(resource, context),
+            Dialect::Minio => minio::covers(pattern, resource, context).unwrap_or(self.denies != *negated),
+        });
+        is_listed != *negated
     }
 
     fn effect_on(&self, sender: Sender<'_>) -> Verdict {

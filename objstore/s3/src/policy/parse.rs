@@ -4,6 +4,7 @@ use super::action::{Action, Actions, ResourceType};
 use super::condition::Condition;
 use super::context::{Context, EXISTING_TAG};
 use super::json::{self, Json};
+use super::minio::UNUSED_ACTIONS;
 use super::pattern::{Pattern, Syntax};
 use super::{Negatable, Policy, Principal, Statement};
 use holdfast_objstore_proto::access::Dialect;
@@ -15,15 +16,6 @@ const BYTES_MAX: usize = 20 << 10;
 /// Characters after a `*`, in all resources and conditions together. This bounds the time of an evaluation.
 const BACKTRACKING_MAX: usize = 2048;
 const RESOURCE_PREFIX: &str = "arn:aws:s3:::";
-
-/// Actions of operations that only MinIO has. No request can need them, so naming one neither allows nor denies anything.
-const MINIO_OPERATIONS: [&str; 5] = [
-    "s3:ListenBucketNotification",
-    "s3:ListenNotification",
-    "s3:ForceDeleteBucket",
-    "s3:PutObjectFanOut",
-    "s3:ResetBucketReplicationState",
-];
 
 /// What a policy is attached to.
 #[derive(Clone, Copy, PartialEq)]
@@ -87,7 +79,7 @@ fn check_no_more(members: &Members) -> Result<(), String> {
     members.keys().next().map_or(Ok(()), |name| Err(format!("the element {name:?} is unknown")))
 }
 
-fn either(members: &mut Members, name: &str) -> Result<Negatable<Json>, String> {
+pub(super) fn either(members: &mut Members, name: &str) -> Result<Negatable<Json>, String> {
     match (members.remove(name), members.remove(&format!("Not{name}"))) {
         (Some(listed), None) => Ok(Negatable { listed, negated: false }),
         (None, Some(listed)) => Ok(Negatable { listed, negated: true }),
@@ -113,28 +105,41 @@ fn statement(json: Json, holder: Holder<'_>, variables: bool) -> Result<Statemen
     let listed_actions = either(&mut members, "Action")?;
     let denies_by_name = denies && !listed_actions.negated;
     let is_minio = holder == Holder::Key(Dialect::Minio);
+    // MinIO takes a statement with the action `*` for one about STS, and does not look at its resources.
+    let denies_everywhere = is_minio && denies_by_name && listed_actions.listed.clone().into_list().contains(&Json::Text("*".into()));
     let actions = actions(listed_actions, holder)?;
     let Negatable { listed, negated } = either(&mut members, "Resource")?;
     let arns = listed.into_texts("Resource")?;
-    let resources = Negatable { listed: arns.iter().map(|arn| resource(arn, holder, variables)).collect::<Result<_, _>>()?, negated };
-    let conditions = members.remove("Condition").map_or(Ok(Vec::new()), |json| conditions(json, variables))?;
+    let mut resources = Negatable { listed: arns.iter().map(|arn| resource(arn, holder, variables)).collect::<Result<_, _>>()?, negated };
+    if denies_everywhere {
+        resources = Negatable { listed: Vec::new(), negated: true };
+    }
+    let given = members.remove("Condition");
+    let minio_conditions = conditions(given.clone().filter(|_| is_minio), Condition::parse_as_minio)?;
+    let conditions = conditions(given, |operator, name, values| Condition::parse(operator, name, values, variables))?;
     check_no_more(&members)?;
+    let dialect = if is_minio { Dialect::Minio } else { Dialect::Aws };
+    let statement = Statement { denies, principals, actions, denies_by_name, dialect, resources, conditions, minio_conditions };
+    // MinIO accepts the mistakes below, so its policies must load with them.
+    if is_minio {
+        return Ok(statement);
+    }
 
     // Either mistake would leave data unprotected without a sign.
     let is_covered = |action: Action| match action.resource_type() {
-        ResourceType::Bucket => arns.iter().any(|arn| arn.split_once('/').is_none_or(|(_, key)| is_minio && key == "*")),
+        ResourceType::Bucket => arns.iter().any(|arn| !arn.contains('/')),
         ResourceType::Object => arns.iter().any(|arn| arn.contains(['/', '*', '?'])),
     };
     if denies && !negated && (actions != Actions::default() || !denies_by_name) && !actions.iter().any(is_covered) {
         let bucket = if let Holder::Bucket(name) = holder { name } else { "BUCKET" };
         return Err(format!("no action applies to its resources. Objects are {RESOURCE_PREFIX}{bucket}/*, and the bucket has no slash"));
     }
-    if conditions.iter().any(|condition| condition.key.starts_with(EXISTING_TAG))
+    if statement.conditions.iter().any(|condition| condition.key.starts_with(EXISTING_TAG))
         && let Some(action) = actions.iter().find(|action| action.replaces_object())
     {
         return Err(format!("s3:ExistingObjectTag does not apply to s3:{}", action.name()));
     }
-    Ok(Statement { denies, principals, actions, denies_by_name, slash_covers_bucket: is_minio, resources, conditions })
+    Ok(statement)
 }
 
 fn principals(Negatable { listed, negated }: Negatable<Json>) -> Result<Negatable<Vec<Principal>>, String> {
@@ -159,31 +164,47 @@ fn principal(name: &str) -> Result<Principal, String> {
     id.map(|id| Principal::Key(id.into())).ok_or_else(|| format!("the principal {name:?} is not * or an access key id"))
 }
 
+pub(super) fn identity_actions(listed: Negatable<Json>, dialect: Dialect) -> Result<Actions, String> {
+    actions(listed, Holder::Key(dialect))
+}
+
 fn actions(Negatable { listed, negated }: Negatable<Json>, holder: Holder<'_>) -> Result<Actions, String> {
-    let (mut names, mut named) = (listed.into_texts("Action")?, Actions::default());
+    let is_minio = holder == Holder::Key(Dialect::Minio);
+    let mut names = listed.into_texts("Action")?;
     names.dedup();
-    if let Holder::Key(_) = holder {
-        // s3:ListBucket decides HeadBucket, so MinIO's own action can be honoured only beside it.
-        let lists = names.iter().any(|name| name == "s3:ListBucket");
-        names.retain(|name| !(MINIO_OPERATIONS.contains(&name.as_str()) || lists && name == "s3:HeadBucket"));
-    }
+    // Alone, s3:HeadBucket would seem to allow a request that needs s3:ListBucket. MinIO ignores it too.
+    let ignores_head = is_minio || names.iter().any(|name| name == "s3:ListBucket");
+    let is_unused = |pattern: &Pattern| {
+        let mut unused = UNUSED_ACTIONS.into_iter().filter(|name| ignores_head || *name != "HeadBucket");
+        matches!(holder, Holder::Key(_)) && unused.any(|name| pattern.matches(name, &Context::default()))
+    };
+    let mut named = Actions::default();
     for name in names {
         let unknown = || format!("the action {name:?} is unknown");
-        let lower = name.to_ascii_lowercase();
-        let suffix = if lower == "*" { "*" } else { lower.strip_prefix("s3:").ok_or_else(unknown)? };
-        let pattern = Pattern::parse(suffix, Syntax { wildcards: true, variables: false, ignore_case: true })?;
-        let matching: Actions = Action::all().filter(|action| pattern.matches(action.name(), &Context::default())).collect();
-        if matching == Actions::default() {
+        let suffix = match name.split_once(':') {
+            Some((service, suffix)) if service.eq_ignore_ascii_case("s3") => suffix,
+            None if name == "*" => "*",
+            _ => return Err(unknown()),
+        };
+        let pattern = |ignore_case| Pattern::parse(suffix, Syntax { wildcards: true, variables: false, ignore_case });
+        let matching = |pattern: &Pattern| -> Actions {
+            let known = Action::all().filter(|action| is_minio || *action != Action::DeleteBucketCors);
+            known.filter(|action| pattern.matches(action.name(), &Context::default())).collect()
+        };
+        // MinIO heeds the case, and has no policy with a name that matches only without it.
+        let mut found = if is_minio { matching(&pattern(false)?) } else { Actions::default() };
+        if found == Actions::default() {
+            found = matching(&pattern(true)?);
+        }
+        if found == Actions::default() && !is_unused(&pattern(false)?) {
             return Err(unknown());
         }
-        named = named.iter().chain(matching.iter()).collect();
+        let implied = (is_minio && suffix == "GetObjectVersion").then_some(Action::GetObject);
+        named = named.iter().chain(found.iter()).chain(implied).collect();
     }
-    let covers_versions = holder == Holder::Key(Dialect::Minio);
-    if covers_versions && named.contains(Action::GetObjectVersion) {
-        named = named.iter().chain([Action::GetObject]).collect();
-    }
-    let is_named = |action: Action| named.contains(action) || covers_versions && named.contains(action.without_version());
-    Ok(Action::all().filter(|action| is_named(*action) != negated).collect())
+    // On AWS, s3:PutBucketCors also decides the removal of the rules.
+    let deciding = |action| if action == Action::DeleteBucketCors && !is_minio { Action::PutBucketCors } else { action };
+    Ok(Action::all().filter(|action| named.contains(deciding(*action)) != negated).collect())
 }
 
 fn resource(arn: &str, holder: Holder<'_>, variables: bool) -> Result<Pattern, String> {
@@ -198,7 +219,8 @@ fn resource(arn: &str, holder: Holder<'_>, variables: bool) -> Result<Pattern, S
     if Pattern::parse(name, syntax)?.matches(bucket, &Context::default()) { Pattern::parse(path, syntax) } else { Err(foreign()) }
 }
 
-fn conditions(json: Json, variables: bool) -> Result<Vec<Condition>, String> {
+fn conditions(json: Option<Json>, parse: impl Fn(&str, &str, &[String]) -> Result<Condition, String>) -> Result<Vec<Condition>, String> {
+    let Some(json) = json else { return Ok(Vec::new()) };
     let mut conditions = Vec::new();
     for (operator, keys) in json.into_object("Condition")? {
         let keys = keys.into_object("a condition")?;
@@ -206,7 +228,7 @@ fn conditions(json: Json, variables: bool) -> Result<Vec<Condition>, String> {
             return Err(format!("the condition {operator:?} names no key"));
         }
         for (key, values) in keys {
-            conditions.push(Condition::parse(&operator, &key, &values.into_texts("a condition's value")?, variables)?);
+            conditions.push(parse(&operator, &key, &values.into_texts("a condition's value")?)?);
         }
     }
     Ok(conditions)

@@ -47,6 +47,19 @@ impl Pattern {
         self.tokens.iter().all(|token| matches!(token, Token::Char(_)))
     }
 
+    pub fn has_wildcard(&self) -> bool {
+        self.tokens.iter().any(|token| matches!(token, Token::AnyChar | Token::AnyText))
+    }
+
+    /// Whether the result could change if `?` matched one byte instead of one character.
+    pub fn depends_on_bytes(&self, text: &str) -> bool {
+        if text.is_ascii() || !self.tokens.contains(&Token::AnyChar) {
+            return false;
+        }
+        let start = self.tokens.iter().map_while(|token| if let Token::Char(wanted) = token { Some(*wanted) } else { None });
+        start.zip(text.chars()).all(|(wanted, found)| wanted == found)
+    }
+
     /// The part of a resource before its first slash.
     pub fn bucket_part(&self) -> Pattern {
         Pattern { tokens: self.tokens.iter().copied().take_while(|token| *token != Token::Char('/')).collect(), ignore_case: false }

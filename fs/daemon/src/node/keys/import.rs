@@ -6,7 +6,7 @@ use crate::node::s3_settings::require_level_5;
 use crate::storage::format;
 use holdfast_objstore_host::credentials::{self, ACCESS_KEY_BYTES_MIN, Credentials, SECRET_KEY_BYTES_MIN};
 use holdfast_objstore_proto::access::{KeyPolicy, Permissions};
-use holdfast_objstore_s3::is_temporary_id;
+use holdfast_objstore_s3::{identity, is_temporary_id};
 
 /// Signatures and policies separate their fields with the other characters. Policies call a sender without a key `anonymous`.
 pub(super) fn is_valid_id(id: &str) -> bool {
@@ -28,7 +28,9 @@ impl Keyring {
         self.check_pair(&pair).await?;
         let key = new_key(pair.access_key, &settings.unwrap_or_default().name, permissions)?;
         if let Some((old, old_policy)) = table::get(&self.node, &key.id).await? {
-            if (&old.key.permissions, &old_policy, self.secret(&old)) != (&key.permissions, &policy, Some(pair.secret_key)) {
+            let has_same_policy =
+                old_policy == policy || old_policy.as_ref().zip(policy.as_ref()).is_some_and(|(a, b)| identity::are_equal(a, b));
+            if !has_same_policy || old.key.permissions != key.permissions || self.secret(&old) != Some(pair.secret_key) {
                 let why = format!("the key {} exists with another secret or other rights; delete it first", key.id);
                 return Err(Kind::Exists.because(why).into());
             }

@@ -4,9 +4,10 @@ use crate::api::{self, Kind, Result};
 use holdfast_meta_core::{access_keys, key_policy};
 use holdfast_meta_server::Service;
 use holdfast_objstore_proto::access::{Dialect, KeyPolicy};
-use holdfast_objstore_s3::{PolicyJson, identity};
+use holdfast_objstore_s3::identity;
 
-pub use identity::{read_file, seems_written_for_minio};
+pub use holdfast_objstore_s3::PolicyJson;
+pub use identity::{are_equal, read_file, seems_written_for_minio};
 
 pub fn dialect(name: &str) -> Result<Dialect> {
     match name.trim().to_lowercase().as_str() {

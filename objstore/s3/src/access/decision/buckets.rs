@@ -40,7 +40,7 @@ impl Access {
         let mut facts = self.facts.clone();
         facts.add(context::PREFIX, "");
         facts.add(context::DELIMITER, "/");
-        let verdict = |action, name: &str| self.caller.verdict(|policy| policy.evaluate(self.caller.sender(), action, name, &facts));
+        let verdict = |action, name: &str| self.caller.evaluate(action, name, &facts);
         let allows = |verdict, name: &str| verdict == Verdict::AllowsKey || verdict == Verdict::Silent && self.caller.sees(name);
         let on_all = verdict(Action::ListAllMyBuckets, "");
         buckets.retain(|bucket| {
