@@ -48,11 +48,11 @@ pub async fn run(command: Cluster) -> anyhow::Result<()> {
         }
         Cluster::Export { with_secrets, data } => transfer::export(data.connect().await?, with_secrets).await,
         Cluster::Import { file, from_minio, without_quotas, minio_root_user, dry_run, of } => {
-            let mut settings = if from_minio { transfer::read_minio(&file, minio_root_user.as_deref())? } else { transfer::read(&file)? };
+            let mut given = if from_minio { transfer::read_minio(&file, minio_root_user.as_deref())? } else { transfer::read(&file)? };
             if without_quotas {
-                settings.buckets.iter_mut().for_each(|bucket| bucket.quotas.clear());
+                given.settings.buckets.iter_mut().for_each(|bucket| bucket.quotas.clear());
             }
-            transfer::import(of.connect().await?, settings, dry_run).await
+            transfer::import(of.connect().await?, given, dry_run).await
         }
         Cluster::Voters { count, yes, of } => voters(of.connect().await?, count, yes).await,
         // Recovery blocks and runs its own runtime.
