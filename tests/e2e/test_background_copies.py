@@ -101,7 +101,8 @@ def test_repacking_during_an_outage_keeps_a_copy_on_each_host(site):
     mount, names = site.mount("m", "abc", "mirror", site.token(a, "--client")).start(), [f"f{n}" for n in range(12)]
     write_synced(mount.mnt, names, 200 * KIB)
     mount.stop()
-    wait_for("both copies", lambda: all(sum(osd["live"] for osd in a.status()["osds"] if osd["host"] == host) >= 2400 * KIB for host in "ab"))
+    for host in "ab":
+        status_when(a, lambda status, host=host: sum(osd["live"] for osd in status["osds"] if osd["host"] == host) >= 2400 * KIB)
 
     b.stop()
     status_when(a, lambda status: all((osd["state"] == "up") == (osd["host"] == "a") for osd in status["osds"]))

@@ -62,6 +62,18 @@ def test_a_key_from_json_keeps_its_limits(shared):
     assert outcome(as_key(shared, "foreign").list_buckets) == UNKNOWN
 
 
+def test_an_exported_key_without_buckets_gets_none(shared):
+    file = Path(shared.work, "bare.json")
+    key_command(shared, "create", "bare", "--no-bucket")
+    exported = command(shared, "cluster", "export", "--with-secrets").stdout
+    entry = next(key for key in json.loads(exported)["keys"] if key["name"] == "bare")
+    key_command(shared, "delete", "bare")
+    file.write_text(json.dumps({name: value for name, value in entry.items() if name != "buckets"}))
+    key_command(shared, "create", "--import", file)
+    assert command(shared, "cluster", "export", "--with-secrets").stdout == exported
+    key_command(shared, "delete", "bare")
+
+
 def test_a_bucket_policy_gives_rights_only_to_anonymous_requests(shared):
     statements = [allow(("reader",), "DeleteObject", "site/*"), allow("*", "GetObject", "site/*")]
     import_export(shared, {"reader": [("Allow GetObject", "*")], "idle": []},

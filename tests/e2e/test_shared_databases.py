@@ -33,7 +33,7 @@ class SharedSqlite(Worker):
 
 
 def verify(path, promised):
-    """Reads a copy, so that no recovery or checkpoint of the test repairs the database."""
+    """`path` is a copy, so that the check does not repair the shared database."""
     with contextlib.closing(sqlite3.connect(path)) as db:
         assert db.execute("pragma integrity_check").fetchall() == [("ok",)]
         assert not promised - set(db.execute("select run + 0, n from t"))
@@ -69,8 +69,8 @@ def test_no_database_is_corrupt_and_no_synced_commit_is_lost(work, rounds, seed)
                     if worker.mount is victim:
                         worker.kill()
                 victim.start()
-            progress(workers)
             if n % 5 == 4:
+                progress(workers)
                 for worker in workers:
                     worker.kill()
                 for mount in mounts:

@@ -49,9 +49,14 @@ impl Process {
 }
 
 async fn open(vfs: &Vfs, name: &'static str) -> File {
+    let file = open_unsynced(vfs, name).await;
+    vfs.fsync(file.1, false).await.unwrap();
+    file
+}
+
+async fn open_unsynced(vfs: &Vfs, name: &'static str) -> File {
     let open = OpenFlags { flags: libc::O_RDWR | libc::O_CREAT, kill_suidgid: false };
     let created = vfs.create(Caller::default(), CreateArgs { parent: ROOT, name: name.into(), mode: 0o644, open }).await.unwrap();
-    vfs.fsync(created.open.handle, false).await.unwrap();
     (created.entry.attr.node, created.open.handle)
 }
 
@@ -141,7 +146,8 @@ fn a_successor_that_comes_after_the_lease_reports_the_lost_lock() {
         let (locked, plain) = (open(&process.vfs, "locked").await, open(&process.vfs, "plain").await);
         assert_eq!(lock(&process.vfs, locked, LockMode::Exclusive).await, Ok(LockReply::Done));
         let legacy = process.kill(world);
-        let contested = open(&rival.vfs, "locked").await;
+        let contested = open_unsynced(&rival.vfs, "locked").await;
+        assert_eq!(rival.vfs.fsync(contested.1, false).await, Err(Error::Io), "the dead process had the file open for writing");
         assert_eq!(lock(&rival.vfs, contested, LockMode::Exclusive).await, Ok(LockReply::Done));
         let next = Process::start(world, 1, legacy).await?;
         assert_eq!((first_byte(&next.vfs, locked).await, first_byte(&next.vfs, plain).await), (Err(Error::Io), Ok(Bytes::new())));

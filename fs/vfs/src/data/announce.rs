@@ -13,6 +13,7 @@ use std::sync::atomic::Ordering;
 
 impl Vfs {
     pub(crate) fn files_being_written(&self) -> Vec<InodeId> {
+        self.confirm_reported_losses();
         let list = self.data.lists.fetch_add(1, Ordering::SeqCst) + 1;
         let mut inodes = self.active_inodes();
         inodes.extend(self.handles.iter().filter(|handle| handle.writable()).map(|handle| handle.inode.clone()));

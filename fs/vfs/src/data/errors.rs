@@ -54,6 +54,13 @@ impl ErrorLog {
         self.note.set(self.state());
     }
 
+    /// Counts the last error as reported if it stands for writes of another mount. Returns whether it does.
+    pub(crate) fn dismiss_foreign(&mut self) -> bool {
+        self.unseen &= !self.is_foreign;
+        self.note.set(self.state());
+        self.is_foreign
+    }
+
     pub(crate) fn is_foreign(&self) -> bool {
         self.is_foreign
     }

@@ -1,7 +1,7 @@
 //! Reports the writes that another mount may have lost. `docs/dev/LOSSES.md` describes the protocol.
 //!
 //! A file that is open for writing gets an error in its log at once. Any other file waits in a table, of which every mount has a copy.
-//! It leaves all copies when one mount opens it for writing or syncs it.
+//! It leaves the other copies when a descriptor has reported the loss, or the file has been emptied.
 
 use crate::inode::{Inode, State};
 use crate::session::Session;
@@ -21,6 +21,8 @@ const OWN_SESSIONS_MAX: usize = 16;
 pub(crate) struct ForeignLosses {
     /// The boot time of each loss that no descriptor has received. Locked after an inode.
     pending: Mutex<BTreeMap<InodeId, u64>>,
+    /// The losses in error logs that no descriptor has reported.
+    logged: Mutex<BTreeSet<InodeId>>,
     /// This mount's earlier sessions. It knows exactly what they have lost.
     own_sessions: Mutex<VecDeque<SessionId>>,
 }
@@ -96,7 +98,41 @@ impl Vfs {
         st.errors.keep_in(&self.config.ledger, inode.ino);
         st.errors.record_foreign(Error::Io, lost_ns);
         drop(st);
+        self.data.foreign_losses.logged.lock().insert(inode.ino);
+    }
+
+    /// Lets the other mounts forget the losses that a descriptor has reported. A program that started later may skip one.
+    pub(crate) fn confirm_reported_losses(&self) {
+        let logged = Vec::from_iter(self.data.foreign_losses.logged.lock().iter().copied());
+        logged.into_iter().for_each(|ino| self.confirm_if_reported(ino));
+    }
+
+    pub(crate) fn confirm_if_reported(&self, ino: InodeId) {
+        if !self.data.foreign_losses.logged.lock().contains(&ino) {
+            return;
+        }
+        let is_unseen = self.cached_inode(ino).is_some_and(|inode| inode.state.lock().errors.is_unseen());
+        if !is_unseen && !self.data.unheard.lock().contains(ino) {
+            self.data.foreign_losses.logged.lock().remove(&ino);
+            self.current_session().meta.loss_received(ino);
+        }
+    }
+
+    /// Nothing remains of the contents that may have had a hole. The kernel sends the truncation of `O_TRUNC` after the open,
+    /// so handles that have moved no data forget the loss. The others still report it.
+    pub(crate) fn foreign_loss_emptied(&self, inode: &Inode) {
+        self.adopt_foreign_loss(inode);
+        if !self.data.foreign_losses.logged.lock().remove(&inode.ino) {
+            return;
+        }
         self.current_session().meta.loss_received(inode.ino);
+        if !inode.state.lock().errors.dismiss_foreign() {
+            return;
+        }
+        let unused = self.handles.iter().filter(|handle| handle.inode.ino == inode.ino && handle.traffic.get() == Default::default());
+        for handle in Vec::from_iter(unused.map(|handle| handle.clone())) {
+            let _ = handle.check_foreign_loss();
+        }
     }
 
     /// Whether the file may lack another mount's writes, and no descriptor has reported that.

@@ -54,6 +54,7 @@ impl Vfs {
             // No older contents remain.
             inode.state.lock().errors.set_reads(Reads::Allowed);
             self.incomplete_emptied(inode);
+            self.foreign_loss_emptied(inode);
         }
         if kill_suidgid && without_suid(had) != had {
             self.change_attr(inode, AttrChange { mode: Some(without_suid(had)), ctime: Some(now), ..Default::default() }).await?;

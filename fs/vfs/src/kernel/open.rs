@@ -50,8 +50,6 @@ impl Vfs {
             }
             if flags & libc::O_TRUNC != 0 {
                 self.truncate(inode, 0, kill_suidgid).await?;
-                // Nothing remains of the contents that may have had a hole.
-                let _ = self.handle(id)?.check_foreign_loss();
             }
             // Pages need a delegation, so a reader with pages would take the file from its writer again and again.
             let is_contended = inode.state.lock().session.is_contended();
@@ -99,6 +97,7 @@ impl Vfs {
         if handle.writable() {
             // A mapping may have written since close(2).
             self.closed(inode);
+            self.confirm_if_reported(inode.ino);
         }
         let last = {
             let mut st = inode.state.lock();

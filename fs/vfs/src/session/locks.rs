@@ -197,11 +197,17 @@ impl Vfs {
                 s.queue.commit_directory_renames().await?;
             }
             let is_first = a.class == LockClass::Record && !locks.table().lock().exceeds(s.id, unlock_all(lock.owner));
+            let unlock = Lock { mode: LockMode::Unlocked, ..lock };
+            let is_upgrade = a.class != LockClass::Flock && locks.table().lock().exceeds(s.id, unlock);
             self.add_lock_user(lock.owner, a.handle);
             let raise = LockChange::Raise(self.bucket.id, lock);
             outcome = locks.change(raise).await.map_err(|e| self.meta_error(s, e))?;
             if outcome == LockOutcome::Handover {
-                locks.test(LockTest { bucket: self.bucket.id, lock, wait: false }).await.map_err(|e| self.meta_error(s, e))?;
+                let handover = locks.test(LockTest { bucket: self.bucket.id, lock, wait: false });
+                // An upgrade cannot be undone, because the modes of its ranges are no longer known.
+                let ended = if is_upgrade { Some(handover.await) } else { unless(interrupt.as_mut(), handover).await };
+                let Some(ended) = ended else { return self.lower(s, unlock).await.map(|()| Some(LockReply::Interrupted)) };
+                ended.map_err(|e| self.meta_error(s, e))?;
                 outcome = LockOutcome::Applied;
             }
             if outcome == LockOutcome::Applied {

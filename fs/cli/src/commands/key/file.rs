@@ -69,8 +69,8 @@ fn profile_pair(text: &str) -> anyhow::Result<Credentials> {
 /// An unknown field is an error, because it may limit the key.
 fn own_key(mut members: Map<String, Value>) -> anyhow::Result<api::ImportKeyRequest> {
     // `key create --json` differs from an export in these three fields.
-    members.remove("created_ns");
-    if members.get("buckets").is_none_or(Value::is_null) {
+    // In an export, an entry without buckets has none.
+    if members.remove("created_ns").is_some() && members.get("buckets").is_none_or(Value::is_null) {
         members.insert("buckets".into(), vec!["*"].into());
     }
     for (name, value) in members.get_mut("policy").and_then(Value::as_object_mut).into_iter().flatten() {
