@@ -154,6 +154,7 @@ impl Vfs {
             (Err(MetaError::Stale), Some(predecessor)) => s.meta.take_over(Takeover { predecessor, ..takeover }).await,
             (taken, _) => taken,
         };
+        self.track_own_losses(legacy.unsynced.keys().copied());
         let granting = self.granting();
         for (attr, stamp, using) in taken.iter().flatten().cloned() {
             // A directory needs its delegation only for the kernel's names.

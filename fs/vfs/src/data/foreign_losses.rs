@@ -4,7 +4,6 @@
 //! It leaves the other copies when a descriptor has reported the loss, or the file has been emptied.
 
 use crate::inode::{Inode, State};
-use crate::session::Session;
 use crate::types::Error;
 use crate::vfs::Vfs;
 use holdfast_meta_client::losses::{FILES_MAX, LostWrites};
@@ -42,9 +41,9 @@ impl Vfs {
     }
 
     /// Records the errors. Returns the files that are open for writing.
-    pub(crate) fn note_foreign_loss(&self, s: &Session, loss: LostWrites) -> BTreeSet<InodeId> {
+    pub(crate) fn note_foreign_loss(&self, loss: LostWrites) -> BTreeSet<InodeId> {
         if self.data.foreign_losses.own_sessions.lock().contains(&loss.session) {
-            self.withdraw_intact_files(s, loss.files.unwrap_or_default());
+            self.track_own_losses(loss.files.unwrap_or_default());
             return BTreeSet::new();
         }
         let files = loss.files.unwrap_or_else(|| {
@@ -72,16 +71,10 @@ impl Vfs {
         }
     }
 
-    /// The leader has reported `files` as possible losses of this mount.
-    fn withdraw_intact_files(&self, s: &Session, files: Vec<InodeId>) {
-        if self.is_stopped() {
-            return;
-        }
-        for ino in files {
-            let has_error = self.cached_inode(ino).is_some_and(|inode| inode.state.lock().errors.is_pending());
-            if !has_error && !self.data.unheard.lock().contains(ino) {
-                s.meta.loss_received(ino);
-            }
+    /// The leader has reported `files` as possible losses of this mount. Each is withdrawn once it has no error left to report here.
+    pub(crate) fn track_own_losses(&self, files: impl IntoIterator<Item = InodeId>) {
+        if !self.is_stopped() {
+            self.data.foreign_losses.logged.lock().extend(files);
         }
     }
 

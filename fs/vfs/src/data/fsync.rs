@@ -16,7 +16,8 @@ impl Vfs {
         handle.check_lock()?;
         // The other writer may have ended during the wait.
         self.adopt_foreign_loss(&handle.inode);
-        synced.and(handle.check()).and(handle.inode.report_lost_updates(id)).and(handle.check_skipped())
+        let result = synced.and(handle.check()).and(handle.inode.report_lost_updates(id)).and(handle.check_skipped());
+        result.inspect_err(|_| self.confirm_if_reported(handle.inode.ino))
     }
 
     /// [`Vfs::fsyncdir`] for a request of the kernel. It reports a loss to each program that may have made the changes.

@@ -27,7 +27,7 @@ impl Events {
         let _ = self.session.set(Arc::downgrade(session));
         let _ = self.vfs.set((vfs.me.clone(), session.generation));
         for loss in early_losses.drain(..) {
-            vfs.note_foreign_loss(session, loss);
+            vfs.note_foreign_loss(loss);
         }
     }
 
@@ -77,7 +77,7 @@ impl SessionEvents for Events {
         }
         drop(early_losses);
         let Some((vfs, s)) = self.live() else { return Box::pin(ready(())) };
-        let open = vfs.note_foreign_loss(&s, loss);
+        let open = vfs.note_foreign_loss(loss);
         Box::pin(async move { vfs.detach_programs(&s, &open).await })
     }
 
