@@ -171,6 +171,8 @@ class Run:
                 recorder.record(test.name, "skipped", seconds, cpu, skip[1])
             else:
                 recorder.record(test.name, "passed", seconds, cpu)
+            # A test can put a table at the end of the report.
+            self.summaries += re.findall(r"^==== summary\n(.*?)\n==== end$", output, re.MULTILINE | re.DOTALL)
 
     def run_pytest(self, tests: list[Test], workers: int, recorder: Recorder, env: dict[str, str]) -> None:
         """A test that exceeds its timeout ends its worker. xdist can hang after replacing one, so a new session runs the other tests."""

@@ -1,5 +1,6 @@
 """The programs of `test_loss_programs.py`. Each prints what it was promised, and exits with `STOPPED` at an error of the filesystem."""
 import contextlib
+import hashlib
 import itertools
 import os
 import sqlite3
@@ -26,6 +27,15 @@ def commit_rows(run, path, journal, synchronous, pause=0.7):
         time.sleep(float(pause))
 
 
+def dump_rows(path):
+    """Prints the verdict of the integrity check, and the run and the number of each row."""
+    with contextlib.closing(sqlite3.connect(path, timeout=60)) as db:
+        print(*(line for line, in db.execute("pragma integrity_check")))
+        for row in db.execute("select run + 0, n from t"):
+            print(*row)
+    sys.exit(0)
+
+
 def copy_trees(run, source, target):
     """Prints each copy, and whether it was synced."""
     for n in itertools.count(int(run)):
@@ -35,6 +45,40 @@ def copy_trees(run, source, target):
             subprocess.run(["sync", *(copy / path.relative_to(source) for path in Path(source).rglob("*")), copy, target], check=True)
         print(copy, int(syncs), flush=True)
         time.sleep(0.7)
+
+
+def commit_to_git(run, repository):
+    """Adds commits to a branch of its own in a shared repository, and prints each one once it is durable."""
+    def git(*args, text=""):
+        command = ["git", "-C", repository, "-c", "core.fsync=all", "-c", "user.name=test", "-c", "user.email=test@localhost", *args]
+        return subprocess.run(command, input=text, stdout=subprocess.PIPE, text=True, check=True).stdout.strip()
+
+    parents = []
+    for n in itertools.count():
+        # Every run stores the same blobs, so the mounts race for their names.
+        blob = git("hash-object", "-w", "--stdin", text=f"{n}\n" * 500)
+        commit = git("commit-tree", git("mktree", text=f"100644 blob {blob}\t{run}\n"), *parents, "-m", str(n))
+        git("update-ref", f"refs/heads/{run}", commit)
+        subprocess.run(["sync", f"{repository}/refs/heads"], check=True)
+        print(commit, flush=True)
+        parents = ["-p", commit]
+        time.sleep(0.5)
+
+
+def is_whole(document):
+    return document[:32] == hashlib.sha256(document[32:]).digest()
+
+
+def replace_document(run, path):
+    """Writes a temporary file and renames it over a shared one, without a sync. It fails if it reads a damaged document."""
+    with contextlib.suppress(OSError):
+        for n in itertools.count():
+            assert is_whole(Path(path).read_bytes()), f"{path} is damaged"
+            text, temporary = os.urandom([10, 5000, 200_000][n % 3]), Path(f"{path}.{run}")
+            temporary.write_bytes(hashlib.sha256(text).digest() + text)
+            temporary.rename(path)
+            print(n, flush=True)
+            time.sleep(0.1)
 
 
 if __name__ == "__main__":

@@ -2,13 +2,11 @@
 
 No synced commit is lost in any mode. Where a loss stops the mount, a mount that continues has lost nothing, synced or not.
 """
-import contextlib
 import itertools
 import os
 import random
 import shutil
 import signal
-import sqlite3
 import subprocess
 import sys
 import time
@@ -74,9 +72,10 @@ class Sqlite(Worker):
         promised = {number: int(lines[-1][1]) for number in self.runs[0 if self.recovers else -1:] if (lines := self.lines(number))}
         if lost_nothing:
             promised[self.runs[-1]] = len(self.lines(self.runs[-1]))
-        with contextlib.closing(sqlite3.connect(self.path(), timeout=60)) as db:
-            assert db.execute("pragma integrity_check").fetchall() == [("ok",)], self.settings
-            rows = set(db.execute("select run + 0, n from t"))
+        # This process started before the loss, so its first descriptor would report it. A later program recovers the database.
+        verdict, *rows = run(sys.executable, "-S", loss_programs.__file__, "dump_rows", self.path()).stdout.splitlines()
+        assert verdict == "ok", self.settings
+        rows = {tuple(map(int, row.split())) for row in rows}
         assert not {(number, n + 1) for number, count in promised.items() for n in range(count)} - rows, self.settings
 
 
@@ -193,8 +192,9 @@ def test_no_synced_commit_is_lost_and_no_program_continues_over_a_loss(work, kin
                 status = getattr(rig, fault)()
             if status["stopped_mounts"]:
                 stops += 1
-                wait_for("an error in every program", lambda: all(worker.has_failed() for worker in workers))
                 for worker in workers:
+                    # SQLite takes any failed lock of its shared index for a busy one, and retries until its timeout of 60 s.
+                    wait_for(f"an error in {worker.process.args}", worker.has_failed, 120)
                     worker.kill()
                 rig.restart()
             progress(workers)

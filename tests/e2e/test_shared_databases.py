@@ -1,5 +1,6 @@
-"""Three remote mounts share SQLite databases in WAL mode, and one of them is killed or evicted at a random moment."""
+"""Three remote mounts share SQLite databases, a git repository and a document. One of them is killed or evicted at a random moment."""
 import contextlib
+import hashlib
 import json
 import random
 import sqlite3
@@ -18,29 +19,42 @@ from test_loss_programs import Worker, progress
 from tiers import full
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(1800)]
+DATABASES = [("wal", "normal"), ("wal", "full"), ("delete", "extra")]
 
 
-class SharedSqlite(Worker):
-    def __init__(self, site, mount, synchronous):
+class Shared(Worker):
+    """A program of `loss_programs` that works on `name`, as do its twins on the other mounts."""
+
+    def __init__(self, site, mount, program, name, *args):
         super().__init__(site)
-        self.mount, self.synchronous, self.path = mount, synchronous, mount.path(f"{synchronous}.db")
+        self.mount, self.program, self.name, self.args = mount, program, name, args
 
     def command(self, number):
-        return [sys.executable, "-S", loss_programs.__file__, "commit_rows", number, self.path, "wal", self.synchronous, 0.01]
-
-    def promised(self):
-        return {(number, n + 1) for number in self.runs if (lines := self.lines(number)) for n in range(int(lines[-1][1]))}
+        return [sys.executable, "-S", loss_programs.__file__, self.program, number, self.mount.path(self.name), *self.args]
 
 
-def verify(path, promised):
-    """`path` is a copy, so that the check does not repair the shared database."""
-    with contextlib.closing(sqlite3.connect(path)) as db:
-        assert db.execute("pragma integrity_check").fetchall() == [("ok",)]
-        assert not promised - set(db.execute("select run + 0, n from t"))
+def last_lines(workers, name):
+    return {number: lines[-1] for worker in workers if worker.name == name for number in worker.runs if (lines := worker.lines(number))}
+
+
+def verify(workers, mount, copies):
+    for name in map("-".join, DATABASES):
+        # The check uses a copy, so that it does not repair the shared database.
+        for suffix in ("", "-wal", "-journal"):
+            with contextlib.suppress(FileNotFoundError):
+                Path(f"{copies}-{name}{suffix}").write_bytes(Path(mount.path(name + suffix)).read_bytes())
+        promised = {(number, n + 1) for number, line in last_lines(workers, name).items() for n in range(int(line[1]))}
+        with contextlib.closing(sqlite3.connect(f"{copies}-{name}")) as db:
+            assert db.execute("pragma integrity_check").fetchall() == [("ok",)], name
+            assert not promised - set(db.execute("select run + 0, n from t")), name
+    run("git", "-C", mount.path("git"), "fsck", "--full")
+    reachable = run("git", "-C", mount.path("git"), "rev-list", "--all").stdout.split()
+    assert not {line[0] for line in last_lines(workers, "git").values()} - set(reachable)
+    assert loss_programs.is_whole(Path(mount.path("document")).read_bytes())
 
 
 @pytest.mark.parametrize(("rounds", "seed"), [full(25, 0), full(25, 1)])
-def test_no_database_is_corrupt_and_no_synced_commit_is_lost(work, rounds, seed):
+def test_nothing_is_corrupt_and_no_synced_commit_is_lost(work, rounds, seed):
     rng = random.Random(seed)
     with Site(work) as site:
         site.callback(unmount_below, work)
@@ -50,7 +64,12 @@ def test_no_database_is_corrupt_and_no_synced_commit_is_lost(work, rounds, seed)
         for mount, on_loss in zip(mounts, ("stop", "stop", "continue"), strict=True):
             mount.args += ["--on-loss", on_loss]
             mount.start()
-        workers = [SharedSqlite(site, mount, synchronous) for mount in mounts for synchronous in ("normal", "full")]
+        run("git", "init", "--bare", mounts[0].path("git"))
+        Path(mounts[0].path("document")).write_bytes(hashlib.sha256().digest())
+        run(HOLDFAST, "admin", "sync", mounts[0].mnt)
+        programs = [("commit_rows", "-".join(settings), *settings, 0.05) for settings in DATABASES]
+        programs += [("commit_to_git", "git"), ("replace_document", "document")]
+        workers = [Shared(site, mount, *program) for mount in mounts for program in programs]
 
         def mount_count():
             return sum(client["kind"] == "mount" for client in json.loads(cli(node, "admin", "clients", "--json").stdout))
@@ -75,11 +94,6 @@ def test_no_database_is_corrupt_and_no_synced_commit_is_lost(work, rounds, seed)
                     worker.kill()
                 for mount in mounts:
                     run(HOLDFAST, "admin", "sync", mount.mnt, check=False)
-                for synchronous in ("normal", "full"):
-                    copy = Path(work, f"{n}-{synchronous}.db")
-                    for suffix in ("", "-wal"):
-                        with contextlib.suppress(FileNotFoundError):
-                            Path(f"{copy}{suffix}").write_bytes(Path(victim.path(f"{synchronous}.db{suffix}")).read_bytes())
-                    verify(copy, set().union(*(worker.promised() for worker in workers if worker.synchronous == synchronous)))
+                verify(workers, victim, Path(work, str(n)))
         print(f"steps: {[worker.steps() for worker in workers]}")
         assert not any("panicked at" in process.output for process in (node, *mounts))

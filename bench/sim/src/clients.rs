@@ -1,19 +1,17 @@
-//! The clients of a run: mounts, one of the S3 door, and the audit between lives.
+//! Clients that race each other on a few names, and the audit that follows them.
 
 mod audit;
-mod filler;
 mod gateway;
 mod hung;
 mod mount;
 mod window;
 
-pub use audit::{audit, look, remove_all};
-pub use filler::Filler;
+pub use audit::look;
 pub use gateway::{Backend, Gateway};
 pub use hung::Hung;
 pub use mount::Mount;
 
-use crate::plan::PATHS;
+use crate::history::PATHS;
 use holdfast_fs_vfs::{Caller, LookupReply, MknodArgs, NodeId, ROOT, Vfs};
 use holdfast_objstore_base::sim::Rng;
 use holdfast_objstore_proto::InodeId;
@@ -37,7 +35,7 @@ fn ino_of(node: NodeId) -> InodeId {
 }
 
 /// The folder's node; it is made when it is not there.
-async fn folder(vfs: &Vfs) -> Result<NodeId, String> {
+pub async fn folder(vfs: &Vfs) -> Result<NodeId, String> {
     let name = crate::cluster::name(FOLDER);
     match vfs.lookup(WHO, ROOT, name.clone()).await.map_err(|e| format!("looking for the folder: {e}"))? {
         LookupReply::Found(e) => Ok(e.attr.node),

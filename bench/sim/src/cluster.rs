@@ -3,18 +3,15 @@
 //! What it leaves out: the kernel, HTTP and the admin channel.
 
 use crate::clock::SimClock;
-use crate::coverage::Meters;
 use crate::devices::{Devices, folder};
 use crate::network::Network;
-use crate::plan::{META_DEVICE, Plan};
 use crate::planted::{self, Bug};
+use crate::setup::Setup;
 use crate::trace::Trace;
 use crate::upkeep::{self, Forgetful};
 use bytes::Bytes;
 use holdfast_fs_node::osds::{OsdTable, Roots, Single};
-use holdfast_fs_node::{Background, BackgroundDeps, HOME, Packs, Store, ensure_home};
-use holdfast_fs_vfs::{NoKernel, Vfs};
-use holdfast_meta_client::{Meta, MetaService, NoEvents};
+use holdfast_fs_node::{Background, BackgroundDeps, Packs, Store, ensure_home};
 use holdfast_meta_log::Blocking;
 use holdfast_meta_log::raft::{self, mirror};
 use holdfast_meta_server::image::{self, Lost};
@@ -22,21 +19,23 @@ use holdfast_meta_server::{Config as MetaConfig, Deps, Service, Snapshots, State
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::disk::Disk;
-use holdfast_objstore_client::{Cluster, Config as ObjectsConfig, Objects};
+use holdfast_objstore_client::{Config as ObjectsConfig, Objects};
 use holdfast_objstore_host::layout::{self, Layout, Life, OsdPlace, Standing, State};
 use holdfast_objstore_host::osd::{self, Opened};
 use holdfast_objstore_host::state::OsdState;
 use holdfast_objstore_osd::service::superblock::{FILE as SUPERBLOCK, LOG_DIR};
-use holdfast_objstore_osd::{Config as OsdConfig, FormatOptions, Inspect, Osd, inspect};
+use holdfast_objstore_osd::{FormatOptions, Inspect, Osd, inspect};
 use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_proto::meta::Owner;
-use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 const CLUSTER: u128 = 0x51;
+
+/// The device on which the metadata database is created.
+pub const META_DEVICE: usize = 0;
 
 /// Changes of the cluster file that one boot may make. A device that misses the last of them never has the highest epoch when it is back.
 const CHANGES_MAX: u64 = 1 << 20;
@@ -47,8 +46,8 @@ pub fn name(text: &str) -> Bytes {
 
 /// Where and when a cluster starts.
 #[derive(Clone, Copy)]
-pub struct Site<'a> {
-    pub plan: &'a Plan,
+pub struct Start<'a> {
+    pub setup: &'a Setup,
     pub devices: &'a Devices,
     pub network: &'a Network,
     pub clock: &'a SimClock,
@@ -56,27 +55,25 @@ pub struct Site<'a> {
     pub bug: Option<Bug>,
     /// The number of this start; the format is number 0.
     pub start: u64,
+    /// The device on which the metadata database is rebuilt if its own is gone.
+    pub refuge: usize,
 }
 
 /// A cluster that runs.
 pub struct Running {
-    pub single: Single,
+    pub single: Arc<Single>,
     /// The device with the metadata database.
     pub home: usize,
-    pub cluster: Arc<Cluster>,
     pub objects: Arc<dyn Objects>,
     pub service: Arc<Service>,
     pub roots: Arc<Roots>,
-    /// The roots that this boot found.
-    pub found: Vec<image::Root>,
     pub clock: SimClock,
     pub budget: Budget,
-    /// What it counts.
-    pub meters: Meters,
-    pub plan: Plan,
+    /// The database was rebuilt at this start.
+    pub is_rebuilt: bool,
+    pub setup: Setup,
     pub devices: Devices,
     pub disk: Arc<dyn Disk>,
-    pub trace: Arc<Trace>,
     pub network: Network,
     pub bug: Option<Bug>,
     pub start: u64,
@@ -92,10 +89,10 @@ pub fn place_on(device: usize) -> OsdPlace {
 }
 
 /// The layout of the newest cluster file, in an epoch of this boot's own.
-fn read_layout(plan: &Plan, devices: &Devices) -> Result<Layout, String> {
+fn read_layout(setup: &Setup, devices: &Devices) -> Result<Layout, String> {
     let files: Vec<_> = (0..devices.count()).map(|device| layout::read(devices, &folder(device)).ok().flatten()).collect();
     let file = layout::newest(&files).ok_or("no device has a cluster file")?;
-    let mut layout = layout::finish(false, CLUSTER, plan.code, file.dirs.clone(), file.osds.clone()).with(file);
+    let mut layout = layout::finish(false, CLUSTER, setup.code, file.dirs.clone(), file.osds.clone()).with(file);
     layout.epoch = (layout.epoch / CHANGES_MAX + 1) * CHANGES_MAX;
     Ok(layout)
 }
@@ -113,26 +110,34 @@ fn is_present(devices: &Devices, device: usize) -> bool {
     matches!(devices.read_small(&mark(device)), Ok(Some(_)))
 }
 
+pub fn has_osd(devices: &Devices, device: usize) -> bool {
+    matches!(inspect(devices, &osd_folder(device)), Ok(Inspect::Osd(_)))
+}
+
 /// Devices that are there and this cluster's.
 pub fn present(devices: &Devices) -> impl Iterator<Item = usize> {
     (0..devices.count()).filter(|d| is_present(devices, *d))
 }
 
+pub fn log_copies(setup: &Setup) -> usize {
+    (setup.code.m as usize + 1).min(setup.osds)
+}
+
 /// `start`: the number of this start; what is made in it has identities of its own.
-fn log_config(plan: &Plan, devices: &Devices, start: u64) -> raft::Config {
+fn log_config(setup: &Setup, devices: &Devices, start: u64) -> raft::Config {
     let create = start == 0;
-    let mut c = raft::Config::new(u128::from(plan.seed) << 64 | u128::from(start) << 32 | 1, create);
+    let mut c = raft::Config::new(u128::from(setup.seed) << 64 | u128::from(start) << 32 | 1, create);
     let there: Vec<mirror::Place> = present(devices).map(|d| d as mirror::Place).collect();
     c.mirrors = mirror::Config {
         dirs: (0..devices.count()).map(|d| meta_folder(d).join("wal")).collect(),
-        copies: plan.log_copies(),
+        copies: log_copies(setup),
         devices: Some(there.clone()),
         present: Some(there),
         ..mirror::Config::default()
     };
-    c.log.segment_bytes = 128 << 10;
+    c.log.segment_bytes = setup.log_segment_bytes;
     c.log.blocking = Blocking::Here;
-    c.checkpoint_bytes = plan.checkpoint_bytes;
+    c.checkpoint_bytes = setup.checkpoint_bytes;
     c.wal_bytes_max = 1 << 20;
     c.kept_bytes_max = (3 * c.checkpoint_bytes).min(c.wal_bytes_max);
     c.log.segments_max = 64;
@@ -140,40 +145,40 @@ fn log_config(plan: &Plan, devices: &Devices, start: u64) -> raft::Config {
 }
 
 /// Makes every OSD and the metadata.
-pub async fn format(plan: &Plan, devices: &Devices, clock: &SimClock) -> Result<(), String> {
+pub async fn format(setup: &Setup, devices: &Devices, clock: &SimClock) -> Result<(), String> {
     let mut places = Vec::new();
-    for device in 0..plan.osds() {
+    for device in 0..setup.osds {
         put_mark(devices, device)?;
-        let log_id = u128::from(plan.seed) << 64 | device as u128;
-        form(plan, devices, device, log_id, clock.wall_ns())?;
+        let log_id = u128::from(setup.seed) << 64 | device as u128;
+        form(setup, devices, device, log_id, clock.wall_ns())?;
         places.push(OsdPlace { life: Life { log: format!("{log_id:032x}"), ..Life::default() }, ..place_on(device) });
     }
-    let layout = layout::finish(true, CLUSTER, plan.code, (0..devices.count()).map(folder).collect(), places);
-    (0..plan.osds()).try_for_each(|device| layout.write_to(devices, device, State::Ready)).map_err(|e| e.to_string())?;
+    let layout = layout::finish(true, CLUSTER, setup.code, (0..devices.count()).map(folder).collect(), places);
+    (0..setup.osds).try_for_each(|device| layout.write_to(devices, device, State::Ready)).map_err(|e| e.to_string())?;
     let disk: Arc<dyn Disk> = Arc::new(devices.clone());
     let cluster = CLUSTER.to_be_bytes();
-    holdfast_meta_server::format(disk, &meta_folder(META_DEVICE), cluster, Arc::new(clock.clone()), log_config(plan, devices, 0))
+    holdfast_meta_server::format(disk, &meta_folder(META_DEVICE), cluster, Arc::new(*clock), log_config(setup, devices, 0))
         .await
         .map_err(|e| e.to_string())?;
     Ok(())
 }
 
 /// Opens the OSD of a device. An error says why it is lost; one that went back in time was not touched.
-pub async fn open_osd(disk: &Arc<dyn Disk>, plan: &Plan, place: &OsdPlace, network: &Network, bug: Option<Bug>) -> Result<Opened, String> {
-    let config = OsdConfig {
-        capacity_bytes: Some(plan.capacity_bytes),
-        checkpoint_bytes: 4 * plan.segment_bytes,
-        cache_bytes: 64 << 10,
-        blocking: Blocking::Here,
-        ..OsdConfig::default()
-    };
+pub async fn open_osd(
+    disk: &Arc<dyn Disk>,
+    setup: &Setup,
+    place: &OsdPlace,
+    network: &Network,
+    bug: Option<Bug>,
+) -> Result<Opened, String> {
+    let config = setup.osd_config();
     let opened =
         osd::open_configured(CLUSTER, OsdId(place.id), &osd_folder(place.dir), &place.life, disk, config).await.map_err(|e| e.why)?;
     Ok(Opened { service: network.link(planted::shards(opened.service, bug)), ..opened })
 }
 
 /// Makes an empty OSD on a device, in place of what an OSD left there; one that is made already stays.
-pub fn form(plan: &Plan, devices: &Devices, device: usize, log_id: u128, created_ns: u64) -> Result<(), String> {
+pub fn form(setup: &Setup, devices: &Devices, device: usize, log_id: u128, created_ns: u64) -> Result<(), String> {
     let path = osd_folder(device);
     match inspect(devices, &path).map_err(|e| e.to_string())? {
         Inspect::Osd(s) if s.log_id == log_id => return Ok(()),
@@ -188,7 +193,7 @@ pub fn form(plan: &Plan, devices: &Devices, device: usize, log_id: u128, created
         }
     }
     let options =
-        FormatOptions { segment_bytes: plan.segment_bytes, ..FormatOptions::new(CLUSTER, OsdId(device as u16), log_id, created_ns) };
+        FormatOptions { segment_bytes: setup.segment_bytes, ..FormatOptions::new(CLUSTER, OsdId(device as u16), log_id, created_ns) };
     Osd::format(devices, &path, options).map_err(|e| e.to_string())
 }
 
@@ -218,20 +223,20 @@ async fn rebuild(
 
 impl Running {
     /// Starts everything that is there; an OSD that cannot be opened stands in its place as lost.
-    pub async fn open(site: Site<'_>) -> Result<Running, String> {
-        let Site { plan, devices, network, clock, trace, bug, start } = site;
+    pub async fn open(at: Start<'_>) -> Result<Running, String> {
+        let Start { setup, devices, network, clock, trace, bug, start, refuge } = at;
         let disk: Arc<dyn Disk> = planted::disk(Arc::new(devices.clone()), bug);
-        let (layout, mut states, mut stale) = (read_layout(plan, devices)?, Vec::new(), 0);
+        let (layout, mut states) = (read_layout(setup, devices)?, Vec::new());
         for place in &layout.places {
             let (id, path) = (OsdId(place.id), osd_folder(place.dir));
             if let (Standing::Forming, Ok(log_id)) = (place.life.state, u128::from_str_radix(&place.life.log, 16)) {
                 // Ends what was begun; one that cannot be made is lost.
-                let _ = form(plan, devices, place.dir, log_id, clock.now_ns());
+                let _ = form(setup, devices, place.dir, log_id, clock.now_ns());
             }
-            let state = match open_osd(&disk, plan, place, network, bug).await {
+            let state = match open_osd(&disk, setup, place, network, bug).await {
                 Ok(opened) => OsdState::open(id, path, opened, true, place.life.filling),
                 Err(why) => {
-                    stale += why.starts_with("stale") as u64;
+                    trace.note(format_args!("{id} is not opened: {why}"));
                     OsdState::lost(id, path, why)
                 }
             };
@@ -240,9 +245,12 @@ impl Running {
         }
         let osds = OsdTable::new(layout.clone(), states, Box::new(devices.clone()));
         osds.remember(None).map_err(|e| e.to_string())?;
-        let budget = Budget::new(plan.budget_bytes);
-        let config =
-            ObjectsConfig { cache_bytes: plan.budget_bytes / 2, hedge_min: ObjectsConfig::default().hedge_max, ..ObjectsConfig::default() };
+        let budget = Budget::new(setup.budget_bytes);
+        let config = ObjectsConfig {
+            cache_bytes: setup.budget_bytes / 2,
+            hedge_min: ObjectsConfig::default().hedge_max,
+            ..ObjectsConfig::default()
+        };
         let store = Store::new(osds.services(), budget.clone(), config);
         let cluster = store.objects.clone();
         osds.list().iter().filter(|osd| osd.draining()).for_each(|osd| cluster.set_leaving(osd.id, true));
@@ -254,42 +262,29 @@ impl Running {
             staged_bytes_max: 64 << 10,
             held_bytes_max: 1 << 20,
         };
-        let packs = Packs::new(cluster.clone(), plan.code);
+        let packs = Packs::new(cluster.clone(), setup.code);
         let found = image::read_roots(&*disk, layout.osds.iter().map(|(_, path)| path.clone()), CLUSTER.to_be_bytes());
         let home = layout.dirs.iter().position(|dir| dir == layout.home()).unwrap_or(META_DEVICE);
-        let several = plan.snapshots() && present(devices).count() > 1;
+        let several = setup.code.m > 0 && present(devices).count() > 1;
         let lost = several && (!is_present(devices, home) || superblock::is_lost(&*disk, &meta_folder(home)).map_err(|e| e.to_string())?);
-        let home = if lost && !is_present(devices, home) { plan.refuge() } else { home };
+        let home = if lost && !is_present(devices, home) { refuge } else { home };
         if lost {
             rebuild(&disk, devices, home, &packs, &found, trace).await?;
         }
-        let log = log_config(plan, devices, start);
+        let log = log_config(setup, devices, start);
         let snapshots = several.then(|| Snapshots { roots: found.clone(), void: Vec::new(), every_bytes: log.checkpoint_bytes / 2 });
-        let opened = Mutex::new(osds.list().iter().filter_map(|o| Some(o.osd.as_ref()?.metrics().clone())).collect());
-        let meters = Meters { osds: opened, log: log.metrics.clone(), stale, rebuilt: lost as u64 };
         let deps = Deps {
             disk: disk.clone(),
             dir: meta_folder(home),
             cluster: Some(CLUSTER.to_be_bytes()),
-            clock: Arc::new(clock.clone()),
-            config: MetaConfig {
+            clock: Arc::new(*clock),
+            // Devices do not hang for longer here, and evictions belong to it.
+            config: setup.meta_config(MetaConfig {
                 state,
-                pack_idle: Duration::from_millis(20),
-                pack_delay: Duration::from_millis(200),
-                pack_cold: Duration::from_millis(300),
-                // Files are small here, so compaction starts early.
-                compaction: holdfast_meta_server::CompactionConfig {
-                    fragments_min: 2,
-                    fragments_max: 3,
-                    idle_after: Duration::from_millis(30),
-                    cold_after: Duration::from_millis(60),
-                    budget_bytes_min: 0,
-                },
                 snapshots,
-                // Devices do not hang for longer here, and evictions belong to it.
                 recall_total: Some(Duration::from_secs(15)),
                 ..MetaConfig::default()
-            },
+            }),
             log,
         };
         let service = Service::open(deps).await.map_err(|e| format!("the metadata cannot be recovered: {e}"))?;
@@ -298,82 +293,64 @@ impl Running {
             osds.move_home(&folder(home)).map_err(|e| e.to_string())?;
         }
         osds.remember(service.log_reached()).map_err(|e| e.to_string())?;
-        let roots = Roots::new(disk.clone(), Blocking::Here, plan.code, osds.list(), Arc::default());
+        let roots = Roots::new(disk.clone(), Blocking::Here, setup.code, osds.list(), Arc::default());
         let listed = osds.clone();
         let deps = BackgroundDeps {
             service: service.clone(),
-            code: plan.code,
-            clock: Arc::new(clock.clone()),
+            code: setup.code,
+            clock: Arc::new(*clock),
             scrubs: Arc::new(Forgetful),
             unconfirmed: Arc::default(),
             guard: None,
             osds: Arc::new(move || listed.services()),
         };
+        cluster.set_topology(service.topology().await.map_err(|e| e.to_string())?);
         let background = Background::new(&store, deps);
-        service.make_snapshots(background.packs.clone(), planted::roots(roots.clone(), bug), plan.code);
+        service.make_snapshots(background.packs.clone(), planted::roots(roots.clone(), bug), setup.code);
         background.fence_osds().await;
         background.start();
-        tokio::spawn(upkeep::watch(cluster.clone(), background.repair.clone(), osds.clone()));
         roots.attach(&background.repair);
+        let single = Arc::new(Single::new(background, osds.clone(), Arc::default()));
+        upkeep::watch(devices, osds, Some(single.clone()), None);
         let this = Running {
-            single: Single::new(background, osds, Arc::default()),
+            single,
             home,
-            found,
-            cluster,
             objects,
             service,
             roots,
-            clock: clock.clone(),
+            clock: *clock,
             budget,
-            meters,
-            plan: plan.clone(),
+            is_rebuilt: lost,
+            setup: setup.clone(),
             devices: devices.clone(),
             disk,
-            trace: trace.clone(),
             network: network.clone(),
             bug,
             start,
             made: AtomicU64::default(),
         };
-        ensure_home(&*this.service, plan.code, Owner { uid: 0, gid: 0 }).await.map_err(|e| format!("the bucket cannot be made: {e}"))?;
+        ensure_home(&*this.service, setup.code, Owner { uid: 0, gid: 0 }).await.map_err(|e| format!("the bucket cannot be made: {e}"))?;
         Ok(this)
-    }
-
-    pub async fn connect(&self, client: &str, caching: bool) -> Result<Arc<dyn Meta>, holdfast_meta_client::MetaError> {
-        self.service.connect(client, caching, Arc::new(NoEvents)).await
-    }
-
-    /// A mount of the bucket.
-    pub async fn mount(&self) -> Result<Arc<Vfs>, String> {
-        self.mount_over(self.objects.clone()).await
-    }
-
-    /// A mount that reaches the object cluster its own way.
-    pub async fn mount_over(&self, objects: Arc<dyn Objects>) -> Result<Arc<Vfs>, String> {
-        let config = holdfast_fs_vfs::Config {
-            inode_dirty_bytes_max: 256 << 10,
-            pending_extents_max: 64,
-            publish_extents_max: 8,
-            ..Default::default()
-        };
-        let clock: Arc<dyn Clock> = Arc::new(self.clock.clone());
-        let service: Arc<dyn MetaService> = self.service.clone();
-        Vfs::connect(service, objects, Bytes::from_static(HOME), Arc::new(NoKernel), self.budget.clone(), clock, config)
-            .await
-            .map_err(|e| format!("the bucket cannot be mounted: {e}"))
     }
 
     /// Stops in order; mounts were shut down before.
     pub async fn close(&self) -> Result<(), String> {
-        self.single.background.repair.stop().await;
+        self.single.background.stop().await;
         self.service.shutdown().await.map_err(|e| format!("closing the metadata: {e}"))?;
         // An OSD on a faulty device cannot be closed in order.
         self.single.osds.close(None).await;
         self.single.osds.remember(None).map_err(|e| e.to_string())
     }
 
-    /// The OSDs that this boot opened and that are still in the cluster.
-    pub fn osds(&self) -> Vec<Osd> {
-        self.single.osds.list().iter().filter_map(|state| state.osd.clone()).collect()
+    /// Ends the tasks of a process whose power is off. That only saves time.
+    pub fn abandon(&self) -> impl Future<Output = ()> + Send + use<> {
+        let single = self.single.clone();
+        async move {
+            single.background.stop().await;
+            let _ = single.background.service.shutdown().await;
+            for osd in single.osds.list().iter().filter_map(|state| state.osd.as_ref()) {
+                osd.stop("the power is off").await;
+            }
+        }
     }
 }

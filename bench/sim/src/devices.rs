@@ -1,7 +1,7 @@
 //! The cluster's devices: simulated disks under one door, with one power switch, a pace in virtual time, and faults.
 //!
 //! What always holds: the first component of a path names its device, and devices fail, tear and flush each on its own. Every
-//! operation is a line of the trace and a step at which the power may go. A write or flush on its way when its future is dropped
+//! operation is a step at which the power may go. A write or flush on its way when its future is dropped
 //! goes on, as the door promises.
 //! What it leaves out: pace for the state's file: its reads and writes are calls that block, and virtual time stands still in them.
 
@@ -72,7 +72,7 @@ pub(crate) enum Fate {
     Short(u64),
 }
 
-#[derive(Default)]
+#[derive(Default, Clone)]
 enum Away {
     #[default]
     Here,
@@ -87,6 +87,7 @@ pub struct Devices(Arc<Inner>);
 struct Inner {
     devices: Vec<Arc<Device>>,
     power: Arc<Power>,
+    pace: Pace,
     trace: Arc<Trace>,
 }
 
@@ -96,20 +97,49 @@ pub fn folder(number: usize) -> PathBuf {
 }
 
 impl Devices {
-    pub fn new(count: usize, seed: u64, pace: Pace, power: Arc<Power>, trace: Arc<Trace>) -> Self {
-        let devices = (0..count).map(|number| {
-            let seed = seed ^ (number as u64 + 1) << 40;
+    pub fn new(count: usize, seed: u64, pace: Pace, trace: Arc<Trace>) -> Self {
+        Self::of((0..count).map(|number| (SimDisk::new(seed ^ (number as u64 + 1) << 40), false, Away::Here)), seed, pace, trace)
+    }
+
+    /// Each disk comes with whether it is lost or away. The power is on.
+    fn of(disks: impl Iterator<Item = (SimDisk, bool, Away)>, seed: u64, pace: Pace, trace: Arc<Trace>) -> Self {
+        let power = Arc::new(Power::default());
+        let devices = disks.enumerate().map(|(number, (disk, is_lost, away))| {
+            power.connect(disk.clone());
             Arc::new(Device {
                 number,
-                disk: Mutex::new(SimDisk::new(seed)),
-                manners: Mutex::new(Manners { rng: Rng::new(seed), pace, mischief: Mischief::default() }),
+                disk: Mutex::new(disk),
+                manners: Mutex::new(Manners { rng: Rng::new(seed ^ (number as u64 + 1) << 40), pace, mischief: Mischief::default() }),
                 former: Mutex::default(),
                 hung: Told::new(false),
-                lost: AtomicBool::new(false),
-                away: Mutex::default(),
+                lost: AtomicBool::new(is_lost),
+                away: Mutex::new(away),
             })
         });
-        Self(Arc::new(Inner { devices: devices.collect(), power, trace }))
+        let devices = devices.collect();
+        Self(Arc::new(Inner { devices, power, pace, trace }))
+    }
+
+    pub fn power(&self) -> &Arc<Power> {
+        &self.0.power
+    }
+
+    /// Swaps a device for an empty one. Open files of the old one fail.
+    pub fn renew(&self, number: usize, seed: u64) {
+        let (d, empty) = (&self.0.devices[number], SimDisk::new(seed));
+        self.0.power.connect(empty.clone());
+        std::mem::replace(&mut *d.disk.lock(), empty).cut_now();
+        d.lost.store(false, Ordering::Relaxed);
+        (*d.away.lock(), *d.former.lock()) = (Away::Here, None);
+        self.calm(number);
+    }
+
+    /// Ends the hanging, slowness and mischief of a device.
+    pub fn calm(&self, number: usize) {
+        let d = &self.0.devices[number];
+        d.hung.tell(|h| *h = false);
+        let mut manners = d.manners.lock();
+        (manners.pace, manners.mischief) = (self.0.pace, Mischief::default());
     }
 
     pub fn count(&self) -> usize {
@@ -188,7 +218,7 @@ impl Devices {
 
     /// Takes a file away, or a folder with all that is in it.
     pub fn remove_all(&self, path: &Path) -> Result<()> {
-        self.at("remove_all", path)?.remove_all(path)
+        self.at(path)?.remove_all(path)
     }
 
     /// Damages some bytes of the OSD's log, or of the metadata log's copy, on the device.
@@ -211,31 +241,29 @@ impl Devices {
         self.0.trace.note(format_args!("d{number} rots at {} byte {from}: {done}", path.display()));
     }
 
-    /// The devices as the next start finds them. The power is off until [`Power::on`].
-    pub fn restart(&self, end: End, seed: u64, pace: Pace) {
-        self.0.power.cut();
-        for d in &self.0.devices {
-            let seed = seed ^ d.number as u64;
-            let mut disk = d.disk.lock();
-            let old = disk.clone();
-            let mut away = d.away.lock();
-            let former = d.former.lock().take();
-            *disk = match (d.lost.load(Ordering::Relaxed), std::mem::take(&mut *away), end) {
-                (true, ..) => SimDisk::new(seed),
-                (false, Away::Going, _) => {
-                    *away = Away::Gone(old.crash(seed));
-                    SimDisk::new(seed)
-                }
-                (false, Away::Gone(had), _) => had.kill(),
-                (false, Away::Here, _) if former.is_some() => former.unwrap_or(old),
-                (false, Away::Here, End::PowerCut) => old.crash(seed),
-                (false, Away::Here, End::Killed | End::Stopped) => old.kill(),
+    /// The devices as the next start would find them, with a power switch of their own. These stay as they are.
+    pub fn after(&self, end: End, seed: u64) -> Devices {
+        let disks = self.0.devices.iter().map(|d| {
+            let (seed, old, is_lost) = (seed ^ d.number as u64, d.disk.lock().clone(), d.lost.load(Ordering::Relaxed));
+            let (disk, away) = match (is_lost, d.away.lock().clone(), d.former.lock().clone(), end) {
+                (true, ..) => (SimDisk::new(seed), Away::Here),
+                (_, Away::Going, ..) => (SimDisk::new(seed), Away::Gone(old.crash(seed))),
+                (_, Away::Gone(had), ..) | (_, _, Some(had), _) => (had.kill(), Away::Here),
+                (.., End::PowerCut) => (old.crash(seed), Away::Here),
+                (.., End::Killed | End::Stopped) => (old.kill(), Away::Here),
             };
-            d.hung.tell(|h| *h = false);
-            let mut manners = d.manners.lock();
-            (manners.pace, manners.mischief) = (pace, Mischief::default());
-        }
-        self.0.power.on(self.0.devices.iter().map(|d| d.disk.lock().clone()).collect());
+            (disk, is_lost, away)
+        });
+        Devices::of(disks, seed, self.0.pace, self.0.trace.clone())
+    }
+
+    /// Cuts the power for good, and returns the devices of the next start.
+    pub fn restart(&self, end: End, seed: u64) -> Devices {
+        self.0.trace.note(format_args!("{end:?} after {} steps", self.0.power.steps()));
+        self.0.power.cut();
+        // The calls of the old process must end, or its tasks would stay.
+        (0..self.count()).for_each(|number| self.calm(number));
+        self.after(end, seed)
     }
 
     /// Over every name and every byte on every device.
@@ -258,17 +286,15 @@ impl Devices {
     }
 
     /// The disk for a call that may change something, counted.
-    fn at(&self, call: &str, path: &Path) -> Result<SimDisk> {
+    fn at(&self, path: &Path) -> Result<SimDisk> {
         self.0.power.step();
-        let disk = self.device(path)?.disk.lock().clone();
-        self.0.trace.note(format_args!("{call} {}", path.display()));
-        Ok(disk)
+        Ok(self.device(path)?.disk.lock().clone())
     }
 }
 
 impl Disk for Devices {
     fn open(&self, path: &Path, how: Open) -> Result<Arc<dyn File>> {
-        let disk = self.at("open", path)?;
+        let disk = self.at(path)?;
         let inner = disk.open(path, how)?;
         Ok(SeenFile::over(inner, self.device(path)?.clone(), self.0.power.clone(), self.0.trace.clone()))
     }
@@ -276,10 +302,10 @@ impl Disk for Devices {
         self.device(path)?.disk.lock().read_small(path)
     }
     fn write_small(&self, path: &Path, data: &[u8], mode: u32) -> Result<()> {
-        self.at("write_small", path)?.write_small(path, data, mode)
+        self.at(path)?.write_small(path, data, mode)
     }
     fn create_dir_all(&self, path: &Path) -> Result<()> {
-        self.at("mkdir", path)?.create_dir_all(path)
+        self.at(path)?.create_dir_all(path)
     }
     fn list(&self, path: &Path) -> Result<Vec<String>> {
         self.device(path)?.disk.lock().list(path)
@@ -288,13 +314,16 @@ impl Disk for Devices {
         self.device(path).is_ok_and(|d| d.disk.lock().exists(path))
     }
     fn remove(&self, path: &Path) -> Result<()> {
-        self.at("remove", path)?.remove(path)
+        self.at(path)?.remove(path)
     }
     fn rename(&self, from: &Path, to: &Path) -> Result<()> {
-        self.at("rename", from)?.rename(from, to)
+        self.at(from)?.rename(from, to)
     }
     fn sync_dir(&self, path: &Path) -> Result<()> {
-        self.at("sync_dir", path)?.sync_dir(path)
+        self.at(path)?.sync_dir(path)
+    }
+    fn probe(&self, path: &Path) -> Result<()> {
+        self.device(path)?.disk.lock().probe(path)
     }
     fn space(&self, path: &Path) -> Result<DiskSpace> {
         self.device(path)?.disk.lock().space(path)

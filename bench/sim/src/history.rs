@@ -10,7 +10,10 @@ use std::collections::BTreeMap;
 /// A moment of the run.
 pub type Ticket = u64;
 
-/// Index into [`crate::plan::PATHS`].
+/// The names that all concurrent clients use. They are few, so that the clients meet. `s` is a directory.
+pub const PATHS: [&str; 6] = ["a", "b", "c", "d", "s/x", "s/y"];
+
+/// Index into [`PATHS`].
 pub type Path = usize;
 
 /// What a client asked. Places and lengths are in cells.
@@ -97,7 +100,7 @@ pub enum Answer {
 
 #[derive(Debug, Clone)]
 pub struct Event {
-    /// Mounts are numbered from 0; the gateway is the last.
+    /// Each process has its own number.
     pub client: usize,
     pub called: Ticket,
     /// `None`: nobody was told.
@@ -146,17 +149,13 @@ pub enum End {
     PowerCut,
 }
 
-/// One life of the process, between two starts.
+/// What happened between two audits.
 #[derive(Debug, Clone)]
 pub struct Life {
     /// What it began with.
     pub begin: Audit,
     pub events: Vec<Event>,
     pub end: End,
-    /// Mounts that were evicted: their unsynced writes may be lost.
+    /// Mounts that died or were evicted: their unsynced writes may be lost.
     pub evicted: Vec<usize>,
-    /// No device was lost or hung, so no write failed.
-    pub calm: bool,
-    /// The newest command that was applied when it began, and when it ended.
-    pub log: (u64, u64),
 }

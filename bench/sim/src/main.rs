@@ -1,81 +1,79 @@
-//! Runs seeds from the command line: one with its trace, or many for as long as asked.
+//! The command line of the random search and of the petabyte model.
 
-use holdfast_bench_sim::coverage::Coverage;
 use holdfast_bench_sim::petabyte::Model;
-use holdfast_bench_sim::{Bug, Failure, Plan, Report, multinode, run};
+use holdfast_bench_sim::search::{self, Campaign, Plan, joining};
+use holdfast_bench_sim::{Bug, Failure};
 use holdfast_objstore_proto::OsdId;
 use std::process::ExitCode;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const HELP: &str = "\
-Simulates the whole cluster by seed and checks every promise.
+Searches for faults in simulated clusters.
 
-usage: holdfast-bench-sim [--multinode] [--seed N] [--trace] | [--from N] [--seeds COUNT] [--for SECONDS] [--bug NAME]
+usage: holdfast-bench-sim [--from N] [--seeds COUNT] [--for SECONDS] [--failures COUNT] [--threads COUNT] [--bug NAME]
+       holdfast-bench-sim (--seed N | --plan FILE) [--trace | --print | --shrink [--for SECONDS]] [--bug NAME]
        holdfast-bench-sim --petabyte PART SIZE
 
-  --multinode     several hosts on a faulty network, instead of one process
-  --seed N        one seed; prints what it did
-  --trace         with --seed: prints every line of the trace too
-  --from N        the first of many seeds (default 0)
-  --seeds COUNT   how many (default 500, or no end with --for)
-  --for SECONDS   goes on until this much time has passed
-  --bug NAME      plants a bug (ack-before-flush, …): a check of the checkers
-  --petabyte      runs one part of the model of 1 PiB, and prints JSON: `startup` of SIZE disks, or
-                  `scrub`, `rebuild` or `rebuild-beside-slow-disk` with a sample of SIZE stripes;
-                  `small-scrub` and `small-rebuild` use eight disks at 4+2
-
-example: cargo run -p holdfast-bench-sim -- --seed 123 --trace
+  --from N          the first of many seeds (default: a fresh one, which is printed)
+  --seeds COUNT     how many (default 500, or no end with --for)
+  --for SECONDS     starts no further run after this time
+  --failures COUNT  stops after so many failures
+  --threads COUNT   runs at once (default: one for each core)
+  --seed N          runs the plan of one seed
+  --plan FILE       runs a saved plan
+  --trace           prints every line of the trace
+  --print           prints the plan and does not run it
+  --shrink          drops steps while the same property fails, and prints the shortest plan
+  --bug NAME        plants a bug, such as ack-before-flush
+  --petabyte        runs one part of the model of 1 PiB, and prints JSON: `startup` of SIZE disks, or
+                    `scrub`, `rebuild` or `rebuild-beside-slow-disk` with a sample of SIZE stripes;
+                    `small-scrub` and `small-rebuild` use eight disks at 4+2
 ";
+
+/// The default limit of `--shrink`.
+const SHRINK_TIME: Duration = Duration::from_secs(300);
 
 #[derive(Default)]
 struct Options {
     seed: Option<u64>,
-    trace: bool,
-    from: u64,
-    seeds: Option<u64>,
-    time: Option<Duration>,
-    bug: Option<Bug>,
-    multinode: bool,
-    multinode_bug: Option<multinode::Bug>,
-}
-
-impl Options {
-    fn run(&self, seed: u64, keep: bool) -> Result<Report, Failure> {
-        if self.multinode { multinode::run(seed, self.multinode_bug, keep) } else { run(&Plan::draw(seed), self.bug, keep) }
-    }
-}
-
-fn find_bug<B: Copy>(all: &[(&str, B)], name: &str) -> Result<B, String> {
-    let known = || all.iter().map(|b| b.0).collect::<Vec<_>>().join(", ");
-    all.iter().find(|b| b.0 == name).map(|b| b.1).ok_or_else(|| format!("--bug is one of {}", known()))
+    plan: Option<Plan>,
+    is_traced: bool,
+    prints: bool,
+    shrinks: bool,
+    campaign: Campaign,
 }
 
 fn parse() -> Result<Options, String> {
-    let mut o = Options::default();
-    let mut args = std::env::args().skip(1);
-    let mut bug = None;
+    let (mut o, mut args, mut seeds) = (Options::default(), std::env::args().skip(1), None);
     while let Some(arg) = args.next() {
-        let mut number = || -> Result<u64, String> {
-            let text = args.next().ok_or(format!("{arg} needs a number"))?;
-            text.parse().map_err(|_| format!("{arg} {text}: not a number"))
-        };
+        let mut text = || args.next().ok_or(format!("{arg} needs a value"));
+        let mut number = || text().and_then(|text| text.parse::<u64>().map_err(|_| format!("{arg} {text}: not a number")));
         match arg.as_str() {
             "--seed" => o.seed = Some(number()?),
-            "--from" => o.from = number()?,
-            "--seeds" => o.seeds = Some(number()?),
-            "--for" => o.time = Some(Duration::from_secs(number()?)),
-            "--trace" => o.trace = true,
-            "--multinode" => o.multinode = true,
-            "--bug" => bug = Some(args.next().unwrap_or_default()),
+            "--from" => o.campaign.first = number()?,
+            "--seeds" => seeds = Some(number()?),
+            "--for" => o.campaign.time = Some(Duration::from_secs(number()?)),
+            "--failures" => o.campaign.failures_max = number()? as usize,
+            "--threads" => o.campaign.threads = number()?.max(1) as usize,
+            "--trace" => o.is_traced = true,
+            "--print" => o.prints = true,
+            "--shrink" => o.shrinks = true,
+            "--plan" => {
+                let file = text()?;
+                let read = std::fs::read_to_string(&file).map_err(|e| e.to_string()).and_then(|text| text.parse());
+                o.plan = Some(read.map_err(|why| format!("{file}: {why}"))?);
+            }
+            "--bug" => {
+                let (name, known) = (text()?, Bug::ALL.map(|bug| bug.0).join(", "));
+                o.campaign.bug = Some(Bug::ALL.iter().find(|bug| bug.0 == name).ok_or(format!("--bug is one of {known}"))?.1);
+            }
             _ => return Err(format!("{arg} is not known\n\n{HELP}")),
         }
     }
-    match bug {
-        Some(name) if o.multinode => o.multinode_bug = Some(find_bug(&multinode::Bug::ALL, &name)?),
-        Some(name) => o.bug = Some(find_bug(&Bug::ALL, &name)?),
-        None => {}
+    o.campaign.seeds = seeds.unwrap_or(if o.campaign.time.is_some() { u64::MAX } else { 500 });
+    o.plan = o.plan.or(o.seed.map(|seed| Plan::draw(seed, o.campaign.bug)));
+    if o.plan.is_none() && (o.is_traced || o.prints || o.shrinks) {
+        return Err("--trace, --print and --shrink need --seed or --plan".into());
     }
     Ok(o)
 }
@@ -103,60 +101,38 @@ fn petabyte(args: &[String]) -> ExitCode {
     }
 }
 
-fn one(seed: u64, o: &Options) -> ExitCode {
-    let (result, trace) = (o.run(seed, true), o.trace);
-    let show = |lines: &[String]| lines.iter().for_each(|l| println!("{l}"));
-    match result {
+fn one(plan: &Plan, o: &Options) -> ExitCode {
+    if o.prints {
+        print!("{plan}");
+        return ExitCode::SUCCESS;
+    }
+    let show = |lines: &[String]| lines.iter().for_each(|line| println!("{line}"));
+    match search::run(plan, o.campaign.bug, o.is_traced) {
         Ok(report) => {
-            if trace {
-                show(&report.lines);
-            }
-            println!("{}", report.coverage.table());
-            println!("{:?}", Report { lines: Vec::new(), coverage: Coverage::default(), ..report });
+            show(&report.lines);
+            println!("all properties hold; {} virtual seconds, digest {:016x}", report.seconds, report.digest);
             ExitCode::SUCCESS
         }
+        Err(failure) if o.shrinks => {
+            let (plan, Failure { promise, why, digest, .. }) =
+                search::shrink(plan, failure, o.campaign.bug, o.campaign.time.unwrap_or(SHRINK_TIME));
+            print!("{plan}");
+            eprintln!("{} steps break {promise}: {why}\ndigest {digest:016x}", plan.steps.len());
+            ExitCode::FAILURE
+        }
         Err(failure) => {
-            if trace {
-                show(&failure.trace);
-            }
-            eprintln!("{failure}");
+            show(&failure.trace);
+            eprintln!("{failure}\ndigest {:016x}", failure.digest);
             ExitCode::FAILURE
         }
     }
 }
 
-fn many(o: &Options) -> ExitCode {
-    let begun = Instant::now();
-    let (next, failed) = (AtomicU64::new(o.from), AtomicBool::new(false));
-    let end = match (o.seeds, o.time) {
-        (Some(n), _) => o.from + n,
-        (None, Some(_)) => u64::MAX,
-        (None, None) => o.from + 500,
-    };
-    let coverage = Mutex::new(Coverage::default());
-    let report = |f: Failure| {
-        failed.store(true, Ordering::Relaxed);
-        eprintln!("{f}\n");
-    };
-    std::thread::scope(|scope| {
-        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
-            scope.spawn(|| {
-                while o.time.is_none_or(|t| begun.elapsed() < t) {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= end {
-                        return;
-                    }
-                    match o.run(seed, false) {
-                        Ok(r) => coverage.lock().expect("nobody panics with it").join(&r.coverage),
-                        Err(f) => report(f),
-                    }
-                }
-            });
-        }
-    });
-    println!("{}", coverage.into_inner().expect("nobody panicked").table());
-    println!("{} seeds in {:.1} s", next.load(Ordering::Relaxed).min(end) - o.from, begun.elapsed().as_secs_f64());
-    if failed.load(Ordering::Relaxed) { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+fn many(campaign: &Campaign) -> ExitCode {
+    println!("seeds from {}", campaign.first);
+    let outcome = campaign.run(&|failure| eprintln!("{failure}"));
+    println!("{}\n{outcome}", joining::table(&outcome.coverage));
+    if outcome.failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn main() -> ExitCode {
@@ -168,10 +144,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     match parse() {
-        Ok(o) => match o.seed {
-            Some(seed) => one(seed, &o),
-            None => many(&o),
-        },
+        Ok(o) => o.plan.as_ref().map_or_else(|| many(&o.campaign), |plan| search::on_deep_stack(|| one(plan, &o))),
         Err(why) => {
             eprintln!("{why}");
             ExitCode::from(2)

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The way to one OSD. It outlives the OSD: a life's faults are told to it by number.
+/// The way to one OSD, which stays when the OSD is replaced.
 pub struct Way {
     out_of_contact: Told<bool>,
     /// Of 100 shards, how many come late, by how many milliseconds at most.
@@ -38,16 +38,6 @@ impl Network {
         Self { ways: Arc::new((0..osds).map(way).collect()), trace, fences: Arc::default() }
     }
 
-    /// Everything is as it should be again; a new life begins.
-    pub fn reset(&self) {
-        for way in self.ways.iter() {
-            way.out_of_contact.tell(|out| *out = false);
-            let mut late = way.late.lock();
-            (late.0, late.1) = (0, 0);
-        }
-        self.fences.begin();
-    }
-
     /// From now on calls of an OSD wait, or (`false`) no longer.
     pub fn cut(&self, osd: usize, out: bool) {
         self.trace.note(format_args!("osd.{osd} is out of contact: {out}"));
@@ -63,6 +53,7 @@ impl Network {
 
     /// An OSD as others reach it.
     pub fn link(&self, inner: Arc<dyn ShardService>) -> Arc<dyn ShardService> {
+        self.fences.forget(inner.osd());
         Arc::new(Link { number: inner.osd().0 as usize, inner, network: self.clone() })
     }
 }
@@ -165,6 +156,9 @@ impl ShardService for Link {
             }
             done
         })
+    }
+    fn probe(&self) -> BoxFuture<'_, Result<Option<holdfast_objstore_base::disk::DiskError>>> {
+        self.call(|| self.inner.probe())
     }
     fn pace(&self, bytes: u64) -> BoxFuture<'_, ()> {
         self.inner.pace(bytes)

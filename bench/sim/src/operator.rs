@@ -7,7 +7,7 @@ use crate::devices::{Devices, folder};
 use crate::planted;
 use anyhow::{Error, Result, ensure};
 use holdfast_fs_node::osds::steps::{self, Target};
-use holdfast_fs_node::osds::{Change, ClusterFiles, OsdAuthority, OsdHost, OsdTable, Roots, Told};
+use holdfast_fs_node::osds::{ClusterFiles, OsdAuthority, OsdHost, OsdTable, Roots, Told};
 use holdfast_meta_log::raft::mirror::Place;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::disk::Disk;
@@ -19,26 +19,6 @@ use holdfast_objstore_proto::OsdId;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
-
-/// A change that is refused is asked for again, so often and this much later.
-const TRIES: u32 = 10;
-const AGAIN: Duration = Duration::from_secs(3);
-
-impl Running {
-    /// Asks until it is done or there is no hope of it; whether it was done.
-    pub async fn ask(&self, change: &Change) -> bool {
-        for _ in 0..TRIES {
-            let done = self.single.change(self, change.clone()).await.map_err(|e| format!("{e:#}"));
-            self.trace.note(format_args!("operator: {change:?}: {done:?}"));
-            if done.is_ok() {
-                return true;
-            }
-            tokio::time::sleep(AGAIN).await;
-        }
-        false
-    }
-}
 
 fn target(device: usize) -> Target {
     Target { place: place_on(device), home: None, path: osd_folder(device) }
@@ -49,7 +29,7 @@ impl OsdHost for Running {
         &self.single.osds
     }
     fn authority(&self) -> &dyn OsdAuthority {
-        &self.single
+        &*self.single
     }
     fn roots(&self) -> &Arc<Roots> {
         &self.roots
@@ -58,7 +38,7 @@ impl OsdHost for Running {
         &self.devices
     }
     fn new_log_id(&self) -> u128 {
-        u128::from(self.plan.seed) << 64 | u128::from(self.start) << 40 | u128::from(self.made.fetch_add(1, Ordering::Relaxed))
+        u128::from(self.setup.seed) << 64 | u128::from(self.start) << 40 | u128::from(self.made.fetch_add(1, Ordering::Relaxed))
     }
 
     fn replace(&self, id: OsdId, _: Option<PathBuf>, _: bool) -> BoxFuture<'_, Result<String>> {
@@ -88,10 +68,8 @@ impl OsdHost for Running {
 
     fn format<'a>(&'a self, _: &'a Layout, place: &'a OsdPlace, _: &'a Path, log_id: u128) -> BoxFuture<'a, Result<Opened>> {
         Box::pin(async move {
-            form(&self.plan, &self.devices, place.dir, log_id, self.clock.now_ns()).map_err(Error::msg)?;
-            let opened = open_osd(&self.disk, &self.plan, place, &self.network, self.bug).await.map_err(Error::msg)?;
-            self.meters.osds.lock().push(opened.osd.metrics().clone());
-            Ok(opened)
+            form(&self.setup, &self.devices, place.dir, log_id, self.clock.now_ns()).map_err(Error::msg)?;
+            open_osd(&self.disk, &self.setup, place, &self.network, self.bug).await.map_err(Error::msg)
         })
     }
 

@@ -35,10 +35,18 @@ pub enum Bug {
     DanglingRoot,
     /// A replacement takes the old OSD for empty, and does not ask whether stripes need it.
     UncheckedReplace,
+    /// A resent command gets a new sequence number, so it runs twice.
+    RenumberedRetry,
+    /// A flush succeeds although the OSD lost the write in a restart.
+    BlindFlush,
+    /// A delayed drop removes a shard that was rebuilt meanwhile.
+    UnfencedDrop,
+    /// A voter that has lost its log votes at once. Only a scripted test exposes it, so it is not in [`Bug::ALL`].
+    ForgetfulVote,
 }
 
 impl Bug {
-    pub const ALL: [(&'static str, Bug); 10] = [
+    pub const ALL: [(&'static str, Bug); 13] = [
         ("ack-before-flush", Bug::AckBeforeFlush),
         ("shard-ack-before-flush", Bug::ShardAckBeforeFlush),
         ("purge-before-checkpoint", Bug::PurgeBeforeCheckpoint),
@@ -49,7 +57,15 @@ impl Bug {
         ("missing-fence", Bug::MissingFence),
         ("dangling-root", Bug::DanglingRoot),
         ("unchecked-replace", Bug::UncheckedReplace),
+        ("renumbered-retry", Bug::RenumberedRetry),
+        ("blind-flush", Bug::BlindFlush),
+        ("unfenced-drop", Bug::UnfencedDrop),
     ];
+
+    /// Whether the bug is planted in a networked cluster. The others are planted in a single process.
+    pub fn is_networked(self) -> bool {
+        matches!(self, Bug::RenumberedRetry | Bug::BlindFlush | Bug::UnfencedDrop | Bug::ForgetfulVote)
+    }
 }
 
 /// The door to devices, with a bug in it.

@@ -8,10 +8,11 @@ use crate::trace::Trace;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
+/// One process's view of the shared history.
 pub struct Recorder {
     trace: Arc<Trace>,
     power: Arc<Power>,
-    state: Mutex<State>,
+    state: Arc<Mutex<State>>,
 }
 
 #[derive(Default)]
@@ -25,8 +26,13 @@ struct State {
 pub struct Call(usize);
 
 impl Recorder {
-    pub fn new(trace: Arc<Trace>, power: Arc<Power>) -> Self {
-        Self { trace, power, state: Mutex::default() }
+    pub fn new(trace: Arc<Trace>) -> Self {
+        Self { trace, power: Arc::default(), state: Arc::default() }
+    }
+
+    /// The same history, for a client that dies with `power`.
+    pub fn with_power(&self, power: Arc<Power>) -> Arc<Recorder> {
+        Arc::new(Self { trace: self.trace.clone(), power, state: self.state.clone() })
     }
 
     /// The number of a new write.
@@ -73,11 +79,5 @@ impl Recorder {
     /// Hands over what was taken down.
     pub fn take(&self) -> Vec<Event> {
         std::mem::take(&mut self.state.lock().events)
-    }
-
-    /// Calls that have not been answered.
-    pub fn waiting(&self) -> Vec<String> {
-        let s = self.state.lock();
-        s.events.iter().filter(|e| e.answered.is_none()).map(|e| format!("c{} {:?}", e.client, e.op)).collect()
     }
 }

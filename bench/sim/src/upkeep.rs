@@ -1,17 +1,19 @@
-//! The simulated machine's part of repair: scrub progress, and the watch over OSDs that fail.
+//! What the daemon does for its local disks every second, with the shipped watches.
 
-use holdfast_fs_node::osds::OsdTable;
-use holdfast_objstore_client::{Cluster, Objects};
-use holdfast_objstore_proto::OsdId;
-use holdfast_objstore_repair::{Repair, ScrubState, ScrubStore};
-use std::collections::BTreeSet;
+use crate::devices::Devices;
+use holdfast_fs_node::osds::{Directories, DiskWatch, LossWatch, OsdAuthority, OsdTable, Single};
+use holdfast_meta_log::Blocking;
+use holdfast_meta_server::Replica;
+use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_proto::cluster::ClusterMap;
+use holdfast_objstore_repair::{ScrubState, ScrubStore};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Between two looks whether an OSD has failed.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
 
-/// Scrubs begin anew with each life.
+/// Scrubs begin anew with each process.
 pub struct Forgetful;
 
 impl ScrubStore for Forgetful {
@@ -21,21 +23,33 @@ impl ScrubStore for Forgetful {
     fn keep(&self, _: &ScrubState) {}
 }
 
-pub async fn watch(objects: Arc<Cluster>, repair: Arc<Repair>, osds: Arc<OsdTable>) {
-    let failed = || -> BTreeSet<OsdId> { objects.osds().into_iter().filter(|o| o.1.is_some()).map(|o| o.0).collect() };
-    // What was not there at the start may come back; what fails now is lost for good.
-    let mut known = failed();
-    loop {
-        tokio::time::sleep(WATCH_EVERY).await;
-        osds.look(true);
-        let now = failed();
-        // One that was made anew may fail again.
-        known.retain(|osd| now.contains(osd));
-        for osd in now {
-            if known.insert(osd) {
-                objects.set_leaving(osd, true);
-                repair.look_at_all();
+/// The replica of a networked host, which fails with its disk.
+struct Home(Option<Arc<Replica>>);
+
+impl Directories for Home {
+    fn unlock(&self, _: &Path) {}
+    fn close_metadata<'a>(&'a self, _: &'a Path) -> BoxFuture<'a, ()> {
+        Box::pin(async {})
+    }
+    fn on_home_failed<'a>(&'a self, why: &'a str) -> BoxFuture<'a, ()> {
+        Box::pin(async move { self.0.iter().for_each(|replica| replica.fail(why.into())) })
+    }
+}
+
+/// Watches the disks of a process until its power goes.
+pub fn watch(devices: &Devices, osds: Arc<OsdTable>, single: Option<Arc<Single>>, replica: Option<Arc<Replica>>) {
+    let (power, disks) = (devices.power().clone(), DiskWatch::new(osds.clone(), Arc::new(devices.clone()), Blocking::Here));
+    let checks = async move {
+        let (mut losses, settings) = (LossWatch::default(), ClusterMap::empty(osds.layout().code));
+        loop {
+            tokio::time::sleep(WATCH_EVERY).await;
+            osds.look(single.is_none());
+            osds.list().iter().filter_map(|state| state.osd.as_ref()).for_each(|osd| osd.tick());
+            if let Some(single) = &single {
+                losses.check(&osds, &**single, &settings);
+                single.look_at_stripes();
             }
         }
-    }
+    };
+    tokio::spawn(async move { power.during(futures::future::join(disks.run(&Home(replica)), checks)).await.map(|((), ())| ()) });
 }

@@ -54,6 +54,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "objstore-client",
             "objstore-repair",
             "objstore-s3",
+            "meta-core",
             "meta-log",
             "meta-client",
             "meta-server",

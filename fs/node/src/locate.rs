@@ -3,6 +3,7 @@
 //! A pass runs at startup and before a confirmation, so that files are readable and have their redundancy again. Repair makes the same
 //! search for single stripes whose OSD returns later.
 
+use crate::Background;
 use futures::{StreamExt, TryStreamExt, stream};
 use holdfast_meta_client::MetaResult;
 use holdfast_meta_server::Service;
@@ -10,11 +11,14 @@ use holdfast_objstore_client::{Cluster, Upkeep};
 use holdfast_objstore_proto::StripeMeta;
 use holdfast_objstore_repair::locate::{Finding, search};
 use std::sync::Arc;
+use std::time::Duration;
 
 const PAGE: usize = 1024;
 const STRIPES_AT_ONCE: usize = 32;
 /// Repair can change a record between the search and the correction.
 const ATTEMPTS: usize = 3;
+/// How long a confirmation waits for repair to examine the corrected stripes.
+const REPAIR_WAIT: Duration = Duration::from_secs(5);
 
 /// Numbers of stripes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -44,6 +48,28 @@ pub async fn locate_shards(service: &Service, objects: &Cluster) -> MetaResult<L
             sum.missing += located.missing;
             sum.unreachable += located.unreachable;
         }
+    }
+}
+
+impl Background {
+    /// The search that precedes a confirmation. Repair then examines again what it has counted as lost under an old record.
+    pub async fn locate_before_confirming(&self) -> MetaResult<Located> {
+        let located = locate_shards(&self.service, &self.packs.objects).await;
+        let drained = async || {
+            while self.repair.progress().queued > 0 {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        let retried = async {
+            // Jobs that began with an old record end first.
+            drained().await;
+            self.repair.look_at_all();
+            drained().await;
+        };
+        if tokio::time::timeout(REPAIR_WAIT, retried).await.is_err() {
+            self.repair.look_at_all();
+        }
+        located
     }
 }
 

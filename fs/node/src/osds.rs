@@ -3,6 +3,8 @@
 //! An [`OsdAuthority`] decides, [`steps`] orders the change, and an [`OsdHost`] does the work on real or simulated devices.
 
 mod authority;
+mod health;
+mod losses;
 mod roots;
 mod single;
 pub mod steps;
@@ -10,6 +12,8 @@ mod table;
 mod watch;
 
 pub use authority::OsdAuthority;
+pub use health::{STANDS, losses};
+pub use losses::LossWatch;
 pub use roots::Roots;
 pub use single::Single;
 pub use table::{ClusterFiles, OsdTable, Told};

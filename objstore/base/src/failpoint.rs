@@ -5,15 +5,37 @@
 //! What it leaves out: causing faults. Simulated disks and fakes do that.
 
 use parking_lot::Mutex;
+use std::any::Any;
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 static COUNTS: Mutex<BTreeMap<&str, u64>> = Mutex::new(BTreeMap::new());
+
+type Observer = Box<dyn FnMut(&dyn Any)>;
+
+thread_local! {
+    static OBSERVER: RefCell<Option<Observer>> = const { RefCell::new(None) };
+}
+
+/// Sets who receives this thread's events. A simulation runs on one thread, so it sees only its own.
+pub fn observe_thread(observer: Option<Observer>) {
+    OBSERVER.set(observer);
+}
+
+/// Passes an event to this thread's observer. The name of each failpoint that is reached is such an event.
+#[inline]
+pub fn show(event: &dyn Any) {
+    if cfg!(debug_assertions) {
+        OBSERVER.with_borrow_mut(|observer| observer.as_mut().map(|observer| observer(event)));
+    }
+}
 
 /// An error path was taken.
 #[inline]
 pub fn reached(name: &'static str) {
     if cfg!(debug_assertions) {
         *COUNTS.lock().entry(name).or_default() += 1;
+        show(&name);
     }
 }
 

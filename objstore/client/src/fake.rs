@@ -331,7 +331,7 @@ impl Objects for Fake {
         let s = self.state.lock();
         let usable = |raw: u64| (raw as u128 * code.k as u128 / code.n() as u128) as u64;
         let free = usable(s.bytes_max.saturating_sub(s.live));
-        UsableSpace { total: usable(s.bytes_max), used: usable(s.live), free, free_own: free }
+        UsableSpace { total: usable(s.bytes_max), used: usable(s.live), free, free_own: free, doubtful: 0 }
     }
 
     fn osds(&self) -> Vec<(OsdId, Option<String>)> {

@@ -37,6 +37,8 @@ pub struct UsableSpace {
     pub free: u64,
     /// What background writes may still take: with what is kept for them.
     pub free_own: u64,
+    /// So much of `free` may not exist. A full OSD reports one segment as free until its cleaning has failed to win it.
+    pub doubtful: u64,
 }
 
 #[derive(Debug, Clone, thiserror::Error)]

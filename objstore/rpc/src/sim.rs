@@ -210,6 +210,11 @@ impl SimNetwork {
         self.0.lock().cuts.insert((from.into(), to.into()));
     }
 
+    /// Ends one [`SimNetwork::cut`].
+    pub fn reconnect(&self, from: &str, to: &str) {
+        self.0.lock().cuts.remove(&(from.into(), to.into()));
+    }
+
     pub fn partition(&self, a: &str, b: &str) {
         self.cut(a, b);
         self.cut(b, a);

@@ -26,10 +26,9 @@ pub struct Arrival {
 }
 
 impl Fences {
-    /// A new life begins.
-    pub fn begin(&self) {
-        let mut s = self.0.lock();
-        s.raised.clear();
+    /// An OSD that is opened or replaced has no fences until it is told.
+    pub fn forget(&self, osd: OsdId) {
+        self.0.lock().raised.remove(&osd);
     }
 
     pub fn raised(&self, osd: OsdId, ranges: &[StripeRange]) {

@@ -66,13 +66,16 @@ fn troubled(life: &Life, client: usize, ino: InodeId) -> bool {
         || life.events.iter().any(|e| e.client == client && ino_of(&e.op) == Some(ino) && matches!(e.answer(), Some(Answer::Unsure(_))))
 }
 
-/// Whether a sync that was answered covers a write.
+/// Whether an `fsync` covers a write. It covers the writes of all mounts, unless an error has reported their loss.
 fn synced(life: &Life, write: &Event, ino: InodeId, by: u64) -> bool {
-    life.events.iter().any(|e| match &e.op {
-        Op::Fsync { ino: i, handle } => {
-            *i == ino && e.client == write.client && e.is_done() && e.called > write.over() && (*handle == by || life.calm)
-        }
-        _ => false,
+    life.events.iter().any(|sync| {
+        let Op::Fsync { ino: file, handle } = &sync.op else { return false };
+        let is_error = |e: &Event| ino_of(&e.op) == Some(ino) && matches!(e.answer(), Some(Answer::Unsure(_)));
+        let was_reported =
+            || life.events.iter().any(|e| is_error(e) && e.called < sync.called && e.answered.as_ref().is_some_and(|a| a.0 > write.called));
+        // Another handle may have been opened after the writer's eviction.
+        let is_bound = sync.client == write.client && *handle == by || !life.evicted.contains(&write.client);
+        *file == ino && sync.is_done() && sync.called > write.over() && is_bound && !was_reported()
     })
 }
 
@@ -98,7 +101,7 @@ pub fn of(life: &Life) -> BTreeMap<InodeId, File> {
                 file.changes.push(Change { called: e.called, over: e.over(), durable: e.is_done(), what });
             }
             (Op::Write { handle, at, cells, id, sync, .. }, _) => {
-                let durable = e.is_done() && (*sync || !troubled(life, e.client, ino) && synced(life, e, ino, *handle));
+                let durable = e.is_done() && (*sync || synced(life, e, ino, *handle));
                 let over = if durable || !troubled(life, e.client, ino) { e.over() } else { Ticket::MAX };
                 file.writers.insert(*id, e.client);
                 file.changes.push(Change { called: e.called, over, durable, what: What::Write { at: *at, cells: *cells, id: *id } });

@@ -5,8 +5,7 @@
 //! A crash or an eviction may take back a suffix of a mount's changes. It never takes back a change that another client has seen or
 //! that an fsync covers, nor any earlier change of that mount.
 
-use crate::history::{Answer, Audit, End, Event, Life, Op, Ticket};
-use crate::plan::PATHS;
+use crate::history::{Answer, Audit, End, Event, Life, Op, PATHS, Ticket};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An inode, as far as it is known: one whose making nobody heard of is named by its event.
@@ -77,19 +76,11 @@ impl State {
 /// Possibilities at one time at most: beyond it a history is too entangled to be judged, which is an error of the plan.
 const STATES_MAX: usize = 50_000;
 
-pub fn check(lives: &[Life], last: &Audit) -> Result<(), String> {
-    for (n, life) in lives.iter().enumerate() {
-        let after = lives.get(n + 1).map_or(last, |l| &l.begin);
-        check_life(life, after).map_err(|why| format!("life {n}: {why}"))?;
-    }
-    Ok(())
-}
-
 fn names_of(audit: &Audit) -> Names {
     std::array::from_fn(|path| audit.names.get(&path).map(|i| Ino::Known(i.0)))
 }
 
-fn check_life(life: &Life, after: &Audit) -> Result<(), String> {
+pub fn check(life: &Life, after: &Audit) -> Result<(), String> {
     let heard: BTreeSet<u64> = life
         .events
         .iter()

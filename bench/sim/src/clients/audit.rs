@@ -1,26 +1,14 @@
 //! Reads everything there is, while nothing else runs.
 
 use super::{WHO, ino_of, split};
-use crate::cluster::Running;
+use crate::Broken;
 use crate::content::{self, CELL};
+use crate::history::PATHS;
 use crate::history::{Audit, Found};
-use crate::plan::PATHS;
 use holdfast_fs_vfs::{DirItem, LookupReply, NodeId, OpenFlags, ROOT, ReadArgs, Vfs};
-
-/// What an audit found wrong: the promise, and how it is broken.
-pub type Broken = (&'static str, String);
 
 fn lost(why: String) -> Broken {
     ("durability", why)
-}
-
-/// Every name and every file's content, read through a mount of its own.
-pub async fn audit(running: &Running) -> Result<Audit, Broken> {
-    let live = |e: String| ("liveness", e);
-    let vfs = running.mount().await.map_err(live)?;
-    let found = look(&vfs).await?;
-    vfs.shutdown().await.map_err(|e| live(format!("the audit's mount cannot be shut down: {e}")))?;
-    Ok(found)
 }
 
 pub async fn look(vfs: &Vfs) -> Result<Audit, Broken> {
@@ -45,7 +33,9 @@ pub async fn look(vfs: &Vfs) -> Result<Audit, Broken> {
         audit.files.insert(ino_of(node), found);
         vfs.forget(&[(node, 1)]);
     }
-    for name in root.iter().filter(|n| !matches!(n.as_str(), "." | ".." | super::FOLDER | super::filler::NAME)) {
+    for name in
+        root.iter().filter(|n| !matches!(n.as_str(), "." | ".." | super::FOLDER) && !crate::search::OWN_DIRECTORIES.contains(&n.as_str()))
+    {
         if !PATHS.contains(&name.as_str()) {
             return Err(("namespace", format!("a name nobody made: {name}")));
         }
@@ -76,21 +66,4 @@ async fn file(vfs: &Vfs, node: NodeId) -> Result<Found, Broken> {
     }
     let cells = content::read(0, &data).map_err(|why| ("right bytes", why))?;
     Ok(Found { cells })
-}
-
-/// Removes every name of the clients.
-pub async fn remove_all(vfs: &Vfs) -> Result<(), String> {
-    let folder = super::folder(vfs).await?;
-    match vfs.unlink(ROOT, crate::cluster::name(super::filler::NAME)).await {
-        Ok(()) | Err(holdfast_fs_vfs::Error::NotFound) => {}
-        Err(e) => return Err(format!("the filler's file cannot be removed: {e}")),
-    }
-    for (path, shown) in PATHS.iter().enumerate() {
-        let (parent, name) = split(path, folder);
-        match vfs.unlink(parent, crate::cluster::name(name)).await {
-            Ok(()) | Err(holdfast_fs_vfs::Error::NotFound) => {}
-            Err(e) => return Err(format!("{} cannot be removed: {e}", shown)),
-        }
-    }
-    Ok(())
 }

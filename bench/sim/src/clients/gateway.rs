@@ -4,9 +4,9 @@
 use super::window::{Coming, Through, Window};
 use super::{any_path, think};
 use crate::content::{self, CELL};
-use crate::coverage::Coverage;
+use crate::coverage::{Coverage, Kind};
+use crate::history::PATHS;
 use crate::history::{Answer, Op};
-use crate::plan::PATHS;
 use crate::recorder::Recorder;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -26,6 +26,9 @@ use s3s::{S3, S3Error, S3Result};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The longest pause between two pieces of a slow body.
+const PAUSE_MS_MAX: u64 = 1500;
+
 /// The cluster behind a gateway.
 pub struct Backend {
     pub meta: Arc<dyn MetaService>,
@@ -41,8 +44,6 @@ pub struct Gateway {
     recorder: Arc<Recorder>,
     coverage: Arc<Mutex<Coverage>>,
     rng: Rng,
-    /// The longest pause between two pieces of a slow body.
-    pub pause_ms_max: u64,
 }
 
 /// How a request to bring an object ended for its client.
@@ -70,6 +71,21 @@ fn key(path: usize) -> String {
     PATHS[path].to_string()
 }
 
+impl Backend {
+    pub async fn open(self) -> Result<Door, String> {
+        let config = Config {
+            region: "here".into(),
+            code: self.code,
+            owner: Owner { uid: 0, gid: 0 },
+            connections_max: 1,
+            unavailable_wait: Duration::from_secs(30),
+            part_bytes_min: 0,
+            level: CurrentLevel::new(FormatLevel::NEWEST),
+        };
+        Door::open(self.meta, self.objects, Budget::new(self.budget_bytes), config, Default::default()).await.map_err(|e| e.to_string())
+    }
+}
+
 impl Gateway {
     pub async fn new(
         number: usize,
@@ -79,18 +95,8 @@ impl Gateway {
         seed: u64,
     ) -> Result<Self, String> {
         let window = Window::new(number, recorder.clone(), backend.meta);
-        let config = Config {
-            region: "here".into(),
-            code: backend.code,
-            owner: Owner { uid: 0, gid: 0 },
-            connections_max: 1,
-            unavailable_wait: Duration::from_secs(30),
-            part_bytes_min: 0,
-            level: CurrentLevel::new(FormatLevel::NEWEST),
-        };
-        let service = Arc::new(Through(window.clone()));
-        let door = Door::open(service, backend.objects, Budget::new(backend.budget_bytes), config, Default::default()).await;
-        Ok(Self { number, door: door.map_err(|e| e.to_string())?, window, recorder, coverage, rng: Rng::new(seed), pause_ms_max: 8000 })
+        let door = Backend { meta: Arc::new(Through(window.clone())), ..backend }.open().await?;
+        Ok(Self { number, door, window, recorder, coverage, rng: Rng::new(seed) })
     }
 
     /// The door, which whoever ends the life closes.
@@ -131,7 +137,7 @@ impl Gateway {
             Ended::Failed(_) => "objects refused",
             Ended::Left => "requests nobody waited for",
         };
-        self.coverage.lock().add(what, 1);
+        self.coverage.lock().add(Kind::Event, what, 1);
         match (self.window.take().put, ended) {
             (Some(_), Ended::Left) | (None, Ended::Left | Ended::Failed(_)) => {}
             (Some(call), Ended::Answered) if breaks => {
@@ -150,7 +156,7 @@ impl Gateway {
     fn body(&mut self, id: u32, at: u32, cells: u32, breaks: bool) -> StreamingBlob {
         let data = content::make(id, at, cells);
         let piece = data.len() / (1 + self.rng.below(8) as usize) + 1;
-        let pause = if self.rng.below(6) == 0 { self.rng.below(self.pause_ms_max) } else { 0 };
+        let pause = if self.rng.below(6) == 0 { self.rng.below(PAUSE_MS_MAX) } else { 0 };
         let pieces = futures::stream::unfold(data, move |mut left: Bytes| async move {
             if left.is_empty() {
                 return None;

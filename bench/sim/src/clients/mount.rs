@@ -68,7 +68,7 @@ impl Mount {
                 self.look(0, true).await;
             }
             let (Some(&file), path) = (self.open.last(), any_path(&mut self.rng).max(1)) else { continue };
-            let (own, direct) = ((self.rng.below(8) as u32 * 2 + self.number as u32) * 4, self.rng.below(4) == 0);
+            let (own, direct) = ((self.rng.below(8) as u32 * 2 + self.number as u32 % 2) * 4, self.rng.below(4) == 0);
             match self.rng.below(100) {
                 0..40 => self.write_cells(file, own..own + 4, false, direct).await,
                 40..55 => self.read_cells(file, own ^ 4, 4).await,

@@ -1,4 +1,4 @@
-//! A file of a device: what is done with it is traced, counted and takes time.
+//! A file of a device: what is done with it is counted and takes time.
 
 use super::{Device, Fate, Power};
 use crate::trace::Trace;
@@ -45,8 +45,7 @@ fn first(parts: Vec<Bytes>, mut bytes: usize) -> Vec<Bytes> {
 }
 
 impl Inner {
-    async fn begin(&self, what: &str, offset: u64, len: usize) {
-        self.trace.note(format_args!("{what} {} +{offset} {len}", self.file.path().display()));
+    async fn begin(&self) {
         self.power.step();
         if !self.blocking {
             self.device.wait().await;
@@ -55,7 +54,9 @@ impl Inner {
 
     fn end<T>(&self, what: &str, result: Result<T>) -> Result<T> {
         self.power.step();
-        if let Err(e) = &result {
+        if let Err(e) = &result
+            && !self.power.is_off()
+        {
             self.trace.note(format_args!("{what} d{}: {e}", self.device.number));
         }
         result
@@ -81,13 +82,12 @@ impl File for SeenFile {
         self.0.file.len()
     }
     fn set_len(&self, len: u64) -> Result<()> {
-        self.0.trace.note(format_args!("set_len {} {len}", self.path().display()));
         self.0.power.step();
         self.0.file.set_len(len)
     }
     fn read_at(&self, offset: u64, buf: AlignedBuf) -> BoxFuture<'_, Result<AlignedBuf>> {
         Box::pin(async move {
-            self.0.begin("read", offset, buf.len()).await;
+            self.0.begin().await;
             let elsewhere = offset + self.0.device.misreads() * BLOCK as u64;
             let there = elsewhere + buf.len() as u64 <= self.0.file.len().unwrap_or(0);
             let got = self.0.file.read_at(if there && !self.0.blocking { elsewhere } else { offset }, buf).await;
@@ -97,7 +97,7 @@ impl File for SeenFile {
     fn write_at(&self, offset: u64, parts: Vec<Bytes>) -> BoxFuture<'_, Result<()>> {
         let this = self.0.clone();
         Box::pin(self.0.clone().carried(async move {
-            this.begin("write", offset, parts.iter().map(Bytes::len).sum()).await;
+            this.begin().await;
             let fate = if this.blocking { Fate::Done } else { this.device.fate() };
             let done = match fate {
                 Fate::Done => this.file.write_at(offset, parts).await,
@@ -114,25 +114,23 @@ impl File for SeenFile {
     }
     fn flush(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            self.0.begin("flush", 0, 0).await;
+            self.0.begin().await;
             let done = self.0.file.flush().await;
             self.0.end("flush", done)
         })
     }
     fn flush_all(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            self.0.begin("flush_all", 0, 0).await;
+            self.0.begin().await;
             let done = self.0.file.flush_all().await;
             self.0.end("flush_all", done)
         })
     }
     fn allocate(&self, offset: u64, len: u64) -> Result<()> {
-        self.0.trace.note(format_args!("allocate {} +{offset} {len}", self.path().display()));
         self.0.power.step();
         self.0.file.allocate(offset, len)
     }
     fn deallocate(&self, offset: u64, len: u64) -> Result<()> {
-        self.0.trace.note(format_args!("deallocate {} +{offset} {len}", self.path().display()));
         self.0.power.step();
         self.0.file.deallocate(offset, len)
     }

@@ -1,12 +1,12 @@
-//! The switch that all devices hang on.
+//! The switch of one machine. Once it is off, every device refuses everything, and the machine's process reaches nobody.
 //!
-//! What always holds: once it is off every device refuses everything, at once and together, until it is on again; steps
-//! are counted over all devices and all clients, so one number names a moment of a life.
+//! Steps are counted over all its devices and clients, so one number names a moment of a process's life.
 
 use holdfast_objstore_base::sim::SimDisk;
 use holdfast_objstore_base::told::Told;
 use parking_lot::Mutex;
 
+#[derive(Default)]
 pub struct Power {
     state: Mutex<State>,
     off: Told<bool>,
@@ -16,20 +16,17 @@ pub struct Power {
 struct State {
     steps: u64,
     cut_at: Option<u64>,
-    disks: Vec<SimDisk>,
-}
-
-impl Default for Power {
-    fn default() -> Self {
-        Self { state: Mutex::default(), off: Told::new(true) }
-    }
+    on_cut: Vec<Box<dyn FnOnce() + Send>>,
 }
 
 impl Power {
-    /// On again, for these disks. Nothing cuts it until [`Power::cut_after`].
-    pub fn on(&self, disks: Vec<SimDisk>) {
-        *self.state.lock() = State { disks, ..State::default() };
-        self.off.tell(|off| *off = false);
+    pub fn connect(&self, disk: SimDisk) {
+        self.on_cut(move || disk.cut_now());
+    }
+
+    /// `effect` happens at the very step at which the power goes.
+    pub fn on_cut(&self, effect: impl FnOnce() + Send + 'static) {
+        if self.is_off() { effect() } else { self.state.lock().on_cut.push(Box::new(effect)) }
     }
 
     /// It goes after `steps` more.
@@ -38,7 +35,6 @@ impl Power {
         s.cut_at = Some(s.steps + steps);
     }
 
-    /// Counts one step.
     pub fn step(&self) {
         let due = {
             let mut s = self.state.lock();
@@ -50,10 +46,9 @@ impl Power {
         }
     }
 
-    /// It goes now.
     pub fn cut(&self) {
-        let disks = std::mem::take(&mut self.state.lock().disks);
-        disks.iter().for_each(SimDisk::cut_now);
+        let effects = std::mem::take(&mut self.state.lock().on_cut);
+        effects.into_iter().for_each(|effect| effect());
         self.off.tell(|off| *off = true);
     }
 
@@ -61,12 +56,19 @@ impl Power {
         self.off.get()
     }
 
-    /// Waits until it goes.
     pub async fn gone(&self) {
         self.off.until(|off| off.then_some(())).await
     }
 
-    /// Steps since it is on.
+    /// `None` if the power goes before `work` has ended.
+    pub async fn during<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            () = self.gone() => None,
+            done = work => (!self.is_off()).then_some(done),
+        }
+    }
+
     pub fn steps(&self) -> u64 {
         self.state.lock().steps
     }

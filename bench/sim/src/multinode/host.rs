@@ -1,8 +1,12 @@
 //! One simulated machine: its disks, and the node process that runs on them.
 
 use super::{Broken, Bug, World, stuck};
-use crate::upkeep::Forgetful;
+use crate::cluster::osd_folder;
+use crate::devices::{Devices, folder};
+use crate::history::End;
+use crate::upkeep::{self, Forgetful};
 use bytes::Bytes;
+use holdfast_fs_node::osds::OsdTable;
 use holdfast_fs_node::{
     Admission, History, LevelStep, LocalOsd, Machine, Member, Node, NodeDeps, Refusal, ReplicaGate, Witness, WitnessFiles, announce,
     announce_replacement, refuse_beside_leader,
@@ -10,13 +14,15 @@ use holdfast_fs_node::{
 use holdfast_meta_log::{Blocking, raft};
 use holdfast_meta_server::{self as meta, Replica, superblock};
 use holdfast_objstore_base::BoxFuture;
-
+use holdfast_objstore_base::clock::Clock;
+use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::level::FormatLevel;
-use holdfast_objstore_base::sim::SimDisk;
 use holdfast_objstore_client::remote::{ShardServer, planted};
+use holdfast_objstore_host::layout::{self, Life};
+use holdfast_objstore_host::osd::open_configured;
+use holdfast_objstore_host::state::OsdState;
 use holdfast_objstore_osd::{self as osd, FormatOptions, Osd};
 use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, NodeId, Secrets};
-use holdfast_objstore_proto::shard::ShardService;
 use holdfast_objstore_proto::{DeviceId, OsdId};
 use holdfast_objstore_repair::ScrubStore;
 use holdfast_objstore_rpc::{Network, Peer, Service};
@@ -26,9 +32,10 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 pub const CLUSTER: u128 = 0x52;
-const META_DIR: &str = "/meta";
-const OSD_DIR: &str = "/osd";
-pub const BUDGET_BYTES: u64 = 32 << 20;
+/// The first device of a host has only its metadata.
+const META_DIR: &str = "d0/meta";
+/// Empty slots for OSDs that are added later.
+const SPARE_DEVICES: usize = 2;
 
 /// Everything but `process` survives a power cut.
 #[derive(Clone)]
@@ -36,8 +43,9 @@ pub struct Host {
     pub id: NodeId,
     pub member: Member,
     pub seeds: Vec<String>,
-    pub osd_disks: Vec<(OsdId, SimDisk)>,
-    pub meta_disk: SimDisk,
+    pub devices: Devices,
+    /// Each OSD with the number of its device.
+    pub osds: Vec<(OsdId, usize)>,
     /// Set for a host that lacks a disk which may hold a later replica: the version of its own replica.
     pub replica_in_doubt: Option<MapVersion>,
     map: Arc<ClusterMap>,
@@ -51,8 +59,10 @@ struct Files(Mutex<(History, Option<Refusal>)>);
 
 pub struct Hardware {
     id: NodeId,
-    pub osds: Mutex<Vec<Arc<Osd>>>,
-    meta_disk: SimDisk,
+    pub osds: Arc<OsdTable>,
+    /// The OSDs that have left the cluster since this process started.
+    pub removed: Mutex<Vec<OsdId>>,
+    devices: Devices,
     map: Mutex<Arc<ClusterMap>>,
     pub unconfirmed: Arc<AtomicBool>,
     pub level_steps: Mutex<Vec<(LevelStep, FormatLevel)>>,
@@ -61,13 +71,13 @@ pub struct Hardware {
 
 impl Host {
     pub async fn format(world: &World, member: Member, admission: Admission) -> Result<Host, Broken> {
-        let meta_disk = SimDisk::new(world.draw());
+        let devices = Devices::new(1 + admission.osds.len() + SPARE_DEVICES, world.draw(), world.setup.pace, world.trace.clone());
         let mut host = Host {
             id: admission.node,
             member,
             seeds: Vec::new(),
-            osd_disks: Vec::new(),
-            meta_disk,
+            devices,
+            osds: Vec::new(),
             replica_in_doubt: None,
             map: Arc::new(admission.map),
             files: Arc::default(),
@@ -76,7 +86,7 @@ impl Host {
         for id in admission.osds {
             host.add_osd(world, id).await?;
         }
-        let (disk, dir, clock, log) = (Arc::new(host.meta_disk.clone()), Path::new(META_DIR), world.clock(), host.log_config(world));
+        let (disk, dir, clock, log) = (Arc::new(host.devices.clone()), Path::new(META_DIR), world.clock(), host.log_config(world));
         if host.id == NodeId::FOUNDER {
             meta::format(disk, dir, CLUSTER.to_be_bytes(), clock, log).await.map_err(stuck)?;
         } else if host.member.roles.meta {
@@ -85,32 +95,47 @@ impl Host {
         Ok(host)
     }
 
+    /// Formats an empty disk for an OSD. It takes the slot of that OSD's former disk, if there was one.
     pub async fn add_osd(&mut self, world: &World, id: OsdId) -> Result<(), Broken> {
-        let disk = SimDisk::new(world.draw());
-        let segment_bytes = if world.has_large_stripes.get() { 17 << 20 } else { 512 << 10 };
-        let options = FormatOptions { segment_bytes, ..FormatOptions::new(CLUSTER, id, world.draw().into(), 1) };
-        Osd::format(&disk, Path::new(OSD_DIR), options).map_err(stuck)?;
+        let former = self.osds.iter().position(|(osd, _)| *osd == id).map(|at| self.osds.remove(at).1);
+        let free = (1..self.devices.count()).find(|device| self.osds.iter().all(|(_, used)| used != device));
+        let device = former.or(free).ok_or_else(|| stuck("the host has no free slot"))?;
+        self.devices.renew(device, world.draw());
+        let options = FormatOptions { segment_bytes: world.setup.segment_bytes, ..FormatOptions::new(CLUSTER, id, world.draw().into(), 1) };
+        self.osds.push((id, device));
+        Osd::format(&self.devices, &osd_folder(device), options).map_err(stuck)?;
         if let Some((_, hardware)) = &self.process {
-            let osd = open_osd(world, id, &disk).await?;
-            hardware.osds.lock().push(osd);
+            hardware.osds.put(self.open_osd(world, id, device).await);
         }
-        self.osd_disks.push((id, disk));
         Ok(())
+    }
+
+    async fn open_osd(&self, world: &World, id: OsdId, device: usize) -> OsdState {
+        let config = osd::Config { device: Some(DeviceId(id.0.into())), ..world.setup.osd_config() };
+        let (disk, path): (Arc<dyn Disk>, _) = (Arc::new(self.devices.clone()), osd_folder(device));
+        match open_configured(CLUSTER, id, &path, &Life::default(), &disk, config).await {
+            Ok(opened) => OsdState::open(id, path, opened, true, false),
+            Err(unopened) => OsdState::lost(id, path, unopened.why),
+        }
+    }
+
+    fn clock(&self, world: &World) -> Arc<dyn Clock> {
+        Arc::new(world.clock.skewed(world.setup.skew_of(&self.member)))
     }
 
     fn log_config(&self, world: &World) -> raft::Config {
         let mut config = raft::Config::new(u128::from(world.draw()) << 64 | u128::from(world.draw()), false);
         (config.node, config.address) = (self.id.0, self.member.address.clone());
         // A short log makes returning voters install snapshots.
-        (config.checkpoint_bytes, config.kept_bytes_max, config.wal_bytes_max) = (256 << 10, 512 << 10, 2 << 20);
-        (config.log.segment_bytes, config.log.segments_max, config.log.blocking) = (256 << 10, 64, Blocking::Here);
+        (config.checkpoint_bytes, config.kept_bytes_max, config.wal_bytes_max) = (world.setup.checkpoint_bytes, 512 << 10, 2 << 20);
+        (config.log.segment_bytes, config.log.segments_max, config.log.blocking) = (world.setup.log_segment_bytes, 64, Blocking::Here);
         config
     }
 
     pub async fn boot(&mut self, world: &World) -> Result<(), Broken> {
         let mut osds = Vec::new();
-        for (id, disk) in &self.osd_disks {
-            osds.push(open_osd(world, *id, disk).await?);
+        for (id, device) in &self.osds {
+            osds.push(self.open_osd(world, *id, *device).await);
         }
         let network = world.network.endpoint(&self.member.address, Peer::Node(self.id));
         let (history, refusal) = self.files.0.lock().clone();
@@ -119,21 +144,27 @@ impl Host {
         let gate = ReplicaGate::default();
         let raft: Arc<dyn Network> = if self.replica_in_doubt.is_some() { gate.around(network.clone()) } else { network.clone() };
         let replica = if self.member.roles.meta { Some(self.open_replica(world, raft).await?) } else { None };
-        let unconfirmed = replica.is_some() && superblock::is_restored(&self.meta_disk, Path::new(META_DIR)).map_err(stuck)?;
+        let unconfirmed = replica.is_some() && superblock::is_restored(&self.devices, Path::new(META_DIR)).map_err(stuck)?;
         if let Some(replica) = replica.as_ref().filter(|_| unconfirmed)
             && let Err(why) = refuse_beside_leader(&*network, self.id, &self.map, replica, &witness).await
         {
             world.network.crash(&self.member.address);
             replica.shutdown().await.map_err(stuck)?;
-            for osd in osds {
+            for osd in osds.iter().filter_map(|state| state.osd.as_ref()) {
                 osd.close().await.map_err(stuck)?;
             }
             return Err(stuck(why));
         }
+        let (links, address) = (world.network.clone(), self.member.address.clone());
+        self.devices.power().on_cut(move || links.crash(&address));
+        let layout = layout::finish(false, CLUSTER, self.map.code, vec![folder(0)], Vec::new());
+        let osds = OsdTable::new(layout, osds, Box::new(self.devices.clone()));
+        upkeep::watch(&self.devices, osds.clone(), None, replica.clone());
         let hardware = Arc::new(Hardware {
             id: self.id,
-            osds: osds.into(),
-            meta_disk: self.meta_disk.clone(),
+            osds,
+            removed: Mutex::default(),
+            devices: self.devices.clone(),
             map: self.map.clone().into(),
             unconfirmed: Arc::new(unconfirmed.into()),
             level_steps: Mutex::default(),
@@ -150,7 +181,7 @@ impl Host {
             machine: hardware.clone(),
             witness,
             network: network.clone(),
-            clock: world.clock(),
+            clock: self.clock(world),
             budget: world.budget(),
             objects: world.objects_config(),
             control: tokio::runtime::Handle::current(),
@@ -165,11 +196,11 @@ impl Host {
         let planted = match world.bug {
             Some(Bug::BlindFlush) => Some(planted::Bug::BlindFlush),
             Some(Bug::UnfencedDrop) => Some(planted::Bug::UnfencedDrop),
-            Some(Bug::RenumberedRetry | Bug::ForgetfulVote) | None => None,
+            _ => None,
         };
         if let Some(bug) = planted {
-            let services: Vec<Arc<dyn ShardService>> = hardware.osds().into_iter().map(|osd| osd.service).collect();
-            let services = move || services.clone();
+            let table = hardware.osds.clone();
+            let services = move || table.services();
             network.serve(Service::Shard, planted::plant(ShardServer::new(services.clone()), services, bug));
         }
         self.process = Some((node, hardware));
@@ -178,17 +209,17 @@ impl Host {
 
     async fn open_replica(&self, world: &World, network: Arc<dyn Network>) -> Result<Arc<Replica>, Broken> {
         let log = raft::Config { group: Some(raft::Group::new(network.clone())), ..self.log_config(world) };
-        let mut config = meta::Config { level: network.level().clone(), ..meta::Config::within(8 << 20) };
-        config.lifecycle_day = super::versions::DAY;
+        let mut config = world.setup.meta_config(meta::Config { level: network.level().clone(), ..meta::Config::within(8 << 20) });
         (config.state.staged_bytes_max, config.state.held_bytes_max) = (64 << 10, log.held_bytes_max());
-        let (disk, cluster) = (Arc::new(self.meta_disk.clone()), Some(CLUSTER.to_be_bytes()));
-        Replica::open(meta::Deps { disk, dir: META_DIR.into(), cluster, clock: world.clock(), config, log }).await.map_err(stuck)
+        let (disk, cluster) = (Arc::new(self.devices.clone()), Some(CLUSTER.to_be_bytes()));
+        Replica::open(meta::Deps { disk, dir: META_DIR.into(), cluster, clock: self.clock(world), config, log }).await.map_err(stuck)
     }
 
     /// What a startup does once the disk with the metadata is empty.
     pub async fn lose_metadata(&mut self, world: &World) -> Result<(), Broken> {
-        (self.meta_disk, self.files) = (SimDisk::new(world.draw()), Arc::default());
-        let (disk, dir, log) = (Arc::new(self.meta_disk.clone()), Path::new(META_DIR), self.log_config(world));
+        self.devices.renew(0, world.draw());
+        self.files = Arc::default();
+        let (disk, dir, log) = (Arc::new(self.devices.clone()), Path::new(META_DIR), self.log_config(world));
         if world.bug == Some(Bug::ForgetfulVote) {
             return meta::format_joining(disk, dir, CLUSTER.to_be_bytes(), log).await.map_err(stuck);
         }
@@ -205,13 +236,13 @@ impl Host {
 
     /// The offline step of `cluster recover`.
     pub async fn recover(&self, world: &World) -> Result<(), Broken> {
-        let (disk, log) = (Arc::new(self.meta_disk.clone()), self.log_config(world));
+        let (disk, log) = (Arc::new(self.devices.clone()), self.log_config(world));
         meta::image::recover_group(disk, Path::new(META_DIR), CLUSTER.to_be_bytes(), world.clock(), log).await.map(drop).map_err(stuck)
     }
 
     /// The offline step of `admin meta restore`, without its search for running voters.
     pub async fn restore(&self, world: &World, backup: &[u8]) -> Result<(), Broken> {
-        let (disk, image) = (Arc::new(self.meta_disk.clone()), meta::image::Reader::open(backup).map_err(stuck)?);
+        let (disk, image) = (Arc::new(self.devices.clone()), meta::image::Reader::open(backup).map_err(stuck)?);
         let (dir, above, log) = (Path::new(META_DIR), self.map.version.incarnation, self.log_config(world));
         meta::image::restore(disk, dir, CLUSTER.to_be_bytes(), above, image, world.clock(), log, drop).await.map(drop).map_err(stuck)
     }
@@ -219,8 +250,7 @@ impl Host {
     /// A stopped copy of this host, like a snapshot of its disks.
     pub fn copy(&self, world: &World) -> Host {
         Host {
-            osd_disks: self.osd_disks.iter().map(|(id, disk)| (*id, disk.crash(world.draw()))).collect(),
-            meta_disk: self.meta_disk.crash(world.draw()),
+            devices: self.devices.after(End::PowerCut, world.draw()),
             map: self.process.as_ref().map_or(self.map.clone(), |(_, hardware)| hardware.map.lock().clone()),
             files: self.files.copy(),
             process: None,
@@ -229,35 +259,18 @@ impl Host {
     }
 
     /// The old process loses its disks and its network at once. Its tasks are then stopped only to save time.
-    pub fn cut_power(&mut self, world: &World) {
+    pub fn stop(&mut self, world: &World, end: End) {
         let Some((node, hardware)) = self.process.take() else { return };
         self.map = hardware.map.lock().clone();
         self.files = self.files.copy();
-        for disk in self.osd_disks.iter_mut().map(|(_, disk)| disk).chain([&mut self.meta_disk]) {
-            let survivor = disk.crash(world.draw());
-            std::mem::replace(disk, survivor).cut_now();
-        }
-        world.network.crash(&self.member.address);
+        self.devices = self.devices.restart(end, world.draw());
         tokio::spawn(async move {
             let _ = node.stop().await;
-            let osds = hardware.osds.lock().clone();
-            for osd in osds {
+            for osd in hardware.osds.list().iter().filter_map(|state| state.osd.as_ref()) {
                 osd.stop("the power is off").await;
             }
         });
     }
-}
-
-async fn open_osd(world: &World, id: OsdId, disk: &SimDisk) -> Result<Arc<Osd>, Broken> {
-    let config = osd::Config {
-        capacity_bytes: Some(256 << 20),
-        is_hard_disk: world.has_large_stripes.get(),
-        cache_bytes: 64 << 10,
-        blocking: Blocking::Here,
-        device: Some(DeviceId(id.0.into())),
-        ..osd::Config::default()
-    };
-    Ok(Arc::new(Osd::open(Arc::new(disk.clone()), Path::new(OSD_DIR), config).await.map_err(stuck)?.0))
 }
 
 impl Files {
@@ -280,8 +293,14 @@ impl WitnessFiles for Files {
 
 impl Machine for Hardware {
     fn osds(&self) -> Vec<LocalOsd> {
-        let local = |osd: &Arc<Osd>| LocalOsd { service: osd.clone(), path: OSD_DIR.into(), lost: false, allocated_bytes: 0, damage: None };
-        self.osds.lock().iter().map(local).collect()
+        let local = |osd: Arc<OsdState>| LocalOsd {
+            service: osd.service(),
+            path: osd.path.display().to_string(),
+            lost: osd.was_open() && osd.failure().is_some(),
+            allocated_bytes: 0,
+            damage: None,
+        };
+        self.osds.list().into_iter().filter(|osd| !self.removed.lock().contains(&osd.id)).map(local).collect()
     }
 
     fn store_map(&self, map: Arc<ClusterMap>) -> BoxFuture<'_, Result<(), String>> {
@@ -304,7 +323,7 @@ impl Machine for Hardware {
     }
 
     fn probe_metadata(&self) -> BoxFuture<'_, holdfast_objstore_base::disk::Result<()>> {
-        Box::pin(async { holdfast_fs_node::osds::probe_directory(&self.meta_disk, Path::new(META_DIR)) })
+        Box::pin(async { holdfast_fs_node::osds::probe_directory(&self.devices, Path::new(META_DIR)) })
     }
 
     fn metadata_disk_tolerance(&self) -> u32 {

@@ -5,18 +5,14 @@ use crate::cluster::name;
 use crate::content;
 use bytes::Bytes;
 use holdfast_fs_vfs::{Caller, CreateArgs, Error, LookupReply, OpenFlags, ROOT, ReadArgs, Vfs, WriteArgs};
-use holdfast_objstore_base::told::Told;
 use std::cell::{Cell, RefCell};
-use std::time::Duration;
 
 pub const BUCKET: &str = "ledger";
 const CALLER: Caller = Caller { uid: 0, gid: 0, pid: 1 };
-const FILES_PER_FAULT: usize = 10;
 
 #[derive(Default)]
 pub struct Ledger {
     begun: Cell<u32>,
-    slowest: Cell<Duration>,
     acknowledged: RefCell<Vec<u32>>,
 }
 
@@ -26,43 +22,17 @@ fn contents(file: u32) -> Bytes {
 }
 
 impl Ledger {
-    /// A second ledger in the same bucket, whose files are numbered after `last`.
-    pub(super) fn starting_at(last: u32) -> Ledger {
-        Ledger { begun: last.into(), ..Ledger::default() }
-    }
-
-    pub fn acknowledged(&self) -> usize {
-        self.acknowledged.borrow().len()
-    }
-
-    pub fn failed(&self) -> usize {
-        self.begun.get() as usize - self.acknowledged()
-    }
-
-    /// The longest time that one file took, without its deliberate pause.
-    pub fn slowest(&self) -> Duration {
-        self.slowest.get()
-    }
-
     /// Writes `count` files, all of which must succeed.
     pub async fn fill(&self, vfs: &Vfs, count: usize) -> Result<(), Broken> {
         for _ in 0..count {
-            self.write(vfs, Duration::ZERO).await.map_err(|e| ("availability", format!("writing a file: {e}")))?;
+            self.write(vfs).await.map_err(|e| ("availability", format!("writing a file: {e}")))?;
         }
         Ok(())
     }
 
-    /// Spends most of its time between a write and its fsync, where a power cut is most dangerous.
-    pub(super) async fn write_until(&self, vfs: &Vfs, over: &Told<bool>) {
-        for _ in (0..FILES_PER_FAULT).take_while(|_| !over.get()) {
-            // `failed` counts the errors.
-            let _ = self.write(vfs, Duration::from_millis(900)).await;
-        }
-    }
-
-    async fn write(&self, vfs: &Vfs, pause: Duration) -> Result<(), Error> {
+    async fn write(&self, vfs: &Vfs) -> Result<(), Error> {
         self.begun.set(self.begun.get() + 1);
-        let (file, started) = (self.begun.get(), tokio::time::Instant::now());
+        let file = self.begun.get();
         let open = OpenFlags { flags: libc::O_RDWR | libc::O_CREAT | libc::O_EXCL, kill_suidgid: false };
         let created = vfs.create(CALLER, CreateArgs { parent: ROOT, name: name(&file.to_string()), mode: 0o644, open }).await?;
         let (node, handle, data) = (created.entry.attr.node, created.open.handle, contents(file));
@@ -80,11 +50,9 @@ impl Ledger {
                 from_cache: false,
             })
             .await?;
-            tokio::time::sleep(pause).await;
             vfs.fsync(handle, false).await
         };
         let synced = synced.await;
-        self.slowest.set(self.slowest().max(started.elapsed().saturating_sub(pause)));
         vfs.release(handle);
         vfs.forget(&[(node, 1)]);
         synced.map(|_| self.acknowledged.borrow_mut().push(file))

@@ -1,10 +1,13 @@
 //! The hosts and the network of one run, with an operator's actions. Hosts are numbered from 0.
 
-use super::host::{BUDGET_BYTES, CLUSTER, Host};
-use super::{Broken, Bug, ledger, logs, stuck};
+use super::host::{CLUSTER, Host};
+use super::{Broken, Bug, ledger, stuck};
 use crate::Failure;
 use crate::clock::SimClock;
 use crate::cluster::name;
+use crate::devices::Devices;
+use crate::history::End;
+use crate::setup::Setup;
 use crate::trace::Trace;
 use futures::FutureExt;
 use holdfast_fs_node::{
@@ -17,12 +20,13 @@ use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::sim::Rng;
+use holdfast_objstore_host::state::OsdState;
 use holdfast_objstore_proto::cluster::{NodeId, Roles, TokenId, TokenKind};
 use holdfast_objstore_proto::meta::{Command, HoldChange, Owner, Shape};
-use holdfast_objstore_proto::shard::{ShardKey, ShardService};
+use holdfast_objstore_proto::shard::ShardKey;
 use holdfast_objstore_proto::{Code, DeviceId, OsdId, StripeMeta};
 use holdfast_objstore_rpc::Peer;
-use holdfast_objstore_rpc::sim::{Faults, SimNetwork};
+use holdfast_objstore_rpc::sim::SimNetwork;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,6 +39,7 @@ pub const SHARED: &str = "home";
 const NODE_TOKEN: (TokenId, [u8; 32]) = (TokenId(1), [1; 32]);
 const WAIT_MAX: Duration = Duration::from_secs(240);
 const RUN_MAX: Duration = Duration::from_secs(1200);
+const TOKEN_LIFETIME: Duration = Duration::from_secs(86_400);
 
 pub struct World {
     pub network: SimNetwork,
@@ -43,10 +48,8 @@ pub struct World {
     pub(super) bug: Option<Bug>,
     /// The cluster is founded without a chosen code.
     pub automatic_code: Cell<bool>,
-    /// Hosts have hard disks, and segments and memory for stripes of 8 MiB.
-    pub(super) has_large_stripes: Cell<bool>,
+    pub(super) setup: Setup,
     rng: RefCell<Rng>,
-    faults: Cell<Faults>,
     hosts: RefCell<BTreeMap<usize, Host>>,
     clients: RefCell<BTreeSet<String>>,
 }
@@ -61,36 +64,29 @@ pub struct HostCopy(Host);
 
 /// Runs `scenario` in an empty world, in virtual time.
 pub fn simulate<T>(seed: u64, bug: Option<Bug>, keep: bool, scenario: impl AsyncFnOnce(&World) -> Result<T, Broken>) -> Result<T, Failure> {
-    let clock = SimClock::default();
-    let trace = Arc::new(Trace::new(clock.clone(), keep));
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime of one thread");
-    let _logs = logs::capture(trace.clone());
-    let result = runtime.block_on(async {
-        clock.begin();
-        let world = World {
-            network: SimNetwork::new(seed),
-            clock,
-            trace: trace.clone(),
-            bug,
-            automatic_code: Cell::default(),
-            has_large_stripes: Cell::default(),
-            rng: Rng::new(!seed).into(),
-            faults: Cell::default(),
-            hosts: RefCell::default(),
-            clients: RefCell::default(),
-        };
-        let result = timeout(RUN_MAX, Box::pin(scenario(&world))).await.unwrap_or_else(|_| Err(stuck("the run does not end")));
+    crate::in_virtual_time(seed, keep, async |clock, trace| {
+        let world = World::new(Setup { seed, ..Setup::default() }, bug, clock, trace);
+        timeout(RUN_MAX, Box::pin(scenario(&world))).await.unwrap_or_else(|_| Err(stuck("the run does not end")))
+    })
+}
+
+impl Drop for World {
+    fn drop(&mut self) {
         // Endpoints and their handlers refer to each other.
-        (0..world.host_count()).map(World::address).chain(world.clients.take()).for_each(|address| world.network.crash(&address));
-        result
-    });
-    result.map_err(|(promise, why)| Failure { seed, multinode: true, promise, why, trace: trace.lines() })
+        (0..self.host_count()).map(World::address).chain(self.clients.take()).for_each(|address| self.network.crash(&address));
+    }
 }
 
 impl World {
     /// The token of every client.
     pub const CLIENT_TOKEN: TokenId = TokenId(2);
     pub const ALL_ROLES: Roles = Roles { meta: true, osd: true };
+
+    pub(crate) fn new(setup: Setup, bug: Option<Bug>, clock: SimClock, trace: Arc<Trace>) -> World {
+        let (network, rng) = (SimNetwork::new(setup.seed), Rng::new(!setup.seed).into());
+        let (automatic_code, hosts, clients) = Default::default();
+        World { network, clock, trace, bug, automatic_code, setup, rng, hosts, clients }
+    }
 
     pub fn address(host: usize) -> String {
         format!("h{host}:7400")
@@ -101,11 +97,11 @@ impl World {
     }
 
     pub(super) fn budget(&self) -> Budget {
-        Budget::new(if self.has_large_stripes.get() { 2 * BUDGET_BYTES } else { BUDGET_BYTES })
+        Budget::new(self.setup.budget_bytes)
     }
 
     pub(super) fn objects_config(&self) -> holdfast_objstore_client::Config {
-        let cache_bytes = if self.has_large_stripes.get() { BUDGET_BYTES } else { 1 << 20 };
+        let cache_bytes = if self.setup.has_hard_disks { self.setup.budget_bytes / 2 } else { 1 << 20 };
         holdfast_objstore_client::Config { cache_bytes, ..holdfast_objstore_client::Config::networked() }
     }
 
@@ -114,12 +110,7 @@ impl World {
     }
 
     pub(super) fn clock(&self) -> Arc<dyn Clock> {
-        Arc::new(self.clock.clone())
-    }
-
-    pub(super) fn set_faults(&self, faults: Faults) {
-        self.faults.set(faults);
-        self.network.set_faults(faults);
+        Arc::new(self.clock)
     }
 
     pub fn host_count(&self) -> usize {
@@ -128,6 +119,29 @@ impl World {
 
     fn host(&self, host: usize) -> Host {
         self.hosts.borrow()[&host].clone()
+    }
+
+    pub(crate) fn running(&self, host: usize) -> Option<Arc<Node>> {
+        let host = self.host(host);
+        host.process.filter(|_| !host.devices.power().is_off()).map(|process| process.0)
+    }
+
+    pub(crate) fn node_id(&self, host: usize) -> NodeId {
+        self.host(host).id
+    }
+
+    pub(crate) fn roles(&self, host: usize) -> Roles {
+        self.host(host).member.roles
+    }
+
+    pub(crate) fn devices(&self, host: usize) -> Devices {
+        self.host(host).devices
+    }
+
+    /// Each OSD of a host, with the number of its device and, while the host runs, its state.
+    pub(crate) fn osds(&self, host: usize) -> Vec<(OsdId, usize, Option<Arc<OsdState>>)> {
+        let Host { osds, process, .. } = self.host(host);
+        osds.into_iter().map(|(id, device)| (id, device, process.as_ref().and_then(|process| process.1.osds.get(id)))).collect()
     }
 
     pub fn node(&self, host: usize) -> Arc<Node> {
@@ -146,7 +160,7 @@ impl World {
         let map = founding_map(&member, Code::new(1, 0), &devices, osds_per_host).map_err(stuck)?;
         self.install(0, member, Admission { node: NodeId::FOUNDER, osds, map }).await?;
         for (kind, hash) in [(TokenKind::Node, NODE_TOKEN.1), (TokenKind::Client, [2; 32])] {
-            self.node(0).create_token(kind, String::new(), RUN_MAX, hash).await.map_err(stuck)?;
+            self.node(0).create_token(kind, String::new(), TOKEN_LIFETIME, hash).await.map_err(stuck)?;
         }
         for host in 1..hosts {
             self.join(host, World::ALL_ROLES, osds_per_host).await?;
@@ -187,17 +201,20 @@ impl World {
         self.replace_osd(host, id).await.map(|()| id)
     }
 
-    /// Takes an OSD's disk out of a stopped host.
-    pub(super) fn lose_osd(&self, host: usize, osd: OsdId) {
-        self.trace.note(format_args!("h{host} loses {osd}"));
-        self.hosts.borrow_mut().entry(host).and_modify(|machine| machine.osd_disks.retain(|(id, _)| *id != osd));
+    /// Takes the disk of an OSD that has left the cluster out of its host.
+    pub(crate) fn pull_osd(&self, host: usize, osd: OsdId) {
+        self.hosts.borrow_mut().entry(host).and_modify(|machine| {
+            machine.osds.retain(|(id, _)| *id != osd);
+            machine.process.iter().for_each(|process| process.1.removed.lock().push(osd));
+        });
     }
 
-    /// Gives a running host an empty disk for an OSD that it lacks.
-    pub(super) async fn replace_osd(&self, host: usize, id: OsdId) -> Result<(), Broken> {
+    /// Gives a running host an empty disk for an OSD.
+    pub(crate) async fn replace_osd(&self, host: usize, id: OsdId) -> Result<(), Broken> {
         let mut machine = self.host(host);
-        machine.add_osd(self, id).await?;
-        self.hosts.borrow_mut().insert(host, machine);
+        let added = machine.add_osd(self, id).await;
+        self.hosts.borrow_mut().entry(host).and_modify(|host| host.osds = machine.osds);
+        added?;
         self.node(host).report().await.map_err(stuck)
     }
 
@@ -211,17 +228,22 @@ impl World {
 
     /// The disk of the host's first OSD fails every call from now on. The host keeps running.
     pub fn fail_osd_disk(&self, host: usize) {
-        self.host(host).osd_disks[0].1.cut_now();
+        let machine = self.host(host);
+        machine.devices.lose(machine.osds[0].1);
     }
 
     /// The same for the disk with its metadata.
     pub fn fail_metadata_disk(&self, host: usize) {
-        self.host(host).meta_disk.cut_now();
+        self.host(host).devices.lose(0);
     }
 
     pub fn power_off(&self, host: usize) {
-        self.trace.note(format_args!("h{host} loses power"));
-        self.hosts.borrow_mut().entry(host).and_modify(|machine| machine.cut_power(self));
+        self.stop(host, End::PowerCut);
+    }
+
+    pub(crate) fn stop(&self, host: usize, end: End) {
+        self.trace.note(format_args!("h{host} stops"));
+        self.hosts.borrow_mut().entry(host).and_modify(|machine| machine.stop(self, end));
     }
 
     /// Stops a host and empties the disk with its metadata. Its OSDs stay.
@@ -272,7 +294,7 @@ impl World {
 
     /// The shards on a running host.
     pub async fn shards(&self, host: usize) -> Result<BTreeSet<ShardKey>, Broken> {
-        let (osds, mut held) = (self.host(host).process.expect("the host is running").1.osds.lock().clone(), BTreeSet::new());
+        let (osds, mut held) = (self.host(host).process.expect("the host is running").1.osds.services(), BTreeSet::new());
         for osd in osds {
             held.extend(osd.list(None, usize::MAX).await.map_err(stuck)?);
         }
@@ -286,7 +308,7 @@ impl World {
         if remove_first {
             self.remove(old.id).await?;
         }
-        self.join(host, old.member.roles, old.osd_disks.len() as u16).await?;
+        self.join(host, old.member.roles, old.osds.len() as u16).await?;
         self.remove(old.id).await
     }
 
@@ -331,7 +353,7 @@ impl World {
     pub async fn confirm(&self) -> Result<(), Broken> {
         let (host, leader) = self.wait_for("a leader", || self.leading()).await?;
         leader.manager.confirm_recovery().await.map_err(stuck)?;
-        self.host(host).process.expect("the host is running").1.unconfirmed.store(false, Ordering::Release);
+        self.host(host).process.iter().for_each(|process| process.1.unconfirmed.store(false, Ordering::Release));
         Ok(())
     }
 
@@ -342,19 +364,14 @@ impl World {
         self.hosts.borrow_mut().entry(host).and_modify(|machine| (machine.member.address, machine.seeds) = (address.into(), seeds));
     }
 
-    /// Makes a change that must succeed. Random message faults pause meanwhile, because they can make a safety check refuse it.
+    /// Makes a change that must succeed.
     pub async fn change(&self, change: Change) -> Result<(), Broken> {
-        if self.faults.get() != Faults::default() {
-            self.network.set_faults(Faults::default());
-            sleep(Duration::from_secs(5)).await;
-        }
         let done = self.node(self.leader().await?).change(change).await.map_err(stuck)?;
         self.trace.note(format_args!("{done}"));
-        self.network.set_faults(self.faults.get());
         Ok(())
     }
 
-    fn client_deps(&self, address: &str, peer: Peer) -> ClientDeps {
+    pub(crate) fn client_deps(&self, address: &str, peer: Peer) -> ClientDeps {
         self.clients.borrow_mut().insert(address.into());
         ClientDeps {
             seeds: (0..self.host_count()).map(World::address).collect(),
@@ -370,6 +387,17 @@ impl World {
         Client::connect(self.client_deps(address, Peer::Client(World::CLIENT_TOKEN))).await.map_err(stuck)
     }
 
+    pub(crate) async fn connect(&self, deps: &ClientDeps) -> Result<(Arc<Client>, Arc<dyn MetaService>), Broken> {
+        let client = Client::connect(deps.clone()).await.map_err(stuck)?;
+        let meta: Arc<dyn MetaService> = if self.bug == Some(Bug::RenumberedRetry) {
+            let config = RemoteConfig { renumber_retries: true, ..RemoteConfig::new(deps.seed) };
+            RemoteMeta::new(deps.network.clone(), meta_targets(&client.map()), self.clock(), config)
+        } else {
+            client.meta()
+        };
+        Ok((client, meta))
+    }
+
     pub async fn mount(&self, address: &str, bucket: &str) -> Result<Mounted, Broken> {
         self.mount_as(Peer::Client(World::CLIENT_TOKEN), address, bucket).await
     }
@@ -380,21 +408,18 @@ impl World {
 
     pub async fn mount_with(&self, peer: Peer, address: &str, bucket: &str, config: holdfast_fs_vfs::Config) -> Result<Mounted, Broken> {
         let deps = self.client_deps(address, peer);
-        let client = Client::connect(deps.clone()).await.map_err(stuck)?;
-        let meta: Arc<dyn MetaService> = if self.bug == Some(Bug::RenumberedRetry) {
-            let config = RemoteConfig { renumber_retries: true, ..RemoteConfig::new(deps.seed) };
-            RemoteMeta::new(deps.network, meta_targets(&client.map()), self.clock(), config)
-        } else {
-            client.meta()
-        };
+        let (client, meta) = self.connect(&deps).await?;
         let config = holdfast_fs_vfs::Config { is_scoped: matches!(peer, Peer::Scoped(_)), ..config };
         let vfs = Vfs::connect(meta, client.objects(), name(bucket), Arc::new(NoKernel), deps.budget, deps.clock, config).await;
         Ok(Mounted { vfs: vfs.map_err(|e| stuck(format!("{address} cannot mount: {e}")))?, client })
     }
 
-    pub(super) fn leading(&self) -> Option<(usize, Arc<Leader>)> {
+    pub(crate) fn leading(&self) -> Option<(usize, Arc<Leader>)> {
         let hosts = self.hosts.borrow();
-        let leaders = hosts.iter().filter_map(|(number, host)| Some((*number, host.process.as_ref()?.0.leader()?)));
+        let leaders = hosts
+            .iter()
+            .filter(|(_, host)| !host.devices.power().is_off())
+            .filter_map(|(number, host)| Some((*number, host.process.as_ref()?.0.leader()?)));
         leaders.max_by_key(|(_, leader)| leader.background.service.term())
     }
 
@@ -433,10 +458,10 @@ impl World {
     }
 
     /// Every stripe has its shards on distinct OSDs, and survives the worst losses that `status` claims it does.
-    pub(super) async fn check_claim(&self, status: &ClusterStatus) -> Result<(), Broken> {
+    async fn check_claim(&self, status: &ClusterStatus) -> Result<(), Broken> {
         let (claim, mut host_of) = (status.tolerance.data, BTreeMap::new());
         for (number, host) in self.hosts.borrow().iter().filter(|(_, host)| host.process.is_some()) {
-            host_of.extend(host.osd_disks.iter().map(|(osd, _)| (*osd, *number)));
+            host_of.extend(host.osds.iter().map(|(osd, _)| (*osd, *number)));
         }
         for stripe in self.stripes().await? {
             let osds: BTreeSet<&OsdId> = stripe.osds.iter().filter(|osd| host_of.contains_key(osd)).collect();
@@ -453,16 +478,16 @@ impl World {
     }
 
     /// The records of all stripes that have shards.
-    pub(super) async fn stripes(&self) -> Result<Vec<Arc<StripeMeta>>, Broken> {
+    async fn stripes(&self) -> Result<Vec<Arc<StripeMeta>>, Broken> {
         let all = self.wait_for("the stripe records", || self.leading()?.1.background.service.stripes(None, usize::MAX).ok()).await?;
         Ok(all.into_iter().filter(|stripe| !stripe.is_bare()).collect())
     }
 
     /// Every shard that a record relies on must be on its OSD.
-    pub(super) async fn check_shards(&self) -> Result<(), Broken> {
+    async fn check_shards(&self) -> Result<(), Broken> {
         let stripes = self.stripes().await?;
         let osds: Vec<_> =
-            self.hosts.borrow().values().flat_map(|host| &host.process).flat_map(|process| process.1.osds.lock().clone()).collect();
+            self.hosts.borrow().values().flat_map(|host| &host.process).flat_map(|process| process.1.osds.services()).collect();
         let mut held = BTreeSet::new();
         for osd in osds {
             held.extend(osd.list(None, usize::MAX).await.map_err(stuck)?.into_iter().map(|key| (osd.osd(), key)));
@@ -475,13 +500,5 @@ impl World {
             }
         }
         Ok(())
-    }
-
-    pub(super) fn osd_digest(&self) -> u64 {
-        let mut digest = xxhash_rust::xxh3::Xxh3::new();
-        for (_, disk) in self.hosts.borrow().values().flat_map(|host| &host.osd_disks) {
-            disk.visit(&mut |_, _, block| digest.update(block));
-        }
-        digest.digest()
     }
 }

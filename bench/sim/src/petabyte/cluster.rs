@@ -48,8 +48,7 @@ pub struct Cluster {
 impl Cluster {
     /// Returns an idle cluster whose disks have counted nothing yet.
     pub async fn start(model: Model) -> anyhow::Result<Cluster> {
-        let clock = Arc::new(SimClock::default());
-        clock.begin();
+        let clock = Arc::new(SimClock::start());
         let service = metadata(clock.clone()).await?;
         let placement = publish(&service, model).await?;
         let ids = (0..model.hosts * model.disks_per_host).map(|osd| OsdId(osd as u16));

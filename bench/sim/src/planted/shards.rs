@@ -128,4 +128,10 @@ impl ShardService for Shards {
     fn domain(&self) -> u64 {
         self.inner.domain()
     }
+    fn profile(&self) -> holdfast_objstore_proto::shard::OsdProfile {
+        self.inner.profile()
+    }
+    fn device(&self) -> holdfast_objstore_proto::DeviceId {
+        self.inner.device()
+    }
 }

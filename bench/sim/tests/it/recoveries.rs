@@ -1,26 +1,9 @@
-//! Restores of the metadata: with changes of code and lost OSDs, and beside a running majority.
+//! A restore of the metadata beside a running majority.
 
-use holdfast_bench_sim::multinode::{Ledger, World, recoveries, simulate};
+use holdfast_bench_sim::multinode::{Ledger, World, simulate};
 use holdfast_objstore_proto::Code;
-use std::ops::Range;
 use std::time::Duration;
 use tokio::time::sleep;
-
-fn passes(seeds: Range<u64>) {
-    let runs: Vec<_> = seeds.map(|seed| recoveries::run(seed).unwrap_or_else(|failure| panic!("{failure}"))).collect();
-    assert!(runs.iter().all(|counts| counts.checks > 0) && runs.iter().any(|counts| counts.recoded > 0), "{runs:?}");
-}
-
-#[test]
-fn after_a_restore_every_stripe_survives_what_the_status_claims() {
-    passes(0..2);
-}
-
-#[test]
-#[ignore = "full: more seeds"]
-fn more_restores_keep_the_claims_of_the_status() {
-    passes(2..14);
-}
 
 #[test]
 fn a_running_majority_does_not_yield_to_a_restored_node() {

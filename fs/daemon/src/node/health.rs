@@ -3,11 +3,8 @@
 use super::LocalNode;
 use crate::storage::mirrors;
 use holdfast_fs_node::Condition;
+use holdfast_fs_node::osds::STANDS;
 use holdfast_meta_server::Status;
-use std::time::Duration;
-
-/// So long the device of the metadata's state may take for one call before `status` tells.
-pub(super) const STANDS: Duration = Duration::from_secs(3);
 
 /// The faults that this process finds itself.
 pub fn conditions(r: &LocalNode, meta: &Status) -> Vec<Condition> {

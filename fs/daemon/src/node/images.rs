@@ -8,7 +8,6 @@ use super::LocalNode;
 use super::call::{AnyNode, Leader, Need, Policy, call};
 use super::hold_guard::HoldGuard;
 use crate::api::{self, Error, Kind, Result};
-use holdfast_fs_node::locate_shards;
 use holdfast_meta_client::MetaError;
 use holdfast_meta_server::image::{Export, Unreadable};
 use holdfast_meta_server::superblock;
@@ -45,8 +44,6 @@ const GROWTH_BYTES_MIN: u64 = 1 << 30;
 const UNREADABLE_MAX: usize = 10_000;
 /// After this time, `confirm` replies and its snapshot continues in the background.
 const CONFIRM_SNAPSHOT_WAIT: std::time::Duration = std::time::Duration::from_secs(10);
-/// How long a confirmation waits for repair to look at the corrected stripes again.
-const CONFIRM_REPAIR_WAIT: Duration = Duration::from_secs(5);
 
 /// The backup being made.
 #[derive(Default)]
@@ -302,18 +299,6 @@ async fn upgrade(_: api::UpgradeRequest, node: &LocalNode) -> Result<api::Upgrad
     Ok(api::UpgradeReply { previous_format_level: previous.0, format_level: node.storage.layout.level.get().0 })
 }
 
-/// Repair counts a stripe as lost if it looked before the record was corrected. Jobs that began with an old record end first.
-async fn retry_lost_stripes(repair: &Repair) {
-    let drained = async || {
-        while repair.progress().queued > 0 {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    drained().await;
-    repair.look_at_all();
-    drained().await;
-}
-
 call!(api::ConfirmMetadataRequest, Leader, confirm, |_| Need::Full.changing("confirm the metadata"));
 async fn confirm(
     api::ConfirmMetadataRequest { force }: api::ConfirmMetadataRequest,
@@ -322,14 +307,7 @@ async fn confirm(
     let mut missing = 0;
     if node.storage.unconfirmed.load(std::sync::atomic::Ordering::Acquire) {
         let leading = node.mode.leading()?;
-        let located = node.data.spawn(async move {
-            let located = locate_shards(&leading.service, &leading.packs.objects).await;
-            if tokio::time::timeout(CONFIRM_REPAIR_WAIT, retry_lost_stripes(&leading.repair)).await.is_err() {
-                leading.repair.look_at_all();
-            }
-            located
-        });
-        let located = located.await?;
+        let located = node.data.spawn(async move { leading.locate_before_confirming().await }).await?;
         let located = located.map_err(|e| format!("nothing was confirmed: {e}"))?;
         missing = located.in_doubt + located.missing + located.unreachable;
         // The data may be on a node or an OSD that the map lacks, and those cannot return after the confirmation.

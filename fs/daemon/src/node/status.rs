@@ -8,6 +8,7 @@ mod reencoding;
 pub(super) mod weak_codes;
 mod workers;
 
+pub use holdfast_fs_node::osds::losses;
 pub use workers::watch_backlogs;
 
 use super::call::{Leader, internal_call};
@@ -15,7 +16,6 @@ use super::debt::Debt;
 use super::health::conditions;
 use super::{LocalNode, buckets, limits, quota};
 use crate::api;
-use crate::storage::osds::{OsdAuthority, OsdState, OsdTable};
 use crate::storage::{snapshots, store};
 use document::{LogCopy, Metadata, Packs, RawSpace, Release, Session, Space, Status};
 use holdfast_fs_node::{Background, Condition, Health, To, Verdict, WorkerStatus};
@@ -26,7 +26,6 @@ use holdfast_objstore_client::{Impairment, Upkeep};
 use holdfast_objstore_proto::{Code, OsdId};
 use holdfast_objstore_repair::{Harm, Progress};
 use serde_json::{Value, json};
-use std::sync::Arc;
 use std::time::Duration;
 
 /// Without an answer from the leader in this time, a node reports what it knows itself.
@@ -56,17 +55,6 @@ pub trait Reporter {
     fn harm(&self, osd: OsdId) -> Harm;
     /// Lines for the user about the opened node.
     fn startup_report(&self, node: &LocalNode) -> Vec<String>;
-}
-
-/// Each OSD that does not hold what it should: out of service, or found damaged.
-pub fn losses(osds: &OsdTable, authority: &dyn OsdAuthority, is_needed: impl Fn(OsdId) -> bool) -> Vec<(OsdId, Condition)> {
-    let loss = |o: &Arc<OsdState>| match (o.failure(), authority.damage(o)) {
-        (Some(why), _) if !is_needed(o.id) => Some(Condition::UnusedOsdLost(o.id, why)),
-        (Some(why), _) => Some(Condition::OsdLost(o.id, why)),
-        (None, Some(what)) if o.rebuilding() => Some(Condition::OsdRebuilding(o.id, what)),
-        (None, what) => what.map(|what| Condition::OsdDamaged(o.id, what)),
-    };
-    osds.list().iter().filter_map(|osd| Some((osd.id, loss(osd)?))).collect()
 }
 
 pub fn health_of(conditions: &[Condition]) -> Health {

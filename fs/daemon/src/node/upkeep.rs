@@ -2,19 +2,16 @@
 
 use super::LocalNode;
 use crate::storage;
-use crate::storage::osds::{OsdSet, OsdState, take_back};
-use holdfast_fs_node::Outage;
+use crate::storage::osds::{OsdSet, take_back};
+use holdfast_fs_node::osds::LossWatch;
 use holdfast_objstore_base::disk::Disk;
-use holdfast_objstore_client::{HANGS, Upkeep};
-use holdfast_objstore_proto::OsdId;
+use holdfast_objstore_client::Upkeep;
 use holdfast_objstore_proto::cluster::ClusterMap;
 use holdfast_objstore_repair::{ScrubState, ScrubStore};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
 
 /// The file beside the metadata's state that keeps how far a scrub is, below format level 5.
 const SCRUB_FILE: &str = "scrub.json";
@@ -79,51 +76,22 @@ impl ScrubStore for ScrubFile {
     }
 }
 
-/// An OSD that fails while it serves is lost for good: no new shards go to it, and what it had is made elsewhere where there is room. One that
-/// a start did not find may be brought back; it is given some time.
+/// Runs the checks that are due every second, and takes back an OSD that was given up because it hung.
 pub async fn watch(node: &LocalNode) {
     let (osds, defaults) = (&node.storage.osds, Arc::new(ClusterMap::empty(node.storage.layout.code)));
-    let mut lost: BTreeMap<OsdId, Instant> = failed(osds).into_iter().map(|osd| (osd, Instant::now())).collect();
-    let mut left: BTreeMap<OsdId, Weak<OsdState>> = BTreeMap::new();
-    let (worker, mut hung) = (osds.workers.enter("osd-losses", "checks"), BTreeSet::new());
+    let (worker, mut losses) = (osds.workers.enter("osd-losses", "checks"), LossWatch::default());
     loop {
         tokio::time::sleep(WATCH_EVERY).await;
         worker.advance(1);
         look_at_state(node);
         super::limits::divide_cache(node);
         osds.apply_classes(node.mode.objects().topology());
-        let hang = hanging(osds);
-        if std::mem::replace(&mut hung, hang).iter().any(|osd| !hung.contains(osd)) {
-            // It answers again, or is given up: what was written without it can have all its shards.
-            node.mode.look_at_osds();
-        }
         let settings = node.mode.member().map_or_else(|| defaults.clone(), |member| member.map());
-        let now = failed(osds);
-        lost.retain(|osd, _| now.contains(osd));
-        left.retain(|osd, _| now.contains(osd));
-        for osd in now {
-            let Some(state) = osds.get(osd) else { continue };
-            let since = *lost.entry(osd).or_insert_with(Instant::now);
-            // A replacement that could not be made takes the place of one that was given up, and is given up too. One that served again is another.
-            let same = |given_up: &Weak<OsdState>| given_up.as_ptr() == Arc::as_ptr(&state) || !state.was_open();
-            let outage = if state.was_open() { Outage::Permanent } else { Outage::Missing(since.elapsed()) };
-            let wait = match left.get(&osd).is_some_and(same) {
-                true => state.leaving(),
-                false => !outage.is_out(&settings),
-            };
-            if wait {
-                continue;
-            }
-            let why = state.failure().unwrap_or_default();
-            tracing::error!("{osd} is lost ({why}): its shards are rebuilt on other OSDs where possible");
-            worker.fail(format!("{osd} is lost: {why}"));
-            state.give_up();
-            let weak = Arc::downgrade(&state);
+        for state in losses.check(osds, &*node.mode, &settings) {
+            worker.fail(format!("{} is lost: {}", state.id, state.failure().unwrap_or_default()));
             if state.hangs() {
                 tokio::spawn(take_back(Arc::downgrade(&node.osds), state));
             }
-            node.mode.on_given_up(osd);
-            left.insert(osd, weak);
         }
     }
 }
@@ -153,14 +121,4 @@ pub fn look_at_state(node: &LocalNode) {
             way
         });
     }
-}
-
-/// OSDs in service that have not answered a call for long.
-fn hanging(osds: &OsdSet) -> BTreeSet<OsdId> {
-    let hangs = |o: &Arc<OsdState>| o.failure().is_none() && o.slow().is_some_and(|s| s >= HANGS);
-    osds.list().iter().filter(|o| hangs(o)).map(|o| o.id).collect()
-}
-
-fn failed(osds: &OsdSet) -> BTreeSet<OsdId> {
-    osds.list().iter().filter(|o| o.failure().is_some()).map(|o| o.id).collect()
 }

@@ -113,8 +113,9 @@ impl Vfs {
                 let beyond_credit = space.free.saturating_sub(kept(space.total) + user_bytes(credit.own_bytes, self.code()));
                 beyond_credit.max(user_bytes(credit.others_bytes, self.code()))
             });
+            let doubtful = space.doubtful.saturating_sub(kept(space.total));
             // Each other mount of the process may buffer its own share of the rest before it looks again.
-            let (taken, mounts) = (buffered.saturating_add(withheld), self.group.members().len().max(1) as u64);
+            let (taken, mounts) = (buffered.saturating_add(withheld).saturating_add(doubtful), self.group.members().len().max(1) as u64);
             (space.total, space.free, taken + space.free.saturating_sub(taken.saturating_add(kept(space.total))) / mounts * (mounts - 1))
         })
     }

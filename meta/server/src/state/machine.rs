@@ -63,6 +63,9 @@ impl StateMachine for State {
                 if matches!(request.command, Command::RaiseFormatLevel { .. }) {
                     self.publish_level(layers)?;
                 }
+                if !matches!(reply, holdfast_objstore_proto::meta::Reply::Error(_)) {
+                    holdfast_objstore_base::failpoint::show(&request.command);
+                }
                 sparse |= effects.sparse;
                 self.published.add(&mut effects.published);
                 layers.staging.applied(e.index, e.command.len(), effects);

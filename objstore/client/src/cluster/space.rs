@@ -34,7 +34,8 @@ impl Cluster {
         let (total, free) = (usable(|s| s.total), usable(|s| s.free));
         // Without some OSDs, new stripes may be narrower than the stored ones. That lowers the free space, and not the usage.
         let used = if is_complete { stored.min(total.saturating_sub(free)) } else { stored };
-        UsableSpace { total: total.max(used + free), used, free, free_own: usable(|s| s.free_own) }
+        let doubtful = self.profile().segment_bytes.saturating_mul(spaces.len() as u64) / code.n() as u64 * u64::from(code.k);
+        UsableSpace { total: total.max(used + free), used, free, free_own: usable(|s| s.free_own), doubtful }
     }
 
     /// The data bytes, if all stripes have the code `wanted`. It extrapolates from the OSDs whose usage `is_known`.

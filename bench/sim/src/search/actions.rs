@@ -1,0 +1,163 @@
+//! The table of everything that a step can do: the calls of mounts, S3 requests, operator commands and faults.
+//!
+//! A step may come in any state. It does nothing if its subject is missing, and an operator's command may be refused.
+//! A fault does nothing if it would exceed what the guarantees cover.
+
+mod backups;
+pub mod buckets;
+pub mod bulk;
+pub mod disks;
+pub mod faults;
+mod files;
+mod objects;
+pub mod races;
+pub mod replicas;
+mod settings;
+mod shared;
+pub mod snapshots;
+
+use super::feature::Feature;
+use super::plan::Values;
+use super::properties;
+use super::run::Run;
+use crate::Broken;
+use Draw::{Below, Kib, OneOf, Path, Percent, Place, Shared, Site};
+use futures::future::LocalBoxFuture;
+
+/// The number of ordinary paths. The first three are the shared files, and lifecycle rules cover the last three.
+pub const PATHS: u64 = 9;
+
+pub fn path(number: u64) -> String {
+    format!("m/{}/{}", ["a", "b", "t"][(number % PATHS / 3) as usize], number % 3)
+}
+
+/// How the generator draws an argument.
+#[derive(Clone, Copy)]
+pub enum Draw {
+    Place,
+    Site,
+    Path,
+    /// One of the files that the mounts keep open.
+    Shared,
+    /// The size of a file.
+    Kib,
+    Below(u64),
+    OneOf(&'static [u64]),
+    /// 1 with this probability, and otherwise 0.
+    Percent(u64),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    /// A program or a command. The next step waits for it, but not for long.
+    Call,
+    /// The next step starts at once.
+    Fault,
+    /// No step starts until it has ended.
+    Alone,
+}
+
+pub struct Action {
+    pub name: &'static str,
+    pub feature: Feature,
+    pub weight: u64,
+    pub mode: Mode,
+    pub arguments: &'static [(&'static str, Draw)],
+    pub run: for<'a> fn(&'a Run, &'a Values) -> LocalBoxFuture<'a, Result<(), Broken>>,
+}
+
+impl Action {
+    /// These use a promise, so every plan with their feature ends with them.
+    pub fn is_ending(&self) -> bool {
+        matches!(self.name, "inflict" | "restore-metadata" | "promote")
+    }
+}
+
+pub fn named(name: &str) -> Option<&'static Action> {
+    ACTIONS.iter().find(|action| action.name == name)
+}
+
+macro_rules! actions {
+    ($($feature:ident $weight:literal $mode:ident $name:literal $run:path { $($argument:ident: $draw:expr),* })*) => {
+        pub static ACTIONS: &[Action] = &[$(Action {
+            name: $name,
+            feature: Feature::$feature,
+            weight: $weight,
+            mode: Mode::$mode,
+            arguments: &[$((stringify!($argument), $draw)),*],
+            run: |run, values| Box::pin($run(run, values)),
+        }),*];
+    };
+}
+
+const MOUNT: Draw = Below(3);
+const SECONDS: Draw = OneOf(&[0, 1, 4, 8, 20, 40]);
+
+actions! {
+    Files 14 Call "write" files::write { mount: MOUNT, path: Path, kib: Kib, sync: Percent(30), direct: Percent(25) }
+    Files 6 Call "update" files::update { mount: MOUNT, path: Path, count: OneOf(&[1, 3, 12]), sync: Percent(30) }
+    Files 4 Call "save" files::save { mount: MOUNT, path: Path, kib: Kib }
+    Files 7 Call "read" files::read { mount: MOUNT, path: Path }
+    Files 2 Call "truncate" files::truncate { mount: MOUNT, path: Path, kib: Kib }
+    Files 3 Call "unlink" files::unlink { mount: MOUNT, path: Path }
+    Files 4 Call "rename" files::rename { mount: MOUNT, path: Path, to: Path, link: Percent(25) }
+    Files 2 Call "sync" files::sync { mount: MOUNT, names: Percent(50) }
+    Files 1 Call "misc" files::misc { mount: MOUNT }
+    Files 1 Call "remount" files::remount { mount: MOUNT, place: Place }
+    Files 2 Alone "idle" files::idle { seconds: OneOf(&[1, 3, 7, 25]) }
+    Files 1 Alone "settle" properties::settle_step { thorough: Percent(30) }
+    Races 5 Call "race" races::race { contend: Percent(30), calls: OneOf(&[8, 20]) }
+    SharedWrites 10 Call "share" shared::share { file: Shared, mounts: OneOf(&[3, 5, 6, 7, 7]), calls: OneOf(&[2, 6, 30]) }
+    SharedWrites 8 Call "use" shared::use_once { mount: MOUNT, file: Shared, call: Below(shared::CALLS) }
+    Locks 12 Call "lock" shared::lock { mount: MOUNT, file: Shared, path: Path, keep: Percent(15) }
+    Mappings 12 Call "store" shared::store { mount: MOUNT, file: Shared, cell: Below(16), path: Path }
+    Copies 5 Call "copy" files::copy { mount: MOUNT, path: Path, to: Path, count: OneOf(&[1, 1, 1, 9]), whole: Percent(70) }
+    Copies 2 Call "punch" files::punch { mount: MOUNT, path: Path }
+    Bulk 4 Call "make-many" bulk::make { mount: MOUNT, set: Below(2), count: OneOf(&[30, 60, 150]), kib: OneOf(&[2, 20, 80, 400]), sync: Percent(50) }
+    Bulk 3 Call "thin" bulk::thin { mount: MOUNT, set: Below(2), percent: OneOf(&[8, 50, 90, 100]), how: Below(3) }
+    Full 4 Call "fill" bulk::fill { mount: MOUNT, percent: OneOf(&[74, 90, 100, 100]) }
+    Full 2 Call "free" bulk::free { mount: MOUNT }
+    Objects 10 Call "put" objects::put { place: Place, path: Path, kib: Kib, parts: Percent(20) }
+    Objects 4 Call "get" objects::get { place: Place, path: Path }
+    Objects 2 Call "delete" objects::delete { place: Place, path: Path }
+    Objects 3 Call "copy-object" objects::copy { place: Place, path: Path, into: Place, to: Path }
+    Objects 1 Call "tag" objects::tag { place: Place, path: Path }
+    Versions 3 Call "versioning" objects::versioning { site: Site, how: OneOf(&[0, 0, 1, 1, 2]) }
+    Versions 8 Call "put-version" objects::put_version { site: Site, path: Path, kib: Kib }
+    Versions 5 Call "change-version" objects::change_version { site: Site, how: Below(4) }
+    Lifecycle 3 Call "expire" objects::expire { place: Place, days: OneOf(&[1, 1, 3, 30]) }
+    Snapshots 5 Call "snapshot" snapshots::create { place: Place, name: Below(3) }
+    Snapshots 2 Call "delete-snapshot" snapshots::delete { place: Place, name: Below(3) }
+    Snapshots 3 Call "restore" snapshots::restore { place: Place, name: Below(3), part: Percent(25) }
+    Snapshots 1 Call "schedule" snapshots::schedule { place: Place, seconds: OneOf(&[0, 10]) }
+    Clones 4 Call "clone" buckets::clone { place: Place, first: Below(2), count: OneOf(&[1, 1, 6]), snapshot: Below(6), tree: Percent(50) }
+    Clones 2 Call "delete-bucket" buckets::delete { place: OneOf(&[1, 3, 3, 4]) }
+    Clones 1 Call "rename-bucket" buckets::rename { place: Place }
+    Backups 4 Call "backup" backups::back_up { gives_way: Percent(50) }
+    Backups 1 Call "release" backups::release {}
+    Backups 0 Alone "restore-metadata" backups::restore { host: Below(3), lose: Percent(40), confirm: Percent(50) }
+    Repacking 5 Call "repack" settings::repack { site: Site, how: OneOf(&[0, 0, 0, 0, 1, 2]) }
+    Quotas 3 Call "quota" settings::quota { place: Place, directory: Percent(50), kib: OneOf(&[0, 300, 4000, 100_000]) }
+    Codes 2 Call "code" settings::code { place: Place }
+    Replicas 4 Call "replicate" replicas::replicate { place: Place, slow: Percent(20) }
+    Replicas 4 Call "sync-replica" replicas::sync { place: Place, how: OneOf(&[0, 0, 0, 0, 0, 1, 2, 3]) }
+    Replicas 1 Call "promote" replicas::promote { place: Place, earlier: Percent(20), force: Percent(20) }
+    Replicas 1 Call "demote" replicas::demote { place: Place, slow: Percent(50), force: Percent(20) }
+    Replicas 2 Call "switch" replicas::switch { place: Place, count: OneOf(&[4, 10]) }
+    Operating 3 Call "change-disk" disks::change { disk: Below(12), how: Below(5) }
+    Operating 1 Call "scrub" disks::scrub { site: Site, deep: Percent(60) }
+    Operating 2 Call "configure" settings::configure { place: Place, what: Below(settings::KINDS) }
+    Operating 1 Call "restart" faults::restart { site: Site, host: Below(4) }
+    Degraded 5 Fault "hurt-disk" disks::hurt { site: Site, disk: Below(12), how: Below(disks::HURTS) }
+    Degraded 1 Fault "wipe" disks::wipe { host: Below(4), how: Below(3) }
+    Degraded 2 Alone "inspect" properties::truthful::inspect {}
+    Degraded 0 Alone "inflict" properties::inflict { hosts: Percent(50) }
+    Outages 5 Fault "power-cut" faults::power_cut { site: Site, host: Below(8), steps: OneOf(&[0, 3, 20, 150]), seconds: SECONDS, kill: Percent(25) }
+    Outages 1 Fault "blackout" faults::blackout { seconds: Below(4) }
+    Outages 2 Fault "partition" faults::partition { host: Below(8), how: Below(3), seconds: SECONDS }
+    Outages 2 Fault "lossy" faults::lossy { seconds: OneOf(&[4, 20]) }
+    Outages 1 Fault "hold-drops" disks::hold_drops { disk: Below(12) }
+    LostMounts 5 Fault "crash" faults::crash { mounts: OneOf(&[1, 2, 4, 1, 2, 4, 3, 5, 6, 7]) }
+    LostMounts 3 Fault "isolate" faults::isolate { mount: MOUNT, seconds: OneOf(&[4, 20, 30]) }
+    LostMounts 1 Fault "evict" faults::evict { mount: MOUNT, now: Percent(50) }
+}

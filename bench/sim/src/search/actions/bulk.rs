@@ -1,0 +1,140 @@
+//! Steps that write or delete hundreds of files, and that fill the cluster.
+
+use super::files::{on_mount, tolerate, write_file};
+use crate::cluster::name;
+use crate::search::feature::Feature;
+use crate::search::files::{CALLER, Done, User, find};
+use crate::search::model::site_of;
+use crate::search::plan::Values;
+use crate::search::properties::kept;
+use crate::search::run::Run;
+use crate::{Broken, stuck};
+use bytes::Bytes;
+use holdfast_fs_vfs::{CreateArgs, Error, OpenFlags, ROOT, WriteArgs};
+
+/// One step writes at most this many KiB, so that a run stays short and a small cluster keeps room for repair.
+const SET_KIB_MAX: u64 = 12 << 10;
+const BALLAST_PIECE_BYTES: usize = 1 << 20;
+/// More than a small cluster holds.
+const BALLAST_PIECES_MAX: u64 = 300;
+
+fn member(step: &Values, number: u64) -> String {
+    format!("m/k{}/{number}", step.get("set"))
+}
+
+pub async fn make(run: &Run, step: &Values) -> Result<(), Broken> {
+    on_mount(run, step, async |user| {
+        for number in 0..step.get("count").min(SET_KIB_MAX / step.get("kib").max(1)) {
+            tolerate(write_file(user, &member(step, number), step.index("kib"), 0, step.is("sync")).await)?;
+        }
+        run.effect(user.place, Feature::Bulk);
+        Ok(())
+    })
+    .await
+}
+
+/// Deletes, truncates or overwrites some of a set's files.
+pub async fn thin(run: &Run, step: &Values) -> Result<(), Broken> {
+    on_mount(run, step, async |user| {
+        let (prefix, mut rng) = (format!("m/k{}/", step.get("set")), step.rng());
+        let paths = Vec::from_iter(run.model.borrow_mut().tree(user.place).names.keys().filter(|path| path.starts_with(&prefix)).cloned());
+        for path in paths.iter().filter(|_| rng.below(100) < step.get("percent")) {
+            let change = async {
+                if step.get("how") == 0 {
+                    return user.unlink(path).await;
+                }
+                let (open, _claimed) = user.open(path, false).await?;
+                if step.get("how") == 1 {
+                    user.truncate(&open, 8).await?
+                } else {
+                    user.write(&open, 0, user.sizes(&open).1 * 2 / 3, 0).await?
+                }
+                user.close(&open).await
+            };
+            tolerate(change.await)?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// Writes a file that nobody reads, until `percent` of the space is used or a write fails.
+pub async fn fill(run: &Run, step: &Values) -> Result<(), Broken> {
+    on_mount(run, step, async |user| {
+        let (parent, vfs, number) = (user.parent("ballast/").await?.0, user.vfs(), run.clients.ballast.get());
+        run.clients.ballast.set(number + 1);
+        let open = OpenFlags { flags: libc::O_WRONLY | libc::O_CREAT, kill_suidgid: false };
+        let created = match user.call(vfs.create(CALLER, CreateArgs { parent, name: name(&number.to_string()), mode: 0o644, open })).await {
+            Err(Error::NotFound | Error::Stale) => return Ok(()),
+            created => created.map_err(|error| user.fail("create", error))?,
+        };
+        let (node, handle, piece) = (created.entry.attr.node, created.open.handle, Bytes::from(vec![1; BALLAST_PIECE_BYTES]));
+        let has_room = || {
+            Some(vfs.statfs())
+                .is_some_and(|space| step.get("percent") == 100 || 100 * space.bavail > (100 - step.get("percent")) * space.blocks)
+        };
+        let filled = async {
+            for offset in (0..BALLAST_PIECES_MAX)
+                .map(|piece| piece * BALLAST_PIECE_BYTES as u64)
+                .take_while(|_| has_room() && run.is_small(site_of(user.place)))
+            {
+                run.model.borrow_mut().written[site_of(user.place)] += BALLAST_PIECE_BYTES as u64;
+                let data = piece.clone();
+                vfs.write(WriteArgs {
+                    node,
+                    handle,
+                    offset,
+                    data,
+                    append: false,
+                    direct: false,
+                    sync: false,
+                    kill_suidgid: false,
+                    from_cache: false,
+                })
+                .await?;
+            }
+            vfs.fsync(handle, false).await
+        };
+        let filled = user.call(filled).await;
+        vfs.release(handle);
+        vfs.forget(&[(node, 1)]);
+        if filled == Err(Error::NoSpace) {
+            run.effect_at(site_of(user.place), Feature::Full);
+        }
+        filled.map_err(|error| user.fail("filling", error))
+    })
+    .await
+}
+
+async fn remove_ballast(user: &User<'_>) -> Done {
+    let (parent, count) = (user.parent("ballast/").await?.0, user.run.clients.ballast.get());
+    for number in 0..count {
+        match user.call(user.vfs().unlink(parent, name(&number.to_string()))).await {
+            Ok(()) | Err(Error::NotFound | Error::Stale) => {}
+            Err(error) => return Err(user.fail("unlink", error)),
+        }
+    }
+    Ok(())
+}
+
+pub async fn free(run: &Run, step: &Values) -> Result<(), Broken> {
+    on_mount(run, step, remove_ballast).await
+}
+
+/// Deletes the ballast of every bucket, including the clones that have a copy of it. No step runs meanwhile.
+pub async fn remove_all_ballast(run: &Run) -> Result<(), Broken> {
+    let count = run.clients.ballast.get();
+    for place in run.places().into_iter().filter(|place| count > 0 && !run.model.borrow().buckets[place].is_flat) {
+        let Some(bucket) = run.primary_name(place) else { continue };
+        let access = run.connect_surely(site_of(place)).await?;
+        let vfs = kept::mount(run, &access, bucket, None).await?;
+        if let Some(parent) = find(&vfs, ROOT, "ballast").await.map_err(stuck)? {
+            for number in 0..count {
+                let _ = vfs.unlink(parent, name(&number.to_string())).await;
+            }
+        }
+        vfs.shutdown().await.map_err(stuck)?;
+        access.end();
+    }
+    Ok(())
+}

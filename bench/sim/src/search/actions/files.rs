@@ -1,0 +1,174 @@
+//! Programs that open a file, work on it and close it.
+
+use super::path;
+use crate::Broken;
+use crate::cluster::name;
+use crate::search::files::{CALLER, Done, Stop, User};
+use crate::search::plan::Values;
+use crate::search::run::Run;
+use holdfast_fs_vfs::{Error, MknodArgs, RenameArgs, SetAttrArgs, SetXattrArgs};
+use holdfast_objstore_proto::meta::{Kind, XattrCondition};
+use std::time::Duration;
+
+/// Runs a program on the mount that the step names.
+pub async fn on_mount(run: &Run, step: &Values, program: impl AsyncFnOnce(&User) -> Done) -> Result<(), Broken> {
+    let Some(user) = run.user(step.index("mount")).await else { return Ok(()) };
+    user.perform(program(&user)).await
+}
+
+/// Goes on after a call that was skipped, or has failed for a cause in the plan.
+pub fn tolerate<T>(done: Done<T>) -> Done {
+    if let Err(Stop::Broken(broken)) = done { Err(Stop::Broken(broken)) } else { Ok(()) }
+}
+
+pub async fn write_file(user: &User<'_>, path: &str, kib: usize, flags: i32, syncs: bool) -> Done {
+    let (open, _claimed) = user.open(path, true).await?;
+    if user.sizes(&open).1 > 0 {
+        user.truncate(&open, 0).await?;
+    }
+    user.write(&open, 0, 2 * kib, flags).await?;
+    if syncs {
+        user.fsync(&open).await?;
+    }
+    user.close(&open).await
+}
+
+pub async fn write(run: &Run, step: &Values) -> Result<(), Broken> {
+    let flags = if step.is("direct") { libc::O_DIRECT } else { 0 };
+    on_mount(run, step, async |user| write_file(user, &path(step.get("path")), step.index("kib"), flags, step.is("sync")).await).await
+}
+
+/// Writes a temporary file, and renames it over the real one.
+pub async fn save(run: &Run, step: &Values) -> Result<(), Broken> {
+    let (real, temporary) = (path(step.get("path")), format!("{}.tmp", path(step.get("path"))));
+    on_mount(run, step, async |user| {
+        write_file(user, &temporary, step.index("kib"), 0, false).await?;
+        user.rename(&temporary, &real, false).await
+    })
+    .await
+}
+
+pub async fn update(run: &Run, step: &Values) -> Result<(), Broken> {
+    on_mount(run, step, async |user| {
+        let ((open, _claimed), mut rng) = (user.open(&path(step.get("path")), false).await?, step.rng());
+        for _ in 0..step.get("count") {
+            let (at, len) = (rng.below(user.sizes(&open).1 as u64 + 8) as usize, 1 + rng.below(24) as usize);
+            user.write(&open, at, len, [0, 0, 0, libc::O_DIRECT, libc::O_SYNC][rng.below(5) as usize]).await?;
+        }
+        if step.is("sync") {
+            user.fsync(&open).await?;
+        }
+        user.close(&open).await
+    })
+    .await
+}
+
+pub async fn read(run: &Run, step: &Values) -> Result<(), Broken> {
+    on_mount(run, step, async |user| user.read(&path(step.get("path"))).await).await
+}
+
+pub async fn truncate(run: &Run, step: &Values) -> Result<(), Broken> {
+    on_mount(run, step, async |user| {
+        let (open, _claimed) = user.open(&path(step.get("path")), false).await?;
+        user.truncate(&open, 2 * step.index("kib")).await?;
+        user.close(&open).await
+    })
+    .await
+}
+
+pub async fn punch(run: &Run, step: &Values) -> Result<(), Broken> {
+    on_mount(run, step, async |user| {
+        let ((open, _claimed), mut rng) = (user.open(&path(step.get("path")), false).await?, step.rng());
+        let size = user.sizes(&open).1 as u64 + 1;
+        user.punch(&open, rng.below(size) as usize, 1 + rng.below(size) as usize).await?;
+        user.close(&open).await
+    })
+    .await
+}
+
+/// Further copies after the first get names of their own.
+pub async fn copy(run: &Run, step: &Values) -> Result<(), Broken> {
+    on_mount(run, step, async |user| {
+        let ((from, _claimed), mut rng) = (user.open(&path(step.get("path")), false).await?, step.rng());
+        for number in 0..step.get("count") {
+            let (to, _claimed) = user.open(&if number == 0 { path(step.get("to")) } else { format!("m/c/{number}") }, true).await?;
+            user.copy(&from, &to, if step.is("whole") { 0 } else { rng.below(user.sizes(&from).1 as u64 + 1) as usize }).await?;
+            user.close(&to).await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+pub async fn unlink(run: &Run, step: &Values) -> Result<(), Broken> {
+    on_mount(run, step, async |user| user.unlink(&path(step.get("path"))).await).await
+}
+
+pub async fn rename(run: &Run, step: &Values) -> Result<(), Broken> {
+    on_mount(run, step, async |user| user.rename(&path(step.get("path")), &path(step.get("to")), step.is("link")).await).await
+}
+
+pub async fn sync(run: &Run, step: &Values) -> Result<(), Broken> {
+    on_mount(run, step, async |user| if step.is("names") { user.sync_names().await } else { user.sync_mount(false).await }).await
+}
+
+/// The calls whose effects the reference state does not track. `meta check` judges what they leave.
+pub async fn misc(run: &Run, step: &Values) -> Result<(), Broken> {
+    on_mount(run, step, async |user| {
+        let (parent, vfs, mut rng) = (user.parent("misc/").await?.0, user.vfs(), step.rng());
+        for _ in 0..12 {
+            let ([entry, other], kind) = ([(); 2].map(|()| name(["p", "q", "r"][rng.below(3) as usize])), rng.below(9));
+            let call = async {
+                let rename = RenameArgs { parent, name: entry.clone(), new_parent: parent, new_name: other.clone(), flags: 0 };
+                let make = |kind| MknodArgs { parent, name: entry.clone(), kind, mode: 0o755, rdev: 0 };
+                match kind {
+                    0 => vfs.mknod(CALLER, make(Kind::Dir)).await.map(drop),
+                    1 => vfs.rmdir(parent, entry).await,
+                    2 => vfs.symlink(CALLER, parent, entry, other).await.map(drop),
+                    3 => vfs.unlink(parent, entry).await,
+                    4 => vfs.rename_with_whiteout(CALLER, rename).await,
+                    5 => vfs.rename(RenameArgs { flags: libc::RENAME_EXCHANGE, ..rename }).await,
+                    6 => vfs.setattr(CALLER, parent, SetAttrArgs { mode: Some(0o775), ..SetAttrArgs::default() }).await.map(drop),
+                    7 => {
+                        vfs.setxattr(
+                            parent,
+                            SetXattrArgs { name: name("user.x"), value: entry, condition: XattrCondition::Always, clear_sgid: false },
+                        )
+                        .await
+                    }
+                    _ => {
+                        let made = vfs.tmpfile(CALLER, parent, 0o644, libc::O_RDWR).await?;
+                        let linked = async {
+                            vfs.fallocate(made.open.handle, 0, 0, 4096).await.and(vfs.link(made.entry.attr.node, parent, entry).await)
+                        };
+                        let linked = linked.await;
+                        vfs.release(made.open.handle);
+                        linked.map(drop)
+                    }
+                }
+            };
+            match user.call(call).await {
+                Ok(()) | Err(Error::NotFound | Error::Exists | Error::NotDir | Error::IsDir | Error::NotEmpty | Error::Stale) => {}
+                Err(error) => return Err(user.fail(&format!("call {kind}"), error)),
+            }
+        }
+        Ok(())
+    })
+    .await
+}
+
+pub async fn remount(run: &Run, step: &Values) -> Result<(), Broken> {
+    let slot = step.index("mount") % run.clients.wanted.len();
+    run.clients.wanted[slot].set(step.index("place"));
+    let Some(place) = run.clients.running(slot).map(|mount| mount.place) else { return Ok(()) };
+    let _gate = run.gates[place].write().await;
+    match run.clients.running(slot).filter(|mount| mount.place == place) {
+        Some(mount) => run.unmount(mount).await,
+        None => Ok(()),
+    }
+}
+
+pub async fn idle(_: &Run, step: &Values) -> Result<(), Broken> {
+    tokio::time::sleep(Duration::from_secs(step.get("seconds"))).await;
+    Ok(())
+}

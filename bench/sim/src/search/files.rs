@@ -1,0 +1,527 @@
+//! The calls of a program on a mount. Each enters the reference state before it starts, and what it returns is judged at once.
+
+use super::feature::Feature;
+use super::model::{ANY, Author, Cells, Change, Edit, FileId, Lost, Outcome, Place, Targets, Ticket, site_of};
+use super::mounts::{Claim, Claimed, Mount};
+use super::properties::told::{self, Refusal};
+use super::run::Run;
+use crate::Broken;
+use crate::cluster::name;
+use crate::content::{self, CELL};
+use holdfast_fs_vfs::{
+    Caller, CopyArgs, CreateArgs, Error, HandleId, LookupReply, MknodArgs, NodeId, OpenFlags, ROOT, ReadArgs, RenameArgs, SetAttrArgs, Vfs,
+    WriteArgs,
+};
+use holdfast_objstore_proto::meta::Kind;
+use std::cell::Cell;
+use std::rc::Rc;
+use tokio::sync::RwLockReadGuard;
+
+pub const CALLER: Caller = Caller { uid: 0, gid: 0, pid: 1 };
+/// The largest request of the kernel.
+pub const PIECE_CELLS: usize = 2048;
+
+/// The kernel makes a shorter copy with ordinary reads and writes.
+const COPY_CELLS_MIN: usize = 512;
+
+/// Why a program does not go on.
+pub enum Stop {
+    /// What it needs is in use or in doubt, or a call has failed for a cause in the plan.
+    Skipped,
+    Broken(Broken),
+}
+
+pub type Done<T = ()> = Result<T, Stop>;
+
+impl From<Broken> for Stop {
+    fn from(broken: Broken) -> Stop {
+        Stop::Broken(broken)
+    }
+}
+
+/// A descriptor that is open for reading and writing. Dropping it releases the handle.
+pub struct Open {
+    mount: std::sync::Weak<Vfs>,
+    pub path: String,
+    pub file: FileId,
+    pub node: NodeId,
+    pub handle: HandleId,
+    opened: Ticket,
+    /// The sessions whose losses may have been reported before the open.
+    blind: Lost,
+    /// When it last reported an error, and how often it has.
+    pub failed: Cell<(Ticket, u32)>,
+    /// The session in which it holds the file's lock.
+    pub lock: Cell<Option<Author>>,
+}
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        if let Some(vfs) = self.mount.upgrade() {
+            vfs.release(self.handle);
+            vfs.forget(&[(self.node, 1)]);
+        }
+    }
+}
+
+pub struct User<'a> {
+    pub run: &'a Run,
+    pub mount: Rc<Mount>,
+    pub place: Place,
+    _gate: Option<RwLockReadGuard<'a, ()>>,
+}
+
+pub async fn find(vfs: &Vfs, dir: NodeId, entry: &str) -> Result<Option<NodeId>, Error> {
+    Ok(if let LookupReply::Found(found) = vfs.lookup(CALLER, dir, name(entry)).await? { Some(found.attr.node) } else { None })
+}
+
+/// Reads to the end of the file.
+pub async fn read_all(vfs: &Vfs, node: NodeId, handle: HandleId) -> Result<Result<Cells, Broken>, Error> {
+    let mut cells = Vec::new();
+    loop {
+        let data =
+            vfs.read(ReadArgs { node, handle, offset: (cells.len() * CELL) as u64, len: (PIECE_CELLS * CELL) as u32 }).await?.concat();
+        match content::read(cells.len() as u32, &data) {
+            Ok(piece) => cells.extend(piece),
+            Err(why) => return Ok(Err(("right bytes", why))),
+        }
+        if data.len() < PIECE_CELLS * CELL {
+            return Ok(Ok(cells.into()));
+        }
+    }
+}
+
+impl<'a> User<'a> {
+    pub fn new(run: &'a Run, gate: RwLockReadGuard<'a, ()>, mount: Rc<Mount>) -> User<'a> {
+        User { _gate: Some(gate), ..User::without_gate(run, mount) }
+    }
+
+    pub fn without_gate(run: &'a Run, mount: Rc<Mount>) -> User<'a> {
+        User { run, place: mount.place, mount, _gate: None }
+    }
+
+    pub fn vfs(&self) -> &Vfs {
+        &self.mount.vfs
+    }
+
+    /// Runs a program until it ends or its mount dies.
+    pub async fn perform(&self, program: impl Future<Output = Done>) -> Result<(), Broken> {
+        match self.mount.access.power.during(Box::pin(program)).await {
+            Some(Err(Stop::Broken((promise, why)))) => Err((promise, format!("{} on place {}: {why}", self.mount.address, self.place))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Awaits a call. A program whose mount has died hears nothing. The power may go at each call and each reply.
+    pub async fn call<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        self.mount.access.power.step();
+        let result = call.await;
+        self.mount.access.power.step();
+        if self.mount.access.power.is_off() { std::future::pending().await } else { result }
+    }
+
+    /// Ends the program. The error must have a cause in the plan.
+    pub fn fail(&self, what: &str, error: Error) -> Stop {
+        self.run.note(format_args!("{}: {what}: {error}", self.mount.address));
+        if error == Error::NoSpace {
+            self.doubt_stores();
+        }
+        told::explain(self.run, self.place, Refusal::of(error), &format!("{what}: {error}")).map_or_else(Stop::Broken, |()| Stop::Skipped)
+    }
+
+    /// No call can refuse a store to a mapped page. A full cluster may lose it, and then reports ENOSPC to a later call.
+    fn doubt_stores(&self) {
+        self.run.doubts();
+        let author = Some(self.run.author(&self.mount));
+        let model = &mut *self.run.model.borrow_mut();
+        for change in model.tree(self.place).files.values_mut().flat_map(|file| &mut file.changes) {
+            if matches!(change.what, Edit::Store { .. })
+                && change.author == author
+                && change.cover.is_none()
+                && change.outcome == Outcome::Done
+            {
+                change.outcome = Outcome::Unsure;
+            }
+        }
+    }
+
+    pub fn fail_on(&self, open: &Open, what: &str, error: Error) -> Stop {
+        {
+            let model = &mut *self.run.model.borrow_mut();
+            open.failed.set((model.tick(), open.failed.get().1 + 1));
+            model.tree(self.place).files.entry(open.file).and_modify(|file| file.failed = open.failed.get().0);
+        }
+        self.fail(&format!("{what} of {}", open.path), error)
+    }
+
+    pub fn claim_name(&self, path: &str) -> Done<Claimed<'a>> {
+        self.run.clients.claim(Claim::Name(self.place, path.into())).ok_or(Stop::Skipped)
+    }
+
+    pub fn claim_file(&self, file: FileId) -> Done<Claimed<'a>> {
+        self.run.clients.claim(Claim::File(self.place, file)).ok_or(Stop::Skipped)
+    }
+
+    /// What the name surely leads to.
+    pub fn target(&self, path: &str) -> Done<Option<FileId>> {
+        let doubts = self.run.suspicions();
+        self.run.model.borrow_mut().tree(self.place).target(path, &doubts).ok_or(Stop::Skipped)
+    }
+
+    /// The directory of `path`, which is created if necessary, and the last name.
+    pub async fn parent<'p>(&self, path: &'p str) -> Done<(NodeId, &'p str)> {
+        let ((directories, last), mut parent) = (path.rsplit_once('/').expect("every path has a directory"), ROOT);
+        for entry in directories.split('/') {
+            let made = async {
+                if let Some(found) = find(self.vfs(), parent, entry).await? {
+                    return Ok(found);
+                }
+                let args = MknodArgs { parent, name: name(entry), kind: Kind::Dir, mode: 0o755, rdev: 0 };
+                Ok(self.vfs().mknod(CALLER, args).await?.attr.node)
+            };
+            parent = match self.call(made).await {
+                // Another client has created it, or a DELETE has removed its parent.
+                Err(Error::Exists | Error::NotFound | Error::Stale) => return Err(Stop::Skipped),
+                made => made.map_err(|error| self.fail("mkdir", error))?,
+            };
+        }
+        Ok((parent, last))
+    }
+
+    fn begin<T>(&self, what: T) -> Change<T> {
+        let author = self.run.author(&self.mount);
+        Change::new(what, Some(author), self.run.model.borrow_mut().tick())
+    }
+
+    /// A call that spans two sessions may have been lost with the first.
+    fn outcome<T, U>(&self, change: &Change<T>, result: &Result<U, Error>) -> (Outcome, Ticket) {
+        let is_done = result.is_ok() && change.author == Some(self.run.author(&self.mount));
+        (if is_done { Outcome::Done } else { Outcome::Unsure }, self.run.model.borrow_mut().tick())
+    }
+
+    /// Runs a call that gives each path a new target.
+    async fn rebind<T>(&self, what: &str, bindings: &[(&str, Option<FileId>)], call: impl Future<Output = Result<T, Error>>) -> Done<T> {
+        let (change, now_ns) = (self.begin(Targets::new()), self.run.clock.now_ns());
+        self.run.with(|model, doubts| {
+            for (path, file) in bindings {
+                model.tree(self.place).begin_naming(path, Change { what: vec![*file], ..change.clone() }, doubts, now_ns);
+            }
+        });
+        let result = self.call(call).await;
+        let (outcome, answered) = self.outcome(&change, &result);
+        self.run.note(format_args!("{}: {what} {bindings:?} at ticket {}: {outcome:?}", self.mount.address, change.called));
+        let is_refused = matches!(result, Err(Error::NotFound | Error::Exists | Error::QuotaExceeded | Error::CrossesQuota));
+        for (path, _) in bindings {
+            let model = &mut *self.run.model.borrow_mut();
+            let changes = &mut model.tree(self.place).names.get_mut(*path).expect("the change has begun").changes;
+            let own = changes.last_mut().expect("the name is claimed");
+            (own.outcome, own.answered, own.closed) = (outcome, answered, Some(answered));
+            changes.pop_if(|_| is_refused);
+        }
+        match result {
+            // The next read shows whether a loss or a rule explains it.
+            Err(Error::NotFound | Error::Exists | Error::Stale) => Err(Stop::Skipped),
+            result => result.map_err(|error| self.fail(what, error)),
+        }
+    }
+
+    fn opened(&self, path: &str, file: FileId, node: NodeId, handle: HandleId) -> Open {
+        let (blind, opened) = (self.run.suspicions().lost, self.run.model.borrow_mut().tick());
+        let (mount, (failed, lock)) = (std::sync::Arc::downgrade(&self.mount.vfs), Default::default());
+        Open { mount, path: path.into(), file, node, handle, opened, blind, failed, lock }
+    }
+
+    /// Opens a file that surely exists, or with `creates` one that surely does not.
+    pub async fn open(&self, path: &str, creates: bool) -> Done<(Open, Claimed<'a>)> {
+        let (_name, flags) = (self.claim_name(path)?, OpenFlags { flags: libc::O_RDWR, kill_suidgid: false });
+        let (parent, last) = self.parent(path).await?;
+        let Some(file) = self.target(path)? else {
+            creates.then_some(()).ok_or(Stop::Skipped)?;
+            let file = self.run.model.borrow_mut().new_file(self.place, Cells::default());
+            let (claimed, open) = (self.claim_file(file)?, OpenFlags { flags: flags.flags | libc::O_CREAT | libc::O_EXCL, ..flags });
+            let create = self.vfs().create(CALLER, CreateArgs { parent, name: name(last), mode: 0o644, open });
+            let created = self.rebind("create", &[(path, Some(file))], create).await?;
+            self.run.effect(self.place, Feature::Files);
+            return Ok((self.opened(path, file, created.entry.attr.node, created.open.handle), claimed));
+        };
+        let claimed = self.claim_file(file)?;
+        let (node, handle) = self.open_node(path, parent, last, flags).await?;
+        let open = self.opened(path, file, node, handle);
+        if self.target(path)? == Some(file) { Ok((open, claimed)) } else { Err(Stop::Skipped) }
+    }
+
+    /// A name that is absent is judged, and ends the program.
+    async fn open_node(&self, path: &str, parent: NodeId, last: &str, flags: OpenFlags) -> Done<(NodeId, HandleId)> {
+        let open = async {
+            let node = find(self.vfs(), parent, last).await?.ok_or(Error::NotFound)?;
+            Ok((node, self.vfs().open(node, flags).await?.handle))
+        };
+        match self.call(open).await {
+            Err(Error::NotFound | Error::Stale) => {
+                self.run.with(|model, doubts| model.tree(self.place).check(path, None, doubts))?;
+                Err(Stop::Skipped)
+            }
+            opened => opened.map_err(|error| self.fail("open", error)),
+        }
+    }
+
+    /// Reads whatever has the name, and judges it.
+    pub async fn read(&self, path: &str) -> Done {
+        let _name = self.claim_name(path)?;
+        let (parent, last) = self.parent(path).await?;
+        let files = self.run.with(|model, doubts| model.tree(self.place).targets(path, doubts));
+        let _files = files.into_iter().flatten().map(|file| self.claim_file(file)).collect::<Done<Vec<_>>>()?;
+        let (node, handle) = self.open_node(path, parent, last, OpenFlags { flags: libc::O_RDONLY, kill_suidgid: false }).await?;
+        self.mount.kernel.write_back(node).await;
+        let seen = self.call(read_all(self.vfs(), node, handle)).await;
+        self.vfs().release(handle);
+        self.vfs().forget(&[(node, 1)]);
+        let seen = seen.map_err(|error| self.fail("read", error))??;
+        Ok(self.run.with(|model, doubts| model.tree(self.place).check(path, Some(&seen), doubts)).map(drop)?)
+    }
+
+    pub async fn reread(&self, open: &Open) -> Done {
+        self.mount.kernel.write_back(open.node).await;
+        let seen = self.call(read_all(self.vfs(), open.node, open.handle)).await.map_err(|error| self.fail_on(open, "read", error))??;
+        let checked = self.run.with(|model, doubts| model.tree(self.place).files[&open.file].check(&seen, &doubts.lost));
+        Ok(checked.map_err(|(promise, why)| (promise, format!("the open file {}: {why}", open.path)))?)
+    }
+
+    /// The least and the greatest size that the file may have.
+    pub fn sizes(&self, open: &Open) -> (usize, usize) {
+        let lost = self.run.suspicions().lost;
+        self.run.model.borrow_mut().tree(self.place).files[&open.file].sizes(&lost)
+    }
+
+    /// Enters a change of the contents, and returns its index.
+    pub fn begin_edit(&self, open: &Open, edit: Edit) -> usize {
+        let (change, size) = (self.begin(edit), self.sizes(open).1);
+        self.run.note(format_args!("{}: {} of file {} at ticket {}", self.mount.address, change.what, open.file, change.called));
+        let model = &mut *self.run.model.borrow_mut();
+        let end = if let Edit::Write { at, len, .. } = change.what {
+            model.written[site_of(self.place)] += (len * CELL + 8192) as u64;
+            at + len
+        } else {
+            model.written[site_of(self.place)] += 8192;
+            0
+        };
+        if size > 0 {
+            model.fragmented.insert(open.file, (size.max(end) * CELL) as u64);
+        }
+        let changes = &mut model.tree(self.place).files.get_mut(&open.file).expect("it is open").changes;
+        changes.push(change);
+        changes.len() - 1
+    }
+
+    fn change<T>(&self, open: &Open, index: usize, work: impl FnOnce(&mut Change<Edit>) -> T) -> T {
+        work(&mut self.run.model.borrow_mut().tree(self.place).files.get_mut(&open.file).expect("it is open").changes[index])
+    }
+
+    async fn edit<T>(&self, open: &Open, edit: Edit, call: impl Future<Output = Result<T, Error>>) -> Done<(usize, T)> {
+        self.mount.kernel.write_back(open.node).await;
+        let index = self.begin_edit(open, edit);
+        let result = self.call(call).await;
+        let outcome = self.outcome(&self.change(open, index, |change| change.clone()), &result);
+        self.change(open, index, |change| (change.outcome, change.answered) = outcome);
+        result.map(|value| (index, value)).map_err(|error| self.fail_on(open, "a change", error))
+    }
+
+    /// Writes `len` cells. `flags` may have `O_DIRECT`, `O_SYNC` and `O_APPEND`.
+    pub async fn write(&self, open: &Open, at: usize, len: usize, flags: i32) -> Done {
+        for (at, len) in (at..at + len).step_by(PIECE_CELLS).map(|start| (start, PIECE_CELLS.min(at + len - start))) {
+            let (id, [append, direct, sync]) =
+                (self.run.recorder.write_id(), [libc::O_APPEND, libc::O_DIRECT, libc::O_SYNC].map(|flag| flags & flag != 0));
+            let (node, handle, offset, data) = (open.node, open.handle, (at * CELL) as u64, content::make(id, at as u32, len as u32));
+            let args = WriteArgs { node, handle, offset, data, append, direct, sync, kill_suidgid: false, from_cache: false };
+            let write = async {
+                if sync {
+                    self.pass_queue(open);
+                }
+                self.vfs().write(args).await
+            };
+            let (index, bytes) = self.edit(open, Edit::Write { at, len, id }, write).await?;
+            if bytes as usize != len * CELL {
+                self.change(open, index, |change| change.outcome = Outcome::Unsure);
+                return Err(Stop::Skipped);
+            }
+            self.change(open, index, |change| change.cover = sync.then_some("Kept"));
+        }
+        Ok(())
+    }
+
+    pub async fn truncate(&self, open: &Open, len: usize) -> Done {
+        let args = SetAttrArgs { size: Some((len * CELL) as u64), handle: Some(open.handle), ..SetAttrArgs::default() };
+        self.edit(open, Edit::Resize(len), self.vfs().setattr(CALLER, open.node, args)).await.map(drop)
+    }
+
+    pub async fn punch(&self, open: &Open, at: usize, len: usize) -> Done {
+        let mode = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
+        self.edit(open, Edit::Punch { at, len }, self.vfs().fallocate(open.handle, mode, (at * CELL) as u64, (len * CELL) as u64))
+            .await
+            .map(drop)
+    }
+
+    /// Copies `from`, from the cell `at` on, to the same offset.
+    pub async fn copy(&self, from: &Open, to: &Open, at: usize) -> Done {
+        self.mount.kernel.write_back(from.node).await;
+        let contents = || {
+            let lost = self.run.suspicions().lost;
+            self.run.model.borrow_mut().tree(self.place).files[&from.file].contents(&lost)
+        };
+        let cells =
+            Cells::from(contents().ok_or(Stop::Skipped)?.get(at..).filter(|rest| rest.len() >= COPY_CELLS_MIN).ok_or(Stop::Skipped)?);
+        let (offset, len) = ((at * CELL) as u64, (cells.len() * CELL) as u64);
+        let copy = self.vfs().copy_file_range(CopyArgs { from: from.handle, from_offset: offset, to: to.handle, to_offset: offset, len });
+        // The source may lose writes while the call waits, so the cells count as unknown until it has returned.
+        let (index, copied) = self.edit(to, Edit::Copy { at, cells: vec![ANY; cells.len()].into() }, copy).await?;
+        let is_exact = copied == len && contents().is_some();
+        self.change(to, index, |change| if is_exact { change.what = Edit::Copy { at, cells } } else { change.outcome = Outcome::Unsure });
+        self.run.effect(self.place, Feature::Copies);
+        Ok(())
+    }
+
+    /// A sync of one file may commit it, with its name, before the files that were closed earlier.
+    fn pass_queue(&self, open: &Open) {
+        let (author, model) = (Some(self.run.author(&self.mount)), &mut *self.run.model.borrow_mut());
+        let tree = model.tree(self.place);
+        tree.files
+            .entry(open.file)
+            .and_modify(|file| file.changes.iter_mut().for_each(|change| change.has_passed |= change.author == author));
+    }
+
+    /// It covers the writes of every mount, except those whose loss was reported to this descriptor, or before it was opened.
+    pub async fn fsync(&self, open: &Open) -> Done {
+        self.mount.kernel.write_back(open.node).await;
+        self.run.doubts();
+        self.pass_queue(open);
+        let sync = self.begin(());
+        self.call(self.vfs().fsync(open.handle, sync.called.is_multiple_of(2)))
+            .await
+            .map_err(|error| self.fail_on(open, "fsync", error))?;
+        self.run.note(format_args!("{}: fsync of file {} at ticket {}", self.mount.address, open.file, sync.called));
+        let own = Some(self.run.author(&self.mount)).filter(|author| Some(*author) == sync.author);
+        self.run.with(|model, doubts| {
+            let tree = model.tree(self.place);
+            let file = tree.files.get_mut(&open.file).expect("it is open");
+            for change in file.changes.iter_mut().filter(|change| change.answered < sync.called) {
+                let Some(author) = change.author else { continue };
+                let was_reported = open.failed.get().0 > change.called || open.opened > change.called && file.failed > change.called;
+                if change.author == own || !was_reported && !open.blind.contains(&author) {
+                    change.cover.get_or_insert(if doubts.lost.contains(&author) { "Told" } else { "Kept" });
+                }
+            }
+            let naming = tree.names.get_mut(&open.path).and_then(|name| name.changes.last_mut());
+            if let Some(change) = naming
+                .filter(|change| own.is_some() && change.author == own && change.answered < sync.called && change.what == [Some(open.file)])
+            {
+                change.cover = Some("Kept");
+            }
+        });
+        Ok(())
+    }
+
+    fn mark_closed(&self, file: FileId) {
+        let (author, model) = (Some(self.run.author(&self.mount)), &mut *self.run.model.borrow_mut());
+        let now = model.tick();
+        let changes = &mut model.tree(self.place).files.get_mut(&file).expect("it is claimed").changes;
+        changes
+            .iter_mut()
+            .filter(|change| change.author == author && change.answered < now)
+            .for_each(|change| _ = change.closed.get_or_insert(now));
+    }
+
+    /// The caller drops `open` afterwards.
+    pub async fn close(&self, open: &Open) -> Done {
+        self.mount.kernel.write_back(open.node).await;
+        open.lock.set(None);
+        self.vfs().close_locks(open.node, open.handle.0).await;
+        self.call(self.vfs().flush(open.handle)).await.map_err(|error| self.fail_on(open, "close", error))?;
+        self.run.note(format_args!("{}: close of file {}", self.mount.address, open.file));
+        self.mark_closed(open.file);
+        Ok(())
+    }
+
+    pub async fn close_kept(&self) -> Done {
+        for open in self.mount.kept.take().into_values() {
+            if let Err(Stop::Broken(broken)) = self.close(&open).await {
+                return Err(broken.into());
+            }
+        }
+        Ok(())
+    }
+
+    pub async fn unlink(&self, path: &str) -> Done {
+        let _name = self.claim_name(path)?;
+        let (parent, last) = self.parent(path).await?;
+        self.rebind("unlink", &[(path, None)], self.vfs().unlink(parent, name(last))).await
+    }
+
+    /// `rename`, or with `links` a hard link.
+    pub async fn rename(&self, from: &str, to: &str, links: bool) -> Done {
+        let _names = (self.claim_name(from)?, self.claim_name(to)?);
+        let ((parent, last), (new_parent, new_last)) = (self.parent(from).await?, self.parent(to).await?);
+        let (file, replaced) = (self.target(from)?.ok_or(Stop::Skipped)?, self.target(to)?);
+        let _file = self.claim_file(file)?;
+        if replaced == Some(file) || links && replaced.is_some() {
+            return Err(Stop::Skipped);
+        }
+        let before = self.run.model.borrow_mut().tree(self.place).names[from].clone();
+        let moved = if links {
+            let link = async {
+                let node = find(self.vfs(), parent, last).await?.ok_or(Error::NotFound)?;
+                self.vfs().link(node, new_parent, name(new_last)).await.map(|_| self.vfs().forget(&[(node, 2)]))
+            };
+            self.rebind("link", &[(to, Some(file))], link).await
+        } else {
+            // A file that replaces another is durable before it takes the name.
+            replaced.inspect(|_| self.mark_closed(file));
+            let args = RenameArgs { parent, name: name(last), new_parent, new_name: name(new_last), flags: 0 };
+            self.rebind("rename", &[(from, None), (to, Some(file))], self.vfs().rename(args)).await
+        };
+        // A session may have ended while the call waited, and left another file under the old name.
+        self.run.with(|model, doubts| {
+            let (names, targets) = (&mut model.tree(self.place).names, before.targets(&doubts.lost));
+            let name = names.get_mut(to).expect("the change has begun");
+            name.changes
+                .last_mut()
+                .filter(|change| change.what == [Some(file)])
+                .into_iter()
+                .for_each(|change| change.what = targets.clone());
+            // A hard link does not make a file younger.
+            name.since_ns = if links { name.since_ns.min(before.since_ns) } else { name.since_ns };
+        });
+        moved
+    }
+
+    /// Commits all earlier changes of names.
+    pub async fn sync_names(&self) -> Done {
+        let sync = self.begin(());
+        self.call(self.vfs().fsyncdir(ROOT)).await.map_err(|error| self.fail("fsync of a directory", error))?;
+        self.cover_own(&sync, false);
+        Ok(())
+    }
+
+    /// `holdfast admin sync`, or with `ends` an unmount.
+    pub async fn sync_mount(&self, ends: bool) -> Done {
+        self.run.doubts();
+        let (sync, files) = (self.begin(()), async { if ends { self.vfs().shutdown().await } else { self.vfs().sync_all().await } });
+        {
+            // It commits the open files in any order.
+            let model = &mut *self.run.model.borrow_mut();
+            let changes = model.tree(self.place).files.values_mut().flat_map(|file| &mut file.changes);
+            changes.filter(|change| change.author == sync.author && change.closed.is_none()).for_each(|change| change.has_passed = true);
+        }
+        self.mount.has_failed_sync.set(true);
+        self.call(files).await.map_err(|error| self.fail("sync", error))?;
+        self.mount.has_failed_sync.set(false);
+        self.cover_own(&sync, true);
+        Ok(())
+    }
+
+    fn cover_own(&self, sync: &Change<()>, with_data: bool) {
+        let author = self.run.author(&self.mount);
+        if sync.author == Some(author) {
+            self.run.model.borrow_mut().cover(self.place, author, sync.called, "Kept", with_data);
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! Draws the plan of a seed. Each seed turns off about half of the features, and draws the weights of the others.
+
+use super::actions::{self, ACTIONS, Action, Draw};
+use super::feature::Feature;
+use super::plan::{Plan, Step, Values};
+use crate::Bug;
+use holdfast_objstore_base::sim::Rng;
+
+/// | Setting | Meaning |
+/// |---|---|
+/// | `hosts`, `disks` | The hosts with OSDs, and the OSDs of each. One host is a single process |
+/// | `voters` | Further hosts, which have only metadata |
+/// | `k`, `m` | The code |
+/// | `segment_kib`, `segments`, `hard_disks` | The geometry and the class of each OSD |
+/// | `pace` | The percentage of disk operations that take up to 3 ms |
+/// | `checkpoint_kib`, `tight_memory` | The distance of metadata checkpoints, and a memory budget of 512 KiB |
+/// | `cold_ms` | The age at which data is packed and compacted. 0 keeps the shipped thresholds |
+/// | `day` | The seconds of a lifecycle day |
+/// | `skew` | The clocks of the hosts differ by seconds, and those of the clients by weeks |
+/// | `place` | The bucket that the mounts start on |
+/// | `ruin` | The run ends with damage beyond the code |
+pub const SETTINGS: &[&str] = &[
+    "seed",
+    "hosts",
+    "disks",
+    "voters",
+    "k",
+    "m",
+    "segment_kib",
+    "segments",
+    "hard_disks",
+    "pace",
+    "checkpoint_kib",
+    "tight_memory",
+    "cold_ms",
+    "day",
+    "skew",
+    "place",
+    "ruin",
+];
+
+/// Hosts, disks, further voters, K and M. Three devices in one process are left out: one alone cannot tell which log is the newest.
+const SINGLE: [[u64; 5]; 8] = [
+    [1, 1, 0, 1, 0],
+    [1, 2, 0, 1, 1],
+    [1, 4, 0, 1, 2],
+    [1, 4, 0, 2, 2],
+    [1, 4, 0, 2, 1],
+    [1, 4, 0, 2, 1],
+    [1, 6, 0, 4, 2],
+    [1, 6, 0, 4, 2],
+];
+const NETWORKED: [[u64; 5]; 7] =
+    [[3, 2, 0, 4, 2], [3, 2, 0, 2, 1], [3, 1, 0, 2, 1], [4, 1, 0, 2, 1], [3, 1, 0, 1, 1], [2, 2, 1, 1, 1], [3, 2, 0, 2, 2]];
+
+/// A segment that holds any stripe whole, as on a real device.
+const SEGMENT_KIB: u64 = 4352;
+
+fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
+    choices[rng.below(choices.len() as u64) as usize]
+}
+
+struct Generator {
+    rng: Rng,
+    /// The bucket, the file and the site that most steps use, so that features meet.
+    focus: [u64; 3],
+    is_small: bool,
+}
+
+impl Generator {
+    fn value(&mut self, draw: Draw) -> u64 {
+        let rng = &mut self.rng;
+        let mut mostly = |focus: u64, others: &[u64]| if rng.below(4) > 0 { focus } else { pick(rng, others) };
+        match draw {
+            Draw::Place => mostly(self.focus[0], &[0, 1, 2, 2, 3, 4, 11]),
+            Draw::Shared => mostly(self.focus[1], &[0, 1, 2]),
+            Draw::Site => mostly(0, &[0, self.focus[2]]),
+            Draw::Path => rng.below(actions::PATHS),
+            Draw::Below(end) => rng.below(end),
+            Draw::OneOf(choices) => pick(rng, choices),
+            Draw::Percent(percent) => u64::from(rng.below(100) < percent),
+            Draw::Kib if self.is_small => pick(rng, &[0, 1, 3, 8, 12, 20, 40, 70]),
+            Draw::Kib => pick(rng, &[0, 1, 3, 12, 20, 70, 70, 300, 300, 1024, 2500, 9000]),
+        }
+    }
+
+    fn step(&mut self, action: &'static Action) -> Step {
+        let mut values = Values(action.arguments.iter().map(|(name, draw)| (*name, self.value(*draw))).collect());
+        values.set("pause", pick(&mut self.rng, &[0, 0, 0, 0, 0, 1, 20, 20, 300, 1500]));
+        values.set("overlap", u64::from(self.rng.below(4) == 0));
+        values.set("seed", 1 + self.rng.below(9999));
+        Step { action, values }
+    }
+}
+
+impl Plan {
+    /// A planted bug limits the layouts to those that have its code.
+    pub fn draw(seed: u64, bug: Option<Bug>) -> Plan {
+        let mut rng = Rng::new(seed ^ 0x5ea2c4);
+        let has_faults = rng.below(4) > 0;
+        let is_on = |feature: &&Feature| match feature {
+            Feature::Files => true,
+            Feature::Full => rng.below(4) == 0,
+            _ if feature.is_fault() => has_faults && rng.below(3) > 0,
+            _ => rng.coin(),
+        };
+        let features: Vec<Feature> = Feature::ALL.iter().filter(is_on).copied().collect();
+        let has = |feature| features.contains(&feature);
+        let is_networked = rng.below(5) < 3;
+        let layouts = if bug.map_or(is_networked, Bug::is_networked) { &NETWORKED[..] } else { &SINGLE };
+        let [hosts, disks, voters, k, m] = pick(&mut rng, layouts);
+        // Small segments fill and are cleaned within a few steps. They hold only small stripes.
+        let is_small = !has(Feature::Bulk) && !has(Feature::Full) && rng.coin();
+        let has_large_stripes = !is_small && !has(Feature::Full) && rng.below(4) == 0;
+        let (segment_kib, segments) = match (is_small, has_large_stripes) {
+            (true, _) => (pick(&mut rng, &[512, 1024]), 64),
+            (_, true) => (17 << 10, 24),
+            _ if has(Feature::Full) => (SEGMENT_KIB, 11 + rng.below(4)),
+            _ => (SEGMENT_KIB, 48),
+        };
+        let flat_chance = if has(Feature::Versions) { 3 } else { 0 };
+        let focus = [if rng.below(10) < flat_chance { 2 } else { rng.below(2) }, rng.below(3), u64::from(has(Feature::Replicas))];
+        let values = [
+            seed,
+            hosts,
+            disks,
+            voters,
+            k,
+            m,
+            segment_kib,
+            segments,
+            u64::from(has_large_stripes && rng.coin()),
+            // A full device that cleans in no time at all would do so for ever in one moment.
+            pick(&mut rng, &[10, 10, 50, if has(Feature::Full) { 10 } else { 0 }]),
+            pick(&mut rng, &[64, 256]),
+            u64::from(is_small && hosts == 1 && rng.coin()),
+            if rng.below(10) == 0 { 0 } else { pick(&mut rng, &[300, 3000, 20_000]) },
+            pick(&mut rng, &[5, 20]),
+            u64::from(has_faults && rng.coin()),
+            focus[0] % 2,
+            u64::from(has(Feature::Degraded) && rng.below(4) == 0),
+        ];
+        let settings = Values(SETTINGS.iter().copied().zip(values).collect());
+
+        let factors: Vec<u64> = Feature::ALL.iter().map(|feature| u64::from(has(*feature)) << rng.below(3)).collect();
+        let weights: Vec<u64> = ACTIONS.iter().map(|action| action.weight * factors[action.feature as usize]).collect();
+        let (count, mut generator, mut steps) = (30 + rng.below(70), Generator { rng, focus, is_small }, Vec::new());
+        for _ in 0..count {
+            let mut left = generator.rng.below(weights.iter().sum());
+            let chosen = weights.iter().position(|weight| left.checked_sub(*weight).map(|rest| left = rest).is_none());
+            steps.push(generator.step(&ACTIONS[chosen.expect("the draw is below the sum")]));
+        }
+        // A run ends by using a promise.
+        let endings = ACTIONS.iter().filter(|action| action.is_ending() && has(action.feature));
+        steps.extend(Vec::from_iter(endings).into_iter().map(|action| generator.step(action)));
+        Plan { settings, steps }
+    }
+}

@@ -1,0 +1,103 @@
+//! The seven properties, and the two moments at which the whole state is judged: a `settle` step and the end of a run.
+//!
+//! | Property | Judged in |
+//! |---|---|
+//! | Kept, Ordered | `model` at every read, and [`kept`] at every audit |
+//! | Told | [`told`], and the reference state's rule for `fsync` |
+//! | Harmless | [`harmless`] |
+//! | Bounded | [`bounded`] |
+//! | Truthful | [`truthful`] and [`ruin`] |
+//! | Live | [`live`] |
+
+pub mod bounded;
+pub mod facts;
+pub mod harmless;
+pub mod kept;
+pub mod live;
+mod ruin;
+pub mod told;
+pub mod truthful;
+
+use super::actions::{Mode, disks};
+use super::files::User;
+use super::metrics;
+use super::plan::Values;
+use super::run::Run;
+use crate::Broken;
+use crate::history::End;
+
+/// Ends the faults, applies the remedies, syncs every mount, and judges everything. With `is_thorough`, every hurt disk is replaced.
+pub async fn settle(run: &Run, is_thorough: bool) -> Result<(), Broken> {
+    run.await_steps(Mode::Fault).await?;
+    // A blocked call may need a remedy.
+    tokio::select! {
+        biased;
+        ended = run.await_steps(Mode::Call) => ended?,
+        broken = live::keep_in_service(run) => return Err(broken),
+    }
+    let mut is_synced = true;
+    for (number, site) in run.sites() {
+        live::restore_service(run, site).await?;
+        run.stop_gateway(number).await;
+    }
+    for mount in run.clients.all() {
+        let user = User::without_gate(run, mount.clone());
+        user.perform(user.close_kept()).await?;
+        user.perform(user.sync_mount(false)).await?;
+        is_synced &= mount.access.power.during(mount.vfs.sync_all()).await == Some(Ok(()));
+        told::check_evictions(run, &mount)?;
+    }
+    run.note(format_args!("the clients are at rest"));
+    for (number, site) in run.sites() {
+        live::heal(run, site, is_thorough).await?;
+        truthful::check_at_rest(run, site).await?;
+        run.query(number, |service| Ok(crate::checkers::metadata(service))).await?.map_err(crate::stuck)??;
+        metrics::count(site, &mut run.coverage.lock());
+    }
+    run.note(format_args!("the audit begins"));
+    kept::audit(run, is_synced).await?;
+    run.model.borrow_mut().sessions.iter_mut().for_each(|session| session.is_struck = false);
+    run.clients.releases.take();
+    harmless::check_holds(run).await?;
+    harmless::check_growth(run).await
+}
+
+pub async fn settle_step(run: &Run, step: &Values) -> Result<(), Broken> {
+    settle(run, step.is("thorough")).await
+}
+
+/// Inflicts the losses of hosts or of disks that `status` tolerates, and reads everything.
+pub async fn inflict(run: &Run, step: &Values) -> Result<(), Broken> {
+    settle(run, true).await?;
+    let (site, mut rng) = (run.site(0), step.rng());
+    let Some(shown) = site.status(0).await else { return Ok(()) };
+    run.allows_errors.set(true);
+    site.is_whole.set(false);
+    if step.is("hosts") && shown.tolerance.data.hosts.min(shown.tolerance.metadata.hosts) > 0 {
+        site.stop(rng.below(site.hosts() as u64) as usize, End::PowerCut).await?;
+    } else {
+        let home = site.process().map(|process| process.home.get());
+        let mut candidates = Vec::from_iter(site.disks().into_iter().filter(|disk| Some(disk.device) != home));
+        for _ in 0..(shown.tolerance.data.disks as usize).min(candidates.len()) {
+            let disk = candidates.swap_remove(rng.below(candidates.len() as u64) as usize);
+            if site.world().is_some() || disks::admit(site, 0, disk.device) {
+                site.hurt.borrow_mut().insert((disk.host, disk.device));
+                site.devices(disk.host).lose(disk.device);
+            }
+        }
+    }
+    run.count("tolerated losses inflicted");
+    kept::audit(run, true).await
+}
+
+/// Judges the state, and then deletes what only keeps old data. What is left must be bounded, and in the end all space must return.
+pub async fn finish(run: &Run) -> Result<(), Broken> {
+    settle(run, run.settings.is("ruin")).await?;
+    live::check_rounds(run).await?;
+    let has_history = bounded::drop_history(run).await?;
+    bounded::check_at_rest(run, has_history).await?;
+    if run.settings.is("ruin") && !has_history {
+        ruin::exceed_the_code(run).await?;
+    }
+    bounded::check_empty(run).await
+}

@@ -1,0 +1,137 @@
+//! Bounded: at rest, copying stops, and usage is within a stated factor of the distinct live bytes. Deleting everything frees everything.
+
+use super::facts;
+use super::truthful::eventually;
+use crate::content::CELL;
+use crate::multinode::World;
+use crate::search::actions::{buckets, bulk, snapshots::SCHEDULE};
+use crate::search::model::site_of;
+use crate::search::operator::propose;
+use crate::search::run::Run;
+use crate::search::site::PATIENCE;
+use crate::{Broken, stuck};
+use holdfast_meta_server::Service;
+use holdfast_objstore_proto::meta::{Command, HoldChange};
+use holdfast_objstore_proto::replication::ReplicationChange;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// A stripe or a pack stays until half of it is dead, and a pack's members may be half dead too.
+const FACTOR: u64 = 3;
+/// Less dead data than a few stripes is not worth a pass.
+const SLACK_BYTES: u64 = 9 << 20;
+const QUIET: Duration = Duration::from_secs(6);
+const SETTLE_TIME_MAX: Duration = Duration::from_secs(240);
+
+/// The bytes of the files and versions of a site's buckets. Copies and clones count once.
+pub fn distinct_bytes(run: &Run, site: usize) -> u64 {
+    let contents = run.with(|model, doubts| {
+        let buckets = model.buckets.iter().filter(|(place, _)| site_of(**place) == site);
+        Vec::from_iter(buckets.flat_map(|(_, bucket)| bucket.tree.contents(doubts)))
+    });
+    let mut runs: BTreeMap<u32, Vec<(usize, usize)>> = BTreeMap::new();
+    for cells in contents {
+        let mut at = 0;
+        for run in cells.chunk_by(|a, b| a == b) {
+            runs.entry(run[0]).or_default().push((at, at + run.len()));
+            at += run.len();
+        }
+    }
+    runs.remove(&0);
+    let covered = |mut runs: Vec<(usize, usize)>| {
+        runs.sort_unstable();
+        runs.into_iter().fold((0, 0), |(sum, reach), (start, end)| (sum + end.saturating_sub(start.max(reach)), end.max(reach))).0
+    };
+    (runs.into_values().map(covered).sum::<usize>() * CELL) as u64 + if site == 0 { run.races.bytes() } else { 0 }
+}
+
+/// Ends every hold, schedule and pin, and deletes the snapshots that may be deleted. Returns whether any is left.
+pub async fn drop_history(run: &Run) -> Result<bool, Broken> {
+    run.with(|model, _| {
+        model.backups.clear();
+        model.buckets.values_mut().for_each(|bucket| (bucket.snapshots, bucket.good_points) = Default::default());
+    });
+    let drop = async |leader: &holdfast_fs_node::Background| {
+        let (service, mut is_left) = (&leader.service, false);
+        for hold in service.holds()? {
+            service.change_hold(HoldChange::Release { id: hold.id }).await?;
+        }
+        for bucket in service.all_buckets()?.into_iter().filter(|bucket| !bucket.name.starts_with(b".")) {
+            let _ = service.schedule_snapshots(&bucket.name, SCHEDULE, None).await;
+            let unpin = ReplicationChange::Unpin { token: World::CLIENT_TOKEN.0, keep: None };
+            let _ = propose(service, Command::Replication(bucket.id, Box::new(unpin))).await;
+            for snapshot in service.snapshots(&bucket.name)? {
+                is_left |= service.delete_snapshot(&bucket.name, &snapshot.name).await.is_err();
+            }
+        }
+        service.set_repacking_paused(false).await.map(|()| is_left)
+    };
+    run.command(0, drop).await?.map_err(stuck)
+}
+
+fn copied_bytes(service: &Service) -> u64 {
+    service.rewritten_bytes() + service.metrics().compacted_chunks.get() + service.metrics().packs_written.get()
+}
+
+pub async fn check_at_rest(run: &Run, has_history: bool) -> Result<(), Broken> {
+    let (site, deadline) = (run.site(0), Instant::now() + SETTLE_TIME_MAX);
+    bulk::remove_all_ballast(run).await?;
+    let is_known = !has_history && run.model.borrow().buckets.iter().all(|(place, bucket)| site_of(*place) != 0 || !bucket.is_replica);
+    let live = distinct_bytes(run, 0);
+    // The reference state knows neither unfinished uploads nor the versions of failed requests.
+    let most = FACTOR * live + run.model.borrow().unreferenced + SLACK_BYTES + 3 * facts::own_bytes(site);
+    let check = async || {
+        let stored: u64 = facts::stored(site).await.values().sum();
+        (is_known && stored > most).then(|| format!("at rest, the OSDs hold {stored} bytes of data for {live} distinct live bytes"))
+    };
+    eventually(SETTLE_TIME_MAX, check).await.map_err(|why| ("Bounded", why))?;
+    loop {
+        let service = site.leader().await?.service.clone();
+        let before = copied_bytes(&service);
+        sleep(QUIET).await;
+        if copied_bytes(&service) == before {
+            return Ok(());
+        }
+        if Instant::now() > deadline {
+            return Err(("Bounded", format!("the background copying does not stop: {:?}", service.status().stats)));
+        }
+    }
+}
+
+/// Deletes every bucket of the first site. Only the metadata's own snapshots may remain on its OSDs.
+pub async fn check_empty(run: &Run) -> Result<(), Broken> {
+    let site = run.site(0);
+    for (number, _) in run.sites() {
+        run.stop_gateway(number).await;
+    }
+    for place in run.places().into_iter().filter(|place| site_of(*place) == 0) {
+        let deadline = Instant::now() + Duration::from_secs(60);
+        // The session of a dead mount, and a retention, end within this time.
+        while !buckets::delete_bucket(run, place).await? {
+            if run.model.borrow().buckets[&place].is_flat && Instant::now() > deadline {
+                return Ok(());
+            } else if Instant::now() > deadline {
+                return Err(stuck(format!("the bucket at place {place} cannot be deleted")));
+            }
+            sleep(Duration::from_secs(10)).await;
+        }
+    }
+    let begun = Instant::now();
+    let check = async || {
+        let (stored, leader) = (facts::stored(site).await, site.background()?);
+        let is_own = |id| {
+            leader.service.stripe_bucket(id).is_ok_and(|bucket| bucket.is_some()) && leader.service.stripes_live(&[id]) == Ok(vec![true])
+        };
+        let left = Vec::from_iter(stored.iter().filter(|(id, _)| site.world().is_some() || !is_own(**id)).take(5));
+        let is_excess = stored.values().sum::<u64>() > 3 * facts::own_bytes(site);
+        if begun.elapsed().as_secs() % 30 >= 10 && begun.elapsed().as_secs() % 30 < 12 {
+            // The hourly scan finds the shards that a deletion has missed.
+            leader.repair.scan_soon();
+            leader.repair.look_at_all();
+        }
+        (is_excess || !left.is_empty())
+            .then(|| format!("every bucket is deleted, and {} stripes remain: {left:?}; {:?}", stored.len(), leader.service.status().stats))
+    };
+    eventually(PATIENCE / 2, check).await.map_err(|why| ("Bounded", why))
+}

@@ -1,0 +1,185 @@
+//! Kept: reads every bucket, snapshot, version and point through a new client, and compares them with the reference state.
+
+use crate::cluster::name;
+use crate::search::actions::{races, replicas::shown_point};
+use crate::search::files::{find, read_all};
+use crate::search::model::{Cells, Found, HOME, Place, Tree, site_of, twin_of};
+use crate::search::run::Run;
+use crate::search::site::Access;
+use crate::{Broken, content, stuck};
+use bytes::Bytes;
+use futures::TryStreamExt;
+use holdfast_fs_vfs::{Config, DirItem, Error, NoKernel, NodeId, OpenFlags, ROOT, Vfs};
+use holdfast_objstore_proto::meta::Kind;
+use holdfast_objstore_s3::{Door, request};
+use s3s::dto::{GetObjectInput, ListObjectsV2Input};
+use s3s::{S3, S3Error, S3ErrorCode, S3Result};
+use std::sync::Arc;
+
+/// `None` if the key or the version does not exist.
+pub async fn get_object(door: &Door, bucket: &str, key: &str, version_id: Option<String>) -> S3Result<Result<Option<Cells>, Broken>> {
+    let input = GetObjectInput { bucket: bucket.into(), key: key.into(), version_id, ..Default::default() };
+    let body = match door.operations().get_object(request(input)).await {
+        Err(error) if matches!(error.code(), S3ErrorCode::NoSuchKey | S3ErrorCode::NoSuchVersion) => return Ok(Ok(None)),
+        reply => reply?.output.body.expect("a GET has a body"),
+    };
+    let pieces: Vec<Bytes> = body.try_collect().await.map_err(|e| S3Error::with_message(S3ErrorCode::InternalError, e.to_string()))?;
+    Ok(content::read(0, &pieces.concat()).map(|cells| Some(cells.into())).map_err(|why| ("right bytes", format!("{key}: {why}"))))
+}
+
+/// A mount that only the simulator uses.
+pub async fn mount(run: &Run, access: &Access, bucket: Bytes, snapshot: Option<&str>) -> Result<Arc<Vfs>, Broken> {
+    let (config, clock) = (Config { snapshot: snapshot.map(name), ..Config::default() }, Arc::new(run.clock));
+    let vfs =
+        Vfs::connect(access.meta.clone(), access.objects.clone(), bucket, Arc::new(NoKernel), access.budget.clone(), clock, config).await;
+    vfs.map_err(|error| ("Kept", format!("it cannot be mounted: {error}")))
+}
+
+/// Every file below `m`, with its node.
+pub async fn list(vfs: &Vfs) -> Result<Vec<(String, NodeId)>, Error> {
+    let (mut files, mut directories) = (Vec::new(), Vec::from_iter(find(vfs, ROOT, "m").await?.map(|node| ("m".to_string(), node))));
+    while let Some((path, node)) = directories.pop() {
+        let mut entries = Vec::new();
+        let mut fill = |item: &DirItem| {
+            entries.extend((item.name[0] != b'.').then(|| (String::from_utf8_lossy(&item.name).into_owned(), item.kind)));
+            true
+        };
+        let mut listed = vfs.readdir(node, 0, &mut fill).await;
+        for (entry, kind) in entries {
+            let list = if kind == Kind::Dir { &mut directories } else { &mut files };
+            listed =
+                listed.and(find(vfs, node, &entry).await.map(|found| list.extend(found.map(|node| (format!("{path}/{entry}"), node)))));
+        }
+        match listed {
+            // A rule has removed the directory with its last file.
+            Err(Error::Stale | Error::NotFound) => {}
+            listed => listed?,
+        }
+    }
+    Ok(files)
+}
+
+pub async fn read(vfs: &Vfs, node: NodeId) -> Result<Result<Cells, Broken>, Error> {
+    let handle = vfs.open(node, OpenFlags { flags: libc::O_RDONLY, kill_suidgid: false }).await?.handle;
+    let cells = read_all(vfs, node, handle).await;
+    vfs.release(handle);
+    cells
+}
+
+async fn read_tree(vfs: &Vfs) -> Result<Found, Broken> {
+    let mut found = Found::new();
+    for (path, node) in list(vfs).await.map_err(|error| ("Kept", format!("it cannot be listed: {error}")))? {
+        match read(vfs, node).await {
+            Ok(cells) => {
+                drop(found.insert(path.clone(), (Some(node.0), cells.map_err(|(promise, why)| (promise, format!("{path}: {why}")))?)))
+            }
+            Err(Error::Stale | Error::NotFound) => {}
+            Err(error) => return Err(("Kept", format!("{path} cannot be read: {error}"))),
+        }
+    }
+    Ok(found)
+}
+
+async fn read_mounted(run: &Run, access: &Access, bucket: &Bytes, snapshot: Option<&str>) -> Result<Found, Broken> {
+    let vfs = mount(run, access, bucket.clone(), snapshot).await?;
+    let found = read_tree(&vfs).await;
+    vfs.shutdown().await.map_err(stuck).and(found)
+}
+
+/// Reads the current objects, and judges each version of `expected`.
+async fn read_flat(run: &Run, place: Place, expected: &Tree) -> Result<Found, Broken> {
+    let gateway = run.gateway(site_of(place)).await.ok_or_else(|| stuck("no gateway starts"))?;
+    let (bucket, mut found) = (run.model.borrow().buckets[&place].name.clone(), Found::new());
+    let failed = |error: S3Error| ("Kept", format!("a request fails: {error:?}"));
+    let listing =
+        gateway.door.operations().list_objects_v2(request(ListObjectsV2Input { bucket: bucket.clone(), ..Default::default() })).await;
+    for key in listing.map_err(failed)?.output.contents.into_iter().flatten().filter_map(|object| object.key) {
+        found.extend(get_object(&gateway.door, &bucket, &key, None).await.map_err(failed)??.map(|cells| (key, (None, cells))));
+    }
+    for ((key, id), version) in &expected.versions {
+        match get_object(&gateway.door, &bucket, key, Some(id.clone())).await.map_err(failed)?? {
+            Some(cells) if cells == version.cells => run.count("versions read back"),
+            None if expected.may_lack(key, version, &run.doubts()) => run.count("versions gone by request or rule"),
+            other => {
+                return Err(("Kept", format!("the version {id} of {key} {}", if other.is_some() { "has other bytes" } else { "is gone" })));
+            }
+        }
+    }
+    Ok(found)
+}
+
+fn judge(run: &Run, tree: &mut Tree, found: &Found) -> Result<(), Broken> {
+    run.with(|model, doubts| tree.audit(found, doubts, &mut model.last_file))
+}
+
+fn about(what: String) -> impl Fn(Broken) -> Broken {
+    move |(promise, why)| (promise, format!("{what}: {why}"))
+}
+
+async fn audit_bucket(run: &Run, access: &Access, place: Place) -> Result<(), Broken> {
+    let (mut bucket, name) = (run.model.borrow().buckets[&place].clone(), run.bucket_name(place).expect("it is listed"));
+    if bucket.is_replica {
+        audit_replica(run, place, false).await?;
+    } else {
+        let found = if bucket.is_flat { read_flat(run, place, &bucket.tree).await } else { read_mounted(run, access, &name, None).await };
+        judge(run, &mut bucket.tree, &found?)?;
+    }
+    let listed = run.query(site_of(place), |service| service.snapshots(&name)).await?.map_err(stuck)?;
+    if let Some(gone) =
+        bucket.snapshots.keys().chain(&bucket.good_points).find(|wanted| listed.iter().all(|snapshot| snapshot.name != **wanted))
+    {
+        return Err(("Kept", format!("the snapshot {gone} is gone")));
+    }
+    if let Ok(status) = run.query(site_of(place), |service| service.replica_status(&name)).await?
+        && let Some(point) = bucket.good_points.iter().find(|point| bucket.is_replica && status.held.iter().all(|held| held != *point))
+    {
+        return Err(("Kept", format!("a round has destroyed most of the point {point}, which is not held")));
+    }
+    // A snapshot of a flat bucket is read through its clones and restores.
+    for (snapshot, tree) in bucket.snapshots.iter_mut().filter(|_| !bucket.is_flat) {
+        let found = read_mounted(run, access, &name, Some(snapshot)).await;
+        found.and_then(|found| judge(run, tree, &found)).map_err(about(format!("the snapshot {snapshot}")))?;
+    }
+    run.model.borrow_mut().buckets.insert(place, bucket);
+    Ok(())
+}
+
+/// The point that a replica shows has what its source had when it took that point, or with `is_current` what the source has now.
+pub async fn audit_replica(run: &Run, place: Place, is_current: bool) -> Result<(), Broken> {
+    let (site, name) = (site_of(place), run.bucket_name(place).expect("it is listed"));
+    let shown = async || Ok::<_, Broken>(run.query(site, |service| shown_point(service, &name)).await?.ok().flatten());
+    let Some(point) = shown().await? else { return Ok(()) };
+    let mut tree = if is_current { run.model.borrow_mut().tree(twin_of(place)).clone() } else { run.model.borrow().point(point.id) };
+    let found = if run.model.borrow().buckets[&place].is_flat {
+        read_flat(run, place, &tree).await
+    } else {
+        let access = run.connect_surely(site).await?;
+        let found = read_mounted(run, &access, &name, None).await;
+        access.end();
+        found
+    };
+    if shown().await?.is_none_or(|now| now.id != point.id) {
+        return Ok(());
+    }
+    run.count("points read back");
+    found.and_then(|found| judge(run, &mut tree, &found)).map_err(about(format!("the point {:?} at place {place}", point.snapshot.name)))
+}
+
+/// No step runs meanwhile. `is_synced` says that every running mount has been synced.
+pub async fn audit(run: &Run, is_synced: bool) -> Result<(), Broken> {
+    for (site, _) in run.sites() {
+        let access = run.connect_surely(site).await?;
+        access.objects.drop_caches();
+        for place in run.places().into_iter().filter(|place| site_of(*place) == site) {
+            Box::pin(audit_bucket(run, &access, place)).await.map_err(about(format!("the audit of place {place}")))?;
+        }
+        if site == 0 {
+            let vfs = mount(run, &access, run.bucket_name(HOME).expect("it is never deleted"), None).await?;
+            races::judge(run, &vfs, is_synced).await?;
+            vfs.shutdown().await.map_err(stuck)?;
+        }
+        run.stop_gateway(site).await;
+        access.end();
+    }
+    Ok(())
+}

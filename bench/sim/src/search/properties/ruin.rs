@@ -1,0 +1,134 @@
+//! Damage beyond the code: one block rots, and then M other disks are replaced.
+//!
+//! Only the files at that offset of one stripe may be lost. `admin unreadable` must list exactly those, and once they are deleted
+//! everything else must regain its redundancy.
+
+use super::truthful::eventually;
+use super::{kept, live};
+use crate::content::{self, CELL};
+use crate::multinode::CLUSTER;
+use crate::search::actions::disks::admit;
+use crate::search::files::find;
+use crate::search::model::{Place, site_of};
+use crate::search::run::Run;
+use crate::search::site::{Disk, Site};
+use crate::{Broken, stuck};
+use holdfast_fs_vfs::{Error, ROOT};
+use holdfast_objstore_base::sim::Rng;
+use holdfast_objstore_client::Objects;
+use holdfast_objstore_repair::Depth;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// The files that can have bytes in one block of each lost shard.
+const FILES_PER_BLOCK: usize = 5;
+
+/// Changes one byte of the first copy of `cell` that a disk has.
+fn rot(site: &Site, cell: &[u8]) -> Option<Disk> {
+    site.disks().into_iter().find(|disk| {
+        let (device, mut places) = (site.devices(disk.host).disk(disk.device), Vec::new());
+        device.visit(&mut |path, at, block| {
+            let found = block.chunks(CELL).position(|other| other == cell).filter(|_| path.iter().any(|part| part == "osd"));
+            places.extend(found.map(|index| (path.to_path_buf(), at + (index * CELL) as u64)));
+        });
+        places.iter().for_each(|(path, at)| _ = device.corrupt(path, at + 100..at + 101, 1));
+        !places.is_empty()
+    })
+}
+
+pub async fn exceed_the_code(run: &Run) -> Result<(), Broken> {
+    let (site, mut rng) = (run.site(0), Rng::new(run.settings.get("seed")));
+    let trees = Vec::from_iter(run.places().into_iter().filter(|place| site_of(*place) == 0));
+    let is_plain =
+        |place: &Place| run.model.borrow().buckets.get(place).is_some_and(|b| !b.is_replica && (!b.is_flat || b.features.is_empty()));
+    let contents = run.with(|model, doubts| Vec::from_iter(trees.iter().flat_map(|place| model.buckets[place].tree.contents(doubts))));
+    let Some(cells) = contents.get(rng.below(contents.len().max(1) as u64) as usize).filter(|cells| !cells.is_empty()) else {
+        return Ok(());
+    };
+    let at = rng.below(cells.len() as u64) as usize;
+    // Flat buckets, replicas, clones and the racers' files would each need their own remedy.
+    if !trees.iter().all(is_plain) || trees.len() > 3 || run.races.bytes() > 0 || cells[at] == 0 || site.parity() == 0 {
+        return Ok(());
+    }
+    let Some(rotten) = rot(site, &content::make(cells[at], at as u32, 1)) else { return Ok(()) };
+    let home = site.process().map(|process| process.home.get());
+    let mut others = Vec::from_iter(site.disks().into_iter().filter(|disk| disk.osd != rotten.osd && Some(disk.device) != home));
+    for _ in 0..site.parity().min(others.len()) {
+        let disk = others.swap_remove(rng.below(others.len() as u64) as usize);
+        if site.world().is_some() || admit(site, 0, disk.device) {
+            site.hurt.borrow_mut().insert((disk.host, disk.device));
+            site.devices(disk.host).lose(disk.device);
+        }
+    }
+    run.allows_errors.set(true);
+    site.leader().await?.packs.objects.drop_caches();
+    live::restore_service(run, site).await?;
+    site.leader().await?.repair.scrub(Depth::Deep);
+    sleep(Duration::from_secs(20)).await;
+
+    let (access, mut damaged, mut mounts) = (run.connect_surely(0).await?, BTreeMap::new(), BTreeMap::new());
+    for place in trees.into_iter().filter(|place| !run.model.borrow().buckets[place].is_flat) {
+        let bucket = run.bucket_name(place).expect("it is listed");
+        let vfs = kept::mount(run, &access, bucket.clone(), None).await?;
+        for (path, node) in kept::list(&vfs).await.map_err(stuck)? {
+            match kept::read(&vfs, node).await {
+                Err(Error::Io) => drop(damaged.insert((bucket.clone(), path), (place, node))),
+                Err(_) => {}
+                Ok(seen) => drop(run.with(|model, doubts| model.tree(place).check(&path, Some(&seen?), doubts))?),
+            }
+        }
+        mounts.insert(place, vfs);
+    }
+    let lost = BTreeSet::from_iter(damaged.values());
+    run.note(format_args!("these files are damaged: {:?}", damaged.keys()));
+    // A copy of a file shares its blocks.
+    let distinct = run.with(|model, doubts| {
+        let of = |((_, path), (place, _)): (&(_, String), &(Place, _))| {
+            let tree = &model.buckets[place].tree;
+            Some(*tree.files[&tree.target(path, doubts)??].newest().last()?)
+        };
+        BTreeSet::from_iter(damaged.iter().filter_map(of)).len()
+    });
+    if distinct > FILES_PER_BLOCK * (site.parity() + 1) {
+        return Err(("Kept", format!("one rotten block has cost {} files", lost.len())));
+    }
+    let check = async || {
+        let listed = unreadable(site).await?;
+        let nodes = listed.iter().map(|key| damaged.get(key).ok_or(key)).collect::<Result<BTreeSet<_>, _>>();
+        (nodes != Ok(lost.clone())).then(|| format!("it lists {listed:?}, but {:?} cannot be read", damaged.keys()))
+    };
+    eventually(Duration::from_secs(60), check).await.map_err(|why| ("Truthful", format!("admin unreadable: {why}")))?;
+    for ((_, path), (place, _)) in &damaged {
+        let (vfs, (directories, last), mut parent) = (&mounts[place], path.rsplit_once('/').expect("it is below m"), ROOT);
+        for entry in directories.split('/') {
+            parent = find(vfs, parent, entry).await.map_err(stuck)?.unwrap_or(parent);
+        }
+        let _ = vfs.unlink(parent, crate::cluster::name(last)).await;
+        run.count("files lost beyond the code");
+    }
+    for vfs in mounts.values() {
+        vfs.shutdown().await.map_err(stuck)?;
+    }
+    access.end();
+    live::heal(run, site, false).await
+}
+
+/// The bucket and the path of each file that `holdfast admin unreadable` lists.
+async fn unreadable(site: &Site) -> Option<BTreeSet<(bytes::Bytes, String)>> {
+    let leader = site.background()?;
+    let (export, mut ranges) = (leader.service.export(CLUSTER.to_be_bytes()).await.ok()?, BTreeMap::new());
+    let suspects = RefCell::new(Vec::new());
+    let collect = |stripe: &std::sync::Arc<_>| {
+        suspects.borrow_mut().extend((!leader.repair.is_readable(stripe)).then(|| stripe.clone()));
+        Vec::new()
+    };
+    export.unreadable(&collect, usize::MAX).ok()?;
+    for stripe in suspects.take() {
+        ranges.insert(stripe.id, leader.repair.lost_ranges(&stripe).await);
+    }
+    let (files, _) = export.unreadable(&|stripe| ranges.get(&stripe.id).cloned().unwrap_or_default(), usize::MAX).ok()?;
+    let files = files.into_iter().filter(|file| !file.bucket.starts_with(b"."));
+    Some(files.map(|file| (file.bucket, String::from_utf8_lossy(&file.path).trim_start_matches('/').into())).collect())
+}

@@ -1,0 +1,34 @@
+//! Shortens a plan while the same property fails.
+
+use super::{Plan, run};
+use crate::{Bug, Failure};
+use std::time::{Duration, Instant};
+
+/// Drops runs of steps, from long runs to single steps, and then the pauses and overlaps. It starts no run after `time`.
+pub fn shrink(plan: &Plan, failure: Failure, bug: Option<Bug>, time: Duration) -> (Plan, Failure) {
+    let (begun, mut best) = (Instant::now(), (plan.clone(), failure));
+    let attempt = |best: &mut (Plan, Failure), plan: Plan| {
+        let failure = (begun.elapsed() < time).then(|| run(&plan, bug, false).err()).flatten();
+        failure.filter(|failure| failure.promise == best.1.promise).map(|failure| *best = (plan, failure)).is_some()
+    };
+    let mut len = plan.steps.len().max(1);
+    loop {
+        let (before, mut end) = (best.0.steps.len(), best.0.steps.len());
+        while end > 0 {
+            let (start, mut shorter) = (end.saturating_sub(len), best.0.clone());
+            shorter.steps.drain(start..end);
+            attempt(&mut best, shorter);
+            end = start;
+        }
+        if len == 1 && best.0.steps.len() == before {
+            break;
+        }
+        len = len.min(best.0.steps.len()).div_ceil(2).max(1);
+    }
+    for name in ["overlap", "pause"] {
+        let mut simpler = best.0.clone();
+        simpler.steps.iter_mut().for_each(|step| step.values.set(name, 0));
+        attempt(&mut best, simpler);
+    }
+    best
+}

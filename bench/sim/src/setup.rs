@@ -1,0 +1,102 @@
+//! The hardware and the settings of one simulated cluster.
+
+use crate::devices::Pace;
+use holdfast_fs_node::Member;
+use holdfast_meta_log::Blocking;
+use holdfast_meta_server::{CompactionConfig, Config as MetaConfig};
+use holdfast_objstore_osd::Config as OsdConfig;
+use holdfast_objstore_proto::Code;
+use std::time::Duration;
+
+#[derive(Debug, Clone)]
+pub struct Setup {
+    pub seed: u64,
+    /// The OSDs of a single process.
+    pub osds: usize,
+    pub code: Code,
+    pub pace: Pace,
+    pub segment_bytes: u64,
+    pub capacity_bytes: u64,
+    pub has_hard_disks: bool,
+    /// Bytes of log between checkpoints of the metadata.
+    pub checkpoint_bytes: u64,
+    /// A segment of the metadata log must hold the largest command.
+    pub log_segment_bytes: u64,
+    /// The memory budget of each process.
+    pub budget_bytes: u64,
+    /// The age at which stripes are packed and files are compacted. `None` keeps the shipped thresholds and timers.
+    pub cold_after: Option<Duration>,
+    /// The day of lifecycle rules.
+    pub day: Duration,
+    /// The wall clocks of the hosts are wrong by up to this much.
+    pub skew: Duration,
+}
+
+impl Default for Setup {
+    fn default() -> Setup {
+        Setup {
+            seed: 0,
+            osds: 0,
+            code: Code::new(1, 0),
+            pace: Pace { percent: 0, ms_max: 1 },
+            segment_bytes: 512 << 10,
+            capacity_bytes: 256 << 20,
+            has_hard_disks: false,
+            checkpoint_bytes: 256 << 10,
+            log_segment_bytes: 256 << 10,
+            budget_bytes: 32 << 20,
+            cold_after: None,
+            day: Duration::from_secs(2),
+            skew: Duration::ZERO,
+        }
+    }
+}
+
+impl Setup {
+    pub fn osd_config(&self) -> OsdConfig {
+        OsdConfig {
+            capacity_bytes: Some(self.capacity_bytes),
+            checkpoint_bytes: 4 * self.segment_bytes,
+            is_hard_disk: self.has_hard_disks,
+            cache_bytes: 64 << 10,
+            blocking: Blocking::Here,
+            ..OsdConfig::default()
+        }
+    }
+
+    pub fn meta_config(&self, base: MetaConfig) -> MetaConfig {
+        let base = MetaConfig { lifecycle_day: self.day, ..base };
+        let Some(cold) = self.cold_after else { return base };
+        MetaConfig {
+            pack_idle: base.pack_idle.min(cold / 15),
+            pack_delay: base.pack_delay.min(cold * 2 / 3),
+            pack_cold: cold,
+            // Files are small here, so compaction starts early.
+            compaction: CompactionConfig {
+                fragments_min: 2,
+                fragments_max: 3,
+                idle_after: cold / 10,
+                cold_after: cold / 5,
+                budget_bytes_min: 0,
+            },
+            worn_list_records_min: if self.seed.is_multiple_of(2) { 0 } else { base.worn_list_records_min },
+            ..base
+        }
+    }
+
+    pub fn mount_config(&self) -> holdfast_fs_vfs::Config {
+        let shipped = holdfast_fs_vfs::Config::default();
+        match self.cold_after {
+            Some(_) if self.segment_bytes < 4 << 20 => {
+                holdfast_fs_vfs::Config { inode_dirty_bytes_max: 256 << 10, pending_extents_max: 64, publish_extents_max: 8, ..shipped }
+            }
+            _ => shipped,
+        }
+    }
+
+    /// How far the wall clock of a host is wrong, in nanoseconds.
+    pub fn skew_of(&self, member: &Member) -> i64 {
+        let draw = xxhash_rust::xxh3::xxh3_64_with_seed(member.host.as_bytes(), self.seed);
+        self.skew.as_nanos() as i64 / 100 * ((draw % 201) as i64 - 100)
+    }
+}

@@ -1,0 +1,109 @@
+//! The random search: saved plans and a few fixed seeds by default, and fresh seeds in the long suite.
+
+use holdfast_bench_sim::Bug;
+use holdfast_bench_sim::coverage::{Coverage, Kind};
+use holdfast_bench_sim::search::{Campaign, Plan, Report, joining, on_deep_stack, run, shrink};
+use holdfast_objstore_base::failpoint::must_reach;
+use std::time::Duration;
+
+/// The long suite stops starting plans at this count.
+const FRESH_PLANS: u64 = 500;
+/// The seeds within which a planted bug must show.
+const PLANTED_SEEDS_MAX: u64 = 400;
+
+fn pass(plan: &Plan) -> Report {
+    on_deep_stack(|| run(plan, None, true)).unwrap_or_else(|failure| panic!("{failure}\n{plan}"))
+}
+
+/// Each file in `plans` once broke a property. Its first lines say how.
+#[test]
+fn saved_plans_keep_every_property() {
+    let mut count = 0;
+    for entry in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/plans")).unwrap() {
+        let path = entry.unwrap().path();
+        println!("{}", path.display());
+        pass(&std::fs::read_to_string(&path).unwrap().parse().unwrap());
+        count += 1;
+    }
+    assert!(count > 0);
+}
+
+#[test]
+fn fixed_seeds_keep_every_property() {
+    let outcome = Campaign { first: 1, seeds: 3, threads: 1, ..Campaign::default() }.run(&|_| {});
+    assert!(outcome.plans == 3 && outcome.failures.is_empty(), "{outcome}");
+}
+
+#[test]
+#[ignore = "full: 500 plans"]
+fn fresh_seeds_keep_every_property() {
+    let _reached = must_reach(&["repair.failed", "wal.set_refused", "wal.fill_failed", "vfs.writeback_dropped"]);
+    let campaign = Campaign { seeds: FRESH_PLANS, failures_max: 5, ..Campaign::default() };
+    println!("seeds from {}", campaign.first);
+    let outcome = campaign.run(&|failure| println!("{failure}"));
+    println!("==== summary\n{}\n{outcome}\n==== end", joining::table(&outcome.coverage));
+    assert!(outcome.failures.is_empty(), "{outcome}");
+    let lacking = joining::lacking(&outcome.coverage);
+    assert!(lacking.is_empty(), "no plan reached {lacking:?}");
+}
+
+#[test]
+fn a_plan_replays_from_its_text_with_the_same_trace_and_bytes() {
+    for hosts in ["hosts=1 disks=4", "hosts=3 disks=1"] {
+        let mut plan = Plan::draw(5, None);
+        plan.steps.truncate(12);
+        let steps = plan.to_string().split_once('\n').unwrap().1.to_owned();
+        let text = format!("settings seed=5 {hosts} k=2 m=1 segment_kib=4352 segments=48 pace=10 checkpoint_kib=64 day=5\n{steps}");
+        let plan: Plan = text.parse().unwrap();
+        assert_eq!(plan.to_string(), text);
+        let (first, second) = (pass(&plan), pass(&plan));
+        assert_eq!(first.lines.iter().zip(&second.lines).find(|(a, b)| a != b), None);
+        assert_eq!(first, second);
+    }
+}
+
+#[test]
+fn a_malformed_plan_is_refused_with_its_line() {
+    let refusal = |text: &str| text.parse::<Plan>().map(drop).unwrap_err();
+    assert_eq!(refusal("# nothing"), "the plan has no line of settings");
+    assert_eq!(refusal("settings hosts=1"), "the settings lack disks");
+    assert_eq!(refusal("settings\nfly"), "line 2: fly is not an action");
+    assert_eq!(refusal("\nread path=one"), "line 2: path=one is not NAME=NUMBER");
+}
+
+#[test]
+fn an_unused_command_worker_mark_or_pair_is_named() {
+    let mut coverage = Coverage::default();
+    coverage.add(Kind::Worker, "idler", 0);
+    let unused = ["worker idler", "command SnapshotChange::Create", "mark meta.evicted", "pair Clones+Backups"];
+    let lacking = joining::lacking(&coverage);
+    assert!(unused.iter().all(|what| lacking.contains(&what.to_string())), "{lacking:?}");
+
+    coverage.add(Kind::Mark, "meta.evicted", 1);
+    assert_eq!(joining::lacking(&coverage).len(), lacking.len() - 1);
+    assert_eq!(joining::stale_exceptions(), [""; 0]);
+}
+
+#[test]
+fn a_failure_shrinks_to_the_steps_that_cause_it() {
+    let text = "settings seed=1 hosts=1 disks=2 k=1 m=1 segment_kib=1024 segments=64 checkpoint_kib=64 day=5
+        read path=1
+        write path=2 kib=70 sync=1 direct=1";
+    let (plan, bug) = (text.parse().unwrap(), Some(Bug::LostDelete));
+    let (short, failure) = on_deep_stack(|| shrink(&plan, run(&plan, bug, false).unwrap_err(), bug, Duration::MAX));
+    assert!(short.steps.len() < plan.steps.len(), "{short}");
+    assert_eq!(failure.promise, "Bounded");
+}
+
+#[test]
+#[ignore = "full: searches until each bug shows"]
+fn every_planted_bug_is_found() {
+    let mut lines = Vec::new();
+    for (name, bug) in Bug::ALL {
+        let outcome = Campaign { first: 1, seeds: PLANTED_SEEDS_MAX, failures_max: 1, bug: Some(bug), ..Campaign::default() }.run(&|_| {});
+        let failure = outcome.failures.first().unwrap_or_else(|| panic!("{PLANTED_SEEDS_MAX} seeds do not find {name}"));
+        pass(&Plan::draw(failure.seed, Some(bug)));
+        lines.push(format!("{name}: seed {} breaks {}", failure.seed, failure.promise));
+    }
+    println!("==== summary\n{}\n==== end", lines.join("\n"));
+}
