@@ -12,7 +12,7 @@ use holdfast_fs_daemon::api;
 use holdfast_fs_daemon::node::Status;
 use holdfast_fs_daemon::storage::files;
 use holdfast_objstore_base::clock::Clock;
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::real::RealClock;
 use holdfast_objstore_rpc::token::Token;
 use secrets::Secrets;
@@ -70,7 +70,8 @@ impl Publisher {
         }
         self.record_replicas(secrets, &status).await?;
         let Some(driver) = &self.driver else { return Ok(()) };
-        let has_level_5 = document["format_level"].as_u64().context("the status lacks the format level")? >= u64::from(FormatLevel::V5.0);
+        let has_level_5 =
+            document["format_level"].as_u64().context("the status lacks the format level")? >= u64::from(Feature::ScopedTokens.level().0);
         if is_leader {
             let (joined, has_token) = (status.nodes.len(), secrets.token(&driver.secret).await?.is_some());
             ensure!(has_token || joined >= self.nodes, "{joined} of {} nodes have joined", self.nodes);

@@ -25,6 +25,7 @@ use crate::storage::{LogOptions, Storage, cache, etcd, sealing, store};
 use crate::supervision::Supervisor;
 use anyhow::{Context, bail};
 use holdfast_fs_node::{Error, ensure_home};
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_host::credentials::Credentials;
 use holdfast_objstore_host::layout::Layout;
@@ -474,7 +475,7 @@ async fn meet_leader(layout: &Layout, member: &Member, local_keys: &Credentials)
         if !layout.is_replicated() {
             ensure_home(&*member.meta(), member.code(), crate::owner()).await.map_err(|e| Error::Unavailable(e.to_string()))?;
         }
-        if member.node.client().level().allows(holdfast_objstore_base::level::FormatLevel::V5) {
+        if member.node.client().level().has(Feature::Topology) {
             crate::node::topology::announce_zone(member).await;
         }
         member.publish_edited_keys(local_keys).await?;

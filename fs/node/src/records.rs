@@ -2,7 +2,7 @@
 
 use holdfast_meta_server::{PackStore, Service};
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_proto::meta::{CodeChange, Command};
 use holdfast_objstore_proto::scan::{Balance, ScanResult, SpanSummary};
 use holdfast_objstore_proto::scrub::ScrubRecord;
@@ -73,7 +73,7 @@ impl Records for ServiceRecords {
         self.0.format_level().is_ok_and(|level| level >= FormatLevel::V3)
     }
     fn lists_sharded(&self) -> bool {
-        self.0.format_level().is_ok_and(|level| level >= FormatLevel::V5)
+        self.0.format_level().is_ok_and(|level| level.has(Feature::ScanRecords))
     }
     fn summaries(&self, from: StripeId, max: usize) -> Result<Vec<SpanSummary>, String> {
         self.0.span_summaries(from, max).map_err(|e| e.to_string())
@@ -82,7 +82,7 @@ impl Records for ServiceRecords {
         self.0.balance().map_err(|e| e.to_string())
     }
     fn keeps_scrubs(&self) -> bool {
-        self.0.format_level().is_ok_and(|level| level >= FormatLevel::V5)
+        self.0.format_level().is_ok_and(|level| level.has(Feature::ScanRecords))
     }
     fn scrubs(&self) -> Result<Option<ScrubRecord>, String> {
         self.0.scrubs().map_err(|e| e.to_string())

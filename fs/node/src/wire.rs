@@ -6,7 +6,7 @@
 use crate::{History, LevelStep};
 use bytes::Bytes;
 use holdfast_meta_manager::{self as manager, Heartbeat, OsdReport};
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, Term, TokenId, TokenKind};
 use holdfast_objstore_proto::scope::{Permit, Question};
 use holdfast_objstore_proto::topology::Topology;
@@ -119,7 +119,7 @@ pub(crate) fn encode_known_topology(version: MapVersion) -> Bytes {
 }
 
 pub(crate) fn response_body(level: FormatLevel, topology: &Topology, request_body: &[u8]) -> Bytes {
-    if level < FormatLevel::V5 || topology.version <= decode::<MapVersion>(request_body).unwrap_or_default() {
+    if !level.has(Feature::Topology) || topology.version <= decode::<MapVersion>(request_body).unwrap_or_default() {
         return encode_level(level);
     }
     [encode_level(level), encode(topology)].concat().into()

@@ -16,7 +16,6 @@ mod noted_locks;
 mod peek;
 mod pin;
 pub(crate) mod recall;
-mod series;
 pub(crate) mod share;
 
 pub(crate) use events::Events;

@@ -101,6 +101,6 @@ pub struct Claimed {
     pub attr: Attr,
     /// The claimed bytes around those that were asked for.
     pub range: Range<u64>,
-    /// The next name is unused, and is reserved until the share claims it or ends.
+    /// Always false. Release 0.4.0 reads it, and the encoding is positional.
     pub has_reserved_next: bool,
 }

@@ -138,6 +138,7 @@ pub(crate) fn write(tx: &mut Tx, ino: InodeId, inode: &Inode, chunk: u32, new: &
             put_whole(tx, ino, chunk, born, pieces);
         }
     }
+    tx.is_unsettled |= !net.is_empty();
     Ok(())
 }
 
@@ -161,6 +162,7 @@ pub(crate) fn cut(tx: &mut Tx, ino: InodeId, inode: &Inode, chunk: u32, range: R
             split.end(tx)?;
         }
     }
+    tx.is_unsettled |= !net.is_empty();
     Ok(())
 }
 
@@ -234,6 +236,7 @@ pub(crate) fn free(
             tx.delete(key);
         }
     }
+    tx.is_unsettled |= !net.is_empty();
     Ok(next)
 }
 

@@ -8,7 +8,7 @@ use crate::record::{encode, load};
 use crate::tx::Tx;
 use crate::{KvRead, StateError, format_level, keys};
 use bytes::Bytes;
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_proto::cluster::{ClusterMap, MapUpdate, OsdState, Secrets};
 use holdfast_objstore_proto::meta::Reply;
 use holdfast_objstore_proto::{OsdId, StripeMeta};
@@ -44,7 +44,7 @@ pub(crate) fn update(tx: &mut Tx, update: &MapUpdate) -> Done<Reply> {
         return invalid("admin tokens need format level 4: run holdfast admin upgrade");
     }
     if update.map.tokens.values().any(|token| token.is_mounts_only() || token.replicated_buckets().is_some())
-        && format_level(tx)? < FormatLevel::V5
+        && !format_level(tx)?.has(Feature::ScopedTokens)
     {
         return invalid("tokens that only obtain mounts need format level 5: run holdfast admin upgrade");
     }

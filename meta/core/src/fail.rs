@@ -1,6 +1,7 @@
 //! How an operation inside `apply` ends early: with an answer for the client, or because the state cannot be trusted.
 
 use crate::StateError;
+use holdfast_objstore_base::level::NeedsLevel;
 use holdfast_objstore_proto::meta::{MetaError, MetaResult};
 
 #[derive(Debug)]
@@ -16,6 +17,12 @@ pub(crate) type Done<T> = Result<T, Fail>;
 impl From<MetaError> for Fail {
     fn from(e: MetaError) -> Self {
         Fail::Meta(e)
+    }
+}
+
+impl From<NeedsLevel> for Fail {
+    fn from(e: NeedsLevel) -> Self {
+        Fail::Meta(e.into())
     }
 }
 

@@ -4,7 +4,7 @@ use crate::fail::{Done, invalid};
 use crate::record::{encode, load};
 use crate::tx::Tx;
 use crate::{KvRead, StateError, format_level, keys};
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::Reply;
 use holdfast_objstore_proto::outage::OutagePolicy;
 
@@ -13,7 +13,7 @@ pub fn outage_policy(kv: &dyn KvRead) -> Result<OutagePolicy, StateError> {
 }
 
 pub(crate) fn set(tx: &mut Tx, policy: &OutagePolicy) -> Done<Reply> {
-    if format_level(tx)? < FormatLevel::V5 {
+    if !format_level(tx)?.has(Feature::OutagePolicy) {
         return invalid("this needs format level 5: run holdfast admin upgrade");
     }
     tx.put(vec![keys::OUTAGE_POLICY], encode(policy));

@@ -18,7 +18,7 @@ use crate::record::{Body, BucketRecord, Inode, encode};
 use crate::tx::Tx;
 use crate::usage::{census, put_account};
 use crate::{KvRead, StateError, bucket, dir, format_level, ids, keys, level, object};
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_proto::meta::WriteMode;
 use holdfast_objstore_proto::meta::{Command, Kind, Limits, MetaError, Name, ProjectId, QuotaChange, Reply, Shape, Versioning};
 use holdfast_objstore_proto::{BucketId, InodeId};
@@ -220,7 +220,7 @@ pub(crate) fn check_link(tx: &Tx, file: InodeId, inode: &Inode, (ino, directory)
     let names = links::names(tx, file, inode)?;
     let has_uncounted_name = names.contains_key(&own) && names.values().sum::<u32>() + 1 < inode.nlink;
     let has_name_there = names.contains_key(&wanted) || (has_uncounted_name && (wanted.is_none() || is_counting));
-    if has_name_there && format_level(tx)? >= FormatLevel::V5 { Ok(()) } else { Err(MetaError::CrossesQuota.into()) }
+    if has_name_there && format_level(tx)?.has(Feature::LinksWithinQuotas) { Ok(()) } else { Err(MetaError::CrossesQuota.into()) }
 }
 
 /// A directory has lost its name, and with it its quota.

@@ -12,8 +12,8 @@ use crate::limits::{EXTENTS_MAX, PACK_MEMBERS_MAX};
 use crate::record::{Small, Stats, StripeRecord, decode, encode, load};
 use crate::tx::Tx;
 use crate::{KvRead, StateError, bucket, format_level, hold, keys, packs};
-use holdfast_objstore_base::level::FormatLevel;
-use holdfast_objstore_proto::meta::{Home, MetaError, RepackChange, Reply, TimeNs};
+use holdfast_objstore_base::level::Feature;
+use holdfast_objstore_proto::meta::{Home, RepackChange, Reply, TimeNs};
 use holdfast_objstore_proto::stripe::{COPIES_BYTES_MAX, full_stripe_bytes};
 use holdfast_objstore_proto::{BucketId, Code, StripeId, StripeMeta};
 use serde::{Deserialize, Serialize};
@@ -43,7 +43,7 @@ fn update(tx: &mut Tx, change: impl FnOnce(&mut Repacking)) -> Done<()> {
 
 /// Starts the pass from the first stripe.
 pub(crate) fn list_again(tx: &mut Tx) -> Done<()> {
-    if format_level(tx)? >= FormatLevel::V5 && load::<Stats>(tx, &keys::stats())?.is_some_and(|stats| stats.stripes > 0) {
+    if format_level(tx)?.has(Feature::LargeStripes) && load::<Stats>(tx, &keys::stats())?.is_some_and(|stats| stats.stripes > 0) {
         update(tx, |state| state.listing_from = Some(StripeId::default()))?;
     }
     Ok(())
@@ -57,7 +57,7 @@ fn is_misfit(stripe: &StripeMeta, code: Code) -> bool {
 /// Lists a stripe that has just come into use, if its size calls for that.
 pub(crate) fn list_new(tx: &mut Tx, ctx: Ctx, owner: BucketId, stripe: &StripeMeta) -> Done<()> {
     let Some(code) = bucket::code(tx, owner)? else { return Ok(()) };
-    if is_in_copies(stripe, code) || is_misfit(stripe, code) && format_level(tx)? >= FormatLevel::V5 {
+    if is_in_copies(stripe, code) || is_misfit(stripe, code) && format_level(tx)?.has(Feature::LargeStripes) {
         list(tx, owner, stripe, code, ctx.now);
     }
     Ok(())
@@ -85,9 +85,7 @@ pub(crate) fn unlist(tx: &mut Tx, owner: BucketId, id: StripeId) -> Done<()> {
 }
 
 pub(crate) fn change(tx: &mut Tx, ctx: Ctx, change: &RepackChange) -> Done<Reply> {
-    if format_level(tx)? < FormatLevel::V5 {
-        return Err(MetaError::NeedsUpgrade.into());
-    }
+    format_level(tx)?.require(Feature::LargeStripes)?;
     match change {
         RepackChange::Split { bucket, stripe, from, parts } => return packs::split(tx, ctx, *bucket, *stripe, *from, parts),
         RepackChange::List => list_page(tx)?,

@@ -35,9 +35,9 @@ use crate::fail::Done;
 use crate::record::{encode, load};
 use crate::tx::Tx;
 use crate::{KvRead, StateError, bucket, format_level, keys};
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::BucketId;
-use holdfast_objstore_proto::meta::{MetaError, Reply};
+use holdfast_objstore_proto::meta::Reply;
 use holdfast_objstore_proto::replication::ReplicationChange;
 use serde::{Deserialize, Serialize};
 
@@ -77,9 +77,7 @@ pub fn shown(kv: &dyn KvRead, bucket: BucketId) -> Result<Option<Point>, StateEr
 
 pub(crate) fn change(tx: &mut Tx, ctx: Ctx, bucket: BucketId, change: &ReplicationChange) -> Done<Reply> {
     use ReplicationChange as C;
-    if format_level(tx)? < FormatLevel::V5 {
-        return Err(MetaError::NeedsUpgrade.into());
-    }
+    format_level(tx)?.require(Feature::Replication)?;
     bucket::by_id(tx, bucket)?;
     match change {
         C::Pin { token, base, point, is_forced } => points::pin(tx, ctx, bucket, *token, *base, *point, *is_forced),
@@ -101,5 +99,24 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, bucket: BucketId, change: &Replicati
         C::Verified(progress) => replica::update(tx, bucket, |replica| replica.record_verification(progress)),
         C::Promote { at, settings } => replica::promote(tx, ctx, bucket, *at, settings.as_ref()),
     }?;
+    if cfg!(debug_assertions) {
+        assert_invariants(tx, bucket, change)?;
+    }
     Ok(Reply::Done)
+}
+
+/// Only for debug builds. A panic in `apply` would stop every voter, on each replay.
+fn assert_invariants(tx: &Tx, bucket: BucketId, change: &ReplicationChange) -> Result<(), StateError> {
+    let shown_now = shown(tx, bucket)?;
+    if matches!(change, ReplicationChange::Begin { .. } | ReplicationChange::Receive(_)) {
+        assert_eq!(shown_now, shown(tx.before(), bucket)?, "no record from a source changes the point that clients read");
+    }
+    match replica::replica(tx, bucket)?.filter(|replica| !replica.is_promoted) {
+        Some(replica) => {
+            assert!(shown_now.is_some_and(|point| point.role != Role::Scratch), "a replica shows a complete point");
+            assert!(point(tx, bucket, replica.base)?.is_some(), "a replica keeps the base of its next round");
+        }
+        None => assert!(round::round(tx, bucket)?.is_none(), "only a replica has a round"),
+    }
+    Ok(())
 }

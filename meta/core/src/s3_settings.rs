@@ -5,10 +5,10 @@ use crate::record::{encode, load};
 use crate::tx::Tx;
 use crate::{KvRead, StateError, access_keys, format_level, keys, xattr};
 use bytes::Bytes;
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::access::{S3Change, S3Settings};
-use holdfast_objstore_proto::meta::{MetaError, MetaResult, Reply, XATTR_ENCRYPTED, Xattrs};
+use holdfast_objstore_proto::meta::{MetaResult, Reply, XATTR_ENCRYPTED, Xattrs};
 
 pub fn s3_settings(kv: &dyn KvRead) -> Result<S3Settings, StateError> {
     Ok(load(kv, &[keys::S3_SETTINGS])?.unwrap_or_default())
@@ -26,9 +26,7 @@ pub fn gateway_xattrs(kv: &dyn KvRead, root: InodeId) -> Result<MetaResult<Xattr
 }
 
 pub(crate) fn change(tx: &mut Tx, change: &S3Change) -> Done<Reply> {
-    if format_level(tx)? < FormatLevel::V5 {
-        return Err(MetaError::NeedsUpgrade.into());
-    }
+    format_level(tx)?.require(Feature::S3Identities)?;
     let mut settings = s3_settings(tx)?;
     match change {
         S3Change::CreateKey(stored, policy) => return access_keys::create(tx, stored, Some(policy)),

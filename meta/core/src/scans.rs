@@ -8,7 +8,7 @@ use crate::fail::{Done, broken, invalid};
 use crate::record::{StripeRecord, decode, encode, load};
 use crate::tx::Tx;
 use crate::{KvRead, StateError, format_level, keys, sharded};
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{MetaError, Reply};
 use holdfast_objstore_proto::scan::{Balance, CompactionCursor, ScanResult, SpanSummary, first_of, stripe_digest};
 use holdfast_objstore_proto::scrub::ScrubRecord;
@@ -46,7 +46,7 @@ pub(crate) fn record(tx: &mut Tx, result: &ScanResult) -> Done<Reply> {
             }
         }
         ScanResult::Balance(balance) => tx.put(vec![keys::BALANCE], encode(balance)),
-        _ if format_level(tx)? < FormatLevel::V5 => return Err(MetaError::NeedsUpgrade.into()),
+        _ if !format_level(tx)?.has(Feature::ScanRecords) => return Err(MetaError::NeedsUpgrade.into()),
         ScanResult::Sharded(span) => sharded::list(tx, *span)?,
         ScanResult::Compaction(cursor) => tx.put(vec![keys::COMPACTION_CURSOR], encode(cursor)),
         ScanResult::Scrubs(scrubs) => tx.put(vec![keys::SCRUBS], encode(&**scrubs)),
@@ -88,7 +88,7 @@ pub(crate) fn update_summaries(tx: &mut Tx) -> Result<(), StateError> {
         if old == new {
             continue;
         }
-        let is_replaced = old.is_some() && new.is_some() && format_level(&*tx)? >= FormatLevel::V5;
+        let is_replaced = old.is_some() && new.is_some() && format_level(&*tx)?.has(Feature::ScanRecords);
         if is_replaced || summary.witnesses.contains(&id) || new.is_some_and(|new| !new.is_bare()) {
             tx.delete(key(first));
         } else if let Some(old) = old.filter(|old| !old.is_bare()) {

@@ -11,7 +11,7 @@ use crate::record::{Piece, Retired, StripeRecord, encode, load};
 use crate::tx::Tx;
 use crate::{KvRead, StateError, bucket, ids, keys, packs, snapshot, worn};
 use bytes::Bytes;
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_proto::meta::{Extent, Home, Inline, Reply};
 use holdfast_objstore_proto::stripe::{STRIPE_BYTES_MAX, is_possible};
 use holdfast_objstore_proto::{BucketId, StripeId, StripeMeta};
@@ -42,6 +42,9 @@ impl Net {
     }
     pub fn sub(&mut self, id: StripeId, len: u32) {
         *self.0.entry(id).or_default() -= len as i64;
+    }
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
     pub fn has_gained(&self, id: StripeId) -> bool {
         self.0.get(&id).is_some_and(|change| *change > 0)
@@ -81,7 +84,7 @@ pub(crate) fn take(tx: &mut Tx, ctx: Ctx, id: StripeId) -> Done<()> {
 
 fn check_form(tx: &Tx, s: &StripeMeta) -> Done<()> {
     let has_its_shards = bucket::is_code(tx, s.code)? && s.osds.len() == s.code.n() && s.missing & !s.code.all_shards() == 0;
-    let is_permitted = s.len <= STRIPE_BYTES_MAX || !s.is_external() && crate::format_level(tx)? >= FormatLevel::V5;
+    let is_permitted = s.len <= STRIPE_BYTES_MAX || !s.is_external() && crate::format_level(tx)?.has(Feature::LargeStripes);
     let fits = has_its_shards && is_possible(s.code, s.len) && is_permitted;
     if fits { Ok(()) } else { refused(format!("the record of {} contradicts itself", s.id)) }
 }
@@ -107,6 +110,7 @@ pub(crate) fn check_extents(extents: &[Extent], size: u64, claimed: &Claimed) ->
 
 /// Writes what a command changed: new stripes with their live bytes, old ones with theirs, the end of those at zero.
 pub(crate) fn settle(tx: &mut Tx, ctx: Ctx, net: &Net, claimed: Claimed) -> Done<()> {
+    tx.is_unsettled = false;
     let saved = snapshot::preserve_maps(tx)?;
     if saved.0.is_empty() {
         return store(tx, ctx, net, &saved, claimed);
@@ -198,7 +202,7 @@ pub(crate) fn discard(tx: &mut Tx, ctx: Ctx, stripes: &[Arc<StripeMeta>]) -> Don
     let next = crate::read::next_stripe(tx)?;
     for stripe in stripes {
         // A failed write has no record. Once its id is spent, repair deletes the shards that it left.
-        if stripe.is_bare() && crate::format_level(tx)? >= FormatLevel::V5 {
+        if stripe.is_bare() && crate::format_level(tx)?.has(Feature::GivenUpStripes) {
             ids::take_stripe(tx, ctx.session, stripe.id)?;
             continue;
         }

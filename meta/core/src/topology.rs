@@ -4,8 +4,8 @@ use crate::fail::{Done, invalid};
 use crate::record::{encode, load};
 use crate::tx::Tx;
 use crate::{KvRead, StateError, bucket, cluster_map, format_level, incarnation, keys};
-use holdfast_objstore_base::level::FormatLevel;
-use holdfast_objstore_proto::meta::{MetaError, Reply};
+use holdfast_objstore_base::level::Feature;
+use holdfast_objstore_proto::meta::Reply;
 use holdfast_objstore_proto::topology::{CLASSED_BUCKETS_MAX, Topology, TopologyChange, zone_name};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,9 +17,7 @@ pub fn topology(kv: &dyn KvRead) -> Result<Topology, StateError> {
 }
 
 pub(crate) fn change(tx: &mut Tx, change: &TopologyChange) -> Done<Reply> {
-    if format_level(tx)? < FormatLevel::V5 {
-        return Err(MetaError::NeedsUpgrade.into());
-    }
+    format_level(tx)?.require(Feature::Topology)?;
     let mut topology = topology(tx)?;
     match change {
         TopologyChange::Zone(host, name) => set(&mut topology.zones, *host, name.as_deref().map(zone_name).transpose().or_else(invalid)?),

@@ -14,14 +14,14 @@ use crate::record::{Body, Cut, Inode};
 use crate::stripes::{self, Net};
 use crate::tx::Tx;
 use crate::{chunk, dir, object, orphan};
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::ANY_NUMBER;
 use holdfast_objstore_proto::meta::{MetaError, Reply, TimeNs};
 
 pub(crate) fn truncate(tx: &mut Tx, ctx: Ctx, ino: InodeId, number: u64, size: u64, mtime: TimeNs) -> Done<Reply> {
     let mut inode = file_to_change(tx, ino)?;
-    let number = if number == ANY_NUMBER && crate::format_level(tx)? >= FormatLevel::V5 { inode.number + 1 } else { number };
+    let number = if number == ANY_NUMBER && crate::format_level(tx)?.has(Feature::Shares) { inode.number + 1 } else { number };
     check_number(&inode, number)?;
     if size > FILE_BYTES_MAX {
         return Err(MetaError::FileTooLarge.into());

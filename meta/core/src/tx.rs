@@ -24,6 +24,8 @@ pub(crate) struct Tx<'a> {
     pub in_place: BTreeSet<(InodeId, u32)>,
     /// How the usage changes. `usage::settle` applies it.
     pub ledger: Ledger,
+    /// A map has gained or lost references that `stripes::settle` has not counted yet.
+    pub is_unsettled: bool,
     /// As stored and as changed, once they were needed.
     totals: Option<(Totals, Totals)>,
 }
@@ -64,7 +66,7 @@ pub(crate) struct Delta {
 impl<'a> Tx<'a> {
     pub fn new(kv: &'a mut dyn Kv) -> Self {
         let (writes, delta, effects, in_place, ledger) = Default::default();
-        Self { kv, writes, delta, effects, in_place, ledger, totals: None }
+        Self { kv, writes, delta, effects, in_place, ledger, is_unsettled: false, totals: None }
     }
     /// The state without this transaction's writes.
     pub fn before(&self) -> &dyn KvRead {
@@ -99,10 +101,12 @@ impl<'a> Tx<'a> {
         self.effects = Effects::default();
         self.in_place.clear();
         self.ledger = Ledger::default();
+        self.is_unsettled = false;
         self.totals = None;
     }
     /// Puts everything; answers what it means for inline bytes.
     pub fn commit(mut self) -> Result<Effects, StateError> {
+        debug_assert!(!self.is_unsettled, "a command has changed a map without `stripes::settle`");
         snapshot::finish(&mut self)?;
         crate::sharded::drop_outdated(&mut self)?;
         crate::scans::update_summaries(&mut self)?;

@@ -6,7 +6,7 @@
 use crate::record::{StripeRecord, encode};
 use crate::tx::Tx;
 use crate::{KvRead, StateError, format_level, keys};
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::Home;
 use holdfast_objstore_proto::{InodeId, StripeId, StripeMeta};
 use serde::{Deserialize, Serialize};
@@ -32,7 +32,7 @@ pub(crate) fn list_if_worn(tx: &mut Tx, record: &StripeRecord, live_before: u64)
     if has_crossed
         && record.home == Home::Shards
         && record.meta.len >= STRIPE_BYTES_MIN
-        && format_level(tx)? >= FormatLevel::V5
+        && format_level(tx)?.has(Feature::Reclamation)
         && let Some((file, ..)) = tx.first_written(keys::CHUNK).and_then(keys::parse_chunk)
     {
         tx.put(key(record.meta.id), encode(&Listed { file }));

@@ -13,7 +13,7 @@ use crate::manager::Manager;
 use crate::members::label;
 use crate::protocol::{Result, refused};
 use holdfast_meta_server::Service;
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::units::format_duration;
 use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, NodeState};
 use holdfast_objstore_proto::meta::Command;
@@ -31,7 +31,7 @@ pub async fn begin_outage_policy(service: &Service) -> Result<()> {
 }
 
 async fn store(service: &Service, policy: &OutagePolicy) -> Result<()> {
-    if service.format_level()? >= FormatLevel::V5 {
+    if service.format_level()?.has(Feature::OutagePolicy) {
         service.propose(Command::SetOutagePolicy(Box::new(policy.clone()))).await?;
     }
     Ok(())
@@ -77,7 +77,7 @@ impl Manager {
     /// The label of a node whose absence may be changed.
     async fn check_absence_change(&self, id: NodeId) -> Result<String> {
         self.store.confirm().await?;
-        if self.store.service.format_level()? < FormatLevel::V5 {
+        if !self.store.service.format_level()?.has(Feature::OutagePolicy) {
             return refused("this needs format level 5: run `holdfast admin upgrade`");
         }
         self.store.map().nodes.get(&id).map_or_else(|| refused(format!("there is no {id}")), |node| Ok(label(id, node)))

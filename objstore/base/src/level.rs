@@ -28,6 +28,74 @@ impl FormatLevel {
     pub const NEWEST: FormatLevel = FormatLevel::V6;
 }
 
+/// What the levels from 5 on allow. Check for a feature, not for a number. `docs/dev/formats/levels.md` describes the formats.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Feature {
+    /// Stripes above 4 MiB, stripes that small files share, and repacking into them.
+    LargeStripes,
+    /// The list of worn stripes, and the stored position of compaction.
+    Reclamation,
+    /// A writer gives up the ids of its failed writes.
+    GivenUpStripes,
+    /// Stored scrub progress, and the list of spans that have shards.
+    ScanRecords,
+    /// An OSD builds or pulls shards on request.
+    RemoteBuilds,
+    /// Several mounts buffer changes of one file or directory.
+    Shares,
+    /// A read of part of a chunk's map.
+    MapParts,
+    /// Zones and classes of disks.
+    Topology,
+    /// Maintenance, and the delay before a rebuild.
+    OutagePolicy,
+    /// A node's identity on its OSDs, with which it returns after losing its metadata disk.
+    DeviceIdentity,
+    /// Tokens that only obtain mounts, or only replicate.
+    ScopedTokens,
+    /// Identity policies, temporary keys, encryption settings and the cluster's S3 settings.
+    S3Identities,
+    /// Lifecycle rules in a tree, and trees that are cloned from a flat bucket.
+    TreeObjects,
+    /// Copies and restores keep their source's ETag, and may read from a snapshot.
+    StoredCopies,
+    /// A hard link into a directory quota in which the file has a name already.
+    LinksWithinQuotas,
+    Replication,
+    /// A replica's quota limits the result of a round, and a demoted replica follows its source past legal holds.
+    ReplicaResults,
+    /// A cluster with an S3 store shows there within seconds that it is running.
+    StoreHeartbeats,
+}
+
+impl Feature {
+    pub const fn level(self) -> FormatLevel {
+        use Feature::*;
+        match self {
+            LargeStripes | Reclamation | GivenUpStripes | ScanRecords | RemoteBuilds | Shares | MapParts | Topology | OutagePolicy
+            | DeviceIdentity | ScopedTokens | S3Identities | TreeObjects | StoredCopies | LinksWithinQuotas | Replication => {
+                FormatLevel::V5
+            }
+            ReplicaResults | StoreHeartbeats => FormatLevel::V6,
+        }
+    }
+}
+
+/// The refusal of a feature, with the level that it needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("this needs format level {0}; run `holdfast admin upgrade` first")]
+pub struct NeedsLevel(pub FormatLevel);
+
+impl FormatLevel {
+    pub fn has(self, feature: Feature) -> bool {
+        self >= feature.level()
+    }
+
+    pub fn require(self, feature: Feature) -> Result<(), NeedsLevel> {
+        if self.has(feature) { Ok(()) } else { Err(NeedsLevel(feature.level())) }
+    }
+}
+
 impl fmt::Display for FormatLevel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
@@ -50,6 +118,14 @@ impl CurrentLevel {
     /// Whether the formats of `level` may be written.
     pub fn allows(&self, level: FormatLevel) -> bool {
         self.get() >= level
+    }
+
+    pub fn has(&self, feature: Feature) -> bool {
+        self.get().has(feature)
+    }
+
+    pub fn require(&self, feature: Feature) -> Result<(), NeedsLevel> {
+        self.get().require(feature)
     }
 
     /// Call only once `level` is durable in the metadata or committed in the cluster files. A lower level has no effect.

@@ -4,7 +4,7 @@ use crate::access::Access;
 use crate::door::{Inner, Session};
 use crate::error;
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::meta::{QuotaTarget, Shape};
 use s3s::{S3Error, S3Result, s3_error};
@@ -17,7 +17,7 @@ pub trait OperatorSettings: Send + Sync {
 }
 
 fn settings(door: &Inner) -> Option<&dyn OperatorSettings> {
-    door.operator.get().filter(|_| door.config.level.allows(FormatLevel::V5)).map(|settings| &**settings)
+    door.operator.get().filter(|_| door.config.level.has(Feature::S3Identities)).map(|settings| &**settings)
 }
 
 fn unavailable(why: String) -> S3Error {

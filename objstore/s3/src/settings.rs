@@ -6,7 +6,7 @@ use crate::acl::Acl;
 use crate::door::Inner;
 use crate::tags::Tags;
 use crate::{error, lock, versioning};
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_proto::meta::{
     ACL_HEADER, Bucket, Command, LOCK_HEADER, MetaError, ObjectInfo, SetXattr, TAGS_HEADER, VersionChange, XATTR_HIDDEN_PREFIX,
 };
@@ -72,8 +72,8 @@ impl Setting {
         if door.config.level.allows(FormatLevel::V4) { Ok(()) } else { Err(error::meta(MetaError::NeedsUpgrade)) }
     }
 
-    pub fn check_level_5(door: &Inner) -> S3Result<()> {
-        if door.config.level.allows(FormatLevel::V5) { Ok(()) } else { Err(error::meta(MetaError::NeedsUpgrade)) }
+    pub fn require_identities(door: &Inner) -> S3Result<()> {
+        door.config.level.require(Feature::S3Identities).map_err(|refusal| error::meta(refusal.into()))
     }
 
     /// `None` removes the setting.

@@ -5,7 +5,7 @@
 use crate::door::{Inner, Session};
 use crate::info::{http_date, timestamp};
 use crate::{error, ops};
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_proto::meta::{
     Attr, Bucket, Command, Expiry, MetaError, Protection, ProtectionChange, Reply, Shape, StoredObject, VersionChange, VersionId,
 };
@@ -17,7 +17,7 @@ pub fn is_available(door: &Inner, bucket: &Bucket) -> bool {
 }
 
 pub fn takes_lifecycle(door: &Inner, bucket: &Bucket) -> bool {
-    is_available(door, bucket) || door.config.level.allows(FormatLevel::V5)
+    is_available(door, bucket) || door.config.level.has(Feature::TreeObjects)
 }
 
 /// `None` stands for the current version.

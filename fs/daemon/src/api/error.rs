@@ -1,6 +1,7 @@
 //! Why an administrative request failed: a sentence for people, and a kind for programs.
 
 use holdfast_meta_client::MetaError;
+use holdfast_objstore_base::level::NeedsLevel;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use tonic::Code;
@@ -69,6 +70,12 @@ impl std::error::Error for Error {}
 impl From<String> for Error {
     fn from(message: String) -> Error {
         Kind::Refused.because(message)
+    }
+}
+
+impl From<NeedsLevel> for Error {
+    fn from(refusal: NeedsLevel) -> Self {
+        refusal.to_string().into()
     }
 }
 

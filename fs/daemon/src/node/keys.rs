@@ -13,7 +13,7 @@ use crate::storage::{format, sealing};
 use anyhow::{Context, bail, ensure};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::clock::Clock;
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_base::real::RealClock;
 use holdfast_objstore_proto::access::{AccessKey, KeyPolicy, Permissions, StoredKey};
 use holdfast_objstore_rpc::seal::SealingKey;
@@ -46,7 +46,7 @@ impl Keyring {
     }
 
     pub async fn list(&self) -> anyhow::Result<Vec<api::Key>> {
-        if !self.node.storage.layout.level.allows(FormatLevel::V5) {
+        if !self.node.storage.layout.level.has(Feature::S3Identities) {
             return Ok(table::list(&self.node).await?.iter().map(|key| describe(key, None)).collect());
         }
         Ok(table::all_rows(&self.node).await?.into_iter().map(|(stored, policy)| describe(&stored.key, policy)).collect())

@@ -4,7 +4,7 @@
 
 use super::LocalNode;
 use crate::settings::Shares;
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::{Feature, FormatLevel};
 
 /// Below format level 5, reclaiming space reads every stripe record. With more stripes, that keeps writers waiting for minutes.
 const SCANNED_STRIPES_MAX: u64 = 10_000_000;
@@ -51,7 +51,7 @@ fn index_warning(shares: Shares, index_bytes: u64) -> Option<String> {
 }
 
 pub(super) fn stripes_warning(level: FormatLevel, stripes: u64, free: u64, total: u64) -> Option<String> {
-    let stripes_max = if level >= FormatLevel::V5 { RECLAIMED_STRIPES_MAX } else { SCANNED_STRIPES_MAX };
+    let stripes_max = if level.has(Feature::Reclamation) { RECLAIMED_STRIPES_MAX } else { SCANNED_STRIPES_MAX };
     (stripes > stripes_max && free < total / FREE_PARTS).then(|| {
         format!("with {stripes} stripes, writes can wait for minutes once less than 8 % of the space is free; add OSDs or delete data")
     })

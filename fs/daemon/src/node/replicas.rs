@@ -2,7 +2,6 @@
 
 use super::buckets::{explain, name, new_code, shape_name, text};
 use super::call::{Leader, Metadata, Need, call, internal_call};
-use super::s3_settings::require_level_5;
 use super::{LocalNode, Status, check_name};
 use crate::api::{self, Kind, Result};
 use bytes::Bytes;
@@ -11,6 +10,7 @@ use holdfast_meta_client::MetaError;
 use holdfast_meta_core::replication::{Goal, Traffic};
 use holdfast_meta_server::{ReplicaStatus, Service};
 use holdfast_objstore_base::clock::Clock;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::real::RealClock;
 use holdfast_objstore_proto::cluster::Secret;
 use holdfast_objstore_proto::meta::{Command, DAY_NS, Shape, TimeNs};
@@ -64,7 +64,7 @@ fn about<'a>(service: &'a Service, bucket: &'a str) -> impl Fn(MetaError) -> api
 
 /// The source's shape, which an existing bucket must have too.
 async fn check_source(service: &Service, bucket: &str, config: &ReplicaConfig) -> Result<Shape> {
-    require_level_5(service.format_level()?)?;
+    service.format_level()?.require(Feature::Replication)?;
     let shape = service.source_shape(config).await.map_err(about(service, bucket))?;
     match service.bucket(&name(bucket)) {
         Ok(own) if own.shape != shape => {

@@ -7,7 +7,7 @@ use super::osds::osd_id;
 use super::status::document::Status;
 use crate::api::{self, Kind, Result};
 use holdfast_fs_node::{Background, Condition, To};
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_client::Upkeep;
 use holdfast_objstore_proto::cluster::NodeId;
 use holdfast_objstore_proto::topology::{DeviceClass, TopologyChange};
@@ -30,9 +30,7 @@ fn class(text: &str, none: &str) -> Result<Option<DeviceClass>> {
 async fn leading(node: &LocalNode) -> Result<Arc<Background>> {
     let leading = node.mode.leading()?;
     leading.service.confirm().await?;
-    if leading.service.format_level()? < FormatLevel::V5 {
-        return Err("this needs format level 5; run `holdfast admin upgrade` first".into());
-    }
+    leading.service.format_level()?.require(Feature::Topology)?;
     Ok(leading)
 }
 
@@ -139,7 +137,7 @@ async fn set_zone(r: SetZone, node: &LocalNode) -> Result<api::Done> {
 pub(crate) async fn announce_zone(member: &Member) {
     let Some(zone) = &member.zone else { return };
     loop {
-        if member.node.client().level().allows(FormatLevel::V5) {
+        if member.node.client().level().has(Feature::Topology) {
             let request = SetZone { node: member.node.id(), zone: Some(zone.clone()).filter(|zone| zone != NO_ZONE) };
             match member.forward(To::Leader, request).await {
                 Ok(_) => return,
@@ -152,7 +150,7 @@ pub(crate) async fn announce_zone(member: &Member) {
 
 /// A warning about the asked node.
 pub(super) fn unused_zone(node: &LocalNode) -> Option<Condition> {
-    let member = node.mode.member().filter(|member| !member.node.client().level().allows(FormatLevel::V5))?;
+    let member = node.mode.member().filter(|member| !member.node.client().level().has(Feature::Topology))?;
     member.zone.clone().map(Condition::ZoneNeedsUpgrade)
 }
 
@@ -165,7 +163,7 @@ pub(super) fn add_status(status: &mut Status, node: &LocalNode, leading: Option<
         }
     }
     // A node of an earlier release does not report its kind of disk.
-    if node.storage.layout.level.allows(FormatLevel::V5) {
+    if node.storage.layout.level.has(Feature::Topology) {
         for shown in &mut status.osds {
             let id = shown.id.trim_start_matches("osd.").parse().ok().and_then(|id| osd_id(id).ok());
             shown.device_class = id.and_then(|id| objects.osd_class(id)).map(|class| class.to_string());

@@ -7,7 +7,6 @@ pub mod minio;
 
 use super::buckets::{self, name, shape_name};
 use super::call::{Leader, Metadata, Need, call};
-use super::s3_settings::require_level_5;
 use super::{LocalNode, check_name};
 use crate::api::{self, Kind, Result};
 use file::{BucketEntry, QuotaEntry, ScheduleEntry};
@@ -15,6 +14,7 @@ use holdfast_meta_client::ids::IdPool;
 use holdfast_meta_client::{Meta, MetaError, MetaService, NoEvents};
 use holdfast_meta_core::{read, s3_settings};
 use holdfast_meta_server::Service;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::Code;
 use holdfast_objstore_proto::meta::{self, Bucket, Command, Shape};
 use holdfast_objstore_s3::{BucketSettings, SettingChange};
@@ -59,7 +59,7 @@ call!(api::ImportBucketRequest, Leader, import, |r| {
     Need::Full.setting(format!("{} the settings of the bucket {:?}", if r.dry_run { "check" } else { "import" }, format!("{bucket:.64}")))
 });
 async fn import(r: api::ImportBucketRequest, node: &LocalNode) -> Result<api::ImportBucketReply> {
-    require_level_5(node.storage.layout.level.get())?;
+    node.storage.layout.level.require(Feature::S3Identities)?;
     let entry: BucketEntry = serde_json::from_str(&r.json).map_err(api::malformed)?;
     check_name(&entry.name)?;
     let code = code_for(node, entry.code.as_deref()).await;

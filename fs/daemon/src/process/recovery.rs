@@ -14,7 +14,7 @@ use holdfast_meta_server::image::{ImageId, RecoveryRoot, RecoveryStore, RestoreE
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::date;
 use holdfast_objstore_base::disk::Disk;
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_base::real::{self, RealClock, RealDisk};
 use holdfast_objstore_client::external::External;
 use holdfast_objstore_host::layout::{self, Layout};
@@ -78,7 +78,7 @@ impl Plan {
     /// Refuses a store whose cluster is still running. That cluster would find the recovery in the store's history, and exit. Blocks.
     fn require_silence(&self) -> anyhow::Result<()> {
         let mut silence = SILENCE;
-        if FormatLevel(self.root.format_level) < FormatLevel::V6 {
+        if !FormatLevel(self.root.format_level).has(Feature::StoreHeartbeats) {
             let age = Duration::from_nanos(RealClock.wall_ns().saturating_sub(self.root.wall_ns));
             silence = silence.max(SILENCE_OF_OLDER_RELEASE.saturating_sub(age));
         }

@@ -9,6 +9,7 @@ use anyhow::{Context, bail, ensure};
 use holdfast_fs_fuse::MountOptions;
 use holdfast_meta_server::superblock;
 use holdfast_objstore_base::disk::Disk;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_host::layout::{self, Backends, Layout};
 use holdfast_objstore_host::{credentials, devices, lock, metas, room, silent};
@@ -66,10 +67,7 @@ pub fn examine(
     store.iter().try_for_each(|store| store.check(&layout, joins))?;
     storage::refuse(&mut layout, disk)?;
     ensure!(
-        layout.passed.is_none()
-            || args.accept_stale
-            || !layout.is_replicated()
-            || !layout.level.allows(holdfast_objstore_base::level::FormatLevel::V5),
+        layout.passed.is_none() || args.accept_stale || !layout.is_replicated() || !layout.level.has(Feature::DeviceIdentity),
         "{} is stale: its OSDs belong to newer metadata. Bring back the newer directory, or move this one's contents away and {}; nothing was changed",
         layout.home().display(),
         storage::lost_replica::RESTART

@@ -6,7 +6,7 @@
 use super::files::{self, NodeFile};
 use anyhow::Context;
 use holdfast_objstore_base::disk::Disk;
-use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
+use holdfast_objstore_base::level::{CurrentLevel, Feature, FormatLevel};
 use holdfast_objstore_base::real::{self, RealDisk, device};
 use holdfast_objstore_host::layout::{self, ClusterFile};
 use holdfast_objstore_host::{credentials, devices, lock, pattern, silent};
@@ -76,7 +76,8 @@ impl Homeless {
     pub fn restore(self, seeds: &[String]) -> anyhow::Result<Result<(), String>> {
         let Homeless { home, cluster_file, stored: Stored { node, addresses } } = self;
         pattern::refuse(&home)?;
-        let (own, level) = (cluster_file.node(), cluster_file.level.map_or(FormatLevel::V5, |level| FormatLevel(level.committed)));
+        let (own, level) =
+            (cluster_file.node(), cluster_file.level.map_or(Feature::DeviceIdentity.level(), |level| FormatLevel(level.committed)));
         let map = real::runtime::block_on(async {
             let network = TlsNetwork::at_level(&node.identity, CurrentLevel::new(level))?;
             let map = holdfast_fs_node::map_under_other_leader(&*network, own, [seeds, &addresses[..]].concat()).await;

@@ -8,7 +8,7 @@ use anyhow::{Context, bail, ensure};
 use holdfast_meta_log::raft;
 use holdfast_meta_server::superblock::{self, Found};
 use holdfast_objstore_base::disk::Disk;
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::real::{self, RealDisk};
 use holdfast_objstore_host::layout::{self, Layout, State};
 use holdfast_objstore_host::room;
@@ -109,7 +109,7 @@ pub fn replace(layout: &mut Layout, disk: &RealDisk) -> anyhow::Result<()> {
     if !is_lost(layout, disk)? {
         return Ok(());
     }
-    let announced = if layout.level.allows(FormatLevel::V5) { Some(real::runtime::block_on(announce(layout, disk))??) } else { None };
+    let announced = if layout.level.has(Feature::DeviceIdentity) { Some(real::runtime::block_on(announce(layout, disk))??) } else { None };
     // Before the directory becomes the home: it may hold an older replica, which must never vote.
     set_aside(disk, layout.home())?;
     if let Some(version) = announced {

@@ -37,10 +37,9 @@ impl Vfs {
         }
         dir.state.lock().sharing().creating.insert(ino);
         let creating = Creating(dir, ino);
-        let next =
-            dir.state.lock().share_mut().and_then(|share| share.series.begin_claim(name, ino, |name| share.names.contains_key(name)));
-        let claim = Claim::Name { name: name.clone(), ino, is_dir: kind == Kind::Dir, next };
-        let Some((stamp, dir_attr)) = self.claim(s, dir, claim).await? else {
+        let Some((stamp, dir_attr)) =
+            self.claim(s, dir, Claim::Name { name: name.clone(), ino, is_dir: kind == Kind::Dir, next: None }).await?
+        else {
             return Ok(None);
         };
         let queued = self.queue_under_claim(s, dir, (stamp, &dir_attr), create.clone()).await;

@@ -100,7 +100,6 @@ impl Vfs {
                 Err(MetaError::Stale) => {}
                 Err(e) => return Err(self.meta_error(s, e)),
             },
-            Slot::Unknown if dir.state.lock().has_reserved(name) => return Ok((None, Grant::Through)),
             Slot::Unknown => {
                 if let Some(found) = self.find_claimed(dir, name) {
                     return Ok((Some(found), Grant::Through));

@@ -5,7 +5,6 @@
 
 use super::Session;
 use super::lease::Granted;
-use super::series::Series;
 use crate::inode::{Inode, State};
 use crate::namespace::quota::Scope;
 use crate::types::Result;
@@ -50,7 +49,6 @@ pub(crate) struct Share {
     claimed_at: Duration,
     /// Recently queued creates. An entry holds while its inode is being created.
     pub names: HashMap<Bytes, InodeId>,
-    pub series: Series,
 }
 
 pub(crate) enum RangeClaim {
@@ -80,10 +78,6 @@ impl State {
     /// The attributes that buffered writes change: those of the delegation or of the share.
     pub(crate) fn written_attr(&self) -> Option<&Attr> {
         self.attr.as_ref().or_else(|| self.shared_attr())
-    }
-
-    pub(crate) fn has_reserved(&self, name: &[u8]) -> bool {
-        self.lease.usable_share().is_some() && self.share().is_some_and(|share| share.series.is_reserved(name))
     }
 
     pub(crate) fn has_claimed(&self, range: &Range<u64>) -> bool {
@@ -143,8 +137,7 @@ impl Vfs {
     /// Returns the stamp of the share and the attributes of the answer, unless the claim is refused.
     pub(crate) async fn claim(&self, s: &Arc<Session>, inode: &Arc<Inode>, claim: Claim) -> Result<Option<(u64, Attr)>> {
         let _granting = self.granting();
-        let Claimed { grant, mut attr, range, has_reserved_next } =
-            s.meta.claim(inode.ino, claim.clone()).await.map_err(|e| self.meta_error(s, e))?;
+        let Claimed { grant, mut attr, range, .. } = s.meta.claim(inode.ino, claim).await.map_err(|e| self.meta_error(s, e))?;
         let quota = if attr.flags.intersects(InodeFlags::QUOTA) { Scope::Unknown } else { Scope::Unlimited };
         attr.flags = attr.flags.without(InodeFlags::QUOTA);
         let (mut st, now) = (inode.state.lock(), self.boot_time());
@@ -160,19 +153,12 @@ impl Vfs {
             st.namespace.set_quota(quota);
             st.data.begin_share(attr.size);
             st.session.is_contended = true;
-            st.sharing().share = Some(Share {
-                attr: attr.clone(),
-                ranges: ByteRanges::default(),
-                claimed_at: now,
-                names: HashMap::new(),
-                series: Series::default(),
-            });
+            st.sharing().share = Some(Share { attr: attr.clone(), ranges: ByteRanges::default(), claimed_at: now, names: HashMap::new() });
             self.runtime.spawn(return_when_idle(self.me.clone(), s.clone(), inode.clone(), stamp));
         }
         let share = st.share_mut().expect("it lives as long as its stamp");
         (share.claimed_at, share.attr.size) = (now, share.attr.size.max(attr.size));
-        if let Claim::Name { name, ino, next, .. } = &claim {
-            share.series.end_claim(name, *ino, next.as_ref().filter(|_| has_reserved_next));
+        if range.is_empty() {
             self.metrics().vfs_claimed_names.inc();
         } else {
             self.metrics().vfs_claimed_ranges.inc();

@@ -9,7 +9,7 @@ use crate::{Delegations, DirPage, DirQuery, Grant, Looked, Meta, MetaError, Meta
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::detach::Detach;
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{
     Attr, Bucket, CHUNK_BYTES, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Protection, QuotaTarget, QuotaView,
     Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
@@ -127,7 +127,7 @@ impl Meta for Remote {
 
     fn map_part(&self, ino: InodeId, range: Range<u64>) -> BoxFuture<'_, MetaResult<MapPart>> {
         Box::pin(async move {
-            if MapPart::within_chunk(&range).is_some() && self.0.level.allows(FormatLevel::V5) {
+            if MapPart::within_chunk(&range).is_some() && self.0.level.has(Feature::MapParts) {
                 let (start, page) =
                     call!(self.0, Call::MapPart { ino, range: range.clone() }, Answer::MapPart(start, page) => (start, page)).await?;
                 // A page of very many fragments ends early.
@@ -153,7 +153,7 @@ impl Meta for Remote {
     }
 
     fn has_shares(&self) -> bool {
-        self.0.level.allows(FormatLevel::V5)
+        self.0.level.has(Feature::Shares)
     }
 
     fn claim(&self, ino: InodeId, claim: Claim) -> BoxFuture<'_, MetaResult<Claimed>> {

@@ -8,7 +8,7 @@ use crate::takeover::{Inherited, Takeover};
 use crate::{Appended, Claim, Claimed, Wanted};
 use crate::{Delegations, DirPage, DirQuery, Glimpsed, Grant, Looked, MetaError, MetaResult, Recall, SpaceCredit, Traffic, Use};
 use bytes::Bytes;
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::meta::{
     Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Protection, QuotaTarget, QuotaView, Reply,
@@ -271,7 +271,7 @@ impl Call {
         match self {
             Self::Submit(command) => command.level(),
             Self::Protection(_) | Self::Version { .. } | Self::ListVersions { .. } | Self::Quota { .. } => FormatLevel::V3,
-            Self::Claim(..) | Self::ReadMap { .. } | Self::Flush(_) => FormatLevel::V5,
+            Self::Claim(..) | Self::ReadMap { .. } | Self::Flush(_) => Feature::Shares.level(),
             _ => FormatLevel::V2,
         }
     }

@@ -12,7 +12,7 @@ use crate::record::{decode, encode, load};
 use crate::snapshot::Snapshot;
 use crate::tx::Tx;
 use crate::{KvRead, StateError, keys, level, usage};
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{BucketChange, MetaError, Name, ProjectId, Reply, Shape, TimeNs};
 use holdfast_objstore_proto::{BucketId, InodeId};
 use serde::{Deserialize, Serialize};
@@ -88,7 +88,9 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, change: &BucketChange) -> Done<Reply
     }
     match change {
         BucketChange::Clone { source, from, name, allow_keys } => return clone::begin(tx, ctx, *source, from, name, None, *allow_keys),
-        BucketChange::CloneAsTree { .. } if level::format_level(tx)? < FormatLevel::V5 => return Err(MetaError::NeedsUpgrade.into()),
+        BucketChange::CloneAsTree { .. } if !level::format_level(tx)?.has(Feature::TreeObjects) => {
+            return Err(MetaError::NeedsUpgrade.into());
+        }
         BucketChange::CloneAsTree { source, from, name, allow_keys } => {
             return clone::begin(tx, ctx, *source, from, name, Some(Shape::Tree), *allow_keys);
         }

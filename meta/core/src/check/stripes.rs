@@ -5,7 +5,7 @@ use super::sort::Sorter;
 use super::{Report, packs};
 use crate::record::{Retired, Stats, StripeRecord, load};
 use crate::{ids, keys};
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::Home;
 use holdfast_objstore_proto::scan::{Balance, SpanSummary};
 use holdfast_objstore_proto::stripe::COPIES_BYTES_MAX;
@@ -93,7 +93,7 @@ pub(super) fn check(r: &mut Report, mut claims: Claims, inodes: u64) {
         r.expect(key == meta.id.to_bytes(), || format!("{} is retired under another id", meta.id));
         claims.push(meta.id, Claim::Retired);
     });
-    let lists_any_size = crate::format_level(r.kv).is_ok_and(|level| level >= FormatLevel::V5);
+    let lists_any_size = crate::format_level(r.kv).is_ok_and(|level| level.has(Feature::LargeStripes));
     let small_bytes_max = if lists_any_size { u32::MAX } else { COPIES_BYTES_MAX };
     let mut claims = claims.0.sorted();
     r.each(keys::STRIPE, |r, key, stripe: StripeRecord| {

@@ -21,7 +21,7 @@ const ALONE_NS: u64 = 1_000_000_000;
 pub enum Claim {
     /// Also asks for up to `ahead` bytes behind the range, as far as they are free.
     Bytes { range: Range<u64>, ahead: u64 },
-    /// The session is about to give this unused name to the new inode `ino`. It also asks to reserve `next`.
+    /// The session is about to give this unused name to the new inode `ino`. Release 0.4.0 sends `next`, which is ignored.
     Name { name: Name, ino: InodeId, is_dir: bool, next: Option<Name> },
 }
 
@@ -52,22 +52,20 @@ struct Claims {
     /// The new inode, and whether it is a directory.
     names: BTreeMap<Name, (InodeId, bool)>,
     subdirectories: u32,
-    /// Unused names that only this share may claim. The directory does not show them.
-    reserved: BTreeSet<Name>,
     /// The names of the batch that is in the log.
     committing: BTreeSet<Name>,
 }
 
 impl Claims {
     fn count(&self) -> usize {
-        self.bytes.count() + self.names.len() + self.reserved.len()
+        self.bytes.count() + self.names.len()
     }
 
     fn meet(&self, part: Part<'_>) -> bool {
         match part {
             Part::All => true,
             Part::Bytes(range) => self.bytes.overlaps(range),
-            Part::Name(name) => self.names.contains_key(name) || self.reserved.contains(name),
+            Part::Name(name) => self.names.contains_key(name),
         }
     }
 }
@@ -170,7 +168,20 @@ impl Row {
             self.shares_mut().contended_ns = now_ns;
         }
         self.record(session, claim);
+        debug_assert!(self.is_sole_owner(session, claim), "two shares have claimed the same bytes or name");
         Answer::Granted { stamp: own.map_or(new_stamp, |own| own.stamp) }
+    }
+
+    fn is_sole_owner(&self, session: SessionId, claim: &Claim) -> bool {
+        let range;
+        let part = match claim {
+            Claim::Bytes { range: asked, .. } => {
+                range = self.claimed_range(session, asked.start).unwrap_or(asked.clone());
+                Part::Bytes(&range)
+            }
+            Claim::Name { name, .. } => Part::Name(name),
+        };
+        self.all_claims().all(|(owner, claims)| *owner == session || !claims.meet(part))
     }
 
     fn conflict(&mut self, session: SessionId, claim: &Claim) -> Option<Answer> {
@@ -181,9 +192,6 @@ impl Row {
                 (!rivals.is_empty()).then(|| self.recall(&rivals))
             }
             Claim::Name { name, ino, is_dir, .. } => {
-                if self.all_claims().any(|(owner, claims)| *owner != session && claims.reserved.contains(name)) {
-                    return Some(Answer::Through);
-                }
                 let (owner, claimed) = self.all_claims().find_map(|(owner, claims)| Some((*owner, *claims.names.get(name)?)))?;
                 let is_resent = owner == session && claimed == (*ino, *is_dir);
                 (!is_resent).then_some(Answer::Through)
@@ -201,17 +209,10 @@ impl Row {
             }
             Claim::Name { name, ino, is_dir, .. } => {
                 let claims = self.shares_mut().claims.entry(session).or_default();
-                claims.reserved.remove(name);
                 let is_new = claims.names.insert(Name::copy_from_slice(name), (*ino, *is_dir)).is_none();
                 claims.subdirectories += u32::from(is_new && *is_dir);
             }
         }
-    }
-
-    /// Reserves a name after a granted claim, unless a share has it. The caller has checked it as for a claim.
-    pub fn reserve(&mut self, session: SessionId, name: &Name) -> bool {
-        self.owners(Part::Name(name)).is_empty()
-            && self.shares_mut().claims.get_mut(&session).is_some_and(|claims| claims.reserved.insert(Name::copy_from_slice(name)))
     }
 
     pub fn claimed_range(&self, session: SessionId, offset: u64) -> Option<Range<u64>> {

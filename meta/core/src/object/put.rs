@@ -10,7 +10,7 @@ use crate::snapshot::reads::of_inode;
 use crate::stripes::{self, Claimed, Net};
 use crate::tx::Tx;
 use crate::{bucket, chunk, dir, ids, keys, map, publish, versions, xattr};
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::access::DEFAULT_UMASK;
 use holdfast_objstore_proto::meta::{CHUNK_BYTES, Condition, Extent, Kind, MetaError, Name, ObjectInfo, Owner, PutObject, Reply};
 use holdfast_objstore_proto::{BucketId, InodeId};
@@ -52,7 +52,7 @@ pub(crate) fn put(tx: &mut Tx, ctx: Ctx, p: &PutObject) -> Done<Reply> {
             if !p.extents.is_empty() || !p.stripes.is_empty() || !p.inline.is_empty() {
                 return invalid("a copy brings no data of its own");
             }
-            match crate::format_level(tx)? >= FormatLevel::V5 {
+            match crate::format_level(tx)?.has(Feature::StoredCopies) {
                 // An object of a replica lies in a snapshot.
                 true => of_inode(tx, source, |kv, source, _| copied(kv, source, change))?,
                 false => copied(tx, source, change)?,

@@ -11,7 +11,7 @@ use crate::record::{Packed, StripeRecord, decode, load};
 use crate::stripes::{self, Claim, Claimed, Net};
 use crate::tx::Tx;
 use crate::{KvRead, format_level, keys};
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Extent, Home, Publish};
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use holdfast_objstore_proto::{BucketId, StripeId, StripeMeta};
@@ -21,7 +21,7 @@ use std::sync::Arc;
 /// The new member, and the extent as it refers to that member. `None` for a Publish of stripes of its own.
 pub(crate) fn claim_member(tx: &mut Tx, ctx: Ctx, bucket: BucketId, publish: &Publish) -> Done<Option<(Claimed, Extent)>> {
     let ([pack, member], [extent], []) = (&publish.stripes[..], &publish.extents[..], &publish.inline[..]) else { return Ok(None) };
-    if !member.is_bare() || format_level(tx)? < FormatLevel::V5 {
+    if !member.is_bare() || !format_level(tx)?.has(Feature::LargeStripes) {
         return Ok(None);
     }
     let Extent { stripe_offset: at, len, .. } = *extent;

@@ -10,7 +10,7 @@ use crate::versions::lifecycle::after_days;
 use crate::versions::{Settings, trusted_time::for_start};
 use crate::{KvRead, StateError, bucket, dir, format_level, object, replication, xattr};
 use bytes::Bytes;
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Attr, Change, Command, DAY_NS, Kind, MetaResult, Name, RenameMode, SetXattr, Shape, TimeNs};
 use std::collections::BTreeSet;
@@ -66,7 +66,7 @@ pub fn arrivals(
         dirs.extend(split(root_with_rules(kv, subject))?.ok().flatten());
     }
     let mut arrivals = Vec::new();
-    if dirs.is_empty() || format_level(kv)? < FormatLevel::V5 {
+    if dirs.is_empty() || !format_level(kv)?.has(Feature::TreeObjects) {
         return Ok(Ok(arrivals));
     }
     let now = for_start(kv, now)?;

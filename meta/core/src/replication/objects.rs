@@ -11,7 +11,7 @@ use crate::snapshot::view::View;
 use crate::tx::Tx;
 use crate::versions::{History, Settings, Version, lock};
 use crate::{KvRead, dir, format_level};
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Governance, Kind, Name, ObjectLock, TimeNs};
 use holdfast_objstore_proto::replication::{FileId, VersionState};
 
@@ -109,14 +109,14 @@ impl Receiver {
         }
         let shown = View::of(tx.before(), &self.shown.snapshot);
         let Some(old) = History::load(&shown, self.files.bucket, self.files.root, key)?.at(&shown, sequence)? else { return Ok(()) };
-        let has_level_6 = format_level(tx)? >= FormatLevel::V6;
+        let passes_holds = format_level(tx)?.has(Feature::ReplicaResults);
         let follows_source =
-            matches!(self.round.goal, Goal::Pull { .. }) || (has_level_6 && replica::active(tx, self.files.bucket)?.is_demoted);
+            matches!(self.round.goal, Goal::Pull { .. }) || (passes_holds && replica::active(tx, self.files.bucket)?.is_demoted);
         let mut binding = old.lock;
         let governance = if follows_source { Governance::Bypass } else { Governance::Respect };
         binding.legal_hold.take_if(|_| follows_source);
         // The trusted time lags after downtime. The point keeps the version, and expires only after the trusted time has passed `now`.
-        binding.retention.take_if(|retention| follows_source && has_level_6 && retention.until_ms <= self.ctx.now / 1_000_000);
+        binding.retention.take_if(|retention| follows_source && passes_holds && retention.until_ms <= self.ctx.now / 1_000_000);
         let id = self.object_id(&shown, &old)?;
         if let Some(new) = new.filter(|new| new.object.as_ref().map(|object| object.id) == id) {
             binding = uncovered(binding, new.lock);

@@ -3,7 +3,7 @@
 use super::{Replica, points};
 use crate::fail::Done;
 use crate::{KvRead, StateError, format_level, usage};
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Amount, MetaError, ProjectId};
 
 pub(super) struct Quota {
@@ -17,7 +17,7 @@ pub(super) struct Quota {
 impl Quota {
     /// `None` below format level 6, and while the totals are unknown. The quota then limits each page.
     pub fn of(kv: &dyn KvRead, replica: &Replica) -> Result<Option<Quota>, StateError> {
-        if format_level(kv)? < FormatLevel::V6 {
+        if !format_level(kv)?.has(Feature::ReplicaResults) {
             return Ok(None);
         }
         let shown = super::shown(kv, replica.bucket)?.and_then(|point| point.contents);

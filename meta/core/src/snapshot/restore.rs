@@ -11,7 +11,7 @@ use crate::stripes::{self, Net};
 use crate::tx::Tx;
 use crate::{KvRead, StateError, chunk, dir, ids, keys, level, orphan, publish, quota, rules, versions, xattr};
 use bytes::Bytes;
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{
     Bucket, CurrentExpiry, InodeFlags, Kind, MetaError, MetaResult, Name, ObjectInfo, Reply, RestoreStep, RestoredName, SetXattr, Shape,
     TimeNs, Versioning, Xattrs,
@@ -154,7 +154,7 @@ pub(crate) fn create(tx: &mut Tx, ctx: Ctx, ino: InodeId, parent: InodeId, sourc
         other => (other.clone(), source.inode.size),
     };
     let info: Option<ObjectInfo> = source.info.as_ref().map(|stored| decode(stored)).transpose()?;
-    if source.inode.kind() == Kind::File && level::format_level(tx)? >= FormatLevel::V5 {
+    if source.inode.kind() == Kind::File && level::format_level(tx)?.has(Feature::StoredCopies) {
         // The ETag of a file that a mount wrote follows from its inode, so the copy has to store it.
         tx.put(keys::info(ino), encode(&crate::object::with_etag(source.ino, &source.inode, info)));
     } else if let Some(info) = info {

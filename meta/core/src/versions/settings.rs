@@ -6,7 +6,7 @@ use crate::fail::{Done, broken};
 use crate::record::{encode, load};
 use crate::tx::Tx;
 use crate::{KvRead, StateError, bucket, format_level, keys};
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::meta::{DefaultRetention, MetaError, ProtectionChange, Reply, Shape, TimeNs, Versioning};
 use serde::{Deserialize, Serialize};
@@ -55,7 +55,7 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, bucket: BucketId, change: &Protectio
         return Err(MetaError::NoSuchBucket.into());
     }
     let fits_tree = match change {
-        ProtectionChange::Lifecycle(rules) => rules.is_none() || format_level(tx)? >= FormatLevel::V5,
+        ProtectionChange::Lifecycle(rules) => rules.is_none() || format_level(tx)?.has(Feature::TreeObjects),
         _ => false,
     };
     if record.shape == Shape::Tree && !fits_tree {

@@ -14,7 +14,7 @@ use holdfast_meta_core::bucket::shared;
 use holdfast_meta_core::{KvRead, StateError, access_keys_for, read, snapshot};
 use holdfast_objstore_base::date;
 use holdfast_objstore_base::detach::Detach;
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::access::AccessKey;
 use holdfast_objstore_proto::meta::{
@@ -81,7 +81,7 @@ impl Service {
         let Bucket { id: source, name: source_name, shape: source_shape, .. } = core.bucket(source)?;
         let becomes_tree = match (source_shape, shape) {
             (Shape::Tree, Shape::Flat) => return Err(MetaError::Invalid("a tree cannot be cloned into a flat bucket".into())),
-            (Shape::Flat, Shape::Tree) if self.format_level()? < FormatLevel::V5 => return Err(MetaError::NeedsUpgrade),
+            (Shape::Flat, Shape::Tree) if !self.format_level()?.has(Feature::TreeObjects) => return Err(MetaError::NeedsUpgrade),
             _ => source_shape != shape,
         };
         // The present state of a replica is its newest point.

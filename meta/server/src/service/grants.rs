@@ -161,10 +161,6 @@ impl Rows {
         self.carry_out(ino, None, |table| table.claim(ino, session, claim, now_ns))
     }
 
-    pub(crate) fn reserve(&mut self, dir: InodeId, session: SessionId, name: &Name) -> bool {
-        !self.names.contains(&(dir, name.clone())) && self.change(dir, |row| row.reserve(session, name))
-    }
-
     /// For a decision that grants nothing.
     pub(crate) fn decide(
         &mut self,

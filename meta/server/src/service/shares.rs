@@ -9,8 +9,8 @@ use crate::state::Layers;
 use holdfast_meta_client::{Claim, Claimed, Grant, MapPart};
 use holdfast_meta_core::limits::{FILE_BYTES_MAX, LINKS_MAX};
 use holdfast_meta_core::{StateError, quota, read, rules};
-use holdfast_objstore_base::level::FormatLevel;
-use holdfast_objstore_proto::meta::{Attr, CHUNK_BYTES, InodeFlags, Kind, MetaError, MetaResult, Name, SnapshotTag};
+use holdfast_objstore_base::level::Feature;
+use holdfast_objstore_proto::meta::{Attr, CHUNK_BYTES, InodeFlags, Kind, MetaError, MetaResult, SnapshotTag};
 use holdfast_objstore_proto::{InodeId, SessionId};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -25,10 +25,6 @@ pub(super) fn settle_names(kv: &Layers, rows: &mut grants::Rows, dir: InodeId) -
     rows.change(dir, |row| row.settle_names(|name| Ok(matches!(read::lookup(kv, dir, name)?, Ok(Some(_))))))
 }
 
-fn is_unused(kv: &Layers, dir: InodeId, name: &Name) -> Result<bool, StateError> {
-    Ok(rules::check_name(name).is_ok() && matches!(read::lookup(kv, dir, name)?, Ok(None)))
-}
-
 /// Whether the commit of the claimed change is certain to succeed, and changes nothing that other shares rely on.
 fn is_claimable(kv: &Layers, attr: &Attr, claim: &Claim) -> Result<bool, StateError> {
     if SnapshotTag::of_inode(attr.ino).is_some() {
@@ -41,14 +37,14 @@ fn is_claimable(kv: &Layers, attr: &Attr, claim: &Claim) -> Result<bool, StateEr
         }
         Claim::Name { name, .. } => {
             let takes_names = attr.kind == Kind::Dir && (1..LINKS_MAX / 2).contains(&attr.nlink);
-            takes_names && is_unused(kv, attr.ino, name)?
+            takes_names && rules::check_name(name).is_ok() && matches!(read::lookup(kv, attr.ino, name)?, Ok(None))
         }
     })
 }
 
 impl Core {
     pub(super) fn has_shares(&self) -> bool {
-        self.config.level.allows(FormatLevel::V5)
+        self.config.level.has(Feature::Shares)
     }
 
     pub(super) async fn claim(self: &Arc<Self>, session: &Session, ino: InodeId, claim: Claim) -> MetaResult<Claimed> {
@@ -63,10 +59,6 @@ impl Core {
                 claimed.attr.flags = claimed.attr.flags.with(InodeFlags::QUOTA);
             }
             let is_possible = tries > 0 && is_claimable(kv, &claimed.attr, &claim)?;
-            let next = match &claim {
-                Claim::Name { next: Some(next), .. } if is_possible && is_unused(kv, ino, next)? => Some(next),
-                _ => None,
-            };
             let mut rows = grants.lock();
             if !is_possible || rows.frozen.contains(&claimed.attr.bucket) {
                 return Ok(Ok(Ok(claimed)));
@@ -83,7 +75,6 @@ impl Core {
                 }
             };
             self.metrics.claims.inc();
-            claimed.has_reserved_next = next.is_some_and(|next| rows.reserve(ino, session.id, next));
             rows.change(ino, |row| match &claim {
                 Claim::Bytes { range, .. } => claimed.range = row.claimed_range(session.id, range.start).unwrap_or_default(),
                 Claim::Name { .. } => {

@@ -9,7 +9,7 @@ use crate::demand::maintenance;
 use crate::{Objects, StripeWrite};
 use bytes::Bytes;
 use holdfast_objstore_base::budget::Charge;
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::StripeMeta;
 use holdfast_objstore_proto::gather::{Part, assemble};
 use holdfast_objstore_proto::shard::{Hint, StripeBuild};
@@ -59,7 +59,11 @@ impl Cluster {
     pub(super) fn builders(&self) -> Vec<Arc<Slot>> {
         let mut usable = self.slots().list.clone();
         usable.retain(|slot| {
-            self.is_networked() && self.config.level.allows(FormatLevel::V5) && slot.failure().is_none() && !slot.leaving() && !slot.hangs()
+            self.is_networked()
+                && self.config.level.has(Feature::RemoteBuilds)
+                && slot.failure().is_none()
+                && !slot.leaving()
+                && !slot.hangs()
         });
         usable.sort_by_key(|slot| slot.site.host);
         usable.dedup_by_key(|slot| slot.site.host);

@@ -12,7 +12,7 @@ use super::rebuild::{Made, flush_shard, head_of, put_of};
 use super::slot::Slot;
 use crate::Rebuild;
 use futures::future::join_all;
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::cluster::HostId;
 use holdfast_objstore_proto::shard::{Hint, ShardDecode, ShardPull, ShardPut, ShardRead, ShardRebuild, TASK_SESSION};
 use holdfast_objstore_proto::{OsdId, SessionEpoch, SessionId, StripeId};
@@ -88,7 +88,7 @@ impl Cluster {
     async fn store_on(&self, home: &Slot, decode: ShardDecode, decoder: Option<&Slot>) -> bool {
         let (stripe, shard) = (decode.stripe.clone(), usize::from(decode.shard));
         let (mut head, background) = (head_of(&stripe, shard, task_author(&decode, Hint::default())), home.osd == stripe.osds[shard]);
-        let answer = if self.config.level.allows(FormatLevel::V5) {
+        let answer = if self.config.level.has(Feature::RemoteBuilds) {
             home.service.pull(ShardPull { decode, decoder: decoder.map(|slot| slot.osd), background }).await
         } else {
             let Some(source) = self.any_head(&stripe, decode.shards).await else { return false };

@@ -1,5 +1,6 @@
 //! Metadata errors, named by what the caller can do. Errno and S3 code are chosen at the edges.
 
+use holdfast_objstore_base::level::NeedsLevel;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -87,6 +88,12 @@ pub enum MetaError {
     QuotaExceeded,
     #[error("the name would cross the border of a directory quota")]
     CrossesQuota,
+}
+
+impl From<NeedsLevel> for MetaError {
+    fn from(_: NeedsLevel) -> Self {
+        Self::NeedsUpgrade
+    }
 }
 
 pub type MetaResult<T> = std::result::Result<T, MetaError>;

@@ -55,7 +55,7 @@ async fn call(frontend: &Frontend, mut head: Parts, query: &Query<'_>, body: Inc
     head.extensions.insert(caller.clone());
     access_log::note(&head.extensions, Some("assume_role"));
     // A gateway of an earlier release would not accept the key.
-    Setting::check_level_5(&frontend.door.0)?;
+    Setting::require_identities(&frontend.door.0)?;
     let request = sts::AssumeRole::parse(&[head.uri.query().unwrap_or("").as_bytes(), b"&", &body].concat())?;
     let output = request.run(&frontend.authenticator.keys, &caller).await?;
     let mut xml = Vec::new();

@@ -28,7 +28,7 @@ pub async fn put(door: &Inner, r: S3Request<PutBucketPolicyInput>) -> S3Result<S
         Setting::check_level_4(door)?;
     }
     if policy.has_condition(|key| policy::context::LEVEL_5_KEYS.contains(&key)) {
-        Setting::check_level_5(door)?;
+        Setting::require_identities(door)?;
     }
     if access.rules().block.block_policy && policy.is_public() {
         return Err(s3_error!(AccessDenied, "The policy is public, and the bucket's public access block has BlockPublicPolicy."));

@@ -5,7 +5,7 @@ use crate::node::LocalNode;
 use crate::node::call::{Call, Metadata, internal_call};
 use holdfast_meta_core::{KvRead, StateError, access_key, access_keys, key_policy};
 use holdfast_meta_server::Service;
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::access::{AccessKey, KeyPolicy, S3Change, StoredKey};
 use holdfast_objstore_proto::cluster::Secret;
 use holdfast_objstore_proto::meta::Command;
@@ -34,7 +34,7 @@ pub(super) async fn get(r: &LocalNode, id: &str) -> anyhow::Result<Option<Row>> 
 
 /// Leaves out the keys that do not exist.
 async fn rows(r: &LocalNode, ids: Vec<String>) -> anyhow::Result<Vec<Row>> {
-    if r.storage.layout.level.allows(FormatLevel::V5) {
+    if r.storage.layout.level.has(Feature::S3Identities) {
         return send(r, GetKeyRows { ids }).await;
     }
     let mut rows = Vec::new();

@@ -4,7 +4,7 @@ use crate::api::{self, Result};
 use crate::node::LocalNode;
 use crate::node::call::{AnyNode, Need, call};
 use holdfast_fs_node::{Change, find_node};
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::units::format_duration;
 use holdfast_objstore_proto::cluster::NodeId;
 use std::time::Duration;
@@ -60,9 +60,7 @@ async fn rebuild(r: api::RebuildNodeRequest, node: &LocalNode) -> Result<api::Ou
 
 /// An older leader cannot decode these changes.
 async fn change_absence(node: &LocalNode, absence: Change) -> Result<api::Outcome> {
-    if !node.member()?.node.client().level().allows(FormatLevel::V5) {
-        return Err(holdfast_fs_node::Error::Refused("this needs format level 5: run `holdfast admin upgrade`".into()).into());
-    }
+    node.member()?.node.client().level().require(Feature::OutagePolicy).map_err(|e| holdfast_fs_node::Error::Refused(e.to_string()))?;
     change(node, absence).await
 }
 

@@ -4,7 +4,7 @@ use super::Member;
 use crate::storage::{device_identity, mirrors, relocation};
 use anyhow::ensure;
 use holdfast_meta_server::superblock::{self, Found};
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::Feature;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
@@ -43,7 +43,7 @@ pub async fn copy_identity(member: &Member) {
         let (layout, file, mut pause) = (osds.layout(), member.machine.file.lock().clone(), POLL_INTERVAL);
         // The epoch changes when a device is formatted again.
         let wanted = device_identity::encode(file, &member.map()).ok().map(|bytes| (bytes, devices, layout.epoch));
-        if let Some((bytes, devices, _)) = wanted.clone().filter(|_| wanted != stored && layout.level.allows(FormatLevel::V5)) {
+        if let Some((bytes, devices, _)) = wanted.clone().filter(|_| wanted != stored && layout.level.has(Feature::DeviceIdentity)) {
             let set = osds.clone();
             if spawn_blocking(move || device_identity::store(set.disk(), &devices, bytes)).await.unwrap_or(false) {
                 stored = wanted;

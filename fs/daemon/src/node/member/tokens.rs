@@ -5,10 +5,9 @@ use crate::api::{self, Result};
 use crate::node::LocalNode;
 use crate::node::buckets::ListBucketNames;
 use crate::node::call::{AnyNode, Need, Policy, call};
-use crate::node::s3_settings::require_level_5;
 use holdfast_fs_node::{Condition, NewScopedToken, To, verify_admin};
 use holdfast_objstore_base::clock::Clock;
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_base::real::RealClock;
 use holdfast_objstore_base::units::format_duration;
 use holdfast_objstore_proto::cluster::{self, AdminRights, ClusterMap, TokenEntry, TokenId, TokenKind};
@@ -70,9 +69,7 @@ async fn create_for_mounts(r: api::CreateMountsOnlyTokenRequest, node: &LocalNod
     let (member, rights) = (node.member()?, AdminRights { prefix: Some(r.prefix), read_only: false });
     rights.validate().map_err(|why| api::Kind::Invalid.because(why))?;
     member.node.report().await?;
-    if !member.node.client().level().allows(FormatLevel::V5) {
-        return Err("--mounts-only needs format level 5; run `holdfast admin upgrade` first".into());
-    }
+    member.node.client().level().require(Feature::ScopedTokens)?;
     member.create_token(TokenKind::MountsOnly(rights), r.name, lifetime(r.lifetime_ms)?).await
 }
 
@@ -90,7 +87,7 @@ async fn create_for_replica(r: api::CreateReplicaTokenRequest, node: &LocalNode)
     let member = node.member()?;
     api::require((1..=SCOPE_BUCKETS_MAX).contains(&r.buckets.len()), "a replica token names 1 to 64 buckets")?;
     member.node.report().await?;
-    require_level_5(member.node.client().level().get())?;
+    member.node.client().level().require(Feature::ScopedTokens)?;
     let existing: Vec<(u32, String)> = member.forward(To::Leader, ListBucketNames {}).await?;
     let mut buckets = Vec::new();
     for name in &r.buckets {

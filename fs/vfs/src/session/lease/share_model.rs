@@ -24,8 +24,6 @@ enum Bug {
     CacheBesideShares,
     FreeNameBeforeCommit,
     ClaimBesideWholeChange,
-    ReservationIsNotRecorded,
-    ReservationIgnoresOwner,
 }
 
 #[derive(Clone, Copy)]
@@ -40,8 +38,6 @@ enum Message {
     Claimed {
         stamp: u64,
         parts: [bool; 2],
-        /// The first name follows the second in a series.
-        has_reserved_first: bool,
     },
     /// A write or create without a claim, of the first part.
     Command,
@@ -71,8 +67,6 @@ enum Message {
 struct Mount {
     lease: Lease,
     claimed: [bool; 2],
-    /// What [`super::super::series::Series`] knows of the first name: nothing, that it has asked, or that the name is reserved.
-    reservation: Option<bool>,
     dirty: [Option<u8>; 2],
 }
 
@@ -86,7 +80,6 @@ struct World {
     messages: Vec<(usize, Message)>,
     requests: u8,
     has_failed_over: bool,
-    has_asked_to_reserve: bool,
     fault: Option<&'static str>,
 }
 
@@ -148,13 +141,7 @@ impl World {
         }
         let range = self.row.claimed_range(session, at).unwrap_or(at..at + 1);
         let parts = [range.contains(&0), range.contains(&1) || rules.bug == Some(Bug::AheadIgnoresOwner)];
-        let has_reserved_first = rules.names
-            && part == 1
-            && self.committed[0] == 0
-            && (rules.bug == Some(Bug::ReservationIsNotRecorded)
-                || self.row.reserve(session, &name(0))
-                || rules.bug == Some(Bug::ReservationIgnoresOwner));
-        self.messages.push((who, Message::Claimed { stamp, parts, has_reserved_first }));
+        self.messages.push((who, Message::Claimed { stamp, parts }));
     }
 
     fn serve(&mut self, message: Message, rules: Rules) {
@@ -199,10 +186,9 @@ impl World {
         let Some(mount) = self.mounts.get_mut(who) else { return self.serve(message, rules) };
         let next = match message {
             Message::Claim(part) => return self.claim(who, part, rules),
-            Message::Claimed { stamp, parts, has_reserved_first } => {
+            Message::Claimed { stamp, parts } => {
                 if mount.lease.grant_share(Grant::Excl { stamp }) != Granted::No {
                     mount.claimed = [0, 1].map(|part| mount.claimed[part] || parts[part]);
-                    mount.reservation = mount.reservation.filter(|_| !parts[0]).map(|is_reserved| is_reserved || has_reserved_first);
                 }
                 return;
             }
@@ -230,7 +216,7 @@ impl World {
             Message::Yield(stamp) => {
                 if mount.lease.share() == Some(stamp) {
                     mount.lease.end_share();
-                    (mount.claimed, mount.reservation) = ([false; 2], None);
+                    mount.claimed = [false; 2];
                     if rules.bug != Some(Bug::ReturnWithoutCommit) {
                         self.commit(who, rules);
                     }
@@ -259,8 +245,6 @@ impl World {
     fn after(&self, step: impl FnOnce(&mut World)) -> World {
         let mut next = self.clone();
         step(&mut next);
-        let is_hidden = next.mounts.iter().any(|mount| mount.lease.usable_share().is_some() && mount.reservation == Some(true));
-        next.require(!is_hidden || next.newest[0] == 0, "a reserved name exists");
         next.messages.sort_unstable();
         next
     }
@@ -282,9 +266,6 @@ impl World {
         for request in claims.into_iter().chain(others).filter(|_| self.requests < requests_max) {
             all.push(self.after(|w| {
                 w.requests += 1;
-                if request == (1, Message::Claim(1)) && rules.names && !w.has_asked_to_reserve {
-                    (w.mounts[1].reservation, w.has_asked_to_reserve) = (Some(false), true);
-                }
                 w.messages.push(request);
             }));
         }
@@ -342,10 +323,8 @@ fn each_broken_rule_of_shares_is_caught() {
         CacheBesideShares,
         ClaimBesideWholeChange,
     ];
-    for (names, special) in
-        [(false, vec![AheadIgnoresOwner]), (true, vec![FreeNameBeforeCommit, ReservationIsNotRecorded, ReservationIgnoresOwner])]
-    {
-        for bug in common.into_iter().chain(special) {
+    for (names, special) in [(false, AheadIgnoresOwner), (true, FreeNameBeforeCommit)] {
+        for bug in common.into_iter().chain([special]) {
             assert!(explore(2, Rules { names, bug: Some(bug) }).is_err(), "{bug:?}, names: {names}");
         }
     }

@@ -91,31 +91,6 @@ async fn a_create_in_a_shared_directory_waits_for_no_commit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_next_name_of_a_series_needs_no_lookup_and_stays_free_for_anyone() {
-    for (taker, is_rename) in [(0, false), (0, true), (1, false), (1, true)] {
-        let c = Cluster::new(1).await;
-        let (mounts, service) = ([c.mount("a").await, c.mount("b").await], c.service());
-        for n in 10..30 {
-            create(&mounts[0], &format!("a{n}")).await;
-            create(&mounts[1], &format!("b{n}")).await;
-        }
-        let before = service.metrics().reads.get();
-        assert!(mounts[0].find(ROOT, "a30").await.is_none());
-        assert_eq!(service.metrics().reads.get(), before);
-        assert_eq!(mounts[1].size(ROOT).await, 40);
-        if is_rename {
-            mounts[taker]
-                .rename(holdfast_fs_vfs::RenameArgs { parent: ROOT, name: name("b10"), new_parent: ROOT, new_name: name("a30"), flags: 0 })
-                .await
-                .unwrap();
-        } else {
-            create(&mounts[taker], "a30").await;
-        }
-        assert_eq!(mounts[0].find(ROOT, "a30").await.unwrap().attr.size, 3);
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_mount_that_works_alone_makes_no_request_beside_its_commits() {
     let c = Cluster::new(1).await;
     let (a, service) = (c.mount("a").await, c.service());
@@ -304,7 +279,7 @@ async fn work_together(seed: u64) -> [u64; 2] {
                 103..108 => mount.fsync(file.1, false).await.unwrap(),
                 108..115 => assert!(end + appended.get() <= mount.size(file.0).await),
                 115..150 => {
-                    // Some creates take the name that another mount has reserved.
+                    // Some creates continue another mount's names.
                     let owner = if choice == 115 { any % 3 } else { number % 3 };
                     let new = format!("{owner}.{}", series[owner].replace(series[owner].get() + 1));
                     create(mount, &new).await;

@@ -13,8 +13,8 @@ use futures::future::join_all;
 use holdfast_meta_core::limits::PACK_MEMBERS_MAX;
 use holdfast_meta_core::read::{self, Gathered, PackBounds};
 use holdfast_meta_core::{Repacking, is_reencoding, repacking, target_code};
-use holdfast_objstore_base::level::FormatLevel;
-use holdfast_objstore_proto::meta::{Command, Home, MetaError, MetaResult, RepackChange, TimeNs};
+use holdfast_objstore_base::level::Feature;
+use holdfast_objstore_proto::meta::{Command, Home, MetaResult, RepackChange, TimeNs};
 use holdfast_objstore_proto::stripe::StripeSizes;
 use holdfast_objstore_proto::{BucketId, StripeId};
 use parking_lot::Mutex;
@@ -291,19 +291,15 @@ impl crate::Service {
 
     /// Starts a pass that also takes young stripes, and does not yield to clients.
     pub fn repack_now(&self) -> MetaResult<()> {
-        self.require_large_stripes()?;
+        self.format_level()?.require(Feature::LargeStripes)?;
         self.core.work.repacking.0.lock().is_requested = true;
         self.core.work.worn.notify();
         Ok(())
     }
 
-    fn require_large_stripes(&self) -> MetaResult<()> {
-        if self.format_level()? < FormatLevel::V5 { Err(MetaError::NeedsUpgrade) } else { Ok(()) }
-    }
-
     /// Durable on return. Needs format level 5.
     pub async fn set_repacking_paused(&self, is_paused: bool) -> MetaResult<()> {
-        self.require_large_stripes()?;
+        self.format_level()?.require(Feature::LargeStripes)?;
         let mut writer = Writer::open(&self.core, "packer").await?;
         let result = writer.run(&self.core, Command::Repack(RepackChange::SetPaused(is_paused))).await;
         writer.close(&self.core).await;

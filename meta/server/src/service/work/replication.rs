@@ -23,7 +23,7 @@ use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_meta_core::replication::{self, Replica};
 use holdfast_meta_core::{cluster_map, format_level};
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_base::{BoxFuture, exec};
 use holdfast_objstore_proto::cluster::TokenId;
@@ -147,9 +147,7 @@ impl crate::Service {
 impl Core {
     async fn change_replication(self: &Arc<Self>, bucket: BucketId, change: ReplicationChange) -> MetaResult<()> {
         // A log below level 5 must never contain the command.
-        if self.view_applied(|kv| format_level(kv).map(Ok))? < FormatLevel::V5 {
-            return Err(MetaError::NeedsUpgrade);
-        }
+        self.view_applied(|kv| format_level(kv).map(Ok))?.require(Feature::Replication)?;
         let before = self.view_applied(|kv| replication::transient_points(kv, bucket).map(Ok))?;
         let unpins = matches!(change, ReplicationChange::Pin { .. } | ReplicationChange::Unpin { .. });
         self.propose_own(Command::Replication(bucket, Box::new(change))).await?;

@@ -3,7 +3,7 @@
 use super::super::super::core::Core;
 use holdfast_meta_core::read::ChunkId;
 use holdfast_meta_core::{compaction_cursor, format_level};
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Command, MetaResult};
 use holdfast_objstore_proto::scan::{CompactionCursor, ScanResult};
 
@@ -32,7 +32,7 @@ impl StoredCursor {
     pub async fn advance(&mut self, core: &Core, next: Option<ChunkId>) -> MetaResult<()> {
         self.steps = if next.is_some() { (self.steps + 1) % STEPS } else { 0 };
         let at = next.unwrap_or_default();
-        if self.steps == 0 && self.stored != Some(at) && core.view(|kv| format_level(kv).map(Ok))? >= FormatLevel::V5 {
+        if self.steps == 0 && self.stored != Some(at) && core.view(|kv| format_level(kv).map(Ok))?.has(Feature::Reclamation) {
             let cursor = CompactionCursor { ino: at.ino, index: at.index };
             core.propose_own(Command::RecordScan(Box::new(ScanResult::Compaction(cursor)))).await?;
             self.stored = Some(at);
